@@ -1,0 +1,141 @@
+//! A control group of one's own with one limit, below the one that this process is in, and gone however the test ends.
+
+use crate::skipped;
+use std::path::{Path, PathBuf};
+use std::process::Command;
+use std::sync::atomic::{AtomicU32, Ordering};
+use std::time::Duration;
+
+/// Tells a child which group it is to enter.
+const GROUP: &str = "STRANDLINE_TEST_GROUP";
+
+/// What is limited.
+#[derive(Clone, Copy)]
+pub enum Limit {
+    /// Memory, in bytes.
+    Memory(u64),
+    /// Writes to a device (`loop0`), in bytes a second.
+    Writes(&'static str, u64),
+}
+
+/// A group without processes, with a limit.
+pub struct ControlGroup(Option<PathBuf>);
+
+impl ControlGroup {
+    /// In the parent: a new group with this limit, or nothing, which is said. In a child: nothing new.
+    pub fn for_child(limit: Limit) -> Option<ControlGroup> {
+        if std::env::var_os(GROUP).is_some() {
+            return Some(ControlGroup(None));
+        }
+        make(limit).map_err(|why| skipped(format_args!("no control group is to be had: {why}"))).ok()
+    }
+
+    /// Has a child know of it.
+    pub fn told_to<'child>(&self, child: &'child mut Command) -> &'child mut Command {
+        child.env(GROUP, self.0.as_deref().expect("it is the parent that starts children"))
+    }
+}
+
+impl Drop for ControlGroup {
+    fn drop(&mut self) {
+        let Some(path) = &self.0 else { return };
+        for _ in 0..50 {
+            // What died in it leaves a little later.
+            if std::fs::remove_dir(path).is_ok() {
+                return;
+            }
+            std::thread::sleep(Duration::from_millis(100));
+        }
+        eprintln!("{} stays: somebody is still in it", path.display());
+    }
+}
+
+/// In the child: enters the group that it was told of.
+pub fn enter() {
+    let group = std::env::var_os(GROUP).expect("a child is told");
+    std::fs::write(Path::new(&group).join("cgroup.procs"), "0").expect("entered");
+}
+
+fn make(limit: Limit) -> Result<ControlGroup, String> {
+    static NUMBER: AtomicU32 = AtomicU32::new(0);
+    let (above, version) = place_for_groups(limit.controllers())?;
+    let number = NUMBER.fetch_add(1, Ordering::Relaxed);
+    let path = above.join(format!("strandline-test-{}-{number}", std::process::id()));
+    std::fs::create_dir(&path).map_err(|error| format!("{}: {error}", path.display()))?;
+    let group = ControlGroup(Some(path.clone()));
+    let (file, value) = limit.told_to(version)?;
+    std::fs::write(path.join(file), value).map_err(|error| format!("{file}: {error}"))?;
+    // Where there is no swap there is no such file.
+    let _ = std::fs::write(path.join("memory.swap.max"), "0");
+    Ok(group)
+}
+
+/// The version of control groups.
+#[derive(Clone, Copy, PartialEq)]
+enum Version {
+    One,
+    Two,
+}
+
+impl Limit {
+    /// The name of what keeps it, in each version.
+    fn controllers(self) -> [&'static str; 2] {
+        match self {
+            Limit::Memory(_) => ["memory", "memory"],
+            Limit::Writes(..) => ["blkio", "io"],
+        }
+    }
+
+    /// The file that holds it, and what is to be written there.
+    fn told_to(self, version: Version) -> Result<(&'static str, String), String> {
+        let number = |device: &str| {
+            let path = format!("/sys/block/{device}/dev");
+            std::fs::read_to_string(&path)
+                .map(|text| text.trim().to_owned())
+                .map_err(|error| format!("{path}: {error}"))
+        };
+        Ok(match (self, version) {
+            (Limit::Memory(bytes), Version::One) => ("memory.limit_in_bytes", bytes.to_string()),
+            (Limit::Memory(bytes), Version::Two) => ("memory.max", bytes.to_string()),
+            (Limit::Writes(device, rate), Version::One) => {
+                ("blkio.throttle.write_bps_device", format!("{} {rate}", number(device)?))
+            }
+            (Limit::Writes(device, rate), Version::Two) => ("io.max", format!("{} wbps={rate}", number(device)?)),
+        })
+    }
+}
+
+/// Where groups of ours may be made: in version 1 below our own. In version 2 no group but the top one has both processes and limited groups below it, so that
+/// it is the nearest above ours that limits what we want limited.
+fn place_for_groups([first, second]: [&str; 2]) -> Result<(PathBuf, Version), String> {
+    let groups = std::fs::read_to_string("/proc/self/cgroup").map_err(|error| error.to_string())?;
+    let mounts = std::fs::read_to_string("/proc/self/mountinfo").map_err(|error| error.to_string())?;
+    let own = |wanted: &str| {
+        groups.lines().find_map(|line| {
+            let mut fields = line.splitn(3, ':').skip(1);
+            let (controllers, group) = (fields.next()?, fields.next()?);
+            controllers.split(',').any(|found| found == wanted).then(|| group.trim_start_matches('/').to_owned())
+        })
+    };
+    let mounted = |is_it: &dyn Fn(&str) -> bool| {
+        mounts.lines().find_map(|line| {
+            let (mount, system) = line.split_once(" - ")?;
+            is_it(system).then(|| PathBuf::from(mount.split(' ').nth(4).unwrap_or("/")))
+        })
+    };
+    let keeps_first =
+        |system: &str| system.starts_with("cgroup ") && system.rsplit([' ', ',']).any(|option| option == first);
+    if let (Some(mount), Some(group)) = (mounted(&keeps_first), own(first)) {
+        let own = [mount.join(group), mount].into_iter().find(|path| path.join("cgroup.procs").exists());
+        return own.map(|own| (own, Version::One)).ok_or_else(|| "our own group is not shown".to_owned());
+    }
+    let (mount, group) = mounted(&|system| system.starts_with("cgroup2 ")).zip(own("")).ok_or("no such file system")?;
+    let own = mount.join(group);
+    let gives = |above: &&Path| {
+        let given = std::fs::read_to_string(above.join("cgroup.subtree_control")).unwrap_or_default();
+        given.split_whitespace().any(|controller| controller == second)
+    };
+    // Our own is never among them, unless it is the top one.
+    let above = own.ancestors().take_while(|above| above.starts_with(&mount)).find(gives).map(Path::to_owned);
+    above.map(|above| (above, Version::Two)).ok_or_else(|| format!("no group above ours limits `{second}` of others"))
+}
