@@ -1,10 +1,10 @@
-//! Pins: records that the host holds back from being given up, for a while and up to a bound.
+//! The offsets that the application has pinned in a log.
 
 use crate::id::Offset;
 use std::collections::BTreeMap;
-use std::sync::{Mutex, PoisonError};
+use std::sync::{Mutex, MutexGuard, PoisonError};
 
-/// The pins of one log. Taken and dropped by callers, looked at by the shard; never on the way of an append.
+/// The pins of one log, shared between callers and the shard. The append path never takes the lock.
 #[derive(Debug, Default)]
 pub struct Pins(Mutex<Held>);
 
@@ -15,23 +15,32 @@ struct Held {
 }
 
 impl Pins {
-    /// Holds everything from `from` on; gives the number to let go of it.
+    /// Pins all records at or after `from` and returns the pin's number.
     pub fn hold(&self, from: Offset) -> u64 {
-        let mut held = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut held = self.lock();
         held.next += 1;
         let number = held.next;
         held.from.insert(number, from);
         number
     }
 
-    /// Lets go.
+    /// Releases a pin.
     pub fn let_go(&self, number: u64) {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner).from.remove(&number);
+        self.lock().from.remove(&number);
     }
 
-    /// The lowest offset that is held.
+    /// The lowest pinned offset.
     #[must_use]
     pub fn lowest(&self) -> Option<Offset> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner).from.values().min().copied()
+        self.lock().from.values().min().copied()
+    }
+
+    /// Moves the pins below `offset` up to it, so that the files before it can be deleted.
+    pub fn advance_to(&self, offset: Offset) {
+        self.lock().from.values_mut().for_each(|from| *from = offset.max(*from));
+    }
+
+    fn lock(&self) -> MutexGuard<'_, Held> {
+        self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
