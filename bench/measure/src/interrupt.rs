@@ -1,0 +1,55 @@
+//! Turns termination signals into a flag, so that a run can clean up before it exits.
+
+use anyhow::{Result, ensure};
+use signal_hook::consts::{SIGHUP, SIGINT, SIGTERM};
+use signal_hook::flag;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::time::{Duration, Instant};
+
+/// Whether the user has asked to stop. The default value is never set.
+#[derive(Clone, Debug, Default)]
+pub struct Interrupt(Arc<AtomicBool>);
+
+impl Interrupt {
+    /// Handles SIGINT and SIGTERM. A second signal exits immediately with code 130.
+    pub fn listen() -> std::io::Result<Interrupt> {
+        let interrupt = Interrupt::default();
+        for signal in [SIGINT, SIGTERM] {
+            // Handlers run in this order, so the first signal only sets the flag.
+            flag::register_conditional_shutdown(signal, 130, interrupt.0.clone())?;
+            flag::register(signal, interrupt.0.clone())?;
+        }
+        Ok(interrupt)
+    }
+
+    /// Handles SIGINT, SIGTERM and SIGHUP and never exits: for runs that must always clean up, such as mounts.
+    pub fn listen_without_exit() -> std::io::Result<Interrupt> {
+        let interrupt = Interrupt::default();
+        for signal in [SIGINT, SIGTERM, SIGHUP] {
+            flag::register(signal, interrupt.0.clone())?;
+        }
+        Ok(interrupt)
+    }
+
+    /// True once a signal has arrived.
+    #[inline]
+    pub fn is_set(&self) -> bool {
+        self.0.load(Ordering::Relaxed)
+    }
+
+    /// Fails once a signal has arrived.
+    pub fn check(&self) -> Result<()> {
+        ensure!(!self.is_set(), "interrupted; no report was written");
+        Ok(())
+    }
+
+    /// Sleeps, failing early if a signal arrives.
+    pub fn sleep(&self, time: Duration) -> Result<()> {
+        let started = Instant::now();
+        while let Some(left) = time.checked_sub(started.elapsed()).filter(|_| !self.is_set()) {
+            std::thread::sleep(left.min(Duration::from_millis(50)));
+        }
+        self.check()
+    }
+}

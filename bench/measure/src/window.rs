@@ -1,0 +1,169 @@
+//! A measurement window: the latencies, counts and clocks of one side of a comparison in one round.
+
+use crate::Stats;
+use crate::process::cpu_time;
+use crate::series::{Series, Slice};
+use hdrhistogram::Histogram;
+use std::time::{Duration, Instant};
+
+const LATENCY_NS_MAX: u64 = 60_000_000_000;
+
+/// An empty histogram of nanoseconds, up to 60 s, with three significant digits.
+pub fn latencies() -> Histogram<u64> {
+    Histogram::new_with_bounds(1, LATENCY_NS_MAX, 3).expect("valid bounds")
+}
+
+/// The measurements of one window. Creating one allocates, so do it before the clock starts.
+#[derive(Clone, Debug)]
+pub struct Window {
+    latency: Histogram<u64>,
+    series: Option<Series>,
+    resumed: Instant,
+    elapsed: Duration,
+    cpu: Duration,
+    /// Records transferred.
+    pub records: u64,
+    /// Payload bytes transferred.
+    pub bytes: u64,
+    /// Durable commits.
+    pub commits: u64,
+    /// Calls of `io_uring_enter` for those commits.
+    pub enters: u64,
+}
+
+impl Default for Window {
+    fn default() -> Window {
+        Window::new()
+    }
+}
+
+impl Window {
+    /// An empty window that also records a time series for charts.
+    pub fn new() -> Window {
+        Window { series: Some(Series::new(LATENCY_NS_MAX)), ..Window::without_series() }
+    }
+
+    /// An empty window whose memory does not grow with time.
+    pub fn without_series() -> Window {
+        let (latency, resumed, elapsed, cpu) = (latencies(), Instant::now(), Duration::ZERO, Duration::ZERO);
+        Window { latency, series: None, resumed, elapsed, cpu, records: 0, bytes: 0, commits: 0, enters: 0 }
+    }
+
+    /// An empty window on the same timeline, for another thread. Merge it back with [`Window::absorb`].
+    pub fn helper(&self) -> Window {
+        let empty = if self.series.is_some() { Window::new() } else { Window::without_series() };
+        Window { elapsed: self.elapsed, ..empty }
+    }
+
+    /// Runs `work` and adds its wall time and CPU time.
+    pub fn timed<E>(&mut self, work: impl FnOnce(&mut Window) -> Result<(), E>) -> Result<(), E> {
+        let (started, cpu) = (Instant::now(), cpu_time());
+        self.resumed = started;
+        let result = work(self);
+        self.elapsed += started.elapsed();
+        self.cpu += cpu_time().saturating_sub(cpu);
+        result
+    }
+
+    /// Records the latency and volume of an operation that has just ended. Returns the current time.
+    pub fn completed(&mut self, started: Instant, records: u64, bytes: u64) -> Instant {
+        let now = Instant::now();
+        self.took_until(now, now - started);
+        self.records += records;
+        self.bytes += bytes;
+        now
+    }
+
+    /// Records the latency of an operation that has just ended.
+    pub fn took(&mut self, latency: Duration) {
+        self.took_until(Instant::now(), latency);
+    }
+
+    /// Records the latency of an operation that ended at `end`.
+    pub fn took_until(&mut self, end: Instant, latency: Duration) {
+        let latency_ns = u64::try_from(latency.as_nanos()).unwrap_or(u64::MAX);
+        self.latency.saturating_record(latency_ns);
+        if let Some(series) = &mut self.series {
+            series.took(self.elapsed + end.saturating_duration_since(self.resumed), latency_ns);
+        }
+    }
+
+    /// Merges the counts of a concurrent thread, but not its clocks.
+    pub fn absorb(&mut self, other: &Window) {
+        self.latency.add(&other.latency).expect("all windows have the same bounds");
+        if let (Some(series), Some(other)) = (&mut self.series, &other.series) {
+            series.absorb(other);
+        }
+        self.records += other.records;
+        self.bytes += other.bytes;
+    }
+
+    /// Discards the CPU time, for a window during which the process did other work too.
+    pub fn without_cpu(self) -> Window {
+        Window { cpu: Duration::ZERO, ..self }
+    }
+
+    /// The latencies, in nanoseconds.
+    pub fn latency(&self) -> &Histogram<u64> {
+        &self.latency
+    }
+
+    /// A latency quantile, in microseconds.
+    pub fn quantile_us(&self, quantile: f64) -> f64 {
+        self.latency.value_at_quantile(quantile) as f64 / 1e3
+    }
+
+    /// The time series, in records rather than operations so that both sides compare.
+    pub fn slices(&self) -> Vec<Slice> {
+        let records_per_operation = self.records as f64 / self.latency.len().max(1) as f64;
+        let in_records = |slice: Slice| Slice { per_second: slice.per_second * records_per_operation, ..slice };
+        self.series.iter().flat_map(|series| series.slices(self.elapsed)).map(in_records).collect()
+    }
+
+    /// Wall time, never zero.
+    pub fn seconds(&self) -> f64 {
+        self.elapsed.as_secs_f64().max(1e-9)
+    }
+
+    /// CPU time of the whole process.
+    pub fn cpu_seconds(&self) -> f64 {
+        self.cpu.as_secs_f64()
+    }
+
+    /// The summary, counting each operation as one record.
+    pub fn stats(&self) -> Stats {
+        let operations = self.latency.len() as f64;
+        Stats {
+            records_per_second: operations / self.seconds(),
+            p50_us: self.quantile_us(0.5),
+            p99_us: self.quantile_us(0.99),
+            max_us: self.quantile_us(1.0),
+            cpu_us_per_record: self.cpu_seconds() * 1e6 / operations.max(1.0),
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_course_is_told_in_records() {
+        let mut window = Window::new();
+        window.took(Duration::from_micros(7));
+        window.took(Duration::from_micros(7));
+        (window.records, window.elapsed) = (20, Duration::from_millis(50));
+        let slices = window.slices();
+        assert_eq!((slices.len(), slices[0].per_second.round()), (1, 400.0));
+    }
+
+    #[test]
+    fn windows_of_threads_add_up() {
+        let (mut all, mut one) = (Window::new(), Window::new());
+        one.took(Duration::from_micros(100));
+        all.took(Duration::from_micros(300));
+        all.absorb(&one);
+        assert_eq!(all.latency().len(), 2);
+        assert!((all.stats().p50_us - 100.0).abs() < 1.0 && (all.stats().max_us - 300.0).abs() < 1.0);
+    }
+}

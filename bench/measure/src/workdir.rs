@@ -1,0 +1,85 @@
+//! The temporary directory of a run.
+
+use anyhow::{Context, Result, ensure};
+use rustix::fs::Advice;
+use std::fs::File;
+use std::path::Path;
+use tempfile::TempDir;
+
+/// `f_type` of tmpfs and ramfs, from `linux/magic.h`.
+const IN_MEMORY: [u64; 2] = [0x0102_1994, 0x8584_58f6];
+
+/// Creates a directory in `parent`, by default `target/`, that is removed on drop. A memory file system is rejected
+/// unless `allow_tmpfs` is true; `None` means that the tool has no `--allow-tmpfs` flag to suggest.
+pub fn create(parent: Option<&Path>, prefix: &str, allow_tmpfs: Option<bool>) -> Result<TempDir> {
+    let parent = parent.unwrap_or(Path::new("target"));
+    let failed = || format!("cannot create a directory in {}", parent.display());
+    let parent = std::fs::create_dir_all(parent).and_then(|()| parent.canonicalize()).with_context(failed)?;
+    ensure!(
+        allow_tmpfs == Some(true) || !is_in_memory(&parent).with_context(failed)?,
+        "{} is on tmpfs, where writes are not durable: use --dir to choose a directory on a disk{}",
+        parent.display(),
+        allow_tmpfs.map_or("", |_| ", or pass --allow-tmpfs")
+    );
+    TempDir::with_prefix_in(prefix, parent).with_context(failed)
+}
+
+fn is_in_memory(path: &Path) -> Result<bool> {
+    Ok(IN_MEMORY.contains(&(rustix::fs::statfs(path)?.f_type as u64)))
+}
+
+/// Flushes the file system that holds `path`.
+pub fn sync(path: &Path) -> Result<()> {
+    let synced = File::open(path).and_then(|file| Ok(rustix::fs::syncfs(file)?));
+    synced.with_context(|| format!("cannot sync the file system of {}", path.display()))
+}
+
+/// Evicts a file, or all files below a directory, from the page cache.
+pub fn drop_cached(path: &Path) -> Result<()> {
+    let failed = || format!("cannot evict {} from the page cache", path.display());
+    if path.is_dir() {
+        return std::fs::read_dir(path).with_context(failed)?.try_for_each(|entry| drop_cached(&entry?.path()));
+    }
+    rustix::fs::fadvise(File::open(path).with_context(failed)?, 0, None, Advice::DontNeed).with_context(failed)
+}
+
+/// Writes a report, creating its directory if necessary.
+pub fn write_report(file: &Path, text: &str) -> Result<()> {
+    let created = file.parent().map_or(Ok(()), std::fs::create_dir_all);
+    created.and_then(|()| std::fs::write(file, text)).with_context(|| format!("cannot write {}", file.display()))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_directory_in_memory_is_refused_unless_told() {
+        let memory = Path::new("/dev/shm");
+        if !memory.is_dir() || !is_in_memory(memory).expect("statfs") {
+            eprintln!("skipped: no tmpfs at /dev/shm");
+            return;
+        }
+        let error = create(Some(memory), "run-", Some(false)).expect_err("a refusal");
+        assert!(error.to_string().contains("is on tmpfs"), "{error}");
+        assert!(error.to_string().contains("--allow-tmpfs"));
+        create(Some(memory), "run-", Some(true)).expect("allowed").close().expect("removed");
+    }
+
+    #[test]
+    fn a_place_is_removed_with_all_that_is_in_it() {
+        let parent = tempfile::tempdir().expect("a directory");
+        for orderly in [true, false] {
+            let place = create(Some(parent.path()), "run-", Some(true)).expect("a place");
+            std::fs::create_dir(place.path().join("deep")).expect("a directory");
+            std::fs::write(place.path().join("deep/file"), "x").expect("a file");
+            drop_cached(place.path()).expect("advice");
+            if orderly {
+                place.close().expect("removed")
+            } else {
+                drop(place)
+            }
+            assert_eq!(std::fs::read_dir(parent.path()).expect("the parent").count(), 0);
+        }
+    }
+}
