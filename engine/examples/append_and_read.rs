@@ -10,7 +10,7 @@ fn main() -> Result<(), Box<dyn std::error::Error>> {
     for value in ["tide", "wrack", "shingle"] {
         batch.push(&Record { value: Some(value.as_bytes()), ..Record::default() })?;
     }
-    // `append` answers at once; the answer it gives comes when the batch is on stable storage.
+    // `append` returns immediately; `wait` blocks until the batch is durable.
     let receipt = log.append(batch.build()?)?.wait()?;
     println!("offsets {} to {} are durable", receipt.first, receipt.end);
 

@@ -1,4 +1,4 @@
-//! Embedding in a broker of plain threads: each producer blocks on its own appends, and the store commits them together.
+//! Embedding with plain threads: each producer blocks on its own appends, and the store group-commits them.
 use std::sync::Arc;
 use strandline::{Config, Offset, RangeNumber, Record, Store, Topic};
 
@@ -13,8 +13,8 @@ fn main() -> Result<(), Box<dyn std::error::Error>> {
                 for number in 0..25 {
                     let mut batch = log.batch();
                     let value = format!("order {number} of producer {producer}");
-                    batch.push(&Record { value: Some(value.as_bytes()), ..Record::default() }).expect("room");
-                    // Waits for room where the store has too much in hand, and then until the record is durable.
+                    batch.push(&Record { value: Some(value.as_bytes()), ..Record::default() }).expect("it fits");
+                    // Waits for queue capacity, then until the record is durable.
                     log.append_blocking(batch.build().expect("a record")).expect("an append");
                 }
             })
@@ -24,7 +24,7 @@ fn main() -> Result<(), Box<dyn std::error::Error>> {
     println!("{} records are durable", log.bounds().end);
     let read = log.read(Offset(0), 64 << 10).wait()?;
     println!("the first batch holds {} record(s)", read.batches[0].record_count());
-    Arc::into_inner(store).ok_or("somebody holds the store")?.close()?;
+    Arc::into_inner(store).ok_or("the store is still in use")?.close()?;
     std::fs::remove_dir_all(&directory)?;
     Ok(())
 }

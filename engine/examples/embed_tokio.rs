@@ -1,7 +1,7 @@
-//! Embedding in a tokio broker: a task for each client, whose appends and reads are futures, at the level that each producer asks for.
+//! Embedding in a tokio broker: one task per client, with the acknowledgement level chosen per request.
 //!
-//! A record comes as a byte for the level (0 accepted, 1 written, 2 durable), its length in two and its value; the answer is its offset in eight. The program is
-//! its own clients, and ends with them.
+//! A request is a level byte (0 accepted, 1 written, 2 durable), a 2-byte length and the value. The response is the
+//! 8-byte offset. The example runs its own clients and exits when they finish.
 use std::error::Error;
 use std::net::{Ipv4Addr, SocketAddr};
 use strandline::{Config, Level, Log, Offset, RangeNumber, Record, Store, Topic};
@@ -13,7 +13,7 @@ type Outcome<T> = Result<T, Box<dyn Error + Send + Sync>>;
 const CLIENTS: u64 = 8;
 const RECORDS: u64 = 50;
 
-/// Answers a client until it leaves. While it waits for the disk the others go on, and their records share a flush with its own.
+/// Serves one client until it disconnects. Concurrent clients share flushes.
 async fn serve(log: Log, mut client: TcpStream) -> Outcome<()> {
     let (requests, mut answers) = client.split();
     let (mut requests, mut last) = (BufReader::new(requests), None);
@@ -27,13 +27,13 @@ async fn serve(log: Log, mut client: TcpStream) -> Outcome<()> {
         requests.read_exact(&mut value).await?;
         let mut batch = log.batch();
         batch.push(&Record { value: Some(&value), ..Record::default() })?;
-        // Where the store has too much in hand this client hears of it: `Log::append_when_room` would wait.
+        // Fails if the store is overloaded; `Log::append_when_room` would wait instead.
         let receipt = log.append_with(batch.build()?, level)?.await?;
         answers.write_u64(receipt.first.0).await?;
         last = Some(receipt);
     }
     if let Some(last) = last {
-        log.until_durable(&last, true).await?; // Whatever was only accepted.
+        log.until_durable(&last, true).await?; // Flush appends acknowledged at a lower level.
     }
     Ok(())
 }
@@ -52,7 +52,7 @@ async fn produce(broker: SocketAddr, level: u8) -> Outcome<()> {
 async fn main() -> Outcome<()> {
     let directory = std::env::temp_dir().join(format!("strandline-tokio-{}", std::process::id()));
     let config = Config::new(&directory);
-    // What blocks has threads of its own: an open reads what a crash left, a close finishes what was asked for.
+    // Open (recovery) and close (draining requests) block, so keep them off the runtime's threads.
     let store = tokio::task::spawn_blocking(|| Store::open(config)).await??;
     let log = store.log(&Topic::new("clicks")?, RangeNumber::default())?;
 

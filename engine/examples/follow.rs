@@ -1,4 +1,4 @@
-//! Follows a log from a point in time on, while another thread appends to it.
+//! Tails a log from a timestamp while another thread appends to it.
 use std::time::{SystemTime, UNIX_EPOCH};
 use strandline::{Config, RangeNumber, ReadError, Record, Store, Time, Topic};
 

@@ -1,4 +1,4 @@
-//! Two replicas: the follower begins where the leader does by now, and copies its batches. Then they change places, and what was never copied goes.
+//! Replication and failover: a follower copies the leader and takes over; the old leader drops its unreplicated tail.
 use std::error::Error;
 use strandline::{Config, Log, LogOptions, Offset, RangeNumber, Record, Store, Topic};
 
@@ -11,12 +11,12 @@ fn append(log: &Log, value: &str) -> Outcome<()> {
     Ok(())
 }
 
-/// Copies what a follower does not have yet, batch for batch as it was appended.
+/// Copies the batches that the follower lacks, preserving batch boundaries.
 fn copy(leader: &Log, follower: &Log) -> Outcome<()> {
     let mut batches = leader.follower(follower.latest());
     while follower.latest() < leader.latest() {
         for batch in batches.next_blocking(64 << 10, None)?.batches {
-            let copied = batch.to_batch().ok_or("compaction took records of it away: copy first")?;
+            let copied = batch.to_batch().ok_or("the batch was compacted before it was replicated")?;
             follower.follow(batch.first(), copied)?.wait()?;
         }
     }
@@ -39,7 +39,7 @@ fn main() -> Outcome<()> {
     copy(&first, &second)?;
     println!("the follower has {} to {}", second.earliest(), second.latest());
 
-    // This one is on the leader alone when it is replaced: it takes no more, and nobody may count on it.
+    // This record is not replicated before the failover, so the fenced old leader must truncate it.
     append(&first, "stray")?;
     println!("the old leader ends at {}", first.fence(None).wait()?);
     let end = second.latest();

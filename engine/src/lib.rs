@@ -1,7 +1,14 @@
-//! Strandline: a segment store for broker authors, on io_uring.
+//! An embeddable segment store for message brokers, built on Linux io_uring.
 //!
-//! [`Store::open`] opens a directory, [`Store::log`] a log in it. [`Log::append`] answers when a batch is durable,
-//! [`Log::read`] gives whole verified batches back. No async runtime is needed, and every one works.
+//! A [`Store`] is a directory of append-only logs. Each [`Log`] is one *range* of a topic (a partition, in Kafka).
+//! [`Log::append`] acknowledges a batch once it is durable; [`Log::read`] returns whole, checksum-verified batches.
+//! Block on the results or await them on any async runtime. The store keeps retention and compaction
+//! [policies](Store::policies), and the `strandline-sweeper` crate enforces them. The *host* is the embedding
+//! application.
+//!
+//! # Compatibility
+//! Later releases keep the released public API working (`#[doc(hidden)]` items are internal) and open every store that
+//! an earlier release wrote.
 #![forbid(unsafe_code)]
 
 #[doc(hidden)]

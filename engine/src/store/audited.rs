@@ -13,83 +13,83 @@ use std::collections::BTreeMap;
 use std::fmt::Display;
 use strandline_disk::{DiskError, Errno, Verb};
 
-/// What was to be done.
+/// An administrative action recorded in the audit log. Each variant names its audit event.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Deed {
-    /// The records of a log below an offset are given up: `log_trimmed`.
+    /// `log_trimmed`: delete a log's records below an offset.
     LogTrimmed {
         /// The log.
         log: LogId,
-        /// The first offset that stays.
+        /// The first offset to keep.
         before: Offset,
     },
-    /// The wall clock is said to be right: `clock_confirmed`.
+    /// `clock_confirmed`: confirm that the wall clock is correct.
     ClockConfirmed,
-    /// An orphan is taken back: `orphan_restored`.
+    /// `orphan_restored`: restore an orphan from quarantine.
     OrphanRestored {
-        /// Under which uid it waited.
+        /// The uid of the quarantined orphan.
         uid: Uid,
     },
-    /// An orphan is removed before its time: `orphan_dropped`.
+    /// `orphan_dropped`: delete an orphan before its quarantine ends.
     OrphanDropped {
-        /// Under which uid it waited.
+        /// The uid of the quarantined orphan.
         uid: Uid,
     },
-    /// What verifies of a damaged segment takes its place: `segment_repaired`.
+    /// `segment_repaired`: rebuild a corrupt segment from its valid batches.
     SegmentRepaired {
-        /// Which.
+        /// The segment.
         segment: SegmentId,
-        /// Where its damaged file is kept, if it was damaged.
+        /// Where the original file is kept, if it was corrupt.
         aside: Option<String>,
     },
-    /// A snapshot is taken: `snapshot_taken`.
+    /// `snapshot_taken`: take a snapshot.
     SnapshotTaken {
-        /// Its name.
+        /// The snapshot name.
         name: String,
     },
-    /// A seal time that lies ahead of the clock is given another value: `seal_restamped`.
+    /// `seal_restamped`: correct a seal time that is in the future.
     SealRestamped {
-        /// Of which segment.
+        /// The segment.
         segment: SegmentId,
-        /// What it was and what it is, wall ms, where it was changed.
+        /// The old and new seal times in Unix milliseconds, if changed.
         sealed_at_ms: Option<(u64, u64)>,
     },
-    /// A retention pass is made beside those of the schedule: `store_swept`.
+    /// `store_swept`: run an unscheduled retention pass.
     StoreSwept {
-        /// How many segments went, and their logical bytes, where one was made.
+        /// Segments and logical bytes deleted, if the pass ran.
         expired: Option<(u64, u64)>,
     },
-    /// A pass of compaction is made beside those of the schedule: `store_compacted`.
+    /// `store_compacted`: run an unscheduled compaction pass.
     StoreCompacted {
-        /// How many logs were compacted, and the logical bytes that went, where one was made.
+        /// Logs compacted and logical bytes removed, if the pass ran.
         compacted: Option<(u64, u64)>,
     },
-    /// A store was made of a snapshot: `store_restored`, the first line of the new one.
+    /// `store_restored`: restore from a snapshot. This is the new store's first audit record.
     StoreRestored {
         /// The directory of the snapshot.
         from: String,
     },
-    /// The configuration is read again: `configuration_reloaded`.
+    /// `configuration_reloaded`: reload the configuration.
     ConfigurationReloaded {
-        /// What applies from then on, by the names of the knobs.
+        /// The settings now in effect, by name.
         settings: BTreeMap<String, String>,
     },
 }
 
-/// Something that was done, and whether the audit log says so.
+/// The result of an audited action.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Audited<T> {
-    /// What came of it.
+    /// The action's return value.
     pub done: T,
-    /// Why the audit log does not say so yet. It stands all the same, and the line is written with the next one.
+    /// Why the audit record is not yet written. The action took effect; its record is written with the next one.
     pub unaudited: Option<DiskError>,
 }
 
-/// Why something was not done, as the audit log has it.
+/// An error that can be recorded in the audit log.
 pub trait Refusal: From<VerbError> + Display {
-    /// Its short name, which does not change.
+    /// The stable error code.
     fn code(&self) -> &str;
-    /// Whether it may have been done all the same.
+    /// Whether the action may have taken effect despite the error.
     fn is_unknown(&self) -> bool;
 }
 
@@ -124,11 +124,10 @@ impl Refusal for SnapshotError {
 }
 
 impl Store {
-    /// Does what `actor` wants, and has the audit log say what came of it: `deed` tells it of what was done, if anything was. Nothing is done when there is
-    /// no room to say so.
+    /// Runs `act` on behalf of `actor` and audits the outcome. `deed` describes the action, given its result if any.
     ///
     /// # Errors
-    /// What `act` answered, or that the store is too busy or closed for it.
+    /// The error from `act`. If the store is overloaded or closed, fails without running `act`.
     pub fn audited<T, E: Refusal>(
         &self,
         actor: &str,

@@ -13,25 +13,26 @@ use crate::shard::verb::{Restamped, Verb, Verdict};
 use strandline_disk::Now;
 
 impl Store {
-    /// Reads both clocks of the host, as the shards do.
+    /// Reads the wall and boot clocks that the store uses.
     #[must_use]
     pub fn now(&self) -> Now {
         self.config().host_clock().now()
     }
 
-    /// What is known of the clock since the store was opened.
+    /// The state used to detect wall clock jumps since the store was opened.
     #[must_use]
     pub fn clock(&self) -> &StoreClock {
         &self.siblings().clock
     }
 
-    /// An operator says that the wall clock is right: segments roll by age again. A sweeper is told by a verb of its own, which calls this.
+    /// Confirms that the wall clock is correct, which resumes age-based segment rolling. If a sweeper is running,
+    /// confirm through the sweeper, which calls this.
     pub fn confirm_time(&self) {
         self.clock().confirm(self.now());
     }
 
-    /// Keeps a wall time (ms) that was believed, durably: the next open compares its clock with it. In a store that an older release can still
-    /// open nothing is kept, for that one could not read it.
+    /// Persists a trusted wall time (Unix milliseconds) for the next open to check the clock against. Does nothing
+    /// until the store's upgrade is finalized, because older releases cannot read the value.
     ///
     /// # Errors
     /// [`VerbError::Manifest`], [`VerbError::Overloaded`], [`VerbError::Closed`], [`VerbError::ShardGone`].
@@ -43,12 +44,12 @@ impl Store {
         ask(queue, queue.room()?, |answer, admitted| Command::SureTime { wall_ms, answer, admitted }).wait()
     }
 
-    /// Gives a sealed segment whose seal time lies over 10 minutes ahead of the clock the present time instead, durably, so that one bad hour
-    /// of a clock does not pin it. `actor` is who wants it, for the audit log, which says also what was refused.
+    /// Durably resets a seal time that is over 10 minutes in the future to now, so that a past clock error does not
+    /// block expiry. The attempt is audited under `actor`, even if rejected.
     ///
     /// # Errors
-    /// [`VerbError::NoSuchLog`], [`VerbError::NoSuchSegment`], [`VerbError::NotSealed`], [`VerbError::SealTimeNotAhead`],
-    /// [`VerbError::ClockHeld`], [`VerbError::NotFinalized`], or what the manifest answered: then the old time stands, or the new one.
+    /// [`VerbError::NoSuchLog`], [`VerbError::NoSuchSegment`], [`VerbError::NotSealed`], [`VerbError::ClockHeld`],
+    /// [`VerbError::SealTimeNotAhead`], [`VerbError::NotFinalized`]. After a manifest error, either time may apply.
     pub fn restamp_seal(&self, segment: &SegmentId, actor: &str) -> Result<Restamped, VerbError> {
         let deed = |done: Option<&Restamped>| Deed::SealRestamped {
             segment: segment.clone(),
@@ -60,7 +61,7 @@ impl Store {
 
     fn restamped(&self, segment: &SegmentId) -> Verdict<Restamped> {
         if !self.is_at(DEFINITION_LEVEL) {
-            return Err(VerbError::NotFinalized { log: segment.log.clone(), what: "another seal time" });
+            return Err(VerbError::NotFinalized { log: segment.log.clone(), what: "a corrected seal time" });
         }
         self.log_of(segment)?.ask(|answer| Verb::RestampSeal { seq: segment.seq, answer }).wait()
     }

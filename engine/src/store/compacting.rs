@@ -16,8 +16,7 @@ use crate::shard::verb::{LogInfo, Verb, Verdict};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
-/// A log that is being compacted. Whatever was learnt of it holds as long as it is not truncated: after that, and in another log of the same
-/// name, nothing more is done with this.
+/// A handle for compacting one log. Truncating or recreating the log invalidates it.
 #[derive(Debug)]
 pub struct Compacting<'a> {
     store: &'a Store,
@@ -26,13 +25,13 @@ pub struct Compacting<'a> {
 }
 
 impl Store {
-    /// Begins to compact a log. Gives also everything about it, as it stood then.
+    /// Starts compacting a log. Also returns the log's current state.
     ///
     /// # Errors
     /// [`VerbError::NoSuchLog`]; [`VerbError::NotFinalized`] while an older release can still open the store.
     pub fn compacting(&self, log: &LogId) -> Result<(Compacting<'_>, LogInfo), VerbError> {
         if !self.is_at(FIELD_LEVEL) {
-            return Err(VerbError::NotFinalized { log: log.clone(), what: "what compaction leaves of it" });
+            return Err(VerbError::NotFinalized { log: log.clone(), what: "compacted segments" });
         }
         let found = self.find(&log.topic, log.range)?.ok_or_else(|| VerbError::NoSuchLog { log: log.clone() })?;
         let info: LogInfo = found.ask(|answer| Verb::Stats { answer }).wait()?;
@@ -42,19 +41,19 @@ impl Store {
 }
 
 impl Compacting<'_> {
-    /// Only records below `end` decide what goes. Without it those up to the log's end do, and a pin anywhere below that ends all of it: a log that is
-    /// pinned may be truncated to there ([`Log::pin`]).
+    /// Declares that only records below `end` (by default the log's end) determine what is removed. A [`Log::pin`]
+    /// below that offset stops the compaction, because the log may be truncated back to the pin.
     #[must_use]
     pub fn up_to(mut self, end: Offset) -> Self {
         self.basis.to = end;
         self
     }
 
-    /// Shows the batches of adjacent sealed segments from `from` on to a sieve, at the rate of compaction, for as long as it is told to go on.
-    /// Nothing is written. `None` when it was stopped, or when the segments are not there any more, are held, or were cut.
+    /// Feeds the batches of adjacent sealed segments to `sieve`, starting at `from`, while `goes_on` returns true.
+    /// Read-only and rate-limited. Returns `None` if cancelled, or if the segments were deleted, pinned or truncated.
     ///
     /// # Errors
-    /// [`VerbError::Damaged`] where one of them does not verify, or what the disk answered.
+    /// [`VerbError::Damaged`] if a segment is corrupt, or a disk error.
     pub fn sift_while(
         &self,
         segments: &[Seq],
@@ -69,15 +68,15 @@ impl Compacting<'_> {
         }
     }
 
-    /// Writes what a sieve keeps of adjacent sealed segments into one file, which takes their place: it is the first of them, one generation
-    /// further, and counts as sealed when the last of them was. Records keep their offsets, readers notice nothing.
+    /// Replaces up to 64 adjacent sealed segments with one that holds the records `sieve` keeps. The result is the next
+    /// generation of the first segment, with the seal time of the last. Offsets and readers are unaffected.
     ///
-    /// At most 64 segments at once. Where a host keeps the list of segments it is asked to list the first one once more, before anything is written.
-    /// Those that become part of it are then shown to `lets_go`, right before the one takes their place: where it says no, nothing changes. When nothing
-    /// did, the host is asked to list them once more.
+    /// With a [`Host`](crate::Host), the first segment is re-registered before anything is written. Just before the
+    /// swap, `lets_go` receives the other merged segments and can return false to abort. If the swap does not happen,
+    /// they are re-registered too.
     ///
     /// # Errors
-    /// As [`Compacting::sift_while`]; [`VerbError::Host`] when the host refuses. The segments are as they were.
+    /// As [`Compacting::sift_while`], or [`VerbError::Host`] if registration is rejected. The segments are unchanged.
     pub fn rewrite_while(
         &self,
         segments: &[Seq],
@@ -106,18 +105,18 @@ impl Compacting<'_> {
         if !matches!(swapped, Ok(Rewritten::Done { .. })) {
             for segment in &merged {
                 if let Err(error) = self.register(segment, &goes_on) {
-                    tracing::warn!(%segment, %error, "the host may have struck out a segment that is still there");
+                    tracing::warn!(%segment, %error, "cannot re-register segment; the application may no longer list it");
                 }
             }
         }
         swapped
     }
 
-    /// Keeps how far the log was compacted, durably: [`LogInfo::cleaned`] says it from then on, after a restart too. It is kept no further than it can
-    /// still be true: what is not sealed is not clean, nor is what stands behind a truncation that came meanwhile.
+    /// Persists the compaction checkpoint reported by [`LogInfo::cleaned`]. It is clamped to the sealed segments and to
+    /// any truncation since compaction began.
     ///
     /// # Errors
-    /// What the manifest answered.
+    /// [`VerbError::Manifest`].
     pub fn keep_cleaned(&self, cleaned: Cleaned) -> Result<(), VerbError> {
         self.log.ask(|answer| Verb::KeepCleaned { cleaned, answer }).wait()
     }

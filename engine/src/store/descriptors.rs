@@ -38,9 +38,7 @@ pub(super) fn decide(config: &CheckedConfig) -> Result<Decided, OpenError> {
     let limit = open_files();
     let share = share(limit, config.descriptors_max, config.shards)?;
     let warning = config.descriptors_max.filter(|wanted| share < *wanted).map(|wanted| {
-        format!(
-            "The store holds {share} descriptors and not descriptors_max = {wanted}: raise the limit on open files."
-        )
+        format!("Using {share} file descriptors instead of descriptors_max = {wanted}: raise the limit on open files.")
     });
     Ok(Decided { config: config.with_descriptors(share), limit, warning })
 }

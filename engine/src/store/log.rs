@@ -18,21 +18,21 @@ use crate::shard::command::{
 };
 use std::sync::Arc;
 
-/// A read that was asked for. Its payloads are verified on the thread that takes the answer.
+/// A pending read. Payload checksums are verified on the thread that takes the result.
 pub type Reading = Unfinished<RawAnswer, ReadAnswer>;
 
-/// A search by time that was asked for.
+/// A pending offset lookup by time.
 pub type Seeking = Unfinished<SeekAnswer, Result<Offset, ReadError>>;
 
-/// An append that was handed over.
+/// A pending append.
 pub type Appending = Pending<Result<Receipt, AppendError>>;
 
-/// What to read, beside where.
+/// Options for [`Log::read_with`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct ReadOptions {
-    /// About how many payload bytes; one whole batch is given at least, and at most `read_bytes_max`.
+    /// Approximate payload bytes to return, capped at `read_bytes_max`. The first batch is always returned whole.
     pub bytes: usize,
-    /// Also what is written and not durable yet. A power failure may take it back.
+    /// Include batches that are written but not yet durable. A power failure may lose them.
     pub past_durable: bool,
 }
 
@@ -85,20 +85,20 @@ impl Log {
         Log::new(id, opened, config, queue, KeyRule::new(KeyRules::new(None, false)))
     }
 
-    /// Which log it is.
+    /// The log's topic and range.
     #[must_use]
     pub fn id(&self) -> &LogId {
         &self.id
     }
 
-    /// A batch to fill. Its buffer is one that was used before, where there is one.
+    /// Starts a batch, reusing a pooled buffer if one is available.
     #[must_use]
     pub fn batch(&self) -> BatchBuilder {
         BatchBuilder::with_buffer(self.limits, self.queue.payload())
     }
 
-    /// Appends a batch: all its records, or none. The answer comes when the batch is durable. Where the topic is compacted each record needs a
-    /// key ([`AppendError::Keyless`]).
+    /// Appends a batch atomically and acknowledges it once it is durable. On a compacted topic every record needs a key
+    /// ([`AppendError::Keyless`]).
     ///
     /// ```
     /// # use strandline::{Config, RangeNumber, Record, Store, Topic};
@@ -114,14 +114,14 @@ impl Log {
     /// ```
     ///
     /// # Errors
-    /// [`Overloaded`], at once and with the batch, when `outstanding_max` or `outstanding_bytes_max` is reached. Every other refusal
-    /// is the answer itself.
+    /// Returns the batch in [`Overloaded`] immediately if `outstanding_max` or `outstanding_bytes_max` is reached. All
+    /// other errors arrive through the [`Appending`].
     pub fn append(&self, batch: Batch) -> Result<Appending, Overloaded> {
         self.append_with(batch, Level::Durable)
     }
 
-    /// As [`Log::append`], answered when the batch has reached `level`. What is only accepted or written becomes durable within
-    /// `flush_interval` or after `flush_bytes`; [`Log::until_durable`] waits for it.
+    /// Like [`Log::append`], but acknowledges at `level`. Accepted or written batches become durable within
+    /// `flush_interval` or after `flush_bytes`; [`Log::until_durable`] waits for that.
     ///
     /// # Errors
     /// As [`Log::append`].
@@ -129,18 +129,18 @@ impl Log {
         self.hand_over(batch, level, Place::Next)
     }
 
-    /// How often this log has refused appends since the store was opened, or gone on after its disk was full, for [`Log::append_in_order`].
+    /// The token for [`Log::append_in_order`]: a count of rejections and full-disk recoveries since the store opened.
     #[must_use]
     pub fn refusals(&self) -> u64 {
         self.shared.refusals()
     }
 
-    /// As [`Log::append_with`], for a producer with several appends on their way that must not overtake each other. A large one may find no room, and a
-    /// small one behind it some; this one is refused then. `refusals` is what [`Log::refusals`] was when none of the producer's appends was on its way: all
-    /// until the next such moment carry the same.
+    /// Like [`Log::append_with`], but fails if the log has rejected an append since `refusals` was read, so that
+    /// pipelined appends cannot be reordered (a small batch may fit on a disk where a large one did not). Read
+    /// [`Log::refusals`] when the producer has no append in flight, and use that value until it next has none.
     ///
-    /// It also keeps an append that has failed from being stored twice. What [`AppendError::Failed`] was said of may be in the log when that goes on: take
-    /// `refusals`, look for it up to [`Log::latest`], and where it is not, append it again with them.
+    /// This also allows retries without duplicates. A batch that got [`AppendError::Failed`] may be in the log once it
+    /// recovers: read `refusals`, search up to [`Log::latest`], and resend with that value only if the batch is absent.
     ///
     /// ```
     /// # use strandline::{Config, Level, RangeNumber, Record, Store, Topic};
@@ -155,7 +155,7 @@ impl Log {
     ///     batch.push(&Record { value: Some(value), ..Record::default() })?;
     ///     answers.push(log.append_in_order(batch.build()?, Level::Durable, refusals)?);
     /// }
-    /// // Where one is refused, all behind it are: they are appended again in their order.
+    /// // If one append is rejected, so are all later ones. Resend them in order.
     /// for answer in answers {
     ///     answer.wait()?;
     /// }
@@ -163,13 +163,13 @@ impl Log {
     /// ```
     ///
     /// # Errors
-    /// As [`Log::append`]; [`AppendError::Overtaking`] is the answer when the log has refused an append since.
+    /// As [`Log::append`]. Resolves to [`AppendError::Overtaking`] if `refusals` is stale.
     pub fn append_in_order(&self, batch: Batch, level: Level, refusals: u64) -> Result<Appending, Overloaded> {
         self.hand_over(batch, level, Place::Behind(refusals))
     }
 
-    /// Appends a batch that another replica has given its offsets: it must start exactly at `expected`, the end of this log. Taken by a
-    /// fenced log too, up to where it may be repaired, and without keys by a compacted one: what the leader took is not refused here.
+    /// Appends a replicated batch at exactly `expected`, which must be the end of this log. A fenced log accepts it up
+    /// to the fence's repair limit, and a compacted topic accepts it even without keys.
     ///
     /// ```
     /// # use strandline::{Config, RangeNumber, Record, Store, Topic};
@@ -191,7 +191,7 @@ impl Log {
     /// ```
     ///
     /// # Errors
-    /// As [`Log::append`]; [`AppendError::OutOfSync`] is the answer when the log ends elsewhere.
+    /// As [`Log::append`]. Resolves to [`AppendError::OutOfSync`] if the log does not end at `expected`.
     pub fn follow(&self, expected: Offset, batch: Batch) -> Result<Appending, Overloaded> {
         self.hand_over(batch, Level::Durable, Place::At(expected))
     }
@@ -226,7 +226,7 @@ impl Log {
         pending
     }
 
-    /// Appends a batch, waiting for room first where the store has too much in hand.
+    /// Appends a batch durably, waiting for queue capacity if the store is overloaded.
     ///
     /// # Errors
     /// [`AppendError`].
@@ -242,7 +242,7 @@ impl Log {
         }
     }
 
-    /// As [`Log::append_when_room`], for a thread that may block.
+    /// The blocking form of [`Log::append_when_room`].
     ///
     /// # Errors
     /// [`AppendError`].
@@ -257,8 +257,8 @@ impl Log {
         }
     }
 
-    /// Waits until an append that was answered earlier is durable. With `now` it is flushed at once, else when `flush_interval` or
-    /// `flush_bytes` says so.
+    /// Resolves when an acknowledged append is durable. `now` forces a flush instead of waiting for `flush_interval` or
+    /// `flush_bytes`.
     pub fn until_durable(&self, receipt: &Receipt, now: bool) -> Pending<Result<(), AppendError>> {
         let (answer, pending) = pair();
         if receipt.level == Level::Durable {
@@ -278,9 +278,9 @@ impl Log {
         pending
     }
 
-    /// Reads whole batches from `offset` on: at least one where there is one, and then as many as `bytes` hold. Never past what
-    /// is durable; at the end the answer is empty. Whoever takes the answer verifies the payloads, and holds memory of the store until he
-    /// has dropped the last of the batches: what is to be kept for long is copied with [`crate::StoredBatch::detached`].
+    /// Reads whole durable batches starting at `offset`: as many as fit in `bytes`, but at least one. The result is
+    /// empty at the end of the log. Checksums are verified on the thread that takes the result. The batches share a
+    /// store buffer until all are dropped; use [`crate::StoredBatch::detached`] to keep one for long.
     ///
     /// ```
     /// # use strandline::{Config, RangeNumber, Record, Store, Topic};
@@ -306,7 +306,7 @@ impl Log {
         self.read_with(offset, ReadOptions { bytes, past_durable: false })
     }
 
-    /// As [`Log::read`], with options. What was appended last is answered at once, without the disk and without another thread.
+    /// Like [`Log::read`], with options. Tail cache hits complete immediately on the calling thread.
     pub fn read_with(&self, offset: Offset, options: ReadOptions) -> Reading {
         let ReadOptions { bytes, past_durable } = options;
         let bytes = bytes.clamp(1, self.read_bytes_max);
@@ -327,9 +327,9 @@ impl Log {
         Unfinished::new(pending, verified)
     }
 
-    /// The first offset of this time or later: of the first batch that the store took at it or after it, or of the first record whose
-    /// client timestamp is as large. Where there is none, the durable end. Of a foreign batch, whose records are not read, it is the
-    /// first offset. The answer is an error where something is damaged that may hold it.
+    /// Finds the first batch (by store time) or record (by client timestamp) at or after `time` and returns its offset,
+    /// or the durable end if there is none. A match in a foreign batch returns the batch's first offset. Fails if
+    /// corrupt data could contain the match.
     pub fn offset_at(&self, time: Time) -> Seeking {
         let (answer, pending) = pair();
         let log = self.number;
@@ -352,7 +352,7 @@ impl Log {
         }
     }
 
-    /// Follows the log from `from` on.
+    /// Creates a reader that starts at `from` and waits for new records.
     #[must_use]
     pub fn follower(&self, from: Offset) -> Follower {
         Follower::new(self.clone(), from)
@@ -362,19 +362,19 @@ impl Log {
         &self.shared
     }
 
-    /// The earliest offset that can be read. Asks nobody.
+    /// The earliest readable offset. Does not block.
     #[must_use]
     pub fn earliest(&self) -> Offset {
         self.bounds().start
     }
 
-    /// One past the last offset that can be read. Asks nobody.
+    /// One past the last readable offset. Does not block.
     #[must_use]
     pub fn latest(&self) -> Offset {
         self.bounds().end
     }
 
-    /// How far the log has come. Asks nobody.
+    /// The log's current start and end offsets. Does not block.
     #[must_use]
     pub fn bounds(&self) -> Bounds {
         self.shared.bounds()

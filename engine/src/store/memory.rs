@@ -10,20 +10,20 @@ use std::fmt;
 /// What a log takes beside the index of its segment, in bytes: `tests/allocations.rs` counts it.
 const LOG_BYTES: u64 = 9 << 10;
 
-/// The most memory that a store takes by its configuration, in bytes, whatever is asked of it. What was read belongs to the reader: each read is `read_bytes_max` at
-/// most, or one batch.
+/// Upper bounds on a store's memory use under any load, in bytes. Excludes read results held by callers, each of which
+/// is at most `read_bytes_max` or one batch.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct MemoryBounds {
-    /// The arenas of all threads, through which everything goes that is written or read.
+    /// The I/O buffer arenas of all threads.
     pub arenas: u64,
-    /// Payloads that wait or are in work.
+    /// Queued and in-flight payloads.
     pub waiting: u64,
-    /// What was appended last, for readers at the end, and buffers that are kept for use again.
+    /// Tail caches and pooled buffers.
     pub caches: u64,
-    /// What is known of logs, with the indexes of their open segments: for `logs_max` of them that all fill theirs with the smallest records. Logs that were opened with
-    /// larger segments than `segment_bytes` take more.
+    /// Log metadata and open segment indexes, assuming `logs_max` logs full of minimum-size records. Logs opened with
+    /// segments larger than `segment_bytes` use more.
     pub logs: u64,
-    /// The manifest, which is read whole at the open.
+    /// The manifest, which is read in full on open.
     pub manifest: u64,
 }
 
@@ -43,7 +43,7 @@ impl MemoryBounds {
         }
     }
 
-    /// All of it.
+    /// The sum of all bounds.
     #[must_use]
     pub fn total(&self) -> u64 {
         self.arenas + self.waiting + self.caches + self.logs + self.manifest
@@ -55,7 +55,7 @@ impl fmt::Display for MemoryBounds {
         let MemoryBounds { arenas, waiting, caches, logs, manifest } = self;
         write!(
             f,
-            "at most {} bytes of memory: {arenas} for arenas, {waiting} for what waits, {caches} for caches, {logs} for what is known of logs, {manifest} for the manifest",
+            "at most {} bytes of memory: {arenas} for arenas, {waiting} for queued payloads, {caches} for caches, {logs} for log metadata, {manifest} for the manifest",
             self.total()
         )
     }

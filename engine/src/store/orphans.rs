@@ -29,59 +29,59 @@ const PARTS_LET_GO: usize = 4;
 /// How often somebody who waits for a removal looks whether he should go on.
 const GOES_ON_LOOK: Duration = Duration::from_millis(20);
 
-/// An entry below the root.
+/// An entry in the store's root directory.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct RootEntry {
-    /// Its name, which may be any bytes.
+    /// The file name, which need not be UTF-8.
     pub name: OsString,
-    /// What it is. Links are not followed.
+    /// The file type. Symlinks are not followed.
     pub kind: EntryKind,
-    /// Its ctime, wall ms; 0 is unknown.
+    /// The ctime in Unix milliseconds, or 0 if unknown.
     pub ctime_ms: u64,
 }
 
-/// What the manifest lists: a segment that is not here may be an orphan.
+/// The segments in the manifest. A segment directory that is not listed may be an orphan.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct ListedSegments {
-    /// Which store it is.
+    /// The store's identity.
     pub store: StoreId,
-    /// The manifest was whole when it was read: with a damaged copy nothing should be swept.
+    /// Whether both manifest copies were intact when loaded. Do not remove orphans otherwise.
     pub whole: bool,
-    /// Its segments, and the uid of the file of each.
+    /// Each segment and the uid of its file.
     pub segments: Vec<(SegmentId, Uid)>,
-    /// Segments that were given up and still stand in their places.
+    /// Segments being deleted whose directories still exist.
     pub leaving: Vec<SegmentId>,
-    /// Segments that are being made, and stand in their places already.
+    /// Segments being created whose directories already exist.
     pub making: Vec<SegmentId>,
 }
 
-/// An orphan that waits in the trash.
+/// An orphan quarantined in `trash/`.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct WaitingOrphan {
-    /// The uid under which it waits, and by which it is taken back.
+    /// The uid to pass to [`Store::restore_orphan`].
     pub uid: Uid,
-    /// The name that it had.
+    /// The original directory name.
     pub name: String,
-    /// The lengths of its files, in bytes. `None` when it cannot be read.
+    /// The total size of its files, or `None` if unreadable.
     pub bytes: Option<u64>,
-    /// Since when, wall ms: 0 is unknown.
+    /// When quarantine began, in Unix milliseconds, or 0 if unknown.
     pub since_ms: u64,
-    /// Until when at least, wall ms.
+    /// The earliest deletion time, in Unix milliseconds.
     pub until_ms: u64,
 }
 
 impl Store {
-    /// What lies below the root. Read on this thread: no shard waits for it.
+    /// Lists the root directory on the calling thread, without blocking any shard.
     ///
     /// # Errors
-    /// What the file system answered.
+    /// Any file system error.
     pub fn survey_root(&self) -> Result<Vec<RootEntry>, DiskError> {
         let entry = |(name, Stat { kind, ctime_ms, .. })| RootEntry { name, kind, ctime_ms };
         Ok(self.look().entries()?.into_iter().map(entry).collect())
     }
 
-    /// What the files of a directory below the root say of themselves: at most 16 first blocks are read, on this thread. `None` when it is
-    /// gone. Links are not followed, and no other mount is entered: either is [`Evidence::Unread`].
+    /// Identifies a directory under the root from up to 16 file headers, read on the calling thread. Returns `None` if
+    /// it does not exist. Symlinks and mount points are not followed and yield [`Evidence::Unread`].
     #[must_use]
     pub fn evidence_in(&self, name: &OsStr) -> Option<Evidence> {
         let look = self.look();
@@ -93,8 +93,7 @@ impl Store {
         }
     }
 
-    /// Every segment that the manifest lists. It is asked page by page, so that no shard is kept from its work for long; what is made
-    /// meanwhile may be missing.
+    /// Lists the manifest's segments, in pages so as not to stall a shard. Segments created meanwhile may be missing.
     ///
     /// # Errors
     /// [`OrphanError::Verb`].
@@ -115,19 +114,18 @@ impl Store {
         }
     }
 
-    /// Gives a directory up that belongs to no segment, and is what was `seen`: the store looks once more, records it durably, and moves
-    /// it to `trash/UID`, where it waits until `hold_until_ms` (wall) at least. One that is gone is no error.
+    /// Quarantines a directory that belongs to no segment. Checks that it still matches `seen`, records it durably and
+    /// moves it to `trash/UID` until at least `hold_until_ms` (Unix time). A missing directory is not an error.
     ///
     /// # Errors
-    /// [`OrphanError`]: the directory stays.
+    /// [`OrphanError`]. The directory is left in place.
     pub fn give_up_directory(&self, name: &str, seen: Sighted, hold_until_ms: u64) -> Result<GivenUp, OrphanError> {
         let directories = vec![(name.to_owned(), seen)];
         let each = self.ask_orphan(|answer| OrphanAsked::GiveUp { directories, hold_until_ms, answer })?;
         each.into_iter().next().unwrap_or(Err(VerbError::Closed.into()))
     }
 
-    /// Gives several directories up, as [`Store::give_up_directory`] does, some of them at a time: they share commits of the manifest and syncs.
-    /// Answers in their order.
+    /// The batch form of [`Store::give_up_directory`], sharing manifest commits and syncs. Results are in input order.
     pub fn give_up_directories(
         &self,
         directories: impl IntoIterator<Item = (String, Sighted)>,
@@ -155,11 +153,11 @@ impl Store {
         answers
     }
 
-    /// Gives up a segment that the manifest lists and the host does not know. It must be the oldest of its log, and what was seen of it; an
-    /// active one is fenced and sealed first. It waits in the trash as [`Store::give_up_directory`] says. One that is gone is no error.
+    /// Like [`Store::give_up_directory`], for a segment that the manifest lists but the application does not. It must
+    /// be the oldest in its log and match `uid`. An active segment is fenced and sealed first.
     ///
     /// # Errors
-    /// [`OrphanError`]: the segment stays.
+    /// [`OrphanError`]. The segment is left in place.
     pub fn give_up_segment(&self, segment: &SegmentId, uid: Uid, hold_until_ms: u64) -> Result<GivenUp, OrphanError> {
         let Some(log) = self.find(&segment.log.topic, segment.log.range)? else { return Ok(GivenUp::Absent) };
         let ask = || {
@@ -177,7 +175,7 @@ impl Store {
         }
     }
 
-    /// What waits in the trash.
+    /// Lists the quarantined orphans.
     ///
     /// # Errors
     /// [`OrphanError::Verb`].
@@ -187,8 +185,8 @@ impl Store {
         Ok(held.into_iter().map(|record| waiting(&look, record)).collect())
     }
 
-    /// Takes an orphan back to where it was, durably, and gives its name. It is a directory that nobody knows again: a sweep that is not
-    /// told better gives it up once more.
+    /// Durably moves a quarantined orphan back and returns its directory name. It is still an orphan, so a later sweep
+    /// may quarantine it again.
     ///
     /// # Errors
     /// [`OrphanError::NotHeld`], [`OrphanError::Taken`], [`OrphanError::Verb`].
@@ -196,8 +194,8 @@ impl Store {
         self.ask_orphan(|answer| OrphanAsked::Restore { uid, answer })
     }
 
-    /// Removes for good what waits in the trash and whose hold is over at `now_ms` (wall). Nothing else does: a clock that cannot be
-    /// believed, or a full disk, ends no hold. The bytes go as those of any file do, at the rate that removal may have; this waits for it.
+    /// Permanently deletes orphans whose quarantine has ended by `now_ms` (Unix time), and waits for the rate-limited
+    /// removal. Nothing else ends a quarantine, not even a full disk or a clock jump.
     ///
     /// # Errors
     /// [`OrphanError::Verb`].
@@ -206,9 +204,9 @@ impl Store {
         ended.map(|()| let_go)
     }
 
-    /// Removes those of them that `may_go`, as [`Store::remove_held_orphans`] does, some at a time, for as long as it is told to go on. What
-    /// was begun with by then is removed all the same: nobody waits for it, and it is not in the answer. That says what became of the others, and
-    /// which error ([`OrphanError::Verb`]) ended it early, if one did.
+    /// Like [`Store::remove_held_orphans`], for the orphans that `may_go` accepts, while `goes_on` returns true.
+    /// Deletions in progress at cancellation finish in the background and are not reported. Returns the results so far,
+    /// and the [`OrphanError::Verb`] that stopped the work, if any.
     pub fn remove_held_orphans_while(
         &self,
         now_ms: u64,
@@ -267,13 +265,13 @@ impl Store {
         ended
     }
 
-    /// Asks the host how these segments stand with it. `None` without a host.
+    /// Calls [`Host::lookup`] for these segments. Returns `None` if no host is configured.
     #[must_use]
     pub fn ask_host(&self, segments: &[SegmentId]) -> Option<Pending<HostStandings>> {
         self.ask_of_host(|host, answer| host.lookup(segments, answer))
     }
 
-    /// Has the host forget these segments, which have expired. `None` without a host.
+    /// Calls [`Host::forget`] for these expired segments. Returns `None` if no host is configured.
     #[must_use]
     pub fn have_host_forget(&self, segments: &[SegmentId]) -> Option<Pending<HostForgotten>> {
         self.ask_of_host(|host, answer| host.forget(segments, answer))

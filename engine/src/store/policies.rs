@@ -10,8 +10,8 @@ use crate::shard::command::{Command, Refused};
 use crate::shard::policies::{Changed, PolicyAnswer, PolicyAsked, PolicyChange, policy_of};
 use std::sync::Arc;
 
-/// Where the policies of a store are changed and read, the one set of checks behind every surface. Each change names its actor for the
-/// audit log, which refusals reach too: a user, or `cli@` and a host.
+/// Reads, validates and changes a store's policies. Every change, accepted or rejected, is audited under its `actor`: a
+/// user name, or `cli@HOSTNAME`.
 #[derive(Clone, Copy, Debug)]
 pub struct PolicyDesk<'a> {
     store: &'a Store,
@@ -26,7 +26,7 @@ impl Store {
 }
 
 impl PolicyDesk<'_> {
-    /// Defines a policy, durably. One of that name is replaced whole, for all topics that are bound to it.
+    /// Durably defines a policy. An existing policy of that name is fully replaced, for all topics bound to it.
     ///
     /// ```
     /// # use strandline::{Config, RangeNumber, Record, Store, Topic};
@@ -50,7 +50,7 @@ impl PolicyDesk<'_> {
         self.change(PolicyChange::Define { name: name.to_owned(), fields: fields.into() }, actor).wait()
     }
 
-    /// Whether these fields would be taken as they are now. Nothing is changed, nor said in the audit log.
+    /// Validates policy fields without changing or auditing anything.
     ///
     /// # Errors
     /// [`PolicyError::Field`].
@@ -59,15 +59,16 @@ impl PolicyDesk<'_> {
         policy_of(self.store.config(), &now, fields).map(drop)
     }
 
-    /// Deletes a policy, durably. With `forced` also one to which topics are bound: they hold their data then.
+    /// Durably deletes a policy. `forced` allows this while topics are bound to it; their data then stops expiring.
     ///
     /// # Errors
-    /// [`PolicyError::NoSuchPolicy`], [`PolicyError::InUse`], [`PolicyError::BindingsUnavailable`], [`PolicyError::Manifest`].
+    /// [`PolicyError::NoSuchPolicy`], [`PolicyError::InUse`], [`PolicyError::BindingsUnavailable`],
+    /// [`PolicyError::Manifest`].
     pub fn delete(&self, name: &str, forced: bool, actor: &str) -> PolicyAnswer {
         self.change(PolicyChange::Delete { name: name.to_owned(), forced }, actor).wait()
     }
 
-    /// Binds a topic to a policy, durably, instead of the one that it was bound to. The binding goes with the topic's last range.
+    /// Durably binds a topic to a policy, replacing any previous binding. Deleting the topic's last range unbinds it.
     ///
     /// # Errors
     /// [`PolicyError::NoSuchPolicy`], [`PolicyError::NoSuchTopic`], [`PolicyError::NotFinalized`],
@@ -76,7 +77,7 @@ impl PolicyDesk<'_> {
         self.change(PolicyChange::Bind { topic: topic.clone(), name: name.to_owned() }, actor).wait()
     }
 
-    /// Binds a topic to no policy, durably: the global values apply to it. One that is bound to none is no error.
+    /// Durably removes a topic's binding, if any, so that the global values apply.
     ///
     /// # Errors
     /// [`PolicyError::HostKeepsBindings`], [`PolicyError::BindingsUnavailable`], [`PolicyError::Manifest`].
@@ -84,7 +85,7 @@ impl PolicyDesk<'_> {
         self.change(PolicyChange::Unbind { topic: topic.clone() }, actor).wait()
     }
 
-    /// Sets what applies where a policy does not say, durably, and all of it: a field that is left out is as the configuration has it.
+    /// Durably replaces all global values, which policies inherit. Omitted fields fall back to the configuration.
     ///
     /// # Errors
     /// [`PolicyError::Field`], [`PolicyError::NotFinalized`], [`PolicyError::Manifest`].
@@ -92,8 +93,7 @@ impl PolicyDesk<'_> {
         self.change(PolicyChange::SetGlobal { fields: fields.into() }, actor).wait()
     }
 
-    /// Finishes an upgrade, durably and for good: no older release opens the store any more. A store that this release made is
-    /// at its levels already.
+    /// Irreversibly finalizes an upgrade: older releases can no longer open the store. New stores start finalized.
     ///
     /// # Errors
     /// [`PolicyError::Manifest`].
@@ -101,7 +101,7 @@ impl PolicyDesk<'_> {
         self.change(PolicyChange::Finalize { gate }, actor).wait()
     }
 
-    /// Any change, without waiting for it: changes are made in the order in which they were asked for.
+    /// Submits a change without waiting. Changes apply in submission order.
     pub fn change(&self, change: PolicyChange, actor: &str) -> Pending<PolicyAnswer> {
         let (answer, pending) = pair::<Result<Changed, PolicyError>>();
         let (queue, actor) = (self.store.manifest_queue(), actor.to_owned());
@@ -115,24 +115,23 @@ impl PolicyDesk<'_> {
         pending
     }
 
-    /// What is said of a topic: its policy, whether anything defines that, and the fields as they stand there. A topic that does not
-    /// exist is bound to nothing.
+    /// Returns a topic's binding, whether that policy is defined, and its fields. An unknown topic is unbound.
     ///
     /// # Errors
-    /// [`PolicyError::BindingsUnavailable`], where the host keeps the bindings.
+    /// [`PolicyError::BindingsUnavailable`], if the application manages bindings.
     pub fn get(&self, topic: &Topic) -> Result<TopicPolicy, PolicyError> {
         Ok(self.list()?.get(topic))
     }
 
-    /// How often policies, bindings or global values changed since the store was opened. Whoever has seen a number reads everything that
-    /// it counts. It costs next to nothing, asks nobody, and knows nothing of bindings that a host keeps.
+    /// A cheap, non-blocking count of changes to policies, bindings and global values since the store opened. Later
+    /// reads reflect every counted change. Bindings managed by the application are not counted.
     #[must_use]
     pub fn changes(&self) -> u64 {
         self.store.published_policies().map(PublishedPolicies::changes).unwrap_or_default()
     }
 
-    /// All policies and bindings as they were durable at one moment: a pass reads them once and decides everything by that. Where the
-    /// host keeps the bindings it is asked, and waited for.
+    /// Returns a consistent snapshot of all durable policies and bindings. Blocks on the application, if it manages the
+    /// bindings.
     ///
     /// # Errors
     /// [`PolicyError::BindingsUnavailable`].

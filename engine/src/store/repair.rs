@@ -8,12 +8,13 @@ use crate::policy::FIELD_LEVEL;
 use crate::shard::verb::{Repaired, Verb, Verdict};
 
 impl Store {
-    /// Looks through a segment. Where something of it does not verify, what does takes its place: every record keeps its offset, those
-    /// that could not be read are passed over from then on, and the damaged file stays as it is under `aside/`, from where the store never removes it. A
-    /// segment that is whole is left alone, and the one that takes appends is sealed first where it is not. `actor` is who wants it, for the audit log.
+    /// Verifies a segment and, if it is corrupt, rebuilds it from its valid batches, sealing it first if it is active.
+    /// Records keep their offsets and reads skip the lost ones. The original file is kept under `aside/`, where the
+    /// store never deletes it. Audited under `actor`.
     ///
     /// # Errors
-    /// [`VerbError::NoSuchLog`], [`VerbError::NoSuchSegment`], [`VerbError::NotFinalized`], [`VerbError::Latched`], [`VerbError::Host`], or what the disk or the manifest answered. The segment is as it was, or repaired.
+    /// [`VerbError::NoSuchLog`], [`VerbError::NoSuchSegment`], [`VerbError::NotFinalized`], [`VerbError::Latched`],
+    /// [`VerbError::Host`], or a disk or manifest error. The segment is either unchanged or fully repaired.
     pub fn repair_segment(&self, segment: &SegmentId, actor: &str) -> Result<Audited<Repaired>, VerbError> {
         let aside = |done: Option<&Repaired>| done.and_then(|repaired| repaired.aside.clone());
         let deed = |done: Option<&Repaired>| Deed::SegmentRepaired { segment: segment.clone(), aside: aside(done) };
@@ -22,7 +23,7 @@ impl Store {
 
     fn repaired(&self, segment: &SegmentId) -> Verdict<Repaired> {
         if !self.is_at(FIELD_LEVEL) {
-            return Err(VerbError::NotFinalized { log: segment.log.clone(), what: "what a repair leaves of it" });
+            return Err(VerbError::NotFinalized { log: segment.log.clone(), what: "repaired segments" });
         }
         let (log, seq) = (self.log_of(segment)?, segment.seq);
         let ask = || log.ask(|answer| Verb::Repair { seq, answer }).wait();

@@ -14,16 +14,16 @@ use crate::shard::command::Command;
 use crate::shard::verb::{Rot, Scrubbed, Verb};
 
 impl Store {
-    /// Has a sealed segment read again from the disk, at the rate of `scrub_bytes_per_second`, and tells what does not verify. No append and
-    /// no verb waits for it, and nothing is written. `None` when the segment was removed or changed meanwhile.
+    /// Rereads a sealed segment at `scrub_bytes_per_second` and reports corruption. Writes nothing and blocks no other
+    /// operation. Returns `None` if the segment was deleted or changed meanwhile.
     ///
     /// # Errors
-    /// [`VerbError::NoSuchLog`], [`VerbError::NoSuchSegment`], [`VerbError::NotSealed`], or what the disk answered.
+    /// [`VerbError::NoSuchLog`], [`VerbError::NoSuchSegment`], [`VerbError::NotSealed`], or a disk error.
     pub fn scrub(&self, segment: &SegmentId) -> Result<Option<Scrubbed>, VerbError> {
         self.scrub_while(segment, || true)
     }
 
-    /// As [`Store::scrub`], for as long as it is told to go on: else `None`.
+    /// Like [`Store::scrub`], but returns `None` as soon as `goes_on` returns false.
     ///
     /// # Errors
     /// As [`Store::scrub`].
@@ -49,14 +49,14 @@ impl Store {
         self.log_of(segment)?.ask(|answer| Verb::Target { seq: segment.seq, answer }).wait()
     }
 
-    /// How far the last round of scrubbing has come; none where there was none.
+    /// The progress of the latest scrub round, if any.
     #[must_use]
     pub fn scrub_cursor(&self) -> Option<ScrubCursor> {
         self.siblings().scrub.cursor()
     }
 
-    /// Keeps how far a round has come, durably: it goes on from there after a restart. In a store that an older release can still open nothing
-    /// is kept on the disk, for that one could not read it.
+    /// Persists scrub progress so that the round resumes after a restart. Kept only in memory until the store's upgrade
+    /// is finalized, because older releases cannot read it.
     ///
     /// # Errors
     /// [`VerbError::Manifest`], [`VerbError::Overloaded`], [`VerbError::Closed`], [`VerbError::ShardGone`].

@@ -22,33 +22,33 @@ const AT_ONCE: usize = 16;
 /// A log, what came of sealing its head, and of linking all that is closed then.
 type LinkedLog = (LogId, Verdict<Sealed>, Verdict<Linked>);
 
-/// A snapshot that was taken.
+/// The result of [`Store::snapshot`].
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Snapshot {
-    /// Its directory, below the root.
+    /// The snapshot directory, relative to the store root.
     pub path: String,
-    /// How many logs are in it.
+    /// The number of logs included.
     pub logs: u64,
-    /// How many segments.
+    /// The number of segments included.
     pub segments: u64,
-    /// Their bytes without header blocks, preallocation or padding.
+    /// Total segment bytes, excluding header blocks, preallocation and padding.
     pub logical_bytes: u64,
-    /// Logs that are not in it, and why.
+    /// Omitted logs, with the reason.
     pub left_out: Vec<(LogId, VerbError)>,
-    /// Logs of which it has only what lies before an offset, although there was more, that offset, and why.
+    /// Partly included logs, with the offset at which the copy ends and the reason.
     pub cut_short: Vec<(LogId, Offset, VerbError)>,
 }
 
 impl Store {
-    /// Takes a snapshot of all logs, named `name`: the head of each is sealed, and the files of its segments get a second name below `snapshots/NAME`. That takes
-    /// no room but for a manifest, until the store gives them up. Each log is cut at a moment of its own. A snapshot is never changed, and removed only by an
-    /// operator. `actor` is who wants it, for the audit log.
+    /// Snapshots all logs by sealing their active segments and hard-linking the files under `snapshots/NAME`. Only a
+    /// manifest takes extra space until the store deletes the originals. Each log is captured at its own point in time.
+    /// The store never changes or deletes a snapshot. Audited under `actor`.
     ///
-    /// A log that cannot be linked is left out, and named. One that has failed, or in which a segment has no footer or cannot be read, is in it up to
-    /// there, and is named too.
+    /// A log that cannot be linked is listed in [`Snapshot::left_out`]. One that has failed, or has a segment that is
+    /// unreadable or lacks a footer, is included up to that point and listed in [`Snapshot::cut_short`].
     ///
     /// # Errors
-    /// [`SnapshotError`]: there is no snapshot of this name then, or only a part of one, without its marker.
+    /// [`SnapshotError`]. A partial snapshot may remain, without its marker file.
     pub fn snapshot(&self, name: &str, actor: &str) -> Result<Audited<Snapshot>, SnapshotError> {
         self.audited(actor, || self.taken(name), |_| Deed::SnapshotTaken { name: name.to_owned() })
     }

@@ -24,7 +24,7 @@ use std::sync::atomic::Ordering;
 use strandline_disk::Capabilities;
 use strandline_disk::host::{Backend, Look, RootLock, check_file_size, memory_limit};
 
-/// An open store. Dropping it closes it; [`Store::close`] says how that went.
+/// An open store. Dropping it closes it; call [`Store::close`] to see any error.
 #[derive(Debug)]
 pub struct Store {
     config: CheckedConfig,
@@ -39,14 +39,14 @@ pub struct Store {
     memory_limit: Option<u64>,
 }
 
-/// What a store has done since it was opened.
+/// Gauges, and counters since the store was opened.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Counters {
-    /// Commits: writes of batches or marks, each of one log.
+    /// Commits. Each is one write of batches or durability marks to one log.
     pub commits: u64,
-    /// Flushes beside durable writes: barriers and syncs of single files.
+    /// Barriers and single-file syncs, excluding durable writes.
     pub flushes: u64,
-    /// Barriers among them: one for all logs that had been written.
+    /// Flushes that were barriers, which cover all written logs at once.
     pub barriers: u64,
     /// Records acknowledged.
     pub records: u64,
@@ -54,47 +54,47 @@ pub struct Counters {
     pub bytes: u64,
     /// Segments rolled.
     pub rolls: u64,
-    /// Rolls that had to wait for their successor.
+    /// Rolls that waited for the next segment to be prepared.
     pub rolls_waited: u64,
     /// Reads that went to the disk.
     pub reads: u64,
-    /// Batches that had been accepted and could not be written.
+    /// Batches that were accepted but could not be written.
     pub lost: u64,
-    /// Descriptors that the shards hold now.
+    /// File descriptors currently held by the shards.
     pub descriptors: u64,
-    /// Descriptors that they may hold.
+    /// The shards' file descriptor budget.
     pub descriptors_max: u64,
-    /// Heads of logs that were let go of to stay within that.
+    /// Active segment files closed to stay within that budget.
     pub heads_let_go: u64,
-    /// Times that the host had no descriptor left for a shard that was within it.
+    /// Times the OS ran out of descriptors while a shard was within its budget.
     pub descriptors_refused: u64,
-    /// Files of segments that were given up and wait to become others'.
+    /// Files of deleted segments recycled into the spare pool.
     pub spared: u64,
-    /// Files that were made ahead to become segments'.
+    /// Spare files created in advance.
     pub made: u64,
-    /// Spare files that became a segment's.
+    /// Spare files reused as segments.
     pub reused: u64,
-    /// Files that wait now.
+    /// Files currently in the spare pool.
     pub spare_files: u64,
-    /// Their bytes.
+    /// Bytes currently in the spare pool.
     pub spare_bytes: u64,
-    /// What became of files that were given up and that the pool did not take.
+    /// Removal counters for files that were not recycled.
     pub removal: Removed,
-    /// What was read again of sealed segments.
+    /// Scrub counters.
     pub scrub: ScrubCounters,
-    /// System calls by which the shards' threads handed operations on and waited for them.
+    /// System calls made by shard threads to submit and wait for I/O.
     pub enters: u64,
-    /// Operations given to the rings, or to the threads that serve in their place.
+    /// Operations submitted to the I/O backend.
     pub submitted: u64,
-    /// Threads (shards, and the one that removes files) that plain system calls serve in place of a ring: 0 where all have one.
+    /// Shard and removal threads that use the POSIX backend instead of io_uring.
     pub without_ring: u64,
-    /// Shards whose thread has ended although the store is open, as after a ring that was taken away: their logs answer that the shard is gone
-    /// until the store is opened again.
+    /// Shards whose thread has exited, for example after losing access to io_uring. Their logs return `ShardGone` until
+    /// the store is reopened.
     pub shards_gone: u64,
 }
 
 impl Store {
-    /// Opens the store at `config.root`; makes it when the directory is absent or empty. Blocks until every log is recovered.
+    /// Opens the store at `config.root`, creating it if the directory is missing or empty. Blocks during recovery.
     ///
     /// ```
     /// use strandline::{Config, Store};
@@ -103,14 +103,14 @@ impl Store {
     /// # let path = directory.path().join("store");
     /// let store = Store::open(Config { segment_bytes: 16 << 20, spare_files_min: 0, ..Config::new(path) })?;
     /// for damage in &store.report().damaged {
-    ///     eprintln!("{damage}"); // Its log goes on without it.
+    ///     eprintln!("{damage}"); // The rest of the log stays available.
     /// }
     /// store.close()?;
     /// # Ok::<(), Box<dyn std::error::Error>>(())
     /// ```
     ///
     /// # Errors
-    /// [`OpenError`]. Damage in a segment is no error: [`Store::report`] names it.
+    /// [`OpenError`]. Corrupt segments do not fail the open; [`Store::report`] lists them.
     pub fn open(config: Config) -> Result<Store, OpenError> {
         let config = config.check()?;
         let (what, bytes) = fit::largest_file(&config);
@@ -125,25 +125,25 @@ impl Store {
         capabilities.warnings.extend(less_memory);
         (report.open_files_limit, report.descriptors_max) = (limit, config.descriptors_max);
         report.warnings.extend(warning);
-        tracing::info!("the store takes {}", MemoryBounds::of(&config));
+        tracing::info!("store uses {}", MemoryBounds::of(&config));
         let policies = shards.iter().find_map(|shard| shard.policies.clone());
         let (key_rules, removing) = (KeyRules::new(policies, config.host.is_some()), Some(removing));
         Ok(Store { config, shards, capabilities, report, siblings, removing, lock, key_rules, memory_limit })
     }
 
-    /// The most memory that this store takes, whatever is asked of it.
+    /// Upper bounds on this store's memory use.
     #[must_use]
     pub fn memory_bounds(&self) -> MemoryBounds {
         MemoryBounds::of(&self.config)
     }
 
-    /// How much memory work beside the store may take at once, such as a sweeper's, where the control group has a limit: an eighth of it.
+    /// The memory budget for auxiliary work such as a sweeper: one eighth of the cgroup limit, if there is one.
     #[must_use]
     pub fn memory_beside(&self) -> Option<u64> {
         self.memory_limit.map(|limit| limit / 8)
     }
 
-    /// Opens a log; makes it, durably, when it does not exist.
+    /// Opens a log, creating it durably if it does not exist.
     ///
     /// # Errors
     /// [`LogError`].
@@ -151,7 +151,7 @@ impl Store {
         self.log_with(topic, range, LogOptions::default())
     }
 
-    /// As [`Store::log`], with options of its own.
+    /// Like [`Store::log`], with per-log options.
     ///
     /// # Errors
     /// [`LogError`].
@@ -211,38 +211,37 @@ impl Store {
         &self.shards[shard_of(log, self.shards.len())].queue
     }
 
-    /// What the host, the file system, the drive and the ring were found to allow.
+    /// The detected capabilities of the kernel, file system, drive and I/O backend.
     #[must_use]
     pub fn capabilities(&self) -> &Capabilities {
         &self.capabilities
     }
 
-    /// Age in milliseconds at which the configuration has segments rolled; `None` is off.
+    /// The configured segment roll age in milliseconds, or `None` if disabled.
     #[must_use]
     pub fn segment_max_age_ms(&self) -> Option<u64> {
         self.config.segment_max_age.map(|age| age.as_millis().try_into().unwrap_or(u64::MAX))
     }
 
-    /// What opening found.
+    /// The recovery report from opening the store.
     #[must_use]
     pub fn report(&self) -> &OpenReport {
         &self.report
     }
 
-    /// How short of room the disk is, as the last look found it: while segments are made and while there is little room it is looked
-    /// at about once a second.
+    /// The latest disk space pressure, sampled about once a second while segments are being created or space is low.
     #[must_use]
     pub fn pressure(&self) -> Pressure {
         self.siblings.removal.gauge.read()
     }
 
-    /// How long commits took since the store was opened. What came between two looks is their difference: [`CommitTimes::since`].
+    /// Commit latencies since the store was opened. Use [`CommitTimes::since`] for an interval.
     #[must_use]
     pub fn commit_times(&self) -> CommitTimes {
         self.siblings.removal.latencies.seen()
     }
 
-    /// What was done so far.
+    /// The current counters, summed over all shards.
     #[must_use]
     pub fn counters(&self) -> Counters {
         let mut sum = Counters::default();
@@ -279,7 +278,8 @@ impl Store {
         sum
     }
 
-    /// Whether this process is a child of the one that opened the store. Nobody answers here, and dropping the store does nothing.
+    /// Whether this process is a fork of the one that opened the store. If so, no request is served and drop is a
+    /// no-op.
     #[must_use]
     pub fn is_forked(&self) -> bool {
         self.lock.is_forked()
@@ -296,10 +296,10 @@ impl Store {
         summed_up(serve::stop(&mut self.shards))
     }
 
-    /// Finishes everything that was asked for, marks what is durable, and stops.
+    /// Completes all submitted operations, records each log's durable end and stops the store's threads.
     ///
     /// # Errors
-    /// [`CloseError`]. Everything that was acknowledged is safe all the same.
+    /// [`CloseError`]. Data acknowledged as durable is safe regardless.
     pub fn close(mut self) -> Result<(), CloseError> {
         self.stop()
     }
@@ -330,7 +330,7 @@ impl Drop for Store {
         if let Err(error) = self.stop()
             && !self.is_forked()
         {
-            tracing::warn!(%error, "the store was dropped and did not close cleanly");
+            tracing::warn!(%error, "dropped store did not close cleanly");
         }
     }
 }

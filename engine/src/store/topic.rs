@@ -11,14 +11,14 @@ use crate::shard::verb::LogInfo;
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-/// All that a store holds: the logs of each topic, in the order of their ranges.
+/// The logs of each topic, ordered by range.
 pub type Inventory = BTreeMap<Topic, Vec<LogInfo>>;
 
 impl Store {
-    /// Makes the ranges `0..ranges` of a topic, durably, where they do not exist, and opens them.
+    /// Opens ranges `0..ranges` of a topic, durably creating any that are missing.
     ///
     /// # Errors
-    /// [`LogError`]; what was made before it stays, and the same call goes on from there.
+    /// [`LogError`]. Ranges already created remain, so the call can be retried.
     pub fn create_topic(&self, topic: &Topic, ranges: u32) -> Result<Vec<Log>, LogError> {
         if ranges.checked_sub(1).is_some_and(|last| RangeNumber::new(last).is_none()) {
             return Err(LogError::TooManyRanges { ranges });
@@ -27,7 +27,7 @@ impl Store {
         numbers.map(|number| self.log(topic, number?)).collect()
     }
 
-    /// Everything that the store holds, as its shards know it: nothing is read from the disk.
+    /// Lists all logs and their segments from memory, without disk I/O.
     ///
     /// # Errors
     /// [`VerbError`].
@@ -62,7 +62,7 @@ impl Store {
         Ok(self.inventory()?.into_iter().map(|(topic, logs)| (topic, ranges(logs))).collect())
     }
 
-    /// Deletes a range of a topic with all its records, durably; whoever holds it is told. One that does not exist is no error.
+    /// Durably deletes a log and its records, if it exists. Open handles to it then return errors.
     ///
     /// # Errors
     /// [`VerbError`].
@@ -73,16 +73,16 @@ impl Store {
         }
     }
 
-    /// Deletes a topic with all its ranges. One that does not exist is no error.
+    /// Deletes all ranges of a topic, if it exists.
     ///
     /// # Errors
-    /// [`VerbError`]; what was deleted before it stays so, and the same call goes on from there.
+    /// [`VerbError`]. Ranges already deleted stay deleted, so the call can be retried.
     pub fn delete_topic(&self, topic: &Topic) -> Result<(), VerbError> {
         let ranges = self.topics()?.remove(topic).unwrap_or_default();
         ranges.into_iter().try_for_each(|range| self.delete_log(topic, range))
     }
 
-    /// Deletes a segment, which must be the oldest of its log, durably. One that does not exist is no error.
+    /// Durably deletes a segment, if it exists. It must be the oldest in its log.
     ///
     /// # Errors
     /// [`VerbError`].
@@ -93,10 +93,10 @@ impl Store {
         }
     }
 
-    /// Removes a directory below the root that reads as that of a segment, and is that of none that the store knows.
+    /// Deletes a directory under the root that is named like a segment but belongs to no known segment.
     ///
     /// # Errors
-    /// [`VerbError::Known`], [`VerbError::Foreign`], or what the disk answered.
+    /// [`VerbError::Known`], [`VerbError::Foreign`], or a disk error.
     pub fn delete_directory(&self, name: &str) -> Result<(), VerbError> {
         let queue = self.manifest_queue();
         let admitted = queue.room()?;
@@ -105,7 +105,7 @@ impl Store {
         pending.wait()
     }
 
-    /// Which of these logs are fenced; a log that does not exist is not.
+    /// Returns whether each log is fenced (false if it does not exist).
     ///
     /// # Errors
     /// [`VerbError`].
@@ -113,7 +113,7 @@ impl Store {
         self.each(logs, |log| log.fence.is_some())
     }
 
-    /// Which of these logs have failed and take no appends; a log that does not exist has not.
+    /// Returns whether each log has failed and rejects appends (false if it does not exist).
     ///
     /// # Errors
     /// [`VerbError`].
@@ -121,7 +121,7 @@ impl Store {
         self.each(logs, |log| log.failed.is_some())
     }
 
-    /// How many bytes a segment's batches have, as far as is known without opening anything; `None` when there is no such segment.
+    /// The size of a segment's batches according to in-memory metadata, or `None` if it does not exist.
     ///
     /// # Errors
     /// [`VerbError`].
@@ -138,9 +138,9 @@ impl Store {
         Ok(logs.iter().map(|id| find(id).is_some_and(&is)).collect())
     }
 
-    /// Has the segments of a log rolled at this age, from 60 s on, until the store is closed; `None` is off. A sweep sets what the topic's
-    /// policy says. Nothing durable changes, and it waits for nothing else that was asked of the log. The answer is an error when there
-    /// is no such log ([`VerbError::NoSuchLog`]) or the age is too short ([`VerbError::SegmentMaxAgeTooShort`]).
+    /// Sets a log's segment roll age (at least 60 s; `None` disables it) until the store closes. Each sweep resets it
+    /// from the topic's policy. Does not wait for other operations on the log. Fails with [`VerbError::NoSuchLog`] or
+    /// [`VerbError::SegmentMaxAgeTooShort`].
     pub fn set_segment_max_age(&self, log: &LogId, age: Option<Duration>) -> Asked<()> {
         let (answer, pending) = pair();
         let queue = self.queue_of(log);
@@ -151,7 +151,7 @@ impl Store {
         pending
     }
 
-    /// A log that exists already; none is made.
+    /// Opens a log only if it already exists.
     ///
     /// # Errors
     /// [`VerbError`].

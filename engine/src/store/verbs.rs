@@ -7,39 +7,39 @@ use crate::pending::{Answer, Pending, pair};
 use crate::shard::command::Command;
 use crate::shard::verb::{LogInfo, Sealed, Truncated, Verb, Verdict, Verified};
 
-/// A verb that was asked for.
+/// A pending administrative operation.
 pub type Asked<T> = Pending<Verdict<T>>;
 
 impl Log {
-    /// Fences the log, durably: it takes no appends, though [`Log::follow`] may repair it up to `until` (its end, when none is given).
-    /// What waits is refused. The answer says how far repairs are taken.
+    /// Durably fences the log, rejecting queued and future appends. [`Log::follow`] may still repair it up to `until`
+    /// (by default its end). Returns that repair limit.
     pub fn fence(&self, until: Option<Offset>) -> Asked<Offset> {
         self.ask(|answer| Verb::Fence { until, answer })
     }
 
-    /// Ends a fence, durably.
+    /// Durably removes the fence.
     pub fn unfence(&self) -> Asked<()> {
         self.ask(|answer| Verb::Unfence { answer })
     }
 
-    /// Flushes and seals the active segment, for good. The next append begins another one. Sealed already, it says how that ended.
+    /// Flushes and seals the active segment; the next append starts a new one. If already sealed, reports that seal.
     pub fn seal(&self) -> Asked<Sealed> {
         self.ask(|answer| Verb::Seal { at: None, answer })
     }
 
-    /// Drops what is at or past `end`, fences the log there, and seals what is left. The answer says how much was dropped.
+    /// Truncates the log at `end`, fences it there and seals it. Reports how much was dropped.
     pub fn seal_at(&self, end: Offset) -> Asked<Sealed> {
         self.ask(|answer| Verb::Seal { at: Some(end), answer })
     }
 
-    /// Drops everything at or past `end`, for good: the new end and a raised epoch are durable before anything goes or this answers.
-    /// A batch that holds `end` goes whole, so the log may end before it. Appends are refused meanwhile.
+    /// Permanently drops all records at or after `end`. The new end and a higher epoch are made durable first. A batch
+    /// containing `end` is dropped whole, so the log may end earlier. Appends are rejected during truncation.
     pub fn truncate_to(&self, end: Offset) -> Asked<Truncated> {
         self.ask(|answer| Verb::Truncate { end, answer })
     }
 
-    /// Gives up everything before `start`, durably: it cannot be read any more. Whole segments of it are removed in the background,
-    /// those apart that a pin holds. The answer says where the log starts.
+    /// Durably advances the log's start offset to `start` and returns the new start. Earlier records become unreadable.
+    /// Segments entirely below it are deleted in the background unless pinned.
     ///
     /// ```
     /// # use strandline::{Config, RangeNumber, Record, Store, Topic};
@@ -63,33 +63,33 @@ impl Log {
         self.ask(|answer| Verb::Trim { start, answer })
     }
 
-    /// Gives up the oldest segment, durably. One that is gone already is no error.
+    /// Durably deletes segment `seq`, if it exists. It must be the oldest.
     pub fn delete_segment(&self, seq: Seq) -> Asked<()> {
         self.ask(|answer| Verb::DeleteSegment { seq, end: None, answer })
     }
 
-    /// The same for one that was chosen as it ended at `end`. Compaction may have made it one with younger ones since: then it stays.
+    /// Like [`Log::delete_segment`], but keeps the segment if compaction has since extended it beyond `end`.
     pub fn expire_segment(&self, seq: Seq, end: Offset) -> Asked<()> {
         self.ask(|answer| Verb::DeleteSegment { seq, end: Some(end), answer })
     }
 
-    /// Flushes, and then tells everything about the log and its segments.
+    /// Flushes, then returns the state of the log and its segments.
     pub fn stats(&self) -> Asked<LogInfo> {
         self.ask(|answer| Verb::Stats { answer })
     }
 
-    /// Reads every batch of the log, or of one segment, and tells what does not verify. Appends wait until it has ended.
+    /// Verifies every batch of the log, or of one segment, and reports corruption. Appends wait until it finishes.
     pub fn verify(&self, seq: Option<Seq>) -> Asked<Verified> {
         self.ask(|answer| Verb::Verify { seq, answer })
     }
 
-    /// Builds the index of a sealed segment from its data, and writes it again.
+    /// Rebuilds and rewrites a sealed segment's index from its data.
     pub fn rebuild_index(&self, seq: Seq) -> Asked<()> {
         self.ask(|answer| Verb::RebuildIndex { seq, answer })
     }
 
-    /// Holds records from `from` on back from being removed until the pin is dropped. They may be trimmed meanwhile, and are then not
-    /// read any more, but their bytes stay.
+    /// Protects records at or after `from` from deletion until the pin is dropped. An explicit [`Log::trim`] still
+    /// makes them unreadable, but their files are kept.
     ///
     /// ```
     /// # use strandline::{Config, RangeNumber, Record, Store, Topic};
@@ -105,13 +105,13 @@ impl Log {
     /// use strandline::Offset;
     ///
     /// let pin = log.pin(Offset(1))?;
-    /// // What is copied elsewhere meanwhile is not removed.
+    /// // Hold this while copying the records elsewhere.
     /// drop(pin);
     /// # Ok::<(), Box<dyn std::error::Error>>(())
     /// ```
     ///
     /// # Errors
-    /// [`VerbError::PinTooLarge`] when that is more than `pin_bytes_max`, [`VerbError::OutOfRange`], or what [`Log::stats`] answers.
+    /// [`VerbError::PinTooLarge`] above `pin_bytes_max`, [`VerbError::OutOfRange`], or an error from [`Log::stats`].
     pub fn pin(&self, from: Offset) -> Result<Pin, VerbError> {
         // Held first and looked at then: what a trim takes away in between is seen to be gone.
         let pin = Pin { number: self.shared.pins.hold(from), log: self.clone() };
@@ -144,7 +144,7 @@ impl Log {
     }
 }
 
-/// Records that are held back from being removed, while it lives.
+/// A guard from [`Log::pin`] that protects records from deletion until dropped.
 #[derive(Debug)]
 #[must_use = "nothing is held any more when it is dropped"]
 pub struct Pin {
