@@ -1,8 +1,6 @@
 //! What is damaged is replaced by what verifies of it, and kept.
 
-mod common;
-
-use common::Place;
+use crate::common::Place;
 use std::os::unix::fs::FileExt;
 use std::path::PathBuf;
 
@@ -66,8 +64,8 @@ fn the_newest_segment_is_repaired_as_well_and_its_log_goes_on() {
         done.err
     );
     let store = place.open();
-    let log = common::log(&store, "clicks");
-    common::fill(&log, 1);
+    let log = crate::common::log(&store, "clicks");
+    crate::common::fill(&log, 1);
     assert_eq!(log.latest().0, 30);
     let read = log.read(strandline::Offset(10), 1).wait().expect("passed over");
     assert_eq!(read.batches[0].first().0, 11);

@@ -1,20 +1,11 @@
 //! What the routes answer and what they refuse, over real connections to a real store.
 
-#[path = "../../../engine/disk/tests/real/child.rs"]
-#[allow(dead_code, reason = "the disk's own tests use all of it")]
-mod child;
-mod office;
-#[path = "../../../engine/disk/tests/real/seccomp.rs"]
-#[allow(dead_code, reason = "the disk's own tests use all of it")]
-mod seccomp;
-#[path = "../../../engine/disk/tests/real/skipped.rs"]
-mod skipped;
-
-use office::{Answer, Open, ask, get, log_of};
+use crate::server::{Answer, Open, ask, get, log_of};
 use std::time::{Duration, Instant};
 use strandline::Record;
 use strandline_ops::ask::Role;
 use strandline_ops::http::{Access, Budget, Token};
+use strandline_testkit::{child, seccomp};
 
 #[test]
 fn whoever_has_no_token_or_a_wrong_one_is_told_nothing() {
@@ -114,13 +105,14 @@ fn a_token_that_has_spent_its_budget_waits_and_another_does_not() {
 
 #[test]
 fn ten_thousand_requests_at_once_are_all_answered_or_refused_and_appends_go_on() {
+    let _exclusive = crate::server::load_test();
     let open = Open::new();
     let (threads, each) = (100, 100);
     let statuses: Vec<u16> = std::thread::scope(|scope| {
         let asking: Vec<_> = (0..threads)
             .map(|thread| {
                 let (address, token) = (open.address, if thread % 2 == 0 { &open.reader } else { &open.administrator });
-                scope.spawn(move || office::many(address, "/overview", token, each))
+                scope.spawn(move || crate::server::many(address, "/overview", token, each))
             })
             .collect();
         open.append(20);
@@ -134,6 +126,7 @@ fn ten_thousand_requests_at_once_are_all_answered_or_refused_and_appends_go_on()
 
 #[test]
 fn whoever_says_nothing_keeps_nobody_else_out() {
+    let _exclusive = crate::server::load_test();
     let open = Open::new();
     // More than there are places.
     let silent: Vec<_> = (0..300).map(|_| std::net::TcpStream::connect(open.address).expect("a connection")).collect();
@@ -148,6 +141,7 @@ fn whoever_says_nothing_keeps_nobody_else_out() {
 /// Each with a connection of its own: 250 of 10,000 were never answered.
 #[test]
 fn ten_thousand_connections_are_all_answered_or_refused() {
+    let _exclusive = crate::server::load_test();
     let open = Open::new();
     let (threads, each) = (200, 50);
     let statuses: Vec<u16> = std::thread::scope(|scope| {
@@ -190,7 +184,7 @@ fn a_host_mounts_the_routes_below_a_path_of_its_own() {
 /// Whoever watches a process hears of it at once, and not with the next pass.
 #[test]
 fn ur_12_a_store_whose_shard_is_gone_is_not_well() {
-    let test = "ur_12_a_store_whose_shard_is_gone_is_not_well";
+    let test = "http::ur_12_a_store_whose_shard_is_gone_is_not_well";
     if child::child_with(test, false, |child| child).is_none() {
         return;
     }

@@ -1,8 +1,6 @@
 //! The policy routes, as docs/HTTP.md and the rules of policies have them, and the socket beside them.
 
-mod office;
-
-use office::{Answer, Open, ask, get, over};
+use crate::server::{Answer, Open, ask, get, over};
 use serde_json::{Value, json};
 use std::os::unix::fs::PermissionsExt;
 use std::os::unix::net::UnixStream;

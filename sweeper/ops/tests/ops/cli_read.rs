@@ -1,8 +1,6 @@
 //! What only reads: works on bare files, beside a process that has the store open, and on damaged ones.
 
-mod common;
-
-use common::{Place, fill, log};
+use crate::common::{Place, fill, log};
 use std::os::unix::fs::FileExt;
 use std::sync::atomic::{AtomicBool, Ordering};
 use strandline::{Offset, Record};

@@ -1,15 +1,12 @@
 //! A Chromium without a window, driven over its pipe: messages of JSON with a zero byte behind each.
 
-#[path = "../../../../engine/disk/tests/real/skipped.rs"]
-mod skipped;
-
 use base64::Engine;
 use base64::prelude::BASE64_STANDARD;
 use serde_json::{Value, json};
-use skipped::skipped;
 use std::io::{BufRead, BufReader, Write};
 use std::process::{Child, ChildStdin, ChildStdout, Command, Stdio};
 use std::time::{Duration, Instant};
+use strandline_testkit::skipped;
 use tempfile::TempDir;
 
 /// It hears on descriptor 3 and answers on 4, which a shell can arrange and a safe program cannot.

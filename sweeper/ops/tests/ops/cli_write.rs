@@ -1,8 +1,6 @@
 //! What changes something: on bare files the command opens the store, and leaves a whole one behind.
 
-mod common;
-
-use common::Place;
+use crate::common::Place;
 use std::time::Duration;
 
 #[test]
@@ -176,7 +174,7 @@ fn the_clock_is_confirmed_and_a_true_stamp_stays() {
 fn files_that_were_made_ahead_are_left_for_the_process_that_made_them() {
     let place = Place::new();
     let store = place.open();
-    let log = common::log(&store, "clicks");
+    let log = crate::common::log(&store, "clicks");
     for _ in 0..30 {
         let mut batch = log.batch();
         batch.push(&strandline::Record { value: Some(&[7; 48 << 10]), ..Default::default() }).expect("room");

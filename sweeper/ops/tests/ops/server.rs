@@ -1,11 +1,10 @@
 //! A store that is served on the loopback, and a client that says exactly what it is told.
-#![allow(dead_code, reason = "each test takes what it needs")]
 
 use std::io::{Read, Write};
 use std::net::{SocketAddr, TcpStream};
 use std::path::Path;
-use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 use strandline::{Config, Log, RangeNumber, Record, Store, Topic};
 use strandline_ops::ask::Role;
@@ -35,6 +34,12 @@ pub struct Answer {
     pub status: u16,
     pub head: String,
     pub body: String,
+}
+
+/// Keeps load tests apart: each needs hundreds of the process's file descriptors.
+pub fn load_test() -> MutexGuard<'static, ()> {
+    static LOCK: Mutex<()> = Mutex::new(());
+    LOCK.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
 /// A store of small segments.

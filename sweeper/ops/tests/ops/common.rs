@@ -1,5 +1,4 @@
 //! A store in a directory of its own, and the command run on it.
-#![allow(dead_code, reason = "each test file uses a part of it")]
 
 use serde_json::Value;
 use std::path::{Path, PathBuf};
@@ -41,6 +40,7 @@ impl Place {
             batch_bytes_max: 64 << 10,
             commit_bytes_max: 128 << 10,
             spare_files_min: 0,
+            manifest_bytes: 256 << 10,
             ..Config::new(self.root())
         };
         Store::open(config).expect("a store")

@@ -1,9 +1,7 @@
 //! What is said and how: help, configuration, completions, the manual page, the socket of a process that serves.
 
-mod common;
-
+use crate::common::{Place, run};
 use clap::CommandFactory;
-use common::{Place, run};
 use std::io::{Read, Write};
 use std::os::unix::net::UnixListener;
 use strandline_ops::cli::Cli;
@@ -83,7 +81,7 @@ fn every_knob_reads_back_what_it_shows() {
 
 #[test]
 fn every_knob_stands_in_the_documentation_once_with_its_default() {
-    let text = include_str!("../../../docs/OPERATING.md");
+    let text = include_str!("../../../../docs/OPERATING.md");
     let defaults = Settings::new(std::path::Path::new("store"));
     for knob in KNOBS {
         let row = format!("\n| `{}` | {} |", knob.name, knob.value(&defaults));
@@ -96,7 +94,7 @@ fn every_knob_stands_in_the_documentation_once_with_its_default() {
 
 #[test]
 fn every_series_that_a_knob_points_to_is_published() {
-    let text = include_str!("../../../docs/OPERATING.md");
+    let text = include_str!("../../../../docs/OPERATING.md");
     let rows = text.lines().filter(|line| line.starts_with("| `"));
     let named: Vec<&str> = rows.flat_map(|row| row.split('`')).filter(|word| word.starts_with("strandline_")).collect();
     assert!(named.len() > KNOBS.len() / 2, "they were found: {named:?}");

@@ -1,8 +1,6 @@
 //! Snapshots: taken, listed, looked into, and made into a store.
 
-mod common;
-
-use common::{Place, fill, log, run};
+use crate::common::{Place, fill, log, run};
 use std::os::unix::fs::MetadataExt;
 use strandline::{Config, Store};
 
@@ -36,7 +34,7 @@ fn a_snapshot_keeps_what_the_store_gives_up_and_becomes_a_store_of_its_own() {
     let to = new.to_str().expect("text");
     let restored = place.json(&["restore", "monday", "--to", to]);
     assert_eq!(restored["segments"], 3);
-    let line = &common::audit(&new)[0];
+    let line = &crate::common::audit(&new)[0];
     assert_eq!((&line["event"], &line["outcome"]), (&"store_restored".into(), &"done".into()));
     assert!(line["snapshot"].as_str().is_some_and(|from| from.ends_with("snapshots/monday")), "{line}");
     assert!(place.run(&["restore", "monday", "--to", to]).err.contains("something is in it"));

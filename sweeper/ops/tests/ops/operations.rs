@@ -1,12 +1,9 @@
 //! Everything that may be asked of a store: whoever changes something leaves a line with his name in the audit log, whichever way he asks and whether it was done
 //! or refused; and it works whatever sizes a store is configured with.
 
-mod common;
-mod office;
-
+use crate::common::{Place, audit, fill, log, run};
+use crate::server::{Open, over};
 use clap::CommandFactory;
-use common::{Place, audit, fill, log, run};
-use office::{Open, over};
 use std::collections::BTreeSet;
 use std::os::unix::net::UnixStream;
 use std::path::Path;
@@ -170,7 +167,7 @@ fn a_change_over_http_leaves_a_line_with_the_name_of_the_token() {
     for order in &ORDERS {
         let (method, path) = order.route.split_once(' ').expect("a method and a path");
         leaves(order, open.root.path(), "bo", || {
-            let answer = office::ask(open.address, method, path, &open.administrator, order.body.as_bytes());
+            let answer = crate::server::ask(open.address, method, path, &open.administrator, order.body.as_bytes());
             assert!([200, 400, 404, 409].contains(&answer.status), "{}: {answer:?}", order.route);
         });
     }

@@ -1,11 +1,6 @@
 //! The series against everything that speaks of them: what a real store answers, the dashboard of Grafana, the alert rules, the document.
 
-mod office;
-#[path = "../../../engine/disk/tests/real/skipped.rs"]
-mod skipped;
-
-use office::{Open, append, get, log_of, topic};
-use skipped::skipped;
+use crate::server::{Open, append, get, log_of, topic};
 use std::collections::BTreeSet;
 use std::io::Write;
 use std::path::Path;
@@ -14,11 +9,12 @@ use std::time::{Duration, Instant};
 use strandline::{Fields, Store};
 use strandline_sweeper::schedule::Schedule;
 use strandline_sweeper::series::{Kind, OTHERS, SERIES, TOPICS_MAX};
+use strandline_testkit::skipped;
 
-const DASHBOARD: &str = include_str!("../assets/grafana.json");
-const RULES: &str = include_str!("../assets/alerts.yml");
-const KNOBS: &str = include_str!("../../../docs/OPERATING.md");
-const DOCUMENT: &str = include_str!("../../../docs/METRICS.md");
+const DASHBOARD: &str = include_str!("../../assets/grafana.json");
+const RULES: &str = include_str!("../../assets/alerts.yml");
+const KNOBS: &str = include_str!("../../../../docs/OPERATING.md");
+const DOCUMENT: &str = include_str!("../../../../docs/METRICS.md");
 
 /// Those that have nothing to say while nothing goes wrong.
 const SILENT: [&str; 2] = ["strandline_passes_skipped_total", "strandline_expiry_failures_total"];

@@ -1,9 +1,6 @@
 //! `strandline serve` as a process: it says where it listens, answers there, and closes the store when it is told to stop.
 
-mod common;
-mod office;
-
-use office::{append, get, over, small};
+use crate::server::{append, get, over, small};
 use serde_json::Value;
 use std::io::{BufRead, BufReader};
 use std::os::unix::net::UnixStream;
@@ -96,7 +93,7 @@ fn a_changed_configuration_applies_as_far_as_it_can_and_a_bad_one_changes_nothin
     assert_eq!(line(), serde_json::json!({ "applied": [], "after_a_restart": [] }), "it is as it runs");
     tell("-TERM");
     assert!(served.0.wait().expect("an end").success());
-    let lines = common::audit(&root);
+    let lines = crate::common::audit(&root);
     let said: Vec<_> = lines.iter().map(|line| [&line["event"], &line["outcome"], &line["settings"]]).collect();
     let (event, settings) = (Value::from("configuration_reloaded"), serde_json::json!({ "retention.interval": "30s" }));
     let wanted = [("done", settings), ("refused", Value::Null), ("done", Value::Null)]

@@ -1,10 +1,7 @@
 //! The page, as somebody at night would use it. Skipped, with a word, where there is no Chromium.
 
-mod browser;
-mod office;
-
-use browser::Browser;
-use office::{Open, append, log_of, topic};
+use crate::browser::Browser;
+use crate::server::{Open, append, log_of, topic};
 use serde_json::json;
 use std::time::Duration;
 use strandline::{Evidence, Fields, PolicyName, Sighted, Store};
@@ -63,6 +60,7 @@ fn orphan(store: &Store, root: &std::path::Path) {
 
 #[test]
 fn a_thousand_topics_are_shown_within_a_second_without_a_complaint() {
+    let _exclusive = crate::server::load_test();
     let Some(mut browser) = Browser::start() else { return };
     let open = Open::with(|store| fill(store, 1_000), Schedule::default());
     orphan(&open.store, open.root.path());
@@ -70,18 +68,18 @@ fn a_thousand_topics_are_shown_within_a_second_without_a_complaint() {
     std::thread::sleep(Duration::from_millis(500));
     open.append(300);
     // Others use this machine too: the best of a few is what the page can do.
-    let took = (0..5).map(|_| {
-        browser.look_like(1_400, 900, "dark");
-        browser.go("about:blank");
-        browser.go(&format!("http://{}/#token={}", open.address, open.administrator));
-        browser.wait_for(
-            "performance.getEntriesByName('shown').length && document.querySelectorAll('#topics tbody tr').length",
-        );
-        browser.find("performance.getEntriesByName('shown')[0].startTime").as_f64().expect("a time")
-    });
-    let best = took.fold(f64::INFINITY, f64::min);
-    println!("a thousand topics after {best:.0} ms");
-    assert!(best < 1_000.0, "{best} ms");
+    let mut took = (0..5)
+        .map(|_| {
+            browser.look_like(1_400, 900, "dark");
+            browser.go("about:blank");
+            browser.go(&format!("http://{}/#token={}", open.address, open.administrator));
+            browser.wait_for(
+                "performance.getEntriesByName('shown').length && document.querySelectorAll('#topics tbody tr').length",
+            );
+            browser.find("performance.getEntriesByName('shown')[0].startTime").as_f64().expect("a time")
+        })
+        .inspect(|ms| println!("a thousand topics after {ms:.0} ms"));
+    assert!(took.any(|ms| ms < 1_000.0), "five loads took over a second each");
     assert_eq!(browser.find("location.hash"), "", "the token does not stay in the address");
     browser.picture("wide-dark");
     browser.look_like(1_400, 900, "light");

@@ -1,0 +1,18 @@
+//! Integration tests of the CLI, the HTTP API and the dashboard.
+
+// Fixtures.
+mod browser;
+mod common;
+mod server;
+
+mod cli_read;
+mod cli_usage;
+mod cli_write;
+mod dashboard;
+mod http;
+mod metrics;
+mod operations;
+mod policies;
+mod repair;
+mod serve;
+mod snapshots;
