@@ -1,0 +1,16 @@
+//! Compiles the Rust snippets of the README and the manual as doctests. This crate depends on everything they use.
+
+macro_rules! pages {
+    ($($name:ident: $path:literal,)*) => {$(
+        #[doc = include_str!(concat!("../../../", $path))]
+        mod $name {}
+    )*};
+}
+
+pages! {
+    readme: "README.md",
+    compaction: "docs/guides/compaction.md",
+    embedding: "docs/guides/embedding.md",
+    replication: "docs/guides/replication.md",
+    monitor: "docs/operations/monitor.md",
+}
