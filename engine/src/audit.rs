@@ -1,9 +1,8 @@
-//! The audit log: who changed what, and what was refused, as lines of JSON that are only ever added. It is made whole at its first line,
-//! so that a disk without room does not stop it.
+//! The audit log: an append-only JSON Lines record of changes and rejected requests.
 //!
-//! Four files of one size, used in turn: what is free in them is line feeds, which readers of JSON lines pass over. The newest line
-//! is the one with the largest `seq`. When a file is full the oldest one is cleared and used again. Nothing here decides anything: a log
-//! that cannot be written is reported, and what it would have said is kept in memory for the next line.
+//! Four equal files are preallocated on first use, so logging works on a full disk, and are reused in rotation. Unused
+//! space holds newlines. The highest `seq` is the newest record. A write failure is reported but does not block the
+//! change; the record is buffered and written with the next one.
 #![cfg_attr(not(test), deny(clippy::indexing_slicing, clippy::unwrap_used, clippy::expect_used, clippy::panic))]
 
 use crate::layout;
@@ -36,14 +35,14 @@ const SEQ_MAX: u64 = 1 << 53;
 /// What is free in a file.
 const FREE: u8 = b'\n';
 
-/// What one line says.
+/// One audit record.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize)]
 pub struct AuditRecord {
-    /// When, wall ms.
+    /// The time in Unix milliseconds.
     pub time_ms: u64,
-    /// What was to be done: `policy_defined` and the like, also where it was refused.
+    /// The attempted action, such as `policy_defined`, even if rejected.
     pub event: &'static str,
-    /// Who wanted it.
+    /// Who requested it.
     pub actor: String,
     /// The policy.
     #[serde(skip_serializing_if = "Option::is_none")]
@@ -51,16 +50,16 @@ pub struct AuditRecord {
     /// The topic.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub topic: Option<String>,
-    /// Which range of it.
+    /// The range number.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub range: Option<u32>,
-    /// The first offset that stays.
+    /// The first offset kept by a trim.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub before: Option<u64>,
-    /// The orphan, by the uid under which it waited.
+    /// The uid of the quarantined orphan.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub uid: Option<String>,
-    /// The segment, by the name of its directory.
+    /// The segment's directory name.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub segment: Option<String>,
     /// The snapshot.
@@ -69,36 +68,36 @@ pub struct AuditRecord {
     /// Where its damaged file is kept.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub aside: Option<String>,
-    /// The seal time that it had, wall ms.
+    /// The old seal time in Unix milliseconds.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub sealed_at_before_ms: Option<u64>,
-    /// And the one that it has, wall ms.
+    /// The new seal time in Unix milliseconds.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub sealed_at_ms: Option<u64>,
-    /// How many segments went.
+    /// The number of segments deleted.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub segments: Option<u64>,
     /// How many logs were compacted.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub logs: Option<u64>,
-    /// The logical bytes that went.
+    /// The logical bytes removed.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub bytes: Option<u64>,
-    /// What was defined.
+    /// The policy fields submitted.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub fields: Option<Fields>,
-    /// What is configured from then on.
+    /// The settings now in effect.
     #[serde(skip_serializing_if = "BTreeMap::is_empty")]
     pub settings: BTreeMap<String, String>,
-    /// It was to be done though topics are bound.
+    /// Whether deletion was forced despite bound topics.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub forced: bool,
     /// `done`, `refused`, or `unknown` where the manifest failed.
     pub outcome: &'static str,
-    /// The refusal's short name.
+    /// The error code.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub code: Option<String>,
-    /// The refusal.
+    /// The error message.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub reason: Option<String>,
 }
@@ -142,7 +141,7 @@ impl AuditRecord {
     }
 }
 
-/// A text that came from outside, no longer than it may be.
+/// Truncates external input to the maximum field length.
 #[must_use]
 pub fn text(text: &str) -> String {
     text.chars().take(TEXT_CHARACTERS_MAX).collect()
@@ -159,7 +158,7 @@ fn line(seq: u64, dropped: u64, record: &AuditRecord) -> Vec<u8> {
     if whole.len() <= LINE_BYTES_MAX { whole } else { bytes(&record.cut()) }
 }
 
-/// The log of one store, opened at its first line.
+/// A store's audit log, opened on first use.
 #[derive(Debug, Default)]
 pub struct AuditLog {
     open: Option<OpenLog>,
@@ -168,10 +167,10 @@ pub struct AuditLog {
 }
 
 impl AuditLog {
-    /// Adds a line, durably, and before it those that could not be written earlier.
+    /// Durably appends any buffered records and then this one.
     ///
     /// # Errors
-    /// What the disk answered. The line is kept, and written before the next one.
+    /// Any I/O error. The record stays buffered for the next call.
     pub async fn note<D: Disk>(&mut self, disk: &D, bytes: u64, record: AuditRecord) -> Result<(), DiskError> {
         if self.waiting.len() == WAITING_MAX {
             self.waiting.pop_front();

@@ -1,4 +1,4 @@
-//! The host: the broker around the store, where it decides which segments exist. Its answers are awaited, never guessed.
+//! Callbacks into the embedding application (the *host*) for segment metadata, policy bindings and batch formats.
 
 use crate::format::batch::Codec;
 use crate::format::record::StoredRecord;
@@ -9,49 +9,49 @@ use std::collections::BTreeMap;
 use std::fmt;
 use std::sync::Arc;
 
-/// Why a host does not let a segment be made.
+/// The application's refusal to register a segment.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("{reason}")]
 pub struct Refusal {
-    /// What it says.
+    /// The application's reason.
     pub reason: String,
 }
 
 impl Unanswered for Result<(), Refusal> {
     fn unanswered() -> Self {
-        Err(Refusal { reason: "the host let go of the question without an answer".to_owned() })
+        Err(Refusal { reason: "the application dropped the request without responding".to_owned() })
     }
 }
 
-/// Why a host cannot say now which topics are bound to which policy.
+/// The application cannot currently list its policy bindings.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("{reason}")]
 pub struct BindingsUnavailable {
-    /// What it says.
+    /// The application's reason.
     pub reason: String,
 }
 
-/// Which topic is bound to which policy, where the host keeps that; `None` where the store does.
+/// The response to [`Host::bindings`]. `None` means that the store manages bindings.
 pub type HostBindings = Result<Option<BTreeMap<Topic, PolicyName>>, BindingsUnavailable>;
 
 impl Unanswered for HostBindings {
     fn unanswered() -> Self {
-        Err(BindingsUnavailable { reason: "the host let go of the question without an answer".to_owned() })
+        Err(BindingsUnavailable { reason: "the application dropped the request without responding".to_owned() })
     }
 }
 
-/// How a segment stands with the host.
+/// A segment's status in the application's metadata.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub enum Standing {
-    /// The host lists no such segment.
+    /// The application does not list the segment.
     Unknown,
-    /// Nobody could be asked.
+    /// No node could be reached to answer.
     Unroutable,
-    /// Its topic is moving, and neither side lists it.
+    /// The topic is migrating and neither side lists the segment.
     Migrating,
-    /// Somebody lists it who does not own it.
+    /// A node other than its owner lists the segment.
     Misplaced,
-    /// The host lists it.
+    /// The application lists the segment.
     Known,
 }
 
@@ -67,37 +67,37 @@ impl fmt::Display for Standing {
     }
 }
 
-/// Why a host cannot say now which segments it lists.
+/// The application cannot currently look up segments.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("{reason}")]
 pub struct LookupFailed {
-    /// What it says.
+    /// The application's reason.
     pub reason: String,
 }
 
-/// How each of the segments that were asked about stands, where the host keeps the list; `None` where the store does.
+/// The response to [`Host::lookup`]. `None` means that the store's manifest is authoritative.
 pub type HostStandings = Result<Option<Vec<(SegmentId, Standing)>>, LookupFailed>;
 
 impl Unanswered for HostStandings {
     fn unanswered() -> Self {
-        Err(LookupFailed { reason: "the host let go of the question without an answer".to_owned() })
+        Err(LookupFailed { reason: "the application dropped the request without responding".to_owned() })
     }
 }
 
-/// What a host answers of a segment that it was to forget: a closed set. Only after the first two its bytes go.
+/// The result of [`Host::forget`] for one segment. Only `Ok` and `NoSuchSegment` allow deleting its data.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Forgotten {
-    /// Its list has it no more, durably.
+    /// The segment was durably removed from the application's list.
     Ok,
-    /// Its list did not have it: an earlier pass was cut short.
+    /// The segment was already unlisted, for example by an interrupted pass.
     NoSuchSegment,
-    /// Its topic is moving.
+    /// The topic is migrating.
     Migrating,
-    /// It takes appends, as the host sees it.
+    /// The application considers the segment active.
     SegmentActive,
-    /// Anything else.
+    /// Any other refusal.
     Other {
-        /// What it says.
+        /// The application's reason.
         reason: String,
     },
 }
@@ -114,24 +114,24 @@ impl fmt::Display for Forgotten {
     }
 }
 
-/// Why a host cannot forget segments now. Whether it forgot some of them is not known: their bytes stay, and it is asked again.
+/// [`Host::forget`] failed, possibly partway. All data is kept and the request is retried.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("{reason}")]
 pub struct ForgetFailed {
-    /// What it says.
+    /// The application's reason.
     pub reason: String,
 }
 
-/// What became of each segment that was to be forgotten, where the host keeps the list; `None` where the store does.
+/// The response to [`Host::forget`]. `None` means that the store's manifest is authoritative.
 pub type HostForgotten = Result<Option<Vec<(SegmentId, Forgotten)>>, ForgetFailed>;
 
 impl Unanswered for HostForgotten {
     fn unanswered() -> Self {
-        Err(ForgetFailed { reason: "the host let go of the question without an answer".to_owned() })
+        Err(ForgetFailed { reason: "the application dropped the request without responding".to_owned() })
     }
 }
 
-/// A host that keeps the list of segments itself.
+/// Implemented by applications that keep their own segment list. Responses may be sent from any thread.
 ///
 /// ```
 /// use std::collections::BTreeSet;
@@ -141,7 +141,7 @@ impl Unanswered for HostForgotten {
 /// use strandline::id::SegmentId;
 /// use strandline::{Config, RangeNumber, Store, Topic};
 ///
-/// /// Here the list is in memory. One that counts is durable before the answer is given, from another thread: these are called on those of the store.
+/// /// An in-memory list. A real application persists each change on its own thread before responding.
 /// #[derive(Default)]
 /// struct Metadata(Mutex<BTreeSet<SegmentId>>);
 ///
@@ -173,49 +173,50 @@ impl Unanswered for HostForgotten {
 /// # Ok::<(), Box<dyn std::error::Error>>(())
 /// ```
 pub trait Host: Send + Sync {
-    /// The store is about to make this segment: ahead of a roll, for a new log, or, once more, for what a truncation rewrites. The host answers when
-    /// its own list durably holds it, from any thread; until then nothing is made. Called on a shard's thread: it must not block.
+    /// Called before the store creates or rewrites a segment. Respond once the segment is durably listed; the store
+    /// does not create it until then. Runs on a shard thread and must not block.
     fn register(&self, segment: &SegmentId, answer: Answer<Result<(), Refusal>>);
 
-    /// Which topic is bound to which policy, where the host keeps that itself, all of it or nothing: while any of it cannot be read, the
-    /// answer is an error and no policy is deleted. The default leaves it to the store. Answered from any thread; called on any thread,
-    /// a shard's too, so it must not block.
+    /// Lists all topic-to-policy bindings. Respond with an error rather than a partial list; policy deletion is then
+    /// rejected. By default the store manages bindings. May run on a shard thread and must not block.
     fn bindings(&self, answer: Answer<HostBindings>) {
         answer.give(Ok(None));
     }
 
-    /// How these segments stand with the host, each of them: what it does not know may be removed as an orphan, so an answer that it is
-    /// not sure of is an error, and one segment that is left out makes it none. Of segments that are due to expire it is asked too: those
-    /// that it knows it is then to [`Host::forget`], those that it does not know any more go, and the others stay. No segments are asked about to learn who keeps the list.
-    /// The default leaves it to the store's manifest. Answered from any thread; called on a sweeper's.
+    /// Reports the status of every given segment; omitting one invalidates the response. Unknown segments may be
+    /// removed as orphans, so respond with an error if in doubt.
+    ///
+    /// Also called before expiry: known segments go on to [`Host::forget`], unknown ones are deleted, and the rest are
+    /// kept. An empty request probes whether the application keeps a list; by default it does not. Runs on a sweeper
+    /// thread.
     fn lookup(&self, segments: &[SegmentId], answer: Answer<HostStandings>) {
         let _ = segments;
         answer.give(Ok(None));
     }
 
-    /// These segments have expired. The host strikes them from its list and answers of each when that is durable; only then the store forgets
-    /// them too, and their bytes go. Those of one log stand together, the oldest first: behind one that the host keeps it keeps the rest of
-    /// that log. One that is left out, and all of them after an error or a late answer, keep their bytes, and are asked about again. A host that
-    /// answers [`Host::lookup`] must answer this: while it does not, nothing expires. Answered from any thread; called on a sweeper's.
+    /// Durably removes expired segments from the application's list, after which the store deletes them. They are
+    /// grouped by log, oldest first; if you keep one, keep the rest of that log too. Omitted segments, and all after an
+    /// error or timeout, are kept and retried. If you implement [`Host::lookup`], nothing expires unless you also
+    /// implement this. Runs on a sweeper thread.
     fn forget(&self, segments: &[SegmentId], answer: Answer<HostForgotten>) {
         let _ = segments;
         answer.give(Ok(None));
     }
 }
 
-/// How a host lays out the records of its own batches ([`crate::ForeignBatch`]), for log compaction. Where nobody says, such batches stay as they are.
+/// Parses [`crate::ForeignBatch`] payloads for compaction. Without it, foreign batches are kept whole.
 pub trait BatchLayout: Send + Sync {
-    /// Asks `keeps` of each record of a payload, in the order of their offsets, and gives a payload of those for which it says yes, packed in the
-    /// same way. It is not looked at where all stay, or none.
+    /// Calls `keeps` on each record in offset order and returns a payload of the kept records, with the same codec. The
+    /// returned bytes are ignored if all or none are kept.
     ///
-    /// Asked twice of a payload: first only whether it holds what its batch says, with every answer no, and then in earnest.
+    /// Called twice per payload on the compaction thread: first to validate it, with `keeps` always false.
     ///
-    /// `None` where the payload is not what this host writes: all of it stays. Called on the thread that compacts. Bytes come from a disk:
-    /// [`crate::unpack_up_to`] unpacks them within a bound.
+    /// Return `None` for an unrecognized payload, which is then kept whole. Use [`crate::unpack_up_to`] to bound
+    /// decompression.
     fn sift(&self, payload: &[u8], codec: Codec, keeps: &mut dyn FnMut(&StoredRecord<'_>) -> bool) -> Option<Vec<u8>>;
 }
 
-/// What a host takes as values of its own fields of policies ([`crate::Config::host_fields`]): the field and its value, or why not.
+/// Validates an application-defined policy field ([`crate::Config::host_fields`]), given its name and value.
 pub type FieldRule = dyn Fn(&str, &str) -> Result<(), String> + Send + Sync;
 
 macro_rules! shared {
@@ -239,17 +240,17 @@ macro_rules! shared {
 }
 
 shared!(
-    /// A layout, as the configuration holds it: equal only to itself.
+    /// A shared [`BatchLayout`], compared by pointer.
     SharedLayout,
     dyn BatchLayout
 );
 shared!(
-    /// A host, as the configuration holds it: equal only to itself.
+    /// A shared [`Host`], compared by pointer.
     SharedHost,
     dyn Host
 );
 shared!(
-    /// A rule for fields, as the configuration holds it: equal only to itself.
+    /// A shared [`FieldRule`], compared by pointer.
     SharedFieldRule,
     FieldRule
 );

@@ -1,6 +1,4 @@
-//! Ids: what logs, segments, files and stores are called, and the numbers that order them.
-//!
-//! Plain values, without knowledge of names on disk (`layout`) or of bytes (`format`).
+//! Identifiers and sequence numbers for stores, logs, segments, files and records.
 #![cfg_attr(
     not(test),
     deny(
@@ -24,36 +22,36 @@ pub const TOPIC_BYTES_MAX_ENCODED: usize = 171;
 /// The largest range number and the largest seq: directory names hold them as signed 32-bit numbers.
 pub const NUMBER_MAX: u32 = i32::MAX as u32;
 
-/// The name of a topic: any bytes, none included, short enough that every segment of it has a directory name.
+/// A topic name: arbitrary bytes, possibly empty, short enough to fit in segment directory names.
 #[derive(Clone, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Topic(Arc<[u8]>);
 
-/// Why bytes are no [`Topic`].
+/// An invalid [`Topic`] name.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum TopicError {
     /// Too long for a readable directory name.
-    #[error("the topic has {bytes} bytes; a topic of only letters, digits, '.', '_' and '-' has at most {limit}")]
+    #[error("the topic name has {bytes} bytes; a name of letters, digits, '.', '_' and '-' may have at most {limit}")]
     Readable {
-        /// The length of the refused topic.
+        /// The name's length.
         bytes: usize,
-        /// The longest one that would do.
+        /// The maximum length in bytes.
         limit: usize,
     },
     /// Too long for an encoded directory name.
-    #[error("the topic has {bytes} bytes; one that is not only letters, digits, '.', '_' and '-' has at most {limit}")]
+    #[error("the topic name has {bytes} bytes; use at most {limit}, or only letters, digits, '.', '_' and '-'")]
     Encoded {
-        /// The length of the refused topic.
+        /// The name's length.
         bytes: usize,
-        /// The longest one that would do.
+        /// The maximum length in bytes.
         limit: usize,
     },
 }
 
 impl Topic {
-    /// Checks the length of `name` and makes a topic of it.
+    /// Validates a topic name.
     ///
     /// # Errors
-    /// [`TopicError`] when the directory name of some segment of the topic could pass 255 bytes.
+    /// [`TopicError`] if a segment directory name could exceed 255 bytes.
     pub fn new(name: impl AsRef<[u8]>) -> Result<Topic, TopicError> {
         let name = name.as_ref();
         let bytes = name.len();
@@ -74,7 +72,7 @@ impl Topic {
         &self.0
     }
 
-    /// The name as text, when it can stand in a directory name as it is.
+    /// The name as a string, if it needs no encoding in directory names.
     #[must_use]
     pub fn as_readable(&self) -> Option<&str> {
         if is_readable(&self.0) { std::str::from_utf8(&self.0).ok() } else { None }
@@ -114,19 +112,19 @@ macro_rules! small_number {
         pub struct $name(u32);
 
         impl $name {
-            /// The number, or nothing above 2^31-1.
+            /// Wraps `number`, or returns `None` above 2^31-1.
             #[must_use]
             pub const fn new(number: u32) -> Option<$name> {
                 if number <= NUMBER_MAX { Some($name(number)) } else { None }
             }
 
-            /// The plain number.
+            /// The raw value.
             #[must_use]
             pub const fn get(self) -> u32 {
                 self.0
             }
 
-            /// The next number, or nothing after 2^31-1.
+            /// The next number, or `None` after 2^31-1.
             #[must_use]
             pub const fn next(self) -> Option<$name> {
                 $name::new(self.0.saturating_add(1))
@@ -142,12 +140,12 @@ macro_rules! small_number {
 }
 
 small_number! {
-    /// Which range of its topic a log is, at most 2^31-1.
+    /// The number of a range (a partition, in Kafka) within its topic, at most 2^31-1.
     RangeNumber
 }
 
 small_number! {
-    /// Which segment of its log a segment is, at most 2^31-1. Never used twice in one log.
+    /// A segment's sequence number within its log, at most 2^31-1. Never reused.
     Seq
 }
 
@@ -156,7 +154,7 @@ small_number! {
 pub struct LogId {
     /// The topic.
     pub topic: Topic,
-    /// Which range of it.
+    /// The range number.
     pub range: RangeNumber,
 }
 
@@ -171,7 +169,7 @@ impl fmt::Display for LogId {
 pub struct SegmentId {
     /// The log.
     pub log: LogId,
-    /// Which segment of it.
+    /// The sequence number.
     pub seq: Seq,
 }
 
@@ -189,72 +187,71 @@ macro_rules! plain_number {
     };
 }
 
-/// The largest generation that a file found on a disk may say: no store reaches it, so that each one that is believed has a next.
+/// The largest generation accepted from disk. It leaves headroom so that incrementing cannot overflow.
 pub const GENERATION_MAX: u32 = u32::MAX / 2;
 
 plain_number! {
-    /// Which data file of its segment a file is. Compaction raises it.
+    /// The version of a segment's data file. Each rewrite, such as compaction, increments it.
     Generation(u32), "{}"
 }
 
 plain_number! {
-    /// What tells a file from every other one, its own former lives included: random, never shown to clients.
+    /// A random file identifier that changes when the file is recycled. Never exposed to clients.
     Uid(u128), "{:032x}"
 }
 
 plain_number! {
-    /// What tells a store from every other one: random, made once.
+    /// A random identifier assigned when the store is created.
     StoreId(u128), "{:032x}"
 }
 
 plain_number! {
-    /// Which record of its log a record is. Never a position: positions count bytes.
+    /// A record's index in its log. Byte locations in files are called positions.
     Offset(u64), "{}"
 }
 
 plain_number! {
-    /// How often a log had been truncated. Batches of an older epoch past the cut never come back.
+    /// A log's truncation count, which stops truncated batches from reappearing in recovery.
     Epoch(u64), "{}"
 }
 
 plain_number! {
-    /// How often the store had been opened.
+    /// The store's incarnation: the number of times it has been opened.
     Life(u64), "{}"
 }
 
-/// Where a log was truncated: from `end` on only batches of `epoch` or newer belong to it.
+/// A truncation point. From `end` on, only batches of `epoch` or later belong to the log.
 ///
-/// A log has only its newest one. What an older cut had dropped was cleared before anything was appended behind that cut, and a newer
-/// cut never lies behind the end of the log.
+/// Only the latest is kept: truncated data is cleared before the next append, and no cut lies past the log's end.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Cut {
-    /// The offset that the first record after the truncation got. Everything below it had been durable.
+    /// The offset of the first record appended after the truncation. All earlier records were durable.
     pub end: Offset,
-    /// The log's epoch since then.
+    /// The log's epoch after the truncation.
     pub epoch: Epoch,
 }
 
 impl Cut {
-    /// Whether it dropped the batch or mark that starts at `first` and was written in `epoch`.
+    /// Whether this truncation dropped the batch or mark written at `first` in `epoch`.
     #[must_use]
     pub fn drops(&self, first: Offset, epoch: Epoch) -> bool {
         first >= self.end && epoch < self.epoch
     }
 }
 
-/// How far a log was compacted.
+/// A log's compaction checkpoint.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Cleaned {
-    /// Offsets below it are the clean part: each key stands there once, but for what was passed over.
+    /// The end of the compacted part. Below it each key occurs once, except in skipped data.
     pub to: Offset,
-    /// The next map of keys begins here: at `to`, or at the start of the lowest segment that had to be passed over. Never past `to`.
+    /// Where the next key map starts: `to`, or the start of the first skipped segment if that is lower.
     pub map_from: Offset,
-    /// The oldest tombstone horizon that is left below `to`, wall ms; 0 for none.
+    /// The oldest remaining tombstone horizon below `to`, in Unix milliseconds, or 0 if none.
     pub tombstones_ms: u64,
 }
 
 impl Cleaned {
-    /// What of it still holds when everything from `end` on is gone or in doubt.
+    /// Clamps the checkpoint to `end`.
     #[must_use]
     pub fn below(self, end: Offset) -> Cleaned {
         Cleaned { to: self.to.min(end), map_from: self.map_from.min(end), ..self }
@@ -262,13 +259,13 @@ impl Cleaned {
 }
 
 impl Offset {
-    /// The offset `records` further on, saturating at the end of the number range.
+    /// Adds `records`, saturating on overflow.
     #[must_use]
     pub fn plus(self, records: u64) -> Offset {
         Offset(self.0.saturating_add(records))
     }
 
-    /// The span from `earlier` to here; 0 when `earlier` is not earlier.
+    /// Subtracts `earlier`, saturating at 0.
     #[must_use]
     pub fn since(self, earlier: Offset) -> u64 {
         self.0.saturating_sub(earlier.0)

@@ -1,6 +1,4 @@
-//! Names on disk: which directory belongs to which segment, which file to which generation, and what a name found there can mean.
-//!
-//! Pure functions between ids and names. Nothing here looks at a disk or decides what happens to a name that means nothing.
+//! File and directory names in a store, and pure conversions between names and ids.
 #![cfg_attr(
     not(test),
     deny(
@@ -19,32 +17,32 @@ use std::fmt;
 use strandline_disk::Name;
 use strandline_disk::name::NAME_BYTES_MAX;
 
-/// One block; its presence says that the store was made completely.
+/// A one-block marker written when store creation completes.
 pub const FORMAT_FILE: &str = "strandline.format";
-/// One block: the store's identity. The lock is held on it.
+/// A one-block file holding the store's identity. The store lock is taken on it.
 pub const ID_FILE: &str = "strandline.id";
-/// One block, in the place of the format marker: its presence says that a snapshot was taken completely.
+/// A one-block marker written when a snapshot completes, in place of the format marker.
 pub const SNAPSHOT_FILE: &str = "strandline.snapshot";
-/// What tests at open whether the file system does what the store needs.
+/// A scratch file used on open to probe the file system.
 pub const PROBE_FILE: &str = "strandline.probe";
 /// The directory of the two copies of the manifest.
 pub const MANIFEST_DIRECTORY: &str = "manifest";
-/// The directory of written files that are ready to become segments.
+/// The directory of preallocated files ready to become segments.
 pub const SPARE_DIRECTORY: &str = "spare";
-/// The directory of what was given up and is being emptied.
+/// The directory of files awaiting deletion, including quarantined orphans.
 pub const TRASH_DIRECTORY: &str = "trash";
 
 /// The directory of the audit log.
 pub const AUDIT_DIRECTORY: &str = "audit";
-/// Blocks that are allocated and hold nothing, for removal on a full disk.
+/// Reserved space that lets removal proceed on a full disk.
 pub const RESERVE_FILE: &str = "strandline.reserve";
 
-/// The directory of files that were damaged when something better took their place. The store never removes anything of it.
+/// The directory of corrupt files replaced by a repair. The store never deletes them.
 pub const ASIDE_DIRECTORY: &str = "aside";
-/// The directory of snapshots. The store never removes anything of it.
+/// The directory of snapshots. The store never deletes them.
 pub const SNAPSHOTS_DIRECTORY: &str = "snapshots";
 
-/// The names below the root that belong to the store itself. None of them reads as a segment.
+/// Reserved names in the root directory. None parses as a segment name.
 pub const RESERVED: [&str; 10] = [
     FORMAT_FILE,
     ID_FILE,
@@ -82,10 +80,9 @@ impl fmt::Display for SegmentId {
     }
 }
 
-/// Every segment whose directory has exactly this name.
+/// All segment ids that map to this directory name.
 ///
-/// A name is read by parsing, and the reading counts only when it gives the same bytes again: `t-r0-s01` and a Base64 spelling of
-/// an id that would have a readable name mean nothing, and nor does a name whose topic could never have been created.
+/// Only canonical names match. `t-r0-s01`, the Base64 form of a readable id, and names with an invalid topic do not.
 #[must_use]
 pub fn candidate_ids(name: impl AsRef<[u8]>) -> Vec<SegmentId> {
     let name = name.as_ref();
@@ -103,7 +100,7 @@ pub fn data_file_name(generation: Generation) -> Name {
     Name::new(&format!("data.{generation}")).expect("a word and a number are a valid name")
 }
 
-/// The generation whose data file has exactly this name.
+/// The inverse of [`data_file_name`].
 #[must_use]
 pub fn data_file_generation(name: &str) -> Option<Generation> {
     let number = name.strip_prefix("data.")?.parse().ok().filter(|number| *number <= GENERATION_MAX)?;
@@ -111,14 +108,14 @@ pub fn data_file_generation(name: &str) -> Option<Generation> {
     (data_file_name(generation).as_str() == name).then_some(generation)
 }
 
-/// The name of the file that keeps what recovery set aside in this life.
+/// The name of the file in which recovery saves a torn tail during this incarnation.
 #[must_use]
 #[expect(clippy::expect_used, reason = "made of letters and digits alone")]
 pub fn torn_file_name(life: Life) -> Name {
     Name::new(&format!("torn.{life}")).expect("a word and a number are a valid name")
 }
 
-/// The life whose set-aside bytes have exactly this name.
+/// The inverse of [`torn_file_name`].
 #[must_use]
 pub fn torn_file_life(name: &str) -> Option<Life> {
     let life = Life(name.strip_prefix("torn.")?.parse().ok()?);
@@ -132,7 +129,7 @@ pub fn uid_directory_name(uid: Uid) -> Name {
     Name::new(&uid.to_string()).expect("32 hexadecimal digits are a valid name")
 }
 
-/// The uid whose directory has exactly this name.
+/// The inverse of [`uid_directory_name`].
 #[must_use]
 pub fn uid_of_directory(name: &str) -> Option<Uid> {
     let uid = Uid(u128::from_str_radix(name, 16).ok()?);

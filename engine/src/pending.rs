@@ -1,7 +1,7 @@
-//! Pending: an answer that will come, for a future, a blocked thread, a poller or a callback alike.
+//! One-shot results that can be awaited, blocked on, polled or passed to a callback.
 //!
-//! No lock is taken and, for pooled places, nothing is allocated: the place is an atomic one-element queue and an atomic
-//! waker. The answering side gives exactly one answer; dropped without one, it gives [`Unanswered::unanswered`].
+//! The channel is lock-free and, when pooled, does not allocate. Exactly one value is delivered: dropping the sender
+//! delivers [`Unanswered::unanswered`].
 
 use crate::sync::{self, ArrayQueue, AtomicWaker, Mutex, Thread};
 use std::future::Future;
@@ -18,9 +18,9 @@ mod wakes;
 use bell::Bells;
 pub(crate) use wakes::Wakes;
 
-/// What is answered when the shard that owed the answer is gone.
+/// The fallback result for an [`Answer`] dropped without a value.
 pub trait Unanswered {
-    /// The answer of a shard that died.
+    /// The value to deliver, typically an error saying that the shard exited.
     fn unanswered() -> Self;
 }
 
@@ -65,26 +65,26 @@ impl<T: Unanswered> Places<T> {
     }
 }
 
-/// An answer and where it will be awaited.
+/// Creates a one-shot channel.
 pub fn pair<T: Unanswered>() -> (Answer<T>, Pending<T>) {
     let place = Place::new();
     (Answer { place: Some(place.clone()) }, Pending { place: Some(place), home: None, lane: 0 })
 }
 
-/// The side that owes the answer.
+/// The sending half of a one-shot channel.
 pub struct Answer<T: Unanswered> {
     place: Option<sync::Arc<Place<T>>>,
 }
 
 impl<T: Unanswered> Answer<T> {
-    /// Gives the answer.
+    /// Sends the value and wakes the receiver.
     pub fn give(self, value: T) {
         if let Some(waker) = self.leave(value) {
             waker.wake();
         }
     }
 
-    /// Gives the answer, and says who is to be woken for it.
+    /// Sends the value and returns the receiver's waker for the caller to wake.
     #[must_use = "somebody may sleep until it is woken"]
     pub fn leave(mut self, value: T) -> Option<Waker> {
         self.fill(value)
@@ -109,8 +109,8 @@ impl<T: Unanswered> Drop for Answer<T> {
     }
 }
 
-/// An answer that will come: await it, [`wait`](Pending::wait) for it, look with [`try_take`](Pending::try_take), or
-/// be called with [`on_ready`](Pending::on_ready). Dropping it does not undo what was asked for.
+/// A future result. Await it, or use [`wait`](Pending::wait), [`try_take`](Pending::try_take) or
+/// [`on_ready`](Pending::on_ready). Dropping it does not cancel the operation.
 #[must_use = "what was asked for goes on, but nobody will see the answer"]
 pub struct Pending<T> {
     /// Let go of with the answer: others use it from then on.
@@ -121,7 +121,7 @@ pub struct Pending<T> {
 }
 
 impl<T> Pending<T> {
-    /// The answer, if it has come. After it was taken once this says `None` for ever.
+    /// Takes the result if it is ready. Always returns `None` once it has been taken.
     pub fn try_take(&mut self) -> Option<T> {
         let value = self.place.as_ref()?.value.pop()?;
         // A place is used again only when the answering side has let go of it: its wake could otherwise take the waker of the next
@@ -140,7 +140,7 @@ impl<T> Pending<T> {
         }
     }
 
-    /// Blocks this thread until the answer comes. Not for threads that run an async executor.
+    /// Blocks until the result is ready. Do not call this on an async executor thread.
     pub fn wait(mut self) -> T {
         let (home, lane) = (self.home.clone(), self.lane);
         if let Some(value) = self.try_take() {
@@ -163,8 +163,8 @@ impl<T> Pending<T> {
         }
     }
 
-    /// Calls `f` with the answer: on the shard's thread when it comes, or here when it has come already. `f` must not block; should
-    /// it panic on the shard's thread, that is logged and ends there.
+    /// Calls `f` with the result, immediately if ready and otherwise on the shard thread. `f` must not block. A panic
+    /// on the shard thread is caught and logged.
     pub fn on_ready(mut self, f: impl FnOnce(T) + Send + 'static)
     where
         T: Send + 'static,
@@ -200,7 +200,7 @@ impl<T> std::fmt::Debug for Pending<T> {
     }
 }
 
-/// An answer whose last step is taken by whoever takes the answer, on his own thread: the thread that gave it serves others too.
+/// A [`Pending`] result with a final step that runs on the receiver's thread, to keep that work off the shard.
 #[must_use = "what was asked for goes on, but nobody will see the answer"]
 pub struct Unfinished<A, B> {
     pending: Pending<A>,
@@ -208,22 +208,22 @@ pub struct Unfinished<A, B> {
 }
 
 impl<A, B> Unfinished<A, B> {
-    /// Of an answer that `finish` makes the last of.
+    /// Wraps `pending`, applying `finish` when the result is taken.
     pub fn new(pending: Pending<A>, finish: fn(A) -> B) -> Unfinished<A, B> {
         Unfinished { pending, finish }
     }
 
-    /// The answer, if it has come. After it was taken once this says `None` for ever.
+    /// Takes the result if it is ready. Always returns `None` once it has been taken.
     pub fn try_take(&mut self) -> Option<B> {
         self.pending.try_take().map(self.finish)
     }
 
-    /// Blocks this thread until the answer comes. Not for threads that run an async executor.
+    /// Blocks until the result is ready. Do not call this on an async executor thread.
     pub fn wait(self) -> B {
         (self.finish)(self.pending.wait())
     }
 
-    /// Calls `f` with the answer, as [`Pending::on_ready`] does: the last step is then taken where `f` is called.
+    /// Like [`Pending::on_ready`]. The final step runs on the same thread as `f`.
     pub fn on_ready(self, f: impl FnOnce(B) + Send + 'static)
     where
         A: Send + 'static,
@@ -266,7 +266,7 @@ impl<T> Callback<T> {
         if let Some((value, f)) = answered {
             // The shard's thread serves others too: a panic of the host's code must not end it.
             if catch_unwind(AssertUnwindSafe(|| f(value))).is_err() {
-                tracing::error!("a callback of the host panicked; its answer had been given");
+                tracing::error!("an application callback panicked after receiving its result");
             }
         }
     }

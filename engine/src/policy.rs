@@ -1,5 +1,4 @@
-//! Policy: how long the logs of a topic are kept, as named definitions that many topics share. Plain data; what follows from it is
-//! decided by the sweeper.
+//! Named retention and compaction policies that topics share. The store keeps them; `strandline-sweeper` enforces them.
 
 mod cleanup;
 mod fields;
@@ -20,43 +19,43 @@ pub use ratio::{RATIO_MAX, Ratio};
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 
-/// One field of a policy. The three states are kept apart everywhere: a number, 0 included, is a real budget.
+/// A numeric policy field. Inherited, disabled and zero are three different values.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub enum Bound {
-    /// The policy does not say: the global value applies.
+    /// Use the global value.
     #[default]
     Inherit,
-    /// This rule does not apply, whatever the global value says.
+    /// Disable the rule, regardless of the global value.
     Off,
-    /// So much.
+    /// Use this value.
     Is(u64),
 }
 
-/// What a policy says. Fields that it does not set are inherited.
+/// Retention and compaction settings. Unset fields inherit the global values.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Policy {
-    /// A sealed segment expires when it was sealed longer ago than this, in milliseconds.
+    /// A segment expires this many milliseconds after it is sealed.
     pub max_age_ms: Bound,
-    /// The oldest sealed segments of a range expire while the sealed bytes of the range are more than this.
+    /// A range's oldest sealed segments expire while its sealed bytes exceed this.
     pub max_bytes: Bound,
     /// A segment is rolled at this age, in milliseconds; 60,000 at least.
     pub segment_max_age_ms: Bound,
-    /// How the topic is cleaned; `None` inherits. It cannot be off.
+    /// The cleanup policy; `None` inherits. It cannot be disabled.
     pub cleanup: Option<Cleanup>,
-    /// A log is compacted when so many thousandths of its bytes are dirty, at most 1,000. Off: never for that.
+    /// The uncompacted share of a log's bytes that triggers compaction, in thousandths. `Off` disables this trigger.
     pub min_cleanable_dirty_ratio: Bound,
-    /// What was sealed within this many milliseconds is not compacted. Off is as good as 0.
+    /// Segments sealed within this many milliseconds are not compacted. `Off` equals 0.
     pub min_compaction_lag_ms: Bound,
     /// A log is compacted when its oldest dirty record is older than this, in milliseconds.
     pub max_compaction_lag_ms: Bound,
-    /// A tombstone goes so many milliseconds after the pass that first found it in the clean part. Off: never.
+    /// Milliseconds to keep a tombstone after a pass first finds it in the compacted part. `Off` keeps it forever.
     pub delete_retention_ms: Bound,
-    /// Fields of the host, which the store keeps and reports and does not read. `None` is off.
+    /// Application-defined fields, which the store does not interpret. `None` means disabled.
     pub host: BTreeMap<String, Option<String>>,
 }
 
 impl Policy {
-    /// Whether it says anything of compaction. No release whose fields end at level 1 could read that.
+    /// Whether any compaction field is set. These need field level 2.
     #[must_use]
     pub fn speaks_of_compaction(&self) -> bool {
         let bounds = [
@@ -68,8 +67,7 @@ impl Policy {
         self.cleanup.is_some() || bounds.iter().any(|bound| *bound != Bound::Inherit)
     }
 
-    /// The least and the greatest compaction lag, where the one is above the other: records would have to be compacted before they may be.
-    /// Only what stands in one policy is held against each other.
+    /// The minimum and maximum compaction lag, if the minimum exceeds the maximum. Ignores inherited values.
     #[must_use]
     pub fn crossed_lags(&self) -> Option<(u64, u64)> {
         match (self.min_compaction_lag_ms, self.max_compaction_lag_ms) {

@@ -7,7 +7,7 @@ use crate::format::codec::pack;
 use crate::format::record::{self, Record};
 use std::fmt;
 
-/// A batch in the making.
+/// Builds a [`Batch`] record by record.
 #[derive(Clone)]
 pub struct BatchBuilder {
     limits: BatchLimits,
@@ -19,14 +19,13 @@ pub struct BatchBuilder {
 }
 
 impl BatchBuilder {
-    /// An empty batch. Its payload stays within [`PAYLOAD_BYTES_MAX`] whatever the limits say, compressed or not: nobody could read a
-    /// larger one.
+    /// Creates an empty builder. The uncompressed payload is capped at [`PAYLOAD_BYTES_MAX`] regardless of `limits`.
     #[must_use]
     pub fn new(limits: BatchLimits) -> BatchBuilder {
         BatchBuilder::with_buffer(limits, Vec::new())
     }
 
-    /// An empty batch that is built in `buffer`, whose room is reused and whose bytes are dropped.
+    /// Creates an empty builder that clears and reuses `buffer`.
     #[must_use]
     pub fn with_buffer(limits: BatchLimits, mut buffer: Vec<u8>) -> BatchBuilder {
         buffer.clear();
@@ -35,10 +34,10 @@ impl BatchBuilder {
         BatchBuilder { limits, payload: buffer, record_count: 0, flags, client_time_max_ms: None, host }
     }
 
-    /// Adds a record behind the ones before it. Allocates nothing while the buffer has room.
+    /// Adds a record. Does not allocate while the buffer has capacity.
     ///
     /// # Errors
-    /// [`BatchError`]; the batch is then as it was.
+    /// [`BatchError`]. The batch is unchanged.
     pub fn push(&mut self, record: &Record<'_>) -> Result<(), BatchError> {
         let BatchLimits { records_max, bytes_max } = self.limits;
         if self.record_count >= records_max {
@@ -59,42 +58,42 @@ impl BatchBuilder {
         Ok(())
     }
 
-    /// Sets the host's own bytes, which the store carries in the batch's header and never reads.
+    /// Sets opaque application metadata, stored in the batch header.
     pub fn set_host_bytes(&mut self, host: [u8; HOST_BYTES]) {
         self.host = host;
     }
 
-    /// How many records the batch holds.
+    /// The number of records so far.
     #[must_use]
     pub fn record_count(&self) -> u32 {
         self.record_count
     }
 
-    /// How many bytes the payload has.
+    /// The payload size so far.
     #[must_use]
     pub fn payload_bytes(&self) -> usize {
         self.payload.len()
     }
 
-    /// True before the first record.
+    /// Whether the batch has no records.
     #[must_use]
     pub fn is_empty(&self) -> bool {
         self.record_count == 0
     }
 
-    /// Sums the batch up, its payload as it is.
+    /// Finishes and checksums the batch without compressing it.
     ///
     /// # Errors
-    /// [`BatchError::Empty`] when it holds no record.
+    /// [`BatchError::Empty`].
     pub fn build(self) -> Result<Batch, BatchError> {
         self.build_compressed(Codec::None)
     }
 
-    /// Compresses the payload, here and now, and sums the batch up. A payload that does not shrink stays as it is, and the batch says
-    /// so. The builder's buffer is used on; what compressing needs is kept by the thread, up to 4 MiB and what zstd takes.
+    /// Compresses and checksums the batch on the calling thread. A payload that does not shrink is stored uncompressed.
+    /// Reuses the builder's buffer; each thread keeps up to 4 MiB of scratch space and a zstd context.
     ///
     /// # Errors
-    /// [`BatchError::Empty`] when it holds no record, [`BatchError::NotOurs`] for gzip and snappy.
+    /// [`BatchError::Empty`], or [`BatchError::NotOurs`] for gzip and snappy.
     pub fn build_compressed(mut self, codec: Codec) -> Result<Batch, BatchError> {
         if !codec.is_ours() {
             return Err(BatchError::NotOurs(codec.name()));

@@ -6,34 +6,33 @@ use super::{Batch, BatchError, BatchLimits};
 use crate::format::batch::{Codec, Flags, HOST_BYTES, PAYLOAD_BYTES_MAX};
 use crate::format::checksum::crc32c;
 
-/// A batch whose payload the host laid out and compressed itself: as a client sent it, for example.
+/// A batch that the application encoded and compressed itself, such as a Kafka record batch from a client.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct ForeignBatch {
-    /// The payload, as it will be handed out again.
+    /// The payload, stored and returned verbatim.
     pub payload: Vec<u8>,
-    /// How it is compressed; only carried, so any is possible.
+    /// The payload's compression codec. It is only recorded, so any codec is allowed.
     pub codec: Codec,
-    /// How many records there are, and how many offsets they take.
+    /// The number of records, which is also the number of offsets used.
     pub records: u32,
-    /// The largest client timestamp among the records, ms.
+    /// The largest client timestamp, in milliseconds.
     pub client_time_max_ms: Option<i64>,
     /// Whether some record is a tombstone.
     pub has_tombstones: bool,
     /// Whether some record has no key.
     pub has_keyless: bool,
-    /// The length of the payload before it was compressed, where the host knows it.
+    /// The uncompressed payload size, if known.
     pub uncompressed_bytes: Option<u32>,
-    /// The host's own bytes for the batch's header.
+    /// Opaque application metadata for the batch header.
     pub host: [u8; HOST_BYTES],
 }
 
 impl Batch {
-    /// A batch of the host's own layout. Reading it back gives the payload and its codec; records are not read out of it, so that
-    /// compaction and lookups by key pass it over.
+    /// Wraps an application-encoded payload, which reads return verbatim. Key lookups skip it, and so does compaction
+    /// unless a [`BatchLayout`](crate::BatchLayout) is configured.
     ///
     /// # Errors
-    /// [`BatchError`]: no records or more than the limit, no payload or a larger one than the limit, a timestamp that stands for none,
-    /// or an uncompressed length that cannot be.
+    /// [`BatchError`] if the batch is empty, exceeds `limits`, or has an invalid timestamp or uncompressed size.
     pub fn foreign(batch: ForeignBatch, limits: BatchLimits) -> Result<Batch, BatchError> {
         let BatchLimits { records_max, bytes_max } = limits;
         let (size, limit) = (batch.payload.len() as u64, bytes_max.min(PAYLOAD_BYTES_MAX));

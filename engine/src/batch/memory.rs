@@ -5,7 +5,7 @@ use std::ops::Deref;
 use std::sync::Arc;
 use strandline_disk::SharedBuffer;
 
-/// Memory for reads, used again: fresh memory would cost a page fault for each 4 KiB that is read.
+/// A pool of read buffers. Reuse avoids a page fault for every 4 KiB read.
 #[derive(Clone, Debug)]
 pub struct ReadMemory {
     kept: Arc<ArrayQueue<Vec<u8>>>,
@@ -13,13 +13,13 @@ pub struct ReadMemory {
 }
 
 impl ReadMemory {
-    /// Keeps at most `pieces` pieces, each of at most `bytes_max` bytes.
+    /// Creates a pool that keeps up to `pieces` buffers of up to `bytes_max` bytes each.
     #[must_use]
     pub fn new(pieces: usize, bytes_max: usize) -> ReadMemory {
         ReadMemory { kept: Arc::new(ArrayQueue::new(pieces.max(1))), bytes_max }
     }
 
-    /// Empty memory with room for `bytes`.
+    /// Returns an empty buffer with capacity for `bytes`.
     #[must_use]
     pub fn take(&self, bytes: usize) -> ReadBytes {
         let mut memory = self.kept.pop().unwrap_or_default();
@@ -29,7 +29,7 @@ impl ReadMemory {
     }
 }
 
-/// Bytes that several batches share, wherever they are kept.
+/// Backing storage shared by several batches.
 pub trait SharedBytes: Send + Sync {
     /// The bytes.
     fn bytes(&self) -> &[u8];
@@ -41,8 +41,7 @@ impl SharedBytes for ReadBytes {
     }
 }
 
-/// The bytes of one read, shared by its batches: a piece of the disk's arena that they keep from it, or memory that goes back for use
-/// again with the last of them.
+/// The buffer of one read, shared by its batches. It returns to its arena or pool when the last one is dropped.
 #[derive(Debug)]
 pub struct ReadBytes(Held);
 

@@ -1,6 +1,6 @@
-//! Batches as callers see them: built record by record, handed over whole, and read back record by record.
+//! Building and reading record batches. A batch is the unit of atomicity and of checksums.
 //!
-//! A batch is laid out, compressed and summed up in the caller's thread; where it will stand is not known yet and does not matter to it.
+//! Batches are encoded, compressed and checksummed on the caller's thread, before offsets are assigned.
 #![cfg_attr(not(test), deny(clippy::indexing_slicing, clippy::unwrap_used, clippy::expect_used, clippy::panic))]
 
 mod builder;
@@ -19,52 +19,50 @@ pub use foreign::ForeignBatch;
 pub use memory::{ReadBytes, ReadMemory, SharedBytes};
 pub use stored::StoredBatch;
 
-/// How large a batch may become.
+/// Size limits for a batch.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct BatchLimits {
-    /// The most records of a batch.
+    /// The maximum record count.
     pub records_max: u32,
-    /// The most bytes of a payload.
+    /// The maximum payload size in bytes.
     pub bytes_max: u32,
 }
 
-/// Why a record does not go into a batch, or a batch is not built.
+/// An error building a batch.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum BatchError {
-    /// The batch holds as many records as it may.
-    #[error("the batch holds {limit} records already, which is the limit; start another one")]
+    /// The record limit was reached.
+    #[error("the batch has reached its limit of {limit} records; start another one")]
     TooManyRecords {
-        /// The most records of a batch.
+        /// The maximum record count.
         limit: u32,
     },
-    /// The payload would become larger than it may.
+    /// The payload would exceed its size limit.
     #[error("the batch would have {size} bytes with this record; at most {limit} are allowed")]
     TooLarge {
-        /// The most bytes of a payload.
+        /// The maximum payload size in bytes.
         limit: u32,
-        /// What the payload would have with the record.
+        /// The payload size including the rejected record.
         size: u64,
     },
-    /// The record's timestamp is the smallest 64-bit number, which stands for none on disk.
-    #[error("the timestamp {} ms stands for none on disk; leave the timestamp out", i64::MIN)]
+    /// The timestamp is `i64::MIN`, which is reserved to mean no timestamp.
+    #[error("the timestamp {} ms is reserved to mean no timestamp; omit it instead", i64::MIN)]
     Timestamp,
-    /// The batch holds no record.
-    #[error("the batch holds no record")]
+    /// The batch has no records.
+    #[error("the batch has no records")]
     Empty,
-    /// The codec is not one that the store writes.
-    #[error("the store does not write {0}; compress the records yourself and hand them over as a foreign batch")]
+    /// The store cannot compress with this codec.
+    #[error("the store cannot compress with {0}; compress the records yourself and append a foreign batch")]
     NotOurs(&'static str),
     /// A foreign batch has no payload.
     #[error("the foreign batch has no payload")]
     NoPayload,
-    /// A foreign batch has an uncompressed length that cannot be.
-    #[error(
-        "the foreign batch says that it unpacks to {stated} bytes, which cannot be; 1 to {limit} can, or not saying"
-    )]
+    /// A foreign batch declares an invalid uncompressed size.
+    #[error("the foreign batch declares an invalid uncompressed size of {stated} bytes; use 1 to {limit}, or omit it")]
     Uncompressed {
-        /// What the host says.
+        /// The declared size.
         stated: u32,
-        /// The most that is possible; without a codec the payload's length, and only that.
+        /// The maximum size. An uncompressed payload must declare exactly this.
         limit: u32,
     },
 }
@@ -84,13 +82,13 @@ pub struct Batch {
 }
 
 impl Batch {
-    /// The records as they will stand on disk, compressed or not.
+    /// The payload as it will be stored, possibly compressed.
     #[must_use]
     pub fn payload(&self) -> &[u8] {
         &self.payload
     }
 
-    /// How many records there are, and how many offsets they take.
+    /// The number of records, which is also the number of offsets used.
     #[must_use]
     pub fn record_count(&self) -> u32 {
         self.record_count
@@ -108,31 +106,31 @@ impl Batch {
         self.codec
     }
 
-    /// The length of the payload before it was compressed; nothing when a host that compressed it did not say.
+    /// The uncompressed payload size, or `None` for a foreign batch that did not declare it.
     #[must_use]
     pub fn uncompressed_bytes(&self) -> Option<u32> {
         (self.uncompressed_bytes != 0).then_some(self.uncompressed_bytes)
     }
 
-    /// What is known about the records.
+    /// The flags that summarize the records.
     #[must_use]
     pub fn flags(&self) -> Flags {
         self.flags
     }
 
-    /// The largest client timestamp among the records, ms.
+    /// The largest client timestamp, in milliseconds.
     #[must_use]
     pub fn client_time_max_ms(&self) -> Option<i64> {
         self.client_time_max_ms
     }
 
-    /// The host's own bytes.
+    /// The opaque application metadata.
     #[must_use]
     pub fn host_bytes(&self) -> &[u8; HOST_BYTES] {
         &self.host
     }
 
-    /// Gives the buffer back, for [`BatchBuilder::with_buffer`].
+    /// Returns the buffer for reuse with [`BatchBuilder::with_buffer`].
     #[must_use]
     pub fn into_payload(self) -> Vec<u8> {
         self.payload
@@ -158,7 +156,7 @@ impl Batch {
     }
 }
 
-/// A batch stands in errors, and errors in logs: its bytes do not.
+/// Omits the payload, because batches appear in errors that may be logged.
 impl fmt::Debug for Batch {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "Batch({} records, {} bytes, codec {})", self.record_count, self.payload.len(), self.codec)

@@ -11,8 +11,8 @@ use std::ops::Range;
 use std::sync::{Arc, OnceLock};
 use strandline_disk::Position;
 
-/// A batch as it was read, its payload verified. Several of them share the bytes of one read, which any of them keeps: whoever holds
-/// a few for long copies them first with [`StoredBatch::detached`], so that the store gets its memory back.
+/// A checksum-verified batch returned by a read. It keeps the whole read buffer alive, so use [`StoredBatch::detached`]
+/// to retain it for long.
 #[derive(Clone)]
 pub struct StoredBatch {
     position: Position,
@@ -27,8 +27,7 @@ pub struct StoredBatch {
 type Unpacked = Result<Vec<u8>, DecodeError>;
 
 impl StoredBatch {
-    /// The batch whose header stood at `position` and whose payload is this part of `bytes`.
-    /// Nothing when the payload is not what the header was written for.
+    /// Wraps the batch at `position` whose payload is `bytes[payload]`. Returns `None` if that does not match `header`.
     #[must_use]
     pub fn new(
         position: Position,
@@ -64,15 +63,15 @@ impl StoredBatch {
         &self.header
     }
 
-    /// The same batch in memory of its own.
+    /// Copies the batch into its own allocation.
     #[must_use]
     pub fn detached(&self) -> StoredBatch {
         let bytes = ReadBytes::from(self.payload().to_vec());
         StoredBatch::kept(self.position, self.header, Arc::new(bytes), 0..self.payload.len())
     }
 
-    /// The batch as it was appended, to be [followed](crate::Log::follow) by another replica at the same offset. Nothing for one of which compaction took
-    /// records away: it would not fill its offsets.
+    /// Copies the batch for [`Log::follow`](crate::Log::follow) on a replica. Returns `None` if compaction removed any
+    /// of its records.
     #[must_use]
     pub fn to_batch(&self) -> Option<Batch> {
         let header = &self.header;
@@ -89,13 +88,13 @@ impl StoredBatch {
         })
     }
 
-    /// Where the batch stands in its file.
+    /// The batch's position in its segment file.
     #[must_use]
     pub fn position(&self) -> Position {
         self.position
     }
 
-    /// The offset that the records' offsets count from.
+    /// The base offset.
     #[must_use]
     pub fn first(&self) -> Offset {
         self.header.first
@@ -107,25 +106,25 @@ impl StoredBatch {
         self.header.end
     }
 
-    /// How many records there are; fewer than the offsets from `first` to `end` when compaction took some away.
+    /// The number of records. Less than `end - first` if compaction removed some.
     #[must_use]
     pub fn record_count(&self) -> u32 {
         self.header.records
     }
 
-    /// When the store took the batch, wall ms.
+    /// The append time in Unix milliseconds.
     #[must_use]
     pub fn store_time_ms(&self) -> u64 {
         self.header.store_time_ms
     }
 
-    /// The host's own bytes.
+    /// The opaque application metadata.
     #[must_use]
     pub fn host_bytes(&self) -> &[u8; HOST_BYTES] {
         &self.header.host
     }
 
-    /// The payload as it stands on disk, compressed or not.
+    /// The payload as stored, possibly compressed.
     #[must_use]
     pub fn payload(&self) -> &[u8] {
         self.bytes.bytes().get(self.payload.clone()).unwrap_or_default()
@@ -137,24 +136,23 @@ impl StoredBatch {
         self.header.codec
     }
 
-    /// The length of the payload before it was compressed; nothing when a host that compressed it did not say.
+    /// The uncompressed payload size, or `None` for a foreign batch that did not declare it.
     #[must_use]
     pub fn uncompressed_bytes(&self) -> Option<u32> {
         let is_unknown = self.header.uncompressed_bytes == 0;
         (!is_unknown).then_some(self.header.uncompressed_bytes)
     }
 
-    /// True when a host laid the payload out: it is handed out as it came, and no records are read out of it.
+    /// Whether the application encoded the payload. The store does not decode such batches.
     #[must_use]
     pub fn is_foreign(&self) -> bool {
         self.header.flags.is_foreign
     }
 
-    /// The payload as our writer laid it out, unpacked. Unpacks it once, for this batch and all its clones, on the thread that asks
-    /// first.
+    /// The decompressed payload. The first caller decompresses it, and all clones share the result.
     ///
     /// # Errors
-    /// [`DecodeError`]: the payload is foreign, or does not unpack to the length that its header states.
+    /// [`DecodeError`] if the batch is foreign or does not decompress to its declared size.
     pub fn unpacked(&self) -> Result<&[u8], DecodeError> {
         let BatchHeader { codec, uncompressed_bytes, .. } = self.header;
         if self.is_foreign() {
@@ -167,8 +165,7 @@ impl StoredBatch {
         }
     }
 
-    /// The records, in order, unpacked first where they are compressed. Out of a foreign payload none are read: the only answer is
-    /// [`DecodeError::Foreign`].
+    /// Iterates over the records, decompressing if needed. A foreign batch yields only [`DecodeError::Foreign`].
     #[must_use]
     pub fn records(&self) -> Records<'_> {
         match self.unpacked() {

@@ -9,9 +9,9 @@ use crate::id::Offset;
 use crate::policy::{HOST_FIELD_BYTES_MAX, HOST_FIELDS_MAX, is_own_field};
 use strandline_disk::{BLOCK, HostClock};
 
-/// The least number of descriptors with which a shard gets on: a head and its successor, and room to open another segment.
+/// The minimum segment descriptors per shard: enough for an active segment, its successor and one more segment.
 pub const DESCRIPTORS_MIN: usize = 8;
-/// What every shard has open beside its segments: the root, and in the one that keeps the manifest its directory and copies, and the audit log.
+/// Descriptors each shard reserves for the root directory, the manifest and the audit log.
 pub const DESCRIPTORS_OF_ITS_OWN: usize = 8;
 
 /// The smallest segment, in bytes.
@@ -27,7 +27,7 @@ fn arena_bytes_for(commit_bytes: u64) -> u64 {
     2 * commit_bytes.next_power_of_two()
 }
 
-/// A configuration that has been checked. Only this reaches the floors below.
+/// A configuration validated by [`Config::check`].
 #[derive(Clone, Debug)]
 pub struct CheckedConfig(Config);
 
@@ -40,10 +40,10 @@ impl std::ops::Deref for CheckedConfig {
 }
 
 impl Config {
-    /// Checks every field and every relation between fields.
+    /// Validates each field and the constraints between fields.
     ///
     /// # Errors
-    /// The first thing that cannot work, naming the field, its value and what to change.
+    /// The first violation, naming the field, its value and the fix.
     pub fn check(self) -> Result<CheckedConfig, ConfigError> {
         let block = BLOCK as u64;
         in_range("segment_bytes", self.segment_bytes, SEGMENT_BYTES_MIN, 4 << 30)?;
@@ -115,14 +115,14 @@ impl Config {
     }
 }
 
-/// The grade of a segment of so many bytes: files of one grade are alike, and can take each other's place.
+/// The size class for `segment_bytes`: the next power of two, at least 64 KiB. Files in a class are interchangeable.
 #[must_use]
 pub fn grade(segment_bytes: u64) -> u64 {
     segment_bytes.max(SEGMENT_BYTES_MIN).next_power_of_two()
 }
 
 impl CheckedConfig {
-    /// Checks what a log is to be opened with.
+    /// Validates per-log options.
     ///
     /// # Errors
     /// As [`Config::check`].
@@ -133,23 +133,22 @@ impl CheckedConfig {
         Config { segment_bytes, segment_max_age, ..self.0.clone() }.check().map(drop)
     }
 
-    /// The smallest segment that takes the largest batch, in bytes.
+    /// The smallest segment size that fits the largest batch, in bytes.
     #[must_use]
     pub fn segment_bytes_min(&self) -> u64 {
         let batch = (u64::from(self.batch_bytes_max) + HEADER_BYTES as u64).next_multiple_of(8);
         segment_bytes_for(batch)
     }
 
-    /// The most that may stand past the durable end of a log at a crash, in bytes: two of the largest commits, what was written and
-    /// not flushed yet, and the block that they share with what stood before them. Commits in flight are bounded by this too,
-    /// however many `commit_depth` allows.
+    /// The maximum bytes past a log's durable end at a crash: two maximum-size commits, the unflushed data and one
+    /// shared block. This also limits in-flight commits, regardless of `commit_depth`.
     #[must_use]
     pub fn look_ahead(&self) -> u64 {
         let in_flight = 2 * u64::from(self.commit_bytes_max) + u64::from(self.flush_bytes);
         in_flight.next_multiple_of(BLOCK as u64) + BLOCK as u64
     }
 
-    /// The least that the arena may shrink to where the host's limits are tight, in bytes.
+    /// The minimum size to which the arena may shrink under tight system limits, in bytes.
     #[must_use]
     pub fn arena_bytes_min(&self) -> usize {
         (arena_bytes_for(u64::from(self.commit_bytes_max)) as usize).max(ARENA_BYTES_MIN)
@@ -165,7 +164,7 @@ impl CheckedConfig {
         CheckedConfig(Config { arena_bytes, tail_cache_bytes, outstanding_bytes_max, ..self.0 })
     }
 
-    /// How many descriptors one shard may hold.
+    /// The file descriptor budget of one shard.
     #[must_use]
     pub fn descriptors_of_a_shard(&self) -> usize {
         self.descriptors_max.map_or(usize::MAX, |most| (most / self.shards).saturating_add(DESCRIPTORS_OF_ITS_OWN))
@@ -226,7 +225,7 @@ fn large_enough(larger: (&'static str, u64), needed: u64, smaller: (&'static str
     })
 }
 
-/// A configuration that cannot work: which fields, which values, what to change.
+/// An invalid configuration.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum ConfigError {
     /// A value is outside its range.
@@ -241,7 +240,7 @@ pub enum ConfigError {
         /// The largest legal value.
         high: u64,
     },
-    /// A value is not a multiple of what it must be.
+    /// A value is not a multiple of its required unit.
     #[error("{field} = {value} must be a multiple of {unit}")]
     NotAMultiple {
         /// The field.
@@ -251,8 +250,8 @@ pub enum ConfigError {
         /// The unit.
         unit: u64,
     },
-    /// A field of policies would have two meanings.
-    #[error("host_fields names {name:?}, which has a meaning already: give the host's field a name of its own")]
+    /// A name in `host_fields` is a duplicate or a built-in policy field.
+    #[error("host_fields entry {name:?} is a duplicate or a built-in field: choose a unique name")]
     FieldTaken {
         /// The name.
         name: String,
@@ -266,9 +265,9 @@ pub enum ConfigError {
         larger: &'static str,
         /// Its value.
         larger_value: u64,
-        /// What it must be at least.
+        /// The minimum value required.
         needed: u64,
-        /// The field that needs it.
+        /// The field that imposes the minimum.
         smaller: &'static str,
         /// Its value.
         smaller_value: u64,

@@ -1,4 +1,4 @@
-//! Configuration: what an embedder may set, checked as a whole before anything is opened.
+//! Store configuration, validated in full before anything is opened.
 
 mod checked;
 mod log_options;
@@ -19,64 +19,63 @@ use std::time::Duration;
 use strandline_disk::HostClock;
 use strandline_disk::host::Backend;
 
-/// How a segment's blocks are prepared before it takes its first record.
+/// How a segment file is allocated before its first append.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize)]
 #[serde(rename_all = "snake_case")]
 pub enum Preallocate {
-    /// Allocated whole and zero-filled in the background. Durable writes then cost half (no extent conversion).
+    /// Allocate and zero-fill in the background. This avoids extent conversion, halving the cost of durable writes.
     Written,
-    /// Allocated whole, left unwritten. Cheap to prepare; each durable write converts extents.
+    /// Allocate without writing. Cheap to prepare, but each durable write converts extents.
     Allocated,
     /// Not allocated: the file grows as it is written.
     Off,
 }
 
-/// Whether data goes past the page cache.
+/// Whether to bypass the page cache with `O_DIRECT`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize)]
 #[serde(rename_all = "snake_case")]
 pub enum DirectIo {
-    /// Where a real write and read at open shows that it works; else buffered, with one warning.
+    /// Use direct I/O if a test write and read succeed on open; otherwise warn and use buffered I/O.
     Auto,
     /// Always buffered.
     Off,
 }
 
-/// How what was written is made durable. Which way is taken, and why, stands in the capability report.
+/// How writes are made durable. [`Store::capabilities`](crate::Store::capabilities) reports the method chosen and why.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize)]
 #[serde(rename_all = "snake_case")]
 pub enum SyncMode {
-    /// One log in a commit: a durable write. Several: one barrier for all of them where every condition for it holds, else a durable
-    /// write each.
+    /// Use one shared flush (a barrier) when several logs commit together and it is safe; otherwise like `Dsync`.
     Auto,
     /// A durable write (RWF_DSYNC) for each log.
     Dsync,
-    /// As `Auto`, and a barrier for one log too. Refused where the conditions do not hold.
+    /// Like `Auto`, but use a barrier even for one log. The store fails to open if barriers are unsafe.
     Barrier,
-    /// A write, and then a sync of the file, for each log.
+    /// A write followed by a file sync, for each log.
     PerFile,
 }
 
-/// What a small commit does with the partly filled last block of its segment.
+/// How a commit treats the partly filled last block of a segment.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize)]
 #[serde(rename_all = "snake_case")]
 pub enum SmallCommits {
-    /// The next commit writes the block again, its first bytes unchanged. Saves space; one commit of the log at a time.
+    /// The next commit rewrites the block, keeping its contents. Saves space, but serializes the log's commits.
     Rewrite,
-    /// The rest of the block is filled, and the next commit starts in a block of its own. Costs up to 4 KiB a commit.
+    /// Pad the block so that the next commit starts a new one. Costs up to 4 KiB per commit.
     Pad,
 }
 
-/// How the bytes of files that were given up go back to the file system.
+/// How the space of deleted segments is returned to the file system.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize)]
 #[serde(rename_all = "snake_case")]
 pub enum Removal {
-    /// In steps, as fast as appends allow.
+    /// Incrementally, throttled to protect append latency.
     Governed,
-    /// At once, whatever it does to appends.
+    /// Immediately, regardless of append latency.
     Unpaced,
 }
 
-/// Every knob, with its default in [`Config::new`]. [`Config::check`] refuses what cannot work, and names what to change.
+/// Store settings. [`Config::new`] supplies the defaults and [`Config::check`] validates them.
 ///
 /// ```
 /// use strandline::Config;
@@ -87,126 +86,125 @@ pub enum Removal {
 /// ```
 #[derive(Clone, Debug, PartialEq, Serialize)]
 pub struct Config {
-    /// The store's directory. Made when absent; its parent must exist.
+    /// The store directory, created if missing. Its parent must exist.
     pub root: PathBuf,
-    /// Size of a segment's file in bytes, from 64 KiB to 4 GiB, rounded up to a power of two: a grade. Default 64 MiB. Logs whose segments are
-    /// sealed far from full get smaller ones, down to what the largest batch needs. A log may have its own (`LogOptions`).
+    /// Segment file size, 64 KiB to 4 GiB, rounded up to a power of two. Default 64 MiB. Logs that seal mostly empty
+    /// segments get smaller ones, down to what the largest batch needs. [`LogOptions`] can override it.
     pub segment_bytes: u64,
     /// How segments are prepared. Default `Written`.
     pub preallocate: Preallocate,
-    /// Whether data goes past the page cache. Default `Auto`.
+    /// Whether to bypass the page cache. Default `Auto`.
     pub direct: DirectIo,
-    /// Who carries the store's operations out: a ring, or plain system calls. The variable `STRANDLINE_BACKEND` of the environment
-    /// (`auto`, `uring` or `posix`) overrules it. Default `Auto`.
+    /// The I/O backend. The `STRANDLINE_BACKEND` environment variable (`auto`, `uring` or `posix`) overrides it.
+    /// Default `Auto`.
     pub backend: Backend,
-    /// Largest payload of one batch in bytes. Default 1 MiB.
+    /// Maximum payload bytes per batch. Default 1 MiB.
     pub batch_bytes_max: u32,
-    /// Most records in one batch. Default 65,536.
+    /// Maximum records per batch. Default 65,536.
     pub batch_records_max: u32,
-    /// Largest commit (one write) in bytes; holds at least one batch of the largest size. Default 2 MiB.
+    /// Maximum bytes per commit (one write). Must fit the largest batch. Default 2 MiB.
     pub commit_bytes_max: u32,
-    /// Most appends and reads waiting or in work; one more is answered `Overloaded`. Default 4,096.
+    /// Maximum queued and in-flight requests per shard; further ones fail with `Overloaded`. Default 4,096.
     pub outstanding_max: usize,
-    /// Most payload bytes waiting or in work; more is answered `Overloaded`. Default 64 MiB.
+    /// Maximum queued and in-flight payload bytes per shard; more fails with `Overloaded`. Default 64 MiB.
     pub outstanding_bytes_max: usize,
-    /// Most bytes that one read returns, and its default. Default 1 MiB.
+    /// Maximum bytes returned by one read. Default 1 MiB.
     pub read_bytes_max: u32,
-    /// Registered memory of a shard in bytes, halved until the host's limits allow it. Default 32 MiB.
+    /// Registered I/O buffer bytes per shard, halved until they fit the system's limits. Default 32 MiB.
     pub arena_bytes: usize,
     /// Size of each manifest copy in bytes: a multiple of 8,192, at least 64 KiB. Default 8 MiB.
     pub manifest_bytes: u64,
-    /// Most logs. Default 1,024.
+    /// Maximum number of logs. Default 1,024.
     pub logs_max: usize,
-    /// Threads, with a ring and an arena each; a log belongs to one of them by the hash of its name. May change between opens.
-    /// Default 1.
+    /// Number of I/O threads, each with its own ring and arena. Logs are assigned by name hash. May change between
+    /// opens. Default 1.
     pub shards: usize,
-    /// How what was written is made durable. Default `Auto`.
+    /// How writes are made durable. Default `Auto`.
     pub sync: SyncMode,
-    /// Most commits of a log in flight. A further one starts only when enough waits for it to be worth it. Default 4.
+    /// Maximum in-flight commits per log. Additional commits start only when enough data is queued. Default 4.
     pub commit_depth: usize,
-    /// How long a commit waits for more appends. Default 0: what arrives during a commit is the next one.
+    /// How long a commit waits for more appends. Default 0: appends arriving during one commit form the next.
     pub linger: Duration,
-    /// After several appends were answered at once, how long a shard gives their callers to come back with more before it commits
-    /// again: without that, the first one back would get a commit of his own. Default 30 us; 0 is off.
+    /// How long a shard waits after acknowledging several appends, so that their producers' next appends share a
+    /// commit. Default 30 us; 0 disables it.
     pub gather: Duration,
-    /// What small commits do with the last block. Default `Rewrite`.
+    /// How commits treat a partly filled last block. Default `Rewrite`.
     pub small_commits: SmallCommits,
-    /// After how long what was only accepted or written is made durable. Default 100 ms.
+    /// Maximum delay before flushing appends acknowledged as accepted or written. Default 100 ms.
     pub flush_interval: Duration,
-    /// After how many bytes of a log that is done at once. Default 1 MiB.
+    /// Unflushed bytes per log that trigger an immediate flush. Default 1 MiB.
     pub flush_bytes: u32,
-    /// How long a shard looks for work before it sleeps, while it is busy. Off where there are not more cores than shards and one
-    /// more. Default 20 us.
+    /// How long a busy shard polls before sleeping. Disabled unless cores exceed `shards + 1`. Default 20 us.
     pub spin: Duration,
-    /// Memory of a shard for what was appended last, from which readers at the end are served: 4 KiB less for each log, down to a quarter.
-    /// Default 32 MiB; 0 is off.
+    /// Per-shard cache of recent appends for tail readers. Shrinks by 4 KiB per log, down to a quarter. Default 32 MiB;
+    /// 0 disables it.
     pub tail_cache_bytes: usize,
-    /// Age at which a segment is rolled, whether or not anything is appended: from 60 s on; `None` is off. Default 7 days.
+    /// Age at which a segment rolls, even without appends. At least 60 s; `None` disables it. Default 7 days.
     pub segment_max_age: Option<Duration>,
-    /// How long a log rests before a mark tells recovery that all of it was durable; up to ten times as long where three quarters of the descriptors
-    /// are in use. Default 100 ms.
+    /// Idle time before a log writes a mark that records its durable end for recovery. Up to ten times longer when
+    /// three quarters of the descriptor budget is in use. Default 100 ms.
     pub idle_mark_after: Duration,
-    /// Most bytes of files that belong to no segment and wait to become one, 0 is none. A file that is given up goes there when there is
-    /// room: appends then need no allocation and no filling. Default 1 GiB.
+    /// Maximum bytes in the spare pool, which recycles deleted segment files to avoid allocation and zero-filling.
+    /// Default 1 GiB; 0 disables it.
     pub spare_bytes_max: u64,
-    /// Files of each size that are made ahead when segments need more than come back, 0 is none. Default 2.
+    /// Spare files of each size to create in advance when recycling falls short. Default 2; 0 disables it.
     pub spare_files_min: usize,
-    /// Free bytes of the disk below which the pool of spare files is given back and removal goes faster. `None` is a twentieth of the disk, no
-    /// less than three segments and no more than 4 GiB or a quarter of the disk; 0 is off. Default `None`.
+    /// Free space below which the spare pool is released and removal speeds up; 0 disables it. The default, `None`, is
+    /// 5% of the disk, at least three segments, and at most 4 GiB or a quarter of the disk.
     pub free_soft_bytes: Option<u64>,
-    /// Free bytes of the disk below which appends are refused and files are removed as fast as possible. `None` is a hundredth of the disk, no
-    /// less than two segments and no more than 1 GiB or an eighth of the disk; 0 is off. Default `None`.
+    /// Free space below which appends are rejected and removal is unthrottled; 0 disables it. The default, `None`, is
+    /// 1% of the disk, at least two segments, and at most 1 GiB or an eighth of the disk.
     pub free_hard_bytes: Option<u64>,
-    /// Bytes that are allocated and kept for removal, for when even that is refused for want of room; 0 is none. Default 1 MiB.
+    /// Bytes reserved so that removal can proceed on a full disk. Default 1 MiB; 0 disables it.
     pub reserve_bytes: u64,
-    /// How the bytes of files that were given up, and that the pool does not take, are freed. Default `Governed`.
+    /// How deleted files that are not recycled are freed. Default `Governed`.
     pub removal: Removal,
-    /// Most files that are unlinked at once, from 1 to 128. Default 64.
+    /// Maximum files unlinked per batch, 1 to 128. Default 64.
     pub removal_batch: usize,
-    /// Kernel threads that may work at removal at once, from 1 to 8. Default 1.
+    /// Maximum kernel worker threads for removal, 1 to 8. Default 1.
     pub removal_workers: u32,
-    /// The p99 that commits may have beside removal even where they have less without; else twice as much as without. Default 1 ms.
+    /// Removal is throttled to keep p99 commit latency within the larger of this and twice its baseline. Default 1 ms.
     pub removal_budget: Duration,
-    /// Bytes a second that are freed even when that takes commits over the budget. Default 32 MiB.
+    /// Minimum removal rate, even if commits then exceed `removal_budget`. Default 32 MiB/s.
     pub removal_bytes_per_second_min: u64,
-    /// Bytes a second of sealed segments that are read again at most, when a sweeper or [`crate::Store::scrub`] asks for it, from 64 KiB to 1 TiB. Default 8 MiB.
+    /// Maximum read rate for scrubbing by a sweeper or [`crate::Store::scrub`], 64 KiB/s to 1 TiB/s. Default 8 MiB/s.
     pub scrub_bytes_per_second: u64,
-    /// Bytes a second that log compaction reads and writes together at most, from 64 KiB to 1 TiB, less where appends suffer; `None` is no
-    /// limit, whatever appends say. Default 32 MiB.
+    /// Maximum combined read and write rate for compaction, 64 KiB/s to 1 TiB/s, reduced when append latency rises.
+    /// `None` disables all throttling. Default 32 MiB/s.
     pub compaction_bytes_per_second: Option<u64>,
-    /// Most bytes of files that a pin holds back from being removed. Default 16 GiB.
+    /// Limit for [`Log::pin`](crate::Log::pin): the most file bytes that a new pin may cover, and the most logical
+    /// bytes of expired segments that pins retain per log. Default 16 GiB.
     pub pin_bytes_max: u64,
-    /// How long a log rests before the manifest knows it as clean: opening the store then looks at none of its files, and the first
-    /// append after that costs a commit of the manifest. Default 60 s.
+    /// Idle time before the manifest marks a log clean. Recovery skips clean logs, but the next append costs a manifest
+    /// commit. Default 60 s.
     pub idle_clean_after: Duration,
-    /// How long a log is quiet before it keeps no file open; they are opened again when they are needed. `None` is off. Default 30 s.
+    /// Idle time before a log's files are closed; they reopen on demand. Default 30 s; `None` disables it.
     pub idle_close_after: Option<Duration>,
-    /// Most descriptors that all shards together hold for segments, at least 8 each. `None` goes by the limit on open files. Default `None`.
+    /// Maximum segment file descriptors in total, at least 8 per shard. The default, `None`, follows `RLIMIT_NOFILE`.
     pub descriptors_max: Option<usize>,
-    /// How long opening waits for another process to let go of the store. Default 30 s.
+    /// How long to wait on open for another process to release the store's lock. Default 30 s.
     pub lock_wait: Duration,
-    /// The fields of policies that the host gives a meaning, at most 16 names of at most 64 bytes; any other is refused. Default
-    /// `spread_by`.
+    /// The allowed application-defined policy fields: up to 16 names of up to 64 bytes. Default `spread_by`.
     pub host_fields: Vec<String>,
-    /// What the host takes as their values, on every surface where policies are defined. None by default: any text of at most 255 bytes.
+    /// Validates the values of `host_fields` in every policy definition. By default any string up to 255 bytes passes.
     #[serde(skip)]
     pub field_rule: Option<SharedFieldRule>,
-    /// Size of the audit log in bytes: a multiple of 16,384 from 64 KiB to 64 MiB. It is made at its first line, and its oldest
-    /// quarter makes room for the newest. Default 4 MiB.
+    /// Audit log size: a multiple of 16,384 from 64 KiB to 64 MiB. Allocated on first use; when it is full, the oldest
+    /// quarter is overwritten. Default 4 MiB.
     pub audit_bytes: u64,
-    /// The host that decides which segments exist: it is asked before one is made. None by default: the store decides by itself.
+    /// Callbacks for an application that keeps its own segment list. By default the manifest is authoritative.
     #[serde(skip)]
     pub host: Option<SharedHost>,
-    /// How the host lays out the records of its own batches, so that they can be compacted. None by default: such batches stay whole.
+    /// A parser that lets foreign batches be compacted. By default they are kept whole.
     #[serde(skip)]
     pub layout: Option<SharedLayout>,
-    /// Opens the store although directories below its root hold data and its manifest knows none of them. They stay where they are, as
-    /// strays. Default false: a lost manifest, or another store's root, looks like that.
+    /// Open even if the root has segment directories and the manifest lists none of them; they are left in place.
+    /// Default false, because this suggests a lost manifest or the wrong directory.
     pub adopt_unknown: bool,
-    /// A deliberate defect, for tests that prove that they would notice it.
+    /// An injected defect, used to check that tests detect it.
     #[cfg(feature = "simulation")]
     pub sabotage: Option<Sabotage>,
-    /// The clocks that the store reads, for tests that set the wall clock wrong.
+    /// The store's clocks, which tests can skew.
     #[cfg(feature = "simulation")]
     #[serde(skip)]
     pub clock: HostClock,

@@ -3,45 +3,45 @@
 #[cfg(feature = "simulation")]
 use serde::Serialize;
 
-/// A deliberate defect of the engine. The disk's own lies live in `strandline_disk::sim`.
+/// An engine defect injected to check that tests detect it. See `strandline_disk::sim` for disk defects.
 #[cfg(feature = "simulation")]
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize)]
 pub enum Sabotage {
-    /// A segment takes records before the manifest durably knows it.
+    /// Append to a segment before its manifest entry is durable.
     RecordBeforeEdit,
-    /// Recovery leaves what lies past the end where it is.
+    /// Do not clear data past the log's end during recovery.
     KeepDeadTail,
-    /// No log is ever known as clean: each is looked at when the store opens.
+    /// Never mark a log clean, so that every open scans all logs.
     NeverClean,
-    /// Commits are not flushed: plain writes, and answers without a sync or a barrier.
+    /// Acknowledge commits without any sync or barrier.
     SkipFlush,
-    /// The directories of a new segment's file are not synced.
+    /// Do not sync the directories of a new segment.
     SkipDirectorySync,
-    /// Callers are answered when a commit is started.
+    /// Acknowledge appends when their commit starts.
     AnswerBeforeCompletion,
-    /// One barrier stands for every file, also for those whose blocks were never written or go through the page cache.
+    /// Use a barrier even for buffered files and unwritten extents.
     BarrierForAll,
-    /// A roll does not wait for what the segment before it has not flushed.
+    /// Roll without waiting for the previous segment's flush.
     RollBeforeFlush,
-    /// A truncation is answered, and what it dropped is cleared, before the manifest durably knows of it.
+    /// Apply and acknowledge a truncation before its manifest edit is durable.
     CutBeforeEdit,
-    /// A log that rests is written before the manifest durably knows that it is dirty.
+    /// Write to a clean log before it is durably marked dirty.
     WriteBeforeDirty,
-    /// A change of a policy is answered before the manifest durably knows it.
+    /// Acknowledge a policy change before its manifest edit is durable.
     AnswerPolicyBeforeEdit,
-    /// The bytes of a segment go before the manifest durably knows that it was given up.
+    /// Free a segment's data before its deletion is durable in the manifest.
     ReleaseBeforeEdit,
-    /// The files of segments go before the manifest durably knows the one that was written of them.
+    /// Free compaction inputs before their replacement is durable in the manifest.
     ReleaseBeforeSwap,
-    /// An orphan is moved into the trash before the manifest durably knows that it was given up.
+    /// Move an orphan to the trash before its quarantine is durable in the manifest.
     MoveBeforeEdit,
-    /// Recovery shows what the page cache or the drive's cache gave it, without making that durable first.
+    /// Expose recovered data from the page cache or drive cache without syncing it.
     TrustPageCache,
-    /// Recovery takes the first batch that does not verify for the end of its log, whatever stands behind it.
+    /// Treat the first invalid batch as the end of the log, whatever follows it.
     TruncateOnBadChecksum,
-    /// The shard's thread panics when it takes a read.
+    /// Panic in the shard thread on a read.
     PanicOnRead,
-    /// The shard's thread panics while it opens the store.
+    /// Panic in the shard thread while opening the store.
     PanicOnOpen,
 }
 

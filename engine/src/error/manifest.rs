@@ -2,26 +2,26 @@
 
 use strandline_disk::DiskError;
 
-/// An edit did not become durable.
+/// A manifest edit was not made durable.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum ManifestError {
-    /// The disk failed; the manifest takes no edits until the store is opened again.
+    /// The write failed. The manifest is read-only until the store is reopened.
     #[error("the manifest could not be written: {0}")]
     Disk(DiskError),
-    /// An earlier write had failed; this edit did not touch the disk.
-    #[error("the manifest takes no edits since it could not be written: {0}")]
+    /// An earlier write failed, so this edit was not attempted.
+    #[error("the manifest is read-only after a failed write: {0}")]
     Latched(DiskError),
-    /// The snapshot does not fit a region any more.
+    /// The manifest checkpoint no longer fits in a region.
     #[error(
-        "the manifest needs {needed} bytes and a region has {room}: the size was set by manifest_bytes when the store was made: delete topics and policies that nobody needs, or move to a new store with more"
+        "the manifest is full: it needs {needed} bytes but a region holds {room}; delete unused topics and policies, or move to a new store with a larger manifest_bytes (fixed at creation)"
     )]
     Full {
-        /// Bytes of the snapshot.
+        /// The checkpoint size in bytes.
         needed: u64,
-        /// Bytes of a region.
+        /// The region size in bytes.
         room: u64,
     },
-    /// Nobody is left to write it. The edit may or may not have become durable.
-    #[error("the shard that keeps the manifest has ended: open the store again")]
+    /// The manifest's shard has exited. The edit may or may not be durable.
+    #[error("the shard that owns the manifest has exited: open the store again")]
     Gone,
 }

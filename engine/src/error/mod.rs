@@ -1,4 +1,4 @@
-//! What each verb may answer instead of doing it: one enum per verb, the cause kept, a sentence that says what to change.
+//! Error types, one per kind of operation. Messages name the cause and, where possible, the fix.
 
 mod manifest;
 mod orphan;
@@ -20,139 +20,137 @@ use std::path::PathBuf;
 use strandline_disk::host::SetupError;
 use strandline_disk::{DiskError, Position};
 
-/// Opening a store was refused or failed.
+/// An error opening a store.
 #[derive(Clone, Debug, thiserror::Error)]
 pub enum OpenError {
-    /// The configuration cannot work.
-    #[error("the configuration was refused: {0}")]
+    /// The configuration is invalid.
+    #[error("invalid configuration: {0}")]
     Config(#[from] crate::config::ConfigError),
-    /// The ring or the root could not be set up.
+    /// The I/O backend or the root directory could not be set up.
     #[error(transparent)]
     Setup(#[from] std::sync::Arc<SetupError>),
-    /// The directory holds other things, and no store.
-    #[error("{} holds {entry:?} and no strandline.format: it is not a store. Use an empty directory", root.display())]
+    /// The directory is neither empty nor a store.
+    #[error("{} is not a store: it contains {entry:?} but no strandline.format. Use an empty directory", root.display())]
     NotAStore {
         /// The directory.
         root: PathBuf,
-        /// The first entry that does not belong to a store that is being made.
+        /// The first unexpected entry.
         entry: String,
     },
-    /// Directories hold data, and the manifest knows none of them: it is a new one beside old data, or that of another store.
+    /// Segment directories exist but the manifest lists none of them: it is new, or belongs to another store.
     #[error(
-        "{} holds {directory:?}, data of store {of}, and the manifest of store {store} knows none of the directories there: restore manifest/ and strandline.id of that data, or set adopt_unknown to open all the same and leave them as they are; nothing was changed", root.display()
+        "{} contains {directory:?} from store {of}, but the manifest of store {store} lists none of the directories there: restore the matching manifest/ and strandline.id, or set adopt_unknown to open anyway and leave them untouched; nothing was changed", root.display()
     )]
     UnknownData {
         /// The store's directory.
         root: PathBuf,
-        /// One that holds data.
+        /// One of the unlisted directories.
         directory: String,
-        /// The store that its header names.
+        /// The store named in its segment header.
         of: StoreId,
         /// The store whose manifest was read.
         store: StoreId,
     },
-    /// A file that says what this store is does not verify.
-    #[error("{file} does not verify ({reason}): restore it from a copy of the store; nothing was changed")]
+    /// The store's identity file or format marker is invalid.
+    #[error("{file} is invalid ({reason}): restore it from a copy of the store; nothing was changed")]
     Identity {
         /// The file.
         file: &'static str,
-        /// What is wrong with it.
+        /// The check that failed.
         reason: String,
     },
     /// The manifest is damaged in both copies at the same place.
     #[error(
-        "both copies of the manifest are damaged at {position}, and edits after it verify: nothing was changed; restore one copy"
+        "both copies of the manifest are damaged at {position}, with valid edits after that: restore one copy; nothing was changed"
     )]
     ManifestDamaged {
-        /// Where, in the region in force.
+        /// The position in the current region.
         position: Position,
     },
-    /// Both copies of the manifest have lost the header of their newest page.
+    /// The header of the newest page (a checkpoint and its edits) is damaged in both manifest copies.
     #[error(
-        "both copies of the manifest have lost the header of page {sequence}, whose edits verify and are newer than all others: nothing was changed; restore one copy"
+        "both copies of the manifest have a damaged header for page {sequence}, which holds the newest valid edits: restore one copy; nothing was changed"
     )]
     ManifestHeadersDamaged {
-        /// The sequence of the page.
+        /// The page's sequence number.
         sequence: u64,
     },
-    /// The manifest says two things that cannot both be true.
-    #[error("the manifest contradicts itself: {0}; nothing was changed")]
+    /// The manifest is inconsistent.
+    #[error("the manifest is inconsistent: {0}; nothing was changed")]
     ManifestContradiction(String),
-    /// No copy of the manifest can be read, but the store was made completely.
-    #[error(
-        "neither copy of the manifest has a region that verifies: restore manifest/a or manifest/b; nothing was changed"
-    )]
+    /// The store was fully created, but neither manifest copy is readable.
+    #[error("neither copy of the manifest has a valid region: restore manifest/a or manifest/b; nothing was changed")]
     ManifestLost,
-    /// The manifest does not fit its files any more.
+    /// The manifest has outgrown its files.
     #[error(
-        "the manifest needs {needed} bytes and a region has {room}: the size was set by manifest_bytes when the store was made: delete topics and policies that nobody needs, or move to a new store with more"
+        "the manifest is full: it needs {needed} bytes but a region holds {room}; delete unused topics and policies, or move to a new store with a larger manifest_bytes (fixed at creation)"
     )]
     ManifestFull {
-        /// Bytes of the snapshot.
+        /// The checkpoint size in bytes.
         needed: u64,
-        /// Bytes of a region.
+        /// The region size in bytes.
         room: u64,
     },
     /// The limit on open files leaves too few descriptors for the store.
     #[error(
-        "this process may open {limit} files (RLIMIT_NOFILE), and the store needs that it may open {least}: raise the soft limit to that or more (ulimit -n, LimitNOFILE=), or lower shards; with fewer than a few for each log that is written it opens and closes files all the time"
+        "the open file limit (RLIMIT_NOFILE) is {limit} but the store needs at least {least}: raise the soft limit (ulimit -n, LimitNOFILE=) or lower shards; allow a few more per active log to avoid constant reopening"
     )]
     TooFewDescriptors {
         /// The soft limit.
         limit: u64,
-        /// The least that would do.
+        /// The minimum required limit.
         least: u64,
     },
-    /// A log could not be looked at since no descriptor was to be had: it was there, and is.
+    /// Recovery ran out of file descriptors. No data was lost.
     #[error(
-        "no descriptor is to be had ({source}): a shard of the store holds {held} and counts on {budget}, this process may open {limit} files (RLIMIT_NOFILE); raise the soft limit (ulimit -n, LimitNOFILE=), lower descriptors_max, or close what else is open, and open the store again: nothing was lost",
+        "out of file descriptors ({source}): a shard holds {held} of its budget of {budget}, and this process may open {limit} files (RLIMIT_NOFILE); raise the soft limit (ulimit -n, LimitNOFILE=), lower descriptors_max or close other files, then open the store again; nothing was lost",
         limit = limit.map_or_else(|| "any number of".to_owned(), |limit| limit.to_string())
     )]
     TooManyOpen {
-        /// How many the shard held.
+        /// Descriptors held by the shard.
         held: usize,
-        /// How many it may hold.
+        /// The shard's descriptor budget.
         budget: usize,
-        /// The soft limit of this process; none when there is none.
+        /// The process's soft limit, or `None` if unlimited.
         limit: Option<u64>,
-        /// What the disk answered.
+        /// The underlying I/O error.
         source: DiskError,
     },
-    /// `sync = barrier` was asked for where one flush does not stand for several files.
-    #[error("sync = barrier cannot be used here ({reason}): set sync = auto, which uses it where it may")]
+    /// `sync = barrier` is set, but one flush cannot make several files durable on this system.
+    #[error("sync = barrier cannot be used here ({reason}): set sync = auto, which uses barriers only where safe")]
     NoBarrier {
         /// The condition that does not hold.
         reason: String,
     },
-    /// The control group has less memory than the store needs at least. Going past its limit would be an OOM kill.
+    /// The cgroup memory limit is too low to run the store without risking an OOM kill.
     #[error(
         "the memory limit of the control group is {limit_bytes} bytes, and this configuration needs {needed_bytes}: raise it (memory.max, MemoryMax=, the container's limit), or lower shards, commit_bytes_max or batch_bytes_max; nothing was changed"
     )]
     MemoryLimit {
-        /// What the configuration needs at least.
+        /// The minimum this configuration needs.
         needed_bytes: u64,
         /// The limit.
         limit_bytes: u64,
     },
-    /// The disk failed.
+    /// An I/O operation failed.
     #[error("opening the store failed: {0}; {remedy}", remedy = .0.remedy())]
     Disk(#[from] DiskError),
     /// The shard's thread could not be started.
     #[error("a thread could not be started: {0}; raise the limit on threads (`ulimit -u`, pids.max, TasksMax=)")]
     Thread(String),
-    /// The shard's thread ended while it was opening, by a panic.
-    #[error("the shard's thread ended while opening: {0}")]
+    /// A shard thread panicked during the open.
+    #[error("a shard thread exited while opening the store: {0}")]
     ShardGone(String),
 }
 
-/// Why a log takes no appends any more, until the store is opened again; where a write found no room, until there is some.
+/// The I/O failure that stopped a log. Appends resume after a reopen or, if the disk was full, once space is freed.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Latch {
     /// The segment whose write or sync failed.
     pub segment: SegmentId,
-    /// Where in it.
+    /// The position in the segment file.
     pub position: Position,
-    /// What the disk answered.
+    /// The underlying I/O error.
     pub source: DiskError,
 }
 
@@ -160,138 +158,138 @@ impl Latch {
     /// What ends it.
     fn ends_when(&self) -> String {
         let until = match self.source.is_without_room() {
-            true => "the log goes on when there is room, or when the store is opened again",
-            false => "the log takes no appends until the store is opened again",
+            true => "appends resume when space is freed or the store is reopened",
+            false => "the log rejects appends until the store is reopened",
         };
         format!("{}; {until}", self.source.remedy())
     }
 }
 
-/// The store has too much in hand: nothing was queued, the batch comes back.
+/// The request queue is full. The batch was not queued and is returned to the caller.
 #[derive(Debug, thiserror::Error)]
 #[error(
-    "{outstanding} operations ({bytes} bytes) are waiting or in work, the limits are outstanding_max = {limit} and outstanding_bytes_max = {bytes_limit}: try again, or await `append_when_room`"
+    "store overloaded: {outstanding} operations ({bytes} bytes) outstanding, with outstanding_max = {limit} and outstanding_bytes_max = {bytes_limit}; try again, or await `append_when_room`"
 )]
 pub struct Overloaded {
     /// The batch, unchanged.
     pub batch: Batch,
     /// Operations outstanding.
     pub outstanding: usize,
-    /// The limit of operations.
+    /// The operation limit.
     pub limit: usize,
     /// Payload bytes outstanding.
     pub bytes: usize,
-    /// The limit of bytes.
+    /// The byte limit.
     pub bytes_limit: usize,
 }
 
-/// An append was not done. What was not acknowledged may or may not be found after a crash.
+/// An append error. An unacknowledged batch may or may not be present after a crash.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum AppendError {
-    /// The batch is larger than the store takes.
-    #[error("a batch of {bytes} bytes is over batch_bytes_max = {limit}: make smaller batches or raise it")]
+    /// The batch exceeds `batch_bytes_max`.
+    #[error("a batch of {bytes} bytes exceeds batch_bytes_max = {limit}: use smaller batches or raise it")]
     BatchTooLarge {
-        /// Bytes of its payload.
+        /// The payload size.
         bytes: usize,
         /// The limit.
         limit: u32,
     },
-    /// The batch has more records than the store takes.
-    #[error("a batch of {records} records is over batch_records_max = {limit}: make smaller batches or raise it")]
+    /// The batch exceeds `batch_records_max`.
+    #[error("a batch of {records} records exceeds batch_records_max = {limit}: use smaller batches or raise it")]
     TooManyRecords {
-        /// Its records.
+        /// The record count.
         records: u32,
         /// The limit.
         limit: u32,
     },
-    /// This write failed, and may or may not be on disk. The log takes no appends until the store is opened again.
+    /// The write failed and may or may not be on disk. The log now rejects appends; see [`Latch`].
     #[error("log {log}: writing segment {} at {} failed: {}; {}", latch.segment, latch.position, latch.source, latch.ends_when())]
     Failed {
         /// The log.
         log: LogId,
-        /// What failed, and where.
+        /// The failure.
         latch: Box<Latch>,
     },
     /// An earlier write failed; this append did not touch the disk.
-    #[error("log {log} takes no appends since segment {} failed at {} ({}): {}", latch.segment, latch.position, latch.source, latch.ends_when())]
+    #[error("log {log} is read-only because segment {} failed at {} ({}): {}", latch.segment, latch.position, latch.source, latch.ends_when())]
     Latched {
         /// The log.
         log: LogId,
-        /// What had failed, and where.
+        /// The earlier failure.
         latch: Box<Latch>,
     },
-    /// There is no room for the next segment. The log goes on by itself when there is.
-    #[error("log {log}: no room to prepare the next segment ({source}): {}; appends go on by themselves", source.remedy())]
+    /// There is no space for the next segment. Appends resume automatically once there is.
+    #[error("log {log}: no space for the next segment ({source}): {}; appends resume automatically", source.remedy())]
     DiskFull {
         /// The log.
         log: LogId,
-        /// What the disk answered.
+        /// The underlying I/O error.
         source: DiskError,
     },
-    /// The disk has less room than it should have: nothing was tried. Appends go on by themselves when there is more.
+    /// Free space is below `free_hard_bytes`, so no write was attempted. Appends resume automatically above it.
     #[error(
-        "log {log}: {free} bytes of the disk are free, fewer than free_hard_bytes = {mark}: free space, let the log's records expire or trim it, or lower free_hard_bytes; appends go on by themselves"
+        "log {log}: disk almost full, {free} bytes free is below free_hard_bytes = {mark}: free space, expire or trim records, or lower free_hard_bytes; appends resume automatically"
     )]
     DiskAlmostFull {
         /// The log.
         log: LogId,
-        /// Bytes that are free.
+        /// Free bytes.
         free: u64,
-        /// The mark.
+        /// The threshold in bytes.
         mark: u64,
     },
     /// The next segment could not be prepared.
-    #[error("log {log}: preparing the next segment failed: {source}: {}; it is tried again at the next append", source.remedy())]
+    #[error("log {log}: preparing the next segment failed: {source}: {}; the next append retries", source.remedy())]
     Prepare {
         /// The log.
         log: LogId,
-        /// What the disk answered.
+        /// The underlying I/O error.
         source: DiskError,
     },
-    /// The topic is compacted, which keeps the newest record of each key, and a record has none.
+    /// A record has no key, and the topic is compacted.
     #[error(
         "log {log} is compacted (cleanup = {cleanup}), and the batch has a record without a key: give every record a key, or set cleanup = delete for the topic"
     )]
     Keyless {
         /// The log.
         log: LogId,
-        /// How its topic is cleaned.
+        /// The topic's cleanup policy.
         cleanup: Cleanup,
     },
-    /// Too much is outstanding.
-    #[error("{outstanding} operations are waiting or in work, the limit is outstanding_max = {limit}: try again")]
+    /// The request queue is full.
+    #[error("store overloaded: {outstanding} operations outstanding, with outstanding_max = {limit}; try again")]
     Overloaded {
         /// Operations outstanding.
         outstanding: usize,
         /// The limit.
         limit: usize,
     },
-    /// The host fenced the log.
-    #[error("log {log} is fenced: only repairs up to {until} are taken; end the fence, or append elsewhere")]
+    /// The application fenced the log.
+    #[error("log {log} is fenced and accepts only repairs up to {until}: unfence it or append elsewhere")]
     Fenced {
         /// The log.
         log: LogId,
-        /// How far it may be repaired.
+        /// The offset up to which repairs are accepted.
         until: Offset,
     },
     /// A replicated batch does not start where the log ends.
-    #[error("log {log} ends at {end}, and the batch starts at {expected}: {}", if expected < end { "truncate the log first" } else { "send what is between first" })]
+    #[error("log {log} ends at {end}, and the batch starts at {expected}: {}", if expected < end { "truncate the log first" } else { "send the missing records first" })]
     OutOfSync {
         /// The log.
         log: LogId,
-        /// Where the batch is to start.
+        /// The batch's first offset.
         expected: Offset,
-        /// Where the log ends.
+        /// The log's end offset.
         end: Offset,
     },
-    /// One that was appended before it, and that it must not overtake, was refused.
-    #[error("log {log} has refused an append since, and this one would overtake it: append that one again first")]
+    /// An earlier append was rejected, so accepting this one would reorder them.
+    #[error("log {log} rejected an earlier append, so this one would be out of order: resend the earlier one first")]
     Overtaking {
         /// The log.
         log: LogId,
     },
-    /// The log is being truncated: offsets are not given meanwhile.
-    #[error("log {log} is being truncated: try again when that was answered")]
+    /// A truncation is in progress.
+    #[error("log {log} is being truncated: try again when the truncation completes")]
     Truncating {
         /// The log.
         log: LogId,
@@ -302,42 +300,42 @@ pub enum AppendError {
         /// The log.
         log: LogId,
     },
-    /// The host does not let the next segment be made.
-    #[error("log {log}: the host refused to register the next segment: {reason}")]
+    /// The application refused to register the next segment.
+    #[error("log {log}: the application refused to register the next segment: {reason}")]
     Host {
         /// The log.
         log: LogId,
-        /// What it said.
+        /// The application's reason.
         reason: String,
     },
-    /// It was accepted, and could not be written: what came after it was refused too.
-    #[error("log {log}: the append at offset {first} was accepted and then lost, with all behind it: append it again")]
+    /// The batch was accepted but could not be written. Batches queued after it were rejected too.
+    #[error("log {log}: the append at offset {first} and later ones were accepted but then lost: resend them")]
     Lost {
         /// The log.
         log: LogId,
-        /// Its first offset, which another append has by now.
+        /// The batch's first offset, which may since have been reassigned.
         first: Offset,
     },
-    /// The log rested, and its last segment or the manifest could not be made ready for a write.
-    #[error("log {log} rested and could not be roused: {source}; it is tried again at the next append")]
+    /// An idle log could not be reopened for writing, because of a segment or manifest error.
+    #[error("cannot reopen idle log {log}: {source}; the next append retries")]
     Rouse {
         /// The log.
         log: LogId,
-        /// What the disk answered.
+        /// The underlying I/O error.
         source: DiskError,
     },
-    /// No descriptor was to be had for the log's segment, and none could be let go of.
+    /// No file descriptor was available and none could be evicted.
     #[error(
-        "log {log}: no descriptor is to be had for its segment ({source}; the shard holds {held} and may hold {budget}): raise the limit on open files (RLIMIT_NOFILE) or descriptors_max; it is tried again at the next append"
+        "log {log}: out of file descriptors ({source}; the shard holds {held} and may hold {budget}): raise the limit on open files (RLIMIT_NOFILE) or descriptors_max; the next append retries"
     )]
     TooManyOpen {
         /// The log.
         log: LogId,
-        /// How many descriptors its shard holds.
+        /// Descriptors held by the shard.
         held: usize,
-        /// How many it may hold.
+        /// The shard's descriptor budget.
         budget: usize,
-        /// What the disk answered, or would have.
+        /// The I/O error, synthesized if the shard's own budget ran out.
         source: DiskError,
     },
     /// The log has used up its offsets or segment numbers.
@@ -345,18 +343,18 @@ pub enum AppendError {
     Exhausted {
         /// The log.
         log: LogId,
-        /// What is used up.
+        /// The exhausted resource.
         what: &'static str,
     },
     /// The store is closed or closing.
     #[error("the store is closed")]
     Closed,
     /// The shard's thread died; open the store again.
-    #[error("the shard's thread ended (a panic, or its ring failed): open the store again")]
+    #[error("the shard thread exited (panic or io_uring failure): open the store again")]
     ShardGone,
 }
 
-/// A read gave nothing, and says why.
+/// A read error.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum ReadError {
     /// The offset is not in the log.
@@ -364,16 +362,16 @@ pub enum ReadError {
     OutOfRange {
         /// The log.
         log: LogId,
-        /// What was asked for.
+        /// The requested offset.
         requested: Offset,
         /// The earliest live offset.
         earliest: Offset,
         /// One past the last readable offset.
         end: Offset,
     },
-    /// What stands there does not verify. It is kept as it is.
+    /// The data is corrupt. It is left unchanged on disk.
     #[error(
-        "segment {segment} is damaged at {position} ({reason}): offsets {from} to {to} cannot be read; go on at {to}"
+        "segment {segment} is damaged at {position} ({reason}): offsets {from} to {to} cannot be read; resume at {to}"
     )]
     Corrupt {
         /// The segment.
@@ -384,31 +382,31 @@ pub enum ReadError {
         from: Offset,
         /// The first offset after the damage.
         to: Offset,
-        /// What does not verify.
+        /// The check that failed.
         reason: String,
     },
-    /// The disk failed.
+    /// An I/O operation failed.
     #[error("reading segment {segment} at {position} failed: {source}")]
     Disk {
         /// The segment.
         segment: SegmentId,
-        /// Where.
+        /// The position in the segment file.
         position: Position,
-        /// What the disk answered.
+        /// The underlying I/O error.
         source: DiskError,
     },
-    /// No descriptor was to be had for the segment, and none could be let go of.
+    /// No file descriptor was available and none could be evicted.
     #[error(
-        "segment {segment}: no descriptor is to be had ({source}; the shard holds {held} and may hold {budget}): raise the limit on open files (RLIMIT_NOFILE) or descriptors_max, and read again"
+        "segment {segment}: out of file descriptors ({source}; the shard holds {held} and may hold {budget}): raise the limit on open files (RLIMIT_NOFILE) or descriptors_max, and try again"
     )]
     TooManyOpen {
         /// The segment.
         segment: SegmentId,
-        /// How many descriptors its shard holds.
+        /// Descriptors held by the shard.
         held: usize,
-        /// How many it may hold.
+        /// The shard's descriptor budget.
         budget: usize,
-        /// What the disk answered, or would have.
+        /// The I/O error, synthesized if the shard's own budget ran out.
         source: DiskError,
     },
     /// The log was deleted.
@@ -417,8 +415,8 @@ pub enum ReadError {
         /// The log.
         log: LogId,
     },
-    /// Too much is outstanding.
-    #[error("{outstanding} operations are waiting or in work, the limit is outstanding_max = {limit}: try again")]
+    /// The request queue is full.
+    #[error("store overloaded: {outstanding} operations outstanding, with outstanding_max = {limit}; try again")]
     Overloaded {
         /// Operations outstanding.
         outstanding: usize,
@@ -429,43 +427,43 @@ pub enum ReadError {
     #[error("the store is closed")]
     Closed,
     /// The shard's thread died; open the store again.
-    #[error("the shard's thread ended (a panic, or its ring failed): open the store again")]
+    #[error("the shard thread exited (panic or io_uring failure): open the store again")]
     ShardGone,
 }
 
-/// A log could not be opened or made.
+/// An error opening or creating a log.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum LogError {
-    /// The store holds as many logs as it may.
-    #[error("the store holds {limit} logs, as many as logs_max allows: raise logs_max")]
+    /// The store has reached `logs_max`.
+    #[error("the store has reached its limit of {limit} logs: raise logs_max")]
     TooManyLogs {
         /// The limit.
         limit: usize,
     },
-    /// What the log was to be opened with cannot work.
-    #[error("the options of the log were refused: {0}")]
+    /// The log options are invalid.
+    #[error("invalid log options: {0}")]
     Options(crate::config::ConfigError),
-    /// A topic has no range of such a number.
+    /// More than 2^31 ranges were requested.
     #[error("a topic has at most 2^31 ranges, not {ranges}")]
     TooManyRanges {
-        /// How many were asked for.
+        /// The requested count.
         ranges: u32,
     },
     /// The manifest could not be written.
     #[error("the manifest could not be written: {0}; {remedy}, and open the store again", remedy = .0.remedy())]
     Manifest(DiskError),
-    /// The manifest does not fit its files any more.
+    /// The manifest has outgrown its files.
     #[error(
-        "the manifest needs {needed} bytes and a region has {room}: the size was set by manifest_bytes when the store was made: delete topics and policies that nobody needs, or move to a new store with more"
+        "the manifest is full: it needs {needed} bytes but a region holds {room}; delete unused topics and policies, or move to a new store with a larger manifest_bytes (fixed at creation)"
     )]
     ManifestFull {
-        /// Bytes of the snapshot.
+        /// The checkpoint size in bytes.
         needed: u64,
-        /// Bytes of a region.
+        /// The region size in bytes.
         room: u64,
     },
-    /// Too much is outstanding.
-    #[error("{outstanding} operations are waiting or in work, the limit is outstanding_max = {limit}: try again")]
+    /// The request queue is full.
+    #[error("store overloaded: {outstanding} operations outstanding, with outstanding_max = {limit}; try again")]
     Overloaded {
         /// Operations outstanding.
         outstanding: usize,
@@ -476,25 +474,23 @@ pub enum LogError {
     #[error("the store is closed")]
     Closed,
     /// The shard's thread died; open the store again.
-    #[error("the shard's thread ended (a panic, or its ring failed): open the store again")]
+    #[error("the shard thread exited (panic or io_uring failure): open the store again")]
     ShardGone,
 }
 
-/// Closing did not end well. Everything that was acknowledged is safe all the same.
+/// An error closing a store. Data acknowledged as durable is safe regardless.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum CloseError {
-    /// Some logs could not be marked or sealed.
-    #[error(
-        "not every log was closed cleanly ({logs} were not, the first of them: {first}): what is left to do is done at the next open"
-    )]
+    /// Some logs could not be sealed or have their durable end recorded.
+    #[error("{logs} log(s) did not close cleanly (first error: {first}): the next open will recover them")]
     Unclean {
-        /// How many.
+        /// The number of affected logs.
         logs: usize,
-        /// What the first one met.
+        /// The first error.
         first: DiskError,
     },
     /// The shard's thread died.
-    #[error("the shard's thread ended by a panic")]
+    #[error("the shard thread panicked")]
     ShardGone,
 }
 

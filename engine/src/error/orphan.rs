@@ -5,79 +5,79 @@ use crate::id::{SegmentId, Uid};
 use crate::pending::Unanswered;
 use strandline_disk::DiskError;
 
-/// A directory was not given up, or not taken back, and nothing was changed. After [`OrphanError::Verb`] it may have been moved; the same call
-/// again goes on from there, and so does the next open.
+/// An error quarantining or restoring an orphan. Nothing changed, except that after [`OrphanError::Verb`] the directory
+/// may have moved; a retry or the next open completes the operation.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum OrphanError {
-    /// The store lists a segment of this name, is making one, or is removing one.
-    #[error("directory {name:?} is that of segment {segment}, which the store knows: it stays")]
+    /// The name belongs to a segment that exists or is being created or deleted.
+    #[error("directory {name:?} was kept: it belongs to known segment {segment}")]
     Known {
         /// The directory.
         name: String,
         /// The segment.
         segment: SegmentId,
     },
-    /// A file in it is in use for a segment.
-    #[error("directory {name:?} holds the file {uid} of segment {segment}, which is in use: it stays")]
+    /// The directory contains a file with the uid of a live segment.
+    #[error("directory {name:?} was kept: it contains file {uid} of live segment {segment}")]
     LiveUid {
         /// The directory.
         name: String,
         /// The file.
         uid: Uid,
-        /// The segment that it is in use for.
+        /// The live segment.
         segment: SegmentId,
     },
-    /// It is not one that this store would have made, or holds what it would not.
-    #[error("directory {name:?} stays: {reason}")]
+    /// The directory's name or contents were not created by this store.
+    #[error("directory {name:?} was kept: {reason}")]
     Foreign {
         /// The directory.
         name: String,
-        /// What is wrong with it.
+        /// The check that failed.
         reason: String,
     },
-    /// It is not what was seen.
-    #[error("directory {name:?} is not what was seen ({reason}): it stays, and is looked at anew")]
+    /// The directory changed after it was inspected.
+    #[error("directory {name:?} was kept: it changed after inspection ({reason}) and will be checked again")]
     Changed {
         /// The directory.
         name: String,
-        /// What is different.
+        /// The difference.
         reason: String,
     },
-    /// Something from an earlier one waits in the trash under the same uid.
-    #[error("directory {name:?} holds the file {uid}, and one of that uid waits in trash/: a copy; it stays")]
+    /// An orphan with the same uid is already quarantined.
+    #[error("directory {name:?} was kept: it contains a copy of file {uid}, which is already in trash/")]
     Copy {
         /// The directory.
         name: String,
         /// The file.
         uid: Uid,
     },
-    /// Somebody holds records of the segment back.
-    #[error("segment {segment} is pinned: it stays")]
+    /// The segment is pinned.
+    #[error("segment {segment} is pinned and was kept")]
     Pinned {
         /// The segment.
         segment: SegmentId,
     },
-    /// No orphan of this uid waits in the trash.
-    #[error("no orphan {uid} waits in trash/: its hold is over, or it was taken back")]
+    /// No quarantined orphan has this uid.
+    #[error("no orphan {uid} in trash/: it may have been deleted or restored already")]
     NotHeld {
-        /// What was asked for.
+        /// The requested uid.
         uid: Uid,
     },
-    /// Its old name is in use.
-    #[error("orphan {uid} cannot go back to {name:?}: that name is taken; move or delete what has it")]
+    /// The orphan's original name is in use.
+    #[error("cannot restore orphan {uid} to {name:?}: that name is taken; move or delete the existing entry")]
     Taken {
         /// The orphan.
         uid: Uid,
-        /// Its name.
+        /// The original directory name.
         name: String,
     },
-    /// Something that any verb may answer.
+    /// A general operation error.
     #[error(transparent)]
     Verb(#[from] VerbError),
 }
 
 impl OrphanError {
-    /// Its short name, which does not change.
+    /// The stable error code.
     #[must_use]
     pub fn code(&self) -> &'static str {
         match self {

@@ -6,20 +6,20 @@ use crate::id::Topic;
 use crate::pending::Unanswered;
 use crate::policy::{FieldError, PolicyName, PolicyNameError};
 
-/// A policy was not defined, deleted or bound, and says why. Nothing was changed, unless the manifest failed: then the change may or may
-/// not be found when the store is opened again.
+/// A policy error. Nothing changed, except that after a manifest failure the change may or may not be present when the
+/// store is reopened.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum PolicyError {
-    /// The name is none.
+    /// The policy name is invalid.
     #[error(transparent)]
     Name(#[from] PolicyNameError),
-    /// A field is not right.
+    /// A field is invalid.
     #[error(transparent)]
     Field(#[from] FieldError),
-    /// Nothing defines the policy.
-    #[error("no_such_policy: nothing defines {name}; define it first")]
+    /// The policy is not defined.
+    #[error("no_such_policy: policy {name} is not defined; define it first")]
     NoSuchPolicy {
-        /// Its name.
+        /// The policy name.
         name: PolicyName,
     },
     /// The topic does not exist.
@@ -30,47 +30,47 @@ pub enum PolicyError {
     },
     /// Topics are bound to the policy.
     #[error(
-        "policy_in_use: {} {} bound to {name}: unbind first, or delete {name} by force, and what is bound holds its data",
+        "policy_in_use: {} {} bound to {name}: unbind first, or delete {name} by force, which stops expiry for bound topics",
         listed(topics), if topics.len() == 1 { "is" } else { "are" }
     )]
     InUse {
-        /// Its name.
+        /// The policy name.
         name: PolicyName,
         /// The topics, in order.
         topics: Vec<Topic>,
     },
-    /// The host keeps the bindings and cannot say now which there are.
-    #[error("bindings_unavailable: the host cannot say which topics are bound ({0}): try again, or force it")]
+    /// The application manages bindings and cannot list them right now.
+    #[error("bindings_unavailable: the application cannot list topic bindings ({0}): try again, or force it")]
     BindingsUnavailable(#[from] BindingsUnavailable),
-    /// The host keeps the bindings: they are changed there.
-    #[error("the host keeps the bindings of topics: bind {topic} there")]
+    /// The application manages bindings, so they must be changed there.
+    #[error("the application manages topic bindings: bind {topic} there")]
     HostKeepsBindings {
         /// The topic.
         topic: Topic,
     },
-    /// The upgrade was not finished: an older release, which may still have to open the store, could not read it.
+    /// The change needs a finalized upgrade, because older releases cannot read it.
     #[error(
-        "{what} needs level {needed} and the store is at {level}: finish the upgrade (finalize) when no older release will open this store again"
+        "{what} needs level {needed} and the store is at {level}: finish the upgrade (finalize) once you no longer need to roll back to an older release"
     )]
     NotFinalized {
-        /// What was to be done.
+        /// The attempted change.
         what: &'static str,
-        /// The level that has it.
+        /// The required feature level.
         needed: u32,
-        /// The level of the store.
+        /// The store's feature level.
         level: u32,
     },
-    /// There are as many policies as there may be.
-    #[error("the store has {limit} policies, as many as there may be: delete one, or share one among more topics")]
+    /// The store has the maximum number of policies.
+    #[error("the store has reached its limit of {limit} policies: delete one, or share policies between topics")]
     TooManyPolicies {
         /// The limit.
         limit: usize,
     },
-    /// The manifest did not take the change.
+    /// The manifest edit failed.
     #[error(transparent)]
     Manifest(#[from] ManifestError),
-    /// Too much is outstanding.
-    #[error("{outstanding} operations are waiting or in work, the limit is outstanding_max = {limit}: try again")]
+    /// The request queue is full.
+    #[error("store overloaded: {outstanding} operations outstanding, with outstanding_max = {limit}; try again")]
     Overloaded {
         /// Operations outstanding.
         outstanding: usize,
@@ -81,7 +81,7 @@ pub enum PolicyError {
     #[error("the store is closed")]
     Closed,
     /// The shard's thread died; open the store again.
-    #[error("the shard's thread ended (a panic, or its ring failed): open the store again")]
+    #[error("the shard thread exited (panic or io_uring failure): open the store again")]
     ShardGone,
 }
 
@@ -97,7 +97,7 @@ fn listed(topics: &[Topic]) -> String {
 }
 
 impl PolicyError {
-    /// A short name that does not change, for wires, metrics and the audit log.
+    /// The stable error code used in responses, metrics and the audit log.
     #[must_use]
     pub fn code(&self) -> &'static str {
         match self {

@@ -4,30 +4,30 @@ use super::VerbError;
 use crate::pending::Unanswered;
 use strandline_disk::DiskError;
 
-/// A snapshot was not taken. What there is of it has no marker, and is no snapshot.
+/// An error taking a snapshot. Any partial snapshot lacks its marker file and cannot be restored.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum SnapshotError {
-    /// It cannot have this name.
+    /// The name is invalid.
     #[error(
-        "a snapshot cannot be called {name:?}: give 1 to 64 letters, digits, dots, dashes and underscores, the first of them no dot"
+        "invalid snapshot name {name:?}: use 1 to 64 letters, digits, dots, dashes and underscores, not starting with a dot"
     )]
     Name {
         /// The name.
         name: String,
     },
-    /// Something has this name.
-    #[error("snapshots/{name} is there already: give another name, or remove it")]
+    /// The name is in use.
+    #[error("snapshots/{name} already exists: choose another name, or remove it")]
     Taken {
         /// The name.
         name: String,
     },
-    /// Something that any verb may answer.
+    /// A general operation error.
     #[error(transparent)]
     Verb(#[from] VerbError),
 }
 
 impl SnapshotError {
-    /// Its short name, which does not change.
+    /// The stable error code.
     #[must_use]
     pub fn code(&self) -> &'static str {
         match self {

@@ -5,126 +5,124 @@ use crate::id::{LogId, Offset, SegmentId};
 use crate::pending::Unanswered;
 use strandline_disk::{DiskError, Position};
 
-/// A verb on a log or on one of its segments was not done, and says why.
+/// An error from an administrative or replication operation on a log or segment.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum VerbError {
-    /// The log was deleted, or never made.
+    /// The log does not exist.
     #[error("there is no log {log}")]
     NoSuchLog {
         /// The log.
         log: LogId,
     },
-    /// The log holds no such segment.
+    /// The segment does not exist.
     #[error("log {} holds no segment {segment}", segment.log)]
     NoSuchSegment {
         /// The segment.
         segment: SegmentId,
     },
     /// The offset is not in the log.
-    #[error("log {log} holds offsets {start} to {end}, not {requested}: name one of these, or the end")]
+    #[error("log {log} holds offsets {start} to {end}, not {requested}: use an offset in that range")]
     OutOfRange {
         /// The log.
         log: LogId,
-        /// What was asked for.
+        /// The requested offset.
         requested: Offset,
         /// Its first offset.
         start: Offset,
         /// One past its last offset.
         end: Offset,
     },
-    /// Only the oldest segment of a log may be deleted: reads never meet a missing middle.
-    #[error("segment {segment} is not the oldest of its log, which is {oldest}: delete that one first")]
+    /// Only a log's oldest segment can be deleted, so that reads never meet a gap.
+    #[error("segment {segment} is not the oldest in its log: delete {oldest} first")]
     NotOldest {
-        /// What was to be deleted.
+        /// The requested segment.
         segment: SegmentId,
-        /// The oldest one.
+        /// The oldest segment.
         oldest: SegmentId,
     },
-    /// The segment ends elsewhere than whoever chose it believes: it was compacted with others, or cut.
-    #[error(
-        "segment {segment} ends at offset {end} and not at {believed} any more: look at the log again before it is deleted"
-    )]
+    /// Compaction or truncation changed the segment's end after it was selected.
+    #[error("segment {segment} now ends at offset {end} instead of {believed}: check the log again before deleting it")]
     SegmentChanged {
         /// The segment.
         segment: SegmentId,
         /// One past its last offset.
         end: Offset,
-        /// What was believed.
+        /// The end offset that the caller expected.
         believed: Offset,
     },
-    /// The segment still takes appends.
+    /// The segment is not sealed.
     #[error("segment {segment} is not sealed: seal it first")]
     NotSealed {
         /// The segment.
         segment: SegmentId,
     },
-    /// The seal time of the segment is not so far ahead of the clock that it would hold anything.
+    /// The seal time is not far enough in the future to need correcting.
     #[error(
-        "segment {segment} was sealed at {sealed_at_ms}, which is not over 10 minutes ahead of the clock ({now_ms}): it expires in its time, there is nothing to restamp"
+        "segment {segment} was sealed at {sealed_at_ms}, which is not over 10 minutes ahead of the clock ({now_ms}): it will expire normally, so there is nothing to restamp"
     )]
     SealTimeNotAhead {
         /// The segment.
         segment: SegmentId,
-        /// When it was sealed, wall ms.
+        /// The seal time in Unix milliseconds.
         sealed_at_ms: u64,
-        /// What the clock says, wall ms.
+        /// The current time in Unix milliseconds.
         now_ms: u64,
     },
-    /// The clock is not believed, so nothing is stamped by it.
+    /// The wall clock is not trusted, so it cannot supply a new seal time.
     #[error(
-        "segment {segment} was sealed at {sealed_at_ms}, and the clock ({now_ms}) that would give it another time is not believed: set it right or confirm it, then restamp"
+        "cannot restamp segment {segment} (sealed at {sealed_at_ms}) because the clock ({now_ms}) is not trusted: correct or confirm the clock first"
     )]
     ClockHeld {
         /// The segment.
         segment: SegmentId,
-        /// When it was sealed, wall ms.
+        /// The seal time in Unix milliseconds.
         sealed_at_ms: u64,
-        /// What the clock says, wall ms.
+        /// The current time in Unix milliseconds.
         now_ms: u64,
     },
-    /// An older release can still open the store, and would not after this.
-    #[error("log {log}: {what} is not kept while an older release can still open the store: finish the upgrade")]
+    /// The operation needs a finalized upgrade, because older releases cannot read its result.
+    #[error("log {log}: cannot store {what} while an older release can still open the store: finalize the upgrade")]
     NotFinalized {
         /// The log.
         log: LogId,
-        /// What was to be kept.
+        /// The data that could not be stored.
         what: &'static str,
     },
-    /// What would have to be read does not verify.
+    /// Data that the operation needs is corrupt.
     #[error("segment {segment} is damaged at {position}: nothing was changed")]
     Damaged {
         /// The segment.
         segment: SegmentId,
-        /// Where.
+        /// The position in the segment file.
         position: Position,
     },
-    /// The name is that of a segment which the store knows.
-    #[error("directory {name:?} is that of segment {segment}, which the store knows: it is left alone")]
+    /// The directory belongs to a known segment.
+    #[error("directory {name:?} was kept: it belongs to known segment {segment}")]
     Known {
         /// The directory.
         name: String,
         /// The segment.
         segment: SegmentId,
     },
-    /// The directory is not one that the store would have made, or holds what it would not.
-    #[error("directory {name:?} is left alone: {reason}")]
+    /// The directory's name or contents were not created by this store.
+    #[error("directory {name:?} was kept: {reason}")]
     Foreign {
         /// The directory.
         name: String,
-        /// What is wrong with it.
+        /// The check that failed.
         reason: String,
     },
-    /// The host does not let the segment be rewritten.
-    #[error("the host refused to register segment {segment}, which would be rewritten: {reason}; nothing was changed")]
+    /// The application refused to let the segment be rewritten, or has pinned it against expiry.
+    #[error("the application refused the change to segment {segment}: {reason}; nothing was changed")]
     Host {
         /// The segment.
         segment: SegmentId,
-        /// What it said.
+        /// The application's reason.
         reason: String,
     },
     /// A [`Sieve`](crate::Sieve) or a [`BatchLayout`](crate::BatchLayout) panicked.
     #[error(
-        "what was shown the records of segment {segment} panicked at the batch of offset {offset}; nothing was changed: the process said on its error output where"
+        "the compaction filter or batch layout panicked in segment {segment} at offset {offset} (see stderr); nothing was changed"
     )]
     SievePanicked {
         /// The segment.
@@ -132,52 +130,52 @@ pub enum VerbError {
         /// The first offset of the batch.
         offset: Offset,
     },
-    /// An earlier write of the log failed.
-    #[error("log {log} takes no changes since segment {} failed at {} ({}): open the store again, or delete the log", latch.segment, latch.position, latch.source)]
+    /// An earlier write to the log failed.
+    #[error("log {log} is read-only because segment {} failed at {} ({}): open the store again, or delete the log", latch.segment, latch.position, latch.source)]
     Latched {
         /// The log.
         log: LogId,
-        /// What had failed, and where.
+        /// The earlier failure.
         latch: Box<Latch>,
     },
-    /// A pin would hold more than a host may hold.
+    /// The pin would exceed `pin_bytes_max`.
     #[error(
-        "a pin at {offset} would hold {bytes} bytes, the limit is pin_bytes_max = {limit}: pin later records or raise it"
+        "a pin at {offset} would hold {bytes} bytes, exceeding pin_bytes_max = {limit}: pin a later offset or raise the limit"
     )]
     PinTooLarge {
-        /// From where it would hold.
+        /// The requested offset.
         offset: Offset,
-        /// How much that is.
+        /// The bytes it would pin.
         bytes: u64,
         /// The limit.
         limit: u64,
     },
-    /// Segments would be rolled too often.
-    #[error("segments of log {log} cannot be rolled at {age_ms} ms: set at least {floor_ms} ms, or off")]
+    /// The segment roll age is below the minimum.
+    #[error("log {log}: a segment roll age of {age_ms} ms is too short: set at least {floor_ms} ms, or off")]
     SegmentMaxAgeTooShort {
         /// The log.
         log: LogId,
-        /// What was asked for, in milliseconds.
+        /// The requested age in milliseconds.
         age_ms: u64,
-        /// The shortest that would do, in milliseconds.
+        /// The minimum age in milliseconds.
         floor_ms: u64,
     },
-    /// No descriptor was to be had, and none could be let go of.
+    /// No file descriptor was available and none could be evicted.
     #[error(
-        "no descriptor is to be had ({source}): raise the limit on open files (RLIMIT_NOFILE) or descriptors_max, and try again"
+        "out of file descriptors ({source}): raise the limit on open files (RLIMIT_NOFILE) or descriptors_max, and try again"
     )]
     TooManyOpen {
-        /// What the disk answered, or would have.
+        /// The I/O error, synthesized if the shard's own budget ran out.
         source: DiskError,
     },
-    /// The disk failed.
-    #[error("the disk failed: {0}; {remedy}", remedy = .0.remedy())]
+    /// An I/O operation failed.
+    #[error("I/O error: {0}; {remedy}", remedy = .0.remedy())]
     Disk(#[source] DiskError),
-    /// The manifest did not take the change.
+    /// The manifest edit failed.
     #[error(transparent)]
     Manifest(#[from] ManifestError),
-    /// Too much is outstanding.
-    #[error("{outstanding} operations are waiting or in work, the limit is outstanding_max = {limit}: try again")]
+    /// The request queue is full.
+    #[error("store overloaded: {outstanding} operations outstanding, with outstanding_max = {limit}; try again")]
     Overloaded {
         /// Operations outstanding.
         outstanding: usize,
@@ -188,7 +186,7 @@ pub enum VerbError {
     #[error("the store is closed")]
     Closed,
     /// The shard's thread died; open the store again.
-    #[error("the shard's thread ended (a panic, or its ring failed): open the store again")]
+    #[error("the shard thread exited (panic or io_uring failure): open the store again")]
     ShardGone,
 }
 
@@ -202,7 +200,7 @@ impl From<DiskError> for VerbError {
 }
 
 impl VerbError {
-    /// Its short name, as the audit log has it.
+    /// The stable error code used in the audit log.
     #[must_use]
     pub fn code(&self) -> &'static str {
         match self {

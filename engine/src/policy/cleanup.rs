@@ -3,23 +3,23 @@
 use serde::{Deserialize, Serialize};
 use std::fmt;
 
-/// How a topic is cleaned.
+/// A topic's cleanup policy, like Kafka's `cleanup.policy`.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub enum Cleanup {
     /// Old segments expire.
     #[default]
     Delete,
-    /// Old values of a key go. Nothing expires: the newest value of a key may be the oldest record of the log.
+    /// Superseded values of each key are removed. Segments do not expire.
     Compact,
-    /// Both.
+    /// Both compaction and expiry apply.
     CompactDelete,
 }
 
 impl Cleanup {
-    /// All ways there are, each at the place of its number.
+    /// All variants, indexed by discriminant.
     pub const ALL: [Cleanup; 3] = [Cleanup::Delete, Cleanup::Compact, Cleanup::CompactDelete];
 
-    /// As it stands in a policy.
+    /// The name used in policy fields.
     #[must_use]
     pub const fn as_str(self) -> &'static str {
         match self {
@@ -29,13 +29,13 @@ impl Cleanup {
         }
     }
 
-    /// The way that is called so.
+    /// Parses a name returned by [`Cleanup::as_str`].
     #[must_use]
     pub fn of(text: &str) -> Option<Cleanup> {
         Cleanup::ALL.into_iter().find(|cleanup| cleanup.as_str() == text)
     }
 
-    /// Whether old values of a key go.
+    /// Whether compaction applies.
     #[must_use]
     pub const fn compacts(self) -> bool {
         matches!(self, Cleanup::Compact | Cleanup::CompactDelete)

@@ -6,16 +6,16 @@ use serde::de::{Deserialize, Deserializer, IgnoredAny, MapAccess, SeqAccess, Vis
 use serde::ser::{Serialize, SerializeMap, Serializer};
 use std::fmt;
 
-/// The least age at which segments are rolled, in milliseconds.
+/// The minimum segment roll age, in milliseconds.
 pub const SEGMENT_MAX_AGE_MS_MIN: u64 = 60_000;
 
-/// The most fields of the host in one policy.
+/// The maximum number of application-defined fields in a policy.
 pub const HOST_FIELDS_MAX: usize = 16;
 
-/// The longest name of a field of the host, in bytes.
+/// The maximum name length of an application-defined field, in bytes.
 pub const HOST_FIELD_BYTES_MAX: usize = 64;
 
-/// The longest value of a field of the host, in bytes.
+/// The maximum value length of an application-defined field, in bytes.
 pub const HOST_VALUE_BYTES_MAX: usize = 255;
 
 const MAX_AGE_MS: &str = "retention.max_age_ms";
@@ -39,33 +39,33 @@ const OWN: [(&str, u32); 8] = [
     (DELETE_RETENTION_MS, 2),
 ];
 
-/// Whether the store itself gives a field of this name a meaning.
+/// Whether `name` is a built-in policy field.
 #[must_use]
 pub fn is_own_field(name: &str) -> bool {
     OWN.iter().any(|(own, _)| *own == name)
 }
 
-/// What may stand in a policy: the host's own fields, and how far the store's upgrade has come.
+/// The set of fields that a store accepts in policies.
 #[derive(Clone, Copy, Debug)]
 pub struct Vocabulary<'a> {
-    /// The names of the host's fields.
+    /// The names of application-defined fields.
     pub host_fields: &'a [String],
-    /// The level of fields that the store takes.
+    /// The store's feature level for fields.
     pub level: u32,
 }
 
-/// A value as it came.
+/// An unvalidated field value.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum FieldValue {
-    /// Null: this rule does not apply.
+    /// Null, which disables the rule.
     Off,
-    /// A whole number from 0 on.
+    /// A non-negative integer.
     Number(u64),
-    /// A number with a fraction, or past 2^64-1, as it is shown.
+    /// A fractional number, or one above 2^64-1, in display form.
     Fraction(String),
-    /// A text.
+    /// A string.
     Text(String),
-    /// Anything else, as it is shown: no field takes it.
+    /// Any other value, in display form. No field accepts it.
     Other(String),
 }
 
@@ -80,38 +80,38 @@ impl fmt::Display for FieldValue {
     }
 }
 
-/// Fields in the order in which they came, those that came twice included.
+/// Unvalidated policy fields in input order, including duplicates.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Fields(Vec<(String, FieldValue)>);
 
-/// A field of a policy was refused.
+/// An invalid policy field.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum FieldError {
-    /// Nobody gives such a field a meaning.
+    /// The field is unknown.
     #[error(
-        "policy field {field:?} = {value} is unknown: use one of {known}; a host names its own fields in host_fields"
+        "policy field {field:?} = {value} is unknown: use one of {known}; declare application fields in host_fields"
     )]
     Unknown {
         /// The field.
         field: String,
         /// Its value.
         value: String,
-        /// The fields that there are.
+        /// The valid field names.
         known: String,
     },
-    /// The host does not take the value of a field of its own.
+    /// The application rejected the value of one of its fields.
     #[error("policy field {field} = {value:?}: {reason}")]
     Host {
         /// The field.
         field: String,
         /// Its value.
         value: String,
-        /// What the host says.
+        /// The application's reason.
         reason: String,
     },
-    /// A bound is a number or null.
+    /// Expected a non-negative integer or null.
     #[error(
-        "policy field {field} = {value} is no number: give a whole number from 0 to 2^64-1 without unit, sign or separator, or null for off"
+        "policy field {field} = {value} is not a valid number: use a whole number from 0 to 2^64-1 without unit, sign or separator, or null for off"
     )]
     NotANumber {
         /// The field.
@@ -119,9 +119,9 @@ pub enum FieldError {
         /// Its value.
         value: String,
     },
-    /// A share is a number from 0 to 1, or null.
+    /// Expected a number from 0 to 1, or null.
     #[error(
-        "policy field {field} = {value} is no share: give a number from 0 to 1 with at most 3 decimals, as 0.5, or null for off"
+        "policy field {field} = {value} is not a valid ratio: use a number from 0 to 1 with at most 3 decimals, such as 0.5, or null for off"
     )]
     NotARatio {
         /// The field.
@@ -129,9 +129,9 @@ pub enum FieldError {
         /// Its value.
         value: String,
     },
-    /// There are three ways to clean a topic, and no way to leave it at none.
+    /// Expected `delete`, `compact` or `compact,delete`.
     #[error(
-        "policy field {field} = {value} is no way to clean a topic: give \"delete\", \"compact\" or \"compact,delete\", or leave it out to inherit"
+        "policy field {field} = {value} is not a cleanup policy: use \"delete\", \"compact\" or \"compact,delete\", or leave it out to inherit"
     )]
     NotACleanup {
         /// The field.
@@ -139,41 +139,39 @@ pub enum FieldError {
         /// Its value.
         value: String,
     },
-    /// Records would have to be compacted before they may be.
-    #[error(
-        "policy field {field} = {value} is above {other} = {other_value}: records would have to be compacted before they may be; lower the first or raise the second"
-    )]
+    /// The minimum compaction lag exceeds the maximum.
+    #[error("policy field {field} = {value} is above {other} = {other_value}: lower the first or raise the second")]
     Crossed {
         /// The field that is too large.
         field: &'static str,
         /// Its value.
         value: u64,
-        /// The field that it must not pass.
+        /// The field that it must not exceed.
         other: &'static str,
         /// Its value.
         other_value: u64,
     },
-    /// A field of the host is a text or null.
-    #[error("policy field {field} = {value} is no text: give a text that is not empty, or null for off")]
+    /// Expected a non-empty string or null.
+    #[error("policy field {field} = {value} is invalid: use a non-empty string, or null for off")]
     NotAText {
         /// The field.
         field: String,
         /// Its value.
         value: String,
     },
-    /// A value is longer than the store keeps.
+    /// The value is too long.
     #[error("policy field {field} has a value of {bytes} bytes ({value}...): shorten it to at most {limit}")]
     TooLong {
         /// The field.
         field: String,
-        /// How its value begins.
+        /// A prefix of the value.
         value: String,
         /// The length of its value.
         bytes: usize,
-        /// The longest one that would do.
+        /// The maximum length in bytes.
         limit: usize,
     },
-    /// A field stands twice, and nobody knows which is meant.
+    /// The field appears twice.
     #[error("policy field {field} is given twice, the second time as {value}: give it once")]
     Duplicate {
         /// The field.
@@ -181,28 +179,28 @@ pub enum FieldError {
         /// Its second value.
         value: String,
     },
-    /// A bound is lower than makes sense.
-    #[error("policy field {field} = {value} is below the floor: set it to {floor} or more, or to null for off")]
+    /// The value is below the field's minimum.
+    #[error("policy field {field} = {value} is below the minimum: set it to {floor} or more, or to null for off")]
     BelowFloor {
         /// The field.
         field: String,
         /// Its value.
         value: u64,
-        /// The smallest number that would do.
+        /// The minimum.
         floor: u64,
     },
-    /// The field is newer than the store's level.
+    /// The field needs a higher feature level than the store has.
     #[error(
-        "policy field {field} = {value} needs field level {needed} and the store is at {level} (unsupported_policy_field): finish the upgrade to a release that has it, then finalize"
+        "policy field {field} = {value} needs field level {needed} and the store is at {level} (unsupported_policy_field): finish the upgrade to a release that supports it, then finalize"
     )]
     Unsupported {
         /// The field.
         field: String,
         /// Its value.
         value: String,
-        /// The level that has it.
+        /// The required feature level.
         needed: u32,
-        /// The level of the store.
+        /// The store's feature level.
         level: u32,
     },
 }
@@ -211,28 +209,28 @@ pub enum FieldError {
 const SHOWN_CHARACTERS: usize = 64;
 
 impl Fields {
-    /// No fields.
+    /// Creates an empty list.
     #[must_use]
     pub fn new() -> Fields {
         Fields::default()
     }
 
-    /// With one more field.
+    /// Appends a field.
     #[must_use]
     pub fn with(mut self, name: impl Into<String>, value: FieldValue) -> Fields {
         self.0.push((name.into(), value));
         self
     }
 
-    /// The fields in their order.
+    /// Iterates over the fields in input order.
     pub fn iter(&self) -> impl Iterator<Item = (&str, &FieldValue)> {
         self.0.iter().map(|(name, value)| (name.as_str(), value))
     }
 
-    /// The policy that these fields are.
+    /// Validates the fields and converts them to a policy.
     ///
     /// # Errors
-    /// [`FieldError`]: the first field that is not right.
+    /// [`FieldError`] for the first invalid field.
     pub fn policy(&self, vocabulary: Vocabulary<'_>) -> Result<Policy, FieldError> {
         let mut policy = Policy::default();
         for (place, (name, value)) in self.0.iter().enumerate() {
@@ -439,7 +437,7 @@ impl<'de> Visitor<'de> for ValueVisitor {
     type Value = FieldValue;
 
     fn expecting(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str("a number, a text or null")
+        f.write_str("a number, a string or null")
     }
 
     fn visit_u64<E>(self, number: u64) -> Result<FieldValue, E> {
@@ -611,7 +609,7 @@ mod tests {
         let past_the_whole = Policy { min_cleanable_dirty_ratio: Bound::Is(1_001), ..Policy::default() };
         let vocabulary = Vocabulary { host_fields: &[], level: FIELD_LEVEL };
         let refused = Fields::from(past_the_whole).policy(vocabulary).expect_err("filled by hand");
-        assert!(refused.to_string().contains("= 1.001 is no share"), "{refused}");
+        assert!(refused.to_string().contains("= 1.001 is not a valid ratio"), "{refused}");
     }
 
     #[test]

@@ -8,41 +8,41 @@ use std::collections::BTreeMap;
 use std::fmt;
 use std::sync::Arc;
 
-/// The longest name of a policy, in bytes.
+/// The maximum length of a policy name, in bytes.
 pub const POLICY_NAME_BYTES_MAX: usize = 255;
 
-/// The most policies of a store.
+/// The maximum number of policies in a store.
 pub const POLICIES_MAX: usize = 1_024;
 
-/// The level of fields from which on a store has policies. Its manifest may hold what every release with policies reads.
+/// The lowest field level that supports policies.
 pub const DEFINITION_LEVEL: u32 = 1;
 
-/// The level of fields that this release knows: those of compaction, and with them what the manifest says of it.
+/// This release's field level, which adds compaction fields and manifest edits.
 pub const FIELD_LEVEL: u32 = 2;
 
-/// The level of bindings that this release knows.
+/// This release's binding level.
 pub const BINDING_LEVEL: u32 = 1;
 
-/// What a policy is called.
+/// A validated policy name.
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct PolicyName(Arc<str>);
 
-/// Why a text is no name of a policy.
+/// An invalid policy name.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum PolicyNameError {
-    /// There is nothing.
-    #[error("a policy needs a name: it is empty")]
+    /// The name is empty.
+    #[error("the policy name is empty")]
     Empty,
-    /// It is too long.
-    #[error("the name of a policy has {bytes} bytes: shorten it to at most {limit}")]
+    /// The name is too long.
+    #[error("the policy name has {bytes} bytes: shorten it to at most {limit}")]
     TooLong {
         /// Its length.
         bytes: usize,
-        /// The longest one that would do.
+        /// The maximum length in bytes.
         limit: usize,
     },
-    /// It looks like another name, or like none, where it is printed.
-    #[error("the policy name {name:?} has a control character, or a space at an end: leave that out")]
+    /// The name has a control character, or leading or trailing whitespace.
+    #[error("the policy name {name:?} has a control character or a leading or trailing space: remove it")]
     Unprintable {
         /// The name.
         name: String,
@@ -50,7 +50,7 @@ pub enum PolicyNameError {
 }
 
 impl PolicyName {
-    /// Checks `name` and makes a policy's name of it.
+    /// Validates a policy name.
     ///
     /// # Errors
     /// [`PolicyNameError`].
@@ -97,21 +97,20 @@ impl Serialize for PolicyName {
     }
 }
 
-/// How far the upgrade of a store has been finished. A store at level 0 was made by a release without policies, and can still go back
-/// to it.
+/// A store's finalized feature levels. At level 0 it can still be opened by a release without policies.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize)]
 pub struct Levels {
-    /// Fields of policies, and with them definitions, up to this level are taken.
+    /// The highest accepted level of policy fields and definitions.
     pub fields: u32,
-    /// Bindings up to this level are taken.
+    /// The highest accepted level of bindings.
     pub bindings: u32,
 }
 
 impl Levels {
-    /// The levels of a store that this release makes.
+    /// The levels of a store created by this release.
     pub const CURRENT: Levels = Levels { fields: FIELD_LEVEL, bindings: BINDING_LEVEL };
 
-    /// These levels, raised as far as `gate` opens.
+    /// The levels after finalizing `gate`.
     #[must_use]
     pub fn opened(self, gate: Gate) -> Levels {
         let bindings = match gate {
@@ -122,7 +121,7 @@ impl Levels {
     }
 }
 
-/// What finishing an upgrade opens. There is no way back to an older release then.
+/// The features that finalizing an upgrade enables. Older releases cannot open the store afterwards.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize)]
 #[serde(rename_all = "snake_case")]
 pub enum Gate {
@@ -132,36 +131,36 @@ pub enum Gate {
     Bindings,
 }
 
-/// Everything about policies, as it was at one moment.
+/// A consistent snapshot of a store's policies and bindings.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Policies {
-    /// How far the store's upgrade has been finished.
+    /// The finalized feature levels.
     pub levels: Levels,
-    /// What applies where a policy does not say. What this does not say either is as the configuration has it.
+    /// The values that policies inherit. Fields unset here fall back to the configuration.
     pub global: Policy,
     /// The definitions.
     pub definitions: BTreeMap<PolicyName, Policy>,
-    /// Which topic is bound to which policy, defined or not.
+    /// Each bound topic's policy name, which may be undefined.
     pub bindings: BTreeMap<Topic, PolicyName>,
 }
 
-/// What is said of one topic. What follows from it is decided by the sweeper.
+/// The policy settings of one topic, before inheritance is applied.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct TopicPolicy {
     /// The topic.
     pub topic: Topic,
     /// The policy that it is bound to.
     pub policy: Option<PolicyName>,
-    /// Nothing defines that policy: the topic holds its data.
+    /// Whether the bound policy is undefined, in which case the topic's data does not expire.
     pub undefined: bool,
-    /// What its policy says; nothing without one.
+    /// The bound policy's fields; all unset if there is none.
     pub fields: Policy,
-    /// What applies where that does not say.
+    /// The global values that unset fields inherit.
     pub global: Policy,
 }
 
 impl Policies {
-    /// What is said of a topic.
+    /// The policy settings of a topic.
     #[must_use]
     pub fn get(&self, topic: &Topic) -> TopicPolicy {
         let policy = self.bindings.get(topic).cloned();
@@ -175,7 +174,7 @@ impl Policies {
         }
     }
 
-    /// How a topic is cleaned. One whose policy is undefined is not compacted.
+    /// A topic's effective cleanup policy. A topic bound to an undefined policy is not compacted.
     #[must_use]
     pub fn cleanup(&self, topic: &Topic) -> Cleanup {
         let policy = match self.bindings.get(topic) {

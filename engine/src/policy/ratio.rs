@@ -2,27 +2,27 @@
 
 use std::fmt;
 
-/// The whole, in thousandths.
+/// The ratio 1, in thousandths.
 pub const RATIO_MAX: u64 = 1_000;
 
-/// A share in thousandths. Its text is the shortest: `0.5`, never `0.500`.
+/// A ratio from 0 to 1, stored in thousandths and displayed without trailing zeros.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Ratio(u64);
 
 impl Ratio {
-    /// So many thousandths, at most all of them.
+    /// Creates a ratio, or `None` above [`RATIO_MAX`].
     #[must_use]
     pub const fn new(thousandths: u64) -> Option<Ratio> {
         if thousandths <= RATIO_MAX { Some(Ratio(thousandths)) } else { None }
     }
 
-    /// The thousandths.
+    /// The value in thousandths.
     #[must_use]
     pub const fn thousandths(self) -> u64 {
         self.0
     }
 
-    /// The share that a text says: `0` or `1`, and behind a point one to three decimals.
+    /// Parses a decimal from 0 to 1 with up to three decimal places.
     #[must_use]
     pub fn of(text: &str) -> Option<Ratio> {
         let (whole, decimals) = text.split_once('.').unwrap_or((text, "0"));

@@ -16,17 +16,17 @@ use strandline_disk::{DiskError, File, Position};
 /// How far is read at once in search of the next good batch behind damage, in bytes. The largest batch fits twice.
 const WINDOW: usize = 2 * PAYLOAD_BYTES_MAX as usize;
 
-/// A stretch of a segment.
+/// An item yielded by [`View::batches`].
 #[derive(Clone, Debug)]
 pub enum Stretch {
-    /// A batch that verifies.
+    /// A valid batch.
     Batch(StoredBatch),
-    /// Bytes from one position to another in which no batch verifies.
+    /// The start and end of a byte range that contains no valid batch.
     Damage(Position, Position),
 }
 
 impl View {
-    /// Gives the batches of a segment that hold `from` or lie behind it, for as long as `each` says so. Marks are left out.
+    /// Passes a segment's batches to `each` until it breaks, starting with the one containing `from`. Skips marks.
     ///
     /// # Errors
     /// [`ViewError`].

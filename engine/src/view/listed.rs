@@ -6,43 +6,43 @@ use crate::segment::scrub::Target;
 use crate::segment::survey::Expected;
 use crate::shard::verb::SegmentState;
 
-/// A log.
+/// A log as listed in the manifest.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct ListedLog {
-    /// Which.
+    /// The topic and range.
     pub id: LogId,
     /// Its first offset.
     pub start: Offset,
-    /// Up to where it may be repaired, if its host fenced it.
+    /// The repair limit, if the log is fenced.
     pub fence: Option<Offset>,
-    /// Its segments, oldest first. Prepared ones hold nothing and are left out.
+    /// Its segments, oldest first, excluding empty preallocated ones.
     pub segments: Vec<ListedSegment>,
-    /// Bytes of files that were made for it ahead.
+    /// The total size of its preallocated segment files.
     pub prepared_bytes: u64,
 }
 
-/// A segment.
+/// A segment as listed in the manifest.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct ListedSegment {
-    /// Which.
+    /// The segment id.
     pub id: SegmentId,
     /// The uid of its file.
     pub uid: Uid,
     /// Its generation.
     pub generation: Generation,
-    /// How far it has come.
+    /// Its lifecycle state.
     pub state: SegmentState,
     /// Its first offset.
     pub base: Offset,
-    /// One past its last offset. The manifest does not know that of the write head of a busy log.
+    /// One past its last offset. Unknown for the active segment of a busy log.
     pub end: Option<Offset>,
-    /// Its bytes without header block, preallocation or padding, as far as is known.
+    /// Its size excluding the header block, preallocation and padding, if known.
     pub logical_bytes: Option<u64>,
     /// The size of its file in bytes.
     pub file_bytes: u64,
-    /// When it took its first record, wall ms.
+    /// The time of its first append, in Unix milliseconds.
     pub opened_at_ms: u64,
-    /// When it was sealed, wall ms.
+    /// The seal time in Unix milliseconds.
     pub sealed_at_ms: Option<u64>,
     pub(super) look_ahead: u64,
     pub(super) cut: Option<Cut>,

@@ -1,7 +1,7 @@
-//! A view: a store that is looked at without its lock. Another process may have it open and go on: what is seen is how things stood a moment ago,
-//! and what was recycled meanwhile is never taken for damage, since the manifest is asked again whether the file still is what it was.
+//! Read-only inspection of a store without locking or recovering it.
 //!
-//! Nothing is written, nothing is waited for, no log is recovered.
+//! Another process may be writing, so results can be slightly stale. Apparent corruption is rechecked against the
+//! manifest, so a file recycled during a read is not reported as damaged.
 #![cfg_attr(not(test), deny(clippy::indexing_slicing, clippy::unwrap_used, clippy::expect_used, clippy::panic))]
 
 mod batches;

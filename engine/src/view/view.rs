@@ -25,31 +25,31 @@ const PIECE: usize = 1 << 20;
 const LOOKS: u32 = 4;
 const PAUSE: Duration = Duration::from_millis(20);
 
-/// Why nothing can be seen.
+/// An error inspecting a store.
 #[derive(Clone, Debug, thiserror::Error)]
 pub enum ViewError {
-    /// There is no store.
-    #[error("{} is no store, and no whole snapshot: it has neither strandline.format nor strandline.snapshot. Name the directory that holds one", root.display())]
+    /// The directory is neither a store nor a complete snapshot.
+    #[error("{} is not a store or a complete snapshot: it has neither strandline.format nor strandline.snapshot. Check the path", root.display())]
     NoStore {
         /// The directory.
         root: PathBuf,
     },
-    /// Its manifest or its markers cannot be read.
+    /// The manifest or a marker file is unreadable.
     #[error(transparent)]
     Open(#[from] OpenError),
-    /// The disk answered otherwise.
+    /// An I/O operation failed.
     #[error(transparent)]
     Disk(#[from] DiskError),
 }
 
-/// A way to look at a store. It belongs to its thread; others open their own.
+/// A read-only view of a store. Each thread must open its own.
 ///
 /// ```
 /// # use strandline::{Config, Store, view::View};
 /// # let directory = tempfile::tempdir()?;
 /// # let root = directory.path().join("store");
 /// # let store = Store::open(Config { segment_bytes: 4 << 20, spare_files_min: 0, ..Config::new(&root) })?;
-/// let view = View::open(&root)?; // While another process appends, or none.
+/// let view = View::open(&root)?; // Works even while another process has the store open.
 /// for segment in view.read()?.logs.iter().flat_map(|log| &log.segments) {
 ///     let found = view.verify(segment, |_read| {})?;
 ///     assert!(found.is_none_or(|found| found.damage.is_empty()));
@@ -62,21 +62,21 @@ pub struct View {
     pub(super) disk: ReadDisk,
 }
 
-/// What the manifest said at one moment.
+/// The manifest's contents at one point in time.
 #[derive(Debug)]
 pub struct Picture {
     /// The store.
     pub store: StoreId,
-    /// Everything that it says.
+    /// The full manifest state.
     pub state: State,
-    /// The logs, in order, with the segments that hold something.
+    /// The logs, in order, with their non-empty segments.
     pub logs: Vec<ListedLog>,
-    /// What of the manifest is damaged and was read from its other copy, a sentence each.
+    /// Descriptions of manifest corruption for which the other copy was used.
     pub damage: Vec<String>,
 }
 
 impl View {
-    /// Opens the store at `root` as it is, or the snapshot of one.
+    /// Opens the store or snapshot at `root`.
     ///
     /// # Errors
     /// [`ViewError`].
@@ -106,7 +106,7 @@ impl View {
         }
     }
 
-    /// Reads the manifest. An edit that is being written just now may look like damage: then it is read again.
+    /// Reads the manifest. Retries on apparent corruption, which a concurrent write can cause.
     ///
     /// # Errors
     /// [`ViewError`].
@@ -153,7 +153,7 @@ impl View {
         Ok(logs.into_iter().flat_map(|log| log.segments).find(same))
     }
 
-    /// Finds out where a write head ends, by reading it. Nothing when it is gone.
+    /// Scans an active segment to find its end. Returns `None` if it no longer exists.
     ///
     /// # Errors
     /// [`ViewError`].
@@ -179,8 +179,8 @@ impl View {
         }
     }
 
-    /// Reads a segment from front to end, and says what does not verify; `read` is told of every so many bytes. Nothing when it was removed or written anew
-    /// meanwhile: then nothing is wrong.
+    /// Verifies a whole segment and reports corruption, calling `read` with byte counts as it goes. Returns `None` if
+    /// the segment was deleted or rewritten meanwhile.
     ///
     /// # Errors
     /// [`ViewError`].
