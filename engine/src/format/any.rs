@@ -16,7 +16,7 @@ pub(super) fn for_every_flip(bytes: &[u8], range: std::ops::Range<usize>, mut ch
     }
 }
 
-/// Puts `field` at byte `at`: the tests lay structures out by the tables of FORMAT.md, not by the code under test.
+/// Puts `field` at byte `at`: the tests lay structures out by the tables of docs/reference/format.md, not by the code under test.
 pub(super) fn put(bytes: &mut [u8], at: usize, field: impl AsRef<[u8]>) {
     bytes[at..at + field.as_ref().len()].copy_from_slice(field.as_ref());
 }

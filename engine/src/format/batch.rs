@@ -1,6 +1,6 @@
-//! The batch header: 128 bytes in front of a payload, bound to their file and to their place in it.
+//! The 128-byte batch header. Its checksum also covers the file's uid and the batch's position.
 //!
-//! Whether a batch fits behind the one before it (offsets, times, life, epoch) is decided by who reads the file, not here.
+//! Callers check continuity between batches (offsets, times, incarnation and epoch).
 
 use super::checksum::{Checksum, crc32c};
 use super::field::{Reader, Writer, counted};
@@ -12,19 +12,19 @@ pub use super::codec::Codec;
 /// The length of a batch header.
 pub const HEADER_BYTES: usize = 128;
 
-/// Batches stand at multiples of this.
+/// The alignment of batches in a file.
 pub const ALIGN: usize = 8;
 
-/// The length of the host's own part of a header.
+/// The size of the application metadata in a header.
 pub const HOST_BYTES: usize = 32;
 
-/// The largest payload that a batch may ever have had, in bytes, whatever is configured now.
+/// The format's maximum payload size in bytes, regardless of configuration.
 pub const PAYLOAD_BYTES_MAX: u32 = 64 << 20;
 
-/// The most zeros that a mark may pad with, in bytes.
+/// The maximum zero padding in a mark, in bytes.
 pub const PAD_BYTES_MAX: u32 = 64 << 10;
 
-/// How long a batch with a payload of `payload` bytes is in the file: header, payload and padding.
+/// The on-disk size of a batch with `payload` bytes, including header and padding.
 #[must_use]
 pub fn total_length(payload: usize) -> usize {
     HEADER_BYTES.saturating_add(payload).next_multiple_of(ALIGN)
@@ -33,14 +33,14 @@ pub fn total_length(payload: usize) -> usize {
 /// What a batch starts with.
 const MAGIC: [u8; 4] = *b"SLB1";
 
-/// What is known about the records of a batch without looking at them.
+/// A summary of a batch's records, available without decoding them.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash)]
 pub struct Flags {
     /// Some record has no value.
     pub has_tombstones: bool,
     /// Some record has no key.
     pub has_keyless: bool,
-    /// The payload's layout is the host's own: the store carries it and reads no records out of it.
+    /// The application encoded the payload, so the store does not decode it.
     pub is_foreign: bool,
 }
 
@@ -59,76 +59,74 @@ impl Flags {
 /// The header of a batch.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct BatchHeader {
-    /// The length of the payload, without what pads it.
+    /// The payload size, excluding padding.
     pub payload_bytes: u32,
     /// The CRC32C of the payload.
     pub payload_crc: u32,
-    /// The offset that the records' offsets count from.
+    /// The base offset.
     pub first: Offset,
-    /// One past the last offset; equal to `first` in a mark, unless that stands for offsets of which nothing is left.
+    /// One past the last offset. Equals `first` in a mark, unless the mark covers a compaction gap.
     pub end: Offset,
-    /// When the store took the batch, wall ms, never smaller than in the batch before it.
+    /// The append time in Unix milliseconds. Never decreases within a log.
     pub store_time_ms: u64,
-    /// The largest client timestamp among the records, ms.
+    /// The largest client timestamp, in milliseconds.
     pub client_time_max_ms: Option<i64>,
     /// The log's durable end when the batch was staged.
     pub durable_to: Offset,
-    /// When compaction first found the tombstones of the batch, wall ms; 0 for never.
+    /// When compaction first saw this batch's tombstones, in Unix milliseconds, or 0 if it has not.
     pub tombstone_horizon_ms: u64,
     /// The log's epoch, raised by truncation.
     pub epoch: Epoch,
-    /// How often the store had been opened.
+    /// The store incarnation that wrote the batch.
     pub life: Life,
     /// How many records the payload holds; 0 in a mark.
     pub records: u32,
     /// How the payload is compressed.
     pub codec: Codec,
-    /// What is known about the records.
+    /// The flags that summarize the records.
     pub flags: Flags,
-    /// The host's own bytes; the store only carries them.
+    /// Opaque application metadata.
     pub host: [u8; HOST_BYTES],
-    /// The length of the payload before it was compressed; 0 in a foreign batch when the host does not say.
+    /// The uncompressed payload size, or 0 for a foreign batch that did not declare it.
     pub uncompressed_bytes: u32,
 }
 
-/// Why bytes are not the header of a batch at this place.
+/// An error decoding a batch header.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum NotABatch {
     /// All 128 bytes are zero: nothing was written here.
-    #[error("there are only zeros")]
+    #[error("all bytes are zero")]
     Empty,
-    /// The bytes end within the batch.
-    #[error("the bytes end within the batch")]
+    /// The input ends inside the batch.
+    #[error("the batch is truncated")]
     Short,
-    /// The bytes do not start with the magic of a batch.
+    /// The magic number is wrong.
     #[error("no batch starts here")]
     Magic,
-    /// The bytes are not those that were written to this place of this file.
-    #[error("the batch header's checksum does not match its bytes, its file and its position")]
+    /// The checksum does not match the bytes, file and position.
+    #[error("batch header checksum mismatch")]
     Checksum,
-    /// The bytes are those that were written, but a field holds what it never may.
-    #[error("the batch header's field {0} holds what it never may")]
+    /// The checksum matches, but the named field is invalid.
+    #[error("invalid batch header field: {0}")]
     Field(&'static str),
 }
 
 impl BatchHeader {
-    /// A batch without records: it carries `durable_to`, and zeros when it pads; or it stands for offsets that compaction took away.
+    /// Whether this is a *mark*: a batch without records that carries `durable_to`, padding or a compaction gap.
     #[must_use]
     pub fn is_mark(&self) -> bool {
         self.records == 0
     }
 
-    /// The mark that stands for the offsets from the end of what comes before it up to `end`, of which nothing is left. `newest` is the last
-    /// batch that had any of them.
+    /// A mark covering offsets `first..end`, all removed by compaction. `newest` is the last batch that held any.
     #[must_use]
     pub fn gap(first: Offset, end: Offset, newest: &BatchHeader) -> BatchHeader {
         let BatchHeader { store_time_ms, durable_to, epoch, life, .. } = *newest;
         BatchHeader { first, end, store_time_ms, durable_to, epoch, life, ..BatchHeader::default() }
     }
 
-    /// This mark with as many zeros behind it as it takes for the next batch to stand on a boundary of `block` bytes (a power of
-    /// two, at most half of [`PAD_BYTES_MAX`]), when the mark itself stands at `at`. It always takes some: from a boundary, or from
-    /// nearer to the next one than a header is long, it goes on to the one behind.
+    /// Pads this mark, located at `at`, so that the next batch starts on the first `block` boundary at or after the end
+    /// of its header. `block` is a power of two, at most half of [`PAD_BYTES_MAX`].
     #[must_use]
     pub fn padded(self, at: Position, block: usize) -> BatchHeader {
         debug_assert!(self.is_mark() && at.0.is_multiple_of(ALIGN as u64), "{self:?} at {at}");
@@ -138,7 +136,7 @@ impl BatchHeader {
         BatchHeader { payload_bytes, payload_crc, uncompressed_bytes, ..self }
     }
 
-    /// The length of header, payload and padding: the next batch stands this much further on.
+    /// The size of header, payload and padding, which is the distance to the next batch.
     #[must_use]
     pub fn total_length(&self) -> usize {
         total_length(self.payload_bytes as usize)
@@ -150,7 +148,7 @@ impl BatchHeader {
         (self.payload_bytes as usize).wrapping_neg() % ALIGN
     }
 
-    /// The header's bytes for this place of this file.
+    /// Encodes the header for position `at` in file `uid`.
     #[must_use]
     pub fn encode(&self, uid: Uid, at: Position) -> [u8; HEADER_BYTES] {
         debug_assert_eq!(self.check(self.payload_bytes), Ok(()), "{self:?}");
@@ -182,10 +180,10 @@ impl BatchHeader {
         bytes
     }
 
-    /// Reads the header at the front of `bytes`, which stand at this place of this file.
+    /// Decodes the header at the start of `bytes`, read from position `at` in file `uid`.
     ///
     /// # Errors
-    /// [`NotABatch`]; a payload longer than `payload_max` is refused.
+    /// [`NotABatch`], including for a payload longer than `payload_max`.
     pub fn decode(bytes: &[u8], uid: Uid, at: Position, payload_max: u32) -> Result<BatchHeader, NotABatch> {
         let Some(bytes) = bytes.first_chunk::<HEADER_BYTES>() else {
             return Err(NotABatch::Short);
@@ -274,7 +272,7 @@ impl BatchHeader {
     }
 }
 
-/// True when `payload` is what the header was written for.
+/// Whether `payload` matches the header's length and checksum.
 #[must_use]
 pub fn verify_payload(header: &BatchHeader, payload: &[u8]) -> bool {
     payload.len() == header.payload_bytes as usize && crc32c(payload) == header.payload_crc
@@ -331,7 +329,7 @@ mod tests {
         }
     }
 
-    /// The example, laid out by the table of FORMAT.md.
+    /// The example, laid out by the table of docs/reference/format.md.
     fn example_by_the_table() -> [u8; 128] {
         let mut bytes = [0; 128];
         put(&mut bytes, 0, b"SLB1");
@@ -353,7 +351,7 @@ mod tests {
         bytes
     }
 
-    /// Makes the checksum right again, by the table of FORMAT.md.
+    /// Makes the checksum right again, by the table of docs/reference/format.md.
     fn sign(bytes: &mut [u8; 128]) {
         let covered = [&bytes[8..128], &UID.0.to_le_bytes(), &AT.0.to_le_bytes()].concat();
         put(bytes, 4, crc32c(&covered).to_le_bytes());

@@ -1,6 +1,4 @@
-//! The checksummed block: the frame that the store's small files and the headers and footers of segments share.
-//!
-//! Also the two blocks that say nothing else: the store's format and the store's identity.
+//! The checksummed 4 KiB block used for headers and footers, and for the store's format and identity files.
 
 use super::checksum::crc32c;
 use super::field::{Reader, Writer};
@@ -9,7 +7,7 @@ use crate::id::StoreId;
 /// The length of a checksummed block.
 pub const BLOCK_BYTES: usize = 4096;
 
-/// The level of the format that this release reads and writes.
+/// The format version that this release reads and writes.
 pub const LEVEL: u32 = 1;
 
 /// The longest release text in `strandline.format`, in bytes.
@@ -18,7 +16,7 @@ pub const RELEASE_BYTES_MAX: usize = 255;
 /// What the checksum covers starts here, behind magic and checksum.
 const COVERED_FROM: usize = 12;
 
-/// Which structure a block is.
+/// The type of a block.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Magic {
     /// `strandline.format`.
@@ -45,26 +43,26 @@ impl Magic {
     }
 }
 
-/// Why bytes are not the block that was looked for.
+/// An error decoding a block.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum BlockError {
-    /// There are fewer bytes than a block has.
-    #[error("only {0} of the 4096 bytes of a block are there")]
+    /// The input is shorter than a block.
+    #[error("the block is truncated to {0} of 4096 bytes")]
     Short(usize),
-    /// All bytes are zero: nothing was ever written here, or it was destroyed on purpose.
+    /// All bytes are zero: the block was never written, or was erased.
     #[error("the block is all zero")]
     Empty,
-    /// It does not start with the magic of the structure.
-    #[error("the block does not start with its magic")]
+    /// The magic number is wrong.
+    #[error("the block has the wrong magic number")]
     Magic,
-    /// Its bytes are not those that were written.
-    #[error("the block's checksum does not match its bytes")]
+    /// The checksum does not match.
+    #[error("block checksum mismatch")]
     Checksum,
-    /// It was written by a release with another format level.
+    /// The format version is unsupported.
     #[error("the block has format level {0}; this release reads level 1")]
     Level(u32),
-    /// Its bytes are those that were written, but a field holds what it never may.
-    #[error("the block's field {0} holds what it never may")]
+    /// The checksum matches, but the named field is invalid.
+    #[error("invalid block field: {0}")]
     Field(&'static str),
 }
 
@@ -109,20 +107,20 @@ pub(super) fn decode(magic: Magic, bytes: &[u8]) -> Result<Reader<'_>, BlockErro
     }
 }
 
-/// What `strandline.format` says: which store was made completely here, and by which release.
+/// The contents of `strandline.format`, which marks a fully created store.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct StoreFormat {
     /// The store.
     pub store: StoreId,
-    /// The release that made it, at most [`RELEASE_BYTES_MAX`] bytes.
+    /// The release that created the store, at most [`RELEASE_BYTES_MAX`] bytes.
     pub release: String,
 }
 
 impl StoreFormat {
-    /// The block.
+    /// Encodes the block.
     ///
     /// # Panics
-    /// When the release is longer than [`RELEASE_BYTES_MAX`] bytes.
+    /// If `release` is longer than [`RELEASE_BYTES_MAX`] bytes.
     #[must_use]
     pub fn encode(&self) -> [u8; BLOCK_BYTES] {
         assert!(self.release.len() <= RELEASE_BYTES_MAX, "the release text has {} bytes", self.release.len());
@@ -133,7 +131,7 @@ impl StoreFormat {
         })
     }
 
-    /// Reads the block at the front of `bytes`.
+    /// Decodes the block at the start of `bytes`.
     ///
     /// # Errors
     /// [`BlockError`].
@@ -147,7 +145,7 @@ impl StoreFormat {
     }
 }
 
-/// What `strandline.id` says: which store this is.
+/// The contents of `strandline.id`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct StoreIdentity {
     /// The store.
@@ -155,13 +153,13 @@ pub struct StoreIdentity {
 }
 
 impl StoreIdentity {
-    /// The block.
+    /// Encodes the block.
     #[must_use]
     pub fn encode(&self) -> [u8; BLOCK_BYTES] {
         encode(Magic::Identity, |writer| writer.u128(self.store.0))
     }
 
-    /// Reads the block at the front of `bytes`.
+    /// Decodes the block at the start of `bytes`.
     ///
     /// # Errors
     /// [`BlockError`].

@@ -1,6 +1,4 @@
-//! The checksum of everything on disk: CRC32C, whole or piece by piece.
-//!
-//! It finds accidents; it does not stop a forger.
+//! CRC32C, the checksum of all on-disk structures. It detects accidental corruption, not tampering.
 
 /// The CRC32C of `bytes`.
 #[must_use]
@@ -8,24 +6,24 @@ pub fn crc32c(bytes: &[u8]) -> u32 {
     crc32c::crc32c(bytes)
 }
 
-/// A CRC32C in the making: the pieces may be cut anywhere, the sum is that of all of them together.
+/// An incremental CRC32C.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Checksum(u32);
 
 impl Checksum {
-    /// The checksum of nothing.
+    /// The checksum of empty input.
     #[must_use]
     pub fn new() -> Checksum {
         Checksum(0)
     }
 
-    /// This checksum, with `bytes` behind what it covers already.
+    /// Extends the checksum with `bytes`.
     #[must_use]
     pub fn with(self, bytes: &[u8]) -> Checksum {
         Checksum(crc32c::crc32c_append(self.0, bytes))
     }
 
-    /// The number that is written.
+    /// The checksum value.
     #[must_use]
     pub fn get(self) -> u32 {
         self.0
@@ -35,8 +33,8 @@ impl Checksum {
 /// How far apart the sums of [`Sums`] stand, in bytes.
 const SUM_EVERY: usize = 8;
 
-/// The checksums of all beginnings of some bytes, from which that of any part of them follows without another look at it: bytes that claim to be
-/// many overlapping things take no longer for it.
+/// Prefix checksums of a buffer. They give the checksum of any range without rereading it, which keeps scans fast when
+/// corrupt input claims many overlapping structures.
 #[derive(Clone, Debug)]
 pub struct Sums<'bytes> {
     bytes: &'bytes [u8],
@@ -44,7 +42,7 @@ pub struct Sums<'bytes> {
 }
 
 impl<'bytes> Sums<'bytes> {
-    /// Of these bytes: they are looked at once. Takes half as much memory as they do.
+    /// Computes the prefix checksums in one pass, using half as much memory as `bytes`.
     #[must_use]
     pub fn of(bytes: &'bytes [u8]) -> Sums<'bytes> {
         let mut sum = Checksum::new();
@@ -56,7 +54,7 @@ impl<'bytes> Sums<'bytes> {
         Sums { bytes, beginnings: beginnings.collect() }
     }
 
-    /// The checksum of a part that begins at a multiple of 8; nothing for one that is not among the bytes.
+    /// The checksum of a range, or `None` if it is out of bounds or `start` is not a multiple of 8.
     #[must_use]
     pub fn part(&self, start: usize, length: usize) -> Option<Checksum> {
         let end = start.checked_add(length).filter(|_| start.is_multiple_of(SUM_EVERY))?;

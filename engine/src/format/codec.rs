@@ -1,6 +1,4 @@
-//! Codecs: how a payload is packed, by us or by a host, and how far unpacking may go.
-//!
-//! What a header says about the length of the unpacked bytes bounds what is allocated for them, and has to be exactly right.
+//! Payload compression. The declared uncompressed size bounds allocation and must match exactly.
 
 use super::batch::PAYLOAD_BYTES_MAX;
 use super::record::DecodeError;
@@ -18,16 +16,16 @@ const ROOM_BYTES_KEPT: usize = 4 << 20;
 /// How a payload is compressed.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash)]
 pub enum Codec {
-    /// Not at all.
+    /// Uncompressed.
     #[default]
     None,
     /// One block of the LZ4 block format.
     Lz4,
     /// One Zstandard frame.
     Zstd,
-    /// Gzip: carried for hosts, never written by us.
+    /// Gzip, for foreign batches only.
     Gzip,
-    /// Snappy: carried for hosts, never written by us.
+    /// Snappy, for foreign batches only.
     Snappy,
 }
 
@@ -60,7 +58,7 @@ impl Codec {
         }
     }
 
-    /// Whether our writer writes it and our reader unpacks it; the others are only carried.
+    /// Whether native batches support this codec. The others are for foreign batches only.
     #[must_use]
     pub fn is_ours(self) -> bool {
         matches!(self, Codec::None | Codec::Lz4 | Codec::Zstd)
@@ -141,10 +139,10 @@ impl Packing {
     }
 }
 
-/// Unpacks a payload that says of itself that it has `stated` bytes when unpacked. Allocates that much and never more.
+/// Decompresses a payload to exactly `stated` bytes, allocating no more than that.
 ///
 /// # Errors
-/// [`DecodeError`]: more is stated than a payload may ever have had, the packed bytes are damaged, or they give another length.
+/// [`DecodeError`] if `stated` exceeds the format's limit, the data is corrupt, or the size differs.
 pub fn unpack(codec: Codec, packed: &[u8], stated: u32) -> Result<Vec<u8>, DecodeError> {
     if stated > PAYLOAD_BYTES_MAX {
         return Err(DecodeError::Stated { stated, limit: PAYLOAD_BYTES_MAX });
@@ -163,10 +161,10 @@ pub fn unpack(codec: Codec, packed: &[u8], stated: u32) -> Result<Vec<u8>, Decod
     if got == Some(length) { Ok(bytes) } else { Err(refused) }
 }
 
-/// Unpacks what a host has packed, in any codec, into at most `limit` bytes.
+/// Decompresses application data in any codec to at most `limit` bytes.
 ///
 /// # Errors
-/// [`DecodeError`]: the packed bytes are damaged, or give more than that.
+/// [`DecodeError`] if the data is corrupt or exceeds the limit.
 pub fn unpack_up_to(codec: Codec, packed: &[u8], limit: u32) -> Result<Vec<u8>, DecodeError> {
     let refused = DecodeError::Unpack { codec: codec.name(), stated: limit };
     let (limit, mut bytes) = (limit.min(PAYLOAD_BYTES_MAX), Vec::new());

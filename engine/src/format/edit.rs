@@ -6,14 +6,14 @@ use super::policy_edit::PolicyEdit;
 use crate::id::{Cleaned, Epoch, Generation, Life, LogId, Offset, SegmentId, Uid};
 use strandline_disk::Position;
 
-/// Why the bytes of a segment are given up.
+/// Why a segment file was released for deletion.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub enum ReleaseReason {
-    /// Retention, truncation or a dropped log: nobody may read it any more.
+    /// Retention, truncation or log deletion removed its records.
     Expired,
-    /// A newer generation of the segment took its place.
+    /// A newer generation of the segment replaced it.
     Superseded,
-    /// No manifest knew it.
+    /// It was an orphan.
     Orphan,
 }
 
@@ -32,12 +32,12 @@ impl ReleaseReason {
     }
 }
 
-/// One change of what the manifest says.
+/// One change to the manifest.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Edit {
     /// The store was opened.
     Opened {
-        /// How often, this time included.
+        /// The new incarnation number.
         life: Life,
     },
     /// A log was created.
@@ -45,46 +45,46 @@ pub enum Edit {
         /// The log.
         log: LogId,
     },
-    /// A file was made ahead for a segment.
+    /// A segment's file was preallocated.
     Prepared {
         /// The segment.
         segment: SegmentId,
         /// The file.
         uid: Uid,
-        /// Which data file of the segment it is.
+        /// The file's generation.
         generation: Generation,
         /// The file's size in bytes.
         size: u64,
-        /// The most bytes that may be in flight past any durable end.
+        /// The maximum bytes in flight past the durable end.
         look_ahead: u64,
-        /// Its blocks were written whole and then synced: only such a file may be covered by the barrier of another one.
+        /// Whether all blocks were written and synced, which a barrier on another file requires.
         written: bool,
     },
-    /// A segment became its log's last one and takes appends.
+    /// A segment became its log's active segment.
     Live {
         /// The segment.
         segment: SegmentId,
         /// The offset of its first record.
         base: Offset,
-        /// When it took its first batch, wall ms.
+        /// When it became active, in Unix milliseconds.
         opened_at_ms: u64,
     },
-    /// A segment got its footer and never changes again.
+    /// A segment's footer was written, making it immutable.
     Sealed {
         /// The segment.
         segment: SegmentId,
         /// One past its last offset.
         end: Offset,
-        /// Its bytes without header block, preallocation or padding to a block.
+        /// Its size excluding the header block, preallocation and block padding.
         logical_bytes: u64,
-        /// When the store took its first batch, wall ms; 0 when there is no batch.
+        /// The first batch's append time in Unix milliseconds, or 0 if empty.
         first_store_time_ms: u64,
-        /// When the store took its last batch, wall ms; 0 when there is no batch.
+        /// The last batch's append time in Unix milliseconds, or 0 if empty.
         last_store_time_ms: u64,
-        /// When it was sealed, wall ms.
+        /// The seal time in Unix milliseconds.
         sealed_at_ms: u64,
     },
-    /// A segment is damaged below its end and is never appended to.
+    /// A segment was closed to appends because it is corrupt.
     Fenced {
         /// The segment.
         segment: SegmentId,
@@ -93,7 +93,7 @@ pub enum Edit {
         /// The position of its end.
         end_position: Position,
     },
-    /// A log starts later, or was truncated.
+    /// A log's start offset or epoch advanced.
     StartOffset {
         /// The log.
         log: LogId,
@@ -102,90 +102,90 @@ pub enum Edit {
         /// The log's epoch.
         epoch: Epoch,
     },
-    /// A file is given up.
+    /// A file was released for deletion.
     Released {
         /// The segment that it belonged to.
         segment: SegmentId,
         /// The file.
         uid: Uid,
-        /// Which data file of the segment it was.
+        /// The file's generation.
         generation: Generation,
-        /// Why.
+        /// The reason.
         reason: ReleaseReason,
-        /// Its bytes stay until then, wall ms.
+        /// The earliest deletion time, in Unix milliseconds.
         hold_until_ms: u64,
     },
-    /// The bytes of a released file are gone.
+    /// A released file was removed.
     Gone {
         /// The file.
         uid: Uid,
     },
-    /// A log was truncated: it ends at `end`, and from there on only batches of `epoch` or newer count.
+    /// A log was truncated to `end`. Past it, only batches of `epoch` or later are valid.
     Truncated {
         /// The log.
         log: LogId,
-        /// The offset that its next record gets. Everything below it had been durable.
+        /// The next offset to assign. All earlier records were durable.
         end: Offset,
         /// The log's epoch from now on.
         epoch: Epoch,
     },
-    /// A sealed segment got a file of a newer generation, which is sealed too. The old file is released by an edit behind this one.
+    /// A sealed segment's file was replaced by a newer sealed generation. A later edit releases the old file.
     Replaced {
         /// The segment.
         segment: SegmentId,
         /// The new file.
         uid: Uid,
-        /// Which data file of the segment it is.
+        /// The file's generation.
         generation: Generation,
         /// The file's size in bytes.
         size: u64,
-        /// The most bytes that may have been in flight past any durable end.
+        /// The maximum bytes that were in flight past the durable end.
         look_ahead: u64,
-        /// Its blocks were written whole and then synced.
+        /// Whether all blocks were written and synced.
         written: bool,
         /// The offset of its first record.
         base: Offset,
         /// One past its last offset.
         end: Offset,
-        /// When the segment took its first batch, wall ms.
+        /// When the segment became active, in Unix milliseconds.
         opened_at_ms: u64,
-        /// Its bytes without header block, preallocation or padding to a block.
+        /// Its size excluding the header block, preallocation and block padding.
         logical_bytes: u64,
-        /// When the store took its first batch, wall ms; 0 when there is no batch.
+        /// The first batch's append time in Unix milliseconds, or 0 if empty.
         first_store_time_ms: u64,
-        /// When the store took its last batch, wall ms; 0 when there is no batch.
+        /// The last batch's append time in Unix milliseconds, or 0 if empty.
         last_store_time_ms: u64,
-        /// When it was sealed, wall ms.
+        /// The seal time in Unix milliseconds.
         sealed_at_ms: u64,
     },
-    /// A sealed segment's file became shorter: its footer stands at the new end.
+    /// A sealed segment's file was shrunk, with its footer at the new end.
     Shrunk {
         /// The segment.
         segment: SegmentId,
         /// The file's size in bytes from now on.
         size: u64,
     },
-    /// A log is gone, and with it the segments that it still has: their files are given up.
+    /// A log was deleted, releasing all its segment files.
     LogDeleted {
         /// The log.
         log: LogId,
     },
-    /// The host fenced a log, which takes no appends then, or ended its fence.
+    /// The application fenced or unfenced a log.
     LogFenced {
         /// The log.
         log: LogId,
-        /// Up to here a replica may still repair it; `None` ends the fence.
+        /// The offset up to which repairs are accepted; `None` unfences.
         until: Option<Offset>,
     },
-    /// A log's live segment ends exactly here, all of it durable and marked: opening the store need not look at it.
+    /// A log is durable and marked up to exactly this point, so recovery can skip it.
     Clean {
-        /// The live segment.
+        /// The active segment.
         segment: SegmentId,
         /// One past the log's last offset.
         end: Offset,
         /// The position after the last batch or mark.
         end_position: Position,
-        /// When the store took the log's last batch, wall ms; 0 when there was none.
+        /// The last append time in Unix milliseconds, or 0 if none.
         last_store_time_ms: u64,
     },
     /// A log that was clean is about to be written.
@@ -193,75 +193,75 @@ pub enum Edit {
         /// The log.
         log: LogId,
     },
-    /// A log has used its segment numbers up to this one, though the segments may be gone: none of them is used again.
+    /// Records a log's highest segment number so that it is not reused after the segments are deleted.
     SeqUsed {
         /// The log, and the largest number that it has used.
         segment: SegmentId,
     },
-    /// What is said of policies.
+    /// A policy change.
     Policy(PolicyEdit),
-    /// The wall clock was believed at this time.
+    /// Records the latest trusted wall time.
     ClockSure {
-        /// What it said, wall ms.
+        /// The time in Unix milliseconds.
         wall_ms: u64,
     },
-    /// The seal time of a sealed segment, which lay ahead of the clock, was given another value.
+    /// A seal time in the future was corrected.
     SealRestamped {
         /// The segment.
         segment: SegmentId,
-        /// When it counts as sealed from now on, wall ms.
+        /// The new seal time in Unix milliseconds.
         sealed_at_ms: u64,
     },
-    /// How far a round of scrubbing has come.
+    /// Records scrub progress.
     Scrubbed(ScrubCursor),
-    /// How far a log was compacted.
+    /// Records compaction progress.
     Cleaned {
         /// The log.
         log: LogId,
-        /// How far.
+        /// The compaction checkpoint.
         cleaned: Cleaned,
     },
 }
 
-/// How far a round of scrubbing has come: segments are read in the order of their ids.
+/// The progress of a scrub round, which visits segments in id order.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct ScrubCursor {
-    /// When the round began, wall ms.
+    /// When the round began, in Unix milliseconds.
     pub begun_ms: u64,
-    /// What was read in it.
+    /// The position reached.
     pub at: ScrubAt,
 }
 
-/// What was read in a round of scrubbing.
+/// A position in a scrub round.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum ScrubAt {
-    /// Nothing yet.
+    /// No segment has been scrubbed yet.
     Start,
-    /// Everything up to this segment.
+    /// All segments up to and including this one have been scrubbed.
     Behind(SegmentId),
-    /// Everything.
+    /// The round is complete.
     End,
 }
 
 impl Edit {
-    /// A file is given up, and its bytes may go at once.
+    /// An edit that releases a file for immediate deletion.
     #[must_use]
     pub fn released(segment: &SegmentId, uid: Uid, generation: Generation, reason: ReleaseReason) -> Edit {
         Edit::Released { segment: segment.clone(), uid, generation, reason, hold_until_ms: 0 }
     }
 }
 
-/// Why bytes are not an edit.
+/// An error decoding an edit.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum EditError {
-    /// The bytes end within the edit, or its fields end within its length.
-    #[error("the edit is cut short")]
+    /// The edit or one of its fields is truncated.
+    #[error("the edit is truncated")]
     Short,
-    /// This release knows no such edit.
+    /// The edit kind is unknown to this release.
     #[error("an edit of kind {0} is unknown to this release")]
     Kind(u8),
-    /// A field holds what it never may.
-    #[error("the edit's field {0} holds what it never may")]
+    /// The named field is invalid.
+    #[error("invalid edit field: {0}")]
     Field(&'static str),
     /// The edit is longer than its fields.
     #[error("the edit is longer than its fields")]

@@ -1,4 +1,4 @@
-//! The bytes of edits: kind, length, then the fields in the order of FORMAT.md.
+//! The bytes of edits: kind, length, then the fields in the order of docs/reference/format.md.
 
 use super::edit::{Edit, EditError, ReleaseReason, ScrubAt, ScrubCursor};
 use super::field::{Reader, Writer, counted, counted_generation, log_of, segment_of};
@@ -6,7 +6,7 @@ use super::policy_edit::PolicyEdit;
 use crate::id::{Cleaned, Epoch, Generation, Life, LogId, Offset, SegmentId, Uid};
 use strandline_disk::Position;
 
-/// The bytes of an edit in front of its fields: kind and length.
+/// The size of an edit's header: its kind and length.
 pub const EDIT_HEADER_BYTES: usize = 5;
 
 /// The bytes that say what a file is: uid, generation, size, look-ahead and whether it was written whole.
@@ -369,7 +369,7 @@ pub(super) mod tests {
         Edit::read(&mut Reader::new(bytes))
     }
 
-    /// One edit of every kind, with its bytes as the table of FORMAT.md lays them out.
+    /// One edit of every kind, with its bytes as the table of docs/reference/format.md lays them out.
     fn by_the_table() -> Vec<(Edit, Vec<u8>)> {
         let segment = segment_of(0x0102_0304, 0x1112_1314, b"ab").expect("a valid id");
         let log = segment.log.clone();

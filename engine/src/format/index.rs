@@ -1,6 +1,6 @@
-//! The index of a segment: where to start reading for an offset or a time.
+//! The sparse segment index, which maps offsets and times to positions to scan from.
 //!
-//! A hint only: it says where to start, never what stands there, and is made again from the data when it is missing or wrong.
+//! It is only a hint, and is rebuilt from the data if missing or invalid.
 
 use super::batch::{ALIGN, BatchHeader};
 use super::block::BLOCK_BYTES;
@@ -13,42 +13,42 @@ use strandline_disk::Position;
 /// The length of an entry.
 pub const INDEX_ENTRY_BYTES: usize = 32;
 
-/// Each stretch of this many bytes in which a batch starts has one entry, for the first of them.
+/// The index interval in bytes. The first batch that starts in each interval gets an entry.
 pub const STRETCH_BYTES: u64 = 4096;
 
 /// One entry of an index.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct IndexEntry {
-    /// Where the batch stands.
+    /// The batch's position.
     pub position: Position,
     /// The batch's first offset.
     pub first_offset: Offset,
-    /// When the store took the batch, wall ms.
+    /// The batch's append time in Unix milliseconds.
     pub store_time_ms: u64,
     /// The largest client timestamp in the segment up to and including the batch, ms.
     pub client_time_max_ms: Option<i64>,
 }
 
-/// Why bytes are not the index that the footer speaks of.
+/// An error decoding an index.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum IndexError {
-    /// There are fewer bytes than the entries take.
-    #[error("{entries} index entries take more than the {bytes} bytes that are there")]
+    /// The input is too short for the entry count.
+    #[error("the index is truncated: {entries} entries do not fit in {bytes} bytes")]
     Short {
-        /// How many entries were asked for.
+        /// The expected entry count.
         entries: u32,
-        /// How many bytes there are.
+        /// The input size.
         bytes: usize,
     },
-    /// The bytes are not those that were written.
-    #[error("the index's checksum does not match its bytes")]
+    /// The checksum does not match.
+    #[error("index checksum mismatch")]
     Checksum,
-    /// The bytes are those that were written, but an entry cannot follow the one before it.
-    #[error("the {field} of index entry {entry} cannot follow the one before it")]
+    /// The checksum matches, but an entry is out of order.
+    #[error("the {field} of index entry {entry} is out of order")]
     Order {
-        /// Which entry, from 0.
+        /// The zero-based entry number.
         entry: u32,
-        /// Which of its fields.
+        /// The field name.
         field: &'static str,
     },
 }
@@ -62,7 +62,7 @@ pub struct Index {
 }
 
 impl Index {
-    /// The index of no batches.
+    /// Creates an empty index.
     #[must_use]
     pub fn new() -> Index {
         Index::default()
@@ -74,15 +74,14 @@ impl Index {
         &self.entries
     }
 
-    /// The largest client timestamp of all batches that were noted, ms.
-    ///
-    /// An index that was read knows only what its entries say; the segment's footer knows the whole.
+    /// The largest client timestamp added, in milliseconds. A decoded index covers only batches up to its last entry;
+    /// the footer has the value for the whole segment.
     #[must_use]
     pub fn client_time_max_ms(&self) -> Option<i64> {
         self.client_time_max_ms
     }
 
-    /// Takes note of the next batch of the file: it gets an entry when it is the first that starts in its stretch.
+    /// Adds the next batch, creating an entry if it is the first in its interval.
     pub fn note(&mut self, position: Position, header: &BatchHeader) {
         self.client_time_max_ms = self.client_time_max_ms.max(header.client_time_max_ms);
         let stretch = position.0 / STRETCH_BYTES;
@@ -97,7 +96,7 @@ impl Index {
         });
     }
 
-    /// Gives back the memory that no entry uses.
+    /// Releases unused capacity.
     pub fn shrink(&mut self) {
         self.entries.shrink_to_fit();
     }
@@ -108,13 +107,13 @@ impl Index {
         self.last_where(|entry| entry.first_offset <= offset)
     }
 
-    /// Where to start reading for the first batch that the store took at this time (wall ms) or after it.
+    /// Where to start scanning for the first batch appended at or after `store_time_ms`.
     #[must_use]
     pub fn locate_time(&self, store_time_ms: u64) -> Position {
         self.last_where(|entry| entry.store_time_ms < store_time_ms)
     }
 
-    /// Where to start reading for the first batch with a client timestamp (ms) as large as this.
+    /// Where to start scanning for the first batch with a client timestamp of at least `timestamp_ms`.
     #[must_use]
     pub fn locate_client_time(&self, timestamp_ms: i64) -> Position {
         self.last_where(|entry| entry.client_time_max_ms < Some(timestamp_ms))
@@ -128,7 +127,7 @@ impl Index {
         entry.map_or(DATA_START, |entry| entry.position)
     }
 
-    /// The entries' bytes; their CRC32C goes into the footer.
+    /// Encodes the entries. Their CRC32C is stored in the footer.
     #[must_use]
     pub fn encode(&self) -> Vec<u8> {
         let mut bytes = Vec::with_capacity(self.entries.len().saturating_mul(INDEX_ENTRY_BYTES));
@@ -141,10 +140,10 @@ impl Index {
         bytes
     }
 
-    /// Reads `count` entries with the checksum `crc` from the front of `bytes`.
+    /// Decodes `count` entries with checksum `crc` from the start of `bytes`.
     ///
     /// # Errors
-    /// [`IndexError`]; the index is then to be made again from the data.
+    /// [`IndexError`]. The caller should rebuild the index from the data.
     pub fn decode(bytes: &[u8], count: u32, crc: u32) -> Result<Index, IndexError> {
         let length = (count as usize).saturating_mul(INDEX_ENTRY_BYTES);
         let short = IndexError::Short { entries: count, bytes: bytes.len() };
@@ -194,13 +193,13 @@ fn read_entry(reader: &mut Reader<'_>) -> Option<IndexEntry> {
     })
 }
 
-/// The most entries that the index of a file of this size can have: one per stretch without the header block and the footer block.
+/// The maximum entry count for a file of this size: one per interval, excluding the header and footer blocks.
 #[must_use]
 pub fn entries_max(segment_bytes: u64) -> u64 {
     (segment_bytes / STRETCH_BYTES).saturating_sub(2)
 }
 
-/// The bytes at the end of a file of this size that are kept free for its largest index and its footer, a multiple of 4,096.
+/// The space reserved at the end of a file of this size for its index and footer, a multiple of 4,096.
 #[must_use]
 pub fn reserve_bytes(segment_bytes: u64) -> u64 {
     let block = BLOCK_BYTES as u64;

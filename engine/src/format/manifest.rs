@@ -1,6 +1,4 @@
-//! The manifest's bytes: the header of a region, and the frames behind it.
-//!
-//! Which copy is believed, and where the frames end, is decided by who reads the files.
+//! The manifest encoding: a region header followed by frames of edits. Callers decide which copy to trust.
 
 use super::block::{self, BLOCK_BYTES, BlockError, Magic, nothing_left};
 use super::checksum::{Checksum, Sums};
@@ -12,19 +10,19 @@ pub use super::edit::{Edit, EditError, ReleaseReason, ScrubAt, ScrubCursor};
 pub use super::edit_bytes::EDIT_HEADER_BYTES;
 pub use super::policy_edit::PolicyEdit;
 
-/// The most bytes of edits in one frame.
+/// The maximum size of the edits in one frame.
 pub const FRAME_BYTES_MAX: usize = 1 << 20;
 
-/// The length of a frame in front of its edits.
+/// The size of a frame header.
 pub const FRAME_HEADER_BYTES: usize = 32;
 
-/// Frames stand at multiples of this.
+/// The alignment of frames.
 pub const FRAME_ALIGN: usize = 8;
 
-/// Where the first frame of a region stands.
+/// The position of a region's first frame.
 pub const FRAMES_START: Position = Position(BLOCK_BYTES as u64);
 
-/// What a frame begins with.
+/// The magic number of a frame.
 pub const FRAME_MAGIC: [u8; 4] = *b"SLMF";
 
 /// The header of a region.
@@ -32,14 +30,14 @@ pub const FRAME_MAGIC: [u8; 4] = *b"SLMF";
 pub struct RegionHeader {
     /// The store.
     pub store: StoreId,
-    /// Of the two regions of a copy, the one with the larger sequence is in force.
+    /// The sequence number. Of a copy's two regions, the one with the higher number is current.
     pub sequence: u64,
-    /// How long each region of this manifest is, in bytes: what the file's length says only while the file is whole.
+    /// The size of each region, stored because the file may have been truncated.
     pub region_bytes: u64,
 }
 
 impl RegionHeader {
-    /// The block.
+    /// Encodes the block.
     #[must_use]
     pub fn encode(&self) -> [u8; BLOCK_BYTES] {
         block::encode(Magic::ManifestRegion, |writer| {
@@ -49,7 +47,7 @@ impl RegionHeader {
         })
     }
 
-    /// Reads the block at the front of `bytes`.
+    /// Decodes the block at the start of `bytes`.
     ///
     /// # Errors
     /// [`BlockError`].
@@ -63,16 +61,16 @@ impl RegionHeader {
     }
 }
 
-/// One commit: all of its edits or none.
+/// An atomic group of edits.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Frame {
-    /// One more than that of the frame before it in the region; the first is 0.
+    /// The zero-based frame number within the region.
     pub number: u64,
     /// The edits, in order.
     pub edits: Vec<Edit>,
 }
 
-/// Where a frame stands, which its checksum covers.
+/// A frame's location, which its checksum covers.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct FramePlace {
     /// The store.
@@ -83,46 +81,46 @@ pub struct FramePlace {
     pub position: Position,
 }
 
-/// Why bytes are not the frame that was looked for.
+/// An error decoding a frame.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum NotAFrame {
     /// The frame's 32 bytes are zero: nothing was written here.
-    #[error("there are only zeros")]
+    #[error("all bytes are zero")]
     Empty,
-    /// The bytes end within the frame.
-    #[error("the bytes end within the frame")]
+    /// The input ends inside the frame.
+    #[error("the frame is truncated")]
     Short,
-    /// The bytes do not start with the magic of a frame.
+    /// The magic number is wrong.
     #[error("no frame starts here")]
     Magic,
-    /// The frame says that it is longer than any frame.
-    #[error("the frame says that it has {0} bytes of edits, more than any frame")]
+    /// The declared length exceeds [`FRAME_BYTES_MAX`].
+    #[error("the frame declares {0} bytes of edits, more than the maximum")]
     Length(u32),
-    /// The bytes are not those that were written to this place of this region of this store.
-    #[error("the frame's checksum does not match its bytes and its place")]
+    /// The checksum does not match the bytes and location.
+    #[error("frame checksum mismatch")]
     Checksum,
-    /// The frame is good but another one was to stand here.
-    #[error("frame {found} stands where frame {expected} was to stand")]
+    /// The frame is valid but out of sequence.
+    #[error("expected frame {expected}, found frame {found}")]
     Number {
-        /// The number that was looked for.
+        /// The expected number.
         expected: u64,
-        /// The number that the frame has.
+        /// The actual number.
         found: u64,
     },
-    /// The bytes are those that were written, but a field of the frame holds what it never may.
-    #[error("the frame's field {0} holds what it never may")]
+    /// The checksum matches, but the named field is invalid.
+    #[error("invalid frame field: {0}")]
     Field(&'static str),
-    /// The bytes are those that were written, but an edit cannot be read.
+    /// The checksum matches, but an edit is invalid.
     #[error("edit {index} of the frame: {error}")]
     Edit {
-        /// Which edit of the frame, from 0.
+        /// The zero-based index of the edit.
         index: u32,
         /// What is wrong with it.
         error: EditError,
     },
 }
 
-/// How many of the first of these edits go into one frame. At least one does when there is any.
+/// How many leading edits fit in one frame. At least one, unless `edits` is empty.
 #[must_use]
 pub fn edits_that_fit(edits: &[Edit]) -> usize {
     let mut bytes = 0_usize;
@@ -133,10 +131,10 @@ pub fn edits_that_fit(edits: &[Edit]) -> usize {
     edits.iter().take_while(fits).count()
 }
 
-/// The bytes of a frame for this place, padded to a multiple of 8.
+/// Encodes a frame for `place`, padded to a multiple of 8.
 ///
 /// # Panics
-/// When the edits take more than [`FRAME_BYTES_MAX`] bytes; [`edits_that_fit`] tells beforehand.
+/// If the edits exceed [`FRAME_BYTES_MAX`]; check with [`edits_that_fit`].
 #[must_use]
 pub fn encode_frame(edits: &[Edit], number: u64, place: FramePlace) -> Vec<u8> {
     let payload_bytes = edits.iter().map(Edit::encoded_bytes).sum::<usize>();
@@ -161,7 +159,7 @@ pub fn encode_frame(edits: &[Edit], number: u64, place: FramePlace) -> Vec<u8> {
     bytes
 }
 
-/// Reads the frame at the front of `bytes`, which is to have number `expected`. Answers it with its length, padding included.
+/// Decodes frame number `expected` from the start of `bytes`. Also returns its padded length.
 ///
 /// # Errors
 /// [`NotAFrame`].
@@ -206,8 +204,7 @@ fn covered_bytes(payload_bytes: usize) -> usize {
     payload_bytes.saturating_add(FRAME_HEADER_BYTES - 8)
 }
 
-/// The number of the frame that stands at `place` among the bytes of a region, if one does whose checksum is right. Of its edits nothing is
-/// read, and its bytes are not looked at again.
+/// The number of the frame at `place` in a region, if its checksum is valid. Uses `sums` instead of reading the edits.
 #[must_use]
 pub fn frame_number(bytes: &[u8], sums: &Sums<'_>, place: FramePlace) -> Option<u64> {
     let start = usize::try_from(place.position.0).ok()?;
@@ -277,7 +274,7 @@ mod tests {
         decode_frame(bytes, 5, PLACE)
     }
 
-    /// Makes the checksum right again, by the table of FORMAT.md.
+    /// Makes the checksum right again, by the table of docs/reference/format.md.
     fn sign(bytes: &mut [u8]) {
         let length = u32::from_le_bytes(bytes[8..12].try_into().expect("4 bytes")) as usize;
         let place = [&PLACE.store.0.to_le_bytes()[..], &PLACE.sequence.to_le_bytes(), &PLACE.position.0.to_le_bytes()];
@@ -285,7 +282,7 @@ mod tests {
         put(bytes, 4, crc32c(&covered).to_le_bytes());
     }
 
-    /// The example, laid out by the tables of FORMAT.md.
+    /// The example, laid out by the tables of docs/reference/format.md.
     fn frame_by_the_table() -> Vec<u8> {
         let mut bytes = vec![0; 72];
         put(&mut bytes, 0, b"SLMF");

@@ -1,7 +1,6 @@
-//! The bytes on disk: what `docs/FORMAT.md` says, read and written.
+//! Encoders and decoders for the on-disk format specified in `docs/reference/format.md`.
 //!
-//! Pure functions between bytes and plain values. Nothing here reads a file, looks at a clock or decides what damage means.
-//! Every decoder takes any bytes at all and answers with a value or a typed refusal, in time linear in the bytes.
+//! All functions are pure. Decoders accept arbitrary input and return a value or a typed error in linear time.
 #![cfg_attr(
     not(test),
     deny(

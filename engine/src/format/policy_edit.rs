@@ -1,4 +1,4 @@
-//! What edits say of policies, and their bytes: kinds 18 to 23, 28 and 29 of FORMAT.md.
+//! What edits say of policies, and their bytes: kinds 18 to 23, 28 and 29 of docs/reference/format.md.
 
 use super::edit::EditError;
 use super::field::{Reader, Writer};
@@ -8,39 +8,39 @@ use crate::policy::{
     PolicyName, RATIO_MAX, SEGMENT_MAX_AGE_MS_MIN,
 };
 
-/// One change of what the manifest says of policies.
+/// A policy change in the manifest.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum PolicyEdit {
-    /// A policy is defined, or defined anew.
+    /// A policy was defined or replaced.
     Defined {
         /// Its name.
         name: PolicyName,
-        /// All that it says.
+        /// The full definition.
         policy: Policy,
     },
-    /// A policy is defined no more. Topics may still be bound to it.
+    /// A policy was deleted. Topics may still be bound to it.
     Deleted {
         /// Its name.
         name: PolicyName,
     },
-    /// A topic is bound to a policy. It says nothing of a topic that has no log.
+    /// A topic was bound to a policy. Ignored if the topic has no log.
     Bound {
         /// The topic.
         topic: Topic,
         /// The policy's name.
         name: PolicyName,
     },
-    /// A topic is bound to no policy.
+    /// A topic was unbound.
     Unbound {
         /// The topic.
         topic: Topic,
     },
-    /// What applies where a policy does not say.
+    /// The global values were replaced.
     Global {
-        /// All of it.
+        /// The full set of values.
         policy: Policy,
     },
-    /// The upgrade was finished this far.
+    /// An upgrade was finalized.
     Finalized {
         /// The levels, none lower than before.
         levels: Levels,
@@ -279,7 +279,7 @@ pub(super) mod tests {
         PolicyName::new(text).expect("a name")
     }
 
-    /// A policy with every state of a field, and its bytes as the table of FORMAT.md lays them out.
+    /// A policy with every state of a field, and its bytes as the table of docs/reference/format.md lays them out.
     fn policy() -> (Policy, Vec<u8>) {
         let host = BTreeMap::from([("rack".to_owned(), None), ("zone".to_owned(), Some("eu".to_owned()))]);
         let policy = Policy {
@@ -320,7 +320,7 @@ pub(super) mod tests {
         (policy, [&bytes[..27], &of_compaction.concat(), &bytes[27..]].concat())
     }
 
-    /// One edit of every kind, with its bytes as the table of FORMAT.md lays them out.
+    /// One edit of every kind, with its bytes as the table of docs/reference/format.md lays them out.
     pub(in super::super) fn by_the_table() -> Vec<(Edit, Vec<u8>)> {
         let edit = |kind: u8, parts: &[&[u8]]| {
             let fields = parts.concat();

@@ -1,11 +1,11 @@
-//! Records: what stands in a payload of ours once it is unpacked.
+//! The encoding of records in an uncompressed native payload.
 //!
-//! A record is checked as a whole before any part of it is handed out. An absent key or value is never taken for an empty one.
+//! Each record is fully validated before it is returned. Null and empty keys and values are distinct.
 
 use super::field::Reader;
 use crate::id::Offset;
 
-/// The bytes of a record in front of its key.
+/// The size of a record's fixed header.
 pub const RECORD_HEADER_BYTES: usize = 28;
 
 /// The length that says that a key or a value is absent.
@@ -14,26 +14,26 @@ const ABSENT: u32 = u32::MAX;
 /// A record to be written.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Record<'a> {
-    /// The key; absent is not empty.
+    /// The key. `None` is distinct from empty.
     pub key: Option<&'a [u8]>,
-    /// The value; absent is not empty: a key without value is a tombstone.
+    /// The value. `None` is distinct from empty and, with a key, makes the record a tombstone.
     pub value: Option<&'a [u8]>,
     /// The headers, kept in this order.
     pub headers: &'a [Header<'a>],
-    /// The client's timestamp, ms. The smallest number is not one: it stands for none on disk.
+    /// The client timestamp in milliseconds. `i64::MIN` is reserved.
     pub timestamp_ms: Option<i64>,
 }
 
-/// A named value of a record.
+/// A record header.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Header<'a> {
     /// The name; several headers may have the same one.
     pub name: &'a [u8],
-    /// The value; absent is not empty.
+    /// The value. `None` is distinct from empty.
     pub value: Option<&'a [u8]>,
 }
 
-/// A record as it was read.
+/// A decoded record.
 #[derive(Clone, Copy, Debug)]
 pub struct StoredRecord<'a> {
     /// The record's offset in its log.
@@ -48,7 +48,7 @@ pub struct StoredRecord<'a> {
 }
 
 impl<'a> StoredRecord<'a> {
-    /// A record of a host's own batch, `delta` offsets behind the first one of it, as log compaction is asked about it.
+    /// Describes a record of a foreign batch for compaction. `delta` is its offset relative to the batch's first.
     #[must_use]
     pub fn of_a_host(delta: u32, timestamp_ms: Option<i64>, key: Option<&'a [u8]>, value: Option<&'a [u8]>) -> Self {
         let headers = Headers { rest: Reader::new(&[]), left: 0 };
@@ -62,42 +62,42 @@ impl<'a> StoredRecord<'a> {
     }
 }
 
-/// Why a payload whose checksum is right is not read.
+/// An error decoding a payload whose checksum is valid.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum DecodeError {
-    /// The payload's layout is the host's own.
-    #[error("the payload (codec {0}) has a layout of the host's own, out of which the store reads no records")]
+    /// The payload is in an application-defined format.
+    #[error("cannot decode records from a foreign batch (codec {0}): its layout is application-defined")]
     Foreign(&'static str),
-    /// The batch header states a length that no payload may ever have had.
-    #[error("the batch header says that the payload unpacks to {stated} bytes; at most {limit} are possible")]
+    /// The declared uncompressed size exceeds the format's limit.
+    #[error("the batch header declares {stated} uncompressed bytes; the limit is {limit}")]
     Stated {
-        /// What the header says.
+        /// The declared size.
         stated: u32,
-        /// The most that is possible.
+        /// The maximum size.
         limit: u32,
     },
-    /// The payload does not unpack, or not to the stated length.
-    #[error("the payload does not unpack with {codec} to exactly the {stated} bytes that the batch header says")]
+    /// Decompression failed or produced the wrong size.
+    #[error("the payload does not decompress with {codec} to the declared {stated} bytes")]
     Unpack {
         /// The codec.
         codec: &'static str,
-        /// What the header says.
+        /// The declared size.
         stated: u32,
     },
-    /// A field of a record holds what it never may.
-    #[error("record {index} of the batch: its {field} holds what it never may")]
+    /// A record field is invalid.
+    #[error("record {index} of the batch has an invalid field: {field}")]
     Field {
-        /// Which record of the batch, from 0.
+        /// The zero-based index of the record.
         index: u32,
         /// The field.
         field: &'static str,
     },
-    /// The payload ends before all records, or goes on behind them.
-    #[error("the batch says that it holds {expected} records; its payload ends with record {found}")]
+    /// The payload has too few records, or trailing bytes.
+    #[error("the payload does not match the declared count of {expected} records ({found} decoded)")]
     Count {
-        /// How many the batch header says.
+        /// The declared count.
         expected: u32,
-        /// How many stand in the payload.
+        /// The number decoded.
         found: u32,
     },
 }
@@ -111,9 +111,9 @@ pub fn encoded_bytes(record: &Record<'_>) -> u64 {
     RECORD_HEADER_BYTES as u64 + length(record.key) + length(record.value) + headers.sum::<u64>()
 }
 
-/// Writes `record` behind what `payload` holds, with an offset `delta` after the batch's first one.
+/// Appends `record` to `payload`. `delta` is its offset relative to the batch's first.
 ///
-/// The caller has checked that the record is shorter than 4 GiB ([`encoded_bytes`]), so that no length can pass for an absent one.
+/// The caller must ensure that [`encoded_bytes`] is below 4 GiB, so that no length collides with the null marker.
 pub fn encode(payload: &mut Vec<u8>, delta: u32, record: &Record<'_>) {
     let bytes = encoded_bytes(record);
     debug_assert!(bytes < u64::from(ABSENT), "a record of {bytes} bytes");
@@ -152,7 +152,7 @@ pub struct Records<'a> {
 }
 
 impl<'a> Records<'a> {
-    /// Reads `expected` records, whose offsets lie from `first` to `end`, exclusive, out of an uncompressed payload.
+    /// Iterates over `expected` records with offsets in `first..end` in an uncompressed payload.
     #[must_use]
     pub fn new(payload: &'a [u8], first: Offset, end: Offset, expected: u32) -> Records<'a> {
         let span = end.since(first);
@@ -168,13 +168,13 @@ impl<'a> Records<'a> {
         }
     }
 
-    /// Reads nothing: the only answer is `error`.
+    /// An iterator that yields only `error`.
     #[must_use]
     pub fn refused(error: DecodeError) -> Records<'a> {
         Records { failed: Some(error), ..Records::new(&[], Offset(0), Offset(0), 0) }
     }
 
-    /// How many bytes of the payload stand behind the last record that was read.
+    /// The number of payload bytes not yet consumed.
     #[must_use]
     pub fn left(&self) -> usize {
         self.rest.rest().len()
@@ -316,7 +316,7 @@ mod tests {
         Record { key: Some(b"k1"), value: Some(b""), headers: HEADERS, timestamp_ms: Some(-2) }
     }
 
-    /// The example, laid out by the table of FORMAT.md.
+    /// The example, laid out by the table of docs/reference/format.md.
     fn example_by_the_table() -> Vec<u8> {
         let mut bytes = vec![0; 50];
         put(&mut bytes, 0, 50_u32.to_le_bytes());

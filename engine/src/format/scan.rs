@@ -1,7 +1,6 @@
-//! The scan: walks over the batches of a file as its bytes come in, and looks for batches behind damage.
+//! Streaming verification of a file's batches, and searching for valid batches after corruption.
 //!
-//! It checks that headers and payloads are what was written to this place of this file. Whether a batch may follow the one before
-//! it, and what damage means, is decided by the caller.
+//! Each batch is checked on its own. Callers check continuity and decide how to handle corruption.
 
 use super::batch::{ALIGN, BatchHeader, HEADER_BYTES, NotABatch, verify_payload};
 use super::checksum::Checksum;
@@ -9,12 +8,12 @@ use crate::id::Uid;
 use std::ops::ControlFlow;
 use strandline_disk::Position;
 
-/// What a scan says to the bytes that it was fed.
+/// The result of [`Scan::feed`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Fed {
-    /// All of them belong to whole batches, or to one that goes on: feed the bytes behind them.
+    /// No error so far; feed the next bytes.
     More,
-    /// The batches end here; further bytes change nothing.
+    /// The scan has stopped and ignores further input.
     Stopped(Stop),
 }
 
@@ -23,25 +22,25 @@ pub enum Fed {
 pub struct Stop {
     /// The position after the last good batch.
     pub at: Position,
-    /// What is wrong with what stands there.
+    /// Why the scan stopped.
     pub why: StopReason,
 }
 
-/// What is wrong with the bytes at which a scan stopped.
+/// Why a scan stopped.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum StopReason {
     /// No batch starts there.
     #[error(transparent)]
     NotABatch(#[from] NotABatch),
-    /// The header is good, its payload is not.
-    #[error("the payload's checksum does not match its bytes, records {} to {}", .0.first, .0.end)]
+    /// The header is valid, but the payload checksum does not match.
+    #[error("payload checksum mismatch, records {} to {}", .0.first, .0.end)]
     PayloadChecksum(BatchHeader),
-    /// The batch is good, but the caller would not have it.
+    /// The batch is valid, but the callback rejected it.
     #[error("the batch was refused, records {} to {}", .0.first, .0.end)]
     Refused(BatchHeader),
 }
 
-/// A walk over the batches of a file, fed with its bytes in pieces of any size. Copies no payload.
+/// A streaming batch scanner that accepts chunks of any size and never copies payloads.
 #[derive(Clone, Debug)]
 pub struct Scan {
     uid: Uid,
@@ -63,7 +62,7 @@ enum Stage {
 }
 
 impl Scan {
-    /// Starts at `start`, where a batch of this file is to stand.
+    /// Starts a scan of file `uid` at the batch boundary `start`.
     #[must_use]
     pub fn new(uid: Uid, start: Position, payload_max: u32) -> Scan {
         Scan { uid, payload_max, at: start, stage: Stage::Header { filled: 0 }, header: [0; HEADER_BYTES] }
@@ -75,8 +74,7 @@ impl Scan {
         self.at
     }
 
-    /// Takes the next bytes of the file. `on_batch` sees every good batch once, as soon as its payload is complete, and may end the
-    /// scan in front of it.
+    /// Consumes the next bytes. `on_batch` is called once per complete valid batch and may break to stop before it.
     pub fn feed(&mut self, bytes: &[u8], on_batch: &mut impl FnMut(Position, &BatchHeader) -> ControlFlow<()>) -> Fed {
         let mut rest = bytes;
         while !rest.is_empty() {
@@ -93,7 +91,7 @@ impl Scan {
         }
     }
 
-    /// What the scan says when the file has no more bytes.
+    /// The result of the scan at end of file.
     #[must_use]
     pub fn finish(&self) -> Stop {
         match self.stage {
@@ -181,20 +179,19 @@ impl Scan {
     }
 }
 
-/// A batch that was found behind damage.
+/// A batch found by [`find_batches`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct FoundBatch {
-    /// Where it stands.
+    /// Its position.
     pub position: Position,
-    /// Its header, which is good.
+    /// Its verified header.
     pub header: BatchHeader,
-    /// True when its payload is there as a whole and good too.
+    /// Whether the payload is complete and valid.
     pub payload_ok: bool,
 }
 
-/// Looks for batches of this file at every multiple of 8 in `bytes`, which stand at `base`.
-///
-/// What lies within the extent of a batch is not looked at again, so that the time stays linear in the bytes.
+/// Searches `bytes`, read from position `base`, for batches of file `uid` at every 8-byte boundary. Skips the contents
+/// of each batch found, so it runs in linear time.
 #[must_use]
 pub fn find_batches(bytes: &[u8], base: Position, uid: Uid, payload_max: u32) -> Vec<FoundBatch> {
     let mut found = Vec::new();
@@ -220,7 +217,7 @@ pub fn find_batches(bytes: &[u8], base: Position, uid: Uid, payload_max: u32) ->
     found
 }
 
-/// Where the first byte stands that is not zero.
+/// The index of the first non-zero byte.
 #[must_use]
 pub fn first_nonzero(bytes: &[u8]) -> Option<usize> {
     let start = bytes.chunks(ZERO_STRIDE).take_while(|chunk| is_zero(chunk)).map(<[u8]>::len).sum::<usize>();
@@ -228,7 +225,7 @@ pub fn first_nonzero(bytes: &[u8]) -> Option<usize> {
     Some(start.saturating_add(found))
 }
 
-/// Where the last byte stands that is not zero.
+/// The index of the last non-zero byte.
 #[must_use]
 pub fn last_nonzero(bytes: &[u8]) -> Option<usize> {
     let tail = bytes.rchunks(ZERO_STRIDE).take_while(|chunk| is_zero(chunk)).map(<[u8]>::len).sum::<usize>();

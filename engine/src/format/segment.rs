@@ -1,4 +1,4 @@
-//! The first and the last block of a data file: the header that says whose file it is, and the footer that says what it holds.
+//! The header and footer blocks of a segment's data file.
 
 use super::block::{self, BLOCK_BYTES, BlockError, Magic, nothing_left};
 use super::field::{Reader, counted, counted_generation, segment_of};
@@ -6,17 +6,17 @@ use super::index::{INDEX_ENTRY_BYTES, entries_max};
 use crate::id::{Epoch, Generation, Offset, SegmentId, StoreId, Uid};
 use strandline_disk::Position;
 
-/// Where the first batch of a data file stands.
+/// The position of the first batch in a data file.
 pub const DATA_START: Position = Position(BLOCK_BYTES as u64);
 
-/// What a data file is for.
+/// The state recorded in a data file's header.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub enum SegmentState {
-    /// It belongs to no segment.
+    /// In the spare pool, not assigned to a segment.
     Spare,
-    /// It was made ahead for its segment and holds nothing.
+    /// Preallocated for a segment and still empty.
     Prepared,
-    /// It holds its segment's batches.
+    /// Holding a segment's batches.
     Live,
 }
 
@@ -39,30 +39,30 @@ impl SegmentState {
 /// The first block of a data file.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct SegmentHeader {
-    /// Which file it is.
+    /// The file's uid.
     pub uid: Uid,
     /// The store that it belongs to.
     pub store: StoreId,
-    /// What it is for.
+    /// The file's state.
     pub state: SegmentState,
-    /// The segment that it belongs to; without meaning in state spare.
+    /// The owning segment. Meaningless for a spare file.
     pub segment: SegmentId,
-    /// Which data file of the segment it is.
+    /// The file's generation.
     pub generation: Generation,
     /// The offset of the segment's first record; 0 unless live.
     pub base: Offset,
-    /// When the segment took its first batch, wall ms; 0 unless live.
+    /// When the segment became active, in Unix milliseconds; 0 unless live.
     pub opened_at_ms: u64,
     /// The epoch of the log when the header was written.
     pub epoch: Epoch,
     /// The size of the file in bytes, a multiple of 4,096.
     pub size: u64,
-    /// The most bytes that may have been in flight past any durable end.
+    /// The maximum bytes that were in flight past the durable end.
     pub look_ahead: u64,
 }
 
 impl SegmentHeader {
-    /// The block.
+    /// Encodes the block.
     #[must_use]
     pub fn encode(&self) -> [u8; BLOCK_BYTES] {
         debug_assert_eq!(self.check(), Ok(()), "{self:?}");
@@ -84,7 +84,7 @@ impl SegmentHeader {
         })
     }
 
-    /// Reads the block at the front of `bytes`.
+    /// Decodes the block at the start of `bytes`.
     ///
     /// # Errors
     /// [`BlockError`].
@@ -129,7 +129,7 @@ impl SegmentHeader {
 /// The last block of a sealed data file.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct SegmentFooter {
-    /// Which file it is.
+    /// The file's uid.
     pub uid: Uid,
     /// The offset of the segment's first record.
     pub base: Offset,
@@ -137,15 +137,15 @@ pub struct SegmentFooter {
     pub end: Offset,
     /// The position after the last batch.
     pub data_end: Position,
-    /// When the store took the first batch, wall ms; 0 when there is no batch.
+    /// The first batch's append time in Unix milliseconds, or 0 if empty.
     pub first_store_time_ms: u64,
-    /// When the store took the last batch, wall ms; 0 when there is no batch.
+    /// The last batch's append time in Unix milliseconds, or 0 if empty.
     pub last_store_time_ms: u64,
     /// The largest client timestamp in the segment, ms.
     pub client_time_max_ms: Option<i64>,
-    /// When the segment was sealed, wall ms.
+    /// The seal time in Unix milliseconds.
     pub sealed_at_ms: u64,
-    /// Where the index stands.
+    /// The position of the index.
     pub index_at: Position,
     /// How many entries the index has.
     pub index_entries: u32,
@@ -154,7 +154,7 @@ pub struct SegmentFooter {
 }
 
 impl SegmentFooter {
-    /// The bytes of the segment that count: without header block, preallocation or padding to a block.
+    /// The segment's size excluding the header block, preallocation and block padding.
     #[must_use]
     pub fn logical_bytes(&self) -> u64 {
         self.data_end.since(DATA_START)
@@ -166,7 +166,7 @@ impl SegmentFooter {
         (self.index_entries as usize).saturating_mul(INDEX_ENTRY_BYTES)
     }
 
-    /// The block.
+    /// Encodes the block.
     #[must_use]
     pub fn encode(&self) -> [u8; BLOCK_BYTES] {
         debug_assert_eq!(self.check(), Ok(()), "{self:?}");
@@ -186,7 +186,7 @@ impl SegmentFooter {
         })
     }
 
-    /// Reads the block at the front of `bytes`.
+    /// Decodes the block at the start of `bytes`.
     ///
     /// # Errors
     /// [`BlockError`].
@@ -264,7 +264,7 @@ mod tests {
         }
     }
 
-    /// The example, laid out by the table of FORMAT.md.
+    /// The example, laid out by the table of docs/reference/format.md.
     fn header_by_the_table() -> [u8; 4096] {
         let mut block = [0; 4096];
         put(&mut block, 0, b"STRSEGMT");
@@ -302,7 +302,7 @@ mod tests {
         }
     }
 
-    /// The example, laid out by the table of FORMAT.md.
+    /// The example, laid out by the table of docs/reference/format.md.
     fn footer_by_the_table() -> [u8; 4096] {
         let mut block = [0; 4096];
         put(&mut block, 0, b"STRFOOTR");
