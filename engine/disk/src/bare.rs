@@ -1,14 +1,12 @@
-//! The bare ring: the least code that moves blocks of files through io_uring. It is the ceiling that the benchmark
-//! holds the store against, in the same run and on the same file system.
+//! A minimal io_uring block I/O loop, used by the benchmark as the raw baseline on the same file system.
 //!
-//! It owns its files (mostly one), one buffer and one ring, and knows one block size and one depth. It is no
-//! [`crate::Disk`], and the engine never uses it: a transfer that comes back short is an error here.
+//! It has one ring, one buffer, and a fixed block size and queue depth. It is not a [`crate::Disk`] and the engine does
+//! not use it. Short transfers are errors.
 //!
-//! Invariants, cited by the unsafe code:
-//! 1. **Outlived.** Buffer and files belong to the ring's owner, and a loop ends only when nothing is in flight. Should the
-//!    ring itself fail, the kernel still holds the registered pages and files until the last transfer has ended.
-//! 2. **One operation per slot.** A slot's part of the buffer is given to the next operation only after the completion
-//!    of the one before it has been seen.
+//! Invariants cited by the unsafe code:
+//! 1. **Outlived.** The ring's owner also owns the buffer and files, and a loop returns only with nothing in flight. If
+//!    the ring fails, the kernel keeps the registered pages and files until the last transfer ends.
+//! 2. **One operation per slot.** A slot's part of the buffer is reused only after its previous completion is reaped.
 
 use crate::buffer::{BLOCK, Buffer, Pool};
 use crate::error::{DiskError, Verb};
@@ -26,7 +24,7 @@ const FILL: Shape = Shape { block: 1 << 20, depth: 2 };
 /// small pages has a segment per page, which costs the drive a multiple.
 const ARENA_BYTES_MIN: usize = 4 << 20;
 
-/// What a bare ring moves.
+/// The transfer size and queue depth.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Shape {
     /// Bytes of each transfer: a multiple of [`BLOCK`].
@@ -35,7 +33,7 @@ pub struct Shape {
     pub depth: usize,
 }
 
-/// What a loop did.
+/// Counters for one run.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Tally {
     /// Transfers that completed.
@@ -60,7 +58,7 @@ enum Wake {
     All,
 }
 
-/// A ring, its files and a buffer, all registered. It is driven by the thread that made it.
+/// A ring with registered files and buffer. Only the creating thread may drive it.
 pub struct BareRing {
     // Dropped first, so that nothing is in flight when files and buffer go.
     ring: IoUring,
@@ -74,19 +72,19 @@ pub struct BareRing {
 }
 
 impl BareRing {
-    /// Makes the file at `path`, allocates it, writes all `length` bytes of it (rounded up to 1 MiB) and syncs it: only
-    /// then do durable writes cost what they cost in steady state. Then opens it as [`BareRing::open`] does.
+    /// Creates, fills and syncs a file of `length` bytes (rounded up to 1 MiB), so that durable writes to it have their
+    /// steady-state cost. Uses direct I/O where supported.
     ///
     /// # Errors
-    /// What the ring or the file system answered. The file must not exist.
+    /// Any I/O error, including if the file exists.
     pub fn create(path: &Path, length: u64, shape: Shape) -> Result<BareRing, DiskError> {
         BareRing::create_many(&[path.to_owned()], length.next_multiple_of(FILL.block as u64), shape)
     }
 
-    /// Makes a file at each of `paths` as [`BareRing::create`] makes one; `length` is a multiple of [`BLOCK`].
+    /// Like [`BareRing::create`], for each of `paths`. `length` must be a multiple of [`BLOCK`].
     ///
     /// # Errors
-    /// What the ring or the file system answered. None of the files may exist.
+    /// Any I/O error, including if a file exists.
     pub fn create_many(paths: &[PathBuf], length: u64, shape: Shape) -> Result<BareRing, DiskError> {
         // In pieces as large as fit the length: a piece must not reach past the end.
         let piece = (FILL.block as u64).min(1 << length.trailing_zeros());
@@ -107,34 +105,33 @@ impl BareRing {
         BareRing::over(paths, OFlags::RDWR, shape)
     }
 
-    /// Opens the file at `path`, which was written whole before, for reading and writing.
+    /// Opens a fully written file for reading and writing.
     ///
     /// # Errors
-    /// What the ring or the file system answered.
+    /// Any I/O error.
     pub fn reopen(path: &Path, shape: Shape) -> Result<BareRing, DiskError> {
         BareRing::over(&[path.to_owned()], OFlags::RDWR, shape)
     }
 
-    /// Opens the file at `path` for reading, past the page cache where the file system allows it.
+    /// Opens a file for reading, with direct I/O where supported.
     ///
     /// # Errors
-    /// What the ring or the file system answered.
+    /// Any I/O error.
     pub fn open(path: &Path, shape: Shape) -> Result<BareRing, DiskError> {
         BareRing::over(&[path.to_owned()], OFlags::RDONLY, shape)
     }
 
-    /// Whether the files are read and written past the page cache.
+    /// Whether the files use direct I/O.
     #[must_use]
     pub fn direct(&self) -> bool {
         self.direct
     }
 
-    /// Writes a block at each of `positions`, each on stable storage (RWF_DSYNC) before it counts as done, and calls
-    /// `seen` with the time each took. `positions` is asked for the next when a transfer is done; the loop ends after
-    /// its last, when all are done.
+    /// Writes a block with `RWF_DSYNC` at each of `positions` and passes each latency to `seen`. Takes the next
+    /// position whenever a transfer completes, and returns when all are done.
     ///
     /// # Errors
-    /// The first transfer that failed or came back short, after all others have ended.
+    /// The first failed or short transfer, once all others have completed.
     pub fn write_loop(
         &mut self,
         positions: impl Iterator<Item = u64>,
@@ -143,21 +140,20 @@ impl BareRing {
         self.turn(Kind::Write { durable: true }, Wake::First, of_one_file(positions), seen)
     }
 
-    /// Writes the block at `position` of every file, as many at once as the depth allows; each on stable storage
-    /// (RWF_DSYNC) if `durable`, else only written.
+    /// Writes the block at `position` in every file, up to the queue depth at once, with `RWF_DSYNC` if `durable`.
     ///
     /// # Errors
-    /// The first transfer that failed or came back short, after all others have ended.
+    /// As [`BareRing::write_loop`].
     pub fn write_round(&mut self, position: u64, durable: bool) -> Result<Tally, DiskError> {
         let files = self.files.len() as u32;
         let spots = (0..files).map(|file| Spot { file, position });
         self.turn(Kind::Write { durable }, Wake::All, spots, |_| {})
     }
 
-    /// Reads a block at each of `positions`, as [`BareRing::write_loop`] writes them.
+    /// Like [`BareRing::write_loop`], but reads.
     ///
     /// # Errors
-    /// The first transfer that failed or came back short, after all others have ended.
+    /// As [`BareRing::write_loop`].
     pub fn read_loop(
         &mut self,
         positions: impl Iterator<Item = u64>,

@@ -1,8 +1,8 @@
-//! Buffers: block-aligned pieces of one arena, dealt out in powers of two and given back when dropped.
+//! Block-aligned I/O buffers, allocated from one arena in powers of two and returned on drop.
 //!
-//! Invariant 3, cited by the unsafe code: **one owner.** The pool deals every byte of the arena to at most one live
-//! [`Buffer`]. One that is shared becomes a [`SharedBuffer`], which many may read and nobody writes, and its piece is dealt
-//! again only after that was dropped. The memory lives as long as any of them.
+//! Invariant 3, cited by the unsafe code: **one owner.** Each arena byte belongs to at most one live [`Buffer`].
+//! Sharing turns it into a read-only [`SharedBuffer`], whose bytes are reused only after it is dropped. The mapping
+//! outlives all buffers of both kinds.
 
 use crate::memory::Memory;
 use crate::returns::Piece;
@@ -15,10 +15,10 @@ use std::ptr::NonNull;
 use std::rc::Rc;
 use std::sync::Arc;
 
-/// The block: what direct I/O is aligned to, in bytes. The disk refuses a device that needs more.
+/// The direct I/O alignment in bytes. Direct I/O is not used on devices that need more.
 pub const BLOCK: usize = 4096;
 
-/// The arena and what is free of it. Clones share it.
+/// A buddy allocator over one arena. Clones share it.
 #[derive(Clone)]
 pub struct Pool(Rc<Inner>);
 
@@ -39,11 +39,11 @@ struct Free {
 }
 
 impl Pool {
-    /// Maps an arena of `length` bytes (rounded down to a power of two of blocks), with huge pages where they are to be
-    /// had, and kept out of forked children.
+    /// Maps an arena of `length` bytes, rounded down to a power-of-two number of blocks. It uses huge pages if
+    /// available and is not inherited across `fork`.
     ///
     /// # Errors
-    /// What `mmap` answered.
+    /// The error from `mmap`.
     pub fn new(length: usize) -> std::io::Result<Pool> {
         let blocks = (length / BLOCK).max(1);
         let class = blocks.ilog2() as usize;
@@ -56,7 +56,7 @@ impl Pool {
         Ok(Pool(Rc::new(Inner { start, length, largest: length, free, lent, memory })))
     }
 
-    /// Deals a buffer of `length` bytes (not zeroed), or `None` while too much is in use.
+    /// Allocates `length` bytes without zeroing them, or returns `None` if the arena has no space.
     #[must_use]
     pub fn take(&self, length: usize) -> Option<Buffer> {
         self.take_returned();
@@ -67,8 +67,8 @@ impl Pool {
         Some(self.cut(&mut free, from, start, class, length))
     }
 
-    /// As [`Pool::take`], from the upper half of the arena only: for what may be held long. However much of that is held, in whatever
-    /// places, the lower half stays for what comes back soon, and any buffer of up to half of the arena is dealt again.
+    /// Like [`Pool::take`], but from the upper half of the arena only. Use it for long-lived buffers, so that they
+    /// cannot starve short-lived allocations of up to half the arena.
     #[must_use]
     pub fn take_upper(&self, length: usize) -> Option<Buffer> {
         self.take_returned();
@@ -100,20 +100,20 @@ impl Pool {
         Buffer { pool: self.clone(), start, length, class: class as u32, shared: false }
     }
 
-    /// The largest buffer that could be dealt were nothing in use.
+    /// The largest possible allocation.
     #[must_use]
     pub fn largest(&self) -> usize {
         self.0.largest
     }
 
-    /// Bytes not dealt out.
+    /// The number of unallocated bytes.
     #[must_use]
     pub fn free_bytes(&self) -> usize {
         self.take_returned();
         self.0.free.borrow().bytes
     }
 
-    /// Bytes that the holders of [`SharedBuffer`]s keep from the arena: whole pieces, so more than they can read.
+    /// The total capacity held by [`SharedBuffer`]s.
     #[must_use]
     pub fn lent_bytes(&self) -> usize {
         self.take_returned();
@@ -169,7 +169,7 @@ impl fmt::Debug for Pool {
     }
 }
 
-/// A block-aligned piece of the arena. Its bytes are whatever its last owner left: fill it, or zero it.
+/// A block-aligned buffer from a [`Pool`]. It initially holds stale data, so fill or zero it.
 pub struct Buffer {
     pool: Pool,
     start: usize,
@@ -181,8 +181,8 @@ pub struct Buffer {
 }
 
 impl Buffer {
-    /// Makes it readable for everybody, on any thread, and writable for nobody. Costs no copy and no allocation. All of its
-    /// length can then be read, so first set that to what was filled: the rest is what the last owner left.
+    /// Converts to a read-only buffer usable on any thread, without copying or allocating. Set the length to the filled
+    /// part first, or stale data is exposed.
     #[must_use]
     pub fn share(mut self) -> SharedBuffer {
         let inner = &self.pool.0;
@@ -195,16 +195,16 @@ impl Buffer {
         shared
     }
 
-    /// Changes its length, within what its piece holds.
+    /// Sets the length.
     ///
     /// # Panics
-    /// When `length` is more than [`Buffer::capacity`].
+    /// If `length` exceeds [`Buffer::capacity`].
     pub fn set_length(&mut self, length: usize) {
         assert!(length <= self.capacity(), "a buffer of {} bytes cannot hold {length}", self.capacity());
         self.length = length;
     }
 
-    /// The bytes that its piece holds.
+    /// The size of the underlying allocation.
     #[must_use]
     pub fn capacity(&self) -> usize {
         BLOCK << self.class

@@ -1,31 +1,31 @@
-//! The capability report: what this host, file system, drive and ring were found to allow, and why not more.
+//! The capability report: what the kernel, file system, drive and I/O backend support, and why features are off.
 
 use serde::{Deserialize, Serialize};
 
-/// What a disk found out when it was opened.
+/// The capabilities detected when a disk was opened.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 pub struct Capabilities {
-    /// Which disk serves: `uring`, `posix` or `sim`.
+    /// The backend in use: `uring`, `posix` or `sim`.
     pub backend: String,
-    /// Where plain system calls serve for want of a ring: why there is none, and what to change.
+    /// After a fallback to the POSIX backend, why io_uring is unavailable and how to enable it.
     pub fallback: Option<String>,
     /// Kernel release, as `uname -r` prints it.
     pub kernel: String,
-    /// The ring. Of plain system calls it tells the arena alone.
+    /// The io_uring setup. For the POSIX backend it describes only the arena.
     pub ring: Ring,
     /// The file system that holds the root.
     pub filesystem: Filesystem,
-    /// The drive below it.
+    /// The underlying block device.
     pub drive: Drive,
     /// Direct I/O.
     pub direct: Direct,
-    /// Whether one barrier may stand for a sync of each file.
+    /// Whether one barrier can replace per-file syncs.
     pub barrier: Barrier,
     /// Which fallocate modes work: `allocate`, `keep_size`, `zero_range`, `punch_hole`, `write_zeroes`.
     pub fallocate: Vec<String>,
-    /// What the process may have.
+    /// The process's resource limits.
     pub limits: Limits,
-    /// What an operator should know, a sentence each.
+    /// Warnings for the operator.
     pub warnings: Vec<String>,
 }
 
@@ -37,23 +37,23 @@ impl Capabilities {
     }
 }
 
-/// The name of that mode in the report.
+/// The name of `FALLOC_FL_WRITE_ZEROES` in [`Capabilities::fallocate`].
 pub const WRITE_ZEROES: &str = "write_zeroes";
 
-/// How much the process may have, as it was when the disk was opened; each is absent where there is no limit.
+/// The process's resource limits when the disk was opened. `None` means unlimited.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Limits {
-    /// Locked memory, in bytes (soft); absent too where the process may pass the limit.
+    /// The soft `RLIMIT_MEMLOCK`. Also `None` if the process is privileged to exceed it.
     pub memlock_bytes: Option<u64>,
-    /// Descriptors (soft).
+    /// The soft `RLIMIT_NOFILE`.
     pub open_files: Option<u64>,
-    /// Memory of its control group, in bytes.
+    /// The cgroup memory limit.
     pub memory_bytes: Option<u64>,
-    /// The size of a file, in bytes (soft).
+    /// The soft `RLIMIT_FSIZE`.
     pub file_bytes: Option<u64>,
 }
 
-/// What the ring was given.
+/// The io_uring features and resources obtained.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 pub struct Ring {
     /// Setup flags obtained, by name.
@@ -68,7 +68,7 @@ pub struct Ring {
     pub files_registered: bool,
     /// Whether the ring refuses opcodes that the store does not use.
     pub restricted: bool,
-    /// Why something above was not obtained, a sentence each.
+    /// Why any of the above is unavailable or reduced.
     pub reasons: Vec<String>,
 }
 
@@ -81,15 +81,15 @@ pub struct Filesystem {
     pub options: Vec<String>,
     /// Mounted with `discard`.
     pub discard: bool,
-    /// ext4 `fast_commit` is on; absent when not known.
+    /// Whether ext4 `fast_commit` is enabled; `None` if unknown.
     pub fast_commit: Option<bool>,
-    /// The journal of ext4; absent when not known, and on other file systems.
+    /// The ext4 journal; `None` if unknown or not ext4.
     pub journal: Option<Journal>,
-    /// Files can share extents; absent when not known.
+    /// Whether files can share extents; `None` if unknown.
     pub reflink: Option<bool>,
-    /// btrfs writes each block of a file to a new place; absent when not known, and on other file systems.
+    /// Whether btrfs copy-on-write is enabled; `None` if unknown or not btrfs.
     pub copies_on_write: Option<bool>,
-    /// xfs writes to zones, so that an overwrite never stays in place; absent when not known, and on other file systems.
+    /// Whether XFS is zoned, and so never overwrites in place; `None` if unknown or not XFS.
     pub zoned: Option<bool>,
 }
 
@@ -97,14 +97,14 @@ pub struct Filesystem {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(tag = "place", rename_all = "snake_case")]
 pub enum Journal {
-    /// There is none.
+    /// No journal.
     Absent,
-    /// It is on the device that holds the data.
+    /// A journal on the data device.
     Internal {
         /// The mode.
         mode: String,
     },
-    /// It is on a device of its own.
+    /// A journal on a separate device.
     External {
         /// The mode.
         mode: String,
@@ -114,11 +114,11 @@ pub enum Journal {
 /// The drive.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 pub struct Drive {
-    /// Device name, as `vda` or `nvme0n1`; absent when there is none.
+    /// The device name, such as `vda` or `nvme0n1`, if there is one.
     pub name: Option<String>,
     /// `write back` or `write through`.
     pub write_cache: Option<String>,
-    /// The drive takes forced unit access writes.
+    /// Whether the drive supports Force Unit Access writes.
     pub fua: Option<bool>,
     /// Logical block size in bytes.
     pub logical_block: Option<u32>,
@@ -131,19 +131,19 @@ pub struct Direct {
     pub effective: bool,
     /// Alignment of positions and lengths, in bytes: at least 4096.
     pub alignment: u32,
-    /// The alignment that statx asks of what is written, in bytes: 0 where direct I/O is not supported, absent where it does not say.
+    /// The write alignment from `statx` in bytes: 0 if direct I/O is unsupported, `None` if not reported.
     pub reported: Option<u32>,
-    /// What it asks of the positions of reads, in bytes, where it tells those apart (since Linux 6.16).
+    /// The read alignment from `statx` in bytes, if reported separately (since Linux 6.16).
     pub reported_reads: Option<u32>,
-    /// Why it is as it is.
+    /// Why direct I/O is or is not used.
     pub reason: String,
 }
 
-/// Whether [`crate::Operation::Barrier`] covers other files than its own.
+/// Whether [`crate::Operation::Barrier`] covers files other than its own.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Barrier {
-    /// It does.
+    /// True if it covers other files.
     pub allowed: bool,
-    /// Why, or which condition fails, as a sentence.
+    /// The justification, or the condition that failed.
     pub reason: String,
 }

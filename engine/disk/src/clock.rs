@@ -1,10 +1,10 @@
-//! The two clocks that decisions use. Read at the edge, passed in everywhere else.
+//! Clock readings, passed as arguments so that decisions are deterministic.
 
 /// One reading of both clocks.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Now {
-    /// Wall-clock time in milliseconds since 1970. May jump; stamps records.
+    /// Unix time in milliseconds, used for timestamps. May jump.
     pub wall_ms: u64,
-    /// Time since boot in nanoseconds, suspended time included. Never jumps; times waits.
+    /// Monotonic nanoseconds since boot, including suspend, used for timeouts.
     pub boot_ns: u64,
 }

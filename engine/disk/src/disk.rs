@@ -1,4 +1,4 @@
-//! The disk: what the engine asks of storage, as operations that own what they touch.
+//! The [`Disk`] trait and its asynchronous operations.
 
 use crate::buffer::{Buffer, Pool};
 use crate::capabilities::Capabilities;
@@ -17,44 +17,44 @@ use std::time::Duration;
 /// How a file is opened.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum OpenFile {
-    /// It must exist.
+    /// Open an existing file for reading and writing.
     Existing,
-    /// It must exist, and is only read: it may have other names, under which something else keeps it.
+    /// Open an existing file read-only. It may have other hard links.
     ToRead,
-    /// It must not exist; it is made, empty, mode 0600.
+    /// Create an empty file with mode 0600, failing if it exists.
     New,
 }
 
-/// Whether reads and writes of a file may go past the page cache.
+/// Whether a file may use direct I/O.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Access {
-    /// Direct where the disk's probe found that it works, else buffered. For data and manifest files.
+    /// Direct if the probe found it supported, otherwise buffered. Used for segment and manifest files.
     Auto,
     /// Through the page cache.
     Buffered,
 }
 
-/// One operation. It owns its buffer, its handles and its names until its completion has been seen.
+/// An I/O operation. It owns its buffer, handles and names until its completion is reaped.
 #[derive(Debug)]
 pub enum Operation {
-    /// Writes `buffer[span]` at `position`; with `durable`, answers after it is on stable storage (RWF_DSYNC).
+    /// Writes `buffer[span]` at `position`.
     Write {
         /// The file.
         file: File,
-        /// The bytes. Comes back in the outcome.
+        /// The source buffer, returned in the [`Outcome`].
         buffer: Buffer,
         /// The part of the buffer to write. Block-aligned on a direct file.
         span: Range<usize>,
-        /// Where it goes. Block-aligned on a direct file.
+        /// The file position. Block-aligned on a direct file.
         position: Position,
-        /// Whether the answer waits for stable storage.
+        /// Whether to complete only once the data is on stable storage (`RWF_DSYNC`).
         durable: bool,
     },
-    /// Reads into `buffer[span]` from `position`. A short answer at the end of the file is normal.
+    /// Reads into `buffer[span]` from `position`. A short read at end of file is normal.
     Read {
         /// The file.
         file: File,
-        /// Where the bytes go. Comes back in the outcome.
+        /// The destination buffer, returned in the [`Outcome`].
         buffer: Buffer,
         /// The part of the buffer to fill. Block-aligned on a direct file.
         span: Range<usize>,
@@ -66,10 +66,10 @@ pub enum Operation {
         /// The file.
         file: File,
     },
-    /// As `Sync` of this file and, where the capability report allows it ([`crate::capabilities::Barrier`]), one flush for
-    /// all files of the root. It then makes durable, in every other file that has no change of its length or allocation
-    /// pending, the direct writes that had completed when it started and that overwrote blocks which had been written, and
-    /// then made durable by a sync or a durable write of that other file. It covers nothing else of them.
+    /// A `Sync` of this file that, if [`crate::capabilities::Barrier`] allows, also covers some writes to other files
+    /// under the root. Such a write must be direct, have completed before the barrier started, and overwrite blocks
+    /// already made durable by a sync or durable write of its own file. That file must have no pending change of length
+    /// or allocation.
     Barrier {
         /// The file that is synced.
         file: File,
@@ -78,17 +78,17 @@ pub enum Operation {
     Allocate {
         /// The file.
         file: File,
-        /// The bytes from the start of the file.
+        /// The number of bytes to allocate.
         length: u64,
     },
-    /// Preallocates a part of a file, as extents that count as written and read as zeros (FALLOC_FL_WRITE_ZEROES), which a drive does by
-    /// itself; the file is at least as long as its end then. Only where the capability report lists `write_zeroes`.
+    /// Allocates a range as written extents that the drive zeroes (`FALLOC_FL_WRITE_ZEROES`), extending the file if
+    /// needed. Requires `write_zeroes` in the capability report.
     WriteZeroes {
         /// The file.
         file: File,
-        /// Where the part begins, in bytes.
+        /// The start of the range.
         from: Position,
-        /// How long it is, in bytes.
+        /// The length of the range in bytes.
         length: u64,
     },
     /// Sets the file's length.
@@ -98,81 +98,81 @@ pub enum Operation {
         /// The new length in bytes.
         length: u64,
     },
-    /// Opens a regular file: one link where it may be written, our owner, no symlink, same mount.
+    /// Opens a regular file that this user owns. Rejects symlinks, other mounts and, for writing, extra hard links.
     Open {
-        /// The directory it is in, or the one that holds that.
+        /// The parent directory, or the grandparent for a name from [`Name::of`].
         directory: Directory,
-        /// Its name there.
+        /// The name within that directory.
         name: Name,
-        /// Whether it must exist or must not.
+        /// The open mode.
         how: OpenFile,
         /// Direct or buffered.
         access: Access,
     },
-    /// Opens a directory, which is no symlink and on the same mount.
+    /// Opens a directory. Rejects symlinks and other mounts.
     OpenDirectory {
-        /// The directory it is in.
+        /// The parent directory.
         directory: Directory,
-        /// Its name there.
+        /// The name within that directory.
         name: Name,
     },
-    /// Makes a directory, mode 0700.
+    /// Creates a directory with mode 0700.
     CreateDirectory {
-        /// The directory it goes in.
+        /// The parent directory.
         directory: Directory,
-        /// Its name there.
+        /// The name within that directory.
         name: Name,
     },
-    /// Makes the names in a directory durable.
+    /// Makes a directory's entries durable.
     SyncDirectory {
         /// The directory.
         directory: Directory,
     },
-    /// Renames, replacing a file that has the new name.
+    /// Renames an entry, replacing any file at the destination.
     Rename {
-        /// The directory it is in.
+        /// The parent directory.
         from: Directory,
-        /// Its name there.
+        /// The name within that directory.
         from_name: Name,
-        /// The directory it goes to.
+        /// The destination directory.
         to: Directory,
-        /// Its name there.
+        /// The name within that directory.
         to_name: Name,
     },
-    /// Gives a file another name, which nothing may have yet. From then on it is opened only to be read.
+    /// Creates a hard link, failing if the destination exists. The file can then be opened only read-only.
     Link {
-        /// The directory it is in.
+        /// The parent directory.
         from: Directory,
-        /// Its name there.
+        /// The name within that directory.
         from_name: Name,
-        /// The directory of the other name.
+        /// The destination directory.
         to: Directory,
-        /// Its name there.
+        /// The name within that directory.
         to_name: Name,
     },
-    /// Removes a file's name.
+    /// Unlinks a file.
     Unlink {
-        /// The directory it is in.
+        /// The parent directory.
         directory: Directory,
-        /// Its name there.
+        /// The name within that directory.
         name: Name,
     },
     /// Removes an empty directory.
     RemoveDirectory {
-        /// The directory it is in.
+        /// The parent directory.
         directory: Directory,
-        /// Its name there.
+        /// The name within that directory.
         name: Name,
     },
-    /// Answers after a time.
+    /// Completes after a delay.
     Sleep {
-        /// How long.
+        /// The delay.
         duration: Duration,
     },
 }
 
 impl Operation {
-    /// The verb, for errors and traces.
+    /// The operation kind, for errors and traces.
     #[must_use]
     pub fn verb(&self) -> Verb {
         match self {
@@ -195,7 +195,7 @@ impl Operation {
         }
     }
 
-    /// The path it is about, relative to the root, for errors and traces.
+    /// The target path relative to the root, for errors and traces.
     #[must_use]
     pub fn path(&self) -> std::sync::Arc<str> {
         match self {
@@ -228,12 +228,12 @@ impl Operation {
     }
 }
 
-/// What a successful operation answers.
+/// The result of a successful operation.
 #[derive(Debug)]
 pub enum Success {
-    /// It is done.
+    /// Completed, with no value.
     Done,
-    /// So many bytes were moved: from 0 to the length of the span.
+    /// The number of bytes transferred, from 0 to the span's length.
     Moved(usize),
     /// The opened file.
     File(File),
@@ -241,19 +241,19 @@ pub enum Success {
     Directory(Directory),
 }
 
-/// What comes back of an operation.
+/// A completed operation.
 #[derive(Debug)]
 pub struct Outcome {
-    /// The answer.
+    /// The result.
     pub result: Result<Success, DiskError>,
     /// The buffer of a read or a write.
     pub buffer: Option<Buffer>,
 }
 
-/// How long a turn may wait when nothing has completed yet.
+/// How long [`Disk::turn`] may block if nothing has completed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Wait {
-    /// Not at all.
+    /// Do not block.
     No,
     /// Until something completes or the doorbell rings.
     Event,
@@ -261,14 +261,14 @@ pub enum Wait {
     Until(u64),
 }
 
-/// What an entry of a directory is. Symbolic links are never followed.
+/// The type of a directory entry. Symlinks are never followed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub enum EntryKind {
     /// A regular file.
     File,
     /// A directory.
     Directory,
-    /// A symbolic link, wherever it leads.
+    /// A symbolic link.
     Symlink,
     /// Anything else.
     Other,
@@ -277,29 +277,29 @@ pub enum EntryKind {
 /// An entry of a directory.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Entry {
-    /// Its name, which may be any bytes.
+    /// The name, which need not be UTF-8.
     pub name: OsString,
-    /// What it is.
+    /// The file type.
     pub kind: EntryKind,
 }
 
-/// What a stat says of a name. Symbolic links are never followed.
+/// File metadata. Symlinks are never followed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Stat {
-    /// What it is.
+    /// The file type.
     pub kind: EntryKind,
-    /// When it last changed, wall ms: for a directory, when a name in it came or went, or it was moved itself. 0 is unknown.
+    /// The ctime in Unix milliseconds, or 0 if unknown. A directory's changes with its entries and when it is renamed.
     pub ctime_ms: u64,
     /// Its length in bytes.
     pub bytes: u64,
 }
 
-/// Room on the file system below the root, in bytes.
+/// Space on the root's file system, in bytes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Space {
-    /// What may still be allocated; what is kept for the superuser does not count.
+    /// Available space, excluding blocks reserved for root.
     pub free: u64,
-    /// All of it.
+    /// Total capacity.
     pub total: u64,
 }
 
@@ -308,44 +308,44 @@ pub struct Space {
 /// `start` never blocks and never fails at once: failures arrive as outcomes, in [`Disk::turn`].
 /// Completions may arrive in any order. Two writes in flight must not touch the same block.
 pub trait Disk: Clone + 'static {
-    /// Starts one operation; it is submitted at the next turn at the latest.
+    /// Queues an operation, to be submitted no later than the next [`Disk::turn`].
     fn start(&self, operation: Operation) -> InFlight;
 
-    /// Submits what was started, waits as told, and completes what has finished, waking its futures.
+    /// Runs one event loop iteration: submits operations, waits according to `wait`, and wakes completed futures.
     ///
     /// # Errors
-    /// The ring itself failed; nothing further will complete.
+    /// The backend failed, and no further operation will complete.
     fn turn(&self, wait: Wait) -> Result<(), DiskError>;
 
-    /// The last flush that failed since this was asked before, in the turns so far. Whoever turns the disk asks behind each turn: of several
-    /// answers that came together a good flush may be taken up first, and what it covered may have gone with the one that failed.
+    /// Takes the latest flush failure since the previous call. Check it after every turn, before handling completions:
+    /// a failed flush may have lost data that a successful flush in the same turn appears to cover.
     fn take_failed_flush(&self) -> Option<DiskError>;
 
     /// The root directory.
     fn root(&self) -> Directory;
 
-    /// Lists a directory in name order. Blocks: for opening and sweeping only.
+    /// Lists a directory in name order. Blocks, so use it only for opening and sweeping.
     ///
     /// # Errors
-    /// What the file system answered.
+    /// Any I/O error.
     fn list(&self, directory: &Directory) -> Result<Vec<Entry>, DiskError>;
 
-    /// What a name in a directory stands for, and since when. Blocks, for one look at an inode.
+    /// Returns an entry's metadata. Blocks for one inode lookup.
     ///
     /// # Errors
-    /// What the file system answered.
+    /// Any I/O error.
     fn stat(&self, directory: &Directory, name: &Name) -> Result<Stat, DiskError>;
 
-    /// Room on the file system. Blocks for a moment: for opening, and for the thread that removes files.
+    /// Returns file system space. Blocks briefly, so use it only for opening and on the removal thread.
     ///
     /// # Errors
-    /// What the file system answered.
+    /// Any I/O error.
     fn space(&self) -> Result<Space, DiskError>;
 
-    /// How many files and directories it has open.
+    /// The tracker of open files and directories.
     fn handles(&self) -> Handles;
 
-    /// The buffers of this disk.
+    /// The buffer pool.
     fn pool(&self) -> &Pool;
 
     /// Reads both clocks.
@@ -357,9 +357,9 @@ pub trait Disk: Clone + 'static {
     /// The doorbell that wakes a waiting turn.
     fn doorbell(&self) -> Doorbell;
 
-    /// What this disk found out about its host.
+    /// The capabilities detected on open.
     fn capabilities(&self) -> Rc<Capabilities>;
 
-    /// Operations started and not yet completed (waits included).
+    /// The number of operations in flight, including sleeps.
     fn in_flight(&self) -> usize;
 }

@@ -1,14 +1,14 @@
-//! The doorbell: how another thread wakes a shard that sleeps in its ring.
+//! Cross-thread wakeups for a thread blocked in [`crate::Disk::turn`].
 
 use rustix::event::{EventfdFlags, eventfd};
 use rustix::fd::{AsFd, BorrowedFd, OwnedFd};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering, fence};
 
-/// Wakes the thread that turns a disk. A system call only when that thread sleeps.
+/// Wakes a disk's thread, making a system call only if it is asleep.
 ///
-/// The sleeper says so ([`Doorbell::about_to_sleep`]), looks at its queue once more, and only then sleeps;
-/// a caller first queues, then rings. The two fences make one of them see the other.
+/// The consumer calls [`Doorbell::about_to_sleep`], rechecks its queue and then sleeps. A producer enqueues and then
+/// rings. Fences on both sides prevent a lost wakeup.
 #[derive(Clone, Debug)]
 pub struct Doorbell(Arc<Bell>);
 
@@ -28,7 +28,7 @@ impl Doorbell {
         Ok(Doorbell(Arc::new(Bell { sleeping: AtomicBool::new(false), event: Some(event) })))
     }
 
-    /// A doorbell that wakes nobody, for a disk that is driven by hand.
+    /// A no-op doorbell, for a manually driven disk.
     #[must_use]
     pub fn silent() -> Doorbell {
         Doorbell(Arc::new(Bell { sleeping: AtomicBool::new(false), event: None }))
@@ -40,7 +40,7 @@ impl Doorbell {
         self.0.event.as_ref().map(AsFd::as_fd)
     }
 
-    /// Wakes the sleeper, if it sleeps. Call it after the work has been queued.
+    /// Wakes the thread if it is asleep. Call this after queueing the work.
     pub fn ring(&self) {
         fence(Ordering::SeqCst);
         if !self.0.sleeping.load(Ordering::Relaxed) || !self.0.sleeping.swap(false, Ordering::AcqRel) {
@@ -52,13 +52,13 @@ impl Doorbell {
         }
     }
 
-    /// Says that the caller is about to sleep. It must look at its queue again after this.
+    /// Announces that the caller is about to sleep. It must recheck its queue afterwards.
     pub fn about_to_sleep(&self) {
         self.0.sleeping.store(true, Ordering::Relaxed);
         fence(Ordering::SeqCst);
     }
 
-    /// Says that the caller is awake.
+    /// Announces that the caller is awake.
     pub fn awake(&self) {
         self.0.sleeping.store(false, Ordering::Relaxed);
     }

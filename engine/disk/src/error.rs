@@ -1,9 +1,9 @@
-//! What a disk answers when an operation fails: the verb, the file and the errno, kept to the end.
+//! I/O errors that keep the operation, path and errno.
 
 use rustix::io::Errno;
 use std::sync::Arc;
 
-/// What was being done.
+/// The kind of an I/O operation.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub enum Verb {
     /// A write that is not durable by itself.
@@ -14,7 +14,7 @@ pub enum Verb {
     Read,
     /// A sync of one file.
     Sync,
-    /// A flush that stands for a sync of many files.
+    /// One flush covering many files.
     Barrier,
     /// A sync of a directory.
     SyncDirectory,
@@ -28,25 +28,25 @@ pub enum Verb {
     Open,
     /// Opening a directory.
     OpenDirectory,
-    /// Making a directory.
+    /// Creating a directory.
     CreateDirectory,
     /// Listing a directory.
     List,
-    /// Looking at a name.
+    /// Reading file metadata.
     Stat,
-    /// Asking how much room there is.
+    /// Querying free space.
     Space,
     /// A rename.
     Rename,
-    /// Giving a file another name.
+    /// Creating a hard link.
     Link,
-    /// Removing a file's name.
+    /// Unlinking a file.
     Unlink,
     /// Removing a directory.
     RemoveDirectory,
-    /// A wait.
+    /// A timer.
     Sleep,
-    /// Turning the ring itself.
+    /// Submitting or waiting for I/O.
     Turn,
     /// Setting the disk up.
     Setup,
@@ -55,13 +55,13 @@ pub enum Verb {
 }
 
 impl Verb {
-    /// The verb of a write.
+    /// `DurableWrite` if `durable`, otherwise `Write`.
     #[must_use]
     pub fn of_write(durable: bool) -> Verb {
         if durable { Verb::DurableWrite } else { Verb::Write }
     }
 
-    /// Whether this is what `wanted` names: a durable write is a write as well.
+    /// Whether this kind matches `wanted`. `DurableWrite` also matches `Write`.
     #[must_use]
     pub fn is_a(self, wanted: Verb) -> bool {
         self == wanted || (self, wanted) == (Verb::DurableWrite, Verb::Write)
@@ -77,19 +77,19 @@ impl Verb {
             Verb::SyncDirectory => "syncing directory",
             Verb::Allocate => "preallocating",
             Verb::WriteZeroes => "preallocating as written zeros",
-            Verb::Truncate => "changing the length of",
+            Verb::Truncate => "resizing",
             Verb::Open => "opening",
             Verb::OpenDirectory => "opening directory",
-            Verb::CreateDirectory => "making directory",
+            Verb::CreateDirectory => "creating directory",
             Verb::List => "listing",
-            Verb::Stat => "looking at",
-            Verb::Space => "asking for the room of",
+            Verb::Stat => "reading metadata of",
+            Verb::Space => "querying free space of",
             Verb::Rename => "renaming",
             Verb::Link => "linking",
             Verb::Unlink => "unlinking",
             Verb::RemoveDirectory => "removing directory",
             Verb::Sleep => "waiting in",
-            Verb::Turn => "turning the ring of",
+            Verb::Turn => "polling I/O for",
             Verb::Setup => "setting up",
             Verb::Lock => "locking",
         }
@@ -100,11 +100,11 @@ impl Verb {
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("{} {path}: {errno}", verb.doing())]
 pub struct DiskError {
-    /// What was being done.
+    /// The operation that failed.
     pub verb: Verb,
     /// The file or directory, relative to the store's root.
     pub path: Arc<str>,
-    /// What the kernel answered.
+    /// The kernel's error code.
     pub errno: Errno,
 }
 
@@ -114,26 +114,25 @@ impl DiskError {
         DiskError { verb, path: path.into(), errno }
     }
 
-    /// True when the file system has no room (or no quota) left.
+    /// Whether the file system is out of space or quota.
     #[must_use]
     pub fn is_full(&self) -> bool {
         self.errno == Errno::NOSPC || self.errno == Errno::DQUOT
     }
 
-    /// True when a file would become larger than a file of this process, or of this file system, may be.
+    /// Whether a file would exceed the process's or file system's size limit.
     #[must_use]
     pub fn is_too_large(&self) -> bool {
         self.errno == Errno::FBIG
     }
 
-    /// True when there is no room for what was to be written, whoever says so: it came to no flush, takes nothing along that was written
-    /// before, and may go later.
+    /// Whether a space, quota or size limit was hit. No flush ran, earlier writes are intact, and a retry may succeed.
     #[must_use]
     pub fn is_without_room(&self) -> bool {
         self.is_full() || self.is_too_large()
     }
 
-    /// What to change before it can go.
+    /// Advice for the operator on fixing the error.
     #[must_use]
     pub fn remedy(&self) -> &'static str {
         match self.errno {
@@ -142,18 +141,18 @@ impl DiskError {
             Errno::FBIG => "raise the limit on the size of files (RLIMIT_FSIZE: `ulimit -f`, LimitFSIZE=)",
             Errno::MFILE => "raise the limit on open files (RLIMIT_NOFILE: `ulimit -n`, LimitNOFILE=)",
             Errno::PERM => {
-                "make it a plain file or directory of this user that not everybody can write to (`chown`, `chmod o-w`)"
+                "make it a regular file or directory that this user owns and is not world-writable (`chown`, `chmod o-w`)"
             }
             Errno::ACCESS => "let this user read and write it (`chown`, `chmod`)",
-            Errno::NFILE => "raise the limit on open files of the whole system (fs.file-max), or close what has many",
+            Errno::NFILE => "raise the system-wide limit on open files (fs.file-max), or close other files",
             Errno::NOMEM => "free memory, or raise its limit (memory.max, MemoryMax=)",
-            Errno::ROFS => "find out in the kernel's log why the file system is read-only, and mount it writable",
-            _ => "look into the kernel's log",
+            Errno::ROFS => "check the kernel log for why the file system is read-only, and mount it writable",
+            _ => "check the kernel log",
         }
     }
 
-    /// True when it was a flush that failed: what else it would have covered may be lost with it, and it is never tried again. A durable
-    /// write that found no room did not come to its flush.
+    /// Whether a flush failed. Any data it covered may be lost, so it must not be retried. A durable write that ran out
+    /// of space never reached its flush and does not count.
     #[must_use]
     pub fn is_failed_flush(&self) -> bool {
         match self.verb {
@@ -163,33 +162,33 @@ impl DiskError {
         }
     }
 
-    /// True when a transfer is not over with this error: what makes it tries again.
+    /// Whether this is a transient read or write error that [`crate::transfer`] retries.
     #[must_use]
     pub fn is_tried_again(&self) -> bool {
         matches!(self.verb, Verb::Read | Verb::Write | Verb::DurableWrite) && self.is_passing()
     }
 
-    /// True when this process, or the system, has no descriptor left for what was to be opened. Nothing was done then, and it may be tried again.
+    /// Whether an open failed with `EMFILE` or `ENFILE`. It had no effect and can be retried.
     #[must_use]
     pub fn is_out_of_descriptors(&self) -> bool {
         let opens = matches!(self.verb, Verb::Open | Verb::OpenDirectory);
         opens && (self.errno == Errno::MFILE || self.errno == Errno::NFILE)
     }
 
-    /// True when what was named does not exist.
+    /// Whether the path does not exist.
     #[must_use]
     pub fn is_absent(&self) -> bool {
         self.errno == Errno::NOENT
     }
 
-    /// True when what stands there is nothing that this disk makes: a link, another mount, a file in place of a directory or the other way
-    /// round, or a file with a second name.
+    /// Whether the path is something the store would not create: a symlink, a mount point, the wrong file type, or a
+    /// file with extra hard links.
     #[must_use]
     pub fn is_foreign(&self) -> bool {
         [Errno::LOOP, Errno::XDEV, Errno::NOTDIR, Errno::ISDIR, Errno::MLINK].contains(&self.errno)
     }
 
-    /// True when the kernel only asks to be called again.
+    /// Whether the error is `EINTR` or `EAGAIN`.
     #[must_use]
     pub fn is_passing(&self) -> bool {
         self.errno == Errno::INTR || self.errno == Errno::AGAIN

@@ -1,15 +1,15 @@
-//! Handles: an open file, an open directory. Cheap to clone; the last clone to go gives the number back to its disk.
+//! Reference-counted handles to open files and directories.
 //!
-//! An operation in flight holds a clone, so nothing is closed before its last completion has been seen.
+//! In-flight operations hold a clone, so a descriptor is never closed before its last completion is reaped.
 
 use std::cell::{Cell, RefCell};
 use std::fmt;
 use std::rc::Rc;
 use std::sync::Arc;
 
-/// The handles of one disk: how many there are, and the numbers whose last handle is gone, for the disk to close at its next turn.
+/// Counts a disk's open handles, one per file descriptor, and queues dropped ones for closing.
 ///
-/// Each handle stands for one descriptor of the process. One whose last clone is gone is closed before anything else is opened.
+/// The disk closes them on its next turn, before opening anything else.
 #[derive(Clone, Debug, Default)]
 pub struct Handles(Rc<Counted>);
 
@@ -21,7 +21,7 @@ struct Counted {
 }
 
 impl Handles {
-    /// Takes one number to close.
+    /// Takes the number of a dropped handle to close.
     #[must_use]
     pub fn take(&self) -> Option<u32> {
         self.0.released.borrow_mut().pop()
@@ -33,13 +33,13 @@ impl Handles {
         self.0.open.get()
     }
 
-    /// How often an open was refused for want of a descriptor so far.
+    /// The number of opens that failed for lack of a descriptor.
     #[must_use]
     pub fn shortages(&self) -> u64 {
         self.0.shortages.get()
     }
 
-    /// An open was refused for want of a descriptor.
+    /// Counts an open that failed for lack of a descriptor.
     pub fn note_shortage(&self) {
         self.0.shortages.set(self.0.shortages.get() + 1);
     }
@@ -77,19 +77,19 @@ pub struct File {
 }
 
 impl File {
-    /// Makes a handle. `number` is the disk's own; it comes back through `handles`.
+    /// Creates a handle. The backend assigns `number` and gets it back through `handles` after the last drop.
     #[must_use]
     pub fn new(number: u32, path: Arc<str>, length: u64, direct: bool, handles: &Handles) -> File {
         File { held: Held::new(number, path, handles), length, direct, read_only: false }
     }
 
-    /// The same, of a file that could be opened for reading only.
+    /// Marks the handle read-only.
     #[must_use]
     pub fn only_to_read(self) -> File {
         File { read_only: true, ..self }
     }
 
-    /// The disk's number for it.
+    /// The handle number assigned by the backend.
     #[must_use]
     pub fn number(&self) -> u32 {
         self.held.number
@@ -107,13 +107,13 @@ impl File {
         self.length
     }
 
-    /// How many clones of this handle there are, those in operations in flight included.
+    /// The number of clones, including those held by in-flight operations.
     #[must_use]
     pub fn holders(&self) -> usize {
         Rc::strong_count(&self.held)
     }
 
-    /// True when it may only be read: its file system had become read-only when it was opened.
+    /// Whether the file was opened read-only, by request or because its file system was read-only.
     #[must_use]
     pub fn is_read_only(&self) -> bool {
         self.read_only
@@ -139,13 +139,13 @@ pub struct Directory {
 }
 
 impl Directory {
-    /// Makes a handle. `number` is the disk's own; it comes back through `handles`.
+    /// Creates a handle. The backend assigns `number` and gets it back through `handles` after the last drop.
     #[must_use]
     pub fn new(number: u32, path: Arc<str>, handles: &Handles) -> Directory {
         Directory { held: Held::new(number, path, handles) }
     }
 
-    /// The disk's number for it.
+    /// The handle number assigned by the backend.
     #[must_use]
     pub fn number(&self) -> u32 {
         self.held.number

@@ -4,25 +4,25 @@ use crate::clock::Now;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicI64, Ordering};
 
-/// Reads both clocks of the host. Clones read the same ones.
+/// The system's wall and boot clocks. Clones share any test skew.
 #[derive(Clone, Debug, Default)]
 pub struct HostClock {
     ahead_ms: Option<Arc<AtomicI64>>,
 }
 
 impl HostClock {
-    /// One whose wall clock can be set wrong, for tests. It begins so many milliseconds ahead of the host's.
+    /// A clock for tests whose wall time starts `ms` ahead of the system's.
     #[must_use]
     pub fn ahead_by(ms: i64) -> HostClock {
         HostClock { ahead_ms: Some(Arc::new(AtomicI64::new(ms))) }
     }
 
-    /// Sets the wall clock so many milliseconds ahead of the host's; nothing in one that was not made for that.
+    /// Sets the skew in milliseconds. Has no effect unless the clock came from [`HostClock::ahead_by`].
     pub fn set_ahead(&self, ms: i64) {
         self.ahead_ms.iter().for_each(|ahead_ms| ahead_ms.store(ms, Ordering::Relaxed));
     }
 
-    /// Reads both.
+    /// Reads both clocks.
     #[must_use]
     pub fn now(&self) -> Now {
         let wall = rustix::time::clock_gettime(rustix::time::ClockId::Realtime);

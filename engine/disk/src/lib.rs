@@ -1,9 +1,10 @@
-//! Disks of the Strandline store.
+//! The I/O layer of the Strandline store.
 //!
-//! [`Disk`] is what the engine writes to. [`real`] serves it on real files: `uring` over a ring, `posix` over plain system calls where
-//! there is none. [`sim`] serves it in memory, from a seed. [`reader`] only reads, past the lock.
-//! An operation owns everything that it touches until its completion has been seen: that is invariant 1
-//! of [`slot`], and the reason why no caller of this crate needs `unsafe`.
+//! The engine runs on the [`Disk`] trait. [`real`] implements it with io_uring or a POSIX fallback, [`sim`] as a
+//! deterministic in-memory simulation, and [`reader`] read-only without the store lock. Operations own their buffers
+//! and handles until completion (invariant 1 of [`slot`]), so callers need no `unsafe`.
+//!
+//! Later releases keep the released public API working.
 
 pub mod bare;
 pub mod barrier;

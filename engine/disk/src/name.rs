@@ -1,49 +1,48 @@
-//! A name: one component of a path below the store's root, or that of a file with its directory's before it.
+//! Validated file names that cannot escape their directory.
 
 use std::ffi::{CStr, CString};
 use std::fmt;
 use std::sync::Arc;
 
-/// The longest name that a Linux file system takes, in bytes.
+/// The maximum file name length on Linux, in bytes.
 pub const NAME_BYTES_MAX: usize = 255;
 
-/// One path component: not empty, at most 255 bytes, UTF-8, without separator or NUL, not `.` or `..`.
+/// One UTF-8 path component of 1 to 255 bytes, without `/` or NUL, and not `.` or `..`.
 ///
-/// Every file operation takes names relative to a directory handle, so a `Name` cannot leave its directory. Nor can one of [`Name::of`], which is
-/// two of them: files are opened without following links, whatever their directory has become.
+/// Operations resolve names relative to a directory handle and never follow symlinks, so neither a `Name` nor the
+/// two-component form from [`Name::of`] can escape that directory.
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Name(Arc<CStr>);
 
-/// Why a text is no [`Name`].
+/// An invalid [`Name`].
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
-#[error("{name:?} cannot name a file: {reason}")]
+#[error("invalid file name {name:?}: {reason}")]
 pub struct NameError {
-    /// The refused text.
+    /// The rejected name.
     pub name: String,
     /// What is wrong with it.
     pub reason: &'static str,
 }
 
 impl Name {
-    /// Checks `text` and makes a name of it.
+    /// Validates a name.
     ///
     /// # Errors
-    /// [`NameError`] when the text is empty, longer than 255 bytes, `.` or `..`, or holds `/` or NUL.
+    /// [`NameError`] if `text` is empty, over 255 bytes, `.` or `..`, or contains `/` or NUL.
     pub fn new(text: &str) -> Result<Name, NameError> {
         let refuse = |reason| NameError { name: text.to_owned(), reason };
         match text {
             "" => return Err(refuse("it is empty")),
             "." | ".." => return Err(refuse("it is a relative directory")),
             _ if text.len() > NAME_BYTES_MAX => return Err(refuse("it is longer than 255 bytes")),
-            _ if text.contains('/') => return Err(refuse("it holds a separator")),
+            _ if text.contains('/') => return Err(refuse("it contains a separator")),
             _ => {}
         }
-        let text = CString::new(text).map_err(|_| refuse("it holds a zero byte"))?;
+        let text = CString::new(text).map_err(|_| refuse("it contains a zero byte"))?;
         Ok(Name(Arc::from(text)))
     }
 
-    /// The name of a file that is there, seen from the directory that holds its own: it is opened at once, and not behind that. For
-    /// [`crate::Operation::Open`] only.
+    /// Joins `self/file`, to open an existing file without opening its directory. For [`crate::Operation::Open`] only.
     #[must_use]
     pub fn of(&self, file: &Name) -> Name {
         let text = [self.0.to_bytes(), b"/", file.0.to_bytes_with_nul()].concat();
@@ -56,7 +55,7 @@ impl Name {
         self.0.to_str().unwrap_or_default()
     }
 
-    /// The name as the kernel reads it. The pointer stays valid while any clone of this name lives.
+    /// The name as a C string. The pointer stays valid while any clone of this name lives.
     #[must_use]
     pub fn as_c_str(&self) -> &CStr {
         &self.0

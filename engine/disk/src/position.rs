@@ -1,25 +1,25 @@
-//! A position: where a byte stands in a file.
+//! Byte positions in files.
 
 use std::fmt;
 
-/// A byte position in a file. Never an offset: offsets count records.
+/// A byte position in a file. Offsets, by contrast, count records.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Position(pub u64);
 
 impl Position {
-    /// The position `bytes` further on, saturating at the end of the number range.
+    /// Adds `bytes`, saturating on overflow.
     #[must_use]
     pub fn plus(self, bytes: usize) -> Position {
         Position(self.0.saturating_add(bytes as u64))
     }
 
-    /// The bytes from `earlier` to here; 0 when `earlier` is not earlier.
+    /// Subtracts `earlier`, saturating at 0.
     #[must_use]
     pub fn since(self, earlier: Position) -> u64 {
         self.0.saturating_sub(earlier.0)
     }
 
-    /// The start of the block of `block` bytes (a power of two) that holds this position.
+    /// Rounds down to a multiple of `block`, a power of two.
     #[must_use]
     pub fn block_floor(self, block: usize) -> Position {
         Position(self.0 & !(block as u64 - 1))

@@ -1,7 +1,5 @@
-//! A disk that only reads, for whoever looks at a store without its lock: another process may have it open and go on. Nothing on the host is
-//! changed, tried or waited for; what would write is answered EROFS.
-//!
-//! It works on the thread that turns it, one operation after the other. Who wants more at once opens several.
+//! A read-only disk for inspecting a store that another process may have open. It takes no lock, and writes fail with
+//! `EROFS`. Operations run sequentially on the calling thread; open several disks for parallelism.
 
 use crate::buffer::{BLOCK, Pool};
 use crate::capabilities::Capabilities;
@@ -24,7 +22,7 @@ use std::fmt;
 use std::path::Path;
 use std::rc::Rc;
 
-/// A disk that only reads. Clones share it.
+/// A read-only disk. Clones share it.
 #[derive(Clone)]
 pub struct ReadDisk(Rc<Inner>);
 
@@ -43,10 +41,10 @@ struct Inner {
 const ROOT: u32 = 0;
 
 impl ReadDisk {
-    /// Opens the directory `root` as it is. `arena_bytes` is what its buffers take together.
+    /// Opens `root` with a buffer pool of `arena_bytes`.
     ///
     /// # Errors
-    /// What the file system answered: ENOENT where there is none.
+    /// Any I/O error, such as `ENOENT` if `root` does not exist.
     pub fn open(root: &Path, arena_bytes: usize) -> Result<ReadDisk, DiskError> {
         let failed = |errno| DiskError::new(Verb::Open, root.to_string_lossy(), errno);
         let flags = OFlags::RDONLY | OFlags::DIRECTORY | OFlags::CLOEXEC;
@@ -189,7 +187,7 @@ impl Disk for ReadDisk {
         HostClock::default().now()
     }
 
-    /// Nothing is made here that would need it.
+    /// Always 0, since a read-only disk creates no uids.
     fn random(&self) -> u128 {
         0
     }

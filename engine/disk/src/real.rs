@@ -1,5 +1,4 @@
-//! The disk on real files that a store opens: over a ring, or over plain system calls where that is asked for or there is no ring.
-//! This is the one place that chooses.
+//! The production disk. It uses io_uring, or the POSIX backend if that is configured or io_uring is unavailable.
 
 use crate::disk::Wait;
 use crate::error::DiskError;
@@ -15,7 +14,7 @@ use std::fmt;
 use std::path::Path;
 use std::sync::Arc;
 
-/// A disk on real files. It belongs to the thread that opened it; clones share it, and the last one to go drains it.
+/// A disk backed by real files, bound to the thread that opened it. Dropping the last clone waits for in-flight I/O.
 #[derive(Clone)]
 pub struct RealDisk(Carrier);
 
@@ -26,20 +25,20 @@ enum Carrier {
 }
 
 impl RealDisk {
-    /// Opens `root`, locks it and sets a disk up on this thread. Blocks; waits for the lock as the options say.
+    /// Opens and locks `root` and sets up a disk on this thread. Waits up to `options.lock_wait` for the lock.
     ///
     /// # Errors
-    /// [`SetupError`]: what stands in the way, and what to change.
+    /// [`SetupError`].
     pub fn open(root: &Path, options: &DiskOptions) -> Result<RealDisk, SetupError> {
         RealDisk::open_locked(RootLock::acquire(root, options.lock_wait)?, options)
     }
 
-    /// Sets a disk up on this thread for a root that is locked already. Several disks may share one lock.
+    /// Sets up a disk on this thread for an already locked root. Several disks may share one lock.
     ///
     /// # Errors
-    /// [`SetupError`]: what stands in the way, and what to change.
+    /// [`SetupError`].
     pub fn open_locked(lock: Arc<RootLock>, options: &DiskOptions) -> Result<RealDisk, SetupError> {
-        check_file_size("the file that tries direct I/O", PROBE_BYTES)?;
+        check_file_size("the direct I/O probe file", PROBE_BYTES)?;
         let posix = |fallback: Option<&SetupError>| PosixDisk::open_locked(lock.clone(), options, fallback);
         let carrier = match options.backend.unless_overruled()? {
             Backend::Uring => Carrier::Uring(UringDisk::open_locked(lock, options)?),
@@ -56,7 +55,7 @@ impl RealDisk {
         Ok(RealDisk(carrier))
     }
 
-    /// Who carries its operations out: [`Backend::Uring`] or [`Backend::Posix`].
+    /// The backend in use: [`Backend::Uring`] or [`Backend::Posix`].
     #[must_use]
     pub fn backend(&self) -> Backend {
         match &self.0 {
@@ -65,7 +64,7 @@ impl RealDisk {
         }
     }
 
-    /// What the disk has done. Any thread may read it.
+    /// The disk's counters, readable from any thread.
     #[must_use]
     pub fn counters(&self) -> Arc<DiskCounters> {
         self.base().counters.clone()

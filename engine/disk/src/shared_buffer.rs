@@ -1,7 +1,6 @@
-//! A buffer that callers may hold: read only, on any thread, for as long as they like. It knows no pool, only the memory.
+//! Read-only arena buffers that any thread may hold indefinitely.
 //!
-//! Until it is dropped, its piece is missing from the arena: [`crate::Pool::lent_bytes`] tells how much is, so that whoever
-//! hands such buffers out can stop in time.
+//! They occupy arena space until dropped. Use [`crate::Pool::lent_bytes`] to limit how much is handed out.
 
 use crate::memory::Memory;
 use crate::returns::Piece;
@@ -9,10 +8,9 @@ use std::fmt;
 use std::ops::Deref;
 use std::sync::Arc;
 
-/// The bytes of a [`crate::Buffer`] that was shared. They never change. Dropping it on any thread gives its piece back, without a
-/// lock and without waiting; neither the pool nor its ring need be there any more.
+/// An immutable [`crate::Buffer`]. Dropping it on any thread frees it without locking. It may outlive its pool.
 ///
-/// In a forked child the memory is not mapped: there it must not be read.
+/// Do not read it in a forked child, where its memory is not mapped.
 pub struct SharedBuffer {
     memory: Arc<Memory>,
     piece: Piece,
@@ -26,7 +24,7 @@ impl SharedBuffer {
         SharedBuffer { memory, piece, length }
     }
 
-    /// The bytes that it keeps from the arena: its capacity, not its length.
+    /// The arena capacity it occupies, which may exceed its length.
     #[must_use]
     pub fn lent_bytes(&self) -> usize {
         self.piece.bytes()

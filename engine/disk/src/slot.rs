@@ -1,10 +1,10 @@
-//! Slots: what is in flight, and the futures that wait for it. Shared by every disk.
+//! The table of in-flight operations and their futures, used by every backend.
 //!
-//! Invariants that the unsafe code of this crate cites:
-//! 1. **Owned until seen.** A slot keeps its operation (buffer, handles, names) until [`Slots::finish`] is called for it,
-//!    whether or not anybody still waits.
-//! 2. **Never a pointer.** The kernel is given a [`Token`]: an index and a generation. A completion that comes twice, or
-//!    from a forked child, finds another generation and is ignored.
+//! Invariants cited by this crate's unsafe code:
+//! 1. **Owned until seen.** A slot owns its operation's buffer, handles and names until [`Slots::finish`], even if the
+//!    future was dropped.
+//! 2. **Never a pointer.** The kernel receives a [`Token`], an index and a generation. A duplicate completion, or one
+//!    from a forked child, has a stale generation and is ignored.
 
 use crate::disk::{Operation, Outcome, Success};
 use crate::error::DiskError;
@@ -14,7 +14,7 @@ use std::pin::Pin;
 use std::rc::Rc;
 use std::task::{Context, Poll, Waker};
 
-/// Names an operation in flight: an index and a generation.
+/// Identifies an in-flight operation by slot index and generation.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Token {
     index: u32,
@@ -22,13 +22,13 @@ pub struct Token {
 }
 
 impl Token {
-    /// As the 64 bits that a completion carries.
+    /// Encodes the token as io_uring `user_data`.
     #[must_use]
     pub fn to_bits(self) -> u64 {
         u64::from(self.generation) << 32 | u64::from(self.index)
     }
 
-    /// From the 64 bits that a completion carries.
+    /// Decodes a token from io_uring `user_data`.
     #[must_use]
     pub fn from_bits(bits: u64) -> Token {
         Token { index: bits as u32, generation: (bits >> 32) as u32 }
@@ -62,7 +62,7 @@ struct Table {
 pub struct Slots(Rc<RefCell<Table>>);
 
 impl Slots {
-    /// Takes a slot for `operation`; gives its token and the future of its outcome.
+    /// Stores `operation` in a slot and returns its token and future.
     #[must_use]
     pub fn begin(&self, operation: Operation) -> (Token, InFlight) {
         let mut table = self.0.borrow_mut();
@@ -82,7 +82,7 @@ impl Slots {
         (token, InFlight { slots: self.clone(), token })
     }
 
-    /// Looks at an operation in flight; `None` for a token that is not.
+    /// Calls `look` on an in-flight operation. Returns `None` for a stale token.
     pub fn with<R>(&self, token: Token, look: impl FnOnce(&mut Operation) -> R) -> Option<R> {
         let mut table = self.0.borrow_mut();
         let slot = table.slots.get_mut(token.index as usize)?;
@@ -92,8 +92,7 @@ impl Slots {
         }
     }
 
-    /// Ends an operation: its future becomes ready, or, when nobody waits, all that it owned is dropped.
-    /// False for a token that is not in flight (a completion seen twice).
+    /// Completes an operation, waking its future or freeing its resources if that was dropped. False for a stale token.
     pub fn finish(&self, token: Token, result: Result<Success, DiskError>) -> bool {
         let mut table = self.0.borrow_mut();
         let Some(slot) = table.slots.get_mut(token.index as usize) else { return false };
@@ -126,7 +125,7 @@ impl Slots {
         true
     }
 
-    /// The last flush that failed since this was asked before.
+    /// Takes the latest flush failure since the previous call.
     pub fn take_failed_flush(&self) -> Option<DiskError> {
         self.0.borrow_mut().failed_flush.take()
     }
@@ -155,7 +154,7 @@ impl Table {
     }
 }
 
-/// The outcome of an operation, later. Dropping it does not stop the operation, nor free what it owns.
+/// The future of an operation. Dropping it neither cancels the operation nor frees its resources early.
 #[derive(Debug)]
 pub struct InFlight {
     slots: Slots,

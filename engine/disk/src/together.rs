@@ -1,4 +1,4 @@
-//! Together: one sync of a directory for all who wait for one. Each is answered by a sync that started after he asked.
+//! Coalesced directory syncs. Each caller is served by a sync that started after its request.
 
 use crate::disk::Disk;
 use crate::error::DiskError;
@@ -20,10 +20,10 @@ struct Shared {
 }
 
 impl Together {
-    /// Makes the names in `directory`, which is always the same one, durable as they were when this was called.
+    /// Makes the current entries of `directory` durable. Every call must pass the same directory.
     ///
     /// # Errors
-    /// What the disk answered, to all who waited for that sync. A failed sync is never tried again in their name.
+    /// A failed sync is reported to all its waiters and is not retried.
     pub async fn sync<D: Disk>(&self, disk: &D, directory: &Directory) -> Result<(), DiskError> {
         let (tell, told) = oneshot::channel();
         let begins = {

@@ -1,4 +1,4 @@
-//! Transfers made whole: what is short or interrupted is finished here, for every disk alike.
+//! Async helpers over any [`Disk`] that resume short transfers and retry interrupted operations.
 
 use crate::buffer::{BLOCK, Buffer};
 use crate::disk::{Access, Disk, OpenFile, Operation, Success};
@@ -11,16 +11,15 @@ use std::ops::Range;
 use std::task::{Context, Poll, Waker};
 use std::time::Duration;
 
-/// How often in a row a transfer may answer EINTR, EAGAIN or 0 bytes before it counts as failed.
+/// The maximum consecutive `EINTR`, `EAGAIN` or zero-byte results before a transfer fails.
 pub const STALLS_MAX: u32 = 1_000;
 
 /// The pauses between tries of an open for which there is no descriptor double from the first to the second: about 130 ms in all.
 const SHORTAGE_PAUSE: Duration = Duration::from_millis(1);
 const SHORTAGE_PAUSE_MAX: Duration = Duration::from_millis(64);
 
-/// Writes the whole buffer at `position`; with `durable`, answers when all of it is on stable storage.
-///
-/// A durable write that comes back short is continued by durable writes, so its end is covered too.
+/// Writes the whole buffer at `position`. With `durable`, all of it is on stable storage on return, even after a short
+/// write.
 pub async fn write<D: Disk>(
     disk: &D,
     file: &File,
@@ -45,7 +44,7 @@ pub async fn write<D: Disk>(
     (buffer, Ok(()))
 }
 
-/// Fills the buffer from `position`; answers the bytes read, fewer than its length only at the end of the file.
+/// Fills the buffer from `position` and returns the bytes read, which are fewer only at end of file.
 pub async fn read<D: Disk>(
     disk: &D,
     file: &File,
@@ -56,17 +55,17 @@ pub async fn read<D: Disk>(
     read_part(disk, file, (buffer, whole), position).await
 }
 
-/// What stands for a block that cannot be read: neither empty nor anything that verifies.
+/// The fill byte for unreadable blocks, chosen to look neither empty nor valid.
 pub const UNREAD: u8 = 0xa5;
 
-/// What a device could not read, block by block, and what it answered.
+/// The position and error of each unreadable block.
 pub type Unread = Vec<(Position, DiskError)>;
 
-/// What [`read_around`] answers: the buffer, how many bytes are in it, and what could not be read of them.
+/// The result of [`read_around`]: the buffer, the bytes filled and the unreadable blocks.
 pub type ReadAround = (Buffer, Result<(usize, Unread), DiskError>);
 
-/// As [`read`], of what verifies by itself: where the device cannot read a block (EIO) [`UNREAD`] bytes stand for it, so that what is around it can be used. Where it
-/// can read none of several, that is the answer: rather the device has gone than so much of what is on it.
+/// Like [`read`], for checksummed data: blocks that fail with `EIO` are filled with [`UNREAD`] so that the rest stays
+/// usable. If every block of a multi-block read fails, returns the error, since the device has probably failed.
 pub async fn read_around<D: Disk>(disk: &D, file: &File, buffer: Buffer, position: Position) -> ReadAround {
     let (mut buffer, result) = read(disk, file, buffer, position).await;
     let error = match result {
@@ -96,7 +95,7 @@ pub async fn read_around<D: Disk>(disk: &D, file: &File, buffer: Buffer, positio
         return (buffer, Err(error));
     }
     for (position, error) in &unread {
-        tracing::error!(%position, %error, "a block cannot be read: what stands in it is damaged");
+        tracing::error!(%position, %error, "a block cannot be read; treating its contents as damaged");
     }
     (buffer, Ok((done, unread)))
 }
@@ -182,19 +181,17 @@ async fn patient<D: Disk>(disk: &D, make: impl Fn() -> Operation) -> Result<Succ
     }
 }
 
-/// Makes all completed writes of `file` durable. An EINTR here has synced nothing, so it may be called again;
-/// any other failure is final.
+/// Makes all completed writes to `file` durable. Retries if interrupted; any other failure is final.
 pub async fn sync<D: Disk>(disk: &D, file: &File) -> Result<(), DiskError> {
     steady(disk, || Operation::Sync { file: file.clone() }).await.map(drop)
 }
 
-/// Makes all completed writes of `file` durable and, where the capability report allows it, the completed direct overwrites of
-/// other files: see [`Operation::Barrier`]. A failure is final, as that of a sync, and concerns all that it might have covered.
+/// Runs an [`Operation::Barrier`] on `file`. A failure is final and affects every write it might have covered.
 pub async fn barrier<D: Disk>(disk: &D, file: &File) -> Result<(), DiskError> {
     steady(disk, || Operation::Barrier { file: file.clone() }).await.map(drop)
 }
 
-/// Makes the names in `directory` durable.
+/// Makes the entries of `directory` durable.
 pub async fn sync_directory<D: Disk>(disk: &D, directory: &Directory) -> Result<(), DiskError> {
     steady(disk, || Operation::SyncDirectory { directory: directory.clone() }).await.map(drop)
 }
@@ -204,8 +201,7 @@ pub async fn allocate<D: Disk>(disk: &D, file: &File, length: u64) -> Result<(),
     steady(disk, || Operation::Allocate { file: file.clone(), length }).await.map(drop)
 }
 
-/// Preallocates `length` bytes of the file as written zeros; it is at least as long as their end then. Only where the capability report
-/// lists `write_zeroes`.
+/// Runs [`Operation::WriteZeroes`], which requires `write_zeroes` in the capability report.
 pub async fn write_zeroes<D: Disk>(disk: &D, file: &File, from: Position, length: u64) -> Result<(), DiskError> {
     steady(disk, || Operation::WriteZeroes { file: file.clone(), from, length }).await.map(drop)
 }
@@ -215,7 +211,7 @@ pub async fn truncate<D: Disk>(disk: &D, file: &File, length: u64) -> Result<(),
     steady(disk, || Operation::Truncate { file: file.clone(), length }).await.map(drop)
 }
 
-/// Opens or makes a file. Without a descriptor for it nothing is made, so that it is tried again for a while.
+/// Opens or creates a file, retrying briefly if file descriptors are exhausted.
 pub async fn open<D: Disk>(
     disk: &D,
     directory: &Directory,
@@ -230,7 +226,7 @@ pub async fn open<D: Disk>(
     }
 }
 
-/// Opens a directory, as [`open`] does a file.
+/// Opens a directory, retrying like [`open`].
 pub async fn open_directory<D: Disk>(disk: &D, directory: &Directory, name: &Name) -> Result<Directory, DiskError> {
     let make = || Operation::OpenDirectory { directory: directory.clone(), name: name.clone() };
     match patient(disk, make).await? {
@@ -239,7 +235,7 @@ pub async fn open_directory<D: Disk>(disk: &D, directory: &Directory, name: &Nam
     }
 }
 
-/// Opens a directory that is made where it is missing, durably.
+/// Opens a directory, creating it durably if missing.
 pub async fn open_or_create_directory<D: Disk>(
     disk: &D,
     directory: &Directory,
@@ -258,17 +254,17 @@ pub async fn open_or_create_directory<D: Disk>(
     open_directory(disk, directory, name).await
 }
 
-/// Makes a directory.
+/// Creates a directory.
 pub async fn create_directory<D: Disk>(disk: &D, directory: &Directory, name: &Name) -> Result<(), DiskError> {
     steady(disk, || Operation::CreateDirectory { directory: directory.clone(), name: name.clone() }).await.map(drop)
 }
 
-/// Renames within `directory`, replacing a file that has the new name.
+/// Renames within `directory`, replacing any file at the destination.
 pub async fn rename<D: Disk>(disk: &D, directory: &Directory, from: &Name, to: &Name) -> Result<(), DiskError> {
     rename_to(disk, (directory, from), (directory, to)).await
 }
 
-/// Renames from one directory to another. An empty directory that has the new name is replaced.
+/// Renames across directories, replacing an empty directory at the destination.
 pub async fn rename_to<D: Disk>(
     disk: &D,
     (from, from_name): (&Directory, &Name),
@@ -283,7 +279,7 @@ pub async fn rename_to<D: Disk>(
     steady(disk, make).await.map(drop)
 }
 
-/// Gives a file another name. Nothing may have that yet.
+/// Creates a hard link, failing if the destination exists.
 pub async fn link<D: Disk>(
     disk: &D,
     (from, from_name): (&Directory, &Name),
@@ -308,12 +304,12 @@ pub async fn remove_directory<D: Disk>(disk: &D, directory: &Directory, name: &N
     steady(disk, || Operation::RemoveDirectory { directory: directory.clone(), name: name.clone() }).await.map(drop)
 }
 
-/// Waits.
+/// Sleeps on the disk's clock.
 pub async fn sleep<D: Disk>(disk: &D, duration: Duration) -> Result<(), DiskError> {
     steady(disk, || Operation::Sleep { duration }).await.map(drop)
 }
 
-/// Starts a transfer now, and not when it is first awaited.
+/// Starts a transfer immediately instead of on first poll.
 pub fn begin<F: Future>(transfer: F) -> impl Future<Output = F::Output> {
     let mut transfer = Box::pin(transfer);
     // Nobody is woken for this first look; whoever awaits it looks again.
@@ -326,8 +322,7 @@ pub fn begin<F: Future>(transfer: F) -> impl Future<Output = F::Output> {
     }
 }
 
-/// Gives way once without waiting for anything, so that whoever drives this task can turn the disk: for tasks that have much to compute
-/// before they wait.
+/// Yields once, so that the event loop can submit queued I/O before a long computation.
 pub async fn submit() {
     let mut waited = false;
     std::future::poll_fn(|context| {
@@ -340,10 +335,10 @@ pub async fn submit() {
     .await;
 }
 
-/// Takes a buffer, waiting for one while the arena is in use.
+/// Allocates a buffer, waiting for arena space.
 ///
 /// # Panics
-/// When `length` is more than the arena could ever deal.
+/// If `length` exceeds the arena size.
 pub async fn take_buffer<D: Disk>(disk: &D, length: usize) -> Buffer {
     assert!(length <= disk.pool().largest(), "a buffer of {length} bytes is larger than the arena");
     loop {
@@ -355,7 +350,7 @@ pub async fn take_buffer<D: Disk>(disk: &D, length: usize) -> Buffer {
     }
 }
 
-/// Takes a buffer that holds `bytes`, and zeros behind them up to the block boundary.
+/// Copies `bytes` into a new buffer, zero-padded to a block boundary.
 ///
 /// # Panics
 /// As [`take_buffer`].

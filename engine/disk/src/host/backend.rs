@@ -4,29 +4,29 @@ use super::setup_error::SetupError;
 use serde::Serialize;
 use std::fmt;
 
-/// The variable of the environment that overrules the configuration: for whoever runs a program that they did not write.
+/// The environment variable with which an operator can override the configured backend.
 pub const BACKEND_VARIABLE: &str = "STRANDLINE_BACKEND";
 
-/// Who carries a disk's operations out.
+/// The I/O backend.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize)]
 #[serde(rename_all = "snake_case")]
 pub enum Backend {
-    /// A ring where one is to be had; else plain system calls, with one warning.
+    /// Use io_uring if available; otherwise warn once and use the POSIX backend.
     #[default]
     Auto,
-    /// A ring, or nothing.
+    /// Require io_uring.
     Uring,
-    /// Plain system calls on a few threads.
+    /// Use blocking system calls on a small thread pool.
     Posix,
 }
 
 impl Backend {
     const ALL: [Backend; 3] = [Backend::Auto, Backend::Uring, Backend::Posix];
 
-    /// This one, unless [`BACKEND_VARIABLE`] is set and not empty: that one then.
+    /// The backend named by [`BACKEND_VARIABLE`], or `self` if that is unset or empty.
     ///
     /// # Errors
-    /// [`SetupError::UnknownBackend`] where the variable names none.
+    /// [`SetupError::UnknownBackend`].
     pub fn unless_overruled(self) -> Result<Backend, SetupError> {
         self.overruled_by(std::env::var_os(BACKEND_VARIABLE).map(|value| value.to_string_lossy().into_owned()))
     }

@@ -177,7 +177,7 @@ impl Base {
         tracing::error!(
             in_flight = self.slots.flying(),
             %errno,
-            "operations are still in flight: what they use is leaked and the store stays locked until the process ends"
+            "cannot drain in-flight operations: their resources are leaked and the store stays locked until the process exits"
         );
     }
 

@@ -3,9 +3,8 @@
 use super::mounts::{self, Mount};
 use std::path::{Path, PathBuf};
 
-/// The smallest memory limit that applies to this process, in bytes; absent when there is none.
-///
-/// Going past it is an OOM kill, not an error, so it is looked at before memory is pinned.
+/// The lowest cgroup memory limit on this process in bytes, if any. Exceeding it causes an OOM kill rather than an
+/// error, so check it before pinning memory.
 #[must_use]
 pub fn memory_limit() -> Option<u64> {
     let groups = std::fs::read_to_string("/proc/self/cgroup").ok()?;

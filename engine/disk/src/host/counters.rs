@@ -2,7 +2,7 @@
 
 use std::sync::atomic::{AtomicU64, Ordering};
 
-/// Counts of one disk since it was opened.
+/// A disk's counters since it was opened.
 #[derive(Debug, Default)]
 pub struct DiskCounters {
     enters: AtomicU64,
@@ -11,20 +11,19 @@ pub struct DiskCounters {
 }
 
 impl DiskCounters {
-    /// System calls by which the disk's thread handed operations on and waited: those of `io_uring_enter` over a ring; else waits and
-    /// wakes, without the calls that its other threads make for the operations.
+    /// System calls made by the disk's own thread: `io_uring_enter`, or waits and wakeups on the POSIX backend.
     #[must_use]
     pub fn enters(&self) -> u64 {
         self.enters.load(Ordering::Relaxed)
     }
 
-    /// Entries that the kernel took, the ring's own (doorbell, cancels) included; or calls that were handed to threads.
+    /// Operations submitted to the kernel or worker threads, including internal ones (doorbell, cancellation).
     #[must_use]
     pub fn submitted(&self) -> u64 {
         self.submitted.load(Ordering::Relaxed)
     }
 
-    /// Completions that were handled, the ring's own included; or answers of threads.
+    /// Completions handled, including internal ones.
     #[must_use]
     pub fn completed(&self) -> u64 {
         self.completed.load(Ordering::Relaxed)

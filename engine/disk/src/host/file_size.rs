@@ -9,7 +9,7 @@ use rustix::io::Errno;
 use rustix::process::{Resource, getrlimit};
 use std::cell::Cell;
 
-/// Refuses files of so many bytes where the limit does not allow them. `what` is what decides their size.
+/// Checks that `RLIMIT_FSIZE` allows files of `needed_bytes`. `what` names the setting responsible, for the error.
 ///
 /// # Errors
 /// [`SetupError::FileSizeLimit`].
@@ -21,7 +21,7 @@ pub fn check_file_size(what: &'static str, needed_bytes: u64) -> Result<(), Setu
     Err(SetupError::FileSizeLimit { what, needed_bytes, limit_bytes })
 }
 
-/// The most bytes that a file of this process may have; none where there is no limit.
+/// The soft `RLIMIT_FSIZE` in bytes, or `None` if unlimited.
 #[must_use]
 pub fn file_size_limit() -> Option<u64> {
     getrlimit(Resource::Fsize).current

@@ -38,7 +38,7 @@ pub(crate) fn say(bytes: Option<u64>) -> String {
     bytes.map_or_else(|| "not limited".to_owned(), |bytes| format!("limited to {bytes} bytes"))
 }
 
-/// How many descriptors this process may have: the soft limit on open files; absent when unlimited.
+/// The soft `RLIMIT_NOFILE`, or `None` if unlimited.
 #[must_use]
 pub fn open_files() -> Option<u64> {
     getrlimit(Resource::Nofile).current

@@ -1,5 +1,4 @@
-//! What the disks of a host have in common, whoever carries their operations out: the root and its lock, what the host, its file
-//! system and its drive allow, how files are opened, and a way to look at names. Knows neither ring nor threads.
+//! OS support shared by both real backends: the root lock, capability probing, resource limits and file inspection.
 
 mod backend;
 mod base;

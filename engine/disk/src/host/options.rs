@@ -7,7 +7,7 @@ use std::time::Duration;
 /// Whether files may be opened for direct I/O.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum DirectMode {
-    /// Where the probe finds that it works.
+    /// Use direct I/O if the probe finds that it works.
     #[default]
     Auto,
     /// Never.
@@ -17,26 +17,25 @@ pub enum DirectMode {
 /// How a disk is set up.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct DiskOptions {
-    /// Who carries its operations out.
+    /// The I/O backend.
     pub backend: Backend,
-    /// Bytes of the arena that buffers are dealt from. Made smaller where a limit asks for it.
+    /// The buffer arena size in bytes, reduced if system limits require it.
     pub arena_bytes: usize,
-    /// The least that the arena may shrink to, in bytes. Where a ring may not register even that, it keeps its full size unregistered.
+    /// The minimum arena size in bytes. If even that cannot be registered, the full arena is used unregistered.
     pub arena_bytes_min: usize,
     /// Direct or buffered.
     pub access: DirectMode,
     /// How long to wait for the lock on the root.
     pub lock_wait: Duration,
-    /// How many may block for this disk at once in what is no plain transfer: syncs, opens, removals. A ring's are kernel workers,
-    /// those of plain calls are threads.
+    /// Maximum kernel workers (io_uring) or threads (POSIX) for blocking operations such as sync, open and unlink.
     pub workers: u32,
-    /// Threads that read and write where there is no ring.
+    /// Read and write threads of the POSIX backend.
     pub transfer_threads: u32,
     /// Submission entries of a ring; the completion queue gets four times as many.
     pub entries: u32,
-    /// Slots of a ring's file table. Files beyond it work too, a little slower.
+    /// The size of the registered file table. Further files work unregistered, slightly slower.
     pub files_max: u32,
-    /// The clocks that it reads.
+    /// The clock source.
     pub clock: HostClock,
 }
 

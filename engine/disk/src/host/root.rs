@@ -17,11 +17,11 @@ pub const LOCK_NAME: &str = "strandline.id";
 const PAUSE_FIRST: Duration = Duration::from_millis(1);
 const PAUSE_MAX: Duration = Duration::from_millis(50);
 
-/// An open root directory that no other process may open. Shared by the disks of one store; the last one to go unlocks.
+/// An exclusive lock on a root directory, shared by a store's disks and released when the last is dropped.
 ///
-/// Each ring also keeps the lock's descriptor in its file table: a process that is killed frees its own descriptors at once
-/// while its writes still land, and only the ring's table lives as long as they do. Plain calls need nothing like it: a thread
-/// that the kernel holds in a write has the process's descriptors open until that write has ended.
+/// Each ring also registers the lock's descriptor. A killed process closes its descriptors while its io_uring writes
+/// may still be in flight, and only the ring's file table outlives those writes. The POSIX backend does not need this:
+/// a thread blocked in a write keeps the process's descriptors open.
 #[derive(Debug)]
 pub struct RootLock {
     path: PathBuf,
@@ -33,10 +33,10 @@ pub struct RootLock {
 }
 
 impl RootLock {
-    /// Opens `root`, making it (mode 0700) when its parent exists, and locks it, waiting at most `wait`. Blocks.
+    /// Opens `root`, creating it with mode 0700 if missing, and blocks up to `wait` to lock it. Its parent must exist.
     ///
     /// # Errors
-    /// [`SetupError`], most of all `LockHeld` when another process keeps the lock.
+    /// [`SetupError`], notably `LockHeld` if another process has the lock.
     pub fn acquire(root: &Path, wait: Duration) -> Result<Arc<RootLock>, SetupError> {
         let directory = open_root(root)?;
         let path = root.join(LOCK_NAME);
@@ -52,13 +52,13 @@ impl RootLock {
         }))
     }
 
-    /// The root, as it was named.
+    /// The root path as given.
     #[must_use]
     pub fn path(&self) -> &Path {
         &self.path
     }
 
-    /// Whether this is a child of the process that opened the root, and not that itself. Nothing of a store works in it.
+    /// Whether this process is a fork of the one that took the lock. A store is unusable in a forked child.
     #[must_use]
     pub fn is_forked(&self) -> bool {
         rustix::process::getpid() != self.process
@@ -79,8 +79,7 @@ impl RootLock {
 
     /// Warns once, however many disks of the store have to do without a ring.
     pub(crate) fn warn_of_fallback(&self, reason: &SetupError) {
-        self.warned
-            .call_once(|| tracing::warn!(%reason, "there is no ring to be had: plain system calls serve instead"));
+        self.warned.call_once(|| tracing::warn!(%reason, "io_uring is unavailable; falling back to the POSIX backend"));
     }
 }
 

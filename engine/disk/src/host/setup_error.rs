@@ -8,123 +8,123 @@ use rustix::thread::CapabilitySet;
 use std::path::PathBuf;
 use std::time::Duration;
 
-/// Why a disk could not be opened.
+/// An error opening a disk.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum SetupError {
-    /// Something between us and the kernel refuses io_uring.
+    /// A seccomp filter or security module blocks io_uring.
     #[error(
-        "io_uring is blocked by policy: {call} answered {errno}, and neither the kernel nor kernel.io_uring_disabled is \
-         why; allow the system calls 425, 426 and 427 (io_uring_setup, _enter, _register) in the seccomp profile of the \
-         container or service, or in the security module"
+        "io_uring is blocked by policy: {call} failed with {errno}, and neither the kernel version nor \
+         kernel.io_uring_disabled is the cause; allow the system calls 425, 426 and 427 (io_uring_setup, _enter, \
+         _register) in the seccomp profile of the container or service, or in the security module"
     )]
     BlockedByPolicy {
         /// The system call that was refused.
         call: &'static str,
-        /// What it answered.
+        /// The error it returned.
         errno: Errno,
     },
-    /// The host's sysctl refuses io_uring.
+    /// A sysctl disables io_uring.
     #[error(
-        "io_uring is switched off on this host: kernel.io_uring_disabled is {value}; set it to 0, or where it is 1 add \
+        "io_uring is disabled on this host: kernel.io_uring_disabled is {value}; set it to 0 or, if it is 1, add \
          this process to the group in kernel.io_uring_group"
     )]
     BlockedBySysctl {
         /// The value of kernel.io_uring_disabled.
         value: u32,
     },
-    /// The kernel lacks io_uring, or a part of it that has no substitute.
+    /// The kernel lacks io_uring or a required feature of it.
     #[error("the kernel ({release}) lacks {missing}: 5.15 or newer is needed, built with CONFIG_IO_URING")]
     KernelTooOld {
-        /// What `uname -r` prints.
+        /// The kernel release.
         release: String,
-        /// What is missing.
+        /// The missing feature.
         missing: String,
     },
-    /// The ring's own memory was refused.
+    /// The kernel could not allocate the ring.
     #[error(
-        "the kernel refused the memory of the ring (ENOMEM): it needs about {needed_bytes} bytes, and locked memory is {}, \
-         which all processes of this user share; raise that limit (`ulimit -l`, LimitMEMLOCK=) or the memory limit of the \
-         control group",
+        "cannot allocate the io_uring queues (ENOMEM): they need about {needed_bytes} bytes, and locked memory is \
+         {}, shared by all processes of this user; raise that limit (`ulimit -l`, LimitMEMLOCK=) or the memory \
+         limit of the control group",
         limits::say(*limit_bytes)
     )]
     NoMemory {
-        /// What the ring takes, without its arena.
+        /// The ring's size, excluding the arena.
         needed_bytes: u64,
-        /// The limit on locked memory; absent where there is none.
+        /// The locked memory limit, if any.
         limit_bytes: Option<u64>,
     },
     /// The environment names a backend that does not exist.
-    #[error("STRANDLINE_BACKEND = {value:?} names no backend: set it to auto, uring or posix, or do not set it")]
+    #[error("STRANDLINE_BACKEND = {value:?} is not a backend: set it to auto, uring or posix, or unset it")]
     UnknownBackend {
-        /// What it says.
+        /// The variable's value.
         value: String,
     },
-    /// Another process, or the writes in flight of a dead one, holds the store.
+    /// Another process holds the lock, or a dead one still has writes in flight.
     #[error(
-        "{} is locked by another process, waited {waited:?}: stop the other process; if none runs, the last one's writes \
+        "{} is locked by another process, waited {waited:?}: stop the other process; if it has exited, its writes \
          are still in flight: wait for them or raise lock_wait",
         path.display()
     )]
     LockHeld {
         /// The lock file.
         path: PathBuf,
-        /// How long was waited.
+        /// The time spent waiting.
         waited: Duration,
     },
-    /// The root, or what stands in its place, is not a directory of its own.
-    #[error("{} is not a directory (symbolic links are not followed): name a directory, or a path that is free", path.display())]
+    /// The root is a symlink or not a directory.
+    #[error("{} is not a directory (symbolic links are not followed): use a directory, or a path that does not exist yet", path.display())]
     NotADirectory {
         /// The root.
         path: PathBuf,
     },
-    /// The root belongs to someone else.
+    /// Another user owns the root or lock file.
     #[error("{} belongs to user {owner}, this process runs as {us}: run as its owner, or `chown` it", path.display())]
     NotOurs {
         /// The root, or the lock file in it.
         path: PathBuf,
         /// Its owner.
         owner: u32,
-        /// Our effective user.
+        /// The process's effective uid.
         us: u32,
     },
-    /// Everybody may write to the root.
-    #[error("{} is world-writable (mode {mode:o}): `chmod o-w` it; anybody could swap files below the store", path.display())]
+    /// The root is world-writable.
+    #[error("{} is world-writable (mode {mode:o}), so any user could replace the store's files: `chmod o-w` it", path.display())]
     WorldWritable {
         /// The root.
         path: PathBuf,
         /// Its mode bits.
         mode: u32,
     },
-    /// The lock file is something else than a plain file of ours.
-    #[error("{} has to be a regular file with one name, and tells which store this is: put a copy of it in its place (`cp -p FILE FILE.copy && mv FILE.copy FILE`), not an empty file", path.display())]
+    /// The lock file is not a regular file with a single hard link.
+    #[error("{} must be a regular file with one hard link. It holds the store's identity, so replace it with a copy of itself (`cp -p FILE FILE.copy && mv FILE.copy FILE`), not an empty file", path.display())]
     OddLockFile {
         /// The lock file.
         path: PathBuf,
     },
-    /// Files of this process may not be as large as some have to be.
+    /// `RLIMIT_FSIZE` is below a required file size.
     #[error(
-        "files of this process may have {limit_bytes} bytes (RLIMIT_FSIZE), and {what} takes {needed_bytes}: raise the limit \
-         (`ulimit -f`, LimitFSIZE=) or make {what} smaller; nothing was changed"
+        "the file size limit is {limit_bytes} bytes (RLIMIT_FSIZE), but {what} needs {needed_bytes}: raise the \
+         limit (`ulimit -f`, LimitFSIZE=) or make {what} smaller; nothing was changed"
     )]
     FileSizeLimit {
-        /// What decides how large they have to be.
+        /// The setting or file that needs the size.
         what: &'static str,
-        /// Bytes of the largest.
+        /// The required size.
         needed_bytes: u64,
-        /// The limit, which is the soft one.
+        /// The soft limit.
         limit_bytes: u64,
     },
     /// The file system of the root is mounted read-only.
     #[error(
-        "{} is on a file system that is read-only: mount it writable (`mount -o remount,rw`), after a look at the kernel's log \
-         and an fsck where an error made it so; nothing was changed",
+        "{} is on a read-only file system: check the kernel log, run fsck if an error caused this, then mount it \
+         writable (`mount -o remount,rw`); nothing was changed",
         path.display()
     )]
     ReadOnly {
         /// The root.
         path: PathBuf,
     },
-    /// Anything else.
+    /// Any other I/O error.
     #[error("{0}; {remedy}", remedy = .0.remedy())]
     Disk(#[from] DiskError),
 }
@@ -200,7 +200,7 @@ impl SetupError {
         }
     }
 
-    /// True when it is only the ring that is not to be had: plain system calls would do.
+    /// Whether the error affects only io_uring, so that the POSIX backend could be used.
     #[must_use]
     pub fn is_of_the_ring(&self) -> bool {
         matches!(

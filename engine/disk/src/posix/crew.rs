@@ -43,7 +43,7 @@ impl Crew {
             let started = thread.spawn(move || serve(&work, &answers));
             let refused = |error: std::io::Error| {
                 let errno = Errno::from_io_error(&error).unwrap_or(Errno::AGAIN);
-                DiskError::new(Verb::Setup, "a thread for plain system calls", errno)
+                DiskError::new(Verb::Setup, "a POSIX backend thread", errno)
             };
             crew.threads.push(started.map_err(refused)?);
         }
@@ -111,7 +111,7 @@ fn serve(work: &Work, answers: &Answers) {
     while let Some((token, call)) = work.next() {
         let carried_out = catch_unwind(AssertUnwindSafe(|| call.carry_out()));
         let answer = carried_out.unwrap_or_else(|_| {
-            tracing::error!("a thread for plain system calls panicked: the call is answered as failed");
+            tracing::error!("a POSIX backend thread panicked; failing its operation");
             Err(Errno::IO)
         });
         answers.give((token, answer));

@@ -32,7 +32,7 @@ impl PosixDisk {
         capabilities.ring.reasons.extend(limits::explain_arena(options.arena_bytes, arena_bytes));
         if let Some(reason) = fallback {
             capabilities.fallback = Some(reason.to_string());
-            capabilities.warnings.push(format!("Plain system calls serve in place of a ring: {reason}."));
+            capabilities.warnings.push(format!("Using the POSIX backend instead of io_uring: {reason}."));
         }
         Ok(PosixDisk(Rc::new(Shared::new(pool, capabilities, lock, options)?)))
     }

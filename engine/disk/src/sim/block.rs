@@ -9,7 +9,7 @@
 use crate::buffer::BLOCK;
 use std::rc::Rc;
 
-/// The sector: what the medium writes whole or not at all, in bytes.
+/// The atomic write unit of the simulated device, in bytes.
 pub const SECTOR: usize = 512;
 
 /// Sectors of a block.

@@ -7,26 +7,25 @@ use super::world::World;
 use std::collections::BTreeSet;
 use std::rc::Rc;
 
-/// What a power failure does with the changes that are not durable. They are numbered from 0, oldest first; those of one
-/// operation stand together, sector by sector. Some imply others and then keep them too: a length implies the earlier
-/// lengths of its file, a change of a name the earlier ones of that name.
+/// Which non-durable changes survive a power failure. Changes are numbered from 0, oldest first, with an operation's
+/// sectors adjacent. Keeping a change to a file's length or to a name also keeps the earlier changes to it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Loss {
-    /// Any subset, as the seed chooses; often whole operations, often torn ones, sometimes all or none.
+    /// A seeded random subset, mixing whole and torn operations, and sometimes all or none.
     Random,
-    /// Nothing stays.
+    /// None survive.
     DropAll,
-    /// Everything stays, operations in flight included.
+    /// All survive, including in-flight operations.
     KeepAll,
-    /// The oldest stay, up to a place that the seed chooses: a disk that keeps the order.
+    /// A seeded random prefix survives, as on a device that preserves order.
     Prefix,
-    /// The oldest so many stay.
+    /// The given number of oldest changes survive.
     First(usize),
-    /// Only this one stays.
+    /// Only this change survives.
     Only(usize),
-    /// All stay but this one.
+    /// All but this change survive.
     AllBut(usize),
-    /// Change k stays where bit k is set; from the 65th on nothing stays. For trying every subset.
+    /// Change k survives if bit k is set; changes past the first 64 are lost. For exhaustive tests.
     Subset(u64),
 }
 

@@ -9,17 +9,17 @@ use std::ops::Range;
 use std::rc::Rc;
 
 impl SimWorld {
-    /// Flips the bits `xor` of the byte at `position`.
+    /// XORs the byte at `position` with `xor`.
     ///
     /// # Panics
-    /// Here and below: when there is no such file.
+    /// If the file does not exist, as do the other corruption methods.
     pub fn rot(&self, path: &str, position: u64, xor: u8) {
         self.with_file(path, |file| {
             file.damage(position, 1, |_, bytes| bytes.iter_mut().for_each(|byte| *byte ^= xor))
         });
     }
 
-    /// Puts back bytes of a former life.
+    /// Overwrites the bytes at `position` with the stale data `former`.
     pub fn stale(&self, path: &str, position: u64, former: &[u8]) {
         let copy = |at: u64, bytes: &mut [u8]| {
             let from = (at - position) as usize;
@@ -34,22 +34,22 @@ impl SimWorld {
         self.with_file(path, |file| file.damage(range.start, length, |_, bytes| bytes.fill(0)));
     }
 
-    /// Has the device answer EIO to every read of the block at `position`, until something is written there.
+    /// Makes reads of the block at `position` fail with `EIO` until it is rewritten.
     pub fn spoil(&self, path: &str, position: u64) {
         self.with_file(path, |file| file.spoil(position));
     }
 
-    /// Has the device read everything again.
+    /// Makes all blocks of the file readable again.
     pub fn unspoil(&self, path: &str) {
         self.with_file(path, File::unspoil);
     }
 
-    /// Sets the length of a file, durably. What else of it was not durable becomes so.
+    /// Durably sets a file's length, also making its pending changes durable.
     pub fn truncate_file(&self, path: &str, length: u64) {
         self.with_file(path, |file| file.damage_length(length));
     }
 
-    /// Removes a file's name, durably.
+    /// Durably unlinks a file.
     pub fn remove_file(&self, path: &str) {
         let mut world = self.0.borrow_mut();
         let (directory, name) = world.parent(path);
@@ -61,13 +61,13 @@ impl SimWorld {
         world.forget_unreachable();
     }
 
-    /// Copies a file as it now reads, durably, replacing what has the new name.
+    /// Durably copies a file's current contents, replacing the destination.
     pub fn copy_file(&self, from: &str, to: &str) {
         let bytes = self.read_file(from).unwrap_or_else(|| panic!("there is no file {from}"));
         self.put_file(to, &bytes);
     }
 
-    /// Puts a file there, durably, with the directories that it needs, replacing what has its name.
+    /// Durably creates or replaces a file, creating parent directories.
     pub fn put_file(&self, path: &str, bytes: &[u8]) {
         if self.read_file(path).is_some() {
             self.remove_file(path);
@@ -78,12 +78,12 @@ impl SimWorld {
         world.files.insert(inode, Rc::new(File::durable_of(bytes)));
     }
 
-    /// Puts an empty directory there, durably, with those that it needs.
+    /// Durably creates an empty directory and its parents.
     pub fn put_directory(&self, path: &str) {
         self.put_other(path, EntryKind::Directory);
     }
 
-    /// Puts a symbolic link there, durably. It leads nowhere: nothing here follows one.
+    /// Durably creates a dangling symlink.
     pub fn put_symlink(&self, path: &str) {
         self.put_other(path, EntryKind::Symlink);
     }
@@ -94,7 +94,7 @@ impl SimWorld {
         let _ = world.place(directory, name, kind);
     }
 
-    /// Evicts every clean page from the page cache. Pages that a failed sync left clean lose the bytes that only they had.
+    /// Evicts all clean pages from the page cache, losing data that a failed sync left only there.
     pub fn drop_caches(&self) {
         let mut world = self.0.borrow_mut();
         world.files.values_mut().for_each(|file| Rc::make_mut(file).evict());

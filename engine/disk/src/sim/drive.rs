@@ -7,19 +7,19 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::task::{Context, Poll, Wake, Waker};
 
-/// What [`drive_steps`] gives back.
+/// The result of [`drive_steps`].
 #[derive(Debug)]
 pub enum Driven<F: Future> {
     /// The future is done.
     Ready(F::Output),
-    /// It is not; here it is again. Dropping it cancels nothing that is in flight.
+    /// The unfinished future. Dropping it does not cancel in-flight operations.
     Pending(F),
 }
 
-/// Turns the disk until the future is done.
+/// Runs the disk's event loop until the future completes.
 ///
 /// # Panics
-/// When the future waits and the disk has nothing in flight, so that no turn could ever wake it; when a turn fails.
+/// If a turn fails, or on deadlock: the future is pending with no operation in flight.
 pub fn drive<D: Disk, F: Future>(disk: &D, future: F) -> F::Output {
     let mut future = pin!(future);
     let woken = Arc::new(Woken::default());
@@ -47,11 +47,10 @@ impl Wake for Woken {
     }
 }
 
-/// Turns the disk until the future is done or `turns` turns were made: for stopping in the middle and crashing there.
-/// Box and pin an `async` block first (`Box::pin`).
+/// Like [`drive`], but stops after `turns` turns so that a test can crash midway. Wrap `async` blocks in `Box::pin`.
 ///
 /// # Panics
-/// When a turn fails.
+/// If a turn fails.
 pub fn drive_steps<D: Disk, F: Future + Unpin>(disk: &D, mut future: F, turns: usize) -> Driven<F> {
     let mut context = Context::from_waker(Waker::noop());
     for turn in 0..=turns {

@@ -3,33 +3,33 @@
 use crate::error::Verb;
 use rustix::io::Errno;
 
-/// Something that goes wrong.
+/// An injected I/O fault.
 #[derive(Clone, Debug)]
 pub struct Fault {
-    /// Which operation it strikes. Sleeps are not counted and not struck, except by `When::Verb(Verb::Sleep)`.
+    /// The operations to affect. Sleeps are ignored unless selected by `When::Verb(Verb::Sleep)`.
     pub when: When,
-    /// What happens to it.
+    /// The effect.
     pub what: What,
-    /// How often.
+    /// How often it fires.
     pub times: Times,
 }
 
-/// Which operation a fault strikes. Operations are counted as they are started, from 1, since the injection.
+/// Selects operations for a fault. They are counted from 1 in start order, beginning at the injection.
 #[derive(Clone, Debug)]
 pub enum When {
     /// The k-th operation; with `Times::Forever`, all from the k-th on.
     KthOperation(u64),
-    /// The k-th operation with this verb; with `Times::Forever`, all from the k-th on.
+    /// The k-th operation of this kind; with `Times::Forever`, all from the k-th on.
     KthOf(Verb, u64),
-    /// Operations with this verb.
+    /// Operations of this kind.
     Verb(Verb),
-    /// Operations on a path that contains this. For a rename, the path of the old name.
+    /// Operations whose path (the source, for a rename) contains this string.
     PathContains(String),
-    /// Operations with this verb on a path that contains this.
+    /// Operations of this kind whose path contains this string.
     VerbOnPath(Verb, String),
 }
 
-/// How often a fault strikes.
+/// How often a fault fires.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Times {
     /// Once.
@@ -38,25 +38,24 @@ pub enum Times {
     Forever,
 }
 
-/// What happens to an operation. One that cannot suffer it (a sync cannot be short) goes on unharmed.
+/// A fault's effect. Operations to which it cannot apply, such as a short sync, run normally.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum What {
-    /// It answers this errno and does nothing. A write that answers EIO may have landed in any of its sectors that
-    /// overwrite written blocks.
+    /// Fails with this errno and no effect, except that a write failing with `EIO` may partly overwrite written blocks.
     Errno(Errno),
-    /// A transfer moves a strict part: whole blocks of a direct file, whole sectors of a buffered one where there are several.
-    /// A write of one block moves nothing; a read of one block is not struck, since a read of nothing means the end of the file.
+    /// A short transfer, in whole blocks if direct and whole sectors (if several) if buffered. A one-block direct write
+    /// transfers nothing; a one-block direct read is unaffected, because 0 would mean end of file.
     Short,
-    /// A write answers that it moved 0 bytes, and did.
+    /// A write transfers 0 bytes.
     Nothing,
-    /// A sync, barrier or durable write answers EIO, and the bytes of that file that are not durable are dropped. A buffered file's
-    /// cache goes on showing them; the medium has the old ones; a later sync answers Ok.
+    /// A sync, barrier or durable write fails with `EIO` and drops the file's non-durable data. The page cache still
+    /// shows that data for a buffered file, and later syncs succeed.
     FailedSyncDropsDirty,
-    /// As `FailedSyncDropsDirty`, and the same for every other file of the device: what a failed flush of a drive's cache loses.
+    /// Like `FailedSyncDropsDirty`, for every file on the device. Models a failed drive cache flush.
     FailedSyncDropsDevice,
-    /// A write answers Ok and lands elsewhere: at another block of the same file or in another file.
+    /// A write reports success but goes to another block or file.
     Misdirected,
-    /// It is not completed for so many turns, and then goes on as usual.
+    /// Completion is delayed by this many turns.
     Delay(u32),
 }
 

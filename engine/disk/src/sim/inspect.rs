@@ -6,7 +6,7 @@ use crate::clock::Now;
 use crate::disk::EntryKind;
 
 impl SimWorld {
-    /// Every file that has a name, as (path, length), in path order.
+    /// The path and length of every linked file, sorted by path.
     #[must_use]
     pub fn files(&self) -> Vec<(String, u64)> {
         let world = self.0.borrow();
@@ -14,32 +14,31 @@ impl SimWorld {
         files.map(|(path, inode)| (path, world.files.get(&inode).map_or(0, |file| file.length()))).collect()
     }
 
-    /// The bytes of a file as a process would read them through the page cache; `None` when there is no such file.
+    /// A file's contents as seen through the page cache, or `None` if it does not exist.
     #[must_use]
     pub fn read_file(&self, path: &str) -> Option<Vec<u8>> {
         self.0.borrow().look(path, false, |file| file.read(0, file.length() as usize, true))
     }
 
-    /// The bytes of a file that are durable under a durable name: what is left when a power failure loses all it may.
+    /// A file's contents after a worst-case power failure, or `None` if its name is not durable.
     #[must_use]
     pub fn durable_file(&self, path: &str) -> Option<Vec<u8>> {
         self.0.borrow().look(path, true, File::durable)
     }
 
-    /// True when all blocks of the span are written and were made durable by syncs of this very file: what one barrier for
-    /// many files may rely on.
+    /// Whether all blocks in the range were written and then synced through this file, as a barrier requires.
     #[must_use]
     pub fn is_anchored(&self, path: &str, position: u64, length: usize) -> bool {
         self.0.borrow().look(path, false, |file| file.is_anchored(position, length)).unwrap_or(false)
     }
 
-    /// The blocks of a file that are allocated; 0 when there is no such file.
+    /// The number of blocks allocated to a file, or 0 if it does not exist.
     #[must_use]
     pub fn allocated_blocks(&self, path: &str) -> usize {
         self.0.borrow().look(path, false, File::allocated_blocks).unwrap_or(0)
     }
 
-    /// The numbers of the disks on which a file or a directory is open; none when there is no such name.
+    /// The numbers of the disks that have this path open.
     #[must_use]
     pub fn holders(&self, path: &str) -> Vec<u32> {
         let world = self.0.borrow();
@@ -57,37 +56,37 @@ impl SimWorld {
         self.0.borrow().free_bytes()
     }
 
-    /// What is in flight, a line each, in the order in which it was started; strays of dead processes included.
+    /// Describes each in-flight operation in start order, including those of killed processes.
     #[must_use]
     pub fn pending(&self) -> Vec<String> {
         self.0.borrow().flights.iter().map(ToString::to_string).collect()
     }
 
-    /// Operations started so far, listings included and sleeps not.
+    /// The number of operations started, including listings but not sleeps.
     #[must_use]
     pub fn operations(&self) -> u64 {
         self.0.borrow().operations
     }
 
-    /// Changes of files and names so far: equal numbers mean that nothing was written meanwhile, nor named.
+    /// A counter that advances with every change to a file or directory.
     #[must_use]
     pub fn changes(&self) -> u64 {
         self.0.borrow().sequence
     }
 
-    /// Changes that power failures have lost so far, as [`SimWorld::loose_changes`] counts them. A copy counts on from its original.
+    /// The total [`SimWorld::loose_changes`] lost to power failures. Snapshots inherit the count.
     #[must_use]
     pub fn lost_changes(&self) -> u64 {
         self.0.borrow().lost
     }
 
-    /// A hash of all that has happened so far. Equal seeds and equal calls give equal hashes.
+    /// A hash of all events so far. The same seed and calls give the same hash.
     #[must_use]
     pub fn trace_hash(&self) -> u64 {
         self.0.borrow().trace.hash()
     }
 
-    /// The trace as text, a line an event, since [`SimWorld::keep_trace`].
+    /// One line per event since [`SimWorld::keep_trace`] was enabled.
     #[must_use]
     pub fn trace(&self) -> Vec<String> {
         self.0.borrow().trace.lines()

@@ -4,18 +4,18 @@ use super::names::{Inode, Names};
 use crate::error::Verb;
 use std::collections::BTreeSet;
 
-/// A promise that the disk breaks from now on, and answers as if it had kept it.
+/// A guarantee that the disk silently violates, to check that crash tests detect it.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Lie {
-    /// No sync, no barrier and no durable write makes anything durable.
+    /// Syncs, barriers and durable writes make nothing durable.
     SkipSync,
-    /// As `SkipSync`, for files whose path contains this. A barrier through another file passes them over.
+    /// Like `SkipSync`, for paths containing this string. Barriers on other files skip them too.
     SkipSyncOf(String),
-    /// No barrier makes anything durable, neither of its own file nor of others.
+    /// Barriers make nothing durable, even in their own file.
     SkipBarrier,
-    /// No sync of a directory makes a name durable.
+    /// Directory syncs make nothing durable.
     SkipDirectorySync,
-    /// A write answers when it is started. Its bytes land at a later turn, or never when a crash comes first.
+    /// Writes complete on submission and take effect in a later turn, unless a crash comes first.
     AnswerBeforeCompletion,
 }
 

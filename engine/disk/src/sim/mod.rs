@@ -1,17 +1,16 @@
-//! A disk in memory that a seed drives: every order of completion, every crash and every fault, without a thread or a wait.
+//! A deterministic in-memory disk that simulates reordering, faults and crashes on one thread in virtual time.
 //!
-//! [`SimWorld`] is the machine: the medium, the page cache, the names, the clocks. It survives crashes. [`SimDisk`] is one
-//! ring of the process that runs on it; [`SimWorld::kill`] and [`SimWorld::power_failure`] end all of them at once.
-//! The same seed and the same calls give the same trace.
+//! [`SimWorld`] is the machine (device, page cache, directories, clocks) and survives crashes. [`SimDisk`] is one ring
+//! of a process on it; [`SimWorld::kill`] and [`SimWorld::power_failure`] end all of them. The same seed and calls give
+//! the same trace.
 //!
-//! What it promises to its callers is the least that Linux promises, not what one file system happens to do:
-//! - a `Sync` covers the writes that had completed when it **started**, of that file only;
-//! - a `Barrier` is a `Sync` of its file, and covers of other files the direct overwrites of anchored blocks that had
-//!   completed when it started, where nothing else of that file is pending;
-//! - a durable write covers its own sectors, their extents and the length that they need, nothing else;
-//! - a name is durable after a `SyncDirectory` of its directory that started after the name was made; a rename between
-//!   two directories after one of each; no order holds between different names;
-//! - of all the rest, a power failure keeps any subset, sector by sector.
+//! It provides only the minimum guarantees of Linux:
+//! - `Sync` covers that file's writes that completed before it **started**.
+//! - `Barrier` also covers completed direct overwrites of already synced blocks in files with nothing else pending.
+//! - A durable write covers only its own sectors, their extents and the file length they need.
+//! - A directory entry is durable after a `SyncDirectory` that started after it was created. A rename across
+//!   directories needs both synced. Different entries are unordered.
+//! - A power failure keeps an arbitrary subset of everything else, sector by sector.
 
 mod block;
 mod clock;

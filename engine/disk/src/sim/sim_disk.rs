@@ -31,8 +31,8 @@ thread_local! {
     static SPARE_POOLS: RefCell<Vec<Pool>> = const { RefCell::new(Vec::new()) };
 }
 
-/// One ring on a [`SimWorld`]. Clones share it. Once its process has died, nothing that it starts ever completes or
-/// changes the world, and [`Disk::turn`] fails.
+/// A disk on a [`SimWorld`]. Clones share it. After its process dies, new operations never complete or take effect, and
+/// [`Disk::turn`] fails.
 #[derive(Clone)]
 pub struct SimDisk(Rc<Inner>);
 
@@ -75,7 +75,7 @@ impl SimDisk {
         &self.0.world
     }
 
-    /// Its number among the disks of its machine: operations in flight and lines of the trace end with it.
+    /// The number that identifies this disk in traces.
     #[must_use]
     pub fn number(&self) -> u32 {
         self.0.disk
@@ -139,8 +139,7 @@ impl Disk for SimDisk {
         future
     }
 
-    /// One turn; see [`SimWorld`] for what it may do. It never waits for real: time is virtual. With [`Wait::Event`] and
-    /// nothing in flight it returns at once.
+    /// Runs one turn in virtual time. Returns immediately for [`Wait::Event`] with nothing in flight.
     fn turn(&self, wait: Wait) -> Result<(), DiskError> {
         if !self.is_alive() {
             return Err(DiskError::new(Verb::Turn, ".", Errno::SHUTDOWN));
@@ -302,7 +301,7 @@ fn report(arena_bytes: usize, options: &Options) -> Capabilities {
 fn barrier(options: &Options) -> Barrier {
     let (allowed, reason) = match (options.direct, options.barrier_works) {
         (true, true) => (true, "In the simulation a barrier covers the direct overwrites of all files."),
-        (true, false) => (false, "The test forbids that a barrier covers other files than its own."),
+        (true, false) => (false, "The test limits a barrier to its own file."),
         (false, _) => (false, "Writes wait in the page cache until their own file is synced."),
     };
     Barrier { allowed, reason: reason.into() }

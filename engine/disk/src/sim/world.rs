@@ -18,7 +18,7 @@ use std::cell::RefCell;
 use std::collections::{BTreeMap, BTreeSet};
 use std::rc::Rc;
 
-/// A simulated machine: medium, page cache, names, clocks. Clones share it; [`SimWorld::snapshot`] copies it.
+/// A simulated machine: device, page cache, directories and clocks. Clones share it; [`SimWorld::snapshot`] copies it.
 #[derive(Clone, Debug)]
 pub struct SimWorld(pub(super) Rc<RefCell<World>>);
 
@@ -73,7 +73,7 @@ pub(super) struct World {
 }
 
 impl SimWorld {
-    /// An empty machine. All that it will choose follows from `seed` and from what it is asked to do.
+    /// Creates an empty machine whose random choices derive from `seed`.
     #[must_use]
     pub fn new(seed: u64) -> SimWorld {
         let options = Options {
@@ -111,11 +111,10 @@ impl SimWorld {
         })))
     }
 
-    /// Opens a disk: one ring of the process that lives now. A process may have several (a shard's, the sweeper's); they
-    /// die together. After a crash the first `open` begins a new process, without any handle.
+    /// Opens a disk in the current simulated process; all its disks die together. After a crash, starts a new process.
     ///
-    /// Writes of a dead process may still land while the new one runs. An engine that holds its lock until they have landed
-    /// is modelled by [`SimWorld::land_strays`] before its first read.
+    /// A killed process's writes may still take effect later. To model a lock that is held until they finish, call
+    /// [`SimWorld::land_strays`] before the first read.
     #[must_use]
     pub fn open(&self) -> SimDisk {
         let mut world = self.0.borrow_mut();
@@ -128,37 +127,37 @@ impl SimWorld {
         SimDisk::new(self.clone(), disk, life, number, random, &options)
     }
 
-    /// The process dies, the system lives. What was written stays written, though not durable. Of the operations in flight
-    /// some land now, some during later turns of whoever runs next, and some never, as the seed chooses.
+    /// Kills the process. Completed writes remain but do not become durable. Each in-flight operation randomly takes
+    /// effect now, in a later turn, or never.
     pub fn kill(&self) {
         self.0.borrow_mut().kill();
     }
 
-    /// Lands what dead processes left in flight, in seeded order: the moment at which their lock is free.
+    /// Applies the in-flight operations of killed processes in seeded order, as happens before their lock is released.
     pub fn land_strays(&self) {
         self.0.borrow_mut().land_strays(true);
     }
 
-    /// The machine loses power and boots again. What was durable stays; of the rest, `loss` says what stays.
+    /// Cuts power and reboots. Durable data survives, and `loss` selects which other changes do.
     pub fn power_failure(&self, loss: Loss) {
         self.0.borrow_mut().power_failure(loss);
     }
 
-    /// How many single changes a power failure now would keep or lose: undurable sectors, lengths and name changes, those
-    /// of the operations in flight included. [`Loss::Subset`] and its like number them from 0, oldest first.
+    /// The number of non-durable sector, length and name changes, including in-flight ones. [`Loss`] selects among
+    /// them.
     #[must_use]
     pub fn loose_changes(&self) -> usize {
         self.0.borrow().clone().loosen(false).len()
     }
 
-    /// A copy of the machine as it stands, sharing bytes until either changes them. Disks stay with the original; to the
-    /// copy their operations in flight are those of a process that nobody drives any more.
+    /// A copy-on-write copy of the machine. Disks stay with the original; the copy treats their in-flight operations as
+    /// abandoned.
     #[must_use]
     pub fn snapshot(&self) -> SimWorld {
         SimWorld(Rc::new(RefCell::new(self.0.borrow().clone())))
     }
 
-    /// A copy as it is after a power failure with the given seed: for many crash images of one moment.
+    /// A snapshot after a power failure with the given seed, for exploring many crashes at one point.
     #[must_use]
     pub fn crash_image(&self, seed: u64, loss: Loss) -> SimWorld {
         let image = self.snapshot();
@@ -167,20 +166,20 @@ impl SimWorld {
         image
     }
 
-    /// From now on each turn leaves a copy of the machine as it stood when the turn began: all that had been started is in flight and
-    /// nothing of it has landed. Most operations land in the turn that follows their start, so these are the moments to crash at.
+    /// Enables a snapshot at the start of each turn, when new operations are in flight but not yet applied. These are
+    /// the most useful crash points.
     pub fn keep_moments(&self, keep: bool) {
         let mut world = self.0.borrow_mut();
         (world.keep_moments, world.moment) = (keep, None);
     }
 
-    /// The copy that the last turn left.
+    /// Takes the snapshot saved by the latest turn.
     #[must_use]
     pub fn take_moment(&self) -> Option<SimWorld> {
         self.0.borrow_mut().moment.take()
     }
 
-    /// Draws all further choices from another seed.
+    /// Reseeds all further random choices.
     pub fn reseed(&self, seed: u64) {
         self.0.borrow_mut().random = Random::new(seed);
     }
@@ -190,64 +189,63 @@ impl SimWorld {
         self.0.borrow_mut().faults.inject(fault);
     }
 
-    /// Ends all faults. Operations that one has struck already still suffer it.
+    /// Removes all faults. Operations already affected stay affected.
     pub fn clear_faults(&self) {
         self.0.borrow_mut().faults.clear();
     }
 
-    /// How many operations a fault has struck.
+    /// The number of operations affected by faults.
     #[must_use]
     pub fn faults_fired(&self) -> u64 {
         self.0.borrow().faults.fired()
     }
 
-    /// Makes the disk lie from now on.
+    /// Enables a silent violation of the disk's guarantees.
     pub fn sabotage(&self, lie: Lie) {
         self.0.borrow_mut().lies.add(lie);
     }
 
-    /// Makes the disk honest again.
+    /// Disables all violations.
     pub fn end_sabotage(&self) {
         self.0.borrow_mut().lies.clear();
     }
 
-    /// Limits the bytes of allocated blocks, all files together. What would pass it gets ENOSPC.
+    /// Limits total allocated bytes. Allocations beyond it fail with `ENOSPC`.
     pub fn set_capacity(&self, bytes: u64) {
         self.0.borrow_mut().options.capacity = bytes;
     }
 
-    /// Makes overwriting need room too, as on btrfs: on a full disk it may get ENOSPC, as the seed chooses.
+    /// Makes overwrites need free space, as on btrfs, so that they randomly fail with `ENOSPC` on a full disk.
     pub fn set_copy_on_write(&self, on: bool) {
         self.0.borrow_mut().options.copy_on_write = on;
     }
 
-    /// Whether direct I/O works, for disks opened from now on. It does unless this says otherwise.
+    /// Sets whether disks opened from now on support direct I/O. Default true.
     pub fn set_direct(&self, works: bool) {
         self.0.borrow_mut().options.direct = works;
     }
 
-    /// Whether files can be preallocated as written zeros, for disks opened from now on. They cannot by default.
+    /// Sets whether disks opened from now on support `WriteZeroes`. Default false.
     pub fn set_write_zeroes(&self, works: bool) {
         self.0.borrow_mut().options.write_zeroes = works;
     }
 
-    /// Whether a barrier covers other files than its own, which it does unless this says otherwise. Disks opened from now on
-    /// report it; those that are open have reported what was true then.
+    /// Sets whether barriers cover other files. Default true. Disks already open keep their old capability report.
     pub fn set_barrier_works(&self, works: bool) {
         self.0.borrow_mut().options.barrier_works = works;
     }
 
-    /// Allows two writes in flight to touch the same block, which otherwise panics, being against the contract.
+    /// Allows concurrent writes to the same block, which otherwise panic as a contract violation.
     pub fn allow_overlap(&self, allow: bool) {
         self.0.borrow_mut().options.allow_overlap = allow;
     }
 
-    /// The bytes of the buffer pool of disks opened from now on; 4 MiB unless set.
+    /// Sets the buffer pool size of disks opened from now on. Default 4 MiB.
     pub fn set_pool_bytes(&self, bytes: usize) {
         self.0.borrow_mut().options.pool_bytes = bytes;
     }
 
-    /// How many files and directories all disks of the process may have open together. What would pass it gets EMFILE.
+    /// Limits the process's open files and directories. Opens beyond it fail with `EMFILE`.
     pub fn set_descriptors(&self, limit: usize) {
         self.0.borrow_mut().options.descriptors = limit;
     }
@@ -263,12 +261,12 @@ impl SimWorld {
         self.0.borrow_mut().clock.jump_wall(delta_ms);
     }
 
-    /// Lets so many milliseconds go by on both clocks.
+    /// Advances both clocks by `ms` milliseconds.
     pub fn let_pass(&self, ms: u64) {
         self.0.borrow_mut().clock.advance(ms * 1_000_000);
     }
 
-    /// Keeps the trace as text too, from now on.
+    /// Enables or disables recording the trace as text.
     pub fn keep_trace(&self, keep: bool) {
         self.0.borrow_mut().trace.keep_text(keep);
     }

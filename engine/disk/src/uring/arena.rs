@@ -69,7 +69,7 @@ impl Arena {
             bytes /= 2;
         }
         report.reasons.push(format!(
-            "The arena is not registered ({refused}): each transfer pins its memory anew. {}",
+            "The arena is not registered ({refused}), so every transfer must pin its pages. {}",
             locked.advice(wanted)
         ));
         Ok(Arena::new(map(wanted)?, false, report))
@@ -91,7 +91,7 @@ impl Locked {
     fn explain(&self, bytes: usize, wanted: usize) -> Option<String> {
         let reason = || {
             let advice = self.advice(wanted);
-            format!("The arena is {bytes} of {wanted} bytes: more does not fit the limit on locked memory. {advice}")
+            format!("The arena is {bytes} of {wanted} bytes, reduced to fit the limit on locked memory. {advice}")
         };
         (bytes < wanted).then(reason)
     }

@@ -68,7 +68,9 @@ impl Ring {
         enabled.map_err(|error| refused("io_uring_register", errno(&error)))?;
         let truncates = supported.contains(&opcode::Ftruncate::CODE);
         if !truncates {
-            report.reasons.push("The kernel has no FTRUNCATE (6.9): lengths are changed by a blocking call.".into());
+            report
+                .reasons
+                .push("The kernel lacks io_uring FTRUNCATE (6.9): files are resized by a blocking call.".into());
         }
         let counters = Arc::new(DiskCounters::default());
         let mut ring = Ring { io, arena, files, truncates, counters, landed: Vec::new() };

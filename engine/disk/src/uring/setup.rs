@@ -56,12 +56,12 @@ pub(super) fn build(first: usize, entries: u32, report: &mut capabilities::Ring)
                 report.entries = io.params().sq_entries();
                 return Ok(io);
             }
-            Ok(_) => return Err(too_old("completions that are never dropped, and waits with a limit")),
-            Err(Errno::INVAL) => report.reasons.push(format!("The kernel does not know {}.", flags.join(" | "))),
+            Ok(_) => return Err(too_old("the io_uring features NODROP and EXT_ARG")),
+            Err(Errno::INVAL) => report.reasons.push(format!("The kernel does not support {}.", flags.join(" | "))),
             Err(errno) => return Err(SetupError::from_ring_call("io_uring_setup", errno, ring_bytes(entries))),
         }
     }
-    Err(too_old("io_uring rings that start disabled"))
+    Err(too_old("IORING_SETUP_R_DISABLED"))
 }
 
 /// About what a ring takes by itself, in bytes: its entries, and the two queues that name them.
@@ -92,7 +92,7 @@ pub(super) fn supported_opcodes(io: &IoUring, entries: u32) -> Result<Vec<u8>, S
 pub(super) fn register_files(io: &IoUring, wanted: u32, lock: BorrowedFd<'_>, report: &mut capabilities::Ring) -> u32 {
     let slots = limits::table_size(wanted.max(1));
     if slots < wanted {
-        report.reasons.push(format!("The file table has {slots} of {wanted} slots: the limit on open files."));
+        report.reasons.push(format!("The file table has {slots} of {wanted} slots, capped by the open file limit."));
     }
     let submitter = io.submitter();
     let sparse = submitter.register_files_sparse(slots);
@@ -106,7 +106,7 @@ pub(super) fn register_files(io: &IoUring, wanted: u32, lock: BorrowedFd<'_>, re
         }
         Err(error) => {
             report.reasons.push(format!(
-                "Files are not registered ({error}): after a kill, the lock can be free before the last write has landed."
+                "Files are not registered ({error}): after a kill, the lock may be released with writes still in flight."
             ));
             0
         }

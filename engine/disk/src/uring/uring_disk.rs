@@ -50,7 +50,7 @@ impl OnHost for UringDisk {
 fn explain(capabilities: &mut Capabilities, wanted: usize, allowed: usize) {
     capabilities.ring.reasons.extend(limits::explain_arena(wanted, allowed));
     if !capabilities.ring.buffers_registered {
-        let warning = "The arena is not registered: raise the locked-memory limit, see the ring's reasons.";
+        let warning = "The arena is not registered: raise the locked-memory limit (see ring.reasons).";
         capabilities.warnings.push(warning.into());
     }
     if !capabilities.ring.files_registered {
