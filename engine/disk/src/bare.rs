@@ -11,6 +11,8 @@
 use crate::buffer::{BLOCK, Buffer, Pool};
 use crate::error::{DiskError, Verb};
 use io_uring::{IoUring, cqueue, opcode, squeue, types};
+use rand_xoshiro::SplitMix64;
+use rand_xoshiro::rand_core::{Rng, SeedableRng};
 use rustix::fd::{AsFd, AsRawFd, OwnedFd};
 use rustix::fs::{FallocateFlags, Mode, OFlags};
 use rustix::io::{Errno, ReadWriteFlags};
@@ -298,13 +300,7 @@ fn open_file(path: &Path, access: OFlags) -> Result<(OwnedFd, bool), DiskError> 
 
 /// Bytes that neither a drive nor a host can compress or share, from a fixed seed.
 fn fill_with_noise(bytes: &mut [u8]) {
-    let mut state = 0x9e37_79b9_7f4a_7c15u64;
-    for chunk in bytes.chunks_mut(8) {
-        state ^= state << 13;
-        state ^= state >> 7;
-        state ^= state << 17;
-        chunk.copy_from_slice(&state.to_le_bytes()[..chunk.len()]);
-    }
+    SplitMix64::seed_from_u64(0).fill_bytes(bytes);
 }
 
 /// What a completion says that did not move a whole block: an errno, or, when it was short, that this file is no ceiling.

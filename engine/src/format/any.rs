@@ -4,6 +4,8 @@ use super::batch::{BatchHeader, Codec, Flags, PAD_BYTES_MAX, PAYLOAD_BYTES_MAX};
 use super::checksum::crc32c;
 use crate::id::{Epoch, Life, LogId, Offset, RangeNumber, SegmentId, Seq, Topic, Uid};
 use proptest::prelude::*;
+use rand_xoshiro::SplitMix64;
+use rand_xoshiro::rand_core::{Rng, SeedableRng};
 use strandline_disk::Position;
 
 /// Calls `check` with every way to flip one of the bits of `bytes` in `range`.
@@ -23,14 +25,9 @@ pub(super) fn put(bytes: &mut [u8], at: usize, field: impl AsRef<[u8]>) {
 
 /// Bytes in which no codec finds anything to save.
 pub(crate) fn noise(length: usize) -> Vec<u8> {
-    let mut state = 0x9e37_79b9_7f4a_7c15_u64;
-    let mut next = || {
-        state ^= state << 13;
-        state ^= state >> 7;
-        state ^= state << 17;
-        (state >> 24) as u8
-    };
-    (0..length).map(|_| next()).collect()
+    let mut bytes = vec![0; length];
+    SplitMix64::seed_from_u64(0).fill_bytes(&mut bytes);
+    bytes
 }
 
 /// Makes the checksum of a block right again.

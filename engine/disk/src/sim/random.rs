@@ -1,17 +1,19 @@
-//! The generator that every choice of the simulation is drawn from: splitmix64. It must never read a clock or an address.
+//! The source of every random choice in the simulation. Pinned regression seeds depend on its exact output.
+
+use rand_xoshiro::SplitMix64;
+use rand_xoshiro::rand_core::{Rng, SeedableRng};
 
 /// A seeded stream of numbers.
 #[derive(Clone, Debug)]
-pub(super) struct Random(u64);
+pub(super) struct Random(SplitMix64);
 
 impl Random {
     pub(super) fn new(seed: u64) -> Random {
-        Random(seed)
+        Random(SplitMix64::seed_from_u64(seed))
     }
 
     pub(super) fn next(&mut self) -> u64 {
-        self.0 = self.0.wrapping_add(0x9e37_79b9_7f4a_7c15);
-        mix(self.0)
+        self.0.next_u64()
     }
 
     /// A number below `limit`, or 0 when `limit` is 0. The bias of the multiplication is far below what a test could see.
@@ -26,13 +28,17 @@ impl Random {
 
     /// A stream of its own that depends on this one, another one for each number.
     pub(super) fn fork(&mut self, number: u32) -> Random {
-        Random(mix(self.next() ^ u64::from(number)))
+        Random::new(mix(self.next() ^ u64::from(number)))
     }
 }
 
-/// The finaliser of splitmix64: every input bit reaches every output bit.
-pub(super) fn mix(mut bits: u64) -> u64 {
-    bits = (bits ^ (bits >> 30)).wrapping_mul(0xbf58_476d_1ce4_e5b9);
-    bits = (bits ^ (bits >> 27)).wrapping_mul(0x94d0_49bb_1331_11eb);
-    bits ^ (bits >> 31)
+/// Hashes `bits` with the SplitMix64 finalizer. The subtraction cancels the generator's increment.
+pub(super) fn mix(bits: u64) -> u64 {
+    Random::new(bits.wrapping_sub(0x9e37_79b9_7f4a_7c15)).next()
+}
+
+#[test]
+fn the_stream_of_a_seed_never_changes() {
+    let mut random = Random::new(7);
+    assert_eq!([random.next(), random.fork(3).next()], [0x63cb_e1e4_5932_0dd7, 0x13dd_e777_e256_4a65]);
 }
