@@ -24,6 +24,7 @@ mod limits;
 mod list;
 pub mod metrics;
 pub mod orphans;
+mod pacing;
 pub mod pass;
 pub mod pins;
 pub mod preview;

@@ -7,12 +7,13 @@ use crate::confirmed::Confirmed;
 use crate::count;
 use crate::decide::{
     self, Attempts, Brake, Candidate, DirectoryName, HeldOrphan, Mode, Now, Reading, Ready, Reported, ReviewLimits,
-    Sightings, Skipped, Survey, WhyHeld,
+    Sightings, Skipped, Survey, WhyHeld, review_paced,
 };
 use crate::entries::{self, Seen};
 use crate::host::{HostKeeps, ask};
 use crate::list::List;
 use crate::metrics::OrphanCounts;
+use crate::pacing::Pacer;
 use crate::resting::Resting;
 use crate::stopping::Stopping;
 use crate::worker::Pass;
@@ -197,6 +198,7 @@ impl fmt::Display for OrphanReport {
 
 impl Pass for OrphanSweep {
     const NAME: &'static str = "orphans";
+    const INTERVAL_IS_MINIMUM: bool = true;
     type Limits = OrphanLimits;
     type Report = OrphanReport;
     type Skip = OrphanSkip;
@@ -210,9 +212,12 @@ impl Pass for OrphanSweep {
         self.stopping = stopping;
     }
 
-    /// What failed stays: without a pause it would be tried over and over.
-    fn is_due_again(report: &OrphanReport) -> bool {
-        report.budget_spent && report.failures.is_empty() && !report.given_up.is_empty()
+    fn set_interval(&mut self, interval: Duration) {
+        self.pacer.set_interval(interval);
+    }
+
+    fn is_due_again(_: &OrphanReport) -> bool {
+        false
     }
 
     fn cause(skip: &OrphanSkip) -> &'static str {
@@ -235,6 +240,7 @@ pub struct OrphanSweep {
     attempts: Attempts,
     confirmed: Confirmed,
     resting: Resting,
+    pacer: Pacer,
     stopping: Stopping,
 }
 
@@ -243,8 +249,8 @@ impl OrphanSweep {
     pub fn new(clock: impl Into<SharedClock>) -> OrphanSweep {
         let (sightings, attempts) = (Sightings::default(), Attempts::default());
         let (confirmed, stopping) = (Confirmed::default(), Stopping::default());
-        let resting = Resting::default();
-        OrphanSweep { clock: clock.into(), sightings, attempts, confirmed, resting, stopping }
+        let (resting, pacer) = (Resting::default(), Pacer::default());
+        OrphanSweep { clock: clock.into(), sightings, attempts, confirmed, resting, pacer, stopping }
     }
 
     /// Where an operator says what of it may go that the brake stopped.
@@ -269,6 +275,9 @@ impl OrphanSweep {
         if let Some(hold) = now.held {
             return Err(Skipped::from(hold).into());
         }
+        let began = Instant::now();
+        let boot_ms = || at.boot_ms.saturating_add(began.elapsed().as_millis() as u64);
+        self.pacer.restore(store, at)?;
         let deadline = Instant::now() + limits.deadline;
         // The root first: what is made behind it is listed, and what is listed behind it is young.
         let root = store.survey_root()?;
@@ -291,7 +300,8 @@ impl OrphanSweep {
         let found = decide::candidates(&entries, &now, &survey, &self.attempts).map_err(Skipped::from)?;
         let explained = list.explain(&HostKeeps { store, deadline, at_once: limits.asked_at_once }, &found)?;
         self.sightings.confirm(&self.confirmed.take());
-        let review = decide::review(&explained.unexplained, &self.sightings, &self.attempts, &limits.review);
+        let pace = self.pacer.pace(boot_ms());
+        let review = review_paced(&explained.unexplained, &self.sightings, &self.attempts, &limits.review, pace);
         let names: HashSet<&DirectoryName> = entries.iter().map(|entry| &entry.name).collect();
         self.attempts.retain(|name| names.contains(name));
         self.sightings = review.sightings;
@@ -315,7 +325,9 @@ impl OrphanSweep {
             removal: Removed::default(),
             stopped: false,
         };
+        self.pacer.begin(pace.boot_ms, review.ready.len());
         self.carry_out(store, review.ready, &list, (&now, limits), &mut report);
+        self.pacer.finish(boot_ms());
         self.empty_the_trash(store, (&now, at.boot_ms), &mut report);
         report.removal = store.counters().removal;
         Ok(report)

@@ -29,6 +29,8 @@ const OVERDUE_MIN: Duration = Duration::from_secs(300);
 pub trait Pass: Send + 'static {
     /// What it is called, in the names of threads and in the log.
     const NAME: &'static str;
+    /// Whether jitter lengthens the interval instead of shortening it.
+    const INTERVAL_IS_MINIMUM: bool = false;
     /// What a pass may do.
     type Limits: Clone + fmt::Debug + Send + Sync + 'static;
     /// What a pass did.
@@ -46,6 +48,9 @@ pub trait Pass: Send + 'static {
 
     /// Is told once, before the first one, where to hear that the worker stops. A pass that takes long looks there between its steps.
     fn heed(&mut self, _stopping: Stopping) {}
+
+    /// Receives the current interval before each pass, for limits that apply per interval.
+    fn set_interval(&mut self, _interval: Duration) {}
 
     /// Whether the next one is due at once.
     fn is_due_again(report: &Self::Report) -> bool;
@@ -304,9 +309,10 @@ impl<P: Pass> Shared<P> {
         while self.begins() {
             let began = Instant::now();
             // One bad pass stops no later one.
-            let limits = self.every().limits;
+            let Every { interval, limits } = self.every();
             let passed = catch_unwind(AssertUnwindSafe(|| {
                 let mut pass = self.pass.lock().unwrap_or_else(PoisonError::into_inner);
+                pass.set_interval(interval);
                 pass.pass(&self.store, clock::read_of(&self.store), &limits)
             }));
             let (passed, took) = (passed.ok(), began.elapsed());
@@ -333,7 +339,9 @@ impl<P: Pass> Shared<P> {
         if again {
             return;
         }
-        let interval = jittered(self.every().interval);
+        let interval = self.every().interval;
+        let extra = if P::INTERVAL_IS_MINIMUM { interval / 10 } else { Duration::ZERO };
+        let interval = jittered(interval).saturating_add(extra);
         let asleep = self.changed.wait_timeout_while(state, interval, |state| !state.stop && !state.nudged);
         drop(asleep.unwrap_or_else(PoisonError::into_inner));
     }

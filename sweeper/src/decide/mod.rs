@@ -55,6 +55,7 @@ pub use respite::{Gain, Respite, Respites};
 pub use review::{
     Brake, HeldOrphan, READY_MAX, Ready, Review, ReviewLimits, SHARE_READY_MIN, Sighting, Sightings, WhyHeld, review,
 };
+pub(crate) use review::{Pace, review_paced};
 pub use roll::{
     Roll, SEGMENT_MAX_AGE_FLOOR_MS, STAMP_AHEAD_MAX_MS, StampAhead, roll_timer_ms, rolls_by_age, stamp_ahead,
 };

@@ -22,6 +22,8 @@ pub struct Sighting {
     pub confirmed: bool,
     evidence: Evidence,
     ctime_ms: u64,
+    /// Boot time of the last counted sighting.
+    counted_ms: u64,
 }
 
 impl Sighting {
@@ -54,12 +56,21 @@ impl Sightings {
         self.0.get(name)
     }
 
-    /// The sighting of a candidate in this pass: one more, or the first again if it changed since.
-    fn next(&self, candidate: &Candidate) -> Sighting {
+    /// Counts a sighting unless one was counted within the interval. A changed directory starts again at 1.
+    fn next(&self, candidate: &Candidate, pace: Pace) -> Sighting {
         let same = self.get(&candidate.name).filter(|sighting| sighting.is_of(candidate));
+        if let Some(recent) = same.filter(|same| pace.boot_ms.saturating_sub(same.counted_ms) < pace.interval_ms) {
+            return recent.clone();
+        }
         let passes = same.map_or(1, |sighting| sighting.passes.saturating_add(1));
         let confirmed = same.is_some_and(|sighting| sighting.confirmed);
-        Sighting { passes, confirmed, evidence: candidate.evidence.clone(), ctime_ms: candidate.ctime_ms }
+        Sighting {
+            passes,
+            confirmed,
+            evidence: candidate.evidence.clone(),
+            ctime_ms: candidate.ctime_ms,
+            counted_ms: pace.boot_ms,
+        }
     }
 
     /// An operator has looked at these and says that they are orphans. That holds for what was sighted as he saw it, and for as long as it stays so.
@@ -75,6 +86,15 @@ impl Sightings {
     fn is_confirmed(&self, name: &DirectoryName) -> bool {
         self.get(name).is_some_and(|sighting| sighting.confirmed)
     }
+}
+
+/// The time base of the guards. With the default, every review counts as a new interval.
+#[derive(Clone, Copy, Debug, Default)]
+pub(crate) struct Pace {
+    pub(crate) boot_ms: u64,
+    pub(crate) interval_ms: u64,
+    /// Removals within the last interval.
+    pub(crate) removed: usize,
 }
 
 /// The limits of a review.
@@ -217,6 +237,17 @@ pub struct Review {
 /// Whatever is not among the unexplained loses its sightings; so does a directory that is not the one it was.
 #[must_use]
 pub fn review(unexplained: &Unexplained, sightings: &Sightings, attempts: &Attempts, limits: &ReviewLimits) -> Review {
+    review_paced(unexplained, sightings, attempts, limits, Pace::default())
+}
+
+/// Like [`review`], with sightings and removals counted per interval.
+pub(crate) fn review_paced(
+    unexplained: &Unexplained,
+    sightings: &Sightings,
+    attempts: &Attempts,
+    limits: &ReviewLimits,
+    pace: Pace,
+) -> Review {
     let mut tracked = unexplained.candidates.clone();
     sort_oldest_first(&mut tracked, attempts);
     let mut review = Review { left_out: tracked.len().saturating_sub(limits.tracked_max), ..Review::default() };
@@ -225,7 +256,7 @@ pub fn review(unexplained: &Unexplained, sightings: &Sightings, attempts: &Attem
 
     let mut ready = Vec::new();
     for candidate in tracked {
-        let sighting = sightings.next(&candidate);
+        let sighting = sightings.next(&candidate, pace);
         let passes = sighting.passes;
         review.sightings.0.insert(candidate.name.clone(), sighting);
         match passes >= needed {
@@ -244,7 +275,7 @@ pub fn review(unexplained: &Unexplained, sightings: &Sightings, attempts: &Attem
     let is_fresh = |name: &DirectoryName| attempts.failures(name) == 0 && !review.sightings.is_confirmed(name);
     let fresh = ready.iter().filter(|ready| is_fresh(&ready.candidate.name)).count();
     review.brake = brake(fresh, unexplained.directories).filter(|_| !limits.mass_confirmed);
-    release(ready, limits, &mut review);
+    release(ready, limits, pace.removed, &mut review);
     review
 }
 
@@ -257,13 +288,13 @@ fn brake(ready: usize, directories: usize) -> Option<Brake> {
     is_large_share.then_some(Brake::Share { ready, directories })
 }
 
-fn release(ready: Vec<Ready>, limits: &ReviewLimits, review: &mut Review) {
+fn release(ready: Vec<Ready>, limits: &ReviewLimits, removed: usize, review: &mut Review) {
     for one in ready {
         let brake = review.brake.filter(|_| !review.sightings.is_confirmed(&one.candidate.name));
         let why = match (limits.mode, brake) {
             (Mode::Report | Mode::Off, _) => WhyHeld::ReportOnly,
             (Mode::Delete, Some(brake)) => WhyHeld::Braked(brake),
-            (Mode::Delete, None) if review.ready.len() >= limits.removals_per_pass => {
+            (Mode::Delete, None) if review.ready.len().saturating_add(removed) >= limits.removals_per_pass => {
                 WhyHeld::PassCap(limits.removals_per_pass)
             }
             (Mode::Delete, None) => {

@@ -5,6 +5,7 @@ mod common;
 mod compaction;
 mod explained;
 mod hosts;
+mod orphan_pacing;
 mod orphans;
 mod restarts;
 mod scrub;
@@ -117,6 +118,10 @@ fn an_operator_lets_go_what_the_brake_stopped_while_the_sweeper_runs() {
     assert!(braked.brake.is_some() && braked.given_up.is_empty(), "{braked}");
     assert_eq!(braked.braked().count(), 60);
     sweeper.confirm_orphans(braked.braked());
+    until("a pass up to the cap", || report().expect("a report").budget_spent);
+    assert_eq!(store.held_orphans().expect("an answer").len(), 50, "confirmation does not lift the cap");
+    schedule.orphans.interval = std::time::Duration::from_millis(10);
+    sweeper.reschedule(schedule);
     until("they wait in the trash", || store.held_orphans().expect("an answer").len() == 60);
     assert!(report().expect("a report").removal.rate > 0 && sweeper.is_well());
 }
