@@ -1,7 +1,7 @@
 //! What stands before every decision: the store's policies and what it holds, as logs with what applies to each. The pass and `explain`
 //! both start here, so that what an operator is told is what the data sees.
 
-use crate::decide::{self, Global, KeptLog};
+use crate::decide::{self, Global, KeptLog, Pin};
 use crate::limits::{Limits, Skip};
 use crate::pins::PinBoard;
 use crate::report::RollTimer;
@@ -49,7 +49,11 @@ fn read_by(
 ) -> Result<Kept, Skip> {
     let mut kept = kept(policies, inventory, &global(&policies.global, store.segment_max_age_ms()), limits, pins);
     let needs_room = store.pressure().stage == Stage::Hard;
-    kept.logs.iter_mut().for_each(|log| log.needs_room = needs_room);
+    for log in &mut kept.logs {
+        log.needs_room = needs_room;
+        let bytes_max = store.pin_bytes_max();
+        log.pins.extend(log.held_from.map(|from| Pin { holder: "Log::pin".to_owned(), from, bytes_max }));
+    }
     Ok(kept)
 }
 

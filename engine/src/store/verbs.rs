@@ -161,3 +161,11 @@ impl Drop for Pin {
         }
     }
 }
+
+impl super::Store {
+    /// The configured limit for [`Log::pin`], in bytes.
+    #[must_use]
+    pub fn pin_bytes_max(&self) -> u64 {
+        self.config().pin_bytes_max
+    }
+}

@@ -7,6 +7,7 @@ mod explained;
 mod hosts;
 mod orphan_pacing;
 mod orphans;
+mod pins;
 mod restarts;
 mod scrub;
 #[path = "../../../engine/disk/tests/real/skipped.rs"]
