@@ -1,13 +1,11 @@
 //! Explain, for operators: why a segment is kept, when it can go, who pins it, and what of a topic's bounds may not be meant. Read from the
 //! live store by the same steps as a pass: what is said here is what the next pass does.
 
-use crate::clock::SharedClock;
+use crate::compaction::backoff::SharedBackoff;
 use crate::decide::{self, KeptLog, LogExplained, Now, Reading, Rhythm, Schedule, SegmentExplained};
-use crate::kept;
-use crate::left_alone::LeftAlone;
-use crate::limits::{Limits, Skip};
-use crate::pass::Sweep;
-use crate::pins::PinBoard;
+use crate::inputs::clock::SharedClock;
+use crate::inputs::pins::PinBoard;
+use crate::retention::pass::{Limits, Skip, Sweep};
 use strandline::id::SegmentId;
 use strandline::{LogId, LogInfo, Store};
 
@@ -16,24 +14,24 @@ const RHYTHM_MIN_MS: u64 = 60 * 60 * 1000;
 const DAY_MS: u128 = 24 * 60 * 60 * 1000;
 
 /// What a pass would know.
-pub(crate) struct Asked<'a> {
+pub(crate) struct Explainer<'a> {
     pub(crate) store: &'a Store,
     pub(crate) clock: &'a SharedClock,
     pub(crate) pins: &'a PinBoard,
     pub(crate) limits: Limits,
     pub(crate) schedule: Schedule,
-    pub(crate) left_alone: LeftAlone,
+    pub(crate) backoff: SharedBackoff,
 }
 
-impl Asked<'_> {
+impl Explainer<'_> {
     /// Everything about a log; nothing if there is no such log.
     pub(crate) fn log(&self, log: &LogId, at: Reading) -> Result<Option<LogExplained>, Skip> {
         let now = self.clock.look(at);
-        let kept = kept::read(self.store, &self.limits, self.pins)?;
+        let kept = self.limits.source(self.store, self.pins).read()?;
         let found = kept.logs.iter().zip(&kept.infos).find(|(kept, _)| kept.id == *log);
         Ok(found.map(|(kept, info)| {
             let explained = decide::explain_log(kept, &now, &self.schedule, rhythm(kept, info, &now));
-            let respite = self.left_alone.lock().of(log).copied();
+            let respite = self.backoff.lock().of(log).copied();
             LogExplained { compaction: decide::explain_compaction(kept, &now, at.boot_ms, respite), ..explained }
         }))
     }
@@ -41,7 +39,7 @@ impl Asked<'_> {
     /// Everything about every log, beside the log as the store knows it. Policies and inventory are read once for all of them.
     pub(crate) fn all(&self, at: Reading) -> Result<Vec<(LogInfo, LogExplained)>, Skip> {
         let now = self.clock.look(at);
-        let kept = kept::read(self.store, &self.limits, self.pins)?;
+        let kept = self.limits.source(self.store, self.pins).read()?;
         let explained = kept.logs.iter().zip(kept.infos).map(|(kept, info)| {
             let explained = decide::explain_log(kept, &now, &self.schedule, rhythm(kept, &info, &now));
             (info, explained)
@@ -69,7 +67,7 @@ impl Sweep {
         limits: &Limits,
         schedule: Schedule,
     ) -> Result<Option<LogExplained>, Skip> {
-        self.asked(store, limits, schedule).log(log, at)
+        self.explainer(store, limits, schedule).log(log, at)
     }
 
     /// The same for all logs, each beside what the store knows of it.
@@ -83,17 +81,17 @@ impl Sweep {
         limits: &Limits,
         schedule: Schedule,
     ) -> Result<Vec<(LogInfo, LogExplained)>, Skip> {
-        self.asked(store, limits, schedule).all(at)
+        self.explainer(store, limits, schedule).all(at)
     }
 
-    fn asked<'a>(&'a self, store: &'a Store, limits: &Limits, schedule: Schedule) -> Asked<'a> {
-        Asked {
+    fn explainer<'a>(&'a self, store: &'a Store, limits: &Limits, schedule: Schedule) -> Explainer<'a> {
+        Explainer {
             store,
             clock: &self.clock,
             pins: &self.pins,
             limits: *limits,
             schedule,
-            left_alone: LeftAlone::default(),
+            backoff: SharedBackoff::default(),
         }
     }
 
@@ -108,7 +106,7 @@ impl Sweep {
         limits: &Limits,
         schedule: Schedule,
     ) -> Result<Option<SegmentExplained>, Skip> {
-        self.asked(store, limits, schedule).segment(segment, at)
+        self.explainer(store, limits, schedule).segment(segment, at)
     }
 }
 

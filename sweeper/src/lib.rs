@@ -1,46 +1,37 @@
-//! The sweeper: which segments go, and when. Decisions are plain functions ([`decide`]); [`pass`] and [`orphans`] carry them out, [`schedule`]
-//! says when, [`Sweep::explain_log`](pass::Sweep::explain_log) says why not.
+//! Background maintenance for a Strandline store: retention, compaction, orphan removal and scrubbing.
+//!
+//! Most applications only need [`Sweeper::start`](schedule::Sweeper::start), which runs all four jobs.
+//!
+//! | To | Use |
+//! |---|---|
+//! | run a single pass | [`pass`] (retention), [`compact`], [`orphans`], [`scrub`] |
+//! | find out why a segment is kept | [`Sweeper::explain_log`](schedule::Sweeper::explain_log) |
+//! | see what a policy would delete | [`preview`] |
+//! | keep data for a slow consumer | [`pins`] or [`strandline::Log::pin`] |
+//! | export metrics | [`series`] |
+//! | apply the rules without a store | [`decide`] |
 #![forbid(unsafe_code)]
 
-mod applied;
-mod bell;
-pub mod cleaning;
-pub mod clock;
-pub mod compact;
-mod compacted;
-pub mod confirmed;
-mod consent;
+mod compaction;
 mod count;
 pub mod decide;
-mod entries;
 mod explain;
-mod forgetting;
-mod ground;
-pub mod health;
-mod host;
-mod kept;
-mod left_alone;
-mod limits;
-mod list;
+mod inputs;
 pub mod metrics;
 pub mod orphans;
-mod pacing;
-pub mod pass;
-pub mod pins;
 pub mod preview;
-pub mod reply;
-pub mod report;
-mod resting;
-mod round;
+mod retention;
+mod runtime;
 pub mod schedule;
 pub mod scrub;
 pub mod series;
-mod sieves;
-pub mod stopping;
-mod supervisor;
-mod thread;
 pub mod topic_text;
-pub mod worker;
 
-pub use applied::{applied, applied_of};
+pub use compaction::{cleaner as cleaning, pass as compact};
 pub use count::count;
+pub use inputs::policy::{applied, applied_of};
+pub use inputs::{clock, pins, reply};
+#[doc(inline)]
+pub use orphans::confirmed;
+pub use retention::{pass, report};
+pub use runtime::{health, stopping, worker};

@@ -1,14 +1,13 @@
 //! Preview: what would go for good of a topic if another policy applied to it. Who changes `cleanup` cannot take that back.
 
-use crate::clock::{self, SharedClock};
-use crate::compact::CompactLimits;
-use crate::compacted::LogCompacted;
+use crate::compaction::context::PassContext;
+use crate::compaction::pass::CompactLimits;
+use crate::compaction::report::LogCompacted;
 use crate::decide::{self, Caps, KeptLog, Planned, Reach, Turn};
-use crate::kept;
-use crate::pass::Skip;
-use crate::pins::PinBoard;
-use crate::round::Round;
-use crate::stopping::Stopping;
+use crate::inputs::clock::{self, SharedClock};
+use crate::inputs::logs::Skip;
+use crate::inputs::pins::PinBoard;
+use crate::runtime::stopping::Stopping;
 use strandline::policy::PolicyName;
 use strandline::{Store, Topic};
 
@@ -34,13 +33,13 @@ impl Preview {
     ) -> Result<Preview, Skip> {
         let (at, limits) = (clock::read_of(store), CompactLimits { dry_run: true, ..*limits });
         let now = clock.look(at);
-        let logs = kept::read_as(store, &limits.of_retention(), pins, (topic, policy))?.logs;
+        let logs = limits.source(store, pins).read_as(topic, policy)?.logs;
         let all = Caps { segments_per_pass: usize::MAX, segments_per_log: usize::MAX };
         let expires = decide::plan(&logs, &now, &all, Turn::default()).expire;
         let stopping = Stopping::default();
-        let round = Round::begin((store, pins), (at, now), &limits, &stopping);
+        let context = PassContext::begin((store, pins), (at, now), &limits, &stopping);
         let compact = |log: &KeptLog| {
-            let outcome = round.compact(log, |log| Some(Reach::of(log, 0, &now))).transpose()?;
+            let outcome = context.compact(log, |log| Some(Reach::of(log, 0, &now))).transpose()?;
             let outcome = outcome.map_or_else(Into::into, |(outcome, _)| outcome);
             Some(LogCompacted { log: log.id.clone(), due: None, outcome })
         };

@@ -1,19 +1,19 @@
 //! The schedule: which workers a store has, and when each makes its passes.
 
-use crate::bell::Bell;
-use crate::clock::{self, SharedClock};
-use crate::compact::{CompactLimits, CompactSweep};
-use crate::confirmed::Confirmed;
+use crate::compaction::backoff::SharedBackoff;
+use crate::compaction::pass::{CompactLimits, CompactSweep};
 use crate::decide::{self, Candidate, LogExplained, Mode, SegmentExplained};
-use crate::explain::Asked;
-use crate::left_alone::LeftAlone;
+use crate::explain::Explainer;
+use crate::inputs::clock::{self, SharedClock};
+use crate::inputs::pins::PinBoard;
+use crate::orphans::confirmed::Confirmed;
 use crate::orphans::{OrphanLimits, OrphanSweep};
-use crate::pass::{Limits, Skip, Sweep};
-use crate::pins::PinBoard;
 use crate::preview::Preview;
+use crate::retention::pass::{Limits, Skip, Sweep};
+use crate::runtime::supervisor::Supervisor;
+use crate::runtime::wakeup::Wakeup;
+use crate::runtime::worker::{Every, Supervised, Worker};
 use crate::scrub::{RoundAsked, ScrubLimits, ScrubSweep};
-use crate::supervisor::Supervisor;
-use crate::worker::{Every, Tended, Worker};
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 use strandline::id::SegmentId;
@@ -67,7 +67,7 @@ pub struct Sweeper {
     scrub: Option<Worker<ScrubSweep>>,
     round_asked: RoundAsked,
     compaction: Option<Worker<CompactSweep>>,
-    left_alone: LeftAlone,
+    backoff: SharedBackoff,
     /// Stops the workers when it is dropped.
     _supervisor: Supervisor,
 }
@@ -102,25 +102,25 @@ impl Sweeper {
     /// As [`Sweeper::start`].
     pub fn start_with_pins(store: Arc<Store>, schedule: Schedule, pins: PinBoard) -> std::io::Result<Sweeper> {
         let clock = SharedClock::of(&store);
-        let bell = Arc::<Bell>::default();
+        let wakeup = Arc::<Wakeup>::default();
         let mut seen = (store.policies().changes(), store.pressure().risen);
         let sweep = Sweep::new(clock.clone()).with_pins(pins.clone());
-        let retention = Worker::new(store.clone(), sweep, schedule.retention, bell.clone());
+        let retention = Worker::new(store.clone(), sweep, schedule.retention, wakeup.clone());
         let orphan_sweep = OrphanSweep::new(clock.clone());
         let confirmed = orphan_sweep.confirmed().clone();
         let orphans = (schedule.orphans.limits.review.mode != Mode::Off)
-            .then(|| Worker::new(store.clone(), orphan_sweep, schedule.orphans, bell.clone()));
+            .then(|| Worker::new(store.clone(), orphan_sweep, schedule.orphans, wakeup.clone()));
         let scrub_sweep = ScrubSweep::default();
         let round_asked = scrub_sweep.asked().clone();
-        let scrub = schedule.scrub.map(|every| Worker::new(store.clone(), scrub_sweep, every, bell.clone()));
+        let scrub = schedule.scrub.map(|every| Worker::new(store.clone(), scrub_sweep, every, wakeup.clone()));
         let compact_sweep = CompactSweep::new(clock.clone()).with_pins(pins.clone());
-        let left_alone = compact_sweep.left_alone().clone();
+        let backoff = compact_sweep.backoff().clone();
         let compaction =
-            schedule.compaction.map(|every| Worker::new(store.clone(), compact_sweep, every, bell.clone()));
-        let mut workers: Vec<Box<dyn Tended>> = vec![Box::new(retention.clone())];
-        workers.extend(scrub.iter().map(|worker| Box::new(worker.clone()) as Box<dyn Tended>));
-        workers.extend(orphans.iter().map(|worker| Box::new(worker.clone()) as Box<dyn Tended>));
-        workers.extend(compaction.iter().map(|worker| Box::new(worker.clone()) as Box<dyn Tended>));
+            schedule.compaction.map(|every| Worker::new(store.clone(), compact_sweep, every, wakeup.clone()));
+        let mut workers: Vec<Box<dyn Supervised>> = vec![Box::new(retention.clone())];
+        workers.extend(scrub.iter().map(|worker| Box::new(worker.clone()) as Box<dyn Supervised>));
+        workers.extend(orphans.iter().map(|worker| Box::new(worker.clone()) as Box<dyn Supervised>));
+        workers.extend(compaction.iter().map(|worker| Box::new(worker.clone()) as Box<dyn Supervised>));
         let (watched, nudged, nudged_too) = (store.clone(), retention.clone(), compaction.clone());
         let look = move || {
             let now = (watched.policies().changes(), watched.pressure().risen);
@@ -130,7 +130,7 @@ impl Sweeper {
                 nudged_too.iter().for_each(Worker::nudge);
             }
         };
-        let supervisor = Supervisor::start(workers, bell, look)?;
+        let supervisor = Supervisor::start(workers, wakeup, look)?;
         Ok(Sweeper {
             store,
             schedule: Mutex::new(schedule),
@@ -142,7 +142,7 @@ impl Sweeper {
             scrub,
             round_asked,
             compaction,
-            left_alone,
+            backoff,
             _supervisor: supervisor,
         })
     }
@@ -268,7 +268,7 @@ impl Sweeper {
     /// # Errors
     /// [`Skip`]: a pass would be skipped as well.
     pub fn explain_log(&self, log: &LogId) -> Result<Option<LogExplained>, Skip> {
-        self.asked().log(log, clock::read_of(&self.store))
+        self.explainer().log(log, clock::read_of(&self.store))
     }
 
     /// The same for all logs, each beside what the store knows of it: for whoever shows a whole store. What respite compaction gives a log is left out.
@@ -276,7 +276,7 @@ impl Sweeper {
     /// # Errors
     /// As [`Sweeper::explain_log`].
     pub fn explain_all(&self) -> Result<Vec<(LogInfo, LogExplained)>, Skip> {
-        self.asked().all(clock::read_of(&self.store))
+        self.explainer().all(clock::read_of(&self.store))
     }
 
     /// The same for one segment.
@@ -284,18 +284,18 @@ impl Sweeper {
     /// # Errors
     /// As [`Sweeper::explain_log`].
     pub fn explain_segment(&self, segment: &SegmentId) -> Result<Option<SegmentExplained>, Skip> {
-        self.asked().segment(segment, clock::read_of(&self.store))
+        self.explainer().segment(segment, clock::read_of(&self.store))
     }
 
-    fn asked(&self) -> Asked<'_> {
+    fn explainer(&self) -> Explainer<'_> {
         let schedule = self.schedule();
-        Asked {
+        Explainer {
             store: &self.store,
             clock: &self.clock,
             pins: &self.pins,
             limits: schedule.retention.limits,
             schedule: schedule.decided(),
-            left_alone: self.left_alone.clone(),
+            backoff: self.backoff.clone(),
         }
     }
 }

@@ -5,9 +5,8 @@
 
 use crate::count;
 use crate::decide::Reading;
-use crate::metrics::ScrubCounts;
-use crate::stopping::Stopping;
-use crate::worker::Pass;
+use crate::runtime::stopping::Stopping;
+use crate::runtime::worker::Pass;
 use std::fmt;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -101,6 +100,25 @@ impl fmt::Display for ScrubReport {
         self.rebuilt.iter().try_for_each(|segment| writeln!(f, "the index of {segment} was built again"))?;
         self.failures.iter().try_for_each(|(segment, error)| writeln!(f, "{segment}: {error}"))
     }
+}
+
+/// What passes of scrubbing count.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct ScrubCounts {
+    /// Segments that were read to their end.
+    pub segments: u64,
+    /// Bytes that were read.
+    pub bytes: u64,
+    /// Stretches that did not verify, each time.
+    pub damaged: u64,
+    /// Indexes that were built again.
+    pub rebuilt: u64,
+    /// Segments that could not be read, or whose index could not be built, each time.
+    pub failed: u64,
+    /// Rounds that have ended.
+    pub rounds: u64,
+    /// When the next round is due, wall ms. No sum: what it is now.
+    pub next_round_ms: u64,
 }
 
 /// Has a round begin now, whenever the next is due. Clones are heard by the same passes.

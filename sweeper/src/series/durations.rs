@@ -1,6 +1,6 @@
 //! Durations that were counted in buckets, as the single values that a histogram of the facade takes.
 
-use crate::metrics::{BUCKETS_MS, Histogram};
+use crate::runtime::metrics::{BUCKETS_MS, Histogram};
 
 /// How far from the lower bound of its bucket a value stands at least, as a share of the bucket: at the bound it would be in the one below.
 const ABOVE: f64 = 1e-6;

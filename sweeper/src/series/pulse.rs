@@ -1,6 +1,6 @@
 //! The pulse: how long commits took, noted every few seconds, so that a page which is opened at night shows the hours before it.
 
-use crate::thread::Thread;
+use crate::runtime::thread::Thread;
 use serde::Serialize;
 use std::collections::VecDeque;
 use std::io;

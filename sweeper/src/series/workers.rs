@@ -3,9 +3,9 @@
 use super::durations;
 use super::table as s;
 use super::topics::TopicLabels;
-use crate::metrics::Histogram;
+use crate::runtime::metrics::Histogram;
+use crate::runtime::worker::{Pass, Worker};
 use crate::schedule::Sweeper;
-use crate::worker::{Pass, Worker};
 use std::collections::BTreeMap;
 
 /// How far the durations of each worker were given out.

@@ -5,10 +5,10 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 
 /// Whether a pass should come to an end, and whether it gets anywhere. Clones hear the same.
 #[derive(Clone, Debug, Default)]
-pub struct Stopping(Arc<Words>);
+pub struct Stopping(Arc<Flags>);
 
 #[derive(Debug, Default)]
-struct Words {
+struct Flags {
     stop: AtomicBool,
     progress: AtomicU64,
 }

@@ -9,13 +9,13 @@ use strandline::pending::Pending;
 use strandline::{Forgotten, Store};
 
 /// A host that keeps the list of segments.
-pub(crate) struct HostKeeps<'a> {
+pub(crate) struct HostAuthority<'a> {
     pub(crate) store: &'a Store,
     pub(crate) deadline: Instant,
     pub(crate) at_once: usize,
 }
 
-impl HostKeeps<'_> {
+impl HostAuthority<'_> {
     /// How these segments stand.
     pub(crate) fn standings(&self, page: &[SegmentId]) -> Result<Vec<(SegmentId, Standing)>, AuthorityError> {
         let answered = ask(self.store, page, self.deadline)?;

@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use strandline::LogId;
 
-/// The most that a pin holds back unless [`crate::pass::Limits`] say otherwise, in bytes.
+/// The most that a pin holds back unless [`crate::retention::pass::Limits`] say otherwise, in bytes.
 pub const PIN_BYTES_MAX: u64 = 16 << 30;
 
 /// The pins of a store, shared by the host that sets them and the passes that heed them.

@@ -5,9 +5,9 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 /// Clones tell the same.
 #[derive(Clone, Debug, Default)]
-pub(crate) struct LeftAlone(Arc<Mutex<Respites>>);
+pub(crate) struct SharedBackoff(Arc<Mutex<Respites>>);
 
-impl LeftAlone {
+impl SharedBackoff {
     /// To be let go of before a log is compacted: whoever asks must not wait for that.
     pub(crate) fn lock(&self) -> MutexGuard<'_, Respites> {
         self.0.lock().unwrap_or_else(PoisonError::into_inner)

@@ -1,8 +1,8 @@
 //! The supervisor: a thread that sees a worker die and starts it again, and that sees policies change.
 
-use crate::bell::Bell;
-use crate::thread::Thread;
-use crate::worker::Tended;
+use super::thread::Thread;
+use super::wakeup::Wakeup;
+use super::worker::Supervised;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
@@ -11,8 +11,8 @@ const LOOK: Duration = Duration::from_secs(1);
 
 /// Keeps workers alive until it is dropped, which stops them: a pass that is under way ends first.
 pub(crate) struct Supervisor {
-    bell: Arc<Bell>,
-    /// Ends behind the bell.
+    wakeup: Arc<Wakeup>,
+    /// Ends behind the wakeup.
     _thread: Thread,
 }
 
@@ -25,29 +25,29 @@ impl std::fmt::Debug for Supervisor {
 impl Supervisor {
     /// Starts it, and the workers with it. `look` is called now and then, about once a second.
     pub(crate) fn start(
-        workers: Vec<Box<dyn Tended>>,
-        bell: Arc<Bell>,
+        workers: Vec<Box<dyn Supervised>>,
+        wakeup: Arc<Wakeup>,
         look: impl FnMut() + Send + 'static,
     ) -> std::io::Result<Supervisor> {
-        let of_thread = bell.clone();
+        let of_thread = wakeup.clone();
         let thread = Thread::start("strandline-supervisor", move || supervise(&workers, &of_thread, look))?;
-        Ok(Supervisor { bell, _thread: thread })
+        Ok(Supervisor { wakeup, _thread: thread })
     }
 }
 
 impl Drop for Supervisor {
     fn drop(&mut self) {
-        self.bell.stop();
+        self.wakeup.stop();
     }
 }
 
-fn supervise(workers: &[Box<dyn Tended>], bell: &Bell, mut look: impl FnMut()) {
+fn supervise(workers: &[Box<dyn Supervised>], wakeup: &Wakeup, mut look: impl FnMut()) {
     loop {
         let now = Instant::now();
-        let next = workers.iter().filter_map(|worker| worker.tend(now)).min();
+        let next = workers.iter().filter_map(|worker| worker.supervise(now)).min();
         look();
         let at_most = next.map_or(LOOK, |next| next.saturating_duration_since(Instant::now()).min(LOOK));
-        if !bell.wait(at_most) {
+        if !wakeup.wait(at_most) {
             break;
         }
     }
@@ -59,7 +59,7 @@ fn supervise(workers: &[Box<dyn Tended>], bell: &Bell, mut look: impl FnMut()) {
 mod tests {
     use super::*;
     use crate::decide::Reading;
-    use crate::worker::{Every, Pass, Worker};
+    use crate::runtime::worker::{Every, Pass, Worker};
     use std::sync::atomic::{AtomicU64, Ordering};
     use strandline::{Config, Store};
 
@@ -130,9 +130,9 @@ mod tests {
             let root = tempfile::tempdir().expect("a directory");
             let store = Arc::new(Store::open(Config::new(root.path().join("store"))).expect("a store"));
             let play = Play { takes, ..Play::default() };
-            let (made, ended, bell) = (play.made.clone(), play.ended.clone(), Arc::<Bell>::default());
-            let worker = Worker::new(store, play, Every { interval, limits: script }, bell.clone());
-            let supervisor = Supervisor::start(vec![Box::new(worker.clone())], bell, || {}).expect("a thread");
+            let (made, ended, wakeup) = (play.made.clone(), play.ended.clone(), Arc::<Wakeup>::default());
+            let worker = Worker::new(store, play, Every { interval, limits: script }, wakeup.clone());
+            let supervisor = Supervisor::start(vec![Box::new(worker.clone())], wakeup, || {}).expect("a thread");
             Stage { worker, made, ended, supervisor: Some(supervisor), _root: root }
         }
 

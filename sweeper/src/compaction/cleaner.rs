@@ -1,17 +1,17 @@
-//! Cleaning: one log is compacted. Its dirty part goes by first, for the newest offset of each key; then its segments are written anew, the oldest
+//! Cleaner: one log is compacted. Its dirty part goes by first, for the newest offset of each key; then its segments are written anew, the oldest
 //! first, so that no tombstone goes before what it deletes.
 //!
 //! Whatever ends it early, what was done stays done, and the next pass over the log does the rest.
 
+use super::filters::{MapFilter, RetainFilter};
 use crate::decide::{Foreseen, Group, GroupLimits, KeyMap, Mapping, Segment, State, Survivors, Terms, first_group};
-use crate::sieves::{MapSieve, StaySieve};
-use crate::stopping::Stopping;
+use crate::runtime::stopping::Stopping;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Instant;
 use strandline::id::Seq;
 use strandline::{Cleaned, Merge, Offset, Rewritten, SharedSieve, Sifted, VerbError};
 
-pub use crate::sieves::Tally;
+pub use super::filters::Tally;
 
 /// The log that is compacted, as whoever keeps it lets it be worked on.
 pub trait Ground {
@@ -91,12 +91,12 @@ pub struct Outcome {
 pub fn clean(ground: &mut impl Ground, task: &Task, stopping: &Stopping) -> Outcome {
     let damaged = task.segments.iter().filter(|segment| segment.state == State::Damaged).map(|segment| segment.seq);
     let outcome = Outcome { damaged: damaged.collect(), ..Outcome::default() };
-    let mut cleaning = Cleaning { ground, task, stopping, begun: Instant::now(), groups: task.groups, outcome };
+    let mut cleaning = Cleaner { ground, task, stopping, begun: Instant::now(), groups: task.groups, outcome };
     let ended = cleaning.map().and_then(|survivors| cleaning.write(survivors));
     Outcome { ended: ended.unwrap_or_else(|ended| ended), ..cleaning.outcome }
 }
 
-struct Cleaning<'a, G> {
+struct Cleaner<'a, G> {
     ground: &'a mut G,
     task: &'a Task,
     stopping: &'a Stopping,
@@ -106,7 +106,7 @@ struct Cleaning<'a, G> {
     outcome: Outcome,
 }
 
-impl<G: Ground> Cleaning<'_, G> {
+impl<G: Ground> Cleaner<'_, G> {
     /// Notes the keys of the dirty part.
     fn map(&mut self) -> Result<Survivors, Ended> {
         let before = self.task.before;
@@ -130,7 +130,7 @@ impl<G: Ground> Cleaning<'_, G> {
     /// Shows what is dirty to a map, until that is full or meets what the last one met. Says how far it came.
     fn sift(&mut self, mapping: Mapping) -> Result<(Mapping, Offset), Ended> {
         let from = mapping.from();
-        let sieve = Arc::new(Mutex::new(MapSieve { mapping, progress: self.stopping.clone() }));
+        let sieve = Arc::new(Mutex::new(MapFilter { mapping, progress: self.stopping.clone() }));
         let (shared, mut end): (SharedSieve, Offset) = (sieve.clone(), from);
         for segment in self.task.segments.iter().filter(|segment| segment.end > from) {
             lock(&sieve).mapping.begin_segment(segment.base);
@@ -163,7 +163,7 @@ impl<G: Ground> Cleaning<'_, G> {
     /// Has the segments written anew, group by group. Each stands in its place durably before the next is begun.
     fn write(&mut self, survivors: Survivors) -> Result<Ended, Ended> {
         let end = survivors.end();
-        let sieve = Arc::new(Mutex::new(StaySieve::new(survivors, self.stopping.clone())));
+        let sieve = Arc::new(Mutex::new(RetainFilter::new(survivors, self.stopping.clone())));
         let mut left: Vec<Segment> =
             self.task.segments.iter().filter(|segment| segment.base < end || segment.end <= end).cloned().collect();
         while let Some(first) = left.first() {
@@ -189,7 +189,7 @@ impl<G: Ground> Cleaning<'_, G> {
         &mut self,
         left: &mut Vec<Segment>,
         group: Group,
-        sieve: &Arc<Mutex<StaySieve>>,
+        sieve: &Arc<Mutex<RetainFilter>>,
     ) -> Result<(), Ended> {
         let inputs = left.get(..group.segments).unwrap_or_default();
         let seqs: Vec<Seq> = inputs.iter().map(|segment| segment.seq).collect();

@@ -1,7 +1,7 @@
-//! Resting: orphans in the trash that could not be removed. Each is left alone for a while, longer each time, so that one that never goes
+//! TrashCleaner: orphans in the trash that could not be removed. Each is left alone for a while, longer each time, so that one that never goes
 //! does not cost every pass an attempt.
 
-use crate::stopping::Stopping;
+use crate::runtime::stopping::Stopping;
 use std::cell::Cell;
 use std::collections::HashMap;
 use std::time::Instant;
@@ -9,15 +9,15 @@ use strandline::id::Uid;
 use strandline::{LetGo, OrphanError, Removed, Store};
 
 /// How long the first rest is, and the longest, in milliseconds of the boot clock: no wall clock that is set ends one.
-const REST_MS: u64 = 5 * 60_000;
-const REST_MAX_MS: u64 = 6 * 3_600_000;
+const BACKOFF_MS: u64 = 5 * 60_000;
+const BACKOFF_MAX_MS: u64 = 6 * 3_600_000;
 
 /// What rests, and until when. In memory only: after a restart everything is tried at once.
 #[derive(Debug, Default)]
-pub(crate) struct Resting(HashMap<Uid, Rest>);
+pub(crate) struct TrashCleaner(HashMap<Uid, Retry>);
 
 #[derive(Clone, Copy, Debug)]
-struct Rest {
+struct Retry {
     failures: u32,
     until_ms: u64,
 }
@@ -31,7 +31,7 @@ pub(crate) struct Emptied {
     pub(crate) ended: Result<(), OrphanError>,
 }
 
-impl Resting {
+impl TrashCleaner {
     /// Removes what has waited long enough at this wall time and does not rest at this time of the boot clock. It says on the way that it gets on:
     /// much of it takes long, at the rate that removal has, and does not hang while some of it goes.
     pub(crate) fn empty(&mut self, store: &Store, (now_ms, boot_ms): (u64, u64), stopping: &Stopping) -> Emptied {
@@ -68,8 +68,8 @@ impl Resting {
             self.0.remove(uid);
         }
         for (uid, _) in &let_go.kept {
-            let rest = self.0.entry(*uid).or_insert(Rest { failures: 0, until_ms: 0 });
-            let rest_ms = REST_MS.saturating_mul(1 << rest.failures.min(16)).min(REST_MAX_MS);
+            let rest = self.0.entry(*uid).or_insert(Retry { failures: 0, until_ms: 0 });
+            let rest_ms = BACKOFF_MS.saturating_mul(1 << rest.failures.min(16)).min(BACKOFF_MAX_MS);
             rest.failures = rest.failures.saturating_add(1);
             rest.until_ms = tried_ms.saturating_add(rest_ms);
         }
@@ -87,10 +87,10 @@ mod tests {
 
     #[test]
     fn each_failure_doubles_the_rest_up_to_a_bound_and_success_ends_it() {
-        let (mut resting, uid) = (Resting::default(), Uid(7));
+        let (mut resting, uid) = (TrashCleaner::default(), Uid(7));
         let failed = LetGo { gone: Vec::new(), kept: vec![(uid, "it is busy".to_owned())] };
         let mut now_ms = 1_000;
-        for rest_ms in [REST_MS, 2 * REST_MS, 4 * REST_MS, 8 * REST_MS] {
+        for rest_ms in [BACKOFF_MS, 2 * BACKOFF_MS, 4 * BACKOFF_MS, 8 * BACKOFF_MS] {
             assert!(resting.is_due(uid, now_ms));
             resting.note(&failed, now_ms);
             assert!(!resting.is_due(uid, now_ms + rest_ms - 1) && resting.is_due(uid, now_ms + rest_ms));
@@ -98,8 +98,8 @@ mod tests {
             now_ms += rest_ms;
         }
         (0..100).for_each(|_| resting.note(&failed, now_ms));
-        assert!(resting.is_due(uid, now_ms + REST_MAX_MS) && !resting.is_due(uid, now_ms + REST_MAX_MS - 1));
-        resting.note(&LetGo::default(), now_ms + REST_MAX_MS);
+        assert!(resting.is_due(uid, now_ms + BACKOFF_MAX_MS) && !resting.is_due(uid, now_ms + BACKOFF_MAX_MS - 1));
+        resting.note(&LetGo::default(), now_ms + BACKOFF_MAX_MS);
         assert_eq!(resting.0[&uid].failures, 104, "one that was not tried has failed as often as before");
         resting.note(&LetGo { gone: vec![uid], kept: Vec::new() }, now_ms);
         assert!(resting.is_due(uid, now_ms) && resting.0.is_empty());

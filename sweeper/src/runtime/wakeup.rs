@@ -1,25 +1,25 @@
-//! The bell between workers and their supervisor.
+//! The wakeup between workers and their supervisor.
 
 use std::sync::{Condvar, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 /// What wakes the supervisor before it looks by itself.
 #[derive(Debug, Default)]
-pub(crate) struct Bell {
-    state: Mutex<Rung>,
+pub(crate) struct Wakeup {
+    state: Mutex<Flags>,
     changed: Condvar,
 }
 
 #[derive(Debug, Default)]
-struct Rung {
-    rung: bool,
+struct Flags {
+    notified: bool,
     stop: bool,
 }
 
-impl Bell {
+impl Wakeup {
     /// Has it look now.
-    pub(crate) fn ring(&self) {
-        self.state().rung = true;
+    pub(crate) fn notify(&self) {
+        self.state().notified = true;
         self.changed.notify_all();
     }
 
@@ -29,15 +29,15 @@ impl Bell {
         self.changed.notify_all();
     }
 
-    /// Waits until it is rung, or so long. False when it is to stop.
+    /// Waits until it is notified, or so long. False when it is to stop.
     pub(crate) fn wait(&self, at_most: Duration) -> bool {
-        let waited = self.changed.wait_timeout_while(self.state(), at_most, |state| !state.rung && !state.stop);
+        let waited = self.changed.wait_timeout_while(self.state(), at_most, |state| !state.notified && !state.stop);
         let (mut state, _) = waited.unwrap_or_else(PoisonError::into_inner);
-        state.rung = false;
+        state.notified = false;
         !state.stop
     }
 
-    fn state(&self) -> MutexGuard<'_, Rung> {
+    fn state(&self) -> MutexGuard<'_, Flags> {
         self.state.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }

@@ -1,51 +1,23 @@
 //! One pass of compaction: the logs of compacted topics that are dirty enough lose the values that newer ones have replaced, the dirtiest log first.
 //!
-//! Here nothing is decided: [`decide::choose`] says which logs, and what [`crate::cleaning`] asks says which records. One log that fails is left
+//! Here nothing is decided: [`decide::choose`] says which logs, and what [`crate::compaction::cleaner`] asks says which records. One log that fails is left
 //! alone for a while, and is in no other one's way.
 
-use crate::cleaning::{Ended, Outcome};
-use crate::clock::SharedClock;
-pub use crate::compacted::{CompactReport, LogCompacted};
+use super::backoff::SharedBackoff;
+use super::cleaner::{Ended, Outcome};
+pub use super::context::CompactLimits;
+use super::context::PassContext;
+use super::report::CompactCounts;
+pub use super::report::{CompactReport, LogCompacted};
 use crate::decide::{self, Choice, Chosen, Gain, KeptLog, NotDue, Reading, State};
-use crate::kept;
-use crate::left_alone::LeftAlone;
-use crate::limits::{Limits, Skip};
-use crate::metrics::CompactCounts;
-use crate::pass::roll_one;
-use crate::pins::{PIN_BYTES_MAX, PinBoard};
-use crate::round::Round;
-use crate::stopping::Stopping;
-use crate::worker::Pass;
+use crate::inputs::clock::SharedClock;
+use crate::inputs::logs::Skip;
+use crate::inputs::pins::PinBoard;
+use crate::runtime::stopping::Stopping;
+use crate::runtime::worker::Pass;
 use std::collections::BTreeMap;
 use std::panic::{AssertUnwindSafe, catch_unwind};
-use std::time::Duration;
-use strandline::id::SegmentId;
 use strandline::{LogId, Store};
-
-/// What a pass may do.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct CompactLimits {
-    /// The most that the map of keys may take, in bytes: 16 for each key, and a third more. Logs are compacted one after the other, so it is the most
-    /// of the whole store. One that is too small for a log costs passes, and nothing else. Default 128 MiB.
-    pub map_bytes: u64,
-    /// The most bytes that one pin of the host holds back in a log. Default 16 GiB.
-    pub pin_bytes_max: u64,
-    /// How long a host that keeps the list of segments may take for an answer. Default 15 s.
-    pub deadline: Duration,
-    /// Nothing is written: the report says what would go for good.
-    pub dry_run: bool,
-}
-
-impl Default for CompactLimits {
-    fn default() -> CompactLimits {
-        CompactLimits {
-            map_bytes: 128 << 20,
-            pin_bytes_max: PIN_BYTES_MAX,
-            deadline: Duration::from_secs(15),
-            dry_run: false,
-        }
-    }
-}
 
 /// Makes passes over one store, and remembers between them what is left alone.
 ///
@@ -77,7 +49,7 @@ impl Default for CompactLimits {
 pub struct CompactSweep {
     clock: SharedClock,
     pins: PinBoard,
-    left_alone: LeftAlone,
+    backoff: SharedBackoff,
     /// How often policies had changed by the last pass.
     changes: u64,
     /// By the last pass appends were refused for want of room.
@@ -88,8 +60,8 @@ pub struct CompactSweep {
 impl CompactSweep {
     /// Begins with a guard of the clock that was made when the store was opened, and without pins.
     pub fn new(clock: impl Into<SharedClock>) -> CompactSweep {
-        let (pins, left_alone, stopping) = (PinBoard::default(), LeftAlone::default(), Stopping::default());
-        CompactSweep { clock: clock.into(), pins, left_alone, changes: 0, needed_room: false, stopping }
+        let (pins, backoff, stopping) = (PinBoard::default(), SharedBackoff::default(), Stopping::default());
+        CompactSweep { clock: clock.into(), pins, backoff, changes: 0, needed_room: false, stopping }
     }
 
     /// The same, which heeds these pins.
@@ -99,8 +71,8 @@ impl CompactSweep {
     }
 
     /// What is left alone, for whoever explains it.
-    pub(crate) fn left_alone(&self) -> &LeftAlone {
-        &self.left_alone
+    pub(crate) fn backoff(&self) -> &SharedBackoff {
+        &self.backoff
     }
 
     /// One pass at this reading of the clocks.
@@ -109,49 +81,49 @@ impl CompactSweep {
     /// [`Skip`]: nothing was done, and the pass is to be made again.
     pub fn pass(&mut self, store: &Store, at: Reading, limits: &CompactLimits) -> Result<CompactReport, Skip> {
         let (now, changes) = (self.clock.observe(at), store.policies().changes());
-        let kept = kept::read(store, &limits.of_retention(), &self.pins)?.logs;
+        let kept = limits.source(store, &self.pins).read()?.logs;
         let needs_room = kept.iter().any(|log| log.needs_room);
         let has_room_again = std::mem::replace(&mut self.needed_room, needs_room) && !needs_room;
         if std::mem::replace(&mut self.changes, changes) != changes || has_room_again {
-            self.left_alone.lock().clear(); // Whatever was in the way, somebody may have seen to it.
+            self.backoff.lock().clear(); // Whatever was in the way, somebody may have seen to it.
         }
         let by_id: BTreeMap<&LogId, &KeptLog> = kept.iter().map(|kept| (&kept.id, kept)).collect();
-        self.left_alone.lock().retain(|log| by_id.contains_key(log));
-        let Choice { chosen, left } = decide::choose(&kept, &now, at.boot_ms, &self.left_alone.lock());
+        self.backoff.lock().retain(|log| by_id.contains_key(log));
+        let Choice { chosen, left } = decide::choose(&kept, &now, at.boot_ms, &self.backoff.lock());
         for (log, _) in left.iter().filter(|(_, why)| !limits.dry_run && *why == NotDue::Panicked) {
             self.note(log, &Outcome::panicked(), 0, at.boot_ms);
         }
         let mut report = CompactReport { at_ms: now.ms, dry_run: limits.dry_run, left, ..CompactReport::default() };
-        let round = Round::begin((store, &self.pins), (at, now), limits, &self.stopping);
+        let context = PassContext::begin((store, &self.pins), (at, now), limits, &self.stopping);
         for Chosen { log, due, .. } in chosen {
             // By another policy it may not be due any more. The pass that follows a change knows.
             if self.stopping.is_asked() || store.policies().changes() != changes {
                 break;
             }
-            let outcome = by_id.get(&log).and_then(|kept| self.compact(&round, kept));
+            let outcome = by_id.get(&log).and_then(|kept| self.compact(&context, kept));
             report.logs.extend(outcome.map(|outcome| LogCompacted { log, due: Some(due), outcome }));
         }
         if report.logs.is_empty() && needs_room && !limits.dry_run {
-            report.sealed = seal_heads(store, &kept);
+            report.sealed = seal_active_segments(store, &kept);
         }
         report.stopped = self.stopping.is_asked();
-        report.failed_logs = self.left_alone.lock().failed_logs();
+        report.failed_logs = self.backoff.lock().failed_logs();
         Ok(report)
     }
 
     /// Compacts one log, and remembers what that came to. Nothing if it is not due any more, as it stands now.
-    fn compact(&self, round: &Round<'_>, kept: &KeptLog) -> Option<Outcome> {
-        let (respite, (now, boot_ms)) = (self.left_alone.lock().of(&kept.id).copied(), round.now());
+    fn compact(&self, context: &PassContext<'_>, kept: &KeptLog) -> Option<Outcome> {
+        let (respite, (now, boot_ms)) = (self.backoff.lock().of(&kept.id).copied(), context.now());
         let reach = |log: &KeptLog| decide::judge(log, &now, boot_ms, respite.as_ref()).ok().map(|(_, reach)| reach);
         // One bad log is in no other one's way.
-        let worked = catch_unwind(AssertUnwindSafe(|| round.compact(kept, reach)));
+        let worked = catch_unwind(AssertUnwindSafe(|| context.compact(kept, reach)));
         let (outcome, dirty_bytes) = match worked {
             Ok(Ok(worked)) => worked?,
             Ok(Err(error)) => (error.into(), 0),
             Err(_) => (Outcome::panicked(), 0),
         };
-        if !round.is_dry() {
-            self.note(&kept.id, &outcome, dirty_bytes, round.now().1);
+        if !context.is_dry() {
+            self.note(&kept.id, &outcome, dirty_bytes, context.now().1);
         }
         Some(outcome)
     }
@@ -161,12 +133,12 @@ impl CompactSweep {
             Ended::Through(_) => {
                 let freed_bytes = outcome.bytes_before.saturating_sub(outcome.bytes_after);
                 let gain = Gain { read_bytes: outcome.read_bytes, freed_bytes };
-                self.left_alone.lock().note_gain(log, boot_ms, dirty_bytes, (gain, outcome.was_full));
+                self.backoff.lock().note_gain(log, boot_ms, dirty_bytes, (gain, outcome.was_full));
             }
             Ended::Changed | Ended::Stopped => {}
             ended @ (Ended::Stalled | Ended::Panicked | Ended::Failed(_)) => {
                 tracing::warn!(%log, ?ended, "a log could not be compacted; it is tried again later");
-                self.left_alone.lock().note_failure(log, boot_ms);
+                self.backoff.lock().note_failure(log, boot_ms);
             }
         }
     }
@@ -202,19 +174,11 @@ impl Pass for CompactSweep {
     }
 }
 
-impl CompactLimits {
-    /// As far as a retention pass has the same.
-    pub(crate) fn of_retention(&self) -> Limits {
-        Limits { pin_bytes_max: self.pin_bytes_max, ..Limits::default() }
-    }
-}
-
 /// Seals the write heads of compacted logs. Where nobody can append none gets full by itself, and what is superseded in them may be all that is left to free.
-fn seal_heads(store: &Store, logs: &[KeptLog]) -> usize {
+fn seal_active_segments(store: &Store, logs: &[KeptLog]) -> usize {
     let compacts = logs.iter().filter(|log| log.effective.cleanup.value.compacts());
-    let heads = compacts.filter_map(|log| {
-        let head = log.segments.last().filter(|last| last.state == State::Active && last.holds_data())?;
-        Some(SegmentId { log: log.id.clone(), seq: head.seq })
-    });
-    heads.filter(|head| roll_one(store, head).is_ok()).count()
+    let has_data =
+        |log: &&KeptLog| log.segments.last().is_some_and(|last| last.state == State::Active && last.holds_data());
+    let found = compacts.filter(has_data).filter_map(|log| store.find(&log.id.topic, log.id.range).ok()?);
+    found.filter(|log| log.seal().wait().is_ok()).count()
 }

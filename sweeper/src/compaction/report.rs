@@ -1,6 +1,6 @@
 //! What a pass of compaction did, for people and for metrics.
 
-use crate::cleaning::{Ended, Outcome, Tally};
+use super::cleaner::{Ended, Outcome, Tally};
 use crate::count;
 use crate::decide::{Due, NotDue};
 use std::fmt;
@@ -90,5 +90,46 @@ impl fmt::Display for CompactReport {
         writeln!(f, "{would} {logs}, {freed} bytes less; {failed} failed")?;
         self.logs.iter().try_for_each(|log| writeln!(f, "{log}"))?;
         self.left.iter().try_for_each(|(log, why)| writeln!(f, "{log} is left: {why}"))
+    }
+}
+
+/// What passes of compaction count.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct CompactCounts {
+    /// Logs that were compacted, each time.
+    pub logs: u64,
+    /// Bytes that were read for it.
+    pub read_bytes: u64,
+    /// Logical bytes that went.
+    pub freed_bytes: u64,
+    /// Records that went since there was a newer one of their key.
+    pub superseded: u64,
+    /// Tombstones that went.
+    pub tombstones: u64,
+    /// Segments that became part of another one.
+    pub merged: u64,
+    /// Segments that were passed over since they are damaged, each time.
+    pub damaged: u64,
+    /// Logs that could not be compacted, each time.
+    pub failures: u64,
+    /// Logs that could not be compacted when they were tried last. No sum: what it is now.
+    pub failed_logs: usize,
+}
+
+impl CompactCounts {
+    /// Adds what a pass did. A dry run did nothing.
+    pub fn note(&mut self, report: &CompactReport) {
+        self.failed_logs = report.failed_logs;
+        for log in report.logs.iter().filter(|_| !report.dry_run) {
+            let outcome = &log.outcome;
+            self.logs += u64::from(matches!(outcome.ended, Ended::Through(_)));
+            self.read_bytes += outcome.read_bytes;
+            self.freed_bytes += log.freed_bytes();
+            self.superseded += outcome.tally.superseded;
+            self.tombstones += outcome.tally.tombstones;
+            self.merged += outcome.merged;
+            self.damaged += outcome.damaged.len() as u64;
+            self.failures += u64::from(log.has_failed());
+        }
     }
 }

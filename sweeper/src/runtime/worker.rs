@@ -1,12 +1,12 @@
 //! A worker: a thread that makes one kind of pass over a store, now and then, again at once while there is more to do, and when somebody
 //! nudges it. Here is its loop, and what is known of it; that it lives is the supervisor's business.
 
-use crate::bell::Bell;
-use crate::clock;
+use super::health::Health;
+use super::metrics::Metrics;
+use super::stopping::Stopping;
+use super::wakeup::Wakeup;
 use crate::decide::Reading;
-use crate::health::Health;
-use crate::metrics::Metrics;
-use crate::stopping::Stopping;
+use crate::inputs::clock;
 use rustix::rand::{GetRandomFlags, getrandom};
 use std::collections::BTreeSet;
 use std::fmt;
@@ -113,7 +113,7 @@ impl<P: Pass> Default for State<P> {
 struct Shared<P: Pass> {
     store: Arc<Store>,
     every: Mutex<Every<P::Limits>>,
-    bell: Arc<Bell>,
+    wakeup: Arc<Wakeup>,
     stopping: Stopping,
     /// What the passes remember. It outlives the thread: a hold of the clock does not end by a death.
     pass: Mutex<P>,
@@ -138,14 +138,14 @@ impl<P: Pass> fmt::Debug for Worker<P> {
 
 impl<P: Pass> Worker<P> {
     /// One without a thread: the supervisor starts it, as it starts one that has died. Its first pass is made at once.
-    pub(crate) fn new(store: Arc<Store>, mut pass: P, every: Every<P::Limits>, bell: Arc<Bell>) -> Worker<P> {
+    pub(crate) fn new(store: Arc<Store>, mut pass: P, every: Every<P::Limits>, wakeup: Arc<Wakeup>) -> Worker<P> {
         let stopping = Stopping::default();
         pass.heed(stopping.clone());
         // Nothing is wrong with one that is about to be started for the first time.
         let health = Health { is_alive: true, ..Health::default() };
         let state = State { again_at: Some(Instant::now()), health, ..State::default() };
         let (pass, state, changed, every) = (Mutex::new(pass), Mutex::new(state), Condvar::new(), Mutex::new(every));
-        Worker(Arc::new(Shared { store, every, bell, stopping, pass, state, changed }))
+        Worker(Arc::new(Shared { store, every, wakeup, stopping, pass, state, changed }))
     }
 
     /// Has a pass made at once. While one is under way the next follows it, one for any number of nudges.
@@ -182,9 +182,9 @@ impl<P: Pass> Worker<P> {
 }
 
 /// What the supervisor does with a worker.
-pub(crate) trait Tended: Send {
+pub(crate) trait Supervised: Send {
     /// Starts it again if it has died and its time has come; says when to look again at the latest, if that is known.
-    fn tend(&self, now: Instant) -> Option<Instant>;
+    fn supervise(&self, now: Instant) -> Option<Instant>;
 
     /// Asks it to stop behind the pass that is under way, and that to begin with nothing more.
     fn stop(&self);
@@ -193,8 +193,8 @@ pub(crate) trait Tended: Send {
     fn join(&self);
 }
 
-impl<P: Pass> Tended for Worker<P> {
-    fn tend(&self, now: Instant) -> Option<Instant> {
+impl<P: Pass> Supervised for Worker<P> {
+    fn supervise(&self, now: Instant) -> Option<Instant> {
         let mut state = self.0.state();
         if state.stop {
             return None;
@@ -291,7 +291,7 @@ struct Ending<'a, P: Pass>(&'a Shared<P>);
 impl<P: Pass> Drop for Ending<'_, P> {
     fn drop(&mut self) {
         self.0.state().ended = true;
-        self.0.bell.ring();
+        self.0.wakeup.notify();
     }
 }
 
@@ -358,7 +358,7 @@ fn jittered(interval: Duration) -> Duration {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::pass::{Skip, Sweep};
+    use crate::retention::pass::{Skip, Sweep};
     use std::sync::atomic::{AtomicU64, Ordering};
     use strandline::VerbError;
     use tracing::span::{Attributes, Id, Record};
@@ -404,7 +404,8 @@ mod tests {
             state.note_pass(Some(Err(policies)), Duration::ZERO);
             state.note_pass(skip(VerbError::Closed), Duration::ZERO);
             assert_eq!(said.load(Ordering::SeqCst), 2, "another cause, and the first one again");
-            let report = crate::report::Report::new(crate::decide::Now::trusted(1), &crate::decide::Plan::default());
+            let report =
+                crate::retention::report::Report::new(crate::decide::Now::trusted(1), &crate::decide::Plan::default());
             state.note_pass(Some(Ok(report)), Duration::ZERO);
             state.note_pass(skip(VerbError::Closed), Duration::ZERO);
             assert_eq!(said.load(Ordering::SeqCst), 3);
@@ -425,7 +426,8 @@ mod tests {
             (0..3).for_each(|more| state.note_overdue("play", interval, (0, began + interval * 10 + interval * more)));
             assert!(!state.health.is_well());
             assert_eq!(said.load(Ordering::SeqCst), 1);
-            let report = crate::report::Report::new(crate::decide::Now::trusted(1), &crate::decide::Plan::default());
+            let report =
+                crate::retention::report::Report::new(crate::decide::Now::trusted(1), &crate::decide::Plan::default());
             state.note_pass(Some(Ok(report)), interval * 12);
             state.note_overdue("play", interval, (0, began + interval * 20));
             assert!(state.health.is_well() && state.health.last_done_at_ms.is_some());

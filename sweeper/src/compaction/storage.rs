@@ -1,16 +1,16 @@
 //! Ground: a log of a store, as a compaction works on it. One that only looks writes nothing.
 
-use crate::cleaning::Ground;
-use crate::consent::Consent;
-use crate::forgetting::Forgetting;
-use crate::reply::Refused;
-use crate::stopping::Stopping;
+use super::cleaner::Ground;
+use crate::inputs::approval::Approval;
+use crate::inputs::deregistration::Deregistration;
+use crate::inputs::reply::Refused;
+use crate::runtime::stopping::Stopping;
 use std::time::{Duration, Instant};
 use strandline::id::{SegmentId, Seq};
 use strandline::{Compacting, LogId, Merge, Offset, Rewritten, SharedSieve, Sifted, Store, VerbError};
 
 /// A log of a store.
-pub(crate) struct StoredGround<'a> {
+pub(crate) struct LogStorage<'a> {
     pub(crate) store: &'a Store,
     pub(crate) log: &'a LogId,
     pub(crate) compacting: &'a Compacting<'a>,
@@ -21,20 +21,20 @@ pub(crate) struct StoredGround<'a> {
     pub(crate) host: Option<Duration>,
 }
 
-impl StoredGround<'_> {
+impl LogStorage<'_> {
     /// Where a host keeps the list, segments become one only if it knows them as its own, or not any more: then it was told of an earlier merge that was cut
     /// short.
     fn ask_host(&self, segments: &[Seq], within: Duration) -> Result<(), VerbError> {
         let ids: Vec<SegmentId> = segments.iter().map(|seq| SegmentId { log: self.log.clone(), seq: *seq }).collect();
-        let consent = Consent::ask(self.store, &ids, Instant::now() + within);
-        all(&ids, |segment| consent.to(segment))
+        let approval = Approval::ask(self.store, &ids, Instant::now() + within);
+        all(&ids, |segment| approval.to(segment))
     }
 
     /// The host strikes out what becomes part of another segment: all of it, or nothing becomes of it.
     fn strike_out(&self, merged: &[SegmentId]) -> Result<(), VerbError> {
         let Some(within) = self.host else { return Ok(()) };
-        let forgetting = Forgetting::of(self.store, merged.to_vec(), Instant::now() + within);
-        all(merged, |segment| forgetting.to(segment))
+        let deregistration = Deregistration::of(self.store, merged.to_vec(), Instant::now() + within);
+        all(merged, |segment| deregistration.to(segment))
     }
 }
 
@@ -45,7 +45,7 @@ fn all(segments: &[SegmentId], to: impl Fn(&SegmentId) -> Result<(), Refused>) -
     })
 }
 
-impl Ground for StoredGround<'_> {
+impl Ground for LogStorage<'_> {
     fn sift(&mut self, segment: Seq, from: Offset, sieve: &SharedSieve) -> Result<Option<Sifted>, VerbError> {
         self.compacting.sift_while(&[segment], from, sieve, || !self.stopping.is_asked())
     }

@@ -1,13 +1,13 @@
 //! The list of segments that an orphan sweep goes by: what the manifest lists, or what the host says.
 
 use crate::decide::{self, Answers, Authority, Explained, Inquiry, LiveSet, Ready, Skipped};
-use crate::host::HostKeeps;
+use crate::inputs::authority::HostAuthority;
 use std::collections::{HashMap, HashSet};
 use strandline::ListedSegments;
 use strandline::id::{SegmentId, Uid};
 
 /// What the manifest lists, and who has the say.
-pub(crate) struct List {
+pub(crate) struct LiveSegments {
     /// What it lists, what is being made, and what it has given up and not removed yet.
     segments: HashSet<SegmentId>,
     pub(crate) uids: HashMap<Uid, SegmentId>,
@@ -15,11 +15,11 @@ pub(crate) struct List {
     host: bool,
 }
 
-impl List {
-    pub(crate) fn new(listed: &ListedSegments, host: bool) -> List {
+impl LiveSegments {
+    pub(crate) fn new(listed: &ListedSegments, host: bool) -> LiveSegments {
         let ids = listed.segments.iter().map(|(id, _)| id).chain(&listed.leaving).chain(&listed.making);
         let uids = listed.segments.iter().map(|(id, uid)| (*uid, id.clone())).collect();
-        List { segments: ids.cloned().collect(), uids, count: listed.segments.len() as u64, host }
+        LiveSegments { segments: ids.cloned().collect(), uids, count: listed.segments.len() as u64, host }
     }
 
     pub(crate) fn authority(&self) -> Authority<'_> {
@@ -37,7 +37,7 @@ impl List {
     }
 
     /// Asks about all candidates, and judges the answers.
-    pub(crate) fn explain(&self, keeps: &HostKeeps<'_>, found: &decide::Candidates) -> Result<Explained, Skipped> {
+    pub(crate) fn explain(&self, keeps: &HostAuthority<'_>, found: &decide::Candidates) -> Result<Explained, Skipped> {
         let inquiry = Inquiry::new(found);
         let mut answers = Answers::default();
         let standing = |id: &SegmentId| match self.segments.contains(id) {

@@ -1,7 +1,7 @@
 //! Sieves: what the store shows its records to when a log is compacted. One notes the keys that go by, the other says what stays, and counts.
 
 use crate::decide::{BatchSpan, Mapping, Survivors, Verdict};
-use crate::stopping::Stopping;
+use crate::runtime::stopping::Stopping;
 use strandline::format::batch::BatchHeader;
 use strandline::{Sieve, StoredRecord};
 
@@ -42,12 +42,12 @@ impl Tally {
 }
 
 /// Notes the keys that go by. Everything stays.
-pub(crate) struct MapSieve {
+pub(crate) struct MapFilter {
     pub(crate) mapping: Mapping,
     pub(crate) progress: Stopping,
 }
 
-impl Sieve for MapSieve {
+impl Sieve for MapFilter {
     fn expect(&mut self, record: &StoredRecord<'_>) {
         self.mapping.announce(record.key, record.offset);
     }
@@ -71,7 +71,7 @@ impl Sieve for MapSieve {
 }
 
 /// Says what stays.
-pub(crate) struct StaySieve {
+pub(crate) struct RetainFilter {
     pub(crate) survivors: Survivors,
     progress: Stopping,
     batch: BatchSpan,
@@ -81,9 +81,15 @@ pub(crate) struct StaySieve {
     tally: Tally,
 }
 
-impl StaySieve {
-    pub(crate) fn new(survivors: Survivors, progress: Stopping) -> StaySieve {
-        StaySieve { survivors, progress, batch: BatchSpan::default(), has_tombstones: false, tally: Tally::default() }
+impl RetainFilter {
+    pub(crate) fn new(survivors: Survivors, progress: Stopping) -> RetainFilter {
+        RetainFilter {
+            survivors,
+            progress,
+            batch: BatchSpan::default(),
+            has_tombstones: false,
+            tally: Tally::default(),
+        }
     }
 
     /// What the last walk came to.
@@ -92,7 +98,7 @@ impl StaySieve {
     }
 }
 
-impl Sieve for StaySieve {
+impl Sieve for RetainFilter {
     fn restart(&mut self) {
         self.tally = Tally::default();
     }

@@ -1,18 +1,49 @@
-//! Round: what is the same for all logs that one pass compacts, and the work on one of them, as it stands when its turn has come.
+//! PassContext: what is the same for all logs that one pass compacts, and the work on one of them, as it stands when its turn has come.
 
-use crate::cleaning::{Ended, Outcome, Task, clean};
-use crate::compact::CompactLimits;
+use super::cleaner::{Ended, Outcome, Task, clean};
+use super::storage::LogStorage;
 use crate::decide::{self, Effective, GROUP_SEGMENTS_MAX, GroupLimits, KeptLog, Now, Reach, Reading, Terms};
-use crate::ground::StoredGround;
-use crate::host;
-use crate::pins::PinBoard;
-use crate::stopping::Stopping;
+use crate::inputs::authority;
+use crate::inputs::logs::Source;
+use crate::inputs::pins::{PIN_BYTES_MAX, PinBoard};
+use crate::runtime::stopping::Stopping;
 use std::hash::{BuildHasher, Hasher, RandomState};
 use std::time::{Duration, Instant};
 use strandline::{Store, VerbError};
 
+/// What a pass may do.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct CompactLimits {
+    /// The most that the map of keys may take, in bytes: 16 for each key, and a third more. Logs are compacted one after the other, so it is the most
+    /// of the whole store. One that is too small for a log costs passes, and nothing else. Default 128 MiB.
+    pub map_bytes: u64,
+    /// The most bytes that one pin of the host holds back in a log. Default 16 GiB.
+    pub pin_bytes_max: u64,
+    /// How long a host that keeps the list of segments may take for an answer. Default 15 s.
+    pub deadline: Duration,
+    /// Nothing is written: the report says what would go for good.
+    pub dry_run: bool,
+}
+
+impl Default for CompactLimits {
+    fn default() -> CompactLimits {
+        CompactLimits {
+            map_bytes: 128 << 20,
+            pin_bytes_max: PIN_BYTES_MAX,
+            deadline: Duration::from_secs(15),
+            dry_run: false,
+        }
+    }
+}
+
+impl CompactLimits {
+    pub(crate) fn source<'a>(&self, store: &'a Store, pins: &'a PinBoard) -> Source<'a> {
+        Source { store, pins, pin_bytes_max: self.pin_bytes_max, backstop_max_age_ms: None }
+    }
+}
+
 /// One pass.
-pub(crate) struct Round<'a> {
+pub(crate) struct PassContext<'a> {
     store: &'a Store,
     pins: &'a PinBoard,
     limits: &'a CompactLimits,
@@ -24,18 +55,18 @@ pub(crate) struct Round<'a> {
     host: Option<Duration>,
 }
 
-impl<'a> Round<'a> {
+impl<'a> PassContext<'a> {
     /// Begins at this reading of the clocks, of which the wall clock is believed or not.
     pub(crate) fn begin(
         (store, pins): (&'a Store, &'a PinBoard),
         (at, now): (Reading, Now),
         limits: &'a CompactLimits,
         stopping: &'a Stopping,
-    ) -> Round<'a> {
+    ) -> PassContext<'a> {
         let begun = Instant::now();
-        let own_list = matches!(host::ask(store, &[], begun + limits.deadline), Ok(None));
+        let own_list = matches!(authority::ask(store, &[], begun + limits.deadline), Ok(None));
         let host = (!own_list).then_some(limits.deadline);
-        Round { store, pins, limits, stopping, begun, now, boot_ms: at.boot_ms, host }
+        PassContext { store, pins, limits, stopping, begun, now, boot_ms: at.boot_ms, host }
     }
 
     /// What the clocks say by now: much of a pass takes hours.
@@ -66,7 +97,7 @@ impl<'a> Round<'a> {
         let compacting = compacting.up_to(reach.end());
         let (dirty_bytes, dry) = (reach.dirty_bytes, self.limits.dry_run);
         let task = self.task(&log, reach, info.segments.last().map_or(0, |newest| newest.file_bytes));
-        let mut ground = StoredGround {
+        let mut ground = LogStorage {
             store: self.store,
             log: &kept.id,
             compacting: &compacting,

@@ -3,20 +3,51 @@
 //! The store durably forgets a segment before any of its bytes go; that part is the store's. Here nothing is decided: [`decide::plan`]
 //! does.
 
-use crate::clock::SharedClock;
-use crate::consent::Consent;
-use crate::decide::{self, Planned, Reading, Turn};
-use crate::forgetting::prefix;
-use crate::kept;
-pub use crate::limits::{Limits, Skip};
-use crate::metrics::RetentionCounts;
-use crate::pins::PinBoard;
-use crate::reply::{Refused, Reply};
-use crate::report::{Doing, Failure, Report, RollTimer};
-use crate::worker::Pass;
+use super::report::{Doing, Failure, Report, RetentionCounts, RollTimer};
+use crate::decide::{self, Caps, Planned, Reading, Turn};
+use crate::inputs::approval::Approval;
+use crate::inputs::clock::SharedClock;
+pub use crate::inputs::logs::Skip;
+use crate::inputs::logs::{Snapshot, Source};
+use crate::inputs::pins::{PIN_BYTES_MAX, PinBoard};
+use crate::inputs::reply::{Refused, Reply};
+use crate::runtime::worker::Pass;
 use std::time::{Duration, Instant};
 use strandline::id::SegmentId;
 use strandline::{Log, LogId, Store, VerbError};
+
+/// What a pass may do.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Limits {
+    /// How much it may expire.
+    pub caps: Caps,
+    /// Age in milliseconds at which segments expire of topics whose policy nobody defined; `None` is never.
+    pub backstop_max_age_ms: Option<u64>,
+    /// The most bytes of due segments that one pin of the host holds back in a log, whatever it asks for. Default 16 GiB.
+    pub pin_bytes_max: u64,
+    /// How long a host that keeps the list of segments may take to say how those stand that are due. Default 15 s.
+    pub deadline: Duration,
+    /// Nothing is carried out: the report says what would be.
+    pub dry_run: bool,
+}
+
+impl Default for Limits {
+    fn default() -> Limits {
+        Limits {
+            caps: Caps::default(),
+            backstop_max_age_ms: None,
+            pin_bytes_max: PIN_BYTES_MAX,
+            deadline: Duration::from_secs(15),
+            dry_run: false,
+        }
+    }
+}
+
+impl Limits {
+    pub(crate) fn source<'a>(&self, store: &'a Store, pins: &'a PinBoard) -> Source<'a> {
+        Source { store, pins, pin_bytes_max: self.pin_bytes_max, backstop_max_age_ms: self.backstop_max_age_ms }
+    }
+}
 
 /// Makes retention passes over one store, and remembers between them what has to be remembered.
 ///
@@ -64,24 +95,25 @@ impl Sweep {
     pub fn pass(&mut self, store: &Store, at: Reading, limits: &Limits) -> Result<Report, Skip> {
         let now = self.clock.observe(at);
         self.clock.keep(store, &now);
-        let kept = kept::read(store, limits, &self.pins)?;
+        let kept = limits.source(store, &self.pins).read()?;
+        let timers = changed_timers(&kept);
         let mut plan = decide::plan(&kept.logs, &now, &limits.caps, self.turn.clone());
         let (expire, roll) = (std::mem::take(&mut plan.expire), std::mem::take(&mut plan.roll));
         let mut report = Report { unresolved: kept.unresolved, dry_run: limits.dry_run, ..Report::new(now, &plan) };
         let deadline = Instant::now() + limits.deadline;
         let due: Vec<SegmentId> = expire.iter().map(|planned| planned.segment.clone()).collect();
-        let consent = Consent::ask(store, &due, deadline);
-        let expire = prefix(expire, |segment| consent.to(segment), |segment, error| report.note_kept(segment, error));
+        let approval = Approval::ask(store, &due, deadline);
+        let expire = prefix(expire, |segment| approval.to(segment), |segment, error| report.note_kept(segment, error));
         if limits.dry_run {
             expire.into_iter().for_each(|planned| report.note_expired(planned));
             report.rolled = roll.into_iter().map(|(segment, _)| segment).collect();
-            (report.timers, report.removal) = (kept.timers, store.counters().removal);
+            (report.timers, report.removal) = (timers, store.counters().removal);
             return Ok(report);
         }
         self.turn = plan.turn;
-        let forgetting = consent.forget(store, &expire, deadline);
+        let deregistration = approval.forget(store, &expire, deadline);
         let expire =
-            prefix(expire, |segment| forgetting.to(segment), |segment, error| report.note_kept(segment, error));
+            prefix(expire, |segment| deregistration.to(segment), |segment, error| report.note_kept(segment, error));
         carry_out_expiries(store, expire, &mut report);
         for (segment, _) in roll {
             match roll_one(store, &segment) {
@@ -89,7 +121,7 @@ impl Sweep {
                 Err(error) => report.failures.push(Failure { segment, doing: Doing::Roll, error: error.into() }),
             }
         }
-        set_timers(store, kept.timers, &mut report);
+        set_timers(store, timers, &mut report);
         report.removal = store.counters().removal;
         Ok(report)
     }
@@ -118,6 +150,28 @@ impl Pass for Sweep {
     fn count(report: &Report, counts: &mut RetentionCounts) {
         counts.note(report);
     }
+}
+
+/// What of a plan may go: behind one that stays, all of its log does.
+fn prefix(
+    planned: Vec<Planned>,
+    may_go: impl Fn(&SegmentId) -> Result<(), Refused>,
+    mut stays: impl FnMut(SegmentId, Refused),
+) -> Vec<Planned> {
+    let (mut going, mut stopped) = (Vec::new(), None::<LogId>);
+    for planned in planned {
+        if stopped.as_ref() == Some(&planned.segment.log) {
+            continue;
+        }
+        match may_go(&planned.segment) {
+            Ok(()) => going.push(planned),
+            Err(error) => {
+                stopped = Some(planned.segment.log.clone());
+                stays(planned.segment, error);
+            }
+        }
+    }
+    going
 }
 
 /// Expires what was planned, oldest first in each log. Behind one that failed its log goes no further: reads never meet a missing middle.
@@ -151,11 +205,20 @@ fn carry_out_expiries(store: &Store, expire: Vec<Planned>, report: &mut Report) 
 }
 
 /// Seals the write head of a log for its age; the next append begins its successor. A log that was deleted meanwhile is not made again.
-pub(crate) fn roll_one(store: &Store, segment: &SegmentId) -> Result<(), VerbError> {
+fn roll_one(store: &Store, segment: &SegmentId) -> Result<(), VerbError> {
     match store.find(&segment.log.topic, segment.log.range)? {
         Some(log) => log.seal().wait().map(drop),
         None => Err(VerbError::NoSuchLog { log: segment.log.clone() }),
     }
+}
+
+/// The logs whose roll age in the engine differs from their policy's.
+fn changed_timers(snapshot: &Snapshot) -> Vec<RollTimer> {
+    let timers = snapshot.logs.iter().zip(&snapshot.infos).filter_map(|(log, info)| {
+        let segment_max_age_ms = decide::roll_timer_ms(&log.effective);
+        (info.segment_max_age_ms != segment_max_age_ms).then(|| RollTimer { log: log.id.clone(), segment_max_age_ms })
+    });
+    timers.collect()
 }
 
 /// Has the engine's timers roll at the ages that apply. A log that was deleted meanwhile needs none.

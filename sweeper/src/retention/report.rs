@@ -2,7 +2,7 @@
 
 use crate::count;
 use crate::decide::{Held, HeldBy, Hold, Now, Plan, Planned, StampAhead};
-use crate::reply::{Refused, Reply};
+use crate::inputs::reply::{Refused, Reply};
 use std::collections::BTreeMap;
 use std::fmt;
 use strandline::id::SegmentId;
@@ -255,5 +255,42 @@ impl fmt::Display for Report {
             writeln!(f, "{} bytes are left for the next pass, which is due at once", self.backlog_bytes)?;
         }
         Ok(())
+    }
+}
+
+/// What retention passes count.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct RetentionCounts {
+    /// What expired, by topic.
+    pub expired: BTreeMap<Topic, Expired>,
+    /// Expiries that were not carried out, by what the store answered.
+    pub failures: BTreeMap<Reply, u64>,
+    /// Passes that found the topic bound to a policy that nobody defined.
+    pub unresolved: BTreeMap<Topic, u64>,
+    /// Write heads that were sealed for their age.
+    pub rolled: u64,
+    /// Logical bytes that the caps of the last pass left. No sum: what it is now.
+    pub backlog_bytes: u128,
+}
+
+impl RetentionCounts {
+    /// Adds what a pass did. A dry run did nothing.
+    pub fn note(&mut self, report: &Report) {
+        if report.dry_run {
+            return;
+        }
+        for (topic, more) in &report.per_topic {
+            let expired = self.expired.entry(topic.clone()).or_default();
+            expired.segments += more.segments;
+            expired.bytes = expired.bytes.saturating_add(more.bytes);
+        }
+        for (reply, failed) in report.failures_by_reply() {
+            *self.failures.entry(reply).or_default() += failed;
+        }
+        for topic in &report.unresolved {
+            *self.unresolved.entry(topic.clone()).or_default() += 1;
+        }
+        self.rolled += report.rolled.len() as u64;
+        self.backlog_bytes = report.backlog_bytes;
     }
 }

@@ -8,7 +8,7 @@ use strandline::layout::candidate_ids;
 use strandline::{EntryKind, RootEntry, Sighted, Store};
 
 /// Who looks, and what needs no look.
-pub(crate) struct Seen<'a> {
+pub(crate) struct Scan<'a> {
     pub(crate) store: &'a Store,
     pub(crate) now: &'a Now,
     pub(crate) age_min_ms: u64,
@@ -17,11 +17,11 @@ pub(crate) struct Seen<'a> {
 }
 
 /// The entries, each looked into where the decisions will ask what is in it: not one that is known, too young or nothing of a store's.
-pub(crate) fn of(seen: &Seen<'_>, root: impl Iterator<Item = RootEntry>) -> Vec<Entry> {
-    root.filter_map(|entry| one(seen, entry)).collect()
+pub(crate) fn entries(seen: &Scan<'_>, root: impl Iterator<Item = RootEntry>) -> Vec<Entry> {
+    root.filter_map(|entry| inspect(seen, entry)).collect()
 }
 
-fn one(seen: &Seen<'_>, RootEntry { name, kind, ctime_ms }: RootEntry) -> Option<Entry> {
+fn inspect(seen: &Scan<'_>, RootEntry { name, kind, ctime_ms }: RootEntry) -> Option<Entry> {
     let readings = candidate_ids(name.as_bytes());
     let is_known = seen.known.is_some_and(|known| readings.iter().any(|id| known.contains(id)));
     let is_old = seen.now.age_ms(ctime_ms).is_some_and(|age| age >= seen.age_min_ms);

@@ -2,25 +2,22 @@
 //!
 //! Nothing is decided here, and nothing is removed here: the store looks once more, records what it gives up, and lets it wait in the trash.
 
-use crate::clock::SharedClock;
-use crate::confirmed::Confirmed;
-use crate::count;
+use super::confirmed::Confirmed;
+use super::live_segments::LiveSegments;
+use super::pacing::Pacer;
+use super::report::{OrphanCounts, OrphanFailure, OrphanReport};
+use super::scan::{self, Scan};
+use super::trash::TrashCleaner;
 use crate::decide::{
-    self, Attempts, Brake, Candidate, DirectoryName, HeldOrphan, Mode, Now, Reading, Ready, Reported, ReviewLimits,
-    Sightings, Skipped, Survey, WhyHeld, review_paced,
+    self, Attempts, DirectoryName, Mode, Now, Reading, Ready, ReviewLimits, Sightings, Skipped, Survey, WhyHeld,
+    review_paced,
 };
-use crate::entries::{self, Seen};
-use crate::host::{HostKeeps, ask};
-use crate::list::List;
-use crate::metrics::OrphanCounts;
-use crate::pacing::Pacer;
-use crate::resting::Resting;
-use crate::stopping::Stopping;
-use crate::worker::Pass;
-use std::collections::{BTreeMap, HashSet};
-use std::fmt;
+use crate::inputs::authority::{HostAuthority, ask};
+use crate::inputs::clock::SharedClock;
+use crate::runtime::stopping::Stopping;
+use crate::runtime::worker::Pass;
+use std::collections::HashSet;
 use std::time::{Duration, Instant};
-use strandline::id::SegmentId;
 use strandline::{DiskError, GivenUp, LetGo, OrphanError, Removed, Store};
 
 /// What a pass may do.
@@ -80,122 +77,6 @@ impl OrphanSkip {
     }
 }
 
-/// A directory that could not be given up. It is tried again, after the others.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub struct OrphanFailure {
-    /// Its name.
-    pub name: DirectoryName,
-    /// What the store answered.
-    pub error: OrphanError,
-}
-
-/// What one pass did.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub struct OrphanReport {
-    /// The instant at which it decided, wall ms.
-    pub at_ms: u64,
-    /// What it was allowed to do.
-    pub mode: Mode,
-    /// How many directories can be a segment's.
-    pub directories: usize,
-    /// How many of them are a segment's that is known.
-    pub known: usize,
-    /// How many are too young to be looked at.
-    pub young: usize,
-    /// Those of which nobody could say, how they stand.
-    pub undecided: Vec<(DirectoryName, SegmentId, decide::Standing)>,
-    /// What was given up.
-    pub given_up: Vec<Ready>,
-    /// What is unexplained and stays, and why.
-    pub held: Vec<HeldOrphan>,
-    /// What an operator should look at.
-    pub reported: Vec<(DirectoryName, Reported)>,
-    /// What could not be given up.
-    pub failures: Vec<OrphanFailure>,
-    /// How many the caps left untracked.
-    pub left_out: usize,
-    /// Why nothing went, if the brake stopped the pass.
-    pub brake: Option<Brake>,
-    /// The cap of a pass left something that is ready: the next pass is due at once.
-    pub budget_spent: bool,
-    /// What became of orphans whose hold was over.
-    pub let_go: LetGo,
-    /// What ended the emptying of the trash early, if something did. The rest is tried by the next pass.
-    pub trash_failed: Option<OrphanError>,
-    /// How many of them could not be removed and are left alone for a while.
-    pub resting: usize,
-    /// How removal goes: its rate, what waits for it, and how often appends held it back, since the store was opened.
-    pub removal: Removed,
-    /// The worker was stopped: what it had not begun with stays.
-    pub stopped: bool,
-}
-
-impl OrphanReport {
-    /// What the brake stopped, for an operator to look at and to confirm.
-    pub fn braked(&self) -> impl Iterator<Item = &Candidate> {
-        let braked = self.held.iter().filter(|held| matches!(held.why, WhyHeld::Braked(_)));
-        braked.map(|held| &held.candidate)
-    }
-
-    /// How many directories there are for each reason, for metrics: the reasons are a closed set.
-    #[must_use]
-    pub fn counts(&self) -> BTreeMap<&'static str, usize> {
-        let held = self.held.iter().map(|held| match held.why {
-            WhyHeld::Sightings { .. } => "held_sightings",
-            WhyHeld::Braked(_) => "held_brake",
-            WhyHeld::ReportOnly => "held_report_only",
-            WhyHeld::PassCap(_) => "held_cap",
-        });
-        let reported = self.reported.iter().map(|(_, why)| match why {
-            Reported::NoHeader => "reported_no_header",
-            Reported::Unread => "reported_unread",
-            Reported::AgeUnknown => "reported_age_unknown",
-            Reported::AnotherStore(_) => "reported_another_store",
-            Reported::AnotherSegment(_) => "reported_another_segment",
-            Reported::LiveUid(_) => "reported_live_uid",
-        });
-        let mut counts = BTreeMap::from([
-            ("known", self.known),
-            ("young", self.young),
-            ("undecided", self.undecided.len()),
-            ("given_up", self.given_up.len()),
-            ("failed", self.failures.len()),
-            ("left_out", self.left_out),
-            ("gone", self.let_go.gone.len()),
-            ("kept_in_trash", self.let_go.kept.len()),
-            ("resting_in_trash", self.resting),
-        ]);
-        held.chain(reported).for_each(|reason| *counts.entry(reason).or_default() += 1);
-        counts
-    }
-}
-
-impl fmt::Display for OrphanReport {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let (all, orphans) = (count(self.directories as u64, "directory"), count(self.given_up.len() as u64, "orphan"));
-        writeln!(f, "{all}, {} known, {orphans} given up", self.known)?;
-        if let Some(brake) = &self.brake {
-            writeln!(f, "{brake}")?;
-        }
-        self.given_up.iter().try_for_each(|ready| writeln!(f, "{ready}"))?;
-        self.held.iter().try_for_each(|held| writeln!(f, "{held}"))?;
-        self.reported.iter().try_for_each(|(name, why)| writeln!(f, "{name}: {why}"))?;
-        self.undecided.iter().try_for_each(|(name, id, standing)| writeln!(f, "{name}: {id} is {standing}"))?;
-        self.failures.iter().try_for_each(|failure| writeln!(f, "{}: {}", failure.name, failure.error))?;
-        self.let_go.kept.iter().try_for_each(|(uid, why)| writeln!(f, "trash/{uid}: {why}"))?;
-        if self.resting > 0 {
-            writeln!(f, "{} in the trash could not be removed and are left alone for a while", self.resting)?;
-        }
-        if let Some(error) = &self.trash_failed {
-            writeln!(f, "the trash was not emptied to its end: {error}; the next pass goes on")?;
-        }
-        if self.removal != Removed::default() {
-            writeln!(f, "removal: {}", self.removal)?;
-        }
-        Ok(())
-    }
-}
-
 impl Pass for OrphanSweep {
     const NAME: &'static str = "orphans";
     const INTERVAL_IS_MINIMUM: bool = true;
@@ -239,7 +120,7 @@ pub struct OrphanSweep {
     sightings: Sightings,
     attempts: Attempts,
     confirmed: Confirmed,
-    resting: Resting,
+    trash: TrashCleaner,
     pacer: Pacer,
     stopping: Stopping,
 }
@@ -249,8 +130,8 @@ impl OrphanSweep {
     pub fn new(clock: impl Into<SharedClock>) -> OrphanSweep {
         let (sightings, attempts) = (Sightings::default(), Attempts::default());
         let (confirmed, stopping) = (Confirmed::default(), Stopping::default());
-        let (resting, pacer) = (Resting::default(), Pacer::default());
-        OrphanSweep { clock: clock.into(), sightings, attempts, confirmed, resting, pacer, stopping }
+        let (trash, pacer) = (TrashCleaner::default(), Pacer::default());
+        OrphanSweep { clock: clock.into(), sightings, attempts, confirmed, trash, pacer, stopping }
     }
 
     /// Where an operator says what of it may go that the brake stopped.
@@ -287,9 +168,9 @@ impl OrphanSweep {
         }
         let keeps = ask(store, &[], deadline).map(|answer| answer.is_some());
         let host = keeps.map_err(|error| Skipped::from(decide::Aborted::Failed(error)))?;
-        let list = List::new(&listed, host);
-        let seen = Seen { store, now: &now, age_min_ms: limits.age_min_ms, known: list.known() };
-        let entries = entries::of(&seen, root.into_iter().take_while(|_| !self.stopping.is_asked()));
+        let list = LiveSegments::new(&listed, host);
+        let seen = Scan { store, now: &now, age_min_ms: limits.age_min_ms, known: list.known() };
+        let entries = scan::entries(&seen, root.into_iter().take_while(|_| !self.stopping.is_asked()));
         let survey = Survey {
             store: listed.store,
             live_uids: &list.uids,
@@ -298,7 +179,7 @@ impl OrphanSweep {
             tracked_max: limits.review.tracked_max,
         };
         let found = decide::candidates(&entries, &now, &survey, &self.attempts).map_err(Skipped::from)?;
-        let explained = list.explain(&HostKeeps { store, deadline, at_once: limits.asked_at_once }, &found)?;
+        let explained = list.explain(&HostAuthority { store, deadline, at_once: limits.asked_at_once }, &found)?;
         self.sightings.confirm(&self.confirmed.take());
         let pace = self.pacer.pace(boot_ms());
         let review = review_paced(&explained.unexplained, &self.sightings, &self.attempts, &limits.review, pace);
@@ -328,7 +209,7 @@ impl OrphanSweep {
         self.pacer.begin(pace.boot_ms, review.ready.len());
         self.carry_out(store, review.ready, &list, (&now, limits), &mut report);
         self.pacer.finish(boot_ms());
-        self.empty_the_trash(store, (&now, at.boot_ms), &mut report);
+        self.empty_trash(store, (&now, at.boot_ms), &mut report);
         report.removal = store.counters().removal;
         Ok(report)
     }
@@ -337,7 +218,7 @@ impl OrphanSweep {
         &mut self,
         store: &Store,
         ready: Vec<Ready>,
-        list: &List,
+        list: &LiveSegments,
         (now, limits): (&Now, &OrphanLimits),
         report: &mut OrphanReport,
     ) {
@@ -350,7 +231,7 @@ impl OrphanSweep {
         let named = |one: &Ready| String::from_utf8_lossy(one.candidate.name.as_bytes()).into_owned();
         // Whatever was begun with is ended: only what a stop leaves has no answer.
         let goes_on = || !self.stopping.is_asked();
-        let directories = unlisted.iter().map(|one| (named(one), entries::sighted(&one.candidate)));
+        let directories = unlisted.iter().map(|one| (named(one), scan::sighted(&one.candidate)));
         let answers = store.give_up_directories(directories.take_while(|_| goes_on()), hold_until_ms);
         let of_segments = listed.iter().take_while(|_| goes_on());
         let of_segments = of_segments.map(|one| give_up_segment(store, one, list, hold_until_ms)).collect::<Vec<_>>();
@@ -367,11 +248,11 @@ impl OrphanSweep {
     }
 
     /// Removes what has waited long enough.
-    fn empty_the_trash(&mut self, store: &Store, (now, boot_ms): (&Now, u64), report: &mut OrphanReport) {
+    fn empty_trash(&mut self, store: &Store, (now, boot_ms): (&Now, u64), report: &mut OrphanReport) {
         if report.mode != Mode::Delete {
             return;
         }
-        let emptied = self.resting.empty(store, (now.ms, boot_ms), &self.stopping);
+        let emptied = self.trash.empty(store, (now.ms, boot_ms), &self.stopping);
         report.resting = emptied.resting;
         (report.let_go, report.trash_failed) = (emptied.let_go, emptied.ended.err());
         report.stopped = self.stopping.is_asked();
@@ -379,7 +260,12 @@ impl OrphanSweep {
 }
 
 /// Gives a segment up that the manifest lists, which happens only when the host has the say.
-fn give_up_segment(store: &Store, ready: &Ready, list: &List, hold_until_ms: u64) -> Result<GivenUp, OrphanError> {
+fn give_up_segment(
+    store: &Store,
+    ready: &Ready,
+    list: &LiveSegments,
+    hold_until_ms: u64,
+) -> Result<GivenUp, OrphanError> {
     // One without a file of its own in the list is on its way out already.
     let Some(segment) = list.has(ready) else { return Ok(GivenUp::Absent) };
     let uid = list.uids.iter().find(|(_, listed)| *listed == segment).map(|(uid, _)| *uid);

@@ -1,0 +1,9 @@
+//! Removes superseded records and expired tombstones.
+
+pub(crate) mod backoff;
+pub mod cleaner;
+pub(crate) mod context;
+mod filters;
+pub mod pass;
+pub(crate) mod report;
+mod storage;

@@ -1,0 +1,83 @@
+//! Reads each log with its effective policy and pins. Passes, `explain` and previews all start here, so they agree.
+
+use super::pins::PinBoard;
+use super::policy::global;
+use crate::decide::{self, KeptLog, Pin};
+use std::sync::Arc;
+use strandline::{Inventory, LogInfo, Policies, PolicyError, PolicyName, Stage, Store, Topic, VerbError};
+
+/// The holder that reports name for the engine's pins.
+const ENGINE_PIN: &str = "Log::pin";
+
+/// Why a pass did nothing at all.
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+pub enum Skip {
+    /// The policies could not be read: without them nothing can be decided.
+    #[error("the policies cannot be read: {0}; nothing expires until they can")]
+    Policies(#[from] PolicyError),
+    /// The store did not say what it holds.
+    #[error("the store does not say what it holds: {0}; nothing expires until it does")]
+    Inventory(#[from] VerbError),
+}
+
+impl Skip {
+    /// The cause, as metrics label it.
+    #[must_use]
+    pub fn cause(&self) -> &'static str {
+        match self {
+            Skip::Policies(_) => "policies",
+            Skip::Inventory(_) => "inventory",
+        }
+    }
+}
+
+#[derive(Debug)]
+pub(crate) struct Snapshot {
+    pub(crate) logs: Vec<KeptLog>,
+    /// The engine's view of `logs`, in the same order.
+    pub(crate) infos: Vec<LogInfo>,
+    /// Topics bound to an undefined policy.
+    pub(crate) unresolved: Vec<Topic>,
+}
+
+pub(crate) struct Source<'a> {
+    pub(crate) store: &'a Store,
+    pub(crate) pins: &'a PinBoard,
+    /// Limits the pins on the board. The engine's pins have the store's limit.
+    pub(crate) pin_bytes_max: u64,
+    pub(crate) backstop_max_age_ms: Option<u64>,
+}
+
+impl Source<'_> {
+    /// Reads the policies and the inventory once each.
+    pub(crate) fn read(&self) -> Result<Snapshot, Skip> {
+        let policies = self.store.policies().list()?;
+        Ok(self.resolve(&policies, self.store.inventory()?))
+    }
+
+    /// Reads one topic as if it were bound to `policy`.
+    pub(crate) fn read_as(&self, topic: &Topic, policy: &PolicyName) -> Result<Snapshot, Skip> {
+        let (mut policies, mut inventory) = (self.store.policies().list()?, self.store.inventory()?);
+        Arc::make_mut(&mut policies).bindings.insert(topic.clone(), policy.clone());
+        inventory.retain(|other, _| other == topic);
+        Ok(self.resolve(&policies, inventory))
+    }
+
+    fn resolve(&self, policies: &Policies, inventory: Inventory) -> Snapshot {
+        let Policies { definitions, bindings, .. } = policies;
+        let global = global(&policies.global, self.store.segment_max_age_ms());
+        let needs_room = self.store.pressure().stage == Stage::Hard;
+        let bound = bindings.iter().map(|(topic, name)| (topic, name.as_str()));
+        let unresolved = decide::unresolved_policies(bound, definitions).into_iter().cloned().collect();
+        let engine_pin = |from| Pin { holder: ENGINE_PIN.to_owned(), from, bytes_max: self.store.pin_bytes_max() };
+        let infos: Vec<LogInfo> = inventory.into_values().flatten().collect();
+        let logs = infos.iter().map(|info| {
+            let name = bindings.get(&info.id.topic).map(PolicyName::as_str);
+            let effective = decide::effective(name, definitions, &global, self.backstop_max_age_ms);
+            let mut pins = self.pins.of(&info.id, self.pin_bytes_max);
+            pins.extend(info.pinned.map(engine_pin));
+            KeptLog { pins, needs_room, ..KeptLog::new(info, effective) }
+        });
+        Snapshot { logs: logs.collect(), infos, unresolved }
+    }
+}

@@ -1,0 +1,10 @@
+//! What the jobs share: clocks, policies, logs, pins and the application's segment registry.
+
+pub(crate) mod approval;
+pub(crate) mod authority;
+pub mod clock;
+pub(crate) mod deregistration;
+pub(crate) mod logs;
+pub mod pins;
+pub(crate) mod policy;
+pub mod reply;

@@ -1,0 +1,51 @@
+//! What applies to a topic, for whoever asks: by the same function as in a pass, so that what is told is what the data sees.
+
+use crate::decide::{self, Effective, Global};
+use strandline::error::PolicyError;
+use strandline::{Bound, Policies, Policy, PolicyName, Store, Topic, TopicPolicy};
+
+/// What is said of a topic, and what follows from it. A topic that does not exist is bound to nothing.
+///
+/// # Errors
+/// [`PolicyError::BindingsUnavailable`], where the host keeps the bindings.
+pub fn applied(
+    store: &Store,
+    topic: &Topic,
+    backstop_max_age_ms: Option<u64>,
+) -> Result<(TopicPolicy, Effective), PolicyError> {
+    Ok(applied_of(&*store.policies().list()?, topic, store.segment_max_age_ms(), backstop_max_age_ms))
+}
+
+/// The same by policies that were read already, in a store that rolls segments at this age.
+#[must_use]
+pub fn applied_of(
+    policies: &Policies,
+    topic: &Topic,
+    segment_max_age_ms: Option<u64>,
+    backstop_max_age_ms: Option<u64>,
+) -> (TopicPolicy, Effective) {
+    let global = global(&policies.global, segment_max_age_ms);
+    let name = policies.bindings.get(topic).map(PolicyName::as_str);
+    let effective = decide::effective(name, &policies.definitions, &global, backstop_max_age_ms);
+    (policies.get(topic), effective)
+}
+
+/// The store's own values. What the manifest does not say is as the configuration has it.
+pub(super) fn global(policy: &Policy, segment_max_age_ms: Option<u64>) -> Global {
+    let or = Global { segment_max_age_ms, ..Global::default() };
+    let value = |bound: Bound, or: Option<u64>| match bound {
+        Bound::Inherit => or,
+        Bound::Off => None,
+        Bound::Is(value) => Some(value),
+    };
+    Global {
+        max_age_ms: value(policy.max_age_ms, or.max_age_ms),
+        max_bytes: value(policy.max_bytes, or.max_bytes),
+        segment_max_age_ms: value(policy.segment_max_age_ms, or.segment_max_age_ms),
+        cleanup: policy.cleanup.unwrap_or(or.cleanup),
+        min_cleanable_dirty_ratio: value(policy.min_cleanable_dirty_ratio, or.min_cleanable_dirty_ratio),
+        min_compaction_lag_ms: value(policy.min_compaction_lag_ms, or.min_compaction_lag_ms),
+        max_compaction_lag_ms: value(policy.max_compaction_lag_ms, or.max_compaction_lag_ms),
+        delete_retention_ms: value(policy.delete_retention_ms, or.delete_retention_ms),
+    }
+}

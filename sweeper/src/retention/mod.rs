@@ -1,0 +1,4 @@
+//! Expires and rolls segments according to their policy.
+
+pub mod pass;
+pub mod report;
