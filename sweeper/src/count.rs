@@ -1,6 +1,6 @@
-//! So many of something, as people say it.
+//! Pluralization.
 
-/// `1 log`, `2 logs`, `3 batches`. What is counted is given as one of it.
+/// Formats a count with a singular noun: `1 log`, `2 logs`, `3 batches`.
 #[must_use]
 pub fn count(count: u64, what: &str) -> String {
     match what.strip_suffix("ry") {

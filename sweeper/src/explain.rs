@@ -1,5 +1,4 @@
-//! Explain, for operators: why a segment is kept, when it can go, who pins it, and what of a topic's bounds may not be meant. Read from the
-//! live store by the same steps as a pass: what is said here is what the next pass does.
+//! Explains the retention status of a live store, from the same inputs as a pass.
 
 use crate::compaction::backoff::SharedBackoff;
 use crate::decide::{self, KeptLog, LogExplained, Now, Reading, Rhythm, Schedule, SegmentExplained};
@@ -9,11 +8,10 @@ use crate::retention::pass::{Limits, Skip, Sweep};
 use strandline::id::SegmentId;
 use strandline::{LogId, LogInfo, Store};
 
-/// How long a log must have been written to before its rhythm is judged, in milliseconds.
+/// Minimum history for estimating a log's write rate.
 const RHYTHM_MIN_MS: u64 = 60 * 60 * 1000;
 const DAY_MS: u128 = 24 * 60 * 60 * 1000;
 
-/// What a pass would know.
 pub(crate) struct Explainer<'a> {
     pub(crate) store: &'a Store,
     pub(crate) clock: &'a SharedClock,
@@ -24,7 +22,6 @@ pub(crate) struct Explainer<'a> {
 }
 
 impl Explainer<'_> {
-    /// Everything about a log; nothing if there is no such log.
     pub(crate) fn log(&self, log: &LogId, at: Reading) -> Result<Option<LogExplained>, Skip> {
         let now = self.clock.look(at);
         let kept = self.limits.source(self.store, self.pins).read()?;
@@ -36,7 +33,6 @@ impl Explainer<'_> {
         }))
     }
 
-    /// Everything about every log, beside the log as the store knows it. Policies and inventory are read once for all of them.
     pub(crate) fn all(&self, at: Reading) -> Result<Vec<(LogInfo, LogExplained)>, Skip> {
         let now = self.clock.look(at);
         let kept = self.limits.source(self.store, self.pins).read()?;
@@ -47,7 +43,6 @@ impl Explainer<'_> {
         Ok(explained.collect())
     }
 
-    /// Everything about a segment; nothing if there is no such segment.
     pub(crate) fn segment(&self, segment: &SegmentId, at: Reading) -> Result<Option<SegmentExplained>, Skip> {
         let explained = self.log(&segment.log, at)?;
         Ok(explained.and_then(|log| log.segments.into_iter().find(|found| found.segment == *segment)))
@@ -55,11 +50,11 @@ impl Explainer<'_> {
 }
 
 impl Sweep {
-    /// Why each segment of a log is kept, and when it can go, at this reading of the clocks. Nothing if there is no such log. Nothing is
-    /// changed, and nothing remembered.
+    /// Explains why each segment of a log is kept at time `at`, and when it can expire. Returns `None` if the log does
+    /// not exist. Has no side effects.
     ///
     /// # Errors
-    /// [`Skip`]: a pass would be skipped as well.
+    /// [`Skip`] if the policies or logs cannot be read.
     pub fn explain_log(
         &self,
         (store, log): (&Store, &LogId),
@@ -70,7 +65,7 @@ impl Sweep {
         self.explainer(store, limits, schedule).log(log, at)
     }
 
-    /// The same for all logs, each beside what the store knows of it.
+    /// Explains every log.
     ///
     /// # Errors
     /// As [`Sweep::explain_log`].
@@ -95,7 +90,7 @@ impl Sweep {
         }
     }
 
-    /// The same for one segment.
+    /// Explains one segment.
     ///
     /// # Errors
     /// As [`Sweep::explain_log`].
@@ -110,8 +105,7 @@ impl Sweep {
     }
 }
 
-/// How the log is written to, by what it holds since its oldest segment was opened. Every offset counts as an append. Nothing is said of a
-/// log that is empty or young.
+/// Estimates the write rate, counting each offset as an append. Returns `None` for an empty or young log.
 fn rhythm(kept: &KeptLog, info: &LogInfo, now: &Now) -> Option<Rhythm> {
     let (oldest, newest) = (kept.segments.first()?, kept.segments.last()?);
     let since_ms = now.ms.saturating_sub(oldest.known_opened_at_ms()?);

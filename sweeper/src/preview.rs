@@ -1,4 +1,4 @@
-//! Preview: what would go for good of a topic if another policy applied to it. Who changes `cleanup` cannot take that back.
+//! Previews the data that a policy change would permanently delete.
 
 use crate::compaction::context::PassContext;
 use crate::compaction::pass::CompactLimits;
@@ -11,21 +11,21 @@ use crate::runtime::stopping::Stopping;
 use strandline::policy::PolicyName;
 use strandline::{Store, Topic};
 
-/// What passes would do, caps apart.
+/// What retention and compaction would remove, ignoring caps.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Preview {
     /// The segments that would expire, oldest first within a log.
     pub expires: Vec<Planned>,
-    /// What would be compacted of each log, if the policy says so.
+    /// The compaction result for each log, if the policy compacts.
     pub compacted: Vec<LogCompacted>,
 }
 
 impl Preview {
-    /// Of a topic under a policy. Nothing is changed. Where the policy compacts it takes as long as a compaction: the logs are read. There is nothing of a topic that
-    /// is not there, and a policy that nobody defined takes nothing.
+    /// Previews binding `topic` to `policy`, without changing anything. A compacting policy requires reading the logs.
+    /// The result is empty for a nonexistent topic or an undefined policy.
     ///
     /// # Errors
-    /// [`Skip`]: a pass would be skipped as well.
+    /// [`Skip`] if the policies or logs cannot be read.
     pub fn of(
         (store, clock, pins): (&Store, &SharedClock, &PinBoard),
         (topic, policy): (&Topic, &PolicyName),

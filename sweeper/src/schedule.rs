@@ -1,4 +1,4 @@
-//! The schedule: which workers a store has, and when each makes its passes.
+//! Starts and controls a store's background workers.
 
 use crate::compaction::backoff::SharedBackoff;
 use crate::compaction::pass::{CompactLimits, CompactSweep};
@@ -20,16 +20,16 @@ use strandline::id::SegmentId;
 use strandline::policy::PolicyName;
 use strandline::{LogId, LogInfo, Restamped, Store, Topic, VerbError};
 
-/// When passes are made.
+/// The interval and settings of each worker.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Schedule {
-    /// Retention: what expires, what rolls by age. Default every 60 s.
+    /// Expiry and rolling by age. Default every 60 s.
     pub retention: Every<Limits>,
-    /// Orphan directories. Default every 300 s, and only to report. In the mode `off` there is no such worker.
+    /// The orphan sweep. Default every 300 s, in report mode. Mode `off` starts no worker.
     pub orphans: Every<OrphanLimits>,
-    /// Scrubbing: looked for every hour whether a round is due. `None` is off.
+    /// How often to check whether a scrub is due. Default hourly; `None` disables it.
     pub scrub: Option<Every<ScrubLimits>>,
-    /// Compaction of the topics whose policy says so. Default every 60 s. `None` is off: what is superseded stays.
+    /// Compaction. Default every 60 s; `None` disables it.
     pub compaction: Option<Every<CompactLimits>>,
 }
 
@@ -45,7 +45,7 @@ impl Default for Schedule {
 }
 
 impl Schedule {
-    /// When passes of retention are made, as decisions know it.
+    /// The retention timing in the form that [`decide`] takes.
     #[must_use]
     pub fn decided(&self) -> decide::Schedule {
         let sweep_interval_ms = self.retention.interval.as_millis().try_into().unwrap_or(u64::MAX);
@@ -53,8 +53,9 @@ impl Schedule {
     }
 }
 
-/// The workers of a store. Each has a thread of its own; one that dies is started again. Dropping it stops them: a pass that is under way
-/// ends first.
+/// A store's background workers, each on its own thread and restarted if it dies.
+///
+/// Dropping the sweeper stops them and waits for running passes.
 #[derive(Debug)]
 pub struct Sweeper {
     store: Arc<Store>,
@@ -73,7 +74,7 @@ pub struct Sweeper {
 }
 
 impl Sweeper {
-    /// Starts the workers. Their first passes are made at once.
+    /// Starts the workers. Each runs its first pass immediately.
     ///
     /// ```
     /// use std::sync::Arc;
@@ -84,19 +85,19 @@ impl Sweeper {
     /// # let config = Config { segment_bytes: 4 << 20, spare_files_min: 0, ..Config::new(directory.path().join("store")) };
     /// let store = Arc::new(Store::open(config)?);
     /// let sweeper = Sweeper::start(store.clone(), Schedule::default())?;
-    /// // The store is used. Its segments expire by the policies of their topics.
-    /// sweeper.nudge(); // A pass at once, beside those of the schedule.
-    /// drop(sweeper); // Before the store is closed: a pass that is under way ends first.
+    /// // Segments now expire according to their topics' policies.
+    /// sweeper.nudge(); // Run an extra pass now.
+    /// drop(sweeper); // Waits for running passes. Do this before closing the store.
     /// # Ok::<(), Box<dyn std::error::Error>>(())
     /// ```
     ///
     /// # Errors
-    /// The thread that starts the others could not be started.
+    /// Fails if the supervisor thread cannot be created.
     pub fn start(store: Arc<Store>, schedule: Schedule) -> std::io::Result<Sweeper> {
         Sweeper::start_with_pins(store, schedule, PinBoard::default())
     }
 
-    /// As [`Sweeper::start`], for a host that has said what it holds back before the first pass.
+    /// Like [`Sweeper::start`], with pins that already apply to the first pass.
     ///
     /// # Errors
     /// As [`Sweeper::start`].
@@ -147,14 +148,16 @@ impl Sweeper {
         })
     }
 
-    /// When passes are made.
+    /// The current schedule.
     #[must_use]
     pub fn schedule(&self) -> Schedule {
         *self.schedule.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Has passes made by another schedule from now on; each worker makes one at once. Workers are neither started nor ended by it: what was off stays off, and
-    /// orphans are only reported where they are to be left alone.
+    /// Replaces the schedule and runs a pass on every worker.
+    ///
+    /// No worker is started or stopped: a disabled job stays disabled, `None` keeps a running job's schedule, and
+    /// orphan mode `off` becomes `report`.
     pub fn reschedule(&self, schedule: Schedule) {
         let now = self.schedule();
         let mut next = Schedule {
@@ -175,47 +178,47 @@ impl Sweeper {
         self.compaction.iter().zip(next.compaction).for_each(|(worker, every)| worker.reschedule(every));
     }
 
-    /// The worker that makes retention passes. A change of a policy, or a disk that gets shorter of room, nudges it within about a second; a host that keeps the bindings
-    /// nudges it by hand.
+    /// The retention worker. A policy change or rising disk pressure triggers a pass within about a second. An
+    /// application that manages the bindings must call [`Worker::nudge`] when they change.
     #[must_use]
     pub fn retention(&self) -> &Worker<Sweep> {
         &self.retention
     }
 
-    /// The worker that sweeps orphans; none in the mode `off`.
+    /// The orphan worker, unless its mode is `off`.
     #[must_use]
     pub fn orphans(&self) -> Option<&Worker<OrphanSweep>> {
         self.orphans.as_ref()
     }
 
-    /// The worker that reads sealed segments again; none where that is off.
+    /// The scrub worker, if enabled.
     #[must_use]
     pub fn scrub(&self) -> Option<&Worker<ScrubSweep>> {
         self.scrub.as_ref()
     }
 
-    /// The worker that compacts keyed logs; none where that is off. A change of a policy nudges it, as it does retention, which never waits for it.
+    /// The compaction worker, if enabled. It has the same triggers as retention and never blocks it.
     #[must_use]
     pub fn compaction(&self) -> Option<&Worker<CompactSweep>> {
         self.compaction.as_ref()
     }
 
-    /// What would go for good of a topic if it were bound to another policy: see [`Preview::of`].
+    /// Previews what binding `topic` to `policy` would delete. See [`Preview::of`].
     ///
     /// # Errors
-    /// [`Skip`]: a pass would be skipped as well.
+    /// [`Skip`] if the policies or logs cannot be read.
     pub fn preview(&self, topic: &Topic, policy: &PolicyName) -> Result<Preview, Skip> {
         let limits = self.schedule().compaction.map(|every| every.limits).unwrap_or_default();
         Preview::of((&self.store, &self.clock, &self.pins), (topic, policy), &limits)
     }
 
-    /// Has a round of scrubbing begin now, unless one is under way.
+    /// Starts a scrub now, unless one is running.
     pub fn begin_scrub(&self) {
         self.round_asked.ask();
         self.scrub.iter().for_each(Worker::nudge);
     }
 
-    /// Has every worker make a pass at once.
+    /// Requests an immediate pass from every worker. The orphan limits still apply per interval.
     pub fn nudge(&self) {
         self.retention.nudge();
         self.orphans.iter().for_each(Worker::nudge);
@@ -223,7 +226,7 @@ impl Sweeper {
         self.compaction.iter().for_each(Worker::nudge);
     }
 
-    /// Whether every worker is well.
+    /// Whether every worker is healthy.
     #[must_use]
     pub fn is_well(&self) -> bool {
         let others = self.orphans.iter().all(|worker| worker.health().is_well())
@@ -232,22 +235,23 @@ impl Sweeper {
         self.retention.health().is_well() && others
     }
 
-    /// An operator says that the wall clock is right: what was held because it jumped goes on, in the engine's timers too.
+    /// Accepts the wall clock as correct, which resumes age-based rules and the engine's roll timers.
     pub fn confirm_time(&self) {
         self.store.confirm_time();
         self.clock.confirm(clock::read_of(&self.store));
         self.nudge();
     }
 
-    /// An operator has looked at orphans that the brake stopped, and says that they are orphans: these go, at the rate of a pass, and no others. They are those of
-    /// the report that he read ([`braked`](crate::orphans::OrphanReport::braked)), or some of them: one that has changed since counts as new.
+    /// Exempts directories from the orphan circuit breaker. Pass some or all of a report's
+    /// [`braked`](crate::orphans::OrphanReport::braked). The removal cap still applies, and a directory that has
+    /// changed since the report is not confirmed.
     pub fn confirm_orphans<'a>(&self, seen: impl IntoIterator<Item = &'a Candidate>) {
         self.confirmed.add(seen);
         self.orphans.iter().for_each(Worker::nudge);
     }
 
-    /// Gives a sealed segment whose seal time lies over 10 minutes ahead of the clock the present time, durably, and has a pass made. `actor` is
-    /// who wants it, for the audit log. Refused while the clock is held, by the rules by which passes hold it.
+    /// Durably resets a seal time more than 10 minutes in the future to now, and triggers retention. `actor` is
+    /// recorded in the audit log. Refused while the clock is untrusted.
     ///
     /// # Errors
     /// As [`Store::restamp_seal`].
@@ -257,21 +261,21 @@ impl Sweeper {
         Ok(restamped)
     }
 
-    /// What the host holds back.
+    /// The pin board that the workers respect.
     #[must_use]
     pub fn pins(&self) -> &PinBoard {
         &self.pins
     }
 
-    /// Why each segment of a log is kept, and when it can go. Nothing if there is no such log.
+    /// Explains why each segment of a log is kept and when it can expire. Returns `None` if the log does not exist.
     ///
     /// # Errors
-    /// [`Skip`]: a pass would be skipped as well.
+    /// [`Skip`] if the policies or logs cannot be read.
     pub fn explain_log(&self, log: &LogId) -> Result<Option<LogExplained>, Skip> {
         self.explainer().log(log, clock::read_of(&self.store))
     }
 
-    /// The same for all logs, each beside what the store knows of it: for whoever shows a whole store. What respite compaction gives a log is left out.
+    /// Explains every log, ignoring compaction backoff.
     ///
     /// # Errors
     /// As [`Sweeper::explain_log`].
@@ -279,7 +283,7 @@ impl Sweeper {
         self.explainer().all(clock::read_of(&self.store))
     }
 
-    /// The same for one segment.
+    /// Explains one segment.
     ///
     /// # Errors
     /// As [`Sweeper::explain_log`].
@@ -301,7 +305,7 @@ impl Sweeper {
 }
 
 impl Drop for Sweeper {
-    /// The workers are stopped behind this. What the clock says now is the last that this store is sure of.
+    /// Persists the last trusted time, then stops the workers.
     fn drop(&mut self) {
         if !self.store.is_forked() {
             self.clock.keep_last(&self.store);

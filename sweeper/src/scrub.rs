@@ -1,7 +1,6 @@
-//! One pass of scrubbing: sealed segments are read again, in rounds, so that damage is found while there is still another copy of what is damaged.
+//! Periodically verifies sealed segments, to find corruption while another copy still exists.
 //!
-//! What does not verify is told, and stays as it is: nothing is ever removed here. An index that does not verify is built again from the data,
-//! where that is whole.
+//! Corrupt data is reported and never changed. A corrupt index is rebuilt if its data is intact.
 
 use crate::count;
 use crate::decide::Reading;
@@ -21,10 +20,10 @@ const KEPT_EVERY_BYTES: u64 = 1 << 30;
 const TRIES_MAX: u32 = 100;
 const PAUSE: Duration = Duration::from_millis(100);
 
-/// What a pass may do.
+/// Scrub settings.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct ScrubLimits {
-    /// From the beginning of one round over all sealed segments to that of the next. Default 14 days. A store that was never scrubbed waits as long for its first.
+    /// Time between the starts of two full scrubs (rounds), and before a store's first. Default 14 days.
     pub round: Duration,
 }
 
@@ -34,19 +33,19 @@ impl Default for ScrubLimits {
     }
 }
 
-/// Why a pass did nothing at all.
+/// Why a scrub pass was skipped.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum ScrubSkip {
-    /// The store did not say what it holds.
-    #[error("the store does not say what it holds: {0}; nothing is read again until it does")]
+    /// The logs could not be listed.
+    #[error("cannot list logs: {0}; scrubbing is paused")]
     Inventory(VerbError),
-    /// How far the round has come could not be kept.
-    #[error("how far the round has come cannot be kept: {0}; nothing is read again until it can")]
+    /// The scrub position could not be saved.
+    #[error("cannot save scrub progress: {0}; scrubbing is paused")]
     Cursor(VerbError),
 }
 
 impl ScrubSkip {
-    /// The cause, as metrics label it.
+    /// The value of the `cause` metric label.
     #[must_use]
     pub fn cause(&self) -> &'static str {
         match self {
@@ -56,32 +55,32 @@ impl ScrubSkip {
     }
 }
 
-/// What one pass did.
+/// The result of a scrub pass.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct ScrubReport {
-    /// When it began, wall ms.
+    /// Start of the pass, in Unix ms.
     pub at_ms: u64,
-    /// When the round began that it went on with, wall ms; none where no round was due.
+    /// Start of the current round in Unix ms, or `None` if none was due.
     pub round_begun_ms: Option<u64>,
-    /// When the next round is due, wall ms.
+    /// When the next round is due, in Unix ms.
     pub next_round_ms: u64,
-    /// Segments that were read to their end, and whole batches in them.
+    /// Segments read completely.
     pub segments: usize,
-    /// Whole batches in them.
+    /// Valid batches in them.
     pub batches: u64,
-    /// Bytes that were read.
+    /// Bytes read.
     pub bytes: u64,
     /// Segments that were removed or changed meanwhile.
     pub changed: usize,
-    /// What does not verify, with its place. It stays as it is.
+    /// Corrupt regions found.
     pub rot: Vec<Rot>,
-    /// Indexes that did not verify and were built again from the data.
+    /// Segments whose index was rebuilt.
     pub rebuilt: Vec<SegmentId>,
-    /// Segments that could not be read, or whose index could not be built again, and why.
+    /// Failed reads and index rebuilds.
     pub failures: Vec<(SegmentId, VerbError)>,
-    /// The round has come to its end.
+    /// The round is complete.
     pub ended: bool,
-    /// The worker was stopped: the next pass goes on.
+    /// The pass was cancelled. The next one resumes the round.
     pub stopped: bool,
 }
 
@@ -90,43 +89,43 @@ impl fmt::Display for ScrubReport {
         let ScrubReport { segments, batches, bytes, changed, .. } = self;
         let (segments, batches) = (count(*segments as u64, "segment"), count(*batches, "batch"));
         let Some(begun_ms) = self.round_begun_ms else {
-            return writeln!(f, "no round is due before {}", self.next_round_ms);
+            return writeln!(f, "next scrub due at {}", self.next_round_ms);
         };
-        let how = if self.ended { "has ended" } else { "goes on" };
-        writeln!(f, "the round of {begun_ms} {how}: {segments}, {batches}, {bytes} bytes, {changed} changed")?;
+        let how = if self.ended { "finished" } else { "in progress" };
+        writeln!(f, "scrub started at {begun_ms}, {how}: {segments}, {batches}, {bytes} bytes, {changed} changed")?;
         for Rot { segment, position, from, to, reason, .. } in &self.rot {
             writeln!(f, "{segment} is damaged at {position}: offsets {from} to {to} cannot be read ({reason})")?;
         }
-        self.rebuilt.iter().try_for_each(|segment| writeln!(f, "the index of {segment} was built again"))?;
+        self.rebuilt.iter().try_for_each(|segment| writeln!(f, "rebuilt the index of {segment}"))?;
         self.failures.iter().try_for_each(|(segment, error)| writeln!(f, "{segment}: {error}"))
     }
 }
 
-/// What passes of scrubbing count.
+/// Totals over all scrub passes.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct ScrubCounts {
-    /// Segments that were read to their end.
+    /// Segments read completely.
     pub segments: u64,
-    /// Bytes that were read.
+    /// Bytes read.
     pub bytes: u64,
-    /// Stretches that did not verify, each time.
+    /// Corrupt regions found, counted again in each round.
     pub damaged: u64,
-    /// Indexes that were built again.
+    /// Indexes rebuilt.
     pub rebuilt: u64,
-    /// Segments that could not be read, or whose index could not be built, each time.
+    /// Failed reads and index rebuilds.
     pub failed: u64,
-    /// Rounds that have ended.
+    /// Rounds completed.
     pub rounds: u64,
-    /// When the next round is due, wall ms. No sum: what it is now.
+    /// When the next round is due, in Unix ms.
     pub next_round_ms: u64,
 }
 
-/// Has a round begin now, whenever the next is due. Clones are heard by the same passes.
+/// A handle for requesting an unscheduled round. Clones share their state.
 #[derive(Clone, Debug, Default)]
 pub struct RoundAsked(Arc<AtomicBool>);
 
 impl RoundAsked {
-    /// Asks for it.
+    /// Makes the next pass start a round.
     pub fn ask(&self) {
         self.0.store(true, Ordering::Release);
     }
@@ -136,7 +135,7 @@ impl RoundAsked {
     }
 }
 
-/// Makes passes over one store. How far a round has come is kept by the store.
+/// Runs scrub passes over one store, which persists their position.
 #[derive(Debug, Default)]
 pub struct ScrubSweep {
     stopping: Stopping,
@@ -179,13 +178,13 @@ impl Pass for ScrubSweep {
 }
 
 impl ScrubSweep {
-    /// Where somebody has a round begin now.
+    /// The handle for requesting a round.
     #[must_use]
     pub fn asked(&self) -> &RoundAsked {
         &self.asked
     }
 
-    /// One pass at this reading of the clocks: it reads what is left of the round, if one is due.
+    /// Runs the rest of the current round, or a new round if one is due at time `at`.
     ///
     /// # Errors
     /// [`ScrubSkip`]: nothing was read.
@@ -260,7 +259,7 @@ impl ScrubSweep {
             }
             Ok(Some(scrubbed)) => note(store, segment, scrubbed, report),
             Err(error) => {
-                tracing::warn!(%segment, %error, "a segment could not be read again");
+                tracing::warn!(%segment, %error, "cannot scrub segment");
                 let is_of_the_disk = matches!(error, VerbError::Disk(_) | VerbError::TooManyOpen { .. });
                 report.failures.push((segment.clone(), error));
                 return is_of_the_disk;
@@ -277,10 +276,10 @@ fn note(store: &Store, segment: &SegmentId, scrubbed: Scrubbed, report: &mut Scr
     report.bytes += bytes;
     report.batches += batches;
     for Rot { position, from, to, reason, .. } in &rot {
-        tracing::error!(%segment, %position, %from, %to, reason, "a sealed segment is damaged: restore it from another copy; nothing was changed");
+        tracing::error!(%segment, %position, %from, %to, reason, "corrupt segment left unchanged; restore it from a replica or backup");
     }
     if let Some(why) = index.filter(|_| rot.is_empty()) {
-        tracing::warn!(%segment, why, "the index of a sealed segment is built again");
+        tracing::warn!(%segment, why, "rebuilding corrupt index");
         match rebuild(store, segment) {
             Ok(()) => report.rebuilt.push(segment.clone()),
             Err(error) => report.failures.push((segment.clone(), error)),
@@ -299,7 +298,7 @@ fn rebuild(store: &Store, segment: &SegmentId) -> Result<(), VerbError> {
 /// A round that could not be kept begins anew after a restart: no harm is done.
 fn keep(store: &Store, cursor: &ScrubCursor) {
     if let Err(error) = store.keep_scrub_cursor(cursor.clone()) {
-        tracing::warn!(%error, "how far scrubbing has come could not be kept");
+        tracing::warn!(%error, "cannot save scrub progress");
     }
 }
 

@@ -1,15 +1,15 @@
-//! Topics as text: as they are where they are printable UTF-8, with `\xHH` for any other byte and `\\` for a backslash. Every topic has one spelling, and it
-//! reads back to the same bytes.
+//! A reversible text form of topic names. Printable UTF-8 is unchanged, a backslash is `\\`, and any other byte is
+//! `\xHH`.
 
 use strandline::Topic;
 
-/// The topic as text.
+/// Escapes a topic name.
 #[must_use]
 pub fn show(topic: &Topic) -> String {
     show_bytes(topic.as_bytes())
 }
 
-/// Any bytes in the same spelling.
+/// Escapes arbitrary bytes.
 #[must_use]
 pub fn show_bytes(bytes: &[u8]) -> String {
     let mut text = String::new();
@@ -30,10 +30,10 @@ fn escape(text: &mut String, bytes: &[u8]) {
     bytes.iter().for_each(|byte| text.push_str(&format!("\\x{byte:02x}")));
 }
 
-/// The topic that a text means.
+/// Parses an escaped topic name.
 ///
 /// # Errors
-/// A sentence that says what is wrong with it.
+/// A message describing the invalid escape or name.
 pub fn read(text: &str) -> Result<Topic, String> {
     let (mut bytes, mut rest) = (Vec::new(), text);
     while let Some((plain, behind)) = rest.split_once('\\') {
@@ -50,7 +50,7 @@ pub fn read(text: &str) -> Result<Topic, String> {
             }
             _ => {
                 return Err(format!(
-                    "topic {text:?}: behind a backslash stands another one, or xHH with two hex digits"
+                    "topic {text:?}: a backslash must be followed by a backslash, or by x and two hex digits"
                 ));
             }
         };

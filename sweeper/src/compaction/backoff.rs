@@ -1,14 +1,13 @@
-//! Left alone: the logs that compaction does not try just now, as its passes and whoever asks about them know it.
+//! Compaction backoff state, shared between the worker and `explain`.
 
 use crate::decide::Respites;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
-/// Clones tell the same.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct SharedBackoff(Arc<Mutex<Respites>>);
 
 impl SharedBackoff {
-    /// To be let go of before a log is compacted: whoever asks must not wait for that.
+    /// Release the guard before compacting, or `explain` blocks.
     pub(crate) fn lock(&self) -> MutexGuard<'_, Respites> {
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }

@@ -1,7 +1,7 @@
-//! Cleaner: one log is compacted. Its dirty part goes by first, for the newest offset of each key; then its segments are written anew, the oldest
-//! first, so that no tombstone goes before what it deletes.
+//! Compacts one log.
 //!
-//! Whatever ends it early, what was done stays done, and the next pass over the log does the rest.
+//! The first phase maps each key in the dirty part to its latest offset. The second rewrites segments oldest first, so
+//! a tombstone is never removed before the values it deletes. An interrupted compaction keeps its progress.
 
 use super::filters::{MapFilter, RetainFilter};
 use crate::decide::{Foreseen, Group, GroupLimits, KeyMap, Mapping, Segment, State, Survivors, Terms, first_group};
@@ -13,81 +13,82 @@ use strandline::{Cleaned, Merge, Offset, Rewritten, SharedSieve, Sifted, VerbErr
 
 pub use super::filters::Tally;
 
-/// The log that is compacted, as whoever keeps it lets it be worked on.
+/// Storage access to the log being compacted.
 pub trait Ground {
-    /// Shows the records of a segment from `from` on to a sieve. `None` when it was told to stop, or the segment is not what it was, or is held.
+    /// Feeds a segment's records to a filter, starting at `from`. Returns `None` if cancelled, or if the segment
+    /// changed or is pinned.
     ///
     /// # Errors
-    /// What is damaged, or does not answer.
+    /// Fails on corruption or if the store is unavailable.
     fn sift(&mut self, segment: Seq, from: Offset, sieve: &SharedSieve) -> Result<Option<Sifted>, VerbError>;
 
-    /// Writes what a sieve keeps of these segments into one, which takes their place.
+    /// Replaces `segments` with one segment of the records that the filter keeps.
     ///
     /// # Errors
     /// As [`Ground::sift`].
     fn rewrite(&mut self, segments: &[Seq], sieve: &SharedSieve, merge: Merge) -> Result<Rewritten, VerbError>;
 
-    /// Where the log begins now. `None` when it is not what it was.
+    /// The log's start offset, or `None` if the log is no longer available.
     fn start(&mut self) -> Option<Offset>;
 }
 
-/// What is to be done.
+/// The parameters of one compaction.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Task {
     /// The segments that can be compacted, oldest first.
     pub segments: Vec<Segment>,
-    /// How far the log was compacted.
+    /// The checkpoint of the previous compaction.
     pub before: Cleaned,
-    /// What the pass goes by.
+    /// The current time and tombstone retention.
     pub terms: Terms,
-    /// Which segments may become one file.
+    /// Limits on merging segments.
     pub groups: GroupLimits,
-    /// The most that the map of keys may take, in bytes.
+    /// Memory limit of the key map.
     pub map_bytes_max: u64,
-    /// What the keys are hashed with.
+    /// The secret for hashing keys.
     pub secret: [u8; 16],
 }
 
-/// How a pass over a log ended.
+/// How the compaction of a log ended.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub enum Ended {
-    /// It went through, and the log is compacted so far now.
+    /// Completed, with the new checkpoint.
     Through(Cleaned),
-    /// The log was cut, or what was to be compacted is held: the next pass sees.
+    /// The log was truncated or pinned. The next pass retries.
     #[default]
     Changed,
-    /// It was told to stop.
+    /// Cancelled.
     Stopped,
-    /// It got nowhere, which cannot be, and would get nowhere again.
+    /// Made no progress, which indicates a bug.
     Stalled,
-    /// It panicked.
+    /// Panicked.
     Panicked,
-    /// It failed.
+    /// Failed with an error.
     Failed(VerbError),
 }
 
-/// What came of a pass over a log.
+/// The result of compacting one log.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Outcome {
     /// How it ended.
     pub ended: Ended,
-    /// What was seen of the records, and went.
+    /// Records kept and removed.
     pub tally: Tally,
-    /// Bytes that were read.
+    /// Bytes read.
     pub read_bytes: u64,
-    /// Logical bytes that were there before, of what was written anew.
+    /// Logical size of the rewritten segments before compaction.
     pub bytes_before: u64,
-    /// And behind it.
+    /// Their logical size afterwards.
     pub bytes_after: u64,
-    /// Segments that became part of another one.
+    /// Segments merged into another.
     pub merged: u64,
-    /// Segments that are damaged, and stay as they are.
+    /// Corrupt segments, left unchanged.
     pub damaged: Vec<Seq>,
-    /// The map of keys was full before the dirty part was at its end: the next pass goes on.
+    /// The key map filled up before the end of the dirty part. The next pass continues.
     pub was_full: bool,
 }
 
-/// Compacts a log as far as the map of keys reaches, unless it is told to stop; says on the way that it gets on.
+/// Compacts as much of a log as fits the key map. Polls `stopping` and reports progress to it.
 pub fn clean(ground: &mut impl Ground, task: &Task, stopping: &Stopping) -> Outcome {
     let damaged = task.segments.iter().filter(|segment| segment.state == State::Damaged).map(|segment| segment.seq);
     let outcome = Outcome { damaged: damaged.collect(), ..Outcome::default() };
@@ -101,18 +102,18 @@ struct Cleaner<'a, G> {
     task: &'a Task,
     stopping: &'a Stopping,
     begun: Instant,
-    /// As the task has it; one by one as soon as there was no room for several in one file.
+    /// The task's limits, reduced to single segments after running out of space.
     groups: GroupLimits,
     outcome: Outcome,
 }
 
 impl<G: Ground> Cleaner<'_, G> {
-    /// Notes the keys of the dirty part.
+    /// Maps the keys of the dirty part.
     fn map(&mut self) -> Result<Survivors, Ended> {
         let before = self.task.before;
         let (mut mapping, mut end) = self.sift(Mapping::begin(self.keys(before.map_from), before))?;
         if mapping.meets_the_same_again() {
-            drop(mapping); // There is memory for one map.
+            drop(mapping); // Only one map fits the memory limit.
             (mapping, end) = self.sift(Mapping::begin_above(self.keys(before.to), before))?;
         }
         if end <= mapping.from() && self.task.end() > mapping.from() {
@@ -122,12 +123,11 @@ impl<G: Ground> Cleaner<'_, G> {
         Ok(mapping.end(end, self.task.terms))
     }
 
-    /// A map for the keys that can come from here on.
     fn keys(&self, from: Offset) -> KeyMap {
         KeyMap::new(self.task.map_bytes_max, (from, self.task.end()), &self.task.secret)
     }
 
-    /// Shows what is dirty to a map, until that is full or meets what the last one met. Says how far it came.
+    /// Maps keys until the map is full or hits the same unreadable data as last time. Returns the offset reached.
     fn sift(&mut self, mapping: Mapping) -> Result<(Mapping, Offset), Ended> {
         let from = mapping.from();
         let sieve = Arc::new(Mutex::new(MapFilter { mapping, progress: self.stopping.clone() }));
@@ -160,7 +160,7 @@ impl<G: Ground> Cleaner<'_, G> {
         Ok((mapping, end))
     }
 
-    /// Has the segments written anew, group by group. Each stands in its place durably before the next is begun.
+    /// Rewrites the segments group by group. Each replacement is durable before the next starts.
     fn write(&mut self, survivors: Survivors) -> Result<Ended, Ended> {
         let end = survivors.end();
         let sieve = Arc::new(Mutex::new(RetainFilter::new(survivors, self.stopping.clone())));
@@ -184,7 +184,7 @@ impl<G: Ground> Cleaner<'_, G> {
         if is_stalled { Err(Ended::Stalled) } else { Ok(Ended::Through(cleaned)) }
     }
 
-    /// Has the first of these segments written anew, and takes away those that are done.
+    /// Rewrites the first group and removes the finished segments from `left`.
     fn write_group(
         &mut self,
         left: &mut Vec<Segment>,
@@ -226,7 +226,7 @@ impl<G: Ground> Cleaner<'_, G> {
                 outcome.note_damage(segment.seq);
                 return Ok(());
             }
-            // Each of them alone needs less, and leaves room for the next.
+            // Single segments need less space, and each frees some for the next.
             Err(VerbError::Disk(source)) if source.is_full() && seqs.len() > 1 => {
                 self.groups.segments_max = 1;
                 return Ok(());
@@ -237,7 +237,7 @@ impl<G: Ground> Cleaner<'_, G> {
         Ok(())
     }
 
-    /// Retention may have taken the oldest segments meanwhile. That is in nobody's way.
+    /// Drops the segments that retention has deleted in the meantime.
     fn skip_what_expired(&mut self, left: &mut Vec<Segment>) -> Result<(), Ended> {
         let start = self.ground.start().ok_or(Ended::Changed)?;
         let count = left.len();
@@ -246,7 +246,7 @@ impl<G: Ground> Cleaner<'_, G> {
     }
 }
 
-/// Of a log that could not even be looked at.
+/// The outcome for a log that could not be opened.
 impl From<VerbError> for Outcome {
     fn from(error: VerbError) -> Outcome {
         Outcome { ended: Ended::Failed(error), ..Outcome::default() }
@@ -254,7 +254,6 @@ impl From<VerbError> for Outcome {
 }
 
 impl Outcome {
-    /// Of a log about which something panicked.
     pub(crate) fn panicked() -> Outcome {
         Outcome { ended: Ended::Panicked, ..Outcome::default() }
     }
@@ -273,7 +272,7 @@ impl Task {
     }
 }
 
-/// What becomes of a group of segments: each of them may be known to stay as it is, or one to change.
+/// Predicts whether a group changes, if the key map suffices to tell.
 fn foresee(survivors: &Survivors, group: &[Segment]) -> Option<Foreseen> {
     let mut foreseen = group.iter().map(|segment| survivors.foresee(segment.base, segment.end));
     foreseen.try_fold(Foreseen::Stays(0), |all, one| match (all, one?) {

@@ -1,4 +1,4 @@
-//! PassContext: what is the same for all logs that one pass compacts, and the work on one of them, as it stands when its turn has come.
+//! The limits and state of one compaction pass, from which each log's task is built.
 
 use super::cleaner::{Ended, Outcome, Task, clean};
 use super::storage::LogStorage;
@@ -11,17 +11,17 @@ use std::hash::{BuildHasher, Hasher, RandomState};
 use std::time::{Duration, Instant};
 use strandline::{Store, VerbError};
 
-/// What a pass may do.
+/// Settings of a compaction pass.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct CompactLimits {
-    /// The most that the map of keys may take, in bytes: 16 for each key, and a third more. Logs are compacted one after the other, so it is the most
-    /// of the whole store. One that is too small for a log costs passes, and nothing else. Default 128 MiB.
+    /// Memory limit of the key map, which needs about 21 bytes per key. Logs are compacted one at a time, so this
+    /// bounds the whole store. A small map only costs extra passes. Default 128 MiB.
     pub map_bytes: u64,
-    /// The most bytes that one pin of the host holds back in a log. Default 16 GiB.
+    /// Maximum bytes that a [`PinBoard`] pin protects per log. Default 16 GiB.
     pub pin_bytes_max: u64,
-    /// How long a host that keeps the list of segments may take for an answer. Default 15 s.
+    /// Timeout for a request to the application's segment registry. Default 15 s.
     pub deadline: Duration,
-    /// Nothing is written: the report says what would go for good.
+    /// Report what would be removed, and write nothing.
     pub dry_run: bool,
 }
 
@@ -42,7 +42,6 @@ impl CompactLimits {
     }
 }
 
-/// One pass.
 pub(crate) struct PassContext<'a> {
     store: &'a Store,
     pins: &'a PinBoard,
@@ -51,12 +50,11 @@ pub(crate) struct PassContext<'a> {
     begun: Instant,
     now: Now,
     boot_ms: u64,
-    /// How long a host that keeps the list of segments may take for an answer; `None` where the store keeps it.
+    /// The registry timeout, or `None` if the application has no segment registry.
     host: Option<Duration>,
 }
 
 impl<'a> PassContext<'a> {
-    /// Begins at this reading of the clocks, of which the wall clock is believed or not.
     pub(crate) fn begin(
         (store, pins): (&'a Store, &'a PinBoard),
         (at, now): (Reading, Now),
@@ -69,18 +67,17 @@ impl<'a> PassContext<'a> {
         PassContext { store, pins, limits, stopping, begun, now, boot_ms: at.boot_ms, host }
     }
 
-    /// What the clocks say by now: much of a pass takes hours.
+    /// The current wall and boot time. A pass can take hours.
     pub(crate) fn now(&self) -> (Now, u64) {
         let passed_ms = self.begun.elapsed().as_millis() as u64;
         (Now { ms: self.now.ms + passed_ms, ..self.now }, self.boot_ms + passed_ms)
     }
 
-    /// Whether nothing is written.
     pub(crate) fn is_dry(&self) -> bool {
         self.limits.dry_run
     }
 
-    /// Compacts a log as far as `reach` says of it as it stands now, and says how many bytes of it were dirty. Nothing if there is nothing to be done.
+    /// Re-reads a log and compacts the part that `reach` selects, if any. Also returns its dirty bytes.
     pub(crate) fn compact(
         &self,
         kept: &KeptLog,
@@ -90,7 +87,7 @@ impl<'a> PassContext<'a> {
             Err(VerbError::NoSuchLog { .. }) => return Ok(None),
             other => other?,
         };
-        // Whatever was pinned since the pass began counts.
+        // Include pins set since the pass started.
         let pins = self.pins.of(&kept.id, self.limits.pin_bytes_max);
         let log = KeptLog { pins, needs_room: kept.needs_room, ..KeptLog::new(&info, kept.effective) };
         let Some(reach) = reach(&log) else { return Ok(None) };
@@ -132,7 +129,7 @@ impl<'a> PassContext<'a> {
     }
 }
 
-/// What nobody can guess, from where the standard library takes it for its maps.
+/// An unpredictable secret, from the standard library's hash seeds.
 fn secret() -> [u8; 16] {
     let half = || RandomState::new().build_hasher().finish();
     (u128::from(half()) << 64 | u128::from(half())).to_le_bytes()

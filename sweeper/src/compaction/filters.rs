@@ -1,31 +1,31 @@
-//! Sieves: what the store shows its records to when a log is compacted. One notes the keys that go by, the other says what stays, and counts.
+//! The two compaction filters: one builds the key map, the other selects the records to keep.
 
 use crate::decide::{BatchSpan, Mapping, Survivors, Verdict};
 use crate::runtime::stopping::Stopping;
 use strandline::format::batch::BatchHeader;
 use strandline::{Sieve, StoredRecord};
 
-/// What was seen of the records of some segments, and what becomes of them.
+/// Record counts of a compaction.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Tally {
-    /// Records that stay.
+    /// Records kept.
     pub kept: u64,
-    /// Records that go since there is a newer one of their key.
+    /// Records removed because their key has a newer record.
     pub superseded: u64,
-    /// Tombstones that go since they were there for long enough.
+    /// Tombstones removed after `delete_retention_ms`.
     pub tombstones: u64,
-    /// Bytes of keys, values and headers that go, before compression.
+    /// Uncompressed key, value and header bytes removed.
     pub bytes_gone: u64,
-    /// Records without a key. They stay for good: nothing says when one is out of date.
+    /// Records without a key, which compaction always keeps.
     pub keyless: u64,
-    /// Batches that a host laid out. They stay whole, and so do the tombstones above them.
+    /// Batches in an opaque application format. They and all later tombstones are kept.
     pub opaque: u64,
-    /// Since when the oldest of the tombstones that are left wait for a later pass, wall ms; 0 where none does.
+    /// When the oldest remaining tombstone's retention started, in Unix ms, or 0 if none is waiting.
     pub waits_since_ms: u64,
 }
 
 impl Tally {
-    /// Both together.
+    /// Combines two tallies.
     #[must_use]
     pub fn and(self, other: Tally) -> Tally {
         let waits = [self.waits_since_ms, other.waits_since_ms].into_iter().filter(|ms| *ms != 0);
@@ -41,7 +41,7 @@ impl Tally {
     }
 }
 
-/// Notes the keys that go by. Everything stays.
+/// Builds the key map and keeps every record.
 pub(crate) struct MapFilter {
     pub(crate) mapping: Mapping,
     pub(crate) progress: Stopping,
@@ -70,14 +70,14 @@ impl Sieve for MapFilter {
     }
 }
 
-/// Says what stays.
+/// Selects the records to keep.
 pub(crate) struct RetainFilter {
     pub(crate) survivors: Survivors,
     progress: Stopping,
     batch: BatchSpan,
-    /// Whether a tombstone of this batch stays. A record with neither key nor value is none: nothing waits for it to go.
+    /// Whether this batch keeps a tombstone. A record without a key never counts as one.
     has_tombstones: bool,
-    /// Of the walk that is under way, or was the last.
+    /// Counts of the current or last scan.
     tally: Tally,
 }
 
@@ -92,7 +92,6 @@ impl RetainFilter {
         }
     }
 
-    /// What the last walk came to.
     pub(crate) fn take_tally(&mut self) -> Tally {
         std::mem::take(&mut self.tally)
     }

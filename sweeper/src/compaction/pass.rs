@@ -1,7 +1,7 @@
-//! One pass of compaction: the logs of compacted topics that are dirty enough lose the values that newer ones have replaced, the dirtiest log first.
+//! The compaction pass, which removes superseded records from compacted topics.
 //!
-//! Here nothing is decided: [`decide::choose`] says which logs, and what [`crate::compaction::cleaner`] asks says which records. One log that fails is left
-//! alone for a while, and is in no other one's way.
+//! [`decide::choose`] selects the logs, dirtiest first, and [`crate::cleaning`] compacts each. A failing log is retried
+//! with backoff and does not block the others.
 
 use super::backoff::SharedBackoff;
 use super::cleaner::{Ended, Outcome};
@@ -19,7 +19,7 @@ use std::collections::BTreeMap;
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use strandline::{LogId, Store};
 
-/// Makes passes over one store, and remembers between them what is left alone.
+/// Runs compaction passes over one store and tracks per-log backoff.
 ///
 /// ```
 /// use strandline::policy::{Cleanup, Policy};
@@ -42,7 +42,7 @@ use strandline::{LogId, Store};
 /// store.policies().bind(&prices, "table", "ann")?;
 /// let report =
 ///     CompactSweep::new(SharedClock::of(&store)).pass(&store, read_of(&store), &CompactLimits::default())?;
-/// assert_eq!(report.logs[0].outcome.tally.superseded, 2); // Of three values of one key the newest stays.
+/// assert_eq!(report.logs[0].outcome.tally.superseded, 2); // Only the newest of the key's three values is kept.
 /// # Ok::<(), Box<dyn std::error::Error>>(())
 /// ```
 #[derive(Debug)]
@@ -50,42 +50,41 @@ pub struct CompactSweep {
     clock: SharedClock,
     pins: PinBoard,
     backoff: SharedBackoff,
-    /// How often policies had changed by the last pass.
+    /// The policy change counter at the last pass.
     changes: u64,
-    /// By the last pass appends were refused for want of room.
+    /// Whether the disk was full at the last pass.
     needed_room: bool,
     stopping: Stopping,
 }
 
 impl CompactSweep {
-    /// Begins with a guard of the clock that was made when the store was opened, and without pins.
+    /// Creates a sweep with an empty pin board. Pass the store's clock guard, [`SharedClock::of`].
     pub fn new(clock: impl Into<SharedClock>) -> CompactSweep {
         let (pins, backoff, stopping) = (PinBoard::default(), SharedBackoff::default(), Stopping::default());
         CompactSweep { clock: clock.into(), pins, backoff, changes: 0, needed_room: false, stopping }
     }
 
-    /// The same, which heeds these pins.
+    /// Sets the pin board to respect.
     #[must_use]
     pub fn with_pins(self, pins: PinBoard) -> CompactSweep {
         CompactSweep { pins, ..self }
     }
 
-    /// What is left alone, for whoever explains it.
     pub(crate) fn backoff(&self) -> &SharedBackoff {
         &self.backoff
     }
 
-    /// One pass at this reading of the clocks.
+    /// Runs one pass at time `at`.
     ///
     /// # Errors
-    /// [`Skip`]: nothing was done, and the pass is to be made again.
+    /// [`Skip`] if the policies or logs cannot be read. Nothing was changed.
     pub fn pass(&mut self, store: &Store, at: Reading, limits: &CompactLimits) -> Result<CompactReport, Skip> {
         let (now, changes) = (self.clock.observe(at), store.policies().changes());
         let kept = limits.source(store, &self.pins).read()?.logs;
         let needs_room = kept.iter().any(|log| log.needs_room);
         let has_room_again = std::mem::replace(&mut self.needed_room, needs_room) && !needs_room;
         if std::mem::replace(&mut self.changes, changes) != changes || has_room_again {
-            self.backoff.lock().clear(); // Whatever was in the way, somebody may have seen to it.
+            self.backoff.lock().clear(); // The cause of the backoff may be fixed.
         }
         let by_id: BTreeMap<&LogId, &KeptLog> = kept.iter().map(|kept| (&kept.id, kept)).collect();
         self.backoff.lock().retain(|log| by_id.contains_key(log));
@@ -96,7 +95,7 @@ impl CompactSweep {
         let mut report = CompactReport { at_ms: now.ms, dry_run: limits.dry_run, left, ..CompactReport::default() };
         let context = PassContext::begin((store, &self.pins), (at, now), limits, &self.stopping);
         for Chosen { log, due, .. } in chosen {
-            // By another policy it may not be due any more. The pass that follows a change knows.
+            // A policy change invalidates the selection and triggers another pass.
             if self.stopping.is_asked() || store.policies().changes() != changes {
                 break;
             }
@@ -111,11 +110,11 @@ impl CompactSweep {
         Ok(report)
     }
 
-    /// Compacts one log, and remembers what that came to. Nothing if it is not due any more, as it stands now.
+    /// Compacts one log and updates its backoff. Returns `None` if it is no longer due.
     fn compact(&self, context: &PassContext<'_>, kept: &KeptLog) -> Option<Outcome> {
         let (respite, (now, boot_ms)) = (self.backoff.lock().of(&kept.id).copied(), context.now());
         let reach = |log: &KeptLog| decide::judge(log, &now, boot_ms, respite.as_ref()).ok().map(|(_, reach)| reach);
-        // One bad log is in no other one's way.
+        // A panic in one log must not stop the others.
         let worked = catch_unwind(AssertUnwindSafe(|| context.compact(kept, reach)));
         let (outcome, dirty_bytes) = match worked {
             Ok(Ok(worked)) => worked?,
@@ -137,7 +136,7 @@ impl CompactSweep {
             }
             Ended::Changed | Ended::Stopped => {}
             ended @ (Ended::Stalled | Ended::Panicked | Ended::Failed(_)) => {
-                tracing::warn!(%log, ?ended, "a log could not be compacted; it is tried again later");
+                tracing::warn!(%log, ?ended, "compaction failed; retrying later");
                 self.backoff.lock().note_failure(log, boot_ms);
             }
         }
@@ -159,7 +158,7 @@ impl Pass for CompactSweep {
         self.stopping = stopping;
     }
 
-    /// What a full map left is due at once, unless it is not worth it: the next pass knows.
+    /// True if a full key map or a newly sealed segment left more to compact.
     fn is_due_again(report: &CompactReport) -> bool {
         let goes_on = |log: &LogCompacted| log.outcome.was_full && matches!(log.outcome.ended, Ended::Through(_));
         !report.dry_run && !report.stopped && (report.sealed > 0 || report.logs.iter().any(goes_on))
@@ -174,7 +173,7 @@ impl Pass for CompactSweep {
     }
 }
 
-/// Seals the write heads of compacted logs. Where nobody can append none gets full by itself, and what is superseded in them may be all that is left to free.
+/// On a full disk active segments never fill up, yet they may hold the only reclaimable data.
 fn seal_active_segments(store: &Store, logs: &[KeptLog]) -> usize {
     let compacts = logs.iter().filter(|log| log.effective.cleanup.value.compacts());
     let has_data =

@@ -1,4 +1,4 @@
-//! What a pass of compaction did, for people and for metrics.
+//! Reports and counters of compaction passes.
 
 use super::cleaner::{Ended, Outcome, Tally};
 use crate::count;
@@ -7,25 +7,25 @@ use std::fmt;
 use strandline::LogId;
 use strandline::id::SegmentId;
 
-/// What came of one log.
+/// The result for one log.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct LogCompacted {
-    /// Which.
+    /// The log.
     pub log: LogId,
-    /// Why it was compacted. Nothing says so of one that somebody only asks about.
+    /// Why it was compacted. `None` in a preview.
     pub due: Option<Due>,
-    /// What came of it.
+    /// The result.
     pub outcome: Outcome,
 }
 
 impl LogCompacted {
-    /// Logical bytes that went.
+    /// Logical bytes freed.
     #[must_use]
     pub fn freed_bytes(&self) -> u64 {
         self.outcome.bytes_before.saturating_sub(self.outcome.bytes_after)
     }
 
-    /// Whether it could not be compacted.
+    /// Whether compaction failed, stalled or panicked.
     #[must_use]
     pub fn has_failed(&self) -> bool {
         matches!(self.outcome.ended, Ended::Failed(_) | Ended::Stalled | Ended::Panicked)
@@ -38,47 +38,47 @@ impl fmt::Display for LogCompacted {
         let Tally { kept, superseded, tombstones, bytes_gone, keyless, opaque, .. } = outcome.tally;
         match &outcome.ended {
             Ended::Through(cleaned) => write!(f, "{log} is compacted up to offset {}", cleaned.to)?,
-            Ended::Changed => write!(f, "{log} was changed, or is held: the next pass sees")?,
-            Ended::Stopped => write!(f, "{log}: the worker was stopped, and the next pass goes on")?,
-            Ended::Stalled => write!(f, "{log} got nowhere, which cannot be")?,
-            Ended::Panicked => write!(f, "{log} could not be compacted: the pass over it panicked")?,
+            Ended::Changed => write!(f, "{log} changed or is pinned; the next pass retries")?,
+            Ended::Stopped => write!(f, "{log}: compaction was interrupted; the next pass resumes it")?,
+            Ended::Stalled => write!(f, "{log} could not be compacted: no progress (this is a bug)")?,
+            Ended::Panicked => write!(f, "{log} could not be compacted: the pass panicked")?,
             Ended::Failed(error) => write!(f, "{log} could not be compacted: {error}")?,
         }
         let (old, gone) = (count(superseded, "old value"), count(tombstones, "tombstone"));
-        write!(f, "; {old} and {gone} go, {bytes_gone} bytes; {} left", count(kept, "record"))?;
+        write!(f, "; drops {old} and {gone}, {bytes_gone} bytes; keeps {}", count(kept, "record"))?;
         if keyless > 0 {
-            write!(f, "; kept for want of a key: {}", count(keyless, "record"))?;
+            write!(f, "; kept without a key: {}", count(keyless, "record"))?;
         }
         if opaque > 0 {
-            write!(f, "; kept whole, as the host lays them out: {}", count(opaque, "batch"))?;
+            write!(f, "; kept whole (opaque format): {}", count(opaque, "batch"))?;
         }
         for seq in &outcome.damaged {
             let segment = SegmentId { log: log.clone(), seq: *seq };
-            write!(f, "; {segment} is damaged, and stays with the tombstones above it")?;
+            write!(f, "; {segment} is damaged, so it and all later tombstones are kept")?;
         }
         if outcome.was_full {
-            f.write_str("; the map of keys was full, and the next pass goes on")?;
+            f.write_str("; the key map is full; the next pass continues")?;
         }
         due.iter().try_for_each(|due| write!(f, "; due: {due}"))
     }
 }
 
-/// What one pass did.
+/// The result of a compaction pass.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct CompactReport {
-    /// The instant at which it decided, wall ms.
+    /// Time of the pass, in Unix ms.
     pub at_ms: u64,
-    /// Nothing was written: it says what would go for good.
+    /// Nothing was written; the report shows what would be removed.
     pub dry_run: bool,
     /// The logs that were compacted, the dirtiest first.
     pub logs: Vec<LogCompacted>,
-    /// The logs of compacted topics that were not, and why.
+    /// Skipped logs of compacted topics, with the reason.
     pub left: Vec<(LogId, NotDue)>,
-    /// Logs that could not be compacted when they were tried last.
+    /// Logs whose last compaction failed.
     pub failed_logs: usize,
-    /// Write heads that were sealed, since appends were refused for want of room and nothing else was left to free: the next pass compacts them.
+    /// Active segments sealed for the next pass, because the disk was full and nothing else could be freed.
     pub sealed: usize,
-    /// The worker was stopped: the next pass goes on.
+    /// The pass was cancelled.
     pub stopped: bool,
 }
 
@@ -87,37 +87,37 @@ impl fmt::Display for CompactReport {
         let freed: u64 = self.logs.iter().map(LogCompacted::freed_bytes).sum();
         let would = if self.dry_run { "would compact" } else { "compacted" };
         let (logs, failed) = (count(self.logs.len() as u64, "log"), count(self.failed_logs as u64, "log"));
-        writeln!(f, "{would} {logs}, {freed} bytes less; {failed} failed")?;
+        writeln!(f, "{would} {logs}, {freed} bytes freed; {failed} failed")?;
         self.logs.iter().try_for_each(|log| writeln!(f, "{log}"))?;
-        self.left.iter().try_for_each(|(log, why)| writeln!(f, "{log} is left: {why}"))
+        self.left.iter().try_for_each(|(log, why)| writeln!(f, "{log} skipped: {why}"))
     }
 }
 
-/// What passes of compaction count.
+/// Totals over all compaction passes.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct CompactCounts {
-    /// Logs that were compacted, each time.
+    /// Log compactions completed.
     pub logs: u64,
-    /// Bytes that were read for it.
+    /// Bytes read.
     pub read_bytes: u64,
-    /// Logical bytes that went.
+    /// Logical bytes freed.
     pub freed_bytes: u64,
-    /// Records that went since there was a newer one of their key.
+    /// Superseded records removed.
     pub superseded: u64,
-    /// Tombstones that went.
+    /// Tombstones removed.
     pub tombstones: u64,
-    /// Segments that became part of another one.
+    /// Segments merged into another.
     pub merged: u64,
-    /// Segments that were passed over since they are damaged, each time.
+    /// Times a corrupt segment was skipped.
     pub damaged: u64,
-    /// Logs that could not be compacted, each time.
+    /// Failed log compactions.
     pub failures: u64,
-    /// Logs that could not be compacted when they were tried last. No sum: what it is now.
+    /// Logs whose last compaction failed (a gauge).
     pub failed_logs: usize,
 }
 
 impl CompactCounts {
-    /// Adds what a pass did. A dry run did nothing.
+    /// Adds a report. A dry run only updates `failed_logs`.
     pub fn note(&mut self, report: &CompactReport) {
         self.failed_logs = report.failed_logs;
         for log in report.logs.iter().filter(|_| !report.dry_run) {

@@ -1,4 +1,4 @@
-//! Ground: a log of a store, as a compaction works on it. One that only looks writes nothing.
+//! Connects the cleaner to a log in a store.
 
 use super::cleaner::Ground;
 use crate::inputs::approval::Approval;
@@ -9,7 +9,6 @@ use std::time::{Duration, Instant};
 use strandline::id::{SegmentId, Seq};
 use strandline::{Compacting, LogId, Merge, Offset, Rewritten, SharedSieve, Sifted, Store, VerbError};
 
-/// A log of a store.
 pub(crate) struct LogStorage<'a> {
     pub(crate) store: &'a Store,
     pub(crate) log: &'a LogId,
@@ -17,20 +16,19 @@ pub(crate) struct LogStorage<'a> {
     pub(crate) stopping: &'a Stopping,
     /// Nothing is written.
     pub(crate) dry: bool,
-    /// How long a host that keeps the list of segments may take for an answer; `None` where the store keeps it.
+    /// The registry timeout, or `None` if the application has no segment registry.
     pub(crate) host: Option<Duration>,
 }
 
 impl LogStorage<'_> {
-    /// Where a host keeps the list, segments become one only if it knows them as its own, or not any more: then it was told of an earlier merge that was cut
-    /// short.
+    /// The registry must report each segment as known, or as unknown after an interrupted merge.
     fn ask_host(&self, segments: &[Seq], within: Duration) -> Result<(), VerbError> {
         let ids: Vec<SegmentId> = segments.iter().map(|seq| SegmentId { log: self.log.clone(), seq: *seq }).collect();
         let approval = Approval::ask(self.store, &ids, Instant::now() + within);
         all(&ids, |segment| approval.to(segment))
     }
 
-    /// The host strikes out what becomes part of another segment: all of it, or nothing becomes of it.
+    /// Deregisters the merged segments. The merge is abandoned unless all succeed.
     fn strike_out(&self, merged: &[SegmentId]) -> Result<(), VerbError> {
         let Some(within) = self.host else { return Ok(()) };
         let deregistration = Deregistration::of(self.store, merged.to_vec(), Instant::now() + within);
@@ -38,7 +36,7 @@ impl LogStorage<'_> {
     }
 }
 
-/// Whether a host lets all of these segments be rewritten.
+/// Turns the first refusal into an error.
 fn all(segments: &[SegmentId], to: impl Fn(&SegmentId) -> Result<(), Refused>) -> Result<(), VerbError> {
     segments.iter().try_for_each(|segment| {
         to(segment).map_err(|refused| VerbError::Host { segment: segment.clone(), reason: refused.to_string() })

@@ -1,5 +1,4 @@
-//! The second step of the orphan sweep: what the authority says of every reading of every name. Nothing is asked here; the questions
-//! are listed, and the answers judged.
+//! Orphan sweep, step 2: lists the segment IDs to look up and evaluates the responses.
 
 use super::candidates::{Candidate, Candidates};
 use super::entry::DirectoryName;
@@ -7,31 +6,31 @@ use std::collections::{BTreeSet, HashMap};
 pub use strandline::Standing;
 use strandline::id::SegmentId;
 
-/// Why the authority gave no answer.
+/// A request to the [`Authority`](super::Authority) failed.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
-#[error("the authority did not answer: {reason}")]
+#[error("segment registry request failed: {reason}")]
 pub struct AuthorityError {
-    /// What it said, or that its time was up.
+    /// The error message or timeout.
     pub reason: String,
 }
 
-/// Why a pass is abandoned. The sightings stay as they are.
+/// Why an orphan pass was aborted. Sightings are unchanged.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum Aborted {
-    /// It failed.
+    /// A lookup failed.
     #[error(transparent)]
     Failed(AuthorityError),
-    /// It left questions unanswered, and a partial answer is no answer.
-    #[error("the authority left {unanswered} segments unanswered, {first} among them")]
+    /// The response was incomplete.
+    #[error("the segment registry's response omitted {unanswered} segments, including {first}")]
     Partial {
-        /// How many.
+        /// The number of omitted segments.
         unanswered: usize,
         /// One of them.
         first: SegmentId,
     },
 }
 
-/// The questions of a pass.
+/// The lookups that an orphan pass needs.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Inquiry {
     candidates: Vec<Candidate>,
@@ -40,7 +39,7 @@ pub struct Inquiry {
 }
 
 impl Inquiry {
-    /// Asks about every reading of every candidate, each id once.
+    /// Collects the distinct segment IDs that the candidates' names can denote.
     #[must_use]
     pub fn new(candidates: &Candidates) -> Inquiry {
         let ids: BTreeSet<&SegmentId> = candidates.found.iter().flat_map(|candidate| &candidate.readings).collect();
@@ -48,13 +47,13 @@ impl Inquiry {
         Inquiry { candidates: candidates.found.clone(), directories: candidates.directories, ids }
     }
 
-    /// The ids to ask about, `ids_max` a page, at least one.
+    /// The IDs in pages of at most `ids_max`; 0 counts as 1.
     pub fn pages(&self, ids_max: usize) -> impl Iterator<Item = &[SegmentId]> {
         self.ids.chunks(ids_max.max(1))
     }
 }
 
-/// What the authority answered, page after page.
+/// Accumulated lookup responses.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Answers {
     standings: HashMap<SegmentId, Standing>,
@@ -62,8 +61,7 @@ pub struct Answers {
 }
 
 impl Answers {
-    /// Takes the answer to a page. Of two answers to one id the one counts that keeps the directory. Ids that nobody asked about do
-    /// no harm.
+    /// Adds one page. If responses conflict, the one that keeps the directory wins. Unrequested IDs are ignored.
     pub fn take(&mut self, page: Result<Vec<(SegmentId, Standing)>, AuthorityError>) {
         match page {
             Err(error) => self.failed = self.failed.take().or(Some(error)),
@@ -77,8 +75,8 @@ impl Answers {
     }
 }
 
-/// Candidates that were asked about and that nobody accounts for. Made by [`explain`] alone: a name that was never asked about is not
-/// unexplained, it is unknown.
+/// Candidates that the authority reported as unknown. Only [`explain`] creates this, so a directory cannot be removed
+/// without a lookup.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Unexplained {
     pub(super) candidates: Vec<Candidate>,
@@ -92,22 +90,21 @@ impl Unexplained {
     }
 }
 
-/// What the authority accounts for.
+/// The candidates, classified by the lookup responses.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Explained {
-    /// Names that some reading makes a segment of the authority's. Kept.
+    /// Directories of a known segment, which are kept.
     pub known: Vec<DirectoryName>,
-    /// Names of which nobody could say, each with a reading and how that stands. Kept in this pass.
+    /// Directories kept for this pass, with the segment whose status is uncertain.
     pub undecided: Vec<(DirectoryName, SegmentId, Standing)>,
-    /// The rest.
+    /// Suspected orphans.
     pub unexplained: Unexplained,
 }
 
-/// Which names the authority accounts for: those with a known reading, else those of which nobody could say; the others were asked
-/// about and are unexplained.
+/// Classifies each candidate: known if any of its IDs is known, unexplained if all are unknown, otherwise undecided.
 ///
 /// # Errors
-/// [`Aborted`] if a page failed or an id was not answered.
+/// [`Aborted`] if a lookup failed or omitted an ID.
 pub fn explain(inquiry: Inquiry, answers: &Answers) -> Result<Explained, Aborted> {
     if let Some(error) = &answers.failed {
         return Err(Aborted::Failed(error.clone()));

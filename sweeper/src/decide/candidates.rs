@@ -1,4 +1,4 @@
-//! The first step of the orphan sweep: which directories are worth asking the authority about.
+//! Orphan sweep, step 1: selects the directories to look up.
 
 use super::attempts::Attempts;
 use super::clock::{Hold, Now};
@@ -8,57 +8,57 @@ use std::collections::{HashMap, HashSet};
 use std::fmt;
 use strandline::id::{SegmentId, StoreId, Uid};
 
-/// How old a directory is at least before it is a candidate, in milliseconds, unless the configuration says otherwise.
+/// Default minimum age of an orphan candidate.
 pub const AGE_MIN_MS: u64 = 600_000;
-/// How many candidates a pass tracks at most, unless the configuration says otherwise.
+/// Default limit on tracked orphan candidates.
 pub const TRACKED_MAX: usize = 10_000;
 
-/// Who says which segments there are.
+/// The source of truth for which segments exist.
 #[derive(Clone, Copy, Debug)]
 pub enum Authority<'a> {
-    /// The store's own manifest. Its segments are taken out before the cap, which live directories must not use up.
+    /// The store's manifest. Its segments do not count towards the tracking limit.
     Own {
         /// All segments that it lists.
         known: &'a HashSet<SegmentId>,
     },
-    /// The host, who is asked page by page. The cap is applied to what he does not explain.
+    /// The application's segment registry. The tracking limit applies after the lookup.
     Host,
 }
 
-/// What the store knows of itself, and the limits of a pass.
+/// Store state and limits for [`candidates`].
 #[derive(Clone, Copy, Debug)]
 pub struct Survey<'a> {
-    /// Which store it is.
+    /// The store's ID.
     pub store: StoreId,
-    /// Which files the manifest lists, and for which segment.
+    /// The files in the manifest, with their segments.
     pub live_uids: &'a HashMap<Uid, SegmentId>,
-    /// Who says which segments there are.
+    /// The source of truth for which segments exist.
     pub authority: Authority<'a>,
-    /// How old a directory is at least, in milliseconds.
+    /// Minimum age of a candidate.
     pub age_min_ms: u64,
-    /// How many candidates are tracked at most.
+    /// Maximum number of candidates.
     pub tracked_max: usize,
 }
 
-/// A directory worth asking about.
+/// A directory that may be an orphan.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Candidate {
     /// Its name.
     pub name: DirectoryName,
-    /// Every segment that the name can mean.
+    /// Every segment ID that the name can denote.
     pub readings: Vec<SegmentId>,
-    /// What its data file says.
+    /// What was found in its data file.
     pub evidence: Evidence,
-    /// Its ctime, wall ms.
+    /// Its ctime, in Unix ms.
     pub ctime_ms: u64,
-    /// How old it is, in milliseconds: the younger of its header and its ctime.
+    /// The smaller of its ages by header and by ctime.
     pub age_ms: u64,
 }
 
-/// Why a directory is reported to an operator and never removed, whoever does not know it.
+/// Why a directory is only reported and never removed.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Reported {
-    /// It holds something without a valid header block.
+    /// It contains data without a valid header block.
     NoHeader,
     /// It could not be read.
     Unread,
@@ -66,7 +66,7 @@ pub enum Reported {
     AgeUnknown,
     /// Its file belongs to another store.
     AnotherStore(StoreId),
-    /// Its file belongs to another segment, as in a copy by hand.
+    /// Its file belongs to another segment, for example after a manual copy.
     AnotherSegment(SegmentId),
     /// Its file is in use for another segment.
     LiveUid(SegmentId),
@@ -85,26 +85,26 @@ impl fmt::Display for Reported {
     }
 }
 
-/// What the first step found.
+/// The result of [`candidates`].
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Candidates {
-    /// Whom to ask about, oldest first, ties by name.
+    /// The directories to look up, oldest first, then by name.
     pub found: Vec<Candidate>,
-    /// How many the cap left for a later pass.
+    /// Candidates deferred by the tracking limit.
     pub left_out: usize,
-    /// What an operator should look at.
+    /// Directories that need an operator's attention.
     pub reported: Vec<(DirectoryName, Reported)>,
-    /// How many directories can be a segment's at all.
+    /// Directories with a valid segment name.
     pub directories: usize,
-    /// How many of those the manifest knows, in mode own.
+    /// Those listed in the manifest, with [`Authority::Own`].
     pub known: usize,
-    /// How many are too young.
+    /// Those below the minimum age.
     pub young: usize,
 }
 
 impl Candidates {
-    /// How many directories can be a segment's while neither the manifest nor their age says why they are there. The first segment of a store has its directory
-    /// before it is listed: it is young, or known as one that is being made.
+    /// The number of segment directories that are neither known nor young. This excludes a new store's first segment,
+    /// whose directory exists before it is listed.
     #[must_use]
     pub fn unaccounted(&self) -> usize {
         self.directories.saturating_sub(self.known).saturating_sub(self.young)
@@ -119,12 +119,10 @@ enum Sorted {
     Candidate(Candidate),
 }
 
-/// The directories that are old enough to be an orphan and can be a segment's, oldest first.
-///
-/// Those that could not be removed before come last, so that they never keep the others from being tracked.
+/// Selects the segment directories old enough to be orphans, oldest first. Those whose removal failed come last.
 ///
 /// # Errors
-/// The [`Hold`] while no age counts: the pass is skipped.
+/// The [`Hold`] if the clock is untrusted.
 pub fn candidates(entries: &[Entry], now: &Now, survey: &Survey<'_>, attempts: &Attempts) -> Result<Candidates, Hold> {
     if let Some(hold) = now.held {
         return Err(hold);

@@ -1,23 +1,21 @@
-//! Whether the wall clock can be believed. Everything that goes by age waits while it cannot: one wrong hour of a clock must not cost
-//! a day of data.
-//!
-//! The wall clock is compared with the boot clock, which no one sets. The guard is told both and reads neither.
+//! Decides whether to trust the wall clock, by comparing it with the boot clock. Age-based rules pause while it is
+//! untrusted, so a wrong clock cannot delete data.
 
 use strandline::ClockAnchor;
 
 pub use strandline::{CLOCK_TOLERANCE_MS, ClockReading as Reading, Hold, RESTART_GAP_MS, RESTART_GRACE_MS};
 
-/// The instant at which a pass decides. Only a guard that was asked knows whether ages count in it.
+/// The time of a decision, and whether it is trusted.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Now {
-    /// Wall time in milliseconds since 1970.
+    /// Unix time in milliseconds.
     pub ms: u64,
-    /// Why no age counts, if so.
+    /// Why the clock is untrusted, if it is. Age-based rules are then paused.
     pub held: Option<Hold>,
 }
 
 impl Now {
-    /// An instant of a clock that somebody else vouches for.
+    /// A time that the caller knows to be correct.
     #[must_use]
     pub const fn trusted(ms: u64) -> Now {
         Now { ms, held: None }
@@ -32,7 +30,7 @@ impl Now {
     }
 }
 
-/// The state of the clock rules, which are the store's own: [`ClockAnchor::hold`].
+/// Detects wall clock jumps, by the rules of [`ClockAnchor::hold`].
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct ClockGuard {
     anchor: ClockAnchor,
@@ -40,17 +38,16 @@ pub struct ClockGuard {
 }
 
 impl ClockGuard {
-    /// Starts where both clocks stood when a store was opened. `last_sure_ms` is the newest of what [`ClockGuard::sure_ms`] said in the store's
-    /// former life, as far as that is kept, and the store's stamps; `None` in a store that is new.
+    /// Anchors the guard at the time the store was opened. `last_sure_ms` is the later of the persisted
+    /// [`ClockGuard::sure_ms`] and the newest stored timestamp, or `None` for a new store.
     #[must_use]
     pub fn open(at: Reading, last_sure_ms: Option<u64>) -> ClockGuard {
         ClockGuard { anchor: ClockAnchor { at, last_ms: last_sure_ms }, sure_ms: last_sure_ms }
     }
 
-    /// Takes both clocks and says at which instant a pass decides.
+    /// Checks a clock reading.
     ///
-    /// The anchor does not move. That is what latches a hold: no waiting makes a wrong clock right, and a clock that is set forward a
-    /// little every day is as wrong as one that is set forward at once.
+    /// The anchor never moves, so waiting does not clear a jump, and small steps add up.
     pub fn observe(&mut self, at: Reading) -> Now {
         let held = self.anchor.hold(at);
         if held.is_none() {
@@ -59,12 +56,12 @@ impl ClockGuard {
         Now { ms: at.wall_ms, held }
     }
 
-    /// An operator says that the wall clock is right.
+    /// Accepts the wall clock as correct and re-anchors the guard.
     pub fn confirm(&mut self, at: Reading) {
         *self = ClockGuard { anchor: ClockAnchor { at, last_ms: None }, sure_ms: Some(at.wall_ms) };
     }
 
-    /// The last wall time that was believed, in milliseconds. Kept durably, it tells the next life how long the store was closed.
+    /// The last trusted time, in Unix ms. Persist it to measure downtime at the next start.
     #[must_use]
     pub fn sure_ms(&self) -> Option<u64> {
         self.sure_ms

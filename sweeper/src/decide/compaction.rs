@@ -1,4 +1,4 @@
-//! Compaction, the choice: which logs are compacted now, the dirtiest first, and why each of the others is not.
+//! Selects the logs to compact.
 
 use super::clock::Now;
 use super::effective::{Effective, Setting};
@@ -11,14 +11,14 @@ use std::panic::{AssertUnwindSafe, catch_unwind};
 use strandline::LogId;
 use strandline::policy::Ratio;
 
-/// A log that is compacted now.
+/// A log selected for compaction.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Chosen {
-    /// Which.
+    /// The log.
     pub log: LogId,
-    /// Why.
+    /// Why it is due.
     pub due: Due,
-    /// What of it.
+    /// The part to compact.
     pub reach: Reach,
 }
 
@@ -38,7 +38,7 @@ pub struct Share {
 }
 
 impl Share {
-    /// In thousandths, rounded down; 0 of nothing.
+    /// The dirty ratio in thousandths, rounded down; 0 for an empty log.
     #[must_use]
     pub fn thousandths(&self) -> u64 {
         let share = u128::from(self.dirty_bytes).saturating_mul(1_000).checked_div(self.bytes.into());
@@ -62,30 +62,30 @@ fn ratio(Setting { value, origin }: &Setting) -> String {
 /// Why a log is compacted.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Due {
-    /// Enough of it is dirty.
+    /// The dirty ratio has reached its threshold.
     Dirty {
-        /// How much.
+        /// The dirty share.
         share: Share,
-        /// How much has to be, in thousandths.
+        /// The threshold, in thousandths.
         min_cleanable_dirty_ratio: Setting,
     },
-    /// Some of it is dirty, and appends are refused for want of room.
+    /// The log has dirty data and the disk is too full for appends.
     Room {
-        /// How much.
+        /// The dirty share.
         share: Share,
     },
-    /// Something in it was left alone for too long.
+    /// A dirty record has exceeded the maximum lag.
     Old {
-        /// How old the oldest dirty record is, in milliseconds.
+        /// Age of the oldest dirty record.
         age_ms: u64,
-        /// How old it may get.
+        /// The maximum lag.
         max_compaction_lag_ms: Setting,
     },
-    /// Tombstones have been there for long enough.
+    /// Tombstones have exceeded their retention.
     Tombstones {
-        /// How long ago the oldest were stamped, in milliseconds.
+        /// Time since compaction stamped the oldest tombstones.
         age_ms: u64,
-        /// How long they stay.
+        /// The tombstone retention.
         delete_retention_ms: Setting,
     },
 }
@@ -96,7 +96,7 @@ impl fmt::Display for Due {
             Due::Dirty { share, min_cleanable_dirty_ratio: min } => {
                 write!(f, "{share}, at least min_cleanable_dirty_ratio {}", ratio(min))
             }
-            Due::Room { share } => write!(f, "{share}, and appends are refused for want of room"),
+            Due::Room { share } => write!(f, "{share}, and the disk is too full for appends"),
             Due::Old { age_ms, max_compaction_lag_ms: max } => {
                 write!(f, "its oldest dirty record is {age_ms} ms old, more than max_compaction_lag_ms {max}")
             }
@@ -110,70 +110,68 @@ impl fmt::Display for Due {
 /// Why a log is not compacted now.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum NotDue {
-    /// All that can be compacted is.
+    /// No eligible segment is dirty.
     Clean {
-        /// What stands in the way of more.
+        /// Why the next segment is not eligible.
         bar: Option<Bar>,
     },
-    /// Too little of it is dirty.
+    /// The dirty ratio is below its threshold.
     HardlyDirty {
-        /// How much.
+        /// The dirty share.
         share: Share,
-        /// How much has to be, in thousandths.
+        /// The threshold, in thousandths.
         min_cleanable_dirty_ratio: Setting,
-        /// From when on it is compacted however little it is, wall ms, if that is so.
+        /// When the maximum lag, if set, forces compaction, in Unix ms.
         latest_ms: Option<u64>,
     },
-    /// It could not be compacted.
+    /// Backing off after a failure.
     Failed {
-        /// How often in a row.
+        /// Consecutive failures.
         failures: u32,
-        /// After how many milliseconds it is tried again.
+        /// Time until the retry.
         again_in_ms: u64,
     },
-    /// The last pass over it freed next to nothing.
+    /// Backing off because the last compaction freed little.
     Fruitless {
         /// Dirty bytes now.
         dirty_bytes: u64,
-        /// Dirty bytes that make another pass worth it.
+        /// Dirty bytes required for another attempt.
         dirty_bytes_min: u64,
     },
-    /// Nothing could be said of it: that panicked.
+    /// The eligibility check panicked.
     Panicked,
 }
 
 impl fmt::Display for NotDue {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
-            NotDue::Clean { bar: None } => f.write_str("all of it is compacted"),
-            NotDue::Clean { bar: Some(bar) } => write!(f, "all that can be is compacted: {bar}"),
+            NotDue::Clean { bar: None } => f.write_str("fully compacted"),
+            NotDue::Clean { bar: Some(bar) } => write!(f, "compacted as far as possible: {bar}"),
             NotDue::HardlyDirty { share, min_cleanable_dirty_ratio: min, latest_ms } => {
                 write!(f, "{share}, less than min_cleanable_dirty_ratio {}", ratio(min))?;
-                latest_ms.iter().try_for_each(|ms| write!(f, "; by max_compaction_lag_ms it is compacted from {ms} on"))
+                latest_ms.iter().try_for_each(|ms| write!(f, "; max_compaction_lag_ms forces compaction at {ms}"))
             }
             NotDue::Failed { failures, again_in_ms } => {
-                write!(f, "it failed {failures} times in a row, and is tried again in {again_in_ms} ms")
+                write!(f, "failed {failures} times in a row; retrying in {again_in_ms} ms")
             }
-            NotDue::Fruitless { dirty_bytes, dirty_bytes_min } => write!(
-                f,
-                "the last pass freed next to nothing; {dirty_bytes} bytes are dirty, and {dirty_bytes_min} make another worth it"
-            ),
-            NotDue::Panicked => f.write_str("looking whether it is due panicked, which cannot be"),
+            NotDue::Fruitless { dirty_bytes, dirty_bytes_min } => {
+                write!(f, "the last pass freed little; {dirty_bytes} bytes are dirty, waiting for {dirty_bytes_min}")
+            }
+            NotDue::Panicked => f.write_str("the eligibility check panicked (this is a bug)"),
         }
     }
 }
 
-/// What a pass compacts.
+/// The result of [`choose`].
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Choice {
-    /// These, in this order.
+    /// The logs to compact, in order.
     pub chosen: Vec<Chosen>,
-    /// None of these.
+    /// The skipped logs, with the reason.
     pub left: Vec<(LogId, NotDue)>,
 }
 
-/// Which of these logs are compacted now, of those whose topics are, at this time of the boot clock, the dirtiest first. All that are due are chosen at once: one that is
-/// always dirty keeps no other one waiting for more than a pass.
+/// Selects every due log of a compacted topic, dirtiest first, so a busy log cannot starve the others.
 #[must_use]
 pub fn choose(logs: &[KeptLog], now: &Now, boot_ms: u64, respites: &Respites) -> Choice {
     choose_by(logs, |log| judge(log, now, boot_ms, respites.of(&log.id)))
@@ -193,10 +191,10 @@ fn choose_by(logs: &[KeptLog], judge: impl Fn(&KeptLog) -> Result<(Due, Reach), 
     choice
 }
 
-/// Whether one log is compacted now.
+/// Decides whether a log is due for compaction.
 ///
 /// # Errors
-/// Why it is not.
+/// The reason if it is not due.
 pub fn judge(log: &KeptLog, now: &Now, boot_ms: u64, respite: Option<&Respite>) -> Result<(Due, Reach), NotDue> {
     if let Some(Respite::Failed { failures, at_ms, until_ms }) = respite {
         // There may be room by now for what found none, and nobody can append before that.

@@ -1,40 +1,38 @@
-//! What applies to a topic: the one function that the sweep, the read-back and `explain` share, so that what an operator is told is
-//! what the data sees.
+//! Resolves a topic's effective policy.
 
 use std::collections::BTreeMap;
 use std::fmt;
 use strandline::Topic;
 use strandline::policy::{Bound, Cleanup, Policy, PolicyName, Ratio};
 
-/// Definitions by name.
+/// Policy definitions by name.
 pub type Policies = BTreeMap<PolicyName, Policy>;
 
 const DAY_MS: u64 = 24 * 60 * 60 * 1000;
 
-/// The store's own values, for what a topic's policy does not set. `None` is off.
+/// Store-wide defaults for the fields that a policy leaves unset. `None` disables a rule.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Global {
     /// How long a sealed segment is kept, in milliseconds.
     pub max_age_ms: Option<u64>,
-    /// How many sealed bytes a range keeps.
+    /// Maximum sealed bytes per log.
     pub max_bytes: Option<u64>,
-    /// At which age a segment is rolled, in milliseconds.
+    /// Age at which the active segment rolls.
     pub segment_max_age_ms: Option<u64>,
-    /// How a topic is cleaned.
+    /// The cleanup policy.
     pub cleanup: Cleanup,
-    /// At how many thousandths of dirty bytes a log is compacted.
+    /// Dirty ratio that triggers compaction, in thousandths.
     pub min_cleanable_dirty_ratio: Option<u64>,
-    /// How long what was sealed is left alone by compaction, in milliseconds.
+    /// Minimum time between sealing a segment and compacting it.
     pub min_compaction_lag_ms: Option<u64>,
-    /// How old a dirty record gets at most before its log is compacted, in milliseconds.
+    /// Age of a dirty record that forces compaction.
     pub max_compaction_lag_ms: Option<u64>,
-    /// How long a tombstone stays in the clean part, in milliseconds.
+    /// How long a tombstone is kept after its first compaction.
     pub delete_retention_ms: Option<u64>,
 }
 
 impl Default for Global {
-    /// Nothing expires, and a segment is rolled after 7 days. What is compacted is so when half of it is dirty, without a lag, and keeps its
-    /// tombstones for a day.
+    /// No expiry, a roll after 7 days, compaction at a dirty ratio of 0.5 without lag, and tombstones kept for a day.
     fn default() -> Global {
         Global {
             max_age_ms: None,
@@ -52,11 +50,11 @@ impl Default for Global {
 /// How a topic's policy name resolved.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub enum Resolution {
-    /// The topic names no policy.
+    /// The topic is not bound to a policy.
     None,
     /// The name is defined.
     Resolved,
-    /// Nothing defines the name: the topic holds its data.
+    /// The name is undefined. Only the backstop can expire the topic's data.
     Unresolved,
 }
 
@@ -65,9 +63,9 @@ pub enum Resolution {
 pub enum Origin {
     /// The topic's policy.
     Policy,
-    /// The store's own value.
+    /// The store-wide default.
     Global,
-    /// What the operator set for topics whose policy is undefined; off unless he did.
+    /// The backstop for topics with an undefined policy, off by default.
     UnresolvedBackstop,
 }
 
@@ -81,12 +79,12 @@ impl fmt::Display for Origin {
     }
 }
 
-/// One field in force. Most are bounds, of which `None` is off and 0 a real budget.
+/// An effective value and its origin. For limits, `None` means off and 0 is a real limit.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub struct Setting<T = Option<u64>> {
     /// Its value.
     pub value: T,
-    /// Who set it.
+    /// Where the value came from.
     pub origin: Origin,
 }
 
@@ -105,31 +103,31 @@ impl fmt::Display for Setting<Cleanup> {
     }
 }
 
-/// What applies to a topic.
+/// A topic's effective policy.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Effective {
     /// How its policy name resolved.
     pub resolution: Resolution,
     /// How long a sealed segment is kept, in milliseconds.
     pub max_age_ms: Setting,
-    /// How many sealed bytes a range keeps.
+    /// Maximum sealed bytes per log.
     pub max_bytes: Setting,
-    /// At which age a segment is rolled, in milliseconds.
+    /// Age at which the active segment rolls.
     pub segment_max_age_ms: Setting,
-    /// How it is cleaned. While its policy is undefined it is not compacted.
+    /// The cleanup policy. A topic with an undefined policy is not compacted.
     pub cleanup: Setting<Cleanup>,
-    /// At how many thousandths of dirty bytes a log is compacted.
+    /// Dirty ratio that triggers compaction, in thousandths.
     pub min_cleanable_dirty_ratio: Setting,
-    /// How long what was sealed is left alone by compaction, in milliseconds. Off is as good as 0.
+    /// Minimum time between sealing a segment and compacting it. Off equals 0.
     pub min_compaction_lag_ms: Setting,
-    /// How old a dirty record gets at most before its log is compacted, in milliseconds.
+    /// Age of a dirty record that forces compaction.
     pub max_compaction_lag_ms: Setting,
-    /// How long a tombstone stays in the clean part, in milliseconds. Off: for good.
+    /// How long a tombstone is kept after its first compaction. Off means forever.
     pub delete_retention_ms: Setting,
 }
 
 impl fmt::Display for Effective {
-    /// A line for each field: its name, its value and who set it.
+    /// Prints one line per field: name, value and origin.
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         writeln!(f, "max_age_ms {}", self.max_age_ms)?;
         writeln!(f, "max_bytes {}", self.max_bytes)?;
@@ -146,11 +144,10 @@ impl fmt::Display for Effective {
     }
 }
 
-/// What applies to a topic bound to the policy `name`.
+/// Resolves the effective policy of a topic bound to `name`.
 ///
-/// A name that nothing defines never falls back to the store's own values: it exists because somebody wanted something else than
-/// those, and mostly that is to keep data longer. Nothing expires then but by `backstop_max_age_ms`, and nothing is compacted or rolls by
-/// age.
+/// An undefined name never falls back to the store-wide defaults, because the intended policy may keep data longer.
+/// Such a topic expires only by `backstop_max_age_ms`, and is neither compacted nor rolled by age.
 ///
 /// ```
 /// use strandline::PolicyName;
@@ -161,7 +158,7 @@ impl fmt::Display for Effective {
 /// let policies = [(PolicyName::new("hour")?, hour)].into();
 /// let global = Global { max_age_ms: Some(1_000), ..Global::default() };
 /// let age = |name| effective(name, &policies, &global, None).max_age_ms.value;
-/// assert_eq!([age(None), age(Some("hour")), age(Some("nobody's"))], [Some(1_000), Some(3_600_000), None]);
+/// assert_eq!([age(None), age(Some("hour")), age(Some("undefined"))], [Some(1_000), Some(3_600_000), None]);
 /// # Ok::<(), Box<dyn std::error::Error>>(())
 /// ```
 #[must_use]
@@ -215,7 +212,7 @@ fn unresolved(backstop_max_age_ms: Option<u64>) -> Effective {
     }
 }
 
-/// The topics that are bound to a name nothing defines, sorted. They hold their data, which nobody sees unless he is told.
+/// The topics bound to an undefined policy, sorted.
 #[must_use]
 pub fn unresolved_policies<'a>(
     bindings: impl IntoIterator<Item = (&'a Topic, &'a str)>,

@@ -1,16 +1,16 @@
-//! What stands below the root of a store, as the orphan sweep sees it: a name, a kind, and what the header in it says.
+//! Entries of the store directory, as input to the orphan sweep.
 
 use std::fmt;
 use strandline::id::SegmentId;
 use strandline::layout::{RESERVED, candidate_ids};
 pub use strandline::{Evidence, FileHeader as Header};
 
-/// A name below the root: any bytes that the file system takes.
+/// A name in the store directory. It need not be UTF-8.
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct DirectoryName(Box<[u8]>);
 
 impl DirectoryName {
-    /// The name with these bytes.
+    /// Creates a name from raw bytes.
     #[must_use]
     pub fn new(name: impl AsRef<[u8]>) -> DirectoryName {
         DirectoryName(name.as_ref().into())
@@ -35,33 +35,31 @@ impl fmt::Debug for DirectoryName {
     }
 }
 
-/// What kind of entry it is, not following links.
+/// The file type, without following symbolic links.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub enum Kind {
     /// A directory.
     Directory,
-    /// A symbolic link, wherever it leads.
+    /// A symbolic link.
     Symlink,
     /// Anything else.
     Other,
 }
 
-/// An entry below the root.
+/// An entry in the store directory.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Entry {
     /// Its name.
     pub name: DirectoryName,
     /// Its kind.
     pub kind: Kind,
-    /// What its data file says.
+    /// What was found in its data file.
     pub evidence: Evidence,
-    /// Its ctime, wall ms; 0 is unknown.
+    /// Its ctime in Unix ms, or 0 if unknown.
     pub ctime_ms: u64,
 }
 
-/// Whether a directory of this name can be a segment's: not one of the store's own names, and one that the layout could have written.
-///
-/// Everything else below a root that an operator chose is not ours to touch: a `lost+found`, a copy taken by hand, another program.
+/// Whether `name` is a valid, unreserved segment directory name. The sweep ignores all others, such as `lost+found`.
 #[must_use]
 pub fn is_segment_directory(name: &DirectoryName) -> bool {
     !readings(name).is_empty()

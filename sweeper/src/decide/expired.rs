@@ -1,4 +1,4 @@
-//! Which sealed segments of a log are past a bound, each judged by itself. What of that can be carried out is `fate`'s to say.
+//! Applies the age and size limits. `fate` decides which of the results can be deleted.
 
 use super::clock::Now;
 use super::effective::{Effective, Origin, Setting};
@@ -11,9 +11,9 @@ use strandline::id::Seq;
 pub struct AgeReason {
     /// How long ago it was sealed, in milliseconds.
     pub age_ms: u64,
-    /// The bound that it passed, in milliseconds.
+    /// The limit it exceeds.
     pub max_age_ms: u64,
-    /// Who set the bound.
+    /// Where the limit came from.
     pub origin: Origin,
 }
 
@@ -23,14 +23,14 @@ impl fmt::Display for AgeReason {
     }
 }
 
-/// A range is too big while it has the segment.
+/// The log exceeds its size limit while it includes the segment.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub struct SizeReason {
-    /// The sealed bytes of the range from this segment on. Wider than a `u64`, which the sum of many may pass.
+    /// Total size of this and all later sealed segments.
     pub sealed_bytes: u128,
-    /// The bound that they are over.
+    /// The limit they exceed.
     pub max_bytes: u64,
-    /// Who set the bound.
+    /// Where the limit came from.
     pub origin: Origin,
 }
 
@@ -40,14 +40,14 @@ impl fmt::Display for SizeReason {
             0 => write!(f, "max_bytes 0 ({}) keeps no sealed segment", self.origin),
             max_bytes => write!(
                 f,
-                "{} sealed bytes from here on, more than max_bytes {max_bytes} ({})",
+                "{} bytes in this and later sealed segments, more than max_bytes {max_bytes} ({})",
                 self.sealed_bytes, self.origin
             ),
         }
     }
 }
 
-/// Why a segment expires: at least one of both.
+/// Why a segment expires. At least one field is set.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub struct Reasons {
     /// By age.
@@ -67,21 +67,21 @@ impl fmt::Display for Reasons {
     }
 }
 
-/// A segment that is past a bound.
+/// A segment that exceeds a retention limit.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Expiry {
-    /// Which segment of the log.
+    /// Its sequence number.
     pub seq: Seq,
     /// Its logical bytes.
     pub byte_size: u64,
-    /// Why.
+    /// The limits it exceeds.
     pub reasons: Reasons,
 }
 
-/// The sealed segments of a log that are past its bounds, oldest first.
+/// The sealed segments that exceed a retention limit, oldest first.
 ///
-/// The rules know nothing of each other: the size rule counts what the age rule takes as well, so that their order cannot matter and
-/// a second pass at the same instant finds nothing more. While the clock is held only the size rule decides.
+/// The age and size rules are independent, so their order does not matter and a second pass at the same time finds
+/// nothing more. Only the size rule applies while the clock is untrusted.
 #[must_use]
 pub fn expired(segments: &[Segment], now: &Now, effective: &Effective) -> Vec<Expiry> {
     if !effective.cleanup.value.deletes() {

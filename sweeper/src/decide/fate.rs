@@ -1,5 +1,4 @@
-//! What becomes of each segment of a log: the part of `expired` that can be carried out, what holds the rest, and why the others stay.
-//! The pass and `explain` both ask here.
+//! The retention decision for each segment, shared by the pass and `explain`.
 
 use super::clock::{Hold, Now};
 use super::effective::Resolution;
@@ -8,25 +7,25 @@ use super::segment::{KeptLog, Pin, Segment, State};
 use std::fmt;
 use strandline::id::Seq;
 
-/// What becomes of a segment.
+/// The retention decision for a segment.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Fate {
-    /// It goes, caps apart.
+    /// It expires, subject to the pass's caps.
     Expire(Reasons),
-    /// It is due, but an older segment stays, and readers never meet a missing middle.
+    /// It is due, but an older segment is kept and a log cannot have holes.
     HeldBehind {
-        /// The first segment of the log that stays.
+        /// The oldest segment that is not due.
         by: Seq,
         /// Why it is due.
         reasons: Reasons,
     },
-    /// It is due, but the host holds it.
+    /// It is due, but pinned.
     Pinned {
-        /// Who.
+        /// The pin's holder.
         holder: String,
-        /// How many bytes of due segments he holds back in this log.
+        /// Bytes of due segments that the pin retains.
         bytes: u128,
-        /// How many he may.
+        /// The pin's limit.
         bytes_max: u64,
         /// Why it is due.
         reasons: Reasons,
@@ -40,17 +39,17 @@ pub enum Fate {
 pub enum Stay {
     /// Only sealed segments expire.
     NotSealed(State),
-    /// The topic is only compacted: old age makes no record superfluous.
+    /// The cleanup policy is `compact`.
     CompactOnly,
-    /// The topic's policy is undefined and no backstop is set: it holds its data.
+    /// The topic's policy is undefined and no backstop is set.
     Unresolved,
-    /// Neither rule applies to the topic.
+    /// The age and size limits are both off.
     RulesOff,
-    /// No age counts, and the size rule keeps it.
+    /// The clock is untrusted, and the size limit is not exceeded.
     ClockHeld(Hold),
-    /// Nobody knows when it was sealed, and the size rule keeps it.
+    /// Its seal time is unknown, and the size limit is not exceeded.
     SealTimeUnknown,
-    /// It is within the bounds.
+    /// It is within the limits.
     WithinBounds,
 }
 
@@ -58,9 +57,9 @@ impl fmt::Display for Fate {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Fate::Expire(reasons) => write!(f, "due: {reasons}"),
-            Fate::HeldBehind { by, reasons } => write!(f, "held behind segment {by}, which stays; due: {reasons}"),
+            Fate::HeldBehind { by, reasons } => write!(f, "blocked by older segment {by}; due: {reasons}"),
             Fate::Pinned { holder, bytes, bytes_max, reasons } => {
-                write!(f, "pinned by {holder}, who holds {bytes} of at most {bytes_max} bytes; due: {reasons}")
+                write!(f, "pinned by {holder}, retaining {bytes} of at most {bytes_max} bytes; due: {reasons}")
             }
             Fate::Stays(stay) => stay.fmt(f),
         }
@@ -71,8 +70,8 @@ impl fmt::Display for Stay {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Stay::NotSealed(state) => write!(f, "{state}, and only sealed segments expire"),
-            Stay::CompactOnly => f.write_str("the topic is compacted only, and nothing expires"),
-            Stay::Unresolved => f.write_str("the topic's policy is undefined: this topic holds its data"),
+            Stay::CompactOnly => f.write_str("cleanup is compact, so segments do not expire"),
+            Stay::Unresolved => f.write_str("the topic's policy is undefined, so its data will not expire"),
             Stay::RulesOff => f.write_str("max_age_ms and max_bytes are off"),
             Stay::ClockHeld(hold) => write!(f, "{hold}"),
             Stay::SealTimeUnknown => f.write_str("its seal time is unknown, so it never expires by age"),
@@ -81,7 +80,7 @@ impl fmt::Display for Stay {
     }
 }
 
-/// What becomes of each segment of the log, oldest first, caps apart.
+/// The decision for each segment of a log, oldest first, before caps.
 #[must_use]
 pub fn fates<'a>(log: &'a KeptLog, now: &Now) -> Vec<(&'a Segment, Fate)> {
     let mut segments: Vec<&Segment> = log.segments.iter().collect();

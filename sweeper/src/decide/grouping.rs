@@ -1,34 +1,33 @@
-//! Grouping: which segments become one file when a log is compacted. Without it a log that shrinks would be left with ever more files that hold
-//! next to nothing.
+//! Groups segments for merging, so that compaction does not leave many tiny files.
 
 use super::segment::Segment;
 
-/// So many segments become one file at most: all of them are open at once while it is written.
+/// Maximum segments per merge. All are open at once.
 pub const GROUP_SEGMENTS_MAX: usize = 64;
 
-/// What may stand in one file.
+/// Limits on a merged segment.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct GroupLimits {
-    /// Logical bytes.
+    /// Maximum logical bytes.
     pub bytes_max: u64,
-    /// Segments.
+    /// Maximum input segments.
     pub segments_max: usize,
-    /// From the first record to the last seal, in milliseconds: no more than one segment may take. One file expires as a whole, by its last seal, and what is
-    /// merged again and again would never. Where nothing expires there is no limit.
+    /// Maximum time from the first record to the last seal, or `None` if nothing expires by age. A segment expires by
+    /// its seal time, so unlimited merging would postpone expiry forever.
     pub lasts_at_most_ms: Option<u64>,
 }
 
-/// The first of some segments, which become one file.
+/// Leading segments to rewrite as one.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Group {
-    /// How many.
+    /// The number of segments.
     pub segments: usize,
-    /// Whether they do so also where every record stays: none of them is more than half of the whole. So a record is copied for this no more
-    /// often than its file can double.
+    /// Whether to merge even if no record is removed. True if no segment is more than half of the total, so a record is
+    /// copied only when its file at least doubles.
     pub merges: bool,
 }
 
-/// How many of these segments, from the first on, become one file; one at least.
+/// The longest prefix of `segments` within the limits. It always includes the first segment.
 #[must_use]
 pub fn first_group(segments: &[Segment], limits: &GroupLimits) -> Group {
     let Some(first) = segments.first() else { return Group { segments: 0, merges: false } };

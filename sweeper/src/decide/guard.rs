@@ -1,9 +1,9 @@
-//! The guard in front of the orphan sweep: when a pass is not begun, or abandoned, before anything is counted.
+//! Preconditions of an orphan pass.
 
 use super::authority::Aborted;
 use super::clock::Hold;
 
-/// What the authority says of its own list.
+/// The state of the authority's segment list.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct LiveSet {
     /// Whether it was loaded completely and verified.
@@ -12,27 +12,25 @@ pub struct LiveSet {
     pub segments: u64,
 }
 
-/// Why a pass is skipped. Sightings neither grow nor start again.
+/// Why an orphan pass was skipped. Sightings are unchanged.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum Skipped {
     /// The sweep is off.
     #[error("the orphan sweep is off")]
     Off,
-    /// No age counts.
+    /// The clock is untrusted.
     #[error("{0}")]
     ClockHeld(Hold),
-    /// The list of segments is not complete: what it lacks would look like an orphan.
-    #[error("the authority's list of segments is not complete")]
+    /// The segment list is incomplete, so live segments could look orphaned.
+    #[error("the segment list is incomplete")]
     AuthorityPartial,
-    /// The list is empty and the disk is not: a lost list looks like this.
-    #[error(
-        "the authority lists no segment, and there are {directories} directories of segments: the list may be lost"
-    )]
+    /// The segment list is empty but segment directories exist, so it may have been lost.
+    #[error("the segment list is empty but {directories} segment directories exist: the list may be lost")]
     AuthorityEmpty {
-        /// How many directories can be a segment's.
+        /// The number of segment directories.
         directories: usize,
     },
-    /// The authority gave no whole answer.
+    /// A lookup failed or was incomplete.
     #[error(transparent)]
     Aborted(#[from] Aborted),
 }
@@ -43,7 +41,7 @@ impl From<Hold> for Skipped {
     }
 }
 
-/// Whether the authority's list can decide about `directories` directories of segments at all.
+/// Checks that the segment list is safe to use with `directories` segment directories on disk.
 ///
 /// # Errors
 /// [`Skipped::AuthorityPartial`] and [`Skipped::AuthorityEmpty`].

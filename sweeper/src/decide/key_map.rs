@@ -1,10 +1,4 @@
-//! The key map: which offset of each key is the newest, in memory that never grows.
-//!
-//! A key is known by 80 bits of its hash, and by where in the map it stands, under a secret that is drawn anew for each map. Ten million different
-//! keys meet in one of 2^54 maps, and whoever writes the keys cannot look for two that do.
-//!
-//! Where a key stands is random, and so far away that looking there takes longer than all else that is done for a record. Whoever knows several keys
-//! beforehand has them all [fetched](KeyMap::fetch) at once.
+//! The key map of compaction. Cache misses dominate its cost, so callers [prefetch](KeyMap::fetch) a batch's keys.
 
 use siphasher::sip128::SipHasher13;
 use strandline::Offset;
@@ -20,7 +14,10 @@ const OFFSET_MASK: Place = (1 << OFFSET_BITS) - 1;
 /// Four places for three keys: in a fuller table a key that is not there is looked for too long.
 const PLACES_FOR_THREE: u64 = 4;
 
-/// The newest offset of each key, as far as there is room.
+/// A fixed-size map from key to latest offset.
+///
+/// A key is identified by its slot and 80 bits of a keyed hash. With ten million keys, one map in 2^54 has a collision,
+/// and producers cannot construct one without the secret.
 #[derive(Default)]
 pub struct KeyMap {
     places: Vec<Place>,
@@ -30,7 +27,7 @@ pub struct KeyMap {
     hasher: SipHasher13,
 }
 
-/// A key, as one map knows it.
+/// A key's hash, valid only for the map that produced it.
 #[derive(Clone, Copy, Debug)]
 pub struct HashedKey {
     /// What a place says of it.
@@ -39,7 +36,7 @@ pub struct HashedKey {
     home: usize,
 }
 
-/// There is no room for another key.
+/// The key map cannot take another key.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct MapIsFull;
 
@@ -51,7 +48,7 @@ impl std::fmt::Debug for KeyMap {
 }
 
 impl KeyMap {
-    /// An empty map for the keys of the records between two offsets, or for as many as fit in so many bytes; for one at least.
+    /// Creates a map sized for the offsets `from..to`, limited to `bytes_max`. It fits at least one key.
     #[must_use]
     pub fn new(bytes_max: u64, (from, to): (Offset, Offset), secret: &[u8; 16]) -> KeyMap {
         let wanted = to.since(from).saturating_mul(PLACES_FOR_THREE).div_ceil(3);
@@ -61,7 +58,7 @@ impl KeyMap {
         KeyMap { places, from, keys: 0, keys_max, hasher: SipHasher13::new_with_key(secret) }
     }
 
-    /// A key, for the other questions.
+    /// Hashes a key for use with this map.
     #[must_use]
     pub fn hash(&self, key: &[u8]) -> HashedKey {
         let hash = self.hasher.hash(key);
@@ -71,17 +68,17 @@ impl KeyMap {
         HashedKey { mark, home }
     }
 
-    /// Has the places of these keys come near. All are waited for at once, where each would be waited for by itself.
+    /// Prefetches the keys' slots, so that their cache misses overlap.
     pub fn fetch(&self, keys: impl Iterator<Item = HashedKey>) {
         let places = keys.map(|key| self.places.get(key.home).copied().unwrap_or_default());
         // What is read is of no use here, but has to be read.
         std::hint::black_box(places.fold(0, |all, place| all ^ place));
     }
 
-    /// Notes a record of this key. Gives the older one that it takes the place of, if there is one.
+    /// Records a key's offset and returns the superseded offset, if any.
     ///
     /// # Errors
-    /// [`MapIsFull`]: the key is new.
+    /// [`MapIsFull`] if a new key does not fit, or the offset is too far from the map's start.
     pub fn note(&mut self, key: HashedKey, offset: Offset) -> Result<Option<Offset>, MapIsFull> {
         let (at, has_room) = (self.find(key), self.keys < self.keys_max);
         let next = u128::from(offset.since(self.from)).saturating_add(1);
@@ -98,25 +95,25 @@ impl KeyMap {
         Ok((newest != next).then(|| self.offset(next.min(newest))).flatten())
     }
 
-    /// The newest offset of this key that was noted.
+    /// The latest recorded offset of a key.
     #[must_use]
     pub fn newest(&self, key: HashedKey) -> Option<Offset> {
         self.offset(*self.places.get(self.find(key))? & OFFSET_MASK)
     }
 
-    /// How many keys it has.
+    /// The number of keys.
     #[must_use]
     pub fn keys(&self) -> u64 {
         self.keys
     }
 
-    /// How many it has room for.
+    /// The capacity in keys.
     #[must_use]
     pub fn keys_max(&self) -> u64 {
         self.keys_max
     }
 
-    /// What it takes of the memory, however many keys it has.
+    /// Allocated bytes.
     #[must_use]
     pub fn bytes(&self) -> u64 {
         (self.places.capacity() as u64).saturating_mul(PLACE_BYTES)

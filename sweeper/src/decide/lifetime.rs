@@ -1,5 +1,4 @@
-//! `explain` for operators: why a segment is kept, the earliest and the latest instant it can go, and who pins it. The answer comes
-//! from the same code as a pass.
+//! Explains why a segment is kept and when it will expire, using the same rules as a pass.
 
 use super::clock::Now;
 use super::compaction::{Due, NotDue, judge};
@@ -28,40 +27,40 @@ impl Default for Schedule {
     }
 }
 
-/// When a segment can go, wall ms.
+/// When a segment can expire, in Unix ms.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Window {
-    /// Not before. `None`: no rule takes it as things stand.
+    /// The earliest time, or `None` if no rule currently expires it.
     pub earliest_ms: Option<u64>,
-    /// Not after, caps and failures apart. `None`: nothing promises it.
+    /// The latest time, barring caps and failures, or `None` if there is no deadline.
     pub latest_ms: Option<u64>,
 }
 
 impl fmt::Display for Window {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self.earliest_ms {
-            Some(earliest_ms) => write!(f, "can go from {earliest_ms} on")?,
-            None => f.write_str("never goes as things stand")?,
+            Some(earliest_ms) => write!(f, "earliest expiry at {earliest_ms}")?,
+            None => f.write_str("does not currently expire")?,
         }
         match self.latest_ms {
-            Some(latest_ms) => write!(f, ", at the latest at {latest_ms}"),
-            None => f.write_str(", by no certain time"),
+            Some(latest_ms) => write!(f, ", latest at {latest_ms}"),
+            None => f.write_str(", no deadline"),
         }
     }
 }
 
-/// What there is to say of one segment.
+/// The retention status of a segment.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct SegmentExplained {
-    /// Which.
+    /// The segment.
     pub segment: SegmentId,
-    /// What becomes of it now.
+    /// The current decision.
     pub fate: Fate,
-    /// Whether it is rolled.
+    /// Whether it rolls by age.
     pub roll: Roll,
-    /// When it can go.
+    /// When it can expire.
     pub window: Window,
-    /// Who would hold it when it is due, each with the most bytes that he may hold.
+    /// Holder and byte limit of each pin that covers it.
     pub pins: Vec<(String, u64)>,
 }
 
@@ -72,28 +71,28 @@ impl fmt::Display for SegmentExplained {
             write!(f, "; {}", self.roll)?;
         }
         for (holder, bytes_max) in &self.pins {
-            write!(f, "; {holder} may hold up to {bytes_max} bytes of due segments from here on")?;
+            write!(f, "; {holder} pins up to {bytes_max} bytes of expired segments")?;
         }
         Ok(())
     }
 }
 
-/// What there is to say of a log.
+/// The retention and compaction status of a log.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct LogExplained {
-    /// Which.
+    /// The log.
     pub log: LogId,
-    /// What applies to it.
+    /// Its effective policy.
     pub effective: Effective,
     /// How often the sweep runs.
     pub schedule: Schedule,
-    /// How long a record lives at most, in milliseconds; `None` if nothing bounds it.
+    /// Maximum record lifetime, or `None` if unbounded.
     pub record_lives_at_most_ms: Option<u64>,
     /// Its segments, oldest first.
     pub segments: Vec<SegmentExplained>,
-    /// Whether it is compacted now, and why; nothing where its topic is not.
+    /// Why compaction is or is not due. `None` if the topic is not compacted.
     pub compaction: Option<Result<Due, NotDue>>,
-    /// What an operator may not have meant.
+    /// Likely configuration mistakes.
     pub warnings: Vec<Warning>,
 }
 
@@ -104,16 +103,16 @@ impl fmt::Display for LogExplained {
         let formula =
             format!("segment_max_age + max_age + 2 sweep intervals of {sweep_interval_ms} ms + seal time {seal_ms} ms");
         match self.record_lives_at_most_ms {
-            Some(ms) => writeln!(f, "a record lives at most {formula} = {ms} ms")?,
-            None => writeln!(f, "nothing bounds how long a record lives ({formula})")?,
+            Some(ms) => writeln!(f, "maximum record lifetime: {formula} = {ms} ms")?,
+            None => writeln!(f, "record lifetime is unbounded ({formula})")?,
         }
         for segment in &self.segments {
             writeln!(f, "{segment}")?;
         }
         match &self.compaction {
             None => {}
-            Some(Ok(due)) => writeln!(f, "is compacted by the next pass: {due}")?,
-            Some(Err(not_due)) => writeln!(f, "is not compacted just now: {not_due}")?,
+            Some(Ok(due)) => writeln!(f, "compaction is due: {due}")?,
+            Some(Err(not_due)) => writeln!(f, "compaction is not due: {not_due}")?,
         }
         for warning in &self.warnings {
             writeln!(f, "warning: {warning}")?;
@@ -122,9 +121,9 @@ impl fmt::Display for LogExplained {
     }
 }
 
-/// How long a record lives at most, in milliseconds; `None` while age or the roll by age is off.
+/// Maximum record lifetime, or `None` if expiry or rolling by age is off.
 ///
-/// Two sweep intervals: that of the roll and that of the expiry. Pins, caps and a held clock apart.
+/// Includes two sweep intervals, for the roll and the expiry. Pins, caps and an untrusted clock can extend it.
 #[must_use]
 pub fn record_lives_at_most_ms(effective: &Effective, schedule: &Schedule) -> Option<u64> {
     let (roll, age) = (roll_timer_ms(effective)?, effective.max_age_ms.value?);
@@ -135,7 +134,7 @@ pub fn record_lives_at_most_ms(effective: &Effective, schedule: &Schedule) -> Op
     Some(roll.saturating_add(age).saturating_add(sweeps).saturating_add(schedule.seal_ms))
 }
 
-/// Why each segment of a log is kept, and what an operator should know of its bounds.
+/// Explains each segment of a log and checks its policy for likely mistakes.
 #[must_use]
 pub fn explain_log(log: &KeptLog, now: &Now, schedule: &Schedule, rhythm: Option<Rhythm>) -> LogExplained {
     let mut before = Window { earliest_ms: Some(0), latest_ms: Some(0) };
@@ -168,7 +167,7 @@ pub fn explain_log(log: &KeptLog, now: &Now, schedule: &Schedule, rhythm: Option
     }
 }
 
-/// Whether a log is compacted now, and why, at this time of the boot clock; nothing where its topic is not.
+/// Explains why compaction is or is not due. Returns `None` if the topic is not compacted.
 #[must_use]
 pub fn explain_compaction(
     log: &KeptLog,
@@ -180,7 +179,7 @@ pub fn explain_compaction(
     log.effective.cleanup.value.compacts().then(judged)
 }
 
-/// Why one segment is kept; nothing if the log has no such segment.
+/// Explains one segment. Returns `None` if the log has no such segment.
 #[must_use]
 pub fn explain_segment(log: &KeptLog, seq: Seq, now: &Now, schedule: &Schedule) -> Option<SegmentExplained> {
     explain_log(log, now, schedule, None).segments.into_iter().find(|segment| segment.segment.seq == seq)

@@ -1,8 +1,13 @@
-//! Decisions: plain data and `now` in, what goes and why out. No clock, no I/O, no look at a configuration.
+//! The sweeper's rules as pure functions: the caller passes in the time, and nothing does I/O.
 //!
-//! Three parts stand side by side. Retention: `segment` -> `effective` -> `expired` -> `fate` -> `plan`, with `roll` beside it and
-//! `lifetime` and `warning` telling an operator the same in words. Orphans: `entry` -> `candidates` -> `authority` -> `guard` -> `review`, with
-//! `attempts` and `mode` beside them. Compaction: `reach` -> `compaction` -> `mapping` -> `survivors`, with `respite`, `grouping`, `seen`, `announced` and `key_map` beside them. All take their time from `clock`, which says whether ages can be believed at all.
+//! Retention resolves a policy with [`effective()`], decides each segment with [`fates`] and applies caps with
+//! [`plan()`]. [`explain_log`] describes the same decisions.
+//!
+//! The orphan sweep runs [`candidates()`], [`explain`], [`check_authority`] and [`review()`] in that order.
+//!
+//! Compaction selects logs with [`choose`], builds a [`Mapping`] and filters records with [`Survivors`].
+//!
+//! All age-based rules pause while [`ClockGuard`] distrusts the wall clock.
 #![cfg_attr(not(test), deny(clippy::indexing_slicing, clippy::arithmetic_side_effects))]
 
 mod announced;

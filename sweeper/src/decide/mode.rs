@@ -1,31 +1,31 @@
-//! What the orphan sweep may do.
+//! The orphan sweep's mode.
 
 use super::guard::Skipped;
 use std::fmt;
 use std::str::FromStr;
 
-/// What the orphan sweep may do.
+/// What the sweep does with orphans.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash)]
 pub enum Mode {
-    /// Remove what is ready.
+    /// Quarantine them, and delete them after the hold time.
     Delete,
-    /// Say what is ready. What a sweep does that nobody has configured.
+    /// Only report them. The default.
     #[default]
     Report,
-    /// Nothing.
+    /// Do not scan.
     Off,
 }
 
-/// A mode that there is not. A store refuses to start with it: a mistyped `off` must not delete.
+/// An invalid mode name. There is no fallback, so a mistyped `off` cannot delete data.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
-#[error("orphans is {asked:?}; it is one of delete, report, off")]
+#[error("invalid orphan mode {asked:?}; expected one of delete, report, off")]
 pub struct ModeError {
-    /// What was asked for.
+    /// The rejected name.
     pub asked: String,
 }
 
 impl Mode {
-    /// Whether a pass is begun.
+    /// Checks that the sweep is enabled.
     ///
     /// # Errors
     /// [`Skipped::Off`].

@@ -1,4 +1,4 @@
-//! One retention pass over all logs: what goes now, within the caps and so that no log starves another, and what is held and why.
+//! Plans a retention pass, sharing its caps fairly between logs.
 
 use super::clock::{Hold, Now};
 use super::expired::Reasons;
@@ -12,9 +12,9 @@ use strandline::{LogId, Offset};
 /// How much one pass may expire.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Caps {
-    /// Segments of all logs.
+    /// Maximum segments in total.
     pub segments_per_pass: usize,
-    /// Segments of one log.
+    /// Maximum segments per log.
     pub segments_per_log: usize,
 }
 
@@ -24,22 +24,22 @@ impl Default for Caps {
     }
 }
 
-/// Whose turn it is: the last log that a pass served before its budget was spent. The next pass starts behind it.
+/// The round-robin position. The next pass starts after the last log served.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Turn {
     served_last: Option<LogId>,
 }
 
-/// A segment that goes.
+/// A segment selected for expiry.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Planned {
-    /// Which.
+    /// The segment.
     pub segment: SegmentId,
-    /// One past its last offset. Should it end elsewhere by then, it is another one.
+    /// Its exclusive end offset. Expiry is refused if this has changed.
     pub end: Offset,
     /// Its logical bytes.
     pub byte_size: u64,
-    /// Why.
+    /// Why it expires.
     pub reasons: Reasons,
 }
 
@@ -49,16 +49,16 @@ impl fmt::Display for Planned {
     }
 }
 
-/// A segment that is due and stays.
+/// A segment that is due but kept.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Held {
-    /// Which.
+    /// The segment.
     pub segment: SegmentId,
     /// Its logical bytes.
     pub byte_size: u64,
     /// Why it is due.
     pub reasons: Reasons,
-    /// What holds it.
+    /// Why it is kept.
     pub by: HeldBy,
 }
 
@@ -68,57 +68,57 @@ impl fmt::Display for Held {
     }
 }
 
-/// What holds a segment that is due.
+/// Why a due segment is kept.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum HeldBy {
-    /// An older segment of the log stays.
+    /// An older segment is kept.
     Behind(Seq),
-    /// The host.
+    /// It is pinned.
     Pin {
-        /// Who.
+        /// The pin's holder.
         holder: String,
-        /// How many bytes of due segments he holds back in this log.
+        /// Bytes of due segments that the pin retains.
         bytes: u128,
-        /// How many he may.
+        /// The pin's limit.
         bytes_max: u64,
     },
-    /// The cap of segments of one log: the next pass goes on.
+    /// Deferred to the next pass by the per-log cap.
     LogCap(usize),
-    /// The cap of segments of a pass: the next pass goes on.
+    /// Deferred to the next pass by the per-pass cap.
     PassCap(usize),
 }
 
 impl fmt::Display for HeldBy {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
-            HeldBy::Behind(seq) => write!(f, "held behind segment {seq}, which stays"),
+            HeldBy::Behind(seq) => write!(f, "blocked by older segment {seq}"),
             HeldBy::Pin { holder, bytes, bytes_max } => {
-                write!(f, "pinned by {holder}, who holds {bytes} of at most {bytes_max} bytes")
+                write!(f, "pinned by {holder}, retaining {bytes} of at most {bytes_max} bytes")
             }
-            HeldBy::LogCap(cap) => write!(f, "over the cap of {cap} segments of a log in a pass"),
-            HeldBy::PassCap(cap) => write!(f, "over the cap of {cap} segments in a pass"),
+            HeldBy::LogCap(cap) => write!(f, "over the cap of {cap} segments per log per pass"),
+            HeldBy::PassCap(cap) => write!(f, "over the cap of {cap} segments per pass"),
         }
     }
 }
 
-/// What a pass does.
+/// The actions of one retention pass.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Plan {
-    /// What goes, oldest first within a log.
+    /// Segments to expire, oldest first within a log.
     pub expire: Vec<Planned>,
-    /// What is due and stays.
+    /// Segments that are due but kept.
     pub held: Vec<Held>,
     /// The active segments that are rolled by age, after the expiries.
     pub roll: Vec<(SegmentId, Roll)>,
-    /// Seal times that lie ahead of the clock, for an operator to restamp (`Sweeper::restamp_seal`).
+    /// Seal times in the future, which `Sweeper::restamp_seal` can reset.
     pub stamps_ahead: Vec<(SegmentId, StampAhead)>,
-    /// Why no age counted, if so.
+    /// Why the clock is untrusted, if it is.
     pub clock_held: Option<Hold>,
-    /// Whether a cap left something for the next pass, which is then due at once.
+    /// A cap deferred work, so the next pass should run immediately.
     pub budget_spent: bool,
-    /// The bytes that a cap left.
+    /// Logical bytes deferred by caps.
     pub backlog_bytes: u128,
-    /// Whose turn it is in the next pass.
+    /// The round-robin position for the next pass.
     pub turn: Turn,
 }
 
@@ -129,10 +129,9 @@ struct Queue<'a> {
     granted: usize,
 }
 
-/// Decides a whole pass over `logs`, each given once.
+/// Plans a pass over `logs`, which must be distinct.
 ///
-/// Logs take turns, one segment each, until the caps are reached: 10,000 small segments of one log do not keep another one waiting,
-/// and with more logs than a pass may serve the next pass starts behind the last one served.
+/// Logs are served round-robin, one segment at a time, so one log's backlog cannot starve another.
 #[must_use]
 pub fn plan(logs: &[KeptLog], now: &Now, caps: &Caps, turn: Turn) -> Plan {
     let mut plan = Plan { clock_held: now.held, turn, ..Plan::default() };

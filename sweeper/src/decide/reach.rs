@@ -1,4 +1,4 @@
-//! Reach: how far a log can be compacted now, how much of that is dirty, and what stands in the way of more.
+//! Finds the part of a log that can be compacted.
 
 use super::clock::{Hold, Now};
 use super::fate::widest_pin;
@@ -6,7 +6,7 @@ use super::segment::{KeptLog, Segment, State};
 use std::fmt;
 use strandline::Offset;
 
-/// What of a log can be compacted: segments from the oldest on, up to the first that has to be left alone.
+/// The prefix of a log that is eligible for compaction.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Reach {
     /// The segments, oldest first.
@@ -15,34 +15,34 @@ pub struct Reach {
     pub clean_bytes: u64,
     /// Logical bytes of the others.
     pub dirty_bytes: u64,
-    /// When the oldest record was written that was never compacted, wall ms, if that is known.
+    /// When the oldest dirty record was written, in Unix ms, if known.
     pub dirty_since_ms: Option<u64>,
-    /// What is left alone behind them, if anything is there.
+    /// Why the next segment, if any, is not eligible.
     pub bar: Option<Bar>,
 }
 
-/// Why a segment is not compacted, nor any behind it.
+/// Why compaction stops before a segment.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Bar {
     /// It is not sealed.
     NotSealed(State),
     /// It was sealed too recently.
     Young {
-        /// How long ago, in milliseconds.
+        /// Time since it was sealed.
         age_ms: u64,
-        /// How long ago it has to be.
+        /// The minimum lag.
         min_compaction_lag_ms: u64,
     },
-    /// Nobody knows when it was sealed, and it has to be some time ago.
+    /// A minimum lag is set and the seal time is unknown.
     SealTimeUnknown,
-    /// No age counts, and it has to have one.
+    /// A minimum lag is set and the clock is untrusted.
     ClockHeld(Hold),
-    /// The host holds it.
+    /// A [`Pin`](super::Pin) covers it.
     Pinned {
-        /// Who.
+        /// The pin's holder.
         holder: String,
     },
-    /// A [`strandline::Pin`] holds it from here on.
+    /// A [`strandline::Pin`] at this offset covers it.
     Held(Offset),
 }
 
@@ -54,18 +54,18 @@ impl fmt::Display for Bar {
                 f,
                 "the next segment was sealed {age_ms} ms ago, less than min_compaction_lag_ms {min_compaction_lag_ms}"
             ),
-            Bar::SealTimeUnknown => f.write_str("nobody knows when the next segment was sealed"),
+            Bar::SealTimeUnknown => f.write_str("the next segment's seal time is unknown"),
             Bar::ClockHeld(hold) => hold.fmt(f),
             Bar::Pinned { holder } => write!(f, "the next segment is pinned by {holder}"),
             Bar::Held(from) => {
-                write!(f, "the next segment is held by the host, who pinned the log from offset {from} on")
+                write!(f, "the next segment is pinned by Log::pin from offset {from}")
             }
         }
     }
 }
 
 impl Reach {
-    /// How far the log can be compacted, with the time that a segment has to rest after its seal.
+    /// Finds the eligible prefix of a log.
     #[must_use]
     pub fn of(log: &KeptLog, min_compaction_lag_ms: u64, now: &Now) -> Reach {
         let is_done = |segment: &&Segment| matches!(segment.state, State::Sealed | State::Damaged);
@@ -104,7 +104,7 @@ impl Reach {
         self.segments.last().map(|segment| segment.end).unwrap_or_default()
     }
 
-    /// All of its bytes.
+    /// Clean plus dirty bytes.
     #[must_use]
     pub fn bytes(&self) -> u64 {
         self.clean_bytes.saturating_add(self.dirty_bytes)

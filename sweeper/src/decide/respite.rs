@@ -1,7 +1,4 @@
-//! Respites: logs whose compaction failed, or was not worth what it cost. They are left alone for a while, so that no pass tries in vain what the
-//! last one did.
-//!
-//! Times are those of the boot clock: no wall clock that is set ends a respite.
+//! Backoff for logs whose compaction failed or freed little.
 
 use std::collections::BTreeMap;
 use strandline::LogId;
@@ -15,57 +12,56 @@ const REST_LONG_MS: u64 = 3_600_000;
 /// A pass is worth it when it frees at least this part of what it read.
 const WORTH_IT: u64 = 16;
 
-/// What a pass over a log came to.
+/// The cost and benefit of compacting a log.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Gain {
-    /// Bytes that were read for it.
+    /// Bytes read.
     pub read_bytes: u64,
-    /// Bytes that it freed.
+    /// Bytes freed.
     pub freed_bytes: u64,
 }
 
-/// Why a log is left alone, and for how long.
+/// A log's compaction backoff. Times are on the boot clock.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Respite {
-    /// It could not be compacted.
+    /// Compaction failed.
     Failed {
-        /// How often in a row.
+        /// Consecutive failures.
         failures: u32,
-        /// When.
+        /// Time of the last failure.
         at_ms: u64,
-        /// Until when it is not tried again.
+        /// Time of the retry.
         until_ms: u64,
     },
-    /// It was, and hardly became smaller.
+    /// Compaction freed less than 1/16 of the bytes it read.
     Fruitless {
-        /// When.
+        /// Time of that compaction.
         at_ms: u64,
-        /// It is worth another try with so many dirty bytes.
+        /// Dirty bytes required for another attempt.
         dirty_bytes_min: u64,
     },
-    /// It is not left alone: the map of keys was full, and the next pass goes on. What it is worth is known when all of it is through, since the first
-    /// keys of a log replace nothing.
+    /// No backoff: the key map filled up, and the gain accumulates until the whole log is compacted.
     GoesOn(Gain),
 }
 
-/// What is left alone. In memory only: after a restart everything is tried at once.
+/// Compaction backoff by log. It is not persisted.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Respites(BTreeMap<LogId, Respite>);
 
 impl Respites {
-    /// Why this log is left alone, if it is.
+    /// A log's backoff, if any.
     #[must_use]
     pub fn of(&self, log: &LogId) -> Option<&Respite> {
         self.0.get(log)
     }
 
-    /// How many could not be compacted when they were tried last.
+    /// The number of logs whose last compaction failed.
     #[must_use]
     pub fn failed_logs(&self) -> usize {
         self.0.values().filter(|respite| matches!(respite, Respite::Failed { .. })).count()
     }
 
-    /// A log could not be compacted.
+    /// Records a failure. Retries follow after 1, 2 and 4 minutes, then hourly.
     pub fn note_failure(&mut self, log: &LogId, boot_ms: u64) {
         let before = match self.0.get(log) {
             Some(Respite::Failed { failures, .. }) => *failures,
@@ -76,7 +72,7 @@ impl Respites {
         self.0.insert(log.clone(), Respite::Failed { failures, at_ms: boot_ms, until_ms });
     }
 
-    /// A log was compacted that had so many dirty bytes; as far as the map of keys reached, if that was full.
+    /// Records a completed compaction. `was_full` means that a full key map cut it short.
     pub fn note_gain(&mut self, log: &LogId, boot_ms: u64, dirty_bytes: u64, (gain, was_full): (Gain, bool)) {
         let before = match self.0.remove(log) {
             Some(Respite::GoesOn(before)) => before,
@@ -92,12 +88,12 @@ impl Respites {
         }
     }
 
-    /// Somebody changed a policy: whatever was in the way may be gone.
+    /// Resets all backoff, for example after a policy change.
     pub fn clear(&mut self) {
         self.0.clear();
     }
 
-    /// Forgets the logs that are gone.
+    /// Drops the logs for which `is_there` is false.
     pub fn retain(&mut self, is_there: impl Fn(&LogId) -> bool) {
         self.0.retain(|log, _| is_there(log));
     }

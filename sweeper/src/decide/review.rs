@@ -1,4 +1,4 @@
-//! The third step of the orphan sweep: which unexplained directories have been seen often enough, and the brake.
+//! Orphan sweep, step 3: applies the sighting threshold, the circuit breaker and the removal cap.
 
 use super::attempts::Attempts;
 use super::authority::Unexplained;
@@ -8,17 +8,17 @@ use super::mode::Mode;
 use std::collections::BTreeMap;
 use std::fmt;
 
-/// More than so many directories ready at once stop a pass.
+/// The circuit breaker trips if more directories than this are due for removal.
 pub const READY_MAX: usize = 50;
-/// From so many ready directories on, a tenth of all directories stops a pass as well.
+/// From this many due directories, the circuit breaker also trips if they exceed 10% of all directories.
 pub const SHARE_READY_MIN: usize = 10;
 
-/// How often a directory has been unexplained, pass after pass, and what it looked like.
+/// The history of one suspected orphan.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Sighting {
-    /// Consecutive passes.
+    /// Consecutive sightings.
     pub passes: u32,
-    /// An operator said that it may go: it does not count for the brake, and the brake does not hold it.
+    /// An operator confirmed it, which exempts it from the circuit breaker.
     pub confirmed: bool,
     evidence: Evidence,
     ctime_ms: u64,
@@ -33,7 +33,7 @@ impl Sighting {
     }
 }
 
-/// The sightings that one pass hands to the next. In memory only: a restart starts again, and a skipped pass leaves them alone.
+/// Sightings carried between passes. They are not persisted, and a skipped pass leaves them unchanged.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Sightings(BTreeMap<DirectoryName, Sighting>);
 
@@ -44,7 +44,7 @@ impl Sightings {
         self.0.len()
     }
 
-    /// Whether none is.
+    /// Whether no directory is tracked.
     #[must_use]
     pub fn is_empty(&self) -> bool {
         self.0.is_empty()
@@ -73,7 +73,7 @@ impl Sightings {
         }
     }
 
-    /// An operator has looked at these and says that they are orphans. That holds for what was sighted as he saw it, and for as long as it stays so.
+    /// Marks directories as confirmed orphans, for as long as they remain as the operator saw them.
     pub fn confirm<'a>(&mut self, seen: impl IntoIterator<Item = &'a Candidate>) {
         for candidate in seen {
             if let Some(sighting) = self.0.get_mut(&candidate.name).filter(|sighting| sighting.is_of(candidate)) {
@@ -97,18 +97,19 @@ pub(crate) struct Pace {
     pub(crate) removed: usize,
 }
 
-/// The limits of a review.
+/// The safety limits of the orphan sweep.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct ReviewLimits {
-    /// What the sweep may do.
+    /// What to do with orphans. Default [`Mode::Report`].
     pub mode: Mode,
-    /// Consecutive passes in which a directory is unexplained before it is ready; 0 counts as 1.
+    /// Consecutive sightings required for removal; 0 counts as 1. The worker counts at most one per interval. Default
+    /// 2.
     pub sightings: u32,
-    /// Directories that a pass removes at most.
+    /// Maximum removals. The worker applies this per interval, however many passes run. Default 50.
     pub removals_per_pass: usize,
-    /// Directories that are tracked at most.
+    /// Maximum tracked directories. Default 10,000.
     pub tracked_max: usize,
-    /// There is no brake. Meant for a store that is being cleared out; of a store in use an operator confirms what the brake stopped.
+    /// Disables the circuit breaker. Intended for clearing out a store; otherwise confirm specific directories.
     pub mass_confirmed: bool,
 }
 
@@ -124,19 +125,19 @@ impl Default for ReviewLimits {
     }
 }
 
-/// Why a pass stops and asks: so many orphans at once are more likely a wrong list than orphans.
+/// Why the circuit breaker tripped. Many orphans at once suggest that the segment list is wrong.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Brake {
-    /// Too many.
+    /// More than [`READY_MAX`] directories are due.
     Count {
-        /// How many are ready.
+        /// Directories due for removal.
         ready: usize,
     },
-    /// Too large a share.
+    /// More than 10% of the directories are due.
     Share {
-        /// How many are ready.
+        /// Directories due for removal.
         ready: usize,
-        /// Of how many.
+        /// All segment directories.
         directories: usize,
     },
 }
@@ -145,40 +146,40 @@ impl fmt::Display for Brake {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Brake::Count { ready } => {
-                write!(f, "{ready} directories are ready at once, more than {READY_MAX}: an operator must confirm")
+                write!(f, "{ready} directories are due for removal, more than {READY_MAX}: an operator must confirm")
             }
             Brake::Share { ready, directories } => write!(
                 f,
-                "{ready} of {directories} directories are ready at once, more than a tenth: an operator must confirm"
+                "{ready} of {directories} directories are due for removal, more than a tenth: an operator must confirm"
             ),
         }
     }
 }
 
-/// A directory that goes.
+/// An orphan selected for quarantine.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Ready {
-    /// What it is, to be compared with what is there when it goes.
+    /// The directory as scanned. The store checks that it is unchanged before moving it.
     pub candidate: Candidate,
-    /// In how many consecutive passes it was unexplained.
+    /// Consecutive sightings.
     pub passes: u32,
 }
 
 impl fmt::Display for Ready {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let Candidate { name, evidence, age_ms, .. } = &self.candidate;
-        write!(f, "{name}: unexplained in {} passes, {age_ms} ms old, {evidence}", self.passes)
+        write!(f, "{name}: seen orphaned {} times, {age_ms} ms old, {evidence}", self.passes)
     }
 }
 
-/// A directory that is unexplained and stays.
+/// A suspected orphan that is kept for now.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct HeldOrphan {
-    /// What it is.
+    /// The directory.
     pub candidate: Candidate,
-    /// In how many consecutive passes it was unexplained.
+    /// Consecutive sightings.
     pub passes: u32,
-    /// Why it stays.
+    /// Why it is kept.
     pub why: WhyHeld,
 }
 
@@ -188,53 +189,53 @@ impl fmt::Display for HeldOrphan {
     }
 }
 
-/// Why an unexplained directory stays.
+/// Why a suspected orphan is kept.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum WhyHeld {
     /// It has not been seen often enough.
     Sightings {
-        /// How often it was.
+        /// Sightings so far.
         seen: u32,
-        /// How often it must be.
+        /// Sightings required.
         needed: u32,
     },
-    /// The brake stopped the pass.
+    /// The circuit breaker tripped.
     Braked(Brake),
     /// The sweep only reports.
     ReportOnly,
-    /// The pass is full: the next one goes on.
+    /// The removal cap was reached.
     PassCap(usize),
 }
 
 impl fmt::Display for WhyHeld {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
-            WhyHeld::Sightings { seen, needed } => write!(f, "unexplained in {seen} of {needed} passes"),
+            WhyHeld::Sightings { seen, needed } => write!(f, "seen orphaned {seen} of {needed} required times"),
             WhyHeld::Braked(brake) => brake.fmt(f),
-            WhyHeld::ReportOnly => f.write_str("would be removed, but the orphan sweep does not delete"),
-            WhyHeld::PassCap(cap) => write!(f, "over the cap of {cap} directories in a pass"),
+            WhyHeld::ReportOnly => f.write_str("would be removed, but the orphan sweep is in report mode"),
+            WhyHeld::PassCap(cap) => write!(f, "over the cap of {cap} directories per interval"),
         }
     }
 }
 
-/// What a pass decided.
+/// The result of [`review`].
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Review {
-    /// What goes, in the order of names.
+    /// Directories to quarantine, in name order, with earlier failures last.
     pub ready: Vec<Ready>,
-    /// What is tracked and stays.
+    /// Tracked directories that are kept.
     pub held: Vec<HeldOrphan>,
-    /// How many unexplained directories are not tracked. Their removal is delayed.
+    /// Suspected orphans deferred by the tracking limit.
     pub left_out: usize,
-    /// Why nothing goes, if the brake stopped the pass.
+    /// Why the circuit breaker tripped, if it did.
     pub brake: Option<Brake>,
-    /// What the next pass continues with.
+    /// The sightings for the next pass.
     pub sightings: Sightings,
 }
 
-/// Counts this pass's sightings and says which directories are ready.
+/// Counts sightings and selects the directories to quarantine. Call it once per interval.
 ///
-/// Whatever is not among the unexplained loses its sightings; so does a directory that is not the one it was.
+/// A directory loses its sightings if it changed or is not in `unexplained`.
 #[must_use]
 pub fn review(unexplained: &Unexplained, sightings: &Sightings, attempts: &Attempts, limits: &ReviewLimits) -> Review {
     review_paced(unexplained, sightings, attempts, limits, Pace::default())

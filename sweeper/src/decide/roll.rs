@@ -1,4 +1,4 @@
-//! Rolls by age: when a segment is sealed though it is not full, so that a quiet topic expires as well.
+//! Rolls segments by age, so that low-traffic topics expire too.
 
 use super::clock::{Hold, Now};
 use super::effective::{Effective, Resolution};
@@ -7,13 +7,13 @@ use std::fmt;
 
 /// The shortest `segment_max_age_ms`, in milliseconds.
 pub const SEGMENT_MAX_AGE_FLOOR_MS: u64 = strandline::policy::SEGMENT_MAX_AGE_MS_MIN;
-/// How far ahead of the clock a stamp may lie, in milliseconds.
+/// How far in the future a timestamp may be before it is reported.
 pub const STAMP_AHEAD_MAX_MS: u64 = 10 * 60 * 1000;
 
-/// The age in milliseconds at which the engine's timer rolls the segments of a log; `None` is off, as while the policy is undefined.
+/// The age at which a log's segments roll, or `None` if that is off or the policy is undefined.
 ///
-/// The write head is never compacted. Where a log is, its records must not wait there for longer than `max_compaction_lag_ms`, which may
-/// be a shorter age. A value below the floor counts as the floor.
+/// The active segment is never compacted, so `max_compaction_lag_ms` also limits it in compacted topics. The result is
+/// at least [`SEGMENT_MAX_AGE_FLOOR_MS`].
 #[must_use]
 pub fn roll_timer_ms(effective: &Effective) -> Option<u64> {
     match effective.resolution {
@@ -29,29 +29,29 @@ pub fn roll_timer_ms(effective: &Effective) -> Option<u64> {
 /// Whether a segment is rolled by age.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Roll {
-    /// It is.
+    /// It rolls now.
     Due {
-        /// How long ago it took its first record, in milliseconds.
+        /// Time since its first record.
         age_ms: u64,
-        /// The age that it reached, at which segments of the topic roll, in milliseconds.
+        /// The roll age.
         segment_max_age_ms: u64,
     },
-    /// It will be.
+    /// It rolls later.
     NotBefore {
-        /// When, wall ms.
+        /// The roll time, in Unix ms.
         at_ms: u64,
     },
-    /// It is not the write head.
+    /// It is not the active segment.
     NotActive(State),
-    /// Nothing was written to it: an idle log does not grow one empty segment per interval.
+    /// It is empty. Idle logs do not accumulate empty segments.
     Empty,
-    /// The topic's policy is undefined: nothing rolls by age.
+    /// The topic's policy is undefined.
     Unresolved,
-    /// The roll by age is off for the topic.
+    /// Rolling by age is off.
     Off,
-    /// Nobody knows since when it has been open.
+    /// The time of its first record is unknown.
     OpenTimeUnknown,
-    /// No age counts. A segment sealed now would carry a seal time that is as wrong as the clock.
+    /// The clock is untrusted, so the seal time could be wrong.
     ClockHeld(Hold),
 }
 
@@ -63,8 +63,8 @@ impl fmt::Display for Roll {
             }
             Roll::NotBefore { at_ms } => write!(f, "rolls by age at {at_ms}"),
             Roll::NotActive(state) => write!(f, "{state}, and only the active segment rolls"),
-            Roll::Empty => f.write_str("nothing was written to it, and an empty segment does not roll"),
-            Roll::Unresolved => f.write_str("the topic's policy is undefined, and nothing rolls by age"),
+            Roll::Empty => f.write_str("empty, so it does not roll"),
+            Roll::Unresolved => f.write_str("the topic's policy is undefined, so segments do not roll by age"),
             Roll::Off => f.write_str("segment_max_age_ms is off"),
             Roll::OpenTimeUnknown => f.write_str("its open time is unknown, so it never rolls by age"),
             Roll::ClockHeld(hold) => hold.fmt(f),
@@ -72,7 +72,7 @@ impl fmt::Display for Roll {
     }
 }
 
-/// Whether a segment is rolled by age at this instant. Not strict, unlike expiry: a segment that has reached the bound rolls.
+/// Decides whether a segment rolls by age. Unlike for expiry, reaching the limit is enough.
 #[must_use]
 pub fn rolls_by_age(segment: &Segment, now: &Now, effective: &Effective) -> Roll {
     if segment.state != State::Active {
@@ -95,10 +95,10 @@ pub fn rolls_by_age(segment: &Segment, now: &Now, effective: &Effective) -> Roll
     }
 }
 
-/// A stamp that lies so far ahead that it would hold what comes after it for as long.
+/// A timestamp in the future, which delays the expiry of its segment and all later ones.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct StampAhead {
-    /// The stamp, wall ms.
+    /// The timestamp, in Unix ms.
     pub stamp_ms: u64,
     /// How far ahead of the clock, in milliseconds.
     pub ahead_ms: u64,
@@ -109,16 +109,13 @@ impl fmt::Display for StampAhead {
         let StampAhead { stamp_ms, ahead_ms } = self;
         write!(
             f,
-            "its time {stamp_ms} lies {ahead_ms} ms ahead of the clock: it expires by age that much late unless \
-             restamp_seal gives it the present time"
+            "timestamp {stamp_ms} is {ahead_ms} ms ahead of the clock, which delays expiry by age; \
+             reset it with `strandline restamp` or restamp_seal"
         )
     }
 }
 
-/// Whether a stored time lies over 10 minutes ahead. Nothing is said while the clock itself is in doubt.
-///
-/// Asked of a log's last stamp, it says that the segment is rolled so that the next one stamps true time; asked of a seal time, that
-/// an operator is told.
+/// Detects a timestamp more than 10 minutes in the future. Returns `None` while the clock is untrusted.
 #[must_use]
 pub fn stamp_ahead(stamp_ms: u64, now: &Now) -> Option<StampAhead> {
     let ahead_ms = stamp_ms.saturating_sub(now.ms);

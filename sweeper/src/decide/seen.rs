@@ -3,12 +3,12 @@
 
 use strandline::Offset;
 
-/// What becomes of a segment.
+/// The predicted effect of compaction on a segment.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Foreseen {
-    /// All of it stays as it is: so many records.
+    /// It keeps all of this many records.
     Stays(u64),
-    /// Something of it goes.
+    /// It loses at least one record.
     Changes,
 }
 

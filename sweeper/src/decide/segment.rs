@@ -1,19 +1,19 @@
-//! Segments and logs as the decisions see them: plain data, copied out of an inventory or a host's records.
+//! Segments and logs as plain input data for the decisions.
 
 use super::effective::Effective;
 use std::fmt;
 use strandline::{Cleaned, LogId, LogInfo, Offset, SegmentInfo, SegmentState, id::Seq};
 
-/// Which state a segment is in.
+/// The state of a segment.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub enum State {
-    /// Made ahead; it holds nothing.
+    /// Preallocated and empty.
     Prepared,
-    /// The write head.
+    /// Accepting appends.
     Active,
-    /// It takes no appends, and is not sealed yet: it waits for its footer.
+    /// Closed to appends and waiting for its footer.
     Fenced,
-    /// It was damaged before it got its footer, and gets none: it is kept as it is until it is repaired, or somebody has looked at it.
+    /// Corrupted before it was sealed. It is kept until an operator repairs it.
     Damaged,
     /// Immutable. The only state in which a segment can expire.
     Sealed,
@@ -34,24 +34,24 @@ impl fmt::Display for State {
 /// One segment of a log.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Segment {
-    /// Which segment of its log.
+    /// Its sequence number.
     pub seq: Seq,
-    /// Which state it is in.
+    /// Its state.
     pub state: State,
     /// Its first offset.
     pub base: Offset,
-    /// One past its last offset: a span, since compaction leaves gaps.
+    /// Its exclusive end offset. Compaction can leave gaps before it.
     pub end: Offset,
     /// Its logical bytes, without preallocation or padding.
     pub byte_size: u64,
-    /// When it took its first record, wall ms. `None` and 0 are unknown.
+    /// Time of its first record, in Unix ms. `None` and 0 mean unknown.
     pub opened_at_ms: Option<u64>,
-    /// When it was sealed, wall ms. `None` and 0 are unknown.
+    /// Seal time, in Unix ms. `None` and 0 mean unknown.
     pub sealed_at_ms: Option<u64>,
 }
 
 impl Segment {
-    /// When it took its first record, if that is known. A time of 0 is a field that nobody filled in, never the year 1970.
+    /// Time of its first record, if known.
     #[must_use]
     pub fn known_opened_at_ms(&self) -> Option<u64> {
         self.opened_at_ms.filter(|ms| *ms != 0)
@@ -63,7 +63,7 @@ impl Segment {
         self.sealed_at_ms.filter(|ms| *ms != 0)
     }
 
-    /// Whether anything was written to it since it became the write head.
+    /// Whether anything was written to it.
     #[must_use]
     pub fn holds_data(&self) -> bool {
         self.end > self.base || self.byte_size > 0
@@ -90,40 +90,40 @@ impl From<&SegmentInfo> for Segment {
     }
 }
 
-/// What a host holds back from expiry: every segment that has an offset at or past `from`, up to a bound.
+/// Protects the segments with offsets at or after `from` from retention and compaction, up to a limit.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Pin {
-    /// Who holds it, as the report names him.
+    /// The name shown in reports.
     pub holder: String,
-    /// The first offset that he still wants.
+    /// The first offset to keep.
     pub from: Offset,
-    /// The most bytes of due segments that he may hold back. Past it the oldest go all the same: a consumer that never comes
-    /// back does not fill the disk.
+    /// Maximum logical bytes of due segments to retain. Beyond this the oldest expire, so a dead consumer cannot fill
+    /// the disk.
     pub bytes_max: u64,
 }
 
-/// One log with all that decides about its segments.
+/// A log with all inputs to retention and compaction.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct KeptLog {
-    /// Which log.
+    /// The log's ID.
     pub id: LogId,
-    /// Its segments in the order of their seqs.
+    /// Its segments, oldest first.
     pub segments: Vec<Segment>,
-    /// What applies to it, from [`super::effective()`].
+    /// Its policy, from [`super::effective()`].
     pub effective: Effective,
-    /// What the host holds back.
+    /// The pins to respect.
     pub pins: Vec<Pin>,
-    /// From here on nothing is compacted, nor does it make anything older go: [`strandline::Pin`] holds it.
+    /// The lowest [`strandline::Pin`]. Records from here are not compacted and do not supersede older ones. Retention
+    /// reads only `pins`, so the passes list it there too.
     pub held_from: Option<Offset>,
-    /// How far it was compacted.
+    /// The compaction checkpoint.
     pub cleaned: Cleaned,
-    /// Appends are refused for want of room on the disk: whatever frees some is worth a pass.
+    /// The disk is too full for appends, so any dirty data is worth compacting.
     pub needs_room: bool,
 }
 
 impl KeptLog {
-    /// A log of the engine's inventory, without pins. What lies before the log's start was given up already, and only its bytes are still
-    /// there: it counts for nothing.
+    /// Converts an inventory entry, leaving `pins` empty and omitting segments before the start offset.
     #[must_use]
     pub fn new(info: &LogInfo, effective: Effective) -> KeptLog {
         let start = info.bounds.start;

@@ -1,10 +1,8 @@
-//! Survivors: which records stay when a log is compacted, and since when its tombstones count.
+//! Compaction, phase 2: selects the records to keep.
 //!
-//! Of each key the newest record stays. If that is a tombstone, it stays until every reader has had the time to see it: the first pass that leaves nothing
-//! older of its key stamps the batch with the time, and a later one lets it go.
-//!
-//! An example. The log says `a=1` at 0, `a` deleted at 7. A pass maps `a` to 7: 0 goes, 7 stays and is stamped. A day later a pass finds the stamp
-//! and lets 7 go. Had 0 stood in a segment that is damaged, and stays as it is, then 7 would have got no stamp: without it `a=1` would be back.
+//! The latest record of each key is kept. The first pass that leaves no older value of a tombstone's key stamps its
+//! batch with the time, and a pass after `delete_retention_ms` removes it. A tombstone after skipped data is never
+//! stamped, because removing it could resurrect a value.
 
 use super::announced::Announced;
 use super::clock::Now;
@@ -12,38 +10,38 @@ use super::key_map::KeyMap;
 use super::seen::{Foreseen, Seen};
 use strandline::{Cleaned, Offset};
 
-/// What a pass goes by.
+/// The time inputs of a compaction.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Terms {
-    /// The instant of the pass.
+    /// The time of the pass.
     pub now: Now,
-    /// How long a tombstone stays behind the pass that stamped it, in milliseconds; `None` is for ever.
+    /// How long a tombstone is kept after compaction stamps it. `None` means forever.
     pub delete_retention_ms: Option<u64>,
 }
 
-/// Of a batch, what decides about its records.
+/// The batch header fields that compaction needs.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct BatchSpan {
     /// Its first offset.
     pub first: Offset,
-    /// One past its last one.
+    /// Its exclusive end offset.
     pub end: Offset,
-    /// When its tombstones were stamped, wall ms; 0 for never.
+    /// When compaction stamped its tombstones, in Unix ms, or 0 if it has not.
     pub horizon_ms: u64,
 }
 
-/// What becomes of a record.
+/// The compaction decision for a record.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub enum Verdict {
-    /// It stays.
+    /// Keep it.
     Stays,
-    /// There is a newer one of its key.
+    /// Remove it: its key has a newer record.
     Superseded,
-    /// It is a tombstone that has been there for long enough.
+    /// Remove it: it is a tombstone past its retention.
     TombstoneExpired,
 }
 
-/// Says which records stay, by a map of the dirty part. It does not matter in which order, or how often, it is asked.
+/// Decides which records to keep, from a finished key map. Queries can be repeated and made in any order.
 #[derive(Debug)]
 pub struct Survivors {
     keys: KeyMap,
@@ -68,42 +66,42 @@ impl Survivors {
         Survivors { keys, announced: Announced::default(), seen, before, terms, end, passed_over }
     }
 
-    /// What begins here stays as it is: from there on no tombstone is stamped, and none goes.
+    /// Marks the data at `from` as skipped. Later tombstones are neither stamped nor removed.
     pub fn pass_over(&mut self, from: Offset) {
         self.announced.forget();
         self.passed_over = Some(self.passed_over.map_or(from, |lower| lower.min(from)));
     }
 
-    /// A pass over much takes long, and what it finds is found when it finds it.
+    /// Advances the time during a long pass.
     pub fn note_time(&mut self, wall_ms: u64) {
         self.terms.now.ms = wall_ms.max(self.terms.now.ms);
     }
 
-    /// How far the map reaches. Nothing from there on changes.
+    /// The exclusive end of the mapped offsets. Later records are kept.
     #[must_use]
     pub fn end(&self) -> Offset {
         self.end
     }
 
-    /// What becomes of the segment between these offsets, if that is known before it is looked at.
+    /// Predicts the effect on the segment `base..end` without reading it, if possible.
     #[must_use]
     pub fn foresee(&self, base: Offset, end: Offset) -> Option<Foreseen> {
         self.seen.foresee(base, end)
     }
 
-    /// This record comes next, unless nobody can look into its batch.
+    /// Queues a key of the next batch for prefetching.
     pub fn announce(&mut self, key: Option<&[u8]>, offset: Offset) {
         if let Some(key) = key.filter(|_| offset < self.end) {
             self.announced.add(&self.keys, offset, key);
         }
     }
 
-    /// What was announced comes now.
+    /// Prefetches the queued keys.
     pub fn begin_batch(&mut self) {
         self.announced.begin(&self.keys);
     }
 
-    /// What becomes of a record of this batch.
+    /// Decides one record of `batch`.
     #[must_use]
     pub fn verdict(&self, batch: &BatchSpan, offset: Offset, key: Option<&[u8]>, is_tombstone: bool) -> Verdict {
         let Some(key) = key.filter(|_| offset < self.end) else { return Verdict::Stays };
@@ -114,22 +112,22 @@ impl Survivors {
         if is_tombstone && self.has_expired(batch) { Verdict::TombstoneExpired } else { Verdict::Stays }
     }
 
-    /// When the tombstones that are left of this batch were stamped: before, now, or not yet.
+    /// The tombstone stamp to write for `batch`: the existing one, the current time, or 0 for none yet.
     #[must_use]
     pub fn horizon_ms(&self, batch: &BatchSpan) -> u64 {
         let is_first = batch.horizon_ms == 0 && self.is_clean_below(batch) && self.terms.now.held.is_none();
         if is_first { self.terms.now.ms } else { batch.horizon_ms }
     }
 
-    /// Since when tombstones that are left of this batch wait for a pass that lets them go, wall ms; 0 where no pass can as things stand.
+    /// When the retention of the batch's tombstones started, in Unix ms, or 0 if they cannot currently be removed.
     #[must_use]
     pub fn waits_since_ms(&self, batch: &BatchSpan) -> u64 {
         // One that a wrong clock kept from being stamped waits for the very next pass.
         if self.is_clean_below(batch) { self.horizon_ms(batch).max(1) } else { 0 }
     }
 
-    /// How far the log is compacted when every segment up to the map's end has been gone through, none of which lies behind `seen_to`, with the oldest
-    /// of what [`Survivors::waits_since_ms`] said.
+    /// The new checkpoint. `seen_to` is the end of the eligible segments, and `tombstones_ms` the oldest nonzero
+    /// [`Survivors::waits_since_ms`].
     #[must_use]
     pub fn cleaned(&self, seen_to: Offset, tombstones_ms: u64) -> Cleaned {
         let to = self.end.max(self.before.to);

@@ -1,4 +1,4 @@
-//! What an operator may not have meant by the bounds of a topic.
+//! Detects likely mistakes in a topic's policy.
 
 use super::effective::{Effective, Resolution};
 use super::roll::roll_timer_ms;
@@ -10,19 +10,19 @@ const SEGMENTS_A_DAY_MAX: u64 = 100;
 const WELL_ABOVE: u64 = 10;
 const DAY_MS: u64 = 24 * 60 * 60 * 1000;
 
-/// How a log is written to.
+/// A log's write rate.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Rhythm {
     /// Appends in a day.
     pub appends_per_day: u64,
     /// Bytes in a day.
     pub bytes_per_day: u64,
-    /// At which size a segment is sealed, in bytes.
+    /// The size at which a segment rolls.
     pub segment_bytes: u64,
 }
 
 impl Rhythm {
-    /// How many segments a log makes in a day: what its bytes fill, or what the timer rolls, which rolls nothing that is empty.
+    /// Estimates the segments created per day, by size or by age.
     #[must_use]
     pub fn segments_per_day(&self, segment_max_age_ms: Option<u64>) -> u64 {
         let filled = self.bytes_per_day.checked_div(self.segment_bytes).unwrap_or_default();
@@ -31,35 +31,35 @@ impl Rhythm {
     }
 }
 
-/// What an operator may not have meant.
+/// A likely mistake in a topic's policy.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Warning {
     /// The policy is undefined.
     Unresolved,
-    /// Segments are sealed by size alone, so that those of a quiet topic never get old.
+    /// Segments roll only by size, so a low-traffic topic may never expire.
     NeverRolls {
-        /// What was asked for, in milliseconds.
+        /// The age limit.
         max_age_ms: u64,
     },
-    /// The roll makes records live much longer than `max_age_ms` says.
+    /// The roll age keeps records much longer than `max_age_ms`.
     RollLongAgainstMaxAge {
-        /// When a segment rolls, in milliseconds.
+        /// The roll age.
         segment_max_age_ms: u64,
-        /// What was asked for, in milliseconds.
+        /// The age limit.
         max_age_ms: u64,
     },
     /// A segment gets few appends before it rolls.
     RollNearWriteRhythm {
-        /// When a segment rolls, in milliseconds.
+        /// The roll age.
         segment_max_age_ms: u64,
-        /// How long it is between two appends, in milliseconds.
+        /// Mean time between appends.
         write_every_ms: u64,
     },
-    /// The log makes many segments.
+    /// The log creates more than 100 segments a day.
     ManySegments {
-        /// How many in a day.
+        /// Segments per day.
         per_day: u64,
-        /// How many are kept at a time, if age bounds it.
+        /// Segments retained at a time, if there is an age limit.
         kept: Option<u64>,
     },
 }
@@ -68,7 +68,7 @@ impl fmt::Display for Warning {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Warning::Unresolved => {
-                f.write_str("undefined: this topic holds its data; define its policy or bind another")
+                f.write_str("undefined policy: data will not expire without a backstop; define it or bind another")
             }
             Warning::NeverRolls { max_age_ms } => write!(
                 f,
@@ -76,23 +76,23 @@ impl fmt::Display for Warning {
             ),
             Warning::RollLongAgainstMaxAge { segment_max_age_ms, max_age_ms } => write!(
                 f,
-                "segment_max_age_ms {segment_max_age_ms} is longer than max_age_ms {max_age_ms}: a record can live for both together"
+                "segment_max_age_ms {segment_max_age_ms} is longer than max_age_ms {max_age_ms}: records can be kept for the sum of both"
             ),
             Warning::RollNearWriteRhythm { segment_max_age_ms, write_every_ms } => write!(
                 f,
-                "segment_max_age_ms {segment_max_age_ms} is near the {write_every_ms} ms between two appends: segments of few records"
+                "segment_max_age_ms {segment_max_age_ms} is near the {write_every_ms} ms between appends: segments will hold few records"
             ),
             Warning::ManySegments { per_day, kept: Some(kept) } => {
                 write!(f, "{per_day} segments a day, {kept} of them kept at a time")
             }
             Warning::ManySegments { per_day, kept: None } => {
-                write!(f, "{per_day} segments a day, and no age ever takes them")
+                write!(f, "{per_day} segments a day, and max_age_ms is off")
             }
         }
     }
 }
 
-/// What an operator may not have meant by these bounds, with what is known of how the log is written to.
+/// Checks a policy for likely mistakes, using the write rate if known.
 #[must_use]
 pub fn warnings(effective: &Effective, rhythm: Option<Rhythm>) -> Vec<Warning> {
     if effective.resolution == Resolution::Unresolved {

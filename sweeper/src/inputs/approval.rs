@@ -1,5 +1,4 @@
-//! Approval: where a host keeps the list of segments, what is due goes only if it may by that list. A retention pass asks before it carries
-//! anything out, about all that is due; then the host forgets, and only then the store.
+//! Asks the application's segment registry, if there is one, whether segments may be deleted.
 
 use super::authority::{ask, no_answer};
 use super::deregistration::Deregistration;
@@ -10,22 +9,19 @@ use std::time::Instant;
 use strandline::Store;
 use strandline::id::SegmentId;
 
-/// So many segments are asked about at once.
 const ASKED_AT_ONCE: usize = 256;
 
-/// Who keeps the list, and what it says of the segments that are due.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) enum Approval {
-    /// The store: its own plan is enough.
+    /// There is no registry, so no approval is needed.
     Own,
-    /// A host, and this is what it said.
+    /// The registry's responses.
     Host(HashMap<SegmentId, Standing>),
-    /// A host that did not answer, or not in time.
+    /// The lookup failed or timed out.
     Silent(AuthorityError),
 }
 
 impl Approval {
-    /// Asks about everything that is due. Nothing is due: nobody is asked.
     pub(crate) fn ask(store: &Store, segments: &[SegmentId], deadline: Instant) -> Approval {
         let mut standings = HashMap::new();
         for page in segments.chunks(ASKED_AT_ONCE) {
@@ -38,7 +34,7 @@ impl Approval {
         Approval::Host(standings)
     }
 
-    /// Has the host forget what goes and it still knows. A store that keeps the list by itself has nobody to tell.
+    /// Deregisters the segments in `going` that the registry still knows.
     pub(crate) fn forget(&self, store: &Store, going: &[Planned], deadline: Instant) -> Deregistration {
         let Approval::Host(standings) = self else { return Deregistration::default() };
         let going = going.iter().map(|planned| &planned.segment);
@@ -46,10 +42,10 @@ impl Approval {
         Deregistration::of(store, known.cloned().collect(), deadline)
     }
 
-    /// Whether a segment may go.
+    /// Checks that a segment may be deleted.
     ///
     /// # Errors
-    /// Why it stays: it is moving, somebody has it who does not own it, or the host did not say.
+    /// It is migrating, misplaced or unroutable, or the registry did not respond.
     pub(crate) fn to(&self, segment: &SegmentId) -> Result<(), Refused> {
         let standings = match self {
             Approval::Own => return Ok(()),
@@ -57,10 +53,10 @@ impl Approval {
             Approval::Host(standings) => standings,
         };
         match standings.get(segment) {
-            // What the host has forgotten already is what an earlier pass left when it was cut short.
+            // An interrupted pass may have deregistered it already.
             Some(Standing::Known | Standing::Unknown) => Ok(()),
             Some(other) => Err(Refused::Standing(*other)),
-            None => Err(Refused::Silent(no_answer("the host left it out"))),
+            None => Err(Refused::Silent(no_answer("the response omitted the segment"))),
         }
     }
 }

@@ -1,4 +1,4 @@
-//! The host as an authority: asked page by page, within a deadline. What comes later counts for nothing.
+//! Calls the application's segment registry with a deadline. Late responses are ignored.
 
 use crate::decide::{AuthorityError, Standing};
 use std::fmt::Display;
@@ -8,7 +8,6 @@ use strandline::id::SegmentId;
 use strandline::pending::Pending;
 use strandline::{Forgotten, Store};
 
-/// A host that keeps the list of segments.
 pub(crate) struct HostAuthority<'a> {
     pub(crate) store: &'a Store,
     pub(crate) deadline: Instant,
@@ -16,14 +15,13 @@ pub(crate) struct HostAuthority<'a> {
 }
 
 impl HostAuthority<'_> {
-    /// How these segments stand.
     pub(crate) fn standings(&self, page: &[SegmentId]) -> Result<Vec<(SegmentId, Standing)>, AuthorityError> {
         let answered = ask(self.store, page, self.deadline)?;
-        answered.ok_or_else(|| no_answer("the host kept the list, and does not any more"))
+        answered.ok_or_else(|| no_answer("the application stopped providing a segment list"))
     }
 }
 
-/// Asks the host. `None` when the store keeps the list.
+/// Looks segments up. Returns `None` if there is no registry.
 pub(crate) fn ask(
     store: &Store,
     page: &[SegmentId],
@@ -32,7 +30,7 @@ pub(crate) fn ask(
     answer_of(store.ask_host(page), deadline)
 }
 
-/// Has the host forget segments. `None` when the store keeps the list.
+/// Deregisters segments. Returns `None` if there is no registry.
 pub(crate) fn forget(
     store: &Store,
     page: &[SegmentId],
@@ -47,12 +45,12 @@ fn answer_of<T: Send + 'static, E: Display + Send + 'static>(
 ) -> Result<Option<T>, AuthorityError> {
     let Some(pending) = pending else { return Ok(None) };
     let (give, given) = sync_channel(1);
-    // Whoever answers too late is heard by nobody.
+    // A late response is dropped.
     pending.on_ready(move |answer| drop(give.try_send(answer)));
     let answer =
         given.recv_timeout(deadline.saturating_duration_since(Instant::now())).map_err(|error| match error {
-            RecvTimeoutError::Timeout => no_answer("its time was up"),
-            RecvTimeoutError::Disconnected => no_answer("it let go of the question"),
+            RecvTimeoutError::Timeout => no_answer("timed out"),
+            RecvTimeoutError::Disconnected => no_answer("the request was dropped"),
         })?;
     answer.map_err(|failed| no_answer(failed.to_string()))
 }

@@ -1,50 +1,48 @@
-//! Both clocks of the host, read together, and the one guard of them that everybody who sweeps a store shares.
+//! Reads the wall and boot clocks, and shares one clock guard between a store's workers.
 
 use crate::decide::{ClockGuard, Now, Reading};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use strandline::{HostClock, Store};
 
-/// A time that was believed is made durable when the one that is durable is further from it than this, in milliseconds.
+/// The trusted time is persisted when it differs from the stored value by more than this.
 pub const KEEP_SURE_MS: u64 = 10 * 60 * 1000;
 
-/// Reads them.
+/// Reads the system clocks.
 #[must_use]
 pub fn read() -> Reading {
     HostClock::default().now().into()
 }
 
-/// Reads them as a store does.
+/// Reads the clocks that `store` is configured with.
 #[must_use]
 pub fn read_of(store: &Store) -> Reading {
     store.now().into()
 }
 
-/// A guard that several hold: what an operator confirms is confirmed for all, and it outlives whoever makes the passes.
+/// A shared [`ClockGuard`]. A confirmation applies to all clones.
 #[derive(Clone, Debug)]
 pub struct SharedClock(Arc<Mutex<ClockGuard>>);
 
 impl SharedClock {
-    /// Takes both clocks and says at which instant a pass decides.
+    /// Checks a clock reading and remembers it if trusted.
     #[must_use]
     pub fn observe(&self, at: Reading) -> Now {
         self.guard().observe(at)
     }
 
-    /// The guard of a store's clock. It begins where the clocks stood when the store was opened, or when its time was confirmed since, and with
-    /// the last time that the store was sure of by then: all of it was read with the manifest, and cannot be missing.
+    /// Creates a guard from the store's clock anchor, which was set at open or at the last confirmation.
     #[must_use]
     pub fn of(store: &Store) -> SharedClock {
         let anchor = store.clock().anchor();
         SharedClock::from(ClockGuard::open(anchor.at, anchor.last_ms))
     }
 
-    /// Has the store keep the time that a pass believed, durably, when the one that it keeps is far from it. One that cannot be kept now is
-    /// kept by a later pass.
+    /// Persists the trusted time if the stored one is stale. A later pass retries on failure.
     pub(crate) fn keep(&self, store: &Store, now: &Now) {
         self.keep_beyond(store, now, KEEP_SURE_MS);
     }
 
-    /// Has it keep the present time, if that is believed: nobody sweeps from now on.
+    /// Persists the current time at shutdown, if trusted.
     pub(crate) fn keep_last(&self, store: &Store) {
         self.keep_beyond(store, &self.observe(read_of(store)), 0);
     }
@@ -55,17 +53,17 @@ impl SharedClock {
         if kept_ms.is_none_or(|kept_ms| kept_ms.abs_diff(sure_ms) > distance_ms)
             && let Err(error) = store.keep_sure_time(sure_ms)
         {
-            tracing::warn!(%error, "the time that was believed last could not be kept");
+            tracing::warn!(%error, "cannot persist the last trusted time");
         }
     }
 
-    /// What [`SharedClock::observe`] would say. Nothing is remembered of it.
+    /// Like [`SharedClock::observe`], without remembering the reading.
     #[must_use]
     pub fn look(&self, at: Reading) -> Now {
         self.guard().clone().observe(at)
     }
 
-    /// An operator says that the wall clock is right.
+    /// Accepts the wall clock as correct.
     pub fn confirm(&self, at: Reading) {
         self.guard().confirm(at);
     }

@@ -1,5 +1,4 @@
-//! Deregistration: where a host keeps the list of segments, it strikes what has expired from it, durably, before the store forgets it too. Its
-//! answers are a closed set, and only two of them let bytes go.
+//! Removes segments from the application's registry. This must be durable before the store deletes them.
 
 use super::authority;
 use super::reply::Refused;
@@ -9,22 +8,19 @@ use std::time::Instant;
 use strandline::id::SegmentId;
 use strandline::{Forgotten, LogId, Store};
 
-/// So many segments are to be forgotten at once.
 const FORGOTTEN_AT_ONCE: usize = 256;
 
-/// What a host answered of the segments that it was to forget.
 #[derive(Debug, Default)]
 pub(crate) struct Deregistration {
-    /// Those that it must forget before they go.
+    /// Segments that must be deregistered before deletion.
     due: HashSet<SegmentId>,
     answers: HashMap<SegmentId, Forgotten>,
-    /// Why there is no answer of the others.
+    /// Why the remaining responses are missing.
     silent: Option<AuthorityError>,
 }
 
 impl Deregistration {
-    /// Has the host forget what is due, the oldest of each log first. Behind one that it keeps it is told no more of that log,
-    /// but for what stands in the same part of the list.
+    /// Deregisters `due`, oldest first. After a refusal, later pages omit that log.
     pub(crate) fn of(store: &Store, due: Vec<SegmentId>, deadline: Instant) -> Deregistration {
         let mut deregistration = Deregistration { due: due.iter().cloned().collect(), ..Deregistration::default() };
         let mut stopped = HashSet::<LogId>::new();
@@ -37,7 +33,7 @@ impl Deregistration {
                 Ok(Some(answers)) => answers,
                 Ok(None) => {
                     deregistration.silent =
-                        Some(authority::no_answer("the host keeps the list of segments, and forgets none"));
+                        Some(authority::no_answer("Host::lookup is implemented but Host::forget is not"));
                     break;
                 }
                 Err(error) => {
@@ -52,10 +48,10 @@ impl Deregistration {
         deregistration
     }
 
-    /// Whether the bytes of a segment may go.
+    /// Checks that a segment may be deleted.
     ///
     /// # Errors
-    /// Why they stay.
+    /// The registry refused or did not respond.
     pub(crate) fn to(&self, segment: &SegmentId) -> Result<(), Refused> {
         if !self.due.contains(segment) {
             return Ok(());
@@ -64,7 +60,7 @@ impl Deregistration {
             Some(Forgotten::Ok | Forgotten::NoSuchSegment) => Ok(()),
             Some(other) => Err(Refused::Kept(other.clone())),
             None => {
-                let left_out = || authority::no_answer("the host left it out");
+                let left_out = || authority::no_answer("the response omitted the segment");
                 Err(Refused::Silent(self.silent.clone().unwrap_or_else(left_out)))
             }
         }

@@ -9,19 +9,19 @@ use strandline::{Inventory, LogInfo, Policies, PolicyError, PolicyName, Stage, S
 /// The holder that reports name for the engine's pins.
 const ENGINE_PIN: &str = "Log::pin";
 
-/// Why a pass did nothing at all.
+/// Why a retention or compaction pass was skipped.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum Skip {
-    /// The policies could not be read: without them nothing can be decided.
-    #[error("the policies cannot be read: {0}; nothing expires until they can")]
+    /// The policies could not be read.
+    #[error("cannot read policies: {0}; retention and compaction are paused")]
     Policies(#[from] PolicyError),
-    /// The store did not say what it holds.
-    #[error("the store does not say what it holds: {0}; nothing expires until it does")]
+    /// The logs could not be listed.
+    #[error("cannot list logs: {0}; retention and compaction are paused")]
     Inventory(#[from] VerbError),
 }
 
 impl Skip {
-    /// The cause, as metrics label it.
+    /// The value of the `cause` metric label.
     #[must_use]
     pub fn cause(&self) -> &'static str {
         match self {

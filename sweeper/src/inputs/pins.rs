@@ -1,24 +1,27 @@
-//! What a host holds back from expiry. Kept in memory: a host that starts again says so again, before it has the first pass made.
+//! Named pins that protect segments from retention and compaction.
+//!
+//! Pins are not persisted: after a restart, set them before the first pass. A pass that is already running may miss a
+//! new pin; [`strandline::Log::pin`] takes effect immediately.
 
 use crate::decide::Pin;
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use strandline::LogId;
 
-/// The most that a pin holds back unless [`crate::retention::pass::Limits`] say otherwise, in bytes.
+/// Default limit on the bytes that one pin retains.
 pub const PIN_BYTES_MAX: u64 = 16 << 30;
 
-/// The pins of a store, shared by the host that sets them and the passes that heed them.
+/// A store's named pins. Clones share the same set.
 #[derive(Clone, Debug, Default)]
 pub struct PinBoard(Arc<Mutex<BTreeMap<LogId, BTreeMap<String, Pin>>>>);
 
 impl PinBoard {
-    /// Holds back segments of a log. A pin of the same holder on that log is replaced: so it moves on.
+    /// Sets a pin, replacing the holder's previous pin on that log.
     pub fn hold(&self, log: &LogId, pin: Pin) {
         self.pins().entry(log.clone()).or_default().insert(pin.holder.clone(), pin);
     }
 
-    /// Lets go of what this holder holds of a log. True if there was something.
+    /// Removes a holder's pin and returns whether it existed.
     pub fn let_go(&self, log: &LogId, holder: &str) -> bool {
         let mut pins = self.pins();
         let Some(of_log) = pins.get_mut(log) else { return false };
@@ -29,7 +32,7 @@ impl PinBoard {
         was_there
     }
 
-    /// What is held of a log, none of it more than `bytes_max`.
+    /// A log's pins, each limited to `bytes_max`.
     #[must_use]
     pub fn of(&self, log: &LogId, bytes_max: u64) -> Vec<Pin> {
         let bounded = |pin: &Pin| Pin { bytes_max: pin.bytes_max.min(bytes_max), ..pin.clone() };

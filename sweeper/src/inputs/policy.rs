@@ -1,13 +1,13 @@
-//! What applies to a topic, for whoever asks: by the same function as in a pass, so that what is told is what the data sees.
+//! Looks up a topic's effective policy in a store.
 
 use crate::decide::{self, Effective, Global};
 use strandline::error::PolicyError;
 use strandline::{Bound, Policies, Policy, PolicyName, Store, Topic, TopicPolicy};
 
-/// What is said of a topic, and what follows from it. A topic that does not exist is bound to nothing.
+/// Returns a topic's configured and effective policy. A nonexistent topic counts as unbound.
 ///
 /// # Errors
-/// [`PolicyError::BindingsUnavailable`], where the host keeps the bindings.
+/// [`PolicyError::BindingsUnavailable`] if the application manages the bindings and cannot supply them.
 pub fn applied(
     store: &Store,
     topic: &Topic,
@@ -16,7 +16,7 @@ pub fn applied(
     Ok(applied_of(&*store.policies().list()?, topic, store.segment_max_age_ms(), backstop_max_age_ms))
 }
 
-/// The same by policies that were read already, in a store that rolls segments at this age.
+/// Like [`applied`], with policies already read and the store's configured roll age.
 #[must_use]
 pub fn applied_of(
     policies: &Policies,
@@ -30,7 +30,7 @@ pub fn applied_of(
     (policies.get(topic), effective)
 }
 
-/// The store's own values. What the manifest does not say is as the configuration has it.
+/// The store-wide defaults: the manifest's values, falling back to the configuration.
 pub(super) fn global(policy: &Policy, segment_max_age_ms: Option<u64>) -> Global {
     let or = Global { segment_max_age_ms, ..Global::default() };
     let value = |bound: Bound, or: Option<u64>| match bound {

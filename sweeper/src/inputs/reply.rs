@@ -1,43 +1,43 @@
-//! What was answered when a segment was to expire: a closed set, so that every answer has a label that metrics can carry.
+//! The results of expiry requests, and their metric labels.
 
 use crate::decide::{AuthorityError, Standing};
 use std::fmt;
 use strandline::{Forgotten, VerbError};
 
-/// Why a segment stays that was to go, or a write head was not sealed.
+/// Why a segment was not expired or rolled.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum Refused {
-    /// What the store answered.
+    /// The store returned an error.
     #[error(transparent)]
     Store(#[from] VerbError),
-    /// How the segment stands with the host that keeps the list: not so that it may go.
-    #[error("with the host it is {0}: its bytes stay until it is known there, or unknown")]
+    /// The segment's status in the application's registry forbids deletion.
+    #[error("the application reports the segment as {0}; it is kept until reported as known or unknown")]
     Standing(Standing),
-    /// The host keeps the list, and did not strike the segment from it.
-    #[error("the host did not forget it ({0}): its bytes stay until it does")]
+    /// The application refused to deregister the segment.
+    #[error("the application did not deregister the segment ({0}); it is kept until then")]
     Kept(Forgotten),
-    /// The host keeps the list, and did not say how the segment stands, or whether it forgot it.
-    #[error("{0}; its bytes stay until it does")]
+    /// The application did not respond.
+    #[error("{0}; the segment is kept")]
     Silent(AuthorityError),
 }
 
-/// An answer to an expiry. Only the first two say that the segment is forgotten; after any other one its bytes stay.
+/// The result of an expiry request. The data is kept unless it is `Ok` or `NoSuchSegment`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub enum Reply {
-    /// The store forgot it, durably.
+    /// The segment was durably deleted.
     Ok,
-    /// There is no such segment: an earlier pass, or somebody else, was first.
+    /// The segment was already deleted.
     NoSuchSegment,
-    /// It is being moved. A host that keeps the list says so; a store by itself moves nothing.
+    /// The application is migrating the segment.
     Migrating,
-    /// It still takes appends.
+    /// The segment is not sealed.
     SegmentActive,
-    /// Anything else: a failure, a refusal, a host that cannot say, no answer at all.
+    /// Any other failure, refusal or timeout.
     Other,
 }
 
 impl Reply {
-    /// What this answer is.
+    /// Classifies a result.
     #[must_use]
     pub fn of(answer: Result<&(), &Refused>) -> Reply {
         let refused = match answer {
@@ -59,7 +59,7 @@ impl Reply {
         matches!(self, Reply::Ok | Reply::NoSuchSegment)
     }
 
-    /// Its label.
+    /// The value of the `reply` metric label.
     #[must_use]
     pub fn label(self) -> &'static str {
         match self {
@@ -100,7 +100,7 @@ mod tests {
             (VerbError::ShardGone, Reply::Other),
         ];
         let answers = answers.map(|(error, reply)| (Refused::Store(error), reply));
-        let silent = Refused::Silent(AuthorityError { reason: "its time was up".to_owned() });
+        let silent = Refused::Silent(AuthorityError { reason: "timed out".to_owned() });
         let of_host = [
             (Refused::Standing(Standing::Migrating), Reply::Migrating),
             (Refused::Standing(Standing::Misplaced), Reply::Other),

@@ -1,4 +1,4 @@
-//! The list of segments that an orphan sweep goes by: what the manifest lists, or what the host says.
+//! Checks orphan candidates against the manifest or the application's registry.
 
 use crate::decide::{self, Answers, Authority, Explained, Inquiry, LiveSet, Ready, Skipped};
 use crate::inputs::authority::HostAuthority;
@@ -6,9 +6,8 @@ use std::collections::{HashMap, HashSet};
 use strandline::ListedSegments;
 use strandline::id::{SegmentId, Uid};
 
-/// What the manifest lists, and who has the say.
 pub(crate) struct LiveSegments {
-    /// What it lists, what is being made, and what it has given up and not removed yet.
+    /// Segments that are listed, being created or being deleted.
     segments: HashSet<SegmentId>,
     pub(crate) uids: HashMap<Uid, SegmentId>,
     count: u64,
@@ -26,17 +25,17 @@ impl LiveSegments {
         if self.host { Authority::Host } else { Authority::Own { known: &self.segments } }
     }
 
-    /// Whom nobody needs to look into.
+    /// Segments whose directories need no inspection.
     pub(crate) fn known(&self) -> Option<&HashSet<SegmentId>> {
         (!self.host).then_some(&self.segments)
     }
 
-    /// The segment of a candidate that the manifest lists.
+    /// The candidate's segment in the manifest, if any.
     pub(crate) fn has<'a>(&self, ready: &'a Ready) -> Option<&'a SegmentId> {
         ready.candidate.readings.iter().find(|id| self.segments.contains(id))
     }
 
-    /// Asks about all candidates, and judges the answers.
+    /// Looks up and classifies all candidates.
     pub(crate) fn explain(&self, keeps: &HostAuthority<'_>, found: &decide::Candidates) -> Result<Explained, Skipped> {
         let inquiry = Inquiry::new(found);
         let mut answers = Answers::default();
@@ -50,7 +49,7 @@ impl LiveSegments {
                 false => Ok(page.iter().map(|id| (id.clone(), standing(id))).collect()),
             });
         }
-        // In mode host nobody counts for us: a host that knows none of all that it was asked about looks like one that lost its list.
+        // The registry reports no total, so treat "none of these is known" as a lost list.
         let explained = decide::explain(inquiry, &answers)?;
         let segments = if self.host { explained.known.len() as u64 } else { self.count };
         let asked = if self.host { found.found.len() } else { found.unaccounted() };

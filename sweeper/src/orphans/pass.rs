@@ -1,6 +1,4 @@
-//! One pass of the orphan sweep: what lies below the root goes through the decisions of [`decide`], and what they say may go is given up.
-//!
-//! Nothing is decided here, and nothing is removed here: the store looks once more, records what it gives up, and lets it wait in the trash.
+//! The orphan pass: scans, decides, quarantines and empties the trash.
 
 use super::confirmed::Confirmed;
 use super::live_segments::LiveSegments;
@@ -20,18 +18,18 @@ use std::collections::HashSet;
 use std::time::{Duration, Instant};
 use strandline::{DiskError, GivenUp, LetGo, OrphanError, Removed, Store};
 
-/// What a pass may do.
+/// Settings of an orphan pass.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct OrphanLimits {
-    /// The mode and the caps of the review. By default the sweep only reports.
+    /// The mode and safety limits. By default the sweep only reports.
     pub review: ReviewLimits,
-    /// How old a directory is at least, in milliseconds. Default 10 minutes.
+    /// Minimum age of an orphan. Default 10 minutes.
     pub age_min_ms: u64,
-    /// How long what was given up waits in the trash, in milliseconds. Default a day.
+    /// How long a quarantined directory stays in the trash. Default one day.
     pub hold_ms: u64,
-    /// How long the host may take to answer all questions of a pass. Default 15 s.
+    /// Total timeout for a pass's lookups in the application's registry. Default 15 s.
     pub deadline: Duration,
-    /// How many segments the host is asked about at once. Default 1,000.
+    /// Segments per lookup. Default 1,000.
     pub asked_at_once: usize,
 }
 
@@ -47,22 +45,22 @@ impl Default for OrphanLimits {
     }
 }
 
-/// Why a pass did nothing at all. The sightings stay as they were.
+/// Why an orphan pass was skipped. Sightings are unchanged.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum OrphanSkip {
-    /// A guard stood in front of it.
+    /// A precondition failed.
     #[error(transparent)]
     Skipped(#[from] Skipped),
-    /// The root could not be read.
-    #[error("the root cannot be read: {0}; no orphan is looked for until it can")]
+    /// The store directory could not be read.
+    #[error("cannot read the store directory: {0}; the orphan sweep is paused")]
     Root(#[from] DiskError),
-    /// The store did not say what its manifest lists.
-    #[error("the store does not say what it lists: {0}; no orphan is looked for until it does")]
+    /// The manifest's segments could not be listed.
+    #[error("cannot list the manifest's segments: {0}; the orphan sweep is paused")]
     Listed(#[from] OrphanError),
 }
 
 impl OrphanSkip {
-    /// The cause, as metrics label it.
+    /// The value of the `cause` metric label.
     #[must_use]
     pub fn cause(&self) -> &'static str {
         match self {
@@ -113,7 +111,11 @@ impl Pass for OrphanSweep {
     }
 }
 
-/// Makes passes over one store. What was sighted is remembered between them, in memory only: a restart starts again.
+/// Runs orphan passes over one store and keeps their sightings in memory.
+///
+/// In any interval, a directory gains at most one sighting and at most `removals_per_pass` directories are quarantined.
+/// The worker sets the interval. If you run passes yourself, call [`Pass::set_interval`]; otherwise each pass counts as
+/// a new interval.
 #[derive(Debug)]
 pub struct OrphanSweep {
     clock: SharedClock,
@@ -126,7 +128,7 @@ pub struct OrphanSweep {
 }
 
 impl OrphanSweep {
-    /// Begins with a guard of the clock that was made when the store was opened.
+    /// Creates a sweep. Pass the store's clock guard, [`SharedClock::of`].
     pub fn new(clock: impl Into<SharedClock>) -> OrphanSweep {
         let (sightings, attempts) = (Sightings::default(), Attempts::default());
         let (confirmed, stopping) = (Confirmed::default(), Stopping::default());
@@ -134,22 +136,22 @@ impl OrphanSweep {
         OrphanSweep { clock: clock.into(), sightings, attempts, confirmed, trash, pacer, stopping }
     }
 
-    /// Where an operator says what of it may go that the brake stopped.
+    /// The handle for confirming directories that the circuit breaker stopped.
     #[must_use]
     pub fn confirmed(&self) -> &Confirmed {
         &self.confirmed
     }
 
-    /// The guard of the clock, for an operator who confirms the time.
+    /// The clock guard, for confirming the time.
     #[must_use]
     pub fn clock(&self) -> &SharedClock {
         &self.clock
     }
 
-    /// One pass at this reading of the clocks.
+    /// Runs one pass at time `at`.
     ///
     /// # Errors
-    /// [`OrphanSkip`]: nothing was done.
+    /// [`OrphanSkip`] if the pass cannot run safely. Nothing was changed.
     pub fn pass(&mut self, store: &Store, at: Reading, limits: &OrphanLimits) -> Result<OrphanReport, OrphanSkip> {
         limits.review.mode.begin()?;
         let now = self.clock.observe(at);
@@ -160,7 +162,7 @@ impl OrphanSweep {
         let boot_ms = || at.boot_ms.saturating_add(began.elapsed().as_millis() as u64);
         self.pacer.restore(store, at)?;
         let deadline = Instant::now() + limits.deadline;
-        // The root first: what is made behind it is listed, and what is listed behind it is young.
+        // Scan before listing, so that a segment created in between cannot look orphaned.
         let root = store.survey_root()?;
         let listed = store.listed_segments()?;
         if !listed.whole {
@@ -227,9 +229,9 @@ impl OrphanSweep {
         }
         let hold_until_ms = now.ms.saturating_add(limits.hold_ms);
         let (listed, unlisted): (Vec<Ready>, Vec<Ready>) = ready.into_iter().partition(|one| list.has(one).is_some());
-        // What has a reading is text.
+        // Valid segment names are UTF-8.
         let named = |one: &Ready| String::from_utf8_lossy(one.candidate.name.as_bytes()).into_owned();
-        // Whatever was begun with is ended: only what a stop leaves has no answer.
+        // Cancellation only skips directories that have not been submitted.
         let goes_on = || !self.stopping.is_asked();
         let directories = unlisted.iter().map(|one| (named(one), scan::sighted(&one.candidate)));
         let answers = store.give_up_directories(directories.take_while(|_| goes_on()), hold_until_ms);
@@ -247,7 +249,6 @@ impl OrphanSweep {
         }
     }
 
-    /// Removes what has waited long enough.
     fn empty_trash(&mut self, store: &Store, (now, boot_ms): (&Now, u64), report: &mut OrphanReport) {
         if report.mode != Mode::Delete {
             return;
@@ -259,14 +260,14 @@ impl OrphanSweep {
     }
 }
 
-/// Gives a segment up that the manifest lists, which happens only when the host has the say.
+/// Quarantines a segment that is in the manifest but not in the application's registry.
 fn give_up_segment(
     store: &Store,
     ready: &Ready,
     list: &LiveSegments,
     hold_until_ms: u64,
 ) -> Result<GivenUp, OrphanError> {
-    // One without a file of its own in the list is on its way out already.
+    // A segment without a listed file is already being deleted.
     let Some(segment) = list.has(ready) else { return Ok(GivenUp::Absent) };
     let uid = list.uids.iter().find(|(_, listed)| *listed == segment).map(|(uid, _)| *uid);
     uid.map_or(Ok(GivenUp::Absent), |uid| store.give_up_segment(segment, uid, hold_until_ms))

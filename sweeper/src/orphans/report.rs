@@ -7,64 +7,64 @@ use std::fmt;
 use strandline::id::SegmentId;
 use strandline::{LetGo, OrphanError, Removed};
 
-/// A directory that could not be given up. It is tried again, after the others.
+/// A directory that could not be quarantined. It is retried after the others.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct OrphanFailure {
     /// Its name.
     pub name: DirectoryName,
-    /// What the store answered.
+    /// The store's error.
     pub error: OrphanError,
 }
 
-/// What one pass did.
+/// The result of an orphan pass.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct OrphanReport {
-    /// The instant at which it decided, wall ms.
+    /// Time of the pass, in Unix ms.
     pub at_ms: u64,
-    /// What it was allowed to do.
+    /// The mode it ran in.
     pub mode: Mode,
-    /// How many directories can be a segment's.
+    /// Directories with a valid segment name.
     pub directories: usize,
-    /// How many of them are a segment's that is known.
+    /// Those of a known segment.
     pub known: usize,
-    /// How many are too young to be looked at.
+    /// Those below the minimum age.
     pub young: usize,
-    /// Those of which nobody could say, how they stand.
+    /// Those with an uncertain status in the application's registry.
     pub undecided: Vec<(DirectoryName, SegmentId, decide::Standing)>,
-    /// What was given up.
+    /// Directories quarantined.
     pub given_up: Vec<Ready>,
-    /// What is unexplained and stays, and why.
+    /// Suspected orphans that were kept.
     pub held: Vec<HeldOrphan>,
-    /// What an operator should look at.
+    /// Directories that need an operator's attention.
     pub reported: Vec<(DirectoryName, Reported)>,
-    /// What could not be given up.
+    /// Directories that could not be quarantined.
     pub failures: Vec<OrphanFailure>,
-    /// How many the caps left untracked.
+    /// Candidates deferred by the tracking limit.
     pub left_out: usize,
-    /// Why nothing went, if the brake stopped the pass.
+    /// Why the circuit breaker tripped, if it did.
     pub brake: Option<Brake>,
-    /// The cap of a pass left something that is ready: the next pass is due at once.
+    /// The removal cap deferred directories to a later interval.
     pub budget_spent: bool,
-    /// What became of orphans whose hold was over.
+    /// The results of deleting orphans whose hold time had passed.
     pub let_go: LetGo,
-    /// What ended the emptying of the trash early, if something did. The rest is tried by the next pass.
+    /// The error that interrupted emptying the trash. The next pass retries.
     pub trash_failed: Option<OrphanError>,
-    /// How many of them could not be removed and are left alone for a while.
+    /// Orphans in the trash awaiting a retry after a failed deletion.
     pub resting: usize,
-    /// How removal goes: its rate, what waits for it, and how often appends held it back, since the store was opened.
+    /// The store's file deletion statistics.
     pub removal: Removed,
-    /// The worker was stopped: what it had not begun with stays.
+    /// The pass was cancelled.
     pub stopped: bool,
 }
 
 impl OrphanReport {
-    /// What the brake stopped, for an operator to look at and to confirm.
+    /// The directories that the circuit breaker stopped, for an operator to confirm.
     pub fn braked(&self) -> impl Iterator<Item = &Candidate> {
         let braked = self.held.iter().filter(|held| matches!(held.why, WhyHeld::Braked(_)));
         braked.map(|held| &held.candidate)
     }
 
-    /// How many directories there are for each reason, for metrics: the reasons are a closed set.
+    /// Directory counts by `reason` metric label.
     #[must_use]
     pub fn counts(&self) -> BTreeMap<&'static str, usize> {
         let held = self.held.iter().map(|held| match held.why {
@@ -100,7 +100,7 @@ impl OrphanReport {
 impl fmt::Display for OrphanReport {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let (all, orphans) = (count(self.directories as u64, "directory"), count(self.given_up.len() as u64, "orphan"));
-        writeln!(f, "{all}, {} known, {orphans} given up", self.known)?;
+        writeln!(f, "{all}, {} known, {orphans} quarantined", self.known)?;
         if let Some(brake) = &self.brake {
             writeln!(f, "{brake}")?;
         }
@@ -111,10 +111,10 @@ impl fmt::Display for OrphanReport {
         self.failures.iter().try_for_each(|failure| writeln!(f, "{}: {}", failure.name, failure.error))?;
         self.let_go.kept.iter().try_for_each(|(uid, why)| writeln!(f, "trash/{uid}: {why}"))?;
         if self.resting > 0 {
-            writeln!(f, "{} in the trash could not be removed and are left alone for a while", self.resting)?;
+            writeln!(f, "{} in the trash could not be deleted; retrying later", self.resting)?;
         }
         if let Some(error) = &self.trash_failed {
-            writeln!(f, "the trash was not emptied to its end: {error}; the next pass goes on")?;
+            writeln!(f, "cannot finish emptying the trash: {error}; the next pass retries")?;
         }
         if self.removal != Removed::default() {
             writeln!(f, "removal: {}", self.removal)?;
@@ -123,15 +123,15 @@ impl fmt::Display for OrphanReport {
     }
 }
 
-/// What orphan passes count.
+/// Totals over all orphan passes.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct OrphanCounts {
-    /// Directories that were given up, and wait in the trash.
+    /// Directories quarantined.
     pub given_up: u64,
-    /// Orphans whose bytes are gone.
+    /// Orphans permanently deleted.
     pub removed: u64,
-    /// Directories that could not be given up, each time.
+    /// Failed quarantine attempts.
     pub failed: u64,
-    /// How many directories the last pass found for each reason, as its report counts them. No sum: what it is now.
+    /// [`OrphanReport::counts`] of the last pass (gauges).
     pub left: BTreeMap<&'static str, usize>,
 }

@@ -1,4 +1,4 @@
-//! Entries: what the store saw below its root, looked into where a decision will depend on it.
+//! Inspects the entries of the store directory.
 
 use crate::decide::{Candidate, DirectoryName, Entry, Evidence, Kind, Now};
 use std::collections::HashSet;
@@ -7,16 +7,15 @@ use strandline::id::SegmentId;
 use strandline::layout::candidate_ids;
 use strandline::{EntryKind, RootEntry, Sighted, Store};
 
-/// Who looks, and what needs no look.
 pub(crate) struct Scan<'a> {
     pub(crate) store: &'a Store,
     pub(crate) now: &'a Now,
     pub(crate) age_min_ms: u64,
-    /// Segments whose directories are known to be theirs.
+    /// Segments whose directories need no inspection.
     pub(crate) known: Option<&'a HashSet<SegmentId>>,
 }
 
-/// The entries, each looked into where the decisions will ask what is in it: not one that is known, too young or nothing of a store's.
+/// Reads headers only in segment directories that are old and not known.
 pub(crate) fn entries(seen: &Scan<'_>, root: impl Iterator<Item = RootEntry>) -> Vec<Entry> {
     root.filter_map(|entry| inspect(seen, entry)).collect()
 }
@@ -37,7 +36,7 @@ fn inspect(seen: &Scan<'_>, RootEntry { name, kind, ctime_ms }: RootEntry) -> Op
     Some(Entry { name: DirectoryName::new(name.as_bytes()), kind, evidence, ctime_ms })
 }
 
-/// What was seen of a candidate, for the store to compare with what is there when it goes.
+/// The state that the store checks again before it quarantines a directory.
 pub(crate) fn sighted(candidate: &Candidate) -> Sighted {
     Sighted { evidence: candidate.evidence.clone(), ctime_ms: candidate.ctime_ms }
 }

@@ -1,5 +1,4 @@
-//! TrashCleaner: orphans in the trash that could not be removed. Each is left alone for a while, longer each time, so that one that never goes
-//! does not cost every pass an attempt.
+//! Empties the trash, with exponential backoff for entries that cannot be deleted.
 
 use crate::runtime::stopping::Stopping;
 use std::cell::Cell;
@@ -8,11 +7,11 @@ use std::time::Instant;
 use strandline::id::Uid;
 use strandline::{LetGo, OrphanError, Removed, Store};
 
-/// How long the first rest is, and the longest, in milliseconds of the boot clock: no wall clock that is set ends one.
+/// Measured on the boot clock.
 const BACKOFF_MS: u64 = 5 * 60_000;
 const BACKOFF_MAX_MS: u64 = 6 * 3_600_000;
 
-/// What rests, and until when. In memory only: after a restart everything is tried at once.
+/// The backoff is not persisted.
 #[derive(Debug, Default)]
 pub(crate) struct TrashCleaner(HashMap<Uid, Retry>);
 
@@ -22,18 +21,15 @@ struct Retry {
     until_ms: u64,
 }
 
-/// What came of emptying the trash.
 pub(crate) struct Emptied {
     pub(crate) let_go: LetGo,
-    /// How many rest then.
+    /// Entries awaiting a retry.
     pub(crate) resting: usize,
-    /// What ended it early.
     pub(crate) ended: Result<(), OrphanError>,
 }
 
 impl TrashCleaner {
-    /// Removes what has waited long enough at this wall time and does not rest at this time of the boot clock. It says on the way that it gets on:
-    /// much of it takes long, at the rate that removal has, and does not hang while some of it goes.
+    /// Deletes the entries that are due. Reports progress, because throttled deletion can be slow.
     pub(crate) fn empty(&mut self, store: &Store, (now_ms, boot_ms): (u64, u64), stopping: &Stopping) -> Emptied {
         let count = || {
             let Removed { files, bytes, waiting, .. } = store.counters().removal;
@@ -51,18 +47,16 @@ impl TrashCleaner {
         let tried_ms = boot_ms.saturating_add(began.elapsed().as_millis() as u64);
         self.note(&let_go, tried_ms);
         if ended.is_ok() && !stopping.is_asked() {
-            // What was due and is in neither list does not wait any more: somebody took it back.
+            // A due entry that was not attempted has left the trash.
             self.0.retain(|_, rest| rest.until_ms > boot_ms);
         }
         Emptied { let_go, resting: self.count(tried_ms), ended }
     }
 
-    /// Whether this one is to be tried at this time of the boot clock.
     fn is_due(&self, uid: Uid, boot_ms: u64) -> bool {
         self.0.get(&uid).is_none_or(|rest| rest.until_ms <= boot_ms)
     }
 
-    /// What became of those that had been tried by this time of the boot clock.
     fn note(&mut self, let_go: &LetGo, tried_ms: u64) {
         for uid in &let_go.gone {
             self.0.remove(uid);
@@ -75,7 +69,7 @@ impl TrashCleaner {
         }
     }
 
-    /// How many rest at this time.
+    /// The number of entries still backing off.
     fn count(&self, boot_ms: u64) -> usize {
         self.0.values().filter(|rest| rest.until_ms > boot_ms).count()
     }

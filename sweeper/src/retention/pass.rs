@@ -1,7 +1,6 @@
-//! One retention pass: what the store holds and what its policies say go into a plan, and the plan is carried out.
+//! The retention pass, which executes a [`decide::plan`].
 //!
-//! The store durably forgets a segment before any of its bytes go; that part is the store's. Here nothing is decided: [`decide::plan`]
-//! does.
+//! The store durably records each expiry before it deletes any data.
 
 use super::report::{Doing, Failure, Report, RetentionCounts, RollTimer};
 use crate::decide::{self, Caps, Planned, Reading, Turn};
@@ -16,18 +15,19 @@ use std::time::{Duration, Instant};
 use strandline::id::SegmentId;
 use strandline::{Log, LogId, Store, VerbError};
 
-/// What a pass may do.
+/// Settings of a retention pass.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Limits {
-    /// How much it may expire.
+    /// Limits on the segments expired per pass.
     pub caps: Caps,
-    /// Age in milliseconds at which segments expire of topics whose policy nobody defined; `None` is never.
+    /// Age limit for topics bound to an undefined policy. The default, `None`, keeps their data.
     pub backstop_max_age_ms: Option<u64>,
-    /// The most bytes of due segments that one pin of the host holds back in a log, whatever it asks for. Default 16 GiB.
+    /// Maximum bytes of due segments that a [`PinBoard`] pin retains per log. Default 16 GiB. [`Log::pin`] has the
+    /// store's own limit.
     pub pin_bytes_max: u64,
-    /// How long a host that keeps the list of segments may take to say how those stand that are due. Default 15 s.
+    /// Total timeout for a pass's requests to the application's segment registry. Default 15 s.
     pub deadline: Duration,
-    /// Nothing is carried out: the report says what would be.
+    /// Report what would happen, without doing it.
     pub dry_run: bool,
 }
 
@@ -49,7 +49,7 @@ impl Limits {
     }
 }
 
-/// Makes retention passes over one store, and remembers between them what has to be remembered.
+/// Runs retention passes over one store.
 ///
 /// ```
 /// use strandline_sweeper::clock::{SharedClock, read_of};
@@ -60,7 +60,7 @@ impl Limits {
 /// # let store = strandline::Store::open(config)?;
 /// let mut sweep = Sweep::new(SharedClock::of(&store));
 /// let report = sweep.pass(&store, read_of(&store), &Limits { dry_run: true, ..Limits::default() })?;
-/// assert!(report.expired.is_empty()); // Each that would go says why.
+/// assert!(report.expired.is_empty()); // Otherwise each entry has the reason.
 /// # Ok::<(), Box<dyn std::error::Error>>(())
 /// ```
 #[derive(Debug)]
@@ -71,27 +71,27 @@ pub struct Sweep {
 }
 
 impl Sweep {
-    /// Begins with a guard of the clock that was made when the store was opened, and without pins.
+    /// Creates a sweep with an empty pin board. Pass the store's clock guard, [`SharedClock::of`].
     pub fn new(clock: impl Into<SharedClock>) -> Sweep {
         Sweep { clock: clock.into(), pins: PinBoard::default(), turn: Turn::default() }
     }
 
-    /// The same, which heeds these pins.
+    /// Sets the pin board to respect, in addition to [`Log::pin`].
     #[must_use]
     pub fn with_pins(self, pins: PinBoard) -> Sweep {
         Sweep { pins, ..self }
     }
 
-    /// The guard of the clock, for an operator who confirms the time.
+    /// The clock guard, for confirming the time.
     #[must_use]
     pub fn clock(&self) -> &SharedClock {
         &self.clock
     }
 
-    /// One pass at this reading of the clocks.
+    /// Runs one pass at time `at`.
     ///
     /// # Errors
-    /// [`Skip`]: nothing was done, and the pass is to be made again.
+    /// [`Skip`] if the policies or logs cannot be read. Nothing was changed.
     pub fn pass(&mut self, store: &Store, at: Reading, limits: &Limits) -> Result<Report, Skip> {
         let now = self.clock.observe(at);
         self.clock.keep(store, &now);
@@ -138,7 +138,7 @@ impl Pass for Sweep {
         Sweep::pass(self, store, at, limits)
     }
 
-    /// What failed stays due: without a pause it would be tried over and over.
+    /// True if a cap deferred work. After a failure the worker waits, to avoid a busy loop.
     fn is_due_again(report: &Report) -> bool {
         report.budget_spent && !report.dry_run && report.failures.is_empty() && !report.expired.is_empty()
     }
@@ -152,7 +152,7 @@ impl Pass for Sweep {
     }
 }
 
-/// What of a plan may go: behind one that stays, all of its log does.
+/// Cuts each log's expiries at the first refusal.
 fn prefix(
     planned: Vec<Planned>,
     may_go: impl Fn(&SegmentId) -> Result<(), Refused>,
@@ -174,10 +174,10 @@ fn prefix(
     going
 }
 
-/// Expires what was planned, oldest first in each log. Behind one that failed its log goes no further: reads never meet a missing middle.
+/// Expires segments oldest first. A log stops at its first failure, so it never has holes.
 fn carry_out_expiries(store: &Store, expire: Vec<Planned>, report: &mut Report) {
     let mut stopped: Option<LogId> = None;
-    // What goes of one log stands together in a plan: it is looked for once.
+    // A plan is grouped by log, so cache the last lookup.
     let mut found: Option<(LogId, Option<Log>)> = None;
     for planned in expire {
         let of_log = &planned.segment.log;
@@ -189,7 +189,7 @@ fn carry_out_expiries(store: &Store, expire: Vec<Planned>, report: &mut Report) 
             None => store.find(&of_log.topic, of_log.range),
         };
         let answer = expired.and_then(|log| {
-            // A log that was deleted took its segments along: that is no error, and no more is one segment that went before.
+            // The segments of a deleted log count as expired.
             let answer = log.as_ref().map_or(Ok(()), |log| log.expire_segment(planned.segment.seq, planned.end).wait());
             found = Some((of_log.clone(), log));
             answer
@@ -204,7 +204,7 @@ fn carry_out_expiries(store: &Store, expire: Vec<Planned>, report: &mut Report) 
     }
 }
 
-/// Seals the write head of a log for its age; the next append begins its successor. A log that was deleted meanwhile is not made again.
+/// Seals the active segment, without recreating a deleted log.
 fn roll_one(store: &Store, segment: &SegmentId) -> Result<(), VerbError> {
     match store.find(&segment.log.topic, segment.log.range)? {
         Some(log) => log.seal().wait().map(drop),
@@ -221,7 +221,7 @@ fn changed_timers(snapshot: &Snapshot) -> Vec<RollTimer> {
     timers.collect()
 }
 
-/// Has the engine's timers roll at the ages that apply. A log that was deleted meanwhile needs none.
+/// Updates the engine's roll timers, ignoring deleted logs.
 fn set_timers(store: &Store, timers: Vec<RollTimer>, report: &mut Report) {
     for timer in timers {
         let age = timer.segment_max_age_ms.map(Duration::from_millis);

@@ -1,4 +1,4 @@
-//! What a pass did, for people and for metrics.
+//! Reports of retention passes.
 
 use crate::count;
 use crate::decide::{Held, HeldBy, Hold, Now, Plan, Planned, StampAhead};
@@ -8,28 +8,28 @@ use std::fmt;
 use strandline::id::SegmentId;
 use strandline::{LogId, Removed, Topic, VerbError};
 
-/// What a pass was about to do with a segment.
+/// An operation on a segment.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub enum Doing {
-    /// To have it expire.
+    /// Expiring it.
     Expire,
-    /// To seal it for its age.
+    /// Sealing it because of its age.
     Roll,
 }
 
-/// What could not be carried out. It is tried again by the next pass.
+/// A failed operation. The next pass retries it.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Failure {
     /// The segment.
     pub segment: SegmentId,
-    /// What was to be done with it.
+    /// The operation.
     pub doing: Doing,
-    /// What the store answered, or the host.
+    /// The error from the store or the application.
     pub error: Refused,
 }
 
 impl Failure {
-    /// The label of the answer.
+    /// Classifies the error for metrics.
     #[must_use]
     pub fn reply(&self) -> Reply {
         Reply::of(Err(&self.error))
@@ -46,16 +46,16 @@ impl fmt::Display for Failure {
     }
 }
 
-/// The age at which the segments of a log are rolled from now on.
+/// A log's new roll age.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct RollTimer {
     /// The log.
     pub log: LogId,
-    /// The age in milliseconds; none is off.
+    /// The age, or `None` for off.
     pub segment_max_age_ms: Option<u64>,
 }
 
-/// How many segments expired by which rule.
+/// Expired segments, counted by rule.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct ByReason {
     /// By age alone.
@@ -66,18 +66,18 @@ pub struct ByReason {
     pub both: u64,
 }
 
-/// How many segments are due and stay, by what holds them.
+/// Segments that are due but kept, counted by reason.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct HeldCounts {
-    /// Held behind an older segment that stays.
+    /// Blocked by an older segment.
     pub behind: u64,
-    /// Pinned by the host.
+    /// Pinned.
     pub pinned: u64,
-    /// Left by a cap for the next pass.
+    /// Deferred by a cap.
     pub capped: u64,
 }
 
-/// How much expired, or is held.
+/// An amount of expired or pinned data.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Expired {
     /// Segments.
@@ -87,45 +87,44 @@ pub struct Expired {
 }
 
 impl Expired {
-    /// One segment more.
     fn add(&mut self, bytes: u64) {
         self.segments += 1;
         self.bytes = self.bytes.saturating_add(bytes);
     }
 }
 
-/// What one pass did.
+/// The result of a retention pass.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Report {
-    /// The instant at which it decided, wall ms.
+    /// Time of the pass, in Unix ms.
     pub at_ms: u64,
-    /// Nothing was carried out: `expired`, `rolled` and `timers` are what would have been.
+    /// Nothing was changed; `expired`, `rolled` and `timers` show what would have been.
     pub dry_run: bool,
-    /// What expired, oldest first within a log.
+    /// Expired segments, oldest first within a log.
     pub expired: Vec<Planned>,
-    /// How much expired of each topic.
+    /// Expired data by topic.
     pub per_topic: BTreeMap<Topic, Expired>,
-    /// What is due and stays, and what holds it.
+    /// Segments that are due but kept.
     pub held: Vec<Held>,
-    /// Write heads that were sealed for their age.
+    /// Active segments sealed because of their age.
     pub rolled: Vec<SegmentId>,
-    /// Logs whose segments are rolled at another age since this pass.
+    /// Logs whose roll age was updated.
     pub timers: Vec<RollTimer>,
-    /// Logs of which that could not be said to the store, and what it answered. The next pass tries again.
+    /// Logs whose roll age could not be updated. The next pass retries.
     pub timers_failed: Vec<(LogId, VerbError)>,
-    /// What failed.
+    /// Failed expiries and rolls.
     pub failures: Vec<Failure>,
-    /// Topics bound to a policy that nobody defined: they hold their data.
+    /// Topics bound to an undefined policy.
     pub unresolved: Vec<Topic>,
-    /// Seal times that lie ahead of the clock: those segments expire by age that much late.
+    /// Seal times in the future, which delay expiry by age.
     pub stamps_ahead: Vec<(SegmentId, StampAhead)>,
-    /// Why nothing went by age, if so.
+    /// Why the clock was untrusted, if it was.
     pub clock_held: Option<Hold>,
-    /// A cap left something: the next pass is due at once.
+    /// A cap deferred work to the next pass.
     pub budget_spent: bool,
-    /// Logical bytes that a cap left.
+    /// Logical bytes deferred by caps.
     pub backlog_bytes: u128,
-    /// How removal goes: its rate, what waits for it, and how often appends held it back, since the store was opened.
+    /// The store's file deletion statistics.
     pub removal: Removed,
 }
 
@@ -159,14 +158,14 @@ impl Report {
         self.failures.push(Failure { segment, doing: Doing::Expire, error });
     }
 
-    /// How much expired in all.
+    /// Total expired data.
     #[must_use]
     pub fn expired_in_all(&self) -> Expired {
         let bytes = self.per_topic.values().fold(0, |sum: u64, expired| sum.saturating_add(expired.bytes));
         Expired { segments: self.expired.len() as u64, bytes }
     }
 
-    /// How many segments expired by which rule.
+    /// Counts the expired segments by rule.
     #[must_use]
     pub fn expired_by_reason(&self) -> ByReason {
         let mut counts = ByReason::default();
@@ -180,7 +179,7 @@ impl Report {
         counts
     }
 
-    /// How many segments are due and stay, by what holds them.
+    /// Counts the segments that are due but kept, by reason.
     #[must_use]
     pub fn held_counts(&self) -> HeldCounts {
         let mut counts = HeldCounts::default();
@@ -194,7 +193,7 @@ impl Report {
         counts
     }
 
-    /// What each holder of a pin holds back of what is due, over all logs.
+    /// Due data retained by each pin holder, over all logs.
     #[must_use]
     pub fn pinned(&self) -> BTreeMap<&str, Expired> {
         let mut pinned = BTreeMap::<&str, Expired>::new();
@@ -206,7 +205,7 @@ impl Report {
         pinned
     }
 
-    /// Expiries that were not carried out, by what the store answered.
+    /// Counts the failed expiries by result.
     #[must_use]
     pub fn failures_by_reply(&self) -> BTreeMap<Reply, u64> {
         let mut counts = BTreeMap::new();
@@ -230,7 +229,7 @@ impl fmt::Display for Report {
         )?;
         let HeldCounts { behind, pinned, capped } = self.held_counts();
         if !self.held.is_empty() {
-            writeln!(f, "due and held: {behind} behind older ones, {pinned} pinned, {capped} over a cap")?;
+            writeln!(f, "due and held: {behind} blocked by older segments, {pinned} pinned, {capped} over a cap")?;
         }
         for (holder, Expired { segments, bytes }) in self.pinned() {
             writeln!(f, "{holder} pins {}, {bytes} bytes", count(segments, "segment"))?;
@@ -243,38 +242,38 @@ impl fmt::Display for Report {
         self.failures.iter().try_for_each(|failure| writeln!(f, "{failure}"))?;
         self.timers_failed
             .iter()
-            .try_for_each(|(log, error)| writeln!(f, "{log} keeps the age of its rolls: {error}"))?;
+            .try_for_each(|(log, error)| writeln!(f, "cannot update the roll age of {log}: {error}"))?;
         self.stamps_ahead.iter().try_for_each(|(segment, ahead)| writeln!(f, "{segment}: {ahead}"))?;
         self.unresolved.iter().try_for_each(|topic| {
-            writeln!(f, "topic {topic} is bound to a policy that nobody defined: it holds its data")
+            writeln!(f, "topic {topic} is bound to an undefined policy; its data will not expire without a backstop")
         })?;
         if self.removal != Removed::default() {
             writeln!(f, "removal: {}", self.removal)?;
         }
         if self.budget_spent {
-            writeln!(f, "{} bytes are left for the next pass, which is due at once", self.backlog_bytes)?;
+            writeln!(f, "{} bytes are left for the next pass, which starts immediately", self.backlog_bytes)?;
         }
         Ok(())
     }
 }
 
-/// What retention passes count.
+/// Totals over all retention passes.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct RetentionCounts {
-    /// What expired, by topic.
+    /// Expired data by topic.
     pub expired: BTreeMap<Topic, Expired>,
-    /// Expiries that were not carried out, by what the store answered.
+    /// Failed expiries by result.
     pub failures: BTreeMap<Reply, u64>,
-    /// Passes that found the topic bound to a policy that nobody defined.
+    /// Passes that found each topic's policy undefined.
     pub unresolved: BTreeMap<Topic, u64>,
-    /// Write heads that were sealed for their age.
+    /// Active segments sealed because of their age.
     pub rolled: u64,
-    /// Logical bytes that the caps of the last pass left. No sum: what it is now.
+    /// Logical bytes deferred by the last pass's caps (a gauge).
     pub backlog_bytes: u128,
 }
 
 impl RetentionCounts {
-    /// Adds what a pass did. A dry run did nothing.
+    /// Adds a report, unless it is a dry run.
     pub fn note(&mut self, report: &Report) {
         if report.dry_run {
             return;

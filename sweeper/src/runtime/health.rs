@@ -1,30 +1,30 @@
-//! Health: how a worker is, for whoever watches the store.
+//! Worker health.
 
-/// How a worker is.
+/// A snapshot of a worker's status. Times are in Unix ms.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Health<R, S> {
-    /// When its last pass ended, wall ms, whatever it came to.
+    /// When the last pass ended, whatever its result.
     pub last_pass_at_ms: Option<u64>,
-    /// When a pass last ended that did its work, wall ms: none that was skipped or panicked.
+    /// When the last pass ended that was not skipped and did not panic.
     pub last_done_at_ms: Option<u64>,
-    /// Since when a pass is under way, wall ms, if one is.
+    /// When the running pass started, if there is one.
     pub under_way_since_ms: Option<u64>,
-    /// The pass that is under way has been so for ten intervals, and five minutes at least, or got nowhere for so long: what it waits for hangs.
+    /// The running pass has made no progress for ten intervals and at least five minutes.
     pub is_overdue: bool,
     /// Passes so far.
     pub passes: u64,
-    /// Whether its thread lives, or is about to be started for the first time. One that died is started again, later and later.
+    /// The thread is running or about to start for the first time. A dead thread is restarted with backoff.
     pub is_alive: bool,
     /// Whether the last pass panicked.
     pub last_panicked: bool,
     /// Why the last pass was skipped, if it was.
     pub last_skip: Option<S>,
-    /// What the last pass did that did something.
+    /// The report of the last completed pass.
     pub last_report: Option<R>,
 }
 
 impl<R, S> Health<R, S> {
-    /// Whether the worker lives, the last pass that it tried did its work, and one that is under way does not hang.
+    /// Whether the worker is alive, is not stuck, and completed its last pass.
     #[must_use]
     pub fn is_well(&self) -> bool {
         self.is_alive && !self.is_overdue && !self.last_panicked && self.last_skip.is_none()

@@ -1,22 +1,22 @@
-//! What workers count since they were started, for whoever exports it. Labels are topics, replies and causes; no segment is ever one.
+//! The counters common to all workers.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-/// The upper bounds of a histogram's buckets but the last, in milliseconds. A duration at a bound is within it.
+/// Inclusive upper bounds of the histogram buckets. One more bucket holds longer durations.
 pub const BUCKETS_MS: [u64; 10] = [1, 5, 25, 100, 500, 1_000, 5_000, 15_000, 60_000, 300_000];
 
 /// Durations, counted in fixed buckets.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Histogram {
-    /// How many fell into each bucket of [`BUCKETS_MS`]; the last bucket has what is longer.
+    /// The count for each bound in [`BUCKETS_MS`], then the overflow count.
     pub buckets: [u64; BUCKETS_MS.len() + 1],
-    /// Their sum.
+    /// The sum of all durations.
     pub sum: Duration,
 }
 
 impl Histogram {
-    /// Counts a duration.
+    /// Records a duration.
     pub fn note(&mut self, duration: Duration) {
         let is_within = |bound_ms: &u64| duration <= Duration::from_millis(*bound_ms);
         let bucket = BUCKETS_MS.iter().position(is_within).unwrap_or(BUCKETS_MS.len());
@@ -24,17 +24,17 @@ impl Histogram {
         self.sum = self.sum.saturating_add(duration);
     }
 
-    /// How many were counted.
+    /// The number of recorded durations.
     #[must_use]
     pub fn count(&self) -> u64 {
         self.buckets.iter().sum()
     }
 }
 
-/// What one worker counted.
+/// The counters of one worker.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Metrics<C> {
-    /// How long the passes took that did their work.
+    /// Durations of completed passes.
     pub durations: Histogram,
     /// Skipped passes, by cause.
     pub skipped: BTreeMap<&'static str, u64>,
@@ -42,7 +42,7 @@ pub struct Metrics<C> {
     pub panicked: u64,
     /// How often the worker's thread died.
     pub deaths: u64,
-    /// What is particular to its passes.
+    /// Job-specific counters.
     pub counts: C,
 }
 

@@ -1,4 +1,4 @@
-//! The supervisor: a thread that sees a worker die and starts it again, and that sees policies change.
+//! The thread that restarts dead workers and polls for changes.
 
 use super::thread::Thread;
 use super::wakeup::Wakeup;
@@ -6,13 +6,13 @@ use super::worker::Supervised;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-/// How often it is looked whether a policy has changed: one read of a number in memory.
+/// The polling interval.
 const LOOK: Duration = Duration::from_secs(1);
 
-/// Keeps workers alive until it is dropped, which stops them: a pass that is under way ends first.
+/// Keeps workers running. Dropping it stops them and waits for running passes.
 pub(crate) struct Supervisor {
     wakeup: Arc<Wakeup>,
-    /// Ends behind the wakeup.
+    /// Joined after the stop signal.
     _thread: Thread,
 }
 
@@ -23,7 +23,7 @@ impl std::fmt::Debug for Supervisor {
 }
 
 impl Supervisor {
-    /// Starts it, and the workers with it. `look` is called now and then, about once a second.
+    /// Starts the workers, and calls `look` about once a second.
     pub(crate) fn start(
         workers: Vec<Box<dyn Supervised>>,
         wakeup: Arc<Wakeup>,

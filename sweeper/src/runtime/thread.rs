@@ -1,9 +1,9 @@
-//! Thread: one of ours, which has ended when this is dropped.
+//! A thread that is joined on drop.
 
 use std::io;
 use std::thread::{Builder, JoinHandle};
 
-/// A thread that was told to stop by whoever drops this.
+/// The owner must signal the thread to stop before dropping this.
 #[derive(Debug)]
 pub struct Thread {
     handle: Option<JoinHandle<()>>,
@@ -11,10 +11,10 @@ pub struct Thread {
 }
 
 impl Thread {
-    /// Starts it.
+    /// Spawns the thread.
     ///
     /// # Errors
-    /// The host has no room for it.
+    /// The OS could not create it.
     pub fn start(name: &str, run: impl FnOnce() + Send + 'static) -> io::Result<Thread> {
         let handle = Some(Builder::new().name(name.to_owned()).spawn(run)?);
         Ok(Thread { handle, process: std::process::id() })
@@ -25,10 +25,10 @@ impl Drop for Thread {
     fn drop(&mut self) {
         let Some(handle) = self.handle.take() else { return };
         if std::process::id() == self.process {
-            // It has said by itself why it panicked.
+            // The panic hook has already reported any panic.
             let _ = handle.join();
         } else {
-            // A forked child has none of its parent's threads: whoever joins one there waits for ever.
+            // The thread does not exist in a forked child, so joining would hang.
             std::mem::forget(handle);
         }
     }

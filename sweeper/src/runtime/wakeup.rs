@@ -1,9 +1,8 @@
-//! The wakeup between workers and their supervisor.
+//! Wakes the supervisor before its next poll.
 
 use std::sync::{Condvar, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
-/// What wakes the supervisor before it looks by itself.
 #[derive(Debug, Default)]
 pub(crate) struct Wakeup {
     state: Mutex<Flags>,
@@ -17,19 +16,17 @@ struct Flags {
 }
 
 impl Wakeup {
-    /// Has it look now.
     pub(crate) fn notify(&self) {
         self.state().notified = true;
         self.changed.notify_all();
     }
 
-    /// Has it stop.
     pub(crate) fn stop(&self) {
         self.state().stop = true;
         self.changed.notify_all();
     }
 
-    /// Waits until it is notified, or so long. False when it is to stop.
+    /// Waits for a notification or the timeout. Returns false once stopped.
     pub(crate) fn wait(&self, at_most: Duration) -> bool {
         let waited = self.changed.wait_timeout_while(self.state(), at_most, |state| !state.notified && !state.stop);
         let (mut state, _) = waited.unwrap_or_else(PoisonError::into_inner);

@@ -1,5 +1,4 @@
-//! A worker: a thread that makes one kind of pass over a store, now and then, again at once while there is more to do, and when somebody
-//! nudges it. Here is its loop, and what is known of it; that it lives is the supervisor's business.
+//! A background thread that runs one kind of pass, periodically and on request.
 
 use super::health::Health;
 use super::metrics::Metrics;
@@ -16,59 +15,58 @@ use std::thread::JoinHandle;
 use std::time::{Duration, Instant};
 use strandline::Store;
 
-/// How long a worker that died is left dead, at first.
+/// Initial delay before restarting a dead worker.
 const BACKOFF: Duration = Duration::from_millis(100);
-/// And at most.
 const BACKOFF_MAX: Duration = Duration::from_secs(60);
 
-/// A pass that has been under way for so many intervals, and for so long, hangs.
+/// A pass is stuck after this many intervals without progress, and at least `OVERDUE_MIN`.
 const INTERVALS_OVERDUE: u32 = 10;
 const OVERDUE_MIN: Duration = Duration::from_secs(300);
 
-/// A kind of pass.
+/// A job that a [`Worker`] runs.
 pub trait Pass: Send + 'static {
-    /// What it is called, in the names of threads and in the log.
+    /// The name used for the thread, log lines and metrics.
     const NAME: &'static str;
     /// Whether jitter lengthens the interval instead of shortening it.
     const INTERVAL_IS_MINIMUM: bool = false;
-    /// What a pass may do.
+    /// The settings of a pass.
     type Limits: Clone + fmt::Debug + Send + Sync + 'static;
-    /// What a pass did.
+    /// The result of a pass.
     type Report: Clone + fmt::Debug + Send + 'static;
-    /// Why a pass did nothing at all.
+    /// Why a pass was skipped.
     type Skip: Clone + fmt::Debug + fmt::Display + Send + 'static;
-    /// What is counted of the reports.
+    /// Totals over all reports.
     type Counts: Clone + fmt::Debug + Default + Send + 'static;
 
-    /// Makes one at this reading of the clocks.
+    /// Runs one pass at time `at`.
     ///
     /// # Errors
-    /// Why nothing was done.
+    /// The reason if the pass was skipped.
     fn pass(&mut self, store: &Store, at: Reading, limits: &Self::Limits) -> Result<Self::Report, Self::Skip>;
 
-    /// Is told once, before the first one, where to hear that the worker stops. A pass that takes long looks there between its steps.
+    /// Receives the cancellation token before the first pass. Long passes should poll it.
     fn heed(&mut self, _stopping: Stopping) {}
 
     /// Receives the current interval before each pass, for limits that apply per interval.
     fn set_interval(&mut self, _interval: Duration) {}
 
-    /// Whether the next one is due at once.
+    /// Whether to run the next pass immediately.
     fn is_due_again(report: &Self::Report) -> bool;
 
-    /// The cause, as metrics label it.
+    /// The value of the `cause` metric label.
     fn cause(skip: &Self::Skip) -> &'static str;
 
-    /// Counts what a pass did.
+    /// Adds a report to the totals.
     fn count(report: &Self::Report, counts: &mut Self::Counts);
 }
 
-/// How often a worker makes its passes, and what each may do.
+/// A worker's interval and settings.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Every<L> {
-    /// From the end of one pass to the beginning of the next, at most: it is up to a tenth less, so that stores which were started together
-    /// do not sweep together.
+    /// The pause between passes. Jitter shortens it by up to 10% so that stores do not sweep in step. For the orphan
+    /// sweep, jitter lengthens it instead.
     pub interval: Duration,
-    /// What each pass may do.
+    /// The settings of each pass.
     pub limits: L,
 }
 
@@ -77,18 +75,18 @@ struct State<P: Pass> {
     nudged: bool,
     health: Health<P::Report, P::Skip>,
     metrics: Metrics<P::Counts>,
-    /// When the pass that is under way began, or was last seen to get on.
+    /// When the running pass started or last made progress.
     heard_of: Option<Instant>,
-    /// How often passes had said that they get on.
+    /// The last observed progress count.
     progress: u64,
-    /// The causes of skipped passes that were said since one was not skipped.
+    /// Skip causes logged since the last completed pass.
     said: BTreeSet<&'static str>,
     thread: Option<JoinHandle<()>>,
     /// The thread has ended, or is about to.
     ended: bool,
-    /// Deaths since the thread last came to rest after a pass.
+    /// Deaths since the last finished pass.
     deaths_in_a_row: u32,
-    /// When it is started, or started again.
+    /// When to start or restart the thread.
     again_at: Option<Instant>,
 }
 
@@ -115,13 +113,13 @@ struct Shared<P: Pass> {
     every: Mutex<Every<P::Limits>>,
     wakeup: Arc<Wakeup>,
     stopping: Stopping,
-    /// What the passes remember. It outlives the thread: a hold of the clock does not end by a death.
+    /// Outlives the thread, so a restart resets no guard.
     pass: Mutex<P>,
     state: Mutex<State<P>>,
     changed: Condvar,
 }
 
-/// A worker, as its owner holds it.
+/// A handle to a background worker.
 pub struct Worker<P: Pass>(Arc<Shared<P>>);
 
 impl<P: Pass> Clone for Worker<P> {
@@ -137,36 +135,36 @@ impl<P: Pass> fmt::Debug for Worker<P> {
 }
 
 impl<P: Pass> Worker<P> {
-    /// One without a thread: the supervisor starts it, as it starts one that has died. Its first pass is made at once.
+    /// The supervisor starts the thread, which runs its first pass immediately.
     pub(crate) fn new(store: Arc<Store>, mut pass: P, every: Every<P::Limits>, wakeup: Arc<Wakeup>) -> Worker<P> {
         let stopping = Stopping::default();
         pass.heed(stopping.clone());
-        // Nothing is wrong with one that is about to be started for the first time.
+        // A worker counts as alive before its first start.
         let health = Health { is_alive: true, ..Health::default() };
         let state = State { again_at: Some(Instant::now()), health, ..State::default() };
         let (pass, state, changed, every) = (Mutex::new(pass), Mutex::new(state), Condvar::new(), Mutex::new(every));
         Worker(Arc::new(Shared { store, every, wakeup, stopping, pass, state, changed }))
     }
 
-    /// Has a pass made at once. While one is under way the next follows it, one for any number of nudges.
+    /// Requests an immediate pass. Requests made during a pass are coalesced into one more.
     pub fn nudge(&self) {
         self.0.state().nudged = true;
         self.0.changed.notify_all();
     }
 
-    /// From the next pass on it works by this. That one is made at once: the interval that it rests for may be the old one.
+    /// Replaces the interval and settings, and requests an immediate pass.
     pub fn reschedule(&self, every: Every<P::Limits>) {
         *self.0.every.lock().unwrap_or_else(PoisonError::into_inner) = every;
         self.nudge();
     }
 
-    /// How it is.
+    /// The current status.
     #[must_use]
     pub fn health(&self) -> Health<P::Report, P::Skip> {
         self.0.state().health.clone()
     }
 
-    /// What it has counted since it was started first.
+    /// The counters, which survive thread restarts.
     #[must_use]
     pub fn metrics(&self) -> Metrics<P::Counts> {
         self.0.state().metrics.clone()
@@ -181,12 +179,11 @@ impl<P: Pass> Worker<P> {
     }
 }
 
-/// What the supervisor does with a worker.
 pub(crate) trait Supervised: Send {
-    /// Starts it again if it has died and its time has come; says when to look again at the latest, if that is known.
+    /// Restarts a dead worker after its backoff. Returns the time of a pending restart.
     fn supervise(&self, now: Instant) -> Option<Instant>;
 
-    /// Asks it to stop behind the pass that is under way, and that to begin with nothing more.
+    /// Cancels the running pass and asks the thread to exit.
     fn stop(&self);
 
     /// Waits until it has stopped.
@@ -202,13 +199,13 @@ impl<P: Pass> Supervised for Worker<P> {
         state.note_overdue(P::NAME, self.0.every().interval, (self.0.stopping.progress(), now));
         if state.ended {
             state.ended = false;
-            let _ = state.thread.take().map(JoinHandle::join); // It is past everything that takes time.
+            let _ = state.thread.take().map(JoinHandle::join); // The thread is already exiting.
             state.note_death(P::NAME, now);
         }
         if state.again_at.is_some_and(|again_at| again_at <= now)
             && let Err(error) = self.spawn(&mut state)
         {
-            tracing::error!(worker = P::NAME, %error, "a worker could not be started");
+            tracing::error!(worker = P::NAME, %error, "cannot start worker");
             state.note_death(P::NAME, now);
         }
         state.again_at
@@ -234,16 +231,15 @@ impl<P: Pass> State<P> {
         self.health.is_alive = false;
         self.note_end();
         self.again_at = now.checked_add(backoff);
-        tracing::error!(worker = name, ?backoff, "a worker died; it is started again");
+        tracing::error!(worker = name, ?backoff, "worker died; restarting");
     }
 
-    /// No pass is under way any more.
     fn note_end(&mut self) {
         self.heard_of = None;
         (self.health.under_way_since_ms, self.health.is_overdue) = (None, false);
     }
 
-    /// Sees a pass that hangs, and says so once: one that has begun, or last got on, so long ago. Nothing ends it: what it waits for may have happened.
+    /// Logs a stuck pass once. It is not aborted, because its pending operation may have taken effect.
     fn note_overdue(&mut self, name: &'static str, interval: Duration, (progress, now): (u64, Instant)) {
         if std::mem::replace(&mut self.progress, progress) != progress && self.heard_of.is_some() {
             (self.heard_of, self.health.is_overdue) = (Some(now), false);
@@ -251,7 +247,7 @@ impl<P: Pass> State<P> {
         let took = self.heard_of.map_or(Duration::ZERO, |heard_of| now.saturating_duration_since(heard_of));
         let is_overdue = took >= interval.saturating_mul(INTERVALS_OVERDUE).max(OVERDUE_MIN);
         if is_overdue && !std::mem::replace(&mut self.health.is_overdue, true) {
-            tracing::error!(worker = name, ?took, "a pass has not ended: the disk, or the host, does not answer it");
+            tracing::error!(worker = name, ?took, "pass is stuck; check the disk and the application's callbacks");
         }
     }
 
@@ -273,19 +269,19 @@ impl<P: Pass> State<P> {
                 let cause = P::cause(&skip);
                 *self.metrics.skipped.entry(cause).or_default() += 1;
                 if self.said.insert(cause) {
-                    tracing::warn!(worker = P::NAME, %skip, "a pass was skipped");
+                    tracing::warn!(worker = P::NAME, %skip, "pass skipped");
                 }
                 health.last_skip = Some(skip);
             }
             None => {
                 self.metrics.panicked += 1;
-                tracing::error!(worker = P::NAME, "a pass panicked; the next one is made all the same");
+                tracing::error!(worker = P::NAME, "pass panicked; the worker continues");
             }
         }
     }
 }
 
-/// Tells the supervisor that the thread ends, however it does.
+/// Notifies the supervisor when the thread exits, even by panic.
 struct Ending<'a, P: Pass>(&'a Shared<P>);
 
 impl<P: Pass> Drop for Ending<'_, P> {
@@ -308,7 +304,7 @@ impl<P: Pass> Shared<P> {
         let _ending = Ending(self);
         while self.begins() {
             let began = Instant::now();
-            // One bad pass stops no later one.
+            // A panic must not stop later passes.
             let Every { interval, limits } = self.every();
             let passed = catch_unwind(AssertUnwindSafe(|| {
                 let mut pass = self.pass.lock().unwrap_or_else(PoisonError::into_inner);
@@ -322,7 +318,7 @@ impl<P: Pass> Shared<P> {
         }
     }
 
-    /// Whether a pass is to be made. What was asked for until now is answered by it.
+    /// Starts a pass and consumes pending nudges. Returns false once stopped.
     fn begins(&self) -> bool {
         let mut state = self.state();
         state.nudged = false;
@@ -347,7 +343,7 @@ impl<P: Pass> Shared<P> {
     }
 }
 
-/// Shorter by up to a tenth, at random. Never longer: how long a record lives at most counts on the interval.
+/// Shortens the interval by up to 10%. The maximum record lifetime relies on it never being longer.
 fn jittered(interval: Duration) -> Duration {
     let mut bytes = [0; 4];
     // Without randomness, as early after a boot, there is no jitter.

@@ -5,7 +5,7 @@ use crate::runtime::metrics::{BUCKETS_MS, Histogram};
 /// How far from the lower bound of its bucket a value stands at least, as a share of the bucket: at the bound it would be in the one below.
 const ABOVE: f64 = 1e-6;
 
-/// The upper bounds of the buckets in which the durations of passes are counted, in seconds: for a recorder that wants to know.
+/// Upper bounds of the pass duration buckets in seconds, for configuring a recorder.
 #[must_use]
 pub fn bounds() -> Vec<f64> {
     BUCKETS_MS.iter().map(|ms| *ms as f64 / 1_000.0).collect()

@@ -1,5 +1,6 @@
-//! Series: what a store and its sweeper count, with a name, a unit and a sentence each ([`SERIES`]). [`Publisher`] gives them to whatever recorder of the `metrics`
-//! facade the host has, and [`Pulse`] notes how long commits take over time.
+//! Exports store and sweeper metrics through the `metrics` crate.
+//!
+//! [`SERIES`] lists them, [`Publisher`] sends them to the application's recorder, and [`Pulse`] samples commit latency.
 //!
 //! ```
 //! use std::sync::Arc;
@@ -11,11 +12,11 @@
 //! # let store = Arc::new(strandline::Store::open(config)?);
 //! # let sweeper = Sweeper::start(store.clone(), Schedule::default())?;
 //! let mut publisher = Publisher::new(Arc::new(Pulse::start(&store, EVERY)?));
-//! publisher.publish(&store, Some(&sweeper)); // And again every 10 s or so.
+//! publisher.publish(&store, Some(&sweeper)); // Repeat about every 10 s.
 //! # Ok::<(), Box<dyn std::error::Error>>(())
 //! ```
 //!
-//! No segment is ever a label, and no more than [`TOPICS_MAX`] topics are.
+//! At most [`TOPICS_MAX`] topics get their own label value. Segments are never labels.
 
 mod durations;
 mod publisher;

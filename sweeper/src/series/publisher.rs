@@ -1,4 +1,4 @@
-//! The publisher: gives the series of a store to the recorder that is in force. A host with a recorder of its own calls it every 10 s or so.
+//! Publishes metrics.
 
 use super::pulse::Pulse;
 use super::table::{self as s, SERIES};
@@ -9,7 +9,7 @@ use std::cmp::Reverse;
 use std::sync::Arc;
 use strandline::{Counters, Inventory, LogInfo, Pressure, Store, Topic};
 
-/// Gives out what one store counts.
+/// Sends one store's metrics to the current recorder.
 #[derive(Debug)]
 pub struct Publisher {
     pulse: Arc<Pulse>,
@@ -19,13 +19,13 @@ pub struct Publisher {
 }
 
 impl Publisher {
-    /// Begins with nothing given out.
+    /// Creates a publisher that takes commit latency from `pulse`.
     #[must_use]
     pub fn new(pulse: Arc<Pulse>) -> Publisher {
         Publisher { pulse, labels: TopicLabels::default(), workers: Workers::default(), described: false }
     }
 
-    /// Gives out all series as they stand, those of the workers where there is a sweeper. It blocks while the store says what it holds.
+    /// Publishes all current values, including the workers' if `sweeper` is given. Blocks while listing the logs.
     pub fn publish(&mut self, store: &Store, sweeper: Option<&Sweeper>) {
         if !self.described {
             SERIES.iter().for_each(s::Series::describe);
@@ -39,7 +39,7 @@ impl Publisher {
         room(&store.pressure());
         match store.inventory() {
             Ok(inventory) => self.topics(&inventory),
-            Err(error) => tracing::warn!(%error, "what the store holds is missing from its metrics"),
+            Err(error) => tracing::warn!(%error, "cannot list logs; topic metrics were not updated"),
         }
         if let Some(sweeper) = sweeper {
             self.workers.publish(sweeper, &mut self.labels);

@@ -1,4 +1,4 @@
-//! The pulse: how long commits took, noted every few seconds, so that a page which is opened at night shows the hours before it.
+//! Samples commit latency and keeps a history for the dashboard.
 
 use crate::runtime::thread::Thread;
 use serde::Serialize;
@@ -9,30 +9,30 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 use strandline::{CommitTimes, Counters, Store};
 
-/// How often it beats.
+/// The standard sampling interval.
 pub const EVERY: Duration = Duration::from_secs(10);
 
 /// How many beats are kept: three hours.
 const BEATS_MAX: usize = 1_080;
 
-/// What happened from one beat to the next.
+/// The activity in one sampling interval.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize)]
 pub struct Beat {
-    /// When it ended, wall ms.
+    /// End of the interval, in Unix ms.
     pub at_ms: u64,
-    /// How many commits there were.
+    /// The number of commits.
     pub commits: u64,
-    /// What half of them did not exceed, in microseconds.
+    /// Commit latency, p50.
     pub p50_us: u64,
-    /// What 99 of 100 did not exceed, in microseconds.
+    /// Commit latency, p99.
     pub p99_us: u64,
     /// Payload bytes that were acknowledged.
     pub appended_bytes: u64,
-    /// How often removal went slower because commits took too long.
+    /// Times deletion was throttled because of commit latency.
     pub held_back: u64,
 }
 
-/// A thread that notes it. Dropping this ends it.
+/// A sampling thread that keeps the last 1,080 samples. Dropping it stops the thread.
 #[derive(Debug)]
 pub struct Pulse {
     beats: Arc<Mutex<VecDeque<Beat>>>,
@@ -42,7 +42,7 @@ pub struct Pulse {
 }
 
 impl Pulse {
-    /// Begins to note, so often. It does not keep the store open.
+    /// Starts sampling at the given interval. Does not keep the store open.
     ///
     /// # Errors
     /// The thread could not be started.
@@ -64,13 +64,13 @@ impl Pulse {
         Ok(Pulse { beats, stop: Some(stop), _thread: thread })
     }
 
-    /// What was noted, the oldest first.
+    /// The samples, oldest first.
     #[must_use]
     pub fn beats(&self) -> Vec<Beat> {
         lock(&self.beats).iter().rev().copied().collect()
     }
 
-    /// What was noted last.
+    /// The latest sample, or zeros before the first.
     #[must_use]
     pub fn last(&self) -> Beat {
         lock(&self.beats).front().copied().unwrap_or_default()

@@ -1,33 +1,33 @@
-//! The series that there are. Nothing else is ever published: a series that is not in this table cannot be written down anywhere else.
+//! The definition of every published metric.
 
 use metrics::{Label, Unit};
 
-/// What a series is.
+/// A metric type.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Kind {
-    /// Only grows, from 0 when the store was opened.
+    /// Increases from 0 after the store is opened.
     Counter,
-    /// What it is now.
+    /// A current value.
     Gauge,
-    /// How many took how long.
+    /// A distribution of durations.
     Histogram,
 }
 
-/// One series.
+/// The definition of a metric.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Series {
     /// Its name, which ends in its unit.
     pub name: &'static str,
-    /// What it is.
+    /// Its type.
     pub kind: Kind,
     /// The names of its labels.
     pub labels: &'static [&'static str],
-    /// What it says.
+    /// Its help text.
     pub about: &'static str,
 }
 
 impl Series {
-    /// The unit, by the name.
+    /// The unit, derived from the name.
     #[must_use]
     pub fn unit(&self) -> Unit {
         let name = self.name.trim_end_matches("_total");
@@ -77,77 +77,77 @@ macro_rules! series {
         $(pub(super) const $constant: Series =
             Series { name: $name, kind: Kind::$kind, labels: &[$($label),*], about: $about };)*
 
-        /// All series, in the order in which docs/METRICS.md has them.
+        /// All metrics, in the order of `docs/reference/metrics.md`.
         pub const SERIES: &[Series] = &[$($constant),*];
     };
 }
 
 series! {
-    COMMITS: Counter "strandline_commits_total" [] "Writes of batches or marks, each of one log.";
-    COMMIT_P50: Gauge "strandline_commit_p50_seconds" [] "What half of the commits of the last 10 s did not exceed; 0 without any.";
-    COMMIT_P99: Gauge "strandline_commit_p99_seconds" [] "What 99 of 100 commits of the last 10 s did not exceed; 0 without any.";
-    RECORDS: Counter "strandline_appended_records_total" [] "Records that were acknowledged.";
-    APPENDED: Counter "strandline_appended_bytes_total" [] "Payload bytes that were acknowledged.";
-    LOST: Counter "strandline_lost_batches_total" [] "Batches that had been accepted and could not be written. Any is worth a look.";
-    FLUSHES: Counter "strandline_flushes_total" [] "Flushes beside durable writes: barriers and syncs of single files.";
-    BARRIERS: Counter "strandline_barriers_total" [] "Flushes that stood for several files.";
-    READS: Counter "strandline_disk_reads_total" [] "Reads that went to the disk.";
-    ROLLS: Counter "strandline_rolls_total" [] "Segments that were followed by the next one.";
-    ROLLS_WAITED: Counter "strandline_rolls_waited_total" [] "Rolls that had to wait for the next segment to be made.";
-    ENTERS: Counter "strandline_ring_enters_total" [] "System calls by which operations were handed on and waited for.";
-    OPERATIONS: Counter "strandline_operations_total" [] "Operations given to the rings, or to the threads in their place.";
-    WITHOUT_RING: Gauge "strandline_threads_without_ring" [] "Threads that plain system calls serve in place of a ring.";
-    SHARDS_GONE: Gauge "strandline_shards_gone" [] "Shards that ended although the store is open: their logs answer nothing until it is opened again.";
-    MEMORY_MAX: Gauge "strandline_memory_max_bytes" [] "The most memory that the store takes by its configuration, without what readers hold.";
-    BUFFERED: Gauge "strandline_buffered" [] "1 where files go through the page cache, since direct I/O does not work there or is switched off.";
-    DESCRIPTORS: Gauge "strandline_descriptors" [] "Descriptors that segments hold.";
-    DESCRIPTORS_MAX: Gauge "strandline_descriptors_max" [] "Descriptors that segments may hold.";
-    HEADS_LET_GO: Counter "strandline_heads_let_go_total" [] "Heads of quiet logs that were closed to stay within that.";
-    DESCRIPTORS_REFUSED: Counter "strandline_descriptors_refused_total" [] "Times that the host had no descriptor left though the store was within its bound.";
-    TOPICS: Gauge "strandline_topics" [] "Topics.";
-    LOGS: Gauge "strandline_logs" [] "Logs: ranges of topics.";
-    LOGS_FAILED: Gauge "strandline_logs_failed" [] "Logs that take no appends since a write failed.";
-    SEGMENTS: Gauge "strandline_segments" [] "Segments.";
-    TOPIC_BYTES: Gauge "strandline_topic_bytes" ["topic"] "Logical bytes of a topic: without header blocks, preallocation or padding.";
-    TOPIC_FILES: Gauge "strandline_topic_file_bytes" ["topic"] "Bytes of the files of a topic.";
-    FREE: Gauge "strandline_disk_free_bytes" [] "Bytes that were free when the disk was looked at last.";
-    SIZE: Gauge "strandline_disk_size_bytes" [] "Bytes of the whole disk.";
-    FREE_SOFT: Gauge "strandline_disk_free_soft_bytes" [] "With fewer free bytes the pool is given back and removal goes faster; 0 is off.";
-    FREE_HARD: Gauge "strandline_disk_free_hard_bytes" [] "With fewer free bytes appends are refused; 0 is off.";
-    STAGE: Gauge "strandline_disk_stage" [] "How short of room the disk is: 0 calm, 1 soft, 2 hard.";
-    SPARE_FILES: Gauge "strandline_spare_files" [] "Files that wait to become segments'.";
-    SPARE_BYTES: Gauge "strandline_spare_bytes" [] "Their bytes.";
-    SPARED: Counter "strandline_spare_returned_total" [] "Files of expired segments that went into the pool.";
-    MADE: Counter "strandline_spare_made_total" [] "Files that were made ahead for the pool.";
-    REUSED: Counter "strandline_spare_reused_total" [] "Files of the pool that became a segment's.";
-    REMOVED: Counter "strandline_removed_files_total" [] "Files that were unlinked.";
-    REMOVED_BYTES: Counter "strandline_removed_bytes_total" [] "Bytes of them that went back to the file system.";
-    REMOVALS_FAILED: Counter "strandline_removal_failures_total" [] "Attempts to remove a file that failed.";
-    TO_REMOVE: Gauge "strandline_removal_waiting_files" [] "Files that are still to go.";
-    REMOVAL_RATE: Gauge "strandline_removal_bytes_per_second" [] "The rate at which removal goes, or went last.";
-    HELD_BACK: Counter "strandline_removal_held_back_total" [] "Times that removal went slower because commits took too long.";
-    PASS: Histogram "strandline_pass_duration_seconds" ["worker"] "How long the passes took that did their work.";
-    PASS_DONE: Gauge "strandline_pass_done_timestamp_seconds" ["worker"] "When a pass last ended that did its work, in seconds since 1970; 0 before the first.";
-    SKIPPED: Counter "strandline_passes_skipped_total" ["worker", "cause"] "Passes that did nothing, by cause.";
-    PANICKED: Counter "strandline_passes_panicked_total" ["worker"] "Passes that panicked, which is a fault of the program.";
-    WELL: Gauge "strandline_worker_well" ["worker"] "1 while the worker lives, its last pass did its work and none hangs; else 0.";
-    EXPIRED: Counter "strandline_expired_segments_total" ["topic"] "Segments that expired.";
-    EXPIRED_BYTES: Counter "strandline_expired_bytes_total" ["topic"] "Their logical bytes.";
-    EXPIRY_FAILED: Counter "strandline_expiry_failures_total" ["reply"] "Expiries that were not carried out, by what the store or the host answered.";
-    UNRESOLVED_PASSES: Counter "strandline_topic_unresolved_passes_total" ["topic"] "Retention passes that found the topic bound to a policy that nobody defined.";
-    UNRESOLVED: Gauge "strandline_topics_unresolved" [] "Topics bound to a policy that nobody defined: they hold their data.";
-    ROLLED_BY_AGE: Counter "strandline_rolled_by_age_total" [] "Write heads that a pass sealed for their age.";
-    BACKLOG: Gauge "strandline_expiry_backlog_bytes" [] "What is due and was left by the caps of the last pass.";
-    CLOCK_HELD: Gauge "strandline_clock_held" [] "1 while the wall clock is not believed and nothing goes by age; else 0.";
-    ORPHANS: Gauge "strandline_orphan_directories" ["reason"] "Directories that the last pass of the orphan sweep found, by what it says of them.";
-    GIVEN_UP: Counter "strandline_orphans_given_up_total" [] "Orphans that were moved into the trash.";
-    ORPHANS_REMOVED: Counter "strandline_orphans_removed_total" [] "Orphans whose bytes are gone.";
-    ORPHANS_FAILED: Counter "strandline_orphan_failures_total" [] "Orphans that could not be given up, each time.";
-    COMPACTED: Counter "strandline_compacted_logs_total" [] "Logs that were compacted, each time.";
-    COMPACT_READ: Counter "strandline_compaction_read_bytes_total" [] "Bytes that were read for it.";
-    COMPACT_FREED: Counter "strandline_compaction_freed_bytes_total" [] "Logical bytes that went.";
-    COMPACT_FAILED: Gauge "strandline_compaction_failing_logs" [] "Logs that could not be compacted when they were tried last.";
-    SCRUBBED: Counter "strandline_scrubbed_bytes_total" [] "Bytes of sealed segments that were read again.";
-    DAMAGED: Counter "strandline_scrub_damaged_total" [] "Stretches of sealed segments that did not verify, each time.";
-    SCRUB_NEXT: Gauge "strandline_scrub_next_round_timestamp_seconds" [] "When the next round of reading everything again is due, in seconds since 1970.";
+    COMMITS: Counter "strandline_commits_total" [] "Writes of batches or markers, each to one log.";
+    COMMIT_P50: Gauge "strandline_commit_p50_seconds" [] "Commit latency, p50 over the last 10 s; 0 if idle.";
+    COMMIT_P99: Gauge "strandline_commit_p99_seconds" [] "Commit latency, p99 over the last 10 s; 0 if idle.";
+    RECORDS: Counter "strandline_appended_records_total" [] "Records acknowledged.";
+    APPENDED: Counter "strandline_appended_bytes_total" [] "Payload bytes acknowledged.";
+    LOST: Counter "strandline_lost_batches_total" [] "Batches accepted but not written. Investigate any increase.";
+    FLUSHES: Counter "strandline_flushes_total" [] "Barriers and single-file syncs, excluding durable writes.";
+    BARRIERS: Counter "strandline_barriers_total" [] "Flushes that covered several files.";
+    READS: Counter "strandline_disk_reads_total" [] "Reads served from disk.";
+    ROLLS: Counter "strandline_rolls_total" [] "Segment rolls.";
+    ROLLS_WAITED: Counter "strandline_rolls_waited_total" [] "Rolls that waited for the next segment to be prepared.";
+    ENTERS: Counter "strandline_ring_enters_total" [] "System calls that submitted or waited for I/O.";
+    OPERATIONS: Counter "strandline_operations_total" [] "I/O operations submitted to io_uring or the POSIX backend.";
+    WITHOUT_RING: Gauge "strandline_threads_without_ring" [] "Threads using the POSIX backend instead of io_uring.";
+    SHARDS_GONE: Gauge "strandline_shards_gone" [] "Dead shards. Their logs are unavailable until the store is reopened.";
+    MEMORY_MAX: Gauge "strandline_memory_max_bytes" [] "Configured memory bound, excluding buffers held by readers.";
+    BUFFERED: Gauge "strandline_buffered" [] "1 if direct I/O is unsupported or disabled, so the page cache is used.";
+    DESCRIPTORS: Gauge "strandline_descriptors" [] "Open segment file descriptors.";
+    DESCRIPTORS_MAX: Gauge "strandline_descriptors_max" [] "Limit on segment file descriptors.";
+    HEADS_LET_GO: Counter "strandline_heads_let_go_total" [] "Idle logs closed to stay within the descriptor limit.";
+    DESCRIPTORS_REFUSED: Counter "strandline_descriptors_refused_total" [] "Descriptors refused by the OS while the store was below its own limit.";
+    TOPICS: Gauge "strandline_topics" [] "Number of topics.";
+    LOGS: Gauge "strandline_logs" [] "Number of logs (partitions).";
+    LOGS_FAILED: Gauge "strandline_logs_failed" [] "Logs rejecting appends after a failed write.";
+    SEGMENTS: Gauge "strandline_segments" [] "Number of segments.";
+    TOPIC_BYTES: Gauge "strandline_topic_bytes" ["topic"] "Logical size, excluding header blocks, preallocation and padding.";
+    TOPIC_FILES: Gauge "strandline_topic_file_bytes" ["topic"] "Size of the topic's files.";
+    FREE: Gauge "strandline_disk_free_bytes" [] "Free space at the last check.";
+    SIZE: Gauge "strandline_disk_size_bytes" [] "File system size.";
+    FREE_SOFT: Gauge "strandline_disk_free_soft_bytes" [] "Free space below which spare files are deleted and deletion speeds up; 0 if disabled.";
+    FREE_HARD: Gauge "strandline_disk_free_hard_bytes" [] "Free space below which appends are rejected; 0 if disabled.";
+    STAGE: Gauge "strandline_disk_stage" [] "Disk pressure: 0 none, 1 soft, 2 hard.";
+    SPARE_FILES: Gauge "strandline_spare_files" [] "Files in the spare pool.";
+    SPARE_BYTES: Gauge "strandline_spare_bytes" [] "Size of the spare pool.";
+    SPARED: Counter "strandline_spare_returned_total" [] "Expired segment files returned to the spare pool.";
+    MADE: Counter "strandline_spare_made_total" [] "Files preallocated for the spare pool.";
+    REUSED: Counter "strandline_spare_reused_total" [] "Spare files used for new segments.";
+    REMOVED: Counter "strandline_removed_files_total" [] "Files unlinked.";
+    REMOVED_BYTES: Counter "strandline_removed_bytes_total" [] "Bytes returned to the file system.";
+    REMOVALS_FAILED: Counter "strandline_removal_failures_total" [] "Failed attempts to delete a file.";
+    TO_REMOVE: Gauge "strandline_removal_waiting_files" [] "Files queued for deletion.";
+    REMOVAL_RATE: Gauge "strandline_removal_bytes_per_second" [] "Current or most recent deletion rate.";
+    HELD_BACK: Counter "strandline_removal_held_back_total" [] "Times deletion was throttled because of commit latency.";
+    PASS: Histogram "strandline_pass_duration_seconds" ["worker"] "Duration of completed passes.";
+    PASS_DONE: Gauge "strandline_pass_done_timestamp_seconds" ["worker"] "Unix time of the last completed pass; 0 before the first.";
+    SKIPPED: Counter "strandline_passes_skipped_total" ["worker", "cause"] "Passes skipped.";
+    PANICKED: Counter "strandline_passes_panicked_total" ["worker"] "Passes that panicked. Indicates a bug.";
+    WELL: Gauge "strandline_worker_well" ["worker"] "1 if the worker is alive, not stuck, and completed its last pass.";
+    EXPIRED: Counter "strandline_expired_segments_total" ["topic"] "Segments expired.";
+    EXPIRED_BYTES: Counter "strandline_expired_bytes_total" ["topic"] "Logical bytes expired.";
+    EXPIRY_FAILED: Counter "strandline_expiry_failures_total" ["reply"] "Expiries that failed or were refused.";
+    UNRESOLVED_PASSES: Counter "strandline_topic_unresolved_passes_total" ["topic"] "Retention passes that found the topic's policy undefined.";
+    UNRESOLVED: Gauge "strandline_topics_unresolved" [] "Topics bound to an undefined policy. Only the backstop expires their data.";
+    ROLLED_BY_AGE: Counter "strandline_rolled_by_age_total" [] "Active segments sealed for age by a retention pass.";
+    BACKLOG: Gauge "strandline_expiry_backlog_bytes" [] "Bytes due for expiry that the last pass's caps deferred.";
+    CLOCK_HELD: Gauge "strandline_clock_held" [] "1 while the wall clock is untrusted and age-based rules are paused.";
+    ORPHANS: Gauge "strandline_orphan_directories" ["reason"] "Directories in the last orphan pass, by classification.";
+    GIVEN_UP: Counter "strandline_orphans_given_up_total" [] "Orphans quarantined in the trash.";
+    ORPHANS_REMOVED: Counter "strandline_orphans_removed_total" [] "Orphans permanently deleted.";
+    ORPHANS_FAILED: Counter "strandline_orphan_failures_total" [] "Failed attempts to quarantine an orphan.";
+    COMPACTED: Counter "strandline_compacted_logs_total" [] "Log compactions completed.";
+    COMPACT_READ: Counter "strandline_compaction_read_bytes_total" [] "Bytes read by compaction.";
+    COMPACT_FREED: Counter "strandline_compaction_freed_bytes_total" [] "Logical bytes freed by compaction.";
+    COMPACT_FAILED: Gauge "strandline_compaction_failing_logs" [] "Logs whose last compaction failed.";
+    SCRUBBED: Counter "strandline_scrubbed_bytes_total" [] "Bytes read by scrubbing.";
+    DAMAGED: Counter "strandline_scrub_damaged_total" [] "Corrupt regions found, counted again in each scrub.";
+    SCRUB_NEXT: Gauge "strandline_scrub_next_round_timestamp_seconds" [] "Unix time at which the next scrub is due.";
 }

@@ -4,10 +4,10 @@ use crate::topic_text;
 use std::collections::BTreeMap;
 use strandline::Topic;
 
-/// How many topics have a label of their own.
+/// Maximum topics with their own label value.
 pub const TOPICS_MAX: usize = 100;
 
-/// The label of all others together.
+/// The label value shared by all other topics.
 pub const OTHERS: &str = "(others)";
 
 /// Which topics have one. Whoever has one keeps it until the process ends: a counter that changed its label would seem to jump.

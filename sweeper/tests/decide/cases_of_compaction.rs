@@ -52,7 +52,7 @@ fn the_dirtiest_logs_come_first_and_each_says_why_in_numbers() {
         why(&logs[1]),
         "200 of 500 bytes are dirty, a ratio of 0.4, less than min_cleanable_dirty_ratio 0.5 (global)"
     );
-    assert!(why(&logs[3]).starts_with("all that can be is compacted: the next segment is active"), "{}", why(&logs[3]));
+    assert!(why(&logs[3]).starts_with("compacted as far as possible: the next segment is active"), "{}", why(&logs[3]));
 }
 
 #[test]
@@ -63,7 +63,7 @@ fn what_is_dirty_for_too_long_is_compacted_however_little_it_is() {
     };
     // The one dirty segment took its first record a second before it was sealed.
     let not_yet = why(&lag(HOUR + 1_000));
-    assert!(not_yet.ends_with(&format!("by max_compaction_lag_ms it is compacted from {} on", NOW + 1)), "{not_yet}");
+    assert!(not_yet.ends_with(&format!("max_compaction_lag_ms forces compaction at {}", NOW + 1)), "{not_yet}");
     let expected = "its oldest dirty record is 3601000 ms old, more than max_compaction_lag_ms 3600999 (policy)";
     assert_eq!(why(&lag(HOUR + 999)), expected);
 }
@@ -110,7 +110,7 @@ fn cp_10_where_appends_are_refused_for_want_of_room_whatever_is_dirty_is_compact
     let mut hardly = log("t", 5, 4);
     assert!(judge(&hardly, &Now::trusted(NOW), 0, None).is_err());
     hardly.needs_room = true;
-    assert_eq!(why(&hardly), "100 of 500 bytes are dirty, a ratio of 0.2, and appends are refused for want of room");
+    assert_eq!(why(&hardly), "100 of 500 bytes are dirty, a ratio of 0.2, and the disk is too full for appends");
     // What a pass left is clean: none is made twice for nothing.
     assert!(judge(&KeptLog { needs_room: true, ..log("t", 5, 5) }, &Now::trusted(NOW), 0, None).is_err());
 }
@@ -175,7 +175,7 @@ fn cp_11_a_log_that_failed_is_tried_again_and_keeps_no_other_one_waiting() {
     respites.note_failure(&logs[0].id, 0);
     assert_eq!(chosen(&logs, &respites), ["good"]);
     let left = choose(&logs, &Now::trusted(NOW), 10, &respites).left;
-    assert_eq!(left[0].1.to_string(), "it failed 1 times in a row, and is tried again in 59990 ms");
+    assert_eq!(left[0].1.to_string(), "failed 1 times in a row; retrying in 59990 ms");
     assert_eq!(choose(&logs, &Now::trusted(NOW), 60_000, &respites).chosen.len(), 2, "a minute later");
     respites.clear();
     assert_eq!(chosen(&logs, &respites), ["bad", "good"], "or when somebody has changed a policy");

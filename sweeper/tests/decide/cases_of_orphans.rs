@@ -24,13 +24,13 @@ fn os_02_a_directory_needs_two_sightings_its_age_and_to_be_the_same_one() {
         review(&unexplained, sightings, &sweep.attempts, &deleting(2, 50))
     };
     let first = pass(&made, &Sightings::default(), NOW + 1);
-    assert_eq!(first.held[0].to_string(), "t-r0-s1: unexplained in 1 of 2 passes");
+    assert_eq!(first.held[0].to_string(), "t-r0-s1: seen orphaned 1 of 2 required times");
     let mut other = made.clone();
     other.ctime_ms += 1;
     let changed = pass(&other, &first.sightings, NOW + 300_000);
     assert_eq!(ready_names(&changed), [""; 0], "it is not the directory that was seen first");
     let second = pass(&made, &first.sightings, NOW + 300_000);
-    assert_eq!(second.ready[0].to_string(), "t-r0-s1: unexplained in 2 passes, 899999 ms old, data of t-r0-s1");
+    assert_eq!(second.ready[0].to_string(), "t-r0-s1: seen orphaned 2 times, 899999 ms old, data of t-r0-s1");
 }
 
 #[test]
@@ -75,7 +75,7 @@ fn in_mode_host_a_segment_that_only_the_manifest_lists_is_a_candidate() {
 fn os_06_an_empty_list_beside_a_full_disk_is_refused() {
     let empty = LiveSet { complete: true, segments: 0 };
     let refused = check_authority(empty, 100).expect_err("refused");
-    assert!(refused.to_string().contains("100 directories"), "{refused}");
+    assert!(refused.to_string().contains("100 segment directories"), "{refused}");
     assert_eq!(check_authority(empty, 0), Ok(()));
 }
 
@@ -153,8 +153,8 @@ fn the_brake_says_what_it_stopped() {
         review(&sweep.explained(entries, NOW).unexplained, &Sightings::default(), &sweep.attempts, &limits)
     };
     let many = look(&entries).brake.expect("51").to_string();
-    assert_eq!(many, "51 directories are ready at once, more than 50: an operator must confirm");
+    assert_eq!(many, "51 directories are due for removal, more than 50: an operator must confirm");
     let share = look(&entries[..10]).brake.expect("10 of 10").to_string();
-    assert_eq!(share, "10 of 10 directories are ready at once, more than a tenth: an operator must confirm");
+    assert_eq!(share, "10 of 10 directories are due for removal, more than a tenth: an operator must confirm");
     assert_eq!(look(&entries[..9]).brake, None);
 }

@@ -198,5 +198,5 @@ fn rt_22_a_pin_is_a_typed_reason_with_its_bytes_and_its_bound() {
     assert_eq!(gone, [0, 1], "what is over the bound goes, oldest first");
     assert_eq!(plan.held[0].by, HeldBy::Pin { holder: "group billing".to_owned(), bytes: 200, bytes_max: 250 });
     let explained = explain_segment(&log, seq(2), &Now::trusted(NOW), &Schedule::default()).expect("there").to_string();
-    assert!(explained.contains("pinned by group billing, who holds 200 of at most 250 bytes"), "{explained}");
+    assert!(explained.contains("pinned by group billing, retaining 200 of at most 250 bytes"), "{explained}");
 }

@@ -160,7 +160,7 @@ impl History {
         let entries: Vec<Entry> = self.world.disk.values().cloned().collect();
         match self.explain_pass(&entries, &now, &listed, set) {
             Err(skipped) => {
-                ensure!(!skipped.to_string().is_empty(), "a pass was skipped without a word");
+                ensure!(!skipped.to_string().is_empty(), "pass skipped without a word");
                 self.counts.skipped += 1;
                 Ok(())
             }
@@ -198,7 +198,7 @@ impl History {
     ) -> Result<Vec<(SegmentId, Standing)>, AuthorityError> {
         let random = &mut self.world.random;
         if random.once_in(20) {
-            return Err(AuthorityError { reason: "its time was up".to_owned() });
+            return Err(AuthorityError { reason: "timed out".to_owned() });
         }
         let mut answers = Vec::new();
         for id in page {

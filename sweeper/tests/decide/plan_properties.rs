@@ -183,7 +183,7 @@ fn what_holds_a_segment_is_named() {
     assert_eq!(plan.expire, []);
     assert_eq!(
         plan.held[0].to_string(),
-        "t-r0-s1: held behind segment 0, which stays; due: sealed 11 ms ago, more than max_age_ms 10 (global)"
+        "t-r0-s1: blocked by older segment 0; due: sealed 11 ms ago, more than max_age_ms 10 (global)"
     );
 }
 
@@ -191,10 +191,10 @@ fn what_holds_a_segment_is_named() {
 fn a_pass_of_default_caps_takes_128_segments_and_16_of_a_log() {
     let one = plan(&backlog(&[17]), &Now::trusted(NOW), &Caps::default(), Turn::default());
     assert_eq!((one.expire.len(), one.held.len()), (16, 1));
-    assert_eq!(one.held[0].by.to_string(), "over the cap of 16 segments of a log in a pass");
+    assert_eq!(one.held[0].by.to_string(), "over the cap of 16 segments per log per pass");
     let many = plan(&backlog(&[16; 9]), &Now::trusted(NOW), &Caps::default(), Turn::default());
     assert_eq!((many.expire.len(), many.held.len()), (128, 16));
-    assert_eq!(many.held[0].by.to_string(), "over the cap of 128 segments in a pass");
+    assert_eq!(many.held[0].by.to_string(), "over the cap of 128 segments per pass");
 }
 
 #[test]
@@ -206,10 +206,10 @@ fn operators_are_warned_of_bounds_that_they_may_not_have_meant() {
     };
     let found = said(&rolling(Some(7 * DAY), None, Some(minute)), Some(busy));
     assert_eq!(found.len(), 2, "{found:?}");
-    assert!(found[0].contains("near the 60000 ms between two appends"), "{found:?}");
+    assert!(found[0].contains("near the 60000 ms between appends"), "{found:?}");
     assert!(found[1].contains("1440 segments a day, 10080 of them kept"), "{found:?}");
     let found = said(&rolling(None, None, Some(minute)), Some(busy));
-    assert!(found[1].contains("no age ever takes them"), "{found:?}");
+    assert!(found[1].contains("max_age_ms is off"), "{found:?}");
     // Short retention clears them away, as the guide says.
     let found = warnings(&rolling(Some(5 * minute), None, Some(minute)), Some(busy));
     assert!(!found.iter().any(|warning| matches!(warning, Warning::RollNearWriteRhythm { .. })), "{found:?}");
@@ -218,6 +218,6 @@ fn operators_are_warned_of_bounds_that_they_may_not_have_meant() {
     let found = said(&rolling(Some(HOUR), None, None), None);
     assert!(found[0].contains("never expires"), "{found:?}");
     let undefined = effective(Some("gone"), &Policies::new(), &Global::default(), None);
-    assert!(said(&undefined, Some(busy))[0].contains("this topic holds its data"));
+    assert!(said(&undefined, Some(busy))[0].contains("data will not expire"));
     assert_eq!(warnings(&rolling(Some(7 * DAY), None, Some(DAY)), Some(busy)), []);
 }

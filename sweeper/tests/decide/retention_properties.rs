@@ -220,6 +220,6 @@ fn reasons_print_their_own_numbers_and_who_set_them() {
     let found = expired(&[sealed(0, NOW - 11), sealed(1, NOW)], &Now::trusted(NOW), &bounds(Some(10), Some(150)));
     assert_eq!(
         found[0].reasons.to_string(),
-        "sealed 11 ms ago, more than max_age_ms 10 (global); 200 sealed bytes from here on, more than max_bytes 150 (global)"
+        "sealed 11 ms ago, more than max_age_ms 10 (global); 200 bytes in this and later sealed segments, more than max_bytes 150 (global)"
     );
 }

@@ -246,7 +246,7 @@ fn cp_01_a_log_that_cannot_be_compacted_is_counted_and_in_no_other_ones_way() {
     until("another pass", || worker.health().passes > 1);
     assert!(worker.health().last_report.expect("a report").logs.is_empty());
     let explained = sweeper.explain_log(&log_id("bad")).expect("an answer").expect("a log").to_string();
-    assert!(explained.contains("is not compacted just now: it failed 1 times in a row"), "{explained}");
+    assert!(explained.contains("compaction is not due: failed 1 times in a row"), "{explained}");
     store.policies().define("other", Policy::default(), "test").expect("defined");
     until("another try", || worker.metrics().counts.failures == 2);
     assert!(sweeper.is_well(), "the worker lives");
@@ -334,7 +334,7 @@ fn a_damaged_segment_stays_as_it_is_and_keeps_the_tombstones_above_it() {
     let now = clock::read();
     let report = pass(&mut sweep(), &store, now);
     assert_eq!(of(&report, "t").outcome.damaged.len(), 1, "{report}");
-    assert!(report.to_string().contains("t-r0-s0 is damaged, and stays"), "{report}");
+    assert!(report.to_string().contains("t-r0-s0 is damaged, so it and all later tombstones are kept"), "{report}");
     rounds(&store, "t", 3, 1);
     let report = pass(&mut sweep(), &store, later(now, 3 * DAY));
     assert_eq!((of(&report, "t").outcome.tally.tombstones, report.failed_logs), (0, 0), "{report}");

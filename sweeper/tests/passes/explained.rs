@@ -64,7 +64,7 @@ fn rt_20_a_segment_goes_at_the_instant_that_explain_gives_and_a_record_lives_no_
     let at_most_ms = 15 * MINUTE + 2 * MINUTE + 1_000;
     assert_eq!(record_lives_at_most_ms(&explained.effective, &Schedule::default()), Some(at_most_ms));
     let said = format!(
-        "a record lives at most segment_max_age + max_age + 2 sweep intervals of 60000 ms + seal time 1000 ms = {at_most_ms} ms"
+        "maximum record lifetime: segment_max_age + max_age + 2 sweep intervals of 60000 ms + seal time 1000 ms = {at_most_ms} ms"
     );
     assert!(explained.to_string().contains(&said), "{explained}");
     let opened_at_ms = info(&store, "timed").segments[0].opened_at_ms;

@@ -221,7 +221,7 @@ fn a_host_that_fails_is_late_or_leaves_one_out_stops_the_pass() {
     let failed = aborted(|says, on| says.fails = on);
     assert!(matches!(&failed, Aborted::Failed(error) if error.reason.contains("being loaded")), "{failed}");
     let late = aborted(|says, on| says.late = on);
-    assert!(matches!(&late, Aborted::Failed(error) if error.reason.contains("time was up")), "{late}");
+    assert!(matches!(&late, Aborted::Failed(error) if error.reason.contains("timed out")), "{late}");
     let partial = aborted(|says, on| says.leaves_out = on);
     assert!(matches!(partial, Aborted::Partial { .. }), "{partial}");
     // A skipped pass neither adds a sighting nor takes one.
