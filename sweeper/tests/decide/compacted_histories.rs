@@ -6,13 +6,13 @@
 use super::common::{DAY, NOW, bounds, kept};
 use super::histories::seeds;
 use super::keyed::{KeyedBatch, KeyedLog, Said, bytes_of, head, table};
-use super::world::Random;
 use std::collections::BTreeMap;
 use strandline::format::batch::BatchHeader;
 use strandline::{Cleaned, Offset};
 use strandline_sweeper::cleaning::{Ended, Outcome, Task, clean};
 use strandline_sweeper::decide::*;
 use strandline_sweeper::stopping::Stopping;
+use strandline_testkit::Random;
 
 /// What happened in how many histories.
 #[derive(Debug, Default)]
@@ -59,12 +59,12 @@ impl History {
     }
 
     fn step(&mut self) -> Checked {
-        match self.random.below(20) {
+        match self.random.below_u64(20) {
             0..=8 => self.append(),
             9..=11 => self.seal(),
-            12 => self.now_ms += self.random.below(2 * DAY),
+            12 => self.now_ms += self.random.below_u64(2 * DAY),
             13 => self.damage(),
-            14 if self.random.once_in(3) => self.log.expire(),
+            14 if self.random.one_in(3) => self.log.expire(),
             _ => return self.disturbed_pass(),
         }
         Ok(())
@@ -72,12 +72,12 @@ impl History {
 
     fn append(&mut self) {
         let first = self.said.last().map_or(0, |said| said.offset + 1);
-        let is_opaque = self.random.once_in(60);
-        let said: Vec<Said> = (0..1 + self.random.below(4))
+        let is_opaque = self.random.one_in(60);
+        let said: Vec<Said> = (0..1 + self.random.below_u64(4))
             .map(|number| Said {
                 offset: first + number,
-                key: (!self.random.once_in(20)).then(|| self.random.below(9) as u8),
-                value: (!self.random.once_in(4)).then(|| self.random.below(1_000) as u32),
+                key: (!self.random.one_in(20)).then(|| self.random.below_u64(9) as u8),
+                value: (!self.random.one_in(4)).then(|| self.random.below_u64(1_000) as u32),
             })
             .collect();
         let end = first + said.len() as u64;
@@ -99,8 +99,8 @@ impl History {
 
     /// Damages a segment, also before it gets its footer, or has all of them restored.
     fn damage(&mut self) {
-        let at = self.random.below(2 * self.log.segments.len() as u64) as usize;
-        let has_no_footer = self.random.once_in(3);
+        let at = self.random.below((2 * self.log.segments.len()).max(1));
+        let has_no_footer = self.random.one_in(3);
         match self.log.segments.get_mut(at) {
             Some(one) if one.segment.state == State::Sealed => {
                 one.is_damaged = true;
@@ -111,18 +111,18 @@ impl History {
     }
 
     fn disturbed_pass(&mut self) -> Checked {
-        if self.random.once_in(3) {
-            self.log.steps_left = Some(self.random.below(8));
+        if self.random.one_in(3) {
+            self.log.steps_left = Some(self.random.below_u64(8));
         }
-        if self.random.once_in(8) {
-            self.log.expires_in = Some(self.random.below(6));
+        if self.random.one_in(8) {
+            self.log.expires_in = Some(self.random.below_u64(6));
         }
-        if self.random.once_in(4) {
-            self.log.restored_in = Some(self.random.below(8));
+        if self.random.one_in(4) {
+            self.log.restored_in = Some(self.random.below_u64(8));
         }
-        self.log.is_full = self.random.once_in(5);
+        self.log.is_full = self.random.one_in(5);
         let mut now = Now::trusted(self.now_ms);
-        if self.random.once_in(10) {
+        if self.random.one_in(10) {
             let mut guard = ClockGuard::open(Reading { wall_ms: NOW, boot_ms: 0 }, None);
             now = guard.observe(Reading { wall_ms: NOW + 400 * DAY, boot_ms: 0 });
         }
@@ -132,7 +132,7 @@ impl History {
         self.log.is_full = false;
         match outcome.ended {
             // It may die before it has said how far it came.
-            Ended::Through(cleaned) if !self.random.once_in(5) => self.cleaned = cleaned,
+            Ended::Through(cleaned) if !self.random.one_in(5) => self.cleaned = cleaned,
             Ended::Through(_) | Ended::Stopped => self.counts.deaths += 1,
             Ended::Changed => self.counts.changed += 1,
             other => {
@@ -153,7 +153,7 @@ impl History {
             terms: Terms { now, delete_retention_ms: Some(DAY) },
             groups: GroupLimits { bytes_max: 900, segments_max: 8, lasts_at_most_ms: None },
             map_bytes_max,
-            secret: (u128::from(self.random.below(u64::MAX))).to_le_bytes(),
+            secret: (u128::from(self.random.below_u64(u64::MAX))).to_le_bytes(),
         };
         self.log.stopping = Stopping::default();
         let stopping = self.log.stopping.clone();
@@ -256,7 +256,7 @@ fn cp_06_however_a_log_is_compacted_a_replay_gives_the_same_table_and_it_comes_t
     run(4_000);
 }
 
-/// `cargo test --release -p strandline-sweeper --test decide -- --ignored campaign_of_compacted_histories`.
+/// `cargo test --release -p strandline-sweeper --test sweeper -- --ignored campaign_of_compacted_histories`.
 #[test]
 #[ignore = "a campaign of a million histories: minutes in release"]
 fn campaign_of_compacted_histories() {

@@ -48,7 +48,7 @@ macro_rules! ensure {
 impl History {
     fn run(seed: u64) -> Result<Counts, String> {
         let mut world = World::new(seed);
-        let (is_host, tracked_max) = (world.random.once_in(2), world.random.pick(&[2, 6, 40]));
+        let (is_host, tracked_max) = (world.random.one_in(2), world.random.pick(&[2, 6, 40]));
         let (turn, sightings, attempts) = (Turn::default(), Sightings::default(), Attempts::default());
         let (seen, counts) = (BTreeMap::new(), Counts::default());
         let mut history = History { world, turn, sightings, attempts, is_host, tracked_max, seen, counts };
@@ -59,14 +59,14 @@ impl History {
     }
 
     fn step(&mut self) -> Checked {
-        match self.world.random.below(24) {
+        match self.world.random.below_u64(24) {
             0..=4 => self.world.append(),
             5..=7 => self.world.seal(None),
             8..=10 => self.world.wait(),
             11..=13 => return self.expire_pass(),
             14..=18 => return self.orphan_pass(),
             19 => self.world.jump(),
-            20 if self.world.random.once_in(3) => {
+            20 if self.world.random.one_in(3) => {
                 self.world.restart();
                 (self.sightings, self.attempts) = (Sightings::default(), Attempts::default());
                 self.seen.clear();
@@ -74,7 +74,7 @@ impl History {
             20 => self.world.confirm(),
             21 => self.world.change_policy(),
             22 => self.world.litter(),
-            _ if self.world.random.once_in(3) => self.world.litter_much(),
+            _ if self.world.random.one_in(3) => self.world.litter_much(),
             _ => self.world.litter(),
         }
         Ok(())
@@ -105,7 +105,7 @@ impl History {
             log.segments.remove(0);
             self.counts.expired += 1;
             // The bytes go, unless the process dies between the steps.
-            if !self.world.random.once_in(3) {
+            if !self.world.random.one_in(3) {
                 self.world.disk.remove(&DirectoryName::new(planned.segment.to_string()));
             }
         }
@@ -149,9 +149,9 @@ impl History {
 
     fn orphan_pass(&mut self) -> Checked {
         let live: HashSet<SegmentId> = self.world.live().collect();
-        let is_list_lost = self.world.random.once_in(12);
+        let is_list_lost = self.world.random.one_in(12);
         let listed = if is_list_lost { HashSet::new() } else { live.clone() };
-        let complete = !self.world.random.once_in(12);
+        let complete = !self.world.random.one_in(12);
         let (segments, half) = (listed.len() as u64, listed.len() / 2);
         // What is not complete lacks segments that live.
         let listed = if complete { listed } else { self.world.live().take(half).collect() };
@@ -197,18 +197,18 @@ impl History {
         listed: &HashSet<SegmentId>,
     ) -> Result<Vec<(SegmentId, Standing)>, AuthorityError> {
         let random = &mut self.world.random;
-        if random.once_in(20) {
+        if random.one_in(20) {
             return Err(AuthorityError { reason: "timed out".to_owned() });
         }
         let mut answers = Vec::new();
         for id in page {
             let unsure = [Standing::Unroutable, Standing::Migrating, Standing::Misplaced];
-            let standing = match (random.once_in(15), listed.contains(id)) {
+            let standing = match (random.one_in(15), listed.contains(id)) {
                 (true, _) => random.pick(&unsure),
                 (false, true) => Standing::Known,
                 (false, false) => Standing::Unknown,
             };
-            if !random.once_in(40) {
+            if !random.one_in(40) {
                 answers.push((id.clone(), standing));
             }
         }
@@ -249,7 +249,7 @@ impl History {
 
     fn remove(&mut self, name: &DirectoryName) {
         let wall_ms = self.world.reading().wall_ms;
-        match self.world.random.below(4) {
+        match self.world.random.below_u64(4) {
             0 => self.attempts.failed(name),
             1 => {
                 // Half removed: the name stays, and a later pass finishes it.
@@ -308,7 +308,7 @@ fn no_history_ever_selects_what_is_live() {
     run_histories(4_000);
 }
 
-/// `cargo test --release -p strandline-sweeper --test decide -- --ignored campaign_of_histories`; piece by piece with
+/// `cargo test --release -p strandline-sweeper --test sweeper -- --ignored campaign_of_histories`; piece by piece with
 /// `STRANDLINE_SEED_FIRST` and `STRANDLINE_SEEDS`.
 #[test]
 #[ignore = "a campaign of a million histories: minutes in release"]

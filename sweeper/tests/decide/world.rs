@@ -6,30 +6,7 @@ use strandline::id::{Generation, SegmentId, Seq, Uid};
 use strandline::policy::{Bound, Policy};
 use strandline::{Cleaned, LogId, Offset};
 use strandline_sweeper::decide::*;
-
-/// A source of choices (SplitMix64): all of them follow from the seed.
-pub struct Random(u64);
-
-impl Random {
-    pub fn new(seed: u64) -> Random {
-        Random(seed)
-    }
-
-    pub fn below(&mut self, limit: u64) -> u64 {
-        self.0 = self.0.wrapping_add(0x9e37_79b9_7f4a_7c15);
-        let mixed = (self.0 ^ (self.0 >> 30)).wrapping_mul(0xbf58_476d_1ce4_e5b9);
-        let mixed = (mixed ^ (mixed >> 27)).wrapping_mul(0x94d0_49bb_1331_11eb);
-        (mixed ^ (mixed >> 31)) % limit.max(1)
-    }
-
-    pub fn once_in(&mut self, of: u64) -> bool {
-        self.below(of) == 0
-    }
-
-    pub fn pick<T: Copy>(&mut self, items: &[T]) -> T {
-        items[self.below(items.len() as u64) as usize]
-    }
-}
+use strandline_testkit::Random;
 
 /// A segment and what is true of it, whatever a clock said.
 pub struct WorldSegment {
@@ -111,7 +88,7 @@ impl World {
     }
 
     fn some_log(&mut self) -> Option<usize> {
-        if self.logs.is_empty() { None } else { Some(self.random.below(self.logs.len() as u64) as usize) }
+        if self.logs.is_empty() { None } else { Some(self.random.below(self.logs.len())) }
     }
 
     fn put_directory(&mut self, id: &SegmentId, evidence: Evidence) {
@@ -120,7 +97,7 @@ impl World {
     }
 
     fn live_evidence(&mut self, id: &SegmentId) -> Evidence {
-        let uid = Uid(u128::from(self.random.below(u64::MAX)));
+        let uid = Uid(u128::from(self.random.below_u64(u64::MAX)));
         Evidence::Live {
             header: Header { store: STORE, uid, segment: id.clone(), generation: Generation::default() },
             opened_at_ms: self.reading().wall_ms,
@@ -129,7 +106,7 @@ impl World {
 
     /// A new log, or a successor of a sealed segment, or a few more bytes in the write head.
     pub fn append(&mut self) {
-        let id = log_id(self.random.pick(&TOPICS), self.random.below(2) as u32);
+        let id = log_id(self.random.pick(&TOPICS), self.random.below_u64(2) as u32);
         let at = match self.logs.iter().position(|log| log.id == id) {
             Some(at) => at,
             None => {
@@ -137,7 +114,7 @@ impl World {
                 self.logs.len() - 1
             }
         };
-        let bytes = self.random.below(50);
+        let bytes = self.random.below_u64(50);
         let head = self.logs[at].segments.last_mut().filter(|one| one.segment.state == State::Active);
         match head {
             Some(head) => {
@@ -166,7 +143,7 @@ impl World {
     pub fn seal(&mut self, which: Option<usize>) {
         let Some(at) = which.or_else(|| self.some_log()) else { return };
         let (wall_ms, is_stamp_right) = (self.reading().wall_ms, self.wrong_ms.unsigned_abs() <= CLOCK_TOLERANCE_MS);
-        let unknown = self.random.once_in(20);
+        let unknown = self.random.one_in(20);
         if let Some(head) = self.logs[at].segments.last_mut().filter(|one| one.segment.state == State::Active) {
             head.segment.state = State::Sealed;
             head.segment.sealed_at_ms = if unknown { None } else { Some(wall_ms) };
@@ -176,7 +153,7 @@ impl World {
 
     pub fn wait(&mut self) {
         let step = self.random.pick(&[60_000, 600_000, 3_600_000, 3_600_000, 40 * 3_600_000]);
-        self.true_ms += self.random.below(step) + 1;
+        self.true_ms += self.random.below_u64(step) + 1;
     }
 
     pub fn jump(&mut self) {
@@ -188,7 +165,7 @@ impl World {
     /// The process starts again, perhaps after a while, perhaps on a machine that started again as well.
     pub fn restart(&mut self) {
         let sure_ms = self.guard.sure_ms();
-        if self.random.once_in(2) {
+        if self.random.one_in(2) {
             self.wait();
             self.booted_ms = self.true_ms;
         }
@@ -202,14 +179,14 @@ impl World {
     }
 
     pub fn change_policy(&mut self) {
-        let any_bound = |random: &mut Random| match random.below(4) {
+        let any_bound = |random: &mut Random| match random.below_u64(4) {
             0 => Bound::Inherit,
             1 => Bound::Off,
             _ => Bound::Is(random.pick(&[0, 30, 100, 600_000, 3_600_000])),
         };
         let name = self.random.pick(&POLICIES[..2]);
         let (max_age_ms, max_bytes) = (any_bound(&mut self.random), any_bound(&mut self.random));
-        match self.random.below(5) {
+        match self.random.below_u64(5) {
             0 => drop(self.policies.remove(name)),
             1 => drop(self.policies.insert(policy_name(name), Policy { max_age_ms, max_bytes, ..Policy::default() })),
             2 => self.global.max_age_ms = self.random.pick(&[None, Some(0), Some(3_600_000)]),
@@ -226,7 +203,7 @@ impl World {
     /// Late repairs of many segments that retention has taken already: so many orphans at once that the brake must ask.
     pub fn litter_much(&mut self) {
         let Some(at) = self.some_log() else { return };
-        for _ in 0..self.random.below(15) {
+        for _ in 0..self.random.below_u64(15) {
             let log = &mut self.logs[at];
             let id = SegmentId { log: log.id.clone(), seq: Seq::new(log.next).expect("few segments") };
             log.next += 1;
@@ -240,7 +217,7 @@ impl World {
         let Some(at) = self.some_log() else { return };
         let (log, next) = (self.logs[at].id.clone(), self.logs[at].next);
         let live: BTreeSet<u32> = self.logs[at].segments.iter().map(|one| one.segment.seq.get()).collect();
-        let seq = self.random.below(u64::from(next) + 40) as u32;
+        let seq = self.random.below_u64(u64::from(next) + 40) as u32;
         let id = SegmentId { log, seq: Seq::new(seq).expect("few segments") };
         let is_dead = seq < next && !live.contains(&seq);
         let ctime_ms = self.reading().wall_ms;
@@ -249,7 +226,7 @@ impl World {
             let entry = Entry { name: name.clone(), kind, evidence, ctime_ms };
             self.disk.entry(name).or_insert(entry);
         };
-        match self.random.below(6) {
+        match self.random.below_u64(6) {
             0 => put(b"lost+found", Kind::Directory, Evidence::NoHeader),
             1 => put(b"a-r0-s01", Kind::Directory, Evidence::Empty),
             2 if is_dead => put(id.to_string().as_bytes(), Kind::Symlink, Evidence::Empty),

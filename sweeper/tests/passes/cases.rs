@@ -68,7 +68,7 @@ fn child_that_is_killed() {
 fn rt_13_a_policy_that_was_acknowledged_is_carried_out_by_the_store_that_opens_after_kill_9() {
     let root = tempfile::tempdir().expect("a directory");
     let mut child = Command::new(std::env::current_exe().expect("this test"))
-        .args(["--exact", "cases::child_that_is_killed"])
+        .args(["--exact", "passes::cases::child_that_is_killed"])
         .env(ROOT, root.path())
         .stdout(Stdio::null())
         .spawn()

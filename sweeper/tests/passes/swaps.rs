@@ -3,7 +3,6 @@
 
 use super::common::{log, topic};
 use super::orphans::{Place, append, copy};
-use super::skipped::skipped;
 use rustix::mount::{UnmountFlags, mount_bind, unmount};
 use std::collections::HashSet;
 use std::fs;
@@ -12,6 +11,7 @@ use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::{Duration, Instant};
 use strandline::RangeNumber;
+use strandline_testkit::skipped;
 
 /// The fewest orphans that are given up meanwhile.
 const GIVEN_UP: usize = 30;
@@ -310,7 +310,7 @@ fn os_14_a_segment_on_its_way_out_that_becomes_something_else_leads_nowhere() {
     }
 }
 
-/// The campaigns: `cargo test -p strandline-sweeper --test passes -- --ignored os_14`.
+/// The campaigns: `cargo test -p strandline-sweeper --test sweeper -- --ignored os_14`.
 #[test]
 #[ignore = "100,000 swaps"]
 fn os_14_campaign_of_links() {

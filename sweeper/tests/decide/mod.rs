@@ -1,6 +1,5 @@
 //! The decisions of the sweeper: every sentence of the rules that says never, always or exactly, the cases that users met, and random
 //! histories of whole stores.
-#![forbid(unsafe_code)]
 
 mod cases_of_compaction;
 mod cases_of_orphans;

@@ -10,8 +10,6 @@ mod orphans;
 mod pins;
 mod restarts;
 mod scrub;
-#[path = "../../../engine/disk/tests/real/skipped.rs"]
-mod skipped;
 mod stopping;
 mod swaps;
 mod timers;

@@ -1,0 +1,5 @@
+//! Integration tests of the sweeper: the pure decisions, and passes over real stores.
+#![forbid(unsafe_code)]
+
+mod decide;
+mod passes;
