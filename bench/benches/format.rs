@@ -1,6 +1,6 @@
 //! What the formats cost without a disk: building a batch, and scanning a segment's bytes as recovery does.
 //!
-//! `cargo bench -p strandline-bench`; `-- --test` runs each once.
+//! `cargo bench -p strandline-bench --features criterion`; `-- --test` runs each once.
 
 use criterion::{BenchmarkId, Criterion, Throughput, criterion_group, criterion_main};
 use std::hint::black_box;

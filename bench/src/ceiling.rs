@@ -2,13 +2,13 @@
 //!
 //! What the machine does in one second it may not do in the next; only figures taken in turn can be compared.
 
-use crate::interrupt::Interrupt;
-use crate::window::Window;
+use anyhow::Result;
 use std::path::{Path, PathBuf};
 use std::sync::Barrier;
 use std::time::{Duration, Instant};
 use strandline_disk::bare::{BareRing, Shape};
 use strandline_disk::{BLOCK, DiskError};
+use strandline_measure::{Interrupt, Window};
 
 /// The file that durable writes go round in: as large as a segment by default.
 pub const APPEND_FILE_BYTES: u64 = 64 << 20;
@@ -43,9 +43,6 @@ pub struct Payload {
 
 impl AppendCeiling {
     /// Writes the file whole, all `length` bytes, for one record per write, one write at a time. A record takes whole blocks.
-    ///
-    /// # Errors
-    /// What the ring or the file system answered.
     pub fn create(path: &Path, length: u64, record_bytes: usize) -> Result<AppendCeiling, DiskError> {
         let shape = Shape { block: record_bytes.next_multiple_of(BLOCK), depth: 1 };
         let ring = BareRing::create(path, length, shape)?;
@@ -54,9 +51,6 @@ impl AppendCeiling {
     }
 
     /// From now on each write is as large as `payload` in whole blocks, and `depth` of them are in flight.
-    ///
-    /// # Errors
-    /// What the ring answered.
     pub fn reshape(&mut self, payload: Payload, depth: usize) -> Result<(), DiskError> {
         let bytes = (payload.bytes.max(1.0).ceil() as usize).next_multiple_of(BLOCK);
         let shape = Shape { block: bytes.min(APPEND_BLOCK_BYTES_MAX), depth };
@@ -68,9 +62,6 @@ impl AppendCeiling {
     }
 
     /// Writes for so long.
-    ///
-    /// # Errors
-    /// What the ring answered.
     pub fn window(&mut self, time: Duration, interrupt: &Interrupt) -> Result<Window, DiskError> {
         let mut window = Window::new();
         let AppendCeiling { ring, length, shape, payload, next, .. } = self;
@@ -80,7 +71,7 @@ impl AppendCeiling {
             let positions = std::iter::from_fn(|| {
                 let position = *next;
                 *next = if position + 2 * block > *length { 0 } else { position + block };
-                (Instant::now() < end && !interrupt.asked()).then_some(position)
+                (Instant::now() < end && !interrupt.is_set()).then_some(position)
             });
             let tally = ring.write_loop(positions, |latency| window.took(latency))?;
             let of_all = |of_one: f64| (tally.transfers as f64 * of_one).round() as u64;
@@ -101,9 +92,6 @@ pub struct ManyFilesCeiling {
 
 impl ManyFilesCeiling {
     /// Makes the files in `directory` and writes them whole.
-    ///
-    /// # Errors
-    /// What the ring or the file system answered.
     pub fn create(directory: &Path, files: usize) -> Result<ManyFilesCeiling, DiskError> {
         let paths: Vec<PathBuf> = (0..files).map(|file| directory.join(format!("ceiling-{file}"))).collect();
         let ring = BareRing::create_many(&paths, ROUND_FILE_BYTES, Shape { block: BLOCK, depth: files })?;
@@ -111,16 +99,13 @@ impl ManyFilesCeiling {
     }
 
     /// Does rounds for so long: with each write on stable storage by itself if `durable`, else without any sync.
-    ///
-    /// # Errors
-    /// What the ring answered.
     pub fn window(&mut self, time: Duration, durable: bool, interrupt: &Interrupt) -> Result<Window, DiskError> {
         let mut window = Window::new();
         window.timed(|window| {
             let end = Instant::now() + time;
             loop {
                 let started = Instant::now();
-                if started >= end || interrupt.asked() {
+                if started >= end || interrupt.is_set() {
                     return Ok(());
                 }
                 self.ring.write_round(self.next, durable)?;
@@ -143,9 +128,6 @@ pub struct ReadCeiling {
 
 impl ReadCeiling {
     /// Writes a file of its own, of `length` bytes, to read from.
-    ///
-    /// # Errors
-    /// What the ring or the file system answered.
     pub fn create(path: &Path, length: u64, shape: Shape, record_bytes: u64) -> Result<ReadCeiling, DiskError> {
         // A file that was just written through this ring is opened again for reading only, as the store opens its own.
         drop(BareRing::create(path, length, shape)?);
@@ -153,17 +135,11 @@ impl ReadCeiling {
     }
 
     /// Reads a file that is there. `record_bytes` is what counts as one record.
-    ///
-    /// # Errors
-    /// What the ring or the file system answered.
     pub fn open(path: &Path, shape: Shape, record_bytes: u64) -> Result<ReadCeiling, DiskError> {
         Ok(ReadCeiling { ring: BareRing::open(path, shape)?, shape, record_bytes })
     }
 
     /// Reads a block at each of `positions` and adds them to `window`.
-    ///
-    /// # Errors
-    /// What the ring answered.
     pub fn stretch(&mut self, window: &mut Window, positions: impl Iterator<Item = u64>) -> Result<(), DiskError> {
         let ReadCeiling { ring, shape, record_bytes } = self;
         window.timed(|window| {
@@ -185,9 +161,6 @@ pub struct CopyCeiling {
 
 impl CopyCeiling {
     /// Writes both files whole, of `length` bytes each.
-    ///
-    /// # Errors
-    /// What the ring or the file system answered.
     pub fn create(directory: &Path, length: u64) -> Result<CopyCeiling, DiskError> {
         let from = directory.join("ceiling-from");
         drop(BareRing::create(&from, length, COPY_SHAPE)?);
@@ -196,9 +169,6 @@ impl CopyCeiling {
     }
 
     /// Moves all of it once, each side in a thread of its own.
-    ///
-    /// # Errors
-    /// What the ring answered.
     pub fn window(&mut self) -> Result<Window, DiskError> {
         let mut window = Window::new();
         let CopyCeiling { from, to, length } = self;
@@ -224,7 +194,7 @@ impl CopyCeiling {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::metrics::Metric;
+    use crate::metrics::{self, Metric};
 
     #[test]
     fn a_ceiling_writes_for_its_time_and_counts_one_call_per_write() {
@@ -233,7 +203,7 @@ mod tests {
         let window = ceiling.window(Duration::from_millis(20), &Interrupt::default()).expect("writes");
         assert!(window.records > 0);
         assert_eq!(window.bytes, window.records << 10);
-        assert_eq!(window.figures()[&Metric::SyscallsPerCommit], 1.0);
+        assert_eq!(metrics::figures(&window)[&Metric::SyscallsPerCommit], 1.0);
     }
 
     #[test]

@@ -3,40 +3,30 @@
 #![forbid(unsafe_code)]
 
 mod ceiling;
-mod error;
-mod host;
 mod html;
-mod interrupt;
-mod load;
 mod metrics;
-mod noise;
 mod options;
-mod place;
 mod progress;
 mod report;
 mod rounds;
 mod scenario;
-mod series;
 mod subject;
 mod table;
 mod targets;
 mod trace;
 mod turnover;
-mod window;
 
+use anyhow::{Context as _, Result};
 use clap::Parser;
-use error::{BenchError, io};
-use host::Host;
-use interrupt::Interrupt;
-use load::Load;
 use options::Options;
-use place::Place;
 use progress::Progress;
 use report::Report;
 use rounds::Outcome;
 use scenario::{Context, Scenario};
 use std::path::Path;
 use std::process::ExitCode;
+use strandline_measure::host::{self, Host};
+use strandline_measure::{Interrupt, Load, process, workdir};
 use subject::Subject;
 use targets::Targets;
 
@@ -50,71 +40,65 @@ fn main() -> ExitCode {
     let done = match &options.part {
         Some(part) => scenario::run_part(part).map(|()| ExitCode::SUCCESS),
         None if options.list => {
-            list();
+            print!("{}", list());
             Ok(ExitCode::SUCCESS)
         }
         None => run(&options),
     };
     done.unwrap_or_else(|error| {
-        eprintln!("strandline-bench: {error}");
+        eprintln!("strandline-bench: {}", strandline_measure::describe(&error));
         ExitCode::from(EXIT_FAILED)
     })
 }
 
-fn list() {
+fn list() -> String {
+    let mut text = String::new();
     for scenario in Scenario::ALL {
         let cases = scenario.cases(false).into_iter().map(|case| match scenario.is_core() {
             true if scenario.cases(true).contains(&case) => format!("{case} *"),
             _ => case.to_owned(),
         });
         let cases: Vec<String> = cases.collect();
-        println!("{:<24}{}\n{:24}cases: {}", scenario.name(), scenario.about(), "", cases.join(", "));
+        text += &format!("{:<24}{}\n{:24}cases: {}\n", scenario.name(), scenario.about(), "", cases.join(", "));
     }
-    println!("\n* runs without an argument: the core set");
+    text + "\n* part of the default run\n"
 }
 
-fn run(options: &Options) -> Result<ExitCode, BenchError> {
+fn run(options: &Options) -> Result<ExitCode> {
     let targets = Targets::load(&Scenario::ALL.map(Scenario::name))?;
     let interrupt = Interrupt::listen()?;
-    host::raise_descriptor_limit();
-    let place = Place::make(options.dir.as_deref(), options.allow_tmpfs)?;
-    let mut host = Host::look(place.path(), probe(place.path())?);
+    process::raise_descriptor_limit();
+    let place = workdir::create(options.dir.as_deref(), "strandline-bench-", Some(options.allow_tmpfs))?;
+    let mut host = Host { capabilities: probe(place.path())?, ..Host::probe(place.path()) };
     println!("{}", host.summary());
     let load = Load::watch();
     let measured = measure(options, place.path(), &interrupt);
     host.cores_of_others = load.cores_of_others();
-    let removed = place.remove();
+    let removed = place.close().context("cannot remove the working directory");
     let measured = measured?;
     let ran: Vec<_> = options.scenarios().into_iter().map(Scenario::name).collect();
     targets.all_produced(&ran, measured.iter().flat_map(|outcome| &outcome.measurements))?;
-    let report = Report::new(host, host::commit(), measured, &targets);
+    let report = Report::new(host, host::commit(false), measured, &targets);
     print!("{}", table::render(&report));
     if let Some(file) = &options.json {
-        write(file, &report.to_json()?)?;
+        workdir::write_report(file, &report.to_json()?)?;
     }
-    write(&options.html, &html::page(&report))?;
+    workdir::write_report(&options.html, &html::page(&report))?;
     removed?;
     let verdict = verdict(&report, options.enforce);
     println!("{}", options.html.display());
     Ok(verdict)
 }
 
-/// Writes a report, and makes its directory.
-fn write(file: &Path, text: &str) -> Result<(), BenchError> {
-    let directory = file.parent().filter(|directory| !directory.as_os_str().is_empty());
-    let made = directory.map_or(Ok(()), std::fs::create_dir_all);
-    made.and_then(|()| std::fs::write(file, text)).map_err(io(format!("writing {}", file.display())))
-}
-
 /// Opens a store only to hear what it found out about the host.
-fn probe(directory: &Path) -> Result<serde_json::Value, BenchError> {
+fn probe(directory: &Path) -> Result<serde_json::Value> {
     let subject = Subject::open(subject::config(&directory.join("probe")))?;
     let capabilities = subject.capabilities();
     subject.close()?;
     Ok(capabilities)
 }
 
-fn measure(options: &Options, directory: &Path, interrupt: &Interrupt) -> Result<Vec<Outcome>, BenchError> {
+fn measure(options: &Options, directory: &Path, interrupt: &Interrupt) -> Result<Vec<Outcome>> {
     let (plan, scenarios) = (options.plan(), options.scenarios());
     let progress = Progress::over(scenarios.iter().map(|scenario| scenario.steps(plan)).sum());
     let context = Context { directory, plan, progress: &progress, interrupt };
@@ -152,5 +136,21 @@ mod tests {
         let mut met = report;
         met.results.retain(|row| row.met != Some(false));
         assert_eq!(verdict(&met, true), ExitCode::SUCCESS);
+    }
+
+    #[test]
+    fn the_list_names_the_scenarios_and_their_cases() {
+        assert!(Options::parse_from(["bench", "--list"]).list);
+        let text = list();
+        for name in ["append-latency", "recovery", "sweep-under-load", "governed", "fallback", "empty pool"] {
+            assert!(text.contains(name), "{name} is missing: {text}");
+        }
+    }
+
+    #[test]
+    fn what_is_no_option_is_refused() {
+        let error = Options::try_parse_from(["bench", "--no-such-thing"]).expect_err("an unknown flag");
+        assert_eq!(error.exit_code(), 2);
+        assert!(error.use_stderr() && error.to_string().contains("--no-such-thing"));
     }
 }

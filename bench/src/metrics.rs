@@ -1,86 +1,89 @@
 //! Metrics: every name that a report may carry. They are read by other people's scripts: add, never rename.
 
 use serde::{Deserialize, Serialize};
+use std::collections::BTreeMap;
 use std::fmt;
+use strandline_measure::{Window, median, mib};
 
-/// What is measured.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
-#[serde(into = "&'static str", try_from = "String")]
-pub enum Metric {
-    /// Half of all operations took at most this long.
-    P50,
-    /// 99 of 100 took at most this long.
-    P99,
-    /// 999 of 1,000 took at most this long.
-    P999,
-    /// The slowest of all rounds.
-    Max,
-    /// Records per second of wall time.
-    RecordsPerSecond,
-    /// Payload bytes per second of wall time.
-    MibPerSecond,
-    /// CPU time of the whole process, per record.
-    CpuPerRecord,
-    /// Wall time of a round over all logs, divided by its writes.
-    UsPerWrite,
-    /// The same; its ceiling is a bare ring that syncs each file by itself.
-    PerFileUsPerWrite,
-    /// Calls of `io_uring_enter` on the shard's thread, per commit.
-    SyscallsPerCommit,
-    /// Records that one commit made durable together.
-    RecordsPerCommit,
-    /// Records per second that were asked for.
-    Offered,
-    /// Of what was asked for, the part that found the backlog full and was given up.
-    Unserved,
-    /// Bytes of removed files per second, from the deletion until they were gone.
-    RemovedMibPerSecond,
-    /// Bytes of sealed segments that were read again, per second.
-    ScrubbedMibPerSecond,
-    /// Bytes of sealed segments that were written anew, per second.
-    CompactedMibPerSecond,
-    /// What a pass of compaction reads, for each byte that the log had.
-    ReadAmplification,
-    /// And what it writes.
-    WriteAmplification,
-    /// From the moment when many segments are due until none is.
-    Backlog,
-    /// Passes of the sweeper for that.
-    Passes,
-    /// Segments that expired in that time, per second.
-    SegmentsPerSecond,
-    /// Directories that were emptied and removed, per second; its ceiling removes one after the other.
-    DirectoriesPerSecond,
-    /// The same; its ceiling is `rm -rf` of all.
-    RmDirectoriesPerSecond,
-    /// Of the time in which directories are given up and removed, only that of the removal.
-    TrashDirectoriesPerSecond,
-    /// Files that were unlinked, for each 1,000 segments turned over.
-    Unlinks,
-    /// Directories that were removed, for each 1,000 segments turned over.
-    Rmdirs,
-    /// Files that were made and allocated, for each 1,000 segments turned over.
-    Fallocates,
-    /// What the process read from the disk while records were read.
-    DiskRead,
-    /// CPU time of the whole process, as a part of one core.
-    CpuPercent,
-    /// From the call that opens a store to the store.
-    Open,
-    /// The same of a store that was closed in order.
-    OpenClean,
-    /// From the call that closes a store until it is closed.
-    Close,
-    /// The first append to a log since the store was opened, on the average.
-    FirstAppend,
-    /// Resident memory of the process.
-    Rss,
-    /// Registered memory of it.
-    Arena,
-    /// What more resident memory there is than with one log, divided by the logs.
-    BytesPerLog,
-    /// Open descriptors of the process.
-    Descriptors,
+macro_rules! metrics {
+    ($($variant:ident $name:literal $about:literal,)*) => {
+        /// A measured quantity.
+        #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
+        #[serde(into = "&'static str", try_from = "String")]
+        pub enum Metric { $(#[doc = $about] $variant,)* }
+
+        impl Metric {
+            /// All metrics, in report order.
+            pub const ALL: [Metric; [$($name),*].len()] = [$(Metric::$variant),*];
+
+            /// The name in reports and in `targets.toml`.
+            pub fn name(self) -> &'static str { [$($name),*][self as usize] }
+
+            /// The explanation in the HTML report.
+            pub fn about(self) -> &'static str { [$($about),*][self as usize] }
+        }
+    };
+}
+
+metrics! {
+    P50 "p50_us" "Median latency",
+    P99 "p99_us" "99th percentile latency",
+    P999 "p999_us" "99.9th percentile latency",
+    Max "max_us" "Maximum latency over all rounds",
+    RecordsPerSecond "records_per_second" "Records per second of wall time",
+    MibPerSecond "mib_per_second" "Payload throughput",
+    CpuPerRecord "cpu_us_per_record" "CPU time of the whole process per record",
+    UsPerWrite "us_per_write" "Wall time of one append to every log, divided by the number of logs",
+    PerFileUsPerWrite "per_file_us_per_write" "As us_per_write, against a baseline that syncs each file separately",
+    SyscallsPerCommit "syscalls_per_commit" "io_uring_enter calls on the shard thread per commit",
+    RecordsPerCommit "records_per_commit" "Records made durable by one commit",
+    Offered "offered_per_second" "Scheduled records per second",
+    Unserved "unserved_percent" "Share of scheduled records dropped because of back-pressure",
+    RemovedMibPerSecond "removed_mib_per_second" "Removal throughput, from the deletion until the files are gone",
+    ScrubbedMibPerSecond "scrubbed_mib_per_second" "Scrub throughput",
+    CompactedMibPerSecond "compacted_mib_per_second" "Segment rewrite throughput",
+    ReadAmplification "read_amplification" "Bytes read by compaction per byte of log",
+    WriteAmplification "write_amplification" "Bytes written per payload byte (compaction: per byte of log)",
+    Backlog "backlog_ms" "Time to expire all segments that are due",
+    Passes "passes" "Sweeper passes needed to expire them",
+    SegmentsPerSecond "segments_per_second" "Segments expired per second",
+    DirectoriesPerSecond "directories_per_second" "Orphan directories removed per second, against remove_dir_all",
+    RmDirectoriesPerSecond "rm_directories_per_second" "The same rate, against one rm -rf",
+    TrashDirectoriesPerSecond "trash_directories_per_second" "The same rate, not counting the time to quarantine them",
+    Unlinks "unlinks_per_1000" "Files unlinked per 1,000 expired segments",
+    Rmdirs "rmdirs_per_1000" "Directories removed per 1,000 expired segments",
+    Fallocates "fallocates_per_1000" "Files allocated per 1,000 expired segments",
+    DiskRead "disk_read_kib" "Data read from the disk during the reads",
+    CpuPercent "cpu_percent" "CPU use of the whole process, as a share of one core",
+    Open "open_ms" "Time to open the store after SIGKILL",
+    OpenClean "open_clean_ms" "Time to open the store after a clean close",
+    Close "close_ms" "Time to close the store",
+    FirstAppend "first_append_us" "Mean time of the first append to each log after opening",
+    Rss "rss_mib" "Resident memory",
+    Arena "arena_mib" "Memory registered with io_uring",
+    BytesPerLog "bytes_per_log" "Additional resident memory per log, compared with a store of one log",
+    Descriptors "descriptors" "Open file descriptors",
+}
+
+/// Values by metric.
+pub type Figures = BTreeMap<Metric, f64>;
+
+/// The metrics that apply to a window.
+pub fn figures(window: &Window) -> Figures {
+    let (records, commits, cpu) = (window.records as f64, window.commits as f64, window.cpu_seconds());
+    let has_latency = !window.latency().is_empty();
+    let all = [
+        (Metric::P50, has_latency, window.quantile_us(0.5)),
+        (Metric::P99, has_latency, window.quantile_us(0.99)),
+        (Metric::P999, has_latency, window.quantile_us(0.999)),
+        (Metric::Max, has_latency, window.quantile_us(1.0)),
+        (Metric::RecordsPerSecond, records > 0.0, records / window.seconds()),
+        (Metric::MibPerSecond, window.bytes > 0, mib(window.bytes) / window.seconds()),
+        (Metric::CpuPerRecord, records > 0.0 && cpu > 0.0, cpu * 1e6 / records),
+        (Metric::SyscallsPerCommit, commits > 0.0 && window.enters > 0, window.enters as f64 / commits),
+        (Metric::RecordsPerCommit, commits > 0.0, records / commits),
+    ];
+    all.into_iter().filter_map(|(metric, applies, value)| applies.then_some((metric, value))).collect()
 }
 
 /// How the rounds of one case become one figure.
@@ -93,91 +96,7 @@ pub enum Summary {
 }
 
 impl Metric {
-    /// All of them, in the order in which tables show them.
-    pub const ALL: [Metric; 37] = [
-        Metric::P50,
-        Metric::P99,
-        Metric::P999,
-        Metric::Max,
-        Metric::RecordsPerSecond,
-        Metric::MibPerSecond,
-        Metric::CpuPerRecord,
-        Metric::UsPerWrite,
-        Metric::PerFileUsPerWrite,
-        Metric::SyscallsPerCommit,
-        Metric::RecordsPerCommit,
-        Metric::Offered,
-        Metric::Unserved,
-        Metric::RemovedMibPerSecond,
-        Metric::ScrubbedMibPerSecond,
-        Metric::CompactedMibPerSecond,
-        Metric::ReadAmplification,
-        Metric::WriteAmplification,
-        Metric::Backlog,
-        Metric::Passes,
-        Metric::SegmentsPerSecond,
-        Metric::DirectoriesPerSecond,
-        Metric::RmDirectoriesPerSecond,
-        Metric::TrashDirectoriesPerSecond,
-        Metric::Unlinks,
-        Metric::Rmdirs,
-        Metric::Fallocates,
-        Metric::DiskRead,
-        Metric::CpuPercent,
-        Metric::Open,
-        Metric::OpenClean,
-        Metric::Close,
-        Metric::FirstAppend,
-        Metric::Rss,
-        Metric::Arena,
-        Metric::BytesPerLog,
-        Metric::Descriptors,
-    ];
-
-    /// Its name in reports and in `targets.toml`.
-    pub fn name(self) -> &'static str {
-        match self {
-            Metric::P50 => "p50_us",
-            Metric::P99 => "p99_us",
-            Metric::P999 => "p999_us",
-            Metric::Max => "max_us",
-            Metric::RecordsPerSecond => "records_per_second",
-            Metric::MibPerSecond => "mib_per_second",
-            Metric::CpuPerRecord => "cpu_us_per_record",
-            Metric::UsPerWrite => "us_per_write",
-            Metric::PerFileUsPerWrite => "per_file_us_per_write",
-            Metric::SyscallsPerCommit => "syscalls_per_commit",
-            Metric::RecordsPerCommit => "records_per_commit",
-            Metric::Offered => "offered_per_second",
-            Metric::Unserved => "unserved_percent",
-            Metric::RemovedMibPerSecond => "removed_mib_per_second",
-            Metric::ScrubbedMibPerSecond => "scrubbed_mib_per_second",
-            Metric::CompactedMibPerSecond => "compacted_mib_per_second",
-            Metric::ReadAmplification => "read_amplification",
-            Metric::WriteAmplification => "write_amplification",
-            Metric::Backlog => "backlog_ms",
-            Metric::Passes => "passes",
-            Metric::SegmentsPerSecond => "segments_per_second",
-            Metric::DirectoriesPerSecond => "directories_per_second",
-            Metric::RmDirectoriesPerSecond => "rm_directories_per_second",
-            Metric::TrashDirectoriesPerSecond => "trash_directories_per_second",
-            Metric::Unlinks => "unlinks_per_1000",
-            Metric::Rmdirs => "rmdirs_per_1000",
-            Metric::Fallocates => "fallocates_per_1000",
-            Metric::DiskRead => "disk_read_kib",
-            Metric::CpuPercent => "cpu_percent",
-            Metric::Open => "open_ms",
-            Metric::OpenClean => "open_clean_ms",
-            Metric::Close => "close_ms",
-            Metric::FirstAppend => "first_append_us",
-            Metric::Rss => "rss_mib",
-            Metric::Arena => "arena_mib",
-            Metric::BytesPerLog => "bytes_per_log",
-            Metric::Descriptors => "descriptors",
-        }
-    }
-
-    /// How its rounds become one figure. A worst case is never smoothed.
+    /// How rounds are combined. A worst case is never smoothed.
     pub fn summary(self) -> Summary {
         match self {
             Metric::Max | Metric::Unserved | Metric::DiskRead | Metric::Backlog => Summary::Largest,
@@ -190,14 +109,10 @@ impl Metric {
 impl Summary {
     /// The figure of these rounds; `None` when there were none.
     pub fn of(self, rounds: impl Iterator<Item = f64>) -> Option<f64> {
-        let mut rounds: Vec<f64> = rounds.collect();
-        rounds.sort_by(f64::total_cmp);
-        let (last, middle) = (rounds.len().checked_sub(1)?, rounds.len() / 2);
-        Some(match self {
-            Summary::Largest => rounds[last],
-            Summary::Median if rounds.len().is_multiple_of(2) => f64::midpoint(rounds[middle - 1], rounds[middle]),
-            Summary::Median => rounds[middle],
-        })
+        match self {
+            Summary::Largest => rounds.max_by(f64::total_cmp),
+            Summary::Median => median(rounds),
+        }
     }
 }
 
@@ -218,7 +133,10 @@ impl TryFrom<String> for Metric {
 
     fn try_from(name: String) -> Result<Metric, String> {
         let known = || Metric::ALL.map(Metric::name).join(", ");
-        Metric::ALL.into_iter().find(|m| m.name() == name).ok_or_else(|| format!("no metric {name:?}: use {}", known()))
+        Metric::ALL
+            .into_iter()
+            .find(|m| m.name() == name)
+            .ok_or_else(|| format!("unknown metric {name:?}; expected one of {}", known()))
     }
 }
 
@@ -240,6 +158,7 @@ pub struct Measurement {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use std::time::Duration;
 
     #[test]
     fn a_name_means_one_metric_both_ways() {
@@ -257,5 +176,37 @@ mod tests {
         assert_eq!(of(Metric::P99.summary(), &[7.0]), Some(7.0));
         assert_eq!(of(Metric::Max.summary(), &[9.0, 1.0, 5.0]), Some(9.0));
         assert_eq!(of(Summary::Median, &[]), None);
+    }
+
+    #[test]
+    fn a_window_tells_its_percentiles_to_three_digits() {
+        let mut window = Window::new();
+        for micros in 1..=1000 {
+            window.took(Duration::from_micros(micros));
+        }
+        let figures = figures(&window);
+        for (metric, expected) in [(Metric::P50, 500.0), (Metric::P99, 990.0), (Metric::Max, 1000.0)] {
+            assert!((figures[&metric] / expected - 1.0).abs() < 0.001, "{metric}: {}", figures[&metric]);
+        }
+        assert!(!figures.contains_key(&Metric::SyscallsPerCommit), "nothing was committed");
+    }
+
+    #[test]
+    fn stretches_and_threads_add_up() {
+        let mut window = Window::new();
+        let mut helper = Window::new();
+        helper.took(Duration::from_micros(7));
+        (helper.records, helper.bytes) = (1, 1 << 20);
+        for _ in 0..2 {
+            let slept = window.timed(|window| {
+                std::thread::sleep(Duration::from_millis(5));
+                window.absorb(&helper);
+                Ok::<(), std::convert::Infallible>(())
+            });
+            slept.expect("cannot fail");
+        }
+        let figures = figures(&window);
+        assert_eq!(window.records, 2);
+        assert!(figures[&Metric::MibPerSecond] <= 2.0 / 0.01 && figures[&Metric::MibPerSecond] > 1.0);
     }
 }

@@ -1,11 +1,11 @@
 //! The report: what was measured, beside its ceiling and its target.
 
-use crate::host::Host;
 use crate::metrics::{Measurement, Metric};
 use crate::rounds::Outcome;
 use crate::targets::{Target, Targets};
 use crate::trace::Chart;
 use serde::Serialize;
+use strandline_measure::Host;
 
 /// A measurement, judged.
 #[derive(Clone, Debug, PartialEq, Serialize)]
@@ -84,9 +84,6 @@ impl Report {
     }
 
     /// As JSON, for `--json`.
-    ///
-    /// # Errors
-    /// A figure that JSON cannot carry.
     pub fn to_json(&self) -> serde_json::Result<String> {
         serde_json::to_string_pretty(self).map(|text| text + "\n")
     }
@@ -96,8 +93,8 @@ impl Report {
 pub(crate) mod tests {
     use super::*;
     use crate::scenario::Scenario;
-    use crate::series::Slice;
     use crate::trace::{Point, Trace};
+    use strandline_measure::series::Slice;
 
     /// One row met, one missed, one without ceiling and target; a chart.
     pub(crate) fn example() -> Report {

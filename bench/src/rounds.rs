@@ -1,9 +1,9 @@
 //! Rounds: all windows of a case, store and ceiling in turn, and the figures and the chart that they become.
 
-use crate::metrics::{Measurement, Metric};
+use crate::metrics::{self, Figures, Measurement, Metric};
 use crate::trace::{self, Chart, Trace};
-use crate::window::{Figures, Window, latencies};
 use hdrhistogram::Histogram;
+use strandline_measure::Window;
 
 /// What a case came to.
 #[derive(Clone, Debug, PartialEq)]
@@ -30,6 +30,12 @@ struct Side {
 }
 
 impl Rounds {
+    /// Adds one round of both sides.
+    pub fn pair(&mut self, store: &Window, baseline: &Window) {
+        self.store(store, Figures::new());
+        self.ceiling(baseline, Figures::new());
+    }
+
     /// Adds what the store did in a round, with figures that only the scenario knows.
     pub fn store(&mut self, window: &Window, further: Figures) {
         self.store.add(window, further);
@@ -54,10 +60,10 @@ impl Rounds {
 
 impl Side {
     fn add(&mut self, window: &Window, further: Figures) {
-        let mut figures = window.figures();
+        let mut figures = metrics::figures(window);
         figures.extend(further);
         self.figures.push(figures);
-        let latency = self.latency.get_or_insert_with(latencies);
+        let latency = self.latency.get_or_insert_with(strandline_measure::latencies);
         latency.add(window.latency()).expect("all windows have the same bounds");
         self.trace.rounds.push(window.slices());
     }

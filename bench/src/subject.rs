@@ -8,12 +8,8 @@ mod scrub;
 mod verify;
 mod victim;
 
-use crate::error::{BenchError, store};
-use crate::interrupt::Interrupt;
-use crate::noise::noise;
-use crate::window::Window;
+use anyhow::{Context as _, Result, bail};
 pub use expiry::Expiry;
-use std::collections::VecDeque;
 use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 pub use strandline::config::{Preallocate, Removal};
@@ -22,6 +18,7 @@ use strandline::{
     Topic,
 };
 pub use strandline::{Config, Level};
+use strandline_measure::{Interrupt, Until, Window, noise};
 pub use verify::verify;
 pub use victim::Victim;
 
@@ -132,20 +129,14 @@ pub fn config_of_shards(root: &Path, shards: usize) -> Config {
 
 impl Subject {
     /// Opens the store and one log.
-    ///
-    /// # Errors
-    /// What the store answered.
-    pub fn open(config: Config) -> Result<Subject, BenchError> {
+    pub fn open(config: Config) -> Result<Subject> {
         Subject::open_many(config, 1)
     }
 
     /// Opens the store and so many logs.
-    ///
-    /// # Errors
-    /// What the store answered.
-    pub fn open_many(config: Config, logs: usize) -> Result<Subject, BenchError> {
+    pub fn open_many(config: Config, logs: usize) -> Result<Subject> {
         let (root, segment_bytes) = (config.root.clone(), config.segment_bytes);
-        let opened = Store::open(config).map_err(store("opening it"))?;
+        let opened = Store::open(config).context("cannot open the store")?;
         let direct = &opened.capabilities().direct;
         if !direct.effective {
             // Said of each store: one that is buffered and one that is not cannot be compared.
@@ -157,36 +148,29 @@ impl Subject {
     }
 
     /// Opens so many logs of another topic, with segments of so many bytes.
-    ///
-    /// # Errors
-    /// What the store answered.
-    pub fn logs_of(&self, topic: &str, logs: usize, segment_bytes: u64) -> Result<Vec<Lane>, BenchError> {
-        let topic = Topic::new(topic).map_err(store("naming a topic"))?;
+    pub fn logs_of(&self, topic: &str, logs: usize, segment_bytes: u64) -> Result<Vec<Lane>> {
+        let topic = Topic::new(topic).context("cannot name a topic")?;
         let options = LogOptions { segment_bytes: Some(segment_bytes), ..LogOptions::default() };
         let lane = |number: usize| {
             let range = RangeNumber::new(number as u32).expect("a range number");
-            self.store.log_with(&topic, range, options).map(Lane).map_err(store("opening a log"))
+            self.store.log_with(&topic, range, options).map(Lane).context("cannot open a log")
         };
         (0..logs).map(lane).collect()
     }
 
     /// Has so many segments of the default size written and given up, so that their files wait to be used again: what is measured then
     /// is a store that has been in use.
-    ///
-    /// # Errors
-    /// What the store answered, or that the files did not come.
-    pub fn warm(&self, segments: u64, interrupt: &Interrupt) -> Result<(), BenchError> {
+    pub fn warm(&self, segments: u64, interrupt: &Interrupt) -> Result<()> {
         const VALUE_BYTES: u64 = 256 << 10;
-        let topic = Topic::new("warm").map_err(store("naming a topic"))?;
+        let topic = Topic::new("warm").context("cannot name a topic")?;
         let records = segments * self.segment_bytes / VALUE_BYTES;
         self.logs_of("warm", 1, self.segment_bytes)?[0].fill(&noise(VALUE_BYTES as usize), records, interrupt)?;
-        self.store.delete_topic(&topic).map_err(store("deleting a topic"))?;
+        self.store.delete_topic(&topic).context("cannot delete a topic")?;
         let end = Instant::now() + WARM_WAIT;
         while self.store.counters().spare_files < segments - 1 {
             interrupt.check()?;
             if Instant::now() > end {
-                let reason = format!("{} files of {segments} wait to be used", self.store.counters().spare_files);
-                return Err(BenchError::Store { doing: "warming up", reason });
+                bail!("cannot warm up: {} files of {segments} wait to be used", self.store.counters().spare_files);
             }
             std::thread::sleep(Duration::from_millis(1));
         }
@@ -194,21 +178,15 @@ impl Subject {
     }
 
     /// Deletes a topic, with all that is in it.
-    ///
-    /// # Errors
-    /// What the store answered.
-    pub fn delete(&self, topic: &str) -> Result<(), BenchError> {
-        let topic = Topic::new(topic).map_err(store("naming a topic"))?;
-        self.store.delete_topic(&topic).map_err(store("deleting a topic"))
+    pub fn delete(&self, topic: &str) -> Result<()> {
+        let topic = Topic::new(topic).context("cannot name a topic")?;
+        self.store.delete_topic(&topic).context("cannot delete a topic")
     }
 
     /// Closes it in order.
-    ///
-    /// # Errors
-    /// What the store answered.
-    pub fn close(self) -> Result<(), BenchError> {
+    pub fn close(self) -> Result<()> {
         drop(self.lanes);
-        self.store.close().map_err(store("closing it"))
+        self.store.close().context("cannot close the store")
     }
 
     /// The size of its segments, in bytes.
@@ -227,14 +205,7 @@ impl Subject {
     }
 
     /// Does `work` with the clocks of `window` running, and counts what the store counted meanwhile.
-    ///
-    /// # Errors
-    /// What `work` answered.
-    pub fn timed(
-        &self,
-        window: &mut Window,
-        work: impl FnOnce(&mut Window) -> Result<(), BenchError>,
-    ) -> Result<(), BenchError> {
+    pub fn timed(&self, window: &mut Window, work: impl FnOnce(&mut Window) -> Result<()>) -> Result<()> {
         let before = self.store.counters();
         window.timed(work)?;
         let Counters { commits, enters, .. } = self.store.counters();
@@ -256,26 +227,20 @@ impl Subject {
 
 impl Lane {
     /// Asks for one record, in a batch of its own, to be appended durably.
-    ///
-    /// # Errors
-    /// What the store answered at once, that it has too much in hand already included.
-    pub fn start(&self, value: &[u8]) -> Result<Appending, BenchError> {
-        self.0.append(self.batch(value)?).map(Appending).map_err(store("appending"))
+    pub fn start(&self, value: &[u8]) -> Result<Appending> {
+        self.0.append(self.batch(value)?).map(Appending).context("cannot append")
     }
 
     /// Asks for one record, in a batch of its own, to be appended and answered at `level`. `None` when the store has too much
     /// in hand already.
-    ///
-    /// # Errors
-    /// What kept the batch from being built.
-    pub fn try_start(&self, value: &[u8], level: Level) -> Result<Option<Appending>, BenchError> {
+    pub fn try_start(&self, value: &[u8], level: Level) -> Result<Option<Appending>> {
         Ok(self.0.append_with(self.batch(value)?, level).ok().map(Appending))
     }
 
-    fn batch(&self, value: &[u8]) -> Result<Batch, BenchError> {
+    fn batch(&self, value: &[u8]) -> Result<Batch> {
         let mut batch = self.0.batch();
-        batch.push(&Record { value: Some(value), ..Record::default() }).map_err(store("building a batch"))?;
-        batch.build().map_err(store("building a batch"))
+        batch.push(&Record { value: Some(value), ..Record::default() }).context("cannot build a batch")?;
+        batch.build().context("cannot build a batch")
     }
 
     /// Asks for the write head to be sealed: the next append begins another segment.
@@ -284,47 +249,31 @@ impl Lane {
     }
 
     /// Waits until it is.
-    ///
-    /// # Errors
-    /// What the store answered.
-    pub fn sealed(sealing: Sealing) -> Result<(), BenchError> {
-        sealing.0.wait().map(drop).map_err(store("sealing"))
+    pub fn sealed(sealing: Sealing) -> Result<()> {
+        sealing.0.wait().map(drop).context("cannot seal")
     }
 
     /// Appends one record in a batch of its own and waits until it is durable.
-    ///
-    /// # Errors
-    /// What the store answered.
-    pub fn append(&self, value: &[u8]) -> Result<u64, BenchError> {
+    pub fn append(&self, value: &[u8]) -> Result<u64> {
         self.start(value)?.wait()
     }
 
     /// Appends so many records, a batch each, many of them in flight, and waits until all are durable.
-    ///
-    /// # Errors
-    /// What the store answered, or that the user asked to stop.
-    pub fn fill(&self, value: &[u8], records: u64, interrupt: &Interrupt) -> Result<(), BenchError> {
-        let mut flying = VecDeque::with_capacity(FILL_DEPTH);
-        for _ in 0..records {
-            interrupt.check()?;
-            if flying.len() == FILL_DEPTH
-                && let Some(oldest) = flying.pop_front()
-            {
-                Appending::wait(oldest)?;
-            }
-            flying.push_back(self.start(value)?);
-        }
-        flying.into_iter().try_for_each(|left| left.wait().map(drop))
+    pub fn fill(&self, value: &[u8], records: u64, interrupt: &Interrupt) -> Result<()> {
+        let load = Until::new(Duration::MAX, records * value.len() as u64, interrupt).appending(value.len());
+        load.pipelined(
+            FILL_DEPTH,
+            &mut Window::without_series(),
+            || self.start(value),
+            |append| append.wait().map(drop),
+        )
     }
 
     /// Reads whole batches from `offset` on, at most `bytes`.
-    ///
-    /// # Errors
-    /// What the store answered, or that nothing is there.
-    pub fn read(&self, offset: u64, bytes: usize) -> Result<ReadBack, BenchError> {
-        let read = self.0.read(Offset(offset), bytes).wait().map_err(store("reading"))?;
+    pub fn read(&self, offset: u64, bytes: usize) -> Result<ReadBack> {
+        let read = self.0.read(Offset(offset), bytes).wait().context("cannot read")?;
         if read.batches.is_empty() {
-            return Err(BenchError::Store { doing: "reading", reason: format!("nothing at offset {offset}") });
+            bail!("cannot read: nothing at offset {offset}");
         }
         let bytes = read.batches.iter().map(|batch| batch.payload().len() as u64).sum();
         let records = read.batches.iter().map(|batch| u64::from(batch.record_count())).sum();
@@ -334,18 +283,12 @@ impl Lane {
 
 impl Appending {
     /// Waits for its answer: where its log ends then.
-    ///
-    /// # Errors
-    /// What the store answered.
-    pub fn wait(self) -> Result<u64, BenchError> {
-        self.0.wait().map(|receipt| receipt.end.0).map_err(store("appending"))
+    pub fn wait(self) -> Result<u64> {
+        self.0.wait().map(|receipt| receipt.end.0).context("cannot append")
     }
 
     /// Where its log ends with it, if it was answered already.
-    ///
-    /// # Errors
-    /// What the store answered.
-    pub fn take(&mut self) -> Result<Option<u64>, BenchError> {
-        self.0.try_take().transpose().map(|taken| taken.map(|receipt| receipt.end.0)).map_err(store("appending"))
+    pub fn take(&mut self) -> Result<Option<u64>> {
+        self.0.try_take().transpose().map(|taken| taken.map(|receipt| receipt.end.0)).context("cannot append")
     }
 }

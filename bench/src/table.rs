@@ -2,6 +2,7 @@
 
 use crate::report::{Report, Row};
 use std::fmt::Write;
+use strandline_measure::table::figure;
 
 const HEADINGS: [&str; 6] = ["metric", "strandline", "ceiling", "ratio", "target", ""];
 
@@ -29,26 +30,6 @@ fn cells(row: &Row) -> [String; 6] {
         None => "",
     };
     [row.metric.to_string(), figure(row.value), ceiling, ratio, target, verdict.into()]
-}
-
-/// Three significant digits where there is a fraction, and whole numbers from 100 on, in groups of three.
-pub fn figure(value: f64) -> String {
-    match value.abs() {
-        v if v < 10.0 => format!("{value:.2}"),
-        v if v < 100.0 => format!("{value:.1}"),
-        _ => grouped(&format!("{value:.0}")),
-    }
-}
-
-fn grouped(digits: &str) -> String {
-    let mut text = String::new();
-    for (at, digit) in digits.chars().enumerate() {
-        if at > 0 && (digits.len() - at).is_multiple_of(3) {
-            text.push(',');
-        }
-        text.push(digit);
-    }
-    text
 }
 
 fn widths(lines: &[[String; 6]]) -> [usize; 6] {
@@ -81,11 +62,5 @@ append-latency, 1 KiB
   rss_mib        12.5        -      -
 ";
         assert_eq!(render(&crate::report::tests::example()), expected);
-    }
-
-    #[test]
-    fn figures_keep_the_digits_that_matter() {
-        let shown = [0.123, 9.994, 10.04, 123.4, 1234.0, 1_234_567.0].map(figure);
-        assert_eq!(shown, ["0.12", "9.99", "10.0", "123", "1,234", "1,234,567"]);
     }
 }

@@ -91,9 +91,6 @@ pub enum TargetsError {
 
 impl Targets {
     /// The targets that this program was built with.
-    ///
-    /// # Errors
-    /// The file does not parse, or names a scenario that is not among `scenarios`.
     pub fn load(scenarios: &[&str]) -> Result<Targets, TargetsError> {
         Targets::parse(TEXT, scenarios)
     }
@@ -113,9 +110,6 @@ impl Targets {
 
     /// Refuses targets of a scenario that ran which no measurement answers: a target that nothing measures would
     /// always look met.
-    ///
-    /// # Errors
-    /// The first of them.
     pub fn all_produced<'a>(
         &self,
         ran: &[&str],

@@ -1,7 +1,7 @@
 //! A trace: what of a case is drawn. The curve of one side's latencies, and its course over the rounds.
 
-use crate::series::Slice;
 use hdrhistogram::Histogram;
+use strandline_measure::series::Slice;
 
 /// Points of a curve per power of ten: enough for a smooth line.
 const POINTS_PER_NINE: u32 = 16;

@@ -3,7 +3,7 @@
 //! A file that goes round keeps its inode, whatever it is called; one that was unlinked does not come back. Whoever looks once while
 //! a file exists has seen it, so looks that are closer together than a file lives miss none.
 
-use crate::error::{BenchError, io};
+use anyhow::{Context as _, Result};
 use std::collections::HashSet;
 use std::fs::{DirEntry, Metadata};
 use std::os::unix::fs::MetadataExt;
@@ -41,10 +41,7 @@ pub struct Turned {
 
 impl Turnover {
     /// Begins with what a store has now.
-    ///
-    /// # Errors
-    /// What the file system answered.
-    pub fn begin(root: &Path) -> Result<Turnover, BenchError> {
+    pub fn begin(root: &Path) -> Result<Turnover> {
         let mut turnover = Turnover { root: root.to_owned(), files: Seen::default(), directories: Seen::default() };
         turnover.look()?;
         for seen in [&mut turnover.files, &mut turnover.directories] {
@@ -54,10 +51,7 @@ impl Turnover {
     }
 
     /// Looks what is there. What moves meanwhile may be missed: it is not taken to be gone until the end.
-    ///
-    /// # Errors
-    /// What the file system answered.
-    pub fn look(&mut self) -> Result<(), BenchError> {
+    pub fn look(&mut self) -> Result<()> {
         self.files.now.clear();
         self.directories.now.clear();
         let root = self.root.clone();
@@ -65,17 +59,14 @@ impl Turnover {
     }
 
     /// Looks for the last time, while nothing moves.
-    ///
-    /// # Errors
-    /// What the file system answered.
-    pub fn end(mut self) -> Result<Turned, BenchError> {
+    pub fn end(mut self) -> Result<Turned> {
         self.look()?;
         let (files, directories) = (self.files, self.directories);
         Ok(Turned { files_made: files.made(), files_gone: files.gone(), directories_gone: directories.gone() })
     }
 
-    fn look_below(&mut self, parent: &Path) -> Result<(), BenchError> {
-        let listing = std::fs::read_dir(parent).map_err(io(format!("listing {}", parent.display())))?;
+    fn look_below(&mut self, parent: &Path) -> Result<()> {
+        let listing = std::fs::read_dir(parent).with_context(|| format!("cannot list {}", parent.display()))?;
         for entry in listing.flatten() {
             let name = entry.file_name();
             match name.to_str() {

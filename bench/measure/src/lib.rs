@@ -21,3 +21,9 @@ pub use load::Load;
 pub use random::{Skew, noise};
 pub use stats::{Stats, median, mib};
 pub use window::{Window, latencies};
+
+/// An error and its causes on one line. Causes that an outer message already quotes are not repeated.
+pub fn describe(error: &anyhow::Error) -> String {
+    let causes = error.chain().skip(1).map(ToString::to_string);
+    causes.fold(error.to_string(), |text, cause| if text.contains(&cause) { text } else { text + ": " + &cause })
+}

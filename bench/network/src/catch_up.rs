@@ -1,19 +1,19 @@
 //! Catching up: what consumers that read old data from the disk, as fast as they can, do to a producer at a steady rate.
 
-use crate::client::Client;
 use crate::consumer::Consumer;
-use crate::error::{NetworkError, refused};
-use crate::load::Load;
 use crate::paced::{self, Pace};
 use crate::server::{Kind, Programs, Server};
-use crate::window::{Figures, Window};
 use crate::workload::BATCHES;
-use crate::{Options, kafka, noise, report, turn};
+use crate::{Options, kafka, report, turn};
+use anyhow::Result;
 use bytes::Bytes;
 use std::net::SocketAddr;
 use std::path::Path;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::{Duration, Instant};
+use strandline_broker::client::Client;
+use strandline_measure::table::{header, verdict};
+use strandline_measure::{Interrupt, Load, Stats, Window, median, noise};
 
 /// Consumers at once.
 const READERS: [usize; 3] = [0, 1, 4];
@@ -25,18 +25,15 @@ const OLD: &str = "old";
 const NEW: &str = "new";
 
 /// Measures it, and prints what came of it.
-///
-/// # Errors
-/// [`NetworkError`].
 pub fn run(
     options: &Options,
     (rate, old_mib): (u64, u64),
     programs: &Programs,
-    interrupt: &AtomicBool,
+    interrupt: &Interrupt,
     place: &Path,
-) -> Result<(), NetworkError> {
+) -> Result<()> {
     let server = Server::start(Kind::Strandline, programs, &place.join("catch-up"))?;
-    let mut client = Client::connect(server.address).map_err(refused(Kind::Strandline))?;
+    let mut client = Client::connect(server.address)?;
     kafka::make_topic(&mut client, OLD, 1, None)?;
     kafka::make_topic(&mut client, NEW, 1, None)?;
     let end = fill(&mut client, old_mib << 20)?;
@@ -52,16 +49,14 @@ pub fn run(
     }
     println!("{}", report::host(place, load));
     println!("{rate} records/s of 1 KiB, medians of {} windows of {} s.\n", options.rounds, options.seconds);
-    println!(
-        "| consumers of old data | they read MiB/s | produced p50 ms | p99 ms | times idle | at most {RATIO_MAX} |"
-    );
-    println!("|--:|--:|--:|--:|--:|---|");
-    let idle = figures.first().and_then(|(produced, _)| Figures::medians(produced));
+    let columns = ">consumers | >read MiB/s | >produce p50 ms | >p99 ms | >p99 / idle p99";
+    print!("{}", header(&format!("{columns} | at most {RATIO_MAX}")));
+    let idle = figures.first().and_then(|(produced, _)| Stats::medians(produced));
     for (readers, (produced, read)) in READERS.iter().zip(&mut figures) {
-        read.sort_by(f64::total_cmp);
-        if let (Some(idle), Some(produced), Some(read)) = (idle, Figures::medians(produced), read.get(read.len() / 2)) {
+        if let (Some(idle), Some(produced), Some(read)) = (idle, Stats::medians(produced), median(read.iter().copied()))
+        {
             let (p50, p99, ratio) = (produced.p50_us / 1e3, produced.p99_us / 1e3, produced.p99_us / idle.p99_us);
-            let verdict = report::verdict(ratio <= RATIO_MAX);
+            let verdict = verdict(ratio <= RATIO_MAX);
             println!("| {readers} | {:.0} | {p50:.2} | {p99:.2} | {ratio:.2} | {verdict} |", read / f64::from(1 << 20));
         }
     }
@@ -69,20 +64,20 @@ pub fn run(
 }
 
 /// Old data, and the offset behind it.
-fn fill(client: &mut Client, bytes: u64) -> Result<i64, NetworkError> {
-    let value = Bytes::from(noise::noise(BATCHES.record_bytes));
+fn fill(client: &mut Client, bytes: u64) -> Result<i64> {
+    let value = Bytes::from(noise(BATCHES.record_bytes));
     let batch = kafka::batch(std::iter::repeat_n(value, BATCHES.records))?;
     let (batches, request) = (bytes.div_ceil(batch.len() as u64), kafka::produce(&kafka::name(OLD), 0, batch));
     (0..batches).try_for_each(|_| {
-        let answer = client.ask(kafka::PRODUCE, &request).map_err(refused(Kind::Strandline))?;
+        let answer = client.ask(kafka::PRODUCE, &request)?;
         kafka::taken(&answer)
     })?;
     Ok((batches * BATCHES.records as u64) as i64)
 }
 
 /// A stretch of new records beside so many consumers of old ones, which begin again where the old ones end. And how many bytes they read a second.
-fn window(address: SocketAddr, (readers, end): (usize, i64), pace: Pace) -> Result<(Figures, f64), NetworkError> {
-    let (mut produced, is_over, read) = (Window::new(), AtomicBool::new(false), AtomicU64::new(0));
+fn window(address: SocketAddr, (readers, end): (usize, i64), pace: Pace) -> Result<(Stats, f64)> {
+    let (mut produced, is_over, read) = (Window::without_series(), AtomicBool::new(false), AtomicU64::new(0));
     let begun = Instant::now();
     std::thread::scope(|scope| {
         let reading = || {
@@ -102,5 +97,5 @@ fn window(address: SocketAddr, (readers, end): (usize, i64), pace: Pace) -> Resu
             threads.into_iter().map(|thread| thread.join().unwrap_or_else(|panic| std::panic::resume_unwind(panic)));
         joined.fold(done, Result::and)
     })?;
-    Ok((produced.figures(), read.into_inner() as f64 / begun.elapsed().as_secs_f64()))
+    Ok((produced.stats(), read.into_inner() as f64 / begun.elapsed().as_secs_f64()))
 }

@@ -1,34 +1,29 @@
 //! The comparison: the reference broker and NATS JetStream take the same records in turn.
 
 use crate::Options;
-use crate::error::NetworkError;
-use crate::load::Load;
 use crate::producer::Producer;
 use crate::report::{self, Row};
 use crate::server::{Kind, Programs, Server};
-use crate::strace::Syncs;
-use crate::window::Figures;
 use crate::workload::{BATCHES, SINGLE, Workload};
 use crate::{syncs, turn};
+use anyhow::{Context as _, Result, bail, ensure};
 use std::path::Path;
-use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
+use strandline_measure::strace::Syncs;
+use strandline_measure::{Interrupt, Load, Stats};
 use tokio::runtime::Runtime;
 
 /// Who is compared, each with one connection.
 const COMPARED: [Kind; 2] = [Kind::Strandline, Kind::Jetstream];
 
 /// Compares them, and prints what came of it.
-///
-/// # Errors
-/// [`NetworkError`].
 pub fn run(
     options: &Options,
     programs: &Programs,
     runtime: &Runtime,
-    interrupt: &AtomicBool,
+    interrupt: &Interrupt,
     place: &Path,
-) -> Result<(), NetworkError> {
+) -> Result<()> {
     let syncs = if options.only.is_none() { count_syncs(programs, place)? } else { Vec::new() };
     let (load, kinds) = (Load::watch(), options.only.map_or(COMPARED.to_vec(), |only| vec![only]));
     let rows = measure(options, &kinds, programs, runtime, interrupt, place)?;
@@ -39,15 +34,16 @@ pub fn run(
 }
 
 /// Both are durable before they answer, or nothing is compared. A server that was told not to sync has to be noticed.
-fn count_syncs(programs: &Programs, place: &Path) -> Result<Vec<(Kind, Syncs)>, NetworkError> {
+fn count_syncs(programs: &Programs, place: &Path) -> Result<Vec<(Kind, Syncs)>> {
     const RECORDS: u64 = 200;
     if syncs::look(Kind::JetstreamUnsynced, programs, place, RECORDS)?.is_durable() {
-        return Err(NetworkError::Blind);
+        bail!("the durability check is unreliable: JetStream passed with syncing disabled");
     }
-    let look = |kind| {
+    let look = |kind: Kind| {
         let syncs = syncs::look(kind, programs, place, RECORDS)?;
         let (answered, durable) = (syncs.appends, syncs.durable);
-        if syncs.is_durable() { Ok((kind, syncs)) } else { Err(NetworkError::NotDurable { kind, answered, durable }) }
+        ensure!(syncs.is_durable(), "{} acknowledged {answered} records, but only {durable} were durable", kind.name());
+        Ok((kind, syncs))
     };
     [Kind::StrandlinePosix, Kind::Jetstream].into_iter().map(look).collect()
 }
@@ -58,16 +54,16 @@ fn measure(
     kinds: &[Kind],
     programs: &Programs,
     runtime: &Runtime,
-    interrupt: &AtomicBool,
+    interrupt: &Interrupt,
     place: &Path,
-) -> Result<Vec<Row>, NetworkError> {
+) -> Result<Vec<Row>> {
     let workloads = [SINGLE, BATCHES];
     let start = |kind: &Kind| {
         let server = Server::start(*kind, programs, &place.join(kind.name()))?;
-        let producer = Producer::connect(runtime, &server, &workloads)?;
+        let producer = Producer::connect(runtime, &server, &workloads).context(kind.name())?;
         Ok((producer, server))
     };
-    let mut contestants = kinds.iter().map(start).collect::<Result<Vec<_>, NetworkError>>()?;
+    let mut contestants = kinds.iter().map(start).collect::<Result<Vec<_>>>()?;
     let turns: Vec<(usize, Workload)> =
         workloads.iter().flat_map(|workload| (0..kinds.len()).map(|at| (at, *workload))).collect();
     let mut figures = vec![Vec::new(); turns.len()];
@@ -79,16 +75,16 @@ fn measure(
             let (at, workload) = turns[place];
             let mut window = |time: Duration| {
                 let begun = Instant::now();
-                let is_over = || begun.elapsed() >= time || interrupt.load(Ordering::Relaxed);
-                contestants[at].0.produce(workload, is_over)
+                let is_over = || begun.elapsed() >= time || interrupt.is_set();
+                contestants[at].0.produce(workload, is_over).context(kinds[at].name())
             };
             let time = Duration::from_secs(options.seconds);
             let measured = turn::take(interrupt, || window(time / 5).and_then(|_| window(time)))?;
-            figures[place].push(measured.figures());
+            figures[place].push(measured.stats());
         }
     }
-    let row = |((at, workload), rounds): (&(usize, Workload), Vec<Figures>)| {
-        Some(Row { kind: kinds[*at], workload: *workload, median: Figures::medians(&rounds)? })
+    let row = |((at, workload), rounds): (&(usize, Workload), Vec<Stats>)| {
+        Some(Row { kind: kinds[*at], workload: *workload, median: Stats::medians(&rounds)? })
     };
     Ok(turns.iter().zip(figures).filter_map(row).collect())
 }

@@ -1,13 +1,12 @@
 //! A consumer of the reference broker, without a group: one connection, all partitions of a topic.
 
-use crate::client::Client;
-use crate::error::{NetworkError, refused};
 use crate::kafka;
-use crate::server::Kind;
+use anyhow::{Result, bail};
 use bytes::Bytes;
 use kafka_protocol::messages::fetch_request::{FetchPartition, FetchTopic};
 use kafka_protocol::messages::{FetchRequest, TopicName};
 use std::net::SocketAddr;
+use strandline_broker::client::Client;
 
 /// The version of Fetch that is spoken.
 const FETCH: i16 = 11;
@@ -33,11 +32,8 @@ pub struct Consumer {
 
 impl Consumer {
     /// Connects, to read from the earliest record on.
-    ///
-    /// # Errors
-    /// [`NetworkError::Refused`].
-    pub fn connect(address: SocketAddr, topic: &str, partitions: usize) -> Result<Consumer, NetworkError> {
-        let client = Client::connect(address).map_err(refused(Kind::Strandline))?;
+    pub fn connect(address: SocketAddr, topic: &str, partitions: usize) -> Result<Consumer> {
+        let client = Client::connect(address)?;
         Ok(Consumer { client, topic: kafka::name(topic), next: vec![0; partitions] })
     }
 
@@ -52,10 +48,7 @@ impl Consumer {
     }
 
     /// Waits for more, and hands over the bytes of each partition that has some: whole batches.
-    ///
-    /// # Errors
-    /// [`NetworkError::Refused`].
-    pub fn poll(&mut self, mut each: impl FnMut(Bytes)) -> Result<(), NetworkError> {
+    pub fn poll(&mut self, mut each: impl FnMut(Bytes)) -> Result<()> {
         let partition = |(index, next): (usize, &i64)| {
             let partition = FetchPartition::default().with_partition(index as i32).with_current_leader_epoch(-1);
             partition.with_fetch_offset(*next).with_partition_max_bytes(PARTITION_BYTES)
@@ -67,10 +60,10 @@ impl Consumer {
             .with_max_bytes(PARTITION_BYTES)
             .with_session_epoch(-1)
             .with_topics(vec![FetchTopic::default().with_topic(self.topic.clone()).with_partitions(partitions)]);
-        let answer = self.client.ask(FETCH, &request).map_err(refused(Kind::Strandline))?;
+        let answer = self.client.ask(FETCH, &request)?;
         for partition in answer.responses.into_iter().flat_map(|topic| topic.partitions) {
             if partition.error_code != 0 {
-                return Err(refused(Kind::Strandline)(format!("error {} to a fetch", partition.error_code)));
+                bail!("error {} to a fetch", partition.error_code);
             }
             let batches = partition.records.unwrap_or_default();
             if let (Some(end), Some(next)) = (end(&batches), self.next.get_mut(partition.partition_index as usize)) {

@@ -1,18 +1,17 @@
 //! From producer to consumer: records at a steady rate to 1, 10 and 100 partitions, and a consumer that waits for them.
 
-use crate::client::Client;
 use crate::consumer::Consumer;
-use crate::error::{NetworkError, refused};
-use crate::load::Load;
 use crate::paced::{self, Pace};
 use crate::server::{Kind, Programs, Server};
-use crate::window::{Figures, Window};
 use crate::{Options, kafka, report, turn};
+use anyhow::Result;
 use kafka_protocol::records::RecordBatchDecoder;
 use std::net::SocketAddr;
 use std::path::Path;
-use std::sync::atomic::AtomicBool;
 use std::time::Duration;
+use strandline_broker::client::Client;
+use strandline_measure::table::{header, verdict};
+use strandline_measure::{Interrupt, Load, Stats, Window};
 
 const PARTITIONS: [usize; 3] = [1, 10, 100];
 
@@ -20,18 +19,9 @@ const PARTITIONS: [usize; 3] = [1, 10, 100];
 const RATIO_MAX: f64 = 3.0;
 
 /// Measures it, and prints what came of it.
-///
-/// # Errors
-/// [`NetworkError`].
-pub fn run(
-    options: &Options,
-    rate: u64,
-    programs: &Programs,
-    interrupt: &AtomicBool,
-    place: &Path,
-) -> Result<(), NetworkError> {
+pub fn run(options: &Options, rate: u64, programs: &Programs, interrupt: &Interrupt, place: &Path) -> Result<()> {
     let server = Server::start(Kind::Strandline, programs, &place.join("end-to-end"))?;
-    let mut client = Client::connect(server.address).map_err(refused(Kind::Strandline))?;
+    let mut client = Client::connect(server.address)?;
     let topic = |partitions: usize| format!("of-{partitions}");
     let mut consumers = Vec::new();
     for partitions in PARTITIONS {
@@ -50,12 +40,10 @@ pub fn run(
     }
     println!("{}", report::host(place, load));
     println!("{rate} records/s of 1 KiB, medians of {} windows of {} s.\n", options.rounds, options.seconds);
-    println!(
-        "| partitions | produced p50 ms | p99 ms | consumed p50 ms | p99 ms | ratio of p99 | at most {RATIO_MAX} |"
-    );
-    println!("|--:|--:|--:|--:|--:|--:|---|");
+    let columns = ">partitions | >produce p50 ms | >p99 ms | >end-to-end p50 ms | >p99 ms | >p99 ratio";
+    print!("{}", header(&format!("{columns} | at most {RATIO_MAX}")));
     for (partitions, (produced, consumed)) in PARTITIONS.iter().zip(&figures) {
-        if let (Some(produced), Some(consumed)) = (Figures::medians(produced), Figures::medians(consumed)) {
+        if let (Some(produced), Some(consumed)) = (Stats::medians(produced), Stats::medians(consumed)) {
             let ratio = consumed.p99_us / produced.p99_us;
             println!(
                 "| {partitions} | {:.2} | {:.2} | {:.2} | {:.2} | {ratio:.2} | {} |",
@@ -63,7 +51,7 @@ pub fn run(
                 produced.p99_us / 1e3,
                 consumed.p50_us / 1e3,
                 consumed.p99_us / 1e3,
-                report::verdict(ratio <= RATIO_MAX)
+                verdict(ratio <= RATIO_MAX)
             );
         }
     }
@@ -77,8 +65,8 @@ fn window(
     partitions: usize,
     pace: Pace,
     consumer: &mut Consumer,
-) -> Result<(Figures, Figures), NetworkError> {
-    let (mut produced, mut consumed) = (Window::new(), Window::new());
+) -> Result<(Stats, Stats)> {
+    let (mut produced, mut consumed) = (Window::without_series(), Window::without_series());
     std::thread::scope(|scope| {
         let producer = scope.spawn(|| paced::produce(address, topic, partitions, pace, &mut produced));
         let mut left = pace.records;
@@ -97,5 +85,5 @@ fn window(
         });
         producer.join().unwrap_or_else(|panic| std::panic::resume_unwind(panic)).and(read)
     })?;
-    Ok((produced.figures(), consumed.figures()))
+    Ok((produced.stats(), consumed.stats()))
 }

@@ -1,10 +1,7 @@
 //! A producer of NATS JetStream, by its own Rust client: one connection, each record published and its acknowledgement waited for.
 
-use crate::error::{NetworkError, refused};
-use crate::noise::noise;
-use crate::server::Kind;
-use crate::window::Window;
 use crate::workload::Workload;
+use anyhow::{Context as _, Result};
 use async_nats::header::{HeaderMap, NATS_BATCH_COMMIT, NATS_BATCH_COMMIT_FINAL, NATS_BATCH_ID, NATS_BATCH_SEQUENCE};
 use async_nats::jetstream::Context;
 use async_nats::jetstream::context::PublishAckFuture;
@@ -13,6 +10,7 @@ use bytes::Bytes;
 use std::collections::VecDeque;
 use std::net::SocketAddr;
 use std::time::Instant;
+use strandline_measure::{Window, noise};
 
 /// What its stream takes.
 const SUBJECT: &str = "records";
@@ -26,11 +24,8 @@ pub struct Producer {
 
 impl Producer {
     /// Connects, and makes the stream: in files, with batches that are stored whole or not at all.
-    ///
-    /// # Errors
-    /// [`NetworkError::Refused`].
-    pub async fn connect(address: SocketAddr) -> Result<Producer, NetworkError> {
-        let client = async_nats::connect(address.to_string()).await.map_err(refused(Kind::Jetstream))?;
+    pub async fn connect(address: SocketAddr) -> Result<Producer> {
+        let client = async_nats::connect(address.to_string()).await?;
         let context = async_nats::jetstream::new(client);
         let config = Config {
             name: SUBJECT.to_owned(),
@@ -39,20 +34,17 @@ impl Producer {
             allow_atomic_publish: true,
             ..Config::default()
         };
-        context.create_stream(config).await.map_err(refused(Kind::Jetstream))?;
+        context.create_stream(config).await?;
         Ok(Producer { context, batches: 0 })
     }
 
     /// Produces for so long, and waits for the answers of what is on its way then.
-    ///
-    /// # Errors
-    /// [`NetworkError::Refused`].
     pub async fn produce(
         &mut self,
         workload: Workload,
         mut until: impl FnMut() -> bool,
         window: &mut Window,
-    ) -> Result<(), NetworkError> {
+    ) -> Result<()> {
         let value = Bytes::from(noise(workload.record_bytes));
         let mut sent = VecDeque::with_capacity(workload.outstanding);
         loop {
@@ -62,15 +54,15 @@ impl Producer {
             }
             // A stream answers in its order.
             let Some((begun, answer)) = sent.pop_front() else { return Ok(()) };
-            answer.await.map_err(refused(Kind::Jetstream))?;
+            answer.await?;
             window.took(begun.elapsed());
         }
     }
 
     /// A record, or a batch of records by the server's own way of storing them together, which answers the last one.
-    async fn publish(&mut self, records: usize, value: &Bytes) -> Result<PublishAckFuture, NetworkError> {
+    async fn publish(&mut self, records: usize, value: &Bytes) -> Result<PublishAckFuture> {
         if records == 1 {
-            return self.context.publish(SUBJECT, value.clone()).await.map_err(refused(Kind::Jetstream));
+            return self.context.publish(SUBJECT, value.clone()).await.context("cannot publish");
         }
         self.batches += 1;
         let headers = |sequence: usize| {
@@ -81,11 +73,10 @@ impl Producer {
         };
         let client = self.context.client();
         for sequence in 1..records {
-            let published = client.publish_with_headers(SUBJECT, headers(sequence), value.clone()).await;
-            published.map_err(refused(Kind::Jetstream))?;
+            client.publish_with_headers(SUBJECT, headers(sequence), value.clone()).await?;
         }
         let mut last = headers(records);
         last.insert(NATS_BATCH_COMMIT, NATS_BATCH_COMMIT_FINAL);
-        self.context.publish_with_headers(SUBJECT, last, value.clone()).await.map_err(refused(Kind::Jetstream))
+        self.context.publish_with_headers(SUBJECT, last, value.clone()).await.context("cannot publish")
     }
 }

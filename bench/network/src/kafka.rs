@@ -1,8 +1,6 @@
 //! What is said to the reference broker, in Kafka's protocol.
 
-use crate::client::Client;
-use crate::error::{NetworkError, refused};
-use crate::server::Kind;
+use anyhow::{Result, bail};
 use bytes::{Bytes, BytesMut};
 use kafka_protocol::messages::create_topics_request::{CreatableTopic, CreatableTopicConfig};
 use kafka_protocol::messages::produce_request::{PartitionProduceData, TopicProduceData};
@@ -13,6 +11,7 @@ use kafka_protocol::records::{
     RecordEncodeOptions, TimestampType,
 };
 use std::io::{Read, Write};
+use strandline_broker::client::Client;
 
 /// The version of Produce that is spoken.
 pub const PRODUCE: i16 = 9;
@@ -30,15 +29,12 @@ pub fn name(topic: &str) -> TopicName {
 }
 
 /// Makes a topic that keeps so many bytes of each partition, or all.
-///
-/// # Errors
-/// [`NetworkError::Refused`].
 pub fn make_topic<S: Read + Write>(
     client: &mut Client<S>,
     topic: &str,
     partitions: usize,
     retention_bytes: Option<u64>,
-) -> Result<(), NetworkError> {
+) -> Result<()> {
     let retention = |bytes: u64| {
         CreatableTopicConfig::default().with_name(text("retention.bytes")).with_value(Some(text(&bytes.to_string())))
     };
@@ -48,18 +44,15 @@ pub fn make_topic<S: Read + Write>(
         .with_replication_factor(1)
         .with_configs(retention_bytes.map(retention).into_iter().collect());
     let request = CreateTopicsRequest::default().with_topics(vec![wanted]).with_timeout_ms(TIMEOUT_MS);
-    let answer = client.ask(5, &request).map_err(refused(Kind::Strandline))?;
+    let answer = client.ask(5, &request)?;
     match answer.topics.iter().find(|topic| topic.error_code != 0) {
-        Some(topic) => Err(refused(Kind::Strandline)(format!("error {} to making a topic", topic.error_code))),
+        Some(topic) => bail!("error {} to making a topic", topic.error_code),
         None => Ok(()),
     }
 }
 
 /// Records without keys, as a batch.
-///
-/// # Errors
-/// [`NetworkError::Refused`].
-pub fn batch(values: impl IntoIterator<Item = Bytes>) -> Result<Bytes, NetworkError> {
+pub fn batch(values: impl IntoIterator<Item = Bytes>) -> Result<Bytes> {
     let record = |(offset, value)| Record {
         transactional: false,
         control: false,
@@ -79,7 +72,7 @@ pub fn batch(values: impl IntoIterator<Item = Bytes>) -> Result<Bytes, NetworkEr
     let records: Vec<Record> = (0..).zip(values).map(record).collect();
     let mut batch = BytesMut::new();
     let options = RecordEncodeOptions { version: 2, compression: Compression::None };
-    RecordBatchEncoder::encode(&mut batch, &records, &options).map_err(refused(Kind::Strandline))?;
+    RecordBatchEncoder::encode(&mut batch, &records, &options)?;
     Ok(batch.freeze())
 }
 
@@ -91,13 +84,10 @@ pub fn produce(topic: &TopicName, partition: usize, batch: Bytes) -> ProduceRequ
 }
 
 /// Whether all was taken.
-///
-/// # Errors
-/// [`NetworkError::Refused`].
-pub fn taken(answer: &ProduceResponse) -> Result<(), NetworkError> {
+pub fn taken(answer: &ProduceResponse) -> Result<()> {
     let mut partitions = answer.responses.iter().flat_map(|topic| &topic.partition_responses);
     match partitions.find(|partition| partition.error_code != 0) {
-        Some(partition) => Err(refused(Kind::Strandline)(format!("error {}", partition.error_code))),
+        Some(partition) => bail!("error {}", partition.error_code),
         None => Ok(()),
     }
 }

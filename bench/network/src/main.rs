@@ -3,42 +3,27 @@
 //! Compiled only when asked for: no member of the workspace. See docs/BROKER.md.
 #![forbid(unsafe_code)]
 
-// As the broker, the load test and the comparison with peers have them: the same client, record and measures.
 mod catch_up;
-#[allow(dead_code, reason = "its tests connect without gathering requests")]
-#[path = "../../broker/src/client.rs"]
-mod client;
 mod compare;
 mod consumer;
 mod end_to_end;
-mod error;
 mod jetstream;
 mod kafka;
-#[path = "../../src/load.rs"]
-mod load;
-#[path = "../../src/noise.rs"]
-mod noise;
 mod outstanding;
 mod paced;
 mod producer;
 mod report;
 mod server;
-#[path = "../../peers/src/strace.rs"]
-mod strace;
 mod syncs;
 mod turn;
-#[allow(dead_code, reason = "peers have several producers at once")]
-#[path = "../../peers/src/window.rs"]
-mod window;
 mod workload;
 
+use anyhow::{Context as _, Result};
 use clap::{Parser, Subcommand};
-use error::{NetworkError, io};
 use server::{Kind, Programs};
 use std::path::PathBuf;
 use std::process::ExitCode;
-use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, Ordering};
+use strandline_measure::{Interrupt, workdir};
 use tokio::runtime::Runtime;
 
 /// Has the reference broker and NATS JetStream take the same records over loopback, in turn, each durable before it is answered.
@@ -101,39 +86,21 @@ enum Instead {
 
 fn main() -> ExitCode {
     let options = Options::parse();
-    let interrupt = Arc::new(AtomicBool::new(false));
-    let done = Runtime::new().map_err(io("starting a runtime")).and_then(|runtime| {
-        let asked = interrupt.clone();
-        runtime.spawn(async move {
-            if tokio::signal::ctrl_c().await.is_ok() {
-                asked.store(true, Ordering::Relaxed);
-            }
-        });
-        run(&options, &runtime, &interrupt)
+    let done = Interrupt::listen().context("cannot install signal handlers").and_then(|interrupt| {
+        // Ctrl-C stops the servers too: report the interruption, not the errors that follow from it.
+        run(&options, &Runtime::new()?, &interrupt).or_else(|error| interrupt.check().and(Err(error)))
     });
-    match done {
-        Ok(()) => ExitCode::SUCCESS,
-        Err(error) => {
-            // The servers heard ctrl-C as well.
-            let error = if interrupt.load(Ordering::Relaxed) { NetworkError::Interrupted } else { error };
-            eprintln!("strandline-network: {error}");
-            ExitCode::FAILURE
-        }
-    }
+    let Err(error) = done else { return ExitCode::SUCCESS };
+    eprintln!("strandline-network: {}", strandline_measure::describe(&error));
+    ExitCode::FAILURE
 }
 
-fn run(options: &Options, runtime: &Runtime, interrupt: &AtomicBool) -> Result<(), NetworkError> {
+fn run(options: &Options, runtime: &Runtime, interrupt: &Interrupt) -> Result<()> {
     let programs = Programs { broker: options.broker.clone(), nats: options.nats.clone() };
     if let Some(Instead::Marked { kind, records, directory }) = &options.instead {
         return syncs::marked(runtime, *kind, &programs, directory, *records);
     }
-    std::fs::create_dir_all(&options.dir).map_err(io("making the directory of the run"))?;
-    if ["tmpfs", "ramfs"].contains(&report::filesystem(&options.dir).as_str()) {
-        return Err(NetworkError::InMemory(options.dir.clone()));
-    }
-    let parent = options.dir.canonicalize().map_err(io("looking for the directory of the run"))?;
-    let made = tempfile::Builder::new().prefix("strandline-network-").tempdir_in(parent);
-    let place = made.map_err(io("making the directory of the run"))?;
+    let place = workdir::create(Some(&options.dir), "strandline-network-", None)?;
     match &options.instead {
         None | Some(Instead::Marked { .. }) => compare::run(options, &programs, runtime, interrupt, place.path()),
         Some(Instead::EndToEnd { rate }) => end_to_end::run(options, *rate, &programs, interrupt, place.path()),

@@ -1,18 +1,16 @@
 //! A producer of the reference broker that keeps so many requests on their way: acks=all, one thread and one connection.
 
-use crate::client::Client;
-use crate::error::{NetworkError, refused};
 use crate::kafka::{self, PRODUCE};
-use crate::noise::noise;
-use crate::server::Kind;
-use crate::window::Window;
 use crate::workload::Workload;
+use anyhow::Result;
 use bytes::Bytes;
 use kafka_protocol::messages::ProduceRequest;
 use std::collections::VecDeque;
 use std::io::{BufReader, BufWriter, Read, Write};
 use std::net::{SocketAddr, TcpStream};
 use std::time::Instant;
+use strandline_broker::client::Client;
+use strandline_measure::{Window, noise};
 
 /// What of a log is kept while it is measured: files that are given up are used again, as in a broker that runs for long.
 const RETENTION_BYTES: u64 = 256 << 20;
@@ -53,15 +51,12 @@ fn topic_of(workload: Workload) -> String {
 
 impl Producer {
     /// Connects, and makes the topic of each workload.
-    ///
-    /// # Errors
-    /// [`NetworkError::Refused`].
-    pub fn connect(address: SocketAddr, workloads: &[Workload]) -> Result<Producer, NetworkError> {
+    pub fn connect(address: SocketAddr, workloads: &[Workload]) -> Result<Producer> {
         let connected = TcpStream::connect(address).and_then(|stream| {
             stream.set_nodelay(true)?;
             Ok(Gathering { answers: BufReader::new(stream.try_clone()?), requests: BufWriter::new(stream) })
         });
-        let mut client = Client::over(connected.map_err(refused(Kind::Strandline))?);
+        let mut client = Client::over(connected?);
         for workload in workloads {
             kafka::make_topic(&mut client, &topic_of(*workload), 1, Some(RETENTION_BYTES))?;
         }
@@ -69,15 +64,7 @@ impl Producer {
     }
 
     /// Produces for so long, and waits for the answers of what is on its way then.
-    ///
-    /// # Errors
-    /// [`NetworkError::Refused`].
-    pub fn produce(
-        &mut self,
-        workload: Workload,
-        mut until: impl FnMut() -> bool,
-        window: &mut Window,
-    ) -> Result<(), NetworkError> {
+    pub fn produce(&mut self, workload: Workload, mut until: impl FnMut() -> bool, window: &mut Window) -> Result<()> {
         let value = Bytes::from(noise(workload.record_bytes));
         let batch = kafka::batch(std::iter::repeat_n(value, workload.records))?;
         let request = kafka::produce(&kafka::name(&topic_of(workload)), 0, batch);
@@ -85,10 +72,10 @@ impl Producer {
         loop {
             while sent.len() < workload.outstanding && !until() {
                 sent.push_back(Instant::now());
-                self.0.send(PRODUCE, &request).map_err(refused(Kind::Strandline))?;
+                self.0.send(PRODUCE, &request)?;
             }
             let Some(begun) = sent.pop_front() else { return Ok(()) };
-            let answer = self.0.receive::<ProduceRequest>(PRODUCE).map_err(refused(Kind::Strandline))?;
+            let answer = self.0.receive::<ProduceRequest>(PRODUCE)?;
             kafka::taken(&answer)?;
             window.took(begun.elapsed());
         }

@@ -1,17 +1,15 @@
 //! A producer that sends records at a steady rate, however long their answers take: each has in it when it was due.
 
-use crate::client::Client;
-use crate::error::{NetworkError, refused};
 use crate::kafka::{self, PRODUCE};
-use crate::noise::noise;
-use crate::server::Kind;
-use crate::window::Window;
+use anyhow::Result;
 use bytes::Bytes;
 use kafka_protocol::messages::ProduceRequest;
 use rustix::thread::set_current_timer_slack;
 use std::net::SocketAddr;
 use std::num::NonZeroU64;
 use std::time::{Duration, Instant};
+use strandline_broker::client::Client;
+use strandline_measure::{Window, noise};
 
 /// Bytes of a record.
 const RECORD_BYTES: usize = 1 << 10;
@@ -49,18 +47,9 @@ impl Pace {
 }
 
 /// Sends the records to the partitions in turn, and waits for every answer.
-///
-/// # Errors
-/// [`NetworkError::Refused`].
-pub fn produce(
-    address: SocketAddr,
-    topic: &str,
-    partitions: usize,
-    pace: Pace,
-    window: &mut Window,
-) -> Result<(), NetworkError> {
-    let mut sending = Client::connect(address).map_err(refused(Kind::Strandline))?;
-    let mut answers = Client::over(sending.stream.try_clone().map_err(refused(Kind::Strandline))?);
+pub fn produce(address: SocketAddr, topic: &str, partitions: usize, pace: Pace, window: &mut Window) -> Result<()> {
+    let mut sending = Client::connect(address)?;
+    let mut answers = Client::over(sending.stream.try_clone()?);
     std::thread::scope(|scope| {
         let sender = scope.spawn(move || {
             // A sleep is over when it is over, not 50 us later. Where that is refused the figures are as much worse.
@@ -71,13 +60,13 @@ pub fn produce(
                 let batch = kafka::batch([Bytes::copy_from_slice(&value)])?;
                 let request = kafka::produce(&topic, number as usize % partitions, batch);
                 std::thread::sleep(pace.due(number).saturating_duration_since(Instant::now()));
-                sending.send(PRODUCE, &request).map_err(refused(Kind::Strandline))?;
+                sending.send(PRODUCE, &request)?;
             }
             Ok(())
         });
         let answered = window.timed(|window| {
             (0..pace.records).try_for_each(|number| {
-                let answer = answers.receive::<ProduceRequest>(PRODUCE).map_err(refused(Kind::Strandline))?;
+                let answer = answers.receive::<ProduceRequest>(PRODUCE)?;
                 pace.age(number).into_iter().for_each(|age| window.took(age));
                 kafka::taken(&answer)
             })

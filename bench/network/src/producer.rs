@@ -1,10 +1,10 @@
 //! A producer of either server.
 
-use crate::error::NetworkError;
 use crate::server::Server;
-use crate::window::Window;
 use crate::workload::Workload;
 use crate::{jetstream, outstanding};
+use anyhow::Result;
+use strandline_measure::Window;
 use tokio::runtime::Runtime;
 
 /// One that is connected.
@@ -18,10 +18,7 @@ pub enum Producer<'a> {
 
 impl<'a> Producer<'a> {
     /// Connects to a server.
-    ///
-    /// # Errors
-    /// [`NetworkError::Refused`].
-    pub fn connect(runtime: &'a Runtime, server: &Server, workloads: &[Workload]) -> Result<Self, NetworkError> {
+    pub fn connect(runtime: &'a Runtime, server: &Server, workloads: &[Workload]) -> Result<Self> {
         Ok(if server.kind.is_ours() {
             Producer::Kafka(Box::new(outstanding::Producer::connect(server.address, workloads)?))
         } else {
@@ -30,11 +27,8 @@ impl<'a> Producer<'a> {
     }
 
     /// Produces until it is asked and says so. It is asked before each request.
-    ///
-    /// # Errors
-    /// [`NetworkError::Refused`].
-    pub fn produce(&mut self, workload: Workload, until: impl FnMut() -> bool) -> Result<Window, NetworkError> {
-        let mut window = Window::new();
+    pub fn produce(&mut self, workload: Workload, until: impl FnMut() -> bool) -> Result<Window> {
+        let mut window = Window::without_series();
         window.timed(|window| match self {
             Producer::Kafka(producer) => producer.produce(workload, until, window),
             Producer::Jetstream(runtime, producer) => runtime.block_on(producer.produce(workload, until, window)),

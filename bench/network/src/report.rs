@@ -1,13 +1,13 @@
 //! The report: what a run comes to, for people, with the host's facts.
 
-use crate::load::Load;
 use crate::server::Kind;
-use crate::strace::Syncs;
-use crate::window::Figures;
 use crate::workload::{BATCHES, SINGLE, Workload};
 use std::fmt::Write;
 use std::path::Path;
-use std::process::Command;
+use strandline_measure::Host;
+use strandline_measure::strace::Syncs;
+use strandline_measure::table::{header, verdict};
+use strandline_measure::{Load, Stats};
 
 /// How many times JetStream's records per second are wanted, and which part of its p99, with single records.
 const RATE_RATIO: f64 = 10.0;
@@ -24,7 +24,7 @@ pub struct Row {
     /// The workload.
     pub workload: Workload,
     /// The medians of its windows; a window counts requests.
-    pub median: Figures,
+    pub median: Stats,
 }
 
 impl Row {
@@ -33,52 +33,30 @@ impl Row {
     }
 }
 
-/// Where it ran: kernel, processor, cores, file system, and what others did there meanwhile.
+/// Describes the machine and the background load.
 pub fn host(place: &Path, load: Load) -> String {
-    let read = |path| std::fs::read_to_string(path).unwrap_or_default();
-    let cpuinfo = read("/proc/cpuinfo");
-    let model = cpuinfo.lines().find_map(|line| line.strip_prefix("model name")?.split_once(": "));
-    let cores = std::thread::available_parallelism().map_or(0, usize::from);
-    let kernel = read("/proc/sys/kernel/osrelease");
-    let model = model.map_or("an unknown processor", |(_, model)| model);
-    let (kernel, filesystem, others) = (kernel.trim(), filesystem(place), load.cores_of_others());
-    format!("Linux {kernel}, {model}, {cores} cores; {filesystem}; {others:.2} cores busy with other work.")
-}
-
-/// The type of the file system that a directory is on.
-pub fn filesystem(place: &Path) -> String {
-    let output = Command::new("df").arg("--output=fstype").arg(place).output();
-    let text = output.map(|output| String::from_utf8_lossy(&output.stdout).into_owned()).unwrap_or_default();
-    text.lines().nth(1).unwrap_or("an unknown file system").trim().to_owned()
-}
-
-/// What is said of a target.
-pub fn verdict(is_met: bool) -> &'static str {
-    if is_met { "met" } else { "**missed**" }
+    Host { cores_of_others: load.cores_of_others(), ..Host::probe(place) }.summary()
 }
 
 /// The tables and the targets, in Markdown.
 pub fn markdown(rows: &[Row], syncs: &[(Kind, Syncs)]) -> String {
     let mut text = String::new();
     for workload in [SINGLE, BATCHES] {
-        let _ = writeln!(
-            text,
-            "\n**{}**\n\n| server | records/s | p50 ms | p99 ms | max ms |\n|---|--:|--:|--:|--:|",
-            workload.name
-        );
+        let _ =
+            write!(text, "\n**{}**\n\n{}", workload.name, header("server | >records/s | >p50 ms | >p99 ms | >max ms"));
         for row in rows.iter().filter(|row| row.workload == workload) {
-            let Figures { p50_us, p99_us, max_us, .. } = row.median;
+            let Stats { p50_us, p99_us, max_us, .. } = row.median;
             let (p50, p99, max) = (p50_us / 1e3, p99_us / 1e3, max_us / 1e3);
             let _ = writeln!(text, "| {} | {:.0} | {p50:.3} | {p99:.3} | {max:.1} |", row.kind.name(), row.rate());
         }
     }
-    text += "\n| target | wanted | measured | |\n|---|--:|--:|---|\n";
+    let _ = write!(text, "\n{}", header("metric | >target | >measured | result"));
     for (name, wanted, measured, is_met) in targets(rows) {
         let _ = writeln!(text, "| {name} | {wanted} | {measured} | {} |", verdict(is_met));
     }
-    text += "\n| server | answered | durable by then | |\n|---|--:|--:|---|\n";
+    let _ = write!(text, "\n{}", header("server | >acknowledged | >durable when acknowledged | evidence"));
     for (kind, syncs) in syncs {
-        let calls: Vec<_> = syncs.calls.iter().map(|(call, count)| format!("{count} {call}")).collect();
+        let calls = syncs.call_counts();
         let _ = writeln!(text, "| {} | {} | {} | {} |", kind.name(), syncs.appends, syncs.durable, calls.join(", "));
     }
     text
@@ -119,7 +97,7 @@ mod tests {
         let row = |kind, workload, records_per_second, p99_us| Row {
             kind,
             workload,
-            median: Figures { records_per_second, p50_us: 1.0, p99_us, max_us: 1.0, cpu_us_per_record: 1.0 },
+            median: Stats { records_per_second, p50_us: 1.0, p99_us, max_us: 1.0, cpu_us_per_record: 1.0 },
         };
         let rows = [
             row(Kind::Strandline, SINGLE, 50_000.0, 2_000.0),

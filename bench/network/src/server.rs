@@ -1,6 +1,6 @@
 //! Servers: each a process of its own over a directory of its own, on a port that the system chose. Whatever becomes of this process, it ends.
 
-use crate::error::{NetworkError, io};
+use anyhow::{Context as _, Result, bail};
 use rustix::process::{Pid, Signal, kill_process};
 use std::io::{BufRead, BufReader};
 use std::net::SocketAddr;
@@ -68,11 +68,8 @@ pub struct Server {
 
 impl Server {
     /// Starts one over a directory, which it makes, and waits until it says where it listens.
-    ///
-    /// # Errors
-    /// [`NetworkError::Io`], [`NetworkError::Silent`].
-    pub fn start(kind: Kind, programs: &Programs, directory: &Path) -> Result<Server, NetworkError> {
-        std::fs::create_dir(directory).map_err(io("making a directory"))?;
+    pub fn start(kind: Kind, programs: &Programs, directory: &Path) -> Result<Server> {
+        std::fs::create_dir(directory).context("cannot create a directory")?;
         if kind.is_ours() {
             ours(kind, &programs.broker, directory)
         } else {
@@ -81,16 +78,12 @@ impl Server {
     }
 }
 
-fn spawn(kind: Kind, command: &mut Command) -> Result<Child, NetworkError> {
+fn spawn(kind: Kind, command: &mut Command) -> Result<Child> {
     let program = command.get_program().to_string_lossy().into_owned();
-    command.stdin(Stdio::null()).spawn().map_err(io(format!("starting {} by {program}", kind.name())))
+    command.stdin(Stdio::null()).spawn().with_context(|| format!("cannot start {} ({program})", kind.name()))
 }
 
-fn silent(kind: Kind, advice: impl Into<String>) -> NetworkError {
-    NetworkError::Silent { kind, seconds: START_MAX.as_secs(), advice: advice.into() }
-}
-
-fn ours(kind: Kind, program: &Path, directory: &Path) -> Result<Server, NetworkError> {
+fn ours(kind: Kind, program: &Path, directory: &Path) -> Result<Server> {
     let mut command = Command::new(program);
     command.args(["--listen", "127.0.0.1:0", "--admin-listen", "127.0.0.1:0", "--data"]).arg(directory.join("store"));
     command.env("STRANDLINE_RETENTION_INTERVAL", RETENTION_INTERVAL);
@@ -102,19 +95,19 @@ fn ours(kind: Kind, program: &Path, directory: &Path) -> Result<Server, NetworkE
     let mut line = String::new();
     if let Some(said) = &mut said {
         // It says it at once, or ends.
-        said.read_line(&mut line).map_err(io("listening to strandline-broker"))?;
+        said.read_line(&mut line).context("cannot read from strandline-broker")?;
     }
     match line.trim().parse() {
         Ok(address) => Ok(Server { kind, address, child, _said: said }),
         Err(_) => {
             let _ = child.kill();
             let _ = child.wait();
-            Err(silent(kind, "its reason stands above"))
+            bail!("{} did not start; see its error above", kind.name())
         }
     }
 }
 
-fn jetstream(kind: Kind, program: &Path, directory: &Path) -> Result<Server, NetworkError> {
+fn jetstream(kind: Kind, program: &Path, directory: &Path) -> Result<Server> {
     let (configuration, log) = (directory.join("nats.conf"), directory.join("log"));
     let sync = if kind == Kind::Jetstream { "always" } else { "2m" };
     let (place, store) = (directory.display(), directory.join("store"));
@@ -124,7 +117,7 @@ fn jetstream(kind: Kind, program: &Path, directory: &Path) -> Result<Server, Net
         log.display(),
         store.display()
     );
-    std::fs::write(&configuration, text).map_err(io("writing the configuration of nats-server"))?;
+    std::fs::write(&configuration, text).context("cannot write the configuration of nats-server")?;
     let child = spawn(kind, Command::new(program).arg("-c").arg(&configuration))?;
     let ports = directory.join(format!("nats-server_{}.ports", child.id()));
     let mut server = Server { kind, address: ([0, 0, 0, 0], 0).into(), child, _said: None };
@@ -136,7 +129,8 @@ fn jetstream(kind: Kind, program: &Path, directory: &Path) -> Result<Server, Net
         }
         std::thread::sleep(Duration::from_millis(20));
     }
-    Err(silent(kind, std::fs::read_to_string(&log).unwrap_or_default()))
+    let log = std::fs::read_to_string(&log).unwrap_or_default();
+    bail!("{} exited or did not listen within {START_MAX:?}: {log}", kind.name())
 }
 
 /// Where clients connect, by the file that nats-server writes of its ports.

@@ -1,13 +1,12 @@
 //! The process of an engine, seen from the process that compares. Whatever becomes of this one, that one ends.
 
 use crate::engine::Kind;
-use crate::error::{PeersError, io};
 use crate::part::{Part, Said};
-use crate::window::Figures;
-use crate::workload::Producers;
+use anyhow::{Context as _, Result, bail, ensure};
 use std::io::{BufRead, BufReader, Write};
 use std::process::{Child, ChildStdin, ChildStdout, Command, Stdio};
 use std::time::{Duration, Instant};
+use strandline_measure::{Producers, Stats};
 
 /// How long an engine may take to close.
 const CLOSE_WAIT: Duration = Duration::from_secs(20);
@@ -21,72 +20,51 @@ pub struct Contestant {
     said: BufReader<ChildStdout>,
 }
 
-/// This program again, asked to do a part, by way of `wrapper` when there is one.
-///
-/// # Errors
-/// This program is not where it was, or the part does not fit into JSON.
-pub fn command(part: &Part, wrapper: &[String]) -> Result<Command, PeersError> {
-    let itself = std::env::current_exe().map_err(io("looking for this program"))?;
-    let mut command = match wrapper {
-        [] => Command::new(itself),
-        [program, arguments @ ..] => {
-            let mut command = Command::new(program);
-            command.args(arguments).arg(itself);
-            command
-        }
-    };
+/// Adds the arguments and environment with which this executable runs `part`.
+pub fn command(mut command: Command, part: &Part) -> Result<Command> {
     command.arg("part").arg(serde_json::to_string(part)?).envs(part.kind.environment(&part.directory));
     Ok(command)
 }
 
 impl Contestant {
     /// Starts it, and waits until its engine is open.
-    ///
-    /// # Errors
-    /// It did not start, or said something else.
-    pub fn start(part: &Part) -> Result<Contestant, PeersError> {
-        let made = command(part, &[])?.stdin(Stdio::piped()).stdout(Stdio::piped()).spawn();
-        let mut child = made.map_err(io(format!("starting the process of {}", part.kind.name())))?;
+    pub fn start(part: &Part) -> Result<Contestant> {
+        let program = std::env::current_exe().context("cannot locate this executable")?;
+        let made = command(Command::new(program), part)?.stdin(Stdio::piped()).stdout(Stdio::piped()).spawn();
+        let mut child = made.with_context(|| format!("cannot start the process of {}", part.kind.name()))?;
         let (asked, said) = (child.stdin.take(), child.stdout.take());
-        let said = BufReader::new(said.ok_or_else(|| unheard(part.kind, "it has no output"))?);
+        let said = BufReader::new(said.expect("stdout is piped"));
         let mut contestant = Contestant { kind: part.kind, child, asked, said };
         match contestant.hear()? {
             Said::Ready => Ok(contestant),
-            other => Err(unheard(part.kind, format!("it said {other:?} before it was ready"))),
+            other => bail!("unexpected response from {}: {other:?}", part.kind.name()),
         }
     }
 
     /// Has it do a window.
-    ///
-    /// # Errors
-    /// It ended, or said something else.
-    pub fn window(&mut self, producers: Producers) -> Result<Figures, PeersError> {
+    pub fn window(&mut self, producers: Producers) -> Result<Stats> {
         let line = serde_json::to_string(&producers)?;
-        let asked = self.asked.as_mut().ok_or_else(|| unheard(self.kind, "it was told to end"))?;
-        writeln!(asked, "{line}").map_err(io(format!("asking {}", self.kind.name())))?;
+        let asked = self.asked.as_mut().expect("stdin is open until close");
+        writeln!(asked, "{line}").with_context(|| format!("cannot send a request to {}", self.kind.name()))?;
         match self.hear()? {
             Said::Measured(figures) => Ok(figures),
-            other => Err(unheard(self.kind, format!("it said {other:?} in place of figures"))),
+            other => bail!("unexpected response from {}: {other:?}", self.kind.name()),
         }
     }
 
     /// Has it close its engine, and waits for that.
-    ///
-    /// # Errors
-    /// It failed.
-    pub fn close(mut self) -> Result<(), PeersError> {
+    pub fn close(mut self) -> Result<()> {
         self.asked = None;
-        let ended = self.child.wait().map_err(io(format!("waiting for {}", self.kind.name())))?;
-        if ended.success() { Ok(()) } else { Err(unheard(self.kind, format!("it ended with {ended}"))) }
+        let ended = self.child.wait().with_context(|| format!("cannot wait for {}", self.kind.name()))?;
+        ensure!(ended.success(), "{} failed: {ended}", self.kind.name());
+        Ok(())
     }
 
-    fn hear(&mut self) -> Result<Said, PeersError> {
+    fn hear(&mut self) -> Result<Said> {
         let mut line = String::new();
-        let read = self.said.read_line(&mut line).map_err(io(format!("listening to {}", self.kind.name())))?;
-        if read == 0 {
-            return Err(unheard(self.kind, "it ended without an answer"));
-        }
-        serde_json::from_str(&line).map_err(|error| unheard(self.kind, format!("it said {line:?}: {error}")))
+        let read = self.said.read_line(&mut line).with_context(|| format!("cannot read from {}", self.kind.name()))?;
+        ensure!(read > 0, "{} exited without a response", self.kind.name());
+        serde_json::from_str(&line).with_context(|| format!("invalid response from {}: {line:?}", self.kind.name()))
     }
 }
 
@@ -104,9 +82,4 @@ impl Drop for Contestant {
         let _ = self.child.kill();
         let _ = self.child.wait();
     }
-}
-
-/// It did not do its part.
-pub fn unheard(kind: Kind, reason: impl Into<String>) -> PeersError {
-    PeersError::Child { engine: kind.name(), reason: reason.into() }
 }

@@ -5,36 +5,26 @@
 
 mod child;
 mod engine;
-mod error;
 mod host;
-mod interrupt;
-// As strandline-bench has them, which is a program and no library: the same record, and the same measure of a busy machine.
-#[path = "../../src/load.rs"]
-mod load;
-#[path = "../../src/noise.rs"]
-mod noise;
 mod options;
 mod part;
 mod plot;
 mod producing;
 mod report;
 mod rounds;
-mod strace;
 mod syncs;
 mod verdict;
-mod window;
 mod workload;
 
+use anyhow::{Context as _, Result};
 use clap::Parser;
 use engine::Kind;
-use error::{PeersError, io};
 use host::Host;
-use interrupt::Interrupt;
-use load::Load;
 use options::{Instead, Options};
 use report::Report;
 use std::path::Path;
 use std::process::ExitCode;
+use strandline_measure::{Interrupt, Load, workdir};
 use workload::WORKLOADS;
 
 fn main() -> ExitCode {
@@ -47,15 +37,15 @@ fn main() -> ExitCode {
     match done {
         Ok(()) => ExitCode::SUCCESS,
         Err(error) => {
-            eprintln!("strandline-peers: {error}");
+            eprintln!("strandline-peers: {}", strandline_measure::describe(&error));
             ExitCode::FAILURE
         }
     }
 }
 
-fn count_syncs(options: &Options, appends: u64, unsynced: bool) -> Result<(), PeersError> {
+fn count_syncs(options: &Options, appends: u64, unsynced: bool) -> Result<()> {
     let interrupt = Interrupt::listen()?;
-    let place = host::place(options.dir.as_deref())?;
+    let place = workdir::create(options.dir.as_deref(), "strandline-peers-", None)?;
     let kinds = options.engines();
     let found = match unsynced {
         false => syncs::check(place.path(), &kinds, appends, &interrupt),
@@ -64,23 +54,20 @@ fn count_syncs(options: &Options, appends: u64, unsynced: bool) -> Result<(), Pe
             told.map(|kind| syncs::look(place.path(), kind, appends, false)).collect()
         }
     };
-    place.close().map_err(io("removing the directory of the run"))?;
+    place.close().context("cannot remove the working directory")?;
     let found = found?;
     print!("{}", report::seen(&found));
-    match found.iter().find(|found| unsynced && found.is_durable) {
-        Some(found) => Err(PeersError::Blind(found.engine)),
-        None => Ok(()),
-    }
+    found.iter().filter(|_| unsynced).try_for_each(syncs::Found::ensure_not_durable)
 }
 
-fn run(options: &Options) -> Result<(), PeersError> {
+fn run(options: &Options) -> Result<()> {
     let interrupt = Interrupt::listen()?;
-    let place = host::place(options.dir.as_deref())?;
-    let mut host = Host::look(place.path());
+    let place = workdir::create(options.dir.as_deref(), "strandline-peers-", None)?;
+    let mut host = Host::probe(place.path());
     let load = Load::watch();
     let measured = measure(options, place.path(), &interrupt);
-    host.cores_of_others = load.cores_of_others();
-    place.close().map_err(io("removing the directory of the run"))?;
+    host.machine.cores_of_others = load.cores_of_others();
+    place.close().context("cannot remove the working directory")?;
     let (syncs, rows) = measured?;
     let plan = options.plan();
     let report = Report::new(host, command(), (plan.window.as_secs_f64(), plan.rounds), syncs, rows);
@@ -93,7 +80,7 @@ fn run(options: &Options) -> Result<(), PeersError> {
 
 type Measured = (Option<Vec<syncs::Found>>, Vec<rounds::Row>);
 
-fn measure(options: &Options, place: &Path, interrupt: &Interrupt) -> Result<Measured, PeersError> {
+fn measure(options: &Options, place: &Path, interrupt: &Interrupt) -> Result<Measured> {
     let kinds: Vec<Kind> = options.engines();
     let syncs = match options.unchecked {
         true => None,
@@ -125,6 +112,6 @@ fn command() -> String {
     told.join(" ")
 }
 
-fn write(file: Option<&Path>, text: &str) -> Result<(), PeersError> {
-    file.map_or(Ok(()), |file| std::fs::write(file, text).map_err(io(format!("writing {}", file.display()))))
+fn write(file: Option<&Path>, text: &str) -> Result<()> {
+    file.map_or(Ok(()), |file| workdir::write_report(file, text))
 }

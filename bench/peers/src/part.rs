@@ -5,18 +5,15 @@
 //! reads, until there are no more.
 
 use crate::engine::{Kind, Setting};
-use crate::error::{PeersError, io};
-use crate::interrupt::Interrupt;
-use crate::noise::noise;
-use crate::producing::{Until, produce};
-use crate::strace::marker;
-use crate::window::{Figures, Window};
-use crate::workload::Producers;
+use crate::producing::produce;
+use anyhow::{Context as _, Result};
 use rustix::process::{Signal, set_parent_process_death_signal};
 use serde::{Deserialize, Serialize};
 use std::io::{BufRead, Write};
 use std::path::PathBuf;
 use std::time::Duration;
+use strandline_measure::strace::mark;
+use strandline_measure::{Interrupt, Producers, Stats, Until, Window, noise};
 
 /// Payload bytes that one window may append, whatever gives room back.
 const BYTES_MAX: u64 = 6 << 30;
@@ -54,32 +51,33 @@ pub enum Said {
     /// The engine is open.
     Ready,
     /// A window is over.
-    Measured(Figures),
+    Measured(Stats),
     /// All marked appends are done; the commits that the engine counted for them, where it counts.
     Appended(Option<u64>),
 }
 
 /// Does it.
-///
-/// # Errors
-/// What the engine answered, or that the user asked to stop.
-pub fn run(part: &str) -> Result<(), PeersError> {
+pub fn run(part: &str) -> Result<()> {
     let part: Part = serde_json::from_str(part)?;
+    serve(&part).context(part.kind.name())
+}
+
+fn serve(part: &Part) -> Result<()> {
     // Whatever ends the process that compares ends this one.
-    set_parent_process_death_signal(Some(Signal::TERM)).map_err(|errno| io("asking for a signal")(errno.into()))?;
+    set_parent_process_death_signal(Some(Signal::TERM)).context("cannot set the parent-death signal")?;
     let interrupt = Interrupt::listen()?;
     let engine = part.kind.open(&part.directory, part.setting)?;
     match part.work {
         Work::Windows(time) => {
             say(Said::Ready)?;
             for line in std::io::stdin().lock().lines() {
-                let asked: Producers = serde_json::from_str(&line.map_err(io("reading what is asked"))?)?;
+                let asked: Producers = serde_json::from_str(&line.context("cannot read from the parent process")?)?;
                 let value = noise(part.record_bytes);
-                let until = Until { time, bytes: BYTES_MAX, interrupt: &interrupt };
-                produce(&*engine, asked, &value, Until { time: time / WARM_PART, ..until }, &mut Window::new())?;
-                let mut window = Window::new();
-                produce(&*engine, asked, &value, until, &mut window)?;
-                say(Said::Measured(window.figures()))?;
+                let until = |time| Until::new(time, BYTES_MAX, &interrupt);
+                produce(&*engine, asked, &value, until(time / WARM_PART), &mut Window::without_series())?;
+                let mut window = Window::without_series();
+                produce(&*engine, asked, &value, until(time), &mut window)?;
+                say(Said::Measured(window.stats()))?;
             }
         }
         Work::Marked(appends) => {
@@ -100,12 +98,9 @@ pub fn run(part: &str) -> Result<(), PeersError> {
     engine.close()
 }
 
-/// There is no such file. The attempt is what is seen.
-fn mark(number: u64) {
-    let _ = std::fs::File::open(marker(number));
-}
-
-fn say(said: Said) -> Result<(), PeersError> {
+fn say(said: Said) -> Result<()> {
     let mut out = std::io::stdout().lock();
-    writeln!(out, "{}", serde_json::to_string(&said)?).and_then(|()| out.flush()).map_err(io("answering"))
+    writeln!(out, "{}", serde_json::to_string(&said)?)
+        .and_then(|()| out.flush())
+        .context("cannot write to the parent process")
 }

@@ -42,7 +42,7 @@ text.ours { fill: #0b63b5; font-weight: 600; }
 
 /// Draws a run.
 pub fn draw(report: &Report) -> String {
-    let title = format!("Durable appends, {} cores, medians of {} rounds", report.host.cores, report.rounds);
+    let title = format!("Durable appends, {} cores, medians of {} rounds", report.host.machine.cores, report.rounds);
     let struck = Report::struck(report.syncs.as_deref());
     let blocks: Vec<(&str, Vec<&Row>)> = WORKLOADS.iter().map(|workload| block(report, workload.name)).collect();
     let blocks: Vec<_> = blocks.into_iter().filter(|(_, rows)| !rows.is_empty()).collect();

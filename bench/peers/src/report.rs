@@ -8,9 +8,7 @@ use crate::verdict::{Figure, Verdict, judge, wins_of_peers};
 use crate::workload::WORKLOADS;
 use serde::Serialize;
 use std::fmt::Write;
-
-/// Cores that others may use before the figures are in doubt.
-const COOL: f64 = 0.1;
+use strandline_measure::table::{self, header, thousands};
 
 /// A whole run.
 #[derive(Debug, Serialize)]
@@ -55,29 +53,12 @@ impl Report {
         Report { host, command, window_s, rounds, syncs, rows, verdicts, against_grouped }
     }
 
-    /// For people.
+    /// The report as Markdown.
     pub fn markdown(&self) -> String {
-        let mut text = format!(
-            "{}, commit {}. {}.\n{}.\nMedians of {} rounds of {} s. `{}`\n",
-            self.host.date,
-            self.host.commit,
-            self.host.summary(),
-            self.host.versions(),
-            self.rounds,
-            self.window_s,
-            self.command
-        );
-        if !self.host.optimised {
-            text += "\nNot optimised: these figures mean nothing.\n";
-        }
-        if self.host.cores_of_others > COOL {
-            text += "\nOther processes were busy meanwhile: these figures say little.\n";
-        }
-        text += &self.table();
-        text += &self.judged();
-        text += &self.won();
-        text += &self.seen();
-        text
+        let Report { host, rounds, window_s, command, .. } = self;
+        let heading = format!("{}\nCommit {}; {}.\n", host.machine.summary(), host.commit, host.versions());
+        let method = format!("Medians of {rounds} rounds of {window_s} s. `{command}`\n");
+        [heading, method, self.table(), self.judged(), self.won(), self.seen()].concat()
     }
 
     fn table(&self) -> String {
@@ -90,8 +71,7 @@ impl Report {
             }
             rows.sort_by(|a, b| b.median.records_per_second.total_cmp(&a.median.records_per_second));
             let _ = writeln!(text, "\n### {}\n", workload.name);
-            text += "| engine | producers | records/s | p50 ms | p99 ms | max ms | CPU us/record |\n";
-            text += "|---|---|--:|--:|--:|--:|--:|\n";
+            text += &header("engine | producers | >records/s | >p50 ms | >p99 ms | >max ms | >CPU us/record");
             for row in rows {
                 let median = row.median;
                 let engine = match struck.contains(&row.engine) {
@@ -115,20 +95,16 @@ impl Report {
     }
 
     fn judged(&self) -> String {
-        let mut text =
-            "\n### Targets\n\n| workload | ours | figure | best peer | ours / peer | target | |\n".to_owned();
-        text += "|---|---|---|---|--:|--:|---|\n";
+        let mut text = "\n### Targets\n\n".to_owned();
+        text += &header("workload | producers | metric | compared with | >ratio | >target | result");
         for verdict in self.verdicts.iter().chain(&self.against_grouped) {
             let (figure, sign) = match verdict.figure {
                 Figure::Rate => ("records/s", "&ge;"),
                 Figure::P99 => ("p99", "&le;"),
             };
             // It is no engine: what is asked for is asked for beside engines.
-            let outcome = match (verdict.peer == Kind::NaiveGrouped.name(), verdict.is_met) {
-                (true, _) => "no target",
-                (_, true) => "met",
-                (_, false) => "**missed**",
-            };
+            let outcome =
+                if verdict.peer == Kind::NaiveGrouped.name() { "no target" } else { table::verdict(verdict.is_met) };
             let Verdict { workload, ours, peer, ratio, bound, .. } = verdict;
             let _ = writeln!(
                 text,
@@ -160,11 +136,9 @@ impl Report {
 
 /// A table of what was seen of durability.
 pub fn seen(found: &[Found]) -> String {
-    let mut text =
-        "| engine | appends | durable before acknowledged | seen between the first and the last | |\n".to_owned();
-    text += "|---|--:|--:|---|---|\n";
+    let mut text = header("engine | >appends | >durable when acknowledged | evidence | result");
     for Found { engine, syncs, commits, is_durable } in found {
-        let mut calls: Vec<String> = syncs.calls.iter().map(|(call, count)| format!("{count} {call}")).collect();
+        let mut calls = syncs.call_counts();
         if let Some(commits) = commits {
             calls.push(format!("{commits} commits by its own count"));
         }
@@ -175,25 +149,12 @@ pub fn seen(found: &[Found]) -> String {
     text
 }
 
-/// 12345.6 as `12,346`.
-fn thousands(figure: f64) -> String {
-    let digits = format!("{figure:.0}");
-    let mut text = String::new();
-    for (place, digit) in digits.chars().enumerate() {
-        if place > 0 && (digits.len() - place).is_multiple_of(3) {
-            text.push(',');
-        }
-        text.push(digit);
-    }
-    text
-}
-
 #[cfg(test)]
 pub mod tests {
     use super::*;
-    use crate::strace::Syncs;
     use crate::verdict::tests::row;
     use std::path::Path;
+    use strandline_measure::strace::Syncs;
 
     /// A run in which a peer was not durable.
     pub fn example() -> Report {
@@ -207,7 +168,7 @@ pub mod tests {
             row("walrus", false, 9_000_000.0, 1.0),
             row("okaywal", false, 1_000_000.0, 40.0),
         ];
-        Report::new(Host::look(Path::new("/")), "strandline-peers".to_owned(), (4.0, 5), Some(syncs), rows)
+        Report::new(Host::probe(Path::new("/")), "strandline-peers".to_owned(), (4.0, 5), Some(syncs), rows)
     }
 
     #[test]
@@ -218,10 +179,5 @@ pub mod tests {
         assert!(text.contains("| okaywal | 1.25 | &le; 0.50 | **missed** |"), "{text}");
         assert!(text.contains("- 64 producers, 1 KiB: okaywal, p99 (ours is 1.25 times theirs)"), "{text}");
         assert!(!text.contains("walrus, p99"), "{text}");
-    }
-
-    #[test]
-    fn figures_have_their_thousands_apart() {
-        assert_eq!([1.4, 999.6, 12_345.6, 1_234_567.0].map(thousands), ["1", "1,000", "12,346", "1,234,567"]);
     }
 }

@@ -2,14 +2,13 @@
 
 use crate::child::Contestant;
 use crate::engine::{Kind, Setting};
-use crate::error::{PeersError, io};
-use crate::interrupt::Interrupt;
 use crate::part::{Part, Work};
-use crate::window::Figures;
-use crate::workload::{Producers, Workload};
+use crate::workload::Workload;
+use anyhow::{Context as _, Result};
 use serde::Serialize;
 use std::path::Path;
-use std::time::{Duration, Instant};
+use std::time::Duration;
+use strandline_measure::{Interrupt, Producers, Stats, workdir};
 
 /// Between two windows: what one engine has left to the device is not to be paid for by the next.
 const SETTLE: [Duration; 2] = [Duration::from_millis(300), Duration::from_millis(10)];
@@ -39,23 +38,20 @@ pub struct Row {
     /// Whether that was one thread with many appends in flight.
     pub is_outstanding: bool,
     /// The median of the rounds, for each figure.
-    pub median: Figures,
+    pub median: Stats,
     /// All rounds.
-    pub rounds: Vec<Figures>,
+    pub rounds: Vec<Stats>,
 }
 
 /// Runs one workload on all engines.
-///
-/// # Errors
-/// What an engine's process answered, or that the user asked to stop.
 pub fn run(
     workload: &'static Workload,
     kinds: &[Kind],
     plan: Plan,
     place: &Path,
     interrupt: &Interrupt,
-) -> Result<Vec<Row>, PeersError> {
-    let made = tempfile::Builder::new().prefix("workload-").tempdir_in(place).map_err(io("making a directory"))?;
+) -> Result<Vec<Row>> {
+    let made = tempfile::Builder::new().prefix("workload-").tempdir_in(place).context("cannot create a directory")?;
     let contestants = kinds.iter().map(|kind| {
         interrupt.check()?;
         eprintln!("{}: opening {}", workload.name, kind.name());
@@ -63,12 +59,13 @@ pub fn run(
     });
     let mut contestants: Vec<Contestant> = contestants.collect::<Result<_, _>>()?;
     let turns = turns(workload, kinds);
-    let mut figures: Vec<Vec<Figures>> = vec![Vec::new(); turns.len()];
+    let mut figures: Vec<Vec<Stats>> = vec![Vec::new(); turns.len()];
     for round in 0..plan.rounds as usize {
         eprintln!("{}: round {} of {}", workload.name, round + 1, plan.rounds);
         for place in rotated(turns.len(), round) {
             let (at, producers) = turns[place];
-            settle(made.path(), plan, interrupt)?;
+            workdir::sync(made.path())?;
+            interrupt.sleep(SETTLE[usize::from(plan.small)])?;
             let window = contestants[at].window(producers);
             // A process that heard ctrl-C as well ends without an answer.
             interrupt.check()?;
@@ -76,7 +73,7 @@ pub fn run(
         }
     }
     contestants.into_iter().try_for_each(Contestant::close)?;
-    made.close().map_err(io("removing a directory"))?;
+    made.close().context("cannot remove a directory")?;
     Ok(turns.iter().zip(figures).filter_map(|(turn, rounds)| row(workload, kinds, *turn, rounds)).collect())
 }
 
@@ -84,7 +81,7 @@ fn row(
     workload: &'static Workload,
     kinds: &[Kind],
     (at, producers): (usize, Producers),
-    rounds: Vec<Figures>,
+    rounds: Vec<Stats>,
 ) -> Option<Row> {
     let kind = kinds[at];
     Some(Row {
@@ -93,14 +90,14 @@ fn row(
         is_ours: kind.is_ours(),
         producers: producers.name(),
         is_outstanding: matches!(producers, Producers::Outstanding(_)),
-        median: Figures::medians(&rounds)?,
+        median: Stats::medians(&rounds)?,
         rounds,
     })
 }
 
-fn start(kind: Kind, workload: &Workload, plan: Plan, place: &Path) -> Result<Contestant, PeersError> {
+fn start(kind: Kind, workload: &Workload, plan: Plan, place: &Path) -> Result<Contestant> {
     let directory = place.join(kind.name());
-    std::fs::create_dir(&directory).map_err(io(format!("making {}", directory.display())))?;
+    std::fs::create_dir(&directory).with_context(|| format!("cannot create {}", directory.display()))?;
     let setting = Setting { producers: workload.threads, groups: workload.groups, small: plan.small, synced: true };
     let work = Work::Windows(plan.window);
     Contestant::start(&Part { kind, directory, setting, record_bytes: workload.record_bytes, work })
@@ -119,17 +116,6 @@ fn turns(workload: &Workload, kinds: &[Kind]) -> Vec<(usize, Producers)> {
 /// The order of a round: the same ring each time, entered one place further on.
 fn rotated(length: usize, round: usize) -> impl Iterator<Item = usize> {
     (0..length).map(move |place| (place + round) % length)
-}
-
-fn settle(directory: &Path, plan: Plan, interrupt: &Interrupt) -> Result<(), PeersError> {
-    let opened = std::fs::File::open(directory).map_err(io("looking for the directory"))?;
-    rustix::fs::syncfs(opened).map_err(|errno| io("syncing the file system")(errno.into()))?;
-    let end = Instant::now() + SETTLE[usize::from(plan.small)];
-    while Instant::now() < end {
-        interrupt.check()?;
-        std::thread::sleep(Duration::from_millis(10));
-    }
-    interrupt.check()
 }
 
 #[cfg(test)]

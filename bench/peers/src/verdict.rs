@@ -109,12 +109,12 @@ pub fn wins_of_peers(rows: &[Row], struck: &[&str]) -> Vec<(&'static str, &'stat
 #[cfg(test)]
 pub mod tests {
     use super::*;
-    use crate::window::Figures;
+    use strandline_measure::Stats;
 
     /// A row whose figures are plain.
     pub fn row(engine: &'static str, is_outstanding: bool, rate: f64, p99_us: f64) -> Row {
         let median =
-            Figures { records_per_second: rate, p50_us: p99_us / 2.0, p99_us, max_us: 9e3, cpu_us_per_record: 2.0 };
+            Stats { records_per_second: rate, p50_us: p99_us / 2.0, p99_us, max_us: 9e3, cpu_us_per_record: 2.0 };
         Row {
             workload: "64 producers, 1 KiB",
             engine,

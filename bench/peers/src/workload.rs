@@ -1,16 +1,5 @@
 //! Workloads: who appends, and records of which size.
 
-use serde::{Deserialize, Serialize};
-
-/// Who appends.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub enum Producers {
-    /// So many threads, each waiting until its record is durable.
-    Threads(usize),
-    /// One thread with so many appends in flight, for engines that have a verb for it.
-    Outstanding(usize),
-}
-
 /// A workload. All records are durable before they are acknowledged.
 #[derive(Debug)]
 pub struct Workload {
@@ -39,15 +28,4 @@ pub const WORKLOADS: [Workload; 6] = [
 /// Each group has an entry on its way.
 const fn of_groups(name: &'static str, groups: usize) -> Workload {
     Workload { name, record_bytes: 1 << 10, threads: groups, outstanding: Some(groups), groups: Some(groups) }
-}
-
-impl Producers {
-    /// How it is called in reports.
-    pub fn name(self) -> String {
-        match self {
-            Producers::Threads(1) => "1 thread".to_owned(),
-            Producers::Threads(threads) => format!("{threads} threads"),
-            Producers::Outstanding(depth) => format!("{depth} outstanding"),
-        }
-    }
 }

@@ -4,11 +4,11 @@ mod growth;
 mod latency;
 mod series;
 
-use crate::host::Host;
 use crate::report::{Report, Row};
-use crate::table::figure;
 use crate::trace::Chart;
 use maud::{DOCTYPE, Markup, PreEscaped, html};
+use strandline_measure::Host;
+use strandline_measure::table::figure;
 
 const STYLE: &str = include_str!("style.css");
 
@@ -78,7 +78,7 @@ fn table(rows: &[Row]) -> Markup {
                 th { "target" } th { "met" }
             } }
             tbody { @for row in rows { tr {
-                td { (row.metric.name()) }
+                td title=(row.metric.about()) { (row.metric.name()) }
                 td.number { (figure(row.value)) }
                 td.number { @if let Some(ceiling) = row.ceiling { (figure(ceiling)) } }
                 td.number { @if let Some(ratio) = row.ratio { (format!("{ratio:.2}")) } }
@@ -104,11 +104,22 @@ fn charts(chart: &Chart) -> Markup {
 }
 
 fn host(host: &Host) -> Markup {
+    let facts = [
+        ("kernel", host.kernel.clone()),
+        ("CPU", host.cpu.clone()),
+        ("cores", host.cores.to_string()),
+        ("memory", format!("{} MiB", host.memory_mib)),
+        ("file system", host.mount.filesystem.clone()),
+        ("mount options", host.mount.options.join(", ")),
+        ("device", host.mount.device.clone()),
+        ("build", if host.optimised { "release" } else { "debug" }.to_owned()),
+        ("cores used by other processes", format!("{:.2}", host.cores_of_others)),
+    ];
     let capabilities = serde_json::to_string_pretty(&host.capabilities).unwrap_or_default();
     html! {
         section id="host" {
             h2 { "Host" }
-            dl { @for (name, value) in host.facts() { dt { (name) } dd { (value) } } }
+            dl { @for (name, value) in facts { dt { (name) } dd { (value) } } }
             h3 { "What the store found when it opened" }
             pre { (capabilities) }
         }
@@ -184,7 +195,7 @@ mod tests {
         let mut report = example();
         report.commit = evil.into();
         report.host.cpu = evil.into();
-        report.host.mount_options = vec![evil.into()];
+        report.host.mount.options = vec![evil.into()];
         report.host.capabilities = serde_json::json!({ "reason": evil });
         report.results[0].case = evil.into();
         let page = page(&report);

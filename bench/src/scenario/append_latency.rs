@@ -3,16 +3,14 @@
 //! Store: one that has been in use, with a short retention; from before the record is pushed into a builder until its receipt. Ceiling: a bare ring, one durable write of
 //! the same size in whole blocks. In the last case the store is served by plain system calls, and its ceiling is one that has a ring.
 
+use super::produce::keep_in_flight;
 use super::{Context, Scenario};
-use crate::error::BenchError;
-use crate::noise::noise;
 use crate::rounds::{Outcome, Rounds};
 use crate::subject::{Retention, Subject, config};
-use crate::window::{Figures, Window};
-use std::time::{Duration, Instant};
+use anyhow::Result;
+use std::time::Duration;
 use strandline::{Backend, Config};
-
-pub const ABOUT: &str = "one producer, one record per batch, each durable before the next";
+use strandline_measure::{Until, Window, noise};
 
 /// A size of record.
 pub struct Case {
@@ -33,14 +31,14 @@ pub const CASE_WITHOUT_RING: &str = "1 KiB, plain calls and a ring";
 /// Bytes of its records.
 const WITHOUT_RING_BYTES: usize = 1 << 10;
 
-pub fn run(context: &Context<'_>) -> Result<Vec<Outcome>, BenchError> {
+pub fn run(context: &Context<'_>) -> Result<Vec<Outcome>> {
     let mut outcomes: Vec<_> = CASES.iter().map(|case| run_case(context, case)).collect::<Result<_, _>>()?;
     outcomes.push(run_without_ring(context)?);
     Ok(outcomes)
 }
 
 /// Two stores in turn, one of them without a ring.
-fn run_without_ring(context: &Context<'_>) -> Result<Outcome, BenchError> {
+fn run_without_ring(context: &Context<'_>) -> Result<Outcome> {
     let scenario = Scenario::AppendLatency;
     context.preparing(scenario, CASE_WITHOUT_RING);
     let directory = context.subdirectory("append-latency-without-ring".to_owned())?;
@@ -59,8 +57,7 @@ fn run_without_ring(context: &Context<'_>) -> Result<Outcome, BenchError> {
         let without = append_for(context, &posix, &value, window)?;
         context.settle()?;
         let with = append_for(context, &ring, &value, window)?;
-        rounds.store(&without, Figures::new());
-        rounds.ceiling(&with, Figures::new());
+        rounds.pair(&without, &with);
     }
     ring.close()?;
     posix.close()?;
@@ -68,13 +65,13 @@ fn run_without_ring(context: &Context<'_>) -> Result<Outcome, BenchError> {
     Ok(rounds.outcome(scenario.name(), CASE_WITHOUT_RING))
 }
 
-fn run_case(context: &Context<'_>, case: &Case) -> Result<Outcome, BenchError> {
+fn run_case(context: &Context<'_>, case: &Case) -> Result<Outcome> {
     let scenario = Scenario::AppendLatency;
     context.preparing(scenario, case.name);
     let directory = context.subdirectory(format!("append-latency-{}", case.record_bytes))?;
     // The ceiling first: were memory to lock scarce, the store could do with less of it, and the ceiling could not.
     let mut ceiling = context.append_ceiling(&directory, case.record_bytes)?;
-    let subject = Subject::open(context.config(config(&directory.join("store"))))?;
+    let subject = context.open(&directory)?;
     let value = noise(case.record_bytes);
     let window = context.plan.window();
     // Unmeasured: files are there to be used again, the first segment is made, buffers are touched for the first time.
@@ -88,8 +85,7 @@ fn run_case(context: &Context<'_>, case: &Case) -> Result<Outcome, BenchError> {
         let store = append_for(context, &subject, &value, window)?;
         context.settle()?;
         let bare = ceiling.window(window, context.interrupt)?;
-        rounds.store(&store, Figures::new());
-        rounds.ceiling(&bare, Figures::new());
+        rounds.pair(&store, &bare);
     }
     subject.close()?;
     context.progress.step();
@@ -97,23 +93,10 @@ fn run_case(context: &Context<'_>, case: &Case) -> Result<Outcome, BenchError> {
 }
 
 /// Appends for so long.
-fn append_for(context: &Context<'_>, subject: &Subject, value: &[u8], time: Duration) -> Result<Window, BenchError> {
+fn append_for(context: &Context<'_>, subject: &Subject, value: &[u8], time: Duration) -> Result<Window> {
     let (mut window, mut retention) = (Window::new(), Retention::new(subject, value.len()));
-    subject.timed(&mut window, |window| {
-        let end = Instant::now() + time;
-        loop {
-            let started = Instant::now();
-            if started >= end {
-                break;
-            }
-            retention.grown_to(subject.lane().append(value)?);
-            let ended = Instant::now();
-            window.took_until(ended, ended - started);
-            window.records += 1;
-            context.interrupt.check()?;
-        }
-        window.bytes = window.records * value.len() as u64;
-        Ok(())
-    })?;
+    let until = Until::new(time, u64::MAX, context.interrupt);
+    let grown = |end| retention.grown_to(end);
+    subject.timed(&mut window, |window| keep_in_flight(subject.lanes(), value, 1, until, window, grown))?;
     Ok(window)
 }

@@ -4,26 +4,14 @@
 //! with many in flight, or many producers that wait. Ceiling: a bare ring that writes as many bytes at
 //! once as the store's commits of the same round had on average, and counts as many records for each write.
 
-use super::produce::{Until, keep_in_flight, side_by_side};
+use super::produce::{keep_in_flight, side_by_side};
 use super::{Context, Plan, Scale, Scenario};
-use crate::ceiling::Payload;
-use crate::error::BenchError;
-use crate::noise::noise;
+use crate::ceiling::{AppendCeiling, Payload};
 use crate::rounds::{Outcome, Rounds};
-use crate::subject::{Retention, Subject, config};
-use crate::window::{Figures, Window};
+use crate::subject::{Retention, Subject};
+use anyhow::Result;
 use std::time::Duration;
-
-pub const ABOUT: &str = "many durable appends in flight, a record a batch";
-
-/// Who appends.
-#[derive(Clone, Copy)]
-pub enum Producers {
-    /// One thread, with so many appends in flight.
-    InFlight(usize),
-    /// So many threads, each waiting for its own.
-    Threads(usize),
-}
+use strandline_measure::{Producers, Until, Window, noise};
 
 /// A size of record, how many are asked for at once, and how many writes the ceiling has in flight.
 pub struct Case {
@@ -35,57 +23,63 @@ pub struct Case {
 
 /// The case that other scenarios load a store with as well.
 pub const BUSY: Case =
-    Case { name: "64 outstanding", record_bytes: 1 << 10, producers: Producers::InFlight(64), ceiling_depth: 1 };
+    Case { name: "64 outstanding", record_bytes: 1 << 10, producers: Producers::Outstanding(64), ceiling_depth: 1 };
 
 pub const CASES: [Case; 5] = [
     BUSY,
     Case { name: "64 threads", record_bytes: 1 << 10, producers: Producers::Threads(64), ceiling_depth: 1 },
-    Case { name: "1024 outstanding", record_bytes: 1 << 10, producers: Producers::InFlight(1024), ceiling_depth: 1 },
-    Case { name: "16 x 16 KiB", record_bytes: 16 << 10, producers: Producers::InFlight(16), ceiling_depth: 1 },
+    Case { name: "1024 outstanding", record_bytes: 1 << 10, producers: Producers::Outstanding(1024), ceiling_depth: 1 },
+    Case { name: "16 x 16 KiB", record_bytes: 16 << 10, producers: Producers::Outstanding(16), ceiling_depth: 1 },
     // Commits as large as these are to be pipelined, so the ceiling is too.
-    Case { name: "256 KiB", record_bytes: 256 << 10, producers: Producers::InFlight(16), ceiling_depth: 4 },
+    Case { name: "256 KiB", record_bytes: 256 << 10, producers: Producers::Outstanding(16), ceiling_depth: 4 },
 ];
 
-pub fn run(context: &Context<'_>) -> Result<Vec<Outcome>, BenchError> {
+pub fn run(context: &Context<'_>) -> Result<Vec<Outcome>> {
     CASES.iter().map(|case| run_case(context, case)).collect()
 }
 
-fn run_case(context: &Context<'_>, case: &Case) -> Result<Outcome, BenchError> {
+fn run_case(context: &Context<'_>, case: &Case) -> Result<Outcome> {
     let scenario = Scenario::AppendThroughput;
     context.preparing(scenario, case.name);
     let directory = context.subdirectory(format!("append-throughput-{}", case.name.replace(' ', "-")))?;
-    let mut ceiling = context.append_ceiling(&directory, case.record_bytes)?;
-    let subject = Subject::open(context.config(config(&directory.join("store"))))?;
-    let window = context.plan.window();
-    // Unmeasured: files are there to be used again, the first segment is made, buffers are touched for the first time.
+    let ceiling = context.append_ceiling(&directory, case.record_bytes)?;
+    let subject = context.open(&directory)?;
     subject.warm(context.plan.spare_segments(), context.interrupt)?;
-    append(context, &subject, case, window / 10)?;
-    let mut rounds = Rounds::default();
+    let outcome = compare(context, scenario, case, &subject, ceiling)?;
+    context.finish(subject, &directory)?;
+    Ok(outcome)
+}
+
+/// Warms up, then alternates between the store and a baseline whose writes are as large as the store's commits.
+pub fn compare(
+    context: &Context<'_>,
+    scenario: Scenario,
+    case: &Case,
+    subject: &Subject,
+    mut baseline: AppendCeiling,
+) -> Result<Outcome> {
+    let (time, mut rounds) = (context.plan.window(), Rounds::default());
+    append(context, subject, case, time / 10)?;
     for round in 0..context.plan.rounds {
         context.next_round(scenario, case.name, round);
         context.settle()?;
-        let store = append(context, &subject, case, window)?;
-        ceiling.reshape(per_commit(&store, case.record_bytes), case.ceiling_depth)?;
+        let store = append(context, subject, case, time)?;
+        baseline.reshape(per_commit(&store, case.record_bytes), case.ceiling_depth)?;
         context.settle()?;
-        let bare = ceiling.window(window, context.interrupt)?;
-        rounds.store(&store, Figures::new());
-        rounds.ceiling(&bare, Figures::new());
+        rounds.pair(&store, &baseline.window(time, context.interrupt)?);
     }
-    subject.close()?;
-    context.clear(&directory)?;
-    context.progress.step();
     Ok(rounds.outcome(scenario.name(), case.name))
 }
 
 /// Appends for so long.
-pub fn append(context: &Context<'_>, subject: &Subject, case: &Case, time: Duration) -> Result<Window, BenchError> {
+pub fn append(context: &Context<'_>, subject: &Subject, case: &Case, time: Duration) -> Result<Window> {
     let value = noise(case.record_bytes);
     let mut window = Window::new();
     let until = Until::new(time, bytes_max(context.plan), context.interrupt);
     let mut retention = Retention::new(subject, case.record_bytes);
     let grown = |end| retention.grown_to(end);
     subject.timed(&mut window, |window| match case.producers {
-        Producers::InFlight(count) => keep_in_flight(subject.lanes(), &value, count, until, window, grown),
+        Producers::Outstanding(count) => keep_in_flight(subject.lanes(), &value, count, until, window, grown),
         Producers::Threads(count) => side_by_side(subject.lane(), &value, count, until, window, grown),
     })?;
     Ok(window)

@@ -1,6 +1,6 @@
 //! A child: this program once more, in a process of its own, which says on one line how it went and is then killed, or ends by itself.
 
-use crate::error::{BenchError, io};
+use anyhow::{Context as _, Result};
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 use std::ffi::OsString;
@@ -16,30 +16,24 @@ pub struct Child<T> {
 
 impl<T: DeserializeOwned> Child<T> {
     /// Starts this program with a part of it, and waits until it says how that went.
-    ///
-    /// # Errors
-    /// What the system answered, or that it ended without a word.
-    pub fn start(part: &str, arguments: &[OsString]) -> Result<Child<T>, BenchError> {
-        let program = std::env::current_exe().map_err(io("looking for this program"))?;
+    pub fn start(part: &str, arguments: &[OsString]) -> Result<Child<T>> {
+        let program = std::env::current_exe().context("cannot locate this executable")?;
         let mut command = Command::new(program);
         command.arg(part).args(arguments).stdin(Stdio::piped()).stdout(Stdio::piped());
-        let mut guard = Guard(command.spawn().map_err(io(format!("starting {part}")))?);
+        let mut guard = Guard(command.spawn().with_context(|| format!("cannot start {part}"))?);
         let mut line = String::new();
         if let Some(out) = guard.0.stdout.take() {
-            BufReader::new(out).read_line(&mut line).map_err(io(format!("listening to {part}")))?;
+            BufReader::new(out).read_line(&mut line).with_context(|| format!("cannot read from {part}"))?;
         }
         let said =
-            serde_json::from_str(&line).map_err(|_| BenchError::Child(format!("{part} did not become ready")))?;
+            serde_json::from_str(&line).with_context(|| format!("child process {part} did not report a result"))?;
         Ok(Child { guard, said })
     }
 
     /// SIGKILL, by its pid.
-    ///
-    /// # Errors
-    /// What the system answered.
-    pub fn kill(&mut self) -> Result<(), BenchError> {
+    pub fn kill(&mut self) -> Result<()> {
         let process = &mut self.guard.0;
-        process.kill().and_then(|()| process.wait()).map_err(io("killing the child"))?;
+        process.kill().and_then(|()| process.wait()).context("cannot kill the child")?;
         Ok(())
     }
 }
@@ -56,20 +50,14 @@ impl Drop for Guard {
 }
 
 /// Tells the parent how it went.
-///
-/// # Errors
-/// What the system answered.
-pub fn tell<T: Serialize>(said: &T) -> Result<(), BenchError> {
+pub fn tell<T: Serialize>(said: &T) -> Result<()> {
     let mut out = std::io::stdout().lock();
-    writeln!(out, "{}", serde_json::to_string(said)?).map_err(io("telling the parent"))?;
-    out.flush().map_err(io("telling the parent"))
+    writeln!(out, "{}", serde_json::to_string(said)?).context("cannot write to the parent process")?;
+    out.flush().context("cannot write to the parent process")
 }
 
 /// The same, and then waits with everything open until the parent kills it, or is gone.
-///
-/// # Errors
-/// What the system answered.
-pub fn tell_and_wait<T: Serialize>(said: &T) -> Result<(), BenchError> {
+pub fn tell_and_wait<T: Serialize>(said: &T) -> Result<()> {
     tell(said)?;
     let _ = std::io::stdin().read_to_end(&mut Vec::new());
     // Never closed in order, not even then.

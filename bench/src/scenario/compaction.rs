@@ -5,17 +5,16 @@
 
 use super::{Context, Scale, Scenario};
 use crate::ceiling::CopyCeiling;
-use crate::error::BenchError;
-use crate::metrics::Metric;
+use crate::metrics::{Figures, Metric};
 use crate::rounds::{Outcome, Rounds};
 use crate::subject::{Subject, config};
-use crate::window::{Figures, Window};
+use anyhow::Result;
+use strandline_measure::Window;
 
-pub const ABOUT: &str = "sealed segments written anew, and passes of log compaction, without a limit on their rate";
 pub const COPY: &str = "copy";
 pub const HALF: &str = "half of it old";
 
-pub fn run(context: &Context<'_>) -> Result<Vec<Outcome>, BenchError> {
+pub fn run(context: &Context<'_>) -> Result<Vec<Outcome>> {
     let directory = context.subdirectory("compaction".to_owned())?;
     let bytes = bytes(context.plan.scale);
     context.preparing(Scenario::Compaction, COPY);
@@ -56,9 +55,7 @@ pub fn run(context: &Context<'_>) -> Result<Vec<Outcome>, BenchError> {
         half.store(&window, figures);
         subject.delete(&topic)?;
     }
-    subject.close()?;
-    context.clear(&directory)?;
-    context.progress.step();
+    context.finish(subject, &directory)?;
     let name = Scenario::Compaction.name();
     Ok(vec![copy.outcome(name, COPY), half.outcome(name, HALF)])
 }

@@ -5,14 +5,11 @@
 
 use super::beside::{append_alone, append_beside};
 use super::{Context, Scale, Scenario};
-use crate::error::BenchError;
-use crate::metrics::Metric;
+use crate::metrics::{Figures, Metric};
 use crate::rounds::{Outcome, Rounds};
 use crate::subject::{Subject, config};
-use crate::window::Figures;
+use anyhow::Result;
 use std::time::{Duration, Instant};
-
-pub const ABOUT: &str = "appends beside log compaction; the ceiling is the same producer alone";
 
 /// Small enough that several are written anew within a window at the rate that is the default: what is not whole is not counted.
 const SEGMENT_BYTES: u64 = 4 << 20;
@@ -25,11 +22,11 @@ pub struct Case {
 
 pub const CASES: [Case; 2] = [Case { name: "capped", capped: true }, Case { name: "uncapped", capped: false }];
 
-pub fn run(context: &Context<'_>) -> Result<Vec<Outcome>, BenchError> {
+pub fn run(context: &Context<'_>) -> Result<Vec<Outcome>> {
     CASES.iter().map(|case| run_case(context, case)).collect()
 }
 
-fn run_case(context: &Context<'_>, case: &Case) -> Result<Outcome, BenchError> {
+fn run_case(context: &Context<'_>, case: &Case) -> Result<Outcome> {
     let scenario = Scenario::CompactionUnderLoad;
     context.preparing(scenario, case.name);
     let directory = context.subdirectory(format!("compaction-under-load-{}", case.name))?;
@@ -55,8 +52,6 @@ fn run_case(context: &Context<'_>, case: &Case) -> Result<Outcome, BenchError> {
         rounds.store(&beside, Figures::from([(Metric::CompactedMibPerSecond, rate)]));
         rounds.ceiling(&alone, Figures::new());
     }
-    subject.close()?;
-    context.clear(&directory)?;
-    context.progress.step();
+    context.finish(subject, &directory)?;
     Ok(rounds.outcome(scenario.name(), case.name))
 }

@@ -5,16 +5,14 @@
 
 use super::beside::{append_alone, append_beside};
 use super::{Context, Plan, Scale, Scenario};
-use crate::error::BenchError;
-use crate::metrics::Metric;
-use crate::noise::noise;
+use crate::metrics::{Figures, Metric};
 use crate::rounds::{Outcome, Rounds};
 use crate::subject::{Config, Expiry, Lane, Subject, config};
-use crate::window::Figures;
+use anyhow::{Result, bail};
 use std::path::Path;
 use std::time::{Duration, Instant};
+use strandline_measure::noise;
 
-pub const ABOUT: &str = "10,000 small segments due at once, beside one producer; the ceiling is the producer alone";
 pub const CASE: &str = "10000 segments";
 
 const TOPIC: &str = "many";
@@ -38,7 +36,7 @@ pub fn rounds(plan: Plan) -> u32 {
     plan.rounds.min(ROUNDS_MAX)
 }
 
-pub fn run(context: &Context<'_>) -> Result<Vec<Outcome>, BenchError> {
+pub fn run(context: &Context<'_>) -> Result<Vec<Outcome>> {
     let scenario = Scenario::ExpireMany;
     context.preparing(scenario, CASE);
     let directory = context.subdirectory("expire-many".to_owned())?;
@@ -61,9 +59,7 @@ pub fn run(context: &Context<'_>) -> Result<Vec<Outcome>, BenchError> {
         rounds.store(&window, figures);
         rounds.ceiling(&idle, Figures::new());
     }
-    subject.close()?;
-    context.clear(&directory)?;
-    context.progress.step();
+    context.finish(subject, &directory)?;
     Ok(vec![rounds.outcome(scenario.name(), CASE)])
 }
 
@@ -75,7 +71,7 @@ fn config_of(root: &Path) -> Config {
 }
 
 /// Writes as many segments as are to be due, and has the last one of each log begun: the one that is written never goes.
-fn fill(context: &Context<'_>, lanes: &[Lane], size: Size) -> Result<(), BenchError> {
+fn fill(context: &Context<'_>, lanes: &[Lane], size: Size) -> Result<()> {
     let value = noise(RECORD_BYTES as usize);
     for _ in 0..size.segments_of_log * RECORDS_A_SEGMENT {
         context.interrupt.check()?;
@@ -86,7 +82,7 @@ fn fill(context: &Context<'_>, lanes: &[Lane], size: Size) -> Result<(), BenchEr
 }
 
 /// Makes passes until nothing is due any more.
-fn expire(subject: &Subject, size: Size) -> Result<Figures, BenchError> {
+fn expire(subject: &Subject, size: Size) -> Result<Figures> {
     let (started, mut expiry) = (Instant::now(), Expiry::of(subject));
     subject.keep_bytes(TOPIC, 0)?;
     let (mut passes, mut expired) = (0, 0);
@@ -101,8 +97,7 @@ fn expire(subject: &Subject, size: Size) -> Result<Figures, BenchError> {
     // One segment of each log may still be on its way to being sealed.
     let due = size.logs as u64 * (size.segments_of_log - 2);
     if expired < due {
-        let reason = format!("{expired} segments expired of {due} that were due");
-        return Err(BenchError::Store { doing: "expiring many segments", reason });
+        bail!("cannot expire many segments: {expired} segments expired of {due} that were due");
     }
     Ok(Figures::from([
         (Metric::Backlog, time.as_secs_f64() * 1e3),

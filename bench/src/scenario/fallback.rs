@@ -5,13 +5,12 @@
 
 use super::beside::append_alone;
 use super::{Context, Plan, Scale, Scenario};
-use crate::error::BenchError;
+use crate::metrics::Figures;
 use crate::rounds::{Outcome, Rounds};
 use crate::subject::{Config, Preallocate, Subject, config, with_segments_of};
-use crate::window::{Figures, Window};
+use anyhow::Result;
 use std::time::Duration;
-
-pub const ABOUT: &str = "one producer whose segments no pool has files for; the ceiling is the same with a pool";
+use strandline_measure::Window;
 
 /// What new segments are made of.
 pub struct Case {
@@ -30,7 +29,7 @@ const SEGMENT_BYTES: u64 = 4 << 20;
 /// More than one producer of 16 KiB writes in a second.
 const SEGMENTS_A_SECOND: u64 = 48;
 
-pub fn run(context: &Context<'_>) -> Result<Vec<Outcome>, BenchError> {
+pub fn run(context: &Context<'_>) -> Result<Vec<Outcome>> {
     let scenario = Scenario::Fallback;
     let mut measured = CASES.each_ref().map(|_| Rounds::default());
     for round in 0..context.plan.rounds {
@@ -45,7 +44,7 @@ pub fn run(context: &Context<'_>) -> Result<Vec<Outcome>, BenchError> {
 }
 
 /// Appends to a store of its own: of a case, or one with a pool.
-fn window_of(context: &Context<'_>, case: Option<&Case>) -> Result<Window, BenchError> {
+fn window_of(context: &Context<'_>, case: Option<&Case>) -> Result<Window> {
     let directory = context.subdirectory("fallback".to_owned())?;
     let time = context.plan.window();
     let spares = spares_for(context.plan, time);

@@ -4,20 +4,17 @@
 //! nothing to do does nothing, so there is no ceiling.
 
 use super::{Context, Scenario};
-use crate::error::BenchError;
-use crate::host;
-use crate::metrics::Metric;
-use crate::noise::noise;
+use crate::metrics::{Figures, Metric};
 use crate::rounds::{Outcome, Rounds};
 use crate::subject::{Subject, config_of_many};
-use crate::window::{Figures, Window, mib};
+use anyhow::Result;
+use strandline_measure::{Window, mib, noise, process};
 
-pub const ABOUT: &str = "an open store of 100 logs with nothing to do";
 pub const CASE: &str = "100 logs";
 
 const LOGS: usize = 100;
 
-pub fn run(context: &Context<'_>) -> Result<Vec<Outcome>, BenchError> {
+pub fn run(context: &Context<'_>) -> Result<Vec<Outcome>> {
     let scenario = Scenario::Idle;
     context.preparing(scenario, CASE);
     let directory = context.subdirectory("idle".to_owned())?;
@@ -33,12 +30,16 @@ pub fn run(context: &Context<'_>) -> Result<Vec<Outcome>, BenchError> {
         context.settle()?;
         let mut window = Window::new();
         // No ceiling takes its half of the time.
-        window.timed(|_| context.rest(context.plan.window() * 2))?;
-        let resident = mib(host::resident_bytes());
-        rounds.store(&window, Figures::from([(Metric::CpuPercent, 100.0 * window.cores()), (Metric::Rss, resident)]));
+        window.timed(|_| context.interrupt.sleep(context.plan.window() * 2))?;
+        let resident = mib(process::resident_bytes());
+        rounds.store(
+            &window,
+            Figures::from([
+                (Metric::CpuPercent, 100.0 * window.cpu_seconds() / window.seconds()),
+                (Metric::Rss, resident),
+            ]),
+        );
     }
-    subject.close()?;
-    context.clear(&directory)?;
-    context.progress.step();
+    context.finish(subject, &directory)?;
     Ok(vec![rounds.outcome(scenario.name(), CASE)])
 }

@@ -7,15 +7,12 @@
 use super::append_throughput::{bytes_max, per_commit};
 use super::paced::Schedule;
 use super::{Context, Scenario, round_trip};
-use crate::error::BenchError;
-use crate::metrics::Metric;
-use crate::noise::noise;
+use crate::metrics::{Figures, Metric};
 use crate::rounds::{Outcome, Rounds};
-use crate::subject::{Level, Retention, Subject, config};
-use crate::window::{Figures, Window};
+use crate::subject::{Level, Retention, Subject};
+use anyhow::Result;
 use std::time::Duration;
-
-pub const ABOUT: &str = "100,000 records a second by schedule, answered at each level";
+use strandline_measure::{Window, noise};
 
 /// A level.
 pub struct Case {
@@ -32,16 +29,16 @@ pub const CASES: [Case; 3] = [
 const RECORD_BYTES: usize = 1 << 10;
 const RECORDS_PER_SECOND: f64 = 100_000.0;
 
-pub fn run(context: &Context<'_>) -> Result<Vec<Outcome>, BenchError> {
+pub fn run(context: &Context<'_>) -> Result<Vec<Outcome>> {
     CASES.iter().map(|case| run_case(context, case)).collect()
 }
 
-fn run_case(context: &Context<'_>, case: &Case) -> Result<Outcome, BenchError> {
+fn run_case(context: &Context<'_>, case: &Case) -> Result<Outcome> {
     let scenario = Scenario::Levels;
     context.preparing(scenario, case.name);
     let directory = context.subdirectory(format!("levels-{}", case.name))?;
     let mut ceiling = context.append_ceiling(&directory, RECORD_BYTES)?;
-    let subject = Subject::open(context.config(config(&directory.join("store"))))?;
+    let subject = context.open(&directory)?;
     subject.warm(context.plan.spare_segments(), context.interrupt)?;
     let window = context.plan.window();
     append(context, &subject, case.level, window / 10)?;
@@ -67,9 +64,7 @@ fn run_case(context: &Context<'_>, case: &Case) -> Result<Outcome, BenchError> {
         let of_schedule = [(Metric::Offered, RECORDS_PER_SECOND), (Metric::Unserved, 100.0 * given_up as f64 / due)];
         rounds.store(&store, Figures::from(of_schedule));
     }
-    subject.close()?;
-    context.clear(&directory)?;
-    context.progress.step();
+    context.finish(subject, &directory)?;
     Ok(rounds.outcome(scenario.name(), case.name))
 }
 
@@ -80,7 +75,7 @@ fn schedule<'a>(context: &Context<'a>, time: Duration) -> Schedule<'a> {
 }
 
 /// Appends by the schedule for so long, and says how many records it gave up.
-fn append(context: &Context<'_>, subject: &Subject, level: Level, time: Duration) -> Result<(Window, u64), BenchError> {
+fn append(context: &Context<'_>, subject: &Subject, level: Level, time: Duration) -> Result<(Window, u64)> {
     let (value, mut window, mut given_up) = (noise(RECORD_BYTES), Window::new(), 0);
     let mut retention = Retention::new(subject, value.len());
     subject.timed(&mut window, |window| {

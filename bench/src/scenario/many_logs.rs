@@ -5,15 +5,12 @@
 
 use super::{Context, Scale, Scenario};
 use crate::ceiling::ManyFilesCeiling;
-use crate::error::BenchError;
-use crate::metrics::Metric;
-use crate::noise::noise;
+use crate::metrics::{self, Figures, Metric};
 use crate::rounds::{Outcome, Rounds};
 use crate::subject::{Appending, Subject, config_of_many};
-use crate::window::{Figures, Window};
+use anyhow::Result;
 use std::time::{Duration, Instant};
-
-pub const ABOUT: &str = "4 KiB to each of many logs a round, all durable before the next";
+use strandline_measure::{Window, noise};
 
 /// So many logs.
 pub struct Case {
@@ -34,12 +31,12 @@ const VALUE_BYTES: usize = 4 << 10;
 /// Where only the way is tried, so many logs stand for more.
 const LOGS_MAX_OF_SMOKE: usize = 24;
 
-pub fn run(context: &Context<'_>) -> Result<Vec<Outcome>, BenchError> {
+pub fn run(context: &Context<'_>) -> Result<Vec<Outcome>> {
     let cases = CASES.iter().filter(|case| case.core || !context.plan.core);
     cases.map(|case| run_case(context, case)).collect()
 }
 
-fn run_case(context: &Context<'_>, case: &Case) -> Result<Outcome, BenchError> {
+fn run_case(context: &Context<'_>, case: &Case) -> Result<Outcome> {
     let scenario = Scenario::ManyLogs;
     context.preparing(scenario, case.name);
     let directory = context.subdirectory(format!("many-logs-{}", case.logs))?;
@@ -64,14 +61,12 @@ fn run_case(context: &Context<'_>, case: &Case) -> Result<Outcome, BenchError> {
         let beside = [(Metric::UsPerWrite, us_per_write(&bare)), (Metric::PerFileUsPerWrite, us_per_write(&per_file))];
         rounds.ceiling(&bare, Figures::from(beside));
     }
-    subject.close()?;
-    context.clear(&directory)?;
-    context.progress.step();
+    context.finish(subject, &directory)?;
     Ok(rounds.outcome(scenario.name(), case.name))
 }
 
 /// Appends rounds for so long. A round is one operation.
-fn append_rounds(context: &Context<'_>, subject: &Subject, value: &[u8], time: Duration) -> Result<Window, BenchError> {
+fn append_rounds(context: &Context<'_>, subject: &Subject, value: &[u8], time: Duration) -> Result<Window> {
     let mut window = Window::new();
     subject.timed(&mut window, |window| {
         let end = Instant::now() + time;
@@ -86,10 +81,8 @@ fn append_rounds(context: &Context<'_>, subject: &Subject, value: &[u8], time: D
                 flying.push(lane.start(value)?);
             }
             flying.drain(..).try_for_each(|append| append.wait().map(drop))?;
-            let ended = Instant::now();
-            window.took_until(ended, ended - started);
-            window.records += subject.lanes().len() as u64;
-            window.bytes += (subject.lanes().len() * value.len()) as u64;
+            let records = subject.lanes().len() as u64;
+            window.completed(started, records, records * value.len() as u64);
         }
     })?;
     Ok(window)
@@ -97,5 +90,5 @@ fn append_rounds(context: &Context<'_>, subject: &Subject, value: &[u8], time: D
 
 /// Wall time a write.
 fn us_per_write(window: &Window) -> f64 {
-    window.figures().get(&Metric::RecordsPerSecond).map_or(f64::NAN, |rate| 1e6 / rate)
+    metrics::figures(window).get(&Metric::RecordsPerSecond).map_or(f64::NAN, |rate| 1e6 / rate)
 }

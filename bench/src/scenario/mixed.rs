@@ -3,19 +3,17 @@
 //! Store: appends with both readers. Ceiling: the same appends without any reader, in turn; the ratio is what readers cost. What the
 //! readers get is told beside it.
 
-use super::append_throughput::{BUSY, Producers, bytes_max};
-use super::produce::{Until, keep_in_flight};
+use super::append_throughput::{BUSY, bytes_max};
+use super::produce::keep_in_flight;
 use super::{Context, Scale, Scenario};
-use crate::error::BenchError;
-use crate::noise::noise;
+use crate::metrics::Figures;
 use crate::rounds::{Outcome, Rounds};
 use crate::subject::{Lane, Subject, config};
-use crate::window::{Figures, Window};
+use anyhow::Result;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::{Duration, Instant};
+use strandline_measure::{Producers, Until, Window, noise};
 
-pub const ABOUT: &str =
-    "appends at full rate beside a tail reader and a cold scan; the ceiling is the same without readers";
 pub const CASES: [&str; 3] = ["appends", "tail reader", "cold scan"];
 
 const COLD_RECORD_BYTES: u64 = 16 << 10;
@@ -30,7 +28,7 @@ struct Shared {
     over: AtomicBool,
 }
 
-pub fn run(context: &Context<'_>) -> Result<Vec<Outcome>, BenchError> {
+pub fn run(context: &Context<'_>) -> Result<Vec<Outcome>> {
     let scenario = Scenario::Mixed;
     context.preparing(scenario, CASES[0]);
     let directory = context.subdirectory("mixed".to_owned())?;
@@ -54,9 +52,7 @@ pub fn run(context: &Context<'_>) -> Result<Vec<Outcome>, BenchError> {
             rounds.store(window, Figures::new());
         }
     }
-    subject.close()?;
-    context.clear(&directory)?;
-    context.progress.step();
+    context.finish(subject, &directory)?;
     Ok(outcomes.into_iter().zip(CASES).map(|(rounds, case)| rounds.outcome(scenario.name(), case)).collect())
 }
 
@@ -69,13 +65,8 @@ fn cold_bytes(scale: Scale) -> u64 {
 }
 
 /// Appends for so long; says where the log ended.
-fn append(
-    context: &Context<'_>,
-    subject: &Subject,
-    time: Duration,
-    durable: impl Fn(u64),
-) -> Result<(Window, u64), BenchError> {
-    let Producers::InFlight(in_flight) = BUSY.producers else { unreachable!("one thread appends") };
+fn append(context: &Context<'_>, subject: &Subject, time: Duration, durable: impl Fn(u64)) -> Result<(Window, u64)> {
+    let Producers::Outstanding(in_flight) = BUSY.producers else { unreachable!("one thread appends") };
     let (value, mut window, mut last) = (noise(BUSY.record_bytes), Window::new(), 0);
     // Two windows a round append.
     let until = Until::new(time, bytes_max(context.plan) / 2, context.interrupt);
@@ -95,7 +86,7 @@ fn append_beside_readers(
     time: Duration,
     end: u64,
     cold_records: u64,
-) -> Result<([Window; 3], u64), BenchError> {
+) -> Result<([Window; 3], u64)> {
     let shared = Shared { durable: AtomicU64::new(end), over: AtomicBool::new(false) };
     let (mut tail, mut cold) = (Window::new(), Window::new());
     let appended = std::thread::scope(|scope| {
@@ -115,7 +106,7 @@ fn append_beside_readers(
 }
 
 /// Reads whatever has become durable behind `next`.
-fn follow(lane: &Lane, mut next: u64, shared: &Shared, window: &mut Window) -> Result<(), BenchError> {
+fn follow(lane: &Lane, mut next: u64, shared: &Shared, window: &mut Window) -> Result<()> {
     while !shared.over.load(Ordering::Acquire) {
         if next < shared.durable.load(Ordering::Acquire) {
             next = read(lane, next, TAIL_READ_BYTES, window)?;
@@ -127,7 +118,7 @@ fn follow(lane: &Lane, mut next: u64, shared: &Shared, window: &mut Window) -> R
 }
 
 /// Reads the cold log from end to end, again and again.
-fn scan(lane: &Lane, records: u64, shared: &Shared, window: &mut Window) -> Result<(), BenchError> {
+fn scan(lane: &Lane, records: u64, shared: &Shared, window: &mut Window) -> Result<()> {
     let mut next = 0;
     while !shared.over.load(Ordering::Acquire) {
         next = read(lane, next, COLD_READ_BYTES, window)?;
@@ -136,12 +127,9 @@ fn scan(lane: &Lane, records: u64, shared: &Shared, window: &mut Window) -> Resu
     Ok(())
 }
 
-fn read(lane: &Lane, next: u64, bytes: usize, window: &mut Window) -> Result<u64, BenchError> {
+fn read(lane: &Lane, next: u64, bytes: usize, window: &mut Window) -> Result<u64> {
     let started = Instant::now();
     let read = lane.read(next, bytes)?;
-    let ended = Instant::now();
-    window.took_until(ended, ended - started);
-    window.records += read.records;
-    window.bytes += read.bytes;
+    window.completed(started, read.records, read.bytes);
     Ok(read.next)
 }

@@ -30,15 +30,15 @@ pub mod ten_thousand;
 mod verify;
 
 use crate::ceiling::{APPEND_FILE_BYTES, AppendCeiling};
-use crate::error::{BenchError, io};
-use crate::interrupt::Interrupt;
 use crate::progress::Progress;
 use crate::rounds::Outcome;
-use crate::subject::{Config, with_segments_of};
+use crate::subject::{Config, Subject, config, with_segments_of};
+use anyhow::{Context as _, Result};
 use clap::ValueEnum;
 pub use part::Part;
 use std::path::{Path, PathBuf};
-use std::time::{Duration, Instant};
+use std::time::Duration;
+use strandline_measure::Interrupt;
 
 /// The pause before each window: longer than a log rests before it writes its mark, and long enough for the drive to
 /// come to rest after the other side's window.
@@ -50,53 +50,65 @@ const SETTLE_OF_SMOKE: Duration = Duration::from_millis(20);
 /// Files that are written whole before a case are small there too.
 const SEGMENT_BYTES_OF_SMOKE: u64 = 8 << 20;
 
-/// A scenario.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
-pub enum Scenario {
-    /// One producer that waits for each record to be durable.
-    AppendLatency,
-    /// Many appends in flight.
-    AppendThroughput,
-    /// Records by a schedule.
-    OpenLoop,
-    /// Answers at each level.
-    Levels,
-    /// Rounds over many logs.
-    ManyLogs,
-    /// One shard and several.
-    Shards,
-    /// Reading a log that is in no cache.
-    ReadCold,
-    /// Reading at the end of a log that grows.
-    ReadTail,
-    /// Appends beside readers.
-    Mixed,
-    /// Opening a store whose process was killed.
-    Recovery,
-    /// A store with nothing to do.
-    Idle,
-    /// Appends while written segments are removed.
-    SweepUnderLoad,
-    /// Many small segments that are due at once.
-    ExpireMany,
-    /// Appends and expiry in balance.
-    SteadyState,
-    /// Directories that no log knows.
-    Orphans,
-    /// Segments that no pool has files for.
-    Fallback,
-    /// Appends while sealed segments are read again.
-    ScrubUnderLoad,
-    /// Sealed segments that are written anew.
-    Compaction,
-    /// Appends while that is done.
-    CompactionUnderLoad,
-    /// A store of very many logs.
-    TenThousand,
-    /// The logs of Raft groups.
-    RaftLog,
-    /// Segments of a closed store that are read and verified.
-    Verify,
+/// Each entry has the variant, the module, the name, a description and the baseline.
+macro_rules! scenarios {
+    ($($variant:ident $module:ident $name:literal $about:literal $baseline:literal,)*) => {
+        /// A benchmark scenario.
+        #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
+        pub enum Scenario { $(#[value(help = $about)] $variant,)* }
+
+        impl Scenario {
+            /// All scenarios, in run order.
+            pub const ALL: [Scenario; [$($name),*].len()] = [$(Scenario::$variant),*];
+
+            /// The name in reports, targets and options.
+            pub fn name(self) -> &'static str { [$($name),*][self as usize] }
+
+            /// What it measures and what it is compared with.
+            pub fn about(self) -> &'static str { [$(concat!($about, ". Baseline: ", $baseline, ".")),*][self as usize] }
+
+            /// Measures its cases.
+            pub fn run(self, context: &Context<'_>) -> Result<Vec<Outcome>> {
+                match self { $(Scenario::$variant => $module::run(context),)* }
+            }
+        }
+    };
+}
+
+scenarios! {
+    AppendLatency append_latency "append-latency" "Latency of durable appends, one at a time"
+        "raw io_uring; for the POSIX backend (plain calls), the store on io_uring",
+    AppendThroughput append_throughput "append-throughput"
+        "Throughput with many durable single-record appends in flight" "raw io_uring writes as large as the commits",
+    OpenLoop open_loop "open-loop" "Appends at a fixed share of the peak rate, timed from their scheduled start"
+        "raw io_uring, closed loop",
+    Levels levels "levels" "100,000 appends per second at each acknowledgement level"
+        "a round trip between two threads (accepted); raw io_uring (durable)",
+    ManyLogs many_logs "many-logs" "One durable 4 KiB append to every log, repeated" "raw io_uring without any sync",
+    Shards shards "shards" "64 durable appends in flight over 16 logs, on one and two shards" "raw io_uring",
+    ReadCold read_cold "read-cold" "Sequential 1 MiB reads of an uncached log" "raw io_uring",
+    ReadTail read_tail "read-tail" "Single-record reads at the tail of a growing log" "none",
+    Mixed mixed "mixed" "Appends at full rate with a tail reader and a cold scan" "the same appends without readers",
+    Recovery recovery "recovery" "Reopening a store with a large unsealed segment after SIGKILL"
+        "raw io_uring reads of the same file",
+    Idle idle "idle" "CPU and memory use of an idle store with 100 logs" "none",
+    SweepUnderLoad sweep_under_load "sweep-under-load" "Append latency while segments are deleted" "the producer alone",
+    ExpireMany expire_many "expire-many" "Expiry of 10,000 small segments at once, with one producer"
+        "the producer alone",
+    SteadyState steady_state "steady-state" "Files created and unlinked while retention keeps up with appends"
+        "raw io_uring",
+    Orphans orphans "orphans" "Removal of 10,000 orphan directories of 1 to 3 files"
+        "remove_dir_all and rm -rf; under load, the producer alone",
+    Fallback fallback "fallback" "Append latency without recycled segment files" "a store with recycled files",
+    ScrubUnderLoad scrub_under_load "scrub-under-load" "Append latency during a scrub" "the producer alone",
+    Compaction compaction "compaction" "Unthrottled segment rewrites and log compaction" "a raw io_uring copy",
+    CompactionUnderLoad compaction_under_load "compaction-under-load" "Append latency during compaction"
+        "the producer alone",
+    TenThousand ten_thousand "ten-thousand"
+        "Opening, using and closing stores of 1 to 10,000 logs with ten segments each" "the store with one log",
+    RaftLog raft_log "raft-log" "Raft groups that share one log, with one entry in flight each"
+        "plain appends at the same concurrency",
+    Verify verify "verify" "Verification of all segments of a closed, uncached store" "raw io_uring",
 }
 
 /// How large.
@@ -161,108 +173,10 @@ pub struct Context<'a> {
 }
 
 impl Scenario {
-    /// All of them, in the order in which they run.
-    pub const ALL: [Scenario; 22] = [
-        Scenario::AppendLatency,
-        Scenario::AppendThroughput,
-        Scenario::OpenLoop,
-        Scenario::Levels,
-        Scenario::ManyLogs,
-        Scenario::Shards,
-        Scenario::ReadCold,
-        Scenario::ReadTail,
-        Scenario::Mixed,
-        Scenario::Recovery,
-        Scenario::Idle,
-        Scenario::SweepUnderLoad,
-        Scenario::ExpireMany,
-        Scenario::SteadyState,
-        Scenario::Orphans,
-        Scenario::Fallback,
-        Scenario::ScrubUnderLoad,
-        Scenario::Compaction,
-        Scenario::CompactionUnderLoad,
-        Scenario::TenThousand,
-        Scenario::RaftLog,
-        Scenario::Verify,
-    ];
-
-    /// Whether a run without arguments has it.
+    /// Whether it is part of the default run.
     pub fn is_core(self) -> bool {
-        !matches!(
-            self,
-            Scenario::OpenLoop
-                | Scenario::Levels
-                | Scenario::Shards
-                | Scenario::Mixed
-                | Scenario::SweepUnderLoad
-                | Scenario::ExpireMany
-                | Scenario::SteadyState
-                | Scenario::Orphans
-                | Scenario::Fallback
-                | Scenario::ScrubUnderLoad
-                | Scenario::Compaction
-                | Scenario::CompactionUnderLoad
-                | Scenario::TenThousand
-                | Scenario::RaftLog
-                | Scenario::Verify
-        )
-    }
-
-    /// Its name in reports, targets and options.
-    pub fn name(self) -> &'static str {
-        match self {
-            Scenario::AppendLatency => "append-latency",
-            Scenario::AppendThroughput => "append-throughput",
-            Scenario::OpenLoop => "open-loop",
-            Scenario::Levels => "levels",
-            Scenario::ManyLogs => "many-logs",
-            Scenario::Shards => "shards",
-            Scenario::ReadCold => "read-cold",
-            Scenario::ReadTail => "read-tail",
-            Scenario::Mixed => "mixed",
-            Scenario::Recovery => "recovery",
-            Scenario::Idle => "idle",
-            Scenario::SweepUnderLoad => "sweep-under-load",
-            Scenario::ExpireMany => "expire-many",
-            Scenario::SteadyState => "steady-state",
-            Scenario::Orphans => "orphans",
-            Scenario::Fallback => "fallback",
-            Scenario::ScrubUnderLoad => "scrub-under-load",
-            Scenario::Compaction => "compaction",
-            Scenario::CompactionUnderLoad => "compaction-under-load",
-            Scenario::TenThousand => "ten-thousand",
-            Scenario::RaftLog => "raft-log",
-            Scenario::Verify => "verify",
-        }
-    }
-
-    /// What it does, in a sentence.
-    pub fn about(self) -> &'static str {
-        match self {
-            Scenario::AppendLatency => append_latency::ABOUT,
-            Scenario::AppendThroughput => append_throughput::ABOUT,
-            Scenario::OpenLoop => open_loop::ABOUT,
-            Scenario::Levels => levels::ABOUT,
-            Scenario::ManyLogs => many_logs::ABOUT,
-            Scenario::Shards => shards::ABOUT,
-            Scenario::ReadCold => read_cold::ABOUT,
-            Scenario::ReadTail => read_tail::ABOUT,
-            Scenario::Mixed => mixed::ABOUT,
-            Scenario::Recovery => recovery::ABOUT,
-            Scenario::Idle => idle::ABOUT,
-            Scenario::SweepUnderLoad => sweep_under_load::ABOUT,
-            Scenario::ExpireMany => expire_many::ABOUT,
-            Scenario::SteadyState => steady_state::ABOUT,
-            Scenario::Orphans => orphans::ABOUT,
-            Scenario::Fallback => fallback::ABOUT,
-            Scenario::ScrubUnderLoad => scrub_under_load::ABOUT,
-            Scenario::Compaction => compaction::ABOUT,
-            Scenario::CompactionUnderLoad => compaction_under_load::ABOUT,
-            Scenario::TenThousand => ten_thousand::ABOUT,
-            Scenario::RaftLog => raft_log::ABOUT,
-            Scenario::Verify => verify::ABOUT,
-        }
+        use Scenario::*;
+        matches!(self, AppendLatency | AppendThroughput | ManyLogs | ReadCold | ReadTail | Recovery | Idle)
     }
 
     /// Its cases; with `core`, those of the core set.
@@ -309,44 +223,10 @@ impl Scenario {
         };
         cases * (u64::from(rounds) + 1)
     }
-
-    /// Runs it.
-    ///
-    /// # Errors
-    /// Whatever kept it from measuring everything.
-    pub fn run(self, context: &Context<'_>) -> Result<Vec<Outcome>, BenchError> {
-        match self {
-            Scenario::AppendLatency => append_latency::run(context),
-            Scenario::AppendThroughput => append_throughput::run(context),
-            Scenario::OpenLoop => open_loop::run(context),
-            Scenario::Levels => levels::run(context),
-            Scenario::ManyLogs => many_logs::run(context),
-            Scenario::Shards => shards::run(context),
-            Scenario::ReadCold => read_cold::run(context),
-            Scenario::ReadTail => read_tail::run(context),
-            Scenario::Mixed => mixed::run(context),
-            Scenario::Recovery => recovery::run(context),
-            Scenario::Idle => idle::run(context),
-            Scenario::SweepUnderLoad => sweep_under_load::run(context),
-            Scenario::ExpireMany => expire_many::run(context),
-            Scenario::SteadyState => steady_state::run(context),
-            Scenario::Orphans => orphans::run(context),
-            Scenario::Fallback => fallback::run(context),
-            Scenario::ScrubUnderLoad => scrub_under_load::run(context),
-            Scenario::Compaction => compaction::run(context),
-            Scenario::CompactionUnderLoad => compaction_under_load::run(context),
-            Scenario::TenThousand => ten_thousand::run(context),
-            Scenario::RaftLog => raft_log::run(context),
-            Scenario::Verify => verify::run(context),
-        }
-    }
 }
 
 /// Does what a scenario asked its own child for.
-///
-/// # Errors
-/// Whatever kept it from doing it.
-pub fn run_part(part: &Part) -> Result<(), BenchError> {
+pub fn run_part(part: &Part) -> Result<()> {
     match part {
         Part::ManyFiller(store) => ten_thousand::fill(store),
         Part::ManyUser(store) => ten_thousand::put_to_use(store),
@@ -358,16 +238,17 @@ pub fn run_part(part: &Part) -> Result<(), BenchError> {
 
 impl Context<'_> {
     /// Makes a directory for a case.
-    fn subdirectory(&self, name: String) -> Result<PathBuf, BenchError> {
+    fn subdirectory(&self, name: String) -> Result<PathBuf> {
         let path = self.directory.join(name);
-        std::fs::create_dir(&path).map_err(io(format!("making {}", path.display())))?;
+        std::fs::create_dir(&path).with_context(|| format!("cannot create {}", path.display()))?;
         Ok(path)
     }
 
     /// A ceiling of durable appends in the directory of a case.
-    fn append_ceiling(&self, directory: &Path, record_bytes: usize) -> Result<AppendCeiling, BenchError> {
+    fn append_ceiling(&self, directory: &Path, record_bytes: usize) -> Result<AppendCeiling> {
         let length = if self.plan.scale == Scale::Smoke { SEGMENT_BYTES_OF_SMOKE } else { APPEND_FILE_BYTES };
-        Ok(AppendCeiling::create(&directory.join("ceiling"), length, record_bytes)?)
+        AppendCeiling::create(&directory.join("ceiling"), length, record_bytes)
+            .context("cannot set up the raw io_uring baseline")
     }
 
     /// The store that a case asks for, removing as the user wants it; with small segments where only the way is tried.
@@ -382,23 +263,25 @@ impl Context<'_> {
     }
 
     /// Removes the directory of a case that is done: what comes next needs the room.
-    fn clear(&self, directory: &Path) -> Result<(), BenchError> {
-        std::fs::remove_dir_all(directory).map_err(io(format!("removing {}", directory.display())))
+    fn clear(&self, directory: &Path) -> Result<()> {
+        std::fs::remove_dir_all(directory).with_context(|| format!("cannot remove {}", directory.display()))
+    }
+
+    /// Opens a store with one log in the directory of a case.
+    fn open(&self, directory: &Path) -> Result<Subject> {
+        Subject::open(self.config(config(&directory.join("store"))))
+    }
+
+    /// Closes the store of a finished case and removes its directory.
+    fn finish(&self, subject: Subject, directory: &Path) -> Result<()> {
+        subject.close()?;
+        self.progress.step();
+        self.clear(directory)
     }
 
     /// Lets the machine come to rest.
-    fn settle(&self) -> Result<(), BenchError> {
-        self.rest(if self.plan.scale == Scale::Smoke { SETTLE_OF_SMOKE } else { SETTLE })
-    }
-
-    /// Does nothing for so long.
-    fn rest(&self, time: Duration) -> Result<(), BenchError> {
-        let end = Instant::now() + time;
-        while let Some(left) = end.checked_duration_since(Instant::now()).filter(|left| !left.is_zero()) {
-            self.interrupt.check()?;
-            std::thread::sleep(left.min(Duration::from_millis(50)));
-        }
-        self.interrupt.check()
+    fn settle(&self) -> Result<()> {
+        self.interrupt.sleep(if self.plan.scale == Scale::Smoke { SETTLE_OF_SMOKE } else { SETTLE })
     }
 
     /// Says that a case is being prepared.

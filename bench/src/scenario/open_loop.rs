@@ -6,15 +6,12 @@
 use super::append_throughput::{BUSY, append, bytes_max, per_commit};
 use super::paced::Schedule;
 use super::{Context, Scenario};
-use crate::error::BenchError;
-use crate::metrics::Metric;
-use crate::noise::noise;
+use crate::metrics::{self, Figures, Metric};
 use crate::rounds::{Outcome, Rounds};
-use crate::subject::{Level, Retention, Subject, config};
-use crate::window::{Figures, Window};
+use crate::subject::{Level, Retention, Subject};
+use anyhow::Result;
 use std::time::Duration;
-
-pub const ABOUT: &str = "records by a schedule, a part of the measured peak, latency from when each was due";
+use strandline_measure::{Window, noise};
 
 /// A part of the peak.
 pub struct Case {
@@ -24,16 +21,16 @@ pub struct Case {
 
 pub const CASES: [Case; 2] = [Case { name: "50 % of peak", part: 0.5 }, Case { name: "80 % of peak", part: 0.8 }];
 
-pub fn run(context: &Context<'_>) -> Result<Vec<Outcome>, BenchError> {
+pub fn run(context: &Context<'_>) -> Result<Vec<Outcome>> {
     CASES.iter().map(|case| run_case(context, case)).collect()
 }
 
-fn run_case(context: &Context<'_>, case: &Case) -> Result<Outcome, BenchError> {
+fn run_case(context: &Context<'_>, case: &Case) -> Result<Outcome> {
     let scenario = Scenario::OpenLoop;
     context.preparing(scenario, case.name);
     let directory = context.subdirectory(format!("open-loop-{:.0}", case.part * 100.0))?;
     let mut ceiling = context.append_ceiling(&directory, BUSY.record_bytes)?;
-    let subject = Subject::open(context.config(config(&directory.join("store"))))?;
+    let subject = context.open(&directory)?;
     subject.warm(context.plan.spare_segments(), context.interrupt)?;
     let window = context.plan.window();
     append(context, &subject, &BUSY, window / 10)?;
@@ -41,7 +38,7 @@ fn run_case(context: &Context<'_>, case: &Case) -> Result<Outcome, BenchError> {
     for round in 0..context.plan.rounds {
         context.next_round(scenario, case.name, round);
         context.settle()?;
-        let peak = append(context, &subject, &BUSY, window / 2)?.figures();
+        let peak = metrics::figures(&append(context, &subject, &BUSY, window / 2)?);
         let rate = peak.get(&Metric::RecordsPerSecond).copied().unwrap_or(1.0) * case.part;
         context.settle()?;
         let (store, given_up) = follow(context, &subject, rate, window)?;
@@ -53,14 +50,12 @@ fn run_case(context: &Context<'_>, case: &Case) -> Result<Outcome, BenchError> {
         rounds.store(&store, Figures::from(of_schedule));
         rounds.ceiling(&bare, Figures::new());
     }
-    subject.close()?;
-    context.clear(&directory)?;
-    context.progress.step();
+    context.finish(subject, &directory)?;
     Ok(rounds.outcome(scenario.name(), case.name))
 }
 
 /// Appends `rate` records a second for so long, and says how many it gave up.
-fn follow(context: &Context<'_>, subject: &Subject, rate: f64, time: Duration) -> Result<(Window, u64), BenchError> {
+fn follow(context: &Context<'_>, subject: &Subject, rate: f64, time: Duration) -> Result<(Window, u64)> {
     let value = noise(BUSY.record_bytes);
     let count = ((rate * time.as_secs_f64()) as u64).clamp(1, bytes_max(context.plan) / value.len() as u64);
     let schedule = Schedule { rate, count, bytes: value.len(), interrupt: context.interrupt };

@@ -7,30 +7,29 @@
 
 use super::beside::{append_alone, append_beside};
 use super::{Context, Plan, Scale, Scenario};
-use crate::error::{BenchError, io};
-use crate::metrics::Metric;
+use crate::metrics::{Figures, Metric};
 use crate::rounds::{Outcome, Rounds};
 use crate::subject::{Removal, Subject, config};
-use crate::window::{Figures, Window};
+use anyhow::{Context as _, Result, ensure};
 use std::path::Path;
 use std::process::Command;
 use std::time::{Duration, Instant};
 use strandline_disk::BLOCK;
+use strandline_measure::{Window, workdir};
 
-pub const ABOUT: &str = "10,000 directories of 1 to 3 files emptied; the ceilings are remove_dir_all and rm -rf";
 pub const CASE: &str = "10000 directories";
 pub const CASE_UNDER_LOAD: &str = "10000 directories under load";
 
 /// What a directory may hold beside its data: another generation, and what recovery had set aside.
 const FILES: [&str; 3] = ["data.0", "data.1", "torn.1"];
 
-pub fn run(context: &Context<'_>) -> Result<Vec<Outcome>, BenchError> {
+pub fn run(context: &Context<'_>) -> Result<Vec<Outcome>> {
     let alone = emptied(context)?.outcome(Scenario::Orphans.name(), CASE);
     Ok(vec![alone, emptied_under_load(context)?.outcome(Scenario::Orphans.name(), CASE_UNDER_LOAD)])
 }
 
 /// As fast as it goes, beside what others do.
-fn emptied(context: &Context<'_>) -> Result<Rounds, BenchError> {
+fn emptied(context: &Context<'_>) -> Result<Rounds> {
     let (scenario, count) = (Scenario::Orphans, directories(context.plan));
     context.preparing(scenario, CASE);
     let directory = context.subdirectory("orphans".to_owned())?;
@@ -62,14 +61,12 @@ fn emptied(context: &Context<'_>) -> Result<Rounds, BenchError> {
         rounds.store(&Window::new(), figures(of_store, count as f64 / of_trash.as_secs_f64(), of_store));
         rounds.ceiling(&Window::new(), figures(of_std, of_std, of_rm));
     }
-    subject.close()?;
-    context.clear(&directory)?;
-    context.progress.step();
+    context.finish(subject, &directory)?;
     Ok(rounds)
 }
 
 /// As a store does that sets nothing, beside a producer.
-fn emptied_under_load(context: &Context<'_>) -> Result<Rounds, BenchError> {
+fn emptied_under_load(context: &Context<'_>) -> Result<Rounds> {
     let (scenario, count) = (Scenario::Orphans, directories(context.plan));
     context.preparing(scenario, CASE_UNDER_LOAD);
     let directory = context.subdirectory("orphans-under-load".to_owned())?;
@@ -93,9 +90,7 @@ fn emptied_under_load(context: &Context<'_>) -> Result<Rounds, BenchError> {
         rounds.store(&window, Figures::from([(Metric::DirectoriesPerSecond, emptied)]));
         rounds.ceiling(&idle, Figures::new());
     }
-    subject.close()?;
-    context.clear(&directory)?;
-    context.progress.step();
+    context.finish(subject, &directory)?;
     Ok(rounds)
 }
 
@@ -104,12 +99,7 @@ fn directories(plan: Plan) -> u64 {
 }
 
 /// Makes the directories, has them emptied, and says how fast that went.
-fn per_second(
-    context: &Context<'_>,
-    root: &Path,
-    count: u64,
-    empty: impl FnOnce() -> Result<(), BenchError>,
-) -> Result<f64, BenchError> {
+fn per_second(context: &Context<'_>, root: &Path, count: u64, empty: impl FnOnce() -> Result<()>) -> Result<f64> {
     make_orphans(root, count)?;
     context.settle()?;
     let started = Instant::now();
@@ -118,31 +108,31 @@ fn per_second(
 }
 
 /// Makes directories as a store has them whose segments nobody knows any more. Their header blocks were never written.
-fn make_orphans(root: &Path, count: u64) -> Result<(), BenchError> {
+fn make_orphans(root: &Path, count: u64) -> Result<()> {
     let block = [0; BLOCK];
     for number in 0..count {
         let directory = root.join(format!("orphan-r0-s{number}"));
-        std::fs::create_dir(&directory).map_err(io(format!("making {}", directory.display())))?;
+        std::fs::create_dir(&directory).with_context(|| format!("cannot create {}", directory.display()))?;
         for name in FILES.iter().take(1 + number as usize % FILES.len()) {
             std::fs::write(directory.join(name), block)
-                .map_err(io(format!("writing below {}", directory.display())))?;
+                .with_context(|| format!("cannot write below {}", directory.display()))?;
         }
     }
     // What is removed was on the disk.
-    let opened = std::fs::File::open(root).map_err(io(format!("opening {}", root.display())))?;
-    rustix::fs::syncfs(opened).map_err(|errno| io("writing orphans out")(errno.into()))
+    workdir::sync(root)
 }
 
 /// Removes each directory below this one.
-fn remove_each(lot: &Path) -> Result<(), BenchError> {
-    let listed = std::fs::read_dir(lot).map_err(io(format!("listing {}", lot.display())))?;
+fn remove_each(lot: &Path) -> Result<()> {
+    let listed = std::fs::read_dir(lot).with_context(|| format!("cannot list {}", lot.display()))?;
     listed.flatten().try_for_each(|entry| {
-        std::fs::remove_dir_all(entry.path()).map_err(io(format!("removing {}", entry.path().display())))
+        std::fs::remove_dir_all(entry.path()).with_context(|| format!("cannot remove {}", entry.path().display()))
     })
 }
 
 /// Removes this directory and all below it.
-fn rm(lot: &Path) -> Result<(), BenchError> {
-    let status = Command::new("rm").arg("-rf").arg(lot).status().map_err(io("starting rm"))?;
-    if status.success() { Ok(()) } else { Err(BenchError::Child(format!("rm -rf ended with {status}"))) }
+fn rm(lot: &Path) -> Result<()> {
+    let status = Command::new("rm").arg("-rf").arg(lot).status().context("cannot start rm")?;
+    ensure!(status.success(), "rm -rf failed: {status}");
+    Ok(())
 }

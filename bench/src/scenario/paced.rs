@@ -3,12 +3,11 @@
 //! Latency counts from when an operation was due, so a stall is charged to every operation that it kept waiting (no
 //! coordinated omission). What is due while too many wait, or is refused, is given up and counted.
 
-use crate::error::BenchError;
-use crate::interrupt::Interrupt;
 use crate::subject::Appending;
-use crate::window::Window;
+use anyhow::Result;
 use std::collections::VecDeque;
 use std::time::{Duration, Instant};
+use strandline_measure::{Interrupt, Window};
 
 /// Most operations that wait for their answer. What is due beyond is given up: by then the subject is far behind.
 pub const BACKLOG_MAX: usize = 2_048;
@@ -19,14 +18,11 @@ const SLEEP_EXCESS: Duration = Duration::from_micros(150);
 /// An operation that will be answered. They are answered in the order in which they were asked for.
 pub trait Answered {
     /// Whether the answer has come.
-    ///
-    /// # Errors
-    /// What the answer says.
-    fn answered(&mut self) -> Result<bool, BenchError>;
+    fn answered(&mut self) -> Result<bool>;
 }
 
 impl Answered for Appending {
-    fn answered(&mut self) -> Result<bool, BenchError> {
+    fn answered(&mut self) -> Result<bool> {
         Ok(self.take()?.is_some())
     }
 }
@@ -47,14 +43,11 @@ pub struct Schedule<'a> {
 impl Schedule<'_> {
     /// Follows it, starting each operation with `start`, which gives `None` where it is refused, until all are answered. Says
     /// how many were given up.
-    ///
-    /// # Errors
-    /// What an operation answered, or that the user asked to stop.
     pub fn follow<A: Answered>(
         &self,
         window: &mut Window,
-        mut start: impl FnMut() -> Result<Option<A>, BenchError>,
-    ) -> Result<u64, BenchError> {
+        mut start: impl FnMut() -> Result<Option<A>>,
+    ) -> Result<u64> {
         let mut flying: VecDeque<(Instant, A)> = VecDeque::with_capacity(BACKLOG_MAX);
         let (started, mut next, mut given_up) = (Instant::now(), 0, 0);
         let due = |number: u64| started + Duration::from_secs_f64(number as f64 / self.rate);
@@ -75,19 +68,12 @@ impl Schedule<'_> {
         Ok(given_up)
     }
 
-    fn take_answers<A: Answered>(
-        &self,
-        flying: &mut VecDeque<(Instant, A)>,
-        window: &mut Window,
-    ) -> Result<(), BenchError> {
+    fn take_answers<A: Answered>(&self, flying: &mut VecDeque<(Instant, A)>, window: &mut Window) -> Result<()> {
         while let Some((due, oldest)) = flying.front_mut() {
             if !oldest.answered()? {
                 break;
             }
-            let now = Instant::now();
-            window.took_until(now, now.saturating_duration_since(*due));
-            window.records += 1;
-            window.bytes += self.bytes as u64;
+            window.completed(*due, 1, self.bytes as u64);
             flying.pop_front();
         }
         Ok(())
@@ -112,7 +98,7 @@ mod tests {
     struct At(Instant);
 
     impl Answered for At {
-        fn answered(&mut self) -> Result<bool, BenchError> {
+        fn answered(&mut self) -> Result<bool> {
             Ok(Instant::now() >= self.0)
         }
     }

@@ -3,15 +3,12 @@
 //! Store: `strandline-openraft` as openraft asks it. Ceiling: plain appends to a log of the same store, as many in flight: what groups and their encoding cost.
 
 use super::append_throughput::bytes_max;
-use super::produce::{Until, keep_in_flight};
+use super::produce::keep_in_flight;
 use super::{Context, Scale, Scenario};
-use crate::error::BenchError;
-use crate::noise::noise;
 use crate::rounds::{Outcome, Rounds};
-use crate::subject::{Retention, Subject, config};
-use crate::window::{Figures, Window};
-
-pub const ABOUT: &str = "Raft groups in one log, an entry of each in flight";
+use crate::subject::Retention;
+use anyhow::Result;
+use strandline_measure::{Until, Window, noise};
 
 /// So many groups.
 pub struct Case {
@@ -27,15 +24,15 @@ pub const CASES: [Case; 3] = [
 
 const ENTRY_BYTES: usize = 1 << 10;
 
-pub fn run(context: &Context<'_>) -> Result<Vec<Outcome>, BenchError> {
+pub fn run(context: &Context<'_>) -> Result<Vec<Outcome>> {
     CASES.iter().map(|case| run_case(context, case)).collect()
 }
 
-fn run_case(context: &Context<'_>, case: &Case) -> Result<Outcome, BenchError> {
+fn run_case(context: &Context<'_>, case: &Case) -> Result<Outcome> {
     let scenario = Scenario::RaftLog;
     context.preparing(scenario, case.name);
     let directory = context.subdirectory(format!("raft-log-{}", case.groups))?;
-    let subject = Subject::open(context.config(config(&directory.join("store"))))?;
+    let subject = context.open(&directory)?;
     subject.warm(context.plan.spare_segments(), context.interrupt)?;
     let mut groups = subject.raft_groups(case.groups)?;
     let value = noise(ENTRY_BYTES);
@@ -54,12 +51,9 @@ fn run_case(context: &Context<'_>, case: &Case) -> Result<Outcome, BenchError> {
         let mut retention = Retention::new(&subject, ENTRY_BYTES);
         let grown = |end| retention.grown_to(end);
         subject.timed(&mut plain, |plain| keep_in_flight(subject.lanes(), &value, case.groups, until, plain, grown))?;
-        rounds.store(&grouped, Figures::new());
-        rounds.ceiling(&plain, Figures::new());
+        rounds.pair(&grouped, &plain);
     }
     drop(groups);
-    subject.close()?;
-    context.clear(&directory)?;
-    context.progress.step();
+    context.finish(subject, &directory)?;
     Ok(rounds.outcome(scenario.name(), case.name))
 }

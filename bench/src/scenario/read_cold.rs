@@ -5,18 +5,14 @@
 
 use super::{Context, Scale, Scenario};
 use crate::ceiling::ReadCeiling;
-use crate::error::BenchError;
-use crate::noise::noise;
-use crate::place::drop_cached;
 use crate::rounds::{Outcome, Rounds};
 use crate::subject::{Subject, config};
-use crate::window::{Figures, Window};
+use anyhow::Result;
 use std::ops::Range;
 use std::path::Path;
 use std::time::Instant;
 use strandline_disk::bare::Shape;
-
-pub const ABOUT: &str = "a log that is in no cache, read by offset in reads of 1 MiB, one per reader in flight";
+use strandline_measure::{Window, noise, workdir};
 
 /// So many readers.
 pub struct Case {
@@ -32,7 +28,7 @@ const READ_BYTES: u64 = 1 << 20;
 /// In how many stretches a round goes through the data.
 const STRETCHES: u64 = 8;
 
-pub fn run(context: &Context<'_>) -> Result<Vec<Outcome>, BenchError> {
+pub fn run(context: &Context<'_>) -> Result<Vec<Outcome>> {
     let directory = context.subdirectory("read-cold".to_owned())?;
     let store = directory.join("store");
     let bytes: u64 = match context.plan.scale {
@@ -48,17 +44,17 @@ pub fn run(context: &Context<'_>) -> Result<Vec<Outcome>, BenchError> {
     CASES.iter().map(|case| run_case(context, case, &directory, bytes)).collect()
 }
 
-fn run_case(context: &Context<'_>, case: &Case, directory: &Path, bytes: u64) -> Result<Outcome, BenchError> {
+fn run_case(context: &Context<'_>, case: &Case, directory: &Path, bytes: u64) -> Result<Outcome> {
     let scenario = Scenario::ReadCold;
     context.preparing(scenario, case.name);
     let shape = Shape { block: READ_BYTES as usize, depth: case.readers as usize };
     let bare_file = directory.join(format!("ceiling-{}", case.readers));
     let mut ceiling = ReadCeiling::create(&bare_file, bytes, shape, RECORD_BYTES)?;
-    let subject = Subject::open(context.config(config(&directory.join("store"))))?;
+    let subject = context.open(&directory)?;
     let mut rounds = Rounds::default();
     for round in 0..context.plan.rounds {
         context.next_round(scenario, case.name, round);
-        drop_cached(directory)?;
+        workdir::drop_cached(directory)?;
         context.settle()?;
         let (mut store, mut bare) = (Window::new(), Window::new());
         for stretch in 0..STRETCHES {
@@ -68,8 +64,7 @@ fn run_case(context: &Context<'_>, case: &Case, directory: &Path, bytes: u64) ->
             let blocks: Vec<_> = parts(case.readers, stretch, bytes / READ_BYTES).collect();
             ceiling.stretch(&mut bare, in_turn(&blocks).map(|block| block * READ_BYTES))?;
         }
-        rounds.store(&store, Figures::new());
-        rounds.ceiling(&bare, Figures::new());
+        rounds.pair(&store, &bare);
     }
     subject.close()?;
     context.progress.step();
@@ -92,7 +87,7 @@ fn in_turn(ranges: &[Range<u64>]) -> impl Iterator<Item = u64> {
 }
 
 /// Reads each range of records on a thread of its own; a single one on this thread.
-fn read_side_by_side(subject: &Subject, window: &mut Window, ranges: &[Range<u64>]) -> Result<(), BenchError> {
+fn read_side_by_side(subject: &Subject, window: &mut Window, ranges: &[Range<u64>]) -> Result<()> {
     let mut windows: Vec<Window> = ranges.iter().map(|_| window.helper()).collect();
     window.timed(|_| match (windows.as_mut_slice(), ranges) {
         ([only], [range]) => read(subject, only, range),
@@ -107,15 +102,12 @@ fn read_side_by_side(subject: &Subject, window: &mut Window, ranges: &[Range<u64
 }
 
 /// Reads until all of `records` has been seen.
-fn read(subject: &Subject, window: &mut Window, records: &Range<u64>) -> Result<(), BenchError> {
+fn read(subject: &Subject, window: &mut Window, records: &Range<u64>) -> Result<()> {
     let mut next = records.start;
     while next < records.end {
         let started = Instant::now();
         let read = subject.lane().read(next, READ_BYTES as usize)?;
-        let ended = Instant::now();
-        window.took_until(ended, ended - started);
-        window.bytes += read.bytes;
-        window.records += read.records;
+        window.completed(started, read.records, read.bytes);
         next = read.next;
     }
     Ok(())

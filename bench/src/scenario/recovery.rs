@@ -7,27 +7,22 @@ use super::Part;
 use super::child::{self, Child};
 use super::{Context, Plan, Scale, Scenario};
 use crate::ceiling::ReadCeiling;
-use crate::error::{BenchError, io};
-use crate::host;
-use crate::interrupt::Interrupt;
-use crate::metrics::Metric;
-use crate::noise::noise;
-use crate::place::drop_cached;
+use crate::metrics::{self, Figures, Metric};
 use crate::rounds::{Outcome, Rounds};
 use crate::subject::{Subject, config};
-use crate::window::{Figures, Window, mib};
+use anyhow::{Context as _, Result};
 use serde::{Deserialize, Serialize};
 use std::path::{Path, PathBuf};
 use std::time::Instant;
 use strandline_disk::bare::Shape;
+use strandline_measure::{Interrupt, Window, mib, noise, process, workdir};
 
-pub const ABOUT: &str = "a store whose process was killed with an unsealed segment, opened again";
 pub const CASE: &str = "unsealed";
 
 const RECORD_BYTES: u64 = 16 << 10;
 const READ: Shape = Shape { block: 1 << 20, depth: 4 };
 
-pub fn run(context: &Context<'_>) -> Result<Vec<Outcome>, BenchError> {
+pub fn run(context: &Context<'_>) -> Result<Vec<Outcome>> {
     let scenario = Scenario::Recovery;
     context.preparing(scenario, CASE);
     let root = context.subdirectory("recovery".to_owned())?.join("store");
@@ -36,10 +31,10 @@ pub fn run(context: &Context<'_>) -> Result<Vec<Outcome>, BenchError> {
     let mut rounds = Rounds::default();
     for round in 0..context.plan.rounds {
         context.next_round(scenario, CASE, round);
-        drop_cached(&root)?;
+        workdir::drop_cached(&root)?;
         context.settle()?;
         let bare = read_bare(&unsealed_file(&root, bytes)?, bytes)?;
-        drop_cached(&root)?;
+        workdir::drop_cached(&root)?;
         context.settle()?;
         let mut child = start("recovery-opener", &root, bytes)?;
         child.kill()?;
@@ -51,7 +46,7 @@ pub fn run(context: &Context<'_>) -> Result<Vec<Outcome>, BenchError> {
     Ok(vec![rounds.outcome(scenario.name(), CASE)])
 }
 
-fn start(part: &str, root: &Path, bytes: u64) -> Result<Child<Ready>, BenchError> {
+fn start(part: &str, root: &Path, bytes: u64) -> Result<Child<Ready>> {
     Child::start(part, &[root.as_os_str().to_owned(), bytes.to_string().into()])
 }
 
@@ -64,7 +59,7 @@ fn unsealed_bytes(plan: Plan) -> u64 {
 }
 
 /// Does the child's part: writes or opens the store, says so on one line, and waits to be killed.
-pub fn run_part(part: &Part) -> Result<(), BenchError> {
+pub fn run_part(part: &Part) -> Result<()> {
     match part {
         Part::RecoveryWriter { root, bytes } => {
             let subject = open(root, *bytes)?;
@@ -85,7 +80,7 @@ pub fn run_part(part: &Part) -> Result<(), BenchError> {
 }
 
 /// One segment holds everything: headers take 1 part in 100, index and reserve less.
-fn open(root: &Path, bytes: u64) -> Result<Subject, BenchError> {
+fn open(root: &Path, bytes: u64) -> Result<Subject> {
     let mut config = config(root);
     config.segment_bytes = (bytes + bytes / 16).next_multiple_of(1 << 20) + (8 << 20);
     Subject::open(config)
@@ -112,19 +107,19 @@ impl Ready {
 }
 
 /// Tells the parent, then waits with the store open. The wait ends only when the parent is gone.
-fn tell(subject: &Subject, open_ns: u64) -> Result<(), BenchError> {
-    let ready = Ready { open_ns, rss_bytes: host::resident_bytes(), descriptors: host::descriptors() };
+fn tell(subject: &Subject, open_ns: u64) -> Result<()> {
+    let ready = Ready { open_ns, rss_bytes: process::resident_bytes(), descriptors: process::descriptors() };
     // Never closed in order.
     let _ = subject;
     child::tell_and_wait(&ready)
 }
 
 /// The data file of the first segment that is large enough.
-fn unsealed_file(root: &Path, bytes: u64) -> Result<PathBuf, BenchError> {
+fn unsealed_file(root: &Path, bytes: u64) -> Result<PathBuf> {
     let mut found = Vec::new();
-    let list = |path: &Path| std::fs::read_dir(path).map_err(io(format!("listing {}", path.display())));
+    let list = |path: &Path| std::fs::read_dir(path).with_context(|| format!("cannot list {}", path.display()));
     for directory in list(root)? {
-        let directory = directory.map_err(io("listing the store"))?.path();
+        let directory = directory.context("cannot list the store")?.path();
         // `data.` and nothing below spare/ or trash/, whose files are one level deeper.
         for file in if directory.is_dir() { list(&directory)?.flatten().collect() } else { Vec::new() } {
             let is_data = file.file_name().to_string_lossy().starts_with("data.");
@@ -134,13 +129,13 @@ fn unsealed_file(root: &Path, bytes: u64) -> Result<PathBuf, BenchError> {
         }
     }
     found.sort();
-    found.into_iter().next().ok_or_else(|| BenchError::Child("no data file holds what was written".to_owned()))
+    found.into_iter().next().context("cannot find the unsealed segment file")
 }
 
-fn read_bare(file: &Path, bytes: u64) -> Result<Figures, BenchError> {
+fn read_bare(file: &Path, bytes: u64) -> Result<Figures> {
     let mut ceiling = ReadCeiling::open(file, READ, RECORD_BYTES)?;
     let mut window = Window::new();
     ceiling.stretch(&mut window, (0..bytes).step_by(READ.block))?;
-    let rate = window.figures()[&Metric::MibPerSecond];
+    let rate = metrics::figures(&window)[&Metric::MibPerSecond];
     Ok(Figures::from([(Metric::Open, mib(bytes) / rate * 1e3), (Metric::MibPerSecond, rate)]))
 }

@@ -4,12 +4,12 @@
 //! element for the answer, and a thread on the other side that is parked when it has nothing to do.
 
 use super::paced::{Answered, BACKLOG_MAX, Schedule};
-use crate::error::BenchError;
-use crate::window::Window;
+use anyhow::Result;
 use crossbeam_queue::ArrayQueue;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::thread::Thread;
+use strandline_measure::Window;
 
 /// Where an answer is put, and who may wait for it.
 struct Place {
@@ -20,16 +20,13 @@ struct Place {
 struct Asked(Arc<Place>);
 
 impl Answered for Asked {
-    fn answered(&mut self) -> Result<bool, BenchError> {
+    fn answered(&mut self) -> Result<bool> {
         Ok(self.0.answer.pop().is_some())
     }
 }
 
 /// Sends as the schedule says to a thread that only answers. Says how many were given up.
-///
-/// # Errors
-/// That the user asked to stop.
-pub fn follow(schedule: Schedule<'_>, window: &mut Window) -> Result<u64, BenchError> {
+pub fn follow(schedule: Schedule<'_>, window: &mut Window) -> Result<u64> {
     let (there, over) = (ArrayQueue::<Arc<Place>>::new(BACKLOG_MAX), AtomicBool::new(false));
     // Places are used again, as the store's are: nothing is allocated while the clock runs.
     let asker = std::thread::current();
@@ -71,7 +68,7 @@ fn answer(there: &ArrayQueue<Arc<Place>>, over: &AtomicBool) {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::interrupt::Interrupt;
+    use strandline_measure::Interrupt;
 
     #[test]
     fn everything_that_is_sent_is_answered() {

@@ -5,24 +5,21 @@
 
 use super::beside::{append_alone, append_beside};
 use super::{Context, Scale, Scenario};
-use crate::error::BenchError;
-use crate::metrics::Metric;
-use crate::noise::noise;
+use crate::metrics::{Figures, Metric};
 use crate::rounds::{Outcome, Rounds};
-use crate::subject::{Subject, config};
-use crate::window::Figures;
+use anyhow::Result;
 use std::time::{Duration, Instant};
+use strandline_measure::noise;
 
-pub const ABOUT: &str = "appends beside scrubbing; the ceiling is the same producer alone";
 pub const CASE: &str = "16 KiB";
 
 const RECORD_BYTES: usize = 256 << 10;
 
-pub fn run(context: &Context<'_>) -> Result<Vec<Outcome>, BenchError> {
+pub fn run(context: &Context<'_>) -> Result<Vec<Outcome>> {
     let scenario = Scenario::ScrubUnderLoad;
     context.preparing(scenario, CASE);
     let directory = context.subdirectory("scrub-under-load".to_owned())?;
-    let subject = Subject::open(context.config(config(&directory.join("store"))))?;
+    let subject = context.open(&directory)?;
     let records = cold_bytes(context.plan.scale) / RECORD_BYTES as u64;
     let cold = subject.logs_of("cold", 1, subject.segment_bytes())?;
     cold[0].fill(&noise(RECORD_BYTES), records, context.interrupt)?;
@@ -40,9 +37,7 @@ pub fn run(context: &Context<'_>) -> Result<Vec<Outcome>, BenchError> {
         rounds.store(&beside, Figures::from([(Metric::ScrubbedMibPerSecond, scrubbed)]));
         rounds.ceiling(&alone, Figures::new());
     }
-    subject.close()?;
-    context.clear(&directory)?;
-    context.progress.step();
+    context.finish(subject, &directory)?;
     Ok(vec![rounds.outcome(scenario.name(), CASE)])
 }
 

@@ -4,20 +4,17 @@
 //! counted by the file system's account. Ceiling: a bare ring that writes as many bytes at once as the store's commits had.
 
 use super::append_throughput::{bytes_max, per_commit};
-use super::produce::{Until, keep_in_flight};
+use super::produce::keep_in_flight;
 use super::{Context, Scenario};
-use crate::error::BenchError;
-use crate::metrics::Metric;
-use crate::noise::noise;
+use crate::metrics::{Figures, Metric};
 use crate::rounds::{Outcome, Rounds};
 use crate::subject::{Expiry, Subject, config, with_segments_of};
 use crate::turnover::{Turned, Turnover};
-use crate::window::{Figures, Window};
+use anyhow::Result;
 use std::path::Path;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
-
-pub const ABOUT: &str = "appends and expiry in balance, 4 MiB segments: files made and unlinked";
+use strandline_measure::{Until, Window, noise};
 
 /// Whether files may be kept for new segments.
 pub struct Case {
@@ -41,11 +38,11 @@ const PASS_EVERY: Duration = Duration::from_millis(10);
 /// Long enough for anything that is bounded by bytes.
 const UNBOUNDED: Duration = Duration::from_secs(600);
 
-pub fn run(context: &Context<'_>) -> Result<Vec<Outcome>, BenchError> {
+pub fn run(context: &Context<'_>) -> Result<Vec<Outcome>> {
     CASES.iter().map(|case| run_case(context, case)).collect()
 }
 
-fn run_case(context: &Context<'_>, case: &Case) -> Result<Outcome, BenchError> {
+fn run_case(context: &Context<'_>, case: &Case) -> Result<Outcome> {
     let scenario = Scenario::SteadyState;
     context.preparing(scenario, case.name);
     let directory = context.subdirectory(format!("steady-state-{}", case.name.replace(' ', "-")))?;
@@ -62,14 +59,12 @@ fn run_case(context: &Context<'_>, case: &Case) -> Result<Outcome, BenchError> {
         rounds.store(&store, figures);
         rounds.ceiling(&ceiling.window(window, context.interrupt)?, Figures::new());
     }
-    subject.close()?;
-    context.clear(&directory)?;
-    context.progress.step();
+    context.finish(subject, &directory)?;
     Ok(rounds.outcome(scenario.name(), case.name))
 }
 
 /// A store whose log is at its size.
-fn open(context: &Context<'_>, case: &Case, root: &Path) -> Result<Subject, BenchError> {
+fn open(context: &Context<'_>, case: &Case, root: &Path) -> Result<Subject> {
     let mut config = with_segments_of(config(root), SEGMENT_BYTES);
     if !case.pool {
         config.spare_bytes_max = 0;
@@ -85,19 +80,14 @@ fn open(context: &Context<'_>, case: &Case, root: &Path) -> Result<Subject, Benc
 }
 
 /// Appends while another thread makes passes and looks what files there are.
-fn turn_over(
-    context: &Context<'_>,
-    subject: &Subject,
-    root: &Path,
-    until: Until<'_>,
-) -> Result<(Window, Figures), BenchError> {
+fn turn_over(context: &Context<'_>, subject: &Subject, root: &Path, until: Until<'_>) -> Result<(Window, Figures)> {
     let (value, mut window, over) = (noise(RECORD_BYTES), Window::new(), AtomicBool::new(false));
     context.settle()?;
     let mut turnover = Turnover::begin(root)?;
     let mut expired = 0;
     subject.timed(&mut window, |window| {
         std::thread::scope(|scope| {
-            let sweeper = scope.spawn(|| -> Result<(), BenchError> {
+            let sweeper = scope.spawn(|| -> Result<()> {
                 let mut expiry = Expiry::of(subject);
                 while !over.load(Ordering::Acquire) {
                     expired += expiry.pass()?.expired;
@@ -131,9 +121,9 @@ fn per_thousand(turned: Turned, expired: u64) -> Figures {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::interrupt::Interrupt;
     use crate::progress::Progress;
     use crate::scenario::{Plan, RemovalPlan, Scale};
+    use strandline_measure::Interrupt;
 
     #[test]
     fn a_store_with_a_pool_makes_and_unlinks_nothing_and_one_without_unlinks_what_expires() {

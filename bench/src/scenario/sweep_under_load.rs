@@ -6,14 +6,12 @@
 
 use super::beside::{append_alone, append_beside};
 use super::{Context, Plan, Scale, Scenario};
-use crate::error::BenchError;
-use crate::metrics::Metric;
+use crate::metrics::{Figures, Metric};
 use crate::rounds::{Outcome, Rounds};
 use crate::subject::{Config, Removal, Subject, Victim, config};
-use crate::window::{Figures, Window, mib};
+use anyhow::Result;
 use std::time::Duration;
-
-pub const ABOUT: &str = "one producer while written segments are removed; the ceiling is the same without removal";
+use strandline_measure::{Window, mib};
 
 /// A way to remove.
 pub struct Case {
@@ -47,7 +45,7 @@ pub const CASES: [Case; 6] = [
 /// A removal that takes longer than this has shown how slow it is.
 const PATIENCE: Duration = Duration::from_secs(120);
 
-pub fn run(context: &Context<'_>) -> Result<Vec<Outcome>, BenchError> {
+pub fn run(context: &Context<'_>) -> Result<Vec<Outcome>> {
     let scenario = Scenario::SweepUnderLoad;
     let mut measured = CASES.each_ref().map(|_| Rounds::default());
     for round in 0..context.plan.rounds {
@@ -67,7 +65,7 @@ pub fn run(context: &Context<'_>) -> Result<Vec<Outcome>, BenchError> {
 }
 
 /// A store of its own: none begins with what another left.
-fn run_case(context: &Context<'_>, case: &Case) -> Result<(Window, Figures), BenchError> {
+fn run_case(context: &Context<'_>, case: &Case) -> Result<(Window, Figures)> {
     let directory = context.subdirectory("sweep-under-load".to_owned())?;
     let config = context.config(config(&directory.join("store")));
     let subject = Subject::open(config_of(context.plan, case, config))?;

@@ -6,21 +6,16 @@
 
 use super::child::{Child, tell, tell_and_wait};
 use super::{Context, Plan, Scale, Scenario};
-use crate::error::BenchError;
-use crate::host;
-use crate::metrics::Metric;
-use crate::noise::noise;
-use crate::place::drop_cached;
+use crate::metrics::{self, Figures, Metric};
 use crate::rounds::{Outcome, Rounds};
 use crate::subject::{Appending, Config, Lane, Preallocate, Subject, config_of_many, with_segments_of};
-use crate::window::{Figures, Window, mib};
+use anyhow::Result;
 use clap::Args;
 use std::collections::VecDeque;
 use std::ffi::OsString;
 use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
-
-pub const ABOUT: &str = "opening, using and closing stores of 1 to 10,000 logs of ten segments each";
+use strandline_measure::{Interrupt, Skew, Until, Window, mib, noise, process, workdir};
 
 /// So many logs.
 pub struct Case {
@@ -73,7 +68,7 @@ pub fn rounds(plan: Plan) -> u32 {
     plan.rounds.min(ROUNDS_MAX)
 }
 
-pub fn run(context: &Context<'_>) -> Result<Vec<Outcome>, BenchError> {
+pub fn run(context: &Context<'_>) -> Result<Vec<Outcome>> {
     let mut outcomes = Vec::new();
     let mut of_one = Vec::new();
     let mut directory: Option<PathBuf> = None;
@@ -136,19 +131,19 @@ fn with_bytes_per_log(mut figures: Figures, of_one: &Figures, logs: usize) -> Fi
 
 impl Many {
     /// Uses the store and closes it, then makes some logs dirty, kills it, and opens it. Only the latter where it is opened `again`.
-    fn round(&self, again: bool) -> Result<Figures, BenchError> {
+    fn round(&self, again: bool) -> Result<Figures> {
         let mut figures = Figures::new();
         if !again {
             figures = self.ask("many-user")?;
         }
         self.ask("many-soiler")?;
-        drop_cached(&self.root)?;
+        workdir::drop_cached(&self.root)?;
         figures.extend(self.ask("many-opener")?);
         Ok(figures)
     }
 
     /// Has a child do its part. It is killed behind that unless it has ended.
-    fn ask(&self, part: &str) -> Result<Figures, BenchError> {
+    fn ask(&self, part: &str) -> Result<Figures> {
         let numbers = [self.logs as u64, self.segments as u64, self.dirty as u64, self.window_ms];
         let numbers = numbers.into_iter().map(|number| OsString::from(number.to_string()));
         let arguments: Vec<OsString> = [self.root.clone().into_os_string()].into_iter().chain(numbers).collect();
@@ -166,7 +161,7 @@ impl Many {
         config
     }
 
-    fn open(&self) -> Result<(Subject, Vec<Lane>, Duration), BenchError> {
+    fn open(&self) -> Result<(Subject, Vec<Lane>, Duration)> {
         let started = Instant::now();
         let subject = Subject::open_many(self.config(), 0)?;
         let took = started.elapsed();
@@ -176,21 +171,14 @@ impl Many {
 }
 
 /// Makes the logs and their segments.
-pub fn fill(many: &Many) -> Result<(), BenchError> {
+pub fn fill(many: &Many) -> Result<()> {
     let (subject, lanes, _) = many.open()?;
     let value = noise(VALUE_BYTES);
     for segment in 1..=many.segments {
         append_to_each(&lanes, &value)?;
-        let mut sealing = VecDeque::with_capacity(DEPTH);
-        for lane in lanes.iter().filter(|_| segment < many.segments) {
-            if sealing.len() == DEPTH
-                && let Some(oldest) = sealing.pop_front()
-            {
-                Lane::sealed(oldest)?;
-            }
-            sealing.push_back(lane.seal());
+        if segment < many.segments {
+            for_each_log(&lanes, |lane| Ok(lane.seal()), Lane::sealed)?;
         }
-        sealing.into_iter().try_for_each(Lane::sealed)?;
     }
     drop(lanes);
     subject.close()?;
@@ -198,7 +186,7 @@ pub fn fill(many: &Many) -> Result<(), BenchError> {
 }
 
 /// Opens a store that was closed in order, appends to its logs, and closes it.
-pub fn put_to_use(many: &Many) -> Result<(), BenchError> {
+pub fn put_to_use(many: &Many) -> Result<()> {
     let (subject, lanes, opened) = many.open()?;
     let value = noise(VALUE_BYTES);
     let touching = Instant::now();
@@ -208,11 +196,11 @@ pub fn put_to_use(many: &Many) -> Result<(), BenchError> {
     window.timed(|window| append_to_any(window, &lanes, &value, Duration::from_millis(many.window_ms)))?;
     // Marks are written, and what only that kept busy rests.
     std::thread::sleep(Duration::from_millis(500));
-    let mut figures = window.figures();
+    let mut figures = metrics::figures(&window);
     figures.insert(Metric::OpenClean, opened.as_secs_f64() * 1e3);
     figures.insert(Metric::FirstAppend, of_each.as_secs_f64() * 1e6);
-    figures.insert(Metric::Rss, mib(host::resident_bytes()));
-    figures.insert(Metric::Descriptors, host::descriptors() as f64);
+    figures.insert(Metric::Rss, mib(process::resident_bytes()));
+    figures.insert(Metric::Descriptors, process::descriptors() as f64);
     figures.insert(Metric::Arena, mib(subject.arena_bytes()));
     drop(lanes);
     let closing = Instant::now();
@@ -222,14 +210,14 @@ pub fn put_to_use(many: &Many) -> Result<(), BenchError> {
 }
 
 /// Makes some logs dirty and has the store killed.
-pub fn soil(many: &Many) -> Result<(), BenchError> {
+pub fn soil(many: &Many) -> Result<()> {
     let (_subject, lanes, _) = many.open()?;
     append_to_each(&lanes[..many.dirty.min(lanes.len())], &noise(VALUE_BYTES))?;
     tell_and_wait(&Figures::new())
 }
 
 /// Opens a store that was killed. It is open when every log has been asked for and the last one that was dirty reads back.
-pub fn open_again(many: &Many) -> Result<(), BenchError> {
+pub fn open_again(many: &Many) -> Result<()> {
     let started = Instant::now();
     let (_subject, lanes, _) = many.open()?;
     let took = started.elapsed();
@@ -238,34 +226,25 @@ pub fn open_again(many: &Many) -> Result<(), BenchError> {
     tell_and_wait(&Figures::from([(Metric::Open, took.as_secs_f64() * 1e3)]))
 }
 
-fn append_to_each(lanes: &[Lane], value: &[u8]) -> Result<(), BenchError> {
-    let mut flying = VecDeque::with_capacity(DEPTH);
+fn append_to_each(lanes: &[Lane], value: &[u8]) -> Result<()> {
+    for_each_log(lanes, |lane| lane.start(value), |append: Appending| append.wait().map(drop))
+}
+
+/// Runs one operation per log, with [`DEPTH`] in flight.
+fn for_each_log<P>(lanes: &[Lane], submit: impl Fn(&Lane) -> Result<P>, wait: impl Fn(P) -> Result<()>) -> Result<()> {
+    let mut in_flight = VecDeque::with_capacity(DEPTH);
     for lane in lanes {
-        if flying.len() == DEPTH
-            && let Some(oldest) = flying.pop_front()
-        {
-            Appending::wait(oldest)?;
+        if in_flight.len() == DEPTH {
+            in_flight.pop_front().map_or(Ok(()), &wait)?;
         }
-        flying.push_back(lane.start(value)?);
+        in_flight.push_back(submit(lane)?);
     }
-    flying.into_iter().try_for_each(|append| append.wait().map(drop))
+    in_flight.into_iter().try_for_each(wait)
 }
 
 /// Appends for so long, one at a time, each to any log.
-fn append_to_any(window: &mut Window, lanes: &[Lane], value: &[u8], time: Duration) -> Result<(), BenchError> {
-    let (end, mut state) = (Instant::now() + time, 0x9e37_79b9_7f4a_7c15u64);
-    loop {
-        let started = Instant::now();
-        if started >= end {
-            return Ok(());
-        }
-        // An xorshift: the same logs in the same order each time.
-        state ^= state << 13;
-        state ^= state >> 7;
-        state ^= state << 17;
-        lanes[(state % lanes.len() as u64) as usize].append(value)?;
-        window.took(started.elapsed());
-        window.records += 1;
-        window.bytes += value.len() as u64;
-    }
+fn append_to_any(window: &mut Window, lanes: &[Lane], value: &[u8], time: Duration) -> Result<()> {
+    let (mut pick, interrupt) = (Skew::Uniform.picker(lanes.len(), 0), Interrupt::default());
+    let append = || lanes[pick()].append(value).map(drop);
+    Until::new(time, u64::MAX, &interrupt).appending(value.len()).pipelined(1, window, append, Ok)
 }

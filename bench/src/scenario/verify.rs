@@ -4,15 +4,11 @@
 
 use super::{Context, Scale, Scenario};
 use crate::ceiling::ReadCeiling;
-use crate::error::BenchError;
-use crate::noise::noise;
-use crate::place::drop_cached;
 use crate::rounds::{Outcome, Rounds};
 use crate::subject::{Subject, config, verify, with_segments_of};
-use crate::window::{Figures, Window};
+use anyhow::Result;
 use strandline_disk::bare::Shape;
-
-pub const ABOUT: &str = "every segment of a closed store that is in no cache, read and verified";
+use strandline_measure::{Window, noise, workdir};
 
 /// The only case.
 pub const CASE: &str = "8 at once";
@@ -22,7 +18,7 @@ const READ_BYTES: u64 = 1 << 20;
 /// As many as the command reads at once on two cores.
 const JOBS: usize = 8;
 
-pub fn run(context: &Context<'_>) -> Result<Vec<Outcome>, BenchError> {
+pub fn run(context: &Context<'_>) -> Result<Vec<Outcome>> {
     let scenario = Scenario::Verify;
     context.preparing(scenario, CASE);
     let directory = context.subdirectory("verify".to_owned())?;
@@ -37,14 +33,13 @@ pub fn run(context: &Context<'_>) -> Result<Vec<Outcome>, BenchError> {
     let mut rounds = Rounds::default();
     for round in 0..context.plan.rounds {
         context.next_round(scenario, CASE, round);
-        drop_cached(&directory)?;
+        workdir::drop_cached(&directory)?;
         context.settle()?;
         let (mut store, mut bare) = (Window::new(), Window::new());
         verify(&root, JOBS, &mut store)?;
         context.settle()?;
         ceiling.stretch(&mut bare, (0..bytes / READ_BYTES).map(|block| block * READ_BYTES))?;
-        rounds.store(&store, Figures::new());
-        rounds.ceiling(&bare, Figures::new());
+        rounds.pair(&store, &bare);
     }
     context.clear(&directory)?;
     context.progress.step();

@@ -1,9 +1,7 @@
 //! Compaction: a log of keyed records, its segments written anew as they are, or compacted as a sweeper does it.
 
 use super::Subject;
-use crate::error::{BenchError, store};
-use crate::interrupt::Interrupt;
-use crate::noise::noise;
+use anyhow::{Context as _, Result, bail};
 use std::sync::{Arc, Mutex};
 use std::time::Instant;
 use strandline::format::batch::BatchHeader;
@@ -12,6 +10,7 @@ use strandline::{
     Cleanup, LogId, LogOptions, Merge, RangeNumber, Record, Rewritten, SegmentState, SharedSieve, Sieve, StoredRecord,
     Topic,
 };
+use strandline_measure::{Interrupt, noise};
 use strandline_sweeper::clock;
 use strandline_sweeper::compact::{CompactLimits, CompactSweep};
 use strandline_sweeper::decide::ClockGuard;
@@ -42,25 +41,22 @@ impl Sieve for All {
     }
 }
 
-fn log_of(topic: &str) -> Result<LogId, BenchError> {
-    Ok(LogId { topic: Topic::new(topic).map_err(store("naming a topic"))?, range: RangeNumber::default() })
+fn log_of(topic: &str) -> Result<LogId> {
+    Ok(LogId { topic: Topic::new(topic).context("cannot name a topic")?, range: RangeNumber::default() })
 }
 
 impl Subject {
     /// Writes so many bytes of records to a topic, each key `versions` times over the whole log, and seals them. Its segments are of this size, or
     /// what the store takes.
-    ///
-    /// # Errors
-    /// What the store answered.
     pub fn fill_keyed(
         &self,
         (topic, segment_bytes): (&str, Option<u64>),
         bytes: u64,
         versions: u64,
         interrupt: &Interrupt,
-    ) -> Result<(), BenchError> {
+    ) -> Result<()> {
         let (log, options) = (log_of(topic)?, LogOptions { segment_bytes, ..LogOptions::default() });
-        let log = self.store.log_with(&log.topic, log.range, options).map_err(store("opening a log"))?;
+        let log = self.store.log_with(&log.topic, log.range, options).context("cannot open a log")?;
         let (batches, value) = (bytes / (RECORDS * VALUE_BYTES as u64), noise(VALUE_BYTES));
         let keys = (batches * RECORDS / versions).max(1);
         for batch in 0..batches {
@@ -69,29 +65,26 @@ impl Subject {
             for record in 0..RECORDS {
                 let key = ((batch * RECORDS + record) % keys).to_le_bytes();
                 let record = Record { key: Some(&key), value: Some(&value), ..Record::default() };
-                builder.push(&record).map_err(store("building a batch"))?;
+                builder.push(&record).context("cannot build a batch")?;
             }
-            let batch = builder.build().map_err(store("building a batch"))?;
-            log.append_blocking(batch).map_err(store("appending"))?;
+            let batch = builder.build().context("cannot build a batch")?;
+            log.append_blocking(batch).context("cannot append")?;
         }
-        log.seal().wait().map_err(store("sealing"))?;
+        log.seal().wait().context("cannot seal")?;
         Ok(())
     }
 
     /// Writes the sealed segments of a topic anew as they are, one after the other and from the first again, until then, or once. Gives the bytes
     /// that were copied.
-    ///
-    /// # Errors
-    /// What the store answered.
-    pub fn copy_segments(&self, topic: &str, until: Option<Instant>) -> Result<u64, BenchError> {
+    pub fn copy_segments(&self, topic: &str, until: Option<Instant>) -> Result<u64> {
         let (log, mut copied) = (log_of(topic)?, 0);
         let goes_on = || until.is_none_or(|until| Instant::now() < until);
         let sieve: SharedSieve = Arc::new(Mutex::new(All));
         loop {
-            let (compacting, info) = self.store.compacting(&log).map_err(store("compacting"))?;
+            let (compacting, info) = self.store.compacting(&log).context("cannot compact")?;
             for segment in info.segments.iter().filter(|segment| segment.state == SegmentState::Sealed) {
                 let rewritten = compacting.rewrite_while(&[segment.seq], &sieve, Merge::Always, goes_on, |_| true);
-                if let Rewritten::Done { bytes_before, .. } = rewritten.map_err(store("writing a segment anew"))? {
+                if let Rewritten::Done { bytes_before, .. } = rewritten.context("cannot rewrite a segment")? {
                     copied += bytes_before;
                 }
             }
@@ -102,25 +95,22 @@ impl Subject {
     }
 
     /// Has a topic compacted, all of it.
-    ///
-    /// # Errors
-    /// Why the pass was skipped, or did not go through.
-    pub fn compact(&self, topic: &str) -> Result<Moved, BenchError> {
+    pub fn compact(&self, topic: &str) -> Result<Moved> {
         let log = log_of(topic)?;
         let policy =
             Policy { cleanup: Some(Cleanup::Compact), min_cleanable_dirty_ratio: Bound::Is(0), ..Policy::default() };
         let policies = self.store.policies();
-        policies.define("table", &policy, "bench").map_err(store("defining a policy"))?;
-        policies.bind(&log.topic, "table", "bench").map_err(store("binding a policy"))?;
-        let before = self.store.compacting(&log).map_err(store("looking at a log"))?.1.byte_size();
+        policies.define("table", &policy, "bench").context("cannot define a policy")?;
+        policies.bind(&log.topic, "table", "bench").context("cannot bind a policy")?;
+        let before = self.store.compacting(&log).context("cannot inspect a log")?.1.byte_size();
         let mut sweep = CompactSweep::new(ClockGuard::open(clock::read(), None));
         let report = sweep.pass(&self.store, clock::read(), &CompactLimits::default());
-        let report = report.map_err(store("compacting"))?;
+        let report = report.context("cannot compact")?;
         match report.logs.first() {
             Some(done) if !done.has_failed() && done.outcome.tally.superseded > 0 => {
                 Ok(Moved { before, read: done.outcome.read_bytes, written: done.outcome.bytes_after })
             }
-            _ => Err(BenchError::Store { doing: "compacting", reason: report.to_string() }),
+            _ => bail!("cannot compact: {}", report),
         }
     }
 }

@@ -1,7 +1,7 @@
 //! Expiry: a policy that lets segments go, and the sweeper's passes that carry it out, one at a time.
 
 use super::Subject;
-use crate::error::{BenchError, store};
+use anyhow::{Context as _, Result, bail};
 use strandline::Topic;
 use strandline::policy::{Bound, Policy};
 use strandline_sweeper::clock;
@@ -25,14 +25,11 @@ pub struct Passed {
 
 impl Subject {
     /// From now on a topic keeps so many bytes of sealed segments in each of its logs.
-    ///
-    /// # Errors
-    /// What the store answered.
-    pub fn keep_bytes(&self, topic: &str, bytes: u64) -> Result<(), BenchError> {
-        let topic = Topic::new(topic).map_err(store("naming a topic"))?;
+    pub fn keep_bytes(&self, topic: &str, bytes: u64) -> Result<()> {
+        let topic = Topic::new(topic).context("cannot name a topic")?;
         let (policies, policy) = (self.store.policies(), Policy { max_bytes: Bound::Is(bytes), ..Policy::default() });
-        policies.define("bench", &policy, "bench").map_err(store("defining a policy"))?;
-        policies.bind(&topic, "bench", "bench").map_err(store("binding a policy"))?;
+        policies.define("bench", &policy, "bench").context("cannot define a policy")?;
+        policies.bind(&topic, "bench", "bench").context("cannot bind a policy")?;
         Ok(())
     }
 }
@@ -44,14 +41,11 @@ impl Expiry<'_> {
     }
 
     /// Makes one, with the caps that it has by default.
-    ///
-    /// # Errors
-    /// Why it was skipped, or what failed in it.
-    pub fn pass(&mut self) -> Result<Passed, BenchError> {
+    pub fn pass(&mut self) -> Result<Passed> {
         let passed = self.sweep.pass(&self.subject.store, clock::read(), &Limits::default());
-        let report = passed.map_err(store("making a pass"))?;
+        let report = passed.context("cannot run a retention pass")?;
         match report.failures.first() {
-            Some(failure) => Err(BenchError::Store { doing: "expiring a segment", reason: failure.error.to_string() }),
+            Some(failure) => bail!("cannot expire a segment: {}", failure.error),
             None => Ok(Passed { expired: report.expired.len() as u64, again: report.budget_spent }),
         }
     }

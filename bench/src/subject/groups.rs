@@ -1,13 +1,13 @@
 //! Groups: the logs of many Raft groups over a store, asked as openraft asks: each group appends an entry, waits until it is durable, and appends the next.
 
 use super::Subject;
-use crate::error::{BenchError, store};
-use crate::window::Window;
+use anyhow::{Context as _, Result};
 use openraft::storage::{RaftLogStorage, RaftLogStorageExt};
 use openraft::{CommittedLeaderId, Entry, EntryPayload, LogId};
 use std::io::Cursor;
 use std::time::{Duration, Instant};
 use strandline::{LogOptions, Topic};
+use strandline_measure::Window;
 use strandline_openraft::{Group, Groups};
 use tokio::runtime::Runtime;
 
@@ -35,24 +35,18 @@ struct Done {
 
 impl Subject {
     /// Opens so many groups, in one log of the store.
-    ///
-    /// # Errors
-    /// What the store answered, or that there is no thread to be had.
-    pub fn raft_groups(&self, count: usize) -> Result<RaftGroups, BenchError> {
-        let runtime = Runtime::new().map_err(store("starting a runtime"))?;
-        let topic = Topic::new("raft").map_err(store("naming a topic"))?;
+    pub fn raft_groups(&self, count: usize) -> Result<RaftGroups> {
+        let runtime = Runtime::new().context("cannot start a runtime")?;
+        let topic = Topic::new("raft").context("cannot name a topic")?;
         let options = LogOptions { segment_bytes: Some(self.segment_bytes), ..LogOptions::default() };
-        let groups = runtime.block_on(Groups::open(&self.store, &topic, options)).map_err(store("opening groups"))?;
+        let groups = runtime.block_on(Groups::open(&self.store, &topic, options)).context("cannot open groups")?;
         Ok(RaftGroups { groups, runtime, ends: vec![0; count] })
     }
 }
 
 impl RaftGroups {
     /// Has every group append for so long.
-    ///
-    /// # Errors
-    /// What the store answered.
-    pub fn append(&mut self, value: &str, time: Duration, window: &mut Window) -> Result<(), BenchError> {
+    pub fn append(&mut self, value: &str, time: Duration, window: &mut Window) -> Result<()> {
         let until = Instant::now() + time;
         let start = |(number, end): (usize, &u64)| {
             let group = self.groups.group(number as u64);
@@ -60,7 +54,7 @@ impl RaftGroups {
         };
         let working: Vec<_> = self.ends.iter().enumerate().map(start).collect();
         for (end, task) in self.ends.iter_mut().zip(working) {
-            let done = self.runtime.block_on(task).map_err(store("appending"))?.map_err(store("appending"))?;
+            let done = self.runtime.block_on(task).context("cannot append")?.context("cannot append")?;
             done.took.iter().for_each(|(ended, took)| window.took_until(*ended, *took));
             window.records += done.took.len() as u64;
             window.bytes += (done.took.len() * value.len()) as u64;

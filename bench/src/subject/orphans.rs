@@ -1,7 +1,7 @@
 //! Orphans: one pass of the sweep over directories that no log knows, with everything that holds it back lifted, and their removal.
 
 use super::Subject;
-use crate::error::{BenchError, store};
+use anyhow::{Context as _, Result, bail};
 use std::time::{Duration, Instant};
 use strandline_sweeper::clock;
 use strandline_sweeper::decide::{ClockGuard, Mode, ReviewLimits};
@@ -13,10 +13,7 @@ const HOLD_MS: u64 = 3_600_000;
 impl Subject {
     /// Has so many directories given up and removed for good: seen once, young, all in one pass, and then not held. Says how long the
     /// removal took of that.
-    ///
-    /// # Errors
-    /// Why the pass was skipped, or that some of them stayed.
-    pub fn empty_orphans(&self, directories: u64) -> Result<Duration, BenchError> {
+    pub fn empty_orphans(&self, directories: u64) -> Result<Duration> {
         let limits = OrphanLimits {
             review: ReviewLimits {
                 mode: Mode::Delete,
@@ -31,14 +28,13 @@ impl Subject {
         };
         let mut sweep = OrphanSweep::new(ClockGuard::open(clock::read(), None));
         let passed = sweep.pass(&self.store, clock::read(), &limits);
-        let report = passed.map_err(store("sweeping orphans"))?;
+        let report = passed.context("cannot sweep orphans")?;
         let given_up = Instant::now();
         let held_until_ms = clock::read().wall_ms + HOLD_MS;
-        let let_go = self.store.remove_held_orphans(held_until_ms).map_err(store("removing orphans"))?;
+        let let_go = self.store.remove_held_orphans(held_until_ms).context("cannot remove orphans")?;
         let gone = let_go.gone.len() as u64;
         if gone < directories {
-            let reason = format!("{gone} of {directories} directories are gone: {report}{:?}", let_go.kept);
-            return Err(BenchError::Store { doing: "sweeping orphans", reason });
+            bail!("cannot sweep orphans: {gone} of {directories} directories are gone: {report}{:?}", let_go.kept);
         }
         Ok(given_up.elapsed())
     }

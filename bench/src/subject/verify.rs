@@ -1,29 +1,26 @@
 //! Verify: every segment of a store that is closed is read from front to end, as `strandline verify` does it.
 
-use crate::error::{BenchError, store};
-use crate::window::Window;
+use anyhow::{Context as _, Result, bail};
 use std::path::Path;
 use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
 use std::time::Instant;
 use strandline::view::{ListedSegment, View};
+use strandline_measure::Window;
 
 /// Reads all segments, so many at once. A segment is one operation.
-///
-/// # Errors
-/// What cannot be read, or that something is damaged.
-pub fn verify(root: &Path, jobs: usize, window: &mut Window) -> Result<(), BenchError> {
-    let picture = View::open(root).map_err(store("looking at it"))?.read().map_err(store("looking at it"))?;
+pub fn verify(root: &Path, jobs: usize, window: &mut Window) -> Result<()> {
+    let picture = View::open(root).context("cannot inspect the store")?.read().context("cannot inspect the store")?;
     let segments: Vec<ListedSegment> = picture.logs.into_iter().flat_map(|log| log.segments).collect();
     let (next, bytes) = (AtomicUsize::new(0), AtomicU64::new(0));
-    let work = |window: &mut Window| -> Result<(), BenchError> {
-        let view = View::open(root).map_err(store("looking at it"))?;
+    let work = |window: &mut Window| -> Result<()> {
+        let view = View::open(root).context("cannot inspect the store")?;
         while let Some(segment) = segments.get(next.fetch_add(1, Ordering::Relaxed)) {
             let started = Instant::now();
             let read = |read| _ = bytes.fetch_add(read, Ordering::Relaxed);
-            let found = view.verify(segment, read).map_err(store("verifying"))?;
+            let found = view.verify(segment, read).context("cannot verify")?;
             match found {
                 Some(found) if found.damage.is_empty() && found.index.is_none() => window.records += found.batches,
-                found => return Err(BenchError::Store { doing: "verifying", reason: format!("{found:?}") }),
+                found => bail!("cannot verify: {found:?}"),
             }
             window.took(started.elapsed());
         }

@@ -1,12 +1,11 @@
 //! A victim: written segments in a topic of their own, which a scenario has removed while it measures something else.
 
 use super::Subject;
-use crate::error::{BenchError, io, store};
-use crate::interrupt::Interrupt;
-use crate::noise::noise;
+use anyhow::{Context as _, Result};
 use std::path::Path;
 use std::time::{Duration, Instant};
 use strandline::{Counters, Topic};
+use strandline_measure::{Interrupt, noise};
 
 const TOPIC: &str = "victim";
 const VALUE_BYTES: u64 = 256 << 10;
@@ -33,22 +32,16 @@ pub struct Removed {
 
 impl Victim<'_> {
     /// Writes segments of so many bytes together.
-    ///
-    /// # Errors
-    /// What the store answered.
-    pub fn write<'a>(subject: &'a Subject, bytes: u64, interrupt: &Interrupt) -> Result<Victim<'a>, BenchError> {
+    pub fn write<'a>(subject: &'a Subject, bytes: u64, interrupt: &Interrupt) -> Result<Victim<'a>> {
         let lanes = subject.logs_of(TOPIC, 1, subject.segment_bytes)?;
         lanes[0].fill(&noise(VALUE_BYTES as usize), bytes / VALUE_BYTES, interrupt)?;
         Ok(Victim { subject, bytes: bytes_below(&subject.root)? })
     }
 
     /// Deletes the topic and waits until the last byte is gone, or for so long.
-    ///
-    /// # Errors
-    /// What the store answered.
-    pub fn remove(self, patience: Duration) -> Result<Removed, BenchError> {
-        let (topic, started) = (Topic::new(TOPIC).map_err(store("naming a topic"))?, Instant::now());
-        self.subject.store.delete_topic(&topic).map_err(store("deleting a topic"))?;
+    pub fn remove(self, patience: Duration) -> Result<Removed> {
+        let (topic, started) = (Topic::new(TOPIC).context("cannot name a topic")?, Instant::now());
+        self.subject.store.delete_topic(&topic).context("cannot delete a topic")?;
         loop {
             let done = self.files_done();
             let (left, looked) = (bytes_below(&self.subject.root)?, Instant::now());
@@ -70,9 +63,9 @@ impl Victim<'_> {
 }
 
 /// Bytes of files in directories of the victim, by the file system's own account. What goes while it is looked at is gone.
-fn bytes_below(root: &Path) -> Result<u64, BenchError> {
+fn bytes_below(root: &Path) -> Result<u64> {
     let mut bytes = 0;
-    for entry in std::fs::read_dir(root).map_err(io(format!("listing {}", root.display())))?.flatten() {
+    for entry in std::fs::read_dir(root).with_context(|| format!("cannot list {}", root.display()))?.flatten() {
         if entry.file_name().to_string_lossy().starts_with(TOPIC) {
             let files = std::fs::read_dir(entry.path()).into_iter().flatten().flatten();
             bytes += files.filter_map(|file| file.metadata().ok()).map(|found| found.len()).sum::<u64>();

@@ -2,7 +2,7 @@
 //! `persist(PersistMode::SyncAll)`, which is an `fsync` of the journal under its lock.
 
 use super::{Engine, Setting};
-use crate::error::{PeersError, failed};
+use anyhow::{Context as _, Result};
 use fjall::{Database, Keyspace, KeyspaceCreateOptions, PersistMode};
 use std::path::Path;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -20,24 +20,21 @@ pub struct Journal {
 
 impl Journal {
     /// Opens it.
-    ///
-    /// # Errors
-    /// What it answered.
-    pub fn open(directory: &Path, setting: Setting) -> Result<Journal, PeersError> {
+    pub fn open(directory: &Path, setting: Setting) -> Result<Journal> {
         // The journal is flushed to the system once, by what syncs it.
         let opened = Database::builder(directory.join(NAME)).manual_journal_persist(true).open();
-        let database = opened.map_err(failed(NAME, "opening it"))?;
+        let database = opened.context("cannot open the store")?;
         let options = || KeyspaceCreateOptions::default().manual_journal_persist(true);
-        let records = database.keyspace("records", options).map_err(failed(NAME, "making a keyspace"))?;
+        let records = database.keyspace("records", options).context("cannot create a keyspace")?;
         Ok(Journal { records, database, next: AtomicU64::new(0), synced: setting.synced })
     }
 }
 
 impl Engine for Journal {
-    fn append(&self, _producer: usize, value: &[u8]) -> Result<(), PeersError> {
+    fn append(&self, _producer: usize, value: &[u8]) -> Result<()> {
         let key = self.next.fetch_add(1, Ordering::Relaxed).to_be_bytes();
-        self.records.insert(key, value).map_err(failed(NAME, "inserting"))?;
+        self.records.insert(key, value).context("cannot insert")?;
         let mode = if self.synced { PersistMode::SyncAll } else { PersistMode::Buffer };
-        self.database.persist(mode).map_err(failed(NAME, "persisting"))
+        self.database.persist(mode).context("cannot persist")
     }
 }

@@ -2,7 +2,7 @@
 //! first writes and syncs what all have gathered. No checksums, no recovery, nothing to read.
 
 use super::{Engine, Setting};
-use crate::error::{PeersError, io};
+use anyhow::{Context as _, Result, ensure};
 use std::fs::File;
 use std::os::unix::fs::FileExt;
 use std::path::Path;
@@ -36,16 +36,13 @@ struct Gathered {
 
 impl Grouped {
     /// Makes the file and writes all of it.
-    ///
-    /// # Errors
-    /// What the file system answered.
-    pub fn open(directory: &Path, setting: Setting) -> Result<Grouped, PeersError> {
-        let file = File::create_new(directory.join("log")).map_err(io("making the file of naive-grouped"))?;
+    pub fn open(directory: &Path, setting: Setting) -> Result<Grouped> {
+        let file = File::create_new(directory.join("log")).context("cannot create the file of naive-grouped")?;
         let (file_bytes, zeros) = (FILE_BYTES[usize::from(setting.small)], vec![0; 1 << 20]);
         for position in (0..file_bytes).step_by(zeros.len()) {
-            file.write_all_at(&zeros, position).map_err(io("writing the file of naive-grouped"))?;
+            file.write_all_at(&zeros, position).context("cannot write the file of naive-grouped")?;
         }
-        file.sync_all().map_err(io("syncing the file of naive-grouped"))?;
+        file.sync_all().context("cannot sync the file of naive-grouped")?;
         let gathered = Mutex::new(Gathered { next: 1, ..Gathered::default() });
         Ok(Grouped { file, file_bytes, gathered, committed: Condvar::new(), synced: setting.synced })
     }
@@ -55,7 +52,7 @@ impl Grouped {
     }
 
     /// Writes and syncs what was gathered, without the lock, and takes it back.
-    fn commit<'a>(&'a self, mut gathered: MutexGuard<'a, Gathered>) -> Result<MutexGuard<'a, Gathered>, PeersError> {
+    fn commit<'a>(&'a self, mut gathered: MutexGuard<'a, Gathered>) -> Result<MutexGuard<'a, Gathered>> {
         gathered.is_committing = true;
         let (commit, spare) = (gathered.next, std::mem::take(&mut gathered.spare));
         gathered.next += 1;
@@ -75,12 +72,12 @@ impl Grouped {
         gathered.is_committing = false;
         gathered.failed |= written.is_err();
         self.committed.notify_all();
-        written.map(|()| gathered).map_err(io("writing and syncing"))
+        written.map(|()| gathered).context("cannot write and sync")
     }
 }
 
 impl Engine for Grouped {
-    fn append(&self, _producer: usize, value: &[u8]) -> Result<(), PeersError> {
+    fn append(&self, _producer: usize, value: &[u8]) -> Result<()> {
         let mut gathered = self.lock();
         gathered.bytes.extend_from_slice(value);
         let mine = gathered.next;
@@ -90,10 +87,8 @@ impl Engine for Grouped {
                 false => self.commit(gathered)?,
             };
         }
-        match gathered.failed {
-            true => Err(io("writing and syncing")(std::io::Error::other("a commit failed"))),
-            false => Ok(()),
-        }
+        ensure!(!gathered.failed, "a group commit failed");
+        Ok(())
     }
 }
 

@@ -2,18 +2,17 @@
 
 use super::ours::NAME;
 use super::{Engine, Setting, Shares};
-use crate::error::{PeersError, failed};
-use crate::producing::Until;
-use crate::window::Window;
+use anyhow::{Context as _, Result};
 use openraft::storage::{RaftLogStorage, RaftLogStorageExt};
 use openraft::{CommittedLeaderId, Entry, EntryPayload, LogId};
 use serde::{Deserialize, Serialize};
+use std::cell::RefCell;
 use std::io::Cursor;
 use std::path::Path;
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Mutex, PoisonError};
 use std::time::Instant;
 use strandline::{Backend, Config, LogOptions, Store, Topic};
+use strandline_measure::{Until, Window};
 use strandline_openraft::Groups as Logs;
 use tokio::runtime::Runtime;
 
@@ -41,26 +40,23 @@ pub struct Groups {
 
 impl Groups {
     /// Opens it.
-    ///
-    /// # Errors
-    /// What it answered.
-    pub fn open(directory: &Path, setting: Setting, groups: usize, backend: Backend) -> Result<Groups, PeersError> {
-        let runtime = Runtime::new().map_err(failed(NAME, "starting a runtime"))?;
+    pub fn open(directory: &Path, setting: Setting, groups: usize, backend: Backend) -> Result<Groups> {
+        let runtime = Runtime::new().context("cannot start a runtime")?;
         let store = Store::open(Config { backend, ..Config::new(directory.join(NAME)) });
-        let store = store.map_err(failed(NAME, "opening it"))?;
-        let topic = Topic::new("raft").map_err(failed(NAME, "naming a topic"))?;
+        let store = store.context("cannot open the store")?;
+        let topic = Topic::new("raft").context("cannot name a topic")?;
         let logs = runtime.block_on(Logs::open(&store, &topic, LogOptions::default()));
-        let logs = logs.map_err(failed(NAME, "opening its groups"))?;
+        let logs = logs.context("cannot open the Raft groups")?;
         let [last, purged] = [(); 2].map(|()| (0..groups).map(|_| AtomicU64::new(0)).collect());
         Ok(Groups { store, logs, last, purged, shares: Shares::new(setting.producers, groups), runtime })
     }
 
     /// A group has one writer: it waits for each entry before the next.
-    async fn append_to(&self, number: usize, value: &[u8]) -> Result<(), PeersError> {
+    async fn append_to(&self, number: usize, value: &[u8]) -> Result<()> {
         let index = self.last[number].load(Ordering::Relaxed);
         let entry = Entry { log_id: id(index), payload: EntryPayload::Normal(Value(value.to_vec())) };
         let appended = self.logs.group(number as u64).blocking_append([entry]).await;
-        appended.map_err(failed(NAME, "appending"))?;
+        appended.context("cannot append")?;
         self.last[number].store(index + 1, Ordering::Relaxed);
         Ok(())
     }
@@ -71,47 +67,39 @@ fn id(index: u64) -> LogId<u64> {
 }
 
 impl Engine for Groups {
-    fn append(&self, producer: usize, value: &[u8]) -> Result<(), PeersError> {
+    fn append(&self, producer: usize, value: &[u8]) -> Result<()> {
         self.runtime.block_on(self.append_to(self.shares.next(producer), value))
     }
 
     /// So many tasks, each with a share of the groups.
-    fn outstanding(&self, depth: usize, value: &[u8], until: Until<'_>, window: &mut Window) -> Result<(), PeersError> {
-        let (end, left) = (Instant::now() + until.time, AtomicU64::new(until.bytes / value.len().max(1) as u64));
-        let (took, failed) = (Mutex::new(window), Mutex::new(None));
-        let one = |producer: usize| {
-            let (left, took, failed) = (&left, &took, &failed);
-            async move {
-                let mut now = Instant::now();
-                while now < end && !until.interrupt.asked() && left.fetch_sub(1, Ordering::Relaxed) > 1 {
-                    if let Err(error) = self.append_to(self.shares.next(producer), value).await {
-                        *failed.lock().unwrap_or_else(PoisonError::into_inner) = Some(error);
-                        return;
-                    }
-                    let started = std::mem::replace(&mut now, Instant::now());
-                    took.lock().unwrap_or_else(PoisonError::into_inner).took(now - started);
-                }
+    fn outstanding(&self, depth: usize, value: &[u8], until: Until<'_>, window: &mut Window) -> Result<()> {
+        let (load, window, started) = (&until.appending(value.len()), &RefCell::new(window), Instant::now());
+        let task = |producer: usize| async move {
+            let mut now = Instant::now();
+            while load.claim(now - started) {
+                self.append_to(self.shares.next(producer), value).await?;
+                now = window.borrow_mut().completed(now, 1, value.len() as u64);
             }
+            Ok(())
         };
-        self.runtime.block_on(futures_util::future::join_all((0..depth).map(one)));
-        failed.into_inner().unwrap_or_else(PoisonError::into_inner).map_or(Ok(()), Err)
+        self.runtime.block_on(futures_util::future::join_all((0..depth).map(task))).into_iter().collect()
     }
 
-    fn tidy(&self) -> Result<(), PeersError> {
+    fn tidy(&self) -> Result<()> {
         for (number, last) in self.last.iter().enumerate() {
             let (last, purged) = (last.load(Ordering::Relaxed), &self.purged[number]);
             if last > purged.load(Ordering::Relaxed) + 4 * KEPT {
                 let through = last - KEPT;
                 let given_up = self.runtime.block_on(self.logs.group(number as u64).purge(id(through)));
-                given_up.map_err(failed(NAME, "purging"))?;
+                given_up.context("cannot purge")?;
                 purged.store(through, Ordering::Relaxed);
             }
         }
         Ok(())
     }
 
-    fn close(self: Box<Self>) -> Result<(), PeersError> {
+    fn close(self: Box<Self>) -> Result<()> {
         drop((self.logs, self.runtime));
-        self.store.close().map_err(failed(NAME, "closing it"))
+        self.store.close().context("cannot close the store")
     }
 }

@@ -12,41 +12,24 @@ mod ours;
 mod raft;
 mod walrus;
 
-use crate::error::PeersError;
-use crate::producing::Until;
-use crate::window::Window;
+use anyhow::{Result, bail};
 use serde::{Deserialize, Serialize};
 use std::path::Path;
 use std::sync::atomic::{AtomicUsize, Ordering};
+use strandline_measure::{Until, Window};
 
 /// An engine that is open.
 pub trait Engine: Send + Sync {
     /// Appends one record, and returns when it is durable. `producer` is the number of the calling thread, from 0.
-    ///
-    /// # Errors
-    /// What the engine answered.
-    fn append(&self, producer: usize, value: &[u8]) -> Result<(), PeersError>;
+    fn append(&self, producer: usize, value: &[u8]) -> Result<()>;
 
     /// One thread that keeps so many appends in flight. Only for engines with a verb that does not wait.
-    ///
-    /// # Errors
-    /// What the engine answered, or that it has no such verb.
-    fn outstanding(
-        &self,
-        depth: usize,
-        _value: &[u8],
-        _until: Until<'_>,
-        _window: &mut Window,
-    ) -> Result<(), PeersError> {
-        let reason = format!("it has no verb that leaves {depth} appends in flight");
-        Err(PeersError::Engine { engine: "this engine", doing: "appending", reason })
+    fn outstanding(&self, depth: usize, _value: &[u8], _until: Until<'_>, _window: &mut Window) -> Result<()> {
+        bail!("this engine cannot keep {depth} appends in flight on one thread")
     }
 
     /// Gives up what is old. Called now and then from a thread of its own while others append.
-    ///
-    /// # Errors
-    /// What the engine answered.
-    fn tidy(&self) -> Result<(), PeersError> {
+    fn tidy(&self) -> Result<()> {
         Ok(())
     }
 
@@ -56,10 +39,7 @@ pub trait Engine: Send + Sync {
     }
 
     /// Closes it in order.
-    ///
-    /// # Errors
-    /// What the engine answered.
-    fn close(self: Box<Self>) -> Result<(), PeersError> {
+    fn close(self: Box<Self>) -> Result<()> {
         Ok(())
     }
 }
@@ -174,10 +154,7 @@ impl Kind {
     }
 
     /// Opens it in an empty directory, with files ready to be used again where it uses files again.
-    ///
-    /// # Errors
-    /// What the engine answered.
-    pub fn open(self, directory: &Path, setting: Setting) -> Result<Box<dyn Engine>, PeersError> {
+    pub fn open(self, directory: &Path, setting: Setting) -> Result<Box<dyn Engine>> {
         if let (Some(groups), true) = (setting.groups, self.is_ours()) {
             let backend = if self.has_ring() { strandline::Backend::Uring } else { strandline::Backend::Posix };
             return Ok(Box::new(groups::Groups::open(directory, setting, groups, backend)?));

@@ -2,9 +2,10 @@
 //! does for all.
 
 use super::{Engine, Setting};
-use crate::error::{PeersError, failed, io};
+use anyhow::{Context as _, Result};
 use okaywal::{Configuration, LogVoid, WriteAheadLog};
 use std::path::Path;
+use strandline_measure::workdir;
 
 const NAME: &str = "okaywal";
 
@@ -22,34 +23,30 @@ pub struct Okaywal(WriteAheadLog);
 
 impl Okaywal {
     /// Opens it, and has some segments written and checkpointed, so that they go round.
-    ///
-    /// # Errors
-    /// What it answered.
-    pub fn open(directory: &Path, setting: Setting) -> Result<Okaywal, PeersError> {
+    pub fn open(directory: &Path, setting: Setting) -> Result<Okaywal> {
         let segment_bytes = if setting.small { SEGMENT_BYTES_OF_TRIAL } else { SEGMENT_BYTES };
         let configured = Configuration::default_for(directory.join(NAME))
             .preallocate_bytes(segment_bytes)
             .checkpoint_after_bytes(u64::from(segment_bytes) / 4 * 3)
             .buffer_bytes(BUFFER_BYTES);
-        let log = Okaywal(configured.open(LogVoid).map_err(failed(NAME, "opening it"))?);
+        let log = Okaywal(configured.open(LogVoid).context("cannot open the store")?);
         for _ in 0..SEGMENTS_AHEAD {
             log.append(0, &[0; 64])?;
-            log.0.checkpoint_active().map_err(failed(NAME, "checkpointing"))?;
+            log.0.checkpoint_active().context("cannot checkpoint")?;
         }
-        rustix::fs::syncfs(std::fs::File::open(directory).map_err(io("looking for the directory"))?)
-            .map_err(|errno| io("syncing the file system")(errno.into()))?;
+        workdir::sync(directory)?;
         Ok(log)
     }
 }
 
 impl Engine for Okaywal {
-    fn append(&self, _producer: usize, value: &[u8]) -> Result<(), PeersError> {
-        let mut entry = self.0.begin_entry().map_err(failed(NAME, "beginning an entry"))?;
-        entry.write_chunk(value).map_err(failed(NAME, "writing"))?;
-        entry.commit().map(drop).map_err(failed(NAME, "committing"))
+    fn append(&self, _producer: usize, value: &[u8]) -> Result<()> {
+        let mut entry = self.0.begin_entry().context("cannot begin an entry")?;
+        entry.write_chunk(value).context("cannot write")?;
+        entry.commit().map(drop).context("cannot commit")
     }
 
-    fn close(self: Box<Self>) -> Result<(), PeersError> {
-        self.0.shutdown().map_err(failed(NAME, "closing it"))
+    fn close(self: Box<Self>) -> Result<()> {
+        self.0.shutdown().context("cannot close the store")
     }
 }

@@ -2,15 +2,12 @@
 //! up others.
 
 use super::{Engine, Setting};
-use crate::error::{PeersError, failed};
-use crate::noise::noise;
-use crate::producing::Until;
-use crate::window::Window;
-use std::collections::VecDeque;
+use anyhow::{Context as _, Result, bail};
 use std::path::Path;
 use std::sync::{Mutex, PoisonError};
 use std::time::{Duration, Instant};
 use strandline::{Backend, Config, Level, Log, LogOptions, Offset, RangeNumber, Record, Store, Topic};
+use strandline_measure::{Until, Window, noise};
 
 pub(super) const NAME: &str = "strandline";
 
@@ -37,17 +34,14 @@ pub struct Ours {
 
 impl Ours {
     /// Opens it, and has some segments written and given up.
-    ///
-    /// # Errors
-    /// What it answered, or that the files did not come.
-    pub fn open(directory: &Path, setting: Setting, backend: Backend) -> Result<Ours, PeersError> {
+    pub fn open(directory: &Path, setting: Setting, backend: Backend) -> Result<Ours> {
         let mut config = Config::new(directory.join(NAME));
         config.backend = backend;
         if setting.small {
             config.segment_bytes = SEGMENT_BYTES_OF_TRIAL;
         }
         let segment_bytes = config.segment_bytes;
-        let store = Store::open(config).map_err(failed(NAME, "opening it"))?;
+        let store = Store::open(config).context("cannot open the store")?;
         let log = log(&store, "peers")?;
         let level = if setting.synced { Level::Durable } else { Level::Accepted };
         let ours = Ours { store, log, level, segment_bytes, start: Mutex::new(0) };
@@ -55,20 +49,19 @@ impl Ours {
         Ok(ours)
     }
 
-    fn warm(&self) -> Result<(), PeersError> {
+    fn warm(&self) -> Result<()> {
         const VALUE_BYTES: u64 = 256 << 10;
-        let (topic, value) = (Topic::new("warm").map_err(failed(NAME, "naming a topic"))?, noise(VALUE_BYTES as usize));
+        let (topic, value) = (Topic::new("warm").context("cannot name a topic")?, noise(VALUE_BYTES as usize));
         let log = log(&self.store, "warm")?;
         for _ in 0..SEGMENTS_AHEAD * self.segment_bytes / VALUE_BYTES {
-            start(&log, &value, Level::Durable)?.wait().map_err(failed(NAME, "appending"))?;
+            start(&log, &value, Level::Durable)?.wait().context("cannot append")?;
         }
         drop(log);
-        self.store.delete_topic(&topic).map_err(failed(NAME, "deleting a topic"))?;
+        self.store.delete_topic(&topic).context("cannot delete a topic")?;
         let end = Instant::now() + WARM_WAIT;
         while self.store.counters().spare_files < SEGMENTS_AHEAD - 1 {
             if Instant::now() > end {
-                let reason = format!("{} files wait to be used", self.store.counters().spare_files);
-                return Err(PeersError::Engine { engine: NAME, doing: "warming up", reason });
+                bail!("cannot warm up: {} files wait to be used", self.store.counters().spare_files);
             }
             std::thread::sleep(Duration::from_millis(1));
         }
@@ -90,45 +83,35 @@ impl Ours {
 }
 
 impl Engine for Ours {
-    fn append(&self, _producer: usize, value: &[u8]) -> Result<(), PeersError> {
-        let receipt = start(&self.log, value, self.level)?.wait().map_err(failed(NAME, "appending"))?;
+    fn append(&self, _producer: usize, value: &[u8]) -> Result<()> {
+        let receipt = start(&self.log, value, self.level)?.wait().context("cannot append")?;
         self.grown_to(receipt.end.0, value.len());
         Ok(())
     }
 
-    fn outstanding(&self, depth: usize, value: &[u8], until: Until<'_>, window: &mut Window) -> Result<(), PeersError> {
-        let mut flying = VecDeque::with_capacity(depth);
-        let (mut now, mut left) = (Instant::now(), until.bytes / value.len().max(1) as u64);
-        let end = now + until.time;
-        loop {
-            while now < end && left > 0 && flying.len() < depth && !until.interrupt.asked() {
-                flying.push_back((now, start(&self.log, value, self.level)?));
-                left -= 1;
-            }
-            let Some((started, oldest)) = flying.pop_front() else { return Ok(()) };
-            let receipt = oldest.wait().map_err(failed(NAME, "appending"))?;
-            // The end of this one is the start of its successor: one look at the clock a record.
-            now = Instant::now();
-            window.took(now - started);
-            self.grown_to(receipt.end.0, value.len());
-        }
+    fn outstanding(&self, depth: usize, value: &[u8], until: Until<'_>, window: &mut Window) -> Result<()> {
+        let submit = || start(&self.log, value, self.level);
+        until.appending(value.len()).pipelined(depth, window, submit, |append| {
+            self.grown_to(append.wait().context("cannot append")?.end.0, value.len());
+            Ok(())
+        })
     }
 
     fn commits(&self) -> Option<u64> {
         Some(self.store.counters().commits)
     }
 
-    fn close(self: Box<Self>) -> Result<(), PeersError> {
+    fn close(self: Box<Self>) -> Result<()> {
         drop(self.log);
-        self.store.close().map_err(failed(NAME, "closing it"))
+        self.store.close().context("cannot close the store")
     }
 }
 
 /// The one log of a topic.
-fn log(store: &Store, topic: &str) -> Result<Log, PeersError> {
-    let topic = Topic::new(topic).map_err(failed(NAME, "naming a topic"))?;
-    let range = RangeNumber::new(0).ok_or("no range 0").map_err(failed(NAME, "naming a range"))?;
-    store.log_with(&topic, range, LogOptions::default()).map_err(failed(NAME, "opening a log"))
+fn log(store: &Store, topic: &str) -> Result<Log> {
+    let topic = Topic::new(topic).context("cannot name a topic")?;
+    let range = RangeNumber::new(0).context("cannot name a range")?;
+    store.log_with(&topic, range, LogOptions::default()).context("cannot open a log")
 }
 
 /// Asks for one record, in a batch of its own.
@@ -136,9 +119,9 @@ fn start(
     log: &Log,
     value: &[u8],
     level: Level,
-) -> Result<strandline::Pending<Result<strandline::Receipt, strandline::AppendError>>, PeersError> {
+) -> Result<strandline::Pending<Result<strandline::Receipt, strandline::AppendError>>> {
     let mut batch = log.batch();
-    batch.push(&Record { value: Some(value), ..Record::default() }).map_err(failed(NAME, "building a batch"))?;
-    let batch = batch.build().map_err(failed(NAME, "building a batch"))?;
-    log.append_with(batch, level).map_err(failed(NAME, "appending"))
+    batch.push(&Record { value: Some(value), ..Record::default() }).context("cannot build a batch")?;
+    let batch = batch.build().context("cannot build a batch")?;
+    log.append_with(batch, level).context("cannot append")
 }

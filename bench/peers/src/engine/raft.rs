@@ -2,12 +2,13 @@
 //! `fdatasync` that the leader of a group of writers does for all of them.
 
 use super::{Engine, Setting, Shares};
-use crate::error::{PeersError, failed, io};
+use anyhow::{Context as _, Result};
 use protobuf::well_known_types::BytesValue;
 use raft_engine::env::DefaultFileSystem;
 use raft_engine::{Config, LogBatch, MessageExt, ReadableSize};
 use std::path::Path;
 use std::sync::atomic::{AtomicU64, Ordering};
+use strandline_measure::workdir;
 
 const NAME: &str = "raft-engine";
 
@@ -43,10 +44,7 @@ pub struct Raft {
 
 impl Raft {
     /// Opens it with recycling and prefilling, and waits until what was prefilled is on the disk.
-    ///
-    /// # Errors
-    /// What it answered.
-    pub fn open(directory: &Path, setting: Setting) -> Result<Raft, PeersError> {
+    pub fn open(directory: &Path, setting: Setting) -> Result<Raft> {
         let (file, purge) = match setting.small {
             true => (FILE_MIB_OF_TRIAL, PURGE_MIB_OF_TRIAL),
             false => (FILE_MIB, PURGE_MIB),
@@ -61,9 +59,8 @@ impl Raft {
             batch_compression_threshold: ReadableSize(0),
             ..Config::default()
         };
-        let engine = raft_engine::Engine::open(config).map_err(failed(NAME, "opening it"))?;
-        rustix::fs::syncfs(std::fs::File::open(directory).map_err(io("looking for the directory"))?)
-            .map_err(|errno| io("syncing the file system")(errno.into()))?;
+        let engine = raft_engine::Engine::open(config).context("cannot open the store")?;
+        workdir::sync(directory)?;
         let groups = setting.groups.unwrap_or(setting.producers);
         let last = (0..groups).map(|_| AtomicU64::new(0)).collect();
         Ok(Raft { engine, last, shares: Shares::new(setting.producers, groups), synced: setting.synced })
@@ -71,7 +68,7 @@ impl Raft {
 }
 
 impl Engine for Raft {
-    fn append(&self, producer: usize, value: &[u8]) -> Result<(), PeersError> {
+    fn append(&self, producer: usize, value: &[u8]) -> Result<()> {
         let number = self.shares.next(producer);
         let index = self.last[number].load(Ordering::Relaxed) + 1;
         let mut entry = BytesValue { value: value.to_vec(), ..BytesValue::default() };
@@ -79,21 +76,21 @@ impl Engine for Raft {
             *place = index.to_le_bytes();
         }
         let mut batch = LogBatch::with_capacity(1);
-        batch.add_entries::<Indexed>(group(number), &[entry]).map_err(failed(NAME, "building a batch"))?;
-        self.engine.write(&mut batch, self.synced).map_err(failed(NAME, "writing"))?;
+        batch.add_entries::<Indexed>(group(number), &[entry]).context("cannot build a batch")?;
+        self.engine.write(&mut batch, self.synced).context("cannot write")?;
         // A group has one writer.
         self.last[number].store(index, Ordering::Relaxed);
         Ok(())
     }
 
-    fn tidy(&self) -> Result<(), PeersError> {
+    fn tidy(&self) -> Result<()> {
         for (number, last) in self.last.iter().enumerate() {
             let last = last.load(Ordering::Relaxed);
             if last > 2 * KEPT {
                 self.engine.compact_to(group(number), last - KEPT);
             }
         }
-        self.engine.purge_expired_files().map(drop).map_err(failed(NAME, "purging"))
+        self.engine.purge_expired_files().map(drop).context("cannot purge")
     }
 }
 

@@ -4,10 +4,8 @@
 //! It has no way to give anything up but to read it, and removes files only some hours later: it writes to fresh blocks.
 
 use super::{Engine, Setting};
-use crate::error::{PeersError, failed};
+use anyhow::{Context as _, Result};
 use walrus_rust::{FsyncSchedule, ReadConsistency, Walrus};
-
-const NAME: &str = "walrus";
 
 /// The log, and the names of its topics.
 pub struct OfTopics {
@@ -17,19 +15,16 @@ pub struct OfTopics {
 
 impl OfTopics {
     /// Opens it where its environment says.
-    ///
-    /// # Errors
-    /// What it answered.
-    pub fn open(setting: Setting) -> Result<OfTopics, PeersError> {
+    pub fn open(setting: Setting) -> Result<OfTopics> {
         let schedule = if setting.synced { FsyncSchedule::SyncEach } else { FsyncSchedule::NoFsync };
         let consistency = ReadConsistency::StrictlyAtOnce;
-        let log = Walrus::with_consistency_and_schedule(consistency, schedule).map_err(failed(NAME, "opening it"))?;
+        let log = Walrus::with_consistency_and_schedule(consistency, schedule).context("cannot open the store")?;
         Ok(OfTopics { log, topics: (0..setting.producers).map(|producer| format!("topic-{producer}")).collect() })
     }
 }
 
 impl Engine for OfTopics {
-    fn append(&self, producer: usize, value: &[u8]) -> Result<(), PeersError> {
-        self.log.append_for_topic(&self.topics[producer], value).map_err(failed(NAME, "appending"))
+    fn append(&self, producer: usize, value: &[u8]) -> Result<()> {
+        self.log.append_for_topic(&self.topics[producer], value).context("cannot append")
     }
 }
