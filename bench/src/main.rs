@@ -1,5 +1,5 @@
-//! The project's load test: what the store does on this machine, beside what a bare ring does in the same run, and
-//! whether that meets `bench/targets.toml`.
+//! Benchmarks the store against baselines measured in the same run, and checks the results against
+//! `bench/targets.toml`. The JSON report and the code call a baseline a `ceiling`.
 #![forbid(unsafe_code)]
 
 mod ceiling;
@@ -104,7 +104,7 @@ fn measure(options: &Options, directory: &Path, interrupt: &Interrupt) -> Result
     let context = Context { directory, plan, progress: &progress, interrupt };
     let mut measured = Vec::new();
     for scenario in scenarios {
-        measured.extend(scenario.run(&context)?);
+        measured.extend(scenario.run(&context).context(scenario.name())?);
     }
     progress.end();
     Ok(measured)

@@ -5,56 +5,56 @@ use clap::Parser;
 use std::path::PathBuf;
 use std::time::Duration;
 
-/// Measures the store on a directory of this machine, each figure beside what a bare ring does in the same run.
+/// Benchmarks Strandline against a raw io_uring baseline measured on the same disk in the same run.
 ///
-/// Without an argument it runs the core set, in about two minutes, in a directory that it makes below target/ and removes
-/// at the end.
+/// Without arguments, runs the default scenarios (see --list) in two to three minutes. Data goes to a temporary
+/// directory under target/, which is removed afterwards.
 #[derive(Debug, Parser)]
 #[command(name = "strandline-bench", version, args_conflicts_with_subcommands = true)]
 pub struct Options {
-    /// Run only this scenario; may be given several times
+    /// Run only this scenario, with all its cases (repeatable)
     #[arg(long = "scenario", value_name = "NAME", value_enum)]
     scenarios: Vec<Scenario>,
-    /// List the scenarios and their cases, and do nothing
+    /// List the scenarios and their cases, then exit
     #[arg(long)]
     pub list: bool,
-    /// Make the directory of the run inside this one
+    /// Create the temporary directory in DIR [default: target]
     #[arg(long, value_name = "DIR")]
     pub dir: Option<PathBuf>,
-    /// Run on tmpfs all the same, where nothing is durable
+    /// Allow a directory on tmpfs, where writes are not durable
     #[arg(long)]
     pub allow_tmpfs: bool,
-    /// Seconds of measuring per case, store and ceiling together [default: 3, named scenarios 20, full 60]
+    /// Seconds per case, split over all rounds of store and baseline [default: 3; --scenario: 20; --full: 60]
     #[arg(long, value_name = "N", value_parser = clap::value_parser!(u64).range(1..=86_400))]
     seconds: Option<u64>,
-    /// Rounds of store and ceiling in turn [default: 3, named scenarios and full 5, smoke 1]
+    /// Alternating rounds of store and baseline [default: 3; --scenario and --full: 5; --smoke: 1]
     #[arg(long, value_name = "N", value_parser = clap::value_parser!(u32).range(1..=1_000))]
     rounds: Option<u32>,
-    /// Files that a store unlinks at once [default: as a store does that sets nothing]
+    /// Files unlinked per batch [default: the store's default]
     #[arg(long, value_name = "N", value_parser = at_once)]
     removal_batch: Option<usize>,
-    /// Kernel threads that may remove files at once [default: as a store does that sets nothing]
+    /// Kernel workers that remove files concurrently [default: the store's default]
     #[arg(long, value_name = "N", value_parser = clap::value_parser!(u32).range(1..=8))]
     removal_workers: Option<u32>,
-    /// Directories that `orphans` has emptied [default: 10000, smoke 200]
+    /// Directories to remove in the orphans scenario [default: 10000; --smoke: 200]
     #[arg(long, value_name = "N", value_parser = clap::value_parser!(u64).range(10..=1_000_000))]
     directories: Option<u64>,
-    /// Every scenario once at a tiny size, to see that it works
+    /// Run every scenario once at a tiny size, as a functional check
     #[arg(long, conflicts_with = "full")]
     smoke: bool,
-    /// Every scenario, longer, and with more data
+    /// Run every scenario, for longer and with more data
     #[arg(long)]
     full: bool,
-    /// Exit with 1 when a target is missed
+    /// Exit with status 1 if a target is missed
     #[arg(long)]
     pub enforce: bool,
-    /// Write the report to this file, for scripts
+    /// Also write the report as JSON
     #[arg(long, value_name = "FILE")]
     pub json: Option<PathBuf>,
-    /// Write the report to this file, for people
+    /// Path of the HTML report
     #[arg(long, value_name = "FILE", default_value = "target/strandline-bench/report.html")]
     pub html: PathBuf,
-    /// What this program asks of itself.
+    /// Internal: run as a child process
     #[command(subcommand)]
     pub part: Option<Part>,
 }
@@ -62,7 +62,7 @@ pub struct Options {
 /// A number of files from 1 to 4,096.
 fn at_once(text: &str) -> Result<usize, String> {
     let within = text.parse().ok().filter(|files| (1..=4_096).contains(files));
-    within.ok_or_else(|| "a number from 1 to 4096 is wanted".to_owned())
+    within.ok_or_else(|| "expected a number from 1 to 4096".to_owned())
 }
 
 impl Options {

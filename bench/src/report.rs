@@ -2,6 +2,7 @@
 
 use crate::metrics::{Measurement, Metric};
 use crate::rounds::Outcome;
+use crate::scenario::Scenario;
 use crate::targets::{Target, Targets};
 use crate::trace::Chart;
 use serde::Serialize;
@@ -29,6 +30,11 @@ pub struct Row {
 }
 
 impl Row {
+    /// The description of its scenario and baseline.
+    pub fn about(&self) -> &'static str {
+        Scenario::ALL.into_iter().find(|scenario| scenario.name() == self.scenario).map_or("", Scenario::about)
+    }
+
     fn judge(measurement: Measurement, targets: &Targets) -> Row {
         let Measurement { scenario, case, metric, value, ceiling } = measurement;
         let ratio = ceiling.filter(|&ceiling| ceiling != 0.0).map(|ceiling| value / ceiling);
@@ -92,7 +98,6 @@ impl Report {
 #[cfg(test)]
 pub(crate) mod tests {
     use super::*;
-    use crate::scenario::Scenario;
     use crate::trace::{Point, Trace};
     use strandline_measure::series::Slice;
 

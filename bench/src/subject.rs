@@ -140,7 +140,7 @@ impl Subject {
         let direct = &opened.capabilities().direct;
         if !direct.effective {
             // Said of each store: one that is buffered and one that is not cannot be compared.
-            eprintln!("warning: this store reads and writes through the page cache: {}", direct.reason);
+            eprintln!("warning: direct I/O is unavailable, using the page cache: {}", direct.reason);
         }
         let mut subject = Subject { store: opened, root, segment_bytes, lanes: Vec::new() };
         subject.lanes = subject.logs_of("bench", logs, segment_bytes)?;
@@ -170,7 +170,7 @@ impl Subject {
         while self.store.counters().spare_files < segments - 1 {
             interrupt.check()?;
             if Instant::now() > end {
-                bail!("cannot warm up: {} files of {segments} wait to be used", self.store.counters().spare_files);
+                bail!("cannot warm up: only {} of {segments} spare files are ready", self.store.counters().spare_files);
             }
             std::thread::sleep(Duration::from_millis(1));
         }
@@ -273,7 +273,7 @@ impl Lane {
     pub fn read(&self, offset: u64, bytes: usize) -> Result<ReadBack> {
         let read = self.0.read(Offset(offset), bytes).wait().context("cannot read")?;
         if read.batches.is_empty() {
-            bail!("cannot read: nothing at offset {offset}");
+            bail!("cannot read: no records at offset {offset}");
         }
         let bytes = read.batches.iter().map(|batch| batch.payload().len() as u64).sum();
         let records = read.batches.iter().map(|batch| u64::from(batch.record_count())).sum();

@@ -4,12 +4,17 @@ use crate::report::{Report, Row};
 use std::fmt::Write;
 use strandline_measure::table::figure;
 
-const HEADINGS: [&str; 6] = ["metric", "strandline", "ceiling", "ratio", "target", ""];
+const HEADINGS: [&str; 6] = ["metric", "strandline", "baseline", "ratio", "target", ""];
 
 /// Renders a report: a block per case, a line per metric.
 pub fn render(report: &Report) -> String {
     let mut text = String::new();
+    let mut described = "";
     for case in report.cases() {
+        if described != case[0].scenario {
+            described = case[0].scenario;
+            let _ = writeln!(text, "\n{}", case[0].about());
+        }
         let lines: Vec<[String; 6]> =
             std::iter::once(HEADINGS.map(String::from)).chain(case.iter().map(cells)).collect();
         let _ = writeln!(text, "\n{}, {}", case[0].scenario, case[0].case);
@@ -56,11 +61,12 @@ mod tests {
     fn a_table_shows_each_figure_beside_its_ceiling_and_its_target() {
         let expected = "
 append-latency, 1 KiB
-  metric   strandline  ceiling  ratio  target
-  p50_us          120      104   1.15  <= 1.2 x  met
-  p99_us          400      200   2.00  <= 1.3 x  MISSED
-  rss_mib        12.5        -      -
+  metric   strandline  baseline  ratio  target
+  p50_us          120       104   1.15  <= 1.2 x  met
+  p99_us          400       200   2.00  <= 1.3 x  MISSED
+  rss_mib        12.5         -      -
 ";
-        assert_eq!(render(&crate::report::tests::example()), expected);
+        let about = crate::scenario::Scenario::AppendLatency.about();
+        assert_eq!(render(&crate::report::tests::example()), format!("\n{about}\n{expected}"));
     }
 }

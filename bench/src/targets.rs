@@ -70,15 +70,13 @@ pub struct Targets(BTreeMap<String, BTreeMap<String, BTreeMap<Metric, Target>>>)
 #[derive(Debug, thiserror::Error)]
 pub enum TargetsError {
     /// The file does not parse.
-    #[error("bench/targets.toml: {0}")]
-    Parse(#[from] toml::de::Error),
+    #[error("cannot parse bench/targets.toml: {0}")]
+    Parse(toml::de::Error),
     /// No scenario has this name.
-    #[error("bench/targets.toml asks for scenario {0:?}, which does not exist: see --list")]
+    #[error("bench/targets.toml: unknown scenario {0:?}; see --list")]
     UnknownScenario(String),
     /// A scenario ran and did not produce what a target is about.
-    #[error(
-        "bench/targets.toml asks for {metric} of {scenario}, {case}, which the run did not produce: correct the case or the metric"
-    )]
+    #[error("bench/targets.toml: {metric} of {scenario}, {case} was not measured; check the case and metric names")]
     NotProduced {
         /// The scenario.
         scenario: String,
@@ -96,7 +94,7 @@ impl Targets {
     }
 
     fn parse(text: &str, scenarios: &[&str]) -> Result<Targets, TargetsError> {
-        let targets: Targets = toml::from_str(text)?;
+        let targets: Targets = toml::from_str(text).map_err(TargetsError::Parse)?;
         match targets.0.keys().find(|name| !scenarios.contains(&name.as_str())) {
             Some(name) => Err(TargetsError::UnknownScenario(name.clone())),
             None => Ok(targets),

@@ -48,7 +48,7 @@ pub fn run(
         }
     }
     println!("{}", report::host(place, load));
-    println!("{rate} records/s of 1 KiB, medians of {} windows of {} s.\n", options.rounds, options.seconds);
+    println!("{rate} records/s of 1 KiB, medians of {} rounds of {} s.\n", options.rounds, options.seconds);
     let columns = ">consumers | >read MiB/s | >produce p50 ms | >p99 ms | >p99 / idle p99";
     print!("{}", header(&format!("{columns} | at most {RATIO_MAX}")));
     let idle = figures.first().and_then(|(produced, _)| Stats::medians(produced));

@@ -28,7 +28,7 @@ pub fn run(
     let (load, kinds) = (Load::watch(), options.only.map_or(COMPARED.to_vec(), |only| vec![only]));
     let rows = measure(options, &kinds, programs, runtime, interrupt, place)?;
     println!("{}", report::host(place, load));
-    println!("Medians of {} windows of {} s.", options.rounds, options.seconds);
+    println!("Medians of {} rounds of {} s.", options.rounds, options.seconds);
     print!("{}", report::markdown(&rows, &syncs));
     Ok(())
 }

@@ -63,7 +63,7 @@ impl Consumer {
         let answer = self.client.ask(FETCH, &request)?;
         for partition in answer.responses.into_iter().flat_map(|topic| topic.partitions) {
             if partition.error_code != 0 {
-                bail!("error {} to a fetch", partition.error_code);
+                bail!("Fetch failed with Kafka error code {}", partition.error_code);
             }
             let batches = partition.records.unwrap_or_default();
             if let (Some(end), Some(next)) = (end(&batches), self.next.get_mut(partition.partition_index as usize)) {

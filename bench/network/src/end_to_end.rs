@@ -39,7 +39,7 @@ pub fn run(options: &Options, rate: u64, programs: &Programs, interrupt: &Interr
         }
     }
     println!("{}", report::host(place, load));
-    println!("{rate} records/s of 1 KiB, medians of {} windows of {} s.\n", options.rounds, options.seconds);
+    println!("{rate} records/s of 1 KiB, medians of {} rounds of {} s.\n", options.rounds, options.seconds);
     let columns = ">partitions | >produce p50 ms | >p99 ms | >end-to-end p50 ms | >p99 ms | >p99 ratio";
     print!("{}", header(&format!("{columns} | at most {RATIO_MAX}")));
     for (partitions, (produced, consumed)) in PARTITIONS.iter().zip(&figures) {

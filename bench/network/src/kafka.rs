@@ -46,7 +46,7 @@ pub fn make_topic<S: Read + Write>(
     let request = CreateTopicsRequest::default().with_topics(vec![wanted]).with_timeout_ms(TIMEOUT_MS);
     let answer = client.ask(5, &request)?;
     match answer.topics.iter().find(|topic| topic.error_code != 0) {
-        Some(topic) => bail!("error {} to making a topic", topic.error_code),
+        Some(topic) => bail!("CreateTopics failed with Kafka error code {}", topic.error_code),
         None => Ok(()),
     }
 }
@@ -87,7 +87,7 @@ pub fn produce(topic: &TopicName, partition: usize, batch: Bytes) -> ProduceRequ
 pub fn taken(answer: &ProduceResponse) -> Result<()> {
     let mut partitions = answer.responses.iter().flat_map(|topic| &topic.partition_responses);
     match partitions.find(|partition| partition.error_code != 0) {
-        Some(partition) => bail!("error {}", partition.error_code),
+        Some(partition) => bail!("Produce failed with Kafka error code {}", partition.error_code),
         None => Ok(()),
     }
 }

@@ -1,6 +1,4 @@
-//! Producers over loopback, acks=all: the reference broker and NATS JetStream in turn, in one run.
-//!
-//! Compiled only when asked for: no member of the workspace. See docs/BROKER.md.
+//! Compares the reference broker and NATS JetStream over loopback with acks=all. See docs/benchmarks.md.
 #![forbid(unsafe_code)]
 
 mod catch_up;
@@ -26,53 +24,53 @@ use std::process::ExitCode;
 use strandline_measure::{Interrupt, workdir};
 use tokio::runtime::Runtime;
 
-/// Has the reference broker and NATS JetStream take the same records over loopback, in turn, each durable before it is answered.
+/// Compares durable produce requests to the reference broker and NATS JetStream, in alternating rounds over loopback.
 ///
-/// It first counts with strace whether they are.
+/// First checks with strace that both servers sync before they acknowledge.
 #[derive(Debug, Parser)]
 #[command(name = "strandline-network", version)]
 struct Options {
-    /// The reference broker, built for release
+    /// Path of a release build of strandline-broker
     #[arg(long, value_name = "FILE", default_value = "target/release/strandline-broker")]
     broker: PathBuf,
-    /// nats-server 2.14 or newer
+    /// Path of nats-server, version 2.14 or newer
     #[arg(long, value_name = "FILE", default_value = "nats-server")]
     nats: PathBuf,
-    /// Make the directory of the run inside this one
+    /// Create the temporary directory in DIR
     #[arg(long, value_name = "DIR", default_value = "target")]
     dir: PathBuf,
-    /// Seconds of a window
+    /// Seconds per server, workload and round
     #[arg(long, value_name = "N", default_value_t = 4, value_parser = clap::value_parser!(u64).range(1..=3_600))]
     seconds: u64,
-    /// Rounds: windows that each server has of each workload
+    /// Number of rounds
     #[arg(long, value_name = "N", default_value_t = 5, value_parser = clap::value_parser!(u32).range(1..=1_000))]
     rounds: u32,
-    /// Run only this server, and count no syncs: to look at it alone
+    /// Measure only this server and skip the durability check
     #[arg(long, value_name = "NAME")]
     only: Option<Kind>,
-    /// What is done in place of a run
+    /// Runs in place of the comparison
     #[command(subcommand)]
     instead: Option<Instead>,
 }
 
 #[derive(Debug, Subcommand)]
 enum Instead {
-    /// From when a record was due to be sent until a consumer has it, with 1, 10 and 100 partitions of the reference broker
+    /// Measure the reference broker's producer-to-consumer latency with 1, 10 and 100 partitions
     EndToEnd {
-        /// Records a second
+        /// Records per second
         #[arg(long, value_name = "N", default_value_t = 2_000, value_parser = clap::value_parser!(u64).range(1..=1_000_000))]
         rate: u64,
     },
-    /// What consumers that read old data do to a producer of the reference broker
+    /// Measure the reference broker's produce latency while consumers read a backlog from disk
     CatchUp {
-        /// Records a second
+        /// Records per second
         #[arg(long, value_name = "N", default_value_t = 2_000, value_parser = clap::value_parser!(u64).range(1..=1_000_000))]
         rate: u64,
-        /// MiB of old data
+        /// Size of the backlog in MiB
         #[arg(long, value_name = "N", default_value_t = 2_048, value_parser = clap::value_parser!(u64).range(1..=1_000_000))]
         old_mib: u64,
     },
-    /// What this program asks of itself under strace
+    /// Internal: run one server and a producer under strace
     #[command(hide = true)]
     Marked {
         /// The server

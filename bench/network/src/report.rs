@@ -69,12 +69,12 @@ fn targets(rows: &[Row]) -> Vec<(&'static str, String, String, bool)> {
     if let (Some(ours), Some(theirs)) = (find(Kind::Strandline, SINGLE), find(Kind::Jetstream, SINGLE)) {
         let (rate, p99) = (ours.rate() / theirs.rate(), ours.median.p99_us / theirs.median.p99_us);
         targets.push((
-            "records/s, times JetStream's",
+            "records/s relative to JetStream",
             format!("{RATE_RATIO:.0}"),
             format!("{rate:.1}"),
             rate >= RATE_RATIO,
         ));
-        targets.push(("p99, part of JetStream's", format!("{P99_RATIO}"), format!("{p99:.3}"), p99 <= P99_RATIO));
+        targets.push(("p99 relative to JetStream", format!("{P99_RATIO}"), format!("{p99:.3}"), p99 <= P99_RATIO));
     }
     if let Some(ours) = find(Kind::Strandline, BATCHES) {
         let rate = ours.rate();

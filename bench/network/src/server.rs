@@ -18,13 +18,13 @@ const RETENTION_INTERVAL: &str = "2s";
 /// Which server.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, clap::ValueEnum)]
 pub enum Kind {
-    /// The reference broker of this project.
+    /// The reference broker on io_uring.
     Strandline,
-    /// The same, its store without a ring: plain system calls, which strace sees.
+    /// The reference broker on the POSIX backend, whose syncs strace can see.
     StrandlinePosix,
-    /// NATS JetStream that syncs each record before it answers.
+    /// NATS JetStream with sync_interval set to always.
     Jetstream,
-    /// The same as it is by default: it syncs every two minutes.
+    /// NATS JetStream with its default sync interval of two minutes.
     JetstreamUnsynced,
 }
 

@@ -31,7 +31,7 @@ impl Contestant {
     pub fn start(part: &Part) -> Result<Contestant> {
         let program = std::env::current_exe().context("cannot locate this executable")?;
         let made = command(Command::new(program), part)?.stdin(Stdio::piped()).stdout(Stdio::piped()).spawn();
-        let mut child = made.with_context(|| format!("cannot start the process of {}", part.kind.name()))?;
+        let mut child = made.with_context(|| format!("cannot start {}", part.kind.name()))?;
         let (asked, said) = (child.stdin.take(), child.stdout.take());
         let said = BufReader::new(said.expect("stdout is piped"));
         let mut contestant = Contestant { kind: part.kind, child, asked, said };

@@ -1,6 +1,4 @@
-//! The same durable appends on this store and on other embeddable engines, in turn, in one run.
-//!
-//! Compiled only when asked for: no member of the workspace. See docs/PEERS.md.
+//! Compares durable appends on Strandline and other embeddable engines. See docs/benchmarks.md.
 #![forbid(unsafe_code)]
 
 mod child;

@@ -6,60 +6,61 @@ use clap::{Parser, Subcommand};
 use std::path::PathBuf;
 use std::time::Duration;
 
-/// Runs the same durable appends on this store and on other embeddable engines, in turn, on a directory of this machine.
+/// Compares durable appends on Strandline and other embeddable engines, in alternating rounds on the same disk.
 ///
-/// It first counts with strace whether each engine is durable before it acknowledges. One that is not is struck from what is compared.
+/// First checks with strace that each engine syncs before it acknowledges. An engine that does not is shown but
+/// excluded from the comparison.
 #[derive(Debug, Parser)]
 #[command(name = "strandline-peers", version, args_conflicts_with_subcommands = true)]
 pub struct Options {
-    /// Run only this engine; may be given several times [default: all]
+    /// Run only this engine (repeatable) [default: all except strandline-posix]
     #[arg(long = "engine", value_name = "NAME", value_enum)]
     engines: Vec<Kind>,
-    /// Run only workloads whose names contain this
+    /// Run only workloads whose name contains TEXT
     #[arg(long, value_name = "TEXT", default_value = "")]
     pub workload: String,
-    /// Make the directory of the run inside this one [default: target]
+    /// Create the temporary directory in DIR [default: target]
     #[arg(long, value_name = "DIR", global = true)]
     pub dir: Option<PathBuf>,
-    /// Seconds of a window [default: 4]
+    /// Seconds per engine and round [default: 4]
     #[arg(long, value_name = "N", value_parser = clap::value_parser!(u64).range(1..=3_600))]
     seconds: Option<u64>,
-    /// Rounds: windows that each engine has [default: 5, smoke 1]
+    /// Rounds per workload [default: 5; --smoke: 1]
     #[arg(long, value_name = "N", value_parser = clap::value_parser!(u32).range(1..=1_000))]
     rounds: Option<u32>,
-    /// Everything once at a tiny size, to see that it works
+    /// Run every workload once at a tiny size, as a functional check
     #[arg(long)]
     smoke: bool,
-    /// Do not count syncs: nothing that is measured may then be compared
+    /// Skip the durability check; the results may not be comparable
     #[arg(long)]
     pub unchecked: bool,
-    /// Write the tables to this file as well
+    /// Also write the report as Markdown
     #[arg(long, value_name = "FILE")]
     pub markdown: Option<PathBuf>,
-    /// Write all figures to this file, for scripts
+    /// Also write the report as JSON
     #[arg(long, value_name = "FILE")]
     pub json: Option<PathBuf>,
-    /// Draw the figures into this file
+    /// Also write a chart as SVG
     #[arg(long, value_name = "FILE")]
     pub svg: Option<PathBuf>,
-    /// What is done in place of a run.
+    /// Runs in place of the comparison.
     #[command(subcommand)]
     pub instead: Option<Instead>,
 }
 
-/// What is done in place of a run.
+/// Subcommands.
 #[derive(Debug, Subcommand)]
 pub enum Instead {
-    /// Only counts with strace whether each engine is durable before it acknowledges
+    /// Run only the durability check
     Syncs {
-        /// Appends of each engine
+        /// Appends per engine
         #[arg(long, value_name = "N", default_value_t = 200, value_parser = clap::value_parser!(u64).range(1..=100_000))]
         appends: u64,
-        /// Tell the engines not to sync, where they can be told: each has to be struck
+        /// Negative control: disable syncing where possible, and expect each of those engines to fail the check
         #[arg(long)]
         unsynced: bool,
     },
-    /// What this program asks of itself
+    /// Internal: run one engine as a child process
     #[command(hide = true)]
     Part {
         /// The part, as JSON

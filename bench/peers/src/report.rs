@@ -116,20 +116,20 @@ impl Report {
 
     fn won(&self) -> String {
         let wins = wins_of_peers(&self.rows, &Report::struck(self.syncs.as_deref()));
-        let mut text = "\n### Where a peer wins, threads against threads\n\n".to_owned();
+        let mut text = "\n### Where another engine is better at the same concurrency\n\n".to_owned();
         if wins.is_empty() {
-            text += "Nowhere in this run.\n";
+            text += "None in this run.\n";
         }
         for (workload, peer, what, ratio) in wins {
-            let _ = writeln!(text, "- {workload}: {peer}, {what} (ours is {ratio:.2} times theirs)");
+            let _ = writeln!(text, "- {workload}: {peer}, {what} (strandline / {peer} = {ratio:.2})");
         }
         text
     }
 
     fn seen(&self) -> String {
         match &self.syncs {
-            Some(found) => format!("\n### Durability, as strace saw it\n\n{}", seen(found)),
-            None => "\nNobody looked whether the engines are durable: nothing here may be compared.\n".to_owned(),
+            Some(found) => format!("\n### Durability check (strace)\n\n{}", seen(found)),
+            None => "\nThe durability check was skipped, so these results may not be comparable.\n".to_owned(),
         }
     }
 }
@@ -140,10 +140,10 @@ pub fn seen(found: &[Found]) -> String {
     for Found { engine, syncs, commits, is_durable } in found {
         let mut calls = syncs.call_counts();
         if let Some(commits) = commits {
-            calls.push(format!("{commits} commits by its own count"));
+            calls.push(format!("{commits} commits reported by the engine"));
         }
         let durable = commits.map_or(syncs.durable, |commits| commits.min(syncs.appends));
-        let verdict = if *is_durable { "durable" } else { "**not durable, struck**" };
+        let verdict = if *is_durable { "durable" } else { "**not durable, excluded**" };
         let _ = writeln!(text, "| {engine} | {} | {durable} | {} | {verdict} |", syncs.appends, calls.join(", "));
     }
     text
@@ -174,10 +174,10 @@ pub mod tests {
     #[test]
     fn a_peer_that_is_not_durable_is_shown_and_not_compared() {
         let text = example().markdown();
-        assert!(text.contains("~~walrus~~ not durable") && text.contains("**not durable, struck**"), "{text}");
+        assert!(text.contains("~~walrus~~ not durable") && text.contains("**not durable, excluded**"), "{text}");
         assert!(text.contains("| okaywal | 1.50 | &ge; 1.50 | met |"), "{text}");
         assert!(text.contains("| okaywal | 1.25 | &le; 0.50 | **missed** |"), "{text}");
-        assert!(text.contains("- 64 producers, 1 KiB: okaywal, p99 (ours is 1.25 times theirs)"), "{text}");
+        assert!(text.contains("- 64 producers, 1 KiB: okaywal, p99 (strandline / okaywal = 1.25)"), "{text}");
         assert!(!text.contains("walrus, p99"), "{text}");
     }
 }

@@ -9,11 +9,11 @@ use strandline_chart::{Drawing, Line, Scale};
 
 /// What is drawn, and what it says above it.
 const CURVES: [(Metric, &str); 5] = [
-    (Metric::P50, "append to any log, p50 in microseconds, by logs"),
-    (Metric::Rss, "resident MiB, by logs"),
-    (Metric::OpenClean, "opening after a close, in milliseconds, by logs"),
-    (Metric::Open, "opening after kill -9, in milliseconds, by logs, at most 1,000 of them dirty"),
-    (Metric::Close, "closing, in milliseconds, by logs"),
+    (Metric::P50, "p50 of appends to a random log, microseconds"),
+    (Metric::Rss, "resident memory, MiB"),
+    (Metric::OpenClean, "open time after a clean close, ms"),
+    (Metric::Open, "open time after SIGKILL with up to 1,000 dirty logs, ms"),
+    (Metric::Close, "close time, ms"),
 ];
 
 /// Draws the curves; nothing where the stores were not measured.
@@ -22,7 +22,7 @@ pub fn section(report: &Report) -> Markup {
     html! {
         @if !curves.is_empty() {
             section id="growth" {
-                h2 { "Growth with the number of logs" }
+                h2 { "Scaling with the number of logs" }
                 div.charts { @for curve in curves { (curve) } }
             }
         }

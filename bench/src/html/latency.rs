@@ -24,7 +24,7 @@ pub fn percentiles(chart: &Chart) -> Option<Markup> {
     };
     let mut lines = vec![line("store", "strandline", &store)];
     if !ceiling.is_empty() {
-        lines.push(line("ceiling", "ceiling", &ceiling));
+        lines.push(line("ceiling", "baseline", &ceiling));
     }
     let marks = [(50.0, "50 %"), (90.0, "90 %"), (99.0, "99 %"), (99.9, "99.9 %"), (99.99, "99.99 %")];
     let mut across: Vec<Mark> = marks.map(|(percent, text)| mark(-(1.0f64 - percent / 100.0).log10(), text)).into();
@@ -54,7 +54,7 @@ mod tests {
     #[test]
     fn every_percentile_of_the_axis_is_named_and_both_sides_are_drawn() {
         let drawn = percentiles(&example().charts[0]).expect("a curve").into_string();
-        for text in ["50 %", "90 %", "99 %", "99.9 %", "99.99 %", "max", "strandline", "ceiling"] {
+        for text in ["50 %", "90 %", "99 %", "99.9 %", "99.99 %", "max", "strandline", "baseline"] {
             assert!(drawn.contains(&format!(">{text}<")), "{text}");
         }
         assert_eq!(drawn.matches("<path").count(), 2);

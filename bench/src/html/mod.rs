@@ -25,8 +25,8 @@ pub fn page(report: &Report) -> String {
             }
             body {
                 header {
-                    h1 { "Strandline" }
-                    p { "What the store did, beside what a bare ring did on the same disk in the same run." }
+                    h1 { "Strandline benchmark" }
+                    p { "Results against a raw io_uring baseline, unless noted, on the same disk in the same run." }
                     p.facts { (report.host.date) ", commit " code { (report.commit) } }
                 }
                 main { (summary(report)) (cases(report)) (growth::section(report)) (host(&report.host)) }
@@ -44,12 +44,12 @@ fn summary(report: &Report) -> Markup {
             p.verdict { (aimed - missed.len()) " of " (aimed) " targets met" }
             @for warning in report.host.warnings() { p.warning { (warning) } }
             @if !missed.is_empty() {
-                h3 { "Missed" }
+                h3 { "Missed targets" }
                 ul { @for row in missed { li {
                     a href={ "#" (anchor(row.scenario, &row.case)) } { (row.scenario) ", " (row.case) }
                     ": " (row.metric.name()) " " (figure(row.value))
                     @if let Some(ratio) = row.ratio { " (" (format!("{ratio:.2}")) " x)" }
-                    @if let Some(target) = row.target { ", wanted " (target.to_string()) }
+                    @if let Some(target) = row.target { ", target " (target.to_string()) }
                 } } }
             }
         }
@@ -63,6 +63,7 @@ fn cases(report: &Report) -> Markup {
             @let (scenario, case) = (rows[0].scenario, rows[0].case.as_str());
             section id=(anchor(scenario, case)) {
                 h2 { (scenario) ", " (case) }
+                p { (rows[0].about()) }
                 (table(rows))
                 @if let Some(chart) = report.chart(scenario, case) { (charts(chart)) }
             }
@@ -74,8 +75,8 @@ fn table(rows: &[Row]) -> Markup {
     html! {
         div.scroll { table {
             thead { tr {
-                th { "metric" } th.number { "strandline" } th.number { "ceiling" } th.number { "ratio" }
-                th { "target" } th { "met" }
+                th { "metric" } th.number { "strandline" } th.number { "baseline" } th.number { "ratio" }
+                th { "target" } th { "result" }
             } }
             tbody { @for row in rows { tr {
                 td title=(row.metric.about()) { (row.metric.name()) }
@@ -120,7 +121,7 @@ fn host(host: &Host) -> Markup {
         section id="host" {
             h2 { "Host" }
             dl { @for (name, value) in facts { dt { (name) } dd { (value) } } }
-            h3 { "What the store found when it opened" }
+            h3 { "Capabilities detected by the store" }
             pre { (capabilities) }
         }
     }
@@ -174,7 +175,7 @@ mod tests {
         assert_eq!(count("tr"), report.results.len() + report.charts.len());
         assert_eq!(page.matches("class=\"percentiles\"").count(), report.charts.len());
         assert_eq!(count("svg"), 3 * report.charts.len());
-        assert!(page.contains("1 of 2 targets met") && page.contains("wanted &lt;= "));
+        assert!(page.contains("1 of 2 targets met") && page.contains("target &lt;= "));
     }
 
     #[test]

@@ -13,7 +13,7 @@ pub fn p99(chart: &Chart) -> Option<Markup> {
         return None;
     }
     let up = Scale::logarithmic(store.into_iter().chain(ceiling));
-    let caption = format!("p99 in microseconds of each {} ms, over the rounds", SLICE.as_millis());
+    let caption = format!("p99 latency in microseconds over time, {} ms intervals", SLICE.as_millis());
     Some(course(chart, "p99", &caption, up, |slice| slice.p99_us))
 }
 
@@ -21,7 +21,7 @@ pub fn p99(chart: &Chart) -> Option<Markup> {
 pub fn throughput(chart: &Chart) -> Option<Markup> {
     all(&chart.store).find(|slice| slice.per_second > 0.0)?;
     let up = Scale::from_zero(all(&chart.store).chain(all(&chart.ceiling)).map(|slice| slice.per_second));
-    let caption = format!("records per second in each {} ms, over the rounds", SLICE.as_millis());
+    let caption = format!("records per second over time, {} ms intervals", SLICE.as_millis());
     Some(course(chart, "throughput", &caption, up, |slice| Some(slice.per_second)))
 }
 
@@ -47,7 +47,7 @@ fn course(
     };
     let mut lines = vec![line("store", "strandline", &chart.store)];
     if all(&chart.ceiling).next().is_some() {
-        lines.push(line("ceiling", "ceiling", &chart.ceiling));
+        lines.push(line("ceiling", "baseline", &chart.ceiling));
     }
     let ends = widths.iter().scan(0, |end, width| {
         *end += width;

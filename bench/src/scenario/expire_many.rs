@@ -97,7 +97,7 @@ fn expire(subject: &Subject, size: Size) -> Result<Figures> {
     // One segment of each log may still be on its way to being sealed.
     let due = size.logs as u64 * (size.segments_of_log - 2);
     if expired < due {
-        bail!("cannot expire many segments: {expired} segments expired of {due} that were due");
+        bail!("only {expired} of {due} due segments expired");
     }
     Ok(Figures::from([
         (Metric::Backlog, time.as_secs_f64() * 1e3),

@@ -110,7 +110,7 @@ impl Subject {
             Some(done) if !done.has_failed() && done.outcome.tally.superseded > 0 => {
                 Ok(Moved { before, read: done.outcome.read_bytes, written: done.outcome.bytes_after })
             }
-            _ => bail!("cannot compact: {}", report),
+            _ => bail!("cannot compact: {report}"),
         }
     }
 }

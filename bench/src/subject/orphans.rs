@@ -34,7 +34,7 @@ impl Subject {
         let let_go = self.store.remove_held_orphans(held_until_ms).context("cannot remove orphans")?;
         let gone = let_go.gone.len() as u64;
         if gone < directories {
-            bail!("cannot sweep orphans: {gone} of {directories} directories are gone: {report}{:?}", let_go.kept);
+            bail!("cannot sweep orphans: removed only {gone} of {directories} directories: {report}{:?}", let_go.kept);
         }
         Ok(given_up.elapsed())
     }

@@ -22,7 +22,7 @@ impl Subject {
             let scrubbed = self.store.scrub_while(segment, || Instant::now() < until);
             let rot = scrubbed.context("cannot scrub")?.map(|scrubbed| scrubbed.rot).unwrap_or_default();
             if let Some(rot) = rot.first() {
-                bail!("cannot scrub: {rot:?}");
+                bail!("the scrub found corruption: {rot:?}");
             }
         }
         let bytes = self.store.counters().scrub.bytes - before;

@@ -20,7 +20,7 @@ pub fn verify(root: &Path, jobs: usize, window: &mut Window) -> Result<()> {
             let found = view.verify(segment, read).context("cannot verify")?;
             match found {
                 Some(found) if found.damage.is_empty() && found.index.is_none() => window.records += found.batches,
-                found => bail!("cannot verify: {found:?}"),
+                found => bail!("verification failed: {found:?}"),
             }
             window.took(started.elapsed());
         }

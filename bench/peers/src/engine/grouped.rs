@@ -37,12 +37,12 @@ struct Gathered {
 impl Grouped {
     /// Makes the file and writes all of it.
     pub fn open(directory: &Path, setting: Setting) -> Result<Grouped> {
-        let file = File::create_new(directory.join("log")).context("cannot create the file of naive-grouped")?;
+        let file = File::create_new(directory.join("log")).context("cannot create the log file")?;
         let (file_bytes, zeros) = (FILE_BYTES[usize::from(setting.small)], vec![0; 1 << 20]);
         for position in (0..file_bytes).step_by(zeros.len()) {
-            file.write_all_at(&zeros, position).context("cannot write the file of naive-grouped")?;
+            file.write_all_at(&zeros, position).context("cannot write the log file")?;
         }
-        file.sync_all().context("cannot sync the file of naive-grouped")?;
+        file.sync_all().context("cannot sync the log file")?;
         let gathered = Mutex::new(Gathered { next: 1, ..Gathered::default() });
         Ok(Grouped { file, file_bytes, gathered, committed: Condvar::new(), synced: setting.synced })
     }

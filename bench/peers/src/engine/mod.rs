@@ -79,21 +79,21 @@ impl Shares {
 /// All engines.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, Serialize, Deserialize, clap::ValueEnum)]
 pub enum Kind {
-    /// The store of this project.
+    /// Strandline on io_uring.
     Strandline,
-    /// The same without a ring: plain system calls, which strace sees.
+    /// Strandline on the POSIX backend, whose syncs strace can see.
     StrandlinePosix,
     /// A write-ahead log with group commit.
     Okaywal,
-    /// TiKV's log of many logs.
+    /// TiKV's multi-group Raft log.
     RaftEngine,
-    /// A log of topics.
+    /// A write-ahead log with topics.
     Walrus,
     /// The journal of a key-value store.
     Fjall,
-    /// A file, a lock, write and fdatasync.
+    /// One locked file, with write and fdatasync per record.
     Naive,
-    /// The same with group commit, over blocks that were written before.
+    /// One pre-written file with group commit; no checksums or recovery.
     NaiveGrouped,
 }
 

@@ -19,8 +19,8 @@ pub struct Naive {
 impl Naive {
     /// Makes the file.
     pub fn open(directory: &Path, setting: Setting) -> Result<Naive> {
-        let file = File::create_new(directory.join("log")).context("cannot create the file of naive")?;
-        file.sync_all().context("cannot sync the file of naive")?;
+        let file = File::create_new(directory.join("log")).context("cannot create the log file")?;
+        file.sync_all().context("cannot sync the log file")?;
         Ok(Naive { file: Mutex::new((file, 0)), synced: setting.synced })
     }
 }

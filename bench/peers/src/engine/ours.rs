@@ -61,7 +61,7 @@ impl Ours {
         let end = Instant::now() + WARM_WAIT;
         while self.store.counters().spare_files < SEGMENTS_AHEAD - 1 {
             if Instant::now() > end {
-                bail!("cannot warm up: {} files wait to be used", self.store.counters().spare_files);
+                bail!("cannot warm up: only {} spare files are ready", self.store.counters().spare_files);
             }
             std::thread::sleep(Duration::from_millis(1));
         }
