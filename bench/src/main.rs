@@ -59,13 +59,13 @@ fn list() -> String {
             _ => case.to_owned(),
         });
         let cases: Vec<String> = cases.collect();
-        text += &format!("{:<24}{}\n{:24}cases: {}\n", scenario.name(), scenario.about(), "", cases.join(", "));
+        text += &format!("{:<24}{}\n{:24}cases: {}\n", scenario.name(), scenario.about(), "", cases.join("; "));
     }
     text + "\n* part of the default run\n"
 }
 
 fn run(options: &Options) -> Result<ExitCode> {
-    let targets = Targets::load(&Scenario::ALL.map(Scenario::name))?;
+    let mut targets = Targets::load(&Scenario::ALL.map(Scenario::name))?;
     let interrupt = Interrupt::listen()?;
     process::raise_descriptor_limit();
     let place = workdir::create(options.dir.as_deref(), "strandline-bench-", Some(options.allow_tmpfs))?;
@@ -76,6 +76,14 @@ fn run(options: &Options) -> Result<ExitCode> {
     host.cores_of_others = load.cores_of_others();
     let removed = place.close().context("cannot remove the working directory");
     let measured = measured?;
+    for scenario in options.scenarios() {
+        let skipped =
+            measured.iter().filter(|outcome| outcome.skipped.is_some() && outcome.chart.scenario == scenario.name());
+        let planned = scenario.cases(options.plan().core);
+        let unplanned = scenario.cases(false).into_iter().filter(|case| !planned.contains(case));
+        skipped.for_each(|outcome| targets.remove(scenario.name(), &outcome.chart.case));
+        unplanned.for_each(|case| targets.remove(scenario.name(), case));
+    }
     let ran: Vec<_> = options.scenarios().into_iter().map(Scenario::name).collect();
     targets.all_produced(&ran, measured.iter().flat_map(|outcome| &outcome.measurements))?;
     let report = Report::new(host, host::commit(false), measured, &targets);
@@ -121,7 +129,7 @@ fn verdict(report: &Report, enforce: bool) -> ExitCode {
         .filter(|_| report.host.optimised)
         .for_each(|warning| println!("\nwarning: {warning}"));
     println!("\n{} of {aimed} targets met", aimed - missed);
-    if enforce && missed > 0 { ExitCode::from(EXIT_MISSED) } else { ExitCode::SUCCESS }
+    if enforce && (missed > 0 || !report.skipped.is_empty()) { ExitCode::from(EXIT_MISSED) } else { ExitCode::SUCCESS }
 }
 
 #[cfg(test)]
@@ -152,5 +160,20 @@ mod tests {
         let error = Options::try_parse_from(["bench", "--no-such-thing"]).expect_err("an unknown flag");
         assert_eq!(error.exit_code(), 2);
         assert!(error.use_stderr() && error.to_string().contains("--no-such-thing"));
+    }
+
+    #[test]
+    fn a_case_that_does_not_fit_is_reported_and_fails_enforcement() {
+        let directory = tempfile::tempdir().expect("a directory");
+        let (json, html) = (directory.path().join("json"), directory.path().join("html"));
+        let mut options = Options::parse_from(
+            "bench --scenario partitions --min-payload-mib 4000000000 --enforce --allow-tmpfs".split(' '),
+        );
+        (options.dir, options.json, options.html) = (Some(directory.path().into()), Some(json.clone()), html.clone());
+        assert_eq!(run(&options).expect("a report"), ExitCode::from(EXIT_MISSED));
+        for report in [json, html] {
+            let text = std::fs::read_to_string(report).expect("a report");
+            assert_eq!(text.matches("of the free space").count(), Scenario::Partitions.cases(false).len(), "{text}");
+        }
     }
 }

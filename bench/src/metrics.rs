@@ -44,6 +44,7 @@ metrics! {
     CompactedMibPerSecond "compacted_mib_per_second" "Segment rewrite throughput",
     ReadAmplification "read_amplification" "Bytes read by compaction per byte of log",
     WriteAmplification "write_amplification" "Bytes written per payload byte (compaction: per byte of log)",
+    Payload "payload_mib" "Payload written per round",
     Backlog "backlog_ms" "Time to expire all segments that are due",
     Passes "passes" "Sweeper passes needed to expire them",
     SegmentsPerSecond "segments_per_second" "Segments expired per second",

@@ -39,13 +39,16 @@ pub struct Options {
     /// Directories to remove in the orphans scenario [default: 10000; --smoke: 200]
     #[arg(long, value_name = "N", value_parser = clap::value_parser!(u64).range(10..=1_000_000))]
     directories: Option<u64>,
+    /// Extend each round of partitions until N MiB of payload are written; published figures use 768
+    #[arg(long, value_name = "N", default_value_t = 0)]
+    min_payload_mib: u32,
     /// Run every scenario once at a tiny size, as a functional check
     #[arg(long, conflicts_with = "full")]
     smoke: bool,
     /// Run every scenario, for longer and with more data
     #[arg(long)]
     full: bool,
-    /// Exit with status 1 if a target is missed
+    /// Exit with status 1 if a target is missed or a case cannot be measured
     #[arg(long)]
     pub enforce: bool,
     /// Also write the report as JSON
@@ -92,6 +95,7 @@ impl Options {
             core,
             removal: RemovalPlan { batch: self.removal_batch, workers: self.removal_workers },
             directories: self.directories,
+            payload_bytes_min: u64::from(self.min_payload_mib) << 20,
         }
     }
 
@@ -119,6 +123,7 @@ mod tests {
             rounds: 3,
             core: true,
             removal: RemovalPlan::default(),
+            payload_bytes_min: 0,
             directories: None,
         };
         assert_eq!(options.plan(), plan);
@@ -148,6 +153,7 @@ mod tests {
                 rounds: 2,
                 core: false,
                 removal: RemovalPlan::default(),
+                payload_bytes_min: 0,
                 directories: None
             }
         );

@@ -7,6 +7,7 @@ use crate::targets::{Target, Targets};
 use crate::trace::Chart;
 use serde::Serialize;
 use strandline_measure::Host;
+use strandline_measure::partitions::Skipped;
 
 /// A measurement, judged.
 #[derive(Clone, Debug, PartialEq, Serialize)]
@@ -53,6 +54,9 @@ pub struct Report {
     pub commit: String,
     /// A row a metric.
     pub results: Vec<Row>,
+    /// Cases that could not be measured.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub skipped: Vec<Skipped>,
     /// What the page draws. Scripts read figures.
     #[serde(skip)]
     pub charts: Vec<Chart>,
@@ -61,12 +65,13 @@ pub struct Report {
 impl Report {
     /// Holds what was measured against the targets.
     pub fn new(host: Host, commit: String, outcomes: Vec<Outcome>, targets: &Targets) -> Report {
-        let (mut results, mut charts) = (Vec::new(), Vec::new());
+        let (mut results, mut charts, mut skipped) = (Vec::new(), Vec::new(), Vec::new());
         for outcome in outcomes {
             results.extend(outcome.measurements.into_iter().map(|measurement| Row::judge(measurement, targets)));
             charts.push(outcome.chart);
+            skipped.extend(outcome.skipped);
         }
-        Report { host, commit, results, charts }
+        Report { host, commit, results, skipped, charts }
     }
 
     /// The rows of each case together.
@@ -122,7 +127,7 @@ pub(crate) mod tests {
         };
         let chart =
             Chart { scenario: "append-latency", case: "1 KiB".into(), store: side(120.0), ceiling: side(104.0) };
-        Report::new(Host::default(), "abc".into(), vec![Outcome { measurements, chart }], &targets)
+        Report::new(Host::default(), "abc".into(), vec![Outcome { measurements, chart, skipped: None }], &targets)
     }
 
     #[test]

@@ -4,6 +4,7 @@ use crate::metrics::{self, Figures, Measurement, Metric};
 use crate::trace::{self, Chart, Trace};
 use hdrhistogram::Histogram;
 use strandline_measure::Window;
+use strandline_measure::partitions::Skipped;
 
 /// What a case came to.
 #[derive(Clone, Debug, PartialEq)]
@@ -12,6 +13,8 @@ pub struct Outcome {
     pub measurements: Vec<Measurement>,
     /// What is drawn of it.
     pub chart: Chart,
+    /// Set if the case could not be measured.
+    pub skipped: Option<Skipped>,
 }
 
 /// The rounds of one case: store and ceiling in turn.
@@ -46,6 +49,11 @@ impl Rounds {
         self.ceiling.add(window, further);
     }
 
+    /// Adds a value of the store that covers all rounds.
+    pub fn overall(&mut self, metric: Metric, value: f64) {
+        self.store.figures.push(Figures::from([(metric, value)]));
+    }
+
     /// A measurement for each metric that the store has a figure for, in the order of [`Metric::ALL`], and the chart.
     pub fn outcome(self, scenario: &'static str, case: &str) -> Outcome {
         let measurement = |metric| {
@@ -54,7 +62,7 @@ impl Rounds {
         };
         let measurements = Metric::ALL.into_iter().filter_map(measurement).collect();
         let (store, ceiling) = (self.store.traced(), self.ceiling.traced());
-        Outcome { measurements, chart: Chart { scenario, case: case.to_owned(), store, ceiling } }
+        Outcome { measurements, skipped: None, chart: Chart { scenario, case: case.to_owned(), store, ceiling } }
     }
 }
 

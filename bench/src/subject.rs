@@ -147,6 +147,12 @@ impl Subject {
         Ok(subject)
     }
 
+    /// Opens a log without overriding any setting.
+    pub fn default_log(&self, index: usize) -> Result<Lane> {
+        let range = RangeNumber::new(index as u32).expect("a range number");
+        self.store.log(&Topic::new("bench")?, range).map(Lane).context("cannot open a log")
+    }
+
     /// Opens so many logs of another topic, with segments of so many bytes.
     pub fn logs_of(&self, topic: &str, logs: usize, segment_bytes: u64) -> Result<Vec<Lane>> {
         let topic = Topic::new(topic).context("cannot name a topic")?;

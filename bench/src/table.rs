@@ -22,6 +22,7 @@ pub fn render(report: &Report) -> String {
             let _ = writeln!(text, "{}", aligned(line, &widths(&lines)).trim_end());
         }
     }
+    text.extend(report.skipped.iter().map(|skipped| format!("\n{skipped}\n")));
     text
 }
 

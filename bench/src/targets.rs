@@ -101,6 +101,13 @@ impl Targets {
         }
     }
 
+    /// Drops the targets of a case that was not run.
+    pub fn remove(&mut self, scenario: &str, case: &str) {
+        if let Some(cases) = self.0.get_mut(scenario) {
+            cases.remove(case);
+        }
+    }
+
     /// The target of one figure.
     pub fn of(&self, scenario: &str, case: &str, metric: Metric) -> Option<Target> {
         self.0.get(scenario)?.get(case)?.get(&metric).copied()

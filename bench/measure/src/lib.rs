@@ -5,6 +5,7 @@ pub mod closed_loop;
 pub mod host;
 mod interrupt;
 mod load;
+pub mod partitions;
 pub mod process;
 mod random;
 pub mod series;

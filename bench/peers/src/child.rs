@@ -1,7 +1,7 @@
 //! The process of an engine, seen from the process that compares. Whatever becomes of this one, that one ends.
 
 use crate::engine::Kind;
-use crate::part::{Part, Said};
+use crate::part::{Part, Said, Volume};
 use anyhow::{Context as _, Result, bail, ensure};
 use std::io::{BufRead, BufReader, Write};
 use std::process::{Child, ChildStdin, ChildStdout, Command, Stdio};
@@ -53,18 +53,22 @@ impl Contestant {
     }
 
     /// Has it close its engine, and waits for that.
-    pub fn close(mut self) -> Result<()> {
+    pub fn close(mut self) -> Result<Volume> {
         self.asked = None;
+        let Said::Closed(volume) = self.hear()? else { bail!("{} did not close", self.kind.name()) };
         let ended = self.child.wait().with_context(|| format!("cannot wait for {}", self.kind.name()))?;
         ensure!(ended.success(), "{} failed: {ended}", self.kind.name());
-        Ok(())
+        Ok(volume)
     }
 
     fn hear(&mut self) -> Result<Said> {
         let mut line = String::new();
         let read = self.said.read_line(&mut line).with_context(|| format!("cannot read from {}", self.kind.name()))?;
         ensure!(read > 0, "{} exited without a response", self.kind.name());
-        serde_json::from_str(&line).with_context(|| format!("invalid response from {}: {line:?}", self.kind.name()))
+        match serde_json::from_str(&line) {
+            Ok(Said::Failed(reason)) => bail!(reason),
+            said => said.with_context(|| format!("invalid response from {}: {line:?}", self.kind.name())),
+        }
     }
 }
 

@@ -14,7 +14,7 @@ mod syncs;
 mod verdict;
 mod workload;
 
-use anyhow::{Context as _, Result};
+use anyhow::{Context as _, Result, bail};
 use clap::Parser;
 use engine::Kind;
 use host::Host;
@@ -22,8 +22,9 @@ use options::{Instead, Options};
 use report::Report;
 use std::path::Path;
 use std::process::ExitCode;
-use strandline_measure::{Interrupt, Load, workdir};
-use workload::WORKLOADS;
+use strandline_measure::partitions::Skipped;
+use strandline_measure::{Interrupt, Load, process, workdir};
+use workload::{Layout, WORKLOADS};
 
 fn main() -> ExitCode {
     let options = Options::parse();
@@ -59,6 +60,11 @@ fn count_syncs(options: &Options, appends: u64, unsynced: bool) -> Result<()> {
 }
 
 fn run(options: &Options) -> Result<()> {
+    let names: Vec<&str> = WORKLOADS.iter().map(|workload| workload.name.as_str()).collect();
+    if let Some(text) = options.workload.iter().find(|text| !names.iter().any(|name| name.contains(*text))) {
+        bail!("no workload name contains {text:?}; the workloads are:\n  {}", names.join("\n  "));
+    }
+    process::raise_descriptor_limit();
     let interrupt = Interrupt::listen()?;
     let place = workdir::create(options.dir.as_deref(), "strandline-peers-", None)?;
     let mut host = Host::probe(place.path());
@@ -66,9 +72,10 @@ fn run(options: &Options) -> Result<()> {
     let measured = measure(options, place.path(), &interrupt);
     host.machine.cores_of_others = load.cores_of_others();
     place.close().context("cannot remove the working directory")?;
-    let (syncs, rows) = measured?;
+    let (syncs, rows, skipped) = measured?;
     let plan = options.plan();
     let report = Report::new(host, command(), (plan.window.as_secs_f64(), plan.rounds), syncs, rows);
+    let report = Report { skipped, ..report };
     let markdown = report.markdown();
     print!("{markdown}");
     write(options.markdown.as_deref(), &markdown)?;
@@ -76,7 +83,7 @@ fn run(options: &Options) -> Result<()> {
     write(options.svg.as_deref(), &plot::draw(&report))
 }
 
-type Measured = (Option<Vec<syncs::Found>>, Vec<rounds::Row>);
+type Measured = (Option<Vec<syncs::Found>>, Vec<rounds::Row>, Vec<Skipped>);
 
 fn measure(options: &Options, place: &Path, interrupt: &Interrupt) -> Result<Measured> {
     let kinds: Vec<Kind> = options.engines();
@@ -84,15 +91,24 @@ fn measure(options: &Options, place: &Path, interrupt: &Interrupt) -> Result<Mea
         true => None,
         false => Some(syncs::check(place, &kinds, options.appends(), interrupt)?),
     };
-    let mut rows = Vec::new();
-    for workload in WORKLOADS.iter().filter(|workload| workload.name.contains(&options.workload)) {
+    let (mut rows, mut skipped) = (Vec::new(), Vec::new());
+    for workload in WORKLOADS.iter().filter(|workload| options.workload.iter().any(|text| workload.name.contains(text)))
+    {
         let able: Vec<Kind> =
-            kinds.iter().copied().filter(|kind| workload.groups.is_none() || kind.has_groups()).collect();
+            kinds.iter().copied().filter(|kind| workload.layout == Layout::Native || kind.has_groups()).collect();
         if !able.is_empty() {
-            rows.extend(rounds::run(workload, &able, options.plan(), place, interrupt)?);
+            let measured = rounds::run(workload, &able, options.plan(), place, interrupt);
+            interrupt.check()?;
+            match (measured, workload.layout) {
+                // A smoke run is a functional check, so there an error is fatal.
+                (Err(error), Layout::Partitions(_)) if !options.plan().small => {
+                    skipped.push(Skipped::new(workload.name.clone(), &error))
+                }
+                (measured, _) => rows.extend(measured?),
+            }
         }
     }
-    Ok((syncs, rows))
+    Ok((syncs, rows, skipped))
 }
 
 /// The command that this is, without the machine's paths.

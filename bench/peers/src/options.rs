@@ -16,9 +16,9 @@ pub struct Options {
     /// Run only this engine (repeatable) [default: all except strandline-posix]
     #[arg(long = "engine", value_name = "NAME", value_enum)]
     engines: Vec<Kind>,
-    /// Run only workloads whose name contains TEXT
-    #[arg(long, value_name = "TEXT", default_value = "")]
-    pub workload: String,
+    /// Run only workloads whose name contains TEXT, such as partitions (repeatable)
+    #[arg(long, value_name = "TEXT", default_value = "", hide_default_value = true)]
+    pub workload: Vec<String>,
     /// Create the temporary directory in DIR [default: target]
     #[arg(long, value_name = "DIR", global = true)]
     pub dir: Option<PathBuf>,
@@ -28,6 +28,9 @@ pub struct Options {
     /// Rounds per workload [default: 5; --smoke: 1]
     #[arg(long, value_name = "N", value_parser = clap::value_parser!(u32).range(1..=1_000))]
     rounds: Option<u32>,
+    /// Extend each round of partitions until N MiB of payload are written; published figures use 768
+    #[arg(long, value_name = "N", default_value_t = 0)]
+    min_payload_mib: u32,
     /// Run every workload once at a tiny size, as a functional check
     #[arg(long)]
     smoke: bool,
@@ -87,7 +90,12 @@ impl Options {
             false => (Duration::from_secs(4), 5),
         };
         let window = self.seconds.map_or(window, Duration::from_secs);
-        Plan { window, rounds: self.rounds.unwrap_or(rounds), small: self.smoke }
+        Plan {
+            window,
+            rounds: self.rounds.unwrap_or(rounds),
+            small: self.smoke,
+            payload_bytes_min: u64::from(self.min_payload_mib) << 20,
+        }
     }
 
     /// Appends of each engine whose syncs are counted before a run.

@@ -14,7 +14,7 @@ const BARS: f64 = 200.0;
 /// Behind each bar stands its figure.
 const FIGURE: f64 = 76.0;
 const ROW: f64 = 20.0;
-const CAPTION: f64 = 30.0;
+const CAPTION: f64 = 44.0;
 const AXIS: f64 = 30.0;
 const HEAD: f64 = 38.0;
 
@@ -44,7 +44,7 @@ text.ours { fill: #0b63b5; font-weight: 600; }
 pub fn draw(report: &Report) -> String {
     let title = format!("Durable appends, {} cores, medians of {} rounds", report.host.machine.cores, report.rounds);
     let struck = Report::struck(report.syncs.as_deref());
-    let blocks: Vec<(&str, Vec<&Row>)> = WORKLOADS.iter().map(|workload| block(report, workload.name)).collect();
+    let blocks: Vec<(&str, Vec<&Row>)> = WORKLOADS.iter().map(|workload| block(report, &workload.name)).collect();
     let blocks: Vec<_> = blocks.into_iter().filter(|(_, rows)| !rows.is_empty()).collect();
     let whole = HEAD + MARGIN + blocks.iter().map(|(_, rows)| height(rows)).sum::<f64>();
     let tops = blocks.iter().scan(HEAD, |top, (_, rows)| {
@@ -84,8 +84,8 @@ fn drawn(name: &str, rows: &[&Row], struck: &[&str]) -> Markup {
     let (left, right) = (NAMES, NAMES + BARS + FIGURE);
     html! {
         text.caption x="0" y="20" { (name) }
-        text x=(left) y="20" { "records/s" }
-        text x=(right) y="20" { "p99, ms (logarithmic)" }
+        text x=(left) y="36" { "records/s" }
+        text x=(right) y="36" { "p99, ms (logarithmic)" }
         (axis(&rate, left, bottom)) (axis(&p99, right, bottom))
         @for (place, row) in rows.iter().enumerate() {
             @let top = CAPTION + ROW * place as f64;

@@ -49,7 +49,7 @@ mod tests {
     #[test]
     fn a_loop_ends_with_its_bytes_and_counts_every_append() {
         let directory = tempfile::tempdir().expect("a directory");
-        let engine = Kind::Naive.open(directory.path(), Setting::small()).expect("opened");
+        let engine = Kind::Naive.open(directory.path(), Setting::small(), &Interrupt::default()).expect("opened");
         let (interrupt, mut window) = (Interrupt::default(), Window::without_series());
         let until = Until::new(Duration::from_secs(60), 10 << 10, &interrupt);
         let produced = produce(&*engine, Producers::Threads(3), &[7; 1 << 10], until, &mut window);

@@ -4,10 +4,11 @@ use crate::engine::Kind;
 use crate::host::Host;
 use crate::rounds::Row;
 use crate::syncs::Found;
-use crate::verdict::{Figure, Verdict, judge, wins_of_peers};
+use crate::verdict::{Figure, Verdict, judge, judge_partitions, wins_of_peers};
 use crate::workload::WORKLOADS;
 use serde::Serialize;
 use std::fmt::Write;
+use strandline_measure::partitions::Skipped;
 use strandline_measure::table::{self, header, thousands};
 
 /// A whole run.
@@ -25,6 +26,9 @@ pub struct Report {
     pub syncs: Option<Vec<Found>>,
     /// What was measured.
     pub rows: Vec<Row>,
+    /// Cases that could not be measured.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub skipped: Vec<Skipped>,
     /// Ours against the best peer.
     pub verdicts: Vec<Verdict>,
     /// The same against naive-grouped alone, which is no engine.
@@ -48,9 +52,9 @@ impl Report {
     ) -> Report {
         let struck = Report::struck(syncs.as_deref());
         let grouped = Kind::NaiveGrouped.name();
-        let verdicts = judge(&rows, &struck, |engine| engine != grouped);
+        let verdicts = [judge(&rows, &struck, |engine| engine != grouped), judge_partitions(&rows, &struck)].concat();
         let against_grouped = judge(&rows, &struck, |engine| engine == grouped);
-        Report { host, command, window_s, rounds, syncs, rows, verdicts, against_grouped }
+        Report { host, command, window_s, rounds, syncs, rows, skipped: Vec::new(), verdicts, against_grouped }
     }
 
     /// The report as Markdown.
@@ -58,22 +62,27 @@ impl Report {
         let Report { host, rounds, window_s, command, .. } = self;
         let heading = format!("{}\nCommit {}; {}.\n", host.machine.summary(), host.commit, host.versions());
         let method = format!("Medians of {rounds} rounds of {window_s} s. `{command}`\n");
-        [heading, method, self.table(), self.judged(), self.won(), self.seen()].concat()
+        let skipped = self.skipped.iter().map(|skipped| format!("\n{skipped}\n")).collect();
+        [heading, method, skipped, self.table(), self.judged(), self.won(), self.seen()].concat()
     }
 
     fn table(&self) -> String {
         let mut text = String::new();
         let struck = Report::struck(self.syncs.as_deref());
-        for workload in &WORKLOADS {
+        for workload in WORKLOADS.iter() {
             let mut rows: Vec<&Row> = self.rows.iter().filter(|row| row.workload == workload.name).collect();
             if rows.is_empty() {
                 continue;
             }
             rows.sort_by(|a, b| b.median.records_per_second.total_cmp(&a.median.records_per_second));
-            let _ = writeln!(text, "\n### {}\n", workload.name);
-            text += &header("engine | producers | >records/s | >p50 ms | >p99 ms | >max ms | >CPU us/record");
+            let _ = writeln!(text, "\n### {}\n\n{}\n", workload.name, workload.layout.note());
+            let columns = "engine | producers | >records/s | >p50 ms | >p99 ms | >max ms | >CPU us/record".to_owned();
+            text += &header(&(columns + rows[0].volume.map_or("", |_| " | >payload MiB/round | >written/payload")));
             for row in rows {
                 let median = row.median;
+                let volume = row.volume.map_or_else(String::new, |volume| {
+                    format!(" {:.0} | {:.2} |", volume.payload_mib, volume.write_amplification.unwrap_or(f64::NAN))
+                });
                 let engine = match struck.contains(&row.engine) {
                     true => format!("~~{}~~ not durable", row.engine),
                     false if row.is_ours => format!("**{}**", row.engine),
@@ -81,7 +90,7 @@ impl Report {
                 };
                 let _ = writeln!(
                     text,
-                    "| {engine} | {} | {} | {:.3} | {:.3} | {:.1} | {:.1} |",
+                    "| {engine} | {} | {} | {:.3} | {:.3} | {:.1} | {:.1} |{volume}",
                     row.producers,
                     thousands(median.records_per_second),
                     median.p50_us / 1e3,

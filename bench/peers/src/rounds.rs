@@ -2,16 +2,20 @@
 
 use crate::child::Contestant;
 use crate::engine::{Kind, Setting};
-use crate::part::{Part, Work};
-use crate::workload::Workload;
+use crate::part::{Part, Volume, Work};
+use crate::workload::{Layout, Workload};
 use anyhow::{Context as _, Result};
 use serde::Serialize;
 use std::path::Path;
 use std::time::Duration;
+use strandline_measure::partitions::{ROUND_BYTES_MAX, ensure_fits};
 use strandline_measure::{Interrupt, Producers, Stats, workdir};
 
 /// Between two windows: what one engine has left to the device is not to be paid for by the next.
 const SETTLE: [Duration; 2] = [Duration::from_millis(300), Duration::from_millis(10)];
+
+/// Payload limit of a window, since some engines never free space.
+const BYTES_MAX: u64 = 6 << 30;
 
 /// How much of everything.
 #[derive(Clone, Copy, Debug)]
@@ -22,6 +26,8 @@ pub struct Plan {
     pub rounds: u32,
     /// Small files, where only the way is tried.
     pub small: bool,
+    /// Minimum payload per round of `partitions`.
+    pub payload_bytes_min: u64,
 }
 
 /// What one engine did with a workload.
@@ -41,6 +47,9 @@ pub struct Row {
     pub median: Stats,
     /// All rounds.
     pub rounds: Vec<Stats>,
+    /// How much was written; only for `partitions`.
+    #[serde(flatten)]
+    pub volume: Option<Volume>,
 }
 
 /// Runs one workload on all engines.
@@ -72,25 +81,27 @@ pub fn run(
             figures[place].push(window?);
         }
     }
-    contestants.into_iter().try_for_each(Contestant::close)?;
+    let volumes: Vec<Volume> = contestants.into_iter().map(Contestant::close).collect::<Result<_>>()?;
     made.close().context("cannot remove a directory")?;
-    Ok(turns.iter().zip(figures).filter_map(|(turn, rounds)| row(workload, kinds, *turn, rounds)).collect())
+    Ok(turns.iter().zip(figures).filter_map(|(turn, rounds)| row(workload, kinds, &volumes, *turn, rounds)).collect())
 }
 
 fn row(
     workload: &'static Workload,
     kinds: &[Kind],
+    volumes: &[Volume],
     (at, producers): (usize, Producers),
     rounds: Vec<Stats>,
 ) -> Option<Row> {
     let kind = kinds[at];
     Some(Row {
-        workload: workload.name,
+        workload: &workload.name,
         engine: kind.name(),
         is_ours: kind.is_ours(),
         producers: producers.name(),
         is_outstanding: matches!(producers, Producers::Outstanding(_)),
         median: Stats::medians(&rounds)?,
+        volume: matches!(workload.layout, Layout::Partitions(_)).then_some(volumes[at]),
         rounds,
     })
 }
@@ -98,13 +109,23 @@ fn row(
 fn start(kind: Kind, workload: &Workload, plan: Plan, place: &Path) -> Result<Contestant> {
     let directory = place.join(kind.name());
     std::fs::create_dir(&directory).with_context(|| format!("cannot create {}", directory.display()))?;
-    let setting = Setting { producers: workload.threads, groups: workload.groups, small: plan.small, synced: true };
-    let work = Work::Windows(plan.window);
+    let (layout, bytes_min, bytes_max) = match workload.layout {
+        Layout::Partitions(case) => {
+            (Layout::Partitions(if plan.small { case.small() } else { case }), plan.payload_bytes_min, ROUND_BYTES_MAX)
+        }
+        layout => (layout, 0, BYTES_MAX),
+    };
+    ensure_fits(place, bytes_min * u64::from(plan.rounds))?;
+    let setting = Setting { producers: workload.threads, layout, small: plan.small, synced: true };
+    let work = Work::Windows { time: plan.window, bytes_min, bytes_max };
     Contestant::start(&Part { kind, directory, setting, record_bytes: workload.record_bytes, work })
 }
 
 /// Who does a window in each round, by its place among `kinds`: threads on every engine, and many in flight where there is a verb for it.
 fn turns(workload: &Workload, kinds: &[Kind]) -> Vec<(usize, Producers)> {
+    if let Layout::Partitions(case) = workload.layout {
+        return (0..kinds.len()).map(|at| (at, case.producers)).collect();
+    }
     let of_kind = |(at, kind): (usize, &Kind)| {
         let outstanding = workload.outstanding.filter(|_| kind.has_outstanding()).map(Producers::Outstanding);
         let all = [Some(Producers::Threads(workload.threads)), outstanding];

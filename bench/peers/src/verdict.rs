@@ -1,7 +1,9 @@
 //! Verdicts: ours against the best of the peers whose durability was seen, for each target. Pure.
 
 use crate::rounds::Row;
+use crate::workload::{Layout, WORKLOADS};
 use serde::Serialize;
+use strandline_measure::partitions::{CASES, Case};
 
 /// What a target compares.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize)]
@@ -40,6 +42,16 @@ pub struct Verdict {
     pub is_met: bool,
 }
 
+impl Verdict {
+    fn new(ours: &Row, other: &Row, figure: Figure, bound: f64) -> Verdict {
+        let rate = ours.median.records_per_second / other.median.records_per_second;
+        let p99 = ours.median.p99_us / other.median.p99_us;
+        let (ratio, is_met) = if figure == Figure::Rate { (rate, rate >= bound) } else { (p99, p99 <= bound) };
+        let peer = if other.is_ours { other.workload } else { other.engine };
+        Verdict { workload: ours.workload, ours: ours.producers.clone(), figure, peer, ratio, bound, is_met }
+    }
+}
+
 const TARGETS: [Target; 9] = [
     Target { workload: "64 producers, 1 KiB", is_outstanding: true, figure: Figure::Rate, bound: 3.0 },
     Target { workload: "64 producers, 1 KiB", is_outstanding: true, figure: Figure::P99, bound: 1.0 / 3.0 },
@@ -61,31 +73,45 @@ pub fn judge(rows: &[Row], struck: &[&str], among: impl Fn(&str) -> bool) -> Vec
         let of_workload = || rows.iter().filter(|row| row.workload == target.workload);
         let ours = of_workload().find(|row| row.is_ours && row.is_outstanding == target.is_outstanding)?;
         let peers = of_workload().filter(is_peer);
-        let value = |row: &Row| match target.figure {
-            Figure::Rate => row.median.records_per_second,
-            Figure::P99 => row.median.p99_us,
-        };
         // With one producer nobody has more than one record at a time: the best there is whose p99 is the lowest.
         let best = match target.workload {
             "1 producer, 1 KiB" => peers.min_by(|a, b| a.median.p99_us.total_cmp(&b.median.p99_us)),
             _ => peers.max_by(|a, b| a.median.records_per_second.total_cmp(&b.median.records_per_second)),
         }?;
-        let ratio = value(ours) / value(best);
-        let is_met = match target.figure {
-            Figure::Rate => ratio >= target.bound,
-            Figure::P99 => ratio <= target.bound,
-        };
-        let (workload, peer, bound) = (target.workload, best.engine, target.bound);
-        Some(Verdict { workload, ours: ours.producers.clone(), figure: target.figure, peer, ratio, bound, is_met })
+        Some(Verdict::new(ours, best, target.figure, target.bound))
     };
     TARGETS.iter().filter_map(verdict).collect()
+}
+
+/// Checks the `partitions` targets: against raft-engine, and for the largest stores against our own rate on fewer logs.
+pub fn judge_partitions(rows: &[Row], struck: &[&str]) -> Vec<Verdict> {
+    let row = |case, is_ours| {
+        let name = &WORKLOADS.iter().find(|workload| workload.layout == Layout::Partitions(case))?.name;
+        rows.iter().find(|row| row.workload == name && row.is_ours == is_ours && !struck.contains(&row.engine))
+    };
+    let verdicts = |case: Case| {
+        let ours = row(case, true)?;
+        if let Some(smaller) = case.scaling_baseline() {
+            return Some(vec![Verdict::new(ours, row(smaller, true)?, Figure::Rate, 0.5)]);
+        }
+        let (rate_min, p99_max) = match case.record_bytes >> 10 {
+            256 => (2.0, 0.5),
+            16 => (1.0, 1.5),
+            _ if case.logs == 1 || case.threads() > 1 => (1.5, 1.0),
+            _ => (1.2, 1.25),
+        };
+        let peer = row(case, false)?;
+        Some(vec![Verdict::new(ours, peer, Figure::Rate, rate_min), Verdict::new(ours, peer, Figure::P99, p99_max)])
+    };
+    CASES.into_iter().filter_map(|(_, case)| verdicts(case)).flatten().collect()
 }
 
 /// Where a peer has a better figure than ours with as many threads: workload, peer, what, and the ratio of ours to theirs.
 pub fn wins_of_peers(rows: &[Row], struck: &[&str]) -> Vec<(&'static str, &'static str, &'static str, f64)> {
     let mut wins = Vec::new();
     for theirs in rows.iter().filter(|row| !row.is_ours && !struck.contains(&row.engine)) {
-        let same = |row: &&Row| row.is_ours && !row.is_outstanding && row.workload == theirs.workload;
+        let same =
+            |row: &&Row| row.is_ours && row.is_outstanding == theirs.is_outstanding && row.workload == theirs.workload;
         let Some(ours) = rows.iter().find(same) else { continue };
         let (ours, median) = (ours.median, theirs.median);
         if median.records_per_second > ours.records_per_second {
@@ -123,6 +149,7 @@ pub mod tests {
             is_outstanding,
             median,
             rounds: vec![median],
+            volume: None,
         }
     }
 
@@ -155,6 +182,23 @@ pub mod tests {
         assert_eq!(
             wins,
             [("64 producers, 1 KiB", "raft-engine", "p50", 2.5), ("64 producers, 1 KiB", "raft-engine", "p99", 2.5)]
+        );
+    }
+
+    #[test]
+    fn partitions_are_compared_with_raft_engine_and_the_largest_with_100_logs() {
+        let (hundred, largest) = ("partitions, 100 logs, 64 x 1 KiB, zipf", "partitions, 10000 logs, 64 x 1 KiB, zipf");
+        let rows = [
+            Row { workload: hundred, ..row("strandline", true, 150.0, 30.0) },
+            Row { workload: hundred, ..row("raft-engine", true, 100.0, 20.0) },
+            Row { workload: largest, ..row("strandline", true, 60.0, 30.0) },
+            Row { workload: largest, ..row("raft-engine", true, 10.0, 20.0) },
+        ];
+        let verdicts: Vec<_> =
+            judge_partitions(&rows, &[]).iter().map(|v| (v.peer, v.ratio, v.bound, v.is_met)).collect();
+        assert_eq!(
+            verdicts,
+            [("raft-engine", 1.5, 1.2, true), ("raft-engine", 1.5, 1.25, false), (hundred, 0.4, 0.5, false)]
         );
     }
 }

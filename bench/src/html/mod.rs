@@ -43,6 +43,7 @@ fn summary(report: &Report) -> Markup {
             h2 { "Summary" }
             p.verdict { (aimed - missed.len()) " of " (aimed) " targets met" }
             @for warning in report.host.warnings() { p.warning { (warning) } }
+            @for skipped in &report.skipped { p.warning { (skipped) } }
             @if !missed.is_empty() {
                 h3 { "Missed targets" }
                 ul { @for row in missed { li {

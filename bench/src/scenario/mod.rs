@@ -16,6 +16,7 @@ mod open_loop;
 mod orphans;
 mod paced;
 mod part;
+mod partitions;
 mod produce;
 mod raft_log;
 mod read_cold;
@@ -85,6 +86,8 @@ scenarios! {
     Levels levels "levels" "100,000 appends per second at each acknowledgement level"
         "a round trip between two threads (accepted); raw io_uring (durable)",
     ManyLogs many_logs "many-logs" "One durable 4 KiB append to every log, repeated" "raw io_uring without any sync",
+    Partitions partitions "partitions" "Durable appends to randomly chosen logs of a new store with default settings"
+        "raw io_uring on one file; for 10,000 logs, a store with 100",
     Shards shards "shards" "64 durable appends in flight over 16 logs, on one and two shards" "raw io_uring",
     ReadCold read_cold "read-cold" "Sequential 1 MiB reads of an uncached log" "raw io_uring",
     ReadTail read_tail "read-tail" "Single-record reads at the tail of a growing log" "none",
@@ -137,6 +140,8 @@ pub struct Plan {
     pub removal: RemovalPlan,
     /// How many directories `orphans` has emptied, where that is not as by default.
     pub directories: Option<u64>,
+    /// Minimum payload per round of `partitions`.
+    pub payload_bytes_min: u64,
 }
 
 /// How files are removed; what is not set is as by default.
@@ -176,7 +181,7 @@ impl Scenario {
     /// Whether it is part of the default run.
     pub fn is_core(self) -> bool {
         use Scenario::*;
-        matches!(self, AppendLatency | AppendThroughput | ManyLogs | ReadCold | ReadTail | Recovery | Idle)
+        matches!(self, AppendLatency | AppendThroughput | ManyLogs | Partitions | ReadCold | ReadTail | Recovery | Idle)
     }
 
     /// Its cases; with `core`, those of the core set.
@@ -193,6 +198,7 @@ impl Scenario {
             Scenario::ManyLogs => {
                 many_logs::CASES.iter().filter(|case| case.core || !core).map(|case| case.name).collect()
             }
+            Scenario::Partitions => partitions::cases(core).map(|(name, _)| name).collect(),
             Scenario::ReadCold => read_cold::CASES.iter().map(|case| case.name).collect(),
             Scenario::ReadTail => vec![read_tail::CASE],
             Scenario::Mixed => mixed::CASES.to_vec(),
@@ -319,6 +325,7 @@ mod tests {
             rounds: 5,
             core: false,
             removal: RemovalPlan::default(),
+            payload_bytes_min: 0,
             directories: None,
         };
         assert_eq!(plan.window(), Duration::from_secs(2));

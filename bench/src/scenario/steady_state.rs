@@ -134,6 +134,7 @@ mod tests {
             rounds: 1,
             core: false,
             removal: RemovalPlan::default(),
+            payload_bytes_min: 0,
             directories: None,
         };
         let (progress, interrupt) = (Progress::over(0), Interrupt::default());

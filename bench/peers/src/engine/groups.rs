@@ -1,7 +1,7 @@
 //! Ours with the logs of many Raft groups: openraft's log storage over one log that all share, asked as openraft asks it.
 
+use super::Engine;
 use super::ours::NAME;
-use super::{Engine, Setting, Shares};
 use anyhow::{Context as _, Result};
 use openraft::storage::{RaftLogStorage, RaftLogStorageExt};
 use openraft::{CommittedLeaderId, Entry, EntryPayload, LogId};
@@ -34,13 +34,12 @@ pub struct Groups {
     logs: Logs<Types>,
     last: Vec<AtomicU64>,
     purged: Vec<AtomicU64>,
-    shares: Shares,
     runtime: Runtime,
 }
 
 impl Groups {
     /// Opens it.
-    pub fn open(directory: &Path, setting: Setting, groups: usize, backend: Backend) -> Result<Groups> {
+    pub fn open(directory: &Path, groups: usize, backend: Backend) -> Result<Groups> {
         let runtime = Runtime::new().context("cannot start a runtime")?;
         let store = Store::open(Config { backend, ..Config::new(directory.join(NAME)) });
         let store = store.context("cannot open the store")?;
@@ -48,7 +47,7 @@ impl Groups {
         let logs = runtime.block_on(Logs::open(&store, &topic, LogOptions::default()));
         let logs = logs.context("cannot open the Raft groups")?;
         let [last, purged] = [(); 2].map(|()| (0..groups).map(|_| AtomicU64::new(0)).collect());
-        Ok(Groups { store, logs, last, purged, shares: Shares::new(setting.producers, groups), runtime })
+        Ok(Groups { store, logs, last, purged, runtime })
     }
 
     /// A group has one writer: it waits for each entry before the next.
@@ -68,16 +67,16 @@ fn id(index: u64) -> LogId<u64> {
 
 impl Engine for Groups {
     fn append(&self, producer: usize, value: &[u8]) -> Result<()> {
-        self.runtime.block_on(self.append_to(self.shares.next(producer), value))
+        self.runtime.block_on(self.append_to(producer, value))
     }
 
-    /// So many tasks, each with a share of the groups.
+    /// One task per group.
     fn outstanding(&self, depth: usize, value: &[u8], until: Until<'_>, window: &mut Window) -> Result<()> {
         let (load, window, started) = (&until.appending(value.len()), &RefCell::new(window), Instant::now());
         let task = |producer: usize| async move {
             let mut now = Instant::now();
             while load.claim(now - started) {
-                self.append_to(self.shares.next(producer), value).await?;
+                self.append_to(producer, value).await?;
                 now = window.borrow_mut().completed(now, 1, value.len() as u64);
             }
             Ok(())

@@ -9,14 +9,15 @@ mod groups;
 mod naive;
 mod okaywal;
 mod ours;
+mod partitions;
 mod raft;
 mod walrus;
 
+use crate::workload::Layout;
 use anyhow::{Result, bail};
 use serde::{Deserialize, Serialize};
 use std::path::Path;
-use std::sync::atomic::{AtomicUsize, Ordering};
-use strandline_measure::{Until, Window};
+use strandline_measure::{Interrupt, Until, Window};
 
 /// An engine that is open.
 pub trait Engine: Send + Sync {
@@ -49,31 +50,12 @@ pub trait Engine: Send + Sync {
 pub struct Setting {
     /// How many threads append.
     pub producers: usize,
-    /// Among how many logs they go round, where that is asked.
-    pub groups: Option<usize>,
+    /// Which logs they append to.
+    pub layout: Layout,
     /// Small files, where only the way is tried.
     pub small: bool,
     /// Whether appends are durable. They are not only to see that the check finds that.
     pub synced: bool,
-}
-
-/// Which log each producer appends to next: it goes round a share of its own.
-pub struct Shares {
-    turns: Vec<AtomicUsize>,
-    groups: usize,
-}
-
-impl Shares {
-    /// For these producers, and at least as many logs.
-    pub fn new(producers: usize, groups: usize) -> Shares {
-        Shares { turns: (0..producers).map(|_| AtomicUsize::new(0)).collect(), groups }
-    }
-
-    /// The next log of a producer.
-    pub fn next(&self, producer: usize) -> usize {
-        let (turn, producers) = (self.turns[producer].fetch_add(1, Ordering::Relaxed), self.turns.len());
-        producer + turn % (self.groups - producer).div_ceil(producers) * producers
-    }
 }
 
 /// All engines.
@@ -154,16 +136,21 @@ impl Kind {
     }
 
     /// Opens it in an empty directory, with files ready to be used again where it uses files again.
-    pub fn open(self, directory: &Path, setting: Setting) -> Result<Box<dyn Engine>> {
-        if let (Some(groups), true) = (setting.groups, self.is_ours()) {
-            let backend = if self.has_ring() { strandline::Backend::Uring } else { strandline::Backend::Posix };
-            return Ok(Box::new(groups::Groups::open(directory, setting, groups, backend)?));
-        }
+    pub fn open(self, directory: &Path, setting: Setting, interrupt: &Interrupt) -> Result<Box<dyn Engine>> {
+        let backend = if self.has_ring() { strandline::Backend::Uring } else { strandline::Backend::Posix };
         Ok(match self {
-            Kind::Strandline => Box::new(ours::Ours::open(directory, setting, strandline::Backend::Uring)?),
-            Kind::StrandlinePosix => Box::new(ours::Ours::open(directory, setting, strandline::Backend::Posix)?),
+            Kind::Strandline | Kind::StrandlinePosix => match setting.layout {
+                Layout::Native => Box::new(ours::Ours::open(directory, setting, backend)?),
+                Layout::Groups => Box::new(groups::Groups::open(directory, setting.producers, backend)?),
+                Layout::Partitions(case) => {
+                    Box::new(partitions::Strandline::open(directory, case, backend, interrupt)?)
+                }
+            },
             Kind::Okaywal => Box::new(okaywal::Okaywal::open(directory, setting)?),
-            Kind::RaftEngine => Box::new(raft::Raft::open(directory, setting)?),
+            Kind::RaftEngine => match setting.layout {
+                Layout::Partitions(case) => Box::new(partitions::RaftEngine::open(directory, case, interrupt)?),
+                _ => Box::new(raft::Raft::open(directory, setting)?),
+            },
             Kind::Walrus => Box::new(walrus::OfTopics::open(setting)?),
             Kind::Fjall => Box::new(fjall::Journal::open(directory, setting)?),
             Kind::Naive => Box::new(naive::Naive::open(directory, setting)?),
@@ -187,6 +174,6 @@ impl Setting {
     /// One producer, small files, durable.
     #[cfg(test)]
     pub fn small() -> Setting {
-        Setting { producers: 1, groups: None, small: true, synced: true }
+        Setting { producers: 1, layout: Layout::Native, small: true, synced: true }
     }
 }

@@ -115,7 +115,7 @@ fn log(store: &Store, topic: &str) -> Result<Log> {
 }
 
 /// Asks for one record, in a batch of its own.
-fn start(
+pub(super) fn start(
     log: &Log,
     value: &[u8],
     level: Level,

@@ -1,7 +1,7 @@
 //! raft-engine: one Raft group a producer, all in the one log that the engine keeps for all groups. `write` with `sync` returns after an
 //! `fdatasync` that the leader of a group of writers does for all of them.
 
-use super::{Engine, Setting, Shares};
+use super::{Engine, Setting};
 use anyhow::{Context as _, Result};
 use protobuf::well_known_types::BytesValue;
 use raft_engine::env::DefaultFileSystem;
@@ -38,7 +38,6 @@ impl MessageExt for Indexed {
 pub struct Raft {
     engine: raft_engine::Engine<DefaultFileSystem>,
     last: Vec<AtomicU64>,
-    shares: Shares,
     synced: bool,
 }
 
@@ -50,37 +49,44 @@ impl Raft {
             false => (FILE_MIB, PURGE_MIB),
         };
         let config = Config {
-            dir: directory.join(NAME).to_string_lossy().into_owned(),
             target_file_size: ReadableSize::mb(file),
             purge_threshold: ReadableSize::mb(purge),
             enable_log_recycle: true,
             prefill_for_recycle: true,
-            // The records cannot be compressed: to try would only cost.
-            batch_compression_threshold: ReadableSize(0),
             ..Config::default()
         };
+        Raft::with_config(directory, config, setting.producers, setting.synced)
+    }
+
+    /// Opens it with `groups` empty logs. Compression is off, because the records are incompressible.
+    pub fn with_config(directory: &Path, config: Config, groups: usize, synced: bool) -> Result<Raft> {
+        let dir = directory.join(NAME).to_string_lossy().into_owned();
+        let config = Config { dir, batch_compression_threshold: ReadableSize(0), ..config };
         let engine = raft_engine::Engine::open(config).context("cannot open the store")?;
         workdir::sync(directory)?;
-        let groups = setting.groups.unwrap_or(setting.producers);
-        let last = (0..groups).map(|_| AtomicU64::new(0)).collect();
-        Ok(Raft { engine, last, shares: Shares::new(setting.producers, groups), synced: setting.synced })
+        Ok(Raft { engine, last: (0..groups).map(|_| AtomicU64::new(0)).collect(), synced })
+    }
+
+    /// Appends one entry for each element of `groups`, in a single write. A group must have only one writer.
+    pub fn write(&self, groups: &[usize], value: &[u8]) -> Result<()> {
+        let mut batch = LogBatch::with_capacity(groups.len());
+        for run in groups.chunk_by(usize::eq) {
+            let entry = |number: &usize| {
+                let index = self.last[*number].fetch_add(1, Ordering::Relaxed) + 1;
+                let mut entry = BytesValue { value: value.to_vec(), ..BytesValue::default() };
+                entry.value[..8].copy_from_slice(&index.to_le_bytes());
+                entry
+            };
+            let entries: Vec<BytesValue> = run.iter().map(entry).collect();
+            batch.add_entries::<Indexed>(group(run[0]), &entries).context("cannot build a batch")?;
+        }
+        self.engine.write(&mut batch, self.synced).map(drop).context("cannot write")
     }
 }
 
 impl Engine for Raft {
     fn append(&self, producer: usize, value: &[u8]) -> Result<()> {
-        let number = self.shares.next(producer);
-        let index = self.last[number].load(Ordering::Relaxed) + 1;
-        let mut entry = BytesValue { value: value.to_vec(), ..BytesValue::default() };
-        if let Some(place) = entry.value.first_chunk_mut() {
-            *place = index.to_le_bytes();
-        }
-        let mut batch = LogBatch::with_capacity(1);
-        batch.add_entries::<Indexed>(group(number), &[entry]).context("cannot build a batch")?;
-        self.engine.write(&mut batch, self.synced).context("cannot write")?;
-        // A group has one writer.
-        self.last[number].store(index, Ordering::Relaxed);
-        Ok(())
+        self.write(&[producer], value)
     }
 
     fn tidy(&self) -> Result<()> {

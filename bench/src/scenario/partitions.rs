@@ -1,0 +1,126 @@
+//! partitions: a broker's workload on a new store with default settings.
+//!
+//! The baseline is raw io_uring on one pre-written file. Write amplification covers everything from the warm-up to the
+//! end of `close`, so deferred writes count and the creation of the store and its logs does not.
+
+use super::{Context, Scale, Scenario};
+use crate::ceiling::{AppendCeiling, Payload};
+use crate::metrics::{Figures, Metric};
+use crate::rounds::{Outcome, Rounds};
+use crate::subject::{Appending, Lane, Subject, config};
+use anyhow::Result;
+use std::path::Path;
+use strandline_measure::partitions::{CASES, Case, ROUND_BYTES_MAX, Skipped, ensure_fits};
+use strandline_measure::{Producers, Until, Window, mib, noise, process};
+
+/// All cases, or with `core` those of the default run.
+pub fn cases(core: bool) -> impl Iterator<Item = (&'static str, Case)> {
+    CASES.into_iter().filter(move |(_, case)| !core || matches!((case.logs, case.record_bytes), (1, _) | (100, 1_024)))
+}
+
+pub fn run(context: &Context<'_>) -> Result<Vec<Outcome>> {
+    let mut outcomes = Vec::new();
+    for (name, case) in cases(context.plan.core) {
+        context.preparing(Scenario::Partitions, name);
+        let directory = context.subdirectory("partitions".to_owned())?;
+        let measured = run_case(context, name, case, &directory);
+        context.interrupt.check()?;
+        outcomes.push(match measured {
+            // A smoke run is a functional check, so there an error is fatal.
+            Err(error) if context.plan.scale != Scale::Smoke => Outcome {
+                skipped: Some(Skipped::new(format!("partitions, {name}"), &error)),
+                ..Rounds::default().outcome(Scenario::Partitions.name(), name)
+            },
+            measured => measured?,
+        });
+        context.clear(&directory)?;
+        context.progress.step();
+    }
+    Ok(outcomes)
+}
+
+fn run_case(context: &Context<'_>, name: &str, case: Case, directory: &Path) -> Result<Outcome> {
+    let (time, interrupt) = (context.plan.window(), context.interrupt);
+    let until = Until::new(time, ROUND_BYTES_MAX, interrupt).at_least(context.plan.payload_bytes_min);
+    let warm_up = Until::new(time / 5, ROUND_BYTES_MAX, interrupt);
+    let payload_min = context.plan.payload_bytes_min * u64::from(context.plan.rounds);
+    ensure_fits(directory, payload_min)?;
+    let mut raw = raw_baseline(context, case, directory)?;
+    let store = NewStore::create(context, case, &directory.join("store"))?;
+    let smaller = case.scaling_baseline().map(|case| NewStore::create(context, case, &directory.join("baseline")));
+    let smaller = smaller.transpose()?;
+    if let Some(smaller) = &smaller {
+        smaller.append(warm_up)?;
+    }
+
+    let (mut rounds, written_before, mut baseline_bytes) = (Rounds::default(), process::disk_written_bytes(), 0);
+    let mut payload_bytes = store.append(warm_up)?.bytes;
+    for round in 0..context.plan.rounds {
+        context.next_round(Scenario::Partitions, name, round);
+        context.settle()?;
+        let window = store.append(until)?;
+        context.settle()?;
+        let baseline = match &smaller {
+            Some(smaller) => smaller.append(until)?,
+            None => raw.window(time, interrupt)?,
+        };
+        rounds.store(&window, Figures::from([(Metric::Payload, mib(window.bytes))]));
+        rounds.ceiling(&baseline, Figures::from([(Metric::Payload, mib(baseline.bytes))]));
+        payload_bytes += window.bytes;
+        baseline_bytes += baseline.bytes;
+    }
+    store.subject.close()?;
+    match smaller {
+        // The kernel counts writes per process, so those of two stores cannot be told apart.
+        Some(smaller) => smaller.subject.close()?,
+        None => {
+            let written = process::disk_written_bytes() - written_before - baseline_bytes as f64;
+            rounds.overall(Metric::WriteAmplification, written / payload_bytes as f64);
+        }
+    }
+    Ok(rounds.outcome(Scenario::Partitions.name(), name))
+}
+
+/// Keeps as many bytes in flight as the store's producers do, in writes of at most 1 MiB.
+fn raw_baseline(context: &Context<'_>, case: Case, directory: &Path) -> Result<AppendCeiling> {
+    let (Producers::Threads(in_flight) | Producers::Outstanding(in_flight)) = case.producers;
+    let depth = (in_flight * case.record_bytes).div_ceil(1 << 20);
+    let records = (in_flight / depth) as f64;
+    let mut raw = context.append_ceiling(directory, case.record_bytes)?;
+    raw.reshape(Payload { bytes: records * case.record_bytes as f64, records }, depth)?;
+    Ok(raw)
+}
+
+struct NewStore {
+    logs: Vec<Lane>,
+    subject: Subject,
+    case: Case,
+    value: Vec<u8>,
+}
+
+impl NewStore {
+    fn create(context: &Context<'_>, case: Case, root: &Path) -> Result<NewStore> {
+        let case = if context.plan.scale == Scale::Smoke { case.small() } else { case };
+        let (subject, value) = (Subject::open_many(config(root), 0)?, noise(case.record_bytes));
+        let (open, append) = (|index| subject.default_log(index), |log: &Lane| log.append(&value).map(drop));
+        let logs = case.create_logs(root, context.interrupt, open, append)?;
+        Ok(NewStore { logs, subject, case, value })
+    }
+
+    fn append(&self, until: Until<'_>) -> Result<Window> {
+        let (load, mut window) = (until.appending(self.value.len()), Window::new());
+        let submitter = |thread| {
+            let mut pick = self.case.picker(thread);
+            move || self.logs[pick()].start(&self.value)
+        };
+        let wait = |append: Appending| append.wait().map(drop);
+        self.subject.timed(&mut window, |window| match self.case.producers {
+            Producers::Outstanding(depth) => load.pipelined(depth, window, submitter(0), wait),
+            Producers::Threads(count) => load.threads(count, window, |thread| {
+                let mut submit = submitter(thread);
+                move || wait(submit()?)
+            }),
+        })?;
+        Ok(window)
+    }
+}
