@@ -136,12 +136,18 @@ impl PolicyDesk<'_> {
     /// # Errors
     /// [`PolicyError::BindingsUnavailable`].
     pub fn list(&self) -> Result<Arc<Policies>, PolicyError> {
-        let policies = self.store.published_policies().map(PublishedPolicies::read).unwrap_or_default();
+        let policies = self.stored();
         let Some(host) = self.store.host() else { return Ok(policies) };
         let (answer, pending) = pair();
         host.0.bindings(answer);
         let by_host = pending.wait()?.map(|bindings| Arc::new(Policies { bindings, ..(*policies).clone() }));
         self.store.key_rules().note_host(by_host.clone());
         Ok(by_host.unwrap_or(policies))
+    }
+
+    /// Returns the policies that the store itself holds. Unlike [`list`](Self::list), it never asks the application.
+    #[must_use]
+    pub fn stored(&self) -> Arc<Policies> {
+        self.store.published_policies().map(PublishedPolicies::read).unwrap_or_default()
     }
 }
