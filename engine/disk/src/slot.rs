@@ -7,7 +7,7 @@
 //!    from a forked child, has a stale generation and is ignored.
 
 use crate::disk::{Operation, Outcome, Success};
-use crate::error::DiskError;
+use crate::error::{DiskError, Verb};
 use std::cell::RefCell;
 use std::future::Future;
 use std::pin::Pin;
@@ -55,6 +55,7 @@ struct Table {
     free: Vec<u32>,
     flying: usize,
     failed_flush: Option<DiskError>,
+    flushed: bool,
 }
 
 /// The table of slots. Clones share it.
@@ -103,6 +104,8 @@ impl Slots {
             return false;
         };
         table.flying -= 1;
+        table.flushed |=
+            matches!(operation.verb(), Verb::DurableWrite | Verb::Sync | Verb::Barrier | Verb::SyncDirectory);
         if let Some(error) = result.as_ref().err().filter(|error| error.is_failed_flush() && !error.is_tried_again()) {
             // One for want of room takes nothing along: it must not hide another.
             if table.failed_flush.as_ref().is_none_or(DiskError::is_full) {
@@ -128,6 +131,11 @@ impl Slots {
     /// Takes the latest flush failure since the previous call.
     pub fn take_failed_flush(&self) -> Option<DiskError> {
         self.0.borrow_mut().failed_flush.take()
+    }
+
+    /// Whether a sync or durable write has completed since the last call.
+    pub(crate) fn take_flushed(&self) -> bool {
+        std::mem::take(&mut self.0.borrow_mut().flushed)
     }
 
     /// Operations in flight.

@@ -52,6 +52,8 @@ pub struct Base {
     pub(crate) counters: Arc<DiskCounters>,
     pub(crate) clock: HostClock,
     file_size: FileSize,
+    /// A flush counts only after a syncfs.
+    pub(super) needs_syncfs: bool,
     /// Why nothing will complete any more.
     pub(crate) failed: Cell<Option<Errno>>,
     /// Last, so that nothing of ours is left when it is given up.
@@ -73,7 +75,9 @@ impl Base {
         let root = rustix::io::fcntl_dupfd_cloexec(lock.directory(), 0).map_err(failed)?;
         let root = Directory::new(insert(root), ".".into(), &handles);
         let doorbell = Doorbell::new().map_err(failed)?;
+        let Capabilities { kernel, filesystem, drive, .. } = &capabilities;
         Ok(Base {
+            needs_syncfs: super::flush::fsync_skips_flush(kernel, filesystem, drive),
             slots: Slots::default(),
             pool,
             queue: RefCell::default(),

@@ -9,6 +9,7 @@ pub(crate) mod direct;
 mod drive;
 mod file_size;
 mod filesystem;
+mod flush;
 pub(crate) mod limits;
 pub(crate) mod look;
 mod mounts;

@@ -49,7 +49,13 @@ impl<T: OnHost> Disk for T {
     }
 
     fn turn(&self, wait: Wait) -> Result<(), DiskError> {
-        self.cycle(wait)
+        self.cycle(wait)?;
+        let base = self.base();
+        // Futures see their outcomes only after this turn, so none takes a flush for complete before the syncfs.
+        if base.needs_syncfs && base.slots.take_flushed() {
+            rustix::fs::syncfs(base.lock.directory()).map_err(|errno| DiskError::new(Verb::Sync, ".", errno))?;
+        }
+        Ok(())
     }
 
     fn take_failed_flush(&self) -> Option<DiskError> {

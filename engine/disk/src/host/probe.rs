@@ -23,6 +23,7 @@ pub(crate) struct Host {
 impl Host {
     /// Looks at everything. Blocks, and warns once where direct I/O does not work.
     pub(crate) fn probe(root: BorrowedFd<'_>) -> Host {
+        super::flush::sync_existing(root);
         let (mut filesystem, device) = filesystem::inspect(root);
         let trial = direct::run(root);
         filesystem.reflink = trial.reflink;
@@ -48,6 +49,14 @@ impl Host {
         };
         // Plain calls lock no memory.
         let memlock_bytes = self.limits.memlock_bytes.filter(|_| backend == Backend::Uring);
+        let mut warnings = warnings(&self.filesystem, memlock_bytes);
+        if super::flush::fsync_skips_flush(&self.kernel, &self.filesystem, &self.drive) {
+            warnings.push(
+                "Before Linux 6.5, fsync on ext4 without a journal may not flush the drive, and no journal was found. \
+                 Every commit also syncs the file system, which is slow. Add a journal or upgrade the kernel."
+                    .into(),
+            );
+        }
         Capabilities {
             backend: backend.to_string(),
             kernel: self.kernel.clone(),
@@ -57,7 +66,7 @@ impl Host {
             direct,
             fallocate: self.fallocate.clone(),
             limits: self.limits.clone(),
-            warnings: warnings(&self.filesystem, memlock_bytes),
+            warnings,
             ..Capabilities::default()
         }
     }

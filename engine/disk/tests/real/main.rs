@@ -7,6 +7,7 @@ mod child;
 mod closing;
 #[allow(dead_code, reason = "some of it is for the tests of the store")]
 mod control_group;
+mod flushes;
 mod killed;
 mod limits;
 mod load;

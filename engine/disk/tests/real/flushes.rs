@@ -1,0 +1,40 @@
+//! Before Linux 6.5, ext4 without a journal flushes the drive only on syncfs.
+
+use crate::mounted::Mounted;
+use crate::seccomp;
+use crate::support::{filled, make_file, open_at, options, run};
+use strandline_disk::{BLOCK, Disk, Operation, Position, Wait, transfer};
+
+/// The personality under which `uname` reports Linux 2.6.
+const UNAME26: libc::c_ulong = 0x2_0000;
+
+/// Whether an operation on an old kernel depends on syncfs, seen by making that fail.
+fn needs_syncfs(mounted: &Mounted, case: &str) -> bool {
+    let probe = || {
+        // SAFETY: takes no pointer, and changes only what `uname` tells this thread.
+        assert!(unsafe { libc::personality(UNAME26) } >= 0);
+        let disk = open_at(&mounted.root(), &options());
+        let file = make_file(&disk, &disk.root(), case).expect("a file");
+        run(&disk, transfer::write(&disk, &file, filled(&disk, BLOCK, 1), Position(0), true)).1.expect("a write");
+        seccomp::refuse(libc::SYS_syncfs as u32, libc::EIO);
+        let (buffer, position) = (filled(&disk, BLOCK, 2), Position(0));
+        let _operation = disk.start(match case {
+            "sync" => Operation::Sync { file },
+            "barrier" => Operation::Barrier { file },
+            "directory" => Operation::SyncDirectory { directory: disk.root() },
+            _ => Operation::Write { file, buffer, span: 0..BLOCK, position, durable: case == "durable" },
+        });
+        std::iter::from_fn(|| (disk.in_flight() > 0).then(|| disk.turn(Wait::Event))).any(|turn| turn.is_err())
+    };
+    std::thread::scope(|scope| scope.spawn(probe).join().expect("no panic"))
+}
+
+#[test]
+fn old_kernels_follow_each_flush_with_syncfs_on_ext4_without_a_journal() {
+    for (feature, affected) in [("^has_journal", true), ("has_journal", false)] {
+        let Some(mounted) = Mounted::new(32, &["mkfs.ext4", "-q", "-F", "-O", feature], &[], "rw") else { return };
+        for case in ["sync", "barrier", "directory", "durable", "plain"] {
+            assert_eq!(needs_syncfs(&mounted, case), affected && case != "plain", "{feature}: {case}");
+        }
+    }
+}
