@@ -254,7 +254,10 @@ impl<D: Disk> Remover<D> {
         let mut spared = Vec::new();
         for (result, size, attempt) in moved.await {
             match result {
-                Ok(spare) => spared.push((attempt, spare)),
+                Ok(spare) => {
+                    self.exchange.spares.note_recycled(attempt.file.given.uid, spare.uid);
+                    spared.push((attempt, spare));
+                }
                 Err(error) => {
                     self.exchange.spares.give_room_back(size);
                     self.put_off(attempt, &error);

@@ -5,7 +5,7 @@
 
 use super::filling::Wanted;
 use crate::id::{SegmentId, Uid};
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Mutex, MutexGuard, PoisonError};
 
@@ -42,6 +42,9 @@ struct Held {
     refused: Option<u64>,
     /// Files that were being removed when the process died.
     half_removed: Vec<Uid>,
+    /// Files, in the pool or not, written before the store was opened. A copy of the store may have turned their zeros
+    /// into holes, so a barrier does not cover them.
+    inherited: BTreeSet<Uid>,
 }
 
 impl Held {
@@ -88,8 +91,22 @@ impl Spares {
         for Spare { size, uid } in found {
             held.bytes = held.bytes.saturating_add(size);
             held.files.entry(size).or_default().push(uid);
+            held.inherited.insert(uid);
         }
         Spares { bytes_max, held: Mutex::new(held), ..Spares::default() }
+    }
+
+    /// Notes the segment files that existed when the store was opened.
+    pub fn inherit(&self, uids: impl Iterator<Item = Uid>) {
+        self.held().inherited.extend(uids);
+    }
+
+    /// Notes that the segment file `old` has become the spare file `new`.
+    pub fn note_recycled(&self, old: Uid, new: Uid) {
+        let inherited = &mut self.held().inherited;
+        if inherited.remove(&old) {
+            inherited.insert(new);
+        }
     }
 
     /// A segment would have taken a file of this size, and there was none.
@@ -206,9 +223,10 @@ impl Spares {
         self.made.load(Ordering::Relaxed)
     }
 
-    /// A file that was taken is a segment's now.
-    pub fn note_reused(&self) {
+    /// Notes that a spare file has become a segment's. Returns whether this process wrote all its blocks.
+    pub fn note_reused(&self, uid: Uid) -> bool {
         self.reused.fetch_add(1, Ordering::Relaxed);
+        !self.held().inherited.remove(&uid)
     }
 
     /// Files that came into the pool, and files that left it for a segment, since the store was opened.

@@ -234,12 +234,12 @@ impl<D: Disk> Plan<D> {
         let room = self.descriptors.room(4).await?;
         // Also where no room is used here: a store that is written looks how much the others leave.
         self.siblings.removal.note_use(false);
-        if let Some(file) =
+        if let Some((file, written)) =
             reuse::reuse(&self.disk, &self.config, &self.siblings.removal.spares, &self.syncs, &header).await?
         {
             // Another may be wanted in its place.
             self.siblings.removal.inbox.nudge();
-            return Ok(Some((header, file, true)));
+            return Ok(Some((header, file, written)));
         }
         let removal = &self.siblings.removal;
         removal.miss(header.size, segment);

@@ -341,6 +341,7 @@ pub(super) fn unopened(id: &SegmentId, record: &SegmentRecord) -> Unopened {
         generation: record.generation,
         size: record.size,
         look_ahead: record.look_ahead,
-        written: record.written,
+        // Whatever the manifest says: the store may have been copied with holes since.
+        written: false,
     }
 }
