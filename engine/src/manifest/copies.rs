@@ -89,6 +89,23 @@ impl Copies {
         self.write_durably(disk, sequence, Position(0), buffer).await.1
     }
 
+    /// Makes the region of `sequence` durable as it was read, before the other region is overwritten. The header is
+    /// written again because a page whose flush failed looks clean.
+    ///
+    /// # Errors
+    /// The first read, write or sync that failed.
+    pub async fn secure<D: Disk>(&self, disk: &D, sequence: u64) -> Result<(), DiskError> {
+        for (copy, file) in self.files.iter().enumerate() {
+            let block = self.read_header(disk, copy, sequence % 2).await?;
+            if RegionHeader::decode(&block).is_ok_and(|header| header.sequence == sequence) {
+                let buffer = transfer::buffer_of(disk, &block).await;
+                transfer::write(disk, file, buffer, self.region(sequence), false).await.1?;
+                transfer::sync(disk, file).await?;
+            }
+        }
+        Ok(())
+    }
+
     /// Reads one region of one copy whole.
     ///
     /// # Errors

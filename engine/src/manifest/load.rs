@@ -98,6 +98,7 @@ pub async fn load<D: Disk>(disk: &D, directory: &Directory, store: StoreId) -> R
         whole_copy(disk, directory, b, found_b, region_bytes, &mut damage).await?,
     ];
     let copies = Copies::new(files, region_bytes);
+    copies.secure(disk, sequence).await?;
     Ok(Loaded { manifest: Manifest::new(disk.clone(), copies, store, sequence, state), damage })
 }
 

@@ -103,7 +103,8 @@ pub fn merge(copies: [&[u8]; 2], store: StoreId, sequence: u64) -> Result<Merged
         let place = FramePlace { store, sequence, position };
         let read = copies.map(|bytes| frame_at(bytes, number, place));
         let Some((edits, consumed)) = read.iter().find_map(|read| read.as_ref().ok()) else {
-            return match copies.iter().any(|bytes| verifies_later(bytes, number, place)) {
+            // The first frame was synced before the region header was written, so it cannot be torn.
+            return match number == 0 || copies.iter().any(|bytes| verifies_later(bytes, number, place)) {
                 true => Err(Unreadable::Damaged(position)),
                 false => Ok(merged),
             };
