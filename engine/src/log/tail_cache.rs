@@ -148,6 +148,16 @@ impl TailCache {
         (bytes, chunks)
     }
 
+    /// Evicts every chunk with an offset below `end`. Returns the bytes and chunks evicted.
+    pub fn evict_below(&self, end: Offset) -> (usize, usize) {
+        let (mut bytes, mut chunks) = (0, 0);
+        while self.chunk(self.oldest.load(Ordering::Relaxed)).is_some_and(|chunk| chunk.first() < end) {
+            bytes += self.evict();
+            chunks += 1;
+        }
+        (bytes, chunks)
+    }
+
     /// Whole batches from `offset` on and below `end`, about `bytes` of them. `None` when the first one is not kept.
     #[must_use]
     pub fn read(&self, offset: Offset, end: Offset, bytes: usize) -> Option<Vec<StoredBatch>> {

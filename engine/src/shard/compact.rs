@@ -133,6 +133,8 @@ impl<D: Disk> Shard<D> {
         let log = &mut self.logs[number.0];
         let place = log.closed.iter().position(|closed| closed.id == next.id).unwrap_or_default();
         log.closed.retain(|closed| !old.iter().any(|old| old.id == closed.id));
+        let (bytes, commits) = log.shared.tail.evict_below(next.end);
+        self.tail_budget.forget(number, bytes, commits);
         log.closed.insert(place.min(log.closed.len()), next);
         log.cleaned.get_or_insert_default();
         self.ahead.forget(number);

@@ -100,6 +100,8 @@ impl<D: Disk> Shard<D> {
         let Mended { next, found: Diagnosis { damage, index, .. }, aside } = mended;
         let rot = damage.into_iter().map(|damage| Rot::of(&old.id, damage)).collect();
         let log = &mut self.logs[number.0];
+        let (bytes, commits) = log.shared.tail.evict_below(next.end);
+        self.tail_budget.forget(number, bytes, commits);
         log.cleaned.get_or_insert_default();
         if let Some(closed) = log.closed_at_mut(old.id.seq) {
             *closed = next;
