@@ -142,12 +142,26 @@ impl<D: Disk> Shard<D> {
         if let Some(believed) = believed.filter(|believed| *believed != closed.end) {
             return answer.give(Err(VerbError::SegmentChanged { segment, end: closed.end, believed }));
         }
-        match log.closed.front() {
+        // Only expiry respects pins. `Log::pin` registers before its own operation reads the bounds, so a pin that is
+        // missed here sees the new start and fails.
+        let is_expiry = believed.is_some() && closed.end > log.start;
+        let pin = log.shared.pins.lowest().filter(|from| is_expiry && *from < closed.end);
+        // Trimmed segments that a pin keeps on disk must not block expiry.
+        let live = || log.closed.iter().skip_while(|older| pin.is_some() && older.end <= log.start);
+        match live().next() {
             Some(oldest) if oldest.id.seq != seq => {
                 answer.give(Err(VerbError::NotOldest { segment, oldest: oldest.id.clone() }));
             }
             _ => {
                 let end = closed.end;
+                if let Some(from) = pin {
+                    if live().map(|closed| closed.logical_bytes).sum::<u64>() <= self.config.pin_bytes_max {
+                        let reason = format!("the log is pinned from offset {from}");
+                        return answer.give(Err(VerbError::Host { segment, reason }));
+                    }
+                    tracing::warn!(%segment, %from, "pin exceeds pin_bytes_max; expiring its oldest segment");
+                    log.shared.pins.advance_to(end);
+                }
                 let (trimmed, pending) = crate::pending::pair();
                 pending.on_ready(move |result: Verdict<Offset>| answer.give(result.map(drop)));
                 self.trim(number, end, trimmed);
