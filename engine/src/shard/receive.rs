@@ -40,7 +40,10 @@ impl<D: Disk> Shard<D> {
                 Command::SegmentMaxAge { log, age, answer, admitted } => {
                     admitted.answer(answer, self.set_segment_max_age(&log, age));
                 }
-                Command::Inventory { answer, admitted } => admitted.answer(answer, Ok(self.inventory())),
+                Command::Inventory { answer, admitted } => {
+                    self.unblock_retention();
+                    admitted.answer(answer, Ok(self.inventory()));
+                }
                 Command::DeleteDirectory { name, answer, admitted } => {
                     drop(admitted);
                     self.delete_directory(name, answer);

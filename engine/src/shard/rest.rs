@@ -100,7 +100,7 @@ impl<D: Disk> Shard<D> {
                 let source = match error {
                     RouseError::Disk(source) => {
                         self.heed_disk_failure(&source);
-                        if source.is_failed_flush() {
+                        if source.is_failed_flush() && !source.is_without_room() {
                             self.latch_now(number, &source); // It is not tried again: the next open looks.
                         }
                         source

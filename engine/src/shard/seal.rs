@@ -78,11 +78,16 @@ pub(super) struct SealedAs {
     logical_bytes: u64,
     index_entries: usize,
     data_end: Position,
+    has_footer: bool,
 }
 
 impl<D: Disk> Shard<D> {
     /// Starts sealing a closed segment: index, footer, manifest edit. One that was let go of meanwhile is opened and read for that.
     pub(super) fn seal(&mut self, number: LogNumber, segment: Seq) {
+        self.start_seal(number, segment, false);
+    }
+
+    fn start_seal(&mut self, number: LogNumber, segment: Seq, footer_optional: bool) {
         let is_due = |closed: &&Closed| !closed.sealed && !closed.fenced;
         let Some(closed) = self.logs[number.0].closed_at(segment).filter(is_due) else { return };
         let closed = closed.clone();
@@ -92,7 +97,7 @@ impl<D: Disk> Shard<D> {
         let sealed_at_ms = self.siblings.clock.latest_ms(self.now);
         // The manifest can seal only what it knows to be live: that edit was handed in when the segment's first commit was settled.
         self.spawn_background(number, async move {
-            let result = seal_closed((&disk, &descriptors), &closed, sealed_at_ms, &edits).await;
+            let result = seal_closed((&disk, &descriptors), &closed, sealed_at_ms, &edits, footer_optional).await;
             Event::Sealed { log: number, segment, result }
         });
     }
@@ -101,14 +106,16 @@ impl<D: Disk> Shard<D> {
         let log = &mut self.logs[number.0];
         let Some(closed) = log.closed_at_mut(segment) else { return };
         match result {
-            Ok(SealedAs { at_ms, logical_bytes, index_entries, data_end }) => {
+            Ok(SealedAs { at_ms, logical_bytes, index_entries, data_end, has_footer }) => {
                 closed.sealed = true;
                 closed.sealed_at_ms = at_ms;
                 closed.logical_bytes = logical_bytes;
                 closed.loaded = None;
                 self.answer_sealings(number, segment, &Ok(()));
                 self.release_below_the_start(number);
-                self.shrink_later(number, segment, index_entries, data_end);
+                if has_footer {
+                    self.shrink_later(number, segment, index_entries, data_end);
+                }
                 self.again_is_due(number);
             }
             Err(error) => {
@@ -139,19 +146,32 @@ impl<D: Disk> Shard<D> {
     /// Tries again what had failed in the background of a log.
     pub(super) fn again_is_due(&mut self, number: LogNumber) {
         self.shrink_next();
+        self.retry_seals(number, false);
+    }
+
+    /// Retries all failed seals. Retention expires only sealed segments, oldest first, so on a disk that is still full
+    /// the oldest segment of a log does without its footer.
+    pub(super) fn unblock_retention(&mut self) {
+        let mut logs: Vec<LogNumber> = self.seals.failed.keys().map(|(log, _)| *log).collect();
+        logs.dedup();
+        logs.into_iter().for_each(|log| self.retry_seals(log, true));
+    }
+
+    pub(super) fn retry_seals(&mut self, number: LogNumber, for_retention: bool) {
         let log = &self.logs[number.0];
         self.seals.failed.retain(|(of, segment), _| *of != number || log.closed_at(*segment).is_some());
         let of_log = self.seals.failed.range((number, Seq::default())..).take_while(|((of, _), _)| *of == number);
         let due: Vec<Seq> =
             of_log.filter(|(_, error)| error.is_tried_again()).map(|((_, segment), _)| *segment).collect();
         // A log that has failed is left as it is.
-        if due.is_empty() || log.deleted || log.latch.is_some() || self.closing.is_some() {
+        if due.is_empty() || log.deleted || (log.latch.is_some() && !log.heals) || self.closing.is_some() {
             return;
         }
         if log.verb_at_work || log.files_in_use {
             return self.try_again(number); // It may be cutting the segment, or giving its file another name.
         }
-        due.into_iter().for_each(|segment| self.seal(number, segment));
+        let oldest = log.closed.front().map(|closed| closed.id.seq).filter(|_| for_retention);
+        due.into_iter().for_each(|segment| self.start_seal(number, segment, oldest == Some(segment)));
     }
 }
 
@@ -160,6 +180,7 @@ async fn seal_closed<D: Disk>(
     closed: &Closed,
     sealed_at_ms: u64,
     edits: &Edits,
+    footer_optional: bool,
 ) -> Result<SealedAs, SealError> {
     let loaded = match &closed.loaded {
         Some(loaded) => loaded.clone(),
@@ -186,8 +207,14 @@ async fn seal_closed<D: Disk>(
         last_store_time_ms: footer.last_store_time_ms,
         sealed_at_ms: footer.sealed_at_ms,
     };
-    seal::seal(disk, &file, closed.size, &loaded.index, footer).await.map_err(SealError::Disk)?;
+    let has_footer = match seal::seal(disk, &file, closed.size, &loaded.index, footer).await {
+        Err(error) if footer_optional && error.is_full() => {
+            tracing::warn!(segment = %closed.id, %error, "sealing without an index so that the segment can expire");
+            false
+        }
+        result => result.map(|()| true).map_err(SealError::Disk)?,
+    };
     edits.submit(vec![edit]).await.map_err(SealError::Manifest)?;
     let (index_entries, data_end) = (loaded.index.entries().len(), loaded.data_end);
-    Ok(SealedAs { at_ms: sealed_at_ms, logical_bytes: footer.logical_bytes(), index_entries, data_end })
+    Ok(SealedAs { at_ms: sealed_at_ms, logical_bytes: footer.logical_bytes(), index_entries, data_end, has_footer })
 }
