@@ -28,6 +28,8 @@ pub struct Shared {
     written_end: AtomicU64,
     /// Truncations so far.
     cuts: AtomicU64,
+    /// Number and offset of each truncation that no later one went below. Both ascend.
+    cut_offsets: std::sync::Mutex<Vec<(u64, Offset)>>,
     /// How often appends were refused.
     refusals: AtomicU64,
     /// Answers may be given without the shard.
@@ -49,6 +51,7 @@ impl Shared {
             durable_end: AtomicU64::new(0),
             written_end: AtomicU64::new(0),
             cuts: AtomicU64::new(0),
+            cut_offsets: Default::default(),
             refusals: AtomicU64::new(0),
             open: AtomicBool::new(true),
             moved: Event::new(),
@@ -67,8 +70,23 @@ impl Shared {
 
     /// The log was truncated. Said when the new bounds are shown, and before anything is appended behind them: whoever took the old
     /// ones and reads by them would see records that stand at dropped offsets and are not durable yet.
-    pub fn note_cut(&self) {
-        self.cuts.fetch_add(1, Ordering::AcqRel);
+    pub fn note_cut(&self, end: Offset) {
+        let mut offsets = self.cut_offsets.lock().unwrap_or_else(std::sync::PoisonError::into_inner);
+        offsets.retain(|(_, earlier)| *earlier < end);
+        offsets.push((self.cuts.fetch_add(1, Ordering::AcqRel), end));
+    }
+
+    /// How often the log was truncated since the store was opened.
+    #[must_use]
+    pub fn cuts(&self) -> u64 {
+        self.cuts.load(Ordering::Acquire)
+    }
+
+    /// The lowest offset that the log was truncated to since [`Shared::cuts`] returned `seen`.
+    #[must_use]
+    pub fn lowest_cut_since(&self, seen: u64) -> Option<Offset> {
+        let offsets = self.cut_offsets.lock().unwrap_or_else(std::sync::PoisonError::into_inner);
+        offsets.iter().find(|(number, _)| *number >= seen).map(|(_, end)| *end)
     }
 
     /// An append is refused, or what of a failed one is whole counts from now on. Said before anybody is answered.

@@ -255,6 +255,8 @@ pub struct Log<A> {
     pub heals: bool,
     /// See `heals`.
     pub heal_from_ns: u64,
+    /// A durable truncation whose dropped bytes are still in the active segment.
+    pub uncleared: Option<crate::id::Cut>,
     /// A segment that could not be recovered, and why: what it holds is neither readable nor known to be the end.
     pub unread: Option<Box<Latch>>,
 }
@@ -312,6 +314,7 @@ impl<A> Log<A> {
             latch: None,
             heals: false,
             heal_from_ns: 0,
+            uncleared: None,
             unread: None,
         }
     }

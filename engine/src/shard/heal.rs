@@ -51,7 +51,7 @@ impl<D: Disk> Shard<D> {
         if let Successor::Making(making) = &log.successor {
             making.hurry(); // It is filled as appends come, and none do before it is done.
         }
-        let changes = log.verb_at_work || log.truncating > 0 || log.epoch_is_rising || log.deleted;
+        let changes = log.verb_at_work || log.epoch_is_rising || log.deleted;
         let quiet = log.flights.is_empty() && !log.flushing && log.tasks == 0 && !changes;
         let Some(active) = log.active.as_ref().filter(|_| room && quiet && now_ns >= log.heal_from_ns) else { return };
         let head = Head {
@@ -62,8 +62,7 @@ impl<D: Disk> Shard<D> {
                 end: None,
                 size: active.size,
                 look_ahead: active.look_ahead,
-                // What an earlier truncation dropped was cleared when it was answered, or when the store was opened.
-                cut: None,
+                cut: log.uncleared,
             },
             opened_at_ms: active.opened_at_ms,
             announced: active.announced,
@@ -107,13 +106,14 @@ impl<D: Disk> Shard<D> {
             }
         };
         tracing::info!(log = %log.id, %end, "the log goes on: there is room again");
-        (log.latch, log.heals) = (None, false);
+        (log.latch, log.heals, log.uncleared) = (None, false, None);
         // Receipts from before that reach further are void: another append gets those offsets.
         log.losses.note(end);
         log.begin_at(end);
         log.stamp_behind_what_is_left();
         // Behind the new end: whoever looked before it for what had failed did not see all that is there.
         log.shared.note_refusal();
+        log.shared.note_cut(end);
         (log.flush_through, log.unflushed_since_ns) = (end, u64::MAX);
         // What was kept for readers may lie past the end: its offsets are given again.
         let (bytes, commits) = log.shared.tail.clear();

@@ -28,6 +28,8 @@ pub(super) struct Seek {
     from: Offset,
     /// The durable end of the log when it was asked for.
     until: Offset,
+    /// The log's start and epoch at that time.
+    bounds: (Offset, crate::id::Epoch),
     answer: Answer<SeekAnswer>,
     admitted: Admitted,
 }
@@ -60,7 +62,7 @@ impl<D: Disk> Shard<D> {
     pub(super) fn start_seek(&mut self, log: LogNumber, time: Time, answer: Answer<SeekAnswer>, admitted: Admitted) {
         let of = &self.logs[log.0];
         let (from, until) = (of.start, of.durable_end);
-        self.seek_on(Seek { log, time, from, until, answer, admitted });
+        self.seek_on(Seek { log, time, from, until, bounds: (of.start, of.epoch), answer, admitted });
     }
 
     fn seek_on(&mut self, seek: Seek) {
@@ -123,6 +125,14 @@ impl<D: Disk> Shard<D> {
                 self.keep_loaded(seek.log, seen, loaded);
             }
         }
+        let log = &self.logs[seek.log.0];
+        // An error during a truncation may come from bytes that are being cleared.
+        if seek.bounds.1 != log.epoch
+            || (log.epoch_is_rising && result.is_err())
+            || is_trimmed(&seek, &result, log.start)
+        {
+            return self.start_seek(seek.log, seek.time, seek.answer, seek.admitted);
+        }
         match self.explain_read(result) {
             // It was removed, or written anew, and took its file along.
             Err(_) if is_another => self.seek_on(seek),
@@ -134,6 +144,30 @@ impl<D: Disk> Shard<D> {
             }
         }
     }
+}
+
+/// Whether a trim since the start of a lookup may have removed what it found.
+fn is_trimmed(seek: &Seek, result: &Result<Searched, ReadError>, start: Offset) -> bool {
+    let found = match result {
+        Ok(Searched::Found(Sought::At(offset))) => *offset,
+        Ok(Searched::Found(Sought::Within { read, from, .. })) => {
+            read.batches().first().map_or(*from, StoredBatch::first)
+        }
+        Ok(Searched::Past(_)) => seek.until,
+        Err(_) => seek.from,
+    };
+    start > seek.bounds.0.max(found)
+}
+
+/// Whether only records below `from` give a batch its timestamp. A corrupt batch is left for the caller to report.
+fn matches_only_below(batch: &StoredBatch, time: Time, from: Offset) -> bool {
+    let Time::Client(time_ms) = time else { return false };
+    batch.first() < from
+        && !batch.is_foreign()
+        && batch.verifies()
+        && batch
+            .records()
+            .all(|record| record.is_ok_and(|record| record.offset < from || record.timestamp_ms < Some(time_ms)))
 }
 
 async fn search_closed<D: Disk>(
@@ -197,7 +231,9 @@ async fn search_active<D: Disk>(disk: &D, mut plan: Plan, time: Time, from: Offs
 
 /// The first of these batches that is of this time or later.
 fn first_of(read: Unverified, time: Time, from: Offset) -> Option<Sought> {
-    let reached = |(_, batch): &(usize, &StoredBatch)| batch.end() > from && time.is_reached_by(batch.header());
+    let reached = |(_, batch): &(usize, &StoredBatch)| {
+        batch.end() > from && time.is_reached_by(batch.header()) && !matches_only_below(batch, time, from)
+    };
     let (place, batch) = read.batches().iter().enumerate().find(reached)?;
     match time {
         // Which of its records it is, is looked up by whoever asked.

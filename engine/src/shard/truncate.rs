@@ -61,8 +61,8 @@ pub(super) struct Done {
 enum Head {
     /// Nothing of it is left, or there was none.
     None,
-    /// It goes on, shorter.
-    Active(Box<Active>),
+    /// It goes on, shorter; with the result of clearing the dropped bytes.
+    Active(Box<Active>, Result<(), strandline_disk::DiskError>),
     /// It was rewritten, and is sealed.
     Replaced(Box<Closed>),
 }
@@ -141,7 +141,13 @@ impl<D: Disk> Shard<D> {
             let begun = cutting.begun.get();
             Box::new(move |shard: &mut Shard<D>| {
                 shard.logs[number.0].epoch_is_rising = false;
-                let result = result.map(|done| shard.take_cut(number, before, done));
+                let result = match result {
+                    Ok(done) => {
+                        let result = shard.take_cut(number, before, done);
+                        return then(shard, result);
+                    }
+                    Err(error) => Err(error),
+                };
                 let result = result.map_err(|error| match error {
                     // More than being refused: it may be durable.
                     VerbError::TooManyOpen { source } if begun => VerbError::Disk(source),
@@ -189,12 +195,13 @@ impl<D: Disk> Shard<D> {
         plan
     }
 
-    fn take_cut(&mut self, number: LogNumber, before: Offset, done: Done) -> Truncated {
+    fn take_cut(&mut self, number: LogNumber, before: Offset, done: Done) -> Verdict<Truncated> {
+        let mut cleared = Ok(());
         let Done { end, epoch, head, gone } = done;
         let log = &mut self.logs[number.0];
         match head {
             Head::None => {}
-            Head::Active(active) => log.active = Some(*active),
+            Head::Active(active, result) => (log.active, cleared) = (Some(*active), result),
             Head::Replaced(replaced) => {
                 if let Some(place) = log.closed.iter().position(|closed| closed.id.seq == replaced.id.seq) {
                     log.closed[place] = *replaced;
@@ -213,14 +220,22 @@ impl<D: Disk> Shard<D> {
         log.losses.note(end);
         log.begin_at(end);
         log.stamp_behind_what_is_left();
-        log.shared.note_cut();
+        log.shared.note_cut(end);
         let (bytes, commits) = log.shared.tail.clear();
         self.tail_budget.forget(number, bytes, commits);
         self.ahead.forget(number);
         self.answer_waiting(number);
         self.remove_files(number, gone.into_iter().map(Leaving::from));
         self.let_rest(number);
-        Truncated { end, dropped: before.since(end), epoch }
+        if let Err(source) = cleared {
+            let recovers = self.logs[number.0].latch.is_none() && !source.is_failed_flush();
+            let error = VerbError::Disk(source);
+            self.note_broken_cut(number, &error);
+            let log = &mut self.logs[number.0];
+            (log.heals, log.uncleared) = (recovers, Some(Cut { end, epoch }));
+            return Err(error);
+        }
+        Ok(Truncated { end, dropped: before.since(end), epoch })
     }
 
     /// A truncation that failed half way may be durable already: the log takes nothing more until it is opened again.
@@ -289,8 +304,8 @@ impl<D: Disk> Cutting<D> {
                 let directory = transfer::open_directory(&self.disk, &self.disk.root(), &name).await?;
                 mend::set_aside_torn(&self.disk, &directory, &file.file, &found, self.life).await?;
                 self.give_up(end, &gone, Vec::new()).await?;
-                let active = self.shorten(file, base, opened_at_ms, found).await?;
-                Ok(Done { end, epoch: self.epoch, head: Head::Active(Box::new(active)), gone })
+                let head = self.shorten(file, base, opened_at_ms, found).await;
+                Ok(Done { end, epoch: self.epoch, head, gone })
             }
             Some(Target::Closed(closed)) => self.cut_closed(*closed, (start, end), gone).await,
         }
@@ -347,10 +362,10 @@ impl<D: Disk> Cutting<D> {
     }
 
     /// Clears what was dropped of the active segment, durably, and goes on behind what is left.
-    async fn shorten(&self, file: PreparedFile, base: Offset, opened_at_ms: u64, found: Survey) -> Verdict<Active> {
-        mend::clear_torn(&self.disk, &file.file, &found).await?;
+    async fn shorten(&self, file: PreparedFile, base: Offset, opened_at_ms: u64, found: Survey) -> Head {
+        let cleared = mend::clear_torn(&self.disk, &file.file, &found).await;
         let Survey { tail, index, store_times_ms, .. } = found;
-        Ok(Active::resume(file, base, opened_at_ms, Found { tail, index, store_times_ms }))
+        Head::Active(Box::new(Active::resume(file, base, opened_at_ms, Found { tail, index, store_times_ms })), cleared)
     }
 
     /// Rewrites a sealed segment up to `end` as a new generation. The old file goes when the manifest knows the new one.

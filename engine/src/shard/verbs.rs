@@ -25,6 +25,12 @@ pub(super) type Verbs = BTreeMap<LogNumber, VecDeque<WaitingVerb>>;
 impl<D: Disk> Shard<D> {
     /// Takes a verb.
     pub(super) fn receive_verb(&mut self, number: LogNumber, verb: Verb, admitted: Admitted) {
+        if verb.drops() && self.logs[number.0].heals {
+            self.heal(number);
+        }
+        if verb.drops() || matches!(verb, Verb::Trim { .. }) {
+            self.retry_seals(number, false);
+        }
         let log = &mut self.logs[number.0];
         log.truncating += usize::from(verb.drops());
         let after = log.taken;

@@ -1,14 +1,13 @@
-//! A follower: reads a log on and on, and waits at its end for more. While what it reads was appended lately, no thread of the store
-//! is involved: it listens to the log itself.
+//! Tails a log. Recent records come from the tail cache, without involving a store thread.
 
 use super::log::{Log, ReadOptions};
+use crate::error::ReadError;
 use crate::id::Offset;
 use crate::shard::command::{ReadAnswer, ReadBatches};
 use event_listener::Listener;
 use std::time::{Duration, Instant};
 
-/// A position in a log that moves on with what is read. Usable from any thread and any async runtime; a wait that is given up loses
-/// nothing.
+/// A cursor that reads a log in order and waits at its end. Works on any thread and async runtime, and is cancel-safe.
 ///
 /// ```
 /// # use strandline::{Config, Offset, RangeNumber, Record, Store, Topic};
@@ -32,38 +31,42 @@ pub struct Follower {
     log: Log,
     position: Offset,
     past_durable: bool,
+    /// How many truncations `position` has been checked against.
+    cuts: u64,
 }
 
 impl Follower {
     pub(super) fn new(log: Log, position: Offset) -> Follower {
-        Follower { log, position, past_durable: false }
+        Follower { cuts: log.shared().cuts(), log, position, past_durable: false }
     }
 
-    /// Whether it also reads what is written and not durable yet, which a power failure may take back.
+    /// Sets whether to read written records that are not yet durable, which a power failure may lose.
     #[must_use]
     pub fn past_durable(self, past_durable: bool) -> Follower {
         Follower { past_durable, ..self }
     }
 
-    /// The offset that comes next.
+    /// The next offset to read.
     #[must_use]
     pub fn position(&self) -> Offset {
         self.position
     }
 
-    /// Goes on at `offset`.
+    /// Moves to `offset`, accepting any truncation so far.
     pub fn seek(&mut self, offset: Offset) {
-        self.position = offset;
+        (self.position, self.cuts) = (offset, self.log.shared().cuts());
     }
 
-    /// Whole batches from its position on, one at least, and about `bytes` of them: as soon as there are any.
+    /// Waits for the next batches and returns about `bytes` of them, at least one.
     ///
     /// # Errors
-    /// [`crate::ReadError`]; [`crate::ReadError::Closed`] when the store closes meanwhile. The position stays where it is: after
-    /// [`crate::ReadError::Corrupt`], [`Follower::seek`] leads past the damage.
+    /// The position does not move on an error; use [`Follower::seek`] to skip [`ReadError::Corrupt`] data. If the log
+    /// was truncated below the position, even if it has grown back, the error is [`ReadError::OutOfRange`] with the
+    /// truncation point as its `end`.
     pub async fn next(&mut self, bytes: usize) -> ReadAnswer {
         loop {
-            let read = self.log.read_with(self.position, self.options(bytes)).await?;
+            let read = self.log.read_with(self.position, self.options(bytes)).await;
+            let Some(read) = self.validate(read)? else { continue };
             if !read.batches.is_empty() {
                 return Ok(self.moved_on(read));
             }
@@ -76,7 +79,7 @@ impl Follower {
         }
     }
 
-    /// As [`Follower::next`], for a thread that may block. Where nothing comes within `timeout`, there are no batches.
+    /// Blocking form of [`Follower::next`]. Returns no batches if `timeout` passes first.
     ///
     /// # Errors
     /// As [`Follower::next`].
@@ -84,7 +87,8 @@ impl Follower {
         // A time that is too far away to be told is none.
         let deadline = timeout.and_then(|timeout| Instant::now().checked_add(timeout));
         loop {
-            let read = self.log.read_with(self.position, self.options(bytes)).wait()?;
+            let read = self.log.read_with(self.position, self.options(bytes)).wait();
+            let Some(read) = self.validate(read)? else { continue };
             if !read.batches.is_empty() {
                 return Ok(self.moved_on(read));
             }
@@ -101,6 +105,26 @@ impl Follower {
         }
     }
 
+    /// Fails if records before the position were truncated. Otherwise returns whether there was a new truncation.
+    pub(super) fn check_truncation(&mut self) -> Result<bool, ReadError> {
+        let shared = self.log.shared();
+        let cuts = shared.cuts();
+        if cuts == self.cuts {
+            return Ok(false);
+        }
+        if let Some(end) = shared.lowest_cut_since(self.cuts).filter(|end| *end < self.position) {
+            let (log, earliest) = (shared.id.clone(), shared.bounds().start);
+            return Err(ReadError::OutOfRange { log, requested: self.position, earliest, end: end.max(earliest) });
+        }
+        self.cuts = cuts;
+        Ok(true)
+    }
+
+    /// `None` if the read may have raced with a truncation and must be repeated.
+    fn validate(&mut self, read: ReadAnswer) -> Result<Option<ReadBatches>, ReadError> {
+        if self.check_truncation()? { Ok(None) } else { read.map(Some) }
+    }
+
     fn options(&self, bytes: usize) -> ReadOptions {
         ReadOptions { bytes, past_durable: self.past_durable }
     }
@@ -115,6 +139,6 @@ impl Follower {
     fn has_nothing_new(&self) -> bool {
         let bounds = self.log.bounds();
         let end = if self.past_durable { bounds.written_end } else { bounds.end };
-        self.log.shared().is_open() && end == self.position
+        self.log.shared().is_open() && end == self.position && self.log.shared().cuts() == self.cuts
     }
 }

@@ -1,4 +1,4 @@
-//! Table: a keyed log as what it stands for, the newest value of each key. It is replayed into a map of the caller's, which then follows.
+//! Replays a keyed log into the caller's map of the latest value per key.
 
 use super::follower::Follower;
 use super::log::Log;
@@ -12,12 +12,12 @@ use std::time::Duration;
 /// How much is read at once, in bytes.
 const READ_BYTES: usize = 1 << 20;
 
-/// Where a table is kept: whatever maps keys to values.
+/// The map that a [`Table`] updates.
 pub trait Rows {
-    /// This record is the newest of its key now. It has a value.
+    /// Sets `key` to the value of `record`.
     fn put(&mut self, key: &[u8], record: &StoredRecord<'_>);
 
-    /// The key has no value any more.
+    /// Removes `key`, for a tombstone.
     fn remove(&mut self, key: &[u8]);
 }
 
@@ -41,16 +41,16 @@ impl<K: From<Vec<u8>> + Ord> Rows for BTreeMap<K, Vec<u8>> {
     }
 }
 
-/// What was taken over into a table.
+/// What a [`Table`] read.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Applied {
     /// Records with a key and a value.
     pub puts: u64,
-    /// Records with a key and without a value.
+    /// Tombstones.
     pub removes: u64,
-    /// Records without a key, which say nothing of a table.
+    /// Records without a key, which are skipped.
     pub keyless: u64,
-    /// Batches out of which no records are read, since a host laid them out.
+    /// Batches in an application's own layout, which are skipped.
     pub opaque: u64,
 }
 
@@ -62,8 +62,7 @@ pub struct Table {
 }
 
 impl Log {
-    /// This log as a table, from its earliest record on. Whether and how often the log is compacted makes no difference to what comes out, only to
-    /// how much is read for it.
+    /// Reads this log as a table, from its earliest record. Compaction does not change the result.
     #[must_use]
     pub fn table(&self) -> Table {
         Table { follower: self.follower(self.earliest()), log: self.clone() }
@@ -71,28 +70,29 @@ impl Log {
 }
 
 impl Table {
-    /// The offset that comes next: everything before it is in the table.
+    /// The next offset to apply.
     #[must_use]
     pub fn position(&self) -> Offset {
         self.follower.position()
     }
 
-    /// Takes over everything that is durable now. For a thread that may block.
+    /// Applies every record that is durable now. Blocks.
     ///
     /// # Errors
-    /// [`ReadError::OutOfRange`] when the log was given up past this table's position: of what went nobody knows which keys it had, so
-    /// clear the rows, and have [`Table::restart`] begin again. Else as [`Log::read`]; what was taken over so far stays, and the next call goes on.
+    /// [`ReadError::OutOfRange`] if the log was trimmed past the position or truncated below it: clear the rows and
+    /// call [`Table::restart`]. Otherwise as [`Log::read`]; the next call resumes where this one stopped.
     pub fn catch_up(&mut self, rows: &mut impl Rows) -> Result<Applied, ReadError> {
         let (end, mut applied) = (self.log.latest(), Applied::default());
-        while self.position() < end {
+        while self.position() < end.min(self.log.latest()) {
             let from = self.position();
             let read = self.follower.next_blocking(READ_BYTES, Some(Duration::ZERO))?;
             read.batches.iter().for_each(|batch| apply(batch, from, rows, &mut applied));
         }
+        self.follower.check_truncation()?;
         Ok(applied)
     }
 
-    /// Takes over what comes next, as soon as there is something.
+    /// Waits for the next records and applies them.
     ///
     /// # Errors
     /// As [`Table::catch_up`].
@@ -103,7 +103,7 @@ impl Table {
         Ok(applied)
     }
 
-    /// Begins again at the earliest record there is, for rows that were cleared.
+    /// Starts again from the earliest record. Clear the rows first.
     pub fn restart(&mut self) {
         self.follower.seek(self.log.earliest());
     }
