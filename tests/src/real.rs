@@ -9,6 +9,7 @@ use std::sync::Arc;
 use std::task::{Context, Poll, Wake, Waker};
 use std::time::{Duration, Instant};
 use strandline::{Batch, Config, Log, Offset, RangeNumber, ReadError, Receipt, Record, Store, StoredBatch, Topic};
+use strandline_testkit::Random;
 use tempfile::TempDir;
 
 /// A directory that is gone after the test, also after one that failed.
@@ -66,13 +67,7 @@ pub fn append(log: &Log, value: &[u8]) -> Receipt {
 
 /// `length` bytes that `seed` decides.
 pub fn bytes_of(seed: u64, length: usize) -> Vec<u8> {
-    let mut random = Random(seed);
-    let mut bytes = Vec::with_capacity(length + 8);
-    while bytes.len() < length {
-        bytes.extend_from_slice(&random.next().to_le_bytes());
-    }
-    bytes.truncate(length);
-    bytes
+    Random::new(seed).bytes(length)
 }
 
 /// Reads batches from `from` to the end; the first error ends it.
@@ -133,26 +128,6 @@ pub fn eventually(what: &str, mut done: impl FnMut() -> bool) {
     while !done() {
         assert!(Instant::now() < deadline, "20 seconds passed and not yet: {what}");
         std::thread::sleep(Duration::from_millis(1));
-    }
-}
-
-/// Numbers from a seed (SplitMix64).
-#[derive(Debug)]
-pub struct Random(pub u64);
-
-impl Random {
-    /// The next number.
-    #[expect(clippy::should_implement_trait, reason = "numbers have no end")]
-    pub fn next(&mut self) -> u64 {
-        self.0 = self.0.wrapping_add(0x9e37_79b9_7f4a_7c15);
-        let mixed = (self.0 ^ (self.0 >> 30)).wrapping_mul(0xbf58_476d_1ce4_e5b9);
-        let mixed = (mixed ^ (mixed >> 27)).wrapping_mul(0x94d0_49bb_1331_11eb);
-        mixed ^ (mixed >> 31)
-    }
-
-    /// A number below `bound`.
-    pub fn below(&mut self, bound: u64) -> u64 {
-        self.next() % bound
     }
 }
 

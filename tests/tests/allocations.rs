@@ -3,9 +3,6 @@
 //!
 //! One test after the other, since the counts are those of the whole process.
 
-mod common;
-
-use common::{append, eventually, log_of, open, place, small};
 use std::alloc::{GlobalAlloc, Layout, System};
 use std::cell::Cell;
 use std::collections::{BTreeMap, VecDeque};
@@ -15,6 +12,7 @@ use std::sync::{Mutex, PoisonError};
 use std::time::{Duration, Instant};
 use strandline::layout::candidate_ids;
 use strandline::{Config, Counters, Log, Record, Store};
+use strandline_tests::real::{append, eventually, log_of, open, place, small};
 
 /// Counts allocations, those of each thread for itself too, and the bytes that are allocated. What it does is done by [`System`].
 struct Counting;

@@ -1,13 +1,13 @@
 //! Compactor: compacts the tables of a workload over and over, while they are written.
 
 use crate::content::{self, LOGS};
-use crate::random::Random;
 use strandline::policy::{Bound, Policy};
 use strandline::{Cleanup, Store, VerbError};
 use strandline_sweeper::cleaning::Ended;
 use strandline_sweeper::clock;
 use strandline_sweeper::compact::{CompactLimits, CompactSweep};
 use strandline_sweeper::decide::ClockGuard;
+use strandline_testkit::Random;
 
 /// Says that a table is to be compacted: one of them so that its segments may expire as well. A topic that is deleted forgets it.
 ///

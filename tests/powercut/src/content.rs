@@ -1,8 +1,8 @@
 //! Content: what the batch of a number holds, so that it can be told whether it is whole and where it belongs.
 
 use crate::history::Held;
-use crate::random::Random;
 use strandline::{Batch, Log, Record, StoredBatch, Topic};
+use strandline_testkit::Random;
 
 /// The logs of a workload that keep all they are given.
 pub const LOGS: usize = 4;
@@ -49,25 +49,25 @@ pub struct Said {
 
 /// What a record of the batch of this number says, if the log is a table.
 pub fn said(log: usize, number: u64, record: u64) -> Said {
-    let mut random = Random::new(number << 3 | record, log as u64 + 200);
-    Said { key: b'a' + random.below(KEYS) as u8, has_value: !random.one_in(5) }
+    let mut random = Random::salted(number << 3 | record, log as u64 + 200);
+    Said { key: b'a' + random.below_u64(KEYS) as u8, has_value: !random.one_in(5) }
 }
 
 /// How many records the batch of this number has.
 pub fn records(log: usize, number: u64) -> u64 {
-    1 + Random::new(number, log as u64).below(4)
+    1 + Random::salted(number, log as u64).below_u64(4)
 }
 
 fn value(log: usize, number: u64, record: u64) -> Vec<u8> {
-    let mut random = Random::new(number << 3 | record, log as u64 + 100);
+    let mut random = Random::salted(number << 3 | record, log as u64 + 100);
     let length = match random.one_in(8) {
-        _ if log >= LONG => VALUE_BYTES_MAX - random.below(VALUE_BYTES_MAX / 4),
+        _ if log >= LONG => VALUE_BYTES_MAX - random.below_u64(VALUE_BYTES_MAX / 4),
         true => VALUE_BYTES_MAX,
-        false => random.below(VALUE_BYTES_MAX / 4),
+        false => random.below_u64(VALUE_BYTES_MAX / 4),
     } as usize;
     let mut bytes = Vec::with_capacity(length + 8);
     while bytes.len() < length {
-        bytes.extend_from_slice(&random.next().to_le_bytes());
+        bytes.extend_from_slice(&random.bits().to_le_bytes());
     }
     bytes.truncate(length);
     bytes

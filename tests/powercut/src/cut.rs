@@ -1,10 +1,10 @@
 //! Cut: which bytes a disk holds after the power went away at some moment of what was recorded. Pure.
 
 use crate::image::{Image, SECTOR};
-use crate::random::Random;
 use clap::ValueEnum;
 use serde::{Deserialize, Serialize};
 use std::sync::Arc;
+use strandline_testkit::Random;
 
 /// What a disk was asked to do, in order.
 #[derive(Clone, Debug)]
@@ -144,7 +144,7 @@ fn keep_some(left: &mut Left, mode: Mode, (offset, bytes): (u64, &[u8]), random:
     }
     left.torn += 1;
     let sectors = bytes.len().div_ceil(SECTOR) as u64;
-    let (shape, border) = (random.below(3), random.below(sectors));
+    let (shape, border) = (random.below_u64(3), random.below_u64(sectors));
     for (number, sector) in bytes.chunks(SECTOR).enumerate() {
         let number = number as u64;
         let there = match shape {
@@ -168,7 +168,7 @@ mod tests {
 
     fn cut(events: &[Event], position: usize, mode: Mode, seed: u64) -> Left {
         let base = Image::new(1 << 20);
-        Cutter::new(&base, events, mode == Mode::Strict).cut(position, mode, &mut Random::new(seed, 0))
+        Cutter::new(&base, events, mode == Mode::Strict).cut(position, mode, &mut Random::salted(seed, 0))
     }
 
     /// The first letter of each block of 4,096 bytes.
@@ -246,7 +246,7 @@ mod tests {
         let base = Image::new(1 << 20);
         let mut cutter = Cutter::new(&base, &events, false);
         for position in 0..=events.len() {
-            let walked = cutter.cut(position, Mode::Drop, &mut Random::new(1, 0));
+            let walked = cutter.cut(position, Mode::Drop, &mut Random::salted(1, 0));
             assert_eq!(letters(&walked, 3), letters(&cut(&events, position, Mode::Drop, 1), 3));
         }
     }

@@ -22,14 +22,10 @@ mod interrupt;
 mod job;
 mod mounted;
 mod options;
-mod random;
 mod report;
 mod run;
 mod server;
 mod shape;
-#[cfg(test)]
-#[path = "../../../engine/disk/tests/real/skipped.rs"]
-mod skipped;
 mod soak;
 mod table;
 mod verb;

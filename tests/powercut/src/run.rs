@@ -11,7 +11,6 @@ use crate::interrupt::Interrupt;
 use crate::job::{Again, Checked, Job, Task, Worked, save, sentences};
 use crate::mounted::Device;
 use crate::options::Options;
-use crate::random::Random;
 use crate::report::{Counts, Report};
 use crate::server::{Server, lock};
 use crate::shape::{Defect, Io, Shape, Sync};
@@ -20,6 +19,7 @@ use serde::Deserialize;
 use std::os::unix::fs::FileExt;
 use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
+use strandline_testkit::Random;
 use strandline_tests::tiers::promise::{Broken, Promise};
 use tempfile::TempDir;
 
@@ -95,7 +95,7 @@ impl<'a> Run<'a> {
                     if is_over(&self.report) {
                         break;
                     }
-                    let mut random = Random::new(work.shape.seed, wanted.number + 1_000);
+                    let mut random = Random::salted(work.shape.seed, wanted.number + 1_000);
                     let left = cutter.cut(wanted.position, wanted.mode, &mut random);
                     self.cut(&work, *wanted, left)?;
                 }
@@ -172,8 +172,8 @@ impl<'a> Run<'a> {
 
     /// Cuts the recovery after a cut, anywhere.
     fn cut_again(&mut self, work: &Work, wanted: Wanted, before: &Recorded, checked: Checked) -> Result<(), Trouble> {
-        let mut random = Random::new(work.shape.seed, wanted.number + 2_000);
-        let position = random.below(before.events.len() as u64 + 1);
+        let mut random = Random::salted(work.shape.seed, wanted.number + 2_000);
+        let position = random.below_u64(before.events.len() as u64 + 1);
         let mut cutter = Cutter::new(&before.base, &before.events, wanted.mode == Mode::Strict);
         let left = cutter.cut(position as usize, wanted.mode, &mut random);
         let (checked, _) = self.check(work, wanted, &left, Some(Again { position, seen: checked.seen }))?;
@@ -283,7 +283,7 @@ fn shape(options: &Options, number: u64) -> Shape {
 /// Where a workload is cut, in order: anywhere; right behind an answer, where what was just acknowledged is youngest; right before a flush, where
 /// most is lost; or where something else than an append is in flight, each in turn.
 fn wanted(work: &Work, mode: Option<Mode>, cuts: u64) -> Vec<Wanted> {
-    let mut random = Random::new(work.shape.seed, 500);
+    let mut random = Random::salted(work.shape.seed, 500);
     let length = work.recorded.events.len();
     let answers: Vec<u64> = work.worked.steps.iter().filter_map(|step| step.answered).collect();
     let of = |verb| {
@@ -294,13 +294,13 @@ fn wanted(work: &Work, mode: Option<Mode>, cuts: u64) -> Vec<Wanted> {
     let is_flush = |at: &usize| matches!(work.recorded.events.get(*at), Some(Event::Flush));
     let mut wanted: Vec<Wanted> = (0..cuts)
         .map(|number| {
-            let anywhere = random.below(length as u64 + 1) as usize;
-            let position = match random.below(4) {
+            let anywhere = random.below_u64(length as u64 + 1) as usize;
+            let position = match random.below_u64(4) {
                 _ if number % 3 == 2 && !flying.is_empty() => {
                     // Workloads are short: the next one goes on with the next verb.
                     let turn = (work.shape.seed.wrapping_mul(cuts) + number) / 3;
                     let Span { begun, answered, .. } = random.pick(&flying[turn as usize % flying.len()]);
-                    (begun + 1 + random.below(answered - begun - 1)) as usize
+                    (begun + 1 + random.below_u64(answered - begun - 1)) as usize
                 }
                 0 => anywhere,
                 1 if !answers.is_empty() => random.pick(&answers) as usize,

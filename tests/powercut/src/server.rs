@@ -2,7 +2,6 @@
 
 use crate::disk::Disk;
 use crate::fuse::Fuse;
-use crate::random::Random;
 use fuser::{
     Errno, FileAttr, FileHandle, FileType, Filesystem, FopenFlags, Generation, INodeNo, InitFlags, KernelConfig,
     LockOwner, OpenFlags, ReplyAttr, ReplyData, ReplyEmpty, ReplyEntry, ReplyOpen, ReplyWrite, Request, WriteFlags,
@@ -14,6 +13,7 @@ use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, UNIX_EPOCH};
+use strandline_testkit::Random;
 
 /// The largest write that is taken in one piece, in bytes.
 const WRITE_MAX: u32 = 1 << 20;
@@ -113,9 +113,9 @@ impl Served {
         if one_in == 0 {
             return;
         }
-        let mut random = Random::new(self.0.requests.fetch_add(1, Ordering::Relaxed), 7);
+        let mut random = Random::salted(self.0.requests.fetch_add(1, Ordering::Relaxed), 7);
         if random.one_in(one_in) {
-            std::thread::sleep(Duration::from_micros(random.below(DELAY_US_MAX)));
+            std::thread::sleep(Duration::from_micros(random.below_u64(DELAY_US_MAX)));
         }
     }
 

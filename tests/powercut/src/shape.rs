@@ -1,12 +1,12 @@
 //! Shape: the configuration of a store under test. Small, so that rolls, recycling and snapshots of the manifest come often.
 
-use crate::random::Random;
 use clap::ValueEnum;
 use serde::{Deserialize, Serialize};
 use std::path::Path;
 use std::time::Duration;
 use strandline::config::Sabotage;
 use strandline::{Config, DirectIo, Preallocate, Removal, SmallCommits, SyncMode};
+use strandline_testkit::Random;
 
 /// Whether the store goes past the page cache.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize, ValueEnum)]
@@ -99,7 +99,7 @@ pub const HOST_FIELDS: [&str; 12] = ["a", "b", "c", "d", "e", "f", "g", "h", "i"
 impl Shape {
     /// The configuration of a store at `root`.
     pub fn config(&self, root: &Path) -> Config {
-        let mut random = Random::new(self.seed, 11);
+        let mut random = Random::salted(self.seed, 11);
         Config {
             segment_bytes: 64 << 10,
             batch_bytes_max: 8 << 10,

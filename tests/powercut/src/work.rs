@@ -6,7 +6,6 @@ use crate::compactor::{self, Compactor};
 use crate::content::{self, ALL, is_table};
 use crate::history::{Held, Step, What};
 use crate::job::{Job, Task, Worked};
-use crate::random::Random;
 use crate::server::lock;
 use crate::shape::{HOST_FIELDS, Io, Sync};
 use crate::verb::{Span, VERBS, Verb};
@@ -18,6 +17,7 @@ use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
 use strandline::policy::Policy;
 use strandline::{AppendError, Level, Log, Offset, OpenError, RangeNumber, Receipt, Store};
+use strandline_testkit::Random;
 
 /// Appends of a log that are outstanding at most.
 const OUTSTANDING_MAX: usize = 12;
@@ -60,7 +60,7 @@ pub fn work(job: &Job) -> Result<Worked, String> {
     let shared = Arc::new(Shared { store, clock, steps, spans, over, bytes_max, until });
     let ends: Vec<_> = (0..=ALL)
         .map(|log| {
-            let (shared, random) = (shared.clone(), Random::new(job.shape.seed, log as u64));
+            let (shared, random) = (shared.clone(), Random::salted(job.shape.seed, log as u64));
             std::thread::spawn(move || {
                 let end = match log {
                     ALL => compact(&shared, random),
@@ -82,7 +82,7 @@ pub fn work(job: &Job) -> Result<Worked, String> {
     let shared = alone(shared)?;
     let counters = shared.store.counters();
     watch.look(shared.now()?, &counters, shared.now()?);
-    if Random::new(job.shape.seed, 99).one_in(2) {
+    if Random::salted(job.shape.seed, 99).one_in(2) {
         shared.store.close().map_err(told("closing"))?;
     }
     let steps = shared.steps.into_inner().map_err(told("the steps"))?;
@@ -238,7 +238,7 @@ impl Writer {
 
     fn run(mut self) -> Result<(), String> {
         while !self.shared.is_over()? {
-            match self.random.below(100) {
+            match self.random.below_u64(100) {
                 _ if self.batches.len() > BATCHES_MAX => self.trim()?,
                 0..=1 => self.seal()?,
                 // A truncation could take the newest value of a key, and a segment may have become another one's part meanwhile.
@@ -250,10 +250,10 @@ impl Writer {
                 11..=12 => self.define()?,
                 13..=14 => {
                     self.drain()?;
-                    std::thread::sleep(Duration::from_millis(self.random.below(25)));
+                    std::thread::sleep(Duration::from_millis(self.random.below_u64(25)));
                 }
                 _ => {
-                    for _ in 0..1 + self.random.below(4) {
+                    for _ in 0..1 + self.random.below_u64(4) {
                         self.append()?;
                     }
                 }
@@ -317,7 +317,7 @@ impl Writer {
         if room == 0 {
             return self.append();
         }
-        let start = self.start + 1 + self.random.below(room);
+        let start = self.start + 1 + self.random.below_u64(room);
         let step = self.shared.begin(self.which, What::Trim { start })?;
         let trim = || self.log.trim(Offset(start)).wait().map_err(told("a trim"));
         let answer = self.shared.span(Verb::Trim, trim)?;
@@ -336,7 +336,7 @@ impl Writer {
 
     fn truncate(&mut self) -> Result<(), String> {
         self.drain()?;
-        let asked = self.end - self.random.below((self.end - self.start).min(40) + 1);
+        let asked = self.end - self.random.below_u64((self.end - self.start).min(40) + 1);
         let end = self.batches.iter().map(|held| held.end).filter(|end| *end <= asked).max();
         // Where not even the first batch stays, the log ends where it starts; a start within that batch is not asked for here.
         let Some(end) = end else { return self.append() };

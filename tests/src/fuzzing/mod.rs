@@ -10,7 +10,6 @@ pub mod frame;
 pub mod index;
 pub mod manifest;
 pub mod marker;
-pub mod mutation;
 pub mod names;
 pub mod policies;
 pub mod recovery;

@@ -2,13 +2,13 @@
 
 use super::machine::{Machine, Observer};
 use super::model::Model;
-use super::random::Random;
 use super::step::Step;
 use super::violation::{Checked, Violation};
 use std::cell::Cell;
 use std::rc::Rc;
 use strandline::config::CheckedConfig;
 use strandline_disk::sim::{Loss, SimWorld};
+use strandline_testkit::Random;
 
 /// What is left of a moment when everything is tried.
 const LOSSES: [Loss; 4] = [Loss::DropAll, Loss::KeepAll, Loss::Random, Loss::Prefix];

@@ -4,7 +4,6 @@ use super::checker;
 use super::files::Disk;
 use super::model::Seen;
 use super::model::{Model, Sent};
-use super::random::Random;
 use super::running::{AskedLog, AskedRead, Opening, Running, TURNS_MAX, open};
 use super::step::Step;
 use super::violation::{Checked, broken, ensure};
@@ -14,6 +13,7 @@ use strandline::config::{CheckedConfig, Config};
 use strandline::shard::Turned;
 use strandline::{Level, Offset, ReadAnswer, ReadError};
 use strandline_disk::sim::SimWorld;
+use strandline_testkit::Random;
 
 /// Is called for every turn with the world as it stood when all was started and nothing had landed, and the model: to take crash
 /// images, or only to count.

@@ -9,7 +9,6 @@ pub mod files;
 pub mod images;
 pub mod machine;
 pub mod model;
-pub mod random;
 pub mod running;
 pub mod seeds;
 pub mod snapshot;
@@ -20,6 +19,6 @@ pub mod workload;
 
 pub use machine::Machine;
 pub use model::Model;
-pub use random::Random;
 pub use step::{Ask, At, Step};
+pub use strandline_testkit::Random;
 pub use violation::{Checked, Violation};

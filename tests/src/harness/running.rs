@@ -2,7 +2,6 @@
 
 use super::compact::AskedCompaction;
 use super::model::Model;
-use super::random::Random;
 use super::violation::{Checked, broken};
 use std::collections::BTreeMap;
 use std::future::Future;
@@ -31,6 +30,7 @@ use strandline::{
 };
 use strandline_disk::sim::{SimDisk, SimWorld};
 use strandline_disk::{Disk, DiskError, Wait};
+use strandline_testkit::Random;
 
 /// How many turns anything may take before it counts as hanging.
 pub const TURNS_MAX: usize = 200_000;

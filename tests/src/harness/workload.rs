@@ -3,13 +3,13 @@
 use super::checker;
 use super::files::Disk;
 use super::machine::{Machine, small};
-use super::random::Random;
 use super::step::{Ask, At, Step};
 use super::violation::Checked;
 use std::time::Duration;
 use strandline::Level;
 use strandline::config::{Config, DESCRIPTORS_MIN, Preallocate, Removal, Sabotage, SmallCommits, SyncMode};
 use strandline_disk::sim::{Lie, Loss};
+use strandline_testkit::Random;
 
 /// How a random history differs from the honest one.
 #[derive(Clone, Debug, Default)]

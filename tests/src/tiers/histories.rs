@@ -1,10 +1,10 @@
 //! T1: random histories against the model. A case is a seed; everything follows from it.
 
 use super::tally::Tally;
-use crate::harness::random::Random;
 use crate::harness::step::Step;
 use crate::harness::violation::Checked;
 use crate::harness::workload::{self, Twist};
+use strandline_testkit::Random;
 
 /// How long a history is.
 #[derive(Clone, Copy, Debug)]

@@ -4,7 +4,7 @@
 use super::killed_table::{self, KnownTable};
 use super::tally::Tally;
 use crate::harness::violation::{Checked, broken, ensure};
-use crate::real::{self, Random, bytes_of, log_of, open, place};
+use crate::real::{self, bytes_of, log_of, open, place};
 use rustix::process::{Pid, Signal, kill_process};
 use std::collections::BTreeMap;
 use std::io::{BufRead, BufReader, Write};
@@ -14,6 +14,7 @@ use std::sync::Arc;
 use std::time::Duration;
 use strandline::config::Sabotage;
 use strandline::{Batch, Config, Log, Offset, Record, Store, StoredBatch};
+use strandline_testkit::Random;
 use tempfile::TempDir;
 
 /// Tells the child where the store is, which life it is, and whether it is to have a defect.
@@ -138,15 +139,15 @@ impl Victim {
             let lines = told.lines().map_while(Result::ok).map(|line| line + "\n");
             lines.collect::<Vec<_>>()
         });
-        std::thread::sleep(Duration::from_micros(random.below(60_000)));
-        let stopped = random.below(5) == 0;
+        std::thread::sleep(Duration::from_micros(random.below_u64(60_000)));
+        let stopped = random.below_u64(5) == 0;
         if stopped {
             kill_process(self.pid(), Signal::STOP).expect("it runs");
-            std::thread::sleep(Duration::from_millis(random.below(20)));
+            std::thread::sleep(Duration::from_millis(random.below_u64(20)));
         }
-        if stopped && random.below(2) == 0 {
+        if stopped && random.below_u64(2) == 0 {
             kill_process(self.pid(), Signal::CONT).expect("it is stopped");
-            std::thread::sleep(Duration::from_millis(random.below(10)));
+            std::thread::sleep(Duration::from_millis(random.below_u64(10)));
         }
         self.child.kill().expect("it runs");
         let status = self.child.wait().expect("a status");
@@ -273,7 +274,7 @@ impl Kills {
     /// `child` is a command that runs [`child`]; the moments follow from the seed as far as the host's clock lets them.
     #[must_use]
     pub fn new(seed: u64, child: impl Fn() -> Command + 'static) -> Kills {
-        let (child, random) = (Box::new(child), Random(seed));
+        let (child, random) = (Box::new(child), Random::new(seed));
         Kills {
             child,
             random,
@@ -337,7 +338,7 @@ impl Kills {
         self.sums.torn += u64::from(torn > 0);
         self.sums.bytes += read;
         // Sometimes the next life finds a store that was closed, sometimes one that was dropped.
-        if self.random.below(2) == 0 {
+        if self.random.below_u64(2) == 0 {
             store.close().expect("a clean close")
         } else {
             drop(store)

@@ -3,7 +3,6 @@
 
 use super::tally::Tally;
 use crate::harness::machine::{Machine, small};
-use crate::harness::random::Random;
 use crate::harness::violation::{Checked, Violation, broken, ensure};
 use crate::harness::workload::loss;
 use std::collections::BTreeMap;
@@ -20,6 +19,7 @@ use strandline_disk::Disk;
 use strandline_sweeper::cleaning::{Ended, Ground, Task, clean};
 use strandline_sweeper::decide::{GROUP_SEGMENTS_MAX, GroupLimits, Now, Segment, Terms};
 use strandline_sweeper::stopping::Stopping;
+use strandline_testkit::Random;
 
 /// How many steps a history has.
 pub const WHOLE: usize = 40;

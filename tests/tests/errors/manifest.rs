@@ -1,7 +1,6 @@
 //! Manifests that no store would write, written by hand with right checksums: what contradicts itself, what is too large, and what is
 //! used up.
 
-use crate::common::{append, log_of, one, open, place, small, topic};
 use std::fs::OpenOptions;
 use std::os::unix::fs::FileExt;
 use std::path::Path;
@@ -10,6 +9,7 @@ use strandline::format::manifest::{Edit, FramePlace, RegionHeader, encode_frame}
 use strandline::id::{Epoch, Generation, NUMBER_MAX, SegmentId, Seq, Uid};
 use strandline::{AppendError, Config, LogId, Offset, OpenError, RangeNumber, Receipt, Store};
 use strandline_disk::Position;
+use strandline_tests::real::{append, log_of, one, open, place, small, topic};
 
 const MANIFEST_BYTES: u64 = 64 << 10;
 

@@ -1,6 +1,5 @@
 //! What only a failing disk brings about, on the simulated one: a shard driven by hand.
 
-use crate::common::small;
 use std::path::Path;
 use std::sync::Arc;
 use strandline::batch::BatchLimits;
@@ -14,6 +13,7 @@ use strandline::{
 };
 use strandline_disk::sim::{Fault, SimDisk, SimWorld, Times, What, When};
 use strandline_disk::{Disk, Errno, Verb};
+use strandline_tests::real::small;
 
 /// A shard on a disk of its own.
 pub(super) struct Machine {
@@ -231,9 +231,9 @@ fn a_shard_that_goes_answers_whoever_waits_for_a_log() {
 
 #[test]
 fn a_panic_while_opening_is_an_error_of_opening() {
-    let place = crate::common::place();
+    let place = strandline_tests::real::place();
     let refused =
         Store::open(Config { sabotage: Some(Sabotage::PanicOnOpen), ..small(place.path()) }).expect_err("it panicked");
     assert!(matches!(&refused, OpenError::ShardGone(text) if text.contains("a deliberate panic")), "{refused}");
-    crate::common::open(small(place.path())).close().expect("the lock is free again");
+    strandline_tests::real::open(small(place.path())).close().expect("the lock is free again");
 }

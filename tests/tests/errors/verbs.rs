@@ -1,6 +1,5 @@
 //! What the verbs of replicas and operators refuse, on the real ring.
 
-use crate::common::{append, bytes_of, log_of, one, open, place, small, topic};
 use std::sync::Arc;
 use std::time::Duration;
 use strandline::id::{SegmentId, Seq};
@@ -9,6 +8,7 @@ use strandline::{
     AppendError, Config, DirectIo, Host, Level, Log, LogError, LogId, LogOptions, Offset, OpenError, RangeNumber,
     ReadError, Receipt, Refusal, SharedHost, SnapshotError, Store, SyncMode, VerbError,
 };
+use strandline_tests::real::{append, bytes_of, log_of, one, open, place, small, topic};
 
 fn seq(number: u32) -> Seq {
     Seq::new(number).expect("small")
@@ -150,16 +150,16 @@ fn a_pin_holds_no_more_than_it_may_and_what_it_holds_stays_until_it_is_dropped()
     let log = three_segments(&store, "pin");
     // What was sealed far from full shrinks to a header block, a block of data, one of index and one for the footer.
     let sizes = || log.stats().wait().expect("statistics").segments.iter().map(|of| of.file_bytes).collect::<Vec<_>>();
-    crate::common::eventually("sealed segments shrink", || sizes() == [16 << 10, 16 << 10, 128 << 10]);
+    strandline_tests::real::eventually("sealed segments shrink", || sizes() == [16 << 10, 16 << 10, 128 << 10]);
     let refused = log.pin(Offset(0)).expect_err("three segments");
     assert_eq!(refused, VerbError::PinTooLarge { offset: Offset(0), bytes: 160 << 10, limit: 145 << 10 });
     let pin = log.pin(Offset(2)).expect("two segments");
     log.trim(Offset(6)).wait().expect("trimmed");
     let there = |number: u32| place.path().join(format!("pin-r0-s{number}")).exists();
-    crate::common::eventually("what no pin holds goes", || !there(0));
+    strandline_tests::real::eventually("what no pin holds goes", || !there(0));
     assert!(there(1), "a pin holds it");
     drop(pin);
-    crate::common::eventually("what was held goes", || !there(1));
+    strandline_tests::real::eventually("what was held goes", || !there(1));
 }
 
 #[test]

@@ -4,14 +4,13 @@
 //! (`cargo test -p strandline-tests --test fuzzing -- --ignored`) and, as `found-...`, what once was found: see `found.rs`.
 
 mod found;
-#[path = "../common/memory.rs"]
-mod memory;
 mod seeds;
 
 use std::collections::BTreeMap;
 use std::panic::{AssertUnwindSafe, catch_unwind, resume_unwind};
 use std::path::PathBuf;
-use strandline_tests::fuzzing::mutation::mutated;
+use strandline_testkit::memory;
+use strandline_testkit::mutation::mutated;
 use strandline_tests::fuzzing::{BYTES_PER_BYTE, TARGETS, Target};
 use strandline_tests::harness::Random;
 use strandline_tests::harness::seeds::seeds;

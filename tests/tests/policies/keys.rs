@@ -1,6 +1,5 @@
 //! Keys: a topic that is compacted takes no record without one, from the moment that whoever asked for it is answered.
 
-use crate::common::{log_of, open, place, small, topic};
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex};
 use strandline::batch::BatchLimits;
@@ -11,6 +10,7 @@ use strandline::{
     AppendError, Batch, Cleanup, Config, ForeignBatch, Host, HostBindings, Log, Policy, Record, Refusal, SharedHost,
     Topic,
 };
+use strandline_tests::real::{log_of, open, place, small, topic};
 
 fn batch(log: &Log, keys: &[Option<&[u8]>]) -> Batch {
     let mut builder = log.batch();

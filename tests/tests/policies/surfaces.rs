@@ -1,10 +1,10 @@
 //! The library's surface, on the real ring.
 
-use crate::common::{append, log_of, open, place, small, topic};
 use std::sync::Arc;
 use strandline::config::Sabotage;
 use strandline::policy::FieldError;
 use strandline::{Bound, Config, Fields, Gate, Offset, Policy, PolicyChange, PolicyError, SharedFieldRule};
+use strandline_tests::real::{append, log_of, open, place, small, topic};
 
 fn fields(json: &str) -> Fields {
     serde_json::from_str(json).expect("a map")

@@ -1,9 +1,9 @@
 //! Answers: each way to wait for one, and what waiters get when there will be none.
 
-use crate::common::{append, block_on, eventually, log_of, one, open, place, small, values};
 use std::sync::mpsc;
 use strandline::config::Sabotage;
 use strandline::{AppendError, CloseError, Config, LogError, Offset, RangeNumber, ReadError, Topic};
+use strandline_tests::real::{append, block_on, eventually, log_of, one, open, place, small, values};
 
 #[test]
 fn an_answer_can_be_waited_for_polled_awaited_and_called_back() {

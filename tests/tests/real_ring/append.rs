@@ -1,8 +1,8 @@
 //! Appends: every shape of record, every limit and one past it, order.
 
-use crate::common::{append, batch_of, bytes_of, log_of, one, open, place, read_from, small, values};
 use strandline::batch::BatchLimits;
 use strandline::{AppendError, BatchBuilder, BatchError, Config, Header, Offset, Record, StoredRecord};
+use strandline_tests::real::{append, batch_of, bytes_of, log_of, one, open, place, read_from, small, values};
 
 const KEYS: [Option<&[u8]>; 3] = [None, Some(b""), Some(b"key\0\xff")];
 const VALUES: [Option<&[u8]>; 3] = [None, Some(b""), Some(b"value")];

@@ -1,13 +1,14 @@
 //! Backends: a ring, plain system calls, and what a store says and does where a ring is not to be had. What is about a missing ring runs
 //! in a child, since filters stay.
 
-use crate::child::{child_at, root_of_child};
-use crate::common::{append, log_of, one, open, place, small, values};
+use crate::heard;
 use crate::lives::within;
-use crate::{heard, seccomp};
 use std::path::{Path, PathBuf};
 use strandline::{Backend, Config, Offset, OpenError, Store};
 use strandline_disk::host::{BACKEND_VARIABLE, SetupError};
+use strandline_testkit::child::{child_at, root_of_child};
+use strandline_testkit::seccomp;
+use strandline_tests::real::{append, log_of, one, open, place, small, values};
 
 const SETUP: u32 = 425;
 const ENTER: u32 = 426;

@@ -1,9 +1,6 @@
 //! Cases of crashes and full disks by their ids that need a real kernel: what is locked, mounted, mapped and allocated.
 
-use crate::common::{append, bytes_of, log_of, one, open, place, small, values};
 use crate::files::segments;
-use crate::seccomp;
-use crate::skipped::skipped;
 use std::io::{BufRead, BufReader, Write};
 use std::os::unix::fs::MetadataExt;
 use std::os::unix::process::ExitStatusExt;
@@ -12,6 +9,9 @@ use std::process::{Child, Command, Stdio};
 use std::time::{Duration, Instant};
 use strandline::{Config, Level, Offset, OpenError, Preallocate, Store};
 use strandline_disk::host::SetupError;
+use strandline_testkit::seccomp;
+use strandline_testkit::skipped;
+use strandline_tests::real::{append, bytes_of, log_of, one, open, place, small, values};
 use tempfile::TempDir;
 
 /// Tells a child where its store is, and what else it is to do.

@@ -1,6 +1,5 @@
 //! Damage made by hand in the files of a closed store: what is intact stays readable, what is not is named.
 
-use crate::common::{append, bytes_of, log_of, open, place, read_from, small, values};
 use crate::files::{load, segments};
 use std::fs::{self, OpenOptions};
 use std::os::unix::fs::FileExt;
@@ -9,6 +8,7 @@ use strandline::format::scan::{FoundBatch, find_batches};
 use strandline::format::segment::SegmentState;
 use strandline::{Config, Log, Offset, OpenError, ReadError, Store};
 use strandline_disk::Position;
+use strandline_tests::real::{append, bytes_of, log_of, open, place, read_from, small, values};
 
 /// A configuration under which no log is known as clean: opening looks at each.
 fn looked_at(root: &std::path::Path) -> Config {

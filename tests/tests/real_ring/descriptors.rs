@@ -1,14 +1,14 @@
 //! Descriptors: a process that may open few files, and a store with many logs in it. Each case runs in a child, as nobody where the tests are
 //! root's, since limits are a process's.
 
-use crate::child::child_with;
-use crate::common::{append, eventually, log_of, one, small, values};
 use rustix::fd::OwnedFd;
 use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::time::{Duration, Instant};
 use strandline::{AppendError, Config, Log, Offset, OpenError, ReadError, Store};
+use strandline_testkit::child::child_with;
+use strandline_tests::real::{append, eventually, log_of, one, small, values};
 
 /// In the child: the root to use. In the parent: runs this test again in a child.
 fn child_root(test: &str) -> Option<PathBuf> {

@@ -2,13 +2,13 @@
 //! reaches it. Run where there is such a device, as `.ci/vm` does in a machine of its own:
 //! `STRANDLINE_DEVICE=/dev/... STRANDLINE_LOG_DEVICE=/dev/... cargo test -p strandline-tests --test real_ring -- --ignored t4`.
 
-use crate::common::{append, bytes_of, log_of, one, open, read_from, small};
 use std::fs::File;
 use std::io::Read;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::time::{Duration, Instant};
 use strandline::{AppendError, Log, Offset, ReadError, StoredBatch};
+use strandline_tests::real::{append, bytes_of, log_of, one, open, read_from, small};
 use tempfile::TempDir;
 
 /// A device with a target of the device mapper before it and ext4 on it. Dropping it takes both away.

@@ -1,12 +1,12 @@
 //! What stands on disk: every segment is looked at with nothing but the format.
 
-use crate::common::{append, bytes_of, log_of, open, place, small, values};
 use std::os::unix::fs::PermissionsExt;
 use std::path::{Path, PathBuf};
 use strandline::format::index::{INDEX_ENTRY_BYTES, Index};
 use strandline::format::scan::{Fed, Scan, StopReason};
 use strandline::format::segment::{DATA_START, SegmentFooter, SegmentHeader, SegmentState};
 use strandline::{Config, Offset, layout};
+use strandline_tests::real::{append, bytes_of, log_of, open, place, small, values};
 
 const BLOCK: usize = 4096;
 
@@ -67,7 +67,7 @@ fn every_rolled_segment_is_sealed_with_header_index_and_footer_on_disk() {
     let log = log_of(&store, "rolls");
     let wanted: Vec<_> = (0..300_u64).map(|number| bytes_of(number, (number * 37 % 5_000) as usize)).collect();
     let waiting: Vec<_> =
-        wanted.iter().map(|value| log.append(crate::common::one(&log, value)).expect("room")).collect();
+        wanted.iter().map(|value| log.append(strandline_tests::real::one(&log, value)).expect("room")).collect();
     assert!(waiting.into_iter().all(|pending| pending.wait().is_ok()));
     assert!(store.counters().rolls > 10, "{:?}", store.counters());
     store.close().expect("a clean close");

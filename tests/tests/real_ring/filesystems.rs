@@ -1,16 +1,16 @@
 //! File systems and sectors of other kinds: a whole life on each, and what the report says of direct I/O there.
 
-use crate::child::{NOBODY, child_at, root_of_child};
-use crate::common::{open, small};
 use crate::heard;
 use crate::lives::whole_life;
-use crate::mounted::Mounted;
 use rustix::fs::{Mode, OFlags};
 use rustix::io::Errno;
 use serde::Deserialize;
 use std::os::unix::fs::chown;
 use std::path::Path;
 use strandline::Config;
+use strandline_testkit::child::{NOBODY, child_at, root_of_child};
+use strandline_testkit::mounted::Mounted;
+use strandline_tests::real::{open, small};
 
 const EXT4: [&str; 5] = ["mkfs.ext4", "-q", "-F", "-b", "4096"];
 const XFS: [&str; 3] = ["mkfs.xfs", "-q", "-f"];

@@ -1,8 +1,8 @@
 //! Followers: nothing is missed, nobody is asked for what was appended lately, and closing wakes everybody.
 
-use crate::common::{append, batch_of, block_on, bytes_of, log_of, open, place, small};
 use std::time::{Duration, Instant};
 use strandline::{Config, Level, Log, Offset, ReadError, Store, StoredBatch};
+use strandline_tests::real::{append, batch_of, block_on, bytes_of, log_of, open, place, small};
 use tempfile::TempDir;
 
 /// A store that keeps what was appended last, and a log in it.

@@ -1,8 +1,6 @@
 //! A full disk, on real file systems: images of their own on loop devices, filled to the last byte.
 
-use crate::common::{self, append, log_of, one, read_from, topic};
 use crate::lives::nobody_on;
-use crate::mounted::Mounted;
 use std::collections::HashMap;
 use std::fs::File;
 use std::io::Write;
@@ -14,6 +12,8 @@ use strandline::{AppendError, Cleanup, Config, Log, Offset, RangeNumber, Record,
 use strandline_sweeper::compact::CompactLimits;
 use strandline_sweeper::schedule::{Schedule, Sweeper};
 use strandline_sweeper::worker::Every;
+use strandline_testkit::mounted::Mounted;
+use strandline_tests::real::{self, append, log_of, one, read_from, topic};
 
 /// What other programs have on the disk.
 struct Ballast(PathBuf);
@@ -56,7 +56,7 @@ fn image((size, mkfs): (u64, &[&str])) -> Option<Mounted> {
 }
 
 fn config(root: &Path) -> Config {
-    Config { segment_bytes: 1 << 20, ..common::small(root) }
+    Config { segment_bytes: 1 << 20, ..real::small(root) }
 }
 
 static VALUE: [u8; 30_000] = [7; 30_000];

@@ -1,8 +1,8 @@
 //! Hosts: buffered and direct, on a drive and in memory, prepared in each way.
 
-use crate::common::{append, bytes_of, log_of, one, open, place, small, values};
 use std::path::Path;
 use strandline::{Config, DirectIo, Offset, Preallocate};
+use strandline_tests::real::{append, bytes_of, log_of, one, open, place, small, values};
 
 /// Fills some segments, opens again, goes on.
 fn round_trip(config: &Config) {

@@ -2,10 +2,10 @@
 //!
 //! `STRANDLINE_KILLS` says how often (300), `STRANDLINE_SEED` repeats a run.
 
-use crate::common::seed;
 use std::process::Command;
 use std::time::Instant;
 use strandline_tests::harness::Checked;
+use strandline_tests::real::seed;
 use strandline_tests::tiers::killed_table;
 use strandline_tests::tiers::kills::{self, KEPT, Kills, Sums};
 

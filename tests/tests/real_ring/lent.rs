@@ -1,9 +1,9 @@
 //! What was read is held by its readers, in memory of the store: it stays what it was, whoever holds it and for how long, and takes
 //! nothing from appends or other reads.
 
-use crate::common::{append, bytes_of, log_of, open, place, read_from, small, values};
 use std::path::Path;
 use strandline::{Config, Level, Log, Offset, ReadOptions, Record, Store, StoredBatch};
+use strandline_tests::real::{append, bytes_of, log_of, open, place, read_from, small, values};
 
 const LENGTH: usize = 8_000;
 

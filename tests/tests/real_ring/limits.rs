@@ -1,8 +1,5 @@
 //! What a process is limited to: the size of its files, and the memory of its control group. Each case runs in a process of its own.
 
-use crate::child::{become_nobody, child_at, child_with, ignore_file_size_signal, root_of_child};
-use crate::common::{append, bytes_of, log_of, open, place, read_from, small, topic, values};
-use crate::control_group::{self, ControlGroup, Limit};
 use crate::lives::{attempt, bounded, within};
 use rustix::io::Errno;
 use rustix::process::{Resource, Rlimit, setrlimit};
@@ -12,6 +9,9 @@ use strandline::{
     AppendError, Codec, Config, DirectIo, Log, LogOptions, Offset, OpenError, RangeNumber, Record, Store,
 };
 use strandline_disk::host::SetupError;
+use strandline_testkit::child::{become_nobody, child_at, child_with, ignore_file_size_signal, root_of_child};
+use strandline_testkit::control_group::{self, ControlGroup, Limit};
+use strandline_tests::real::{append, bytes_of, log_of, open, place, read_from, small, topic, values};
 
 /// The limit on the size of a file, which may be raised again.
 fn limit_files(bytes: Option<u64>) {
@@ -295,7 +295,7 @@ fn work_hard(config: &Config) {
                 let mut waiting = std::collections::VecDeque::new();
                 let mut taken = 0;
                 while taken < 100 {
-                    match log.append(crate::common::one(log, &value)) {
+                    match log.append(strandline_tests::real::one(log, &value)) {
                         Ok(pending) => {
                             waiting.push_back(pending);
                             taken += 1;

@@ -1,8 +1,5 @@
 //! A whole life of a store on whatever file system it is put: open, append, roll, seal, read, open again, trim, remove.
 
-use crate::child::{NOBODY, child_at, end_fork, fork, root_of_child};
-use crate::common::{append, bytes_of, log_of, one, open, place, read_from, small, topic, values};
-use crate::mounted::Mounted;
 use std::os::unix::fs::chown;
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, mpsc};
@@ -11,6 +8,9 @@ use strandline::{AppendError, Config, Log, Offset, RangeNumber};
 use strandline_disk::Capabilities;
 use strandline_sweeper::schedule::{Schedule, Sweeper};
 use strandline_sweeper::series::Pulse;
+use strandline_testkit::child::{NOBODY, child_at, end_fork, fork, root_of_child};
+use strandline_testkit::mounted::Mounted;
+use strandline_tests::real::{append, bytes_of, log_of, one, open, place, read_from, small, topic, values};
 
 /// After this long a store hangs.
 const PATIENCE: Duration = Duration::from_secs(120);

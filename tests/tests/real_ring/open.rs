@@ -1,11 +1,11 @@
 //! Opening: again after a close or a drop, with other knobs, and when it must not be.
 
-use crate::common::{append, bytes_of, log_of, one, open, place, small, values};
 use std::fs;
 use std::time::{Duration, Instant};
 use strandline::config::ConfigError;
 use strandline::{AppendError, Config, LogError, Offset, OpenError, RangeNumber, Store, Topic};
 use strandline_disk::host::SetupError;
+use strandline_tests::real::{append, bytes_of, log_of, one, open, place, small, values};
 
 #[test]
 fn a_store_that_was_closed_or_dropped_opens_with_everything_and_goes_on() {

@@ -1,17 +1,17 @@
 //! A quota that is used up (EDQUOT), and btrfs without a free block: the room is the file system's to give, and comes back.
 //! A qgroup of btrfs is the quota, since it needs nothing of the kernel that is not there wherever btrfs is.
 
-use crate::common::{self, bytes_of, log_of, read_from, topic};
 use crate::lives::{attempt, bounded, directories, nobody_on, within};
-use crate::mounted::Mounted;
 use rustix::io::Errno;
 use std::fs::File;
 use std::io::Write;
 use std::path::{Path, PathBuf};
 use strandline::{AppendError, Config, Log, Offset, OpenError, RangeNumber, Store};
+use strandline_testkit::mounted::Mounted;
+use strandline_tests::real::{self, bytes_of, log_of, read_from, topic};
 
 fn config(root: &Path) -> Config {
-    Config { segment_bytes: 1 << 20, spare_bytes_max: 0, ..common::small(root) }
+    Config { segment_bytes: 1 << 20, spare_bytes_max: 0, ..real::small(root) }
 }
 
 /// A btrfs whose root for a store is a subvolume with a quota.

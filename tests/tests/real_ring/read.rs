@@ -1,7 +1,7 @@
 //! Reads: from every offset, in every size, at both ends.
 
-use crate::common::{append, batch_of, bytes_of, log_of, open, place, small};
 use strandline::{Config, Log, Offset, ReadError, Store, Time};
+use strandline_tests::real::{append, batch_of, bytes_of, log_of, open, place, small};
 
 /// Batches of 1 to 5 records and very different sizes over several segments; gives where each batch starts and ends.
 fn filled(store: &Store, name: &str) -> (Log, Vec<(u64, u64)>) {

@@ -1,14 +1,14 @@
 //! A file system that is read-only, from the start or from some moment on.
 
-use crate::child::{NOBODY, child_with};
-use crate::common::{append, log_of, open, small, values, values_from};
 use crate::lives::{attempt, bounded};
-use crate::mounted::Mounted;
 use rustix::io::Errno;
 use std::os::unix::fs::chown;
 use std::path::PathBuf;
 use strandline::{AppendError, Offset, OpenError, Store};
 use strandline_disk::host::SetupError;
+use strandline_testkit::child::{NOBODY, child_with};
+use strandline_testkit::mounted::Mounted;
+use strandline_tests::real::{append, log_of, open, small, values, values_from};
 
 fn images() -> impl Iterator<Item = (&'static str, Mounted)> {
     let kinds: [(&str, u64, &[&str]); 3] = [

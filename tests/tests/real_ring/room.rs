@@ -1,7 +1,7 @@
 //! Room: the limits on what is outstanding, and the two ways to wait for it.
 
-use crate::common::{append, batch_of, block_on, bytes_of, log_of, one, open, place, small, values};
 use strandline::{AppendError, Config, Level, LogError, Offset, Overloaded, RangeNumber, ReadError, Receipt, Topic};
+use strandline_tests::real::{append, batch_of, block_on, bytes_of, log_of, one, open, place, small, values};
 
 /// Appends until the store refuses for want of room; gives what it had taken, and the refusal.
 fn overload(

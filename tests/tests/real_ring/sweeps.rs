@@ -1,7 +1,7 @@
 //! The sweeper over damaged stores, at the size that every run of the tests can afford.
 
-use crate::common::seed;
 use strandline_tests::harness::seeds::outcome;
+use strandline_tests::real::seed;
 use strandline_tests::tiers::sweeps::{KEPT, Sweeps};
 
 const CASES: u64 = 60;

@@ -1,8 +1,8 @@
 //! A keyed log as a table that a host keeps, and what it does when its log was given up past it.
 
-use crate::common::{block_on, log_of, open, place, small};
 use std::collections::HashMap;
 use strandline::{Log, Offset, ReadError, Record};
+use strandline_tests::real::{block_on, log_of, open, place, small};
 
 type Rows = HashMap<Vec<u8>, Vec<u8>>;
 

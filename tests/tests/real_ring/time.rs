@@ -1,10 +1,10 @@
 //! Positions by time, against a model: the batches as they read back, in the order of their offsets.
 
-use crate::common::{append, log_of, open, place, read_from, small};
 use proptest::prelude::*;
 use std::collections::BTreeSet;
 use strandline::batch::BatchLimits;
 use strandline::{Batch, ForeignBatch, Log, Offset, ReadError, Record, Store, StoredBatch, Time};
+use strandline_tests::real::{append, log_of, open, place, read_from, small};
 
 /// A batch: the client timestamps of its records, the size of each, and whether a host laid it out.
 type Shape = (Vec<Option<i64>>, usize, bool);

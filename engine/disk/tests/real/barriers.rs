@@ -1,7 +1,5 @@
 //! A barrier on real files, and on real file systems what the report says of barriers.
 
-use crate::mounted::Mounted;
-use crate::seccomp;
 use crate::support::{filled, make_file, on_ring, open_at, options, place, run};
 use rustix::io::Errno;
 use std::fs;
@@ -9,6 +7,8 @@ use strandline_disk::capabilities::{Capabilities, Journal};
 use strandline_disk::host::{Backend, DirectMode, DiskOptions};
 use strandline_disk::real::RealDisk;
 use strandline_disk::{BLOCK, Disk, DiskError, File, Position, Verb, transfer};
+use strandline_testkit::mounted::Mounted;
+use strandline_testkit::seccomp;
 
 /// Writes and syncs two files, overwrites both, and ends with one barrier. Gives what they then hold.
 fn overwrite_two(disk: &RealDisk) -> [Vec<u8>; 2] {

@@ -1,6 +1,5 @@
 //! What becomes of operations that nobody waits for, and of those in flight when a disk goes.
 
-use crate::child::{end_fork, fork};
 use crate::support::{descriptors_below, filled, make_file, name, on_ring, open_at, options, place, ready, run};
 use rustix::io::Errno;
 use std::collections::VecDeque;
@@ -10,6 +9,7 @@ use std::time::{Duration, Instant};
 use strandline_disk::host::{Backend, DiskOptions, SetupError};
 use strandline_disk::real::RealDisk;
 use strandline_disk::{Access, BLOCK, Disk, OpenFile, Operation, Position, SharedBuffer, Success, Wait, transfer};
+use strandline_testkit::child::{end_fork, fork};
 
 const PIECE: usize = 16 * BLOCK;
 

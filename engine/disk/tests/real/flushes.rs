@@ -1,9 +1,9 @@
 //! Before Linux 6.5, ext4 without a journal flushes the drive only on syncfs.
 
-use crate::mounted::Mounted;
-use crate::seccomp;
 use crate::support::{filled, make_file, open_at, options, run};
 use strandline_disk::{BLOCK, Disk, Operation, Position, Wait, transfer};
+use strandline_testkit::mounted::Mounted;
+use strandline_testkit::seccomp;
 
 /// The personality under which `uname` reports Linux 2.6.
 const UNAME26: libc::c_ulong = 0x2_0000;

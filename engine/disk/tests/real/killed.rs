@@ -1,8 +1,5 @@
 //! What a killed process leaves on its way: a device that takes a second and more for a write has it when its process is long dead.
 
-use crate::child::{child_at, root_of_child};
-use crate::control_group::{self, ControlGroup, Limit};
-use crate::mounted::Mounted;
 use crate::support::{filled, make_file, on_ring, open_at, open_file, options, run};
 use rustix::process::{Signal, getpid, kill_process};
 use std::os::unix::process::ExitStatusExt;
@@ -10,6 +7,9 @@ use std::time::{Duration, Instant};
 use strandline_disk::host::{DiskOptions, SetupError};
 use strandline_disk::real::RealDisk;
 use strandline_disk::{BLOCK, Disk, Operation, Position, Wait, transfer};
+use strandline_testkit::child::{child_at, root_of_child};
+use strandline_testkit::control_group::{self, ControlGroup, Limit};
+use strandline_testkit::mounted::Mounted;
 
 const LENGTH: usize = 256 * BLOCK;
 

@@ -1,7 +1,5 @@
 //! What happens where the host allows less. Each case runs in a process of its own, since limits are a process's.
 
-use crate::child::{child_with, ignore_file_size_signal};
-use crate::seccomp;
 use crate::support::{filled, make_file, open_at, open_file, options, run};
 use crate::transfers::round_trip;
 use rustix::io::Errno;
@@ -11,6 +9,8 @@ use std::time::{Duration, Instant};
 use strandline_disk::host::{BACKEND_VARIABLE, Backend, DiskOptions, SetupError};
 use strandline_disk::real::RealDisk;
 use strandline_disk::{BLOCK, Disk, DiskError, Position, Verb, transfer};
+use strandline_testkit::child::{child_with, ignore_file_size_signal};
+use strandline_testkit::seccomp;
 
 /// As [`child_with`], where the environment says nothing of backends: most of these tests are about rings.
 fn child_root(test: &str, unprivileged: bool) -> Option<PathBuf> {

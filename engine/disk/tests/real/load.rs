@@ -6,6 +6,7 @@ use std::time::Duration;
 use strandline_disk::host::DiskOptions;
 use strandline_disk::real::RealDisk;
 use strandline_disk::{BLOCK, Directory, Disk, File, InFlight, Operation, Position, Success};
+use strandline_testkit::Random;
 
 const FILES: usize = 16;
 const BLOCKS: usize = 64;
@@ -16,18 +17,6 @@ enum Expected {
     Written,
     /// A read of a block that holds this value throughout.
     Read(u8),
-}
-
-/// A small random generator (xorshift): the same seed gives the same load.
-struct Random(u64);
-
-impl Random {
-    fn below(&mut self, end: u64) -> u64 {
-        self.0 ^= self.0 << 13;
-        self.0 ^= self.0 >> 7;
-        self.0 ^= self.0 << 17;
-        self.0 % end
-    }
 }
 
 struct Load {
@@ -42,11 +31,11 @@ impl Load {
     /// Starts a batch larger than the ring, in which no two operations touch the same block or name.
     fn start(&mut self, disk: &RealDisk) -> Vec<(Expected, InFlight)> {
         let mut touched = vec![[false; BLOCKS]; FILES];
-        let count = 50 + self.random.below(100);
+        let count = 50 + self.random.below_u64(100);
         (0..count)
             .map(|_| {
-                let file = self.random.below(FILES as u64) as usize;
-                let block = self.random.below(BLOCKS as u64) as usize;
+                let file = self.random.below(FILES);
+                let block = self.random.below(BLOCKS);
                 let free = !std::mem::replace(&mut touched[file][block], true);
                 self.start_one(disk, file, block, free)
             })
@@ -56,14 +45,14 @@ impl Load {
     fn start_one(&mut self, disk: &RealDisk, file: usize, block: usize, free: bool) -> (Expected, InFlight) {
         let position = Position((block * BLOCK) as u64);
         let span = 0..BLOCK;
-        let kind = self.random.below(8);
+        let kind = self.random.below_u64(8);
         let (expected, operation) = match kind {
             0..=2 if free => {
                 let mut buffer = disk.pool().take(BLOCK).expect("room");
-                let value = self.random.below(255) as u8 + 1;
+                let value = self.random.below_u64(255) as u8 + 1;
                 buffer.fill(value);
                 self.model[file][block] = value;
-                let (file, durable) = (self.files[file].clone(), self.random.below(2) == 0);
+                let (file, durable) = (self.files[file].clone(), self.random.below_u64(2) == 0);
                 (Expected::Written, Operation::Write { file, buffer, span, position, durable })
             }
             3..=5 if free => {
@@ -77,7 +66,7 @@ impl Load {
                 (Expected::Done, Operation::CreateDirectory { directory: self.root.clone(), name })
             }
             _ => {
-                let duration = Duration::from_micros(self.random.below(300));
+                let duration = Duration::from_micros(self.random.below_u64(300));
                 (Expected::Done, Operation::Sleep { duration })
             }
         };
@@ -93,7 +82,7 @@ fn ten_thousand_mixed_operations_answer_each_once() {
     let files = (0..FILES).map(|index| make_file(&disk, &root, &format!("f{index}")).expect("made")).collect();
     let seed = 0x2545_f491_4f6c_dd1d;
     println!("seed {seed:#x}");
-    let mut load = Load { random: Random(seed), root, files, model: vec![[0; BLOCKS]; FILES], names: 0 };
+    let mut load = Load { random: Random::new(seed), root, files, model: vec![[0; BLOCKS]; FILES], names: 0 };
     let mut answered = 0;
     while answered < 10_000 {
         for (expected, in_flight) in load.start(&disk) {

@@ -1,7 +1,5 @@
 //! Files and directories by name, and what is refused.
 
-use crate::child::NOBODY;
-use crate::skipped::skipped;
 use crate::support::{descriptors_below, filled, make_file, name, open_at, open_file, options, place, run};
 use rustix::io::Errno;
 use std::fs;
@@ -11,6 +9,8 @@ use std::time::Duration;
 use strandline_disk::host::{Backend, DiskOptions, LOCK_NAME, Look, RootLock};
 use strandline_disk::real::RealDisk;
 use strandline_disk::{Access, BLOCK, Disk, EntryKind, OpenFile, Operation, Position, Wait, transfer};
+use strandline_testkit::child::NOBODY;
+use strandline_testkit::skipped;
 
 #[test]
 fn links_and_other_kinds_are_not_opened() {

@@ -1,7 +1,5 @@
 //! Who may open a root, and what is found there.
 
-use crate::child::{NOBODY, end_fork, fork};
-use crate::skipped::skipped;
 use crate::support::{on_ring, open_at, options, place};
 use crate::transfers::round_trip;
 use std::fs;
@@ -11,6 +9,8 @@ use std::time::{Duration, Instant};
 use strandline_disk::Disk;
 use strandline_disk::host::{DiskOptions, LOCK_NAME, RootLock, SetupError};
 use strandline_disk::real::RealDisk;
+use strandline_testkit::child::{NOBODY, end_fork, fork};
+use strandline_testkit::skipped;
 
 #[test]
 fn the_report_says_what_was_obtained() {

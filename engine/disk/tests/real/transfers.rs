@@ -1,6 +1,5 @@
 //! Bytes in, bytes out.
 
-use crate::skipped::skipped;
 use crate::support::{filled, make_file, name, on_ring, open_at, open_file, options, place, run};
 use futures_util::future::join_all;
 use rustix::io::Errno;
@@ -8,6 +7,7 @@ use std::fs;
 use strandline_disk::host::{DirectMode, DiskOptions};
 use strandline_disk::real::RealDisk;
 use strandline_disk::{BLOCK, Disk, Operation, Pool, Position, transfer};
+use strandline_testkit::skipped;
 
 pub fn round_trip(disk: &RealDisk) {
     let file = make_file(disk, &disk.root(), "data.0").expect("a new file");

@@ -1,8 +1,8 @@
 //! Plan: which cases a seed makes. Each way of each kind comes once before any comes twice, in an order that the seed decides. Pure.
 
 use super::fault::{Counts, Fault, KINDS, Kind, Times, Way};
-use crate::random::Random;
 use serde::{Deserialize, Serialize};
+use strandline_testkit::Random;
 
 /// How a load ends before the store is looked at.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -47,9 +47,9 @@ impl Plan {
         let met = |kind: &Kind| counts.iter().any(|counts| counts[kind.place()] > 0);
         let of = |kind: Kind| kind.ways().into_iter().map(move |(way, times)| (kind, way, times));
         let mut ways: Vec<_> = KINDS.into_iter().filter(met).flat_map(of).collect();
-        let mut random = Random::new(seed, 21);
+        let mut random = Random::salted(seed, 21);
         for left in (1..ways.len()).rev() {
-            ways.swap(left, random.below(left as u64 + 1) as usize);
+            ways.swap(left, random.below_u64(left as u64 + 1) as usize);
         }
         Plan { seed, counts, ways }
     }
@@ -58,12 +58,13 @@ impl Plan {
     pub fn case(&self, number: u64) -> Case {
         let (place, round) = (number as usize % self.ways.len(), number / self.ways.len() as u64);
         let (kind, way, times) = self.ways[place];
-        let mut random = Random::new(self.seed, 1_000 + place as u64);
+        let mut random = Random::salted(self.seed, 1_000 + place as u64);
         let turns: Vec<usize> = (0..self.counts.len()).filter(|turn| self.counts[*turn][kind.place()] > 0).collect();
-        let turn = turns[(random.below(turns.len() as u64) + round) as usize % turns.len()];
+        let turn = turns[(random.below_u64(turns.len() as u64) + round) as usize % turns.len()];
         let count = self.counts[turn][kind.place()];
-        let k = 1 + (random.below(count) + round / turns.len() as u64) % count;
-        let end = Random::new(self.seed, 2_000 + number).pick(&[End::Close, End::Kill, End::PowerAll, End::PowerSome]);
+        let k = 1 + (random.below_u64(count) + round / turns.len() as u64) % count;
+        let end =
+            Random::salted(self.seed, 2_000 + number).pick(&[End::Close, End::Kill, End::PowerAll, End::PowerSome]);
         Case { number, turn, fault: Fault { kind, k, way, times }, end }
     }
 }

@@ -14,10 +14,10 @@ use crate::error::{Trouble, system};
 use crate::fuse;
 use crate::interrupt::Interrupt;
 use crate::job::sentences;
-use crate::random::Random;
 use crate::shape::{Io, Shape, Sync};
 use std::path::PathBuf;
 use std::time::{Duration, Instant};
+use strandline_testkit::Random;
 use strandline_tests::tiers::promise::{Broken, Promise};
 use tempfile::TempDir;
 
@@ -153,7 +153,7 @@ impl<'a> Run<'a> {
         let task = Task::Load { models: base.models.clone(), once, drops, end };
         let Left { mut answer, mut tree, fired, .. } = self.send(base.shape, base.tree.clone(), Some(fault), task)?;
         judge(&fault, &fired, &mut answer);
-        let mut random = Random::new(self.seed(), 3_000 + number);
+        let mut random = Random::salted(self.seed(), 3_000 + number);
         match end {
             End::Close | End::Kill => {}
             End::PowerAll => tree.cut(Loss::All, &mut random),

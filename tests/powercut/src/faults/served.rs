@@ -490,7 +490,7 @@ mod tests {
         let place = crate::fuse::place().expect("a directory");
         let server = match Server::start(place.path()) {
             Ok(server) => server,
-            Err(error) => return crate::skipped::skipped(format_args!("nothing can be mounted here: {error}")),
+            Err(error) => return strandline_testkit::skipped(format_args!("nothing can be mounted here: {error}")),
         };
         server.put_up(Tree::default(), None, None);
         let config = Config::new(place.path().join("store"));

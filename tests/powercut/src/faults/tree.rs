@@ -1,9 +1,9 @@
 //! Tree: files and directories in memory, each as it is and as it would be after the power went away. Pure.
 
-use crate::random::Random;
 use rustix::io::Errno;
 use std::collections::{BTreeMap, BTreeSet};
 use std::ffi::{OsStr, OsString};
+use strandline_testkit::Random;
 
 /// What may be lost by itself, in bytes.
 const BLOCK: usize = 4096;
@@ -385,7 +385,7 @@ mod tests {
 
     fn after(tree: &Tree, loss: Loss, seed: u64) -> Tree {
         let mut tree = tree.clone();
-        tree.cut(loss, &mut Random::new(seed, 0));
+        tree.cut(loss, &mut Random::salted(seed, 0));
         tree
     }
 
@@ -468,7 +468,7 @@ mod tests {
         tree.unlink(ROOT, name("moved")).expect("removed");
         tree.write(file, 0, b"open", false).expect("who has it open goes on");
         tree.sync_names();
-        tree.cut(Loss::All, &mut Random::new(1, 0));
+        tree.cut(Loss::All, &mut Random::salted(1, 0));
         assert_eq!(tree.node(file).err(), Some(Errno::NOENT));
     }
 

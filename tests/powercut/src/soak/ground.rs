@@ -6,8 +6,8 @@ use crate::faults::fault::Fault;
 use crate::faults::served::Server;
 use crate::faults::tree::{Loss, Tree};
 use crate::fuse;
-use crate::random::Random;
 use std::path::{Path, PathBuf};
+use strandline_testkit::Random;
 use strandline_tests::record::of_temporary_files;
 use tempfile::TempDir;
 

@@ -12,12 +12,12 @@ use super::told::{Asked, Job};
 use crate::error::Trouble;
 use crate::faults::model::Went;
 use crate::interrupt::Interrupt;
-use crate::random::Random;
 use crate::server::lock;
 use crate::shape::{Io, Shape, Sync};
 use rustix::process::Signal;
 use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::{Duration, Instant};
+use strandline_testkit::Random;
 use strandline_tests::tiers::promise::{Broken, Promise};
 
 /// After how long a call counts as never answered.
@@ -72,7 +72,7 @@ impl Part {
             books: Arc::new(Mutex::new(Books::new(since))),
             course: Course { on: ground.name(), ..Course::default() },
             plan: Plan::new(seed, takes, ground.fails()),
-            random: Random::new(seed, 400),
+            random: Random::salted(seed, 400),
             shape: Shape { io: Io::Direct, sync: Sync::Auto, defect: None, seed },
             leak: options.sabotage,
             calm: options.calm,

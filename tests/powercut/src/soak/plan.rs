@@ -2,10 +2,10 @@
 
 use crate::faults::fault::{Fault, KINDS, Kind, Times, Way};
 use crate::faults::tree::Loss;
-use crate::random::Random;
 use rustix::io::Errno;
 use std::fmt;
 use std::time::Duration;
+use strandline_testkit::Random;
 
 /// The shortest and the longest mean life, in seconds.
 const LIFE_S: (f64, f64) = (100.0, 150.0);
@@ -73,11 +73,11 @@ impl Plan {
     /// Of a part that takes so long. `below`: what is below the store can be made to fail.
     pub fn new(seed: u64, takes: Duration, below: bool) -> Plan {
         let life_s = (takes.as_secs_f64() / LIVES).clamp(LIFE_S.0, LIFE_S.1);
-        Plan { random: Random::new(seed, 300 + u64::from(below)), below, life_s }
+        Plan { random: Random::salted(seed, 300 + u64::from(below)), below, life_s }
     }
 
     fn between(&mut self, low_ms: u64, high_ms: u64) -> Duration {
-        Duration::from_millis(low_ms + self.random.below(high_ms - low_ms))
+        Duration::from_millis(low_ms + self.random.below_u64(high_ms - low_ms))
     }
 
     /// How long the next process lives.
@@ -109,7 +109,7 @@ impl Plan {
     }
 
     fn any(&mut self) -> Event {
-        match (self.below, self.random.below(12)) {
+        match (self.below, self.random.below_u64(12)) {
             (_, 0..=1) => Event::Stop(self.between(300, 1_500)),
             (_, 2) | (false, 3..=4) => Event::Reopen,
             (false, _) => Event::Stop(self.between(50, 300)),
@@ -123,7 +123,7 @@ impl Plan {
         loop {
             let kind = self.random.pick(&KINDS);
             let (way, times) = self.random.pick(&kind.ways());
-            let k = 1 + self.random.below(if times == Times::Once { 20 } else { 3 });
+            let k = 1 + self.random.below_u64(if times == Times::Once { 20 } else { 3 });
             let fault = Fault { kind, k, way, times };
             // What is taken from all files at once is left to the cases that strike one operation: a good flush of another ring that is taken
             // up in between is believed, which is known.

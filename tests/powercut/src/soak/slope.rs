@@ -229,12 +229,12 @@ fn stretches(samples: &[Sample]) -> Vec<(Stretch, Vec<Sample>)> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::random::Random;
+    use strandline_testkit::Random;
 
     /// A sample each second, of a figure that `figure` gives for the second and a number from 0 to 1.
     fn points(seconds: u64, seed: u64, figure: impl Fn(f64, f64) -> f64) -> Vec<(f64, f64)> {
-        let mut random = Random::new(seed, 1);
-        let chance = |random: &mut Random| random.below(1 << 20) as f64 / f64::from(1 << 20);
+        let mut random = Random::salted(seed, 1);
+        let chance = |random: &mut Random| random.below_u64(1 << 20) as f64 / f64::from(1 << 20);
         (0..seconds).map(|at| (at as f64, figure(at as f64, chance(&mut random)))).collect()
     }
 

@@ -4,7 +4,6 @@ use super::child::Shared;
 use super::reader::stays;
 use super::role::{AGES_KEPT_MS, BYTES_KEPT, Keep, ROLES, policy};
 use super::teller::now_ms;
-use crate::random::Random;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -12,6 +11,7 @@ use std::time::{Duration, Instant};
 use strandline::policy::{Bound, Policy};
 use strandline::{Level, Log, RangeNumber, Record, SegmentState, Time, Topic, VerbError};
 use strandline_sweeper::schedule::Sweeper;
+use strandline_testkit::Random;
 use strandline_tests::tiers::promise::Promise;
 
 /// Between two things that are asked.
@@ -41,7 +41,7 @@ pub struct Upkeep {
 impl Upkeep {
     /// Of an open store.
     pub fn new(shared: Arc<Shared>, sweeper: Arc<Sweeper>) -> Upkeep {
-        let random = Random::new(shared.job.shape.seed ^ shared.opening << 8, 55);
+        let random = Random::salted(shared.job.shape.seed ^ shared.opening << 8, 55);
         Upkeep { shared, sweeper, random, rounds: 0 }
     }
 
@@ -72,7 +72,7 @@ impl Upkeep {
         let shared = self.shared.clone();
         let which = self.random.pick(&stays().collect::<Vec<_>>());
         let teller = &shared.teller;
-        match self.random.below(12) {
+        match self.random.below_u64(12) {
             0..=1 => self.change_policies(),
             2 => drop(teller.refused_unless_gone("the inventory", shared.store.inventory())),
             3 => self.sweeper.begin_scrub(),

@@ -6,12 +6,12 @@ use super::teller::now_ms;
 use super::told::{Told, Verb};
 use crate::check::{self, Unread};
 use crate::content;
-use crate::random::Random;
 use std::collections::VecDeque;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 use strandline::{AppendError, Appending, Level, Log, Offset, PolicyError, RangeNumber, ReadError, Topic};
+use strandline_testkit::Random;
 use strandline_tests::tiers::promise::Promise;
 
 /// Appends of a log that are in flight at most.
@@ -49,7 +49,7 @@ pub struct Writer {
 impl Writer {
     /// Of a log that may be there.
     pub fn new(shared: Arc<Shared>, which: usize) -> Writer {
-        let random = Random::new(shared.job.shape.seed ^ shared.opening << 8, which as u64);
+        let random = Random::salted(shared.job.shape.seed ^ shared.opening << 8, which as u64);
         Writer {
             number: shared.opening << 24,
             shared,
@@ -89,7 +89,7 @@ impl Writer {
 
     fn step(&mut self, log: &Log) {
         let bounds = log.bounds();
-        match (self.role.keep, self.random.below(100)) {
+        match (self.role.keep, self.random.below_u64(100)) {
             (Keep::Told | Keep::Guest, _) if bounds.end.0 - bounds.start.0 > RECORDS_MAX => self.trim(log),
             (_, 0..=1) => self.seal(log),
             (Keep::Told, 2..=4) => self.trim(log),
@@ -101,13 +101,13 @@ impl Writer {
                 self.look();
             }
             (_, 11..=40) => {
-                let rest = self.random.below(1 + self.role.rest.as_micros() as u64);
+                let rest = self.random.below_u64(1 + self.role.rest.as_micros() as u64);
                 let left = if self.random.one_in(2) { 0 } else { IN_FLIGHT_MAX };
                 self.settle(left);
                 self.shared.rest(self.role.rest / 2 + Duration::from_micros(rest / 2));
             }
             _ => {
-                for _ in 0..1 + self.random.below(4) {
+                for _ in 0..1 + self.random.below_u64(4) {
                     self.append(log);
                 }
                 self.shared.rest(Duration::from_millis(2));
@@ -264,7 +264,7 @@ impl Writer {
     fn truncate(&mut self, log: &Log) {
         self.drain();
         let start = log.bounds().start.0;
-        let back = 1 + self.random.below(ENDS_KEPT as u64 / 2) as usize;
+        let back = 1 + self.random.below_u64(ENDS_KEPT as u64 / 2) as usize;
         let Some(end) = self.ends.iter().rev().nth(back).copied().filter(|end| *end > start) else { return };
         let truncated = self.give_up(Verb::Truncate(end), || log.truncate_to(Offset(end)).wait());
         if let Some(truncated) = truncated.filter(|truncated| truncated.end.0 != end) {

@@ -1,3 +1,0 @@
-//! What the tests on the real ring share.
-
-pub use strandline_tests::real::*;
