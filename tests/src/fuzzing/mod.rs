@@ -2,7 +2,7 @@
 //!
 //! A body reads its bytes as they are, and once more with their checksums made right, since a checksum stops nearly every input. It knows
 //! of no fuzzer: `cargo test` runs all of them over the saved corpus and over random changes of it (`tests/tests/fuzzing`), the
-//! crate in `tests/fuzz` runs each for as long as one likes.
+//! crate in `fuzz` runs each for as long as one likes.
 
 pub mod audit;
 pub mod batch;

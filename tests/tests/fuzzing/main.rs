@@ -1,6 +1,6 @@
 //! The bodies of the fuzz targets over the saved corpus, and over random changes of it.
 //!
-//! `tests/fuzz/corpus/TARGET` holds a few small inputs of each target: what `seeds.rs` makes
+//! `fuzz/corpus/TARGET` holds a few small inputs of each target: what `seeds.rs` makes
 //! (`cargo test -p strandline-tests --test fuzzing -- --ignored`) and, as `found-...`, what once was found: see `found.rs`.
 
 mod found;
@@ -26,7 +26,7 @@ const CORPUS_FILES_MAX: usize = 80;
 const CORPUS_BYTES_MAX: usize = 200 << 10;
 
 fn folder(target: &str) -> PathBuf {
-    PathBuf::from("fuzz").join("corpus").join(target)
+    PathBuf::from("../fuzz").join("corpus").join(target)
 }
 
 /// The saved inputs of a target by their names.
@@ -87,6 +87,6 @@ fn the_corpus_is_small_and_every_target_has_one() {
     assert!(saved.len() <= CORPUS_FILES_MAX && bytes <= CORPUS_BYTES_MAX, "{} files, {bytes} bytes", saved.len());
     assert!(TARGETS.iter().all(|target| !corpus(target.name).is_empty()));
     // One more is that of the broker, whose tests run it.
-    let programs = std::fs::read_dir("fuzz/fuzz_targets").expect("the programs").count();
+    let programs = std::fs::read_dir("../fuzz/fuzz_targets").expect("the programs").count();
     assert_eq!(programs, TARGETS.len() + 1, "each target has a program");
 }
