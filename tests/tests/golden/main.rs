@@ -7,6 +7,7 @@
 mod batches;
 mod blocks;
 mod manifest;
+mod released;
 mod store;
 
 use std::collections::BTreeSet;
