@@ -127,12 +127,34 @@ impl Mounted {
         self.mounted = true;
     }
 
+    /// Mounts a copy of the device as a power cut would leave it: without anything that is only in the page cache.
+    /// Nothing may be writing to the file system. Writes that reached the device are kept, flushed or not.
+    pub fn after_power_cut(&self, options: &str) -> Option<Mounted> {
+        let make = || {
+            let mut mounted = Mounted::nothing()?;
+            let [from, to] = [self, &mounted].map(|of| of.place.path().join("image"));
+            run("cp", &["--sparse=always", &from.to_string_lossy(), &to.to_string_lossy()])?;
+            if rustix::fs::statfs(self.at("")).expect("mounted").f_type == libc::EXT4_SUPER_MAGIC {
+                e2fsck(&to).expect("the file system can be repaired");
+            }
+            let device = mounted.attach_image(&to, 512)?;
+            run("mount", &["-o", options, &device, &mounted.make_point().to_string_lossy()])?;
+            mounted.mounted = true;
+            Ok(mounted)
+        };
+        make().map_err(|Missing(why)| skipped(why)).ok()
+    }
+
     fn attach(&mut self, name: &str, megabytes: u64, sector: u32) -> Result<String, Missing> {
         let image = self.place.path().join(name);
         let file = std::fs::File::create(&image).expect("made");
         file.set_len(megabytes << 20).expect("room for a sparse file");
+        self.attach_image(&image, sector)
+    }
+
+    fn attach_image(&mut self, image: &Path, sector: u32) -> Result<String, Missing> {
         let sector = sector.to_string();
-        let found = Command::new("losetup").args(["--find", "--show", "--sector-size", &sector]).arg(&image).output();
+        let found = Command::new("losetup").args(["--find", "--show", "--sector-size", &sector]).arg(image).output();
         match found {
             Ok(output) if output.status.success() => {
                 let device = String::from_utf8_lossy(&output.stdout).trim().to_owned();
@@ -156,6 +178,18 @@ impl Drop for Mounted {
         for device in &self.devices {
             let _ = Command::new("losetup").args(["--detach", device]).status();
         }
+    }
+}
+
+/// Repairs an unmounted ext4 file system, which is required after a crash if it has no journal.
+///
+/// # Errors
+/// The output of `e2fsck` if errors remain.
+pub fn e2fsck(device: &Path) -> std::io::Result<()> {
+    let output = Command::new("e2fsck").arg("-fy").arg(device).output()?;
+    match output.status.code() {
+        Some(0..4) => Ok(()), // Clean, or all errors were corrected.
+        _ => Err(std::io::Error::other(String::from_utf8_lossy(&[output.stdout, output.stderr].concat()))),
     }
 }
 

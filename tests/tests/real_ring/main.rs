@@ -5,6 +5,7 @@ mod answers;
 mod append;
 mod backends;
 mod cases;
+mod copied;
 mod damage;
 mod descriptors;
 mod device;
