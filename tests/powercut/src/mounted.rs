@@ -1,21 +1,24 @@
 //! Mounted: a file system on a loop device on a served disk. Dropping it unmounts; the device goes with the mount.
 
-use crate::error::Trouble;
+use crate::error::{Trouble, system};
 use clap::ValueEnum;
 use serde::Serialize;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::time::{Duration, Instant};
+use strandline_testkit::mounted::e2fsck;
 
 /// A kind of file system.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, ValueEnum)]
-#[serde(rename_all = "snake_case")]
+#[serde(rename_all = "kebab-case")]
 pub enum FileSystem {
-    /// With its defaults.
+    /// ext4 with default options.
     Ext4,
-    /// With its defaults.
+    /// ext4 without a journal, repaired by e2fsck after each cut.
+    Ext4NoJournal,
+    /// XFS with default options.
     Xfs,
-    /// With its defaults.
+    /// Btrfs with default options.
     Btrfs,
 }
 
@@ -23,16 +26,17 @@ impl FileSystem {
     /// The size of the disk it is tried on, in bytes: about the smallest on which it can be made and the workload has room.
     pub fn disk_bytes(self) -> u64 {
         match self {
-            FileSystem::Ext4 => 32 << 20,
+            FileSystem::Ext4 | FileSystem::Ext4NoJournal => 32 << 20,
             FileSystem::Xfs => 320 << 20,
             FileSystem::Btrfs => 256 << 20,
         }
     }
 
-    /// Its name for `mount`.
+    /// Its name on the command line and in reports.
     pub fn name(self) -> &'static str {
         match self {
             FileSystem::Ext4 => "ext4",
+            FileSystem::Ext4NoJournal => "ext4-no-journal",
             FileSystem::Xfs => "xfs",
             FileSystem::Btrfs => "btrfs",
         }
@@ -42,6 +46,9 @@ impl FileSystem {
     fn mkfs(self) -> (&'static str, &'static [&'static str]) {
         match self {
             FileSystem::Ext4 => ("mkfs.ext4", &["-q", "-F", "-E", "nodiscard,lazy_itable_init=0,lazy_journal_init=0"]),
+            FileSystem::Ext4NoJournal => {
+                ("mkfs.ext4", &["-q", "-F", "-O", "^has_journal", "-E", "nodiscard,lazy_itable_init=0"])
+            }
             FileSystem::Xfs => ("mkfs.xfs", &["-q", "-f", "-K"]),
             FileSystem::Btrfs => ("mkfs.btrfs", &["-q", "-f", "-K"]),
         }
@@ -90,7 +97,11 @@ impl Device {
     ///
     /// # Errors
     /// What `mount` says: after a cut that is a violation by the file system itself.
-    pub fn mount(self, kind: FileSystem, point: &Path) -> Result<Mounted, Trouble> {
+    pub fn mount(self, mut kind: FileSystem, point: &Path) -> Result<Mounted, Trouble> {
+        if kind == FileSystem::Ext4NoJournal {
+            e2fsck(Path::new(&self.name)).map_err(system("repairing the file system"))?;
+            kind = FileSystem::Ext4;
+        }
         run("mount", &["-t", kind.name(), "-o", kind.options(), &self.name, &point.to_string_lossy()])?;
         let mut mounted = Mounted { point: point.to_owned(), device: self };
         // While it is in use this only says that it goes with its last user, also when this process is killed.

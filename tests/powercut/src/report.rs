@@ -81,7 +81,7 @@ pub struct Exercised {
 /// A run of so many cuts must have met every verb in flight: the size that CI has of each file system.
 fn ci_cuts(file_system: FileSystem) -> u64 {
     match file_system {
-        FileSystem::Ext4 => 400,
+        FileSystem::Ext4 | FileSystem::Ext4NoJournal => 400,
         FileSystem::Xfs => 40,
         FileSystem::Btrfs => 80,
     }
