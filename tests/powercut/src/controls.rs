@@ -15,7 +15,7 @@ use strandline_tests::tiers::promise::Promise;
 /// Which controls.
 #[derive(Clone, Debug, Args)]
 pub struct ControlOptions {
-    /// Decides what each run does.
+    /// Seed for each run.
     #[arg(long, default_value_t = 1)]
     pub seed: u64,
 }

@@ -22,19 +22,19 @@ pub enum Event {
     Flush,
 }
 
-/// How much of what was not flushed is lost.
+/// Which unflushed writes are lost.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize, ValueEnum)]
 #[serde(rename_all = "snake_case")]
 pub enum Mode {
-    /// Nothing: every write up to the cut is there.
+    /// Keep every write issued before the cut.
     Prefix,
-    /// Each write since the last flush is there or not, as the seed decides.
+    /// Keep a random subset of the writes since the last flush.
     Subset,
-    /// As `subset`, and what is there may be torn between sectors of 512 bytes.
+    /// Like `subset`, and writes may be torn at 512-byte boundaries.
     Torn,
-    /// Everything since the last flush.
+    /// Lose every write since the last flush.
     Drop,
-    /// As `torn`, and a flush covers only writes that had been answered when it was asked.
+    /// Like `torn`, and a flush covers only writes that completed before it was issued.
     Strict,
 }
 

@@ -17,7 +17,7 @@ use std::process::Command;
 /// What is run.
 #[derive(Clone, Debug, Args)]
 pub struct Options {
-    /// The command and its arguments, behind `--`.
+    /// The command and its arguments, after `--`.
     #[arg(required = true, last = true)]
     command: Vec<OsString>,
 }

@@ -7,67 +7,67 @@ use crate::shape::{Defect, Io, Sync};
 use clap::{Parser, Subcommand};
 use std::path::PathBuf;
 
-/// Cuts the power under a store on a real file system, over and over, and checks what is left. Needs root, /dev/fuse and loop devices.
+/// Simulate power cuts under a store on a real file system and verify recovery. Needs root, /dev/fuse and loop devices.
 #[derive(Clone, Debug, Parser)]
 #[command(version, args_conflicts_with_subcommands = true)]
 pub struct Options {
-    /// Something else than cuts.
+    /// A test to run instead of power cuts.
     #[command(subcommand)]
     pub other: Option<Other>,
-    /// The file system.
+    /// File system to test.
     #[arg(long, value_enum, default_value = "ext4")]
     pub fs: FileSystem,
-    /// How many cuts.
+    /// Total number of power cuts.
     #[arg(long, default_value_t = 400)]
     pub cuts: u64,
-    /// Cuts of each workload.
+    /// Power cuts per workload.
     #[arg(long, default_value_t = 40)]
     pub cuts_each: u64,
-    /// Decides everything that chance does not: workloads, configurations, cuts. The interleaving of threads is chance. Default: where the
-    /// record's last run on this file system ended, else 1.
+    /// Seed for workloads, configurations and cuts; thread scheduling is not seeded. Default: the next seed for this
+    /// file system in the --record file, or 1.
     #[arg(long)]
     pub seed: Option<u64>,
-    /// What is lost; all kinds in turn when none is named.
+    /// Which unflushed writes a cut loses. Default: each mode in turn.
     #[arg(long, value_enum)]
     pub mode: Option<Mode>,
-    /// Past the page cache or through it; both in turn when none is named.
+    /// Direct or buffered I/O. Default: each in turn.
     #[arg(long, value_enum)]
     pub io: Option<Io>,
-    /// How appends become durable; all ways in turn when none is named.
+    /// How appends are made durable. Default: each method in turn.
     #[arg(long, value_enum)]
     pub sync: Option<Sync>,
-    /// Ends after so many seconds, however many cuts were made.
+    /// Stop after this many seconds, even if cuts remain.
     #[arg(long)]
     pub seconds: Option<u64>,
-    /// Megabytes written to the disk after which a workload ends.
+    /// End each workload after it has written this many MiB to the disk.
     #[arg(long, default_value_t = 24)]
     pub write_mb: u64,
-    /// Runs a store with this deliberate defect.
+    /// Inject this defect into the store.
     #[arg(long, value_enum)]
     pub sabotage: Option<Defect>,
-    /// Stops at the first violation, and succeeds only when it is of a kind that the table of controls names for the defect.
+    /// Stop at the first violation, and succeed only if it is of a kind expected for the injected defect.
     #[arg(long, requires = "sabotage")]
     pub expect_violation: bool,
-    /// Adds a line of JSON for the run to this file, which `strandline-campaign` writes too, and prints the table of all of it.
+    /// Append the result to this JSON Lines file (shared with `strandline-campaign`) and print a table of all its runs.
     #[arg(long, conflicts_with = "sabotage")]
     pub record: Option<PathBuf>,
-    /// Keeps the disks that show a violation in this directory, with the history of the workload.
+    /// Save the disk image and workload history of each violation in this directory.
     #[arg(long)]
     pub keep: Option<PathBuf>,
-    /// Does one job, which a file holds, for a run of this program.
+    /// Internal: run the job in this file as a child process.
     #[arg(long, hide = true)]
     pub job: Option<PathBuf>,
 }
 
-/// What else there is.
+/// Subcommands.
 #[derive(Clone, Debug, Subcommand)]
 pub enum Other {
-    /// Makes operations of a file system fail under a store, one case after the other, and checks what is left. Needs root and /dev/fuse.
+    /// Inject file system errors under a store, one case at a time, and verify its data. Needs root and /dev/fuse.
     Faults(crate::faults::Options),
-    /// Runs a store under a mixed load while things fail, and looks whether memory, descriptors or disk grow. Needs root and /dev/fuse.
+    /// Run a mixed load with faults and check for memory, descriptor and disk leaks. Needs root and /dev/fuse.
     Soak(crate::soak::Options),
-    /// Runs the negative controls of power cuts and of faults: each defect must be noticed as what it is. Needs what these need.
+    /// Check that power cuts and faults detect each injected defect. Needs root, /dev/fuse and loop devices.
     Controls(ControlOptions),
-    /// Serves a directory from memory to a command, which has its operations fail when it likes. Needs root and /dev/fuse.
+    /// Run a command with an in-memory directory in which it can trigger I/O errors. Needs root and /dev/fuse.
     Hostile(crate::hostile::Options),
 }

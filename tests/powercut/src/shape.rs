@@ -8,56 +8,56 @@ use strandline::config::Sabotage;
 use strandline::{Config, DirectIo, Preallocate, Removal, SmallCommits, SyncMode};
 use strandline_testkit::Random;
 
-/// Whether the store goes past the page cache.
+/// I/O mode.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize, ValueEnum)]
 #[serde(rename_all = "snake_case")]
 pub enum Io {
-    /// Past it.
+    /// Bypass the page cache.
     Direct,
-    /// Through it.
+    /// Use the page cache.
     Buffered,
 }
 
-/// How appends become durable.
+/// How appends are made durable.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize, ValueEnum)]
 #[serde(rename_all = "snake_case")]
 pub enum Sync {
-    /// What the store chooses.
+    /// Let the store choose.
     Auto,
-    /// A durable write for each log.
+    /// One synchronous write per log.
     Dsync,
-    /// A write and a sync for each log.
+    /// One write and one sync per log.
     File,
-    /// One barrier for all; where the store refuses it, what it chooses.
+    /// One flush shared by all logs, where the store supports it; otherwise like `auto`.
     Barrier,
 }
 
-/// A deliberate defect, by its name on the command line.
+/// An injected defect.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize, ValueEnum)]
 #[serde(rename_all = "snake_case")]
 #[value(rename_all = "snake_case")]
 pub enum Defect {
-    /// Commits are not flushed.
+    /// Do not flush commits.
     SkipFlush,
-    /// Directories are not synced when a segment's file comes into them.
+    /// Do not sync a directory after adding a segment file.
     SkipDirectorySync,
-    /// Callers are answered when a commit is started.
+    /// Acknowledge appends when their commit starts.
     AckBeforeCompletion,
-    /// A segment takes records before the manifest knows it.
+    /// Write to a segment before the manifest lists it.
     RecordBeforeEdit,
-    /// What lies past the end after a crash stays.
+    /// Keep the bytes past the end of a log after a crash.
     KeepDeadTail,
-    /// One barrier stands for every file, whatever it goes through.
+    /// Use the shared flush even for files that it does not cover.
     BarrierForAll,
-    /// A roll does not wait for what is not flushed.
+    /// Roll a segment without waiting for its flush.
     RollBeforeFlush,
-    /// A truncation is answered before the manifest knows of it.
+    /// Acknowledge a truncation before the manifest records it.
     CutBeforeEdit,
-    /// A log at rest is written before the manifest knows.
+    /// Write to an idle log before the manifest marks it dirty.
     WriteBeforeDirty,
-    /// The bytes of a segment go before the manifest knows that it was given up.
+    /// Free a segment before the manifest records its deletion.
     ReleaseBeforeEdit,
-    /// The old files of a segment that was written anew go before the manifest knows the new one.
+    /// Free a rewritten segment's old files before the manifest lists the new one.
     ReleaseBeforeSwap,
 }
 

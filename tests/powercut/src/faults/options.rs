@@ -4,34 +4,35 @@ use crate::shape::Defect;
 use clap::Args;
 use std::path::PathBuf;
 
-/// What is run.
+/// Options of `faults`.
 #[derive(Clone, Debug, Args)]
 pub struct Options {
-    /// How many cases.
+    /// Number of cases.
     #[arg(long, default_value_t = 200)]
     pub cases: u64,
-    /// Decides the cases and the configurations. The interleaving of threads is chance. Default: the one behind the record's last, else 1.
+    /// Seed for cases and configurations; thread scheduling is not seeded. Default: the next seed in the --record file,
+    /// or 1.
     #[arg(long)]
     pub seed: Option<u64>,
-    /// Runs only the case of this number.
+    /// Run only this case.
     #[arg(long)]
     pub case: Option<u64>,
-    /// Which operation of its kind that case is to strike, from 1: how often a kind is met differs a little from run to run.
+    /// Fail the K-th operation of the case's kind, counting from 1. Operation counts vary slightly between runs.
     #[arg(long, requires = "case")]
     pub k: Option<u64>,
-    /// Ends after so many seconds, however many cases were run.
+    /// Stop after this many seconds, even if cases remain.
     #[arg(long)]
     pub seconds: Option<u64>,
-    /// Runs a store with this deliberate defect.
+    /// Inject this defect into the store.
     #[arg(long, value_enum)]
     pub sabotage: Option<Defect>,
-    /// Stops at the first violation, and succeeds only when it is of a kind that the table of controls names for the defect.
+    /// Stop at the first violation, and succeed only if it is of a kind expected for the injected defect.
     #[arg(long, requires = "sabotage")]
     pub expect_violation: bool,
-    /// Adds a line of JSON for the run to this file, which `strandline-campaign` writes too, and prints the table of all of it.
+    /// Append the result to this JSON Lines file (shared with `strandline-campaign`) and print a table of all its runs.
     #[arg(long, conflicts_with = "sabotage")]
     pub record: Option<PathBuf>,
-    /// Does one job, which a file holds, for a run of this program.
+    /// Internal: run the job in this file as a child process.
     #[arg(long, hide = true)]
     pub job: Option<PathBuf>,
 }

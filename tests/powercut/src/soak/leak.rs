@@ -13,11 +13,11 @@ const BYTES: usize = 64 << 10;
 #[serde(rename_all = "snake_case")]
 #[value(rename_all = "snake_case")]
 pub enum Leak {
-    /// 64 KiB that nobody frees.
+    /// Leak 64 KiB of memory per second.
     Memory,
-    /// A descriptor that nobody closes.
+    /// Leak one file descriptor per second.
     Descriptor,
-    /// A file of 64 KiB in the store's directory.
+    /// Leave one 64 KiB file per second in the store's directory.
     Disk,
 }
 

@@ -4,51 +4,52 @@ use super::leak::Leak;
 use clap::{Args, ValueEnum};
 use std::path::PathBuf;
 
-/// Below what the store is run.
+/// Storage under the store.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
 pub enum On {
-    /// A directory for temporary files.
+    /// The temporary directory.
     Disk,
-    /// A directory that FUSE serves from memory.
+    /// An in-memory FUSE file system.
     Fuse,
-    /// One after the other, half of the time each.
+    /// Each for half of the time.
     Both,
 }
 
-/// What is run.
+/// Options of `soak`.
 #[derive(Clone, Debug, Args)]
 pub struct Options {
-    /// How many minutes the load takes, both parts together.
+    /// Total duration in minutes.
     #[arg(long, default_value_t = 30.0)]
     pub minutes: f64,
-    /// Decides the configuration and the faults. The interleaving of threads is chance. Default: the one behind the record's last, else 1.
+    /// Seed for the configuration and faults; thread scheduling is not seeded. Default: the next seed in the --record
+    /// file, or 1.
     #[arg(long)]
     pub seed: Option<u64>,
-    /// What the store stands on.
+    /// Storage to run on.
     #[arg(long, value_enum, default_value = "both")]
     pub on: On,
-    /// Nothing happens to the store: one process, opened once.
+    /// Inject no faults or restarts: one process opens the store once.
     #[arg(long)]
     pub calm: bool,
-    /// Lets the process of the store leak, as a control.
+    /// Inject this leak, as a negative control.
     #[arg(long, value_enum)]
     pub sabotage: Option<Leak>,
-    /// Succeeds only when the leak was noticed, and as what it is.
+    /// Succeed only if the injected leak is detected and correctly identified.
     #[arg(long, requires = "sabotage")]
     pub expect_violation: bool,
-    /// Adds a line of JSON for each part to this file, which `strandline-campaign` writes too, and prints the table of all of it.
+    /// Append the result to this JSON Lines file (shared with `strandline-campaign`) and print a table of all its runs.
     #[arg(long, conflicts_with = "sabotage")]
     pub record: Option<PathBuf>,
-    /// Draws memory, descriptors and disk over time into this file, as SVG.
+    /// Write an SVG plot of memory, descriptor and disk use to this file.
     #[arg(long)]
     pub plot: Option<PathBuf>,
-    /// Keeps what was sampled in this file, as JSON.
+    /// Write the samples to this file as JSON.
     #[arg(long)]
     pub samples: Option<PathBuf>,
-    /// Judges and draws what an earlier run has kept with `--samples`, and runs nothing. With `--record` that run is added to it.
+    /// Evaluate and plot a file written by --samples instead of running. With --record, also record that run.
     #[arg(long, conflicts_with_all = ["samples", "sabotage"])]
     pub again: Option<PathBuf>,
-    /// Does one job, which a file holds, for a run of this program.
+    /// Internal: run the job in this file as a child process.
     #[arg(long, hide = true)]
     pub job: Option<PathBuf>,
 }

@@ -14,7 +14,7 @@ use strandline_tests::tiers::controls::{self, By};
 use strandline_tests::tiers::kills;
 use work::{Ended, Tier};
 
-/// Proves the store by crashes, failing operations and damage.
+/// Run long crash, fault-injection and corruption tests against the store.
 #[derive(Debug, Parser)]
 #[command(name = "strandline-campaign", version)]
 struct Cli {
@@ -24,48 +24,48 @@ struct Cli {
 
 #[derive(Debug, Subcommand)]
 enum What {
-    /// T1: random histories of 1,000 operations and 5 crashes, a seed each.
+    /// Random histories of 1,000 operations and 5 crashes, one per seed.
     T1(Size),
-    /// T1b: every sequence of up to 3 operations, a crash at every moment, every subset of what was not flushed.
+    /// Every sequence of up to 3 operations, with every crash point and every subset of unflushed writes.
     T1b(Size),
-    /// Keyed logs that are compacted, with crashes in the middle of passes, a seed each.
+    /// Crashes during compaction of keyed logs, one history per seed.
     Tables(Size),
-    /// T2: kill -9 on real files in the directory for temporary files.
+    /// kill -9 of a process writing real files in the temporary directory.
     T2(Size),
-    /// T5: every operation of two scripts fails, in every way, once and for ever.
+    /// Fail each I/O operation of two scripts with each error, once and permanently.
     T5(Size),
-    /// T6: every flipped bit and every cut of every file of a small store.
+    /// Every bit flip and every truncation of every file of a small store.
     T6(Size),
-    /// T6 behind the open: passes of the sweeper over damaged stores, on files in memory or in the directory for temporary files.
+    /// Sweeper passes over corrupt stores, on tmpfs or in the temporary directory.
     T6Sweep(Size),
-    /// The negative controls: each defect must be noticed by the tier that the table names.
+    /// Negative controls: check that each injected defect is detected by the expected tier.
     Controls,
-    /// Prints the table of a record.
+    /// Print a table of recorded runs.
     Table {
-        /// The record.
+        /// A file written by --record.
         record: PathBuf,
     },
-    /// What T2 kills.
+    /// Internal: the process that t2 kills.
     #[command(hide = true)]
     KillChild,
 }
 
-/// How much is run.
+/// The size of a run.
 #[derive(Clone, Debug, Args)]
 struct Size {
-    /// The first case. Default: where the record's last run of this tier ended, else 0.
+    /// First case. Default: the next case for this tier in the --record file, or 0.
     #[arg(long)]
     from: Option<u64>,
-    /// How many cases (seeds, cycles). Default: all that there are, or no end.
+    /// Number of cases. Default: all; tiers with unlimited cases need this or --minutes.
     #[arg(long, visible_aliases = ["cycles", "cases"])]
     seeds: Option<u64>,
-    /// Ends after so many minutes.
+    /// Stop after this many minutes.
     #[arg(long)]
     minutes: Option<f64>,
-    /// How many run at once. Default: one for each core.
+    /// Cases to run in parallel. Default: one per core.
     #[arg(long)]
     threads: Option<usize>,
-    /// A file to which a line of JSON is added for the run. The table is that of the whole file.
+    /// Append the result to this JSON Lines file and print a table of all its runs.
     #[arg(long)]
     record: Option<PathBuf>,
 }
@@ -107,7 +107,7 @@ fn run(tier: Tier, size: &Size) -> ExitCode {
     let from = size.from.unwrap_or_else(|| record::next(&runs, tier.name(), &on));
     let cases = tier.cases().map(|cases| cases.saturating_sub(from));
     let Some(count) = size.seeds.into_iter().chain(cases).min().or(size.minutes.map(|_| u64::MAX - from)) else {
-        eprintln!("{} has no end: say --seeds or --minutes", tier.name());
+        eprintln!("{} has unlimited cases: pass --seeds or --minutes", tier.name());
         return ExitCode::from(2);
     };
     let threads = size.threads.or_else(|| std::thread::available_parallelism().ok().map(Into::into)).unwrap_or(1);
