@@ -35,13 +35,13 @@ fn ur_02_without_a_ring_a_store_works_all_the_same_and_says_so_everywhere_once()
     let place = place();
     let test = "ur_02_without_a_ring_a_store_works_all_the_same_and_says_so_everywhere_once";
     let Some(root) = child_root(test, place.path(), None) else { return };
-    heard::count("plain system calls serve");
+    heard::count("falling back to the POSIX backend");
     seccomp::refuse(SETUP, libc::EPERM);
     let store = open(Config { shards: 3, ..small(&root) });
     let capabilities = store.capabilities();
     let why = capabilities.fallback.clone().expect("a reason");
     assert_eq!(capabilities.backend, "posix");
-    assert!(why.contains("blocked by policy: io_uring_setup answered"), "{why}");
+    assert!(why.contains("blocked by policy: io_uring_setup failed with"), "{why}");
     assert!(capabilities.warnings.iter().any(|warning| warning.contains(&why)), "{:?}", capabilities.warnings);
     assert_eq!(store.report().fallback, Some(why));
     assert_eq!(store.counters().without_ring, 4, "three shards, and the thread that removes files");

@@ -103,7 +103,7 @@ fn a_limit_that_is_lowered_under_an_open_segment_refuses_and_the_log_goes_on_whe
         let AppendError::Failed { latch, .. } = &refused else { panic!("{refused}") };
         assert_eq!(latch.source.errno, Errno::FBIG, "{refused}");
         assert!(refused.to_string().contains("raise the limit on the size of files"), "{refused}");
-        assert!(refused.to_string().contains("goes on when there is room"), "{refused}");
+        assert!(refused.to_string().contains("resume when space is freed"), "{refused}");
         assert!(values(&log).starts_with(&kept), "reads go on");
         append(&other, b"where the file still may be written, it is");
         limit_files(None);
