@@ -160,6 +160,7 @@ pub(super) struct Pressing {
     /// While nothing is let go of.
     stuck: Option<Stuck>,
     seen_shortages: u64,
+    marks_wanted: usize,
     /// Until when fewer may be open, since boot in nanoseconds.
     lowered_to_ns: u64,
     /// Logs that are being roused for their mark alone.
@@ -191,6 +192,14 @@ struct Stuck {
 impl<D: Disk> Shard<D> {
     /// Makes room for those who wait for some. True when somebody was let in, or refused.
     pub(super) fn make_way(&mut self) -> bool {
+        let moved = self.serve_waiters();
+        if let count @ 1.. = std::mem::take(&mut self.pressing.marks_wanted) {
+            self.mark_those_that_may_go(count);
+        }
+        moved
+    }
+
+    fn serve_waiters(&mut self) -> bool {
         self.heed_shortages();
         let mut moved = self.descriptors.let_in();
         let Some(lacking) = self.descriptors.lacking() else {
@@ -279,7 +288,7 @@ impl<D: Disk> Shard<D> {
             }
         }
         if self.pressing.idle.heads.len() < batch {
-            self.mark_those_that_may_go(batch);
+            self.pressing.marks_wanted = self.pressing.marks_wanted.max(batch);
         }
         freed
     }

@@ -50,6 +50,8 @@ impl<D: Disk> Shard<D> {
                     let log = &mut shard.logs[number.0];
                     log.start = start;
                     log.show();
+                    let (bytes, commits) = log.shared.tail.evict_below(start);
+                    shard.tail_budget.forget(number, bytes, commits);
                     shard.ahead.forget(number);
                     start
                 });

@@ -76,7 +76,7 @@ impl<D: Disk> Shard<D> {
             _ => return,
         };
         self.logs[number.0].tasks -= 1;
-        if self.verbs.contains_key(&number) {
+        if self.verbs.get(&number).is_some_and(|verbs| !verbs.is_empty()) {
             self.list(number);
         }
     }
@@ -210,7 +210,7 @@ impl<D: Disk> Shard<D> {
         }
         self.answer_waiting(number);
         self.announce(number);
-        if self.verbs.contains_key(&number) {
+        if self.verbs.get(&number).is_some_and(|verbs| !verbs.is_empty()) {
             self.list(number);
         }
         if self.logs[number.0].queued.is_empty() {

@@ -115,7 +115,9 @@ impl<D: Disk> Shard<D> {
         let Some((number, _)) = self.shrinking.take() else { return };
         // A verb of this log may have waited for it, and a snapshot of others for their turn.
         let others = self.to_shrink.iter().map(|(of, ..)| *of);
-        let waiting = std::iter::once(number).chain(others).filter(|of| self.verbs.contains_key(of));
+        let waiting = std::iter::once(number)
+            .chain(others)
+            .filter(|of| self.verbs.get(of).is_some_and(|verbs| !verbs.is_empty()));
         waiting.collect::<Vec<_>>().into_iter().for_each(|of| self.list(of));
         self.release_below_the_start(number);
     }

@@ -206,7 +206,7 @@ impl<D: Disk> Shard<D> {
             }
         }
         self.answer_waiting(number);
-        if self.verbs.contains_key(&number) {
+        if self.verbs.get(&number).is_some_and(|verbs| !verbs.is_empty()) {
             self.list(number); // They waited for what will not be staged.
         }
     }
