@@ -13,7 +13,7 @@ use crate::format::segment::SegmentFooter;
 use crate::id::{Cleaned, LogId, Offset, Seq};
 use crate::manifest::ManifestError;
 use crate::pending::Answer;
-use crate::removal::compactor::Written;
+use crate::removal::workers::compactor::Written;
 use crate::segment::closed::Closed;
 use crate::segment::group::{Basis, Group};
 use crate::segment::scrub::Target;

@@ -11,9 +11,9 @@ use crate::format::manifest::{Edit, ReleaseReason};
 use crate::id::{Generation, Offset, SegmentId, Seq, Uid};
 use crate::manifest::state::ReleasedRecord;
 use crate::pending::Answer;
-use crate::removal::going::Outgoing;
-use crate::removal::release::Given;
-use crate::removal::trash;
+use crate::removal::reclaim::going::Outgoing;
+use crate::removal::reclaim::release::Given;
+use crate::removal::reclaim::trash;
 use strandline_disk::Disk;
 
 /// A segment that is given up.

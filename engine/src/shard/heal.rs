@@ -8,7 +8,7 @@ use super::roll::PREPARE_RETRY_NS;
 use super::shard::{Event, Shard};
 use crate::id::{Life, Offset};
 use crate::log::Successor;
-use crate::removal::pressure::Stage;
+use crate::removal::space::pressure::Stage;
 use crate::segment::active::{Active, Found, PreparedFile};
 use crate::segment::mend;
 use crate::segment::survey::{self, Expected, Survey};

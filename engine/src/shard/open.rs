@@ -15,12 +15,14 @@ use crate::layout;
 use crate::log::Logs;
 use crate::manifest::state::LogRecord;
 use crate::manifest::{self, Edits, Manifest, ManifestError};
-use crate::removal::evidence::{self, Evidence};
-use crate::removal::exchange::Exchange;
-use crate::removal::pressure::{MarksWanted, Stage};
-use crate::removal::release::{self, Given};
-use crate::removal::spares::Spares;
-use crate::removal::{recycle, relist, trash};
+use crate::removal::pool::recycle;
+use crate::removal::pool::spares::Spares;
+use crate::removal::reclaim::evidence::{self, Evidence};
+use crate::removal::reclaim::release::{self, Given};
+use crate::removal::reclaim::trash;
+use crate::removal::space::pressure::{MarksWanted, Stage};
+use crate::removal::workers::exchange::Exchange;
+use crate::removal::workers::relist;
 use futures_util::stream::{self, StreamExt, TryStreamExt};
 use std::collections::BTreeSet;
 use std::future::Future;
@@ -79,7 +81,7 @@ pub struct Share<D> {
     pub logs: Vec<(LogId, LogRecord)>,
 }
 
-/// Opens the store below the disk's root with one shard. What was given up waits for a [`crate::removal::remover::Remover`].
+/// Opens the store below the disk's root with one shard. What was given up waits for a [`crate::removal::workers::remover::Remover`].
 ///
 /// # Errors
 /// [`OpenError`]. A damaged segment is no error: it is reported, and its log goes on without it.

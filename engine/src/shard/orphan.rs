@@ -10,9 +10,9 @@ use crate::layout;
 use crate::manifest::ManifestError;
 use crate::manifest::state::{ReleasedRecord, State};
 use crate::pending::Answer;
-use crate::removal::evidence::Evidence;
-use crate::removal::syncs::Syncs;
-use crate::removal::trash;
+use crate::removal::pool::syncs::Syncs;
+use crate::removal::reclaim::evidence::Evidence;
+use crate::removal::reclaim::trash;
 use std::ops::Bound;
 use strandline_disk::{Disk, Errno, Name};
 

@@ -10,7 +10,7 @@ use crate::format::manifest::Edit;
 use crate::id::{Epoch, LogId, Offset};
 use crate::log::{Level, Log, Place, Queued, Receipt, Waiting};
 use crate::pending::Answer;
-use crate::removal::pressure::{Pressure, Stage};
+use crate::removal::space::pressure::{Pressure, Stage};
 use strandline_disk::Disk;
 
 /// How many commands are taken in one turn, so that none starves what is in flight.

@@ -17,7 +17,7 @@ use crate::host::{Refusal, SharedHost};
 use crate::id::{Epoch, SegmentId, Seq, StoreId};
 use crate::manifest::Edits;
 use crate::pending::Answer;
-use crate::removal::successor::Successor;
+use crate::removal::workers::successor::Successor;
 use crate::segment::aside;
 use crate::segment::closed::Closed;
 use crate::segment::rewrite::NotRewritten;

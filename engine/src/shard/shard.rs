@@ -27,7 +27,7 @@ use crate::id::{Life, LogId, Seq, StoreId};
 use crate::log::{self, Log, Logs, Staged, Successor};
 use crate::manifest::{Edits, Manifest, ManifestCommit, ManifestError};
 use crate::pending::{Answer, Wakes};
-use crate::removal::syncs::Syncs;
+use crate::removal::pool::syncs::Syncs;
 use crate::segment::active::PreparedFile;
 use futures_util::stream::{FuturesUnordered, StreamExt};
 use std::collections::{BTreeMap, VecDeque};

@@ -18,7 +18,7 @@ use crate::id::{Cut, Epoch, Generation, Life, Offset, Seq, StoreId, Uid};
 use crate::layout;
 use crate::manifest::{Edits, ManifestError};
 use crate::pending::Answer;
-use crate::removal::successor::Successor;
+use crate::removal::workers::successor::Successor;
 use crate::segment::active::{Active, Found, PreparedFile};
 use crate::segment::closed::{Closed, Loaded};
 use crate::segment::cut::{self, NoCut};

@@ -7,7 +7,7 @@ use crate::id::{Cleaned, Epoch, Generation, LogId, Offset, SegmentId, Seq, Uid};
 use crate::log::shared::Bounds;
 use crate::manifest::state::LogRecord;
 use crate::pending::Answer;
-use crate::removal::compactor::Written;
+use crate::removal::workers::compactor::Written;
 use crate::segment::group::{Basis, Group};
 use crate::segment::scrub::Target;
 use crate::segment::survey::Damage;

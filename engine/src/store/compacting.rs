@@ -9,7 +9,7 @@ use crate::host::Refusal;
 use crate::id::{Cleaned, LogId, Offset, SegmentId, Seq};
 use crate::pending::pair;
 use crate::policy::FIELD_LEVEL;
-use crate::removal::compactor::{CompactAsked, Compacted, Wanted, Written};
+use crate::removal::workers::compactor::{CompactAsked, Compacted, Wanted, Written};
 use crate::segment::group::{Basis, Group, INPUTS_MAX};
 use crate::segment::sieve::{Merge, Rewritten, SharedSieve, Sifted};
 use crate::shard::verb::{LogInfo, Verb, Verdict};

@@ -7,7 +7,7 @@ use crate::host::{Host, HostForgotten, HostStandings};
 use crate::id::{SegmentId, StoreId, Uid};
 use crate::layout;
 use crate::pending::{Answer, Pending, Unanswered, pair};
-use crate::removal::evidence::{self, Evidence};
+use crate::removal::reclaim::evidence::{self, Evidence};
 use crate::shard::command::Command;
 use crate::shard::orphan::{GivenUp, HeldRecord, LetGo, OrphanAnswer, OrphanAsked, Sighted};
 use crate::shard::verb::Verb;

@@ -8,7 +8,7 @@ use crate::format::manifest::ScrubCursor;
 use crate::id::SegmentId;
 use crate::pending::pair;
 use crate::policy::DEFINITION_LEVEL;
-use crate::removal::scrubber::ScrubAsked;
+use crate::removal::workers::scrubber::ScrubAsked;
 use crate::segment::scrub::{Found, Target};
 use crate::shard::command::Command;
 use crate::shard::verb::{Rot, Scrubbed, Verb};

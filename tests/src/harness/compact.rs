@@ -9,7 +9,7 @@ use std::sync::{Arc, Mutex};
 use strandline::format::batch::BatchHeader;
 use strandline::id::{Offset, Seq};
 use strandline::pending::{Pending, pair};
-use strandline::removal::compactor::{CompactAnswer, CompactAsked, Compacted, Wanted};
+use strandline::removal::workers::compactor::{CompactAnswer, CompactAsked, Compacted, Wanted};
 use strandline::segment::group::{Basis, Group};
 use strandline::shard::verb::{Swapped, Verb, Verdict};
 use strandline::{LogInfo, Merge, SegmentState, SharedSieve, Sieve, StoredRecord, VerbError};

@@ -12,13 +12,13 @@ use strandline::batch::Batch;
 use strandline::config::CheckedConfig;
 use strandline::format::checksum::crc32c;
 use strandline::pending::{Pending, pair};
-use strandline::removal::compactor::CompactAsked;
-use strandline::removal::exchange::Removed;
-use strandline::removal::inbox::Inbox;
-use strandline::removal::pressure::{Pressure, Stage};
-use strandline::removal::scrubber::ScrubAsked;
-use strandline::removal::settings::Settings;
-use strandline::removal::upkeep::upkeep;
+use strandline::removal::space::pressure::{Pressure, Stage};
+use strandline::removal::workers::compactor::CompactAsked;
+use strandline::removal::workers::exchange::Removed;
+use strandline::removal::workers::inbox::Inbox;
+use strandline::removal::workers::scrubber::ScrubAsked;
+use strandline::removal::workers::settings::Settings;
+use strandline::removal::workers::upkeep::upkeep;
 use strandline::shard::clock::StoreClock;
 use strandline::shard::command::{
     AppendAnswer, Command, DurableAnswer, LogAnswer, LogNumber, OpenedLog, Place, Queue, Refused,

@@ -11,7 +11,7 @@ use std::sync::atomic::AtomicBool;
 use strandline::batch::{Batch, BatchBuilder, BatchLimits, Codec, Record};
 use strandline::id::{Offset, Seq};
 use strandline::pending::{Pending, pair};
-use strandline::removal::compactor::{CompactAsked, Compacted, Wanted};
+use strandline::removal::workers::compactor::{CompactAsked, Compacted, Wanted};
 use strandline::segment::group::Basis;
 use strandline::shard::verb::{Verb, Verdict};
 use strandline::{LogInfo, Merge, Rewritten, SegmentState, SharedSieve, Sifted, VerbError};

@@ -5,7 +5,7 @@ use super::clock::{crash_everywhere, fail_everywhere, pictures};
 use strandline::config::Config;
 use strandline::id::{RangeNumber, SegmentId, Seq, Topic};
 use strandline::pending::{Pending, pair};
-use strandline::removal::scrubber::{ScrubAnswer, ScrubAsked};
+use strandline::removal::workers::scrubber::{ScrubAnswer, ScrubAsked};
 use strandline::segment::active::batch_limit;
 use strandline::segment::closed::open_to_read;
 use strandline::segment::scrub::{Found, Scrub, Step as ScrubStep, Target};

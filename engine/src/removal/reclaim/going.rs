@@ -29,7 +29,7 @@ impl Going {
     }
 
     /// Removal ends. What is let go of from now on may still be there: its name stays taken, and the next open removes it.
-    pub(super) fn end(&self) {
+    pub(crate) fn end(&self) {
         self.ended.store(true, Ordering::Release);
     }
 
@@ -72,7 +72,7 @@ impl Going {
     }
 
     /// Whether any file but this one is being removed.
-    pub(super) fn has_others(&self, than: Uid) -> bool {
+    pub(crate) fn has_others(&self, than: Uid) -> bool {
         self.going().values().flatten().any(|(uid, _)| *uid != than)
     }
 
@@ -109,7 +109,7 @@ impl Outgoing {
     }
 
     /// A segment stands in it: it is not on its way any more, also when removal has ended.
-    pub(super) fn stay(self) {
+    pub(crate) fn stay(self) {
         self.going.strike(&self.given);
     }
 
@@ -128,13 +128,13 @@ impl Outgoing {
 
     /// Whether no other file of its segment is on its way out. Two that stood in one place must not be taken for each other: one could be in use
     /// again when the other is removed.
-    pub(super) fn is_alone(&self) -> bool {
+    pub(crate) fn is_alone(&self) -> bool {
         let segment = &self.given.record.segment;
         self.going.going().get(segment).is_none_or(|files| files.iter().all(|(uid, _)| *uid == self.given.uid))
     }
 
     /// Its removal has come to this. Only of an orphan somebody wants to know.
-    pub(super) fn end(mut self, removed: Removed) {
+    pub(crate) fn end(mut self, removed: Removed) {
         if let Some(orphan) = self.orphan.take() {
             orphan.end(removed);
         }

@@ -5,11 +5,11 @@
 
 use super::evidence::{self, Contents, Evidence};
 use super::release::{Doomed, Found};
-use super::syncs::Syncs;
 use crate::format::manifest::ReleaseReason;
 use crate::id::Uid;
 use crate::layout;
 use crate::manifest::state::{ReleasedRecord, State};
+use crate::removal::pool::syncs::Syncs;
 use futures_channel::oneshot;
 use futures_util::future::join_all;
 use std::collections::{BTreeSet, HashSet};
@@ -249,7 +249,7 @@ impl Orphan {
         (Orphan { listed, placed, tell }, told)
     }
 
-    pub(super) fn end(self, removed: Removed) {
+    pub(crate) fn end(self, removed: Removed) {
         // Who does not wait any more needs no answer.
         let _ = self.tell.send(removed);
     }
@@ -267,7 +267,7 @@ impl Orphan {
 ///
 /// # Errors
 /// What the disk answered.
-pub(super) async fn examine<D: Disk>(
+pub(crate) async fn examine<D: Disk>(
     disk: &D,
     trash: Option<&Directory>,
     uid: Uid,

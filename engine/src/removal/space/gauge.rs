@@ -41,19 +41,19 @@ impl Gauge {
 
     /// Room was used. True when whoever looks should be told: nobody had said so since the last look.
     #[must_use]
-    pub(super) fn note_use(&self, full: bool) -> bool {
+    pub(crate) fn note_use(&self, full: bool) -> bool {
         self.full.fetch_or(full, Ordering::Relaxed);
         !self.stale.swap(true, Ordering::Relaxed)
     }
 
     /// Whether a look would find something new.
     #[must_use]
-    pub(super) fn is_stale(&self) -> bool {
+    pub(crate) fn is_stale(&self) -> bool {
         self.stale.load(Ordering::Relaxed)
     }
 
     /// A look is about to be made: what is used from now on makes it stale again. True when something was refused for want of room.
-    pub(super) fn begin_look(&self) -> bool {
+    pub(crate) fn begin_look(&self) -> bool {
         self.stale.store(false, Ordering::Relaxed);
         self.full.swap(false, Ordering::Relaxed)
     }

@@ -6,7 +6,7 @@ use strandline_disk::{Access, Disk, DiskError, File, Name, OpenFile, transfer};
 
 /// The reserve of a store.
 #[derive(Debug)]
-pub(super) struct Reserve {
+pub(crate) struct Reserve {
     /// Its size in bytes; 0 is none.
     bytes: u64,
     /// It is there as far as is known: it can be spent.
@@ -15,12 +15,12 @@ pub(super) struct Reserve {
 
 impl Reserve {
     /// One of so many bytes, of which nothing is known yet.
-    pub(super) fn new(bytes: u64) -> Reserve {
+    pub(crate) fn new(bytes: u64) -> Reserve {
         Reserve { bytes, there: false }
     }
 
     /// Whether it should be made.
-    pub(super) fn is_missing(&self) -> bool {
+    pub(crate) fn is_missing(&self) -> bool {
         self.bytes > 0 && !self.there
     }
 
@@ -28,7 +28,7 @@ impl Reserve {
     ///
     /// # Errors
     /// What the disk answered.
-    pub(super) async fn find<D: Disk>(&mut self, disk: &D) -> Result<(), DiskError> {
+    pub(crate) async fn find<D: Disk>(&mut self, disk: &D) -> Result<(), DiskError> {
         match open(disk).await? {
             Some(_) if self.bytes == 0 => {
                 transfer::unlink(disk, &disk.root(), &name()).await?;
@@ -45,7 +45,7 @@ impl Reserve {
     ///
     /// # Errors
     /// What the disk answered. What had been allocated of it is given back.
-    pub(super) async fn make<D: Disk>(&mut self, disk: &D) -> Result<(), DiskError> {
+    pub(crate) async fn make<D: Disk>(&mut self, disk: &D) -> Result<(), DiskError> {
         let root = disk.root();
         let file = match open(disk).await? {
             Some(file) => file,
@@ -67,7 +67,7 @@ impl Reserve {
     ///
     /// # Errors
     /// What the disk answered.
-    pub(super) async fn spend<D: Disk>(&mut self, disk: &D) -> Result<bool, DiskError> {
+    pub(crate) async fn spend<D: Disk>(&mut self, disk: &D) -> Result<bool, DiskError> {
         if !std::mem::take(&mut self.there) {
             return Ok(false);
         }

@@ -236,7 +236,7 @@ impl Governor {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::removal::latencies::Latencies;
+    use crate::removal::throttle::latencies::Latencies;
 
     const ALLOWED: Allowed = Allowed { budget_ns: 1_000_000, rate_min: 32 * MIB };
     const SECOND: u64 = 1_000_000_000;

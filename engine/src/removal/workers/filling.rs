@@ -3,11 +3,11 @@
 //! A commit that meets a burst of zeros waits for all of it. So bursts are rare: one comes after so many commits that no more than one in a
 //! thousand meets one, or while there are none. A crash on the way leaves a directory in the pool that says itself that it holds nothing.
 
-use super::recycle;
-use super::release::Doomed;
-use super::spares::Spare;
 use crate::id::{Generation, SegmentId, StoreId, Uid};
 use crate::layout;
+use crate::removal::pool::recycle;
+use crate::removal::pool::spares::{Spare, Wanted};
+use crate::removal::reclaim::release::Doomed;
 use futures_util::stream::{FuturesUnordered, StreamExt};
 use strandline_disk::{Access, BLOCK, Directory, Disk, DiskError, File, OpenFile, Position, transfer};
 
@@ -32,15 +32,6 @@ pub(super) struct Filling {
     /// Commits that had been counted at the last burst, and at the last look.
     at_burst: u64,
     at_look: u64,
-}
-
-/// Which file is to be made.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub(super) struct Wanted {
-    /// Its size in bytes.
-    pub(super) size: u64,
-    /// A segment that would have liked to have one. The header names it, and it means nothing.
-    pub(super) segment: SegmentId,
 }
 
 impl Filling {

@@ -2,10 +2,10 @@
 
 use super::exchange::Exchange;
 use super::filling::Filling;
-use super::pressure::Stage;
-use super::release::Doomed;
-use super::spares::Filled;
 use crate::id::StoreId;
+use crate::removal::pool::spares::Filled;
+use crate::removal::reclaim::release::Doomed;
+use crate::removal::space::pressure::Stage;
 use std::sync::Arc;
 use std::time::Duration;
 use strandline_disk::{Disk, DiskError};

@@ -1,10 +1,10 @@
 //! Settings: what the configuration means for the removal thread.
 
-use super::governor::Allowed;
-use super::pacer::Pace;
-use super::pressure::MarksWanted;
 use super::watch::Room;
 use crate::config::{CheckedConfig, Preallocate, Removal};
+use crate::removal::space::pressure::MarksWanted;
+use crate::removal::throttle::governor::Allowed;
+use crate::removal::throttle::pacer::Pace;
 
 /// How files are removed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

@@ -1,13 +1,13 @@
 //! Exchange: what the shards of a store share with the one that removes files.
 
 use super::compactor::CompactAsked;
-use super::gauge::Gauge;
-use super::going::{Going, Outgoing};
 use super::inbox::Inbox;
-use super::latencies::Latencies;
 use super::scrubber::{ScrubAsked, ScrubbedSoFar};
-use super::spares::Spares;
 use crate::id::SegmentId;
+use crate::removal::pool::spares::Spares;
+use crate::removal::reclaim::going::{Going, Outgoing};
+use crate::removal::space::gauge::Gauge;
+use crate::removal::throttle::latencies::Latencies;
 use std::fmt;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};

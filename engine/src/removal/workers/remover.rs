@@ -6,19 +6,19 @@
 
 use super::exchange::Exchange;
 use super::filler::Filler;
-use super::going::Outgoing;
-use super::governor::Governor;
-use super::pressure::{self, Stage};
-use super::recycle::{self, Recyclable};
-use super::release::{self, Blocks, Doomed, Found, Removing, Taken};
 use super::scrubber::Scrubber;
 use super::settings::Settings;
-use super::spares::Spare;
-use super::trash::{self, Removed};
 use super::watch::Watch;
 use crate::format::manifest::Edit;
 use crate::id::StoreId;
 use crate::manifest::{Edits, ManifestError};
+use crate::removal::pool::recycle::{self, Blocks, Recyclable};
+use crate::removal::pool::spares::Spare;
+use crate::removal::reclaim::going::Outgoing;
+use crate::removal::reclaim::release::{self, Doomed, Found, Removing, Taken};
+use crate::removal::reclaim::trash::{self, Removed};
+use crate::removal::space::pressure::{self, Stage};
+use crate::removal::throttle::governor::Governor;
 use futures_util::future::{Either, join_all, select};
 use std::collections::VecDeque;
 use std::pin::pin;

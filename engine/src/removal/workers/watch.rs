@@ -5,12 +5,12 @@
 //! shorter than it says, or its directory is empty: the next open knows it by that.
 
 use super::exchange::Exchange;
-use super::pressure::{MarksWanted, Stage};
-use super::recycle;
-use super::release::Doomed;
-use super::reserve::Reserve;
 use crate::id::{Generation, StoreId};
 use crate::layout;
+use crate::removal::pool::recycle;
+use crate::removal::reclaim::release::Doomed;
+use crate::removal::space::pressure::{MarksWanted, Stage};
+use crate::removal::space::reserve::Reserve;
 use crate::segment::survey;
 use std::sync::Arc;
 use strandline_disk::{Access, Disk, DiskError, Errno, OpenFile, transfer};

@@ -3,13 +3,13 @@
 //! The edit that gives a file up is durable before any of its bytes go. A file is removed only when it says itself whose it is: by its
 //! header block, or by a batch, whose checksum covers the uid. Whatever else is found is left alone and reported.
 
-use super::recycle::{self, Place, Recyclable};
-use super::spares::{Spare, Spares};
 use crate::format::manifest::ReleaseReason;
 use crate::format::segment::{SegmentHeader, SegmentState};
 use crate::id::{Generation, StoreId, Uid};
 use crate::layout;
 use crate::manifest::state::{ReleasedRecord, State};
+use crate::removal::pool::recycle::{self, Blocks, Place, Recyclable};
+use crate::removal::pool::spares::{Spare, Spares};
 use crate::segment::survey;
 use std::collections::HashSet;
 use strandline_disk::{Access, BLOCK, Directory, Disk, DiskError, Errno, File, Name, OpenFile, transfer};
@@ -19,7 +19,7 @@ const EVIDENCE_BYTES: u64 = 1 << 20;
 
 /// What a released file was found to be.
 #[derive(Debug)]
-pub(super) enum Found {
+pub(crate) enum Found {
     /// It is not there any more, or its name is another file's by now.
     Gone,
     /// It is fit for the pool, in which room for it was taken.
@@ -32,7 +32,7 @@ pub(super) enum Found {
 
 /// Files that are to be removed, and their directory with them.
 #[derive(Debug)]
-pub(super) struct Doomed {
+pub(crate) struct Doomed {
     /// Where the directory is.
     parent: Directory,
     directory: Directory,
@@ -43,18 +43,18 @@ pub(super) struct Doomed {
     /// It is an orphan: all that is in it is among these.
     is_whole: bool,
     /// The file that is shrunk now: it has no other name.
-    pub(super) file: Option<File>,
+    pub(crate) file: Option<File>,
     /// How much of that is left, in bytes.
     length: u64,
     /// Those that are shrunk after it.
     next: Vec<File>,
     /// How much of all of them is left, in bytes.
-    pub(super) bytes: u64,
+    pub(crate) bytes: u64,
 }
 
 /// Which names a removal took, and which therefore have to be synced.
 #[derive(Debug)]
-pub(super) enum Taken {
+pub(crate) enum Taken {
     /// The directory's own.
     Directory,
     /// One in a directory that stays.
@@ -70,15 +70,6 @@ pub struct Given {
     pub record: ReleasedRecord,
     /// What is known of its blocks.
     pub blocks: Option<Blocks>,
-}
-
-/// Which blocks of a file are known to have been written, and then synced.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Blocks {
-    /// The file's size in bytes.
-    pub size: u64,
-    /// All of them in front of this, which is a block boundary.
-    pub written_to: u64,
 }
 
 /// What the removal of a store's files needs to know.
@@ -105,7 +96,7 @@ pub fn due(state: &State, wall_ms: u64) -> Vec<Given> {
 ///
 /// # Errors
 /// What the disk answered.
-pub(super) async fn examine<D: Disk>(disk: &D, removing: Removing<'_>, given: &Given) -> Result<Found, DiskError> {
+pub(crate) async fn examine<D: Disk>(disk: &D, removing: Removing<'_>, given: &Given) -> Result<Found, DiskError> {
     let Given { uid, record, .. } = given;
     let (root, name) = (disk.root(), layout::directory_name(&record.segment));
     let directory = match transfer::open_directory(disk, &root, &name).await {
@@ -155,7 +146,7 @@ pub(super) async fn examine<D: Disk>(disk: &D, removing: Removing<'_>, given: &G
 
 impl Doomed {
     /// A directory of this name in `parent`, and the file in it, where there is one.
-    pub(super) fn new(
+    pub(crate) fn new(
         parent: Directory,
         directory: Directory,
         (name, file_name): (Name, Option<Name>),
@@ -167,12 +158,12 @@ impl Doomed {
     }
 
     /// The same, whose file has got so many bytes since it was opened.
-    pub(super) fn with_length(self, bytes: u64) -> Doomed {
+    pub(crate) fn with_length(self, bytes: u64) -> Doomed {
         Doomed { length: bytes, bytes, ..self }
     }
 
     /// An orphan of this name in the trash, with all its files, `large` ones among them to be shrunk first, of so many bytes together.
-    pub(super) fn orphan(
+    pub(crate) fn orphan(
         (trash, directory, name): (Directory, Directory, Name),
         files: Vec<Name>,
         (mut next, bytes): (Vec<File>, u64),
@@ -183,7 +174,7 @@ impl Doomed {
     }
 
     /// How many files it has.
-    pub(super) fn files(&self) -> u64 {
+    pub(crate) fn files(&self) -> u64 {
         self.files.len() as u64
     }
 
@@ -191,7 +182,7 @@ impl Doomed {
     ///
     /// # Errors
     /// What the disk answered.
-    pub(super) async fn shrink<D: Disk>(&mut self, disk: &D, bytes: u64) -> Result<u64, DiskError> {
+    pub(crate) async fn shrink<D: Disk>(&mut self, disk: &D, bytes: u64) -> Result<u64, DiskError> {
         let Some(file) = &self.file else { return Ok(0) };
         let length = self.length.saturating_sub(bytes).max(BLOCK as u64).min(self.length);
         transfer::truncate(disk, file, length).await?;
@@ -210,7 +201,7 @@ impl Doomed {
     /// # Errors
     /// What the disk answered; of an orphan also that something else is in its directory. Some of it may be gone; it is finished when this
     /// is done again.
-    pub(super) async fn unlink<D: Disk>(&mut self, disk: &D) -> Result<Taken, DiskError> {
+    pub(crate) async fn unlink<D: Disk>(&mut self, disk: &D) -> Result<Taken, DiskError> {
         self.file = None;
         self.next.clear();
         for name in &self.files {

@@ -10,18 +10,18 @@ const CALM_NS: u64 = 200_000_000;
 
 /// How fast it may go.
 #[derive(Clone, Copy, Debug)]
-pub(super) struct Pace {
+pub(crate) struct Pace {
     /// Slower, where appends suffer.
-    pub(super) governed: bool,
+    pub(crate) governed: bool,
     /// Bytes a second at most.
-    pub(super) rate: u64,
+    pub(crate) rate: u64,
     /// The p99 that commits may have beside it, in nanoseconds.
-    pub(super) budget_ns: u64,
+    pub(crate) budget_ns: u64,
 }
 
 /// Says when the next piece may go.
 #[derive(Debug)]
-pub(super) struct Pacer {
+pub(crate) struct Pacer {
     pace: Pace,
     governor: Governor,
     is_governing: bool,
@@ -30,18 +30,18 @@ pub(super) struct Pacer {
 
 impl Pacer {
     /// Nothing has gone yet.
-    pub(super) fn new(pace: Pace) -> Pacer {
+    pub(crate) fn new(pace: Pace) -> Pacer {
         let governor = Governor::new(Allowed { budget_ns: pace.budget_ns, rate_min: pace.rate / RATE_PARTS });
         Pacer { pace, governor, is_governing: false, next_ns: 0 }
     }
 
     /// When the next piece may go, since boot in nanoseconds.
-    pub(super) fn next_ns(&self) -> u64 {
+    pub(crate) fn next_ns(&self) -> u64 {
         self.next_ns
     }
 
     /// Something is about to begin: what commits take without it is to be seen first, and now and then.
-    pub(super) fn look_first(&mut self, latencies: &Latencies, now_ns: u64) {
+    pub(crate) fn look_first(&mut self, latencies: &Latencies, now_ns: u64) {
         if self.pace.governed && (!self.is_governing || self.governor.wants_calm(now_ns)) {
             self.rest(latencies);
             self.next_ns = self.next_ns.max(now_ns.saturating_add(CALM_NS));
@@ -49,7 +49,7 @@ impl Pacer {
     }
 
     /// A piece is about to go: looks what commits took beside the last ones.
-    pub(super) fn look(&mut self, latencies: &Latencies, now_ns: u64) {
+    pub(crate) fn look(&mut self, latencies: &Latencies, now_ns: u64) {
         if !std::mem::replace(&mut self.is_governing, true) {
             self.governor.begin(latencies.seen(), now_ns);
         } else if self.governor.wants_to_look(now_ns) {
@@ -58,14 +58,14 @@ impl Pacer {
     }
 
     /// A piece of so many bytes went from `from_ns` on.
-    pub(super) fn went(&mut self, from_ns: u64, bytes: u64) {
+    pub(crate) fn went(&mut self, from_ns: u64, bytes: u64) {
         let at_most = u128::from(bytes) * 1_000_000_000 / u128::from(self.pace.rate.max(1));
         let governed = if self.pace.governed { self.governor.pause(bytes).as_nanos() } else { 0 };
         self.next_ns = from_ns.saturating_add(at_most.max(governed).try_into().unwrap_or(u64::MAX));
     }
 
     /// Nothing goes.
-    pub(super) fn rest(&mut self, latencies: &Latencies) {
+    pub(crate) fn rest(&mut self, latencies: &Latencies) {
         if std::mem::take(&mut self.is_governing) {
             self.governor.end(latencies.seen());
         }

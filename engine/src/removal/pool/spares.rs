@@ -3,11 +3,19 @@
 //! A file in here has been written whole and synced, so that appends into it pay for no allocation and a barrier may cover it. Its
 //! header block says `spare`: no batch in it can ever be taken for one of a segment.
 
-use super::filling::Wanted;
 use crate::id::{SegmentId, Uid};
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Mutex, MutexGuard, PoisonError};
+
+/// Which file is to be made.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) struct Wanted {
+    /// Its size in bytes.
+    pub(crate) size: u64,
+    /// A segment that would have liked to have one. The header names it, and it means nothing.
+    pub(crate) segment: SegmentId,
+}
 
 /// The pool of a store, shared by its shards.
 #[derive(Debug, Default)]
@@ -74,7 +82,7 @@ impl Held {
 
 /// What is to be done about files that are made ahead.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Filled {
+pub(crate) enum Filled {
     /// Nothing: there are enough, and what is half made waits.
     Nothing,
     /// Another one is to be made, or the rest of the one that is half made.
@@ -122,7 +130,7 @@ impl Spares {
     }
 
     /// The file that is to be made ahead, with its room taken.
-    pub(super) fn begin_filling(&self, files_min: usize) -> Option<Wanted> {
+    pub(crate) fn begin_filling(&self, files_min: usize) -> Option<Wanted> {
         let wanted = self.wanted(files_min).filter(|wanted| self.take_room(wanted.size));
         self.held().refused = None;
         wanted
@@ -131,7 +139,7 @@ impl Spares {
     /// Whether a file is asked for: another one, or the rest of the one of this size that is half made. That one waits while enough have come
     /// back of others, because an append may meet each burst of zeros; but not where its room would do for a file of another size that is wanted, or for
     /// one that has come back and found none.
-    pub(super) fn asked(&self, half_made: Option<u64>, files_min: usize) -> Filled {
+    pub(crate) fn asked(&self, half_made: Option<u64>, files_min: usize) -> Filled {
         let Some(size) = half_made else {
             return if self.wanted(files_min).is_some() { Filled::More } else { Filled::Nothing };
         };

@@ -2,13 +2,13 @@
 //! there, where the next sweep would take them for orphans. So the host lists them again when the store is opened.
 
 use super::exchange::Exchange;
-use super::going::Outgoing;
-use super::release::Given;
 use crate::format::manifest::ReleaseReason;
 use crate::host::SharedHost;
 use crate::id::SegmentId;
 use crate::manifest::state::State;
 use crate::pending::pair;
+use crate::removal::reclaim::going::Outgoing;
+use crate::removal::reclaim::release::Given;
 use crate::segment::group::INPUTS_MAX;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex, PoisonError};

@@ -2,12 +2,12 @@
 //! between, it is removed unless the segment stands in it.
 
 use super::exchange::Exchange;
-use super::going::Outgoing;
 use crate::error::VerbError;
 use crate::format::manifest::{Edit, ReleaseReason};
 use crate::id::{Generation, SegmentId, Uid};
 use crate::layout;
 use crate::manifest::Edits;
+use crate::removal::reclaim::going::Outgoing;
 use std::sync::Arc;
 use strandline_disk::{Access, Directory, Disk, DiskError, Errno, File, Name, OpenFile, Verb, transfer};
 

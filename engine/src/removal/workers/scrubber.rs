@@ -2,9 +2,9 @@
 //! piece at a time, and writes nothing.
 
 use super::exchange::Exchange;
-use super::pacer::{Pace, Pacer};
 use crate::error::VerbError;
 use crate::pending::Answer;
+use crate::removal::throttle::pacer::{Pace, Pacer};
 use crate::segment::scrub::{Found, Scrub, Step, Target};
 use std::fmt;
 use std::sync::Arc;

@@ -2,7 +2,6 @@
 //! removes files, goes at a rate of its own that appends do not notice, and changes nothing that a log stands in.
 
 use super::exchange::Exchange;
-use super::pacer::{Pace, Pacer};
 use super::successor::Successor;
 use crate::error::VerbError;
 use crate::format::batch::BatchHeader;
@@ -11,6 +10,7 @@ use crate::host::SharedLayout;
 use crate::id::{Offset, SegmentId, StoreId, Uid};
 use crate::manifest::Edits;
 use crate::pending::Answer;
+use crate::removal::throttle::pacer::{Pace, Pacer};
 use crate::segment::closed::Loaded;
 use crate::segment::group::Group;
 use crate::segment::output::Output;

@@ -4,7 +4,6 @@
 //! The header block is destroyed, durably, before anything else: from then on the file is nobody's, whatever name it has. A crash at any
 //! step leaves the file in its old place with a header that says `spare`, or in the pool; both are found by the next open.
 
-use super::release::Blocks;
 use super::spares::{Spare, Spares};
 use crate::format::block::BlockError;
 use crate::format::segment::{SegmentHeader, SegmentState};
@@ -13,22 +12,31 @@ use crate::layout;
 use crate::segment::{mend, survey};
 use strandline_disk::{Access, BLOCK, Buffer, Directory, Disk, DiskError, File, Name, OpenFile, Position, transfer};
 
+/// Which blocks of a file are known to have been written, and then synced.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Blocks {
+    /// The file's size in bytes.
+    pub size: u64,
+    /// All of them in front of this, which is a block boundary.
+    pub written_to: u64,
+}
+
 /// The file of a released segment, found in its place.
 #[derive(Debug)]
-pub(super) struct Place {
-    pub(super) directory: Directory,
-    pub(super) name: Name,
-    pub(super) file: File,
-    pub(super) file_name: Name,
+pub(crate) struct Place {
+    pub(crate) directory: Directory,
+    pub(crate) name: Name,
+    pub(crate) file: File,
+    pub(crate) file_name: Name,
 }
 
 /// A file that is fit for the pool. Room for it was taken.
 #[derive(Debug)]
-pub(super) struct Recyclable {
-    pub(super) place: Place,
-    pub(super) blocks: Blocks,
+pub(crate) struct Recyclable {
+    pub(crate) place: Place,
+    pub(crate) blocks: Blocks,
     /// Its header was destroyed already, before a crash or an error.
-    pub(super) destroyed: Option<Spare>,
+    pub(crate) destroyed: Option<Spare>,
 }
 
 /// A file is filled up for the pool when no more of it than this part is unwritten.
@@ -36,7 +44,7 @@ const UNWRITTEN_PART_MAX: u64 = 4;
 
 /// Takes room in the pool for a file. `None` when it is not of a full grade, too much of it was never written, it is not alone in its
 /// directory, or the pool is full.
-pub(super) fn take_room<D: Disk>(
+pub(crate) fn take_room<D: Disk>(
     disk: &D,
     spares: &Spares,
     blocks: Option<Blocks>,
@@ -55,7 +63,7 @@ pub(super) fn take_room<D: Disk>(
 ///
 /// # Errors
 /// What the disk answered. It is finished when this is done again.
-pub(super) async fn destroy<D: Disk>(
+pub(crate) async fn destroy<D: Disk>(
     disk: &D,
     store: StoreId,
     segment: &SegmentId,
@@ -90,7 +98,7 @@ async fn write_header_apart<D: Disk>(disk: &D, file: &File, header: &SegmentHead
 ///
 /// # Errors
 /// What the disk answered.
-pub(super) async fn move_in<D: Disk>(
+pub(crate) async fn move_in<D: Disk>(
     disk: &D,
     pool: &Directory,
     spare: Spare,
@@ -109,7 +117,7 @@ pub(super) async fn move_in<D: Disk>(
 }
 
 /// The header of a spare file. The segment in it is one that the file was, or would have been, a part of: it means nothing.
-pub(super) fn spare_header(store: StoreId, segment: &SegmentId, Spare { size, uid }: Spare) -> SegmentHeader {
+pub(crate) fn spare_header(store: StoreId, segment: &SegmentId, Spare { size, uid }: Spare) -> SegmentHeader {
     SegmentHeader {
         uid,
         store,
@@ -234,12 +242,12 @@ async fn look_at<D: Disk>(
 }
 
 /// The spare file of this header, when it says that the file is one and the file is whole.
-pub(super) fn spare_of(header: &SegmentHeader, store: StoreId, file: &File) -> Option<Spare> {
+pub(crate) fn spare_of(header: &SegmentHeader, store: StoreId, file: &File) -> Option<Spare> {
     let is_whole = header.size == file.length() && header.size >= BLOCK as u64;
     (is_spare(header, store) && is_whole).then_some(Spare { size: header.size, uid: header.uid })
 }
 
 /// Whether this header says that its file is a spare one of this store.
-pub(super) fn is_spare(header: &SegmentHeader, store: StoreId) -> bool {
+pub(crate) fn is_spare(header: &SegmentHeader, store: StoreId) -> bool {
     header.state == SegmentState::Spare && header.store == store
 }

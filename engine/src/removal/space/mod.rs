@@ -1,0 +1,5 @@
+//! Free space: watermarks, the current reading, and the emergency reserve.
+
+pub mod gauge;
+pub mod pressure;
+pub(super) mod reserve;

@@ -1,0 +1,14 @@
+//! The tasks of the background thread, and the queues through which shards reach them.
+
+pub mod compactor;
+pub mod exchange;
+mod filler;
+mod filling;
+pub mod inbox;
+pub mod relist;
+pub mod remover;
+pub mod scrubber;
+pub mod settings;
+pub mod successor;
+pub mod upkeep;
+mod watch;
