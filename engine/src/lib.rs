@@ -63,11 +63,9 @@ pub use shard::OpenReport;
 pub use shard::clock::{
     CLOCK_TOLERANCE_MS, ClockAnchor, ClockReading, Hold, RESTART_GAP_MS, RESTART_GRACE_MS, StoreClock,
 };
-pub use shard::command::ReadAnswer;
-pub use shard::orphan::{GivenUp, LetGo, Sighted};
-pub use shard::policies::{Changed, PolicyChange};
-pub use shard::verb::{
-    LogInfo, Repaired, Restamped, Rot, Scrubbed, Sealed, SegmentInfo, SegmentState, Truncated, Verified,
+pub use shard::protocol::{
+    Changed, GivenUp, LetGo, LogInfo, PolicyChange, ReadAnswer, Repaired, Restamped, Rot, Scrubbed, Sealed,
+    SegmentInfo, SegmentState, Sighted, Truncated, Verified,
 };
 pub use store::{
     Appending, Applied, Asked, Audited, AuditedRefusal, Compacting, Counters, Deed, Follower, Inventory,

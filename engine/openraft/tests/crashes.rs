@@ -9,7 +9,7 @@ use std::ops::Range;
 use std::sync::Arc;
 use strandline::config::Sabotage;
 use strandline::pending::pair;
-use strandline::shard::command::{Command, Queue};
+use strandline::shard::protocol::{Command, Queue};
 use strandline::shard::{self, Shard};
 use strandline::{Config, Log, LogOptions, RangeNumber, Topic};
 use strandline_disk::sim::{Fault, Loss, SimDisk, SimWorld, Times, What, When, drive};

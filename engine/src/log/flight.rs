@@ -107,7 +107,7 @@ pub struct Flight<A> {
     /// It is on stable storage when it has landed, by itself.
     pub durable: bool,
     /// It has landed.
-    pub landed: bool,
+    pub completed: bool,
 }
 
 /// Somebody who waits for an append to become durable.

@@ -25,9 +25,9 @@ pub fn next_size<A>(log: &Log<A>, config: &CheckedConfig) -> u64 {
         return grade(bytes);
     }
     // One that was rewritten holds less than it did when it was full.
-    let closed = log.closed.iter().rev().filter(|closed| closed.generation == Generation(0));
+    let closed = log.segments.closed().iter().rev().filter(|closed| closed.generation == Generation(0));
     let held = closed.take(LAST).map(|closed| closed.logical_bytes);
-    let active = log.active.as_ref().map_or(0, |active| active.staged_end().0);
+    let active = log.segments.active().map_or(0, |active| active.staged_end().0);
     size_by_use(held, active, grade(config.segment_bytes_min()), grade(config.segment_bytes))
 }
 

@@ -24,24 +24,25 @@ pub enum Place<'a> {
 /// [`ReadError::OutOfRange`], with the earliest live offset. [`ReadError::Disk`] for what stands in a segment that could not be
 /// recovered, or behind it: how far that goes is not known, so it must not read as the end.
 pub fn locate<A>(log: &Log<A>, offset: Offset, past_durable: bool) -> Result<Place<'_>, ReadError> {
-    let end = if past_durable { log.written_end.max(log.durable_end) } else { log.durable_end };
-    if let Some(unread) = log.unread.as_ref().filter(|_| offset >= end) {
+    let end =
+        if past_durable { log.appends.written_end().max(log.appends.durable_end()) } else { log.appends.durable_end() };
+    if let Some(unread) = log.health.unreadable().filter(|_| offset >= end) {
         return Err(unread_error(unread));
     }
-    if offset < log.start || offset > end {
-        return Err(ReadError::OutOfRange { log: log.id.clone(), requested: offset, earliest: log.start, end });
+    if offset < log.meta.start() || offset > end {
+        return Err(ReadError::OutOfRange { log: log.id.clone(), requested: offset, earliest: log.meta.start(), end });
     }
     if offset == end {
         return Ok(Place::End);
     }
-    if let Some(active) = log.active.as_ref().filter(|active| offset >= active.base) {
+    if let Some(active) = log.segments.active().filter(|active| offset >= active.base) {
         return Ok(Place::Active(active));
     }
-    let place = log.closed.partition_point(|closed| closed.end <= offset);
-    match log.closed.get(place) {
+    let place = log.segments.closed().partition_point(|closed| closed.end <= offset);
+    match log.segments.closed().get(place) {
         Some(closed) if closed.base <= offset => Ok(Place::Closed(place)),
         // Segments of a log follow each other without a gap, but for one that could not be recovered.
-        _ => log.unread.as_ref().map_or(Ok(Place::End), |unread| Err(unread_error(unread))),
+        _ => log.health.unreadable().map_or(Ok(Place::End), |unread| Err(unread_error(unread))),
     }
 }
 
@@ -51,17 +52,17 @@ pub fn locate<A>(log: &Log<A>, offset: Offset, past_durable: bool) -> Result<Pla
 /// # Errors
 /// [`ReadError::Disk`], when nothing is known of a segment in which it may be.
 pub fn locate_time<A>(log: &Log<A>, time: Time, from: Offset, until: Offset) -> Result<Place<'_>, ReadError> {
-    let from = from.max(log.start);
+    let from = from.max(log.meta.start());
     // One after the other: stamps go back where the clock had been far ahead, so that they are not in order over all segments.
-    let first = log.closed.partition_point(|closed| closed.end <= from);
-    for (place, closed) in log.closed.iter().enumerate().skip(first) {
+    let first = log.segments.closed().partition_point(|closed| closed.end <= from);
+    for (place, closed) in log.segments.closed().iter().enumerate().skip(first) {
         if closed.base < until && closed.base < closed.end && closed.latest.reaches(time) != Some(false) {
             return Ok(Place::Closed(place));
         }
     }
-    match &log.unread {
+    match log.health.unreadable() {
         Some(unread) => Err(unread_error(unread)),
-        None => Ok(log.active.as_ref().filter(|_| from < until).map_or(Place::End, Place::Active)),
+        None => Ok(log.segments.active().filter(|_| from < until).map_or(Place::End, Place::Active)),
     }
 }
 

@@ -1,17 +1,24 @@
-//! A log: one range of a topic, its segments, and where it stands. Plain state and plain decisions.
+//! The in-memory state of one log, split by concern. Only this module changes it; there is no I/O here.
 
-mod dormant;
 pub mod flight;
+mod gate;
 pub mod grade;
+mod health;
+mod idle;
 pub mod locate;
-mod logs;
+mod meta;
 pub mod pins;
+mod pipeline;
+mod segments;
 pub mod shared;
 mod state;
+mod successor;
 pub mod tail_cache;
 
-pub use dormant::{Dormant, clean_edit, fall_asleep, forget_much, is_idle, is_marked, is_quiet};
 pub use flight::{Flight, Level, Place, Queued, Receipt, Staged, Waiting};
-pub use logs::Logs;
+pub use meta::Meta;
+pub use pipeline::STAMP_AHEAD_MAX_MS;
+pub use segments::IdleSegment;
 pub use shared::Shared;
-pub use state::{Asked, Log, Making, STAMP_AHEAD_MAX_MS, Successor, Unprepared};
+pub use state::Log;
+pub use successor::{FillControl, FillStep, Successor, Unprepared};

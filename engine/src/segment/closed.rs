@@ -3,7 +3,9 @@
 
 use super::survey::{self, Damage, Expected, Survey};
 use super::time::Latest;
+use super::unopened::Unopened;
 use crate::format::index::{INDEX_ENTRY_BYTES, Index};
+use crate::format::manifest::Edit;
 use crate::format::segment::SegmentFooter;
 use crate::id::{Generation, Offset, SegmentId, Uid};
 use crate::layout;
@@ -114,6 +116,50 @@ impl Loaded {
 }
 
 impl Closed {
+    /// A segment of which only the beginning is known.
+    #[must_use]
+    pub fn empty(file: &Unopened, base: Offset, opened_at_ms: u64) -> Closed {
+        let Unopened { id, uid, generation, size, look_ahead, written: anchored } = file.clone();
+        Closed {
+            id,
+            uid,
+            generation,
+            size,
+            look_ahead,
+            anchored,
+            base,
+            end: base,
+            opened_at_ms,
+            sealed: false,
+            fenced: false,
+            logical_bytes: 0,
+            sealed_at_ms: 0,
+            latest: Latest::default(),
+            loaded: None,
+            known: None,
+        }
+    }
+
+    /// The position of the first known corruption.
+    #[must_use]
+    pub fn first_damage(&self) -> Option<Position> {
+        self.loaded.as_ref()?.damage.first().map(|damage| damage.position)
+    }
+
+    /// Whether the manifest or a scan says that it is corrupt.
+    #[must_use]
+    pub fn is_damaged(&self) -> bool {
+        self.fenced || self.first_damage().is_some()
+    }
+
+    /// The manifest edit that records it as sealed with `footer`.
+    #[must_use]
+    pub fn sealed_edit(&self, footer: &SegmentFooter) -> Edit {
+        let SegmentFooter { end, first_store_time_ms, last_store_time_ms, sealed_at_ms, .. } = *footer;
+        let (segment, logical_bytes) = (self.id.clone(), footer.logical_bytes());
+        Edit::Sealed { segment, end, logical_bytes, first_store_time_ms, last_store_time_ms, sealed_at_ms }
+    }
+
     /// The same with nothing open: what waits for a descriptor must not hold one that could be let go of for it.
     #[must_use]
     pub fn unopened(&self) -> Closed {

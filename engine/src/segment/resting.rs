@@ -12,28 +12,12 @@ use std::rc::Rc;
 pub fn rest(active: Active, end: Offset) -> (Closed, Unopened) {
     let (file, end_position, tail_checksum) = (Unopened::from(&active), active.durable_end(), active.tail_checksum());
     let logical_bytes = active.logical_bytes();
-    let Active { id, uid, generation, size, look_ahead, anchored, base, opened_at_ms, mut index, .. } = active;
+    let Active { base, opened_at_ms, mut index, .. } = active;
     let store_times_ms = active.store_times_ms;
     index.shrink();
     let latest = Latest { store_ms: Some(store_times_ms.1), client_ms: Some(index.client_time_max_ms()) };
     let known = Known { index, end: end_position, store_times_ms, tail_checksum };
-    let closed = Closed {
-        id,
-        uid,
-        generation,
-        size,
-        look_ahead,
-        anchored,
-        base,
-        end,
-        opened_at_ms,
-        sealed: false,
-        fenced: false,
-        logical_bytes,
-        sealed_at_ms: 0,
-        latest,
-        loaded: None,
-        known: Some(Rc::new(known)),
-    };
+    let closed =
+        Closed { end, logical_bytes, latest, known: Some(Rc::new(known)), ..Closed::empty(&file, base, opened_at_ms) };
     (closed, file)
 }

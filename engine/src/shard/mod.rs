@@ -1,62 +1,31 @@
-//! A shard: one thread's worth of logs on one disk. Each turn it stages, commits and settles.
+//! A shard runs a set of logs on one thread and one disk.
+//!
+//! [`Shard`] is the event loop. Each folder is a component that owns its state and calls only components below it; see
+//! `docs/internals/architecture.md`. Tasks own what they touch and return a typed completion to their component.
 
-mod adopt;
-mod ahead;
-mod answer;
-mod cleaned;
-pub mod clock;
-pub mod command;
-mod commit;
-mod compact;
-pub(crate) mod descriptors;
-mod disown;
-mod flush;
-mod give_away;
-mod give_up;
-mod heal;
-mod inspect;
-mod leave;
-mod let_go;
-#[cfg(all(test, loom))]
-mod loom_models;
-pub mod open;
-pub mod orphan;
-pub mod policies;
-mod prepare;
-mod read;
-mod receive;
-mod recover;
-mod repair;
-mod report;
-mod rest;
-mod restamp;
-mod roll;
-pub mod rouse;
-pub mod scrub;
-mod seal;
-mod seek;
-mod settle;
-#[expect(clippy::module_inception, reason = "the noun of this file is the shard")]
-mod shard;
-mod shrink;
-#[cfg(all(test, shuttle))]
-mod shuttle_models;
-mod siblings;
-pub mod snapshot;
-mod stage;
-mod stray;
-mod tail_budget;
-mod timers;
-mod truncate;
-pub mod verb;
-mod verbs;
-mod window;
-mod woken;
+mod catalog;
+mod context;
+mod control;
+mod core;
+mod event_loop;
+mod failures;
+mod file_cache;
+mod log_table;
+pub mod protocol;
+mod reader;
+mod recovery;
+mod segments;
+mod writer;
 
-pub use crate::log::clean_edit;
-pub use open::{Opened, Share, open, open_logs, open_manifest};
-pub use recover::at_rest;
-pub use report::OpenReport;
-pub use shard::{Shard, Turned};
-pub use siblings::Siblings;
-pub use woken::Woken;
+pub(crate) use catalog::policies::policy_of;
+pub use catalog::policies::topic_text;
+pub use context::clock;
+pub use context::siblings::Siblings;
+pub use context::woken::Woken;
+pub use event_loop::open::{Share, open, open_logs};
+pub use event_loop::{Shard, Turned};
+pub(crate) use file_cache::LOADED_MAX;
+pub use recovery::log::idle_segment;
+pub use recovery::reopen::{Reopened, reopen_segment};
+pub use recovery::report::OpenReport;
+pub use recovery::store::{Opened, open_manifest};

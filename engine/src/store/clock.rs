@@ -8,8 +8,7 @@ use crate::id::SegmentId;
 use crate::pending::{Answer, Pending, Unanswered, pair};
 use crate::policy::DEFINITION_LEVEL;
 use crate::shard::clock::StoreClock;
-use crate::shard::command::{Admitted, Command, Queue};
-use crate::shard::verb::{Restamped, Verb, Verdict};
+use crate::shard::protocol::{Admitted, Command, Operation, Queue, Restamped, Verdict};
 use strandline_disk::Now;
 
 impl Store {
@@ -63,7 +62,7 @@ impl Store {
         if !self.is_at(DEFINITION_LEVEL) {
             return Err(VerbError::NotFinalized { log: segment.log.clone(), what: "a corrected seal time" });
         }
-        self.log_of(segment)?.ask(|answer| Verb::RestampSeal { seq: segment.seq, answer }).wait()
+        self.log_of(segment)?.ask(|answer| Operation::RestampSeal { seq: segment.seq, answer }).wait()
     }
 
     /// The log of a segment.

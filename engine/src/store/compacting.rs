@@ -12,7 +12,7 @@ use crate::policy::FIELD_LEVEL;
 use crate::removal::workers::compactor::{CompactAsked, Compacted, Wanted, Written};
 use crate::segment::group::{Basis, Group, INPUTS_MAX};
 use crate::segment::sieve::{Merge, Rewritten, SharedSieve, Sifted};
-use crate::shard::verb::{LogInfo, Verb, Verdict};
+use crate::shard::protocol::{LogInfo, Operation, Verdict};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
@@ -34,7 +34,7 @@ impl Store {
             return Err(VerbError::NotFinalized { log: log.clone(), what: "compacted segments" });
         }
         let found = self.find(&log.topic, log.range)?.ok_or_else(|| VerbError::NoSuchLog { log: log.clone() })?;
-        let info: LogInfo = found.ask(|answer| Verb::Stats { answer }).wait()?;
+        let info: LogInfo = found.ask(|answer| Operation::Stats { answer }).wait()?;
         let basis = Basis { epoch: info.epoch, to: info.bounds.end };
         Ok((Compacting { store: self, log: found, basis }, info))
     }
@@ -118,12 +118,12 @@ impl Compacting<'_> {
     /// # Errors
     /// [`VerbError::Manifest`].
     pub fn keep_cleaned(&self, cleaned: Cleaned) -> Result<(), VerbError> {
-        self.log.ask(|answer| Verb::KeepCleaned { cleaned, answer }).wait()
+        self.log.ask(|answer| Operation::KeepCleaned { cleaned, answer }).wait()
     }
 
     fn swap(&self, group: Group, written: Box<Written>) -> Result<Rewritten, VerbError> {
         let (sifted, first) = (written.sifted, group.first().cloned());
-        let swapped = self.log.ask(|answer| Verb::Swap { group, written, answer }).wait()?;
+        let swapped = self.log.ask(|answer| Operation::Swap { group, written, answer }).wait()?;
         let (Some(swapped), Some(segment)) = (swapped, first) else { return Ok(Rewritten::Changed) };
         let last = SegmentId { seq: swapped.last, ..segment.clone() };
         let (bytes_before, bytes_after) = (swapped.bytes_before, swapped.bytes_after);
@@ -132,7 +132,7 @@ impl Compacting<'_> {
 
     fn group(&self, segments: &[Seq]) -> Verdict<Option<Group>> {
         let (seqs, basis) = (segments.to_vec(), self.basis);
-        self.log.ask(|answer| Verb::Group { seqs, basis, answer }).wait()
+        self.log.ask(|answer| Operation::Group { seqs, basis, answer }).wait()
     }
 
     /// Has segments read for a sieve. `None` when they are not what they were, by which an error is explained.

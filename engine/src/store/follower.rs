@@ -3,7 +3,7 @@
 use super::log::{Log, ReadOptions};
 use crate::error::ReadError;
 use crate::id::Offset;
-use crate::shard::command::{ReadAnswer, ReadBatches};
+use crate::shard::protocol::{ReadAnswer, ReadBatches};
 use event_listener::Listener;
 use std::time::{Duration, Instant};
 

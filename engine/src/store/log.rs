@@ -12,7 +12,7 @@ use crate::log::shared::Bounds;
 use crate::log::{Level, Place, Receipt, Shared};
 use crate::pending::{Answer, Pending, Unfinished, pair};
 use crate::segment::time::Time;
-use crate::shard::command::{
+use crate::shard::protocol::{
     Admitted, Command, LogNumber, OpenedLog, Queue, RawAnswer, ReadAnswer, Refused, SeekAnswer, Unverified, offset_of,
     verified,
 };

@@ -3,8 +3,8 @@
 use super::removing;
 use crate::config::{CheckedConfig, grade};
 use crate::format::index::{INDEX_ENTRY_BYTES, STRETCH_BYTES};
-use crate::shard::command::{PAYLOAD_BYTES_KEPT, READS_KEPT, payloads_kept};
-use crate::shard::descriptors::LOADED_MAX;
+use crate::shard::LOADED_MAX;
+use crate::shard::protocol::{PAYLOAD_BYTES_KEPT, READS_KEPT, payloads_kept};
 use std::fmt;
 
 /// What a log takes beside the index of its segment, in bytes: `tests/allocations.rs` counts it.

@@ -8,9 +8,7 @@ use crate::id::{SegmentId, StoreId, Uid};
 use crate::layout;
 use crate::pending::{Answer, Pending, Unanswered, pair};
 use crate::removal::reclaim::evidence::{self, Evidence};
-use crate::shard::command::Command;
-use crate::shard::orphan::{GivenUp, HeldRecord, LetGo, OrphanAnswer, OrphanAsked, Sighted};
-use crate::shard::verb::Verb;
+use crate::shard::protocol::{Command, GivenUp, HeldRecord, LetGo, Operation, OrphanAnswer, OrphanAsked, Sighted};
 use std::collections::VecDeque;
 use std::ffi::{OsStr, OsString};
 use std::sync::mpsc;
@@ -162,7 +160,7 @@ impl Store {
         let Some(log) = self.find(&segment.log.topic, segment.log.range)? else { return Ok(GivenUp::Absent) };
         let ask = || {
             let (answer, pending) = pair();
-            log.ask_verb(Verb::GiveUp { seq: segment.seq, uid, hold_until_ms, answer });
+            log.ask_verb(Operation::GiveUp { seq: segment.seq, uid, hold_until_ms, answer });
             pending.wait()
         };
         match ask() {

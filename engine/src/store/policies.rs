@@ -6,8 +6,8 @@ use crate::id::Topic;
 use crate::manifest::PublishedPolicies;
 use crate::pending::{Pending, pair};
 use crate::policy::{Fields, Gate, Policies, TopicPolicy};
-use crate::shard::command::{Command, Refused};
-use crate::shard::policies::{Changed, PolicyAnswer, PolicyAsked, PolicyChange, policy_of};
+use crate::shard::policy_of;
+use crate::shard::protocol::{Changed, Command, PolicyAnswer, PolicyAsked, PolicyChange, Refused};
 use std::sync::Arc;
 
 /// Reads, validates and changes a store's policies. Every change, accepted or rejected, is audited under its `actor`: a

@@ -5,7 +5,7 @@ use super::store::Store;
 use crate::error::VerbError;
 use crate::id::SegmentId;
 use crate::policy::FIELD_LEVEL;
-use crate::shard::verb::{Repaired, Verb, Verdict};
+use crate::shard::protocol::{Operation, Repaired, Verdict};
 
 impl Store {
     /// Verifies a segment and, if it is corrupt, rebuilds it from its valid batches, sealing it first if it is active.
@@ -26,7 +26,7 @@ impl Store {
             return Err(VerbError::NotFinalized { log: segment.log.clone(), what: "repaired segments" });
         }
         let (log, seq) = (self.log_of(segment)?, segment.seq);
-        let ask = || log.ask(|answer| Verb::Repair { seq, answer }).wait();
+        let ask = || log.ask(|answer| Operation::Repair { seq, answer }).wait();
         match ask() {
             Err(VerbError::NotSealed { .. }) => {
                 // One that is damaged may refuse to be sealed: it takes no more appends all the same.

@@ -10,8 +10,7 @@ use crate::pending::pair;
 use crate::policy::DEFINITION_LEVEL;
 use crate::removal::workers::scrubber::ScrubAsked;
 use crate::segment::scrub::{Found, Target};
-use crate::shard::command::Command;
-use crate::shard::verb::{Rot, Scrubbed, Verb};
+use crate::shard::protocol::{Command, Operation, Rot, Scrubbed};
 
 impl Store {
     /// Rereads a sealed segment at `scrub_bytes_per_second` and reports corruption. Writes nothing and blocks no other
@@ -46,7 +45,7 @@ impl Store {
     }
 
     fn target(&self, segment: &SegmentId) -> Result<Target, VerbError> {
-        self.log_of(segment)?.ask(|answer| Verb::Target { seq: segment.seq, answer }).wait()
+        self.log_of(segment)?.ask(|answer| Operation::Target { seq: segment.seq, answer }).wait()
     }
 
     /// The progress of the latest scrub round, if any.

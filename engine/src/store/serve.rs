@@ -7,7 +7,7 @@ use crate::config::{CheckedConfig, DirectIo, SyncMode};
 use crate::error::OpenError;
 use crate::id::{LogId, StoreId};
 use crate::manifest::{Edits, Manifest, PublishedPolicies};
-use crate::shard::command::Queue;
+use crate::shard::protocol::Queue;
 use crate::shard::{self, OpenReport, Opened, Shard, Share, Siblings, Turned, Woken};
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::{Arc, mpsc};
@@ -162,7 +162,7 @@ pub(super) fn stop(served: &mut [Served]) -> Vec<Result<(), crate::error::CloseE
     for shard in served.iter_mut().rev() {
         let Some(thread) = shard.thread.take() else { continue };
         let (answer, pending) = crate::pending::pair();
-        shard.queue.push(crate::shard::command::Command::Close { answer });
+        shard.queue.push(crate::shard::protocol::Command::Close { answer });
         let _ = thread.join();
         answers.push(pending.wait());
     }
@@ -270,7 +270,7 @@ fn run(mut shard: Shard<RealDisk>) {
         match shard.turn() {
             Ok(Turned::Open) => {}
             Ok(Turned::Closed) => return,
-            Err(error) => return shard.give_up(&error),
+            Err(error) => return shard.abort(&error),
         }
     }
 }

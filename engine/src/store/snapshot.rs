@@ -7,9 +7,7 @@ use crate::id::{LogId, Offset};
 use crate::layout;
 use crate::manifest::state::{LogRecord, Stage};
 use crate::pending::{Answer, Pending, pair};
-use crate::shard::command::Command;
-use crate::shard::snapshot::{SnapshotAnswer, SnapshotAsked};
-use crate::shard::verb::{Linked, Sealed, Verb, Verdict};
+use crate::shard::protocol::{Command, Linked, Operation, Sealed, SnapshotAnswer, SnapshotAsked, Verdict};
 use std::collections::BTreeMap;
 use strandline_disk::Name;
 
@@ -79,10 +77,10 @@ impl Store {
 
     /// Seals the heads of some logs, and links all that is closed then. Says what came of either.
     fn link(&self, logs: &[LogId], name: &Name) -> Verdict<Vec<LinkedLog>> {
-        let seal = |log: &LogId| self.ask_of_log(log, |answer| Verb::Seal { at: None, answer });
+        let seal = |log: &LogId| self.ask_of_log(log, |answer| Operation::Seal { at: None, answer });
         let sealing = logs.iter().map(seal).collect::<Verdict<Vec<_>>>()?;
         let sealed: Vec<Verdict<Sealed>> = sealing.into_iter().map(Pending::wait).collect();
-        let link = |log: &LogId| self.ask_of_log(log, |answer| Verb::Link { snapshot: name.clone(), answer });
+        let link = |log: &LogId| self.ask_of_log(log, |answer| Operation::Link { snapshot: name.clone(), answer });
         let linking = logs.iter().map(link).collect::<Verdict<Vec<_>>>()?;
         let each = logs.iter().cloned().zip(sealed).zip(linking);
         Ok(each.map(|((log, sealed), linked)| (log, sealed, linked.wait())).collect())
@@ -92,11 +90,11 @@ impl Store {
     fn ask_of_log<T>(
         &self,
         log: &LogId,
-        verb: impl FnOnce(Answer<Verdict<T>>) -> Verb,
+        verb: impl FnOnce(Answer<Verdict<T>>) -> Operation,
     ) -> Verdict<Pending<Verdict<T>>> {
         let queue = self.queue_of(log);
         let (admitted, (answer, pending)) = (queue.room()?, pair());
-        queue.push(Command::OfLog { log: log.clone(), verb: verb(answer), admitted });
+        queue.push(Command::OfLog { log: log.clone(), operation: verb(answer), admitted });
         Ok(pending)
     }
 

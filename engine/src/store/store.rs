@@ -17,7 +17,7 @@ use crate::removal::space::pressure::Pressure;
 use crate::removal::throttle::latencies::Seen as CommitTimes;
 use crate::removal::workers::exchange::Removed;
 use crate::removal::workers::scrubber::ScrubCounters;
-use crate::shard::command::{Command, Queue, Refused};
+use crate::shard::protocol::{Command, Queue, Refused};
 use crate::shard::{OpenReport, Siblings};
 use std::sync::Arc;
 use std::sync::atomic::Ordering;

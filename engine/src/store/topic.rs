@@ -6,8 +6,7 @@ use super::verbs::Asked;
 use crate::error::{LogError, VerbError};
 use crate::id::{LogId, RangeNumber, SegmentId, Topic};
 use crate::pending::pair;
-use crate::shard::command::Command;
-use crate::shard::verb::LogInfo;
+use crate::shard::protocol::{Command, LogInfo};
 use std::collections::BTreeMap;
 use std::time::Duration;
 
@@ -68,7 +67,7 @@ impl Store {
     /// [`VerbError`].
     pub fn delete_log(&self, topic: &Topic, range: RangeNumber) -> Result<(), VerbError> {
         match self.find(topic, range)? {
-            Some(log) => log.ask(|answer| crate::shard::verb::Verb::Delete { answer }).wait(),
+            Some(log) => log.ask(|answer| crate::shard::protocol::Operation::Delete { answer }).wait(),
             None => Ok(()),
         }
     }

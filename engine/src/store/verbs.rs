@@ -4,8 +4,7 @@ use super::log::Log;
 use crate::error::VerbError;
 use crate::id::{Offset, Seq};
 use crate::pending::{Answer, Pending, pair};
-use crate::shard::command::Command;
-use crate::shard::verb::{LogInfo, Sealed, Truncated, Verb, Verdict, Verified};
+use crate::shard::protocol::{Command, LogInfo, Operation, Sealed, Truncated, Verdict, Verified};
 
 /// A pending administrative operation.
 pub type Asked<T> = Pending<Verdict<T>>;
@@ -14,28 +13,28 @@ impl Log {
     /// Durably fences the log, rejecting queued and future appends. [`Log::follow`] may still repair it up to `until`
     /// (by default its end). Returns that repair limit.
     pub fn fence(&self, until: Option<Offset>) -> Asked<Offset> {
-        self.ask(|answer| Verb::Fence { until, answer })
+        self.ask(|answer| Operation::Fence { until, answer })
     }
 
     /// Durably removes the fence.
     pub fn unfence(&self) -> Asked<()> {
-        self.ask(|answer| Verb::Unfence { answer })
+        self.ask(|answer| Operation::Unfence { answer })
     }
 
     /// Flushes and seals the active segment; the next append starts a new one. If already sealed, reports that seal.
     pub fn seal(&self) -> Asked<Sealed> {
-        self.ask(|answer| Verb::Seal { at: None, answer })
+        self.ask(|answer| Operation::Seal { at: None, answer })
     }
 
     /// Truncates the log at `end`, fences it there and seals it. Reports how much was dropped.
     pub fn seal_at(&self, end: Offset) -> Asked<Sealed> {
-        self.ask(|answer| Verb::Seal { at: Some(end), answer })
+        self.ask(|answer| Operation::Seal { at: Some(end), answer })
     }
 
     /// Permanently drops all records at or after `end`. The new end and a higher epoch are made durable first. A batch
     /// containing `end` is dropped whole, so the log may end earlier. Appends are rejected during truncation.
     pub fn truncate_to(&self, end: Offset) -> Asked<Truncated> {
-        self.ask(|answer| Verb::Truncate { end, answer })
+        self.ask(|answer| Operation::Truncate { end, answer })
     }
 
     /// Durably advances the log's start offset to `start` and returns the new start. Earlier records become unreadable.
@@ -60,32 +59,32 @@ impl Log {
     /// # Ok::<(), Box<dyn std::error::Error>>(())
     /// ```
     pub fn trim(&self, start: Offset) -> Asked<Offset> {
-        self.ask(|answer| Verb::Trim { start, answer })
+        self.ask(|answer| Operation::Trim { start, answer })
     }
 
     /// Durably deletes segment `seq`, if it exists. It must be the oldest.
     pub fn delete_segment(&self, seq: Seq) -> Asked<()> {
-        self.ask(|answer| Verb::DeleteSegment { seq, end: None, answer })
+        self.ask(|answer| Operation::DeleteSegment { seq, end: None, answer })
     }
 
     /// Like [`Log::delete_segment`], but keeps the segment if compaction has since extended it beyond `end`.
     pub fn expire_segment(&self, seq: Seq, end: Offset) -> Asked<()> {
-        self.ask(|answer| Verb::DeleteSegment { seq, end: Some(end), answer })
+        self.ask(|answer| Operation::DeleteSegment { seq, end: Some(end), answer })
     }
 
     /// Flushes, then returns the state of the log and its segments.
     pub fn stats(&self) -> Asked<LogInfo> {
-        self.ask(|answer| Verb::Stats { answer })
+        self.ask(|answer| Operation::Stats { answer })
     }
 
     /// Verifies every batch of the log, or of one segment, and reports corruption. Appends wait until it finishes.
     pub fn verify(&self, seq: Option<Seq>) -> Asked<Verified> {
-        self.ask(|answer| Verb::Verify { seq, answer })
+        self.ask(|answer| Operation::Verify { seq, answer })
     }
 
     /// Rebuilds and rewrites a sealed segment's index from its data.
     pub fn rebuild_index(&self, seq: Seq) -> Asked<()> {
-        self.ask(|answer| Verb::RebuildIndex { seq, answer })
+        self.ask(|answer| Operation::RebuildIndex { seq, answer })
     }
 
     /// Protects records at or after `from` from deletion until the pin is dropped. An explicit [`Log::trim`] still
@@ -129,16 +128,16 @@ impl Log {
         Ok(pin)
     }
 
-    pub(super) fn ask<T>(&self, verb: impl FnOnce(Answer<Verdict<T>>) -> Verb) -> Asked<T> {
+    pub(super) fn ask<T>(&self, verb: impl FnOnce(Answer<Verdict<T>>) -> Operation) -> Asked<T> {
         let (answer, pending) = pair();
         self.ask_verb(verb(answer));
         pending
     }
 
     /// Hands a verb over, or refuses it.
-    pub(super) fn ask_verb(&self, verb: Verb) {
+    pub(super) fn ask_verb(&self, verb: Operation) {
         match self.queue.room() {
-            Ok(admitted) => self.queue.push(Command::Verb { log: self.number, verb, admitted }),
+            Ok(admitted) => self.queue.push(Command::Operation { log: self.number, operation: verb, admitted }),
             Err(refused) => verb.refuse(refused),
         }
     }

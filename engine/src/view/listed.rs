@@ -4,7 +4,7 @@ use crate::id::{Cut, Generation, LogId, Offset, SegmentId, Uid};
 use crate::manifest::state::{LogRecord, Stage, State};
 use crate::segment::scrub::Target;
 use crate::segment::survey::Expected;
-use crate::shard::verb::SegmentState;
+use crate::shard::protocol::SegmentState;
 
 /// A log as listed in the manifest.
 #[derive(Clone, Debug, PartialEq, Eq)]

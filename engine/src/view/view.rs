@@ -10,7 +10,7 @@ use crate::manifest::{identity, load};
 use crate::segment::closed::{Closed, open_to_read};
 use crate::segment::scrub::{Found, Scrub, Step, Target, look_at_header};
 use crate::segment::survey::{self, Survey};
-use crate::shard::verb::SegmentState;
+use crate::shard::protocol::SegmentState;
 use std::path::{Path, PathBuf};
 use std::task::{Context, Poll, Waker};
 use std::time::Duration;

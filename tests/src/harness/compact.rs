@@ -11,7 +11,7 @@ use strandline::id::{Offset, Seq};
 use strandline::pending::{Pending, pair};
 use strandline::removal::workers::compactor::{CompactAnswer, CompactAsked, Compacted, Wanted};
 use strandline::segment::group::{Basis, Group};
-use strandline::shard::verb::{Swapped, Verb, Verdict};
+use strandline::shard::protocol::{Operation, Swapped, Verdict};
 use strandline::{LogInfo, Merge, SegmentState, SharedSieve, Sieve, StoredRecord, VerbError};
 
 /// A sieve through which everything stays.
@@ -59,7 +59,7 @@ impl Machine {
             return;
         }
         let (answer, pending) = pair();
-        if self.running().verb(log, Verb::Stats { answer }) {
+        if self.running().verb(log, Operation::Stats { answer }) {
             let stage = Stage::Looked(pending);
             self.running().compactions.push(AskedCompaction { log, place, count, sieve, merge, stage });
         }
@@ -114,7 +114,7 @@ impl Running {
                     let (answer, pending) = pair();
                     // Nothing of them goes, so nothing behind them counts.
                     let basis = Basis { epoch: info.epoch, to: Offset(0) };
-                    let verb = Verb::Group { seqs, basis, answer };
+                    let verb = Operation::Group { seqs, basis, answer };
                     self.ask(asked.log, verb, Stage::Grouped(pending))
                 }
             },
@@ -138,7 +138,7 @@ impl Running {
                 Some(Ok(Compacted::Sifted(_) | Compacted::Stopped)) => Next::Over(Ok(None)),
                 Some(Ok(Compacted::Written(written))) => {
                     let (answer, pending) = pair();
-                    let verb = Verb::Swap { group: group.clone(), written, answer };
+                    let verb = Operation::Swap { group: group.clone(), written, answer };
                     self.ask(asked.log, verb, Stage::Swapped(pending))
                 }
             },
@@ -146,7 +146,7 @@ impl Running {
         }
     }
 
-    fn ask(&mut self, log: usize, verb: Verb, stage: Stage) -> Next {
+    fn ask(&mut self, log: usize, verb: Operation, stage: Stage) -> Next {
         if self.knows(log) && self.verb(log, verb) { Next::Stage(stage) } else { Next::Over(Ok(None)) }
     }
 }

@@ -20,10 +20,10 @@ use strandline::removal::workers::scrubber::ScrubAsked;
 use strandline::removal::workers::settings::Settings;
 use strandline::removal::workers::upkeep::upkeep;
 use strandline::shard::clock::StoreClock;
-use strandline::shard::command::{
-    AppendAnswer, Command, DurableAnswer, LogAnswer, LogNumber, OpenedLog, Place, Queue, Refused,
+use strandline::shard::protocol::{
+    AppendAnswer, Command, DurableAnswer, LogAnswer, LogNumber, OpenedLog, Operation, Place, Queue, Refused, Swapped,
+    Verdict,
 };
-use strandline::shard::verb::{Swapped, Verb, Verdict};
 use strandline::shard::{self, Opened, Shard, Share, Siblings, Turned};
 use strandline::{
     CloseError, Level, LogId, LogInfo, Offset, OpenError, OpenReport, Receipt, ScrubCursor, Sealed, Truncated, Verified,
@@ -512,7 +512,7 @@ impl Running {
         let admitted = queue.admit(0).ok()?;
         let (answer, pending) = pair();
         queue.push(Command::Read { log: number, offset, bytes, past_durable, answer, admitted });
-        Some(strandline::Unfinished::new(pending, strandline::shard::command::verified))
+        Some(strandline::Unfinished::new(pending, strandline::shard::protocol::verified))
     }
 
     /// Waits for the last receipt of a log to become durable; `None` when there is none, or the queue is full.
@@ -552,10 +552,10 @@ impl Running {
     }
 
     /// Asks for a verb; false when the queue is full.
-    pub fn verb(&mut self, log: usize, verb: Verb) -> bool {
+    pub fn verb(&mut self, log: usize, verb: Operation) -> bool {
         let (queue, number) = self.way_to(log);
         let Ok(admitted) = queue.admit(0) else { return false };
-        queue.push(Command::Verb { log: number, verb, admitted });
+        queue.push(Command::Operation { log: number, operation: verb, admitted });
         true
     }
 

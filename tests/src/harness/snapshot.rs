@@ -6,9 +6,7 @@ use super::violation::{Checked, broken};
 use std::collections::BTreeMap;
 use strandline::layout::{FORMAT_FILE, SNAPSHOT_FILE, SNAPSHOTS_DIRECTORY};
 use strandline::pending::{Answer, Pending, Unanswered, pair};
-use strandline::shard::command::Command;
-use strandline::shard::snapshot::{SnapshotAnswer, SnapshotAsked};
-use strandline::shard::verb::{Linked, Verb, Verdict};
+use strandline::shard::protocol::{Command, Linked, Operation, SnapshotAnswer, SnapshotAsked, Verdict};
 use strandline::{Offset, Sealed, SnapshotError, VerbError};
 use strandline_disk::sim::{SimWorld, drive};
 use strandline_disk::{Disk as _, Name, transfer};
@@ -29,9 +27,9 @@ impl Machine {
         }
         let (mut records, mut cut_short) = (BTreeMap::new(), Vec::new());
         for log in logs {
-            let sealed: Verdict<Sealed> = self.ask_of_log(*log, |answer| Verb::Seal { at: None, answer })?;
+            let sealed: Verdict<Sealed> = self.ask_of_log(*log, |answer| Operation::Seal { at: None, answer })?;
             let linked: Verdict<Linked> =
-                self.ask_of_log(*log, |answer| Verb::Link { snapshot: name.clone(), answer })?;
+                self.ask_of_log(*log, |answer| Operation::Link { snapshot: name.clone(), answer })?;
             match linked {
                 Ok(linked) => {
                     cut_short.extend(linked.lacks(sealed).map(|why| (*log, linked.end, why)));
@@ -52,7 +50,7 @@ impl Machine {
         self.until(pending)
     }
 
-    fn ask_of_log<T: Unanswered>(&mut self, log: usize, verb: impl FnOnce(Answer<T>) -> Verb) -> Checked<T> {
+    fn ask_of_log<T: Unanswered>(&mut self, log: usize, verb: impl FnOnce(Answer<T>) -> Operation) -> Checked<T> {
         let (answer, pending) = pair();
         assert!(self.running().verb(log, verb(answer)), "nothing else is asked");
         self.until(pending)

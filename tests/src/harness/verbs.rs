@@ -14,7 +14,7 @@ use strandline::id::Seq;
 use strandline::manifest::ManifestError;
 use strandline::manifest::state::Stage;
 use strandline::pending::pair;
-use strandline::shard::verb::{Verb, Verdict};
+use strandline::shard::protocol::{Operation, Verdict};
 use strandline::{LogInfo, Offset, Repaired, Sealed, SegmentState, VerbError};
 use strandline_disk::BLOCK;
 
@@ -245,7 +245,7 @@ impl Machine {
             return Ok(None);
         }
         let (answer, mut pending) = pair::<Verdict<LogInfo>>();
-        if !self.running().verb(log, Verb::Stats { answer }) {
+        if !self.running().verb(log, Operation::Stats { answer }) {
             return Ok(None);
         }
         for _ in 0..super::running::TURNS_MAX {
@@ -287,7 +287,7 @@ impl Machine {
         let changes = if oldest { vec![Change::Trim(segment.end)] } else { Vec::new() };
         let asked = VerbAnswer::DeleteSegment(pending);
         // As retention does, which chose it before.
-        let verb = Verb::DeleteSegment { seq: segment.seq, end: Some(segment.end), answer };
+        let verb = Operation::DeleteSegment { seq: segment.seq, end: Some(segment.end), answer };
         let Some(answer) = self.ask_and_wait(log, verb, changes, asked)? else { return Ok(()) };
         let right = match &answer {
             Ok(()) => oldest || segment.end <= self.model.logs[log].start,
@@ -308,7 +308,7 @@ impl Machine {
         let Some(segment) = info.segments.get(place % info.segments.len().max(1)).cloned() else { return Ok(()) };
         let (answer, pending) = pair();
         let asked = VerbAnswer::RebuildIndex(pending);
-        let verb = Verb::RebuildIndex { seq: segment.seq, answer };
+        let verb = Operation::RebuildIndex { seq: segment.seq, answer };
         let Some(answer) = self.ask_and_wait(log, verb, Vec::new(), asked)? else { return Ok(()) };
         let right = match &answer {
             Ok(()) => true, // Its age may have sealed it meanwhile.
@@ -336,7 +336,7 @@ impl Machine {
             done.give(ended);
         });
         let asked = VerbAnswer::RebuildIndex(waiting);
-        self.ask_and_wait(log, Verb::Repair { seq, answer }, Vec::new(), asked)?;
+        self.ask_and_wait(log, Operation::Repair { seq, answer }, Vec::new(), asked)?;
         Ok(told.lock().expect("nobody panicked with it").take())
     }
 
@@ -344,7 +344,7 @@ impl Machine {
     fn ask_and_wait(
         &mut self,
         log: usize,
-        verb: Verb,
+        verb: Operation,
         changes: Vec<Change>,
         mut asked: VerbAnswer,
     ) -> Checked<Option<Verdict<()>>> {
@@ -405,44 +405,44 @@ fn before_end(log: &super::model::LogModel, serial: u64) -> Offset {
 }
 
 /// What is asked of the shard, where its answer comes, and what it changes.
-fn verb_of(ask: Ask, offset: impl Fn(At) -> Offset) -> (Verb, VerbAnswer, Vec<Change>) {
+fn verb_of(ask: Ask, offset: impl Fn(At) -> Offset) -> (Operation, VerbAnswer, Vec<Change>) {
     match ask {
         Ask::Truncate(at) => {
             let (end, (answer, pending)) = (offset(at), pair());
-            (Verb::Truncate { end, answer }, VerbAnswer::Truncate(pending), vec![Change::Truncate(end)])
+            (Operation::Truncate { end, answer }, VerbAnswer::Truncate(pending), vec![Change::Truncate(end)])
         }
         Ask::Trim(at) => {
             let (start, (answer, pending)) = (offset(at), pair());
-            (Verb::Trim { start, answer }, VerbAnswer::Trim(pending), vec![Change::Trim(start)])
+            (Operation::Trim { start, answer }, VerbAnswer::Trim(pending), vec![Change::Trim(start)])
         }
         Ask::Seal => {
             let (answer, pending) = pair();
-            (Verb::Seal { at: None, answer }, VerbAnswer::Seal(pending), Vec::new())
+            (Operation::Seal { at: None, answer }, VerbAnswer::Seal(pending), Vec::new())
         }
         Ask::SealAt(at) => {
             let (end, (answer, pending)) = (offset(at), pair());
             let changes = vec![Change::Truncate(end), Change::Fence(None)];
-            (Verb::Seal { at: Some(end), answer }, VerbAnswer::Seal(pending), changes)
+            (Operation::Seal { at: Some(end), answer }, VerbAnswer::Seal(pending), changes)
         }
         Ask::Fence(at) => {
             let (until, (answer, pending)) = (at.map(offset), pair());
-            (Verb::Fence { until, answer }, VerbAnswer::Fence(pending), vec![Change::Fence(until)])
+            (Operation::Fence { until, answer }, VerbAnswer::Fence(pending), vec![Change::Fence(until)])
         }
         Ask::Unfence => {
             let (answer, pending) = pair();
-            (Verb::Unfence { answer }, VerbAnswer::Unfence(pending), vec![Change::Unfence])
+            (Operation::Unfence { answer }, VerbAnswer::Unfence(pending), vec![Change::Unfence])
         }
         Ask::Delete => {
             let (answer, pending) = pair();
-            (Verb::Delete { answer }, VerbAnswer::Delete(pending), vec![Change::Delete])
+            (Operation::Delete { answer }, VerbAnswer::Delete(pending), vec![Change::Delete])
         }
         Ask::Stats => {
             let (answer, pending) = pair();
-            (Verb::Stats { answer }, VerbAnswer::Stats(pending), Vec::new())
+            (Operation::Stats { answer }, VerbAnswer::Stats(pending), Vec::new())
         }
         Ask::Verify => {
             let (answer, pending) = pair();
-            (Verb::Verify { seq: None, answer }, VerbAnswer::Verify(pending), Vec::new())
+            (Operation::Verify { seq: None, answer }, VerbAnswer::Verify(pending), Vec::new())
         }
     }
 }

@@ -13,7 +13,7 @@ use strandline::id::{Offset, Seq};
 use strandline::pending::{Pending, pair};
 use strandline::removal::workers::compactor::{CompactAsked, Compacted, Wanted};
 use strandline::segment::group::Basis;
-use strandline::shard::verb::{Verb, Verdict};
+use strandline::shard::protocol::{Operation, Verdict};
 use strandline::{LogInfo, Merge, Rewritten, SegmentState, SharedSieve, Sifted, VerbError};
 use strandline_disk::Disk;
 use strandline_sweeper::cleaning::{Ended, Ground, Task, clean};
@@ -71,7 +71,7 @@ impl Keyed {
     fn step(&mut self) -> Checked {
         match self.random.below(20) {
             0..10 => self.append(),
-            10..13 => self.ask(|answer| Verb::Seal { at: None, answer }).map(drop),
+            10..13 => self.ask(|answer| Operation::Seal { at: None, answer }).map(drop),
             13 => {
                 self.machine.world.let_pass(self.random.below(2_000) as u64);
                 Ok(())
@@ -112,7 +112,7 @@ impl Keyed {
 
     /// One pass over the log, as the sweeper makes it, with a map of any size.
     fn compact(&mut self) -> Checked {
-        let info: LogInfo = self.ask(|answer| Verb::Stats { answer })?;
+        let info: LogInfo = self.ask(|answer| Operation::Stats { answer })?;
         let sealed = info.segments.iter().filter(|segment| segment.state == SegmentState::Sealed);
         let segments: Vec<Segment> = sealed.map(Segment::from).collect();
         let to = segments.last().map(|last| last.end).unwrap_or_default();
@@ -137,7 +137,7 @@ impl Keyed {
         }
         match outcome.ended {
             Ended::Through(cleaned) => {
-                self.ask(|answer| Verb::KeepCleaned { cleaned, answer })?;
+                self.ask(|answer| Operation::KeepCleaned { cleaned, answer })?;
                 self.check()
             }
             _ if self.dies_in == Some(0) => self.crash(),
@@ -181,7 +181,7 @@ impl Keyed {
         self.machine.answer_all()
     }
 
-    fn ask<T>(&mut self, verb: impl FnOnce(strandline::pending::Answer<Verdict<T>>) -> Verb) -> Checked<T> {
+    fn ask<T>(&mut self, verb: impl FnOnce(strandline::pending::Answer<Verdict<T>>) -> Operation) -> Checked<T> {
         let (answer, pending) = pair();
         ensure(self.machine.running().verb(0, verb(answer)), "there is room in the queue", String::new)?;
         self.wait(pending)?.or_else(|error| broken("a verb succeeds", error.to_string()))
@@ -235,7 +235,7 @@ impl SimGround<'_> {
         Err(VerbError::Closed)
     }
 
-    fn ask<T>(&mut self, verb: impl FnOnce(strandline::pending::Answer<Verdict<T>>) -> Verb) -> Verdict<T> {
+    fn ask<T>(&mut self, verb: impl FnOnce(strandline::pending::Answer<Verdict<T>>) -> Operation) -> Verdict<T> {
         let (answer, pending) = pair();
         self.keyed.machine.running().verb(0, verb(answer));
         self.wait(pending)?
@@ -258,7 +258,7 @@ impl SimGround<'_> {
 impl Ground for SimGround<'_> {
     fn sift(&mut self, segment: Seq, from: Offset, sieve: &SharedSieve) -> Result<Option<Sifted>, VerbError> {
         let (seqs, basis) = (vec![segment], self.basis);
-        let Some(group) = self.ask(|answer| Verb::Group { seqs, basis, answer })? else { return Ok(None) };
+        let Some(group) = self.ask(|answer| Operation::Group { seqs, basis, answer })? else { return Ok(None) };
         match self.compact(Wanted::Sift(group.inputs, from), sieve)? {
             Compacted::Sifted(sifted) => Ok(Some(sifted)),
             _ => Ok(None),
@@ -267,7 +267,7 @@ impl Ground for SimGround<'_> {
 
     fn rewrite(&mut self, segments: &[Seq], sieve: &SharedSieve, merge: Merge) -> Result<Rewritten, VerbError> {
         let (seqs, basis) = (segments.to_vec(), self.basis);
-        let group = self.ask(|answer| Verb::Group { seqs, basis, answer })?;
+        let group = self.ask(|answer| Operation::Group { seqs, basis, answer })?;
         let Some(group) = group else { return Ok(Rewritten::Changed) };
         let written = match self.compact(Wanted::Rewrite(group.clone(), merge), sieve)? {
             Compacted::Written(written) => written,
@@ -275,7 +275,7 @@ impl Ground for SimGround<'_> {
             Compacted::Stopped => return Ok(Rewritten::Stopped),
         };
         let (sifted, segment) = (written.sifted, group.inputs[0].segment.clone());
-        let swapped = self.ask(|answer| Verb::Swap { group, written, answer })?;
+        let swapped = self.ask(|answer| Operation::Swap { group, written, answer })?;
         let Some(swapped) = swapped else { return Ok(Rewritten::Changed) };
         let last = strandline::id::SegmentId { seq: swapped.last, ..segment.clone() };
         let (bytes_before, bytes_after) = (swapped.bytes_before, swapped.bytes_after);
@@ -283,6 +283,6 @@ impl Ground for SimGround<'_> {
     }
 
     fn start(&mut self) -> Option<Offset> {
-        self.ask(|answer| Verb::Stats { answer }).ok().map(|info: LogInfo| info.bounds.start)
+        self.ask(|answer| Operation::Stats { answer }).ok().map(|info: LogInfo| info.bounds.start)
     }
 }

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use strandline::batch::BatchLimits;
 use strandline::config::Sabotage;
 use strandline::pending::{Pending, Unanswered, pair};
-use strandline::shard::command::{AppendAnswer, Command, LogNumber, OpenedLog, Place, Queue, ReadAnswer, verified};
+use strandline::shard::protocol::{AppendAnswer, Command, LogNumber, OpenedLog, Place, Queue, ReadAnswer, verified};
 use strandline::shard::{self, Shard};
 use strandline::{
     AppendError, BatchBuilder, CloseError, Config, Level, LogError, LogId, Offset, OpenError, RangeNumber, ReadError,

@@ -4,8 +4,7 @@ use crate::simulated::{Machine, on_data};
 use strandline::batch::{Batch, BatchLimits};
 use strandline::id::Seq;
 use strandline::pending::pair;
-use strandline::shard::command::{Command, LogNumber, Place};
-use strandline::shard::verb::{Verb, Verdict};
+use strandline::shard::protocol::{Command, LogNumber, Operation, Place, Verdict};
 use strandline::{AppendError, BatchBuilder, Offset, Record, VerbError};
 use strandline_disk::sim::{Fault, Times, What, When};
 use strandline_disk::{Errno, Verb as DiskVerb};
@@ -14,9 +13,13 @@ impl Machine {
     fn verb<T>(
         &mut self,
         log: LogNumber,
-        verb: impl FnOnce(strandline::pending::Answer<Verdict<T>>) -> Verb,
+        verb: impl FnOnce(strandline::pending::Answer<Verdict<T>>) -> Operation,
     ) -> Verdict<T> {
-        self.ask(|answer, queue| Command::Verb { log, verb: verb(answer), admitted: queue.admit(0).expect("room") })
+        self.ask(|answer, queue| Command::Operation {
+            log,
+            operation: verb(answer),
+            admitted: queue.admit(0).expect("room"),
+        })
     }
 }
 
@@ -34,8 +37,8 @@ fn an_append_that_meets_a_truncation_is_refused_and_taken_when_that_was_answered
     let (answer, truncated) = pair();
     let (refusal, refused) = pair();
     let admitted = || machine.queue.admit(0).expect("room");
-    let verb = Verb::Truncate { end: Offset(0), answer };
-    machine.queue.push(Command::Verb { log, verb, admitted: admitted() });
+    let verb = Operation::Truncate { end: Offset(0), answer };
+    machine.queue.push(Command::Operation { log, operation: verb, admitted: admitted() });
     let level = strandline::Level::Durable;
     machine.queue.push(Command::Append {
         log,
@@ -59,11 +62,11 @@ fn a_log_that_failed_is_changed_by_no_verb_but_its_deletion() {
     machine.append(log).expect("an append");
     machine.fail(on_data(DiskVerb::Write), Errno::IO, Times::Once);
     machine.append(log).expect_err("its write failed");
-    let refused = machine.verb(log, |answer| Verb::Seal { at: None, answer });
+    let refused = machine.verb(log, |answer| Operation::Seal { at: None, answer });
     assert!(matches!(refused, Err(VerbError::Latched { .. })), "{refused:?}");
-    let info = machine.verb(log, |answer| Verb::Stats { answer }).expect("it can be looked at");
+    let info = machine.verb(log, |answer| Operation::Stats { answer }).expect("it can be looked at");
     assert!(info.failed.is_some());
-    machine.verb(log, |answer| Verb::Delete { answer }).expect("it can be deleted");
+    machine.verb(log, |answer| Operation::Delete { answer }).expect("it can be deleted");
 }
 
 /// What makes room must not need room first: the log takes no appends, and its oldest segments go all the same.
@@ -73,17 +76,17 @@ fn a_log_that_failed_for_want_of_room_is_trimmed_and_then_goes_on_by_itself() {
         let mut machine = Machine::new();
         let log = machine.log("a").expect("a log");
         machine.append(log).expect("an append");
-        machine.verb(log, |answer| Verb::Seal { at: None, answer }).expect("sealed");
+        machine.verb(log, |answer| Operation::Seal { at: None, answer }).expect("sealed");
         (0..2_000).for_each(|_| assert!(machine.shard.turn().is_ok())); // It is shrunk meanwhile.
         machine.append(log).expect("an append");
         machine.fail(on_data(DiskVerb::Write), errno, Times::Forever);
         let failed = machine.append(log).expect_err("there is no room");
         assert!(matches!(failed, AppendError::Failed { .. }), "{failed}");
-        let refused = machine.verb(log, |answer| Verb::Seal { at: None, answer });
+        let refused = machine.verb(log, |answer| Operation::Seal { at: None, answer });
         assert!(matches!(refused, Err(VerbError::Latched { .. })), "{errno}: {refused:?}");
-        let trimmed = machine.verb(log, |answer| Verb::Trim { start: Offset(1), answer });
+        let trimmed = machine.verb(log, |answer| Operation::Trim { start: Offset(1), answer });
         assert_eq!(trimmed, Ok(Offset(1)), "{errno}");
-        let info = machine.verb(log, |answer| Verb::Stats { answer }).expect("it can be looked at");
+        let info = machine.verb(log, |answer| Operation::Stats { answer }).expect("it can be looked at");
         assert_eq!((info.bounds.start, info.segments.len()), (Offset(1), 1), "{errno}: {info:?}");
         machine.world.clear_faults();
         let again = (0..100_000).find_map(|_| machine.append(log).ok());
@@ -96,17 +99,17 @@ fn a_disk_that_fails_under_a_verb_is_named_and_a_damaged_segment_is_not_indexed_
     let mut machine = Machine::new();
     let log = machine.log("a").expect("a log");
     machine.append(log).expect("an append");
-    machine.verb(log, |answer| Verb::Seal { at: None, answer }).expect("sealed");
+    machine.verb(log, |answer| Operation::Seal { at: None, answer }).expect("sealed");
     (0..2_000).for_each(|_| assert!(machine.shard.turn().is_ok())); // It is shrunk meanwhile.
     machine.fail(on_data(DiskVerb::Read), Errno::IO, Times::Forever);
-    let failed = machine.verb(log, |answer| Verb::Verify { seq: None, answer });
+    let failed = machine.verb(log, |answer| Operation::Verify { seq: None, answer });
     assert!(matches!(&failed, Err(VerbError::Disk(source)) if source.errno == Errno::IO), "{failed:?}");
     machine.world.clear_faults();
     let seq = Seq::new(0).expect("small");
     machine.world.rot("a-r0-s0/data.0", 4096 + 140, 8);
-    let damaged = machine.verb(log, |answer| Verb::RebuildIndex { seq, answer });
+    let damaged = machine.verb(log, |answer| Operation::RebuildIndex { seq, answer });
     assert!(matches!(damaged, Err(VerbError::Damaged { .. })), "{damaged:?}");
-    let verified = machine.verb(log, |answer| Verb::Verify { seq: Some(seq), answer }).expect("it was read");
+    let verified = machine.verb(log, |answer| Operation::Verify { seq: Some(seq), answer }).expect("it was read");
     assert_eq!((verified.segments, verified.rot.len()), (1, 1));
 }
 
@@ -120,7 +123,7 @@ fn a_manifest_that_cannot_be_written_does_no_verb() {
         what: What::Errno(Errno::IO),
         times: Times::Forever,
     });
-    let refused = machine.verb(log, |answer| Verb::Fence { until: None, answer });
+    let refused = machine.verb(log, |answer| Operation::Fence { until: None, answer });
     assert!(matches!(refused, Err(VerbError::Manifest(_))), "{refused:?}");
 }
 
@@ -144,7 +147,7 @@ fn a_shard_that_goes_answers_whoever_waits_for_a_verb() {
     let log = machine.log("a").expect("a log");
     let (answer, waiting) = pair::<Verdict<_>>();
     let admitted = machine.queue.admit(0).expect("room");
-    machine.queue.push(Command::Verb { log, verb: Verb::Stats { answer }, admitted });
+    machine.queue.push(Command::Operation { log, operation: Operation::Stats { answer }, admitted });
     drop(machine.shard);
     machine.queue.abandon();
     assert_eq!(waiting.wait(), Err(VerbError::ShardGone));

@@ -11,9 +11,9 @@ use strandline::manifest::page::Page;
 use strandline::manifest::state::State;
 use strandline::pending::{Answer, Pending, Unanswered, pair};
 use strandline::policy::{FieldValue, Levels};
-use strandline::shard::command::{AppendAnswer, Command, LogNumber, Place, Queue};
-use strandline::shard::policies::{PolicyAnswer, PolicyAsked};
-use strandline::shard::verb::Verb;
+use strandline::shard::protocol::{
+    AppendAnswer, Command, LogNumber, Operation, Place, PolicyAnswer, PolicyAsked, Queue,
+};
 use strandline::shard::{self, Shard};
 use strandline::{
     AppendError, BatchBuilder, Fields, Level, LogId, LogOptions, OpenError, Policies, PolicyChange, PolicyError,
@@ -196,7 +196,7 @@ impl Desk {
     pub fn delete_log(&mut self, log: LogNumber) -> Result<(), VerbError> {
         self.command(|answer, queue| {
             let admitted = queue.admit(0).expect("room");
-            Command::Verb { log, verb: Verb::Delete { answer }, admitted }
+            Command::Operation { log, operation: Operation::Delete { answer }, admitted }
         })
     }
 

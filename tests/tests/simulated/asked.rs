@@ -2,7 +2,7 @@
 
 use strandline::Level;
 use strandline::pending::Pending;
-use strandline::shard::command::AppendAnswer;
+use strandline::shard::protocol::AppendAnswer;
 use strandline_tests::harness::Machine;
 use strandline_tests::harness::machine::batch_of;
 

@@ -2,8 +2,7 @@
 
 use strandline::config::Config;
 use strandline::pending::{Answer, Pending, Unanswered, pair};
-use strandline::shard::command::{Admitted, Command, LogNumber};
-use strandline::shard::verb::Verb as Asked;
+use strandline::shard::protocol::{Admitted, Command, LogNumber, Operation as Asked};
 use strandline_disk::Verb;
 use strandline_tests::harness::{Machine, Step};
 

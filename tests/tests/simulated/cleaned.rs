@@ -4,7 +4,7 @@ use super::cases::answer_of;
 use super::clock::{crash_everywhere, fail_everywhere, pictures};
 use strandline::manifest::ManifestError;
 use strandline::pending::{Pending, pair};
-use strandline::shard::verb::{Verb, Verdict};
+use strandline::shard::protocol::{Operation, Verdict};
 use strandline::{Cleaned, Offset, VerbError};
 use strandline_disk::sim::Loss;
 use strandline_tests::harness::machine::small;
@@ -31,7 +31,7 @@ fn up_to(to: u64) -> Cleaned {
 
 fn begin_keeping(machine: &mut Machine, cleaned: Cleaned) -> Pending<Verdict<()>> {
     let (answer, pending) = pair();
-    assert!(machine.running().verb(0, Verb::KeepCleaned { cleaned, answer }), "room");
+    assert!(machine.running().verb(0, Operation::KeepCleaned { cleaned, answer }), "room");
     pending
 }
 

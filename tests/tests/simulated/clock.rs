@@ -6,8 +6,7 @@ use strandline::config::Config;
 use strandline::id::Seq;
 use strandline::manifest::ManifestError;
 use strandline::pending::Pending;
-use strandline::shard::command::Command;
-use strandline::shard::verb::{Verb, Verdict};
+use strandline::shard::protocol::{Command, Operation, Verdict};
 use strandline::{LogInfo, Restamped, SegmentState, VerbError};
 use strandline_disk::Errno;
 use strandline_disk::sim::{Fault, Loss, SimWorld, Times, What, When};
@@ -62,7 +61,11 @@ fn begin_keeping(machine: &mut Machine, wall_ms: u64) -> Pending<Verdict<()>> {
 
 fn begin_restamping(machine: &mut Machine, seq: u32) -> Pending<Verdict<Restamped>> {
     let seq = Seq::new(seq).expect("small");
-    send(machine, 0, |log, answer, admitted| Command::Verb { log, verb: Verb::RestampSeal { seq, answer }, admitted })
+    send(machine, 0, |log, answer, admitted| Command::Operation {
+        log,
+        operation: Operation::RestampSeal { seq, answer },
+        admitted,
+    })
 }
 
 fn keep(machine: &mut Machine, wall_ms: u64) -> Verdict<()> {

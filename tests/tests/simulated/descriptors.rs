@@ -232,7 +232,7 @@ fn where_the_host_leaves_none_an_append_and_a_read_say_so_nothing_is_latched_and
     let read = machine.read(1, Offset(0), 100).expect("an answer");
     assert!(matches!(&read, Err(ReadError::TooManyOpen { budget: MOST, .. })), "{read:?}");
     let (given, mut verified) = pair();
-    assert!(machine.running().verb(2, strandline::shard::verb::Verb::Verify { seq: None, answer: given }));
+    assert!(machine.running().verb(2, strandline::shard::protocol::Operation::Verify { seq: None, answer: given }));
     machine.apply(Step::Turn(400)).expect("turns");
     let verified = verified.try_take().expect("an answer");
     assert!(matches!(&verified, Err(VerbError::TooManyOpen { .. })), "{verified:?}");

@@ -7,8 +7,7 @@ use strandline::batch::Batch;
 use strandline::config::Config;
 use strandline::format::batch::HEADER_BYTES;
 use strandline::pending::{Answer, Pending, Unanswered};
-use strandline::shard::command::{AppendAnswer, Command, Place};
-use strandline::shard::verb::{Verb, Verdict};
+use strandline::shard::protocol::{AppendAnswer, Command, Operation, Place, Verdict};
 use strandline::{AppendError, Level, Offset, VerbError};
 use strandline_disk::sim::{Fault, Loss, Times, What, When};
 use strandline_disk::{Errno, Verb as Kind};
@@ -35,8 +34,8 @@ fn opened(seed: u64, logs: usize) -> Machine {
     opened_with(seed, small(), logs)
 }
 
-fn send_verb<T: Unanswered>(machine: &mut Machine, verb: impl FnOnce(Answer<T>) -> Verb) -> Pending<T> {
-    send(machine, 0, |log, answer, admitted| Command::Verb { log, verb: verb(answer), admitted })
+fn send_verb<T: Unanswered>(machine: &mut Machine, verb: impl FnOnce(Answer<T>) -> Operation) -> Pending<T> {
+    send(machine, 0, |log, answer, admitted| Command::Operation { log, operation: verb(answer), admitted })
 }
 
 fn send_append(machine: &mut Machine, expected: Option<u64>) -> Pending<AppendAnswer> {
@@ -67,13 +66,13 @@ fn has_failed(machine: &mut Machine, log: usize) -> bool {
 fn a_repair_behind_a_fence_is_taken_and_only_what_it_keeps_out_is_refused() {
     let mut machine = opened(1, 1);
     machine.run(&[append(0), Step::Answer]).expect("an append");
-    let fence = send_verb(&mut machine, |answer| Verb::Fence { until: Some(Offset(6)), answer });
+    let fence = send_verb(&mut machine, |answer| Operation::Fence { until: Some(Offset(6)), answer });
     let repair = send_append(&mut machine, Some(2));
-    let sealed = send_verb(&mut machine, |answer| Verb::Seal { at: None, answer });
+    let sealed = send_verb(&mut machine, |answer| Operation::Seal { at: None, answer });
     let again = send_append(&mut machine, Some(4));
     let plain = send_append(&mut machine, None);
     let behind = send_append(&mut machine, Some(8));
-    let stats = send_verb(&mut machine, |answer| Verb::Stats { answer });
+    let stats = send_verb(&mut machine, |answer| Operation::Stats { answer });
     assert_eq!(answer_of(&mut machine, fence), Ok(Offset(6)));
     assert_eq!(answer_of(&mut machine, repair).map(|receipt| receipt.first), Ok(Offset(2)));
     assert_eq!(answer_of(&mut machine, sealed).map(|sealed| sealed.end), Ok(Offset(4)), "the repair before it counts");
@@ -222,7 +221,7 @@ fn a_cut_right_behind_a_rotten_batch_changes_nothing() {
     machine.world.rot(file, (used - HEADER_BYTES - 20) as u64, 4);
     let rotten = machine.world.read_file(file);
     machine.tolerant = true;
-    let cut = send_verb(&mut machine, |answer| Verb::Truncate { end: Offset(4), answer });
+    let cut = send_verb(&mut machine, |answer| Operation::Truncate { end: Offset(4), answer });
     let cut = answer_of(&mut machine, cut);
     assert!(matches!(cut, Err(VerbError::Damaged { .. })), "{cut:?}");
     assert!(machine.world.read_file(file) == rotten, "it stays for whoever wants to look at it");
@@ -238,12 +237,12 @@ fn a_verb_that_a_latched_manifest_refuses_leaves_its_log_as_it_is() {
     machine.tolerant = true;
     fail(&machine, Kind::Write, "manifest", Times::Once);
     machine.run(&[Step::Verb { log: 1, ask: Ask::Fence(None) }, Step::Answer]).expect("an answer");
-    let cut = send_verb(&mut machine, |answer| Verb::Truncate { end: Offset(2), answer });
+    let cut = send_verb(&mut machine, |answer| Operation::Truncate { end: Offset(2), answer });
     let cut = answer_of(&mut machine, cut);
     assert!(matches!(cut, Err(VerbError::Manifest(_))), "{cut:?}");
     let taken = send_append(&mut machine, None);
     assert_eq!(answer_of(&mut machine, taken).map(|receipt| receipt.first), Ok(Offset(4)), "nothing was changed");
-    let deleted = send_verb(&mut machine, |answer| Verb::Delete { answer });
+    let deleted = send_verb(&mut machine, |answer| Operation::Delete { answer });
     let taken = send_append(&mut machine, None);
     assert!(matches!(answer_of(&mut machine, deleted), Err(VerbError::Manifest(_))));
     assert_eq!(answer_of(&mut machine, taken).map(|receipt| receipt.first), Ok(Offset(6)), "it is still there");
@@ -272,15 +271,15 @@ fn a_segment_that_a_fence_kept_from_beginning_with_the_true_time_begins_with_the
     let mut machine = opened(12, 1);
     machine.run(&[append(0), Step::Answer, Step::Jump(AHEAD_MS), append(0), Step::Answer]).expect("appends");
     machine.world.jump_clock(-AHEAD_MS);
-    let fence = send_verb(&mut machine, |answer| Verb::Fence { until: None, answer });
+    let fence = send_verb(&mut machine, |answer| Operation::Fence { until: None, answer });
     let refused = send_append(&mut machine, None);
     assert!(answer_of(&mut machine, fence).is_ok());
     assert!(matches!(answer_of(&mut machine, refused), Err(AppendError::Fenced { .. })));
-    let open = send_verb(&mut machine, |answer| Verb::Unfence { answer });
+    let open = send_verb(&mut machine, |answer| Operation::Unfence { answer });
     assert_eq!(answer_of(&mut machine, open), Ok(()));
     let taken = send_append(&mut machine, None);
     assert_eq!(answer_of(&mut machine, taken).map(|receipt| receipt.first), Ok(Offset(4)));
-    let info = send_verb(&mut machine, |answer| Verb::Stats { answer });
+    let info = send_verb(&mut machine, |answer| Operation::Stats { answer });
     let segments = answer_of(&mut machine, info).expect("statistics").segments;
     assert_eq!(segments.len(), 2, "stamps never go back within a segment: {segments:?}");
 }
@@ -296,11 +295,11 @@ fn nine_minutes_ahead_and_an_hour(seed: u64) -> Machine {
 #[test]
 fn a_batch_that_a_fence_refused_an_hour_ahead_does_not_turn_the_time_back() {
     let mut machine = nine_minutes_ahead_and_an_hour(14);
-    let fence = send_verb(&mut machine, |answer| Verb::Fence { until: None, answer });
+    let fence = send_verb(&mut machine, |answer| Operation::Fence { until: None, answer });
     let refused = send_append(&mut machine, None);
     assert!(answer_of(&mut machine, fence).is_ok());
     assert!(matches!(answer_of(&mut machine, refused), Err(AppendError::Fenced { .. })));
-    let open = send_verb(&mut machine, |answer| Verb::Unfence { answer });
+    let open = send_verb(&mut machine, |answer| Operation::Unfence { answer });
     assert_eq!(answer_of(&mut machine, open), Ok(()));
     machine.run(&[Step::Jump(-4_140_000), append(0), Step::Answer, Step::Reopen]).expect("stamps stay");
 }

@@ -5,7 +5,7 @@ use std::rc::Rc;
 use strandline::config::Config;
 use strandline::format::segment::{SegmentHeader, SegmentState};
 use strandline::pending::pair;
-use strandline::shard::command::{AppendAnswer, Command, Place};
+use strandline::shard::protocol::{AppendAnswer, Command, Place};
 use strandline::{AppendError, Level, Offset, Preallocate, Stage};
 use strandline_disk::sim::{Fault, Loss, SimWorld, Times, What, When};
 use strandline_disk::{Errno, Verb};

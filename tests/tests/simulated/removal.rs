@@ -4,7 +4,7 @@ use std::cell::Cell;
 use std::rc::Rc;
 use strandline::config::Config;
 use strandline::pending::pair;
-use strandline::shard::command::{Command, Place};
+use strandline::shard::protocol::{Command, Place};
 use strandline::{AppendError, Level, Removal};
 use strandline_disk::sim::{Fault, Times, What, When};
 use strandline_disk::{Errno, Verb};

@@ -3,8 +3,7 @@
 use strandline::config::CheckedConfig;
 use strandline::format::manifest::Edit;
 use strandline::manifest::state::Stage;
-use strandline::shard::at_rest;
-use strandline::shard::rouse::{Roused, rouse};
+use strandline::shard::{Reopened, idle_segment, reopen_segment};
 use strandline_disk::sim::{Loss, SimWorld, drive};
 use strandline_tests::harness::edits::{clean, edit};
 use strandline_tests::harness::files::{Disk, SegmentFile};
@@ -125,13 +124,13 @@ fn random_histories_with_rests_in_between_keep_every_promise() {
 }
 
 /// Rouses the live segment of log 0.
-fn roused(machine: &Machine) -> (Roused, SegmentFile) {
+fn roused(machine: &Machine) -> (Reopened, SegmentFile) {
     let disk = look(&machine.world, &machine.config);
     let segment = live(&disk, "t0-");
     let of_log = &disk.state().logs[&segment.id.log];
-    let (closed, dormant) = at_rest(&segment.id, &segment.record, of_log).expect("it rests");
+    let (closed, dormant) = idle_segment(&segment.id, &segment.record, of_log).expect("it rests");
     let on = machine.world.open();
-    (drive(&on, rouse(&on, &closed, &dormant, disk.state().life)).expect("a disk without faults"), segment)
+    (drive(&on, reopen_segment(&on, &closed, &dormant, disk.state().life)).expect("a disk without faults"), segment)
 }
 
 #[test]
@@ -143,7 +142,7 @@ fn a_log_that_is_roused_goes_on_exactly_where_it_ended() {
     let path = live(&look(&machine.world, &machine.config), "t0-").path;
     machine.world.stale(&path, clean.end_position.0 + 700, &[0x5a; 900]);
     let (roused, _) = roused(&machine);
-    let Roused::Active { active } = roused else { panic!("{roused:?}") };
+    let Reopened::Active { active } = roused else { panic!("{roused:?}") };
     assert_eq!((active.durable_end(), active.staged_end()), (clean.end_position, clean.end_position));
     assert!(active.announced && !active.is_new());
     let bytes = machine.world.read_file(&path).expect("its file");
@@ -164,7 +163,7 @@ fn rot_in_a_log_that_rests_fences_it_when_it_is_roused_and_nothing_is_written_ov
         machine.world.rot(&segment.path, at.0 + 30, 0x10);
         let before = machine.world.read_file(&segment.path);
         let (roused, _) = roused(&machine);
-        let Roused::Damaged { closed, edit: fenced, sentences, .. } = roused else { panic!("{at}: {roused:?}") };
+        let Reopened::Damaged { closed, edit: fenced, sentences, .. } = roused else { panic!("{at}: {roused:?}") };
         let damage = &closed.loaded.as_ref().expect("it was read").damage;
         assert!(damage.iter().any(|damage| damage.position == at && damage.from == header.first), "{at}: {damage:?}");
         assert!(sentences.iter().any(|sentence| sentence.contains(&at.to_string())), "{at}: {sentences:?}");

@@ -4,7 +4,7 @@ use super::consistency::Fixture;
 use std::sync::atomic::Ordering;
 use strandline::id::Seq;
 use strandline::pending::pair;
-use strandline::shard::command::Command;
+use strandline::shard::protocol::Command;
 use strandline::{AppendError, Config, Offset, OpenError, SegmentState, SyncMode};
 use strandline_disk::sim::{Fault, Loss, Times, What, When};
 use strandline_disk::{Errno, Verb};

@@ -6,7 +6,7 @@ use strandline::config::{Config, DESCRIPTORS_MIN};
 use strandline::id::Seq;
 use strandline::manifest::state::Stage;
 use strandline::pending::{Pending, pair};
-use strandline::shard::verb::{Sealed, Verb as Asked, Verdict};
+use strandline::shard::protocol::{Operation as Asked, Sealed, Verdict};
 use strandline::{Level, Offset, OpenError, VerbError};
 use strandline_disk::sim::{Fault, Loss, Times, What, When};
 use strandline_disk::{Errno, Verb};

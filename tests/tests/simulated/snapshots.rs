@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use std::rc::Rc;
 use strandline::manifest::state::Stage;
 use strandline::pending::pair;
-use strandline::shard::verb::{self, Linked, Verdict};
+use strandline::shard::protocol::{Linked, Operation, Verdict};
 use strandline::{Offset, SnapshotError, VerbError};
 use strandline_disk::sim::{Fault, Loss, SimWorld, Times, What, When};
 use strandline_disk::{BLOCK, Errno, Name, Verb};
@@ -266,7 +266,7 @@ fn a_store_that_closes_does_not_wait_for_a_snapshot_that_waits_to_shrink_a_segme
     machine.run(&[seal(0), Step::Answer]).expect("sealed");
     let (answer, mut pending) = pair::<Verdict<Linked>>();
     let snapshot = Name::new("monday").expect("a plain name");
-    assert!(machine.running().verb(0, verb::Verb::Link { snapshot, answer }), "there is room");
+    assert!(machine.running().verb(0, Operation::Link { snapshot, answer }), "there is room");
     machine.turn().expect("a turn");
     assert!(pending.try_take().is_none(), "it waits");
     machine.close().expect("it closes");

@@ -1,0 +1,73 @@
+//! Whether a log has failed, and whether it can resume without reopening the store.
+
+use crate::error::Latch;
+use crate::id::{Cut, SegmentId};
+use strandline_disk::{DiskError, Position};
+
+#[derive(Default)]
+pub struct Health {
+    failure: Option<Box<Latch>>,
+    resumable: bool,
+    retry_at_ns: u64,
+    uncleared: Option<Cut>,
+    unreadable: bool,
+}
+
+impl Health {
+    /// Why the log rejects appends.
+    pub fn failure(&self) -> Option<&Latch> {
+        self.failure.as_deref()
+    }
+
+    pub fn is_failed(&self) -> bool {
+        self.failure.is_some()
+    }
+
+    /// Whether the log failed in a way that lost nothing, such as ENOSPC.
+    pub fn is_resumable(&self) -> bool {
+        self.resumable
+    }
+
+    /// A segment that recovery could not read. The log's true end is then unknown.
+    pub fn unreadable(&self) -> Option<&Latch> {
+        self.failure().filter(|_| self.unreadable)
+    }
+
+    /// A durable truncation whose dropped bytes are still in the active segment.
+    pub fn uncleared(&self) -> Option<Cut> {
+        self.uncleared
+    }
+
+    /// Keeps the first failure. The log can resume only if all its failures were `transient`.
+    pub fn fail(&mut self, failure: Latch, transient: bool) {
+        self.resumable = transient && (self.resumable || !self.is_failed());
+        self.failure.get_or_insert_with(|| Box::new(failure));
+    }
+
+    pub fn fail_unreadable(&mut self, segment: &SegmentId, source: DiskError) {
+        self.failure = Some(Box::new(Latch { segment: segment.clone(), position: Position(0), source }));
+        self.unreadable = true;
+    }
+
+    pub fn set_uncleared(&mut self, cut: Cut) {
+        self.uncleared = Some(cut);
+    }
+
+    /// Makes the current failure last until the store is reopened.
+    pub fn make_permanent(&mut self) {
+        self.resumable = false;
+    }
+
+    /// Allows one attempt to resume per `interval_ns`.
+    pub fn take_attempt(&mut self, now_ns: u64, interval_ns: u64) -> bool {
+        let due = now_ns >= self.retry_at_ns;
+        if due {
+            self.retry_at_ns = now_ns.saturating_add(interval_ns);
+        }
+        due
+    }
+
+    pub(super) fn resume(&mut self) {
+        (self.failure, self.resumable, self.uncleared) = (None, false, None);
+    }
+}

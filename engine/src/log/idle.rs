@@ -1,0 +1,117 @@
+//! When a log counts as idle. An idle log gets a mark (an empty batch that records its durable end), then closes its
+//! file, and is recorded as clean in the manifest so that recovery need not scan it.
+
+use super::segments::IdleSegment;
+use super::state::Log;
+use super::successor::Successor;
+use crate::format::manifest::Edit;
+use crate::segment::active::Active;
+use crate::segment::resting;
+
+impl<A> Log<A> {
+    /// Whether the log is healthy and everything it accepted is durable.
+    fn is_drained(&self) -> bool {
+        !self.appends.has_queued() && self.is_settled() && !self.health.is_failed()
+    }
+
+    /// Whether it is drained and no operation is using it.
+    pub fn is_quiet(&self) -> bool {
+        let busy = self.gate.is_exclusive() || self.gate.has_truncation() || self.segments.is_reopening();
+        self.is_drained() && !busy && !self.meta.is_deleted()
+    }
+
+    /// Whether it is quiet and marked, so that its files may be closed.
+    pub fn is_idle(&self) -> bool {
+        (self.segments.active().is_some() || self.segments.idle().is_some())
+            && self.is_quiet()
+            && self.appends.is_marked()
+    }
+
+    pub fn needs_mark(&self) -> bool {
+        // An exclusive operation may be truncating the place where the mark would go.
+        self.is_drained() && !self.gate.is_exclusive() && self.segments.active().is_some() && !self.appends.is_marked()
+    }
+
+    /// Whether its file was closed without a mark, as recovery does when descriptors are scarce.
+    pub fn needs_reopen_for_mark(&self) -> bool {
+        self.segments.idle().is_some()
+            && !self.segments.is_reopening()
+            && !self.health.is_failed()
+            && !self.appends.is_marked()
+    }
+
+    /// The active segment, once the manifest knows that it is live.
+    pub fn announced_segment(&self) -> Option<&Active> {
+        self.segments.active().filter(|active| active.announced && !active.is_new())
+    }
+
+    /// Whether its active or next segment is open.
+    pub fn has_open_files(&self) -> bool {
+        self.segments.active().is_some() || matches!(self.next.state(), Successor::Ready(_) | Successor::Preparing(_))
+    }
+
+    /// Closes the active segment's file. The log must be quiet.
+    pub fn close_active_file(&mut self) {
+        if self.announced_segment().is_some()
+            && let Some(active) = self.segments.take_active()
+        {
+            let (seq, end_position, last_store_time_ms) =
+                (active.id.seq, active.durable_end(), self.appends.last_store_time_ms());
+            let (closed, file) = resting::rest(active, self.appends.end());
+            self.segments.push_idle(closed, IdleSegment { seq, end_position, last_store_time_ms, file });
+            self.appends.shrink_to_fit();
+        }
+    }
+
+    /// The edit that records the log as clean, if it is drained and marked.
+    pub fn clean_edit(&self) -> Option<Edit> {
+        if !self.is_drained() || !self.appends.is_marked() {
+            return None;
+        }
+        let active = self.announced_segment().map(|active| (active.id.clone(), active.durable_end()));
+        let (segment, end_position) =
+            active.or(self.segments.idle().map(|idle| (idle.file.id.clone(), idle.end_position)))?;
+        Some(Edit::Clean {
+            segment,
+            end: self.appends.end(),
+            end_position,
+            last_store_time_ms: self.appends.last_store_time_ms(),
+        })
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::id::{Generation, LogId, Offset, RangeNumber, SegmentId, Seq, Topic, Uid};
+    use crate::segment::closed::Closed;
+    use crate::segment::unopened::Unopened;
+    use strandline_disk::{DiskError, Errno, Position, Verb};
+
+    #[test]
+    fn a_closed_file_is_reopened_for_its_mark_unless_the_log_has_failed_or_is_reopening() {
+        let id = LogId { topic: Topic::new("t").expect("a topic"), range: RangeNumber::default() };
+        let (mut log, seq) = (Log::<()>::new(id.clone(), Default::default(), None), Seq::default());
+        let id = SegmentId { log: id, seq };
+        let file = Unopened {
+            id: id.clone(),
+            uid: Uid(1),
+            generation: Generation(0),
+            size: 1 << 20,
+            look_ahead: 4_096,
+            written: true,
+        };
+        let closed = Closed::empty(&file, Offset(0), 0);
+        log.segments.push_idle(closed, IdleSegment { seq, end_position: Position(8_192), last_store_time_ms: 1, file });
+        log.appends.reset_to(Offset(3));
+        assert!(log.needs_reopen_for_mark());
+        log.segments.set_reopening(true);
+        assert!(!log.needs_reopen_for_mark());
+        log.segments.set_reopening(false);
+        log.health.fail_unreadable(&id, DiskError::new(Verb::Sync, "x", Errno::IO));
+        assert!(!log.needs_reopen_for_mark(), "its timer would never end");
+        log.health.resume();
+        log.appends.set_marked_end(Offset(3));
+        assert!(!log.needs_reopen_for_mark());
+    }
+}

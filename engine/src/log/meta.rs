@@ -1,0 +1,76 @@
+//! What the manifest records of a log, apart from its segments.
+
+use crate::id::{Cleaned, Cut, Epoch, Offset};
+
+/// Each setter is called once the matching manifest edit is durable.
+#[derive(Default)]
+pub struct Meta {
+    start: Offset,
+    epoch: Epoch,
+    fence: Option<Offset>,
+    cleaned: Option<Cleaned>,
+    truncated_since_cleaned: Option<Offset>,
+    deleted: bool,
+}
+
+impl Meta {
+    pub fn new(start: Offset, epoch: Epoch, fence: Option<Offset>, cleaned: Option<Cleaned>) -> Meta {
+        Meta { start, epoch, fence, cleaned, ..Meta::default() }
+    }
+
+    /// The first readable offset.
+    pub fn start(&self) -> Offset {
+        self.start
+    }
+
+    /// Incremented by each truncation.
+    pub fn epoch(&self) -> Epoch {
+        self.epoch
+    }
+
+    /// If set, the log accepts only replicated batches, up to this offset.
+    pub fn fence(&self) -> Option<Offset> {
+        self.fence
+    }
+
+    /// Compaction progress.
+    pub fn cleaned(&self) -> Option<Cleaned> {
+        self.cleaned
+    }
+
+    /// The lowest truncation point since compaction progress was last recorded.
+    pub fn truncated_since_cleaned(&self) -> Option<Offset> {
+        self.truncated_since_cleaned
+    }
+
+    pub fn is_deleted(&self) -> bool {
+        self.deleted
+    }
+
+    pub fn set_fence(&mut self, until: Option<Offset>) {
+        self.fence = until;
+    }
+
+    pub fn set_cleaned(&mut self, cleaned: Cleaned) {
+        (self.cleaned, self.truncated_since_cleaned) = (Some(cleaned), None);
+    }
+
+    /// Notes that the log may now have offset gaps.
+    pub fn allow_gaps(&mut self) {
+        self.cleaned.get_or_insert_default();
+    }
+
+    pub(super) fn trim(&mut self, start: Offset) {
+        self.start = self.start.max(start);
+    }
+
+    pub(super) fn truncate(&mut self, Cut { end, epoch }: Cut) {
+        self.epoch = epoch;
+        self.cleaned = self.cleaned.map(|cleaned| cleaned.below(end));
+        self.truncated_since_cleaned = Some(self.truncated_since_cleaned.map_or(end, |cut| cut.min(end)));
+    }
+
+    pub(super) fn delete(&mut self) {
+        self.deleted = true;
+    }
+}

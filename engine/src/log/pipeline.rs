@@ -1,0 +1,340 @@
+//! A log's appends from acceptance to acknowledgement: queued, in flight, written, durable.
+
+use super::{Flight, Level, Queued, Receipt, Staged, Waiting};
+use crate::error::{AppendError, Latch};
+use crate::id::{LogId, Offset};
+use std::collections::VecDeque;
+
+/// How far a store timestamp may be ahead of the clock, in ms.
+pub const STAMP_AHEAD_MAX_MS: u64 = 10 * 60 * 1000;
+
+/// The points at which accepted batches were dropped. Earlier receipts are void from there on.
+#[derive(Default)]
+struct Losses {
+    count: u32,
+    /// Number and offset, both ascending.
+    from: Vec<(u32, Offset)>,
+}
+
+impl Losses {
+    fn note(&mut self, from: Offset) {
+        self.count = self.count.wrapping_add(1);
+        self.from.retain(|(_, earlier)| *earlier < from);
+        self.from.push((self.count, from));
+    }
+
+    fn void(&self, receipt: &Receipt) -> bool {
+        self.from.iter().any(|(number, from)| *number > receipt.losses && *from < receipt.end)
+    }
+}
+
+/// Exclusive end offsets, in descending order.
+#[derive(Default)]
+struct Ends {
+    accepted: Offset,
+    staged: Offset,
+    written: Offset,
+    durable: Offset,
+    /// The durable end as recorded by the newest batch or mark on disk.
+    marked: Offset,
+}
+
+#[derive(Default)]
+struct FlushState {
+    requested: bool,
+    in_flight: bool,
+    /// Offsets below this are flushed as soon as they are written.
+    through: Offset,
+    dirty_since_ns: Option<u64>,
+}
+
+/// `A` is the admission permit that an append holds until it is acknowledged.
+pub struct Pipeline<A> {
+    ends: Ends,
+    flush: FlushState,
+    losses: Losses,
+    last_store_time_ms: u64,
+    last_commit_ns: u64,
+    accepted_batches: u64,
+    queued: VecDeque<Queued<A>>,
+    queued_bytes: usize,
+    /// Submitted writes, in offset order.
+    flights: VecDeque<Flight<A>>,
+    /// Written batches that are acknowledged after a flush.
+    unflushed: VecDeque<Staged<A>>,
+    waiters: Vec<Waiting<A>>,
+}
+
+impl<A> Pipeline<A> {
+    pub(super) fn new() -> Pipeline<A> {
+        let (ends, flush, losses, queued, flights, unflushed, waiters) = Default::default();
+        let (last_store_time_ms, last_commit_ns, accepted_batches, queued_bytes) = (0, 0, 0, 0);
+        Pipeline {
+            ends,
+            flush,
+            losses,
+            last_store_time_ms,
+            last_commit_ns,
+            accepted_batches,
+            queued,
+            queued_bytes,
+            flights,
+            unflushed,
+            waiters,
+        }
+    }
+
+    /// The offset of the next record to be accepted.
+    pub fn end(&self) -> Offset {
+        self.ends.accepted
+    }
+
+    pub fn staged_end(&self) -> Offset {
+        self.ends.staged
+    }
+
+    pub fn written_end(&self) -> Offset {
+        self.ends.written
+    }
+
+    pub fn durable_end(&self) -> Offset {
+        self.ends.durable
+    }
+
+    /// Whether the durable end is recorded on disk.
+    pub fn is_marked(&self) -> bool {
+        self.ends.marked >= self.ends.durable
+    }
+
+    pub fn last_store_time_ms(&self) -> u64 {
+        self.last_store_time_ms
+    }
+
+    /// When the last write or flush completed, in ns since boot.
+    pub fn last_commit_ns(&self) -> u64 {
+        self.last_commit_ns
+    }
+
+    pub fn accepted_batches(&self) -> u64 {
+        self.accepted_batches
+    }
+
+    pub fn queued(&self) -> &VecDeque<Queued<A>> {
+        &self.queued
+    }
+
+    pub fn has_queued(&self) -> bool {
+        !self.queued.is_empty()
+    }
+
+    pub fn queued_bytes(&self) -> usize {
+        self.queued_bytes
+    }
+
+    pub fn flights(&self) -> &VecDeque<Flight<A>> {
+        &self.flights
+    }
+
+    pub fn is_flushing(&self) -> bool {
+        self.flush.in_flight
+    }
+
+    pub fn has_io(&self) -> bool {
+        self.flush.in_flight || !self.flights.is_empty()
+    }
+
+    /// Whether a flush is running or certain to come.
+    pub fn expects_flush(&self) -> bool {
+        !self.unflushed.is_empty() || self.flush.in_flight || self.flush.requested
+    }
+
+    pub fn is_flush_urgent(&self) -> bool {
+        self.ends.durable < self.flush.through
+    }
+
+    pub fn has_waiters(&self) -> bool {
+        !self.waiters.is_empty()
+    }
+
+    /// Sets every end but the marked one. Nothing may be queued or in flight.
+    pub fn reset_to(&mut self, end: Offset) {
+        self.ends = Ends { accepted: end, staged: end, written: end, durable: end, marked: self.ends.marked };
+    }
+
+    pub fn set_marked_end(&mut self, end: Offset) {
+        self.ends.marked = end;
+    }
+
+    /// Continues timestamps from the newest batch on disk; 0 stands for no batch.
+    pub fn restore_store_time(&mut self, last_ms: u64) {
+        if last_ms > 0 {
+            self.last_store_time_ms = last_ms;
+        }
+    }
+
+    pub fn touch(&mut self, now_ns: u64) {
+        self.last_commit_ns = now_ns;
+    }
+
+    /// Timestamps never decrease, unless the last one is so far ahead that the segment is rolled to correct it.
+    fn stamp(&self, wall_ms: u64) -> u64 {
+        let is_far_ahead = self.last_store_time_ms > wall_ms.saturating_add(STAMP_AHEAD_MAX_MS);
+        if is_far_ahead { wall_ms } else { wall_ms.max(self.last_store_time_ms) }
+    }
+
+    /// The receipt for the next batch.
+    pub fn next_receipt(&self, records: u32, level: Level, wall_ms: u64) -> Receipt {
+        let (first, store_time_ms) = (self.end(), self.stamp(wall_ms));
+        Receipt { first, end: first.plus(u64::from(records)), store_time_ms, level, losses: self.losses.count }
+    }
+
+    #[inline]
+    pub fn enqueue(&mut self, queued: Queued<A>) {
+        (self.ends.accepted, self.last_store_time_ms) = (queued.receipt.end, queued.receipt.store_time_ms);
+        self.queued_bytes += queued.batch.payload().len();
+        self.accepted_batches += 1;
+        self.queued.push_back(queued);
+    }
+
+    /// Takes the next batch for a write.
+    #[inline]
+    pub fn stage_next(&mut self) -> Option<Queued<A>> {
+        let next = self.queued.front()?;
+        self.queued_bytes -= next.batch.payload().len();
+        self.ends.staged = next.receipt.end;
+        self.queued.pop_front()
+    }
+
+    pub fn begin_write(&mut self, flight: Flight<A>) {
+        self.flights.push_back(flight);
+    }
+
+    pub fn complete_write(&mut self, number: u64) -> Option<&Flight<A>> {
+        let flight = self.flights.iter_mut().find(|flight| flight.number == number)?;
+        flight.completed = true;
+        Some(flight)
+    }
+
+    /// Takes the oldest write if it has completed. Later ones wait for it, which keeps acknowledgements in order.
+    pub(super) fn pop_completed(&mut self) -> Option<Flight<A>> {
+        let flight = self.flights.pop_front_if(|flight| flight.completed)?;
+        (self.ends.written, self.ends.marked) = (flight.end_offset, self.ends.marked.max(flight.durable_to));
+        Some(flight)
+    }
+
+    pub(super) fn advance_durable(&mut self, end: Offset) {
+        self.ends.durable = self.ends.durable.max(end);
+    }
+
+    pub fn hold_until_flushed(&mut self, staged: Staged<A>) {
+        self.unflushed.push_back(staged);
+    }
+
+    pub fn pop_flushed(&mut self) -> Option<Staged<A>> {
+        self.unflushed.pop_front_if(|staged| staged.receipt.end <= self.ends.durable)
+    }
+
+    /// Returns false if a flush was already requested.
+    pub fn request_flush(&mut self) -> bool {
+        !std::mem::replace(&mut self.flush.requested, true)
+    }
+
+    pub fn flush_through(&mut self, end: Offset) {
+        self.flush.through = self.flush.through.max(end);
+    }
+
+    /// Consumes the flush request, with or without starting a flush.
+    pub fn take_flush_request(&mut self, started: bool) {
+        (self.flush.requested, self.flush.in_flight) = (false, started);
+    }
+
+    pub fn end_flush(&mut self) {
+        self.flush.in_flight = false;
+    }
+
+    /// Starts the flush interval unless it is running, and returns when it began.
+    pub fn start_flush_interval(&mut self, now_ns: u64) -> u64 {
+        *self.flush.dirty_since_ns.get_or_insert(now_ns)
+    }
+
+    pub fn stop_flush_interval(&mut self) {
+        self.flush.dirty_since_ns = None;
+    }
+
+    pub(super) fn cancel_flushes(&mut self) {
+        (self.flush.through, self.flush.dirty_since_ns) = (self.ends.durable, None);
+    }
+
+    pub fn add_waiter(&mut self, waiter: Waiting<A>) {
+        self.waiters.push(waiter);
+    }
+
+    pub(super) fn void_receipts(&mut self, from: Offset) {
+        self.losses.note(from);
+    }
+
+    pub(super) fn notify_waiters(&mut self, log: &LogId, failure: Option<&Latch>) {
+        let outcome = |receipt: &Receipt| match failure {
+            _ if self.losses.void(receipt) => Some(Err(AppendError::Lost { log: log.clone(), first: receipt.first })),
+            _ if receipt.end <= self.ends.durable => Some(Ok(())),
+            failure => {
+                failure.map(|latch| Err(AppendError::Failed { log: log.clone(), latch: Box::new(latch.clone()) }))
+            }
+        };
+        for Waiting { receipt, answer, admitted } in
+            self.waiters.extract_if(.., |waiter| outcome(&waiter.receipt).is_some())
+        {
+            drop(admitted);
+            answer.give(outcome(&receipt).expect("only waiters with an outcome are extracted"));
+        }
+    }
+
+    /// Fails every batch whose write has completed and that is not acknowledged yet.
+    pub fn fail_written(&mut self, error: &AppendError) {
+        let completed =
+            self.flights.iter_mut().filter(|flight| flight.completed).flat_map(|flight| flight.staged.drain(..));
+        for Staged { answer, admitted, .. } in self.unflushed.drain(..).chain(completed) {
+            drop(admitted);
+            if let Some(answer) = answer {
+                answer.give(Err(error.clone()));
+            }
+        }
+        self.flights.retain(|flight| !flight.completed);
+    }
+
+    /// Removes the queued batches after the first `kept`, as if they had never been accepted.
+    pub(super) fn unqueue(&mut self, kept: usize) -> VecDeque<Queued<A>> {
+        let removed = self.queued.split_off(kept);
+        if let Some(first) = removed.front() {
+            (self.ends.accepted, self.last_store_time_ms) = (first.receipt.first, first.after_ms);
+            self.losses.note(first.receipt.first);
+        }
+        self.accepted_batches -= removed.len() as u64;
+        self.queued_bytes -= removed.iter().map(|queued| queued.batch.payload().len()).sum::<usize>();
+        removed
+    }
+
+    pub(super) fn shrink_to_fit(&mut self) {
+        self.queued.shrink_to_fit();
+        self.flights.shrink_to_fit();
+        self.unflushed.shrink_to_fit();
+        self.waiters.shrink_to_fit();
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn stamps_never_go_backwards_within_a_log() {
+        let log = Pipeline::<()> { last_store_time_ms: 1_000, ..Pipeline::new() };
+        assert_eq!((log.stamp(999), log.stamp(1_001)), (1_000, 1_001));
+    }
+
+    #[test]
+    fn a_stamp_may_lie_ten_minutes_ahead_and_no_more() {
+        let log = Pipeline::<()> { last_store_time_ms: 600_007, ..Pipeline::new() };
+        assert_eq!((log.stamp(7), log.stamp(6)), (600_007, 6));
+    }
+}

@@ -1,0 +1,155 @@
+//! The segments of a log that hold records.
+
+use crate::id::{Seq, Uid};
+use crate::segment::active::Active;
+use crate::segment::closed::Closed;
+use crate::segment::unopened::Unopened;
+use std::collections::VecDeque;
+use strandline_disk::Position;
+
+/// An active segment whose file is closed. For reads it is listed as the last closed segment.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct IdleSegment {
+    pub seq: Seq,
+    /// The position after its last batch or mark.
+    pub end_position: Position,
+    /// The store time of its last batch in ms, or 0.
+    pub last_store_time_ms: u64,
+    pub file: Unopened,
+}
+
+#[derive(Default)]
+pub struct SegmentList {
+    closed: VecDeque<Closed>,
+    active: Option<Active>,
+    idle: Option<IdleSegment>,
+    clean: bool,
+    reopening: bool,
+    /// Files that compaction is reading. They are not recycled if they are released meanwhile.
+    compacting: Vec<Uid>,
+}
+
+impl SegmentList {
+    /// The segments that take no appends, oldest first.
+    pub fn closed(&self) -> &VecDeque<Closed> {
+        &self.closed
+    }
+
+    pub fn closed_mut(&mut self) -> impl Iterator<Item = &mut Closed> {
+        self.closed.iter_mut()
+    }
+
+    pub fn get(&self, seq: Seq) -> Option<&Closed> {
+        self.closed.iter().find(|closed| closed.id.seq == seq)
+    }
+
+    pub fn get_mut(&mut self, seq: Seq) -> Option<&mut Closed> {
+        self.closed_mut().find(|closed| closed.id.seq == seq)
+    }
+
+    pub fn active(&self) -> Option<&Active> {
+        self.active.as_ref()
+    }
+
+    pub fn active_mut(&mut self) -> Option<&mut Active> {
+        self.active.as_mut()
+    }
+
+    pub fn idle(&self) -> Option<&IdleSegment> {
+        self.idle.as_ref()
+    }
+
+    /// The idle segment's entry among the closed ones.
+    pub fn idle_entry(&self) -> Option<&Closed> {
+        self.closed.back().filter(|last| self.is_idle(last.id.seq))
+    }
+
+    pub fn is_active(&self, seq: Seq) -> bool {
+        self.active().is_some_and(|active| active.id.seq == seq)
+    }
+
+    pub fn is_idle(&self, seq: Seq) -> bool {
+        self.idle().is_some_and(|idle| idle.seq == seq)
+    }
+
+    /// Whether the manifest records the log's end. It must record the log as dirty before the next write.
+    pub fn is_clean(&self) -> bool {
+        self.clean
+    }
+
+    pub fn needs_reopen(&self) -> bool {
+        self.clean || self.idle.is_some()
+    }
+
+    pub fn is_reopening(&self) -> bool {
+        self.reopening
+    }
+
+    pub fn is_compacting(&self, uid: Uid) -> bool {
+        self.compacting.contains(&uid)
+    }
+
+    pub fn set_clean(&mut self, clean: bool) {
+        self.clean = clean;
+    }
+
+    pub fn set_reopening(&mut self, reopening: bool) {
+        self.reopening = reopening;
+    }
+
+    pub fn set_compacting(&mut self, files: Vec<Uid>) {
+        self.compacting = files;
+    }
+
+    pub fn reserve(&mut self, count: usize) {
+        self.closed.reserve_exact(count);
+    }
+
+    pub fn push(&mut self, closed: Closed) {
+        self.closed.push_back(closed);
+    }
+
+    pub fn push_front(&mut self, closed: Closed) {
+        self.closed.push_front(closed);
+    }
+
+    pub fn push_idle(&mut self, closed: Closed, idle: IdleSegment) {
+        self.reserve(1); // Most idle logs have no other segment.
+        self.push(closed);
+        self.idle = Some(idle);
+    }
+
+    /// Installs the active segment, in place of the idle one if there is one.
+    pub fn activate(&mut self, active: Active) {
+        if let Some(idle) = self.idle.take() {
+            self.closed.retain(|closed| closed.id.seq != idle.seq);
+        }
+        self.active = Some(active);
+    }
+
+    pub fn take_active(&mut self) -> Option<Active> {
+        self.active.take()
+    }
+
+    /// Replaces the closed or idle segment with the same number by a closed one.
+    pub fn replace(&mut self, next: Closed) {
+        self.idle.take_if(|idle| idle.seq == next.id.seq);
+        if let Some(closed) = self.get_mut(next.id.seq) {
+            *closed = next;
+        }
+    }
+
+    /// Removes segments by file, since a rewritten segment keeps its number.
+    pub fn remove(&mut self, is_removed: impl Fn(Uid) -> bool) {
+        self.active.take_if(|active| is_removed(active.uid));
+        self.idle.take_if(|idle| is_removed(idle.file.uid));
+        self.closed.retain(|closed| !is_removed(closed.uid));
+    }
+
+    /// The store time of the newest batch, if it is known.
+    pub(super) fn last_store_time_ms(&self) -> Option<u64> {
+        let active = self.active().map(|active| Some(active.store_times_ms.1));
+        let closed = self.closed.iter().rev().map(Closed::last_store_time_ms);
+        active.into_iter().chain(closed).find(|last_ms| *last_ms != Some(0)).flatten()
+    }
+}

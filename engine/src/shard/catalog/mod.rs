@@ -1,0 +1,138 @@
+//! Store-wide state: the manifest, policies, the audit log and quarantined orphans. Only the first shard has a catalog.
+
+mod orphans;
+pub mod policies;
+mod quarantine;
+pub mod snapshot;
+mod stray;
+
+use crate::error::VerbError;
+use crate::format::manifest::{Edit, ScrubCursor};
+use crate::id::SegmentId;
+use crate::manifest::{Manifest, ManifestCommit};
+use crate::pending::Answer;
+use crate::shard::context::{Context, Mailbox};
+use crate::shard::core::Core;
+use crate::shard::protocol::{Admitted, Command, OrphanAnswer, SnapshotAnswer, Verdict};
+use policies::{PolicyQueue, PolicyTask};
+use quarantine::{Claimed, Departing, Each, Inspected, QuarantineAnswer, awaiting_removal};
+use std::rc::Rc;
+use strandline_disk::Disk;
+
+pub enum CatalogCompletion {
+    Committed(ManifestCommit),
+    Saved(Progress, Verdict<()>, Answer<Verdict<()>>, Admitted),
+    StrayDeleted(Verdict<()>, Answer<Verdict<()>>),
+    Snapshot(SnapshotAnswer, Answer<SnapshotAnswer>),
+    Inspected { directories: Each<Option<Inspected>>, hold_until_ms: u64, answer: QuarantineAnswer },
+    Quarantined { directories: Each<Option<Departing>>, moved: Each<Option<u64>>, answer: QuarantineAnswer },
+    Restored(Claimed, OrphanAnswer<()>, Answer<OrphanAnswer<String>>),
+}
+
+/// A store-wide value that survives restarts.
+pub enum Progress {
+    /// The last trusted wall-clock time, in ms.
+    Clock(u64),
+    Scrub(ScrubCursor),
+}
+
+pub struct Catalog<D> {
+    manifest: Manifest<D>,
+    policy_queue: Rc<PolicyQueue>,
+    mailbox: Mailbox<CatalogCompletion>,
+}
+
+impl<D: Disk> Catalog<D> {
+    pub fn new(manifest: Manifest<D>) -> Catalog<D> {
+        Catalog { manifest, policy_queue: Rc::default(), mailbox: Mailbox::default() }
+    }
+
+    pub fn manifest(&self) -> &Manifest<D> {
+        &self.manifest
+    }
+
+    /// Starts committing the edits that all shards have submitted. Returns whether it did.
+    pub fn commit(&mut self, cx: &Context<D>) -> bool {
+        let Some(commit) = self.manifest.stage() else { return false };
+        cx.spawn(&self.mailbox, async move { CatalogCompletion::Committed(commit.await) });
+        true
+    }
+
+    /// Handles a command that concerns no single log.
+    pub fn handle(&self, cx: &Context<D>, command: Command) {
+        match command {
+            Command::DeleteDirectory { name, answer, admitted } => {
+                drop(admitted);
+                self.delete_stray(cx, name, answer);
+            }
+            Command::Orphan { asked, admitted } => {
+                drop(admitted);
+                self.handle_orphans(cx, asked);
+            }
+            Command::Snapshot { asked, admitted } => {
+                drop(admitted);
+                self.handle_snapshot(cx, asked);
+            }
+            Command::ScrubCursor { cursor, answer, admitted } => {
+                self.save(cx, Progress::Scrub(cursor), answer, admitted)
+            }
+            Command::SureTime { wall_ms, answer, admitted } => {
+                self.save(cx, Progress::Clock(wall_ms), answer, admitted)
+            }
+            Command::Policy(request) => self.enqueue(cx, PolicyTask::Change(request)),
+            Command::Note(entry) => self.enqueue(cx, PolicyTask::Note(entry)),
+            _ => unreachable!("the event loop dispatches commands for logs"),
+        }
+    }
+
+    fn save(&self, cx: &Context<D>, progress: Progress, answer: Answer<Verdict<()>>, admitted: Admitted) {
+        let durable = cx.edits.submit(vec![match &progress {
+            Progress::Clock(wall_ms) => Edit::ClockSure { wall_ms: *wall_ms },
+            Progress::Scrub(cursor) => Edit::Scrubbed(cursor.clone()),
+        }]);
+        cx.spawn(&self.mailbox, async move {
+            CatalogCompletion::Saved(progress, durable.await.map_err(VerbError::from), answer, admitted)
+        });
+    }
+
+    pub fn completion(&self) -> Option<CatalogCompletion> {
+        self.mailbox.take()
+    }
+
+    pub fn complete(&mut self, core: &mut Core<D>, completion: CatalogCompletion) {
+        match completion {
+            CatalogCompletion::Committed(commit) => self.manifest.settle(commit),
+            CatalogCompletion::Saved(progress, result, answer, admitted) => {
+                match (&result, progress) {
+                    (Err(error), _) => core.observe(error),
+                    (Ok(()), Progress::Clock(wall_ms)) => core.cx.siblings.clock.note_sure(wall_ms),
+                    (Ok(()), Progress::Scrub(cursor)) => core.cx.siblings.scrub.note(cursor),
+                }
+                admitted.answer(answer, result);
+            }
+            CatalogCompletion::StrayDeleted(result, answer) => {
+                core.observe(&result);
+                answer.give(result);
+            }
+            CatalogCompletion::Snapshot(result, answer) => {
+                core.observe(&result);
+                answer.give(result);
+            }
+            CatalogCompletion::Inspected { directories, hold_until_ms, answer } => {
+                self.record_orphans(&core.cx, directories, hold_until_ms, answer)
+            }
+            CatalogCompletion::Quarantined { directories, moved, answer } => {
+                answer.give(Ok(quarantine::finish(core, directories, moved)))
+            }
+            CatalogCompletion::Restored(claimed, result, answer) => {
+                core.observe(&result);
+                answer.give(result.map(move |()| claimed.into_name()));
+            }
+        }
+    }
+
+    /// Whether the manifest lists a segment, or has released it and its directory is still in place.
+    fn occupies_directory(&self, id: &SegmentId) -> bool {
+        self.manifest.state().lists(id) || awaiting_removal(self.manifest.state()).any(|other| other == id)
+    }
+}

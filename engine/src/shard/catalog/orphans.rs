@@ -1,0 +1,147 @@
+//! Lists segments for the orphan sweep, and restores or purges quarantined orphans.
+
+use super::quarantine::{awaiting_removal, claim_directory};
+use super::{Catalog, CatalogCompletion};
+use crate::error::OrphanError;
+use crate::format::manifest::Edit;
+use crate::id::{LogId, SegmentId, Uid};
+use crate::layout;
+use crate::manifest::state::{ReleasedRecord, State};
+use crate::pending::Answer;
+use crate::removal::pool::syncs::Syncs;
+use crate::removal::reclaim::going::Outgoing;
+use crate::removal::reclaim::release::Given;
+use crate::removal::reclaim::trash;
+use crate::removal::reclaim::trash::{Orphan, Removed};
+use crate::shard::context::Context;
+use crate::shard::protocol::{HeldRecord, LetGo, Listed, OrphanAnswer, OrphanAsked};
+use std::collections::HashSet;
+use std::ops::Bound;
+use std::sync::Arc;
+use strandline_disk::{Disk, Errno, Name};
+
+/// About how many segments one response lists, so that the shard is not held up.
+const PAGE_SEGMENTS: usize = 4_096;
+
+impl<D: Disk> Catalog<D> {
+    pub(super) fn handle_orphans(&self, cx: &Context<D>, request: OrphanAsked) {
+        match request {
+            OrphanAsked::Listed { after, answer } => answer.give(Ok(self.list_segments(cx, after.as_ref()))),
+            OrphanAsked::Held { answer } => answer.give(Ok(held_records(self.manifest.state()))),
+            OrphanAsked::GiveUp { directories, hold_until_ms, answer } => {
+                self.quarantine(cx, directories, hold_until_ms.max(1), answer)
+            }
+            OrphanAsked::Restore { uid, answer } => self.restore(cx, uid, answer),
+            OrphanAsked::LetGo { uids, now_ms, answer } => self.purge(cx, uids, now_ms, answer),
+        }
+    }
+
+    fn list_segments(&self, cx: &Context<D>, after: Option<&LogId>) -> Listed {
+        let (state, mut listed) =
+            (self.manifest.state(), Listed { store: cx.store, whole: !cx.siblings.degraded, ..Listed::default() });
+        if after.is_none() {
+            (listed.making, listed.leaving) = (cx.siblings.claimed(), awaiting_removal(state).cloned().collect());
+        }
+        for (log, record) in
+            state.logs.range::<LogId, _>((after.map_or(Bound::Unbounded, Bound::Excluded), Bound::Unbounded))
+        {
+            let segments = record.segments.iter();
+            listed.segments.extend(segments.map(|(seq, file)| (SegmentId { log: log.clone(), seq: *seq }, file.uid)));
+            if listed.segments.len() >= PAGE_SEGMENTS {
+                listed.next = Some(log.clone());
+                break;
+            }
+        }
+        listed
+    }
+
+    fn quarantined(&self, uid: Uid) -> Option<&ReleasedRecord> {
+        self.manifest.state().released.get(&uid).filter(|record| trash::is_held(record))
+    }
+
+    fn restore(&self, cx: &Context<D>, uid: Uid, answer: Answer<OrphanAnswer<String>>) {
+        let Some(record) = self.quarantined(uid).filter(|_| cx.siblings.held.has(uid)) else {
+            return answer.give(Err(OrphanError::NotHeld { uid }));
+        };
+        let (name, env) = (layout::directory_name(&record.segment), cx.env());
+        let taken = OrphanError::Taken { uid, name: name.as_str().to_owned() };
+        let Ok(claimed) = claim_directory(cx, name.as_str(), |id| self.occupies_directory(id)) else {
+            return answer.give(Err(taken));
+        };
+        cx.siblings.held.take(uid);
+        cx.spawn(&self.mailbox, async move {
+            let mut result = move_back(&env.disk, &env.syncs, (uid, &name), taken).await;
+            if result.is_ok() {
+                // Forgotten only once it is durably back in place.
+                result = env.edits.submit(vec![Edit::Gone { uid }]).await.map_err(OrphanError::from);
+            } else if trash::holds(&env.disk, uid).await.unwrap_or(false) {
+                env.siblings.held.put(uid, None); // If this cannot be seen now, the next open checks.
+            }
+            CatalogCompletion::Restored(claimed, result, answer)
+        });
+    }
+
+    /// Permanently removes those of `uids` whose hold is over. The manifest lists each until it is gone.
+    fn purge(&self, cx: &Context<D>, uids: Vec<Uid>, now_ms: u64, answer: Answer<OrphanAnswer<LetGo>>) {
+        let (live, siblings) = (Arc::new(self.manifest.state().uids().collect::<HashSet<Uid>>()), cx.siblings.clone());
+        let due = uids.into_iter().filter_map(|uid| {
+            let record = self.quarantined(uid).filter(|record| record.hold_until_ms <= now_ms)?.clone();
+            // Once taken, it cannot be restored.
+            let (orphan, outcome) = Orphan::new(live.clone(), siblings.held.take(uid)?);
+            Some((
+                Outgoing::from_trash(Given { uid, record, blocks: None }, orphan, &siblings.removal.going),
+                (uid, outcome),
+            ))
+        });
+        let (outgoing, outcomes): (Vec<_>, Vec<_>) = due.unzip();
+        if outcomes.is_empty() {
+            return answer.give(Ok(LetGo::default()));
+        }
+        siblings.removal.inbox.put(outgoing);
+        cx.spawn_detached(async move {
+            let mut purged = LetGo::default();
+            for (uid, outcome) in outcomes {
+                match outcome.await {
+                    Ok(Removed::Gone) => purged.gone.push(uid),
+                    Ok(Removed::Kept(reason)) => purged.kept.push((uid, reason)),
+                    Err(_) => purged.kept.push((uid, "removal has stopped until the store is reopened".to_owned())),
+                }
+            }
+            for (uid, _) in &purged.kept {
+                siblings.held.put(*uid, None); // The attempt may have changed its contents.
+            }
+            answer.give(Ok(purged));
+        });
+    }
+}
+
+/// The orphans that the manifest says wait.
+fn held_records(state: &State) -> Vec<HeldRecord> {
+    let held = state.released.iter().filter(|(_, record)| trash::is_held(record));
+    let record = |(uid, record): (&Uid, &ReleasedRecord)| HeldRecord {
+        uid: *uid,
+        segment: record.segment.clone(),
+        until_ms: record.hold_until_ms,
+    };
+    held.map(record).collect()
+}
+
+async fn move_back<D: Disk>(
+    disk: &D,
+    syncs: &Syncs,
+    (uid, name): (Uid, &Name),
+    taken: OrphanError,
+) -> Result<(), OrphanError> {
+    // An empty directory of that name would be replaced without a word.
+    match disk.stat(&disk.root(), name) {
+        Ok(_) => return Err(taken),
+        Err(error) if error.is_absent() => {}
+        Err(error) => return Err(error.into()),
+    }
+    match trash::move_out(disk, syncs, uid, name).await {
+        Ok(true) => Ok(()),
+        Ok(false) => Err(OrphanError::NotHeld { uid }),
+        Err(error) if [Errno::NOTEMPTY, Errno::EXIST, Errno::NOTDIR].contains(&error.errno) => Err(taken),
+        Err(error) => Err(error.into()),
+    }
+}

@@ -1,0 +1,263 @@
+//! Applies policy changes one at a time. Each is durable before its response, and audited whether or not it succeeds.
+
+use super::Catalog;
+use crate::audit;
+use crate::audit::{AuditLog, AuditRecord};
+use crate::config::{CheckedConfig, sabotaged};
+use crate::error::{ManifestError, PolicyError};
+use crate::format::manifest::{Edit, PolicyEdit};
+use crate::host::HostBindings;
+use crate::id::Topic;
+use crate::manifest::PublishedPolicies;
+use crate::pending::pair;
+use crate::policy::{
+    BINDING_LEVEL, DEFINITION_LEVEL, FieldError, Fields, POLICIES_MAX, Policies, Policy, PolicyName, Vocabulary,
+};
+use crate::shard::context::{Context, Env};
+use crate::shard::protocol::{Changed, Noted, PolicyAsked, PolicyChange};
+use std::cell::{Cell, RefCell};
+use std::collections::VecDeque;
+use std::rc::Rc;
+use strandline_disk::{Disk, DiskError};
+
+/// What there is to do for whoever writes the audit log.
+pub enum PolicyTask {
+    Change(PolicyAsked),
+    Note(Noted),
+}
+
+/// Changes that wait for the one before.
+#[derive(Default)]
+pub struct PolicyQueue {
+    tasks: RefCell<VecDeque<PolicyTask>>,
+    running: Cell<bool>,
+    audit: RefCell<AuditLog>,
+}
+
+impl PolicyQueue {
+    /// The next one. Without it the work ends.
+    fn next(&self) -> Option<PolicyTask> {
+        let next = self.tasks.borrow_mut().pop_front();
+        self.running.set(next.is_some());
+        next
+    }
+}
+
+impl<D: Disk> Catalog<D> {
+    pub(super) fn enqueue(&self, cx: &Context<D>, task: PolicyTask) {
+        self.policy_queue.tasks.borrow_mut().push_back(task);
+        if !self.policy_queue.running.replace(true) {
+            let worker =
+                PolicyWorker { env: cx.env(), waiting: self.policy_queue.clone(), policies: self.manifest.policies() };
+            cx.spawn_detached(async move { worker.work().await });
+        }
+    }
+}
+
+struct PolicyWorker<D> {
+    env: Rc<Env<D>>,
+    waiting: Rc<PolicyQueue>,
+    policies: PublishedPolicies,
+}
+
+impl<D: Disk> PolicyWorker<D> {
+    async fn work(&self) {
+        while let Some(task) = self.waiting.next() {
+            let PolicyAsked { change, actor, answer, admitted } = match task {
+                PolicyTask::Change(asked) => asked,
+                PolicyTask::Note(Noted { record, answer, admitted }) => {
+                    let unaudited = self.note(*record).await;
+                    admitted.answer(answer, Ok(Changed { unaudited }));
+                    continue;
+                }
+            };
+            let result = self.apply(&change).await;
+            if sabotaged!(self.env.config, AnswerPolicyBeforeEdit) {
+                admitted.answer(answer, result.map(|()| Changed::default()));
+                continue;
+            }
+            let unaudited = self.note(record(&change, &actor, &result)).await;
+            // Whoever has the answer finds the room.
+            admitted.answer(answer, result.map(|()| Changed { unaudited }));
+        }
+    }
+
+    async fn apply(&self, change: &PolicyChange) -> Result<(), PolicyError> {
+        // One picture: no other change is made meanwhile.
+        let now = self.policies.read();
+        let edit = match change {
+            PolicyChange::Define { name, fields } => self.define(&now, name, fields)?,
+            PolicyChange::Delete { name, forced } => self.delete(&now, name, *forced).await?,
+            PolicyChange::Bind { topic, name } => return self.bind(&now, topic, name).await,
+            PolicyChange::Unbind { topic } => {
+                self.keeps_bindings(topic).await?;
+                if !now.bindings.contains_key(topic) {
+                    return Ok(()); // It is bound to none, as was wanted.
+                }
+                PolicyEdit::Unbound { topic: topic.clone() }
+            }
+            PolicyChange::SetGlobal { fields } => {
+                is_open("setting global values of policies", DEFINITION_LEVEL, now.levels.fields)?;
+                PolicyEdit::Global { policy: policy_of(&self.env.config, &now, fields)? }
+            }
+            PolicyChange::Finalize { gate } => {
+                let levels = now.levels.opened(*gate);
+                if levels == now.levels {
+                    return Ok(());
+                }
+                PolicyEdit::Finalized { levels }
+            }
+        };
+        self.submit(edit).await
+    }
+
+    fn define(&self, now: &Policies, name: &str, fields: &Fields) -> Result<PolicyEdit, PolicyError> {
+        let name = PolicyName::new(name)?;
+        is_open("defining policies", DEFINITION_LEVEL, now.levels.fields)?;
+        let policy = policy_of(&self.env.config, now, fields)?;
+        if now.definitions.len() >= POLICIES_MAX && !now.definitions.contains_key(&name) {
+            return Err(PolicyError::TooManyPolicies { limit: POLICIES_MAX });
+        }
+        Ok(PolicyEdit::Defined { name, policy })
+    }
+
+    async fn delete(&self, now: &Policies, name: &str, forced: bool) -> Result<PolicyEdit, PolicyError> {
+        let name = PolicyName::new(name)?;
+        if !now.definitions.contains_key(&name) {
+            return Err(PolicyError::NoSuchPolicy { name });
+        }
+        if !forced {
+            let topics = match self.host_bindings().await? {
+                Some(bindings) => {
+                    let bound = bindings.into_iter().filter(|(_, bound)| *bound == name);
+                    bound.map(|(topic, _)| topic).collect()
+                }
+                None => now.bound_to(&name),
+            };
+            if !topics.is_empty() {
+                return Err(PolicyError::InUse { name, topics });
+            }
+        }
+        Ok(PolicyEdit::Deleted { name })
+    }
+
+    async fn bind(&self, now: &Policies, topic: &Topic, name: &str) -> Result<(), PolicyError> {
+        let name = PolicyName::new(name)?;
+        is_open("binding a topic to a policy", BINDING_LEVEL, now.levels.bindings)?;
+        self.keeps_bindings(topic).await?;
+        if !now.definitions.contains_key(&name) {
+            return Err(PolicyError::NoSuchPolicy { name });
+        }
+        self.submit(PolicyEdit::Bound { topic: topic.clone(), name: name.clone() }).await?;
+        // Only where the edit was taken is it known whether the topic was there: all shards make and delete logs.
+        match self.policies.read().bindings.get(topic) {
+            Some(bound) if *bound == name => Ok(()),
+            _ => Err(PolicyError::NoSuchTopic { topic: topic.clone() }),
+        }
+    }
+
+    /// Refuses to change a binding that the host keeps.
+    async fn keeps_bindings(&self, topic: &Topic) -> Result<(), PolicyError> {
+        match self.host_bindings().await? {
+            Some(_) => Err(PolicyError::HostKeepsBindings { topic: topic.clone() }),
+            None => Ok(()),
+        }
+    }
+
+    async fn host_bindings(&self) -> HostBindings {
+        let Some(host) = &self.env.config.host else { return Ok(None) };
+        let (answer, pending) = pair();
+        host.0.bindings(answer);
+        pending.await
+    }
+
+    async fn submit(&self, edit: PolicyEdit) -> Result<(), PolicyError> {
+        let durable = self.env.edits.submit(vec![Edit::Policy(edit)]);
+        if sabotaged!(self.env.config, AnswerPolicyBeforeEdit) {
+            return Ok(());
+        }
+        // Durable before it is acknowledged: what was told holds after any crash.
+        let result = durable.await;
+        if let Err(ManifestError::Disk(source)) = &result {
+            self.tell_all_shards(source);
+        }
+        Ok(result?)
+    }
+
+    /// What the device had not made durable may be lost with what failed. Every shard heeds that before it answers anybody.
+    fn tell_all_shards(&self, source: &DiskError) {
+        self.env.siblings.failures.note(source, u64::MAX);
+    }
+
+    /// Adds a line to the audit log. A failure is told and undoes nothing.
+    async fn note(&self, record: AuditRecord) -> Option<DiskError> {
+        let mut audit = self.waiting.audit.take();
+        let record = AuditRecord { time_ms: self.env.disk.now().wall_ms, ..record };
+        let result = audit.note(&self.env.disk, self.env.config.audit_bytes, record).await;
+        self.waiting.audit.replace(audit);
+        let error = result.err()?;
+        if error.is_failed_flush() {
+            self.env.siblings.note_failed_flush(&error);
+        }
+        tracing::error!(%error, "the audit log could not be written: the line is kept for the next time");
+        Some(error)
+    }
+}
+
+/// The policy that these fields are, by what store and host take.
+pub(crate) fn policy_of(config: &CheckedConfig, now: &Policies, fields: &Fields) -> Result<Policy, PolicyError> {
+    let policy = fields.policy(Vocabulary { host_fields: &config.host_fields, level: now.levels.fields })?;
+    for (field, value) in policy.host.iter().filter_map(|(field, value)| Some((field, value.as_ref()?))) {
+        if let Some(rule) = &config.field_rule {
+            let refused = |reason| FieldError::Host { field: field.clone(), value: value.clone(), reason };
+            (rule.0)(field, value).map_err(refused)?;
+        }
+    }
+    Ok(policy)
+}
+
+fn is_open(what: &'static str, needed: u32, level: u32) -> Result<(), PolicyError> {
+    if level < needed { Err(PolicyError::NotFinalized { what, needed, level }) } else { Ok(()) }
+}
+
+/// The line of a change.
+fn record(change: &PolicyChange, actor: &str, result: &Result<(), PolicyError>) -> AuditRecord {
+    let outcome = match result {
+        Ok(()) => "done",
+        Err(PolicyError::Manifest(ManifestError::Disk(_) | ManifestError::Gone)) => "unknown",
+        Err(_) => "refused",
+    };
+    let base = AuditRecord {
+        actor: audit::text(actor),
+        outcome,
+        code: result.as_ref().err().map(|error| error.code().to_owned()),
+        reason: result.as_ref().err().map(|error| audit::text(&error.to_string())),
+        ..AuditRecord::default()
+    };
+    let policy = |name: &String| Some(audit::text(name));
+    let named = |topic: &Topic| Some(audit::text(&topic_text(topic)));
+    match change {
+        PolicyChange::Define { name, fields } => {
+            let fields = Some(fields.clone());
+            AuditRecord { event: "policy_defined", policy: policy(name), fields, ..base }
+        }
+        PolicyChange::Delete { name, forced } => {
+            AuditRecord { event: "policy_deleted", policy: policy(name), forced: *forced, ..base }
+        }
+        PolicyChange::Bind { topic, name } => {
+            AuditRecord { event: "topic_policy_bound", policy: policy(name), topic: named(topic), ..base }
+        }
+        PolicyChange::Unbind { topic } => AuditRecord { event: "topic_policy_unbound", topic: named(topic), ..base },
+        PolicyChange::SetGlobal { fields } => {
+            AuditRecord { event: "global_policy_set", fields: Some(fields.clone()), ..base }
+        }
+        PolicyChange::Finalize { .. } => AuditRecord { event: "upgrade_finalized", ..base },
+    }
+}
+
+/// A topic as a text: as it is where it is one.
+#[must_use]
+pub fn topic_text(topic: &Topic) -> String {
+    let bytes = topic.as_bytes();
+    std::str::from_utf8(bytes).map_or_else(|_| bytes.escape_ascii().to_string(), str::to_owned)
+}

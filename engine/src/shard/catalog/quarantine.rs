@@ -1,0 +1,316 @@
+//! Quarantines orphan directories: each is inspected again, recorded durably, and moved to the trash. A batch shares
+//! its manifest commits and syncs.
+
+use super::{Catalog, CatalogCompletion};
+use crate::config::sabotaged;
+use crate::error::{OrphanError, VerbError};
+use crate::format::manifest::{Edit, ReleaseReason};
+use crate::id::{LogId, SegmentId, Seq, StoreId, Uid};
+use crate::layout;
+use crate::manifest::state::{ReleasedRecord, State};
+use crate::manifest::{Edits, ManifestError};
+use crate::pending::Answer;
+use crate::removal::pool::syncs::Syncs;
+use crate::removal::reclaim::evidence;
+use crate::removal::reclaim::evidence::{Contents, Evidence};
+use crate::removal::reclaim::going::Outgoing;
+use crate::removal::reclaim::release::Given;
+use crate::removal::reclaim::trash;
+use crate::removal::reclaim::trash::Placed;
+use crate::shard::context::Context;
+use crate::shard::context::siblings::Claim;
+use crate::shard::core::Core;
+use crate::shard::protocol::{GivenUp, OrphanAnswer, Sighted};
+use futures_util::future::join_all;
+use futures_util::{StreamExt, stream};
+use std::collections::{HashMap, HashSet};
+use std::future::Future;
+use strandline_disk::{Access, Disk, EntryKind, Errno, Name, transfer};
+
+/// How many directories are inspected into at once. Two files of each may be open, and the shard has other work.
+const INSPECTED_AT_ONCE: usize = 16;
+
+/// A directory that is being given up, and may be.
+pub struct Claimed {
+    pub name: Name,
+    readings: Vec<SegmentId>,
+    _claim: Claim,
+}
+
+/// One that was inspected at once more.
+pub struct Inspected {
+    claimed: Claimed,
+    contents: Contents,
+    ctime_ms: u64,
+}
+
+/// One that is on its way into the trash.
+pub struct Departing {
+    inspected: Inspected,
+    outgoing: Outgoing,
+    /// The edit that gives it up, unless it was recorded before and could not be moved then.
+    edit: Option<Edit>,
+}
+
+/// What came of each, in the order in which they were asked for.
+pub type Each<T> = Vec<OrphanAnswer<T>>;
+
+pub type QuarantineAnswer = Answer<OrphanAnswer<Each<GivenUp>>>;
+
+impl Claimed {
+    pub fn into_name(self) -> String {
+        self.name.as_str().to_owned()
+    }
+}
+
+/// Claims a directory unless a segment `occupies` it. A segment that is being created holds its own claim.
+pub fn claim_directory<D>(cx: &Context<D>, name: &str, occupies: impl Fn(&SegmentId) -> bool) -> OrphanAnswer<Claimed> {
+    let foreign = |reason: &str| OrphanError::Foreign { name: name.to_owned(), reason: reason.to_owned() };
+    let readings = layout::candidate_ids(name);
+    let plain = Name::new(name).map_err(|error| foreign(&error.to_string()))?;
+    if readings.is_empty() || layout::RESERVED.contains(&name) {
+        return Err(foreign("its name is not that of a segment"));
+    }
+    let known = |segment: SegmentId| OrphanError::Known { name: name.to_owned(), segment };
+    let claim = cx.siblings.claim(readings.clone()).map_err(known)?;
+    match readings.iter().find(|id| occupies(id)) {
+        Some(segment) => Err(known(segment.clone())),
+        None => Ok(Claimed { name: plain, readings, _claim: claim }),
+    }
+}
+
+impl<D: Disk> Catalog<D> {
+    pub(super) fn quarantine(
+        &self,
+        cx: &Context<D>,
+        directories: Vec<(String, Sighted)>,
+        hold_until_ms: u64,
+        answer: QuarantineAnswer,
+    ) {
+        let (state, env) = (self.manifest.state(), cx.env());
+        let released: HashSet<&SegmentId> = awaiting_removal(state).collect();
+        let occupies = |id: &SegmentId| state.lists(id) || released.contains(id);
+        let claims: Each<_> =
+            directories.into_iter().map(|(name, seen)| Ok((claim_directory(cx, &name, occupies)?, seen))).collect();
+        cx.spawn(&self.mailbox, async move {
+            let inspections = claims.into_iter().map(|claim| async {
+                let (claimed, seen) = claim?;
+                let contents = inspect(&env.disk, &claimed.name, &seen, env.store).await?;
+                Ok(contents.map(|contents| Inspected { claimed, contents, ctime_ms: seen.ctime_ms }))
+            });
+            let directories = stream::iter(inspections).buffered(INSPECTED_AT_ONCE).collect().await;
+            CatalogCompletion::Inspected { directories, hold_until_ms, answer }
+        });
+    }
+
+    /// Records the directories as released, then moves them. The last check and the edits happen in the same turn.
+    pub(super) fn record_orphans(
+        &self,
+        cx: &Context<D>,
+        directories: Each<Option<Inspected>>,
+        hold_until_ms: u64,
+        answer: QuarantineAnswer,
+    ) {
+        let (state, env) = (self.manifest.state(), cx.env());
+        let live = live_uids(state);
+        let directories = directories.into_iter().map(|inspected| {
+            let Some(inspected) = inspected? else { return Ok(None) };
+            check_orphan(state, &live, &inspected.claimed, &inspected.contents)?;
+            depart(cx, state, inspected, hold_until_ms).map(Some)
+        });
+        let (directories, moves_first) = (directories.collect(), sabotaged!(cx.config, MoveBeforeEdit));
+        let durable = if moves_first { Vec::new() } else { submit_edits(&env.edits, &directories) };
+        cx.spawn(&self.mailbox, async move {
+            let moved = move_all(&env.disk, &env.edits, &env.syncs, &directories, join_all(durable).await).await;
+            if moves_first {
+                join_all(submit_edits(&env.edits, &directories)).await;
+            }
+            CatalogCompletion::Quarantined { directories, moved, answer }
+        });
+    }
+}
+
+/// Reserves a directory's uid in the trash, unless a copy is there or on its way.
+fn depart<D: Disk>(
+    cx: &Context<D>,
+    state: &State,
+    inspected: Inspected,
+    hold_until_ms: u64,
+) -> OrphanAnswer<Departing> {
+    let (claimed, header) = (&inspected.claimed, inspected.contents.evidence.header());
+    let uid = header.map_or_else(|| Uid(cx.disk.random()), |header| header.uid);
+    let segment = header.map(|header| &header.segment).filter(|segment| claimed.readings.contains(segment));
+    let segment = segment.or(claimed.readings.first()).ok_or(VerbError::Closed)?.clone();
+    if cx.siblings.held.has(uid) || !cx.siblings.arriving.put(uid, None) {
+        return Err(OrphanError::Copy { name: claimed.name.as_str().to_owned(), uid });
+    }
+    let (generation, reason) = (header.map(|header| header.generation).unwrap_or_default(), ReleaseReason::Orphan);
+    let record = ReleasedRecord { segment: segment.clone(), generation, reason, hold_until_ms };
+    let edit = (!state.released.contains_key(&uid)).then_some(Edit::Released {
+        segment,
+        uid,
+        generation,
+        reason,
+        hold_until_ms,
+    });
+    // Keeps new segments from taking this name until the directory has moved.
+    let outgoing = Outgoing::new(Given { uid, record, blocks: None }, &cx.siblings.removal.going);
+    Ok(Departing { inspected, outgoing, edit })
+}
+
+/// Applies the outcomes of the moves.
+pub fn finish<D: Disk>(
+    core: &mut Core<D>,
+    directories: Each<Option<Departing>>,
+    moved: Each<Option<u64>>,
+) -> Each<GivenUp> {
+    let mut moved = moved.into_iter();
+    let outcomes = directories.into_iter().map(|departing| {
+        let Some(Departing { inspected, outgoing, .. }) = departing? else { return Ok(GivenUp::Absent) };
+        let moved = moved.next().unwrap_or(Err(VerbError::Closed.into()));
+        core.observe(&moved);
+        let (siblings, Given { uid, record, .. }) = (&core.cx.siblings, outgoing.given.clone());
+        drop(outgoing);
+        match moved {
+            Ok(Some(ctime_ms)) => _ = siblings.held.put(uid, Some(Placed { contents: inspected.contents, ctime_ms })),
+            Ok(None) => {}
+            // Its name stays reserved until the next attempt or the next open.
+            Err(_) => siblings.removal.going.note(std::iter::once((uid, &record))),
+        }
+        siblings.arriving.take(uid);
+        Ok(moved?.map_or(GivenUp::Absent, |_| GivenUp::Held(uid)))
+    });
+    outcomes.collect()
+}
+
+/// Hands in the edits that give directories up.
+fn submit_edits(
+    edits: &Edits,
+    departing: &Each<Option<Departing>>,
+) -> Vec<impl Future<Output = Result<(), ManifestError>> + use<>> {
+    let departing = departing.iter().filter_map(|departing| departing.as_ref().ok()?.as_ref());
+    departing.map(|departing| edits.submit(departing.edit.iter().cloned().collect())).collect()
+}
+
+/// Moves those of these into the trash that were recorded durably: what lies there is known there. Says of each of the departing ones what
+/// its ctime is there; `None` when it was gone.
+async fn move_all<D: Disk>(
+    disk: &D,
+    edits: &Edits,
+    syncs: &Syncs,
+    departing: &Each<Option<Departing>>,
+    durable: Vec<Result<(), ManifestError>>,
+) -> Each<Option<u64>> {
+    let departing = departing.iter().filter_map(|departing| departing.as_ref().ok()?.as_ref());
+    let recorded: Vec<_> = departing.zip(durable.into_iter().chain(std::iter::repeat(Ok(())))).collect();
+    let go = recorded.iter().filter(|(_, durable)| durable.is_ok()).map(|(departing, _)| {
+        let Inspected { claimed, ctime_ms, .. } = &departing.inspected;
+        (claimed.name.clone(), departing.outgoing.given.uid, *ctime_ms)
+    });
+    let go: Vec<_> = go.collect();
+    let mut moved = trash::move_all_in(disk, syncs, &go).await.into_iter();
+    let mut each = Each::new();
+    for (departing, durable) in recorded {
+        let moved = match durable {
+            Err(error) => Err(VerbError::from(error).into()),
+            Ok(()) => moved.next().unwrap_or(Ok(None)).map_err(OrphanError::from),
+        };
+        let gone =
+            matches!(moved, Ok(None)).then(|| edits.submit(vec![Edit::Gone { uid: departing.outgoing.given.uid }]));
+        let forgotten = match gone {
+            Some(gone) => gone.await,
+            None => Ok(()),
+        };
+        each.push(forgotten.map_err(|error| VerbError::from(error).into()).and(moved));
+    }
+    each
+}
+
+/// The segments that the manifest has given up and whose files still stand in their places. An orphan is in the trash, or was to be and is
+/// given up once more.
+pub fn awaiting_removal(state: &State) -> impl Iterator<Item = &SegmentId> {
+    state.released.values().filter(|released| !trash::is_held(released)).map(|released| &released.segment)
+}
+
+/// Looks whether a directory is what was seen, and one that may go. `None` when it is gone.
+async fn inspect<D: Disk>(
+    disk: &D,
+    name: &Name,
+    seen: &Sighted,
+    store: StoreId,
+) -> Result<Option<Contents>, OrphanError> {
+    let text = || name.as_str().to_owned();
+    let changed = |reason: &str| OrphanError::Changed { name: text(), reason: reason.to_owned() };
+    let foreign = |reason: String| OrphanError::Foreign { name: text(), reason };
+    let root = disk.root();
+    let stat = match disk.stat(&root, name) {
+        Err(error) if error.is_absent() => return Ok(None), // It is gone, as was wanted.
+        stat => stat?,
+    };
+    if stat.kind != EntryKind::Directory {
+        return Err(changed("it is no directory"));
+    }
+    if stat.ctime_ms != seen.ctime_ms {
+        return Err(changed("something came, went or was moved since"));
+    }
+    let directory = match transfer::open_directory(disk, &root, name).await {
+        Err(error) if error.is_absent() => return Ok(None),
+        Err(error) if [Errno::NOTDIR, Errno::LOOP].contains(&error.errno) => return Err(changed("it is no directory")),
+        Err(error) if error.errno == Errno::XDEV => return Err(foreign("it is another mount".to_owned())),
+        opened => opened?,
+    };
+    // It was inspected at just now by whoever asks, so that it is in the page cache.
+    let contents = evidence::read(disk, &directory, Access::Buffered).await?;
+    if let Some(stranger) = &contents.foreign {
+        return Err(foreign(format!("it holds {stranger:?}, which no segment has")));
+    }
+    if contents.evidence != seen.evidence {
+        return Err(changed("its files say something else"));
+    }
+    match &contents.evidence {
+        Evidence::NoHeader => return Err(foreign("it holds data without a valid header block".to_owned())),
+        Evidence::Unread => return Err(foreign("it could not be read".to_owned())),
+        evidence => match evidence.header() {
+            Some(header) if header.store != store => {
+                return Err(foreign(format!("it is of store {}", header.store)));
+            }
+            _ => {}
+        },
+    }
+    Ok(Some(contents))
+}
+
+/// The uids of all that the manifest lists.
+fn live_uids(state: &State) -> HashMap<Uid, (&LogId, Seq)> {
+    let segments = state.logs.iter().flat_map(|(log, record)| record.segments.iter().map(move |of| (log, of)));
+    segments.map(|(log, (seq, record))| (record.uid, (log, *seq))).collect()
+}
+
+/// Whether what the manifest says now lets a directory go.
+fn check_orphan(
+    state: &State,
+    live: &HashMap<Uid, (&LogId, Seq)>,
+    claimed: &Claimed,
+    contents: &Contents,
+) -> Result<(), OrphanError> {
+    let name = || claimed.name.as_str().to_owned();
+    if let Some(segment) = claimed.readings.iter().find(|id| state.lists(id)) {
+        return Err(OrphanError::Known { name: name(), segment: segment.clone() });
+    }
+    let said = contents.evidence.header().filter(|_| !matches!(contents.evidence, Evidence::Spare(_)));
+    if let Some(header) = said.filter(|header| !claimed.readings.contains(&header.segment)) {
+        return Err(OrphanError::Foreign {
+            name: name(),
+            reason: format!("its file is of segment {}", header.segment),
+        });
+    }
+    if let Some((uid, (log, seq))) = contents.uids.iter().find_map(|uid| live.get_key_value(uid)) {
+        let segment = SegmentId { log: (*log).clone(), seq: *seq };
+        return Err(OrphanError::LiveUid { name: name(), uid: *uid, segment });
+    }
+    let departing = |uid: &&Uid| state.released.get(uid).is_some_and(|record| !trash::is_held(record));
+    match contents.uids.iter().find(departing).and_then(|uid| state.released.get(uid)) {
+        Some(record) => Err(OrphanError::Known { name: name(), segment: record.segment.clone() }),
+        None => Ok(()),
+    }
+}

@@ -1,0 +1,53 @@
+//! Creates a snapshot's directory and, once the logs are linked into it, its manifest. The marker file is written
+//! last: without it there is no snapshot, only harmless hard links.
+
+use super::{Catalog, CatalogCompletion};
+use crate::error::SnapshotError;
+use crate::layout;
+use crate::manifest::identity;
+use crate::manifest::state::State;
+use crate::shard::context::Context;
+use crate::shard::protocol::{SnapshotAnswer, SnapshotAsked};
+use strandline_disk::{Directory, Disk, DiskError, Errno, Name, transfer};
+
+impl<D: Disk> Catalog<D> {
+    pub(super) fn handle_snapshot(&self, cx: &Context<D>, request: SnapshotAsked) {
+        let (env, state, bytes) = (cx.env(), self.manifest.state(), self.manifest.bytes());
+        match request {
+            SnapshotAsked::Begin { name, answer } => {
+                cx.spawn(
+                    &self.mailbox,
+                    async move { CatalogCompletion::Snapshot(begin(&env.disk, &name).await, answer) },
+                )
+            }
+            SnapshotAsked::End { name, logs, answer } => {
+                let (life, policies, clock_sure_ms) = (state.life, state.policies.clone(), state.clock_sure_ms);
+                let state = State { life, logs, policies, clock_sure_ms, ..State::default() };
+                let end = async move {
+                    let directory = open_snapshot(&env.disk, &name).await?;
+                    Ok(identity::make(&env.disk, &directory, layout::SNAPSHOT_FILE, env.store, (&state, bytes)).await?)
+                };
+                cx.spawn(&self.mailbox, async move { CatalogCompletion::Snapshot(end.await, answer) });
+            }
+        }
+    }
+}
+
+async fn begin<D: Disk>(disk: &D, name: &Name) -> SnapshotAnswer {
+    let all = transfer::open_or_create_directory(disk, &disk.root(), &plain(layout::SNAPSHOTS_DIRECTORY)).await?;
+    match transfer::create_directory(disk, &all, name).await {
+        Err(error) if error.errno == Errno::EXIST => Err(SnapshotError::Taken { name: name.as_str().to_owned() }),
+        made => Ok(made.and(transfer::sync_directory(disk, &all).await)?),
+    }
+}
+
+/// The directory of a snapshot.
+pub async fn open_snapshot<D: Disk>(disk: &D, name: &Name) -> Result<Directory, DiskError> {
+    let all = transfer::open_directory(disk, &disk.root(), &plain(layout::SNAPSHOTS_DIRECTORY)).await?;
+    transfer::open_directory(disk, &all, name).await
+}
+
+#[expect(clippy::expect_used, reason = "the store's own names")]
+fn plain(name: &str) -> Name {
+    Name::new(name).expect("the store's own names are plain")
+}

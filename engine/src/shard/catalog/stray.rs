@@ -1,0 +1,55 @@
+//! Deletes, on request, a directory that belongs to no known segment. Any file that the store did not create stops it.
+
+use super::quarantine::claim_directory;
+use super::{Catalog, CatalogCompletion};
+use crate::error::{OrphanError, VerbError};
+use crate::layout;
+use crate::pending::Answer;
+use crate::shard::context::Context;
+use crate::shard::protocol::Verdict;
+use strandline_disk::{Disk, EntryKind, Name, transfer};
+
+impl<D: Disk> Catalog<D> {
+    pub(super) fn delete_stray(&self, cx: &Context<D>, name: String, answer: Answer<Verdict<()>>) {
+        let claimed = match claim_directory(cx, &name, |id| self.occupies_directory(id)) {
+            Ok(claimed) => claimed,
+            Err(OrphanError::Known { name, segment }) => return answer.give(Err(VerbError::Known { name, segment })),
+            Err(_) => {
+                return answer
+                    .give(Err(VerbError::Foreign { name, reason: "its name is not that of a segment".to_owned() }));
+            }
+        };
+        let disk = cx.disk.clone();
+        cx.spawn(&self.mailbox, async move {
+            let result = remove(&disk, &claimed.name, &name).await;
+            drop(claimed);
+            CatalogCompletion::StrayDeleted(result, answer)
+        });
+    }
+}
+
+async fn remove<D: Disk>(disk: &D, plain: &Name, name: &str) -> Verdict<()> {
+    let root = disk.root();
+    let directory = match transfer::open_directory(disk, &root, plain).await {
+        Err(error) if error.is_absent() => return Ok(()), // It is gone, as was wanted.
+        opened => opened?,
+    };
+    let entries = disk.list(&directory)?;
+    let ours = |entry: &&strandline_disk::Entry| {
+        let text = entry.name.to_str().unwrap_or_default();
+        let is_ours = layout::data_file_generation(text).is_some() || layout::torn_file_life(text).is_some();
+        entry.kind == EntryKind::File && is_ours
+    };
+    if let Some(other) = entries.iter().find(|entry| !ours(entry)) {
+        let reason = format!("it holds {:?}, which no segment has", other.name);
+        return Err(VerbError::Foreign { name: name.to_owned(), reason });
+    }
+    for entry in &entries {
+        let file = entry.name.to_str().and_then(|name| Name::new(name).ok());
+        if let Some(file) = file {
+            transfer::unlink(disk, &directory, &file).await?;
+        }
+    }
+    transfer::remove_directory(disk, &root, plain).await?;
+    Ok(transfer::sync_directory(disk, &root).await?)
+}

@@ -1,0 +1,182 @@
+//! What every component uses: the disk, configuration, manifest edits, time, timers and the task set.
+
+pub mod clock;
+pub mod descriptors;
+pub mod siblings;
+pub mod timers;
+pub mod woken;
+
+use crate::config::CheckedConfig;
+use crate::error::VerbError;
+use crate::host::Refusal;
+use crate::id::{Life, SegmentId, StoreId};
+use crate::manifest::Edits;
+use crate::removal::pool::syncs::Syncs;
+use crate::shard::protocol::{LogNumber, Queue};
+use descriptors::Descriptors;
+use futures_util::stream::FuturesUnordered;
+use futures_util::{FutureExt, StreamExt};
+use siblings::Siblings;
+use std::cell::Cell;
+use std::future::Future;
+use std::pin::Pin;
+use std::rc::Rc;
+use std::sync::Arc;
+use std::task::{Poll, Waker};
+use std::time::Duration;
+use strandline_disk::{Disk, Now};
+use timers::{Timer, Timers};
+use woken::Woken;
+
+/// Handles that never change while a shard is open. Tasks hold these and nothing else of the shard.
+pub struct Env<D> {
+    pub disk: D,
+    pub config: CheckedConfig,
+    pub queue: Arc<Queue>,
+    pub store: StoreId,
+    pub life: Life,
+    pub edits: Edits,
+    pub siblings: Arc<Siblings>,
+    pub syncs: Syncs,
+    pub descriptors: Descriptors,
+}
+
+impl<D> Env<D> {
+    /// Asks the application to list a segment before a file is written for it. An unlisted one counts as an orphan.
+    pub async fn register(&self, segment: &SegmentId) -> Result<(), Refusal> {
+        let Some(host) = &self.config.host else { return Ok(()) };
+        let (answer, response) = crate::pending::pair();
+        host.0.register(segment, answer);
+        response.await
+    }
+
+    /// Fails if any flush failed since the failure count was `seen`. Such a flush may have dropped writes to any
+    /// file, and a later sync would still succeed.
+    pub fn check_flushes_since(&self, seen: u64) -> Result<(), VerbError> {
+        self.siblings.failures.since(seen).map_or(Ok(()), |(_, source)| Err(VerbError::Disk(source)))
+    }
+}
+
+/// Where a component's finished task leaves its result. The event loop empties it before it polls the next task, so
+/// completions of all components are handled in one order.
+pub struct Mailbox<T>(Rc<Cell<Option<T>>>);
+
+impl<T> Default for Mailbox<T> {
+    fn default() -> Self {
+        Mailbox(Rc::default())
+    }
+}
+
+impl<T> Mailbox<T> {
+    pub fn take(&self) -> Option<T> {
+        self.0.take()
+    }
+}
+
+/// Yields the log whose background task it was, if any.
+type Task = Pin<Box<dyn Future<Output = Option<LogNumber>>>>;
+
+pub struct Context<D> {
+    tasks: FuturesUnordered<Task>,
+    env: Rc<Env<D>>,
+    now: Now,
+    timers: Timers,
+    woken: Arc<Woken>,
+    waker: Waker,
+    closing: bool,
+}
+
+impl<D> std::ops::Deref for Context<D> {
+    type Target = Env<D>;
+
+    fn deref(&self) -> &Env<D> {
+        &self.env
+    }
+}
+
+impl<D: Disk> Context<D> {
+    pub fn new(env: Env<D>) -> Context<D> {
+        let (now, woken) = (env.disk.now(), Woken::new(true, env.disk.doorbell()));
+        let (tasks, timers, waker) = (FuturesUnordered::new(), Timers::default(), Waker::from(woken.clone()));
+        Context { tasks, env: Rc::new(env), now, timers, woken, waker, closing: false }
+    }
+
+    pub fn env(&self) -> Rc<Env<D>> {
+        self.env.clone()
+    }
+
+    /// The time at the start of this turn.
+    pub fn now(&self) -> Now {
+        self.now
+    }
+
+    pub fn tick(&mut self) {
+        self.now = self.disk.now();
+    }
+
+    pub fn elapsed_since(&self, boot_ns: u64) -> Duration {
+        Duration::from_nanos(self.now.boot_ns.saturating_sub(boot_ns))
+    }
+
+    /// The time to record for a seal. If the clock is in doubt it errs late, so that nothing expires early.
+    pub fn seal_time_ms(&self) -> u64 {
+        self.siblings.clock.latest_ms(self.now)
+    }
+
+    pub fn is_closing(&self) -> bool {
+        self.closing
+    }
+
+    pub fn begin_closing(&mut self) {
+        self.closing = true;
+    }
+
+    pub fn timers(&mut self) -> &mut Timers {
+        &mut self.timers
+    }
+
+    /// Sets a timer unless it is already set.
+    pub fn set_timer(&mut self, log: LogNumber, timer: Timer, after: Duration) {
+        let after_ns = u64::try_from(after.as_nanos()).unwrap_or(u64::MAX);
+        self.timers.set(log, timer, self.now.boot_ns.saturating_add(after_ns));
+    }
+
+    pub fn spawn<T: 'static>(&self, mailbox: &Mailbox<T>, task: impl Future<Output = T> + 'static) {
+        self.spawn_for(None, mailbox, task);
+    }
+
+    /// As [`Context::spawn`]; [`Context::poll_tasks`] reports `log` when the task ends.
+    pub fn spawn_for<T: 'static>(
+        &self,
+        log: Option<LogNumber>,
+        mailbox: &Mailbox<T>,
+        task: impl Future<Output = T> + 'static,
+    ) {
+        let slot = mailbox.0.clone();
+        self.tasks.push(Box::pin(task.map(move |result| {
+            slot.set(Some(result));
+            log
+        })));
+        self.woken.set();
+    }
+
+    pub fn spawn_detached(&self, task: impl Future<Output = ()> + 'static) {
+        self.spawn(&Mailbox::default(), task);
+    }
+
+    pub fn has_tasks(&self) -> bool {
+        !self.tasks.is_empty()
+    }
+
+    pub fn woken(&self) -> &Woken {
+        &self.woken
+    }
+
+    /// Polls woken tasks until one ends.
+    pub fn poll_tasks(&mut self) -> Poll<Option<LogNumber>> {
+        match self.tasks.poll_next_unpin(&mut std::task::Context::from_waker(&self.waker)) {
+            Poll::Ready(Some(log)) => Poll::Ready(log),
+            _ => Poll::Pending,
+        }
+    }
+}

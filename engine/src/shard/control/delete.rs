@@ -1,0 +1,86 @@
+//! Trims a log, expires its oldest segment, or deletes it.
+
+use super::edit::Change;
+use super::runner::{Reply, Runner};
+use crate::error::{AppendError, VerbError};
+use crate::id::{Offset, Seq};
+use crate::shard::protocol::Verdict;
+use crate::shard::segments::release::{ReleasedFile, remove_files};
+use strandline_disk::Disk;
+
+impl<D: Disk> Runner<'_, D> {
+    pub fn trim(&mut self, requested: Offset, answer: Reply<Offset>) {
+        let log = self.log();
+        let (start, end) = (log.meta.start(), log.appends.durable_end());
+        if requested > end {
+            answer.give(Err(VerbError::OutOfRange { log: log.id.clone(), requested, start, end }));
+        } else if requested > start {
+            self.edit(Change::Trim(requested, answer));
+        } else {
+            answer.give(Ok(start));
+            self.segments.release_trimmed(self.core, self.number); // An earlier trim may have left some.
+        }
+    }
+
+    /// Trims the oldest segment away. Retention passes the end that it saw, since compaction may have merged it since.
+    pub fn delete_segment(&mut self, seq: Seq, expected_end: Option<Offset>, answer: Reply<()>) {
+        match self.check_deletion(seq, expected_end) {
+            Ok(end) => {
+                let (trimmed, pending) = crate::pending::pair();
+                pending.on_ready(move |result: Verdict<Offset>| answer.give(result.map(drop)));
+                self.trim(end, trimmed);
+            }
+            Err(VerbError::NoSuchSegment { .. }) => answer.give(Ok(())),
+            Err(error) => {
+                if self.log().segments.get(seq).is_some_and(|closed| !closed.sealed) {
+                    self.segments.retry(self.core, self.number);
+                }
+                answer.give(Err(error));
+            }
+        }
+    }
+
+    /// Returns the segment's end if it may be deleted. Advances pins that hold more than `pin_bytes_max`.
+    fn check_deletion(&self, seq: Seq, expected_end: Option<Offset>) -> Verdict<Offset> {
+        let log = self.log();
+        let (segment, start, end) = (log.segment_id(seq), log.meta.start(), log.sealed_segment(seq)?.end);
+        if let Some(believed) = expected_end.filter(|expected| *expected != end) {
+            return Err(VerbError::SegmentChanged { segment, end, believed });
+        }
+        // Only expiry respects pins. `Log::pin` registers before its own operation reads the bounds, so a pin that is
+        // missed here sees the new start and fails.
+        let pin = log.shared.pins.lowest().filter(|from| expected_end.is_some() && end > start && *from < end);
+        // Trimmed segments that a pin keeps on disk must not block expiry.
+        let live = || log.segments.closed().iter().skip_while(|older| pin.is_some() && older.end <= start);
+        if let Some(oldest) = live().next().filter(|oldest| oldest.id.seq != seq) {
+            return Err(VerbError::NotOldest { segment, oldest: oldest.id.clone() });
+        }
+        if let Some(from) = pin {
+            if live().map(|closed| closed.logical_bytes).sum::<u64>() <= self.core.cx.config.pin_bytes_max {
+                return Err(VerbError::Host { segment, reason: format!("the log is pinned from offset {from}") });
+            }
+            tracing::warn!(%segment, %from, "pin exceeds pin_bytes_max; expiring its oldest segment");
+            log.shared.pins.advance_to(end);
+        }
+        Ok(end)
+    }
+
+    /// Releases the files of a log whose deletion is durable, and fails everything that waits on it.
+    pub fn apply_deletion(&mut self) {
+        let (number, log) = (self.number, self.log_mut());
+        let mut files: Vec<_> = log.segments.closed().iter().map(ReleasedFile::from).collect();
+        files.extend(log.segments.active().map(ReleasedFile::from));
+        files.extend(log.next.take_ready().as_ref().map(ReleasedFile::from));
+        files.extend(log.next.parked().map(ReleasedFile::from));
+        let id = log.id.clone();
+        log.delete();
+        self.invalidate_caches(None);
+        self.core.cx.siblings.give_log_back();
+        remove_files(self.core, number, files);
+        self.core.reject_queued(number, &AppendError::Deleted { log: id.clone() });
+        while let Some(operation) = self.control.dequeue(&mut self.core.logs, number) {
+            operation.refuse(VerbError::NoSuchLog { log: id.clone() });
+        }
+        self.core.logs.remove(number);
+    }
+}

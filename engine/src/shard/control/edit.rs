@@ -1,0 +1,134 @@
+//! Operations that are one manifest commit. Memory changes, and the caller hears of it, only once that is durable.
+
+use super::quarantine::Quarantine;
+use super::runner::{Blocks, Outcome, Reply, Runner};
+use crate::error::{AppendError, VerbError};
+use crate::format::manifest::Edit;
+use crate::id::{Cleaned, Offset, SegmentId, Seq};
+use crate::log::STAMP_AHEAD_MAX_MS;
+use crate::manifest::ManifestError;
+use crate::shard::protocol::{Restamped, Sealed, Truncated};
+use strandline_disk::Disk;
+
+pub enum Change {
+    Fence(Offset, Reply<Offset>),
+    Unfence(Reply<()>),
+    /// The fence between the truncation and the seal of `seal_at`.
+    FenceAndSeal(Truncated, Reply<Sealed>),
+    Trim(Offset, Reply<Offset>),
+    Restamp(Seq, Restamped, Reply<Restamped>),
+    Cleaned(Cleaned, Reply<()>),
+    Quarantine(Quarantine),
+    Delete(Reply<()>),
+}
+
+impl<D: Disk> Runner<'_, D> {
+    pub fn edit(&mut self, change: Change) {
+        let (log, meta) = (self.log().id.clone(), &self.log().meta);
+        let durable = self.core.cx.edits.submit(match &change {
+            Change::Fence(end, _) | Change::FenceAndSeal(Truncated { end, .. }, _) => {
+                vec![Edit::LogFenced { log, until: Some(*end) }]
+            }
+            Change::Unfence(_) => vec![Edit::LogFenced { log, until: None }],
+            Change::Trim(start, _) => vec![Edit::StartOffset { log, start: *start, epoch: meta.epoch() }],
+            &Change::Restamp(seq, Restamped { sealed_at_ms, .. }, _) => {
+                vec![Edit::SealRestamped { segment: SegmentId { log, seq }, sealed_at_ms }]
+            }
+            Change::Cleaned(cleaned, _) => vec![Edit::Cleaned { log, cleaned: *cleaned }],
+            Change::Quarantine(quarantine) => quarantine.edits(meta),
+            Change::Delete(_) => vec![Edit::LogDeleted { log }],
+        });
+        let blocks =
+            if matches!(change, Change::Cleaned(..)) { Blocks::Operations } else { Blocks::AppendsAndOperations };
+        self.spawn(blocks, async move { Outcome::Edited(change, durable.await.map_err(VerbError::from)) });
+    }
+
+    pub fn apply(&mut self, change: Change) {
+        match change {
+            Change::Fence(until, answer) => {
+                self.apply_fence(until);
+                answer.give(Ok(until));
+            }
+            Change::Unfence(answer) => {
+                self.log_mut().meta.set_fence(None);
+                answer.give(Ok(()));
+            }
+            Change::FenceAndSeal(Truncated { end, dropped, .. }, answer) => {
+                self.apply_fence(end);
+                self.segments.seal_newest(self.core, self.number, dropped, answer);
+            }
+            Change::Trim(start, answer) => {
+                self.log_mut().trim(start);
+                self.invalidate_caches(Some(start));
+                answer.give(Ok(start));
+                self.segments.release_trimmed(self.core, self.number);
+            }
+            Change::Restamp(seq, restamped, answer) => {
+                if let Some(closed) = self.log_mut().segments.get_mut(seq) {
+                    closed.sealed_at_ms = restamped.sealed_at_ms;
+                }
+                answer.give(Ok(restamped));
+            }
+            Change::Cleaned(cleaned, answer) => {
+                self.log_mut().meta.set_cleaned(cleaned);
+                answer.give(Ok(()));
+            }
+            Change::Quarantine(quarantine) => self.move_to_trash(quarantine),
+            Change::Delete(answer) => {
+                self.apply_deletion();
+                answer.give(Ok(()));
+            }
+        }
+    }
+
+    pub fn abort(&mut self, change: Change, error: VerbError) {
+        self.core.observe(&error);
+        match change {
+            Change::Fence(_, answer) | Change::Trim(_, answer) => answer.give(Err(error)),
+            Change::Unfence(answer) | Change::Cleaned(_, answer) => answer.give(Err(error)),
+            Change::FenceAndSeal(_, answer) => {
+                self.fail_if_uncertain(&error);
+                answer.give(Err(error));
+            }
+            Change::Restamp(.., answer) => answer.give(Err(error)),
+            Change::Quarantine(quarantine) => quarantine.refuse(error),
+            Change::Delete(answer) => {
+                // The deletion may be durable all the same, so nothing more may be acknowledged.
+                if let VerbError::Manifest(ManifestError::Disk(source)) = &error {
+                    self.core.fail_log(self.number, source);
+                }
+                answer.give(Err(error));
+            }
+        }
+    }
+
+    /// Queued replicated batches that the fence allows stay, up to the first batch that it does not.
+    fn apply_fence(&mut self, until: Offset) {
+        let log = self.log_mut();
+        log.meta.set_fence(Some(until));
+        let kept =
+            log.appends.queued().iter().take_while(|queued| queued.repairs && queued.receipt.end <= until).count();
+        let error = AppendError::Fenced { log: log.id.clone(), until };
+        self.core.logs.reject_queued(&self.core.cx, self.number, kept, &error);
+    }
+
+    /// Replaces a seal time that is far ahead of a trusted clock. The footer is not rewritten: the manifest counts.
+    pub fn restamp(&mut self, seq: Seq, answer: Reply<Restamped>) {
+        let (segment, sealed_at_ms) = match self.log().sealed_segment(seq) {
+            Ok(closed) => (closed.id.clone(), closed.sealed_at_ms),
+            Err(error) => return answer.give(Err(error)),
+        };
+        let now_ms = self.core.cx.now().wall_ms;
+        if !self.core.cx.siblings.clock.believes(self.core.cx.now()) {
+            return answer.give(Err(VerbError::ClockHeld { segment, sealed_at_ms, now_ms }));
+        }
+        if sealed_at_ms <= now_ms.saturating_add(STAMP_AHEAD_MAX_MS) {
+            return answer.give(Err(VerbError::SealTimeNotAhead { segment, sealed_at_ms, now_ms }));
+        }
+        self.edit(Change::Restamp(
+            seq,
+            Restamped { before_ms: sealed_at_ms, sealed_at_ms: now_ms, unaudited: None },
+            answer,
+        ));
+    }
+}

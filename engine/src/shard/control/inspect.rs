@@ -1,0 +1,134 @@
+//! Statistics, verification and index rebuilds.
+
+use super::runner::{Blocks, Outcome, Reply, Runner};
+use crate::config::CheckedConfig;
+use crate::error::VerbError;
+use crate::format::segment::DATA_START;
+use crate::id::{SegmentId, Seq};
+use crate::log::Log;
+use crate::log::shared::Bounds;
+use crate::segment::active::Active;
+use crate::segment::closed::{Closed, open_file, open_to_read};
+use crate::segment::scrub::Target;
+use crate::segment::survey::Expected;
+use crate::segment::{seal, survey};
+use crate::shard::context::descriptors::Descriptors;
+use crate::shard::protocol::{Admitted, LogInfo, Rot, SegmentInfo, SegmentState, Verdict, Verified};
+use strandline_disk::Disk;
+
+pub fn log_info(log: &Log<Admitted>, config: &CheckedConfig) -> LogInfo {
+    let idle_bytes =
+        |seq| log.segments.idle().filter(|idle| idle.seq == seq).map(|idle| idle.end_position.since(DATA_START));
+    let closed = log.segments.closed().iter().map(|closed| SegmentInfo {
+        seq: closed.id.seq,
+        generation: closed.generation,
+        state: state_of(log, closed),
+        base: closed.base,
+        end: closed.end,
+        byte_size: idle_bytes(closed.id.seq).unwrap_or(closed.logical_bytes),
+        file_bytes: closed.size,
+        opened_at_ms: closed.opened_at_ms,
+        sealed_at_ms: closed.sealed.then_some(closed.sealed_at_ms),
+    });
+    let end = log.appends.durable_end();
+    let active = log.segments.active().map(|active| SegmentInfo {
+        seq: active.id.seq,
+        generation: active.generation,
+        state: SegmentState::Active,
+        base: active.base,
+        end,
+        byte_size: active.logical_bytes(),
+        file_bytes: active.size,
+        opened_at_ms: active.opened_at_ms,
+        sealed_at_ms: None,
+    });
+    LogInfo {
+        id: log.id.clone(),
+        bounds: Bounds { start: log.meta.start(), end, written_end: log.appends.written_end() },
+        epoch: log.meta.epoch(),
+        fence: log.meta.fence(),
+        pinned: log.shared.pins.lowest(),
+        failed: log.health.failure().cloned(),
+        cleaned: log.meta.cleaned(),
+        segment_max_age_ms: log.segment_max_age(config).map(|age| age.as_millis().try_into().unwrap_or(u64::MAX)),
+        segments: closed.chain(active).collect(),
+    }
+}
+
+pub fn state_of(log: &Log<Admitted>, closed: &Closed) -> SegmentState {
+    match closed.sealed {
+        true => SegmentState::Sealed,
+        false if log.segments.is_idle(closed.id.seq) => SegmentState::Active,
+        false if closed.is_damaged() => SegmentState::Damaged,
+        false => SegmentState::Closed,
+    }
+}
+
+/// The file of a sealed segment. The scrubber asks again after reading it, in case it was removed or replaced.
+pub fn scrub_target(log: &Log<Admitted>, seq: Seq) -> Verdict<Target> {
+    if log.meta.is_deleted() {
+        return Err(VerbError::NoSuchLog { log: log.id.clone() });
+    }
+    log.sealed_segment(seq).map(Target::from)
+}
+
+impl<D: Disk> Runner<'_, D> {
+    pub(super) fn verify(&mut self, seq: Option<Seq>, answer: Reply<Verified>) {
+        let (log, env) = (self.log(), self.core.cx.env());
+        let closed =
+            log.segments.closed().iter().map(|closed| (closed.id.clone(), closed.generation, closed.expected()));
+        let active =
+            log.segments.active().map(|&Active { ref id, generation, uid, base, size, look_ahead, .. }| {
+                (
+                    id.clone(),
+                    generation,
+                    Expected { uid, base, end: Some(log.appends.durable_end()), size, look_ahead, cut: None },
+                )
+            });
+        let targets: Vec<_> = closed.chain(active).filter(|(id, ..)| seq.is_none_or(|seq| seq == id.seq)).collect();
+        if let Some(seq) = seq.filter(|_| targets.is_empty()) {
+            return answer.give(Err(VerbError::NoSuchSegment { segment: log.segment_id(seq) }));
+        }
+        self.spawn(Blocks::AppendsAndOperations, async move {
+            Outcome::Verified(verify_all(&env.disk, &env.descriptors, targets).await, answer)
+        });
+    }
+
+    pub(super) fn rebuild_index(&mut self, seq: Seq, answer: Reply<()>) {
+        let (closed, env) = match self.log().sealed_segment(seq) {
+            Ok(closed) => (closed.unopened(), self.core.cx.env()),
+            Err(error) => return answer.give(Err(error)),
+        };
+        self.spawn(Blocks::AppendsAndOperations, async move {
+            Outcome::Reindexed(seq, write_index(&env.disk, &env.descriptors, &closed).await, answer)
+        });
+    }
+}
+
+async fn verify_all<D: Disk>(
+    disk: &D,
+    descriptors: &Descriptors,
+    targets: Vec<(SegmentId, crate::id::Generation, Expected)>,
+) -> Verdict<Verified> {
+    let mut verified = Verified::default();
+    for (segment, generation, expected) in targets {
+        let _permit = descriptors.reserve(2).await?;
+        let file = open_to_read(disk, &segment, generation).await?;
+        let found = survey::survey(disk, &file, &expected).await?;
+        verified.segments += 1;
+        verified.batches += found.batches;
+        verified.rot.extend(found.damage.into_iter().map(|damage| Rot::of(&segment, damage)));
+    }
+    Ok(verified)
+}
+
+async fn write_index<D: Disk>(disk: &D, descriptors: &Descriptors, closed: &Closed) -> Verdict<()> {
+    let _permit = descriptors.reserve(2).await?;
+    let (_, file) = open_file(disk, &closed.id, closed.generation).await?;
+    let found = closed.survey(disk, file.clone()).await?;
+    if let Some(damage) = found.damage.first() {
+        return Err(VerbError::Damaged { segment: closed.id.clone(), position: damage.position });
+    }
+    let footer = closed.footer(&found, closed.sealed_at_ms);
+    Ok(seal::seal(disk, &file, closed.size, &found.index, footer).await?)
+}

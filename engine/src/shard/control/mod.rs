@@ -1,0 +1,144 @@
+//! Control operations on a log. Each waits for the appends and operations before it and for the log's background
+//! tasks, and then runs alone.
+
+mod compact;
+mod delete;
+mod edit;
+pub mod inspect;
+mod quarantine;
+mod repair;
+mod runner;
+mod snapshot;
+mod truncate;
+
+use crate::shard::context::Mailbox;
+use crate::shard::core::Core;
+use crate::shard::log_table::LogTable;
+use crate::shard::protocol::{Admitted, LogNumber, Operation};
+use crate::shard::reader::Reader;
+use crate::shard::segments::Segments;
+use crate::shard::writer::Writer;
+use runner::Runner;
+use std::collections::{BTreeMap, VecDeque};
+use std::rc::Rc;
+use strandline_disk::{Disk, DiskError};
+
+pub use runner::ControlCompletion;
+
+/// The components that operations work through.
+pub struct Parts<'a, D> {
+    pub core: &'a mut Core<D>,
+    pub segments: &'a mut Segments,
+    pub writer: &'a mut Writer,
+    pub reader: &'a mut Reader,
+}
+
+#[derive(Default)]
+pub struct Control {
+    /// In the same order as the entries of each log's gate.
+    waiting: BTreeMap<LogNumber, VecDeque<(Operation, Admitted)>>,
+    /// Held by the one truncation that copies a sealed segment. Several could deadlock on the buffer pool.
+    copy_lock: Rc<futures_util::lock::Mutex<()>>,
+    mailbox: Mailbox<ControlCompletion>,
+}
+
+impl Control {
+    pub fn enqueue<D: Disk>(
+        &mut self,
+        Parts { core, segments, writer, .. }: Parts<'_, D>,
+        number: LogNumber,
+        operation: Operation,
+        admitted: Admitted,
+    ) {
+        if operation.truncates() && core.logs[number].health.is_resumable() {
+            writer.try_resume(core, number);
+        }
+        if operation.truncates() || matches!(operation, Operation::Trim { .. }) {
+            segments.retry_seals(core, number, false);
+        }
+        let log = &mut core.logs[number];
+        log.gate.enqueue(log.appends.accepted_batches(), operation.truncates());
+        self.waiting.entry(number).or_default().push_back((operation, admitted));
+        core.logs.schedule(number);
+    }
+
+    /// Takes a log's next operation. Its permit is released here, so a caller with the response finds it free.
+    fn dequeue(&mut self, logs: &mut LogTable, number: LogNumber) -> Option<Operation> {
+        let queue = self.waiting.get_mut(&number)?;
+        let (operation, _) = queue.pop_front()?;
+        if queue.is_empty() {
+            self.waiting.remove(&number);
+        }
+        logs[number].gate.dequeue();
+        Some(operation)
+    }
+
+    fn peek(&self, number: LogNumber) -> Option<&Operation> {
+        self.waiting.get(&number)?.front().map(|(operation, _)| operation)
+    }
+
+    pub fn is_idle(&self) -> bool {
+        self.waiting.is_empty()
+    }
+
+    /// Runs a log's operations that are due. Returns whether its appends may be staged.
+    pub fn run_due<D: Disk>(&mut self, mut parts: Parts<'_, D>, number: LogNumber) -> bool {
+        while !parts.core.logs[number].gate.is_exclusive() {
+            if parts.core.logs[number].batches_before_operation() > 0 {
+                return true;
+            }
+            if !self.peek(number).is_some_and(|next| make_ready(&mut parts, number, next)) {
+                break;
+            }
+            if let Some(operation) = self.dequeue(&mut parts.core.logs, number) {
+                Runner::new(self, &mut parts, number).start(operation);
+            }
+        }
+        false
+    }
+
+    /// Fails the operation for which an idle log could not be reopened, so that it does not retry forever.
+    pub fn reopen_failed(&mut self, logs: &mut LogTable, number: LogNumber, source: DiskError) {
+        if self.peek(number).is_some_and(Operation::needs_active_segment)
+            && let Some(operation) = self.dequeue(logs, number)
+        {
+            operation.refuse(source.into());
+        }
+    }
+
+    pub fn completion(&self) -> Option<ControlCompletion> {
+        self.mailbox.take()
+    }
+
+    pub fn complete<D: Disk>(&mut self, mut parts: Parts<'_, D>, completion: ControlCompletion) {
+        Runner::new(self, &mut parts, completion.number).complete(completion);
+    }
+}
+
+/// Whether `next` can start. If not, starts what it waits for, whose completion schedules the log again.
+fn make_ready<D: Disk>(
+    Parts { core, segments, writer, .. }: &mut Parts<'_, D>,
+    number: LogNumber,
+    next: &Operation,
+) -> bool {
+    let log = &core.logs[number];
+    log.next.hurry();
+    let takes_files = matches!(next, Operation::Swap { .. } | Operation::Repair { .. } | Operation::Link { .. });
+    if log.gate.has_background_tasks() || log.appends.has_io() || (takes_files && segments.shrinking(number).is_some())
+    {
+        return false;
+    }
+    if log.health.is_failed() || log.meta.is_deleted() {
+        return true;
+    }
+    if !log.is_settled() {
+        writer.request_flush(&mut core.logs, number);
+        return false;
+    }
+    if next.needs_active_segment() && log.segments.needs_reopen() {
+        segments.reopen(core, number);
+        return false;
+    }
+    // A hard-linked file cannot be shrunk later.
+    !(matches!(next, Operation::Link { .. }) && segments.drain_shrinks(core, number))
+}

@@ -1,0 +1,112 @@
+//! Quarantines a log's oldest segment when the manifest lists it and the application does not.
+
+use super::edit::Change;
+use super::runner::{Blocks, Outcome, Runner};
+use crate::error::{OrphanError, VerbError};
+use crate::format::manifest::{Edit, ReleaseReason};
+use crate::id::{Offset, Seq, Uid};
+use crate::layout;
+use crate::log::Meta;
+use crate::manifest::state::ReleasedRecord;
+use crate::pending::Answer;
+use crate::removal::reclaim::going::Outgoing;
+use crate::removal::reclaim::release::Given;
+use crate::removal::reclaim::trash;
+use crate::segment::closed::Closed;
+use crate::shard::context::siblings::Claim;
+use crate::shard::protocol::{GivenUp, OrphanAnswer, Verdict};
+use strandline_disk::Disk;
+
+pub struct Quarantine {
+    outgoing: Outgoing,
+    end: Offset,
+    claim: Claim,
+    answer: Answer<OrphanAnswer<GivenUp>>,
+}
+
+impl Quarantine {
+    pub fn edits(&self, meta: &Meta) -> Vec<Edit> {
+        let Given { uid, record: ReleasedRecord { segment, generation, reason, hold_until_ms }, .. } =
+            self.outgoing.given.clone();
+        let trim =
+            Edit::StartOffset { log: segment.log.clone(), start: meta.start().max(self.end), epoch: meta.epoch() };
+        vec![trim, Edit::Released { segment, uid, generation, reason, hold_until_ms }]
+    }
+
+    pub fn refuse(self, error: VerbError) {
+        self.answer.give(Err(error.into()));
+    }
+}
+
+impl<D: Disk> Runner<'_, D> {
+    pub fn quarantine(&mut self, seq: Seq, uid: Uid, hold_until_ms: u64, answer: Answer<OrphanAnswer<GivenUp>>) {
+        let (closed, claim) = match self.claim_oldest(seq, uid) {
+            Ok(Some(found)) => found,
+            other => return answer.give(other.map(|_| GivenUp::Absent)),
+        };
+        let (segment, generation) = (closed.id.clone(), closed.generation);
+        let record = ReleasedRecord { segment, generation, reason: ReleaseReason::Orphan, hold_until_ms };
+        let outgoing = Outgoing::new(Given { uid, record, blocks: None }, &self.core.cx.siblings.removal.going);
+        self.edit(Change::Quarantine(Quarantine { outgoing, end: closed.end, claim, answer }));
+    }
+
+    /// `None` if the segment is already gone.
+    fn claim_oldest(&self, seq: Seq, uid: Uid) -> OrphanAnswer<Option<(&Closed, Claim)>> {
+        let log = self.log();
+        let (segment, name) = (log.segment_id(seq), log.segment_id(seq).to_string());
+        let closed = match log.sealed_segment(seq) {
+            Err(VerbError::NoSuchSegment { .. }) => {
+                let newest = log.segments.active().map(|active| &active.id).or(log
+                    .segments
+                    .closed()
+                    .back()
+                    .map(|closed| &closed.id));
+                let is_prepared = newest.is_none_or(|newest| seq > newest.seq);
+                return if is_prepared { Err(OrphanError::Known { name, segment }) } else { Ok(None) };
+            }
+            found => found?,
+        };
+        if closed.uid != uid {
+            return Err(OrphanError::Changed { name, reason: "its file was replaced".to_owned() });
+        }
+        if let Some(oldest) = log.segments.closed().front().filter(|oldest| oldest.id.seq != seq) {
+            return Err(VerbError::NotOldest { segment, oldest: oldest.id.clone() }.into());
+        }
+        if log.is_pinned_below(closed.end) {
+            return Err(OrphanError::Pinned { segment });
+        }
+        if self.segments.shrinking(self.number) == Some(seq) {
+            return Err(OrphanError::Changed { name, reason: "its file is being shrunk".to_owned() });
+        }
+        let claim =
+            self.core.cx.siblings.claim(vec![segment]).map_err(|segment| OrphanError::Known { name, segment })?;
+        Ok(Some((closed, claim)))
+    }
+
+    /// The log forgets the segment before its directory moves, so that no read looks for it.
+    pub fn move_to_trash(&mut self, quarantine: Quarantine) {
+        let (env, uid) = (self.core.cx.env(), quarantine.outgoing.given.uid);
+        self.log_mut().segments.remove(|other| other == uid);
+        self.log_mut().trim(quarantine.end);
+        self.invalidate_caches(Some(quarantine.end));
+        let name = layout::directory_name(&quarantine.outgoing.given.record.segment);
+        let moved =
+            async move { trash::move_in(&env.disk, &trash::open(&env.disk).await?, &env.syncs, (&name, uid)).await };
+        self.spawn(Blocks::Nothing, async move {
+            Outcome::Quarantined(quarantine, moved.await.map(drop).map_err(VerbError::from))
+        });
+    }
+
+    pub fn complete_quarantine(&mut self, Quarantine { outgoing, claim, answer, .. }: Quarantine, result: Verdict<()>) {
+        self.core.observe(&result);
+        let (siblings, Given { uid, record, .. }) = (&self.core.cx.siblings, outgoing.given.clone());
+        drop(outgoing);
+        match result {
+            Ok(()) => _ = siblings.held.put(uid, None),
+            // Its name stays reserved, and the next open moves it.
+            Err(_) => siblings.removal.going.note(std::iter::once((uid, &record))),
+        }
+        drop(claim);
+        answer.give(result.map(|()| GivenUp::Held(uid)).map_err(OrphanError::from));
+    }
+}

@@ -1,0 +1,192 @@
+//! Rebuilds a corrupt segment from its valid batches, in a file of the next generation.
+//!
+//! The corrupt file is kept under a hard link first. After a crash at any step the segment is in one file or the other.
+
+use super::compact::{first_gap, replaced};
+use super::runner::{Blocks, Outcome, Reply, Runner};
+use crate::error::VerbError;
+use crate::format::manifest::{Edit, ReleaseReason};
+use crate::format::segment::{SegmentFooter, SegmentHeader, SegmentState};
+use crate::host::Refusal;
+use crate::id::{Epoch, Seq};
+use crate::manifest::ManifestError;
+use crate::removal::workers::successor::Successor;
+use crate::segment::closed::Closed;
+use crate::segment::rewrite::NotRewritten;
+use crate::segment::salvage::Diagnosis;
+use crate::segment::time::Latest;
+use crate::segment::{aside, salvage};
+use crate::shard::context::Env;
+use crate::shard::protocol::{Repaired, Rot, Verdict};
+use crate::shard::segments::release::{ReleasedFile, remove_files};
+use std::cell::Cell;
+use std::rc::Rc;
+use strandline_disk::{BLOCK, Disk, File, transfer};
+
+struct Rebuilt {
+    next: Closed,
+    found: Diagnosis,
+    aside: String,
+}
+
+pub struct RepairDone {
+    old: Closed,
+    fenced: bool,
+    result: Verdict<Option<Rebuilt>>,
+    answer: Reply<Repaired>,
+}
+
+impl<D: Disk> Runner<'_, D> {
+    pub fn repair(&mut self, seq: Seq, answer: Reply<Repaired>) {
+        let (log, cx) = (self.log(), &self.core.cx);
+        if log.segments.is_active(seq) || log.segments.is_idle(seq) {
+            return answer.give(Err(VerbError::NotSealed { segment: log.segment_id(seq) }));
+        }
+        let Some(old) = log.segments.get(seq).filter(|closed| closed.end > log.meta.start()).map(Closed::unopened)
+        else {
+            return answer.give(Err(VerbError::NoSuchSegment { segment: log.segment_id(seq) }));
+        };
+        let (epoch, first_gap) = (log.meta.epoch(), first_gap(&log.id, log.meta.cleaned()));
+        let repair =
+            RepairTask { env: cx.env(), epoch, now_ms: cx.seal_time_ms(), first_gap, fenced: Cell::new(false) };
+        self.segments.cancel_shrinks(self.number, |other| other == seq);
+        self.log_mut().gate.set_linking(true);
+        self.spawn(Blocks::Operations, async move {
+            let result = repair.run(&old).await;
+            Outcome::Repaired(RepairDone { old, fenced: repair.fenced.get(), result, answer })
+        });
+    }
+
+    pub fn complete_repair(&mut self, RepairDone { old, fenced, result, answer }: RepairDone) {
+        self.log_mut().gate.set_linking(false);
+        if let Some(closed) = self.log_mut().segments.get_mut(old.id.seq) {
+            closed.fenced |= fenced;
+        }
+        self.core.observe(&result);
+        let Rebuilt { next, found: Diagnosis { damage, index, .. }, aside } = match result {
+            Ok(Some(rebuilt)) => rebuilt,
+            other => return answer.give(other.map(|_| Repaired { rot: Vec::new(), index: None, aside: None })),
+        };
+        self.install(next);
+        self.segments.clear_seal_error(self.number, old.id.seq);
+        remove_files(self.core, self.number, [ReleasedFile::from(&old)]);
+        let rot = damage.into_iter().map(|damage| Rot::of(&old.id, damage)).collect();
+        answer.give(Ok(Repaired { rot, index, aside: Some(aside) }));
+    }
+}
+
+struct RepairTask<D> {
+    env: Rc<Env<D>>,
+    epoch: Epoch,
+    now_ms: u64,
+    /// Tells the manifest that the log may have gaps from now on.
+    first_gap: Option<Edit>,
+    /// Set once the manifest records the segment as corrupt.
+    fenced: Cell<bool>,
+}
+
+impl<D: Disk> RepairTask<D> {
+    /// `None` where the segment is whole.
+    async fn run(&self, closed: &Closed) -> Verdict<Option<Rebuilt>> {
+        // The damaged file, the new one, and the directories of both names.
+        let _permit = self.env.descriptors.reserve(5).await?;
+        let found = salvage::diagnose(&self.env.disk, closed).await?;
+        if found.is_well() {
+            return Ok(None);
+        }
+        // Retention may have removed it from the application's list.
+        self.env
+            .register(&closed.id)
+            .await
+            .map_err(|Refusal { reason }| VerbError::Host { segment: closed.id.clone(), reason })?;
+        let beside = (closed.uid, closed.generation);
+        let removal = &self.env.siblings.removal;
+        let (made, file, directory) =
+            Successor::begin((&self.env.disk, &self.env.edits, removal), &closed.id, beside).await?;
+        let failures = self.env.siblings.failures.count();
+        let (next, footer) = self.write(closed, &found, (&made, file)).await?;
+        // Without its name the file could be gone when the manifest knows it.
+        transfer::sync_directory(&self.env.disk, &directory).await?;
+        self.fence(closed, &found).await?;
+        let aside = aside::keep(&self.env.disk, &closed.id, closed.generation, closed.uid).await?;
+        self.env.check_flushes_since(failures)?;
+        let mut edits = replacement_edits(closed, &next, &footer);
+        edits.extend(self.first_gap.clone());
+        let taken = self.env.edits.submit(edits).await;
+        if !matches!(taken, Err(ManifestError::Full { .. })) {
+            made.keep(); // After another error it may stand in its place durably: the next open sees.
+        }
+        taken?;
+        Ok(Some(Rebuilt { next, found, aside }))
+    }
+
+    /// Has the manifest know of a segment without a footer that it is damaged. Else the next open would mean to write into its file, which nobody does once
+    /// that has two names, and would take its log for failed.
+    async fn fence(&self, closed: &Closed, found: &Diagnosis) -> Verdict<()> {
+        if !closed.sealed && !closed.fenced {
+            let (segment, end_position) = (closed.id.clone(), found.data_end());
+            self.env.edits.submit(vec![Edit::Fenced { segment, end: closed.end, end_position }]).await?;
+            self.fenced.set(true);
+        }
+        Ok(())
+    }
+
+    async fn write(
+        &self,
+        closed: &Closed,
+        found: &Diagnosis,
+        (made, file): (&Successor, File),
+    ) -> Verdict<(Closed, SegmentFooter)> {
+        let Successor { uid, generation, .. } = *made;
+        let bytes = found.data_end().0 + found.data_end().0 / 64 + 4 * BLOCK as u64;
+        transfer::allocate(&self.env.disk, &file, bytes.next_multiple_of(BLOCK as u64)).await?;
+        let header = |size| SegmentHeader {
+            uid,
+            store: self.env.store,
+            state: SegmentState::Live,
+            segment: closed.id.clone(),
+            generation,
+            base: closed.base,
+            opened_at_ms: closed.opened_at_ms,
+            epoch: self.epoch,
+            size,
+            look_ahead: closed.look_ahead,
+        };
+        let sealed_at_ms = if closed.sealed { closed.sealed_at_ms } else { self.now_ms };
+        let written = salvage::salvage(&self.env.disk, (closed, found), (file, uid), sealed_at_ms, header).await;
+        let (footer, size) = written.map_err(|error| match error {
+            NotRewritten::Disk(source) => VerbError::from(source),
+            NotRewritten::Damaged(position) => VerbError::Damaged { segment: closed.id.clone(), position },
+        })?;
+        let next = Closed {
+            uid,
+            generation,
+            size,
+            anchored: false,
+            sealed: true,
+            fenced: false,
+            logical_bytes: footer.logical_bytes(),
+            sealed_at_ms,
+            latest: Latest::of(&footer),
+            loaded: None,
+            known: None,
+            ..closed.clone()
+        };
+        Ok((next, footer))
+    }
+}
+
+/// What the manifest is told when the segment has its new file. One that had no footer is begun and sealed once more: only what is sealed can be replaced.
+fn replacement_edits(old: &Closed, next: &Closed, footer: &SegmentFooter) -> Vec<Edit> {
+    let free = Edit::Gone { uid: next.uid };
+    let released = Edit::released(&old.id, old.uid, old.generation, ReleaseReason::Superseded);
+    if old.sealed {
+        return vec![free, replaced(next, footer), released];
+    }
+    let segment = next.id.clone();
+    let (uid, generation, size, look_ahead) = (next.uid, next.generation, next.size, next.look_ahead);
+    let prepared = Edit::Prepared { segment: segment.clone(), uid, generation, size, look_ahead, written: false };
+    let live = Edit::Live { segment, base: next.base, opened_at_ms: next.opened_at_ms };
+
+    vec![free, released, prepared, live, next.sealed_edit(footer)]
+}

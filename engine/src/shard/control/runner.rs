@@ -1,0 +1,165 @@
+//! Starts one operation on one log, and dispatches its completion.
+
+use super::compact::{Swap, clamp_progress};
+use super::edit::Change;
+use super::inspect::{log_info, scrub_target};
+use super::quarantine::Quarantine;
+use super::repair::RepairDone;
+use super::truncate::{AfterTruncation, TruncationDone};
+use super::{Control, Parts};
+use crate::error::VerbError;
+use crate::id::{Offset, Seq};
+use crate::log::Log;
+use crate::manifest::ManifestError;
+use crate::pending::Answer;
+use crate::shard::core::Core;
+use crate::shard::protocol::{Admitted, Linked, LogNumber, Operation, Verdict, Verified};
+use crate::shard::reader::Reader;
+use crate::shard::segments::Segments;
+use std::future::Future;
+use strandline_disk::Disk;
+
+pub type Reply<T> = Answer<Verdict<T>>;
+
+/// What an operation's task holds up.
+#[derive(Clone, Copy, PartialEq)]
+pub enum Blocks {
+    AppendsAndOperations,
+    Operations,
+    Nothing,
+}
+
+pub enum Outcome {
+    Edited(Change, Verdict<()>),
+    Truncated(TruncationDone),
+    Verified(Verdict<Verified>, Reply<Verified>),
+    Reindexed(Seq, Verdict<()>, Reply<()>),
+    Swapped(Swap, Result<(), ManifestError>),
+    Repaired(RepairDone),
+    Linked(Verdict<Linked>, Reply<Linked>),
+    Quarantined(Quarantine, Verdict<()>),
+}
+
+pub struct ControlCompletion {
+    pub(super) number: LogNumber,
+    blocked: Blocks,
+    outcome: Box<Outcome>,
+}
+
+/// An operation's access to its log and to the other components.
+pub struct Runner<'a, D> {
+    pub control: &'a mut Control,
+    pub core: &'a mut Core<D>,
+    pub segments: &'a mut Segments,
+    pub reader: &'a mut Reader,
+    pub number: LogNumber,
+}
+
+impl<'a, D: Disk> Runner<'a, D> {
+    pub fn new(
+        control: &'a mut Control,
+        Parts { core, segments, reader, .. }: &'a mut Parts<'_, D>,
+        number: LogNumber,
+    ) -> Self {
+        Runner { control, core, segments, reader, number }
+    }
+
+    pub fn log(&self) -> &Log<Admitted> {
+        &self.core.logs[self.number]
+    }
+
+    pub fn log_mut(&mut self) -> &mut Log<Admitted> {
+        &mut self.core.logs[self.number]
+    }
+
+    pub fn invalidate_caches(&mut self, end: Option<Offset>) {
+        self.reader.invalidate(&self.core.logs, self.number, end);
+    }
+
+    pub fn spawn(&mut self, blocked: Blocks, task: impl Future<Output = Outcome> + 'static) {
+        let number = self.number;
+        let task = futures_util::FutureExt::map(task, move |outcome| ControlCompletion {
+            number,
+            blocked,
+            outcome: Box::new(outcome),
+        });
+        match blocked {
+            Blocks::Operations => return self.core.spawn_background(number, &self.control.mailbox, task),
+            Blocks::AppendsAndOperations => self.log_mut().gate.set_exclusive(true),
+            Blocks::Nothing => {}
+        }
+        self.core.cx.spawn(&self.control.mailbox, task);
+    }
+
+    pub fn start(&mut self, operation: Operation) {
+        let log = self.log();
+        if log.meta.is_deleted() {
+            return match operation {
+                Operation::Delete { answer } => answer.give(Ok(())),
+                operation => operation.refuse(VerbError::NoSuchLog { log: log.id.clone() }),
+            };
+        }
+        let is_allowed = operation.runs_on_failed_log() || (log.health.is_resumable() && operation.frees_space());
+        if let Some(latch) = log.health.failure().filter(|_| !is_allowed) {
+            return operation.refuse(VerbError::Latched { log: log.id.clone(), latch: Box::new(latch.clone()) });
+        }
+        match operation {
+            // Batches accepted after the fence are not staged, and do not count.
+            Operation::Fence { until, answer } => {
+                self.edit(Change::Fence(until.unwrap_or_default().max(log.appends.staged_end()), answer))
+            }
+            Operation::Unfence { answer } => self.edit(Change::Unfence(answer)),
+            Operation::Seal { at: None, answer } => self.segments.seal_newest(self.core, self.number, 0, answer),
+            Operation::Seal { at: Some(end), answer } => self.truncate(end, AfterTruncation::Seal(answer)),
+            Operation::Truncate { end, answer } => self.truncate(end, AfterTruncation::Respond(answer)),
+            Operation::Trim { start, answer } => self.trim(start, answer),
+            Operation::DeleteSegment { seq, end, answer } => self.delete_segment(seq, end, answer),
+            Operation::GiveUp { seq, uid, hold_until_ms, answer } => {
+                self.quarantine(seq, uid, hold_until_ms.max(1), answer)
+            }
+            Operation::RestampSeal { seq, answer } => self.restamp(seq, answer),
+            Operation::KeepCleaned { cleaned, answer } => {
+                self.edit(Change::Cleaned(clamp_progress(log, cleaned), answer))
+            }
+            Operation::Delete { answer } => self.edit(Change::Delete(answer)),
+            Operation::Stats { answer } => answer.give(Ok(log_info(log, &self.core.cx.config))),
+            Operation::Group { seqs, basis, answer } => answer.give(Ok(self.group(&seqs, basis))),
+            Operation::Swap { group, written, answer } => self.swap(&group, *written, answer),
+            Operation::Target { seq, answer } => answer.give(scrub_target(log, seq)),
+            Operation::Verify { seq, answer } => self.verify(seq, answer),
+            Operation::RebuildIndex { seq, answer } => self.rebuild_index(seq, answer),
+            Operation::Repair { seq, answer } => self.repair(seq, answer),
+            Operation::Link { snapshot, answer } => self.link(snapshot, answer),
+        }
+    }
+
+    pub fn complete(&mut self, ControlCompletion { blocked, outcome, .. }: ControlCompletion) {
+        if blocked == Blocks::AppendsAndOperations {
+            self.log_mut().gate.set_exclusive(false);
+        }
+        match *outcome {
+            Outcome::Edited(change, Ok(())) => self.apply(change),
+            Outcome::Edited(change, Err(error)) => self.abort(change, error),
+            Outcome::Truncated(done) => self.complete_truncation(done),
+            Outcome::Verified(result, answer) => answer.give(result),
+            Outcome::Reindexed(seq, result, answer) => {
+                self.core.observe(&result);
+                if let (Ok(()), Some(closed)) = (&result, self.log_mut().segments.get_mut(seq)) {
+                    closed.loaded = None;
+                }
+                answer.give(result);
+            }
+            Outcome::Swapped(swap, result) => self.complete_swap(swap, result),
+            Outcome::Repaired(done) => self.complete_repair(done),
+            Outcome::Linked(result, answer) => {
+                self.log_mut().gate.set_linking(false);
+                self.core.observe(&result);
+                answer.give(result);
+            }
+            Outcome::Quarantined(quarantine, result) => self.complete_quarantine(quarantine, result),
+        }
+        if blocked == Blocks::AppendsAndOperations {
+            self.segments.after_exclusive(self.core, self.number);
+        }
+    }
+}

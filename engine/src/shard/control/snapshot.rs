@@ -1,0 +1,109 @@
+//! Hard-links a log's closed segments into a snapshot. From then on those files are only read and unlinked.
+
+use super::runner::{Blocks, Outcome, Reply, Runner};
+use crate::error::VerbError;
+use crate::format::segment::DATA_START;
+use crate::id::Seq;
+use crate::layout;
+use crate::log::Log;
+use crate::manifest::state::{Closing, LogRecord, Opening, SegmentRecord, Stage};
+use crate::segment::closed::Closed;
+use crate::shard::catalog::snapshot::open_snapshot;
+use crate::shard::context::descriptors::Descriptors;
+use crate::shard::protocol::{Linked, Verdict};
+use std::collections::BTreeMap;
+use strandline_disk::{Directory, Disk, DiskError, Name, transfer};
+
+impl<D: Disk> Runner<'_, D> {
+    pub fn link(&mut self, snapshot: Name, answer: Reply<Linked>) {
+        self.segments.cancel_shrinks(self.number, |_| true);
+        let ((closed, stopped_by), env) = (self.linkable(), self.core.cx.env());
+        let Log { meta, appends, next, gate, .. } = self.log_mut();
+        gate.set_linking(true);
+        let end = closed.last().map_or(meta.start(), |last| last.end);
+        let (has_more, cleaned) = (end < appends.written_end(), meta.cleaned().map(|cleaned| cleaned.below(end)));
+        let last_seq = next.seq().and_then(|next| next.get().checked_sub(1)).and_then(Seq::new);
+        let (start, epoch, fence) = (meta.start(), meta.epoch(), meta.fence());
+        self.spawn(Blocks::Operations, async move {
+            let linked = link_all(&env.disk, &env.descriptors, &snapshot, &closed).await.map(|segments| {
+                let record = LogRecord { segments, start, epoch, fence, cleaned, last_seq, ..LogRecord::default() };
+                Linked { record, end, stopped_by, has_more }
+            });
+            Outcome::Linked(linked, answer)
+        });
+    }
+
+    /// The longest contiguous run of oldest segments that can be linked, and what ended it early.
+    fn linkable(&self) -> (Vec<Closed>, Option<VerbError>) {
+        let (log, mut run) = (self.log(), Vec::<Closed>::new());
+        for closed in log
+            .segments
+            .closed()
+            .iter()
+            .filter(|closed| !log.segments.is_idle(closed.id.seq) && closed.end > log.meta.start())
+        {
+            if closed.base > run.last().map_or(log.meta.start(), |last| last.end) {
+                break; // Recovery could not read the segment in between.
+            }
+            // Its footer is still to be written.
+            if !closed.sealed && !closed.fenced {
+                let error = self.segments.seal_error(self.number, &closed.id);
+                return (run, error.or(Some(VerbError::NotSealed { segment: closed.id.clone() })));
+            }
+            run.push(closed.unopened());
+        }
+        (
+            run,
+            log.health
+                .unreadable()
+                .map(|latch| VerbError::Latched { log: log.id.clone(), latch: Box::new(latch.clone()) }),
+        )
+    }
+}
+
+async fn link_all<D: Disk>(
+    disk: &D,
+    descriptors: &Descriptors,
+    snapshot: &Name,
+    closed: &[Closed],
+) -> Verdict<BTreeMap<Seq, SegmentRecord>> {
+    // The directory of the snapshot and the one above it, both of a segment, and its file.
+    let _permit = descriptors.reserve(5).await?;
+    let (place, mut segments) = (open_snapshot(disk, snapshot).await?, BTreeMap::new());
+    for closed in closed {
+        segments.insert(closed.id.seq, link_one(disk, &place, closed).await?);
+    }
+    Ok(segments)
+}
+
+async fn link_one<D: Disk>(disk: &D, place: &Directory, closed: &Closed) -> Result<SegmentRecord, DiskError> {
+    let stage = stage(disk, closed).await?;
+    let (name, file) = (layout::directory_name(&closed.id), layout::data_file_name(closed.generation));
+    let from = transfer::open_directory(disk, &disk.root(), &name).await?;
+    transfer::create_directory(disk, place, &name).await?;
+    let to = transfer::open_directory(disk, place, &name).await?;
+    transfer::link(disk, (&from, &file), (&to, &file)).await?;
+    // Durable before the marker promises it. The name of the directory is, when the snapshot is ended.
+    transfer::sync_directory(disk, &to).await?;
+    let Closed { uid, generation, size, look_ahead, .. } = *closed;
+    // A copy of it is written otherwise.
+    Ok(SegmentRecord { uid, generation, size, look_ahead, written: false, stage })
+}
+
+/// How far a closed segment has come, as a manifest says it.
+async fn stage<D: Disk>(disk: &D, closed: &Closed) -> Result<Stage, DiskError> {
+    let opening = Opening { base: closed.base, opened_at_ms: closed.opened_at_ms };
+    let loaded = closed.load(disk).await?;
+    if !closed.sealed {
+        return Ok(Stage::Fenced { opening, end: closed.end, position: loaded.data_end });
+    }
+    let (first_store_time_ms, last_store_time_ms) = loaded.store_times_ms;
+    let closing = Closing {
+        end: closed.end,
+        logical_bytes: loaded.data_end.since(DATA_START),
+        first_store_time_ms,
+        last_store_time_ms,
+        sealed_at_ms: closed.sealed_at_ms,
+    };
+    Ok(Stage::Sealed { opening, closing })
+}

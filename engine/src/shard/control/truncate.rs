@@ -1,0 +1,322 @@
+//! Drops a log's records from an offset on. The new end and epoch are durable before any file changes, so dropped
+//! records never come back.
+
+use super::compact::replaced;
+use super::edit::Change;
+use super::runner::{Blocks, Outcome, Reply, Runner};
+use crate::config::sabotaged;
+use crate::error::VerbError;
+use crate::format::manifest::{Edit, ReleaseReason};
+use crate::format::segment::{SegmentFooter, SegmentHeader, SegmentState};
+use crate::host::Refusal;
+use crate::id::{Cut, Epoch, LogId, Offset, Uid};
+use crate::layout;
+use crate::log::Log;
+use crate::manifest::ManifestError;
+use crate::removal::workers::successor::Successor;
+use crate::segment::active::{Active, Found, PreparedFile};
+use crate::segment::closed::{Closed, Loaded};
+use crate::segment::cut::NoCut;
+use crate::segment::rewrite::NotRewritten;
+use crate::segment::survey::{Expected, Survey};
+use crate::segment::time::Latest;
+use crate::segment::{cut, mend, rewrite, survey};
+use crate::shard::context::Env;
+use crate::shard::failures;
+use crate::shard::failures::as_disk_error;
+use crate::shard::protocol::{Admitted, Sealed, Truncated, Verdict};
+use crate::shard::segments::idle::schedule_mark;
+use crate::shard::segments::release::{ReleasedFile, remove_files};
+use std::rc::Rc;
+use strandline_disk::{Disk, DiskError, File, Position, transfer};
+
+pub enum AfterTruncation {
+    Respond(Reply<Truncated>),
+    /// Fence the log and seal what is left.
+    Seal(Reply<Sealed>),
+}
+
+/// The segment that contains the truncation point.
+enum Straddling {
+    Active { file: PreparedFile, base: Offset, opened_at_ms: u64, span: (Position, Position) },
+    Closed(Closed),
+}
+
+/// What is left of that segment.
+enum Remainder {
+    None,
+    /// With the result of clearing the dropped bytes.
+    Active(Active, Result<(), DiskError>),
+    Rewritten(Closed),
+}
+
+pub struct TruncationDone {
+    result: Verdict<(Cut, Remainder)>,
+    released: Vec<ReleasedFile>,
+    submitted: bool,
+    then: AfterTruncation,
+}
+
+impl<D: Disk> Runner<'_, D> {
+    pub fn truncate(&mut self, requested: Offset, then: AfterTruncation) {
+        let log = self.log();
+        let (id, start, end, epoch) = (log.id.clone(), log.meta.start(), log.appends.end(), log.meta.epoch());
+        if requested < start {
+            return self.proceed(then, Err(VerbError::OutOfRange { log: id, requested, start, end }));
+        }
+        if requested >= end {
+            return self.proceed(then, Ok(Truncated { end, dropped: 0, epoch }));
+        }
+        let (straddling, released) = plan(log, requested);
+        let mut copy_lock = None;
+        if let Some(Straddling::Closed(closed)) = &straddling {
+            if let Some(error) = self.segments.seal_error(self.number, &closed.id) {
+                return self.proceed(then, Err(error));
+            }
+            copy_lock = Some(self.control.copy_lock.clone());
+        }
+        let (env, epoch, sealed_at_ms) = (self.core.cx.env(), Epoch(epoch.0 + 1), self.core.cx.seal_time_ms());
+        let mut task = Truncation { env, log: id, start, epoch, sealed_at_ms, released, submitted: false };
+        self.log_mut().gate.set_truncating(true);
+        self.spawn(Blocks::AppendsAndOperations, async move {
+            let _guard = if let Some(lock) = &copy_lock { Some(lock.lock().await) } else { None };
+            let result = task.run(requested, straddling).await.map(|(end, remainder)| (Cut { end, epoch }, remainder));
+            Outcome::Truncated(TruncationDone { result, released: task.released, submitted: task.submitted, then })
+        });
+    }
+
+    fn proceed(&mut self, then: AfterTruncation, result: Verdict<Truncated>) {
+        match (then, result) {
+            (AfterTruncation::Respond(answer), result) => answer.give(result),
+            (AfterTruncation::Seal(answer), Ok(truncated)) => self.edit(Change::FenceAndSeal(truncated, answer)),
+            (AfterTruncation::Seal(answer), Err(error)) => answer.give(Err(error)),
+        }
+    }
+
+    pub fn complete_truncation(&mut self, TruncationDone { result, released, submitted, then }: TruncationDone) {
+        self.log_mut().gate.set_truncating(false);
+        self.core.observe(&result);
+        if let (Err(error), true) = (&result, submitted) {
+            self.fail_if_uncertain(error);
+        }
+        let result = result.and_then(|(cut, remainder)| self.apply_truncation(cut, remainder, released));
+        self.proceed(then, result);
+    }
+
+    fn apply_truncation(&mut self, cut: Cut, remainder: Remainder, released: Vec<ReleasedFile>) -> Verdict<Truncated> {
+        let (log, mut cleared) = (self.log_mut(), Ok(()));
+        let dropped = log.appends.end().since(cut.end);
+        match remainder {
+            Remainder::None => {}
+            Remainder::Active(active, result) => {
+                log.segments.activate(active);
+                cleared = result;
+            }
+            Remainder::Rewritten(next) => log.segments.replace(next),
+        }
+        log.segments.remove(|uid| released.iter().any(|file| file.uid == uid));
+        log.truncate(cut);
+        self.invalidate_caches(None);
+        self.log_mut().notify_waiters();
+        remove_files(self.core, self.number, released);
+        schedule_mark(self.core, self.number);
+        if let Err(source) = cleared {
+            tracing::error!(log = %self.log().id, %source, "cannot clear truncated records; the log rejects appends");
+            self.core.observe(&source);
+            self.log_mut().health.set_uncleared(cut);
+            failures::fail_log(&self.core.cx, &mut self.core.logs, self.number, &source, !source.is_failed_flush());
+            return Err(VerbError::Disk(source));
+        }
+        Ok(Truncated { end: cut.end, dropped, epoch: cut.epoch })
+    }
+
+    /// Fails the log if an edit may be durable despite `error`. Only the next open can tell.
+    pub fn fail_if_uncertain(&mut self, error: &VerbError) {
+        if let VerbError::Manifest(error @ (ManifestError::Disk(_) | ManifestError::Gone)) = error {
+            let source = as_disk_error(error);
+            tracing::error!(log = %self.log().id, %source, "outcome of truncation is unknown until the store is reopened");
+            self.core.fail_log(self.number, &source);
+        }
+    }
+}
+
+/// The segment to cut, and the segments to release whole, newest first.
+fn plan(log: &Log<Admitted>, end: Offset) -> (Option<Straddling>, Vec<ReleasedFile>) {
+    let mut released = Vec::new();
+    if let Some(active) = log.segments.active() {
+        let Active { uid, generation, size, look_ahead, anchored, base, opened_at_ms, .. } = *active;
+        if base < end {
+            let (id, file, span) =
+                (active.id.clone(), active.file.clone(), (active.index.locate(end), active.durable_end()));
+            let file = PreparedFile { id, uid, generation, size, look_ahead, anchored, file };
+            return (Some(Straddling::Active { file, base, opened_at_ms, span }), released);
+        }
+        released.push(ReleasedFile::unrecyclable(active.id.seq, uid, generation));
+    }
+    for closed in log.segments.closed().iter().rev() {
+        if closed.base < end {
+            return ((closed.end > end).then(|| Straddling::Closed(closed.unopened())), released);
+        }
+        released.push(ReleasedFile::unrecyclable(closed.id.seq, closed.uid, closed.generation));
+    }
+    (None, released)
+}
+
+struct Truncation<D> {
+    env: Rc<Env<D>>,
+    log: LogId,
+    start: Offset,
+    epoch: Epoch,
+    sealed_at_ms: u64,
+    released: Vec<ReleasedFile>,
+    /// Whether the manifest edit was submitted.
+    submitted: bool,
+}
+
+impl<D: Disk> Truncation<D> {
+    async fn run(&mut self, end: Offset, straddling: Option<Straddling>) -> Verdict<(Offset, Remainder)> {
+        let env = self.env.clone();
+        let _permit = env.descriptors.reserve(4).await?;
+        let (file, base, opened_at_ms, span) = match straddling {
+            None => return self.drop_whole(end, None).await,
+            Some(Straddling::Closed(closed)) => return self.cut_closed(closed, end).await,
+            Some(Straddling::Active { file, base, opened_at_ms, span }) => (file, base, opened_at_ms, span),
+        };
+        let end = self.boundary(&file.file, file.uid, span, end, &file.id).await?;
+        if end == base || end < self.start {
+            return self
+                .drop_whole(end, Some(ReleasedFile::unrecyclable(file.id.seq, file.uid, file.generation)))
+                .await;
+        }
+        let found = self.survey_cut(&file, base, end).await?;
+        // Everything is opened before the commit, after which a lack of descriptors could not be reported as harmless.
+        let directory =
+            transfer::open_directory(&env.disk, &env.disk.root(), &layout::directory_name(&file.id)).await?;
+        mend::set_aside_torn(&env.disk, &directory, &file.file, &found, env.life).await?;
+        self.commit(end, Vec::new()).await?;
+        let cleared = mend::clear_torn(&env.disk, &file.file, &found).await;
+        let Survey { tail, index, store_times_ms, .. } = found;
+        Ok((
+            end,
+            Remainder::Active(Active::resume(file, base, opened_at_ms, Found { tail, index, store_times_ms }), cleared),
+        ))
+    }
+
+    /// Truncates between segments. A batch that spans the log's start is dropped whole, leaving the log empty.
+    async fn drop_whole(&mut self, end: Offset, also: Option<ReleasedFile>) -> Verdict<(Offset, Remainder)> {
+        self.released.extend(also);
+        let end = end.max(self.start);
+        self.commit(end, Vec::new()).await?;
+        Ok((end, Remainder::None))
+    }
+
+    /// Makes the new end durable, in one frame with `more` and the releases.
+    async fn commit(&mut self, end: Offset, more: Vec<Edit>) -> Result<(), ManifestError> {
+        let edits = [Edit::Truncated { log: self.log.clone(), end, epoch: self.epoch }].into_iter().chain(more);
+        let durable =
+            self.env.edits.submit(edits.chain(self.released.iter().map(|file| file.expired_edit(&self.log))).collect());
+        self.submitted = true;
+        if sabotaged!(self.env.config, CutBeforeEdit) { Ok(()) } else { durable.await }
+    }
+
+    /// Rewrites a sealed segment up to `end` as a new generation.
+    async fn cut_closed(&mut self, closed: Closed, end: Offset) -> Verdict<(Offset, Remainder)> {
+        if !closed.sealed {
+            return Err(VerbError::Damaged { segment: closed.id, position: Position(0) });
+        }
+        let (env, old) = (self.env.clone(), ReleasedFile::unrecyclable(closed.id.seq, closed.uid, closed.generation));
+        let loaded = closed.load(&env.disk).await?;
+        let end = self
+            .boundary(&loaded.file, closed.uid, (loaded.index.locate(end), loaded.data_end), end, &closed.id)
+            .await?;
+        if end == closed.base || end < self.start {
+            return self.drop_whole(end, Some(old)).await;
+        }
+        // Retention may have removed it from the application's list.
+        env.register(&closed.id)
+            .await
+            .map_err(|Refusal { reason }| VerbError::Host { segment: closed.id.clone(), reason })?;
+        let (made, file, directory) = Successor::begin(
+            (&env.disk, &env.edits, &env.siblings.removal),
+            &closed.id,
+            (closed.uid, closed.generation),
+        )
+        .await?;
+        let (uid, generation, sealed_at_ms) = (made.uid, made.generation, self.sealed_at_ms);
+        let next = Closed { uid, generation, end, sealed_at_ms, anchored: false, ..closed.unopened() };
+        let failures = env.siblings.failures.count();
+        let footer = self.rewrite((&closed, &loaded), (&file, &next)).await?;
+        // The file's name must be durable before the manifest refers to it.
+        transfer::sync_directory(&env.disk, &directory).await?;
+        env.check_flushes_since(failures)?;
+        let next = Closed { logical_bytes: footer.logical_bytes(), latest: Latest::of(&footer), ..next };
+        let superseded = Edit::released(&closed.id, closed.uid, closed.generation, ReleaseReason::Superseded);
+        let result = self.commit(end, vec![Edit::Gone { uid }, replaced(&next, &footer), superseded]).await;
+        if !matches!(result, Err(ManifestError::Full { .. })) {
+            made.keep(); // After any other error the edit may be durable; the next open decides.
+        }
+        result?;
+        self.released.push(old);
+        Ok((end, Remainder::Rewritten(next)))
+    }
+
+    async fn boundary(
+        &self,
+        file: &File,
+        uid: Uid,
+        span: (Position, Position),
+        end: Offset,
+        segment: &crate::id::SegmentId,
+    ) -> Verdict<Offset> {
+        cut::boundary(&self.env.disk, file, uid, span, end).await.map_err(|error| match error {
+            NoCut::Disk(source) => VerbError::Disk(source),
+            NoCut::Damaged(position) => VerbError::Damaged { segment: segment.clone(), position },
+        })
+    }
+
+    /// What will be left of the active segment, and what is behind it. Nothing is cut right behind rot: the end of what verifies lies
+    /// before that, and the next append would go over it.
+    async fn survey_cut(&self, file: &PreparedFile, base: Offset, end: Offset) -> Verdict<Survey> {
+        // Its end is known by the cut. Said as the end of the segment, it would hide what was dropped far behind it.
+        let expected = Expected {
+            uid: file.uid,
+            base,
+            end: None,
+            size: file.size,
+            look_ahead: file.look_ahead,
+            cut: Some(Cut { end, epoch: self.epoch }),
+        };
+        let found = survey::survey(&self.env.disk, &file.file, &expected).await?;
+        match found.damage.iter().find(|damage| damage.to >= end) {
+            Some(damage) => Err(VerbError::Damaged { segment: file.id.clone(), position: damage.position }),
+            None => Ok(found),
+        }
+    }
+
+    /// Copies what stays of a sealed segment into its next file, which is durable then, but for its name.
+    async fn rewrite(
+        &self,
+        (closed, loaded): (&Closed, &Loaded),
+        (to, next): (&File, &Closed),
+    ) -> Verdict<SegmentFooter> {
+        transfer::allocate(&self.env.disk, to, next.size).await?;
+        let header = SegmentHeader {
+            uid: next.uid,
+            store: self.env.store,
+            state: SegmentState::Live,
+            segment: next.id.clone(),
+            generation: next.generation,
+            base: next.base,
+            opened_at_ms: next.opened_at_ms,
+            epoch: self.epoch,
+            size: next.size,
+            look_ahead: next.look_ahead,
+        };
+        let (from, times) = ((&loaded.file, closed.uid), self.sealed_at_ms);
+        let footer = rewrite::rewrite(&self.env.disk, from, loaded.data_end, (to, &header), next.end, times).await;
+        footer.map_err(|error| match error {
+            NotRewritten::Disk(source) => VerbError::Disk(source),
+            NotRewritten::Damaged(position) => VerbError::Damaged { segment: closed.id.clone(), position },
+        })
+    }
+}

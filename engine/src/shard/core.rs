@@ -1,0 +1,51 @@
+//! The four lowest components, lent together to the ones above them.
+
+use crate::error::AppendError;
+use crate::shard::context::{Context, Mailbox};
+use crate::shard::failures;
+use crate::shard::failures::{Failures, FlushOutcome};
+use crate::shard::file_cache::FileCache;
+use crate::shard::log_table::LogTable;
+use crate::shard::protocol::LogNumber;
+use std::future::Future;
+use strandline_disk::{Disk, DiskError};
+
+pub struct Core<D> {
+    pub logs: LogTable,
+    pub failures: Failures,
+    pub files: FileCache,
+    pub cx: Context<D>,
+}
+
+impl<D: Disk> Core<D> {
+    /// Fails the affected logs if `outcome` is a failed flush. Call it before responding with that outcome.
+    pub fn observe(&mut self, outcome: &impl FlushOutcome) {
+        if let Some(source) = outcome.failed_flush() {
+            self.flush_failed(source);
+        }
+    }
+
+    pub fn flush_failed(&mut self, source: &DiskError) {
+        self.failures.flush_failed(&self.cx, &mut self.logs, source);
+    }
+
+    /// Fails a log until the store is reopened.
+    pub fn fail_log(&mut self, number: LogNumber, source: &DiskError) {
+        failures::fail_log(&self.cx, &mut self.logs, number, source, false);
+    }
+
+    pub fn reject_queued(&mut self, number: LogNumber, error: &AppendError) {
+        self.logs.reject_queued(&self.cx, number, 0, error);
+    }
+
+    /// Spawns a task that the log's operations wait for, and its appends do not.
+    pub fn spawn_background<T: 'static>(
+        &mut self,
+        number: LogNumber,
+        mailbox: &Mailbox<T>,
+        task: impl Future<Output = T> + 'static,
+    ) {
+        self.logs[number].gate.begin_background();
+        self.cx.spawn_for(Some(number), mailbox, task);
+    }
+}

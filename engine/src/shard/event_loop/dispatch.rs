@@ -1,0 +1,154 @@
+//! Routes commands, timers and completions to the components.
+
+use super::Shard;
+use crate::config::sabotaged;
+use crate::log::Waiting;
+use crate::shard::context::timers::Timer;
+use crate::shard::control::Parts;
+use crate::shard::control::inspect::{log_info, scrub_target};
+use crate::shard::core::Core;
+use crate::shard::file_cache;
+use crate::shard::protocol::{Command, Operation};
+use crate::shard::segments::Urgency;
+use crate::shard::segments::roll::{reschedule_age_check, set_max_age};
+use std::task::Poll;
+use strandline_disk::Disk;
+
+/// Commands taken per turn, so that callers cannot starve completions.
+const COMMANDS_PER_TURN: usize = 4_096;
+
+impl<D: Disk> Shard<D> {
+    /// Dispatches queued commands and returns how many there were.
+    pub(super) fn receive(&mut self) -> usize {
+        for count in 0..COMMANDS_PER_TURN {
+            match self.core.cx.queue.pop() {
+                Some(command) => self.dispatch(command),
+                None => return count,
+            }
+        }
+        COMMANDS_PER_TURN
+    }
+
+    fn dispatch(&mut self, command: Command) {
+        let (control, parts) = self.control();
+        let core = &mut *parts.core;
+        match command {
+            Command::Append { log, batch, level, place, answer, admitted } => {
+                parts.writer.append(core, log, batch, (level, place), answer, admitted)
+            }
+            Command::UntilDurable { log, receipt, now, answer, admitted } => {
+                parts.writer.wait_until_durable(&mut core.logs, log, Waiting { receipt, answer, admitted }, now)
+            }
+            Command::Read { log, offset, bytes, past_durable, answer, admitted } => {
+                assert!(!sabotaged!(core.cx.config, PanicOnRead), "a deliberate panic");
+                parts.reader.read(core, log, (offset, bytes, past_durable), (answer, admitted));
+            }
+            Command::Seek { log, time, answer, admitted } => parts.reader.seek(core, log, time, answer, admitted),
+            // Only reads memory, so it need not wait its turn.
+            Command::Operation { log, operation: Operation::Target { seq, answer }, admitted } => {
+                admitted.answer(answer, scrub_target(&core.logs[log], seq))
+            }
+            Command::Operation { log, operation, admitted } => control.enqueue(parts, log, operation, admitted),
+            Command::OfLog { log, operation, admitted } => match core.logs.find(&log) {
+                Ok(number) => control.enqueue(parts, number, operation, admitted),
+                Err(error) => operation.refuse(error),
+            },
+            Command::SegmentMaxAge { log, age, answer, admitted } => {
+                admitted.answer(answer, set_max_age(core, &log, age))
+            }
+            Command::Inventory { answer, admitted } => {
+                parts.segments.unblock_retention(core);
+                let live = core.logs.iter().filter(|log| !log.meta.is_deleted());
+                admitted.answer(answer, Ok(live.map(|log| log_info(log, &core.cx.config)).collect()));
+            }
+            Command::Unpinned { log, .. } => parts.segments.release_trimmed(core, log),
+            Command::OpenLog { log, options, answer, admitted } => {
+                drop(admitted);
+                if let Some(number) = core.logs.open(&core.cx, log, options, answer) {
+                    reschedule_age_check(core, number);
+                }
+            }
+            Command::Close { answer } => {
+                core.cx.begin_closing();
+                self.closer = Some(answer);
+            }
+            // A shard without a catalog drops the command, which responds with an error.
+            store_wide => {
+                if let Some(catalog) = &self.catalog {
+                    catalog.handle(&self.core.cx, store_wide);
+                }
+            }
+        }
+    }
+
+    pub(super) fn fire_timers(&mut self) {
+        let Shard { core, segments, writer, .. } = self;
+        let now_ns = core.cx.now().boot_ns;
+        while let Some((timer, number)) = core.cx.timers().pop(now_ns) {
+            match timer {
+                Timer::Mark => writer.check_mark(core, segments, number),
+                Timer::Flush if core.logs[number].has_unflushed() => writer.request_flush(&mut core.logs, number),
+                Timer::Flush => {}
+                Timer::Linger => core.logs.schedule(number),
+                Timer::Clean => segments.check_clean(core, number),
+                Timer::Age => {
+                    writer.submit(core); // A segment must not roll with a staged mark.
+                    if segments.check_age(core, number) {
+                        writer.request_flush(&mut core.logs, number);
+                    }
+                }
+                Timer::Close => {
+                    if file_cache::close_unused(&mut core.cx, &mut core.logs[number], number) {
+                        segments.release_parked(core, number);
+                    }
+                }
+                Timer::Retry => segments.retry(core, number),
+            }
+        }
+        writer.submit(core);
+    }
+
+    /// Polls woken tasks. Returns whether there were any: even one that has not finished may have submitted an edit.
+    pub(super) fn run_tasks(&mut self) -> bool {
+        let mut polled = false;
+        while self.core.cx.woken().take() {
+            polled = true;
+            while let Poll::Ready(background_of) = self.core.cx.poll_tasks() {
+                let Core { logs, failures, cx, .. } = &mut self.core;
+                failures.catch_up(cx, logs);
+                if let Some(number) = background_of {
+                    logs[number].gate.end_background();
+                    logs.wake_operations(number);
+                }
+                self.complete();
+            }
+        }
+        polled
+    }
+
+    /// Passes the result of the task that just ended to its component.
+    fn complete(&mut self) {
+        let Shard { core, segments, writer, reader, control, catalog, .. } = self;
+        if let Some(done) = writer.completion() {
+            writer.complete(core, segments, reader, done);
+        } else if let Some(done) = reader.completion() {
+            reader.complete(core, done);
+        } else if let Some((number, done)) = segments.completion() {
+            if let Some(source) = segments.complete(core, number, done) {
+                control.reopen_failed(&mut core.logs, number, source);
+            }
+        } else if let Some(done) = control.completion() {
+            control.complete(Parts { core, segments, writer, reader }, done);
+        } else if let Some(created) = core.logs.completion() {
+            core.observe(&created.1);
+            if let Some(number) = core.logs.complete(&core.cx, created) {
+                reader.set_log_count(core.logs.numbers().len());
+                segments.prepare(core, number, Urgency::Whole);
+            }
+        } else if let Some(catalog) = catalog
+            && let Some(done) = catalog.completion()
+        {
+            catalog.complete(core, done);
+        }
+    }
+}

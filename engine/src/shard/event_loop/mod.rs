@@ -1,0 +1,152 @@
+//! The event loop. State changes only here and in the synchronous calls made from here, never inside a task.
+
+mod dispatch;
+mod idle;
+pub mod open;
+
+use crate::error::{AppendError, CloseError};
+use crate::manifest::PublishedPolicies;
+use crate::pending::Answer;
+use crate::shard::catalog::Catalog;
+use crate::shard::control::{Control, Parts};
+use crate::shard::core::Core;
+use crate::shard::reader::Reader;
+use crate::shard::segments::Segments;
+use crate::shard::writer::Writer;
+use idle::IdlePolicy;
+use strandline_disk::{Disk, DiskError};
+
+/// The state of a shard after a turn.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Turned {
+    /// It needs further turns.
+    Open,
+    /// It has shut down.
+    Closed,
+}
+
+/// A set of logs, run by one thread on one disk.
+pub struct Shard<D: Disk> {
+    catalog: Option<Catalog<D>>,
+    control: Control,
+    writer: Writer,
+    segments: Segments,
+    reader: Reader,
+    core: Core<D>,
+    idle: IdlePolicy,
+    /// The caller waiting for shutdown.
+    closer: Option<Answer<Result<(), CloseError>>>,
+}
+
+impl<D: Disk> Shard<D> {
+    /// Takes commands, starts I/O and handles completions until nothing moves, then waits for the disk or a caller.
+    ///
+    /// # Errors
+    /// The ring failed. Drop the shard, which responds to every waiting caller.
+    pub fn turn(&mut self) -> Result<Turned, DiskError> {
+        self.core.cx.tick();
+        // First, because a successful flush reaped in the same turn may have lost its data to the failed one.
+        if let Some(source) = self.core.cx.disk.take_failed_flush() {
+            self.core.observe(&source);
+        }
+        self.receive();
+        self.fire_timers();
+        loop {
+            self.gather();
+            let mut progress = self.stage();
+            progress |= self.writer.start_flushes(&mut self.core);
+            progress |= self.catalog.as_mut().is_some_and(|catalog| catalog.commit(&self.core.cx));
+            progress |= self.evict_files();
+            progress |= self.run_tasks();
+            if !progress {
+                break;
+            }
+        }
+        if self.core.cx.is_closing() && self.try_close() {
+            return Ok(Turned::Closed);
+        }
+        self.reap_logs();
+        self.wait().map(|()| Turned::Open)
+    }
+
+    /// Gives each scheduled log its turn. Returns whether a write was submitted.
+    fn stage(&mut self) -> bool {
+        for _ in 0..self.core.logs.scheduled() {
+            let Some(number) = self.core.logs.pop_scheduled() else { break };
+            let (control, parts) = self.control();
+            if control.run_due(parts, number) {
+                self.writer.stage(&mut self.core, &mut self.segments, number);
+            }
+        }
+        self.writer.submit(&mut self.core)
+    }
+
+    fn control(&mut self) -> (&mut Control, Parts<'_, D>) {
+        let Shard { control, core, segments, writer, reader, .. } = self;
+        (control, Parts { core, segments, writer, reader })
+    }
+
+    fn evict_files(&mut self) -> bool {
+        let core = &mut self.core;
+        let woke_tasks = core.files.serve_waiters(&core.cx, &mut core.logs);
+        if let Some(plan) = core.files.take_mark_plan(&core.logs) {
+            let marked = self.writer.mark_for_eviction(core, plan);
+            core.files.note_marked(marked);
+        }
+        woke_tasks
+    }
+
+    fn reap_logs(&mut self) {
+        let core = &mut self.core;
+        for number in core.logs.reap(|number| self.reader.is_reading(number) || !core.cx.queue.is_empty()) {
+            core.cx.timers().forget(number);
+            core.files.forget(number);
+            self.segments.forget(core, number);
+        }
+    }
+
+    /// Advances the shutdown: every log is flushed, marked and recorded as clean. Returns whether it is complete.
+    fn try_close(&mut self) -> bool {
+        let core = &mut self.core;
+        let is_drained = self.writer.drain(core) && self.control.is_idle() && core.cx.queue.is_empty();
+        if !is_drained
+            || core.cx.has_tasks()
+            || self.catalog.as_ref().is_some_and(|catalog| catalog.manifest().is_busy())
+        {
+            return false;
+        }
+        core.logs.numbers().for_each(|number| self.segments.record_clean(core, number));
+        if core.cx.has_tasks() {
+            return false;
+        }
+        let failed = core.logs.iter().filter_map(|log| Some(log.health.failure()?.source.clone()));
+        let errors: Vec<DiskError> = failed.chain(self.segments.errors(&core.logs)).collect();
+        core.logs.iter().for_each(|log| log.shared.close());
+        if let Some(closer) = self.closer.take() {
+            closer.give(
+                errors
+                    .first()
+                    .map_or(Ok(()), |first| Err(CloseError::Unclean { logs: errors.len(), first: first.clone() })),
+            );
+        }
+        true
+    }
+
+    /// Rejects all queued appends after the ring has failed.
+    pub fn abort(&mut self, error: &DiskError) {
+        tracing::error!(%error, "the I/O backend failed; stopping the shard");
+        self.core.logs.numbers().for_each(|number| self.core.reject_queued(number, &AppendError::ShardGone));
+    }
+
+    /// The durable policies, if this shard owns the manifest.
+    #[must_use]
+    pub fn policies(&self) -> Option<PublishedPolicies> {
+        self.catalog.as_ref().map(|catalog| catalog.manifest().policies())
+    }
+}
+
+impl<D: Disk> Drop for Shard<D> {
+    fn drop(&mut self) {
+        self.core.logs.iter().for_each(|log| log.shared.close());
+    }
+}

@@ -1,0 +1,101 @@
+//! Builds a shard from its share of the store's logs.
+
+use super::Shard;
+use super::idle::IdlePolicy;
+use crate::config::CheckedConfig;
+use crate::error::OpenError;
+use crate::id::{Life, LogId, StoreId};
+use crate::manifest::state::LogRecord;
+use crate::manifest::{Edits, Manifest};
+use crate::removal::pool::syncs::Syncs;
+use crate::shard::catalog::Catalog;
+use crate::shard::context::descriptors::Descriptors;
+use crate::shard::context::siblings::Siblings;
+use crate::shard::context::{Context, Env};
+use crate::shard::control::Control;
+use crate::shard::core::Core;
+use crate::shard::failures::Failures;
+use crate::shard::file_cache::FileCache;
+use crate::shard::log_table::LogTable;
+use crate::shard::protocol::Queue;
+use crate::shard::reader::Reader;
+use crate::shard::recovery::log::{Recovered, Recovery};
+use crate::shard::recovery::report::OpenReport;
+use crate::shard::recovery::store::{Opened, open_manifest, recover_all, took, with_manifest_commits};
+use crate::shard::segments::Segments;
+use crate::shard::writer::Writer;
+use std::sync::Arc;
+use strandline_disk::Disk;
+
+/// What a shard is given to open.
+#[derive(Debug)]
+pub struct Share<D> {
+    /// Which store it is.
+    pub store: StoreId,
+    /// How often it has been opened, this time included.
+    pub life: Life,
+    /// Where edits are handed in.
+    pub edits: Edits,
+    /// The manifest, for the one shard that keeps it. All others rely on its turns.
+    pub manifest: Option<Manifest<D>>,
+    /// What all shards share.
+    pub siblings: Arc<Siblings>,
+    /// The logs of this shard.
+    pub logs: Vec<(LogId, LogRecord)>,
+}
+
+/// Opens the store below the disk's root with one shard. What was given up waits for a [`crate::removal::workers::remover::Remover`].
+///
+/// # Errors
+/// [`OpenError`]. A damaged segment is no error: it is reported, and its log goes on without it.
+pub async fn open<D: Disk>(
+    disk: D,
+    config: CheckedConfig,
+    queue: Arc<Queue>,
+) -> Result<(Shard<D>, OpenReport), OpenError> {
+    let Opened { manifest, store, life, logs, released, siblings, mut report } = open_manifest(&disk, &config).await?;
+    let share = Share { store, life, edits: manifest.edits(), manifest: Some(manifest), siblings, logs };
+    let (shard, part) = open_logs(disk, config, queue, share).await?;
+    shard.core.cx.siblings.give(released);
+    report.took += part.took;
+    report.absorb(part);
+    Ok((shard, report))
+}
+
+/// Recovers the logs of one shard.
+///
+/// # Errors
+/// [`OpenError`] if the manifest cannot record what recovery found.
+pub async fn open_logs<D: Disk>(
+    disk: D,
+    config: CheckedConfig,
+    queue: Arc<Queue>,
+    share: Share<D>,
+) -> Result<(Shard<D>, OpenReport), OpenError> {
+    let started_ns = disk.now().boot_ns;
+    let Share { store, life, edits, mut manifest, siblings, logs: records } = share;
+    if let Some(manifest) = &manifest {
+        // Reserves the names of files awaiting removal, before any shard creates a file.
+        let released = manifest.state().released.iter().filter(|(uid, _)| !siblings.held.has(**uid));
+        siblings.removal.going.note(released.map(|(uid, record)| (*uid, record)));
+    }
+    let recovery = Recovery { disk: &disk, config: &config, life, store };
+    let recovered = with_manifest_commits(manifest.as_mut(), recover_all(&recovery, &edits, records)).await?;
+    siblings.found_logs(recovered.len());
+    let mut report = OpenReport { took: took(&disk, started_ns), ..OpenReport::default() };
+    let (syncs, descriptors) = (Syncs::default(), Descriptors::new(disk.handles(), config.descriptors_of_a_shard()));
+    let cx = Context::new(Env { disk, config, queue, store, life, edits, siblings, syncs, descriptors });
+    let (mut reader, writer, mut segments) = (Reader::new(&cx), Writer::new(&cx), Segments::default());
+    reader.set_log_count(recovered.len());
+    let mut core = Core { logs: LogTable::new(), failures: Failures::default(), files: FileCache::default(), cx };
+    let mut to_seal = Vec::new();
+    for Recovered { log, unsealed, report: part, .. } in recovered {
+        let number = core.logs.insert(log);
+        segments.adopt(&mut core, number);
+        to_seal.extend(unsealed.into_iter().map(|seq| (number, seq)));
+        report.absorb(part);
+    }
+    to_seal.into_iter().for_each(|(number, seq)| segments.seal(&mut core, number, seq));
+    let (catalog, control, idle) = (manifest.map(Catalog::new), Control::default(), IdlePolicy::default());
+    Ok((Shard { catalog, control, writer, segments, reader, core, idle, closer: None }, report))
+}

@@ -1,0 +1,132 @@
+//! Marks logs as failed, synchronously and ahead of any acknowledgement.
+//!
+//! A failed flush may have dropped any write that the device had not made durable, so it fails every log with such
+//! writes, in all shards. Running out of space drops nothing.
+
+use crate::error::{AppendError, Latch, OrphanError, SnapshotError, VerbError};
+use crate::manifest::ManifestError;
+use crate::shard::context::Context;
+use crate::shard::log_table::LogTable;
+use crate::shard::protocol::LogNumber;
+use strandline_disk::{DiskError, Errno, Position, Verb};
+
+/// An error or result that may stand for a failed flush.
+pub trait FlushOutcome {
+    fn failed_flush(&self) -> Option<&DiskError>;
+}
+
+impl FlushOutcome for DiskError {
+    fn failed_flush(&self) -> Option<&DiskError> {
+        self.is_failed_flush().then_some(self)
+    }
+}
+
+impl FlushOutcome for ManifestError {
+    fn failed_flush(&self) -> Option<&DiskError> {
+        // What a failed manifest rejects later never reached the disk.
+        if let ManifestError::Disk(source) = self { Some(source) } else { None }
+    }
+}
+
+impl FlushOutcome for VerbError {
+    fn failed_flush(&self) -> Option<&DiskError> {
+        match self {
+            VerbError::Manifest(error) => error.failed_flush(),
+            VerbError::Disk(error) => error.failed_flush(),
+            _ => None,
+        }
+    }
+}
+
+impl FlushOutcome for OrphanError {
+    fn failed_flush(&self) -> Option<&DiskError> {
+        if let OrphanError::Verb(error) = self { error.failed_flush() } else { None }
+    }
+}
+
+impl FlushOutcome for SnapshotError {
+    fn failed_flush(&self) -> Option<&DiskError> {
+        if let SnapshotError::Verb(error) = self { error.failed_flush() } else { None }
+    }
+}
+
+impl<T, E: FlushOutcome> FlushOutcome for Result<T, E> {
+    fn failed_flush(&self) -> Option<&DiskError> {
+        self.as_ref().err()?.failed_flush()
+    }
+}
+
+/// How many of the store's failed flushes this shard has acted on.
+#[derive(Default)]
+pub struct Failures {
+    seen: u64,
+}
+
+impl Failures {
+    /// Acts on a failed flush of this shard, and tells the others.
+    pub fn flush_failed<D>(&mut self, cx: &Context<D>, logs: &mut LogTable, source: &DiskError) {
+        if !source.is_without_room() {
+            self.seen = cx.siblings.failures.note(source, self.seen);
+            fail_unsettled(cx, logs, source);
+        }
+    }
+
+    /// Acts on flushes that failed on other threads.
+    pub fn catch_up<D>(&mut self, cx: &Context<D>, logs: &mut LogTable) {
+        if let Some((seen, source)) = cx.siblings.failures.since(self.seen) {
+            self.seen = seen;
+            fail_unsettled(cx, logs, &source);
+        }
+    }
+}
+
+fn fail_unsettled<D>(cx: &Context<D>, logs: &mut LogTable, source: &DiskError) {
+    for number in logs.numbers() {
+        if !logs[number].is_settled() {
+            fail_unflushed(cx, logs, number, source);
+        }
+    }
+}
+
+/// Fails a log whose writes a failed flush may have dropped.
+pub fn fail_unflushed<D>(cx: &Context<D>, logs: &mut LogTable, number: LogNumber, source: &DiskError) {
+    let log = &mut logs[number];
+    if !source.is_without_room() {
+        log.health.make_permanent();
+    }
+    if let Some(active) = log.segments.active().filter(|_| !log.health.is_failed()) {
+        tracing::error!(segment = %active.id, error = %source, "flush failed; the log rejects appends until the store is reopened");
+        fail_log(cx, logs, number, source, false);
+    }
+}
+
+/// Fails a log whose files may no longer match its state in memory.
+pub fn fail_log<D>(cx: &Context<D>, logs: &mut LogTable, number: LogNumber, source: &DiskError, transient: bool) {
+    let log = &mut logs[number];
+    let (seq, position) = match log.segments.active() {
+        Some(active) => (active.id.seq, active.durable_end()),
+        None => (log.segments.closed().back().map(|closed| closed.id.seq).unwrap_or_default(), Position(0)),
+    };
+    let failure = Latch { segment: log.segment_id(seq), position, source: source.clone() };
+    log.health.fail(failure, transient);
+    fail_appends(cx, logs, number);
+}
+
+/// Responds to all appends of a failed log, except those whose write is still in flight.
+pub fn fail_appends<D>(cx: &Context<D>, logs: &mut LogTable, number: LogNumber) {
+    let log = &mut logs[number];
+    let Some(latch) = log.health.failure().cloned().map(Box::new) else { return };
+    log.shared.note_refusal();
+    log.appends.fail_written(&AppendError::Failed { log: log.id.clone(), latch: latch.clone() });
+    let error = AppendError::Latched { log: log.id.clone(), latch };
+    logs.reject_queued(cx, number, 0, &error);
+}
+
+/// Reports a manifest error where only a disk error fits. A full manifest becomes ENOSPC.
+pub fn as_disk_error(error: &ManifestError) -> DiskError {
+    match error {
+        ManifestError::Disk(source) | ManifestError::Latched(source) => source.clone(),
+        ManifestError::Full { .. } => DiskError::new(Verb::Write, "manifest", Errno::NOSPC),
+        ManifestError::Gone => DiskError::new(Verb::Write, "manifest", Errno::CANCELED),
+    }
+}

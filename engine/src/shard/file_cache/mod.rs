@@ -1,0 +1,296 @@
+//! Decides which files stay open. Nothing on disk depends on it: only files whose contents are durable are closed.
+//!
+//! Eviction takes unread closed segments first, then prepared files, then the active segments of idle logs, each in
+//! LRU order. An active segment needs a mark first; the cache returns a [`MarkPlan`] for the writer to carry out.
+
+use crate::config::DESCRIPTORS_MIN;
+use crate::id::Seq;
+use crate::log::{Log, Successor};
+use crate::segment::closed::{Closed, Loaded};
+use crate::shard::context::descriptors::Descriptors;
+use crate::shard::context::timers::Timer;
+use crate::shard::context::{Context, Env};
+use crate::shard::log_table::LogTable;
+use crate::shard::protocol::{Admitted, LogNumber};
+use std::collections::{BTreeSet, VecDeque};
+use std::rc::Rc;
+use std::sync::atomic::Ordering;
+use strandline_disk::{Disk, DiskError};
+
+/// How long requests wait for descriptors without progress before they fail, in ns.
+const STALL_NS: u64 = 2_000_000_000;
+/// The most that one check counts towards that, in case the process was suspended.
+const CHECK_NS: u64 = STALL_NS / 8;
+/// The largest index that an idle segment keeps in memory.
+const IDLE_INDEX_BYTES: usize = 2_048;
+/// How many closed segments stay open, each with its index.
+pub const LOADED_MAX: usize = 64;
+
+/// Logs with the time of their last commit, oldest first. An entry is stale if that time has changed.
+type Candidates = VecDeque<(u64, LogNumber)>;
+
+/// Asks for marks on the first `count` of `logs` that can take one.
+pub struct MarkPlan {
+    pub logs: Vec<LogNumber>,
+    pub count: usize,
+}
+
+struct Stall {
+    waited_ns: u64,
+    checked_at_ns: u64,
+    open: usize,
+}
+
+#[derive(Default)]
+pub struct FileCache {
+    /// Closed segments that may be open for reads.
+    loaded: Vec<(LogNumber, Seq)>,
+    /// Logs that may have an active or next segment open.
+    open_logs: BTreeSet<LogNumber>,
+    prepared_candidates: Candidates,
+    active_candidates: Candidates,
+    marks_wanted: usize,
+    /// Logs marked under the last plan.
+    marked: Vec<LogNumber>,
+    stall: Option<Stall>,
+    seen_shortages: u64,
+    limited_until_ns: u64,
+}
+
+impl FileCache {
+    /// Notes that a log may have opened its active or next segment.
+    pub fn note_open(&mut self, logs: &LogTable, number: LogNumber) {
+        if logs[number].has_open_files() {
+            self.open_logs.insert(number);
+        }
+    }
+
+    /// Notes that a closed segment was opened for reads.
+    pub fn note_loaded(&mut self, logs: &mut LogTable, number: LogNumber, seq: Seq) {
+        if self.loaded.contains(&(number, seq)) {
+            return;
+        }
+        self.loaded.push((number, seq));
+        if self.loaded.len() > LOADED_MAX {
+            self.prune_loaded(logs);
+            self.evict_loaded(logs, self.loaded.len().saturating_sub(LOADED_MAX));
+        }
+    }
+
+    pub fn forget(&mut self, number: LogNumber) {
+        self.open_logs.remove(&number);
+    }
+
+    /// Evicts files for tasks that wait for descriptors. Returns whether a task was woken.
+    pub fn serve_waiters<D: Disk>(&mut self, cx: &Context<D>, logs: &mut LogTable) -> bool {
+        self.handle_shortages(cx, logs);
+        let (descriptors, now_ns) = (&cx.descriptors, cx.now().boot_ns);
+        let mut granted = descriptors.grant();
+        let Some(shortfall) = descriptors.shortfall() else {
+            self.stall = None;
+            return granted;
+        };
+        if self.stall.as_ref().is_some_and(|stall| stall.waited_ns >= STALL_NS / 2) {
+            logs.numbers().for_each(|number| self.note_open(logs, number)); // In case one was missed.
+        }
+        if self.evict(cx, logs, shortfall, shortfall.max(descriptors.budget() / 64)) > 0 {
+            granted |= descriptors.grant();
+        }
+        let open = descriptors.open();
+        let Some(stall) = self.stall.as_mut().filter(|stall| !granted && open >= stall.open) else {
+            self.stall = Some(Stall { waited_ns: 0, checked_at_ns: now_ns, open });
+            return granted;
+        };
+        stall.waited_ns += now_ns.saturating_sub(std::mem::replace(&mut stall.checked_at_ns, now_ns)).min(CHECK_NS);
+        if stall.waited_ns < STALL_NS {
+            return false;
+        }
+        tracing::warn!(open, most = descriptors.budget(), "out of file descriptors, and no open file can be evicted");
+        self.stall = None;
+        descriptors.reject_all();
+        true
+    }
+
+    /// When [`FileCache::serve_waiters`] must run again, in ns since boot.
+    pub fn deadline_ns(&self, descriptors: &Descriptors) -> u64 {
+        let Some(stall) = &self.stall else { return u64::MAX };
+        stall.checked_at_ns.saturating_add(CHECK_NS).min(if descriptors.is_limited() {
+            self.limited_until_ns
+        } else {
+            u64::MAX
+        })
+    }
+
+    /// Backs off if the process ran out of descriptors although the shard is within its budget.
+    fn handle_shortages<D: Disk>(&mut self, cx: &Context<D>, logs: &mut LogTable) {
+        let shortages = cx.descriptors.shortages();
+        let new = shortages - std::mem::replace(&mut self.seen_shortages, shortages);
+        if new > 0 {
+            let open = cx.descriptors.open();
+            cx.descriptors.set_limit(open.max(DESCRIPTORS_MIN));
+            self.limited_until_ns = cx.now().boot_ns.saturating_add(STALL_NS / 2);
+            cx.queue.counters.descriptors_refused.fetch_add(new, Ordering::Relaxed);
+            let count = (open / 8).max(4);
+            self.evict(cx, logs, count, count);
+        } else if cx.now().boot_ns >= self.limited_until_ns {
+            cx.descriptors.set_limit(usize::MAX);
+        }
+    }
+
+    /// Tries to close `needed` files, and up to `batch` of the last kind that it gets to. Returns how many it closed.
+    fn evict<D>(&mut self, cx: &Context<D>, logs: &mut LogTable, needed: usize, batch: usize) -> usize {
+        let mut freed = self.evict_loaded(logs, batch);
+        for rescan in [false, true] {
+            if rescan && freed < needed {
+                self.open_logs.retain(|number| logs[*number].has_open_files());
+                self.prepared_candidates = self.candidates(logs, can_evict_prepared);
+                self.active_candidates = self.candidates(logs, can_evict_active);
+            }
+            if freed >= needed {
+                break;
+            }
+            while freed < batch
+                && let Some(number) = pop_valid(&mut self.prepared_candidates, logs, can_evict_prepared)
+            {
+                freed += logs[number].next.park();
+            }
+            if freed >= needed {
+                break;
+            }
+            while freed < batch
+                && let Some(number) = pop_valid(&mut self.active_candidates, logs, can_evict_active)
+            {
+                logs[number].close_active_file();
+                cx.queue.counters.heads_let_go.fetch_add(1, Ordering::Relaxed);
+                freed += 1;
+            }
+        }
+        if self.active_candidates.len() < batch {
+            self.marks_wanted = self.marks_wanted.max(batch);
+        }
+        freed
+    }
+
+    fn candidates(&self, logs: &LogTable, qualifies: fn(&Log<Admitted>) -> bool) -> Candidates {
+        let found = self.open_logs.iter().filter(|number| qualifies(&logs[**number]));
+        oldest(found.map(|number| (logs[*number].appends.last_commit_ns(), *number)).collect(), usize::MAX).into()
+    }
+
+    fn evict_loaded(&mut self, logs: &mut LogTable, count: usize) -> usize {
+        let unused = self.loaded.iter().filter_map(|&(number, seq)| {
+            let loaded = logs[number].segments.get(seq)?.loaded.as_ref()?;
+            (Rc::strong_count(loaded) == 1 && loaded.file.holders() == 1).then(|| (loaded.used_ns.get(), (number, seq)))
+        });
+        let evicted = oldest(unused.collect(), count);
+        for &(_, (number, seq)) in &evicted {
+            if let Some(closed) = logs[number].segments.get_mut(seq) {
+                closed.loaded = None;
+            }
+        }
+        self.prune_loaded(logs);
+        evicted.len()
+    }
+
+    fn prune_loaded(&mut self, logs: &LogTable) {
+        self.loaded
+            .retain(|(number, seq)| logs[*number].segments.get(*seq).is_some_and(|closed| closed.loaded.is_some()));
+    }
+
+    /// The logs to mark now so that the next eviction need not wait. There is one plan at a time.
+    #[inline]
+    pub fn take_mark_plan(&mut self, logs: &LogTable) -> Option<MarkPlan> {
+        let count = Some(std::mem::take(&mut self.marks_wanted)).filter(|count| *count > 0)?;
+        self.marked.retain(|number| !logs[*number].is_settled());
+        let candidates =
+            self.marked.is_empty().then(|| self.candidates(logs, |log| log.needs_mark() && log.is_quiet()))?;
+        Some(MarkPlan { logs: candidates.into_iter().map(|(_, number)| number).collect(), count })
+    }
+
+    pub fn note_marked(&mut self, logs: Vec<LogNumber>) {
+        self.marked = logs;
+    }
+}
+
+/// Starts the timer for [`close_unused`].
+pub fn schedule_close<D: Disk>(cx: &mut Context<D>, number: LogNumber) {
+    if let Some(after) = cx.config.idle_close_after {
+        cx.set_timer(number, Timer::Close, after);
+    }
+}
+
+/// Closes a log's files that were not used for `idle_close_after`. Returns whether it had no appends for that long.
+pub fn close_unused<D: Disk>(cx: &mut Context<D>, log: &mut Log<Admitted>, number: LogNumber) -> bool {
+    let Some(after) = cx.config.idle_close_after else { return false };
+    let is_stale = cx.elapsed_since(log.appends.last_commit_ns()) >= after;
+    let is_unused = is_stale && !log.appends.has_queued();
+    if is_unused {
+        if can_evict_active(log) {
+            log.close_active_file();
+        }
+        log.next.park();
+        if let Some(idle) = log.segments.idle().map(|idle| idle.seq).and_then(|seq| log.segments.get_mut(seq)) {
+            idle.known.take_if(|known| known.bytes() > IDLE_INDEX_BYTES);
+        }
+    }
+    let mut remaining = log.has_open_files() || (log.segments.idle().is_some() && !is_stale);
+    // A corrupt segment without a footer stays open, because only its loaded state records the corruption.
+    for closed in log.segments.closed_mut().filter(|closed| closed.sealed || closed.first_damage().is_none()) {
+        closed
+            .loaded
+            .take_if(|loaded| Rc::strong_count(loaded) == 1 && cx.elapsed_since(loaded.used_ns.get()) >= after);
+        remaining |= closed.loaded.is_some();
+    }
+    if remaining {
+        schedule_close(cx, number);
+    }
+    is_unused
+}
+
+/// Opens a closed segment and its index, within the descriptor budget.
+pub async fn load<D: Disk>(env: &Env<D>, closed: &Closed) -> Result<Rc<Loaded>, DiskError> {
+    if let Some(loaded) = &closed.loaded {
+        return Ok(loaded.clone());
+    }
+    let _permit = env.descriptors.reserve(2).await?;
+    closed.load(&env.disk).await.map(Rc::new)
+}
+
+fn can_evict_prepared(log: &Log<Admitted>) -> bool {
+    !log.appends.has_queued()
+        && match log.next.state() {
+            Successor::Ready(prepared) => prepared.file.holders() == 1,
+            Successor::Preparing(fill) => fill.holds(),
+            _ => false,
+        }
+}
+
+fn can_evict_active(log: &Log<Admitted>) -> bool {
+    // A read in flight would keep the descriptor open anyway.
+    log.announced_segment().is_some_and(|active| active.file.holders() == 1) && !log.gate.has_waiting() && log.is_idle()
+}
+
+fn pop_valid(candidates: &mut Candidates, logs: &LogTable, qualifies: fn(&Log<Admitted>) -> bool) -> Option<LogNumber> {
+    let is_valid = |&(at_ns, number): &(u64, LogNumber)| {
+        logs[number].appends.last_commit_ns() == at_ns && qualifies(&logs[number])
+    };
+    std::iter::from_fn(|| candidates.pop_front()).find(is_valid).map(|(_, number)| number)
+}
+
+/// The `count` least recently used entries.
+fn oldest<T: Ord>(mut found: Vec<(u64, T)>, count: usize) -> Vec<(u64, T)> {
+    found.sort_unstable();
+    found.truncate(count);
+    found
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn what_was_used_longest_ago_goes_first() {
+        assert_eq!(oldest(vec![(30, 'a'), (10, 'b'), (20, 'c')], 2), [(10, 'b'), (20, 'c')]);
+        assert_eq!(oldest(vec![(30, 'a')], 2), [(30, 'a')]);
+        assert_eq!(oldest(Vec::<(u64, char)>::new(), 2), []);
+    }
+}

@@ -1,0 +1,238 @@
+//! The logs of a shard: lookup, creation, deletion, and the queue of logs that have work.
+
+use crate::config::LogOptions;
+use crate::error::{AppendError, LogError, VerbError};
+use crate::format::manifest::Edit;
+use crate::id::{Epoch, LogId, Offset, RangeNumber, Seq, Topic};
+use crate::log::{Log, Meta, Shared};
+use crate::manifest::ManifestError;
+use crate::pending::Answer;
+use crate::shard::context::{Context, Mailbox};
+use crate::shard::protocol::{Admitted, LogAnswer, LogNumber, OpenedLog};
+use std::collections::{BTreeMap, VecDeque};
+use std::sync::atomic::Ordering;
+use std::sync::{Arc, Weak};
+use strandline_disk::Disk;
+
+/// How many deleted logs are examined per turn.
+const REAPED_PER_TURN: usize = 4;
+
+/// The outcome of recording a new log in the manifest.
+pub type Created = (LogId, Result<(), ManifestError>);
+
+struct Slot {
+    log: Option<Box<Log<Admitted>>>,
+    scheduled: bool,
+}
+
+/// Numbers are never reused: a late request for a freed log finds a deleted placeholder.
+pub struct LogTable {
+    slots: Vec<Slot>,
+    placeholder: Box<Log<Admitted>>,
+    numbers: BTreeMap<LogId, LogNumber>,
+    creating: BTreeMap<LogId, (LogOptions, Vec<Answer<LogAnswer>>)>,
+    /// Deleted logs, with the state that callers' handles keep alive.
+    deleted: VecDeque<(LogNumber, Weak<Shared>)>,
+    ready: VecDeque<LogNumber>,
+    mailbox: Mailbox<Created>,
+}
+
+impl std::ops::Index<LogNumber> for LogTable {
+    type Output = Log<Admitted>;
+
+    #[inline]
+    fn index(&self, number: LogNumber) -> &Log<Admitted> {
+        self.slots[number.0].log.as_deref().unwrap_or(&self.placeholder)
+    }
+}
+
+impl std::ops::IndexMut<LogNumber> for LogTable {
+    #[inline]
+    fn index_mut(&mut self, number: LogNumber) -> &mut Log<Admitted> {
+        self.slots[number.0].log.as_deref_mut().unwrap_or(&mut self.placeholder)
+    }
+}
+
+impl LogTable {
+    pub fn new() -> LogTable {
+        let id = LogId { topic: Topic::new("deleted").expect("a valid name"), range: RangeNumber::default() };
+        let mut placeholder = Box::new(Log::new(id, Meta::default(), None));
+        placeholder.delete();
+        let (slots, numbers, creating, deleted, ready, mailbox) = Default::default();
+        LogTable { slots, placeholder, numbers, creating, deleted, ready, mailbox }
+    }
+
+    /// Every number assigned so far.
+    pub fn numbers(&self) -> impl ExactSizeIterator<Item = LogNumber> + use<> {
+        (0..self.slots.len()).map(LogNumber)
+    }
+
+    pub fn iter(&self) -> impl Iterator<Item = &Log<Admitted>> {
+        self.slots.iter().filter_map(|slot| slot.log.as_deref())
+    }
+
+    pub fn find(&self, id: &LogId) -> Result<LogNumber, VerbError> {
+        self.numbers.get(id).copied().ok_or_else(|| VerbError::NoSuchLog { log: id.clone() })
+    }
+
+    pub fn insert(&mut self, log: Box<Log<Admitted>>) -> LogNumber {
+        let number = LogNumber(self.slots.len());
+        self.numbers.insert(log.id.clone(), number);
+        self.slots.push(Slot { log: Some(log), scheduled: false });
+        number
+    }
+
+    /// Queues a log for the event loop to run its operations and stage its appends.
+    #[inline]
+    pub fn schedule(&mut self, number: LogNumber) {
+        if !std::mem::replace(&mut self.slots[number.0].scheduled, true) {
+            self.ready.push_back(number);
+        }
+    }
+
+    /// Schedules a log if an operation is waiting on it.
+    pub fn wake_operations(&mut self, number: LogNumber) {
+        if self[number].gate.has_waiting() {
+            self.schedule(number);
+        }
+    }
+
+    pub fn scheduled(&self) -> usize {
+        self.ready.len()
+    }
+
+    pub fn pop_scheduled(&mut self) -> Option<LogNumber> {
+        self.ready.pop_front().inspect(|number| self.slots[number.0].scheduled = false)
+    }
+
+    /// Rejects a log's queued appends after the first `kept`.
+    pub fn reject_queued<D>(&mut self, cx: &Context<D>, number: LogNumber, kept: usize, error: &AppendError) {
+        self[number].reject_queued(kept, error, &cx.queue.counters.lost);
+        self.wake_operations(number);
+    }
+
+    /// Opens a log, or starts creating it. Returns its number if it exists.
+    pub fn open<D: Disk>(
+        &mut self,
+        cx: &Context<D>,
+        id: LogId,
+        options: LogOptions,
+        answer: Answer<LogAnswer>,
+    ) -> Option<LogNumber> {
+        if let Err(error) = cx.config.check_log(&options) {
+            answer.give(Err(LogError::Options(error)));
+        } else if let Some(&number) = self.numbers.get(&id) {
+            let log = &mut self[number];
+            log.options.segment_bytes = options.segment_bytes.or(log.options.segment_bytes);
+            log.options.segment_max_age = options.segment_max_age.or(log.options.segment_max_age);
+            answer.give(Ok(OpenedLog { number, shared: log.shared.clone() }));
+            return Some(number);
+        } else if let Some((_, waiting)) = self.creating.get_mut(&id) {
+            waiting.push(answer);
+        } else if cx.siblings.take_log(cx.config.logs_max) {
+            self.creating.insert(id.clone(), (options, vec![answer]));
+            let mut edits = vec![Edit::LogCreated { log: id.clone() }];
+            if options.begins_at > Offset(0) {
+                edits.push(Edit::StartOffset { log: id.clone(), start: options.begins_at, epoch: Epoch(0) });
+            }
+            // Must be durable first: the edit of the log's first segment refers to it.
+            let durable = cx.edits.submit(edits);
+            cx.spawn(&self.mailbox, async move { (id, durable.await) });
+        } else {
+            answer.give(Err(LogError::TooManyLogs { limit: cx.config.logs_max }));
+        }
+        None
+    }
+
+    pub fn completion(&self) -> Option<Created> {
+        self.mailbox.take()
+    }
+
+    /// Adds a log that the manifest has recorded. Its callers wait on until [`LogTable::finish_creation`].
+    pub fn complete<D>(&mut self, cx: &Context<D>, (id, result): Created) -> Option<LogNumber> {
+        let error = match result {
+            Ok(()) => {
+                let options = self.creating.get(&id).map(|(options, _)| *options).unwrap_or_default();
+                let log = Log::new(id, Meta::new(options.begins_at, Epoch(0), None, None), Seq::new(0));
+                return Some(self.insert(Box::new(Log { options, ..log })));
+            }
+            Err(ManifestError::Disk(source) | ManifestError::Latched(source)) => LogError::Manifest(source),
+            Err(ManifestError::Full { needed, room }) => LogError::ManifestFull { needed, room },
+            Err(ManifestError::Gone) => LogError::ShardGone,
+        };
+        cx.siblings.give_log_back();
+        self.respond(&id, &Err(error));
+        None
+    }
+
+    /// Hands a new log to its callers once its first segment is prepared, so that their first append is not slow.
+    pub fn finish_creation(&mut self, number: LogNumber) {
+        let shared = self[number].shared.clone();
+        self.respond(&shared.id.clone(), &Ok(OpenedLog { number, shared }));
+    }
+
+    fn respond(&mut self, id: &LogId, result: &LogAnswer) {
+        for answer in self.creating.remove(id).into_iter().flat_map(|(_, waiting)| waiting) {
+            answer.give(result.clone());
+        }
+    }
+
+    /// Frees the name of a deleted log. Its memory is freed by [`LogTable::reap`].
+    pub fn remove(&mut self, number: LogNumber) {
+        let log = &mut self[number];
+        // From here on only callers' handles hold the old shared state.
+        let shared = std::mem::replace(&mut log.shared, Arc::new(Shared::new(log.id.clone())));
+        log.shared.close();
+        self.numbers.remove(&shared.id);
+        self.deleted.push_back((number, Arc::downgrade(&shared)));
+    }
+
+    /// Frees a few deleted logs that have no handles and no work left, and returns their numbers.
+    pub fn reap(&mut self, is_in_use: impl Fn(LogNumber) -> bool) -> Vec<LogNumber> {
+        let mut freed = Vec::new();
+        for _ in 0..self.deleted.len().min(REAPED_PER_TURN) {
+            let Some((number, handles)) = self.deleted.pop_front() else { break };
+            let has_handles = handles.strong_count() > 0;
+            // Makes commands visible that were queued through the last handle.
+            std::sync::atomic::fence(Ordering::Acquire);
+            if has_handles || self.has_work(number) || is_in_use(number) {
+                self.deleted.push_back((number, handles));
+            } else {
+                self.slots[number.0].log = None;
+                freed.push(number);
+            }
+        }
+        freed
+    }
+
+    fn has_work(&self, number: LogNumber) -> bool {
+        let Log { appends, gate, .. } = &self[number];
+        let writes = appends.has_queued() || appends.has_waiters() || appends.has_io() || appends.expects_flush();
+        writes
+            || gate.has_background_tasks()
+            || gate.is_exclusive()
+            || gate.has_waiting()
+            || self.slots[number.0].scheduled
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_freed_log_reads_as_deleted_and_its_number_is_not_reused() {
+        let id = |name| LogId { topic: Topic::new(name).expect("a name"), range: RangeNumber::default() };
+        let (mut logs, log) = (LogTable::new(), |name| Box::new(Log::new(id(name), Meta::default(), None)));
+        let [first, _] = ["a", "b"].map(|name| logs.insert(log(name)));
+        assert_eq!(logs.reap(|_| false), [], "live logs stay");
+        let handle = logs[first].shared.clone();
+        logs[first].delete();
+        logs.remove(first);
+        assert_eq!(logs.reap(|_| false), [], "a caller holds it");
+        drop(handle);
+        assert_eq!(logs.reap(|_| false), [first]);
+        assert!(logs[first].meta.is_deleted());
+        assert_eq!((logs.iter().count(), logs.insert(log("a"))), (1, LogNumber(2)));
+    }
+}

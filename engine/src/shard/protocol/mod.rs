@@ -1,0 +1,18 @@
+//! Requests to a shard, their responses, and the queue that carries them.
+
+mod catalog;
+mod command;
+#[cfg(all(test, loom))]
+mod loom_models;
+mod operation;
+mod queue;
+mod read;
+#[cfg(all(test, shuttle))]
+mod shuttle_models;
+
+pub use crate::log::Place;
+pub use catalog::*;
+pub use command::*;
+pub use operation::*;
+pub use queue::*;
+pub use read::*;

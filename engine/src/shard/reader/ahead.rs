@@ -1,0 +1,333 @@
+//! Read-ahead for sequential readers; a log may have several.
+//!
+//! The index predicts where a prefetch will end, so the next one can start at once. A wrong prediction discards those
+//! after it.
+
+use super::window::window_end;
+use crate::format::index::Index;
+use crate::id::Offset;
+use crate::log::Log;
+use crate::log::locate::{Place, locate};
+use crate::pending::Answer;
+use crate::shard::protocol::{Admitted, LogNumber, RawAnswer, Unverified};
+use std::collections::VecDeque;
+use strandline_disk::Position;
+
+/// How many prefetches are read ahead of a caller, the one that he waits for included.
+const PREFETCHES: usize = 2;
+
+/// How many callers that read on are remembered.
+const STREAMS: usize = 16;
+
+/// Who waits for a read, and its share of the store's limits.
+pub type Caller = (Answer<RawAnswer>, Admitted);
+
+/// What a shard has read ahead.
+pub struct ReadAhead {
+    /// Who reads on, the one that read longest ago first.
+    streams: VecDeque<Stream>,
+    /// The most bytes that all prefetches together may have been asked for.
+    bytes_max: usize,
+    next_number: u64,
+}
+
+/// A caller that reads on, as far as can be told.
+struct Stream {
+    log: LogNumber,
+    /// Where his next read will start.
+    next: Offset,
+    /// How many bytes he asks for each time.
+    bytes: usize,
+    /// What is read ahead of him, one behind the other.
+    prefetches: VecDeque<Prefetch>,
+}
+
+struct Prefetch {
+    /// Which read it is: what comes of one that was given up must not be taken for what comes of another.
+    number: u64,
+    start: Offset,
+    /// Where the one behind it starts, as soon as that is known or foreseen.
+    end: Option<Offset>,
+    state: State,
+}
+
+/// How far reading a prefetch has come.
+enum State {
+    /// It is being read; perhaps somebody waits for it already.
+    InFlight(Option<Caller>),
+    /// It is here.
+    Ready(Box<RawAnswer>),
+}
+
+/// What came of asking for a prefetch that may have been read ahead.
+pub enum Served {
+    /// It is here.
+    Now(Caller, Box<RawAnswer>),
+    /// It is on its way.
+    Later,
+    /// It has to be read.
+    No(Caller),
+}
+
+impl Prefetch {
+    fn is_waited_for(&self) -> bool {
+        matches!(self.state, State::InFlight(Some(_)))
+    }
+}
+
+impl Stream {
+    fn bytes_ahead(&self) -> usize {
+        self.prefetches.len() * self.bytes
+    }
+
+    /// Gives up what nobody waits for.
+    fn discard(&mut self) {
+        self.prefetches.retain(Prefetch::is_waited_for);
+    }
+
+    /// Gives up what stands behind the prefetch in this place and nobody waits for.
+    fn discard_after(&mut self, place: usize) {
+        let mut number = 0;
+        self.prefetches.retain(|prefetch| {
+            number += 1;
+            number <= place + 1 || prefetch.is_waited_for()
+        });
+    }
+}
+
+impl ReadAhead {
+    /// Keeps at most `bytes_max` bytes ahead of all callers together.
+    pub fn new(bytes_max: usize) -> ReadAhead {
+        ReadAhead { streams: VecDeque::new(), bytes_max, next_number: 0 }
+    }
+
+    /// Takes a reader whose prefetch is here or on its way; gives the reader back when it is neither. The answer, when it is here,
+    /// comes with the reader who gets it.
+    pub fn serve(&mut self, log: LogNumber, offset: Offset, bytes: usize, reader: Caller) -> Served {
+        let Some((stream, place)) = self.find(log, offset, bytes) else { return Served::No(reader) };
+        match &mut stream.prefetches[place].state {
+            // Two callers want the same: the second reads for himself.
+            State::InFlight(Some(_)) => return Served::No(reader),
+            State::InFlight(waiting) => *waiting = Some(reader),
+            State::Ready(_) => {
+                let Some(Prefetch { state: State::Ready(answer), .. }) = stream.prefetches.remove(place) else {
+                    return Served::No(reader);
+                };
+                stream.next = offset;
+                return Served::Now(reader, answer);
+            }
+        }
+        stream.next = offset;
+        Served::Later
+    }
+
+    /// What was read ahead of this log is no longer what it holds. Who waits for it is served anew when it comes.
+    pub fn forget(&mut self, log: LogNumber) {
+        self.streams.iter_mut().filter(|stream| stream.log == log).for_each(Stream::discard);
+    }
+
+    fn find(&mut self, log: LogNumber, offset: Offset, bytes: usize) -> Option<(&mut Stream, usize)> {
+        let streams = self.streams.iter_mut().filter(|stream| stream.log == log && stream.bytes == bytes);
+        streams.into_iter().find_map(|stream| {
+            let place = stream.prefetches.iter().position(|prefetch| prefetch.start == offset)?;
+            Some((stream, place))
+        })
+    }
+
+    /// Takes a prefetch that has come; gives it back with the reader who waits for it, and what he asked for.
+    pub fn landed(&mut self, number: u64, answer: RawAnswer) -> Option<(Caller, RawAnswer)> {
+        // Perhaps nobody wants it any more.
+        let (stream, place) = self.streams.iter_mut().find_map(|stream| {
+            let place = stream.prefetches.iter().position(|prefetch| prefetch.number == number)?;
+            Some((stream, place))
+        })?;
+        let end = answer.as_ref().ok().map(Unverified::next);
+        let prefetch = &mut stream.prefetches[place];
+        if prefetch.end.is_some() && prefetch.end != end {
+            stream.discard_after(place);
+        }
+        let prefetch = &mut stream.prefetches[place];
+        prefetch.end = end;
+        match &mut prefetch.state {
+            State::InFlight(Some(_)) => {
+                let Prefetch { state: State::InFlight(Some(reader)), .. } = stream.prefetches.remove(place)? else {
+                    return None;
+                };
+                return Some((reader, answer));
+            }
+            // Whoever comes for it tries again.
+            _ if answer.is_err() => drop(stream.prefetches.remove(place)),
+            state => *state = State::Ready(Box::new(answer)),
+        }
+        None
+    }
+
+    /// Notes a read that was answered up to `next`. True when its caller reads on and on.
+    pub fn note(&mut self, log: LogNumber, offset: Offset, bytes: usize, next: Offset) -> bool {
+        let matches = |stream: &Stream| (stream.log, stream.next, stream.bytes) == (log, offset, bytes);
+        let known = self.streams.iter().position(matches).and_then(|place| self.streams.remove(place));
+        let reads_on = known.is_some();
+        let mut stream = known.unwrap_or(Stream { log, next, bytes, prefetches: VecDeque::new() });
+        stream.next = next;
+        if stream.prefetches.front().is_some_and(|prefetch| prefetch.start != next) {
+            stream.discard();
+        }
+        self.streams.push_back(stream);
+        while self.streams.len() > STREAMS {
+            let idle = |stream: &Stream| !stream.prefetches.iter().any(Prefetch::is_waited_for);
+            let Some(oldest) = self.streams.iter().position(idle) else { break };
+            self.streams.remove(oldest);
+        }
+        reads_on
+    }
+
+    /// Where the next prefetch behind those of the caller who reads next at `next` starts, when there may be one more.
+    pub fn wants(&mut self, log: LogNumber, next: Offset, bytes: usize) -> Option<Offset> {
+        let matches = |stream: &Stream| (stream.log, stream.next, stream.bytes) == (log, next, bytes);
+        let place = self.streams.iter().position(matches)?;
+        let own = self.streams[place].prefetches.len();
+        if own >= PREFETCHES {
+            return None;
+        }
+        let mut ahead: usize = self.streams.iter().map(Stream::bytes_ahead).sum();
+        for other in (0..self.streams.len()).filter(|other| *other != place) {
+            // One prefetch for whoever reads now comes before what was read for others; more than that only where there is room.
+            if own > 0 || ahead + bytes <= self.bytes_max {
+                break;
+            }
+            let stream = &mut self.streams[other];
+            ahead -= stream.bytes_ahead();
+            stream.discard();
+            ahead += stream.bytes_ahead();
+        }
+        if ahead + bytes > self.bytes_max {
+            return None;
+        }
+        self.streams[place].prefetches.back().map_or(Some(next), |last| last.end)
+    }
+
+    /// Adds a prefetch that is being read to those of the caller who reads next at `next`; gives its number.
+    pub fn push(&mut self, log: LogNumber, next: Offset, bytes: usize, start: Offset, end: Option<Offset>) -> u64 {
+        let number = self.next_number;
+        self.next_number += 1;
+        let matches = |stream: &&mut Stream| (stream.log, stream.next, stream.bytes) == (log, next, bytes);
+        if let Some(stream) = self.streams.iter_mut().find(matches) {
+            stream.prefetches.push_back(Prefetch { number, start, end, state: State::InFlight(None) });
+        }
+        number
+    }
+}
+
+/// Where a prefetch of about `bytes` from `offset` on will end, and which offset comes then. Nothing when no index is at hand, or
+/// when it does not tell.
+pub fn predict_end(log: &Log<Admitted>, offset: Offset, bytes: usize) -> Option<(Position, Offset)> {
+    let (index, to, end) = match locate(log, offset, false).ok()? {
+        Place::Closed(place) => {
+            let closed = &log.segments.closed()[place];
+            let loaded = closed.loaded.as_ref()?;
+            (&loaded.index, loaded.data_end, Some(closed.end))
+        }
+        // Its end moves on.
+        Place::Active(active) => (&active.index, active.durable_end(), None),
+        Place::End => return None,
+    };
+    predict_by_index(index, to, end, offset, bytes)
+}
+
+fn predict_by_index(
+    index: &Index,
+    to: Position,
+    end: Option<Offset>,
+    offset: Offset,
+    bytes: usize,
+) -> Option<(Position, Offset)> {
+    let from = index.locate(offset);
+    let most = window_end(from, bytes).min(from.plus(bytes));
+    if most >= to {
+        return end.map(|end| (to, end));
+    }
+    let place = index.entries().partition_point(|entry| entry.position <= most);
+    let entry = index.entries().get(place.checked_sub(1)?)?;
+    (entry.first_offset > offset).then_some((entry.position, entry.first_offset))
+}
+
+#[cfg(test)]
+mod tests {
+
+    use super::*;
+    use crate::format::batch::BatchHeader;
+    use strandline_disk::BLOCK;
+
+    const LOG: LogNumber = LogNumber(0);
+    const BYTES: usize = 64 << 10;
+
+    /// Batches of one record and `length` bytes, from the start of the data on.
+    fn index_of(batches: u64, length: u64) -> Index {
+        let mut index = Index::new();
+        for number in 0..batches {
+            let header = BatchHeader { first: Offset(number), end: Offset(number + 1), ..BatchHeader::default() };
+            index.note(Position(BLOCK as u64 + number * length), &header);
+        }
+        index
+    }
+
+    #[test]
+    fn a_stretch_is_foreseen_to_end_where_a_batch_begins_and_within_what_was_asked_for() {
+        let index = index_of(1_000, 1_000);
+        let to = Position(BLOCK as u64 + 1_000_000);
+        let mut offset = Offset(0);
+        while let Some((until, next)) = predict_by_index(&index, to, Some(Offset(1_000)), offset, BYTES) {
+            assert_eq!(until.0, BLOCK as u64 + next.0 * 1_000);
+            assert!(next > offset && until.since(index.locate(offset)) <= BYTES as u64);
+            offset = next;
+            if offset == Offset(1_000) {
+                break;
+            }
+        }
+        assert_eq!(offset, Offset(1_000), "one behind the other, to the end of the segment");
+        assert_eq!(predict_by_index(&index, to, None, Offset(999), BYTES), None, "the end of a write head moves on");
+        assert_eq!(
+            predict_by_index(&index_of(9, 100_000), to, None, Offset(3), BYTES),
+            None,
+            "a batch is larger than that"
+        );
+    }
+
+    fn answer(next: u64) -> RawAnswer {
+        Ok(Unverified::good(Vec::new(), Offset(next)))
+    }
+
+    #[test]
+    fn a_stretch_that_ends_elsewhere_takes_those_behind_it_along() {
+        let mut ahead = ReadAhead::new(10 * BYTES);
+        assert!(!ahead.note(LOG, Offset(0), BYTES, Offset(10)), "one read is no habit");
+        assert!(ahead.note(LOG, Offset(10), BYTES, Offset(20)));
+        assert_eq!(ahead.wants(LOG, Offset(20), BYTES), Some(Offset(20)));
+        let first = ahead.push(LOG, Offset(20), BYTES, Offset(20), Some(Offset(30)));
+        assert_eq!(ahead.wants(LOG, Offset(20), BYTES), Some(Offset(30)));
+        let second = ahead.push(LOG, Offset(20), BYTES, Offset(30), None);
+        assert_eq!(ahead.wants(LOG, Offset(20), BYTES), None, "that is enough");
+        assert!(ahead.landed(first, answer(25)).is_none());
+        assert_eq!(ahead.wants(LOG, Offset(20), BYTES), Some(Offset(25)));
+        assert!(ahead.landed(second, answer(40)).is_none());
+        assert!(ahead.find(LOG, Offset(30), BYTES).is_none(), "nobody would ask for it");
+    }
+
+    #[test]
+    fn what_is_ahead_of_all_callers_together_stays_within_its_limit_and_the_last_one_to_read_comes_first() {
+        let mut ahead = ReadAhead::new(3 * BYTES);
+        for (log, pushed) in [(LogNumber(0), 2), (LogNumber(1), 1), (LogNumber(2), 2)] {
+            ahead.note(log, Offset(0), BYTES, Offset(10));
+            ahead.note(log, Offset(10), BYTES, Offset(20));
+            let mut prefetches = 0;
+            while let Some(start) = ahead.wants(log, Offset(20), BYTES) {
+                ahead.push(log, Offset(20), BYTES, start, Some(start.plus(10)));
+                prefetches += 1;
+            }
+            assert_eq!(prefetches, pushed, "{log:?}");
+            assert!(ahead.streams.iter().map(Stream::bytes_ahead).sum::<usize>() <= 3 * BYTES);
+        }
+        ahead.forget(LogNumber(2));
+        assert!(ahead.find(LogNumber(2), Offset(20), BYTES).is_none());
+    }
+}

@@ -1,0 +1,252 @@
+//! Reads whole batches from an offset: from the tail cache, from read-ahead, or from disk.
+
+use super::ahead::{Caller, Served, predict_end};
+use super::window::Plan;
+use super::{Reader, ReaderCompletion};
+use crate::error::ReadError;
+use crate::id::{Epoch, Offset, Seq, Uid};
+use crate::log::Log;
+use crate::log::locate::{Place, locate};
+use crate::segment::active::Active;
+use crate::segment::closed::{Closed, Loaded};
+use crate::shard::context::Env;
+use crate::shard::core::Core;
+use crate::shard::file_cache;
+use crate::shard::protocol::{Admitted, LogNumber, RawAnswer, Unverified};
+use std::rc::Rc;
+use std::sync::atomic::Ordering;
+use strandline_disk::{Disk, DiskError, Position};
+
+#[derive(Clone, Copy, Debug)]
+pub struct ReadRange {
+    pub offset: Offset,
+    pub bytes: usize,
+    pub past_durable: bool,
+    /// Where to stop, if a batch is known to begin there.
+    pub until: Option<Position>,
+}
+
+impl ReadRange {
+    pub fn durable(offset: Offset, bytes: usize) -> ReadRange {
+        ReadRange { offset, bytes, past_durable: false, until: None }
+    }
+}
+
+enum Recipient {
+    Caller(Caller),
+    Prefetch(u64),
+}
+
+/// Identifies a closed segment's contents, which may be rewritten, extended or truncated while a task reads it.
+#[derive(Clone, Copy)]
+pub struct SegmentVersion {
+    seq: Seq,
+    uid: Uid,
+    end: Offset,
+    epoch: Epoch,
+}
+
+impl SegmentVersion {
+    pub fn of(log: &Log<Admitted>, closed: &Closed) -> SegmentVersion {
+        SegmentVersion { seq: closed.id.seq, uid: closed.uid, end: closed.end, epoch: log.meta.epoch() }
+    }
+
+    /// The segment, if it has not changed.
+    pub fn resolve(self, log: &mut Log<Admitted>) -> Option<&mut Closed> {
+        log.segments
+            .get_mut(self.seq)
+            .filter(|closed| (closed.uid, closed.end, log.meta.epoch()) == (self.uid, self.end, self.epoch))
+    }
+
+    /// Keeps the file that a task opened for later reads, if the segment has not changed.
+    pub fn keep_open<D: Disk>(self, core: &mut Core<D>, number: LogNumber, loaded: Option<Rc<Loaded>>) {
+        let (Some(closed), Some(loaded)) = (self.resolve(&mut core.logs[number]), loaded) else { return };
+        if closed.loaded.is_none() || loaded.surveyed {
+            loaded.used_ns.set(core.cx.now().boot_ns);
+            closed.loaded = Some(loaded);
+            core.files.note_loaded(&mut core.logs, number, self.seq);
+            file_cache::schedule_close(&mut core.cx, number);
+        }
+    }
+}
+
+pub struct ReadDone {
+    number: LogNumber,
+    range: ReadRange,
+    recipient: Recipient,
+    /// The log's epoch when the read started.
+    epoch: Epoch,
+    /// The closed segment that was read, and its file if this read opened it.
+    segment: Option<(SegmentVersion, Option<Rc<Loaded>>)>,
+    result: RawAnswer,
+}
+
+impl Reader {
+    pub fn read<D: Disk>(
+        &mut self,
+        core: &Core<D>,
+        number: LogNumber,
+        (offset, bytes, past_durable): (Offset, usize, bool),
+        (answer, admitted): Caller,
+    ) {
+        let (log, bytes) = (&core.logs[number], bytes.clamp(1, core.cx.config.read_bytes_max as usize));
+        // The caller may have checked the tail cache before the last commit reached it.
+        if let Some(batches) = log.shared.read(offset, bytes, past_durable).filter(|batches| !batches.is_empty()) {
+            return admitted.answer(answer, Ok(Unverified::good(batches, offset)));
+        }
+        let range = ReadRange { offset, bytes, past_durable, until: None };
+        let served = match (log.meta.start()..log.appends.durable_end()).contains(&offset) {
+            true => self.ahead.serve(number, offset, bytes, (answer, admitted)),
+            false => Served::No((answer, admitted)),
+        };
+        match served {
+            Served::Now(caller, result) => self.respond(core, number, range, caller, *result),
+            Served::Later => {}
+            Served::No(caller) => self.fetch(core, number, range, Recipient::Caller(caller)),
+        }
+    }
+
+    fn fetch<D: Disk>(&mut self, core: &Core<D>, number: LogNumber, range: ReadRange, recipient: Recipient) {
+        let (cx, log, env) = (&core.cx, &core.logs[number], core.cx.env());
+        let epoch = log.meta.epoch();
+        let done = move |segment, result| {
+            ReaderCompletion::Read(Box::new(ReadDone { number, range, recipient, epoch, segment, result }))
+        };
+        let place = match log.meta.is_deleted() {
+            true => Err(ReadError::Deleted { log: log.id.clone() }),
+            false => locate(log, range.offset, range.past_durable),
+        };
+        match place {
+            Ok(Place::Active(active)) => {
+                let plan = plan_active(cx, log, active, range);
+                self.begin_task(cx, number, async move { done(None, plan.run(&env.disk).await) });
+            }
+            Ok(Place::Closed(index)) => {
+                let closed = log.segments.closed()[index].clone();
+                if let Some(loaded) = &closed.loaded {
+                    loaded.used_ns.set(cx.now().boot_ns);
+                }
+                let version = SegmentVersion::of(log, &closed);
+                self.begin_task(cx, number, async move {
+                    let (loaded, result) = read_closed(&env, &closed, range).await;
+                    done(Some((version, loaded)), result)
+                });
+            }
+            end_or_error => {
+                let result = end_or_error.map(|_| Unverified::good(Vec::new(), range.offset));
+                return self.begin_task(cx, number, std::future::ready(done(None, result)));
+            }
+        }
+        cx.queue.counters.reads.fetch_add(1, Ordering::Relaxed);
+    }
+
+    pub(super) fn complete_read<D: Disk>(&mut self, core: &mut Core<D>, done: ReadDone) {
+        let ReadDone { number, range, recipient, epoch, segment, result } = done;
+        self.end_task(number);
+        let result = result.map_err(|error| core.cx.descriptors.explain_read(error));
+        let replaced = segment.is_some_and(|(version, loaded)| {
+            version.keep_open(core, number, loaded);
+            version.resolve(&mut core.logs[number]).is_none()
+        });
+        let log = &core.logs[number];
+        let failed =
+            matches!(result, Err(ReadError::Corrupt { .. } | ReadError::Disk { .. } | ReadError::TooManyOpen { .. }));
+        // During a truncation only disk reads are repeated. Repeating an immediate result would never end this turn.
+        let from_disk = failed || result.as_ref().is_ok_and(|read| read.next() > range.offset);
+        let truncated = epoch != log.meta.epoch() || (log.gate.is_truncating() && from_disk);
+        let removed = failed && (range.offset < log.meta.start() || log.meta.is_deleted() || replaced);
+        let (caller, result) = match recipient {
+            Recipient::Caller(caller) => (caller, result),
+            Recipient::Prefetch(id) => match self.ahead.landed(id, result) {
+                Some(waiting) => waiting,
+                None => return,
+            },
+        };
+        if truncated || removed {
+            self.fetch(core, number, range, Recipient::Caller(caller));
+        } else {
+            self.respond(core, number, range, caller, result);
+        }
+    }
+
+    /// Responds to a caller, skipping compaction gaps, and reads ahead if it reads sequentially.
+    fn respond<D: Disk>(
+        &mut self,
+        core: &Core<D>,
+        number: LogNumber,
+        range: ReadRange,
+        caller: Caller,
+        result: RawAnswer,
+    ) {
+        if let Ok(read) = &result {
+            let (log, next, bytes) = (&core.logs[number], read.next(), range.bytes);
+            if read.is_gap(range.offset) && next < log.appends.durable_end() {
+                return self.fetch(core, number, ReadRange::durable(next, bytes), Recipient::Caller(caller));
+            }
+            if next > range.offset && self.ahead.note(number, range.offset, bytes, next) {
+                while let Some(offset) =
+                    self.ahead.wants(number, next, bytes).filter(|offset| *offset < log.appends.durable_end())
+                {
+                    let (until, end) = predict_end(log, offset, bytes).unzip();
+                    let id = self.ahead.push(number, next, bytes, offset, end);
+                    self.fetch(
+                        core,
+                        number,
+                        ReadRange { until, ..ReadRange::durable(offset, bytes) },
+                        Recipient::Prefetch(id),
+                    );
+                }
+            }
+        }
+        let (answer, admitted) = caller;
+        admitted.answer(answer, result);
+    }
+}
+
+pub fn plan_active<D>(env: &Env<D>, log: &Log<Admitted>, active: &Active, range: ReadRange) -> Plan {
+    let ReadRange { offset, bytes, past_durable, until } = range;
+    let (to, end) = match past_durable {
+        true => (active.written_end(), log.appends.written_end()),
+        false => (active.durable_end(), log.appends.durable_end()),
+    };
+    let (segment, file, from) = (active.id.clone(), active.file.clone(), active.index.locate(offset));
+    Plan { segment, uid: active.uid, file, from, to, until, end, offset, bytes, memory: env.queue.read_memory() }
+}
+
+/// Reads a closed segment, and returns it if this opened or scanned it. The stored index is only a hint: on corruption
+/// the read is repeated with an index rebuilt from the data, which also locates the damage.
+pub async fn read_closed<D: Disk>(env: &Env<D>, closed: &Closed, range: ReadRange) -> (Option<Rc<Loaded>>, RawAnswer) {
+    let loaded = match file_cache::load(env, closed).await {
+        Ok(loaded) => loaded,
+        Err(source) => return (None, Err(cannot_open(closed, source))),
+    };
+    let opened = closed.loaded.is_none().then(|| loaded.clone());
+    let read = read_loaded(env, closed, &loaded, range).await;
+    if loaded.surveyed || !matches!(read, Err(ReadError::Corrupt { .. })) {
+        return (opened, read);
+    }
+    match closed.survey(&env.disk, loaded.file.clone()).await {
+        Ok(scanned) => {
+            let read = read_loaded(env, closed, &scanned, range).await;
+            (Some(Rc::new(scanned)), read)
+        }
+        Err(source) => (opened, Err(cannot_open(closed, source))),
+    }
+}
+
+pub fn cannot_open(closed: &Closed, source: DiskError) -> ReadError {
+    ReadError::Disk { segment: closed.id.clone(), position: Position(0), source }
+}
+
+async fn read_loaded<D: Disk>(env: &Env<D>, closed: &Closed, loaded: &Loaded, range: ReadRange) -> RawAnswer {
+    let (ReadRange { offset, bytes, until, .. }, segment) = (range, closed.id.clone());
+    if let Some(damage) = loaded.damage.iter().find(|damage| damage.from <= offset && offset < damage.to) {
+        let (position, reason) = (damage.position, damage.reason.clone());
+        return Err(ReadError::Corrupt { segment, position, from: offset, to: damage.to, reason });
+    }
+    let (file, from, to, memory) =
+        (loaded.file.clone(), loaded.index.locate(offset), loaded.data_end, env.queue.read_memory());
+    Plan { segment, uid: closed.uid, file, from, to, until, end: closed.end, offset, bytes, memory }
+        .run(&env.disk)
+        .await
+}

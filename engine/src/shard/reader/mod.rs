@@ -1,0 +1,105 @@
+//! Serves reads and time lookups, and owns both caches of records: the tail cache and read-ahead.
+
+mod ahead;
+mod fetch;
+mod seek;
+mod tail_budget;
+mod window;
+
+use crate::id::Offset;
+use crate::log::Staged;
+use crate::log::tail_cache::{Home, Kept, bytes_of};
+use crate::shard::context::{Context, Mailbox};
+use crate::shard::core::Core;
+use crate::shard::log_table::LogTable;
+use crate::shard::protocol::{Admitted, LogNumber};
+use ahead::ReadAhead;
+use fetch::ReadDone;
+use seek::SeekDone;
+use std::collections::BTreeMap;
+use std::future::Future;
+use strandline_disk::Disk;
+use tail_budget::TailBudget;
+
+pub enum ReaderCompletion {
+    Read(Box<ReadDone>),
+    Seek(Box<SeekDone>),
+}
+
+pub struct Reader {
+    ahead: ReadAhead,
+    tail_budget: TailBudget,
+    /// The number of reads and lookups in flight, for each log that has some.
+    in_flight: BTreeMap<LogNumber, u32>,
+    mailbox: Mailbox<ReaderCompletion>,
+}
+
+impl Reader {
+    pub fn new<D: Disk>(cx: &Context<D>) -> Reader {
+        // Half of what the pool lends to readers; the rest is for responses that callers hold.
+        let (ahead, tail_budget) =
+            (ReadAhead::new(cx.disk.pool().largest() / 4), TailBudget::new(cx.config.tail_cache_bytes));
+        Reader { ahead, tail_budget, in_flight: BTreeMap::new(), mailbox: Mailbox::default() }
+    }
+
+    pub fn set_log_count(&mut self, logs: usize) {
+        self.tail_budget.note_logs(logs);
+    }
+
+    pub fn is_reading(&self, number: LogNumber) -> bool {
+        self.in_flight.contains_key(&number)
+    }
+
+    /// Moves the payloads of a completed write into the tail cache.
+    pub fn cache(&mut self, logs: &LogTable, number: LogNumber, batches: &mut [Staged<Admitted>], buffers: &Home) {
+        if self.tail_budget.is_off() || batches.is_empty() {
+            return batches.iter_mut().for_each(|staged| buffers.give_back(std::mem::take(&mut staged.payload)));
+        }
+        let keep = |staged: &mut Staged<_>| Kept {
+            position: staged.position,
+            header: staged.header,
+            payload: std::mem::take(&mut staged.payload),
+        };
+        let batches: Vec<Kept> = batches.iter_mut().map(keep).collect();
+        self.tail_budget.note(number, bytes_of(&batches), logs[number].shared.tail.publish(batches, buffers));
+        while let Some(oldest) = self.tail_budget.next_to_go() {
+            self.tail_budget.freed(logs[oldest].shared.tail.evict());
+        }
+    }
+
+    /// Drops everything cached of a log's offsets below `end`, or of all its offsets. Every change to stored records
+    /// other than an append must call this before it is acknowledged.
+    pub fn invalidate(&mut self, logs: &LogTable, number: LogNumber, end: Option<Offset>) {
+        let tail = &logs[number].shared.tail;
+        let (bytes, commits) = end.map_or_else(|| tail.clear(), |end| tail.evict_below(end));
+        self.tail_budget.forget(number, bytes, commits);
+        self.ahead.forget(number);
+    }
+
+    pub fn completion(&self) -> Option<ReaderCompletion> {
+        self.mailbox.take()
+    }
+
+    pub fn complete<D: Disk>(&mut self, core: &mut Core<D>, completion: ReaderCompletion) {
+        match completion {
+            ReaderCompletion::Read(done) => self.complete_read(core, *done),
+            ReaderCompletion::Seek(done) => self.complete_seek(core, *done),
+        }
+    }
+
+    fn begin_task<D: Disk>(
+        &mut self,
+        cx: &Context<D>,
+        number: LogNumber,
+        task: impl Future<Output = ReaderCompletion> + 'static,
+    ) {
+        *self.in_flight.entry(number).or_default() += 1;
+        cx.spawn(&self.mailbox, task);
+    }
+
+    fn end_task(&mut self, number: LogNumber) {
+        if let Some(count @ 2..) = self.in_flight.remove(&number) {
+            self.in_flight.insert(number, count - 1);
+        }
+    }
+}

@@ -1,0 +1,220 @@
+//! Finds the first offset at or after a time, skipping segments known to end before it.
+
+use super::fetch::{ReadRange, SegmentVersion, cannot_open, plan_active, read_closed};
+use super::window::Plan;
+use super::{Reader, ReaderCompletion};
+use crate::batch::StoredBatch;
+use crate::error::ReadError;
+use crate::id::{Epoch, Offset};
+use crate::log::locate::{Place, locate_time};
+use crate::pending::Answer;
+use crate::segment::closed::{Closed, Loaded};
+use crate::segment::time::{Latest, Time};
+use crate::shard::context::Env;
+use crate::shard::core::Core;
+use crate::shard::file_cache;
+use crate::shard::protocol::{Admitted, LogNumber, SeekAnswer, Sought, Unverified};
+use std::rc::Rc;
+use std::sync::atomic::Ordering;
+use strandline_disk::{BLOCK, Disk};
+
+/// Bytes per read, which covers one index interval.
+const SEEK_BYTES: usize = 4 * BLOCK;
+
+struct Seek {
+    number: LogNumber,
+    time: Time,
+    /// No record before this matches.
+    from: Offset,
+    /// The log's durable end when the lookup began.
+    until: Offset,
+    /// Its start and epoch at that time.
+    bounds: (Offset, Epoch),
+    answer: Answer<SeekAnswer>,
+    admitted: Admitted,
+}
+
+pub struct SeekDone {
+    seek: Seek,
+    learned: Option<(SegmentVersion, Learned)>,
+    result: Result<Searched, ReadError>,
+}
+
+/// How the search of a segment ended.
+enum Searched {
+    /// The batch is in it.
+    Found(Sought),
+    /// It is at this offset or behind it.
+    Past(Offset),
+}
+
+/// What a search learned of a closed segment.
+#[derive(Default)]
+struct Learned {
+    latest: Option<Latest>,
+    /// The segment, when this search opened it.
+    loaded: Option<Rc<Loaded>>,
+}
+
+impl Reader {
+    pub fn seek<D: Disk>(
+        &mut self,
+        core: &Core<D>,
+        number: LogNumber,
+        time: Time,
+        answer: Answer<SeekAnswer>,
+        admitted: Admitted,
+    ) {
+        let log = &core.logs[number];
+        let (from, until) = (log.meta.start(), log.appends.durable_end());
+        self.search_next(core, Seek { number, time, from, until, bounds: (from, log.meta.epoch()), answer, admitted });
+    }
+
+    fn search_next<D: Disk>(&mut self, core: &Core<D>, seek: Seek) {
+        let (log, env) = (&core.logs[seek.number], core.cx.env());
+        if log.meta.is_deleted() {
+            return seek.admitted.answer(seek.answer, Err(ReadError::Deleted { log: log.id.clone() }));
+        }
+        let (time, from) = (seek.time, seek.from.max(log.meta.start()));
+        match locate_time(log, time, from, seek.until) {
+            Ok(Place::Closed(index)) => {
+                let closed = log.segments.closed()[index].clone();
+                let (version, mut learned) = (SegmentVersion::of(log, &closed), Learned::default());
+                self.begin_task(&core.cx, seek.number, async move {
+                    let result = search_closed(&env, closed, time, from, &mut learned).await;
+                    ReaderCompletion::Seek(Box::new(SeekDone { seek, learned: Some((version, learned)), result }))
+                });
+            }
+            Ok(Place::Active(active)) => {
+                let (position, first) = time.start(&active.index, active.base);
+                let plan = Plan {
+                    from: position,
+                    ..plan_active(&env, log, active, ReadRange::durable(first.max(from), SEEK_BYTES))
+                };
+                self.begin_task(&core.cx, seek.number, async move {
+                    let result = search_active(&env.disk, plan, time, from).await;
+                    ReaderCompletion::Seek(Box::new(SeekDone { seek, learned: None, result }))
+                });
+            }
+            end_or_error => {
+                return seek
+                    .admitted
+                    .answer(seek.answer, end_or_error.map(|_| Sought::At(seek.until.max(log.meta.start()))));
+            }
+        }
+        core.cx.queue.counters.reads.fetch_add(1, Ordering::Relaxed);
+    }
+
+    pub(super) fn complete_seek<D: Disk>(&mut self, core: &mut Core<D>, SeekDone { seek, learned, result }: SeekDone) {
+        self.end_task(seek.number);
+        let mut replaced = false;
+        if let Some((version, Learned { latest, loaded })) = learned {
+            match version.resolve(&mut core.logs[seek.number]) {
+                Some(closed) => {
+                    closed.latest = latest.or(loaded.as_deref().map(Loaded::latest)).unwrap_or(closed.latest)
+                }
+                None => replaced = true,
+            }
+            version.keep_open(core, seek.number, loaded);
+        }
+        let log = &core.logs[seek.number];
+        // An error during a truncation may come from bytes that are being cleared.
+        let truncated = seek.bounds.1 != log.meta.epoch() || (log.gate.is_truncating() && result.is_err());
+        if truncated || is_trimmed(&seek, &result, log.meta.start()) {
+            return self.seek(core, seek.number, seek.time, seek.answer, seek.admitted);
+        }
+        match result {
+            Err(_) if replaced => self.search_next(core, seek),
+            Err(error) => seek.admitted.answer(seek.answer, Err(core.cx.descriptors.explain_read(error))),
+            Ok(Searched::Found(sought)) => seek.admitted.answer(seek.answer, Ok(sought)),
+            Ok(Searched::Past(from)) => self.search_next(core, Seek { from, ..seek }),
+        }
+    }
+}
+
+/// Whether a trim since the start of a lookup may have removed what it found.
+fn is_trimmed(seek: &Seek, result: &Result<Searched, ReadError>, start: Offset) -> bool {
+    let found = match result {
+        Ok(Searched::Found(Sought::At(offset))) => *offset,
+        Ok(Searched::Found(Sought::Within { read, from, .. })) => {
+            read.batches().first().map_or(*from, StoredBatch::first)
+        }
+        Ok(Searched::Past(_)) => seek.until,
+        Err(_) => seek.from,
+    };
+    start > seek.bounds.0.max(found)
+}
+
+/// Whether only records below `from` give a batch its timestamp. A corrupt batch is left for the caller to report.
+fn matches_only_below(batch: &StoredBatch, time: Time, from: Offset) -> bool {
+    let Time::Client(time_ms) = time else { return false };
+    batch.first() < from
+        && !batch.is_foreign()
+        && batch.verifies()
+        && batch
+            .records()
+            .all(|record| record.is_ok_and(|record| record.offset < from || record.timestamp_ms < Some(time_ms)))
+}
+
+async fn search_closed<D: Disk>(
+    env: &Env<D>,
+    mut closed: Closed,
+    time: Time,
+    from: Offset,
+    learned: &mut Learned,
+) -> Result<Searched, ReadError> {
+    let failed = |source| cannot_open(&closed, source);
+    if closed.latest.reaches(time).is_none() && closed.loaded.is_none() {
+        // The footer is enough to rule out most segments.
+        let _permit = env.descriptors.reserve(2).await.map_err(failed)?;
+        learned.latest = closed.read_latest(&env.disk).await.map_err(failed)?;
+        if learned.latest.and_then(|latest| latest.reaches(time)) == Some(false) {
+            return Ok(Searched::Past(closed.end));
+        }
+    }
+    let loaded = file_cache::load(env, &closed).await.map_err(failed)?;
+    learned.loaded = closed.loaded.is_none().then(|| loaded.clone());
+    if loaded.latest().reaches(time) == Some(false) {
+        learned.latest = Some(loaded.latest());
+        return Ok(Searched::Past(closed.end));
+    }
+    let mut next = time.start(&loaded.index, closed.base).1.max(from);
+    closed.loaded = Some(loaded);
+    while next < closed.end {
+        let (loaded, result) = read_closed(env, &closed, ReadRange::durable(next, SEEK_BYTES)).await;
+        if loaded.is_some() {
+            (closed.loaded, learned.loaded) = (loaded.clone(), loaded);
+        }
+        let read = result?;
+        next = read.next();
+        if let Some(sought) = first_of(read, time, from) {
+            return Ok(Searched::Found(sought));
+        }
+    }
+    Ok(Searched::Past(closed.end))
+}
+
+async fn search_active<D: Disk>(disk: &D, mut plan: Plan, time: Time, from: Offset) -> Result<Searched, ReadError> {
+    while plan.offset < plan.end {
+        let read = plan.clone().run(disk).await?;
+        let Some(last) = read.batches().last() else { break };
+        (plan.from, plan.offset) = (last.position().plus(last.header().total_length()), read.next());
+        if let Some(sought) = first_of(read, time, from) {
+            return Ok(Searched::Found(sought));
+        }
+    }
+    Ok(Searched::Past(plan.end))
+}
+
+/// The first of these batches that is of this time or later.
+fn first_of(read: Unverified, time: Time, from: Offset) -> Option<Sought> {
+    let reached = |(_, batch): &(usize, &StoredBatch)| {
+        batch.end() > from && time.is_reached_by(batch.header()) && !matches_only_below(batch, time, from)
+    };
+    let (place, batch) = read.batches().iter().enumerate().find(reached)?;
+    match time {
+        // Which of its records it is, is looked up by whoever asked.
+        Time::Client(time_ms) if !batch.is_foreign() => Some(Sought::Within { read: read.only(place), time_ms, from }),
+        Time::Client(_) | Time::Store(_) => Some(Sought::At(batch.first().max(from))),
+    }
+}

@@ -1,0 +1,151 @@
+//! The life cycle of segments: prepare, roll, idle and reopen, seal, shrink, release.
+
+mod create;
+pub mod idle;
+mod prepare;
+pub mod release;
+pub mod roll;
+mod seal;
+mod shrink;
+
+use crate::error::VerbError;
+use crate::format::manifest::Edit;
+use crate::id::Seq;
+use crate::manifest::ManifestError;
+use crate::pending::Answer;
+use crate::segment::active::PreparedFile;
+use crate::shard::context::Mailbox;
+use crate::shard::core::Core;
+use crate::shard::failures::as_disk_error;
+use crate::shard::file_cache;
+use crate::shard::log_table::LogTable;
+use crate::shard::protocol::{LogNumber, Sealed, Verdict};
+use crate::shard::recovery::reopen::Reopened;
+use create::PrepareError;
+use idle::{ReopenError, schedule_clean, schedule_mark};
+use release::ReleasedFile;
+use roll::schedule_age_check;
+use seal::{SealError, SealedAs};
+use shrink::Shrink;
+use std::collections::{BTreeMap, VecDeque};
+use std::future::Future;
+use std::time::Duration;
+use strandline_disk::{Disk, DiskError, File};
+
+pub use prepare::Urgency;
+
+/// How long appends are rejected after a failure to prepare or resume, before the next attempt, in ns.
+pub const RETRY_NS: u64 = 100_000_000;
+/// The delay before a failed seal or shrink is retried.
+const BACKGROUND_RETRY: Duration = Duration::from_secs(10);
+
+pub enum SegmentCompletion {
+    Prepared(Result<PreparedFile, PrepareError>),
+    /// A manifest edit that no caller waits for.
+    Recorded(Result<(), ManifestError>),
+    Reopened(Result<Option<Reopened>, ReopenError>),
+    Sealed(Seq, Result<SealedAs, SealError>),
+    /// The footer was moved and the manifest has the new size. The file is still to be truncated.
+    Shrunk(Shrink, Verdict<(File, u64)>),
+    Truncated(Result<(), DiskError>),
+    Released(Vec<ReleasedFile>, Result<(), ManifestError>),
+}
+
+/// A caller waiting for a seal, with the number of offsets truncated before it.
+type SealWaiter = (u64, Answer<Verdict<Sealed>>);
+
+#[derive(Default)]
+pub struct Segments {
+    seal_waiters: BTreeMap<(LogNumber, Seq), Vec<SealWaiter>>,
+    failed_seals: BTreeMap<(LogNumber, Seq), SealError>,
+    shrink_queue: VecDeque<Shrink>,
+    shrinking: Option<Shrink>,
+    /// Logs that are being reopened only to write a mark.
+    reopening_for_mark: Vec<LogNumber>,
+    failed_edits: Vec<DiskError>,
+    mailbox: Mailbox<(LogNumber, SegmentCompletion)>,
+}
+
+impl Segments {
+    /// Takes on a recovered log.
+    pub fn adopt<D: Disk>(&mut self, core: &mut Core<D>, number: LogNumber) {
+        core.logs[number].appends.touch(core.cx.now().boot_ns);
+        schedule_mark(core, number);
+        schedule_age_check(core, number);
+        file_cache::schedule_close(&mut core.cx, number);
+        self.release_trimmed(core, number); // A crash may have interrupted a trim.
+    }
+
+    /// Drops what is left of a freed log.
+    pub fn forget<D: Disk>(&mut self, core: &mut Core<D>, number: LogNumber) {
+        self.failed_seals.retain(|(log, _), _| *log != number);
+        self.shrink_next(core); // The queue may have been waiting for this log's retry timer.
+    }
+
+    pub fn completion(&self) -> Option<(LogNumber, SegmentCompletion)> {
+        self.mailbox.take()
+    }
+
+    /// Returns the error if an idle log could not be reopened, for the operation that may be waiting on it.
+    pub fn complete<D: Disk>(
+        &mut self,
+        core: &mut Core<D>,
+        number: LogNumber,
+        completion: SegmentCompletion,
+    ) -> Option<DiskError> {
+        match completion {
+            SegmentCompletion::Prepared(result) => self.complete_prepare(core, number, result),
+            SegmentCompletion::Recorded(Ok(())) => {}
+            SegmentCompletion::Recorded(Err(error)) => {
+                // Recovery finds the segment by its header, so appends continue until the next roll.
+                tracing::warn!(log = %core.logs[number].id, %error, "cannot record a segment's state in the manifest");
+                self.failed_edits.push(as_disk_error(&error));
+                core.observe(&error);
+            }
+            SegmentCompletion::Reopened(Ok(reopened)) => self.complete_reopen(core, number, reopened),
+            SegmentCompletion::Reopened(Err(error)) => return Some(idle::fail_reopen(core, number, error)),
+            SegmentCompletion::Sealed(seq, result) => self.complete_seal(core, number, seq, result),
+            SegmentCompletion::Shrunk(shrink, result) => self.complete_shrink(core, shrink, result),
+            SegmentCompletion::Truncated(result) => self.finish_shrink(core, result.map_err(VerbError::Disk)),
+            SegmentCompletion::Released(files, result) => self.complete_release(core, number, files, result),
+        }
+        None
+    }
+
+    /// Retries a log's failed background work.
+    pub fn retry<D: Disk>(&mut self, core: &mut Core<D>, number: LogNumber) {
+        self.shrink_next(core);
+        self.retry_seals(core, number, false);
+    }
+
+    /// Catches up on what an exclusive operation held back.
+    pub fn after_exclusive<D: Disk>(&mut self, core: &mut Core<D>, number: LogNumber) {
+        core.logs.schedule(number);
+        schedule_mark(core, number);
+        schedule_clean(&mut core.cx, number);
+        self.shrink_next(core);
+    }
+
+    /// The background failures that make a close unclean.
+    pub fn errors(&self, logs: &LogTable) -> impl Iterator<Item = DiskError> {
+        let seals = self
+            .failed_seals
+            .iter()
+            .filter_map(|((number, seq), error)| Some(error.to_disk_error(&logs[*number].segments.get(*seq)?.id)));
+        seals.chain(self.failed_edits.iter().cloned())
+    }
+
+    fn spawn<D: Disk>(
+        &self,
+        core: &mut Core<D>,
+        number: LogNumber,
+        task: impl Future<Output = SegmentCompletion> + 'static,
+    ) {
+        core.spawn_background(number, &self.mailbox, futures_util::FutureExt::map(task, move |done| (number, done)));
+    }
+
+    fn record<D: Disk>(&self, core: &mut Core<D>, number: LogNumber, edit: Edit) {
+        let durable = core.cx.edits.submit(vec![edit]);
+        self.spawn(core, number, async move { SegmentCompletion::Recorded(durable.await) });
+    }
+}

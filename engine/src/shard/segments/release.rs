@@ -1,0 +1,186 @@
+//! Releases files: first durably in the manifest, then, once no read uses them, to the removal thread.
+
+use super::prepare::NEEDED_SOON_PER_MILLE;
+use super::{SegmentCompletion, Segments};
+use crate::config::sabotaged;
+use crate::format::manifest::{Edit, ReleaseReason};
+use crate::format::segment::DATA_START;
+use crate::id::{Generation, LogId, SegmentId, Seq, Uid};
+use crate::log::{Log, Successor};
+use crate::manifest::ManifestError;
+use crate::manifest::state::ReleasedRecord;
+use crate::removal::pool::recycle::Blocks;
+use crate::removal::reclaim::going::Outgoing;
+use crate::removal::reclaim::release::Given;
+use crate::removal::workers::inbox::Inbox;
+use crate::segment::active::{Active, PreparedFile};
+use crate::segment::closed::Closed;
+use crate::segment::unopened::Unopened;
+use crate::shard::core::Core;
+use crate::shard::protocol::LogNumber;
+use std::time::Duration;
+use strandline_disk::{BLOCK, Disk, File, transfer};
+
+/// How often it is looked whether somebody still reads a file that was given up.
+const READER_POLL: Duration = Duration::from_millis(1);
+
+/// A file that a log gives up.
+#[derive(Clone, Debug)]
+pub struct ReleasedFile {
+    pub seq: Seq,
+    pub uid: Uid,
+    pub generation: Generation,
+    /// What is known of its blocks.
+    blocks: Option<Blocks>,
+    /// Where it is open: reads that were started may still hold it.
+    file: Option<File>,
+}
+
+impl From<&Closed> for ReleasedFile {
+    fn from(closed: &Closed) -> ReleasedFile {
+        let Closed { uid, generation, size, anchored, sealed, logical_bytes, .. } = *closed;
+        let file = closed.loaded.as_ref().map(|loaded| loaded.file.clone());
+        // A sealed file is written up to the end of its data, and behind that only where index and footer stand.
+        let data_end = DATA_START.plus(logical_bytes as usize).block_ceiling(BLOCK).0;
+        let written = sealed.then_some(Blocks { size, written_to: data_end.min(size) });
+        ReleasedFile { seq: closed.id.seq, uid, generation, blocks: whole(anchored, size).or(written), file }
+    }
+}
+
+impl From<&Active> for ReleasedFile {
+    fn from(active: &Active) -> ReleasedFile {
+        let Active { uid, generation, size, anchored, .. } = *active;
+        let file = Some(active.file.clone());
+        ReleasedFile { seq: active.id.seq, uid, generation, blocks: whole(anchored, size), file }
+    }
+}
+
+impl From<&PreparedFile> for ReleasedFile {
+    fn from(prepared: &PreparedFile) -> ReleasedFile {
+        let PreparedFile { uid, generation, size, anchored, .. } = *prepared;
+        let file = Some(prepared.file.clone());
+        ReleasedFile { seq: prepared.id.seq, uid, generation, blocks: whole(anchored, size), file }
+    }
+}
+
+impl From<&Unopened> for ReleasedFile {
+    fn from(unopened: &Unopened) -> ReleasedFile {
+        let Unopened { uid, generation, size, written, .. } = *unopened;
+        ReleasedFile { seq: unopened.id.seq, uid, generation, blocks: whole(written, size), file: None }
+    }
+}
+
+fn whole(anchored: bool, size: u64) -> Option<Blocks> {
+    anchored.then_some(Blocks { size, written_to: size })
+}
+
+impl ReleasedFile {
+    /// A file that is never recycled.
+    pub fn unrecyclable(seq: Seq, uid: Uid, generation: Generation) -> ReleasedFile {
+        ReleasedFile { seq, uid, generation, blocks: None, file: None }
+    }
+
+    pub fn expired_edit(&self, log: &LogId) -> Edit {
+        Edit::released(
+            &SegmentId { log: log.clone(), seq: self.seq },
+            self.uid,
+            self.generation,
+            ReleaseReason::Expired,
+        )
+    }
+}
+
+/// The edit that releases a prepared file, which holds no records.
+pub fn release_unused(file: &Unopened) -> Edit {
+    Edit::released(&file.id, file.uid, file.generation, ReleaseReason::Orphan)
+}
+
+impl Segments {
+    /// Releases the sealed segments below a log's start, oldest first, up to one that is pinned or being shrunk.
+    pub fn release_trimmed<D: Disk>(&self, core: &mut Core<D>, number: LogNumber) {
+        let log = &core.logs[number];
+        let is_releasable = |closed: &&Closed| {
+            closed.sealed
+                && closed.end <= log.meta.start()
+                && self.shrinking(number) != Some(closed.id.seq)
+                && !log.is_pinned_below(closed.end)
+        };
+        let files: Vec<_> = log.segments.closed().iter().take_while(is_releasable).map(ReleasedFile::from).collect();
+        if files.is_empty() || log.gate.is_exclusive() {
+            return;
+        }
+        let edits = files.iter().map(|file| file.expired_edit(&log.id)).collect();
+        if sabotaged!(core.cx.config, ReleaseBeforeEdit) {
+            remove_files(core, number, files.clone());
+        }
+        self.release(core, number, files, edits);
+    }
+
+    /// Releases the parked next segment of an idle log whose active segment is mostly empty.
+    pub fn release_parked<D: Disk>(&self, core: &mut Core<D>, number: LogNumber) {
+        let Log { segments, next, gate, .. } = &mut core.logs[number];
+        let usage = segments.active().map(|active| (active.staged_end(), active.size));
+        let usage = usage.or(segments.idle().map(|idle| (idle.end_position, idle.file.size)));
+        let has_space =
+            usage.is_some_and(|(end, size)| end.0.saturating_mul(1000) / size.max(1) < NEEDED_SOON_PER_MILLE);
+        let is_busy = gate.is_exclusive() || segments.is_reopening() || core.cx.is_closing();
+        if has_space
+            && !is_busy
+            && matches!((next.state(), next.parked()), (Successor::None, Some(_)))
+            && let Some(parked) = next.release_parked()
+        {
+            self.release(core, number, vec![ReleasedFile::from(&parked)], vec![release_unused(&parked)]);
+        }
+    }
+
+    fn release<D: Disk>(&self, core: &mut Core<D>, number: LogNumber, files: Vec<ReleasedFile>, edits: Vec<Edit>) {
+        let durable = core.cx.edits.submit(edits);
+        core.logs[number].gate.set_exclusive(true);
+        core.cx.spawn(&self.mailbox, async move { (number, SegmentCompletion::Released(files, durable.await)) });
+    }
+
+    pub(super) fn complete_release<D: Disk>(
+        &mut self,
+        core: &mut Core<D>,
+        number: LogNumber,
+        files: Vec<ReleasedFile>,
+        result: Result<(), ManifestError>,
+    ) {
+        core.logs[number].gate.set_exclusive(false);
+        core.observe(&result);
+        match result {
+            Ok(()) => {
+                core.logs[number].segments.remove(|uid| files.iter().any(|file| file.uid == uid));
+                remove_files(core, number, files);
+            }
+            // The next trim or open tries again.
+            Err(error) => tracing::warn!(log = %core.logs[number].id, %error, "cannot release segments"),
+        }
+        self.after_exclusive(core, number);
+    }
+}
+
+/// Passes files that the manifest has released to the removal thread.
+pub fn remove_files<D: Disk>(core: &Core<D>, number: LogNumber, files: impl IntoIterator<Item = ReleasedFile>) {
+    let (log, env) = (&core.logs[number], core.cx.env());
+    let outgoing = files.into_iter().map(|ReleasedFile { seq, uid, generation, blocks, file }| {
+        let (segment, blocks) = (log.segment_id(seq), blocks.filter(|_| !log.segments.is_compacting(uid)));
+        let record = ReleasedRecord { segment, generation, reason: ReleaseReason::Expired, hold_until_ms: 0 };
+        (Outgoing::new(Given { uid, record, blocks }, &env.siblings.removal.going), file)
+    });
+    let outgoing = outgoing.collect();
+    core.cx.spawn_detached(async move { remove_when_unread(&env.disk, &env.siblings.removal.inbox, outgoing).await });
+}
+
+/// Puts each file into the inbox when the reads of it that were started have ended. No new ones come: the log does not know these
+/// files any more. What is cut off a file, or written into its next life, must not be met by a read of this one.
+async fn remove_when_unread<D: Disk>(disk: &D, inbox: &Inbox<Outgoing>, mut outgoing: Vec<(Outgoing, Option<File>)>) {
+    loop {
+        let is_unread = |(_, file): &mut (_, Option<File>)| file.as_ref().is_none_or(|file| file.holders() == 1);
+        inbox.put(outgoing.extract_if(.., is_unread).map(|(unread, _)| unread));
+        // A disk that does not even wait answers no reads either: the next open removes the rest.
+        if outgoing.is_empty() || transfer::sleep(disk, READER_POLL).await.is_err() {
+            return;
+        }
+    }
+}

@@ -1,0 +1,190 @@
+//! Replaces a full or old active segment by the prepared one. A roll does no I/O.
+
+use super::{RETRY_NS, Segments, Urgency};
+use crate::config::sabotaged;
+use crate::error::{AppendError, VerbError};
+use crate::format::batch::total_length;
+use crate::format::manifest::Edit;
+use crate::format::segment::{SegmentHeader, SegmentState};
+use crate::id::{LogId, Offset};
+use crate::log::{Log, Successor, Unprepared};
+use crate::policy::SEGMENT_MAX_AGE_MS_MIN;
+use crate::segment::active::{Active, PreparedFile};
+use crate::segment::closed::{Closed, Loaded};
+use crate::segment::unopened::Unopened;
+use crate::shard::context::Context;
+use crate::shard::context::timers::Timer;
+use crate::shard::core::Core;
+use crate::shard::protocol::{Admitted, LogNumber, Verdict};
+use std::cell::Cell;
+use std::rc::Rc;
+use std::sync::atomic::Ordering;
+use std::time::Duration;
+use strandline_disk::Disk;
+
+/// The longest time between age checks, since the wall clock may jump.
+pub const AGE_CHECK_MAX: Duration = Duration::from_secs(60);
+const AGE_CHECK_MIN: Duration = Duration::from_millis(1);
+
+/// Why the next batch cannot be written yet.
+pub enum NoSpace {
+    /// Earlier writes must become durable first.
+    NeedsFlush,
+    /// The log is scheduled again when its next segment is ready.
+    Preparing,
+    Rejected(AppendError),
+}
+
+impl Segments {
+    /// Makes the active segment fit the first queued batch, rolling if necessary.
+    pub fn reserve<D: Disk>(&mut self, core: &mut Core<D>, number: LogNumber) -> Result<(), NoSpace> {
+        let (cx, log) = (&core.cx, &mut core.logs[number]);
+        let Some(first) = log.appends.queued().front() else { return Ok(()) };
+        let (length, opened_at_ms) = (total_length(first.batch.payload().len()), first.receipt.store_time_ms);
+        if let Some(active) = log.segments.active() {
+            let time_went_back = first.rolls() && active.base < log.appends.staged_end();
+            if !time_went_back && !is_old(cx, log, active.opened_at_ms) && active.has_room(length) {
+                if active.may_fly(length) {
+                    return Ok(());
+                }
+                if !log.is_settled() {
+                    return Err(NoSpace::NeedsFlush);
+                }
+            }
+        }
+        // Nothing in the next segment may become durable before all of this one, or a crash would leave a gap.
+        if !log.is_settled() && !sabotaged!(cx.config, RollBeforeFlush) {
+            return Err(NoSpace::NeedsFlush);
+        }
+        let Some(prepared) = log.next.take_ready() else { return Err(self.await_next(core, number)) };
+        let PreparedFile { uid, generation, size, look_ahead, .. } = prepared;
+        let header = SegmentHeader {
+            uid,
+            store: cx.store,
+            state: SegmentState::Live,
+            segment: prepared.id.clone(),
+            generation,
+            base: log.appends.staged_end(),
+            opened_at_ms,
+            epoch: log.meta.epoch(),
+            size,
+            look_ahead,
+        };
+        cx.queue.counters.rolls.fetch_add(1, Ordering::Relaxed);
+        self.close_active(core, number);
+        core.logs[number].segments.activate(Active::begin(prepared, header));
+        schedule_age_check(core, number);
+        Ok(())
+    }
+
+    fn await_next<D: Disk>(&self, core: &mut Core<D>, number: LogNumber) -> NoSpace {
+        let (next, log) = (&core.logs[number].next, core.logs[number].id.clone());
+        match next.state() {
+            Successor::Preparing(fill) => fill.hurry(),
+            Successor::Failed(cause, at_ns) if core.cx.now().boot_ns.saturating_sub(*at_ns) < RETRY_NS => {
+                return NoSpace::Rejected(match cause.clone() {
+                    Unprepared::Disk(source) if source.is_full() => AppendError::DiskFull { log, source },
+                    Unprepared::Disk(source) => {
+                        core.cx.descriptors.explain_append(AppendError::Prepare { log, source })
+                    }
+                    Unprepared::Host(refusal) => AppendError::Host { log, reason: refusal.to_string() },
+                });
+            }
+            _ if next.is_exhausted() => {
+                return NoSpace::Rejected(AppendError::Exhausted { log, what: "segment numbers" });
+            }
+            _ => {
+                core.cx.queue.counters.rolls_waited.fetch_add(1, Ordering::Relaxed);
+                self.prepare(core, number, Urgency::Hurry);
+            }
+        }
+        NoSpace::Preparing
+    }
+
+    /// Records the active segment as live once its first commit is durable.
+    pub fn announce<D: Disk>(&self, core: &mut Core<D>, number: LogNumber) {
+        let log = &mut core.logs[number];
+        if let Some(active) =
+            log.segments.active_mut().filter(|active| !active.announced && active.base < log.appends.durable_end())
+        {
+            active.announced = true;
+            let edit = Edit::Live { segment: active.id.clone(), base: active.base, opened_at_ms: active.opened_at_ms };
+            self.record(core, number, edit);
+            self.prepare_ahead(core, number);
+        }
+    }
+
+    /// Ends the active segment and seals it in the background.
+    pub(super) fn close_active<D: Disk>(&mut self, core: &mut Core<D>, number: LogNumber) {
+        let log = &mut core.logs[number];
+        let Some(full) = log.segments.take_active() else { return };
+        let seq = full.id.seq;
+        log.segments.push(into_closed(full, log.appends.staged_end()));
+        self.seal(core, number, seq);
+    }
+
+    /// Rolls an old segment of a log without appends; the next append starts a new one. Returns whether the log must
+    /// be flushed first.
+    pub fn check_age<D: Disk>(&mut self, core: &mut Core<D>, number: LogNumber) -> bool {
+        let (cx, log) = (&core.cx, &core.logs[number]);
+        let (may_write, is_idle) = (!log.health.is_failed() && !cx.is_closing(), log.segments.idle().is_some());
+        let is_due =
+            may_write && !log.gate.is_exclusive() && opened_at_ms(log).is_some_and(|at_ms| is_old(cx, log, at_ms));
+        let rolls = is_due && !log.appends.has_queued();
+        if is_idle && is_due {
+            self.reopen(core, number); // Checks the age again when it completes.
+        } else if rolls && log.is_settled() {
+            cx.queue.counters.rolls.fetch_add(1, Ordering::Relaxed);
+            self.close_active(core, number);
+        } else if may_write || !is_idle || log.gate.is_exclusive() {
+            schedule_age_check(core, number);
+            return rolls;
+        }
+        false
+    }
+}
+
+/// Overrides a log's roll age until the store is closed. `None` turns age rolls off.
+pub fn set_max_age<D: Disk>(core: &mut Core<D>, log: &LogId, age: Option<Duration>) -> Verdict<()> {
+    let number = core.logs.find(log)?;
+    if let Some(age) = age.filter(|age| age.as_millis() < SEGMENT_MAX_AGE_MS_MIN.into()) {
+        let (log, age_ms, floor_ms) = (log.clone(), age.as_millis() as u64, SEGMENT_MAX_AGE_MS_MIN);
+        return Err(VerbError::SegmentMaxAgeTooShort { log, age_ms, floor_ms });
+    }
+    core.logs[number].options.segment_max_age = Some(age);
+    reschedule_age_check(core, number);
+    Ok(())
+}
+
+pub fn reschedule_age_check<D: Disk>(core: &mut Core<D>, number: LogNumber) {
+    core.cx.timers().clear(number, Timer::Age);
+    schedule_age_check(core, number);
+}
+
+pub fn schedule_age_check<D: Disk>(core: &mut Core<D>, number: LogNumber) {
+    let (cx, log) = (&mut core.cx, &core.logs[number]);
+    let (Some(age), Some(at_ms)) = (log.segment_max_age(&cx.config), opened_at_ms(log)) else { return };
+    let left = age.saturating_sub(Duration::from_millis(cx.now().wall_ms.saturating_sub(at_ms)));
+    let soonest = if cx.siblings.clock.believes(cx.now()) { AGE_CHECK_MIN } else { AGE_CHECK_MAX };
+    cx.set_timer(number, Timer::Age, left.clamp(soonest, AGE_CHECK_MAX));
+}
+
+/// When the active or idle segment took its first record.
+fn opened_at_ms(log: &Log<Admitted>) -> Option<u64> {
+    log.segments.active().map(|active| active.opened_at_ms).or(log.segments.idle_entry().map(|idle| idle.opened_at_ms))
+}
+
+/// No segment is old while the wall clock is in doubt.
+fn is_old<D: Disk>(cx: &Context<D>, log: &Log<Admitted>, opened_at_ms: u64) -> bool {
+    let age_ms = u128::from(cx.now().wall_ms.saturating_sub(opened_at_ms));
+    log.segment_max_age(&cx.config).is_some_and(|max| age_ms >= max.as_millis()) && cx.siblings.clock.believes(cx.now())
+}
+
+fn into_closed(full: Active, end: Offset) -> Closed {
+    let empty = Closed::empty(&Unopened::from(&full), full.base, full.opened_at_ms);
+    let (data_end, logical_bytes, client_time_max_ms) =
+        (full.staged_end(), full.logical_bytes(), full.index.client_time_max_ms());
+    let (Active { file, index, store_times_ms, .. }, damage, used_ns) = (full, Vec::new(), Cell::new(0));
+    let loaded = Loaded { file, client_time_max_ms, index, data_end, store_times_ms, surveyed: true, damage, used_ns };
+    Closed { end, logical_bytes, latest: loaded.latest(), loaded: Some(Rc::new(loaded)), ..empty }
+}

@@ -1,0 +1,207 @@
+//! Writes a closed segment's index and footer in the background, then records it as sealed.
+//!
+//! The data is durable and readable without them. Failures to open the file and ENOSPC are retried. A failed flush is
+//! not: the next open of the store seals that segment.
+
+use super::shrink::Shrink;
+use super::{BACKGROUND_RETRY, SegmentCompletion, Segments};
+use crate::error::VerbError;
+use crate::id::{SegmentId, Seq};
+use crate::layout;
+use crate::manifest::ManifestError;
+use crate::pending::Answer;
+use crate::segment::closed::{Closed, open_data};
+use crate::shard::context::Env;
+use crate::shard::context::timers::Timer;
+use crate::shard::core::Core;
+use crate::shard::failures::as_disk_error;
+use crate::shard::file_cache;
+use crate::shard::protocol::{LogNumber, Sealed, Verdict};
+use std::collections::BTreeSet;
+use strandline_disk::{Disk, DiskError, Errno, Position, Verb};
+
+pub enum SealError {
+    Read(DiskError),
+    Corrupt(Position),
+    Write(DiskError),
+    Manifest(ManifestError),
+}
+
+impl SealError {
+    fn is_retryable(&self) -> bool {
+        match self {
+            SealError::Read(_) | SealError::Manifest(ManifestError::Full { .. }) => true,
+            SealError::Write(source) => source.is_without_room(),
+            SealError::Corrupt(_) | SealError::Manifest(_) => false,
+        }
+    }
+
+    fn to_response(&self, segment: &SegmentId) -> VerbError {
+        match self {
+            SealError::Read(source) | SealError::Write(source) => source.clone().into(),
+            SealError::Corrupt(position) => VerbError::Damaged { segment: segment.clone(), position: *position },
+            SealError::Manifest(error) => error.clone().into(),
+        }
+    }
+
+    pub(super) fn to_disk_error(&self, segment: &SegmentId) -> DiskError {
+        match self {
+            SealError::Read(source) | SealError::Write(source) => source.clone(),
+            SealError::Corrupt(_) => DiskError::new(Verb::Read, layout::directory_name(segment).as_str(), Errno::IO),
+            SealError::Manifest(error) => as_disk_error(error),
+        }
+    }
+}
+
+pub struct SealedAs {
+    at_ms: u64,
+    logical_bytes: u64,
+    shrink_to: Option<u64>,
+}
+
+impl Segments {
+    /// Seals a log's newest segment for a caller, or reports how it was sealed.
+    pub fn seal_newest<D: Disk>(
+        &mut self,
+        core: &mut Core<D>,
+        number: LogNumber,
+        dropped: u64,
+        answer: Answer<Verdict<Sealed>>,
+    ) {
+        let log = &core.logs[number];
+        let seq = match (log.segments.active(), log.segments.closed().back()) {
+            (Some(active), _) => active.id.seq,
+            (None, None) => {
+                return answer.give(Ok(Sealed { segment: None, end: log.appends.staged_end(), byte_size: 0, dropped }));
+            }
+            (None, Some(closed)) if closed.sealed => return answer.give(Ok(sealed(closed, dropped))),
+            (None, Some(closed)) if closed.is_damaged() && !log.segments.is_idle(closed.id.seq) => {
+                return answer.give(Err(
+                    SealError::Corrupt(closed.first_damage().unwrap_or(Position(0))).to_response(&closed.id)
+                ));
+            }
+            (None, Some(closed)) => match self.failed_seals.get(&(number, closed.id.seq)) {
+                Some(error) if !error.is_retryable() => return answer.give(Err(error.to_response(&closed.id))),
+                _ => closed.id.seq,
+            },
+        };
+        self.seal_waiters.entry((number, seq)).or_default().push((dropped, answer));
+        if log.segments.is_active(seq) { self.close_active(core, number) } else { self.seal(core, number, seq) }
+    }
+
+    pub fn seal<D: Disk>(&mut self, core: &mut Core<D>, number: LogNumber, seq: Seq) {
+        self.start_seal(core, number, seq, false);
+    }
+
+    fn start_seal<D: Disk>(&mut self, core: &mut Core<D>, number: LogNumber, seq: Seq, footer_optional: bool) {
+        let Some(closed) = core.logs[number].segments.get(seq).filter(|closed| !closed.sealed && !closed.fenced) else {
+            return;
+        };
+        let (closed, env, at_ms) = (closed.clone(), core.cx.env(), core.cx.seal_time_ms());
+        self.clear_seal_error(number, seq);
+        self.spawn(core, number, async move {
+            SegmentCompletion::Sealed(seq, write_seal(&env, &closed, at_ms, footer_optional).await)
+        });
+    }
+
+    pub(super) fn complete_seal<D: Disk>(
+        &mut self,
+        core: &mut Core<D>,
+        number: LogNumber,
+        seq: Seq,
+        result: Result<SealedAs, SealError>,
+    ) {
+        let Some(closed) = core.logs[number].segments.get_mut(seq) else { return };
+        let waiters = self.seal_waiters.remove(&(number, seq)).into_iter().flatten();
+        match result {
+            Ok(SealedAs { at_ms, logical_bytes, shrink_to }) => {
+                (closed.sealed, closed.sealed_at_ms, closed.logical_bytes, closed.loaded) =
+                    (true, at_ms, logical_bytes, None);
+                waiters.for_each(|(dropped, answer)| answer.give(Ok(sealed(closed, dropped))));
+                self.release_trimmed(core, number);
+                self.shrink_queue.extend(shrink_to.map(|size| Shrink { number, seq, size }));
+                self.retry(core, number);
+            }
+            Err(error) => {
+                let response = error.to_response(&closed.id);
+                tracing::warn!(segment = %closed.id, error = %response, "cannot seal segment");
+                // Only the loaded state records corruption, so a corrupt segment stays open.
+                closed.loaded.take_if(|loaded| loaded.damage.is_empty());
+                match &error {
+                    SealError::Write(source) => core.flush_failed(source),
+                    SealError::Manifest(error) => core.observe(error),
+                    SealError::Read(_) => core.cx.set_timer(number, Timer::Retry, BACKGROUND_RETRY),
+                    SealError::Corrupt(_) => {}
+                }
+                self.failed_seals.insert((number, seq), error);
+                waiters.for_each(|(_, answer)| answer.give(Err(response.clone())));
+            }
+        }
+    }
+
+    /// Why a segment's last seal failed.
+    pub fn seal_error(&self, number: LogNumber, segment: &SegmentId) -> Option<VerbError> {
+        self.failed_seals.get(&(number, segment.seq)).map(|error| error.to_response(segment))
+    }
+
+    pub fn clear_seal_error(&mut self, number: LogNumber, seq: Seq) {
+        self.failed_seals.remove(&(number, seq));
+    }
+
+    /// Retries all failed seals, since retention expires only sealed segments.
+    pub fn unblock_retention<D: Disk>(&mut self, core: &mut Core<D>) {
+        let logs: BTreeSet<LogNumber> = self.failed_seals.keys().map(|(number, _)| *number).collect();
+        logs.into_iter().for_each(|number| self.retry_seals(core, number, true));
+    }
+
+    /// With `for_retention`, the log's oldest segment does without its footer if the disk is still full.
+    pub fn retry_seals<D: Disk>(&mut self, core: &mut Core<D>, number: LogNumber, for_retention: bool) {
+        let log = &core.logs[number];
+        self.failed_seals.retain(|(other, seq), _| *other != number || log.segments.get(*seq).is_some());
+        let due = self.failed_seals.iter().filter(|((other, _), error)| *other == number && error.is_retryable());
+        let due: Vec<Seq> = due.map(|((_, seq), _)| *seq).collect();
+        if due.is_empty() || (log.health.is_failed() && !log.health.is_resumable()) || core.cx.is_closing() {
+            return;
+        }
+        if log.gate.is_exclusive() || log.gate.is_linking() {
+            return core.cx.set_timer(number, Timer::Retry, BACKGROUND_RETRY);
+        }
+        let oldest = log.segments.closed().front().map(|closed| closed.id.seq).filter(|_| for_retention);
+        due.into_iter().for_each(|seq| self.start_seal(core, number, seq, oldest == Some(seq)));
+    }
+}
+
+fn sealed(closed: &Closed, dropped: u64) -> Sealed {
+    Sealed { segment: Some(closed.id.clone()), end: closed.end, byte_size: closed.logical_bytes, dropped }
+}
+
+async fn write_seal<D: Disk>(
+    env: &Env<D>,
+    closed: &Closed,
+    at_ms: u64,
+    footer_optional: bool,
+) -> Result<SealedAs, SealError> {
+    let loaded = file_cache::load(env, closed).await.map_err(SealError::Read)?;
+    if let Some(damage) = loaded.damage.first() {
+        tracing::error!(segment = %closed.id, position = %damage.position, "segment is corrupt and stays unsealed");
+        return Err(SealError::Corrupt(damage.position));
+    }
+    let file = if loaded.file.is_read_only() {
+        // It had a hard link when a reader opened it. Opening for writing fails if it still has.
+        let _permit = env.descriptors.reserve(2).await.map_err(SealError::Read)?;
+        open_data(&env.disk, &closed.id, closed.generation).await.map_err(SealError::Read)?
+    } else {
+        loaded.file.clone()
+    };
+    let footer = closed.footer(&loaded, at_ms);
+    let shrink_to = match crate::segment::seal::seal(&env.disk, &file, closed.size, &loaded.index, footer).await {
+        Ok(()) => crate::segment::shrink::shrunk_size(closed.size, loaded.data_end, loaded.index.entries().len()),
+        Err(error) if footer_optional && error.is_full() => {
+            tracing::warn!(segment = %closed.id, %error, "sealing without an index so that the segment can expire");
+            None
+        }
+        Err(error) => return Err(SealError::Write(error)),
+    };
+    env.edits.submit(vec![closed.sealed_edit(&footer)]).await.map_err(SealError::Manifest)?;
+    Ok(SealedAs { at_ms, logical_bytes: footer.logical_bytes(), shrink_to })
+}

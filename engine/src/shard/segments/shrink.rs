@@ -1,0 +1,106 @@
+//! Frees the unused space of segments that were sealed far from full, one at a time.
+
+use super::{BACKGROUND_RETRY, SegmentCompletion, Segments};
+use crate::error::VerbError;
+use crate::format::manifest::Edit;
+use crate::id::Seq;
+use crate::segment::closed::{Closed, open_file};
+use crate::segment::shrink;
+use crate::shard::context::Env;
+use crate::shard::context::timers::Timer;
+use crate::shard::core::Core;
+use crate::shard::protocol::{LogNumber, Verdict};
+use strandline_disk::{Disk, File};
+
+#[derive(Clone, Copy)]
+pub struct Shrink {
+    pub number: LogNumber,
+    pub seq: Seq,
+    pub size: u64,
+}
+
+impl Segments {
+    /// The segment of this log that is being shrunk. Its file must not be released, replaced or linked meanwhile.
+    pub fn shrinking(&self, number: LogNumber) -> Option<Seq> {
+        self.shrinking.filter(|shrink| shrink.number == number).map(|shrink| shrink.seq)
+    }
+
+    pub fn cancel_shrinks(&mut self, number: LogNumber, is_cancelled: impl Fn(Seq) -> bool) {
+        self.shrink_queue.retain(|shrink| shrink.number != number || !is_cancelled(shrink.seq));
+    }
+
+    /// Starts shrinking if possible, and returns whether this log has a shrink to wait for.
+    pub fn drain_shrinks<D: Disk>(&mut self, core: &mut Core<D>, number: LogNumber) -> bool {
+        self.shrink_next(core);
+        self.shrinking.is_some()
+            && self.shrinking.iter().chain(&self.shrink_queue).any(|shrink| shrink.number == number)
+    }
+
+    pub(super) fn shrink_next<D: Disk>(&mut self, core: &mut Core<D>) {
+        while self.shrinking.is_none() && !core.cx.is_closing() {
+            let index = self.shrink_queue.iter().position(|shrink| !core.logs[shrink.number].gate.is_exclusive());
+            let Some(shrink) = index.and_then(|index| self.shrink_queue.remove(index)) else { return };
+            let log = &core.logs[shrink.number];
+            if let Some(closed) = log.segments.get(shrink.seq).filter(|closed| closed.sealed && !log.health.is_failed())
+            {
+                let (env, closed) = (core.cx.env(), closed.unopened());
+                self.shrinking = Some(shrink);
+                self.spawn(core, shrink.number, async move {
+                    SegmentCompletion::Shrunk(shrink, move_footer(&env, &closed, shrink.size).await)
+                });
+            }
+        }
+    }
+
+    pub(super) fn complete_shrink<D: Disk>(
+        &mut self,
+        core: &mut Core<D>,
+        shrink: Shrink,
+        result: Verdict<(File, u64)>,
+    ) {
+        let Shrink { number, seq, size } = shrink;
+        match result {
+            Ok((file, old_size)) => {
+                if let Some(closed) = core.logs[number].segments.get_mut(seq) {
+                    (closed.size, closed.loaded) = (size, None);
+                }
+                let disk = core.cx.disk.clone();
+                core.cx.spawn(&self.mailbox, async move {
+                    (number, SegmentCompletion::Truncated(shrink::cut(&disk, &file, old_size, size).await))
+                });
+            }
+            // Not retried if an operation would have to wait for it.
+            Err(error @ VerbError::TooManyOpen { .. }) if !core.logs[number].gate.has_waiting() => {
+                tracing::warn!(%error, "cannot shrink segment; will retry");
+                self.shrink_queue.push_back(shrink);
+                self.stop_shrinking(core);
+                core.cx.set_timer(number, Timer::Retry, BACKGROUND_RETRY);
+            }
+            Err(error) => self.finish_shrink(core, Err(error)),
+        }
+    }
+
+    pub(super) fn finish_shrink<D: Disk>(&mut self, core: &mut Core<D>, result: Verdict<()>) {
+        core.observe(&result.inspect_err(|error| tracing::warn!(%error, "cannot shrink segment")));
+        self.stop_shrinking(core);
+        self.shrink_next(core);
+    }
+
+    fn stop_shrinking<D: Disk>(&mut self, core: &mut Core<D>) {
+        let Some(done) = self.shrinking.take() else { return };
+        // Snapshots of other logs may be waiting for their place in the queue.
+        std::iter::once(&done).chain(&self.shrink_queue).for_each(|shrink| core.logs.wake_operations(shrink.number));
+        self.release_trimmed(core, done.number);
+    }
+}
+
+/// Makes the segment valid at `size`. Returns its file and its old size.
+async fn move_footer<D: Disk>(env: &Env<D>, closed: &Closed, size: u64) -> Verdict<(File, u64)> {
+    let permit = env.descriptors.reserve(2).await?;
+    let (_, file) = open_file(&env.disk, &closed.id, closed.generation).await?;
+    drop(permit);
+    shrink::prepare(&env.disk, &file, closed, size).await?;
+    // Durable before the file is truncated: the manifest says where the footer is.
+    env.edits.submit(vec![Edit::Shrunk { segment: closed.id.clone(), size }]).await?;
+    Ok((file, closed.size))
+}

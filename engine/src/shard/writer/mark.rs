@@ -1,0 +1,53 @@
+//! Marks: empty batches that record an idle log's durable end, so that recovery can tell corruption from a torn write.
+
+use super::Writer;
+use crate::format::batch::HEADER_BYTES;
+use crate::log::Level;
+use crate::shard::core::Core;
+use crate::shard::file_cache::MarkPlan;
+use crate::shard::protocol::LogNumber;
+use crate::shard::segments::Segments;
+use crate::shard::segments::idle::{schedule_clean, schedule_mark};
+use strandline_disk::Disk;
+
+impl Writer {
+    /// Stages a mark if the log has been idle for long enough.
+    pub fn check_mark<D: Disk>(&mut self, core: &mut Core<D>, segments: &mut Segments, number: LogNumber) {
+        let log = &core.logs[number];
+        if log.needs_reopen_for_mark() && log.is_quiet() {
+            return segments.reopen_for_mark(core, number);
+        }
+        let is_due =
+            log.needs_mark() && core.cx.elapsed_since(log.appends.last_commit_ns()) >= core.cx.config.idle_mark_after;
+        if !is_due || self.stage_mark(core, number).is_none() {
+            return schedule_mark(core, number);
+        }
+        schedule_clean(&mut core.cx, number);
+        if core.cx.config.idle_close_after.is_some() {
+            core.logs[number].next.park();
+        }
+    }
+
+    /// Marks logs so that the file cache can evict them. Returns those that were marked.
+    pub fn mark_for_eviction<D: Disk>(
+        &mut self,
+        core: &mut Core<D>,
+        MarkPlan { logs, count }: MarkPlan,
+    ) -> Vec<LogNumber> {
+        let marked: Vec<_> =
+            logs.into_iter().filter(|number| self.stage_mark(core, *number).is_some()).take(count).collect();
+        marked.iter().for_each(|number| schedule_clean(&mut core.cx, *number));
+        self.submit(core);
+        marked
+    }
+
+    /// `None` if no buffer is free or the segment was never written.
+    pub(super) fn stage_mark<D: Disk>(&mut self, core: &mut Core<D>, number: LogNumber) -> Option<()> {
+        let log = &mut core.logs[number];
+        let active = log.segments.active_mut().filter(|active| !active.is_new())?;
+        // If the file is likely to be evicted, the mark fills its block so that reopening has nothing to read.
+        let length = HEADER_BYTES + if core.cx.descriptors.are_scarce() { active.pad_bytes(HEADER_BYTES) } else { 0 };
+        let laid = active.lay(core.cx.disk.pool(), length)?;
+        self.finish_write((log, number), core.cx.life, (laid, length), Level::Durable, Vec::new())
+    }
+}
