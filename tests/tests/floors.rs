@@ -1,10 +1,4 @@
-//! The source itself: who imports whom, and the habits that a reader relies on.
-//!
-//! Floors, importing downward only:
-//! `store, view > shard > removal > log, manifest, audit > segment > batch, config, error > format > id, layout, pending, policy, sync > the disk crate`.
-//! Batches, the configuration's checks and errors speak of the format (lengths, checksums, positions), so they stand above it;
-//! ids, names, policies and the place of an answer know nothing of it and stand below. Within a floor modules import each other without a
-//! circle. In the disk crate `uring`, `posix`, `reader` and `sim` stand side by side on everything else; `real` alone chooses between the first two.
+//! Layering and other rules for the source: modules import only from their own layer or a lower one, without cycles.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
@@ -19,6 +13,40 @@ const ENGINE: [&[&str]; 8] = [
     &["removal"],
     &["shard"],
     &["store", "view"],
+];
+
+/// Components, lowest layer first. Those in the same layer may not import each other.
+const COMPONENTS: [(&str, &[&str], &[&[&str]]); 3] = [
+    (
+        "engine/src",
+        &["shard"],
+        &[
+            &["protocol"],
+            &["context"],
+            &["log_table", "recovery"],
+            &["failures", "file_cache"],
+            &["core"],
+            &["catalog", "reader", "segments"],
+            &["writer"],
+            &["control"],
+            &["event_loop"],
+        ],
+    ),
+    ("engine/src", &["removal"], &[&["pool", "space", "throttle"], &["reclaim"], &["workers"]]),
+    (
+        "sweeper/src",
+        &[],
+        &[
+            &["count", "topic_text"],
+            &["decide"],
+            &["inputs"],
+            &["runtime"],
+            &["compaction", "orphans", "retention", "scrub"],
+            &["explain", "metrics", "preview"],
+            &["schedule"],
+            &["series"],
+        ],
+    ),
 ];
 
 /// The towers of the disk crate: nothing but tests and the roof imports them, and they do not import each other.
@@ -94,7 +122,7 @@ fn all_sources() -> Vec<Source> {
 }
 
 /// The paths that a file names by `crate::` or `super::`, in `use` lines and elsewhere, from the crate's root. Groups are
-/// opened: `crate::{a, b::c}` gives `a` and `b`.
+/// opened: `crate::{a, b::c}` gives `a` and `b::c`.
 fn named_paths(source: &Source, src: &str) -> Vec<Vec<String>> {
     let (code, module) = (source.code(), source.module(src));
     let mut found = Vec::new();
@@ -110,18 +138,18 @@ fn named_paths(source: &Source, src: &str) -> Vec<Vec<String>> {
             rest = behind;
         }
         let rest = rest.strip_prefix("crate::").unwrap_or(rest);
-        for first in first_names(rest) {
-            found.push(base.iter().cloned().chain([first]).collect());
-        }
+        found.extend(expand(rest).into_iter().map(|path| [base.clone(), path].concat()));
     }
     found
 }
 
-/// The first name of a path, or of each path of a group.
-fn first_names(rest: &str) -> Vec<String> {
-    let name =
-        |text: &str| text.trim_start().chars().take_while(|c| c.is_alphanumeric() || *c == '_').collect::<String>();
-    let Some(group) = rest.strip_prefix('{') else { return vec![name(rest)] };
+/// The path at the start of `rest`, or all paths if it ends in a group.
+fn expand(rest: &str) -> Vec<Vec<String>> {
+    let Some(group) = rest.strip_prefix('{') else {
+        let (name, rest) = rest.split_at(rest.find(|c: char| !c.is_alphanumeric() && c != '_').unwrap_or(rest.len()));
+        let tails = rest.strip_prefix("::").map_or(vec![Vec::new()], expand);
+        return tails.into_iter().map(|tail| [vec![name.to_owned()], tail].concat()).collect();
+    };
     let (mut depth, mut part, mut names) = (0, String::new(), Vec::new());
     for letter in group.chars() {
         match letter {
@@ -134,7 +162,12 @@ fn first_names(rest: &str) -> Vec<String> {
         part.push(letter);
     }
     names.push(part);
-    names.iter().map(|part| name(part.trim_start_matches(','))).filter(|name| !name.is_empty()).collect()
+    names
+        .iter()
+        .map(|part| part.trim_start_matches(',').trim())
+        .filter(|part| !part.is_empty())
+        .flat_map(expand)
+        .collect()
 }
 
 /// Which top-level module of a crate names which others, with the files in which it does.
@@ -194,6 +227,28 @@ fn the_engine_imports_downward_only() {
     assert_eq!(circle(edges.keys()), None);
 }
 
+/// The imports of `source` from components that are not below its own. A path through a re-export of the parent module
+/// counts too, since it could hide a cycle.
+fn upward_imports(source: &Source, (src, parent, layers): (&str, &[&str], &[&[&str]])) -> Vec<String> {
+    let component = |path: &[String]| path.get(parent.len()).filter(|_| path[..parent.len()] == *parent).cloned();
+    let layer = |name: &str| layers.iter().position(|layer| layer.contains(&name));
+    let Some(from) = component(&source.module(src)) else { return Vec::new() };
+    let imported = named_paths(source, src).into_iter().filter_map(|path| component(&path));
+    imported.filter(|to| *to != from && (layer(to).is_none() || layer(to) >= layer(&from))).collect()
+}
+
+#[test]
+fn components_import_only_from_lower_layers() {
+    for components in COMPONENTS {
+        for source in sources(components.0) {
+            assert_eq!(upward_imports(&source, components), [""; 0], "{}", source.path);
+        }
+    }
+    let text = "use crate::shard::{Shard, core::Core, segments::Segments};\nuse super::super::writer::Writer;".into();
+    let cyclic = Source { path: "engine/src/shard/reader/x.rs".into(), text };
+    assert_eq!(upward_imports(&cyclic, COMPONENTS[0]), ["Shard", "segments", "writer"]);
+}
+
 #[test]
 fn the_disk_crate_knows_no_engine_and_its_disks_do_not_know_each_other() {
     for ((from, to), files) in imports("engine/disk/src") {
@@ -250,7 +305,8 @@ fn decisions_are_pure_and_their_files_import_without_a_circle() {
         let found = NOT_FOR_DECISIONS.iter().find(|word| code.contains(**word));
         assert_eq!(found, None, "{}", source.path);
         let [_, from] = source.module("sweeper/src").try_into().unwrap_or_default();
-        let named = named_paths(source, "sweeper/src").into_iter().filter(|path| path.len() == 2);
+        let named =
+            named_paths(source, "sweeper/src").into_iter().filter(|path| path.len() >= 2 && path[0] == "decide");
         edges.extend(
             named.map(|path| (from.clone(), path[1].clone())).filter(|(from, to)| from != to && !from.is_empty()),
         );
@@ -266,7 +322,7 @@ fn imports_are_found_in_every_spelling() {
     let source = Source { path: "x/src/m/n/o.rs".into(), text: text.into() };
     let mut found: Vec<_> = named_paths(&source, "x/src").into_iter().map(|path| path.join("::")).collect();
     found.sort();
-    assert_eq!(found, ["a", "b", "i", "m::e", "m::n::g"]);
+    assert_eq!(found, ["a", "b::c", "b::d", "i::j", "m::e::f", "m::n::g"]);
     let edges = [("a", "b"), ("b", "c"), ("c", "b"), ("c", "d")].map(|(from, to)| (from.to_owned(), to.to_owned()));
     assert_eq!(
         circle(edges.iter()),
