@@ -55,8 +55,8 @@ const DISK_TOWERS: [&str; 6] = ["uring", "posix", "sim", "bare", "reader", DISK_
 /// Who chooses between towers.
 const DISK_ROOF: &str = "real";
 
-/// The places outside the disk crate that need `unsafe`: a global allocator that counts is an unsafe trait.
-const UNSAFE_BESIDE_THE_DISK: [&str; 2] = ["tests/tests/allocations.rs", "tests/tests/common/memory.rs"];
+/// Where `unsafe` is allowed: the disk crate, and test code that counts allocations or filters system calls.
+const UNSAFE_ALLOWED: [&str; 3] = ["engine/disk/", "tests/kit/", "tests/tests/allocations.rs"];
 
 const LINES_MAX: usize = 600;
 const FUNCTION_LINES_MAX: usize = 70;
@@ -383,8 +383,7 @@ fn functions<'a>(lines: &[&'a str]) -> Vec<(&'a str, usize)> {
 #[test]
 fn unsafe_code_lives_in_the_disk_crate_only() {
     for source in all_sources() {
-        let is_allowed =
-            source.path.starts_with("engine/disk/") || UNSAFE_BESIDE_THE_DISK.contains(&source.path.as_str());
+        let is_allowed = UNSAFE_ALLOWED.iter().any(|prefix| source.path.starts_with(prefix));
         let words =
             [" {", " fn", " impl", " trait", " extern"].map(|behind| format!("{}{behind}", concat!("un", "safe")));
         let code = source.code();
@@ -394,7 +393,7 @@ fn unsafe_code_lives_in_the_disk_crate_only() {
             source.path
         );
         let crate_root = ["/src/lib.rs", "/src/main.rs"].iter().any(|end| source.path.ends_with(end));
-        if crate_root && !source.path.starts_with("engine/disk/") {
+        if crate_root && !is_allowed {
             assert!(source.text.contains("#![forbid(unsafe_code)]"), "{} does not forbid unsafe code", source.path);
         }
     }
