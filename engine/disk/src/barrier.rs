@@ -1,11 +1,11 @@
-//! Whether one barrier may stand for a sync of each file: decided from what was found out about the host, and from nothing else.
+//! Decides from the capability report whether one barrier can safely replace per-file syncs.
 //!
-//! Why each condition is here, and what breaks without it, is told in `docs/decisions/0006-one-barrier-for-many-files.md`.
+//! `docs/internals/durability.md` explains the conditions.
 
 use crate::capabilities::{Barrier, Direct, Drive, Filesystem, Journal};
 
-/// Decides. What is not known counts as a refusal: a barrier that covers less than is believed loses acknowledged bytes, and
-/// a sync of each file only takes longer.
+/// Decides whether barriers are safe. Anything unknown counts as unsafe: a wrong barrier loses acknowledged data, while
+/// per-file syncs are only slower.
 #[must_use]
 pub fn decide(filesystem: &Filesystem, drive: &Drive, direct: &Direct) -> Barrier {
     match refusal(filesystem, direct) {
@@ -28,7 +28,7 @@ fn refusal(filesystem: &Filesystem, direct: &Direct) -> Option<String> {
         "ext4" => refusal_of_ext4(filesystem),
         "xfs" => refusal_of_xfs(filesystem),
         "" => Some("The file system is not known.".into()),
-        kind => Some(format!("Nothing is proven about {kind}.")),
+        kind => Some(format!("Barriers are not verified on {kind}.")),
     }
 }
 
@@ -44,7 +44,7 @@ fn refusal_of_ext4(filesystem: &Filesystem) -> Option<String> {
         None => return Some("It is not known whether ext4 has a journal, and where.".into()),
         Some(Journal::Absent) => return None,
         Some(Journal::External { .. }) => {
-            return Some("The journal of ext4 is on another device: a commit may flush that one only.".into());
+            return Some("The ext4 journal is on another device: a commit may flush only that one.".into());
         }
         Some(Journal::Internal { mode }) if mode != "ordered" => {
             return Some(format!("The journal mode of ext4 is `{mode}`, not `ordered`."));
@@ -55,7 +55,7 @@ fn refusal_of_ext4(filesystem: &Filesystem) -> Option<String> {
         Some(false) => None,
         Some(true) => Some("ext4 has `fast_commit` on: a sync may be served by a flush that began before it.".into()),
         None => {
-            let reason = "It is not known whether ext4 has `fast_commit` on: only who may read the device can tell.";
+            let reason = "It is not known whether ext4 has `fast_commit` on: checking needs read access to the device.";
             Some(reason.into())
         }
     }

@@ -128,7 +128,7 @@ pub async fn read<D: Disk>(disk: &D, directory: &Directory, store: StoreId) -> R
                 *region = copies.read_region(disk, copy, sequence % 2).await?;
             }
             (Some(Some(_)), None, Some(name)) => {
-                damage.push(format!("manifest/{name} has no page that verifies; the other copy was used"));
+                damage.push(format!("manifest/{name} has no valid checkpoint; the other copy was used"));
             }
             _ => {} // It is missing, or was behind when the process died in the middle of turning the page.
         }
@@ -169,7 +169,7 @@ async fn whole_copy<D: Disk>(
         Some(_) => "truncated",
         None => "missing",
     };
-    damage.push(format!("manifest/{copy} is {what}; it is made again from the other copy"));
+    damage.push(format!("manifest/{copy} is {what}; rebuilding it from the other copy"));
     let file = make_copy(disk, directory, copy, bytes).await?;
     transfer::sync_directory(disk, directory).await?;
     Ok(file)

@@ -57,7 +57,7 @@ impl State {
         let State { logs, policies, .. } = self;
         match edit {
             PolicyEdit::Deleted { name } if !policies.definitions.contains_key(name) => {
-                return Err(format!("policy {name} is deleted and is not defined"));
+                return Err(format!("deleted policy {name} is not defined"));
             }
             PolicyEdit::Finalized { levels } => {
                 let (before, after) = (policies.levels, levels);
@@ -67,7 +67,7 @@ impl State {
                 let known = Levels::CURRENT;
                 if after.fields > known.fields || after.bindings > known.bindings {
                     return Err(format!(
-                        "a newer release has raised the levels to {after:?}, and this one knows {known:?}: open it with that"
+                        "a newer release finalized this store at {after:?}, but this one supports {known:?}: upgrade"
                     ));
                 }
             }

@@ -228,6 +228,6 @@ impl<D: Disk> Manifest<D> {
 /// Applies edits that come from the shard, which knows the state: a contradiction is a defect of it, not of the disk.
 fn apply(state: &mut State, edits: &[Edit]) {
     for edit in edits {
-        state.apply(edit).unwrap_or_else(|text| panic!("an edit of our own contradicts the manifest: {text}"));
+        state.apply(edit).unwrap_or_else(|text| panic!("bug: an edit contradicts the manifest: {text}"));
     }
 }

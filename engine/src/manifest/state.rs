@@ -253,9 +253,7 @@ impl State {
     /// A file that was given up is on its way out: no segment may stand in it.
     fn is_not_given_up(&self, uid: Uid) -> Result<(), String> {
         match self.released.get(&uid) {
-            Some(released) => {
-                Err(format!("the file {uid} of segment {} was given up and is used again", released.segment))
-            }
+            Some(released) => Err(format!("released file {uid} of segment {} is used again", released.segment)),
             None => Ok(()),
         }
     }

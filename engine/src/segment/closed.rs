@@ -222,7 +222,7 @@ impl Closed {
                         used_ns: Cell::new(0),
                     });
                 }
-                Err(reason) => tracing::warn!(segment = %self.id, reason, "the index is built again from the data"),
+                Err(reason) => tracing::warn!(segment = %self.id, reason, "rebuilding the index from segment data"),
             }
         }
         self.survey(disk, file).await
@@ -291,7 +291,7 @@ impl Closed {
             Err(error) if error.errno == Errno::IO => return Ok(Err("the footer cannot be read")),
             block => block?,
         };
-        let Ok(footer) = SegmentFooter::decode(&block) else { return Ok(Err("the footer does not verify")) };
+        let Ok(footer) = SegmentFooter::decode(&block) else { return Ok(Err("the footer is invalid")) };
         if footer.uid != self.uid || footer.base != self.base || footer.end != self.end {
             return Ok(Err("the footer belongs to another file"));
         }
@@ -318,7 +318,7 @@ impl Closed {
         };
         match Index::decode(&bytes, footer.index_entries, footer.index_crc) {
             Ok(index) => Ok(Ok((index, footer))),
-            Err(_) => Ok(Err("the index does not verify")),
+            Err(_) => Ok(Err("the index is invalid")),
         }
     }
 }

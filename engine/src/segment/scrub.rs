@@ -31,14 +31,14 @@ pub struct Target {
     pub end: Offset,
 }
 
-/// What was found in a segment.
+/// The result of verifying a segment.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Found {
     /// Bytes that were read.
     pub bytes: u64,
-    /// Batches that verify.
+    /// The number of valid batches.
     pub batches: u64,
-    /// What does not, the header block among it.
+    /// Corrupt ranges, including the header block.
     pub damage: Vec<Damage>,
     /// Why its index or its footer cannot be used, if so.
     pub index: Option<&'static str>,
@@ -204,8 +204,8 @@ pub(crate) async fn look_at_header<D: Disk>(
 ) -> Result<Option<Damage>, DiskError> {
     let reason = match survey::read_header(disk, file).await {
         Ok(Ok(header)) if header.uid == closed.uid && header.segment == closed.id => return Ok(None),
-        Ok(Ok(_)) => "the header block is of another segment".to_owned(),
-        Ok(Err(why)) => format!("the header block does not verify: {why}"),
+        Ok(Ok(_)) => "the header block belongs to another segment".to_owned(),
+        Ok(Err(why)) => format!("the header block is invalid: {why}"),
         Err(error) if error.errno == Errno::IO => format!("the header block cannot be read: {error}"),
         Err(error) => return Err(error),
     };

@@ -5,86 +5,83 @@ use crate::format::record::StoredRecord;
 use crate::id::{Offset, SegmentId};
 use std::sync::{Arc, Mutex};
 
-/// Decides which records stay. It is shown batches one after the other in the order of their offsets, marks left out.
+/// A compaction filter. It sees batches in offset order, excluding marks, and decides which records to keep.
 ///
-/// A group of segments may be walked over twice: once to see whether anything goes at all, then once more to write what stays. What is
-/// answered must not depend on what was shown in an earlier walk.
+/// Segments may be scanned twice: once to check whether anything is removed, and again to write the result. Decisions
+/// must not depend on an earlier scan.
 pub trait Sieve: Send + 'static {
-    /// A walk begins.
+    /// Called at the start of each scan.
     fn restart(&mut self) {}
 
-    /// This record is among those of the batch that comes next, unless that is opaque: whoever has to look something up for it can begin. Not every
-    /// record is announced.
+    /// A prefetch hint for a record of the next batch, unless that batch is opaque. Not called for every record.
     fn expect(&mut self, _record: &StoredRecord<'_>) {}
 
-    /// A batch begins. One that is `opaque`, since only its host can read it or it does not hold what it says, stays whole, and none of its records
-    /// is shown.
+    /// Called before each batch. An `opaque` batch (foreign or malformed) is kept whole, without calls to `keeps`.
     fn begin(&mut self, batch: &BatchHeader, opaque: bool);
 
-    /// Whether this record of it stays.
+    /// Whether to keep this record.
     fn keeps(&mut self, record: &StoredRecord<'_>) -> bool;
 
-    /// Behind the last record of a batch of which a tombstone stays: when its tombstones were first found, wall ms, 0 for never, as it is to
-    /// say from now on.
+    /// Called after a batch that keeps a tombstone. Returns its new [`BatchHeader::tombstone_horizon_ms`].
     fn horizon_ms(&mut self, batch: &BatchHeader) -> u64 {
         batch.tombstone_horizon_ms
     }
 
-    /// Whether nothing more can be taken in: a walk that writes nothing ends behind the batch in hand.
+    /// Whether the filter is at capacity. If so, a read-only scan stops after the current batch.
     fn is_full(&self) -> bool {
         false
     }
 }
 
-/// A sieve, as whoever made it keeps it beside the store.
+/// A filter shared between its owner and the store.
 pub type SharedSieve = Arc<Mutex<dyn Sieve>>;
 
-/// What a walk over sealed segments came to.
+/// Statistics of a compaction scan.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Sifted {
     /// Bytes that were read.
     pub bytes: u64,
-    /// Batches that were shown.
+    /// Batches scanned.
     pub batches: u64,
-    /// Those of them whose records a host laid out.
+    /// Opaque batches, which were kept whole.
     pub opaque: u64,
-    /// Records that were shown.
+    /// Records scanned.
     pub records: u64,
-    /// Those of them that do not stay.
+    /// Records that the filter dropped.
     pub records_gone: u64,
-    /// Where the walk ended before its end, because the sieve was full.
+    /// The offset at which the scan stopped early because the filter was full.
     pub ended_at: Option<Offset>,
 }
 
-/// When segments are written anew.
+/// When to rewrite segments.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Merge {
-    /// Only where something of them goes, or a tombstone is stamped.
+    /// Only if a record is dropped or a tombstone horizon is set.
     IfSomethingGoes,
-    /// Also where all of it stays: they become one.
+    /// Merge them even if every record is kept.
     Always,
 }
 
-/// What became of segments that were to be written anew.
+/// The outcome of a segment rewrite.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Rewritten {
-    /// Nothing of them goes: they are as they were.
+    /// Nothing needed removing, so the segments are unchanged.
     Unchanged(Sifted),
-    /// One file stands in the place of all of them.
+    /// The segments were replaced by one file.
     Done {
-        /// What was seen of them.
+        /// The scan statistics.
         sifted: Sifted,
-        /// The segment that it is: the first of them.
+        /// The resulting segment, which has the id of the first input.
         segment: SegmentId,
-        /// The last that is in it. It is not the last of those that were asked for where the clock had been set back between two of them.
+        /// The last input merged. Merging stops early where the clock went backwards between two inputs.
         last: SegmentId,
-        /// Their logical bytes before.
+        /// The logical bytes of the inputs.
         bytes_before: u64,
-        /// The logical bytes of the one that is left.
+        /// The logical bytes of the result.
         bytes_after: u64,
     },
-    /// They were removed, cut, pinned or changed meanwhile, and are what that made of them.
+    /// Abandoned because the segments were deleted, truncated, pinned or otherwise changed meanwhile.
     Changed,
-    /// It was told not to go on.
+    /// Cancelled by the caller.
     Stopped,
 }

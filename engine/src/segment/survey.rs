@@ -44,18 +44,18 @@ pub struct Expected {
     pub cut: Option<Cut>,
 }
 
-/// A stretch below the end that does not verify. It stays as it is.
+/// A corrupt range before a segment's end. It is left unchanged on disk.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Damage {
     /// Where it starts.
     pub position: Position,
-    /// Where what verifies goes on.
+    /// Where valid data resumes.
     pub until: Position,
     /// The first offset that cannot be read.
     pub from: Offset,
     /// The first offset after it.
     pub to: Offset,
-    /// What does not verify.
+    /// The check that failed.
     pub reason: String,
 }
 

@@ -6,17 +6,17 @@ use crate::format::segment::SegmentFooter;
 use crate::id::Offset;
 use strandline_disk::Position;
 
-/// A time to look for.
+/// A timestamp to search for.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Time {
-    /// When the store took a batch, wall ms.
+    /// The append time in Unix milliseconds, like Kafka's `LogAppendTime`.
     Store(u64),
-    /// The timestamp that a client gave a record, ms.
+    /// The client timestamp in milliseconds, like Kafka's `CreateTime`.
     Client(i64),
 }
 
 impl Time {
-    /// Whether a batch is of this time or later; by client time, whether one of its records is.
+    /// Whether the batch (or, for client time, any of its records) is at or after this time.
     #[must_use]
     pub fn is_reached_by(self, header: &BatchHeader) -> bool {
         match self {
@@ -26,7 +26,7 @@ impl Time {
         }
     }
 
-    /// Where to start looking in a segment that begins with offset `base`: no batch before it is of this time or later.
+    /// The position and offset to scan from in a segment that starts at `base`. No earlier batch matches.
     #[must_use]
     pub fn start(self, index: &Index, base: Offset) -> (Position, Offset) {
         let position = match self {

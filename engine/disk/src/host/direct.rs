@@ -46,7 +46,7 @@ pub(super) fn run(root: BorrowedFd<'_>) -> Trial {
             trial.nocow = rustix::fs::ioctl_getflags(&file.file).ok().map(|flags| flags.contains(IFlags::NOCOW));
         }
         Err(errno) if is_full(errno) => trial.direct = on_a_full_disk(lock_alignment(root)),
-        Err(errno) => trial.direct.reason = format!("the probe file could not be made: {errno}"),
+        Err(errno) => trial.direct.reason = format!("cannot create the probe file: {errno}"),
     }
     trial
 }
@@ -61,10 +61,10 @@ fn on_a_full_disk(reported: Reported) -> Direct {
     match (reported.refusal(), reported.writes) {
         (Some(reason), _) => buffered(reported, reason),
         (None, Some(_)) => {
-            let reason = "the disk is full, so it was not tried; the file system says that it works".into();
+            let reason = "not probed because the disk is full; the file system reports support".into();
             Direct { effective: true, ..buffered(reported, reason) }
         }
-        (None, None) => buffered(reported, "the disk is full, so direct I/O could not be tried".into()),
+        (None, None) => buffered(reported, "cannot probe direct I/O because the disk is full".into()),
     }
 }
 
@@ -96,11 +96,11 @@ impl Reported {
     /// Why it need not even be tried, if so. What is not told is tried.
     fn refusal(self) -> Option<String> {
         if self.writes == Some(0) {
-            return Some("the file system says that it does not support direct I/O".into());
+            return Some("the file system does not support direct I/O".into());
         }
         let most = self.writes.max(self.reads)?;
         let is_more = most as usize > BLOCK;
-        is_more.then(|| format!("direct I/O would need an alignment of {most} bytes, and {BLOCK} is the most we serve"))
+        is_more.then(|| format!("direct I/O needs an alignment of {most} bytes; at most {BLOCK} is supported"))
     }
 }
 
@@ -179,7 +179,7 @@ fn write_and_read(direct: &OwnedFd, cached: &OwnedFd) -> Result<&'static str, Tr
             false => Trouble::Other(format!("{doing} with O_DIRECT fails: {errno}")),
         }
     };
-    let (mut written, mut read) = buffers().ok_or_else(|| other("no memory for the trial"))?;
+    let (mut written, mut read) = buffers().ok_or_else(|| other("no memory for the probe"))?;
     for (index, byte) in written.iter_mut().enumerate() {
         *byte = (index % 251) as u8;
     }
@@ -193,13 +193,13 @@ fn write_and_read(direct: &OwnedFd, cached: &OwnedFd) -> Result<&'static str, Tr
         return Err(if full { Trouble::Full } else { Trouble::Other(reason) });
     }
     let verdict = match is_cached(cached) {
-        Some(true) => return Err(other("the file system takes O_DIRECT but serves it from the page cache")),
-        Some(false) => "a write and a read went past the page cache",
-        None => "a write and a read worked; whether they went past the page cache cannot be told here",
+        Some(true) => return Err(other("the file system accepts O_DIRECT but uses the page cache")),
+        Some(false) => "a write and a read bypassed the page cache",
+        None => "a write and a read succeeded; cannot tell whether they bypassed the page cache",
     };
     let moved = rustix::io::pread(direct, &mut *read, 0).map_err(told("reading"))?;
     if moved != read.len() || *read != *written {
-        return Err(other("what was written with O_DIRECT was not read back"));
+        return Err(other("data written with O_DIRECT did not read back intact"));
     }
     Ok(verdict)
 }

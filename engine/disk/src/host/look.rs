@@ -17,7 +17,7 @@ use std::mem::MaybeUninit;
 use std::os::unix::ffi::OsStrExt;
 use std::sync::Arc;
 
-/// A way to look at the root, from any thread.
+/// Blocking, read-only access to a store's root from any thread. Never follows symlinks.
 #[derive(Clone, Debug)]
 pub struct Look(Arc<RootLock>);
 
@@ -25,16 +25,16 @@ pub struct Look(Arc<RootLock>);
 const LISTED_BYTES: usize = 16 << 10;
 
 impl Look {
-    /// A look at the root that is locked.
+    /// Creates a reader for a locked root.
     #[must_use]
     pub fn new(lock: Arc<RootLock>) -> Look {
         Look(lock)
     }
 
-    /// What the root holds, in name order, with what a stat says of each. A name that vanishes meanwhile is left out.
+    /// The root's entries and their metadata, in name order. Entries removed meanwhile are skipped.
     ///
     /// # Errors
-    /// What the file system answered.
+    /// Any I/O error.
     pub fn entries(&self) -> Result<Vec<(OsString, Stat)>, DiskError> {
         let root = self.0.directory();
         let listed = list(root).map_err(|errno| DiskError::new(Verb::List, ".", errno))?;
@@ -49,10 +49,10 @@ impl Look {
         Ok(entries)
     }
 
-    /// What stands at a path of plain names below the root.
+    /// The metadata of `path`, given as components below the root.
     ///
     /// # Errors
-    /// What the file system answered.
+    /// Any I/O error.
     pub fn stat(&self, path: &[&OsStr]) -> Result<Stat, DiskError> {
         let Some((name, above)) = path.split_last() else { return Err(failed(Verb::Stat, path, Errno::INVAL)) };
         let looked = self.open(above).and_then(|directory| match &directory {
@@ -62,10 +62,10 @@ impl Look {
         looked.map_err(|errno| failed(Verb::Stat, path, errno))
     }
 
-    /// What a directory holds, at a path of plain names below the root.
+    /// Lists the directory at `path`, given as components below the root.
     ///
     /// # Errors
-    /// What the file system answered.
+    /// Any I/O error.
     pub fn list(&self, path: &[&OsStr]) -> Result<Vec<Entry>, DiskError> {
         let listed = self.open(path).and_then(|directory| match &directory {
             Some(directory) => list_own(directory.as_fd()),
@@ -74,10 +74,10 @@ impl Look {
         listed.map_err(|errno| failed(Verb::List, path, errno))
     }
 
-    /// The first block of a regular file, at a path of plain names below the root; what a shorter file lacks is zero.
+    /// Reads the first block of the regular file at `path`, zero-padded if the file is shorter.
     ///
     /// # Errors
-    /// What the file system answered; EPERM for what is no file of ours.
+    /// Any I/O error; `EPERM` if the file fails the ownership or type check.
     pub fn first_block(&self, path: &[&OsStr]) -> Result<Box<[u8; BLOCK]>, DiskError> {
         let read = || {
             // A pipe or a device is not waited for.

@@ -29,7 +29,7 @@ impl Host {
         filesystem.reflink = trial.reflink;
         filesystem.copies_on_write = trial.nocow.filter(|_| filesystem.kind == "btrfs").map(|nocow| !nocow);
         if !trial.direct.effective {
-            tracing::warn!(reason = %trial.direct.reason, "files are opened buffered, not for direct I/O");
+            tracing::warn!(reason = %trial.direct.reason, "direct I/O is unavailable; files are opened buffered");
         }
         Host {
             kernel: kernel_release(),
@@ -85,16 +85,16 @@ fn warnings(filesystem: &Filesystem, memlock_bytes: Option<u64>) -> Vec<String> 
         );
     }
     if filesystem.fast_commit == Some(true) {
-        warnings.push("ext4 `fast_commit` is on: one barrier for many files is not sound, each file is synced.".into());
+        warnings.push("ext4 `fast_commit` is on, so barriers are unsafe: each file is synced separately.".into());
     }
     if filesystem.journal == Some(Journal::Absent) {
         warnings.push("The ext4 file system has no journal: a power cut can damage its metadata.".into());
     }
     if filesystem.copies_on_write == Some(true) {
         warnings.push(
-            "btrfs copies on write here. Direct I/O is requested, and from Linux 6.14 on not effective for writes: they go through the page \
-             cache. An overwrite needs free blocks, so a full disk or quota stops more than appends. Mount with `nodatacow`, or make the \
-             root with `chattr +C` before its first store."
+            "btrfs copy-on-write is enabled. Since Linux 6.14, direct I/O is then not effective for writes, which \
+             use the page cache. Overwrites need free blocks, so a full disk or quota stops more than appends. \
+             Mount with `nodatacow`, or run `chattr +C` on the root before creating the store."
                 .into(),
         );
     }

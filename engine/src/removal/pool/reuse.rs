@@ -36,7 +36,7 @@ pub async fn reuse<D: Disk>(
         }
         // Busy: something is mounted there.
         Err(error) if error.is_absent() || error.errno == Errno::BUSY => {
-            tracing::warn!(uid = %spare.uid, %error, "a spare file cannot be had any more");
+            tracing::warn!(uid = %spare.uid, %error, "a spare file is no longer available");
             return Ok(None);
         }
         Err(error) => {
@@ -46,14 +46,14 @@ pub async fn reuse<D: Disk>(
     }
     let file = match open_file(disk, &header.segment, Generation(0)).await {
         Err(error) if error.is_foreign() || error.is_absent() => {
-            tracing::warn!(uid = %spare.uid, %error, "something stood in the place of a spare file");
+            tracing::warn!(uid = %spare.uid, %error, "a spare file was replaced by an unexpected entry");
             return Ok(None);
         }
         opened => opened?.1,
     };
     let found = survey::read_header(disk, &file).await?;
     if found.ok().and_then(|found| recycle::spare_of(&found, header.store, &file)) != Some(spare) {
-        tracing::warn!(uid = %spare.uid, "a spare file is not what its name says");
+        tracing::warn!(uid = %spare.uid, "a spare file's header does not match its name");
         return Ok(None);
     }
     recycle::write_header(disk, &file, header).await?;

@@ -13,21 +13,21 @@ use strandline_disk::{Access, BLOCK, Directory, Disk, DiskError, Entry, EntryKin
 /// A directory with more data files than this was not made by a store.
 const DATA_FILES_MAX: usize = 16;
 
-/// What a valid header block says of its file.
+/// A file's identity, from its verified header block.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct FileHeader {
     /// The store that it belongs to.
     pub store: StoreId,
-    /// Which file it is.
+    /// The file's uid.
     pub uid: Uid,
-    /// The segment that it belongs to; of a spare file the one that it once belonged to.
+    /// The owning segment, or the previous owner of a spare file.
     pub segment: SegmentId,
-    /// Which file of that segment.
+    /// The file's generation.
     pub generation: Generation,
 }
 
-/// What the files of a directory say of themselves. Of several the one counts that may hold the most: one that cannot be read, or without
-/// a valid header, before a live one, then prepared, spare, all zero; of two that say the same, the newer generation.
+/// A directory's contents according to its file headers. With several files, the one most likely to hold data wins:
+/// unreadable or headerless, then live, prepared, spare and all-zero. Ties go to the newer generation.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub enum Evidence {
     /// There is no file.
@@ -37,16 +37,16 @@ pub enum Evidence {
     AllZero,
     /// A file that belongs to no segment.
     Spare(FileHeader),
-    /// A file that was made ahead and holds nothing.
+    /// A preallocated, empty segment file.
     Prepared(FileHeader),
     /// A file that holds batches.
     Live {
-        /// What its header says.
+        /// The file's header.
         header: FileHeader,
-        /// When it took its first batch, wall ms; 0 is unknown.
+        /// When the segment became active, in Unix milliseconds, or 0 if unknown.
         opened_at_ms: u64,
     },
-    /// There is something without a valid header block, or that a segment never has.
+    /// A file without a valid header, or an entry that does not belong in a segment directory.
     NoHeader,
     /// It could not be read.
     Unread,
@@ -67,7 +67,7 @@ impl fmt::Display for Evidence {
 }
 
 impl Evidence {
-    /// The header that counts, where there is a valid one.
+    /// The deciding file's header, if valid.
     #[must_use]
     pub fn header(&self) -> Option<&FileHeader> {
         match self {

@@ -137,7 +137,7 @@ pub(crate) async fn examine<D: Disk>(disk: &D, removing: Removing<'_>, given: &G
             // The rewritten file of a segment is given up before it is made, and nothing else was ever made under its name.
             let unfinished = record.reason == ReleaseReason::Orphan && record.generation > Generation(0);
             if !unfinished && survey::first_batch(disk, &file, *uid, EVIDENCE_BYTES).await?.is_none() {
-                return Ok(Found::Kept(format!("nothing in {name}/{file_name} says whose it is: {why}")));
+                return Ok(Found::Kept(format!("cannot identify the owner of {name}/{file_name}: {why}")));
             }
             Ok(Found::Doomed(Doomed::new(root, directory, (name, Some(file_name)), Some(file))))
         }
@@ -276,7 +276,7 @@ async fn remove_directory<D: Disk>(
         let foreign = names.iter().find(|name| layout::torn_file_life(name).is_none());
         match foreign {
             Some(_) if is_data => {}
-            Some(foreign) => tracing::warn!(directory = %name, foreign, "a directory holds what is not ours: it stays"),
+            Some(foreign) => tracing::warn!(directory = %name, foreign, "keeping a directory with unrecognized files"),
             None => {
                 for life in names.iter().filter_map(|name| layout::torn_file_life(name)) {
                     transfer::unlink(disk, directory, &layout::torn_file_name(life)).await?;

@@ -82,9 +82,7 @@ pub async fn find<D: Disk>(disk: &D, state: &State, degraded: bool) -> Result<Wa
             continue;
         }
         if degraded {
-            found
-                .warnings
-                .push(format!("{} was given up and is left alone while the manifest is damaged", record.segment));
+            found.warnings.push(format!("orphan {} is left in place while the manifest is damaged", record.segment));
             continue;
         }
         let name = layout::directory_name(&record.segment);
@@ -95,10 +93,10 @@ pub async fn find<D: Disk>(disk: &D, state: &State, degraded: bool) -> Result<Wa
             }
             Still::Gone => found.gone.push(*uid),
             Still::Other(why) => {
-                found.warnings.push(format!("{name} was given up and is something else by now ({why}): it stays"));
+                found.warnings.push(format!("orphan {name} was kept: it has changed ({why})"));
                 found.gone.push(*uid);
             }
-            Still::Unread => found.warnings.push(format!("{name} was given up and cannot be read: it stays")),
+            Still::Unread => found.warnings.push(format!("orphan {name} was kept: it cannot be read")),
         }
     }
     Ok(found)
@@ -122,7 +120,7 @@ async fn is_still_it<D: Disk>(
         Ok(directory) => directory,
         Err(error) if error.is_absent() => return Ok(Still::Gone),
         Err(error) if error.is_foreign() => {
-            return Ok(Still::Other("no directory of ours"));
+            return Ok(Still::Other("not a store directory"));
         }
         Err(error) => return Err(error),
     };
@@ -288,13 +286,13 @@ pub(crate) async fn examine<D: Disk>(
         None => evidence::read(disk, &directory, Access::Auto).await?,
     };
     if let Some(foreign) = foreign {
-        return Ok(Found::Kept(format!("it holds {foreign:?}, which no segment has")));
+        return Ok(Found::Kept(format!("it contains unexpected entry {foreign:?}")));
     }
     if uids.iter().any(|uid| orphan.listed.contains(uid)) {
-        return Ok(Found::Kept("it holds a file that is in use".to_owned()));
+        return Ok(Found::Kept("it contains a file that is in use".to_owned()));
     }
     if !data.is_empty() && matches!(evidence, Evidence::NoHeader | Evidence::Unread) {
-        return Ok(Found::Kept(format!("of a file in it nobody knows whose it is ({evidence:?})")));
+        return Ok(Found::Kept(format!("it contains a file of unknown ownership ({evidence:?})")));
     }
     let (mut large, mut bytes) = (Vec::new(), 0);
     // What was set aside goes first: alone it would say nothing of whose it is.

@@ -23,16 +23,16 @@ const HARD_PART_MOST: u64 = 8;
 /// A stage is left when so much more than its mark is free, as a part of the mark.
 const REST_PART: u64 = 4;
 
-/// How short of room the disk is.
+/// The level of disk space pressure.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize)]
 #[serde(rename_all = "snake_case")]
 pub enum Stage {
-    /// There is enough.
+    /// There is enough free space.
     #[default]
     Calm,
-    /// Little: the pool of spare files is given back, and removal goes faster.
+    /// Space is low: the spare pool is released and removal speeds up.
     Soft,
-    /// Too little: appends are refused, and removal goes as fast as it can.
+    /// Space is critical: appends are rejected and removal is unthrottled.
     Hard,
 }
 
@@ -76,17 +76,17 @@ impl MarksWanted {
     }
 }
 
-/// How many bytes should be free; 0 is off.
+/// Free space thresholds in bytes; 0 disables one.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize)]
 pub struct Marks {
-    /// Fewer are [`Stage::Soft`].
+    /// The threshold for [`Stage::Soft`].
     pub soft: u64,
-    /// Fewer are [`Stage::Hard`].
+    /// The threshold for [`Stage::Hard`].
     pub hard: u64,
 }
 
 impl Marks {
-    /// The stage after `stage` when so many bytes are free.
+    /// The next stage given `free` bytes. Leaving a stage takes 25% more free space than its threshold.
     #[must_use]
     pub fn next(&self, stage: Stage, free: u64) -> Stage {
         let is_short = |mark: u64, was: bool| {
@@ -113,23 +113,24 @@ pub fn rate_min(stage: Stage, calm: u64) -> Option<u64> {
     }
 }
 
-/// What is known of the room on the disk.
+/// The latest sample of disk space.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize)]
 pub struct Pressure {
-    /// How short of room it is.
+    /// The pressure level.
     pub stage: Stage,
-    /// Bytes that were free when it was looked at last.
+    /// Free bytes.
     pub free: u64,
-    /// Bytes of the whole disk.
+    /// The file system's size in bytes.
     pub total: u64,
-    /// How many bytes should be free.
+    /// The thresholds in effect.
     pub marks: Marks,
-    /// How often the stage has risen since the store was opened: each time what is due should go at once.
+    /// How often the level has risen since the store opened. Each rise should trigger a retention pass.
     pub risen: u64,
 }
 
 impl Pressure {
-    /// What is known after a look. That something was `refused` for want of room counts, whatever the disk says is free.
+    /// The state after a new sample. `refused` reports an out-of-space error, which signals pressure whatever `free`
+    /// is.
     #[must_use]
     pub fn after(&self, Space { free, total }: Space, marks: Marks, refused: bool) -> Pressure {
         let least = if refused && marks.soft > 0 { Stage::Soft } else { Stage::Calm };

@@ -39,7 +39,7 @@ impl Latencies {
     }
 }
 
-/// What was counted up to an instant, or between two.
+/// A histogram of commit latencies.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Seen([u64; CLASSES]);
 
@@ -50,38 +50,38 @@ impl Default for Seen {
 }
 
 impl Seen {
-    /// What came since `earlier`.
+    /// The commits recorded since the snapshot `earlier`.
     #[must_use]
     pub fn since(&self, earlier: &Seen) -> Seen {
         Seen(std::array::from_fn(|class| self.0[class].saturating_sub(earlier.0[class])))
     }
 
-    /// What came in both.
+    /// The sum of both histograms.
     #[must_use]
     pub fn and(&self, other: &Seen) -> Seen {
         Seen(std::array::from_fn(|class| self.0[class] + other.0[class]))
     }
 
-    /// How many commits.
+    /// The number of commits.
     #[must_use]
     pub fn count(&self) -> u64 {
         self.0.iter().sum()
     }
 
-    /// How many took longer than `ns`, of a thousand; those in its class count as no longer.
+    /// The share of commits slower than `ns`, in thousandths, excluding the bucket that contains `ns`.
     #[must_use]
     pub fn over_per_mille(&self, ns: u64) -> u64 {
         let over: u64 = self.0[class_of(ns) + 1..].iter().sum();
         over * 1_000 / self.count().max(1)
     }
 
-    /// The latency that 99 of 100 did not exceed, in nanoseconds, rounded up to the end of its class; 0 without any.
+    /// The 99th percentile; see [`Self::percentile_ns`].
     #[must_use]
     pub fn p99_ns(&self) -> u64 {
         self.percentile_ns(99)
     }
 
-    /// The latency that `percent` of 100 did not exceed, in nanoseconds, rounded up to the end of its class: an eighth too much at most. 0 without any.
+    /// A latency percentile in nanoseconds, rounded up to its bucket's bound (by at most 12.5%), or 0 if empty.
     #[must_use]
     pub fn percentile_ns(&self, percent: u64) -> u64 {
         let count = self.count();

@@ -76,22 +76,22 @@ pub struct Done {
     pub(super) rate: AtomicU64,
 }
 
-/// What removal has done since the store was opened, and what is left, in numbers.
+/// File removal progress since the store was opened.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Removed {
     /// Files that were unlinked.
     pub files: u64,
-    /// Bytes of them that went back to the file system.
+    /// Bytes returned to the file system.
     pub bytes: u64,
     /// Attempts that failed.
     pub failures: u64,
-    /// Files that are still to go.
+    /// Files queued for removal.
     pub waiting: u64,
-    /// Those of them that rest after an attempt that failed.
+    /// Queued files that are backing off after a failure.
     pub resting: u64,
-    /// Windows in which removal went slower because commits took too long.
+    /// Sampling windows in which removal was throttled because of commit latency.
     pub held_back: u64,
-    /// Bytes a second at which it goes, or went last.
+    /// The current or most recent removal rate, in bytes per second.
     pub rate: u64,
 }
 
@@ -100,8 +100,8 @@ impl fmt::Display for Removed {
         let Removed { files, bytes, failures, waiting, resting, held_back, rate } = self;
         write!(
             f,
-            "files gone: {files} ({bytes} bytes), waiting: {waiting}, of these after a failure: {resting} ({failures} in all); \
-             {rate} bytes a second, held back in {held_back} of the windows"
+            "removed: {files} files ({bytes} bytes), queued: {waiting}, awaiting retry: {resting} ({failures} \
+             failures in total); {rate} bytes/s, throttled in {held_back} windows"
         )
     }
 }

@@ -52,7 +52,7 @@ fn list_again(host: &SharedHost, exchange: &Arc<Exchange>, given: Given, segment
             }
             Ok(()) => {}
             Err(error) => {
-                tracing::warn!(%segment, %error, "the host may have struck out a segment that is still there");
+                tracing::warn!(%segment, %error, "cannot re-register segment; the application may no longer list it");
             }
         });
     }

@@ -330,7 +330,7 @@ impl<D: Disk> Remover<D> {
     /// Makes files ahead, a burst at a time.
     async fn fill_some(&mut self) {
         if let Err(error) = self.filler.burst().await {
-            tracing::warn!(%error, "a file could not be made ahead: segments make their own");
+            tracing::warn!(%error, "cannot create a spare file; segments will allocate on demand");
             if error.is_failed_flush() {
                 (self.alarm)(&error);
             }
@@ -474,7 +474,7 @@ impl<D: Disk> Remover<D> {
                 Found::Kept(reason) if attempt.file.orphan.is_some() => attempt.file.end(Removed::Kept(reason)),
                 Found::Kept(reason) => {
                     let record = &attempt.file.given.record;
-                    tracing::warn!(segment = %record.segment, generation = %record.generation, reason, "a released file was left alone");
+                    tracing::warn!(segment = %record.segment, generation = %record.generation, reason, "skipped removing a released file");
                 }
             }
         }
@@ -493,7 +493,7 @@ impl<D: Disk> Remover<D> {
         }
         let segment = &file.given.record.segment;
         if error.is_failed_flush() {
-            tracing::warn!(%segment, %error, "a released file could not be removed; it is tried again at the next open");
+            tracing::warn!(%segment, %error, "cannot remove a released file; will retry at the next open");
             return (self.alarm)(error);
         }
         let full = error.is_full();
@@ -505,7 +505,7 @@ impl<D: Disk> Remover<D> {
             0 if full => Duration::ZERO,
             failures => RETRY_FIRST.saturating_mul(1 << failures.min(16)).min(RETRY_MAX),
         };
-        tracing::warn!(%segment, %error, ?rest, "a released file could not be removed; it is tried again");
+        tracing::warn!(%segment, %error, ?rest, "cannot remove a released file; will retry");
         let at_ns = self.now_ns().saturating_add(rest.as_nanos() as u64);
         let (failures, in_place) = (failures.saturating_add(1), in_place || full);
         self.later.push((at_ns, Attempt { file, failures, in_place }));

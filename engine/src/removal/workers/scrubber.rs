@@ -42,18 +42,18 @@ pub struct ScrubbedSoFar {
     failures: AtomicU64,
 }
 
-/// What was read again since the store was opened.
+/// Scrub counters since the store was opened.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct ScrubCounters {
-    /// Segments that were read to their end.
+    /// Completed segment scrubs.
     pub segments: u64,
     /// Bytes that were read.
     pub bytes: u64,
-    /// Segments in which something did not verify, each time.
+    /// Scrubs that found corrupt data.
     pub damaged: u64,
-    /// Segments whose index or footer did not, each time.
+    /// Scrubs that found an invalid index or footer.
     pub indexes: u64,
-    /// Segments that could not be read, each time.
+    /// Scrubs that failed to read the segment.
     pub failures: u64,
 }
 

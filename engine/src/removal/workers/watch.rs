@@ -109,7 +109,7 @@ impl<D: Disk> Watch<D> {
                     let before = self.exchange.gauge.read();
                     let found = before.after(space, marks, refused);
                     if found.stage != before.stage {
-                        tracing::warn!(stage = ?found.stage, free = found.free, soft = marks.soft, hard = marks.hard, "the room on the disk has changed");
+                        tracing::warn!(stage = ?found.stage, free = found.free, soft = marks.soft, hard = marks.hard, "disk space pressure changed");
                     }
                     self.exchange.spares.open_or_close(found.stage == Stage::Calm);
                     self.exchange.gauge.show(found);
@@ -120,7 +120,7 @@ impl<D: Disk> Watch<D> {
         if std::mem::take(&mut self.refused) {
             let spent = self.reserve.spend(&self.disk).await;
             if matches!(spent, Ok(true)) {
-                tracing::warn!("removal was refused for want of room: the reserve is spent");
+                tracing::warn!("removal ran out of disk space; released the reserve");
             }
             self.report(spent.map(drop))?;
         } else if self.reserve.is_missing() && self.exchange.gauge.stage() == Stage::Calm {
@@ -209,7 +209,7 @@ impl<D: Disk> Watch<D> {
         };
         let header = survey::read_header(disk, &file).await?;
         if !header.is_ok_and(|header| header.uid == uid && recycle::is_spare(&header, self.store)) {
-            tracing::warn!(%uid, "a spare file is not what its name says: it is left alone");
+            tracing::warn!(%uid, "skipping a spare file whose header does not match its name");
             return Ok(None);
         }
         Ok(Some(Doomed::new(pool, directory, (name, Some(file_name)), Some(file))))
@@ -221,7 +221,7 @@ impl<D: Disk> Watch<D> {
             Ok(()) => self.said = false,
             Err(error) if error.is_failed_flush() => return Err(error),
             Err(error) if !std::mem::replace(&mut self.said, true) => {
-                tracing::warn!(%error, "the room on the disk is not looked after as it should be");
+                tracing::warn!(%error, "free space maintenance failed");
             }
             Err(_) => {}
         }
