@@ -1,38 +1,35 @@
-//! Grade: how large the next segment of a log is made when its caller left that to the store. Plain decisions.
+//! Sizes a log's next segment from recent usage, so that many small logs do not each preallocate a large file.
 //!
-//! A file is allocated whole, so ten thousand logs of a few records would hold ten thousand large files that nobody fills. Worked example, with
-//! segments of 64 MiB and batches of up to 1 MiB: a new log begins with 4 MiB, and when it is busy goes on with 4, 16, 16 and 64 MiB. One that holds
-//! 300 KiB when its segment is rolled for its age gets one of 2 MiB, the least that takes such a batch. When it becomes busy the next ones have 2, 8, 8,
-//! 32, 32 and 64 MiB, since each is made while the one before it is begun: some rolls once, and then no more than it had before.
+//! With 64 MiB segments and 1 MiB batches, a busy new log uses 4, 4, 16, 16 and then 64 MiB. Sizes repeat because each
+//! file is prepared as its predecessor starts. A log that rolls by age at 300 KiB gets the minimum, 2 MiB.
 
 use super::Log;
 use crate::config::{CheckedConfig, grade};
 use crate::id::Generation;
 
-/// How many of the last segments count: one that was sealed early, because somebody asked for it, is no habit yet.
+/// Recent segments considered, so that one early seal does not shrink the next.
 const LAST: usize = 2;
 
-/// For how many times of what the last segments held the next one has room. Less would have a log whose use varies roll before its time.
+/// Headroom over recent usage, so that a varying load does not roll early.
 const ROOM: u64 = 4;
 
-/// A log of which nothing is known begins with so much at most, in bytes: a busy one outgrows it within a moment, and of small ones a disk holds many.
+/// The maximum size of a new log's first segment.
 const FIRST_BYTES: u64 = 4 << 20;
 
-/// The size of the next segment of a log, in bytes: what its caller said, or else what its last segments ask for.
+/// The per-log segment size if set, otherwise one based on recent usage.
 #[must_use]
 pub fn next_size<A>(log: &Log<A>, config: &CheckedConfig) -> u64 {
     if let Some(bytes) = log.options.segment_bytes {
         return grade(bytes);
     }
-    // One that was rewritten holds less than it did when it was full.
+    // Rewritten segments understate usage.
     let closed = log.segments.closed().iter().rev().filter(|closed| closed.generation == Generation(0));
     let held = closed.take(LAST).map(|closed| closed.logical_bytes);
     let active = log.segments.active().map_or(0, |active| active.staged_end().0);
     size_by_use(held, active, grade(config.segment_bytes_min()), grade(config.segment_bytes))
 }
 
-/// The size of a segment behind closed ones that held `closed` bytes, and an active one that holds `active` so far: from `least` to `most`,
-/// which are grades.
+/// The size class from `least` to `most` for the given closed and active segment usage.
 fn size_by_use(closed: impl IntoIterator<Item = u64>, active: u64, least: u64, most: u64) -> u64 {
     let held = closed.into_iter().max();
     let least = if held.is_none() { least.max(FIRST_BYTES.min(most)) } else { least };

@@ -1,4 +1,4 @@
-//! Where an offset is: which segment, and whether it is in the log at all. Plain decisions.
+//! Finds the segment that holds an offset or a time.
 
 use super::Log;
 use crate::error::{Latch, ReadError};
@@ -9,20 +9,17 @@ use crate::segment::time::Time;
 /// Where a read starts.
 #[derive(Debug)]
 pub enum Place<'a> {
-    /// In a closed segment: its place in the list.
+    /// The index of a closed segment.
     Closed(usize),
-    /// In the active segment.
     Active(&'a Active),
-    /// At the end: there is nothing to read yet.
     End,
 }
 
-/// Finds `offset` among what may be read: from the start of the log up to its durable end, or, with `past_durable`, up to where it is
-/// written.
+/// Locates `offset` between the log's start and its durable end, or its written end with `past_durable`.
 ///
 /// # Errors
-/// [`ReadError::OutOfRange`], with the earliest live offset. [`ReadError::Disk`] for what stands in a segment that could not be
-/// recovered, or behind it: how far that goes is not known, so it must not read as the end.
+/// [`ReadError::OutOfRange`], or [`ReadError::Disk`] in or after an unrecovered segment: its extent is unknown, so it
+/// must not look like the end of the log.
 pub fn locate<A>(log: &Log<A>, offset: Offset, past_durable: bool) -> Result<Place<'_>, ReadError> {
     let end =
         if past_durable { log.appends.written_end().max(log.appends.durable_end()) } else { log.appends.durable_end() };
@@ -41,19 +38,18 @@ pub fn locate<A>(log: &Log<A>, offset: Offset, past_durable: bool) -> Result<Pla
     let place = log.segments.closed().partition_point(|closed| closed.end <= offset);
     match log.segments.closed().get(place) {
         Some(closed) if closed.base <= offset => Ok(Place::Closed(place)),
-        // Segments of a log follow each other without a gap, but for one that could not be recovered.
+        // Only an unrecovered segment leaves a gap.
         _ => log.health.unreadable().map_or(Ok(Place::End), |unread| Err(unread_error(unread))),
     }
 }
 
-/// Finds the segment in which the first batch of `time` or later may be, at or behind `from` and below `until`, which are in the log.
-/// Segments that are known to hold none are passed over.
+/// Finds the first segment in `from..until` that may hold a batch at or after `time`.
 ///
 /// # Errors
-/// [`ReadError::Disk`], when nothing is known of a segment in which it may be.
+/// [`ReadError::Disk`] if an unrecovered segment may hold it.
 pub fn locate_time<A>(log: &Log<A>, time: Time, from: Offset, until: Offset) -> Result<Place<'_>, ReadError> {
     let from = from.max(log.meta.start());
-    // One after the other: stamps go back where the clock had been far ahead, so that they are not in order over all segments.
+    // A linear search, because append times go backwards after a clock correction.
     let first = log.segments.closed().partition_point(|closed| closed.end <= from);
     for (place, closed) in log.segments.closed().iter().enumerate().skip(first) {
         if closed.base < until && closed.base < closed.end && closed.latest.reaches(time) != Some(false) {

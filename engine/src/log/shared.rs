@@ -1,4 +1,4 @@
-//! What callers see of a log without asking its shard: how far it has come, and what was appended last.
+//! Log state that other threads read without a request to the shard.
 
 use super::pins::Pins;
 use super::tail_cache::TailCache;
@@ -7,21 +7,20 @@ use crate::id::{LogId, Offset};
 use event_listener::{Event, EventListener};
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 
-/// How far a log has come.
+/// A log's start and end offsets.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Bounds {
-    /// Offsets below it are gone.
+    /// The earliest readable offset.
     pub start: Offset,
-    /// Offsets below it are durable: one past the last record that can be read.
+    /// The durable end: one past the last durable record.
     pub end: Offset,
-    /// Offsets below it are written, though perhaps not durable yet.
+    /// One past the last written record, which may not be durable yet.
     pub written_end: Offset,
 }
 
-/// A log's part that its shard writes and everybody reads.
+/// Written by the shard and read by any thread.
 #[derive(Debug)]
 pub struct Shared {
-    /// Which log it is.
     pub id: LogId,
     start: AtomicU64,
     durable_end: AtomicU64,
@@ -30,19 +29,14 @@ pub struct Shared {
     cuts: AtomicU64,
     /// Number and offset of each truncation that no later one went below. Both ascend.
     cut_offsets: std::sync::Mutex<Vec<(u64, Offset)>>,
-    /// How often appends were refused.
     refusals: AtomicU64,
-    /// Answers may be given without the shard.
     open: AtomicBool,
     moved: Event,
-    /// What was appended last.
     pub tail: TailCache,
-    /// What the host holds back from being given up.
     pub pins: Pins,
 }
 
 impl Shared {
-    /// Of a log that has not come anywhere yet.
     #[must_use]
     pub fn new(id: LogId) -> Shared {
         Shared {
@@ -60,7 +54,7 @@ impl Shared {
         }
     }
 
-    /// The shard says how far the log has come. Whoever waits for more is told.
+    /// Publishes new bounds and wakes followers.
     pub fn show(&self, start: Offset, durable_end: Offset, written_end: Offset) {
         self.start.store(start.0, Ordering::Release);
         self.written_end.store(written_end.0, Ordering::Release);
@@ -68,8 +62,8 @@ impl Shared {
         self.moved.notify(usize::MAX);
     }
 
-    /// The log was truncated. Said when the new bounds are shown, and before anything is appended behind them: whoever took the old
-    /// ones and reads by them would see records that stand at dropped offsets and are not durable yet.
+    /// Records a truncation. Call it after publishing the new bounds and before the next append, or a reader with the
+    /// old bounds could see non-durable records at the truncated offsets.
     pub fn note_cut(&self, end: Offset) {
         let mut offsets = self.cut_offsets.lock().unwrap_or_else(std::sync::PoisonError::into_inner);
         offsets.retain(|(_, earlier)| *earlier < end);
@@ -89,24 +83,23 @@ impl Shared {
         offsets.iter().find(|(number, _)| *number >= seen).map(|(_, end)| *end)
     }
 
-    /// An append is refused, or what of a failed one is whole counts from now on. Said before anybody is answered.
+    /// Counts a rejected append, or the recovery of a failed one. Call it before responding.
     pub fn note_refusal(&self) {
         self.refusals.fetch_add(1, Ordering::Release);
     }
 
-    /// How often appends were refused since the store was opened.
+    /// The rejection count since the store was opened.
     #[must_use]
     pub fn refusals(&self) -> u64 {
         self.refusals.load(Ordering::Acquire)
     }
 
-    /// The shard is gone, or the log is: everything has to be asked of the shard, which says so.
+    /// Routes all further reads to the shard, which reports that the log is closed or deleted.
     pub fn close(&self) {
         self.open.store(false, Ordering::Release);
         self.moved.notify(usize::MAX);
     }
 
-    /// How far the log has come.
     #[must_use]
     pub fn bounds(&self) -> Bounds {
         let end = Offset(self.durable_end.load(Ordering::Acquire));
@@ -114,26 +107,25 @@ impl Shared {
         Bounds { start: Offset(self.start.load(Ordering::Acquire)), end, written_end }
     }
 
-    /// Listens for the log to move. Look at [`Shared::bounds`] after this, and wait only then.
+    /// Listens for new bounds. Check [`Shared::bounds`] after this and before waiting.
     #[must_use]
     pub fn listen(&self) -> EventListener {
         self.moved.listen()
     }
 
-    /// True while answers may be given without the shard.
+    /// Whether reads may bypass the shard.
     #[must_use]
     pub fn is_open(&self) -> bool {
         self.open.load(Ordering::Acquire)
     }
 
-    /// Whole batches from `offset` on, about `bytes` of them, when they are at hand: nothing of the disk and no other thread is
-    /// needed. An empty list says that `offset` is the end of what may be read. `None` when the shard has to be asked.
+    /// Reads about `bytes` from the tail cache. Returns no batches at the end of the log, and `None` on a miss.
     #[must_use]
     pub fn read(&self, offset: Offset, bytes: usize, past_durable: bool) -> Option<Vec<StoredBatch>> {
         if !self.is_open() {
             return None;
         }
-        // Before the bounds, and again behind the read: a truncation between the two is seen.
+        // Loaded before the bounds and again after the read, to detect a concurrent truncation.
         let cuts = self.cuts.load(Ordering::Acquire);
         let Bounds { start, end, written_end } = self.bounds();
         let end = if past_durable { written_end } else { end };

@@ -12,60 +12,52 @@ use strandline_disk::DiskError;
 /// The segment that comes after the active one.
 #[derive(Debug)]
 pub enum Successor {
-    /// None, and none is being made.
     None,
-    /// It is being made.
     Preparing(Rc<FillControl>),
-    /// It is ready to take records.
     Ready(PreparedFile),
-    /// FillControl it failed, at this time since boot in nanoseconds. It is tried again after a while.
+    /// Preparation failed at this boot time (ns) and will be retried.
     Failed(Unprepared, u64),
 }
 
-/// Why the next segment was not made.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Unprepared {
-    /// The disk failed.
     Disk(DiskError),
-    /// The host did not want it.
     Host(Refusal),
 }
 
-/// What the log tells the task that makes its successor.
+/// Paces the task that zero-fills the next segment.
 #[derive(Debug, Default)]
 pub struct FillControl {
     hurry: Cell<bool>,
     wanted_per_mille: Cell<u32>,
     burst_bytes: Cell<u64>,
-    /// Its file is open although nothing is done to it.
+    /// The task is paused with its file open.
     holds: Cell<bool>,
     should_close: Cell<bool>,
     waker: RefCell<Option<Waker>>,
 }
 
-/// What a task that makes a successor goes on with.
+/// The fill task's next action.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum FillStep {
-    /// With filling it.
     Fill,
-    /// Without its file, which is opened again for that.
+    /// Close the file until filling resumes.
     CloseFile,
 }
 
 impl FillControl {
-    /// Appends wait for it: no more filling.
+    /// Stops filling, because appends are waiting.
     pub fn hurry(&self) {
         self.hurry.set(true);
         self.wake();
     }
 
-    /// Whether appends wait for it.
     #[must_use]
     pub fn is_hurried(&self) -> bool {
         self.hurry.get()
     }
 
-    /// How much of it should be filled by now, in thousandths, and how much should be filled at once, in bytes.
+    /// Sets the fill target in thousandths, and the burst size.
     pub fn want(&self, per_mille: u32, burst_bytes: u64) {
         self.burst_bytes.set(burst_bytes);
         if per_mille > self.wanted_per_mille.get() {
@@ -74,14 +66,12 @@ impl FillControl {
         }
     }
 
-    /// How much should be filled at once, in bytes.
     #[must_use]
     pub fn burst_bytes(&self) -> u64 {
         self.burst_bytes.get()
     }
 
-    /// Waits until more than `filled_per_mille` is wanted, or appends wait; or, where it `holds` the file open, until that is to be let go of.
-    /// Costs nothing while the log is idle.
+    /// Waits until the target exceeds `filled_per_mille`, appends are waiting, or a held file should be closed.
     pub async fn wanted(&self, filled_per_mille: u32, holds: bool) -> FillStep {
         let asked = std::future::poll_fn(|context| {
             if self.hurry.get() || self.wanted_per_mille.get() >= filled_per_mille {
@@ -100,13 +90,13 @@ impl FillControl {
         asked
     }
 
-    /// Whether a file is held open for nothing but more filling, which nobody wants now.
+    /// Whether the paused task has a file that can be evicted.
     #[must_use]
     pub fn holds(&self) -> bool {
         self.holds.get() && !self.should_close.get()
     }
 
-    /// The file is closed until it is filled on.
+    /// Asks the task to close its file until filling resumes.
     pub fn close_file(&self) {
         self.should_close.set(true);
         self.wake();

@@ -1,7 +1,6 @@
-//! The tail cache: what was appended to a log last, kept where readers take it without disk, lock or another thread.
+//! A lock-free cache of a log's latest commits, readable from any thread.
 //!
-//! The shard publishes one chunk a commit into a ring of slots; readers look for the chunk that holds their offset. What is read from
-//! the disk never comes in here, so that a scan of old records evicts nothing.
+//! The shard publishes one chunk per commit into a ring. Disk reads never enter it, so scans evict nothing.
 
 use crate::batch::{SharedBytes, StoredBatch};
 use crate::format::batch::BatchHeader;
@@ -12,10 +11,10 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, OnceLock};
 use strandline_disk::Position;
 
-/// How many commits of a log are kept at most.
+/// Maximum cached commits per log.
 const SLOTS: usize = 256;
 
-/// How many slots are made at once: a log that was written a few times has room for no more than it needs.
+/// Slots are allocated in rows, so that a rarely written log stays small.
 const SLOTS_OF_ROW: usize = 16;
 const ROWS: usize = SLOTS / SLOTS_OF_ROW;
 
@@ -25,11 +24,8 @@ type Row = OnceLock<Box<[Slot; SLOTS_OF_ROW]>>;
 /// A batch in a chunk.
 #[derive(Debug)]
 pub struct Kept {
-    /// Where it stands.
     pub position: Position,
-    /// Its header.
     pub header: BatchHeader,
-    /// Its payload.
     pub payload: Vec<u8>,
 }
 
@@ -38,21 +34,20 @@ pub struct Kept {
 pub struct Chunk {
     number: u64,
     batches: Vec<Kept>,
-    /// Where the payload buffers go when nobody reads them any more.
+    /// Receives the payload buffers on drop.
     home: Home,
 }
 
-/// Buffers that are used again.
+/// A pool of payload buffers.
 #[derive(Clone, Debug)]
 pub struct Home {
-    /// The buffers.
     pub buffers: Arc<ArrayQueue<Vec<u8>>>,
     /// Larger ones are not kept.
     pub bytes_max: usize,
 }
 
 impl Home {
-    /// Gives a buffer back for use again, unless it is a large one.
+    /// Returns a buffer to the pool, unless it is too large.
     pub fn give_back(&self, buffer: Vec<u8>) {
         if buffer.capacity() <= self.bytes_max {
             let _ = self.buffers.push(buffer);
@@ -94,11 +89,9 @@ impl SharedBytes for Payload {
 /// The chunks of one log.
 #[derive(Debug, Default)]
 pub struct TailCache {
-    /// Made with the first append, and each row with the first chunk in it: a log that only rests costs nothing.
+    /// Allocated lazily, so that an idle log costs nothing.
     rows: OnceLock<Box<[Row; ROWS]>>,
-    /// The number of the first chunk that is kept.
     oldest: AtomicU64,
-    /// The number that the next chunk gets.
     next: AtomicU64,
 }
 
@@ -109,7 +102,7 @@ impl TailCache {
         self.next.load(Ordering::Acquire) == 0
     }
 
-    /// Takes a commit in, behind the ones before it. Only the shard calls it. Gives how many bytes the chunk that it pushed out had.
+    /// Adds a commit and returns the size of the chunk it displaced. Shard thread only.
     pub fn publish(&self, batches: Vec<Kept>, home: &Home) -> usize {
         let number = self.next.load(Ordering::Relaxed);
         let chunk = Chunk { number, batches, home: home.clone() };
@@ -127,7 +120,7 @@ impl TailCache {
         freed
     }
 
-    /// Gives the oldest chunk up; gives how many bytes it had. Only the shard calls it.
+    /// Evicts the oldest chunk and returns its size. Shard thread only.
     pub fn evict(&self) -> usize {
         let number = self.oldest.load(Ordering::Relaxed);
         if number == self.next.load(Ordering::Relaxed) {
@@ -138,7 +131,7 @@ impl TailCache {
         gone.map_or(0, |chunk| bytes_of(&chunk.batches))
     }
 
-    /// Gives everything up: what was kept is no longer what the log holds. Gives how many bytes, in how many chunks, that was.
+    /// Evicts everything. Returns the bytes and chunks freed.
     pub fn clear(&self) -> (usize, usize) {
         let (mut bytes, mut chunks) = (0, 0);
         while self.oldest.load(Ordering::Relaxed) < self.next.load(Ordering::Relaxed) {
@@ -158,7 +151,7 @@ impl TailCache {
         (bytes, chunks)
     }
 
-    /// Whole batches from `offset` on and below `end`, about `bytes` of them. `None` when the first one is not kept.
+    /// About `bytes` of whole batches in `offset..end`, or `None` if the first is not cached.
     #[must_use]
     pub fn read(&self, offset: Offset, end: Offset, bytes: usize) -> Option<Vec<StoredBatch>> {
         let mut number = self.find(offset)?;
@@ -188,32 +181,32 @@ impl TailCache {
                 Some(chunk) if chunk.end() <= offset => low = middle + 1,
                 Some(chunk) if chunk.first() > offset => high = middle,
                 Some(_) => return Some(middle),
-                None => low = middle + 1, // It was evicted meanwhile, and all before it.
+                None => low = middle + 1, // Concurrently evicted, like all earlier chunks.
             }
         }
         None
     }
 
-    /// The chunk of this number, unless its slot holds another by now.
+    /// `None` if the slot was reused.
     fn chunk(&self, number: u64) -> Option<Arc<Chunk>> {
         let chunk = self.slot(number)?.load_full()?;
         (chunk.number == number).then_some(chunk)
     }
 
-    /// The slot of a chunk of this number, once its row was made.
+    /// `None` if the row is not allocated.
     fn slot(&self, number: u64) -> Option<&Slot> {
         let (row, place) = place_of(number);
         self.rows.get()?.get(row)?.get()?.get(place)
     }
 }
 
-/// The row of a chunk's slot, and its place in that.
+/// A chunk's row and column.
 fn place_of(number: u64) -> (usize, usize) {
     let slot = number as usize % SLOTS;
     (slot / SLOTS_OF_ROW, slot % SLOTS_OF_ROW)
 }
 
-/// What a chunk of these batches costs, in bytes.
+/// The memory used by a chunk of these batches.
 #[must_use]
 pub fn bytes_of(batches: &[Kept]) -> usize {
     batches.iter().map(|kept| kept.payload.capacity() + size_of::<Kept>()).sum()

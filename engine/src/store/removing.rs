@@ -1,4 +1,4 @@
-//! Removing: the thread that removes files, with a disk of its own, so that what blocks there holds up no shard.
+//! The removal thread. It has its own disk, so that its blocking work does not stall a shard.
 
 use super::serve::{drive_with, panic_text};
 use crate::config::CheckedConfig;
@@ -16,17 +16,15 @@ use strandline_disk::DiskError;
 use strandline_disk::host::{Backend, DiskOptions, RootLock};
 use strandline_disk::real::RealDisk;
 
-/// Its arena in bytes, and the least of it: header blocks, and what is filled of a file before it is used again.
+/// Arena size, for header blocks and zero-filling recycled files.
 pub(super) const ARENA_BYTES: usize = 4 << 20;
 const ARENA_BYTES_MIN: usize = 1 << 20;
-/// Files that it has open at once are few.
 const FILES_MAX: u32 = 512;
-/// Over plain system calls, it reads and writes one thing after the other.
+/// Transfers are sequential on the POSIX backend.
 const TRANSFER_THREADS: u32 = 1;
-/// How long it rests before it is started again after it broke down.
+/// The delay before restarting after a failure.
 const REST: Duration = Duration::from_secs(1);
 
-/// The thread that removes files.
 #[derive(Debug)]
 pub(super) struct Removing {
     siblings: Arc<Siblings>,
@@ -34,7 +32,6 @@ pub(super) struct Removing {
     thread: Option<JoinHandle<()>>,
 }
 
-/// What it works with.
 #[derive(Clone)]
 pub(super) struct Work {
     pub(super) config: CheckedConfig,
@@ -45,14 +42,14 @@ pub(super) struct Work {
 }
 
 impl Removing {
-    /// Starts it, and gives it when its disk is open.
+    /// Starts the thread and waits until its disk is open.
     pub(super) fn start(work: Work) -> Result<Removing, OpenError> {
         let (siblings, asked) = (work.siblings.clone(), work.config.backend);
         let (tell, told) = mpsc::sync_channel(1);
         let thread = std::thread::Builder::new().name("strandline-remove".to_owned());
         let thread =
             thread.spawn(move || work_on(&work, &tell)).map_err(|error| OpenError::Thread(error.to_string()))?;
-        // When this is dropped on the way, the thread has ended.
+        // Dropping this on an error path joins the thread.
         let mut removing = Removing { siblings, backend: asked, thread: Some(thread) };
         match told.recv() {
             Ok(Ok(backend)) => {
@@ -60,18 +57,17 @@ impl Removing {
                 Ok(removing)
             }
             Ok(Err(error)) => Err(error),
-            Err(_) => Err(OpenError::ShardGone("the thread that removes files ended without a word".to_owned())),
+            Err(_) => Err(OpenError::ShardGone("the removal thread exited without reporting an error".to_owned())),
         }
     }
 
-    /// Who carries its operations out, as it was when the store was opened.
     pub(super) fn backend(&self) -> Backend {
         self.backend
     }
 }
 
 impl Drop for Removing {
-    /// Ends it after the step in hand. What is left is removed after the next open.
+    /// Stops after the current step. Remaining files are removed after the next open.
     fn drop(&mut self) {
         self.siblings.removal.close();
         if let Some(thread) = self.thread.take() {
@@ -88,22 +84,22 @@ fn work_on(work: &Work, tell: &Tell) {
         match catch_unwind(AssertUnwindSafe(|| remove(work, &mut first))) {
             Ok(Ok(Ok(()))) => return,
             Ok(Ok(Err(error))) => {
-                return tracing::warn!(%error, "released files are removed after the next open");
+                return tracing::warn!(%error, "removal stopped; it resumes when the store is reopened");
             }
             Ok(Err(error)) => match first.take() {
                 Some(tell) => return drop(tell.send(Err(error))),
-                None => tracing::error!(%error, "the thread that removes files broke down: it begins again"),
+                None => tracing::error!(%error, "the removal thread failed; restarting it"),
             },
             Err(panic) => {
                 let panic = panic_text(&*panic);
-                tracing::error!(panic, "the thread that removes files panicked: it begins again");
+                tracing::error!(panic, "the removal thread panicked; restarting it");
             }
         }
         std::thread::sleep(REST);
     }
 }
 
-/// Removes until the store is closed. `first` is told when the disk is open.
+/// Runs until the store closes. Signals `first` once the disk is open.
 fn remove(work: &Work, first: &mut Option<&Tell>) -> Result<Result<(), ManifestError>, OpenError> {
     let Work { config, lock, store, edits, siblings } = work;
     let disk = RealDisk::open_locked(lock.clone(), &options(config));

@@ -1,6 +1,6 @@
-//! Serve: the threads of a store, one for each shard. Each opens its own disk, recovers its logs and turns until it is closed.
+//! Starts and stops the shard threads. Each opens a disk, recovers its logs and runs its event loop.
 //!
-//! The first one keeps the manifest: it reads it, hands every other shard its logs, and writes what they hand in.
+//! The first shard owns the manifest: it loads it, distributes the logs and commits all edits.
 
 use super::removing::{Removing, Work};
 use crate::config::{CheckedConfig, DirectIo, SyncMode};
@@ -17,18 +17,17 @@ use strandline_disk::host::{Backend, DirectMode, DiskCounters, DiskOptions, Root
 use strandline_disk::real::RealDisk;
 use strandline_disk::{Capabilities, Disk, DiskError, Wait};
 
-/// A shard as the store holds it.
 #[derive(Debug)]
 pub(super) struct Served {
     pub(super) queue: Arc<Queue>,
     pub(super) disk: Arc<DiskCounters>,
     pub(super) backend: Backend,
-    /// What the manifest says of policies, where this shard keeps it.
+    /// Present on the shard that owns the manifest.
     pub(super) policies: Option<PublishedPolicies>,
     pub(super) thread: Option<JoinHandle<()>>,
 }
 
-/// What a shard's thread says when it has opened.
+/// Sent by a shard thread once it is open.
 struct Ready {
     queue: Arc<Queue>,
     capabilities: Capabilities,
@@ -43,23 +42,20 @@ struct Ready {
 
 type Tell = mpsc::SyncSender<Result<Ready, OpenError>>;
 
-/// Everything of a share but the manifest, which stays where it is.
 type Part = Share<RealDisk>;
 
-/// What all threads begin with.
 #[derive(Clone)]
 struct Start {
     config: CheckedConfig,
     lock: Arc<RootLock>,
 }
 
-/// Which shard a log belongs to. Any even spread would do: nothing on disk depends on it.
+/// The shard that runs a log. Nothing on disk depends on this mapping.
 pub(super) fn shard_of(log: &LogId, shards: usize) -> usize {
     let topic = crate::format::checksum::crc32c(log.topic.as_bytes());
     topic.wrapping_add(log.range.get()) as usize % shards.max(1)
 }
 
-/// The threads of a store, and what opening found.
 #[derive(Debug)]
 pub(super) struct Started {
     pub(super) shards: Vec<Served>,
@@ -70,7 +66,7 @@ pub(super) struct Started {
     pub(super) lock: Arc<RootLock>,
 }
 
-/// Starts the shards, and gives them when all are open. When one does not open, none is left.
+/// Starts all shards and waits until they are open. If one fails, stops the rest.
 pub(super) fn start(config: &CheckedConfig) -> Result<Started, OpenError> {
     let lock = RootLock::acquire(&config.root, config.lock_wait).map_err(|error| OpenError::Setup(Arc::new(error)))?;
     let start = Start { config: config.clone(), lock };
@@ -87,7 +83,7 @@ pub(super) fn start(config: &CheckedConfig) -> Result<Started, OpenError> {
     gather(of_all, waiting)
 }
 
-/// What the shard that keeps the manifest hands to another one: all of its share, in a form that may change threads.
+/// A `Share` without the manifest, which can be sent to another thread.
 struct Handed {
     store: StoreId,
     life: crate::id::Life,
@@ -103,8 +99,8 @@ fn spawn(number: usize, serve: impl FnOnce(&Tell) + Send + 'static) -> Result<Wa
     let guarded = move || {
         if let Err(panic) = catch_unwind(AssertUnwindSafe(|| serve(&tell))) {
             let panic = panic_text(&*panic);
-            tracing::error!(panic, "a shard's thread panicked: every caller was answered, the store is closed");
-            // Heard only by a `Store::open` that still waits.
+            tracing::error!(panic, "a shard thread panicked; its requests have failed and the store must be reopened");
+            // Received only if `Store::open` is still waiting.
             let _ = tell.try_send(Err(OpenError::ShardGone(panic)));
         }
     };
@@ -112,7 +108,7 @@ fn spawn(number: usize, serve: impl FnOnce(&Tell) + Send + 'static) -> Result<Wa
     Ok((told, thread.map_err(|error| OpenError::Thread(error.to_string()))?))
 }
 
-/// Waits for every shard. The first error wins; the shards that had opened are closed then.
+/// Waits for every shard to open. On failure, closes the others and returns the first error.
 fn gather(Start { config, lock }: Start, waiting: Vec<Waiting>) -> Result<Started, OpenError> {
     let (mut served, mut failed, mut first, mut report) = (Vec::new(), None, None, OpenReport::default());
     for (told, thread) in waiting {
@@ -125,14 +121,14 @@ fn gather(Start { config, lock }: Start, waiting: Vec<Waiting>) -> Result<Starte
                 served.push(Served { queue, disk, backend, policies, thread: Some(thread) });
             }
             Ok(Err(error)) => {
-                // The thread ends by itself: it has let go of the lock when this returns.
+                // The thread exits by itself; joining ensures that its lock is released.
                 let _ = thread.join();
-                // A shard that ended because the first one did has less to say than that one.
+                // Later shards may have failed only because the first did.
                 failed.get_or_insert(error);
             }
             Err(_) => {
                 let _ = thread.join();
-                failed.get_or_insert(OpenError::ShardGone("it ended without a word".to_owned()));
+                failed.get_or_insert(OpenError::ShardGone("no error was reported".to_owned()));
             }
         }
     }
@@ -154,8 +150,7 @@ fn gather(Start { config, lock }: Start, waiting: Vec<Waiting>) -> Result<Starte
     }
 }
 
-/// Closes shards and waits for their threads: the one that keeps the manifest last, since the others still hand edits in. Gives what
-/// each answered.
+/// Closes and joins the shards. The manifest's owner goes last, since the others still submit edits.
 pub(super) fn stop(served: &mut [Served]) -> Vec<Result<(), crate::error::CloseError>> {
     let mut answers = Vec::new();
     served.iter().for_each(|shard| shard.queue.close());
@@ -188,7 +183,7 @@ fn serve_manifest(start: &Start, others: Vec<mpsc::SyncSender<Handed>>, tell: &T
     }
     for (give, logs) in others.iter().zip(shares.drain(1..)) {
         let (edits, siblings) = (edits.clone(), siblings.clone());
-        // One that has failed says so by itself.
+        // A failed shard reports its own error.
         let _ = give.send(Handed { store, life, edits, siblings, logs });
     }
     let logs = shares.pop().unwrap_or_default();
@@ -203,7 +198,7 @@ fn serve_share(start: &Start, given: &mpsc::Receiver<Handed>, tell: &Tell) {
     let queue = Queue::new(&start.config, disk.doorbell());
     let _closes = CloseOnDrop(queue.clone());
     let Ok(Handed { store, life, edits, siblings, logs }) = given.recv() else {
-        let gone = OpenError::ShardGone("the shard that keeps the manifest did not open".to_owned());
+        let gone = OpenError::ShardGone("the shard that owns the manifest did not open".to_owned());
         return drop(tell.send(Err(gone)));
     };
     let share: Part = Share { store, life, edits, manifest: None, siblings, logs };
@@ -239,7 +234,7 @@ fn recover_and_run(
     }
 }
 
-/// However a shard's thread ends, nobody is left waiting.
+/// Fails outstanding requests however the thread exits.
 struct CloseOnDrop(Arc<Queue>);
 
 impl Drop for CloseOnDrop {
@@ -280,7 +275,7 @@ pub(super) fn drive<D: Disk, F: Future>(disk: &D, future: F) -> Result<F::Output
     drive_with(disk, future, |_| {})
 }
 
-/// The same, which tells of each flush that failed before the future hears of it.
+/// Like `drive`, but passes each failed flush to `alarm` before polling the future.
 pub(super) fn drive_with<D: Disk, F: Future>(
     disk: &D,
     future: F,
@@ -295,7 +290,7 @@ pub(super) fn drive_with<D: Disk, F: Future>(
             return Ok(output);
         }
         doorbell.about_to_sleep();
-        // The shard that keeps the manifest may be waiting for what another one hands in, which rings too.
+        // Edits from other shards ring the doorbell too.
         let turned = disk.turn(if woken.take() { Wait::No } else { Wait::Event });
         doorbell.awake();
         if let Some(error) = disk.take_failed_flush() {

@@ -115,7 +115,7 @@ impl<D: Disk> Catalog<D> {
     }
 }
 
-/// The orphans that the manifest says wait.
+/// The quarantined orphans in the manifest.
 fn held_records(state: &State) -> Vec<HeldRecord> {
     let held = state.released.iter().filter(|(_, record)| trash::is_held(record));
     let record = |(uid, record): (&Uid, &ReleasedRecord)| HeldRecord {
@@ -132,7 +132,7 @@ async fn move_back<D: Disk>(
     (uid, name): (Uid, &Name),
     taken: OrphanError,
 ) -> Result<(), OrphanError> {
-    // An empty directory of that name would be replaced without a word.
+    // A rename would silently replace an empty directory.
     match disk.stat(&disk.root(), name) {
         Ok(_) => return Err(taken),
         Err(error) if error.is_absent() => {}

@@ -20,13 +20,13 @@ use std::collections::VecDeque;
 use std::rc::Rc;
 use strandline_disk::{Disk, DiskError};
 
-/// What there is to do for whoever writes the audit log.
+/// Work that writes to the audit log.
 pub enum PolicyTask {
     Change(PolicyAsked),
     Note(Noted),
 }
 
-/// Changes that wait for the one before.
+/// Serializes policy changes.
 #[derive(Default)]
 pub struct PolicyQueue {
     tasks: RefCell<VecDeque<PolicyTask>>,
@@ -35,7 +35,7 @@ pub struct PolicyQueue {
 }
 
 impl PolicyQueue {
-    /// The next one. Without it the work ends.
+    /// Takes the next task, or marks the worker as stopped.
     fn next(&self) -> Option<PolicyTask> {
         let next = self.tasks.borrow_mut().pop_front();
         self.running.set(next.is_some());
@@ -77,13 +77,13 @@ impl<D: Disk> PolicyWorker<D> {
                 continue;
             }
             let unaudited = self.note(record(&change, &actor, &result)).await;
-            // Whoever has the answer finds the room.
+            // Frees queue capacity before responding.
             admitted.answer(answer, result.map(|()| Changed { unaudited }));
         }
     }
 
     async fn apply(&self, change: &PolicyChange) -> Result<(), PolicyError> {
-        // One picture: no other change is made meanwhile.
+        // Changes are serialized, so this snapshot stays current.
         let now = self.policies.read();
         let edit = match change {
             PolicyChange::Define { name, fields } => self.define(&now, name, fields)?,
@@ -92,12 +92,12 @@ impl<D: Disk> PolicyWorker<D> {
             PolicyChange::Unbind { topic } => {
                 self.keeps_bindings(topic).await?;
                 if !now.bindings.contains_key(topic) {
-                    return Ok(()); // It is bound to none, as was wanted.
+                    return Ok(()); // Already unbound.
                 }
                 PolicyEdit::Unbound { topic: topic.clone() }
             }
             PolicyChange::SetGlobal { fields } => {
-                is_open("setting global values of policies", DEFINITION_LEVEL, now.levels.fields)?;
+                is_open("setting global policy values", DEFINITION_LEVEL, now.levels.fields)?;
                 PolicyEdit::Global { policy: policy_of(&self.env.config, &now, fields)? }
             }
             PolicyChange::Finalize { gate } => {
@@ -149,14 +149,13 @@ impl<D: Disk> PolicyWorker<D> {
             return Err(PolicyError::NoSuchPolicy { name });
         }
         self.submit(PolicyEdit::Bound { topic: topic.clone(), name: name.clone() }).await?;
-        // Only where the edit was taken is it known whether the topic was there: all shards make and delete logs.
+        // Any shard can create or delete logs, so only the applied edit shows whether the topic existed.
         match self.policies.read().bindings.get(topic) {
             Some(bound) if *bound == name => Ok(()),
             _ => Err(PolicyError::NoSuchTopic { topic: topic.clone() }),
         }
     }
 
-    /// Refuses to change a binding that the host keeps.
     async fn keeps_bindings(&self, topic: &Topic) -> Result<(), PolicyError> {
         match self.host_bindings().await? {
             Some(_) => Err(PolicyError::HostKeepsBindings { topic: topic.clone() }),
@@ -176,7 +175,7 @@ impl<D: Disk> PolicyWorker<D> {
         if sabotaged!(self.env.config, AnswerPolicyBeforeEdit) {
             return Ok(());
         }
-        // Durable before it is acknowledged: what was told holds after any crash.
+        // Durable before the acknowledgement, so that the change survives a crash.
         let result = durable.await;
         if let Err(ManifestError::Disk(source)) = &result {
             self.tell_all_shards(source);
@@ -184,12 +183,12 @@ impl<D: Disk> PolicyWorker<D> {
         Ok(result?)
     }
 
-    /// What the device had not made durable may be lost with what failed. Every shard heeds that before it answers anybody.
+    /// A failed flush may lose any unflushed data on the device. Every shard checks this before acknowledging.
     fn tell_all_shards(&self, source: &DiskError) {
         self.env.siblings.failures.note(source, u64::MAX);
     }
 
-    /// Adds a line to the audit log. A failure is told and undoes nothing.
+    /// Writes an audit record. A failure is reported but does not undo the change.
     async fn note(&self, record: AuditRecord) -> Option<DiskError> {
         let mut audit = self.waiting.audit.take();
         let record = AuditRecord { time_ms: self.env.disk.now().wall_ms, ..record };
@@ -199,12 +198,12 @@ impl<D: Disk> PolicyWorker<D> {
         if error.is_failed_flush() {
             self.env.siblings.note_failed_flush(&error);
         }
-        tracing::error!(%error, "the audit log could not be written: the line is kept for the next time");
+        tracing::error!(%error, "cannot write the audit log; will retry with the next record");
         Some(error)
     }
 }
 
-/// The policy that these fields are, by what store and host take.
+/// Validates fields against the store's and the application's rules.
 pub(crate) fn policy_of(config: &CheckedConfig, now: &Policies, fields: &Fields) -> Result<Policy, PolicyError> {
     let policy = fields.policy(Vocabulary { host_fields: &config.host_fields, level: now.levels.fields })?;
     for (field, value) in policy.host.iter().filter_map(|(field, value)| Some((field, value.as_ref()?))) {
@@ -220,7 +219,6 @@ fn is_open(what: &'static str, needed: u32, level: u32) -> Result<(), PolicyErro
     if level < needed { Err(PolicyError::NotFinalized { what, needed, level }) } else { Ok(()) }
 }
 
-/// The line of a change.
 fn record(change: &PolicyChange, actor: &str, result: &Result<(), PolicyError>) -> AuditRecord {
     let outcome = match result {
         Ok(()) => "done",
@@ -255,7 +253,7 @@ fn record(change: &PolicyChange, actor: &str, result: &Result<(), PolicyError>) 
     }
 }
 
-/// A topic as a text: as it is where it is one.
+/// A topic name as text, unchanged if it is UTF-8.
 #[must_use]
 pub fn topic_text(topic: &Topic) -> String {
     let bytes = topic.as_bytes();

@@ -27,10 +27,10 @@ use std::collections::{HashMap, HashSet};
 use std::future::Future;
 use strandline_disk::{Access, Disk, EntryKind, Errno, Name, transfer};
 
-/// How many directories are inspected into at once. Two files of each may be open, and the shard has other work.
+/// Directories inspected concurrently. Each may need two descriptors.
 const INSPECTED_AT_ONCE: usize = 16;
 
-/// A directory that is being given up, and may be.
+/// A directory claimed for quarantine.
 pub struct Claimed {
     pub name: Name,
     readings: Vec<SegmentId>,
@@ -44,15 +44,15 @@ pub struct Inspected {
     ctime_ms: u64,
 }
 
-/// One that is on its way into the trash.
+/// A directory about to move to the trash.
 pub struct Departing {
     inspected: Inspected,
     outgoing: Outgoing,
-    /// The edit that gives it up, unless it was recorded before and could not be moved then.
+    /// `None` if an earlier attempt recorded the release but failed to move the directory.
     edit: Option<Edit>,
 }
 
-/// What came of each, in the order in which they were asked for.
+/// One result per directory, in request order.
 pub type Each<T> = Vec<OrphanAnswer<T>>;
 
 pub type QuarantineAnswer = Answer<OrphanAnswer<Each<GivenUp>>>;
@@ -69,7 +69,7 @@ pub fn claim_directory<D>(cx: &Context<D>, name: &str, occupies: impl Fn(&Segmen
     let readings = layout::candidate_ids(name);
     let plain = Name::new(name).map_err(|error| foreign(&error.to_string()))?;
     if readings.is_empty() || layout::RESERVED.contains(&name) {
-        return Err(foreign("its name is not that of a segment"));
+        return Err(foreign("its name is not a segment name"));
     }
     let known = |segment: SegmentId| OrphanError::Known { name: name.to_owned(), segment };
     let claim = cx.siblings.claim(readings.clone()).map_err(known)?;
@@ -183,7 +183,6 @@ pub fn finish<D: Disk>(
     outcomes.collect()
 }
 
-/// Hands in the edits that give directories up.
 fn submit_edits(
     edits: &Edits,
     departing: &Each<Option<Departing>>,
@@ -192,8 +191,8 @@ fn submit_edits(
     departing.map(|departing| edits.submit(departing.edit.iter().cloned().collect())).collect()
 }
 
-/// Moves those of these into the trash that were recorded durably: what lies there is known there. Says of each of the departing ones what
-/// its ctime is there; `None` when it was gone.
+/// Moves directories whose release is durable, so that the manifest knows everything in the trash. Returns each new
+/// ctime, or `None` if the directory is missing.
 async fn move_all<D: Disk>(
     disk: &D,
     edits: &Edits,
@@ -226,13 +225,12 @@ async fn move_all<D: Disk>(
     each
 }
 
-/// The segments that the manifest has given up and whose files still stand in their places. An orphan is in the trash, or was to be and is
-/// given up once more.
+/// Released segments whose files are still in place. Orphans are excluded so that a failed move can be retried.
 pub fn awaiting_removal(state: &State) -> impl Iterator<Item = &SegmentId> {
     state.released.values().filter(|released| !trash::is_held(released)).map(|released| &released.segment)
 }
 
-/// Looks whether a directory is what was seen, and one that may go. `None` when it is gone.
+/// Checks that a directory matches `seen` and is safe to quarantine. `None` if it is missing.
 async fn inspect<D: Disk>(
     disk: &D,
     name: &Name,
@@ -244,35 +242,37 @@ async fn inspect<D: Disk>(
     let foreign = |reason: String| OrphanError::Foreign { name: text(), reason };
     let root = disk.root();
     let stat = match disk.stat(&root, name) {
-        Err(error) if error.is_absent() => return Ok(None), // It is gone, as was wanted.
+        Err(error) if error.is_absent() => return Ok(None), // Already gone.
         stat => stat?,
     };
     if stat.kind != EntryKind::Directory {
-        return Err(changed("it is no directory"));
+        return Err(changed("it is not a directory"));
     }
     if stat.ctime_ms != seen.ctime_ms {
-        return Err(changed("something came, went or was moved since"));
+        return Err(changed("its ctime differs"));
     }
     let directory = match transfer::open_directory(disk, &root, name).await {
         Err(error) if error.is_absent() => return Ok(None),
-        Err(error) if [Errno::NOTDIR, Errno::LOOP].contains(&error.errno) => return Err(changed("it is no directory")),
-        Err(error) if error.errno == Errno::XDEV => return Err(foreign("it is another mount".to_owned())),
+        Err(error) if [Errno::NOTDIR, Errno::LOOP].contains(&error.errno) => {
+            return Err(changed("it is not a directory"));
+        }
+        Err(error) if error.errno == Errno::XDEV => return Err(foreign("it is a mount point".to_owned())),
         opened => opened?,
     };
-    // It was inspected at just now by whoever asks, so that it is in the page cache.
+    // The requester just read these headers, so they are in the page cache.
     let contents = evidence::read(disk, &directory, Access::Buffered).await?;
     if let Some(stranger) = &contents.foreign {
-        return Err(foreign(format!("it holds {stranger:?}, which no segment has")));
+        return Err(foreign(format!("it contains unexpected entry {stranger:?}")));
     }
     if contents.evidence != seen.evidence {
-        return Err(changed("its files say something else"));
+        return Err(changed("its file headers differ"));
     }
     match &contents.evidence {
         Evidence::NoHeader => return Err(foreign("it holds data without a valid header block".to_owned())),
         Evidence::Unread => return Err(foreign("it could not be read".to_owned())),
         evidence => match evidence.header() {
             Some(header) if header.store != store => {
-                return Err(foreign(format!("it is of store {}", header.store)));
+                return Err(foreign(format!("it belongs to store {}", header.store)));
             }
             _ => {}
         },
@@ -280,13 +280,12 @@ async fn inspect<D: Disk>(
     Ok(Some(contents))
 }
 
-/// The uids of all that the manifest lists.
 fn live_uids(state: &State) -> HashMap<Uid, (&LogId, Seq)> {
     let segments = state.logs.iter().flat_map(|(log, record)| record.segments.iter().map(move |of| (log, of)));
     segments.map(|(log, (seq, record))| (record.uid, (log, *seq))).collect()
 }
 
-/// Whether what the manifest says now lets a directory go.
+/// Rechecks the orphan against the current manifest.
 fn check_orphan(
     state: &State,
     live: &HashMap<Uid, (&LogId, Seq)>,
@@ -301,7 +300,7 @@ fn check_orphan(
     if let Some(header) = said.filter(|header| !claimed.readings.contains(&header.segment)) {
         return Err(OrphanError::Foreign {
             name: name(),
-            reason: format!("its file is of segment {}", header.segment),
+            reason: format!("its file belongs to segment {}", header.segment),
         });
     }
     if let Some((uid, (log, seq))) = contents.uids.iter().find_map(|uid| live.get_key_value(uid)) {

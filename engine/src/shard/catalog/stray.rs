@@ -16,7 +16,7 @@ impl<D: Disk> Catalog<D> {
             Err(OrphanError::Known { name, segment }) => return answer.give(Err(VerbError::Known { name, segment })),
             Err(_) => {
                 return answer
-                    .give(Err(VerbError::Foreign { name, reason: "its name is not that of a segment".to_owned() }));
+                    .give(Err(VerbError::Foreign { name, reason: "its name is not a segment name".to_owned() }));
             }
         };
         let disk = cx.disk.clone();
@@ -31,7 +31,7 @@ impl<D: Disk> Catalog<D> {
 async fn remove<D: Disk>(disk: &D, plain: &Name, name: &str) -> Verdict<()> {
     let root = disk.root();
     let directory = match transfer::open_directory(disk, &root, plain).await {
-        Err(error) if error.is_absent() => return Ok(()), // It is gone, as was wanted.
+        Err(error) if error.is_absent() => return Ok(()), // Already gone.
         opened => opened?,
     };
     let entries = disk.list(&directory)?;
@@ -41,7 +41,7 @@ async fn remove<D: Disk>(disk: &D, plain: &Name, name: &str) -> Verdict<()> {
         entry.kind == EntryKind::File && is_ours
     };
     if let Some(other) = entries.iter().find(|entry| !ours(entry)) {
-        let reason = format!("it holds {:?}, which no segment has", other.name);
+        let reason = format!("it contains unexpected entry {:?}", other.name);
         return Err(VerbError::Foreign { name: name.to_owned(), reason });
     }
     for entry in &entries {

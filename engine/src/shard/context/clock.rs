@@ -1,6 +1,4 @@
-//! The clock of a store: both clocks as they stood when it was opened, and whether the wall clock can be believed since then.
-//!
-//! The shards roll nothing by age while it cannot, and a sweep decides nothing by age: both go by [`ClockAnchor::hold`].
+//! Detects wall clock jumps against the boot clock. During a [`Hold`], nothing rolls or expires by age.
 
 use crate::manifest::state::State;
 use std::fmt;
@@ -8,14 +6,13 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Mutex, MutexGuard, PoisonError};
 use strandline_disk::Now;
 
-/// How far wall time may be from where the boot clock says it should be, in milliseconds.
+/// The allowed drift between wall time and the boot clock's projection of it, in milliseconds.
 pub const CLOCK_TOLERANCE_MS: u64 = 5 * 60 * 1000;
-/// A store that was closed for longer than this, in milliseconds, does not believe its clock at once.
+/// A wall time gap across a restart larger than this many milliseconds starts a [`Hold`].
 pub const RESTART_GAP_MS: u64 = 24 * 60 * 60 * 1000;
-/// How long it then waits for an operator, in milliseconds of the boot clock.
+/// How long that hold lasts unless an operator confirms the time, in boot clock milliseconds.
 pub const RESTART_GRACE_MS: u64 = 60 * 60 * 1000;
 
-/// What stands for no time at all.
 const NEVER: u64 = u64::MAX;
 
 /// Both clocks, read together.
@@ -33,23 +30,23 @@ impl From<Now> for ClockReading {
     }
 }
 
-/// Why nothing goes by age just now.
+/// Why age-based rolling and expiry are suspended.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub enum Hold {
-    /// The wall clock left the boot clock.
+    /// The wall clock jumped relative to the boot clock.
     Jumped {
-        /// What the wall clock says.
+        /// The wall time in Unix milliseconds.
         wall_ms: u64,
-        /// What it should say.
+        /// The wall time projected from the boot clock.
         projected_ms: u64,
     },
-    /// The store was closed for long, or its clock is wrong since.
+    /// The store was closed for a long time, or the clock changed while it was closed.
     Reopened {
-        /// What the wall clock said when the store was opened.
+        /// The wall time when the store was opened.
         wall_ms: u64,
-        /// The last time that the store is sure of.
+        /// The last trusted wall time.
         last_ms: u64,
-        /// How long the hold goes on unless the time is confirmed, in milliseconds.
+        /// Milliseconds until the hold ends without confirmation.
         left_ms: u64,
     },
 }
@@ -60,15 +57,15 @@ impl fmt::Display for Hold {
         match self {
             Hold::Jumped { wall_ms, projected_ms } => write!(
                 f,
-                "the wall clock is {} ms {} the boot clock's projection {projected_ms}: nothing goes by age until they are within \
-                 {CLOCK_TOLERANCE_MS} ms again or an operator confirms the time",
+                "the wall clock is {} ms {} the boot clock's projection {projected_ms}: age-based expiry is \
+                 suspended until they are within {CLOCK_TOLERANCE_MS} ms again or an operator confirms the time",
                 wall_ms.abs_diff(*projected_ms),
                 side(*wall_ms, *projected_ms),
             ),
             Hold::Reopened { wall_ms, last_ms, left_ms } => write!(
                 f,
-                "the store was opened at a wall time {} ms {} the last one it is sure of ({last_ms}): nothing goes by age for \
-                 {left_ms} ms more or until an operator confirms the time",
+                "the store was opened at a wall time {} ms {} its last trusted time ({last_ms}): age-based expiry \
+                 is suspended for {left_ms} ms more or until an operator confirms the time",
                 wall_ms.abs_diff(*last_ms),
                 side(*wall_ms, *last_ms),
             ),
@@ -76,19 +73,18 @@ impl fmt::Display for Hold {
     }
 }
 
-/// Both clocks as they stood together once, and the last time before it that is not in doubt.
+/// The reference point for detecting wall clock jumps.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct ClockAnchor {
     /// Both clocks when the store was opened, or when an operator confirmed the time.
     pub at: ClockReading,
-    /// The last wall time that the store was sure of by then, in milliseconds: the time that it keeps durably, or a newer
-    /// one of its segments where that is farther from the clock. 0 where it holds data and none of them is known. None in a store that is new,
-    /// and when the time was confirmed.
+    /// The persisted trusted time in Unix milliseconds, or a newer segment timestamp if that is farther from the clock.
+    /// 0 if the store has data but neither is known. `None` in a new store or after confirmation.
     pub last_ms: Option<u64>,
 }
 
 impl ClockAnchor {
-    /// Why nothing goes by age at this reading, if so. The anchor does not move: no waiting makes a wrong clock right.
+    /// The hold in effect at `now`, if any. The anchor never moves, so waiting does not clear a jump.
     #[must_use]
     pub fn hold(&self, now: ClockReading) -> Option<Hold> {
         let elapsed_ms = now.boot_ms.saturating_sub(self.at.boot_ms);
@@ -101,8 +97,8 @@ impl ClockAnchor {
         rested.map(|last_ms| Hold::Reopened { wall_ms, last_ms, left_ms })
     }
 
-    /// The latest that the time may be, in wall milliseconds: what the wall clock says while it is believed, and else the latest of that, of
-    /// what the boot clock makes of the anchor, and of the last time that is known. What is stamped so is never taken for older than it is.
+    /// An upper bound on the current Unix time, so that data stamped with it never expires early. This is the wall time
+    /// if trusted, otherwise the latest of the wall time, its projection and the last known time.
     #[must_use]
     pub fn latest_ms(&self, now: ClockReading) -> u64 {
         if self.hold(now).is_none() {
@@ -114,7 +110,7 @@ impl ClockAnchor {
     }
 }
 
-/// The clock of an open store, for any thread.
+/// The thread-safe clock state of an open store.
 #[derive(Debug)]
 pub struct StoreClock {
     anchor: Mutex<ClockAnchor>,
@@ -128,7 +124,7 @@ impl Default for StoreClock {
 }
 
 impl StoreClock {
-    /// Anchors it where both clocks stood when a store was opened whose manifest says this.
+    /// Anchors the clock at `at`, using the times recorded in the manifest.
     #[must_use]
     pub fn open(at: Now, state: &State) -> StoreClock {
         let last_ms = last_known_ms(at.wall_ms, state.clock_sure_ms, state.newest_stamp_ms());
@@ -136,36 +132,36 @@ impl StoreClock {
         StoreClock { anchor: Mutex::new(ClockAnchor { at: at.into(), last_ms }), sure_ms }
     }
 
-    /// What the clocks are held against.
+    /// The current anchor.
     #[must_use]
     pub fn anchor(&self) -> ClockAnchor {
         *self.lock()
     }
 
-    /// Whether the wall clock can be believed.
+    /// Whether the wall clock is trusted.
     #[must_use]
     pub fn believes(&self, now: Now) -> bool {
         self.anchor().hold(now.into()).is_none()
     }
 
-    /// The latest that the time may be, as [`ClockAnchor::latest_ms`] says.
+    /// See [`ClockAnchor::latest_ms`].
     #[must_use]
     pub fn latest_ms(&self, now: Now) -> u64 {
         self.anchor().latest_ms(now.into())
     }
 
-    /// An operator says that the wall clock is right.
+    /// Accepts the wall clock as correct and re-anchors to it.
     pub fn confirm(&self, now: Now) {
         *self.lock() = ClockAnchor { at: now.into(), last_ms: None };
     }
 
-    /// The last wall time that was believed and is kept durably, in milliseconds.
+    /// The last persisted trusted time, in Unix milliseconds.
     #[must_use]
     pub fn sure_ms(&self) -> Option<u64> {
         Some(self.sure_ms.load(Ordering::Relaxed)).filter(|ms| *ms != NEVER)
     }
 
-    /// This one is durable now.
+    /// Records that `wall_ms` has been persisted.
     pub fn note_sure(&self, wall_ms: u64) {
         self.sure_ms.store(wall_ms, Ordering::Relaxed);
     }
@@ -175,8 +171,8 @@ impl StoreClock {
     }
 }
 
-/// The time that an open is held against. A stamp that is older than the time that was kept says nothing; of that time and one that is newer
-/// the one that the clock is farther from: what was stamped by a wrong clock must not vouch for it at the next open.
+/// The reference time for an open. A stamp newer than the persisted time is used only if it is farther from the clock,
+/// so that a wrong clock cannot vouch for itself after a restart.
 fn last_known_ms(wall_ms: u64, kept_ms: Option<u64>, newest_stamp_ms: Option<u64>) -> Option<u64> {
     let newest_ms = kept_ms.max(newest_stamp_ms);
     [kept_ms, newest_ms].into_iter().flatten().max_by_key(|ms| ms.abs_diff(wall_ms))

@@ -1,5 +1,4 @@
-//! Siblings: what the shards of a store share. One device is below all of them, so that a flush that failed concerns each, and one
-//! root directory, whose names any of them may give or take away.
+//! State shared by all shards. They share a device, so a failed flush affects all, and a root directory.
 
 use super::clock::StoreClock;
 use crate::format::manifest::ScrubCursor;
@@ -14,28 +13,23 @@ use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use strandline_disk::DiskError;
 
-/// What the shards of one store share.
 #[derive(Debug, Default)]
 pub struct Siblings {
-    /// Flushes that failed.
     pub failures: Failures,
-    /// What they share with the one that removes files.
+    /// State shared with the removal thread.
     pub removal: Arc<Exchange>,
     claimed: Mutex<BTreeSet<SegmentId>>,
-    /// Orphans that wait in the trash. One that is on its way in or out is not among them.
+    /// Quarantined orphans, excluding those being moved in or out.
     pub held: Held,
-    /// Orphans that are on their way in.
+    /// Orphans being moved into quarantine.
     pub arriving: Held,
-    /// The manifest was read from one copy, the other being damaged.
+    /// One manifest copy was damaged on open.
     pub degraded: bool,
-    /// Whether the wall clock can be believed.
     pub clock: StoreClock,
-    /// How far scrubbing has come.
     pub scrub: ScrubRound,
     logs: AtomicUsize,
 }
 
-/// Orphans that wait in the trash.
 #[derive(Debug, Default)]
 pub struct Held(Mutex<BTreeMap<Uid, Option<Placed>>>);
 
@@ -44,23 +38,22 @@ impl Held {
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// This one waits from now on. What is known of it saves another look. False when it waited already.
+    /// Adds an orphan; `placed` saves a later inspection. Returns false if it was already present.
     pub fn put(&self, uid: Uid, placed: Option<Placed>) -> bool {
         self.uids().insert(uid, placed).is_none()
     }
 
-    /// This one is on a way out. Gives what was known of it; `None` when it does not wait.
+    /// Removes an orphan. Returns `None` if it was not present.
     pub fn take(&self, uid: Uid) -> Option<Option<Placed>> {
         self.uids().remove(&uid)
     }
 
-    /// Whether this one waits.
     pub fn has(&self, uid: Uid) -> bool {
         self.uids().contains_key(&uid)
     }
 }
 
-/// Segments whose directories nobody else makes or deletes while this lives.
+/// The exclusive right to create or delete these segments' directories.
 #[derive(Debug)]
 pub struct Claim {
     siblings: Arc<Siblings>,
@@ -70,7 +63,7 @@ pub struct Claim {
 impl Drop for Claim {
     fn drop(&mut self) {
         let mut claimed = self.siblings.claimed.lock().unwrap_or_else(PoisonError::into_inner);
-        // Nobody else has claimed any of them.
+        // Claims never overlap.
         for segment in &self.segments {
             claimed.remove(segment);
         }
@@ -78,33 +71,29 @@ impl Drop for Claim {
 }
 
 impl Siblings {
-    /// With these files for new segments.
     #[must_use]
     pub fn new(spares: Spares) -> Siblings {
         Siblings { removal: Arc::new(Exchange::new(spares)), ..Siblings::default() }
     }
 
-    /// With these orphans in the trash, and a manifest that is whole or not.
     #[must_use]
     pub fn with_trash(self, held: BTreeSet<Uid>, degraded: bool) -> Siblings {
         let held = held.into_iter().map(|uid| (uid, None)).collect();
         Siblings { held: Held(Mutex::new(held)), degraded, ..self }
     }
 
-    /// With this clock.
     #[must_use]
     pub fn with_clock(self, clock: StoreClock) -> Siblings {
         Siblings { clock, ..self }
     }
 
-    /// With scrubbing as far as it had come.
     #[must_use]
     pub fn with_scrub(self, cursor: Option<ScrubCursor>) -> Siblings {
         Siblings { scrub: ScrubRound::open(cursor), ..self }
     }
 
-    /// Claims the directories of segments that the manifest may not know: one in which a segment is being made looks like a stray until
-    /// it does. Gives the segment that is claimed already.
+    /// Claims directories, since one being created looks orphaned until the manifest lists it. Fails with the segment
+    /// that is already claimed.
     pub fn claim(self: &Arc<Siblings>, segments: Vec<SegmentId>) -> Result<Claim, SegmentId> {
         let mut claimed = self.claimed.lock().unwrap_or_else(PoisonError::into_inner);
         if let Some(taken) = segments.iter().find(|segment| claimed.contains(segment)) {
@@ -114,42 +103,40 @@ impl Siblings {
         Ok(Claim { siblings: self.clone(), segments })
     }
 
-    /// Hands released files that nobody reads to the one that removes them.
+    /// Queues released files that have no readers for removal.
     pub fn give(&self, released: Vec<Given>) {
         self.removal.inbox.put(released.into_iter().map(|given| Outgoing::new(given, &self.removal.going)));
     }
 
-    /// A flush failed outside the shards: each of them heeds that before it acknowledges anything more.
+    /// Records a failed flush outside the shards. Each shard checks this before acknowledging.
     pub fn note_failed_flush(&self, source: &DiskError) {
         if !source.is_full() {
             self.failures.note(source, u64::MAX);
         }
     }
 
-    /// Segments that are being made or deleted now.
+    /// Segments being created or deleted.
     pub fn claimed(&self) -> Vec<SegmentId> {
         self.claimed.lock().unwrap_or_else(PoisonError::into_inner).iter().cloned().collect()
     }
 
-    /// Takes room for one more log; false when there are as many as there may be.
+    /// Counts a new log, or returns false at the limit.
     pub fn take_log(&self, limit: usize) -> bool {
         let taken =
             self.logs.fetch_update(Ordering::Relaxed, Ordering::Relaxed, |logs| (logs < limit).then_some(logs + 1));
         taken.is_ok()
     }
 
-    /// Gives the room of logs back.
     pub fn give_log_back(&self) {
         self.logs.fetch_sub(1, Ordering::Relaxed);
     }
 
-    /// So many logs were there already.
     pub fn found_logs(&self, count: usize) {
         self.logs.fetch_add(count, Ordering::Relaxed);
     }
 }
 
-/// How many flushes have failed, and how the last one did.
+/// The count of failed flushes, and the latest error.
 #[derive(Debug, Default)]
 pub struct Failures {
     count: AtomicU64,
@@ -157,14 +144,13 @@ pub struct Failures {
 }
 
 impl Failures {
-    /// A flush failed. Gives the count that the one who says so has heeded by that, if he had `seen` all before it.
+    /// Records a failed flush. Returns the caller's new `seen` count, which advances only if it was current.
     pub fn note(&self, source: &DiskError, seen: u64) -> u64 {
         *self.last.lock().unwrap_or_else(PoisonError::into_inner) = Some(source.clone());
         let before = self.count.fetch_add(1, Ordering::AcqRel);
         if before == seen { before + 1 } else { seen }
     }
 
-    /// How many there were.
     pub fn count(&self) -> u64 {
         self.count.load(Ordering::Acquire)
     }
@@ -180,24 +166,21 @@ impl Failures {
     }
 }
 
-/// How far the last round has come; none where there was none.
+/// The progress of the latest scrub round.
 #[derive(Debug, Default)]
 pub struct ScrubRound(Mutex<Option<ScrubCursor>>);
 
 impl ScrubRound {
-    /// As the manifest said when the store was opened.
     #[must_use]
     pub fn open(cursor: Option<ScrubCursor>) -> ScrubRound {
         ScrubRound(Mutex::new(cursor))
     }
 
-    /// How far.
     #[must_use]
     pub fn cursor(&self) -> Option<ScrubCursor> {
         self.0.lock().unwrap_or_else(PoisonError::into_inner).clone()
     }
 
-    /// It has come so far.
     pub fn note(&self, cursor: ScrubCursor) {
         *self.0.lock().unwrap_or_else(PoisonError::into_inner) = Some(cursor);
     }

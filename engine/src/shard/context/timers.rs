@@ -1,28 +1,26 @@
-//! Timers: what a shard has to look at later, and when. At most one entry for each log and kind.
+//! A shard's timers, at most one per log and kind.
 
 use crate::shard::protocol::LogNumber;
 use std::collections::{BTreeMap, BTreeSet};
 
-/// What is looked at.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Timer {
-    /// Whether the log rested long enough for its mark.
+    /// Write an idle log's durability mark.
     Mark,
-    /// Whether something is written and not durable for so long that it is flushed.
+    /// Flush after `flush_interval`.
     Flush,
-    /// Whether a commit has waited long enough for more appends.
+    /// Start a commit after `linger`.
     Linger,
-    /// Whether the log has been quiet for so long that the manifest is told that it is clean.
+    /// Record an idle log as clean.
     Clean,
-    /// Whether the active segment is old enough to be rolled.
+    /// Roll the active segment by age.
     Age,
-    /// Whether the log has been quiet for so long that it keeps no file open.
+    /// Close an idle log's files.
     Close,
-    /// Whether what could not be done in the background goes now.
+    /// Retry failed background work.
     Retry,
 }
 
-/// The timers of a shard.
 #[derive(Debug, Default)]
 pub struct Timers {
     /// By time since boot, in nanoseconds.
@@ -31,7 +29,7 @@ pub struct Timers {
 }
 
 impl Timers {
-    /// Has the log looked at when it is `due_ns` since boot. One that is set already stays as it is.
+    /// Sets a timer, unless it is already set.
     pub fn set(&mut self, log: LogNumber, timer: Timer, due_ns: u64) {
         if let std::collections::btree_map::Entry::Vacant(vacant) = self.set.entry((log, timer)) {
             vacant.insert(due_ns);
@@ -39,21 +37,19 @@ impl Timers {
         }
     }
 
-    /// Has nothing looked at any more, until it is set again.
     pub fn clear(&mut self, log: LogNumber, timer: Timer) {
         if let Some(due_ns) = self.set.remove(&(log, timer)) {
             self.due.remove(&(due_ns, timer, log));
         }
     }
 
-    /// Has a log not looked at any more: it is gone.
     pub fn forget(&mut self, log: LogNumber) {
         for timer in [Timer::Mark, Timer::Flush, Timer::Linger, Timer::Clean, Timer::Age, Timer::Close, Timer::Retry] {
             self.clear(log, timer);
         }
     }
 
-    /// The next one that is due at `now_ns`, taken out.
+    /// Takes the next expired timer.
     pub fn pop(&mut self, now_ns: u64) -> Option<(Timer, LogNumber)> {
         let (due, timer, log) = *self.due.first().filter(|(due, ..)| *due <= now_ns)?;
         self.due.remove(&(due, timer, log));
@@ -61,7 +57,7 @@ impl Timers {
         Some((timer, log))
     }
 
-    /// When the next one is due, since boot in nanoseconds; the largest number when there is none.
+    /// The next deadline, or `u64::MAX`.
     pub fn next_ns(&self) -> u64 {
         self.due.first().map_or(u64::MAX, |(due, ..)| *due)
     }

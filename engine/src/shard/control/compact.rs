@@ -137,7 +137,7 @@ pub fn clamp_progress(log: &Log<Admitted>, cleaned: Cleaned) -> Cleaned {
     Cleaned { map_from: cleaned.map_from.min(cleaned.to), ..cleaned }
 }
 
-/// The segment that these have become.
+/// The segment that replaces `old`.
 fn merged(old: &[Closed], written: &Written) -> Option<Closed> {
     let (first, last) = (old.first()?, old.last()?);
     Some(Closed {
@@ -148,7 +148,7 @@ fn merged(old: &[Closed], written: &Written) -> Option<Closed> {
         anchored: false,
         end: last.end,
         logical_bytes: written.footer.logical_bytes(),
-        // As it stands now: it may have been restamped meanwhile.
+        // The current value, in case it was restamped meanwhile.
         sealed_at_ms: last.sealed_at_ms,
         latest: Latest::of(&written.footer),
         loaded: None,
@@ -157,13 +157,13 @@ fn merged(old: &[Closed], written: &Written) -> Option<Closed> {
     })
 }
 
-/// What the manifest is told with the first file of a log that may hold gaps. A release that knows none does not know this edit either: it refuses the store,
-/// and does not take them for damage.
+/// The edit to commit with a log's first offset gap. Releases without gap support do not know it, so they refuse to
+/// open the store instead of reporting corruption.
 pub fn first_gap(log: &LogId, cleaned: Option<Cleaned>) -> Option<Edit> {
     cleaned.is_none().then(|| Edit::Cleaned { log: log.clone(), cleaned: Cleaned::default() })
 }
 
-/// What the manifest is told of a segment that has a new file. The old one is released behind it.
+/// The edit that installs a new file. The old file's release must follow it.
 pub fn replaced(next: &Closed, footer: &SegmentFooter) -> Edit {
     Edit::Replaced {
         segment: next.id.clone(),

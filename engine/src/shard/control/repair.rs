@@ -86,9 +86,9 @@ struct RepairTask<D> {
 }
 
 impl<D: Disk> RepairTask<D> {
-    /// `None` where the segment is whole.
+    /// `None` if the segment is intact.
     async fn run(&self, closed: &Closed) -> Verdict<Option<Rebuilt>> {
-        // The damaged file, the new one, and the directories of both names.
+        // The old file, the new one, and the directories of both links.
         let _permit = self.env.descriptors.reserve(5).await?;
         let found = salvage::diagnose(&self.env.disk, closed).await?;
         if found.is_well() {
@@ -105,7 +105,7 @@ impl<D: Disk> RepairTask<D> {
             Successor::begin((&self.env.disk, &self.env.edits, removal), &closed.id, beside).await?;
         let failures = self.env.siblings.failures.count();
         let (next, footer) = self.write(closed, &found, (&made, file)).await?;
-        // Without its name the file could be gone when the manifest knows it.
+        // The directory entry must be durable before the manifest refers to the file.
         transfer::sync_directory(&self.env.disk, &directory).await?;
         self.fence(closed, &found).await?;
         let aside = aside::keep(&self.env.disk, &closed.id, closed.generation, closed.uid).await?;
@@ -114,14 +114,14 @@ impl<D: Disk> RepairTask<D> {
         edits.extend(self.first_gap.clone());
         let taken = self.env.edits.submit(edits).await;
         if !matches!(taken, Err(ManifestError::Full { .. })) {
-            made.keep(); // After another error it may stand in its place durably: the next open sees.
+            made.keep(); // The edit may be durable despite the error; the next open decides.
         }
         taken?;
         Ok(Some(Rebuilt { next, found, aside }))
     }
 
-    /// Has the manifest know of a segment without a footer that it is damaged. Else the next open would mean to write into its file, which nobody does once
-    /// that has two names, and would take its log for failed.
+    /// Records an unsealed segment as damaged. Otherwise the next open would try to write to the now hard-linked file
+    /// and fail the log.
     async fn fence(&self, closed: &Closed, found: &Diagnosis) -> Verdict<()> {
         if !closed.sealed && !closed.fenced {
             let (segment, end_position) = (closed.id.clone(), found.data_end());
@@ -176,7 +176,7 @@ impl<D: Disk> RepairTask<D> {
     }
 }
 
-/// What the manifest is told when the segment has its new file. One that had no footer is begun and sealed once more: only what is sealed can be replaced.
+/// The edits that install the new file. An unsealed segment is reopened and sealed first, as `Replaced` requires.
 fn replacement_edits(old: &Closed, next: &Closed, footer: &SegmentFooter) -> Vec<Edit> {
     let free = Edit::Gone { uid: next.uid };
     let released = Edit::released(&old.id, old.uid, old.generation, ReleaseReason::Superseded);

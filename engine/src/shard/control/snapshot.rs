@@ -67,7 +67,7 @@ async fn link_all<D: Disk>(
     snapshot: &Name,
     closed: &[Closed],
 ) -> Verdict<BTreeMap<Seq, SegmentRecord>> {
-    // The directory of the snapshot and the one above it, both of a segment, and its file.
+    // The snapshot directory and its parent, both segment directories, and the file.
     let _permit = descriptors.reserve(5).await?;
     let (place, mut segments) = (open_snapshot(disk, snapshot).await?, BTreeMap::new());
     for closed in closed {
@@ -83,14 +83,14 @@ async fn link_one<D: Disk>(disk: &D, place: &Directory, closed: &Closed) -> Resu
     transfer::create_directory(disk, place, &name).await?;
     let to = transfer::open_directory(disk, place, &name).await?;
     transfer::link(disk, (&from, &file), (&to, &file)).await?;
-    // Durable before the marker promises it. The name of the directory is, when the snapshot is ended.
+    // The link must be durable before the snapshot marker. The parent is synced when the snapshot ends.
     transfer::sync_directory(disk, &to).await?;
     let Closed { uid, generation, size, look_ahead, .. } = *closed;
-    // A copy of it is written otherwise.
+    // A restored copy may have different extents.
     Ok(SegmentRecord { uid, generation, size, look_ahead, written: false, stage })
 }
 
-/// How far a closed segment has come, as a manifest says it.
+/// The manifest stage of a closed segment.
 async fn stage<D: Disk>(disk: &D, closed: &Closed) -> Result<Stage, DiskError> {
     let opening = Opening { base: closed.base, opened_at_ms: closed.opened_at_ms };
     let loaded = closed.load(disk).await?;

@@ -274,10 +274,10 @@ impl<D: Disk> Truncation<D> {
         })
     }
 
-    /// What will be left of the active segment, and what is behind it. Nothing is cut right behind rot: the end of what verifies lies
-    /// before that, and the next append would go over it.
+    /// Scans the active segment for the cut. Cutting directly after corruption is refused, since the next append would
+    /// overwrite the corrupt bytes.
     async fn survey_cut(&self, file: &PreparedFile, base: Offset, end: Offset) -> Verdict<Survey> {
-        // Its end is known by the cut. Said as the end of the segment, it would hide what was dropped far behind it.
+        // The cut gives the end. Passing it as `end` would hide dropped data far beyond it.
         let expected = Expected {
             uid: file.uid,
             base,
@@ -293,7 +293,7 @@ impl<D: Disk> Truncation<D> {
         }
     }
 
-    /// Copies what stays of a sealed segment into its next file, which is durable then, but for its name.
+    /// Copies the kept batches into the next generation and syncs the file, but not its directory.
     async fn rewrite(
         &self,
         (closed, loaded): (&Closed, &Loaded),

@@ -27,27 +27,22 @@ use crate::shard::writer::Writer;
 use std::sync::Arc;
 use strandline_disk::Disk;
 
-/// What a shard is given to open.
+/// One shard's part of an opening store.
 #[derive(Debug)]
 pub struct Share<D> {
-    /// Which store it is.
     pub store: StoreId,
-    /// How often it has been opened, this time included.
     pub life: Life,
-    /// Where edits are handed in.
     pub edits: Edits,
-    /// The manifest, for the one shard that keeps it. All others rely on its turns.
+    /// Present only for the shard that owns the manifest and commits the others' edits.
     pub manifest: Option<Manifest<D>>,
-    /// What all shards share.
     pub siblings: Arc<Siblings>,
-    /// The logs of this shard.
     pub logs: Vec<(LogId, LogRecord)>,
 }
 
-/// Opens the store below the disk's root with one shard. What was given up waits for a [`crate::removal::workers::remover::Remover`].
+/// Opens a single-shard store. Released files wait for a [`crate::removal::workers::remover::Remover`].
 ///
 /// # Errors
-/// [`OpenError`]. A damaged segment is no error: it is reported, and its log goes on without it.
+/// [`OpenError`]. Corrupt segments are reported instead of failing the open.
 pub async fn open<D: Disk>(
     disk: D,
     config: CheckedConfig,

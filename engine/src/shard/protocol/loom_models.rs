@@ -1,4 +1,4 @@
-//! Models of the queue: callers, the shard that takes their commands, and the end of that shard, in every interleaving.
+//! Loom models of the command queue, including shard exit.
 
 use super::{Admitted, Command, Queue, Refused};
 use super::{LogInfo, Verdict};
@@ -18,7 +18,7 @@ fn queue(outstanding_max: usize) -> Arc<Queue> {
     Queue::new(&config, Doorbell::silent())
 }
 
-/// A model in which a thread is preempted at most so often: an event's list makes more than that too many.
+/// Bounds preemptions, because the event listener list makes the full state space too large.
 fn bounded(preemptions: usize, model: impl Fn() + Send + Sync + 'static) {
     let mut builder = loom::model::Builder::new();
     builder.preemption_bound = Some(preemptions);
@@ -32,7 +32,6 @@ fn ask(queue: &Queue, admitted: Admitted) -> Pending<Answered> {
     pending
 }
 
-/// What a shard does with a command.
 fn serve(command: Command) {
     if let Command::Inventory { answer, admitted } = command {
         admitted.answer(answer, Ok(Vec::new()));
@@ -79,8 +78,7 @@ fn loom_a_command_that_meets_the_end_of_its_shard_is_answered() {
     });
 }
 
-/// The negative control: a push that does not look whether the shard is gone leaves its caller waiting for ever. A deadlock that loom finds
-/// aborts the process, so that it is another one.
+/// Negative control: a push that skips the shard-exit check deadlocks. Runs in a child process, since loom aborts.
 #[test]
 fn loom_a_push_that_does_not_look_behind_itself_is_noticed() {
     const CHILD: &str = "STRANDLINE_LOOM_BROKEN";
@@ -141,7 +139,7 @@ fn loom_nothing_is_admitted_behind_a_close_that_was_seen() {
     });
 }
 
-/// Waits for room as `Log::append_blocking` does: listens, tries, and only then sleeps.
+/// Like `Log::append_blocking`: listen, try, then sleep.
 fn admit_when_room(queue: &Arc<Queue>) -> Option<Admitted> {
     loop {
         let room = queue.listen_for_room();

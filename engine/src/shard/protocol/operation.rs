@@ -13,26 +13,26 @@ use crate::segment::survey::Damage;
 use serde::Serialize;
 use strandline_disk::{DiskError, Name, Position};
 
-/// What a verb is answered.
+/// The result of an administrative operation.
 pub type Verdict<T> = Result<T, VerbError>;
 
-/// How a segment ended.
+/// The result of sealing a log.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Sealed {
-    /// The segment; none in a log that never had one.
+    /// The sealed segment, or `None` if the log never had one.
     pub segment: Option<SegmentId>,
     /// One past its last offset.
     pub end: Offset,
-    /// Its bytes without header block, preallocation or padding to a block.
+    /// Its size excluding the header block, preallocation and block padding.
     pub byte_size: u64,
-    /// How many offsets were dropped first.
+    /// The number of offsets truncated before sealing.
     pub dropped: u64,
 }
 
-/// What a truncation came to.
+/// The result of a truncation.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Truncated {
-    /// The offset that the next record gets. At most what was asked for: a batch is whole or absent.
+    /// The new end offset. It may be lower than requested, because batches are dropped whole.
     pub end: Offset,
     /// How many offsets were dropped.
     pub dropped: u64,
@@ -40,82 +40,80 @@ pub struct Truncated {
     pub epoch: Epoch,
 }
 
-/// What a snapshot has of a log.
+/// The part of a log included in a snapshot.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Linked {
-    /// What a manifest says of the log as it stands there.
     pub record: LogRecord,
-    /// One past the last offset in it.
     pub end: Offset,
-    /// Why no later segment is in it, where there is one that cannot be.
+    /// The error that excluded later segments.
     pub stopped_by: Option<VerbError>,
-    /// Whether the log has more records: in a head that was not sealed, or that began since.
+    /// Whether the active segment has further records.
     pub has_more: bool,
 }
 
 impl Linked {
-    /// Why records are missing that were there when the head was to be sealed, if some are. `sealed` is what came of that.
+    /// Why records that predate the snapshot are missing, if any are.
     #[must_use]
     pub fn lacks(&self, sealed: Verdict<Sealed>) -> Option<VerbError> {
         self.stopped_by.clone().or_else(|| sealed.err().filter(|_| self.has_more))
     }
 }
 
-/// What state a segment is in.
+/// A segment's lifecycle state.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize)]
 #[serde(rename_all = "snake_case")]
 pub enum SegmentState {
-    /// It takes appends.
+    /// Accepting appends.
     Active,
-    /// It takes no more, and gets its footer soon.
+    /// Rolled, and waiting for its footer.
     Closed,
-    /// It has its footer and never changes.
+    /// Immutable, with an index and footer.
     Sealed,
-    /// It is damaged, and kept as it is.
+    /// Corrupt, and left unchanged on disk.
     Damaged,
 }
 
-/// A segment as its shard knows it.
+/// A segment's metadata.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct SegmentInfo {
-    /// Which segment of its log.
+    /// Its sequence number in the log.
     pub seq: Seq,
-    /// Which data file of it.
+    /// The generation of its file.
     pub generation: Generation,
-    /// What state it is in.
+    /// Its lifecycle state.
     pub state: SegmentState,
     /// Its first offset.
     pub base: Offset,
     /// One past its last offset.
     pub end: Offset,
-    /// Its bytes without header block, preallocation or padding to a block.
+    /// Its size excluding the header block, preallocation and block padding.
     pub byte_size: u64,
     /// The size of its file in bytes.
     pub file_bytes: u64,
-    /// When it took its first record, wall ms.
+    /// The time of its first append, in Unix milliseconds.
     pub opened_at_ms: u64,
-    /// When it was sealed, wall ms; none before.
+    /// The seal time in Unix milliseconds, if sealed.
     pub sealed_at_ms: Option<u64>,
 }
 
-/// A log as its shard knows it.
+/// A log's state and segments.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct LogInfo {
-    /// Which log.
+    /// The topic and range.
     pub id: LogId,
-    /// How far it has come.
+    /// Its start and end offsets.
     pub bounds: Bounds,
     /// Raised by truncation.
     pub epoch: Epoch,
-    /// The host fenced it, and it may be repaired up to here.
+    /// The repair limit, if the log is fenced.
     pub fence: Option<Offset>,
-    /// The lowest offset that a [`Pin`](crate::Pin) holds: from there on no segment is written anew.
+    /// The lowest offset held by a [`Pin`](crate::Pin). Segments from there on are not rewritten.
     pub pinned: Option<Offset>,
-    /// Why it takes no appends.
+    /// The failure that stopped appends, if any.
     pub failed: Option<Latch>,
-    /// How far it was compacted; none where it never was.
+    /// The compaction checkpoint, if it was ever compacted.
     pub cleaned: Option<Cleaned>,
-    /// Age in milliseconds at which its segments are rolled just now; none is off.
+    /// The current segment roll age in milliseconds, or `None` if disabled.
     pub segment_max_age_ms: Option<u64>,
     /// Its segments, oldest first.
     pub segments: Vec<SegmentInfo>,
@@ -135,20 +133,20 @@ impl LogInfo {
     }
 }
 
-/// A stretch of a segment that does not verify.
+/// A corrupt range in a segment.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Rot {
     /// The segment.
     pub segment: SegmentId,
     /// Where it starts.
     pub position: Position,
-    /// Where what verifies goes on.
+    /// Where valid data resumes.
     pub until: Position,
     /// The first offset that cannot be read.
     pub from: Offset,
     /// The first offset after it.
     pub to: Offset,
-    /// What does not verify.
+    /// The check that failed.
     pub reason: String,
 }
 
@@ -158,188 +156,141 @@ impl Rot {
     }
 }
 
-/// What was found in a sealed segment that was read again.
+/// The result of scrubbing a segment.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Scrubbed {
     /// Bytes that were read.
     pub bytes: u64,
-    /// Whole batches that verify.
+    /// The number of valid batches.
     pub batches: u64,
-    /// What does not verify, its header block among it.
+    /// Corrupt ranges, including the header block.
     pub rot: Vec<Rot>,
-    /// Why its index or its footer cannot be used, if so. Where nothing else is damaged, [`crate::Log::rebuild_index`] writes them again.
+    /// Why the index or footer is unusable, if it is. If the data is intact, [`crate::Log::rebuild_index`] fixes this.
     pub index: Option<&'static str>,
 }
 
-/// What verifying a log found.
+/// The result of verifying a log.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Verified {
-    /// Whole batches that verify.
+    /// The number of valid batches.
     pub batches: u64,
     /// Segments that were read.
     pub segments: usize,
-    /// What does not verify.
+    /// Corrupt ranges.
     pub rot: Vec<Rot>,
 }
 
-/// A seal time that lay ahead of the clock was given another value, durably.
+/// The result of correcting a seal time.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Restamped {
-    /// What it was, wall ms.
+    /// The old seal time in Unix milliseconds.
     pub before_ms: u64,
-    /// What it is, wall ms.
+    /// The new seal time in Unix milliseconds.
     pub sealed_at_ms: u64,
-    /// Why the audit log does not say so yet. The change stands all the same, and the line is written with the next one.
+    /// Why the audit record is not yet written. The change took effect; its record is written with the next one.
     pub unaudited: Option<DiskError>,
 }
 
-/// What became of a segment that was to be repaired.
+/// The result of repairing a segment.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Repaired {
-    /// What did not verify, its header block among it. Nothing where the segment was whole, and is as it was.
+    /// The corrupt ranges found, including the header block. Empty if the segment was intact.
     pub rot: Vec<Rot>,
     /// Why its index or its footer could not be used, if so.
     pub index: Option<&'static str>,
-    /// Where its damaged file is kept, below the root; none where it was whole.
+    /// Where the original file is kept, relative to the root, or `None` if it was intact.
     pub aside: Option<String>,
 }
 
-/// What is asked of a log. Each is done after what was asked before it.
+/// An operation on a log, run in request order. Most mirror a method of [`crate::Log`] or [`crate::Store`].
 pub enum Operation {
-    /// Takes no appends any more; repairs up to an offset are taken.
     Fence {
-        /// Up to where, at least its end.
         until: Option<Offset>,
-        /// Who waits for it: he is told how far repairs are taken.
         answer: Answer<Verdict<Offset>>,
     },
-    /// Takes appends again.
     Unfence {
-        /// Who waits for it.
         answer: Answer<Verdict<()>>,
     },
-    /// Seals the active segment, after dropping what is at or past an offset.
     Seal {
-        /// Drops what is there or later, and fences the log.
         at: Option<Offset>,
-        /// Who waits for it.
         answer: Answer<Verdict<Sealed>>,
     },
-    /// Drops everything at or past an offset.
     Truncate {
-        /// The offset.
         end: Offset,
-        /// Who waits for it.
         answer: Answer<Verdict<Truncated>>,
     },
-    /// Gives up everything before an offset.
     Trim {
-        /// The offset.
         start: Offset,
-        /// Who waits for it: he is told where the log starts.
         answer: Answer<Verdict<Offset>>,
     },
-    /// Gives up the oldest segment; one that is gone is no error.
     DeleteSegment {
-        /// Which.
         seq: Seq,
-        /// Where it ended when it was chosen; one that ends elsewhere stays.
+        /// If set, the segment is kept unless it still ends here.
         end: Option<Offset>,
-        /// Who waits for it.
         answer: Answer<Verdict<()>>,
     },
-    /// Gives up the oldest segment, which the host does not know, as an orphan.
+    /// Quarantines the oldest segment.
     GiveUp {
-        /// Which.
         seq: Seq,
-        /// The uid of its file, as it was seen.
         uid: Uid,
-        /// Its bytes may not be removed before, wall ms.
         hold_until_ms: u64,
-        /// Who waits for it.
         answer: Answer<OrphanAnswer<GivenUp>>,
     },
-    /// Gives a seal time that lies ahead of the clock the present time.
     RestampSeal {
-        /// Of which segment.
         seq: Seq,
-        /// Who waits for it.
         answer: Answer<Verdict<Restamped>>,
     },
-    /// Keeps how far the log was compacted.
+    /// Persists the compaction checkpoint.
     KeepCleaned {
-        /// How far.
         cleaned: Cleaned,
-        /// Who waits for it.
         answer: Answer<Verdict<()>>,
     },
-    /// Gives up the log.
     Delete {
-        /// Who waits for it.
         answer: Answer<Verdict<()>>,
     },
-    /// Flushes, and tells everything about the log.
     Stats {
-        /// Who waits for it.
         answer: Answer<Verdict<LogInfo>>,
     },
-    /// Reads everything and tells what does not verify.
     Verify {
-        /// Only this segment.
         seq: Option<Seq>,
-        /// Who waits for it.
         answer: Answer<Verdict<Verified>>,
     },
-    /// Tells which file a sealed segment has, so that it can be read again beside the log.
+    /// Identifies a sealed segment's file for scrubbing.
     Target {
-        /// Which.
         seq: Seq,
-        /// Who waits for it.
         answer: Answer<Verdict<Target>>,
     },
-    /// Tells which files adjacent sealed segments have, so that they can be written anew beside the log.
+    /// Identifies adjacent sealed segments' files for compaction.
     Group {
-        /// Which, oldest first.
         seqs: Vec<Seq>,
-        /// By what they were chosen.
         basis: Basis,
-        /// Who waits for it: nothing is told of what is not there or is held, nor when the basis does not hold.
+        /// `None` if a segment is missing or pinned, or the basis is stale.
         answer: Answer<Verdict<Option<Group>>>,
     },
-    /// Puts the file that was written of a group in its place.
+    /// Replaces a group with its compacted file.
     Swap {
-        /// The group.
         group: Group,
-        /// The file.
         written: Box<Written>,
-        /// Who waits for it: nothing is told when the group is not what it was.
+        /// `None` if the group has changed.
         answer: Answer<Verdict<Option<Swapped>>>,
     },
-    /// Puts what verifies of a damaged segment in its place, and keeps its damaged file.
     Repair {
-        /// Which.
         seq: Seq,
-        /// Who waits for it.
         answer: Answer<Verdict<Repaired>>,
     },
-    /// Gives the files of its closed segments another name below a snapshot.
+    /// Hard-links the closed segments into a snapshot.
     Link {
-        /// The snapshot's.
         snapshot: Name,
-        /// Who waits for it.
         answer: Answer<Verdict<Linked>>,
     },
-    /// Builds the index of a sealed segment again.
     RebuildIndex {
-        /// Which.
         seq: Seq,
-        /// Who waits for it.
         answer: Answer<Verdict<()>>,
     },
 }
 
 impl Operation {
-    /// Answers that it was not done.
+    /// Responds with `error`.
     pub fn refuse(self, error: VerbError) {
         match self {
             Operation::Fence { answer, .. } | Operation::Trim { answer, .. } => answer.give(Err(error)),
@@ -362,13 +313,11 @@ impl Operation {
         }
     }
 
-    /// Whether offsets may change by it.
     #[must_use]
     pub fn truncates(&self) -> bool {
         matches!(self, Operation::Truncate { .. } | Operation::Seal { at: Some(_), .. })
     }
 
-    /// Whether it is done on a log that has failed too.
     #[must_use]
     pub fn runs_on_failed_log(&self) -> bool {
         matches!(
@@ -381,8 +330,7 @@ impl Operation {
         )
     }
 
-    /// Whether it makes room, or says how room was made, and leaves the log's head as it is: so it is done on a log that failed for want of
-    /// room too.
+    /// Whether it reclaims space without touching the active segment, and so may run after a full-disk failure.
     #[must_use]
     pub fn frees_space(&self) -> bool {
         matches!(
@@ -394,20 +342,16 @@ impl Operation {
         )
     }
 
-    /// Whether the log's head has to be awake for it.
     #[must_use]
     pub fn needs_active_segment(&self) -> bool {
         matches!(self, Operation::Truncate { .. } | Operation::Seal { .. } | Operation::Verify { .. })
     }
 }
 
-/// One file took the place of a group of segments.
+/// The result of a compaction swap. Sizes are logical bytes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Swapped {
-    /// The last of them.
     pub last: Seq,
-    /// Their logical bytes.
     pub bytes_before: u64,
-    /// Its logical bytes.
     pub bytes_after: u64,
 }

@@ -15,54 +15,39 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::task::Waker;
 use strandline_disk::Doorbell;
 
-/// Plain counters of what a shard did, since it was opened.
+/// One shard's part of [`crate::Counters`].
 #[derive(Debug, Default)]
 pub struct ShardCounters {
-    /// Writes of batches and marks that were settled.
     pub commits: AtomicU64,
-    /// Flushes beside durable writes: barriers and syncs of single files.
     pub flushes: AtomicU64,
-    /// Barriers among them.
     pub barriers: AtomicU64,
-    /// Records acknowledged.
     pub records: AtomicU64,
-    /// Payload bytes acknowledged.
     pub bytes: AtomicU64,
-    /// Segments rolled.
     pub rolls: AtomicU64,
-    /// Rolls that had to wait for their successor.
     pub rolls_waited: AtomicU64,
-    /// Reads from the disk that were started.
     pub reads: AtomicU64,
-    /// Batches that had been accepted and could not be written.
     pub lost: AtomicU64,
-    /// Descriptors that it holds now.
     pub descriptors: AtomicU64,
-    /// Heads of logs that were let go of to stay within what it may hold.
     pub heads_let_go: AtomicU64,
-    /// Times that the host had no descriptor for it.
     pub descriptors_refused: AtomicU64,
 }
 
-/// The way into a shard, shared by all callers.
+/// A shard's bounded command queue.
 pub struct Queue {
     commands: ArrayQueue<Command>,
     doorbell: Doorbell,
     closed: AtomicBool,
     gone: AtomicBool,
-    /// Operations and payload bytes outstanding, as `share` puts them into one number: both are taken or neither. A share that is taken
-    /// for a moment only would refuse somebody else meanwhile, who would then sleep although there is room.
+    /// Outstanding operations and bytes, packed so that both are reserved atomically. A partial reservation could
+    /// spuriously reject another caller, which would then sleep despite free capacity.
     outstanding: sync::AtomicU64,
     limit: usize,
     bytes_limit: usize,
     room: Event,
-    /// Places for the answers of appends, used again and again.
+    /// Pooled response channels for appends.
     pub(crate) receipts: Places<AppendAnswer>,
-    /// Payload buffers, used again and again.
     payloads: Home,
-    /// Memory for reads, used again and again.
     read_memory: ReadMemory,
-    /// What the shard did.
     pub counters: ShardCounters,
 }
 
@@ -73,34 +58,34 @@ impl std::fmt::Debug for Queue {
     }
 }
 
-/// How many bits of a share are its bytes. The limits of the configuration are 2^40 bytes and 2^20 operations.
+/// Bits for the byte count. The configuration allows up to 2^40 bytes and 2^20 operations.
 const BYTES_BITS: u32 = 42;
 
-/// So many operations and payload bytes as one number, which adds up and takes away for both at once.
+/// Packs both counts into one number.
 fn share(operations: usize, bytes: usize) -> u64 {
     (operations as u64) << BYTES_BITS | bytes as u64
 }
 
-/// The operations and the payload bytes of such a number.
+/// The inverse of `share`.
 fn operations_and_bytes(share: u64) -> (usize, usize) {
     ((share >> BYTES_BITS) as usize, (share & ((1 << BYTES_BITS) - 1)) as usize)
 }
 
-/// A share of the limits; dropping it gives the share back.
+/// A reservation of queue capacity, released on drop.
 pub struct Admitted {
     queue: Arc<Queue>,
     bytes: usize,
 }
 
 impl Admitted {
-    /// Gives the share back, and then the answer: whoever has the answer finds the room.
+    /// Releases the capacity before responding, so that the caller can reuse it immediately.
     pub fn answer<T: Unanswered>(self, answer: Answer<T>, value: T) {
         drop(self);
         answer.give(value);
     }
 
-    /// The same, but says who is to be woken instead of waking him.
-    #[must_use = "somebody may sleep until it is woken"]
+    /// Like `answer`, but returns the waker.
+    #[must_use = "the receiver sleeps until it is woken"]
     pub fn leave<T: Unanswered>(self, answer: Answer<T>, value: T) -> Option<Waker> {
         drop(self);
         answer.leave(value)
@@ -110,7 +95,7 @@ impl Admitted {
 impl Drop for Admitted {
     fn drop(&mut self) {
         self.queue.outstanding.fetch_sub(share(1, self.bytes), Ordering::Release);
-        // One more than those who were told and have not run yet: each share that comes back is for somebody else.
+        // `additional`, so that each release wakes a different waiter.
         self.queue.room.notify(1.additional());
     }
 }
@@ -124,26 +109,25 @@ pub enum Refused {
     Closed,
 }
 
-/// How many pieces of memory for reads are kept for use again.
+/// Pooled read buffers.
 pub(crate) const READS_KEPT: usize = 8;
 
-/// How many payload buffers are kept for use again.
+/// Pooled payload buffers.
 const PAYLOADS_KEPT: usize = 1_024;
 
-/// Larger payload buffers are not kept, in bytes.
+/// The largest payload buffer that is pooled.
 pub(crate) const PAYLOAD_BYTES_KEPT: usize = 64 << 10;
 
-/// How many payload buffers a shard keeps by this configuration: no more of them than may wait.
+/// The pool never holds more buffers than can be queued.
 pub(crate) fn payloads_kept(config: &CheckedConfig) -> usize {
     PAYLOADS_KEPT.min(config.outstanding_max).min(config.outstanding_bytes_max / PAYLOAD_BYTES_KEPT).max(1)
 }
 
 impl Queue {
-    /// A queue with the limits of `config`, whose shard is woken by `doorbell`.
     #[must_use]
     pub fn new(config: &CheckedConfig, doorbell: Doorbell) -> Arc<Queue> {
         Arc::new(Queue {
-            // One place more than the limit: closing is never refused.
+            // One extra slot, so that `Close` always fits.
             commands: ArrayQueue::new(config.outstanding_max + 1),
             doorbell,
             closed: AtomicBool::new(false),
@@ -162,10 +146,10 @@ impl Queue {
         })
     }
 
-    /// Takes a share of the limits for one operation with `bytes` payload bytes.
+    /// Reserves capacity for one operation with `bytes` of payload.
     ///
     /// # Errors
-    /// [`Refused`]; nothing was taken.
+    /// [`Refused`].
     pub fn admit(self: &Arc<Queue>, bytes: usize) -> Result<Admitted, Refused> {
         if self.closed.load(Ordering::Acquire) {
             return Err(Refused::Closed);
@@ -184,10 +168,10 @@ impl Queue {
         }
     }
 
-    /// Takes a share of the limits for a operation.
+    /// Reserves capacity for an operation without a payload.
     ///
     /// # Errors
-    /// [`VerbError::Closed`], [`VerbError::Overloaded`]; nothing was taken.
+    /// [`VerbError::Closed`], [`VerbError::Overloaded`].
     pub fn room(self: &Arc<Queue>) -> Result<Admitted, VerbError> {
         self.admit(0).map_err(|refused| match refused {
             Refused::Closed => VerbError::Closed,
@@ -197,24 +181,22 @@ impl Queue {
 
     /// Queues a command that was admitted and wakes the shard.
     pub fn push(&self, command: Command) {
-        // Admission keeps the number of commands below the capacity; closing has a place of its own.
+        // Admission bounds the command count, and `Close` has its own slot.
         if self.commands.push(command).is_err() {
             unreachable!("the queue holds every admitted command");
         }
         self.doorbell.ring();
         if self.gone.load(Ordering::SeqCst) && !sync::is_broken() {
-            // The shard had emptied the queue for the last time before this push.
+            // The shard's final drain may have preceded this push.
             while self.commands.pop().is_some() {}
         }
     }
 
-    /// Takes the next command.
     #[must_use]
     pub fn pop(&self) -> Option<Command> {
         self.commands.pop()
     }
 
-    /// True when nothing waits to be taken.
     #[must_use]
     pub fn is_empty(&self) -> bool {
         self.commands.is_empty()
@@ -232,43 +214,40 @@ impl Queue {
         (self.limit, self.bytes_limit)
     }
 
-    /// Waits for a share to be given back.
+    /// Listens for released capacity.
     #[must_use]
     pub fn listen_for_room(&self) -> EventListener {
         self.room.listen()
     }
 
-    /// Lets no more commands in.
+    /// Stops admitting commands.
     pub fn close(&self) {
         self.closed.store(true, Ordering::Release);
         self.room.notify(usize::MAX);
     }
 
-    /// True once no more commands are let in.
     #[must_use]
     pub fn is_closed(&self) -> bool {
         self.closed.load(Ordering::Acquire)
     }
 
-    /// Says that no shard takes commands any more, and drops what waits; each is answered that the shard is gone.
+    /// Marks the shard as exited and fails all queued commands with `ShardGone`.
     pub fn abandon(&self) {
         self.gone.store(true, Ordering::SeqCst);
         while self.commands.pop().is_some() {}
     }
 
-    /// The memory that reads use again.
     #[must_use]
     pub fn read_memory(&self) -> ReadMemory {
         self.read_memory.clone()
     }
 
-    /// An empty payload buffer, used before where there is one.
+    /// An empty payload buffer, pooled if possible.
     #[must_use]
     pub fn payload(&self) -> Vec<u8> {
         self.payloads.buffers.pop().unwrap_or_default()
     }
 
-    /// Where payload buffers go for use again.
     #[must_use]
     pub fn payloads(&self) -> &Home {
         &self.payloads

@@ -1,5 +1,4 @@
-//! What a shard answers to those who read. The last step, which costs time and concerns nobody else, is left to whoever takes the
-//! answer: verifying payloads, and unpacking the one batch that holds a record.
+//! Read responses. Payload verification and decompression run on the receiver's thread, to keep them off the shard.
 
 use crate::batch::StoredBatch;
 use crate::error::ReadError;
@@ -8,41 +7,39 @@ use crate::id::{Offset, SegmentId};
 /// Whole batches, as they were appended.
 #[derive(Debug, Default)]
 pub struct ReadBatches {
-    /// The batches; the first holds the wanted offset, or the next one that is left where compaction took that away. Empty at the end of the log.
+    /// The batches, starting with the requested offset or the next that survived compaction. Empty at the log's end.
     pub batches: Vec<StoredBatch>,
     /// The offset to read next.
     pub next: Offset,
 }
 
-/// What a read is answered.
+/// The result of a read.
 pub type ReadAnswer = Result<ReadBatches, ReadError>;
 
-/// Batches whose headers were verified and whose payloads may still have to be. Nobody sees one before that.
+/// Batches with verified headers. Their payloads must be verified before they are exposed.
 #[derive(Debug)]
 pub struct Unverified {
     read: ReadBatches,
-    /// Where they come from and which offset was wanted; nothing when they never left memory.
+    /// The source segment and requested offset; `None` if the batches never left memory.
     from: Option<(SegmentId, Offset)>,
 }
 
-/// What a shard answers to a read.
 pub type RawAnswer = Result<Unverified, ReadError>;
 
 impl Unverified {
-    /// Batches of this segment that were read for `offset`.
     #[must_use]
     pub(crate) fn new(batches: Vec<StoredBatch>, segment: SegmentId, offset: Offset) -> Unverified {
         Unverified { from: Some((segment, offset)), ..Unverified::good(batches, offset) }
     }
 
-    /// The same, up to `next`: behind the last of them nothing is left before it.
+    /// Advances the next offset over a trailing compaction gap.
     #[must_use]
     pub(crate) fn up_to(mut self, next: Offset) -> Unverified {
         self.read.next = self.read.next.max(next);
         self
     }
 
-    /// Whether there is nothing from `offset` on before the offset to read next, which is another one: compaction took it away.
+    /// Whether the read found only a compaction gap.
     #[must_use]
     pub(crate) fn is_gap(&self, offset: Offset) -> bool {
         self.read.batches.is_empty() && self.read.next > offset
@@ -55,19 +52,19 @@ impl Unverified {
         Unverified { read: ReadBatches { batches, next }, from: None }
     }
 
-    /// The offset to read next, if all of them are good.
+    /// The next offset, assuming that all payloads are valid.
     #[must_use]
     pub(crate) fn next(&self) -> Offset {
         self.read.next
     }
 
-    /// The headers' side of them: no payload of these may be handed out.
+    /// For headers only: the payloads are unverified.
     #[must_use]
     pub(crate) fn batches(&self) -> &[StoredBatch] {
         &self.read.batches
     }
 
-    /// Only the batch in this place, read for its own first offset.
+    /// Keeps only the batch at index `place`.
     #[must_use]
     pub(crate) fn only(mut self, place: usize) -> Unverified {
         self.read.batches.truncate(place + 1);
@@ -78,10 +75,10 @@ impl Unverified {
     }
 }
 
-/// The batches up to the first one whose payload is damaged; where that is the wanted one, the damage.
+/// Verifies payloads and returns the batches before the first corrupt one.
 ///
 /// # Errors
-/// As the read, and [`ReadError::Corrupt`].
+/// The read's error, or [`ReadError::Corrupt`] if the first batch is corrupt.
 pub fn verified(answer: RawAnswer) -> ReadAnswer {
     let Unverified { mut read, from } = answer?;
     let Some((segment, offset)) = from else { return Ok(read) };
@@ -93,7 +90,7 @@ pub fn verified(answer: RawAnswer) -> ReadAnswer {
             position: bad.position(),
             from: offset,
             to: bad.end(),
-            reason: "the payload's checksum does not match".to_owned(),
+            reason: "payload checksum mismatch".to_owned(),
         }),
         (last, _) => {
             read.next = last.map_or(offset, StoredBatch::end);
@@ -102,29 +99,24 @@ pub fn verified(answer: RawAnswer) -> ReadAnswer {
     }
 }
 
-/// Where the first record of a time is.
+/// The result of a lookup by time.
 #[derive(Debug)]
 pub enum Sought {
-    /// At this offset.
     At(Offset),
-    /// In this batch, at or behind `from`, with a client timestamp of at least `time_ms`.
+    /// The first record of this batch at or after `from` with a client timestamp of at least `time_ms`.
     Within {
-        /// The batch, alone.
         read: Unverified,
-        /// The timestamp that is looked for, ms.
         time_ms: i64,
-        /// Records before it do not count.
         from: Offset,
     },
 }
 
-/// What a search by time is answered.
 pub type SeekAnswer = Result<Sought, ReadError>;
 
-/// The offset that was looked for. Verifies and unpacks the batch that holds it.
+/// Resolves a lookup to an offset, verifying and decoding the batch if needed.
 ///
 /// # Errors
-/// As the search.
+/// The lookup's error.
 pub fn offset_of(answer: SeekAnswer) -> Result<Offset, ReadError> {
     let (read, time_ms, from) = match answer? {
         Sought::At(offset) => return Ok(offset),
@@ -133,6 +125,6 @@ pub fn offset_of(answer: SeekAnswer) -> Result<Offset, ReadError> {
     let Some(batch) = read.batches.first() else { return Ok(from) };
     let mut records = batch.records().map_while(Result::ok).filter(|record| record.offset >= from);
     let found = records.find(|record| record.timestamp_ms >= Some(time_ms));
-    // A header that promises more than its records hold can only be a host's doing: the batch is as exact as it gets.
+    // An application-supplied header may overstate its timestamps. Fall back to the batch's start.
     Ok(found.map_or(batch.first().max(from), |record| record.offset))
 }

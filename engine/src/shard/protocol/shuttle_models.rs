@@ -1,5 +1,4 @@
-//! Models of the queue that are too large for every interleaving: more callers, commands and ways to wait than loom takes, in many random
-//! schedules. `STRANDLINE_SCHEDULES` says in how many.
+//! Randomized queue models that are too large for loom. `STRANDLINE_SCHEDULES` sets the number of schedules.
 
 use super::{Admitted, Command, Queue, Refused};
 use super::{LogInfo, Verdict};
@@ -17,10 +16,9 @@ type Answered = Verdict<Vec<LogInfo>>;
 
 const CALLERS: usize = 4;
 const COMMANDS: usize = 5;
-/// Fewer than there are callers, so that some wait for room.
+/// Below the caller count, so that some callers wait.
 const LIMIT: usize = 2;
 
-/// What all threads of a model share.
 struct Shared {
     queue: Arc<Queue>,
     places: Places<Answered>,
@@ -28,7 +26,7 @@ struct Shared {
     inside: AtomicUsize,
     /// Callers that are not done.
     left: AtomicUsize,
-    /// Answers that callbacks were given.
+    /// Responses delivered to callbacks.
     called: AtomicUsize,
 }
 
@@ -39,7 +37,7 @@ fn shared() -> Arc<Shared> {
     Arc::new(Shared { queue, places: Places::new(LIMIT), inside, left, called })
 }
 
-/// Runs a model in random schedules, and in schedules that preempt rarely, where rare orders come up.
+/// Runs a model under random schedules and under rarely preempting ones.
 fn schedules(model: impl Fn() + Send + Sync + 'static) {
     let count = std::env::var("STRANDLINE_SCHEDULES").ok().and_then(|text| text.parse().ok()).unwrap_or(1_000);
     let model = Arc::new(model);
@@ -48,7 +46,7 @@ fn schedules(model: impl Fn() + Send + Sync + 'static) {
     shuttle::check_pct(move || again(), count / 2, 3);
 }
 
-/// Waits for room as the futures of `Log` do: listens, tries, and only then sleeps.
+/// Like `Log::append_when_room`: listen, try, then sleep.
 fn admit_when_room(queue: &Arc<Queue>) -> Option<Admitted> {
     shuttle::future::block_on(async {
         loop {
@@ -62,14 +60,14 @@ fn admit_when_room(queue: &Arc<Queue>) -> Option<Admitted> {
     })
 }
 
-/// Asks again and again, and waits in every way. Gives how many answers it was told of directly.
+/// Sends requests using every way of waiting. Returns the responses received without a callback.
 fn call(shared: &Arc<Shared>, caller: usize) -> usize {
     let mut answers = 0;
     for round in 0..COMMANDS {
         let Some(admitted) = admit_when_room(&shared.queue) else { break };
         assert!(shared.inside.fetch_add(1, Ordering::SeqCst) < LIMIT, "more are inside than the limit");
         let (answer, pending) = if round % 2 == 0 { shared.places.pair(caller) } else { pair() };
-        // What answers is not in here any more once the share has gone back.
+        // Decrement before the shard can release the reservation.
         shared.inside.fetch_sub(1, Ordering::SeqCst);
         shared.queue.push(Command::Inventory { answer, admitted });
         match (caller + round) % 3 {
@@ -92,7 +90,7 @@ fn told(answer: &Answered) -> usize {
     1
 }
 
-/// Takes commands and answers them; a shard that dies gives up after so many, and lets nobody in any more. Gives how many it answered.
+/// Serves commands, exiting early after `dies_after`. Returns the number served.
 fn serve(shared: &Shared, dies_after: Option<usize>) -> usize {
     let mut served = 0;
     while shared.left.load(Ordering::SeqCst) > 0 || !shared.queue.is_empty() {
@@ -113,7 +111,7 @@ fn serve(shared: &Shared, dies_after: Option<usize>) -> usize {
     served
 }
 
-/// Callers and a shard, to the end of all of them. Gives the answers that callers were told of, and those that the shard gave.
+/// Runs callers and a shard to completion. Returns the responses received and sent.
 fn run(dies_after: Option<usize>) -> (usize, usize) {
     let shared = shared();
     let callers: Vec<_> = (0..CALLERS)
@@ -141,8 +139,7 @@ fn shuttle_whoever_waits_when_a_shard_dies_is_told_so() {
     });
 }
 
-/// The negative control: a push that does not look whether the shard is gone leaves its caller waiting for ever, or its share taken where
-/// the caller left a callback.
+/// Negative control: a push that skips the shard-exit check hangs its caller or leaks its reservation.
 #[test]
 fn shuttle_a_push_that_does_not_look_behind_itself_is_noticed() {
     sync::set_broken(true);

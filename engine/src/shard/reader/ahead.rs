@@ -13,59 +13,54 @@ use crate::shard::protocol::{Admitted, LogNumber, RawAnswer, Unverified};
 use std::collections::VecDeque;
 use strandline_disk::Position;
 
-/// How many prefetches are read ahead of a caller, the one that he waits for included.
+/// Prefetch depth per stream, including the read being waited for.
 const PREFETCHES: usize = 2;
 
-/// How many callers that read on are remembered.
+/// The number of sequential readers tracked.
 const STREAMS: usize = 16;
 
-/// Who waits for a read, and its share of the store's limits.
 pub type Caller = (Answer<RawAnswer>, Admitted);
 
-/// What a shard has read ahead.
 pub struct ReadAhead {
-    /// Who reads on, the one that read longest ago first.
+    /// Least recently used first.
     streams: VecDeque<Stream>,
-    /// The most bytes that all prefetches together may have been asked for.
+    /// The limit on bytes requested by all prefetches.
     bytes_max: usize,
     next_number: u64,
 }
 
-/// A caller that reads on, as far as can be told.
+/// A reader that appears to be sequential.
 struct Stream {
     log: LogNumber,
-    /// Where his next read will start.
     next: Offset,
-    /// How many bytes he asks for each time.
     bytes: usize,
-    /// What is read ahead of him, one behind the other.
+    /// In offset order.
     prefetches: VecDeque<Prefetch>,
 }
 
 struct Prefetch {
-    /// Which read it is: what comes of one that was given up must not be taken for what comes of another.
+    /// Distinguishes this read from discarded ones that are still in flight.
     number: u64,
     start: Offset,
-    /// Where the one behind it starts, as soon as that is known or foreseen.
+    /// Where the next prefetch starts, once known or predicted.
     end: Option<Offset>,
     state: State,
 }
 
 /// How far reading a prefetch has come.
 enum State {
-    /// It is being read; perhaps somebody waits for it already.
+    /// With the caller waiting for it, if any.
     InFlight(Option<Caller>),
-    /// It is here.
     Ready(Box<RawAnswer>),
 }
 
-/// What came of asking for a prefetch that may have been read ahead.
+/// The result of a prefetch lookup.
 pub enum Served {
-    /// It is here.
+    /// A hit.
     Now(Caller, Box<RawAnswer>),
-    /// It is on its way.
+    /// The caller now waits for an in-flight prefetch.
     Later,
-    /// It has to be read.
+    /// A miss.
     No(Caller),
 }
 
@@ -80,12 +75,12 @@ impl Stream {
         self.prefetches.len() * self.bytes
     }
 
-    /// Gives up what nobody waits for.
+    /// Drops prefetches that have no waiter.
     fn discard(&mut self) {
         self.prefetches.retain(Prefetch::is_waited_for);
     }
 
-    /// Gives up what stands behind the prefetch in this place and nobody waits for.
+    /// Like `discard`, for those after index `place`.
     fn discard_after(&mut self, place: usize) {
         let mut number = 0;
         self.prefetches.retain(|prefetch| {
@@ -96,17 +91,15 @@ impl Stream {
 }
 
 impl ReadAhead {
-    /// Keeps at most `bytes_max` bytes ahead of all callers together.
     pub fn new(bytes_max: usize) -> ReadAhead {
         ReadAhead { streams: VecDeque::new(), bytes_max, next_number: 0 }
     }
 
-    /// Takes a reader whose prefetch is here or on its way; gives the reader back when it is neither. The answer, when it is here,
-    /// comes with the reader who gets it.
+    /// Serves a read from a completed or in-flight prefetch.
     pub fn serve(&mut self, log: LogNumber, offset: Offset, bytes: usize, reader: Caller) -> Served {
         let Some((stream, place)) = self.find(log, offset, bytes) else { return Served::No(reader) };
         match &mut stream.prefetches[place].state {
-            // Two callers want the same: the second reads for himself.
+            // A prefetch has one waiter; a second caller reads separately.
             State::InFlight(Some(_)) => return Served::No(reader),
             State::InFlight(waiting) => *waiting = Some(reader),
             State::Ready(_) => {
@@ -121,7 +114,7 @@ impl ReadAhead {
         Served::Later
     }
 
-    /// What was read ahead of this log is no longer what it holds. Who waits for it is served anew when it comes.
+    /// Invalidates a log's prefetches. Reads that wait for one are reissued on completion.
     pub fn forget(&mut self, log: LogNumber) {
         self.streams.iter_mut().filter(|stream| stream.log == log).for_each(Stream::discard);
     }
@@ -134,9 +127,9 @@ impl ReadAhead {
         })
     }
 
-    /// Takes a prefetch that has come; gives it back with the reader who waits for it, and what he asked for.
+    /// Stores a completed prefetch, or returns it with its waiter and request.
     pub fn landed(&mut self, number: u64, answer: RawAnswer) -> Option<(Caller, RawAnswer)> {
-        // Perhaps nobody wants it any more.
+        // It may have been discarded.
         let (stream, place) = self.streams.iter_mut().find_map(|stream| {
             let place = stream.prefetches.iter().position(|prefetch| prefetch.number == number)?;
             Some((stream, place))
@@ -155,14 +148,14 @@ impl ReadAhead {
                 };
                 return Some((reader, answer));
             }
-            // Whoever comes for it tries again.
+            // Errors are not cached.
             _ if answer.is_err() => drop(stream.prefetches.remove(place)),
             state => *state = State::Ready(Box::new(answer)),
         }
         None
     }
 
-    /// Notes a read that was answered up to `next`. True when its caller reads on and on.
+    /// Records a read that ended at `next`. Returns whether the reader is sequential.
     pub fn note(&mut self, log: LogNumber, offset: Offset, bytes: usize, next: Offset) -> bool {
         let matches = |stream: &Stream| (stream.log, stream.next, stream.bytes) == (log, offset, bytes);
         let known = self.streams.iter().position(matches).and_then(|place| self.streams.remove(place));
@@ -181,7 +174,7 @@ impl ReadAhead {
         reads_on
     }
 
-    /// Where the next prefetch behind those of the caller who reads next at `next` starts, when there may be one more.
+    /// The start of another prefetch for the stream at `next`, if the limits allow one.
     pub fn wants(&mut self, log: LogNumber, next: Offset, bytes: usize) -> Option<Offset> {
         let matches = |stream: &Stream| (stream.log, stream.next, stream.bytes) == (log, next, bytes);
         let place = self.streams.iter().position(matches)?;
@@ -191,7 +184,7 @@ impl ReadAhead {
         }
         let mut ahead: usize = self.streams.iter().map(Stream::bytes_ahead).sum();
         for other in (0..self.streams.len()).filter(|other| *other != place) {
-            // One prefetch for whoever reads now comes before what was read for others; more than that only where there is room.
+            // Only a stream's first prefetch may evict those of other streams.
             if own > 0 || ahead + bytes <= self.bytes_max {
                 break;
             }
@@ -206,7 +199,7 @@ impl ReadAhead {
         self.streams[place].prefetches.back().map_or(Some(next), |last| last.end)
     }
 
-    /// Adds a prefetch that is being read to those of the caller who reads next at `next`; gives its number.
+    /// Registers an in-flight prefetch for the stream at `next` and returns its number.
     pub fn push(&mut self, log: LogNumber, next: Offset, bytes: usize, start: Offset, end: Option<Offset>) -> u64 {
         let number = self.next_number;
         self.next_number += 1;
@@ -218,8 +211,7 @@ impl ReadAhead {
     }
 }
 
-/// Where a prefetch of about `bytes` from `offset` on will end, and which offset comes then. Nothing when no index is at hand, or
-/// when it does not tell.
+/// Predicts from a loaded index the position and offset at which a read of about `bytes` ends.
 pub fn predict_end(log: &Log<Admitted>, offset: Offset, bytes: usize) -> Option<(Position, Offset)> {
     let (index, to, end) = match locate(log, offset, false).ok()? {
         Place::Closed(place) => {
@@ -227,7 +219,7 @@ pub fn predict_end(log: &Log<Admitted>, offset: Offset, bytes: usize) -> Option<
             let loaded = closed.loaded.as_ref()?;
             (&loaded.index, loaded.data_end, Some(closed.end))
         }
-        // Its end moves on.
+        // Its end is still advancing.
         Place::Active(active) => (&active.index, active.durable_end(), None),
         Place::End => return None,
     };

@@ -42,9 +42,8 @@ pub struct SeekDone {
 
 /// How the search of a segment ended.
 enum Searched {
-    /// The batch is in it.
     Found(Sought),
-    /// It is at this offset or behind it.
+    /// Continue from this offset.
     Past(Offset),
 }
 
@@ -206,14 +205,14 @@ async fn search_active<D: Disk>(disk: &D, mut plan: Plan, time: Time, from: Offs
     Ok(Searched::Past(plan.end))
 }
 
-/// The first of these batches that is of this time or later.
+/// The first batch at or after `time`.
 fn first_of(read: Unverified, time: Time, from: Offset) -> Option<Sought> {
     let reached = |(_, batch): &(usize, &StoredBatch)| {
         batch.end() > from && time.is_reached_by(batch.header()) && !matches_only_below(batch, time, from)
     };
     let (place, batch) = read.batches().iter().enumerate().find(reached)?;
     match time {
-        // Which of its records it is, is looked up by whoever asked.
+        // The receiver finds the exact record.
         Time::Client(time_ms) if !batch.is_foreign() => Some(Sought::Within { read: read.only(place), time_ms, from }),
         Time::Client(_) | Time::Store(_) => Some(Sought::At(batch.first().max(from))),
     }

@@ -1,30 +1,28 @@
-//! The tail budget: how much memory the tail caches of a shard's logs take together, and whose oldest commit goes first.
+//! Limits the total size of a shard's tail caches, evicting the oldest commit first.
 
 use crate::shard::protocol::LogNumber;
 use std::collections::VecDeque;
 
-/// Stale entries that are borne before the order is cleaned of them.
+/// Stale entries tolerated before `order` is compacted.
 const STALE_MAX: usize = 1_024;
 
-/// What a log takes by itself, about, in bytes.
+/// The approximate memory overhead of one log.
 const LOG_BYTES: usize = 4 << 10;
 
-/// How much is kept for readers beside so many logs, of `most` bytes: what they take themselves comes out of it, down to a quarter. With ten thousand
-/// logs that is two commits of 4 KiB for each ten of them instead of eight.
+/// The budget after subtracting per-log overhead, but at least a quarter of `most`.
 fn limit_beside(logs: usize, most: usize) -> usize {
     most.saturating_sub(logs.saturating_mul(LOG_BYTES)).max(most / 4)
 }
 
-/// What is kept of all logs of a shard, oldest commit first.
 #[derive(Debug)]
 pub struct TailBudget {
-    /// The most that is kept, and what it is beside the logs that there are.
+    /// The configured budget; `limit` is the effective one.
     most: usize,
     limit: usize,
     bytes: usize,
-    /// The log of each commit that is kept, oldest first; with entries of some that are gone already.
+    /// The log of each cached commit, oldest first, including stale entries.
     order: VecDeque<LogNumber>,
-    /// For each log how many of its oldest entries in `order` are of commits that are gone.
+    /// Per log, how many of its oldest entries in `order` are stale.
     stale: Vec<usize>,
     stale_count: usize,
 }
@@ -34,17 +32,15 @@ impl TailBudget {
         TailBudget { most, limit: most, bytes: 0, order: VecDeque::new(), stale: Vec::new(), stale_count: 0 }
     }
 
-    /// There are so many logs now.
     pub fn note_logs(&mut self, logs: usize) {
         self.limit = limit_beside(logs, self.most);
     }
 
-    /// Nothing is kept at all.
     pub fn is_off(&self) -> bool {
         self.limit == 0
     }
 
-    /// A commit of `log` is kept now, with `bytes`; `pushed_out` bytes of its oldest commit went for want of a slot.
+    /// Accounts for a cached commit that displaced `pushed_out` bytes from its log's ring.
     pub fn note(&mut self, log: LogNumber, bytes: usize, pushed_out: usize) {
         self.order.push_back(log);
         self.bytes = (self.bytes + bytes).saturating_sub(pushed_out);
@@ -53,7 +49,7 @@ impl TailBudget {
         }
     }
 
-    /// The log whose oldest commit has to go, while there is too much. Its bytes are told to [`TailBudget::freed`].
+    /// The log to evict from while over budget. Report the result to [`TailBudget::freed`].
     pub fn next_to_go(&mut self) -> Option<LogNumber> {
         while self.bytes > self.limit {
             let log = self.order.pop_front()?;
@@ -68,18 +64,17 @@ impl TailBudget {
         None
     }
 
-    /// So many bytes were given back.
     pub fn freed(&mut self, bytes: usize) {
         self.bytes = self.bytes.saturating_sub(bytes);
     }
 
-    /// All that was kept of a log is gone: so many bytes in so many commits.
+    /// Accounts for a log's cache being cleared.
     pub fn forget(&mut self, log: LogNumber, bytes: usize, commits: usize) {
         self.freed(bytes);
         self.gone(log, commits);
     }
 
-    /// The oldest `commits` of a log are gone already.
+    /// Marks a log's oldest `commits` entries as stale.
     fn gone(&mut self, log: LogNumber, commits: usize) {
         if self.stale.len() <= log.0 {
             self.stale.resize(log.0 + 1, 0);

@@ -1,7 +1,6 @@
-//! Window: a stretch of one segment, read in one go, and the batches that are found in it.
+//! Reads a byte range (a window) of one segment and finds its batches, verifying only their headers.
 //!
-//! Headers are looked at here, payloads are not: their checksums are verified by whoever takes the answer. A large window is a piece
-//! of the arena, which the reader holds as it is; only when too much of the arena is held, or little is read, is it copied.
+//! Large windows are lent from the arena without copying, unless too much of it is already lent.
 
 use crate::batch::{ReadBytes, ReadMemory, StoredBatch};
 use crate::error::ReadError;
@@ -14,21 +13,21 @@ use std::sync::Arc;
 use strandline_disk::transfer::Unread;
 use strandline_disk::{BLOCK, Disk, DiskError, File, Position, transfer};
 
-/// How much is read at once where a window is copied, in bytes. Pieces of one window are in flight together.
+/// The I/O size for copied windows. The pieces are read concurrently.
 const PIECE: usize = 256 << 10;
 
-/// Windows of fewer bytes are copied: that costs little, and a caller who keeps one batch of a window keeps all of it.
+/// Smaller windows are copied, which is cheap and does not tie up the arena.
 const LENT_BYTES_MIN: usize = 64 << 10;
 
-/// What a read of one segment needs, owned.
+/// The inputs of one segment read.
 #[derive(Clone)]
 pub struct Plan {
     pub segment: SegmentId,
     pub uid: Uid,
     pub file: File,
-    /// Where to start: the wanted batch stands here or later.
+    /// A position at or before the requested batch.
     pub from: Position,
-    /// Nothing at or past it may be read.
+    /// The exclusive read limit.
     pub to: Position,
     /// Where to stop, when a batch is known to begin there.
     pub until: Option<Position>,
@@ -39,10 +38,10 @@ pub struct Plan {
     pub memory: ReadMemory,
 }
 
-/// Bytes that stand at `Plan::from`.
+/// The bytes starting at `Plan::from`.
 struct Window {
     bytes: Arc<ReadBytes>,
-    /// So many stand before it: disks read whole blocks.
+    /// Leading bytes read for block alignment.
     skip: usize,
 }
 
@@ -52,28 +51,26 @@ impl Window {
     }
 }
 
-/// What looking for batches in a window came to.
 enum Found {
-    /// Batches, the first of which holds the wanted offset or the next one that is left, and the offset behind them.
+    /// The batches found, and the next offset.
     Batches(Vec<StoredBatch>, Offset),
-    /// The wanted batch goes on past the window, or starts past it: so many bytes from `Plan::from` are needed.
+    /// The window is too small: this many bytes from `Plan::from` are needed.
     Wants(usize),
-    /// Nothing that verifies stands where the offset should be.
+    /// The requested offset is in a corrupt range.
     Damaged { position: Position, to: Offset, reason: String },
 }
 
-/// What stands behind a header that does not verify.
+/// What follows an invalid header.
 enum Behind {
-    /// The wanted batch: only one before it is damaged.
+    /// The requested batch, intact.
     Wanted(Position),
-    /// A later one, from this offset on, or nothing up to the end of the segment.
+    /// A later batch, or the segment's end, at this offset.
     Later(Offset),
-    /// Nothing as far as the window goes.
+    /// No valid batch within the window.
     Unknown,
 }
 
-/// Up to where a window from `from` on for about `bytes` reaches. A piece of the arena is a power of two of blocks, so a large
-/// window fills its piece rather than the next larger one by half.
+/// The end of a window of about `bytes`. Large windows are trimmed to fit a power-of-two arena buffer.
 pub fn window_end(from: Position, bytes: usize) -> Position {
     let most = from.plus(bytes + 2 * BLOCK);
     if bytes < LENT_BYTES_MIN {
@@ -109,7 +106,7 @@ impl Plan {
     /// Finds the wanted batches in a window that ends at `to`.
     fn find(&self, window: &Window, to: Position) -> Found {
         let bytes = window.bytes();
-        // A window that is shorter than it should be ends at the end of the file, and nothing comes behind it.
+        // A short window means end of file.
         let cut = to < self.to && bytes.len() as u64 == to.since(self.from);
         let (mut batches, mut at, mut taken, mut next) = (Vec::new(), self.from, 0, self.offset);
         while at < to {
@@ -131,7 +128,7 @@ impl Plan {
                 Err(_) => break,
             };
             if header.is_mark() && header.first <= next {
-                next = next.max(header.end); // Nothing is left of what it stands for.
+                next = next.max(header.end); // Skips a compaction gap.
             } else if header.end > next && !header.is_mark() {
                 let (is_first, length) = (batches.is_empty(), header.payload_bytes as usize);
                 if is_first && header.first > next {
@@ -164,7 +161,7 @@ impl Plan {
         }
     }
 
-    /// How many bytes from `self.from` on hold the batch at `at`, which the window cuts.
+    /// The window size needed to include the partly read batch at `at`.
     fn wanted_bytes(&self, window: &[u8], at: Position) -> usize {
         let start = at.since(self.from) as usize;
         let rest = window.get(start..).unwrap_or_default();
@@ -175,7 +172,7 @@ impl Plan {
         (start + length).max(window.len()) + 2 * BLOCK
     }
 
-    /// Looks behind a header that does not verify, at `at`, where the bytes `rest` stand.
+    /// Searches `rest`, which starts with the invalid header at `at`.
     fn behind(&self, rest: &[u8], at: Position, cut: bool) -> Behind {
         let later = find_batches(rest, at, self.uid, PAYLOAD_BYTES_MAX);
         match later.iter().find(|found| found.header.end > self.offset && !found.header.is_mark()) {
@@ -186,7 +183,7 @@ impl Plan {
         }
     }
 
-    /// Reads up to `to`, into a piece of the arena that the reader will hold where there is one.
+    /// Reads up to `to`, into a lent arena buffer if one is available.
     async fn read_window<D: Disk>(&self, disk: &D, to: Position) -> Result<Window, DiskError> {
         let start = self.from.block_floor(BLOCK);
         let (length, skip) = (to.since(start) as usize, self.from.since(start) as usize);
@@ -195,14 +192,14 @@ impl Plan {
         let (bytes, unread) = match lent {
             Some(buffer) => {
                 let (mut buffer, result) = transfer::read_around(disk, &self.file, buffer, start).await;
-                // The file may be shorter than it was: what is missing does not verify, as what cannot be read.
+                // Bytes missing from a shortened file fail verification, like unreadable ones.
                 let (got, unread) = result?;
                 buffer.set_length(got.min(length));
                 (ReadBytes::from(buffer.share()), unread)
             }
             None => self.copy_window(disk, start, length).await?,
         };
-        // Where nothing around it can be read either it may be the device, which comes back: nobody is to go on behind what is whole.
+        // If nothing is readable the device may be temporarily down. Fail, so that readers do not skip intact data.
         let nothing_was_read = unread.len() * BLOCK >= bytes.len();
         match unread.into_iter().next() {
             Some((_, error)) if nothing_was_read => Err(error),
@@ -210,7 +207,7 @@ impl Plan {
         }
     }
 
-    /// Reads `length` bytes from `start` on into memory of the reader's own, with all pieces in flight together.
+    /// Reads `length` bytes at `start` into heap memory, in concurrent pieces.
     async fn copy_window<D: Disk>(
         &self,
         disk: &D,
@@ -225,8 +222,8 @@ impl Plan {
         loop {
             while at < to {
                 let want = piece.min(to.since(at) as usize).next_multiple_of(BLOCK);
-                // Buffers are taken in the order of the pieces. Two reads that each held their later pieces and waited for their first
-                // could fill the arena and wait for ever.
+                // Take buffers in piece order. Two reads holding later pieces could otherwise fill the arena and
+                // deadlock.
                 let buffer = match disk.pool().take(want) {
                     Some(buffer) => buffer,
                     None if pieces.is_empty() => transfer::take_buffer(disk, want).await,
@@ -240,7 +237,7 @@ impl Plan {
             unread.extend(missing);
             bytes.extend(buffer.get(..got).unwrap_or_default(), length);
             if got < buffer.len() {
-                break; // The file is shorter than it was: what is missing does not verify.
+                break; // The file was shortened; the missing bytes fail verification.
             }
         }
         Ok((bytes, unread))

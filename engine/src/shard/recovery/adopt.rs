@@ -1,5 +1,5 @@
-//! Adopt: what the prepared segment of a log is after a crash. The roll was one write and its edit comes later, so a prepared segment
-//! may be the live one already; or half of that write is left of it, which must not be taken for data.
+//! Recovers prepared segments. A roll's write precedes its manifest edit, so a segment listed as prepared may already
+//! be live, or hold a torn first write.
 
 use super::log::{Recovered, Recovery, release, unopened};
 use crate::format::manifest::Edit;
@@ -13,25 +13,21 @@ use crate::segment::active::PreparedFile;
 use crate::segment::{mend, survey};
 use strandline_disk::{BLOCK, Disk, DiskError, File, Position, transfer};
 
-/// A prepared segment that is being looked at.
 struct Candidate<'a> {
     id: SegmentId,
     record: &'a SegmentRecord,
-    /// The log's.
+    /// The log's epoch.
     epoch: Epoch,
 }
 
-/// What a prepared segment turned out to be.
 enum Looked {
-    /// The live one.
     Live(Opening),
-    /// Empty; its file, where that is wanted for the next roll.
+    /// With its file, if that is kept for the next roll.
     Empty(Option<PreparedFile>),
 }
 
 impl<D: Disk> Recovery<'_, D> {
-    /// A prepared segment is live when a batch of it verifies: the roll was one write, and the edit comes after it. Else it is kept for the
-    /// next roll, if it is the last one and suits the configuration.
+    /// Adopts a prepared segment that has a valid batch. An empty one is kept if it is the last and large enough.
     pub async fn look_at_prepared(
         &self,
         recovered: &mut Recovered,
@@ -58,16 +54,16 @@ impl<D: Disk> Recovery<'_, D> {
         Ok(None)
     }
 
-    /// Whether a prepared file takes the largest batch of this configuration, which may not be the one that it was made with.
+    /// Whether the file fits the largest batch of the current configuration.
     pub fn suits(&self, record: &SegmentRecord) -> bool {
         record.size >= self.config.segment_bytes_min() && record.look_ahead >= self.config.look_ahead()
     }
 
-    /// Reads the file as far as a roll may have gone. One that holds nothing is made as good as new where it is `wanted`.
+    /// Scans as far as a roll could have written. Resets an empty file if it is `wanted`.
     async fn survey_prepared(&self, candidate: &Candidate<'_>, wanted: bool) -> Result<Looked, DiskError> {
         let record = candidate.record;
         let prepared = unopened(&candidate.id, record).open(self.disk).await?;
-        // No more than the file has: a buffer for all of the look-ahead would have others wait for theirs.
+        // Cap the buffer at the file size, so that concurrent recoveries do not wait for memory.
         let end = Position(BLOCK as u64).plus(record.look_ahead as usize).min(Position(record.size));
         let bytes = survey::read_window(self.disk, &prepared.file, Position(0), end).await?;
         let (block, data) = bytes.split_at(BLOCK.min(bytes.len()));
@@ -82,22 +78,22 @@ impl<D: Disk> Recovery<'_, D> {
         Ok(Looked::Empty(Some(prepared)))
     }
 
-    /// How the segment began, if it did.
+    /// The segment's base offset and opening time, if it became live.
     async fn find_opening(
         &self,
         candidate: &Candidate<'_>,
         file: &File,
         (header, data): (Option<&SegmentHeader>, &[u8]),
     ) -> Result<Option<Opening>, DiskError> {
-        // The uid in every batch's checksum tells whose file it is, also where the header block was torn or rotted.
+        // Batch checksums cover the uid, so they identify the file even if its header is torn or corrupt.
         let header = header.filter(|header| header.state == SegmentState::Live);
         let announced = header.is_some();
         let first = survey::first_batch_in(data, candidate.record.uid);
         let Some((position, first, durable_to)) = first else { return Ok(None) };
         let opened_at_ms = header.map_or(first.store_time_ms, |header| header.opened_at_ms);
         let base = header.map_or(first.first, |header| header.base);
-        // A first batch that does not verify is torn, unless a later one proves that it had been durable. Without a header block
-        // the batch that was found is the first where it stands first, or where all before it had been durable.
+        // An invalid first batch is torn unless a later one proves that it was durable. Without a header, the batch
+        // found counts as first if it starts the data or everything before it was durable.
         let leads = if announced { first.first == base } else { position.0 == BLOCK as u64 || durable_to >= base };
         let proven = leads || durable_to > base;
         let opening = Opening { base, opened_at_ms };
@@ -107,7 +103,7 @@ impl<D: Disk> Recovery<'_, D> {
         Ok(proven.then_some(opening))
     }
 
-    /// Writes the header block of a segment whose first batch reached the disk without it, or the other way round.
+    /// Rewrites the header after a roll that persisted only the header or only the first batch.
     async fn write_header(
         &self,
         candidate: &Candidate<'_>,
@@ -132,7 +128,7 @@ impl<D: Disk> Recovery<'_, D> {
         transfer::write(self.disk, file, buffer, Position(0), true).await.1
     }
 
-    /// Makes a prepared segment as good as new: a roll that was torn may have left half of its first write.
+    /// Clears what a torn roll left in a prepared segment.
     async fn reset(
         &self,
         candidate: &Candidate<'_>,
@@ -144,13 +140,13 @@ impl<D: Disk> Recovery<'_, D> {
             mend::clear(self.disk, file, start, &[], start.plus(last + 1)).await?;
         }
         if header.is_none() {
-            // Another one may stand in the place of the file that the manifest knew, and only that one's name had lasted.
+            // This file may have replaced the one in the manifest without its directory entry being synced.
             let directory =
                 transfer::open_directory(self.disk, &self.disk.root(), &layout::directory_name(&candidate.id)).await?;
             transfer::sync_directory(self.disk, &directory).await?;
         }
         if header.is_none_or(|header| header.state != SegmentState::Prepared) {
-            // The base offset of the torn roll must not be taken for that of the next one.
+            // Erase the torn roll's base offset, so that it is not mistaken for the next roll's.
             let opening = Opening { base: Offset(0), opened_at_ms: 0 };
             self.write_header(candidate, file, SegmentState::Prepared, opening).await?;
         }
@@ -158,8 +154,8 @@ impl<D: Disk> Recovery<'_, D> {
     }
 }
 
-/// A prepared file that is missing holds nothing that was acknowledged: the manifest forgets it. Where only no descriptor was to be had nothing
-/// is known of it.
+/// Handles an unusable prepared file. A missing one held nothing acknowledged and is released. Running out of
+/// descriptors proves nothing about it.
 fn forget(
     recovered: &mut Recovered,
     id: &SegmentId,
@@ -169,10 +165,10 @@ fn forget(
     if error.is_out_of_descriptors() {
         return Err(error);
     }
-    let sentence = format!("segment {id} had been prepared and cannot be used: {error}");
+    let sentence = format!("prepared segment {id} cannot be used: {error}");
     recovered.report.warnings.push(sentence);
     if !error.is_absent() {
-        // It may hold records for all that is known: nothing may be assumed, so the log stays as it is.
+        // It may hold records, so fail the log and change nothing.
         recovered.log.health.fail_unreadable(id, error);
     } else {
         release(recovered, id, record);

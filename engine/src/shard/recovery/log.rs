@@ -1,7 +1,7 @@
-//! Recover: what a log really holds after any crash. Only segments without a footer are looked at, and of a log that rests none.
+//! Crash recovery for one log. Scans only unsealed segments, and none of a clean log.
 //!
-//! Nothing below the durable end is ever changed. What is torn past the end is set aside where whole batches are in it, and
-//! then cleared durably, before anything is appended. Doing it twice gives the same end.
+//! Recovery is idempotent and changes nothing below the durable end. A torn tail is saved aside if it has whole
+//! batches, and durably cleared before any append.
 
 use super::report::OpenReport;
 use crate::config::{CheckedConfig, sabotaged};
@@ -21,17 +21,15 @@ use crate::shard::protocol::Admitted;
 use std::rc::Rc;
 use strandline_disk::{BLOCK, Disk, DiskError, Position};
 
-/// A recovered log and what the manifest must be told of it before it is used.
+/// A recovered log, and the edits to commit before it is used.
 pub struct Recovered {
     pub log: Box<Log<Admitted>>,
     pub edits: Vec<Edit>,
     /// Segments that wait for their footer.
     pub unsealed: Vec<Seq>,
-    /// What was found.
     pub report: OpenReport,
 }
 
-/// What is needed to recover the logs of a shard.
 pub struct Recovery<'a, D> {
     pub disk: &'a D,
     pub config: &'a CheckedConfig,
@@ -40,10 +38,10 @@ pub struct Recovery<'a, D> {
 }
 
 impl<D: Disk> Recovery<'_, D> {
-    /// Recovers one log. A segment that cannot be read latches its log and stops no other.
+    /// Recovers one log. An unreadable segment fails only that log.
     ///
     /// # Errors
-    /// No descriptor was to be had: that says nothing of the log.
+    /// File descriptors ran out.
     pub async fn recover(&self, id: &LogId, record: &LogRecord) -> Result<Recovered, DiskError> {
         // Counts deleted segments too: no number is used twice.
         let next_seq = record.last_seq.map_or(Seq::new(0), Seq::next);
@@ -67,7 +65,7 @@ impl<D: Disk> Recovery<'_, D> {
         let mut successor = None;
         let last = record.segments.keys().next_back();
         for (seq, segment) in &record.segments {
-            // Of several that are prepared any may hold the roll: the edit that announces one may come behind that of the next file.
+            // Any prepared segment may be the live one, since its `Live` edit can follow the next `Prepared`.
             match segment.stage {
                 Stage::Prepared if clean_seq.is_some() => {
                     successor = self.keep_unopened(&mut recovered, *seq, segment, last == Some(seq));
@@ -88,7 +86,7 @@ impl<D: Disk> Recovery<'_, D> {
         log.segments.set_clean(log.segments.idle().is_some());
         log.next.set_parked(successor);
         if log.segments.active().is_none() && log.segments.idle().is_none() {
-            // What is left may lie below the start and wait to be given up, all behind it having been cut off.
+            // After a truncation, the remaining segments may all lie below the start offset.
             log.appends.reset_to(log.appends.end().max(log.meta.start()));
         }
         log.publish_bounds();
@@ -98,7 +96,7 @@ impl<D: Disk> Recovery<'_, D> {
         Ok(recovered)
     }
 
-    /// The prepared file of a log that rests, which holds nothing since then. It is opened when the log is roused.
+    /// Keeps a clean log's prepared file, which must be empty, without opening it.
     fn keep_unopened(
         &self,
         recovered: &mut Recovered,
@@ -114,7 +112,7 @@ impl<D: Disk> Recovery<'_, D> {
         None
     }
 
-    /// Takes over one segment. `next` says how the one after it began, which proves where this one ended.
+    /// Recovers one segment. `next` is the following segment's opening, which fixes this one's end.
     async fn take(
         &self,
         recovered: &mut Recovered,
@@ -141,7 +139,7 @@ impl<D: Disk> Recovery<'_, D> {
                 (closed.end, closed.fenced) = (end, true);
                 closed.logical_bytes = position.0.saturating_sub(DATA_START.0);
                 log.appends.reset_to(end);
-                let sentence = format!("segment {id} was found damaged before; it is kept as it is");
+                let sentence = format!("segment {id} was previously found damaged; it is left unchanged");
                 recovered.report.damaged.push(sentence);
                 if next.is_none() {
                     self.note_stamps_of_fenced(log, &mut closed).await?;
@@ -161,7 +159,7 @@ impl<D: Disk> Recovery<'_, D> {
                     base: closed.base,
                     end: next.map(|next| next.base),
                     size: record.size,
-                    // What stands behind the damage is what tells rot from a torn end.
+                    // Data after the damage distinguishes corruption from a torn tail.
                     look_ahead: if sabotaged!(self.config, TruncateOnBadChecksum) { 0 } else { record.look_ahead },
                     cut: of_log.cut,
                 };
@@ -169,7 +167,7 @@ impl<D: Disk> Recovery<'_, D> {
                     if source.is_out_of_descriptors() {
                         return Err(source);
                     }
-                    let sentence = format!("segment {id} cannot be recovered: {source}; its log takes no appends");
+                    let sentence = format!("segment {id} cannot be recovered: {source}; its log rejects appends");
                     recovered.report.damaged.push(sentence);
                     recovered.log.health.fail_unreadable(&id, source);
                 }
@@ -178,8 +176,7 @@ impl<D: Disk> Recovery<'_, D> {
         Ok(())
     }
 
-    /// The manifest does not say how late the batches of a damaged segment are, and where it is the newest the next append goes by that.
-    /// One that cannot be read says nothing.
+    /// Reads a damaged segment's latest timestamps, which the manifest lacks and the next append may need.
     async fn note_stamps_of_fenced(&self, log: &mut Log<Admitted>, closed: &mut Closed) -> Result<(), DiskError> {
         match closed.load(self.disk).await {
             Ok(loaded) => {
@@ -187,12 +184,14 @@ impl<D: Disk> Recovery<'_, D> {
                 closed.loaded = Some(Rc::new(loaded));
             }
             Err(error) if error.is_out_of_descriptors() => return Err(error),
-            Err(error) => tracing::warn!(segment = %closed.id, %error, "how late a damaged segment is cannot be read"),
+            Err(error) => {
+                tracing::warn!(segment = %closed.id, %error, "cannot read the timestamps of a damaged segment")
+            }
         }
         Ok(())
     }
 
-    /// Surveys a segment without a footer: it goes on, or waits for its footer, or is fenced because it is damaged.
+    /// Scans an unsealed segment, then resumes it, queues it for sealing, or fences it as damaged.
     async fn take_live(
         &self,
         recovered: &mut Recovered,
@@ -234,7 +233,7 @@ impl<D: Disk> Recovery<'_, D> {
                 let id = &closed.id;
                 format!("segment {id}: whole batches that were never acknowledged were set aside in {name}")
             }));
-            // What a truncation dropped had been acknowledged once, and was given up on purpose.
+            // Truncated data does not count as torn.
             let torn = found.torn.as_ref().filter(|_| found.dropped_to.is_none());
             recovered.report.torn_bytes += torn.map_or(0, |torn| torn.end.since(found.end));
         }
@@ -247,17 +246,17 @@ impl<D: Disk> Recovery<'_, D> {
     }
 }
 
-/// A header block that rotted costs nothing: the manifest knows the file by its uid. It is reported.
+/// Reports a corrupt header block. It loses nothing, because the manifest has the uid.
 fn check_header(closed: &Closed, file: &[u8]) -> Option<String> {
     let same = |header: &SegmentHeader| header.uid == closed.uid && header.segment == closed.id;
     match SegmentHeader::decode(file.get(..BLOCK).unwrap_or(file)) {
         Ok(header) if same(&header) => None,
         Ok(_) => Some(format!("the header block of segment {} names another file", closed.id)),
-        Err(why) => Some(format!("the header block of segment {} does not verify: {why}", closed.id)),
+        Err(why) => Some(format!("the header block of segment {} is invalid: {why}", closed.id)),
     }
 }
 
-/// Closes all files of a log: others are still to be looked at.
+/// Frees descriptors for the remaining recoveries.
 fn close_files(log: &mut Log<Admitted>) {
     log.next.park();
     log.segments.closed_mut().for_each(|closed| closed.loaded = None);
@@ -266,7 +265,7 @@ fn close_files(log: &mut Log<Admitted>) {
     }
 }
 
-/// The live segment of a log that rests, as a closed one whose end is known, and what is needed to rouse it. Opens nothing.
+/// Describes a clean log's live segment from the manifest, without opening it.
 #[must_use]
 pub fn idle_segment(id: &SegmentId, record: &SegmentRecord, of_log: &LogRecord) -> Option<(Closed, IdleSegment)> {
     let Clean { seq, end, end_position, last_store_time_ms } = of_log.clean.filter(|clean| clean.seq == id.seq)?;
@@ -276,13 +275,12 @@ pub fn idle_segment(id: &SegmentId, record: &SegmentRecord, of_log: &LogRecord) 
     Some((closed, IdleSegment { seq, end_position, last_store_time_ms, file }))
 }
 
-/// A segment of which nothing is known yet but how it began.
+/// A segment whose end is not known yet.
 fn closed(id: &SegmentId, record: &SegmentRecord, opening: Opening) -> Closed {
     Closed { anchored: record.written, ..Closed::empty(&unopened(id, record), opening.base, opening.opened_at_ms) }
 }
 
-/// A damaged segment is kept as it is and never appended to; its intact batches stay readable. Reports it, and gives the edit that says
-/// so.
+/// Reports a damaged segment and returns the edit that closes it to appends. Its intact batches stay readable.
 pub fn fenced(closed: &Closed, end_position: Position, report: &mut OpenReport) -> Edit {
     for damage in closed.loaded.iter().flat_map(|loaded| &loaded.damage) {
         report.damaged.push(format!(
@@ -293,7 +291,7 @@ pub fn fenced(closed: &Closed, end_position: Position, report: &mut OpenReport) 
     Edit::Fenced { segment: closed.id.clone(), end: closed.end, end_position }
 }
 
-/// Gives up a file that holds nothing. It is removed when the manifest durably says so.
+/// Releases an empty file. It is removed once the edit is durable.
 pub fn release(recovered: &mut Recovered, id: &SegmentId, record: &SegmentRecord) {
     let reason = crate::format::manifest::ReleaseReason::Orphan;
     recovered.edits.push(Edit::released(id, record.uid, record.generation, reason));

@@ -1,8 +1,7 @@
-//! Rouse: a log that rested is about to be written. Its live segment is read for the first time since the store was opened; of one that was
-//! let go of meanwhile only the last block is.
+//! Reopens an idle log's segment for writing: a full scan the first time, and only its last block after an eviction.
 //!
-//! The manifest says where the segment ends and that all of it had been durable, so whatever does not verify below that end is rot.
-//! The order after it matters: `Dirty` is durable before the first write, or a crash in between would hide what was written.
+//! Everything below the recorded end was durable, so invalid data there is corruption. The `Dirty` edit must be durable
+//! before the first write, or recovery would skip that write.
 
 use super::log::fenced;
 use super::report::OpenReport;
@@ -17,29 +16,25 @@ use crate::segment::{mend, survey};
 use std::rc::Rc;
 use strandline_disk::{BLOCK, Disk, DiskError};
 
-/// What a idle head turned out to be.
 #[derive(Debug)]
 pub enum Reopened {
-    /// It goes on where it ended.
     Active {
-        /// The write head.
         active: Box<Active>,
     },
-    /// It rotted while it rested. It stays as it is, and the log goes on in another segment.
+    /// The segment is corrupt. It is left unchanged and the log continues in a new one.
     Damaged {
-        /// The segment, with what is damaged in it.
         closed: Box<Closed>,
-        /// Tells the manifest so, and ends the rest.
+        /// Fences the segment and clears the log's clean state.
         edit: Edit,
-        /// What an operator should know, a sentence each.
+        /// Messages for the operator.
         sentences: Vec<String>,
     },
 }
 
-/// Opens the idle head `closed` of a log and reads it. Nothing is written below its end.
+/// Opens and verifies an idle segment. Writes nothing below its end.
 ///
 /// # Errors
-/// What the disk answered. The log is as it was.
+/// Any I/O error. The log is unchanged.
 pub async fn reopen_segment<D: Disk>(
     disk: &D,
     closed: &Closed,
@@ -63,8 +58,8 @@ pub async fn reopen_segment<D: Disk>(
     };
     let mut found = survey::survey(disk, &prepared.file, &expected).await?;
     if found.damage.is_empty() && found.end < idle.end_position {
-        // All its records are there, but the mark behind them is not: those bytes had been durable and are not written over.
-        let reason = "the mark at the end of the segment does not verify".to_owned();
+        // The records are intact but the final mark is not. Those bytes were durable, so do not overwrite them.
+        let reason = "the mark at the end of the segment is invalid".to_owned();
         let (position, until) = (found.end, idle.end_position);
         found.damage.push(Damage { position, until, from: closed.end, to: closed.end, reason });
     }
@@ -75,7 +70,7 @@ pub async fn reopen_segment<D: Disk>(
         let edit = fenced(&closed, idle.end_position, &mut report);
         return Ok(Reopened::Damaged { closed: Box::new(closed), edit, sentences: report.damaged });
     }
-    // Nothing was in flight when it went to rest; what is there all the same must not be taken for data later.
+    // Nothing should follow the end. Clear anything that does, so that it is never mistaken for data.
     mend::neutralise(disk, &prepared, &found, life).await?;
     let Survey { tail, index, store_times_ms, .. } = found;
     let found = Found { tail, index, store_times_ms };
@@ -83,8 +78,7 @@ pub async fn reopen_segment<D: Disk>(
     Ok(Reopened::Active { active: Box::new(active) })
 }
 
-/// What a head goes on with that was let go of by this process: only its last block is read. `None` when that is not what it was; then all of
-/// it is looked at.
+/// Rereads the last block of an evicted segment. `None` if it changed, which forces a full scan.
 async fn look_again<D: Disk>(disk: &D, prepared: &PreparedFile, known: &Known) -> Result<Option<Found>, DiskError> {
     let kept = survey::read_window(disk, &prepared.file, known.end.block_floor(BLOCK), known.end).await?;
     let whole = known.end.since(known.end.block_floor(BLOCK)) as usize == kept.len();

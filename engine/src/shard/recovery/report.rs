@@ -1,38 +1,38 @@
-//! What opening a store found: counted for each log by itself, then added up.
+//! The recovery report.
 
 use std::time::Duration;
 
-/// What opening a store found.
+/// The findings of recovery when a store was opened.
 #[derive(Clone, Debug, Default)]
 pub struct OpenReport {
     /// Logs in the store.
     pub logs: usize,
-    /// Logs of which no file had to be looked at: the manifest says where they end.
+    /// Logs that were marked clean and needed no scan.
     pub logs_clean: usize,
-    /// Logs whose last segment was read to find out where they end.
+    /// Logs whose last segment was scanned to find their end.
     pub logs_recovered: usize,
     /// Bytes that were scanned because their segments had no footer.
     pub scanned_bytes: u64,
-    /// Bytes past a durable end that were cleared: they had never been acknowledged.
+    /// Bytes of torn writes cleared past a durable end. They were never acknowledged as durable.
     pub torn_bytes: u64,
     /// How long recovery took.
     pub took: Duration,
-    /// What is damaged, a sentence each. It is kept as it is.
+    /// Descriptions of corrupt data, which is left unchanged.
     pub damaged: Vec<String>,
-    /// Directories that belong to no segment that the manifest knows. They are left alone.
+    /// Directories that the manifest does not list, which are left in place.
     pub strays: Vec<String>,
-    /// The soft limit on open files of this process, as it was when the store was opened; absent when there is none.
+    /// The soft `RLIMIT_NOFILE` on open, or `None` if unlimited.
     pub open_files_limit: Option<u64>,
-    /// How many descriptors the store may hold for segments, by that and by the configuration. Absent of a part of a store.
+    /// The resulting descriptor budget for segments. `None` in a single shard's report.
     pub descriptors_max: Option<usize>,
-    /// Where plain system calls serve in place of a ring, because there is none to be had: why, and what to change.
+    /// After a fallback to the POSIX backend, why io_uring is unavailable and how to enable it.
     pub fallback: Option<String>,
-    /// Everything else that an operator should know, a sentence each.
+    /// Other warnings for the operator.
     pub warnings: Vec<String>,
 }
 
 impl OpenReport {
-    /// Adds what another part of the store found. The parts were opened side by side: the longest tells how long it took.
+    /// Merges a report from a concurrent recovery, keeping the longer duration.
     pub fn absorb(&mut self, part: OpenReport) {
         self.logs += part.logs;
         self.logs_clean += part.logs_clean;

@@ -32,44 +32,38 @@ use std::time::Duration;
 use strandline_disk::host::open_files;
 use strandline_disk::{Access, Disk, EntryKind, Name, transfer};
 
-/// How many logs of a shard are recovered at once: while one is looked at the disk reads for the others.
+/// Logs recovered concurrently per shard, to overlap I/O with verification.
 const RECOVERED_AT_ONCE: usize = 16;
 
-/// How many descriptors one takes meanwhile: directory and file of the segment that is looked at, its successor's, one that is set aside, and
-/// one that waits to be sealed.
+/// Directory and file of a segment and of its successor, a torn-tail file, and a segment awaiting its seal.
 const DESCRIPTORS_OF_A_RECOVERY: usize = 6;
 
-/// How much memory one takes: what lies past the durable end of a log is read whole, behind a first look.
+/// Memory per recovery: the whole look-ahead range, plus the initial read.
 fn bytes_of_a_recovery(config: &CheckedConfig) -> usize {
     config.look_ahead() as usize + (1 << 20)
 }
 
-/// A store whose manifest was read, and which knows that it was opened once more.
+/// A store whose manifest is loaded and whose new incarnation is durable.
 #[derive(Debug)]
 pub struct Opened<D> {
-    /// The manifest, for the shard that keeps it.
     pub manifest: Manifest<D>,
-    /// Which store it is.
     pub store: StoreId,
-    /// How often it has been opened, this time included.
     pub life: Life,
     /// Its logs, in the order of their ids.
     pub logs: Vec<(LogId, LogRecord)>,
-    /// Files that were given up and whose bytes may go now.
+    /// Released files that can be removed now.
     pub released: Vec<Given>,
-    /// What all shards share.
     pub siblings: Arc<Siblings>,
-    /// What was found so far.
     pub report: OpenReport,
 }
 
-/// Reads the manifest, and makes it durable that the store was opened once more.
+/// Loads the manifest and durably starts a new incarnation.
 ///
 /// # Errors
 /// [`OpenError`].
 pub async fn open_manifest<D: Disk>(disk: &D, config: &CheckedConfig) -> Result<Opened<D>, OpenError> {
     assert!(!sabotaged!(config, PanicOnOpen), "a deliberate panic");
-    // What is done first may take long: the clocks are compared from here on.
+    // Anchor the clock first, since loading may take long.
     let opened_at = disk.now();
     let started_ns = opened_at.boot_ns;
     let store = manifest::identity::identify(disk, config).await?;
@@ -94,12 +88,12 @@ pub async fn open_manifest<D: Disk>(disk: &D, config: &CheckedConfig) -> Result<
     let siblings = Arc::new(siblings.with_scrub(manifest.state().scrub.clone()));
     measure_free_space(disk, config, &siblings);
 
-    // Durable before anything is written: two lives never write batches with the same number.
+    // Durable before any write, so that no two incarnations share a number.
     let gone = trash.gone.iter().map(|uid| Edit::Gone { uid: *uid });
     let durable = manifest.edits().submit([Edit::Opened { life }].into_iter().chain(gone).collect());
     with_manifest_commits(Some(&mut manifest), durable).await.map_err(refused)?;
     let mut released = release::due(manifest.state(), disk.now().wall_ms);
-    // What waits in the trash goes when a sweep says so: whether the clock can be believed is not known here.
+    // Only a sweep, which checks the clock, deletes quarantined orphans.
     released.retain(|given| !trash::is_held(&given.record));
     if let Some(host) = &config.host {
         relist::relist(host, &siblings.removal, manifest.state(), &mut released);
@@ -111,7 +105,7 @@ pub async fn open_manifest<D: Disk>(disk: &D, config: &CheckedConfig) -> Result<
     Ok(Opened { manifest, store, life, logs, released, siblings, report })
 }
 
-/// Before anything is taken in: a store on a full disk refuses appends from the first one on.
+/// Runs before any request, so that a full disk rejects even the first append.
 fn measure_free_space<D: Disk>(disk: &D, config: &CheckedConfig, siblings: &Siblings) {
     let wanted = MarksWanted::of(config);
     if wanted.is_off() {
@@ -124,7 +118,7 @@ fn measure_free_space<D: Disk>(disk: &D, config: &CheckedConfig, siblings: &Sibl
             spares.open_or_close(found.stage == Stage::Calm);
             gauge.show(found);
         }
-        Err(error) => tracing::warn!(%error, "how much room there is is not known yet"),
+        Err(error) => tracing::warn!(%error, "cannot measure free space yet"),
     }
 }
 
@@ -132,17 +126,17 @@ pub fn took<D: Disk>(disk: &D, started_ns: u64) -> Duration {
     Duration::from_nanos(disk.now().boot_ns.saturating_sub(started_ns))
 }
 
-/// Recovers logs side by side, and gives them in their order when the manifest durably knows what was found.
+/// Recovers logs concurrently. Returns them in input order once their edits are durable.
 pub async fn recover_all<D: Disk>(
     recovery: &Recovery<'_, D>,
     edits: &Edits,
     logs: Vec<(LogId, LogRecord)>,
 ) -> Result<Vec<Recovered>, OpenError> {
     let most = recovery.config.descriptors_of_a_shard() / 2 / DESCRIPTORS_OF_A_RECOVERY;
-    // Nothing waits and nothing is cached yet: what is meant for that is what they may take.
+    // The queue and cache are still empty, so recovery can use their memory.
     let free = recovery.config.outstanding_bytes_max + recovery.config.tail_cache_bytes;
     let at_once = RECOVERED_AT_ONCE.min(most).min(free / bytes_of_a_recovery(recovery.config)).max(1);
-    // What the manifest said of a log goes with its recovery, and its room to the next one: of many logs that is much.
+    // Drop each manifest record after its recovery, to limit peak memory with many logs.
     let recoveries = logs.into_iter().enumerate().map(|(place, (id, record))| async move {
         let mut recovered = recovery.recover(&id, &record).await.map_err(|source| OpenError::TooManyOpen {
             held: recovery.disk.handles().open(),
@@ -150,7 +144,7 @@ pub async fn recover_all<D: Disk>(
             limit: open_files(),
             source,
         })?;
-        // Handed in when the log is done: only the edits of one log belong together, and those of all may not fit one frame.
+        // Submit per log: only one log's edits must be atomic, and all together may not fit a frame.
         let group = std::mem::take(&mut recovered.edits);
         let durable = (!group.is_empty()).then(|| edits.submit(group));
         Ok::<_, OpenError>((place, recovered, durable))
@@ -159,7 +153,7 @@ pub async fn recover_all<D: Disk>(
     recovered.sort_unstable_by_key(|(place, ..)| *place);
     let mut done = Vec::with_capacity(recovered.len());
     for (_, log, durable) in recovered {
-        // Durable before the first append: what was adopted or fenced stays so.
+        // Adoptions and fences must be durable before the first append.
         if let Some(durable) = durable {
             durable.await.map_err(refused)?;
         }
@@ -168,7 +162,7 @@ pub async fn recover_all<D: Disk>(
     Ok(done)
 }
 
-/// Does `work`, and beside it what is handed in to the manifest, where it is kept here.
+/// Runs `work` while committing manifest edits, if this shard owns the manifest.
 pub async fn with_manifest_commits<D: Disk, F: Future>(mut manifest: Option<&mut Manifest<D>>, work: F) -> F::Output {
     let (mut work, mut output, mut commit) = (pin!(work), None, None);
     std::future::poll_fn(|context| {
@@ -182,10 +176,10 @@ pub async fn with_manifest_commits<D: Disk, F: Future>(mut manifest: Option<&mut
             if output.is_none() && commit.is_none() && manifest.is_busy() {
                 match manifest.stage() {
                     Some(started) => commit = Some(Box::pin(started)),
-                    None => continue, // All that was there was refused: whoever waited for it goes on.
+                    None => continue, // All queued edits were rejected, which woke their waiters.
                 }
             }
-            // A commit that was started is seen to its end: those who wait for it may be other shards.
+            // Finish a started commit, since other shards may be waiting for it.
             let Some(started) = commit.as_mut() else { break };
             let Poll::Ready(ended) = started.as_mut().poll(context) else { return Poll::Pending };
             commit = None;
@@ -204,7 +198,7 @@ fn refused(error: ManifestError) -> OpenError {
     }
 }
 
-/// Directories that the manifest does not know, and how many there are that it knows.
+/// The directories that the manifest does not list, and the count of those it does.
 fn strays<D: Disk>(disk: &D, manifest: &Manifest<D>) -> Result<(Vec<String>, usize), OpenError> {
     let state = manifest.state();
     let listed = state
@@ -222,7 +216,7 @@ fn strays<D: Disk>(disk: &D, manifest: &Manifest<D>) -> Result<(Vec<String>, usi
     Ok((strays, found.len()))
 }
 
-/// Refuses a root in which a directory holds data: the manifest knows none of them, so it is not theirs.
+/// Fails if any directory holds data. Called when the manifest lists none of them.
 async fn refuse_unknown_data<D: Disk>(
     disk: &D,
     config: &CheckedConfig,
@@ -233,9 +227,9 @@ async fn refuse_unknown_data<D: Disk>(
         let name = Name::new(directory).expect("what reads as a segment is a plain name");
         let opened = match transfer::open_directory(disk, &disk.root(), &name).await {
             Ok(opened) => opened,
-            // Each of them may hold data.
+            // A skipped directory could hold data.
             Err(error) if error.is_out_of_descriptors() => return Err(error.into()),
-            Err(_) => continue, // One that cannot be looked into says nothing: it is a stray.
+            Err(_) => continue, // An unreadable directory is just a stray.
         };
         if let Evidence::Live { header, .. } = evidence::read(disk, &opened, Access::Auto).await?.evidence {
             let (root, directory) = (config.root.clone(), directory.clone());

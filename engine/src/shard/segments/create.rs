@@ -25,20 +25,16 @@ use futures_util::stream::FuturesUnordered;
 use std::rc::Rc;
 use strandline_disk::{Access, BLOCK, Directory, Disk, DiskError, Errno, File, OpenFile, Position, Verb, transfer};
 
-/// How much one write of a burst fills with zeros, in bytes.
+/// The size of one zero-fill write.
 const FILL_PIECE_BYTES: u64 = 1 << 20;
 
-/// The largest burst, in bytes: an append that meets it waits for about 45 ms.
+/// The largest zero-fill burst. It can delay an append by about 45 ms.
 pub const BURST_BYTES_MAX: u64 = 24 << 20;
 
-/// Why the next segment could not be made.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum PrepareError {
-    /// The disk failed.
     Disk(DiskError),
-    /// The manifest did not take it.
     Manifest(ManifestError),
-    /// The host did not want it.
     Host(Refusal),
     /// There are no segment numbers left.
     Exhausted,
@@ -58,8 +54,8 @@ pub struct Creator<D> {
 }
 
 impl<D: Disk> Creator<D> {
-    /// Opens the file that was made ahead and let go of; makes `next` where there is none. One that cannot be opened holds nothing: another is
-    /// made, and it is given up with the edit of that: the next open could not tell that it holds nothing.
+    /// Reopens the prepared file, or creates `next`. A prepared file that fails to open is released together with its
+    /// replacement's edit, because recovery could not tell that it is empty.
     pub async fn open_or_create(
         &self,
         ahead: Option<Unopened>,
@@ -70,25 +66,25 @@ impl<D: Disk> Creator<D> {
             match ahead.open(&self.env.disk).await {
                 Ok(prepared) => return Ok(prepared),
                 Err(error) if error.is_out_of_descriptors() => return Err(error.into()),
-                Err(error) => tracing::warn!(%error, "a file that was made ahead cannot be opened: another is made"),
+                Err(error) => tracing::warn!(%error, "cannot open a prepared segment; creating another"),
             }
             drop(permit);
         }
         self.make(next.ok_or(PrepareError::Exhausted)?, ahead).await
     }
 
-    /// Makes a segment in place of another, if there is one.
+    /// Creates a segment and releases `replaced`.
     async fn make(&self, mut segment: SegmentId, replaced: Option<Unopened>) -> Result<PreparedFile, PrepareError> {
-        // It may know the file that the last attempt made, whatever it answered: then the next open uses that, and its name has to last.
+        // A failed manifest may still have recorded the previous attempt's file, so that file must not be replaced.
         if let Some(error) = self.env.edits.refusal() {
             return Err(PrepareError::Manifest(error));
         }
-        // Until the manifest knows it, nobody may take its directory for a stray.
+        // The claim stops the directory being treated as an orphan before the manifest lists it.
         let ((header, file, written), _claim) = loop {
             let claim = self.env.siblings.claim(vec![segment.clone()]);
             let made = match (&claim, self.env.siblings.removal.going.newest(&segment)) {
                 (Ok(_), None) => self.make_file(&segment).await?,
-                _ => None, // A stray, or of a log of this name that was deleted: it is on its way out.
+                _ => None, // A stray or a deleted log's directory is being removed under this name.
             };
             if let (Some(made), Ok(claim)) = (made, claim) {
                 break (made, claim);
@@ -104,8 +100,8 @@ impl<D: Disk> Creator<D> {
         Ok(PreparedFile { id: segment, uid, generation, size, look_ahead, anchored: written, file })
     }
 
-    /// Takes a spare file for the segment, or makes one: durably there, with its header block, and whether all of it was written. `None`
-    /// when the segment's number cannot be used.
+    /// Durably creates the file, from a spare if possible, and reports whether it is fully written. `None` if the
+    /// segment number is unusable.
     async fn make_file(&self, segment: &SegmentId) -> Result<Option<(SegmentHeader, File, bool)>, PrepareError> {
         let header = SegmentHeader {
             uid: Uid(self.env.disk.random()),
@@ -119,24 +115,24 @@ impl<D: Disk> Creator<D> {
             size: self.size,
             look_ahead: self.env.config.look_ahead(),
         };
-        // The host knows of a segment before there is anything of it: what it does not know is an orphan.
+        // Register first: a segment that the application does not know is an orphan.
         self.env.register(segment).await.map_err(PrepareError::Host)?;
-        // Directory and file, and those of the pool.
+        // The segment's directory and file, and the pool's.
         let permit = self.env.descriptors.reserve(4).await?;
-        // Also where no room is used here: a store that is written looks how much the others leave.
+        // Sample free space even when reusing a spare, since other programs may fill the disk.
         self.env.siblings.removal.note_use(false);
         if let Some((file, written)) =
             reuse::reuse(&self.env.disk, &self.env.config, &self.env.siblings.removal.spares, &self.env.syncs, &header)
                 .await?
         {
-            // Another may be wanted in its place.
+            // The pool may need refilling.
             self.env.siblings.removal.inbox.nudge();
             return Ok(Some((header, file, written)));
         }
         let removal = &self.env.siblings.removal;
         removal.miss(header.size, segment);
         if removal.gauge.stage() == Stage::Hard {
-            // What little room there is is left to what frees some.
+            // Leave the remaining space for work that frees some.
             return Err(DiskError::new(Verb::Allocate, layout::directory_name(segment).as_str(), Errno::NOSPC).into());
         }
         let Some(directory) = self.make_directory(segment).await? else { return Ok(None) };
@@ -160,9 +156,9 @@ impl<D: Disk> Creator<D> {
             true => (directory, file, true),
             false => self.fill((directory, file), &header).await?,
         };
-        // Without this sync the length, the extents and the header could be lost under a record that was acknowledged.
+        // Otherwise a crash could lose the length, extents or header under an acknowledged record.
         transfer::sync(&self.env.disk, &file).await?;
-        // Without these two the file, or its directory, could be gone after a power cut.
+        // Otherwise a power failure could lose the file or its directory.
         if !sabotaged!(self.env.config, SkipDirectorySync) {
             transfer::sync_directory(&self.env.disk, &directory).await?;
             self.env.syncs.root.sync(&self.env.disk, &self.env.disk.root()).await?;
@@ -170,15 +166,15 @@ impl<D: Disk> Creator<D> {
         Ok(Some((header, file, written)))
     }
 
-    /// Whether there was less room than the hard mark before the file took its part. What is known of the disk is up to a second old, and many logs may have rolled
-    /// since: together they would take what a compaction needs to free any.
+    /// Whether free space was below the hard threshold before this allocation. The cached sample is up to a second old,
+    /// and many rolls since could use up the space that compaction needs.
     fn has_taken_too_much(&self) -> bool {
         let hard = self.env.siblings.removal.gauge.read().marks.hard;
         hard > 0 && self.env.disk.space().is_ok_and(|space| space.free.saturating_add(self.size) < hard)
     }
 
-    /// Makes the segment's directory. `None` when under this name stands a live segment that the manifest does not know, or something that no
-    /// store makes: it is left alone, and its number is not used.
+    /// Creates the segment's directory. `None` if an unlisted live segment or a foreign entry has the name, which is
+    /// then left alone and its number skipped.
     async fn make_directory(&self, segment: &SegmentId) -> Result<Option<Directory>, DiskError> {
         let (root, name) = (self.env.disk.root(), layout::directory_name(segment));
         match transfer::create_directory(&self.env.disk, &root, &name).await {
@@ -186,10 +182,9 @@ impl<D: Disk> Creator<D> {
             Err(error) if error.errno != Errno::EXIST => return Err(error),
             Err(_) => {}
         }
-        // Left over from a process that died before the manifest knew the segment, or from an attempt that failed, and took it from the pool:
-        // what is built here must not go back there at a power cut.
+        // Left by a crash or a failed attempt. If it came from the spare pool, a power failure must not move it back.
         let foreign = |error: DiskError| {
-            tracing::warn!(%error, "what is not ours has the name of a segment: it is left alone");
+            tracing::warn!(%error, "skipping a segment name used by an unrecognized entry");
             Ok(None)
         };
         let directory = match transfer::open_directory(&self.env.disk, &root, &name).await {
@@ -206,7 +201,7 @@ impl<D: Disk> Creator<D> {
             Ok(file) => {
                 let header = survey::read_header(&self.env.disk, &file).await?;
                 if header.is_ok_and(|header| header.state == SegmentState::Live) {
-                    tracing::warn!(directory = %name, "a live segment that the manifest does not know is left alone");
+                    tracing::warn!(directory = %name, "skipping a live segment that the manifest does not list");
                     return Ok(None);
                 }
             }
@@ -215,9 +210,8 @@ impl<D: Disk> Creator<D> {
         Ok(Some(directory))
     }
 
-    /// Writes the header block, and with `preallocate = written` zeros behind it, in bursts, pacing itself by how full the active segment
-    /// is. In a hurry the rest stays unwritten: those appends cost more, but none waits for the filling. Gives the open file, and whether
-    /// the whole of it was written.
+    /// Writes the header and, with `preallocate = written`, zero-fills in bursts paced by the active segment's usage.
+    /// Stops early if appends are waiting. Returns the file and whether it is fully written.
     async fn fill(
         &self,
         (mut directory, mut file): (Directory, File),
@@ -227,10 +221,10 @@ impl<D: Disk> Creator<D> {
         let end = if whole { header.size } else { BLOCK as u64 };
         let mut position = Position(0);
         while position.0 < end && (position.0 == 0 || !self.fill.is_hurried()) {
-            // Waits without a buffer: a log may stay half full for long.
+            // Hold no buffer here: a log may stay half full for a long time.
             let filled_per_mille = (position.0.saturating_mul(1000) / header.size) as u32;
             if self.fill.wanted(filled_per_mille, true).await == FillStep::CloseFile {
-                // Durable before it is closed: what its pages have failed to write would be forgotten with them.
+                // Sync before closing, or a writeback error could be lost.
                 transfer::sync(&self.env.disk, &file).await?;
                 drop((directory, file));
                 self.fill.wanted(filled_per_mille, false).await;
@@ -238,10 +232,10 @@ impl<D: Disk> Creator<D> {
                 (directory, file) = open_file(&self.env.disk, &header.segment, header.generation).await?;
                 continue;
             }
-            // Appends and reads keep the rest of the arena.
+            // Leave part of the arena for appends and reads.
             let most = BURST_BYTES_MAX.min(self.env.disk.pool().largest() as u64 * 3 / 4);
             let burst = self.fill.burst_bytes().clamp(FILL_PIECE_BYTES.min(most), most);
-            // Equal bursts: a small last one would cost a commit as well.
+            // Use equal bursts, since even a small one delays a commit.
             let left = end - position.0;
             let stop =
                 position.plus(left.div_ceil(left.div_ceil(burst)) as usize).block_ceiling(BLOCK).min(Position(end));
@@ -251,7 +245,7 @@ impl<D: Disk> Creator<D> {
         Ok((directory, file, position.0 >= header.size))
     }
 
-    /// Fills `from..to`, all of it in flight at once; the header block goes first where it is in there.
+    /// Fills `from..to` with concurrent writes, including the header block if in range.
     async fn burst(&self, file: &File, header: &SegmentHeader, from: Position, to: Position) -> Result<(), DiskError> {
         let mut pieces = FuturesUnordered::new();
         let mut at = from;
@@ -263,7 +257,7 @@ impl<D: Disk> Creator<D> {
                 None => None,
             };
             let Some(mut buffer) = buffer else {
-                // Nobody holds pieces of his own while waiting for a buffer: they are written first.
+                // Finish our own writes before waiting for a buffer, to avoid deadlock.
                 if let Some((_, result)) = pieces.next().await {
                     result?;
                 }

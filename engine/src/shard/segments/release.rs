@@ -21,18 +21,16 @@ use crate::shard::protocol::LogNumber;
 use std::time::Duration;
 use strandline_disk::{BLOCK, Disk, File, transfer};
 
-/// How often it is looked whether somebody still reads a file that was given up.
+/// How often to check whether a released file still has readers.
 const READER_POLL: Duration = Duration::from_millis(1);
 
-/// A file that a log gives up.
 #[derive(Clone, Debug)]
 pub struct ReleasedFile {
     pub seq: Seq,
     pub uid: Uid,
     pub generation: Generation,
-    /// What is known of its blocks.
     blocks: Option<Blocks>,
-    /// Where it is open: reads that were started may still hold it.
+    /// The open handle, which in-flight reads may share.
     file: Option<File>,
 }
 
@@ -40,7 +38,7 @@ impl From<&Closed> for ReleasedFile {
     fn from(closed: &Closed) -> ReleasedFile {
         let Closed { uid, generation, size, anchored, sealed, logical_bytes, .. } = *closed;
         let file = closed.loaded.as_ref().map(|loaded| loaded.file.clone());
-        // A sealed file is written up to the end of its data, and behind that only where index and footer stand.
+        // Past its data, a sealed file has only its index and footer written.
         let data_end = DATA_START.plus(logical_bytes as usize).block_ceiling(BLOCK).0;
         let written = sealed.then_some(Blocks { size, written_to: data_end.min(size) });
         ReleasedFile { seq: closed.id.seq, uid, generation, blocks: whole(anchored, size).or(written), file }
@@ -172,13 +170,13 @@ pub fn remove_files<D: Disk>(core: &Core<D>, number: LogNumber, files: impl Into
     core.cx.spawn_detached(async move { remove_when_unread(&env.disk, &env.siblings.removal.inbox, outgoing).await });
 }
 
-/// Puts each file into the inbox when the reads of it that were started have ended. No new ones come: the log does not know these
-/// files any more. What is cut off a file, or written into its next life, must not be met by a read of this one.
+/// Queues each file for removal once its in-flight reads finish, so that none sees it shrunk or recycled. No new reads
+/// start, because the log has dropped these files.
 async fn remove_when_unread<D: Disk>(disk: &D, inbox: &Inbox<Outgoing>, mut outgoing: Vec<(Outgoing, Option<File>)>) {
     loop {
         let is_unread = |(_, file): &mut (_, Option<File>)| file.as_ref().is_none_or(|file| file.holders() == 1);
         inbox.put(outgoing.extract_if(.., is_unread).map(|(unread, _)| unread));
-        // A disk that does not even wait answers no reads either: the next open removes the rest.
+        // If the disk has failed, the next open removes the rest.
         if outgoing.is_empty() || transfer::sleep(disk, READER_POLL).await.is_err() {
             return;
         }
