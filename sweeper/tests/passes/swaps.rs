@@ -3,9 +3,11 @@
 
 use super::common::{log, topic};
 use super::orphans::{Place, append, copy};
+use rustix::fs::{SeekFrom, seek};
 use rustix::mount::{UnmountFlags, mount_bind, unmount};
 use std::collections::HashSet;
 use std::fs;
+use std::io::Read;
 use std::os::unix::fs::{MetadataExt, symlink};
 use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
@@ -37,6 +39,7 @@ enum Way {
 /// Somebody else's tree: a copy of the orphan, and a file that no segment has.
 struct Canary {
     place: tempfile::TempDir,
+    /// The start of its data file. The rest, up to `FILE_BYTES`, is a hole.
     data: Vec<u8>,
 }
 
@@ -46,9 +49,9 @@ impl Canary {
         let tree = place.path().join("tree");
         copy(orphan, &tree);
         fs::write(tree.join("canary"), "alive").expect("written");
+        let data = fs::read(tree.join("data.0")).expect("read");
         let file = fs::File::options().write(true).open(tree.join("data.0")).expect("there");
         file.set_len(FILE_BYTES).expect("made longer");
-        let data = fs::read(tree.join("data.0")).expect("read");
         Canary { place, data }
     }
 
@@ -59,7 +62,15 @@ impl Canary {
     fn is_whole(&self) {
         let tree = self.tree();
         assert_eq!(fs::read_to_string(tree.join("canary")).expect("read"), "alive");
-        assert!(fs::read(tree.join("data.0")).expect("read") == self.data, "bytes of its file changed");
+        let mut file = fs::File::open(tree.join("data.0")).expect("there");
+        assert_eq!(file.metadata().expect("there").len(), FILE_BYTES, "its file was resized");
+        let (mut start, mut rest) = (vec![0; self.data.len()], Vec::new());
+        file.read_exact(&mut start).expect("read");
+        // Skip the hole: reading it in every round would dominate the test.
+        if seek(&file, SeekFrom::Data(start.len() as u64)) != Err(rustix::io::Errno::NXIO) {
+            file.read_to_end(&mut rest).expect("read");
+        }
+        assert!(start == self.data && rest.iter().all(|byte| *byte == 0), "bytes of its file changed");
         assert_eq!(fs::read_dir(&tree).expect("there").count(), 2);
         assert!(fs::metadata(tree.join("data.0")).expect("there").nlink() >= 1);
     }
@@ -302,9 +313,17 @@ fn os_14_a_directory_that_another_is_mounted_over_leads_nowhere() {
 }
 
 #[test]
-fn os_14_a_segment_on_its_way_out_that_becomes_something_else_leads_nowhere() {
+fn os_14_a_segment_on_its_way_out_that_becomes_a_link_leads_nowhere() {
     swapped_on_its_way_out(Way::Link, 800);
+}
+
+#[test]
+fn os_14_a_segment_on_its_way_out_that_gets_a_hard_link_is_never_cut() {
     swapped_on_its_way_out(Way::HardLink, 800);
+}
+
+#[test]
+fn os_14_a_segment_on_its_way_out_that_is_mounted_over_leads_nowhere() {
     if may_mount() {
         swapped_on_its_way_out(Way::Bind, 400);
     }
