@@ -68,6 +68,9 @@ impl Log {
     }
 
     /// Like [`Log::delete_segment`], but keeps the segment if compaction has since extended it beyond `end`.
+    ///
+    /// A pinned segment is refused with [`VerbError::Host`], unless it and the later closed segments exceed
+    /// `pin_bytes_max`. It then expires and the pin moves past it.
     pub fn expire_segment(&self, seq: Seq, end: Offset) -> Asked<()> {
         self.ask(|answer| Operation::DeleteSegment { seq, end: Some(end), answer })
     }
@@ -87,8 +90,11 @@ impl Log {
         self.ask(|answer| Operation::RebuildIndex { seq, answer })
     }
 
-    /// Protects records at or after `from` from deletion until the pin is dropped. An explicit [`Log::trim`] still
-    /// makes them unreadable, but their files are kept.
+    /// Protects records at or after `from` from retention and compaction until the pin is dropped.
+    ///
+    /// Retention keeps up to `pin_bytes_max` logical bytes of otherwise expired segments per log; beyond that the
+    /// oldest expire. [`Log::trim`] and [`Log::delete_segment`] still make pinned records unreadable, but their files
+    /// are kept.
     ///
     /// ```
     /// # use strandline::{Config, RangeNumber, Record, Store, Topic};
@@ -112,7 +118,7 @@ impl Log {
     /// # Errors
     /// [`VerbError::PinTooLarge`] above `pin_bytes_max`, [`VerbError::OutOfRange`], or an error from [`Log::stats`].
     pub fn pin(&self, from: Offset) -> Result<Pin, VerbError> {
-        // Held first and looked at then: what a trim takes away in between is seen to be gone.
+        // Register first: an expiry that misses the pin finishes before `stats`, which then shows the new start.
         let pin = Pin { number: self.shared.pins.hold(from), log: self.clone() };
         let info = self.stats().wait()?;
         let held = info.segments.iter().filter(|segment| segment.end > from);
