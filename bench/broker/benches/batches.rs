@@ -1,5 +1,5 @@
-//! What a producer's batch costs the broker as it was sent, and what it would cost if its records were written anew: in the store's own layout when they
-//! come, in Kafka's when they are served. docs/decisions/0022-batches-as-sent.md has the figures.
+//! The cost of storing and serving batches as sent, compared with converting them to and from the native record
+//! format. See `docs/internals/decisions.md`.
 //!
 //! `cargo bench -p strandline-broker`; `-- --test` runs each once.
 
@@ -10,6 +10,7 @@ use strandline::batch::BatchLimits;
 use strandline::{Batch, BatchBuilder, Codec, ForeignBatch, Record};
 use strandline_broker::record::layout::UNPACKED_BYTES_MAX;
 use strandline_broker::record::{BatchHeader, Entries, HEADER_BYTES, batch, codec, look, own};
+use strandline_testkit::Random;
 
 const LIMITS: BatchLimits = BatchLimits { records_max: u32::MAX, bytes_max: u32::MAX };
 
@@ -19,11 +20,8 @@ const SHAPES: [(usize, usize); 2] = [(1, 1 << 10), (1_000, 1_000)];
 /// A batch as a producer sends it, of text that compresses to a third or so.
 fn sent(records: usize, bytes: usize, codec: Codec) -> Vec<u8> {
     let value = |at: usize| {
-        let mut state = at as u64 + 1;
-        let letter = || {
-            state = state.wrapping_mul(0x5851_f42d_4c95_7f2d).wrapping_add(0x1405_7b7e_f767_814f);
-            b"etaoinsh"[(state >> 61) as usize]
-        };
+        let mut random = Random::new(at as u64);
+        let letter = || random.pick(b"etaoinsh");
         std::iter::repeat_with(letter).take(bytes).collect::<Vec<u8>>()
     };
     let values: Vec<_> = (0..records).map(value).collect();

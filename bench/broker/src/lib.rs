@@ -8,6 +8,8 @@ pub mod broker;
 pub mod client;
 mod errors;
 pub mod frame;
+#[doc(hidden)]
+pub mod fuzzing;
 mod groups;
 mod internal;
 pub mod limits;

@@ -114,7 +114,7 @@ mod tests {
 
     #[tokio::test]
     async fn while_somebody_produces_all_consumers_of_old_data_share_a_rate() {
-        let old = OldData::new(1 << 20);
+        let mut old = OldData::new(1 << 20);
         let begun = Instant::now();
         old.pass(1 << 20).await;
         assert_eq!((old.piece(), begun.elapsed().as_millis() < 500), (None, true), "nobody produces");
@@ -123,7 +123,7 @@ mod tests {
         assert_eq!(old.piece(), Some(PIECE_BYTES));
         tokio::join!(old.pass(128 << 10), old.pass(128 << 10));
         assert!(begun.elapsed() >= Duration::from_millis(249), "{:?}", begun.elapsed());
-        tokio::time::sleep(Duration::from_micros(2 * PRODUCES_US)).await;
+        old.begun -= Duration::from_micros(2 * PRODUCES_US); // Advances its clock.
         assert_eq!(old.piece(), None);
         let mut produced = Produced::default();
         assert_eq!([(5, 7), (5, 8), (6, 1), (8, 1)].map(|(second, bytes)| produced.note(second, bytes)), [0, 0, 15, 0]);

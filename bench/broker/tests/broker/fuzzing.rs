@@ -1,9 +1,5 @@
 //! The frames of a stranger: the body of the fuzz target over the saved corpus, and over random changes of it.
 
-use crate::harness::Random;
-use crate::memory::largest_request;
-use crate::mutation::mutated;
-use crate::request::check;
 use bytes::{Bytes, BytesMut};
 use kafka_protocol::messages::delete_records_request::{DeleteRecordsPartition, DeleteRecordsTopic};
 use kafka_protocol::messages::leave_group_request::MemberIdentity;
@@ -19,7 +15,11 @@ use std::path::PathBuf;
 use strandline::policy::FieldValue;
 use strandline::{Codec, Fields};
 use strandline_broker::admin::wire::Writer;
+use strandline_broker::fuzzing::check;
 use strandline_broker::record::{HEADER_BYTES, codec, own};
+use strandline_testkit::Random;
+use strandline_testkit::memory::largest_request;
+use strandline_testkit::mutation::mutated;
 
 /// How many changes of the corpus are tried.
 const CHANGES: u64 = 2_000;
@@ -28,7 +28,7 @@ const CHANGES: u64 = 2_000;
 const BYTES_MAX: usize = 130 << 20;
 
 fn corpus() -> PathBuf {
-    PathBuf::from("../../tests/fuzz/corpus/request")
+    PathBuf::from("../../fuzz/corpus/request")
 }
 
 fn saved() -> Vec<(String, Vec<u8>)> {

@@ -2,11 +2,11 @@
 
 use crate::certificate;
 use crate::common::{start, start_guarded};
-use crate::skipped::skipped;
 use std::io::Write;
 use std::net::SocketAddr;
 use std::process::{Command, Stdio};
 use strandline_broker::limits::Limits;
+use strandline_testkit::skipped;
 
 /// Runs kcat with this input and gives what it prints. None where there is none, which is said.
 fn kcat(address: SocketAddr, arguments: &[&str], input: &str) -> Option<String> {

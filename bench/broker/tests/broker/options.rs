@@ -1,12 +1,12 @@
 //! The command itself, as somebody starts it.
 
-use crate::seccomp;
 use kafka_protocol::messages::MetadataRequest;
 use std::io::{BufRead, BufReader};
 use std::os::unix::fs::PermissionsExt;
 use std::path::Path;
 use std::process::{Command, Stdio};
 use strandline_broker::client::Client;
+use strandline_testkit::seccomp;
 
 /// The command with these options, over a store of its own. It ends after a minute in any case.
 fn broker(place: &Path, options: &[&str]) -> Command {

@@ -69,12 +69,17 @@ fn a_user_is_served_and_a_wrong_password_waits_and_ends_the_connection() {
     assert_eq!(greet(client, b"\0ann\0high tide at noon").expect("an answer"), 0);
     assert_eq!(create(client, "t", 1, &[]), 0);
     assert_eq!(produce(client, "t", batch(b"v")).error_code, 0);
-    for wrong in [&b"\0ann\0low tide at six"[..], b"\0cy\0high tide at noon", b"ann", b""] {
+    let rejected = |wrong: &'static [u8]| {
         let (client, begin) = (&mut broker.client(), Instant::now());
         assert_eq!(greet(client, wrong).expect("an answer"), ResponseError::SaslAuthenticationFailed.code());
         assert!(begin.elapsed() >= Duration::from_secs(1), "{:?}", begin.elapsed());
         assert!(client.ask(0, &ApiVersionsRequest::default()).is_err(), "the connection has ended");
-    }
+    };
+    std::thread::scope(|scope| {
+        for wrong in [&b"\0ann\0low tide at six"[..], b"\0cy\0high tide at noon", b"ann", b""] {
+            scope.spawn(move || rejected(wrong));
+        }
+    });
     assert_eq!(fetch(client, "t", 0).high_watermark, 1, "others are served meanwhile");
 }
 

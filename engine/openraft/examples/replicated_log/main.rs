@@ -4,6 +4,8 @@
 mod client;
 mod machine;
 mod node;
+#[cfg(test)]
+mod tests;
 mod transport;
 
 use client::Client;

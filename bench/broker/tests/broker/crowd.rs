@@ -1,7 +1,7 @@
-//! Very many clients, and clients that mean no good, beside one that only wants its records stored: memory stays within bounds, and that one hardly notices. A program
-//! of its own, since what it looks at is the memory of the whole process.
+//! Memory use and produce latency beside many idle or misbehaving clients.
+//!
+//! A separate binary, because the tests measure the whole process and must run alone.
 
-#[path = "../broker/common.rs"]
 #[allow(dead_code, reason = "other tests use the rest of it")]
 mod common;
 
@@ -106,7 +106,7 @@ fn who_reads_slowly_says_half_or_says_nonsense_costs_the_others_nothing() {
     for _ in 0..40 {
         assert_eq!(produce(client, "t", batch(900_000)).error_code, 0);
     }
-    let corpus = std::fs::read_dir("../../tests/fuzz/corpus/request").expect("the corpus");
+    let corpus = std::fs::read_dir("../../fuzz/corpus/request").expect("the corpus");
     let mut corpus: Vec<_> =
         corpus.map(|entry| std::fs::read(entry.expect("an entry").path()).expect("a frame")).collect();
     // Requests that read make topics; what is tried here is what does not.

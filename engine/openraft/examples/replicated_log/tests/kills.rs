@@ -1,22 +1,14 @@
 //! Three nodes under load that are killed, one of them or all, and come back: every line that was acknowledged is there, in its order, on all of them.
 
-#[path = "../examples/replicated_log/client.rs"]
-#[allow(dead_code, reason = "the example uses the rest")]
-mod client;
-#[path = "../examples/replicated_log/machine.rs"]
-mod machine;
-#[path = "../examples/replicated_log/node.rs"]
-mod node;
-#[path = "../examples/replicated_log/transport.rs"]
-mod transport;
-
-use client::Client;
+use crate::client::Client;
+use crate::{Process, node};
 use std::net::{Ipv4Addr, TcpListener};
 use std::path::Path;
-use std::process::{Child, Command, Stdio};
+use std::process::{Command, Stdio};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::time::{Duration, Instant, SystemTime};
+use strandline_testkit::Random;
 
 /// Tells a child which node it is: number, port and directory.
 const NODE: &str = "STRANDLINE_TEST_NODE";
@@ -32,37 +24,17 @@ fn line(number: usize) -> String {
     format!("{number} {}", ".".repeat(1_000))
 }
 
-struct Process(Child);
-
-impl Process {
-    fn start(number: u64, port: u16, place: &Path) -> Process {
-        let mut command = Command::new(std::env::current_exe().expect("this program"));
-        command.args(["nodes_that_are_killed_under_load_lose_nothing_that_was_acknowledged", "--exact"]);
-        command.env(NODE, format!("{number} {port} {}", place.join(number.to_string()).display()));
-        Process(command.stdout(Stdio::null()).stderr(Stdio::null()).spawn().expect("a process"))
-    }
-}
-
-impl Drop for Process {
-    fn drop(&mut self) {
-        let _ = self.0.kill();
-        let _ = self.0.wait();
-    }
+/// Runs a node in a child process.
+fn spawn_node(number: u64, port: u16, place: &Path) -> Process {
+    let mut command = Command::new(std::env::current_exe().expect("this program"));
+    command.args(["tests::kills::nodes_that_are_killed_under_load_lose_nothing_that_was_acknowledged", "--exact"]);
+    command.env(NODE, format!("{number} {port} {}", place.join(number.to_string()).display()));
+    Process(command.stdout(Stdio::null()).stderr(Stdio::null()).spawn().expect("a process"))
 }
 
 /// A number from the environment.
 fn number(name: &str, otherwise: u64) -> u64 {
     std::env::var(name).map_or(otherwise, |text| text.parse().expect("a number"))
-}
-
-/// Numbers that a seed gives, well enough spread for this.
-struct Random(u64);
-
-impl Random {
-    fn below(&mut self, end: u64) -> u64 {
-        self.0 = self.0.wrapping_mul(6_364_136_223_846_793_005).wrapping_add(1_442_695_040_888_963_407);
-        (self.0 >> 33) % end
-    }
 }
 
 /// Waits until a node has these lines, and fails when it has another one.
@@ -85,11 +57,11 @@ async fn kill_under_load() {
     let now_ns = SystemTime::UNIX_EPOCH.elapsed().map_or(1, |since| since.as_nanos() as u64);
     let (kills, seed) = (number("STRANDLINE_KILLS", 6), number("STRANDLINE_SEED", now_ns));
     eprintln!("STRANDLINE_SEED={seed}, {kills} kills");
-    let mut random = Random(seed);
+    let mut random = Random::new(seed);
     let place = tempfile::tempdir().expect("a directory");
     let listeners = [(); 4].map(|()| TcpListener::bind((Ipv4Addr::LOCALHOST, 0)).expect("a port"));
     let ports = listeners.map(|listener| listener.local_addr().expect("an address").port());
-    let start = |at: usize| Process::start(at as u64 + 1, ports[at], place.path());
+    let start = |at: usize| spawn_node(at as u64 + 1, ports[at], place.path());
     let mut nodes: Vec<Process> = (0..3).map(start).collect();
     let mut client = Client::new((1..).zip(ports[..3].iter().copied()));
     let begun = Instant::now();
@@ -115,11 +87,11 @@ async fn kill_under_load() {
     };
     for _ in 0..kills {
         appended(acknowledged.load(Ordering::Relaxed) + 20).await;
-        let killed = random.below(4) as usize;
+        let killed = random.below(4);
         let (first, end) = if killed == 3 { (0, 3) } else { (killed, killed + 1) };
         // All are dead before the first one is started again.
         nodes[first..end].iter_mut().for_each(|node| node.0.kill().expect("it is ours"));
-        tokio::time::sleep(Duration::from_millis(random.below(400))).await;
+        tokio::time::sleep(Duration::from_millis(random.below_u64(400))).await;
         (first..end).for_each(|at| nodes[at] = start(at));
     }
     // A new node gets a snapshot of more than a megabyte, while others go on.

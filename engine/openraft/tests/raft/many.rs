@@ -1,17 +1,12 @@
 //! Many groups in one log, on real files: what nobody needs goes, also where a group rests in front of it, and each holds what it held when the store is opened again.
 
+use crate::Types;
 use openraft::storage::{RaftLogStorage, RaftLogStorageExt};
 use openraft::{CommittedLeaderId, Entry, EntryPayload, LogId, RaftLogReader, Vote};
-use std::io::Cursor;
 use std::path::Path;
 use std::time::{Duration, Instant};
 use strandline::{Config, LogOptions, RangeNumber, Store, Topic};
 use strandline_openraft::{Group, Groups};
-
-openraft::declare_raft_types!(
-    /// Texts.
-    pub Types: D = String, R = String
-);
 
 fn open(root: &Path) -> Store {
     Store::open(Config { segment_bytes: 2 << 20, spare_files_min: 0, ..Config::new(root) }).expect("a store")

@@ -1,5 +1,11 @@
-//! The body of the fuzz target `request`: any bytes are a frame of each port, without its length. `tests/fuzz` runs it for as long as one likes.
+//! The `request` fuzz target, shared by `fuzz/` and the corpus tests.
+//!
+//! `#[inline]` defers code generation to those callers, so the broker itself does not compile the request encoders.
 
+use crate::admin::{self, wire::Reader};
+use crate::frame::Frame;
+use crate::record::{BatchHeader, HEADER_BYTES, look};
+use crate::shape;
 use bytes::{Bytes, BytesMut};
 use kafka_protocol::messages::{
     AlterConfigsRequest, ApiVersionsRequest, CreatePartitionsRequest, CreateTopicsRequest, DeleteGroupsRequest,
@@ -10,15 +16,12 @@ use kafka_protocol::messages::{
     SaslHandshakeRequest, SyncGroupRequest,
 };
 use kafka_protocol::protocol::Request;
-use strandline_broker::admin::{self, wire::Reader};
-use strandline_broker::frame::Frame;
-use strandline_broker::record::{BatchHeader, HEADER_BYTES, look};
-use strandline_broker::shape;
 
 /// The longest input that is looked at, in bytes.
 const INPUT_BYTES_MAX: usize = 128 << 10;
 
 /// Reads the bytes as a Kafka client's request and as an administrator's.
+#[inline]
 pub fn check(bytes: &[u8]) {
     let bytes = bytes.get(..INPUT_BYTES_MAX).unwrap_or(bytes);
     if let Ok(frame) = Frame::read(Bytes::copy_from_slice(bytes)) {
@@ -32,6 +35,7 @@ pub fn check(bytes: &[u8]) {
     }
 }
 
+#[inline]
 fn of_client(frame: &Frame) {
     macro_rules! read {
         ($($request:ty),* $(,)?) => {

@@ -1,9 +1,6 @@
 //! openraft's own tests of log storage, on a store on real files.
 
-#[path = "../examples/replicated_log/machine.rs"]
-mod machine;
-
-use machine::{Machine, Types};
+use crate::machine::{Machine, Types};
 use openraft::testing::{StoreBuilder, Suite};
 use openraft::{AnyError, StorageError, StorageIOError};
 use std::sync::atomic::{AtomicU64, Ordering};

@@ -1,10 +1,10 @@
 //! Power cuts on a simulated disk, at every turn of its store: whatever openraft was told is durable is there, and nothing that was taken back returns.
 
+use crate::Types;
 use openraft::storage::{RaftLogStorage, RaftLogStorageExt};
 use openraft::{CommittedLeaderId, Entry, EntryPayload, LogId, RaftLogReader, StorageError, Vote};
 use std::cell::{Cell, RefCell};
 use std::collections::BTreeMap;
-use std::io::Cursor;
 use std::ops::Range;
 use std::sync::Arc;
 use strandline::config::Sabotage;
@@ -15,11 +15,6 @@ use strandline::{Config, Log, LogOptions, RangeNumber, Topic};
 use strandline_disk::sim::{Fault, Loss, SimDisk, SimWorld, Times, What, When, drive};
 use strandline_disk::{Disk, Errno, Verb};
 use strandline_openraft::{Group, Groups, Tidiness};
-
-openraft::declare_raft_types!(
-    /// Texts.
-    pub Types: D = String, R = String
-);
 
 /// So that a few steps make many segments, and what nobody needs goes.
 const TIDINESS: Tidiness = Tidiness { every: 8, span_min: 16 };

@@ -1,0 +1,11 @@
+//! Integration tests of the log storage. Multi-node tests are in `examples/replicated_log/tests`.
+
+mod crashes;
+mod many;
+
+use std::io::Cursor;
+
+openraft::declare_raft_types!(
+    /// String entries and responses.
+    pub Types: D = String, R = String
+);
