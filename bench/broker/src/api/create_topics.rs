@@ -98,6 +98,8 @@ pub(super) fn make(
         let text = format!("there are {most} topics, as many as there may be: delete one");
         return Err((ResponseError::PolicyViolation, text));
     }
+    // A topic of this name may have been deleted through the store, bypassing the broker.
+    broker.producers.retain(|log| log.topic != *topic);
     broker.topics.make(topic, name, count, segment_bytes).map_err(|error| {
         // Half of it would be there already when it is asked for again.
         unmake(broker, topic, name);

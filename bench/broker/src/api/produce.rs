@@ -6,7 +6,7 @@ use crate::errors;
 use crate::frame::Frame;
 use crate::internal;
 use crate::producers::{End, Numbered, Verdict, kept};
-use crate::record::{BatchHeader, RecordError, Seen, batch, look};
+use crate::record::{BatchHeader, HEADER_BYTES, RecordError, Seen, batch, look};
 use bytes::Bytes;
 use futures_util::FutureExt;
 use kafka_protocol::ResponseError;
@@ -104,6 +104,10 @@ async fn take_batch(
     broker.old_data.note_produced(records.len());
     internal::refuse(topic)?;
     let header = BatchHeader::check(&records).map_err(refusal)?;
+    if header.producer >= 0 && header.sequence < 0 {
+        let text = format!("producer {} sent the negative sequence number {}", header.producer, header.sequence);
+        return Err((ResponseError::InvalidRecord, text));
+    }
     let seen = match header.codec {
         Codec::None => look(&records, &header),
         _ => {
@@ -238,6 +242,10 @@ fn stored(records: &[u8], header: &BatchHeader, seen: Seen) -> Result<Batch, Ref
 
 fn refusal(error: RecordError) -> Refused {
     let code = match error {
+        // No batch, or several. Clients would retry CORRUPT_MESSAGE in vain.
+        RecordError::Length { stated, given } if given == 0 || given >= stated + HEADER_BYTES as u64 => {
+            ResponseError::InvalidRecord
+        }
         RecordError::Checksum | RecordError::Length { .. } => ResponseError::CorruptMessage,
         RecordError::Magic { .. } => ResponseError::UnsupportedForMessageFormat,
         RecordError::Codec { .. } => ResponseError::UnsupportedCompressionType,

@@ -10,16 +10,13 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 use strandline::batch::Record;
-use strandline::{Log, LogId, Offset, ReadError, Store};
+use strandline::{Log, LogId, Offset, ReadError};
 
 /// The topic. Clients may read it, and not write to it or delete it.
 pub(crate) const TOPIC: &str = "__producer_state";
 
 /// How often what is new is kept: a start reads what came since.
 const KEPT_EVERY: Duration = Duration::from_secs(10);
-
-/// Batches are looked for in the last segments of a log of which nothing was kept, in so many.
-const SEGMENTS: usize = 2;
 
 /// How much is read at once, in bytes.
 const READ_BYTES: usize = 1 << 20;
@@ -35,18 +32,11 @@ struct Snapshot {
 ///
 /// # Errors
 /// What the store answers.
-pub(crate) fn restore(producers: &Producers, store: &Store, log: Option<&Log>, logs: &[Log]) -> Result<(), ReadError> {
+pub(crate) fn restore(producers: &Producers, log: Option<&Log>, logs: &[Log]) -> Result<(), ReadError> {
     let mut rows: BTreeMap<Vec<u8>, Vec<u8>> = BTreeMap::new();
     if let Some(log) = log {
         log.table().catch_up(&mut rows)?;
     }
-    let inventory = store.inventory().unwrap_or_default();
-    // Where the last segments of a log begin.
-    let newest = |log: &Log| {
-        let info = inventory.get(&log.id().topic).into_iter().flatten().find(|info| info.id == *log.id());
-        let segment = info.and_then(|info| info.segments.get(info.segments.len().saturating_sub(SEGMENTS)));
-        segment.map_or(log.earliest(), |segment| segment.base)
-    };
     for log in logs {
         let snapshot = rows.get(&key(log)).and_then(|row| serde_json::from_slice::<Snapshot>(row).ok());
         let from = match snapshot {
@@ -56,7 +46,7 @@ pub(crate) fn restore(producers: &Producers, store: &Store, log: Option<&Log>, l
                 producers.take_over(log.id(), Offset(until), kept);
                 Offset(until)
             }
-            None => newest(log),
+            None => log.earliest(),
         };
         if let Err(error) = each_numbered(log, from, |batch, at| producers.learn(log.id(), batch, at)) {
             // A batch that comes again from there may be stored twice; nobody is kept from producing for that.

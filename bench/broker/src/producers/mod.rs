@@ -2,6 +2,8 @@
 //! [kept](kept), and read again from the logs behind that.
 
 pub(crate) mod kept;
+#[cfg(test)]
+mod tests;
 
 use serde::{Deserialize, Serialize};
 use std::collections::{HashMap, VecDeque};
@@ -10,7 +12,7 @@ use std::sync::{Mutex, MutexGuard, PoisonError};
 use strandline::{LogId, Offset};
 use strandline_sweeper::clock;
 
-/// How many batches of a producer are remembered: as many as it may have on their way.
+/// Stored batches per producer that are recognised as duplicates, as in Kafka.
 const REMEMBERED: usize = 5;
 
 /// How many producers of one log are remembered. Whoever was heard of longest ago is forgotten first, of those whose batches are all answered.
@@ -38,7 +40,7 @@ pub(crate) enum Verdict {
     InDoubt,
     /// One before it was refused, and comes first.
     TooEarly,
-    /// One before it is missing.
+    /// Neither the next batch in sequence nor an exact duplicate.
     OutOfOrder,
     /// A newer life of the producer was seen.
     OldEpoch,
@@ -86,12 +88,19 @@ impl Fate {
     }
 }
 
+/// The sequence numbers of a batch.
+#[derive(Clone, Copy, Debug)]
+struct Sequences {
+    first: i32,
+    count: i32,
+}
+
 #[derive(Clone, Debug)]
 struct Known {
     epoch: i16,
     next: i32,
-    /// The last ones, each by the number of its first record.
-    batches: VecDeque<(i32, Fate)>,
+    /// The last [`REMEMBERED`] stored batches and all unresolved ones, oldest first.
+    batches: VecDeque<(Sequences, Fate)>,
     /// The next one was here before, and refused: those behind it came too early, and nothing is missing.
     is_awaited: bool,
     /// How often its log had refused something when none of its batches was on its way last.
@@ -107,7 +116,7 @@ impl Known {
 
     /// What has become of the batch that begins with this number, if it is remembered.
     fn fate(&mut self, sequence: i32) -> Option<&mut Fate> {
-        self.batches.iter_mut().find(|(first, _)| *first == sequence).map(|(_, fate)| fate)
+        self.batches.iter_mut().find(|(range, _)| range.first == sequence).map(|(_, fate)| fate)
     }
 
     /// Whether the fate of a batch is open: who forgets that stores it twice.
@@ -117,10 +126,13 @@ impl Known {
 
     fn remember(&mut self, sequence: i32, records: i32, fate: Fate) {
         (self.next, self.is_awaited) = (after(sequence, records), false);
-        self.batches.push_back((sequence, fate));
-        if self.batches.len() > REMEMBERED {
-            self.batches.pop_front();
-        }
+        self.batches.push_back((Sequences { first: sequence, count: records }, fate));
+    }
+
+    /// Only stored batches count towards the limit: one in flight may still be rejected.
+    fn evict_old_batches(&mut self) {
+        let stored = self.batches.iter().take_while(|(_, fate)| matches!(fate, Fate::Stored(_))).count();
+        self.batches.drain(..stored.saturating_sub(REMEMBERED));
     }
 }
 
@@ -165,6 +177,9 @@ pub(crate) struct Kept {
     next: i32,
     /// Number and offset of its last batches.
     batches: Vec<(i32, u64)>,
+    /// The record count of each batch. Absent in snapshots of version 0.1.
+    #[serde(default)]
+    counts: Vec<i32>,
 }
 
 /// The producers of all logs.
@@ -187,6 +202,11 @@ fn after(sequence: i32, records: i32) -> i32 {
     ((i64::from(sequence) + i64::from(records)) & i64::from(i32::MAX)) as i32
 }
 
+/// The number of steps forward from one sequence number to another, wrapping around.
+fn distance(from: i32, to: i32) -> i32 {
+    to.wrapping_sub(from) & i32::MAX
+}
+
 /// What is known of the producer of a batch, unless that is of an old life: a newer one numbers its batches anew.
 fn life_of<'a>(logs: &'a mut HashMap<LogId, OfLog>, log: &LogId, batch: Numbered) -> Option<&'a mut Known> {
     logs.get_mut(log)?.known.get_mut(&batch.producer).filter(|known| known.epoch == batch.epoch)
@@ -205,15 +225,24 @@ impl Producers {
     /// Whether a batch comes next in a log that ends at `end` and has refused so many. One that does is remembered until [`Producers::end`].
     pub(crate) fn judge(&self, log: &LogId, (end, refusals): (Offset, u64), batch: Numbered) -> Verdict {
         let mut logs = self.logs();
-        let Some(known) = logs.entry(log.clone()).or_default().producer(batch) else { return Verdict::OldEpoch };
+        let of_log = logs.entry(log.clone()).or_default();
+        // A new epoch starts at 0. Checked first, so that an invalid batch does not fence the current epoch.
+        if batch.sequence != 0 && of_log.known.get(&batch.producer).is_some_and(|known| batch.epoch > known.epoch) {
+            return Verdict::OutOfOrder;
+        }
+        let Some(known) = of_log.producer(batch) else { return Verdict::OldEpoch };
         if !known.batches.iter().any(|(_, fate)| fate.is_underway()) {
             known.refusals = refusals;
         }
         // What comes behind one in doubt, or behind one that was, would overtake it if it is not there.
-        let mut before = known.batches.iter().take_while(|(first, _)| *first != batch.sequence);
+        let mut before = known.batches.iter().take_while(|(range, _)| range.first != batch.sequence);
         let is_early = before.any(|(_, fate)| fate.is_in_doubt());
-        if let Some(fate) = known.fate(batch.sequence) {
+        if let Some((range, fate)) = known.batches.iter_mut().find(|(range, _)| range.first == batch.sequence) {
+            let overlaps = range.count != batch.records;
             return match *fate {
+                // The sequence numbers may yet become free, as when a client splits a rejected batch.
+                Fate::Underway(_) | Fate::Refused if overlaps => Verdict::TooEarly,
+                _ if overlaps => Verdict::OutOfOrder,
                 Fate::Underway(_) | Fate::Again(_) => Verdict::Underway,
                 Fate::Stored(offset) => Verdict::Stored(offset),
                 _ if is_early => Verdict::TooEarly,
@@ -226,7 +255,8 @@ impl Producers {
             };
         }
         if batch.sequence != known.next {
-            return if known.is_awaited { Verdict::TooEarly } else { Verdict::OutOfOrder };
+            let is_ahead = distance(known.next, batch.sequence) <= i32::MAX / 2;
+            return if known.is_awaited && is_ahead { Verdict::TooEarly } else { Verdict::OutOfOrder };
         }
         if is_early {
             return Verdict::TooEarly;
@@ -292,9 +322,10 @@ impl Producers {
             };
         }
         // It comes next again, when those behind it have come back too.
-        while let Some((first, _)) = known.batches.pop_back_if(|(_, fate)| *fate == Fate::Refused) {
-            (known.next, known.is_awaited) = (first, true);
+        while let Some((range, _)) = known.batches.pop_back_if(|(_, fate)| *fate == Fate::Refused) {
+            (known.next, known.is_awaited) = (range.first, true);
         }
+        known.evict_old_batches();
     }
 
     /// A batch that is found in a log when the broker starts.
@@ -304,6 +335,7 @@ impl Producers {
         let is_known = known.batches.back().is_some_and(|(_, fate)| matches!(fate, Fate::Stored(last) if *last >= at));
         if !is_known {
             known.remember(batch.sequence, batch.records, Fate::Stored(at));
+            known.evict_old_batches();
         }
     }
 
@@ -313,7 +345,7 @@ impl Producers {
     }
 
     /// Forgets the producers of logs that are gone.
-    fn retain(&self, is_there: impl Fn(&LogId) -> bool) {
+    pub(crate) fn retain(&self, is_there: impl Fn(&LogId) -> bool) {
         self.logs().retain(|log, _| is_there(log));
     }
 
@@ -332,14 +364,14 @@ impl Producers {
         let until = from.map_or(end, |from| from.min(end));
         let kept = of_log.known.iter().map(|(id, known)| {
             // One that was answered before it was durable may be lost yet.
-            let stored = known.batches.iter().map_while(|(sequence, fate)| match fate {
-                Fate::Stored(offset) if *offset < end => Some((*sequence, offset.0)),
+            let stored = known.batches.iter().map_while(|(range, fate)| match fate {
+                Fate::Stored(offset) if *offset < end => Some(((range.first, offset.0), range.count)),
                 _ => None,
             });
-            let batches: Vec<_> = stored.collect();
+            let (batches, counts): (Vec<_>, _) = stored.unzip();
             // What is not stored is not there, or is found behind `until`.
-            let next = known.batches.get(batches.len()).map_or(known.next, |(sequence, _)| *sequence);
-            Kept { id: *id, epoch: known.epoch, next, batches }
+            let next = known.batches.get(batches.len()).map_or(known.next, |(range, _)| range.first);
+            Kept { id: *id, epoch: known.epoch, next, batches, counts }
         });
         Some((until, kept.collect()))
     }
@@ -356,204 +388,13 @@ impl Producers {
         let mut logs = self.logs();
         let of_log = logs.entry(log.clone()).or_default();
         of_log.kept = (of_log.heard, until);
-        for Kept { id, epoch, next, batches } in kept.into_iter().take(PRODUCERS_MAX) {
-            let batches = batches.into_iter().map(|(sequence, offset)| (sequence, Fate::Stored(Offset(offset))));
+        for Kept { id, epoch, next, batches, counts } in kept.into_iter().take(PRODUCERS_MAX) {
+            let batches = batches.iter().enumerate().map(|(index, &(first, offset))| {
+                let end = batches.get(index + 1).map_or(next, |(first, _)| *first);
+                let count = counts.get(index).copied().unwrap_or(distance(first, end));
+                (Sequences { first, count }, Fate::Stored(Offset(offset)))
+            });
             of_log.known.insert(id, Known { batches: batches.collect(), ..Known::new(epoch, next) });
         }
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-    use strandline::{RangeNumber, Topic};
-
-    fn log() -> LogId {
-        LogId { topic: Topic::new("t").expect("short"), range: RangeNumber::default() }
-    }
-
-    fn batch(sequence: i32, records: i32) -> Numbered {
-        Numbered { producer: 1, epoch: 0, sequence, records }
-    }
-
-    #[test]
-    fn a_batch_that_is_sent_again_is_not_stored_again() {
-        let producers = Producers::default();
-        assert_eq!(producers.judge(&log(), (Offset(0), 0), batch(0, 10)), Verdict::Take(0));
-        assert_eq!(producers.judge(&log(), (Offset(0), 0), batch(0, 10)), Verdict::Underway);
-        producers.end(&log(), batch(0, 10), End::Stored(Offset(7)));
-        assert_eq!(producers.judge(&log(), (Offset(0), 0), batch(0, 10)), Verdict::Stored(Offset(7)));
-        assert_eq!(producers.judge(&log(), (Offset(0), 0), batch(11, 1)), Verdict::OutOfOrder);
-        assert_eq!(producers.judge(&log(), (Offset(0), 0), batch(10, 1)), Verdict::Take(0));
-    }
-
-    #[test]
-    fn one_that_was_refused_comes_again_and_those_before_it_are_remembered() {
-        let producers = Producers::default();
-        assert_eq!(producers.judge(&log(), (Offset(0), 0), batch(0, 10)), Verdict::Take(0));
-        producers.end(&log(), batch(0, 10), End::Stored(Offset(7)));
-        for _ in 0..REMEMBERED + 1 {
-            assert_eq!(producers.judge(&log(), (Offset(0), 0), batch(10, 1)), Verdict::Take(0));
-            producers.end(&log(), batch(10, 1), End::Refused);
-        }
-        assert_eq!(producers.judge(&log(), (Offset(0), 0), batch(0, 10)), Verdict::Stored(Offset(7)));
-        assert_eq!(producers.judge(&log(), (Offset(0), 0), batch(11, 1)), Verdict::TooEarly, "it is no gap");
-        assert_eq!(producers.judge(&log(), (Offset(0), 0), batch(10, 1)), Verdict::Take(0));
-        assert_eq!(producers.judge(&log(), (Offset(0), 0), batch(12, 1)), Verdict::OutOfOrder);
-    }
-
-    #[test]
-    fn one_that_was_not_stored_may_come_again() {
-        let producers = Producers::default();
-        assert_eq!(producers.judge(&log(), (Offset(0), 0), batch(5, 1)), Verdict::Take(0));
-        producers.end(&log(), batch(5, 1), End::Refused);
-        assert_eq!(producers.judge(&log(), (Offset(0), 0), batch(5, 1)), Verdict::Take(0));
-    }
-
-    /// What the store has refused since does not count before all have come back: one behind it would be stored, and taken for an answer to all before it.
-    #[test]
-    fn those_behind_one_that_was_refused_are_told_from_those_that_come_again() {
-        let producers = Producers::default();
-        let judge = |refusals, sequence| producers.judge(&log(), (Offset(0), refusals), batch(sequence, 1));
-        assert_eq!([judge(7, 0), judge(7, 1)], [Verdict::Take(7), Verdict::Take(7)]);
-        assert_eq!(judge(8, 2), Verdict::Take(7), "the first may have been refused");
-        producers.end(&log(), batch(0, 1), End::Refused);
-        assert_eq!([judge(8, 0), judge(8, 0)], [Verdict::Take(7), Verdict::Underway], "it is too early");
-        (0..3).for_each(|sequence| producers.end(&log(), batch(sequence, 1), End::Refused));
-        assert_eq!([judge(8, 1), judge(8, 0), judge(9, 1)], [Verdict::TooEarly, Verdict::Take(8), Verdict::Take(8)]);
-    }
-
-    /// What of the failed write is whole is there when the log goes on: it was stored once more.
-    #[test]
-    fn one_whose_write_failed_is_looked_for_and_those_behind_it_wait_for_that() {
-        let producers = Producers::default();
-        let judge = |refusals, sequence| producers.judge(&log(), (Offset(4), refusals), batch(sequence, 1));
-        let looked = |refusals, sequence| producers.looked(&log(), refusals, batch(sequence, 1));
-        (0..3).for_each(|sequence| assert_eq!(judge(7, sequence), Verdict::Take(7)));
-        for (sequence, end) in [(0, End::Failed), (1, End::Failed), (2, End::Refused)] {
-            producers.end(&log(), batch(sequence, 1), end);
-        }
-        let (until, kept) = producers.to_keep(&log(), Offset(9)).expect("known");
-        assert_eq!((until, kept[0].next), (Offset(4), 0), "whoever starts looks there too");
-        assert_eq!([judge(9, 1), judge(9, 2), judge(9, 3)], [Verdict::TooEarly; 3]);
-        assert_eq!([judge(9, 0), judge(9, 0)], [Verdict::InDoubt; 2]);
-        assert_eq!(producers.doubts_begin(&log()), Some(Offset(4)));
-        // Compaction has left one record of more.
-        producers.find(&log(), Numbered { records: 2, ..batch(0, 1) }, Offset(5));
-        producers.looked_up_to(&log(), Offset(6));
-        assert_eq!([looked(9, 0), judge(9, 0)], [Verdict::Stored(Offset(5)); 2]);
-        assert_eq!(producers.to_keep(&log(), Offset(9)).expect("known").0, Offset(6), "nobody has to look there again");
-        assert_eq!([judge(9, 1), looked(9, 1)], [Verdict::InDoubt, Verdict::Take(9)]);
-        assert_eq!([judge(9, 1), looked(9, 1), judge(9, 2)], [Verdict::Underway, Verdict::Underway, Verdict::TooEarly]);
-        // The log had not gone on yet.
-        producers.end(&log(), batch(1, 1), End::Refused);
-        assert_eq!([judge(10, 1), looked(10, 1)], [Verdict::InDoubt, Verdict::Take(10)]);
-        producers.end(&log(), batch(1, 1), End::Stored(Offset(6)));
-        assert_eq!(producers.doubts_begin(&log()), None);
-        assert_eq!([judge(10, 1), judge(10, 2)], [Verdict::Stored(Offset(6)), Verdict::Take(10)]);
-    }
-
-    /// Another one's retry, or the look every ten seconds, may find it before its own answer is heard of.
-    #[test]
-    fn what_was_found_in_the_log_is_stored_whatever_is_answered_later() {
-        let producers = Producers::default();
-        assert_eq!(producers.judge(&log(), (Offset(4), 0), batch(0, 1)), Verdict::Take(0));
-        producers.find(&log(), batch(0, 1), Offset(5));
-        producers.end(&log(), batch(0, 1), End::Failed);
-        assert_eq!(producers.judge(&log(), (Offset(9), 1), batch(0, 1)), Verdict::Stored(Offset(5)));
-    }
-
-    #[test]
-    fn what_became_of_an_old_life_says_nothing_of_the_new_one() {
-        let producers = Producers::default();
-        let next_life = Numbered { epoch: 1, ..batch(0, 1) };
-        assert_eq!(producers.judge(&log(), (Offset(0), 0), batch(0, 1)), Verdict::Take(0));
-        assert_eq!(producers.judge(&log(), (Offset(0), 0), next_life), Verdict::Take(0));
-        producers.end(&log(), batch(0, 1), End::Stored(Offset(0)));
-        assert_eq!(producers.judge(&log(), (Offset(0), 0), next_life), Verdict::Underway);
-    }
-
-    #[test]
-    fn numbers_begin_again_and_old_lives_are_over() {
-        let producers = Producers::default();
-        assert_eq!(producers.judge(&log(), (Offset(0), 0), batch(i32::MAX - 1, 2)), Verdict::Take(0));
-        assert_eq!(producers.judge(&log(), (Offset(0), 0), batch(0, 1)), Verdict::Take(0));
-        let next_life = Numbered { epoch: 1, ..batch(0, 1) };
-        assert_eq!(producers.judge(&log(), (Offset(0), 0), next_life), Verdict::Take(0));
-        assert_eq!(producers.judge(&log(), (Offset(0), 0), batch(1, 1)), Verdict::OldEpoch);
-    }
-
-    #[test]
-    fn no_two_producers_are_one() {
-        let producers = Producers::default();
-        assert_ne!(producers.begin(), producers.begin());
-        assert!(producers.begin() > 0);
-    }
-
-    #[test]
-    fn what_is_kept_and_what_is_found_behind_it_are_as_what_was_known() {
-        let (before, after) = (Producers::default(), Producers::default());
-        for number in 0..7 {
-            assert_eq!(before.judge(&log(), (Offset(number * 2), 0), batch(number as i32 * 2, 2)), Verdict::Take(0));
-            if number < 5 {
-                before.end(&log(), batch(number as i32 * 2, 2), End::Stored(Offset(number * 2)));
-            }
-        }
-        let (until, kept) = before.to_keep(&log(), Offset(14)).expect("known");
-        assert_eq!(until, Offset(10), "the last two may be stored, and nobody has heard of it");
-        assert_eq!(before.to_keep(&log(), Offset(14)), None, "it is as it was kept");
-        after.take_over(&log(), until, kept);
-        for number in 4..7 {
-            after.learn(&log(), batch(number * 2, 2), Offset(number as u64 * 2));
-        }
-        assert_eq!(after.judge(&log(), (Offset(14), 0), batch(12, 2)), Verdict::Stored(Offset(12)));
-        assert_eq!(after.judge(&log(), (Offset(14), 0), batch(8, 2)), Verdict::Stored(Offset(8)));
-        assert_eq!(after.judge(&log(), (Offset(14), 0), batch(16, 2)), Verdict::OutOfOrder);
-        assert_eq!(after.judge(&log(), (Offset(14), 0), batch(14, 2)), Verdict::Take(0));
-    }
-
-    /// Each start read all that had come since the last numbered batch, or the last two segments.
-    #[test]
-    fn of_a_log_without_numbered_batches_is_kept_that_it_has_none() {
-        let producers = Producers::default();
-        assert_eq!(producers.to_keep(&log(), Offset(0)), None, "it is empty");
-        for end in [Offset(9), Offset(12)] {
-            assert_eq!(producers.to_keep(&log(), end), Some((end, Vec::new())));
-            assert_eq!(producers.to_keep(&log(), end), None);
-        }
-        producers.not_kept(&log());
-        assert_eq!(producers.to_keep(&log(), Offset(12)), Some((Offset(12), Vec::new())));
-        let next_life = Producers::default();
-        next_life.take_over(&log(), Offset(12), Vec::new());
-        assert_eq!(next_life.to_keep(&log(), Offset(12)), None);
-    }
-
-    #[test]
-    fn what_is_not_durable_yet_is_not_kept_as_stored() {
-        let producers = Producers::default();
-        for number in 0..4 {
-            assert_eq!(producers.judge(&log(), (Offset(number), 0), batch(number as i32, 1)), Verdict::Take(0));
-            producers.end(&log(), batch(number as i32, 1), End::Stored(Offset(number)));
-        }
-        let (until, kept) = producers.to_keep(&log(), Offset(2)).expect("known");
-        assert_eq!((until, kept[0].next, &kept[0].batches[..]), (Offset(2), 2, &[(0, 0), (1, 1)][..]));
-    }
-
-    #[test]
-    fn who_was_heard_of_longest_ago_is_forgotten_first() {
-        let producers = Producers::default();
-        let of = |producer: usize| Numbered { producer: producer as i64, ..batch(0, 1) };
-        for producer in 0..=PRODUCERS_MAX {
-            assert_eq!(producers.judge(&log(), (Offset(0), 0), of(producer)), Verdict::Take(0));
-            producers.end(&log(), of(producer), End::Stored(Offset(producer as u64)));
-        }
-        assert_eq!(producers.judge(&log(), (Offset(0), 0), of(1)), Verdict::Stored(Offset(1)));
-        assert_eq!(producers.judge(&log(), (Offset(0), 0), of(0)), Verdict::Take(0), "it is as a new one");
-        // Its batch is on its way, and all others are heard of later.
-        for producer in 1..=2 * PRODUCERS_MAX {
-            producers.judge(&log(), (Offset(0), 0), of(producer));
-            producers.end(&log(), of(producer), End::Stored(Offset(producer as u64)));
-        }
-        assert_eq!(producers.judge(&log(), (Offset(0), 0), of(0)), Verdict::Underway);
     }
 }

@@ -12,6 +12,7 @@ mod options;
 mod producers;
 mod protocol;
 mod security;
+mod sequences;
 
 use strandline_testkit::memory::Counting;
 

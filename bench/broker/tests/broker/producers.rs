@@ -16,9 +16,13 @@ pub fn producer(client: &mut Client) -> i64 {
 
 /// A batch of one record, numbered by its producer.
 pub fn numbered(producer: i64, sequence: i32, value: &str) -> Vec<u8> {
-    let mut numbered = batch(&[value]);
+    idempotent_batch(producer, 0, sequence, &[value])
+}
+
+pub fn idempotent_batch(producer: i64, epoch: i16, sequence: i32, values: &[&str]) -> Vec<u8> {
+    let mut numbered = batch(values);
     numbered[43..51].copy_from_slice(&producer.to_be_bytes());
-    numbered[51..53].fill(0);
+    numbered[51..53].copy_from_slice(&epoch.to_be_bytes());
     numbered[53..57].copy_from_slice(&sequence.to_be_bytes());
     let crc = crc32c::crc32c(&numbered[21..]);
     numbered[17..21].copy_from_slice(&crc.to_be_bytes());
