@@ -14,6 +14,7 @@ use kafka_protocol::messages::{
     alter_configs_response, incremental_alter_configs_response,
 };
 use kafka_protocol::protocol::StrBytes;
+use std::collections::BTreeSet;
 use std::sync::Arc;
 use strandline::policy::FieldValue;
 use strandline::{Fields, Topic};
@@ -22,7 +23,7 @@ use strandline::{Fields, Topic};
 struct Wanted {
     kind: i8,
     name: StrBytes,
-    changes: Vec<(String, Change)>,
+    changes: Result<Vec<(String, Change)>, Refused>,
     /// What is not named is inherited again.
     is_all: bool,
 }
@@ -51,7 +52,7 @@ pub(super) async fn answer(broker: &Arc<Broker>, request: AlterConfigsRequest, a
             (config.name.to_string(), config.value.map_or(Change::Delete, |value| Change::Set(value.to_string())))
         });
         let (kind, name) = (resource.resource_type, resource.resource_name);
-        Wanted { kind, name, changes: changes.collect(), is_all: true }
+        Wanted { kind, name, changes: Ok(changes.collect()), is_all: true }
     });
     let altered = alter(broker, wanted.collect(), request.validate_only, actor).await;
     let responses = altered.into_iter().map(|altered| {
@@ -74,12 +75,13 @@ pub(super) async fn answer_incremental(
         let changes = resource.configs.into_iter().map(|config| {
             let value = config.value.map(|value| value.to_string()).unwrap_or_default();
             let change = match config.config_operation {
+                0 => Change::Set(value),
                 1 => Change::Delete,
                 2 => Change::Append(value),
                 3 => Change::Subtract(value),
-                _ => Change::Set(value),
+                other => return Err((ResponseError::InvalidRequest, format!("unknown config operation {other}"))),
             };
-            (config.name.to_string(), change)
+            Ok((config.name.to_string(), change))
         });
         let (kind, name) = (resource.resource_type, resource.resource_name);
         Wanted { kind, name, changes: changes.collect(), is_all: false }
@@ -98,13 +100,33 @@ pub(super) async fn answer_incremental(
 async fn alter(broker: &Arc<Broker>, wanted: Vec<Wanted>, only_checks: bool, actor: &str) -> Vec<Altered> {
     let actor = actor.to_owned();
     let altered = broker.aside_alone(move |broker| {
+        let repeated = duplicates(wanted.iter().map(|wanted| (wanted.kind, wanted.name.clone())));
         let alter = |wanted: Wanted| {
-            let refused = alter_one(broker, &wanted, only_checks, &actor).err();
+            let refused = if repeated.contains(&(wanted.kind, wanted.name.clone())) {
+                Some((ResponseError::InvalidRequest, format!("resource {} is listed more than once", &*wanted.name)))
+            } else {
+                alter_one(broker, &wanted, only_checks, &actor).err()
+            };
             Altered { kind: wanted.kind, name: wanted.name, refused }
         };
         wanted.into_iter().map(alter).collect()
     });
     altered.await.unwrap_or_default()
+}
+
+fn duplicates<T: Clone + Ord>(items: impl Iterator<Item = T>) -> BTreeSet<T> {
+    let mut seen = BTreeSet::new();
+    items.filter(|item| !seen.insert(item.clone())).collect()
+}
+
+/// Fails if redefining the topic's own policy would also change another topic.
+pub(super) fn check_unshared(broker: &Broker, topic: &Topic, own: &str) -> Result<(), Refused> {
+    let policies = broker.store.policies().list().map_err(|error| (errors::of_policy(&error), error.to_string()))?;
+    if let Some((other, _)) = policies.bindings.iter().find(|(other, name)| *other != topic && name.as_str() == own) {
+        let text = format!("policy {own} also applies to topic {other}: edit the policy, or unbind that topic first");
+        return Err((ResponseError::PolicyViolation, text));
+    }
+    Ok(())
 }
 
 fn alter_one(broker: &Broker, wanted: &Wanted, only_checks: bool, actor: &str) -> Result<(), Refused> {
@@ -114,6 +136,10 @@ fn alter_one(broker: &Broker, wanted: &Wanted, only_checks: bool, actor: &str) -
         return Err((ResponseError::InvalidRequest, text.to_owned()));
     }
     internal::refuse(name)?;
+    let changes = wanted.changes.as_ref().map_err(Clone::clone)?;
+    if let Some(config) = duplicates(changes.iter().map(|(name, _)| name)).first() {
+        return Err((ResponseError::InvalidRequest, format!("config {config} is listed more than once")));
+    }
     let unknown = || (ResponseError::UnknownTopicOrPartition, format!("there is no topic {name}"));
     let topic = checked_name(name).map_err(|_| unknown())?;
     let found = broker.topics.find(&topic, name).map_err(|error| (errors::of_topics(&error), error.to_string()))?;
@@ -127,9 +153,10 @@ fn alter_one(broker: &Broker, wanted: &Wanted, only_checks: bool, actor: &str) -
         );
         return Err((ResponseError::PolicyViolation, text));
     }
+    check_unshared(broker, &topic, &own)?;
     let now = all.cleanup(&topic).to_string();
     let before = if wanted.is_all { Fields::new() } else { Fields::from(&said.fields) };
-    let changes = wanted.changes.iter().map(|(name, change)| (&**name, change.clone()));
+    let changes = changes.iter().map(|(name, change)| (&**name, change.clone()));
     let fields = read(broker, changes, (before, &now), (&own, actor), only_checks)?;
     if only_checks {
         return Ok(());

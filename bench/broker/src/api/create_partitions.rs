@@ -1,8 +1,9 @@
 //! CreatePartitions: a topic gets more of them.
 
 use super::create_topics::Refused;
-use crate::broker::Broker;
+use crate::broker::{Broker, NODE};
 use crate::errors;
+use crate::internal;
 use crate::topics::checked_name;
 use kafka_protocol::ResponseError;
 use kafka_protocol::messages::create_partitions_request::CreatePartitionsTopic;
@@ -30,6 +31,7 @@ pub(super) async fn answer(broker: &Arc<Broker>, request: CreatePartitionsReques
 
 fn create(broker: &Broker, wanted: &CreatePartitionsTopic, only_checks: bool) -> Result<(), Refused> {
     let (name, count) = (&*wanted.name, wanted.count);
+    internal::refuse(name)?;
     let unknown = || (ResponseError::UnknownTopicOrPartition, format!("there is no topic {name}"));
     let topic = checked_name(name).map_err(|_| unknown())?;
     let found = broker.topics.find(&topic, name).map_err(|error| (errors::of_topics(&error), error.to_string()))?;
@@ -38,6 +40,13 @@ fn create(broker: &Broker, wanted: &CreatePartitionsTopic, only_checks: bool) ->
     if usize::try_from(count).map_or(true, |count| count <= there) || count > most {
         let text = format!("topic {name} has {there} partitions: ask for more, up to {most} in all");
         return Err((ResponseError::InvalidPartitions, text));
+    }
+    // Some clients send an empty list in place of null.
+    if let Some(assignments) = wanted.assignments.as_ref().filter(|assignments| !assignments.is_empty())
+        && (there + assignments.len() != count as usize || assignments.iter().any(|new| new.broker_ids != [NODE]))
+    {
+        let text = format!("assign each new partition to broker {NODE} only, or omit the assignments");
+        return Err((ResponseError::InvalidReplicaAssignment, text));
     }
     if !only_checks {
         let size = broker.topics.wanted_size(&topic);

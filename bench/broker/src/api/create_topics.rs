@@ -43,8 +43,11 @@ fn create(broker: &Broker, wanted: &CreatableTopic, only_checks: bool, actor: &s
     });
     let own = alter_configs::own_policy(&wanted.name);
     let fields = alter_configs::read(broker, changes, (Fields::new(), "delete"), (&own, actor), only_checks)?;
+    if fields != Fields::new() {
+        alter_configs::check_unshared(broker, &topic, &own)?;
+    }
     if only_checks {
-        return Ok(count);
+        return check_topic_limit(broker).map(|()| count);
     }
     make(broker, &topic, &wanted.name, count, settings::segment_bytes(&fields))?;
     if fields != Fields::new()
@@ -93,11 +96,7 @@ pub(super) fn make(
     count: i32,
     segment_bytes: Option<u64>,
 ) -> Result<Arc<Partitions>, Refused> {
-    let most = broker.limits.topics_max;
-    if broker.topics.count() >= most {
-        let text = format!("there are {most} topics, as many as there may be: delete one");
-        return Err((ResponseError::PolicyViolation, text));
-    }
+    check_topic_limit(broker)?;
     // A topic of this name may have been deleted through the store, bypassing the broker.
     broker.producers.retain(|log| log.topic != *topic);
     broker.topics.make(topic, name, count, segment_bytes).map_err(|error| {
@@ -105,6 +104,14 @@ pub(super) fn make(
         unmake(broker, topic, name);
         (errors::of_log(&error), error.to_string())
     })
+}
+
+fn check_topic_limit(broker: &Broker) -> Result<(), Refused> {
+    let limit = broker.limits.topics_max;
+    if broker.topics.count() >= limit {
+        return Err((ResponseError::PolicyViolation, format!("the limit of {limit} topics is reached: delete one")));
+    }
+    Ok(())
 }
 
 /// Takes back a topic that was just made.

@@ -7,7 +7,7 @@ use kafka_protocol::ResponseError;
 use kafka_protocol::messages::delete_records_response::{DeleteRecordsPartitionResult, DeleteRecordsTopicResult};
 use kafka_protocol::messages::{DeleteRecordsRequest, DeleteRecordsResponse};
 use std::sync::Arc;
-use strandline::{Deed, Log, Offset};
+use strandline::{Cleanup, Deed, Log, Offset};
 
 /// All that there is.
 const TO_THE_END: i64 = -1;
@@ -34,6 +34,12 @@ pub(super) async fn answer(broker: &Arc<Broker>, request: DeleteRecordsRequest, 
 }
 
 async fn trim(broker: &Arc<Broker>, log: Log, before: i64, actor: &str) -> Result<Offset, ResponseError> {
+    let policies = broker.aside(|broker| broker.store.policies().list()).await;
+    let policies = policies.ok_or(ResponseError::UnknownServerError)?.map_err(|error| errors::of_policy(&error))?;
+    // The oldest record of a compact-only topic may be the live value of its key.
+    if policies.cleanup(&log.id().topic) == Cleanup::Compact {
+        return Err(ResponseError::PolicyViolation);
+    }
     let end = log.latest();
     let start = match before {
         TO_THE_END => end,

@@ -7,17 +7,18 @@ use crate::internal;
 use crate::producers::kept;
 use crate::topics::checked_name;
 use kafka_protocol::ResponseError;
+use kafka_protocol::messages::delete_topics_request::DeleteTopicState;
 use kafka_protocol::messages::delete_topics_response::DeletableTopicResult;
-use kafka_protocol::messages::{DeleteTopicsRequest, DeleteTopicsResponse, TopicName};
+use kafka_protocol::messages::{DeleteTopicsRequest, DeleteTopicsResponse};
 use kafka_protocol::protocol::StrBytes;
 use std::sync::Arc;
 
 pub(super) async fn answer(broker: &Arc<Broker>, request: DeleteTopicsRequest, actor: &str) -> DeleteTopicsResponse {
-    let newer = request.topics.into_iter().map(|topic| topic.name);
-    let names: Vec<_> = request.topic_names.into_iter().map(Some).chain(newer).collect();
+    let by_name = request.topic_names.into_iter().map(|name| DeleteTopicState::default().with_name(Some(name)));
+    let topics: Vec<_> = by_name.chain(request.topics).collect();
     let actor = actor.to_owned();
     let delete_all =
-        move |broker: &Broker| names.into_iter().map(|name| delete(broker, name, &actor)).collect::<Vec<_>>();
+        move |broker: &Broker| topics.into_iter().map(|topic| delete(broker, topic, &actor)).collect::<Vec<_>>();
     let results = broker.aside_alone(delete_all).await.unwrap_or_default();
     for name in results.iter().filter(|result| result.error_code == 0).filter_map(|result| result.name.as_ref()) {
         broker.groups.forget_topic(name).await;
@@ -25,10 +26,14 @@ pub(super) async fn answer(broker: &Arc<Broker>, request: DeleteTopicsRequest, a
     DeleteTopicsResponse::default().with_responses(results)
 }
 
-fn delete(broker: &Broker, name: Option<TopicName>, actor: &str) -> DeletableTopicResult {
-    let result = DeletableTopicResult::default().with_name(name.clone());
+fn delete(broker: &Broker, wanted: DeleteTopicState, actor: &str) -> DeletableTopicResult {
+    let result = DeletableTopicResult::default().with_name(wanted.name.clone()).with_topic_id(wanted.topic_id);
     // Topics have no numbers here.
-    let Some(name) = name else { return result.with_error_code(ResponseError::UnknownTopicId.code()) };
+    let Some(name) = wanted.name else { return result.with_error_code(ResponseError::UnknownTopicId.code()) };
+    if !wanted.topic_id.is_nil() {
+        let text = StrBytes::from_static_str("specify a topic name or a topic ID, not both");
+        return result.with_error_code(ResponseError::InvalidRequest.code()).with_error_message(Some(text));
+    }
     let unknown = ResponseError::UnknownTopicOrPartition.code();
     if internal::is_internal(&name) {
         let text = StrBytes::from_static_str("the broker keeps there what it has to know again");

@@ -74,11 +74,11 @@ pub fn alter_request(topic: &str, configs: &[(&str, &str)]) -> AlterConfigsReque
     AlterConfigsRequest::default().with_resources(vec![resource])
 }
 
-fn alter(client: &mut Client, topic: &str, configs: &[(&str, &str)]) -> i16 {
+pub fn alter(client: &mut Client, topic: &str, configs: &[(&str, &str)]) -> i16 {
     client.ask(2, &alter_request(topic, configs)).expect("an answer").responses[0].error_code
 }
 
-fn keyed(key: &str, value: Option<&[u8]>) -> Vec<u8> {
+pub fn keyed(key: &str, value: Option<&[u8]>) -> Vec<u8> {
     own::batch(0, [(Some(1), Some(key.as_bytes()), value, &[][..])])
 }
 

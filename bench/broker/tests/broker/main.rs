@@ -3,6 +3,7 @@
 mod admin;
 mod certificate;
 mod common;
+mod destructive;
 mod frames;
 mod fuzzing;
 mod groups;
