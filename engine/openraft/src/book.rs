@@ -61,6 +61,11 @@ impl<N: NodeId> Book<N> {
         self.groups.get(&group).map(look)
     }
 
+    /// A group that needs a record before `offset`.
+    pub(crate) fn group_before(&self, offset: Offset) -> Option<u64> {
+        self.groups.iter().find(|(_, state)| state.start() < offset).map(|(number, _)| *number)
+    }
+
     /// The groups of which something is written.
     pub(crate) fn groups(&self) -> Vec<u64> {
         self.groups.keys().copied().collect()

@@ -3,6 +3,7 @@
 
 use crate::book::Tidiness;
 use crate::note::Note;
+use crate::retention::{self, LogPin};
 use crate::shared::{Encoded, READ_BYTES, Shared, decoded, encoded, other};
 use openraft::storage::{LogFlushed, LogState, RaftLogStorage};
 use openraft::{AnyError, LogId, NodeId, RaftLogId, RaftLogReader, RaftTypeConfig, StorageError, StorageIOError, Vote};
@@ -10,10 +11,7 @@ use std::fmt::Debug;
 use std::io;
 use std::ops::{Bound as End, RangeBounds};
 use std::sync::Arc;
-use strandline::{Bound, Cleanup, Level, Log, LogOptions, Policy, RangeNumber, Store, Topic};
-
-/// The policy of their topic: only openraft says what goes.
-const POLICY: &str = "openraft";
+use strandline::{Level, Log, LogOptions, Offset, RangeNumber, Store, Topic};
 
 type Stored<C, T> = Result<T, StorageError<<C as RaftTypeConfig>::NodeId>>;
 
@@ -60,21 +58,6 @@ impl<C: RaftTypeConfig> Clone for Group<C> {
     }
 }
 
-/// Makes sure that no pass of a sweeper takes anything of it.
-fn keep_all(store: &Store, topic: &Topic) -> io::Result<()> {
-    let policies = store.policies();
-    let known = policies.list().map_err(other)?;
-    if known.bindings.contains_key(topic) {
-        return Ok(());
-    }
-    let keep =
-        Policy { max_age_ms: Bound::Off, max_bytes: Bound::Off, cleanup: Some(Cleanup::Delete), ..Policy::default() };
-    if !known.definitions.keys().any(|name| name.to_string() == POLICY) {
-        policies.define(POLICY, &keep, POLICY).map_err(other)?;
-    }
-    policies.bind(topic, POLICY, POLICY).map(drop).map_err(other)
-}
-
 impl<C: RaftTypeConfig> Groups<C> {
     /// Opens the log that groups share, which is made where it is missing, and reads what was not given up: the time that takes goes with that. It is
     /// opened once in a process, and written by nobody else.
@@ -83,14 +66,17 @@ impl<C: RaftTypeConfig> Groups<C> {
     /// What the store answers, or that the topic holds something else.
     pub async fn open(store: &Store, topic: &Topic, options: LogOptions) -> io::Result<Groups<C>> {
         let log = store.log_with(topic, RangeNumber::default(), options).map_err(other)?;
-        keep_all(store, topic)?;
-        Groups::of(log, Tidiness::default()).await
+        let pin = LogPin::new(log.clone());
+        let shared = Shared::open(log, Tidiness::default(), options.begins_at, Some(pin)).await?;
+        // After the replay, so that a topic opened by mistake keeps its policy.
+        retention::ensure_policy(store, topic)?;
+        Ok(Groups(Arc::new(shared)))
     }
 
     /// The same over a log that is open, and of which no policy lets anything expire.
     #[doc(hidden)]
     pub async fn of(log: Log, tidiness: Tidiness) -> io::Result<Groups<C>> {
-        Ok(Groups(Arc::new(Shared::open(log, tidiness).await?)))
+        Ok(Groups(Arc::new(Shared::open(log, tidiness, Offset(0), None).await?)))
     }
 
     /// The log of a group, which is empty where nothing was written of it.

@@ -9,6 +9,7 @@
 mod book;
 mod group;
 mod note;
+mod retention;
 mod shared;
 mod snapshots;
 mod state;

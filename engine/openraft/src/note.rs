@@ -24,7 +24,7 @@ pub(crate) enum Note<N: NodeId> {
     },
     /// The group is gone.
     Deleted,
-    /// Nothing: that it could be written says that all before it was.
+    /// Precedes a trim: once it is durable, so is everything before it. Its key holds a `TrimMarker`.
     Witness,
 }
 

@@ -3,6 +3,7 @@
 
 use crate::book::{Book, Tidiness};
 use crate::note::{Note, Said};
+use crate::retention::{LogPin, TrimMarker, check_start, records_lost};
 use crate::state::{Run, State};
 use crate::telling::Telling;
 use openraft::storage::LogFlushed;
@@ -34,6 +35,7 @@ pub(crate) type Encoded = Arc<[u8]>;
 #[derive(Debug)]
 pub(crate) struct Shared<C: RaftTypeConfig> {
     log: Log,
+    pin: Option<Arc<LogPin>>,
     /// Never locked across a wait.
     inner: Mutex<Inner<C::NodeId>>,
     telling: Arc<Telling<C>>,
@@ -45,6 +47,8 @@ pub(crate) struct Inner<N: NodeId> {
     /// Where the log ended when it was looked last what can go, and whether somebody looks now.
     tidied: Offset,
     is_tidying: bool,
+    /// Where the log starts unless something else has trimmed it.
+    expected_start: Offset,
 }
 
 /// A batch that goes into the log, and what its records say.
@@ -80,10 +84,16 @@ fn said<N: NodeId>(record: &StoredRecord<'_>) -> io::Result<(u64, Said<N>)> {
 
 impl<C: RaftTypeConfig> Shared<C> {
     /// Reads what a log says of its groups.
-    pub(crate) async fn open(log: Log, tidiness: Tidiness) -> io::Result<Shared<C>> {
+    pub(crate) async fn open(
+        log: Log,
+        tidiness: Tidiness,
+        begins_at: Offset,
+        pin: Option<Arc<LogPin>>,
+    ) -> io::Result<Shared<C>> {
         // What an earlier opening in this process has written without waiting is durable then.
-        log.stats().await.map_err(other)?;
-        let mut book = Book::new(log.earliest(), tidiness);
+        let info = log.stats().await.map_err(other)?;
+        let start = info.bounds.start;
+        let (mut book, mut marker) = (Book::new(start, tidiness), None);
         while book.next < log.latest() {
             let read = read_when_room::<C>(&log, book.next, READ_BYTES).await.map_err(other)?;
             for record in read.batches.iter().flat_map(|batch| batch.records()) {
@@ -92,16 +102,25 @@ impl<C: RaftTypeConfig> Shared<C> {
                     let (group, said) = said(&record).map_err(|error| {
                         other(format!("{} holds no logs of Raft groups at offset {}: {error}", log.id(), record.offset))
                     })?;
+                    if said == Said::Note(Note::Witness) {
+                        marker = Some(TrimMarker(group));
+                    }
                     book.hear(group, said);
                 }
             }
             if book.next != read.next {
-                return Err(other(format!("{} has a gap at offset {}", log.id(), book.next)));
+                return Err(records_lost(log.id(), read.next));
             }
         }
-        let tidied = book.start();
-        let inner = Mutex::new(Inner { book, tidied, is_tidying: false });
-        Ok(Shared { log, inner, telling: Telling::new() })
+        check_start(&info, marker, begins_at)?;
+        let inner = Mutex::new(Inner { tidied: book.start(), book, is_tidying: false, expected_start: start });
+        let shared = Shared { log, pin, inner, telling: Telling::new() };
+        if marker == Some(TrimMarker::LEGACY)
+            && let Err(error) = shared.note(TrimMarker::at(start).0, Note::Witness).await
+        {
+            tracing::warn!(log = %info.id, %error, "cannot record the start of the Raft log");
+        }
+        Ok(shared)
     }
 
     pub(crate) fn inner(&self) -> MutexGuard<'_, Inner<C::NodeId>> {
@@ -242,8 +261,8 @@ impl<C: RaftTypeConfig> Shared<C> {
                 }
                 let read = match read_when_room::<C>(&self.log, next, if is_dense { READ_BYTES } else { 1 }).await {
                     Ok(read) => read,
-                    // They were given up meanwhile, or written again.
-                    Err(ReadError::OutOfRange { .. }) => continue 'again,
+                    Err(ReadError::OutOfRange { .. }) if self.has_moved(group, id.index, next) => continue 'again,
+                    Err(ReadError::OutOfRange { .. }) => return Err(records_lost(self.log.id(), next.plus(1))),
                     Err(error) => return Err(other(error)),
                 };
                 let before = entries.len();
@@ -265,11 +284,18 @@ impl<C: RaftTypeConfig> Shared<C> {
         }
     }
 
+    /// Whether the entry that was at `offset` has since been purged, truncated or rewritten.
+    fn has_moved(&self, group: u64, index: u64, offset: Offset) -> bool {
+        let places = self.inner().book.look(group, |state| state.places(index, index + 1));
+        !places.iter().flatten().any(|run| run.offset == offset)
+    }
+
     /// Sees to it, now and then and beside whatever is done, that what no group needs goes.
     pub(crate) fn tidy_later(self: &Arc<Self>) {
         {
             let mut inner = self.inner();
-            if inner.is_tidying || inner.book.next.since(inner.tidied) < inner.book.tidiness.every {
+            let is_due = inner.book.next.since(inner.tidied) >= inner.book.tidiness.every;
+            if inner.is_tidying || !(is_due || self.log.earliest() > inner.expected_start) {
                 return;
             }
             inner.is_tidying = true;
@@ -290,8 +316,9 @@ impl<C: RaftTypeConfig> Shared<C> {
         // Each of them stands at the end then.
         let most = self.inner().book.groups().len();
         for _ in 0..most {
-            let in_the_way = self.inner().book.in_the_way();
-            let Some(group) = in_the_way else { break };
+            // Votes that something else has trimmed are still in memory, and rewriting the group restores them.
+            let trimmed = self.inner().book.group_before(self.log.earliest());
+            let Some(group) = trimmed.or_else(|| self.inner().book.in_the_way()) else { break };
             if let Err(error) = self.move_on(group).await {
                 tracing::warn!(log = %self.log.id(), group, %error, "a Raft group cannot be written again");
                 break;
@@ -299,11 +326,13 @@ impl<C: RaftTypeConfig> Shared<C> {
         }
         let start = self.inner().book.start();
         // The book knows what was handed over. Only when all of that is durable may go what it replaces.
-        self.note(0, Note::Witness).await?;
+        self.note(TrimMarker::at(start).0, Note::Witness).await?;
+        self.inner().expected_start = start;
         loop {
             match self.log.trim(start).await {
                 Err(VerbError::Overloaded { .. }) => C::AsyncRuntime::sleep(ROOM_WAIT).await,
-                trimmed => return trimmed.map(drop).map_err(other),
+                Err(error) => return Err(other(error)),
+                Ok(_) => return self.pin.as_ref().map_or(Ok(()), LogPin::advance),
             }
         }
     }

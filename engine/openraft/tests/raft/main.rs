@@ -2,6 +2,7 @@
 
 mod crashes;
 mod many;
+mod retention;
 
 use std::io::Cursor;
 

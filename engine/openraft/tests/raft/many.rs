@@ -8,26 +8,26 @@ use std::time::{Duration, Instant};
 use strandline::{Config, LogOptions, RangeNumber, Store, Topic};
 use strandline_openraft::{Group, Groups};
 
-fn open(root: &Path) -> Store {
+pub fn open(root: &Path) -> Store {
     Store::open(Config { segment_bytes: 2 << 20, spare_files_min: 0, ..Config::new(root) }).expect("a store")
 }
 
-async fn groups(store: &Store) -> Groups<Types> {
+pub async fn groups(store: &Store) -> Groups<Types> {
     let topic = Topic::new("raft").expect("short");
     Groups::open(store, &topic, LogOptions::default()).await.expect("groups")
 }
 
-fn id(index: u64) -> LogId<u64> {
+pub fn id(index: u64) -> LogId<u64> {
     LogId::new(CommittedLeaderId::new(1, 1), index)
 }
 
-fn entries(group: u64, indexes: std::ops::Range<u64>) -> impl Iterator<Item = Entry<Types>> {
+pub fn entries(group: u64, indexes: std::ops::Range<u64>) -> impl Iterator<Item = Entry<Types>> {
     let entry = move |index| Entry { log_id: id(index), payload: EntryPayload::Normal(format!("{group}: {index}")) };
     indexes.map(entry)
 }
 
 /// Everything that a group holds, and what was noted.
-async fn told(mut group: Group<Types>) -> (Vec<String>, Option<Vote<u64>>, Option<u64>) {
+pub async fn told(mut group: Group<Types>) -> (Vec<String>, Option<Vote<u64>>, Option<u64>) {
     let entries = group.try_get_log_entries(..).await.expect("entries");
     let vote = group.read_vote().await.expect("a vote");
     let purged = group.get_log_state().await.expect("a state").last_purged_log_id;
@@ -35,7 +35,7 @@ async fn told(mut group: Group<Types>) -> (Vec<String>, Option<Vote<u64>>, Optio
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn groups_that_rest_keep_nothing_else_and_lose_nothing() {
+pub async fn groups_that_rest_keep_nothing_else_and_lose_nothing() {
     let place = tempfile::tempdir().expect("a directory");
     let root = place.path().join("store");
     let store = open(&root);
