@@ -1,4 +1,4 @@
-//! The broker: the store, what is known of its topics and producers, and what clients may take.
+//! Broker state and configuration.
 
 use crate::groups::{Groups, offsets};
 use crate::internal;
@@ -16,18 +16,18 @@ use std::sync::Arc;
 use strandline::{Config, Log, SharedFieldRule, SharedLayout, Store};
 use tokio::sync::Semaphore;
 
-/// An address that clients are told.
+/// The address advertised to clients.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Advertised {
-    /// A name, or an address without its port.
+    /// Host name or IP address.
     pub host: String,
-    /// The port.
+    /// TCP port.
     pub port: u16,
 }
 
-/// A text names no place where a client could connect.
+/// The string is not an address that a client can connect to.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
-#[error("write HOST:PORT as clients reach it, such as broker.example:9092 or [fd00::1]:9092")]
+#[error("expected a HOST:PORT that clients can reach, such as broker.example:9092 or [fd00::1]:9092")]
 pub struct NoAddress;
 
 impl From<SocketAddr> for Advertised {
@@ -54,26 +54,26 @@ impl FromStr for Advertised {
     }
 }
 
-/// How the broker behaves, beside its limits.
+/// Broker options other than [`Limits`].
 #[derive(Clone, Debug)]
 pub struct Manners {
-    /// Where clients are told to connect.
+    /// The address advertised to clients.
     pub advertised: Advertised,
-    /// Whether a topic is made when a client asks for one that is not there.
+    /// Whether a Metadata request may create a missing topic.
     pub makes_topics: bool,
-    /// How many partitions a topic gets where nobody says.
+    /// Default number of partitions per topic.
     pub partitions: i32,
-    /// The size of segments where a topic says nothing, in bytes.
+    /// Default segment size in bytes.
     pub segment_bytes: u64,
-    /// What expires topics whose policy nothing defines, as the sweeper has it, in milliseconds.
+    /// The sweeper's maximum age for topics bound to an undefined policy, in milliseconds.
     pub backstop_max_age_ms: Option<u64>,
-    /// What clients are told of where the store is.
+    /// The path reported by DescribeLogDirs.
     pub directory: String,
-    /// Who may connect. Without any, everybody may.
+    /// SASL/PLAIN users. `None` disables authentication.
     pub users: Option<Arc<Users>>,
 }
 
-/// Everything that requests are answered from. Usable from any thread.
+/// Thread-safe state shared by all request handlers.
 #[derive(Debug)]
 pub struct Broker {
     pub(crate) store: Arc<Store>,
@@ -99,12 +99,12 @@ pub(crate) const NODE: i32 = 0;
 /// What the cluster of one node is called.
 pub(crate) const CLUSTER: &str = "strandline";
 
-/// The topics of a store could not be opened.
+/// The store's topics could not be opened.
 #[derive(Debug, thiserror::Error)]
-#[error("the topics of the store could not be opened: {0}")]
+#[error("cannot open the store's topics: {0}")]
 pub struct NoTopics(String);
 
-/// The configuration of a store with what a broker needs in it beside.
+/// Adds the Kafka batch layout and the `segment.bytes` policy field to a store configuration.
 #[must_use]
 pub fn configured(mut config: Config) -> Config {
     config.layout = Some(SharedLayout(Arc::new(KafkaLayout)));
@@ -121,7 +121,7 @@ pub fn configured(mut config: Config) -> Config {
 }
 
 impl Broker {
-    /// A broker over an open store. It opens every log that the store holds.
+    /// Opens every log of the store and restores producer state and committed offsets.
     ///
     /// # Errors
     /// [`NoTopics`].

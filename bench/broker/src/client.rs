@@ -1,4 +1,4 @@
-//! A client that asks one broker and waits: for tests and for measuring.
+//! A minimal blocking Kafka client for tests and benchmarks.
 
 use bytes::{Buf, BytesMut};
 use kafka_protocol::messages::{ApiKey, RequestHeader, ResponseHeader};
@@ -9,16 +9,16 @@ use std::net::{SocketAddr, TcpStream};
 /// A connection to a broker.
 #[derive(Debug)]
 pub struct Client<S = TcpStream> {
-    /// The connection itself, for whoever sends what no client would.
+    /// The underlying stream, for sending raw bytes.
     pub stream: S,
     sent: i32,
 }
 
 impl Client {
-    /// Connects.
+    /// Connects over TCP.
     ///
     /// # Errors
-    /// What the host answers.
+    /// Any socket error.
     pub fn connect(address: SocketAddr) -> std::io::Result<Client> {
         let stream = TcpStream::connect(address)?;
         stream.set_nodelay(true)?;
@@ -27,15 +27,15 @@ impl Client {
 }
 
 impl<S: Read + Write> Client<S> {
-    /// A client over a connection that is there: one with TLS, say.
+    /// Wraps an established stream, such as a TLS session.
     pub fn over(stream: S) -> Client<S> {
         Client { stream, sent: 0 }
     }
 
-    /// Sends a request and waits for its answer.
+    /// Sends a request and waits for its response.
     ///
     /// # Errors
-    /// What the host answers, and what does not read.
+    /// An I/O, encoding or decoding error.
     pub fn ask<R: Request>(&mut self, version: i16, request: &R) -> std::io::Result<R::Response> {
         self.send(version, request)?;
         self.receive::<R>(version)
@@ -60,22 +60,22 @@ impl<S: Read + Write> Client<S> {
         self.stream.write_all(&frame)
     }
 
-    /// Waits for the answer to the oldest request that has none.
+    /// Waits for the response to the oldest outstanding request.
     ///
     /// # Errors
     /// As [`Client::ask`].
     pub fn receive<R: Request>(&mut self, version: i16) -> std::io::Result<R::Response> {
         let mut frame = self.receive_frame()?;
-        let header = ApiKey::try_from(R::KEY).map_err(|()| Error::other("no such request"))?;
+        let header = ApiKey::try_from(R::KEY).map_err(|()| Error::other("unknown API key"))?;
         ResponseHeader::decode(&mut frame, header.response_header_version(version)).map_err(Error::other)?;
         let answer = R::Response::decode(&mut frame, version).map_err(Error::other)?;
-        if frame.has_remaining() { Err(Error::other("bytes behind the answer")) } else { Ok(answer) }
+        if frame.has_remaining() { Err(Error::other("trailing bytes after the response")) } else { Ok(answer) }
     }
 
-    /// The next frame, without its length.
+    /// Reads the next frame and strips its length prefix.
     ///
     /// # Errors
-    /// What the host answers.
+    /// Any I/O error.
     pub fn receive_frame(&mut self) -> std::io::Result<bytes::Bytes> {
         let mut length = [0; 4];
         self.stream.read_exact(&mut length)?;

@@ -1,30 +1,30 @@
-//! Frames: a request as it comes out of a connection, and an answer as it goes in.
+//! Kafka request and response framing.
 
 use crate::shape::{self, Malformed};
 use bytes::{Buf, BufMut, Bytes, BytesMut};
 use kafka_protocol::messages::ApiKey;
 use kafka_protocol::protocol::{Decodable, Encodable};
 
-/// A request whose header was read.
+/// A request with a parsed header.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Frame {
-    /// Which request it is.
+    /// API key.
     pub key: i16,
-    /// In which version.
+    /// API version.
     pub version: i16,
-    /// The number by which the client knows the answer.
+    /// Correlation ID, echoed in the response.
     pub correlation: i32,
-    /// What the client calls itself, where it joins a group: nobody else asks.
+    /// Client ID. Set only for JoinGroup.
     pub client: String,
-    /// The request itself.
+    /// The undecoded request body.
     pub body: Bytes,
 }
 
 impl Frame {
-    /// Reads the header of a frame, without the length before it.
+    /// Parses the header of a frame whose length prefix has been stripped.
     ///
     /// # Errors
-    /// [`Malformed`]: nobody could be answered.
+    /// [`Malformed`] if the header is invalid.
     pub fn read(mut bytes: Bytes) -> Result<Frame, Malformed> {
         if bytes.len() < 8 {
             return Err(Malformed);
@@ -52,13 +52,13 @@ impl Frame {
         Ok(frame)
     }
 
-    /// The request, where the protocol has it.
+    /// The API key, if the protocol defines it.
     #[must_use]
     pub fn api(&self) -> Option<ApiKey> {
         ApiKey::try_from(self.key).ok()
     }
 
-    /// The request itself.
+    /// Validates and decodes the body.
     ///
     /// # Errors
     /// [`Malformed`].
@@ -67,13 +67,13 @@ impl Frame {
         T::decode(&mut self.body.clone(), self.version).map_err(|_| Malformed)
     }
 
-    /// The frame of an answer.
+    /// Encodes a response frame. Returns `None` if encoding fails.
     #[must_use]
     pub fn answer<T: Encodable>(&self, answer: &T) -> Option<BytesMut> {
         self.answer_in(answer, self.version)
     }
 
-    /// The same in another version than that of the request.
+    /// Like [`Frame::answer`], in the given API version.
     #[must_use]
     pub fn answer_in<T: Encodable>(&self, answer: &T, version: i16) -> Option<BytesMut> {
         let mut frame = self.begin(answer.compute_size(version).ok()?);
@@ -81,13 +81,13 @@ impl Frame {
             frame.put_u8(0);
         }
         if let Err(error) = answer.encode(&mut frame, version) {
-            tracing::error!(%error, key = self.key, version, "an answer cannot be written");
+            tracing::error!(%error, key = self.key, version, "cannot encode response");
             return None;
         }
         Some(finish(frame))
     }
 
-    /// An answer that is only an error.
+    /// Encodes a response that holds only an error code.
     #[must_use]
     pub fn error(&self, code: i16) -> BytesMut {
         let mut frame = self.begin(2);

@@ -20,7 +20,7 @@ pub(crate) fn is_internal(topic: &str) -> bool {
 /// Refuses what clients may not do with one of them.
 pub(crate) fn refuse(topic: &str) -> Result<(), (ResponseError, String)> {
     if is_internal(topic) {
-        return Err((ResponseError::InvalidTopicException, format!("topic {topic} is the broker's own")));
+        return Err((ResponseError::InvalidTopicException, format!("topic {topic} is internal and read-only")));
     }
     Ok(())
 }

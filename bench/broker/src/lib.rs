@@ -1,5 +1,7 @@
-//! The reference broker: one node that speaks Kafka's protocol and keeps everything in an embedded store. It shows how a broker is built around the
-//! store, and lets clients that others wrote drive it; docs/BROKER.md says what it answers.
+//! A single-node reference broker that speaks the Kafka protocol and embeds a Strandline store.
+//!
+//! It shows how to build a broker on the store and lets standard Kafka clients exercise it.
+//! `docs/guides/kafka-broker.md` lists the supported requests.
 #![forbid(unsafe_code)]
 
 pub mod admin;

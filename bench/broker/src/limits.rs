@@ -1,38 +1,39 @@
-//! Limits: what clients may take of the broker. Each is met with an answer, or with the end of the connection where nobody could be answered.
+//! Resource limits for clients.
 
 use std::time::Duration;
 
-/// How much of everything there may be.
+/// Limits on connections, memory, time and topics.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Limits {
-    /// Connections at once. One more is closed.
+    /// Maximum concurrent connections. Further ones are closed.
     pub connections_max: usize,
-    /// The longest request, in bytes. A longer one ends its connection.
+    /// Maximum request size in bytes. A larger request closes its connection.
     pub frame_bytes_max: usize,
-    /// What one connection holds of requests that wait for their answers, in bytes. It is not read on until there is less. A Produce, whose batches are in
-    /// the store by then, holds little; every other request is held whole, and may not be longer than this.
+    /// Bytes of pending requests per connection before reading pauses. Also the maximum size of any request but
+    /// Produce, whose batches go to the store and do not count.
     pub waiting_bytes_max: usize,
-    /// Requests of one connection that wait for their answers. It is not read on until there are fewer.
+    /// Pending requests per connection before reading pauses.
     pub requests_max: usize,
-    /// Memory for requests and answers of more than [`SMALL_BYTES`] of all connections together, half of it for requests, three eighths for answers to fetches, and the rest for all others. Who needs more waits, or gets a small answer.
+    /// Total memory for messages larger than [`SMALL_BYTES`]: 1/2 for requests, 3/8 for Fetch responses and 1/8 for
+    /// other responses. When it runs out, clients wait or get a smaller response.
     pub memory_bytes_max: usize,
-    /// The longest answer to a fetch, in bytes, apart from a first batch that alone is longer.
+    /// Maximum Fetch response size in bytes. The first batch is returned even if it is larger.
     pub fetch_bytes_max: usize,
-    /// How fast consumers read what was stored more than ten seconds ago while somebody produces, all together, in bytes a second; 0 is as fast as they can.
+    /// Combined read rate for data older than ten seconds while producers are active. 0 is unlimited.
     pub old_bytes_per_second: u64,
-    /// How long a client may take to send a request from its first byte on, and to read an answer.
+    /// Timeout for receiving a request, from its first byte, and for sending a response.
     pub stall_max: Duration,
-    /// How long a client may take for the handshake of TLS, and as long until it has said who it is, where that is asked for.
+    /// Timeout for the TLS handshake, and separately for authentication.
     pub greeting_max: Duration,
-    /// How long a connection may rest.
+    /// Idle connection timeout.
     pub idle_max: Duration,
-    /// Topics. One more is refused.
+    /// Maximum number of topics.
     pub topics_max: usize,
-    /// Partitions of one topic.
+    /// Maximum partitions per topic.
     pub partitions_max: i32,
 }
 
-/// What every connection may hold without asking, in bytes.
+/// Messages up to this size do not count towards [`Limits::memory_bytes_max`].
 pub const SMALL_BYTES: usize = 64 << 10;
 
 impl Default for Limits {

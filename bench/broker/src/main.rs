@@ -1,4 +1,4 @@
-//! `strandline-broker`: opens a store in a directory, sweeps it, and answers Kafka clients and administrators until it is told to stop.
+//! `strandline-broker`: opens a store, runs its sweeper, and serves Kafka and admin requests until SIGINT or SIGTERM.
 #![forbid(unsafe_code)]
 
 use clap::Parser;
@@ -26,56 +26,57 @@ use strandline_sweeper::schedule::Sweeper;
 use tokio::signal::unix::{Signal, SignalKind, signal};
 use tokio::sync::watch;
 
-/// A reference broker: one node, Kafka's protocol, a Strandline store.
+/// A single-node Kafka-compatible reference broker on a Strandline store.
 #[derive(Debug, Parser)]
 #[command(version)]
 struct Options {
-    /// Where Kafka clients connect.
+    /// Address to listen on for Kafka clients.
     #[arg(long, default_value = "127.0.0.1:9092", value_name = "ADDRESS")]
     listen: SocketAddr,
-    /// Where clients are told to connect, by name or address, where that is not what `--listen` says.
+    /// Address advertised to clients, if different from `--listen`.
     #[arg(long, value_name = "HOST:PORT")]
     advertise: Option<Advertised>,
-    /// Where administrators' frames are taken.
+    /// Address to listen on for admin requests.
     #[arg(long, default_value = "127.0.0.1:9093", value_name = "ADDRESS")]
     admin_listen: SocketAddr,
-    /// A file with a line `NAME ROLE HASH` for each administrator, as `strandline serve --new-token NAME` makes it. Without one a token is made for this run, and shown.
+    /// Admin token file with `NAME ROLE HASH` lines, from `strandline serve --new-token NAME`. By default a token is
+    /// generated for this run and printed.
     #[arg(long, value_name = "FILE")]
     tokens: Option<PathBuf>,
-    /// A file with a line `NAME PASSWORD` for each user, which only its owner may read. Clients then say who they are, by SASL/PLAIN.
+    /// Require SASL/PLAIN, with users from this file of `NAME PASSWORD` lines (mode 0600).
     #[arg(long, value_name = "FILE")]
     users: Option<PathBuf>,
-    /// A PEM file with a certificate, and those that vouch for it. Both ports are then encrypted.
+    /// Enable TLS on both ports with this PEM certificate chain.
     #[arg(long, value_name = "FILE", requires = "key")]
     certificate: Option<PathBuf>,
-    /// A PEM file with the certificate's private key, which only its owner may read.
+    /// PEM private key for the certificate (mode 0600).
     #[arg(long, value_name = "FILE", requires = "certificate")]
     key: Option<PathBuf>,
-    /// Lets other hosts in though there are no users, or no certificate.
+    /// Allow listening on a non-loopback address without authentication or TLS.
     #[arg(long)]
     insecure: bool,
-    /// The store's directory. It is made when it is absent.
+    /// Store directory, created if missing.
     #[arg(long, default_value = "strandline-data", value_name = "DIRECTORY")]
     data: PathBuf,
-    /// A file that configures the store and its sweeper, as that of `strandline`. The environment does too.
+    /// Store and sweeper configuration file, as for `strandline`. STRANDLINE_* environment variables also apply.
     #[arg(long, env = "STRANDLINE_CONFIG", value_name = "FILE")]
     config: Option<PathBuf>,
-    /// What is written to standard error: error, warn, info, debug or trace.
+    /// Log level for standard error: error, warn, info, debug or trace.
     #[arg(long, default_value = "warn", value_name = "LEVEL")]
     log: tracing::Level,
-    /// How many partitions a topic gets where nobody says.
+    /// Default number of partitions per topic.
     #[arg(long, default_value_t = 1, value_name = "COUNT")]
     partitions: i32,
-    /// How many clients may be connected at once. Each takes a descriptor, so the soft limit on open files is raised for them as far as the hard one lets it.
+    /// Maximum client connections. The soft limit on open files is raised to fit, up to the hard limit.
     #[arg(long, default_value_t = Limits::default().connections_max, value_name = "COUNT")]
     connections: usize,
-    /// How fast consumers read old data while somebody produces, all together, in MiB a second; 0 is as fast as they can.
+    /// Combined read rate for data older than ten seconds while producers are active, in MiB/s; 0 is unlimited.
     #[arg(long, default_value_t = 32, value_name = "MIB")]
     old_data_rate: u64,
-    /// Makes no topic because a client asks for it: only CreateTopics does.
+    /// Disable automatic topic creation.
     #[arg(long)]
     no_auto_create: bool,
-    /// For tests: a file that says how many milliseconds the wall clock is ahead, which may change.
+    /// For tests: a file, polled continuously, with the wall clock's offset in milliseconds.
     #[cfg(feature = "chaos")]
     #[arg(long, value_name = "FILE")]
     wrong_clock: Option<PathBuf>,
@@ -93,8 +94,7 @@ impl Options {
     /// Before the store is opened: whoever has an address wrong hears of it at once.
     fn doors(&self) -> Outcome<Doors> {
         if self.listen.ip().is_unspecified() && self.advertise.is_none() {
-            let text =
-                "is every address of this host, and clients need one to connect to; say which by --advertise HOST:PORT";
+            let text = "is a wildcard address, which clients cannot connect to; add --advertise HOST:PORT";
             return Err(format!("--listen {} {text}", self.listen).into());
         }
         let bind = |option: &str, address: SocketAddr| {
@@ -120,8 +120,7 @@ impl Options {
             let missing: Vec<_> = needed.iter().filter(|(_, is_there)| !is_there).map(|(name, _)| *name).collect();
             if !address.ip().is_loopback() && !missing.is_empty() && !self.insecure {
                 let missing = missing.join(" and ");
-                let text =
-                    format!("{option} {address} lets other hosts in: add {missing}, or --insecure if that is meant");
+                let text = format!("{option} {address} accepts remote connections: add {missing}, or --insecure");
                 return Err(text.into());
             }
         }
@@ -192,8 +191,8 @@ fn run(options: &Options) -> Outcome<()> {
     let token = token.as_ref().map(Token::reveal).unwrap_or_default();
     let addresses = format!("{address}\n{} {token}\n", doors.administrators.listener.local_addr()?);
     let ring = tokio_uring::Runtime::new(&tokio_uring::builder()).map_err(|error| {
-        let advice = "connections need io_uring, also where the store does without: `strandline doctor` says what refuses it, and what to change";
-        format!("no ring for connections: {error}; {advice}")
+        let advice = "networking needs it even with the POSIX backend; run `strandline doctor` to see what blocks it";
+        format!("cannot set up io_uring: {error}; {advice}")
     })?;
     let served = ring.block_on(async {
         // Before anybody hears where it listens: who knows that may already tell it to stop.
@@ -221,7 +220,7 @@ fn raise_descriptors(connections: usize) -> Outcome<()> {
     let least = connections as u64 + 64;
     if raised.max(current.unwrap_or(u64::MAX)) < least {
         let text = format!(
-            "this process may open {raised} files, and --connections {connections} needs more than {least}: raise the hard limit (ulimit -Hn, LimitNOFILE=) or take fewer"
+            "the open file limit is {raised}, but --connections {connections} needs more than {least}: raise the hard limit (ulimit -Hn, LimitNOFILE=) or lower --connections"
         );
         tracing::warn!("{text}");
     }
@@ -268,7 +267,7 @@ async fn serve(
     let commands = match socket {
         Ok(socket) => Some(tokio::spawn(listen::serve(socket, office.socket_router(), stopped))),
         Err(error) => {
-            tracing::warn!(%error, "the file system of the store has no sockets: `strandline` cannot ask this broker");
+            tracing::warn!(%error, "cannot create the admin socket; the `strandline` CLI cannot reach this broker");
             None
         }
     };
@@ -285,7 +284,7 @@ async fn serve(
         commands.await?;
     }
     if store.counters().shards_gone > 0 {
-        return Err("a thread of the store has ended: start the broker again, and look for a panic above".into());
+        return Err("a store thread died: check the log for a panic and restart the broker".into());
     }
     Ok(())
 }

@@ -1,4 +1,4 @@
-//! Files with secrets: read only where nobody but their owner could have read or changed them.
+//! Reads secret files after checking their owner and permissions.
 
 use std::fs::File;
 use std::io::Read;
@@ -8,44 +8,44 @@ use std::path::{Path, PathBuf};
 /// The longest of them, in bytes.
 const SECRET_BYTES_MAX: u64 = 1 << 20;
 
-/// Why a file with secrets is not taken.
+/// Why a secret file was rejected.
 #[derive(Debug, thiserror::Error)]
 pub enum SecretError {
-    /// The host does not give it.
+    /// The file cannot be read.
     #[error("{}: {source}", file.display())]
     Io {
-        /// Which.
+        /// The file's path.
         file: PathBuf,
-        /// What the host answered.
+        /// The I/O error.
         source: std::io::Error,
     },
-    /// Others than its owner may read or write it.
-    #[error("{} may be read or written by others (mode {mode:04o}): chmod 600 it", file.display())]
+    /// The file has group or world permissions.
+    #[error("{} is accessible to other users (mode {mode:04o}): chmod 600 it", file.display())]
     Exposed {
-        /// Which.
+        /// The file's path.
         file: PathBuf,
-        /// Its permissions.
+        /// Its permission bits.
         mode: u32,
     },
-    /// It belongs to somebody else.
-    #[error("{} belongs to user {owner}, and this process is user {user}: chown it, or give it to root", file.display())]
+    /// The file belongs to neither this user nor root.
+    #[error("{} is owned by user {owner}: chown it to the broker's user ({user}) or to root", file.display())]
     Foreign {
-        /// Which.
+        /// The file's path.
         file: PathBuf,
-        /// Whose it is.
+        /// The owner's user ID.
         owner: u32,
-        /// Who asks.
+        /// The effective user ID of this process.
         user: u32,
     },
-    /// It is too long to be one.
-    #[error("{} has more than {SECRET_BYTES_MAX} bytes: name another file", file.display())]
+    /// The file exceeds 1 MiB.
+    #[error("{} exceeds the limit of {SECRET_BYTES_MAX} bytes for a secret file", file.display())]
     TooLong {
-        /// Which.
+        /// The file's path.
         file: PathBuf,
     },
 }
 
-/// What stands in a file that only its owner may read: this user, or root.
+/// Reads a file that belongs to this user or root and that only its owner can access.
 ///
 /// # Errors
 /// [`SecretError`].

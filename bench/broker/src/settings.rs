@@ -1,11 +1,11 @@
-//! Settings of a topic by their Kafka names, and what they are in a policy of the store. No I/O.
+//! Maps Kafka topic configs to policy fields.
 
 use std::fmt;
 use strandline::policy::{FieldValue, Ratio};
 use strandline::{Config, Fields, Policy, TopicPolicy};
 use strandline_sweeper::decide::{Effective, Origin, Setting};
 
-/// The field of policies that keeps the size of a topic's segments. The store only carries it: who opens a log says its size.
+/// The policy field for a topic's segment size. The store persists it; the broker applies it when opening a log.
 pub const SEGMENT_BYTES: &str = "segment.bytes";
 
 /// The setting that says how a topic is cleaned.
@@ -39,27 +39,27 @@ pub(crate) fn segment_bytes(fields: &Fields) -> Option<u64> {
     if let FieldValue::Text(text) = value { text.parse().ok() } else { None }
 }
 
-/// A setting was refused.
+/// An invalid topic config.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum SettingError {
-    /// There is no such setting here.
-    #[error("{name} is no setting of a topic here: use one of {}", SETTINGS.map(|(name, ..)| name).join(", "))]
+    /// The config is not supported.
+    #[error("unsupported topic config {name}: use one of {}", SETTINGS.map(|(name, ..)| name).join(", "))]
     Unknown {
-        /// What was given.
+        /// Config name.
         name: String,
     },
-    /// A number is due.
-    #[error("{name} = {value:?} is no number: give a whole number, or -1 for off")]
+    /// The value is not a valid integer.
+    #[error("invalid value {value:?} for {name}: expected a non-negative integer, or -1 to disable")]
     NotANumber {
-        /// The setting.
+        /// Config name.
         name: String,
-        /// Its value.
+        /// The rejected value.
         value: String,
     },
-    /// Something was to be added to a setting, or taken from it, that is one value.
-    #[error("{name} is no list: set it")]
+    /// APPEND or SUBTRACT was applied to a config that is not a list.
+    #[error("{name} is not a list: use SET instead of APPEND or SUBTRACT")]
     NotAList {
-        /// The setting.
+        /// Config name.
         name: String,
     },
 }
@@ -87,7 +87,7 @@ impl fmt::Display for Change {
 
 /// What the store takes as the size of a topic's segments, on every surface.
 pub(crate) fn check_segment_bytes(config: &Config, value: &str) -> Result<(), String> {
-    let advice = "give a whole number of bytes";
+    let advice = "expected a whole number of bytes";
     let bytes = value.parse().map_err(|_| advice.to_owned())?;
     let checked = Config { segment_bytes: bytes, ..config.clone() }.check();
     checked.map(drop).map_err(|error| error.to_string())
@@ -237,7 +237,10 @@ mod tests {
     #[test]
     fn what_is_no_setting_or_no_number_is_refused_by_name() {
         let unknown = set("flush.ms", "1").expect_err("no such setting").to_string();
-        assert!(unknown.starts_with("flush.ms is no setting") && unknown.contains("retention.ms"), "{unknown}");
+        assert!(
+            unknown.starts_with("unsupported topic config flush.ms") && unknown.contains("retention.ms"),
+            "{unknown}"
+        );
         for value in ["", "1h", "-2", "1.5", "18446744073709551616"] {
             assert!(matches!(set("retention.bytes", value), Err(SettingError::NotANumber { .. })), "{value}");
         }

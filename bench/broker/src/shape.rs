@@ -1,6 +1,6 @@
-//! Shapes: what each request consists of, so that its counts and lengths are known to be possible before anything is allocated by them.
+//! Validates the counts and lengths in a request before it is decoded.
 //!
-//! The protocol crate takes memory for as many elements as a request claims to have. Five bytes can claim two billion.
+//! `kafka-protocol` allocates for as many elements as a request claims, and five bytes can claim two billion.
 
 use kafka_protocol::messages::ApiKey;
 
@@ -75,22 +75,22 @@ const SHAPES: [(ApiKey, i16, i16, &str); 63] = [
 /// The most elements of all lists of one request together, tagged fields included.
 const ELEMENTS_MAX: u32 = 100_000;
 
-/// A request that cannot be read.
+/// A malformed request.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
-#[error("the request does not read as what it says to be")]
+#[error("malformed request")]
 pub struct Malformed;
 
-/// The versions of a request that are read; nothing where it is not.
+/// The lowest and highest supported version of an API, or `None` if it is unsupported.
 #[must_use]
 pub fn versions(key: ApiKey) -> Option<(i16, i16)> {
     let of_key = || SHAPES.iter().filter(|(of, ..)| *of as i16 == key as i16);
     Some((of_key().map(|shape| shape.1).min()?, of_key().map(|shape| shape.2).max()?))
 }
 
-/// Checks the body of a request of a version that is read.
+/// Validates a request body.
 ///
 /// # Errors
-/// [`Malformed`]: it ends early, or has too many elements.
+/// [`Malformed`] if it is truncated, has too many elements or has an unsupported version.
 pub fn check(key: ApiKey, version: i16, body: &[u8]) -> Result<(), Malformed> {
     let is_it =
         |(of, from, to, _): &&(ApiKey, i16, i16, &str)| *of as i16 == key as i16 && (*from..=*to).contains(&version);

@@ -158,7 +158,7 @@ impl Topics {
         }
         for log in partitions.values() {
             if let Err(error) = self.open(&topic, log.id().range, wanted.or(Some(self.segment_bytes))) {
-                tracing::warn!(topic = name, %error, "the size of its segments stays");
+                tracing::warn!(topic = name, %error, "cannot change the segment size");
             }
         }
     }
@@ -202,6 +202,6 @@ pub(crate) fn checked_name(name: &str) -> Result<Topic, String> {
     let topic = Topic::new(name).map_err(|error| error.to_string())?;
     match topic.as_readable() {
         Some(_) => Ok(topic),
-        None => Err(format!("topic {name:?}: use letters, digits, '.', '_' and '-', and neither '.' nor '..'")),
+        None => Err(format!("invalid topic name {name:?}: use letters, digits, '.', '_' and '-', but not '.' or '..'")),
     }
 }

@@ -1,4 +1,4 @@
-//! Users: who may connect, and by which password. Only hashes are kept, and each is compared to its end.
+//! SASL/PLAIN users. Passwords are held as hashes and compared in constant time.
 
 use sha2::{Digest, Sha256};
 use std::fmt;
@@ -10,32 +10,32 @@ const USERS_MAX: usize = 1_000;
 /// The shortest password, in bytes. It can be guessed over a network.
 const PASSWORD_BYTES_MIN: usize = 12;
 
-/// Why a list of users is none. It repeats no password.
+/// An invalid users file. Messages never include passwords.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum UsersError {
-    /// A line is not what it should be.
+    /// A line is malformed.
     #[error(
-        "line {line} of the users: write NAME PASSWORD, the name in letters, digits and . _ - only, the password of at least {PASSWORD_BYTES_MIN} bytes"
+        "line {line}: expected NAME PASSWORD, with a name of letters, digits, '.', '_' or '-' and a password of at least {PASSWORD_BYTES_MIN} bytes"
     )]
     Line {
-        /// Which, from 1 on.
+        /// Line number, starting at 1.
         line: usize,
     },
-    /// Two users have one name.
-    #[error("line {line} of the users names {name:?} a second time: give each a name of its own")]
+    /// A user is listed twice.
+    #[error("line {line}: duplicate user {name:?}")]
     Twice {
-        /// Which, from 1 on.
+        /// Line number, starting at 1.
         line: usize,
-        /// The name.
+        /// User name.
         name: String,
     },
-    /// It is no text.
-    #[error("the users are no UTF-8: write a line NAME PASSWORD for each")]
+    /// The file is not UTF-8.
+    #[error("the users file is not valid UTF-8")]
     NoText,
-    /// There are none, or too many.
-    #[error("there are {count} users: name 1 to {USERS_MAX}")]
+    /// The file lists no users, or more than 1,000.
+    #[error("found {count} users; expected 1 to {USERS_MAX}")]
     Count {
-        /// How many there are.
+        /// Number of users found.
         count: usize,
     },
 }
@@ -45,7 +45,7 @@ struct User {
     hash: [u8; 32],
 }
 
-/// All of them.
+/// The users allowed to connect.
 pub struct Users(Vec<User>);
 
 impl fmt::Debug for Users {
@@ -55,7 +55,7 @@ impl fmt::Debug for Users {
 }
 
 impl Users {
-    /// Reads lines of `NAME PASSWORD`. Empty ones and those that begin with `#` say nothing.
+    /// Parses `NAME PASSWORD` lines, skipping blank lines and those that start with `#`.
     ///
     /// # Errors
     /// [`UsersError`].
@@ -83,8 +83,8 @@ impl Users {
         Ok(Users(users))
     }
 
-    /// Whose name and password these are, as SASL/PLAIN has them: whom to act for, a name, a password, each behind a zero byte but the first. Nobody acts for
-    /// another. How long it takes says nothing of any name or password.
+    /// Authenticates a SASL/PLAIN message (`authzid NUL name NUL password`) and returns the user name. The `authzid`
+    /// must be empty or equal to the name. Every user is compared, in constant time.
     #[must_use]
     pub fn known_by(&self, plain: &[u8]) -> Option<&str> {
         let mut parts = plain.splitn(3, |byte| *byte == 0);
@@ -139,7 +139,7 @@ mod tests {
             ("ann high tide at noon\nann", "line 2"),
             ("ann short", "line 1"),
             ("a:b high tide at noon", "line 1"),
-            ("ann high tide at noon\nann high tide at noon", "line 2 of the users names \"ann\" a second time"),
+            ("ann high tide at noon\nann high tide at noon", "line 2: duplicate user \"ann\""),
             ("# nobody", "0 users"),
         ] {
             let said = Users::parse(text.as_bytes()).expect_err(text).to_string();

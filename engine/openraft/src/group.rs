@@ -15,7 +15,7 @@ use strandline::{Level, Log, LogOptions, Offset, RangeNumber, Store, Topic};
 
 type Stored<C, T> = Result<T, StorageError<<C as RaftTypeConfig>::NodeId>>;
 
-/// Any number of Raft groups in one log of a store: one write, and one flush, is for all that have something to write.
+/// Raft groups that share one log, so that one write and one flush serve them all.
 ///
 /// ```
 /// use strandline::{Config, LogOptions, Store, Topic};
@@ -39,7 +39,7 @@ type Stored<C, T> = Result<T, StorageError<<C as RaftTypeConfig>::NodeId>>;
 #[derive(Debug)]
 pub struct Groups<C: RaftTypeConfig>(Arc<Shared<C>>);
 
-/// The log of one of them. One clone is openraft's to write with; the others read.
+/// The log storage of one Raft group. openraft writes through one clone; the others may only read.
 #[derive(Debug)]
 pub struct Group<C: RaftTypeConfig> {
     number: u64,
@@ -59,11 +59,16 @@ impl<C: RaftTypeConfig> Clone for Group<C> {
 }
 
 impl<C: RaftTypeConfig> Groups<C> {
-    /// Opens the log that groups share, which is made where it is missing, and reads what was not given up: the time that takes goes with that. It is
-    /// opened once in a process, and written by nobody else.
+    /// Opens or creates the shared log and replays it, in time proportional to its size. Open it once per process, and
+    /// do not write to, trim or delete the topic by other means.
+    ///
+    /// While open, the log is pinned against retention and compaction, up to `pin_bytes_max`. The topic is also bound
+    /// to the policy `openraft`, unless its policy already turns off both retention limits and sets `cleanup` to
+    /// `delete`.
     ///
     /// # Errors
-    /// What the store answers, or that the topic holds something else.
+    /// The store fails, the topic holds other data, or records were deleted outside openraft. In the last case votes
+    /// may be lost, and the node must rejoin under a new ID.
     pub async fn open(store: &Store, topic: &Topic, options: LogOptions) -> io::Result<Groups<C>> {
         let log = store.log_with(topic, RangeNumber::default(), options).map_err(other)?;
         let pin = LogPin::new(log.clone());
@@ -73,36 +78,37 @@ impl<C: RaftTypeConfig> Groups<C> {
         Ok(Groups(Arc::new(shared)))
     }
 
-    /// The same over a log that is open, and of which no policy lets anything expire.
+    /// Like [`Groups::open`] on an open log, without the pin and the policy.
     #[doc(hidden)]
     pub async fn of(log: Log, tidiness: Tidiness) -> io::Result<Groups<C>> {
         Ok(Groups(Arc::new(Shared::open(log, tidiness, Offset(0), None).await?)))
     }
 
-    /// The log of a group, which is empty where nothing was written of it.
+    /// Returns a group's log storage, which is empty for a new group.
     #[must_use]
     pub fn group(&self, number: u64) -> Group<C> {
         Group { number, shared: self.0.clone() }
     }
 
-    /// Whether an entry finds room in a batch, whichever index it gets. openraft stops where its log refuses something: ask before `client_write`.
+    /// Checks that an entry fits in a batch at any log index. Call this before `client_write`: openraft shuts down if
+    /// its log rejects an entry.
     ///
     /// # Errors
-    /// How large it is, and how large it may be.
+    /// The entry is too large. The message gives its size and the limit.
     pub fn check(&self, entry: &C::Entry) -> io::Result<()> {
         self.0.check(entry)
     }
 
-    /// The groups of which something is written.
+    /// The numbers of all groups that have stored state.
     #[must_use]
     pub fn numbers(&self) -> Vec<u64> {
         self.0.inner().book.groups()
     }
 
-    /// Gives up a group whose node has left it, with its vote: one of this number begins anew.
+    /// Deletes the entries and vote of a group that this node has left. Its number can then be reused.
     ///
     /// # Errors
-    /// What the store answers.
+    /// The write fails.
     pub async fn delete(&self, number: u64) -> io::Result<()> {
         self.0.note(number, Note::Deleted).await?;
         self.0.tidy_later();
@@ -174,7 +180,7 @@ impl<C: RaftTypeConfig> RaftLogStorage<C> for Group<C> {
         Ok(self.shared.inner().book.look(self.number, |state| state.vote.clone()).flatten())
     }
 
-    /// Not waited for: it is durable with whatever is written next, or a moment later.
+    /// Does not wait for a flush: the value becomes durable with the next write or after `flush_interval`.
     async fn save_committed(&mut self, committed: Option<LogId<C::NodeId>>) -> Stored<C, ()> {
         let laid = self.shared.lay_note(self.number, Note::Committed(committed)).map_err(unwritten)?;
         drop(self.shared.write(self.number, laid, Level::Accepted, |_| true, |appending, _, _| appending).await);

@@ -1,8 +1,8 @@
-//! The logs of [openraft](https://docs.rs/openraft) groups on a [`strandline::Store`], and snapshots as files beside it.
+//! [openraft](https://docs.rs/openraft) log storage on a [`strandline::Store`], with snapshots in separate files.
 //!
-//! A store that outgrows one machine is replicated by a consensus engine that others keep well, on our segments. [`Group`] is openraft's log storage: append,
-//! read, truncate, purge, vote and committed, each durable before it is said to be. Any number of [`Groups`] share a log, its writes and its flushes.
-//! `docs/REPLICATION.md` says which side does what, and the example `replicated_log` is three nodes of it.
+//! [`Group`] implements openraft's log storage traits. Entries, votes, truncations and purges are durable before they
+//! are acknowledged. Any number of [`Groups`] share one log and its flushes. See `docs/guides/replication.md` and the
+//! three-node example `replicated_log`.
 
 #![forbid(unsafe_code)]
 

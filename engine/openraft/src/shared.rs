@@ -74,7 +74,7 @@ pub(crate) fn decoded<T: DeserializeOwned>(bytes: &[u8]) -> io::Result<T> {
 /// Which group a record is about, and what it says.
 fn said<N: NodeId>(record: &StoredRecord<'_>) -> io::Result<(u64, Said<N>)> {
     let parts = record.key.and_then(|key| key.split_first_chunk());
-    let (group, id) = parts.ok_or_else(|| other("its key names no group"))?;
+    let (group, id) = parts.ok_or_else(|| other("the key has no group number"))?;
     let said = match id {
         [] => Said::Note(decoded(record.value.unwrap_or_default())?),
         id => Said::Entry(decoded(id)?),
@@ -100,7 +100,7 @@ impl<C: RaftTypeConfig> Shared<C> {
                 let record = record.map_err(other)?;
                 if record.offset >= book.next {
                     let (group, said) = said(&record).map_err(|error| {
-                        other(format!("{} holds no logs of Raft groups at offset {}: {error}", log.id(), record.offset))
+                        other(format!("{} has an invalid Raft record at offset {}: {error}", log.id(), record.offset))
                     })?;
                     if said == Said::Note(Note::Witness) {
                         marker = Some(TrimMarker(group));
@@ -277,7 +277,7 @@ impl<C: RaftTypeConfig> Shared<C> {
                     }
                 }
                 if entries.len() == before {
-                    return Err(other(format!("{} holds no entry at offset {next}", self.log.id())));
+                    return Err(other(format!("{} is missing the Raft entry at offset {next}", self.log.id())));
                 }
             }
             return Ok(entries);
@@ -304,7 +304,7 @@ impl<C: RaftTypeConfig> Shared<C> {
         // Nobody waits for it.
         drop(C::AsyncRuntime::spawn(async move {
             if let Err(error) = shared.tidy().await {
-                tracing::warn!(log = %shared.log.id(), %error, "what no Raft group needs stays for now");
+                tracing::warn!(log = %shared.log.id(), %error, "cannot trim the Raft log; will retry after a later purge");
             }
             let mut inner = shared.inner();
             (inner.is_tidying, inner.tidied) = (false, inner.book.next);
@@ -320,7 +320,7 @@ impl<C: RaftTypeConfig> Shared<C> {
             let trimmed = self.inner().book.group_before(self.log.earliest());
             let Some(group) = trimmed.or_else(|| self.inner().book.in_the_way()) else { break };
             if let Err(error) = self.move_on(group).await {
-                tracing::warn!(log = %self.log.id(), group, %error, "a Raft group cannot be written again");
+                tracing::warn!(log = %self.log.id(), group, %error, "cannot rewrite a Raft group");
                 break;
             }
         }

@@ -16,9 +16,9 @@ const HEADER_BYTES: usize = 24;
 /// From here on the checksum counts.
 const CHECKED_FROM: usize = 12;
 
-/// A file that holds no snapshot.
+/// A corrupt or truncated snapshot file.
 #[derive(Debug, thiserror::Error)]
-#[error("{} is no whole snapshot: {reason}; what it held is in no log any more: take this node out of its group, clear its directory, and add it as a new one", path.display())]
+#[error("snapshot {} is corrupt ({reason}) and cannot be rebuilt from the log: remove this node from its group, clear its directory and add it under a new node ID", path.display())]
 pub struct SnapshotError {
     path: PathBuf,
     reason: String,
@@ -27,7 +27,8 @@ pub struct SnapshotError {
 /// Index, description and data.
 type Parts = (u64, Vec<u8>, Vec<u8>);
 
-/// Where the snapshots of one group are kept: a directory of its own, outside the store's. Clones are for several threads; it is opened once.
+/// Stores the latest snapshot of one group in a dedicated directory outside the store. Open it once and clone it to
+/// share it between threads.
 #[derive(Clone, Debug)]
 pub struct Snapshots {
     directory: PathBuf,
@@ -36,10 +37,10 @@ pub struct Snapshots {
 }
 
 impl Snapshots {
-    /// Snapshots in this directory, which is made where it is missing.
+    /// Opens the directory, creating it if necessary.
     ///
     /// # Errors
-    /// What the file system answers.
+    /// Any file system error.
     pub fn open(directory: &Path) -> io::Result<Snapshots> {
         let missing = directory.ancestors().take_while(|path| !path.exists()).count();
         std::fs::create_dir_all(directory)?;
@@ -51,10 +52,10 @@ impl Snapshots {
         Ok(Snapshots { directory: directory.to_owned(), keeping: Arc::default() })
     }
 
-    /// Keeps a snapshot of all up to this index in place of the last one, unless that has more. It is durable when this returns. It blocks.
+    /// Atomically replaces the stored snapshot, unless that has a higher `index`. Blocks until it is durable.
     ///
     /// # Errors
-    /// What the file system answers; the last one is there then.
+    /// Any file system error. A partial write never replaces the previous snapshot.
     pub fn keep(&self, index: u64, meta: &impl Serialize, data: &[u8]) -> io::Result<()> {
         let _turn = self.keeping.lock().unwrap_or_else(PoisonError::into_inner);
         // One that is damaged is worth nothing.
@@ -75,10 +76,10 @@ impl Snapshots {
         File::open(&self.directory)?.sync_all()
     }
 
-    /// The last one, if any. It blocks.
+    /// Reads the metadata and data of the latest snapshot, if there is one. Blocks.
     ///
     /// # Errors
-    /// What the file system answers, or a [`SnapshotError`].
+    /// A file system error or a [`SnapshotError`].
     pub fn last<M: DeserializeOwned>(&self) -> io::Result<Option<(M, Vec<u8>)>> {
         let Some((_, meta, data)) = self.parts()? else { return Ok(None) };
         let meta = rmp_serde::from_slice(&meta).map_err(|error| self.broken(error.to_string()))?;
@@ -92,15 +93,15 @@ impl Snapshots {
             bytes => bytes?,
         };
         let parts = bytes.split_at_checked(HEADER_BYTES).filter(|(header, _)| header.starts_with(&MAGIC));
-        let (header, rest) = parts.ok_or_else(|| self.broken("it begins otherwise"))?;
+        let (header, rest) = parts.ok_or_else(|| self.broken("invalid header"))?;
         let number = |at: usize, length: usize| {
             header[at..at + length].iter().rev().fold(0, |number, byte| number << 8 | u64::from(*byte))
         };
         if u64::from(crc32c::crc32c(&bytes[CHECKED_FROM..])) != number(8, 4) {
-            return Err(self.broken("its checksum does not fit"));
+            return Err(self.broken("checksum mismatch"));
         }
         let (meta, data) =
-            rest.split_at_checked(number(CHECKED_FROM, 4) as usize).ok_or_else(|| self.broken("it ends too early"))?;
+            rest.split_at_checked(number(CHECKED_FROM, 4) as usize).ok_or_else(|| self.broken("truncated"))?;
         Ok(Some((number(16, 8), meta.to_vec(), data.to_vec())))
     }
 
@@ -136,7 +137,7 @@ mod tests {
             damaged[at] ^= 1;
             std::fs::write(snapshots.file(), damaged).expect("written");
             let error = snapshots.last::<String>().expect_err("it is damaged");
-            assert!(error.to_string().contains("add it as a new one"), "{error}");
+            assert!(error.to_string().contains("add it under a new node ID"), "{error}");
         }
     }
 }

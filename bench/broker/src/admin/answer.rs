@@ -19,7 +19,7 @@ fn bad(error: &impl ToString) -> OpsError {
     OpsError::new(Exit::Usage, "bad_frame", error.to_string())
 }
 
-/// What a frame with this key and this body asks.
+/// Decodes an admin request from its key and body.
 ///
 /// # Errors
 /// [`BadFrame`].

@@ -1,4 +1,5 @@
-//! Policies over frames of their own, on a port for administrators: define, delete, list, bind and get, by the same desk as the command and HTTP.
+//! The admin port: a binary protocol to define, delete, list, bind and get policies. It uses the same admin service as
+//! the CLI and the HTTP API.
 
 mod answer;
 mod session;

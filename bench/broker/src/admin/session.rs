@@ -30,7 +30,7 @@ const LOGIN_PATIENCE: Duration = Duration::from_secs(10);
 /// How long a frame may take from its first byte on, and an answer until it is read.
 const FRAME_PATIENCE: Duration = Duration::from_secs(5);
 
-/// Serves administrators until it is dropped. Called within a runtime of tokio-uring.
+/// Serves admin connections until the future is dropped. Requires a `tokio-uring` runtime.
 pub async fn serve(desk: Desk, access: Access, door: Door) {
     let listener = tokio_uring::net::TcpListener::from_std(door.listener);
     let (access, places) = (Arc::new(access), Arc::new(Semaphore::new(SESSIONS_MAX)));
@@ -43,12 +43,12 @@ pub async fn serve(desk: Desk, access: Access, door: Door) {
                     let _place = place;
                     let Ok(line) = Line::new(stream, tls.as_ref()) else { return };
                     let end = converse(&desk, &access, &line).await;
-                    tracing::debug!(%peer, ?end, "a session of an administrator ended");
+                    tracing::debug!(%peer, ?end, "admin session closed");
                     line.close().await;
                 });
             }
             Err(error) => {
-                tracing::warn!(%error, "an administrator's connection was not taken");
+                tracing::warn!(%error, "cannot accept admin connection");
                 tokio::time::sleep(Duration::from_millis(100)).await;
             }
         }
@@ -103,10 +103,10 @@ async fn read_frame(line: &Line, buffer: &mut BytesMut, patience: Duration) -> R
 fn login(access: &Access, mut body: Reader<'_>) -> Result<Holder, OpsError> {
     let refused = |message: &str| OpsError::new(Exit::Refused, "not_allowed", message);
     let token = body.text().map_err(|error| refused(&error.to_string()))?;
-    let holder = access.holder_of(&token).ok_or_else(|| refused("nobody has this token"))?;
+    let holder = access.holder_of(&token).ok_or_else(|| refused("invalid token"))?;
     match holder.role {
         Role::Administrator => Ok(holder.clone()),
-        Role::Reader => Err(refused("this token is good for looking only: use one of an administrator")),
+        Role::Reader => Err(refused("this token is read-only: use an administrator token")),
     }
 }
 
@@ -115,17 +115,16 @@ async fn ask(desk: &Desk, holder: Option<&Holder>, key: u16, body: &[u8]) -> Res
         return Err(OpsError::new(
             Exit::Refused,
             "not_allowed",
-            "say who you are first: send a frame with key 0 and your token",
+            "not authenticated: first send a frame with key 0 and your token",
         ));
     };
     if let Err(wait) = holder.charge(Instant::now()) {
-        let message = format!("too many requests: ask again in {} ms", wait.as_millis() + 1);
+        let message = format!("too many requests: retry in {} ms", wait.as_millis() + 1);
         return Err(OpsError::new(Exit::Refused, "too_many_requests", message));
     }
     let (desk, body, actor) = (desk.clone(), body.to_vec(), holder.name.clone());
     let answered = tokio::task::spawn_blocking(move || answer(&desk, key, &body, &actor)).await;
-    answered
-        .unwrap_or_else(|_| Err(OpsError::new(Exit::Failed, "broke_down", "the answer broke down: the log says more")))
+    answered.unwrap_or_else(|_| Err(OpsError::new(Exit::Failed, "broke_down", "internal error; see the broker log")))
 }
 
 /// The frame of an answer: its number, then either no error and the answer, or an error's name and a sentence.

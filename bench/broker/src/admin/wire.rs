@@ -1,14 +1,14 @@
-//! The words of administrators' frames: numbers are big-endian, a text is a flag, its length and its bytes. Plain bytes, no I/O.
+//! Admin protocol encoding. Integers are big-endian; a string is a presence byte, a `u32` length and UTF-8 bytes.
 
 use strandline::Fields;
 use strandline::policy::FieldValue;
 
-/// A frame does not read as its key says.
+/// A malformed admin frame.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
-#[error("the frame does not read as its key says")]
+#[error("malformed admin frame or unknown key")]
 pub struct BadFrame;
 
-/// What is left of a frame.
+/// A cursor over the unread part of a frame.
 #[derive(Clone, Copy, Debug)]
 pub struct Reader<'a>(pub &'a [u8]);
 
@@ -23,15 +23,15 @@ impl<'a> Reader<'a> {
         self.take(N)?.try_into().map_err(|_| BadFrame)
     }
 
-    /// One byte.
+    /// Reads a `u8`.
     ///
     /// # Errors
-    /// [`BadFrame`], as for everything that is read here.
+    /// [`BadFrame`].
     pub fn u8(&mut self) -> Result<u8, BadFrame> {
         Ok(u8::from_be_bytes(self.array()?))
     }
 
-    /// Two bytes.
+    /// Reads a `u16`.
     ///
     /// # Errors
     /// [`BadFrame`].
@@ -39,7 +39,7 @@ impl<'a> Reader<'a> {
         Ok(u16::from_be_bytes(self.array()?))
     }
 
-    /// Four bytes.
+    /// Reads a `u32`.
     ///
     /// # Errors
     /// [`BadFrame`].
@@ -53,7 +53,7 @@ impl<'a> Reader<'a> {
         String::from_utf8(bytes.to_vec()).map_err(|_| BadFrame)
     }
 
-    /// A text that may be absent.
+    /// Reads an optional string.
     ///
     /// # Errors
     /// [`BadFrame`].
@@ -65,7 +65,7 @@ impl<'a> Reader<'a> {
         }
     }
 
-    /// A text that is there.
+    /// Reads a required string.
     ///
     /// # Errors
     /// [`BadFrame`].
@@ -73,7 +73,7 @@ impl<'a> Reader<'a> {
         self.optional()?.ok_or(BadFrame)
     }
 
-    /// Fields as they came, those that came twice included.
+    /// Reads policy fields in order, including duplicates.
     ///
     /// # Errors
     /// [`BadFrame`].
@@ -92,7 +92,7 @@ impl<'a> Reader<'a> {
         Ok(fields)
     }
 
-    /// Nothing is left.
+    /// Checks that the whole frame has been read.
     ///
     /// # Errors
     /// [`BadFrame`].
@@ -101,17 +101,17 @@ impl<'a> Reader<'a> {
     }
 }
 
-/// A frame that is written.
+/// A frame under construction.
 #[derive(Clone, Debug, Default)]
 pub struct Writer(pub Vec<u8>);
 
 impl Writer {
-    /// Bytes as they are.
+    /// Writes raw bytes.
     pub fn bytes(&mut self, bytes: &[u8]) {
         self.0.extend_from_slice(bytes);
     }
 
-    /// A text that may be absent.
+    /// Writes an optional string.
     pub fn text(&mut self, text: Option<&str>) {
         self.bytes(&[u8::from(text.is_some())]);
         if let Some(text) = text {
@@ -124,7 +124,7 @@ impl Writer {
         self.bytes(text.as_bytes());
     }
 
-    /// A value.
+    /// Writes a field value.
     pub fn value(&mut self, value: &FieldValue) {
         match value {
             FieldValue::Off => self.bytes(&[0]),
@@ -139,7 +139,7 @@ impl Writer {
         }
     }
 
-    /// Fields in their order.
+    /// Writes policy fields in order.
     pub fn fields(&mut self, fields: &Fields) {
         self.bytes(&(fields.iter().count() as u16).to_be_bytes());
         for (name, value) in fields.iter() {

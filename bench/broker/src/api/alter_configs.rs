@@ -132,7 +132,7 @@ pub(super) fn check_unshared(broker: &Broker, topic: &Topic, own: &str) -> Resul
 fn alter_one(broker: &Broker, wanted: &Wanted, only_checks: bool, actor: &str) -> Result<(), Refused> {
     let name = &*wanted.name;
     if wanted.kind != TOPIC {
-        let text = "only topics have settings that can be changed here; the broker's are given when it is started";
+        let text = "only topic configs can be altered; broker configs are set at startup";
         return Err((ResponseError::InvalidRequest, text.to_owned()));
     }
     internal::refuse(name)?;
@@ -140,7 +140,7 @@ fn alter_one(broker: &Broker, wanted: &Wanted, only_checks: bool, actor: &str) -
     if let Some(config) = duplicates(changes.iter().map(|(name, _)| name)).first() {
         return Err((ResponseError::InvalidRequest, format!("config {config} is listed more than once")));
     }
-    let unknown = || (ResponseError::UnknownTopicOrPartition, format!("there is no topic {name}"));
+    let unknown = || (ResponseError::UnknownTopicOrPartition, format!("topic {name} does not exist"));
     let topic = checked_name(name).map_err(|_| unknown())?;
     let found = broker.topics.find(&topic, name).map_err(|error| (errors::of_topics(&error), error.to_string()))?;
     found.ok_or_else(unknown)?;
@@ -148,9 +148,7 @@ fn alter_one(broker: &Broker, wanted: &Wanted, only_checks: bool, actor: &str) -
     let all = broker.store.policies().list().map_err(refused)?;
     let (said, own) = (all.get(&topic), own_policy(name));
     if let Some(shared) = said.policy.filter(|policy| policy.as_str() != own) {
-        let text = format!(
-            "topic {name} is bound to policy {shared}, which others may share: change that one, or bind the topic to none first"
-        );
+        let text = format!("topic {name} uses shared policy {shared}: edit the policy, or unbind the topic first");
         return Err((ResponseError::PolicyViolation, text));
     }
     check_unshared(broker, &topic, &own)?;

@@ -32,13 +32,13 @@ pub(super) async fn answer(broker: &Arc<Broker>, request: CreatePartitionsReques
 fn create(broker: &Broker, wanted: &CreatePartitionsTopic, only_checks: bool) -> Result<(), Refused> {
     let (name, count) = (&*wanted.name, wanted.count);
     internal::refuse(name)?;
-    let unknown = || (ResponseError::UnknownTopicOrPartition, format!("there is no topic {name}"));
+    let unknown = || (ResponseError::UnknownTopicOrPartition, format!("topic {name} does not exist"));
     let topic = checked_name(name).map_err(|_| unknown())?;
     let found = broker.topics.find(&topic, name).map_err(|error| (errors::of_topics(&error), error.to_string()))?;
     let partitions = found.ok_or_else(unknown)?;
     let (there, most) = (partitions.len(), broker.limits.partitions_max);
     if usize::try_from(count).map_or(true, |count| count <= there) || count > most {
-        let text = format!("topic {name} has {there} partitions: ask for more, up to {most} in all");
+        let text = format!("topic {name} has {there} partitions: the new count must be higher, and at most {most}");
         return Err((ResponseError::InvalidPartitions, text));
     }
     // Some clients send an empty list in place of null.

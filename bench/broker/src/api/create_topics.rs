@@ -67,7 +67,7 @@ fn check(broker: &Broker, wanted: &CreatableTopic) -> Result<(Topic, i32), Refus
     internal::refuse(&wanted.name)?;
     let there = broker.topics.find(&topic, &wanted.name);
     if there.map_err(|error| (errors::of_topics(&error), error.to_string()))?.is_some() {
-        return refused(ResponseError::TopicAlreadyExists, format!("topic {topic} is there already"));
+        return refused(ResponseError::TopicAlreadyExists, format!("topic {topic} already exists"));
     }
     let count = match wanted.num_partitions {
         -1 if !wanted.assignments.is_empty() => wanted.assignments.len().try_into().unwrap_or(i32::MAX),
@@ -76,14 +76,14 @@ fn check(broker: &Broker, wanted: &CreatableTopic) -> Result<(Topic, i32), Refus
     };
     let most = broker.limits.partitions_max;
     if !(1..=most).contains(&count) {
-        return refused(ResponseError::InvalidPartitions, format!("{count} partitions: a topic has 1 to {most} here"));
+        return refused(ResponseError::InvalidPartitions, format!("invalid partition count {count}: use 1 to {most}"));
     }
     if !matches!(wanted.replication_factor, -1 | 1) {
-        let text = format!("replication factor {}: there is one node, so it is 1", wanted.replication_factor);
+        let text = format!("invalid replication factor {}: a single broker supports only 1", wanted.replication_factor);
         return refused(ResponseError::InvalidReplicationFactor, text);
     }
     if wanted.assignments.iter().any(|of| of.broker_ids.iter().any(|node| node.0 != NODE)) {
-        return refused(ResponseError::InvalidReplicaAssignment, format!("there is no other node than {NODE}"));
+        return refused(ResponseError::InvalidReplicaAssignment, format!("the only broker ID is {NODE}"));
     }
     Ok((topic, count))
 }
@@ -117,7 +117,7 @@ fn check_topic_limit(broker: &Broker) -> Result<(), Refused> {
 /// Takes back a topic that was just made.
 fn unmake(broker: &Broker, topic: &Topic, name: &str) {
     if let Err(error) = broker.store.delete_topic(topic) {
-        tracing::warn!(%error, %topic, "a topic that was not made as it was wanted is there nevertheless");
+        tracing::warn!(%error, %topic, "cannot remove a partially created topic");
     }
     broker.topics.forget(name);
 }

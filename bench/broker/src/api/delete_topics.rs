@@ -36,7 +36,7 @@ fn delete(broker: &Broker, wanted: DeleteTopicState, actor: &str) -> DeletableTo
     }
     let unknown = ResponseError::UnknownTopicOrPartition.code();
     if internal::is_internal(&name) {
-        let text = StrBytes::from_static_str("the broker keeps there what it has to know again");
+        let text = StrBytes::from_static_str("internal topics cannot be deleted");
         return result.with_error_code(ResponseError::PolicyViolation.code()).with_error_message(Some(text));
     }
     let Ok(topic) = checked_name(&name) else { return result.with_error_code(unknown) };
@@ -61,7 +61,7 @@ fn delete(broker: &Broker, wanted: DeleteTopicState, actor: &str) -> DeletableTo
     if broker.store.policies().list().is_ok_and(|all| all.definitions.contains_key(own.as_str()))
         && let Err(error) = broker.store.policies().delete(&own, false, actor)
     {
-        tracing::warn!(%error, %topic, "the settings of a topic that was deleted stay");
+        tracing::warn!(%error, %topic, "cannot delete the policy of a deleted topic");
     }
     result
 }

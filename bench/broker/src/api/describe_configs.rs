@@ -55,7 +55,7 @@ fn of(broker: &Broker, resource: &DescribeConfigsResource, with_synonyms: bool) 
     let name = &*resource.resource_name;
     match resource.resource_type {
         TOPIC => {
-            let unknown = || (ResponseError::UnknownTopicOrPartition, format!("there is no topic {name}"));
+            let unknown = || (ResponseError::UnknownTopicOrPartition, format!("topic {name} does not exist"));
             let partitions = broker.topics.get(name).ok_or_else(unknown)?;
             let topic = partitions.values().next().map(|log| log.id().topic.clone()).ok_or_else(unknown)?;
             let (said, effective) = applied(&broker.store, &topic, broker.manners.backstop_max_age_ms)
@@ -64,8 +64,8 @@ fn of(broker: &Broker, resource: &DescribeConfigsResource, with_synonyms: bool) 
             Ok(told.into_iter().map(|setting| config(setting, with_synonyms)).collect())
         }
         BROKER if name.is_empty() || name == NODE.to_string() => Ok(of_the_broker(broker)),
-        BROKER => Err((ResponseError::InvalidRequest, format!("there is no node {name}: the only one is {NODE}"))),
-        other => Err((ResponseError::InvalidRequest, format!("resources of type {other} have no settings here"))),
+        BROKER => Err((ResponseError::InvalidRequest, format!("unknown broker {name}: the only broker ID is {NODE}"))),
+        other => Err((ResponseError::InvalidRequest, format!("unsupported resource type {other}"))),
     }
 }
 

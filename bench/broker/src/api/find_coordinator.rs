@@ -12,7 +12,7 @@ use std::sync::Arc;
 /// What a key of this type names: a group.
 const GROUP: i8 = 0;
 
-const NO_TRANSACTIONS: &str = "this broker has no transactions: leave transactional.id out";
+const NO_TRANSACTIONS: &str = "transactions are not supported: unset transactional.id";
 
 pub(super) async fn answer(
     broker: &Arc<Broker>,
@@ -60,8 +60,8 @@ async fn open(broker: &Arc<Broker>) -> Result<(), ResponseError> {
         broker.groups.open(log).map_err(|error| error.to_string())
     };
     let made = broker.aside_alone(open).await;
-    made.unwrap_or_else(|| Err("the broker stops".to_owned())).map_err(|error| {
-        tracing::error!(error, "there is no place for the offsets of groups");
+    made.unwrap_or_else(|| Err("the broker is shutting down".to_owned())).map_err(|error| {
+        tracing::error!(error, "cannot open the consumer offsets topic");
         ResponseError::CoordinatorNotAvailable
     })
 }

@@ -181,14 +181,16 @@ async fn judged(broker: &Arc<Broker>, log: &Log, level: Level, numbered: Numbere
             return Err(Taken::Written(log.clone(), offset));
         }
         Verdict::Stored(offset) => return Err(Taken::Stored(offset)),
-        Verdict::Underway => (ResponseError::RequestTimedOut, "the batch is being stored"),
+        Verdict::Underway => (ResponseError::RequestTimedOut, "an earlier attempt is still in flight; retry"),
         Verdict::InDoubt => {
-            (ResponseError::RequestTimedOut, "its write failed, and whether it is there all the same cannot be read")
+            (ResponseError::RequestTimedOut, "cannot determine whether an earlier failed write stored the batch; retry")
         }
         // Clients that hear of a gap begin to count anew, and what is stored already is stored again.
-        Verdict::TooEarly => (ResponseError::RequestTimedOut, "a batch before it was refused, and comes first"),
-        Verdict::OutOfOrder => (ResponseError::OutOfOrderSequenceNumber, "a batch before it is missing"),
-        Verdict::OldEpoch => (ResponseError::InvalidProducerEpoch, "a newer producer has its number"),
+        Verdict::TooEarly => (ResponseError::RequestTimedOut, "an earlier batch must complete first; retry in order"),
+        Verdict::OutOfOrder => {
+            (ResponseError::OutOfOrderSequenceNumber, "not the next sequence number, nor an exact duplicate")
+        }
+        Verdict::OldEpoch => (ResponseError::InvalidProducerEpoch, "the producer is fenced by a newer epoch"),
     };
     Err(Taken::Refused((error, text.to_owned())))
 }
@@ -265,7 +267,7 @@ async fn answer(taken: Taken) -> PartitionProduceResponse {
         },
         Taken::Refused(why) => refused(why),
         Taken::Handed(settling) => settling.await.unwrap_or_else(|_| {
-            let text = "whether the batch was stored is not known: the log of the broker says more";
+            let text = "the batch may or may not have been stored; see the broker log";
             refused((ResponseError::UnknownServerError, text.to_owned()))
         }),
     }

@@ -225,13 +225,13 @@ impl Groups {
             return Ok(());
         }
         let batch = offsets::batch(log, name, &changes).map_err(|why| {
-            tracing::warn!(group = name, why, "offsets cannot be kept");
+            tracing::warn!(group = name, why, "cannot encode committed offsets");
             ResponseError::InvalidCommitOffsetSize
         })?;
         // A store that has too much in hand is asked again by the client.
         let appending = log.append(batch).map_err(|_| ResponseError::CoordinatorLoadInProgress)?;
         let receipt = appending.await.map_err(|error| {
-            tracing::warn!(group = name, %error, "offsets were not committed");
+            tracing::warn!(group = name, %error, "offset commit failed");
             ResponseError::CoordinatorNotAvailable
         })?;
         let mut committed = self.committed();
@@ -259,7 +259,12 @@ impl Groups {
                 if let Some((group, _)) = some.first()
                     && let Err(error) = self.store(group, changes).await
                 {
-                    tracing::warn!(group, topic, ?error, "offsets in a topic that is gone stay until the next start");
+                    tracing::warn!(
+                        group,
+                        topic,
+                        ?error,
+                        "cannot delete a deleted topic's offsets until the next start"
+                    );
                 }
             }
         }
@@ -304,7 +309,7 @@ impl Groups {
         let old = locked(&self.usage).look(&all, now, |group| self.has_members(group));
         for group in old {
             if let Err(error) = self.forget(&group, None).await {
-                tracing::warn!(group, ?error, "offsets that nobody has used for long stay");
+                tracing::warn!(group, ?error, "cannot delete expired offsets");
             }
             locked(&self.usage).going.remove(&group);
         }

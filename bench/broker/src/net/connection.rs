@@ -42,7 +42,7 @@ pub(super) async fn serve(broker: Arc<Broker>, line: Line, peer: SocketAddr, mut
         end => end,
     };
     if let Some(end) = end.filter(|end| !matches!(end, End::Left)) {
-        tracing::debug!(%peer, %end, "a connection ended");
+        tracing::debug!(%peer, %end, "connection closed");
     }
     line.close().await;
 }

@@ -58,7 +58,7 @@ pub(super) async fn greet(
                 let request: SaslAuthenticateRequest = frame.decode().map_err(|_| End::Unreadable)?;
                 known = users.known_by(&request.auth_bytes);
                 if known.is_none() {
-                    tracing::warn!(%peer, "a client was refused: the name or the password is wrong");
+                    tracing::warn!(%peer, "authentication failed: invalid username or password");
                     tokio::time::sleep(REFUSED_WAIT).await;
                 }
                 authenticate(&frame, known.is_some())
@@ -89,7 +89,7 @@ fn authenticate(frame: &Frame, is_known: bool) -> Option<BytesMut> {
     if is_known {
         return frame.answer(&answer);
     }
-    let text = StrBytes::from_static_str("the name or the password is wrong");
+    let text = StrBytes::from_static_str("invalid username or password");
     let error = ResponseError::SaslAuthenticationFailed.code();
     frame.answer(&answer.with_error_code(error).with_error_message(Some(text)))
 }

@@ -1,4 +1,4 @@
-//! The network side, on tokio-uring: connections and their listener.
+//! The Kafka listener and its connections, on `tokio-uring`.
 
 mod connection;
 mod greeting;

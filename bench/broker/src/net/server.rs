@@ -17,12 +17,12 @@ const END_WAIT: Duration = Duration::from_secs(6);
 /// How long nothing is taken after the host refused a connection: it has no descriptor left, or no memory.
 const REFUSED_WAIT: Duration = Duration::from_millis(100);
 
-/// Where connections come in.
+/// A listener with optional TLS.
 #[derive(Debug)]
 pub struct Door {
-    /// The port.
+    /// The bound socket.
     pub listener: TcpListener,
-    /// How it is encrypted, where it is.
+    /// TLS configuration, or `None` for plaintext.
     pub tls: Option<Arc<ServerConfig>>,
 }
 
@@ -32,7 +32,7 @@ impl From<TcpListener> for Door {
     }
 }
 
-/// Serves clients until `stop` is done, and then gives the answers that are under way. Called within a runtime of tokio-uring.
+/// Serves Kafka clients until `stop` completes, then drains pending responses. Requires a `tokio-uring` runtime.
 pub async fn serve(broker: Arc<Broker>, door: Door, stop: impl Future<Output = ()>) {
     let listener = tokio_uring::net::TcpListener::from_std(door.listener);
     let most = broker.limits.connections_max;
@@ -53,20 +53,20 @@ pub async fn serve(broker: Arc<Broker>, door: Door, stop: impl Future<Output = (
         let (stream, peer) = match accepted {
             Ok(accepted) => accepted,
             Err(error) => {
-                tracing::warn!(%error, "a connection was not taken");
+                tracing::warn!(%error, "cannot accept connection");
                 tokio::time::sleep(REFUSED_WAIT).await;
                 continue;
             }
         };
         let Ok(place) = places.clone().try_acquire_owned() else {
-            tracing::warn!(%peer, most, "a connection is one too many, and closed");
+            tracing::warn!(%peer, most, "connection rejected: the --connections limit is reached");
             continue;
         };
         let (broker, tls, stops) = (broker.clone(), door.tls.clone(), stops.clone());
         tokio_uring::spawn(async move {
             match Line::new(stream, tls.as_ref()) {
                 Ok(line) => connection::serve(broker, line, peer, stops).await,
-                Err(end) => tracing::warn!(%peer, %end, "a connection did not begin"),
+                Err(end) => tracing::warn!(%peer, %end, "cannot set up connection"),
             }
             drop(place);
         });

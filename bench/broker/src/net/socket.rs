@@ -8,19 +8,19 @@ use tokio_uring::net::TcpStream;
 /// Why a connection ends.
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum End {
-    #[error("the client has left")]
+    #[error("the client disconnected")]
     Left,
-    #[error("the broker stops")]
+    #[error("the broker is shutting down")]
     Stopped,
-    #[error("the client was not done in time")]
+    #[error("the client timed out")]
     Stalled,
-    #[error("a request of {0} bytes is over the limit")]
+    #[error("a request of {0} bytes exceeds the size limit")]
     TooLong(usize),
-    #[error("a request does not read as one")]
+    #[error("malformed request")]
     Unreadable,
-    #[error("the client did not say who it is before it asked for something else")]
+    #[error("the client sent a request before authenticating")]
     Stranger,
-    #[error("the name or the password is wrong")]
+    #[error("invalid username or password")]
     Refused,
     #[error("TLS: {0}")]
     Tls(#[from] rustls::Error),

@@ -1,4 +1,4 @@
-//! TLS: a certificate and its key from files, as PEM. Versions 1.2 and 1.3; clients show no certificate.
+//! TLS 1.2 and 1.3 from PEM files, without client certificates.
 
 use crate::secrets::{self, SecretError};
 use rustls::ServerConfig;
@@ -8,41 +8,41 @@ use rustls::pki_types::{CertificateDer, PrivateKeyDer};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-/// Why there is no TLS.
+/// Why the TLS configuration could not be loaded.
 #[derive(Debug, thiserror::Error)]
 pub enum TlsError {
-    /// The certificate does not read.
-    #[error("{}: {source}: name a PEM file with the certificate and those that vouch for it, its own first", file.display())]
+    /// The certificate cannot be read or parsed.
+    #[error("{}: {source}: expected a PEM certificate chain, leaf first", file.display())]
     Certificate {
-        /// Which file.
+        /// Certificate path.
         file: PathBuf,
-        /// What was found.
+        /// The underlying error.
         source: pem::Error,
     },
-    /// The file of the key is not taken.
+    /// The key file was rejected.
     #[error(transparent)]
     Secret(#[from] SecretError),
-    /// The key does not read.
-    #[error("{}: {source}: name a PEM file with a private key that no password protects", file.display())]
+    /// The key cannot be parsed.
+    #[error("{}: {source}: expected an unencrypted PEM private key", file.display())]
     Key {
-        /// Which file.
+        /// Key path.
         file: PathBuf,
-        /// What was found.
+        /// The underlying error.
         source: pem::Error,
     },
-    /// They do not work together, or at all.
+    /// The certificate and key do not match or are unsupported.
     #[error("{} with {}: {source}", certificate.display(), key.display())]
     Pair {
-        /// The file of the certificate.
+        /// Certificate path.
         certificate: PathBuf,
-        /// That of the key.
+        /// Key path.
         key: PathBuf,
-        /// What is wrong with them.
+        /// The underlying error.
         source: rustls::Error,
     },
 }
 
-/// The cryptography under it.
+/// The cryptography provider, `ring`.
 #[must_use]
 #[expect(
     deprecated,
@@ -52,7 +52,7 @@ pub fn provider() -> Arc<CryptoProvider> {
     Arc::new(ring::default_provider())
 }
 
-/// Reads a certificate and its key. They are read once: for new ones the broker is started again.
+/// Loads a certificate chain and its key. Restart the broker to pick up new files.
 ///
 /// # Errors
 /// [`TlsError`].

@@ -50,7 +50,7 @@ pub(crate) fn restore(producers: &Producers, log: Option<&Log>, logs: &[Log]) ->
         };
         if let Err(error) = each_numbered(log, from, |batch, at| producers.learn(log.id(), batch, at)) {
             // A batch that comes again from there may be stored twice; nobody is kept from producing for that.
-            tracing::warn!(log = %log.id(), %error, "which producers a log had cannot be read");
+            tracing::warn!(log = %log.id(), %error, "cannot restore producer state; retries may be stored twice");
         }
     }
     Ok(())
@@ -115,7 +115,7 @@ pub(crate) fn keep(broker: &Broker) {
     broker.producers.retain(|id| logs.contains_key(id));
     for (id, log) in logs {
         if let Err(error) = look(&broker.producers, &log) {
-            tracing::warn!(log = %id, %error, "what is there of writes that failed cannot be read");
+            tracing::warn!(log = %id, %error, "cannot check the log for batches of failed writes");
         }
         // Before the producers are looked at: what comes later is read again.
         let end = log.latest();
@@ -123,7 +123,7 @@ pub(crate) fn keep(broker: &Broker) {
         let snapshot = Snapshot { until: until.0, producers };
         if let Err(error) = append(broker, &key(&log), Some(&snapshot)) {
             broker.producers.not_kept(&id);
-            tracing::warn!(log = %id, error, "what is known of producers was not kept");
+            tracing::warn!(log = %id, error, "cannot save producer state");
         }
     }
 }
@@ -134,7 +134,7 @@ pub(crate) fn forget(broker: &Broker, log: &Log) {
     if broker.topics.partition(TOPIC, 0).is_some()
         && let Err(error) = append(broker, &key(log), None)
     {
-        tracing::warn!(log = %log.id(), error, "what is known of the producers of a log that is gone stays");
+        tracing::warn!(log = %log.id(), error, "cannot delete the producer state of a deleted log");
     }
 }
 

@@ -1,8 +1,8 @@
-//! The header of a batch, and what is checked of a batch before it is stored.
+//! Record batch headers and their validation.
 
 use strandline::Codec;
 
-/// What stands before the records of a batch, in bytes.
+/// Size of a batch header in bytes.
 pub const HEADER_BYTES: usize = 61;
 
 /// Where the part begins that the batch's checksum covers.
@@ -16,72 +16,72 @@ const CODEC_BITS: i16 = 0x07;
 const TRANSACTIONAL: i16 = 0x10;
 const CONTROL: i16 = 0x20;
 
-/// Why bytes are no batch that can be stored.
+/// Why a record batch is invalid.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum RecordError {
-    /// They end before the batch does, or go on behind it.
-    #[error("the record batch states {stated} bytes and {given} were sent: send one batch for each partition")]
+    /// The data is shorter or longer than one batch.
+    #[error("expected a record batch of {stated} bytes, got {given}: send exactly one batch per partition")]
     Length {
-        /// What its header says.
+        /// Length according to the header.
         stated: u64,
-        /// What there is.
+        /// Actual length.
         given: u64,
     },
-    /// An older format.
-    #[error("record format {magic} is not taken: use a client that writes format 2 (Kafka 0.11 or newer)")]
+    /// The record format is not version 2.
+    #[error("unsupported record format {magic}: use a client that writes format 2 (Kafka 0.11 or newer)")]
     Magic {
-        /// Its number.
+        /// The magic byte.
         magic: i8,
     },
-    /// The bytes are not those that the client wrote.
-    #[error("the record batch does not match its checksum: it was damaged on its way; send it again")]
+    /// The checksum does not match.
+    #[error("record batch checksum mismatch: resend the batch")]
     Checksum,
-    /// A codec that nobody knows.
-    #[error("codec {codec} of the record batch is unknown")]
+    /// The compression codec is unknown.
+    #[error("unknown compression codec {codec}")]
     Codec {
-        /// Its number.
+        /// Codec ID.
         codec: i16,
     },
-    /// The count of records and their offsets do not fit each other.
-    #[error("the record batch states {records} records up to offset {last}: a producer numbers them from 0 on")]
+    /// The batch is empty, or its record count does not match its last offset delta.
+    #[error("invalid record count {records} for a batch with last offset delta {last}")]
     Count {
-        /// What it counts.
+        /// Record count.
         records: i32,
-        /// The last offset in it.
+        /// Last offset delta.
         last: i32,
     },
-    /// Transactions are not what this broker is for.
+    /// Transactional and control batches are not supported.
     #[error("transactions are not supported: use a producer without transactional.id")]
     Transaction,
-    /// The records do not read as such.
-    #[error("the records of the batch do not read as records")]
+    /// The records cannot be decoded.
+    #[error("the batch contains malformed records")]
     Records,
 }
 
-/// What a batch says of itself.
+/// A parsed record batch header.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct BatchHeader {
-    /// The offset that the others count from.
+    /// Base offset.
     pub base: i64,
-    /// How the records are compressed.
+    /// Compression codec.
     pub codec: Codec,
-    /// Part of a transaction.
+    /// Whether the batch is part of a transaction.
     pub transactional: bool,
-    /// Written by a broker for itself.
+    /// Whether this is a control batch.
     pub control: bool,
-    /// The last offset, counted from the base.
+    /// Last offset delta.
     pub last: i32,
-    /// The time that the records' times count from, ms.
+    /// Base timestamp in milliseconds.
     pub base_time_ms: i64,
-    /// The largest time of a record, ms; -1 is none.
+    /// Maximum timestamp in milliseconds, or -1.
     pub time_max_ms: i64,
-    /// The producer; -1 is one that does not number its batches.
+    /// Producer ID, or -1 if the producer is not idempotent.
     pub producer: i64,
-    /// Which life of it.
+    /// Producer epoch.
     pub epoch: i16,
-    /// The number of its first record.
+    /// Base sequence number.
     pub sequence: i32,
-    /// How many records there are.
+    /// Record count.
     pub records: i32,
 }
 
@@ -91,7 +91,7 @@ pub(super) fn at<const N: usize>(bytes: &[u8], place: usize) -> [u8; N] {
 }
 
 impl BatchHeader {
-    /// The header at the front of `bytes`, which hold one whole batch and nothing else.
+    /// Parses the header. `bytes` must hold exactly one batch.
     ///
     /// # Errors
     /// [`RecordError::Length`], [`RecordError::Magic`], [`RecordError::Codec`].
@@ -132,7 +132,7 @@ impl BatchHeader {
         })
     }
 
-    /// As [`BatchHeader::read`], for a batch that a producer sent: its checksum, its count and its kind are right too.
+    /// Like [`BatchHeader::read`], and also validates the checksum, record count and batch type.
     ///
     /// # Errors
     /// [`RecordError`].
@@ -153,7 +153,7 @@ impl BatchHeader {
     }
 }
 
-/// Gives a batch its place in a log. Its checksum does not cover that.
+/// Sets the base offset and zeroes the leader epoch. The checksum covers neither.
 pub fn place(batch: &mut [u8], base: u64) {
     if let Some(front) = batch.first_chunk_mut::<8>() {
         *front = base.to_be_bytes();

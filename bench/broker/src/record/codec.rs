@@ -1,4 +1,4 @@
-//! Codecs as Kafka's clients use them: lz4 in frames, snappy with or without the frame that Java puts around it.
+//! Compression as Kafka clients use it: framed LZ4, and Snappy with or without Java's framing.
 
 use lz4_flex::frame::{BlockSize, FrameDecoder, FrameEncoder, FrameInfo};
 use std::io::{Read, Write};
@@ -8,7 +8,7 @@ use strandline::{Codec, unpack_up_to};
 const JAVA_SNAPPY: &[u8] = b"\x82SNAPPY\0";
 const JAVA_SNAPPY_BYTES: usize = 16;
 
-/// Unpacks records into at most `limit` bytes. `None`: they are damaged, or more.
+/// Decompresses records. Returns `None` if they are corrupt or exceed `limit` bytes.
 #[must_use]
 pub fn unpack(codec: Codec, packed: &[u8], limit: u32) -> Option<Vec<u8>> {
     match codec {
@@ -35,7 +35,7 @@ fn unpack_java(mut rest: &[u8], limit: u32) -> Option<Vec<u8>> {
     rest.is_empty().then_some(bytes)
 }
 
-/// Packs records so that every client can read them.
+/// Compresses records in a form that all Kafka clients can read.
 #[must_use]
 pub fn pack(codec: Codec, bytes: Vec<u8>) -> Option<Vec<u8>> {
     match codec {

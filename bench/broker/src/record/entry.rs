@@ -1,22 +1,22 @@
-//! The records in a batch, unpacked, one after the other.
+//! Iteration over the records of a decompressed batch.
 
 use super::varint::take;
 use std::ops::Range;
 
-/// One record, as far as a broker looks at it.
+/// A record without its headers.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Entry<'a> {
-    /// Its offset, counted from the base of its batch.
+    /// Offset relative to the batch's base offset.
     pub delta: u32,
-    /// Its time, ms.
+    /// Timestamp in milliseconds.
     pub time_ms: i64,
-    /// Its key; absent is not empty.
+    /// The key. Null differs from empty.
     pub key: Option<&'a [u8]>,
-    /// Its value; absent is a tombstone.
+    /// The value, or `None` for a tombstone.
     pub value: Option<&'a [u8]>,
 }
 
-/// The records of a batch in their order, each with its place among the bytes. What does not read as a record is `None`, and the last.
+/// Yields each record with its byte range. Malformed data yields a final `None` item.
 #[derive(Clone, Debug)]
 pub struct Entries<'a> {
     length: usize,
@@ -26,7 +26,7 @@ pub struct Entries<'a> {
 }
 
 impl<'a> Entries<'a> {
-    /// `records` records in `bytes`, whose times count from `base_time_ms`.
+    /// Iterates over `records` records in `bytes`, with timestamps relative to `base_time_ms`.
     #[must_use]
     pub fn new(bytes: &'a [u8], records: i32, base_time_ms: i64) -> Entries<'a> {
         Entries { length: bytes.len(), rest: bytes, left: records, base_time_ms }

@@ -1,14 +1,14 @@
-//! The layout: how the store reads records out of Kafka's batches when it compacts them, and puts back those that stay.
+//! Lets compaction read and rewrite Kafka batches.
 
 use super::batch::{BatchHeader, HEADER_BYTES, sum_up};
 use super::codec;
 use super::entry::Entries;
 use strandline::{BatchLayout, Codec, StoredRecord};
 
-/// The most that the records of one batch may unpack to, in bytes.
+/// Maximum decompressed size of a batch in bytes.
 pub const UNPACKED_BYTES_MAX: u32 = 64 << 20;
 
-/// Kafka's batches, for [`strandline::Config::layout`].
+/// The Kafka batch format, for [`strandline::Config::layout`].
 #[derive(Clone, Copy, Debug, Default)]
 pub struct KafkaLayout;
 

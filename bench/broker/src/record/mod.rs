@@ -1,4 +1,4 @@
-//! Kafka's record batches, version 2: read, checked and written. Plain bytes, no I/O.
+//! Parsing, validation and encoding of Kafka v2 record batches.
 
 pub mod batch;
 pub mod codec;

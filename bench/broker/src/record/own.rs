@@ -1,20 +1,20 @@
-//! Batches that are written here: of records that were not sent by a Kafka client, and for tests.
+//! Builds Kafka batches, for serving native records and for tests.
 
 use super::batch::{HEADER_BYTES, sum_up};
 use super::varint::put;
 use strandline::Header;
 
-/// A record to write: its time in ms, its key, its value, its headers.
+/// A record to encode: timestamp in milliseconds, key, value and headers.
 pub type Written<'a> = (Option<i64>, Option<&'a [u8]>, Option<&'a [u8]>, &'a [Header<'a>]);
 
-/// A batch of records whose offsets begin at `base` and have no gaps.
+/// Encodes records with consecutive offsets from `base`.
 #[must_use]
 pub fn batch<'a>(base: u64, records: impl IntoIterator<Item = Written<'a>>) -> Vec<u8> {
     let numbered = records.into_iter().enumerate();
     with_gaps(base, numbered.map(|(delta, record)| (delta as u32, record)), None)
 }
 
-/// A batch of records with the offset of each, counted from `base`, and the last offset that the batch takes where that is another one.
+/// Encodes records with explicit offset deltas from `base`. `last` overrides the last offset delta.
 #[must_use]
 pub fn with_gaps<'a>(base: u64, records: impl IntoIterator<Item = (u32, Written<'a>)>, last: Option<u32>) -> Vec<u8> {
     let mut batch = vec![0; HEADER_BYTES];

@@ -7,16 +7,16 @@ use super::layout::UNPACKED_BYTES_MAX;
 use std::borrow::Cow;
 use strandline::Codec;
 
-/// It.
+/// Properties of a batch's records that matter to compaction.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Seen {
-    /// One has no key.
+    /// At least one record has no key.
     pub keyless: bool,
-    /// One has no value.
+    /// At least one record is a tombstone.
     pub tombstones: bool,
 }
 
-/// Looks at each record of a batch: there are as many as its header says, and nothing else.
+/// Validates every record and checks their count and offsets against the header.
 ///
 /// # Errors
 /// [`RecordError::Records`].

@@ -67,7 +67,7 @@ fn ur_02_where_the_host_refuses_a_ring_it_says_what_it_needs_one_for() {
     });
     let ended = filtered.join().expect("no panic").expect("run");
     let said = String::from_utf8_lossy(&ended.stderr);
-    assert!(ended.status.code() == Some(1) && said.contains("no ring for connections"), "{}: {said}", ended.status);
+    assert!(ended.status.code() == Some(1) && said.contains("cannot set up io_uring"), "{}: {said}", ended.status);
     assert!(said.contains("strandline doctor") && !said.contains("panicked"), "{said}");
 }
 
@@ -80,9 +80,9 @@ fn other_hosts_are_let_in_by_name_and_encrypted_or_because_somebody_said_so() {
         String::from_utf8_lossy(&refused.stderr).into_owned()
     };
     let said = refused(&["--listen", "0.0.0.0:0", "--advertise", "a:1"]);
-    assert!(said.contains("--listen 0.0.0.0:0 lets other hosts in: add --users and --certificate"), "{said}");
+    assert!(said.contains("--listen 0.0.0.0:0 accepts remote connections: add --users and --certificate"), "{said}");
     let said = refused(&["--listen", "127.0.0.1:0", "--admin-listen", "0.0.0.0:0"]);
-    assert!(said.contains("--admin-listen 0.0.0.0:0 lets other hosts in: add --certificate"), "{said}");
+    assert!(said.contains("--admin-listen 0.0.0.0:0 accepts remote connections: add --certificate"), "{said}");
 }
 
 #[test]

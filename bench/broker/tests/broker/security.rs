@@ -153,7 +153,7 @@ fn a_certificate_and_a_key_that_do_not_fit_are_named() {
     let unfit = load(&one.certificate, &other.key).map(|_| ()).map_err(said).expect_err("a stranger's key");
     assert!(unfit.contains("certificate.pem with") && unfit.contains("key.pem"), "{unfit}");
     let none = load(&one.key, &one.key).map(|_| ()).map_err(said).expect_err("no certificate");
-    assert!(none.contains("name a PEM file with the certificate"), "{none}");
+    assert!(none.contains("expected a PEM certificate chain"), "{none}");
     let exposed = load(&one.certificate, &one.certificate).map(|_| ()).map_err(said).expect_err("others may read it");
     assert!(exposed.contains("chmod 600"), "{exposed}");
 }

@@ -49,7 +49,7 @@ async fn until(what: &str, is_so: impl AsyncFn() -> bool) -> Outcome<()> {
         }
         tokio::time::sleep(Duration::from_millis(100)).await;
     }
-    Err(format!("it did not come to this: {what}").into())
+    Err(format!("timed out waiting until {what}").into())
 }
 
 async fn demonstrate() -> Outcome<()> {
@@ -61,34 +61,37 @@ async fn demonstrate() -> Outcome<()> {
     }
     let mut client = Client::new((1..).zip(ports[..3].iter().copied()));
     let first = client.nodes.clone();
-    until("a group begins", async || matches!(client.ask::<Option<String>>(1, "begin", &first).await, Ok(None)))
-        .await?;
-    println!("three nodes, and a group of them");
+    until("the cluster is initialised", async || {
+        matches!(client.ask::<Option<String>>(1, "begin", &first).await, Ok(None))
+    })
+    .await?;
+    println!("started a three-node cluster");
 
     for number in 0..1_500 {
         client.append(&format!("line {number}")).await;
     }
     let killed = client.leader();
-    println!("1,500 lines appended, each durable on two nodes before its answer; node {killed} leads, and is killed");
+    println!("appended 1,500 lines, each durable on two nodes; killing the leader, node {killed}");
     let at = killed as usize - 1;
     drop(nodes.remove(at));
     for number in 1_500..2_000 {
         client.append(&format!("line {number}")).await;
     }
-    println!("500 more without it; node {} leads", client.leader());
+    println!("appended 500 more; the new leader is node {}", client.leader());
     nodes.insert(at, Process::start(killed, ports[at], place.path())?);
     let has_all = async |number| client.lines(number).await.is_ok_and(|lines| lines.len() >= 2_000);
-    until("it catches up", async || has_all(killed).await).await?;
-    println!("node {killed} is back, and has them");
+    until("the node catches up", async || has_all(killed).await).await?;
+    println!("node {killed} restarted and caught up");
 
     nodes.push(Process::start(4, ports[3], place.path())?);
     client.nodes = Client::new((1..).zip(ports)).nodes;
     let new = (4, client.nodes[&4].clone());
     let leader = client.leader();
-    until("it joins", async || matches!(client.ask::<Option<String>>(leader, "join", &new).await, Ok(None))).await?;
-    until("it catches up", async || client.lines(4).await.is_ok_and(|lines| lines.len() >= 2_000)).await?;
-    assert!(place.path().join("4/snapshots/snapshot").exists(), "it was sent entries that were given up");
-    println!("node 4 is new: its log began with a snapshot, since the first entries were given up");
+    until("the node joins", async || matches!(client.ask::<Option<String>>(leader, "join", &new).await, Ok(None)))
+        .await?;
+    until("the node catches up", async || client.lines(4).await.is_ok_and(|lines| lines.len() >= 2_000)).await?;
+    assert!(place.path().join("4/snapshots/snapshot").exists(), "node 4 received no snapshot");
+    println!("node 4 joined from a snapshot, because the first entries were purged");
 
     let wanted: Vec<String> = (0..2_000).map(|number| format!("line {number}")).collect();
     for number in 1..=4 {

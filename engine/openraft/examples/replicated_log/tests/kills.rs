@@ -110,7 +110,7 @@ async fn kill_under_load() {
     for number in 1..=4 {
         comes_to_have(&client, number, &wanted).await;
     }
-    assert!(place.path().join("4/snapshots/snapshot").exists(), "it was sent entries that were given up");
+    assert!(place.path().join("4/snapshots/snapshot").exists(), "node 4 received no snapshot");
     eprintln!("{} lines were acknowledged", wanted.len());
     assert!(wanted.len() as u64 >= 20 * kills);
 }
