@@ -115,7 +115,8 @@ impl<C: RaftTypeConfig> Shared<C> {
         check_start(&info, marker, begins_at)?;
         let inner = Mutex::new(Inner { tidied: book.start(), book, is_tidying: false, expected_start: start });
         let shared = Shared { log, pin, inner, telling: Telling::new() };
-        if marker == Some(TrimMarker::LEGACY)
+        // Lets the next open check the start exactly.
+        if marker.map_or(start > Offset(0), |marker| marker == TrimMarker::LEGACY)
             && let Err(error) = shared.note(TrimMarker::at(start).0, Note::Witness).await
         {
             tracing::warn!(log = %info.id, %error, "cannot record the start of the Raft log");

@@ -159,9 +159,7 @@ async fn a_log_trimmed_by_version_0_1_opens_and_is_checked_from_then_on() {
     groups(&store).await.delete(9).await.expect("deleted");
     populate(&store).await;
     let log = log(&store);
-    let mut batch = log.batch();
-    batch.push(&Record { key: Some(&[0; 8]), value: Some(b"\xa7Witness"), ..Record::default() }).expect("pushed");
-    log.append_when_room(batch.build().expect("a batch")).await.expect("appended");
+    append_note(&log, b"\xa7Witness").await;
     log.trim(Offset(1)).await.expect("trimmed");
     assert_intact(&store, "first open").await;
     assert_intact(&store, "second open").await;
@@ -184,4 +182,20 @@ async fn a_late_first_offset_a_small_pin_limit_and_a_safe_custom_policy_are_acce
     populate(&store).await;
     assert_intact(&store, "reopened").await;
     assert_eq!(policies.changes(), changes);
+}
+
+#[tokio::test]
+async fn a_log_that_version_0_1_created_at_a_late_offset_opens() {
+    let (_directory, store) = new_store();
+    let options = LogOptions { begins_at: Offset(100), ..LogOptions::default() };
+    append_note(&store.log_with(&topic(), RangeNumber::default(), options).expect("a log"), b"\xa7Deleted").await;
+    populate(&store).await;
+    assert_intact(&store, "reopened").await;
+}
+
+/// Appends a MessagePack-encoded note for group 0.
+async fn append_note(log: &Log, note: &[u8]) {
+    let mut batch = log.batch();
+    batch.push(&Record { key: Some(&[0; 8]), value: Some(note), ..Record::default() }).expect("pushed");
+    log.append_when_room(batch.build().expect("a batch")).await.expect("appended");
 }
