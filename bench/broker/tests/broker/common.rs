@@ -52,7 +52,16 @@ pub fn start_guarded(
     users: Option<&str>,
     tls: Option<Arc<rustls::ServerConfig>>,
 ) -> Running {
-    let store = Arc::new(Store::open(config(root)).expect("a store"));
+    start_configured(config(root), limits, users, tls)
+}
+
+pub fn start_configured(
+    config: Config,
+    limits: Limits,
+    users: Option<&str>,
+    tls: Option<Arc<rustls::ServerConfig>>,
+) -> Running {
+    let store = Arc::new(Store::open(config).expect("a store"));
     let listener = TcpListener::bind("127.0.0.1:0").expect("a port");
     let address = listener.local_addr().expect("an address");
     let manners = Manners {

@@ -8,6 +8,9 @@ use std::process::{Command, Stdio};
 use strandline_broker::limits::Limits;
 use strandline_testkit::skipped;
 
+/// kcat detects the end of a partition by an empty fetch, which takes 500 ms by default.
+const SHORT_POLL: &str = "-Xfetch.wait.max.ms=20";
+
 /// Runs kcat with this input and gives what it prints. None where there is none, which is said.
 fn kcat(address: SocketAddr, arguments: &[&str], input: &str) -> Option<String> {
     let mut command = Command::new("timeout");
@@ -37,7 +40,7 @@ fn kcat_reads_what_kcat_wrote_in_every_codec() {
         let Some(_) = kcat(broker.address, &["-P", "-t", &topic, "-K:", "-H", "h=1", "-z", codec], &lines) else {
             return;
         };
-        let consume = ["-C", "-t", &topic, "-o", "beginning", "-e", "-q", "-f", "%o %k %s %h\\n"];
+        let consume = ["-C", "-t", &topic, "-o", "beginning", "-e", "-q", SHORT_POLL, "-f", "%o %k %s %h\\n"];
         assert_eq!(kcat(broker.address, &consume, "").as_deref(), Some(&expected[..]), "{codec}");
     }
     let listed = kcat(broker.address, &["-L"], "").unwrap_or_default();
@@ -49,8 +52,9 @@ fn kcat_tells_an_absent_value_from_an_empty_one() {
     let place = tempfile::tempdir().expect("a directory");
     let broker = start(place.path());
     let produced = kcat(broker.address, &["-P", "-t", "t", "-K:", "-Z"], "a:1\na:\n:2\n");
-    let read = produced
-        .and_then(|_| kcat(broker.address, &["-C", "-t", "t", "-o", "beginning", "-e", "-q", "-f", "%K %S\\n"], ""));
+    let read = produced.and_then(|_| {
+        kcat(broker.address, &["-C", "-t", "t", "-o", "beginning", "-e", "-q", SHORT_POLL, "-f", "%K %S\\n"], "")
+    });
     assert!(
         read.is_none_or(|read| read == "1 1\n1 -1\n-1 1\n"),
         "lengths of keys and values, -1 where they are absent"
@@ -74,6 +78,6 @@ fn kcat_says_who_it_is_over_tls() {
     .concat();
     let ask = |arguments: &[&str], input: &str| kcat(broker.address, &[&security, arguments].concat(), input);
     let produced = ask(&["-P", "-t", "t"], "1\n2\n");
-    let read = produced.and_then(|_| ask(&["-C", "-t", "t", "-o", "beginning", "-e", "-q"], ""));
+    let read = produced.and_then(|_| ask(&["-C", "-t", "t", "-o", "beginning", "-e", "-q", SHORT_POLL], ""));
     assert!(read.is_none_or(|read| read == "1\n2\n"));
 }

@@ -1,11 +1,11 @@
 //! Producers that number their batches: what is sent again is stored once, and as safely as was asked.
 
-use crate::common::{create, fetch, produce, produce_request, start};
+use crate::common::{config, create, fetch, produce, produce_request, start, start_configured};
 use crate::protocol::batch;
 use kafka_protocol::ResponseError;
 use kafka_protocol::messages::{InitProducerIdRequest, ProduceRequest};
 use std::time::{Duration, Instant};
-use strandline::{RangeNumber, Topic};
+use strandline::{Config, RangeNumber, Topic};
 use strandline_broker::client::Client;
 
 /// The number of a new producer.
@@ -47,7 +47,9 @@ fn a_producer_that_sends_a_batch_again_stores_it_once() {
 #[test]
 fn who_sends_a_batch_again_and_wants_more_for_it_gets_that() {
     let place = tempfile::tempdir().expect("a directory");
-    let broker = start(place.path());
+    // Each round waits for one flush interval.
+    let config = Config { flush_interval: Duration::from_millis(10), ..config(place.path()) };
+    let broker = start_configured(config, Default::default(), None, None);
     let client = &mut broker.client();
     create(client, "t", 1, &[]);
     let log = broker.store.log(&Topic::new("t").expect("short"), RangeNumber::default()).expect("a log");
