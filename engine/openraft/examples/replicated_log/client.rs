@@ -1,6 +1,8 @@
 //! A client: it finds the leader, and asks again where there is none just now.
 
+use crate::http::Http;
 use crate::node::Written;
+use axum::BoxError;
 use openraft::BasicNode;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
@@ -16,7 +18,7 @@ const REST: Duration = Duration::from_millis(20);
 /// It.
 #[derive(Clone, Debug)]
 pub struct Client {
-    client: reqwest::Client,
+    client: Http,
     /// Where all nodes are.
     pub nodes: BTreeMap<u64, BasicNode>,
     leader: u64,
@@ -26,7 +28,7 @@ impl Client {
     /// A client of these nodes.
     pub fn new(ports: impl IntoIterator<Item = (u64, u16)>) -> Client {
         let nodes = ports.into_iter().map(|(number, port)| (number, BasicNode::new(format!("127.0.0.1:{port}"))));
-        Client { client: reqwest::Client::new(), nodes: nodes.collect(), leader: 1 }
+        Client { client: Http::default(), nodes: nodes.collect(), leader: 1 }
     }
 
     /// Asks a node.
@@ -38,19 +40,17 @@ impl Client {
         number: u64,
         route: &str,
         question: &impl Serialize,
-    ) -> Result<A, reqwest::Error> {
+    ) -> Result<A, BoxError> {
         let address = self.nodes.get(&number).map_or("", |node| &node.addr);
-        let request = self.client.post(format!("http://{address}/{route}")).json(question);
-        request.timeout(ANSWER_MAX).send().await?.json().await
+        self.client.post(format!("http://{address}/{route}"), question, ANSWER_MAX).await
     }
 
     /// The lines that a node has applied.
     ///
     /// # Errors
     /// It does not answer.
-    pub async fn lines(&self, number: u64) -> Result<Vec<String>, reqwest::Error> {
-        let address = self.nodes.get(&number).map_or("", |node| &node.addr);
-        self.client.get(format!("http://{address}/lines")).timeout(ANSWER_MAX).send().await?.json().await
+    pub async fn lines(&self, number: u64) -> Result<Vec<String>, BoxError> {
+        self.ask(number, "lines", &()).await
     }
 
     /// Which node leads, as far as is known.

@@ -2,6 +2,7 @@
 //! by a snapshot: `cargo run -p strandline-openraft --example replicated_log`.
 
 mod client;
+mod http;
 mod machine;
 mod node;
 #[cfg(test)]
@@ -15,7 +16,7 @@ use std::path::Path;
 use std::process::{Child, Command};
 use std::time::Duration;
 
-type Outcome<T> = Result<T, Box<dyn Error>>;
+type Outcome<T> = Result<T, Box<dyn Error + Send + Sync>>;
 
 /// The process of a node. It ends with this.
 struct Process(Child);

@@ -34,7 +34,7 @@ struct Node {
 ///
 /// # Errors
 /// What the store, the consensus engine or the host says.
-pub async fn run(number: u64, port: u16, directory: &Path) -> Result<(), Box<dyn Error>> {
+pub async fn run(number: u64, port: u16, directory: &Path) -> Result<(), Box<dyn Error + Send + Sync>> {
     std::fs::create_dir_all(directory)?;
     let config = strandline::Config {
         segment_bytes: 4 << 20,
@@ -68,7 +68,7 @@ pub async fn run(number: u64, port: u16, directory: &Path) -> Result<(), Box<dyn
         .route("/begin", post(begin))
         .route("/join", post(join))
         .route("/append", post(append))
-        .route("/lines", get(lines))
+        .route("/lines", get(lines).post(lines))
         .with_state(Node { raft, groups, machine });
     let listener = TcpListener::bind((Ipv4Addr::LOCALHOST, port))?;
     listener.set_nonblocking(true)?;

@@ -1,7 +1,8 @@
 //! The transport: what nodes say to each other, as JSON over HTTP.
 
+use crate::http::Http;
 use crate::machine::Types;
-use openraft::error::{InstallSnapshotError, NetworkError, RPCError, RaftError, RemoteError, Unreachable};
+use openraft::error::{InstallSnapshotError, RPCError, RaftError, RemoteError, Unreachable};
 use openraft::network::{RPCOption, RaftNetwork, RaftNetworkFactory};
 use openraft::raft::{
     AppendEntriesRequest, AppendEntriesResponse, InstallSnapshotRequest, InstallSnapshotResponse, VoteRequest,
@@ -15,12 +16,12 @@ type Failed<E> = RPCError<u64, BasicNode, RaftError<u64, E>>;
 
 /// How a node reaches others.
 #[derive(Clone, Debug, Default)]
-pub struct Transport(reqwest::Client);
+pub struct Transport(Http);
 
 /// How it reaches one of them.
 #[derive(Debug)]
 pub struct Peer {
-    client: reqwest::Client,
+    client: Http,
     number: u64,
     address: String,
 }
@@ -40,11 +41,8 @@ impl Peer {
         A: DeserializeOwned,
         E: std::error::Error + DeserializeOwned,
     {
-        let request = self.client.post(format!("http://{}/raft/{route}", self.address)).json(question);
-        let sent = request.timeout(option.hard_ttl()).send().await;
-        let response = sent.map_err(|error| Unreachable::new(&AnyError::error(error)))?;
-        let answer: Result<A, RaftError<u64, E>> =
-            response.json().await.map_err(|error| NetworkError::new(&AnyError::error(error)))?;
+        let sent = self.client.post(format!("http://{}/raft/{route}", self.address), question, option.hard_ttl()).await;
+        let answer: Result<A, RaftError<u64, E>> = sent.map_err(|error| Unreachable::new(&AnyError::error(error)))?;
         answer.map_err(|error| RPCError::RemoteError(RemoteError::new(self.number, error)))
     }
 }
