@@ -18,7 +18,7 @@ pub enum Change {
     Trim(Offset, Reply<Offset>),
     Restamp(Seq, Restamped, Reply<Restamped>),
     Cleaned(Cleaned, Reply<()>),
-    Quarantine(Quarantine),
+    Quarantine(Box<Quarantine>),
     Delete(Reply<()>),
 }
 
@@ -73,7 +73,7 @@ impl<D: Disk> Runner<'_, D> {
                 self.log_mut().meta.set_cleaned(cleaned);
                 answer.give(Ok(()));
             }
-            Change::Quarantine(quarantine) => self.move_to_trash(quarantine),
+            Change::Quarantine(quarantine) => self.move_to_trash(*quarantine),
             Change::Delete(answer) => {
                 self.apply_deletion();
                 answer.give(Ok(()));

@@ -47,7 +47,7 @@ impl<D: Disk> Runner<'_, D> {
         let (segment, generation) = (closed.id.clone(), closed.generation);
         let record = ReleasedRecord { segment, generation, reason: ReleaseReason::Orphan, hold_until_ms };
         let outgoing = Outgoing::new(Given { uid, record, blocks: None }, &self.core.cx.siblings.removal.going);
-        self.edit(Change::Quarantine(Quarantine { outgoing, end: closed.end, claim, answer }));
+        self.edit(Change::Quarantine(Box::new(Quarantine { outgoing, end: closed.end, claim, answer })));
     }
 
     /// `None` if the segment is already gone.

@@ -29,6 +29,7 @@ pub enum Blocks {
     Nothing,
 }
 
+#[expect(clippy::large_enum_variant, reason = "always boxed")]
 pub enum Outcome {
     Edited(Change, Verdict<()>),
     Truncated(TruncationDone),
