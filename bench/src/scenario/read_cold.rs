@@ -50,7 +50,7 @@ fn run_case(context: &Context<'_>, case: &Case, directory: &Path, bytes: u64) ->
     let shape = Shape { block: READ_BYTES as usize, depth: case.readers as usize };
     let bare_file = directory.join(format!("ceiling-{}", case.readers));
     let mut ceiling = ReadCeiling::create(&bare_file, bytes, shape, RECORD_BYTES)?;
-    let subject = context.open(&directory)?;
+    let subject = context.open(directory)?;
     let mut rounds = Rounds::default();
     for round in 0..context.plan.rounds {
         context.next_round(scenario, case.name, round);
