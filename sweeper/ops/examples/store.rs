@@ -1,4 +1,4 @@
-//! Makes a small store to try the command on: `cargo run -p strandline-ops --example store -- DIR`.
+//! Creates a small store for trying the CLI: `cargo run -p strandline-ops --example store -- DIR`.
 
 use std::error::Error;
 use std::path::PathBuf;

@@ -1,134 +1,135 @@
-//! What may be asked of an open store. Plain data: the command, the admin socket and the HTTP routes all say it like this.
+//! Admin requests, shared by the CLI, the admin socket and the HTTP routes.
 
 use serde::{Deserialize, Serialize};
 use strandline::Fields;
 
-/// One question or order. Topics are in the spelling of [`topic_text`](crate::topic_text), segments are named as their directories are, and behind each stands
-/// the type of [`wire`](crate::wire) that answers it.
+/// An admin request. Each variant names its response type in [`wire`](crate::wire).
+///
+/// Topic names are escaped as in [`topic_text`](crate::topic_text).
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 #[serde(tag = "ask", rename_all = "snake_case", deny_unknown_fields)]
 pub enum Ask {
-    /// What the store holds: `Topics`.
+    /// Lists topics and their segments: `Topics`.
     Topics {},
-    /// Why each segment of a log is kept, and when it can go: `Explained`.
+    /// Explains why each segment of a log is retained and when it expires: `Explained`.
     Explain {
-        /// The topic.
+        /// Topic name.
         topic: String,
-        /// Which range of it.
+        /// Range (partition) number.
         range: u32,
     },
-    /// All policies and bindings: `Policies`.
+    /// Lists policies and bindings: `Policies`.
     Policies {},
-    /// What applies to a topic, and where each value comes from: `TopicPolicy`.
+    /// Returns a topic's effective policy and the origin of each value: `TopicPolicy`.
     TopicPolicy {
-        /// The topic.
+        /// Topic name.
         topic: String,
     },
-    /// Defines a policy, or replaces it whole: `Done`. Its fields are those of the wire: exact numbers, `null` for off.
+    /// Creates or replaces a policy: `Done`.
     DefinePolicy {
-        /// Its name.
+        /// Policy name.
         name: String,
-        /// Its fields. One that comes twice is still there twice, and is refused as on every surface.
+        /// Field values: exact numbers, or `null` for off. Duplicate fields are rejected.
         fields: Fields,
     },
-    /// Sets what applies where a policy does not say, all of it: `Done`. Its fields are as those of a policy.
+    /// Replaces all global values, which policies inherit from: `Done`.
     SetGlobal {
-        /// The fields.
+        /// Field values: exact numbers, or `null` for off. Duplicate fields are rejected.
         fields: Fields,
     },
     /// Deletes a policy: `Done`.
     DeletePolicy {
-        /// Its name.
+        /// Policy name.
         name: String,
-        /// Also one to which topics are bound: they hold their data then.
+        /// Delete even if topics are bound to the policy. Their data then stops expiring.
         force: bool,
     },
     /// Binds a topic to a policy: `Done`.
     BindPolicy {
-        /// The topic.
+        /// Topic name.
         topic: String,
-        /// The name of the policy.
+        /// Policy name.
         policy: String,
     },
-    /// Binds a topic to no policy: `Done`.
+    /// Removes a topic's binding: `Done`.
     UnbindPolicy {
-        /// The topic.
+        /// Topic name.
         topic: String,
     },
-    /// What would go for good of a topic if it were bound to this policy: `Previewed`. Nothing is changed.
+    /// Reports what binding a topic to a policy would delete, without changing anything: `Previewed`.
     PreviewPolicy {
-        /// The topic.
+        /// Topic name.
         topic: String,
-        /// The name of the policy.
+        /// Policy name.
         policy: String,
     },
-    /// Makes a retention pass: `Swept`.
+    /// Runs a retention pass: `Swept`.
     Sweep {
-        /// Only tells what one would do.
+        /// Report what the pass would do without changing anything.
         dry_run: bool,
     },
-    /// Makes a pass of compaction: `Compacted`.
+    /// Runs a compaction pass: `Compacted`.
     Compact {
-        /// Only tells what one would do.
+        /// Report what the pass would do without changing anything.
         dry_run: bool,
     },
-    /// What waits in the trash, and can be taken back: `Orphans`.
+    /// Lists quarantined orphans: `Orphans`.
     Orphans {},
-    /// Takes an orphan back to where it was: `Done`.
+    /// Moves a quarantined orphan back to its original path: `Done`.
     RestoreOrphan {
-        /// The uid under which it waits.
+        /// UID of the quarantined directory.
         uid: String,
     },
-    /// Removes an orphan for good, before its time is over: `Done`.
+    /// Permanently deletes an orphan before its quarantine ends: `Done`.
     DropOrphan {
-        /// The uid under which it waits.
+        /// UID of the quarantined directory.
         uid: String,
     },
-    /// Gives up the records of a log below an offset: `Done`.
+    /// Deletes a log's records below an offset: `Done`.
     Trim {
-        /// The topic.
+        /// Topic name.
         topic: String,
-        /// Which range of it.
+        /// Range (partition) number.
         range: u32,
-        /// The first offset that stays.
+        /// First offset to keep.
         before: u64,
     },
-    /// Gives a segment whose seal time lies ahead of the clock the present time: `Done`.
+    /// Resets a seal time that is in the future to the current time: `Done`.
     Restamp {
-        /// The name of its directory.
+        /// Segment directory name.
         segment: String,
     },
-    /// Puts what verifies of a damaged segment in its place, and keeps its damaged file: `Repaired`.
+    /// Rebuilds a corrupt segment from its valid batches and keeps the original file: `Repaired`.
     Repair {
-        /// The name of its directory.
+        /// Segment directory name.
         segment: String,
     },
     /// Takes a snapshot: `SnapshotTaken`.
     TakeSnapshot {
-        /// Its name.
+        /// Snapshot name.
         name: String,
     },
-    /// Says that the wall clock is right: `Done`.
+    /// Confirms that the wall clock is correct: `Done`.
     ConfirmClock {},
-    /// Finishes an upgrade, for good: `Done`.
+    /// Finalizes an upgrade irreversibly: `Done`.
     Finalize {},
-    /// What the host, the file system and the drive allow: the capability report.
+    /// Returns the capability report for the kernel, file system and drive.
     Capabilities {},
-    /// What explaining each log would warn of, each with the name of its log: a list of texts.
+    /// Returns the `Explain` warnings of all logs as strings prefixed with the log name.
     Warnings {},
 }
 
-/// What somebody must be allowed to do for it.
+/// A caller's permission level.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Role {
-    /// To look.
+    /// Read-only requests, including dry runs.
     Reader,
-    /// To change what is kept, and for how long.
+    /// All requests.
     Administrator,
 }
 
 impl Ask {
-    /// Who may ask it.
+    /// The minimum role for this request.
     #[must_use]
     pub fn needs(&self) -> Role {
         match self {

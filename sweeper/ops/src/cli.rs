@@ -1,4 +1,4 @@
-//! The command line: what may be said.
+//! Command-line syntax.
 
 use crate::commands::{
     clock::Clock, completions::Completions, config::ConfigCommand, doctor::Doctor, du::Du, dump::Dump,
@@ -12,118 +12,118 @@ use crate::settings::Settings;
 use clap::{Parser, Subcommand};
 use std::path::{Path, PathBuf};
 
-/// How commands end, for the last lines of the help.
+/// Footer of the top-level help.
 const EXITS: &str = "Exit codes: 0 done, 1 done and something found that wants looking at, 2 not understood, 3 refused by the store, 4 the store is in use by a process that does not listen, 5 the disk or the serving process failed.
 
 Example:
   strandline --root /var/lib/broker ls";
 
-/// Looks after a Strandline store: a live one through the process that serves it, any other by its files.
+/// Inspect and administer a Strandline store, running or offline.
 #[derive(Clone, Debug, Parser)]
 #[command(name = "strandline", version, after_help = EXITS, arg_required_else_help = true)]
 pub struct Cli {
-    /// The store's directory.
+    /// Store directory.
     #[arg(long, short, global = true, env = "STRANDLINE_ROOT", value_name = "DIR")]
     pub root: Option<PathBuf>,
-    /// A file that configures the store.
+    /// TOML configuration file.
     #[arg(long, global = true, env = "STRANDLINE_CONFIG", value_name = "FILE")]
     pub config: Option<PathBuf>,
-    /// Prints JSON, errors too.
+    /// Print results and errors as JSON.
     #[arg(long, global = true)]
     pub json: bool,
-    /// What to do.
+    /// The subcommand to run.
     #[command(subcommand)]
     pub command: Command,
 }
 
-/// What it can do.
+/// Top-level subcommands.
 #[derive(Clone, Debug, Subcommand)]
 pub enum Command {
-    /// Lists topics, or the segments of one.
+    /// List topics, or the segments of one topic.
     #[command(after_help = "Example:\n  strandline ls clicks")]
     Ls(Ls),
-    /// Says what takes how much room.
+    /// Show disk usage by topic and purpose.
     #[command(after_help = "Example:\n  strandline du")]
     Du(Du),
-    /// Says what this host allows a store here, and tries how quickly it flushes.
+    /// Check the kernel, file system and resource limits, and measure flush latency.
     #[command(after_help = "Example:\n  strandline doctor")]
     Doctor(Doctor),
-    /// Reads segments from front to end, and tells what does not verify.
+    /// Verify checksums and report corruption.
     #[command(after_help = "Example:\n  strandline verify clicks --jobs 4")]
     Verify(Verify),
-    /// Puts what verifies of damaged segments in their place, and keeps their damaged files.
+    /// Rebuild corrupt segments from their valid batches, keeping the original files.
     #[command(after_help = "Example:\n  strandline repair --plan\n  strandline repair --apply clicks")]
     Repair(Repair),
-    /// Prints batches and records.
+    /// Print batches and records.
     #[command(after_help = "Example:\n  strandline dump clicks --from 1200 --limit 10 --values json")]
     Dump(Dump),
-    /// Says why segments are kept, and when they can go.
+    /// Explain why segments are retained and when they expire.
     #[command(after_help = "Example:\n  strandline explain clicks\n  strandline explain clicks-r0-s4")]
     Explain(Explain),
-    /// Defines policies, and binds topics to them.
+    /// Manage retention and compaction policies.
     #[command(
         subcommand,
         after_help = "Example:\n  strandline policy define short --set retention.max_age_ms=1h --off retention.max_bytes"
     )]
     Policy(PolicyCommand),
-    /// Makes a retention pass.
+    /// Run a retention pass.
     #[command(after_help = "Example:\n  strandline sweep --dry-run")]
     Sweep(Sweep),
-    /// Makes a pass of compaction.
+    /// Run a compaction pass.
     #[command(after_help = "Example:\n  strandline compact --dry-run")]
     Compact(Compact),
-    /// Lists what waits in the trash, takes it back or lets it go.
+    /// List, restore or delete quarantined orphan directories.
     #[command(subcommand, after_help = "Example:\n  strandline orphans list")]
     Orphans(OrphansCommand),
-    /// Takes snapshots, which cost no room until the store gives up what is in them.
+    /// Take or list hard-link snapshots.
     #[command(subcommand, after_help = "Example:\n  strandline snapshot take monday")]
     Snapshot(SnapshotCommand),
-    /// Makes a new store of a snapshot.
+    /// Create a new store from a snapshot and verify it.
     #[command(after_help = "Example:\n  strandline restore monday --to /var/lib/broker-of-monday")]
     Restore(Restore),
-    /// Checks and shows how a store is configured.
+    /// Validate or show the configuration.
     #[command(subcommand, after_help = "Example:\n  strandline --config store.toml config check")]
     Config(ConfigCommand),
-    /// Gives up the records of a log below an offset, for good.
+    /// Permanently delete a log's records below an offset.
     #[command(after_help = "Example:\n  strandline trim clicks --before 1200")]
     Trim(Trim),
-    /// Gives a segment whose seal time lies ahead of the clock the present time.
+    /// Reset a segment's seal time to now, if it is in the future.
     #[command(after_help = "Example:\n  strandline restamp clicks-r0-s4")]
     Restamp(Restamp),
-    /// Says that the wall clock is right.
+    /// Resume age-based expiry after a clock jump.
     #[command(subcommand, after_help = "Example:\n  strandline clock confirm")]
     Clock(Clock),
-    /// Finishes an upgrade, for good.
+    /// Finalize an upgrade (irreversible).
     #[command(after_help = "Example:\n  strandline upgrade --finalize")]
     Upgrade(Upgrade),
-    /// Opens the store, sweeps it, and answers for it: a page, metrics and policies over HTTP, and this command.
+    /// Run the store with background maintenance, the HTTP API, metrics and the dashboard.
     #[command(
         after_help = "Example:\n  strandline serve --new-token ann >> /etc/strandline/tokens\n  strandline serve --tokens /etc/strandline/tokens"
     )]
     Serve(Serve),
-    /// Prints completions for a shell.
+    /// Print a shell completion script.
     #[command(after_help = "Example:\n  strandline completions bash > /etc/bash_completion.d/strandline")]
     Completions(Completions),
-    /// Prints the manual page.
+    /// Print a man page.
     #[command(after_help = "Example:\n  strandline man > /usr/local/share/man/man1/strandline.1")]
     Man(Man),
 }
 
 impl Cli {
-    /// The store's directory.
+    /// Returns the store directory.
     ///
     /// # Errors
-    /// None is named.
+    /// Neither `--root` nor `STRANDLINE_ROOT` is set.
     pub fn root(&self) -> Result<&Path, OpsError> {
         let unnamed =
             || OpsError::new(Exit::Usage, "no_root", "no store is named: say --root DIR, or set STRANDLINE_ROOT");
         self.root.as_deref().ok_or_else(unnamed)
     }
 
-    /// How the store is configured.
+    /// Loads settings from the configuration file and the environment.
     ///
     /// # Errors
-    /// As [`Settings::load`].
+    /// See [`Settings::load`].
     pub fn settings(&self) -> Result<Settings, OpsError> {
         let root = self.root.as_deref().unwrap_or(Path::new("."));
         Settings::load(root, self.config.as_deref(), std::env::vars_os())

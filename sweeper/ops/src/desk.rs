@@ -1,4 +1,4 @@
-//! The desk: where everything that may be asked of an open store is done. One set of checks behind every surface.
+//! The admin service, which validates and executes requests from every interface.
 
 mod inventory;
 mod log;
@@ -19,12 +19,12 @@ use std::sync::{Arc, Mutex, MutexGuard, TryLockError};
 use strandline::{DiskError, Store, Topic};
 use strandline_sweeper::schedule::{Schedule, Sweeper};
 
-/// An open store, and the sweeper that works for it where one does.
+/// The admin service for an open store.
 #[derive(Clone, Debug)]
 pub struct Desk {
     /// The store.
     pub store: Arc<Store>,
-    /// Its sweeper.
+    /// The store's sweeper, if one is running.
     pub sweeper: Option<Arc<Sweeper>>,
     schedule: Schedule,
     /// Held by whoever has logs read only to be told what would go: each such look may take the memory of a compaction.
@@ -32,13 +32,13 @@ pub struct Desk {
 }
 
 impl Desk {
-    /// A desk for an open store. `schedule` is the one of its sweeper, or the one that would be.
+    /// Creates the service. `schedule` applies when there is no sweeper.
     #[must_use]
     pub fn new(store: Arc<Store>, sweeper: Option<Arc<Sweeper>>, schedule: Schedule) -> Desk {
         Desk { store, sweeper, schedule, looking: Arc::default() }
     }
 
-    /// What passes may do that are asked for here: as much as those of its sweeper, where it has one.
+    /// The schedule whose limits apply to manual passes: the sweeper's current one, if there is a sweeper.
     #[must_use]
     pub fn schedule(&self) -> Schedule {
         self.sweeper.as_ref().map_or(self.schedule, |sweeper| sweeper.schedule())
@@ -57,11 +57,11 @@ impl Desk {
         }
     }
 
-    /// Does what is asked, in the name of `actor`, and gives the answer as JSON: the type of [`wire`](crate::wire) that [`Ask`] names. It blocks: an async
-    /// surface calls it on a thread for that.
+    /// Executes a request on behalf of `actor` and returns the [`wire`](crate::wire) type that [`Ask`] names, as JSON.
+    /// Blocks, so async callers need `spawn_blocking`.
     ///
     /// # Errors
-    /// [`OpsError`]: its [`refusal`](OpsError::refusal) goes over the wire.
+    /// The request was rejected or failed. Send [`OpsError::refusal`] to the client.
     pub fn answer(&self, ask: Ask, actor: &str) -> Result<Value, OpsError> {
         match ask {
             Ask::Topics {} => json(&self.topics()?),

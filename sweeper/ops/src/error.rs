@@ -1,24 +1,24 @@
-//! Why a command did not do what it was told, and the exit codes.
+//! Errors and exit codes.
 
 use crate::wire::Refusal;
 use std::process::ExitCode;
 use strandline::{AuditedRefusal, LogError, OpenError, OrphanError, PolicyError, SnapshotError, VerbError};
 use strandline_sweeper::pass::Skip;
 
-/// How a command ended. The numbers are documented in docs/OPERATING.md and do not change.
+/// Stable process exit codes, documented in docs/reference/cli.md.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Exit {
-    /// It was done, and nothing is wrong.
+    /// Success.
     Well = 0,
-    /// It was done, and found something that an operator should look at: damage, a warning with `doctor`.
+    /// The command found a problem, such as corruption or a `doctor` warning.
     Found = 1,
-    /// What was said cannot be: an unknown option, a value that does not parse, a configuration that is refused.
+    /// Invalid option, value or configuration.
     Usage = 2,
-    /// The store refused it. Nothing was changed.
+    /// The request was rejected and nothing changed.
     Refused = 3,
-    /// The store is in use by a process that cannot be asked.
+    /// The store is locked by a process that has no admin socket.
     InUse = 4,
-    /// The disk, or the process that serves the store, failed.
+    /// The disk or the server failed.
     Failed = 5,
 }
 
@@ -28,31 +28,31 @@ impl From<Exit> for ExitCode {
     }
 }
 
-/// Why something was not done.
+/// A rejected or failed operation.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("{message}")]
 pub struct OpsError {
-    /// How the command ends.
+    /// Exit code for the CLI.
     pub exit: Exit,
-    /// A short name that does not change.
+    /// Stable, machine-readable error code.
     pub code: String,
-    /// A sentence that says what to change.
+    /// Human-readable cause and remedy.
     pub message: String,
 }
 
 impl OpsError {
-    /// One of this kind.
+    /// Creates an error.
     pub fn new(exit: Exit, code: &str, message: impl Into<String>) -> OpsError {
         OpsError { exit, code: code.to_owned(), message: message.into() }
     }
 
-    /// As it goes over a wire.
+    /// Converts the error to its wire format.
     #[must_use]
     pub fn refusal(&self) -> Refusal {
         Refusal { error: self.code.clone(), message: self.message.clone() }
     }
 
-    /// Says it on standard error, and gives the exit code.
+    /// Prints the error to standard error and returns the exit code.
     #[must_use]
     pub fn tell(&self, as_json: bool) -> ExitCode {
         match serde_json::to_string(&self.refusal()) {
@@ -72,7 +72,7 @@ pub(crate) fn exit_of(code: &str) -> Exit {
     }
 }
 
-/// What is refused here is refused before anything was done.
+/// These errors occur before any change, so the outcome is always known.
 impl AuditedRefusal for OpsError {
     fn code(&self) -> &str {
         &self.code

@@ -1,7 +1,6 @@
-//! What operators hold of a store: the command `strandline`, and what it shares with the HTTP side.
+//! Administration for a Strandline store: the `strandline` CLI, the HTTP API and the dashboard.
 //!
-//! Everything that is asked of an open store is an [`ask::Ask`], and [`desk::Desk::answer`] is the one place that does it, whichever surface
-//! it came by. The answers are the types of [`wire`].
+//! Every interface builds an [`ask::Ask`] and executes it with [`desk::Desk::answer`]. Response types are in [`wire`].
 #![forbid(unsafe_code)]
 
 pub mod admin;

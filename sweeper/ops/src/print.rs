@@ -1,4 +1,4 @@
-//! Printing: the same answer for people and as JSON.
+//! Text and JSON output.
 
 use crate::cli::Cli;
 use crate::error::{Exit, OpsError};
@@ -6,28 +6,28 @@ use serde::Serialize;
 use std::fmt::Display;
 use std::io::{self, ErrorKind, Write};
 
-/// Prints an answer.
+/// Prints a result as text, or as JSON with `--json`.
 ///
 /// # Errors
-/// Standard output took it not. One that was closed has read enough, and is no error.
+/// Writing to standard output failed. A broken pipe is ignored.
 pub fn print<T: Serialize + Display>(cli: &Cli, answer: &T) -> Result<(), OpsError> {
     if cli.json { print_json(answer) } else { print_text(&answer.to_string()) }
 }
 
-/// Prints a value as JSON, on a line.
+/// Prints a value as one line of JSON.
 ///
 /// # Errors
-/// As [`print()`].
+/// See [`print()`].
 pub fn print_json<T: Serialize>(answer: &T) -> Result<(), OpsError> {
     let json = serde_json::to_string(answer);
     let json = json.map_err(|error| OpsError::new(Exit::Failed, "unspeakable", error.to_string()))?;
     print_text(&format!("{json}\n"))
 }
 
-/// Prints text as it is.
+/// Prints text verbatim.
 ///
 /// # Errors
-/// As [`print()`].
+/// See [`print()`].
 pub fn print_text(text: &str) -> Result<(), OpsError> {
     let mut out = io::stdout().lock();
     match out.write_all(text.as_bytes()).and_then(|()| out.flush()) {
@@ -38,7 +38,7 @@ pub fn print_text(text: &str) -> Result<(), OpsError> {
     }
 }
 
-/// Has what the process does from now on written to standard error, down to this level.
+/// Logs to standard error at `level` and above, unless a subscriber is already installed.
 pub fn log_to_stderr(level: tracing::Level) {
     // Where a line cannot be written, that cannot be said either: to try panics, in a thread of the store's.
     let log = tracing_subscriber::fmt().log_internal_errors(false);
@@ -46,7 +46,7 @@ pub fn log_to_stderr(level: tracing::Level) {
     let _ = log.with_max_level(level).with_writer(io::stderr).try_init();
 }
 
-/// Lines of cells, with each column as wide as its widest cell. The last one is left as it is.
+/// Formats rows as left-aligned columns without trailing whitespace.
 #[must_use]
 pub fn table(rows: &[Vec<String>]) -> String {
     let columns = rows.iter().map(Vec::len).max().unwrap_or_default();

@@ -1,4 +1,4 @@
-//! `strandline serve`: a process that has a store open, sweeps it, and answers for it: over HTTP to whoever has a token, over the socket in its directory to its owner.
+//! `serve`: runs a store with its sweeper, HTTP API and admin socket.
 
 use crate::admin::SOCKET;
 use crate::ask::Role;
@@ -29,22 +29,22 @@ const END_WAIT: Duration = Duration::from_secs(30);
 /// The bits of a mode by which others than the owner may write.
 const OTHERS_WRITE: u32 = 0o022;
 
-/// What `serve` is told.
+/// Arguments of `serve`.
 #[derive(Clone, Debug, Args)]
 pub struct Serve {
-    /// Where HTTP is served. It is not encrypted: beyond this host put it behind something that is.
+    /// HTTP listen address. Traffic is unencrypted: use a TLS proxy for remote access.
     #[arg(long, env = "STRANDLINE_LISTEN", default_value = "127.0.0.1:9470", value_name = "ADDRESS")]
     pub listen: SocketAddr,
-    /// A file with a line `NAME ROLE HASH` for each token. Without one a token is made for this run, and shown.
+    /// Token file with `NAME ROLE HASH` lines. Without it, a temporary token is generated and printed.
     #[arg(long, env = "STRANDLINE_TOKENS", value_name = "FILE")]
     pub tokens: Option<PathBuf>,
-    /// Makes a token for somebody of this name, shows it and its line for the file of tokens, and does nothing else.
+    /// Generate a token and exit. Prints the token to stderr and its token file line to stdout.
     #[arg(long, value_name = "NAME")]
     pub new_token: Option<String>,
-    /// With --new-token: it is good for looking only.
+    /// Make the new token read-only.
     #[arg(long, requires = "new_token")]
     pub reader: bool,
-    /// What is written to standard error: error, warn, info, debug or trace.
+    /// Log level: error, warn, info, debug or trace.
     #[arg(long, default_value = "warn", value_name = "LEVEL")]
     pub log: tracing::Level,
 }
@@ -75,10 +75,10 @@ impl Signals {
 }
 
 impl Serve {
-    /// Serves until it is told to stop, by SIGINT or SIGTERM. SIGHUP has it read its configuration and its tokens again.
+    /// Serves until SIGINT or SIGTERM. SIGHUP reloads the configuration and the token file.
     ///
     /// # Errors
-    /// [`OpsError`].
+    /// The configuration or token file is invalid, a listener cannot be bound, or the store fails to open or close.
     pub fn run(&self, cli: &Cli) -> Result<Exit, OpsError> {
         if let Some(name) = &self.new_token {
             return new_token(name, if self.reader { Role::Reader } else { Role::Administrator }, cli.json);

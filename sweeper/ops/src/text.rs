@@ -1,6 +1,6 @@
-//! Numbers for people: bytes, durations and instants, printed so that they can be typed in again, and read from what people type.
+//! Formats and parses sizes, durations and timestamps.
 //!
-//! What could be meant in two ways is refused, since a wrong reading could delete data: `10G` may be 10^10 or 10 x 2^30.
+//! Ambiguous input such as `10G` (decimal or binary?) is rejected, because a wrong guess could delete data.
 
 pub use strandline_sweeper::count;
 
@@ -21,7 +21,7 @@ const BYTES: [(&str, u64); 9] = [
 const TIMES: [(&str, u64); 6] =
     [("w", 604_800_000), ("d", 86_400_000), ("h", 3_600_000), ("m", 60_000), ("s", 1_000), ("ms", 1)];
 
-/// So many bytes, with at most one decimal.
+/// Formats a size in binary units with at most one decimal.
 #[must_use]
 pub fn bytes(bytes: u64) -> String {
     let (unit, size) = BYTES.iter().take(4).find(|(_, size)| bytes >= *size).copied().unwrap_or(("B", 1));
@@ -32,7 +32,7 @@ pub fn bytes(bytes: u64) -> String {
     }
 }
 
-/// So many milliseconds, as people say it: `7 d 1 h 2 m`.
+/// Formats milliseconds as, for example, `7 d 1 h 2 m`.
 #[must_use]
 pub fn duration(ms: u64) -> String {
     let (mut left, mut parts) = (ms, Vec::new());
@@ -45,14 +45,14 @@ pub fn duration(ms: u64) -> String {
     if parts.is_empty() { "0 ms".to_owned() } else { parts.join(" ") }
 }
 
-/// The same in one unit, the largest that is exact: it reads back.
+/// Formats milliseconds in the largest exact unit, which [`read_duration`] can parse.
 #[must_use]
 pub fn exact_duration(ms: u64) -> String {
     let exact = TIMES.iter().skip(1).find(|(_, size)| ms >= *size && ms.is_multiple_of(*size));
     exact.map_or_else(|| "0s".to_owned(), |(unit, size)| format!("{}{unit}", ms / size))
 }
 
-/// An instant of the wall clock, in UTC.
+/// Formats Unix milliseconds as a UTC timestamp.
 #[must_use]
 pub fn instant(ms: u64) -> String {
     let (days, seconds) = (ms / 86_400_000, ms / 1_000 % 86_400);
@@ -72,10 +72,10 @@ fn civil(days: u64) -> (u64, u64, u64) {
     (year + u64::from(month <= 2), month, day)
 }
 
-/// Reads a number of bytes: `4096`, `10GiB`, `500 MB`.
+/// Parses a size such as `4096`, `10GiB` or `500 MB` into bytes.
 ///
 /// # Errors
-/// What to say instead.
+/// The text is malformed or the value overflows.
 pub fn read_bytes(text: &str) -> Result<u64, String> {
     read(
         text,
@@ -84,10 +84,10 @@ pub fn read_bytes(text: &str) -> Result<u64, String> {
     )
 }
 
-/// Reads a duration, in milliseconds: `3600000`, `90s`, `7d`.
+/// Parses a duration such as `3600000`, `90s` or `7d` into milliseconds.
 ///
 /// # Errors
-/// What to say instead.
+/// The text is malformed or the value overflows.
 pub fn read_duration(text: &str) -> Result<u64, String> {
     read(text, &TIMES, "a whole number of milliseconds, or one with ms, s, m, h, d or w behind it, as 7d")
 }

@@ -1,4 +1,4 @@
-//! `clock`: an operator's word on the wall clock.
+//! `clock`: confirms the wall clock after a jump.
 
 use super::ask;
 use crate::ask::Ask;
@@ -7,10 +7,10 @@ use crate::error::{Exit, OpsError};
 use crate::wire::Done;
 use clap::Subcommand;
 
-/// What is said of the clock.
+/// Subcommands of `clock`.
 #[derive(Clone, Copy, Debug, Subcommand)]
 pub enum Clock {
-    /// It is right: what was held because it had jumped goes on.
+    /// Confirm that the system time is correct and resume age-based expiry.
     #[command(after_help = "Example:\n  date && strandline clock confirm")]
     Confirm,
 }

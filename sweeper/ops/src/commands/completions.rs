@@ -1,4 +1,4 @@
-//! `completions`: what a shell needs to complete the command.
+//! `completions`: generates shell completion scripts.
 
 use crate::cli::Cli;
 use crate::error::{Exit, OpsError};
@@ -6,10 +6,10 @@ use crate::print::print_text;
 use clap::{Args, CommandFactory};
 use clap_complete::Shell;
 
-/// For which shell.
+/// Arguments of `completions`.
 #[derive(Clone, Copy, Debug, Args)]
 pub struct Completions {
-    /// The shell.
+    /// Shell to generate completions for.
     shell: Shell,
 }
 

@@ -1,4 +1,4 @@
-//! `config`: how a store is configured, and where each value comes from.
+//! `config`: validates and prints settings.
 
 use crate::cli::Cli;
 use crate::error::{Exit, OpsError};
@@ -8,13 +8,13 @@ use clap::Subcommand;
 use serde::Serialize;
 use std::fmt;
 
-/// What is done with the configuration.
+/// Subcommands of `config`.
 #[derive(Clone, Copy, Debug, Subcommand)]
 pub enum ConfigCommand {
-    /// Says whether a store would start with it.
+    /// Validate the configuration and print the settings that it overrides.
     #[command(after_help = "Example:\n  strandline --config store.toml config check")]
     Check,
-    /// Prints every value, and where it comes from.
+    /// Print every setting with its value and origin.
     #[command(after_help = "Example:\n  STRANDLINE_SHARDS=2 strandline config show")]
     Show,
 }

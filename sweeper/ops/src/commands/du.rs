@@ -1,4 +1,4 @@
-//! `du`: what takes how much room, by what it is for.
+//! `du`: reports disk usage.
 
 use crate::cli::Cli;
 use crate::error::{Exit, OpsError};
@@ -19,7 +19,7 @@ use strandline::layout::{
 };
 use strandline::view::{Picture, View};
 
-/// What takes how much room.
+/// Arguments of `du`.
 #[derive(Clone, Copy, Debug, Args)]
 pub struct Du {}
 

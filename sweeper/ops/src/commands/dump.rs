@@ -1,4 +1,4 @@
-//! `dump`: the batches and records of a log, as they stand in its files.
+//! `dump`: prints a log's stored batches and records.
 
 use crate::cli::Cli;
 use crate::desk::no_such_topic;
@@ -14,25 +14,25 @@ use strandline::layout::directory_name;
 use strandline::view::{ListedSegment, Stretch, View, ViewError};
 use strandline::{Offset, StoredBatch, StoredRecord};
 
-/// What is printed.
+/// Arguments of `dump`.
 #[derive(Clone, Debug, Args)]
 pub struct Dump {
-    /// A topic, or a segment by the name of its directory.
+    /// Topic name or segment directory name.
     #[arg(value_name = "TOPIC|SEGMENT")]
     what: String,
-    /// Which range of the topic.
+    /// Range (partition) number.
     #[arg(long, default_value_t = 0)]
     range: u32,
-    /// The first offset.
+    /// First offset to print.
     #[arg(long, default_value_t = 0, value_name = "OFFSET")]
     from: u64,
-    /// The most records.
+    /// Maximum number of records to print.
     #[arg(long, value_name = "N")]
     limit: Option<u64>,
-    /// How keys are printed.
+    /// Output format for keys.
     #[arg(long, value_enum, default_value_t = Form::Text)]
     keys: Form,
-    /// How values are printed.
+    /// Output format for values.
     #[arg(long, value_enum, default_value_t = Form::Text)]
     values: Form,
 }
@@ -40,11 +40,11 @@ pub struct Dump {
 /// How bytes are printed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
 enum Form {
-    /// As text, with `\xHH` for what is none.
+    /// Text, with `\xHH` for unprintable bytes.
     Text,
-    /// In hex digits.
+    /// Hexadecimal.
     Hex,
-    /// As JSON where they are, else as text.
+    /// JSON if valid, otherwise text.
     Json,
 }
 

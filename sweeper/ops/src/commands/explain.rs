@@ -1,4 +1,4 @@
-//! `explain`: why segments are kept, by the steps of a pass.
+//! `explain`: reports the retention decision for each segment.
 
 use crate::ask::Ask;
 use crate::cli::Cli;
@@ -10,10 +10,10 @@ use crate::topic_text::show;
 use crate::wire::{Explained, Topics};
 use clap::Args;
 
-/// What is explained.
+/// Arguments of `explain`.
 #[derive(Clone, Debug, Args)]
 pub struct Explain {
-    /// A topic, or a segment by the name of its directory.
+    /// Topic name or segment directory name.
     #[arg(value_name = "TOPIC|SEGMENT")]
     what: String,
 }

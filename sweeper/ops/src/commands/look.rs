@@ -1,4 +1,4 @@
-//! Looks through segments, several at a time, without the store's lock.
+//! Verifies segments in parallel without locking the store.
 
 use crate::cli::Cli;
 use crate::desk::no_such_topic;
@@ -15,21 +15,21 @@ use std::thread::available_parallelism;
 use strandline::layout::directory_name;
 use strandline::view::{ListedSegment, View};
 
-/// The most segments that are read at once: a drive is busy with fewer.
+/// Upper limit for `--jobs`; fewer are enough to saturate a drive.
 const JOBS_MAX: usize = 64;
-/// A core waits while it reads: so many segments for each keep the drive busy.
+/// Default jobs per core. Jobs spend most of their time waiting for I/O.
 const JOBS_A_CORE: usize = 4;
 
-/// What was found.
+/// The result of a verification.
 #[derive(Clone, Debug, Default, Serialize)]
 pub(super) struct Looked {
     pub(super) segments: u64,
     pub(super) batches: u64,
     pub(super) bytes: u64,
-    /// Segments that were removed or written anew meanwhile: nothing is wrong with them.
+    /// Segments deleted or rewritten during the scan. Not an error.
     pub(super) gone: u64,
     pub(super) damage: Vec<Damage>,
-    /// What of the manifest was read from its other copy.
+    /// Damage confined to one manifest copy.
     pub(super) manifest: Vec<String>,
 }
 
@@ -39,7 +39,7 @@ impl Looked {
     }
 }
 
-/// Looks through these topics, or through all.
+/// Verifies the given topics under `root`, or all topics if none are given.
 pub(super) fn look(cli: &Cli, topics: &[String], jobs: Option<usize>) -> Result<Looked, OpsError> {
     let root = cli.root()?;
     let picture = View::open(root)?.read()?;

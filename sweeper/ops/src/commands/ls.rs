@@ -14,10 +14,10 @@ use serde::Serialize;
 use std::fmt;
 use strandline::view::View;
 
-/// What is listed.
+/// Arguments of `ls`.
 #[derive(Clone, Debug, Args)]
 pub struct Ls {
-    /// Lists the segments of this topic.
+    /// List this topic's segments.
     topic: Option<String>,
 }
 

@@ -1,14 +1,14 @@
-//! `man`: the manual page, of the command and of each of its commands.
+//! `man`: generates man pages.
 
 use crate::cli::Cli;
 use crate::error::{Exit, OpsError};
 use crate::print::print_text;
 use clap::{Args, CommandFactory};
 
-/// The manual page.
+/// Arguments of `man`.
 #[derive(Clone, Debug, Args)]
 pub struct Man {
-    /// Of this command, as `policy define`. Without one: of `strandline` itself.
+    /// Subcommand to document, such as `policy define`. Defaults to `strandline` itself.
     command: Vec<String>,
 }
 

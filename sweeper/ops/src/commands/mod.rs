@@ -1,4 +1,4 @@
-//! The commands, a file each. Here is only which is which.
+//! CLI subcommands and their dispatch.
 
 pub mod clock;
 pub mod completions;
@@ -30,10 +30,10 @@ use serde::Serialize;
 use serde::de::DeserializeOwned;
 use std::fmt::Display;
 
-/// Does what was said.
+/// Runs the parsed command.
 ///
 /// # Errors
-/// [`OpsError`].
+/// The command was rejected or failed; the [`OpsError`] carries the exit code.
 pub fn run(cli: &Cli) -> Result<Exit, OpsError> {
     match &cli.command {
         Command::Ls(ls) => ls.run(cli),

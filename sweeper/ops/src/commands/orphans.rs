@@ -1,4 +1,4 @@
-//! `orphans`: what the orphan sweep has given up, and waits in the trash.
+//! `orphans`: manages directories quarantined by the orphan sweep.
 
 use super::ask;
 use crate::ask::Ask;
@@ -7,22 +7,22 @@ use crate::error::{Exit, OpsError};
 use crate::wire::{Done, Orphans};
 use clap::Subcommand;
 
-/// What is done with orphans.
+/// Subcommands of `orphans`.
 #[derive(Clone, Debug, Subcommand)]
 pub enum OrphansCommand {
-    /// Lists what waits, under which uid and until when.
+    /// List quarantined directories with their UIDs and deletion times.
     #[command(after_help = "Example:\n  strandline orphans list")]
     List,
-    /// Takes one back to where it was.
+    /// Move a quarantined directory back to its original path.
     #[command(after_help = "Example:\n  strandline orphans restore 5f0c8e0d9a4b4e0f8a7d6c5b4a392817")]
     Restore {
-        /// Its uid, as `orphans list` prints it.
+        /// UID from `orphans list`.
         uid: String,
     },
-    /// Removes one for good, before its time is over.
+    /// Permanently delete a directory before its quarantine ends.
     #[command(after_help = "Example:\n  strandline orphans drop 5f0c8e0d9a4b4e0f8a7d6c5b4a392817")]
     Drop {
-        /// Its uid, as `orphans list` prints it.
+        /// UID from `orphans list`.
         uid: String,
     },
 }

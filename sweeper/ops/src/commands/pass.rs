@@ -1,4 +1,4 @@
-//! `sweep` and `compact`: passes by hand. Which of both ways is meant has to be said, since one of them deletes.
+//! `sweep` and `compact`: manual passes. Both delete data, so they require `--dry-run` or `--once`.
 
 use super::ask;
 use crate::ask::Ask;
@@ -7,14 +7,14 @@ use crate::error::{Exit, OpsError};
 use crate::wire::{Compacted, Swept};
 use clap::Args;
 
-/// A retention pass. On bare files no host is asked and nothing is pinned: of a store whose host decides ask through the host's process.
+/// Arguments of `sweep`. An offline pass cannot see the embedding application's pins or consult its control plane.
 #[derive(Clone, Copy, Debug, Args)]
 pub struct Sweep {
     #[command(flatten)]
     how: How,
 }
 
-/// A pass of compaction.
+/// Arguments of `compact`.
 #[derive(Clone, Copy, Debug, Args)]
 pub struct Compact {
     #[command(flatten)]
@@ -24,10 +24,10 @@ pub struct Compact {
 #[derive(Clone, Copy, Debug, Args)]
 #[group(required = true, multiple = false)]
 struct How {
-    /// Only tells what a pass would do.
+    /// Report what the pass would do without changing anything.
     #[arg(long)]
     dry_run: bool,
-    /// Makes one.
+    /// Run one pass.
     #[arg(long)]
     once: bool,
 }

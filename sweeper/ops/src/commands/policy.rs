@@ -1,4 +1,4 @@
-//! `policy`: human units in, exact numbers out.
+//! `policy`: manages policies and bindings.
 
 use super::ask;
 use crate::ask::Ask;
@@ -14,75 +14,75 @@ use strandline::Fields;
 use strandline::policy::FieldValue;
 use strandline::view::View;
 
-/// What is done with policies.
+/// Subcommands of `policy`.
 #[derive(Clone, Debug, Subcommand)]
 pub enum PolicyCommand {
-    /// Defines a policy, or replaces it whole. A field that is left out is inherited.
+    /// Create or replace a policy. Omitted fields inherit the global values.
     #[command(
         after_help = "Example:\n  strandline policy define short --set retention.max_age_ms=1h --off retention.max_bytes"
     )]
     Define(Define),
-    /// Sets what applies where a policy does not say, all of it. A field that is left out is as the store's defaults have it.
+    /// Show or replace the global values. Omitted fields are reset to the store's defaults.
     #[command(after_help = "Example:\n  strandline policy global --set retention.max_age_ms=30d")]
     Global(Said),
-    /// Deletes a policy.
+    /// Delete a policy.
     #[command(after_help = "Example:\n  strandline policy delete short")]
     Delete {
-        /// Its name.
+        /// Policy name.
         name: String,
-        /// Also one to which topics are bound: they hold their data then.
+        /// Delete even if topics are bound to the policy. Their data then stops expiring.
         #[arg(long)]
         force: bool,
     },
-    /// Lists all policies, and who is bound to them.
+    /// List policies and the topics bound to them.
     #[command(after_help = "Example:\n  strandline policy list")]
     List,
-    /// Says what applies to a topic, and where each value comes from.
+    /// Show a topic's effective policy and the origin of each value.
     #[command(after_help = "Example:\n  strandline policy get clicks")]
     Get {
-        /// The topic.
+        /// Topic name.
         topic: String,
     },
-    /// Says what would go for good of a topic if it were bound to a policy. Where that compacts, the topic is read.
+    /// Show what binding a topic to a policy would delete. Reads the topic if the policy compacts.
     #[command(after_help = "Example:\n  strandline policy preview clicks short")]
     Preview {
-        /// The topic.
+        /// Topic name.
         topic: String,
-        /// The name of the policy.
+        /// Policy name.
         policy: String,
     },
-    /// Binds a topic to a policy.
+    /// Bind a topic to a policy.
     #[command(after_help = "Example:\n  strandline policy bind clicks short")]
     Bind {
-        /// The topic.
+        /// Topic name.
         topic: String,
-        /// The name of the policy.
+        /// Policy name.
         policy: String,
     },
-    /// Binds a topic to no policy: the global values apply.
+    /// Remove a topic's binding so that the global values apply.
     #[command(after_help = "Example:\n  strandline policy unbind clicks")]
     Unbind {
-        /// The topic.
+        /// Topic name.
         topic: String,
     },
 }
 
-/// A definition.
+/// Arguments of `policy define`.
 #[derive(Clone, Debug, Args)]
 pub struct Define {
-    /// Its name.
+    /// Policy name.
     name: String,
     #[command(flatten)]
     said: Said,
 }
 
-/// What is said of fields.
+/// Arguments of `policy global`.
 #[derive(Clone, Debug, Args)]
 pub struct Said {
-    /// Sets a field: a number as it is, or with a unit, as 7d or 10GiB. 0 is a real budget.
+    /// Set a field. Numbers accept units, such as 7d or 10GiB; 0 is a limit of zero, not "unlimited".
     #[arg(long, value_name = "FIELD=VALUE")]
     set: Vec<String>,
-    /// Turns a rule off.
+    /// Disable a limit instead of inheriting it.
     #[arg(long, value_name = "FIELD")]
     off: Vec<String>,
 }

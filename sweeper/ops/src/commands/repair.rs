@@ -1,4 +1,4 @@
-//! `repair`: what verifies of a damaged segment takes its place, and the damaged file is kept aside.
+//! `repair`: rebuilds corrupt segments and keeps the original files in `aside/`.
 
 use super::look::{Looked, look};
 use crate::ask::Ask;
@@ -13,14 +13,14 @@ use serde::Serialize;
 use std::collections::BTreeMap;
 use std::fmt;
 
-/// What is repaired. Which of both ways is meant has to be said.
+/// Arguments of `repair`.
 #[derive(Clone, Debug, Args)]
 pub struct Repair {
-    /// Only these topics.
+    /// Topics to check (default: all).
     topics: Vec<String>,
     #[command(flatten)]
     how: How,
-    /// How many segments are read at once. By default four for each core.
+    /// Segments to read in parallel, 1 to 64 (default: 4 per core).
     #[arg(long, value_name = "N")]
     jobs: Option<usize>,
 }
@@ -28,10 +28,10 @@ pub struct Repair {
 #[derive(Clone, Copy, Debug, Args)]
 #[group(required = true, multiple = false)]
 struct How {
-    /// Only tells what is damaged, and what would be done.
+    /// Report damage and planned repairs without changing anything.
     #[arg(long)]
     plan: bool,
-    /// Does it.
+    /// Perform the repairs.
     #[arg(long)]
     apply: bool,
 }

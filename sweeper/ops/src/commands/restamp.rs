@@ -1,4 +1,4 @@
-//! `restamp`: a seal time that lies ahead of the clock would keep its segment for as long.
+//! `restamp`: corrects a future seal time, which would delay expiry.
 
 use super::ask;
 use crate::ask::Ask;
@@ -7,10 +7,10 @@ use crate::error::{Exit, OpsError};
 use crate::wire::Done;
 use clap::Args;
 
-/// Which segment.
+/// Arguments of `restamp`.
 #[derive(Clone, Debug, Args)]
 pub struct Restamp {
-    /// The name of its directory, as `ls TOPIC` prints it.
+    /// Segment name from `ls TOPIC`.
     segment: String,
 }
 

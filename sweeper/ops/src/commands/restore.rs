@@ -1,4 +1,4 @@
-//! `restore`: a snapshot becomes a store of its own.
+//! `restore`: creates an independent store from a snapshot.
 
 use crate::cli::Cli;
 use crate::error::{Exit, OpsError};
@@ -9,13 +9,13 @@ use clap::Args;
 use std::path::{Path, PathBuf};
 use strandline::layout::SNAPSHOTS_DIRECTORY;
 
-/// What is restored, and where.
+/// Arguments of `restore`.
 #[derive(Clone, Debug, Args)]
 pub struct Restore {
-    /// A snapshot of the store by its name, or the directory that holds one.
+    /// Snapshot name, or a path (containing `/`) to a snapshot directory.
     #[arg(value_name = "NAME|DIR")]
     snapshot: String,
-    /// The directory of the new store: absent, or empty.
+    /// Directory for the new store. Must be empty or not exist.
     #[arg(long, value_name = "DIR")]
     to: PathBuf,
 }

@@ -1,4 +1,4 @@
-//! `snapshot`: takes one of a store, and lists those that there are.
+//! `snapshot`: takes and lists snapshots.
 
 use super::ask;
 use crate::ask::Ask;
@@ -19,16 +19,16 @@ use std::time::UNIX_EPOCH;
 use strandline::layout::{SNAPSHOT_FILE, SNAPSHOTS_DIRECTORY};
 use strandline::view::View;
 
-/// What is done with snapshots.
+/// Subcommands of `snapshot`.
 #[derive(Clone, Debug, Subcommand)]
 pub enum SnapshotCommand {
-    /// Takes one: all that is in the store by now gets a second name below `snapshots/NAME`.
+    /// Seal the active segments and hard-link all segments into `snapshots/NAME`.
     #[command(after_help = "Example:\n  strandline snapshot take monday")]
     Take {
-        /// What it is called.
+        /// Snapshot name.
         name: String,
     },
-    /// Lists those that there are, and what each holds alone.
+    /// List snapshots and the space that deleting each would free.
     #[command(after_help = "Example:\n  strandline snapshot list")]
     List,
 }

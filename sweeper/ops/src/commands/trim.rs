@@ -1,4 +1,4 @@
-//! `trim`: gives up the oldest records of a log.
+//! `trim`: deletes the oldest records of a log.
 
 use super::ask;
 use crate::ask::Ask;
@@ -7,15 +7,15 @@ use crate::error::{Exit, OpsError};
 use crate::wire::Done;
 use clap::Args;
 
-/// What is given up.
+/// Arguments of `trim`.
 #[derive(Clone, Debug, Args)]
 pub struct Trim {
-    /// The topic.
+    /// Topic name.
     topic: String,
-    /// Which range of it.
+    /// Range (partition) number.
     #[arg(long, default_value_t = 0)]
     range: u32,
-    /// The first offset that stays.
+    /// First offset to keep.
     #[arg(long, value_name = "OFFSET")]
     before: u64,
 }

@@ -1,4 +1,4 @@
-//! `upgrade`: there is no way back from it, so that it has to be said in full.
+//! `upgrade`: finalizes an upgrade. This is irreversible, so `--finalize` is required.
 
 use super::ask;
 use crate::ask::Ask;
@@ -7,10 +7,10 @@ use crate::error::{Exit, OpsError};
 use crate::wire::Done;
 use clap::Args;
 
-/// Finishes an upgrade.
+/// Arguments of `upgrade`.
 #[derive(Clone, Copy, Debug, Args)]
 pub struct Upgrade {
-    /// No older release opens the store any more; everything of this release is taken.
+    /// Enable all features of this release. Older releases can no longer open the store.
     #[arg(long, required = true)]
     finalize: bool,
 }

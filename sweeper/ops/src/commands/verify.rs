@@ -1,4 +1,4 @@
-//! `verify`: reads segments from front to end, several at a time.
+//! `verify`: checks segments and the manifest for corruption.
 
 use super::look::{Looked, look};
 use crate::cli::Cli;
@@ -13,12 +13,12 @@ use std::time::Instant;
 /// From here on it is told how long it took, in milliseconds.
 const TOLD_MS: u64 = 1_000;
 
-/// What is verified.
+/// Arguments of `verify`.
 #[derive(Clone, Debug, Args)]
 pub struct Verify {
-    /// Only these topics.
+    /// Topics to check (default: all).
     topics: Vec<String>,
-    /// How many segments are read at once. By default four for each core.
+    /// Segments to read in parallel, 1 to 64 (default: 4 per core).
     #[arg(long, value_name = "N")]
     jobs: Option<usize>,
 }

@@ -1,4 +1,4 @@
-//! The dashboard: one page that asks for one answer. [`Overview`] makes the answer, `assets/dashboard.*` is the page.
+//! The dashboard: a self-contained page that polls the JSON produced by [`Overview`].
 
 mod governor;
 mod horizon;

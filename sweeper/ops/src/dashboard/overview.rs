@@ -26,7 +26,7 @@ const ORPHANS_MAX: usize = 200;
 /// How many beats make a minute, for what is said of the last one.
 const BEATS_OF_A_MINUTE: usize = 6;
 
-/// Reads it, and keeps the last answer for a moment.
+/// Produces the dashboard's data and caches it for two seconds.
 #[derive(Debug)]
 pub struct Overview {
     pulse: Arc<Pulse>,
@@ -94,21 +94,21 @@ struct PolicyTold<'a> {
 }
 
 impl Overview {
-    /// Begins without an answer.
+    /// Creates an overview with an empty cache.
     #[must_use]
     pub fn new(pulse: Arc<Pulse>) -> Overview {
         Overview { pulse, last: Fresh::new(FRESH) }
     }
 
-    /// The answer as JSON. It blocks while the store says what it holds.
+    /// Returns the overview as JSON. Blocks while querying the store.
     ///
     /// # Errors
-    /// The store, or the host that keeps its bindings, does not say just now.
+    /// The store, or the application that keeps its policy bindings, is unavailable.
     pub fn read(&self, desk: &Desk) -> Result<Bytes, OpsError> {
         self.last.read(|| self.read_now(desk).map(Bytes::from))
     }
 
-    /// Somebody changed something: the next answer is a new one.
+    /// Invalidates the cache.
     pub fn forget(&self) {
         self.last.forget();
     }

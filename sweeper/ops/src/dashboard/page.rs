@@ -29,7 +29,7 @@ static PAGE: LazyLock<Page> = LazyLock::new(|| {
     Page { text: FRAME.replace("{{style}}", STYLE).replace("{{script}}", SCRIPT), policy }
 });
 
-/// The page. It holds no data: that comes with a token.
+/// Serves the dashboard page. It contains no store data; fetching that requires a token.
 pub async fn page() -> Response {
     let mut response = typed(StatusCode::OK, "text/html; charset=utf-8", PAGE.text.as_str());
     let headers = response.headers_mut();

@@ -1,4 +1,4 @@
-//! The workers of the sweeper, as somebody who watches wants to hear of them.
+//! Status of the sweeper's workers.
 
 use crate::desk::Desk;
 use serde::Serialize;
@@ -8,26 +8,26 @@ use strandline_sweeper::worker::{Pass, Worker};
 /// The most lines that are given of a report.
 const LINES_MAX: usize = 100;
 
-/// How a worker is, and what its last pass did.
+/// A worker's health and latest report.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]
 pub struct PassTold {
     /// `retention`, `orphans`, `compaction` or `scrub`.
     pub worker: &'static str,
-    /// Whether it lives, its last pass did its work, and none hangs.
+    /// Whether the worker is alive, is not stuck, and completed its last pass.
     pub is_well: bool,
-    /// Passes so far.
+    /// Number of passes so far.
     pub passes: u64,
-    /// When a pass last ended that did its work, wall ms.
+    /// End of the last successful pass, in Unix milliseconds.
     pub last_done_at_ms: Option<u64>,
-    /// Since when a pass is under way, wall ms, if one is.
+    /// Start of the running pass, if any, in Unix milliseconds.
     pub under_way_since_ms: Option<u64>,
-    /// Why the last pass did nothing, if so.
+    /// Why the last pass was skipped, if it was.
     pub skipped: Option<String>,
-    /// What the last pass did that did something, in lines.
+    /// Lines of the most recent report.
     pub report: Vec<String>,
 }
 
-/// All workers that there are. None without a sweeper.
+/// Returns the status of every worker; empty without a sweeper.
 #[must_use]
 pub fn of(desk: &Desk) -> Vec<PassTold> {
     let Some(sweeper) = &desk.sweeper else { return Vec::new() };

@@ -17,14 +17,14 @@ const TOKEN_BYTES: usize = 32;
 /// The most tokens: each request is compared with all of them.
 const TOKENS_MAX: usize = 1_000;
 
-/// A new token, to be shown once.
+/// A newly generated bearer token.
 pub struct Token(String);
 
 impl Token {
-    /// A random one.
+    /// Generates a random token.
     ///
     /// # Errors
-    /// The kernel gave no random bytes.
+    /// `getrandom` failed.
     pub fn random() -> std::io::Result<Token> {
         let mut bytes = [0; TOKEN_BYTES];
         let (mut filled, length) = (0, bytes.len());
@@ -34,13 +34,13 @@ impl Token {
         Ok(Token(BASE64_URL_SAFE_NO_PAD.encode(bytes)))
     }
 
-    /// The token itself. It goes to whoever is to use it, and nowhere else.
+    /// Returns the secret. Do not log or store it.
     #[must_use]
     pub fn reveal(&self) -> &str {
         &self.0
     }
 
-    /// Its line in a file of tokens, for a holder of this name.
+    /// Returns the `NAME ROLE HASH` line for the token file.
     #[must_use]
     pub fn line(&self, name: &str, role: Role) -> String {
         let hash = hash_of(&self.0).iter().map(|byte| format!("{byte:02x}")).collect::<String>();
@@ -54,65 +54,65 @@ impl fmt::Debug for Token {
     }
 }
 
-/// Who holds a token.
+/// The identity behind a token.
 #[derive(Clone, Debug)]
 pub struct Holder {
-    /// The name, as the audit log says it.
+    /// Name recorded in the audit log.
     pub name: String,
-    /// What the token is good for.
+    /// Permission level.
     pub role: Role,
     hash: [u8; 32],
     bucket: Arc<Mutex<Bucket>>,
 }
 
 impl Holder {
-    /// Takes one request from the budget, or says how long until there is another.
+    /// Counts one request against the token's rate limit.
     ///
     /// # Errors
-    /// How long that is.
+    /// The limit is exceeded; the error is the time until the next request is allowed.
     pub fn charge(&self, now: Instant) -> Result<(), Duration> {
         self.bucket.lock().unwrap_or_else(PoisonError::into_inner).take(now)
     }
 }
 
-/// Why a list of tokens is none.
+/// An invalid token file.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum AccessError {
-    /// A line is not what it should be.
+    /// A line is malformed.
     #[error(
         "line {line} of the tokens does not read ({words} words): write NAME, reader or administrator, and the SHA-256 of the token as 64 hex digits"
     )]
     Line {
-        /// Which, from 1 on.
+        /// Line number, starting at 1.
         line: usize,
-        /// How many words it has.
+        /// Number of words on the line.
         words: usize,
     },
-    /// Two holders have one name, and the audit log could not tell them apart.
+    /// Two tokens share a name, which would make the audit log ambiguous.
     #[error("line {line} of the tokens names {name:?} a second time: give each token a name of its own")]
     Twice {
-        /// Which, from 1 on.
+        /// Line number, starting at 1.
         line: usize,
-        /// The name.
+        /// The duplicate name.
         name: String,
     },
-    /// There are too many.
+    /// The file has more than 1,000 tokens.
     #[error("there are {count} tokens, the limit is {TOKENS_MAX}: take out those that nobody uses")]
     TooMany {
-        /// How many there are.
+        /// Number of tokens.
         count: usize,
     },
 }
 
-/// All tokens that are taken.
+/// The set of accepted tokens, stored as hashes.
 #[derive(Clone, Debug, Default)]
 pub struct Access(Vec<Holder>);
 
 impl Access {
-    /// Reads lines of `NAME ROLE HASH`. Empty ones and those that begin with `#` say nothing.
+    /// Parses `NAME ROLE HASH` lines, skipping blank lines and `#` comments.
     ///
     /// # Errors
-    /// [`AccessError`].
+    /// See [`AccessError`].
     pub fn parse(text: &str, budget: Budget) -> Result<Access, AccessError> {
         let mut holders = Vec::<Holder>::new();
         for (number, line) in text.lines().enumerate() {
@@ -141,7 +141,7 @@ impl Access {
         Ok(Access(holders))
     }
 
-    /// Who holds this token. Every hash is compared to its end, so that the time it takes tells nothing of any.
+    /// Looks up a token, comparing it with every hash in constant time.
     #[must_use]
     pub fn holder_of(&self, token: &str) -> Option<&Holder> {
         let hash = hash_of(token);

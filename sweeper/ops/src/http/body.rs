@@ -1,4 +1,4 @@
-//! Bodies: read whole, within a limit and a time.
+//! Reads request bodies within size and time limits.
 
 use super::refusal::Refused;
 use axum::body::{Body, to_bytes};

@@ -2,17 +2,17 @@
 
 use std::time::{Duration, Instant};
 
-/// How many requests one token may make.
+/// A per-token rate limit.
 #[derive(Clone, Copy, Debug, PartialEq)]
 pub struct Budget {
-    /// Requests a second, in the long run.
+    /// Sustained requests per second.
     pub per_second: f64,
-    /// Requests at once, after a rest.
+    /// Maximum burst size.
     pub burst: f64,
 }
 
 impl Default for Budget {
-    /// 20 a second, 100 at once: a page that is open asks once in 5 s.
+    /// 20 requests per second, in bursts of up to 100. An open dashboard sends one every 5 seconds.
     fn default() -> Budget {
         Budget { per_second: 20.0, burst: 100.0 }
     }

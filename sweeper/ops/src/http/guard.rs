@@ -14,12 +14,12 @@ use std::time::Instant;
 /// The longest actor that is taken from a header, in bytes.
 const ACTOR_BYTES_MAX: usize = 255;
 
-/// Who asks.
+/// An authenticated caller.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Caller {
-    /// The name, for the audit log.
+    /// Name recorded in the audit log.
     pub actor: String,
-    /// What may be asked.
+    /// Permission level.
     pub role: Role,
 }
 

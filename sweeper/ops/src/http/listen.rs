@@ -1,6 +1,6 @@
-//! Listening: serves a router to whoever connects, to a limited number of them and for a limited time each, until it is told to stop.
+//! An HTTP server with timeouts and graceful shutdown.
 //!
-//! The process that listens is the one that has the store open, and descriptors are what both need: so many connections and no more.
+//! Connections are capped because the server shares its file descriptor limit with the store.
 
 use axum::Router;
 use hyper::server::conn::http1;
@@ -18,7 +18,8 @@ use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::net::{TcpListener, UnixListener};
 use tokio::sync::{Notify, Semaphore, watch};
 
-/// The most connections at once. For one more the one goes that has asked nothing for longest; while all of them are being answered others wait in the kernel's queue.
+/// Maximum concurrent connections. At the limit the oldest idle connection is closed; if none is idle, new ones wait in
+/// the listen backlog.
 pub const CONNECTIONS_MAX: usize = 128;
 
 /// How many may wait there.
@@ -36,11 +37,11 @@ const ACCEPT_REST: Duration = Duration::from_millis(200);
 /// The largest head of a request, in bytes.
 const HEAD_BYTES_MAX: usize = 16 << 10;
 
-/// Where connections come from.
+/// A TCP or Unix listener.
 pub trait Listen: AsFd + Send + 'static {
-    /// A connection.
+    /// The connection type.
     type Stream: AsyncRead + AsyncWrite + Unpin + Send + 'static;
-    /// Waits for the next one.
+    /// Accepts the next connection.
     fn next(&self) -> impl Future<Output = io::Result<Self::Stream>> + Send;
 }
 
@@ -62,7 +63,7 @@ impl Listen for UnixListener {
     }
 }
 
-/// Serves until `stop` says so or is gone. What is being answered then is finished, within a few seconds.
+/// Serves `router` until `stop` becomes true or its sender is dropped, then gives running requests 5 seconds to finish.
 pub async fn serve(listener: impl Listen, router: Router, mut stop: watch::Receiver<bool>) {
     let (places, guests) = (Arc::new(Semaphore::new(CONNECTIONS_MAX)), Guests::default());
     if let Err(error) = rustix::net::listen(&listener, QUEUE_MAX) {

@@ -1,7 +1,7 @@
-//! HTTP: what a store may be asked from a browser, a script or a monitor. [`Office`] is what a host mounts; `listen` serves it where there is no host.
+//! The HTTP admin API. Mount an [`Office`] in your own server, or serve it with [`listen`].
 //!
-//! Nothing is decided here: a route says what is asked ([`Ask`](crate::ask::Ask)), the [`Desk`](crate::desk::Desk) does it. What this owns is who may ask, how much, and
-//! how large a question may be.
+//! This module handles authentication, rate limits and request parsing. Routes build an [`Ask`](crate::ask::Ask), which
+//! the [`Desk`](crate::desk::Desk) executes.
 //!
 //! ```no_run
 //! # use std::sync::Arc;
@@ -17,7 +17,7 @@
 //! let office = Office::open(desk, Access::parse(&std::fs::read_to_string("tokens")?, Budget::default())?)?;
 //! let app = axum::Router::new().nest_service("/strandline", office.router());
 //!
-//! // The socket on which the command `strandline` asks this process.
+//! // The admin socket lets the CLI reach this process.
 //! let socket = tokio::net::UnixListener::from_std(bind_socket(root)?)?;
 //! tokio::spawn(listen::serve(socket, office.socket_router(), stop));
 //! # Ok(app)

@@ -26,7 +26,7 @@ const AT_WORK_MAX: usize = 8;
 /// How long a question waits for its turn.
 const TURN_WAIT: Duration = Duration::from_secs(10);
 
-/// What answers for one store over HTTP. Cheap to clone.
+/// The HTTP service for one store. Cheap to clone.
 #[derive(Clone, Debug)]
 pub struct Office(Arc<Behind>);
 
@@ -40,18 +40,18 @@ struct Behind {
 }
 
 impl Office {
-    /// Opens it, and begins to note how long commits take.
+    /// Creates the service and starts sampling commit latency.
     ///
     /// # Errors
-    /// No thread could be started for that.
+    /// The sampling thread could not be started.
     pub fn open(desk: Desk, access: Access) -> std::io::Result<Office> {
         Office::open_with_pulse(desk, access, EVERY)
     }
 
-    /// As [`Office::open`], noting it so often.
+    /// Like [`Office::open`], with a custom sampling interval.
     ///
     /// # Errors
-    /// As [`Office::open`].
+    /// See [`Office::open`].
     pub fn open_with_pulse(desk: Desk, access: Access, every: Duration) -> std::io::Result<Office> {
         let pulse = Arc::new(Pulse::start(&desk.store, every)?);
         let (overview, scrape) = (Overview::new(pulse.clone()), Scrape::new(pulse));
@@ -59,12 +59,13 @@ impl Office {
         Ok(Office(Arc::new(Behind { desk, access: Arc::new(Tokens::new(access)), turns, overview, scrape })))
     }
 
-    /// From now on these tokens are taken, and no others.
+    /// Replaces the set of accepted tokens.
     pub fn take_tokens(&self, access: Access) {
         self.0.access.exchange(access);
     }
 
-    /// The routes for everybody who has a token, and the page. A host mounts them below any path with `nest_service`, which takes that path with a slash at its end as well.
+    /// Returns the token-authenticated API and the dashboard. Mount it under any prefix with `nest_service`, which also
+    /// matches a trailing slash.
     pub fn router(&self) -> Router {
         let guarded = routes::all().layer(from_fn_with_state(self.0.access.clone(), guard::by_token));
         let open = Router::new().route("/", get(page)).route("/health", get(routes::health));
@@ -72,7 +73,7 @@ impl Office {
         guarded.merge(open).fallback(routes::nothing_here).with_state(self.clone())
     }
 
-    /// The routes for whoever may open the socket in the store's directory.
+    /// Returns the routes for the admin socket. They require no token: never serve them over TCP.
     pub fn socket_router(&self) -> Router {
         let all = routes::all().merge(routes::of_the_socket()).layer(from_fn(guard::by_socket));
         all.route("/health", get(routes::health)).fallback(routes::nothing_here).with_state(self.clone())

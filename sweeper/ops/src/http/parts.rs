@@ -1,4 +1,4 @@
-//! Parts of a request that routes take: the name in its path and the words behind the question mark, refused in the same words as everything else.
+//! Extractors for path, query and body parameters that reject bad input in the API's error format.
 
 use super::refusal::Refused;
 use axum::extract::{FromRequestParts, Path, Query};

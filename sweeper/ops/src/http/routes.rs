@@ -1,4 +1,4 @@
-//! The routes: what each asks of the desk.
+//! Maps HTTP routes to admin requests.
 
 use super::body::read;
 use super::guard::Caller;

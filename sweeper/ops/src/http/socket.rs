@@ -7,11 +7,11 @@ use std::os::unix::fs::PermissionsExt;
 use std::os::unix::net::UnixListener;
 use std::path::Path;
 
-/// Listens on the socket below this root. Only a process that has the store open may call it: a socket that is there already was left by one that was killed, since no
-/// two have a store open, and is replaced.
+/// Binds the admin socket in `root`, replacing a stale one. Call this only while holding the store open: its lock
+/// ensures that no other process is using the socket.
 ///
 /// # Errors
-/// What the file system answered.
+/// The socket could not be replaced, bound or restricted to its owner.
 pub fn bind(root: &Path) -> io::Result<UnixListener> {
     let root = File::open(root)?;
     let path = socket_path(&root);

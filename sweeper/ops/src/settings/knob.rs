@@ -3,11 +3,11 @@
 use super::{PREFIX, Settings};
 use std::fmt;
 
-/// One value that can be set.
+/// The definition of one setting.
 pub struct Knob {
-    /// Its name in the file, and in [`strandline::Config`] where it is one of the store's.
+    /// Key in the configuration file. Store settings share their names with [`strandline::Config`] fields.
     pub name: &'static str,
-    /// What it is, in a few words.
+    /// Short description.
     pub about: &'static str,
     /// Reads a text, or says what to write instead.
     pub(super) set: fn(&mut Settings, &str) -> Result<(), String>,
@@ -16,19 +16,19 @@ pub struct Knob {
 }
 
 impl Knob {
-    /// The variable of the environment that sets it.
+    /// The environment variable for this setting.
     #[must_use]
     pub fn variable(&self) -> String {
         format!("{PREFIX}{}", self.name.replace('.', "_").to_uppercase())
     }
 
-    /// Whether a change applies to a store that is open: all that passes are given, but not whether there are such passes.
+    /// Whether a reload applies this setting. True for sweeper settings other than `*.enabled`.
     #[must_use]
     pub fn is_live(&self) -> bool {
         self.name.contains('.') && !self.name.ends_with(".enabled")
     }
 
-    /// Its value, as it would be written.
+    /// Formats the value in configuration syntax.
     #[must_use]
     pub fn value(&self, settings: &Settings) -> String {
         (self.get)(settings)

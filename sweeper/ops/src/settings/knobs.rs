@@ -1,4 +1,4 @@
-//! All knobs, those of the store first. Each stands in docs/OPERATING.md once, which a test compares with this.
+//! The table of settings. A test checks docs/reference/settings.md against it.
 
 use super::Settings;
 use super::knob::Knob;
@@ -22,7 +22,7 @@ macro_rules! knob {
     };
 }
 
-/// Every knob.
+/// All settings: the store's, then the sweeper's.
 pub const KNOBS: &[Knob] = &[
     knob!("segment_bytes", Bytes, config.segment_bytes, "size of a segment's file"),
     knob!("segment_max_age", TimeOrOff, config.segment_max_age, "age at which a segment is rolled"),

@@ -1,7 +1,6 @@
-//! Settings: what a store and its sweeper are configured with, and where each value comes from. Defaults, one TOML file, the environment: the later wins. A
-//! program that embeds the store sets the rest in code, behind them.
+//! Store and sweeper settings. The environment overrides the TOML file, which overrides the defaults.
 //!
-//! What does not parse is refused, and so is a name that nobody knows: a mistyped bound must not be one that was never set.
+//! Unknown names and invalid values are errors, so a typo cannot silently disable a limit.
 
 mod knob;
 mod knobs;
@@ -42,14 +41,14 @@ const ORPHAN_AGE_MIN: Duration = Duration::from_secs(60);
 /// The most bytes of a file that are read.
 const FILE_BYTES_MAX: u64 = 1 << 20;
 
-/// Where a value comes from.
+/// The source of a setting's value.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Origin {
-    /// Nobody set it.
+    /// The built-in default.
     Default,
-    /// The file.
+    /// A configuration file.
     File(PathBuf),
-    /// A variable of the environment.
+    /// An environment variable.
     Environment(String),
 }
 
@@ -63,10 +62,10 @@ impl fmt::Display for Origin {
     }
 }
 
-/// What a store and its sweeper are configured with.
+/// The configuration of a store and its sweeper.
 #[derive(Clone, Debug)]
 pub struct Settings {
-    /// The store.
+    /// Store configuration.
     pub config: Config,
     /// When passes are made, and what each may do. Scrubbing and compaction are here even where they are off: see [`Settings::schedule`].
     pub(crate) passes: Passes,
@@ -100,10 +99,10 @@ impl Settings {
         Settings { config: Config::new(root), passes, origins: BTreeMap::new() }
     }
 
-    /// Reads the file, if one is named, and then the environment.
+    /// Loads the file, if any, then applies the environment.
     ///
     /// # Errors
-    /// [`OpsError`]: the first name that nobody knows, or the first value that does not do, with what to write instead.
+    /// The file is unreadable, a name is unknown or a value is invalid. Only the first problem is reported.
     pub fn load(
         root: &Path,
         file: Option<&Path>,
@@ -173,13 +172,13 @@ impl Settings {
         Ok(())
     }
 
-    /// Where the value of a knob comes from.
+    /// Returns the source of a setting's value.
     #[must_use]
     pub fn origin(&self, knob: &Knob) -> &Origin {
         self.origins.get(knob.name).unwrap_or(&Origin::Default)
     }
 
-    /// When passes are made, and what each may do.
+    /// Returns the sweeper's intervals and limits.
     #[must_use]
     pub fn schedule(&self) -> Schedule {
         let Passes { schedule, scrub, scrubs, compaction, compacts } = self.passes;

@@ -4,28 +4,28 @@ use super::{KNOBS, Settings};
 use serde::Serialize;
 use std::fmt;
 
-/// A knob whose value is another one.
+/// A changed setting.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]
 pub struct Turned {
-    /// Its name.
+    /// Setting name.
     pub name: &'static str,
-    /// What it was.
+    /// Previous value.
     pub from: String,
-    /// What it is configured as now.
+    /// New value.
     pub to: String,
 }
 
-/// What came of reading the configuration again.
+/// The result of a configuration reload.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize)]
 pub struct Reloaded {
-    /// What applies from the next passes on.
+    /// Changes that apply from the next pass.
     pub applied: Vec<Turned>,
-    /// What applies after a restart, and not before.
+    /// Changes that require a restart.
     pub after_a_restart: Vec<Turned>,
 }
 
 impl Settings {
-    /// What is configured otherwise in `next`.
+    /// Returns the settings that differ in `next`.
     #[must_use]
     pub fn turned(&self, next: &Settings) -> Reloaded {
         let mut reloaded = Reloaded::default();

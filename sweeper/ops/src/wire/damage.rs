@@ -6,34 +6,34 @@ use std::fmt;
 use strandline::Rot;
 use strandline::segment::survey;
 
-/// What is damaged of a segment.
+/// The damaged part of a segment.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum DamageKind {
-    /// A stretch of its file in which no batch verifies, or its header block.
+    /// The header block, or a byte range without a valid batch.
     Stretch,
-    /// Its index or its footer, which are built again from the data.
+    /// The index or footer, which can be rebuilt from the data.
     Index,
-    /// Its file cannot be read.
+    /// The whole file is missing or unreadable.
     File,
 }
 
-/// Something that does not verify.
+/// Corruption found in a segment.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Damage {
-    /// The segment, by the name of its directory.
+    /// Segment directory name.
     pub segment: String,
-    /// What it is.
+    /// The damaged part of a segment.
     pub kind: DamageKind,
-    /// Where in its file a stretch begins.
+    /// Start of the damaged byte range.
     pub position: Option<u64>,
-    /// Where what verifies goes on.
+    /// End of the damaged byte range, exclusive.
     pub until: Option<u64>,
-    /// The first offset that cannot be read.
+    /// First unreadable offset.
     pub from_offset: u64,
-    /// The first one that can again.
+    /// End of the unreadable offsets, exclusive.
     pub to_offset: u64,
-    /// What does not verify.
+    /// The check that failed.
     pub reason: String,
 }
 
@@ -66,18 +66,18 @@ impl fmt::Display for Damage {
     }
 }
 
-/// What became of a segment that was to be repaired.
+/// The result of repairing a segment.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Repaired {
-    /// The segment, by the name of its directory.
+    /// Segment directory name.
     pub segment: String,
-    /// What did not verify of its data.
+    /// Corruption found in the data.
     pub damage: Vec<Damage>,
-    /// Why its index or its footer could not be used, if so.
+    /// Why the index or footer was unusable, if it was.
     pub index: Option<String>,
-    /// Where its damaged file is kept, below the root; none where it was whole and is as it was.
+    /// Path of the original file relative to the store directory; `None` if no repair was needed.
     pub aside: Option<String>,
-    /// Why the audit log does not say so yet, if so.
+    /// The error from writing the audit log, if any. The operation still took effect.
     pub unaudited: Option<String>,
 }
 

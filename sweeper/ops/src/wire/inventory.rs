@@ -2,71 +2,71 @@
 
 use serde::{Deserialize, Serialize};
 
-/// What a store holds.
+/// A store's inventory.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Topics {
-    /// Its topics, in order.
+    /// Topics, sorted by name.
     pub topics: Vec<Topic>,
 }
 
 /// A topic.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Topic {
-    /// Its name, in the spelling of [`topic_text`](crate::topic_text).
+    /// Topic name, escaped as in [`topic_text`](crate::topic_text).
     pub topic: String,
-    /// The policy that it is bound to.
+    /// Name of the bound policy, if any.
     pub policy: Option<String>,
-    /// Its ranges, in order.
+    /// Ranges (partitions), sorted by number.
     pub ranges: Vec<Log>,
 }
 
 /// One range of a topic.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Log {
-    /// Its number.
+    /// Range (partition) number.
     pub range: u32,
-    /// Its first offset.
+    /// First offset.
     pub start: u64,
-    /// One past its last offset that is durable.
+    /// One past the last durable offset.
     pub end: u64,
-    /// Why it takes no appends, if so.
+    /// Why the log rejects appends, if it has failed.
     pub failed: Option<String>,
-    /// Up to where it may be repaired, if its host fenced it.
+    /// If the application fenced the log, the offset up to which it accepts repairs.
     pub fence: Option<u64>,
-    /// Its segments, oldest first.
+    /// Segments, oldest first.
     pub segments: Vec<Segment>,
 }
 
 /// A segment.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Segment {
-    /// Its directory.
+    /// Segment directory name.
     pub name: String,
-    /// Which segment of its log.
+    /// Sequence number within the log.
     pub seq: u32,
     /// `active`, `closed`, `sealed` or `damaged`.
     pub state: String,
-    /// Its first offset.
+    /// First offset.
     pub base: u64,
-    /// One past its last offset.
+    /// One past the last offset.
     pub end: u64,
-    /// Its bytes without header block, preallocation or padding.
+    /// Size excluding the header block, preallocation and padding.
     pub logical_bytes: u64,
-    /// The size of its file.
+    /// File size.
     pub file_bytes: u64,
-    /// When it took its first record, wall ms.
+    /// Time of the first append, in Unix milliseconds.
     pub opened_at_ms: u64,
-    /// When it was sealed, wall ms.
+    /// Seal time, in Unix milliseconds.
     pub sealed_at_ms: Option<u64>,
 }
 
 impl Topic {
-    /// Its segments, of all ranges.
+    /// Iterates over the segments of all ranges.
     pub fn segments(&self) -> impl Iterator<Item = &Segment> {
         self.ranges.iter().flat_map(|log| &log.segments)
     }
 
-    /// The logical bytes of all of them.
+    /// Total logical size of the segments.
     #[must_use]
     pub fn logical_bytes(&self) -> u64 {
         self.segments().map(|segment| segment.logical_bytes).sum()

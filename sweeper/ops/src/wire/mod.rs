@@ -1,5 +1,6 @@
-//! What is answered, as JSON: by the command with `--json`, by the admin socket, by the HTTP routes. Numbers are exact, in the unit of their name. What is
-//! printed for people is made of the same.
+//! JSON response types shared by `--json`, the admin socket and the HTTP API.
+//!
+//! Numbers are exact, in the unit that the field name gives. `Display` produces the CLI's text output.
 
 mod damage;
 mod inventory;
@@ -18,21 +19,21 @@ pub use snapshots::{CutShort, LeftOut, SnapshotTaken};
 use serde::{Deserialize, Serialize};
 use std::fmt;
 
-/// Why something was not done.
+/// An error response.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Refusal {
-    /// A short name that does not change.
+    /// Stable, machine-readable error code.
     pub error: String,
-    /// A sentence that says what to change.
+    /// Human-readable cause and remedy.
     pub message: String,
 }
 
-/// That something was done.
+/// Confirmation of a change.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Done {
-    /// What, in a sentence.
+    /// Human-readable description of the change.
     pub done: String,
-    /// Why the audit log does not say so yet, if so. It stands all the same.
+    /// The error from writing the audit log, if any. The operation still took effect.
     pub unaudited: Option<String>,
 }
 

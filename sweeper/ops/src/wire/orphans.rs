@@ -4,25 +4,25 @@ use crate::text::{bytes, instant};
 use serde::{Deserialize, Serialize};
 use std::fmt;
 
-/// What waits in the trash.
+/// The orphans quarantined in `trash/`.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Orphans {
-    /// Each directory.
+    /// One entry per directory.
     pub orphans: Vec<Orphan>,
 }
 
-/// A directory that waits in the trash.
+/// A quarantined directory.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Orphan {
-    /// The uid under which it waits, and by which it is taken back.
+    /// UID of the quarantined directory.
     pub uid: String,
-    /// The name that it had.
+    /// Original directory name.
     pub name: String,
-    /// The lengths of its files, if they can be read.
+    /// Total file size, if readable.
     pub bytes: Option<u64>,
-    /// Since when, wall ms; 0 is unknown.
+    /// Start of the quarantine in Unix milliseconds, or 0 if unknown.
     pub since_ms: u64,
-    /// Until when at least, wall ms.
+    /// Earliest deletion time, in Unix milliseconds.
     pub until_ms: u64,
 }
 

@@ -5,39 +5,39 @@ use crate::text::{bytes, count, duration, instant};
 use serde::{Deserialize, Serialize};
 use std::fmt;
 
-/// What a retention pass did.
+/// The result of a retention pass.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Swept {
-    /// Nothing was carried out: it says what would be.
+    /// If true, nothing changed and the report describes what would happen.
     pub dry_run: bool,
-    /// What expired, oldest first within a log.
+    /// Expired segments, oldest first within each log.
     pub expired: Vec<SweptSegment>,
-    /// What is due and stays, and what holds it.
+    /// Segments that are due to expire but were held back.
     pub held: Vec<SweptSegment>,
-    /// Write heads that were sealed for their age.
+    /// Active segments rolled because of their age.
     pub rolled: Vec<String>,
-    /// What failed, a sentence each. The next pass tries again.
+    /// Error messages. The next pass retries these operations.
     pub failures: Vec<String>,
-    /// Topics bound to a policy that nobody defined: they hold their data.
+    /// Topics whose data is retained because their policy is undefined.
     pub unresolved: Vec<String>,
-    /// Why nothing went by age, if so.
+    /// Why age-based expiry is suspended, if it is.
     pub clock_held: Option<String>,
-    /// Seal times that lie ahead of the clock, a sentence each.
+    /// One message per segment with a seal time in the future.
     pub stamps_ahead: Vec<String>,
-    /// Logical bytes that a cap left for the next pass.
+    /// Logical bytes deferred by the per-pass limits.
     pub backlog_bytes: u64,
-    /// Why the audit log does not say so yet, if so.
+    /// The error from writing the audit log, if any. The operation still took effect.
     pub unaudited: Option<String>,
 }
 
-/// A segment that went, or stayed.
+/// A segment that expired or was held back.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct SweptSegment {
-    /// Its directory.
+    /// Segment directory name.
     pub segment: String,
-    /// Its logical bytes.
+    /// Size excluding the header block, preallocation and padding.
     pub bytes: u64,
-    /// Why, in a sentence that has the numbers.
+    /// Human-readable reason.
     pub why: String,
 }
 
@@ -61,46 +61,46 @@ impl fmt::Display for Swept {
     }
 }
 
-/// What a pass of compaction did.
+/// The result of a compaction pass.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Compacted {
-    /// Nothing was written: it says what would go for good.
+    /// If true, nothing changed and the report describes what would happen.
     pub dry_run: bool,
-    /// The logs that were compacted, the dirtiest first.
+    /// Compacted logs, dirtiest first.
     pub logs: Vec<CompactedLog>,
-    /// The logs of compacted topics that were not, and why.
+    /// Logs of compacted topics that were skipped.
     pub left: Vec<Left>,
-    /// Why the audit log does not say so yet, if so.
+    /// The error from writing the audit log, if any. The operation still took effect.
     pub unaudited: Option<String>,
 }
 
-/// A log that was compacted.
+/// The result of compacting one log.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct CompactedLog {
-    /// Its topic.
+    /// Topic name.
     pub topic: String,
-    /// Which range of it.
+    /// Range (partition) number.
     pub range: u32,
-    /// Records of old values that went.
+    /// Superseded records removed.
     pub superseded: u64,
-    /// Tombstones that went.
+    /// Tombstones removed.
     pub tombstones: u64,
-    /// Logical bytes that went.
+    /// Logical bytes freed.
     pub freed_bytes: u64,
-    /// It could not be compacted.
+    /// Whether compaction failed.
     pub failed: bool,
-    /// All of it in a sentence.
+    /// Human-readable summary.
     pub says: String,
 }
 
-/// A log that was left alone.
+/// A log that compaction skipped.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Left {
-    /// Its topic.
+    /// Topic name.
     pub topic: String,
-    /// Which range of it.
+    /// Range (partition) number.
     pub range: u32,
-    /// Why.
+    /// Human-readable reason.
     pub why: String,
 }
 
@@ -121,16 +121,16 @@ impl fmt::Display for Compacted {
     }
 }
 
-/// What would go for good of a topic if it were bound to another policy.
+/// The data that binding a topic to a policy would delete.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Previewed {
-    /// The topic.
+    /// Topic name.
     pub topic: String,
-    /// The name of the policy.
+    /// Policy name.
     pub policy: String,
     /// The segments that would expire, oldest first.
     pub expires: Vec<SweptSegment>,
-    /// What would be compacted of each log; none where the policy does not compact.
+    /// Expected result for each log; empty if the policy does not compact.
     pub compacted: Vec<CompactedLog>,
 }
 
@@ -144,35 +144,35 @@ impl fmt::Display for Previewed {
     }
 }
 
-/// Why each segment of a log is kept, and when it can go.
+/// Why each segment of a log is retained and when it expires.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Explained {
-    /// The topic.
+    /// Topic name.
     pub topic: String,
-    /// Which range of it.
+    /// Range (partition) number.
     pub range: u32,
-    /// What applies to it.
+    /// Effective policy fields.
     pub fields: Vec<Field>,
-    /// How long a record lives at most, in milliseconds; null if nothing bounds it.
+    /// Maximum record lifetime in milliseconds; `None` if unlimited.
     pub record_lives_at_most_ms: Option<u64>,
-    /// Its segments, oldest first.
+    /// Segments, oldest first.
     pub segments: Vec<ExplainedSegment>,
-    /// Whether it is compacted now, and why; null where its topic is not.
+    /// Whether compaction is due and why; `None` if the topic is not compacted.
     pub compaction: Option<String>,
-    /// What may not have been meant.
+    /// Warnings about likely misconfiguration.
     pub warnings: Vec<String>,
 }
 
 /// Why a segment is kept.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ExplainedSegment {
-    /// Its directory.
+    /// Segment directory name.
     pub segment: String,
-    /// It does not go before, wall ms; null if it never goes as things stand.
+    /// Earliest expiry in Unix milliseconds; `None` if it never expires under the current policy.
     pub earliest_ms: Option<u64>,
-    /// It goes by then, wall ms, caps and failures apart; null if nothing promises it.
+    /// Latest expiry in Unix milliseconds, barring failures and per-pass limits; `None` if unbounded.
     pub latest_ms: Option<u64>,
-    /// What becomes of it, in a sentence.
+    /// Human-readable summary.
     pub says: String,
 }
 

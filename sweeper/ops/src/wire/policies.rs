@@ -8,20 +8,20 @@ use strandline::Fields;
 /// All policies of a store.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Policies {
-    /// The store's own values. What they leave out is as the configuration has it.
+    /// Global values. Omitted fields use the store's defaults.
     pub global: Fields,
-    /// The definitions, and the names that topics are bound to though nothing defines them.
+    /// Policies by name, including undefined ones that topics are still bound to.
     pub policies: BTreeMap<String, Policy>,
 }
 
 /// A policy.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Policy {
-    /// Nothing defines it: its topics hold their data.
+    /// Whether the policy is undefined, in which case data is retained.
     pub undefined: bool,
-    /// What it sets: exact numbers, null for off.
+    /// Field values: exact numbers, or `null` for off.
     pub fields: Fields,
-    /// The topics that are bound to it.
+    /// Topics bound to the policy.
     pub topics: Vec<String>,
 }
 
@@ -52,37 +52,37 @@ fn fields(f: &mut fmt::Formatter<'_>, fields: &Fields) -> fmt::Result {
     })
 }
 
-/// What applies to a topic, by the function that the sweep uses.
+/// A topic's effective policy, as the sweeper resolves it.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct TopicPolicy {
-    /// The topic.
+    /// Topic name.
     pub topic: String,
-    /// The policy that it is bound to.
+    /// Name of the bound policy, if any.
     pub policy: Option<String>,
-    /// Nothing defines that policy: the topic holds its data.
+    /// Whether the policy is undefined, in which case data is retained.
     pub undefined: bool,
-    /// Each field.
+    /// Effective policy fields.
     pub fields: Vec<Field>,
 }
 
-/// A field in force.
+/// A field of an effective policy.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Field {
-    /// Its name.
+    /// Field name.
     pub field: String,
-    /// Its value; null is off.
+    /// Effective value; `None` means off.
     pub value: Option<Applied>,
-    /// Who set it: `policy`, `global` or `unresolved_backstop`.
+    /// Source of the value: `policy`, `global` or `unresolved_backstop`.
     pub origin: String,
 }
 
-/// A value in force.
+/// An effective field value.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(untagged)]
 pub enum Applied {
-    /// A number, exact.
+    /// An integer.
     Number(u64),
-    /// A text; a share is one too, as `0.5`.
+    /// A string, or a ratio such as `0.5`.
     Text(String),
 }
 

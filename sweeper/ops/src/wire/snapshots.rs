@@ -6,51 +6,51 @@ use crate::topic_text::show;
 use serde::{Deserialize, Serialize};
 use std::fmt;
 
-/// A snapshot that was taken.
+/// The result of taking a snapshot.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct SnapshotTaken {
-    /// Its directory, below the root.
+    /// Snapshot path, relative to the store directory.
     pub path: String,
-    /// How many logs are in it.
+    /// Number of logs.
     pub logs: u64,
-    /// How many segments.
+    /// Number of segments.
     pub segments: u64,
-    /// Their bytes.
+    /// Total logical size of the segments.
     pub logical_bytes: u64,
-    /// Logs that are not in it.
+    /// Logs that were omitted.
     pub left_out: Vec<LeftOut>,
-    /// Logs of which it has only the beginning.
+    /// Logs that were only partly included.
     pub cut_short: Vec<CutShort>,
-    /// Why the audit log does not say so yet, if so.
+    /// The error from writing the audit log, if any. The operation still took effect.
     pub unaudited: Option<String>,
 }
 
-/// A log that is not in a snapshot.
+/// A log omitted from a snapshot.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct LeftOut {
-    /// Its topic.
+    /// Topic name.
     pub topic: String,
-    /// Its range.
+    /// Range (partition) number.
     pub range: u32,
-    /// Why not.
+    /// Human-readable reason.
     pub why: String,
 }
 
-/// A log of which a snapshot has only the beginning.
+/// A log whose tail is missing from a snapshot.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct CutShort {
-    /// Its topic.
+    /// Topic name.
     pub topic: String,
-    /// Its range.
+    /// Range (partition) number.
     pub range: u32,
-    /// The first offset that is not in it.
+    /// First missing offset.
     pub end: u64,
-    /// Why not.
+    /// Human-readable reason.
     pub why: String,
 }
 
 impl SnapshotTaken {
-    /// Whether all that the store held is in it.
+    /// Whether the snapshot includes every log in full.
     #[must_use]
     pub fn is_complete(&self) -> bool {
         self.left_out.is_empty() && self.cut_short.is_empty()

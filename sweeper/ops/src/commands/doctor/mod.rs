@@ -1,4 +1,4 @@
-//! `doctor`: what this host allows a store, what would be better, and what of the topics' bounds may not be meant.
+//! `doctor`: checks the machine and warns about questionable retention settings.
 
 mod advice;
 mod flushes;
@@ -22,7 +22,7 @@ use strandline_disk::Disk;
 use strandline_disk::host::DiskOptions;
 use strandline_disk::real::RealDisk;
 
-/// A report on this host.
+/// Arguments of `doctor`.
 #[derive(Clone, Copy, Debug, Args)]
 pub struct Doctor {}
 
