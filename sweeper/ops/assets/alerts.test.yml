@@ -1,4 +1,4 @@
-# Run by `promtool test rules`: what fires, and what does not yet.
+# Run with `promtool test rules`.
 rule_files: [alerts.yml]
 evaluation_interval: 1m
 tests:
@@ -19,21 +19,21 @@ tests:
         exp_alerts:
           - exp_labels: { instance: a, severity: critical }
             exp_annotations:
-              summary: 'Appends are refused: the disk is almost full'
-              description: 'Free room, or give topics shorter retention; appends go on by themselves.'
+              summary: 'Appends are rejected: the disk is almost full'
+              description: 'Free disk space or shorten retention. Appends resume automatically.'
       - { eval_time: 9m, alertname: StrandlineBatchesLost, exp_alerts: [] }
       - eval_time: 12m
         alertname: StrandlineBatchesLost
         exp_alerts:
           - exp_labels: { instance: a, severity: critical }
             exp_annotations:
-              summary: 'Batches that had been accepted could not be written'
-              description: 'Whoever appended them was told. Look at the drive.'
+              summary: 'Accepted batches could not be written'
+              description: 'The application was notified. Check the drive.'
       - { eval_time: 15m, alertname: StrandlineNothingSwept, exp_alerts: [] }
       - eval_time: 30m
         alertname: StrandlineNothingSwept
         exp_alerts:
           - exp_labels: { instance: a, severity: warning, worker: retention }
             exp_annotations:
-              summary: 'No retention pass ended within a quarter of an hour'
-              description: 'Nothing expires meanwhile. GET /sweep says what it waits for.'
+              summary: 'No retention pass has completed in 15 minutes'
+              description: 'Data is not expiring. See GET /sweep for the cause.'

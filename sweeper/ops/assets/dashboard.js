@@ -4,14 +4,14 @@
 const EVERY_MS = 5000;
 const ROWS = 20;
 const HORIZON = [
-  ["due", "now"], ["hour", "within an hour"], ["day", "a day"], ["week", "a week"], ["later", "later"],
-  ["by_size", "as more is written"], ["held", "held"], ["stays", "stays"],
+  ["due", "now"], ["hour", "within an hour"], ["day", "within a day"], ["week", "within a week"], ["later", "later"],
+  ["by_size", "at size limit"], ["held", "held back"], ["stays", "never"],
 ];
 const FIELDS = [
-  ["retention.max_age_ms", "Kept for", "time"], ["retention.max_bytes", "Kept up to, a range", "bytes"],
-  ["retention.segment_max_age_ms", "Rolls after", "time"], ["cleanup", "Cleaned by", "cleanup"],
-  ["min_cleanable_dirty_ratio", "Compacted when dirty", "share"], ["min_compaction_lag_ms", "Left alone for", "time"],
-  ["max_compaction_lag_ms", "Compacted after", "time"], ["delete_retention_ms", "Tombstones stay", "time"],
+  ["retention.max_age_ms", "Retention time", "time"], ["retention.max_bytes", "Retention size per range", "bytes"],
+  ["retention.segment_max_age_ms", "Segment roll time", "time"], ["cleanup", "Cleanup policy", "cleanup"],
+  ["min_cleanable_dirty_ratio", "Min. dirty ratio", "share"], ["min_compaction_lag_ms", "Min. compaction lag", "time"],
+  ["max_compaction_lag_ms", "Max. compaction lag", "time"], ["delete_retention_ms", "Tombstone retention", "time"],
 ];
 const TIMES = ["d", "h", "min", "s", "ms"], SIZES = ["TiB", "GiB", "MiB", "KiB", "B"];
 const UNITS = { ms: 1, s: 1e3, min: 6e4, h: 36e5, d: 864e5, B: 1, KiB: 2 ** 10, MiB: 2 ** 20, GiB: 2 ** 30, TiB: 2 ** 40 };
@@ -76,11 +76,11 @@ function figures() {
   const sum = (what) => store.topics.reduce((total, topic) => total + topic[what], 0);
   const busy = last?.commits > 0;
   $("figures").replaceChildren(
-    figure("99 of 100 commits within", busy ? latency(last.p99_us) : "no appends", busy ? `half within ${latency(last.p50_us)}` : "in the last seconds"),
-    figure("In topics", bytes(sum("bytes")), `${count(store.topics.length, "topic")}, files of ${bytes(sum("file_bytes"))}`),
-    figure("Free on the disk", room.total ? bytes(room.free) : "not known", room.total ? `of ${bytes(room.total)}` : "the disk was not looked at yet", room.stage === "hard"),
-    figure("Spare", bytes(store.spare_bytes), `${count(store.spare_files, "file")} to be used again`),
-    figure("In the trash", bytes(store.trash_bytes), count(store.orphans_in_all, "orphan")),
+    figure("Commit latency, p99", busy ? latency(last.p99_us) : "no appends", busy ? `p50 ${latency(last.p50_us)}` : "in the latest sample"),
+    figure("Topic data", bytes(sum("bytes")), `${count(store.topics.length, "topic")}, ${bytes(sum("file_bytes"))} on disk`),
+    figure("Free space", room.total ? bytes(room.free) : "unknown", room.total ? `of ${bytes(room.total)}` : "not measured yet", room.stage === "hard"),
+    figure("Spare pool", bytes(store.spare_bytes), `${count(store.spare_files, "file")} ready for reuse`),
+    figure("Quarantine", bytes(store.trash_bytes), count(store.orphans_in_all, "orphan")),
   );
 }
 
@@ -97,7 +97,7 @@ function chart() {
   svg.setAttribute("viewBox", `0 0 ${width} ${height}`);
   svg.replaceChildren();
   if (beats.length < 2) {
-    $("reading").textContent = "Nothing was appended since this process began to look.";
+    $("reading").textContent = "Not enough commits to plot yet.";
     svg.append(SVG("line", { class: "grid", x1: left, x2: width - right, y1: height - bottom, y2: height - bottom }));
     return;
   }
@@ -131,7 +131,7 @@ function chart() {
   const at = SVG("line", { class: "at", y1: top, y2: height - bottom, visibility: "hidden" });
   svg.append(at);
   const read = (beat) => {
-    $("reading").textContent = `${clock(beat.at_ms)}: half of ${beat.commits.toLocaleString()} commits within ${latency(beat.p50_us)}, 99 of 100 within ${latency(beat.p99_us)}, ${bytes(beat.appended_bytes)}`;
+    $("reading").textContent = `${clock(beat.at_ms)}: ${beat.commits.toLocaleString()} commits, p50 ${latency(beat.p50_us)}, p99 ${latency(beat.p99_us)}, ${bytes(beat.appended_bytes)}`;
   };
   read(last);
   svg.onpointermove = (event) => {
@@ -147,7 +147,7 @@ function chart() {
 function strip(horizon) {
   const parts = HORIZON.filter(([name]) => horizon[name] > 0);
   const words = parts.map(([name, when]) => `${when}: ${bytes(horizon[name])}`).join(", ");
-  const bar = make("div", { className: "strip", title: words, role: "img", ariaLabel: words || "nothing" });
+  const bar = make("div", { className: "strip", title: words, role: "img", ariaLabel: words || "no data" });
   for (const [name] of parts) {
     const part = make("i", { className: name });
     part.style.flexGrow = horizon[name];
@@ -157,8 +157,8 @@ function strip(horizon) {
 }
 
 function bounds({ max_age_ms: age, max_bytes: size, cleanup }) {
-  if (cleanup === "compact") return "the newest of each key";
-  const parts = [age?.value != null ? time(age.value) : null, size?.value != null ? `${bytes(size.value)} a range` : null];
+  if (cleanup === "compact") return "latest value per key";
+  const parts = [age?.value != null ? time(age.value) : null, size?.value != null ? `${bytes(size.value)} per range` : null];
   return parts.filter(Boolean).join(", or ") || "no limit";
 }
 
@@ -170,12 +170,12 @@ function topics() {
   $("more").textContent = `Show all ${found.length.toLocaleString()}`;
   if (!changed("topics", rows, Math.floor(store.at_ms / 60000))) return;
   $("topics").tBodies[0].replaceChildren(...rows.map((topic) => make("tr", {},
-    make("td", {}, topic.topic || "(no name)", topic.failed ? make("span", { className: "bad" }, ` takes no appends in ${topic.failed} of ${topic.ranges} ranges`) : null),
+    make("td", {}, topic.topic || "(no name)", topic.failed ? make("span", { className: "bad" }, ` rejects appends in ${topic.failed} of ${topic.ranges} ranges`) : null),
     make("td", { className: topic.is_undefined ? "bad" : topic.policy ? "" : "dim" }, topic.is_undefined ? `${topic.policy}: undefined` : topic.policy ?? "global values"),
     make("td", { className: "number" }, bytes(topic.bytes)),
-    make("td", { data: "Kept for" }, bounds(topic)),
-    make("td", { className: "whole" }, topic.horizon ? strip(topic.horizon) : "nobody sweeps"),
-    make("td", { className: "number", data: "Next by" }, topic.horizon?.next_ms ? ahead(topic.horizon.next_ms) : "—"))));
+    make("td", { data: "Retention" }, bounds(topic)),
+    make("td", { className: "whole" }, topic.horizon ? strip(topic.horizon) : "no sweeper"),
+    make("td", { className: "number", data: "Next expiry" }, topic.horizon?.next_ms ? ahead(topic.horizon.next_ms) : "—"))));
 }
 
 function facts(pairs) {
@@ -190,15 +190,15 @@ function room() {
     part.style.flexGrow = size;
     return part;
   }));
-  const rate = governor.rate ? `${governor.waiting ? "" : "was "}${bytes(governor.rate)} a second` : "not needed yet";
+  const rate = governor.rate ? `${governor.waiting ? "" : "was "}${bytes(governor.rate)}/s` : "no deletions yet";
   $("room").replaceChildren(total ? bar : "", facts([
-    ["Free", total ? `${bytes(free)} of ${bytes(total)}` : "the disk was not looked at yet"],
-    ["Stage", { calm: "calm: there is enough", soft: "soft: spare files are given back", hard: "hard: appends are refused" }[stage]],
-    ["Soft below", marks.soft ? bytes(marks.soft) : "off"],
-    ["Hard below", marks.hard ? bytes(marks.hard) : "off"],
-    ["Removal", governor.why],
-    ["Its rate", rate],
-    ["Still to go", `${count(governor.waiting, "file")}${governor.resting ? `, ${governor.resting} of them after a failure` : ""}`],
+    ["Free", total ? `${bytes(free)} of ${bytes(total)}` : "not measured yet"],
+    ["Pressure", { calm: "none", soft: "soft: spare files are released", hard: "hard: appends are rejected" }[stage]],
+    ["Soft threshold", marks.soft ? bytes(marks.soft) : "off"],
+    ["Hard threshold", marks.hard ? bytes(marks.hard) : "off"],
+    ["Deletion", governor.why],
+    ["Deletion rate", rate],
+    ["Pending", `${count(governor.waiting, "file")}${governor.resting ? `, ${governor.resting} awaiting retry` : ""}`],
   ]));
 }
 
@@ -206,14 +206,14 @@ function passes() {
   if (!changed("passes", store.passes, Math.floor(store.at_ms / 15000))) return;
   const open = new Set([...$("passes").querySelectorAll("details[open]")].map((details) => details.dataset.name));
   $("passes").replaceChildren(...store.passes.map((pass) => {
-    const said = pass.skipped ?? (pass.report[0] || "nothing yet");
-    const under = pass.under_way_since_ms ? `, one is under way since ${time(store.at_ms - pass.under_way_since_ms)}` : "";
+    const said = pass.skipped ?? (pass.report[0] || "no report yet");
+    const under = pass.under_way_since_ms ? `, running for ${time(store.at_ms - pass.under_way_since_ms)}` : "";
     return make("details", { data: pass.worker, open: open.has(pass.worker) },
       make("summary", {}, make("b", { className: pass.is_well ? "" : "bad" }, pass.worker), ` ${ago(pass.last_done_at_ms)}${under}`,
         make("div", { className: pass.skipped ? "bad" : "dim" }, readable(said))),
-      make("pre", {}, readable(pass.report.join("\n")) || "No pass has done anything yet."));
+      make("pre", {}, readable(pass.report.join("\n")) || "No pass has completed yet."));
   }));
-  if (!store.passes.length) $("passes").textContent = "Nobody sweeps this store: nothing expires.";
+  if (!store.passes.length) $("passes").textContent = "No sweeper is running, so data will not expire.";
 }
 
 async function restore(orphan, button) {
@@ -229,13 +229,13 @@ async function restore(orphan, button) {
 
 function orphans() {
   if (!changed("orphans", store.orphans, mayChange, Math.floor(store.at_ms / 60000))) return;
-  if (!store.orphans.length) return $("orphans").replaceChildren(make("p", { className: "dim" }, "None. What belongs to no segment waits here before it goes for good."));
-  const head = make("thead", {}, make("tr", {}, ...["Directory", "Bytes", "Given up", "Goes for good", ""].map((name) => make("th", { className: name === "Bytes" ? "number" : "" }, name))));
+  if (!store.orphans.length) return $("orphans").replaceChildren(make("p", { className: "dim" }, "None. Directories that belong to no segment are quarantined here before deletion."));
+  const head = make("thead", {}, make("tr", {}, ...["Directory", "Size", "Quarantined", "Deletion", ""].map((name) => make("th", { className: name === "Size" ? "number" : "" }, name))));
   const rows = store.orphans.map((orphan) => {
     const button = make("button", { type: "button" }, "Restore");
     button.onclick = () => restore(orphan, button);
-    return make("tr", {}, make("td", {}, orphan.name), make("td", { className: "number" }, orphan.bytes === null ? "unread" : bytes(orphan.bytes)),
-      make("td", { data: "Given up" }, ago(orphan.since_ms)), make("td", { data: "Goes" }, ahead(orphan.until_ms)), make("td", {}, mayChange ? button : ""));
+    return make("tr", {}, make("td", {}, orphan.name), make("td", { className: "number" }, orphan.bytes === null ? "unknown" : bytes(orphan.bytes)),
+      make("td", { data: "Quarantined" }, ago(orphan.since_ms)), make("td", { data: "Deletion" }, ahead(orphan.until_ms)), make("td", {}, mayChange ? button : ""));
   });
   const more = store.orphans_in_all - store.orphans.length;
   $("orphans").replaceChildren(make("table", {}, head, make("tbody", {}, ...rows)), more > 0 ? `and ${more} more` : "");
@@ -254,10 +254,10 @@ function policies() {
     ...used.map(([field, title, kind]) => make("td", { data: title, className: "whole" }, value(kind, fields[field], absent))), make("td", {}, button));
   const head = make("thead", {}, make("tr", {}, make("th", {}, "Policy"), make("th", { className: "number" }, "Topics"), ...used.map(([, title]) => make("th", {}, title)), make("th")));
   const rows = store.policies.map((policy) => {
-    const button = make("button", { type: "button", onclick: () => edit(policy) }, "Change");
+    const button = make("button", { type: "button", onclick: () => edit(policy) }, "Edit");
     return row(policy.name, count(policy.topics, "topic"), policy.fields, "inherits", mayChange ? button : "");
   });
-  $("policies").replaceChildren(make("table", {}, head, make("tbody", {}, row("global values", "", store.global, "as configured", ""), ...rows)));
+  $("policies").replaceChildren(make("table", {}, head, make("tbody", {}, row("global values", "", store.global, "default", ""), ...rows)));
 }
 
 /// The number that a person meant: `7 d`, `10 GiB`. Only 0 needs no unit: of 7 nobody knows whether days or milliseconds are meant.
@@ -266,7 +266,7 @@ function exact(text, kind) {
   const [, number, unit] = text.trim().match(/^(\d+(?:\.\d+)?)\s*([A-Za-z]*)$/) ?? [];
   const isOne = number === "0" && !unit || (kind === "time" ? TIMES : SIZES).includes(unit);
   const result = number * (UNITS[unit] ?? 1);
-  if (!isOne || !Number.isSafeInteger(result)) throw new Error(`${text} is no ${kind === "time" ? "time: write it as 90 min, 7 d" : "size: write it as 512 MiB, 10 GiB"}`);
+  if (!isOne || !Number.isSafeInteger(result)) throw new Error(`${text} is not a valid ${kind === "time" ? "duration: use a value such as 90 min or 7 d" : "size: use a value such as 512 MiB or 10 GiB"}`);
   return result;
 }
 
@@ -281,13 +281,13 @@ function edit(policy) {
   const dialog = $("editor");
   const rounded = Object.values(policy.fields).some((of) => typeof of === "number" && !Number.isSafeInteger(of));
   dialog.querySelector("h2").textContent = policy.name;
-  $("bound").textContent = rounded ? "It has numbers that a browser would round: change it with the command." : `${count(policy.topics, "topic")} will be kept by it from the next pass on.`;
+  $("bound").textContent = rounded ? "This policy has values too large to edit exactly in a browser. Use the CLI." : `Changes apply to ${count(policy.topics, "topic")} from the next pass.`;
   $("save").disabled = rounded;
   $("refusal").textContent = "";
   const inputs = FIELDS.map(([field, title, kind]) => {
     const of = policy.fields[field], id = `field-${field}`;
     const states = ["inherits", ...(kind === "cleanup" ? [] : ["off"]), "is"];
-    const state = make("select", { id }, ...states.map((name) => make("option", { value: name }, name)));
+    const state = make("select", { id }, ...states.map((name) => make("option", { value: name }, name === "is" ? "set to" : name)));
     const input = make("input", { ariaLabel: title, value: of == null ? "" : kind === "time" || kind === "bytes" ? spelled(of, kind) : of });
     state.value = of === undefined ? "inherits" : of === null ? "off" : "is";
     state.onchange = () => { input.hidden = state.value !== "is"; };
@@ -320,15 +320,15 @@ function show() {
   const ill = store.passes.filter((pass) => !pass.is_well).map((pass) => pass.worker);
   const failed = store.topics.filter((topic) => topic.failed).length;
   const trouble = [
-    store.room.stage === "hard" ? "appends are refused" : null,
-    store.damaged ? "damaged data was found: `strandline verify` says where" : null,
-    failed ? `${count(failed, "topic")} with logs that take no appends` : null,
-    ill.length ? `not well: ${ill.join(", ")}` : null,
+    store.room.stage === "hard" ? "appends are rejected" : null,
+    store.damaged ? "corruption detected: run `strandline verify`" : null,
+    failed ? `${count(failed, "topic")} with failed logs` : null,
+    ill.length ? `unhealthy: ${ill.join(", ")}` : null,
   ].filter(Boolean);
   $("state").className = trouble.length ? "bad" : "good";
-  $("state").textContent = `${trouble.join("; ") || "All is well"} at ${clock(store.at_ms)}`;
+  $("state").textContent = `${trouble.join("; ") || "Healthy"} at ${clock(store.at_ms)}`;
   const holding = store.topics.filter((topic) => topic.is_undefined).length;
-  const held = holding ? [`Of ${count(holding, "topic")} the policy is defined by nobody: nothing of them goes until somebody does.`] : [];
+  const held = holding ? [`Data in ${count(holding, "topic")} will not expire because the bound policy is undefined.`] : [];
   const warnings = [...held, ...store.warnings];
   if (changed("warnings", warnings)) $("warnings").replaceChildren(...warnings.map((warning) => make("li", {}, warning)));
   [figures, chart, topics, room, passes, orphans, policies].forEach((part) => part());
@@ -345,10 +345,10 @@ async function look() {
     show();
   } catch (error) {
     $("state").className = "bad";
-    $("state").textContent = store ? `No answer since ${clock(store.at_ms)}: ${error.message}` : error.message;
+    $("state").textContent = store ? `No response since ${clock(store.at_ms)}: ${error.message}` : error.message;
     if (error.status === 401) {
       const wrong = sessionStorage.getItem("strandline");
-      $("state").textContent = wrong ? "This token is not known." : "Who looks?";
+      $("state").textContent = wrong ? "Unknown token." : "Enter a token to sign in.";
       $("all").hidden = true;
       $("entry").hidden = false;
       $("token").focus();
@@ -376,6 +376,6 @@ if (given) {
 }
 if (sessionStorage.getItem("strandline")) look();
 else {
-  $("state").textContent = "Who looks?";
+  $("state").textContent = "Enter a token to sign in.";
   $("entry").hidden = false;
 }
