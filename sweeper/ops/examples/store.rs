@@ -5,7 +5,7 @@ use std::path::PathBuf;
 use strandline::{Config, RangeNumber, Record, Store, Topic};
 
 fn main() -> Result<(), Box<dyn Error>> {
-    let root = std::env::args_os().nth(1).map(PathBuf::from).ok_or("say where: a directory that does not exist yet")?;
+    let root = std::env::args_os().nth(1).map(PathBuf::from).ok_or("usage: store DIR (a directory to create)")?;
     let store = Store::open(Config { segment_bytes: 4 << 20, ..Config::new(root) })?;
     for (topic, segments) in [("clicks", 3), ("orders", 2)] {
         let log = store.log(&Topic::new(topic)?, RangeNumber::default())?;

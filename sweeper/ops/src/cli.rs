@@ -13,7 +13,13 @@ use clap::{Parser, Subcommand};
 use std::path::{Path, PathBuf};
 
 /// Footer of the top-level help.
-const EXITS: &str = "Exit codes: 0 done, 1 done and something found that wants looking at, 2 not understood, 3 refused by the store, 4 the store is in use by a process that does not listen, 5 the disk or the serving process failed.
+const EXITS: &str = "Exit codes:
+  0  success
+  1  problem found, such as corruption or a warning
+  2  invalid usage or configuration
+  3  request rejected; nothing changed
+  4  store locked by a process without an admin socket
+  5  disk or server failure
 
 Example:
   strandline --root /var/lib/broker ls";
@@ -79,7 +85,7 @@ pub enum Command {
     #[command(subcommand, after_help = "Example:\n  strandline snapshot take monday")]
     Snapshot(SnapshotCommand),
     /// Create a new store from a snapshot and verify it.
-    #[command(after_help = "Example:\n  strandline restore monday --to /var/lib/broker-of-monday")]
+    #[command(after_help = "Example:\n  strandline restore monday --to /var/lib/broker-restored")]
     Restore(Restore),
     /// Validate or show the configuration.
     #[command(subcommand, after_help = "Example:\n  strandline --config store.toml config check")]
@@ -98,7 +104,7 @@ pub enum Command {
     Upgrade(Upgrade),
     /// Run the store with background maintenance, the HTTP API, metrics and the dashboard.
     #[command(
-        after_help = "Example:\n  strandline serve --new-token ann >> /etc/strandline/tokens\n  strandline serve --tokens /etc/strandline/tokens"
+        after_help = "Example:\n  strandline serve --new-token admin >> /etc/strandline/tokens\n  strandline serve --tokens /etc/strandline/tokens"
     )]
     Serve(Serve),
     /// Print a shell completion script.
@@ -116,7 +122,7 @@ impl Cli {
     /// Neither `--root` nor `STRANDLINE_ROOT` is set.
     pub fn root(&self) -> Result<&Path, OpsError> {
         let unnamed =
-            || OpsError::new(Exit::Usage, "no_root", "no store is named: say --root DIR, or set STRANDLINE_ROOT");
+            || OpsError::new(Exit::Usage, "no_root", "no store specified: pass --root DIR or set STRANDLINE_ROOT");
         self.root.as_deref().ok_or_else(unnamed)
     }
 

@@ -43,13 +43,11 @@ impl Client {
     /// What was refused there, or that there was no answer.
     pub fn ask(&self, ask: &Ask, actor: &str) -> Result<Value, OpsError> {
         let failed = |error: io::Error| {
-            let message = format!(
-                "the process that serves the store does not answer ({error}): look at its log, or stop it and ask again"
-            );
+            let message = format!("no response from the server ({error}): check its log, or stop it and retry");
             OpsError::new(Exit::Failed, "no_answer", message)
         };
         let answer = self.exchange(ask, actor).map_err(failed)?;
-        let (status, body) = split(&answer).ok_or_else(|| failed(io::Error::other("what it says is no HTTP")))?;
+        let (status, body) = split(&answer).ok_or_else(|| failed(io::Error::other("invalid HTTP response")))?;
         if status == 200 {
             return serde_json::from_slice(body).map_err(|error| failed(error.into()));
         }

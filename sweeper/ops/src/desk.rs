@@ -48,8 +48,7 @@ impl Desk {
     fn look_alone(&self) -> Result<MutexGuard<'_, ()>, OpsError> {
         match self.looking.try_lock() {
             Err(TryLockError::WouldBlock) => {
-                let message =
-                    "what a compaction would take is being looked at for somebody else: try again when that is done";
+                let message = "another policy preview or compaction dry run is in progress: retry when it finishes";
                 Err(OpsError::new(Exit::Refused, "busy", message))
             }
             Err(TryLockError::Poisoned(held)) => Ok(held.into_inner()),
@@ -102,7 +101,7 @@ fn json<T: Serialize>(answer: &T) -> Result<Value, OpsError> {
 
 /// That there is no such topic.
 pub(crate) fn no_such_topic(name: &str) -> OpsError {
-    let message = format!("there is no topic {name:?}: `strandline ls` lists those that there are");
+    let message = format!("no topic {name:?}: run `strandline ls` to list topics");
     OpsError::new(Exit::Refused, "no_such_topic", message)
 }
 

@@ -32,7 +32,7 @@ pub fn print_text(text: &str) -> Result<(), OpsError> {
     let mut out = io::stdout().lock();
     match out.write_all(text.as_bytes()).and_then(|()| out.flush()) {
         Err(error) if error.kind() != ErrorKind::BrokenPipe => {
-            Err(OpsError::new(Exit::Failed, "output", format!("standard output takes nothing: {error}")))
+            Err(OpsError::new(Exit::Failed, "output", format!("cannot write to standard output: {error}")))
         }
         _ => Ok(()),
     }

@@ -85,9 +85,7 @@ impl Reach {
             Reach::Own(desk) => desk.answer(ask, &actor)?,
         };
         serde_json::from_value(answer).map_err(|error| {
-            let message = format!(
-                "the process that serves the store is of another release ({error}): use the command of that release"
-            );
+            let message = format!("the server runs a different release ({error}): use the matching CLI");
             OpsError::new(Exit::Failed, "another_release", message)
         })
     }
@@ -144,7 +142,7 @@ pub(crate) fn check_store(root: &Path) -> Result<(), OpsError> {
     for name in [FORMAT_FILE, ID_FILE] {
         std::fs::symlink_metadata(root.join(name)).map_err(|error| {
             let message =
-                format!("{} is no store ({name}: {error}): name the directory of one by --root", root.display());
+                format!("{} is not a store ({name}: {error}): pass the store directory with --root", root.display());
             OpsError::new(Exit::Usage, "no_store", message)
         })?;
     }
@@ -155,7 +153,7 @@ fn in_use(root: &Path, error: OpenError) -> OpsError {
     match &error {
         OpenError::Setup(setup) if matches!(**setup, SetupError::LockHeld { .. }) => {
             let message = format!(
-                "{} is open in a process that does not listen on {SOCKET}: ask there, have it listen (docs/HTTP.md), or stop it. `ls`, `du`, `dump` and `verify` work all the same",
+                "{} is locked by a process that does not listen on {SOCKET}: stop it, or enable its admin socket (docs/reference/http.md). `ls`, `du`, `dump` and `verify` still work",
                 root.display()
             );
             OpsError::new(Exit::InUse, "in_use", message)

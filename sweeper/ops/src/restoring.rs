@@ -33,7 +33,7 @@ pub struct Restored {
 impl fmt::Display for Restored {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let Restored { root, segments, bytes: copied } = self;
-        writeln!(f, "{} is a store with {}, {}", root.display(), count(*segments, "segment"), bytes(*copied))
+        writeln!(f, "restored {}: {}, {}", root.display(), count(*segments, "segment"), bytes(*copied))
     }
 }
 
@@ -50,12 +50,12 @@ type Sync<'a> = &'a dyn Fn(&Path) -> io::Result<()>;
 
 fn restore_with(from: &Path, to: &Path, sync: Sync<'_>) -> Result<Restored, OpsError> {
     let failed = |error: io::Error| {
-        let message = format!("{} is not restored: {error}; remove what is there of it, and try again", to.display());
+        let message = format!("cannot restore to {}: {error}; remove the partial copy and retry", to.display());
         OpsError::new(Exit::Failed, "not_restored", message)
     };
     if !from.join(SNAPSHOT_FILE).is_file() {
         let message = format!(
-            "{} is no whole snapshot, it has no {SNAPSHOT_FILE}: `strandline snapshot list` says which are",
+            "{} is not a complete snapshot ({SNAPSHOT_FILE} is missing): see `strandline snapshot list`",
             from.display()
         );
         return Err(OpsError::new(Exit::Refused, "no_snapshot", message));
@@ -97,16 +97,12 @@ fn finish(from: &Path, to: &Path, sync: Sync<'_>) -> io::Result<()> {
 
 fn make_root(to: &Path) -> Result<(), OpsError> {
     let taken = |why: &dyn fmt::Display| {
-        OpsError::new(
-            Exit::Refused,
-            "taken",
-            format!("--to {}: {why}; give a directory that is absent or empty", to.display()),
-        )
+        OpsError::new(Exit::Refused, "taken", format!("--to {}: {why}; use a new or empty directory", to.display()))
     };
     match make_directory(to) {
         Err(error) if error.kind() == ErrorKind::AlreadyExists => match fs::read_dir(to).map(|mut all| all.next()) {
             Ok(None) => Ok(()),
-            Ok(Some(_)) => Err(taken(&"something is in it")),
+            Ok(Some(_)) => Err(taken(&"directory is not empty")),
             Err(error) => Err(taken(&error)),
         },
         made => made.map_err(|error| taken(&error)),

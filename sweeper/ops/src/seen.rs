@@ -11,7 +11,7 @@ use strandline_disk::DiskError;
 impl From<ViewError> for OpsError {
     fn from(error: ViewError) -> OpsError {
         match &error {
-            ViewError::NoStore { .. } => OpsError::new(Exit::Usage, "no_store", format!("{error}, by --root")),
+            ViewError::NoStore { .. } => OpsError::new(Exit::Usage, "no_store", format!("{error} (see --root)")),
             _ => OpsError::new(Exit::Failed, "unreadable", error.to_string()),
         }
     }
@@ -52,7 +52,7 @@ fn seen(view: &View, log: &ListedLog) -> Result<wire::Log, OpsError> {
             // One that is gone by now had the lowest offsets: the next look does not show it either.
             Ok(measured) => segments.extend(measured.as_ref().map(segment_of)),
             Err(error) => {
-                failed = Some(format!("{error}; `strandline verify` says what is missing"));
+                failed = Some(format!("{error}; run `strandline verify` for details"));
                 segments.push(segment_of(segment));
             }
         }

@@ -120,7 +120,7 @@ impl Serve {
         let told = |what: &dyn std::fmt::Display| usage(format!("--tokens {}: {what}", file.display()));
         let mode = std::fs::metadata(file).map_err(|error| told(&error))?.mode();
         if mode & OTHERS_WRITE != 0 {
-            return Err(told(&"others may write to it, and so give themselves a token: chmod go-w it"));
+            return Err(told(&"the file is writable by other users, who could add tokens: run chmod go-w on it"));
         }
         let text = std::fs::read_to_string(file).map_err(|error| told(&error))?;
         Ok((Access::parse(&text, Budget::default()).map_err(|error| told(&error))?, None))
@@ -146,14 +146,14 @@ fn new_token(name: &str, role: Role, as_json: bool) -> Result<Exit, OpsError> {
         OpsError::new(
             Exit::Usage,
             "bad_name",
-            format!("--new-token {name:?}: give a name without spaces that does not begin with #"),
+            format!("--new-token {name:?}: the name must not contain spaces or start with #"),
         )
     })?;
     if as_json {
         print_json(&json!({ "token": token.reveal(), "line": line }))?;
     } else {
         // Apart, so that the line alone goes into a file.
-        eprintln!("the token, which is shown this once: {}", token.reveal());
+        eprintln!("token (shown only once): {}", token.reveal());
         print_text(&format!("{line}\n"))?;
     }
     Ok(Exit::Well)
@@ -184,7 +184,7 @@ impl Configured<'_> {
             Ok(Audited { done, unaudited }) => {
                 _ = print(self.cli, &done);
                 if let Some(error) = unaudited {
-                    tracing::warn!(%error, "the audit log does not say yet that the configuration was read again");
+                    tracing::warn!(%error, "cannot record the configuration reload in the audit log");
                 }
             }
             Err(error) => _ = error.tell(self.cli.json),

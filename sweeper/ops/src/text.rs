@@ -80,7 +80,7 @@ pub fn read_bytes(text: &str) -> Result<u64, String> {
     read(
         text,
         &BYTES,
-        "a whole number of bytes, or one with B, KiB, MiB, GiB, TiB, kB, MB, GB or TB behind it, as 10GiB",
+        "a whole number of bytes, or a whole number followed by B, KiB, MiB, GiB, TiB, kB, MB, GB or TB, such as 10GiB",
     )
 }
 
@@ -89,11 +89,11 @@ pub fn read_bytes(text: &str) -> Result<u64, String> {
 /// # Errors
 /// The text is malformed or the value overflows.
 pub fn read_duration(text: &str) -> Result<u64, String> {
-    read(text, &TIMES, "a whole number of milliseconds, or one with ms, s, m, h, d or w behind it, as 7d")
+    read(text, &TIMES, "a whole number of milliseconds, or a whole number followed by ms, s, m, h, d or w, such as 7d")
 }
 
 fn read(text: &str, units: &[(&str, u64)], wanted: &str) -> Result<u64, String> {
-    let refused = || format!("{text:?} cannot be read: give {wanted}");
+    let refused = || format!("cannot parse {text:?}: expected {wanted}");
     let split = text.find(|letter: char| !letter.is_ascii_digit()).unwrap_or(text.len());
     let (number, unit) = text.split_at(split);
     let number: u64 = number.parse().map_err(|_| refused())?;
@@ -101,7 +101,9 @@ fn read(text: &str, units: &[(&str, u64)], wanted: &str) -> Result<u64, String> 
         "" if unit.is_empty() => 1,
         unit => units.iter().find(|(name, _)| *name == unit).map(|(_, size)| *size).ok_or_else(refused)?,
     };
-    number.checked_mul(size).ok_or_else(|| format!("{text:?} is past 2^64-1: give less, or turn the field off"))
+    number
+        .checked_mul(size)
+        .ok_or_else(|| format!("{text:?} exceeds 2^64-1: use a smaller value or turn the field off"))
 }
 
 #[cfg(test)]

@@ -34,7 +34,7 @@ struct All(Vec<Shown>);
 impl fmt::Display for All {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         if self.0.is_empty() {
-            return writeln!(f, "every value is the default");
+            return writeln!(f, "all settings have their default values");
         }
         let rows = self.0.iter().map(|shown| {
             vec![shown.name.to_owned(), shown.value.clone(), shown.origin.clone(), shown.about.to_owned()]

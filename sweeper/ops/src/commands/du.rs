@@ -86,7 +86,7 @@ fn usage(root: &Path, view: &View, picture: &Picture) -> Result<Usage, OpsError>
         }
     }
     let failed = |error: io::Error| {
-        OpsError::new(Exit::Failed, "unreadable", format!("{} cannot be listed: {error}", root.display()))
+        OpsError::new(Exit::Failed, "unreadable", format!("cannot list {}: {error}", root.display()))
     };
     let mut entries = fs::read_dir(root).and_then(Iterator::collect::<io::Result<Vec<_>>>).map_err(failed)?;
     // Last, since a file that the store has as well is counted where it is in use.

@@ -102,7 +102,7 @@ impl Dump {
             None if logs.iter().any(|log| show(&log.id.topic) == self.what) => {
                 let (topic, range) = (&self.what, self.range);
                 let message =
-                    format!("topic {topic:?} has no range {range}: `strandline ls {topic}` lists those that there are");
+                    format!("topic {topic:?} has no range {range}: `strandline ls {topic}` lists its segments");
                 return Err(OpsError::new(Exit::Refused, "no_such_log", message));
             }
             None => {

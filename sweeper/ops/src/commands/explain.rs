@@ -36,8 +36,7 @@ impl Explain {
             return topic.ranges.iter().map(|log| ask(log.range)).collect();
         }
         let unknown = || {
-            let message =
-                format!("there is no topic and no segment {:?}: `strandline ls` lists those that there are", self.what);
+            let message = format!("no topic or segment {:?}: run `strandline ls` to list topics", self.what);
             OpsError::new(Exit::Refused, "no_such_topic", message)
         };
         let id = segment(&self.what).map_err(|_| unknown())?;

@@ -61,7 +61,7 @@ fn at_once(jobs: Option<usize>) -> Result<usize, OpsError> {
     if (1..=JOBS_MAX).contains(&jobs) {
         return Ok(jobs);
     }
-    Err(OpsError::new(Exit::Usage, "bad_jobs", format!("--jobs {jobs} is out of range: give 1 to {JOBS_MAX}")))
+    Err(OpsError::new(Exit::Usage, "bad_jobs", format!("--jobs {jobs} is out of range: expected 1 to {JOBS_MAX}")))
 }
 
 /// A bar on standard error, where that is a terminal.
@@ -87,7 +87,7 @@ fn read_all(root: &Path, segments: &[ListedSegment], jobs: usize, bar: &Progress
     std::thread::scope(|scope| {
         let threads: Vec<_> = (0..jobs.min(segments.len())).map(|_| scope.spawn(work)).collect();
         let broke =
-            |_| OpsError::new(Exit::Failed, "broke_down", "a thread that read segments broke down: report this");
+            |_| OpsError::new(Exit::Failed, "broke_down", "a verification thread panicked: please report this bug");
         threads.into_iter().try_for_each(|thread| thread.join().map_err(broke)?)
     })?;
     Ok(all.into_inner().unwrap_or_else(PoisonError::into_inner))

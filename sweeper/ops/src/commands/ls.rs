@@ -94,7 +94,7 @@ impl fmt::Display for OneTopic<'_> {
         rows.extend(self.0.segments().map(row));
         f.write_str(&table(&rows))?;
         self.0.ranges.iter().try_for_each(|log| match &log.failed {
-            Some(why) => writeln!(f, "range {} takes no appends: {why}", log.range),
+            Some(why) => writeln!(f, "range {} rejects appends: {why}", log.range),
             None => Ok(()),
         })
     }

@@ -17,7 +17,7 @@ impl Man {
         let mut all = Cli::command();
         all.build();
         let unknown = || {
-            let message = format!("there is no command {:?}: `strandline help` lists all", self.command.join(" "));
+            let message = format!("unknown command {:?}: see `strandline help`", self.command.join(" "));
             OpsError::new(Exit::Usage, "unknown_command", message)
         };
         let page = self.command.iter().try_fold(&all, |page, word| page.find_subcommand(word));

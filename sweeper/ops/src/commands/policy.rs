@@ -136,7 +136,7 @@ fn fields(said: &Said) -> Result<Fields, OpsError> {
     for set in &said.set {
         let (name, text) = set
             .split_once('=')
-            .ok_or_else(|| refused(format!("--set {set}: give FIELD=VALUE, as retention.max_age_ms=7d")))?;
+            .ok_or_else(|| refused(format!("--set {set}: expected FIELD=VALUE, such as retention.max_age_ms=7d")))?;
         fields =
             fields.with(name, value(name, text).map_err(|wanted| refused(format!("policy field {name}: {wanted}")))?);
     }

@@ -119,18 +119,22 @@ impl fmt::Display for Plan {
             damage.iter().try_for_each(|damage| writeln!(f, "{damage}"))?;
             match (repaired, refused, step) {
                 (Some(repaired), ..) => write!(f, "{repaired}")?,
-                (None, Some(Refusal { message, .. }), _) => writeln!(f, "{name} is not repaired: {message}")?,
+                (None, Some(Refusal { message, .. }), _) => writeln!(f, "cannot repair {name}: {message}")?,
                 (None, None, Step::Replace) => {
-                    writeln!(f, "{name}: what verifies would take its place, its file would be kept in aside/{name}/")?;
+                    writeln!(
+                        f,
+                        "{name}: would be rebuilt from its valid batches, keeping the original in aside/{name}/"
+                    )?;
                 }
                 (None, None, Step::Nothing) => writeln!(
                     f,
-                    "{name}: nothing can be done here; copy it from a replica or a snapshot, or trim the log behind it"
+                    "{name}: cannot be repaired; copy it from a replica or snapshot, or trim the log past it"
                 )?,
             }
         }
         for damage in &self.manifest {
-            let when = if self.applied { "was written anew" } else { "is written anew by whoever opens the store" };
+            let when =
+                if self.applied { "has been rewritten" } else { "will be rewritten the next time the store opens" };
             writeln!(f, "{damage}; it {when}")?;
         }
         let segments = self.segments.len() as u64;

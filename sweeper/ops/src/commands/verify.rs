@@ -54,7 +54,7 @@ impl fmt::Display for Verified {
             write!(f, " in {} ({} a second)", duration(took_ms - took_ms % 100), bytes(rate as u64))?;
         }
         if found.gone > 0 {
-            write!(f, "; {} went meanwhile", count(found.gone, "segment"))?;
+            write!(f, "; {} deleted or rewritten during the scan", count(found.gone, "segment"))?;
         }
         writeln!(f, ": {}", if found.is_well() { "all is well" } else { "damaged" })
     }

@@ -25,20 +25,14 @@ impl Governor {
         let (state, why) = match pressure.stage {
             Stage::Hard => (
                 "hard",
-                format!(
-                    "as fast as it can: fewer than {} bytes are free, and appends are refused",
-                    pressure.marks.hard
-                ),
+                format!("unthrottled: free space is below {} bytes and appends are rejected", pressure.marks.hard),
             ),
-            Stage::Soft => {
-                ("soft", format!("faster than appends would like: fewer than {} bytes are free", pressure.marks.soft))
+            Stage::Soft => ("soft", format!("accelerated: free space is below {} bytes", pressure.marks.soft)),
+            Stage::Calm if waiting == 0 => ("rests", "idle".to_owned()),
+            Stage::Calm if held_back > 0 => {
+                ("held_back", format!("throttled {held_back} times in the last minute to protect commit latency"))
             }
-            Stage::Calm if waiting == 0 => ("rests", "nothing waits to be removed".to_owned()),
-            Stage::Calm if held_back > 0 => (
-                "held_back",
-                format!("slowed down {held_back} times in the last minute, because commits took too long"),
-            ),
-            Stage::Calm => ("calm", "commits do not suffer from it".to_owned()),
+            Stage::Calm => ("calm", "running within the commit latency budget".to_owned()),
         };
         Governor { state, why, rate, waiting, resting }
     }

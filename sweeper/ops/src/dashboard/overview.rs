@@ -145,7 +145,7 @@ impl Overview {
 }
 
 fn unsaid(code: &str, error: &dyn std::error::Error) -> OpsError {
-    OpsError::new(Exit::Refused, code, format!("the store does not say just now what it holds: {error}"))
+    OpsError::new(Exit::Refused, code, format!("the store's inventory is temporarily unavailable: {error}"))
 }
 
 fn orphan(WaitingOrphan { uid, name, bytes, since_ms, until_ms }: WaitingOrphan) -> OrphanTold {

@@ -12,16 +12,12 @@ impl Desk {
     /// The log that these name.
     pub(super) fn log_id(name: &str, range: u32) -> Result<LogId, OpsError> {
         let refused =
-            || OpsError::new(Exit::Usage, "bad_range", format!("range {range} is none: ranges go up to 2147483647"));
+            || OpsError::new(Exit::Usage, "bad_range", format!("invalid range {range}: the maximum is 2147483647"));
         Ok(LogId { topic: topic(name)?, range: RangeNumber::new(range).ok_or_else(refused)? })
     }
 
     pub(super) fn no_such_log(id: &LogId) -> OpsError {
-        OpsError::new(
-            Exit::Refused,
-            "no_such_log",
-            format!("there is no log {id}: `strandline ls` lists those that there are"),
-        )
+        OpsError::new(Exit::Refused, "no_such_log", format!("no log {id}: run `strandline ls` to list topics"))
     }
 
     pub(super) fn trim(&self, topic: &str, range: u32, before: u64, actor: &str) -> Result<Done, OpsError> {
@@ -29,7 +25,7 @@ impl Desk {
         let log = self.store.find(&id.topic, id.range)?.ok_or_else(|| Desk::no_such_log(&id))?;
         let deed = |_: Option<&Offset>| Deed::LogTrimmed { log: id.clone(), before: Offset(before) };
         let Audited { done: start, unaudited } = self.store.audited(actor, || log.trim(Offset(before)).wait(), deed)?;
-        Ok(done(format!("log {id} starts at offset {start} now"), unaudited))
+        Ok(done(format!("log {id} now starts at offset {start}"), unaudited))
     }
 
     pub(super) fn restamp(&self, name: &str, actor: &str) -> Result<Done, OpsError> {
@@ -39,7 +35,7 @@ impl Desk {
             None => self.store.restamp_seal(&segment, actor)?,
         };
         let (before, now) = (instant(restamped.before_ms), instant(restamped.sealed_at_ms));
-        let said = format!("segment {name} was sealed at {before}, says its stamp; it says {now} now");
+        let said = format!("changed the seal time of segment {name} from {before} to {now}");
         Ok(done(said, restamped.unaudited))
     }
 
@@ -64,20 +60,19 @@ impl Desk {
             self.store.keep_sure_time(now_ms)
         };
         let Audited { unaudited, .. } = self.store.audited(actor, confirm, |_| Deed::ClockConfirmed)?;
-        Ok(done(format!("it is {}: ages count again", instant(now_ms)), unaudited))
+        Ok(done(format!("clock confirmed at {}: age-based expiry resumes", instant(now_ms)), unaudited))
     }
 
     pub(super) fn finalize(&self, actor: &str) -> Result<Done, OpsError> {
         let changed = self.store.policies().finalize(Gate::Bindings, actor)?;
-        Ok(done("the upgrade is finished: no older release opens this store any more".to_owned(), changed.unaudited))
+        Ok(done("upgrade finalized: older releases can no longer open this store".to_owned(), changed.unaudited))
     }
 }
 
 /// The segment whose directory has this name.
 pub(crate) fn segment(name: &str) -> Result<SegmentId, OpsError> {
     candidate_ids(name.as_bytes()).into_iter().next().ok_or_else(|| {
-        let message =
-            format!("{name:?} is no segment: give the name of its directory, as `strandline ls TOPIC` prints it");
+        let message = format!("invalid segment name {name:?}: use a name from `strandline ls TOPIC`");
         OpsError::new(Exit::Usage, "bad_segment", message)
     })
 }

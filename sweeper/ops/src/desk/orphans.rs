@@ -22,7 +22,7 @@ impl Desk {
         let uid = uid(text)?;
         let restore = || self.store.restore_orphan(uid);
         let Audited { done: name, unaudited } = self.store.audited(actor, restore, |_| Deed::OrphanRestored { uid })?;
-        let said = format!("{name} is back where it was: the next sweeps will find it unexplained again");
+        let said = format!("restored {name}; later orphan sweeps will flag it again if it is still unreferenced");
         Ok(done(said, unaudited))
     }
 
@@ -31,12 +31,10 @@ impl Desk {
         let Audited { done: kept, unaudited } =
             self.store.audited(actor, || self.let_orphan_go(uid), |_| Deed::OrphanDropped { uid })?;
         match kept {
-            None => Ok(done(format!("orphan {uid} is gone for good"), unaudited)),
-            Some(why) => Err(OpsError::new(
-                Exit::Failed,
-                "not_removed",
-                format!("trash/{uid} could not be removed: {why}; try again"),
-            )),
+            None => Ok(done(format!("orphan {uid} permanently deleted"), unaudited)),
+            Some(why) => {
+                Err(OpsError::new(Exit::Failed, "not_removed", format!("cannot delete trash/{uid}: {why}; try again")))
+            }
         }
     }
 
@@ -58,7 +56,7 @@ fn uid(text: &str) -> Result<Uid, OpsError> {
     let digits = text.len() == 32 && text.bytes().all(|byte| byte.is_ascii_hexdigit());
     let uid = digits.then(|| u128::from_str_radix(text, 16).ok()).flatten();
     uid.map(Uid).ok_or_else(|| {
-        let message = format!("uid {text:?} is none: give the 32 hex digits that `strandline orphans list` prints");
+        let message = format!("invalid UID {text:?}: expected 32 hex digits from `strandline orphans list`");
         OpsError::new(Exit::Usage, "bad_uid", message)
     })
 }

@@ -145,7 +145,8 @@ fn swept(report: &Report) -> Swept {
         bytes: held.byte_size,
         why: held.to_string(),
     });
-    let timers = report.timers_failed.iter().map(|(log, error)| format!("{log} keeps the age of its rolls: {error}"));
+    let timers =
+        report.timers_failed.iter().map(|(log, error)| format!("cannot update the segment roll age of {log}: {error}"));
     Swept {
         dry_run: report.dry_run,
         expired: report.expired.iter().map(planned).collect(),
@@ -182,7 +183,7 @@ fn said_of(segment: &SegmentExplained) -> String {
         roll => says.push_str(&format!("; {roll}")),
     }
     for (holder, bytes_max) in &segment.pins {
-        says.push_str(&format!("; {holder} may hold up to {} of due segments from here on", bytes(*bytes_max)));
+        says.push_str(&format!("; {holder} may pin up to {} of expired segments starting here", bytes(*bytes_max)));
     }
     says
 }
@@ -201,8 +202,8 @@ fn said(log: &LogExplained) -> Explained {
         record_lives_at_most_ms: log.record_lives_at_most_ms,
         segments: segments.collect(),
         compaction: log.compaction.as_ref().map(|judged| match judged {
-            Ok(due) => format!("is compacted by the next pass: {due}"),
-            Err(not_due) => format!("is not compacted just now: {not_due}"),
+            Ok(due) => format!("compaction is due: {due}"),
+            Err(not_due) => format!("compaction is not due: {not_due}"),
         }),
         warnings: log.warnings.iter().map(ToString::to_string).collect(),
     }

@@ -17,12 +17,12 @@ fn done(changed: Changed, done: String) -> Done {
 impl Desk {
     pub(super) fn define(&self, name: &str, fields: Fields, actor: &str) -> Result<Done, OpsError> {
         let changed = self.store.policies().define(name, fields, actor)?;
-        Ok(done(changed, format!("policy {name} is defined: it applies from the next pass on")))
+        Ok(done(changed, format!("policy {name} is defined: it applies from the next pass")))
     }
 
     pub(super) fn set_global(&self, fields: Fields, actor: &str) -> Result<Done, OpsError> {
         let changed = self.store.policies().set_global(fields, actor)?;
-        Ok(done(changed, "the global values are set: they apply from the next pass on".to_owned()))
+        Ok(done(changed, "global values replaced: they apply from the next pass".to_owned()))
     }
 
     pub(super) fn delete_policy(&self, name: &str, force: bool, actor: &str) -> Result<Done, OpsError> {
@@ -39,7 +39,7 @@ impl Desk {
         let topic = topic(text)?;
         self.check_topic(&topic, &*self.store.policies().list()?)?;
         let changed = self.store.policies().unbind(&topic, actor)?;
-        Ok(done(changed, format!("topic {text} is bound to no policy: the global values apply")))
+        Ok(done(changed, format!("topic {text} is unbound: the global values apply")))
     }
 
     pub(super) fn policies(&self) -> Result<wire::Policies, OpsError> {

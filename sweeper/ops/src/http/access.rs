@@ -80,7 +80,7 @@ impl Holder {
 pub enum AccessError {
     /// A line is malformed.
     #[error(
-        "line {line} of the tokens does not read ({words} words): write NAME, reader or administrator, and the SHA-256 of the token as 64 hex digits"
+        "line {line} of the token file is invalid ({words} words): expected a name, `reader` or `administrator`, and the token's SHA-256 as 64 hex digits"
     )]
     Line {
         /// Line number, starting at 1.
@@ -89,7 +89,7 @@ pub enum AccessError {
         words: usize,
     },
     /// Two tokens share a name, which would make the audit log ambiguous.
-    #[error("line {line} of the tokens names {name:?} a second time: give each token a name of its own")]
+    #[error("line {line} of the token file repeats the name {name:?}: names must be unique")]
     Twice {
         /// Line number, starting at 1.
         line: usize,
@@ -97,7 +97,7 @@ pub enum AccessError {
         name: String,
     },
     /// The file has more than 1,000 tokens.
-    #[error("there are {count} tokens, the limit is {TOKENS_MAX}: take out those that nobody uses")]
+    #[error("{count} tokens exceed the limit of {TOKENS_MAX}: remove unused tokens")]
     TooMany {
         /// Number of tokens.
         count: usize,
@@ -241,7 +241,7 @@ mod tests {
             (format!("ann reader {}", token.reveal()), "line 1"),
             (format!("\nann root {}", &line[11..]), "line 2"),
             ("ann reader".to_owned(), "2 words"),
-            (format!("{line}\n{line}"), "a second time"),
+            (format!("{line}\n{line}"), "repeats the name"),
         ] {
             let refused = Access::parse(&text, Budget::default()).expect_err(&text).to_string();
             assert!(refused.contains(says) && !refused.contains(token.reveal()), "{refused}");

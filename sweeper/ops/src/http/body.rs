@@ -35,7 +35,7 @@ async fn whole(body: Body) -> Result<axum::body::Bytes, Refused> {
         Refused::new(
             StatusCode::REQUEST_TIMEOUT,
             "slow_body",
-            format!("the body did not arrive within {BODY_WAIT:?}: send it at once"),
+            format!("the request body did not arrive within {BODY_WAIT:?}"),
         )
     };
     // One that breaks off is answered as one that is too large: nobody is left to hear it.
@@ -43,6 +43,6 @@ async fn whole(body: Body) -> Result<axum::body::Bytes, Refused> {
 }
 
 fn too_large() -> Refused {
-    let message = format!("the body has more than {BODY_BYTES_MAX} bytes: no question needs so many");
+    let message = format!("the request body exceeds {BODY_BYTES_MAX} bytes");
     Refused::new(StatusCode::PAYLOAD_TOO_LARGE, "body_too_large", message)
 }

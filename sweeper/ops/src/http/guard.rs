@@ -30,7 +30,7 @@ impl Caller {
             return Ok(());
         }
         let (has, needs) = (word_of(self.role), word_of(needs));
-        let message = format!("the token of {} is one of a {has}, and this needs one of an {needs}", self.actor);
+        let message = format!("token {} has the {has} role; this request requires {needs}", self.actor);
         Err(Refused::new(StatusCode::FORBIDDEN, "not_allowed", message))
     }
 }
@@ -43,15 +43,11 @@ pub(super) async fn by_token(
 ) -> Result<Response, Refused> {
     let token = bearer(request.headers());
     let holder = token.and_then(|token| access.holder_of(token)).ok_or_else(|| {
-        let message = "no token, or none that is known: send `Authorization: Bearer TOKEN`; `strandline serve --new-token` makes one";
+        let message = "missing or unknown token: send `Authorization: Bearer TOKEN`; `strandline serve --new-token NAME` creates one";
         Refused::new(StatusCode::UNAUTHORIZED, "no_token", message)
     })?;
     holder.charge(Instant::now()).map_err(|wait| {
-        let message = format!(
-            "the token of {} has made as many requests as it may: wait {} ms",
-            holder.name,
-            wait.as_millis() + 1
-        );
+        let message = format!("rate limit exceeded for token {}: retry in {} ms", holder.name, wait.as_millis() + 1);
         Refused::new(StatusCode::TOO_MANY_REQUESTS, "budget_spent", message).again_after(wait)
     })?;
     let caller = Caller { actor: holder.name.clone(), role: holder.role };

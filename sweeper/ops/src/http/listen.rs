@@ -67,7 +67,7 @@ impl Listen for UnixListener {
 pub async fn serve(listener: impl Listen, router: Router, mut stop: watch::Receiver<bool>) {
     let (places, guests) = (Arc::new(Semaphore::new(CONNECTIONS_MAX)), Guests::default());
     if let Err(error) = rustix::net::listen(&listener, QUEUE_MAX) {
-        tracing::warn!(%error, "fewer connections wait than could");
+        tracing::warn!(%error, "cannot raise the listen backlog");
     }
     loop {
         let next = async {
@@ -90,7 +90,7 @@ pub async fn serve(listener: impl Listen, router: Router, mut stop: watch::Recei
                 });
             }
             (_, Err(error)) => {
-                tracing::warn!(%error, "a connection could not be accepted");
+                tracing::warn!(%error, "cannot accept a connection");
                 tokio::time::sleep(ACCEPT_REST).await;
             }
             (Err(_), _) => break,
@@ -99,7 +99,7 @@ pub async fn serve(listener: impl Listen, router: Router, mut stop: watch::Recei
     drop(listener);
     let all = places.acquire_many(CONNECTIONS_MAX as u32);
     if tokio::time::timeout(END_WAIT, all).await.is_err() {
-        tracing::warn!("connections were cut that were still being answered");
+        tracing::warn!("shutdown timed out with requests still in progress");
     }
 }
 

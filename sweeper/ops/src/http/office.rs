@@ -117,7 +117,7 @@ impl Office {
             Refused::new(
                 StatusCode::NOT_FOUND,
                 "no_such_topic",
-                format!("there is no topic {name}: GET topics lists them"),
+                format!("no topic {name}: GET /topics lists all topics"),
             )
         };
         Ok(json(StatusCode::OK, &found.ok_or_else(missing)?))
@@ -141,7 +141,7 @@ impl Office {
     async fn at_work<T: Send + 'static>(&self, work: impl FnOnce() -> T + Send + 'static) -> Result<T, Refused> {
         let busy = || {
             let message =
-                format!("{AT_WORK_MAX} questions are at work, and none ended within {TURN_WAIT:?}: ask again later");
+                format!("{AT_WORK_MAX} requests are in progress and none finished within {TURN_WAIT:?}: retry later");
             Refused::new(StatusCode::SERVICE_UNAVAILABLE, "overloaded", message).again_after(TURN_WAIT)
         };
         let turn = tokio::time::timeout(TURN_WAIT, self.0.turns.clone().acquire_owned()).await;
@@ -151,11 +151,11 @@ impl Office {
             work()
         });
         worked.await.map_err(|error| {
-            tracing::error!(%error, "a question was not answered");
+            tracing::error!(%error, "admin request handler failed");
             Refused::new(
                 StatusCode::INTERNAL_SERVER_ERROR,
                 "broke_down",
-                "the answer broke down, which is a fault of this program: its log says more",
+                "internal error: see the server log and report this bug",
             )
         })
     }

@@ -16,7 +16,7 @@ impl<S: Send + Sync> FromRequestParts<S> for Named {
     async fn from_request_parts(parts: &mut Parts, state: &S) -> Result<Named, Refused> {
         let Path(name) = Path::<String>::from_request_parts(parts, state).await.map_err(|error| {
             let message = format!(
-                "the name in {} cannot be read ({error}): write other bytes than UTF-8 as \\xHH, percent-encoded",
+                "invalid name in {} ({error}): write non-UTF-8 bytes as \\xHH, percent-encoded",
                 parts.uri.path()
             );
             Refused::new(StatusCode::BAD_REQUEST, "bad_name", message)

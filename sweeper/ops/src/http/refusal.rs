@@ -70,7 +70,7 @@ impl IntoResponse for Refused {
 pub(super) fn json(status: StatusCode, answer: &impl Serialize) -> Response<Body> {
     match serde_json::to_vec(answer) {
         Ok(body) => typed(status, "application/json", body),
-        Err(_) => typed(StatusCode::INTERNAL_SERVER_ERROR, "text/plain", "the answer could not be written as JSON"),
+        Err(_) => typed(StatusCode::INTERNAL_SERVER_ERROR, "text/plain", "cannot serialize the response"),
     }
 }
 

@@ -99,7 +99,7 @@ async fn ask(office: &Office, Extension(caller): Extension<Caller>, ask: Ask) ->
 }
 
 async fn asked(State(office): State<Office>, caller: Extension<Caller>, request: Request) -> Answer {
-    let question = read(request, "one question, as `{\"ask\": \"topics\"}`").await?;
+    let question = read(request, "a request such as `{\"ask\": \"topics\"}`").await?;
     ask(&office, caller, question).await
 }
 
@@ -242,14 +242,10 @@ async fn take_snapshot(State(office): State<Office>, caller: Extension<Caller>, 
 /// Whatever is asked for that is not there.
 pub(super) async fn nothing_here(uri: Uri) -> Refused {
     let path: String = uri.path().chars().take(200).collect();
-    Refused::new(
-        StatusCode::NOT_FOUND,
-        "no_such_route",
-        format!("there is nothing at {path}: docs/HTTP.md lists the routes"),
-    )
+    Refused::new(StatusCode::NOT_FOUND, "no_such_route", format!("no route for {path}: see docs/reference/http.md"))
 }
 
 pub(super) async fn another_method(request: Request) -> Refused {
-    let message = format!("{} does nothing here: docs/HTTP.md lists what each route takes", request.method());
+    let message = format!("method {} is not allowed on this route: see docs/reference/http.md", request.method());
     Refused::new(StatusCode::METHOD_NOT_ALLOWED, "no_such_method", message)
 }

@@ -122,7 +122,7 @@ impl Settings {
         variables.sort();
         for (variable, text) in variables {
             let text =
-                text.into_string().map_err(|text| refused(format!("{variable} = {text:?} is no text: set it anew")))?;
+                text.into_string().map_err(|text| refused(format!("{variable} = {text:?} is not valid UTF-8")))?;
             let name = KNOBS.iter().find(|knob| knob.variable() == variable).map(|knob| knob.name);
             let name = name.ok_or_else(|| unknown(&variable, KNOBS.iter().map(Knob::variable)))?;
             settings.set(name, &text, Origin::Environment(variable))?;
@@ -147,7 +147,7 @@ impl Settings {
             ("orphans.age_min", Duration::from_millis(orphans.limits.age_min_ms), ORPHAN_AGE_MIN),
         ];
         if let Some((name, time, floor)) = times.into_iter().find(|(_, time, floor)| time < floor) {
-            return Err(refused(format!("{name} = {time:?} is below the floor: set {floor:?} or more")));
+            return Err(refused(format!("{name} = {time:?} is below the minimum: set {floor:?} or more")));
         }
         let (caps, review) = (retention.limits.caps, orphans.limits.review);
         let counts = [
@@ -159,7 +159,7 @@ impl Settings {
             ("orphans.asked_at_once", orphans.limits.asked_at_once == 0),
         ];
         match counts.into_iter().find(|(_, is_none)| *is_none) {
-            Some((name, _)) => Err(refused(format!("{name} = 0 is below the floor: set 1 or more"))),
+            Some((name, _)) => Err(refused(format!("{name} = 0 is below the minimum: set 1 or more"))),
             None => Ok(()),
         }
     }
@@ -193,11 +193,11 @@ fn refused(message: String) -> OpsError {
 /// That nobody knows a name, with the one that is nearest to it.
 fn unknown(name: &str, known: impl Iterator<Item = String>) -> OpsError {
     let nearest = known.max_by(|one, other| strsim::jaro(name, one).total_cmp(&strsim::jaro(name, other)));
-    let nearest = nearest.map(|nearest| format!("; {nearest} is the nearest that there is")).unwrap_or_default();
+    let nearest = nearest.map(|nearest| format!("; did you mean `{nearest}`?")).unwrap_or_default();
     OpsError::new(
         Exit::Usage,
         "unknown_key",
-        format!("nothing is configured by {name}{nearest}. `strandline config show` lists all"),
+        format!("unknown setting `{name}`{nearest} Run `strandline config show` to list settings"),
     )
 }
 
@@ -206,7 +206,7 @@ fn read_file(path: &Path) -> Result<Vec<(String, String)>, OpsError> {
     let failed = |why: String| refused(format!("{} cannot be read: {why}", path.display()));
     let length = std::fs::metadata(path).map_err(|error| failed(error.to_string()))?.len();
     if length > FILE_BYTES_MAX {
-        return Err(failed(format!("it has {length} bytes, and a configuration has {FILE_BYTES_MAX} at most")));
+        return Err(failed(format!("its size of {length} bytes exceeds the limit of {FILE_BYTES_MAX}")));
     }
     let text = std::fs::read_to_string(path).map_err(|error| failed(error.to_string()))?;
     let table: toml::Table = text.parse().map_err(|error: toml::de::Error| failed(error.to_string()))?;
@@ -225,7 +225,7 @@ fn read_file(path: &Path) -> Result<Vec<(String, String)>, OpsError> {
     // As `a.b` and as `b` of table `a`: nobody knows which one is meant.
     let mut seen = BTreeSet::new();
     match found.iter().find(|(name, _)| !seen.insert(name)) {
-        Some((name, _)) => Err(refused(format!("{} sets {name} twice: take one of them out", path.display()))),
+        Some((name, _)) => Err(refused(format!("{} sets {name} twice: remove one", path.display()))),
         None => Ok(found),
     }
 }
@@ -240,6 +240,6 @@ fn text_of(name: &str, value: &toml::Value) -> Result<String, OpsError> {
             let texts = values.iter().map(|value| text_of(name, value)).collect::<Result<Vec<_>, _>>()?;
             Ok(texts.join(","))
         }
-        other => Err(refused(format!("{name} = {other}: give a text, a whole number, true or false"))),
+        other => Err(refused(format!("{name} = {other}: expected a string, integer or boolean"))),
     }
 }

@@ -57,13 +57,13 @@ impl fmt::Display for Reloaded {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let Reloaded { applied, after_a_restart } = self;
         if applied.is_empty() && after_a_restart.is_empty() {
-            return writeln!(f, "the configuration is as it was");
+            return writeln!(f, "configuration unchanged");
         }
         for Turned { name, from, to } in applied {
-            writeln!(f, "{name} is {to} now, and was {from}")?;
+            writeln!(f, "{name} changed from {from} to {to}")?;
         }
         for Turned { name, from, to } in after_a_restart {
-            writeln!(f, "{name} stays {from} until a restart, which makes it {to}")?;
+            writeln!(f, "{name} will change from {from} to {to} after a restart")?;
         }
         Ok(())
     }

@@ -6,7 +6,7 @@ use strandline::{Backend, DirectIo, Preallocate, Removal, SmallCommits, SyncMode
 use strandline_sweeper::decide::Mode;
 
 fn fits<T: TryFrom<u64>>(number: u64, text: &str) -> Result<T, String> {
-    T::try_from(number).map_err(|_| format!("{text} is more than there can be: give less"))
+    T::try_from(number).map_err(|_| format!("{text} is too large"))
 }
 
 /// A number of bytes.
@@ -32,7 +32,7 @@ pub(super) struct Count;
 impl Count {
     pub(super) fn read<T: TryFrom<u64>>(text: &str) -> Result<T, String> {
         let number = text.parse().ok().filter(|_| text.bytes().all(|byte| byte.is_ascii_digit()));
-        fits(number.ok_or("give a whole number without unit, sign or separator")?, text)
+        fits(number.ok_or("expected a whole number without unit, sign or separator")?, text)
     }
 
     pub(super) fn show<T: ToString>(value: &T) -> String {
@@ -49,7 +49,7 @@ impl Time {
         match micros {
             Some(micros) => Ok(Duration::from_micros(micros)),
             None if text != "0" && text.bytes().all(|byte| byte.is_ascii_digit()) => {
-                Err("give it a unit: us, ms, s, m, h, d or w, as 30s".to_owned())
+                Err("missing unit: use us, ms, s, m, h, d or w, such as 30s".to_owned())
             }
             None => text::read_duration(text).map(Duration::from_millis),
         }
@@ -112,7 +112,7 @@ pub(super) struct Switch;
 
 impl Switch {
     pub(super) fn read(text: &str) -> Result<bool, String> {
-        text.parse().map_err(|_| "give true or false".to_owned())
+        text.parse().map_err(|_| "expected true or false".to_owned())
     }
 
     pub(super) fn show(value: &bool) -> String {
@@ -145,7 +145,7 @@ impl Word {
     pub(super) fn read<T: Worded>(text: &str) -> Result<T, String> {
         let words = || T::WORDS.iter().map(|(word, _)| *word).collect::<Vec<_>>().join(", ");
         let found = T::WORDS.iter().find(|(word, _)| *word == text);
-        found.map(|(_, value)| *value).ok_or_else(|| format!("give one of {}", words()))
+        found.map(|(_, value)| *value).ok_or_else(|| format!("expected one of {}", words()))
     }
 
     pub(super) fn show<T: Worded>(value: &T) -> String {

@@ -59,7 +59,7 @@ impl fmt::Display for Damage {
         position.iter().try_for_each(|position| write!(f, " at {position}"))?;
         write!(f, ": {reason}")?;
         match kind {
-            DamageKind::Index => f.write_str("; no record is lost, and reads build it again"),
+            DamageKind::Index => f.write_str("; no records are lost, and the index is rebuilt on read"),
             _ if from_offset == to_offset => Ok(()),
             _ => write!(f, "; offsets {from_offset} to {to_offset} cannot be read"),
         }
@@ -100,8 +100,8 @@ impl fmt::Display for Repaired {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let Repaired { segment, aside, unaudited, .. } = self;
         match aside {
-            Some(aside) => writeln!(f, "{segment} is repaired; its damaged file is {aside}")?,
-            None => writeln!(f, "{segment} is whole")?,
+            Some(aside) => writeln!(f, "{segment} is repaired; the original file is {aside}")?,
+            None => writeln!(f, "{segment} needs no repair")?,
         }
         tell_unaudited(f, unaudited.as_deref())
     }

@@ -46,5 +46,5 @@ impl fmt::Display for Done {
 
 /// Says that the audit log lacks a line, if so.
 fn tell_unaudited(f: &mut fmt::Formatter<'_>, unaudited: Option<&str>) -> fmt::Result {
-    unaudited.into_iter().try_for_each(|why| writeln!(f, "the audit log does not say so yet: {why}"))
+    unaudited.into_iter().try_for_each(|why| writeln!(f, "warning: not yet recorded in the audit log: {why}"))
 }

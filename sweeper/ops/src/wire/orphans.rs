@@ -29,7 +29,7 @@ pub struct Orphan {
 impl fmt::Display for Orphans {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         if self.orphans.is_empty() {
-            return writeln!(f, "no orphan waits in the trash");
+            return writeln!(f, "no orphans in quarantine");
         }
         self.orphans.iter().try_for_each(|Orphan { uid, name, bytes: length, until_ms, .. }| {
             let length = length.map_or_else(|| "unreadable".to_owned(), bytes);

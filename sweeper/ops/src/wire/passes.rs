@@ -51,9 +51,9 @@ impl fmt::Display for Swept {
         self.rolled.iter().try_for_each(|segment| writeln!(f, "{segment}: {rolled} by age"))?;
         let sentences = self.failures.iter().chain(&self.stamps_ahead).chain(&self.clock_held);
         sentences.into_iter().try_for_each(|sentence| writeln!(f, "{sentence}"))?;
-        self.unresolved.iter().try_for_each(|topic| {
-            writeln!(f, "topic {topic} is bound to a policy that nothing defines: it holds its data")
-        })?;
+        self.unresolved
+            .iter()
+            .try_for_each(|topic| writeln!(f, "topic {topic} is bound to an undefined policy: its data is retained"))?;
         if self.backlog_bytes > 0 {
             writeln!(f, "left for the next pass: {}", bytes(self.backlog_bytes))?;
         }
@@ -113,10 +113,10 @@ impl fmt::Display for Compacted {
         if self.dry_run {
             writeln!(f)?
         } else {
-            writeln!(f, ", {} less", bytes(freed))?
+            writeln!(f, ", {} freed", bytes(freed))?
         }
         self.logs.iter().try_for_each(|log| writeln!(f, "{}", log.says))?;
-        self.left.iter().try_for_each(|left| writeln!(f, "{}-r{} is left: {}", left.topic, left.range, left.why))?;
+        self.left.iter().try_for_each(|left| writeln!(f, "{}-r{} skipped: {}", left.topic, left.range, left.why))?;
         tell_unaudited(f, self.unaudited.as_deref())
     }
 }
@@ -138,7 +138,7 @@ impl fmt::Display for Previewed {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let Previewed { topic, policy, expires, compacted } = self;
         let (segments, total) = (count(expires.len() as u64, "segment"), expires.iter().map(|one| one.bytes).sum());
-        writeln!(f, "under policy {policy} these would go of topic {topic}, for good: {segments}, {}", bytes(total))?;
+        writeln!(f, "policy {policy} would permanently delete from topic {topic}: {segments}, {}", bytes(total))?;
         expires.iter().try_for_each(|segment| writeln!(f, "{}", segment.why))?;
         compacted.iter().try_for_each(|log| writeln!(f, "{}", log.says))
     }
@@ -180,10 +180,10 @@ impl fmt::Display for ExplainedSegment {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "{}: {}", self.segment, self.says)?;
         match (self.earliest_ms, self.latest_ms) {
-            (None, _) => writeln!(f, "; never goes as things stand"),
-            (Some(earliest), None) => writeln!(f, "; can go from {} on", instant(earliest)),
+            (None, _) => writeln!(f, "; does not expire under the current policy"),
+            (Some(earliest), None) => writeln!(f, "; expires no earlier than {}", instant(earliest)),
             (Some(earliest), Some(latest)) => {
-                writeln!(f, "; goes between {} and {}", instant(earliest), instant(latest))
+                writeln!(f, "; expires between {} and {}", instant(earliest), instant(latest))
             }
         }
     }
@@ -194,8 +194,8 @@ impl fmt::Display for Explained {
         writeln!(f, "{}-r{}", self.topic, self.range)?;
         self.fields.iter().try_for_each(|field| write!(f, "{field}"))?;
         match self.record_lives_at_most_ms {
-            Some(ms) => writeln!(f, "a record lives at most {}", duration(ms))?,
-            None => writeln!(f, "nothing bounds how long a record lives")?,
+            Some(ms) => writeln!(f, "maximum record lifetime: {}", duration(ms))?,
+            None => writeln!(f, "maximum record lifetime: unlimited")?,
         }
         self.segments.iter().try_for_each(|segment| write!(f, "{segment}"))?;
         self.compaction.iter().try_for_each(|says| writeln!(f, "{says}"))?;

@@ -80,10 +80,10 @@ impl fmt::Display for SnapshotTaken {
         let (logs, segments) = (count(*logs, "log"), count(*segments, "segment"));
         writeln!(f, "{path} has {logs}, {segments}, {}", bytes(*logical_bytes))?;
         for LeftOut { topic, range, why } in left_out {
-            writeln!(f, "{topic}-r{range} is not in it: {why}")?;
+            writeln!(f, "{topic}-r{range} was omitted: {why}")?;
         }
         for CutShort { topic, range, end, why } in cut_short {
-            writeln!(f, "{topic}-r{range} is in it only up to offset {end}: {why}")?;
+            writeln!(f, "{topic}-r{range} is included only up to offset {end}: {why}")?;
         }
         tell_unaudited(f, unaudited.as_deref())
     }

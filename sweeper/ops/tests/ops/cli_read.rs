@@ -32,7 +32,7 @@ fn a_write_head_that_is_lost_says_nothing_of_the_other_topics() {
     std::fs::remove_file(place.root().join("clicks-r0-s1/data.0")).expect("it was there");
     for (words, says) in [
         (&["ls"][..], "orders"),
-        (&["ls", "clicks"], "`strandline verify` says what is missing"),
+        (&["ls", "clicks"], "run `strandline verify` for details"),
         (&["du"], "topic orders"),
         (&["verify"], "clicks-r0-s1"),
     ] {

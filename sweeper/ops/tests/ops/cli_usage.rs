@@ -46,15 +46,15 @@ fn the_later_of_defaults_file_and_environment_wins_and_says_so() {
 #[test]
 fn what_does_not_parse_or_nobody_knows_is_refused_with_what_to_write() {
     for (text, variables, wanted) in [
-        ("segment_byts = 4096", [("", ""); 0].as_slice(), "segment_bytes is the nearest"),
-        ("[retention]\nintervall = \"30s\"", &[], "retention.interval is the nearest"),
+        ("segment_byts = 4096", [("", ""); 0].as_slice(), "did you mean `segment_bytes`?"),
+        ("[retention]\nintervall = \"30s\"", &[], "did you mean `retention.interval`?"),
         ("segment_bytes = \"10G\"", &[], "10GiB"),
-        ("linger = 5", &[], "give it a unit"),
+        ("linger = 5", &[], "missing unit"),
         ("segment_bytes = 1", &[], "segment_bytes = 1 is out of range"),
         ("retention.interval = \"0\"", &[], "retention.interval"),
         ("[orphans]\nmode = \"of\"", &[], "delete, report, off"),
         ("shards", &[], "cannot be read"),
-        ("", &[("STRANDLINE_SHARD", "2")], "STRANDLINE_SHARDS is the nearest"),
+        ("", &[("STRANDLINE_SHARD", "2")], "did you mean `STRANDLINE_SHARDS`?"),
         ("", &[("STRANDLINE_SHARDS", "-1")], "a whole number"),
     ] {
         let directory = tempfile::tempdir().expect("a directory");
@@ -81,7 +81,7 @@ fn every_knob_reads_back_what_it_shows() {
 
 #[test]
 fn every_knob_stands_in_the_documentation_once_with_its_default() {
-    let text = include_str!("../../../../docs/OPERATING.md");
+    let text = include_str!("../../../../docs/reference/settings.md");
     let defaults = Settings::new(std::path::Path::new("store"));
     for knob in KNOBS {
         let row = format!("\n| `{}` | {} |", knob.name, knob.value(&defaults));
@@ -94,7 +94,7 @@ fn every_knob_stands_in_the_documentation_once_with_its_default() {
 
 #[test]
 fn every_series_that_a_knob_points_to_is_published() {
-    let text = include_str!("../../../../docs/OPERATING.md");
+    let text = include_str!("../../../../docs/reference/settings.md");
     let rows = text.lines().filter(|line| line.starts_with("| `"));
     let named: Vec<&str> = rows.flat_map(|row| row.split('`')).filter(|word| word.starts_with("strandline_")).collect();
     assert!(named.len() > KNOBS.len() / 2, "they were found: {named:?}");

@@ -91,7 +91,7 @@ fn a_log_is_trimmed_and_explained() {
     let refused = place.run(&["trim", "clicks", "--before", "1000"]);
     assert_eq!(refused.code, 3, "{}{}", refused.out, refused.err);
     let said = place.run(&["explain", "clicks"]).out;
-    assert!(said.contains("clicks-r0-s1") && said.contains("nothing bounds how long a record lives"), "{said}");
+    assert!(said.contains("clicks-r0-s1") && said.contains("maximum record lifetime: unlimited"), "{said}");
     let one = place.run(&["explain", "clicks-r0-s1"]).out;
     assert!(one.contains("clicks-r0-s1") && !one.contains("clicks-r0-s2"), "{one}");
     assert_eq!(place.run(&["explain", "nothing"]).code, 3);
@@ -113,7 +113,7 @@ fn an_orphan_is_listed_taken_back_and_let_go_before_its_time() {
     assert_eq!(place.run(&["orphans", "drop", "x"]).code, 2);
     give_up(&place, "clicks-r0-s9");
     let uid = place.json(&["orphans", "list"])["orphans"][0]["uid"].as_str().expect("a uid").to_owned();
-    assert!(place.run(&["orphans", "drop", &uid]).out.contains("gone for good"));
+    assert!(place.run(&["orphans", "drop", &uid]).out.contains("permanently deleted"));
     assert_eq!(place.json(&["orphans", "list"])["orphans"], serde_json::json!([]));
     assert!(!place.root().join("trash").join(&uid).exists());
 }
@@ -163,7 +163,7 @@ fn give_up(place: &Place, name: &str) {
 #[test]
 fn the_clock_is_confirmed_and_a_true_stamp_stays() {
     let place = Place::filled("clicks", 2);
-    assert!(place.run(&["clock", "confirm"]).out.contains("ages count again"));
+    assert!(place.run(&["clock", "confirm"]).out.contains("age-based expiry resumes"));
     let refused = place.run(&["--json", "restamp", "clicks-r0-s0"]);
     assert_eq!((refused.code, refused.err.contains("seal_time_not_ahead")), (3, true), "{}", refused.err);
     assert_eq!(place.run(&["upgrade"]).code, 2, "it has to be said in full");

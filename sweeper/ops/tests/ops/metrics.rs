@@ -13,7 +13,7 @@ use strandline_testkit::skipped;
 
 const DASHBOARD: &str = include_str!("../../assets/grafana.json");
 const RULES: &str = include_str!("../../assets/alerts.yml");
-const KNOBS: &str = include_str!("../../../../docs/OPERATING.md");
+const KNOBS: &str = include_str!("../../../../docs/reference/settings.md");
 const DOCUMENT: &str = include_str!("../../../../docs/METRICS.md");
 
 /// Those that have nothing to say while nothing goes wrong.
@@ -78,7 +78,7 @@ fn a_store_answers_with_exactly_the_series_that_there_are() {
 #[test]
 fn dashboard_rules_and_knobs_speak_of_no_series_that_is_not_there() {
     serde_json::from_str::<serde_json::Value>(DASHBOARD).expect("JSON");
-    for (what, text) in [("the dashboard", DASHBOARD), ("the rules", RULES), ("docs/OPERATING.md", KNOBS)] {
+    for (what, text) in [("the dashboard", DASHBOARD), ("the rules", RULES), ("docs/reference/settings.md", KNOBS)] {
         let named = names(text);
         let unknown: Vec<_> = named.difference(&known()).copied().collect();
         assert!(named.len() > 8 && unknown.is_empty(), "{what}: {unknown:?}");

@@ -87,7 +87,7 @@ fn a_changed_configuration_applies_as_far_as_it_can_and_a_bad_one_changes_nothin
     write("shards = 2\n[retention]\nintervall = \"5s\"\n");
     tell("-HUP");
     let refused = complaints.next().expect("a line").expect("text");
-    assert!(refused.contains("unknown_key") && refused.contains("retention.interval is the nearest"), "{refused}");
+    assert!(refused.contains("unknown_key") && refused.contains("did you mean `retention.interval`?"), "{refused}");
     write("shards = 1\n[retention]\ninterval = \"30s\"\n");
     tell("-HUP");
     assert_eq!(line(), serde_json::json!({ "applied": [], "after_a_restart": [] }), "it is as it runs");

@@ -37,7 +37,7 @@ fn a_snapshot_keeps_what_the_store_gives_up_and_becomes_a_store_of_its_own() {
     let line = &crate::common::audit(&new)[0];
     assert_eq!((&line["event"], &line["outcome"]), (&"store_restored".into(), &"done".into()));
     assert!(line["snapshot"].as_str().is_some_and(|from| from.ends_with("snapshots/monday")), "{line}");
-    assert!(place.run(&["restore", "monday", "--to", to]).err.contains("something is in it"));
+    assert!(place.run(&["restore", "monday", "--to", to]).err.contains("directory is not empty"));
     let config =
         Config { segment_bytes: 1 << 20, batch_bytes_max: 64 << 10, commit_bytes_max: 128 << 10, ..Config::new(&new) };
     let store = Store::open(config).expect("a store");
@@ -61,7 +61,7 @@ fn what_was_not_finished_is_said_to_be_half_made_and_is_not_restored() {
     assert!(place.run(&["snapshot", "list"]).out.contains("half made"));
     let new = place.root().with_file_name("new");
     let refused = place.run(&["restore", "monday", "--to", new.to_str().expect("text")]);
-    assert_eq!((refused.code, refused.err.contains("no whole snapshot")), (3, true), "{}", refused.err);
+    assert_eq!((refused.code, refused.err.contains("not a complete snapshot")), (3, true), "{}", refused.err);
     assert!(!new.exists());
     let events: Vec<_> = place.audit().iter().map(|line| line["outcome"].clone()).collect();
     assert_eq!(events, ["done", "refused", "refused"]);
@@ -74,7 +74,7 @@ fn what_a_snapshot_lacks_is_named_and_is_no_success() {
     // The head cannot be written then, and so not sealed.
     std::fs::hard_link(place.root().join("clicks-r0-s2/data.0"), &another).expect("linked");
     let taken = place.run(&["snapshot", "take", "monday"]);
-    let said = taken.out.contains("clicks-r0 is in it only up to offset 20: ");
+    let said = taken.out.contains("clicks-r0 is included only up to offset 20: ");
     assert_eq!((taken.code, said), (1, true), "{}{}", taken.out, taken.err);
     std::fs::remove_file(&another).expect("removed");
     let taken = place.json(&["snapshot", "take", "tuesday"]);

@@ -44,22 +44,25 @@ fn of_the_disk(capabilities: &Capabilities, flushes: &Flushes) -> Vec<Advice> {
     } else if flushes.is_too_good() {
         say(
             format!(
-                "A durable write takes {} us, which no drive can do: something acknowledges flushes that it does not make.",
+                "A durable write takes {} us, which is implausibly fast: flushes are probably being ignored.",
                 flushes.p50_us
             ),
-            "Look for a disk of a virtual machine with cache=unsafe, a mount with nobarrier, or eatmydata: records that were acknowledged would be lost with the power.",
+            "Check for a virtual disk with cache=unsafe, a nobarrier mount or eatmydata. A power failure could lose acknowledged records.",
         );
     }
     if flushes.is_slow() {
         say(
-            format!("A durable write takes {} ms: each append waits as long.", flushes.p50_us / 1_000),
-            "Use a solid-state drive, or look who else writes to this one.",
+            format!(
+                "A durable write takes {} ms: every durable append will take at least that long.",
+                flushes.p50_us / 1_000
+            ),
+            "Use an SSD, or check for other processes writing to this drive.",
         );
     }
     if !capabilities.direct.effective {
         say(
-            format!("Files go through the page cache: {}.", capabilities.direct.reason),
-            "Use ext4 or XFS: memory is used twice here, and the kernel writes when it likes.",
+            format!("Direct I/O is not in use: {}.", capabilities.direct.reason),
+            "Use ext4 or XFS. Buffered I/O caches data twice and makes writeback unpredictable.",
         );
     }
     advice
@@ -69,24 +72,24 @@ fn of_limits(limits: &Limits) -> Vec<Advice> {
     let mut advice = Vec::new();
     if let Some(bytes) = limits.file_bytes {
         advice.push(Advice {
-            found: format!(
-                "Files of the process may have {bytes} bytes: a store whose segments are larger does not open."
-            ),
+            found: format!("The file size limit is {bytes} bytes: a store with larger segments cannot open."),
             change: Some(
-                "Take the limit away (`ulimit -f unlimited`, LimitFSIZE=infinity) where the store runs.".to_owned(),
+                "Remove the limit (`ulimit -f unlimited`, LimitFSIZE=infinity) for the store's process.".to_owned(),
             ),
         });
     }
     if let Some(files) = limits.open_files.filter(|files| *files < OPEN_FILES_COMFORTABLE) {
         advice.push(Advice {
-            found: format!("The process may open {files} files, and each log that is written needs a few."),
-            change: Some(format!("Raise the soft limit to {OPEN_FILES_COMFORTABLE} or more (`ulimit -n`, LimitNOFILE=) where the store runs.")),
+            found: format!("The process may open {files} files, and each active log needs several."),
+            change: Some(format!("Raise the soft limit to {OPEN_FILES_COMFORTABLE} or more (`ulimit -n`, LimitNOFILE=) for the store's process.")),
         });
     }
     if let Some(bytes) = limits.memory_bytes.filter(|bytes| *bytes < MEMORY_COMFORTABLE) {
         advice.push(Advice {
-            found: format!("The control group has {bytes} bytes of memory: the store takes half of it at most, and has smaller buffers."),
-            change: Some(format!("Give it {MEMORY_COMFORTABLE} or more (memory.max, MemoryMax=).")),
+            found: format!(
+                "The cgroup memory limit is {bytes} bytes: the store shrinks its buffers to use at most half of it."
+            ),
+            change: Some(format!("Raise it to {MEMORY_COMFORTABLE} bytes or more (memory.max, MemoryMax=).")),
         });
     }
     advice
@@ -119,6 +122,6 @@ mod tests {
         let tight = Limits { file_bytes: Some(5), ..limits(Some(1_024), Some(1 << 20)) };
         let said = of_limits(&tight).iter().map(ToString::to_string).collect::<String>();
         assert!(said.contains("1024 files") && said.contains("4096 or more") && said.contains("MemoryMax="), "{said}");
-        assert!(said.contains("may have 5 bytes"), "{said}");
+        assert!(said.contains("limit is 5 bytes"), "{said}");
     }
 }

@@ -73,8 +73,7 @@ impl Doctor {
         };
         if check_store(root).is_ok() {
             // A store that cannot be asked has no warnings, and says why.
-            report.warnings =
-                warnings(cli).unwrap_or_else(|error| vec![format!("the topics were not looked at: {error}")]);
+            report.warnings = warnings(cli).unwrap_or_else(|error| vec![format!("cannot check topics: {error}")]);
         }
         print(cli, &report)?;
         Ok(if report.advice.is_empty() && report.warnings.is_empty() { Exit::Well } else { Exit::Found })
@@ -100,19 +99,17 @@ impl Place {
             OpsError::new(
                 Exit::Usage,
                 "no_directory",
-                format!("{} is not there, nor what it would be in: make that first", root.display()),
+                format!("neither {} nor its parent exists: create the parent directory first", root.display()),
             )
         };
         let path = within.ok_or_else(missing)?.join(format!(".strandline-doctor-{}", std::process::id()));
         match fs::create_dir(&path) {
             Err(error) if error.kind() != ErrorKind::AlreadyExists => {
                 let advice = match error.kind() {
-                    ErrorKind::ReadOnlyFilesystem => {
-                        "no store works on a file system that is mounted read-only: mount it anew (mount -o remount,rw)"
-                    }
-                    _ => "run this as the user of the store",
+                    ErrorKind::ReadOnlyFilesystem => "the file system is read-only: remount it (mount -o remount,rw)",
+                    _ => "run this command as the store's owner",
                 };
-                let message = format!("{} cannot be made: {error}; {advice}", path.display());
+                let message = format!("cannot create {}: {error}; {advice}", path.display());
                 Err(OpsError::new(Exit::Failed, "not_ours", message))
             }
             _ => Ok(Place(path)),
