@@ -1,11 +1,14 @@
 //! Extractors for path, query and body parameters that reject bad input in the API's error format.
 
+use super::body;
 use super::refusal::Refused;
-use axum::extract::{FromRequestParts, Path, Query};
-use axum::http::StatusCode;
+use axum::extract::{FromRequest, FromRequestParts, Path, Query, Request};
 use axum::http::request::Parts;
+use axum::http::{StatusCode, Uri};
 use serde::Deserialize;
 use serde::de::DeserializeOwned;
+use serde_json::{Map, Value};
+use strandline::Fields;
 
 /// The name in a path: of a topic, a policy, a segment, an orphan. It never becomes a path of the file system.
 pub(super) struct Named(pub(super) String);
@@ -25,24 +28,75 @@ impl<S: Send + Sync> FromRequestParts<S> for Named {
     }
 }
 
-/// What stands behind the question mark.
-pub(super) struct Behind<T>(pub(super) T);
+/// Parameters from the query string and an optional JSON body.
+///
+/// Every mutating route takes this or calls [`json_body`], even if it has no parameters. Otherwise input that was meant
+/// to limit the request, such as `dry_run`, would be ignored.
+pub(super) struct Params<T>(pub(super) T);
 
-impl<S: Send + Sync, T: DeserializeOwned> FromRequestParts<S> for Behind<T> {
+impl<S: Send + Sync, T: DeserializeOwned> FromRequest<S> for Params<T> {
     type Rejection = Refused;
 
-    async fn from_request_parts(parts: &mut Parts, _: &S) -> Result<Behind<T>, Refused> {
-        let query = Query::<T>::try_from_uri(&parts.uri);
-        let Query(words) = query.map_err(|error| {
-            let message = format!(
-                "{:?} behind the question mark: {error}; docs/HTTP.md lists what each route takes",
-                parts.uri.query().unwrap_or("")
-            );
-            Refused::new(StatusCode::BAD_REQUEST, "bad_query", message)
-        })?;
-        Ok(Behind(words))
+    async fn from_request(request: Request, _: &S) -> Result<Params<T>, Refused> {
+        let uri = request.uri().clone();
+        let bytes = body::read(request).await?;
+        match bytes.trim_ascii() {
+            b"" | b"null" => query(&uri).map(Params),
+            bytes => merge(query(&uri)?, bytes).map(Params),
+        }
     }
 }
+
+fn merge<T: DeserializeOwned>(query: Vec<(String, String)>, body: &[u8]) -> Result<T, Refused> {
+    let conflict = |name: &str| bad_body(format!("conflicting values for parameter `{name}`"));
+    // Unlike a map, `Fields` preserves duplicate keys.
+    let mut seen = std::collections::HashMap::new();
+    let fields: Fields = parse(body, "a JSON object")?;
+    for (name, value) in fields.iter() {
+        if *seen.entry(name).or_insert(value) != value {
+            return Err(conflict(name));
+        }
+    }
+    let mut merged: Map<String, Value> = parse(body, "a JSON object")?;
+    for (name, text) in query {
+        let scalar = text.parse::<bool>().map(Value::from).or_else(|_| text.parse::<u64>().map(Value::from));
+        let value = scalar.unwrap_or(Value::String(text));
+        if *merged.entry(&name).or_insert(value.clone()) != value {
+            return Err(conflict(&name));
+        }
+    }
+    let merged = Value::Object(merged);
+    T::deserialize(&merged).map_err(|error| bad_body(format!("invalid parameters {merged}: {error}")))
+}
+
+/// Parses a required JSON body and rejects any query parameter. `expected` describes the body in errors.
+pub(super) async fn json_body<T: DeserializeOwned>(request: Request, expected: &str) -> Result<T, Refused> {
+    let uri = request.uri().clone();
+    let bytes = body::read(request).await?;
+    query::<Empty>(&uri)?;
+    parse(&bytes, expected)
+}
+
+/// Parses the query string alone, for read-only routes.
+pub(super) fn query<T: DeserializeOwned>(uri: &Uri) -> Result<T, Refused> {
+    Query::try_from_uri(uri).map(|Query(params)| params).map_err(|error| {
+        let message = format!("invalid query {:?}: {error}; see docs/reference/http.md", uri.query().unwrap_or(""));
+        Refused::new(StatusCode::BAD_REQUEST, "bad_query", message)
+    })
+}
+
+fn parse<T: DeserializeOwned>(bytes: &[u8], expected: &str) -> Result<T, Refused> {
+    serde_json::from_slice(bytes).map_err(|error| bad_body(format!("invalid request body ({error}): send {expected}")))
+}
+
+fn bad_body(message: String) -> Refused {
+    Refused::new(StatusCode::BAD_REQUEST, "bad_body", message)
+}
+
+/// The parameters of a route that takes none.
+#[derive(Deserialize)]
+#[serde(deny_unknown_fields)]
+pub(super) struct Empty {}
 
 /// Whether a policy goes although topics are bound to it.
 #[derive(Deserialize)]

@@ -1,13 +1,13 @@
 //! Maps HTTP routes to admin requests.
 
-use super::body::read;
 use super::guard::Caller;
 use super::office::Office;
-use super::parts::{Before, Behind, By, DryRun, Force, Named, Range};
+use super::parts::{Before, By, DryRun, Empty, Force, Named, Params, Range, json_body, query};
 use super::refusal::{Refused, json, typed};
 use crate::ask::{Ask, Role};
 use axum::Router;
-use axum::extract::{Extension, Request, State};
+use axum::extract::{Extension, FromRequestParts, Request, State};
+use axum::http::request::Parts;
 use axum::http::{HeaderValue, StatusCode, Uri};
 use axum::response::Response;
 use axum::routing::{delete, get, post, put};
@@ -17,90 +17,88 @@ use strandline::Fields;
 
 type Answer = Result<Response, Refused>;
 
-/// Tells the page what its token is good for.
+/// Tells the dashboard its token's role.
 const ROLE_HEADER: &str = "strandline-role";
 
-/// What a policy looks like, for whoever sent something else.
+/// An example policy body, for error messages.
 const DEFINED: &str = "`{\"fields\": {\"retention.max_age_ms\": 3600000}}`";
 
-/// A policy, as it is put.
+/// The body that defines a policy.
 #[derive(Deserialize)]
 #[serde(deny_unknown_fields)]
 struct Defined {
     fields: Fields,
 }
 
-/// A binding, as it is put.
-#[derive(Deserialize)]
-#[serde(deny_unknown_fields)]
-struct Bound {
-    policy: String,
+/// The service together with the authenticated caller.
+struct Session(Office, Caller);
+
+impl FromRequestParts<Office> for Session {
+    type Rejection = axum::extract::rejection::ExtensionRejection;
+
+    async fn from_request_parts(parts: &mut Parts, office: &Office) -> Result<Session, Self::Rejection> {
+        let Extension(caller) = Extension::from_request_parts(parts, office).await?;
+        Ok(Session(office.clone(), caller))
+    }
 }
 
-/// All that need to know who asks.
+impl Session {
+    async fn ask(self, ask: Ask) -> Answer {
+        self.0.ask(&self.1, ask).await
+    }
+
+    /// Reads the body of a request that only an administrator may send.
+    async fn body<T: serde::de::DeserializeOwned>(&self, request: Request, expected: &str) -> Result<T, Refused> {
+        self.1.check(Role::Administrator)?;
+        json_body(request, expected).await
+    }
+}
+
+/// The routes that require an authenticated caller.
 pub(super) fn all() -> Router<Office> {
+    let read = |ask: Ask| get(|session: Session| session.ask(ask));
+    let change = |ask: Ask| |session: Session, _: Params<Empty>| session.ask(ask);
+    let change_named =
+        |ask: fn(String) -> Ask| move |session: Session, Named(name), _: Params<Empty>| session.ask(ask(name));
+    let pass = |ask: fn(bool) -> Ask| move |session: Session, Params(DryRun { dry_run })| session.ask(ask(dry_run));
     Router::new()
         .route("/overview", get(overview))
         .route("/metrics", get(metrics))
-        .route(
-            "/capabilities",
-            get(|State(office): State<Office>, caller| async move { ask(&office, caller, Ask::Capabilities {}).await }),
-        )
-        .route(
-            "/warnings",
-            get(|State(office): State<Office>, caller| async move { ask(&office, caller, Ask::Warnings {}).await }),
-        )
-        .route(
-            "/topics",
-            get(|State(office): State<Office>, caller| async move { ask(&office, caller, Ask::Topics {}).await }),
-        )
+        .route("/capabilities", read(Ask::Capabilities {}))
+        .route("/warnings", read(Ask::Warnings {}))
+        .route("/topics", read(Ask::Topics {}))
         .route("/topics/{topic}/segments", get(segments))
         .route("/topics/{topic}/explain", get(explain))
         .route("/topics/{topic}/trim", post(trim))
-        .route("/topics/{topic}/policy", get(topic_policy).put(bind).delete(unbind))
-        .route("/topics/{topic}/policy/preview", get(preview))
         .route(
-            "/policies",
-            get(|State(office): State<Office>, caller| async move { ask(&office, caller, Ask::Policies {}).await }),
+            "/topics/{topic}/policy",
+            get(topic_policy).put(bind).delete(change_named(|topic| Ask::UnbindPolicy { topic })),
         )
+        .route("/topics/{topic}/policy/preview", get(preview))
+        .route("/policies", read(Ask::Policies {}))
         .route("/policies/{name}", put(define).delete(delete_policy))
         .route("/global", put(set_global))
-        .route("/sweep", get(passes).post(sweep))
-        .route("/compact", post(compact))
-        .route(
-            "/orphans",
-            get(|State(office): State<Office>, caller| async move { ask(&office, caller, Ask::Orphans {}).await }),
-        )
-        .route("/orphans/{uid}", delete(drop_orphan))
-        .route("/orphans/{uid}/restore", post(restore))
-        .route("/snapshots/{name}", put(take_snapshot))
-        .route("/segments/{segment}/restamp", post(restamp))
-        .route("/segments/{segment}/repair", post(repair))
-        .route(
-            "/clock/confirm",
-            post(
-                |State(office): State<Office>, caller| async move { ask(&office, caller, Ask::ConfirmClock {}).await },
-            ),
-        )
-        .route(
-            "/upgrade/finalize",
-            post(|State(office): State<Office>, caller| async move { ask(&office, caller, Ask::Finalize {}).await }),
-        )
+        .route("/sweep", get(passes).post(pass(|dry_run| Ask::Sweep { dry_run })))
+        .route("/compact", post(pass(|dry_run| Ask::Compact { dry_run })))
+        .route("/orphans", read(Ask::Orphans {}))
+        .route("/orphans/{uid}", delete(change_named(|uid| Ask::DropOrphan { uid })))
+        .route("/orphans/{uid}/restore", post(change_named(|uid| Ask::RestoreOrphan { uid })))
+        .route("/snapshots/{name}", put(change_named(|name| Ask::TakeSnapshot { name })))
+        .route("/segments/{segment}/restamp", post(change_named(|segment| Ask::Restamp { segment })))
+        .route("/segments/{segment}/repair", post(change_named(|segment| Ask::Repair { segment })))
+        .route("/clock/confirm", post(change(Ask::ConfirmClock {})))
+        .route("/upgrade/finalize", post(change(Ask::Finalize {})))
         .method_not_allowed_fallback(another_method)
 }
 
-/// The one that only the socket has: what the command asks, as it stands.
+/// The CLI's route, served only on the admin socket.
 pub(super) fn of_the_socket() -> Router<Office> {
-    Router::new().route(crate::admin::ASK_ROUTE, post(asked))
+    Router::new().route(crate::admin::ASK_ROUTE, post(any_request))
 }
 
-async fn ask(office: &Office, Extension(caller): Extension<Caller>, ask: Ask) -> Answer {
-    office.ask(&caller, ask).await
-}
-
-async fn asked(State(office): State<Office>, caller: Extension<Caller>, request: Request) -> Answer {
-    let question = read(request, "a request such as `{\"ask\": \"topics\"}`").await?;
-    ask(&office, caller, question).await
+async fn any_request(session: Session, request: Request) -> Answer {
+    let ask = session.body(request, "a request such as `{\"ask\": \"topics\"}`").await?;
+    session.ask(ask).await
 }
 
 async fn overview(State(office): State<Office>, Extension(caller): Extension<Caller>) -> Answer {
@@ -114,7 +112,7 @@ async fn metrics(State(office): State<Office>) -> Answer {
     Ok(typed(StatusCode::OK, "text/plain; version=0.0.4", office.scrape().await?))
 }
 
-/// For whoever only wants to know whether to send somebody: no token, and nothing told but that.
+/// Needs no token, so it reveals only whether the store is healthy.
 pub(super) async fn health(State(office): State<Office>) -> Response {
     let is_well = office.is_well();
     let status = if is_well { StatusCode::OK } else { StatusCode::SERVICE_UNAVAILABLE };
@@ -126,120 +124,47 @@ async fn segments(State(office): State<Office>, Extension(caller): Extension<Cal
     office.topic(topic).await
 }
 
-async fn explain(
-    State(office): State<Office>,
-    caller: Extension<Caller>,
-    Named(topic): Named,
-    Behind(Range { range }): Behind<Range>,
-) -> Answer {
-    ask(&office, caller, Ask::Explain { topic, range }).await
+async fn explain(session: Session, Named(topic): Named, uri: Uri) -> Answer {
+    let Range { range } = query(&uri)?;
+    session.ask(Ask::Explain { topic, range }).await
 }
 
-async fn trim(
-    State(office): State<Office>,
-    caller: Extension<Caller>,
-    Named(topic): Named,
-    Behind(words): Behind<Before>,
-) -> Answer {
-    let Before { range, before } = words;
-    ask(&office, caller, Ask::Trim { topic, range, before }).await
+async fn trim(session: Session, Named(topic): Named, Params(Before { range, before }): Params<Before>) -> Answer {
+    session.ask(Ask::Trim { topic, range, before }).await
 }
 
-async fn topic_policy(State(office): State<Office>, caller: Extension<Caller>, Named(topic): Named) -> Answer {
-    ask(&office, caller, Ask::TopicPolicy { topic }).await
+async fn topic_policy(session: Session, Named(topic): Named) -> Answer {
+    session.ask(Ask::TopicPolicy { topic }).await
 }
 
-async fn preview(
-    State(office): State<Office>,
-    caller: Extension<Caller>,
-    Named(topic): Named,
-    Behind(By { policy }): Behind<By>,
-) -> Answer {
-    ask(&office, caller, Ask::PreviewPolicy { topic, policy }).await
+async fn preview(session: Session, Named(topic): Named, uri: Uri) -> Answer {
+    let By { policy } = query(&uri)?;
+    session.ask(Ask::PreviewPolicy { topic, policy }).await
 }
 
-async fn bind(
-    State(office): State<Office>,
-    caller: Extension<Caller>,
-    Named(topic): Named,
-    request: Request,
-) -> Answer {
-    caller.check(Role::Administrator)?;
-    let Bound { policy } = read(request, "`{\"policy\": \"NAME\"}`").await?;
-    ask(&office, caller, Ask::BindPolicy { topic, policy }).await
+async fn bind(session: Session, Named(topic): Named, request: Request) -> Answer {
+    let By { policy } = session.body(request, "`{\"policy\": \"NAME\"}`").await?;
+    session.ask(Ask::BindPolicy { topic, policy }).await
 }
 
-async fn unbind(State(office): State<Office>, caller: Extension<Caller>, Named(topic): Named) -> Answer {
-    ask(&office, caller, Ask::UnbindPolicy { topic }).await
+async fn define(session: Session, Named(name): Named, request: Request) -> Answer {
+    let Defined { fields } = session.body(request, DEFINED).await?;
+    session.ask(Ask::DefinePolicy { name, fields }).await
 }
 
-async fn define(
-    State(office): State<Office>,
-    caller: Extension<Caller>,
-    Named(name): Named,
-    request: Request,
-) -> Answer {
-    caller.check(Role::Administrator)?;
-    let Defined { fields } = read(request, DEFINED).await?;
-    ask(&office, caller, Ask::DefinePolicy { name, fields }).await
+async fn set_global(session: Session, request: Request) -> Answer {
+    let Defined { fields } = session.body(request, DEFINED).await?;
+    session.ask(Ask::SetGlobal { fields }).await
 }
 
-async fn set_global(State(office): State<Office>, caller: Extension<Caller>, request: Request) -> Answer {
-    caller.check(Role::Administrator)?;
-    let Defined { fields } = read(request, DEFINED).await?;
-    ask(&office, caller, Ask::SetGlobal { fields }).await
-}
-
-async fn delete_policy(
-    State(office): State<Office>,
-    caller: Extension<Caller>,
-    Named(name): Named,
-    Behind(Force { force }): Behind<Force>,
-) -> Answer {
-    ask(&office, caller, Ask::DeletePolicy { name, force }).await
+async fn delete_policy(session: Session, Named(name): Named, Params(Force { force }): Params<Force>) -> Answer {
+    session.ask(Ask::DeletePolicy { name, force }).await
 }
 
 async fn passes(State(office): State<Office>) -> Answer {
     Ok(json(StatusCode::OK, &office.passes().await?))
 }
 
-async fn sweep(
-    State(office): State<Office>,
-    caller: Extension<Caller>,
-    Behind(DryRun { dry_run }): Behind<DryRun>,
-) -> Answer {
-    ask(&office, caller, Ask::Sweep { dry_run }).await
-}
-
-async fn compact(
-    State(office): State<Office>,
-    caller: Extension<Caller>,
-    Behind(DryRun { dry_run }): Behind<DryRun>,
-) -> Answer {
-    ask(&office, caller, Ask::Compact { dry_run }).await
-}
-
-async fn restore(State(office): State<Office>, caller: Extension<Caller>, Named(uid): Named) -> Answer {
-    ask(&office, caller, Ask::RestoreOrphan { uid }).await
-}
-
-async fn drop_orphan(State(office): State<Office>, caller: Extension<Caller>, Named(uid): Named) -> Answer {
-    ask(&office, caller, Ask::DropOrphan { uid }).await
-}
-
-async fn restamp(State(office): State<Office>, caller: Extension<Caller>, Named(segment): Named) -> Answer {
-    ask(&office, caller, Ask::Restamp { segment }).await
-}
-
-async fn repair(State(office): State<Office>, caller: Extension<Caller>, Named(segment): Named) -> Answer {
-    ask(&office, caller, Ask::Repair { segment }).await
-}
-
-async fn take_snapshot(State(office): State<Office>, caller: Extension<Caller>, Named(name): Named) -> Answer {
-    ask(&office, caller, Ask::TakeSnapshot { name }).await
-}
-
-/// Whatever is asked for that is not there.
 pub(super) async fn nothing_here(uri: Uri) -> Refused {
     let path: String = uri.path().chars().take(200).collect();
     Refused::new(StatusCode::NOT_FOUND, "no_such_route", format!("no route for {path}: see docs/reference/http.md"))

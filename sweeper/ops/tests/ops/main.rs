@@ -12,6 +12,7 @@ mod dashboard;
 mod http;
 mod metrics;
 mod operations;
+mod parameters;
 mod policies;
 mod repair;
 mod serve;

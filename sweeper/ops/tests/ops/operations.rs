@@ -13,13 +13,13 @@ use strandline_ops::cli::Cli;
 use strandline_ops::settings::Settings;
 
 /// One thing that may be asked of a store, in the words of each surface.
-struct Order {
-    ask: &'static str,
+pub struct Order {
+    pub ask: &'static str,
     /// What the audit log calls it; nothing where it only looks.
-    event: &'static str,
-    command: &'static str,
-    route: &'static str,
-    body: &'static str,
+    pub event: &'static str,
+    pub command: &'static str,
+    pub route: &'static str,
+    pub body: &'static str,
 }
 
 const fn order(
@@ -34,7 +34,7 @@ const fn order(
 
 /// All that there is.
 #[rustfmt::skip]
-const ORDERS: [Order; 25] = [
+pub const ORDERS: [Order; 25] = [
     order(r#"{"ask":"topics"}"#, "", "ls", "GET /topics", ""),
     order(r#"{"ask":"explain","topic":"orders","range":0}"#, "", "explain orders", "GET /topics/orders/explain", ""),
     order(r#"{"ask":"policies"}"#, "", "policy list", "GET /policies", ""),
@@ -189,7 +189,8 @@ fn a_change_over_the_socket_leaves_a_line_with_who_says_so() {
 fn works_on(configured: &str) {
     let place = Place::new();
     let file = place.root().with_extension("toml");
-    std::fs::write(&file, configured).expect("written");
+    // Each of the 50 commands reads the whole manifest.
+    std::fs::write(&file, format!("{configured}manifest_bytes = \"256KiB\"\n")).expect("written");
     let open = || {
         let settings = Settings::load(&place.root(), Some(&file), []).expect("a configuration");
         Store::open(settings.config).expect("a store")
