@@ -6,10 +6,12 @@ use crate::cli::Cli;
 use crate::client::Client;
 use crate::desk;
 use crate::error::{Exit, OpsError};
-use crate::print::print;
+use crate::print::{print, print_json, print_text};
+use crate::reach::Reach;
 use crate::text::{read_bytes, read_duration};
-use crate::wire::{Done, Policies, Previewed, TopicPolicy};
+use crate::wire::{Done, Policies, Previewed, TopicPolicy, field_text};
 use clap::{Args, Subcommand};
+use std::io::{self, IsTerminal};
 use strandline::Fields;
 use strandline::policy::FieldValue;
 use strandline::view::View;
@@ -23,7 +25,9 @@ pub enum PolicyCommand {
     )]
     Define(Define),
     /// Show or replace the global values. Omitted fields are reset to the store's defaults.
-    #[command(after_help = "Example:\n  strandline policy global --set retention.max_age_ms=30d")]
+    #[command(
+        after_help = "Example:\n  strandline policy global --show\n  strandline policy global --set retention.max_age_ms=30d"
+    )]
     Global(Said),
     /// Delete a policy.
     #[command(after_help = "Example:\n  strandline policy delete short")]
@@ -73,30 +77,50 @@ pub struct Define {
     /// Policy name.
     name: String,
     #[command(flatten)]
-    said: Said,
+    fields: FieldArgs,
 }
 
 /// Arguments of `policy global`.
 #[derive(Clone, Debug, Args)]
 pub struct Said {
+    /// Print the global values without changing them.
+    #[arg(long, conflicts_with_all = ["set", "off", "yes"])]
+    show: bool,
+    #[command(flatten)]
+    fields: FieldArgs,
+}
+
+#[derive(Clone, Debug, Args)]
+struct FieldArgs {
     /// Set a field. Numbers accept units, such as 7d or 10GiB; 0 is a limit of zero, not "unlimited".
     #[arg(long, value_name = "FIELD=VALUE")]
     set: Vec<String>,
     /// Disable a limit instead of inheriting it.
     #[arg(long, value_name = "FIELD")]
     off: Vec<String>,
+    /// Do not ask before clearing every field (when neither --set nor --off is given).
+    #[arg(long, short)]
+    yes: bool,
 }
 
 impl PolicyCommand {
     pub(super) fn run(&self, cli: &Cli) -> Result<Exit, OpsError> {
         match self.clone() {
-            PolicyCommand::Define(define) => {
-                let fields = fields(&define.said)?;
-                ask::<Done>(cli, Ask::DefinePolicy { name: define.name, fields }).map(drop)
+            PolicyCommand::Define(Define { name, fields: args }) => {
+                confirm_clearing(cli, &args, Some(&name))?;
+                ask::<Done>(cli, Ask::DefinePolicy { name, fields: fields(&args)? }).map(drop)
             }
-            PolicyCommand::Global(said) => ask::<Done>(cli, Ask::SetGlobal { fields: fields(&said)? }).map(drop),
+            PolicyCommand::Global(Said { show: true, .. }) => match list(cli)?.global {
+                global if cli.json => print_json(&serde_json::json!({ "fields": global })),
+                global if global == Fields::new() => print_text("no global values are set: the defaults apply\n"),
+                global => print_text(&field_lines(&global)),
+            },
+            PolicyCommand::Global(Said { fields: args, .. }) => {
+                confirm_clearing(cli, &args, None)?;
+                ask::<Done>(cli, Ask::SetGlobal { fields: fields(&args)? }).map(drop)
+            }
             PolicyCommand::Delete { name, force } => ask::<Done>(cli, Ask::DeletePolicy { name, force }).map(drop),
-            PolicyCommand::List => list(cli),
+            PolicyCommand::List => print(cli, &list(cli)?),
             PolicyCommand::Get { topic } => get(cli, topic),
             PolicyCommand::Preview { topic, policy } => {
                 ask::<Previewed>(cli, Ask::PreviewPolicy { topic, policy }).map(drop)
@@ -108,13 +132,38 @@ impl PolicyCommand {
     }
 }
 
-/// Of a store that nobody serves the files say it, which are neither locked nor written for that.
-fn list(cli: &Cli) -> Result<(), OpsError> {
-    let root = cli.root()?;
-    if Client::find(root).is_some() {
-        return ask::<Policies>(cli, Ask::Policies {}).map(drop);
+/// Asks an interactive user before clearing every field of `policy`, or all global values.
+fn confirm_clearing(cli: &Cli, args: &FieldArgs, policy: Option<&str>) -> Result<(), OpsError> {
+    if args.yes || !args.set.is_empty() || !args.off.is_empty() || !io::stdin().is_terminal() {
+        return Ok(());
     }
-    print(cli, &desk::told(&View::open(root)?.read()?.state.policies))
+    let mut all = list(cli)?;
+    let (what, current) = match policy {
+        Some(name) => (format!("all fields of policy {name}"), all.policies.remove(name).unwrap_or_default().fields),
+        None => ("all global values (use --show to view them)".to_owned(), all.global),
+    };
+    if current == Fields::new() {
+        return Ok(());
+    }
+    eprint!("This clears {what}:\n{}The next pass may then delete data. Continue? [y/N] ", field_lines(&current));
+    let mut reply = String::new();
+    if io::stdin().read_line(&mut reply).is_ok() && matches!(reply.trim().to_lowercase().as_str(), "y" | "yes") {
+        return Ok(());
+    }
+    Err(OpsError::new(Exit::Refused, "cancelled", "cancelled; nothing was changed"))
+}
+
+fn field_lines(fields: &Fields) -> String {
+    fields.iter().map(|(name, value)| format!("{name}\t{}\n", field_text(value))).collect()
+}
+
+/// Reads the policies from the server, or from the files without locking them.
+fn list(cli: &Cli) -> Result<Policies, OpsError> {
+    let root = cli.root()?;
+    match Client::find(root) {
+        Some(client) => Reach::Live(client).ask(Ask::Policies {}),
+        None => Ok(desk::told(&View::open(root)?.read()?.state.policies)),
+    }
 }
 
 fn get(cli: &Cli, text: String) -> Result<(), OpsError> {
@@ -131,16 +180,16 @@ fn get(cli: &Cli, text: String) -> Result<(), OpsError> {
     print(cli, &desk::of_topic(policies, &topic, rolled_ms, &settings.schedule()))
 }
 
-fn fields(said: &Said) -> Result<Fields, OpsError> {
+fn fields(args: &FieldArgs) -> Result<Fields, OpsError> {
     let mut fields = Fields::new();
-    for set in &said.set {
+    for set in &args.set {
         let (name, text) = set
             .split_once('=')
             .ok_or_else(|| refused(format!("--set {set}: expected FIELD=VALUE, such as retention.max_age_ms=7d")))?;
         fields =
             fields.with(name, value(name, text).map_err(|wanted| refused(format!("policy field {name}: {wanted}")))?);
     }
-    Ok(said.off.iter().fold(fields, |fields, name| fields.with(name, FieldValue::Off)))
+    Ok(args.off.iter().fold(fields, |fields, name| fields.with(name, FieldValue::Off)))
 }
 
 fn refused(message: String) -> OpsError {

@@ -3,43 +3,87 @@
 use super::{Desk, no_such_topic, topic};
 use crate::error::OpsError;
 use crate::topic_text::show;
-use crate::wire::{self, Applied, Done, Field};
+use crate::wire::{self, Applied, Done, Field, field_text};
 use strandline::policy::Ratio;
-use strandline::{Changed, Fields, Policies, Topic, TopicPolicy};
+use strandline::{Changed, Fields, Policies, PolicyError, Topic, TopicPolicy};
 use strandline_sweeper::applied_of;
 use strandline_sweeper::decide::{Effective, Setting};
 use strandline_sweeper::schedule::Schedule;
 
-fn done(changed: Changed, done: String) -> Done {
-    super::done(done, changed.unaudited)
+fn replaced_fields(before: Fields, after: Fields) -> String {
+    let line = |(name, old)| match after.iter().find(|(other, _)| *other == name) {
+        None => format!("\ncleared {name} (was {})", field_text(old)),
+        Some((_, new)) if new != old => format!("\nchanged {name} to {} (was {})", field_text(new), field_text(old)),
+        Some(_) => String::new(),
+    };
+    before.iter().map(line).collect()
+}
+
+/// Describes the values and bindings that a change discarded, one per line.
+fn replaced(before: &Policies, after: &Policies, target: Target<'_>) -> String {
+    match target {
+        Target::Global => replaced_fields((&before.global).into(), (&after.global).into()),
+        Target::Policy(name) => {
+            let fields = |all: &Policies| {
+                let policy = all.definitions.iter().find(|(other, _)| other.as_str() == name);
+                policy.map(|(_, policy)| Fields::from(policy)).unwrap_or_default()
+            };
+            replaced_fields(fields(before), fields(after))
+        }
+        Target::Binding(topic) => match before.bindings.get(topic) {
+            Some(old) if after.bindings.get(topic) != Some(old) => format!("\ncleared the binding to policy {old}"),
+            _ => String::new(),
+        },
+    }
+}
+
+/// What a policy change applies to.
+enum Target<'a> {
+    Global,
+    Policy(&'a str),
+    Binding(&'a Topic),
 }
 
 impl Desk {
+    /// Applies a change and appends what it discarded to `summary`.
+    fn change(
+        &self,
+        target: Target<'_>,
+        summary: String,
+        apply: impl FnOnce() -> Result<Changed, PolicyError>,
+    ) -> Result<Done, OpsError> {
+        let before = self.store.policies().list().unwrap_or_default();
+        let Changed { unaudited } = apply()?;
+        Ok(super::done(
+            summary + &replaced(&before, &self.store.policies().list().unwrap_or_default(), target),
+            unaudited,
+        ))
+    }
+
     pub(super) fn define(&self, name: &str, fields: Fields, actor: &str) -> Result<Done, OpsError> {
-        let changed = self.store.policies().define(name, fields, actor)?;
-        Ok(done(changed, format!("policy {name} is defined: it applies from the next pass")))
+        let summary = format!("policy {name} is defined: it applies from the next pass");
+        self.change(Target::Policy(name), summary, || self.store.policies().define(name, fields, actor))
     }
 
     pub(super) fn set_global(&self, fields: Fields, actor: &str) -> Result<Done, OpsError> {
-        let changed = self.store.policies().set_global(fields, actor)?;
-        Ok(done(changed, "global values replaced: they apply from the next pass".to_owned()))
+        let summary = "global values replaced: they apply from the next pass".to_owned();
+        self.change(Target::Global, summary, || self.store.policies().set_global(fields, actor))
     }
 
     pub(super) fn delete_policy(&self, name: &str, force: bool, actor: &str) -> Result<Done, OpsError> {
-        let changed = self.store.policies().delete(name, force, actor)?;
-        Ok(done(changed, format!("policy {name} is deleted")))
+        let summary = format!("policy {name} is deleted");
+        self.change(Target::Policy(name), summary, || self.store.policies().delete(name, force, actor))
     }
 
     pub(super) fn bind(&self, text: &str, policy: &str, actor: &str) -> Result<Done, OpsError> {
-        let changed = self.store.policies().bind(&topic(text)?, policy, actor)?;
-        Ok(done(changed, format!("topic {text} is bound to policy {policy}")))
+        let (topic, summary) = (topic(text)?, format!("topic {text} is bound to policy {policy}"));
+        self.change(Target::Binding(&topic), summary, || self.store.policies().bind(&topic, policy, actor))
     }
 
     pub(super) fn unbind(&self, text: &str, actor: &str) -> Result<Done, OpsError> {
-        let topic = topic(text)?;
+        let (topic, summary) = (topic(text)?, format!("topic {text} is unbound: the global values apply"));
         self.check_topic(&topic, &*self.store.policies().list()?)?;
-        let changed = self.store.policies().unbind(&topic, actor)?;
-        Ok(done(changed, format!("topic {text} is unbound: the global values apply")))
+        self.change(Target::Binding(&topic), summary, || self.store.policies().unbind(&topic, actor))
     }
 
     pub(super) fn policies(&self) -> Result<wire::Policies, OpsError> {

@@ -13,6 +13,7 @@ pub use damage::{Damage, DamageKind, Repaired};
 pub use inventory::{Log, Segment, Topic, Topics};
 pub use orphans::{Orphan, Orphans};
 pub use passes::{Compacted, CompactedLog, Explained, ExplainedSegment, Left, Previewed, Swept, SweptSegment};
+pub(crate) use policies::field_text;
 pub use policies::{Applied, Field, Policies, Policy, TopicPolicy};
 pub use snapshots::{CutShort, LeftOut, SnapshotTaken};
 

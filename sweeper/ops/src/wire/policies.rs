@@ -4,6 +4,7 @@ use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 use std::fmt;
 use strandline::Fields;
+use strandline::policy::FieldValue;
 
 /// All policies of a store.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -45,11 +46,16 @@ impl fmt::Display for Policies {
 }
 
 fn fields(f: &mut fmt::Formatter<'_>, fields: &Fields) -> fmt::Result {
-    fields.iter().try_for_each(|(name, value)| match value {
-        strandline::policy::FieldValue::Off => writeln!(f, "  {name}\toff"),
-        strandline::policy::FieldValue::Text(text) => writeln!(f, "  {name}\t{text}"),
-        value => writeln!(f, "  {name}\t{value}"),
-    })
+    fields.iter().try_for_each(|(name, value)| writeln!(f, "  {name}\t{}", field_text(value)))
+}
+
+/// Formats a field value for text output.
+pub(crate) fn field_text(value: &FieldValue) -> String {
+    match value {
+        FieldValue::Off => "off".to_owned(),
+        FieldValue::Text(text) => text.clone(),
+        value => value.to_string(),
+    }
 }
 
 /// A topic's effective policy, as the sweeper resolves it.

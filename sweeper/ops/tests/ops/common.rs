@@ -100,13 +100,19 @@ pub fn fill(log: &Log, segments: u32) {
     }
 }
 
-/// Runs the command with nothing but these variables of ours.
-pub fn run(words: &[&str], variables: &[(&str, &str)]) -> Said {
+/// The CLI, without any inherited `STRANDLINE_*` variables.
+pub fn strandline() -> Command {
     let mut command = Command::new(env!("CARGO_BIN_EXE_strandline"));
     for (name, _) in std::env::vars().filter(|(name, _)| name.starts_with("STRANDLINE_")) {
         command.env_remove(name);
     }
-    let Output { status, stdout, stderr } = command.args(words).envs(variables.iter().copied()).output().expect("run");
+    command
+}
+
+/// Runs the CLI with these variables.
+pub fn run(words: &[&str], variables: &[(&str, &str)]) -> Said {
+    let Output { status, stdout, stderr } =
+        strandline().args(words).envs(variables.iter().copied()).output().expect("run");
     let text = |bytes: Vec<u8>| String::from_utf8(bytes).expect("text");
     Said { code: status.code().expect("no signal"), out: text(stdout), err: text(stderr) }
 }

@@ -14,6 +14,7 @@ mod metrics;
 mod operations;
 mod parameters;
 mod policies;
+mod policy_changes;
 mod repair;
 mod serve;
 mod snapshots;

@@ -1,0 +1,88 @@
+//! Policy commands never discard values silently.
+
+use crate::common::{Place, strandline};
+use crate::server::Open;
+use serde_json::json;
+use std::fs::File;
+use std::io::Write;
+use std::os::fd::FromRawFd;
+use std::ptr::{null, null_mut};
+
+fn configured() -> Place {
+    let place = Place::filled("clicks", 1);
+    place.json(&["policy", "global", "--set", "cleanup=compact", "--off", "retention.max_bytes"]);
+    place.json(&["policy", "define", "table", "--set", "cleanup=compact"]);
+    place
+}
+
+/// Runs the CLI with `input` typed on a pseudo-terminal. Returns the exit code and standard error.
+fn on_terminal(place: &Place, arguments: &str, input: &str) -> (Option<i32>, String) {
+    let (mut keyboard, mut terminal) = (0, 0);
+    // SAFETY: the null arguments are optional, and on success both descriptors are new and owned by nothing else.
+    let (mut keyboard, terminal) = unsafe {
+        assert_eq!(libc::openpty(&raw mut keyboard, &raw mut terminal, null_mut(), null(), null()), 0);
+        (File::from_raw_fd(keyboard), File::from_raw_fd(terminal))
+    };
+    keyboard.write_all(input.as_bytes()).expect("type");
+    let output = strandline().arg("--root").arg(place.root()).args(arguments.split(' ')).stdin(terminal).output();
+    let output = output.expect("run");
+    (output.status.code(), String::from_utf8_lossy(&output.stderr).into_owned())
+}
+
+#[test]
+fn global_show_changes_nothing() {
+    let place = configured();
+    let _locked = place.open();
+    assert_eq!(place.run(&["policy", "global", "--show"]).out, "retention.max_bytes\toff\ncleanup\tcompact\n");
+    assert_eq!(place.run(&["policy", "global", "--show", "--set", "cleanup=delete"]).code, 2);
+    let expected = json!({ "fields": { "cleanup": "compact", "retention.max_bytes": null } });
+    assert_eq!(place.json(&["policy", "global", "--show"]), expected);
+    assert_eq!(place.audit().len(), 2);
+}
+
+#[test]
+fn bare_forms_ask_on_a_terminal() {
+    let place = configured();
+    for (command, flag, consent) in [("policy global", "", "y\n"), ("policy define table", " --yes", "n\n")] {
+        let before = place.json(&["policy", "list"]);
+        for input in ["n\n", "\n", "\x04"] {
+            let (code, prompt) = on_terminal(&place, command, input);
+            assert!(code == Some(3) && prompt.contains("cleanup\tcompact"), "{command}: {code:?} {prompt}");
+        }
+        assert_eq!(place.json(&["policy", "list"]), before);
+        assert_eq!(on_terminal(&place, &format!("{command}{flag}"), consent).0, Some(0));
+        assert_ne!(place.json(&["policy", "list"]), before);
+        assert_eq!(on_terminal(&place, command, "n\n"), (Some(0), String::new()), "nothing is left to clear");
+    }
+}
+
+#[test]
+fn every_change_prints_what_it_replaced() {
+    let (offline, live) = (Place::filled("orders", 1), Open::new());
+    for root in [&offline.root(), live.root.path()] {
+        for (command, expected) in [
+            ("global --set cleanup=compact --off retention.max_bytes", &[][..]),
+            ("global --set cleanup=compact", &["cleared retention.max_bytes (was off)"]),
+            ("global", &["cleared cleanup (was compact)"]),
+            ("define a --set cleanup=compact --set retention.max_age_ms=1h", &[]),
+            (
+                "define a --off retention.max_age_ms",
+                &["changed retention.max_age_ms to off (was 3600000)", "cleared cleanup (was compact)"],
+            ),
+            ("define b", &[]),
+            ("bind orders a", &[]),
+            ("bind orders b", &["cleared the binding to policy a"]),
+            ("unbind orders", &["cleared the binding to policy b"]),
+            ("delete a", &["cleared retention.max_age_ms (was off)"]),
+        ] {
+            let output =
+                strandline().arg("--root").arg(root).arg("policy").args(command.split(' ')).output().expect("run");
+            assert!(output.status.success(), "{command}: {output:?}");
+            assert_eq!(
+                String::from_utf8_lossy(&output.stdout).lines().skip(1).collect::<Vec<_>>(),
+                expected,
+                "{command}"
+            );
+        }
+    }
+}
