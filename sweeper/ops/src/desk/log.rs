@@ -8,6 +8,9 @@ use strandline::id::{RangeNumber, SegmentId};
 use strandline::layout::candidate_ids;
 use strandline::{Audited, Deed, Gate, LogId, Offset};
 
+/// The policy that `strandline-openraft` binds its topic to.
+const RAFT_POLICY: &str = "openraft";
+
 impl Desk {
     /// The log that these name.
     pub(super) fn log_id(name: &str, range: u32) -> Result<LogId, OpsError> {
@@ -24,6 +27,21 @@ impl Desk {
         let id = Desk::log_id(topic, range)?;
         let log = self.store.find(&id.topic, id.range)?.ok_or_else(|| Desk::no_such_log(&id))?;
         let deed = |_: Option<&Offset>| Deed::LogTrimmed { log: id.clone(), before: Offset(before) };
+        if self
+            .store
+            .policies()
+            .list()
+            .unwrap_or_default()
+            .bindings
+            .get(&id.topic)
+            .is_some_and(|name| name.as_str() == RAFT_POLICY)
+        {
+            let message = format!(
+                "topic {topic} holds Raft logs (policy `{RAFT_POLICY}`); trimming it would lose votes and entries. \
+                 Purge through openraft, or unbind the policy first to override"
+            );
+            self.store.audited(actor, || Err(OpsError::new(Exit::Refused, "raft_topic", message)), deed)?;
+        }
         let Audited { done: start, unaudited } = self.store.audited(actor, || log.trim(Offset(before)).wait(), deed)?;
         Ok(done(format!("log {id} now starts at offset {start}"), unaudited))
     }

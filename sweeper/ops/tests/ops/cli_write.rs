@@ -204,3 +204,16 @@ fn a_store_in_use_is_read_and_not_changed() {
     std::thread::sleep(Duration::from_millis(10));
     assert_eq!(place.run(&["sweep", "--dry-run"]).code, 0);
 }
+
+#[test]
+fn a_raft_topic_cannot_be_trimmed_until_it_is_unbound() {
+    let place = Place::filled("raft", 2);
+    place.json(&["policy", "define", "openraft"]);
+    place.json(&["policy", "bind", "raft", "openraft"]);
+    let refused = place.run(&["trim", "raft", "--before", "15"]);
+    assert_eq!((refused.code, refused.err.contains("Raft logs")), (3, true), "{}", refused.err);
+    assert_eq!(place.json(&["ls"])["topics"][0]["ranges"][0]["start"], 0);
+    assert_eq!(place.audit()[2]["code"], "raft_topic");
+    place.json(&["policy", "unbind", "raft"]);
+    place.json(&["trim", "raft", "--before", "15"]);
+}
