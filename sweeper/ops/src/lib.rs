@@ -12,6 +12,7 @@ pub mod dashboard;
 pub mod desk;
 pub mod error;
 pub mod http;
+mod metadata;
 pub mod print;
 mod reach;
 mod restoring;

@@ -3,7 +3,9 @@
 //! The format marker comes last: a directory in which only a part arrived is no store, and is not opened as one.
 
 use crate::error::{Exit, OpsError};
+use crate::metadata;
 use crate::text::{bytes, count};
+use crate::wire::Damage;
 use serde::Serialize;
 use std::fmt;
 use std::fs::{self, DirBuilder, File, OpenOptions};
@@ -11,7 +13,6 @@ use std::io::{self, ErrorKind, Read, Write};
 use std::os::unix::fs::{DirBuilderExt, OpenOptionsExt};
 use std::path::{Path, PathBuf};
 use strandline::layout::{FORMAT_FILE, ID_FILE, MANIFEST_DIRECTORY, SNAPSHOT_FILE, data_file_name, directory_name};
-use strandline::view::View;
 
 /// How much is copied at once, in bytes.
 const PIECE: usize = 1 << 20;
@@ -28,12 +29,22 @@ pub struct Restored {
     pub segments: u64,
     /// The bytes that were copied.
     pub bytes: u64,
+    /// Corruption in the copied segments, filled in by the caller's verification.
+    pub damage: Vec<Damage>,
+    /// Damage to one of the snapshot's manifest copies.
+    pub manifest: Vec<String>,
 }
 
 impl fmt::Display for Restored {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let Restored { root, segments, bytes: copied } = self;
-        writeln!(f, "restored {}: {}, {}", root.display(), count(*segments, "segment"), bytes(*copied))
+        let Restored { root, segments, bytes: copied, damage, manifest } = self;
+        damage.iter().try_for_each(|damage| writeln!(f, "{damage}"))?;
+        manifest.iter().try_for_each(|damage| writeln!(f, "{damage}"))?;
+        writeln!(f, "restored {}: {}, {}", root.display(), count(*segments, "segment"), bytes(*copied))?;
+        if !damage.is_empty() {
+            writeln!(f, "the restored store is damaged: run `strandline --root {} repair --plan`", root.display())?;
+        }
+        Ok(())
     }
 }
 
@@ -60,17 +71,27 @@ fn restore_with(from: &Path, to: &Path, sync: Sync<'_>) -> Result<Restored, OpsE
         );
         return Err(OpsError::new(Exit::Refused, "no_snapshot", message));
     }
-    let picture = View::open(from)?.read()?;
+    let picture = metadata::read(from).map_err(|error| {
+        if !metadata::is_damage(&error) {
+            return error.into();
+        }
+        OpsError::new(Exit::Found, "unreadable", format!("snapshot {} is damaged: {error}", from.display()))
+    })?;
     make_root(to)?;
     // Without its own name all that is in it would be gone.
     sync(above(to)).map_err(failed)?;
-    let mut restored = Restored { root: to.to_owned(), segments: 0, bytes: 0 };
+    let mut restored =
+        Restored { root: to.to_owned(), segments: 0, bytes: 0, damage: Vec::new(), manifest: picture.damage };
     for segment in picture.logs.iter().flat_map(|log| &log.segments) {
         let (directory, file) = (directory_name(&segment.id), data_file_name(segment.generation));
         let place = to.join(directory.as_str());
         make_directory(&place).map_err(failed)?;
-        let file = file.as_str();
-        restored.bytes += copy(&from.join(directory.as_str()).join(file), &place.join(file)).map_err(failed)?;
+        let source = from.join(directory.as_str()).join(file.as_str());
+        // Verification reports a missing file; the other segments are still worth restoring.
+        if source.try_exists().map_err(failed)? {
+            let named = |error: io::Error| failed(io::Error::other(format!("copying {}: {error}", source.display())));
+            restored.bytes += copy(&source, &place.join(file.as_str())).map_err(named)?;
+        }
         sync(&place).map_err(failed)?;
         restored.segments += 1;
     }

@@ -11,6 +11,7 @@ use clap::{Args, ValueEnum};
 use serde_json::{Value, json};
 use std::ops::ControlFlow;
 use strandline::layout::directory_name;
+use strandline::segment::survey::Damage;
 use strandline::view::{ListedSegment, Stretch, View, ViewError};
 use strandline::{Offset, StoredBatch, StoredRecord};
 
@@ -64,13 +65,17 @@ impl Dump {
         let view = View::open(cli.root()?)?;
         let (mut left, mut exit) = (self.limit.unwrap_or(u64::MAX), Exit::Well);
         for segment in self.segments(&view)? {
-            let mut printed = Ok(());
+            let (mut printed, mut reached, mut reported) = (Ok(()), segment.base, 0);
             let name = directory_name(&segment.id).to_string();
             let read = view.batches(&segment, Offset(self.from), |stretch| {
                 let said = match stretch {
-                    Stretch::Batch(batch) => self.batch(&name, &batch, &mut left),
+                    Stretch::Batch(batch) => {
+                        reached = batch.end();
+                        self.batch(&name, &batch, &mut left)
+                    }
                     Stretch::Damage(from, to) => {
                         exit = Exit::Found;
+                        reported = to.0;
                         json!({ "segment": name, "damaged_from": from.0, "damaged_to": to.0 })
                     }
                 };
@@ -78,6 +83,15 @@ impl Dump {
                 if left == 0 || printed.is_err() { ControlFlow::Break(()) } else { ControlFlow::Continue(()) }
             });
             printed?;
+            // Without a footer the walk ends at the last valid batch, which hides any damage after it.
+            if read.is_ok() && left > 0 && segment.end.is_none_or(|end| reached < end) {
+                let found = view.verify(&segment, |_| {})?.unwrap_or_default();
+                let is_new = |lost: &&Damage| lost.to.0 > reached.0.max(self.from) && lost.position.0 >= reported;
+                for Damage { position, until, .. } in found.damage.iter().filter(is_new) {
+                    exit = Exit::Found;
+                    say(cli, &json!({ "segment": name, "damaged_from": position.0, "damaged_to": until.0 }))?;
+                }
+            }
             match read {
                 // One that cannot be read says nothing of the others.
                 Err(ViewError::Disk(error)) => {

@@ -40,9 +40,8 @@ impl Looked {
 }
 
 /// Verifies the given topics under `root`, or all topics if none are given.
-pub(super) fn look(cli: &Cli, topics: &[String], jobs: Option<usize>) -> Result<Looked, OpsError> {
-    let root = cli.root()?;
-    let picture = View::open(root)?.read()?;
+pub(super) fn look(cli: &Cli, root: &Path, topics: &[String], jobs: Option<usize>) -> Result<Looked, OpsError> {
+    let picture = crate::metadata::read(root)?;
     if let Some(name) = topics.iter().find(|name| !picture.logs.iter().any(|log| show(&log.id.topic) == **name)) {
         return Err(no_such_topic(name));
     }
@@ -56,8 +55,12 @@ pub(super) fn look(cli: &Cli, topics: &[String], jobs: Option<usize>) -> Result<
     Ok(Looked { manifest: picture.damage, ..found })
 }
 
+fn default_jobs(cores: usize) -> usize {
+    (cores * JOBS_A_CORE).min(JOBS_MAX)
+}
+
 fn at_once(jobs: Option<usize>) -> Result<usize, OpsError> {
-    let jobs = jobs.unwrap_or_else(|| available_parallelism().map_or(1, |cores| cores.get() * JOBS_A_CORE));
+    let jobs = jobs.unwrap_or_else(|| available_parallelism().map_or(1, |cores| default_jobs(cores.get())));
     if (1..=JOBS_MAX).contains(&jobs) {
         return Ok(jobs);
     }
@@ -125,5 +128,15 @@ impl Looked {
         self.bytes += one.bytes;
         self.gone += one.gone;
         self.damage.extend(one.damage);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_default_job_count_is_valid_on_large_machines() {
+        assert_eq!([2, 17, 256].map(|cores| at_once(Some(default_jobs(cores)))), [Ok(8), Ok(64), Ok(64)]);
     }
 }

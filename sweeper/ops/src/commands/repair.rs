@@ -63,11 +63,13 @@ struct Plan {
     segments: BTreeMap<String, Planned>,
     /// What of the manifest is damaged: whoever opens the store writes it anew from its other copy.
     manifest: Vec<String>,
+    /// False for a running store, which `--apply` does not reopen.
+    manifest_rewritten: bool,
 }
 
 impl Repair {
     pub(super) fn run(&self, cli: &Cli) -> Result<Exit, OpsError> {
-        let mut plan = plan(look(cli, &self.topics, self.jobs)?);
+        let mut plan = plan(look(cli, cli.root()?, &self.topics, self.jobs)?);
         if self.how.apply && !plan.is_empty() {
             plan.apply(cli)?;
         }
@@ -93,7 +95,7 @@ impl Plan {
 
     fn is_left_to_look_at(&self) -> bool {
         let is_left = |planned: &Planned| planned.repaired.is_none();
-        self.segments.values().any(is_left) || (!self.applied && !self.manifest.is_empty())
+        self.segments.values().any(is_left) || (!self.manifest_rewritten && !self.manifest.is_empty())
     }
 
     /// Has the store repair one after the other. It looks through each once more, since it alone knows what is being changed.
@@ -109,6 +111,7 @@ impl Plan {
         }
         reach.wait_for_removal();
         self.applied = true;
+        self.manifest_rewritten = matches!(reach, Reach::Own(_));
         reach.close()
     }
 }
@@ -133,8 +136,11 @@ impl fmt::Display for Plan {
             }
         }
         for damage in &self.manifest {
-            let when =
-                if self.applied { "has been rewritten" } else { "will be rewritten the next time the store opens" };
+            let when = if self.manifest_rewritten {
+                "has been rewritten"
+            } else {
+                "will be rewritten the next time the store opens"
+            };
             writeln!(f, "{damage}; it {when}")?;
         }
         let segments = self.segments.len() as u64;

@@ -1,5 +1,6 @@
 //! `restore`: creates an independent store from a snapshot.
 
+use super::look::look;
 use crate::cli::Cli;
 use crate::error::{Exit, OpsError};
 use crate::print::print;
@@ -27,12 +28,14 @@ impl Restore {
             false => cli.root()?.join(SNAPSHOTS_DIRECTORY).join(&self.snapshot),
         };
         let settings = cli.settings()?;
-        let restored = restore(&from, &self.to)?;
-        // Whoever restores wants to know that it opens.
+        let mut restored = restore(&from, &self.to)?;
+        // Verify the copy rather than the source, and do so before recovery can change it.
+        restored.damage = look(cli, &self.to, &[], None)?.damage;
+        // Opening proves that the store works, and rewrites a damaged manifest copy.
         let reach = Reach::open_files(&self.to, &settings)?;
         reach.note_restored(&from)?;
         reach.close()?;
         print(cli, &restored)?;
-        Ok(Exit::Well)
+        Ok(if restored.damage.is_empty() && restored.manifest.is_empty() { Exit::Well } else { Exit::Found })
     }
 }

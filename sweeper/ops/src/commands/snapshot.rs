@@ -17,7 +17,6 @@ use std::os::unix::fs::MetadataExt;
 use std::path::Path;
 use std::time::UNIX_EPOCH;
 use strandline::layout::{SNAPSHOT_FILE, SNAPSHOTS_DIRECTORY};
-use strandline::view::View;
 
 /// Subcommands of `snapshot`.
 #[derive(Clone, Debug, Subcommand)]
@@ -45,6 +44,8 @@ struct Listed {
     logical_bytes: u64,
     /// What is free when it is removed, as things stand: nothing else has it.
     held_bytes: u64,
+    /// Problems with the manifest or identity files. Segments are not read.
+    damage: Vec<String>,
 }
 
 #[derive(Debug, Serialize)]
@@ -61,8 +62,9 @@ impl SnapshotCommand {
             SnapshotCommand::List => {
                 let root = cli.root()?;
                 check_store(root)?;
-                print(cli, &list(&root.join(SNAPSHOTS_DIRECTORY))?)?;
-                Ok(Exit::Well)
+                let all = list(&root.join(SNAPSHOTS_DIRECTORY))?;
+                print(cli, &all)?;
+                Ok(if all.0.iter().all(|one| one.damage.is_empty()) { Exit::Well } else { Exit::Found })
             }
         }
     }
@@ -85,11 +87,16 @@ fn list(all: &Path) -> Result<All, OpsError> {
 fn look(place: &Path) -> io::Result<Listed> {
     let marker = fs::metadata(place.join(SNAPSHOT_FILE)).and_then(|marker| marker.modified()).ok();
     let taken_at_ms = marker.and_then(|at| at.duration_since(UNIX_EPOCH).ok()).map(|at| at.as_millis() as u64);
-    let picture = View::open(place).and_then(|view| view.read()).ok();
+    let picture = crate::metadata::read(place);
+    let damage = match &picture {
+        Ok(picture) => picture.damage.clone(),
+        Err(error) => marker.iter().map(|_| error.to_string()).collect(),
+    };
     let segments = || picture.iter().flat_map(|picture| &picture.logs).flat_map(|log| &log.segments);
     Ok(Listed {
         name: place.file_name().unwrap_or_default().to_string_lossy().into_owned(),
-        is_whole: picture.is_some(),
+        is_whole: picture.is_ok(),
+        damage,
         taken_at_ms,
         segments: segments().count() as u64,
         logical_bytes: segments().filter_map(|segment| segment.logical_bytes).sum(),
@@ -115,11 +122,14 @@ impl fmt::Display for All {
         rows.extend(self.0.iter().map(|one| {
             let taken = match one.taken_at_ms {
                 Some(at_ms) if one.is_whole => instant(at_ms),
-                _ => "half made".to_owned(),
+                Some(_) => "damaged".to_owned(),
+                None => "half made".to_owned(),
             };
             let (logical, held) = (bytes(one.logical_bytes), bytes(one.held_bytes));
             vec![one.name.clone(), taken, one.segments.to_string(), logical, held]
         }));
-        f.write_str(&table(&rows))
+        f.write_str(&table(&rows))?;
+        let mut damage = self.0.iter().flat_map(|one| one.damage.iter().map(|damage| (&one.name, damage)));
+        damage.try_for_each(|(name, damage)| writeln!(f, "{name}: {damage}"))
     }
 }

@@ -34,7 +34,7 @@ struct Verified {
 impl Verify {
     pub(super) fn run(&self, cli: &Cli) -> Result<Exit, OpsError> {
         let began = Instant::now();
-        let found = look(cli, &self.topics, self.jobs)?;
+        let found = look(cli, cli.root()?, &self.topics, self.jobs)?;
         let exit = if found.is_well() { Exit::Well } else { Exit::Found };
         print(cli, &Verified { found, took_ms: began.elapsed().as_millis().try_into().unwrap_or(u64::MAX) })?;
         Ok(exit)

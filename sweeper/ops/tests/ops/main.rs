@@ -8,6 +8,7 @@ mod server;
 mod cli_read;
 mod cli_usage;
 mod cli_write;
+mod corruption;
 mod dashboard;
 mod http;
 mod metrics;
