@@ -1,11 +1,15 @@
 //! `strandline serve` as a process: it says where it listens, answers there, and closes the store when it is told to stop.
 
-use crate::server::{append, get, over, small};
+use crate::server::{Open, append, get, over, small};
 use serde_json::Value;
 use std::io::{BufRead, BufReader};
 use std::os::unix::net::UnixStream;
+use std::path::Path;
 use std::process::{Child, Command, Stdio};
+use std::time::{Duration, Instant};
 use strandline::Store;
+use strandline_sweeper::decide::Mode;
+use strandline_sweeper::schedule::Schedule;
 
 /// A process that is ended with the test.
 struct Served(Child);
@@ -59,7 +63,7 @@ fn who_stops_listening_to_where_it_is_reached_does_not_end_it() {
     drop(served.0.stdout.take());
     let reached = || UnixStream::connect(root.path().join("strandline.sock"));
     while reached().is_err() && served.0.try_wait().expect("a process").is_none() {
-        std::thread::sleep(std::time::Duration::from_millis(10));
+        std::thread::sleep(Duration::from_millis(10));
     }
     assert_eq!(reached().map(|socket| over(socket, "GET", "/topics", "", b"").status).ok(), Some(200));
 }
@@ -126,4 +130,63 @@ fn tokens_that_others_may_write_are_refused() {
         .expect("a process");
     assert_eq!(refused.status.code(), Some(2));
     assert!(String::from_utf8_lossy(&refused.stderr).contains("chmod go-w"), "{refused:?}");
+}
+
+const ORPHANS: [&str; 3] = ["ghost-r0-s1", "ghost-r0-s2", "ghost-r0-s3"];
+
+/// Provokes orphan passes through reloads and admin requests, and counts the orphans that survive.
+fn orphans_after_extra_passes(root: &Path, reload: impl Fn()) -> usize {
+    let request = |method, path| {
+        let socket = UnixStream::connect(root.join("strandline.sock")).expect("connect");
+        let response = over(socket, method, path, "", b"");
+        assert_eq!(response.status, 200, "{response:?}");
+        serde_json::from_str::<Value>(&response.body).expect("JSON")
+    };
+    let passes = || {
+        let workers = request("GET", "/sweep");
+        let worker = workers.as_array().into_iter().flatten().find(|worker| worker["worker"] == "orphans");
+        worker.and_then(|worker| worker["passes"].as_u64()).expect("orphan worker")
+    };
+    let admin = || _ = ["/clock/confirm", "/sweep", "/compact"].map(|path| request("POST", path));
+    for provoke in [&reload as &dyn Fn(), &admin].repeat(3) {
+        let (before, started) = (passes(), Instant::now());
+        provoke();
+        while passes() == before {
+            assert!(started.elapsed() < Duration::from_secs(60), "no orphan pass ran");
+            std::thread::sleep(Duration::from_millis(5));
+        }
+    }
+    ORPHANS.iter().filter(|name| root.join(name).exists()).count()
+}
+
+#[test]
+fn rescheduling_and_admin_requests_cannot_bypass_the_orphan_guards() {
+    for (sightings, survivors) in [(1, 2), (2, 3)] {
+        let mut schedule = Schedule::default();
+        schedule.orphans.interval = Duration::from_secs(3_600);
+        let limits = &mut schedule.orphans.limits;
+        (limits.age_min_ms, limits.review.mode) = (0, Mode::Delete);
+        (limits.review.sightings, limits.review.removals_per_pass) = (sightings, 1);
+        let open = Open::with(|_| {}, schedule);
+        ORPHANS.iter().for_each(|name| std::fs::create_dir(open.root.path().join(name)).expect("mkdir"));
+        assert_eq!(orphans_after_extra_passes(open.root.path(), || open.sweeper.reschedule(schedule)), survivors);
+    }
+}
+
+#[test]
+#[ignore = "waits for orphans.age_min, which `serve` does not accept below one minute"]
+fn sighup_cannot_bypass_the_orphan_guards() {
+    let place = crate::common::Place::filled("orders", 1);
+    let (root, file) = (place.root(), place.root().with_extension("toml"));
+    let config = "orphans = { mode = 'delete', removals_per_pass = 1, interval = '1h', sightings = 1, age_min = '1m' }";
+    std::fs::write(&file, config).expect("write");
+    ORPHANS.iter().for_each(|name| std::fs::create_dir(root.join(name)).expect("mkdir"));
+    std::thread::sleep(Duration::from_secs(61));
+    let mut command = strandline();
+    command.arg("--root").arg(&root).arg("--config").arg(&file).args(["serve", "--listen", "127.0.0.1:0"]);
+    let mut served = Served(command.spawn().expect("spawn"));
+    BufReader::new(served.0.stdout.take().expect("pipe")).read_line(&mut String::new()).expect("ready");
+    let pid = rustix::process::Pid::from_child(&served.0);
+    let reload = || rustix::process::kill_process(pid, rustix::process::Signal::HUP).expect("SIGHUP");
+    assert_eq!(orphans_after_extra_passes(&root, reload), 2);
 }

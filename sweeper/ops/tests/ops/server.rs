@@ -25,6 +25,7 @@ pub struct Open {
     stop: watch::Sender<bool>,
     runtime: Option<Runtime>,
     pub office: Office,
+    pub sweeper: Arc<Sweeper>,
     pub root: TempDir,
 }
 
@@ -49,6 +50,7 @@ pub fn small(root: &Path) -> Config {
         batch_bytes_max: 32 << 10,
         commit_bytes_max: 64 << 10,
         arena_bytes: 1 << 20,
+        manifest_bytes: 2 << 20,
         ..Config::new(root)
     }
 }
@@ -63,8 +65,8 @@ impl Open {
         let root = tempfile::tempdir().expect("a temporary directory");
         let store = Arc::new(Store::open(small(root.path())).expect("an open store"));
         fill(&store);
-        let sweeper = Sweeper::start(store.clone(), schedule).expect("a sweeper");
-        let desk = Desk::new(store.clone(), Some(Arc::new(sweeper)), schedule);
+        let sweeper = Arc::new(Sweeper::start(store.clone(), schedule).expect("a sweeper"));
+        let desk = Desk::new(store.clone(), Some(sweeper.clone()), schedule);
         let [reader, administrator] = [Token::random(), Token::random()].map(|token| token.expect("random bytes"));
         let lines = [reader.line("ann", Role::Reader), administrator.line("bo", Role::Administrator)].join("\n");
         let access = Access::parse(&lines, Budget::default()).expect("two tokens");
@@ -81,7 +83,7 @@ impl Open {
         runtime.spawn(listen::serve(socket, office.socket_router(), stopped));
         let [reader, administrator] = [reader, administrator].map(|token| token.reveal().to_owned());
         let (appended, runtime) = (AtomicU64::new(0), Some(runtime));
-        let open = Open { office, address, reader, administrator, store, appended, stop, runtime, root };
+        let open = Open { office, sweeper, address, reader, administrator, store, appended, stop, runtime, root };
         open.append(3);
         open
     }
