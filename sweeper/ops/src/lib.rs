@@ -12,6 +12,8 @@ pub mod dashboard;
 pub mod desk;
 pub mod error;
 pub mod http;
+#[cfg(doctest)]
+mod manual;
 mod metadata;
 pub mod print;
 mod reach;

@@ -14,7 +14,7 @@ use strandline_testkit::skipped;
 const DASHBOARD: &str = include_str!("../../assets/grafana.json");
 const RULES: &str = include_str!("../../assets/alerts.yml");
 const KNOBS: &str = include_str!("../../../../docs/reference/settings.md");
-const DOCUMENT: &str = include_str!("../../../../docs/METRICS.md");
+const DOCUMENT: &str = include_str!("../../../../docs/reference/metrics.md");
 
 /// Those that have nothing to say while nothing goes wrong.
 const SILENT: [&str; 2] = ["strandline_passes_skipped_total", "strandline_expiry_failures_total"];
@@ -96,11 +96,11 @@ fn the_document_has_each_series_with_its_kind_labels_and_sentence() {
             Kind::Histogram => "histogram",
         };
         let row = format!("| `{}` | {kind} | {} | {} |", series.name, series.labels.join(", "), series.about);
-        assert!(DOCUMENT.contains(&row), "docs/METRICS.md lacks\n{row}");
+        assert!(DOCUMENT.contains(&row), "docs/reference/metrics.md lacks\n{row}");
     }
     let named = DOCUMENT.replace("strandline_sweeper::", "");
     let unknown: Vec<_> = names(&named).difference(&known()).copied().collect();
-    assert!(unknown.is_empty(), "docs/METRICS.md speaks of {unknown:?}");
+    assert!(unknown.is_empty(), "docs/reference/metrics.md speaks of {unknown:?}");
 }
 
 /// What Prometheus itself says of it; where it is not installed that is said, and nothing is checked.

@@ -55,7 +55,7 @@ fn what_was_not_finished_is_said_to_be_half_made_and_is_not_restored() {
     let place = Place::filled("clicks", 2);
     place.json(&["snapshot", "take", "monday"]);
     let refused = place.run(&["snapshot", "take", "monday"]);
-    assert_eq!((refused.code, refused.err.contains("is there already")), (3, true), "{}", refused.err);
+    assert_eq!((refused.code, refused.err.contains("already exists")), (3, true), "{}", refused.err);
     assert_eq!(place.run(&["snapshot", "take", "../x"]).code, 2);
     std::fs::remove_file(place.root().join("snapshots/monday/strandline.snapshot")).expect("removed");
     assert!(place.run(&["snapshot", "list"]).out.contains("half made"));
