@@ -295,8 +295,8 @@ fn notice(
 #[must_use]
 pub fn missing() -> Vec<String> {
     let table = table();
-    let source = include_str!("../../../engine/src/config/sabotage.rs");
-    let lies = include_str!("../../../engine/disk/src/sim/lie.rs");
+    let source = include_str!("../../../../engine/src/config/sabotage.rs");
+    let lies = include_str!("../../../../engine/disk/src/sim/lie.rs");
     let named = |variant: &String| {
         table.iter().any(|control| match &control.defect {
             Defect::Engine(sabotage) => format!("{sabotage:?}") == *variant,
