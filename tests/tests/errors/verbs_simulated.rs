@@ -1,6 +1,6 @@
 //! What verbs and rested logs answer when the disk fails or a caller is early, on the simulated disk.
 
-use crate::simulated::{Machine, on_data};
+use super::simulated::{Machine, on_data};
 use strandline::batch::{Batch, BatchLimits};
 use strandline::id::Seq;
 use strandline::pending::pair;

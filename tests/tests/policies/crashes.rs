@@ -1,6 +1,6 @@
 //! Crashes and failures while policies are changed: what was answered is read back, what was not is there whole or not at all.
 
-use crate::desk::{Desk, age, bind, define, delete, small, topic, unbind};
+use super::desk::{Desk, age, bind, define, delete, small, topic, unbind};
 use std::sync::Arc;
 use strandline::config::Sabotage;
 use strandline::policy::FieldValue;
@@ -188,7 +188,7 @@ fn the_end_of_an_upgrade_survives_a_crash_and_opens_what_was_closed() {
     let mut desk = desk.after(|world| {
         world.kill();
         world.land_strays();
-        crate::desk::make_old(world);
+        super::desk::make_old(world);
     });
     desk.done(PolicyChange::Finalize { gate: Gate::Bindings });
     let mut desk = desk.after(|world| world.power_failure(Loss::DropAll));

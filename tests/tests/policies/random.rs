@@ -1,6 +1,6 @@
 //! Random changes against a plain model, with crashes between them: every answer is the model's, and so is every picture.
 
-use crate::desk::{Desk, age, bind, define, delete, topic, unbind};
+use super::desk::{Desk, age, bind, define, delete, topic, unbind};
 use std::collections::BTreeMap;
 use strandline::{Bound, Policies, PolicyChange};
 use strandline_disk::sim::{Loss, SimWorld};

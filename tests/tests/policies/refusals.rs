@@ -1,6 +1,6 @@
 //! Refusals: each with its reason, none changes anything, and all of them are in the audit log.
 
-use crate::desk::{Desk, age, bind, define, delete, make_of_levels, make_old, small, topic, unbind};
+use super::desk::{Desk, age, bind, define, delete, make_of_levels, make_old, small, topic, unbind};
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex};

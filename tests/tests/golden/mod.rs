@@ -1,7 +1,7 @@
 //! Golden files: what each level of the format wrote once, and what every later release must read and write.
 //!
 //! One file per structure in `tests/golden/format-1`. To add one: add its entry to a list below, then
-//! `cargo test -p strandline-tests --test golden -- --ignored`, and look at the new bytes beside the tables of FORMAT.md. A file
+//! `cargo test -p strandline-tests --test contracts golden -- --ignored`, and look at the new bytes beside the tables of docs/reference/format.md. A file
 //! that is there is never written again. Beside them lies a store, `store-1.tar.gz`. When a structure has to change, that is another level, with a folder of its own.
 
 mod batches;

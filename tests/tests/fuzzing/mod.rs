@@ -1,7 +1,7 @@
 //! The bodies of the fuzz targets over the saved corpus, and over random changes of it.
 //!
 //! `fuzz/corpus/TARGET` holds a few small inputs of each target: what `seeds.rs` makes
-//! (`cargo test -p strandline-tests --test fuzzing -- --ignored`) and, as `found-...`, what once was found: see `found.rs`.
+//! (`cargo test -p strandline-tests --test contracts fuzzing -- --ignored`) and, as `found-...`, what once was found: see `found.rs`.
 
 mod found;
 mod seeds;
