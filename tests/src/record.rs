@@ -6,7 +6,6 @@ use serde::{Deserialize, Serialize};
 use std::fmt::Write as _;
 use std::io::Write as _;
 use std::path::Path;
-use std::process::Command;
 
 /// One run.
 #[derive(Clone, Debug, Serialize, Deserialize)]
@@ -44,7 +43,7 @@ pub struct Host {
     pub kernel: String,
     /// That files are on.
     pub file_system: String,
-    /// What was built: `STRANDLINE_COMMIT`, else what git says of the directory.
+    /// What was built: `STRANDLINE_COMMIT`, else the git commit of the sources.
     pub commit: String,
 }
 
@@ -52,16 +51,10 @@ impl Host {
     /// Looks at the host. The files are on `file_system`.
     #[must_use]
     pub fn look(file_system: impl Into<String>) -> Host {
-        let described = || {
-            let output = Command::new("git").args(["describe", "--always", "--dirty"]).output().ok()?;
-            let text = String::from_utf8(output.stdout).ok()?.trim().to_owned();
-            (output.status.success() && !text.is_empty()).then_some(text)
-        };
-        let commit = std::env::var("STRANDLINE_COMMIT").ok().or_else(described);
         Host {
             kernel: rustix::system::uname().release().to_string_lossy().into_owned(),
             file_system: file_system.into(),
-            commit: commit.unwrap_or_else(|| "unknown".to_owned()),
+            commit: std::env::var("STRANDLINE_COMMIT").unwrap_or_else(|_| strandline_measure::host::commit(true)),
         }
     }
 }
@@ -72,15 +65,7 @@ pub const SIMULATED: &str = "simulated";
 /// What the directory for temporary files is on.
 #[must_use]
 pub fn of_temporary_files() -> String {
-    match rustix::fs::statfs(std::env::temp_dir()).map(|stat| stat.f_type as u64) {
-        Ok(0xef53) => "ext4".to_owned(),
-        Ok(0x5846_5342) => "xfs".to_owned(),
-        Ok(0x9123_683e) => "btrfs".to_owned(),
-        Ok(0x0102_1994) => "tmpfs".to_owned(),
-        Ok(0x794c_7630) => "overlayfs".to_owned(),
-        Ok(other) => format!("{other:#x}"),
-        Err(error) => error.to_string(),
-    }
+    strandline_measure::Host::probe(&std::env::temp_dir()).mount.filesystem
 }
 
 /// The runs of a record; none when there is no such file.

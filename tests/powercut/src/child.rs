@@ -1,13 +1,13 @@
 //! Child: a job in a process of its own, watched and ended when it hangs.
 
 use crate::error::{Trouble, system};
-use crate::interrupt::Interrupt;
 use crate::job::{load, save};
 use serde::{Deserialize, Serialize};
 use std::fs::File;
 use std::path::Path;
 use std::process::{Child, Command, Stdio};
 use std::time::{Duration, Instant};
+use strandline_measure::Interrupt;
 
 /// How a job came out.
 pub enum Outcome<T> {
@@ -64,7 +64,7 @@ pub fn run<T: for<'a> Deserialize<'a>>(
     let mut child = Guarded(command.spawn().map_err(system("starting a job"))?, errand.release);
     let since = Instant::now();
     let ended = loop {
-        interrupt.check()?;
+        interrupt.check().or(Err(Trouble::Interrupted))?;
         match child.0.try_wait().map_err(system("waiting for a job"))? {
             Some(status) => break status.to_string(),
             None if since.elapsed() > errand.limit => break format!("no answer within {:?}", errand.limit),

@@ -2,13 +2,14 @@
 
 use crate::error::{Trouble, system};
 use crate::faults;
-use crate::interrupt::Interrupt;
 use crate::options::{Options, Other};
 use crate::run::Run;
 use crate::shape::Defect;
 use clap::{Args, Parser, ValueEnum};
 use std::collections::BTreeSet;
 use std::time::Instant;
+use strandline_measure::Interrupt;
+use strandline_measure::table::header;
 use strandline_tests::tiers::controls::{self, By, Control, Tier};
 use strandline_tests::tiers::promise::Promise;
 
@@ -26,7 +27,7 @@ pub struct ControlOptions {
 /// What keeps a run from going on.
 pub fn run(options: &ControlOptions) -> Result<bool, Trouble> {
     let mut all = true;
-    println!("| defect | tier | verdict | seconds | of |\n|---|---|---|---|---|");
+    print!("{}", header("defect | tier | verdict | seconds | of"));
     for control in controls::table() {
         let Some(arguments) = arguments(&control, options.seed) else { continue };
         let since = Instant::now();
@@ -65,7 +66,7 @@ fn arguments(control: &Control, seed: u64) -> Option<Vec<String>> {
 fn noticed(arguments: &[String], control: &Control) -> Result<Result<String, String>, Trouble> {
     let parsed = Options::try_parse_from(arguments)
         .map_err(|error| system("a row of the table")(std::io::Error::other(error)))?;
-    let interrupt = Interrupt::listen()?;
+    let interrupt = Interrupt::listen_without_exit().map_err(system("installing signal handlers"))?;
     let (broken, tried) = match &parsed.other {
         Some(Other::Faults(options)) => faults::broken(options, interrupt)?,
         _ => {

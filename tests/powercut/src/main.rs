@@ -18,7 +18,6 @@ mod fuse;
 mod history;
 mod hostile;
 mod image;
-mod interrupt;
 mod job;
 mod mounted;
 mod options;
@@ -35,11 +34,11 @@ mod work;
 use clap::Parser;
 use controls::{judge, noticed_as};
 use error::{Trouble, system};
-use interrupt::Interrupt;
 use options::{Options, Other};
 use std::os::unix::process::CommandExt;
 use std::path::Path;
 use std::process::{Command, ExitCode};
+use strandline_measure::Interrupt;
 use strandline_tests::record;
 use strandline_tests::tiers::controls::Tier;
 
@@ -89,7 +88,9 @@ fn enter_namespace() -> Trouble {
 fn run(options: &Options) -> Result<bool, Trouble> {
     let seed = options.seed.unwrap_or_else(|| next_seed(options.record.as_deref(), report::TIER, options.fs.name()));
     let options = &Options { seed: Some(seed), ..options.clone() };
-    let report = run::Run::new(options, Interrupt::listen()?)?.run()?;
+    let report =
+        run::Run::new(options, Interrupt::listen_without_exit().map_err(system("installing signal handlers"))?)?
+            .run()?;
     print!("{report}");
     println!("{}", serde_json::to_string(&report).map_err(|error| system("the report")(error.into()))?);
     keep_record(options.record.as_deref(), &report.run());

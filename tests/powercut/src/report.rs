@@ -7,6 +7,7 @@ use crate::verb::{Span, VERBS, Verb};
 use serde::Serialize;
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
+use strandline_measure::table::header;
 use strandline_tests::record::{Host, Run};
 use strandline_tests::tiers::Tally;
 use strandline_tests::tiers::promise::Promise;
@@ -190,11 +191,9 @@ impl Report {
 
 impl fmt::Display for Report {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        writeln!(
-            f,
-            "| io | sync | mode | cuts | dropped | torn | batches read | bytes cleared | not mounted | violations |"
-        )?;
-        writeln!(f, "|---|---|---|---|---|---|---|---|---|---|")?;
+        f.write_str(&header(
+            "io | sync | mode | cuts | dropped | torn | batches read | bytes cleared | not mounted | violations",
+        ))?;
         let line = |f: &mut fmt::Formatter<'_>, way: &str, of: &Counts| {
             let Counts { cuts, dropped, torn, batches, cleared, refused, violations } = of;
             writeln!(f, "| {way} | {cuts} | {dropped} | {torn} | {batches} | {cleared} | {refused} | {violations} |")
@@ -203,7 +202,7 @@ impl fmt::Display for Report {
             line(f, &format!("{io:?} | {sync:?} | {mode}").to_lowercase(), counts)?;
         }
         line(f, "all | | ", &self.total)?;
-        writeln!(f, "\n| verb | done | cut in flight |\n|---|---|---|")?;
+        write!(f, "\n{}", header("verb | done | cut in flight"))?;
         for (verb, Exercised { done, cut }) in &self.verbs {
             writeln!(f, "| {} | {done} | {cut} |", format!("{verb:?}").to_lowercase())?;
         }

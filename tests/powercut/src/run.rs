@@ -7,7 +7,6 @@ use crate::disk::{Disk, Recorded};
 use crate::error::{Trouble, system};
 use crate::fuse;
 use crate::image::Image;
-use crate::interrupt::Interrupt;
 use crate::job::{Again, Checked, Job, Task, Worked, save, sentences};
 use crate::mounted::Device;
 use crate::options::Options;
@@ -19,6 +18,7 @@ use serde::Deserialize;
 use std::os::unix::fs::FileExt;
 use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
+use strandline_measure::Interrupt;
 use strandline_testkit::Random;
 use strandline_tests::tiers::promise::{Broken, Promise};
 use tempfile::TempDir;
@@ -123,7 +123,7 @@ impl<'a> Run<'a> {
 
     /// Makes a file system, runs a workload on it, and gives all that its disk was asked to do.
     fn work(&mut self, shape: Shape) -> Result<Work, Trouble> {
-        self.interrupt.check()?;
+        self.interrupt.check().or(Err(Trouble::Interrupted))?;
         let (number, file, disk) = self.server.put_up(Disk::new(Image::new(self.options.fs.disk_bytes())));
         let device = Device::attach(&file)?;
         device.format(self.options.fs)?;
@@ -157,7 +157,7 @@ impl<'a> Run<'a> {
 
     /// Checks what one cut left.
     fn cut(&mut self, work: &Work, wanted: Wanted, left: Left) -> Result<(), Trouble> {
-        self.interrupt.check()?;
+        self.interrupt.check().or(Err(Trouble::Interrupted))?;
         let (checked, recorded) = self.check(work, wanted, &left, None)?;
         let whole = checked.violations.is_empty() && !checked.refused;
         if !checked.refused {

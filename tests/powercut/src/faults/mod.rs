@@ -19,10 +19,10 @@ pub use options::Options;
 
 use crate::controls::{judge, noticed_as};
 use crate::error::{Trouble, system};
-use crate::interrupt::Interrupt;
 use crate::{keep_record, next_seed, says};
 use std::collections::BTreeSet;
 use std::path::Path;
+use strandline_measure::Interrupt;
 use strandline_tests::tiers::controls::Tier;
 use strandline_tests::tiers::promise::Promise;
 
@@ -33,7 +33,9 @@ use strandline_tests::tiers::promise::Promise;
 pub fn run(options: &Options) -> Result<bool, Trouble> {
     let seed = options.seed.unwrap_or_else(|| next_seed(options.record.as_deref(), report::TIER, report::FILE_SYSTEM));
     let options = &Options { seed: Some(seed), ..options.clone() };
-    let report = run::Run::new(options, Interrupt::listen()?)?.run()?;
+    let report =
+        run::Run::new(options, Interrupt::listen_without_exit().map_err(system("installing signal handlers"))?)?
+            .run()?;
     print!("{report}");
     println!("{}", serde_json::to_string(&report).map_err(|error| system("the report")(error.into()))?);
     keep_record(options.record.as_deref(), &report.run());

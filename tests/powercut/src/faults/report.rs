@@ -7,6 +7,7 @@ use crate::shape::Defect;
 use serde::Serialize;
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
+use strandline_measure::table::header;
 use strandline_tests::record::{Host, Run};
 use strandline_tests::tiers::Tally;
 use strandline_tests::tiers::promise::Promise;
@@ -130,8 +131,7 @@ impl Report {
 
 impl fmt::Display for Report {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        writeln!(f, "| kind | cases | fired | calls | refused | acknowledged batches checked | violations |")?;
-        writeln!(f, "|---|---|---|---|---|---|---|")?;
+        f.write_str(&header("kind | cases | fired | calls | refused | acknowledged batches checked | violations"))?;
         let line = |f: &mut fmt::Formatter<'_>, name: &str, sums: &Sums| {
             let Sums { cases, fired, calls, refused, checked, violations, .. } = sums;
             writeln!(f, "| {name} | {cases} | {fired} | {calls} | {refused} | {checked} | {violations} |")

@@ -12,11 +12,11 @@ use crate::child::{self, Errand, Outcome};
 use crate::clock::Clock;
 use crate::error::{Trouble, system};
 use crate::fuse;
-use crate::interrupt::Interrupt;
 use crate::job::sentences;
 use crate::shape::{Io, Shape, Sync};
 use std::path::PathBuf;
 use std::time::{Duration, Instant};
+use strandline_measure::Interrupt;
 use strandline_testkit::Random;
 use strandline_tests::tiers::promise::{Broken, Promise};
 use tempfile::TempDir;
@@ -109,7 +109,7 @@ impl<'a> Run<'a> {
 
     /// Has a job done on a tree, with a fault in waiting.
     fn send(&self, shape: Shape, tree: Tree, fault: Option<Fault>, task: Task) -> Result<Left, Trouble> {
-        self.interrupt.check()?;
+        self.interrupt.check().or(Err(Trouble::Interrupted))?;
         let (root, clock, answer) = (self.path("mounted/store"), self.path("clock"), self.path("answer"));
         self.server.put_up(tree, fault, Some(Clock::make(&clock).map_err(system("the clock"))?));
         let (job, place) = (Job { root, clock, answer, shape, task }, self.place.path());

@@ -27,7 +27,6 @@ mod writer;
 pub use options::Options;
 
 use crate::error::{Trouble, system};
-use crate::interrupt::Interrupt;
 use crate::job::{load, save};
 use crate::{keep_record, next_seed, says};
 use course::Kept;
@@ -37,6 +36,7 @@ use part::Part;
 use report::Report;
 use std::path::Path;
 use std::time::Duration;
+use strandline_measure::Interrupt;
 use strandline_tests::record::{Host, Run};
 
 /// Runs it. True when it came out as it should.
@@ -72,7 +72,10 @@ fn courses(options: &Options) -> Result<Kept, Trouble> {
         On::Fuse => &[Ground::fuse],
         On::Both => &[Ground::disk, Ground::fuse],
     };
-    let (interrupt, takes) = (Interrupt::listen()?, Duration::from_secs_f64(options.minutes.max(0.0) * 60.0));
+    let (interrupt, takes) = (
+        Interrupt::listen_without_exit().map_err(system("installing signal handlers"))?,
+        Duration::from_secs_f64(options.minutes.max(0.0) * 60.0),
+    );
     let mut kept = Kept { seed, ..Kept::default() };
     for ground in grounds {
         let takes = takes / grounds.len() as u32;

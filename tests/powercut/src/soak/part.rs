@@ -11,12 +11,12 @@ use super::sample::Sample;
 use super::told::{Asked, Job};
 use crate::error::Trouble;
 use crate::faults::model::Went;
-use crate::interrupt::Interrupt;
 use crate::server::lock;
 use crate::shape::{Io, Shape, Sync};
 use rustix::process::Signal;
 use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::{Duration, Instant};
+use strandline_measure::Interrupt;
 use strandline_testkit::Random;
 use strandline_tests::tiers::promise::{Broken, Promise};
 
@@ -159,7 +159,7 @@ impl Part {
 
     /// Takes samples and sees that the process lives.
     fn tick(&mut self) -> Goes {
-        self.interrupt.check()?;
+        self.interrupt.check().or(Err(Trouble::Interrupted))?;
         let ended = self.life.as_mut().and_then(Life::ended);
         // What it told last may not have been heard yet.
         if let Some(ended) = ended.filter(|_| self.books().silent(Instant::now()) > HEARD_WITHIN)

@@ -5,6 +5,7 @@ use super::leak::Leak;
 use super::slope::{Judged, MEASURES, Measure, Stretch, judge};
 use std::collections::BTreeSet;
 use std::fmt;
+use strandline_measure::table::header;
 use strandline_tests::record::{Host, Run};
 use strandline_tests::tiers::Tally;
 
@@ -122,8 +123,7 @@ impl fmt::Display for Report {
 
 /// The whole part, and of the processes and the openings the one that grows most, measured by what it may; and all that grow.
 fn table(f: &mut fmt::Formatter<'_>, judged: &[Judged]) -> fmt::Result {
-    writeln!(f, "| measure | of | level | slope an hour | 99 % interval | comes to | may come to | grows |")?;
-    writeln!(f, "|---|---|---|---|---|---|---|---|")?;
+    f.write_str(&header("measure | of | level | slope an hour | 99 % interval | comes to | may come to | grows"))?;
     for measure in MEASURES {
         for kind in 0..3 {
             let of = judged.iter().filter(|judged| judged.measure == measure && place(judged.stretch) == kind);

@@ -3,6 +3,7 @@
 use serde::{Deserialize, Serialize};
 use std::os::unix::fs::MetadataExt;
 use std::path::Path;
+use strandline_measure::host::proc_number;
 
 /// One look.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Serialize, Deserialize)]
@@ -35,21 +36,16 @@ impl Sample {
     /// Looks at a process. `None` when it is gone.
     pub fn of_process(pid: u32) -> Option<Sample> {
         let process = Path::new("/proc").join(pid.to_string());
-        let status = std::fs::read_to_string(process.join("status")).ok()?;
+        let status = process.join("status");
         let descriptors = std::fs::read_dir(process.join("fd")).ok()?.count() as u64;
         Some(Sample {
-            resident: number(&status, "VmRSS:")? << 10,
-            anonymous: number(&status, "RssAnon:")? << 10,
-            threads: number(&status, "Threads:")?,
+            resident: proc_number(&status, "VmRSS")? << 10,
+            anonymous: proc_number(&status, "RssAnon")? << 10,
+            threads: proc_number(&status, "Threads")?,
             descriptors,
             ..Sample::default()
         })
     }
-}
-
-/// The number behind a name in `/proc/PID/status`.
-fn number(status: &str, name: &str) -> Option<u64> {
-    status.lines().find_map(|line| line.strip_prefix(name))?.split_whitespace().next()?.parse().ok()
 }
 
 /// How many files and directories lie below a directory, and the bytes that are allocated for them. What goes meanwhile is not counted.

@@ -119,14 +119,14 @@ impl Slope {
         let pairs = bins.iter().enumerate().flat_map(|(at, one)| bins[at + 1..].iter().map(move |other| (one, other)));
         let mut slopes: Vec<f64> = pairs.map(|(one, other)| (other.1 - one.1) / (other.0 - one.0)).collect();
         slopes.sort_by(f64::total_cmp);
-        let per_s = median(&mut slopes);
+        let per_s = median(&slopes);
         let count = bins.len() as f64;
         let spread = (count * (count - 1.0) * (2.0 * count + 5.0) / 18.0).sqrt() * widening(&bins, per_s).sqrt();
         let rank = |side: f64| {
             let rank = (slopes.len() as f64 + side * QUANTILE * spread) / 2.0;
             slopes[(rank.round().max(0.0) as usize).min(slopes.len() - 1)]
         };
-        let level = median(&mut bins.iter().map(|(_, figure)| *figure).collect::<Vec<_>>());
+        let level = median(&bins.iter().map(|(_, figure)| *figure).collect::<Vec<_>>());
         let (low, high, span_s) = (rank(-1.0), rank(1.0), last.0 - first.0);
         Some(Slope { level, per_s, low, high, span_s, bins: bins.len() })
     }
@@ -142,13 +142,8 @@ impl Slope {
     }
 }
 
-fn median(figures: &mut [f64]) -> f64 {
-    figures.sort_by(f64::total_cmp);
-    match figures.len() {
-        0 => 0.0,
-        length if length % 2 == 1 => figures[length / 2],
-        length => (figures[length / 2 - 1] + figures[length / 2]) / 2.0,
-    }
+fn median(figures: &[f64]) -> f64 {
+    strandline_measure::median(figures.iter().copied()).unwrap_or(0.0)
 }
 
 /// The bins of points that stand in the order of time: the median of the times and of the figures of each.
@@ -157,8 +152,8 @@ pub fn bins(points: &[(f64, f64)]) -> Vec<(f64, f64)> {
     points
         .chunk_by(|one, other| bin(one) == bin(other))
         .map(|points| {
-            let (mut times, mut figures): (Vec<f64>, Vec<f64>) = points.iter().copied().unzip();
-            (median(&mut times), median(&mut figures))
+            let (times, figures): (Vec<f64>, Vec<f64>) = points.iter().copied().unzip();
+            (median(&times), median(&figures))
         })
         .collect()
 }
@@ -166,7 +161,7 @@ pub fn bins(points: &[(f64, f64)]) -> Vec<(f64, f64)> {
 /// By how much the variance is larger than that of bins that know nothing of each other.
 fn widening(bins: &[(f64, f64)], per_s: f64) -> f64 {
     let mut left: Vec<f64> = bins.iter().map(|(time, figure)| figure - per_s * time).collect();
-    let middle = median(&mut left.clone());
+    let middle = median(&left);
     left.iter_mut().for_each(|left| *left -= middle);
     let all: f64 = left.iter().map(|left| left * left).sum();
     let neighbours: f64 = left.windows(2).map(|pair| pair[0] * pair[1]).sum();
