@@ -193,11 +193,10 @@ impl<'a> Session<'a> {
     pub fn read(&mut self, which: usize) -> Option<Found> {
         let log = self.log(which)?;
         let read = check::read(&log, LONG + which);
-        let wrong = match &read {
-            Err(Unread::Refused(_, ReadError::Corrupt { from, .. })) => !self.model(which).may_be_cleared(from.0),
-            Err(Unread::Wrong(_) | Unread::Refused(_, ReadError::OutOfRange { .. })) => true,
-            _ => false,
-        };
+        let wrong = matches!(
+            read,
+            Err(Unread::Wrong(_) | Unread::Refused(_, ReadError::Corrupt { .. } | ReadError::OutOfRange { .. }))
+        );
         if let (true, Err(error)) = (wrong, &read) {
             self.violated(error.broken().of(format_args!("log {which}")));
         }
