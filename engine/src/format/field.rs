@@ -71,7 +71,7 @@ impl<'a> Reader<'a> {
 
     /// True when nothing but zeros is left.
     pub(super) fn is_zero(self) -> bool {
-        self.rest.iter().all(|&byte| byte == 0)
+        super::scan::is_zero(self.rest)
     }
 }
 

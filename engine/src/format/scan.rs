@@ -232,11 +232,12 @@ pub fn last_nonzero(bytes: &[u8]) -> Option<usize> {
     bytes.get(..bytes.len().saturating_sub(tail))?.iter().rposition(|&byte| byte != 0)
 }
 
-/// How many bytes are compared with zero at once: without a branch between them the compiler takes a whole vector at a time.
+/// Bytes skipped at a time while searching through zeros.
 const ZERO_STRIDE: usize = 256;
 
-fn is_zero(chunk: &[u8]) -> bool {
-    chunk.iter().fold(0, |all, &byte| all | byte) == 0
+/// Slice comparison calls `memcmp`, which is vectorised at every optimisation level.
+pub(super) fn is_zero(bytes: &[u8]) -> bool {
+    bytes.chunks(ZERO_STRIDE).all(|chunk| [0; ZERO_STRIDE].starts_with(chunk))
 }
 
 #[cfg(test)]
