@@ -138,7 +138,7 @@ fn od_01_an_overlay_over_a_drive_passes_direct_io_on() {
     let Some(image) = Mounted::new(64, &EXT4, &[], "defaults") else { return };
     let Some(overlay) = image.overlay() else { return };
     let direct = live_on(&overlay, "overlay").direct;
-    assert!(direct.effective && direct.reason.contains("past the page cache"), "{direct:?}");
+    assert!(direct.effective && direct.reason.contains("bypassed the page cache"), "{direct:?}");
 }
 
 /// btrfs takes direct writes of files with checksums, and from Linux 6.14 on lets them go through the page cache. They leave nothing in there, so that

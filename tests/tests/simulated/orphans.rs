@@ -270,7 +270,7 @@ fn directories_that_go_together_share_the_syncs_and_a_commit() {
 
 #[test]
 fn what_changes_in_the_trash_is_looked_at_again_before_it_goes() {
-    for (file, why) in [("data.1", "nobody knows whose it is"), ("notes", "which no segment has")] {
+    for (file, why) in [("data.1", "unknown ownership"), ("notes", "unexpected entry")] {
         let (mut machine, orphan) = orphaned(8, small());
         assert_eq!(give_up(&mut machine, &orphan).expect("turns"), Ok(GivenUp::Held(orphan.uid)));
         machine.run(&[Step::Jump(20)]).expect("time goes by");
