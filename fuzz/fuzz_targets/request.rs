@@ -1,7 +1,4 @@
-//! Fuzzes the frames of both ports of the reference broker, whose tests have the body.
+//! Fuzzes request frames on both ports of the reference broker.
 #![no_main]
 
-#[path = "../../bench/broker/tests/broker/request.rs"]
-mod request;
-
-libfuzzer_sys::fuzz_target!(|bytes: &[u8]| request::check(bytes));
+libfuzzer_sys::fuzz_target!(|bytes: &[u8]| strandline_broker::fuzzing::check(bytes));
