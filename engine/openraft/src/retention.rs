@@ -27,7 +27,7 @@ pub(crate) fn ensure_policy(store: &Store, topic: &Topic) -> io::Result<()> {
     let rebind = || {
         let defined = known.definitions.get(POLICY).cloned().unwrap_or_default();
         if defined != keep_all(&defined) {
-            policies.define(POLICY, &keep_all(&defined), POLICY)?;
+            policies.define(POLICY, keep_all(&defined), POLICY)?;
         }
         policies.bind(topic, POLICY, POLICY).map(drop)
     };
