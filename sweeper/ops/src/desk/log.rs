@@ -27,15 +27,7 @@ impl Desk {
         let id = Desk::log_id(topic, range)?;
         let log = self.store.find(&id.topic, id.range)?.ok_or_else(|| Desk::no_such_log(&id))?;
         let deed = |_: Option<&Offset>| Deed::LogTrimmed { log: id.clone(), before: Offset(before) };
-        if self
-            .store
-            .policies()
-            .list()
-            .unwrap_or_default()
-            .bindings
-            .get(&id.topic)
-            .is_some_and(|name| name.as_str() == RAFT_POLICY)
-        {
+        if self.store.policies().stored().bindings.get(&id.topic).is_some_and(|name| name.as_str() == RAFT_POLICY) {
             let message = format!(
                 "topic {topic} holds Raft logs (policy `{RAFT_POLICY}`); trimming it would lose votes and entries. \
                  Purge through openraft, or unbind the policy first to override"

@@ -52,12 +52,9 @@ impl Desk {
         summary: String,
         apply: impl FnOnce() -> Result<Changed, PolicyError>,
     ) -> Result<Done, OpsError> {
-        let before = self.store.policies().list().unwrap_or_default();
+        let before = self.store.policies().stored();
         let Changed { unaudited } = apply()?;
-        Ok(super::done(
-            summary + &replaced(&before, &self.store.policies().list().unwrap_or_default(), target),
-            unaudited,
-        ))
+        Ok(super::done(summary + &replaced(&before, &self.store.policies().stored(), target), unaudited))
     }
 
     pub(super) fn define(&self, name: &str, fields: Fields, actor: &str) -> Result<Done, OpsError> {
