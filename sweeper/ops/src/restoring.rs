@@ -41,8 +41,8 @@ impl fmt::Display for Restored {
         damage.iter().try_for_each(|damage| writeln!(f, "{damage}"))?;
         manifest.iter().try_for_each(|damage| writeln!(f, "{damage}"))?;
         writeln!(f, "restored {}: {}, {}", root.display(), count(*segments, "segment"), bytes(*copied))?;
-        if !damage.is_empty() {
-            writeln!(f, "the restored store is damaged: run `strandline --root {} repair --plan`", root.display())?;
+        if damage.iter().any(|damage| damage.from_offset < damage.to_offset) {
+            writeln!(f, "some records are unreadable: run `strandline --root {} repair --plan`", root.display())?;
         }
         Ok(())
     }

@@ -131,3 +131,13 @@ fn dump_reports_records_lost_at_the_end_of_a_segment() {
         }
     }
 }
+
+#[test]
+fn restore_names_a_damaged_marker_after_the_last_record() {
+    let (place, snapshot) = snapshot();
+    let last = place.json(&["dump", "clicks", "--from", "29"])["position"].as_u64().expect("position");
+    // Closing the store wrote a marker after this 168-byte batch.
+    inject(&snapshot.join("clicks-r0-s2/data.0"), Fault::At(last as usize + 168 + 8));
+    let to = place.root().with_file_name("new");
+    assert_reports(place.run(&["restore", "monday", "--to", to.to_str().expect("UTF-8")]), "no records are lost");
+}
