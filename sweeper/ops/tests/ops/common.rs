@@ -75,7 +75,10 @@ impl Place {
 
 /// The lines of the audit log of the store at `root`, oldest first; none where it was not begun.
 pub fn audit(root: &Path) -> Vec<Value> {
-    let lines = std::fs::read_to_string(root.join("audit/0.jsonl")).unwrap_or_default();
+    let bytes = std::fs::read(root.join("audit/0.jsonl")).unwrap_or_default();
+    // The file is padded with a million newlines, which are slow to visit one by one.
+    let blocks = bytes.chunks(4096).map(|block| if block == [b'\n'; 4096] { &block[..1] } else { block });
+    let lines = String::from_utf8(blocks.collect::<Vec<_>>().concat()).expect("UTF-8");
     lines.lines().filter(|line| !line.is_empty()).map(|line| serde_json::from_str(line).expect("JSON")).collect()
 }
 

@@ -71,9 +71,7 @@ fn the_audit_log_says_whose_token_it_was_also_of_what_was_refused() {
     let open = Open::new();
     put(&open, "/policies/short", r#"{"fields": {}}"#);
     put(&open, "/topics/orders/policy", r#"{"policy": "none"}"#);
-    let lines = std::fs::read_to_string(open.root.path().join("audit/0.jsonl")).expect("an audit log");
-    let lines: Vec<Value> =
-        lines.lines().filter(|line| !line.is_empty()).map(|line| serde_json::from_str(line).expect("JSON")).collect();
+    let lines = crate::common::audit(open.root.path());
     let told: Vec<_> = lines
         .iter()
         .map(|line| [&line["event"], &line["actor"], &line["outcome"]].map(|word| word.as_str().unwrap_or("")))
