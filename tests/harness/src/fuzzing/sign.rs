@@ -1,4 +1,4 @@
-//! Checksums made right, by the tables of FORMAT.md and not by the code under test: what gets an input past them.
+//! Checksums made right, by the tables of docs/reference/format.md and not by the code under test: what gets an input past them.
 
 use strandline::format::batch::{HEADER_BYTES, PAYLOAD_BYTES_MAX, total_length};
 use strandline::format::checksum::crc32c;

@@ -1,4 +1,4 @@
-//! The checker: a function per promise of DESIGN.md section 5. Each looks at the model and at what was seen, and changes neither.
+//! The checker: a function per promise of docs/internals/durability.md. Each looks at the model and at what was seen, and changes neither.
 
 use super::files::Disk;
 use super::model::{LogModel, Seen};
