@@ -7,7 +7,6 @@
 pub mod admin;
 mod api;
 pub mod broker;
-pub mod client;
 mod errors;
 pub mod frame;
 #[doc(hidden)]
@@ -25,3 +24,5 @@ pub mod settings;
 pub mod shape;
 mod topics;
 pub mod users;
+
+pub use strandline_client as client;

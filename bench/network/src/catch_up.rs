@@ -11,7 +11,7 @@ use std::net::SocketAddr;
 use std::path::Path;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::{Duration, Instant};
-use strandline_broker::client::Client;
+use strandline_client::Client;
 use strandline_measure::table::{header, verdict};
 use strandline_measure::{Interrupt, Load, Stats, Window, median, noise};
 

@@ -6,7 +6,7 @@ use bytes::Bytes;
 use kafka_protocol::messages::fetch_request::{FetchPartition, FetchTopic};
 use kafka_protocol::messages::{FetchRequest, TopicName};
 use std::net::SocketAddr;
-use strandline_broker::client::Client;
+use strandline_client::Client;
 
 /// The version of Fetch that is spoken.
 const FETCH: i16 = 11;

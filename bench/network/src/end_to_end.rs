@@ -9,7 +9,7 @@ use kafka_protocol::records::RecordBatchDecoder;
 use std::net::SocketAddr;
 use std::path::Path;
 use std::time::Duration;
-use strandline_broker::client::Client;
+use strandline_client::Client;
 use strandline_measure::table::{header, verdict};
 use strandline_measure::{Interrupt, Load, Stats, Window};
 

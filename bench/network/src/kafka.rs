@@ -11,7 +11,7 @@ use kafka_protocol::records::{
     RecordEncodeOptions, TimestampType,
 };
 use std::io::{Read, Write};
-use strandline_broker::client::Client;
+use strandline_client::Client;
 
 /// The version of Produce that is spoken.
 pub const PRODUCE: i16 = 9;

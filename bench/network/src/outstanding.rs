@@ -9,7 +9,7 @@ use std::collections::VecDeque;
 use std::io::{BufReader, BufWriter, Read, Write};
 use std::net::{SocketAddr, TcpStream};
 use std::time::Instant;
-use strandline_broker::client::Client;
+use strandline_client::Client;
 use strandline_measure::{Window, noise};
 
 /// What of a log is kept while it is measured: files that are given up are used again, as in a broker that runs for long.

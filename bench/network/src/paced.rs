@@ -8,7 +8,7 @@ use rustix::thread::set_current_timer_slack;
 use std::net::SocketAddr;
 use std::num::NonZeroU64;
 use std::time::{Duration, Instant};
-use strandline_broker::client::Client;
+use strandline_client::Client;
 use strandline_measure::{Window, noise};
 
 /// Bytes of a record.

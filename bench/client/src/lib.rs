@@ -1,4 +1,5 @@
 //! A minimal blocking Kafka client for tests and benchmarks.
+#![forbid(unsafe_code)]
 
 use bytes::{Buf, BytesMut};
 use kafka_protocol::messages::{ApiKey, RequestHeader, ResponseHeader};
