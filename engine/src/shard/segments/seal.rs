@@ -130,8 +130,11 @@ impl Segments {
                 match &error {
                     SealError::Write(source) => core.flush_failed(source),
                     SealError::Manifest(error) => core.observe(error),
-                    SealError::Read(_) => core.cx.set_timer(number, Timer::Retry, BACKGROUND_RETRY),
-                    SealError::Corrupt(_) => {}
+                    // Retention retries after ENOSPC.
+                    SealError::Read(source) if !source.is_without_room() => {
+                        core.cx.set_timer(number, Timer::Retry, BACKGROUND_RETRY)
+                    }
+                    SealError::Read(_) | SealError::Corrupt(_) => {}
                 }
                 self.failed_seals.insert((number, seq), error);
                 waiters.for_each(|(_, answer)| answer.give(Err(response.clone())));
