@@ -21,7 +21,7 @@ pub struct IdleSegment {
 #[derive(Default)]
 pub struct SegmentList {
     closed: VecDeque<Closed>,
-    active: Option<Active>,
+    active: Option<Box<Active>>,
     idle: Option<IdleSegment>,
     clean: bool,
     reopening: bool,
@@ -48,11 +48,11 @@ impl SegmentList {
     }
 
     pub fn active(&self) -> Option<&Active> {
-        self.active.as_ref()
+        self.active.as_deref()
     }
 
     pub fn active_mut(&mut self) -> Option<&mut Active> {
-        self.active.as_mut()
+        self.active.as_deref_mut()
     }
 
     pub fn idle(&self) -> Option<&IdleSegment> {
@@ -124,11 +124,11 @@ impl SegmentList {
         if let Some(idle) = self.idle.take() {
             self.closed.retain(|closed| closed.id.seq != idle.seq);
         }
-        self.active = Some(active);
+        self.active = Some(Box::new(active));
     }
 
     pub fn take_active(&mut self) -> Option<Active> {
-        self.active.take()
+        self.active.take().map(|active| *active)
     }
 
     /// Replaces the closed or idle segment with the same number by a closed one.

@@ -168,7 +168,7 @@ impl<A> Log<A> {
         self.meta.delete();
         self.shared.close();
         self.segments.remove(|_| true);
-        self.next = NextSegment::new(self.next.seq());
+        self.next.clear();
         self.appends.void_receipts(Offset(0));
     }
 }

@@ -117,11 +117,13 @@ pub struct NextSegment {
     /// The log was idle and released its prepared file.
     released: bool,
     seq: Option<Seq>,
+    /// What `seq` was when the store was opened.
+    first_seq: Option<Seq>,
 }
 
 impl NextSegment {
     pub(super) fn new(seq: Option<Seq>) -> NextSegment {
-        NextSegment { state: Successor::None, parked: None, released: false, seq }
+        NextSegment { state: Successor::None, parked: None, released: false, seq, first_seq: seq }
     }
 
     pub fn state(&self) -> &Successor {
@@ -135,6 +137,11 @@ impl NextSegment {
     /// The number of the next file to create; `None` when the numbers are used up.
     pub fn seq(&self) -> Option<Seq> {
         self.seq
+    }
+
+    /// Whether segment `seq` was created before the store was opened. A copy may have given it holes since.
+    pub fn is_inherited(&self, seq: Seq) -> bool {
+        self.first_seq.is_none_or(|first| seq < first)
     }
 
     pub fn is_exhausted(&self) -> bool {
@@ -167,6 +174,10 @@ impl NextSegment {
         self.seq = prepared.id.seq.next();
         self.state = Successor::Ready(prepared);
         replaced
+    }
+
+    pub(super) fn clear(&mut self) {
+        (self.state, self.parked) = (Successor::None, None);
     }
 
     pub fn set_exhausted(&mut self) {

@@ -50,7 +50,7 @@ struct Held {
     refused: Option<u64>,
     /// Files that were being removed when the process died.
     half_removed: Vec<Uid>,
-    /// Files, in the pool or not, written before the store was opened. A copy of the store may have turned their zeros
+    /// Spare and released files written before the store was opened. A copy of the store may have turned their zeros
     /// into holes, so a barrier does not cover them.
     inherited: BTreeSet<Uid>,
 }
@@ -104,7 +104,7 @@ impl Spares {
         Spares { bytes_max, held: Mutex::new(held), ..Spares::default() }
     }
 
-    /// Notes the segment files that existed when the store was opened.
+    /// Notes released files that existed when the store was opened.
     pub fn inherit(&self, uids: impl Iterator<Item = Uid>) {
         self.held().inherited.extend(uids);
     }

@@ -277,7 +277,7 @@ pub fn idle_segment(id: &SegmentId, record: &SegmentRecord, of_log: &LogRecord) 
 
 /// A segment whose end is not known yet.
 fn closed(id: &SegmentId, record: &SegmentRecord, opening: Opening) -> Closed {
-    Closed { anchored: record.written, ..Closed::empty(&unopened(id, record), opening.base, opening.opened_at_ms) }
+    Closed::empty(&unopened(id, record), opening.base, opening.opened_at_ms)
 }
 
 /// Reports a damaged segment and returns the edit that closes it to appends. Its intact batches stay readable.
@@ -305,7 +305,6 @@ pub fn unopened(id: &SegmentId, record: &SegmentRecord) -> Unopened {
         generation: record.generation,
         size: record.size,
         look_ahead: record.look_ahead,
-        // Whatever the manifest says: the store may have been copied with holes since.
-        written: false,
+        written: record.written,
     }
 }

@@ -77,8 +77,10 @@ impl DirectPath {
 
     /// A barrier on another file covers only direct overwrites of blocks that this process wrote and synced.
     fn shares_barrier<D>(&self, cx: &Context<D>, log: &Log<Admitted>) -> bool {
-        let qualifies =
-            |active: &Active| (active.anchored && active.file.is_direct()) || sabotaged!(cx.config, BarrierForAll);
+        let qualifies = |active: &Active| {
+            (active.anchored && !log.next.is_inherited(active.id.seq) && active.file.is_direct())
+                || sabotaged!(cx.config, BarrierForAll)
+        };
         self.uses_barriers && log.segments.active().is_some_and(qualifies)
     }
 
