@@ -5,7 +5,7 @@ use std::time::{Duration, Instant};
 use strandline::format::batch::BatchHeader;
 use strandline::format::checksum::crc32c;
 use strandline::id::{Offset, StoreId, Uid};
-use strandline::manifest::page::merge;
+use strandline::manifest::page::{Page, merge};
 use strandline::segment::survey::{self, Expected};
 use strandline_disk::sim::{SimWorld, drive};
 use strandline_disk::{Access, BLOCK, Disk, Name, OpenFile, Position, transfer};
@@ -51,6 +51,7 @@ fn the_audit_log_goes_on_behind_a_number_that_has_no_next_one() {
 #[test]
 fn a_region_is_not_looked_at_for_ever() {
     let mut region = vec![0; BLOCK];
+    region.extend(Page::snapshot(StoreId(1), 2, &Default::default()).bytes);
     while region.len() < 4 << 20 {
         region.extend_from_slice(b"SLMF\0\0\0\0\0\0\x10\0\0\0\0\0");
     }

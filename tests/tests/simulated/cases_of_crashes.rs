@@ -260,7 +260,16 @@ fn killed(segments: usize) -> Machine {
     }
     machine.apply(Step::Idle).expect("all are sealed");
     let heads: Vec<Step> = (0..LOGS).map(append).chain([Step::Answer]).collect();
-    machine.run(&heads).and_then(|()| machine.kill()).expect("a kill");
+    machine.run(&heads).expect("appends");
+    // A segment that the manifest still lists as prepared is read twice: once to adopt it, once to recover it.
+    let is_announced = |machine: &Machine| {
+        let disk = Disk::look(&machine.world, &machine.config).expect("a manifest");
+        disk.segments().iter().filter(|segment| segment.record.opening().is_some()).count() == LOGS * (segments + 1)
+    };
+    while !is_announced(&machine) {
+        machine.turn().expect("a turn");
+    }
+    machine.kill().expect("a kill");
     machine.world.land_strays();
     machine
 }
