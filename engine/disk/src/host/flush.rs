@@ -10,7 +10,7 @@ use rustix::fd::BorrowedFd;
 pub(super) fn fsync_skips_flush(kernel: &str, filesystem: &Filesystem, drive: &Drive) -> bool {
     let mut version = kernel.split(|c: char| !c.is_ascii_digit()).map(|part| part.parse::<u32>().unwrap_or(0));
     (version.next(), version.next()) < (Some(6), Some(5))
-        && filesystem.kind == "ext4"
+        && matches!(filesystem.kind.as_str(), "ext4" | "ext2" | "")
         && matches!(filesystem.journal, None | Some(Journal::Absent))
         && drive.write_cache.as_deref() != Some("write through")
 }
@@ -34,5 +34,9 @@ mod tests {
         let kernels = ["", "5.15.0-91-generic", "6.4.16", "6.5-rc1", "6.12.9", "7.0.0"];
         let affected = kernels.map(|kernel| fsync_skips_flush(kernel, &ext4, &Drive::default()));
         assert_eq!(affected, [true, true, true, false, false, false]);
+        let affected = ["ext2", "", "xfs"]
+            .map(|kind| Filesystem { kind: kind.into(), ..Filesystem::default() })
+            .map(|other| fsync_skips_flush("6.1", &other, &Drive::default()));
+        assert_eq!(affected, [true, true, false]);
     }
 }
