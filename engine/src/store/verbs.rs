@@ -94,7 +94,7 @@ impl Log {
     ///
     /// Retention keeps up to `pin_bytes_max` logical bytes of otherwise expired segments per log; beyond that the
     /// oldest expire. [`Log::trim`] and [`Log::delete_segment`] still make pinned records unreadable, but their files
-    /// are kept.
+    /// are kept, up to the same limit.
     ///
     /// ```
     /// # use strandline::{Config, RangeNumber, Record, Store, Topic};

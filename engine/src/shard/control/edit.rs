@@ -84,7 +84,11 @@ impl<D: Disk> Runner<'_, D> {
     pub fn abort(&mut self, change: Change, error: VerbError) {
         self.core.observe(&error);
         match change {
-            Change::Fence(_, answer) | Change::Trim(_, answer) => answer.give(Err(error)),
+            Change::Fence(_, answer) => answer.give(Err(error)),
+            Change::Trim(_, answer) => {
+                answer.give(Err(error));
+                self.segments.release_trimmed(self.core, self.number);
+            }
             Change::Unfence(answer) | Change::Cleaned(_, answer) => answer.give(Err(error)),
             Change::FenceAndSeal(_, answer) => {
                 self.fail_if_uncertain(&error);

@@ -97,13 +97,14 @@ impl Segments {
     /// Releases the sealed segments below a log's start, oldest first, up to one that is pinned or being shrunk.
     pub fn release_trimmed<D: Disk>(&self, core: &mut Core<D>, number: LogNumber) {
         let log = &core.logs[number];
+        let trimmed = log.segments.closed().iter().take_while(|closed| closed.sealed && closed.end <= log.meta.start());
+        let mut kept_bytes: u64 = trimmed.clone().map(|closed| closed.logical_bytes).sum();
         let is_releasable = |closed: &&Closed| {
-            closed.sealed
-                && closed.end <= log.meta.start()
-                && self.shrinking(number) != Some(closed.id.seq)
-                && !log.is_pinned_below(closed.end)
+            let is_held = log.is_pinned_below(closed.end) && kept_bytes <= core.cx.config.pin_bytes_max;
+            kept_bytes -= closed.logical_bytes;
+            !is_held && self.shrinking(number) != Some(closed.id.seq)
         };
-        let files: Vec<_> = log.segments.closed().iter().take_while(is_releasable).map(ReleasedFile::from).collect();
+        let files: Vec<_> = trimmed.take_while(is_releasable).map(ReleasedFile::from).collect();
         if files.is_empty() || log.gate.is_exclusive() {
             return;
         }
