@@ -185,3 +185,27 @@ fn a_time_lookup_overtaken_by_a_truncation_or_trim_stays_within_the_new_bounds()
         assert_eq!(store.wait(lookup), Ok(Offset(5)), "{time}");
     }
 }
+
+/// Known corruption is reported without I/O, so repeating such a read at once would never let the truncation finish.
+#[test]
+fn reads_of_known_corruption_during_a_truncation_do_not_hang_the_shard() {
+    let [mut store, _] = with_and_without_cache();
+    store.machine.world.rot("t0-r0-s0/data.0", BLOCK as u64 + 20, 1);
+    store.wait(store.log.read(Offset(0), 1)).expect_err("a corrupt header");
+    store.wait(store.log.verify(None)).expect("the log is open and has no background work");
+    let truncation = store.log.truncate_to(Offset(7));
+    let (read, lookup) = (store.log.read(Offset(0), 1), store.log.offset_at(Time::Client(0)));
+    store.wait(truncation).expect("a truncation");
+    assert!(matches!(store.wait(read), Err(ReadError::Corrupt { .. })));
+    assert!(matches!(store.wait(lookup), Err(ReadError::Corrupt { .. })));
+}
+
+#[test]
+fn a_pin_keeps_no_more_trimmed_data_than_its_limit() {
+    let mut store = Fixture::new(Config { pin_bytes_max: 128 << 10, ..small() });
+    store.machine.running().opened[&0].1.shared.pins.hold(Offset(0));
+    store.fill(0..300);
+    store.wait(store.log.trim(Offset(300))).expect("a trim");
+    let segments = store.wait(store.log.stats()).expect("stats").segments;
+    assert_eq!(segments.len(), 3, "two trimmed segments and the active one: {segments:?}");
+}

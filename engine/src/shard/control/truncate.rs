@@ -100,6 +100,7 @@ impl<D: Disk> Runner<'_, D> {
             self.fail_if_uncertain(error);
         }
         let result = result.and_then(|(cut, remainder)| self.apply_truncation(cut, remainder, released));
+        self.reader.retry_parked(self.core);
         self.proceed(then, result);
     }
 

@@ -2,7 +2,7 @@
 
 use super::ahead::{Caller, Served, predict_end};
 use super::window::Plan;
-use super::{Reader, ReaderCompletion};
+use super::{Reader, ReaderCompletion, Retry};
 use crate::error::ReadError;
 use crate::id::{Epoch, Offset, Seq, Uid};
 use crate::log::Log;
@@ -32,7 +32,7 @@ impl ReadRange {
     }
 }
 
-enum Recipient {
+pub enum Recipient {
     Caller(Caller),
     Prefetch(u64),
 }
@@ -106,7 +106,7 @@ impl Reader {
         }
     }
 
-    fn fetch<D: Disk>(&mut self, core: &Core<D>, number: LogNumber, range: ReadRange, recipient: Recipient) {
+    pub(super) fn fetch<D: Disk>(&mut self, core: &Core<D>, number: LogNumber, range: ReadRange, recipient: Recipient) {
         let (cx, log, env) = (&core.cx, &core.logs[number], core.cx.env());
         let epoch = log.meta.epoch();
         let done = move |segment, result| {
@@ -151,7 +151,7 @@ impl Reader {
         let log = &core.logs[number];
         let failed =
             matches!(result, Err(ReadError::Corrupt { .. } | ReadError::Disk { .. } | ReadError::TooManyOpen { .. }));
-        // During a truncation only disk reads are repeated. Repeating an immediate result would never end this turn.
+        // A running truncation may be clearing what was read.
         let from_disk = failed || result.as_ref().is_ok_and(|read| read.next() > range.offset);
         let truncated = epoch != log.meta.epoch() || (log.gate.is_truncating() && from_disk);
         let removed = failed && (range.offset < log.meta.start() || log.meta.is_deleted() || replaced);
@@ -163,7 +163,7 @@ impl Reader {
             },
         };
         if truncated || removed {
-            self.fetch(core, number, range, Recipient::Caller(caller));
+            self.retry(core, number, Retry::Read(range, caller));
         } else {
             self.respond(core, number, range, caller, result);
         }

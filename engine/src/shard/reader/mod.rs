@@ -9,12 +9,14 @@ mod window;
 use crate::id::Offset;
 use crate::log::Staged;
 use crate::log::tail_cache::{Home, Kept, bytes_of};
+use crate::pending::Answer;
+use crate::segment::time::Time;
 use crate::shard::context::{Context, Mailbox};
 use crate::shard::core::Core;
 use crate::shard::log_table::LogTable;
-use crate::shard::protocol::{Admitted, LogNumber};
-use ahead::ReadAhead;
-use fetch::ReadDone;
+use crate::shard::protocol::{Admitted, LogNumber, SeekAnswer};
+use ahead::{Caller, ReadAhead};
+use fetch::{ReadDone, ReadRange, Recipient};
 use seek::SeekDone;
 use std::collections::BTreeMap;
 use std::future::Future;
@@ -26,7 +28,15 @@ pub enum ReaderCompletion {
     Seek(Box<SeekDone>),
 }
 
+/// A request whose result a change to the log has made stale.
+enum Retry {
+    Read(ReadRange, Caller),
+    Seek(Time, Answer<SeekAnswer>, Admitted),
+}
+
 pub struct Reader {
+    /// Retries that wait for a truncation to end.
+    parked: Vec<(LogNumber, Retry)>,
     ahead: ReadAhead,
     tail_budget: TailBudget,
     /// The number of reads and lookups in flight, for each log that has some.
@@ -39,7 +49,7 @@ impl Reader {
         // Half of what the pool lends to readers; the rest is for responses that callers hold.
         let (ahead, tail_budget) =
             (ReadAhead::new(cx.disk.pool().largest() / 4), TailBudget::new(cx.config.tail_cache_bytes));
-        Reader { ahead, tail_budget, in_flight: BTreeMap::new(), mailbox: Mailbox::default() }
+        Reader { parked: Vec::new(), ahead, tail_budget, in_flight: BTreeMap::new(), mailbox: Mailbox::default() }
     }
 
     pub fn set_log_count(&mut self, logs: usize) {
@@ -85,6 +95,20 @@ impl Reader {
             ReaderCompletion::Read(done) => self.complete_read(core, *done),
             ReaderCompletion::Seek(done) => self.complete_seek(core, *done),
         }
+    }
+
+    /// Repeats a request, after the log's truncation if one is running.
+    fn retry<D: Disk>(&mut self, core: &Core<D>, number: LogNumber, retry: Retry) {
+        match retry {
+            _ if core.logs[number].gate.is_truncating() => self.parked.push((number, retry)),
+            Retry::Read(range, caller) => self.fetch(core, number, range, Recipient::Caller(caller)),
+            Retry::Seek(time, answer, admitted) => self.seek(core, number, time, answer, admitted),
+        }
+    }
+
+    /// Repeats the requests whose truncation has ended.
+    pub fn retry_parked<D: Disk>(&mut self, core: &Core<D>) {
+        std::mem::take(&mut self.parked).into_iter().for_each(|(number, retry)| self.retry(core, number, retry));
     }
 
     fn begin_task<D: Disk>(

@@ -2,7 +2,7 @@
 
 use super::fetch::{ReadRange, SegmentVersion, cannot_open, plan_active, read_closed};
 use super::window::Plan;
-use super::{Reader, ReaderCompletion};
+use super::{Reader, ReaderCompletion, Retry};
 use crate::batch::StoredBatch;
 use crate::error::ReadError;
 use crate::id::{Epoch, Offset};
@@ -120,7 +120,7 @@ impl Reader {
         // An error during a truncation may come from bytes that are being cleared.
         let truncated = seek.bounds.1 != log.meta.epoch() || (log.gate.is_truncating() && result.is_err());
         if truncated || is_trimmed(&seek, &result, log.meta.start()) {
-            return self.seek(core, seek.number, seek.time, seek.answer, seek.admitted);
+            return self.retry(core, seek.number, Retry::Seek(seek.time, seek.answer, seek.admitted));
         }
         match result {
             Err(_) if replaced => self.search_next(core, seek),
