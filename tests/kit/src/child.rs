@@ -164,3 +164,16 @@ impl Forked {
         ended == self.0 && status == 0
     }
 }
+
+/// Opens a pseudo-terminal and returns its keyboard and terminal ends.
+pub fn open_terminal() -> (std::fs::File, std::fs::File) {
+    use std::fs::File;
+    use std::os::fd::FromRawFd;
+    use std::ptr::{null, null_mut};
+    let (mut keyboard, mut terminal) = (0, 0);
+    // SAFETY: the null arguments are optional, and on success both descriptors are new and owned by nothing else.
+    unsafe {
+        assert_eq!(libc::openpty(&raw mut keyboard, &raw mut terminal, null_mut(), null(), null()), 0);
+        (File::from_raw_fd(keyboard), File::from_raw_fd(terminal))
+    }
+}

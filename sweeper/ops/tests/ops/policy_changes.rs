@@ -3,10 +3,7 @@
 use crate::common::{Place, strandline};
 use crate::server::Open;
 use serde_json::json;
-use std::fs::File;
 use std::io::Write;
-use std::os::fd::FromRawFd;
-use std::ptr::{null, null_mut};
 
 fn configured() -> Place {
     let place = Place::filled("clicks", 1);
@@ -17,12 +14,7 @@ fn configured() -> Place {
 
 /// Runs the CLI with `input` typed on a pseudo-terminal. Returns the exit code and standard error.
 fn on_terminal(place: &Place, arguments: &str, input: &str) -> (Option<i32>, String) {
-    let (mut keyboard, mut terminal) = (0, 0);
-    // SAFETY: the null arguments are optional, and on success both descriptors are new and owned by nothing else.
-    let (mut keyboard, terminal) = unsafe {
-        assert_eq!(libc::openpty(&raw mut keyboard, &raw mut terminal, null_mut(), null(), null()), 0);
-        (File::from_raw_fd(keyboard), File::from_raw_fd(terminal))
-    };
+    let (mut keyboard, terminal) = strandline_testkit::child::open_terminal();
     keyboard.write_all(input.as_bytes()).expect("type");
     let output = strandline().arg("--root").arg(place.root()).args(arguments.split(' ')).stdin(terminal).output();
     let output = output.expect("run");
