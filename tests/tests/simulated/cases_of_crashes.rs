@@ -263,7 +263,7 @@ fn killed(segments: usize) -> Machine {
     machine.run(&heads).expect("appends");
     // A segment that the manifest still lists as prepared is read twice: once to adopt it, once to recover it.
     let is_announced = |machine: &Machine| {
-        let disk = Disk::look(&machine.world, &machine.config).expect("a manifest");
+        let disk = Disk::look(&machine.world.crash_image(0, Loss::DropAll), &machine.config).expect("a manifest");
         disk.segments().iter().filter(|segment| segment.record.opening().is_some()).count() == LOGS * (segments + 1)
     };
     while !is_announced(&machine) {

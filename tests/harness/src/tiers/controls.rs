@@ -229,7 +229,7 @@ pub fn run(control: &Control, kill_child: fn() -> Command) -> Result<String, Str
             let twist = if is_honest { &honest } else { &control.twist };
             histories::run(seed, HISTORY, twist).map(drop)
         }),
-        By::Script(script) => notice(control, 1..7, |seed, is_honest| {
+        By::Script(script) => notice(control, 1..61, |seed, is_honest| {
             let twist = if is_honest { &honest } else { &control.twist };
             scripts::run(seed, &script(), twist)
         }),
