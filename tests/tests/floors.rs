@@ -15,8 +15,10 @@ const ENGINE: [&[&str]; 8] = [
     &["store", "view"],
 ];
 
+type Names = &'static [&'static str];
+
 /// Components, lowest layer first. Those in the same layer may not import each other.
-const COMPONENTS: [(&str, &[&str], &[&[&str]]); 3] = [
+const COMPONENTS: [(&str, Names, &[Names]); 3] = [
     (
         "engine/src",
         &["shard"],
