@@ -86,10 +86,7 @@ pub struct Staged<A> {
 
 /// An in-flight write of batches or a mark.
 pub struct Flight<A> {
-    pub number: u64,
     pub staged: Vec<Staged<A>>,
-    /// Boot time.
-    pub started_ns: u64,
     pub end_offset: Offset,
     pub end: Position,
     /// The durable end recorded in its batch headers.

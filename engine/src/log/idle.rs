@@ -47,7 +47,7 @@ impl<A> Log<A> {
 
     /// Whether its active or next segment is open.
     pub fn has_open_files(&self) -> bool {
-        self.segments.active().is_some() || matches!(self.next.state(), Successor::Ready(_) | Successor::Preparing(_))
+        self.segments.active().is_some() || matches!(self.next.state(), Successor::Ready(_) | Successor::Preparing)
     }
 
     /// Closes the active segment's file. The log must be quiet.

@@ -2,13 +2,13 @@
 
 pub mod flight;
 mod gate;
-pub mod grade;
 mod health;
 mod idle;
 pub mod locate;
 mod meta;
 pub mod pins;
 mod pipeline;
+pub mod preallocation;
 mod segments;
 pub mod shared;
 mod state;
@@ -18,7 +18,7 @@ pub mod tail_cache;
 pub use flight::{Flight, Level, Place, Queued, Receipt, Staged, Waiting};
 pub use meta::Meta;
 pub use pipeline::STAMP_AHEAD_MAX_MS;
-pub use segments::IdleSegment;
+pub use segments::{Growth, IdleSegment};
 pub use shared::Shared;
 pub use state::Log;
-pub use successor::{FillControl, FillStep, Successor, Unprepared};
+pub use successor::{Successor, Unprepared};

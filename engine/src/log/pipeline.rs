@@ -4,6 +4,7 @@ use super::{Flight, Level, Queued, Receipt, Staged, Waiting};
 use crate::error::{AppendError, Latch};
 use crate::id::{LogId, Offset};
 use std::collections::VecDeque;
+use strandline_disk::Position;
 
 /// How far a store timestamp may be ahead of the clock, in ms.
 pub const STAMP_AHEAD_MAX_MS: u64 = 10 * 60 * 1000;
@@ -209,10 +210,11 @@ impl<A> Pipeline<A> {
         self.flights.push_back(flight);
     }
 
-    pub fn complete_write(&mut self, number: u64) -> Option<&Flight<A>> {
-        let flight = self.flights.iter_mut().find(|flight| flight.number == number)?;
-        flight.completed = true;
-        Some(flight)
+    /// Completes the write that ends at `end`.
+    pub fn complete_write(&mut self, end: Position) {
+        if let Some(flight) = self.flights.iter_mut().find(|flight| flight.end == end && !flight.completed) {
+            flight.completed = true;
+        }
     }
 
     /// Takes the oldest write if it has completed. Later ones wait for it, which keeps acknowledgements in order.

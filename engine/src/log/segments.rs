@@ -5,7 +5,7 @@ use crate::segment::active::Active;
 use crate::segment::closed::Closed;
 use crate::segment::unopened::Unopened;
 use std::collections::VecDeque;
-use strandline_disk::Position;
+use strandline_disk::{DiskError, Position};
 
 /// An active segment whose file is closed. For reads it is listed as the last closed segment.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -18,6 +18,16 @@ pub struct IdleSegment {
     pub file: Unopened,
 }
 
+/// The state of extending the active segment's allocation.
+#[derive(Default)]
+pub enum Growth {
+    #[default]
+    None,
+    Running,
+    /// With the boot time in ns.
+    Failed(Box<DiskError>, u64),
+}
+
 #[derive(Default)]
 pub struct SegmentList {
     closed: VecDeque<Closed>,
@@ -25,6 +35,7 @@ pub struct SegmentList {
     idle: Option<IdleSegment>,
     clean: bool,
     reopening: bool,
+    growth: Growth,
     /// Files that compaction is reading. They are not recycled if they are released meanwhile.
     compacting: Vec<Uid>,
 }
@@ -87,6 +98,14 @@ impl SegmentList {
 
     pub fn is_compacting(&self, uid: Uid) -> bool {
         self.compacting.contains(&uid)
+    }
+
+    pub fn growth(&self) -> &Growth {
+        &self.growth
+    }
+
+    pub fn set_growth(&mut self, growth: Growth) {
+        self.growth = growth;
     }
 
     pub fn set_clean(&mut self, clean: bool) {

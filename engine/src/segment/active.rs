@@ -24,6 +24,8 @@ pub struct PreparedFile {
     pub look_ahead: u64,
     /// Whether it was written whole and synced.
     pub anchored: bool,
+    /// How much of it is allocated, in bytes.
+    pub allocated: u64,
     /// The file, open.
     pub file: File,
 }
@@ -68,19 +70,16 @@ pub struct Active {
     written: Position,
     /// The position after the last durable batch.
     durable: Position,
-    /// Commits so far.
-    commits: u64,
-    /// Bytes of those commits.
-    commit_bytes: u64,
     /// Where the next batch goes: ahead of the tail only while a commit is being laid.
     staged: Position,
     /// Batches end here at the latest; behind it there is room for a mark, the largest index and the footer.
     limit: Position,
+    allocated: u64,
     /// The header block, until it was laid into the first write.
     header: Option<Box<SegmentHeader>>,
     /// Whether the manifest has been told that it is live.
     pub announced: bool,
-    /// Whether its blocks were written whole and synced before it was used: what a barrier by another file may rely on.
+    /// Whether its blocks were written whole and synced before it was used, so that writes change no metadata.
     pub anchored: bool,
 }
 
@@ -106,12 +105,11 @@ impl Active {
             tail: Tail::at_boundary(Position(0)),
             written: Position(BLOCK as u64),
             durable: Position(BLOCK as u64),
-            commits: 0,
-            commit_bytes: 0,
             staged: Position(BLOCK as u64),
             size: prepared.size,
             look_ahead: prepared.look_ahead,
             limit: batch_limit(prepared.size),
+            allocated: prepared.allocated,
             header: Some(Box::new(header)),
             announced: false,
             anchored: prepared.anchored,
@@ -135,12 +133,11 @@ impl Active {
             written: tail.end(),
             durable: tail.end(),
             tail,
-            commits: 0,
-            commit_bytes: 0,
             size: prepared.size,
             look_ahead: prepared.look_ahead,
             limit: batch_limit(prepared.size),
             header: None,
+            allocated: prepared.allocated,
             announced: true,
             anchored: prepared.anchored,
         }
@@ -176,6 +173,23 @@ impl Active {
         self.staged.plus(length) <= self.limit
     }
 
+    /// Whether `length` more bytes fit the allocated part of the file, with space for a mark and the index.
+    #[must_use]
+    pub fn is_allocated(&self, length: usize) -> bool {
+        self.staged.plus(length) <= batch_limit(self.allocated)
+    }
+
+    /// The allocated part of the file, in bytes.
+    #[must_use]
+    pub fn allocated(&self) -> u64 {
+        self.allocated
+    }
+
+    /// Records a larger allocation.
+    pub fn set_allocated(&mut self, bytes: u64) {
+        self.allocated = self.allocated.max(bytes);
+    }
+
     /// Whether `length` bytes more may stand past the durable end: recovery looks no further than the look-ahead.
     #[must_use]
     pub fn may_fly(&self, length: usize) -> bool {
@@ -196,7 +210,7 @@ impl Active {
         let end = self.staged.plus(length);
         let gap = end.block_ceiling(BLOCK).since(end) as usize;
         let gap = if (1..HEADER_BYTES).contains(&gap) { gap + BLOCK } else { gap };
-        if self.has_room(length + gap) && self.may_fly(length + gap) { gap } else { 0 }
+        if self.is_allocated(length + gap) && self.may_fly(length + gap) { gap } else { 0 }
     }
 
     /// How large a buffer a commit of `length` batch bytes takes.
@@ -246,8 +260,6 @@ impl Active {
     /// A commit was laid into `buffer`, which will be written at `at`: the next one goes on behind it.
     pub fn laid(&mut self, buffer: &Buffer, at: Position) {
         self.tail.advance(buffer, at, self.staged);
-        self.commits += 1;
-        self.commit_bytes += self.staged.since(at);
     }
 
     fn note(&mut self, header: &BatchHeader, length: usize) {
@@ -269,12 +281,6 @@ impl Active {
     #[must_use]
     pub fn staged_end(&self) -> Position {
         self.staged
-    }
-
-    /// Bytes of a commit on the average, 0 before the first.
-    #[must_use]
-    pub fn mean_commit_bytes(&self) -> u64 {
-        self.commit_bytes.checked_div(self.commits).unwrap_or(0)
     }
 
     /// A checksum of what it keeps of its last block.

@@ -24,6 +24,8 @@ pub struct Closed {
     pub generation: Generation,
     /// Size of its file in bytes.
     pub size: u64,
+    /// Until it is sealed, how much of that is allocated. An estimate if the file was not opened yet.
+    pub allocated: u64,
     /// The most that may have been in flight past its durable end, in bytes.
     pub look_ahead: u64,
     /// Whether its blocks were written whole and synced before it was used.
@@ -127,6 +129,7 @@ impl Closed {
             size,
             look_ahead,
             anchored,
+            allocated: size,
             base,
             end: base,
             opened_at_ms,

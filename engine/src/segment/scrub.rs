@@ -5,7 +5,7 @@ use super::chain::Chain;
 use super::closed::{Closed, open_to_read};
 use super::lookout::Lookout;
 use super::survey::{self, Damage};
-use super::time::Latest;
+use super::unopened::Unopened;
 use crate::format::batch::PAYLOAD_BYTES_MAX;
 use crate::format::scan::{Fed, Scan, Stop};
 use crate::format::segment::DATA_START;
@@ -218,24 +218,8 @@ impl Target {
     #[must_use]
     pub fn closed(self) -> Closed {
         let Target { segment: id, uid, generation, size, look_ahead, base, end } = self;
-        Closed {
-            id,
-            uid,
-            generation,
-            size,
-            look_ahead,
-            anchored: false,
-            base,
-            end,
-            opened_at_ms: 0,
-            sealed: true,
-            fenced: false,
-            logical_bytes: 0,
-            sealed_at_ms: 0,
-            latest: Latest::default(),
-            loaded: None,
-            known: None,
-        }
+        let file = Unopened { id, uid, generation, size, look_ahead, written: false };
+        Closed { end, sealed: true, ..Closed::empty(&file, base, 0) }
     }
 }
 

@@ -50,6 +50,7 @@ impl Unopened {
             size: self.size,
             look_ahead: self.look_ahead,
             anchored: self.written,
+            allocated: file.length().min(self.size),
             file,
         })
     }

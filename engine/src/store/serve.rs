@@ -3,7 +3,7 @@
 //! The first shard owns the manifest: it loads it, distributes the logs and commits all edits.
 
 use super::removing::{Removing, Work};
-use crate::config::{CheckedConfig, DirectIo, SyncMode};
+use crate::config::{CheckedConfig, DirectIo};
 use crate::error::OpenError;
 use crate::id::{LogId, StoreId};
 use crate::manifest::{Edits, Manifest, PublishedPolicies};
@@ -245,19 +245,8 @@ impl Drop for CloseOnDrop {
 }
 
 fn open_disk(start: &Start, tell: &Tell) -> Option<RealDisk> {
-    let disk = match RealDisk::open_locked(start.lock.clone(), &options(&start.config)) {
-        Ok(disk) => disk,
-        Err(error) => {
-            let _ = tell.send(Err(OpenError::Setup(Arc::new(error))));
-            return None;
-        }
-    };
-    let barrier = disk.capabilities().barrier.clone();
-    if start.config.sync == SyncMode::Barrier && !barrier.allowed {
-        let _ = tell.send(Err(OpenError::NoBarrier { reason: barrier.reason }));
-        return None;
-    }
-    Some(disk)
+    let disk = RealDisk::open_locked(start.lock.clone(), &options(&start.config));
+    disk.map_err(|error| drop(tell.send(Err(OpenError::Setup(Arc::new(error)))))).ok()
 }
 
 fn run(mut shard: Shard<RealDisk>) {

@@ -70,7 +70,7 @@ pub struct Counters {
     pub descriptors_refused: u64,
     /// Files of deleted segments recycled into the spare pool.
     pub spared: u64,
-    /// Spare files created in advance.
+    /// Always 0: spare files come only from recycling.
     pub made: u64,
     /// Spare files reused as segments.
     pub reused: u64,
@@ -247,7 +247,6 @@ impl Store {
         let mut sum = Counters::default();
         let removal = &self.siblings.removal;
         (sum.spared, sum.reused) = removal.spares.turnover();
-        sum.made = removal.spares.made();
         let (files, bytes) = removal.spares.count();
         (sum.spare_files, sum.spare_bytes) = (files as u64, bytes);
         sum.removal = removal.done.removed();

@@ -12,7 +12,7 @@ use crate::segment::survey;
 use strandline_disk::{Disk, DiskError, Errno, File, transfer};
 
 /// Moves a spare file into the place of the segment that `header` names, and makes it say so, durably. `None` when there is none, or
-/// when something has its place: then a file is made. Also returns whether this process wrote all its blocks.
+/// when something has its place: then a file is made.
 ///
 /// # Errors
 /// What the disk answered. The spare file is then out of the pool; what is left of it in the segment's place is found by whoever
@@ -23,7 +23,7 @@ pub async fn reuse<D: Disk>(
     spares: &Spares,
     syncs: &Syncs,
     header: &SegmentHeader,
-) -> Result<Option<(File, bool)>, DiskError> {
+) -> Result<Option<File>, DiskError> {
     let Some(spare) = spares.take(header.size) else { return Ok(None) };
     let pool = recycle::pool(disk).await.inspect_err(|_| spares.put_back(spare))?;
     let root = disk.root();
@@ -62,5 +62,6 @@ pub async fn reuse<D: Disk>(
         syncs.root.sync(disk, &root).await?;
         syncs.pool.sync(disk, &pool).await?;
     }
-    Ok(Some((file, spares.note_reused(spare.uid))))
+    spares.note_reused();
+    Ok(Some(file))
 }

@@ -3,7 +3,6 @@
 use super::compactor::CompactAsked;
 use super::inbox::Inbox;
 use super::scrubber::{ScrubAsked, ScrubbedSoFar};
-use crate::id::SegmentId;
 use crate::removal::pool::spares::Spares;
 use crate::removal::reclaim::going::{Going, Outgoing};
 use crate::removal::space::gauge::Gauge;
@@ -48,12 +47,6 @@ impl Exchange {
         self.inbox.close();
         self.scrubs.close();
         self.compactions.close();
-    }
-
-    /// A segment would have taken a spare file of this size. One is made for the next, if that goes on.
-    pub fn miss(&self, size: u64, segment: &SegmentId) {
-        self.spares.miss(size, segment);
-        self.inbox.nudge();
     }
 
     /// Room on the disk was used, or, with `refused`, was wanted and not there: how much is left is looked at soon.

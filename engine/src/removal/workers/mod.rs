@@ -2,8 +2,6 @@
 
 pub mod compactor;
 pub mod exchange;
-mod filler;
-mod filling;
 pub mod inbox;
 pub mod relist;
 pub mod remover;

@@ -5,7 +5,6 @@
 //! what came in. What fails is put off, for longer each time, and keeps nothing else waiting.
 
 use super::exchange::Exchange;
-use super::filler::Filler;
 use super::scrubber::Scrubber;
 use super::settings::Settings;
 use super::watch::Watch;
@@ -40,9 +39,6 @@ const SYNC_EVERY_BYTES: u64 = 16 << 20;
 const RETRY_FIRST: Duration = Duration::from_secs(1);
 const RETRY_MAX: Duration = Duration::from_secs(300);
 
-/// How often it looks whether appends leave room for the next burst of filling.
-const FILL_LOOK: Duration = Duration::from_millis(10);
-
 /// How long it looks at the commits before it frees bytes.
 const CALM_LOOK: Duration = Duration::from_millis(200);
 
@@ -68,7 +64,6 @@ pub struct Remover<D: Disk> {
     emptied: Vec<Attempt>,
     /// Files that rest after an attempt that failed.
     later: Vec<(u64, Attempt)>,
-    filler: Filler<D>,
     scrubber: Scrubber<D>,
     /// Something is being removed.
     busy: bool,
@@ -96,7 +91,6 @@ impl<D: Disk> Remover<D> {
     ) -> Remover<D> {
         let governor = Governor::new(settings.allowed);
         let watch = Watch::new(disk.clone(), store, exchange.clone(), settings.room);
-        let filler = Filler::new(disk.clone(), store, exchange.clone(), settings.spares_min);
         let scrubber = Scrubber::new(disk.clone(), exchange.clone(), settings.scrub());
         Remover {
             disk,
@@ -113,7 +107,6 @@ impl<D: Disk> Remover<D> {
             trash: None,
             emptied: Vec::new(),
             later: Vec::new(),
-            filler,
             scrubber,
             busy: false,
             next_ns: 0,
@@ -143,7 +136,6 @@ impl<D: Disk> Remover<D> {
             if self.has_work() {
                 self.free_some().await?;
             } else {
-                self.fill_some().await;
                 self.scrubber.work().await;
             }
             self.say();
@@ -191,9 +183,8 @@ impl<D: Disk> Remover<D> {
         }));
         let due = self.later.iter().map(|(at_ns, _)| *at_ns).chain(self.watch.due_ns()).min();
         let retry = due.map(|at_ns| Duration::from_nanos(at_ns.saturating_sub(self.now_ns())));
-        let look = self.filler.has_work().then_some(FILL_LOOK);
         let scrub = self.scrubber.rests_for();
-        match retry.into_iter().chain(look).chain(scrub).min() {
+        match retry.into_iter().chain(scrub).min() {
             None => ready.await,
             Some(rest) => match select(ready, pin!(transfer::sleep(&self.disk, rest))).await {
                 Either::Left(_) | Either::Right(_) => {}
@@ -255,7 +246,6 @@ impl<D: Disk> Remover<D> {
         for (result, size, attempt) in moved.await {
             match result {
                 Ok(spare) => {
-                    self.exchange.spares.note_recycled(attempt.file.given.uid, spare.uid);
                     spared.push((attempt, spare));
                 }
                 Err(error) => {
@@ -325,17 +315,6 @@ impl<D: Disk> Remover<D> {
                 if is_enough || self.opened.is_empty() { self.unlink(bytes).await } else { Ok(()) }
             }
         }
-    }
-
-    /// Makes files ahead, a burst at a time.
-    async fn fill_some(&mut self) {
-        if let Err(error) = self.filler.burst().await {
-            tracing::warn!(%error, "cannot create a spare file; segments will allocate on demand");
-            if error.is_failed_flush() {
-                (self.alarm)(&error);
-            }
-        }
-        self.watch.take_over(self.filler.take_given_up());
     }
 
     /// Looks for a moment what commits take while nothing is removed: what they took long ago may have been other work.

@@ -1,7 +1,7 @@
 //! Settings: what the configuration means for the removal thread.
 
 use super::watch::Room;
-use crate::config::{CheckedConfig, Preallocate, Removal};
+use crate::config::{CheckedConfig, Removal};
 use crate::removal::space::pressure::MarksWanted;
 use crate::removal::throttle::governor::Allowed;
 use crate::removal::throttle::pacer::Pace;
@@ -13,8 +13,6 @@ pub struct Settings {
     pub governed: bool,
     /// Most files that are unlinked at once.
     pub batch: usize,
-    /// Files of each size that are made ahead where segments ask for more than come back.
-    pub spares_min: usize,
     /// Bytes a second that are read again.
     pub scrub_bytes_per_second: u64,
     /// Bytes a second that are read and written while segments are written anew; none is no limit, whatever appends say.
@@ -35,7 +33,6 @@ impl Settings {
         Settings {
             governed,
             batch: config.removal_batch,
-            spares_min: if config.preallocate == Preallocate::Written { config.spare_files_min } else { 0 },
             scrub_bytes_per_second: config.scrub_bytes_per_second,
             compaction_bytes_per_second: config.compaction_bytes_per_second,
             allowed: Allowed { budget_ns, rate_min },

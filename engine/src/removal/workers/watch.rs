@@ -141,11 +141,6 @@ impl<D: Disk> Watch<D> {
         self.leaving.len() + self.exchange.spares.count_to_remove(any)
     }
 
-    /// What was to be a spare file and is not made is to be removed too.
-    pub(super) fn take_over(&mut self, given_up: Option<Doomed>) {
-        self.leaving.extend(given_up);
-    }
-
     fn gives_the_pool_back(&self) -> bool {
         self.exchange.gauge.stage() > Stage::Calm
     }

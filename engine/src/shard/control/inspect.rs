@@ -26,7 +26,7 @@ pub fn log_info(log: &Log<Admitted>, config: &CheckedConfig) -> LogInfo {
         base: closed.base,
         end: closed.end,
         byte_size: idle_bytes(closed.id.seq).unwrap_or(closed.logical_bytes),
-        file_bytes: closed.size,
+        file_bytes: if closed.sealed { closed.size } else { closed.allocated },
         opened_at_ms: closed.opened_at_ms,
         sealed_at_ms: closed.sealed.then_some(closed.sealed_at_ms),
     });
@@ -38,7 +38,7 @@ pub fn log_info(log: &Log<Admitted>, config: &CheckedConfig) -> LogInfo {
         base: active.base,
         end,
         byte_size: active.logical_bytes(),
-        file_bytes: active.size,
+        file_bytes: active.allocated(),
         opened_at_ms: active.opened_at_ms,
         sealed_at_ms: None,
     });

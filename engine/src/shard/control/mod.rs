@@ -122,7 +122,6 @@ fn make_ready<D: Disk>(
     next: &Operation,
 ) -> bool {
     let log = &core.logs[number];
-    log.next.hurry();
     let takes_files = matches!(next, Operation::Swap { .. } | Operation::Repair { .. } | Operation::Link { .. });
     if log.gate.has_background_tasks() || log.appends.has_io() || (takes_files && segments.shrinking(number).is_some())
     {

@@ -149,7 +149,8 @@ fn plan(log: &Log<Admitted>, end: Offset) -> (Option<Straddling>, Vec<ReleasedFi
         if base < end {
             let (id, file, span) =
                 (active.id.clone(), active.file.clone(), (active.index.locate(end), active.durable_end()));
-            let file = PreparedFile { id, uid, generation, size, look_ahead, anchored, file };
+            let file =
+                PreparedFile { id, uid, generation, size, look_ahead, anchored, allocated: active.allocated(), file };
             return (Some(Straddling::Active { file, base, opened_at_ms, span }), released);
         }
         released.push(ReleasedFile::unrecyclable(active.id.seq, uid, generation));

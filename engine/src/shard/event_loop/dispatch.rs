@@ -9,7 +9,7 @@ use crate::shard::control::inspect::{log_info, scrub_target};
 use crate::shard::core::Core;
 use crate::shard::file_cache;
 use crate::shard::protocol::{Command, Operation};
-use crate::shard::segments::Urgency;
+
 use crate::shard::segments::roll::{reschedule_age_check, set_max_age};
 use std::task::Poll;
 use strandline_disk::Disk;
@@ -92,7 +92,6 @@ impl<D: Disk> Shard<D> {
                 Timer::Linger => core.logs.schedule(number),
                 Timer::Clean => segments.check_clean(core, number),
                 Timer::Age => {
-                    writer.submit(core); // A segment must not roll with a staged mark.
                     if segments.check_age(core, number) {
                         writer.request_flush(&mut core.logs, number);
                     }
@@ -105,7 +104,6 @@ impl<D: Disk> Shard<D> {
                 Timer::Retry => segments.retry(core, number),
             }
         }
-        writer.submit(core);
     }
 
     /// Polls woken tasks. Returns whether there were any: even one that has not finished may have submitted an edit.
@@ -143,7 +141,7 @@ impl<D: Disk> Shard<D> {
             core.observe(&created.1);
             if let Some(number) = core.logs.complete(&core.cx, created) {
                 reader.set_log_count(core.logs.numbers().len());
-                segments.prepare(core, number, Urgency::Whole);
+                segments.prepare(core, number);
             }
         } else if let Some(catalog) = catalog
             && let Some(done) = catalog.completion()

@@ -53,8 +53,8 @@ impl<D: Disk> Shard<D> {
         self.fire_timers();
         loop {
             self.gather();
-            let mut progress = self.stage();
-            progress |= self.writer.start_flushes(&mut self.core);
+            self.stage();
+            let mut progress = self.writer.start_flushes(&mut self.core);
             progress |= self.catalog.as_mut().is_some_and(|catalog| catalog.commit(&self.core.cx));
             progress |= self.evict_files();
             progress |= self.run_tasks();
@@ -69,8 +69,8 @@ impl<D: Disk> Shard<D> {
         self.wait().map(|()| Turned::Open)
     }
 
-    /// Gives each scheduled log its turn. Returns whether a write was submitted.
-    fn stage(&mut self) -> bool {
+    /// Gives each scheduled log its turn.
+    fn stage(&mut self) {
         for _ in 0..self.core.logs.scheduled() {
             let Some(number) = self.core.logs.pop_scheduled() else { break };
             let (control, parts) = self.control();
@@ -78,7 +78,6 @@ impl<D: Disk> Shard<D> {
                 self.writer.stage(&mut self.core, &mut self.segments, number);
             }
         }
-        self.writer.submit(&mut self.core)
     }
 
     fn control(&mut self) -> (&mut Control, Parts<'_, D>) {

@@ -80,7 +80,7 @@ pub async fn open_logs<D: Disk>(
     let mut report = OpenReport { took: took(&disk, started_ns), ..OpenReport::default() };
     let (syncs, descriptors) = (Syncs::default(), Descriptors::new(disk.handles(), config.descriptors_of_a_shard()));
     let cx = Context::new(Env { disk, config, queue, store, life, edits, siblings, syncs, descriptors });
-    let (mut reader, writer, mut segments) = (Reader::new(&cx), Writer::new(&cx), Segments::default());
+    let (mut reader, writer, mut segments) = (Reader::new(&cx), Writer::default(), Segments::default());
     reader.set_log_count(recovered.len());
     let mut core = Core { logs: LogTable::new(), failures: Failures::default(), files: FileCache::default(), cx };
     let mut to_seal = Vec::new();

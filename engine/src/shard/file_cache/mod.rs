@@ -6,6 +6,7 @@
 use crate::config::DESCRIPTORS_MIN;
 use crate::id::Seq;
 use crate::log::{Log, Successor};
+use crate::segment::active::Active;
 use crate::segment::closed::{Closed, Loaded};
 use crate::shard::context::descriptors::Descriptors;
 use crate::shard::context::timers::Timer;
@@ -15,7 +16,7 @@ use crate::shard::protocol::{Admitted, LogNumber};
 use std::collections::{BTreeSet, VecDeque};
 use std::rc::Rc;
 use std::sync::atomic::Ordering;
-use strandline_disk::{Disk, DiskError};
+use strandline_disk::{Disk, DiskError, File};
 
 /// How long requests wait for descriptors without progress before they fail, in ns.
 const STALL_NS: u64 = 2_000_000_000;
@@ -255,13 +256,16 @@ pub async fn load<D: Disk>(env: &Env<D>, closed: &Closed) -> Result<Rc<Loaded>, 
     closed.load(&env.disk).await.map(Rc::new)
 }
 
+/// The active segment's file.
+pub fn open_active<D: Disk>(
+    _env: &Rc<Env<D>>,
+    active: &Active,
+) -> impl Future<Output = Result<File, DiskError>> + use<D> {
+    std::future::ready(Ok(active.file.clone()))
+}
+
 fn can_evict_prepared(log: &Log<Admitted>) -> bool {
-    !log.appends.has_queued()
-        && match log.next.state() {
-            Successor::Ready(prepared) => prepared.file.holders() == 1,
-            Successor::Preparing(fill) => fill.holds(),
-            _ => false,
-        }
+    !log.appends.has_queued() && matches!(log.next.state(), Successor::Ready(prepared) if prepared.file.holders() == 1)
 }
 
 fn can_evict_active(log: &Log<Admitted>) -> bool {

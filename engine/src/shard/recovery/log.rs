@@ -8,6 +8,7 @@ use crate::config::{CheckedConfig, sabotaged};
 use crate::format::manifest::Edit;
 use crate::format::segment::{DATA_START, SegmentHeader};
 use crate::id::{Life, LogId, SegmentId, Seq, StoreId};
+use crate::log::preallocation::{for_next_segment, for_usage};
 use crate::log::{IdleSegment, Log, Meta};
 use crate::manifest::state::{Clean, LogRecord, Opening, SegmentRecord, Stage};
 use crate::segment::active::{Active, Found};
@@ -147,7 +148,11 @@ impl<D: Disk> Recovery<'_, D> {
                 log.segments.push(closed);
             }
             Stage::Live(_) => {
-                if let Some((closed, idle)) = idle_segment(&id, record, of_log) {
+                if let Some((mut closed, idle)) = idle_segment(&id, record, of_log) {
+                    if !record.written {
+                        closed.allocated =
+                            for_usage(idle.end_position.0, record.size).max(for_next_segment(log, record.size));
+                    }
                     log.appends.reset_to(closed.end);
                     log.appends.set_marked_end(closed.end);
                     log.appends.restore_store_time(idle.last_store_time_ms);

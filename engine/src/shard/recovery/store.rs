@@ -83,7 +83,6 @@ pub async fn open_manifest<D: Disk>(disk: &D, config: &CheckedConfig) -> Result<
     let trash = trash::find(disk, manifest.state(), degraded).await?;
     strays.extend(trash.foreign);
     let spares = Spares::new(config.spare_bytes_max, pooled.spares).with_half_removed(pooled.half_removed);
-    spares.inherit(manifest.state().released.keys().copied());
     let siblings = Siblings::new(spares).with_trash(trash.held, degraded).with_clock(clock);
     let siblings = Arc::new(siblings.with_scrub(manifest.state().scrub.clone()));
     measure_free_space(disk, config, &siblings);

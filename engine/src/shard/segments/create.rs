@@ -10,26 +10,21 @@ use crate::format::segment::{SegmentHeader, SegmentState};
 use crate::host::Refusal;
 use crate::id::{Epoch, Generation, Offset, SegmentId, Uid};
 use crate::layout;
-use crate::log::{FillControl, FillStep};
 use crate::manifest::ManifestError;
 use crate::removal::pool::recycle;
 use crate::removal::pool::reuse;
 use crate::removal::space::pressure::Stage;
 use crate::segment::active::PreparedFile;
-use crate::segment::closed::open_file;
 use crate::segment::survey;
 use crate::segment::unopened::Unopened;
 use crate::shard::context::Env;
 use futures_util::StreamExt;
-use futures_util::stream::FuturesUnordered;
+use futures_util::future::join;
 use std::rc::Rc;
-use strandline_disk::{Access, BLOCK, Directory, Disk, DiskError, Errno, File, OpenFile, Position, Verb, transfer};
+use strandline_disk::{Access, Directory, Disk, DiskError, Errno, File, OpenFile, Position, Verb, transfer};
 
-/// The size of one zero-fill write.
-const FILL_PIECE_BYTES: u64 = 1 << 20;
-
-/// The largest zero-fill burst. It can delay an append by about 45 ms.
-pub const BURST_BYTES_MAX: u64 = 24 << 20;
+/// Any log may take a spare file up to this size. Larger ones go to logs that will fill them.
+const SMALL_SPARE_BYTES: u64 = 4 << 20;
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum PrepareError {
@@ -50,7 +45,8 @@ pub struct Creator<D> {
     pub env: Rc<Env<D>>,
     pub epoch: Epoch,
     pub size: u64,
-    pub fill: Rc<FillControl>,
+    /// How much of a new file to allocate.
+    pub allocation: u64,
 }
 
 impl<D: Disk> Creator<D> {
@@ -64,7 +60,13 @@ impl<D: Disk> Creator<D> {
         if let Some(ahead) = &ahead {
             let permit = self.env.descriptors.reserve(2).await?;
             match ahead.open(&self.env.disk).await {
-                Ok(prepared) => return Ok(prepared),
+                Ok(prepared) => {
+                    let allocated = prepared.allocated.max(self.allocation.min(prepared.size));
+                    if allocated > prepared.allocated && self.env.config.preallocate != Preallocate::Off {
+                        transfer::allocate(&self.env.disk, &prepared.file, allocated).await?;
+                    }
+                    return Ok(PreparedFile { allocated, ..prepared });
+                }
                 Err(error) if error.is_out_of_descriptors() => return Err(error.into()),
                 Err(error) => tracing::warn!(%error, "cannot open a prepared segment; creating another"),
             }
@@ -97,7 +99,8 @@ impl<D: Disk> Creator<D> {
         if !sabotaged!(self.env.config, RecordBeforeEdit) {
             durable.await.map_err(PrepareError::Manifest)?;
         }
-        Ok(PreparedFile { id: segment, uid, generation, size, look_ahead, anchored: written, file })
+        let allocated = if written { size } else { self.allocation };
+        Ok(PreparedFile { id: segment, allocated, uid, generation, size, look_ahead, anchored: written, file })
     }
 
     /// Durably creates the file, from a spare if possible, and reports whether it is fully written. `None` if the
@@ -121,16 +124,19 @@ impl<D: Disk> Creator<D> {
         let permit = self.env.descriptors.reserve(4).await?;
         // Sample free space even when reusing a spare, since other programs may fill the disk.
         self.env.siblings.removal.note_use(false);
-        if let Some((file, written)) =
-            reuse::reuse(&self.env.disk, &self.env.config, &self.env.siblings.removal.spares, &self.env.syncs, &header)
-                .await?
+        if self.size <= self.allocation.max(SMALL_SPARE_BYTES)
+            && let Some(file) = reuse::reuse(
+                &self.env.disk,
+                &self.env.config,
+                &self.env.siblings.removal.spares,
+                &self.env.syncs,
+                &header,
+            )
+            .await?
         {
-            // The pool may need refilling.
-            self.env.siblings.removal.inbox.nudge();
-            return Ok(Some((header, file, written)));
+            return Ok(Some((header, file, true)));
         }
         let removal = &self.env.siblings.removal;
-        removal.miss(header.size, segment);
         if removal.gauge.stage() == Stage::Hard {
             // Leave the remaining space for work that frees some.
             return Err(DiskError::new(Verb::Allocate, layout::directory_name(segment).as_str(), Errno::NOSPC).into());
@@ -138,13 +144,8 @@ impl<D: Disk> Creator<D> {
         let Some(directory) = self.make_directory(segment).await? else { return Ok(None) };
         let name = layout::data_file_name(header.generation);
         let file = transfer::open(&self.env.disk, &directory, &name, OpenFile::New, Access::Auto).await?;
-        let written =
-            self.env.config.preallocate == Preallocate::Written && self.env.disk.capabilities().can_write_zeroes();
-        if written {
-            transfer::write_zeroes(&self.env.disk, &file, Position(0), self.size).await?;
-            recycle::write_header(&self.env.disk, &file, &header).await?;
-        } else if self.env.config.preallocate != Preallocate::Off {
-            transfer::allocate(&self.env.disk, &file, self.size).await?;
+        if self.env.config.preallocate != Preallocate::Off {
+            transfer::allocate(&self.env.disk, &file, self.allocation).await?;
         }
         drop(permit);
         if self.has_taken_too_much() {
@@ -152,25 +153,25 @@ impl<D: Disk> Creator<D> {
             removal.note_use(true);
             return Err(DiskError::new(Verb::Allocate, name.as_str(), Errno::NOSPC).into());
         }
-        let (directory, file, written) = match written {
-            true => (directory, file, true),
-            false => self.fill((directory, file), &header).await?,
-        };
+        let Env { disk, config, syncs, .. } = &*self.env;
+        let buffer = transfer::buffer_of(disk, &header.encode()).await;
+        transfer::write(disk, &file, buffer, Position(0), false).await.1?;
         // Otherwise a crash could lose the length, extents or header under an acknowledged record.
-        transfer::sync(&self.env.disk, &file).await?;
+        transfer::sync(disk, &file).await?;
         // Otherwise a power failure could lose the file or its directory.
-        if !sabotaged!(self.env.config, SkipDirectorySync) {
-            transfer::sync_directory(&self.env.disk, &directory).await?;
-            self.env.syncs.root.sync(&self.env.disk, &self.env.disk.root()).await?;
+        if !sabotaged!(config, SkipDirectorySync) {
+            let (inner, outer) =
+                join(transfer::sync_directory(disk, &directory), syncs.root.sync(disk, &disk.root())).await;
+            inner.and(outer)?;
         }
-        Ok(Some((header, file, written)))
+        Ok(Some((header, file, false)))
     }
 
     /// Whether free space was below the hard threshold before this allocation. The cached sample is up to a second old,
     /// and many rolls since could use up the space that compaction needs.
     fn has_taken_too_much(&self) -> bool {
         let hard = self.env.siblings.removal.gauge.read().marks.hard;
-        hard > 0 && self.env.disk.space().is_ok_and(|space| space.free.saturating_add(self.size) < hard)
+        hard > 0 && self.env.disk.space().is_ok_and(|space| space.free.saturating_add(self.allocation) < hard)
     }
 
     /// Creates the segment's directory. `None` if an unlisted live segment or a foreign entry has the name, which is
@@ -208,71 +209,5 @@ impl<D: Disk> Creator<D> {
         }
         transfer::unlink(&self.env.disk, &directory, &file_name).await?;
         Ok(Some(directory))
-    }
-
-    /// Writes the header and, with `preallocate = written`, zero-fills in bursts paced by the active segment's usage.
-    /// Stops early if appends are waiting. Returns the file and whether it is fully written.
-    async fn fill(
-        &self,
-        (mut directory, mut file): (Directory, File),
-        header: &SegmentHeader,
-    ) -> Result<(Directory, File, bool), DiskError> {
-        let whole = self.env.config.preallocate == Preallocate::Written;
-        let end = if whole { header.size } else { BLOCK as u64 };
-        let mut position = Position(0);
-        while position.0 < end && (position.0 == 0 || !self.fill.is_hurried()) {
-            // Hold no buffer here: a log may stay half full for a long time.
-            let filled_per_mille = (position.0.saturating_mul(1000) / header.size) as u32;
-            if self.fill.wanted(filled_per_mille, true).await == FillStep::CloseFile {
-                // Sync before closing, or a writeback error could be lost.
-                transfer::sync(&self.env.disk, &file).await?;
-                drop((directory, file));
-                self.fill.wanted(filled_per_mille, false).await;
-                let _permit = self.env.descriptors.reserve(2).await?;
-                (directory, file) = open_file(&self.env.disk, &header.segment, header.generation).await?;
-                continue;
-            }
-            // Leave part of the arena for appends and reads.
-            let most = BURST_BYTES_MAX.min(self.env.disk.pool().largest() as u64 * 3 / 4);
-            let burst = self.fill.burst_bytes().clamp(FILL_PIECE_BYTES.min(most), most);
-            // Use equal bursts, since even a small one delays a commit.
-            let left = end - position.0;
-            let stop =
-                position.plus(left.div_ceil(left.div_ceil(burst)) as usize).block_ceiling(BLOCK).min(Position(end));
-            self.burst(&file, header, position, stop).await?;
-            position = stop;
-        }
-        Ok((directory, file, position.0 >= header.size))
-    }
-
-    /// Fills `from..to` with concurrent writes, including the header block if in range.
-    async fn burst(&self, file: &File, header: &SegmentHeader, from: Position, to: Position) -> Result<(), DiskError> {
-        let mut pieces = FuturesUnordered::new();
-        let mut at = from;
-        while at < to {
-            let length = to.since(at).min(FILL_PIECE_BYTES).min(self.env.disk.pool().largest() as u64 / 4) as usize;
-            let buffer = match self.env.disk.pool().take(length) {
-                Some(buffer) => Some(buffer),
-                None if pieces.is_empty() => Some(transfer::take_buffer(&self.env.disk, length).await),
-                None => None,
-            };
-            let Some(mut buffer) = buffer else {
-                // Finish our own writes before waiting for a buffer, to avoid deadlock.
-                if let Some((_, result)) = pieces.next().await {
-                    result?;
-                }
-                continue;
-            };
-            buffer.fill(0);
-            if at.0 == 0 {
-                buffer[..BLOCK].copy_from_slice(&header.encode());
-            }
-            pieces.push(transfer::write(&self.env.disk, file, buffer, at, false));
-            at = at.plus(length);
-        }
-        while let Some((_, result)) = pieces.next().await {
-            result?;
-        }
-        Ok(())
     }
 }

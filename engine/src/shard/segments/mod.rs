@@ -1,6 +1,7 @@
-//! The life cycle of segments: prepare, roll, idle and reopen, seal, shrink, release.
+//! The life cycle of segments: prepare, grow, roll, idle and reopen, seal, shrink, release.
 
 mod create;
+mod grow;
 pub mod idle;
 mod prepare;
 pub mod release;
@@ -10,7 +11,7 @@ mod shrink;
 
 use crate::error::VerbError;
 use crate::format::manifest::Edit;
-use crate::id::Seq;
+use crate::id::{Seq, Uid};
 use crate::manifest::ManifestError;
 use crate::pending::Answer;
 use crate::segment::active::PreparedFile;
@@ -32,8 +33,6 @@ use std::future::Future;
 use std::time::Duration;
 use strandline_disk::{Disk, DiskError, File};
 
-pub use prepare::Urgency;
-
 /// How long appends are rejected after a failure to prepare or resume, before the next attempt, in ns.
 pub const RETRY_NS: u64 = 100_000_000;
 /// The delay before a failed seal or shrink is retried.
@@ -43,6 +42,8 @@ pub enum SegmentCompletion {
     Prepared(Result<PreparedFile, PrepareError>),
     /// A manifest edit that no caller waits for.
     Recorded(Result<(), ManifestError>),
+    /// The new allocation of the file with this uid.
+    Grown(Uid, Result<u64, DiskError>),
     Reopened(Result<Option<Reopened>, ReopenError>),
     Sealed(Seq, Result<SealedAs, SealError>),
     /// The footer was moved and the manifest has the new size. The file is still to be truncated.
@@ -95,6 +96,7 @@ impl Segments {
     ) -> Option<DiskError> {
         match completion {
             SegmentCompletion::Prepared(result) => self.complete_prepare(core, number, result),
+            SegmentCompletion::Grown(uid, result) => self.complete_grow(core, number, uid, result),
             SegmentCompletion::Recorded(Ok(())) => {}
             SegmentCompletion::Recorded(Err(error)) => {
                 // Recovery finds the segment by its header, so appends continue until the next roll.

@@ -164,9 +164,6 @@ pub fn remove_files<D: Disk>(core: &Core<D>, number: LogNumber, files: impl Into
     let (log, env) = (&core.logs[number], core.cx.env());
     let outgoing = files.into_iter().map(|ReleasedFile { seq, uid, generation, blocks, file }| {
         let (segment, blocks) = (log.segment_id(seq), blocks.filter(|_| !log.segments.is_compacting(uid)));
-        if blocks.is_some() && log.next.is_inherited(seq) {
-            env.siblings.removal.spares.inherit(std::iter::once(uid));
-        }
         let record = ReleasedRecord { segment, generation, reason: ReleaseReason::Expired, hold_until_ms: 0 };
         (Outgoing::new(Given { uid, record, blocks }, &env.siblings.removal.going), file)
     });

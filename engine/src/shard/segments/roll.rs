@@ -1,15 +1,15 @@
 //! Replaces a full or old active segment by the prepared one. A roll does no I/O.
 
-use super::{RETRY_NS, Segments, Urgency};
+use super::{RETRY_NS, Segments};
 use crate::config::sabotaged;
 use crate::error::{AppendError, VerbError};
 use crate::format::batch::total_length;
 use crate::format::manifest::Edit;
-use crate::format::segment::{SegmentHeader, SegmentState};
+use crate::format::segment::{DATA_START, SegmentHeader, SegmentState};
 use crate::id::{LogId, Offset};
-use crate::log::{Log, Successor, Unprepared};
+use crate::log::{Growth, Log, Successor, Unprepared};
 use crate::policy::SEGMENT_MAX_AGE_MS_MIN;
-use crate::segment::active::{Active, PreparedFile};
+use crate::segment::active::{Active, PreparedFile, batch_limit};
 use crate::segment::closed::{Closed, Loaded};
 use crate::segment::unopened::Unopened;
 use crate::shard::context::Context;
@@ -20,7 +20,7 @@ use std::cell::Cell;
 use std::rc::Rc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
-use strandline_disk::Disk;
+use strandline_disk::{Disk, DiskError};
 
 /// The longest time between age checks, since the wall clock may jump.
 pub const AGE_CHECK_MAX: Duration = Duration::from_secs(60);
@@ -30,7 +30,7 @@ const AGE_CHECK_MIN: Duration = Duration::from_millis(1);
 pub enum NoSpace {
     /// Earlier writes must become durable first.
     NeedsFlush,
-    /// The log is scheduled again when its next segment is ready.
+    /// The log is scheduled again when its next segment, or more space, is ready.
     Preparing,
     Rejected(AppendError),
 }
@@ -45,7 +45,7 @@ impl Segments {
             let time_went_back = first.rolls() && active.base < log.appends.staged_end();
             if !time_went_back && !is_old(cx, log, active.opened_at_ms) && active.has_room(length) {
                 if active.may_fly(length) {
-                    return Ok(());
+                    return self.allocate(core, number, length);
                 }
                 if !log.is_settled() {
                     return Err(NoSpace::NeedsFlush);
@@ -55,6 +55,12 @@ impl Segments {
         // Nothing in the next segment may become durable before all of this one, or a crash would leave a gap.
         if !log.is_settled() && !sabotaged!(cx.config, RollBeforeFlush) {
             return Err(NoSpace::NeedsFlush);
+        }
+        if matches!(log.segments.growth(), Growth::Running) {
+            return Err(NoSpace::Preparing); // It could undo the shrink after the seal.
+        } // A segment must be able to take its first batch at once. Reopening the file allocates for that batch.
+        if matches!(log.next.state(), Successor::Ready(file) if batch_limit(file.allocated) < DATA_START.plus(length)) {
+            log.next.park();
         }
         let Some(prepared) = log.next.take_ready() else { return Err(self.await_next(core, number)) };
         let PreparedFile { uid, generation, size, look_ahead, .. } = prepared;
@@ -80,22 +86,21 @@ impl Segments {
     fn await_next<D: Disk>(&self, core: &mut Core<D>, number: LogNumber) -> NoSpace {
         let (next, log) = (&core.logs[number].next, core.logs[number].id.clone());
         match next.state() {
-            Successor::Preparing(fill) => fill.hurry(),
+            Successor::Preparing => {}
             Successor::Failed(cause, at_ns) if core.cx.now().boot_ns.saturating_sub(*at_ns) < RETRY_NS => {
-                return NoSpace::Rejected(match cause.clone() {
-                    Unprepared::Disk(source) if source.is_full() => AppendError::DiskFull { log, source },
-                    Unprepared::Disk(source) => {
-                        core.cx.descriptors.explain_append(AppendError::Prepare { log, source })
+                return match cause.clone() {
+                    Unprepared::Disk(source) => rejection(&core.cx, log, source),
+                    Unprepared::Host(refusal) => {
+                        NoSpace::Rejected(AppendError::Host { log, reason: refusal.to_string() })
                     }
-                    Unprepared::Host(refusal) => AppendError::Host { log, reason: refusal.to_string() },
-                });
+                };
             }
             _ if next.is_exhausted() => {
                 return NoSpace::Rejected(AppendError::Exhausted { log, what: "segment numbers" });
             }
             _ => {
                 core.cx.queue.counters.rolls_waited.fetch_add(1, Ordering::Relaxed);
-                self.prepare(core, number, Urgency::Hurry);
+                self.prepare(core, number);
             }
         }
         NoSpace::Preparing
@@ -133,7 +138,7 @@ impl Segments {
         let rolls = is_due && !log.appends.has_queued();
         if is_idle && is_due {
             self.reopen(core, number); // Checks the age again when it completes.
-        } else if rolls && log.is_settled() {
+        } else if rolls && log.is_settled() && !matches!(log.segments.growth(), Growth::Running) {
             cx.queue.counters.rolls.fetch_add(1, Ordering::Relaxed);
             self.close_active(core, number);
         } else if may_write || !is_idle || log.gate.is_exclusive() {
@@ -142,6 +147,13 @@ impl Segments {
         }
         false
     }
+}
+
+pub(super) fn rejection<D>(cx: &Context<D>, log: LogId, source: DiskError) -> NoSpace {
+    NoSpace::Rejected(match source.is_full() {
+        true => AppendError::DiskFull { log, source },
+        false => cx.descriptors.explain_append(AppendError::Prepare { log, source }),
+    })
 }
 
 /// Overrides a log's roll age until the store is closed. `None` turns age rolls off.
@@ -181,7 +193,8 @@ fn is_old<D: Disk>(cx: &Context<D>, log: &Log<Admitted>, opened_at_ms: u64) -> b
 }
 
 fn into_closed(full: Active, end: Offset) -> Closed {
-    let empty = Closed::empty(&Unopened::from(&full), full.base, full.opened_at_ms);
+    let empty =
+        Closed { allocated: full.allocated(), ..Closed::empty(&Unopened::from(&full), full.base, full.opened_at_ms) };
     let (data_end, logical_bytes, client_time_max_ms) =
         (full.staged_end(), full.logical_bytes(), full.index.client_time_max_ms());
     let (Active { file, index, store_times_ms, .. }, damage, used_ns) = (full, Vec::new(), Cell::new(0));

@@ -94,7 +94,7 @@ impl Segments {
     }
 }
 
-/// Makes the segment valid at `size`. Returns its file and its old size.
+/// Makes the segment valid at `size`. Returns its file and its allocated size.
 async fn move_footer<D: Disk>(env: &Env<D>, closed: &Closed, size: u64) -> Verdict<(File, u64)> {
     let permit = env.descriptors.reserve(2).await?;
     let (_, file) = open_file(&env.disk, &closed.id, closed.generation).await?;
@@ -102,5 +102,6 @@ async fn move_footer<D: Disk>(env: &Env<D>, closed: &Closed, size: u64) -> Verdi
     shrink::prepare(&env.disk, &file, closed, size).await?;
     // Durable before the file is truncated: the manifest says where the footer is.
     env.edits.submit(vec![Edit::Shrunk { segment: closed.id.clone(), size }]).await?;
-    Ok((file, closed.size))
+    // The rest is a hole, which the first step cuts off.
+    Ok((file, closed.allocated.max(size + 1)))
 }

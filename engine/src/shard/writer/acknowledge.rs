@@ -14,6 +14,10 @@ use crate::shard::segments::idle::schedule_mark;
 use std::sync::atomic::Ordering;
 use strandline_disk::Disk;
 
+fn note_latency<D: Disk>(core: &Core<D>, started_ns: u64) {
+    core.cx.siblings.removal.latencies.note(core.cx.now().boot_ns.saturating_sub(started_ns));
+}
+
 impl Writer {
     pub(super) fn complete_write<D: Disk>(
         &mut self,
@@ -22,10 +26,12 @@ impl Writer {
         reader: &mut Reader,
         done: WriteDone,
     ) {
-        self.direct.note_written(core, &done);
+        self.direct.note_written();
+        note_latency(core, done.started_ns);
         core.cx.queue.counters.commits.fetch_add(1, Ordering::Relaxed);
-        let WriteDone { number, at, group, result, .. } = done;
+        let WriteDone { number, at, end, result, .. } = done;
         let log = &mut core.logs[number];
+        log.appends.complete_write(end);
         log.appends.touch(core.cx.now().boot_ns);
         if let (Err(source), Some(active)) = (result, log.segments.active()) {
             tracing::error!(segment = %active.id, position = %at, error = %source, "write failed; the log rejects appends");
@@ -42,19 +48,15 @@ impl Writer {
         if core.logs[number].health.is_failed() {
             failures::fail_appends(&core.cx, &mut core.logs, number);
         } else {
-            self.advance_written(core, reader, number, group.is_some());
+            self.advance_written(core, reader, number);
             self.acknowledge(core, segments, number);
-        }
-        if let Some(id) = group {
-            self.direct.advance_group(&mut core.logs, number, id);
         }
     }
 
     /// Takes a log's completed writes in offset order, and arranges the flush that they need.
-    fn advance_written<D: Disk>(&mut self, core: &mut Core<D>, reader: &mut Reader, number: LogNumber, grouped: bool) {
-        let (mut writes, mut needs_flush) = (0, false);
+    fn advance_written<D: Disk>(&mut self, core: &mut Core<D>, reader: &mut Reader, number: LogNumber) {
+        let mut needs_flush = false;
         while let Some((mut flight, durable)) = core.logs[number].pop_completed_write() {
-            writes += 1;
             needs_flush |= flight.durable && !durable;
             reader.cache(&core.logs, number, &mut flight.staged, core.cx.queue.payloads());
             for mut staged in flight.staged.drain(..) {
@@ -73,33 +75,29 @@ impl Writer {
         }
         let log = &core.logs[number];
         needs_flush |= log.has_unflushed() && log.appends.is_flush_urgent();
-        // A group flushes when it is complete, but a write that completed out of order may have missed its group.
-        if needs_flush && (!grouped || writes > 1) {
+        if needs_flush {
             self.request_flush(&mut core.logs, number);
-        } else if !needs_flush && log.has_unflushed() {
+        } else if log.has_unflushed() {
             self.schedule_flush(core, number);
         }
     }
 
     pub(super) fn complete_flush<D: Disk>(&mut self, core: &mut Core<D>, segments: &Segments, done: FlushDone) {
-        self.direct.note_flushed(core, &done);
-        if let Err(source) = &done.result {
-            done.covered
-                .iter()
-                .for_each(|(number, ..)| failures::fail_unflushed(&core.cx, &mut core.logs, *number, source));
+        let FlushDone { number, covered: (end, position), result, started_ns } = done;
+        note_latency(core, started_ns);
+        core.logs[number].appends.end_flush();
+        if let Err(source) = &result {
+            failures::fail_unflushed(&core.cx, &mut core.logs, number, source);
             core.flush_failed(source);
         }
-        for (number, end, position) in done.covered {
-            let log = &mut core.logs[number];
-            if log.health.is_failed() {
-                failures::fail_appends(&core.cx, &mut core.logs, number);
-                continue;
-            }
-            log.advance_durable(end, position);
-            log.appends.touch(core.cx.now().boot_ns);
-            self.responses.extend(std::iter::from_fn(|| log.appends.pop_flushed()));
-            self.acknowledge(core, segments, number);
+        let log = &mut core.logs[number];
+        if log.health.is_failed() {
+            return failures::fail_appends(&core.cx, &mut core.logs, number);
         }
+        log.advance_durable(end, position);
+        log.appends.touch(core.cx.now().boot_ns);
+        self.responses.extend(std::iter::from_fn(|| log.appends.pop_flushed()));
+        self.acknowledge(core, segments, number);
     }
 
     /// Sends the collected responses, and resumes whatever waited for this log to advance.

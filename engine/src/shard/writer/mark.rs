@@ -37,7 +37,7 @@ impl Writer {
         let marked: Vec<_> =
             logs.into_iter().filter(|number| self.stage_mark(core, *number).is_some()).take(count).collect();
         marked.iter().for_each(|number| schedule_clean(&mut core.cx, *number));
-        self.submit(core);
+
         marked
     }
 
@@ -48,6 +48,6 @@ impl Writer {
         // If the file is likely to be evicted, the mark fills its block so that reopening has nothing to read.
         let length = HEADER_BYTES + if core.cx.descriptors.are_scarce() { active.pad_bytes(HEADER_BYTES) } else { 0 };
         let laid = active.lay(core.cx.disk.pool(), length)?;
-        self.finish_write((log, number), core.cx.life, (laid, length), Level::Durable, Vec::new())
+        self.finish_write((log, number), &core.cx, (laid, length), Level::Durable, Vec::new())
     }
 }

@@ -10,7 +10,7 @@ mod stage;
 
 use crate::log::{Log, Staged};
 use crate::pending::Wakes;
-use crate::shard::context::{Context, Mailbox};
+use crate::shard::context::Mailbox;
 use crate::shard::core::Core;
 use crate::shard::log_table::LogTable;
 use crate::shard::protocol::{Admitted, LogNumber};
@@ -18,7 +18,6 @@ use crate::shard::reader::Reader;
 use crate::shard::segments::Segments;
 use direct::{DirectPath, FlushDone, WriteDone};
 use resume::Rescanned;
-use stage::StagedWrite;
 use strandline_disk::{Disk, DiskError};
 
 pub enum WriterCompletion {
@@ -36,12 +35,9 @@ pub struct Demand {
     pub immediate: bool,
 }
 
+#[derive(Default)]
 pub struct Writer {
     direct: DirectPath,
-    /// Writes staged since the last submission.
-    staged: Vec<StagedWrite>,
-    /// A log is waiting to start its first write, so others start no additional ones.
-    starved: bool,
     demand: Demand,
     acknowledged: usize,
     // Reused, so that a commit does not allocate.
@@ -52,31 +48,7 @@ pub struct Writer {
 }
 
 impl Writer {
-    pub fn new<D: Disk>(cx: &Context<D>) -> Writer {
-        let (staged, starved, demand, acknowledged, spare_lists, responses, wakes, mailbox) = Default::default();
-        Writer {
-            direct: DirectPath::new(cx),
-            staged,
-            starved,
-            demand,
-            acknowledged,
-            spare_lists,
-            responses,
-            wakes,
-            mailbox,
-        }
-    }
-
-    /// Submits the staged writes as one commit. Returns whether there were any.
-    pub fn submit<D: Disk>(&mut self, core: &mut Core<D>) -> bool {
-        let any = !self.staged.is_empty();
-        if any {
-            self.direct.submit(core, &self.mailbox, &mut self.staged);
-        }
-        any
-    }
-
-    /// Flushes what a log has written, soon and together with other logs.
+    /// Flushes what a log has written.
     pub fn request_flush(&mut self, logs: &mut LogTable, number: LogNumber) {
         self.direct.request_flush(logs, number);
     }
@@ -121,14 +93,12 @@ impl Writer {
     pub fn drain<D: Disk>(&mut self, core: &mut Core<D>) -> bool {
         for number in core.logs.numbers() {
             let log = &core.logs[number];
-            log.next.hurry();
             if log.needs_mark() {
                 self.stage_mark(core, number);
             } else if log.has_unflushed() && !log.appends.is_flushing() {
                 self.request_flush(&mut core.logs, number);
             }
         }
-        self.submit(core);
         let is_done = |log: &Log<_>| {
             (log.is_settled() || log.health.is_failed()) && !log.appends.has_queued() && !log.needs_mark()
         };

@@ -35,7 +35,7 @@ impl Writer {
     /// Tries to resume a log, unless it is busy, the disk is still full, or the last attempt was too recent.
     pub fn try_resume<D: Disk>(&self, core: &mut Core<D>, number: LogNumber) {
         let (log, env) = (&mut core.logs[number], core.cx.env());
-        log.next.hurry(); // Filling is paced by appends, and there are none until this is done.
+
         let is_busy =
             log.gate.is_exclusive() || log.gate.has_background_tasks() || log.appends.has_io() || core.cx.is_closing();
         let Some(active) =

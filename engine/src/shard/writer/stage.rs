@@ -1,9 +1,8 @@
 //! Encodes a log's queued batches into one registered buffer.
 
 use super::Writer;
-use crate::config::SmallCommits;
+use crate::config::{SmallCommits, sabotaged};
 use crate::format::batch::{BatchHeader, total_length};
-use crate::id::Life;
 use crate::log::{Flight, Level, Log, Queued, Staged};
 use crate::segment::active::Active;
 use crate::segment::tail::Laid;
@@ -13,23 +12,12 @@ use crate::shard::core::Core;
 use crate::shard::protocol::{Admitted, LogNumber};
 use crate::shard::segments::Segments;
 use crate::shard::segments::roll::NoSpace;
-use strandline_disk::{BLOCK, Buffer, Disk, File, Position};
+use strandline_disk::{BLOCK, Disk};
 
 /// A log starts a write beside those in flight once this many bytes are queued. Fewer would only split the next one.
 const PIPELINE_BYTES: usize = 128 << 10;
 /// A write of this size is padded to a block so that another can start beside it. That wastes at most a sixteenth.
 const PAD_FROM_BYTES: usize = 16 * BLOCK;
-
-/// Encoded batches, and where they belong.
-pub struct StagedWrite {
-    pub number: LogNumber,
-    pub file: File,
-    pub buffer: Buffer,
-    pub at: Position,
-    /// The highest level that any of them asks for.
-    pub level: Level,
-    pub flight: Flight<Admitted>,
-}
 
 impl Writer {
     /// Stages a log's next write if it can. If not, a completion, a timer or this call schedules the log again.
@@ -62,13 +50,6 @@ impl Writer {
     fn has_slot<D>(&mut self, core: &mut Core<D>, number: LogNumber) -> bool {
         let (config, log) = (&core.cx.config, &core.logs[number]);
         let in_flight = log.appends.flights().len();
-        if in_flight == 0 {
-            self.starved = !self.direct.has_capacity();
-        }
-        if self.starved {
-            core.logs.schedule(number);
-            return false;
-        }
         let is_worthwhile = log.appends.queued_bytes() >= PIPELINE_BYTES || config.small_commits == SmallCommits::Pad;
         in_flight == 0
             || (is_worthwhile
@@ -88,7 +69,10 @@ impl Writer {
         let (durable_to, epoch, life) = (log.appends.durable_end(), log.meta.epoch(), cx.life);
         let mut level = Level::Accepted;
         for _ in 0..count {
-            let Some(Queued { batch, receipt, answer, admitted, .. }) = log.appends.stage_next() else { break };
+            let Some(Queued { batch, receipt, mut answer, admitted, .. }) = log.appends.stage_next() else { break };
+            if let Some(answer) = answer.take_if(|_| sabotaged!(cx.config, AnswerBeforeCompletion)) {
+                answer.give(Ok(receipt));
+            }
             let (store_time_ms, position) = (receipt.store_time_ms, active.staged_end());
             let header = BatchHeader { store_time_ms, durable_to, epoch, life, ..batch.header(receipt.first) };
             laid.kept += active.lay_batch(&header, batch.payload(), &mut laid.buffer[laid.kept..]);
@@ -102,14 +86,14 @@ impl Writer {
                 admitted: Some(admitted),
             });
         }
-        self.finish_write((log, number), life, (laid, padding), level, batches)
+        self.finish_write((log, number), cx, (laid, padding), level, batches)
     }
 
     /// Ends a buffer with a mark of `mark_bytes`, unless that is 0, and adds it to the next commit.
-    pub(super) fn finish_write(
+    pub(super) fn finish_write<D: Disk>(
         &mut self,
         (log, number): (&mut Log<Admitted>, LogNumber),
-        life: Life,
+        cx: &Context<D>,
         (Laid { mut buffer, at, kept }, mark_bytes): (Laid, usize),
         level: Level,
         staged: Vec<Staged<Admitted>>,
@@ -118,15 +102,21 @@ impl Writer {
         let active = log.segments.active_mut()?;
         if mark_bytes > 0 {
             let (first, store_time_ms, epoch) = (end_offset, log.appends.last_store_time_ms(), log.meta.epoch());
-            let header =
-                BatchHeader { first, end: first, store_time_ms, durable_to, epoch, life, ..BatchHeader::default() };
+            let header = BatchHeader {
+                first,
+                end: first,
+                store_time_ms,
+                durable_to,
+                epoch,
+                life: cx.life,
+                ..BatchHeader::default()
+            };
             active.lay_mark(&header, &mut buffer[kept..kept + mark_bytes]);
         }
         active.laid(&buffer, at);
         let (end, file) = (active.staged_end(), active.file.clone());
-        let flight =
-            Flight { number: 0, staged, end_offset, end, durable_to, durable: false, completed: false, started_ns: 0 };
-        self.staged.push(StagedWrite { number, file, buffer, at, level, flight });
+        let flight = Flight { staged, end_offset, end, durable_to, durable: false, completed: false };
+        self.direct.write((cx, &self.mailbox), (log, number), (file, buffer, at), level, flight);
         Some(())
     }
 }
@@ -150,7 +140,7 @@ fn select_batches(log: &Log<Admitted>, active: &Active, bytes_max: usize) -> (us
     let (mut count, mut length) = (0, 0);
     for queued in log.appends.queued().iter().take(log.batches_before_operation()) {
         let more = length + total_length(queued.batch.payload().len());
-        let fits = active.buffer_bytes(more) <= bytes_max && active.has_room(more) && active.may_fly(more);
+        let fits = active.buffer_bytes(more) <= bytes_max && active.is_allocated(more) && active.may_fly(more);
         if count > 0 && (!fits || queued.rolls()) {
             break;
         }
