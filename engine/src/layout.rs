@@ -42,7 +42,16 @@ pub const ASIDE_DIRECTORY: &str = "aside";
 /// The directory of snapshots. The store never deletes them.
 pub const SNAPSHOTS_DIRECTORY: &str = "snapshots";
 
-/// Reserved names in the root directory. None parses as a segment name.
+/// The directory of the journals, from format 2 on.
+pub const JOURNAL_DIRECTORY: &str = "journal";
+
+/// Whether the store uses this name in its root directory, in any format.
+#[must_use]
+pub fn is_reserved(name: impl AsRef<[u8]>) -> bool {
+    RESERVED.iter().chain(&[JOURNAL_DIRECTORY]).any(|reserved| reserved.as_bytes() == name.as_ref())
+}
+
+/// The reserved names of format 1; see [`is_reserved`]. None parses as a segment name.
 pub const RESERVED: [&str; 10] = [
     FORMAT_FILE,
     ID_FILE,

@@ -19,6 +19,7 @@ pub mod error;
 pub mod format;
 pub mod host;
 pub mod id;
+mod journal;
 pub mod layout;
 mod log;
 #[doc(hidden)]
@@ -36,7 +37,7 @@ mod sync;
 pub mod view;
 
 pub use batch::{Batch, BatchBuilder, BatchError, Codec, ForeignBatch, Header, Record, StoredBatch, StoredRecord};
-pub use config::{Config, DirectIo, LogOptions, Preallocate, Removal, SmallCommits, SyncMode};
+pub use config::{Config, DirectIo, LogOptions, Options, Preallocate, Removal, SmallCommits, SyncMode};
 pub use error::{
     AppendError, CloseError, Latch, LogError, OpenError, OrphanError, Overloaded, PolicyError, ReadError,
     SnapshotError, VerbError,

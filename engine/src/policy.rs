@@ -11,8 +11,8 @@ pub use fields::{
     SEGMENT_MAX_AGE_MS_MIN, Vocabulary, is_own_field,
 };
 pub use named::{
-    BINDING_LEVEL, DEFINITION_LEVEL, FIELD_LEVEL, Gate, Levels, POLICIES_MAX, POLICY_NAME_BYTES_MAX, Policies,
-    PolicyName, PolicyNameError, TopicPolicy,
+    BINDING_LEVEL, COMPACTION_LEVEL, DEFINITION_LEVEL, FIELD_LEVEL, Gate, JOURNAL_LEVEL, Levels, POLICIES_MAX,
+    POLICY_NAME_BYTES_MAX, Policies, PolicyName, PolicyNameError, TopicPolicy,
 };
 pub use ratio::{RATIO_MAX, Ratio};
 

@@ -10,7 +10,7 @@ const ENGINE: [&[&str]; 8] = [
     &["batch", "config", "error", "host"],
     &["segment"],
     &["audit", "log", "manifest"],
-    &["removal"],
+    &["journal", "removal"],
     &["shard"],
     &["store", "view"],
 ];

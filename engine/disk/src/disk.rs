@@ -321,6 +321,11 @@ pub trait Disk: Clone + 'static {
     /// a failed flush may have lost data that a successful flush in the same turn appears to cover.
     fn take_failed_flush(&self) -> Option<DiskError>;
 
+    /// Numbers syncs and durable writes from 0, and returns the range from the oldest in flight to the next to start.
+    fn pending_flushes(&self) -> Range<u64> {
+        0..0
+    }
+
     /// The root directory.
     fn root(&self) -> Directory;
 

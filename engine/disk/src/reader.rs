@@ -26,11 +26,14 @@ use std::rc::Rc;
 #[derive(Clone)]
 pub struct ReadDisk(Rc<Inner>);
 
+type Overlay = Vec<(crate::Position, Vec<u8>)>;
+
 struct Inner {
     slots: Slots,
     queue: RefCell<VecDeque<Token>>,
     open: RefCell<BTreeMap<u32, Rc<OwnedFd>>>,
     next: Cell<u32>,
+    overlay: RefCell<(String, Overlay)>,
     handles: Handles,
     root: Directory,
     pool: Pool,
@@ -56,6 +59,7 @@ impl ReadDisk {
         Ok(ReadDisk(Rc::new(Inner {
             slots: Slots::default(),
             queue: RefCell::default(),
+            overlay: RefCell::default(),
             open: RefCell::new(BTreeMap::from([(ROOT, Rc::new(directory))])),
             next: Cell::new(ROOT + 1),
             root: Directory::new(ROOT, ".".into(), &handles),
@@ -63,6 +67,27 @@ impl ReadDisk {
             pool,
             capabilities,
         })))
+    }
+
+    /// Makes reads of the file at `path` return these ranges in place of its own bytes. Replaces any earlier overlay.
+    #[doc(hidden)]
+    pub fn set_overlay(&self, path: &str, ranges: Overlay) {
+        self.0.overlay.replace((path.to_owned(), ranges));
+    }
+
+    /// Applies the overlay to `buffer`, whose first `read` bytes came from `at`. Returns its new length.
+    fn apply_overlay(&self, path: &str, at: crate::Position, buffer: &mut [u8], mut read: usize) -> usize {
+        let (overlaid, ranges) = &*self.0.overlay.borrow();
+        for (start, bytes) in ranges.iter().filter(|_| overlaid == path) {
+            let [from, to] =
+                [*start, start.plus(bytes.len())].map(|end| (end.0.saturating_sub(at.0) as usize).min(buffer.len()));
+            buffer[read.min(to)..to].fill(0);
+            read = read.max(to);
+            if from < to {
+                buffer[from..to].copy_from_slice(&bytes[at.0.saturating_sub(start.0) as usize..][..to - from]);
+            }
+        }
+        read
     }
 
     fn descriptor(&self, number: u32) -> Result<Rc<OwnedFd>, Errno> {
@@ -88,7 +113,8 @@ impl ReadDisk {
             Operation::Read { file, buffer, span, position } => {
                 let file = self.descriptor(file.number())?;
                 let part = ways::part(buffer, span, *position)?;
-                rustix::io::pread(&*file, part, position.0).map(Success::Moved)
+                let read = rustix::io::pread(&*file, &mut *part, position.0)?;
+                Ok(Success::Moved(self.apply_overlay(&path, *position, part, read)))
             }
             Operation::Open { directory, name, how: OpenFile::Existing | OpenFile::ToRead, access } => {
                 let directory = self.descriptor(directory.number())?;

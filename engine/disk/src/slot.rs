@@ -56,6 +56,9 @@ struct Table {
     flying: usize,
     failed_flush: Option<DiskError>,
     flushed: bool,
+    flushes_started: u64,
+    /// The flushes in flight with their numbers, oldest first.
+    flushes: Vec<(u64, Token)>,
 }
 
 /// The table of slots. Clones share it.
@@ -68,6 +71,8 @@ impl Slots {
     pub fn begin(&self, operation: Operation) -> (Token, InFlight) {
         let mut table = self.0.borrow_mut();
         table.flying += 1;
+        let is_flush =
+            matches!(operation.verb(), Verb::DurableWrite | Verb::Sync | Verb::Barrier | Verb::SyncDirectory);
         let state = State::Flying { operation, waker: None, awaited: true };
         let index = match table.free.pop() {
             Some(index) => {
@@ -80,6 +85,11 @@ impl Slots {
             }
         };
         let token = Token { index, generation: table.slots[index as usize].generation };
+        if is_flush {
+            let number = table.flushes_started;
+            table.flushes.push((number, token));
+            table.flushes_started += 1;
+        }
         (token, InFlight { slots: self.clone(), token })
     }
 
@@ -104,8 +114,10 @@ impl Slots {
             return false;
         };
         table.flying -= 1;
-        table.flushed |=
-            matches!(operation.verb(), Verb::DurableWrite | Verb::Sync | Verb::Barrier | Verb::SyncDirectory);
+        if let Some(index) = table.flushes.iter().position(|(_, other)| *other == token) {
+            table.flushes.remove(index);
+            table.flushed = true;
+        }
         if let Some(error) = result.as_ref().err().filter(|error| error.is_failed_flush() && !error.is_tried_again()) {
             // One for want of room takes nothing along: it must not hide another.
             if table.failed_flush.as_ref().is_none_or(DiskError::is_full) {
@@ -136,6 +148,12 @@ impl Slots {
     /// Whether a sync or durable write has completed since the last call.
     pub(crate) fn take_flushed(&self) -> bool {
         std::mem::take(&mut self.0.borrow_mut().flushed)
+    }
+
+    /// See [`crate::Disk::pending_flushes`].
+    pub(crate) fn pending_flushes(&self) -> std::ops::Range<u64> {
+        let table = self.0.borrow();
+        table.flushes.first().map_or(table.flushes_started, |(number, _)| *number)..table.flushes_started
     }
 
     /// Operations in flight.

@@ -1,8 +1,8 @@
 //! What was checked: each field, and each relation between fields, before anything is opened.
 
-#[cfg(feature = "simulation")]
-use super::Sabotage;
+use super::options::Extras;
 use super::{Config, LogOptions};
+use super::{Preallocate, SyncMode};
 use crate::format::batch::HEADER_BYTES;
 use crate::format::index;
 use crate::id::Offset;
@@ -29,7 +29,7 @@ fn arena_bytes_for(commit_bytes: u64) -> u64 {
 
 /// A configuration validated by [`Config::check`].
 #[derive(Clone, Debug)]
-pub struct CheckedConfig(Config);
+pub struct CheckedConfig(pub(super) Config, pub(super) Extras);
 
 impl std::ops::Deref for CheckedConfig {
     type Target = Config;
@@ -103,7 +103,7 @@ impl Config {
             large_enough(("free_soft_bytes", soft), hard, ("free_hard_bytes", hard))?;
         }
         large_enough(("arena_bytes", self.arena_bytes as u64), arena_bytes_for(commit.1), commit)?;
-        Ok(CheckedConfig(self))
+        Ok(CheckedConfig(self, Extras::default()))
     }
 
     fn check_descriptors(&self) -> Result<(), ConfigError> {
@@ -160,8 +160,12 @@ impl CheckedConfig {
         arena_bytes: usize,
         tail_cache_bytes: usize,
         outstanding_bytes_max: usize,
+        write_back_bytes: usize,
     ) -> CheckedConfig {
-        CheckedConfig(Config { arena_bytes, tail_cache_bytes, outstanding_bytes_max, ..self.0 })
+        CheckedConfig(
+            Config { arena_bytes, tail_cache_bytes, outstanding_bytes_max, ..self.0 },
+            Extras { write_back_bytes: Some(write_back_bytes), ..self.1 },
+        )
     }
 
     /// The file descriptor budget of one shard.
@@ -172,7 +176,24 @@ impl CheckedConfig {
 
     /// The same with another number of descriptors, as it was decided when the store was opened.
     pub(crate) fn with_descriptors(&self, most: usize) -> CheckedConfig {
-        CheckedConfig(Config { descriptors_max: Some(most), ..self.0.clone() })
+        CheckedConfig(Config { descriptors_max: Some(most), ..self.0.clone() }, self.1.clone())
+    }
+
+    /// The journal size, unless it follows the disk.
+    #[must_use]
+    pub fn journal_bytes(&self) -> Option<u64> {
+        self.1.journal_bytes
+    }
+
+    /// The size of a shard's write-back buffer.
+    #[must_use]
+    pub fn write_back_bytes(&self) -> usize {
+        self.1.write_back_bytes.unwrap_or((2 * self.arena_bytes).min(64 << 20))
+    }
+
+    /// Without preallocation, nothing would reserve the space for write-back before the acknowledgement.
+    pub(crate) fn wants_journal(&self) -> bool {
+        matches!(self.sync, SyncMode::Auto | SyncMode::Barrier) && self.preallocate != Preallocate::Off
     }
 
     /// The clocks that the store reads.
@@ -185,8 +206,9 @@ impl CheckedConfig {
 
     /// Whether this deliberate defect is wanted.
     #[cfg(feature = "simulation")]
-    pub(crate) fn sabotaged(&self, sabotage: Sabotage) -> bool {
-        self.sabotage == Some(sabotage)
+    pub(crate) fn sabotaged(&self, defect: impl Into<super::Defect>) -> bool {
+        let defect = Some(defect.into());
+        self.1.defect == defect || self.sabotage.map(Into::into) == defect
     }
 }
 
@@ -204,11 +226,11 @@ fn segment_bytes_for(batch_on_disk: u64) -> u64 {
     }
 }
 
-fn in_range(field: &'static str, value: u64, low: u64, high: u64) -> Result<(), ConfigError> {
+pub(super) fn in_range(field: &'static str, value: u64, low: u64, high: u64) -> Result<(), ConfigError> {
     if (low..=high).contains(&value) { Ok(()) } else { Err(ConfigError::OutOfRange { field, value, low, high }) }
 }
 
-fn multiple_of(field: &'static str, value: u64, unit: u64) -> Result<(), ConfigError> {
+pub(super) fn multiple_of(field: &'static str, value: u64, unit: u64) -> Result<(), ConfigError> {
     if value.is_multiple_of(unit) { Ok(()) } else { Err(ConfigError::NotAMultiple { field, value, unit }) }
 }
 

@@ -2,14 +2,17 @@
 
 mod checked;
 mod log_options;
+mod options;
 mod sabotage;
 
 pub(crate) use checked::OFFSET_MAX;
 pub use checked::{CheckedConfig, ConfigError, DESCRIPTORS_MIN, DESCRIPTORS_OF_ITS_OWN, grade};
 pub use log_options::LogOptions;
-#[cfg(feature = "simulation")]
-pub use sabotage::Sabotage;
+pub(crate) use options::JOURNAL_BYTES_MIN;
+pub use options::Options;
 pub(crate) use sabotage::sabotaged;
+#[cfg(feature = "simulation")]
+pub use sabotage::{Defect, Sabotage};
 
 use crate::host::{SharedFieldRule, SharedHost, SharedLayout};
 use serde::Serialize;
@@ -23,11 +26,11 @@ use strandline_disk::host::Backend;
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize)]
 #[serde(rename_all = "snake_case")]
 pub enum Preallocate {
-    /// Allocate and zero-fill in the background. This avoids extent conversion, halving the cost of durable writes.
+    /// The same as `Allocated`.
     Written,
-    /// Allocate without writing. Cheap to prepare, but each durable write converts extents.
+    /// Allocate ahead of the appends, from 128 KiB up to the whole segment.
     Allocated,
-    /// Not allocated: the file grows as it is written.
+    /// Not allocated: the file grows as it is written. Turns the journal off.
     Off,
 }
 
@@ -41,17 +44,17 @@ pub enum DirectIo {
     Off,
 }
 
-/// How writes are made durable. [`Store::capabilities`](crate::Store::capabilities) reports the method chosen and why.
+/// How writes are made durable.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize)]
 #[serde(rename_all = "snake_case")]
 pub enum SyncMode {
-    /// Use one shared flush (a barrier) when several logs commit together and it is safe; otherwise like `Dsync`.
+    /// Commit all logs of a shard with one write to its journal. Like `Dsync` in a store that is still at format 1.
     Auto,
-    /// A durable write (RWF_DSYNC) for each log.
+    /// A durable write (RWF_DSYNC) for each log, without the journal.
     Dsync,
-    /// Like `Auto`, but use a barrier even for one log. The store fails to open if barriers are unsafe.
+    /// The same as `Auto`.
     Barrier,
-    /// A write followed by a file sync, for each log.
+    /// A write followed by a file sync for each log, without the journal.
     PerFile,
 }
 
@@ -88,8 +91,8 @@ pub enum Removal {
 pub struct Config {
     /// The store directory, created if missing. Its parent must exist.
     pub root: PathBuf,
-    /// Segment file size, 64 KiB to 4 GiB, rounded up to a power of two. Default 64 MiB. Logs that seal mostly empty
-    /// segments get smaller ones, down to what the largest batch needs. [`LogOptions`] can override it.
+    /// Segment file size, 64 KiB to 4 GiB, rounded up to a power of two. Default 64 MiB. Space is allocated as
+    /// a log's data grows. [`LogOptions`] can override it.
     pub segment_bytes: u64,
     /// How segments are prepared. Default `Written`.
     pub preallocate: Preallocate,
@@ -114,7 +117,7 @@ pub struct Config {
     pub arena_bytes: usize,
     /// Size of each manifest copy in bytes: a multiple of 8,192, at least 64 KiB. Default 8 MiB.
     pub manifest_bytes: u64,
-    /// Maximum number of logs. Default 1,024.
+    /// Maximum number of logs. Default 16,384.
     pub logs_max: usize,
     /// Number of I/O threads, each with its own ring and arena. Logs are assigned by name hash. May change between
     /// opens. Default 1.
@@ -144,10 +147,10 @@ pub struct Config {
     /// Idle time before a log writes a mark that records its durable end for recovery. Up to ten times longer when
     /// three quarters of the descriptor budget is in use. Default 100 ms.
     pub idle_mark_after: Duration,
-    /// Maximum bytes in the spare pool, which recycles deleted segment files to avoid allocation and zero-filling.
+    /// Maximum bytes in the spare pool, which recycles deleted segment files to avoid allocation.
     /// Default 1 GiB; 0 disables it.
     pub spare_bytes_max: u64,
-    /// Spare files of each size to create in advance when recycling falls short. Default 2; 0 disables it.
+    /// No effect: spare files come only from recycling.
     pub spare_files_min: usize,
     /// Free space below which the spare pool is released and removal speeds up; 0 disables it. The default, `None`, is
     /// 5% of the disk, at least three segments, and at most 4 GiB or a quarter of the disk.
@@ -227,7 +230,7 @@ impl Config {
             read_bytes_max: 1 << 20,
             arena_bytes: 32 << 20,
             manifest_bytes: 8 << 20,
-            logs_max: 1_024,
+            logs_max: 16_384,
             shards: 1,
             sync: SyncMode::Auto,
             commit_depth: 4,

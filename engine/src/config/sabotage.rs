@@ -19,7 +19,7 @@ pub enum Sabotage {
     SkipDirectorySync,
     /// Acknowledge appends when their commit starts.
     AnswerBeforeCompletion,
-    /// Use a barrier even for buffered files and unwritten extents.
+    /// No effect: the store uses no barriers.
     BarrierForAll,
     /// Roll without waiting for the previous segment's flush.
     RollBeforeFlush,
@@ -45,11 +45,36 @@ pub enum Sabotage {
     PanicOnOpen,
 }
 
+/// All injected defects. [`Sabotage`] is released and cannot grow.
+#[cfg(feature = "simulation")]
+#[doc(hidden)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Defect {
+    Sabotage(Sabotage),
+    /// Advance the journal's tail without syncing the segments.
+    TailBeforeSync,
+    /// Replay entries of epochs before the last truncation.
+    ReplayIgnoresTruncation,
+    /// Trust a flush while one of another thread is still unreported.
+    IgnoreOtherFlushes,
+}
+
+#[cfg(feature = "simulation")]
+impl From<Sabotage> for Defect {
+    fn from(sabotage: Sabotage) -> Defect {
+        Defect::Sabotage(sabotage)
+    }
+}
+
 /// True when the named deliberate defect is switched on; always false, at no cost, outside tests.
 macro_rules! sabotaged {
     ($config:expr, $which:ident) => {{
         #[cfg(feature = "simulation")]
-        let on = $config.sabotaged($crate::config::Sabotage::$which);
+        let on = {
+            #[allow(unused_imports, reason = "the name is in one of the two")]
+            use $crate::config::{Defect::*, Sabotage::*};
+            $config.sabotaged($which)
+        };
         #[cfg(not(feature = "simulation"))]
         let on = {
             let _ = &$config;

@@ -22,6 +22,8 @@ mod edit;
 mod edit_bytes;
 mod field;
 pub mod index;
+#[doc(hidden)]
+pub mod journal;
 pub mod manifest;
 mod policy_edit;
 pub mod record;

@@ -1,11 +1,12 @@
 //! The stages of an append: queued, staged into a write, and in flight.
 
+use super::tail_cache::Chunk;
 use crate::batch::Batch;
 use crate::error::AppendError;
-use crate::format::batch::BatchHeader;
 use crate::id::Offset;
 use crate::pending::Answer;
 use serde::Serialize;
+use std::sync::Arc;
 use strandline_disk::Position;
 
 /// The durability level at which an append is acknowledged.
@@ -75,10 +76,7 @@ impl<A> Queued<A> {
 pub struct Staged<A> {
     /// Its level is the one requested.
     pub receipt: Receipt,
-    pub position: Position,
-    pub header: BatchHeader,
-    /// Kept for the tail cache.
-    pub payload: Vec<u8>,
+    pub payload_bytes: u32,
     pub answer: Option<Answer<Result<Receipt, AppendError>>>,
     /// Held until the append is acknowledged.
     pub admitted: Option<A>,
@@ -87,6 +85,10 @@ pub struct Staged<A> {
 /// An in-flight write of batches or a mark.
 pub struct Flight<A> {
     pub staged: Vec<Staged<A>>,
+    /// The batches, for the tail cache.
+    pub chunk: Option<Arc<Chunk>>,
+    /// It is part of a journal frame.
+    pub journalled: bool,
     pub end_offset: Offset,
     pub end: Position,
     /// The durable end recorded in its batch headers.

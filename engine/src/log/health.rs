@@ -67,6 +67,11 @@ impl Health {
         due
     }
 
+    /// Lets the next attempt start at once.
+    pub fn reset_attempts(&mut self) {
+        self.retry_at_ns = 0;
+    }
+
     pub(super) fn resume(&mut self) {
         (self.failure, self.resumable, self.uncleared) = (None, false, None);
     }

@@ -7,6 +7,7 @@ use super::successor::Successor;
 use crate::format::manifest::Edit;
 use crate::segment::active::Active;
 use crate::segment::resting;
+use strandline_disk::File;
 
 impl<A> Log<A> {
     /// Whether the log is healthy and everything it accepted is durable.
@@ -17,7 +18,7 @@ impl<A> Log<A> {
     /// Whether it is drained and no operation is using it.
     pub fn is_quiet(&self) -> bool {
         let busy = self.gate.is_exclusive() || self.gate.has_truncation() || self.segments.is_reopening();
-        self.is_drained() && !busy && !self.meta.is_deleted()
+        self.is_drained() && self.backlog.is_empty() && !busy && !self.meta.is_deleted()
     }
 
     /// Whether it is quiet and marked, so that its files may be closed.
@@ -45,19 +46,32 @@ impl<A> Log<A> {
         self.segments.active().filter(|active| active.announced && !active.is_new())
     }
 
-    /// Whether its active or next segment is open.
-    pub fn has_open_files(&self) -> bool {
-        self.segments.active().is_some() || matches!(self.next.state(), Successor::Ready(_) | Successor::Preparing)
+    pub fn active_file(&self) -> Option<&File> {
+        self.segments.active()?.file.as_ref()
     }
 
-    /// Closes the active segment's file. The log must be quiet.
+    /// Closes the active segment's file while appends continue through the journal.
+    pub fn drop_active_file(&mut self) {
+        if !self.has_direct_writes()
+            && let Some(active) = self.segments.active_mut().filter(|active| !active.is_new())
+        {
+            active.file = None;
+        }
+    }
+
+    /// Whether its active or next segment is open.
+    pub fn has_open_files(&self) -> bool {
+        self.active_file().is_some() || matches!(self.next.state(), Successor::Ready(_) | Successor::Preparing)
+    }
+
+    /// Closes the active segment's file. Everything staged must be written back.
     pub fn close_active_file(&mut self) {
         if self.announced_segment().is_some()
             && let Some(active) = self.segments.take_active()
         {
             let (seq, end_position, last_store_time_ms) =
                 (active.id.seq, active.durable_end(), self.appends.last_store_time_ms());
-            let (closed, file) = resting::rest(active, self.appends.end());
+            let (closed, file) = resting::rest(active, self.appends.durable_end());
             self.segments.push_idle(closed, IdleSegment { seq, end_position, last_store_time_ms, file });
             self.appends.shrink_to_fit();
         }
@@ -65,7 +79,7 @@ impl<A> Log<A> {
 
     /// The edit that records the log as clean, if it is drained and marked.
     pub fn clean_edit(&self) -> Option<Edit> {
-        if !self.is_drained() || !self.appends.is_marked() {
+        if !self.is_drained() || !self.backlog.is_empty() || !self.appends.is_marked() {
             return None;
         }
         let active = self.announced_segment().map(|active| (active.id.clone(), active.durable_end()));

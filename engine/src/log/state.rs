@@ -1,5 +1,6 @@
 //! A log's parts, and the transitions that involve more than one of them.
 
+use super::backlog::Backlog;
 use super::gate::OperationGate;
 use super::health::Health;
 use super::meta::Meta;
@@ -25,6 +26,7 @@ pub struct Log<A> {
     pub segments: SegmentList,
     pub next: NextSegment,
     pub appends: Pipeline<A>,
+    pub backlog: Backlog,
     pub health: Health,
     pub gate: OperationGate,
     /// What other threads see.
@@ -34,9 +36,10 @@ pub struct Log<A> {
 impl<A> Log<A> {
     /// A log without segments.
     pub fn new(id: LogId, meta: Meta, next_seq: Option<Seq>) -> Log<A> {
-        let (options, segments, health, gate) = Default::default();
+        let (options, segments, backlog, health, gate) = Default::default();
         let (shared, next) = (Arc::new(Shared::new(id.clone())), NextSegment::new(next_seq));
-        let mut log = Log { id, options, meta, segments, next, appends: Pipeline::new(), health, gate, shared };
+        let mut log =
+            Log { id, options, meta, segments, next, appends: Pipeline::new(), backlog, health, gate, shared };
         log.appends.reset_to(log.meta.start());
         log.publish_bounds();
         log
@@ -73,6 +76,18 @@ impl<A> Log<A> {
     /// Whether everything staged is durable.
     pub fn is_settled(&self) -> bool {
         !self.appends.has_io() && !self.has_unflushed()
+    }
+
+    /// Whether a write straight to the segment is not durable yet.
+    pub fn has_direct_writes(&self) -> bool {
+        self.appends.is_flushing()
+            || self.has_unflushed()
+            || self.appends.flights().front().is_some_and(|flight| !flight.journalled)
+    }
+
+    /// Whether everything staged is durable in the segment itself.
+    pub fn is_written_back(&self) -> bool {
+        self.is_settled() && self.backlog.is_empty()
     }
 
     /// How many queued batches come before the next control operation.

@@ -32,7 +32,8 @@ pub struct Kept {
 /// The batches of one commit.
 #[derive(Debug)]
 pub struct Chunk {
-    number: u64,
+    /// Its place in the cache, once published.
+    number: AtomicU64,
     batches: Vec<Kept>,
     /// Receives the payload buffers on drop.
     home: Home,
@@ -56,11 +57,27 @@ impl Home {
 }
 
 impl Chunk {
-    fn first(&self) -> Offset {
+    pub fn new(batches: Vec<Kept>, home: &Home) -> Arc<Chunk> {
+        Arc::new(Chunk { number: AtomicU64::new(0), batches, home: home.clone() })
+    }
+
+    pub fn batches(&self) -> &[Kept] {
+        &self.batches
+    }
+
+    /// Its byte range in the segment.
+    pub fn span(&self) -> std::ops::Range<Position> {
+        let ends = self.batches.first().zip(self.batches.last());
+        ends.map_or(Position(0)..Position(0), |(first, last)| {
+            first.position..last.position.plus(last.header.total_length())
+        })
+    }
+
+    pub fn first(&self) -> Offset {
         self.batches.first().map_or(Offset(0), |kept| kept.header.first)
     }
 
-    fn end(&self) -> Offset {
+    pub fn end(&self) -> Offset {
         self.batches.last().map_or(Offset(0), |kept| kept.header.end)
     }
 }
@@ -103,9 +120,9 @@ impl TailCache {
     }
 
     /// Adds a commit and returns the size of the chunk it displaced. Shard thread only.
-    pub fn publish(&self, batches: Vec<Kept>, home: &Home) -> usize {
+    pub fn publish(&self, chunk: Arc<Chunk>) -> usize {
         let number = self.next.load(Ordering::Relaxed);
-        let chunk = Chunk { number, batches, home: home.clone() };
+        chunk.number.store(number, Ordering::Relaxed);
         let mut freed = 0;
         if number - self.oldest.load(Ordering::Relaxed) >= SLOTS as u64 {
             freed = self.evict();
@@ -114,7 +131,7 @@ impl TailCache {
         if let Some(row) = self.rows.get_or_init(Box::default).get(row)
             && let Some(slot) = row.get_or_init(Box::default).get(place)
         {
-            slot.store(Some(Arc::new(chunk)));
+            slot.store(Some(chunk));
         }
         self.next.store(number + 1, Ordering::Release);
         freed
@@ -154,22 +171,8 @@ impl TailCache {
     /// About `bytes` of whole batches in `offset..end`, or `None` if the first is not cached.
     #[must_use]
     pub fn read(&self, offset: Offset, end: Offset, bytes: usize) -> Option<Vec<StoredBatch>> {
-        let mut number = self.find(offset)?;
-        let (mut read, mut taken) = (Vec::new(), 0);
-        while let Some(chunk) = self.chunk(number) {
-            let from = chunk.batches.partition_point(|kept| kept.header.end <= offset);
-            for (place, kept) in chunk.batches.iter().enumerate().skip(from) {
-                let full = !read.is_empty() && taken + kept.payload.len() > bytes;
-                if full || kept.header.end > end {
-                    return Some(read).filter(|read| !read.is_empty());
-                }
-                taken += kept.payload.len();
-                let payload = Arc::new(Payload { chunk: chunk.clone(), place });
-                read.push(StoredBatch::kept(kept.position, kept.header, payload, 0..kept.payload.len()));
-            }
-            number += 1;
-        }
-        Some(read).filter(|read| !read.is_empty())
+        let chunks = (self.find(offset)?..).map_while(|number| self.chunk(number));
+        Some(read_chunks(chunks, offset..end, bytes)).filter(|read| !read.is_empty())
     }
 
     /// The number of the chunk that holds `offset`.
@@ -190,7 +193,7 @@ impl TailCache {
     /// `None` if the slot was reused.
     fn chunk(&self, number: u64) -> Option<Arc<Chunk>> {
         let chunk = self.slot(number)?.load_full()?;
-        (chunk.number == number).then_some(chunk)
+        (chunk.number.load(Ordering::Relaxed) == number).then_some(chunk)
     }
 
     /// `None` if the row is not allocated.
@@ -198,6 +201,27 @@ impl TailCache {
         let (row, place) = place_of(number);
         self.rows.get()?.get(row)?.get()?.get(place)
     }
+}
+
+/// About `bytes` of the whole batches in `offsets`, without copying them.
+pub fn read_chunks(
+    chunks: impl Iterator<Item = Arc<Chunk>>,
+    offsets: std::ops::Range<Offset>,
+    bytes: usize,
+) -> Vec<StoredBatch> {
+    let (mut read, mut taken) = (Vec::new(), 0);
+    for chunk in chunks {
+        let from = chunk.batches.partition_point(|kept| kept.header.end <= offsets.start);
+        for (place, kept) in chunk.batches.iter().enumerate().skip(from).filter(|(_, kept)| !kept.header.is_mark()) {
+            taken += kept.payload.len();
+            if (!read.is_empty() && taken > bytes) || kept.header.end > offsets.end {
+                return read;
+            }
+            let payload = Arc::new(Payload { chunk: chunk.clone(), place });
+            read.push(StoredBatch::kept(kept.position, kept.header, payload, 0..kept.payload.len()));
+        }
+    }
+    read
 }
 
 /// A chunk's row and column.
@@ -233,8 +257,8 @@ mod tests {
     #[test]
     fn a_reader_gets_whole_batches_from_the_one_that_holds_its_offset() {
         let (cache, home) = (TailCache::default(), home());
-        cache.publish(vec![kept(10, 2, 100), kept(12, 1, 100)], &home);
-        cache.publish(vec![kept(13, 5, 100)], &home);
+        cache.publish(Chunk::new(vec![kept(10, 2, 100), kept(12, 1, 100)], &home));
+        cache.publish(Chunk::new(vec![kept(13, 5, 100)], &home));
         assert_eq!(offsets(cache.read(Offset(11), Offset(18), 1000)), Some(vec![10, 12, 13]));
         assert_eq!(offsets(cache.read(Offset(12), Offset(18), 150)), Some(vec![12]));
         assert_eq!(offsets(cache.read(Offset(9), Offset(18), 1000)), None, "it begins before what is kept");
@@ -247,7 +271,7 @@ mod tests {
     fn what_is_pushed_out_is_not_found_and_its_buffers_are_used_again() {
         let (cache, home) = (TailCache::default(), home());
         for first in 0..SLOTS as u64 + 3 {
-            cache.publish(vec![kept(first, 1, 10)], &home);
+            cache.publish(Chunk::new(vec![kept(first, 1, 10)], &home));
         }
         assert_eq!(offsets(cache.read(Offset(2), Offset(1000), 10)), None);
         assert_eq!(offsets(cache.read(Offset(3), Offset(1000), 10)), Some(vec![3]));
@@ -264,7 +288,7 @@ mod tests {
         let rows = |cache: &TailCache| cache.rows.get().map_or(0, |rows| rows.iter().filter_map(Row::get).count());
         assert_eq!(rows(&cache), 0);
         for first in 0..=SLOTS_OF_ROW as u64 {
-            cache.publish(vec![kept(first, 1, 10)], &home);
+            cache.publish(Chunk::new(vec![kept(first, 1, 10)], &home));
             assert_eq!(rows(&cache), 1 + first as usize / SLOTS_OF_ROW);
         }
         assert_eq!(offsets(cache.read(Offset(SLOTS_OF_ROW as u64 - 1), Offset(1000), 20)), Some(vec![15, 16]));
@@ -276,7 +300,7 @@ mod tests {
         std::thread::scope(|scope| {
             scope.spawn(|| {
                 for first in 0..20_000 {
-                    let _ = cache.publish(vec![kept(first, 1, 8)], &home);
+                    let _ = cache.publish(Chunk::new(vec![kept(first, 1, 8)], &home));
                 }
             });
             for _ in 0..2 {

@@ -17,8 +17,12 @@ pub const POLICIES_MAX: usize = 1_024;
 /// The lowest field level that supports policies.
 pub const DEFINITION_LEVEL: u32 = 1;
 
-/// This release's field level, which adds compaction fields and manifest edits.
-pub const FIELD_LEVEL: u32 = 2;
+/// The lowest field level that supports compaction and repair.
+pub const COMPACTION_LEVEL: u32 = 2;
+/// The lowest field level of format 2, which has a journal.
+pub const JOURNAL_LEVEL: u32 = 3;
+/// This release's field level.
+pub const FIELD_LEVEL: u32 = 3;
 
 /// This release's binding level.
 pub const BINDING_LEVEL: u32 = 1;

@@ -50,8 +50,8 @@ pub struct Active {
     pub uid: Uid,
     /// Its generation.
     pub generation: Generation,
-    /// Its file.
-    pub file: File,
+    /// Its file. Appends through the journal do not need it open.
+    pub file: Option<File>,
     /// Its first offset.
     pub base: Offset,
     /// When it took its first record, wall ms.
@@ -97,7 +97,7 @@ impl Active {
             id: prepared.id,
             uid: prepared.uid,
             generation: prepared.generation,
-            file: prepared.file,
+            file: Some(prepared.file),
             base: header.base,
             opened_at_ms: header.opened_at_ms,
             index: Index::default(),
@@ -124,7 +124,7 @@ impl Active {
             id: prepared.id,
             uid: prepared.uid,
             generation: prepared.generation,
-            file: prepared.file,
+            file: Some(prepared.file),
             base,
             opened_at_ms,
             index,
@@ -213,10 +213,10 @@ impl Active {
         if self.is_allocated(length + gap) && self.may_fly(length + gap) { gap } else { 0 }
     }
 
-    /// How large a buffer a commit of `length` batch bytes takes.
+    /// The bytes that a direct write has in front of its batches.
     #[must_use]
-    pub fn buffer_bytes(&self, length: usize) -> usize {
-        self.tail.buffer_bytes(self.header_bytes() + length)
+    pub fn prefix_bytes(&self) -> usize {
+        self.header_bytes() + self.staged.0 as usize % BLOCK
     }
 
     fn header_bytes(&self) -> usize {
@@ -234,6 +234,16 @@ impl Active {
             laid.kept = BLOCK;
         }
         Some(laid)
+    }
+
+    /// Hands the block in front of the next batch to the write-back buffer: the header block or the partly filled one.
+    pub fn take_prefix(&mut self) -> Vec<u8> {
+        self.header.take().map_or_else(|| self.tail.take_kept(), |header| header.encode().to_vec())
+    }
+
+    /// Takes the partly filled last block back after write-back.
+    pub fn restore_prefix(&mut self, bytes: &[u8]) {
+        self.tail = Tail::from_block(self.staged, bytes);
     }
 
     /// Lays one batch into `room`, which starts where the batch will stand; gives the bytes that it took.

@@ -329,7 +329,7 @@ pub async fn read_window<D: Disk>(disk: &D, file: &File, from: Position, to: Pos
 ///
 /// # Errors
 /// What the disk answered.
-pub(super) async fn read_window_around<D: Disk>(
+pub(crate) async fn read_window_around<D: Disk>(
     disk: &D,
     file: &File,
     from: Position,

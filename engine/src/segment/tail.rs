@@ -12,7 +12,8 @@ use strandline_disk::{BLOCK, Buffer, Pool, Position};
 #[derive(Debug)]
 pub struct Tail {
     end: Position,
-    block: Box<[u8; BLOCK]>,
+    /// The bytes from the last block boundary to `end`.
+    block: Vec<u8>,
 }
 
 /// A buffer that starts with the kept bytes of a tail.
@@ -34,22 +35,24 @@ impl Tail {
     #[must_use]
     pub fn at_boundary(end: Position) -> Tail {
         assert_eq!(end, end.block_floor(BLOCK), "a tail that keeps bytes must be given them");
-        Tail { end, block: Box::new([0; BLOCK]) }
+        Tail { end, block: Vec::new() }
     }
 
     /// A tail that ends at `end`; `block` holds the file's bytes from the block boundary before `end`.
     #[must_use]
     pub fn from_block(end: Position, block: &[u8]) -> Tail {
-        let mut tail = Tail { end, block: Box::new([0; BLOCK]) };
-        let kept = tail.kept();
-        tail.block[..kept].copy_from_slice(&block[..kept]);
-        tail
+        Tail { end, block: block[..end.0 as usize % BLOCK].to_vec() }
     }
 
     /// The position after the last byte.
     #[must_use]
     pub fn end(&self) -> Position {
         self.end
+    }
+
+    /// Takes the kept bytes. The tail is invalid until it advances.
+    pub fn take_kept(&mut self) -> Vec<u8> {
+        std::mem::take(&mut self.block)
     }
 
     /// A checksum of the bytes that it keeps.
@@ -84,9 +87,10 @@ impl Tail {
         let block = end.block_floor(BLOCK);
         self.end = end;
         let kept = self.kept();
+        self.block.clear();
         if kept > 0 {
             let from = block.since(at) as usize;
-            self.block[..kept].copy_from_slice(&buffer[from..from + kept]);
+            self.block.extend_from_slice(&buffer[from..from + kept]);
         }
     }
 }

@@ -20,6 +20,7 @@ mod writer;
 pub(crate) use catalog::policies::policy_of;
 pub use catalog::policies::topic_text;
 pub use context::clock;
+pub use context::flushes::FlushReporter;
 pub use context::siblings::Siblings;
 pub use context::woken::Woken;
 pub use event_loop::open::{Share, open, open_logs};

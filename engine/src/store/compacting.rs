@@ -8,7 +8,7 @@ use crate::error::VerbError;
 use crate::host::Refusal;
 use crate::id::{Cleaned, LogId, Offset, SegmentId, Seq};
 use crate::pending::pair;
-use crate::policy::FIELD_LEVEL;
+use crate::policy::COMPACTION_LEVEL;
 use crate::removal::workers::compactor::{CompactAsked, Compacted, Wanted, Written};
 use crate::segment::group::{Basis, Group, INPUTS_MAX};
 use crate::segment::sieve::{Merge, Rewritten, SharedSieve, Sifted};
@@ -30,7 +30,7 @@ impl Store {
     /// # Errors
     /// [`VerbError::NoSuchLog`]; [`VerbError::NotFinalized`] while an older release can still open the store.
     pub fn compacting(&self, log: &LogId) -> Result<(Compacting<'_>, LogInfo), VerbError> {
-        if !self.is_at(FIELD_LEVEL) {
+        if !self.is_at(COMPACTION_LEVEL) {
             return Err(VerbError::NotFinalized { log: log.clone(), what: "compacted segments" });
         }
         let found = self.find(&log.topic, log.range)?.ok_or_else(|| VerbError::NoSuchLog { log: log.clone() })?;

@@ -18,6 +18,7 @@ pub(super) fn largest_file(config: &CheckedConfig) -> (&'static str, u64) {
     let mut largest = ("segment_bytes", grade(config.segment_bytes));
     let others = [
         ("manifest_bytes", config.manifest_bytes),
+        ("journal_bytes", config.journal_bytes().unwrap_or(0)),
         ("audit_bytes", config.audit_bytes),
         ("reserve_bytes", config.reserve_bytes),
     ];
@@ -31,7 +32,7 @@ pub(super) fn largest_file(config: &CheckedConfig) -> (&'static str, u64) {
 
 /// The configuration with as much memory as the limit of the control group allows, and what to tell of that. Going past that limit is an OOM
 /// kill and no error, so a quarter of it is for the arenas of all threads, an eighth for their tail caches, an eighth for payloads that wait,
-/// and half for everything else: what readers hold, the heap of the host and what it leaves unused, the page cache. Nothing is raised.
+/// a sixteenth for write-back, and the rest for everything else: what readers hold, the heap of the host and what it leaves unused, the page cache. Nothing is raised.
 pub(super) fn within_memory(
     config: CheckedConfig,
     limit_bytes: Option<u64>,
@@ -51,11 +52,13 @@ pub(super) fn within_memory(
     let arena = less(config.arena_bytes, (quarter - removing) / shards).max(config.arena_bytes_min());
     let tail = less(config.tail_cache_bytes, eighth / shards);
     let outstanding = less(config.outstanding_bytes_max, eighth / shards).max(config.batch_bytes_max as usize);
+    let write_back = less(config.write_back_bytes(), eighth / 2 / shards).max(1);
     let mut told = Vec::new();
     for (field, wanted, given) in [
         ("arena_bytes", config.arena_bytes, arena),
         ("tail_cache_bytes", config.tail_cache_bytes, tail),
         ("outstanding_bytes_max", config.outstanding_bytes_max, outstanding),
+        ("write_back_bytes", config.write_back_bytes(), write_back),
     ] {
         if given < wanted {
             told.push(format!("{field} is {given} instead of {wanted}"));
@@ -63,7 +66,7 @@ pub(super) fn within_memory(
     }
     let told = (!told.is_empty())
         .then(|| format!("The memory limit of the control group is {limit_bytes} bytes: {}.", told.join(", ")));
-    Ok((config.with_memory(arena, tail, outstanding), told))
+    Ok((config.with_memory(arena, tail, outstanding, write_back), told))
 }
 
 #[cfg(test)]

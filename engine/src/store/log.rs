@@ -208,7 +208,7 @@ impl Log {
         }
         match self.queue.admit(batch.payload().len()) {
             Ok(admitted) => {
-                let (answer, pending) = self.queue.receipts.pair(self.number.0);
+                let (answer, pending) = self.queue.receipts.pair(self.queue.wake_lane(self.number));
                 self.queue.push(Command::Append { log: self.number, batch, level, place, answer, admitted });
                 Ok(pending)
             }

@@ -18,7 +18,7 @@ pub struct MemoryBounds {
     pub arenas: u64,
     /// Queued and in-flight payloads.
     pub waiting: u64,
-    /// Tail caches and pooled buffers.
+    /// Tail caches, write-back buffers and pooled buffers.
     pub caches: u64,
     /// Log metadata and open segment indexes, assuming `logs_max` logs full of minimum-size records. Logs opened with
     /// segments larger than `segment_bytes` use more.
@@ -37,7 +37,7 @@ impl MemoryBounds {
         MemoryBounds {
             arenas: shards * config.arena_bytes as u64 + removing::ARENA_BYTES as u64,
             waiting: shards * config.outstanding_bytes_max as u64,
-            caches: shards * (config.tail_cache_bytes as u64 + reads + payloads),
+            caches: shards * ((config.tail_cache_bytes + config.write_back_bytes()) as u64 + reads + payloads),
             logs: config.logs_max as u64 * (LOG_BYTES + index) + shards * LOADED_MAX as u64 * index,
             manifest: 2 * config.manifest_bytes,
         }

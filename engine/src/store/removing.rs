@@ -12,6 +12,7 @@ use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::{Arc, mpsc};
 use std::thread::JoinHandle;
 use std::time::Duration;
+use strandline_disk::Disk;
 use strandline_disk::DiskError;
 use strandline_disk::host::{Backend, DiskOptions, RootLock};
 use strandline_disk::real::RealDisk;
@@ -113,8 +114,12 @@ fn remove(work: &Work, first: &mut Option<&Tell>) -> Result<Result<(), ManifestE
     };
     let exchange = siblings.removal.clone();
     let work = upkeep(disk.clone(), (*store, edits.clone()), exchange, Settings::of(config), alarm);
-    let alarm = |error: &DiskError| siblings.note_failed_flush(error);
-    drive_with(&disk, work, alarm).map_err(OpenError::Disk)
+    let flushes = siblings.flushes.join_as_remover();
+    let report_flushes = || {
+        disk.take_failed_flush().inspect(|error| siblings.note_failed_flush(error));
+        flushes.report(&disk);
+    };
+    drive_with(&disk, work, report_flushes).map_err(OpenError::Disk)
 }
 
 fn options(config: &CheckedConfig) -> DiskOptions {

@@ -4,7 +4,7 @@ use super::audited::{Audited, Deed};
 use super::store::Store;
 use crate::error::VerbError;
 use crate::id::SegmentId;
-use crate::policy::FIELD_LEVEL;
+use crate::policy::COMPACTION_LEVEL;
 use crate::shard::protocol::{Operation, Repaired, Verdict};
 
 impl Store {
@@ -22,7 +22,7 @@ impl Store {
     }
 
     fn repaired(&self, segment: &SegmentId) -> Verdict<Repaired> {
-        if !self.is_at(FIELD_LEVEL) {
+        if !self.is_at(COMPACTION_LEVEL) {
             return Err(VerbError::NotFinalized { log: segment.log.clone(), what: "repaired segments" });
         }
         let (log, seq) = (self.log_of(segment)?, segment.seq);

@@ -261,14 +261,14 @@ fn run(mut shard: Shard<RealDisk>) {
 
 /// Polls a future on this thread, turning the disk whenever it waits.
 pub(super) fn drive<D: Disk, F: Future>(disk: &D, future: F) -> Result<F::Output, DiskError> {
-    drive_with(disk, future, |_| {})
+    drive_with(disk, future, || drop(disk.take_failed_flush()))
 }
 
-/// Like `drive`, but passes each failed flush to `alarm` before polling the future.
+/// Like `drive`, but calls `report_flushes` before and after each turn.
 pub(super) fn drive_with<D: Disk, F: Future>(
     disk: &D,
     future: F,
-    alarm: impl Fn(&DiskError),
+    report_flushes: impl Fn(),
 ) -> Result<F::Output, DiskError> {
     let mut future = std::pin::pin!(future);
     let doorbell = disk.doorbell();
@@ -278,13 +278,12 @@ pub(super) fn drive_with<D: Disk, F: Future>(
         if let Poll::Ready(output) = future.as_mut().poll(&mut Context::from_waker(&waker)) {
             return Ok(output);
         }
+        report_flushes();
         doorbell.about_to_sleep();
         // Edits from other shards ring the doorbell too.
         let turned = disk.turn(if woken.take() { Wait::No } else { Wait::Event });
         doorbell.awake();
-        if let Some(error) = disk.take_failed_flush() {
-            alarm(&error);
-        }
+        report_flushes();
         turned?;
     }
 }

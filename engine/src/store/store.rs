@@ -42,11 +42,11 @@ pub struct Store {
 /// Gauges, and counters since the store was opened.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Counters {
-    /// Commits. Each is one write of batches or durability marks to one log.
+    /// Commits. Each is one log's share of a write: batches or a durability mark.
     pub commits: u64,
-    /// Barriers and single-file syncs, excluding durable writes.
+    /// Single-file syncs for appends, plus `barriers`.
     pub flushes: u64,
-    /// Flushes that were barriers, which cover all written logs at once.
+    /// Journal writes that made several commits durable at once.
     pub barriers: u64,
     /// Records acknowledged.
     pub records: u64,
@@ -112,7 +112,15 @@ impl Store {
     /// # Errors
     /// [`OpenError`]. Corrupt segments do not fail the open; [`Store::report`] lists them.
     pub fn open(config: Config) -> Result<Store, OpenError> {
-        let config = config.check()?;
+        Store::open_with(config.into())
+    }
+
+    /// Like [`Store::open`], with the further settings of [`Options`](crate::Options).
+    ///
+    /// # Errors
+    /// As [`Store::open`].
+    pub fn open_with(options: crate::Options) -> Result<Store, OpenError> {
+        let config = options.check()?;
         let (what, bytes) = fit::largest_file(&config);
         check_file_size(what, bytes).map_err(|error| OpenError::Setup(Arc::new(error)))?;
         let memory_limit = memory_limit();

@@ -1,6 +1,8 @@
 //! What is listed: the logs and segments of a manifest, as plain data for who looks at them.
 
+use crate::id::Seq;
 use crate::id::{Cut, Generation, LogId, Offset, SegmentId, Uid};
+use crate::manifest::state::SegmentRecord;
 use crate::manifest::state::{LogRecord, Stage, State};
 use crate::segment::scrub::Target;
 use crate::segment::survey::Expected;
@@ -44,6 +46,7 @@ pub struct ListedSegment {
     pub opened_at_ms: u64,
     /// The seal time in Unix milliseconds.
     pub sealed_at_ms: Option<u64>,
+    pub(super) size: u64,
     pub(super) look_ahead: u64,
     pub(super) cut: Option<Cut>,
 }
@@ -54,7 +57,7 @@ impl ListedSegment {
             segment: self.id.clone(),
             uid: self.uid,
             generation: self.generation,
-            size: self.file_bytes,
+            size: self.size,
             look_ahead: self.look_ahead,
             base: self.base,
             end: self.end.unwrap_or(self.base),
@@ -62,17 +65,24 @@ impl ListedSegment {
     }
 
     pub(super) fn expected(&self) -> Expected {
-        let ListedSegment { uid, base, end, file_bytes: size, look_ahead, cut, .. } = *self;
+        let ListedSegment { uid, base, end, size, look_ahead, cut, .. } = *self;
         Expected { uid, base, end, size, look_ahead, cut }
     }
 }
 
+/// Looks up a file's length.
+type FileBytes<'a> = &'a dyn Fn(&SegmentId, Generation) -> Option<u64>;
+
 /// The logs of a manifest, in order.
-pub(super) fn listed(state: &State) -> Vec<ListedLog> {
-    state.logs.iter().map(|(id, log)| listed_log(id, log)).collect()
+pub(super) fn listed(state: &State, file_bytes: FileBytes<'_>) -> Vec<ListedLog> {
+    state.logs.iter().map(|(id, log)| listed_log(id, log, file_bytes)).collect()
 }
 
-fn listed_log(id: &LogId, log: &LogRecord) -> ListedLog {
+fn listed_log(id: &LogId, log: &LogRecord, file_bytes: FileBytes<'_>) -> ListedLog {
+    let bytes = |seq: &Seq, record: &SegmentRecord| match record.stage {
+        Stage::Sealed { .. } => record.size,
+        _ => file_bytes(&SegmentId { log: id.clone(), seq: *seq }, record.generation).unwrap_or(record.size),
+    };
     let mut segments: Vec<ListedSegment> = Vec::new();
     for (seq, record) in &log.segments {
         let Some(opening) = record.opening() else { continue };
@@ -88,7 +98,8 @@ fn listed_log(id: &LogId, log: &LogRecord) -> ListedLog {
             base: opening.base,
             end: None,
             logical_bytes: None,
-            file_bytes: record.size,
+            file_bytes: bytes(seq, record),
+            size: record.size,
             opened_at_ms: opening.opened_at_ms,
             sealed_at_ms: None,
             look_ahead: record.look_ahead,
@@ -112,8 +123,8 @@ fn listed_log(id: &LogId, log: &LogRecord) -> ListedLog {
         }
         segments.push(segment);
     }
-    let prepared = log.segments.values().filter(|record| record.opening().is_none());
-    let prepared_bytes = prepared.map(|record| record.size).sum();
+    let prepared = log.segments.iter().filter(|(_, record)| record.opening().is_none());
+    let prepared_bytes = prepared.map(|(seq, record)| bytes(seq, record)).sum();
     ListedLog { id: id.clone(), start: log.start, fence: log.fence, segments, prepared_bytes }
 }
 

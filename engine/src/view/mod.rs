@@ -5,6 +5,7 @@
 #![cfg_attr(not(test), deny(clippy::indexing_slicing, clippy::unwrap_used, clippy::expect_used, clippy::panic))]
 
 mod batches;
+mod journals;
 mod listed;
 #[expect(clippy::module_inception, reason = "the noun of this file is the view")]
 mod view;

@@ -1,17 +1,22 @@
 //! The view itself: what the manifest says, and what a segment's file holds.
 
+use super::journals::JournalIndex;
 use super::listed::{ListedLog, ListedSegment, listed};
 use crate::error::OpenError;
 use crate::format::segment::{DATA_START, SegmentState as FileState};
+use crate::id::{Generation, Uid};
 use crate::id::{SegmentId, StoreId};
 use crate::layout;
 use crate::manifest::state::{Opening, Stage, State};
 use crate::manifest::{identity, load};
 use crate::segment::closed::{Closed, open_to_read};
 use crate::segment::scrub::{Found, Scrub, Step, Target, look_at_header};
+use crate::segment::survey::Expected;
 use crate::segment::survey::{self, Survey};
 use crate::shard::protocol::SegmentState;
+use std::cell::RefCell;
 use std::path::{Path, PathBuf};
+use std::rc::Rc;
 use std::task::{Context, Poll, Waker};
 use std::time::Duration;
 use strandline_disk::reader::ReadDisk;
@@ -60,6 +65,8 @@ pub enum ViewError {
 pub struct View {
     store: StoreId,
     pub(super) disk: ReadDisk,
+    /// As of the last [`View::read`].
+    journals: RefCell<Option<Rc<JournalIndex>>>,
 }
 
 /// The manifest's contents at one point in time.
@@ -71,7 +78,7 @@ pub struct Picture {
     pub state: State,
     /// The logs, in order, with their non-empty segments.
     pub logs: Vec<ListedLog>,
-    /// Descriptions of manifest corruption for which the other copy was used.
+    /// Descriptions of manifest corruption for which the other copy was used, and of journal corruption.
     pub damage: Vec<String>,
 }
 
@@ -85,7 +92,7 @@ impl View {
             true => ViewError::NoStore { root: root.to_owned() },
             false => error.into(),
         })?;
-        let view = View { store: StoreId(0), disk };
+        let view = View { store: StoreId(0), disk, journals: RefCell::default() };
         let store = match view.run(identity::read(&view.disk, layout::FORMAT_FILE))? {
             None => view.run(identity::read(&view.disk, layout::SNAPSHOT_FILE))?,
             store => store,
@@ -126,9 +133,16 @@ impl View {
         let name = Name::new(layout::MANIFEST_DIRECTORY)
             .map_err(|error| OpenError::ManifestContradiction(error.to_string()))?;
         let directory = transfer::open_directory(&self.disk, &self.disk.root(), &name).await?;
-        let load::Said { mut state, damage, .. } = load::read(&self.disk, &directory, self.store).await?;
+        let load::Said { mut state, mut damage, .. } = load::read(&self.disk, &directory, self.store).await?;
+        let journals = JournalIndex::build(&self.disk, self.store, &state, &mut damage).await?;
+        self.journals.replace(Some(Rc::new(journals)));
         self.note_rolls(&mut state).await;
-        Ok(Picture { store: self.store, logs: listed(&state), state, damage })
+        // A file that is not sealed grows with its data.
+        let allocated = |id: &SegmentId, generation| {
+            let name = layout::directory_name(id).of(&layout::data_file_name(generation));
+            self.disk.stat(&self.disk.root(), &name).ok().map(|stat| stat.bytes)
+        };
+        Ok(Picture { store: self.store, logs: listed(&state, &allocated), state, damage })
     }
 
     /// The edit that a log has rolled comes behind the roll. Until then the header of the prepared file alone says so.
@@ -137,13 +151,34 @@ impl View {
             let prepared = log.segments.iter_mut().filter(|(_, record)| record.stage == Stage::Prepared);
             for (seq, record) in prepared {
                 let segment = SegmentId { log: id.clone(), seq: *seq };
-                let Ok(file) = open_to_read(&self.disk, &segment, record.generation).await else { continue };
+                let Ok(file) = self.open_replayed(&segment, record.uid, record.generation).await else { continue };
                 let Ok(Ok(header)) = survey::read_header(&self.disk, &file).await else { continue };
                 if header.uid == record.uid && header.segment == segment && header.state == FileState::Live {
                     record.stage = Stage::Live(Opening { base: header.base, opened_at_ms: header.opened_at_ms });
                 }
             }
         }
+    }
+
+    /// Opens a file so that reads include its journalled batches, until the next call.
+    async fn open_replayed(&self, id: &SegmentId, uid: Uid, generation: Generation) -> Result<File, DiskError> {
+        let journals = self.journals.borrow().clone().unwrap_or_default();
+        let (patch, file) = (journals.load(&self.disk, uid).await?, open_to_read(&self.disk, id, generation).await?);
+        self.disk.set_overlay(file.path(), patch.0);
+        Ok(file)
+    }
+
+    async fn scan_unsealed(&self, segment: &ListedSegment) -> Result<(File, Survey), DiskError> {
+        // The segment may come from another thread's view.
+        if self.journals.borrow().is_none()
+            && let Err(ViewError::Disk(error)) = self.read_once().await
+        {
+            return Err(error);
+        }
+        let file = self.open_replayed(&segment.id, segment.uid, segment.generation).await?;
+        let durable = self.journals.borrow().as_ref().and_then(|journals| journals.durable_end(segment.uid));
+        let cut = segment.cut.into_iter().chain(durable).max_by_key(|cut| (cut.epoch, cut.end));
+        survey::survey(&self.disk, &file, &Expected { cut, ..segment.expected() }).await.map(|found| (file, found))
     }
 
     /// The segment as the manifest lists it now; nothing when its file is another one.
@@ -161,12 +196,8 @@ impl View {
         if segment.end.is_some() {
             return Ok(Some(segment.clone()));
         }
-        let surveyed = self.run(async {
-            let file = open_to_read(&self.disk, &segment.id, segment.generation).await?;
-            survey::survey(&self.disk, &file, &segment.expected()).await
-        });
-        match surveyed {
-            Ok(found) => {
+        match self.run(self.scan_unsealed(segment)) {
+            Ok((_, found)) => {
                 let logical_bytes = found.end.since(DATA_START);
                 Ok(Some(ListedSegment {
                     end: Some(found.end_offset),
@@ -204,13 +235,14 @@ impl View {
 
     async fn look_through(&self, segment: &ListedSegment, read: &mut impl FnMut(u64)) -> Result<Found, DiskError> {
         if segment.state != SegmentState::Sealed {
-            let file = open_to_read(&self.disk, &segment.id, segment.generation).await?;
+            let (file, Survey { batches, end, damage, .. }) = self.scan_unsealed(segment).await?;
             let header = look_at_header(&self.disk, &file, &Target::closed(segment.target())).await?;
-            let Survey { batches, end, damage, .. } = survey::survey(&self.disk, &file, &segment.expected()).await?;
+
             let damage = header.into_iter().chain(damage).collect();
             read(end.0);
             return Ok(Found { bytes: end.0, batches, damage, index: None });
         }
+        self.disk.set_overlay("", Vec::new());
         let mut scrub = Scrub::begin(&self.disk, segment.target()).await?;
         loop {
             match scrub.step(&self.disk, PIECE).await? {
@@ -230,12 +262,12 @@ impl View {
         from: crate::id::Offset,
     ) -> Result<(File, strandline_disk::Position, strandline_disk::Position), DiskError> {
         if segment.state == SegmentState::Sealed {
+            self.disk.set_overlay("", Vec::new());
             let closed = Closed { sealed: true, ..Target::closed(segment.target()) };
             let loaded = closed.load(&self.disk).await?;
             return Ok((loaded.file, loaded.index.locate(from), loaded.data_end));
         }
-        let file = open_to_read(&self.disk, &segment.id, segment.generation).await?;
-        let found = survey::survey(&self.disk, &file, &segment.expected()).await?;
+        let (file, found) = self.scan_unsealed(segment).await?;
         Ok((file, found.index.locate(from), found.end))
     }
 }

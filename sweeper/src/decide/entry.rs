@@ -2,7 +2,7 @@
 
 use std::fmt;
 use strandline::id::SegmentId;
-use strandline::layout::{RESERVED, candidate_ids};
+use strandline::layout::{self, candidate_ids};
 pub use strandline::{Evidence, FileHeader as Header};
 
 /// A name in the store directory. It need not be UTF-8.
@@ -67,6 +67,6 @@ pub fn is_segment_directory(name: &DirectoryName) -> bool {
 
 /// Every segment whose directory has this name.
 pub(super) fn readings(name: &DirectoryName) -> Vec<SegmentId> {
-    let is_reserved = RESERVED.iter().any(|reserved| reserved.as_bytes() == name.as_bytes());
+    let is_reserved = layout::is_reserved(name.as_bytes());
     if is_reserved { Vec::new() } else { candidate_ids(name.as_bytes()) }
 }

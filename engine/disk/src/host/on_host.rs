@@ -62,6 +62,10 @@ impl<T: OnHost> Disk for T {
         self.base().slots.take_failed_flush()
     }
 
+    fn pending_flushes(&self) -> std::ops::Range<u64> {
+        self.base().slots.pending_flushes()
+    }
+
     fn root(&self) -> Directory {
         self.base().root.clone()
     }

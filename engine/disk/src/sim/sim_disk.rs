@@ -154,6 +154,10 @@ impl Disk for SimDisk {
         self.0.slots.take_failed_flush()
     }
 
+    fn pending_flushes(&self) -> std::ops::Range<u64> {
+        self.0.slots.pending_flushes()
+    }
+
     fn root(&self) -> Directory {
         self.0.root.clone()
     }

@@ -11,12 +11,14 @@ use crate::format::manifest::{Edit, ScrubCursor};
 use crate::id::SegmentId;
 use crate::manifest::{Manifest, ManifestCommit};
 use crate::pending::Answer;
+use crate::policy::JOURNAL_LEVEL;
 use crate::shard::context::{Context, Mailbox};
 use crate::shard::core::Core;
 use crate::shard::protocol::{Admitted, Command, OrphanAnswer, SnapshotAnswer, Verdict};
 use policies::{PolicyQueue, PolicyTask};
 use quarantine::{Claimed, Departing, Each, Inspected, QuarantineAnswer, awaiting_removal};
 use std::rc::Rc;
+use std::sync::atomic::Ordering;
 use strandline_disk::Disk;
 
 pub enum CatalogCompletion {
@@ -101,7 +103,13 @@ impl<D: Disk> Catalog<D> {
 
     pub fn complete(&mut self, core: &mut Core<D>, completion: CatalogCompletion) {
         match completion {
-            CatalogCompletion::Committed(commit) => self.manifest.settle(commit),
+            CatalogCompletion::Committed(commit) => {
+                self.manifest.settle(commit);
+                // Only once the upgrade is durable: an older release would ignore the journal.
+                if self.manifest.policies().read().levels.fields >= JOURNAL_LEVEL {
+                    core.cx.siblings.is_format_2.store(true, Ordering::Relaxed);
+                }
+            }
             CatalogCompletion::Saved(progress, result, answer, admitted) => {
                 match (&result, progress) {
                     (Err(error), _) => core.observe(error),

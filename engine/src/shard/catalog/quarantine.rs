@@ -68,7 +68,7 @@ pub fn claim_directory<D>(cx: &Context<D>, name: &str, occupies: impl Fn(&Segmen
     let foreign = |reason: &str| OrphanError::Foreign { name: name.to_owned(), reason: reason.to_owned() };
     let readings = layout::candidate_ids(name);
     let plain = Name::new(name).map_err(|error| foreign(&error.to_string()))?;
-    if readings.is_empty() || layout::RESERVED.contains(&name) {
+    if readings.is_empty() || layout::is_reserved(name) {
         return Err(foreign("its name is not a segment name"));
     }
     let known = |segment: SegmentId| OrphanError::Known { name: name.to_owned(), segment };

@@ -2,11 +2,12 @@
 
 pub mod clock;
 pub mod descriptors;
+pub mod flushes;
 pub mod siblings;
 pub mod timers;
 pub mod woken;
 
-use crate::config::CheckedConfig;
+use crate::config::{CheckedConfig, sabotaged};
 use crate::error::VerbError;
 use crate::host::Refusal;
 use crate::id::{Life, SegmentId, StoreId};
@@ -24,7 +25,7 @@ use std::rc::Rc;
 use std::sync::Arc;
 use std::task::{Poll, Waker};
 use std::time::Duration;
-use strandline_disk::{Disk, Now};
+use strandline_disk::{Buffer, Disk, DiskError, File, Now, Position, transfer};
 use timers::{Timer, Timers};
 use woken::Woken;
 
@@ -39,6 +40,7 @@ pub struct Env<D> {
     pub siblings: Arc<Siblings>,
     pub syncs: Syncs,
     pub descriptors: Descriptors,
+    pub flushes: flushes::FlushReporter,
 }
 
 impl<D> Env<D> {
@@ -54,6 +56,29 @@ impl<D> Env<D> {
     /// file, and a later sync would still succeed.
     pub fn check_flushes_since(&self, seen: u64) -> Result<(), VerbError> {
         self.siblings.failures.since(seen).map_or(Ok(()), |(_, source)| Err(VerbError::Disk(source)))
+    }
+}
+
+impl<D: Disk> Env<D> {
+    /// After a successful flush: waits until any failed flush of another thread that overlapped it is known.
+    pub async fn await_other_flushes(&self) {
+        let has_cache = self.disk.capabilities().drive.write_cache.as_deref() != Some("write through");
+        if has_cache && !sabotaged!(self.config, IgnoreOtherFlushes) {
+            self.flushes.wait(false).await;
+        }
+    }
+
+    /// Writes durably, and again if the flush of another file failed meanwhile and may have dropped the data.
+    pub async fn write_durably(&self, file: &File, mut buffer: Buffer, at: Position) -> Result<(), DiskError> {
+        let mut rewrites = 0..16;
+        loop {
+            let (seen, result) =
+                (self.siblings.failures.count(), transfer::write(&self.disk, file, buffer, at, true).await);
+            buffer = result.1.map(|()| result.0)?;
+            self.await_other_flushes().await;
+            let Some((_, source)) = self.siblings.failures.since(seen) else { return Ok(()) };
+            rewrites.next().ok_or(source)?;
+        }
     }
 }
 

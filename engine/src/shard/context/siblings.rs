@@ -1,21 +1,28 @@
 //! State shared by all shards. They share a device, so a failed flush affects all, and a root directory.
 
 use super::clock::StoreClock;
+use super::flushes::Flushes;
 use crate::format::manifest::ScrubCursor;
 use crate::id::{SegmentId, Uid};
+use crate::journal::replay::Replayed;
 use crate::removal::pool::spares::Spares;
 use crate::removal::reclaim::going::Outgoing;
 use crate::removal::reclaim::release::Given;
 use crate::removal::reclaim::trash::Placed;
 use crate::removal::workers::exchange::Exchange;
 use std::collections::{BTreeMap, BTreeSet};
-use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use strandline_disk::DiskError;
 
 #[derive(Debug, Default)]
 pub struct Siblings {
     pub failures: Failures,
+    pub flushes: Flushes,
+    /// What journal replay found, for the recovery of the logs.
+    pub(crate) replayed: Mutex<Replayed>,
+    /// Whether the manifest durably records format 2.
+    pub(crate) is_format_2: AtomicBool,
     /// State shared with the removal thread.
     pub removal: Arc<Exchange>,
     claimed: Mutex<BTreeSet<SegmentId>>,
@@ -90,6 +97,10 @@ impl Siblings {
     #[must_use]
     pub fn with_scrub(self, cursor: Option<ScrubCursor>) -> Siblings {
         Siblings { scrub: ScrubRound::open(cursor), ..self }
+    }
+
+    pub(crate) fn replayed(&self) -> MutexGuard<'_, Replayed> {
+        self.replayed.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     /// Claims directories, since one being created looks orphaned until the manifest lists it. Fails with the segment

@@ -75,15 +75,13 @@ pub fn scrub_target(log: &Log<Admitted>, seq: Seq) -> Verdict<Target> {
 impl<D: Disk> Runner<'_, D> {
     pub(super) fn verify(&mut self, seq: Option<Seq>, answer: Reply<Verified>) {
         let (log, env) = (self.log(), self.core.cx.env());
+        // Only a failed log still has a backlog here.
+        let stored_end = log.backlog.start().map_or(log.appends.durable_end(), |(_, first)| first);
         let closed =
             log.segments.closed().iter().map(|closed| (closed.id.clone(), closed.generation, closed.expected()));
         let active =
             log.segments.active().map(|&Active { ref id, generation, uid, base, size, look_ahead, .. }| {
-                (
-                    id.clone(),
-                    generation,
-                    Expected { uid, base, end: Some(log.appends.durable_end()), size, look_ahead, cut: None },
-                )
+                (id.clone(), generation, Expected { uid, base, end: Some(stored_end), size, look_ahead, cut: None })
             });
         let targets: Vec<_> = closed.chain(active).filter(|(id, ..)| seq.is_none_or(|seq| seq == id.seq)).collect();
         if let Some(seq) = seq.filter(|_| targets.is_empty()) {

@@ -127,6 +127,11 @@ fn make_ready<D: Disk>(
     {
         return false;
     }
+    if (next.needs_active_segment() || matches!(next, Operation::Delete { .. }))
+        && writer.request_write_back(log, number)
+    {
+        return false;
+    }
     if log.health.is_failed() || log.meta.is_deleted() {
         return true;
     }
@@ -134,7 +139,10 @@ fn make_ready<D: Disk>(
         writer.request_flush(&mut core.logs, number);
         return false;
     }
-    if next.needs_active_segment() && log.segments.needs_reopen() {
+    if next.truncates() && log.active_file().is_none() {
+        core.logs[number].close_active_file();
+    }
+    if next.needs_active_segment() && core.logs[number].segments.needs_reopen() {
         segments.reopen(core, number);
         return false;
     }

@@ -147,8 +147,11 @@ fn plan(log: &Log<Admitted>, end: Offset) -> (Option<Straddling>, Vec<ReleasedFi
     if let Some(active) = log.segments.active() {
         let Active { uid, generation, size, look_ahead, anchored, base, opened_at_ms, .. } = *active;
         if base < end {
-            let (id, file, span) =
-                (active.id.clone(), active.file.clone(), (active.index.locate(end), active.durable_end()));
+            let (id, file, span) = (
+                active.id.clone(),
+                active.file.clone().expect("a truncation reopens the file first"),
+                (active.index.locate(end), active.durable_end()),
+            );
             let file =
                 PreparedFile { id, uid, generation, size, look_ahead, anchored, allocated: active.allocated(), file };
             return (Some(Straddling::Active { file, base, opened_at_ms, span }), released);

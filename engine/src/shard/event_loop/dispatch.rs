@@ -93,6 +93,7 @@ impl<D: Disk> Shard<D> {
                 Timer::Clean => segments.check_clean(core, number),
                 Timer::Age => {
                     if segments.check_age(core, number) {
+                        writer.request_write_back(&core.logs[number], number);
                         writer.request_flush(&mut core.logs, number);
                     }
                 }

@@ -57,7 +57,8 @@ impl<D: Disk> Shard<D> {
         // A log that is still scheduled waits for a buffer or a write slot.
         let is_busy = self.writer.is_committing() || logs.scheduled() > 0 || cx.is_closing();
         let longest = if is_busy { cx.now().boot_ns.saturating_add(BUSY_SLEEP_NS) } else { u64::MAX };
-        let deadline = cx.timers().next_ns().min(files.deadline_ns(&cx.descriptors)).min(longest);
+        let deadline =
+            cx.timers().next_ns().min(files.deadline_ns(&cx.descriptors)).min(self.writer.deadline_ns()).min(longest);
         let demand = self.writer.take_demand();
         idle.stay_responsive |= demand.pipelining || demand.immediate;
         idle.doorbell_muted &= is_busy && !demand.pipelining;

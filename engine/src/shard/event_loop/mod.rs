@@ -49,12 +49,14 @@ impl<D: Disk> Shard<D> {
         if let Some(source) = self.core.cx.disk.take_failed_flush() {
             self.core.observe(&source);
         }
+        self.core.cx.flushes.report(&self.core.cx.disk);
         self.receive();
         self.fire_timers();
         loop {
             self.gather();
             self.stage();
-            let mut progress = self.writer.start_flushes(&mut self.core);
+            let mut progress = self.writer.submit(&mut self.core);
+            progress |= self.writer.start_flushes(&mut self.core);
             progress |= self.catalog.as_mut().is_some_and(|catalog| catalog.commit(&self.core.cx));
             progress |= self.evict_files();
             progress |= self.run_tasks();
@@ -65,7 +67,9 @@ impl<D: Disk> Shard<D> {
         if self.core.cx.is_closing() && self.try_close() {
             return Ok(Turned::Closed);
         }
+        self.writer.run_background(&mut self.core);
         self.reap_logs();
+        self.core.cx.flushes.report(&self.core.cx.disk);
         self.wait().map(|()| Turned::Open)
     }
 

@@ -74,13 +74,14 @@ pub async fn open_logs<D: Disk>(
         let released = manifest.state().released.iter().filter(|(uid, _)| !siblings.held.has(**uid));
         siblings.removal.going.note(released.map(|(uid, record)| (*uid, record)));
     }
-    let recovery = Recovery { disk: &disk, config: &config, life, store };
+    let recovery = Recovery { disk: &disk, config: &config, life, store, siblings: &siblings };
     let recovered = with_manifest_commits(manifest.as_mut(), recover_all(&recovery, &edits, records)).await?;
     siblings.found_logs(recovered.len());
     let mut report = OpenReport { took: took(&disk, started_ns), ..OpenReport::default() };
     let (syncs, descriptors) = (Syncs::default(), Descriptors::new(disk.handles(), config.descriptors_of_a_shard()));
-    let cx = Context::new(Env { disk, config, queue, store, life, edits, siblings, syncs, descriptors });
-    let (mut reader, writer, mut segments) = (Reader::new(&cx), Writer::default(), Segments::default());
+    let flushes = siblings.flushes.join_as_shard();
+    let cx = Context::new(Env { disk, config, queue, store, life, edits, siblings, syncs, descriptors, flushes });
+    let (mut reader, mut writer, mut segments) = (Reader::new(&cx), Writer::default(), Segments::default());
     reader.set_log_count(recovered.len());
     let mut core = Core { logs: LogTable::new(), failures: Failures::default(), files: FileCache::default(), cx };
     let mut to_seal = Vec::new();
@@ -90,6 +91,7 @@ pub async fn open_logs<D: Disk>(
         to_seal.extend(unsealed.into_iter().map(|seq| (number, seq)));
         report.absorb(part);
     }
+    with_manifest_commits(manifest.as_mut(), writer.start_journal(&mut core)).await;
     to_seal.into_iter().for_each(|(number, seq)| segments.seal(&mut core, number, seq));
     let (catalog, control, idle) = (manifest.map(Catalog::new), Control::default(), IdlePolicy::default());
     Ok((Shard { catalog, control, writer, segments, reader, core, idle, closer: None }, report))

@@ -1,7 +1,7 @@
 //! Marks logs as failed, synchronously and ahead of any acknowledgement.
 //!
 //! A failed flush may have dropped any write that the device had not made durable, so it fails every log with such
-//! writes, in all shards. Running out of space drops nothing.
+//! writes, in all shards. Running out of space drops nothing. Journal frames and write-back are written again instead.
 
 use crate::error::{AppendError, Latch, OrphanError, SnapshotError, VerbError};
 use crate::manifest::ManifestError;
@@ -82,7 +82,7 @@ impl Failures {
 
 fn fail_unsettled<D>(cx: &Context<D>, logs: &mut LogTable, source: &DiskError) {
     for number in logs.numbers() {
-        if !logs[number].is_settled() {
+        if logs[number].has_direct_writes() {
             fail_unflushed(cx, logs, number, source);
         }
     }

@@ -1,13 +1,13 @@
 //! Decides which files stay open. Nothing on disk depends on it: only files whose contents are durable are closed.
 //!
 //! Eviction takes unread closed segments first, then prepared files, then the active segments of idle logs, each in
-//! LRU order. An active segment needs a mark first; the cache returns a [`MarkPlan`] for the writer to carry out.
+//! LRU order. A log that does not use the journal needs a mark first; the cache returns a [`MarkPlan`] for that.
 
 use crate::config::DESCRIPTORS_MIN;
 use crate::id::Seq;
 use crate::log::{Log, Successor};
 use crate::segment::active::Active;
-use crate::segment::closed::{Closed, Loaded};
+use crate::segment::closed::{Closed, Loaded, open_data};
 use crate::shard::context::descriptors::Descriptors;
 use crate::shard::context::timers::Timer;
 use crate::shard::context::{Context, Env};
@@ -161,7 +161,12 @@ impl FileCache {
             while freed < batch
                 && let Some(number) = pop_valid(&mut self.active_candidates, logs, can_evict_active)
             {
-                logs[number].close_active_file();
+                let log = &mut logs[number];
+                if log.is_idle() {
+                    log.close_active_file()
+                } else {
+                    log.drop_active_file()
+                }
                 cx.queue.counters.heads_let_go.fetch_add(1, Ordering::Relaxed);
                 freed += 1;
             }
@@ -202,8 +207,10 @@ impl FileCache {
     pub fn take_mark_plan(&mut self, logs: &LogTable) -> Option<MarkPlan> {
         let count = Some(std::mem::take(&mut self.marks_wanted)).filter(|count| *count > 0)?;
         self.marked.retain(|number| !logs[*number].is_settled());
-        let candidates =
-            self.marked.is_empty().then(|| self.candidates(logs, |log| log.needs_mark() && log.is_quiet()))?;
+        let candidates = self
+            .marked
+            .is_empty()
+            .then(|| self.candidates(logs, |log| log.needs_mark() && log.is_quiet() && !log.backlog.was_used()))?;
         Some(MarkPlan { logs: candidates.into_iter().map(|(_, number)| number).collect(), count })
     }
 
@@ -225,7 +232,7 @@ pub fn close_unused<D: Disk>(cx: &mut Context<D>, log: &mut Log<Admitted>, numbe
     let is_stale = cx.elapsed_since(log.appends.last_commit_ns()) >= after;
     let is_unused = is_stale && !log.appends.has_queued();
     if is_unused {
-        if can_evict_active(log) {
+        if is_unshared(log) && log.is_idle() {
             log.close_active_file();
         }
         log.next.park();
@@ -233,7 +240,8 @@ pub fn close_unused<D: Disk>(cx: &mut Context<D>, log: &mut Log<Admitted>, numbe
             idle.known.take_if(|known| known.bytes() > IDLE_INDEX_BYTES);
         }
     }
-    let mut remaining = log.has_open_files() || (log.segments.idle().is_some() && !is_stale);
+    let mut remaining =
+        log.has_open_files() || log.segments.active().is_some() || (log.segments.idle().is_some() && !is_stale);
     // A corrupt segment without a footer stays open, because only its loaded state records the corruption.
     for closed in log.segments.closed_mut().filter(|closed| closed.sealed || closed.first_damage().is_none()) {
         closed
@@ -256,12 +264,20 @@ pub async fn load<D: Disk>(env: &Env<D>, closed: &Closed) -> Result<Rc<Loaded>, 
     closed.load(&env.disk).await.map(Rc::new)
 }
 
-/// The active segment's file.
+/// The active segment's file, which is opened if necessary.
 pub fn open_active<D: Disk>(
-    _env: &Rc<Env<D>>,
+    env: &Rc<Env<D>>,
     active: &Active,
 ) -> impl Future<Output = Result<File, DiskError>> + use<D> {
-    std::future::ready(Ok(active.file.clone()))
+    let file = active.file.clone().ok_or_else(|| (env.clone(), active.id.clone(), active.generation));
+    async move {
+        let (env, id, generation) = match file {
+            Ok(file) => return Ok(file),
+            Err(closed) => closed,
+        };
+        let _permit = env.descriptors.reserve(1).await?;
+        open_data(&env.disk, &id, generation).await
+    }
 }
 
 fn can_evict_prepared(log: &Log<Admitted>) -> bool {
@@ -269,8 +285,16 @@ fn can_evict_prepared(log: &Log<Admitted>) -> bool {
 }
 
 fn can_evict_active(log: &Log<Admitted>) -> bool {
+    let needs_file =
+        !log.backlog.was_used() || log.has_direct_writes() || log.appends.has_queued() || log.gate.is_exclusive();
+    is_unshared(log) && log.active_file().is_some() && (log.is_idle() || !needs_file)
+}
+
+fn is_unshared(log: &Log<Admitted>) -> bool {
     // A read in flight would keep the descriptor open anyway.
-    log.announced_segment().is_some_and(|active| active.file.holders() == 1) && !log.gate.has_waiting() && log.is_idle()
+    log.announced_segment().is_some()
+        && log.active_file().is_none_or(|file| file.holders() == 1)
+        && !log.gate.has_waiting()
 }
 
 fn pop_valid(candidates: &mut Candidates, logs: &LogTable, qualifies: fn(&Log<Admitted>) -> bool) -> Option<LogNumber> {

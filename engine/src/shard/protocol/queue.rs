@@ -46,6 +46,8 @@ pub struct Queue {
     room: Event,
     /// Pooled response channels for appends.
     pub(crate) receipts: Places<AppendAnswer>,
+    /// All logs commit together, so their producers are woken together.
+    pub(crate) commits_together: AtomicBool,
     payloads: Home,
     read_memory: ReadMemory,
     pub counters: ShardCounters,
@@ -137,6 +139,7 @@ impl Queue {
             bytes_limit: config.outstanding_bytes_max,
             room: Event::new(),
             receipts: Places::new(config.outstanding_max),
+            commits_together: AtomicBool::new(false),
             payloads: Home {
                 buffers: Arc::new(crossbeam_queue::ArrayQueue::new(payloads_kept(config))),
                 bytes_max: PAYLOAD_BYTES_KEPT,
@@ -218,6 +221,10 @@ impl Queue {
     #[must_use]
     pub fn listen_for_room(&self) -> EventListener {
         self.room.listen()
+    }
+
+    pub(crate) fn wake_lane(&self, log: super::LogNumber) -> usize {
+        if self.commits_together.load(Ordering::Relaxed) { 0 } else { log.0 }
     }
 
     /// Stops admitting commands.

@@ -1,4 +1,4 @@
-//! Reads whole batches from an offset: from the tail cache, from read-ahead, or from disk.
+//! Reads whole batches from an offset: from the tail cache, the write-back buffer, read-ahead or disk.
 
 use super::ahead::{Caller, Served, predict_end};
 use super::window::Plan;
@@ -118,8 +118,20 @@ impl Reader {
         };
         match place {
             Ok(Place::Active(active)) => {
-                let plan = plan_active(cx, log, active, range);
-                self.begin_task(cx, number, async move { done(None, plan.run(&env.disk).await) });
+                let end = if range.past_durable { log.appends.written_end() } else { log.appends.durable_end() };
+                if let Some(batches) = log.backlog.read(range.offset..end, range.bytes) {
+                    return self.begin_task(
+                        cx,
+                        number,
+                        std::future::ready(done(None, Ok(Unverified::good(batches, range.offset)))),
+                    );
+                }
+                let plan = plan_active(&env, log, active, range);
+                self.begin_task(
+                    cx,
+                    number,
+                    async move { done(None, async { plan.await?.run(&env.disk).await }.await) },
+                );
             }
             Ok(Place::Closed(index)) => {
                 let closed = log.segments.closed()[index].clone();
@@ -144,7 +156,10 @@ impl Reader {
         let ReadDone { number, range, recipient, epoch, segment, result } = done;
         self.end_task(number);
         let result = result.map_err(|error| core.cx.descriptors.explain_read(error));
-        let replaced = segment.is_some_and(|(version, loaded)| {
+        // An active segment that this read had to open may have been sealed and rewritten meanwhile.
+        let has_rolled = core.logs[number].segments.closed().back().is_some_and(|last| range.offset < last.end)
+            && core.logs[number].health.unreadable().is_none();
+        let replaced = segment.map_or(has_rolled, |(version, loaded)| {
             version.keep_open(core, number, loaded);
             version.resolve(&mut core.logs[number]).is_none()
         });
@@ -203,14 +218,26 @@ impl Reader {
     }
 }
 
-pub fn plan_active<D>(env: &Env<D>, log: &Log<Admitted>, active: &Active, range: ReadRange) -> Plan {
+/// Plans a read of what the active segment's file holds, which ends where the backlog starts.
+pub fn plan_active<D: Disk>(
+    env: &Rc<Env<D>>,
+    log: &Log<Admitted>,
+    active: &Active,
+    range: ReadRange,
+) -> impl Future<Output = Result<Plan, ReadError>> + use<D> {
     let ReadRange { offset, bytes, past_durable, until } = range;
-    let (to, end) = match past_durable {
+    let (to, end) = log.backlog.start().unwrap_or(match past_durable {
         true => (active.written_end(), log.appends.written_end()),
         false => (active.durable_end(), log.appends.durable_end()),
-    };
-    let (segment, file, from) = (active.id.clone(), active.file.clone(), active.index.locate(offset));
-    Plan { segment, uid: active.uid, file, from, to, until, end, offset, bytes, memory: env.queue.read_memory() }
+    });
+    let (segment, uid, from) = (active.id.clone(), active.uid, active.index.locate(offset));
+    let (file, memory) = (file_cache::open_active(env, active), env.queue.read_memory());
+    async move {
+        match file.await {
+            Ok(file) => Ok(Plan { segment, uid, file, from, to, until, end, offset, bytes, memory }),
+            Err(source) => Err(ReadError::Disk { segment, position: from, source }),
+        }
+    }
 }
 
 /// Reads a closed segment, and returns it if this opened or scanned it. The stored index is only a hint: on corruption

@@ -7,8 +7,7 @@ mod tail_budget;
 mod window;
 
 use crate::id::Offset;
-use crate::log::Staged;
-use crate::log::tail_cache::{Home, Kept, bytes_of};
+use crate::log::tail_cache::{Chunk, bytes_of};
 use crate::pending::Answer;
 use crate::segment::time::Time;
 use crate::shard::context::{Context, Mailbox};
@@ -20,6 +19,7 @@ use fetch::{ReadDone, ReadRange, Recipient};
 use seek::SeekDone;
 use std::collections::BTreeMap;
 use std::future::Future;
+use std::sync::Arc;
 use strandline_disk::Disk;
 use tail_budget::TailBudget;
 
@@ -60,18 +60,12 @@ impl Reader {
         self.in_flight.contains_key(&number)
     }
 
-    /// Moves the payloads of a completed write into the tail cache.
-    pub fn cache(&mut self, logs: &LogTable, number: LogNumber, batches: &mut [Staged<Admitted>], buffers: &Home) {
-        if self.tail_budget.is_off() || batches.is_empty() {
-            return batches.iter_mut().for_each(|staged| buffers.give_back(std::mem::take(&mut staged.payload)));
+    /// Adds the batches of a completed write to the tail cache.
+    pub fn cache(&mut self, logs: &LogTable, number: LogNumber, chunk: Arc<Chunk>) {
+        if self.tail_budget.is_off() {
+            return;
         }
-        let keep = |staged: &mut Staged<_>| Kept {
-            position: staged.position,
-            header: staged.header,
-            payload: std::mem::take(&mut staged.payload),
-        };
-        let batches: Vec<Kept> = batches.iter_mut().map(keep).collect();
-        self.tail_budget.note(number, bytes_of(&batches), logs[number].shared.tail.publish(batches, buffers));
+        self.tail_budget.note(number, bytes_of(chunk.batches()), logs[number].shared.tail.publish(chunk));
         while let Some(oldest) = self.tail_budget.next_to_go() {
             self.tail_budget.freed(logs[oldest].shared.tail.evict());
         }

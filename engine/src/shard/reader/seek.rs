@@ -86,12 +86,16 @@ impl Reader {
             }
             Ok(Place::Active(active)) => {
                 let (position, first) = time.start(&active.index, active.base);
-                let plan = Plan {
-                    from: position,
-                    ..plan_active(&env, log, active, ReadRange::durable(first.max(from), SEEK_BYTES))
-                };
+                let end = log.appends.durable_end();
+                if let Some(batches) = log.backlog.read(first.max(from)..end, usize::MAX) {
+                    let found = first_of(Unverified::good(batches, from), time, from);
+                    return seek.admitted.answer(seek.answer, Ok(found.unwrap_or(Sought::At(seek.until))));
+                }
+                let plan = plan_active(&env, log, active, ReadRange::durable(first.max(from), SEEK_BYTES));
                 self.begin_task(&core.cx, seek.number, async move {
-                    let result = search_active(&env.disk, plan, time, from).await;
+                    let result =
+                        async { search_active(&env.disk, Plan { from: position, ..plan.await? }, time, from).await }
+                            .await;
                     ReaderCompletion::Seek(Box::new(SeekDone { seek, learned: None, result }))
                 });
             }

@@ -37,7 +37,8 @@ impl<D: Disk> Recovery<'_, D> {
     ) -> Result<Option<(Seq, SegmentRecord)>, DiskError> {
         let id = SegmentId { log: recovered.log.id.clone(), seq };
         let candidate = Candidate { id: id.clone(), record: &record, epoch: recovered.log.meta.epoch() };
-        match self.survey_prepared(&candidate, is_last && self.suits(&record)).await {
+        let lost_end = self.siblings.replayed().durable_ends.get(&record.uid).copied();
+        match self.survey_prepared(&candidate, is_last && lost_end.is_none() && self.suits(&record)).await {
             Ok(Looked::Live(opening)) => {
                 recovered.edits.push(Edit::Live {
                     segment: id,
@@ -48,7 +49,13 @@ impl<D: Disk> Recovery<'_, D> {
                 return Ok(Some((seq, record)));
             }
             Ok(Looked::Empty(Some(prepared))) => recovered.log.next.set_state(Successor::Ready(prepared)),
-            Ok(Looked::Empty(None)) => release(recovered, &id, &record),
+            Ok(Looked::Empty(None)) => {
+                recovered
+                    .report
+                    .damaged
+                    .extend(lost_end.map(|end| format!("segment {id} has lost all its batches, up to offset {end}")));
+                release(recovered, &id, &record);
+            }
             Err(error) => forget(recovered, &id, &record, error)?,
         }
         Ok(None)
@@ -62,6 +69,7 @@ impl<D: Disk> Recovery<'_, D> {
     /// Scans as far as a roll could have written. Resets an empty file if it is `wanted`.
     async fn survey_prepared(&self, candidate: &Candidate<'_>, wanted: bool) -> Result<Looked, DiskError> {
         let record = candidate.record;
+        self.check_replayed(record)?;
         let prepared = unopened(&candidate.id, record).open(self.disk).await?;
         // Cap the buffer at the file size, so that concurrent recoveries do not wait for memory.
         let end = Position(BLOCK as u64).plus(record.look_ahead as usize).min(Position(record.size));

@@ -7,6 +7,7 @@ use super::report::OpenReport;
 use crate::config::{CheckedConfig, sabotaged};
 use crate::format::manifest::Edit;
 use crate::format::segment::{DATA_START, SegmentHeader};
+use crate::id::Cut;
 use crate::id::{Life, LogId, SegmentId, Seq, StoreId};
 use crate::log::preallocation::{for_next_segment, for_usage};
 use crate::log::{IdleSegment, Log, Meta};
@@ -18,6 +19,7 @@ use crate::segment::survey::{Expected, Survey};
 use crate::segment::time::Latest;
 use crate::segment::unopened::Unopened;
 use crate::segment::{mend, survey};
+use crate::shard::context::siblings::Siblings;
 use crate::shard::protocol::Admitted;
 use std::rc::Rc;
 use strandline_disk::{BLOCK, Disk, DiskError, Position};
@@ -36,6 +38,7 @@ pub struct Recovery<'a, D> {
     pub config: &'a CheckedConfig,
     pub life: Life,
     pub store: StoreId,
+    pub siblings: &'a Siblings,
 }
 
 impl<D: Disk> Recovery<'_, D> {
@@ -95,6 +98,18 @@ impl<D: Disk> Recovery<'_, D> {
             close_files(log);
         }
         Ok(recovered)
+    }
+
+    /// Fails if the journal has batches that could not be written to this segment.
+    pub(super) fn check_replayed(&self, record: &SegmentRecord) -> Result<(), DiskError> {
+        self.siblings.replayed().failed.remove(&record.uid).map_or(Ok(()), Err)
+    }
+
+    /// A durable end from the journal bounds a scan just as a truncation does: anything missing below it is damage.
+    fn known_end(&self, record: &SegmentRecord, of_log: &LogRecord) -> Option<Cut> {
+        let durable =
+            self.siblings.replayed().durable_ends.remove(&record.uid).map(|end| Cut { end, epoch: of_log.epoch });
+        of_log.cut.into_iter().chain(durable).max_by_key(|cut| cut.end)
     }
 
     /// Keeps a clean log's prepared file, which must be empty, without opening it.
@@ -166,7 +181,7 @@ impl<D: Disk> Recovery<'_, D> {
                     size: record.size,
                     // Data after the damage distinguishes corruption from a torn tail.
                     look_ahead: if sabotaged!(self.config, TruncateOnBadChecksum) { 0 } else { record.look_ahead },
-                    cut: of_log.cut,
+                    cut: self.known_end(record, of_log),
                 };
                 if let Err(source) = self.take_live(recovered, closed, record, expected).await {
                     if source.is_out_of_descriptors() {
@@ -204,6 +219,7 @@ impl<D: Disk> Recovery<'_, D> {
         record: &SegmentRecord,
         expected: Expected,
     ) -> Result<(), DiskError> {
+        self.check_replayed(record)?;
         let prepared = unopened(&closed.id, record).open(self.disk).await?;
         let file = &prepared.file;
         let mut sight = Sight::of(self.disk, file);

@@ -6,8 +6,10 @@ use crate::config::{CheckedConfig, sabotaged};
 use crate::error::OpenError;
 use crate::format::manifest::Edit;
 use crate::id::{Life, LogId, SegmentId, StoreId};
+use crate::journal::replay::replay;
 use crate::manifest::state::LogRecord;
 use crate::manifest::{Edits, Manifest, ManifestError};
+use crate::policy::JOURNAL_LEVEL;
 use crate::removal::pool::recycle;
 use crate::removal::pool::spares::Spares;
 use crate::removal::reclaim::evidence;
@@ -19,6 +21,7 @@ use crate::removal::space::pressure::{MarksWanted, Stage};
 use crate::removal::workers::exchange::Exchange;
 use crate::removal::workers::relist;
 use crate::shard::context::clock::StoreClock;
+use crate::shard::context::flushes::Flushes;
 use crate::shard::context::siblings::Siblings;
 use crate::{layout, manifest};
 use futures_util::stream;
@@ -83,7 +86,9 @@ pub async fn open_manifest<D: Disk>(disk: &D, config: &CheckedConfig) -> Result<
     let trash = trash::find(disk, manifest.state(), degraded).await?;
     strays.extend(trash.foreign);
     let spares = Spares::new(config.spare_bytes_max, pooled.spares).with_half_removed(pooled.half_removed);
-    let siblings = Siblings::new(spares).with_trash(trash.held, degraded).with_clock(clock);
+    let mut siblings = Siblings::new(spares).with_trash(trash.held, degraded).with_clock(clock);
+    siblings.flushes = Flushes::new(config.shards);
+    siblings.is_format_2 = (manifest.state().policies.levels.fields >= JOURNAL_LEVEL).into();
     let siblings = Arc::new(siblings.with_scrub(manifest.state().scrub.clone()));
     measure_free_space(disk, config, &siblings);
 
@@ -91,6 +96,8 @@ pub async fn open_manifest<D: Disk>(disk: &D, config: &CheckedConfig) -> Result<
     let gone = trash.gone.iter().map(|uid| Edit::Gone { uid: *uid });
     let durable = manifest.edits().submit([Edit::Opened { life }].into_iter().chain(gone).collect());
     with_manifest_commits(Some(&mut manifest), durable).await.map_err(refused)?;
+    // After the commit above, so that what decides which entries apply is durable.
+    let mut replayed = replay(disk, config, store, manifest.state()).await?;
     let mut released = release::due(manifest.state(), disk.now().wall_ms);
     // Only a sweep, which checks the clock, deletes quarantined orphans.
     released.retain(|given| !trash::is_held(&given.record));
@@ -99,8 +106,10 @@ pub async fn open_manifest<D: Disk>(disk: &D, config: &CheckedConfig) -> Result<
     }
     let logs = manifest.state().logs.iter().map(|(id, record)| (id.clone(), record.clone())).collect();
     let took = took(disk, started_ns);
-    let warnings = loaded.damage.into_iter().chain(trash.warnings).collect();
-    let report = OpenReport { warnings, strays, took, ..OpenReport::default() };
+    let warnings = loaded.damage.into_iter().chain(trash.warnings).chain(replayed.warnings.drain(..)).collect();
+    let report =
+        OpenReport { warnings, strays, took, damaged: std::mem::take(&mut replayed.damage), ..OpenReport::default() };
+    *siblings.replayed() = replayed;
     Ok(Opened { manifest, store, life, logs, released, siblings, report })
 }
 
@@ -210,7 +219,7 @@ fn strays<D: Disk>(disk: &D, manifest: &Manifest<D>) -> Result<(Vec<String>, usi
     let entries = disk.list(&disk.root())?;
     let directories = entries.into_iter().filter(|entry| entry.kind == EntryKind::Directory);
     let names = directories.map(|entry| entry.name.to_string_lossy().into_owned());
-    let names = names.filter(|name| !layout::RESERVED.contains(&name.as_str()));
+    let names = names.filter(|name| !layout::is_reserved(name));
     let (found, strays): (Vec<String>, Vec<String>) = names.partition(|name| known.contains(name));
     Ok((strays, found.len()))
 }

@@ -18,7 +18,6 @@ use crate::segment::active::PreparedFile;
 use crate::segment::survey;
 use crate::segment::unopened::Unopened;
 use crate::shard::context::Env;
-use futures_util::StreamExt;
 use futures_util::future::join;
 use std::rc::Rc;
 use strandline_disk::{Access, Directory, Disk, DiskError, Errno, File, OpenFile, Position, Verb, transfer};

@@ -36,7 +36,8 @@ pub enum ReopenError {
 pub fn schedule_mark<D: Disk>(core: &mut Core<D>, number: LogNumber) {
     core.files.note_open(&core.logs, number);
     let (cx, log) = (&mut core.cx, &core.logs[number]);
-    if log.needs_mark() || log.needs_reopen_for_mark() {
+    // While it has a backlog, the journal records its durable end.
+    if (log.needs_mark() && log.backlog.is_empty()) || log.needs_reopen_for_mark() {
         let delay_ns = cx.config.idle_mark_after.as_nanos() as u64;
         let factor = if cx.descriptors.are_scarce() { MARK_DELAY_WHEN_SCARCE } else { 1 };
         let idle_at_ns = log.appends.last_commit_ns().saturating_add(delay_ns.saturating_mul(factor));

@@ -48,7 +48,7 @@ impl From<&Closed> for ReleasedFile {
 impl From<&Active> for ReleasedFile {
     fn from(active: &Active) -> ReleasedFile {
         let Active { uid, generation, size, anchored, .. } = *active;
-        let file = Some(active.file.clone());
+        let file = active.file.clone();
         ReleasedFile { seq: active.id.seq, uid, generation, blocks: whole(anchored, size), file }
     }
 }

@@ -11,6 +11,7 @@ use crate::log::{Growth, Log, Successor, Unprepared};
 use crate::policy::SEGMENT_MAX_AGE_MS_MIN;
 use crate::segment::active::{Active, PreparedFile, batch_limit};
 use crate::segment::closed::{Closed, Loaded};
+use crate::segment::resting;
 use crate::segment::unopened::Unopened;
 use crate::shard::context::Context;
 use crate::shard::context::timers::Timer;
@@ -30,6 +31,8 @@ const AGE_CHECK_MIN: Duration = Duration::from_millis(1);
 pub enum NoSpace {
     /// Earlier writes must become durable first.
     NeedsFlush,
+    /// The segment is full, and only an active segment may have batches that are just in the journal.
+    NeedsWriteBack,
     /// The log is scheduled again when its next segment, or more space, is ready.
     Preparing,
     Rejected(AppendError),
@@ -51,6 +54,9 @@ impl Segments {
                     return Err(NoSpace::NeedsFlush);
                 }
             }
+        }
+        if !log.backlog.is_empty() {
+            return Err(NoSpace::NeedsWriteBack);
         }
         // Nothing in the next segment may become durable before all of this one, or a crash would leave a gap.
         if !log.is_settled() && !sabotaged!(cx.config, RollBeforeFlush) {
@@ -129,7 +135,7 @@ impl Segments {
     }
 
     /// Rolls an old segment of a log without appends; the next append starts a new one. Returns whether the log must
-    /// be flushed first.
+    /// be flushed and written back first.
     pub fn check_age<D: Disk>(&mut self, core: &mut Core<D>, number: LogNumber) -> bool {
         let (cx, log) = (&core.cx, &core.logs[number]);
         let (may_write, is_idle) = (!log.health.is_failed() && !cx.is_closing(), log.segments.idle().is_some());
@@ -138,7 +144,7 @@ impl Segments {
         let rolls = is_due && !log.appends.has_queued();
         if is_idle && is_due {
             self.reopen(core, number); // Checks the age again when it completes.
-        } else if rolls && log.is_settled() && !matches!(log.segments.growth(), Growth::Running) {
+        } else if rolls && log.is_written_back() && !matches!(log.segments.growth(), Growth::Running) {
             cx.queue.counters.rolls.fetch_add(1, Ordering::Relaxed);
             self.close_active(core, number);
         } else if may_write || !is_idle || log.gate.is_exclusive() {
@@ -193,11 +199,12 @@ fn is_old<D: Disk>(cx: &Context<D>, log: &Log<Admitted>, opened_at_ms: u64) -> b
 }
 
 fn into_closed(full: Active, end: Offset) -> Closed {
+    let Some(file) = full.file.clone() else { return resting::rest(full, end).0 };
     let empty =
         Closed { allocated: full.allocated(), ..Closed::empty(&Unopened::from(&full), full.base, full.opened_at_ms) };
     let (data_end, logical_bytes, client_time_max_ms) =
         (full.staged_end(), full.logical_bytes(), full.index.client_time_max_ms());
-    let (Active { file, index, store_times_ms, .. }, damage, used_ns) = (full, Vec::new(), Cell::new(0));
+    let (Active { index, store_times_ms, .. }, damage, used_ns) = (full, Vec::new(), Cell::new(0));
     let loaded = Loaded { file, client_time_max_ms, index, data_end, store_times_ms, surveyed: true, damage, used_ns };
     Closed { end, logical_bytes, latest: loaded.latest(), loaded: Some(Rc::new(loaded)), ..empty }
 }

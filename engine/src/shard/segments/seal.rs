@@ -117,6 +117,7 @@ impl Segments {
             Ok(SealedAs { at_ms, logical_bytes, shrink_to }) => {
                 (closed.sealed, closed.sealed_at_ms, closed.logical_bytes, closed.loaded) =
                     (true, at_ms, logical_bytes, None);
+                closed.known = None;
                 waiters.for_each(|(dropped, answer)| answer.give(Ok(sealed(closed, dropped))));
                 self.release_trimmed(core, number);
                 self.shrink_queue.extend(shrink_to.map(|size| Shrink { number, seq, size }));

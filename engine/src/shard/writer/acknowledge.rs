@@ -11,6 +11,7 @@ use crate::shard::protocol::LogNumber;
 use crate::shard::reader::Reader;
 use crate::shard::segments::Segments;
 use crate::shard::segments::idle::schedule_mark;
+use std::ops::Range;
 use std::sync::atomic::Ordering;
 use strandline_disk::Disk;
 
@@ -28,6 +29,41 @@ impl Writer {
     ) {
         self.direct.note_written();
         note_latency(core, done.started_ns);
+        let log = &mut core.logs[done.number];
+        let carried_backlog = log.appends.flights().front().is_some_and(|first| first.end == done.end);
+        if carried_backlog && done.result.is_ok() && !log.health.is_failed() {
+            self.write_back.discard(log, done.number);
+        }
+        self.complete_flight(core, segments, reader, done);
+    }
+
+    /// Acknowledges the journal frames that have completed, in order.
+    pub(super) fn complete_frames<D: Disk>(&mut self, core: &mut Core<D>, segments: &Segments, reader: &mut Reader) {
+        while let Some((mut frame, result)) = self.journal.pop_completed() {
+            let started_ns = frame.started_ns;
+            core.observe(&result);
+            if !frame.members.is_empty() {
+                note_latency(core, started_ns);
+            }
+            for (number, Range { start: at, end }) in frame.members.drain(..) {
+                self.complete_flight(
+                    core,
+                    segments,
+                    reader,
+                    WriteDone { number, at, end, result: result.clone(), started_ns },
+                );
+            }
+        }
+    }
+
+    fn complete_flight<D: Disk>(
+        &mut self,
+        core: &mut Core<D>,
+        segments: &Segments,
+        reader: &mut Reader,
+        done: WriteDone,
+    ) {
+        self.last_commit_ns = core.cx.now().boot_ns;
         core.cx.queue.counters.commits.fetch_add(1, Ordering::Relaxed);
         let WriteDone { number, at, end, result, .. } = done;
         let log = &mut core.logs[number];
@@ -58,7 +94,9 @@ impl Writer {
         let mut needs_flush = false;
         while let Some((mut flight, durable)) = core.logs[number].pop_completed_write() {
             needs_flush |= flight.durable && !durable;
-            reader.cache(&core.logs, number, &mut flight.staged, core.cx.queue.payloads());
+            if let Some(chunk) = flight.chunk {
+                reader.cache(&core.logs, number, chunk);
+            }
             for mut staged in flight.staged.drain(..) {
                 if staged.receipt.level == Level::Durable && !durable {
                     needs_flush = true;
@@ -68,10 +106,7 @@ impl Writer {
                     self.responses.push(staged);
                 }
             }
-            // A mark did not take its list from the spares.
-            if flight.staged.capacity() > 0 {
-                self.spare_lists.push(flight.staged);
-            }
+            self.spare_lists.push(flight.staged);
         }
         let log = &core.logs[number];
         needs_flush |= log.has_unflushed() && log.appends.is_flush_urgent();
@@ -104,15 +139,16 @@ impl Writer {
     fn acknowledge<D: Disk>(&mut self, core: &mut Core<D>, segments: &Segments, number: LogNumber) {
         let (log, counters) = (&mut core.logs[number], &core.cx.queue.counters);
         log.publish_bounds(); // First, so that a producer can read what was acknowledged.
+        self.journal.note_durable(number, core.cx.now().boot_ns);
         self.acknowledged += self.responses.len();
-        for Staged { receipt, header, answer, admitted, .. } in self.responses.drain(..) {
+        for Staged { receipt, payload_bytes, answer, admitted, .. } in self.responses.drain(..) {
             counters.records.fetch_add(receipt.end.since(receipt.first), Ordering::Relaxed);
-            counters.bytes.fetch_add(u64::from(header.payload_bytes), Ordering::Relaxed);
+            counters.bytes.fetch_add(u64::from(payload_bytes), Ordering::Relaxed);
             if let (Some(answer), Some(admitted)) = (answer, admitted) {
                 self.wakes.add(admitted.leave(answer, Ok(receipt)));
             }
         }
-        self.wakes.wake();
+
         log.notify_waiters();
         if !log.has_unflushed() {
             log.appends.stop_flush_interval();
@@ -121,7 +157,11 @@ impl Writer {
         }
         segments.announce(core, number);
         core.logs.wake_operations(number);
-        if core.logs[number].appends.has_queued() { core.logs.schedule(number) } else { schedule_mark(core, number) }
+        if core.logs[number].appends.has_queued() {
+            core.logs.schedule(number)
+        } else if core.logs[number].backlog.is_empty() {
+            schedule_mark(core, number)
+        }
     }
 
     /// Flushes after `flush_interval`, or now if `flush_bytes` are unflushed.

@@ -60,6 +60,9 @@ impl DirectPath {
         cx.spawn(mailbox, async move {
             // With `dsync`, this is the flush that a durable acknowledgement relies on.
             let (_, result) = transfer::write(&env.disk, &file, buffer, at, dsync).await;
+            if dsync {
+                env.await_other_flushes().await;
+            }
             WriterCompletion::Written(WriteDone { number, at, end, result, started_ns })
         });
     }
@@ -93,12 +96,16 @@ fn start_flush<D: Disk>(core: &mut Core<D>, mailbox: &Mailbox<WriterCompletion>,
     let active = log.segments.active().filter(|active| active.unflushed_bytes() > 0);
     log.appends.take_flush_request(active.is_some());
     let Some(active) = active else { return false };
-    let (covered, file) = ((log.appends.written_end(), active.written_end()), active.file.clone());
+    let (covered, file) = (
+        (log.appends.written_end(), active.written_end()),
+        active.file.clone().expect("a file stays open until it is flushed"),
+    );
     let (env, started_ns) = (core.cx.env(), core.cx.now().boot_ns);
     env.queue.counters.flushes.fetch_add(1, Ordering::Relaxed);
     core.cx.spawn(mailbox, async move {
         // Plain writes are acknowledged as durable only after this.
         let result = if sabotaged!(env.config, SkipFlush) { Ok(()) } else { transfer::sync(&env.disk, &file).await };
+        env.await_other_flushes().await;
         WriterCompletion::Flushed(FlushDone { number, covered, result, started_ns })
     });
     true

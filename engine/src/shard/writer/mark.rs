@@ -2,7 +2,6 @@
 
 use super::Writer;
 use crate::format::batch::HEADER_BYTES;
-use crate::log::Level;
 use crate::shard::core::Core;
 use crate::shard::file_cache::MarkPlan;
 use crate::shard::protocol::LogNumber;
@@ -41,13 +40,22 @@ impl Writer {
         marked
     }
 
-    /// `None` if no buffer is free or the segment was never written.
+    /// `None` if the mark has to wait, or the segment was never written.
     pub(super) fn stage_mark<D: Disk>(&mut self, core: &mut Core<D>, number: LogNumber) -> Option<()> {
-        let log = &mut core.logs[number];
-        let active = log.segments.active_mut().filter(|active| !active.is_new())?;
-        // If the file is likely to be evicted, the mark fills its block so that reopening has nothing to read.
-        let length = HEADER_BYTES + if core.cx.descriptors.are_scarce() { active.pad_bytes(HEADER_BYTES) } else { 0 };
-        let laid = active.lay(core.cx.disk.pool(), length)?;
-        self.finish_write((log, number), &core.cx, (laid, length), Level::Durable, Vec::new())
+        let log = &core.logs[number];
+        log.segments.active().filter(|active| !active.is_new())?;
+        let may_be_direct = log.backlog.is_empty() && log.active_file().is_some();
+        let prefers_direct = may_be_direct && (!log.backlog.was_used() || self.router.is_sole(number));
+        if !prefers_direct && self.entry_bytes_max() >= HEADER_BYTES {
+            self.reserve_entry(core, HEADER_BYTES).then_some(())?;
+            return self.encode_entry(&core.cx, &mut core.logs[number], number);
+        }
+        if may_be_direct {
+            return self.encode_direct(&core.cx, &mut core.logs[number], number);
+        }
+        if log.backlog.is_empty() {
+            core.logs[number].close_active_file(); // The mark timer reopens it.
+        }
+        None
     }
 }

@@ -1,12 +1,15 @@
-//! The append path: `admit` assigns offsets, `stage` encodes batches into buffers, `direct` makes the buffers durable,
-//! and `acknowledge` publishes and responds. Only `direct` knows how bytes reach stable storage.
+//! The append path: `admit` assigns offsets, `route` and `stage` put batches into a `journal` frame or a `direct`
+//! write, and `acknowledge` publishes and responds. `write_back` later copies journalled batches to their segments.
 
 mod acknowledge;
 mod admit;
 mod direct;
+mod journal;
 mod mark;
 mod resume;
+mod route;
 mod stage;
+mod write_back;
 
 use crate::log::{Log, Staged};
 use crate::pending::Wakes;
@@ -17,12 +20,17 @@ use crate::shard::protocol::{Admitted, LogNumber};
 use crate::shard::reader::Reader;
 use crate::shard::segments::Segments;
 use direct::{DirectPath, FlushDone, WriteDone};
+use journal::{Journal, JournalCompletion};
 use resume::Rescanned;
+use route::Router;
 use strandline_disk::{Disk, DiskError};
+use write_back::{JobDone, WriteBack};
 
 pub enum WriterCompletion {
     Written(WriteDone),
     Flushed(FlushDone),
+    Journal(JournalCompletion),
+    WrittenBack(LogNumber, JobDone),
     Rescanned(LogNumber, Result<Rescanned, DiskError>),
 }
 
@@ -37,7 +45,13 @@ pub struct Demand {
 
 #[derive(Default)]
 pub struct Writer {
+    router: Router,
     direct: DirectPath,
+    journal: Journal,
+    write_back: WriteBack,
+    last_commit_ns: u64,
+    /// When background work is due without any other event.
+    deadline_ns: u64,
     demand: Demand,
     acknowledged: usize,
     // Reused, so that a commit does not allocate.
@@ -48,6 +62,37 @@ pub struct Writer {
 }
 
 impl Writer {
+    /// Sets up the journal of a shard that is opening.
+    pub async fn start_journal<D: Disk>(&mut self, core: &mut Core<D>) {
+        if let Some(start) = self.journal.start(&core.cx, false) {
+            let started = start.await;
+            self.journal.complete(core, started);
+        }
+    }
+
+    /// Submits the open journal frame if it is due. Returns whether it did.
+    pub fn submit<D: Disk>(&mut self, core: &mut Core<D>) -> bool {
+        self.journal.submit_if_due(core, &self.mailbox)
+    }
+
+    /// Starts write-back and journal maintenance. Called last in a turn, so that commits reach the disk first.
+    pub fn run_background<D: Disk>(&mut self, core: &mut Core<D>) {
+        let write_back_ns = self.write_back.run(core, &self.mailbox, &self.journal, self.last_commit_ns);
+        let last_commit_ns = if self.direct.is_busy() { core.cx.now().boot_ns } else { self.last_commit_ns };
+        self.deadline_ns =
+            write_back_ns.min(self.journal.maintain(core, &self.mailbox, self.write_back.oldest_lsn(), last_commit_ns));
+    }
+
+    pub fn deadline_ns(&self) -> u64 {
+        self.deadline_ns
+    }
+
+    /// Writes a log's backlog to its segment now. Returns whether there is anything to wait for; the log is then
+    /// scheduled afterwards.
+    pub fn request_write_back(&mut self, log: &Log<Admitted>, number: LogNumber) -> bool {
+        self.write_back.request(log, number)
+    }
+
     /// Flushes what a log has written.
     pub fn request_flush(&mut self, logs: &mut LogTable, number: LogNumber) {
         self.direct.request_flush(logs, number);
@@ -59,7 +104,7 @@ impl Writer {
     }
 
     pub fn is_committing(&self) -> bool {
-        self.direct.is_busy()
+        self.direct.is_busy() || self.journal.is_committing()
     }
 
     pub fn take_demand(&mut self) -> Demand {
@@ -85,12 +130,28 @@ impl Writer {
         match completion {
             WriterCompletion::Written(done) => self.complete_write(core, segments, reader, done),
             WriterCompletion::Flushed(done) => self.complete_flush(core, segments, done),
+            WriterCompletion::Journal(done) => {
+                self.journal.complete(core, done);
+                self.complete_frames(core, segments, reader);
+            }
+            WriterCompletion::WrittenBack(number, done) => {
+                self.write_back.complete(core, number, done);
+                let log = &mut core.logs[number];
+                if log.health.is_resumable() && log.backlog.is_empty() {
+                    log.health.reset_attempts();
+                    self.try_resume(core, number);
+                }
+            }
             WriterCompletion::Rescanned(number, result) => resume::complete(core, segments, reader, number, result),
         }
+        self.wakes.wake();
     }
 
-    /// Flushes and marks every log for shutdown. Returns whether nothing is left to write.
+    /// Flushes, marks and writes back every log for shutdown. Returns whether nothing is left to write.
     pub fn drain<D: Disk>(&mut self, core: &mut Core<D>) -> bool {
+        if self.write_back.is_busy() {
+            return false;
+        }
         for number in core.logs.numbers() {
             let log = &core.logs[number];
             if log.needs_mark() {
@@ -99,9 +160,17 @@ impl Writer {
                 self.request_flush(&mut core.logs, number);
             }
         }
+        self.submit(core);
+        if !self.is_committing() {
+            self.write_back.request_all(&self.journal);
+        }
         let is_done = |log: &Log<_>| {
             (log.is_settled() || log.health.is_failed()) && !log.appends.has_queued() && !log.needs_mark()
         };
-        core.logs.iter().all(is_done) && !self.direct.has_flush_requests() && !self.is_committing()
+        core.logs.iter().all(is_done)
+            && !self.direct.has_flush_requests()
+            && !self.is_committing()
+            && self.write_back.is_drained()
+            && self.journal.close(core, &self.mailbox, self.write_back.oldest_lsn())
     }
 }

@@ -33,7 +33,7 @@ pub enum Rescanned {
 
 impl Writer {
     /// Tries to resume a log, unless it is busy, the disk is still full, or the last attempt was too recent.
-    pub fn try_resume<D: Disk>(&self, core: &mut Core<D>, number: LogNumber) {
+    pub fn try_resume<D: Disk>(&mut self, core: &mut Core<D>, number: LogNumber) {
         let (log, env) = (&mut core.logs[number], core.cx.env());
 
         let is_busy =
@@ -45,6 +45,9 @@ impl Writer {
         };
         if !log.health.take_attempt(core.cx.now().boot_ns, RETRY_NS) {
             return;
+        }
+        if !log.backlog.is_empty() {
+            return self.write_back.retry(log, number);
         }
         let Active { uid, base, size, look_ahead, opened_at_ms, announced, .. } = *active;
         let expected = Expected { uid, base, end: None, size, look_ahead, cut: log.health.uncleared() };

@@ -1,8 +1,12 @@
-//! Encodes a log's queued batches into one registered buffer.
+//! Encodes a log's queued batches into a registered buffer: the open journal frame, or a write of its own.
 
 use super::Writer;
+use super::route::Route;
 use crate::config::{SmallCommits, sabotaged};
-use crate::format::batch::{BatchHeader, total_length};
+use crate::format::batch::{BatchHeader, HEADER_BYTES, total_length};
+use crate::format::journal::Entry;
+use crate::log::backlog::Image;
+use crate::log::tail_cache::{Chunk, Kept};
 use crate::log::{Flight, Level, Log, Queued, Staged};
 use crate::segment::active::Active;
 use crate::segment::tail::Laid;
@@ -32,92 +36,212 @@ impl Writer {
         if log.segments.needs_reopen() {
             return segments.reopen(core, number);
         }
-        if !self.has_slot(core, number) || lingers(core, number) {
+        if lingers(core, number) {
             return;
         }
+        let Some(route) = self.take_slot(core, number) else { return };
+        if route == Route::Direct && core.logs[number].segments.active().is_some_and(|active| active.file.is_none()) {
+            core.logs[number].close_active_file();
+            return segments.reopen(core, number);
+        }
         match segments.reserve(core, number) {
-            Ok(()) => match self.encode(&core.cx, &mut core.logs[number], number) {
-                Some(()) => segments.prepare_ahead(core, number),
-                None => core.logs.schedule(number), // No buffer is free.
-            },
+            Ok(()) => {
+                let log = &mut core.logs[number];
+                let staged = if route == Route::Journal {
+                    self.encode_entry(&core.cx, log, number)
+                } else {
+                    self.encode_direct(&core.cx, log, number)
+                };
+                // No buffer was free, or the frame is full.
+                if staged.is_none() || (route == Route::Journal && log.appends.has_queued()) {
+                    core.logs.schedule(number);
+                }
+                self.router.note_write(number);
+                segments.prepare_ahead(core, number);
+            }
+            Err(NoSpace::NeedsWriteBack) => {
+                self.request_write_back(&core.logs[number], number);
+                yield_descriptors(core, number);
+            }
             Err(NoSpace::NeedsFlush) => self.request_flush(&mut core.logs, number),
             Err(NoSpace::Rejected(error)) => core.reject_queued(number, &error),
             Err(NoSpace::Preparing) => {}
         }
     }
 
-    /// Whether a write of this log may start beside what is in flight.
-    fn has_slot<D>(&mut self, core: &mut Core<D>, number: LogNumber) -> bool {
+    /// The route for a log's next write, if that may start beside what is in flight.
+    fn take_slot<D: Disk>(&mut self, core: &mut Core<D>, number: LogNumber) -> Option<Route> {
         let (config, log) = (&core.cx.config, &core.logs[number]);
-        let in_flight = log.appends.flights().len();
+        let (in_flight, is_direct) = (log.appends.flights().len(), log.has_direct_writes());
         let is_worthwhile = log.appends.queued_bytes() >= PIPELINE_BYTES || config.small_commits == SmallCommits::Pad;
-        in_flight == 0
-            || (is_worthwhile
-                && in_flight < config.commit_depth
-                && log.segments.active().is_some_and(Active::ends_on_a_block))
+        if (in_flight > 0 && !is_worthwhile && (is_direct || self.router.is_sole(number)))
+            || self.write_back.is_awaited(number)
+        {
+            return None;
+        }
+        let carry_max =
+            || if self.write_back.is_writing(number) { 0 } else { config.commit_bytes_max as usize - 2 * BLOCK };
+        match self.router.choose(log, number, self.entry_bytes_max(), carry_max) {
+            Route::Direct => {
+                let may_overlap = is_direct
+                    && in_flight < config.commit_depth
+                    && log.segments.active().is_some_and(Active::ends_on_a_block);
+                return (in_flight == 0 || may_overlap).then_some(Route::Direct);
+            }
+            Route::AfterWriteBack => {
+                self.request_write_back(log, number);
+            }
+            // Replay must find everything before an entry in the segment or in an earlier frame.
+            Route::Journal if is_direct => self.request_flush(&mut core.logs, number),
+            Route::Journal => {
+                let length = total_length(log.appends.queued().front()?.batch.payload().len());
+                if self.reserve_entry(core, length) {
+                    return Some(Route::Journal);
+                }
+                core.logs.schedule(number);
+            }
+        }
+        yield_descriptors(core, number);
+        None
     }
 
-    fn encode<D: Disk>(&mut self, cx: &Context<D>, log: &mut Log<Admitted>, number: LogNumber) -> Option<()> {
-        let (count, length) = select_batches(log, log.segments.active()?, cx.config.commit_bytes_max as usize);
+    /// The largest batch that may go to the journal; 0 while it cannot be used.
+    pub(super) fn entry_bytes_max(&self) -> usize {
+        if self.write_back.is_stalled() { 0 } else { self.journal.entry_bytes_max() }
+    }
+
+    /// Whether the open frame and the write-back buffer have space for an entry.
+    pub(super) fn reserve_entry<D: Disk>(&mut self, core: &Core<D>, length: usize) -> bool {
+        !self.write_back.is_full(&core.cx.config) && self.journal.reserve(core, &self.mailbox, length)
+    }
+
+    /// Adds the log's queued batches to the open frame, or a mark if it has none.
+    pub(super) fn encode_entry<D: Disk>(
+        &mut self,
+        cx: &Context<D>,
+        log: &mut Log<Admitted>,
+        number: LogNumber,
+    ) -> Option<()> {
+        let space = self.journal.space();
+        let (count, length) = select_batches(log, log.segments.active()?, space.len());
+        let (position, epoch) = (log.segments.active()?.staged_end(), log.meta.epoch());
+        if log.backlog.is_empty() {
+            log.backlog.begin(log.segments.active_mut()?.take_prefix());
+        }
         self.demand.pipelining |= length >= PIPELINE_BYTES / 8 * count.max(1);
-        let active = log.segments.active_mut()?;
+        let mut flight = encode_batches(cx, log, count, space, self.spare_lists.pop().unwrap_or_default())?;
+        let chunk = match &flight.chunk {
+            Some(chunk) => chunk.clone(),
+            None => {
+                let header = encode_mark(cx, log, &mut space[..HEADER_BYTES], &mut flight)?;
+                Chunk::new(vec![Kept { position, header, payload: Vec::new() }], cx.queue.payloads())
+            }
+        };
+        let (uid, length) = (log.segments.active()?.uid, flight.end.since(position) as usize);
+        let lsn = self.journal.push(number, Entry { uid, position, length, epoch, end: flight.end_offset });
+        self.write_back.push(cx, (log, number), lsn, chunk);
+        log.appends.begin_write(Flight { journalled: true, durable: true, ..flight });
+        if cx.descriptors.are_scarce() {
+            log.drop_active_file();
+        }
+        Some(())
+    }
+
+    /// Writes the log's backlog and queued batches to its segment, or a mark if none are queued.
+    pub(super) fn encode_direct<D: Disk>(
+        &mut self,
+        cx: &Context<D>,
+        log: &mut Log<Admitted>,
+        number: LogNumber,
+    ) -> Option<()> {
+        let (active, file) = (log.segments.active()?, log.active_file()?.clone());
+        let carried =
+            (!log.backlog.is_empty() && !log.has_direct_writes()).then(|| log.backlog.image(active.uid, u64::MAX));
+        let prefix = carried.as_ref().map_or(active.prefix_bytes(), Image::bytes);
+        let (count, length) = select_batches(log, active, cx.config.commit_bytes_max as usize / BLOCK * BLOCK - prefix);
+        self.demand.pipelining |= length >= PIPELINE_BYTES / 8 * count.max(1);
         let pads =
             cx.config.small_commits == SmallCommits::Pad || (cx.config.commit_depth > 1 && length >= PAD_FROM_BYTES);
-        let padding = if pads { active.pad_bytes(length) } else { 0 };
-        let mut laid = active.lay(cx.disk.pool(), length + padding)?;
-        let mut batches = self.spare_lists.pop().unwrap_or_default();
-        let (durable_to, epoch, life) = (log.appends.durable_end(), log.meta.epoch(), cx.life);
-        let mut level = Level::Accepted;
-        for _ in 0..count {
-            let Some(Queued { batch, receipt, mut answer, admitted, .. }) = log.appends.stage_next() else { break };
-            if let Some(answer) = answer.take_if(|_| sabotaged!(cx.config, AnswerBeforeCompletion)) {
-                answer.give(Ok(receipt));
+        let mark_bytes = match count {
+            // If the file is likely to be evicted, the mark fills its block so that reopening has nothing to read.
+            0 if cx.descriptors.are_scarce() => HEADER_BYTES + active.pad_bytes(HEADER_BYTES),
+            0 => HEADER_BYTES,
+            _ if pads => active.pad_bytes(length),
+            _ => 0,
+        };
+        let Laid { mut buffer, at, kept } = match &carried {
+            Some(image) => {
+                let mut buffer = cx.disk.pool().take((prefix + length + mark_bytes).next_multiple_of(BLOCK))?;
+                image.copy_to(image.span.start, &mut buffer);
+                Laid { buffer, at: image.span.start, kept: prefix }
             }
-            let (store_time_ms, position) = (receipt.store_time_ms, active.staged_end());
-            let header = BatchHeader { store_time_ms, durable_to, epoch, life, ..batch.header(receipt.first) };
-            laid.kept += active.lay_batch(&header, batch.payload(), &mut laid.buffer[laid.kept..]);
-            level = level.max(receipt.level);
-            batches.push(Staged {
-                receipt,
-                position,
-                header,
-                payload: batch.into_payload(),
-                answer,
-                admitted: Some(admitted),
-            });
-        }
-        self.finish_write((log, number), cx, (laid, padding), level, batches)
-    }
-
-    /// Ends a buffer with a mark of `mark_bytes`, unless that is 0, and adds it to the next commit.
-    pub(super) fn finish_write<D: Disk>(
-        &mut self,
-        (log, number): (&mut Log<Admitted>, LogNumber),
-        cx: &Context<D>,
-        (Laid { mut buffer, at, kept }, mark_bytes): (Laid, usize),
-        level: Level,
-        staged: Vec<Staged<Admitted>>,
-    ) -> Option<()> {
-        let (durable_to, end_offset) = (log.appends.durable_end(), log.appends.staged_end());
-        let active = log.segments.active_mut()?;
+            None => log.segments.active_mut()?.lay(cx.disk.pool(), length + mark_bytes)?,
+        };
+        let mut flight =
+            encode_batches(cx, log, count, &mut buffer[kept..], self.spare_lists.pop().unwrap_or_default())?;
         if mark_bytes > 0 {
-            let (first, store_time_ms, epoch) = (end_offset, log.appends.last_store_time_ms(), log.meta.epoch());
-            let header = BatchHeader {
-                first,
-                end: first,
-                store_time_ms,
-                durable_to,
-                epoch,
-                life: cx.life,
-                ..BatchHeader::default()
-            };
-            active.lay_mark(&header, &mut buffer[kept..kept + mark_bytes]);
+            encode_mark(cx, log, &mut buffer[kept + length..][..mark_bytes], &mut flight)?;
         }
-        active.laid(&buffer, at);
-        let (end, file) = (active.staged_end(), active.file.clone());
-        let flight = Flight { staged, end_offset, end, durable_to, durable: false, completed: false };
+        log.segments.active_mut()?.laid(&buffer, at);
+        // The backlog is dropped when this write completes, so it has to be durable by then.
+        let level = flight
+            .staged
+            .iter()
+            .map(|staged| staged.receipt.level)
+            .max()
+            .filter(|_| carried.is_none())
+            .unwrap_or(Level::Durable);
         self.direct.write((cx, &self.mailbox), (log, number), (file, buffer, at), level, flight);
         Some(())
+    }
+}
+
+/// Encodes the next `count` batches at the start of `buffer`.
+fn encode_batches<D>(
+    cx: &Context<D>,
+    log: &mut Log<Admitted>,
+    count: usize,
+    buffer: &mut [u8],
+    mut staged: Vec<Staged<Admitted>>,
+) -> Option<Flight<Admitted>> {
+    let (durable_to, epoch, life) = (log.appends.durable_end(), log.meta.epoch(), cx.life);
+    let (active, mut batches, mut used) = (log.segments.active_mut()?, Vec::with_capacity(count), 0);
+    for _ in 0..count {
+        let Some(Queued { batch, receipt, mut answer, admitted, .. }) = log.appends.stage_next() else { break };
+        if let Some(answer) = answer.take_if(|_| sabotaged!(cx.config, AnswerBeforeCompletion)) {
+            answer.give(Ok(receipt));
+        }
+        let (store_time_ms, position) = (receipt.store_time_ms, active.staged_end());
+        let header = BatchHeader { store_time_ms, durable_to, epoch, life, ..batch.header(receipt.first) };
+        used += active.lay_batch(&header, batch.payload(), &mut buffer[used..]);
+        staged.push(Staged { receipt, payload_bytes: header.payload_bytes, answer, admitted: Some(admitted) });
+        batches.push(Kept { position, header, payload: batch.into_payload() });
+    }
+    let chunk = (count > 0).then(|| Chunk::new(batches, cx.queue.payloads()));
+    let (end_offset, end) = (log.appends.staged_end(), active.staged_end());
+    Some(Flight { staged, chunk, end_offset, end, durable_to, journalled: false, durable: false, completed: false })
+}
+
+/// Ends a write with a mark that fills `buffer`.
+fn encode_mark<D>(
+    cx: &Context<D>,
+    log: &mut Log<Admitted>,
+    buffer: &mut [u8],
+    flight: &mut Flight<Admitted>,
+) -> Option<BatchHeader> {
+    let (first, durable_to, store_time_ms) = (flight.end_offset, flight.durable_to, log.appends.last_store_time_ms());
+    let (epoch, life, active) = (log.meta.epoch(), cx.life, log.segments.active_mut()?);
+    let header = BatchHeader { first, end: first, store_time_ms, durable_to, epoch, life, ..BatchHeader::default() };
+    active.lay_mark(&header, buffer);
+    flight.end = active.staged_end();
+    Some(header)
+}
+
+/// A log that waits for write-back must not hold the descriptors that write-back needs.
+fn yield_descriptors<D>(core: &mut Core<D>, number: LogNumber) {
+    if core.cx.descriptors.are_scarce() {
+        core.logs[number].drop_active_file();
+        core.logs[number].next.park();
     }
 }
 
@@ -140,7 +264,7 @@ fn select_batches(log: &Log<Admitted>, active: &Active, bytes_max: usize) -> (us
     let (mut count, mut length) = (0, 0);
     for queued in log.appends.queued().iter().take(log.batches_before_operation()) {
         let more = length + total_length(queued.batch.payload().len());
-        let fits = active.buffer_bytes(more) <= bytes_max && active.is_allocated(more) && active.may_fly(more);
+        let fits = more <= bytes_max && active.is_allocated(more) && active.may_fly(more);
         if count > 0 && (!fits || queued.rolls()) {
             break;
         }

@@ -90,7 +90,9 @@ impl Disk {
         }
         let Some((directory, name)) = path.split_once('/') else { return false };
         // What is kept aside and in snapshots only an operator removes.
-        if [layout::AUDIT_DIRECTORY, layout::ASIDE_DIRECTORY, layout::SNAPSHOTS_DIRECTORY].contains(&directory) {
+        if [layout::AUDIT_DIRECTORY, layout::JOURNAL_DIRECTORY, layout::ASIDE_DIRECTORY, layout::SNAPSHOTS_DIRECTORY]
+            .contains(&directory)
+        {
             return true;
         }
         // An orphan waits under its uid.

@@ -8,6 +8,7 @@ use super::running::{AskedLog, AskedRead, Opening, Running, TURNS_MAX, open};
 use super::step::Step;
 use super::violation::{Checked, broken, ensure};
 use std::time::Duration;
+use strandline::Options;
 use strandline::batch::{Batch, BatchBuilder, BatchLimits, Record, StoredBatch};
 use strandline::config::{CheckedConfig, Config};
 use strandline::shard::Turned;
@@ -33,6 +34,8 @@ pub struct Machine {
     pub tolerant: bool,
     /// Called for every turn.
     pub observer: Option<Observer>,
+    /// Journal and write-back buffer sizes for the next open, unless `config` sets the journal size.
+    pub journal: (u64, usize),
     pub(super) serial: u64,
 }
 
@@ -86,7 +89,16 @@ impl Machine {
         let serial = 1 + model.logs.iter().flat_map(|log| &log.held).map(|held| held.sent.serial).max().unwrap_or(0);
         let waiting = model.logs.iter().flat_map(|log| &log.waiting).map(|sent| sent.serial).max().unwrap_or(0);
         let serial = serial.max(waiting + 1) + 1_000_000;
-        Machine { world, config, model, running: None, tolerant: false, observer: None, serial }
+        Machine {
+            world,
+            config,
+            model,
+            running: None,
+            tolerant: false,
+            observer: None,
+            journal: (128 << 10, 48 << 10),
+            serial,
+        }
     }
 
     /// The process.
@@ -199,7 +211,15 @@ impl Machine {
             (Some(observer), Some(moment)) => observer(&moment, model),
             _ => Ok(()),
         };
-        match open(world, &self.config, turns, seen)? {
+        let small_journal = || {
+            Options::from(self.config.clone())
+                .journal_bytes(self.journal.0)
+                .write_back_bytes(self.journal.1)
+                .check()
+                .expect("valid sizes")
+        };
+        let config = self.config.journal_bytes().map_or_else(small_journal, |_| self.config.clone());
+        match open(world, &config, turns, seen)? {
             Opening::Serves(running) => {
                 self.running = Some(*running);
                 Ok(true)

@@ -161,6 +161,8 @@ pub struct Running {
     remover: Option<Removing>,
     /// What the shards share.
     siblings: Arc<Siblings>,
+    /// Tells the shards about the flushes of the remover, while it runs.
+    flushes: Option<shard::FlushReporter>,
     /// In which order the shards take their turns.
     order: Random,
 }
@@ -333,6 +335,7 @@ impl Running {
             compacted,
             receipts,
             remover,
+            flushes: Some(siblings.flushes.join_as_remover()),
             siblings,
             order,
         }
@@ -359,15 +362,17 @@ impl Running {
         let Some(remover) = self.remover.as_mut() else { return Ok(Turned::Closed) };
         let mut context = std::task::Context::from_waker(std::task::Waker::noop());
         if remover.as_mut().poll(&mut context).is_ready() {
-            self.remover = None;
+            (self.remover, self.flushes) = (None, None);
             return Ok(Turned::Closed);
         }
         let disk = &self.disks[self.shards.len()];
+        self.flushes.iter().for_each(|flushes| flushes.report(disk));
         // With nothing in flight it sleeps, while time goes by as the shards have it.
         disk.turn(if disk.in_flight() == 0 { Wait::No } else { Wait::Event })?;
         if let Some(error) = disk.take_failed_flush() {
             self.siblings.note_failed_flush(&error);
         }
+        self.flushes.iter().for_each(|flushes| flushes.report(disk));
         Ok(Turned::Open)
     }
 

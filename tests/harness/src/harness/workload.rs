@@ -106,7 +106,14 @@ pub fn prepare(seed: u64, twist: &Twist) -> Checked<(Machine, Random)> {
     let mut apart = Random::new(seed ^ 0xf11e5);
     config.descriptors_max = apart.pick(&[None, Some(DESCRIPTORS_MIN), Some(14)]).map(|each| each * config.shards);
     config.idle_close_after = apart.pick(&[None, Some(2), Some(20), Some(30_000)]).map(Duration::from_millis);
+    if apart.chance(3, 4) {
+        (config.sync, config.preallocate) = (SyncMode::Auto, Preallocate::Allocated); // With the journal.
+    }
+    if apart.chance(1, 8) {
+        config.segment_bytes = 256 << 10; // Larger than the first allocation.
+    }
     let mut machine = Machine::new(seed, config);
+    machine.journal = (apart.pick(&[64 << 10, 128 << 10, 256 << 10]), apart.pick(&[16 << 10, 48 << 10, 1 << 20]));
     let direct = !random.chance(1, 4);
     machine.world.set_direct(twist.direct.unwrap_or(direct));
     machine.world.set_barrier_works(!twist.barrier_fails);

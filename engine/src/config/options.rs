@@ -1,0 +1,88 @@
+//! Settings beyond [`Config`], whose fields are fixed.
+
+use super::checked::{in_range, multiple_of};
+use super::{CheckedConfig, Config, ConfigError};
+use strandline_disk::BLOCK;
+
+pub(crate) const JOURNAL_BYTES_MIN: u64 = 64 << 10;
+
+/// A [`Config`] with further settings, for [`Store::open_with`](crate::Store::open_with).
+///
+/// ```
+/// use strandline::{Config, Options, Store};
+///
+/// # let directory = tempfile::tempdir()?;
+/// let config = Config::new(directory.path().join("store"));
+/// let store = Store::open_with(Options::new(config).write_back_bytes(16 << 20))?;
+/// # Ok::<(), Box<dyn std::error::Error>>(())
+/// ```
+#[derive(Clone, Debug, PartialEq)]
+#[must_use]
+pub struct Options {
+    config: Config,
+    extras: Extras,
+}
+
+#[derive(Clone, Debug, Default, PartialEq)]
+pub(super) struct Extras {
+    pub journal_bytes: Option<u64>,
+    pub write_back_bytes: Option<usize>,
+    #[cfg(feature = "simulation")]
+    pub defect: Option<super::Defect>,
+}
+
+impl From<Config> for Options {
+    fn from(config: Config) -> Options {
+        Options::new(config)
+    }
+}
+
+impl From<CheckedConfig> for Options {
+    fn from(CheckedConfig(config, extras): CheckedConfig) -> Options {
+        Options { config, extras }
+    }
+}
+
+impl Options {
+    /// Starts from `config`, with defaults for the rest.
+    pub fn new(config: Config) -> Options {
+        Options { config, extras: Extras::default() }
+    }
+
+    /// The size of each shard's journal: a multiple of 4,096 from 64 KiB to 64 GiB. The default is four times
+    /// [`write_back_bytes`](Options::write_back_bytes), but all journals together take at most 1/32 of the disk and an
+    /// eighth of its free space.
+    pub fn journal_bytes(mut self, bytes: u64) -> Options {
+        self.extras.journal_bytes = Some(bytes);
+        self
+    }
+
+    /// Memory per shard for batches that are in the journal and not yet synced to their segments, 16 KiB to 64 GiB.
+    /// Appends wait when it is full. The default is twice `arena_bytes`, at most 64 MiB.
+    pub fn write_back_bytes(mut self, bytes: usize) -> Options {
+        self.extras.write_back_bytes = Some(bytes);
+        self
+    }
+
+    #[cfg(feature = "simulation")]
+    #[doc(hidden)]
+    pub fn defect(mut self, defect: Option<super::Defect>) -> Options {
+        self.extras.defect = defect;
+        self
+    }
+
+    /// Validates all settings.
+    ///
+    /// # Errors
+    /// As [`Config::check`].
+    pub fn check(self) -> Result<CheckedConfig, ConfigError> {
+        if let Some(bytes) = self.extras.journal_bytes {
+            in_range("journal_bytes", bytes, JOURNAL_BYTES_MIN, 64 << 30)?;
+            multiple_of("journal_bytes", bytes, BLOCK as u64)?;
+        }
+        if let Some(bytes) = self.extras.write_back_bytes {
+            in_range("write_back_bytes", bytes as u64, 16 << 10, 64 << 30)?;
+        }
+        Ok(CheckedConfig(self.config.check()?.0, self.extras))
+    }
+}

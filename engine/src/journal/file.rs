@@ -1,0 +1,186 @@
+//! Creates, opens and removes the files in the journal directory.
+
+use crate::config::CheckedConfig;
+use crate::format::journal::{FRAME_BYTES_MAX, JournalHeader, RING_START};
+use crate::id::{Life, StoreId, Uid};
+use crate::layout;
+use crate::segment::survey::read_window_around;
+use strandline_disk::{
+    Access, BLOCK, Buffer, Directory, Disk, DiskError, Errno, File, Name, OpenFile, Position, Verb, transfer,
+};
+
+/// The default size is this many write-back buffers, within the limits below.
+const BUFFERS_PER_JOURNAL: u64 = 4;
+/// All journals together take at most this fraction (1/n) of the disk, and of its free space.
+const DISK_FRACTION: u64 = 32;
+const FREE_FRACTION: u64 = 8;
+
+/// A file's role, which is the prefix of its name.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Kind {
+    /// A shard's journal.
+    Ring,
+    /// The batches of one log whose write-back failed.
+    Rescue,
+    /// Either of those while it is being created.
+    New,
+}
+
+impl Kind {
+    fn name(self, uid: Uid) -> Name {
+        let prefix = match self {
+            Kind::Ring => "ring",
+            Kind::Rescue => "rescue",
+            Kind::New => "new",
+        };
+        Name::new(&format!("{prefix}.{uid}")).expect("a plain name")
+    }
+}
+
+#[derive(Clone, Debug)]
+pub struct JournalFile {
+    pub file: File,
+    pub header: JournalHeader,
+}
+
+fn directory_name() -> Name {
+    Name::new(layout::JOURNAL_DIRECTORY).expect("a plain name")
+}
+
+async fn directory<D: Disk>(disk: &D) -> Result<Directory, DiskError> {
+    transfer::open_directory(disk, &disk.root(), &directory_name()).await
+}
+
+/// The store's own files in the journal directory.
+pub async fn list<D: Disk>(disk: &D) -> Result<Vec<(Kind, Name)>, DiskError> {
+    let entries = match directory(disk).await {
+        Err(error) if error.is_absent() => return Ok(Vec::new()),
+        opened => disk.list(&opened?)?,
+    };
+    let parse = |text: &str| {
+        let uid = layout::uid_of_directory(text.split_once('.')?.1)?;
+        [Kind::Ring, Kind::Rescue, Kind::New]
+            .into_iter()
+            .map(|kind| (kind, kind.name(uid)))
+            .find(|(_, name)| name.as_str() == text)
+    };
+    Ok(entries.iter().filter_map(|entry| parse(entry.name.to_str()?)).collect())
+}
+
+/// Opens a journal. `None` if neither header is valid for this store.
+pub async fn open<D: Disk>(
+    disk: &D,
+    store: StoreId,
+    name: &Name,
+    how: OpenFile,
+) -> Result<Option<JournalFile>, DiskError> {
+    let file = transfer::open(disk, &disk.root(), &directory_name().of(name), how, Access::Auto).await?;
+    let (blocks, _) = read_window_around(disk, &file, Position(0), RING_START).await?;
+    let headers = blocks.chunks(BLOCK).filter_map(JournalHeader::decode).filter(|header| header.store == store);
+    Ok(headers.max_by_key(|header| (header.life, header.tail)).map(|header| JournalFile { file, header }))
+}
+
+/// Needs no sync: replaying the file once more would be harmless.
+pub async fn remove<D: Disk>(disk: &D, name: &Name) {
+    let result = async { transfer::unlink(disk, &directory(disk).await?, name).await }.await;
+    if let Some(error) = result.err().filter(|error| !error.is_absent()) {
+        tracing::warn!(%error, "cannot remove an unused journal file");
+    }
+}
+
+/// Both copies of a header.
+pub async fn header_buffer<D: Disk>(disk: &D, header: &JournalHeader) -> Buffer {
+    transfer::buffer_of(disk, [header.encode(); 2].as_flattened()).await
+}
+
+/// Creates a file whose frames `fill` writes. It gets its name last, so an invalid header always means corruption.
+pub async fn create<D: Disk>(
+    disk: &D,
+    kind: Kind,
+    fill: impl AsyncFnOnce(&File) -> Result<JournalHeader, DiskError>,
+) -> Result<Name, DiskError> {
+    let directory = transfer::open_or_create_directory(disk, &disk.root(), &directory_name()).await?;
+    let uid = Uid(disk.random());
+    let (temporary, name) = (Kind::New.name(uid), kind.name(uid));
+    let created = async {
+        let file = transfer::open(disk, &directory, &temporary, OpenFile::New, Access::Auto).await?;
+        let header = fill(&file).await?;
+        transfer::write(disk, &file, header_buffer(disk, &header).await, Position(0), false).await.1?;
+        transfer::sync(disk, &file).await?;
+        transfer::rename(disk, &directory, &temporary, &name).await?;
+        sync_names(disk, &directory).await
+    }
+    .await;
+    if created.is_err() {
+        for name in [&temporary, &name] {
+            let _ = transfer::unlink(disk, &directory, name).await;
+        }
+    }
+    created.map(|()| name)
+}
+
+/// Without this a power failure could take a journal away with its acknowledged frames.
+async fn sync_names<D: Disk>(disk: &D, directory: &Directory) -> Result<(), DiskError> {
+    transfer::sync_directory(disk, directory).await?;
+    transfer::sync_directory(disk, &disk.root()).await
+}
+
+/// Starts an empty journal for this incarnation, in the `replayed` file if its size still suits.
+pub async fn start<D: Disk>(
+    disk: &D,
+    config: &CheckedConfig,
+    (store, life): (StoreId, Life),
+    replayed: Option<Name>,
+) -> Result<JournalFile, DiskError> {
+    let header_for = |bytes: u64| {
+        let frame_bytes = (FRAME_BYTES_MAX
+            .min(config.commit_bytes_max as usize)
+            .min(disk.pool().largest() / 8)
+            .min(bytes as usize / 8)
+            / BLOCK)
+            .max(1)
+            * BLOCK;
+        let capacity = Position(bytes - RING_START.0 - frame_bytes as u64).block_floor(BLOCK).0;
+        JournalHeader { store, life, salt: disk.random() as u64, capacity, frame_bytes, ..JournalHeader::default() }
+    };
+    if let Some(name) = replayed {
+        if let Ok(Some(JournalFile { file, header: old })) = open(disk, store, &name, OpenFile::Existing).await
+            && let (least, most) = size_range(disk, config, file.length())?
+            && (least..=most).contains(&file.length())
+        {
+            let header = JournalHeader { filled: old.filled, ..header_for(file.length()) };
+            // Replay finds the new frames only under the new salt.
+            transfer::write(disk, &file, header_buffer(disk, &header).await, Position(0), true).await.1?;
+            sync_names(disk, &directory(disk).await?).await?; // Its creator may have been killed before that.
+            return Ok(JournalFile { file, header });
+        }
+        remove(disk, &name).await;
+    }
+    let (least, most) = size_range(disk, config, 0)?;
+    if most < least {
+        return Err(DiskError::new(Verb::Allocate, layout::JOURNAL_DIRECTORY, Errno::NOSPC));
+    }
+    let header = header_for(most);
+    let name =
+        create(disk, Kind::Ring, async |file| transfer::allocate(disk, file, most).await.map(|()| header)).await?;
+    let opened = open(disk, store, &name, OpenFile::Existing)
+        .await
+        .and_then(|opened| opened.ok_or_else(|| DiskError::new(Verb::Read, layout::JOURNAL_DIRECTORY, Errno::IO)));
+    if opened.is_err() {
+        remove(disk, &name).await;
+    }
+    opened
+}
+
+/// The smallest and the preferred size for a journal that now has `held` bytes.
+fn size_range<D: Disk>(disk: &D, config: &CheckedConfig, held: u64) -> Result<(u64, u64), DiskError> {
+    if let Some(bytes) = config.journal_bytes() {
+        return Ok((bytes, bytes));
+    }
+    let (space, shards) = (disk.space()?, config.shards as u64);
+    let of_disk = (space.total / DISK_FRACTION / shards).min((space.free / FREE_FRACTION / shards).max(held));
+    let most = (config.write_back_bytes() as u64 * BUFFERS_PER_JOURNAL)
+        .min(of_disk)
+        .min(disk.capabilities().limits.file_bytes.unwrap_or(u64::MAX));
+    Ok(((most / 2).max(crate::config::JOURNAL_BYTES_MIN), Position(most).block_floor(BLOCK).0))
+}

@@ -1,0 +1,152 @@
+//! Copies journalled batches into their segments when a store opens, before any segment is scanned.
+
+use super::file::{self, JournalFile, Kind};
+use super::patch::{self, Patch, Target};
+use super::scan::{Scanned, Scanner};
+use crate::config::{CheckedConfig, sabotaged};
+use crate::id::{Offset, StoreId, Uid};
+use crate::manifest::state::State;
+use crate::segment::closed::open_data;
+use futures_util::{StreamExt, stream};
+use std::collections::{BTreeMap, BTreeSet};
+use strandline_disk::{Disk, DiskError, Name, OpenFile, transfer};
+
+/// Segments that are written concurrently.
+const CONCURRENCY: usize = 16;
+
+/// What log recovery needs to know after replay.
+#[derive(Debug, Default)]
+pub struct Replayed {
+    /// How far each segment is known to have been durable.
+    pub durable_ends: BTreeMap<Uid, Offset>,
+    /// Segments that may lack acknowledged batches. Their journals are kept for the next open.
+    pub failed: BTreeMap<Uid, DiskError>,
+    /// Journals that the shards can reuse.
+    pub reusable: Vec<Name>,
+    pub damage: Vec<String>,
+    pub warnings: Vec<String>,
+}
+
+/// Replays every journal, whichever shard wrote it.
+pub async fn replay<D: Disk>(
+    disk: &D,
+    config: &CheckedConfig,
+    store: StoreId,
+    state: &State,
+) -> Result<Replayed, DiskError> {
+    let (targets, mut outcome) = (patch::targets(state), Replayed::default());
+    for (kind, name) in file::list(disk).await? {
+        let is_needed = kind != Kind::New
+            && !targets.is_empty()
+            && match file::open(disk, store, &name, OpenFile::ToRead).await? {
+                Some(journal) => loop {
+                    let mut pass = Pass {
+                        disk,
+                        config,
+                        targets: &targets,
+                        outcome: &mut outcome,
+                        is_incomplete: false,
+                        flush_failed: false,
+                    };
+                    pass.run(&journal).await?;
+                    // A failed flush may have dropped writes to the other segments too. The next pass leaves out its file.
+                    if !pass.flush_failed {
+                        break pass.is_incomplete;
+                    }
+                },
+                None => {
+                    outcome.damage.push(format!("both headers of journal/{name} are invalid: unless the store was closed cleanly, its latest appends are lost. Delete the file to clear this report"));
+                    true
+                }
+            };
+        if is_needed {
+            outcome.warnings.push(format!("journal/{name} was not fully replayed and is kept for the next open"));
+        } else if kind == Kind::Ring && config.wants_journal() && outcome.reusable.len() < config.shards {
+            outcome.reusable.push(name);
+        } else {
+            file::remove(disk, &name).await;
+        }
+    }
+    outcome.damage.dedup();
+    Ok(outcome)
+}
+
+/// One pass over one journal.
+struct Pass<'a, D> {
+    disk: &'a D,
+    config: &'a CheckedConfig,
+    targets: &'a BTreeMap<Uid, Target>,
+    outcome: &'a mut Replayed,
+    is_incomplete: bool,
+    flush_failed: bool,
+}
+
+impl<D: Disk> Pass<'_, D> {
+    async fn run(&mut self, journal: &JournalFile) -> Result<(), DiskError> {
+        let (mut scanner, JournalFile { file, header }) = (Scanner::new(self.disk, journal), journal);
+        let (mut patches, mut buffered, mut affected) = (BTreeMap::<Uid, Patch>::new(), 0, BTreeSet::new());
+        while let Some(Scanned { frame, is_intact, .. }) = scanner.next().await? {
+            for (entry, data) in frame.entries() {
+                let applies =
+                    |target: &&Target| target.accepts(&entry) || sabotaged!(self.config, ReplayIgnoresTruncation);
+                let Some(target) = self.targets.get(&entry.uid).filter(applies) else { continue };
+                let is_corrupt = !is_intact && !entry.verifies(data, header.life);
+                if data.is_empty() || is_corrupt {
+                    let end = self.outcome.durable_ends.entry(entry.uid).or_default();
+                    *end = entry.end.max(*end);
+                }
+                affected.extend(is_corrupt.then(|| format!(", with batches of log {}", target.id.log)));
+                if !data.is_empty() {
+                    patches.entry(entry.uid).or_default().add(header, target, (&entry, data), !is_corrupt);
+                    buffered += data.len();
+                }
+            }
+            if buffered >= self.config.write_back_bytes() {
+                self.apply(std::mem::take(&mut patches)).await?;
+                buffered = 0;
+            }
+        }
+        self.apply(patches).await?;
+        if let Some(position) = scanner.corrupt_at {
+            let (path, logs) = (file.path(), String::from_iter(affected));
+            self.outcome
+                .damage
+                .push(format!("{path} has a corrupt frame at {position}{logs}; lost offsets are reported by segment"));
+        }
+        if !header.closed && file.length() < header.file_bytes() {
+            self.outcome.damage.push(format!("{} is truncated; the latest appends may be lost", file.path()));
+        }
+        if let Some(error) = scanner.unreadable_end {
+            self.outcome.failed.extend(self.targets.keys().map(|uid| (*uid, error.clone())));
+            self.is_incomplete = true;
+        }
+        Ok(())
+    }
+
+    async fn apply(&mut self, mut patches: BTreeMap<Uid, Patch>) -> Result<(), DiskError> {
+        let (disk, targets, count) = (self.disk, self.targets, patches.len());
+        patches.retain(|uid, _| !self.outcome.failed.contains_key(uid));
+        self.is_incomplete |= patches.len() < count;
+        let writes = patches.into_iter().map(|(uid, patch)| async move {
+            let write = async {
+                let file = open_data(disk, &targets[&uid].id, targets[&uid].record.generation).await?;
+                patch.write(disk, &file).await?;
+                // The journal is reused after this.
+                transfer::sync(disk, &file).await
+            };
+            write.await.err().map(|error| (uid, error))
+        });
+        let concurrency = CONCURRENCY.min(self.config.descriptors_of_a_shard() / 4);
+        for (uid, error) in
+            stream::iter(writes).buffer_unordered(concurrency).collect::<Vec<_>>().await.into_iter().flatten()
+        {
+            if error.is_out_of_descriptors() {
+                return Err(error);
+            }
+            self.is_incomplete = true;
+            self.flush_failed |= error.is_failed_flush();
+            self.outcome.failed.insert(uid, error);
+        }
+        Ok(())
+    }
+}

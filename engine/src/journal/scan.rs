@@ -1,0 +1,107 @@
+//! Reads a journal's frames in order, a window at a time.
+//!
+//! An invalid frame is corrupt if a later one says that it was durable. Otherwise it is torn, and ends the journal:
+//! frames are acknowledged in order, so neither it nor any after it was.
+
+use super::file::JournalFile;
+use crate::format::journal::{Frame, JournalHeader};
+use crate::segment::survey::read_window_around;
+use strandline_disk::transfer::Unread;
+use strandline_disk::{BLOCK, Disk, DiskError, Position};
+
+/// Both in frames of the largest size.
+const WINDOW_FRAMES: usize = 4;
+const SEARCH_FRAMES: u64 = 16;
+
+pub struct Scanner<'a, D> {
+    disk: &'a D,
+    journal: &'a JournalFile,
+    next: u64,
+    /// Frames below this LSN were durable.
+    proven: u64,
+    reread: Option<u64>,
+    window: Vec<u8>,
+    covered: std::ops::Range<Position>,
+    unread: Unread,
+    /// Where the first corrupt frame is.
+    pub corrupt_at: Option<Position>,
+    /// Set if the journal ended at a block that cannot be read, and so may have more frames.
+    pub unreadable_end: Option<DiskError>,
+}
+
+pub struct Scanned<'a> {
+    pub position: Position,
+    pub frame: Frame<'a>,
+    /// Whether all its batches verify.
+    pub is_intact: bool,
+}
+
+impl<'a, D: Disk> Scanner<'a, D> {
+    pub fn new(disk: &'a D, journal: &'a JournalFile) -> Self {
+        let (window, unread, covered) = (Vec::new(), Vec::new(), Position(0)..Position(0));
+        Scanner {
+            disk,
+            journal,
+            next: journal.header.tail,
+            proven: 0,
+            reread: None,
+            window,
+            covered,
+            unread,
+            corrupt_at: None,
+            unreadable_end: None,
+        }
+    }
+
+    pub async fn next(&mut self) -> Result<Option<Scanned<'_>>, DiskError> {
+        let header = self.journal.header;
+        while !header.closed && self.next < header.tail + header.capacity {
+            let (lsn, position) = (self.next, header.position(self.next));
+            let frame = self.frame_at(lsn).await?;
+            let is_intact =
+                frame.is_some_and(|frame| frame.entries().all(|(entry, data)| entry.verifies(data, header.life)));
+            let length = frame.map(|frame| frame.bytes());
+            if !is_intact {
+                let span = position..position.plus(header.frame_bytes);
+                let unread = self.unread.iter().find(|(at, _)| span.contains(at)).map(|(_, error)| error.clone());
+                if !self.was_durable(lsn).await? {
+                    self.unreadable_end = unread;
+                    break;
+                }
+                // In a live store the frame may have been written since the window was read.
+                if self.corrupt_at.is_none() && self.reread.replace(lsn) != Some(lsn) {
+                    self.covered = Position(0)..Position(0);
+                    continue;
+                }
+                self.corrupt_at.get_or_insert(position);
+            }
+            self.next += length.unwrap_or(BLOCK) as u64;
+            if length.is_some() {
+                return Ok(self.frame_at(lsn).await?.map(|frame| Scanned { position, frame, is_intact }));
+            }
+        }
+        Ok(None)
+    }
+
+    async fn was_durable(&mut self, lsn: u64) -> Result<bool, DiskError> {
+        let JournalHeader { tail, capacity, frame_bytes, .. } = self.journal.header;
+        let mut later = (lsn..(tail + capacity).min(lsn + SEARCH_FRAMES * frame_bytes as u64)).step_by(BLOCK);
+        while self.proven <= lsn
+            && let Some(later) = later.next()
+        {
+            self.proven = self.frame_at(later).await?.map_or(0, |frame| frame.durable);
+        }
+        Ok(self.proven > lsn)
+    }
+
+    async fn frame_at(&mut self, lsn: u64) -> Result<Option<Frame<'_>>, DiskError> {
+        let JournalFile { file, header } = self.journal;
+        let at = header.position(lsn);
+        if at < self.covered.start || at.plus(header.frame_bytes) > self.covered.end {
+            self.covered = at..at.plus(WINDOW_FRAMES * header.frame_bytes).min(Position(header.file_bytes()));
+            (self.window, self.unread) = read_window_around(self.disk, file, at, self.covered.end).await?;
+        }
+        let bytes = self.window.get(at.since(self.covered.start) as usize..).unwrap_or_default();
+        Ok(Frame::decode(&bytes[..bytes.len().min(header.frame_bytes)], header.salt, lsn))
+    }
+}

@@ -1,0 +1,227 @@
+//! The journal's background work: starting it, advancing its tail, and writing through a new ring while idle.
+
+use super::{Journal, JournalCompletion, WriterCompletion};
+use crate::format::journal::{ENTRY_BYTES, JournalHeader};
+use crate::journal::file::{self, JournalFile};
+use crate::removal::space::pressure::Stage;
+use crate::shard::context::{Context, Mailbox};
+use crate::shard::core::Core;
+use std::sync::atomic::Ordering;
+use strandline_disk::{BLOCK, Disk, Position, transfer};
+
+/// The tail advances in steps of this fraction (1/n) of the ring.
+const CHECKPOINT_FRACTION: u64 = 8;
+/// After a failure, the first commit that is this much later triggers another attempt.
+const RETRY_NS: u64 = 1_000_000_000;
+const FILL_IDLE_NS: u64 = 20_000_000;
+const FILL_PIECE_BYTES: u64 = 256 << 10;
+/// Filling stays within this many segment sizes of the head, so that a small store does little of it.
+const FILL_AHEAD_SEGMENTS: u64 = 4;
+
+#[derive(Default)]
+pub struct Maintenance {
+    is_running: bool,
+    retry_at_ns: u64,
+    filled: u64,
+    is_filling: bool,
+    /// The time of the last commit before the last checkpoint.
+    checkpointed_commit_ns: u64,
+    is_closed: bool,
+}
+
+impl Maintenance {
+    /// The LSN that frames must stay below, because zeros are being written there.
+    pub fn filling_from(&self) -> u64 {
+        if self.is_filling { self.filled } else { u64::MAX }
+    }
+}
+
+impl Journal {
+    /// The task that creates or reuses a journal file, if this shard should have one.
+    pub fn start<D: Disk>(
+        &self,
+        cx: &Context<D>,
+        is_serving: bool,
+    ) -> Option<impl Future<Output = JournalCompletion> + use<D>> {
+        if !cx.config.wants_journal() || !cx.siblings.is_format_2.load(Ordering::Relaxed) {
+            return None;
+        }
+        let (env, replayed) = (cx.env(), cx.siblings.replayed().reusable.pop());
+        let has_space = replayed.is_some() || cx.siblings.removal.gauge.stage() == Stage::Calm;
+        has_space.then_some(async move {
+            let _permit = if is_serving { env.descriptors.reserve(2).await.ok() } else { None };
+            let seen = env.siblings.failures.count();
+            let mut started = file::start(&env.disk, &env.config, (env.store, env.life), replayed).await;
+            if is_serving {
+                env.flushes.wait(true).await;
+            }
+            if let (Ok(_), Some((_, source))) = (&started, env.siblings.failures.since(seen)) {
+                started = Err(source);
+            }
+            JournalCompletion::Started(started)
+        })
+    }
+
+    /// Starts what is due, and returns when to call again. Frames from `oldest` on are still needed.
+    pub fn maintain<D: Disk>(
+        &mut self,
+        core: &Core<D>,
+        mailbox: &Mailbox<WriterCompletion>,
+        oldest: Option<u64>,
+        last_commit_ns: u64,
+    ) -> u64 {
+        let (cx, now_ns) = (&core.cx, core.cx.now().boot_ns);
+        if self.maintenance.is_running || self.maintenance.is_closed {
+            return u64::MAX;
+        }
+        let may_retry = last_commit_ns >= self.maintenance.retry_at_ns && !cx.is_closing();
+        let Some(&header) = self.header() else {
+            if may_retry && let Some(task) = self.start(cx, true) {
+                self.spawn(cx, mailbox, task);
+            }
+            return u64::MAX;
+        };
+        let tail = oldest.unwrap_or(u64::MAX).min(self.completed);
+        if let Some(error) = &self.failure {
+            if error.is_without_room() && may_retry && tail == self.head {
+                self.checkpoint(cx, mailbox, tail, false);
+            }
+            return u64::MAX;
+        }
+        if tail - header.tail >= header.capacity / CHECKPOINT_FRACTION
+            || (tail > header.tail && self.usage(header.tail) > 1.0)
+        {
+            // The recorded ends are about to be overwritten. Without commits, recording them again would never stop.
+            if std::mem::replace(&mut self.maintenance.checkpointed_commit_ns, last_commit_ns) != last_commit_ns {
+                self.note_all_durable(core);
+            }
+            self.checkpoint(cx, mailbox, tail, false);
+            return u64::MAX;
+        }
+        if self.is_committing() || cx.is_closing() {
+            return u64::MAX;
+        }
+        let ends_ns = if self.ends.queue.is_empty() {
+            u64::MAX
+        } else {
+            self.ends.since_ns.saturating_add(cx.config.idle_mark_after.as_nanos() as u64)
+        };
+        let fill_ns = if self.unfilled(cx, &header).is_empty() { u64::MAX } else { last_commit_ns + FILL_IDLE_NS };
+        if ends_ns <= now_ns && self.reserve(core, mailbox, ENTRY_BYTES) {
+            self.submit(core, mailbox);
+        } else if fill_ns <= now_ns {
+            self.fill(cx, mailbox);
+        }
+        [ends_ns, fill_ns].into_iter().filter(|due_ns| *due_ns > now_ns).min().unwrap_or(u64::MAX)
+    }
+
+    /// Marks the journal as empty unless a failed log still needs it. Returns whether that is done.
+    pub fn close<D: Disk>(&mut self, core: &Core<D>, mailbox: &Mailbox<WriterCompletion>, oldest: Option<u64>) -> bool {
+        if !self.maintenance.is_running
+            && !std::mem::replace(&mut self.maintenance.is_closed, true)
+            && oldest.is_none()
+            && self.failure.is_none()
+        {
+            self.checkpoint(&core.cx, mailbox, self.head, true);
+        }
+        !self.maintenance.is_running
+    }
+
+    fn note_all_durable<D: Disk>(&mut self, Core { logs, cx, .. }: &Core<D>) {
+        for number in logs.numbers() {
+            let log = &logs[number];
+            if log.backlog.is_empty()
+                && !log.segments.is_clean()
+                && (log.segments.active().is_some() || log.segments.idle().is_some())
+            {
+                self.note_durable(number, cx.now().boot_ns);
+            }
+        }
+    }
+
+    fn spawn<D: Disk>(
+        &mut self,
+        cx: &Context<D>,
+        mailbox: &Mailbox<WriterCompletion>,
+        task: impl Future<Output = JournalCompletion> + 'static,
+    ) {
+        self.maintenance.is_running = true;
+        cx.spawn(mailbox, async move { WriterCompletion::Journal(task.await) });
+    }
+
+    /// One runs at a time, so the tail only advances.
+    fn checkpoint<D: Disk>(&mut self, cx: &Context<D>, mailbox: &Mailbox<WriterCompletion>, tail: u64, closed: bool) {
+        let (Some(JournalFile { file, header }), env) = (self.ring.clone(), cx.env()) else { return };
+        let header = JournalHeader {
+            tail,
+            closed,
+            filled: self.maintenance.filled.max(self.head).min(header.capacity),
+            ..header
+        };
+        self.spawn(cx, mailbox, async move {
+            // Durable before the freed space is reused, or replay would start at an overwritten frame.
+            let result = env.write_durably(&file, file::header_buffer(&env.disk, &header).await, Position(0)).await;
+            JournalCompletion::Checkpointed(result.map(|()| header))
+        });
+    }
+
+    /// The part of the ring to zero next. A frame in written blocks needs no metadata update.
+    fn unfilled<D: Disk>(&self, cx: &Context<D>, header: &JournalHeader) -> std::ops::Range<u64> {
+        let ahead = if self.appended == 0 {
+            0
+        } else {
+            self.head.next_multiple_of(FILL_PIECE_BYTES)
+                + FILL_AHEAD_SEGMENTS * cx.config.segment_bytes.next_multiple_of(BLOCK as u64)
+        };
+        self.maintenance.filled.max(self.head)..header.capacity.min(ahead)
+    }
+
+    fn fill<D: Disk>(&mut self, cx: &Context<D>, mailbox: &Mailbox<WriterCompletion>) {
+        let (Some(JournalFile { file, header }), disk) = (self.ring.clone(), cx.disk.clone()) else { return };
+        let unfilled = self.unfilled(cx, &header);
+        let (from, to) = (unfilled.start, unfilled.end.min(unfilled.start + FILL_PIECE_BYTES));
+        (self.maintenance.filled, self.maintenance.is_filling, self.open.buffer) = (from, true, None);
+        self.spawn(cx, mailbox, async move {
+            let mut buffer = transfer::take_buffer(&disk, (to - from) as usize).await;
+            buffer.fill(0);
+            // Flushed now, so that no commit pays for it later.
+            JournalCompletion::Filled(
+                transfer::write(&disk, &file, buffer, header.position(from), true).await.1.map(|()| to),
+            )
+        });
+    }
+
+    pub fn complete<D: Disk>(&mut self, core: &mut Core<D>, completion: JournalCompletion) {
+        let result = match completion {
+            JournalCompletion::Written(end, result) => {
+                if let Some(frame) = self.in_flight.iter_mut().find(|frame| frame.end == end) {
+                    frame.result = Some(result);
+                }
+                return;
+            }
+            JournalCompletion::Started(result) => result.map(|ring| {
+                let copies_on_write = core.cx.disk.capabilities().filesystem.copies_on_write == Some(true);
+                self.maintenance.filled = if copies_on_write { u64::MAX } else { ring.header.filled };
+                self.ring = Some(ring);
+                core.cx.queue.commits_together.store(true, Ordering::Relaxed);
+                self.note_all_durable(core);
+            }),
+            JournalCompletion::Checkpointed(result) => {
+                result.inspect_err(|error| self.fail(error.clone())).map(|header| {
+                    self.ring.iter_mut().for_each(|ring| ring.header = header);
+                    self.failure.take_if(|error| error.is_without_room() && header.tail == self.head);
+                })
+            }
+            JournalCompletion::Filled(result) => {
+                (self.maintenance.filled, self.maintenance.is_filling) = (*result.as_ref().unwrap_or(&u64::MAX), false);
+                result.map(drop)
+            }
+        };
+        self.maintenance.is_running = false;
+        if let Err(error) = result {
+            tracing::warn!(%error, "journal maintenance failed");
+            self.maintenance.retry_at_ns = core.cx.now().boot_ns + RETRY_NS;
+            core.observe(&error);
+        }
+    }
+}

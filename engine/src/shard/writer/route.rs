@@ -1,0 +1,74 @@
+//! Chooses between the journal and a write straight to the segment.
+
+use crate::format::batch::total_length;
+use crate::log::{Level, Log};
+use crate::shard::protocol::{Admitted, LogNumber};
+
+/// From this size on, writing a log's share twice costs more than a durable write of its own.
+const BYPASS_BYTES: usize = 192 << 10;
+/// The same for the only log that is being written, which has no commit to share.
+const SOLE_BYPASS_BYTES: usize = 32 << 10;
+/// A log is the only one after this many writes in a row.
+const SOLE_WRITES: u32 = 32;
+/// The backlog that a direct write of any size may take along.
+const CARRY_BYTES: usize = 64 << 10;
+/// Every this many writes that a backlog has kept from bypassing the journal, the backlog is written back.
+const DETOURS_MAX: u32 = 8;
+
+#[derive(Clone, Copy, PartialEq)]
+pub enum Route {
+    Journal,
+    /// Straight to the segment, together with the log's backlog.
+    Direct,
+    /// As `Direct`, once the backlog is written back.
+    AfterWriteBack,
+}
+
+#[derive(Default)]
+pub struct Router {
+    last: Option<LogNumber>,
+    writes_until_sole: u32,
+    detours: u32,
+}
+
+impl Router {
+    pub fn is_sole(&self, number: LogNumber) -> bool {
+        self.writes_until_sole == 0 && self.last.is_none_or(|last| last == number)
+    }
+
+    pub fn note_write(&mut self, number: LogNumber) {
+        self.writes_until_sole = match self.last.replace(number) {
+            Some(other) if other != number => SOLE_WRITES,
+            _ => self.writes_until_sole.saturating_sub(1),
+        };
+    }
+
+    /// Routes a log's queued batches. `entry_max` is the largest batch that the journal takes now, and `carry_max`
+    /// the largest direct write that may include the backlog.
+    pub fn choose(
+        &mut self,
+        log: &Log<Admitted>,
+        number: LogNumber,
+        entry_max: usize,
+        carry_max: impl FnOnce() -> usize,
+    ) -> Route {
+        let Some(first) = log.appends.queued().front() else { return Route::Direct };
+        let (length, queued, backlog) =
+            (total_length(first.batch.payload().len()), log.appends.queued_bytes(), log.backlog.bytes());
+        // An overwrite of a recycled file is as fast as the journal, and a write without a flush is faster.
+        let is_cheap =
+            || first.receipt.level < Level::Durable || log.segments.active().is_some_and(|active| active.anchored);
+        let bypasses = queued >= BYPASS_BYTES || (self.is_sole(number) && (queued >= SOLE_BYPASS_BYTES || is_cheap()));
+        if length <= entry_max && !bypasses {
+            return Route::Journal;
+        }
+        if backlog == 0
+            || log.has_direct_writes()
+            || (backlog <= CARRY_BYTES.max(queued) && log.active_file().is_some() && backlog + length <= carry_max())
+        {
+            return Route::Direct;
+        }
+        self.detours = (self.detours + 1) % DETOURS_MAX;
+        if length > entry_max || self.detours == 0 { Route::AfterWriteBack } else { Route::Journal }
+    }
+}

@@ -1,0 +1,85 @@
+//! Spreads write-back evenly over commits, because a commit's flush waits for whatever else the drive has cached.
+
+use std::cell::{Cell, RefCell};
+use std::rc::Rc;
+use std::task::{Poll, Waker};
+use strandline_disk::BLOCK;
+
+/// Opening and syncing a file costs about as much as writing this many bytes.
+const JOB_COST: i64 = 32 << 10;
+const PIECE_BYTES_MIN: i64 = 64 << 10;
+
+/// A token bucket, in bytes.
+#[derive(Default)]
+pub struct Pacer {
+    credit: Cell<i64>,
+    /// What the running jobs have yet to write.
+    owed: Cell<i64>,
+    waiting: RefCell<Vec<Waker>>,
+}
+
+impl Pacer {
+    /// Adds credit. Little of it is saved up, so that no burst follows.
+    pub fn grant(&self, bytes: i64) {
+        self.credit.set(self.credit.get().min(bytes) + bytes);
+        if self.credit.get() > 0 {
+            self.wake();
+        }
+    }
+
+    pub fn has_spare_credit(&self) -> bool {
+        self.credit.get() > self.owed.get()
+    }
+
+    pub fn is_owed(&self) -> bool {
+        self.owed.get() > 0
+    }
+
+    /// Registers a job that writes `bytes`.
+    pub fn ticket(self: &Rc<Self>, bytes: usize) -> Rc<Ticket> {
+        let left = bytes as i64 + JOB_COST;
+        self.owed.update(|owed| owed + left);
+        Rc::new(Ticket { pacer: self.clone(), left: Cell::new(left) })
+    }
+
+    fn wake(&self) {
+        self.waiting.borrow_mut().drain(..).for_each(Waker::wake);
+    }
+}
+
+/// One job's account with the pacer.
+pub struct Ticket {
+    pacer: Rc<Pacer>,
+    /// 0 once the job is no longer paced.
+    left: Cell<i64>,
+}
+
+impl Ticket {
+    /// Stops pacing the job.
+    pub fn hurry(&self) {
+        if self.left.get() > 0 {
+            self.pacer.owed.update(|owed| owed - self.left.take());
+            self.pacer.wake();
+        }
+    }
+
+    /// Waits for credit, and returns how many of `wanted` bytes to write now.
+    pub async fn take(&self, wanted: usize) -> usize {
+        let Pacer { credit, owed, waiting } = &*self.pacer;
+        std::future::poll_fn(|context| {
+            if self.left.get() == 0 {
+                return Poll::Ready(wanted);
+            }
+            if credit.get() <= 0 {
+                waiting.borrow_mut().push(context.waker().clone());
+                return Poll::Pending;
+            }
+            let piece = (credit.get().max(PIECE_BYTES_MIN) as usize).next_multiple_of(BLOCK);
+            let piece = if wanted <= piece + piece / 2 { wanted } else { piece };
+            let cost = if self.left.get() - piece as i64 <= JOB_COST { self.left.get() } else { piece as i64 };
+            [credit, owed, &self.left].into_iter().for_each(|account| account.update(|bytes| bytes - cost));
+            Poll::Ready(piece)
+        })
+        .await
+    }
+}

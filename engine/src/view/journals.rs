@@ -1,0 +1,94 @@
+//! Shows a view the batches that are only in a journal, as if they had been written back.
+
+use crate::format::journal::{Entry, FRAME_HEADER_BYTES};
+use crate::id::{Cut, StoreId, Uid};
+use crate::journal::file::{self, JournalFile, Kind};
+use crate::journal::patch::{self, Patch, Target};
+use crate::journal::scan::{Scanned, Scanner};
+use crate::manifest::state::State;
+use crate::segment::survey::read_window;
+use std::collections::BTreeMap;
+use strandline_disk::reader::ReadDisk;
+use strandline_disk::{DiskError, OpenFile, Position};
+
+/// Where the journals have each segment's batches.
+#[derive(Debug, Default)]
+pub struct JournalIndex {
+    files: Vec<JournalFile>,
+    targets: BTreeMap<Uid, Target>,
+    /// With the file's index, and the position in it.
+    entries: BTreeMap<Uid, Vec<(usize, Position, Entry)>>,
+    durable_ends: BTreeMap<Uid, Cut>,
+}
+
+impl JournalIndex {
+    /// Scans the journals, and adds any corruption to `damage`.
+    pub async fn build(
+        disk: &ReadDisk,
+        store: StoreId,
+        state: &State,
+        damage: &mut Vec<String>,
+    ) -> Result<JournalIndex, DiskError> {
+        let mut index = JournalIndex { targets: patch::targets(state), ..JournalIndex::default() };
+        if index.targets.is_empty() {
+            return Ok(index);
+        }
+        for (_, name) in file::list(disk).await?.into_iter().filter(|(kind, _)| *kind != Kind::New) {
+            let journal = match file::open(disk, store, &name, OpenFile::ToRead).await {
+                Err(error) if error.is_absent() => continue,
+                opened => opened?,
+            };
+            let Some(journal) = journal else {
+                damage.push(format!("both headers of journal/{name} are invalid"));
+                continue;
+            };
+            let mut scanner = Scanner::new(disk, &journal);
+            while let Some(scanned) = scanner.next().await? {
+                index.add(&scanned);
+            }
+            // If the tail has moved, a live store may have overwritten frames during the scan.
+            if let Some(position) = scanner.corrupt_at
+                && let Ok(Some(now)) = file::open(disk, store, &name, OpenFile::ToRead).await
+                && now.header == journal.header
+            {
+                damage.push(format!("journal/{name} has a corrupt frame at {position}"));
+            }
+            index.files.push(journal);
+        }
+        Ok(index)
+    }
+
+    fn add(&mut self, scanned: &Scanned<'_>) {
+        let mut at = scanned.position.plus(FRAME_HEADER_BYTES);
+        for (entry, _) in scanned.frame.entries() {
+            match self.targets.get(&entry.uid).is_some_and(|target| target.accepts(&entry)) {
+                false => {}
+                true if entry.length > 0 => {
+                    self.entries.entry(entry.uid).or_default().push((self.files.len(), at, entry))
+                }
+                true => {
+                    let known = self.durable_ends.entry(entry.uid).or_default();
+                    *known = Cut { end: known.end.max(entry.end), epoch: entry.epoch };
+                }
+            }
+            at = at.plus(entry.length);
+        }
+    }
+
+    /// How far a segment is known to have been durable.
+    pub fn durable_end(&self, uid: Uid) -> Option<Cut> {
+        self.durable_ends.get(&uid).copied()
+    }
+
+    /// Reads a segment's journalled batches. Any that were overwritten since the scan are in the segment by now.
+    pub async fn load(&self, disk: &ReadDisk, uid: Uid) -> Result<Patch, DiskError> {
+        let mut patch = Patch::default();
+        for (file, at, entry) in self.entries.get(&uid).into_iter().flatten() {
+            if let (Some(JournalFile { file, header }), Some(target)) = (self.files.get(*file), self.targets.get(&uid))
+            {
+                patch.add(header, target, (entry, &read_window(disk, file, *at, at.plus(entry.length)).await?), false);
+            }
+        }
+        Ok(patch)
+    }
+}
