@@ -15,6 +15,20 @@ pub struct Copies {
     region_bytes: u64,
 }
 
+/// The largest region, in bytes: half of the largest `manifest_bytes`.
+pub const REGION_BYTES_MAX: u64 = 1 << 29;
+
+/// Allocates and zeroes the end of a file, so that edits need no new blocks and no extent conversion.
+pub(super) async fn extend<D: Disk>(disk: &D, file: &File, range: std::ops::Range<u64>) -> Result<(), DiskError> {
+    transfer::allocate(disk, file, range.end).await?;
+    for at in range.clone().step_by(PIECE / 2) {
+        let mut buffer = transfer::take_buffer(disk, (PIECE / 2).min((range.end - at) as usize)).await;
+        buffer.fill(0);
+        transfer::write(disk, file, buffer, Position(at), false).await.1?;
+    }
+    transfer::sync(disk, file).await
+}
+
 impl Copies {
     /// Takes two open files with two regions of `region_bytes` each.
     #[must_use]
@@ -87,6 +101,23 @@ impl Copies {
             transfer::buffer_of(disk, &RegionHeader { store, sequence, region_bytes: self.region_bytes }.encode())
                 .await;
         self.write_durably(disk, sequence, Position(0), buffer).await.1
+    }
+
+    /// Doubles both files. The manifest in force stays as it is; the result's odd region is the new space.
+    ///
+    /// # Errors
+    /// The first operation that failed.
+    pub async fn doubled<D: Disk>(&self, disk: &D) -> Result<Copies, DiskError> {
+        let bytes = 2 * self.region_bytes;
+        let extended = async {
+            extend(disk, &self.files[0], bytes..2 * bytes).await?;
+            extend(disk, &self.files[1], bytes..2 * bytes).await
+        }
+        .await;
+        for file in self.files.iter().filter(|_| extended.as_ref().is_err_and(DiskError::is_without_room)) {
+            let _ = transfer::truncate(disk, file, bytes).await;
+        }
+        extended.map(|()| Copies::new(self.files.clone(), bytes))
     }
 
     /// Makes the region of `sequence` durable as it was read, before the other region is overwritten. The header is

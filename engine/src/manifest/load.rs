@@ -1,7 +1,7 @@
 //! Making a manifest, and reading it back after any crash.
 #![cfg_attr(not(test), deny(clippy::arithmetic_side_effects))]
 
-use super::copies::Copies;
+use super::copies::{self, Copies, REGION_BYTES_MAX};
 use super::page::{self, Unreadable};
 use super::runtime::Manifest;
 use super::state::State;
@@ -10,9 +10,6 @@ use crate::format::block::BlockError;
 use crate::format::manifest::RegionHeader;
 use crate::id::StoreId;
 use strandline_disk::{Access, BLOCK, Directory, Disk, DiskError, File, Name, OpenFile, Position, transfer};
-
-/// The largest region that is believed, in bytes: half of the largest `manifest_bytes`.
-const REGION_BYTES_MAX: u64 = 1 << 29;
 
 /// The sequence of the page that a new manifest starts with.
 const FIRST_SEQUENCE: u64 = 1;
@@ -55,16 +52,7 @@ async fn make_copy<D: Disk>(disk: &D, directory: &Directory, copy: &str, bytes: 
         _ => {}
     }
     let file = transfer::open(disk, directory, &name, OpenFile::New, Access::Auto).await?;
-    transfer::allocate(disk, &file, bytes).await?;
-    let mut position = Position(0);
-    while position.0 < bytes {
-        let mut buffer = transfer::take_buffer(disk, bytes.saturating_sub(position.0).min(128 << 10) as usize).await;
-        buffer.fill(0);
-        let length = buffer.len();
-        transfer::write(disk, &file, buffer, position, false).await.1?;
-        position = position.plus(length);
-    }
-    transfer::sync(disk, &file).await?;
+    copies::extend(disk, &file, 0..bytes).await?;
     Ok(file)
 }
 
@@ -186,10 +174,25 @@ async fn region_bytes<D: Disk>(disk: &D, files: &[File; 2], store: StoreId) -> R
             && header.region_bytes.is_multiple_of(BLOCK as u64)
             && header.region_bytes <= REGION_BYTES_MAX
         {
-            return Ok(header.region_bytes);
+            return after_growth(disk, files, header).await;
         }
     }
     Ok(Position(by_length).block_floor(BLOCK).0)
+}
+
+/// The region size after a growth that was interrupted before it replaced the `front` header.
+async fn after_growth<D: Disk>(disk: &D, files: &[File; 2], front: RegionHeader) -> Result<u64, DiskError> {
+    let bytes = front.region_bytes.saturating_mul(2);
+    let doubled = Copies::new(files.clone(), bytes);
+    for (copy, _) in files.iter().enumerate().filter(|(_, file)| file.length() > bytes && bytes <= REGION_BYTES_MAX) {
+        let header = RegionHeader::decode(&doubled.read_header(disk, copy, 1).await?);
+        if header.is_ok_and(|header| {
+            (header.store, header.region_bytes) == (front.store, bytes) && header.sequence > front.sequence
+        }) {
+            return Ok(bytes);
+        }
+    }
+    Ok(front.region_bytes)
 }
 
 /// For each copy the larger sequence of its two regions that has a valid header.

@@ -7,7 +7,7 @@
     expect(clippy::indexing_slicing, clippy::panic, reason = "what it lays is its own, and no bytes from a disk")
 )]
 
-use super::copies::Copies;
+use super::copies::{Copies, REGION_BYTES_MAX};
 use super::edits::{EditAnswer, Edits, Inbox};
 use super::page::{self, Page};
 use super::policies::PublishedPolicies;
@@ -15,10 +15,13 @@ use super::state::State;
 use crate::error::ManifestError;
 use crate::format::manifest::{self as format, Edit, FramePlace};
 use crate::id::StoreId;
+use crate::policy::JOURNAL_LEVEL;
 use crate::segment::tail::Tail;
 use futures_channel::oneshot;
 use std::future::Future;
 use strandline_disk::{Buffer, Disk, DiskError, Position};
+
+const GROW_RETRY_NS: u64 = 1_000_000_000;
 
 /// The manifest in use.
 pub struct Manifest<D> {
@@ -34,6 +37,9 @@ pub struct Manifest<D> {
     /// At least what the state reserves, in bytes of edits.
     reserved: usize,
     inbox: Inbox,
+    is_growing: bool,
+    /// The boot time before which a failed growth is not retried.
+    grow_from_ns: u64,
     in_commit: Vec<oneshot::Sender<EditAnswer>>,
 }
 
@@ -52,12 +58,15 @@ pub struct ManifestCommit {
     result: Result<(), DiskError>,
     /// The written buffer and its position, when a frame was appended.
     appended: Option<(Buffer, Position, Position)>,
+    /// The doubled files, with the checkpoint in force and its sequence.
+    grown: Option<(Copies, u64, Page)>,
 }
 
 /// What the manifest does next.
 enum Step {
     Append { buffer: Buffer, at: Position, end: Position },
     Turn { page: Page },
+    Grow { pages: [(u64, Page); 2] },
 }
 
 impl<D: Disk> Manifest<D> {
@@ -68,7 +77,21 @@ impl<D: Disk> Manifest<D> {
         let tail = Tail::at_boundary(Position(copies.region_bytes()));
         let (inbox, in_commit, reserved) = (Inbox::new(disk.doorbell()), Vec::new(), state.reserved_bytes());
         let (number, policies) = (0, PublishedPolicies::new(state.policies.clone()));
-        Manifest { disk, copies, store, sequence, number, tail, state, policies, reserved, inbox, in_commit }
+        Manifest {
+            disk,
+            copies,
+            store,
+            sequence,
+            number,
+            tail,
+            state,
+            policies,
+            reserved,
+            inbox,
+            in_commit,
+            is_growing: false,
+            grow_from_ns: 0,
+        }
     }
 
     /// What the manifest says, edits in the making included.
@@ -98,18 +121,18 @@ impl<D: Disk> Manifest<D> {
     /// True while there is a commit to start or to wait for. Whoever is about to sleep asks this after it has told the doorbell so.
     #[must_use]
     pub fn is_busy(&self) -> bool {
-        !self.in_commit.is_empty() || !self.inbox.is_empty()
+        self.is_committing() || !self.inbox.is_empty()
     }
 
     /// True while a commit is under way: what is handed in meanwhile waits for its end.
     #[must_use]
     pub fn is_committing(&self) -> bool {
-        !self.in_commit.is_empty()
+        !self.in_commit.is_empty() || self.is_growing
     }
 
     /// Starts a commit of what has been handed in, unless one is under way. Its outcome goes to [`Manifest::settle`].
     pub fn stage(&mut self) -> Option<impl Future<Output = ManifestCommit> + use<D>> {
-        if !self.in_commit.is_empty() || self.inbox.is_empty() {
+        if self.is_committing() || self.inbox.is_empty() {
             return None;
         }
         if let Some(source) = self.inbox.latched() {
@@ -117,22 +140,29 @@ impl<D: Disk> Manifest<D> {
             self.inbox.waiting().drain(..).for_each(|submitted| drop(submitted.answer.send(Err(error.clone()))));
             return None;
         }
-        let batch = self.take_edits();
-        if batch.is_empty() {
-            return None; // All of them were refused for want of room.
-        }
-        let step = self.plan(&batch)?;
+        let step = match self.plan_growth() {
+            Some(step) => step,
+            // There are none if all were rejected for lack of space.
+            None => {
+                let batch = Some(self.take_edits()).filter(|batch| !batch.is_empty())?;
+                self.plan(&batch)?
+            }
+        };
         let (disk, copies, store, sequence) = (self.disk.clone(), self.copies.clone(), self.store, self.sequence);
         Some(async move {
             match step {
                 Step::Append { buffer, at, end } => {
                     let (buffer, result) = copies.write_durably(&disk, sequence, at, buffer).await;
-                    ManifestCommit { result, appended: Some((buffer, at, end)) }
+                    ManifestCommit { result, appended: Some((buffer, at, end)), grown: None }
                 }
                 Step::Turn { page } => {
                     let result = copies.turn_page(&disk, store, sequence, &page.bytes).await;
-                    ManifestCommit { result, appended: None }
+                    ManifestCommit { result, appended: None, grown: None }
                 }
+                Step::Grow { pages } => match grow(&disk, &copies, store, pages).await {
+                    Ok(grown) => ManifestCommit { result: Ok(()), appended: None, grown },
+                    Err(error) => ManifestCommit { result: Err(error), appended: None, grown: None },
+                },
             }
         })
     }
@@ -141,6 +171,14 @@ impl<D: Disk> Manifest<D> {
     pub fn settle(&mut self, commit: ManifestCommit) {
         if let Some((buffer, at, end)) = commit.appended {
             self.tail.advance(&buffer, at, end);
+        }
+        match (std::mem::take(&mut self.is_growing), commit.grown) {
+            (_, Some((copies, sequence, page))) => {
+                self.copies = copies;
+                self.continue_after(sequence, &page);
+            }
+            (true, None) => self.grow_from_ns = self.disk.now().boot_ns + GROW_RETRY_NS,
+            (false, None) => {}
         }
         if let Err(source) = &commit.result {
             self.inbox.latch(source);
@@ -216,13 +254,60 @@ impl<D: Disk> Manifest<D> {
             return None;
         }
         self.state = next;
-        self.sequence += 1;
-        self.number = page.number;
+        self.continue_after(self.sequence + 1, &page);
+        Some(Step::Turn { page })
+    }
+
+    fn continue_after(&mut self, sequence: u64, page: &Page) {
+        (self.sequence, self.number) = (sequence, page.number);
         // The tail's kept bytes are those after the last whole block of the page.
         let kept_from = page.bytes.len() - page.bytes.len() % strandline_disk::BLOCK;
         self.tail = Tail::from_block(page.end(), &page.bytes[kept_from..]);
-        Some(Step::Turn { page })
     }
+
+    /// Doubles the manifest of a format-2 store before it is full.
+    fn plan_growth(&mut self) -> Option<Step> {
+        let edits = self.inbox.waiting().iter().flat_map(|submitted| &submitted.edits);
+        let (more, room): (usize, _) = (edits.map(|edit| self.state.growth(edit)).sum(), self.copies.region_bytes());
+        // Not before the first checkpoint of this open, which brings the front header up to date.
+        let may_grow =
+            self.state.policies.levels.fields >= JOURNAL_LEVEL && self.number > 0 && 2 * room <= REGION_BYTES_MAX;
+        if !may_grow
+            || more == 0
+            || page::bytes_at_most(self.reserved + more) <= room / 8 * 7
+            || self.disk.now().boot_ns < self.grow_from_ns
+        {
+            return None;
+        }
+        // The lower threshold keeps this recount rare.
+        self.reserved = self.state.reserved_bytes();
+        self.is_growing = page::bytes_at_most(self.reserved + more) > room / 4 * 3;
+        let odd = (self.sequence + 1) | 1;
+        self.is_growing.then(|| Step::Grow {
+            pages: [odd, odd + 1].map(|sequence| (sequence, Page::snapshot(self.store, sequence, &self.state))),
+        })
+    }
+}
+
+/// Checkpoints into the new space, and then over the two old regions. `None` if the files cannot be extended.
+async fn grow<D: Disk>(
+    disk: &D,
+    copies: &Copies,
+    store: StoreId,
+    pages: [(u64, Page); 2],
+) -> Result<Option<(Copies, u64, Page)>, DiskError> {
+    let copies = match copies.doubled(disk).await {
+        Err(error) if !error.is_failed_flush() => {
+            tracing::warn!(%error, "cannot grow the manifest");
+            return Ok(None);
+        }
+        doubled => doubled?,
+    };
+    for (sequence, page) in &pages {
+        copies.turn_page(disk, store, *sequence, &page.bytes).await?;
+    }
+    let [_, (sequence, page)] = pages;
+    Ok(Some((copies, sequence, page)))
 }
 
 /// Applies edits that come from the shard, which knows the state: a contradiction is a defect of it, not of the disk.
