@@ -84,9 +84,6 @@ fn warnings(filesystem: &Filesystem, memlock_bytes: Option<u64>) -> Vec<String> 
             "The file system is mounted with `discard`: freed blocks stall the drive, so deletion is paced.".into(),
         );
     }
-    if filesystem.fast_commit == Some(true) {
-        warnings.push("ext4 `fast_commit` is on, so barriers are unsafe: each file is synced separately.".into());
-    }
     if filesystem.journal == Some(Journal::Absent) {
         warnings.push("The ext4 file system has no journal: a power cut can damage its metadata.".into());
     }
@@ -113,10 +110,9 @@ mod tests {
     #[test]
     fn what_an_operator_should_know_is_said() {
         let mut filesystem = Filesystem { kind: "ext4".into(), discard: true, ..Filesystem::default() };
-        filesystem.fast_commit = Some(true);
-        assert_eq!(warnings(&filesystem, Some(8 << 20)).len(), 3, "a journal that is not known is not missing");
+        assert_eq!(warnings(&filesystem, Some(8 << 20)).len(), 2, "a journal that is not known is not missing");
         filesystem.journal = Some(Journal::Absent);
-        assert_eq!(warnings(&filesystem, Some(8 << 20)).len(), 4);
+        assert_eq!(warnings(&filesystem, Some(8 << 20)).len(), 3);
         let btrfs = |copies_on_write| Filesystem { kind: "btrfs".into(), copies_on_write, ..Filesystem::default() };
         assert_eq!([None, Some(false), Some(true)].map(|copies| warnings(&btrfs(copies), None).len()), [0, 0, 1]);
         assert_eq!(warnings(&Filesystem { kind: "xfs".into(), ..Filesystem::default() }, None), Vec::<String>::new());
