@@ -44,7 +44,7 @@ struct Kept<T> {
     bells: Bells,
 }
 
-/// Bells of a shard. Threads of logs that share one are woken for each other's commits.
+/// Bells of a shard. Threads that share one are woken for each other's commits.
 const BELLS: usize = if cfg!(any(loom, shuttle)) { 1 } else { 64 };
 
 impl<T> Clone for Places<T> {

@@ -11,14 +11,20 @@ use std::sync::Arc;
 use strandline_disk::{BLOCK, Position};
 
 /// The memory of a chunk beside its batches.
-const CHUNK_BYTES: usize = 128;
+const CHUNK_BYTES: usize = 96;
+
+/// A chunk, with what write-back needs to know without touching its memory.
+struct Journalled {
+    lsn: u64,
+    memory: usize,
+    chunk: Arc<Chunk>,
+}
 
 #[derive(Default)]
 pub struct Backlog {
     /// The file's bytes from a block boundary up to the first chunk.
     prefix: Vec<u8>,
-    /// Adjacent chunks, each with the LSN of its frame.
-    chunks: VecDeque<(u64, Arc<Chunk>)>,
+    chunks: VecDeque<Journalled>,
     bytes: usize,
     memory: usize,
     was_used: bool,
@@ -45,12 +51,12 @@ impl Backlog {
 
     /// The oldest frame that it needs.
     pub fn lsn(&self) -> Option<u64> {
-        self.chunks.front().map(|(lsn, _)| *lsn)
+        self.chunks.front().map(|first| first.lsn)
     }
 
     /// Where it starts. Everything before that is durable in the segment.
     pub fn start(&self) -> Option<(Position, Offset)> {
-        self.chunks.front().map(|(_, chunk)| (chunk.span().start, chunk.first()))
+        self.chunks.front().map(|Journalled { chunk, .. }| (chunk.span().start, chunk.first()))
     }
 
     /// Precedes the first chunk.
@@ -60,27 +66,28 @@ impl Backlog {
 
     /// Returns the memory that the chunk takes.
     pub fn push(&mut self, lsn: u64, chunk: Arc<Chunk>) -> usize {
-        let (bytes, memory) = sizes(&chunk);
-        self.bytes += bytes;
+        let (span, memory) = (chunk.span(), bytes_of(chunk.batches()) + CHUNK_BYTES);
+        self.bytes += span.end.since(span.start) as usize;
         self.memory += memory;
-        self.chunks.push_back((lsn, chunk));
+        self.chunks.push_back(Journalled { lsn, memory, chunk });
         memory
     }
 
     /// The chunks of the frames below `lsn`.
     pub fn image(&self, uid: Uid, lsn: u64) -> Image {
-        let count = self.chunks.partition_point(|(other, _)| *other < lsn);
-        let chunks: Vec<_> = self.chunks.range(..count).map(|(_, chunk)| chunk.clone()).collect();
+        let count = self.chunks.partition_point(|other| other.lsn < lsn);
+        let chunks: Vec<_> = self.chunks.range(..count).map(|Journalled { chunk, .. }| chunk.clone()).collect();
         let data = self.start().map_or(Position(0), |(position, _)| position);
         let span = Position(data.0 - self.prefix.len() as u64)..chunks.last().map_or(data, |last| last.span().end);
         Image { uid, span, prefix: self.prefix.clone(), chunks }
     }
 
-    /// Drops the chunks of an image that is durable. If none are left, returns the segment's partly filled last block.
-    pub fn release(&mut self, image: &Image) -> Option<Vec<u8>> {
-        for (bytes, memory) in self.chunks.drain(..image.chunks.len()).map(|(_, chunk)| sizes(&chunk)) {
-            self.bytes -= bytes;
+    /// Removes the chunks of an image that is durable. If none are left, returns the segment's partly filled last block.
+    pub fn release(&mut self, image: &Image, mut released: impl FnMut(Arc<Chunk>)) -> Option<Vec<u8>> {
+        self.bytes -= image.bytes() - self.prefix.len();
+        for Journalled { memory, chunk, .. } in self.chunks.drain(..image.chunks.len()) {
             self.memory -= memory;
+            released(chunk);
         }
         let block = image.span.end.block_floor(BLOCK);
         self.prefix = vec![0; image.span.end.since(block) as usize];
@@ -91,15 +98,9 @@ impl Backlog {
     /// About `bytes` of batches, if `offsets` starts in the backlog.
     pub fn read(&self, offsets: Range<Offset>, bytes: usize) -> Option<Vec<StoredBatch>> {
         self.start().filter(|(_, first)| *first <= offsets.start)?;
-        let from = self.chunks.partition_point(|(_, chunk)| chunk.end() <= offsets.start);
-        Some(read_chunks(self.chunks.range(from..).map(|(_, chunk)| chunk.clone()), offsets, bytes))
+        let from = self.chunks.partition_point(|Journalled { chunk, .. }| chunk.end() <= offsets.start);
+        Some(read_chunks(self.chunks.range(from..).map(|Journalled { chunk, .. }| chunk.clone()), offsets, bytes))
     }
-}
-
-/// A chunk's bytes on disk and in memory.
-fn sizes(chunk: &Chunk) -> (usize, usize) {
-    let span = chunk.span();
-    (span.end.since(span.start) as usize, bytes_of(chunk.batches()) + CHUNK_BYTES)
 }
 
 /// The contents of a byte range of a segment file, starting at a block boundary.

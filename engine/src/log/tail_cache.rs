@@ -29,12 +29,15 @@ pub struct Kept {
     pub payload: Vec<u8>,
 }
 
+/// With many logs, a commit mostly has one batch of each.
+pub type Batches = smallvec::SmallVec<[Kept; 1]>;
+
 /// The batches of one commit.
 #[derive(Debug)]
 pub struct Chunk {
     /// Its place in the cache, once published.
     number: AtomicU64,
-    batches: Vec<Kept>,
+    batches: Batches,
     /// Receives the payload buffers on drop.
     home: Home,
 }
@@ -57,8 +60,8 @@ impl Home {
 }
 
 impl Chunk {
-    pub fn new(batches: Vec<Kept>, home: &Home) -> Arc<Chunk> {
-        Arc::new(Chunk { number: AtomicU64::new(0), batches, home: home.clone() })
+    pub fn new(batches: impl Into<Batches>, home: &Home) -> Arc<Chunk> {
+        Arc::new(Chunk { number: AtomicU64::new(0), batches: batches.into(), home: home.clone() })
     }
 
     pub fn batches(&self) -> &[Kept] {

@@ -299,6 +299,7 @@ pub(super) fn options(config: &CheckedConfig) -> DiskOptions {
             DirectIo::Off => DirectMode::Off,
         },
         clock: config.host_clock(),
+
         ..DiskOptions::default()
     }
 }

@@ -92,6 +92,9 @@ impl<D: Disk> Shard<D> {
                 Timer::Linger => core.logs.schedule(number),
                 Timer::Clean => segments.check_clean(core, number),
                 Timer::Age => {
+                    if core.logs[number].health.is_resumable() {
+                        writer.try_resume(core, number);
+                    }
                     if segments.check_age(core, number) {
                         writer.request_write_back(&core.logs[number], number);
                         writer.request_flush(&mut core.logs, number);

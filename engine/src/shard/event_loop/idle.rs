@@ -12,12 +12,16 @@ use strandline_disk::{Disk, DiskError, Wait};
 /// anyway, and waking for each would cost more than it saves.
 const BUSY_SLEEP_NS: u64 = 5_000_000;
 
+/// Gathering lasts at most this many times the `gather` setting.
+const GATHER_PAUSES_MAX: u64 = 10;
+
 #[derive(Default)]
 pub struct IdlePolicy {
     /// Callers do not wake the shard until no commit is in flight.
     doorbell_muted: bool,
     /// A recent append needed a prompt turn, and the next probably will too.
     stay_responsive: bool,
+    background_deferred: bool,
     gather_ns: u64,
     spin_ns: u64,
 }
@@ -39,12 +43,41 @@ impl<D: Disk> Shard<D> {
         if acknowledged < 2 || self.idle.gather_ns == 0 || self.core.cx.is_closing() {
             return;
         }
-        let until_ns = self.core.cx.disk.now().boot_ns.saturating_add(self.idle.gather_ns);
-        let mut received = self.receive();
-        while received < acknowledged - acknowledged / 4 && self.core.cx.disk.now().boot_ns < until_ns {
-            std::thread::yield_now();
-            received += self.receive();
+        let (started_ns, mut received) = (self.core.cx.disk.now().boot_ns, 0);
+        // The first caller has to wake up; after that, only a pause ends the wait.
+        let (mut until_ns, limit_ns) =
+            (started_ns + 3 * self.idle.gather_ns, started_ns + GATHER_PAUSES_MAX * self.idle.gather_ns);
+        loop {
+            let count = self.receive();
+            received += count;
+            if received >= acknowledged {
+                return;
+            }
+            if count > 0 && self.writer.stages_early() {
+                self.stage();
+            }
+            let now_ns = self.core.cx.disk.now().boot_ns;
+            if count > 0 {
+                until_ns = limit_ns.min(now_ns + self.idle.gather_ns);
+            }
+            if now_ns >= until_ns {
+                return;
+            }
+            if count == 0 {
+                std::thread::yield_now();
+            }
         }
+    }
+
+    /// Runs work that no caller waits for. If it could delay a new commit, that is submitted first.
+    pub(super) fn run_background(&mut self, has_new_commit: bool) {
+        let has_work = self.writer.has_background_work() || self.reader.has_evictions();
+        self.idle.background_deferred = has_new_commit && has_work && !self.idle.background_deferred;
+        if self.idle.background_deferred {
+            return self.core.cx.woken().set();
+        }
+        self.writer.run_background(&mut self.core);
+        self.reader.evict(&self.core.logs);
     }
 
     /// Submits I/O and waits for a completion, a caller or a timer.

@@ -50,6 +50,7 @@ impl<D: Disk> Shard<D> {
             self.core.observe(&source);
         }
         self.core.cx.flushes.report(&self.core.cx.disk);
+        let flushes = self.core.cx.disk.pending_flushes().end;
         self.receive();
         self.fire_timers();
         loop {
@@ -67,7 +68,7 @@ impl<D: Disk> Shard<D> {
         if self.core.cx.is_closing() && self.try_close() {
             return Ok(Turned::Closed);
         }
-        self.writer.run_background(&mut self.core);
+        self.run_background(self.core.cx.disk.pending_flushes().end > flushes);
         self.reap_logs();
         self.core.cx.flushes.report(&self.core.cx.disk);
         self.wait().map(|()| Turned::Open)

@@ -46,8 +46,8 @@ pub struct Queue {
     room: Event,
     /// Pooled response channels for appends.
     pub(crate) receipts: Places<AppendAnswer>,
-    /// All logs commit together, so their producers are woken together.
-    pub(crate) commits_together: AtomicBool,
+    /// The number of journal frames so far. Producers that share a frame are woken together.
+    pub(crate) frames: AtomicU64,
     payloads: Home,
     read_memory: ReadMemory,
     pub counters: ShardCounters,
@@ -139,7 +139,7 @@ impl Queue {
             bytes_limit: config.outstanding_bytes_max,
             room: Event::new(),
             receipts: Places::new(config.outstanding_max),
-            commits_together: AtomicBool::new(false),
+            frames: AtomicU64::new(0),
             payloads: Home {
                 buffers: Arc::new(crossbeam_queue::ArrayQueue::new(payloads_kept(config))),
                 bytes_max: PAYLOAD_BYTES_KEPT,
@@ -224,7 +224,10 @@ impl Queue {
     }
 
     pub(crate) fn wake_lane(&self, log: super::LogNumber) -> usize {
-        if self.commits_together.load(Ordering::Relaxed) { 0 } else { log.0 }
+        match self.frames.load(Ordering::Relaxed) {
+            0 => log.0,
+            frames => frames as usize,
+        }
     }
 
     /// Stops admitting commands.

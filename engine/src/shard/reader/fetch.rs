@@ -90,6 +90,7 @@ impl Reader {
         (answer, admitted): Caller,
     ) {
         let (log, bytes) = (&core.logs[number], bytes.clamp(1, core.cx.config.read_bytes_max as usize));
+        self.start_caching(number);
         // The caller may have checked the tail cache before the last commit reached it.
         if let Some(batches) = log.shared.read(offset, bytes, past_durable).filter(|batches| !batches.is_empty()) {
             return admitted.answer(answer, Ok(Unverified::good(batches, offset)));

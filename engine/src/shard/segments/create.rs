@@ -155,14 +155,16 @@ impl<D: Disk> Creator<D> {
         let Env { disk, config, syncs, .. } = &*self.env;
         let buffer = transfer::buffer_of(disk, &header.encode()).await;
         transfer::write(disk, &file, buffer, Position(0), false).await.1?;
-        // Otherwise a crash could lose the length, extents or header under an acknowledged record.
-        transfer::sync(disk, &file).await?;
-        // Otherwise a power failure could lose the file or its directory.
-        if !sabotaged!(config, SkipDirectorySync) {
-            let (inner, outer) =
-                join(transfer::sync_directory(disk, &directory), syncs.root.sync(disk, &disk.root())).await;
-            inner.and(outer)?;
-        }
+        // Otherwise a power failure could lose the file, its directory or its header under an acknowledged record.
+        let root = disk.root();
+        let names = async {
+            match sabotaged!(config, SkipDirectorySync) {
+                true => (Ok(()), Ok(())),
+                false => join(transfer::sync_directory(disk, &directory), syncs.root.sync(disk, &root)).await,
+            }
+        };
+        let (contents, (inner, outer)) = join(transfer::sync(disk, &file), names).await;
+        contents.and(inner).and(outer)?;
         Ok(Some((header, file, false)))
     }
 

@@ -95,7 +95,7 @@ impl Writer {
         while let Some((mut flight, durable)) = core.logs[number].pop_completed_write() {
             needs_flush |= flight.durable && !durable;
             if let Some(chunk) = flight.chunk {
-                reader.cache(&core.logs, number, chunk);
+                reader.cache(&core.logs, number, chunk, flight.journalled);
             }
             for mut staged in flight.staged.drain(..) {
                 if staged.receipt.level == Level::Durable && !durable {

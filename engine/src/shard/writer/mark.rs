@@ -54,6 +54,8 @@ impl Writer {
             return self.encode_direct(&core.cx, &mut core.logs[number], number);
         }
         if log.backlog.is_empty() {
+            // It is on the direct path from here on, or the file would be evicted again before the mark.
+            core.logs[number].backlog = Default::default();
             core.logs[number].close_active_file(); // The mark timer reopens it.
         }
         None

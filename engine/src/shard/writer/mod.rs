@@ -83,6 +83,15 @@ impl Writer {
             write_back_ns.min(self.journal.maintain(core, &self.mailbox, self.write_back.oldest_lsn(), last_commit_ns));
     }
 
+    pub fn has_background_work(&self) -> bool {
+        self.write_back.has_work()
+    }
+
+    /// Whether appends can be staged as they arrive without splitting their commit.
+    pub fn stages_early(&self) -> bool {
+        self.entry_bytes_max() > 0 && !self.router.has_sole_log()
+    }
+
     pub fn deadline_ns(&self) -> u64 {
         self.deadline_ns
     }

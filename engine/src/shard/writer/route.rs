@@ -32,8 +32,12 @@ pub struct Router {
 }
 
 impl Router {
+    pub fn has_sole_log(&self) -> bool {
+        self.writes_until_sole == 0
+    }
+
     pub fn is_sole(&self, number: LogNumber) -> bool {
-        self.writes_until_sole == 0 && self.last.is_none_or(|last| last == number)
+        self.has_sole_log() && self.last.is_none_or(|last| last == number)
     }
 
     pub fn note_write(&mut self, number: LogNumber) {

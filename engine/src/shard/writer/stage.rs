@@ -6,7 +6,7 @@ use crate::config::{SmallCommits, sabotaged};
 use crate::format::batch::{BatchHeader, HEADER_BYTES, total_length};
 use crate::format::journal::Entry;
 use crate::log::backlog::Image;
-use crate::log::tail_cache::{Chunk, Kept};
+use crate::log::tail_cache::{Batches, Chunk, Kept};
 use crate::log::{Flight, Level, Log, Queued, Staged};
 use crate::segment::active::Active;
 use crate::segment::tail::Laid;
@@ -134,7 +134,7 @@ impl Writer {
             Some(chunk) => chunk.clone(),
             None => {
                 let header = encode_mark(cx, log, &mut space[..HEADER_BYTES], &mut flight)?;
-                Chunk::new(vec![Kept { position, header, payload: Vec::new() }], cx.queue.payloads())
+                Chunk::new([Kept { position, header, payload: Vec::new() }], cx.queue.payloads())
             }
         };
         let (uid, length) = (log.segments.active()?.uid, flight.end.since(position) as usize);
@@ -205,7 +205,7 @@ fn encode_batches<D>(
     mut staged: Vec<Staged<Admitted>>,
 ) -> Option<Flight<Admitted>> {
     let (durable_to, epoch, life) = (log.appends.durable_end(), log.meta.epoch(), cx.life);
-    let (active, mut batches, mut used) = (log.segments.active_mut()?, Vec::with_capacity(count), 0);
+    let (active, mut batches, mut used) = (log.segments.active_mut()?, Batches::with_capacity(count), 0);
     for _ in 0..count {
         let Some(Queued { batch, receipt, mut answer, admitted, .. }) = log.appends.stage_next() else { break };
         if let Some(answer) = answer.take_if(|_| sabotaged!(cx.config, AnswerBeforeCompletion)) {

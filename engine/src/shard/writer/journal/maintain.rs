@@ -7,7 +7,7 @@ use crate::removal::space::pressure::Stage;
 use crate::shard::context::{Context, Mailbox};
 use crate::shard::core::Core;
 use std::sync::atomic::Ordering;
-use strandline_disk::{BLOCK, Disk, Position, transfer};
+use strandline_disk::{BLOCK, Disk, Errno, Position, transfer};
 
 /// The tail advances in steps of this fraction (1/n) of the ring.
 const CHECKPOINT_FRACTION: u64 = 8;
@@ -26,7 +26,8 @@ pub struct Maintenance {
     is_filling: bool,
     /// The time of the last commit before the last checkpoint.
     checkpointed_commit_ns: u64,
-    is_closed: bool,
+    seen_failures: u64,
+    pub is_closed: bool,
 }
 
 impl Maintenance {
@@ -88,7 +89,11 @@ impl Journal {
             }
             return u64::MAX;
         }
-        if tail - header.tail >= header.capacity / CHECKPOINT_FRACTION
+        // A failed flush may have dropped the last header.
+        let failures = cx.siblings.failures.count();
+        let is_doubtful = std::mem::replace(&mut self.maintenance.seen_failures, failures) != failures;
+        if is_doubtful
+            || tail - header.tail >= header.capacity / CHECKPOINT_FRACTION
             || (tail > header.tail && self.usage(header.tail) > 1.0)
         {
             // The recorded ends are about to be overwritten. Without commits, recording them again would never stop.
@@ -203,7 +208,6 @@ impl Journal {
                 let copies_on_write = core.cx.disk.capabilities().filesystem.copies_on_write == Some(true);
                 self.maintenance.filled = if copies_on_write { u64::MAX } else { ring.header.filled };
                 self.ring = Some(ring);
-                core.cx.queue.commits_together.store(true, Ordering::Relaxed);
                 self.note_all_durable(core);
             }),
             JournalCompletion::Checkpointed(result) => {
@@ -220,7 +224,11 @@ impl Journal {
         self.maintenance.is_running = false;
         if let Err(error) = result {
             tracing::warn!(%error, "journal maintenance failed");
-            self.maintenance.retry_at_ns = core.cx.now().boot_ns + RETRY_NS;
+            self.maintenance.retry_at_ns = if self.ring.is_none() && error.errno == Errno::DQUOT {
+                u64::MAX // A new journal would take whatever the quota frees.
+            } else {
+                core.cx.now().boot_ns + RETRY_NS
+            };
             core.observe(&error);
         }
     }

@@ -18,7 +18,7 @@ use std::sync::atomic::Ordering;
 use strandline_disk::{Buffer, Disk, DiskError, Position, transfer};
 
 /// A frame of this size is submitted beside those in flight. Smaller ones wait and grow.
-const PIPELINE_BYTES: usize = 256 << 10;
+const PIPELINE_BYTES: usize = 128 << 10;
 const FRAMES_IN_FLIGHT_MAX: usize = 4;
 /// Durable ends that a frame records beyond one per entry.
 const EXTRA_ENDS: usize = 100;
@@ -80,7 +80,7 @@ impl Journal {
     pub fn entry_bytes_max(&self) -> usize {
         self.ring
             .as_ref()
-            .filter(|ring| self.failure.is_none() && !ring.header.closed)
+            .filter(|_| self.failure.is_none() && !self.maintenance.is_closed)
             .map_or(0, |ring| ring.header.frame_bytes - FRAME_HEADER_BYTES - ENTRY_BYTES)
     }
 
@@ -175,6 +175,7 @@ impl Journal {
         let members = std::mem::replace(&mut self.open.members, Vec::with_capacity(count));
         self.in_flight.push_back(SubmittedFrame { members, started_ns: cx.now().boot_ns, end, result: None });
         self.head = end;
+        env.queue.frames.fetch_add(1, Ordering::Relaxed);
         if count > 1 {
             env.queue.counters.flushes.fetch_add(1, Ordering::Relaxed);
             env.queue.counters.barriers.fetch_add(1, Ordering::Relaxed);

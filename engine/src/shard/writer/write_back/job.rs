@@ -15,7 +15,11 @@ pub async fn write_back<D: Disk>(env: &Env<D>, file: &File, image: &Image, ticke
     let (disk, seen) = (&env.disk, env.siblings.failures.count());
     let (mut at, end) = (image.span.start, image.span.end.block_ceiling(BLOCK));
     while at < end {
-        let length = ticket.take((end.since(at) as usize).min(PIECE_BYTES_MAX).min(disk.pool().largest() / 32)).await;
+        let length = ticket
+            .take(
+                (end.since(at) as usize).min(PIECE_BYTES_MAX).min((disk.pool().largest() / 32).next_multiple_of(BLOCK)),
+            )
+            .await;
         let mut buffer = transfer::take_buffer(disk, length).await;
         image.copy_to(at, &mut buffer);
         transfer::write(disk, file, buffer, at, false).await.1?;

@@ -9,6 +9,7 @@ mod pacer;
 use super::WriterCompletion;
 use super::journal::Journal;
 use crate::config::CheckedConfig;
+use crate::error::AppendError;
 use crate::journal::file;
 use crate::log::Log;
 use crate::log::backlog::Image;
@@ -32,6 +33,7 @@ const LARGE_BYTES: usize = 2 << 20;
 const AGE_MAX: Duration = Duration::from_secs(30);
 /// Without a journal commit for this long, write-back is not paced.
 const IDLE_NS: u64 = 2_000_000;
+const FREED_PER_TURN: usize = 96;
 const JOBS_MAX: usize = 32;
 /// The same while idle, so that the next commit does not meet a burst.
 const IDLE_JOBS_MAX: usize = 2;
@@ -69,7 +71,11 @@ pub struct WriteBack {
     /// Everything below this LSN is written without pacing.
     urgent_below: u64,
     memory: usize,
+    /// Chunks to free a few at a time. All at once, they would delay a commit.
+    released: Vec<Arc<Chunk>>,
     is_stalled: bool,
+    /// Whether appends wait for space in the buffer or the journal.
+    is_saturated: bool,
     seen_failures: u64,
     pacer: Rc<Pacer>,
     /// The journal's byte count at the last grant, and when it was last busy.
@@ -103,6 +109,11 @@ impl WriteBack {
         !self.running.is_empty()
     }
 
+    /// Whether [`WriteBack::run`] may take a while.
+    pub fn has_work(&self) -> bool {
+        !self.released.is_empty() || !self.large.is_empty() || self.is_busy()
+    }
+
     pub fn is_drained(&self) -> bool {
         self.running.is_empty() && self.waiting.is_empty()
     }
@@ -117,7 +128,8 @@ impl WriteBack {
     ) {
         let before = log.backlog.bytes();
         if before == 0 {
-            self.waiting.insert((lsn, number), cx.now().boot_ns);
+            // A mark means that the log is idle, so there is nothing to wait for.
+            self.waiting.insert((lsn, number), if chunk.first() == chunk.end() { 0 } else { cx.now().boot_ns });
         }
         self.memory += log.backlog.push(lsn, chunk);
         if before < LARGE_BYTES && log.backlog.bytes() >= LARGE_BYTES {
@@ -137,7 +149,9 @@ impl WriteBack {
     /// Returns whether the log has a job to wait for.
     pub fn request(&mut self, log: &Log<Admitted>, number: LogNumber) -> bool {
         let is_waiting = log.backlog.lsn().is_some_and(|lsn| self.waiting.contains_key(&(lsn, number)));
-        let has_job = self.running.get(&number).inspect(|ticket| ticket.hurry()).is_some() || is_waiting;
+        let has_job = self.running.get(&number).inspect(|ticket| ticket.hurry()).is_some()
+            || is_waiting
+            || self.is_awaited(number);
         self.awaited.extend(has_job.then_some(number));
         has_job
     }
@@ -169,6 +183,12 @@ impl WriteBack {
         if self.is_stalled || !self.stranded.is_empty() {
             self.tend_stranded(core, mailbox, journal, last_commit_ns);
         }
+        let kept = if journal.is_committing() {
+            self.released.len().saturating_sub(FREED_PER_TURN.max(self.released.len() / 16))
+        } else {
+            0
+        };
+        self.released.truncate(kept);
         if self.memory == 0 {
             return u64::MAX;
         }
@@ -193,6 +213,7 @@ impl WriteBack {
         if journal.is_committing() {
             self.busy_ns = now_ns;
         }
+        self.is_saturated = usage >= 1.0;
         let is_urgent = usage >= 1.0
             || core.cx.is_closing()
             || self.waiting.keys().next().is_some_and(|(lsn, _)| *lsn < self.urgent_below);
@@ -211,7 +232,7 @@ impl WriteBack {
         let jobs_max =
             if is_idle && !is_urgent { IDLE_JOBS_MAX } else { JOBS_MAX.min(core.cx.descriptors.budget() / 8) };
         let can_start = |(lsn, number): &Key| *lsn < journal.completed_lsn() && !core.logs[*number].has_direct_writes();
-        let idle_ns = if is_idle { u64::MAX } else { self.busy_ns + IDLE_NS };
+        let idle_ns = IDLE_NS + if is_idle { now_ns } else { self.busy_ns };
         while self.running.len() < jobs_max {
             let completed = self.waiting.range(..(journal.completed_lsn(), LogNumber(0)));
             let oldest =
@@ -239,7 +260,7 @@ impl WriteBack {
                 }
             }
         }
-        idle_ns.min(now_ns + IDLE_NS)
+        idle_ns
     }
 
     fn start<D: Disk>(
@@ -257,6 +278,7 @@ impl WriteBack {
         let ticket = self.pacer.ticket(image.bytes().next_multiple_of(BLOCK));
         // A file whose flush may have failed is not synced again.
         let failure = log.health.failure().filter(|_| !log.health.is_resumable()).map(|latch| latch.source.clone());
+        let failure = failure.filter(|source| Some(source) != journal.failure());
         self.running.insert(number, ticket.clone());
         let job = async move {
             failure.map_or(Ok(()), Err)?;
@@ -326,12 +348,21 @@ impl WriteBack {
         match done {
             JobDone::Synced(image, file) => {
                 self.held.remove(&key);
-                self.release(core, number, &image, file);
+                self.release(core, number, image, file);
             }
             JobDone::Uncertain if self.stranded.contains_key(&number) => {}
             JobDone::Uncertain => {
                 self.held.remove(&key);
                 self.waiting.insert(key, 0);
+            }
+            // The open has already waited. An operation or a close needs an outcome; otherwise try again.
+            JobDone::Failed(error)
+                if error.is_out_of_descriptors()
+                    && !(log.health.is_failed() || log.gate.has_waiting() || core.cx.is_closing()) =>
+            {
+                self.held.remove(&key);
+                self.waiting.insert(key, 0);
+                self.reject_blocked(core, number, &error);
             }
             JobDone::Failed(error) => {
                 self.stranded.entry(number).or_insert(Stranded::InJournal(0));
@@ -360,11 +391,24 @@ impl WriteBack {
         }
     }
 
+    /// Rejects the appends that wait for a job which got no descriptor.
+    fn reject_blocked<D: Disk>(&mut self, core: &mut Core<D>, number: LogNumber, source: &DiskError) {
+        let awaited = self.awaited.take(&number);
+        for number in core.logs.numbers().filter(|other| self.is_saturated || awaited == Some(*other)) {
+            if core.logs[number].appends.has_queued() {
+                let error = AppendError::Rouse { log: core.logs[number].id.clone(), source: source.clone() };
+                core.reject_queued(number, &core.cx.descriptors.explain_append(error));
+            }
+        }
+    }
+
     /// Frees what a job has synced.
-    fn release<D: Disk>(&mut self, core: &mut Core<D>, number: LogNumber, image: &Image, file: File) {
+    fn release<D: Disk>(&mut self, core: &mut Core<D>, number: LogNumber, mut image: Image, file: File) {
         self.forget_stranded(&core.cx, number);
         let (cx, Log { backlog, segments, .. }) = (&mut core.cx, &mut core.logs[number]);
-        let (before, last_block) = (backlog.memory(), backlog.release(image));
+        let before = backlog.memory();
+        let last_block = backlog.release(&image, |chunk| self.released.push(chunk));
+        self.released.append(&mut image.chunks);
         self.memory -= before - backlog.memory();
         self.waiting.extend(backlog.lsn().map(|lsn| ((lsn, number), cx.now().boot_ns)));
         self.large.extend((backlog.bytes() >= LARGE_BYTES).then_some(number));
@@ -372,7 +416,8 @@ impl WriteBack {
         if !cx.descriptors.are_scarce() {
             active.file.get_or_insert(file);
         }
-        if let Some(bytes) = last_block {
+        // After a failed direct write more is staged, and resuming the log reads the block.
+        if let Some(bytes) = last_block.filter(|_| active.staged_end() == image.span.end) {
             active.restore_prefix(&bytes);
             schedule_clean(cx, number);
         }
