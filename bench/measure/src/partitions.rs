@@ -3,7 +3,7 @@
 
 use crate::Producers::{self, Outstanding, Threads};
 use crate::Skew::{self, Uniform, Zipf};
-use crate::{Interrupt, mib, process};
+use crate::{Interrupt, mib};
 use anyhow::{Context, Result, ensure};
 use std::os::unix::fs::MetadataExt;
 use std::path::Path;
@@ -139,18 +139,25 @@ pub fn ensure_fits(directory: &Path, bytes: u64) -> Result<()> {
 }
 
 /// Waits, for 30 s at most, until this process has written nothing for 100 ms.
-fn wait_for_writes(interrupt: &Interrupt) -> Result<()> {
+pub fn wait_for_writes(interrupt: &Interrupt) -> Result<()> {
+    wait_for_writes_of(std::process::id(), interrupt)
+}
+
+/// The same for a child process.
+pub fn wait_for_writes_of(pid: u32, interrupt: &Interrupt) -> Result<()> {
+    let written = || crate::host::proc_number(format!("/proc/{pid}/io"), "write_bytes");
     for _ in 0..300 {
-        let before = process::disk_written_bytes();
+        let before = written();
         interrupt.sleep(Duration::from_millis(100))?;
-        if before.is_nan() || before == process::disk_written_bytes() {
+        if before == written() {
             break;
         }
     }
     Ok(())
 }
 
-fn allocated_bytes(path: &Path) -> u64 {
+/// The disk space of a file, or of a directory with its contents.
+pub fn allocated_bytes(path: &Path) -> u64 {
     let below = std::fs::read_dir(path).into_iter().flatten().flatten().map(|entry| allocated_bytes(&entry.path()));
     path.metadata().map_or(0, |metadata| metadata.blocks() * 512) + below.sum::<u64>()
 }

@@ -28,6 +28,15 @@ fn is_in_memory(path: &Path) -> Result<bool> {
     Ok(IN_MEMORY.contains(&(rustix::fs::statfs(path)?.f_type as u64)))
 }
 
+/// Creates a file of `bytes` that are allocated but unwritten.
+pub fn allocate(path: &Path, bytes: u64) -> Result<()> {
+    let created = File::create_new(path).and_then(|file| {
+        rustix::fs::fallocate(&file, rustix::fs::FallocateFlags::empty(), 0, bytes)?;
+        file.sync_all()
+    });
+    created.with_context(|| format!("cannot allocate {}", path.display()))
+}
+
 /// Flushes the file system that holds `path`.
 pub fn sync(path: &Path) -> Result<()> {
     let synced = File::open(path).and_then(|file| Ok(rustix::fs::syncfs(file)?));

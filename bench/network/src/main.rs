@@ -6,7 +6,6 @@ mod compare;
 mod consumer;
 mod end_to_end;
 mod jetstream;
-mod kafka;
 mod outstanding;
 mod paced;
 mod producer;
@@ -22,6 +21,7 @@ use server::{Kind, Programs};
 use std::path::PathBuf;
 use std::process::ExitCode;
 use strandline_measure::{Interrupt, workdir};
+use strandline_produce::kafka;
 use tokio::runtime::Runtime;
 
 /// Compares durable produce requests to the reference broker and NATS JetStream, in alternating rounds over loopback.
