@@ -8,7 +8,7 @@ use std::sync::Barrier;
 use std::time::{Duration, Instant};
 use strandline_disk::bare::{BareRing, Shape};
 use strandline_disk::{BLOCK, DiskError};
-use strandline_measure::{Interrupt, Window};
+use strandline_measure::{Interrupt, Window, workdir};
 
 /// The file that durable writes go round in: as large as a segment by default.
 pub const APPEND_FILE_BYTES: u64 = 64 << 20;
@@ -22,7 +22,7 @@ const COPY_SHAPE: Shape = Shape { block: 1 << 20, depth: 2 };
 /// Each of many files that are written in rounds: small, for there are many, and gone round in.
 const ROUND_FILE_BYTES: u64 = 256 << 10;
 
-/// Durable sequential writes over a file that was written whole before.
+/// Durable sequential writes, by default around a prewritten file.
 pub struct AppendCeiling {
     ring: BareRing,
     path: PathBuf,
@@ -30,6 +30,7 @@ pub struct AppendCeiling {
     shape: Shape,
     payload: Payload,
     next: u64,
+    wraps: bool,
 }
 
 /// What each write of a ceiling counts for.
@@ -47,7 +48,7 @@ impl AppendCeiling {
         let shape = Shape { block: record_bytes.next_multiple_of(BLOCK), depth: 1 };
         let ring = BareRing::create(path, length, shape)?;
         let payload = Payload { bytes: record_bytes as f64, records: 1.0 };
-        Ok(AppendCeiling { ring, path: path.to_owned(), length, shape, payload, next: 0 })
+        Ok(AppendCeiling { ring, path: path.to_owned(), length, shape, payload, next: 0, wraps: true })
     }
 
     /// From now on each write is as large as `payload` in whole blocks, and `depth` of them are in flight.
@@ -61,17 +62,25 @@ impl AppendCeiling {
         Ok(())
     }
 
+    /// Switches to a new fallocated file. It is written only once, so a window ends when it is full.
+    pub fn use_new_file(&mut self, path: PathBuf, length: u64) -> Result<()> {
+        workdir::allocate(&path, length)?;
+        self.ring = BareRing::reopen(&path, self.shape)?;
+        (self.path, self.length, self.next, self.wraps) = (path, length, 0, false);
+        Ok(())
+    }
+
     /// Writes for so long.
     pub fn window(&mut self, time: Duration, interrupt: &Interrupt) -> Result<Window, DiskError> {
         let mut window = Window::new();
-        let AppendCeiling { ring, length, shape, payload, next, .. } = self;
+        let AppendCeiling { ring, length, shape, payload, next, wraps, .. } = self;
         let block = shape.block as u64;
         window.timed(|window| {
             let end = Instant::now() + time;
             let positions = std::iter::from_fn(|| {
                 let position = *next;
-                *next = if position + 2 * block > *length { 0 } else { position + block };
-                (Instant::now() < end && !interrupt.is_set()).then_some(position)
+                *next = if *wraps && position + 2 * block > *length { 0 } else { position + block };
+                (position + block <= *length && Instant::now() < end && !interrupt.is_set()).then_some(position)
             });
             let tally = ring.write_loop(positions, |latency| window.took(latency))?;
             let of_all = |of_one: f64| (tally.transfers as f64 * of_one).round() as u64;
@@ -215,6 +224,15 @@ mod tests {
         let window = ceiling.window(Duration::from_millis(20), &Interrupt::default()).expect("writes");
         assert!(window.commits > 1);
         assert_eq!((window.records, window.bytes), (50 * window.commits, 51_200 * window.commits));
+    }
+
+    #[test]
+    fn a_new_file_is_never_overwritten() {
+        let directory = tempfile::tempdir().expect("a directory");
+        let mut baseline = AppendCeiling::create(&directory.path().join("old"), 1 << 20, 64 << 10).expect("a baseline");
+        baseline.use_new_file(directory.path().join("new"), 256 << 10).expect("a file");
+        let window = baseline.window(Duration::from_secs(10), &Interrupt::default()).expect("writes");
+        assert_eq!(window.bytes, 256 << 10);
     }
 
     #[test]

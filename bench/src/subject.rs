@@ -8,7 +8,7 @@ mod scrub;
 mod verify;
 mod victim;
 
-use anyhow::{Context as _, Result, bail};
+use anyhow::{Context as _, Result, bail, ensure};
 pub use expiry::Expiry;
 use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
@@ -17,7 +17,7 @@ use strandline::{
     AppendError, Asked, Batch, Counters, Log, LogOptions, Offset, Pending, RangeNumber, Receipt, Record, Sealed, Store,
     Topic,
 };
-pub use strandline::{Config, Level};
+pub use strandline::{Config, Level, Options};
 use strandline_measure::{Interrupt, Until, Window, noise};
 pub use verify::verify;
 pub use victim::Victim;
@@ -34,7 +34,7 @@ const WARM_WAIT: Duration = Duration::from_secs(20);
 /// Appends in flight while a store is filled.
 const FILL_DEPTH: usize = 64;
 
-/// Where logs are many, their segments are small: each is written whole when it is made.
+/// The segment size of `many-logs` and `idle`.
 const SMALL_SEGMENT_BYTES: u64 = 1 << 20;
 /// The largest batch of a store with small segments.
 const SMALL_BATCH_BYTES_MAX: u32 = 64 << 10;
@@ -134,9 +134,10 @@ impl Subject {
     }
 
     /// Opens the store and so many logs.
-    pub fn open_many(config: Config, logs: usize) -> Result<Subject> {
+    pub fn open_many(options: impl Into<Options>, logs: usize) -> Result<Subject> {
+        let config = options.into().check().context("cannot open the store")?;
         let (root, segment_bytes) = (config.root.clone(), config.segment_bytes);
-        let opened = Store::open(config).context("cannot open the store")?;
+        let opened = Store::open_with(config.into()).context("cannot open the store")?;
         let direct = &opened.capabilities().direct;
         if !direct.effective {
             // Said of each store: one that is buffered and one that is not cannot be compared.
@@ -164,8 +165,7 @@ impl Subject {
         (0..logs).map(lane).collect()
     }
 
-    /// Has so many segments of the default size written and given up, so that their files wait to be used again: what is measured then
-    /// is a store that has been in use.
+    /// Fills the spare pool with about `segments` files, and rolls the first log into one of them.
     pub fn warm(&self, segments: u64, interrupt: &Interrupt) -> Result<()> {
         const VALUE_BYTES: u64 = 256 << 10;
         let topic = Topic::new("warm").context("cannot name a topic")?;
@@ -180,6 +180,13 @@ impl Subject {
             }
             std::thread::sleep(Duration::from_millis(1));
         }
+        // A log gets a large spare only after it has filled a new file.
+        let (value, reused) = (noise(VALUE_BYTES as usize), self.store.counters().reused);
+        for _ in 0..self.segment_bytes / VALUE_BYTES {
+            interrupt.check()?;
+            self.lane().append(&value)?;
+        }
+        ensure!(self.store.counters().reused > reused, "cannot warm up: the log did not roll into a recycled file");
         Ok(())
     }
 

@@ -9,7 +9,7 @@ use std::fs::{DirEntry, Metadata};
 use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 use std::time::SystemTime;
-use strandline::layout::{AUDIT_DIRECTORY, MANIFEST_DIRECTORY, SPARE_DIRECTORY, TRASH_DIRECTORY};
+use strandline::layout::{AUDIT_DIRECTORY, JOURNAL_DIRECTORY, MANIFEST_DIRECTORY, SPARE_DIRECTORY, TRASH_DIRECTORY};
 
 /// A file or directory. Its inode alone does not tell: numbers are given out again at once.
 type Identity = (u64, Option<SystemTime>);
@@ -70,7 +70,7 @@ impl Turnover {
         for entry in listing.flatten() {
             let name = entry.file_name();
             match name.to_str() {
-                Some(MANIFEST_DIRECTORY | AUDIT_DIRECTORY) => {}
+                Some(MANIFEST_DIRECTORY | AUDIT_DIRECTORY | JOURNAL_DIRECTORY) => {}
                 Some(SPARE_DIRECTORY | TRASH_DIRECTORY) => self.look_below(&entry.path())?,
                 _ => self.look_into(&entry),
             }

@@ -1,6 +1,6 @@
 //! fallback: one producer, each record durable before the next, in small segments that no pool has files for.
 //!
-//! Store: new segments are allocated when they are needed, and their blocks are unwritten or filled as far as there was time.
+//! Store: new segments are fallocated. The two `preallocate` values are synonyms; both cases stay for scripts.
 //! Ceiling: the same producer in a store whose pool has written files for all of it, in the same round.
 
 use super::beside::append_alone;

@@ -6,6 +6,7 @@ mod beside;
 mod child;
 mod compaction;
 mod compaction_under_load;
+mod create_logs;
 mod expire_many;
 mod fallback;
 mod idle;
@@ -22,6 +23,7 @@ mod raft_log;
 mod read_cold;
 mod read_tail;
 mod recovery;
+mod replay;
 mod round_trip;
 mod scrub_under_load;
 mod shards;
@@ -41,9 +43,8 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 use strandline_measure::Interrupt;
 
-/// The pause before each window: longer than a log rests before it writes its mark, and long enough for the drive to
-/// come to rest after the other side's window.
-const SETTLE: Duration = Duration::from_millis(250);
+/// The pause before each window, longer than `idle_mark_after`. The wait for background writes follows it.
+const SETTLE: Duration = Duration::from_millis(150);
 
 /// The same where nothing is to be learnt from the figures.
 const SETTLE_OF_SMOKE: Duration = Duration::from_millis(20);
@@ -78,7 +79,7 @@ macro_rules! scenarios {
 
 scenarios! {
     AppendLatency append_latency "append-latency" "Latency of durable appends, one at a time"
-        "raw io_uring; for the POSIX backend (plain calls), the store on io_uring",
+        "raw io_uring; for the POSIX backend, the store on io_uring",
     AppendThroughput append_throughput "append-throughput"
         "Throughput with many durable single-record appends in flight" "raw io_uring writes as large as the commits",
     OpenLoop open_loop "open-loop" "Appends at a fixed share of the peak rate, timed from their scheduled start"
@@ -87,13 +88,16 @@ scenarios! {
         "a round trip between two threads (accepted); raw io_uring (durable)",
     ManyLogs many_logs "many-logs" "One durable 4 KiB append to every log, repeated" "raw io_uring without any sync",
     Partitions partitions "partitions" "Durable appends to randomly chosen logs of a new store with default settings"
-        "raw io_uring on one file; for 10,000 logs, a store with 100",
-    Shards shards "shards" "64 durable appends in flight over 16 logs, on one and two shards" "raw io_uring",
+        "raw io_uring on one file (prewritten, or new for 256 KiB); for 10,000 logs, a store with 100",
+    CreateLogs create_logs "create-logs" "Creating 1,000 logs with one record each in a new store" "none",
+    Shards shards "shards" "64 durable appends in flight over 16 logs, on one and two shards"
+        "raw io_uring with a write for each log's commit",
     ReadCold read_cold "read-cold" "Sequential 1 MiB reads of an uncached log" "raw io_uring",
     ReadTail read_tail "read-tail" "Single-record reads at the tail of a growing log" "none",
     Mixed mixed "mixed" "Appends at full rate with a tail reader and a cold scan" "the same appends without readers",
     Recovery recovery "recovery" "Reopening a store with a large unsealed segment after SIGKILL"
         "raw io_uring reads of the same file",
+    Replay replay "replay" "Reopening a store with 1,000 logs and a full journal after SIGKILL" "none",
     Idle idle "idle" "CPU and memory use of an idle store with 100 logs" "none",
     SweepUnderLoad sweep_under_load "sweep-under-load" "Append latency while segments are deleted" "the producer alone",
     ExpireMany expire_many "expire-many" "Expiry of 10,000 small segments at once, with one producer"
@@ -156,7 +160,12 @@ pub struct RemovalPlan {
 impl Plan {
     /// How many files a store is to have ready before it is measured.
     pub fn spare_segments(self) -> u64 {
-        if self.scale == Scale::Smoke { 2 } else { 8 }
+        if self.scale == Scale::Smoke { 3 } else { 8 }
+    }
+
+    /// Rounds of a scenario that builds a large store for each.
+    fn setup_rounds(self) -> u32 {
+        if self.core { 1 } else { self.rounds }
     }
 
     /// How long one side is measured at a stretch.
@@ -182,6 +191,7 @@ impl Scenario {
     pub fn is_core(self) -> bool {
         use Scenario::*;
         matches!(self, AppendLatency | AppendThroughput | ManyLogs | Partitions | ReadCold | ReadTail | Recovery | Idle)
+            || matches!(self, CreateLogs | Replay)
     }
 
     /// Its cases; with `core`, those of the core set.
@@ -203,6 +213,8 @@ impl Scenario {
             Scenario::ReadTail => vec![read_tail::CASE],
             Scenario::Mixed => mixed::CASES.to_vec(),
             Scenario::Recovery => vec![recovery::CASE],
+            Scenario::Replay => vec![replay::CASE],
+            Scenario::CreateLogs => create_logs::CASES.map(|(name, _)| name).to_vec(),
             Scenario::Idle => vec![idle::CASE],
             Scenario::SweepUnderLoad => sweep_under_load::CASES.iter().map(|case| case.name).collect(),
             Scenario::ExpireMany => vec![expire_many::CASE],
@@ -225,6 +237,7 @@ impl Scenario {
         let rounds = match self {
             Scenario::ExpireMany => expire_many::rounds(plan),
             Scenario::TenThousand => ten_thousand::rounds(plan),
+            Scenario::CreateLogs | Scenario::Replay => plan.setup_rounds(),
             _ => plan.rounds,
         };
         cases * (u64::from(rounds) + 1)
@@ -238,6 +251,8 @@ pub fn run_part(part: &Part) -> Result<()> {
         Part::ManyUser(store) => ten_thousand::put_to_use(store),
         Part::ManySoiler(store) => ten_thousand::soil(store),
         Part::ManyOpener(store) => ten_thousand::open_again(store),
+        Part::ReplayWriter(store) => replay::write(store),
+        Part::ReplayOpener(store) => replay::reopen(store),
         part => recovery::run_part(part),
     }
 }
@@ -285,9 +300,13 @@ impl Context<'_> {
         self.clear(directory)
     }
 
-    /// Lets the machine come to rest.
+    /// Waits until background writes, such as a new journal's fill, cannot slow down the next window.
     fn settle(&self) -> Result<()> {
-        self.interrupt.sleep(if self.plan.scale == Scale::Smoke { SETTLE_OF_SMOKE } else { SETTLE })
+        if self.plan.scale == Scale::Smoke {
+            return self.interrupt.sleep(SETTLE_OF_SMOKE);
+        }
+        self.interrupt.sleep(SETTLE)?;
+        strandline_measure::partitions::wait_for_writes(self.interrupt)
     }
 
     /// Says that a case is being prepared.

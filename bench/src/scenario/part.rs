@@ -1,5 +1,6 @@
 //! The parts of a scenario that run in a process of their own, which the scenario kills.
 
+use super::replay::KilledStore;
 use super::ten_thousand::Many;
 use clap::Subcommand;
 use std::path::PathBuf;
@@ -35,4 +36,10 @@ pub enum Part {
     /// Opens a store of many logs that nobody closed
     #[command(hide = true)]
     ManyOpener(Many),
+    /// Fills a journal and waits to be killed
+    #[command(hide = true)]
+    ReplayWriter(KilledStore),
+    /// Replays that journal
+    #[command(hide = true)]
+    ReplayOpener(KilledStore),
 }

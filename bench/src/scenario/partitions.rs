@@ -1,7 +1,8 @@
 //! partitions: a broker's workload on a new store with default settings.
 //!
-//! The baseline is raw io_uring on one pre-written file. Write amplification covers everything from the warm-up to the
-//! end of `close`, so deferred writes count and the creation of the store and its logs does not.
+//! The baseline is raw io_uring on one file: prewritten like the journal, or newly fallocated like a segment for records
+//! that bypass the journal. Write amplification covers everything from the warm-up to the end of `close`, so deferred
+//! writes count and the creation of the store and its logs does not.
 
 use super::{Context, Scale, Scenario};
 use crate::ceiling::{AppendCeiling, Payload};
@@ -12,6 +13,9 @@ use anyhow::Result;
 use std::path::Path;
 use strandline_measure::partitions::{CASES, Case, ROUND_BYTES_MAX, Skipped, ensure_fits};
 use strandline_measure::{Producers, Until, Window, mib, noise, process};
+
+/// Records of this size go straight to their segment.
+const BULK_RECORD_BYTES: usize = 256 << 10;
 
 /// All cases, or with `core` those of the default run.
 pub fn cases(core: bool) -> impl Iterator<Item = (&'static str, Case)> {
@@ -59,6 +63,9 @@ fn run_case(context: &Context<'_>, name: &str, case: Case, directory: &Path) -> 
         context.next_round(Scenario::Partitions, name, round);
         context.settle()?;
         let window = store.append(until)?;
+        if case.record_bytes >= BULK_RECORD_BYTES {
+            raw.use_new_file(directory.join(format!("new-{round}")), window.bytes.next_multiple_of(4 << 20))?;
+        }
         context.settle()?;
         let baseline = match &smaller {
             Some(smaller) => smaller.append(until)?,
@@ -101,7 +108,7 @@ struct NewStore {
 impl NewStore {
     fn create(context: &Context<'_>, case: Case, root: &Path) -> Result<NewStore> {
         let case = if context.plan.scale == Scale::Smoke { case.small() } else { case };
-        let (subject, value) = (Subject::open_many(config(root), 0)?, noise(case.record_bytes));
+        let (subject, value) = (Subject::open_many(context.config(config(root)), 0)?, noise(case.record_bytes));
         let (open, append) = (|index| subject.default_log(index), |log: &Lane| log.append(&value).map(drop));
         let logs = case.create_logs(root, context.interrupt, open, append)?;
         Ok(NewStore { logs, subject, case, value })

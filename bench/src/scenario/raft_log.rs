@@ -8,6 +8,7 @@ use super::{Context, Scale, Scenario};
 use crate::rounds::{Outcome, Rounds};
 use crate::subject::Retention;
 use anyhow::Result;
+use std::time::Duration;
 use strandline_measure::{Until, Window, noise};
 
 /// So many groups.
@@ -37,6 +38,12 @@ fn run_case(context: &Context<'_>, case: &Case) -> Result<Outcome> {
     let mut groups = subject.raft_groups(case.groups)?;
     let value = noise(ENTRY_BYTES);
     let entry: String = value.iter().map(|byte| char::from(b' ' + byte % 95)).collect();
+    // Takes the groups' log past its first file, which is not a recycled one.
+    let (large, mut filled) = (entry.repeat(64_usize.div_ceil(case.groups)), Window::without_series());
+    while filled.bytes < subject.segment_bytes() {
+        context.interrupt.check()?;
+        groups.append(&large, Duration::from_millis(20), &mut filled)?;
+    }
     let window = context.plan.window();
     let warm = if context.plan.scale == Scale::Smoke { window } else { window / 5 };
     subject.timed(&mut Window::new(), |unmeasured| groups.append(&entry, warm, unmeasured))?;

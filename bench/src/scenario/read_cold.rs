@@ -5,6 +5,7 @@
 
 use super::{Context, Scale, Scenario};
 use crate::ceiling::ReadCeiling;
+use crate::metrics::{Figures, Metric};
 use crate::rounds::{Outcome, Rounds};
 use crate::subject::{Subject, config};
 use anyhow::Result;
@@ -12,7 +13,7 @@ use std::ops::Range;
 use std::path::Path;
 use std::time::Instant;
 use strandline_disk::bare::Shape;
-use strandline_measure::{Window, noise, workdir};
+use strandline_measure::{Window, noise, process, workdir};
 
 /// So many readers.
 pub struct Case {
@@ -57,6 +58,7 @@ fn run_case(context: &Context<'_>, case: &Case, directory: &Path, bytes: u64) ->
         workdir::drop_cached(directory)?;
         context.settle()?;
         let (mut store, mut bare) = (Window::new(), Window::new());
+        let read_before = process::disk_read_bytes();
         for stretch in 0..STRETCHES {
             context.interrupt.check()?;
             let records: Vec<_> = parts(case.readers, stretch, bytes / RECORD_BYTES).collect();
@@ -64,7 +66,9 @@ fn run_case(context: &Context<'_>, case: &Case, directory: &Path, bytes: u64) ->
             let blocks: Vec<_> = parts(case.readers, stretch, bytes / READ_BYTES).collect();
             ceiling.stretch(&mut bare, in_turn(&blocks).map(|block| block * READ_BYTES))?;
         }
-        rounds.pair(&store, &bare);
+        let read = process::disk_read_bytes() - read_before - bare.bytes as f64;
+        rounds.store(&store, Figures::from([(Metric::DiskRead, read / 1024.0)]));
+        rounds.ceiling(&bare, Figures::new());
     }
     subject.close()?;
     context.progress.step();

@@ -91,6 +91,7 @@ fn open(root: &Path, bytes: u64) -> Result<Subject> {
 struct Ready {
     open_ns: u64,
     rss_bytes: u64,
+    read_bytes: u64,
     descriptors: u64,
 }
 
@@ -100,6 +101,7 @@ impl Ready {
         Figures::from([
             (Metric::Open, seconds * 1e3),
             (Metric::MibPerSecond, mib(bytes) / seconds),
+            (Metric::DiskRead, self.read_bytes as f64 / 1024.0),
             (Metric::Rss, mib(self.rss_bytes)),
             (Metric::Descriptors, self.descriptors as f64),
         ])
@@ -108,7 +110,9 @@ impl Ready {
 
 /// Tells the parent, then waits with the store open. The wait ends only when the parent is gone.
 fn tell(subject: &Subject, open_ns: u64) -> Result<()> {
-    let ready = Ready { open_ns, rss_bytes: process::resident_bytes(), descriptors: process::descriptors() };
+    let read_bytes = process::disk_read_bytes() as u64;
+    let ready =
+        Ready { open_ns, read_bytes, rss_bytes: process::resident_bytes(), descriptors: process::descriptors() };
     // Never closed in order.
     let _ = subject;
     child::tell_and_wait(&ready)

@@ -1,7 +1,7 @@
 //! sweep-under-load: one producer, each record durable before the next, while written segments of another topic are removed.
 //!
 //! Store: a window lasts from the deletion until the last byte is gone, and for a thousand appends at least. Ceiling: the same
-//! producer in a store that removes nothing, in the same round: `idle` for stores without a pool, which fill each new segment, and
+//! producer in a store that removes nothing, in the same round: `idle` for stores without a pool, and
 //! `idle with pool` for the one with. A figure beside it says how fast the bytes went.
 
 use super::beside::{append_alone, append_beside};
@@ -70,13 +70,12 @@ fn run_case(context: &Context<'_>, case: &Case) -> Result<(Window, Figures)> {
     let config = context.config(config(&directory.join("store")));
     let subject = Subject::open(config_of(context.plan, case, config))?;
     let victim = match case.way {
-        Way::Idle if case.pool => {
-            subject.warm(context.plan.spare_segments(), context.interrupt)?;
-            None
-        }
         Way::Idle => None,
         _ => Some(Victim::write(&subject, victim_bytes(context.plan), context.interrupt)?),
     };
+    if case.pool {
+        subject.warm(context.plan.spare_segments(), context.interrupt)?;
+    }
     // Unmeasured: the first segment is made, buffers are touched for the first time.
     append_alone(context, &subject, Duration::ZERO)?;
     context.settle()?;

@@ -2,7 +2,7 @@
 //! up others.
 
 use super::{Engine, Setting};
-use anyhow::{Context as _, Result, bail};
+use anyhow::{Context as _, Result, bail, ensure};
 use std::path::Path;
 use std::sync::{Mutex, PoisonError};
 use std::time::{Duration, Instant};
@@ -65,6 +65,11 @@ impl Ours {
             }
             std::thread::sleep(Duration::from_millis(1));
         }
+        // A log gets a large spare only after it has filled a new file.
+        for _ in 0..self.segment_bytes / VALUE_BYTES {
+            start(&self.log, &value, Level::Durable)?.wait().context("cannot append")?;
+        }
+        ensure!(self.store.counters().reused > 0, "cannot warm up: the log did not roll into a recycled file");
         Ok(())
     }
 

@@ -1,0 +1,50 @@
+//! create-logs: the time and disk space for new logs with one record each, in a new store with default settings.
+
+use super::{Context, Scale, Scenario};
+use crate::metrics::{Figures, Metric};
+use crate::rounds::{Outcome, Rounds};
+use crate::subject::{Subject, config};
+use anyhow::Result;
+use std::time::Instant;
+use strandline_measure::partitions::allocated_bytes;
+use strandline_measure::{Window, noise};
+
+/// Each with its number of threads. `Store::log` blocks, so one thread creates one log at a time.
+pub const CASES: [(&str, usize); 2] = [("1000 logs", 1), ("1000 logs, 16 threads", 16)];
+
+pub fn run(context: &Context<'_>) -> Result<Vec<Outcome>> {
+    let mut outcomes = Vec::new();
+    for (name, threads) in CASES {
+        let mut rounds = Rounds::default();
+        for round in 0..context.plan.setup_rounds() {
+            context.next_round(Scenario::CreateLogs, name, round);
+            rounds.store(&Window::new(), measure(context, threads)?);
+        }
+        context.progress.step();
+        outcomes.push(rounds.outcome(Scenario::CreateLogs.name(), name));
+    }
+    Ok(outcomes)
+}
+
+fn measure(context: &Context<'_>, threads: usize) -> Result<Figures> {
+    let logs = if context.plan.scale == Scale::Smoke { 20 } else { 1_000 };
+    let (directory, value) = (context.subdirectory("create-logs".to_owned())?, noise(1 << 10));
+    let (subject, interrupt) = (Subject::open_many(config(&directory.join("store")), 0)?, context.interrupt);
+    let create = &|thread: usize| -> Result<()> {
+        let open = |index| interrupt.check().and_then(|()| subject.default_log(index));
+        let created = (thread..logs).step_by(threads).map(open).collect::<Result<Vec<_>>>()?;
+        let appends = created.iter().map(|log| log.start(&value)).collect::<Result<Vec<_>>>()?;
+        appends.into_iter().try_for_each(|append| append.wait().map(drop))
+    };
+    context.settle()?;
+    let (empty_bytes, started) = (allocated_bytes(&directory), Instant::now());
+    std::thread::scope(|scope| {
+        let workers: Vec<_> = (0..threads).map(|thread| scope.spawn(move || create(thread))).collect();
+        workers.into_iter().try_for_each(|worker| worker.join().expect("a worker panicked"))
+    })?;
+    let create_ms = started.elapsed().as_secs_f64() * 1e3;
+    let added_kib = allocated_bytes(&directory).saturating_sub(empty_bytes) as f64 / 1024.0;
+    subject.close()?;
+    context.clear(&directory)?;
+    Ok(Figures::from([(Metric::Create, create_ms), (Metric::DiskPerLog, added_kib / logs as f64)]))
+}
