@@ -92,12 +92,14 @@ impl Journal {
         // A failed flush may have dropped the last header.
         let failures = cx.siblings.failures.count();
         let is_doubtful = std::mem::replace(&mut self.maintenance.seen_failures, failures) != failures;
+        let has_commits = self.maintenance.checkpointed_commit_ns != last_commit_ns;
         if is_doubtful
-            || tail - header.tail >= header.capacity / CHECKPOINT_FRACTION
+            || (has_commits && tail - header.tail >= header.capacity / CHECKPOINT_FRACTION)
             || (tail > header.tail && self.usage(header.tail) > 1.0)
         {
-            // The recorded ends are about to be overwritten. Without commits, recording them again would never stop.
-            if std::mem::replace(&mut self.maintenance.checkpointed_commit_ns, last_commit_ns) != last_commit_ns {
+            self.maintenance.checkpointed_commit_ns = last_commit_ns;
+            // The recorded ends are about to be overwritten. If they alone filled the ring, this would never stop.
+            if has_commits || ((core.logs.numbers().len() * ENTRY_BYTES) as u64) < header.capacity / 2 {
                 self.note_all_durable(core);
             }
             self.checkpoint(cx, mailbox, tail, false);
