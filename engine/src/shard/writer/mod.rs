@@ -1,9 +1,10 @@
-//! The append path: `admit` assigns offsets, `route` and `stage` put batches into a `journal` frame or a `direct`
-//! write, and `acknowledge` publishes and responds. `write_back` later copies journalled batches to their segments.
+//! The append path: `admit` assigns offsets; `stage`, `route` and `encode` put batches into a `journal` frame or a
+//! `direct` write; `acknowledge` publishes and responds. `write_back` later copies journalled batches to segments.
 
 mod acknowledge;
 mod admit;
 mod direct;
+mod encode;
 mod journal;
 mod mark;
 mod resume;

@@ -1,0 +1,125 @@
+//! What follows a failed write-back: the log fails, and its backlog moves to a rescue file to free the journal.
+
+use super::{JOBS_MAX, JobDone, Key, WriteBack, job};
+use crate::error::AppendError;
+use crate::journal::file;
+use crate::shard::context::{Context, Mailbox};
+use crate::shard::core::Core;
+use crate::shard::failures;
+use crate::shard::protocol::LogNumber;
+use crate::shard::writer::WriterCompletion;
+use crate::shard::writer::journal::Journal;
+use strandline_disk::{Disk, DiskError, Name, Verb};
+
+const RESCUE_RETRY_NS: u64 = 1_000_000_000;
+
+/// The backlog of a failed log. It stays in memory for reads.
+pub enum Stranded {
+    /// It holds the journal's tail. The first commit from this time on triggers another rescue.
+    InJournal(u64),
+    Rescued(Name),
+}
+
+impl WriteBack {
+    pub(super) fn fail<D: Disk>(&mut self, core: &mut Core<D>, key @ (_, number): Key, error: &DiskError) {
+        let log = &core.logs[number];
+        // The open has already waited. An operation or a close needs an outcome; otherwise try again.
+        if error.is_out_of_descriptors() && !(log.health.is_failed() || log.gate.has_waiting() || core.cx.is_closing())
+        {
+            self.requeue(key);
+            return self.reject_blocked(core, number, error);
+        }
+        self.stranded.entry(number).or_insert(Stranded::InJournal(0));
+        if !log.health.is_failed() || log.health.is_resumable() {
+            tracing::error!(log = %log.id, %error, "write-back failed; the log rejects appends but has lost nothing");
+            let is_transient = !error.is_failed_flush() && (error.is_without_room() || error.verb == Verb::Open);
+            core.cx.siblings.removal.note_use(error.is_full());
+            failures::fail_log(&core.cx, &mut core.logs, number, error, is_transient);
+            core.observe(error);
+        }
+    }
+
+    pub(super) fn requeue(&mut self, key @ (_, number): Key) {
+        if !self.stranded.contains_key(&number) {
+            self.held.remove(&key);
+            self.waiting.insert(key, 0);
+        }
+    }
+
+    pub(super) fn complete_rescue<D: Disk>(
+        &mut self,
+        core: &mut Core<D>,
+        key @ (_, number): Key,
+        result: Result<Name, DiskError>,
+    ) {
+        core.observe(&result);
+        let stranded = match result {
+            Ok(name) => {
+                self.held.remove(&key);
+                Stranded::Rescued(name)
+            }
+            Err(error) => {
+                tracing::warn!(log = %core.logs[number].id, %error, "cannot move batches out of the journal");
+                Stranded::InJournal(core.cx.now().boot_ns + RESCUE_RETRY_NS)
+            }
+        };
+        self.stranded.insert(number, stranded);
+    }
+
+    /// Moves the backlogs of failed logs out of the journal, and drops those of deleted logs.
+    pub(super) fn tend_stranded<D: Disk>(
+        &mut self,
+        core: &mut Core<D>,
+        mailbox: &Mailbox<WriterCompletion>,
+        journal: &Journal,
+        last_commit_ns: u64,
+    ) {
+        let (mut memory, mut holds_tail) = (0, false);
+        let header = journal
+            .header()
+            .copied()
+            .filter(|_| journal.failure().is_none_or(DiskError::is_without_room) && !core.cx.is_closing());
+        for number in self.stranded.keys().copied().collect::<Vec<_>>() {
+            let (log, env) = (&mut core.logs[number], core.cx.env());
+            memory += log.backlog.memory();
+            let retry_ns =
+                if let Stranded::InJournal(retry_ns) = self.stranded[&number] { Some(retry_ns) } else { None };
+            holds_tail |= retry_ns.is_some();
+            match (log.segments.active(), header) {
+                _ if self.is_writing(number) => {}
+                (None, _) => {
+                    self.discard(log, number);
+                    self.forget_stranded(&core.cx, number);
+                }
+                (Some(active), Some(header))
+                    if retry_ns.is_some_and(|retry_ns| retry_ns <= last_commit_ns) && self.running.len() < JOBS_MAX =>
+                {
+                    let image = log.backlog.image(active.uid, u64::MAX);
+                    self.running.entry(number).or_insert(self.pacer.ticket(0)).hurry();
+                    core.cx.spawn(mailbox, async move {
+                        WriterCompletion::WrittenBack(number, JobDone::Rescued(job::rescue(&env, header, &image).await))
+                    });
+                }
+                _ => {}
+            }
+        }
+        self.is_stalled = holds_tail || memory > core.cx.config.write_back_bytes() / 2;
+    }
+
+    pub(super) fn forget_stranded<D: Disk>(&mut self, cx: &Context<D>, number: LogNumber) {
+        if let (Some(Stranded::Rescued(name)), disk) = (self.stranded.remove(&number), cx.disk.clone()) {
+            cx.spawn_detached(async move { file::remove(&disk, &name).await });
+        }
+    }
+
+    /// Rejects the appends that wait for a job which got no descriptor.
+    fn reject_blocked<D: Disk>(&mut self, core: &mut Core<D>, number: LogNumber, source: &DiskError) {
+        let awaited = self.awaited.take(&number);
+        for number in core.logs.numbers().filter(|other| self.is_saturated || awaited == Some(*other)) {
+            if core.logs[number].appends.has_queued() {
+                let error = AppendError::Rouse { log: core.logs[number].id.clone(), source: source.clone() };
+                core.reject_queued(number, &core.cx.descriptors.explain_append(error));
+            }
+        }
+    }
+}
