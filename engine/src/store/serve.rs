@@ -293,6 +293,8 @@ pub(super) fn options(config: &CheckedConfig) -> DiskOptions {
         arena_bytes: config.arena_bytes,
         arena_bytes_min: config.arena_bytes_min(),
         backend: config.backend,
+        // XFS hands about a third of direct writes to the kernel workers, where a commit must not queue behind syncs.
+        workers: 8,
         lock_wait: config.lock_wait,
         access: match config.direct {
             DirectIo::Auto => DirectMode::Auto,
