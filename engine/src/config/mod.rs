@@ -115,7 +115,8 @@ pub struct Config {
     pub read_bytes_max: u32,
     /// Registered I/O buffer bytes per shard, halved until they fit the system's limits. Default 32 MiB.
     pub arena_bytes: usize,
-    /// Size of each manifest copy in bytes: a multiple of 8,192, at least 64 KiB. Default 8 MiB.
+    /// Initial size of each manifest copy in bytes: a multiple of 8,192, at least 64 KiB. Default 8 MiB. At format 2 it
+    /// doubles when it is nearly full, up to 1 GiB.
     pub manifest_bytes: u64,
     /// Maximum number of logs. Default 16,384.
     pub logs_max: usize,
@@ -129,7 +130,7 @@ pub struct Config {
     /// How long a commit waits for more appends. Default 0: appends arriving during one commit form the next.
     pub linger: Duration,
     /// How long a shard waits after acknowledging several appends, so that their producers' next appends share a
-    /// commit. Default 30 us; 0 disables it.
+    /// commit. While appends keep arriving it waits up to ten times as long. Default 30 us; 0 disables it.
     pub gather: Duration,
     /// How commits treat a partly filled last block. Default `Rewrite`.
     pub small_commits: SmallCommits,

@@ -2,6 +2,14 @@
 
 use strandline_disk::DiskError;
 
+pub(super) const FULL_REMEDY: &str = "free disk space so that the manifest can grow beyond manifest_bytes (a format-1 \
+    store also needs `strandline upgrade --finalize`), or delete unused topics and policies";
+
+/// Like [`DiskError::remedy`], but recognizes a full manifest, which appends report as ENOSPC on its directory.
+pub(super) fn remedy(source: &DiskError) -> &'static str {
+    if source.is_full() && &*source.path == "manifest" { FULL_REMEDY } else { source.remedy() }
+}
+
 /// A manifest edit was not made durable.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum ManifestError {
@@ -12,9 +20,7 @@ pub enum ManifestError {
     #[error("the manifest is read-only after a failed write: {0}")]
     Latched(DiskError),
     /// The manifest checkpoint no longer fits in a region.
-    #[error(
-        "the manifest is full: it needs {needed} bytes but a region holds {room}; delete unused topics and policies, or move to a new store with a larger manifest_bytes (fixed at creation)"
-    )]
+    #[error("the manifest is full: it needs {needed} bytes but a region holds {room}; {FULL_REMEDY}")]
     Full {
         /// The checkpoint size in bytes.
         needed: u64,

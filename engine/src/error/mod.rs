@@ -16,6 +16,7 @@ use crate::batch::Batch;
 use crate::id::{LogId, Offset, SegmentId, StoreId};
 use crate::pending::Unanswered;
 use crate::policy::Cleanup;
+use manifest::{FULL_REMEDY, remedy};
 use std::path::PathBuf;
 use strandline_disk::host::SetupError;
 use strandline_disk::{DiskError, Position};
@@ -82,9 +83,7 @@ pub enum OpenError {
     #[error("neither copy of the manifest has a valid region: restore manifest/a or manifest/b; nothing was changed")]
     ManifestLost,
     /// The manifest has outgrown its files.
-    #[error(
-        "the manifest is full: it needs {needed} bytes but a region holds {room}; delete unused topics and policies, or move to a new store with a larger manifest_bytes (fixed at creation)"
-    )]
+    #[error("the manifest is full: it needs {needed} bytes but a region holds {room}; {FULL_REMEDY}")]
     ManifestFull {
         /// The checkpoint size in bytes.
         needed: u64,
@@ -159,9 +158,12 @@ impl Latch {
     fn ends_when(&self) -> String {
         let until = match self.source.is_without_room() {
             true => "appends resume when space is freed or the store is reopened",
+            false if self.source.is_out_of_descriptors() => {
+                "retry the append, and reopen the store if it keeps failing"
+            }
             false => "the log rejects appends until the store is reopened",
         };
-        format!("{}; {until}", self.source.remedy())
+        format!("{}; {until}", remedy(&self.source))
     }
 }
 
@@ -218,8 +220,8 @@ pub enum AppendError {
         /// The earlier failure.
         latch: Box<Latch>,
     },
-    /// There is no space for the next segment. Appends resume automatically once there is.
-    #[error("log {log}: no space for the next segment ({source}): {}; appends resume automatically", source.remedy())]
+    /// There is no space to create or extend a segment. Appends resume automatically once there is.
+    #[error("log {log}: no space for the next segment ({source}): {}; appends resume automatically", remedy(source))]
     DiskFull {
         /// The log.
         log: LogId,
@@ -453,9 +455,7 @@ pub enum LogError {
     #[error("the manifest could not be written: {0}; {remedy}, and open the store again", remedy = .0.remedy())]
     Manifest(DiskError),
     /// The manifest has outgrown its files.
-    #[error(
-        "the manifest is full: it needs {needed} bytes but a region holds {room}; delete unused topics and policies, or move to a new store with a larger manifest_bytes (fixed at creation)"
-    )]
+    #[error("the manifest is full: it needs {needed} bytes but a region holds {room}; {FULL_REMEDY}")]
     ManifestFull {
         /// The checkpoint size in bytes.
         needed: u64,

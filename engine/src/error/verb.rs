@@ -131,7 +131,7 @@ pub enum VerbError {
         offset: Offset,
     },
     /// An earlier write to the log failed.
-    #[error("log {log} is read-only because segment {} failed at {} ({}): open the store again, or delete the log", latch.segment, latch.position, latch.source)]
+    #[error("log {log} is read-only because segment {} failed at {} ({}): {}, then open the store again, or delete the log", latch.segment, latch.position, latch.source, latch.source.remedy())]
     Latched {
         /// The log.
         log: LogId,
