@@ -86,3 +86,33 @@ impl Options {
         Ok(CheckedConfig(self.config.check()?.0, self.extras))
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn defaults() -> Options {
+        Options::new(Config::new("store"))
+    }
+
+    #[test]
+    fn invalid_sizes_are_rejected_by_name() {
+        for (options, expected) in [
+            (defaults().journal_bytes(60 << 10), "journal_bytes = 61440 is out of range"),
+            (defaults().journal_bytes(65 << 30), "journal_bytes = 69793218560 is out of range"),
+            (defaults().journal_bytes(65_537), "journal_bytes = 65537 must be a multiple of 4096"),
+            (defaults().write_back_bytes(16_383), "write_back_bytes = 16383 is out of range"),
+        ] {
+            let error = options.check().expect_err(expected).to_string();
+            assert!(error.starts_with(expected), "{error}");
+        }
+    }
+
+    #[test]
+    fn checking_keeps_the_smallest_sizes() {
+        let options = defaults().journal_bytes(64 << 10).write_back_bytes(16 << 10);
+        let checked = options.clone().check().expect("valid");
+        assert_eq!((checked.journal_bytes(), checked.write_back_bytes()), (Some(64 << 10), 16 << 10));
+        assert_eq!(Options::from(checked), options);
+    }
+}

@@ -72,7 +72,7 @@ pub(super) fn within_memory(
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::config::Config;
+    use crate::config::{Config, Options};
 
     fn checked(config: Config) -> CheckedConfig {
         config.check().expect("it can work")
@@ -85,6 +85,8 @@ mod tests {
         assert_eq!(of(Config { segment_bytes: 5 << 20, ..Config::new("store") }), ("segment_bytes", 8 << 20));
         assert_eq!(of(Config { manifest_bytes: 1 << 30, ..Config::new("store") }), ("manifest_bytes", 1 << 30));
         assert_eq!(of(Config { reserve_bytes: 1 << 31, ..Config::new("store") }), ("reserve_bytes", 1 << 31));
+        let journal = Options::new(Config::new("store")).journal_bytes(1 << 30).check().expect("valid");
+        assert_eq!(largest_file(&journal), ("journal_bytes", 1 << 30));
     }
 
     #[test]
@@ -108,7 +110,10 @@ mod tests {
                 assert!(arenas as u64 <= limit / 4, "{shards} shards in {limit} bytes");
                 assert!((shards * config.tail_cache_bytes) as u64 <= limit / 8);
                 assert!((shards * config.outstanding_bytes_max) as u64 <= limit / 8);
-                assert_eq!(told.is_some(), *config != wanted);
+                assert!((shards * config.write_back_bytes()) as u64 <= limit / 16);
+                let told = told.expect("the write-back buffer shrinks at each of these limits");
+                assert!(told.contains(&format!("write_back_bytes is {} instead", config.write_back_bytes())), "{told}");
+                assert_eq!(told.matches("instead of").count() > 1, *config != wanted, "{told}");
                 (*config).clone().check().expect("what is left can work");
             }
         }
