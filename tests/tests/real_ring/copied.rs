@@ -79,7 +79,8 @@ fn write_original(root: &Path) {
     append_rounds(&ACTIVE.open(&store), ACTIVE.existing);
     append_rounds(&PREPARED.open(&store), PREPARED.existing);
     eventually("next segments are prepared", || segment_files(root, "*/prepared*") == 2 * PREPARED.logs);
-    append_rounds(&Group { name: "deleted", ..SPARE }.open(&store), 1);
+    // Only segments that were filled are recycled.
+    append_rounds(&Group { name: "deleted", ..SPARE }.open(&store), 45);
     (0..SPARE.logs).for_each(|log| store.delete_topic(&topic(format!("deleted{log}"))).expect("deleted"));
     eventually("deleted segments are recycled", || segment_files(root, "*/spare/*") >= SPARE.logs);
     store.close().expect("closed");

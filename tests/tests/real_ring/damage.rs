@@ -308,6 +308,7 @@ fn a_file_that_shrinks_while_it_is_open_is_an_error_and_no_endless_read() {
     for number in 0..20 {
         append(&log, &bytes_of(number, 1_000));
     }
+    log.verify(None).wait().expect("written back");
     let file = OpenOptions::new().write(true).open(data_file(place.path(), 0)).expect("a file of ours");
     file.set_len(8_192).expect("cut");
     for offset in 0..20 {

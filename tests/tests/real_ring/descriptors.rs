@@ -6,7 +6,7 @@ use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::time::{Duration, Instant};
-use strandline::{AppendError, Config, Log, Offset, OpenError, ReadError, Store};
+use strandline::{AppendError, Config, Log, Offset, OpenError, ReadError, Store, SyncMode};
 use strandline_testkit::child::child_with;
 use strandline_tests::real::{append, eventually, log_of, one, small, values};
 
@@ -38,6 +38,11 @@ fn config(root: &Path) -> Config {
         spare_bytes_max: 0,
         ..small(root)
     }
+}
+
+/// Journalled appends and their reads need no descriptor until they are written back.
+fn early_write_back(root: &Path) -> Config {
+    Config { idle_clean_after: Duration::from_millis(200), ..config(root) }
 }
 
 fn value(log: usize, round: usize) -> Vec<u8> {
@@ -93,8 +98,9 @@ fn sc_04_five_hundred_logs_are_written_and_read_where_128_files_may_be_open() {
         });
         // Also when something below is not as it should be: the scope waits for who counts.
         let _over = Over(&done);
-        for round in 0..4 {
-            let store = Store::open(config(&root)).expect("an open store");
+        for (round, sync) in [SyncMode::Auto, SyncMode::Auto, SyncMode::Dsync, SyncMode::Dsync].into_iter().enumerate()
+        {
+            let store = Store::open(Config { sync, ..config(&root) }).expect("an open store");
             let (limit, budget) = (store.report().open_files_limit, store.report().descriptors_max);
             assert_eq!((limit, budget), (Some(128), Some(58)));
             let logs = logs(&store, LOGS);
@@ -102,7 +108,9 @@ fn sc_04_five_hundred_logs_are_written_and_read_where_128_files_may_be_open() {
             append_to_all(&logs, round);
             check_all(&logs, round + 1);
             let counters = store.counters();
-            assert!(counters.descriptors <= counters.descriptors_max && counters.heads_let_go > 400, "{counters:?}");
+            assert!(counters.descriptors <= counters.descriptors_max, "{counters:?}");
+            // Journalled logs close their files without being evicted.
+            assert!(sync == SyncMode::Auto || counters.heads_let_go > 400, "{counters:?}");
             assert_eq!(counters.descriptors_refused, 0, "it stays within what it may have");
             assert!(store.report().damaged.is_empty(), "{:?}", store.report());
             if round % 2 == 0 { store.close().expect("a clean close") } else { drop(store) }
@@ -127,9 +135,15 @@ fn take_the_rest() -> Vec<OwnedFd> {
 fn a_host_that_takes_every_descriptor_is_told_so_and_the_store_goes_on_when_it_has_some_again() {
     let test = "a_host_that_takes_every_descriptor_is_told_so_and_the_store_goes_on_when_it_has_some_again";
     let Some(root) = child_root(test) else { return };
-    const LOGS: usize = 120;
     limit(128);
-    let store = Store::open(config(&root)).expect("an open store");
+    for sync in [SyncMode::Auto, SyncMode::Dsync] {
+        compete_for_descriptors(&root.join(format!("{sync:?}")), sync);
+    }
+}
+
+fn compete_for_descriptors(root: &Path, sync: SyncMode) {
+    const LOGS: usize = 120;
+    let store = Store::open(Config { sync, ..early_write_back(root) }).expect("an open store");
     let logs = logs(&store, LOGS);
     append_to_all(&logs, 0);
     let taken = take_the_rest();
@@ -182,10 +196,46 @@ fn a_host_that_takes_every_descriptor_is_told_so_and_the_store_goes_on_when_it_h
         rounds[place] += 1;
     }
     store.close().expect("a clean close");
-    let store = Store::open(config(&root)).expect("an open store");
+    let store = Store::open(config(root)).expect("an open store");
     for (place, log) in self::logs(&store, LOGS).iter().enumerate() {
         assert_eq!(values(log).len(), rounds[place], "log {place}");
     }
+}
+
+#[test]
+fn write_back_without_descriptors_fails_no_log() {
+    let Some(root) = child_root("write_back_without_descriptors_fails_no_log") else { return };
+    limit(128);
+    let store = Store::open(early_write_back(&root)).expect("an open store");
+    let logs = logs(&store, 120);
+    append_to_all(&logs, 0);
+    limit(0);
+    // An open is retried for about 130 ms before it fails.
+    std::thread::sleep(Duration::from_millis(700));
+    limit(128);
+    assert!(store.counters().descriptors_refused > 0);
+    append_to_all(&logs, 1);
+    store.close().expect("a clean close");
+    check_all(&self::logs(&Store::open(config(&root)).expect("an open store"), 120), 2);
+}
+
+/// The failed log pins the journal, so the others must reopen their files to write their marks.
+#[test]
+fn store_closes_after_a_seal_got_no_descriptor() {
+    let Some(root) = child_root("store_closes_after_a_seal_got_no_descriptor") else { return };
+    limit(128);
+    let store =
+        Store::open(Config { idle_mark_after: Duration::from_millis(1), ..config(&root) }).expect("an open store");
+    let logs = logs(&store, 120);
+    append_to_all(&logs, 0);
+    limit(0);
+    let error = logs.iter().find_map(|log| log.seal().wait().err()).expect("most files are closed");
+    assert!(error.to_string().contains("RLIMIT_NOFILE"), "{error}");
+    std::thread::sleep(Duration::from_millis(300)); // The rescue file cannot be created either.
+    limit(128);
+    let closing = std::thread::spawn(move || drop(store));
+    eventually("the store is closed", || closing.is_finished());
+    check_all(&self::logs(&Store::open(config(&root)).expect("an open store"), 120), 1);
 }
 
 #[test]

@@ -12,11 +12,13 @@ fn lending(root: &Path) -> Config {
     Config { segment_bytes: 1 << 20, read_bytes_max: 256 << 10, ..small(root) }
 }
 
+/// A log whose records are all in its segments, so that no read is served from the write-back buffer.
 fn filled(store: &Store, records: u64) -> Log {
     let log = log_of(store, "lent");
     for number in 0..records {
         append(&log, &bytes_of(number, LENGTH));
     }
+    log.verify(None).wait().expect("written back");
     log
 }
 

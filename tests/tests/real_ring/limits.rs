@@ -65,8 +65,11 @@ fn a_log_whose_segments_the_limit_does_not_allow_is_refused_alone_and_goes_on_wh
         let store = open(Config { audit_bytes: 64 << 10, reserve_bytes: 0, ..small(&root) });
         let options = LogOptions { segment_bytes: Some(2 << 20), ..LogOptions::default() };
         let large = store.log_with(&topic("large"), RangeNumber::default(), options).expect("a log");
+        // The file grows with its data until it would pass the limit.
+        let value = bytes_of(0, 30_000);
+        let kept = (0..40).take_while(|_| attempt(&large, &value).is_ok()).count();
         for _ in 0..3 {
-            let refused = attempt(&large, b"v").expect_err("past the limit");
+            let refused = attempt(&large, &value).expect_err("past the limit");
             println!("{refused}");
             let AppendError::Prepare { source, .. } = &refused else { panic!("{refused}") };
             assert_eq!((source.errno, source.path.starts_with("large-")), (Errno::FBIG, true), "{refused}");
@@ -78,7 +81,8 @@ fn a_log_whose_segments_the_limit_does_not_allow_is_refused_alone_and_goes_on_wh
         }
         assert_eq!(values(&log).len(), 30);
         limit_files(Some(2 << 20));
-        assert!(within(5, || attempt(&large, b"v").is_ok()), "{:?}", attempt(&large, b"v"));
+        assert!(within(5, || attempt(&large, &value).is_ok()), "{:?}", attempt(&large, &value));
+        assert!(values(&large) == vec![value; kept + 1]);
         store.close().expect("a clean close");
     });
 }

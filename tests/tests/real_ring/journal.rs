@@ -1,0 +1,101 @@
+//! Journalled appends and their replay, on both backends and under a memory limit.
+
+use std::path::Path;
+use strandline::{Config, Log, Options, Store};
+use strandline_disk::host::BACKEND_VARIABLE;
+use strandline_testkit::child::{child_at, root_of_child};
+use strandline_testkit::control_group::{self, ControlGroup, Limit};
+use strandline_tests::real::{append, bytes_of, log_of, one, open, place, values};
+
+/// Tells the children how many logs to use.
+const LOGS: &str = "STRANDLINE_TEST_LOGS";
+const RECORDS: usize = 40;
+
+fn logs(store: &Store) -> Vec<Log> {
+    if let Ok(backend) = std::env::var(BACKEND_VARIABLE) {
+        assert!(backend == "auto" || backend == store.capabilities().backend);
+    }
+    let count: usize = std::env::var(LOGS).expect("set by the parent").parse().expect("a number");
+    (0..count).map(|log| log_of(store, format!("t{log}"))).collect()
+}
+
+fn value(log: usize, offset: usize) -> Vec<u8> {
+    bytes_of((log * RECORDS + offset) as u64, 16).repeat(1_000)
+}
+
+fn assert_complete(logs: &[Log]) {
+    for (at, log) in logs.iter().enumerate() {
+        assert!(values(log).into_iter().eq((0..RECORDS).map(|offset| value(at, offset))), "log {at}");
+    }
+}
+
+#[test]
+fn child_appends_and_exits() {
+    let Some(root) = root_of_child() else { return };
+    // Large enough that nothing is written back.
+    let store = Store::open_with(Options::new(Config::new(&root)).write_back_bytes(128 << 20).journal_bytes(128 << 20));
+    let store = store.expect("an open store");
+    let logs = logs(&store);
+    for offset in 0..RECORDS {
+        let appends: Vec<_> =
+            logs.iter().enumerate().map(|(at, log)| log.append(one(log, &value(at, offset)))).collect();
+        for append in appends {
+            append.expect("queued").wait().expect("durable");
+        }
+    }
+    assert_complete(&logs);
+    std::process::exit(0);
+}
+
+#[test]
+fn child_replays() {
+    let Some(root) = root_of_child() else { return };
+    let store = open(Config::new(&root));
+    assert_eq!(store.report().damaged, [""; 0]);
+    let logs = logs(&store);
+    assert_complete(&logs);
+    append(&logs[0], b"written back by the close");
+    store.close().expect("a clean close");
+    assert!(first_segment_contains(&root, b"written back by the close"));
+}
+
+#[test]
+fn child_replays_in_a_control_group() {
+    if root_of_child().is_some() {
+        control_group::enter();
+        child_replays();
+    }
+}
+
+fn first_segment_contains(root: &Path, bytes: &[u8]) -> bool {
+    std::fs::read(root.join("t0-r0-s0/data.0")).expect("a segment").windows(bytes.len()).any(|found| found == bytes)
+}
+
+/// Leaves a store whose latest records are only in its journal.
+fn append_and_exit(root: &Path, environment: &[(&str, &str)]) {
+    let status = child_at("journal::child_appends_and_exits", root, false, |child| child.envs(environment.to_vec()));
+    assert!(status.expect("the child ran").success());
+    assert!(!first_segment_contains(root, &value(0, RECORDS - 1)), "there is nothing to replay");
+}
+
+#[test]
+fn either_backend_replays_the_journal_of_either() {
+    for (writer, reader) in [("posix", "posix"), ("posix", "uring"), ("uring", "posix")] {
+        let place = place();
+        append_and_exit(place.path(), &[(LOGS, "3"), (BACKEND_VARIABLE, writer)]);
+        let status = child_at("journal::child_replays", place.path(), false, |child| {
+            child.env(LOGS, "3").env(BACKEND_VARIABLE, reader)
+        });
+        assert!(status.expect("the child ran").success(), "written on {writer}, replayed on {reader}");
+    }
+}
+
+#[test]
+fn journal_larger_than_the_memory_limit_is_replayed() {
+    let Some(group) = ControlGroup::for_child(Limit::Memory(48 << 20)) else { return };
+    let place = place();
+    append_and_exit(place.path(), &[(LOGS, "100")]);
+    let test = "journal::child_replays_in_a_control_group";
+    let status = child_at(test, place.path(), false, |child| group.told_to(child).env(LOGS, "100"));
+    assert!(status.expect("the child ran").success(), "{status:?}");
+}
