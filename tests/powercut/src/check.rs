@@ -2,8 +2,8 @@
 
 use crate::clock::Clock;
 use crate::content::{self, AFTER_RECOVERY, ALL, is_table};
-use crate::history::{Found, Step, Way, after_recovery, ways};
-use crate::job::{Again, Checked, Job, Seen, Task, load};
+use crate::history::{Found, Way, after_recovery};
+use crate::job::{Again, Checked, Job, Seen, Task};
 use crate::table;
 use crate::work::open;
 use std::collections::BTreeSet;
@@ -17,15 +17,14 @@ const READ_BYTES: usize = 256 << 10;
 /// Makes the check of this job.
 ///
 /// # Errors
-/// The history cannot be read. What is wrong with the store is no error.
+/// The clock cannot be read. What is wrong with the store is no error.
 pub fn check(job: &Job) -> Result<Checked, String> {
-    let Task::Check { history, position, again } = &job.task else { return Err("this job is no check".to_owned()) };
-    let steps: Vec<Step> = load(history).map_err(|error| format!("the history: {error}"))?;
+    let Task::Check { ways, again } = &job.task else { return Err("this job is no check".to_owned()) };
     let clock = Clock::open(&job.clock).map_err(|error| format!("the clock: {error}"))?;
-    let expected = Expected { steps, position: *position, again: again.as_ref(), clock };
+    let expected = Expected { ways, again: again.as_ref(), clock };
     let mut checked = Checked::default();
     match open(job) {
-        Ok((store, _)) => {
+        Ok(store) => {
             check_store(&store, &expected, &mut checked);
             // This process ends now: closing in order would show nothing, and take its time.
             std::mem::forget(store);
@@ -37,8 +36,7 @@ pub fn check(job: &Job) -> Result<Checked, String> {
 
 /// What a store is compared with.
 struct Expected<'a> {
-    steps: Vec<Step>,
-    position: u64,
+    ways: &'a [Vec<Way>],
     again: Option<&'a Again>,
     clock: Clock,
 }
@@ -57,7 +55,7 @@ impl Expected<'_> {
             let was = (seen.read <= again.position, seen.appended.is_some_and(|at| at <= again.position));
             after_recovery(found, seen.end, was, AFTER_RECOVERY)?;
         }
-        let ways = ways(&self.steps, which, self.position);
+        let ways = &self.ways[which];
         let allows = |way: &Way| match is_table(which) {
             true => table::allows(way, which, found.as_ref(), left),
             false => way.allows(found.as_ref()),

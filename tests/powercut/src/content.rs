@@ -13,7 +13,7 @@ pub const ALL: usize = LOGS + 2;
 /// The keys of a table.
 const KEYS: u64 = 8;
 
-/// The longest value, in bytes.
+/// The longest ordinary value, in bytes.
 const VALUE_BYTES_MAX: u64 = 1_500;
 
 /// From here on numbers stand for the same logs with longer values, so that few batches fill a segment.
@@ -62,6 +62,8 @@ fn value(log: usize, number: u64, record: u64) -> Vec<u8> {
     let mut random = Random::salted(number << 3 | record, log as u64 + 100);
     let length = match random.one_in(8) {
         _ if log >= LONG => VALUE_BYTES_MAX - random.below_u64(VALUE_BYTES_MAX / 4),
+        // Three of these exceed the smallest journal frame.
+        _ if matches!(log, 1 | 3) && number % 13 == 12 => 2 * VALUE_BYTES_MAX,
         true => VALUE_BYTES_MAX,
         false => random.below_u64(VALUE_BYTES_MAX / 4),
     } as usize;

@@ -46,7 +46,7 @@ pub fn run(options: &ControlOptions) -> Result<bool, Trouble> {
 
 /// The command line that is a row; none where it is for somebody else.
 fn arguments(control: &Control, seed: u64) -> Option<Vec<String>> {
-    let defect = |defect: &Defect| controls::Defect::Engine(defect.engine()) == control.defect;
+    let defect = |defect: &Defect| in_table(*defect) == control.defect;
     let mut words: Vec<String> = match control.by {
         By::PowerCuts { cuts, mode } => {
             let mode = mode.map_or(Vec::new(), |mode| vec!["--mode".to_owned(), mode.to_owned()]);
@@ -61,6 +61,13 @@ fn arguments(control: &Control, seed: u64) -> Option<Vec<String>> {
     words.extend(["--seed".to_owned(), seed.to_string(), "--expect-violation".to_owned(), "--sabotage".to_owned()]);
     words.extend(sabotage);
     Some(words)
+}
+
+fn in_table(defect: Defect) -> controls::Defect {
+    match defect.engine() {
+        strandline::config::Defect::Sabotage(sabotage) => controls::Defect::Engine(sabotage),
+        other => controls::Defect::Journal(other),
+    }
 }
 
 fn noticed(arguments: &[String], control: &Control) -> Result<Result<String, String>, Trouble> {
@@ -82,7 +89,7 @@ fn noticed(arguments: &[String], control: &Control) -> Result<Result<String, Str
 /// # Errors
 /// The table has no such row.
 pub fn noticed_as(sabotage: Option<Defect>, tier: Tier) -> Result<&'static [&'static str], String> {
-    let defect = sabotage.map(|defect| controls::Defect::Engine(defect.engine()));
+    let defect = sabotage.map(in_table);
     let is_row = |control: &Control| Some(&control.defect) == defect.as_ref() && control.tier() == Some(tier);
     let row = controls::table().into_iter().find(is_row).map(|control| control.noticed_as);
     row.ok_or_else(|| format!("the table of controls does not say what {tier:?} should notice of {sabotage:?}"))

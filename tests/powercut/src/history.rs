@@ -63,7 +63,7 @@ pub struct Found {
 }
 
 /// One way in which a log may be there.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Way {
     /// It is not.
     Absent,

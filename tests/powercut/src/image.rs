@@ -8,23 +8,29 @@ const PAGE: usize = 4096;
 /// What a drive writes whole or not at all, in bytes.
 pub const SECTOR: usize = 512;
 
+/// Pages are shared in groups, so that cloning a large image is cheap.
+const GROUP_PAGES: usize = 256;
+
 type Page = [u8; PAGE];
+type Group = Vec<Option<Arc<Page>>>;
 
 /// A disk's bytes. What was never written is zero and takes no memory; a clone takes memory for what changes only.
 #[derive(Clone, Debug)]
 pub struct Image {
-    pages: Vec<Option<Arc<Page>>>,
+    groups: Vec<Arc<Group>>,
+    pages: usize,
 }
 
 impl Image {
     /// An empty disk of so many bytes, rounded down to pages.
     pub fn new(bytes: u64) -> Image {
-        Image { pages: vec![None; (bytes / PAGE as u64) as usize] }
+        let (pages, empty) = ((bytes / PAGE as u64) as usize, Arc::new(vec![None; GROUP_PAGES]));
+        Image { groups: vec![empty; pages.div_ceil(GROUP_PAGES)], pages }
     }
 
     /// Its size in bytes.
     pub fn len(&self) -> u64 {
-        (self.pages.len() * PAGE) as u64
+        (self.pages * PAGE) as u64
     }
 
     /// Bytes from `offset` on, cut at the end of the disk.
@@ -35,10 +41,7 @@ impl Image {
         while at < end {
             let (page, within) = ((at / PAGE as u64) as usize, (at % PAGE as u64) as usize);
             let take = (PAGE - within).min((end - at) as usize);
-            match &self.pages[page] {
-                Some(page) => bytes.extend_from_slice(&page[within..within + take]),
-                None => bytes.resize(bytes.len() + take, 0),
-            }
+            bytes.extend_from_slice(&self.page(page).unwrap_or(&[0; PAGE])[within..within + take]);
             at += take as u64;
         }
         bytes
@@ -52,7 +55,8 @@ impl Image {
             let (page, within) = ((at / PAGE as u64) as usize, (at % PAGE as u64) as usize);
             let take = (PAGE - within).min((end - at) as usize);
             let from = (at - offset) as usize;
-            let page = self.pages[page].get_or_insert_with(|| Arc::new([0; PAGE]));
+            let page = Arc::make_mut(&mut self.groups[page / GROUP_PAGES])[page % GROUP_PAGES]
+                .get_or_insert_with(|| Arc::new([0; PAGE]));
             Arc::make_mut(page)[within..within + take].copy_from_slice(&bytes[from..from + take]);
             at += take as u64;
         }
@@ -61,8 +65,11 @@ impl Image {
 
     /// Its pages that hold anything, with where they stand.
     pub fn pages(&self) -> impl Iterator<Item = (u64, &[u8])> {
-        let held = self.pages.iter().enumerate();
-        held.filter_map(|(number, page)| Some(((number * PAGE) as u64, &page.as_ref()?[..])))
+        (0..self.pages).filter_map(|number| Some(((number * PAGE) as u64, &self.page(number)?[..])))
+    }
+
+    fn page(&self, number: usize) -> Option<&Page> {
+        self.groups[number / GROUP_PAGES][number % GROUP_PAGES].as_deref()
     }
 }
 

@@ -1,6 +1,6 @@
 //! Job: what one process of a run is to do. Workloads and checks run in processes of their own, so that one that hangs or dies takes nothing along.
 
-use crate::history::Step;
+use crate::history::{Step, Way};
 use crate::shape::{Io, Shape, Sync};
 use crate::verb::{Span, Verb};
 use serde::{Deserialize, Serialize};
@@ -35,10 +35,8 @@ pub enum Task {
     },
     /// Opens a store after a cut and says what is wrong with it.
     Check {
-        /// Where the history of the workload is.
-        history: PathBuf,
-        /// The cut stands before this event.
-        position: u64,
+        /// For each log, the states that the history up to the cut allows.
+        ways: Vec<Vec<Way>>,
         /// Where the power went away a second time, during an earlier check.
         again: Option<Again>,
     },
@@ -75,8 +73,10 @@ pub struct Worked {
     pub spans: Vec<Span>,
     /// How often it did what.
     pub done: Vec<(Verb, u64)>,
-    /// Barriers that stood for several logs.
+    /// Journal frames with several entries.
     pub barriers: u64,
+    /// How often a journal wrapped.
+    pub laps: u64,
     /// How the store wrote and synced, whatever it was asked for.
     pub in_force: (Io, Sync),
 }

@@ -3,6 +3,7 @@
 use crate::error::{Trouble, system};
 use clap::ValueEnum;
 use serde::Serialize;
+use std::ffi::CStr;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::time::{Duration, Instant};
@@ -54,11 +55,11 @@ impl FileSystem {
         }
     }
 
-    fn options(self) -> &'static str {
+    fn options(self) -> &'static CStr {
         match self {
             // Each is a copy of one disk: without `nouuid` a second one is refused.
-            FileSystem::Xfs => "rw,nouuid",
-            _ => "rw",
+            FileSystem::Xfs => c"nouuid",
+            _ => c"",
         }
     }
 }
@@ -102,7 +103,8 @@ impl Device {
             e2fsck(Path::new(&self.name)).map_err(system("repairing the file system"))?;
             kind = FileSystem::Ext4;
         }
-        run("mount", &["-t", kind.name(), "-o", kind.options(), &self.name, &point.to_string_lossy()])?;
+        rustix::mount::mount(&self.name, point, kind.name(), rustix::mount::MountFlags::empty(), kind.options())
+            .map_err(|errno| system("mounting")(errno.into()))?;
         let mut mounted = Mounted { point: point.to_owned(), device: self };
         // While it is in use this only says that it goes with its last user, also when this process is killed.
         run("losetup", &["--detach", &mounted.device.name])?;

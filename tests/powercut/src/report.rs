@@ -49,12 +49,14 @@ pub struct Report {
     pub commit: String,
     /// Workloads that were cut.
     pub workloads: u64,
-    /// Those of them that asked for a barrier where none is allowed.
+    /// Always 0; kept for readers of the JSON line.
     pub barrier_refused: u64,
     /// How often they did what is more than an append, and how many cuts met it in flight.
     pub verbs: BTreeMap<Verb, Exercised>,
-    /// Barriers that stood for several logs.
+    /// Journal frames with several entries.
     pub barriers: u64,
+    /// How often a journal wrapped.
+    pub laps: u64,
     /// Cuts that stand in the recovery after another one.
     pub again: u64,
     /// Milliseconds that the run took.
@@ -82,8 +84,7 @@ pub struct Exercised {
 /// A run of so many cuts must have met every verb in flight: the size that CI has of each file system.
 fn ci_cuts(file_system: FileSystem) -> u64 {
     match file_system {
-        FileSystem::Ext4 | FileSystem::Ext4NoJournal => 400,
-        FileSystem::Xfs => 40,
+        FileSystem::Ext4 | FileSystem::Ext4NoJournal | FileSystem::Xfs => 400,
         FileSystem::Btrfs => 80,
     }
 }
@@ -126,6 +127,7 @@ impl Report {
             barrier_refused: 0,
             verbs: VERBS.into_iter().map(|verb| (verb, Exercised::default())).collect(),
             barriers: 0,
+            laps: 0,
             again: 0,
             took_ms: 0,
             total: Counts::default(),
@@ -206,20 +208,17 @@ impl fmt::Display for Report {
         for (verb, Exercised { done, cut }) in &self.verbs {
             writeln!(f, "| {} | {done} | {cut} |", format!("{verb:?}").to_lowercase())?;
         }
+        writeln!(f, "journal laps: {}", self.laps)?;
         let missed: Vec<Verb> = self.missed().collect();
         if !missed.is_empty() {
             writeln!(f, "NO CUT MET THESE IN FLIGHT: {missed:?}")?;
         }
-        let Report { file_system, seed, kernel, commit, workloads, barriers, barrier_refused, again, took_ms, .. } =
-            self;
+        let Report { file_system, seed, kernel, commit, workloads, barriers, again, took_ms, .. } = self;
         let name = file_system.name();
         write!(
             f,
             "{name}, seed {seed}, kernel {kernel}, commit {commit}: {workloads} workloads, {barriers} barriers, "
         )?;
-        if *barrier_refused > 0 {
-            write!(f, "{barrier_refused} workloads asked for them in vain, ")?;
-        }
         writeln!(f, "{again} of the cuts during a recovery; {:.1} s", *took_ms as f64 / 1e3)
     }
 }

@@ -2,18 +2,20 @@
 
 use crate::child::{self, Errand, Outcome};
 use crate::clock::Clock;
+use crate::content::ALL;
 use crate::cut::{Cutter, Event, Left, MODES, Mode};
 use crate::disk::{Disk, Recorded};
 use crate::error::{Trouble, system};
 use crate::fuse;
+use crate::history::ways;
 use crate::image::Image;
 use crate::job::{Again, Checked, Job, Task, Worked, save, sentences};
 use crate::mounted::Device;
 use crate::options::Options;
 use crate::report::{Counts, Report};
 use crate::server::{Server, lock};
-use crate::shape::{Defect, Io, Shape, Sync};
-use crate::verb::{Span, VERBS};
+use crate::shape::{Io, Shape, Sync};
+use crate::verb::{Span, VERBS, Verb};
 use serde::Deserialize;
 use std::os::unix::fs::FileExt;
 use std::path::{Path, PathBuf};
@@ -67,7 +69,10 @@ impl<'a> Run<'a> {
             std::fs::create_dir(place.path().join(name)).map_err(system("a directory to mount at"))?;
         }
         let server = Server::start(&place.path().join("disks")).map_err(system("mounting FUSE: this needs root"))?;
-        let report = Report::new(options.fs, options.seed.unwrap_or(1), options.sabotage);
+        let mut report = Report::new(options.fs, options.seed.unwrap_or(1), options.sabotage);
+        if matches!(options.sync, Some(Sync::Dsync | Sync::File)) {
+            report.verbs.remove(&Verb::Checkpoint); // These use no journal.
+        }
         Ok(Run { options, interrupt, report, server, place })
     }
 
@@ -143,13 +148,11 @@ impl<'a> Run<'a> {
                 return Err(Trouble::Workload(format!("{why} (seed {}, {shape:?})", shape.seed)));
             }
         };
-        save(&self.path("history"), &worked.steps).map_err(system("the history"))?;
         self.report.workloads += 1;
         self.report.barriers += worked.barriers;
-        let (asked, (_, in_force)) = (shape.sync, worked.in_force);
-        self.report.barrier_refused += u64::from(asked == Sync::Barrier && in_force != Sync::Barrier);
+        self.report.laps += worked.laps;
         for (verb, done) in &worked.done {
-            self.report.verbs.entry(*verb).or_default().done += done;
+            self.report.verbs.entry(*verb).and_modify(|exercised| exercised.done += done);
         }
         let recorded = recorded.ok_or_else(|| Trouble::Workload("its disk kept no record".to_owned()))?;
         Ok(Work { shape, recorded, worked })
@@ -229,10 +232,10 @@ impl<'a> Run<'a> {
             Err(_) if torn => return Ok(Checked { refused: true, ..Checked::default() }),
             Err(trouble) => return Ok(violated(Promise::Mounts, trouble.to_string())),
         };
-        let (history, position) = (self.path("history"), wanted.position as u64);
+        let ways = (0..ALL).map(|log| ways(&work.worked.steps, log, wanted.position as u64)).collect();
         // What recovers is whole, except where the defect is one of recovery.
-        let defect = work.shape.defect.filter(|defect| *defect == Defect::KeepDeadTail);
-        let job = self.job(Shape { defect, ..work.shape }, Task::Check { history, position, again });
+        let defect = work.shape.defect.filter(|defect| defect.affects_recovery());
+        let job = self.job(Shape { defect, ..work.shape }, Task::Check { ways, again });
         let outcome = self.send::<Result<Checked, String>>(&job)?;
         drop(mounted);
         match outcome {
@@ -262,22 +265,30 @@ impl<'a> Run<'a> {
 
 /// The shape of a workload: what is not named on the command line comes in turn.
 fn shape(options: &Options, number: u64) -> Shape {
-    const TURNS: [(Io, Sync); 7] = [
+    const TURNS: [(Io, Sync); 13] = [
         (Io::Direct, Sync::Auto),
-        (Io::Direct, Sync::Barrier),
+        (Io::Buffered, Sync::Auto),
         (Io::Direct, Sync::Dsync),
+        (Io::Direct, Sync::Auto),
+        (Io::Direct, Sync::Auto),
+        (Io::Buffered, Sync::File),
+        (Io::Direct, Sync::Auto),
+        (Io::Buffered, Sync::Auto),
         (Io::Direct, Sync::File),
+        (Io::Direct, Sync::Auto),
         (Io::Buffered, Sync::Auto),
         (Io::Buffered, Sync::Dsync),
-        (Io::Buffered, Sync::File),
+        (Io::Direct, Sync::Auto),
     ];
     let fits = |(io, sync): &&(Io, Sync)| {
         options.io.is_none_or(|wanted| wanted == *io) && options.sync.is_none_or(|wanted| wanted == *sync)
     };
     let turns: Vec<&(Io, Sync)> = TURNS.iter().filter(fits).collect();
     let wanted = (options.io.unwrap_or(Io::Direct), options.sync.unwrap_or(Sync::Auto));
-    let (io, sync) = turns.get(number as usize % turns.len().max(1)).map_or(wanted, |turn| **turn);
-    Shape { io, sync, defect: options.sabotage, seed: options.seed.unwrap_or(1) + number }
+    // By seed, so that runs with adjacent seed ranges add up to one long run.
+    let seed = options.seed.unwrap_or(1) + number;
+    let (io, sync) = turns.get(seed.wrapping_sub(1) as usize % turns.len().max(1)).map_or(wanted, |turn| **turn);
+    Shape { io, sync, defect: options.sabotage, seed }
 }
 
 /// Where a workload is cut, in order: anywhere; right behind an answer, where what was just acknowledged is youngest; right before a flush, where

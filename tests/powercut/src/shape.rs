@@ -4,8 +4,8 @@ use clap::ValueEnum;
 use serde::{Deserialize, Serialize};
 use std::path::Path;
 use std::time::Duration;
-use strandline::config::Sabotage;
-use strandline::{Config, DirectIo, Preallocate, Removal, SmallCommits, SyncMode};
+use strandline::config::{self, Sabotage};
+use strandline::{Config, DirectIo, Options, Removal, SmallCommits, SyncMode};
 use strandline_testkit::Random;
 
 /// I/O mode.
@@ -22,13 +22,13 @@ pub enum Io {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize, ValueEnum)]
 #[serde(rename_all = "snake_case")]
 pub enum Sync {
-    /// Let the store choose.
+    /// Through the journal, unless the store bypasses it.
     Auto,
     /// One synchronous write per log.
     Dsync,
     /// One write and one sync per log.
     File,
-    /// One flush shared by all logs, where the store supports it; otherwise like `auto`.
+    /// The same as `auto`.
     Barrier,
 }
 
@@ -47,7 +47,7 @@ pub enum Defect {
     RecordBeforeEdit,
     /// Keep the bytes past the end of a log after a crash.
     KeepDeadTail,
-    /// Use the shared flush even for files that it does not cover.
+    /// No effect: the store uses no barriers.
     BarrierForAll,
     /// Roll a segment without waiting for its flush.
     RollBeforeFlush,
@@ -59,12 +59,16 @@ pub enum Defect {
     ReleaseBeforeEdit,
     /// Free a rewritten segment's old files before the manifest lists the new one.
     ReleaseBeforeSwap,
+    /// Advance the journal's tail without syncing the segments.
+    TailBeforeSync,
+    /// Replay journal entries that a truncation has made obsolete.
+    ReplayIgnoresTruncation,
 }
 
 impl Defect {
     /// As the engine knows it.
-    pub fn engine(self) -> Sabotage {
-        match self {
+    pub fn engine(self) -> config::Defect {
+        config::Defect::Sabotage(match self {
             Defect::SkipFlush => Sabotage::SkipFlush,
             Defect::SkipDirectorySync => Sabotage::SkipDirectorySync,
             Defect::AckBeforeCompletion => Sabotage::AnswerBeforeCompletion,
@@ -76,7 +80,14 @@ impl Defect {
             Defect::WriteBeforeDirty => Sabotage::WriteBeforeDirty,
             Defect::ReleaseBeforeEdit => Sabotage::ReleaseBeforeEdit,
             Defect::ReleaseBeforeSwap => Sabotage::ReleaseBeforeSwap,
-        }
+            Defect::TailBeforeSync => return config::Defect::TailBeforeSync,
+            Defect::ReplayIgnoresTruncation => return config::Defect::ReplayIgnoresTruncation,
+        })
+    }
+
+    /// Whether it takes effect when a store is opened after a crash.
+    pub fn affects_recovery(self) -> bool {
+        matches!(self, Defect::KeepDeadTail | Defect::ReplayIgnoresTruncation)
     }
 }
 
@@ -97,12 +108,23 @@ pub struct Shape {
 pub const HOST_FIELDS: [&str; 12] = ["a", "b", "c", "d", "e", "f", "g", "h", "i", "j", "k", "l"];
 
 impl Shape {
+    /// Adds the defect to `config`, and a journal so small that it wraps many times.
+    pub fn options(&self, config: Config) -> Options {
+        let mut random = Random::salted(self.seed, 12);
+        // The frames of the smallest journal take 8 KiB, so larger batches bypass it.
+        Options::new(config)
+            .journal_bytes(random.pick(&[64 << 10, 64 << 10, 256 << 10, 1 << 20]))
+            .write_back_bytes(random.pick(&[16 << 10, 64 << 10, 256 << 10]))
+            .defect(self.defect.map(Defect::engine))
+    }
+
     /// The configuration of a store at `root`.
     pub fn config(&self, root: &Path) -> Config {
         let mut random = Random::salted(self.seed, 11);
         Config {
-            segment_bytes: 64 << 10,
-            batch_bytes_max: 8 << 10,
+            // Small segments roll and are recycled often; the larger ones outgrow their first allocation.
+            segment_bytes: if self.seed % 3 == 2 { 256 << 10 } else { 64 << 10 },
+            batch_bytes_max: 16 << 10,
             commit_bytes_max: 32 << 10,
             arena_bytes: 1 << 20,
             manifest_bytes: 96 << 10,
@@ -113,7 +135,6 @@ impl Shape {
             idle_mark_after: Duration::from_millis(5),
             idle_clean_after: Duration::from_millis(15),
             spare_bytes_max: 512 << 10,
-            spare_files_min: 1,
             reserve_bytes: 64 << 10,
             free_soft_bytes: Some(0),
             free_hard_bytes: Some(0),
@@ -128,12 +149,10 @@ impl Shape {
             },
             host_fields: HOST_FIELDS.map(str::to_owned).to_vec(),
             shards: random.pick(&[1, 1, 2]),
-            preallocate: random.pick(&[Preallocate::Written, Preallocate::Written, Preallocate::Allocated]),
             small_commits: random.pick(&[SmallCommits::Rewrite, SmallCommits::Pad]),
             removal: random.pick(&[Removal::Governed, Removal::Unpaced]),
             commit_depth: random.pick(&[1, 4]),
             compaction_bytes_per_second: random.pick(&[None, None, Some(32 << 20)]),
-            sabotage: self.defect.map(Defect::engine),
             ..Config::new(root)
         }
     }
@@ -147,7 +166,7 @@ mod tests {
     fn every_seed_gives_a_configuration_that_can_work() {
         for seed in 0..50 {
             let shape = Shape { io: Io::Direct, sync: Sync::Auto, defect: None, seed };
-            shape.config(Path::new("x")).check().expect("it can work");
+            shape.options(shape.config(Path::new("x"))).check().expect("it can work");
         }
     }
 }

@@ -22,11 +22,22 @@ pub enum Verb {
     Snapshot,
     /// Segments are written anew without old values, and take the place of the old ones.
     Compact,
+    /// A journal's tail advances, after write-back.
+    Checkpoint,
 }
 
 /// All of them.
-pub const VERBS: [Verb; 8] =
-    [Verb::Roll, Verb::Seal, Verb::Trim, Verb::Truncate, Verb::Release, Verb::Recycle, Verb::Snapshot, Verb::Compact];
+pub const VERBS: [Verb; 9] = [
+    Verb::Roll,
+    Verb::Seal,
+    Verb::Trim,
+    Verb::Truncate,
+    Verb::Release,
+    Verb::Recycle,
+    Verb::Snapshot,
+    Verb::Compact,
+    Verb::Checkpoint,
+];
 
 /// When one was done, by the events of the disk.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]

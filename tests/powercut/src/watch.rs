@@ -6,11 +6,12 @@ use std::os::unix::fs::FileExt;
 use std::path::Path;
 use strandline::Counters;
 use strandline::format::block::BLOCK_BYTES;
+use strandline::format::journal::JournalHeader;
 use strandline::format::manifest::RegionHeader;
-use strandline::layout::MANIFEST_DIRECTORY;
+use strandline::layout::{JOURNAL_DIRECTORY, MANIFEST_DIRECTORY};
 
 /// How often each of these was seen.
-type Counted = [(Verb, u64); 3];
+type Counted = [(Verb, u64); 4];
 
 /// What was seen so far.
 #[derive(Debug)]
@@ -19,6 +20,9 @@ pub struct Watch {
     manifest: File,
     starts: [u64; 2],
     first_page: u64,
+    /// Each journal, with its header as last seen.
+    journals: Vec<(File, JournalHeader)>,
+    checkpoints: u64,
     last: Counted,
     /// Events before it was counted last.
     since: u64,
@@ -29,14 +33,21 @@ impl Watch {
     /// Of a store that was just opened at this root.
     ///
     /// # Errors
-    /// Its manifest cannot be opened.
+    /// Its manifest or a journal cannot be opened.
     pub fn new(root: &Path) -> std::io::Result<Watch> {
         let none = || std::io::Error::from(std::io::ErrorKind::NotFound);
         let copy = std::fs::read_dir(root.join(MANIFEST_DIRECTORY))?.next().ok_or_else(none)??;
         let manifest = File::open(copy.path())?;
         let starts = [0, manifest.metadata()?.len() / 2];
-        let last = [(Verb::Roll, 0), (Verb::Recycle, 0), (Verb::Snapshot, 0)];
-        let mut watch = Watch { manifest, starts, first_page: 0, last, since: 0, spans: Vec::new() };
+        let last = [(Verb::Roll, 0), (Verb::Recycle, 0), (Verb::Snapshot, 0), (Verb::Checkpoint, 0)];
+        let mut journals = Vec::new();
+        for entry in std::fs::read_dir(root.join(JOURNAL_DIRECTORY)).into_iter().flatten() {
+            let file = File::open(entry?.path())?;
+            rustix::fs::fadvise(&file, 0, None, rustix::fs::Advice::Random)?; // Keeps frames out of the page cache.
+            journals.push((file, JournalHeader::default()));
+        }
+        let mut watch =
+            Watch { manifest, starts, first_page: 0, journals, checkpoints: 0, last, since: 0, spans: Vec::new() };
         watch.first_page = watch.page();
         Ok(watch)
     }
@@ -51,10 +62,35 @@ impl Watch {
         self.starts.into_iter().filter_map(header).map(|header| header.sequence).max().unwrap_or(0)
     }
 
+    pub fn has_journal(&self) -> bool {
+        !self.journals.is_empty()
+    }
+
+    /// How often the journals have wrapped.
+    pub fn laps(&self) -> u64 {
+        self.journals.iter().filter_map(|(_, header)| header.tail.checked_div(header.capacity)).sum()
+    }
+
+    fn count_checkpoints(&mut self) -> u64 {
+        let mut bytes = [0; BLOCK_BYTES];
+        for (file, last) in &mut self.journals {
+            if let Some(header) = file.read_exact_at(&mut bytes, 0).ok().and_then(|()| JournalHeader::decode(&bytes)) {
+                self.checkpoints += u64::from(header.tail > last.tail);
+                *last = header;
+            }
+        }
+        self.checkpoints
+    }
+
     /// Looks again: `before` and `after` are the events of the disk around the counters.
     pub fn look(&mut self, before: u64, counters: &Counters, after: u64) {
         let pages = self.page().saturating_sub(self.first_page);
-        let now = [(Verb::Roll, counters.rolls), (Verb::Recycle, counters.reused), (Verb::Snapshot, pages)];
+        let now = [
+            (Verb::Roll, counters.rolls),
+            (Verb::Recycle, counters.reused),
+            (Verb::Snapshot, pages),
+            (Verb::Checkpoint, self.count_checkpoints()),
+        ];
         for ((verb, was), (_, is)) in self.last.into_iter().zip(now) {
             if is > was {
                 self.spans.push(Span { verb, begun: self.since, answered: after });

@@ -16,7 +16,7 @@ use std::sync::mpsc::{Receiver, Sender, channel};
 use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
 use strandline::policy::Policy;
-use strandline::{AppendError, Level, Log, Offset, OpenError, RangeNumber, Receipt, Store};
+use strandline::{AppendError, Level, Log, Offset, RangeNumber, Receipt, Store};
 use strandline_testkit::Random;
 
 /// Appends of a log that are outstanding at most.
@@ -24,6 +24,9 @@ const OUTSTANDING_MAX: usize = 12;
 
 /// Bytes of a log's segments above which it is trimmed whatever the dice say.
 const BATCHES_MAX: usize = 400;
+
+/// Appends that a log makes while the others wait.
+const SOLO_APPENDS: usize = 64;
 
 /// Large edits of the manifest that come together.
 const EDITS: u64 = 10;
@@ -40,6 +43,8 @@ struct Shared {
     clock: Clock,
     steps: Mutex<Vec<Step>>,
     spans: Mutex<Vec<Span>>,
+    /// Held by a writer that keeps the others waiting.
+    solo: Mutex<()>,
     over: AtomicBool,
     bytes_max: u64,
     until: Instant,
@@ -54,10 +59,10 @@ pub fn work(job: &Job) -> Result<Worked, String> {
     let until = Instant::now() + Duration::from_millis(time_ms);
     let clock = Clock::open(&job.clock).map_err(told("the clock"))?;
     let (steps, spans, over) = (Mutex::default(), Mutex::default(), AtomicBool::new(false));
-    let (store, allowed) = open(job)?;
-    let in_force = in_force(&store, job, allowed);
-    let mut watch = Watch::new(&job.root).map_err(told("the manifest"))?;
-    let shared = Arc::new(Shared { store, clock, steps, spans, over, bytes_max, until });
+    let store = open(job)?;
+    let mut watch = Watch::new(&job.root).map_err(told("the manifest and the journals"))?;
+    let in_force = in_force(&store, job, &watch);
+    let shared = Arc::new(Shared { store, clock, steps, spans, solo: Mutex::default(), over, bytes_max, until });
     let ends: Vec<_> = (0..=ALL)
         .map(|log| {
             let (shared, random) = (shared.clone(), Random::salted(job.shape.seed, log as u64));
@@ -86,8 +91,9 @@ pub fn work(job: &Job) -> Result<Worked, String> {
         shared.store.close().map_err(told("closing"))?;
     }
     let steps = shared.steps.into_inner().map_err(told("the steps"))?;
+    let laps = watch.laps();
     let (spans, done) = done(shared.spans.into_inner().map_err(told("the spans"))?, watch);
-    Ok(Worked { steps, spans, done, barriers: counters.barriers, in_force })
+    Ok(Worked { steps, spans, done, barriers: counters.barriers, laps, in_force })
 }
 
 /// Compacts the tables until all is over.
@@ -131,28 +137,23 @@ fn alone(mut shared: Arc<Shared>) -> Result<Shared, String> {
     }
 }
 
-/// Opens the store. Where the file system allows no barrier it is left to the store how it syncs. Gives also whether what was asked for was
-/// allowed.
-pub fn open(job: &Job) -> Result<(Store, bool), String> {
-    match Store::open(job.shape.config(&job.root)) {
-        Err(OpenError::NoBarrier { .. }) => {
-            let shape = crate::shape::Shape { sync: Sync::Auto, ..job.shape };
-            Store::open(shape.config(&job.root)).map(|store| (store, false)).map_err(told("opening"))
-        }
-        opened => opened.map(|store| (store, true)).map_err(told("opening")),
+/// Opens the store of a workload or a check.
+pub fn open(job: &Job) -> Result<Store, String> {
+    let mut config = job.shape.config(&job.root);
+    if job.shape.seed.is_multiple_of(2) {
+        // This also delays write-back by age, so that more is only in the journal.
+        config.idle_clean_after = Duration::from_secs(1);
     }
+    Store::open_with(job.shape.options(config)).map_err(told("opening"))
 }
 
 /// What the store does, whatever it was asked for.
-fn in_force(store: &Store, job: &Job, allowed: bool) -> (Io, Sync) {
-    let capabilities = store.capabilities();
-    let io = if capabilities.direct.effective { Io::Direct } else { Io::Buffered };
+fn in_force(store: &Store, job: &Job, watch: &Watch) -> (Io, Sync) {
+    let io = if store.capabilities().direct.effective { Io::Direct } else { Io::Buffered };
     let sync = match job.shape.sync {
-        Sync::Barrier if allowed => Sync::Barrier,
-        // Without a barrier what it chooses is a durable write each.
-        Sync::Auto | Sync::Barrier if !capabilities.barrier.allowed => Sync::Dsync,
-        Sync::Barrier => Sync::Auto,
-        asked => asked,
+        _ if watch.has_journal() => Sync::Auto,
+        Sync::File => Sync::File,
+        _ => Sync::Dsync,
     };
     (io, sync)
 }
@@ -238,6 +239,7 @@ impl Writer {
 
     fn run(mut self) -> Result<(), String> {
         while !self.shared.is_over()? {
+            drop(lock(&self.shared.solo));
             match self.random.below_u64(100) {
                 _ if self.batches.len() > BATCHES_MAX => self.trim()?,
                 0..=1 => self.seal()?,
@@ -248,6 +250,7 @@ impl Writer {
                 8..=9 => self.delete_oldest()?,
                 10 => self.delete()?,
                 11..=12 => self.define()?,
+                15 if self.random.one_in(4) => self.append_alone()?,
                 13..=14 => {
                     self.drain()?;
                     std::thread::sleep(Duration::from_millis(self.random.below_u64(25)));
@@ -260,6 +263,13 @@ impl Writer {
             }
         }
         self.drain()
+    }
+
+    /// The only busy log of a shard alternates between the journal and direct writes.
+    fn append_alone(&mut self) -> Result<(), String> {
+        let shared = self.shared.clone();
+        let _solo = lock(&shared.solo);
+        (0..SOLO_APPENDS).try_for_each(|_| self.append().and_then(|()| self.drain()))
     }
 
     fn append(&mut self) -> Result<(), String> {

@@ -24,9 +24,16 @@ use tempfile::TempDir;
 /// After how long a call counts as never answered. A process makes a few hundred of them in well under a second.
 const HANGS_AFTER: Duration = Duration::from_secs(30);
 
-/// The configurations. There is no barrier on FUSE.
-const TURNS: [(Io, Sync); 4] =
-    [(Io::Direct, Sync::Auto), (Io::Direct, Sync::File), (Io::Buffered, Sync::Auto), (Io::Buffered, Sync::File)];
+/// The configurations: four with the journal, and three on the direct path.
+const TURNS: [(Io, Sync); 7] = [
+    (Io::Direct, Sync::Auto),
+    (Io::Direct, Sync::Auto),
+    (Io::Buffered, Sync::Auto),
+    (Io::Buffered, Sync::Auto),
+    (Io::Direct, Sync::Dsync),
+    (Io::Direct, Sync::File),
+    (Io::Buffered, Sync::File),
+];
 
 /// How often a configuration runs without a fault before the cases, to see how often each kind is met at least.
 const REHEARSALS: usize = 3;

@@ -40,7 +40,7 @@ fn config(job: &Job) -> Config {
     let config = job.shape.config(&job.root);
     match job.shape.io {
         Io::Direct => config,
-        Io::Buffered => Config { spare_bytes_max: 0, spare_files_min: 0, ..config },
+        Io::Buffered => Config { spare_bytes_max: 0, ..config },
     }
 }
 
@@ -101,7 +101,7 @@ impl<'a> Session<'a> {
 
     /// Opens the store, without its logs. False when that was refused.
     pub fn open(&mut self) -> bool {
-        let opened = Store::open(config(self.job));
+        let opened = Store::open_with(self.job.shape.options(config(self.job)));
         self.store = self.answered("opening", opened);
         // Where the disk fails while the store opens, what could not be read counts as damaged until the next open.
         let fails = !self.strict && self.struck() > 0;

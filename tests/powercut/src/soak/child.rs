@@ -104,7 +104,7 @@ pub fn run(file: &Path) -> Result<(), Trouble> {
     let asked = listen();
     let mut before = Counted::default();
     for opening in 0.. {
-        let store = match Store::open(config(&job)) {
+        let store = match Store::open_with(job.shape.options(config(&job))) {
             Ok(store) => Arc::new(store),
             Err(error) => {
                 teller.refused("opening", error);
@@ -141,6 +141,7 @@ fn listen() -> Receiver<Asked> {
 fn config(job: &Job) -> Config {
     Config {
         tail_cache_bytes: 256 << 10, // Small enough to be full before it is measured, and the buffers that go round with it.
+        segment_bytes: 64 << 10,
         manifest_bytes: 1 << 20,
         logs_max: 64,
         // What a commit is filled up with would count as bytes of its log, and policies would let go of what the books call too young.

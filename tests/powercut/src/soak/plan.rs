@@ -125,9 +125,7 @@ impl Plan {
             let (way, times) = self.random.pick(&kind.ways());
             let k = 1 + self.random.below_u64(if times == Times::Once { 20 } else { 3 });
             let fault = Fault { kind, k, way, times };
-            // What is taken from all files at once is left to the cases that strike one operation: a good flush of another ring that is taken
-            // up in between is believed, which is known.
-            if fault.is_harmless() == gentle && way != Way::DropsAll {
+            if fault.is_harmless() == gentle {
                 return if gentle { Event::Gentle(fault) } else { Event::Harsh(fault, self.between(100, 800)) };
             }
         }
