@@ -2,7 +2,7 @@
 
 use super::compact::{Swap, clamp_progress};
 use super::edit::Change;
-use super::inspect::{log_info, scrub_target};
+use super::inspect::{log_info, scrub_target, segment_bytes};
 use super::quarantine::Quarantine;
 use super::repair::RepairDone;
 use super::truncate::{AfterTruncation, TruncationDone};
@@ -124,6 +124,7 @@ impl<'a, D: Disk> Runner<'a, D> {
             }
             Operation::Delete { answer } => self.edit(Change::Delete(answer)),
             Operation::Stats { answer } => answer.give(Ok(log_info(log, &self.core.cx.config))),
+            Operation::SegmentBytes { answer } => answer.give(Ok(segment_bytes(log, &self.core.cx.config))),
             Operation::Group { seqs, basis, answer } => answer.give(Ok(self.group(&seqs, basis))),
             Operation::Swap { group, written, answer } => self.swap(&group, *written, answer),
             Operation::Target { seq, answer } => answer.give(scrub_target(log, seq)),

@@ -251,6 +251,9 @@ pub enum Operation {
     Stats {
         answer: Answer<Verdict<LogInfo>>,
     },
+    SegmentBytes {
+        answer: Answer<Verdict<u64>>,
+    },
     Verify {
         seq: Option<Seq>,
         answer: Answer<Verdict<Verified>>,
@@ -304,6 +307,7 @@ impl Operation {
             Operation::Seal { answer, .. } => answer.give(Err(error)),
             Operation::Truncate { answer, .. } => answer.give(Err(error)),
             Operation::Stats { answer } => answer.give(Err(error)),
+            Operation::SegmentBytes { answer } => answer.give(Err(error)),
             Operation::Verify { answer, .. } => answer.give(Err(error)),
             Operation::Target { answer, .. } => answer.give(Err(error)),
             Operation::Group { answer, .. } => answer.give(Err(error)),
@@ -324,6 +328,7 @@ impl Operation {
             self,
             Operation::Delete { .. }
                 | Operation::Stats { .. }
+                | Operation::SegmentBytes { .. }
                 | Operation::Verify { .. }
                 | Operation::Target { .. }
                 | Operation::Link { .. }
