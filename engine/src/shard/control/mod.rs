@@ -50,7 +50,8 @@ impl Control {
         operation: Operation,
         admitted: Admitted,
     ) {
-        if operation.truncates() && core.logs[number].health.is_resumable() {
+        let needs_write_back = operation.needs_active_segment() && !core.logs[number].backlog.is_empty();
+        if (operation.truncates() || needs_write_back) && core.logs[number].health.is_resumable() {
             writer.try_resume(core, number);
         }
         if operation.truncates() || matches!(operation, Operation::Trim { .. }) {

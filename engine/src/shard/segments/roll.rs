@@ -183,7 +183,8 @@ pub fn schedule_age_check<D: Disk>(core: &mut Core<D>, number: LogNumber) {
     let (cx, log) = (&mut core.cx, &core.logs[number]);
     let (Some(age), Some(at_ms)) = (log.segment_max_age(&cx.config), opened_at_ms(log)) else { return };
     let left = age.saturating_sub(Duration::from_millis(cx.now().wall_ms.saturating_sub(at_ms)));
-    let soonest = if cx.siblings.clock.believes(cx.now()) { AGE_CHECK_MIN } else { AGE_CHECK_MAX };
+    let soonest =
+        if cx.siblings.clock.believes(cx.now()) && !log.health.is_failed() { AGE_CHECK_MIN } else { AGE_CHECK_MAX };
     cx.set_timer(number, Timer::Age, left.clamp(soonest, AGE_CHECK_MAX));
 }
 
