@@ -33,7 +33,7 @@ use std::sync::Arc;
 use std::task::Poll;
 use std::time::Duration;
 use strandline_disk::host::open_files;
-use strandline_disk::{Access, Disk, EntryKind, Name, transfer};
+use strandline_disk::{Access, Disk, DiskError, EntryKind, Name, transfer};
 
 /// Logs recovered concurrently per shard, to overlap I/O with verification.
 const RECOVERED_AT_ONCE: usize = 16;
@@ -97,7 +97,8 @@ pub async fn open_manifest<D: Disk>(disk: &D, config: &CheckedConfig) -> Result<
     let durable = manifest.edits().submit([Edit::Opened { life }].into_iter().chain(gone).collect());
     with_manifest_commits(Some(&mut manifest), durable).await.map_err(refused)?;
     // After the commit above, so that what decides which entries apply is durable.
-    let mut replayed = replay(disk, config, store, manifest.state()).await?;
+    let mut replayed =
+        replay(disk, config, store, manifest.state()).await.map_err(|source| open_error(disk, config, source))?;
     let mut released = release::due(manifest.state(), disk.now().wall_ms);
     // Only a sweep, which checks the clock, deletes quarantined orphans.
     released.retain(|given| !trash::is_held(&given.record));
@@ -146,12 +147,10 @@ pub async fn recover_all<D: Disk>(
     let at_once = RECOVERED_AT_ONCE.min(most).min(free / bytes_of_a_recovery(recovery.config)).max(1);
     // Drop each manifest record after its recovery, to limit peak memory with many logs.
     let recoveries = logs.into_iter().enumerate().map(|(place, (id, record))| async move {
-        let mut recovered = recovery.recover(&id, &record).await.map_err(|source| OpenError::TooManyOpen {
-            held: recovery.disk.handles().open(),
-            budget: recovery.config.descriptors_of_a_shard(),
-            limit: open_files(),
-            source,
-        })?;
+        let mut recovered = recovery
+            .recover(&id, &record)
+            .await
+            .map_err(|source| open_error(recovery.disk, recovery.config, source))?;
         // Submit per log: only one log's edits must be atomic, and all together may not fit a frame.
         let group = std::mem::take(&mut recovered.edits);
         let durable = (!group.is_empty()).then(|| edits.submit(group));
@@ -196,6 +195,18 @@ pub async fn with_manifest_commits<D: Disk, F: Future>(mut manifest: Option<&mut
         output.take().map_or(Poll::Pending, Poll::Ready)
     })
     .await
+}
+
+fn open_error<D: Disk>(disk: &D, config: &CheckedConfig, source: DiskError) -> OpenError {
+    if !source.is_out_of_descriptors() {
+        return source.into();
+    }
+    OpenError::TooManyOpen {
+        held: disk.handles().open(),
+        budget: config.descriptors_of_a_shard(),
+        limit: open_files(),
+        source,
+    }
 }
 
 fn refused(error: ManifestError) -> OpenError {
