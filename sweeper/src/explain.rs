@@ -27,7 +27,7 @@ impl Explainer<'_> {
         let kept = self.limits.source(self.store, self.pins).read()?;
         let found = kept.logs.iter().zip(&kept.infos).find(|(kept, _)| kept.id == *log);
         Ok(found.map(|(kept, info)| {
-            let explained = decide::explain_log(kept, &now, &self.schedule, rhythm(kept, info, &now));
+            let explained = decide::explain_log(kept, &now, &self.schedule, rhythm(self.store, kept, info, &now));
             let respite = self.backoff.lock().of(log).copied();
             LogExplained { compaction: decide::explain_compaction(kept, &now, at.boot_ms, respite), ..explained }
         }))
@@ -37,7 +37,7 @@ impl Explainer<'_> {
         let now = self.clock.look(at);
         let kept = self.limits.source(self.store, self.pins).read()?;
         let explained = kept.logs.iter().zip(kept.infos).map(|(kept, info)| {
-            let explained = decide::explain_log(kept, &now, &self.schedule, rhythm(kept, &info, &now));
+            let explained = decide::explain_log(kept, &now, &self.schedule, rhythm(self.store, kept, &info, &now));
             (info, explained)
         });
         Ok(explained.collect())
@@ -106,7 +106,7 @@ impl Sweep {
 }
 
 /// Estimates the write rate, counting each offset as an append. Returns `None` for an empty or young log.
-fn rhythm(kept: &KeptLog, info: &LogInfo, now: &Now) -> Option<Rhythm> {
+fn rhythm(store: &Store, kept: &KeptLog, info: &LogInfo, now: &Now) -> Option<Rhythm> {
     let (oldest, newest) = (kept.segments.first()?, kept.segments.last()?);
     let since_ms = now.ms.saturating_sub(oldest.known_opened_at_ms()?);
     let offsets = newest.end.0.saturating_sub(oldest.base.0);
@@ -116,9 +116,14 @@ fn rhythm(kept: &KeptLog, info: &LogInfo, now: &Now) -> Option<Rhythm> {
     let since_ms = u128::from(since_ms);
     let a_day =
         |total: u128| u64::try_from((total.saturating_mul(DAY_MS) + since_ms / 2) / since_ms).unwrap_or(u64::MAX);
-    Some(Rhythm {
+    let mut rhythm = Rhythm {
         appends_per_day: a_day(offsets.into()),
         bytes_per_day: a_day(kept.segments.iter().map(|segment| u128::from(segment.byte_size)).sum()),
         segment_bytes: info.segments.last()?.file_bytes,
-    })
+    };
+    // The file size is only a lower bound, but saves a request for each log that is too slow for a warning.
+    if rhythm.segments_per_day(None) > decide::SEGMENTS_A_DAY_MAX {
+        rhythm.segment_bytes = store.find(&kept.id.topic, kept.id.range).ok()??.segment_bytes().wait().ok()?;
+    }
+    Some(rhythm)
 }

@@ -80,6 +80,11 @@ impl Log {
         self.ask(|answer| Operation::Stats { answer })
     }
 
+    /// The size at which this log's current segment rolls. Its file may be smaller, since it grows with the data.
+    pub fn segment_bytes(&self) -> Asked<u64> {
+        self.ask(|answer| Operation::SegmentBytes { answer })
+    }
+
     /// Verifies every batch of the log, or of one segment, and reports corruption. Appends wait until it finishes.
     pub fn verify(&self, seq: Option<Seq>) -> Asked<Verified> {
         self.ask(|answer| Operation::Verify { seq, answer })

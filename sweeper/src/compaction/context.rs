@@ -93,7 +93,8 @@ impl<'a> PassContext<'a> {
         let Some(reach) = reach(&log) else { return Ok(None) };
         let compacting = compacting.up_to(reach.end());
         let (dirty_bytes, dry) = (reach.dirty_bytes, self.limits.dry_run);
-        let task = self.task(&log, reach, info.segments.last().map_or(0, |newest| newest.file_bytes));
+        let Some(handle) = self.store.find(&kept.id.topic, kept.id.range)? else { return Ok(None) };
+        let task = self.task(&log, reach, handle.segment_bytes().wait()?);
         let mut ground = LogStorage {
             store: self.store,
             log: &kept.id,

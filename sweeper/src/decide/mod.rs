@@ -68,4 +68,5 @@ pub use seen::Foreseen;
 pub use segment::{KeptLog, Pin, Segment, State};
 pub use strandline::Cleanup;
 pub use survivors::{BatchSpan, Survivors, Terms, Verdict};
+pub(crate) use warning::SEGMENTS_A_DAY_MAX;
 pub use warning::{Rhythm, Warning, warnings};

@@ -5,7 +5,7 @@ use super::roll::roll_timer_ms;
 use std::fmt;
 
 /// A topic that makes more segments than this in a day is worth a word.
-const SEGMENTS_A_DAY_MAX: u64 = 100;
+pub(crate) const SEGMENTS_A_DAY_MAX: u64 = 100;
 /// How many appends a segment should get at least, and how many rolls are still short retention.
 const WELL_ABOVE: u64 = 10;
 const DAY_MS: u64 = 24 * 60 * 60 * 1000;

@@ -554,3 +554,21 @@ fn cp_10_where_appends_are_refused_and_nothing_is_sealed_the_write_heads_are_and
     let report = pass(&mut sweep, &store, clock::read());
     assert_eq!((report.sealed, report.logs.len()), (0, 0), "it comes to rest: {report}");
 }
+
+#[test]
+fn merges_are_limited_by_the_logs_segment_size_and_not_by_its_newest_file() {
+    let root = tempfile::tempdir().expect("a directory");
+    let store = open(&root);
+    let options = strandline::LogOptions { segment_bytes: Some(1 << 20), ..Default::default() };
+    store.log_with(&topic("t"), Default::default(), options).expect("a log");
+    compacted(&store, "t", Cleanup::Compact);
+    // Eight segments of about 220 KiB with distinct keys, then a nearly empty one.
+    for batch in 1..=8 * 45 + 1 {
+        put(&store, "t", &Vec::from_iter((0..15).map(|key| (batch * 15 + key, true))));
+        if batch % 45 == 0 {
+            seal(&store, "t");
+        }
+    }
+    pass(&mut sweep(), &store, clock::read());
+    assert_eq!(segments(&store, "t"), 3, "{:?}", info(&store, "t"));
+}

@@ -134,3 +134,19 @@ fn a_sweeper_that_runs_explains_by_its_own_interval_clock_and_pins() {
     sweeper.confirm_time();
     until("a pass by the time that was confirmed", || sweeper.retention().health().passes > passes);
 }
+
+#[test]
+fn a_file_that_is_still_growing_is_not_taken_for_the_segment_size() {
+    let root = tempfile::tempdir().expect("a directory");
+    let store = Store::open(strandline::Config::new(root.path().join("store"))).expect("a store");
+    let log = log(&store, "t");
+    let mut batch = log.batch();
+    batch.push(&strandline::Record { value: Some(&vec![7; 900 << 10]), ..Default::default() }).expect("fits");
+    log.append_blocking(batch.build().expect("a batch")).expect("durable");
+    // After a few small segments, new files get the minimum allocation again.
+    for _ in 0..4 {
+        log.seal().wait().expect("sealed");
+        append(&store, "t");
+    }
+    assert_eq!(explain(&sweep(), &store, "t", later(clock::read(), HOUR + MINUTE)).warnings, []);
+}
