@@ -7,16 +7,14 @@ use hyper::server::conn::http1;
 use hyper::service::{Service, service_fn};
 use hyper_util::rt::{TokioIo, TokioTimer};
 use hyper_util::service::TowerToHyperService;
-use std::collections::VecDeque;
 use std::future::Future;
 use std::io;
 use std::os::fd::AsFd;
-use std::sync::atomic::{AtomicUsize, Ordering};
-use std::sync::{Arc, Mutex, PoisonError, Weak};
-use std::time::Duration;
+use std::sync::{Arc, Mutex, PoisonError};
+use std::time::{Duration, Instant};
 use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::net::{TcpListener, UnixListener};
-use tokio::sync::{Notify, Semaphore, watch};
+use tokio::sync::{AcquireError, Notify, OwnedSemaphorePermit, Semaphore, watch};
 
 /// Maximum concurrent connections. At the limit the oldest idle connection is closed; if none is idle, new ones wait in
 /// the listen backlog.
@@ -36,6 +34,15 @@ const ACCEPT_REST: Duration = Duration::from_millis(200);
 
 /// The largest head of a request, in bytes.
 const HEAD_BYTES_MAX: usize = 16 << 10;
+
+/// How long a new connection is safe from eviction while its first request is on the way.
+const GRACE: Duration = Duration::from_secs(1);
+
+/// The same during a flood of silent connections, so that the listen backlog still drains quickly.
+const FLOOD_GRACE: Duration = Duration::from_millis(50);
+
+/// How long an eviction may take to free a slot before another connection is evicted.
+const EVICTION_WAIT: Duration = Duration::from_millis(100);
 
 /// A TCP or Unix listener.
 pub trait Listen: AsFd + Send + 'static {
@@ -65,35 +72,32 @@ impl Listen for UnixListener {
 
 /// Serves `router` until `stop` becomes true or its sender is dropped, then gives running requests 5 seconds to finish.
 pub async fn serve(listener: impl Listen, router: Router, mut stop: watch::Receiver<bool>) {
-    let (places, guests) = (Arc::new(Semaphore::new(CONNECTIONS_MAX)), Guests::default());
+    let (places, eviction) = (Arc::new(Semaphore::new(CONNECTIONS_MAX)), Arc::<Eviction>::default());
     if let Err(error) = rustix::net::listen(&listener, QUEUE_MAX) {
         tracing::warn!(%error, "cannot raise the listen backlog");
     }
     loop {
         let next = async {
-            let accepted = listener.next().await;
-            if accepted.is_ok() && places.available_permits() == 0 {
-                guests.send_one_away();
-            }
-            (places.clone().acquire_owned().await, accepted)
+            let stream = listener.next().await?;
+            io::Result::Ok((eviction.admit(&places).await, stream))
         };
-        let (place, accepted) = tokio::select! {
+        let accepted = tokio::select! {
             next = next => next,
             _ = stop.wait_for(|stop| *stop) => break,
         };
-        match (place, accepted) {
-            (Ok(place), Ok(stream)) => {
-                let (router, stop, guest) = (router.clone(), stop.clone(), guests.welcome());
+        match accepted {
+            Ok((Ok(place), stream)) => {
+                let (router, stop, eviction) = (router.clone(), stop.clone(), eviction.clone());
                 tokio::spawn(async move {
                     let _place = place;
-                    converse(stream, router, guest, stop).await;
+                    serve_connection(stream, router, &eviction, stop).await;
                 });
             }
-            (_, Err(error)) => {
+            Err(error) => {
                 tracing::warn!(%error, "cannot accept a connection");
                 tokio::time::sleep(ACCEPT_REST).await;
             }
-            (Err(_), _) => break,
+            Ok((Err(_), _)) => break,
         }
     }
     drop(listener);
@@ -103,70 +107,90 @@ pub async fn serve(listener: impl Listen, router: Router, mut stop: watch::Recei
     }
 }
 
-/// Somebody who is connected.
-#[derive(Default)]
-struct Guest {
-    /// How many requests have come, and how many were answered.
-    asks: AtomicUsize,
-    answered: AtomicUsize,
-    leaves: Notify,
+#[derive(Clone, Copy, PartialEq)]
+enum State {
+    /// No request has arrived yet.
+    New,
+    Busy,
+    Idle,
 }
 
-/// Everybody who is, in the order in which they came.
+/// Closes idle connections to admit new ones.
 #[derive(Default)]
-struct Guests(Mutex<VecDeque<Weak<Guest>>>);
+struct Eviction {
+    /// Evictable connections queue here, oldest first.
+    requested: Notify,
+    /// When a connection that never sent a request was last evicted.
+    last_silent: Mutex<Option<Instant>>,
+}
 
-impl Guests {
-    fn welcome(&self) -> Arc<Guest> {
-        let guest = Arc::<Guest>::default();
-        let mut all = self.0.lock().unwrap_or_else(PoisonError::into_inner);
-        all.retain(|guest| guest.strong_count() > 0);
-        all.push_back(Arc::downgrade(&guest));
-        guest
+impl Eviction {
+    async fn admit(&self, slots: &Arc<Semaphore>) -> Result<OwnedSemaphorePermit, AcquireError> {
+        loop {
+            if slots.available_permits() == 0 {
+                self.requested.notify_one();
+            }
+            if let Ok(slot) = tokio::time::timeout(EVICTION_WAIT, slots.clone().acquire_owned()).await {
+                // Withdraws the request if no connection took it.
+                std::pin::pin!(self.requested.notified()).enable();
+                return slot;
+            }
+        }
     }
 
-    /// Has the one go who came first of those that wait for no answer.
-    fn send_one_away(&self) {
-        let mut all = self.0.lock().unwrap_or_else(PoisonError::into_inner);
-        let rests = |guest: &Guest| guest.asks.load(Ordering::Relaxed) == guest.answered.load(Ordering::Relaxed);
-        let Some(place) = all.iter().position(|guest| guest.upgrade().is_some_and(|guest| rests(&guest))) else {
-            return;
-        };
-        if let Some(guest) = all.remove(place).and_then(|guest| guest.upgrade()) {
-            guest.leaves.notify_one();
+    /// Completes when a connection must close, with its state at that time.
+    async fn evicted(&self, mut states: watch::Receiver<State>) -> State {
+        loop {
+            let state = *states.borrow_and_update();
+            tokio::select! {
+                biased;
+                _ = states.changed() => {}
+                () = self.wait_for_turn(state), if state != State::Busy => return state,
+            }
+        }
+    }
+
+    async fn wait_for_turn(&self, state: State) {
+        let last_silent = || self.last_silent.lock().unwrap_or_else(PoisonError::into_inner);
+        if state == State::New {
+            let is_flooded = last_silent().is_some_and(|at| at.elapsed() < GRACE);
+            tokio::time::sleep(if is_flooded { FLOOD_GRACE } else { GRACE }).await;
+        }
+        self.requested.notified().await;
+        // Lets the runtime poll the socket, so that a request that has already arrived cancels the eviction.
+        tokio::task::yield_now().await;
+        if state == State::New {
+            *last_silent() = Some(Instant::now());
         }
     }
 }
 
-async fn converse<S: AsyncRead + AsyncWrite + Unpin + Send + 'static>(
+async fn serve_connection<S: AsyncRead + AsyncWrite + Unpin + Send + 'static>(
     stream: S,
     router: Router,
-    guest: Arc<Guest>,
+    eviction: &Eviction,
     mut stop: watch::Receiver<bool>,
 ) {
-    let router = TowerToHyperService::new(router);
-    let answer = service_fn(|request| {
-        guest.asks.fetch_add(1, Ordering::Relaxed);
-        let (answering, guest) = (router.call(request), guest.clone());
+    let (router, (state, states)) = (TowerToHyperService::new(router), watch::channel(State::New));
+    let service = service_fn(|request| {
+        state.send_replace(State::Busy);
+        let (response, state) = (router.call(request), state.clone());
         async move {
-            let answer = answering.await;
-            guest.answered.fetch_add(1, Ordering::Relaxed);
-            answer
+            let response = response.await;
+            state.send_replace(State::Idle);
+            response
         }
     });
     let mut http = http1::Builder::new();
     http.timer(TokioTimer::new()).header_read_timeout(HEADER_WAIT).max_buf_size(HEAD_BYTES_MAX);
-    let conversation = http.serve_connection(TokioIo::new(stream), answer);
-    let mut conversation = std::pin::pin!(conversation);
-    // Whoever hangs up in the middle of something has told all there is to tell.
+    let mut connection = std::pin::pin!(http.serve_connection(TokioIo::new(stream), service));
     tokio::select! {
-        _ = conversation.as_mut() => return,
-        _ = stop.wait_for(|stop| *stop) => conversation.as_mut().graceful_shutdown(),
-        // Whoever has asked something gets the rest of his answer.
-        () = guest.leaves.notified() => match guest.asks.load(Ordering::Relaxed) {
-            0 => return,
-            _ => conversation.as_mut().graceful_shutdown(),
-        },
+        biased;
+        _ = stop.wait_for(|stop| *stop) => {}
+        _ = connection.as_mut() => return,
+        state = eviction.evicted(states) => if state == State::New { return },
     }
-    let _ = conversation.await;
+    // Finishes the response that is being sent.
+    connection.as_mut().graceful_shutdown();
+    let _ = connection.await;
 }

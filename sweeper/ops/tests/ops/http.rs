@@ -138,6 +138,18 @@ fn whoever_says_nothing_keeps_nobody_else_out() {
     drop(silent);
 }
 
+#[test]
+fn a_new_connection_is_not_evicted_before_its_request_arrives() {
+    let _exclusive = crate::server::load_test();
+    let open = Open::new();
+    let connect = |_| std::net::TcpStream::connect(open.address).expect("a connection");
+    let streams: Vec<_> = (0..=strandline_ops::http::listen::CONNECTIONS_MAX).map(connect).collect();
+    std::thread::sleep(Duration::from_millis(50)); // Lets the server reach its limit.
+    for stream in streams {
+        assert_eq!(crate::server::over(stream, "GET", "/topics", "", b"").status, 401);
+    }
+}
+
 /// Each with a connection of its own: 250 of 10,000 were never answered.
 #[test]
 fn ten_thousand_connections_are_all_answered_or_refused() {
