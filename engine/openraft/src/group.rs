@@ -27,7 +27,7 @@ type Stored<C, T> = Result<T, StorageError<<C as RaftTypeConfig>::NodeId>>;
 /// # #[tokio::main]
 /// # async fn main() -> Result<(), Box<dyn std::error::Error>> {
 /// # let directory = tempfile::tempdir()?;
-/// # let config = Config { segment_bytes: 4 << 20, spare_files_min: 0, ..Config::new(directory.path().join("store")) };
+/// # let config = Config { segment_bytes: 4 << 20, ..Config::new(directory.path().join("store")) };
 /// let store = Store::open(config)?;
 /// let groups = Groups::<Types>::open(&store, &Topic::new("raft")?, LogOptions::default()).await?;
 /// let (orders, users) = (groups.group(1), groups.group(2));

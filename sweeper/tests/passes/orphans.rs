@@ -171,18 +171,33 @@ fn os_02_what_is_made_between_two_sightings_is_known_and_what_changes_is_sighted
     place.still_works();
 }
 
-/// It is filled as fast as its log is written, which may take days, and the manifest hears of it when it is whole.
 #[test]
 fn os_02_a_successor_that_is_being_made_is_no_orphan() {
-    let mut place = Place::with(|config| config.segment_bytes = 64 << 20);
-    // A part of its segment has to be written first.
-    (0..70).for_each(|byte| append(&log(place.store(), "kept"), byte));
-    let making = || place.store().listed_segments().expect("an answer").making;
-    wait_until(|| making().contains(&id("kept", 1)));
-    wait_until(|| place.path("kept-r0-s1").exists());
-    for _ in 0..3 {
-        let report = place.pass();
-        assert_eq!((report.known, report.held.len(), report.failures.len()), (2, 0, 0), "{report}");
+    let mut place = Place::new();
+    let (kept, mut caught) = (log(place.store(), "kept"), 0);
+    // Creation takes only a few syncs, so roll until enough passes have started during one.
+    for round in 0.. {
+        assert!(round < 500, "only {caught} passes met a segment being created");
+        std::thread::scope(|scope| {
+            let rolling = scope.spawn(|| {
+                kept.seal().wait().expect("sealed");
+                append(&kept, 3);
+            });
+            while !rolling.is_finished() {
+                let making = place.store().listed_segments().expect("an answer").making;
+                if making.iter().any(|id| place.path(&id.to_string()).exists()) {
+                    let report = place.pass();
+                    assert!(
+                        report.held.is_empty() && report.given_up.is_empty() && report.failures.is_empty(),
+                        "{report}"
+                    );
+                    caught += 1;
+                }
+            }
+        });
+        if caught >= 20 {
+            break;
+        }
     }
     place.still_works();
 }
@@ -525,4 +540,17 @@ fn a_second_directory_of_a_uid_that_waits_is_a_copy_and_stays() {
     assert_eq!(store.give_up_directory(&orphan, seen(&orphan), 5), Err(copy));
     assert_eq!(store.restore_orphan(uid), Err(OrphanError::Taken { uid, name: orphan }));
     assert_ne!(uid, Uid(0));
+}
+
+#[test]
+fn the_journal_directory_is_neither_reported_nor_quarantined() {
+    let mut place = Place::new();
+    place.reopen();
+    assert!(place.store().report().strays.is_empty(), "{:?}", place.store().report());
+    for _ in 0..3 {
+        place.later_ms += DAY;
+        let report = format!("{:?}", place.pass());
+        assert!(!report.contains("journal"), "{report}");
+    }
+    assert_eq!(fs::read_dir(place.path("journal")).expect("a directory").count(), 1);
 }

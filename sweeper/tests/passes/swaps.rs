@@ -257,7 +257,8 @@ fn swapped_meanwhile(way: Way, wanted: u64) {
 
 /// Swaps the directories of segments that a live store has given up, so many times at least, while they are on their way out or into the pool.
 fn swapped_on_its_way_out(way: Way, wanted: u64) {
-    let place = Place::new();
+    // Paced removal would start after the swaps have ended.
+    let place = Place::with(|config| config.removal = strandline::Removal::Unpaced);
     let aside = place.root.path().join("swap");
     let (stop, swaps, mut gone) = (AtomicBool::new(false), AtomicU64::new(0), 0);
     let (started, too_long) = (Instant::now(), TOO_LONG.max(LONG_FOR_A_SWAP * wanted as u32));
@@ -267,6 +268,9 @@ fn swapped_on_its_way_out(way: Way, wanted: u64) {
         let name = format!("gone{rounds}");
         let log = log(place.store(), &name);
         append(&log, 7);
+        if rounds % 2 == 1 {
+            super::common::fill(place.store(), &name, 1); // Only full files go to the pool.
+        }
         // Not always the first: what was swapped into a spare file's place lies under that name, and the log went on under the next.
         let seq = log.stats().wait().expect("statistics").segments[0].seq;
         let path = place.path(&format!("{name}-r0-s{}", seq.get()));
@@ -275,7 +279,14 @@ fn swapped_on_its_way_out(way: Way, wanted: u64) {
         let _unmounted = Unmounted(place.root.path().to_owned());
         let swapper = Swapper { way, tree: &tree, aside: &aside, stop: &stop };
         std::thread::scope(|scope| {
-            let swapping = scope.spawn(|| swapper.swap_for(&path, IN_PLACE, &swaps));
+            let swapping = scope.spawn(|| {
+                // Removal must find the directory several times in a row, so some rounds pause between bursts.
+                let pause = Duration::from_micros([0, 200, 1_000][rounds % 3]);
+                for _ in 0..20 {
+                    swapper.swap_for(&path, IN_PLACE / 20, &swaps);
+                    std::thread::sleep(pause);
+                }
+            });
             place.store().delete_log(&topic(&name), RangeNumber::default()).expect("deleted");
             swapping.join().expect("it swaps");
         });

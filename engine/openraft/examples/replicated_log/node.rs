@@ -36,11 +36,7 @@ struct Node {
 /// What the store, the consensus engine or the host says.
 pub async fn run(number: u64, port: u16, directory: &Path) -> Result<(), Box<dyn Error + Send + Sync>> {
     std::fs::create_dir_all(directory)?;
-    let config = strandline::Config {
-        segment_bytes: 4 << 20,
-        spare_files_min: 0,
-        ..strandline::Config::new(directory.join("store"))
-    };
+    let config = strandline::Config { segment_bytes: 4 << 20, ..strandline::Config::new(directory.join("store")) };
     let store = Arc::new(Store::open(config)?);
     let groups = Groups::<Types>::open(&store, &Topic::new("raft")?, LogOptions::default()).await?;
     let machine = Machine::open(&directory.join("snapshots"))?;

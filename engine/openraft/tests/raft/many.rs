@@ -9,7 +9,7 @@ use strandline::{Config, LogOptions, RangeNumber, Store, Topic};
 use strandline_openraft::{Group, Groups};
 
 pub fn open(root: &Path) -> Store {
-    Store::open(Config { segment_bytes: 2 << 20, spare_files_min: 0, ..Config::new(root) }).expect("a store")
+    Store::open(Config { segment_bytes: 2 << 20, ..Config::new(root) }).expect("a store")
 }
 
 pub async fn groups(store: &Store) -> Groups<Types> {

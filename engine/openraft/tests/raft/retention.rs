@@ -170,8 +170,7 @@ async fn a_log_trimmed_by_version_0_1_opens_and_is_checked_from_then_on() {
 #[tokio::test]
 async fn a_late_first_offset_a_small_pin_limit_and_a_safe_custom_policy_are_accepted() {
     let directory = tempfile::tempdir().expect("a directory");
-    let config =
-        Config { segment_bytes: 2 << 20, spare_files_min: 0, pin_bytes_max: 1, ..Config::new(directory.path()) };
+    let config = Config { segment_bytes: 2 << 20, pin_bytes_max: 1, ..Config::new(directory.path()) };
     let store = Store::open(config).expect("a store");
     let options = LogOptions { begins_at: Offset(100), ..LogOptions::default() };
     Groups::<Types>::open(&store, &topic(), options).await.expect("opened");

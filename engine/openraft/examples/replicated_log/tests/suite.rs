@@ -27,7 +27,7 @@ impl StoreBuilder<Types, Group<Types>, Machine> for Tests {
 #[test]
 fn openraft_finds_nothing_wrong() {
     let place = tempfile::tempdir().expect("a directory");
-    let config = Config { segment_bytes: 2 << 20, spare_files_min: 0, ..Config::new(place.path().join("store")) };
+    let config = Config { segment_bytes: 2 << 20, ..Config::new(place.path().join("store")) };
     let store = Store::open(config).expect("a store");
     let topic = Topic::new("raft").expect("short");
     let open = Groups::open(&store, &topic, LogOptions::default());
