@@ -191,14 +191,19 @@ pub struct Frame<'a> {
 }
 
 impl<'a> Frame<'a> {
+    /// Whether `bytes` start like the frame with this salt and LSN, whatever follows.
+    #[must_use]
+    pub fn starts(bytes: &[u8], salt: u64, lsn: u64) -> bool {
+        let mut reader = Reader::new(bytes);
+        let (magic, _checksum) = (reader.array(), reader.u32());
+        (magic, reader.u64(), reader.u64()) == (Some(FRAME_MAGIC), Some(salt), Some(lsn))
+    }
+
     /// Decodes the frame with this salt and LSN from the start of `bytes`.
     #[must_use]
     pub fn decode(bytes: &'a [u8], salt: u64, lsn: u64) -> Option<Frame<'a>> {
-        let mut reader = Reader::new(bytes);
-        let (magic, checksum) = (reader.array()?, reader.u32()?);
-        if (magic, reader.u64()?, reader.u64()?) != (FRAME_MAGIC, salt, lsn) {
-            return None;
-        }
+        let mut reader = Reader::new(bytes.get(FRAME_MAGIC.len()..).filter(|_| Frame::starts(bytes, salt, lsn))?);
+        let (checksum, _salt, _lsn) = (reader.u32()?, reader.u64()?, reader.u64()?);
         let (durable, data_bytes, table_bytes) = (reader.u64()?, reader.length()?, reader.length()?);
         let frame = Frame { durable, data: reader.bytes(data_bytes)?, table: reader.bytes(table_bytes)? };
         let computed = Checksum::new().with(bytes.get(8..FRAME_HEADER_BYTES)?).with(frame.table).get();

@@ -43,6 +43,13 @@ pub struct JournalFile {
     pub header: JournalHeader,
 }
 
+impl JournalFile {
+    /// Whether frames may have been cut off.
+    pub fn is_truncated(&self) -> bool {
+        !self.header.closed && self.file.length() < self.header.file_bytes()
+    }
+}
+
 fn directory_name() -> Name {
     Name::new(layout::JOURNAL_DIRECTORY).expect("a plain name")
 }
@@ -67,7 +74,7 @@ pub async fn list<D: Disk>(disk: &D) -> Result<Vec<(Kind, Name)>, DiskError> {
     Ok(entries.iter().filter_map(|entry| parse(entry.name.to_str()?)).collect())
 }
 
-/// Opens a journal. `None` if neither header is valid for this store.
+/// Opens a journal. `None` if both headers can be read and neither is valid for this store.
 pub async fn open<D: Disk>(
     disk: &D,
     store: StoreId,
@@ -75,9 +82,12 @@ pub async fn open<D: Disk>(
     how: OpenFile,
 ) -> Result<Option<JournalFile>, DiskError> {
     let file = transfer::open(disk, &disk.root(), &directory_name().of(name), how, Access::Auto).await?;
-    let (blocks, _) = read_window_around(disk, &file, Position(0), RING_START).await?;
+    let (blocks, unread) = read_window_around(disk, &file, Position(0), RING_START).await?;
     let headers = blocks.chunks(BLOCK).filter_map(JournalHeader::decode).filter(|header| header.store == store);
-    Ok(headers.max_by_key(|header| (header.life, header.tail)).map(|header| JournalFile { file, header }))
+    match headers.max_by_key(|header| (header.life, header.tail)) {
+        Some(header) => Ok(Some(JournalFile { file, header })),
+        None => unread.into_iter().next().map_or(Ok(None), |(_, error)| Err(error)),
+    }
 }
 
 /// Needs no sync: replaying the file once more would be harmless.

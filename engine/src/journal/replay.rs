@@ -9,7 +9,7 @@ use crate::manifest::state::State;
 use crate::segment::closed::open_data;
 use futures_util::{StreamExt, stream};
 use std::collections::{BTreeMap, BTreeSet};
-use strandline_disk::{Disk, DiskError, Name, OpenFile, transfer};
+use strandline_disk::{Disk, DiskError, Name, OpenFile, Verb, transfer};
 
 /// Segments that are written concurrently.
 const CONCURRENCY: usize = 16;
@@ -27,6 +27,18 @@ pub struct Replayed {
     pub warnings: Vec<String>,
 }
 
+impl Replayed {
+    /// Any target may have batches in an unreadable journal. If its log accepted appends, a later replay would
+    /// overwrite them.
+    fn fail_all(&mut self, targets: &BTreeMap<Uid, Target>, error: &DiskError) {
+        self.failed.extend(targets.keys().map(|uid| (*uid, error.clone())));
+        self.damage.push(format!(
+            "cannot replay a journal: {error}. Logs that may need it reject appends until it is readable; deleting \
+             the file discards their latest appends"
+        ));
+    }
+}
+
 /// Replays every journal, whichever shard wrote it.
 pub async fn replay<D: Disk>(
     disk: &D,
@@ -38,8 +50,8 @@ pub async fn replay<D: Disk>(
     for (kind, name) in file::list(disk).await? {
         let is_needed = kind != Kind::New
             && !targets.is_empty()
-            && match file::open(disk, store, &name, OpenFile::ToRead).await? {
-                Some(journal) => loop {
+            && match file::open(disk, store, &name, OpenFile::ToRead).await {
+                Ok(Some(journal)) => loop {
                     let mut pass = Pass {
                         disk,
                         config,
@@ -54,10 +66,18 @@ pub async fn replay<D: Disk>(
                         break pass.is_incomplete;
                     }
                 },
-                None => {
-                    outcome.damage.push(format!("both headers of journal/{name} are invalid: unless the store was closed cleanly, its latest appends are lost. Delete the file to clear this report"));
+                Ok(None) => {
+                    outcome.damage.push(format!(
+                        "both headers of journal/{name} are invalid: unless the store was closed cleanly, its latest \
+                         appends are lost. Delete the file to clear this report"
+                    ));
                     true
                 }
+                Err(error) if error.verb == Verb::Read => {
+                    outcome.fail_all(&targets, &error);
+                    true
+                }
+                Err(error) => return Err(error),
             };
         if is_needed {
             outcome.warnings.push(format!("journal/{name} was not fully replayed and is kept for the next open"));
@@ -91,10 +111,9 @@ impl<D: Disk> Pass<'_, D> {
                     |target: &&Target| target.accepts(&entry) || sabotaged!(self.config, ReplayIgnoresTruncation);
                 let Some(target) = self.targets.get(&entry.uid).filter(applies) else { continue };
                 let is_corrupt = !is_intact && !entry.verifies(data, header.life);
-                if data.is_empty() || is_corrupt {
-                    let end = self.outcome.durable_ends.entry(entry.uid).or_default();
-                    *end = entry.end.max(*end);
-                }
+                // Everything before an entry is in the segment or in an earlier frame, so a gap there is damage.
+                let end = self.outcome.durable_ends.entry(entry.uid).or_default();
+                *end = entry.end.max(*end);
                 affected.extend(is_corrupt.then(|| format!(", with batches of log {}", target.id.log)));
                 if !data.is_empty() {
                     patches.entry(entry.uid).or_default().add(header, target, (&entry, data), !is_corrupt);
@@ -113,11 +132,11 @@ impl<D: Disk> Pass<'_, D> {
                 .damage
                 .push(format!("{path} has a corrupt frame at {position}{logs}; lost offsets are reported by segment"));
         }
-        if !header.closed && file.length() < header.file_bytes() {
+        if journal.is_truncated() {
             self.outcome.damage.push(format!("{} is truncated; the latest appends may be lost", file.path()));
         }
         if let Some(error) = scanner.unreadable_end {
-            self.outcome.failed.extend(self.targets.keys().map(|uid| (*uid, error.clone())));
+            self.outcome.fail_all(self.targets, &error);
             self.is_incomplete = true;
         }
         Ok(())
@@ -142,6 +161,12 @@ impl<D: Disk> Pass<'_, D> {
         {
             if error.is_out_of_descriptors() {
                 return Err(error);
+            }
+            // Recovery takes a prepared segment for empty, and would only warn.
+            if let Target { id, record, .. } = &targets[&uid]
+                && record.opening().is_none()
+            {
+                self.outcome.damage.push(format!("cannot restore the journalled batches of segment {id}: {error}"));
             }
             self.is_incomplete = true;
             self.flush_failed |= error.is_failed_flush();

@@ -62,7 +62,10 @@ impl<'a, D: Disk> Scanner<'a, D> {
                 frame.is_some_and(|frame| frame.entries().all(|(entry, data)| entry.verifies(data, header.life)));
             let length = frame.map(|frame| frame.bytes());
             if !is_intact {
-                let span = position..position.plus(header.frame_bytes);
+                // Unreadable blocks matter only if they may belong to this frame.
+                let has_start = Frame::starts(self.bytes_at(lsn).await?, header.salt, lsn);
+                let span =
+                    position..position.plus(length.unwrap_or(if has_start { header.frame_bytes } else { BLOCK }));
                 let unread = self.unread.iter().find(|(at, _)| span.contains(at)).map(|(_, error)| error.clone());
                 if !self.was_durable(lsn).await? {
                     self.unreadable_end = unread;
@@ -83,6 +86,11 @@ impl<'a, D: Disk> Scanner<'a, D> {
         Ok(None)
     }
 
+    /// The LSN that the scan has reached.
+    pub fn lsn(&self) -> u64 {
+        self.next
+    }
+
     async fn was_durable(&mut self, lsn: u64) -> Result<bool, DiskError> {
         let JournalHeader { tail, capacity, frame_bytes, .. } = self.journal.header;
         let mut later = (lsn..(tail + capacity).min(lsn + SEARCH_FRAMES * frame_bytes as u64)).step_by(BLOCK);
@@ -95,6 +103,11 @@ impl<'a, D: Disk> Scanner<'a, D> {
     }
 
     async fn frame_at(&mut self, lsn: u64) -> Result<Option<Frame<'_>>, DiskError> {
+        let salt = self.journal.header.salt;
+        Ok(Frame::decode(self.bytes_at(lsn).await?, salt, lsn))
+    }
+
+    async fn bytes_at(&mut self, lsn: u64) -> Result<&[u8], DiskError> {
         let JournalFile { file, header } = self.journal;
         let at = header.position(lsn);
         if at < self.covered.start || at.plus(header.frame_bytes) > self.covered.end {
@@ -102,6 +115,6 @@ impl<'a, D: Disk> Scanner<'a, D> {
             (self.window, self.unread) = read_window_around(self.disk, file, at, self.covered.end).await?;
         }
         let bytes = self.window.get(at.since(self.covered.start) as usize..).unwrap_or_default();
-        Ok(Frame::decode(&bytes[..bytes.len().min(header.frame_bytes)], header.salt, lsn))
+        Ok(&bytes[..bytes.len().min(header.frame_bytes)])
     }
 }

@@ -9,7 +9,7 @@ use crate::manifest::state::State;
 use crate::segment::survey::read_window;
 use std::collections::BTreeMap;
 use strandline_disk::reader::ReadDisk;
-use strandline_disk::{DiskError, OpenFile, Position};
+use strandline_disk::{DiskError, Name, OpenFile, Position, Verb};
 
 /// Where the journals have each segment's batches.
 #[derive(Debug, Default)]
@@ -34,28 +34,47 @@ impl JournalIndex {
             return Ok(index);
         }
         for (_, name) in file::list(disk).await?.into_iter().filter(|(kind, _)| *kind != Kind::New) {
-            let journal = match file::open(disk, store, &name, OpenFile::ToRead).await {
-                Err(error) if error.is_absent() => continue,
-                opened => opened?,
-            };
-            let Some(journal) = journal else {
-                damage.push(format!("both headers of journal/{name} are invalid"));
-                continue;
-            };
-            let mut scanner = Scanner::new(disk, &journal);
-            while let Some(scanned) = scanner.next().await? {
-                index.add(&scanned);
+            match file::open(disk, store, &name, OpenFile::ToRead).await {
+                Ok(Some(journal)) => damage.extend(index.scan(disk, &name, journal).await?),
+                Ok(None) => damage.push(format!("both headers of journal/{name} are invalid")),
+                Err(error) if error.is_absent() => {}
+                Err(error) if error.verb == Verb::Read => damage.push(error.to_string()),
+                Err(error) => return Err(error),
             }
-            // If the tail has moved, a live store may have overwritten frames during the scan.
-            if let Some(position) = scanner.corrupt_at
-                && let Ok(Some(now)) = file::open(disk, store, &name, OpenFile::ToRead).await
-                && now.header == journal.header
-            {
-                damage.push(format!("journal/{name} has a corrupt frame at {position}"));
-            }
-            index.files.push(journal);
         }
         Ok(index)
+    }
+
+    /// Indexes one journal, and describes its damage if it has any.
+    async fn scan(
+        &mut self,
+        disk: &ReadDisk,
+        name: &Name,
+        mut journal: JournalFile,
+    ) -> Result<Option<String>, DiskError> {
+        let first = journal.header;
+        loop {
+            let mut scanner = Scanner::new(disk, &journal);
+            while let Some(scanned) = scanner.next().await? {
+                self.add(&scanned);
+            }
+            let reopened = file::open(disk, first.store, name, OpenFile::ToRead).await;
+            let now = reopened.ok().flatten().map(|journal| journal.header);
+            // A live store may have overtaken the scan. After a whole lap, all that preceded the scan is written back.
+            let ahead = scanner.lsn().saturating_add(1)..first.tail.saturating_add(first.capacity);
+            if let Some(now) = now.filter(|now| now.salt == first.salt && ahead.contains(&now.tail)) {
+                journal.header = now;
+                continue;
+            }
+            let damage = scanner
+                .corrupt_at
+                .map(|position| format!("journal/{name} has a corrupt frame at {position}"))
+                .or(scanner.unreadable_end.map(|error| error.to_string()))
+                .or(journal.is_truncated().then(|| format!("journal/{name} is truncated")))
+                .filter(|_| now == Some(journal.header)); // Otherwise frames may have been overwritten during the scan.
+            self.files.push(journal);
+            return Ok(damage);
+        }
     }
 
     fn add(&mut self, scanned: &Scanned<'_>) {
