@@ -89,12 +89,13 @@ impl Copies {
             let mut buffer = transfer::buffer_of(disk, piece).await;
             let at = start.plus(BLOCK + number * PIECE);
             for file in &self.files {
-                let (back, result) = transfer::write(disk, file, buffer, at, false).await;
+                // A failed flush of another file could drop a plain write, and the sync would still succeed.
+                let (back, result) = transfer::write(disk, file, buffer, at, true).await;
                 result?;
                 buffer = back;
             }
         }
-        // Without these syncs the header below could be durable before the snapshot that it promises.
+        // Nothing that a killed process left unsynced in a copy may be lost after the header below is durable.
         transfer::sync(disk, &self.files[0]).await?;
         transfer::sync(disk, &self.files[1]).await?;
         let buffer =

@@ -163,10 +163,10 @@ async fn whole_copy<D: Disk>(
     Ok(file)
 }
 
-/// How long a region is: the header at the front of a copy says so, once the first page was turned; before that the length of the files does.
+/// The region size, from the newest header. Until a front header is written, the length of the files gives it.
 async fn region_bytes<D: Disk>(disk: &D, files: &[File; 2], store: StoreId) -> Result<u64, DiskError> {
     let by_length = files.iter().map(File::length).max().unwrap_or_default() / 2;
-    let copies = Copies::new(files.clone(), by_length);
+    let (copies, mut fronts) = (Copies::new(files.clone(), by_length), Vec::new());
     for copy in 0..2 {
         let block = copies.read_header(disk, copy, 0).await?;
         if let Ok(header) = RegionHeader::decode(&block)
@@ -174,25 +174,38 @@ async fn region_bytes<D: Disk>(disk: &D, files: &[File; 2], store: StoreId) -> R
             && header.region_bytes.is_multiple_of(BLOCK as u64)
             && header.region_bytes <= REGION_BYTES_MAX
         {
-            return after_growth(disk, files, header).await;
+            if header.region_bytes == by_length {
+                return Ok(by_length);
+            }
+            fronts.push(header);
         }
     }
-    Ok(Position(by_length).block_floor(BLOCK).0)
+    let Some(mut newest) = fronts.into_iter().max_by_key(|header| header.sequence) else {
+        return Ok(Position(by_length).block_floor(BLOCK).0);
+    };
+    while let Some(header) = after_growth(disk, files, &newest).await? {
+        newest = header;
+    }
+    Ok(newest.region_bytes)
 }
 
-/// The region size after a growth that was interrupted before it replaced the `front` header.
-async fn after_growth<D: Disk>(disk: &D, files: &[File; 2], front: RegionHeader) -> Result<u64, DiskError> {
-    let bytes = front.region_bytes.saturating_mul(2);
+/// The first header of the growth after `before`. A crash may have kept that growth from replacing a front header.
+async fn after_growth<D: Disk>(
+    disk: &D,
+    files: &[File; 2],
+    before: &RegionHeader,
+) -> Result<Option<RegionHeader>, DiskError> {
+    let bytes = before.region_bytes.saturating_mul(2);
     let doubled = Copies::new(files.clone(), bytes);
     for (copy, _) in files.iter().enumerate().filter(|(_, file)| file.length() > bytes && bytes <= REGION_BYTES_MAX) {
-        let header = RegionHeader::decode(&doubled.read_header(disk, copy, 1).await?);
-        if header.is_ok_and(|header| {
-            (header.store, header.region_bytes) == (front.store, bytes) && header.sequence > front.sequence
-        }) {
-            return Ok(bytes);
+        if let Ok(header) = RegionHeader::decode(&doubled.read_header(disk, copy, 1).await?)
+            && (header.store, header.region_bytes) == (before.store, bytes)
+            && header.sequence > before.sequence
+        {
+            return Ok(Some(header));
         }
     }
-    Ok(front.region_bytes)
+    Ok(None)
 }
 
 /// For each copy the larger sequence of its two regions that has a valid header.
