@@ -1,6 +1,7 @@
-//! Whole stores written by release 0.1.0 (commit 4a5e91d). Every later release must open them and accept appends.
+//! Whole stores of format 1, written by release 0.1.0 (commit 4a5e91d), and of format 2. Every later release must open
+//! them and accept appends.
 //!
-//! The archives are never regenerated. `write_released_stores` records how they were made.
+//! The archives are never regenerated. The ignored tests record how they were made.
 
 use super::store::tar;
 use rustix::process::{Signal, getpid, kill_process};
@@ -9,7 +10,9 @@ use std::os::unix::process::ExitStatusExt;
 use std::path::Path;
 use std::process::Command;
 use std::time::Duration;
-use strandline::{Batch, Bound, Cleanup, Codec, Config, Header, Level, Log, Offset, Policy, Record, Store};
+use strandline::{
+    Batch, Bound, Cleanup, Codec, Config, Gate, Header, Level, Log, Offset, Options, Policy, Record, Store,
+};
 use strandline_sweeper::clock;
 use strandline_sweeper::compact::{CompactLimits, CompactSweep};
 use strandline_sweeper::decide::ClockGuard;
@@ -18,6 +21,10 @@ use strandline_tests::real::{append, log_of, one, open, place, read_from, small,
 
 const CLOSED: &str = "golden/store-1-closed.tar.gz";
 const KILLED: &str = "golden/store-1-killed.tar.gz";
+const CLOSED_2: &str = "golden/store-2-closed.tar.gz";
+/// Its ring has wrapped, and the last [`JOURNALLED`] records of `busy` are nowhere else.
+const KILLED_2: &str = "golden/store-2-killed.tar.gz";
+const JOURNALLED: u64 = 6;
 
 const CODECS: [Codec; 3] = [Codec::None, Codec::Lz4, Codec::Zstd];
 const HEADERS: [Header<'_>; 2] =
@@ -107,6 +114,8 @@ fn check(archive: &str) {
     if archive == KILLED {
         // Appends that were in flight may have survived.
         logs[0].2.end = log_of(&store, "busy").latest().0.max(logs[0].2.end);
+    } else if archive == KILLED_2 {
+        logs[0].2.end += JOURNALLED;
     }
     let compressed = read_from(&log_of(&store, "compressed"), Offset(0)).expect("readable");
     assert_eq!(compressed.iter().map(|batch| batch.codec()).collect::<Vec<_>>(), CODECS.repeat(2));
@@ -114,7 +123,12 @@ fn check(archive: &str) {
     assert_eq!(log_of(&store, "fenced").stats().wait().expect("stats").fence, Some(Offset(5)));
     log_of(&store, "fenced").unfence().wait().expect("unfenced");
 
-    for _ in 0..2 {
+    for round in 0..3 {
+        let has_journal = root.path().join("journal").exists();
+        assert_eq!(has_journal, round > 1 || [CLOSED_2, KILLED_2].contains(&archive));
+        if round == 1 {
+            store.policies().finalize(Gate::Definitions, "golden").expect("finalized");
+        }
         assert!(store.report().damaged.is_empty() && store.report().strays.is_empty(), "{:?}", store.report());
         assert_eq!(store.topics().expect("topics").into_keys().collect::<Vec<_>>(), LOGS.map(|log| topic(log.0)));
         assert_eq!(store.policies().list().expect("policies").global, global_policy());
@@ -145,8 +159,22 @@ fn a_store_killed_mid_write_opens_whole_and_accepts_appends() {
     check(KILLED);
 }
 
+#[test]
+fn a_closed_store_of_format_2_opens_whole_and_accepts_appends() {
+    check(CLOSED_2);
+}
+
+#[test]
+fn a_killed_store_of_format_2_gets_its_records_back_from_the_journal() {
+    check(KILLED_2);
+    let root = place();
+    tar(&["-xzf"], Path::new(KILLED_2), root.path());
+    std::fs::remove_dir_all(root.path().join("journal")).expect("a journal");
+    assert_eq!(log_of(&open(config(root.path())), "busy").latest().0, LOGS[0].2.end);
+}
+
 fn populate(root: &Path) -> Store {
-    let store = open(config(root));
+    let store = Store::open_with(Options::new(config(root)).journal_bytes(256 << 10)).expect("a store");
     let [busy, compacted, compressed, _, fenced, rolled, torn, trimmed, truncated] =
         LOGS.map(|log| log_of(&store, log.0));
     let seal = |log: &Log| drop(log.seal().wait().expect("sealed"));
@@ -209,22 +237,37 @@ fn tear_last_write(root: &Path) {
     std::fs::write(path.trim(), bytes).expect("written");
 }
 
-#[test]
-#[ignore = "writes into the source tree"]
-fn write_released_stores() {
+/// Writes the archives that are missing. For the second, the current test runs again in a child that calls `die`.
+fn write_stores([closed, killed]: [&str; 2], die: fn(&Store), after_kill: fn(&Path)) {
     if let Some(root) = root_of_child() {
-        return die_while_writing(&populate(&root));
+        return die(&populate(&root));
     }
-    for archive in [CLOSED, KILLED].into_iter().filter(|archive| !Path::new(archive).exists()) {
+    for archive in [closed, killed].into_iter().filter(|archive| !Path::new(archive).exists()) {
         let root = place();
-        if archive == CLOSED {
+        if archive == closed {
             populate(root.path()).close().expect("closed");
         } else {
             let test = std::thread::current().name().expect("named after the test").to_owned();
             let status = child_at(&test, root.path(), false, |child| child.arg("--ignored"));
             assert_eq!(status.expect("the child ran").signal(), Some(libc::SIGKILL));
-            tear_last_write(root.path());
+            after_kill(root.path());
         }
         tar(&["--sparse", "--owner=0", "--group=0", "--sort=name", "-czf"], Path::new(archive), root.path());
     }
+}
+
+#[test]
+#[ignore = "writes into the source tree"]
+fn write_released_stores() {
+    write_stores([CLOSED, KILLED], die_while_writing, tear_last_write);
+}
+
+#[test]
+#[ignore = "writes into the source tree"]
+fn write_format_2_stores() {
+    let die = |store: &Store| {
+        CODECS.into_iter().for_each(|codec| extend(&log_of(store, "busy"), JOURNALLED / 3, codec));
+        kill_process(getpid(), Signal::KILL).expect("killed");
+    };
+    write_stores([CLOSED_2, KILLED_2], die, |_| {});
 }

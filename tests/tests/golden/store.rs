@@ -2,7 +2,7 @@
 
 use std::path::{Path, PathBuf};
 use std::process::Command;
-use strandline::{Bound, Config, Log, Offset, Policy, PolicyName, Store};
+use strandline::{Bound, Config, Gate, Log, Offset, Policy, PolicyName, Store};
 use strandline_tests::real::{append, log_of, open, place, small, topic, values, values_from};
 
 /// Records of the log `events`. Its first 20 were given up, and 40 of the others stand in a sealed segment.
@@ -57,8 +57,12 @@ fn week() -> Policy {
 
 /// Opens a store that was made so, whenever that was, and goes on with it.
 fn check(root: &Path) {
-    for end in [RECORDS, RECORDS + 10] {
+    for end in [RECORDS, RECORDS + 10, RECORDS + 20] {
         let store = open(config(root));
+        assert_eq!(root.join("journal").exists(), end == RECORDS + 20);
+        if end == RECORDS + 10 {
+            store.policies().finalize(Gate::Definitions, "golden").expect("finalized");
+        }
         let log = log_of(&store, "events");
         assert_eq!((log.earliest(), log.latest()), (Offset(START), Offset(end)));
         assert_eq!(values_from(&log, Offset(START)), (START..end).map(value).collect::<Vec<_>>());
