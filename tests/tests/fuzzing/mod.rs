@@ -11,8 +11,9 @@ use std::panic::{AssertUnwindSafe, catch_unwind, resume_unwind};
 use std::path::PathBuf;
 use strandline_testkit::memory;
 use strandline_testkit::mutation::mutated;
-use strandline_tests::fuzzing::{BYTES_PER_BYTE, TARGETS, Target};
+use strandline_tests::fuzzing::{BYTES_PER_BYTE, TARGETS, Target, journal};
 use strandline_tests::harness::Random;
+use strandline_tests::harness::checker::walk;
 use strandline_tests::harness::seeds::seeds;
 
 #[global_allocator]
@@ -22,7 +23,7 @@ static MEMORY: memory::Counting = memory::Counting;
 const CHANGES: usize = 400;
 
 /// The most that the corpus of all targets may hold.
-const CORPUS_FILES_MAX: usize = 80;
+const CORPUS_FILES_MAX: usize = 85;
 const CORPUS_BYTES_MAX: usize = 200 << 10;
 
 fn folder(target: &str) -> PathBuf {
@@ -77,6 +78,21 @@ fn random_changes_of_saved_inputs_keep_every_promise() {
             let input = mutated(&mut random, &inputs[input], &inputs[other]);
             check_named(target, &input, &format!("change {change}"));
         }
+    }
+}
+
+#[test]
+fn the_journal_corpus_reaches_replay() {
+    let corpus = corpus("journal");
+    for (name, batches, is_damaged) in [
+        ("whole", 4, false),
+        ("wrapped", 4, false),
+        ("torn", 3, false),
+        ("corrupt-frame", 1, true),
+        ("corrupt-batch", 2, true),
+    ] {
+        let (segment, damage) = journal::replayed(&corpus[name]);
+        assert_eq!((walk(&segment, seeds::UID).len(), !damage.is_empty()), (batches, is_damaged), "{name}: {damage:?}");
     }
 }
 

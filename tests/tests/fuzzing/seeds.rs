@@ -4,14 +4,16 @@ use super::folder;
 use std::path::Path;
 use strandline::format::batch::{BatchHeader, Codec, HEADER_BYTES};
 use strandline::format::checksum::crc32c;
+use strandline::format::journal::{Entry, FrameBuilder, JournalHeader};
 use strandline::format::manifest::{Edit, ReleaseReason};
 use strandline::id::{Epoch, Generation, Life, LogId, Offset, RangeNumber, SegmentId, Seq, StoreId, Topic, Uid};
 use strandline::manifest::page::Page;
 use strandline::manifest::state::State;
 use strandline_disk::Position;
+use strandline_tests::fuzzing::journal::HEADER_FIELD_BYTES;
 
 const STORE: StoreId = StoreId(0x1112_1314_1516_1718_191a_1b1c_1d1e_1f20);
-const UID: Uid = Uid(0x0102_0304_0506_0708_090a_0b0c_0d0e_0f10);
+pub const UID: Uid = Uid(0x0102_0304_0506_0708_090a_0b0c_0d0e_0f10);
 
 /// Makes the corpus. What is there under another name stays.
 #[test]
@@ -19,6 +21,7 @@ const UID: Uid = Uid(0x0102_0304_0506_0708_090a_0b0c_0d0e_0f10);
 fn seeds_are_written_into_the_corpus() {
     blocks();
     batches();
+    journal();
     manifest();
     names();
     policies();
@@ -100,6 +103,45 @@ fn file(batches: u64) -> Vec<u8> {
     }
     assert!(bytes.len() > HEADER_BYTES);
     bytes
+}
+
+/// Four frames with a batch and a durable end each. Their checksums are wrong until the target signs them.
+fn journal() {
+    let seeds = [
+        ("whole", 0, [255, 255]),
+        ("wrapped", 56 << 10, [255, 255]),
+        ("torn", 0, [3, 255]),
+        ("corrupt-frame", 0, [1, 255]),
+        ("corrupt-batch", 0, [255, 4]),
+    ];
+    for (name, tail, unsigned) in seeds {
+        let (capacity, frame_bytes) = (32 << 10, 8 << 10);
+        let header = JournalHeader {
+            store: STORE,
+            life: Life(3),
+            salt: 7,
+            capacity,
+            frame_bytes,
+            tail,
+            ..JournalHeader::default()
+        };
+        let mut input = [&unsigned[..], &header.encode()[..HEADER_FIELD_BYTES]].concat();
+        let (mut builder, mut frame, mut start) = (FrameBuilder::default(), [0; 4096], 0);
+        for number in 0..4 {
+            let mut batch = file(number + 1).split_off(start);
+            batch[HEADER_BYTES] ^= 1;
+            builder.space(&mut frame)[..batch.len()].copy_from_slice(&batch);
+            let (position, durable) = (Position(4096).plus(start), Offset(10 + 2 * number));
+            let entry = Entry { uid: UID, position, length: batch.len(), epoch: Epoch(0), end: durable.plus(2) };
+            builder.push(entry);
+            builder.push(Entry { position: Position(4096), length: 0, end: durable, ..entry });
+            let length = builder.bytes();
+            builder.finish(&mut frame, 0, 0, tail + 4096 * number);
+            input.extend_from_slice(&frame[..length]);
+            start += batch.len();
+        }
+        save("journal", name, &input);
+    }
 }
 
 fn manifest() {

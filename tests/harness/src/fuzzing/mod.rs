@@ -8,6 +8,7 @@ pub mod audit;
 pub mod batch;
 pub mod frame;
 pub mod index;
+pub mod journal;
 pub mod manifest;
 pub mod marker;
 pub mod names;
@@ -43,12 +44,13 @@ pub const BYTES_PER_BYTE: usize = 64;
 pub const INPUT_BYTES_MAX: usize = 128 << 10;
 
 /// All of them.
-pub const TARGETS: [Target; 11] = [
+pub const TARGETS: [Target; 12] = [
     // A payload may have been as long as this before it was packed.
     Target { name: "batch", check: batch::check, bytes_max: 64 << 20 },
     Target { name: "scan", check: scan::check, bytes_max: 64 << 10 },
     // The simulated disk has a pool of this size.
     Target { name: "recovery", check: recovery::check, bytes_max: 2 << 20 },
+    Target { name: "journal", check: journal::check, bytes_max: 2 << 20 },
     Target { name: "index", check: index::check, bytes_max: 64 << 10 },
     Target { name: "segment", check: segment::check, bytes_max: 64 << 10 },
     Target { name: "frame", check: frame::check, bytes_max: 64 << 10 },

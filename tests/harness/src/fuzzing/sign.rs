@@ -22,10 +22,16 @@ pub fn number(bytes: &[u8], at: usize) -> u32 {
 /// Makes a whole block of these bytes, with this magic and a right checksum.
 #[must_use]
 pub fn block(magic: [u8; 8], bytes: &[u8]) -> Vec<u8> {
+    versioned_block(magic, 1, bytes)
+}
+
+/// As [`block`], with another format version.
+#[must_use]
+pub fn versioned_block(magic: [u8; 8], version: u32, bytes: &[u8]) -> Vec<u8> {
     let mut block = bytes.to_vec();
     block.resize(BLOCK, 0);
     put(&mut block, 0, &magic);
-    put(&mut block, 12, &1_u32.to_le_bytes());
+    put(&mut block, 12, &version.to_le_bytes());
     let checksum = crc32c(&block[12..]);
     put(&mut block, 8, &checksum.to_le_bytes());
     block
