@@ -1,0 +1,211 @@
+//! I/O errors in journal writes, write-back and replay lose nothing that was acknowledged.
+
+use crate::fixture::*;
+use strandline::AppendError;
+use strandline_disk::sim::{Times, What};
+use strandline_disk::{Errno, Verb};
+
+const RESCUE: &str = "journal/rescue.";
+const SEGMENT_FAULTS: [(Verb, What); 4] = [
+    (Verb::Write, What::Errno(Errno::IO)),
+    (Verb::Sync, What::Errno(Errno::NOSPC)),
+    (Verb::Sync, What::FailedSyncDropsDirty),
+    (Verb::Sync, What::FailedSyncDropsDevice),
+];
+
+/// Two logs with three records each, all only in the journal.
+fn journalled_logs() -> Sim {
+    let mut sim = Sim::new(tight(config()), 2);
+    sim.commit(&[0, 1], 3);
+    sim.pass(0);
+    assert_eq!(in_segments(&sim.world, 0), 0);
+    sim.world.keep_trace(true);
+    sim
+}
+
+/// The same after the write-back of log 0 has failed and the ring was reused.
+fn rescued(verb: Verb, what: What) -> Sim {
+    let mut sim = journalled_logs();
+    inject(&sim.world, verb, SEGMENT, what, Times::Once);
+    sim.pass(31);
+    assert_eq!((sim.world.faults_fired(), paths(&sim.world, RESCUE).len()), (1, 1));
+    sim.lap(1);
+    sim
+}
+
+/// A rejected append makes the log try to resume.
+fn resume(sim: &mut Sim, log: usize) {
+    sim.pass(2);
+    let result = sim.append(log, 900);
+    assert!(matches!(result, Ok(()) | Err(AppendError::Latched { .. })), "{result:?}");
+    sim.pass(2);
+    sim.check_log(log).expect("nothing is lost");
+    sim.histories[log].sent.truncate(sim.logs[log].latest().0 as usize);
+    sim.commit(&[log], 1);
+}
+
+#[test]
+fn a_failed_write_back_is_rescued_and_never_synced_again() {
+    for (verb, what) in SEGMENT_FAULTS {
+        let mut sim = rescued(verb, what);
+        assert!(matches!(sim.append(0, 900), Err(AppendError::Latched { .. })));
+        sim.write_back(0);
+        sim.pass(60);
+        sim.assert_durable();
+        sim.machine.tolerant = true;
+        sim.machine.close().expect("the close ends");
+        assert_eq!(traced(&sim.world, &["start", "Sync", SEGMENT]), usize::from(verb == Verb::Sync));
+        sim.reopen(without(sim.power_cut(), RESCUE)).check_log(0).expect_err("the rescue file is needed");
+
+        let mut next = sim.reopen(sim.power_cut());
+        assert!(paths(&next.world, RESCUE).is_empty());
+        next.commit(&[0, 1], 1);
+        next.assert_durable();
+    }
+}
+
+#[test]
+fn a_crash_at_any_turn_of_a_rescue_loses_nothing() {
+    let mut sim = journalled_logs();
+    inject(&sim.world, Verb::Sync, SEGMENT, What::FailedSyncDropsDevice, Times::Once);
+    sim.moments = Some(Vec::new());
+    sim.pass(31);
+    assert!(paths(&sim.world, RESCUE).len() == 1 && header(&sim.world).tail > 0);
+    sim.check_moments().expect("nothing is lost");
+}
+
+#[test]
+fn other_logs_bypass_the_journal_until_a_rescue_succeeds() {
+    let mut sim = journalled_logs();
+    inject(&sim.world, Verb::Sync, SEGMENT, What::FailedSyncDropsDirty, Times::Once);
+    inject(&sim.world, Verb::Write, "journal/new.", What::Errno(Errno::NOSPC), Times::Forever);
+    sim.pass(31);
+    sim.commit(&[1], 30);
+    assert_eq!((header(&sim.world).tail, in_segments(&sim.world, 1)), (0, 33));
+    sim.assert_durable();
+    sim.world.clear_faults();
+    sim.pass(2);
+    sim.commit(&[1], 1);
+    sim.pass(0);
+    sim.lap(1);
+    sim.assert_durable();
+}
+
+#[test]
+fn a_log_resumes_after_its_write_back_ran_out_of_space() {
+    let mut sim = rescued(Verb::Write, What::Errno(Errno::NOSPC));
+    resume(&mut sim, 0);
+    assert!(paths(&sim.world, RESCUE).is_empty());
+    sim.assert_durable();
+}
+
+#[test]
+fn deleting_a_rescued_log_waits_for_a_retried_write_back_and_removes_the_rescue_file() {
+    for errno in [Errno::IO, Errno::NOSPC] {
+        let mut sim = rescued(Verb::Write, What::Errno(errno));
+        inject(&sim.world, Verb::Write, SEGMENT, What::Delay(500), Times::Once);
+        let _starts_a_retry = sim.send(0, 900);
+        sim.delete(0);
+        let pending = sim.world.pending();
+        assert!(!pending.iter().any(|line| line.contains("Write") && line.contains(SEGMENT)), "{pending:?}");
+        assert_eq!(sim.world.faults_fired() == 2, errno == Errno::NOSPC);
+        sim.pass(1);
+        assert!(paths(&sim.world, RESCUE).is_empty());
+        sim.recreate(0);
+        sim.assert_durable();
+    }
+}
+
+#[test]
+fn a_log_resumes_after_a_direct_write_with_its_backlog_ran_out_of_space() {
+    // The write ends before or after the backlog's position within a block.
+    for bytes in (BYPASS_BYTES..).step_by(700).take(6) {
+        let mut sim = journalled_logs();
+        inject(&sim.world, Verb::DurableWrite, SEGMENT, What::Errno(Errno::NOSPC), Times::Once);
+        sim.append(0, bytes).expect_err("no space");
+        assert_eq!(in_segments(&sim.world, 0), 0);
+        resume(&mut sim, 0);
+        sim.assert_durable();
+    }
+}
+
+#[test]
+fn the_journal_is_used_again_after_it_ran_out_of_space() {
+    let mut sim = journalled_logs();
+    inject(&sim.world, Verb::Write, RING, What::Errno(Errno::NOSPC), Times::Forever);
+    sim.moments = Some(Vec::new());
+    let error = sim.append(0, 900).expect_err("no space");
+    assert!(matches!(&error, AppendError::Failed { latch, .. } if latch.source.is_full()), "{error}");
+    sim.commit(&[1], 2);
+    assert_eq!(in_segments(&sim.world, 1), 5);
+    sim.world.clear_faults();
+    resume(&mut sim, 0);
+    sim.check_moments().expect("nothing is lost");
+    sim.moments = None;
+    sim.lap(0);
+    sim.assert_durable();
+}
+
+#[test]
+fn after_an_io_error_in_the_journal_appends_go_straight_to_their_segments() {
+    for what in [What::Errno(Errno::IO), What::FailedSyncDropsDirty, What::FailedSyncDropsDevice] {
+        let mut sim = journalled_logs();
+        inject(&sim.world, Verb::Write, RING, what, Times::Once);
+        assert!(matches!(sim.append(0, 900), Err(AppendError::Failed { .. })));
+        sim.pass(2);
+        sim.commit(&[1], 20);
+        assert_eq!((in_segments(&sim.world, 1), traced(&sim.world, &["start", RING])), (23, 1));
+        sim.assert_durable();
+        sim.reopen(sim.power_cut()).lap(0);
+    }
+}
+
+#[test]
+fn a_failed_checkpoint_frees_no_space_in_the_ring() {
+    for errno in [Errno::IO, Errno::NOSPC] {
+        let mut sim = journalled_logs();
+        sim.write_back(0);
+        inject(&sim.world, Verb::Write, RING, What::Errno(errno), Times::Once);
+        sim.write_back(1);
+        sim.pass(0);
+        assert_eq!(traced(&sim.world, &[RING, " at 0..", ": Err"]), 1);
+        sim.commit(&[0, 1], 20);
+        sim.assert_durable();
+    }
+}
+
+#[test]
+fn a_store_without_space_for_a_journal_works_and_gets_one_later() {
+    let world = world();
+    inject(&world, Verb::Allocate, "journal/", What::Errno(Errno::NOSPC), Times::Forever);
+    let mut sim = Sim::open(world, tight(config()), vec![History::default(); 2]);
+    sim.commit(&[0, 1], 3);
+    assert_eq!((paths(&sim.world, "journal/").len(), in_segments(&sim.world, 0)), (0, 3));
+    sim.world.clear_faults();
+    sim.pass(2);
+    sim.commit(&[0, 1], 1);
+    sim.pass(0);
+    sim.lap(0);
+    sim.assert_durable();
+}
+
+#[test]
+fn an_error_during_replay_fails_one_log_and_keeps_the_journal() {
+    let sim = journalled_logs();
+    let others = [(Verb::Write, What::Errno(Errno::NOSPC)), (Verb::Open, What::Errno(Errno::ACCESS))];
+    for (verb, what) in SEGMENT_FAULTS.into_iter().chain(others) {
+        let world = sim.power_cut();
+        inject(&world, verb, SEGMENT, what, Times::Once);
+        let mut failed = sim.reopen(world);
+        assert!(failed.damage().contains(SEGMENT), "{}", failed.damage());
+        assert!(matches!(failed.append(0, 900), Err(AppendError::Latched { .. })));
+        // The kept journal must not undo what happens to the other log meanwhile.
+        failed.check_log(1).expect("the other log is whole");
+        failed.truncate(1, 1);
+        failed.commit(&[1], 20);
+        assert_eq!(paths(&failed.world, RING).len(), 2);
+        let mut next = failed.reopen(failed.power_cut());
+        next.check().expect("the next open restores everything");
+        assert_eq!(paths(&next.world, RING).len(), 1);
+    }
+}

@@ -1,0 +1,371 @@
+//! A simulated store whose clock barely moves unless a test advances it, so that batches stay in the journal.
+
+use std::task::{Context, Poll, Waker};
+use std::time::Duration;
+use strandline::format::journal::{Entry, Frame, JournalHeader};
+use strandline::format::segment::SegmentHeader;
+use strandline::id::Uid;
+use strandline::shard::protocol::Operation;
+use strandline::{AppendError, Appending, Batch, Config, Log, Offset, Options, ReadError, Record, StoredBatch};
+use strandline_disk::sim::{Fault, Loss, SimWorld, Times, What, When};
+use strandline_disk::{BLOCK, Verb, transfer};
+use strandline_tests::harness::checker::walk;
+use strandline_tests::harness::machine::small;
+use strandline_tests::harness::{Machine, Model, Step};
+
+pub const RING: &str = "journal/ring.";
+/// The first segment of log 0.
+pub const SEGMENT: &str = "t0-r0-s0/data.0";
+/// A record of this size does not fit a frame of a [`tight`] journal.
+pub const BYPASS_BYTES: usize = 10_000;
+
+pub fn config() -> Config {
+    let idle_mark_after = Duration::from_millis(100);
+    Config {
+        segment_bytes: 256 << 10,
+        batch_bytes_max: 16 << 10,
+        commit_bytes_max: 32 << 10,
+        idle_mark_after,
+        ..small()
+    }
+}
+
+/// Nothing is written back for lack of space.
+pub fn roomy(config: Config) -> Options {
+    Options::new(config).journal_bytes(1 << 20).write_back_bytes(4 << 20)
+}
+
+/// The ring holds a dozen small commits.
+pub fn tight(config: Config) -> Options {
+    roomy(config).journal_bytes(64 << 10)
+}
+
+pub fn world() -> SimWorld {
+    let world = SimWorld::new(1);
+    world.set_pool_bytes(config().arena_bytes);
+    world
+}
+
+/// What was sent to a log. Each batch has one record, whose timestamp is unique in the store.
+#[derive(Clone, Default)]
+pub struct History {
+    pub sent: Vec<i64>,
+    pub acknowledged: usize,
+}
+
+pub struct Sim {
+    pub machine: Machine,
+    pub world: SimWorld,
+    pub logs: Vec<Log>,
+    pub histories: Vec<History>,
+    /// If set, collects the state at every turn with new I/O.
+    pub moments: Option<Vec<(SimWorld, Vec<History>)>>,
+    serial: i64,
+}
+
+impl Sim {
+    pub fn new(options: Options, logs: usize) -> Sim {
+        Sim::open(world(), options, vec![History::default(); logs])
+    }
+
+    pub fn open(world: SimWorld, options: Options, histories: Vec<History>) -> Sim {
+        let mut machine = Machine::on(world.clone(), options.check().expect("valid options"), Model::default());
+        assert!(machine.start(None).expect("the store opens"));
+        let serial = histories.iter().flat_map(|history| &history.sent).max().map_or(0, |last| last + 1000);
+        let mut sim = Sim { machine, world, logs: Vec::new(), histories, moments: None, serial };
+        sim.logs = (0..sim.histories.len()).map(|log| sim.open_log(log)).collect();
+        sim
+    }
+
+    fn open_log(&mut self, log: usize) -> Log {
+        self.machine.apply(Step::OpenLog(log)).expect("a request");
+        self.until("the log opens", |sim| sim.machine.running().asked() == 0);
+        let (shard, opened) = self.machine.running().opened[&log].clone();
+        let queue = self.machine.running().queues[shard].clone();
+        Log::simulated(opened.shared.id.clone(), opened, &self.machine.config, queue)
+    }
+
+    pub fn options(&self) -> Options {
+        self.machine.config.clone().into()
+    }
+
+    /// A copy of the disk after a kill, without injected faults.
+    pub fn killed(&self) -> SimWorld {
+        let world = self.world.snapshot();
+        world.clear_faults();
+        world.kill();
+        world.land_strays();
+        world
+    }
+
+    /// The same after a power failure that loses everything unsynced.
+    pub fn power_cut(&self) -> SimWorld {
+        let world = self.world.crash_image(1, Loss::DropAll);
+        world.clear_faults();
+        world
+    }
+
+    pub fn reopen(&self, world: SimWorld) -> Sim {
+        Sim::open(world, self.options(), self.histories.clone())
+    }
+
+    /// Keeps an idle shard from jumping to its next timer.
+    fn limit_sleep(&mut self, shard: usize) {
+        drop(transfer::begin(transfer::sleep(&self.machine.running().disks[shard], Duration::from_micros(50))));
+    }
+
+    pub fn turn_shard(&mut self, shard: usize) {
+        self.limit_sleep(shard);
+        self.machine.running().turn_shard(shard).expect("a turn");
+    }
+
+    pub fn turn(&mut self) {
+        let progress = |world: &SimWorld| (world.operations(), world.changes());
+        if self.moments.is_none() {
+            (0..self.machine.config.shards).for_each(|shard| self.limit_sleep(shard));
+            return self.machine.turn().expect("a turn");
+        }
+        for shard in self.machine.running().next_round() {
+            self.world.keep_moments(true);
+            self.turn_shard(shard);
+            if let (Some(moments), Some(moment)) = (&mut self.moments, self.world.take_moment()) {
+                moments.pop_if(|(last, _)| progress(last) == progress(&moment));
+                moments.push((moment, self.histories.clone()));
+            }
+        }
+    }
+
+    #[track_caller]
+    pub fn until(&mut self, what: &str, mut is_done: impl FnMut(&mut Sim) -> bool) {
+        for _ in 0..20_000 {
+            if is_done(self) {
+                return;
+            }
+            self.turn();
+        }
+        panic!("timed out waiting until {what}");
+    }
+
+    #[track_caller]
+    pub fn wait<F: Future>(&mut self, future: F) -> F::Output {
+        let (mut future, mut output) = (std::pin::pin!(future), None);
+        self.until("the store responds", |_| {
+            output = poll(&mut future);
+            output.is_some()
+        });
+        output.expect("a response")
+    }
+
+    /// Advances the clock and runs the background work that is then due.
+    pub fn pass(&mut self, seconds: u64) {
+        self.world.let_pass(seconds * 1000);
+        (0..150).for_each(|_| self.turn());
+    }
+
+    pub fn batch(&mut self, log: usize, bytes: usize) -> Batch {
+        self.serial += 1;
+        self.histories[log].sent.push(self.serial);
+        let (mut batch, value) = (self.logs[log].batch(), vec![self.serial as u8 | 1; bytes]);
+        batch
+            .push(&Record { value: Some(&value), timestamp_ms: Some(self.serial), ..Record::default() })
+            .expect("fits");
+        batch.build().expect("a batch")
+    }
+
+    pub fn send(&mut self, log: usize, bytes: usize) -> (usize, Appending) {
+        let batch = self.batch(log, bytes);
+        (log, self.logs[log].append(batch).expect("admitted"))
+    }
+
+    #[track_caller]
+    pub fn finish(&mut self, (log, append): (usize, Appending)) -> Result<(), AppendError> {
+        let (result, history) = (self.wait(append), &mut self.histories[log]);
+        match &result {
+            Ok(receipt) => history.acknowledged = receipt.end.0 as usize,
+            Err(AppendError::Failed { .. }) => {} // The batch may have been written.
+            Err(_) => drop(history.sent.pop()),
+        }
+        result.map(drop)
+    }
+
+    #[track_caller]
+    pub fn append(&mut self, log: usize, bytes: usize) -> Result<(), AppendError> {
+        let append = self.send(log, bytes);
+        self.finish(append)
+    }
+
+    /// Makes `count` commits, each with a small batch for every one of `logs`.
+    #[track_caller]
+    pub fn commit(&mut self, logs: &[usize], count: usize) {
+        for _ in 0..count {
+            for append in logs.iter().map(|log| self.send(*log, 900)).collect::<Vec<_>>() {
+                self.finish(append).expect("an append");
+            }
+        }
+    }
+
+    /// Appends to `log` until every frame now in the ring is overwritten.
+    pub fn lap(&mut self, log: usize) {
+        let JournalHeader { tail, capacity, .. } = header(&self.world);
+        self.commit(&[log], 4 * capacity as usize / BLOCK);
+        assert!(header(&self.world).tail >= tail + 2 * capacity, "the journal is not being reused");
+    }
+
+    /// Verifies a log, which writes it back first.
+    pub fn write_back(&mut self, log: usize) {
+        let verified = self.wait(self.logs[log].verify(None)).expect("verified");
+        assert!(verified.rot.is_empty(), "{verified:?}");
+    }
+
+    pub fn truncate(&mut self, log: usize, end: usize) {
+        self.wait(self.logs[log].truncate_to(Offset(end as u64))).expect("a truncation");
+        self.histories[log].sent.truncate(end);
+        self.histories[log].acknowledged = end;
+    }
+
+    pub fn delete(&mut self, log: usize) {
+        let (answer, deleted) = strandline::pending::pair();
+        assert!(self.machine.running().verb(log, Operation::Delete { answer }));
+        self.wait(deleted).expect("a deletion");
+        self.histories[log] = History::default();
+    }
+
+    pub fn recreate(&mut self, log: usize) {
+        self.logs[log] = self.open_log(log);
+    }
+
+    /// Reads to the end of a log, `bytes` at a time.
+    pub fn read(&mut self, log: usize, mut next: Offset, bytes: usize) -> Result<Vec<StoredBatch>, ReadError> {
+        let mut batches = Vec::new();
+        while next < self.logs[log].latest() {
+            let read = self.wait(self.logs[log].read(next, bytes))?;
+            assert!(read.next > next, "an empty read at {next}");
+            next = read.next;
+            batches.extend(read.batches.iter().map(StoredBatch::detached));
+        }
+        Ok(batches)
+    }
+
+    /// Checks that a log is a prefix of what was sent, with everything that was acknowledged.
+    pub fn check_log(&mut self, log: usize) -> Result<(), String> {
+        let found = serials(&self.read(log, Offset(0), 64 << 10).map_err(|error| error.to_string())?);
+        let History { sent, acknowledged } = &self.histories[log];
+        if found.len() < *acknowledged || !sent.starts_with(&found) {
+            return Err(format!("log {log} has {found:?}; {acknowledged} of {sent:?} were acknowledged"));
+        }
+        Ok(())
+    }
+
+    /// Checks all logs, and that the open reported no damage.
+    pub fn check(&mut self) -> Result<(), String> {
+        (0..self.logs.len()).try_for_each(|log| self.check_log(log))?;
+        Some(self.damage()).filter(|damage| !damage.is_empty()).map_or(Ok(()), Err)
+    }
+
+    #[track_caller]
+    pub fn assert_durable(&mut self) {
+        self.check().expect("while running");
+        self.reopen(self.killed()).check().expect("after a kill");
+        self.reopen(self.power_cut()).check().expect("after a power failure");
+    }
+
+    /// Checks a kill and two power failures at each of the collected moments.
+    pub fn check_moments(&self) -> Result<(), String> {
+        let moments = self.moments.as_ref().filter(|moments| moments.len() >= 10).expect("moments were collected");
+        for (turn, (moment, histories)) in moments.iter().enumerate() {
+            for (crash, world) in crashes(moment, turn as u64) {
+                let checked = Sim::open(world, self.options(), histories.clone()).check();
+                checked.map_err(|error| format!("{crash:?} at turn {turn}: {error}"))?;
+            }
+        }
+        Ok(())
+    }
+
+    pub fn damage(&mut self) -> String {
+        self.machine.running().report.damaged.join("\n")
+    }
+}
+
+pub fn poll<F: Future + Unpin>(future: &mut F) -> Option<F::Output> {
+    match std::pin::Pin::new(future).poll(&mut Context::from_waker(Waker::noop())) {
+        Poll::Ready(output) => Some(output),
+        Poll::Pending => None,
+    }
+}
+
+/// Copies of `world` after a kill (`None`) and after power failures.
+pub fn crashes(world: &SimWorld, seed: u64) -> [(Option<Loss>, SimWorld); 3] {
+    [None, Some(Loss::DropAll), Some(Loss::Random)].map(|loss| {
+        let image = world.snapshot();
+        image.clear_faults();
+        image.reseed(seed);
+        loss.map_or_else(|| image.kill(), |loss| image.power_failure(loss));
+        (loss, image)
+    })
+}
+
+pub fn serials(batches: &[StoredBatch]) -> Vec<i64> {
+    let records = batches.iter().flat_map(StoredBatch::records);
+    records.map(|record| record.expect("a record").timestamp_ms.expect("a timestamp")).collect()
+}
+
+pub fn inject(world: &SimWorld, verb: Verb, path: &str, what: What, times: Times) {
+    world.inject(Fault { when: When::VerbOnPath(verb, path.into()), what, times });
+}
+
+/// The number of trace lines that contain all of `parts`.
+pub fn traced(world: &SimWorld, parts: &[&str]) -> usize {
+    world.trace().iter().filter(|line| parts.iter().all(|part| line.contains(part))).count()
+}
+
+pub fn paths(world: &SimWorld, prefix: &str) -> Vec<String> {
+    world.files().into_iter().map(|(path, _)| path).filter(|path| path.starts_with(prefix)).collect()
+}
+
+pub fn without(world: SimWorld, prefix: &str) -> SimWorld {
+    paths(&world, prefix).iter().for_each(|path| world.remove_file(path));
+    world
+}
+
+/// The path of the only ring.
+pub fn ring(world: &SimWorld) -> String {
+    let [path] = <[String; 1]>::try_from(paths(world, RING)).expect("one ring");
+    path
+}
+
+pub fn header(world: &SimWorld) -> JournalHeader {
+    JournalHeader::decode(&world.read_file(&ring(world)).expect("a ring")).expect("a valid header")
+}
+
+/// The position and entries of each frame that replay would read.
+pub fn frames(world: &SimWorld) -> Vec<(u64, Vec<Entry>)> {
+    let mut frames = Vec::new();
+    for bytes in paths(world, RING).iter().filter_map(|path| world.read_file(path)) {
+        let header = JournalHeader::decode(&bytes).expect("a valid header");
+        let mut lsn = header.tail;
+        while let Some(frame) = Frame::decode(&bytes[header.position(lsn).0 as usize..], header.salt, lsn) {
+            frames.push((header.position(lsn).0, frame.entries().map(|(entry, _)| entry).collect()));
+            lsn += frame.bytes() as u64;
+        }
+    }
+    frames
+}
+
+pub fn uid(world: &SimWorld, path: &str) -> Uid {
+    SegmentHeader::decode(&world.read_file(path).expect("a segment")[..BLOCK]).expect("a valid header").uid
+}
+
+/// The end offset of each entry that has batches of this file.
+pub fn journalled(world: &SimWorld, uid: Uid) -> Vec<u64> {
+    let entries = frames(world).into_iter().flat_map(|(_, entries)| entries);
+    entries.filter(|entry| entry.uid == uid && entry.length > 0).map(|entry| entry.end.0).collect()
+}
+
+/// The number of records that a log's segment files hold.
+pub fn in_segments(world: &SimWorld, log: usize) -> usize {
+    let batches = paths(world, &format!("t{log}-r0-")).into_iter().filter_map(|path| {
+        let bytes = world.read_file(&path)?;
+        Some(walk(&bytes, SegmentHeader::decode(bytes.get(..BLOCK)?).ok()?.uid))
+    });
+    batches.flatten().filter(|(_, header)| !header.is_mark()).count()
+}

@@ -1,0 +1,89 @@
+//! A flush that fails on one ring may drop what another ring has written, whose own flush then succeeds.
+
+use crate::fixture::*;
+use strandline::config::Defect;
+use strandline::{Config, SyncMode};
+use strandline_disk::Verb;
+use strandline_disk::sim::{Times, What};
+
+/// Two shards, which the test turns one at a time. Log 0 is on `ours`.
+struct Rings {
+    sim: Sim,
+    ours: usize,
+    other_log: usize,
+}
+
+impl Rings {
+    fn new(sync: SyncMode, defect: Option<Defect>) -> Rings {
+        let mut sim = Sim::new(tight(Config { shards: 2, sync, ..config() }).defect(defect), 4);
+        let opened = &sim.machine.running().opened;
+        let ours = opened[&0].0;
+        let other_log = (1..4).find(|log| opened[log].0 != ours).expect("a log on the other shard");
+        sim.commit(&[0, other_log], 3);
+        sim.pass(0);
+        sim.world.keep_trace(true);
+        Rings { sim, ours, other_log }
+    }
+
+    fn turn_until_traced(&mut self, shard: usize, parts: &[&str]) {
+        let found = (0..100).any(|_| {
+            self.sim.turn_shard(shard);
+            traced(&self.sim.world, parts) > 0
+        });
+        assert!(found, "{parts:?}");
+    }
+
+    /// Fails a flush of the other shard, and runs ours before the other has seen that.
+    fn fail_other_flush(&mut self) {
+        let path = format!("t{}-r0-s0/", self.other_log);
+        for verb in [Verb::Sync, Verb::DurableWrite] {
+            inject(&self.sim.world, verb, &path, What::FailedSyncDropsDevice, Times::Once);
+        }
+        let _failing = self.sim.send(self.other_log, BYPASS_BYTES);
+        self.turn_until_traced(1 - self.ours, &["land", &path, ": Err"]);
+        (0..30).for_each(|_| self.sim.turn_shard(self.ours));
+    }
+}
+
+#[test]
+fn a_direct_write_that_another_ring_dropped_is_not_acknowledged() {
+    for defect in [None, Some(Defect::IgnoreOtherFlushes)] {
+        let mut rings = Rings::new(SyncMode::PerFile, defect);
+        let append = rings.sim.send(0, 900);
+        rings.turn_until_traced(rings.ours, &["land", "Write", SEGMENT]);
+        rings.fail_other_flush();
+        let sim = &mut rings.sim;
+        assert_eq!((traced(&sim.world, &["Sync", SEGMENT, ": Ok"]), in_segments(&sim.world, 0)), (1, 3));
+        assert_eq!(sim.finish(append).is_ok(), defect.is_some());
+        assert_eq!(sim.reopen(sim.power_cut()).check().is_err(), defect.is_some());
+    }
+}
+
+/// The simulator cannot drop a durable write, so this looks at the writes instead of a loss.
+#[test]
+fn a_frame_that_overlaps_a_failed_flush_is_written_again_before_its_acknowledgement() {
+    for (defect, early_end, writes) in [(None, 3, 2), (Some(Defect::IgnoreOtherFlushes), 4, 1)] {
+        let mut rings = Rings::new(SyncMode::Auto, defect);
+        let append = rings.sim.send(0, 900);
+        rings.fail_other_flush();
+        let sim = &mut rings.sim;
+        assert_eq!(sim.logs[0].latest().0, early_end);
+        sim.finish(append).expect("an append");
+        let trace = sim.world.trace();
+        let (_, frame) = trace.iter().find_map(|line| line.split_once(RING)).expect("a frame");
+        assert_eq!(traced(&sim.world, &["land", frame]), writes);
+        sim.assert_durable();
+    }
+}
+
+#[test]
+fn a_write_back_that_another_ring_dropped_is_repeated() {
+    let mut rings = Rings::new(SyncMode::Auto, None);
+    let sealed = rings.sim.logs[0].seal();
+    rings.turn_until_traced(rings.ours, &["land", "Write", SEGMENT]);
+    rings.fail_other_flush();
+    let sim = &mut rings.sim;
+    assert_eq!((traced(&sim.world, &["Sync", SEGMENT, ": Ok"]), in_segments(&sim.world, 0)), (1, 0));
+    sim.wait(sealed).expect("a seal");
+    sim.assert_durable();
+}

@@ -1,0 +1,12 @@
+//! Format 2: the journal, write-back and the growing manifest under crashes, errors and corruption, and the upgrade.
+
+mod corruption;
+mod errors;
+mod fixture;
+mod flushes;
+mod limits;
+mod manifest;
+mod reads;
+mod replay;
+mod upgrade;
+mod view;

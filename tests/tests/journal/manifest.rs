@@ -1,0 +1,212 @@
+//! A format-2 manifest doubles before it is full, and survives a crash or an error at any point of that.
+
+use crate::fixture::*;
+use crate::view::export;
+use strandline::error::ManifestError;
+use strandline::format::manifest::{Edit, PolicyEdit};
+use strandline::id::{Life, StoreId};
+use strandline::manifest::{Manifest, identity, load, state::State};
+use strandline::policy::{JOURNAL_LEVEL, Levels};
+use strandline::view::View;
+use strandline::{LogId, RangeNumber, layout};
+use strandline_disk::sim::{Fault, Loss, SimDisk, SimWorld, Times, What, When, drive};
+use strandline_disk::{Access, BLOCK, Disk, Errno, Name, OpenFile, Verb, Wait, transfer};
+use strandline_tests::harness::snapshot::restored;
+use strandline_tests::real::topic;
+
+const STORE: StoreId = StoreId(1);
+const INITIAL_BYTES: u64 = 64 << 10;
+const COPIES: [&str; 2] = ["manifest/a", "manifest/b"];
+const LOGS_PER_COMMIT: usize = 2;
+
+/// An empty store at a field level.
+pub fn store_at(fields: u32) -> SimWorld {
+    let (world, mut state, levels) = (world(), State::default(), Levels { fields, ..Levels::CURRENT });
+    state.apply(&Edit::Policy(PolicyEdit::Finalized { levels })).expect("known levels");
+    let disk = world.open();
+    drive(&disk, identity::make(&disk, &disk.root(), layout::FORMAT_FILE, STORE, (&state, INITIAL_BYTES)))
+        .expect("a store");
+    world
+}
+
+/// A manifest without a shard.
+struct Driver {
+    world: SimWorld,
+    disk: SimDisk,
+    manifest: Manifest<SimDisk>,
+    damage: Vec<String>,
+    /// How many logs are acknowledged.
+    logs: usize,
+}
+
+impl Driver {
+    fn open(world: SimWorld) -> Driver {
+        world.land_strays();
+        let (disk, name) = (world.open(), Name::new(layout::MANIFEST_DIRECTORY).expect("a name"));
+        let directory = drive(&disk, transfer::open_directory(&disk, &disk.root(), &name)).expect("a directory");
+        let load::Loaded { manifest, damage } = drive(&disk, load::load(&disk, &directory, STORE)).expect("a manifest");
+        let (logs, life) = (manifest.state().logs.len(), Life(manifest.state().life.0 + 1));
+        let mut driver = Driver { world, disk, manifest, damage, logs };
+        driver.commit(vec![Edit::Opened { life }], &mut |_| {}).expect("a checkpoint");
+        driver
+    }
+
+    fn commit(&mut self, edits: Vec<Edit>, before_turn: &mut dyn FnMut(&SimWorld)) -> Result<(), ManifestError> {
+        let mut response = Box::pin(self.manifest.edits().submit(edits));
+        while let Some(mut commit) = self.manifest.stage().map(Box::pin) {
+            loop {
+                if let Some(done) = poll(&mut commit) {
+                    break self.manifest.settle(done);
+                }
+                before_turn(&self.world);
+                self.disk.turn(Wait::Event).expect("a turn");
+            }
+        }
+        poll(&mut response).expect("a response")
+    }
+
+    fn add_logs(&mut self, before_turn: &mut dyn FnMut(&SimWorld)) -> Result<(), ManifestError> {
+        let id = |number: usize| LogId { topic: topic(format!("{number:0150}")), range: RangeNumber::default() };
+        let edits = (self.logs..).take(LOGS_PER_COMMIT).map(|number| Edit::LogCreated { log: id(number) });
+        self.commit(edits.collect(), before_turn).map(|()| self.logs += LOGS_PER_COMMIT)
+    }
+
+    /// Adds logs until the manifest doubles. Returns the disk as it was before the last commit.
+    fn grow(&mut self) -> Result<SimWorld, ManifestError> {
+        let bytes = self.manifest.bytes();
+        loop {
+            let before = self.world.crash_image(1, Loss::DropAll);
+            self.add_logs(&mut |_| {})?;
+            if self.manifest.bytes() == 2 * bytes {
+                return Ok(before);
+            }
+        }
+    }
+}
+
+/// Checks that a crash left `logs`, perhaps with one more commit, and that each copy alone is then up to date.
+fn check_recovery(world: SimWorld, logs: usize) {
+    let mut driver = Driver::open(world);
+    assert_eq!(driver.damage, [""; 0]);
+    assert!([logs, logs + LOGS_PER_COMMIT].contains(&driver.logs), "{} of {logs} logs", driver.logs);
+    driver.add_logs(&mut |_| {}).expect("a commit");
+    for copy in COPIES {
+        assert_eq!(Driver::open(without(driver.world.crash_image(1, Loss::DropAll), copy)).logs, driver.logs);
+    }
+}
+
+fn about_to_grow() -> SimWorld {
+    Driver::open(store_at(JOURNAL_LEVEL)).grow().expect("a growth")
+}
+
+#[test]
+fn a_crash_at_any_turn_of_two_growths_loses_nothing() {
+    let mut original = Driver::open(store_at(JOURNAL_LEVEL));
+    for bytes in [2 * INITIAL_BYTES, 4 * INITIAL_BYTES] {
+        let before = original.grow().expect("a growth");
+        // Every open switches between the odd and the even region.
+        for world in [before.snapshot(), Driver::open(before).world] {
+            let (mut driver, mut seed) = (Driver::open(world), 0);
+            let logs = driver.logs;
+            let grown = driver.add_logs(&mut |world| {
+                seed += 1;
+                crashes(world, seed).into_iter().for_each(|(_, image)| check_recovery(image, logs));
+            });
+            assert!(grown.is_ok() && driver.manifest.bytes() == bytes);
+        }
+    }
+}
+
+#[test]
+fn an_error_in_any_operation_of_a_growth_loses_nothing() {
+    let before = about_to_grow();
+    for what in [What::Errno(Errno::IO), What::Errno(Errno::NOSPC), What::Short, What::FailedSyncDropsDevice] {
+        let mut fired = 0;
+        for index in 1.. {
+            let mut driver = Driver::open(before.snapshot());
+            let operations = driver.world.operations();
+            driver.world.inject(Fault { when: When::KthOperation(index), what: what.clone(), times: Times::Once });
+            let result = driver.add_logs(&mut |_| {});
+            if driver.world.operations() < operations + index {
+                assert!(result.is_ok() && driver.manifest.bytes() > INITIAL_BYTES && fired > 5);
+                break;
+            }
+            fired += driver.world.faults_fired();
+            let [killed, _, cut] = crashes(&driver.world, index);
+            [killed, cut].into_iter().for_each(|(_, image)| check_recovery(image, driver.logs));
+        }
+    }
+}
+
+#[test]
+fn a_failed_flush_of_another_file_at_any_turn_of_a_growth_loses_nothing() {
+    let before = about_to_grow();
+    for failing_turn in 0.. {
+        let (mut driver, mut turns) = (Driver::open(before.snapshot()), 0..);
+        let (other, name) = (driver.world.open(), Name::new("other").expect("a name"));
+        let file =
+            drive(&other, transfer::open(&other, &other.root(), &name, OpenFile::New, Access::Auto)).expect("a file");
+        inject(&driver.world, Verb::Sync, "other", What::FailedSyncDropsDevice, Times::Once);
+        let grown = driver.add_logs(&mut |_| {
+            if turns.next() == Some(failing_turn) {
+                drive(&other, transfer::sync(&other, &file)).expect_err("the flush fails");
+            }
+        });
+        assert!(grown.is_ok() && driver.manifest.bytes() > INITIAL_BYTES);
+        if driver.world.faults_fired() == 0 {
+            break;
+        }
+        check_recovery(driver.world.crash_image(1, Loss::DropAll), driver.logs);
+    }
+}
+
+#[test]
+fn a_copy_that_missed_the_last_write_of_two_growths_does_not_set_the_size() {
+    for copy in COPIES {
+        let mut driver = Driver::open(store_at(JOURNAL_LEVEL));
+        let old = driver.world.read_file(copy).expect("a copy");
+        driver.grow().and_then(|_| driver.grow()).expect("two growths");
+        driver.world.stale(copy, 0, &old[..BLOCK]);
+        check_recovery(driver.world.crash_image(1, Loss::DropAll), driver.logs);
+    }
+}
+
+#[test]
+fn growth_on_a_full_disk_takes_no_space_and_is_retried() {
+    let mut driver = Driver::open(store_at(JOURNAL_LEVEL));
+    driver.world.set_capacity(3 * INITIAL_BYTES + INITIAL_BYTES / 2); // Enough for one copy to grow.
+    let free = driver.world.free_bytes();
+    assert!(matches!(driver.grow(), Err(ManifestError::Full { .. })));
+    assert_eq!(driver.world.free_bytes(), free);
+    assert_eq!(Driver::open(driver.world.crash_image(1, Loss::DropAll)).logs, driver.logs);
+    driver.world.set_capacity(u64::MAX);
+    driver.world.let_pass(2_000);
+    driver.grow().expect("a growth");
+    check_recovery(driver.world.crash_image(1, Loss::DropAll), driver.logs);
+}
+
+#[test]
+fn a_format_1_manifest_grows_only_after_the_upgrade() {
+    let mut driver = Driver::open(store_at(JOURNAL_LEVEL - 1));
+    assert!(matches!(driver.grow(), Err(ManifestError::Full { .. })));
+    assert_eq!(driver.world.read_file(COPIES[0]).map(|copy| copy.len() as u64), Some(INITIAL_BYTES));
+    driver
+        .commit(vec![Edit::Policy(PolicyEdit::Finalized { levels: Levels::CURRENT })], &mut |_| {})
+        .expect("finalized");
+    driver.grow().expect("a growth");
+}
+
+#[test]
+fn a_store_that_outgrew_its_manifest_can_be_viewed_and_snapshotted() {
+    let logs: Vec<_> = (0..12).collect();
+    let mut sim = Sim::open(about_to_grow(), tight(config()), vec![History::default(); logs.len()]);
+    sim.commit(&logs, 2);
+    assert!(sim.machine.snapshot("backup", &logs).expect("turns").expect("a snapshot").is_empty());
+    for world in [sim.power_cut(), restored(&sim.world, "backup").expect("a snapshot")] {
+        assert!(world.read_file(COPIES[0]).is_some_and(|copy| copy.len() as u64 > INITIAL_BYTES));
+        let root = export(&world);
+        let picture = View::open(root.path()).and_then(|view| view.read()).expect("a manifest");
+        assert_eq!((picture.logs.iter().flat_map(|log| &log.segments).count(), picture.damage.len()), (logs.len(), 0));
+        sim.reopen(world).check().expect("nothing is lost");
+    }
+}

@@ -1,0 +1,57 @@
+//! A format-1 store has no journal until its upgrade is finalized.
+
+use crate::fixture::*;
+use crate::manifest::store_at;
+use strandline::policy::JOURNAL_LEVEL;
+use strandline::shard::protocol::{Command, PolicyAsked};
+use strandline::{Config, Gate, PolicyChange};
+use strandline_tests::harness::files;
+
+fn format_1(shards: usize) -> Sim {
+    let world = store_at(JOURNAL_LEVEL - 1);
+    let mut sim =
+        Sim::open(world, tight(Config { shards, audit_bytes: 64 << 10, ..config() }), vec![History::default(); 2]);
+    sim.commit(&[0, 1], 3);
+    sim
+}
+
+#[test]
+fn a_format_1_store_works_without_a_journal() {
+    let mut sim = format_1(1);
+    for end in [3, 4] {
+        assert_eq!(in_segments(&sim.power_cut(), 0), end);
+        sim.assert_durable();
+        sim.pass(60);
+        assert!(paths(&sim.world, "journal/").is_empty());
+        sim = sim.reopen(sim.killed());
+        sim.commit(&[0, 1], 1);
+    }
+}
+
+#[test]
+fn a_crash_at_any_turn_of_an_upgrade_under_load_loses_nothing() {
+    for shards in [1, 2] {
+        let mut sim = format_1(shards);
+        sim.moments = Some(Vec::new());
+        let (queue, (answer, finalized)) = (sim.machine.running().queues[0].clone(), strandline::pending::pair());
+        let (change, admitted) =
+            (PolicyChange::Finalize { gate: Gate::Definitions }, queue.admit(0).expect("admitted"));
+        queue.push(Command::Policy(PolicyAsked { change, actor: "test".into(), answer, admitted }));
+        let is_journalled = (0..100).any(|_| {
+            sim.commit(&[0, 1], 1);
+            (0..2).all(|log| in_segments(&sim.world, log) < sim.histories[log].acknowledged)
+        });
+        assert!(is_journalled);
+        sim.wait(finalized).expect("finalized");
+        sim.check_moments().expect("nothing is lost");
+        sim.assert_durable();
+
+        // An older release would ignore the journal, so it must be locked out before there is one.
+        let mut worlds = sim.moments.iter().flatten().map(|(world, _)| world);
+        let first = worlds.find(|world| !paths(world, "journal/").is_empty()).expect("a journal");
+        for (crash, world) in crashes(first, 1) {
+            let disk = files::Disk::look(&world, &sim.machine.config).expect("a manifest");
+            assert!(disk.state().policies.levels.fields >= JOURNAL_LEVEL, "{crash:?}");
+        }
+    }
+}
