@@ -84,7 +84,7 @@ fn a_directory_left_over_from_a_crash_is_reported_as_a_stray_and_used_by_the_seg
     machine.open().expect("an open");
     machine.run(&[Step::OpenLog(0), Step::Answer]).expect("a log");
     // Stops while the successor is being made: its directory is there, the manifest does not know it yet.
-    machine.run(&[Step::Append { log: 0, batches: 1, records: 1, bytes: 100 }]).expect("an append");
+    machine.run(&[Step::Append { log: 0, batches: 6, records: 1, bytes: 5_500 }]).expect("an append");
     for _ in 0..200 {
         machine.turn().expect("a turn");
         if machine.world.files().iter().any(|(path, _)| path == "t0-r0-s1/data.0") {

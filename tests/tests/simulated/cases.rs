@@ -136,3 +136,8 @@ pub fn turns_of_an_append(machine: &mut Machine, log: usize) -> usize {
     machine.apply(append(log)).expect("room");
     answered(machine)
 }
+
+/// `config` without the journal: every batch goes straight to its segment.
+pub fn direct(config: Config) -> Config {
+    Config { sync: strandline::SyncMode::Dsync, ..config }
+}

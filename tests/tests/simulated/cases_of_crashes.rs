@@ -1,7 +1,7 @@
 //! Cases of crashes by their ids, as far as no other test has them: what is answered before what is durable, what failed rolls and seals
 //! cost, what opening looks at, and what a crash brings back.
 
-use crate::cases::{Operation, append, listen, opened, seal, started};
+use crate::cases::{Operation, append, direct, listen, opened, seal, started};
 use std::cell::Cell;
 use std::collections::HashMap;
 use std::rc::Rc;
@@ -60,7 +60,7 @@ fn cr_01_what_is_answered_as_durable_outlives_a_power_cut_and_what_is_less_says_
 }
 
 /// What fails while a log rolls: a verb, on what.
-const ROLLS: [(Verb, &str); 9] = [
+const ROLLS: [(Verb, &str); 8] = [
     (Verb::CreateDirectory, "t0-r0-s1"),
     (Verb::OpenDirectory, "t0-r0-s1"),
     (Verb::Open, "t0-r0-s1"),
@@ -68,14 +68,12 @@ const ROLLS: [(Verb, &str); 9] = [
     (Verb::Write, "t0-r0-s1"),
     (Verb::Sync, "t0-r0-s1"),
     (Verb::SyncDirectory, "t0-r0-s1"),
-    (Verb::WriteZeroes, "t0-r0-s1"),
     (Verb::Write, "t0-r0-s0"),
 ];
 
 /// Fills a log while something that a roll or a seal needs fails. Gives how often that struck.
 fn roll_under(seed: u64, (verb, path): (Verb, &str), errno: Errno, times: Times) -> Checked<u64> {
     let mut machine = opened(seed, Config { spare_bytes_max: 0, ..small() }, 2);
-    machine.world.set_write_zeroes(verb == Verb::WriteZeroes);
     machine.apply(Step::Reopen)?;
     if path.ends_with("s0") {
         // All but full: nothing is written to it any more but its index and its footer.
@@ -199,7 +197,9 @@ fn at_rest(seed: u64, sabotage: Option<Sabotage>) -> Machine {
 /// Calls `seen` with every world in which a write of log 0 is on its way, and with what a power cut would leave of it.
 fn each_write(machine: &mut Machine, mut seen: impl FnMut(&SimWorld) + 'static) {
     machine.observer = Some(Box::new(move |world: &SimWorld, _: &Model| {
-        let is_write = |one: &Operation| one.is(Verb::Write) && one.path() == "t0-r0-s0/data.0";
+        let is_write = |one: &Operation| {
+            one.is(Verb::Write) && (one.path() == "t0-r0-s0/data.0" || one.path().starts_with("journal/"))
+        };
         if world.pending().iter().any(|line| is_write(&Operation::of(line))) {
             seen(&world.crash_image(0, Loss::DropAll));
         }
@@ -250,8 +250,8 @@ struct Opening {
 const LOGS: usize = 20;
 
 /// A killed store of 20 logs with so many sealed segments each, and a head.
-fn killed(segments: usize) -> Machine {
-    let mut machine = opened(20, Config { manifest_bytes: 1 << 20, spare_bytes_max: 0, ..small() }, LOGS);
+fn killed(config: Config, segments: usize) -> Machine {
+    let mut machine = opened(20, Config { manifest_bytes: 1 << 20, spare_bytes_max: 0, ..config }, LOGS);
     for log in 0..LOGS {
         for _ in 0..segments {
             machine.run(&[append(log), Step::Answer]).expect("a segment");
@@ -287,13 +287,13 @@ fn opening(machine: &mut Machine) -> Opening {
 
 #[test]
 fn cr_19_opening_after_a_kill_looks_at_the_last_segment_of_each_log_whatever_is_before_it() {
-    let few = opening(&mut killed(1));
-    let many = opening(&mut killed(10));
+    let few = opening(&mut killed(small(), 1));
+    let many = opening(&mut killed(small(), 10));
     assert_eq!(few, many, "with one sealed segment in each log, and with ten");
     assert_eq!(many.recovered, LOGS);
     assert!(many.scanned <= (LOGS * small().segment_bytes as usize) as u64 && many.opens <= 2 * LOGS, "{many:?}");
     // An index that does not verify is found when it is needed, and costs its own segment only.
-    let mut machine = killed(10);
+    let mut machine = killed(small(), 10);
     for log in 0..LOGS {
         let path = format!("t{log}-r0-s0/data.0");
         let bytes = machine.world.read_file(&path).expect("the first segment");
@@ -309,19 +309,22 @@ fn cr_19_opening_after_a_kill_looks_at_the_last_segment_of_each_log_whatever_is_
     assert!(touched.iter().all(|one| one.path() == "t0-r0-s0/data.0"), "{touched:?}");
 }
 
+/// Replay adds one of each.
 #[test]
 fn a_dirty_log_costs_one_open_and_one_read_for_each_file_that_may_hold_its_end() {
-    let mut machine = killed(2);
-    listen(&machine);
-    assert!(machine.start(None).expect("it opens"));
-    let mut of_each = HashMap::<(String, Verb), usize>::new();
-    for one in started(&machine).iter().filter(|one| one.path().contains("-r0-")) {
-        for verb in [Verb::Open, Verb::Read, Verb::OpenDirectory].into_iter().filter(|verb| one.is(*verb)) {
-            *of_each.entry((one.path().to_owned(), verb)).or_default() += 1;
+    for (config, most) in [(direct(small()), 1), (small(), 2)] {
+        let mut machine = killed(config, 2);
+        listen(&machine);
+        assert!(machine.start(None).expect("it opens"));
+        let mut of_each = HashMap::<(String, Verb), usize>::new();
+        for one in started(&machine).iter().filter(|one| one.path().contains("-r0-")) {
+            for verb in [Verb::Open, Verb::Read, Verb::OpenDirectory].into_iter().filter(|verb| one.is(*verb)) {
+                *of_each.entry((one.path().to_owned(), verb)).or_default() += 1;
+            }
         }
+        assert!(of_each.len() >= 2 * LOGS, "{of_each:?}");
+        assert!(of_each.iter().all(|((_, verb), times)| *verb != Verb::OpenDirectory && *times <= most), "{of_each:?}");
     }
-    assert!(of_each.len() >= 2 * LOGS, "{of_each:?}");
-    assert!(of_each.iter().all(|((_, verb), times)| *verb != Verb::OpenDirectory && *times == 1), "{of_each:?}");
 }
 
 /// Recovers what a crash has left while the oldest segments of log 0 were given up, and lets what is left of them go. Gives how many of

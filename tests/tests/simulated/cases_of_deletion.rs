@@ -1,7 +1,7 @@
 //! Cases of deletion by their ids: what removal, rolls and closing cost those who append, counted in operations and turns and not in time.
 
 use crate::cases::{
-    MAKING, Operation, answered, append, each_start, listen, opened, rings, seal, started, turns_of_an_append,
+    MAKING, Operation, answered, append, direct, each_start, listen, opened, rings, seal, started, turns_of_an_append,
 };
 use strandline::config::{Config, ConfigError};
 use strandline::{Level, Removal};
@@ -123,7 +123,7 @@ fn dl_02_appends_that_suffer_slow_removal_down() {
     machine.apply(TRIM).expect("a trim");
     until_removed(&mut machine, 1, |_| {});
     let before = machine.running().removed().rate;
-    let when = When::VerbOnPath(Verb::Write, "t1-".to_owned());
+    let when = When::VerbOnPath(Verb::Write, "journal/".to_owned());
     machine.world.inject(Fault { when, what: What::Delay(40), times: Times::Forever });
     let mut rates = vec![before];
     for _ in 0..4_000 {
@@ -139,12 +139,10 @@ fn dl_02_appends_that_suffer_slow_removal_down() {
 }
 
 /// A log of its own is flushed again and again, beside one that is flushed and deleted.
-fn flush_and_delete(turns: usize, gone: Option<Verb>) -> usize {
+fn flush_and_delete(config: Config, turns: usize, gone: Option<Verb>) -> usize {
     let written = |log| Step::AppendAt { log, batches: 1, records: 1, bytes: 300, level: Level::Written };
     let flush = |log| Step::UntilDurable { log, now: true };
-    let mut machine = Machine::new(100 + turns as u64, config());
-    // A flush of each file, and one for all of them.
-    machine.world.set_barrier_works(turns.is_multiple_of(2));
+    let mut machine = Machine::new(100 + turns as u64, config);
     machine.open().expect("an open");
     machine.run(&[Step::OpenLog(0), Step::OpenLog(1), Step::OpenLog(2), Step::Idle]).expect("logs");
     let (shard, remover) = rings(&mut machine);
@@ -153,12 +151,14 @@ fn flush_and_delete(turns: usize, gone: Option<Verb>) -> usize {
         let when = When::VerbOnPath(verb, here.to_owned());
         machine.world.inject(Fault { when, what: What::Errno(Errno::NOENT), times: Times::Forever });
     }
-    for verb in [Verb::Sync, Verb::Barrier] {
+    for verb in [Verb::Sync, Verb::DurableWrite] {
         machine.world.inject(Fault { when: When::Verb(verb), what: What::Delay(20), times: Times::Forever });
     }
     listen(&machine);
-    machine.run(&[written(1), written(2), Step::Turn(8), flush(1), flush(2), Step::Turn(turns)]).expect("a flush");
-    let is_flush = |one: &Operation| one.is_any(&[Verb::Sync, Verb::Barrier]);
+    machine
+        .run(&[written(1), written(2), Step::Answer, flush(1), flush(2), written(1), written(2), Step::Turn(turns)])
+        .expect("a flush");
+    let is_flush = |one: &Operation| one.is_any(&[Verb::Sync, Verb::DurableWrite]);
     let met = machine.world.pending().iter().map(|line| Operation::of(line)).filter(is_flush).count();
     machine.apply(Step::Verb { log: 1, ask: Ask::Delete }).expect("room");
     for round in 0..60 {
@@ -180,9 +180,11 @@ fn flush_and_delete(turns: usize, gone: Option<Verb>) -> usize {
 
 #[test]
 fn dl_05_a_flush_that_meets_a_deletion_at_any_turn_is_no_failure_of_the_disk() {
-    let gone = [None, Some(Verb::Unlink), Some(Verb::RemoveDirectory), Some(Verb::OpenDirectory)];
-    let met: usize = (0..24).flat_map(|turns| gone.map(|gone| flush_and_delete(turns, gone))).sum();
-    assert!(met >= 12, "only {met} deletions met a flush");
+    for config in [direct(config()), config()] {
+        let gone = [None, Some(Verb::Unlink), Some(Verb::RemoveDirectory), Some(Verb::OpenDirectory)];
+        let met: usize = (0..24).flat_map(|turns| gone.map(|gone| flush_and_delete(config.clone(), turns, gone))).sum();
+        assert!(met >= 12, "only {met} deletions met a flush");
+    }
 }
 
 /// Truncation is what writes a segment again here, and shrinking what makes one smaller: both change what others give up.

@@ -92,12 +92,12 @@ fn written_under(preallocate: Preallocate, write_zeroes: bool) -> (bool, usize, 
 }
 
 #[test]
-fn df_05_a_segment_is_written_allocated_or_grows_as_the_strategy_says_and_as_the_disk_can() {
+fn df_05_a_segment_is_preallocated_as_configured_and_never_zero_filled() {
     let whole = (SEGMENT / 4096) as usize;
     for write_zeroes in [false, true] {
-        assert_eq!(written_under(Preallocate::Written, write_zeroes), (true, whole, SEGMENT), "{write_zeroes}");
-        let (anchored, blocks, length) = written_under(Preallocate::Allocated, write_zeroes);
-        assert!(!anchored && (blocks, length) == (whole, SEGMENT), "{write_zeroes}: {anchored}, {blocks}, {length}");
+        for preallocate in [Preallocate::Written, Preallocate::Allocated] {
+            assert_eq!(written_under(preallocate, write_zeroes), (false, whole, SEGMENT), "{preallocate:?}");
+        }
         let (anchored, blocks, length) = written_under(Preallocate::Off, write_zeroes);
         assert!(!anchored && blocks < whole && length < SEGMENT, "{write_zeroes}: {anchored}, {blocks}, {length}");
     }
@@ -223,18 +223,20 @@ fn df_12_a_log_that_never_moves_keeps_no_file_of_another_one() {
 fn df_14_a_slow_allocation_holds_neither_its_own_log_up_nor_its_neighbours() {
     for verb in [Verb::CreateDirectory, Verb::Open, Verb::Allocate, Verb::Sync, Verb::SyncDirectory] {
         let mut machine = opened(14, Config { spare_bytes_max: 0, ..small() }, 3);
+        machine.journal = (1 << 20, 1 << 20); // Write-back does wait for a slow sync, so it must not be needed.
+        machine.apply(Step::Reopen).expect("a larger journal");
         let alone = (0..30).map(|number| turns_of_an_append(&mut machine, 1 + number % 2)).max().expect("some");
         machine.apply(Step::Idle).expect("it rests");
         let when = When::VerbOnPath(verb, "t0-r0-s1".to_owned());
         machine.world.inject(Fault { when, what: What::Delay(5_000), times: Times::Once });
-        machine.run(&[append(0), Step::Answer]).expect("an append");
+        machine.run(&[big(0), Step::Answer].repeat(6)).expect("half a segment");
         let (mut beside, mut most) = (0, 0);
         for number in 0..60 {
             most = most.max(turns_of_an_append(&mut machine, number % 3));
             let is_slow = |line: &String| Operation::of(line).is(verb) && line.contains("t0-r0-s1");
             beside += usize::from(machine.world.pending().iter().any(is_slow));
         }
-        assert!(beside >= 30 && most <= 2 * alone, "{verb:?}: {beside} beside it, up to {most} turns, {alone} alone");
+        assert!(beside >= 30 && most <= alone + 10, "{verb:?}: {beside} beside it, up to {most} turns, {alone} alone");
     }
 }
 

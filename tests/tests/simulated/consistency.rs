@@ -1,5 +1,6 @@
 //! Readers see what is on disk: caches, followers and time lookups track compaction, repair, truncation and trims.
 
+use crate::cases::direct;
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex};
 use std::task::{Context, Poll, Waker};
@@ -80,7 +81,9 @@ impl Fixture {
 fn with_and_without_cache() -> [Fixture; 2] {
     [0, 1 << 20].map(|tail_cache_bytes| {
         let mut store = Fixture::new(Config { tail_cache_bytes, ..small() });
-        store.fill(0..6);
+        store.fill(0..1);
+        assert_eq!(store.offsets(), [0]); // Caching starts with the first read.
+        store.fill(1..6);
         store.wait(store.log.seal()).expect("a seal");
         store.fill(6..8);
         assert_eq!(store.offsets().len(), 8);
@@ -110,9 +113,9 @@ fn no_cache_serves_records_that_compaction_removed() {
 #[test]
 fn no_cache_serves_records_that_a_repair_removed() {
     for mut store in with_and_without_cache() {
-        store.machine.world.rot("t0-r0-s0/data.0", BLOCK as u64 + 300, 1);
+        store.machine.world.rot("t0-r0-s0/data.0", BLOCK as u64 + 1_500, 1);
         store.machine.repair(0, Seq::default()).expect("turns").expect("admitted").expect("a repair");
-        assert_eq!(store.offsets(), [1, 2, 3, 4, 5, 6, 7]);
+        assert_eq!(store.offsets(), [0, 2, 3, 4, 5, 6, 7]);
     }
 }
 
@@ -143,14 +146,18 @@ fn a_table_that_holds_truncated_keys_fails_until_it_restarts() {
         let mut store = Fixture::new(Config { tail_cache_bytes: 1 << 20, ..small() });
         let (mut table, mut rows) = (store.log.table(), BTreeMap::<Vec<u8>, Vec<u8>>::new());
         store.fill(0..10);
-        table.catch_up(&mut rows).expect("all is cached");
+        while table.position() < store.log.latest() {
+            store.wait(table.next(&mut rows)).expect("a read");
+        }
         store.wait(store.log.truncate_to(Offset(5))).expect("a truncation");
         store.fill(105..100 + regrown_to);
         let applied = table.catch_up(&mut rows);
         assert!(matches!(applied, Err(ReadError::OutOfRange { .. })), "{regrown_to}: {applied:?}");
         rows.clear();
         table.restart();
-        store.wait(table.next(&mut rows)).expect("a read");
+        while table.position() < store.log.latest() {
+            store.wait(table.next(&mut rows)).expect("a read");
+        }
         assert_eq!(rows.len() as i64, regrown_to);
     }
 }
@@ -173,7 +180,7 @@ fn a_time_lookup_ignores_the_trimmed_part_of_a_batch() {
 #[test]
 fn a_time_lookup_overtaken_by_a_truncation_or_trim_stays_within_the_new_bounds() {
     for (truncates, time) in [(true, 8), (true, 99), (false, 2)] {
-        let mut store = Fixture::new(small());
+        let mut store = Fixture::new(direct(small()));
         store.fill(0..10);
         store.inject(Verb::Read, What::Delay(2_000), Times::Once);
         let lookup = store.log.offset_at(Time::Client(time));
@@ -191,10 +198,20 @@ fn a_time_lookup_overtaken_by_a_truncation_or_trim_stays_within_the_new_bounds()
 fn reads_of_known_corruption_during_a_truncation_do_not_hang_the_shard() {
     let [mut store, _] = with_and_without_cache();
     store.machine.world.rot("t0-r0-s0/data.0", BLOCK as u64 + 20, 1);
+    store.machine.idle().expect("no shrink closes the segment later");
     store.wait(store.log.read(Offset(0), 1)).expect_err("a corrupt header");
     store.wait(store.log.verify(None)).expect("the log is open and has no background work");
+    store.machine.world.keep_trace(true);
     let truncation = store.log.truncate_to(Offset(7));
-    let (read, lookup) = (store.log.read(Offset(0), 1), store.log.offset_at(Time::Client(0)));
+    // Once it reads the active segment it is running, and its manifest edit is still to come.
+    while !store.machine.world.trace().iter().any(|line| line.contains("Read t0-r0-s1/")) {
+        store.machine.turn().expect("a turn");
+    }
+    let (mut read, lookup) = (store.log.read(Offset(0), 1), store.log.offset_at(Time::Client(0)));
+    store.machine.turn().expect("a turn");
+    assert_eq!(store.log.latest(), Offset(8), "the reads overlap the truncation");
+    assert!(read.try_take().is_none(), "the read waits for the truncation");
+    assert!(!store.machine.world.trace().iter().any(|line| line.contains("t0-r0-s0/")), "it needed no I/O");
     store.wait(truncation).expect("a truncation");
     assert!(matches!(store.wait(read), Err(ReadError::Corrupt { .. })));
     assert!(matches!(store.wait(lookup), Err(ReadError::Corrupt { .. })));

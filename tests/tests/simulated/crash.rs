@@ -1,5 +1,6 @@
 //! Crashes: at every turn of scripted histories, and anywhere in random ones.
 
+use crate::cases::direct;
 use std::cell::Cell;
 use std::rc::Rc;
 use strandline::format::manifest::{Edit, RegionHeader};
@@ -154,7 +155,7 @@ fn the_base_offset_of_a_torn_roll_never_hides_a_record() {
 
 /// The first roll keeps some of its changes and the second one some others; in between the log goes on in its old segment.
 fn tear_two_rolls(first: u64, second: u64) -> Checked {
-    let mut machine = Machine::new(31, small());
+    let mut machine = Machine::new(31, direct(small()));
     machine.open()?;
     // So much that a batch of 5,500 bytes does not fit any more, and small ones do.
     machine.run(&[Step::OpenLog(0), Step::Idle, append(8, 5_500), Step::Idle, append(1, 3_000), Step::Answer])?;

@@ -2,6 +2,7 @@
 //! has none left answers so and goes on when it has.
 
 use super::asked::{answer, ask};
+use crate::cases::direct;
 use std::cell::Cell;
 use std::rc::Rc;
 use std::sync::atomic::Ordering;
@@ -145,7 +146,7 @@ fn a_head_that_was_quiet_goes_on_where_it_ended_and_its_last_block_is_all_that_i
 /// Its mark fills the block, since it will be let go of.
 #[test]
 fn a_head_that_made_room_for_others_goes_on_in_a_block_of_its_own_and_nothing_is_read() {
-    assert_eq!(started_by_an_append(tight(), LOGS), Vec::<String>::new());
+    assert_eq!(started_by_an_append(direct(tight()), LOGS), Vec::<String>::new());
 }
 
 #[test]
@@ -221,7 +222,7 @@ fn any_open_may_find_no_descriptor_for_a_moment_and_nothing_notices() {
 
 #[test]
 fn where_the_host_leaves_none_an_append_and_a_read_say_so_nothing_is_latched_and_they_go_on_when_it_does() {
-    let mut machine = begun(5, tight(), LOGS).expect("logs");
+    let mut machine = begun(5, direct(tight()), LOGS).expect("logs");
     machine.tolerant = true;
     machine.world.set_descriptors(0);
     let refused = ask(&mut machine, 0, 900_001, 300);
@@ -251,7 +252,7 @@ fn where_the_host_leaves_none_an_append_and_a_read_say_so_nothing_is_latched_and
 
 #[test]
 fn where_nothing_can_be_let_go_of_whoever_waits_is_refused_by_name_and_the_others_go_on() {
-    let mut machine = begun(6, tight(), LOGS).expect("logs");
+    let mut machine = begun(6, direct(tight()), LOGS).expect("logs");
     machine.tolerant = true;
     // Logs whose write failed keep their heads open.
     let mut failed = 0;
@@ -308,28 +309,34 @@ fn logs_that_were_read_and_are_all_written_at_once_get_on() {
     }
 }
 
+/// With the journal, that time counts from its write-back.
 #[test]
 fn sc_04_a_log_that_is_idle_holds_one_descriptor_at_most_and_none_after_thirty_seconds() {
-    let idle_close_after = Config::new("x").idle_close_after;
-    assert_eq!(idle_close_after, Some(Duration::from_secs(30)));
-    let config = Config { idle_close_after, idle_mark_after: Duration::from_millis(100), ..small() };
-    let mut machine = begun(7, config, LOGS).expect("logs");
-    let own = 6;
-    machine.world.let_pass(150);
-    machine.apply(Step::Turn(40)).expect("marks");
-    assert!((LOGS..=LOGS + own).contains(&held(&mut machine)), "{}", held(&mut machine));
-    // One goes on: it keeps its own.
-    for _ in 0..40 {
-        machine.world.let_pass(1_000);
-        machine.run(&[append(0, 1, 300), Step::Answer]).expect("an append");
+    for (config, seconds) in [(direct(small()), 40), (small(), 100)] {
+        let idle_close_after = Config::new("x").idle_close_after;
+        assert_eq!(idle_close_after, Some(Duration::from_secs(30)));
+        let config = Config { idle_close_after, idle_mark_after: Duration::from_millis(100), ..config };
+        let mut machine = begun(7, config, LOGS).expect("logs");
+        let own = 6;
+        machine.world.let_pass(150);
+        let until_ns = now_ns(&mut machine) + 1_000_000_000;
+        while now_ns(&mut machine) < until_ns {
+            machine.turn().expect("marks");
+        }
+        assert!((LOGS..=LOGS + own).contains(&held(&mut machine)), "{}", held(&mut machine));
+        // One goes on: it keeps its own.
+        for _ in 0..seconds {
+            machine.world.let_pass(1_000);
+            machine.run(&[append(0, 1, 300), Step::Answer]).expect("an append");
+        }
+        assert!((1..=3 + own).contains(&held(&mut machine)), "{}", held(&mut machine));
+        read_all(&mut machine).expect("all of it");
+        machine.world.let_pass(31_000);
+        machine.apply(Step::Turn(40)).expect("nothing");
+        machine.world.let_pass(31_000);
+        machine.apply(Step::Turn(40)).expect("nothing");
+        assert!(held(&mut machine) <= own, "{}", held(&mut machine));
     }
-    assert!((1..=3 + own).contains(&held(&mut machine)), "{}", held(&mut machine));
-    read_all(&mut machine).expect("all of it");
-    machine.world.let_pass(31_000);
-    machine.apply(Step::Turn(40)).expect("nothing");
-    machine.world.let_pass(31_000);
-    machine.apply(Step::Turn(40)).expect("nothing");
-    assert!(held(&mut machine) <= own, "{}", held(&mut machine));
 }
 
 /// Each mark is a durable write: a log that is written now and then would have one for each append.
@@ -338,7 +345,7 @@ fn where_descriptors_are_few_a_log_rests_longer_before_it_gets_its_mark() {
     // Room for many times as many heads, or for each and little else.
     for (most, rest_ms) in [(16 * LOGS, 100), (LOGS, 1_000)] {
         let idle_mark_after = Duration::from_millis(100);
-        let config = Config { idle_mark_after, descriptors_max: Some(most), ..small() };
+        let config = Config { idle_mark_after, descriptors_max: Some(most), ..direct(small()) };
         let mut machine = begun(9, config, LOGS).expect("logs");
         machine.world.let_pass(5_000);
         machine.apply(Step::Turn(40)).expect("all rest");
@@ -372,4 +379,31 @@ fn a_log_that_is_being_roused_is_not_told_to_be_clean_however_long_that_takes() 
     machine
         .apply(Step::PowerFailure { loss: Loss::DropAll, again_after: None })
         .expect("what was acknowledged is there");
+}
+
+#[test]
+fn journalled_appends_need_no_descriptor_and_write_back_resumes_when_there_are_some() -> Checked {
+    let mut machine = begun(5, tight(), 0)?;
+    machine.journal = (1 << 20, 1 << 20);
+    machine.apply(Step::Reopen)?;
+    (0..LOGS).try_for_each(|log| machine.run(&[Step::OpenLog(log), Step::Answer]))?;
+    (0..LOGS).try_for_each(|log| machine.apply(append(log, 1, 300)))?;
+    machine.answer_all()?;
+    assert!(machine.world.holders("t0-r0-s0/data.0").is_empty());
+    machine.world.set_descriptors(0);
+    machine.run(&[append(0, 1, 300), Step::Answer, Step::Read { log: 0, per_mille: 999, bytes: 1 }, Step::Answer])?;
+    machine.tolerant = true;
+    machine.run(&[Step::Verb { log: 0, ask: Ask::Seal }, Step::Answer])?;
+    assert!(machine.info(0)?.expect("statistics").failed.is_some(), "write-back cannot open the segment");
+    machine.world.set_descriptors(usize::MAX);
+    machine.tolerant = false;
+    machine.run(&[
+        Step::LetPass(200),
+        Step::Turn(100),
+        Step::Verb { log: 0, ask: Ask::Seal },
+        Step::Answer,
+        append(0, 1, 300),
+        Step::Answer,
+    ])?;
+    machine.apply(Step::PowerFailure { loss: Loss::DropAll, again_after: None })
 }

@@ -9,14 +9,17 @@ use strandline_disk::{Errno, Verb};
 use strandline_tests::harness::machine::small;
 use strandline_tests::harness::seeds::{for_each_seed, outcome};
 use strandline_tests::harness::{Machine, Step};
-use strandline_tests::tiers::faults::{Plan, Setup, Way, ways};
+use strandline_tests::tiers::faults::{self, Plan, Setup, Way, replays, ways};
 
 const fn append(log: usize, batches: usize, bytes: usize) -> Step {
     Step::Append { log, batches, records: 2, bytes }
 }
 
+/// Each write path, and the file that takes the commits of log 0.
+const PATHS: [(Setup, &str); 2] = [(Setup::Chosen, "journal/"), (Setup::Dsync, "t0-r0-s0/")];
+
 fn begin(seed: u64) -> strandline_tests::harness::Checked<Machine> {
-    strandline_tests::tiers::faults::begin(seed, Setup::Chosen, None)
+    faults::begin(seed, Setup::Chosen, None)
 }
 
 /// Lets every other operation of every script fail in these ways, once and for ever: the process decides which half. All of them, and the other setups, are for a campaign.
@@ -40,6 +43,19 @@ fn every_operation_fails_in(setup: Setup, is_wanted: impl Fn(&What) -> bool) {
 }
 
 #[test]
+fn the_replay_script_reaches_write_back_checkpoints_and_replay() {
+    let mut machine = begin(1).expect("a start");
+    machine.world.keep_trace(true);
+    machine.run(&replays()).expect("no faults");
+    let trace = machine.world.trace();
+    let (before, after) = trace.split_at(trace.iter().position(|line| line.starts_with("kill")).expect("a kill"));
+    let has = |lines: &[String], parts: &[&str]| lines.iter().any(|line| parts.iter().all(|part| line.contains(part)));
+    assert!(has(before, &["Sync t0-r0-s0/"]), "no write-back: {before:#?}");
+    assert!(has(before, &["DurableWrite journal/ring", " at 0.."]), "no checkpoint: {before:#?}");
+    assert!(has(after, &["Read journal/ring"]) && has(after, &[" Write t1-r0-s0/"]), "no replay: {after:#?}");
+}
+
+#[test]
 fn any_operation_may_answer_eio() {
     every_operation_fails(|what| *what == What::Errno(Errno::IO));
 }
@@ -59,11 +75,10 @@ fn any_operation_may_be_interrupted_or_put_off() {
     every_operation_fails(|what| [What::Errno(Errno::INTR), What::Errno(Errno::AGAIN)].contains(what));
 }
 
-/// A file that is made ahead is given up when its sync fails. That takes operations of its own, and a log's flush that came back meanwhile was
-/// believed, although the failed one had taken its batches along.
+/// A flush that completes beside a failed one may have lost its data to it, which the page cache then hides.
 #[test]
 fn a_flush_that_fails_beside_the_logs_is_heeded_before_theirs() {
-    every_operation_fails_in(Setup::BarrierAndRecycling, |what| *what == What::FailedSyncDropsDevice);
+    every_operation_fails_in(Setup::BufferedJournal, |what| *what == What::FailedSyncDropsDevice);
 }
 
 #[test]
@@ -101,45 +116,51 @@ fn making_a_store_may_fail_at_any_operation() {
 
 #[test]
 fn cr_04_every_completion_is_checked_and_the_log_is_latched() {
-    for what in [What::Errno(Errno::IO), What::Errno(Errno::NOSPC)] {
-        let mut machine = begin(4).expect("a start");
-        let path = When::VerbOnPath(Verb::Write, "t0-r0-s0/".to_owned());
-        machine.world.inject(Fault { when: path, what, times: Times::Once });
-        let failed = ask(&mut machine, 0, 1, 300);
-        let error = answer(&mut machine, failed).expect_err("the write failed");
-        assert!(
-            matches!(&error, AppendError::Failed { latch, .. } if latch.segment.to_string() == "t0-r0-s0"),
-            "{error}"
-        );
-        let later = ask(&mut machine, 0, 2, 300);
-        let error = answer(&mut machine, later).expect_err("the log is latched");
-        assert!(matches!(error, AppendError::Latched { .. }), "{error}");
-        let other = ask(&mut machine, 1, 3, 300);
-        answer(&mut machine, other).expect("the other log goes on");
+    for (setup, path) in PATHS {
+        for what in [What::Errno(Errno::IO), What::Errno(Errno::NOSPC)] {
+            let mut machine = faults::begin(4, setup, None).expect("a start");
+            let path = When::VerbOnPath(Verb::Write, path.to_owned());
+            machine.world.inject(Fault { when: path, what, times: Times::Once });
+            let failed = ask(&mut machine, 0, 1, 300);
+            let error = answer(&mut machine, failed).expect_err("the write failed");
+            assert!(
+                matches!(&error, AppendError::Failed { latch, .. } if latch.segment.to_string() == "t0-r0-s0"),
+                "{error}"
+            );
+            let later = ask(&mut machine, 0, 2, 300);
+            let error = answer(&mut machine, later).expect_err("the log is latched");
+            assert!(matches!(error, AppendError::Latched { .. }), "{error}");
+            let other = ask(&mut machine, 1, 3, 300);
+            answer(&mut machine, other).expect("the other log goes on");
+        }
     }
 }
 
 #[test]
 fn cr_21_a_failed_sync_is_never_followed_by_an_acknowledgement() {
-    for what in [What::FailedSyncDropsDirty, What::FailedSyncDropsDevice] {
-        let mut machine = begin(5).expect("a start");
-        let path = When::VerbOnPath(Verb::Write, "t0-r0-s0/".to_owned());
-        machine.world.inject(Fault { when: path, what, times: Times::Once });
-        let failed = ask(&mut machine, 0, 1, 300);
-        answer(&mut machine, failed).expect_err("the sync failed");
-        for serial in 2..5 {
-            let later = ask(&mut machine, 0, serial, 300);
-            answer(&mut machine, later).expect_err("the log is latched, though the disk would answer well");
+    for (setup, path) in PATHS {
+        for what in [What::FailedSyncDropsDirty, What::FailedSyncDropsDevice] {
+            let mut machine = faults::begin(5, setup, None).expect("a start");
+            let path = When::VerbOnPath(Verb::Write, path.to_owned());
+            machine.world.inject(Fault { when: path, what, times: Times::Once });
+            machine.tolerant = true;
+            machine.run(&[append(0, 1, 300), Step::Answer]).expect("a response");
+            assert!(machine.model.logs[0].failed, "the sync failed");
+            for serial in 2..5 {
+                let later = ask(&mut machine, 0, serial, 300);
+                answer(&mut machine, later).expect_err("the log is latched, though the disk would answer well");
+            }
+            machine
+                .run(&[Step::Reopen, append(0, 1, 300), Step::Answer, Step::Reopen])
+                .expect("acknowledged records stay");
         }
-        machine.tolerant = true;
-        machine.run(&[Step::Reopen, append(0, 1, 300), Step::Answer, Step::Reopen]).expect("acknowledged records stay");
     }
 }
 
 #[test]
 fn a_full_disk_refuses_appends_and_goes_on_by_itself_when_there_is_room() {
     let mut machine = begin(6).expect("a start");
-    machine.apply(Step::Idle).expect("idle");
+    machine.run(&[append(0, 2, 5_500), Step::Idle]).expect("the next segment is prepared");
     let used: usize = machine.world.files().iter().map(|(path, _)| machine.world.allocated_blocks(path) * 4096).sum();
     machine.world.set_capacity(used as u64);
     let (mut serial, mut taken) = (0, 0);
@@ -207,6 +228,7 @@ fn cr_17_a_segment_whose_edit_failed_and_landed_keeps_its_name_through_a_power_f
         let mut machine = begin(seed)?;
         machine.tolerant = true;
         machine.world.keep_trace(true);
+        machine.apply(append(0, 2, 5_500))?;
         let is_named = |line: &String| line.starts_with("land") && line.contains("SyncDirectory t0-r0-s1");
         while !machine.world.trace().iter().any(is_named) {
             machine.turn()?;
@@ -215,7 +237,7 @@ fn cr_17_a_segment_whose_edit_failed_and_landed_keeps_its_name_through_a_power_f
         let write = When::VerbOnPath(Verb::DurableWrite, "manifest/b".to_owned());
         machine.world.inject(Fault { when: write, what: What::Errno(Errno::NOSPC), times: Times::Forever });
         // The head is full, and its successor is wanted again, until the process dies somewhere on the way to it.
-        machine.run(&[append(0, 4, 5_500), Step::Answer])?;
+        machine.run(&[append(0, 2, 5_500), Step::Answer])?;
         machine.world.let_pass(200);
         machine.run(&[append(0, 4, 5_500), Step::Turn(seed as usize % 30)])?;
         struck += machine.world.faults_fired();

@@ -32,8 +32,7 @@ const fn append(log: usize, batches: usize, bytes: usize, level: Level) -> Step 
 
 #[test]
 fn a_crash_at_any_turn_of_pipelined_commits_of_every_level_keeps_what_was_answered() {
-    for (place, sync) in [SyncMode::Auto, SyncMode::Dsync, SyncMode::PerFile, SyncMode::Barrier].into_iter().enumerate()
-    {
+    for (place, sync) in [SyncMode::Auto, SyncMode::Dsync, SyncMode::PerFile].into_iter().enumerate() {
         for small_commits in [SmallCommits::Rewrite, SmallCommits::Pad] {
             let mut machine = Machine::new(1 + place as u64, pipelined(sync, small_commits));
             let count = Rc::new(Cell::new(0));

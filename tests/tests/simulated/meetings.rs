@@ -1,7 +1,7 @@
 //! What meets in a store: a verb and what waits behind it, work in the background and what is given up meanwhile, one log's failure and
 //! the others. Driven by hand on the simulated disk, one turn earlier or later each time.
 
-use super::cases::{answer_of, opened as opened_with, send};
+use super::cases::{answer_of, direct, opened as opened_with, send};
 use std::time::Duration;
 use strandline::batch::Batch;
 use strandline::config::Config;
@@ -306,35 +306,41 @@ fn a_batch_that_a_fence_refused_an_hour_ahead_does_not_turn_the_time_back() {
 
 #[test]
 fn a_batch_that_met_a_full_disk_an_hour_ahead_does_not_turn_the_time_back() {
-    let mut machine = nine_minutes_ahead_and_an_hour(15);
-    machine.tolerant = true;
-    let when = When::VerbOnPath(Kind::Write, "t0-r0-s0".to_owned());
-    machine.world.inject(Fault { when, what: What::Errno(Errno::NOSPC), times: Times::Once });
-    machine.run(&[append(0), Step::Answer, Step::Jump(-4_140_000), Step::Turn(600)]).expect("a refusal");
-    assert_eq!(machine.world.faults_fired(), 1);
-    machine.run(&[append(0), Step::Answer, Step::Turn(600), append(0), Step::Answer]).expect("the log goes on");
-    machine.run(&[Step::Reopen]).expect("stamps stay");
-    assert!(machine.model.logs[0].held.len() > 1, "{:?}", machine.model.logs[0].held.len());
+    for (config, path) in [(small(), "journal/"), (direct(small()), "t0-r0-s0")] {
+        let mut machine = nine_minutes_ahead_and_an_hour(15);
+        machine.config = config.check().expect("valid");
+        machine.run(&[Step::Reopen, Step::Verb { log: 0, ask: Ask::Verify }, Step::Answer]).expect("the write path");
+        machine.tolerant = true;
+        let when = When::VerbOnPath(Kind::Write, path.to_owned());
+        machine.world.inject(Fault { when, what: What::Errno(Errno::NOSPC), times: Times::Once });
+        machine.run(&[append(0), Step::Answer, Step::Jump(-4_140_000), Step::Turn(600)]).expect("a refusal");
+        assert_eq!(machine.world.faults_fired(), 1);
+        machine.run(&[append(0), Step::Answer, Step::Turn(600), append(0), Step::Answer]).expect("the log goes on");
+        machine.run(&[Step::Reopen]).expect("stamps stay");
+        assert!(machine.model.logs[0].held.len() > 1, "{:?}", machine.model.logs[0].held.len());
+    }
 }
 
 #[test]
 fn a_segment_that_was_rewritten_while_a_flush_failed_does_not_take_the_place_of_the_old_one() {
-    let mut fired = 0;
-    for turns in 0..TURNS {
-        let mut machine = opened(13, 2);
-        machine.run(&[append(0), append(0), append(0), ask(Ask::Seal), append(1), Step::Idle]).expect("appends");
-        machine.tolerant = true;
-        machine.run(&[ask(Ask::Truncate(At::Back(1))), Step::Turn(turns)]).expect("turns");
-        let when = When::VerbOnPath(Kind::Write, "t1-r0-s0".to_owned());
-        machine.world.inject(Fault { when, what: What::FailedSyncDropsDevice, times: Times::Once });
-        machine.run(&[append(1), Step::Answer]).expect("answers");
-        fired += machine.world.faults_fired();
-        machine.world.clear_faults();
-        machine.tolerant = false;
-        let cut = Step::PowerFailure { loss: Loss::DropAll, again_after: None };
-        machine.apply(cut).unwrap_or_else(|text| panic!("after {turns} turns: {text}"));
+    for (config, path) in [(small(), "journal/"), (direct(small()), "t1-r0-s0")] {
+        let mut fired = 0;
+        for turns in 0..TURNS {
+            let mut machine = opened_with(13, config.clone(), 2);
+            machine.run(&[append(0), append(0), append(0), ask(Ask::Seal), append(1), Step::Idle]).expect("appends");
+            machine.tolerant = true;
+            machine.run(&[ask(Ask::Truncate(At::Back(1))), Step::Turn(turns)]).expect("turns");
+            let when = When::VerbOnPath(Kind::Write, path.to_owned());
+            machine.world.inject(Fault { when, what: What::FailedSyncDropsDevice, times: Times::Once });
+            machine.run(&[append(1), Step::Answer]).expect("answers");
+            fired += machine.world.faults_fired();
+            machine.world.clear_faults();
+            machine.tolerant = false;
+            let cut = Step::PowerFailure { loss: Loss::DropAll, again_after: None };
+            machine.apply(cut).unwrap_or_else(|text| panic!("after {turns} turns: {text}"));
+        }
+        assert!(fired > 0, "no flush failed");
     }
-    assert!(fired > 0, "no flush failed");
 }
 
 /// Found by a durable write that failed below a store on the real ring: it made the next segment of one log, and took along what another log
@@ -346,8 +352,9 @@ fn a_durable_write_that_fails_in_the_making_of_a_segment_takes_along_what_other_
     let used: Vec<Step> = (0..40).flat_map(|_| [fill, Step::Idle]).collect();
     let mut fired = 0;
     for segment in 4..8 {
-        let mut machine = opened_with(16, Config { spare_files_min: 2, ..small() }, 2);
-        machine.run(&used).expect("appends, and files for the pool");
+        let mut machine = opened_with(16, direct(small()), 2);
+        machine.run(&used).expect("appends");
+        machine.run(&[ask(Ask::Trim(At::Back(1))), Step::Idle]).expect("files for the pool");
         machine.tolerant = true;
         machine.world.inject(Fault {
             when: When::VerbOnPath(Kind::DurableWrite, format!("t0-r0-s{segment}/")),

@@ -1,5 +1,6 @@
 //! Pressure: what a store does while the disk fills, at every stage, and how it comes back by itself.
 
+use crate::cases::direct;
 use std::cell::Cell;
 use std::rc::Rc;
 use strandline::config::Config;
@@ -20,6 +21,9 @@ const SOFT: u64 = 1 << 20;
 const HARD: u64 = 512 << 10;
 const RESERVE: u64 = 64 << 10;
 const RESERVE_FILE: &str = "strandline.reserve";
+
+/// Makes log 1 prepare its next segment.
+const HALF_A_SEGMENT: Step = Step::Append { log: 1, batches: 6, records: 1, bytes: 5_500 };
 
 fn config() -> Config {
     let (free_soft_bytes, free_hard_bytes) = (Some(SOFT), Some(HARD));
@@ -46,7 +50,7 @@ fn large() -> Config {
     Config { segment_bytes, arena_bytes, batch_bytes_max: 60 << 10, commit_bytes_max: 128 << 10, ..config() }
 }
 
-/// Half a segment a round, so slowly that each successor is written whole before it is needed.
+/// Appends half a segment per round.
 fn fill(machine: &mut Machine, rounds: usize) -> Checked {
     let bytes = machine.config.batch_bytes_max as usize * 9 / 10;
     let batches = machine.config.segment_bytes as usize / 2 / bytes;
@@ -66,7 +70,7 @@ fn leave(machine: &Machine, free: u64) {
 /// Has a segment of the other log made, so that the store looks at the disk.
 fn look(machine: &mut Machine) -> Checked {
     machine.run(&[Step::Verb { log: 1, ask: Ask::Seal }, Step::Answer])?;
-    machine.run(&[Step::Append { log: 1, batches: 1, records: 1, bytes: 100 }, Step::Answer, Step::Idle])
+    machine.run(&[HALF_A_SEGMENT, Step::Answer, Step::Idle])
 }
 
 fn spares(world: &SimWorld) -> usize {
@@ -155,7 +159,7 @@ fn under_the_hard_mark_appends_are_refused_and_everything_else_goes_on() {
     machine.world.set_capacity(used(&machine.world).saturating_sub(spare) + HARD / 2);
     let run = outcome(|| {
         machine.run(&[Step::Verb { log: 1, ask: Ask::Seal }, Step::Answer])?;
-        machine.run(&[Step::Append { log: 1, batches: 1, records: 1, bytes: 100 }, Step::Turn(2)])?;
+        machine.run(&[HALF_A_SEGMENT, Step::Turn(2)])?;
         machine.apply(Step::Answer)
     });
     run.unwrap_or_else(|text| panic!("{text}"));
@@ -374,17 +378,15 @@ fn a_log_whose_write_met_a_full_disk_goes_on_by_itself_when_there_is_room() {
     assert!(healed >= 10, "only {healed} logs went on");
 }
 
-/// The rest of the next segment waited for appends, which waited for it: no append was taken until the log was trimmed or opened again.
 #[test]
-fn a_log_whose_next_segment_is_half_written_goes_on_too() {
-    let (segment_bytes, preallocate) = (1 << 20, Preallocate::Written);
-    let mut machine = Machine::new(5, Config { segment_bytes, preallocate, ..small() });
+fn a_log_with_a_prepared_segment_resumes_after_its_journal_write_found_no_space() {
+    let mut machine = Machine::new(5, small());
     machine.open().expect("an open");
-    let append = Step::Append { log: 0, batches: 10, records: 1, bytes: 5_000 };
-    machine.run(&[Step::OpenLog(0), append, Step::Idle, append, Step::Idle]).expect("appends");
+    let append = Step::Append { log: 0, batches: 7, records: 1, bytes: 5_000 };
+    machine.run(&[Step::OpenLog(0), Step::Idle, append, Step::Idle]).expect("appends");
     let next = machine.world.files().iter().any(|(path, _)| path.starts_with("t0-r0-s1/"));
     assert!(next, "the next segment is not begun: it tells nothing");
-    let when = When::VerbOnPath(Verb::Write, "t0-r0-s0/".to_owned());
+    let when = When::VerbOnPath(Verb::Write, "journal/".to_owned());
     machine.world.inject(Fault { when, what: What::Errno(Errno::NOSPC), times: Times::Once });
     machine.tolerant = true;
     machine.run(&[append, Step::Answer]).expect("refused");
@@ -399,14 +401,12 @@ fn a_log_whose_next_segment_is_half_written_goes_on_too() {
 fn a_log_whose_flush_fails_behind_a_write_without_room_waits_for_the_next_open() {
     let mut struck = 0;
     for seed in 0..50 {
-        let mut machine = Machine::new(seed, small());
+        let mut machine = Machine::new(seed, direct(small()));
         machine.open().expect("an open");
         let append = Step::Append { log: 0, batches: 2, records: 1, bytes: 700 };
         let written = Step::AppendAt { log: 0, batches: 1, records: 1, bytes: 300, level: Level::Written };
         machine.run(&[Step::OpenLog(0), append, Step::Answer, Step::Idle, written, Step::Answer]).expect("appends");
-        for (verb, path, errno) in
-            [(Verb::Write, "t0-r0-s0/", Errno::NOSPC), (Verb::Sync, "", Errno::IO), (Verb::Barrier, "", Errno::IO)]
-        {
+        for (verb, path, errno) in [(Verb::Write, "t0-r0-s0/", Errno::NOSPC), (Verb::Sync, "", Errno::IO)] {
             let when = When::VerbOnPath(verb, path.to_owned());
             machine.world.inject(Fault { when, what: What::Errno(errno), times: Times::Once });
         }

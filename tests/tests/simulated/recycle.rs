@@ -3,9 +3,9 @@
 
 use std::cell::Cell;
 use std::rc::Rc;
+use strandline::Offset;
 use strandline::config::Config;
 use strandline::format::segment::{SegmentHeader, SegmentState};
-use strandline::{LogId, LogOptions, Offset, RangeNumber, Topic};
 use strandline_disk::sim::{Fault, Loss, SimWorld, Times, What, When};
 use strandline_disk::{Errno, Verb};
 use strandline_tests::harness::files::Disk;
@@ -15,7 +15,7 @@ use strandline_tests::harness::seeds::{for_each_seed, outcome};
 use strandline_tests::harness::step::{Ask, At};
 use strandline_tests::harness::{Checked, Machine, Step};
 
-/// About four segments, so slowly that each successor is written whole before it is needed.
+/// Appends about four segments.
 fn fill(machine: &mut Machine) -> Checked {
     let append = Step::Append { log: 0, batches: 2, records: 2, bytes: 5_500 };
     (0..20).try_for_each(|_| machine.run(&[append, Step::Idle]))
@@ -60,7 +60,7 @@ fn a_segment_that_was_given_up_becomes_a_later_one() {
     assert!(before.iter().all(|(_, header)| header.state == SegmentState::Spare && header.size == 64 << 10));
     let files = data_files(&machine.world);
     machine.world.keep_trace(true);
-    fill(&mut machine).expect("appends");
+    machine.run(&[Step::Append { log: 0, batches: 27, records: 2, bytes: 5_500 }, Step::Idle]).expect("three segments");
     let trace = machine.world.trace();
     let made = |line: &&String| ["Allocate", "CreateDirectory", "Unlink"].iter().any(|what| line.contains(what));
     assert_eq!(trace.iter().filter(made).count(), 0, "nothing is allocated and nothing unlinked");
@@ -99,7 +99,7 @@ fn what_of_a_file_was_never_written_is_filled_before_it_is_used_again() {
     let machine = recycled(4, config);
     let found = spares(&machine.world);
     assert!(found.len() >= 3, "{found:?}");
-    // What a barrier of another file relies on.
+    // Fully written, so that overwriting it needs no metadata update.
     assert!(found.iter().all(|(path, _)| machine.world.is_anchored(path, 0, 64 << 10)));
 }
 
@@ -170,117 +170,15 @@ fn every_file_is_live_spare_or_on_its_way_out() {
     assert!(machine.read(0, Offset(0), 100).expect("an answer").is_err());
 }
 
-/// A machine whose pool is filled ahead: nothing is given up in it.
-fn growing(seed: u64) -> Machine {
-    let mut config = small();
-    config.spare_files_min = 2;
-    machine(seed, config)
-}
-
-#[test]
-fn df_11_files_are_made_ahead_where_segments_ask_for_more_than_come_back() {
-    for zeroes in [false, true] {
-        let mut machine = growing(10);
-        machine.world.set_write_zeroes(zeroes);
-        machine.run(&[Step::Reopen]).expect("the disk says so when it is opened");
-        fill(&mut machine).expect("appends");
-        let made = spares(&machine.world);
-        assert_eq!(made.len(), 2, "{made:?}");
-        assert!(
-            made.iter().all(|(path, header)| header.size == 64 << 10 && machine.world.is_anchored(path, 0, 64 << 10))
-        );
-        machine.world.keep_trace(true);
-        fill(&mut machine).expect("appends");
-        let trace = machine.world.trace();
-        let taken = trace.iter().filter(|line| line.contains("start") && line.contains("Rename spare/")).count();
-        assert!(taken >= 3, "{taken} were taken");
-        assert_eq!(spares(&machine.world).len(), 2, "and others made for them");
-        machine.run(&[Step::Reopen]).expect("all of it is read back");
-        assert_eq!(machine.running().report.strays, [""; 0]);
-    }
-}
-
-/// What the drive does by itself holds commits up as well: it is asked for a burst at a time.
-#[test]
-fn a_file_that_is_made_ahead_of_zeros_that_the_drive_writes_is_made_in_bursts() {
-    const SIZE: u64 = 32 << 20;
-    let mut machine = Machine::new(13, Config { segment_bytes: SIZE, spare_files_min: 1, ..small() });
-    machine.world.set_write_zeroes(true);
-    machine.world.keep_trace(true);
-    machine.open().expect("an open");
-    machine.run(&MADE).expect("a log");
-    let id = LogId { topic: Topic::new("t0").expect("short"), range: RangeNumber::default() };
-    let options = LogOptions { segment_bytes: Some(SIZE), ..LogOptions::default() };
-    assert!(machine.running().open_log_with(id, options).is_some());
-    // Through the first one, which is smaller, and into the next: a file of this size is missed twice.
-    for _ in 0..420 {
-        machine.run(&[Step::Append { log: 0, batches: 1, records: 1, bytes: 12_000 }, Step::Idle]).expect("room");
-    }
-    let trace = machine.world.trace();
-    let begun = trace.iter().filter(|line| line.contains("start") && line.contains("WriteZeroes spare/"));
-    let bursts: Vec<_> = begun.map(|line| line.split([' ']).find(|word| word.contains("..")).unwrap_or(line)).collect();
-    assert_eq!(bursts, [format!("0..{}", SIZE / 2), format!("{}..{SIZE}", SIZE / 2)], "{trace:?}");
-    let made = spares(&machine.world);
-    assert!(matches!(&made[..], [(path, _)] if machine.world.is_anchored(path, 0, SIZE as usize)), "{made:?}");
-}
-
 #[test]
 fn a_pool_that_may_hold_nothing_is_not_filled() {
-    let mut config = small();
-    (config.spare_files_min, config.spare_bytes_max) = (2, 0);
-    let mut machine = machine(11, config);
-    fill(&mut machine).expect("appends");
+    let machine = recycled(11, Config { spare_bytes_max: 0, ..small() });
     assert!(spares(&machine.world).is_empty());
 }
 
 #[test]
-fn a_crash_at_any_turn_of_filling_ahead_leaves_nothing_behind_that_nobody_knows() {
-    let count = Rc::new(Cell::new(0));
-    let mut machine = growing(12);
-    let run = outcome(|| {
-        let append = Step::Append { log: 0, batches: 10, records: 2, bytes: 5_500 };
-        machine.run(&[append, Step::Answer, append, Step::Answer])?;
-        machine.observer = Some(crash_at_every_turn(machine.config.clone(), 1, count.clone()));
-        machine.run(&[Step::Idle])
-    });
-    if let Err(text) = run {
-        panic!("{text}");
-    }
-    eprintln!("{} crash images", count.get());
-    assert!(count.get() > 50);
-    assert!(!spares(&machine.world).is_empty());
-}
-
-/// It is removed as anything else is, and a crash on the way leaves what the next open knows.
-#[test]
-fn what_cannot_be_made_ahead_does_not_stay_in_the_pool() {
-    for (verb, zeroes) in [(Verb::Write, false), (Verb::WriteZeroes, true)] {
-        let count = Rc::new(Cell::new(0));
-        let mut machine = growing(14);
-        machine.world.set_write_zeroes(zeroes);
-        machine.run(&[Step::Reopen]).expect("the disk says so when it is opened");
-        let when = When::VerbOnPath(verb, "spare/".to_owned());
-        machine.world.inject(Fault { when, what: What::Errno(Errno::IO), times: Times::Once });
-        machine.world.keep_trace(true);
-        let run = outcome(|| {
-            let append = Step::Append { log: 0, batches: 10, records: 2, bytes: 5_500 };
-            machine.run(&[append, Step::Answer, append, Step::Answer])?;
-            machine.observer = Some(crash_at_every_turn(machine.config.clone(), 1, count.clone()));
-            machine.run(&[Step::Idle])
-        });
-        assert!(run.is_ok(), "{run:?}");
-        assert_eq!(machine.world.faults_fired(), 1);
-        let trace = machine.world.trace();
-        let unlinked = trace.iter().any(|line| line.contains("Unlink spare/"));
-        assert!(unlinked, "{trace:#?}");
-        spares(&machine.world);
-        eprintln!("{} crash images", count.get());
-    }
-}
-
-#[test]
 fn what_a_crash_left_half_filled_in_the_pool_is_removed_at_the_next_open() {
-    let mut machine = growing(13);
+    let mut machine = machine(13, small());
     machine.close().expect("a clean close");
     machine.world.put_file("spare/000000000000000000000000000000ab/data.0", &[0; 8_192]);
     assert!(machine.start(None).expect("an open"));
@@ -288,16 +186,15 @@ fn what_a_crash_left_half_filled_in_the_pool_is_removed_at_the_next_open() {
     assert!(spares(&machine.world).is_empty());
 }
 
-/// Found by seed 3667 of the histories of 1,000 operations: the kill left a spare file whose name was not durable in its directory. It became a
-/// segment, and a power cut took it away with what had been acknowledged.
+/// A kill can leave a spare file whose name is not durable. It must become so before the file takes records.
 #[test]
 fn a_file_that_a_kill_left_in_the_pool_stays_when_it_is_used_and_the_power_fails() {
     let used = Rc::new(Cell::new(0));
-    let mut machine = growing(15);
+    let mut machine = machine(15, small());
     let (config, count) = (machine.config.clone(), used.clone());
     let run = outcome(|| {
         let append = Step::Append { log: 0, batches: 10, records: 2, bytes: 5_500 };
-        machine.run(&[append, Step::Answer, append, Step::Answer])?;
+        machine.run(&[append, Step::Answer, append, Step::Idle, TRIM, Step::Answer])?;
         machine.observer = Some(Box::new(move |world, model| {
             let image = world.snapshot();
             image.kill();
@@ -344,20 +241,6 @@ fn a_directory_that_a_failed_attempt_took_from_the_pool_does_not_go_back_there()
 }
 
 #[test]
-fn filling_ahead_that_fails_leaves_nothing_behind_and_segments_make_their_own() {
-    for verb in [Verb::CreateDirectory, Verb::Open, Verb::Allocate, Verb::Write] {
-        let mut machine = growing(14);
-        machine.tolerant = true;
-        let when = When::VerbOnPath(verb, "spare/".to_owned());
-        machine.world.inject(Fault { when, what: What::Errno(Errno::NOSPC), times: Times::Forever });
-        fill(&mut machine).expect("appends");
-        assert!(machine.world.faults_fired() > 0, "{verb:?}");
-        let left = machine.world.files().into_iter().filter(|(path, _)| path.starts_with("spare/")).count();
-        assert_eq!(left, 0, "{verb:?}");
-    }
-}
-
-#[test]
 fn a_rewritten_file_that_a_crash_met_on_its_way_into_the_pool_is_not_left_behind() {
     // Only one that was cut near its end is used again: of others too much was never written.
     let met = (20..60).filter(|back| crash_under_first_name(*back)).count();
@@ -371,9 +254,8 @@ fn crash_under_first_name(back: u64) -> bool {
     let cut = Step::Verb { log: 0, ask: Ask::Truncate(At::Back(back)) };
     machine.run(&[cut, Step::Answer, Step::Idle]).expect("a truncation");
     let rewritten = |world: &SimWorld| world.files().iter().any(|(path, _)| path.ends_with("/data.1"));
-    if !rewritten(&machine.world) {
-        return false;
-    }
+    let first_name = |(path, _): &(String, u64)| Some(format!("{}/data.0", path.strip_suffix("/data.1")?));
+    let Some(path) = machine.world.files().iter().find_map(first_name) else { return false };
     fill(&mut machine).expect("appends");
     machine.run(&[TRIM, Step::Answer]).expect("a trim");
     for _ in 0..10_000 {
@@ -382,12 +264,8 @@ fn crash_under_first_name(back: u64) -> bool {
         }
         machine.turn().expect("a turn");
     }
-    let is_spare = |path: &String| {
-        let bytes = machine.world.read_file(path).expect("it is listed");
-        SegmentHeader::decode(&bytes[..4096]).is_ok_and(|header| header.state == SegmentState::Spare)
-    };
-    let in_place = machine.world.files().into_iter().map(|(path, _)| path).filter(|path| path.starts_with("t0-"));
-    let met = in_place.filter(is_spare).count() == 1;
+    let header = machine.world.read_file(&path).and_then(|bytes| SegmentHeader::decode(&bytes[..4096]).ok());
+    let met = header.is_some_and(|header| header.state == SegmentState::Spare);
     machine.crash(|world| world.kill()).expect("a crash");
     machine.open().expect("an open");
     machine.run(&[Step::OpenLog(0), Step::Idle, Step::Reopen]).expect("another");

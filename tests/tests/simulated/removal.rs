@@ -1,5 +1,6 @@
 //! Removal of what the pool does not take: in steps, in batches, finished after any crash, and never held up by one file that resists.
 
+use crate::cases::direct;
 use std::cell::Cell;
 use std::rc::Rc;
 use strandline::config::Config;
@@ -160,31 +161,37 @@ fn what_closing_interrupts_is_finished_after_the_next_open() {
 }
 
 /// A flush that failed beside the appends may have taken their bytes along, whoever asked for it.
+/// A journal frame is written again instead.
 #[test]
 fn a_flush_of_the_removal_that_fails_latches_the_logs_with_something_in_flight() {
-    let mut machine = filled(9, config());
-    machine.tolerant = true;
-    let when = When::KthOf(Verb::SyncDirectory, 1);
-    machine.world.inject(Fault { when, what: What::Errno(Errno::IO), times: Times::Once });
-    let append = Step::Append { log: 0, batches: 1, records: 1, bytes: 100 };
-    let run = outcome(|| {
-        machine.apply(TRIM)?;
-        while machine.world.faults_fired() == 0 {
-            machine.run(&[append, Step::Turn(1)])?;
-        }
-        machine.run(&[append, Step::Answer])
-    });
-    run.unwrap_or_else(|text| panic!("{text}"));
-    let queue = machine.running().queues[0].clone();
-    let admitted = queue.admit(100).unwrap_or_else(|_| panic!("there is room"));
-    let (answer, mut pending) = pair();
-    let (log, batch) = (machine.running().opened[&0].1.number, batch_of(1 << 40, 1, 100));
-    queue.push(Command::Append { log, batch, level: Level::Durable, place: Place::Next, answer, admitted });
-    let answer = loop {
-        machine.turn().expect("a turn");
-        if let Some(answer) = pending.try_take() {
-            break answer;
-        }
-    };
-    assert!(matches!(answer, Err(AppendError::Latched { .. })), "{answer:?}");
+    for (config, fails) in [(direct(config()), true), (config(), false)] {
+        let mut machine = filled(9, config);
+        machine.tolerant = true;
+        let when = When::KthOf(Verb::SyncDirectory, 1);
+        machine.world.inject(Fault { when, what: What::Errno(Errno::IO), times: Times::Once });
+        let append = Step::Append { log: 0, batches: 1, records: 1, bytes: 100 };
+        let run = outcome(|| {
+            machine.apply(TRIM)?;
+            while machine.world.faults_fired() == 0 {
+                machine.run(&[append, Step::Turn(1)])?;
+            }
+            machine.run(&[append, Step::Answer])
+        });
+        run.unwrap_or_else(|text| panic!("{text}"));
+        let queue = machine.running().queues[0].clone();
+        let admitted = queue.admit(100).unwrap_or_else(|_| panic!("there is room"));
+        let (answer, mut pending) = pair();
+        let (log, batch) = (machine.running().opened[&0].1.number, batch_of(1 << 40, 1, 100));
+        queue.push(Command::Append { log, batch, level: Level::Durable, place: Place::Next, answer, admitted });
+        let answer = loop {
+            machine.turn().expect("a turn");
+            if let Some(answer) = pending.try_take() {
+                break answer;
+            }
+        };
+        assert!(
+            matches!((fails, &answer), (true, Err(AppendError::Latched { .. })) | (false, Ok(_))),
+            "{fails}: {answer:?}"
+        );
+    }
 }

@@ -1,11 +1,10 @@
 //! After a failure or a restart: transient errors do not stick, and nothing inherited is assumed to be durable.
 
 use super::consistency::Fixture;
-use std::sync::atomic::Ordering;
 use strandline::id::Seq;
 use strandline::pending::pair;
 use strandline::shard::protocol::Command;
-use strandline::{AppendError, Config, Offset, OpenError, SegmentState, SyncMode};
+use strandline::{AppendError, Offset, OpenError, SegmentState};
 use strandline_disk::sim::{Fault, Loss, Times, What, When};
 use strandline_disk::{Errno, Verb};
 use strandline_tests::harness::machine::small;
@@ -131,26 +130,4 @@ fn a_checkpoint_that_is_corrupt_in_both_copies_is_not_taken_for_an_empty_manifes
     }
     let opened = open(&machine.world, &machine.config, None, || Ok(()));
     assert!(matches!(opened, Ok(Opening::Refused(OpenError::ManifestDamaged { .. }))), "{opened:?}");
-}
-
-/// A copy of a store may have holes wherever the original had zeros, which a barrier on another file does not cover.
-#[test]
-fn barriers_cover_only_files_that_this_process_wrote() {
-    let barriers = |store: &mut Fixture| store.machine.running().queues[0].counters.barriers.load(Ordering::Relaxed);
-    let trim = |store: &mut Fixture, start| {
-        store.wait(store.log.trim(Offset(start))).expect("a trim");
-        store.machine.idle().expect("recycling");
-    };
-    let mut store = Fixture::new(Config { sync: SyncMode::Barrier, ..small() });
-    store.fill(0..300);
-    trim(&mut store, 150);
-    assert!(barriers(&mut store) > 0);
-    // Goes through the inherited active, prepared, spare and sealed files.
-    let mut store = reopened(store);
-    trim(&mut store, 300);
-    store.fill(300..550);
-    assert_eq!(barriers(&mut store), 0);
-    trim(&mut store, 550);
-    store.fill(550..750);
-    assert!(barriers(&mut store) > 0, "rewritten files qualify again");
 }

@@ -1,6 +1,7 @@
 //! Rot: damage below the durable end is reported with its position, never repaired by guessing, never appended over; everything
 //! that is intact can be read.
 
+use crate::cases::direct;
 use strandline::format::batch::{BatchHeader, HEADER_BYTES};
 use strandline::format::manifest::RegionHeader;
 use strandline::format::segment::SegmentFooter;
@@ -214,7 +215,7 @@ fn store_times_do_not_go_backwards_behind_a_damaged_segment_that_was_opened_agai
 
 #[test]
 fn cr_05_a_file_cut_anywhere_in_its_last_batch_ends_after_the_one_before_it() {
-    let mut machine = Machine::new(4, looked_at());
+    let mut machine = Machine::new(4, direct(looked_at()));
     machine.open().expect("an open");
     machine
         .run(&[Step::OpenLog(0), Step::Idle, append(0, 1, 200), Step::Answer, append(0, 1, 250), Step::Answer])

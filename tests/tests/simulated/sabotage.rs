@@ -1,6 +1,6 @@
 //! Sabotages: each deliberate defect must be noticed by the tiers that the table names, on runs that pass without it.
 
-use strandline::config::Sabotage;
+use strandline::config::{self, Sabotage};
 use strandline_disk::sim::Lie;
 use strandline_tests::tiers::controls::{self, By, Control, Defect, Tier};
 
@@ -79,19 +79,27 @@ fn a_dead_tail_that_is_kept_is_noticed() {
     engine(Sabotage::KeepDeadTail, Tier::Scripts);
 }
 
-/// Over blocks that were never written, over the page cache, and where a barrier covers only its own file.
 #[test]
-fn a_barrier_for_files_that_it_does_not_cover_is_noticed() {
-    engine(Sabotage::BarrierForAll, Tier::Scripts);
+fn a_journal_tail_that_passes_unsynced_batches_is_noticed() {
+    for tier in [Tier::Scripts, Tier::T1] {
+        is_noticed(&Defect::Journal(config::Defect::TailBeforeSync), tier);
+    }
 }
 
 #[test]
-fn a_barrier_that_is_skipped_is_noticed() {
-    disk(Lie::SkipBarrier, Tier::Scripts);
+fn a_replay_of_truncated_batches_is_noticed() {
+    for tier in [Tier::Scripts, Tier::T1] {
+        is_noticed(&Defect::Journal(config::Defect::ReplayIgnoresTruncation), tier);
+    }
 }
 
 #[test]
-#[ignore = "takes a minute: the table of controls in .ci/full has it"]
+fn a_journal_that_is_not_synced_is_noticed() {
+    disk(Lie::SkipSyncOf("journal/ring".to_owned()), Tier::Scripts);
+    engine(Sabotage::SkipFlush, Tier::Scripts);
+}
+
+#[test]
 fn a_roll_before_its_segment_is_flushed_is_noticed() {
     engine(Sabotage::RollBeforeFlush, Tier::Scripts);
 }

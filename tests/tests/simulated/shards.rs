@@ -4,7 +4,7 @@
 use std::cell::Cell;
 use std::rc::Rc;
 use strandline::Level;
-use strandline::config::{Config, SyncMode};
+use strandline::config::Config;
 use strandline_disk::Verb;
 use strandline_disk::sim::{Fault, Loss, Times, What, When};
 use strandline_tests::harness::images::crash_at_every_turn;
@@ -74,18 +74,17 @@ fn the_number_of_shards_may_change_between_opens() {
     });
 }
 
-/// A barrier that fails may have dropped what any log had written: nothing of that is acknowledged. (Over several shards there is a
-/// window: one may take its own good barrier up before the other has looked at its failed one.)
+/// A failed flush may have dropped what any shard had written.
 #[test]
-fn after_a_barrier_that_failed_nothing_exposed_is_acknowledged() {
+fn a_failed_journal_flush_loses_nothing_that_any_shard_acknowledged() {
     for seed in 0..60_u64 {
-        let mut machine = Machine::new(seed, Config { sync: SyncMode::Barrier, ..config(1) });
+        let mut machine = Machine::new(seed, config(1 + seed as usize % 3));
         let run = outcome(|| {
             machine.open()?;
             machine.run(&each(Step::OpenLog))?;
             machine.apply(Step::Idle)?;
             machine.tolerant = true;
-            let (when, times) = (When::VerbOnPath(Verb::Barrier, String::new()), Times::Once);
+            let (when, times) = (When::VerbOnPath(Verb::Write, "journal/".to_owned()), Times::Once);
             machine.world.inject(Fault { when, what: What::FailedSyncDropsDevice, times });
             for _ in 0..4 {
                 machine.run(&append(2, 900))?;
@@ -99,14 +98,13 @@ fn after_a_barrier_that_failed_nothing_exposed_is_acknowledged() {
             machine.run(&append(1, 300)).and_then(|()| machine.apply(Step::Reopen))
         });
         run.unwrap_or_else(|text| panic!("seed {seed}: {text}"));
-        assert!(machine.world.faults_fired() > 0, "seed {seed}: no barrier failed");
+        assert!(machine.world.faults_fired() > 0, "seed {seed}: no flush failed");
     }
 }
 
-/// A failed barrier that its shard has taken up latches what the others have exposed.
 #[test]
-fn a_barrier_that_failed_in_one_shard_latches_exposed_logs_of_the_others() {
-    let mut machine = Machine::new(7, Config { sync: SyncMode::Barrier, ..config(2) });
+fn a_failed_journal_flush_fails_the_logs_of_other_shards_that_have_unflushed_writes() {
+    let mut machine = Machine::new(7, Config { flush_interval: std::time::Duration::from_secs(1), ..config(2) });
     machine.open().expect("an open");
     machine.run(&each(Step::OpenLog)).and_then(|()| machine.apply(Step::Idle)).expect("logs");
     let homes: Vec<usize> = (0..LOGS).map(|log| shard_of(&machine.model.log(log).id.clone(), 2)).collect();
@@ -115,7 +113,7 @@ fn a_barrier_that_failed_in_one_shard_latches_exposed_logs_of_the_others() {
     let written = |log| Step::AppendAt { log, batches: 1, records: 1, bytes: 300, level: Level::Written };
     // Exposed there: written, and not flushed before its interval is over.
     machine.run(&[written(other), Step::Answer]).expect("a written append");
-    let when = When::VerbOnPath(Verb::Barrier, String::new());
+    let when = When::VerbOnPath(Verb::Write, "journal/".to_owned());
     machine.world.inject(Fault { when, what: What::FailedSyncDropsDevice, times: Times::Once });
     machine.run(&[Step::Append { log: one, batches: 1, records: 1, bytes: 300 }, Step::Answer]).expect("an answer");
     machine.run(&[Step::UntilDurable { log: other, now: true }, Step::Answer]).expect("an answer");

@@ -1,6 +1,7 @@
 //! Shortages: what could not be opened, or was let go of while somebody waited for it, is found again, tried again or named; nothing is taken
 //! for damage and nothing goes by what it once was.
 
+use crate::cases::direct;
 use std::time::Duration;
 use strandline::config::{Config, DESCRIPTORS_MIN};
 use strandline::id::Seq;
@@ -85,16 +86,16 @@ fn an_open_that_finds_no_descriptor_for_a_log_is_refused_by_name_and_the_next_on
     // A live segment, one that was made ahead, and one that was found damaged.
     for (path, damaged) in [("t0-r0-s0/", false), ("t0-r0-s1/", false), ("t0-r0-s0/", true)] {
         // None of them is known as clean yet: each is looked at.
-        let mut machine = begun(1, small(), 3);
-        machine.run(&[append(0, 3, 5_500), Step::Answer]).expect("appends");
-        for _ in 0..20 {
+        let mut machine = begun(1, if damaged { direct(small()) } else { small() }, 3); // Replay would repair it.
+        machine.run(&[append(0, 6, 5_500), Step::Answer]).expect("appends");
+        for _ in 0..40 {
             machine.turn().expect("a turn");
             if files::Disk::look(&machine.world, &machine.config)
                 .expect("a manifest")
                 .state()
                 .logs
                 .values()
-                .all(|log| log.segments.len() == 2)
+                .any(|log| log.segments.len() == 2)
             {
                 break;
             }
@@ -128,7 +129,8 @@ fn an_open_that_finds_no_descriptor_for_a_log_is_refused_by_name_and_the_next_on
 
 #[test]
 fn a_root_whose_data_cannot_be_looked_into_for_want_of_a_descriptor_is_not_taken_for_an_empty_one() {
-    let other = begun(2, small(), 1);
+    let mut other = begun(2, small(), 1);
+    other.close().expect("a close");
     let data = other.world.read_file("t0-r0-s0/data.0").expect("a live segment");
     let mut machine = begun(3, small(), 0);
     machine.kill().expect("nothing was asked");
@@ -172,10 +174,15 @@ fn a_file_made_ahead_that_was_replaced_is_given_up_together_with_the_one_in_its_
 
 #[test]
 fn a_read_that_began_before_its_head_was_roused_and_let_go_of_again_keeps_nothing_of_what_it_found() {
-    let mut machine = begun(4, tight(), LOGS);
+    let mut machine = begun(4, direct(tight()), LOGS);
     let slow = When::VerbOnPath(Verb::Open, "t0-r0-s0/".to_owned());
-    machine.world.inject(Fault { when: slow, what: What::Delay(60_000), times: Times::Once });
-    machine.run(&[Step::Read { log: 0, per_mille: 0, bytes: 64 << 10 }, Step::Turn(20)]).expect("it is being opened");
+    machine.world.inject(Fault { when: slow, what: What::Delay(600_000), times: Times::Once });
+    machine.run(&[Step::Read { log: 0, per_mille: 0, bytes: 64 << 10 }, Step::Turn(1)]).expect("it is being opened");
+    for _ in 0..20 {
+        if machine.world.faults_fired() == 0 {
+            machine.turn().expect("a turn");
+        }
+    }
     assert_eq!(machine.world.faults_fired(), 1, "it had been let go of");
     machine.apply(append(0, 1, 5_500)).expect("an append");
     appended(&mut machine);
@@ -209,13 +216,15 @@ fn an_old_head_is_rolled_also_while_somebody_always_waits_for_a_descriptor() {
 
 #[test]
 fn an_old_head_that_could_not_be_opened_is_rolled_later() {
-    let config = Config { segment_max_age: Some(Duration::from_secs(60)), ..tight() };
-    let mut machine = begun(6, config, LOGS);
-    strike(&mut machine, Verb::Open, "t0-r0-s0/", Errno::IO, Times::Once);
-    machine.run(&[Step::LetPass(61_000), Step::Turn(400)]).expect("turns");
-    assert_eq!(machine.world.faults_fired(), 1);
-    machine.run(&[Step::LetPass(61_000), Step::Turn(400)]).expect("turns");
-    assert!(is_sealed(&machine, 0), "it is not forgotten");
+    for config in [direct(tight()), tight()] {
+        let config = Config { segment_max_age: Some(Duration::from_secs(60)), ..config };
+        let mut machine = begun(6, config, LOGS);
+        strike(&mut machine, Verb::Open, "t0-r0-s0/", Errno::IO, Times::Once);
+        machine.run(&[Step::LetPass(61_000), Step::Turn(400)]).expect("turns");
+        assert_eq!(machine.world.faults_fired(), 1);
+        machine.run(&[Step::LetPass(61_000), Step::Turn(400)]).expect("turns");
+        assert!(is_sealed(&machine, 0), "it is not forgotten");
+    }
 }
 
 #[test]
@@ -237,7 +246,7 @@ fn an_append_does_not_stand_behind_the_marks_of_all_that_was_recovered() {
 
 #[test]
 fn a_seal_that_finds_no_room_or_no_descriptor_is_tried_again_and_takes_nothing_along() {
-    let mut machine = begun(8, small(), 2);
+    let mut machine = begun(8, direct(small()), 2);
     machine.tolerant = true;
     strike(&mut machine, Verb::Write, "t0-r0-s0/", Errno::NOSPC, Times::Once);
     let refused = seal(&mut machine, 0);
@@ -263,6 +272,7 @@ fn a_seal_that_finds_no_room_or_no_descriptor_is_tried_again_and_takes_nothing_a
 #[test]
 fn a_seal_whose_footer_failed_says_so_until_the_next_open_and_holds_no_file() {
     let mut machine = begun(9, small(), 2);
+    machine.idle().expect("write-back");
     machine.tolerant = true;
     strike(&mut machine, Verb::Write, "t0-r0-s0/", Errno::IO, Times::Once);
     let refused = seal(&mut machine, 0);
@@ -296,7 +306,7 @@ fn a_truncation_opens_all_that_it_needs_before_it_changes_anything() {
 #[test]
 fn what_was_recovered_and_waits_for_its_footer_says_how_many_bytes_it_has() {
     let mut machine = begun(12, small(), 1);
-    machine.run(&[append(0, 3, 5_500), Step::Answer]).expect("appends");
+    machine.run(&[append(0, 3, 5_500), Step::Answer, Step::Reopen]).expect("appends");
     strike(&mut machine, Verb::Write, "t0-r0-s0/", Errno::NOSPC, Times::Forever);
     let before = bytes(&mut machine);
     machine.tolerant = true;

@@ -293,7 +293,7 @@ fn nothing_is_linked_while_it_is_cut_in_a_log_that_has_failed_either() {
     while machine.world.faults_fired() == 0 {
         machine.turn().expect("it is cut");
     }
-    fail_a_write(&mut machine, "t0-r0-s3", Errno::IO);
+    fail_a_write(&mut machine, "journal/", Errno::IO);
     machine.run(&[APPEND, Step::Answer]).expect("it is told");
     assert!(machine.info(0).expect("an answer").expect("statistics").failed.is_some(), "the log has failed");
     assert_eq!(machine.snapshot("monday", &[0]), Ok(Ok(Vec::new())), "all that was acknowledged is there");

@@ -67,8 +67,12 @@ impl Change {
 impl LogModel {
     /// Makes a change. False when the log is not one on which it can be made.
     pub fn make(&mut self, asked: &AskedChange) -> bool {
-        // A verb is done when everything before it is durable.
-        self.hold_before(asked.serial);
+        match asked.change {
+            // A trim also runs on a log that has yet to find out which of its failed batches are on disk.
+            Change::Trim(start) if self.waiting.iter().any(|sent| sent.failed) => self.hold_below(start),
+            // Otherwise an operation waits until everything before it is durable.
+            _ => self.hold_before(asked.serial),
+        }
         match asked.change {
             Change::Truncate(end) => return self.truncate(end),
             Change::Trim(start) => return self.trim(start),

@@ -5,6 +5,7 @@ use super::machine::Machine;
 use super::model::Model;
 use super::running::{AskedAppend, AskedRead};
 use super::violation::{Checked, broken, ensure};
+use strandline::Level;
 use strandline::{AppendError, LogError, ReadAnswer, ReadError, Receipt};
 
 impl Machine {
@@ -22,13 +23,27 @@ impl Machine {
         let (tolerant, model) = (self.tolerant, &mut self.model);
         let Some(running) = self.running.as_mut() else { return Ok(()) };
         let (mut outcome, receipts) = (Ok(()), &mut running.receipts);
+        let mut just_failed = Vec::new();
         running.appends.retain_mut(|asked| match asked.answer.try_take() {
             None => true,
             Some(answer) => {
                 if let Ok(receipt) = &answer {
                     receipts.insert(asked.log, *receipt);
                 }
+                // The log accepted this batch, so it had resumed, and its end shows what survived the earlier failure.
+                if let (Err(AppendError::Failed { .. }), Some(earlier), Some((_, opened))) =
+                    (&answer, asked.after_failed, running.opened.get(&asked.log))
+                {
+                    model.log(asked.log).settle_failed_before(earlier + 1, opened.shared.bounds().end);
+                }
+                // A `Written` response overtakes earlier `Durable` ones, which may then fail in the same turn.
+                let overtook = just_failed.contains(&asked.log)
+                    && matches!(&answer, Ok(receipt) if receipt.level == Level::Written);
+                let had_failed = model.log(asked.log).failed;
+                model.log(asked.log).failed &= !overtook;
                 let taken = take_append(model, asked, answer, tolerant);
+                model.log(asked.log).failed |= had_failed;
+                just_failed.extend((!had_failed && model.log(asked.log).failed).then_some(asked.log));
                 outcome = std::mem::replace(&mut outcome, Ok(())).and(taken);
                 false
             }
@@ -168,6 +183,9 @@ fn take_read(model: &mut Model, asked: &AskedRead, answer: &ReadAnswer, tolerant
         Err(ReadError::Disk { .. } | ReadError::TooManyOpen { .. }) if tolerant => Ok(()),
         // What a failure took back is no longer there.
         Err(ReadError::OutOfRange { .. }) if tolerant && asked.past_durable => Ok(()),
+        Err(ReadError::Corrupt { from, .. }) if model.may_lose_written && asked.past_durable && *from >= asked.end => {
+            Ok(())
+        }
         Err(error) => broken("bytes read equal bytes appended", error.to_string()),
     }
 }

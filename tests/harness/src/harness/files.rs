@@ -1,6 +1,7 @@
 //! What stands on the simulated medium, looked at past the engine: the manifest's state and the files.
 
 use super::violation::{Checked, Violation};
+use std::cell::OnceCell;
 use std::collections::BTreeMap;
 use strandline::config::CheckedConfig;
 use strandline::id::SegmentId;
@@ -28,7 +29,9 @@ pub struct SegmentFile {
 pub struct Disk {
     state: State,
     segments: Vec<SegmentFile>,
-    files: BTreeMap<String, Vec<u8>>,
+    /// Each is read from `world` on first use.
+    files: BTreeMap<String, OnceCell<Vec<u8>>>,
+    world: SimWorld,
 }
 
 impl Disk {
@@ -36,9 +39,6 @@ impl Disk {
     ///
     /// # Errors
     /// When the manifest cannot be read.
-    ///
-    /// # Panics
-    /// When a file that was listed is gone.
     pub fn look(world: &SimWorld, config: &CheckedConfig) -> Checked<Disk> {
         let copy = world.snapshot();
         copy.clear_faults();
@@ -53,9 +53,8 @@ impl Disk {
                 segments.push(SegmentFile { id, record: *record, path, is_last: Some(*seq) >= last });
             }
         }
-        let read = |path: &str| world.read_file(path).expect("a file that was listed");
-        let files = world.files().into_iter().map(|(path, _)| (path.clone(), read(&path))).collect();
-        Ok(Disk { state, segments, files })
+        let files = world.files().into_iter().map(|(path, _)| (path, OnceCell::new())).collect();
+        Ok(Disk { state, segments, files, world: world.snapshot() })
     }
 
     /// The paths of all files.
@@ -66,7 +65,7 @@ impl Disk {
     /// The bytes of a file.
     #[must_use]
     pub fn bytes(&self, path: &str) -> Option<&[u8]> {
-        self.files.get(path).map(Vec::as_slice)
+        Some(self.files.get(path)?.get_or_init(|| self.world.read_file(path).unwrap_or_default()))
     }
 
     /// The segments that the manifest names, in order.

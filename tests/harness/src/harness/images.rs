@@ -17,8 +17,16 @@ const LOSSES: [Loss; 4] = [Loss::DropAll, Loss::KeepAll, Loss::Random, Loss::Pre
 /// each for those that draw. `count` counts the images.
 #[must_use]
 pub fn crash_at_every_turn(config: CheckedConfig, seeds: u64, count: Rc<Cell<usize>>) -> Observer {
-    let mut turn = 0;
+    let (mut turn, mut last, mut repeats) = (0, None, 0);
     Box::new(move |world, model| {
+        let loose = world.loose_changes();
+        let state = Some((world.changes(), loose, model.progress()));
+        repeats = if state == last { repeats + 1 } else { 0 };
+        last = state;
+        // Many turns change nothing. Two cover every kind of loss, and one is enough if there is nothing to lose.
+        if repeats > loose.min(1) {
+            return Ok(());
+        }
         turn += 1;
         for seed in 0..seeds {
             let seed = seed * 1_000_003 + turn;

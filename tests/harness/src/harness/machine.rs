@@ -63,8 +63,6 @@ pub fn small() -> Config {
     config.segment_max_age = None;
     // Where nothing happens time jumps to whatever is due next: a log would be roused before most steps.
     config.idle_close_after = None;
-    // Those tests that are about them want them.
-    config.spare_files_min = 0;
     // What a full disk answers is looked at where a test limits the room, not what the store does so that it does not fill.
     (config.free_soft_bytes, config.free_hard_bytes, config.reserve_bytes) = (Some(0), Some(0), 0);
     config
@@ -590,7 +588,7 @@ pub fn batch_of(serial: u64, records: usize, bytes: usize) -> Batch {
     let each = (bytes / records.max(1)).saturating_sub(28);
     for number in 0..records.max(1) {
         let mut value = serial.to_le_bytes().to_vec();
-        value.extend((8..each).map(|_| random.bits() as u8));
+        value.extend(random.bytes(each.saturating_sub(8)));
         let key = (number as u64).to_le_bytes();
         let record = Record { key: (number % 2 == 0).then_some(&key[..]), value: Some(&value), ..Record::default() };
         builder.push(&record).expect("the limits are wide");

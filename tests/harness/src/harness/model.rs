@@ -183,6 +183,13 @@ impl LogModel {
         accepted.and_then(|accepted| self.waiting.remove(accepted)).is_some()
     }
 
+    /// Holds the batches that start below `offset`.
+    pub(super) fn hold_below(&mut self, offset: Offset) {
+        while let Some(next) = self.waiting.front().filter(|_| self.end() < offset) {
+            self.hold_through(self.end().plus(next.records), 0);
+        }
+    }
+
     fn hold_through(&mut self, end: Offset, store_time_ms: u64) {
         while let Some(sent) = self.waiting.front().filter(|sent| self.end().plus(sent.records) <= end).cloned() {
             self.waiting.pop_front();
@@ -203,6 +210,8 @@ impl LogModel {
 pub struct Model {
     /// Its logs.
     pub logs: Vec<LogModel>,
+    /// A failed sync may drop batches that were only written, so they need not survive a kill.
+    pub may_lose_written: bool,
 }
 
 impl Model {
@@ -264,7 +273,7 @@ impl Model {
     pub fn process_died(&mut self) {
         for log in &mut self.logs {
             let written = log.waiting.iter().rposition(|sent| sent.answered >= Some(Level::Written));
-            log.kept_by_kill = written.map_or(0, |last| last + 1);
+            log.kept_by_kill = written.filter(|_| !self.may_lose_written).map_or(0, |last| last + 1);
         }
     }
 
@@ -354,6 +363,15 @@ impl Model {
         log.waiting.clear();
         log.changes.clear();
         Ok(())
+    }
+
+    /// A summary that changes with every request and response that matters after a crash.
+    pub(crate) fn progress(&self) -> Vec<([usize; 4], u64, bool)> {
+        let of_log = |log: &LogModel| {
+            let answered = log.waiting.iter().filter(|sent| sent.answered.is_some()).count();
+            ([log.held.len(), log.waiting.len(), answered, log.changes.len()], log.start.0, log.made)
+        };
+        self.logs.iter().map(of_log).collect()
     }
 
     /// How many batches are held in all.

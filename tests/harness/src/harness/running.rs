@@ -48,6 +48,8 @@ pub struct AskedAppend {
     pub may_be_refused: bool,
     /// The log had been fenced, and nobody had asked to end that.
     pub must_be_refused: bool,
+    /// The last batch that had failed when this one was sent.
+    pub after_failed: Option<u64>,
     /// Where the answer comes.
     pub answer: Pending<AppendAnswer>,
 }
@@ -487,6 +489,7 @@ impl Running {
             serial,
             expected,
             may_be_refused: asked_for || fenced,
+            after_failed: of_log.and_then(|log| log.waiting.iter().rfind(|sent| sent.failed)).map(|sent| sent.serial),
             must_be_refused: fenced && !asked_for && expected.is_none(),
             answer: pending,
         });

@@ -90,7 +90,6 @@ impl Machine {
             }
             VerbAnswer::Trim(pending) => {
                 let Some(answer) = pending.try_take() else { return Ok(false) };
-                self.settle_failed((log, serial), &answer, |_| None);
                 let Some(start) = self.take_verdict(asked, answer)? else { return Ok(true) };
                 let wanted = self.model.logs[log].start;
                 ensure(start == wanted, "a trim says where the log starts", || format!("{start} and not {wanted}"))?;
@@ -145,6 +144,7 @@ impl Machine {
 
     /// Takes over what a verb came to. Nothing when it was refused, as it had to be, or a fault kept it from being done.
     fn take_verdict<T>(&mut self, asked: &AskedVerb, verdict: Verdict<T>) -> Checked<Option<T>> {
+        let shown = self.running().opened.get(&asked.log).map(|(_, opened)| opened.shared.bounds().end);
         let (tolerant, log) = (self.tolerant, self.model.log(asked.log));
         let wanted: Vec<AskedChange> =
             log.changes.iter().copied().filter(|change| change.serial == asked.serial).collect();
@@ -172,6 +172,14 @@ impl Machine {
                 ensure(tolerant || out_of_range || gone, "a verb fails only when something failed", || {
                     format!("log {}: {wanted:?}: {error}", log.id)
                 })?;
+                // A truncation that fails while it clears the dropped bytes has taken effect.
+                let has_shrunk = shown == Some(after.end())
+                    && after.epoch > log.epoch
+                    && !log.waiting.iter().any(|sent| sent.failed);
+                if let (VerbError::Disk(_), Some(cut), true) = (&error, wanted.first(), has_shrunk) {
+                    log.make(cut);
+                    log.changes.retain(|other| (other.serial, other.change) != (cut.serial, cut.change));
+                }
                 // Of two changes the first may have been made before the second was refused.
                 let half = wanted.len() > 1 && matches!(&error, VerbError::Manifest(_) | VerbError::Damaged { .. });
                 if half || matches!(&error, VerbError::Disk(_) | VerbError::Manifest(ManifestError::Disk(_))) {

@@ -6,10 +6,15 @@ use super::machine::{Machine, small};
 use super::step::{Ask, At, Step};
 use super::violation::Checked;
 use std::time::Duration;
-use strandline::Level;
-use strandline::config::{Config, DESCRIPTORS_MIN, Preallocate, Removal, Sabotage, SmallCommits, SyncMode};
+use strandline::config::{
+    CheckedConfig, Config, DESCRIPTORS_MIN, Defect, Preallocate, Removal, Sabotage, SmallCommits, SyncMode,
+};
+use strandline::{Level, Options};
 use strandline_disk::sim::{Lie, Loss};
 use strandline_testkit::Random;
+
+/// The largest batch of the histories that have large ones. It fits no journal frame.
+const LARGE_BATCH_BYTES: usize = 40 << 10;
 
 /// How a random history differs from the honest one.
 #[derive(Clone, Debug, Default)]
@@ -18,14 +23,20 @@ pub struct Twist {
     pub sabotage: Option<Sabotage>,
     /// A lie of the disk, told from the first open on.
     pub lie: Option<Lie>,
-    /// Files have blocks that were never written.
-    pub unwritten: bool,
-    /// Whether direct I/O works; else the seed says so.
-    pub direct: Option<bool>,
-    /// A barrier covers no other file than its own.
-    pub barrier_fails: bool,
-    /// There are so many shards; another number after each reopening in which the seed says so.
+    /// A defect of the journal.
+    pub defect: Option<Defect>,
+    /// The initial shard count, which then changes across some reopens and crashes.
     pub shards: Option<usize>,
+}
+
+impl Twist {
+    /// `config` with this twist's engine defects.
+    pub(crate) fn apply(&self, config: Config) -> CheckedConfig {
+        Options::new(Config { sabotage: self.sabotage, ..config })
+            .defect(self.defect)
+            .check()
+            .expect("a valid configuration")
+    }
 }
 
 /// A configuration for a seed: the knobs that change how a store writes.
@@ -34,7 +45,6 @@ pub fn config_of(random: &mut Random) -> Config {
     let mut config = small();
     config.segment_bytes = random.pick(&[64 << 10, 64 << 10, 128 << 10]);
     config.preallocate = random.pick(&[Preallocate::Written, Preallocate::Allocated, Preallocate::Off]);
-    config.spare_files_min = random.below(3);
     config.removal = random.pick(&[Removal::Governed, Removal::Unpaced]);
     config.removal_batch = 1 + random.below(4);
     config.idle_mark_after = Duration::from_millis(random.pick(&[1, 5, 100]));
@@ -63,28 +73,49 @@ pub fn run(seed: u64, steps: usize, twist: &Twist) -> Checked {
         }
         let step = choose(&mut random, machine.model.logs.len());
         if twist.shards.is_some() && random.chance(1, 12) {
-            reopen_with_other_shards(&mut machine, &mut random)?;
+            reopen_with_other_shards(&mut machine, &mut random, twist)?;
         }
-        machine.apply(step)?;
+        apply(&mut machine, &mut random, twist, step)?;
     }
     finish(&mut machine)
 }
 
-/// Closes the store, and opens it with as many shards as the seed says.
+/// Runs a step from [`choose`]. Where the history allows it, some crashes change the shard count and some appends
+/// are enlarged.
 ///
 /// # Errors
-/// The first broken promise.
+/// The first violation.
+pub fn apply(machine: &mut Machine, random: &mut Random, twist: &Twist, mut step: Step) -> Checked {
+    match &mut step {
+        Step::Kill { .. } | Step::PowerFailure { .. } if twist.shards.is_some() => {
+            change_shards(machine, random, twist)
+        }
+        Step::AppendAt { batches, bytes, .. }
+            if machine.config.batch_bytes_max as usize >= LARGE_BATCH_BYTES && random.chance(1, 24) =>
+        {
+            (*batches, *bytes) =
+                (random.pick(&[1, 1, 2, 7]), LARGE_BATCH_BYTES - 100 - random.below(LARGE_BATCH_BYTES / 4 * 3));
+        }
+        _ => {}
+    }
+    machine.apply(step)
+}
+
+/// Closes the store and opens it with a random shard count.
 ///
-/// # Panics
-/// Never: the number is one that works.
-pub fn reopen_with_other_shards(machine: &mut Machine, random: &mut Random) -> Checked {
-    let mut config = (*machine.config).clone();
-    let before = config.shards;
-    config.shards = 1 + random.below(4);
-    config.descriptors_max = config.descriptors_max.map(|all| all / before * config.shards);
+/// # Errors
+/// The first violation.
+pub fn reopen_with_other_shards(machine: &mut Machine, random: &mut Random, twist: &Twist) -> Checked {
     machine.close()?;
-    machine.config = config.check().expect("another number of shards");
+    change_shards(machine, random, twist);
     machine.open()
+}
+
+/// Takes effect at the next open.
+fn change_shards(machine: &mut Machine, random: &mut Random, twist: &Twist) {
+    let (config, shards) = ((*machine.config).clone(), 1 + random.below(4));
+    let descriptors_max = config.descriptors_max.map(|all| all / config.shards * shards);
+    machine.config = twist.apply(Config { shards, descriptors_max, ..config });
 }
 
 /// The machine of a seed, with an open store of one log.
@@ -94,13 +125,6 @@ pub fn reopen_with_other_shards(machine: &mut Machine, random: &mut Random) -> C
 pub fn prepare(seed: u64, twist: &Twist) -> Checked<(Machine, Random)> {
     let mut random = Random::new(seed);
     let mut config = config_of(&mut random);
-    config.sabotage = twist.sabotage;
-    if twist.unwritten {
-        config.preallocate = Preallocate::Allocated;
-    }
-    if twist.lie.as_ref().is_some_and(|lie| matches!(lie, Lie::SkipBarrier)) || twist.barrier_fails {
-        config.sync = SyncMode::Auto;
-    }
     config.shards = twist.shards.unwrap_or(1);
     // Drawn apart, so that a history is what it was without them.
     let mut apart = Random::new(seed ^ 0xf11e5);
@@ -109,14 +133,14 @@ pub fn prepare(seed: u64, twist: &Twist) -> Checked<(Machine, Random)> {
     if apart.chance(3, 4) {
         (config.sync, config.preallocate) = (SyncMode::Auto, Preallocate::Allocated); // With the journal.
     }
-    if apart.chance(1, 8) {
+    if apart.chance(1, 6) {
         config.segment_bytes = 256 << 10; // Larger than the first allocation.
+        (config.batch_bytes_max, config.commit_bytes_max) = (LARGE_BATCH_BYTES as u32, 64 << 10);
     }
-    let mut machine = Machine::new(seed, config);
+    let mut machine = Machine::new(seed, config.clone());
+    machine.config = twist.apply(config);
     machine.journal = (apart.pick(&[64 << 10, 128 << 10, 256 << 10]), apart.pick(&[16 << 10, 48 << 10, 1 << 20]));
-    let direct = !random.chance(1, 4);
-    machine.world.set_direct(twist.direct.unwrap_or(direct));
-    machine.world.set_barrier_works(!twist.barrier_fails);
+    machine.world.set_direct(!random.chance(1, 4));
     if let Some(lie) = &twist.lie {
         machine.world.sabotage(lie.clone());
     }

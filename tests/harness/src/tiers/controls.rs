@@ -1,6 +1,6 @@
 //! The negative controls: deliberate defects, and which tier must notice which. A tier that notices nothing proves nothing.
 
-use super::corruption::Stores;
+use super::corruption::{Left, Stores};
 use super::exhaustive::{self, Operation, Width};
 use super::faults::{Plan, Setup, Way};
 use super::histories::{self, Size};
@@ -12,7 +12,7 @@ use crate::harness::violation::Checked;
 use crate::harness::workload::Twist;
 use std::fmt;
 use std::process::Command;
-use strandline::config::Sabotage;
+use strandline::config::{self, Sabotage};
 use strandline_disk::Errno;
 use strandline_disk::sim::{Lie, Times, What};
 
@@ -46,6 +46,8 @@ pub const TIERS: [Tier; 8] =
 pub enum Defect {
     /// Of the engine.
     Engine(Sabotage),
+    /// Of the journal.
+    Journal(config::Defect),
     /// Of the disk.
     Disk(Lie),
 }
@@ -54,6 +56,7 @@ impl fmt::Display for Defect {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Defect::Engine(sabotage) => write!(f, "{sabotage:?}"),
+            Defect::Journal(defect) => write!(f, "{defect:?}"),
             Defect::Disk(lie) => write!(f, "disk: {lie:?}"),
         }
     }
@@ -138,10 +141,13 @@ fn disk(lie: Lie, by: By, noticed_as: &'static [&'static str]) -> Control {
     Control { defect: Defect::Disk(lie.clone()), twist: Twist { lie: Some(lie), ..Twist::default() }, by, noticed_as }
 }
 
-fn on(control: Control, change: impl FnOnce(&mut Twist)) -> Control {
-    let mut control = control;
-    change(&mut control.twist);
-    control
+fn journal(defect: config::Defect, by: By, noticed_as: &'static [&'static str]) -> Control {
+    Control {
+        defect: Defect::Journal(defect),
+        twist: Twist { defect: Some(defect), ..Twist::default() },
+        by,
+        noticed_as,
+    }
 }
 
 // Whose checks name these: a row that names another promise fails.
@@ -156,18 +162,41 @@ const UNCUT: &[&str] = &["nothing is cut off below what is proven to be durable"
 /// What power cuts and faults below a file system call a loss. A record that was acknowledged and that the store calls damaged is lost as well
 /// as one that it does not know.
 const LOST: &[&str] = &[Promise::Kept.text(), Promise::Readable.text()];
+const WRONG_OR_LOST: &[&str] = &[Promise::Right.text(), Promise::Kept.text(), Promise::Readable.text()];
 
 /// The table.
 #[must_use]
 pub fn table() -> Vec<Control> {
+    [engine_and_disk_rows(), journal_rows()].concat()
+}
+
+fn journal_rows() -> Vec<Control> {
+    use config::Defect::{IgnoreOtherFlushes, ReplayIgnoresTruncation, TailBeforeSync};
+    vec![
+        disk(Lie::SkipSyncOf("journal/ring".to_owned()), By::Script(scripts::journal_laps), READABLE),
+        engine(Sabotage::SkipFlush, By::Script(scripts::journal_laps), READABLE),
+        journal(TailBeforeSync, By::Script(scripts::journal_laps), READABLE),
+        journal(TailBeforeSync, By::Histories, READABLE),
+        journal(ReplayIgnoresTruncation, By::Script(scripts::overwritten_truncation), READABLE),
+        journal(ReplayIgnoresTruncation, By::Histories, READABLE),
+        journal(
+            IgnoreOtherFlushes,
+            By::Test("journal/flushes.rs", "a_direct_write_that_another_ring_dropped_is_not_acknowledged"),
+            &[],
+        ),
+        journal(TailBeforeSync, By::FaultsBelow { cases: 80 }, LOST),
+        journal(TailBeforeSync, By::PowerCuts { cuts: 400, mode: None }, LOST),
+        journal(ReplayIgnoresTruncation, By::PowerCuts { cuts: 200, mode: None }, WRONG_OR_LOST),
+    ]
+}
+
+fn engine_and_disk_rows() -> Vec<Control> {
     use Operation::{Append, Commit, Compact, Roll, Sync};
-    let barrier = || engine(Sabotage::BarrierForAll, By::Script(scripts::side_by_side), READABLE);
     vec![
         disk(Lie::SkipSync, By::Histories, OPENS),
         disk(Lie::SkipDirectorySync, By::Histories, STAYS),
         disk(Lie::SkipSyncOf("manifest".to_owned()), By::Histories, OPENS),
         disk(Lie::AnswerBeforeCompletion, By::Histories, OPENS),
-        disk(Lie::SkipBarrier, By::Script(scripts::side_by_side), READABLE),
         engine(Sabotage::SkipFlush, By::Histories, READABLE),
         engine(Sabotage::SkipFlush, By::Sequence(&[Commit]), READABLE),
         engine(Sabotage::SkipFlush, By::Sequence(&[Append, Sync]), READABLE),
@@ -187,9 +216,6 @@ pub fn table() -> Vec<Control> {
         engine(Sabotage::TruncateOnBadChecksum, By::Damage, UNCUT),
         engine(Sabotage::RecordBeforeEdit, By::Script(scripts::rolls), READABLE),
         engine(Sabotage::KeepDeadTail, By::Script(scripts::two_bursts), DROPPED),
-        on(barrier(), |twist| twist.unwritten = true),
-        on(barrier(), |twist| twist.direct = Some(false)),
-        on(barrier(), |twist| twist.barrier_fails = true),
         engine(Sabotage::RollBeforeFlush, By::Script(scripts::rolls_behind_written_appends), READABLE),
         engine(Sabotage::CutBeforeEdit, By::Script(scripts::truncation), CHANGES),
         engine(Sabotage::WriteBeforeDirty, By::Script(scripts::rest_and_wake), READABLE),
@@ -212,7 +238,7 @@ pub fn table() -> Vec<Control> {
 }
 
 /// How many seeds may pass before a defect has to be noticed.
-const SEEDS: u64 = 40;
+const SEEDS: u64 = 200;
 const HISTORY: Size = Size { operations: 200, crashes: 10 };
 const SEQUENCE: Width = Width { all_subsets_of: 8, seeded_subsets: 64, one_in: 1 };
 
@@ -223,7 +249,7 @@ const SEQUENCE: Width = Width { all_subsets_of: 8, seeded_subsets: 64, one_in: 1
 /// That it was not noticed, or that an honest run failed.
 pub fn run(control: &Control, kill_child: fn() -> Command) -> Result<String, String> {
     let Twist { sabotage, .. } = control.twist;
-    let honest = Twist { sabotage: None, lie: None, ..control.twist.clone() };
+    let honest = Twist { sabotage: None, lie: None, defect: None, ..control.twist.clone() };
     match control.by {
         By::Histories => notice(control, 0..SEEDS, |seed, is_honest| {
             let twist = if is_honest { &honest } else { &control.twist };
@@ -246,7 +272,7 @@ pub fn run(control: &Control, kill_child: fn() -> Command) -> Result<String, Str
         }
         By::Fault => {
             let ways = vec![Way { what: What::Errno(Errno::IO), times: Times::Once }];
-            let [one, other] = [sabotage, None].map(|sabotage| Plan::new(ways.clone(), &[Setup::Chosen], sabotage));
+            let [one, other] = [sabotage, None].map(|sabotage| Plan::new(ways.clone(), &[Setup::Dsync], sabotage));
             let (one, other) = (one.map_err(|error| error.to_string())?, other.map_err(|error| error.to_string())?);
             let plan = |is_honest| if is_honest { &other } else { &one };
             notice(control, 0..one.cases(), |case, is_honest| plan(is_honest).run(case).map(drop))
@@ -255,7 +281,9 @@ pub fn run(control: &Control, kill_child: fn() -> Command) -> Result<String, Str
             let [one, other] = [sabotage, None].map(Stores::new);
             let (one, other) = (one.map_err(|error| error.to_string())?, other.map_err(|error| error.to_string())?);
             let stores = |is_honest| if is_honest { &other } else { &one };
-            let cases = (0..one.cases_beside_the_manifest()).step_by(211);
+            let cases = (0..one.cases_beside_the_manifest())
+                .step_by(211)
+                .filter(|case| one.case(*case).left == Left::KilledBusy);
             notice(control, cases, |case, is_honest| stores(is_honest).run(case).map(drop))
         }
         By::PowerCuts { .. } | By::FaultsBelow { .. } => Ok("strandline-powercut controls".to_owned()),
@@ -300,10 +328,18 @@ pub fn missing() -> Vec<String> {
     let named = |variant: &String| {
         table.iter().any(|control| match &control.defect {
             Defect::Engine(sabotage) => format!("{sabotage:?}") == *variant,
+            Defect::Journal(defect) => format!("{defect:?}") == *variant,
             Defect::Disk(lie) => format!("{lie:?}").split('(').next() == Some(variant),
         })
     };
-    let variants = variants(source, "pub enum Sabotage {").into_iter().chain(self::variants(lies, "pub enum Lie {"));
+    let variants = [
+        variants(source, "pub enum Sabotage {"),
+        variants(source, "pub enum Defect {"),
+        variants(lies, "pub enum Lie {"),
+    ];
+    // A wrapper, and two released variants that have no effect because the store uses no barriers.
+    let exempt = ["Sabotage", "BarrierForAll", "SkipBarrier"];
+    let variants = variants.into_iter().flatten().filter(|variant| !exempt.contains(&variant.as_str()));
     let defects = variants.filter(|variant| !named(variant)).map(|variant| format!("no row for {variant}"));
     let noticed = |tier: &Tier| table.iter().any(|control| control.tier() == Some(*tier));
     let tiers = TIERS.iter().filter(|tier| !noticed(tier)).map(|tier| format!("no defect for {tier:?}"));

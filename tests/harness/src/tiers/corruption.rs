@@ -10,10 +10,12 @@ use crate::harness::model::{Held, Model};
 use crate::harness::step::{Ask, At, Step};
 use crate::harness::violation::{Checked, broken, ensure};
 use std::collections::BTreeMap;
-use strandline::config::{CheckedConfig, Config, Preallocate, Sabotage};
+use std::ops::Range;
+use strandline::config::{Config, Preallocate, Sabotage};
 use strandline::format::batch::{BatchHeader, HEADER_BYTES};
+use strandline::format::journal::{ENTRY_BYTES, FRAME_HEADER_BYTES, Frame, JournalHeader};
 use strandline::manifest::state::Stage;
-use strandline::{ReadError, layout};
+use strandline::{Offset, ReadError, layout};
 use strandline_disk::Position;
 use strandline_disk::sim::{SECTOR, SimWorld};
 
@@ -29,9 +31,11 @@ pub enum Left {
     KilledAtRest,
     /// Killed right behind its last answer.
     KilledBusy,
+    /// Killed with all batches in the journal, and some in their segment too. The other stores have no journal.
+    Journalled,
 }
 
-const LEFT: [Left; 3] = [Left::Closed, Left::KilledAtRest, Left::KilledBusy];
+const LEFT: [Left; 4] = [Left::Closed, Left::KilledAtRest, Left::KilledBusy, Left::Journalled];
 
 /// What happens to a file.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -73,6 +77,27 @@ impl Placed {
     }
 }
 
+/// A batch in the journal.
+struct Framed {
+    log: usize,
+    end: Offset,
+    /// The byte ranges without which it cannot be replayed: its frame's header, itself, and the table of entries.
+    needs: [Range<u64>; 3],
+    /// Damage anywhere in the last frame looks like a torn write.
+    in_last_frame: bool,
+}
+
+impl Framed {
+    fn is_touched(&self, damage: Damage) -> bool {
+        let frame = self.needs[0].start..self.needs[2].end;
+        match damage {
+            Damage::Flip(bit) if self.in_last_frame => frame.contains(&(bit / 8)),
+            Damage::Flip(bit) => self.needs.iter().any(|range| range.contains(&(bit / 8))),
+            Damage::Cut(length) => frame.end > length,
+        }
+    }
+}
+
 /// A store as it was left, whole.
 struct Whole {
     left: Left,
@@ -81,6 +106,7 @@ struct Whole {
     disk: Disk,
     /// The batches of each segment's file, marks included.
     placed: BTreeMap<String, Vec<Placed>>,
+    framed: Vec<Framed>,
 }
 
 impl Whole {
@@ -100,6 +126,10 @@ impl Case {
         world
     }
 
+    fn is_of_journal(&self) -> bool {
+        self.path.starts_with("journal/")
+    }
+
     /// There is one copy of these: a store whose identity cannot be read is refused, and left alone.
     fn is_of_one_copy(&self) -> bool {
         [layout::FORMAT_FILE, layout::ID_FILE].contains(&&*self.path)
@@ -108,7 +138,7 @@ impl Case {
 
 /// The stores that are damaged: each case damages a copy.
 pub struct Stores {
-    config: CheckedConfig,
+    sabotage: Option<Sabotage>,
     whole: Vec<Whole>,
     files: Vec<Target>,
 }
@@ -149,9 +179,10 @@ const fn append(log: usize, batches: usize) -> Step {
     Step::Append { log, batches, records: 2, bytes: 500 }
 }
 
-fn config(sabotage: Option<Sabotage>) -> Config {
+fn config(left: Left, sabotage: Option<Sabotage>) -> Config {
     // Files that grow hold little but what was written into them.
-    Config { preallocate: Preallocate::Off, batch_bytes_max: 2 << 10, sabotage, ..small() }
+    let preallocate = if left == Left::Journalled { Preallocate::Allocated } else { Preallocate::Off };
+    Config { preallocate, batch_bytes_max: 2 << 10, sabotage, ..small() }
 }
 
 impl Stores {
@@ -159,13 +190,9 @@ impl Stores {
     ///
     /// # Errors
     /// When an honest history breaks a promise.
-    ///
-    /// # Panics
-    /// When the configuration cannot work.
     pub fn new(sabotage: Option<Sabotage>) -> Checked<Stores> {
         let whole = LEFT.iter().map(|left| whole(*left)).collect::<Checked<Vec<_>>>()?;
-        let (config, files) = (config(sabotage).check().expect("a configuration that works"), targets(&whole));
-        Ok(Stores { config, whole, files })
+        Ok(Stores { sabotage, files: targets(&whole), whole })
     }
 
     /// How many cases there are.
@@ -211,7 +238,7 @@ impl Stores {
         let live = whole.live().map(|segment| segment.path.split('/').next().unwrap_or_default().to_owned());
         Laid {
             may_be_refused: case.is_of_one_copy(),
-            config: config(None),
+            config: config(whole.left, None),
             directories: vec![
                 layout::MANIFEST_DIRECTORY,
                 layout::SPARE_DIRECTORY,
@@ -231,7 +258,7 @@ impl Stores {
     /// The first broken promise, with the case.
     pub fn run(&self, number: u64) -> Checked<Tally> {
         let (whole, case) = self.find(number);
-        Attempt { whole, case: &case, config: &self.config }.run().map_err(|violation| {
+        Attempt { whole, case: &case, config: config(whole.left, self.sabotage) }.run().map_err(|violation| {
             let seen = format!("{} (case {number}: {case:?})", violation.seen);
             crate::harness::Violation { seen, ..violation }
         })?;
@@ -242,8 +269,11 @@ impl Stores {
 /// A store with a sealed segment, one that is written, and a second log. In the one that is closed in order two have become the sealed one.
 fn whole(left: Left) -> Checked<Whole> {
     // It is made by an engine without a defect.
-    let mut machine = Machine::new(7, config(None));
+    let mut machine = Machine::new(7, config(left, None));
     machine.open()?;
+    if left == Left::Journalled {
+        return journalled(machine);
+    }
     let seal = Step::Verb { log: 0, ask: Ask::Seal };
     machine.run(&[Step::OpenLog(0), Step::OpenLog(1), Step::Answer, append(0, 3), append(1, 1), Step::Answer])?;
     machine.run(&[seal, Step::Answer, Step::Idle])?;
@@ -258,7 +288,7 @@ fn whole(left: Left) -> Checked<Whole> {
     match left {
         Left::Closed => machine.run(&[Step::Idle]).and_then(|()| machine.close())?,
         Left::KilledAtRest => machine.run(&[Step::Idle]).and_then(|()| machine.kill())?,
-        Left::KilledBusy => machine.kill()?,
+        Left::KilledBusy | Left::Journalled => machine.kill()?,
     }
     machine.world.land_strays();
     let disk = Disk::look(&machine.world, &machine.config)?;
@@ -267,14 +297,63 @@ fn whole(left: Left) -> Checked<Whole> {
         (segment.path.clone(), found.into_iter().map(|(at, header)| Placed { at, header }).collect())
     });
     let placed = placed.collect();
-    Ok(Whole { left, world: machine.world, model: machine.model, disk, placed })
+    Ok(Whole { left, world: machine.world, model: machine.model, disk, placed, framed: Vec::new() })
+}
+
+/// Two logs that share four frames. No batch counts as placed, since replay must repair any damage to the segments.
+fn journalled(mut machine: Machine) -> Checked<Whole> {
+    let round = [append(0, 1), append(1, 1), Step::Answer];
+    let write_back = [Step::Verb { log: 0, ask: Ask::Verify }, Step::Answer];
+    machine.run(
+        &[&[Step::OpenLog(0), Step::OpenLog(1), Step::Answer][..], &round, &round, &write_back, &round, &round]
+            .concat(),
+    )?;
+    machine.kill()?;
+    machine.world.land_strays();
+    let disk = Disk::look(&machine.world, &machine.config)?;
+    let framed = framed(&disk, &machine.model).unwrap_or_default();
+    ensure(framed.len() == machine.model.held(), "each batch has a journal entry", || framed.len().to_string())?;
+    Ok(Whole {
+        left: Left::Journalled,
+        world: machine.world,
+        model: machine.model,
+        disk,
+        placed: BTreeMap::new(),
+        framed,
+    })
+}
+
+fn framed(disk: &Disk, model: &Model) -> Option<Vec<Framed>> {
+    let bytes = disk.bytes(disk.paths().find(|path| path.starts_with("journal/"))?)?;
+    let header = JournalHeader::decode(bytes)?;
+    let frame_at = |lsn| Frame::decode(&bytes[header.position(lsn).0 as usize..], header.salt, lsn);
+    let (mut lsn, mut framed) = (header.tail, Vec::new());
+    while let Some(frame) = frame_at(lsn) {
+        let front = header.position(lsn).0..header.position(lsn).plus(FRAME_HEADER_BYTES).0;
+        let data_end = front.end + frame.entries().map(|(entry, _)| entry.length as u64).sum::<u64>();
+        let (mut at, table) = (front.end, data_end..data_end + (frame.entries().count() * ENTRY_BYTES) as u64);
+        lsn += frame.bytes() as u64;
+        for (entry, _) in frame.entries().filter(|(entry, _)| entry.length > 0) {
+            let segment = disk.segments().iter().find(|segment| segment.record.uid == entry.uid)?;
+            let log = model.logs.iter().position(|log| log.id == segment.id.log)?;
+            let needs = [front.clone(), at..at + entry.length as u64, table.clone()];
+            at = needs[1].end;
+            framed.push(Framed { log, end: entry.end, needs, in_last_frame: frame_at(lsn).is_none() });
+        }
+    }
+    Some(framed)
 }
 
 /// The files that are damaged: the manifest's last, and in one store only, since it hardly differs in the others.
 fn targets(whole: &[Whole]) -> Vec<Target> {
     let of_store = |(store, whole): (usize, &Whole)| {
+        // Preallocated space that was never written is left out.
+        let used = |path: &str| {
+            let bytes = whole.disk.bytes(path).filter(|_| whole.left == Left::Journalled)?;
+            Some(bytes.iter().rposition(|byte| *byte != 0)? as u64 + 1)
+        };
         let files = whole.world.files().into_iter();
-        files.map(|(path, length)| Target { store, path, length }).collect::<Vec<_>>()
+        files.map(|(path, length)| Target { store, length: used(&path).unwrap_or(length), path }).collect::<Vec<_>>()
     };
     let mut files: Vec<Target> = whole.iter().enumerate().flat_map(of_store).collect();
     files.retain(|file| !file.is_manifest() || whole[file.store].left == Left::KilledAtRest);
@@ -306,14 +385,15 @@ impl Target {
 struct Attempt<'a> {
     whole: &'a Whole,
     case: &'a Case,
-    config: &'a CheckedConfig,
+    config: Config,
 }
 
 impl Attempt<'_> {
     fn run(&self) -> Checked {
         let world = self.case.damaged(self.whole);
         let damaged = world.read_file(&self.case.path).unwrap_or_default();
-        let mut machine = Machine::on(world, self.config.clone(), self.whole.model.clone());
+        let mut machine =
+            Machine::on(world, self.config.clone().check().expect("a valid configuration"), self.whole.model.clone());
         // There is one copy of these: a store whose identity cannot be read is refused, and left alone.
         machine.tolerant = self.case.is_of_one_copy();
         let before = machine.tolerant.then(|| contents(&machine.world));
@@ -322,10 +402,13 @@ impl Attempt<'_> {
             return ensure(same, "a store that is refused is left as it was", || "files differ".to_owned());
         }
         machine.tolerant = false;
+        let is_reported = !machine.running().report.damaged.is_empty();
         machine.run(&[Step::OpenLog(0), Step::OpenLog(1), Step::Answer])?;
         for log in 0..machine.model.logs.len() {
             self.read_each(&mut machine, log)?;
         }
+        let is_cut = self.case.is_of_journal() && matches!(self.case.damage, Damage::Cut(_));
+        ensure(is_reported || !is_cut, "a truncated journal is reported", String::new)?;
         self.go_on(&mut machine)?;
         for log in 0..machine.model.logs.len() {
             self.read_each(&mut machine, log)?;
@@ -340,7 +423,7 @@ impl Attempt<'_> {
             let touched = self.is_touched(machine, log, &held);
             match machine.read(log, held.first, 1)? {
                 // The window of the promise: what nothing that is left proves to have been durable looks torn, and all behind it goes.
-                Ok(read) if read.batches.is_empty() && touched && !self.is_proven(&held) => {
+                Ok(read) if read.batches.is_empty() && touched && !self.is_proven(log, &held) => {
                     machine.model.log(log).held.retain(|kept| kept.first < held.first);
                     return Ok(());
                 }
@@ -353,7 +436,9 @@ impl Attempt<'_> {
                     ensure(right, "bytes read equal bytes appended", || format!("log {log}, {}", held.first))?;
                 }
                 Err(ReadError::Corrupt { position, from, to, .. }) if touched => {
-                    let named = from <= held.first && held.first < to && self.may_be_named(position);
+                    let named = from <= held.first
+                        && held.first < to
+                        && (self.case.is_of_journal() || self.may_be_named(position));
                     ensure(named, "what is damaged is reported with its place", || {
                         format!("log {log}, {}: {from} to {to} at {position}", held.first)
                     })?;
@@ -369,9 +454,20 @@ impl Attempt<'_> {
 
     /// Whether the damage is in this batch.
     fn is_touched(&self, machine: &Machine, log: usize, held: &Held) -> bool {
+        if let Some(framed) = self.framed(log, held) {
+            return framed.is_touched(self.case.damage);
+        }
         let directory = machine.model.logs[log].id.to_string();
         let is_of_log = self.case.path.starts_with(&format!("{directory}-s"));
         is_of_log && self.placed().iter().any(|placed| is_at(placed, held) && placed.is_touched(self.case.damage))
+    }
+
+    /// The batch's journal entry, if the journal is what is damaged.
+    fn framed(&self, log: usize, held: &Held) -> Option<&Framed> {
+        self.whole
+            .framed
+            .iter()
+            .find(|framed| self.case.is_of_journal() && (framed.log, framed.end) == (log, held.end()))
     }
 
     fn placed(&self) -> &[Placed] {
@@ -384,7 +480,10 @@ impl Attempt<'_> {
     }
 
     /// Whether something that is left says that this batch had been durable.
-    fn is_proven(&self, held: &Held) -> bool {
+    fn is_proven(&self, log: usize, held: &Held) -> bool {
+        if let Some(framed) = self.framed(log, held) {
+            return !framed.in_last_frame && matches!(self.case.damage, Damage::Flip(_));
+        }
         let segments = self.whole.disk.segments();
         let record = segments.iter().find(|segment| segment.path == self.case.path).map(|segment| segment.record);
         if self.whole.left == Left::Closed || !matches!(record.map(|record| record.stage), Some(Stage::Live(_))) {
@@ -419,7 +518,7 @@ impl Attempt<'_> {
     fn what_is_damaged_is_kept(&self, machine: &Machine, damaged: &[u8]) -> Checked {
         let held = self.whole.model.logs.iter().enumerate();
         let mut held = held.flat_map(|(log, of_log)| of_log.held.iter().map(move |held| (log, held)));
-        if !held.any(|(log, held)| self.is_touched(machine, log, held) && self.is_proven(held)) {
+        if !held.any(|(log, held)| self.is_touched(machine, log, held) && self.is_proven(log, held)) {
             return Ok(());
         }
         let end = self.placed().iter().map(Placed::content_end).max().unwrap_or(0) as usize;

@@ -46,7 +46,7 @@ const ALL: [Operation; 8] = [
     Operation::Compact,
 ];
 
-/// Files that are written whole before they are used, and such as grow.
+/// Without preallocation there is no journal, so this covers both write paths.
 const KINDS: [Preallocate; 2] = [Preallocate::Off, Preallocate::Written];
 
 /// The operations of the longest sequences.
@@ -183,10 +183,7 @@ fn key_of(world: &SimWorld, model: &Model) -> u64 {
     let changes = |line: &String| !["Read ", "Stat", "List", "Sleep"].iter().any(|verb| line.contains(verb));
     world.pending().into_iter().filter(changes).for_each(|line| line.hash(&mut hasher));
     (world.changes(), world.loose_changes()).hash(&mut hasher);
-    for log in &model.logs {
-        let answered = log.waiting.iter().filter(|sent| sent.answered.is_some()).count();
-        (log.held.len(), log.waiting.len(), answered, log.start.0, log.changes.len(), log.made).hash(&mut hasher);
-    }
+    model.progress().hash(&mut hasher);
     hasher.finish()
 }
 

@@ -36,25 +36,24 @@ pub fn ways() -> Vec<Way> {
 /// How the store writes and syncs where faults strike.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Setup {
-    /// As it chooses, past the page cache: a durable write for one log, a barrier for several.
+    /// The defaults: the journal and direct I/O.
     Chosen,
     /// A durable write for each log, past the page cache.
     Dsync,
-    /// A barrier whenever it can, and files that are made ahead and used again.
-    BarrierAndRecycling,
+    /// The journal, through the page cache.
+    BufferedJournal,
     /// A write through the page cache and a sync of the file for each log.
     Buffered,
 }
 
 /// Every setup.
-pub const SETUPS: [Setup; 4] = [Setup::Chosen, Setup::Dsync, Setup::BarrierAndRecycling, Setup::Buffered];
+pub const SETUPS: [Setup; 4] = [Setup::Chosen, Setup::Dsync, Setup::BufferedJournal, Setup::Buffered];
 
 impl Setup {
     fn config(self) -> Config {
         match self {
-            Setup::Chosen => small(),
+            Setup::Chosen | Setup::BufferedJournal => small(),
             Setup::Dsync => Config { sync: SyncMode::Dsync, ..small() },
-            Setup::BarrierAndRecycling => Config { sync: SyncMode::Barrier, spare_files_min: 2, ..small() },
             Setup::Buffered => Config { sync: SyncMode::PerFile, ..small() },
         }
     }
@@ -154,13 +153,20 @@ pub fn merges() -> Vec<Step> {
     ]
 }
 
+/// A history that fills the write-back buffer, advances the journal's tail, and replays the journal after a kill.
+#[must_use]
+pub fn replays() -> Vec<Step> {
+    let round = [append(0, 1, 700), append(1, 1, 3_000), Step::Answer];
+    [&round.repeat(12)[..], &[Step::Kill { again_after: None }], &round].concat()
+}
+
 /// A store of two logs, in which a fault is to strike.
 ///
 /// # Errors
 /// When an honest history breaks a promise.
 pub fn begin(seed: u64, setup: Setup, sabotage: Option<Sabotage>) -> Checked<Machine> {
     let mut machine = Machine::new(seed, Config { sabotage, ..setup.config() });
-    machine.world.set_direct(setup != Setup::Buffered);
+    machine.world.set_direct(matches!(setup, Setup::Chosen | Setup::Dsync));
     machine.open()?;
     machine.run(&[
         Step::OpenLog(0),
@@ -188,7 +194,8 @@ impl Plan {
     /// # Errors
     /// When an honest history breaks a promise.
     pub fn new(ways: Vec<Way>, setups: &[Setup], sabotage: Option<Sabotage>) -> Checked<Plan> {
-        let each = setups.iter().flat_map(|setup| [(*setup, appends()), (*setup, verbs()), (*setup, merges())]);
+        let each =
+            setups.iter().flat_map(|setup| [appends(), verbs(), merges(), replays()].map(|script| (*setup, script)));
         let scripts = each.map(|(setup, script)| {
             let mut machine = begin(1, setup, None)?;
             let start = machine.world.operations();

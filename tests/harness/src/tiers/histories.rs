@@ -27,12 +27,12 @@ pub struct History {
     pub trace: u64,
 }
 
-/// What kind of machine a seed has: several shards one time in four, a barrier that works for its own file only one time in eight.
+/// One seed in four has a changing shard count.
 #[must_use]
 pub fn twist_of(seed: u64) -> Twist {
     let mut random = Random::new(seed ^ 0x7413_57ed);
     let shards = random.chance(1, 4).then(|| 1 + random.below(4));
-    Twist { shards, barrier_fails: random.chance(1, 8), unwritten: random.chance(1, 8), ..Twist::default() }
+    Twist { shards, ..Twist::default() }
 }
 
 /// Runs the history of a seed.
@@ -47,7 +47,7 @@ pub fn run(seed: u64, size: Size, twist: &Twist) -> Checked<History> {
     let crashes: Vec<usize> = (0..among).map(|crash| crash * stride + random.below(stride)).collect();
     for place in 0..size.operations {
         if twist.shards.is_some() && random.chance(1, 60) {
-            workload::reopen_with_other_shards(&mut machine, &mut random)?;
+            workload::reopen_with_other_shards(&mut machine, &mut random, twist)?;
         }
         if let Some(merge) = workload::merge(&mut merges, machine.model.logs.len()) {
             machine.apply(merge)?;
@@ -55,7 +55,7 @@ pub fn run(seed: u64, size: Size, twist: &Twist) -> Checked<History> {
         let wanted = crashes.contains(&place);
         let logs = machine.model.logs.len();
         let step = std::iter::repeat_with(|| workload::choose(&mut random, logs)).find(|step| is_crash(step) == wanted);
-        machine.apply(step.expect("choices have no end"))?;
+        workload::apply(&mut machine, &mut random, twist, step.expect("choices have no end"))?;
         tally.crashes += u64::from(wanted);
     }
     workload::finish(&mut machine)?;

@@ -8,7 +8,9 @@ use crate::harness::workload::Twist;
 use std::rc::Rc;
 use std::time::Duration;
 use strandline::Level;
-use strandline::config::{Config, Preallocate};
+use strandline::config::{Config, SyncMode};
+use strandline_disk::Verb;
+use strandline_disk::sim::{Fault, Loss, Times, What, When};
 
 /// A script.
 #[derive(Clone, Debug)]
@@ -21,6 +23,8 @@ pub struct Script {
     pub steps: Vec<Step>,
     /// How many images of each kind that draws are made of every turn.
     pub images: u64,
+    /// Operations that complete late during `steps`, so that the window opens under every schedule.
+    pub slow: Option<When>,
 }
 
 /// Runs a script on a machine that differs as `twist` says.
@@ -28,27 +32,41 @@ pub struct Script {
 /// # Errors
 /// The first broken promise.
 pub fn run(seed: u64, script: &Script, twist: &Twist) -> Checked {
-    let mut config = script.config.clone();
-    config.sabotage = twist.sabotage;
-    if twist.unwritten {
-        config.preallocate = Preallocate::Allocated;
-    }
-    let mut machine = Machine::new(seed, config);
-    machine.world.set_direct(twist.direct.unwrap_or(true));
-    machine.world.set_barrier_works(!twist.barrier_fails);
+    let mut machine = Machine::new(seed, script.config.clone());
+    machine.config = twist.apply(script.config.clone());
     if let Some(lie) = &twist.lie {
         machine.world.sabotage(lie.clone());
     }
     machine.open()?;
     machine.run(&script.before)?;
-    machine.observer = Some(crash_at_every_turn(machine.config.clone(), script.images, Rc::default()));
+    if let Some(when) = script.slow.clone() {
+        machine.world.inject(Fault { when, what: What::Delay(300), times: Times::Forever });
+    }
+    let mut crash = crash_at_every_turn(machine.config.clone(), script.images, Rc::default());
+    machine.observer = Some(Box::new(move |moment, model| {
+        moment.clear_faults();
+        crash(moment, model)
+    }));
     machine.run(&script.steps)
 }
 
-const OPENED: [Step; 2] = [Step::OpenLog(0), Step::Answer];
+const POWER_FAILURE: Step = Step::PowerFailure { loss: Loss::DropAll, again_after: None };
 
-fn of(steps: Vec<Step>) -> Script {
-    Script { config: small(), before: Vec::new(), steps: OPENED.into_iter().chain(steps).collect(), images: 8 }
+fn of(before: &[Step], steps: &[Step]) -> Script {
+    let before = [&[Step::OpenLog(0), Step::Answer], before].concat();
+    Script { config: small(), before, steps: steps.to_vec(), images: 2, slow: None }
+}
+
+fn direct() -> Config {
+    Config { sync: SyncMode::Dsync, ..small() }
+}
+
+fn manifest_writes() -> Option<When> {
+    Some(When::VerbOnPath(Verb::Write, "manifest/".to_owned()))
+}
+
+const fn written(bytes: usize) -> Step {
+    Step::AppendAt { log: 0, batches: 1, records: 2, bytes, level: Level::Written }
 }
 
 const fn append(batches: usize, records: usize, bytes: usize) -> Step {
@@ -58,58 +76,58 @@ const fn append(batches: usize, records: usize, bytes: usize) -> Step {
 /// Rolls that have to wait for their segment.
 #[must_use]
 pub fn rolls() -> Script {
-    of(vec![append(24, 2, 5_500), Step::Answer])
+    Script { slow: manifest_writes(), ..of(&[], &[append(12, 2, 5_500), Step::Answer]) }
 }
 
 /// Two bursts, so that the second is written over what the first left.
 #[must_use]
 pub fn two_bursts() -> Script {
-    of(vec![append(9, 1, 1_000), Step::Answer, append(9, 1, 1_000), Step::Answer])
+    Script { config: direct(), images: 8, ..of(&[], &[append(9, 1, 1_000), Step::Answer].repeat(2)) }
 }
 
-/// Several logs that write side by side: what a barrier is for.
+/// Four logs fill the journal more than once, without a roll or a close that would sync their segments.
 #[must_use]
-pub fn side_by_side() -> Script {
-    let logs = (0..3).map(Step::OpenLog);
-    let append = |log| Step::Append { log, batches: 2, records: 2, bytes: 900 };
-    let round = || (0..3).map(append).chain([Step::Turn(3)]);
-    let steps = logs.chain([Step::Idle]).chain((0..6).flat_map(|_| round())).chain([Step::Answer]).collect();
-    Script { config: small(), before: Vec::new(), steps, images: 2 }
+pub fn journal_laps() -> Script {
+    let round = (0..4).map(|log| Step::Append { log, batches: 1, records: 2, bytes: 3_000 }).chain([Step::Answer]);
+    let rounds = std::iter::repeat_n(round, 12).flatten();
+    of(&Vec::from_iter((1..4).map(Step::OpenLog).chain([Step::Answer]).chain(rounds).chain([POWER_FAILURE])), &[])
+}
+
+/// A direct write replaces truncated batches that are still in the journal.
+#[must_use]
+pub fn overwritten_truncation() -> Script {
+    let (cut, sync) =
+        (Step::Verb { log: 0, ask: Ask::Truncate(At::Back(4)) }, Step::UntilDurable { log: 0, now: true });
+    of(&[append(3, 2, 900), cut, written(3_000), sync, POWER_FAILURE].map(|step| [step, Step::Answer]).concat(), &[])
 }
 
 /// Rolls behind appends that are written and not flushed.
 #[must_use]
 pub fn rolls_behind_written_appends() -> Script {
-    let written = Step::AppendAt { log: 0, batches: 5, records: 2, bytes: 5_500, level: Level::Written };
-    let fill = [written, Step::Turn(2), append(1, 2, 5_500), Step::Turn(1)];
-    of(fill.into_iter().cycle().take(24).chain([Step::Answer]).collect())
+    let steps = [written(100), Step::Answer, append(1, 2, 5_500), Step::Answer].repeat(3);
+    let slow = Some(When::VerbOnPath(Verb::Sync, "t0-r0-s0/".to_owned()));
+    Script { config: direct(), slow, ..of(&[append(7, 2, 5_500), Step::Idle], &steps) }
 }
 
 /// A truncation of everything: there is nothing to clear that would take longer than its edit.
 #[must_use]
 pub fn truncation() -> Script {
     let cut = Step::Verb { log: 0, ask: Ask::Truncate(At::Start) };
-    of(vec![append(5, 2, 900), Step::Answer, cut, Step::Answer, append(5, 2, 900), Step::Answer])
+    let append = append(5, 2, 900);
+    Script { slow: manifest_writes(), ..of(&[append, Step::Answer], &[cut, Step::Answer, append, Step::Answer]) }
 }
 
-/// Segments that are given up. They are filled so slowly that each successor is written whole before it is needed: only such files are used
-/// again, and only their bytes go at once. Crashes are tried from the trim on.
+/// A trim that releases full segments, which are recycled.
 #[must_use]
 pub fn release() -> Script {
-    let fill = std::iter::repeat_n([append(2, 2, 5_500), Step::Idle], 12).flatten();
     let trim = Step::Verb { log: 0, ask: Ask::Trim(At::Back(4)) };
-    Script {
-        config: small(),
-        before: OPENED.into_iter().chain(fill).collect(),
-        steps: vec![trim, Step::Answer, Step::Idle],
-        images: 8,
-    }
+    of(&[append(2, 2, 5_500), Step::Idle].repeat(12), &[trim, Step::Answer, Step::Idle])
 }
 
 /// A log that rests and wakes.
 #[must_use]
 pub fn rest_and_wake() -> Script {
     let append = append(2, 2, 900);
-    let steps = vec![append, Step::Answer, Step::Idle, append, Step::Answer, Step::Idle, append, Step::Answer];
-    Script { config: Config { idle_clean_after: Duration::from_millis(3), ..small() }, ..of(steps) }
+    let config = Config { idle_clean_after: Duration::from_millis(3), ..small() };
+    Script { config, slow: manifest_writes(), ..of(&[append, Step::Idle], &[append, Step::Answer]) }
 }

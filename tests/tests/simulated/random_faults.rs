@@ -1,0 +1,54 @@
+//! Random histories in which random operations fail once.
+
+use strandline::Level;
+use strandline_disk::Errno;
+use strandline_disk::sim::{Fault, Loss, Times, What, When};
+use strandline_tests::harness::seeds::{outcome, seeds};
+use strandline_tests::harness::{Checked, Machine, Random, Step, workload};
+use strandline_tests::tiers::histories::twist_of;
+
+const FAULTS: [What; 6] = [
+    What::Errno(Errno::IO),
+    What::Errno(Errno::NOSPC),
+    What::Errno(Errno::NOSPC),
+    What::Errno(Errno::MFILE),
+    What::FailedSyncDropsDirty,
+    What::FailedSyncDropsDevice,
+];
+
+fn run(seed: u64, machine: &mut Machine, random: &mut Random) -> Checked {
+    let twist = twist_of(seed);
+    machine.tolerant = true;
+    for number in 0..200 {
+        if number % 25 == 12 {
+            let (when, what) =
+                (When::KthOperation(1 + random.below_u64(30)), FAULTS[random.below(FAULTS.len())].clone());
+            machine.model.may_lose_written |= !matches!(what, What::Errno(_));
+            machine.world.inject(Fault { when, what, times: Times::Once });
+        }
+        machine.run(workload::merge(random, machine.model.logs.len()).as_slice())?;
+        let mut step = workload::choose(random, machine.model.logs.len());
+        // A failure drops accepted batches without a response, so the model could not tell which are left.
+        if let Step::AppendAt { level, .. } = &mut step {
+            *level = Level::Written.max(*level);
+        }
+        workload::apply(machine, random, &twist, step)?;
+    }
+    machine.world.clear_faults();
+    machine.apply(Step::PowerFailure { loss: Loss::Random, again_after: None })?;
+    machine.tolerant = false;
+    workload::finish(machine)
+}
+
+#[test]
+fn random_histories_with_one_off_faults_lose_nothing() {
+    let mut fired = 0;
+    // Only the fixed seeds: the model does not know every outcome that a fault allows.
+    for seed in seeds(80).into_iter().take_while(|seed| *seed < 1_000_000) {
+        let (mut machine, mut random) = workload::prepare(seed, &twist_of(seed)).expect("an open store");
+        outcome(|| run(seed, &mut machine, &mut random))
+            .unwrap_or_else(|violation| panic!("STRANDLINE_SEED={seed}: {violation}"));
+        fired += machine.world.faults_fired();
+    }
+    assert!(fired > 0);
+}
