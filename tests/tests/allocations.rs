@@ -11,7 +11,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Mutex, PoisonError};
 use std::time::{Duration, Instant};
 use strandline::layout::candidate_ids;
-use strandline::{Config, Counters, Log, Record, Store};
+use strandline::{Config, Counters, Log, Record, Store, SyncMode};
 use strandline_tests::real::{append, eventually, log_of, open, place, small};
 
 /// Counts allocations, those of each thread for itself too, and the bytes that are allocated. What it does is done by [`System`].
@@ -143,22 +143,17 @@ fn switches_since(before: &BTreeMap<OsString, u64>) -> u64 {
     worker_switches().into_iter().map(new).sum()
 }
 
-/// A store whose write head is one large written segment, warm: its pools are filled, and its successor is whole, since it came out of
-/// the pool as the head did. Filling one wakes kernel workers, the more often the slower the machine is.
-fn warm(root: &std::path::Path) -> (Store, Log) {
+/// A store whose pools are filled and whose journal, if it has one, is written through.
+fn warm(root: &std::path::Path, sync: SyncMode) -> (Store, Log) {
     let store = open(Config {
         segment_bytes: 96 << 20,
+        sync,
         arena_bytes: 16 << 20,
         tail_cache_bytes: 256 << 10,
-        spare_files_min: 0,
         ..Config::new(root)
     });
-    for before in ["one", "another"].map(|name| log_of(&store, name)) {
-        store.delete_log(&before.id().topic, before.id().range).expect("a deletion");
-    }
-    eventually("their files are in the pool", || store.counters().spare_files == 2);
     let log = log_of(&store, "warm");
-    for (depth, count) in [(1, 300), (64, 2_000), (256, 2_000), (1, 300), (64, 2_000)] {
+    for (depth, count) in [(1, 300), (64, 2_000), (256, 40_000), (1, 300), (64, 2_000)] {
         appends(&store, &log, count, depth, &mut VecDeque::new());
     }
     let mut before = worker_switches();
@@ -166,7 +161,6 @@ fn warm(root: &std::path::Path) -> (Store, Log) {
         std::thread::sleep(std::time::Duration::from_millis(50));
         switches_since(&std::mem::replace(&mut before, worker_switches())) == 0
     });
-    assert_eq!(store.counters().reused, 2, "head and successor: {:?}", store.counters());
     (store, log)
 }
 
@@ -183,8 +177,8 @@ impl Cost {
 }
 
 /// Appends with 1 and with 64 outstanding, and checks what they cost.
-fn check(place: &str, root: &std::path::Path) -> [Cost; 3] {
-    let (store, log) = warm(root);
+fn check(place: &str, root: &std::path::Path, sync: SyncMode) -> [Cost; 3] {
+    let (store, log) = warm(root, sync);
     let mut waiting = VecDeque::with_capacity(256);
     let alone = appends(&store, &log, 500, 1, &mut waiting);
     let crowd = appends(&store, &log, 10_000, 64, &mut waiting);
@@ -195,17 +189,21 @@ fn check(place: &str, root: &std::path::Path) -> [Cost; 3] {
 
     // Two kinds of runs tell what a commit costs from what a record costs.
     let per_commit = (alone.of_shard + after.of_shard) as f64 / (alone.commits + after.commits) as f64;
-    let per_record = (crowd.of_shard as f64 - per_commit * crowd.commits as f64) / crowd.records as f64;
+    // A commit of several batches also allocates their list.
+    let per_record = (crowd.of_shard as f64 - (per_commit + 1.0) * crowd.commits as f64) / crowd.records as f64;
     println!("{place}: {per_commit:.2} allocations per commit and {per_record:.4} per record on the shard's thread");
     let (one, many) = (alone.enters_per_commit(), crowd.enters_per_commit());
     println!("{place}: {one:.2} system calls per commit with 1 outstanding, {many:.2} with 64");
     assert!(crowd.commits < crowd.records / 4, "a crowd shares commits: {crowd:?}");
     assert!(per_record.abs() < 0.01, "the shard allocates for a record: {per_record}");
     for cost in [&alone, &crowd, &after] {
-        assert!(cost.of_caller <= cost.records / 500, "the caller allocates for a record: {cost:?}");
-        assert!(cost.enters as f64 <= cost.enters_allowed(), "too many system calls: {cost:?}");
+        // The write-back buffer holds more payloads than the pool does, and write-back can take a turn of its own.
+        let (payloads, turns) = if sync == SyncMode::Auto { (cost.records, cost.commits) } else { (0, 0) };
+        assert!(cost.of_caller <= payloads + cost.records / 500, "the caller allocates for a record: {cost:?}");
+        assert!(cost.enters as f64 <= cost.enters_allowed() + turns as f64, "too many system calls: {cost:?}");
     }
-    if store.capabilities().direct.effective {
+    // Without the journal, commits go to unwritten extents.
+    if store.capabilities().direct.effective && sync == SyncMode::Auto {
         for cost in [&alone, &crowd, &after] {
             // Direct writes wake none, and only they can do without. What the store does now and then beside them may.
             assert!(cost.worker_switches <= 4 + cost.commits / 100, "appends wake kernel workers: {cost:?}");
@@ -218,10 +216,11 @@ fn check(place: &str, root: &std::path::Path) -> [Cost; 3] {
 #[test]
 fn df_10_ur_10_an_append_allocates_nothing_makes_two_system_calls_a_commit_and_wakes_no_kernel_worker() {
     let _turn = TURN.lock().unwrap_or_else(PoisonError::into_inner);
-    check("drive", place().path());
+    check("journal", place().path(), SyncMode::Auto);
+    check("drive", place().path(), SyncMode::Dsync);
     // Where a write takes no time, nothing but the two calls is left.
     let memory = tempfile::tempdir_in("/dev/shm").expect("a tmpfs at /dev/shm");
-    for cost in check("memory", memory.path()) {
+    for cost in check("memory", memory.path(), SyncMode::Dsync) {
         assert!(cost.enters_per_commit() <= 2.1, "more than 2 system calls a commit: {cost:?}");
     }
 }
@@ -253,7 +252,7 @@ fn df_13_sc_03_a_log_that_does_nothing_takes_a_few_kibibytes_of_memory() {
         batch_bytes_max: 16 << 10,
         manifest_bytes: 4 << 20,
         logs_max: IDLE_LOGS + 1,
-        spare_files_min: 0,
+        outstanding_max: 64, // Write-back fills the payload pool, which does not grow with the logs.
         ..small(memory.path())
     };
     let of_each = |before: u64| bytes_at_rest().saturating_sub(before) / IDLE_LOGS as u64;
@@ -345,7 +344,7 @@ fn logs_that_come_to_rest_again_and_again_leave_no_memory_behind() {
         batch_bytes_max: 16 << 10,
         manifest_bytes: 4 << 20,
         idle_mark_after: Duration::from_millis(1),
-        spare_files_min: 0,
+        sync: SyncMode::Dsync, // A journalled log gets its mark only after write-back.
         tail_cache_bytes: 0,
         ..small(memory.path())
     };
@@ -381,7 +380,6 @@ fn a_log_that_was_deleted_leaves_little_more_than_its_number_behind() {
         segment_bytes: 64 << 10,
         batch_bytes_max: 16 << 10,
         manifest_bytes: 4 << 20,
-        spare_files_min: 0,
         spare_bytes_max: 0,
         ..small(memory.path())
     };

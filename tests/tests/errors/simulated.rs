@@ -106,6 +106,10 @@ impl Machine {
     }
 }
 
+pub(super) fn on_commit() -> When {
+    When::VerbOnPath(Verb::Write, "journal/".to_owned())
+}
+
 pub(super) fn on_data(verb: Verb) -> When {
     When::VerbOnPath(verb, "data.".to_owned())
 }
@@ -115,7 +119,7 @@ fn a_write_that_fails_latches_its_log_and_only_its_log_and_closing_says_so() {
     let mut machine = Machine::new();
     let (log, other) = (machine.log("a").expect("a log"), machine.log("b").expect("a log"));
     machine.append(log).expect("an append");
-    machine.fail(on_data(Verb::Write), Errno::IO, Times::Once);
+    machine.fail(on_commit(), Errno::IO, Times::Once);
     let failed = machine.append(log).expect_err("its write failed");
     assert!(matches!(&failed, AppendError::Failed { latch, .. } if latch.source.errno == Errno::IO), "{failed}");
     let latched = machine.append(log).expect_err("the log is latched");
@@ -185,6 +189,10 @@ fn an_append_that_was_accepted_and_could_not_be_written_is_named_to_whoever_wait
 fn a_read_that_fails_says_where_and_harms_nothing() {
     let mut machine = Machine::new();
     let log = machine.log("a").expect("a log");
+    machine.append(log).expect("an append");
+    machine.close().expect("a clean close");
+    let mut machine = Machine::open(machine.world).expect("an open store");
+    let log = machine.log("a").expect("the log");
     machine.append(log).expect("an append");
     machine.fail(on_data(Verb::Read), Errno::IO, Times::Once);
     machine.read(log).expect("it is read again, in blocks");

@@ -145,7 +145,6 @@ const REACHED: &[(&str, &str, &str)] = &[
     ("LogError::Overloaded", ROOM, "reads_and_new_logs_count_against_the_same_limit"),
     ("LogError::Closed", ANSWERS, "a_panic_on_the_shards_thread_answers_every_waiter"),
     ("LogError::ShardGone", SIMULATED, "a_shard_that_goes_answers_whoever_waits_for_a_log"),
-    ("OpenError::NoBarrier", VERBS, "a_barrier_is_refused_where_one_flush_does_not_stand_for_all"),
     (
         "OpenError::TooFewDescriptors",
         REAL_DESCRIPTORS,
@@ -354,8 +353,10 @@ const REACHED: &[(&str, &str, &str)] = &[
 ];
 
 /// What no test on one machine reaches, and why it is there all the same.
-const NOT_REACHED: &[(&str, &str)] =
-    &[("OpenError::Thread", "the host must be out of threads, for which a test would have to use them up")];
+const NOT_REACHED: &[(&str, &str)] = &[
+    ("OpenError::Thread", "the host must be out of threads, for which a test would have to use them up"),
+    ("OpenError::NoBarrier", "released, and never returned because the store uses no barriers"),
+];
 
 fn root() -> PathBuf {
     let from = std::env::current_dir().expect("a current directory");

@@ -5,8 +5,8 @@ use std::time::Duration;
 use strandline::id::{SegmentId, Seq};
 use strandline::pending::Answer;
 use strandline::{
-    AppendError, Config, DirectIo, Host, Level, Log, LogError, LogId, LogOptions, Offset, OpenError, RangeNumber,
-    ReadError, Receipt, Refusal, SharedHost, SnapshotError, Store, SyncMode, VerbError,
+    AppendError, Config, DirectIo, Host, Level, Log, LogError, LogId, LogOptions, Offset, RangeNumber, ReadError,
+    Receipt, Refusal, SharedHost, SnapshotError, Store, SyncMode, VerbError,
 };
 use strandline_tests::real::{append, bytes_of, log_of, one, open, place, small, topic};
 
@@ -210,11 +210,12 @@ fn an_age_under_a_minute_rolls_no_segment_and_a_log_that_does_not_exist_has_none
 }
 
 #[test]
-fn a_barrier_is_refused_where_one_flush_does_not_stand_for_all() {
+fn the_barrier_setting_is_accepted_even_without_direct_io() {
     let place = place();
-    let config = Config { sync: SyncMode::Barrier, direct: DirectIo::Off, ..small(place.path()) };
-    let refused = Store::open(config).expect_err("the page cache is between");
-    assert!(matches!(&refused, OpenError::NoBarrier { reason } if !reason.is_empty()), "{refused}");
+    let store = open(Config { sync: SyncMode::Barrier, direct: DirectIo::Off, ..small(place.path()) });
+    let log = log_of(&store, "a");
+    append(&log, b"v");
+    assert_eq!(log.latest(), Offset(1));
 }
 
 struct Refuses;

@@ -1,6 +1,6 @@
 //! What verbs and rested logs answer when the disk fails or a caller is early, on the simulated disk.
 
-use super::simulated::{Machine, on_data};
+use super::simulated::{Machine, on_commit, on_data};
 use strandline::batch::{Batch, BatchLimits};
 use strandline::id::Seq;
 use strandline::pending::pair;
@@ -60,7 +60,7 @@ fn a_log_that_failed_is_changed_by_no_verb_but_its_deletion() {
     let mut machine = Machine::new();
     let log = machine.log("a").expect("a log");
     machine.append(log).expect("an append");
-    machine.fail(on_data(DiskVerb::Write), Errno::IO, Times::Once);
+    machine.fail(on_commit(), Errno::IO, Times::Once);
     machine.append(log).expect_err("its write failed");
     let refused = machine.verb(log, |answer| Operation::Seal { at: None, answer });
     assert!(matches!(refused, Err(VerbError::Latched { .. })), "{refused:?}");
@@ -79,6 +79,7 @@ fn a_log_that_failed_for_want_of_room_is_trimmed_and_then_goes_on_by_itself() {
         machine.verb(log, |answer| Operation::Seal { at: None, answer }).expect("sealed");
         (0..2_000).for_each(|_| assert!(machine.shard.turn().is_ok())); // It is shrunk meanwhile.
         machine.append(log).expect("an append");
+        machine.fail(on_commit(), errno, Times::Forever);
         machine.fail(on_data(DiskVerb::Write), errno, Times::Forever);
         let failed = machine.append(log).expect_err("there is no room");
         assert!(matches!(failed, AppendError::Failed { .. }), "{failed}");

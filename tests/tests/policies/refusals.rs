@@ -140,6 +140,7 @@ fn more_policies_than_there_may_be_and_more_than_the_manifest_holds_are_refused(
     desk.done(define("p0", age(2)));
 
     let mut desk = Desk::new(5);
+    desk.fail(When::VerbOnPath(Verb::Allocate, "manifest/".to_owned()), Errno::NOSPC, Times::Forever); // No growth.
     let large = |n: usize| define(&format!("{n:0200}"), age(1).with("spread_by", FieldValue::Text("x".repeat(255))));
     let full = (0..1_000).find_map(|n| desk.ask(large(n)).err()).expect("64 KiB hold fewer");
     assert!(matches!(full, PolicyError::Manifest(strandline::manifest::ManifestError::Full { .. })), "{full}");
