@@ -44,7 +44,7 @@ class Broker:
 
     def start(self):
         env = {name: value for name, value in os.environ.items() if not name.startswith("STRANDLINE_")}
-        env.update(STRANDLINE_SPARE_FILES_MIN="0", STRANDLINE_SEGMENT_BYTES="8MiB", STRANDLINE_RETENTION_INTERVAL="1s")
+        env.update(STRANDLINE_SEGMENT_BYTES="8MiB", STRANDLINE_RETENTION_INTERVAL="1s")
         for _ in range(100):
             self.process = subprocess.Popen(
                 [BROKER, "--data", ROOT + "/store", "--listen", ADDRESS, "--admin-listen", "127.0.0.1:0", "--wrong-clock", CLOCK, "--log", "error"],

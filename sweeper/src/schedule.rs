@@ -82,7 +82,7 @@ impl Sweeper {
     /// use strandline_sweeper::schedule::{Schedule, Sweeper};
     ///
     /// # let directory = tempfile::tempdir()?;
-    /// # let config = Config { segment_bytes: 4 << 20, spare_files_min: 0, ..Config::new(directory.path().join("store")) };
+    /// # let config = Config { segment_bytes: 4 << 20, ..Config::new(directory.path().join("store")) };
     /// let store = Arc::new(Store::open(config)?);
     /// let sweeper = Sweeper::start(store.clone(), Schedule::default())?;
     /// // Segments now expire according to their topics' policies.

@@ -174,17 +174,18 @@ fn run(options: &Options) -> Outcome<()> {
     let (doors, (access, token)) = (options.doors()?, options.access()?);
     raise_descriptors(options.connections)?;
     let address = doors.clients.listener.local_addr()?;
-    let settings = Settings::load(&options.data, options.config.as_deref(), std::env::vars_os())?;
+    let mut settings = Settings::load(&options.data, options.config.as_deref(), std::env::vars_os())?;
     let (config, schedule) = (broker::configured(settings.config.clone()), settings.schedule());
     #[cfg(feature = "chaos")]
     let config = strandline::Config { clock: wrong(options.wrong_clock.clone().unwrap_or_default()), ..config };
+    settings.config = config;
     let manners = options.manners(address, &settings)?;
     let limits = Limits {
         connections_max: options.connections,
         old_bytes_per_second: options.old_data_rate.saturating_mul(1 << 20),
         ..Limits::default()
     };
-    let store = Arc::new(Store::open(config)?);
+    let store = Arc::new(Store::open_with(settings.options())?);
     let broker = Broker::new(store.clone(), limits, manners)?;
     let sweeper = Arc::new(Sweeper::start(store.clone(), schedule)?);
     let desk = Desk::new(store.clone(), Some(sweeper), schedule);

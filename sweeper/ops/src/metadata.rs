@@ -1,11 +1,12 @@
 //! Checks the identity files and manifest of a store or snapshot without opening it.
 
 use std::fs;
+use std::io::Read;
 use std::path::Path;
 use strandline::OpenError;
 use strandline::format::manifest::{FRAMES_START, FramePlace, RegionHeader, decode_frame};
 use strandline::id::StoreId;
-use strandline::layout::{FORMAT_FILE, MANIFEST_DIRECTORY};
+use strandline::layout::{FORMAT_FILE, JOURNAL_DIRECTORY, MANIFEST_DIRECTORY};
 use strandline::view::{Picture, View, ViewError};
 use strandline_disk::{BLOCK, Errno, Position};
 
@@ -14,6 +15,10 @@ pub(crate) fn read(root: &Path) -> Result<Picture, ViewError> {
     let mut picture = View::open(root)?.read()?;
     let names = ["a", "b"].map(|copy| format!("{MANIFEST_DIRECTORY}/{copy}"));
     let lengths = names.each_ref().map(|name| fs::metadata(root.join(name)).map(|file| file.len()).ok());
+    // An interrupted growth can leave one copy longer than its header says.
+    let declared = names.iter().filter_map(|name| declared_length(&root.join(name))).max();
+    let longest = lengths[0].max(lengths[1]);
+    let expected = declared.min(longest).or(longest);
     let is_snapshot = !root.join(FORMAT_FILE).exists();
     let mut has_complete_copy = !is_snapshot;
     for (name, length) in names.iter().zip(lengths) {
@@ -24,12 +29,19 @@ pub(crate) fn read(root: &Path) -> Result<Picture, ViewError> {
             has_complete_copy |= is_complete;
             problem = damage.map(|position| format!("is damaged at byte {position}"));
         }
-        if length < lengths[0].max(lengths[1]) {
+        if length < expected {
             problem = Some(if length.is_some() { "is truncated" } else { "is missing" }.to_owned());
         }
         picture.damage.extend(problem.map(|problem| format!("{name} {problem}")));
     }
     if has_complete_copy { Ok(picture) } else { Err(OpenError::ManifestLost.into()) }
+}
+
+/// The length of a manifest copy according to its first header. A snapshot has none there.
+fn declared_length(path: &Path) -> Option<u64> {
+    let mut block = [0; BLOCK];
+    fs::File::open(path).ok()?.read_exact(&mut block).ok()?;
+    RegionHeader::decode(&block).ok()?.region_bytes.checked_mul(2)
 }
 
 /// Returns whether all frames of a snapshot's manifest copy are valid, and the position of any damage.
@@ -57,6 +69,11 @@ fn first_nonzero(bytes: &[u8]) -> Option<usize> {
     static ZEROS: [u8; BLOCK] = [0; BLOCK];
     let start = bytes.chunks(BLOCK).position(|block| block != &ZEROS[..block.len()])? * BLOCK;
     bytes[start..].iter().position(|byte| *byte != 0).map(|index| start + index)
+}
+
+/// Whether a line of a damage report is about a journal file.
+pub(crate) fn is_about_journal(line: &str) -> bool {
+    line.contains(&format!("{JOURNAL_DIRECTORY}/"))
 }
 
 /// Whether an error from [`read`] means corruption, as opposed to missing permissions or resources.

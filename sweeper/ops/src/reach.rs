@@ -23,6 +23,9 @@ const LOCK_WAIT: Duration = Duration::from_secs(1);
 const COMMIT_BYTES: u32 = 12 << 10;
 const FLUSH_BYTES: u32 = 4 << 10;
 
+/// The largest valid `logs_max`, since the application may have allowed more logs than our settings do.
+const LOGS_MAX: usize = 1 << 20;
+
 /// How often is looked whether files are gone, after how long of rest they are, and after how long without progress they are left.
 const REMOVAL_LOOK: Duration = Duration::from_millis(5);
 const IDLE: Duration = Duration::from_millis(20);
@@ -56,21 +59,18 @@ impl Reach {
     /// # Errors
     /// As [`Reach::open`].
     pub fn open_files(root: &Path, settings: &Settings) -> Result<Reach, OpsError> {
-        // Nothing is made ahead, and no log is too many to be looked at.
-        let config = Config {
+        let mut settings = settings.clone();
+        settings.config = Config {
             root: root.to_owned(),
             lock_wait: settings.config.lock_wait.min(LOCK_WAIT),
-            spare_files_min: 0,
             tail_cache_bytes: 0,
-            logs_max: usize::MAX,
+            logs_max: LOGS_MAX,
             batch_bytes_max: 1,
             commit_bytes_max: COMMIT_BYTES,
             flush_bytes: FLUSH_BYTES,
-            ..settings.config.clone()
+            ..settings.config
         };
-        let store = Store::open(config.clone())
-            .or_else(|_| Store::open(Config { logs_max: settings.config.logs_max, ..config }));
-        let store = store.map_err(|error| in_use(root, error))?;
+        let store = Store::open_with(settings.options()).map_err(|error| in_use(root, error))?;
         Ok(Reach::Own(Box::new(Desk::new(Arc::new(store), None, settings.schedule()))))
     }
 

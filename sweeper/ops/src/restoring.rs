@@ -172,7 +172,7 @@ mod tests {
     fn every_name_that_a_restore_makes_is_durable_that_of_the_root_too() {
         let place = tempfile::tempdir().expect("a directory");
         let (root, new) = (place.path().join("store"), place.path().join("new"));
-        let store = Store::open(Config { spare_files_min: 0, ..Config::new(&root) }).expect("a store");
+        let store = Store::open(Config::new(&root)).expect("a store");
         store.snapshot("monday", "a test").expect("taken");
         store.close().expect("closed");
         let synced = RefCell::new(Vec::new());

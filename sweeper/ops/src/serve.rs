@@ -91,7 +91,7 @@ impl Serve {
         let http = TcpListener::bind(self.listen).map_err(|error| {
             failed("listen", format!("--listen {}: {error}; choose another address or port", self.listen))
         })?;
-        let store = Arc::new(Store::open(settings.config.clone())?);
+        let store = Arc::new(Store::open_with(settings.options())?);
         let socket =
             bind_socket(root).map_err(|error| failed("socket", format!("{}: {error}", root.join(SOCKET).display())))?;
         let runtime = Runtime::new().map_err(|error| failed("thread", error.to_string()))?;

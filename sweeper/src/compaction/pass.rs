@@ -28,7 +28,7 @@ use strandline::{LogId, Store};
 ///
 /// # use strandline::{Config, RangeNumber, Record, Store, Topic};
 /// # let directory = tempfile::tempdir()?;
-/// # let config = Config { segment_bytes: 4 << 20, spare_files_min: 0, ..Config::new(directory.path().join("store")) };
+/// # let config = Config { segment_bytes: 4 << 20, ..Config::new(directory.path().join("store")) };
 /// # let store = Store::open(config)?;
 /// # let prices = Topic::new("prices")?;
 /// # let log = store.log(&prices, RangeNumber::default())?;

@@ -56,7 +56,7 @@ impl Limits {
 /// use strandline_sweeper::pass::{Limits, Sweep};
 ///
 /// # let directory = tempfile::tempdir()?;
-/// # let config = strandline::Config { segment_bytes: 4 << 20, spare_files_min: 0, ..strandline::Config::new(directory.path().join("store")) };
+/// # let config = strandline::Config { segment_bytes: 4 << 20, ..strandline::Config::new(directory.path().join("store")) };
 /// # let store = strandline::Store::open(config)?;
 /// let mut sweep = Sweep::new(SharedClock::of(&store));
 /// let report = sweep.pass(&store, read_of(&store), &Limits { dry_run: true, ..Limits::default() })?;

@@ -8,7 +8,7 @@
 //! use strandline_sweeper::series::{EVERY, Publisher, Pulse};
 //!
 //! # let directory = tempfile::tempdir()?;
-//! # let config = strandline::Config { segment_bytes: 4 << 20, spare_files_min: 0, ..strandline::Config::new(directory.path().join("store")) };
+//! # let config = strandline::Config { segment_bytes: 4 << 20, ..strandline::Config::new(directory.path().join("store")) };
 //! # let store = Arc::new(strandline::Store::open(config)?);
 //! # let sweeper = Sweeper::start(store.clone(), Schedule::default())?;
 //! let mut publisher = Publisher::new(Arc::new(Pulse::start(&store, EVERY)?));

@@ -89,8 +89,8 @@ series! {
     RECORDS: Counter "strandline_appended_records_total" [] "Records acknowledged.";
     APPENDED: Counter "strandline_appended_bytes_total" [] "Payload bytes acknowledged.";
     LOST: Counter "strandline_lost_batches_total" [] "Batches accepted but not written. Investigate any increase.";
-    FLUSHES: Counter "strandline_flushes_total" [] "Barriers and single-file syncs, excluding durable writes.";
-    BARRIERS: Counter "strandline_barriers_total" [] "Flushes that covered several files.";
+    FLUSHES: Counter "strandline_flushes_total" [] "Syncs of direct writes, and journal writes shared by several commits.";
+    BARRIERS: Counter "strandline_barriers_total" [] "Journal writes shared by several commits.";
     READS: Counter "strandline_disk_reads_total" [] "Reads served from disk.";
     ROLLS: Counter "strandline_rolls_total" [] "Segment rolls.";
     ROLLS_WAITED: Counter "strandline_rolls_waited_total" [] "Rolls that waited for the next segment to be prepared.";
@@ -118,7 +118,7 @@ series! {
     SPARE_FILES: Gauge "strandline_spare_files" [] "Files in the spare pool.";
     SPARE_BYTES: Gauge "strandline_spare_bytes" [] "Size of the spare pool.";
     SPARED: Counter "strandline_spare_returned_total" [] "Expired segment files returned to the spare pool.";
-    MADE: Counter "strandline_spare_made_total" [] "Files preallocated for the spare pool.";
+    MADE: Counter "strandline_spare_made_total" [] "Always 0: the spare pool holds only recycled files.";
     REUSED: Counter "strandline_spare_reused_total" [] "Spare files used for new segments.";
     REMOVED: Counter "strandline_removed_files_total" [] "Files unlinked.";
     REMOVED_BYTES: Counter "strandline_removed_bytes_total" [] "Bytes returned to the file system.";

@@ -182,7 +182,7 @@ mod tests {
     use strandline::{Config, Store, Topic};
 
     fn broker(root: &std::path::Path) -> Arc<Broker> {
-        let config = Config { segment_bytes: 4 << 20, spare_files_min: 0, ..configured(Config::new(root)) };
+        let config = Config { segment_bytes: 4 << 20, ..configured(Config::new(root)) };
         let manners = Manners {
             advertised: std::net::SocketAddr::from(([127, 0, 0, 1], 9092)).into(),
             makes_topics: true,

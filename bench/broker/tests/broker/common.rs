@@ -34,7 +34,7 @@ const SEGMENT_BYTES: u64 = 4 << 20;
 
 /// How the store of a test is set up: small, and on its own.
 pub fn config(root: &Path) -> Config {
-    Config { segment_bytes: SEGMENT_BYTES, spare_files_min: 0, ..broker::configured(Config::new(root)) }
+    Config { segment_bytes: SEGMENT_BYTES, ..broker::configured(Config::new(root)) }
 }
 
 pub fn start(root: &Path) -> Running {

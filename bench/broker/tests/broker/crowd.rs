@@ -179,7 +179,7 @@ fn a_thousand_topics_are_made_and_deleted_and_leave_nothing() {
     let beside = times_while(producer, || make(client, 0));
     println!("p50 and p99 {alone:?} alone, {beside:?} while 500 topics are made and deleted");
     assert!(beside[0] <= 2 * alone[0] + Duration::from_millis(1), "{beside:?} beside them, {alone:?} alone");
-    // Each was 64 MiB of zeros, and this 90 ms. Others use this machine too.
+    // The margin allows for other load on the machine.
     assert!(beside[1] <= 2 * alone[1] + Duration::from_millis(20), "{beside:?} beside them, {alone:?} alone");
     let before = resident();
     make(client, 1);

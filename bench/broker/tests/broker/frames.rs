@@ -31,7 +31,7 @@ fn open(budget: Budget) -> Office {
 
 fn open_with(budget: Budget, tls: Option<Arc<rustls::ServerConfig>>) -> Office {
     let place = tempfile::tempdir().expect("a directory");
-    let store = Store::open(Config { spare_files_min: 0, segment_bytes: 4 << 20, ..Config::new(place.path()) });
+    let store = Store::open(Config { segment_bytes: 4 << 20, ..Config::new(place.path()) });
     let store = Arc::new(store.expect("a store"));
     store.log(&Topic::new("clicks").expect("short"), RangeNumber::default()).expect("a log");
     let (administrator, reader) = (Token::random().expect("random"), Token::random().expect("random"));

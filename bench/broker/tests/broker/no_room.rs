@@ -30,7 +30,7 @@ impl Process {
         command
             .args(["--listen", "127.0.0.1:0", "--admin-listen", "127.0.0.1:0", "--log", "error", "--data"])
             .arg(root);
-        command.env_clear().envs([("STRANDLINE_SPARE_FILES_MIN", "0"), ("STRANDLINE_SEGMENT_BYTES", "4MiB")]);
+        command.env_clear().envs([("STRANDLINE_SEGMENT_BYTES", "4MiB")]);
         // Its log finds no room either: a line that could not be written ended the store's thread.
         let full = File::options().write(true).open("/dev/full").expect("there");
         let mut process = Process(command.stdout(Stdio::piped()).stderr(full).spawn().expect("run"));

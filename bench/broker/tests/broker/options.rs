@@ -12,7 +12,7 @@ use strandline_testkit::seccomp;
 fn broker(place: &Path, options: &[&str]) -> Command {
     let mut command = Command::new("timeout");
     // Variables of the tests are no settings.
-    command.env_clear().env("STRANDLINE_SPARE_FILES_MIN", "0").args(["60", env!("CARGO_BIN_EXE_strandline-broker")]);
+    command.env_clear().args(["60", env!("CARGO_BIN_EXE_strandline-broker")]);
     if !options.contains(&"--admin-listen") {
         command.args(["--admin-listen", "127.0.0.1:0"]);
     }
@@ -95,4 +95,16 @@ fn a_file_of_users_that_others_may_read_is_refused() {
     let refused = broker(place.path(), &options).output().expect("run");
     let said = String::from_utf8_lossy(&refused.stderr);
     assert!(refused.status.code() == Some(1) && said.contains("chmod 600"), "{}: {said}", refused.status);
+}
+
+#[test]
+fn the_journal_size_is_configurable() {
+    let place = tempfile::tempdir().expect("a directory");
+    let mut command = broker(place.path(), &["--listen", "127.0.0.1:0"]);
+    let mut running = command.env("STRANDLINE_JOURNAL_BYTES", "3MiB").stdout(Stdio::piped()).spawn().expect("run");
+    BufReader::new(running.stdout.take().expect("a pipe")).read_line(&mut String::new()).expect("an address");
+    let ended = Command::new("kill").arg(running.id().to_string()).status().expect("kill");
+    assert!(ended.success() && running.wait().is_ok());
+    let journals = std::fs::read_dir(place.path().join("store/journal")).expect("a directory").flatten();
+    assert_eq!(Vec::from_iter(journals.map(|file| file.metadata().expect("a file").len())), [3 << 20]);
 }

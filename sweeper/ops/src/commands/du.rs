@@ -15,7 +15,8 @@ use std::io::{self, ErrorKind};
 use std::os::unix::fs::MetadataExt;
 use std::path::Path;
 use strandline::layout::{
-    ASIDE_DIRECTORY, MANIFEST_DIRECTORY, SNAPSHOTS_DIRECTORY, SPARE_DIRECTORY, TRASH_DIRECTORY, directory_name,
+    ASIDE_DIRECTORY, JOURNAL_DIRECTORY, MANIFEST_DIRECTORY, SNAPSHOTS_DIRECTORY, SPARE_DIRECTORY, TRASH_DIRECTORY,
+    directory_name,
 };
 use strandline::view::{Picture, View};
 
@@ -47,6 +48,8 @@ struct Usage {
     aside: Room,
     /// Everything else: the audit log, the reserve, and directories that belong to no segment.
     other: Room,
+    /// The journal's share of `other`. It is no category of its own, because scripts add those up to `total`.
+    journal_bytes: u64,
     total: Room,
     /// Write heads of which nobody can say how much they hold, and why.
     #[serde(skip_serializing_if = "Vec::is_empty")]
@@ -100,6 +103,10 @@ fn usage(root: &Path, view: &View, picture: &Picture) -> Result<Usage, OpsError>
             (SPARE_DIRECTORY, _) => &mut usage.spare,
             (TRASH_DIRECTORY, _) => &mut usage.trash,
             (MANIFEST_DIRECTORY, _) => &mut usage.manifest,
+            (JOURNAL_DIRECTORY, _) => {
+                usage.journal_bytes = allocated_bytes;
+                &mut usage.other
+            }
             (SNAPSHOTS_DIRECTORY, _) => &mut usage.snapshots,
             (ASIDE_DIRECTORY, _) => &mut usage.aside,
             _ => &mut usage.other,
@@ -139,10 +146,12 @@ impl fmt::Display for Usage {
         let mut rows = vec![["LOGICAL", "ALLOCATED", ""].map(str::to_owned).to_vec()];
         rows.extend(self.topics.iter().map(|(topic, room)| row(&format!("topic {topic}"), room)));
         let rest = [("spare", &self.spare), ("trash", &self.trash), ("manifest", &self.manifest)];
-        let kept = [("snapshots", &self.snapshots), ("aside", &self.aside)];
-        // Few stores have any.
+        let journal = Room { allocated_bytes: self.journal_bytes, ..Room::default() };
+        let other = Room { allocated_bytes: self.other.allocated_bytes - self.journal_bytes, ..self.other };
+        let kept = [("journal", &journal), ("snapshots", &self.snapshots), ("aside", &self.aside)];
+        // Not every store has these.
         let kept = kept.into_iter().filter(|(_, room)| room.allocated_bytes > 0);
-        let rest = rest.into_iter().chain(kept).chain([("other", &self.other)]);
+        let rest = rest.into_iter().chain(kept).chain([("other", &other)]);
         rows.extend(rest.into_iter().chain([("total", &self.total)]).map(|(name, room)| row(name, room)));
         f.write_str(&table(&rows))?;
         self.unreadable.iter().try_for_each(|why| writeln!(f, "not counted: {why}"))

@@ -31,11 +31,13 @@ pub(super) struct Looked {
     pub(super) damage: Vec<Damage>,
     /// Damage confined to one manifest copy.
     pub(super) manifest: Vec<String>,
+    /// Corrupt journal frames or headers. Any offsets known to be lost are in `damage`.
+    pub(super) journal: Vec<String>,
 }
 
 impl Looked {
     pub(super) fn is_well(&self) -> bool {
-        self.damage.is_empty() && self.manifest.is_empty()
+        self.damage.is_empty() && self.manifest.is_empty() && self.journal.is_empty()
     }
 }
 
@@ -52,7 +54,8 @@ pub(super) fn look(cli: &Cli, root: &Path, topics: &[String], jobs: Option<usize
     let mut found = read_all(root, &segments, at_once(jobs)?, &bar)?;
     bar.finish_and_clear();
     found.damage.sort_by(|one, other| (&one.segment, one.position).cmp(&(&other.segment, other.position)));
-    Ok(Looked { manifest: picture.damage, ..found })
+    let (journal, manifest) = picture.damage.into_iter().partition(|line| crate::metadata::is_about_journal(line));
+    Ok(Looked { manifest, journal, ..found })
 }
 
 fn default_jobs(cores: usize) -> usize {

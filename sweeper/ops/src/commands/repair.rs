@@ -4,6 +4,7 @@ use super::look::{Looked, look};
 use crate::ask::Ask;
 use crate::cli::Cli;
 use crate::error::{Exit, OpsError};
+use crate::metadata::is_about_journal;
 use crate::print::print;
 use crate::reach::Reach;
 use crate::text::count;
@@ -65,6 +66,9 @@ struct Plan {
     manifest: Vec<String>,
     /// False for a running store, which `--apply` does not reopen.
     manifest_rewritten: bool,
+    journal: Vec<String>,
+    /// Whether `--apply` opened the store and recovery finished with every journal.
+    journal_replayed: bool,
 }
 
 impl Repair {
@@ -79,7 +83,7 @@ impl Repair {
 }
 
 fn plan(found: Looked) -> Plan {
-    let mut plan = Plan { manifest: found.manifest, ..Plan::default() };
+    let mut plan = Plan { manifest: found.manifest, journal: found.journal, ..Plan::default() };
     for damage in found.damage {
         let step = if damage.kind == DamageKind::File { Step::Nothing } else { Step::Replace };
         let new = || Planned { step, damage: Vec::new(), repaired: None, refused: None };
@@ -90,12 +94,14 @@ fn plan(found: Looked) -> Plan {
 
 impl Plan {
     fn is_empty(&self) -> bool {
-        self.segments.is_empty() && self.manifest.is_empty()
+        self.segments.is_empty() && self.manifest.is_empty() && self.journal.is_empty()
     }
 
     fn is_left_to_look_at(&self) -> bool {
         let is_left = |planned: &Planned| planned.repaired.is_none();
-        self.segments.values().any(is_left) || (!self.manifest_rewritten && !self.manifest.is_empty())
+        self.segments.values().any(is_left)
+            || (!self.manifest_rewritten && !self.manifest.is_empty())
+            || (!self.journal_replayed && !self.journal.is_empty())
     }
 
     /// Has the store repair one after the other. It looks through each once more, since it alone knows what is being changed.
@@ -112,6 +118,9 @@ impl Plan {
         reach.wait_for_removal();
         self.applied = true;
         self.manifest_rewritten = matches!(reach, Reach::Own(_));
+        if let Reach::Own(desk) = &reach {
+            self.journal_replayed = !desk.store.report().warnings.iter().any(|line| is_about_journal(line));
+        }
         reach.close()
     }
 }
@@ -142,6 +151,16 @@ impl fmt::Display for Plan {
                 "will be rewritten the next time the store opens"
             };
             writeln!(f, "{damage}; it {when}")?;
+        }
+        for damage in &self.journal {
+            let outcome = match (self.journal_replayed, self.manifest_rewritten) {
+                (true, _) => "its valid batches have been replayed",
+                (false, true) => "replay was incomplete, so recent appends may be missing",
+                (false, false) => {
+                    "a running store still has its batches in memory; after a crash, only valid ones survive"
+                }
+            };
+            writeln!(f, "{damage}; {outcome}")?;
         }
         let segments = self.segments.len() as u64;
         match self.segments.values().filter(|planned| planned.repaired.is_some()).count() as u64 {

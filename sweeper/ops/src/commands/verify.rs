@@ -1,4 +1,4 @@
-//! `verify`: checks segments and the manifest for corruption.
+//! `verify`: checks segments, journals and the manifest for corruption.
 
 use super::look::{Looked, look};
 use crate::cli::Cli;
@@ -45,7 +45,7 @@ impl fmt::Display for Verified {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let Verified { found, took_ms } = self;
         found.damage.iter().try_for_each(|damage| writeln!(f, "{damage}"))?;
-        found.manifest.iter().try_for_each(|damage| writeln!(f, "{damage}"))?;
+        found.manifest.iter().chain(&found.journal).try_for_each(|damage| writeln!(f, "{damage}"))?;
         let (segments, batches) = (count(found.segments, "segment"), count(found.batches, "batch"));
         write!(f, "{segments}, {batches}, {}", bytes(found.bytes))?;
         // What took no time was not waited for, and says nothing of the drive.

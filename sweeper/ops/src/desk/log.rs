@@ -75,7 +75,8 @@ impl Desk {
 
     pub(super) fn finalize(&self, actor: &str) -> Result<Done, OpsError> {
         let changed = self.store.policies().finalize(Gate::Bindings, actor)?;
-        Ok(done("upgrade finalized: older releases can no longer open this store".to_owned(), changed.unaudited))
+        let message = "upgrade finalized: older releases can no longer open this store, which now uses format 2";
+        Ok(done(message.to_owned(), changed.unaudited))
     }
 }
 

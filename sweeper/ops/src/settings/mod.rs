@@ -17,7 +17,7 @@ use std::ffi::OsString;
 use std::fmt;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
-use strandline::Config;
+use strandline::{Config, Options};
 use strandline_sweeper::compact::CompactLimits;
 use strandline_sweeper::schedule::Schedule;
 use strandline_sweeper::scrub::ScrubLimits;
@@ -65,8 +65,10 @@ impl fmt::Display for Origin {
 /// The configuration of a store and its sweeper.
 #[derive(Clone, Debug)]
 pub struct Settings {
-    /// Store configuration.
+    /// Store configuration. [`Settings::options`] adds the settings that it has no fields for.
     pub config: Config,
+    journal_bytes: Option<u64>,
+    write_back_bytes: Option<usize>,
     /// When passes are made, and what each may do. Scrubbing and compaction are here even where they are off: see [`Settings::schedule`].
     pub(crate) passes: Passes,
     origins: BTreeMap<&'static str, Origin>,
@@ -96,7 +98,13 @@ impl Settings {
             compaction: compaction
                 .unwrap_or(Every { interval: Duration::from_secs(60), limits: CompactLimits::default() }),
         };
-        Settings { config: Config::new(root), passes, origins: BTreeMap::new() }
+        Settings {
+            config: Config::new(root),
+            journal_bytes: None,
+            write_back_bytes: None,
+            passes,
+            origins: BTreeMap::new(),
+        }
     }
 
     /// Loads the file, if any, then applies the environment.
@@ -127,7 +135,7 @@ impl Settings {
             let name = name.ok_or_else(|| unknown(&variable, KNOBS.iter().map(Knob::variable)))?;
             settings.set(name, &text, Origin::Environment(variable))?;
         }
-        settings.config.clone().check().map_err(|error| refused(error.to_string()))?;
+        settings.options().check().map_err(|error| refused(error.to_string()))?;
         settings.check_floors()?;
         Ok(settings)
     }
@@ -176,6 +184,18 @@ impl Settings {
     #[must_use]
     pub fn origin(&self, knob: &Knob) -> &Origin {
         self.origins.get(knob.name).unwrap_or(&Origin::Default)
+    }
+
+    /// Returns all store settings, for [`Store::open_with`](strandline::Store::open_with).
+    pub fn options(&self) -> Options {
+        let mut options = Options::new(self.config.clone());
+        if let Some(bytes) = self.journal_bytes {
+            options = options.journal_bytes(bytes);
+        }
+        if let Some(bytes) = self.write_back_bytes {
+            options = options.write_back_bytes(bytes);
+        }
+        options
     }
 
     /// Returns the sweeper's intervals and limits.

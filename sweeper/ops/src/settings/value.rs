@@ -102,7 +102,7 @@ pub(super) trait Absent<T> {
 }
 
 optional!(BytesOrOff, "off", Bytes, u64);
-optional!(BytesOrAuto, "auto", Bytes, u64);
+optional!(BytesOrAuto, "auto", Bytes, u64, usize);
 optional!(CountOrAuto, "auto", Count, usize);
 optional!(TimeOrOff, "off", Time, Duration);
 optional!(MillisOrOff, "off", Millis, u64);

@@ -175,7 +175,8 @@ fn files_that_were_made_ahead_are_left_for_the_process_that_made_them() {
     let place = Place::new();
     let store = place.open();
     let log = crate::common::log(&store, "clicks");
-    for _ in 0..30 {
+    // Fills the second segment past half, at which point the third is prepared.
+    for _ in 0..38 {
         let mut batch = log.batch();
         batch.push(&strandline::Record { value: Some(&[7; 48 << 10]), ..Default::default() }).expect("room");
         log.append(batch.build().expect("a batch")).expect("room").wait().expect("durable");

@@ -39,7 +39,6 @@ impl Place {
             segment_bytes: 1 << 20,
             batch_bytes_max: 64 << 10,
             commit_bytes_max: 128 << 10,
-            spare_files_min: 0,
             manifest_bytes: 256 << 10,
             ..Config::new(self.root())
         };

@@ -141,3 +141,14 @@ fn restore_names_a_damaged_marker_after_the_last_record() {
     let to = place.root().with_file_name("new");
     assert_reports(place.run(&["restore", "monday", "--to", to.to_str().expect("UTF-8")]), "no records are lost");
 }
+
+#[test]
+fn an_interrupted_manifest_growth_is_not_reported_as_truncation() {
+    let place = Place::filled("clicks", 1);
+    let copy = fs::File::options().write(true).open(place.root().join("manifest/a")).expect("open");
+    let length = copy.metadata().expect("metadata").len();
+    copy.set_len(2 * length).expect("extend");
+    place.json(&["verify"]);
+    copy.set_len(length - 4096).expect("truncate");
+    assert!(place.run(&["verify"]).out.contains("manifest/a is truncated"));
+}

@@ -11,6 +11,7 @@ mod cli_write;
 mod corruption;
 mod dashboard;
 mod http;
+mod journal;
 mod metrics;
 mod operations;
 mod parameters;

@@ -1,0 +1,185 @@
+//! The CLI on stores whose latest records are only in the journal, and on stores that have no journal yet.
+
+use crate::common::{Place, fill, log, run};
+use crate::server::{Open, append};
+use serde_json::{Value, json};
+use std::fs;
+use std::path::{Path, PathBuf};
+use std::process::Command;
+use strandline::{Config, Options, Store, view::View};
+use strandline_testkit::child::{child_at, root_of_child};
+
+const JOURNAL_BYTES: u64 = 2 << 20;
+
+fn journals(root: &Path) -> Vec<PathBuf> {
+    fs::read_dir(root.join("journal")).into_iter().flatten().map(|entry| entry.expect("listed").path()).collect()
+}
+
+fn find(file: &Path, text: &str) -> Option<usize> {
+    fs::read(file).expect("readable").windows(text.len()).position(|window| window == text.as_bytes())
+}
+
+fn corrupt(file: &Path, position: usize) {
+    let mut bytes = fs::read(file).expect("readable");
+    bytes[position] ^= 1;
+    fs::write(file, bytes).expect("written");
+}
+
+/// Opens a store whose topics `a` and `b` have ten records each that were not written back.
+fn journalled(root: &Path) -> Store {
+    let config = Config { segment_bytes: 2 << 20, manifest_bytes: 256 << 10, ..Config::new(root) };
+    let store = Store::open_with(Options::new(config).journal_bytes(JOURNAL_BYTES)).expect("a store");
+    for offset in 0..10 {
+        for topic in ["a", "b"] {
+            append(&store, topic, format!("record {offset} of {topic}").as_bytes());
+        }
+    }
+    assert_eq!(find(&root.join("a-r0-s0/data.0"), "record 5"), None);
+    store
+}
+
+/// The same store after its process ended without closing it.
+fn crashed() -> Place {
+    if let Some(root) = root_of_child() {
+        let _store = journalled(&root);
+        std::process::exit(0);
+    }
+    let (place, thread) = (Place::new(), std::thread::current());
+    let status = child_at(thread.name().expect("the test's name"), &place.root(), false, |child| child);
+    assert!(status.expect("the child ran").success());
+    place
+}
+
+fn offsets(place: &Place, topic: &str) -> Vec<u64> {
+    let dump = place.run(&["dump", topic]).out;
+    dump.lines().filter_map(|line| line.strip_prefix("  ")?.split('\t').next()?.parse().ok()).collect()
+}
+
+fn assert_all_visible(place: &Place) {
+    assert_eq!(place.json(&["ls", "a"])["ranges"][0]["end"], 10);
+    assert_eq!(offsets(place, "a"), Vec::from_iter(0..10));
+    assert!(place.run(&["dump", "b", "--from", "9"]).out.contains("record 9 of b"));
+    assert_eq!(place.json(&["verify"])["batches"], 20);
+    assert!(place.json(&["du"])["topics"]["a"]["logical_bytes"].as_u64() > Some(130));
+    assert_eq!(place.json(&["repair", "--plan"])["segments"], json!({}));
+}
+
+/// Takes a snapshot of the store at `root` and restores it.
+fn restored(root: &Path, name: &str) -> Place {
+    let copy = Place::new();
+    for words in [&["snapshot", "take", name][..], &["restore", name, "--to", copy.root().to_str().expect("UTF-8")]] {
+        let output = run(words, &[("STRANDLINE_ROOT", root.to_str().expect("UTF-8"))]);
+        assert_eq!(output.code, 0, "{words:?}: {}{}", output.out, output.err);
+    }
+    copy
+}
+
+fn field_level(place: &Place) -> u32 {
+    View::open(&place.root()).and_then(|view| view.read()).expect("a manifest").state.policies.levels.fields
+}
+
+#[test]
+fn a_live_store_shows_journalled_records_and_the_journals_size() {
+    let place = Place::new();
+    let _store = journalled(&place.root());
+    assert_all_visible(&place);
+    assert!(place.json(&["du"])["journal_bytes"].as_u64() >= Some(JOURNAL_BYTES));
+    assert!(place.run(&["du"]).out.contains("journal"));
+}
+
+#[test]
+fn a_crashed_store_and_its_snapshot_show_journalled_records() {
+    let place = crashed();
+    assert_all_visible(&place);
+    assert_all_visible(&restored(&place.root(), "crashed"));
+}
+
+#[test]
+fn a_snapshot_of_a_live_store_includes_journalled_records() {
+    let server = Open::new();
+    append(&server.store, "late", b"only in the journal");
+    assert_eq!(find(&server.root.path().join("late-r0-s0/data.0"), "only in the journal"), None);
+    assert!(restored(server.root.path(), "live").run(&["dump", "late"]).out.contains("only in the journal"));
+}
+
+#[test]
+fn a_corrupt_frame_is_reported_and_repair_keeps_the_other_records() {
+    let place = crashed();
+    let journal = &journals(&place.root())[0];
+    corrupt(journal, find(journal, "record 5 of a").expect("journalled"));
+    for words in [&["verify"][..], &["verify", "b"], &["repair", "--plan"]] {
+        let (text, json) = (place.run(words), place.run(&[&["--json"], words].concat()).json());
+        assert!(
+            text.code == 1 && text.out.contains("corrupt frame") && !text.out.contains("rewritten"),
+            "{}",
+            text.out
+        );
+        assert!(json["manifest"] == json!([]) && json["journal"][0].is_string(), "{json}");
+    }
+    assert!(place.run(&["verify"]).out.contains("offsets 5 to 6 cannot be read"));
+    assert_eq!(place.json(&["repair", "--apply"])["journal_replayed"], true);
+    place.json(&["verify"]);
+    assert_eq!(offsets(&place, "a"), [0, 1, 2, 3, 4, 6, 7, 8, 9]);
+    assert_eq!(offsets(&place, "b"), Vec::from_iter(0..10));
+}
+
+#[test]
+fn repair_does_not_claim_to_fix_a_journal_without_headers() {
+    let place = crashed();
+    let journal = &journals(&place.root())[0];
+    [20, 4096 + 20].into_iter().for_each(|position| corrupt(journal, position));
+    for words in [&["verify"][..], &["repair", "--apply"]] {
+        let output = place.run(words);
+        assert!(output.code == 1 && output.out.contains("both headers"), "{}{}", output.out, output.err);
+    }
+    assert!(journal.exists());
+}
+
+#[test]
+fn journal_settings_come_from_the_file_and_the_environment() {
+    let place = Place::filled("clicks", 1);
+    let (root, file) = (place.root(), place.root().with_file_name("store.toml"));
+    fs::write(&file, "journal_bytes = '3MiB'\nwrite_back_bytes = '1MiB'").expect("written");
+    let common = ["--json", "--root", root.to_str().expect("UTF-8"), "--config", file.to_str().expect("UTF-8")];
+    let cli = |words: [&str; 2], variables: &[(&str, &str)]| run(&[&common[..], &words].concat(), variables);
+    let shown: Vec<Value> = serde_json::from_str(&cli(["config", "show"], &[]).out).expect("a list");
+    assert!(shown.iter().any(|setting| setting["name"] == "write_back_bytes" && setting["value"] == "1MiB"));
+    for (value, bytes) in [("", 3 << 20), ("1MiB", 1 << 20), ("auto", 4 << 20)] {
+        assert_eq!(cli(["clock", "confirm"], &[("STRANDLINE_JOURNAL_BYTES", value)]).code, 0);
+        assert_eq!(journals(&root)[0].metadata().expect("a journal").len(), bytes, "{value}");
+    }
+    for (name, value) in [("journal_bytes", "4KiB"), ("journal_bytes", "1MB"), ("write_back_bytes", "0")] {
+        let output = cli(["config", "check"], &[(&format!("STRANDLINE_{}", name.to_uppercase()), value)]);
+        assert!(output.code == 2 && output.err.contains("bad_config") && output.err.contains(name), "{}", output.err);
+    }
+}
+
+#[test]
+fn a_released_store_is_maintained_at_format_1_until_it_is_finalized() {
+    let place = Place::new();
+    let (root, archive) = (place.root(), "../../tests/golden/store-1-killed.tar.gz");
+    fs::create_dir(&root).expect("created");
+    assert!(Command::new("tar").args(["-xzf", archive, "-C"]).arg(&root).status().expect("tar runs").success());
+    let store = place.open();
+    fill(&log(&store, "table"), 4);
+    store.close().expect("closed");
+
+    place.json(&["policy", "define", "latest", "--set", "cleanup=compact"]);
+    place.json(&["policy", "bind", "table", "latest"]);
+    place.json(&["compact", "--once"]);
+    assert_eq!(offsets(&place, "table"), Vec::from_iter(20..40));
+    corrupt(&root.join("rolled-r0-s0/data.0"), 4096 + 130);
+    assert!(place.json(&["repair", "--apply"])["segments"]["rolled-r0-s0"]["repaired"].is_object());
+    for place in [&place, &restored(&root, "before")] {
+        assert_eq!((field_level(place), place.root().join("journal").exists()), (2, false));
+    }
+
+    for words in [["upgrade", "--help"], ["upgrade", "--finalize"]] {
+        let output = place.run(&words);
+        assert!(output.code == 0 && output.out.contains("format 2"), "{}{}", output.out, output.err);
+    }
+    for place in [&place, &restored(&root, "after")] {
+        assert_eq!((field_level(place), journals(&place.root()).len()), (3, 1));
+        assert_eq!(offsets(place, "rolled"), Vec::from_iter(20..600));
+    }
+}
