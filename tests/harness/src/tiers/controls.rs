@@ -208,7 +208,7 @@ fn engine_and_disk_rows() -> Vec<Control> {
         engine(Sabotage::AnswerBeforeCompletion, By::Fault, READABLE),
         engine(Sabotage::SkipFlush, By::PowerCuts { cuts: 40, mode: None }, LOST),
         engine(Sabotage::AnswerBeforeCompletion, By::PowerCuts { cuts: 80, mode: None }, LOST),
-        engine(Sabotage::SkipDirectorySync, By::PowerCuts { cuts: 400, mode: Some("drop") }, LOST),
+        engine(Sabotage::SkipDirectorySync, By::FaultsBelow { cases: 80 }, LOST),
         engine(Sabotage::ReleaseBeforeSwap, By::PowerCuts { cuts: 200, mode: None }, LOST),
         engine(Sabotage::SkipFlush, By::FaultsBelow { cases: 40 }, LOST),
         engine(Sabotage::AnswerBeforeCompletion, By::FaultsBelow { cases: 40 }, LOST),
