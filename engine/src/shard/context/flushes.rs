@@ -4,6 +4,7 @@
 //! only once the others that overlapped it have been reported.
 
 use event_listener::Event;
+use std::cell::Cell;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering::SeqCst};
 use strandline_disk::Disk;
@@ -37,7 +38,12 @@ impl Flushes {
     }
 
     fn join(&self, own: usize) -> FlushReporter {
-        FlushReporter { threads: self.threads.clone(), own, base: self.threads[own].started.load(SeqCst) }
+        FlushReporter {
+            threads: self.threads.clone(),
+            own,
+            waiters: Cell::new(0),
+            base: self.threads[own].started.load(SeqCst),
+        }
     }
 }
 
@@ -48,6 +54,7 @@ pub struct FlushReporter {
     own: usize,
     /// Flushes of this thread's earlier disks.
     base: u64,
+    waiters: Cell<usize>,
 }
 
 impl FlushReporter {
@@ -60,6 +67,11 @@ impl FlushReporter {
         own.advance(self.base + pending.start);
     }
 
+    /// Whether a task waits for another thread, which must be able to wake this one.
+    pub fn awaits_others(&self) -> bool {
+        self.waiters.get() > 0
+    }
+
     /// Waits until the flushes now in flight have been reported, this thread's only if `with_own`.
     pub async fn wait(&self, with_own: bool) {
         let threads = self.threads.iter().enumerate().filter(|(index, _)| with_own || *index != self.own);
@@ -69,7 +81,10 @@ impl FlushReporter {
             while thread.reported.load(SeqCst) < started {
                 let advanced = thread.advanced.listen();
                 if thread.reported.load(SeqCst) < started {
+                    let is_foreign = usize::from(!std::ptr::eq(thread, &self.threads[self.own]));
+                    self.waiters.update(|count| count + is_foreign);
                     advanced.await;
+                    self.waiters.update(|count| count - is_foreign);
                 }
             }
         }

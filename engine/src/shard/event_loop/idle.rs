@@ -94,7 +94,7 @@ impl<D: Disk> Shard<D> {
             cx.timers().next_ns().min(files.deadline_ns(&cx.descriptors)).min(self.writer.deadline_ns()).min(longest);
         let demand = self.writer.take_demand();
         idle.stay_responsive |= demand.pipelining || demand.immediate;
-        idle.doorbell_muted &= is_busy && !demand.pipelining;
+        idle.doorbell_muted &= is_busy && !demand.pipelining && !cx.flushes.awaits_others();
         if idle.doorbell_muted {
             return cx.disk.turn(Wait::Until(deadline));
         }
