@@ -39,14 +39,15 @@ impl<D: Disk> Shard<D> {
 
     /// Callers that were acknowledged together tend to come back together: yields briefly so that they share a commit.
     pub(super) fn gather(&mut self) {
-        let acknowledged = self.writer.take_acknowledged();
+        let (acknowledged, is_bulk) = self.writer.take_acknowledged();
         if acknowledged < 2 || self.idle.gather_ns == 0 || self.core.cx.is_closing() {
             return;
         }
         let (started_ns, mut received) = (self.core.cx.disk.now().boot_ns, 0);
+        // Bulk data is pipelined, so waiting for all of it would only leave the disk idle.
+        let limit_ns = started_ns + self.idle.gather_ns * if is_bulk { 1 } else { GATHER_PAUSES_MAX };
         // The first caller has to wake up; after that, only a pause ends the wait.
-        let (mut until_ns, limit_ns) =
-            (started_ns + 3 * self.idle.gather_ns, started_ns + GATHER_PAUSES_MAX * self.idle.gather_ns);
+        let mut until_ns = limit_ns.min(started_ns + 3 * self.idle.gather_ns);
         loop {
             let count = self.receive();
             received += count;

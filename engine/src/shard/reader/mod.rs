@@ -77,6 +77,10 @@ impl Reader {
         if !self.tail_budget.is_off() && self.is_cached.get(number.0) == Some(&true) {
             self.tail_budget.note(number, bytes_of(chunk.batches()), logs[number].shared.tail.publish(chunk));
         }
+        // This frees payload buffers just before their producers need new ones. A backlog would still hold them.
+        if !is_in_backlog {
+            self.evict(logs);
+        }
     }
 
     fn start_caching(&mut self, number: LogNumber) {

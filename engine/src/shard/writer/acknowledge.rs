@@ -143,6 +143,7 @@ impl Writer {
         self.acknowledged += self.responses.len();
         for Staged { receipt, payload_bytes, answer, admitted, .. } in self.responses.drain(..) {
             counters.records.fetch_add(receipt.end.since(receipt.first), Ordering::Relaxed);
+            self.acknowledged_bytes += payload_bytes as usize;
             counters.bytes.fetch_add(u64::from(payload_bytes), Ordering::Relaxed);
             if let (Some(answer), Some(admitted)) = (answer, admitted) {
                 self.wakes.add(admitted.leave(answer, Ok(receipt)));

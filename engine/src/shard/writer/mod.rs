@@ -55,6 +55,7 @@ pub struct Writer {
     deadline_ns: u64,
     demand: Demand,
     acknowledged: usize,
+    acknowledged_bytes: usize,
     // Reused, so that a commit does not allocate.
     spare_lists: Vec<Vec<Staged<Admitted>>>,
     responses: Vec<Staged<Admitted>>,
@@ -121,9 +122,9 @@ impl Writer {
         std::mem::take(&mut self.demand)
     }
 
-    /// The number of appends acknowledged since the last call.
-    pub fn take_acknowledged(&mut self) -> usize {
-        std::mem::take(&mut self.acknowledged)
+    /// The number of appends acknowledged since the last call, and whether they would fill more than one write.
+    pub fn take_acknowledged(&mut self) -> (usize, bool) {
+        (std::mem::take(&mut self.acknowledged), std::mem::take(&mut self.acknowledged_bytes) >= encode::PIPELINE_BYTES)
     }
 
     pub fn completion(&self) -> Option<WriterCompletion> {
