@@ -1,6 +1,7 @@
 //! Async helpers over any [`Disk`] that resume short transfers and retry interrupted operations.
 
 use crate::buffer::{BLOCK, Buffer};
+use crate::capabilities::Journal;
 use crate::disk::{Access, Disk, OpenFile, Operation, Success};
 use crate::error::{DiskError, Verb};
 use crate::handle::{Directory, File};
@@ -294,9 +295,14 @@ pub async fn link<D: Disk>(
     steady(disk, make).await.map(drop)
 }
 
-/// Removes a file's name.
+/// Removes a file's name. On ext4 without a journal it also syncs the directory: after a power failure, e2fsck would
+/// revive the stale entry as a hard link to whichever file reused the inode.
 pub async fn unlink<D: Disk>(disk: &D, directory: &Directory, name: &Name) -> Result<(), DiskError> {
-    steady(disk, || Operation::Unlink { directory: directory.clone(), name: name.clone() }).await.map(drop)
+    steady(disk, || Operation::Unlink { directory: directory.clone(), name: name.clone() }).await?;
+    if disk.capabilities().filesystem.journal == Some(Journal::Absent) {
+        sync_directory(disk, directory).await?;
+    }
+    Ok(())
 }
 
 /// Removes an empty directory.

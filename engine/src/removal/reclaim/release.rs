@@ -12,6 +12,7 @@ use crate::removal::pool::recycle::{self, Blocks, Place, Recyclable};
 use crate::removal::pool::spares::{Spare, Spares};
 use crate::segment::survey;
 use std::collections::HashSet;
+use strandline_disk::capabilities::Journal;
 use strandline_disk::{Access, BLOCK, Directory, Disk, DiskError, Errno, File, Name, OpenFile, transfer};
 
 /// How far a file without a good header block is looked at for a batch that says whose it is, in bytes.
@@ -197,14 +198,16 @@ impl Doomed {
     /// What the disk answered; of an orphan also that something else is in its directory. Some of it may be gone; it is finished when this
     /// is done again.
     pub(crate) async fn unlink<D: Disk>(&mut self, disk: &D) -> Result<Taken, DiskError> {
-        self.file = None;
-        self.next.clear();
+        // Where an unlink needs a sync, open files keep their inodes from being reused before it.
+        let needs_sync = disk.capabilities().filesystem.journal == Some(Journal::Absent);
+        let open_files = needs_sync.then_some((self.file.take(), std::mem::take(&mut self.next)));
         for name in &self.files {
             match transfer::unlink(disk, &self.directory, name).await {
                 Err(error) if !error.is_absent() => return Err(error),
                 _ => {}
             }
         }
+        drop(open_files);
         if !self.is_whole {
             return remove_directory(disk, &self.parent, &self.directory, &self.name).await;
         }
