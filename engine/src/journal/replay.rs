@@ -103,7 +103,8 @@ struct Pass<'a, D> {
 
 impl<D: Disk> Pass<'_, D> {
     async fn run(&mut self, journal: &JournalFile) -> Result<(), DiskError> {
-        let (mut scanner, JournalFile { file, header }) = (Scanner::new(self.disk, journal), journal);
+        let (mut scanner, JournalFile { file, header }) =
+            (Scanner::new(self.disk, journal, journal.header.capacity), journal);
         let (mut patches, mut buffered, mut affected) = (BTreeMap::<Uid, Patch>::new(), 0, BTreeSet::new());
         while let Some(Scanned { frame, is_intact, .. }) = scanner.next().await? {
             for (entry, data) in frame.entries() {

@@ -9,9 +9,8 @@ use crate::segment::survey::read_window_around;
 use strandline_disk::transfer::Unread;
 use strandline_disk::{BLOCK, Disk, DiskError, Position};
 
-/// Both in frames of the largest size.
+/// In frames of the largest size.
 const WINDOW_FRAMES: usize = 4;
-const SEARCH_FRAMES: u64 = 16;
 
 pub struct Scanner<'a, D> {
     disk: &'a D,
@@ -19,6 +18,8 @@ pub struct Scanner<'a, D> {
     next: u64,
     /// Frames below this LSN were durable.
     proven: u64,
+    /// How far past an invalid frame to look for later ones.
+    search_bytes: u64,
     reread: Option<u64>,
     window: Vec<u8>,
     covered: std::ops::Range<Position>,
@@ -37,13 +38,14 @@ pub struct Scanned<'a> {
 }
 
 impl<'a, D: Disk> Scanner<'a, D> {
-    pub fn new(disk: &'a D, journal: &'a JournalFile) -> Self {
+    pub fn new(disk: &'a D, journal: &'a JournalFile, search_bytes: u64) -> Self {
         let (window, unread, covered) = (Vec::new(), Vec::new(), Position(0)..Position(0));
         Scanner {
             disk,
             journal,
             next: journal.header.tail,
             proven: 0,
+            search_bytes,
             reread: None,
             window,
             covered,
@@ -92,8 +94,8 @@ impl<'a, D: Disk> Scanner<'a, D> {
     }
 
     async fn was_durable(&mut self, lsn: u64) -> Result<bool, DiskError> {
-        let JournalHeader { tail, capacity, frame_bytes, .. } = self.journal.header;
-        let mut later = (lsn..(tail + capacity).min(lsn + SEARCH_FRAMES * frame_bytes as u64)).step_by(BLOCK);
+        let JournalHeader { tail, capacity, .. } = self.journal.header;
+        let mut later = (lsn..(tail + capacity).min(lsn + self.search_bytes)).step_by(BLOCK);
         while self.proven <= lsn
             && let Some(later) = later.next()
         {

@@ -11,6 +11,9 @@ use std::collections::BTreeMap;
 use strandline_disk::reader::ReadDisk;
 use strandline_disk::{DiskError, Name, OpenFile, Position, Verb};
 
+/// Less than the whole ring that replay searches, because every [`super::View::read`] pays for it.
+const SEARCH_BYTES: u64 = 16 << 20;
+
 /// Where the journals have each segment's batches.
 #[derive(Debug, Default)]
 pub struct JournalIndex {
@@ -54,7 +57,7 @@ impl JournalIndex {
     ) -> Result<Option<String>, DiskError> {
         let first = journal.header;
         loop {
-            let mut scanner = Scanner::new(disk, &journal);
+            let mut scanner = Scanner::new(disk, &journal, SEARCH_BYTES);
             while let Some(scanned) = scanner.next().await? {
                 self.add(&scanned);
             }

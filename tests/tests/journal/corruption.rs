@@ -44,6 +44,17 @@ fn a_corrupt_frame_is_reported_with_its_logs_and_the_rest_is_recovered() {
 }
 
 #[test]
+fn a_long_run_of_lost_frames_does_not_pass_for_the_end() {
+    let mut sim = Sim::new(roomy(config()).journal_bytes(1 << 20), 8);
+    (0..80).for_each(|frame| sim.commit(&[frame % 8], 1));
+    sim.pass(0);
+    let (world, frames) = (sim.killed(), frames(&sim.world));
+    world.zero(&ring(&world), frames[8].0..frames[76].0);
+    let damage = sim.reopen(world).damage();
+    assert!(damage.contains("corrupt frame") && damage.contains("t7-r0"), "{damage}");
+}
+
+#[test]
 fn an_invalid_last_frame_counts_as_torn_only_until_the_store_has_been_idle() {
     let (mut sim, _) = five_frames();
     let last = frames(&sim.world)[4].0;
