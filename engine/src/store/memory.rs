@@ -23,7 +23,7 @@ pub struct MemoryBounds {
     /// Log metadata and open segment indexes, assuming `logs_max` logs full of minimum-size records. Logs opened with
     /// segments larger than `segment_bytes` use more.
     pub logs: u64,
-    /// The manifest, which is read in full on open.
+    /// The manifest at its initial size; it is read in full on open. One that has grown takes more.
     pub manifest: u64,
 }
 

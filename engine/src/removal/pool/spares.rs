@@ -165,7 +165,6 @@ pub struct Spare {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::id::{LogId, RangeNumber, Seq, Topic};
 
     const MIB: u64 = 1 << 20;
 
