@@ -45,7 +45,7 @@ impl<'a, D: Disk> Scanner<'a, D> {
             journal,
             next: journal.header.tail,
             proven: 0,
-            search_bytes,
+            search_bytes: search_bytes.min(journal.file.length()),
             reread: None,
             window,
             covered,
