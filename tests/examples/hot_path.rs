@@ -2,6 +2,7 @@
 
 use clap::Parser;
 use std::collections::VecDeque;
+use strandline::SyncMode;
 use strandline::batch::{BatchBuilder, BatchLimits, Record};
 use strandline::pending::pair;
 use strandline::shard::protocol::{Command, Place};
@@ -21,24 +22,32 @@ struct Options {
     /// How large each is, in bytes.
     #[arg(long, default_value_t = 1_024)]
     bytes: usize,
+    /// Append to two logs in turn, through the journal, instead of directly to one.
+    #[arg(long)]
+    journal: bool,
 }
 
 fn main() {
-    let Options { records, outstanding, bytes } = Options::parse();
+    let Options { records, outstanding, bytes, journal } = Options::parse();
     // One segment, of which nothing is made ahead: no roll is counted among the appends.
     let config = Config {
         segment_bytes: 64 << 20,
         arena_bytes: 8 << 20,
         outstanding_max: 1_024,
         idle_close_after: None,
+        sync: if journal { SyncMode::Auto } else { SyncMode::Dsync },
         ..small()
     };
     let config = Config { batch_bytes_max: 64 << 10, commit_bytes_max: 2 << 20, read_bytes_max: 2 << 20, ..config };
     let mut machine = Machine::new(1, config);
-    let log = 0;
-    machine.start(None).and_then(|_| machine.run(&[Step::OpenLog(log), Step::Answer])).expect("a store");
+    machine.journal = (16 << 20, 1 << 20);
+    machine
+        .start(None)
+        .and_then(|_| machine.run(&[Step::OpenLog(0), Step::OpenLog(1), Step::Answer]))
+        .expect("a store");
     let running = machine.running();
-    let (queue, number) = (running.queues[0].clone(), running.opened[&log].1.number);
+    let (queue, numbers) =
+        (running.queues[0].clone(), [0, usize::from(journal)].map(|log| running.opened[&log].1.number));
     let shard = running.shards[0].as_mut().expect("it is open");
     let (value, limits) = (vec![7; bytes], BatchLimits { bytes_max: 64 << 10, records_max: 1_024 });
     let before = queue.counters.commits.load(std::sync::atomic::Ordering::Relaxed);
@@ -51,7 +60,14 @@ fn main() {
             let admitted = queue.admit(batch.payload().len()).expect("room");
             let (answer, pending) = pair();
             let level = Level::Durable;
-            queue.push(Command::Append { log: number, batch, level, place: Place::Next, answer, admitted });
+            queue.push(Command::Append {
+                log: numbers[asked as usize % 2],
+                batch,
+                level,
+                place: Place::Next,
+                answer,
+                admitted,
+            });
             flying.push_back(pending);
             asked += 1;
         }
