@@ -1,7 +1,18 @@
-//! How much memory a call asks for at once.
+//! Allocator support: the largest request of a call, and tuning for simulations.
 
 use std::alloc::{GlobalAlloc, Layout, System};
 use std::cell::Cell;
+
+/// Keeps freed memory in the process. Simulations copy whole disks, and would spend much of their time in page faults.
+pub fn keep_freed_memory() {
+    #[cfg(target_env = "gnu")]
+    for (option, bytes) in
+        [(libc::M_TRIM_THRESHOLD, 1 << 30), (libc::M_MMAP_THRESHOLD, 32 << 20), (libc::M_TOP_PAD, 16 << 20)]
+    {
+        // SAFETY: `mallopt` takes no pointers and locks the allocator itself.
+        unsafe { libc::mallopt(option, bytes) };
+    }
+}
 
 /// Notes the largest request of each thread. What it does is done by [`System`].
 pub struct Counting;

@@ -75,6 +75,7 @@ impl Machine {
     /// When the configuration cannot work.
     #[must_use]
     pub fn new(seed: u64, config: Config) -> Machine {
+        strandline_testkit::memory::keep_freed_memory();
         let world = SimWorld::new(seed);
         world.set_pool_bytes(config.arena_bytes);
         Machine::on(world, config.check().expect("the configuration of a test"), Model::default())
