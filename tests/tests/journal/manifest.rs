@@ -5,12 +5,13 @@ use crate::view::export;
 use strandline::error::ManifestError;
 use strandline::format::manifest::{Edit, PolicyEdit};
 use strandline::id::{Life, StoreId};
-use strandline::manifest::{Manifest, identity, load, state::State};
+use strandline::manifest::{Manifest, load};
 use strandline::policy::{JOURNAL_LEVEL, Levels};
 use strandline::view::View;
 use strandline::{LogId, RangeNumber, layout};
 use strandline_disk::sim::{Fault, Loss, SimDisk, SimWorld, Times, What, When, drive};
 use strandline_disk::{Access, BLOCK, Disk, Errno, Name, OpenFile, Verb, Wait, transfer};
+use strandline_tests::harness::edits::create_store;
 use strandline_tests::harness::snapshot::restored;
 use strandline_tests::real::topic;
 
@@ -19,13 +20,10 @@ const INITIAL_BYTES: u64 = 64 << 10;
 const COPIES: [&str; 2] = ["manifest/a", "manifest/b"];
 const LOGS_PER_COMMIT: usize = 2;
 
-/// An empty store at a field level.
+/// An empty store at this field level.
 pub fn store_at(fields: u32) -> SimWorld {
-    let (world, mut state, levels) = (world(), State::default(), Levels { fields, ..Levels::CURRENT });
-    state.apply(&Edit::Policy(PolicyEdit::Finalized { levels })).expect("known levels");
-    let disk = world.open();
-    drive(&disk, identity::make(&disk, &disk.root(), layout::FORMAT_FILE, STORE, (&state, INITIAL_BYTES)))
-        .expect("a store");
+    let world = world();
+    create_store(&world, STORE, fields, INITIAL_BYTES);
     world
 }
 

@@ -15,6 +15,7 @@ fn lending(root: &Path) -> Config {
 /// A log whose records are all in its segments, so that no read is served from the write-back buffer.
 fn filled(store: &Store, records: u64) -> Log {
     let log = log_of(store, "lent");
+    log.read(Offset(0), 1).wait().expect("a first read turns the tail cache on");
     for number in 0..records {
         append(&log, &bytes_of(number, LENGTH));
     }

@@ -3,8 +3,12 @@
 use std::fs;
 use std::time::{Duration, Instant};
 use strandline::config::ConfigError;
+use strandline::id::StoreId;
+use strandline::policy::COMPACTION_LEVEL;
 use strandline::{AppendError, Config, LogError, Offset, OpenError, RangeNumber, Store, Topic};
 use strandline_disk::host::SetupError;
+use strandline_disk::sim::SimWorld;
+use strandline_tests::harness::edits::create_store;
 use strandline_tests::real::{append, bytes_of, log_of, one, open, place, small, values};
 
 #[test]
@@ -144,6 +148,13 @@ fn knobs_may_change_between_opens() {
 fn a_manifest_without_room_says_so() {
     let place = place();
     let config = Config { manifest_bytes: 64 << 10, ..small(place.path()) };
+    // Only at format 1 can the manifest not grow.
+    let world = SimWorld::new(1);
+    create_store(&world, StoreId(1), COMPACTION_LEVEL, config.manifest_bytes);
+    fs::create_dir_all(config.root.join("manifest")).expect("a directory");
+    for (path, _) in world.files() {
+        fs::write(config.root.join(&path), world.read_file(&path).expect("a listed file")).expect("a copy");
+    }
     let store = open(config.clone());
     let name = |number: usize| format!("{number:0231}");
     let refused = (0..200)

@@ -3,15 +3,28 @@
 use super::files::Disk;
 use super::violation::{Checked, Violation};
 use strandline::config::CheckedConfig;
-use strandline::format::manifest::Edit;
+use strandline::format::manifest::{Edit, PolicyEdit};
+use strandline::id::StoreId;
 use strandline::manifest::state::{LogRecord, Stage, State};
 use strandline::manifest::{ManifestError, identity, load};
+use strandline::policy::Levels;
 use strandline::{LogId, OpenError, layout};
-use strandline_disk::sim::{Driven, SimWorld, drive_steps};
+use strandline_disk::sim::{Driven, SimWorld, drive, drive_steps};
 use strandline_disk::{Disk as _, Name, transfer};
 
 /// How many turns handing edits in may take.
 const TURNS_MAX: usize = 10_000;
+
+/// Creates an empty store as a release with this field level would.
+///
+/// # Panics
+/// If the level is unknown or the disk fails.
+pub fn create_store(world: &SimWorld, store: StoreId, fields: u32, manifest_bytes: u64) {
+    let (mut state, levels, disk) = (State::default(), Levels { fields, ..Levels::CURRENT }, world.open());
+    state.apply(&Edit::Policy(PolicyEdit::Finalized { levels })).expect("known levels");
+    drive(&disk, identity::make(&disk, &disk.root(), layout::FORMAT_FILE, store, (&state, manifest_bytes)))
+        .expect("a store");
+}
 
 /// Hands groups of edits in, which follow from what the manifest says, and ends the process: after `turns` turns, or when all of them are
 /// durable. True when they are.
