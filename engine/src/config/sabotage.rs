@@ -55,7 +55,7 @@ pub enum Defect {
     TailBeforeSync,
     /// Replay entries of epochs before the last truncation.
     ReplayIgnoresTruncation,
-    /// Trust a flush while one of another thread is still unreported.
+    /// Trust a flush while another is still unreported.
     IgnoreOtherFlushes,
 }
 

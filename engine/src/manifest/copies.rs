@@ -1,5 +1,6 @@
 //! The two copies: files, regions and whole writes to both. Knows nothing of edits.
 
+use super::flush_watch::{FlushWatch, write_durably};
 use crate::format::manifest::RegionHeader;
 use crate::id::StoreId;
 use futures_util::future::join;
@@ -59,6 +60,7 @@ impl Copies {
     pub async fn write_durably<D: Disk>(
         &self,
         disk: &D,
+        watch: &impl FlushWatch,
         sequence: u64,
         at: Position,
         buffer: Buffer,
@@ -66,8 +68,8 @@ impl Copies {
         let position = self.region(sequence).plus(at.0 as usize);
         // One buffer cannot be in two operations.
         let twin = transfer::buffer_of(disk, &buffer).await;
-        let one = transfer::write(disk, &self.files[0], buffer, position, true);
-        let two = transfer::write(disk, &self.files[1], twin, position, true);
+        let one = write_durably(disk, watch, &self.files[0], buffer, position);
+        let two = write_durably(disk, watch, &self.files[1], twin, position);
         // Without durable writes here an acknowledged edit could vanish, and with it the segment that it names.
         let ((buffer, first), (_, second)) = join(one, two).await;
         (buffer, first.and(second))
@@ -80,6 +82,7 @@ impl Copies {
     pub async fn turn_page<D: Disk>(
         &self,
         disk: &D,
+        watch: &impl FlushWatch,
         store: StoreId,
         sequence: u64,
         frames: &[u8],
@@ -90,7 +93,7 @@ impl Copies {
             let at = start.plus(BLOCK + number * PIECE);
             for file in &self.files {
                 // A failed flush of another file could drop a plain write, and the sync would still succeed.
-                let (back, result) = transfer::write(disk, file, buffer, at, true).await;
+                let (back, result) = write_durably(disk, watch, file, buffer, at).await;
                 result?;
                 buffer = back;
             }
@@ -101,7 +104,7 @@ impl Copies {
         let buffer =
             transfer::buffer_of(disk, &RegionHeader { store, sequence, region_bytes: self.region_bytes }.encode())
                 .await;
-        self.write_durably(disk, sequence, Position(0), buffer).await.1
+        self.write_durably(disk, watch, sequence, Position(0), buffer).await.1
     }
 
     /// Doubles both files. The manifest in force stays as it is; the result's odd region is the new space.

@@ -40,7 +40,7 @@ pub async fn create<D: Disk>(
     let files = [make_copy(disk, directory, a, bytes).await?, make_copy(disk, directory, b, bytes).await?];
     let copies = Copies::new(files, bytes / 2);
     let page = page::Page::snapshot(store, FIRST_SEQUENCE, state);
-    copies.turn_page(disk, store, FIRST_SEQUENCE, &page.bytes).await?;
+    copies.turn_page(disk, &(), store, FIRST_SEQUENCE, &page.bytes).await?;
     transfer::sync_directory(disk, directory).await
 }
 

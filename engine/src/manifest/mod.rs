@@ -5,6 +5,7 @@
 mod any;
 pub mod copies;
 mod edits;
+pub mod flush_watch;
 pub mod identity;
 pub mod load;
 pub mod page;

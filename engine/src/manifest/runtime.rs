@@ -9,6 +9,7 @@
 
 use super::copies::{Copies, REGION_BYTES_MAX};
 use super::edits::{EditAnswer, Edits, Inbox};
+use super::flush_watch::FlushWatch;
 use super::page::{self, Page};
 use super::policies::PublishedPolicies;
 use super::state::State;
@@ -132,6 +133,14 @@ impl<D: Disk> Manifest<D> {
 
     /// Starts a commit of what has been handed in, unless one is under way. Its outcome goes to [`Manifest::settle`].
     pub fn stage(&mut self) -> Option<impl Future<Output = ManifestCommit> + use<D>> {
+        self.stage_watched(&|| ())
+    }
+
+    /// Like [`Manifest::stage`], while other files are being flushed.
+    pub fn stage_watched<W: FlushWatch>(
+        &mut self,
+        watch: &dyn Fn() -> W,
+    ) -> Option<impl Future<Output = ManifestCommit> + use<D, W>> {
         if self.is_committing() || self.inbox.is_empty() {
             return None;
         }
@@ -149,17 +158,18 @@ impl<D: Disk> Manifest<D> {
             }
         };
         let (disk, copies, store, sequence) = (self.disk.clone(), self.copies.clone(), self.store, self.sequence);
+        let watch = watch();
         Some(async move {
             match step {
                 Step::Append { buffer, at, end } => {
-                    let (buffer, result) = copies.write_durably(&disk, sequence, at, buffer).await;
+                    let (buffer, result) = copies.write_durably(&disk, &watch, sequence, at, buffer).await;
                     ManifestCommit { result, appended: Some((buffer, at, end)), grown: None }
                 }
                 Step::Turn { page } => {
-                    let result = copies.turn_page(&disk, store, sequence, &page.bytes).await;
+                    let result = copies.turn_page(&disk, &watch, store, sequence, &page.bytes).await;
                     ManifestCommit { result, appended: None, grown: None }
                 }
-                Step::Grow { pages } => match grow(&disk, &copies, store, pages).await {
+                Step::Grow { pages } => match grow(&disk, &watch, &copies, store, pages).await {
                     Ok(grown) => ManifestCommit { result: Ok(()), appended: None, grown },
                     Err(error) => ManifestCommit { result: Err(error), appended: None, grown: None },
                 },
@@ -292,6 +302,7 @@ impl<D: Disk> Manifest<D> {
 /// Checkpoints into the new space, and then over the two old regions. `None` if the files cannot be extended.
 async fn grow<D: Disk>(
     disk: &D,
+    watch: &impl FlushWatch,
     copies: &Copies,
     store: StoreId,
     pages: [(u64, Page); 2],
@@ -304,7 +315,7 @@ async fn grow<D: Disk>(
         doubled => doubled?,
     };
     for (sequence, page) in &pages {
-        copies.turn_page(disk, store, *sequence, &page.bytes).await?;
+        copies.turn_page(disk, watch, store, *sequence, &page.bytes).await?;
     }
     let [_, (sequence, page)] = pages;
     Ok(Some((copies, sequence, page)))

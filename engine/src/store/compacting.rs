@@ -123,6 +123,8 @@ impl Compacting<'_> {
 
     fn swap(&self, group: Group, written: Box<Written>) -> Result<Rewritten, VerbError> {
         let (sifted, first) = (written.sifted, group.first().cloned());
+        // The shard rejects the file if a flush failed while it was written, so all of those must be known.
+        self.store.siblings().flushes.wait_blocking();
         let swapped = self.log.ask(|answer| Operation::Swap { group, written, answer }).wait()?;
         let (Some(swapped), Some(segment)) = (swapped, first) else { return Ok(Rewritten::Changed) };
         let last = SegmentId { seq: swapped.last, ..segment.clone() };

@@ -109,7 +109,7 @@ fn logs_reject_appends_while_their_journal_is_unreadable() {
 
 #[test]
 fn a_missing_segment_is_damage_even_before_the_manifest_lists_it_as_live() {
-    let mut sim = Sim::new(roomy(config()), 1);
+    let mut sim = Sim::write_through(roomy(config()), 1);
     inject(&sim.world, Verb::Write, "manifest/", What::Delay(1_000), Times::Forever);
     sim.commit(&[0], 1);
     sim.reopen(sim.power_cut()).check().expect("the segment is adopted");

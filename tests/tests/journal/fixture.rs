@@ -68,6 +68,13 @@ impl Sim {
         Sim::open(world(), options, vec![History::default(); logs])
     }
 
+    /// On such a drive, commits overtake a slow flush.
+    pub fn write_through(options: Options, logs: usize) -> Sim {
+        let world = world();
+        world.report_write_through();
+        Sim::open(world, options, vec![History::default(); logs])
+    }
+
     pub fn open(world: SimWorld, options: Options, histories: Vec<History>) -> Sim {
         let mut machine = Machine::on(world.clone(), options.check().expect("valid options"), Model::default());
         assert!(machine.start(None).expect("the store opens"));

@@ -1,4 +1,4 @@
-//! A flush that fails on one ring may drop what another ring has written, whose own flush then succeeds.
+//! A failed flush may drop what was written to another file, whose own flush then succeeds.
 
 use crate::fixture::*;
 use strandline::config::Defect;
@@ -86,4 +86,26 @@ fn a_write_back_that_another_ring_dropped_is_repeated() {
     assert_eq!((traced(&sim.world, &["Sync", SEGMENT, ": Ok"]), in_segments(&sim.world, 0)), (1, 0));
     sim.wait(sealed).expect("a seal");
     sim.assert_durable();
+}
+
+#[test]
+fn commits_and_manifest_edits_wait_for_an_overlapping_flush_of_their_own_ring() {
+    for sync in [SyncMode::Auto, SyncMode::Dsync, SyncMode::PerFile] {
+        for defect in [None, Some(Defect::IgnoreOtherFlushes)] {
+            let mut sim = Sim::new(tight(Config { shards: 1, sync, ..config() }).defect(defect), 3);
+            sim.commit(&[0, 1, 2], 3);
+            sim.write_back(1);
+            sim.write_back(2);
+            sim.pass(0);
+            for verb in [Verb::Sync, Verb::DurableWrite] {
+                inject(&sim.world, verb, "t1-r0-s0/", What::Delay(2_000), Times::Once);
+            }
+            let slow = sim.send(1, BYPASS_BYTES);
+            sim.until("the slow flush has begun", |sim| sim.world.faults_fired() > 0);
+            let (append, mut trim) = (sim.send(0, 900), sim.logs[2].trim(strandline::Offset(1)));
+            sim.pass(0);
+            assert_eq!([sim.logs[0].latest().0 == 4, poll(&mut trim).is_some()], [defect.is_some(); 2], "{sync:?}");
+            sim.finish(slow).and_then(|()| sim.finish(append)).expect("both appends");
+        }
+    }
 }

@@ -283,7 +283,7 @@ fn report(arena_bytes: usize, options: &Options) -> Capabilities {
         filesystem: Filesystem { kind: "sim".into(), ..Filesystem::default() },
         drive: Drive {
             name: Some("sim".into()),
-            write_cache: Some("write back".into()),
+            write_cache: Some(if options.write_through { "write through" } else { "write back" }.into()),
             fua: Some(true),
             logical_block: Some(super::SECTOR as u32),
         },

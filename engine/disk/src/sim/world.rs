@@ -36,6 +36,7 @@ pub(super) struct Options {
     pub(super) copy_on_write: bool,
     pub(super) direct: bool,
     pub(super) barrier_works: bool,
+    pub(super) write_through: bool,
     pub(super) write_zeroes: bool,
     pub(super) allow_overlap: bool,
     pub(super) pool_bytes: usize,
@@ -82,6 +83,7 @@ impl SimWorld {
             write_zeroes: false,
             direct: true,
             barrier_works: true,
+            write_through: false,
             allow_overlap: false,
             pool_bytes: 4 << 20,
             descriptors: usize::MAX,
@@ -233,6 +235,11 @@ impl SimWorld {
     /// Sets whether barriers cover other files. Default true. Disks already open keep their old capability report.
     pub fn set_barrier_works(&self, works: bool) {
         self.0.borrow_mut().options.barrier_works = works;
+    }
+
+    /// Makes disks opened from now on report a drive without a volatile cache. Crashes lose as much as before.
+    pub fn report_write_through(&self) {
+        self.0.borrow_mut().options.write_through = true;
     }
 
     /// Allows concurrent writes to the same block, which otherwise panic as a contract violation.

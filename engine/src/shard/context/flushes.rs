@@ -3,7 +3,7 @@
 //! A failed flush may empty the drive's cache, and a concurrent flush then succeeds without its data. So a flush counts
 //! only once the others that overlapped it have been reported.
 
-use event_listener::Event;
+use event_listener::{Event, Listener};
 use std::cell::Cell;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering::SeqCst};
@@ -35,6 +35,17 @@ impl Flushes {
 
     pub fn join_as_remover(&self) -> FlushReporter {
         self.join(0)
+    }
+
+    /// Blocks until the flushes now in flight have been reported. Only for threads that have not joined.
+    pub fn wait_blocking(&self) {
+        for (thread, started) in in_flight(&self.threads) {
+            while let advanced = thread.advanced.listen()
+                && thread.reported.load(SeqCst) < started
+            {
+                advanced.wait();
+            }
+        }
     }
 
     fn join(&self, own: usize) -> FlushReporter {
@@ -72,12 +83,9 @@ impl FlushReporter {
         self.waiters.get() > 0
     }
 
-    /// Waits until the flushes now in flight have been reported, this thread's only if `with_own`.
-    pub async fn wait(&self, with_own: bool) {
-        let threads = self.threads.iter().enumerate().filter(|(index, _)| with_own || *index != self.own);
-        let started = threads.map(|(_, thread)| (thread, thread.started.load(SeqCst)));
-        let pending: Vec<_> = started.filter(|(thread, started)| thread.reported.load(SeqCst) < *started).collect();
-        for (thread, started) in pending {
+    /// Waits until the flushes now in flight have been reported.
+    pub async fn wait(&self) {
+        for (thread, started) in in_flight(&self.threads) {
             while thread.reported.load(SeqCst) < started {
                 let advanced = thread.advanced.listen();
                 if thread.reported.load(SeqCst) < started {
@@ -89,6 +97,12 @@ impl FlushReporter {
             }
         }
     }
+}
+
+/// The threads with unreported flushes, and how many each has started.
+fn in_flight(threads: &[Progress]) -> Vec<(&Progress, u64)> {
+    let started = threads.iter().map(|thread| (thread, thread.started.load(SeqCst)));
+    started.filter(|(thread, started)| thread.reported.load(SeqCst) < *started).collect()
 }
 
 impl Progress {
@@ -104,5 +118,28 @@ impl Drop for FlushReporter {
     fn drop(&mut self) {
         let own = &self.threads[self.own];
         own.advance(own.started.load(SeqCst));
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_blocking_wait_ends_only_when_the_flush_is_reported() {
+        let flushes = Flushes::new(1);
+        let shard = &flushes.threads[1];
+        shard.started.store(1, SeqCst);
+        std::thread::scope(|scope| {
+            let waiter = scope.spawn(|| {
+                flushes.wait_blocking();
+                shard.reported.load(SeqCst)
+            });
+            while shard.advanced.total_listeners() == 0 && !waiter.is_finished() {
+                std::thread::yield_now();
+            }
+            shard.advance(1);
+            assert_eq!(waiter.join().expect("no panic"), 1);
+        });
     }
 }

@@ -12,6 +12,7 @@ use crate::error::VerbError;
 use crate::host::Refusal;
 use crate::id::{Life, SegmentId, StoreId};
 use crate::manifest::Edits;
+use crate::manifest::flush_watch::{self, FlushWatch};
 use crate::removal::pool::syncs::Syncs;
 use crate::shard::protocol::{LogNumber, Queue};
 use descriptors::Descriptors;
@@ -25,7 +26,7 @@ use std::rc::Rc;
 use std::sync::Arc;
 use std::task::{Poll, Waker};
 use std::time::Duration;
-use strandline_disk::{Buffer, Disk, DiskError, File, Now, Position, transfer};
+use strandline_disk::{Buffer, Disk, DiskError, File, Now, Position};
 use timers::{Timer, Timers};
 use woken::Woken;
 
@@ -60,25 +61,28 @@ impl<D> Env<D> {
 }
 
 impl<D: Disk> Env<D> {
-    /// After a successful flush: waits until any failed flush of another thread that overlapped it is known.
+    /// After a successful flush: waits until any failed flush that overlapped it is known.
     pub async fn await_other_flushes(&self) {
         let has_cache = self.disk.capabilities().drive.write_cache.as_deref() != Some("write through");
         if has_cache && !sabotaged!(self.config, IgnoreOtherFlushes) {
-            self.flushes.wait(false).await;
+            self.flushes.wait().await;
         }
     }
 
-    /// Writes durably, and again if the flush of another file failed meanwhile and may have dropped the data.
-    pub async fn write_durably(&self, file: &File, mut buffer: Buffer, at: Position) -> Result<(), DiskError> {
-        let mut rewrites = 0..16;
-        loop {
-            let (seen, result) =
-                (self.siblings.failures.count(), transfer::write(&self.disk, file, buffer, at, true).await);
-            buffer = result.1.map(|()| result.0)?;
-            self.await_other_flushes().await;
-            let Some((_, source)) = self.siblings.failures.since(seen) else { return Ok(()) };
-            rewrites.next().ok_or(source)?;
-        }
+    /// Writes durably, and again if another flush failed meanwhile.
+    pub async fn write_durably(self: &Rc<Self>, file: &File, buffer: Buffer, at: Position) -> Result<(), DiskError> {
+        flush_watch::write_durably(&self.disk, self, file, buffer, at).await.1
+    }
+}
+
+impl<D: Disk> FlushWatch for Rc<Env<D>> {
+    fn failures(&self) -> u64 {
+        self.siblings.failures.count()
+    }
+
+    async fn failure_since(&self, seen: u64) -> Option<DiskError> {
+        self.await_other_flushes().await;
+        self.siblings.failures.since(seen).map(|(_, source)| source)
     }
 }
 

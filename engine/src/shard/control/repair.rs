@@ -109,6 +109,7 @@ impl<D: Disk> RepairTask<D> {
         transfer::sync_directory(&self.env.disk, &directory).await?;
         self.fence(closed, &found).await?;
         let aside = aside::keep(&self.env.disk, &closed.id, closed.generation, closed.uid).await?;
+        self.env.await_other_flushes().await;
         self.env.check_flushes_since(failures)?;
         let mut edits = replacement_edits(closed, &next, &footer);
         edits.extend(self.first_gap.clone());

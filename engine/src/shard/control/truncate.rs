@@ -253,6 +253,7 @@ impl<D: Disk> Truncation<D> {
         let footer = self.rewrite((&closed, &loaded), (&file, &next)).await?;
         // The file's name must be durable before the manifest refers to it.
         transfer::sync_directory(&env.disk, &directory).await?;
+        env.await_other_flushes().await;
         env.check_flushes_since(failures)?;
         let next = Closed { logical_bytes: footer.logical_bytes(), latest: Latest::of(&footer), ..next };
         let superseded = Edit::released(&closed.id, closed.uid, closed.generation, ReleaseReason::Superseded);

@@ -37,6 +37,9 @@ pub fn run(seed: u64, script: &Script, twist: &Twist) -> Checked {
     if let Some(lie) = &twist.lie {
         machine.world.sabotage(lie.clone());
     }
+    if script.slow.is_some() {
+        machine.world.report_write_through(); // Lets commits overtake a slow flush.
+    }
     machine.open()?;
     machine.run(&script.before)?;
     if let Some(when) = script.slow.clone() {

@@ -54,7 +54,7 @@ impl Journal {
             let seen = env.siblings.failures.count();
             let mut started = file::start(&env.disk, &env.config, (env.store, env.life), replayed).await;
             if is_serving {
-                env.flushes.wait(true).await;
+                env.flushes.wait().await;
             }
             if let (Ok(_), Some((_, source))) = (&started, env.siblings.failures.since(seen)) {
                 started = Err(source);

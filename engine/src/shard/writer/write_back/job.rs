@@ -29,7 +29,7 @@ pub async fn write_back<D: Disk>(env: &Env<D>, file: &File, image: &Image, ticke
     if !sabotaged!(env.config, TailBeforeSync) {
         transfer::sync(disk, file).await?;
     }
-    env.flushes.wait(true).await;
+    env.flushes.wait().await;
     Ok(env.siblings.failures.count() == seen)
 }
 
@@ -68,7 +68,7 @@ pub async fn rescue<D: Disk>(env: &Env<D>, journal: JournalHeader, image: &Image
         transfer::truncate(disk, file, header.file_bytes()).await.map(|()| header)
     })
     .await?;
-    env.flushes.wait(true).await;
+    env.flushes.wait().await;
     let Some((_, source)) = env.siblings.failures.since(seen) else { return Ok(name) };
     file::remove(disk, &name).await;
     Err(source)
