@@ -224,6 +224,9 @@ fn df_14_a_slow_allocation_holds_neither_its_own_log_up_nor_its_neighbours() {
     for verb in [Verb::CreateDirectory, Verb::Open, Verb::Allocate, Verb::Sync, Verb::SyncDirectory] {
         let mut machine = opened(14, Config { spare_bytes_max: 0, ..small() }, 3);
         machine.journal = (1 << 20, 1 << 20); // Write-back does wait for a slow sync, so it must not be needed.
+        if matches!(verb, Verb::Sync | Verb::SyncDirectory) {
+            machine.world.report_write_through(); // With a volatile cache, commits wait for every flush.
+        }
         machine.apply(Step::Reopen).expect("a larger journal");
         let alone = (0..30).map(|number| turns_of_an_append(&mut machine, 1 + number % 2)).max().expect("some");
         machine.apply(Step::Idle).expect("it rests");

@@ -119,6 +119,8 @@ fn cr_04_every_completion_is_checked_and_the_log_is_latched() {
     for (setup, path) in PATHS {
         for what in [What::Errno(Errno::IO), What::Errno(Errno::NOSPC)] {
             let mut machine = faults::begin(4, setup, None).expect("a start");
+            // A failed durable write also fails logs with unflushed writes, so the other log must have none.
+            machine.apply(Step::Idle).expect("idle");
             let path = When::VerbOnPath(Verb::Write, path.to_owned());
             machine.world.inject(Fault { when: path, what, times: Times::Once });
             let failed = ask(&mut machine, 0, 1, 300);
