@@ -58,7 +58,7 @@ impl Flushes {
     }
 }
 
-/// One thread's access to [`Flushes`].
+/// One thread's access to `Flushes`.
 #[derive(Debug)]
 pub struct FlushReporter {
     threads: Arc<[Progress]>,
