@@ -66,8 +66,8 @@ impl Backlog {
 
     /// Returns the memory that the chunk takes.
     pub fn push(&mut self, lsn: u64, chunk: Arc<Chunk>) -> usize {
-        let (span, memory) = (chunk.span(), bytes_of(chunk.batches()) + CHUNK_BYTES);
-        self.bytes += span.end.since(span.start) as usize;
+        let memory = bytes_of(chunk.batches()) + CHUNK_BYTES;
+        self.bytes += chunk.length();
         self.memory += memory;
         self.chunks.push_back(Journalled { lsn, memory, chunk });
         memory

@@ -8,7 +8,7 @@ use super::pipeline::Pipeline;
 use super::segments::SegmentList;
 use super::successor::NextSegment;
 use super::{Flight, Queued, Shared};
-use crate::config::{CheckedConfig, LogOptions};
+use crate::config::{CheckedConfig, LogOptions, grade};
 use crate::error::{AppendError, VerbError};
 use crate::id::{Cut, LogId, Offset, SegmentId, Seq};
 use crate::segment::closed::Closed;
@@ -66,6 +66,11 @@ impl<A> Log<A> {
     /// The age at which its segments are rolled.
     pub fn segment_max_age(&self, config: &CheckedConfig) -> Option<Duration> {
         self.options.segment_max_age.unwrap_or(config.segment_max_age)
+    }
+
+    /// The size of its next segment.
+    pub fn next_segment_bytes(&self, config: &CheckedConfig) -> u64 {
+        grade(self.options.segment_bytes.unwrap_or(config.segment_bytes))
     }
 
     /// Whether a batch or mark is written and not durable.

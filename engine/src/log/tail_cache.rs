@@ -76,6 +76,12 @@ impl Chunk {
         })
     }
 
+    /// The length of [`Chunk::span`].
+    pub fn length(&self) -> usize {
+        let span = self.span();
+        span.end.since(span.start) as usize
+    }
+
     pub fn first(&self) -> Offset {
         self.batches.first().map_or(Offset(0), |kept| kept.header.first)
     }

@@ -133,13 +133,13 @@ impl<D: Disk> Manifest<D> {
 
     /// Starts a commit of what has been handed in, unless one is under way. Its outcome goes to [`Manifest::settle`].
     pub fn stage(&mut self) -> Option<impl Future<Output = ManifestCommit> + use<D>> {
-        self.stage_watched(&|| ())
+        self.stage_watched(())
     }
 
     /// Like [`Manifest::stage`], while other files are being flushed.
     pub fn stage_watched<W: FlushWatch>(
         &mut self,
-        watch: &dyn Fn() -> W,
+        watch: W,
     ) -> Option<impl Future<Output = ManifestCommit> + use<D, W>> {
         if self.is_committing() || self.inbox.is_empty() {
             return None;
@@ -158,7 +158,6 @@ impl<D: Disk> Manifest<D> {
             }
         };
         let (disk, copies, store, sequence) = (self.disk.clone(), self.copies.clone(), self.store, self.sequence);
-        let watch = watch();
         Some(async move {
             match step {
                 Step::Append { buffer, at, end } => {

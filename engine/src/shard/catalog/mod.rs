@@ -55,7 +55,7 @@ impl<D: Disk> Catalog<D> {
 
     /// Starts committing the edits that all shards have submitted. Returns whether it did.
     pub fn commit(&mut self, cx: &Context<D>) -> bool {
-        let Some(commit) = self.manifest.stage_watched(&|| cx.env()) else { return false };
+        let Some(commit) = self.manifest.stage_watched(cx.env()) else { return false };
         cx.spawn(&self.mailbox, async move { CatalogCompletion::Committed(commit.await) });
         true
     }

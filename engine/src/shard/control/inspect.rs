@@ -1,7 +1,7 @@
 //! Statistics, verification and index rebuilds.
 
 use super::runner::{Blocks, Outcome, Reply, Runner};
-use crate::config::{CheckedConfig, grade};
+use crate::config::CheckedConfig;
 use crate::error::VerbError;
 use crate::format::segment::DATA_START;
 use crate::id::{SegmentId, Seq};
@@ -59,7 +59,7 @@ pub fn log_info(log: &Log<Admitted>, config: &CheckedConfig) -> LogInfo {
 pub fn segment_bytes(log: &Log<Admitted>, config: &CheckedConfig) -> u64 {
     let idle = log.segments.closed().iter().next_back().filter(|closed| !closed.sealed).map(|closed| closed.size);
     let current = log.segments.active().map(|active| active.size).or(idle);
-    current.unwrap_or_else(|| grade(log.options.segment_bytes.unwrap_or(config.segment_bytes)))
+    current.unwrap_or_else(|| log.next_segment_bytes(config))
 }
 
 pub fn state_of(log: &Log<Admitted>, closed: &Closed) -> SegmentState {

@@ -3,7 +3,6 @@
 use super::create::{Creator, PrepareError};
 use super::release::{ReleasedFile, release_unused, remove_files};
 use super::{RETRY_NS, SegmentCompletion, Segments};
-use crate::config::grade;
 use crate::log::preallocation;
 use crate::log::{Successor, Unprepared};
 use crate::segment::active::PreparedFile;
@@ -43,7 +42,7 @@ impl Segments {
         }
         let (parked, next) = (log.next.parked().cloned(), log.next.seq().map(|seq| log.segment_id(seq)));
         log.next.set_state(Successor::Preparing);
-        let size = grade(log.options.segment_bytes.unwrap_or(core.cx.config.segment_bytes));
+        let size = log.next_segment_bytes(&core.cx.config);
         let allocation = preallocation::for_next_segment(log, size);
         let creator = Creator { env: core.cx.env(), epoch: log.meta.epoch(), size, allocation };
         core.files.note_open(&core.logs, number);

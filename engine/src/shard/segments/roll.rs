@@ -64,7 +64,8 @@ impl Segments {
         }
         if matches!(log.segments.growth(), Growth::Running) {
             return Err(NoSpace::Preparing); // It could undo the shrink after the seal.
-        } // A segment must be able to take its first batch at once. Reopening the file allocates for that batch.
+        }
+        // A segment must be able to take its first batch at once. Reopening the file allocates for that batch.
         if matches!(log.next.state(), Successor::Ready(file) if batch_limit(file.allocated) < DATA_START.plus(length)) {
             log.next.park();
         }

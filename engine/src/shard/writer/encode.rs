@@ -32,7 +32,7 @@ impl Writer {
         if log.backlog.is_empty() {
             log.backlog.begin(log.segments.active_mut()?.take_prefix());
         }
-        self.demand.pipelining |= length >= PIPELINE_BYTES / 8 * count.max(1);
+        self.demand.pipelining |= are_large(count, length);
         let mut flight = encode_batches(cx, log, count, space, self.spare_lists.pop().unwrap_or_default())?;
         let chunk = match &flight.chunk {
             Some(chunk) => chunk.clone(),
@@ -63,7 +63,7 @@ impl Writer {
             (!log.backlog.is_empty() && !log.has_direct_writes()).then(|| log.backlog.image(active.uid, u64::MAX));
         let prefix = carried.as_ref().map_or(active.prefix_bytes(), Image::bytes);
         let (count, length) = select_batches(log, active, cx.config.commit_bytes_max as usize / BLOCK * BLOCK - prefix);
-        self.demand.pipelining |= length >= PIPELINE_BYTES / 8 * count.max(1);
+        self.demand.pipelining |= are_large(count, length);
         let pads =
             cx.config.small_commits == SmallCommits::Pad || (cx.config.commit_depth > 1 && length >= PAD_FROM_BYTES);
         let mark_bytes = match count {
@@ -98,6 +98,11 @@ impl Writer {
         self.direct.write((cx, &self.mailbox), (log, number), (file, buffer, at), level, flight);
         Some(())
     }
+}
+
+/// Whether a few more batches like these would be worth a pipelined write.
+fn are_large(count: usize, length: usize) -> bool {
+    length >= PIPELINE_BYTES / 8 * count.max(1)
 }
 
 /// Encodes the next `count` batches at the start of `buffer`.

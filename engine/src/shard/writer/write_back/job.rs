@@ -43,10 +43,8 @@ pub async fn rescue<D: Disk>(env: &Env<D>, journal: JournalHeader, image: &Image
             // An empty last frame shows that those before it were complete.
             let is_last = chunks.peek().is_none();
             let mut buffer = transfer::take_buffer(disk, journal.frame_bytes).await;
-            while let Some(chunk) =
-                chunks.next_if(|chunk| chunk.span().end <= chunk.span().start.plus(builder.space(&mut buffer).len()))
-            {
-                let (position, length) = (chunk.span().start, chunk.span().end.since(chunk.span().start) as usize);
+            while let Some(chunk) = chunks.next_if(|chunk| chunk.length() <= builder.space(&mut buffer).len()) {
+                let (position, length) = (chunk.span().start, chunk.length());
                 image.copy_to(position, &mut builder.space(&mut buffer)[..length]);
                 builder.push(Entry {
                     uid: image.uid,
