@@ -7,16 +7,13 @@ use strandline::view::{Stretch, View};
 use strandline::{Config, Offset, Store, StoredBatch};
 use strandline_disk::Verb;
 use strandline_disk::sim::{SimWorld, Times, What};
+use strandline_tests::harness::files::export_to;
 use strandline_tests::real::{append, log_of, place, small};
 use tempfile::TempDir;
 
 pub fn export(world: &SimWorld) -> TempDir {
     let root = place();
-    for (path, _) in world.files() {
-        let file = root.path().join(&path);
-        std::fs::create_dir_all(file.parent().expect("a parent")).expect("a directory");
-        std::fs::write(file, world.read_file(&path).expect("listed")).expect("written");
-    }
+    export_to(world, root.path());
     root
 }
 

@@ -9,6 +9,7 @@ use strandline::{AppendError, Config, LogError, Offset, OpenError, RangeNumber, 
 use strandline_disk::host::SetupError;
 use strandline_disk::sim::SimWorld;
 use strandline_tests::harness::edits::create_store;
+use strandline_tests::harness::files::export_to;
 use strandline_tests::real::{append, bytes_of, log_of, one, open, place, small, values};
 
 #[test]
@@ -151,10 +152,7 @@ fn a_manifest_without_room_says_so() {
     // Only at format 1 can the manifest not grow.
     let world = SimWorld::new(1);
     create_store(&world, StoreId(1), COMPACTION_LEVEL, config.manifest_bytes);
-    fs::create_dir_all(config.root.join("manifest")).expect("a directory");
-    for (path, _) in world.files() {
-        fs::write(config.root.join(&path), world.read_file(&path).expect("a listed file")).expect("a copy");
-    }
+    export_to(&world, &config.root);
     let store = open(config.clone());
     let name = |number: usize| format!("{number:0231}");
     let refused = (0..200)

@@ -141,3 +141,10 @@ pub fn turns_of_an_append(machine: &mut Machine, log: usize) -> usize {
 pub fn direct(config: Config) -> Config {
     Config { sync: strandline::SyncMode::Dsync, ..config }
 }
+
+/// Clears all faults and cuts the power. Recovery must then succeed without errors.
+pub fn cut_power_without_faults(machine: &mut Machine) -> strandline_tests::harness::Checked {
+    machine.world.clear_faults();
+    machine.tolerant = false;
+    machine.apply(Step::PowerFailure { loss: strandline_disk::sim::Loss::DropAll, again_after: None })
+}

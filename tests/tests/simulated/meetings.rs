@@ -1,7 +1,7 @@
 //! What meets in a store: a verb and what waits behind it, work in the background and what is given up meanwhile, one log's failure and
 //! the others. Driven by hand on the simulated disk, one turn earlier or later each time.
 
-use super::cases::{answer_of, direct, opened as opened_with, send};
+use super::cases::{answer_of, cut_power_without_faults, direct, opened as opened_with, send};
 use std::time::Duration;
 use strandline::batch::Batch;
 use strandline::config::Config;
@@ -334,10 +334,7 @@ fn a_segment_that_was_rewritten_while_a_flush_failed_does_not_take_the_place_of_
             machine.world.inject(Fault { when, what: What::FailedSyncDropsDevice, times: Times::Once });
             machine.run(&[append(1), Step::Answer]).expect("answers");
             fired += machine.world.faults_fired();
-            machine.world.clear_faults();
-            machine.tolerant = false;
-            let cut = Step::PowerFailure { loss: Loss::DropAll, again_after: None };
-            machine.apply(cut).unwrap_or_else(|text| panic!("after {turns} turns: {text}"));
+            cut_power_without_faults(&mut machine).unwrap_or_else(|text| panic!("after {turns} turns: {text}"));
         }
         assert!(fired > 0, "no flush failed");
     }
@@ -366,10 +363,7 @@ fn a_durable_write_that_fails_in_the_making_of_a_segment_takes_along_what_other_
         }
         machine.run(&[append(1), Step::Answer]).expect("answers");
         fired += machine.world.faults_fired();
-        machine.world.clear_faults();
-        machine.tolerant = false;
-        let cut = Step::PowerFailure { loss: Loss::DropAll, again_after: None };
-        machine.apply(cut).unwrap_or_else(|text| panic!("segment {segment}: {text}"));
+        cut_power_without_faults(&mut machine).unwrap_or_else(|text| panic!("segment {segment}: {text}"));
     }
     assert!(fired > 0, "no write failed");
 }

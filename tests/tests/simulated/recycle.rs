@@ -1,6 +1,7 @@
 //! Recycling: the file of a segment that was given up becomes the file of a later one. Nothing of its former life is ever read, nobody
 //! who still reads it is disturbed, and a crash at any step loses a spare file at most.
 
+use crate::cases::cut_power_without_faults;
 use std::cell::Cell;
 use std::rc::Rc;
 use strandline::Offset;
@@ -231,10 +232,8 @@ fn a_directory_that_a_failed_attempt_took_from_the_pool_does_not_go_back_there()
             machine.world.inject(Fault { when, what: What::Errno(Errno::NOSPC), times: Times::Once });
             fill(&mut machine).expect("appends");
             fired += machine.world.faults_fired();
-            machine.world.clear_faults();
-            machine.tolerant = false;
-            let cut = Step::PowerFailure { loss: Loss::DropAll, again_after: None };
-            machine.apply(cut).unwrap_or_else(|violation| panic!("{verb:?}, segment {segment}: {violation}"));
+            cut_power_without_faults(&mut machine)
+                .unwrap_or_else(|violation| panic!("{verb:?}, segment {segment}: {violation}"));
         }
     }
     assert!(fired > 4, "{fired} faults");

@@ -123,3 +123,15 @@ fn state_of(world: &SimWorld, config: &CheckedConfig) -> Checked<State> {
     });
     drive(&disk, work).map_err(|error| Violation { promise: "the manifest can be read", seen: error.to_string() })
 }
+
+/// Copies the files of a simulated disk into a real directory.
+///
+/// # Panics
+/// If one cannot be written.
+pub fn export_to(world: &SimWorld, root: &std::path::Path) {
+    for (path, _) in world.files() {
+        let file = root.join(&path);
+        std::fs::create_dir_all(file.parent().expect("a parent")).expect("a directory");
+        std::fs::write(file, world.read_file(&path).expect("listed")).expect("written");
+    }
+}
