@@ -101,8 +101,8 @@ pub async fn read_around<D: Disk>(disk: &D, file: &File, buffer: Buffer, positio
     (buffer, Ok((done, unread)))
 }
 
-/// Fills a part of a buffer that stands at `position`, from the start of a block on; answers up to where.
-async fn read_part<D: Disk>(
+/// Like [`read`], for a block-aligned `part` of a buffer that starts at `position`. Returns where the data ends.
+pub async fn read_part<D: Disk>(
     disk: &D,
     file: &File,
     (mut buffer, part): (Buffer, Range<usize>),
@@ -298,16 +298,29 @@ pub async fn link<D: Disk>(
 /// Removes a file's name. On ext4 without a journal it also syncs the directory: after a power failure, e2fsck would
 /// revive the stale entry as a hard link to whichever file reused the inode.
 pub async fn unlink<D: Disk>(disk: &D, directory: &Directory, name: &Name) -> Result<(), DiskError> {
-    steady(disk, || Operation::Unlink { directory: directory.clone(), name: name.clone() }).await?;
+    unlink_unsynced(disk, directory, name).await?;
     if disk.capabilities().filesystem.journal == Some(Journal::Absent) {
         sync_directory(disk, directory).await?;
     }
     Ok(())
 }
 
-/// Removes an empty directory.
+/// Like [`unlink`], for a caller that syncs or removes the directory next.
+pub async fn unlink_unsynced<D: Disk>(disk: &D, directory: &Directory, name: &Name) -> Result<(), DiskError> {
+    steady(disk, || Operation::Unlink { directory: directory.clone(), name: name.clone() }).await.map(drop)
+}
+
+/// Removes an empty directory. On ext4 without a journal it also syncs it, before its block can be reused: after a
+/// power failure, e2fsck would revive it with hard links to the files of the block's next owner.
 pub async fn remove_directory<D: Disk>(disk: &D, directory: &Directory, name: &Name) -> Result<(), DiskError> {
-    steady(disk, || Operation::RemoveDirectory { directory: directory.clone(), name: name.clone() }).await.map(drop)
+    let needs_sync = disk.capabilities().filesystem.journal == Some(Journal::Absent);
+    let held = if needs_sync { Some(open_directory(disk, directory, name).await?) } else { None };
+    let removed =
+        steady(disk, || Operation::RemoveDirectory { directory: directory.clone(), name: name.clone() }).await;
+    if let Some(held) = held {
+        sync_directory(disk, &held).await?;
+    }
+    removed.map(drop)
 }
 
 /// Sleeps on the disk's clock.
