@@ -82,7 +82,7 @@ fn loom_a_command_that_meets_the_end_of_its_shard_is_answered() {
 #[test]
 fn loom_a_push_that_does_not_look_behind_itself_is_noticed() {
     const CHILD: &str = "STRANDLINE_LOOM_BROKEN";
-    const NAME: &str = "shard::loom_models::loom_a_push_that_does_not_look_behind_itself_is_noticed";
+    const NAME: &str = "shard::protocol::loom_models::loom_a_push_that_does_not_look_behind_itself_is_noticed";
     if std::env::var_os(CHILD).is_none() {
         let program = std::env::current_exe().expect("this program");
         let child = std::process::Command::new(program).args([NAME, "--exact", "--nocapture"]).env(CHILD, "1").output();
