@@ -29,6 +29,8 @@ pub mod policy;
 #[doc(hidden)]
 pub mod removal;
 #[doc(hidden)]
+pub mod scheduler;
+#[doc(hidden)]
 pub mod segment;
 #[doc(hidden)]
 pub mod shard;
@@ -55,9 +57,9 @@ pub use pending::{Pending, Unfinished};
 pub use policy::{Bound, Cleanup, Fields, Gate, Policies, Policy, PolicyName, TopicPolicy};
 pub use removal::reclaim::evidence::{Evidence, FileHeader};
 pub use removal::space::pressure::{Marks, Pressure, Stage};
-pub use removal::throttle::latencies::Seen as CommitTimes;
 pub use removal::workers::exchange::Removed;
 pub use removal::workers::scrubber::ScrubCounters;
+pub use scheduler::latencies::Seen as CommitTimes;
 pub use segment::sieve::{Merge, Rewritten, SharedSieve, Sieve, Sifted};
 pub use segment::time::Time;
 pub use shard::OpenReport;
@@ -70,8 +72,8 @@ pub use shard::protocol::{
 };
 pub use store::{
     Appending, Applied, Asked, Audited, AuditedRefusal, Compacting, Counters, Deed, Follower, Inventory,
-    ListedSegments, Log, MemoryBounds, Pin, PolicyDesk, ReadOptions, Reading, RootEntry, Rows, Seeking, Snapshot,
-    Store, Table, WaitingOrphan,
+    ListedSegments, Log, MemoryBounds, Pin, PolicyDesk, ReadOptions, Reading, RootEntry, Rows, Seeking, ShardDriver,
+    ShardStarter, Snapshot, Store, Table, WaitingOrphan,
 };
 pub use strandline_disk::host::Backend;
 pub use strandline_disk::{Capabilities, DiskError, EntryKind, HostClock, Limits, Now};

@@ -8,7 +8,7 @@ const ENGINE: [&[&str]; 8] = [
     &["id", "layout", "pending", "policy", "sync"],
     &["format"],
     &["batch", "config", "error", "host"],
-    &["segment"],
+    &["scheduler", "segment"],
     &["audit", "log", "manifest"],
     &["journal", "removal"],
     &["shard"],
@@ -34,7 +34,7 @@ const COMPONENTS: [(&str, Names, &[Names]); 3] = [
             &["event_loop"],
         ],
     ),
-    ("engine/src", &["removal"], &[&["pool", "space", "throttle"], &["reclaim"], &["workers"]]),
+    ("engine/src", &["removal"], &[&["pool", "space"], &["reclaim"], &["workers"]]),
     (
         "sweeper/src",
         &[],

@@ -19,7 +19,7 @@ pub struct Limits {
     pub memory_bytes_max: usize,
     /// Maximum Fetch response size in bytes. The first batch is returned even if it is larger.
     pub fetch_bytes_max: usize,
-    /// Combined read rate for data older than ten seconds while producers are active. 0 is unlimited.
+    /// Combined read rate for data older than ten seconds while producers are active. 0 leaves it to the store.
     pub old_bytes_per_second: u64,
     /// Timeout for receiving a request, from its first byte, and for sending a response.
     pub stall_max: Duration,
@@ -45,7 +45,7 @@ impl Default for Limits {
             requests_max: 128,
             memory_bytes_max: 256 << 20,
             fetch_bytes_max: 8 << 20,
-            old_bytes_per_second: 32 << 20,
+            old_bytes_per_second: 0,
             stall_max: Duration::from_secs(30),
             greeting_max: Duration::from_secs(10),
             idle_max: Duration::from_secs(600),

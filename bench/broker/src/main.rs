@@ -70,8 +70,8 @@ struct Options {
     /// Maximum client connections. The soft limit on open files is raised to fit, up to the hard limit.
     #[arg(long, default_value_t = Limits::default().connections_max, value_name = "COUNT")]
     connections: usize,
-    /// Combined read rate for data older than ten seconds while producers are active, in MiB/s; 0 is unlimited.
-    #[arg(long, default_value_t = 32, value_name = "MIB")]
+    /// Cap on reads of data older than ten seconds while producers are active, in MiB/s; 0 leaves it to the store.
+    #[arg(long, default_value_t = 0, value_name = "MIB")]
     old_data_rate: u64,
     /// Disable automatic topic creation.
     #[arg(long)]

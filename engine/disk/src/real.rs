@@ -64,6 +64,19 @@ impl RealDisk {
         }
     }
 
+    /// A descriptor that becomes readable when an operation completes or the doorbell rings.
+    ///
+    /// # Errors
+    /// `Unsupported` on the POSIX backend, or no descriptor is free.
+    pub fn readiness(&self) -> std::io::Result<std::os::fd::OwnedFd> {
+        match &self.0 {
+            Carrier::Uring(disk) => disk.readiness(),
+            Carrier::Posix(_) => {
+                Err(std::io::Error::new(std::io::ErrorKind::Unsupported, "polling a shard needs io_uring"))
+            }
+        }
+    }
+
     /// The disk's counters, readable from any thread.
     #[must_use]
     pub fn counters(&self) -> Arc<DiskCounters> {

@@ -7,6 +7,7 @@ use crate::format::batch::HEADER_BYTES;
 use crate::format::index;
 use crate::id::Offset;
 use crate::policy::{HOST_FIELD_BYTES_MAX, HOST_FIELDS_MAX, is_own_field};
+use std::time::Duration;
 use strandline_disk::{BLOCK, HostClock};
 
 /// The minimum segment descriptors per shard: enough for an active segment, its successor and one more segment.
@@ -189,6 +190,24 @@ impl CheckedConfig {
     #[must_use]
     pub fn write_back_bytes(&self) -> usize {
         self.1.write_back_bytes.unwrap_or((2 * self.arena_bytes).min(64 << 20))
+    }
+
+    pub(crate) fn spare_max_age(&self) -> Duration {
+        if self.erase_step().is_some() {
+            Duration::ZERO
+        } else {
+            self.1.spare_max_age.unwrap_or(Duration::from_secs(300))
+        }
+    }
+
+    /// A quarter of `erase_within`. Erasure waits for at most two such steps, which leaves half the time for its I/O.
+    pub(crate) fn erase_step(&self) -> Option<Duration> {
+        self.1.erase_within.map(|delay| delay / 4)
+    }
+
+    /// The incarnation that names a saved copy of a torn tail, or `None` if no copies are kept.
+    pub(crate) fn torn_copy(&self, life: crate::id::Life) -> Option<crate::id::Life> {
+        self.erase_step().is_none().then_some(life)
     }
 
     /// Without preallocation, nothing would reserve the space for write-back before the acknowledgement.

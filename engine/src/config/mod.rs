@@ -167,14 +167,15 @@ pub struct Config {
     pub removal_batch: usize,
     /// Maximum kernel worker threads for removal, 1 to 8. Default 1.
     pub removal_workers: u32,
-    /// Removal is throttled to keep p99 commit latency within the larger of this and twice its baseline. Default 1 ms.
+    /// The latency budget of all background I/O. A piece of it may delay a commit by a quarter of this, or by the
+    /// usual commit latency if that is more. Default 1 ms.
     pub removal_budget: Duration,
     /// Minimum removal rate, even if commits then exceed `removal_budget`. Default 32 MiB/s.
     pub removal_bytes_per_second_min: u64,
     /// Maximum read rate for scrubbing by a sweeper or [`crate::Store::scrub`], 64 KiB/s to 1 TiB/s. Default 8 MiB/s.
     pub scrub_bytes_per_second: u64,
-    /// Maximum combined read and write rate for compaction, 64 KiB/s to 1 TiB/s, reduced when append latency rises.
-    /// `None` disables all throttling. Default 32 MiB/s.
+    /// Maximum combined read and write rate for compaction, 64 KiB/s to 1 TiB/s, less beside appends.
+    /// `None` disables all throttling. Default 256 MiB/s.
     pub compaction_bytes_per_second: Option<u64>,
     /// Limit for [`Log::pin`](crate::Log::pin): the most file bytes that a new pin may cover, and the most logical
     /// bytes of expired segments that pins retain per log. Default 16 GiB.
@@ -255,7 +256,7 @@ impl Config {
             removal_budget: Duration::from_millis(1),
             removal_bytes_per_second_min: 32 << 20,
             scrub_bytes_per_second: 8 << 20,
-            compaction_bytes_per_second: Some(32 << 20),
+            compaction_bytes_per_second: Some(256 << 20),
             pin_bytes_max: 16 << 30,
             idle_clean_after: Duration::from_secs(60),
             idle_close_after: Some(Duration::from_secs(30)),

@@ -2,6 +2,7 @@
 
 use super::checked::{in_range, multiple_of};
 use super::{CheckedConfig, Config, ConfigError};
+use std::time::Duration;
 use strandline_disk::BLOCK;
 
 pub(crate) const JOURNAL_BYTES_MIN: u64 = 64 << 10;
@@ -27,6 +28,8 @@ pub struct Options {
 pub(super) struct Extras {
     pub journal_bytes: Option<u64>,
     pub write_back_bytes: Option<usize>,
+    pub spare_max_age: Option<Duration>,
+    pub erase_within: Option<Duration>,
     #[cfg(feature = "simulation")]
     pub defect: Option<super::Defect>,
 }
@@ -64,6 +67,24 @@ impl Options {
         self
     }
 
+    /// How long a deleted segment's file, with its old contents, may wait in the spare pool: 1 s to a year. Default
+    /// 5 minutes.
+    pub fn spare_max_age(mut self, age: Duration) -> Options {
+        self.extras.spare_max_age = Some(age);
+        self
+    }
+
+    /// Removes deleted records from every file of the open store, except snapshots, within this time: 1 s to a year.
+    /// Off by default.
+    ///
+    /// This turns recycling off, zeroes old journal frames, rewrites partly trimmed segments, and keeps no copies of
+    /// truncated or repaired data. A pin, an I/O error or a disk that cannot keep up delays it. It covers
+    /// what is deleted while it is set; a batch that a trim splits stays until all of it is trimmed.
+    pub fn erase_within(mut self, delay: Duration) -> Options {
+        self.extras.erase_within = Some(delay);
+        self
+    }
+
     #[cfg(feature = "simulation")]
     #[doc(hidden)]
     pub fn defect(mut self, defect: Option<super::Defect>) -> Options {
@@ -82,6 +103,11 @@ impl Options {
         }
         if let Some(bytes) = self.extras.write_back_bytes {
             in_range("write_back_bytes", bytes as u64, 16 << 10, 64 << 30)?;
+        }
+        for (field, time) in
+            [("spare_max_age (s)", self.extras.spare_max_age), ("erase_within (s)", self.extras.erase_within)]
+        {
+            in_range(field, time.map_or(1, |time| time.as_secs()), 1, 366 * 86_400)?;
         }
         Ok(CheckedConfig(self.config.check()?.0, self.extras))
     }

@@ -51,11 +51,16 @@ impl SegmentList {
     }
 
     pub fn get(&self, seq: Seq) -> Option<&Closed> {
-        self.closed.iter().find(|closed| closed.id.seq == seq)
+        self.closed.get(self.index_of(seq)?)
+    }
+
+    /// A segment's place among the closed ones.
+    pub fn index_of(&self, seq: Seq) -> Option<usize> {
+        self.closed.binary_search_by_key(&seq, |closed| closed.id.seq).ok()
     }
 
     pub fn get_mut(&mut self, seq: Seq) -> Option<&mut Closed> {
-        self.closed_mut().find(|closed| closed.id.seq == seq)
+        self.index_of(seq).map(|index| &mut self.closed[index])
     }
 
     pub fn active(&self) -> Option<&Active> {
@@ -125,6 +130,10 @@ impl SegmentList {
     }
 
     pub fn push(&mut self, closed: Closed) {
+        // Doubling would waste up to half of a large store's memory.
+        if self.closed.len() == self.closed.capacity() {
+            self.reserve(self.closed.len() / 8 + 1);
+        }
         self.closed.push_back(closed);
     }
 
@@ -133,7 +142,6 @@ impl SegmentList {
     }
 
     pub fn push_idle(&mut self, closed: Closed, idle: IdleSegment) {
-        self.reserve(1); // Most idle logs have no other segment.
         self.push(closed);
         self.idle = Some(idle);
     }
@@ -141,7 +149,7 @@ impl SegmentList {
     /// Installs the active segment, in place of the idle one if there is one.
     pub fn activate(&mut self, active: Active) {
         if let Some(idle) = self.idle.take() {
-            self.closed.retain(|closed| closed.id.seq != idle.seq);
+            self.index_of(idle.seq).and_then(|index| self.closed.remove(index));
         }
         self.active = Some(Box::new(active));
     }
@@ -158,11 +166,22 @@ impl SegmentList {
         }
     }
 
-    /// Removes segments by file, since a rewritten segment keeps its number.
-    pub fn remove(&mut self, is_removed: impl Fn(Uid) -> bool) {
-        self.active.take_if(|active| is_removed(active.uid));
-        self.idle.take_if(|idle| is_removed(idle.file.uid));
-        self.closed.retain(|closed| !is_removed(closed.uid));
+    /// Removes segments. The uid must match too, since a rewritten segment keeps its number.
+    pub fn remove(&mut self, files: impl IntoIterator<Item = (Seq, Uid)>) {
+        for (seq, uid) in files {
+            self.active.take_if(|active| active.uid == uid);
+            self.idle.take_if(|idle| idle.file.uid == uid);
+            if let Some(index) = self.index_of(seq).filter(|index| self.closed[*index].uid == uid) {
+                self.closed.remove(index);
+            }
+        }
+        if self.closed.len() < self.closed.capacity() / 2 {
+            self.closed.shrink_to_fit();
+        }
+    }
+
+    pub fn clear(&mut self) {
+        (self.active, self.idle, self.closed) = Default::default();
     }
 
     /// The store time of the newest batch, if it is known.

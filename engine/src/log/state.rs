@@ -187,7 +187,7 @@ impl<A> Log<A> {
     pub fn delete(&mut self) {
         self.meta.delete();
         self.shared.close();
-        self.segments.remove(|_| true);
+        self.segments.clear();
         self.next.clear();
         self.appends.void_receipts(Offset(0));
     }

@@ -4,7 +4,7 @@ use super::flush_watch::{FlushWatch, write_durably};
 use crate::format::manifest::RegionHeader;
 use crate::id::StoreId;
 use futures_util::future::join;
-use strandline_disk::{BLOCK, Buffer, Disk, DiskError, File, Position, transfer};
+use strandline_disk::{BLOCK, Disk, DiskError, File, Position, transfer};
 
 /// The largest piece that is written or read at once, in bytes.
 const PIECE: usize = 256 << 10;
@@ -21,7 +21,7 @@ pub const REGION_BYTES_MAX: u64 = 1 << 29;
 
 /// Allocates and zeroes the end of a file, so that edits need no new blocks and no extent conversion.
 pub(super) async fn extend<D: Disk>(disk: &D, file: &File, range: std::ops::Range<u64>) -> Result<(), DiskError> {
-    transfer::allocate(disk, file, range.end).await?;
+    crate::segment::preallocate(disk, file, range.end).await?;
     for at in range.clone().step_by(PIECE / 2) {
         let mut buffer = transfer::take_buffer(disk, (PIECE / 2).min((range.end - at) as usize)).await;
         buffer.fill(0);
@@ -43,39 +43,64 @@ impl Copies {
         self.region_bytes
     }
 
+    pub(super) fn files(&self) -> &[File; 2] {
+        &self.files
+    }
+
     fn file(&self, copy: usize) -> &File {
         let [a, b] = &self.files;
         if copy == 0 { a } else { b }
     }
 
     /// Where the region of `sequence` starts. Even sequences live in the first half, odd ones in the second.
-    fn region(&self, sequence: u64) -> Position {
+    pub(super) fn region(&self, sequence: u64) -> Position {
         Position((sequence % 2) * self.region_bytes)
     }
 
-    /// Writes a laid buffer durably to both copies, at `at` in the region of `sequence`; gives the first buffer back.
+    /// Writes bytes durably to both copies, at a position in the region of `sequence`.
     ///
     /// # Errors
     /// The first copy that failed. The other may hold the bytes.
-    pub async fn write_durably<D: Disk>(
+    pub async fn write_frames<D: Disk>(
         &self,
         disk: &D,
         watch: &impl FlushWatch,
         sequence: u64,
-        at: Position,
-        buffer: Buffer,
-    ) -> (Buffer, Result<(), DiskError>) {
-        let position = self.region(sequence).plus(at.0 as usize);
-        // One buffer cannot be in two operations.
-        let twin = transfer::buffer_of(disk, &buffer).await;
-        let one = write_durably(disk, watch, &self.files[0], buffer, position);
-        let two = write_durably(disk, watch, &self.files[1], twin, position);
-        // Without durable writes here an acknowledged edit could vanish, and with it the segment that it names.
-        let ((buffer, first), (_, second)) = join(one, two).await;
-        (buffer, first.and(second))
+        (at, bytes): &(Position, Vec<u8>),
+    ) -> Result<(), DiskError> {
+        for (number, piece) in bytes.chunks(PIECE).enumerate() {
+            let at = self.region(sequence).plus(at.0 as usize + number * PIECE);
+            // Without durable writes here an acknowledged edit could vanish, and with it the segment that it names.
+            let write =
+                async |file| write_durably(disk, watch, file, transfer::buffer_of(disk, piece).await, at).await.1;
+            let (first, second) = join(write(&self.files[0]), write(&self.files[1])).await;
+            first.and(second)?;
+        }
+        Ok(())
     }
 
-    /// Writes a whole new region to both copies: the frames first, synced, then the header that puts it in force.
+    /// Zeroes the frames of a checkpoint that never got its header. The next one has the same `sequence` and may be
+    /// shorter, and these frames would then pass as edits after it.
+    ///
+    /// # Errors
+    /// The first read or write that failed.
+    pub async fn clear_abandoned<D: Disk>(&self, disk: &D, store: StoreId, sequence: u64) -> Result<(), DiskError> {
+        for (copy, file) in self.files.iter().enumerate() {
+            let start = self.read_start(disk, copy, sequence % 2, (BLOCK + PIECE) as u64).await?;
+            if !super::page::has_frames(&start, store, sequence) {
+                continue;
+            }
+            // Backwards, so that a crash leaves the frames by which this is recognized.
+            for at in (BLOCK..self.region_bytes as usize).step_by(PIECE).rev() {
+                let mut buffer = transfer::take_buffer(disk, PIECE.min(self.region_bytes as usize - at)).await;
+                buffer.fill(0);
+                transfer::write(disk, file, buffer, self.region(sequence).plus(at), true).await.1?;
+            }
+        }
+        Ok(())
+    }
+
+    /// Completes a new region in both copies: the last frames first, synced, then the header that puts it in force.
     ///
     /// # Errors
     /// The first write or sync that failed; the old region is then still in force.
@@ -85,43 +110,14 @@ impl Copies {
         watch: &impl FlushWatch,
         store: StoreId,
         sequence: u64,
-        frames: &[u8],
+        frames: &(Position, Vec<u8>),
     ) -> Result<(), DiskError> {
-        let start = self.region(sequence);
-        for (number, piece) in frames.chunks(PIECE).enumerate() {
-            let mut buffer = transfer::buffer_of(disk, piece).await;
-            let at = start.plus(BLOCK + number * PIECE);
-            for file in &self.files {
-                // A failed flush of another file could drop a plain write, and the sync would still succeed.
-                let (back, result) = write_durably(disk, watch, file, buffer, at).await;
-                result?;
-                buffer = back;
-            }
-        }
+        self.write_frames(disk, watch, sequence, frames).await?;
         // Nothing that a killed process left unsynced in a copy may be lost after the header below is durable.
         transfer::sync(disk, &self.files[0]).await?;
         transfer::sync(disk, &self.files[1]).await?;
-        let buffer =
-            transfer::buffer_of(disk, &RegionHeader { store, sequence, region_bytes: self.region_bytes }.encode())
-                .await;
-        self.write_durably(disk, watch, sequence, Position(0), buffer).await.1
-    }
-
-    /// Doubles both files. The manifest in force stays as it is; the result's odd region is the new space.
-    ///
-    /// # Errors
-    /// The first operation that failed.
-    pub async fn doubled<D: Disk>(&self, disk: &D) -> Result<Copies, DiskError> {
-        let bytes = 2 * self.region_bytes;
-        let extended = async {
-            extend(disk, &self.files[0], bytes..2 * bytes).await?;
-            extend(disk, &self.files[1], bytes..2 * bytes).await
-        }
-        .await;
-        for file in self.files.iter().filter(|_| extended.as_ref().is_err_and(DiskError::is_without_room)) {
-            let _ = transfer::truncate(disk, file, bytes).await;
-        }
-        extended.map(|()| Copies::new(self.files.clone(), bytes))
+        let header = RegionHeader { store, sequence, region_bytes: self.region_bytes };
+        self.write_frames(disk, watch, sequence, &(Position(0), header.encode().to_vec())).await
     }
 
     /// Makes the region of `sequence` durable as it was read, before the other region is overwritten. The header is

@@ -39,8 +39,8 @@ pub async fn create<D: Disk>(
     let [a, b] = COPIES;
     let files = [make_copy(disk, directory, a, bytes).await?, make_copy(disk, directory, b, bytes).await?];
     let copies = Copies::new(files, bytes / 2);
-    let page = page::Page::snapshot(store, FIRST_SEQUENCE, state);
-    copies.turn_page(disk, &(), store, FIRST_SEQUENCE, &page.bytes).await?;
+    let mut page = page::Page::snapshot(store, FIRST_SEQUENCE, state);
+    copies.turn_page(disk, &(), store, FIRST_SEQUENCE, &page.take()).await?;
     transfer::sync_directory(disk, directory).await
 }
 
@@ -87,6 +87,7 @@ pub async fn load<D: Disk>(disk: &D, directory: &Directory, store: StoreId) -> R
     ];
     let copies = Copies::new(files, region_bytes);
     copies.secure(disk, sequence).await?;
+    copies.clear_abandoned(disk, store, sequence.saturating_add(1)).await?;
     Ok(Loaded { manifest: Manifest::new(disk.clone(), copies, store, sequence, state), damage })
 }
 

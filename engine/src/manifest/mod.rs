@@ -3,6 +3,7 @@
 
 #[cfg(test)]
 mod any;
+mod checkpoint;
 pub mod copies;
 mod edits;
 pub mod flush_watch;
@@ -11,6 +12,7 @@ pub mod load;
 pub mod page;
 pub mod policies;
 mod runtime;
+pub mod segment_map;
 mod snapshot;
 pub mod state;
 mod times;

@@ -23,11 +23,13 @@ pub fn bytes_at_most(edits: usize) -> u64 {
     edits.saturating_add(around).saturating_add(BLOCK) as u64
 }
 
-/// Frames in the making, from the first position after a region's header.
+/// The frames of a region that are still to be written.
 #[derive(Debug)]
 pub struct Page {
     store: StoreId,
-    sequence: u64,
+    pub sequence: u64,
+    /// Where `bytes` start: a block boundary.
+    start: Position,
     /// The frames.
     pub bytes: Vec<u8>,
     /// The number of the next frame.
@@ -35,26 +37,43 @@ pub struct Page {
 }
 
 impl Page {
+    pub(super) fn new(store: StoreId, sequence: u64) -> Page {
+        Page { store, sequence, start: format::FRAMES_START, bytes: Vec::new(), number: 0 }
+    }
+
     /// A snapshot of `state` as the frames of region `sequence`.
     #[must_use]
     pub fn snapshot(store: StoreId, sequence: u64, state: &State) -> Page {
-        let mut page = Page { store, sequence, bytes: Vec::new(), number: 0 };
-        let mut group: Vec<Edit> = Vec::new();
-        let mut bytes = 0;
-        for edit in state.edits() {
-            bytes = edit.encoded_bytes().saturating_add(bytes);
-            if bytes > SNAPSHOT_FRAME_BYTES && !group.is_empty() {
-                page.push(&group);
-                group.clear();
-                bytes = edit.encoded_bytes();
-            }
-            group.push(edit);
-        }
-        page.push(&group);
+        let mut page = Page::new(store, sequence);
+        page.fill(&mut state.edits().peekable(), usize::MAX);
         page
     }
 
-    fn push(&mut self, edits: &[Edit]) {
+    /// Adds frames of `edits` until they run out or `bytes` are waiting.
+    pub(super) fn fill(&mut self, edits: &mut std::iter::Peekable<impl Iterator<Item = Edit>>, bytes: usize) {
+        while self.bytes.len() < bytes
+            && let Some(first) = edits.next()
+        {
+            let (mut length, mut group) = (first.encoded_bytes(), vec![first]);
+            while let Some(edit) =
+                edits.next_if(|edit| edit.encoded_bytes().saturating_add(length) <= SNAPSHOT_FRAME_BYTES)
+            {
+                length = length.saturating_add(edit.encoded_bytes());
+                group.push(edit);
+            }
+            self.push(&group);
+        }
+    }
+
+    /// Takes the waiting bytes and their position. A partly filled last block also stays, to be written again.
+    pub(super) fn take(&mut self) -> (Position, Vec<u8>) {
+        let (start, next) = (self.start, self.end().block_floor(BLOCK));
+        let kept = self.bytes.get(next.since(start) as usize..).unwrap_or_default().to_vec();
+        self.start = next;
+        (start, std::mem::replace(&mut self.bytes, kept))
+    }
+
+    pub(super) fn push(&mut self, edits: &[Edit]) {
         let frame = {
             let place = FramePlace { store: self.store, sequence: self.sequence, position: self.end() };
             format::encode_frame(edits, self.number, place)
@@ -66,7 +85,7 @@ impl Page {
     /// The position after the last frame, in the region.
     #[must_use]
     pub fn end(&self) -> Position {
-        format::FRAMES_START.plus(self.bytes.len())
+        self.start.plus(self.bytes.len())
     }
 }
 
@@ -101,7 +120,12 @@ pub fn merge(copies: [&[u8]; 2], store: StoreId, sequence: u64) -> Result<Merged
     let (mut position, mut number) = (format::FRAMES_START, 0_u64);
     loop {
         let place = FramePlace { store, sequence, position };
-        let read = copies.map(|bytes| frame_at(bytes, number, place));
+        let [one, other] = copies;
+        let first = frame_at(one, number, place);
+        // The copies are nearly always the same, and then one decoding is enough.
+        let span = position.0 as usize..position.plus(first.as_ref().map_or(0, |(_, length)| *length)).0 as usize;
+        let is_same = first.is_ok() && one.get(span.clone()) == other.get(span);
+        let read = [first, if is_same { Ok((Vec::new(), 0)) } else { frame_at(other, number, place) }];
         let Some((edits, consumed)) = read.iter().find_map(|read| read.as_ref().ok()) else {
             // The first frame was synced before the region header was written, so it cannot be torn.
             return match number == 0 || copies.iter().any(|bytes| verifies_later(bytes, number, place)) {
@@ -127,6 +151,12 @@ pub fn merge(copies: [&[u8]; 2], store: StoreId, sequence: u64) -> Result<Merged
 #[must_use]
 pub fn begins(bytes: &[u8], store: StoreId, sequence: u64) -> bool {
     frame_at(bytes, 0, FramePlace { store, sequence, position: format::FRAMES_START }).is_ok()
+}
+
+/// Whether the start of a region has any frame of page `sequence`.
+pub(super) fn has_frames(bytes: &[u8], store: StoreId, sequence: u64) -> bool {
+    begins(bytes, store, sequence)
+        || verifies_later(bytes, 0, FramePlace { store, sequence, position: format::FRAMES_START })
 }
 
 type FrameRead = Result<(Vec<Edit>, usize), NotAFrame>;

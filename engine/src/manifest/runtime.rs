@@ -1,12 +1,13 @@
-//! The manifest in use: it takes edits, writes them as frames to both copies, and turns the page when a region is full.
+//! The manifest in use: it takes edits, writes them as frames to both copies.
+//!
+//! Before a region is full, a checkpoint goes to the other one in the background, followed by the edits made meanwhile.
+//! Edits wait for a checkpoint only at open, at format 1, and when they do not fit.
 //!
 //! Edits that arrive while a frame is being written go into the next one together. A frame that fails latches the
 //! manifest: nothing after it is acknowledged until the store is opened again.
-#![cfg_attr(
-    not(test),
-    expect(clippy::indexing_slicing, clippy::panic, reason = "what it lays is its own, and no bytes from a disk")
-)]
+#![cfg_attr(not(test), expect(clippy::panic, reason = "what it lays is its own, and no bytes from a disk"))]
 
+use super::checkpoint::CheckpointWriter;
 use super::copies::{Copies, REGION_BYTES_MAX};
 use super::edits::{EditAnswer, Edits, Inbox};
 use super::flush_watch::FlushWatch;
@@ -14,13 +15,16 @@ use super::page::{self, Page};
 use super::policies::PublishedPolicies;
 use super::state::State;
 use crate::error::ManifestError;
-use crate::format::manifest::{self as format, Edit, FramePlace};
+use crate::format::manifest::{self as format, Edit};
 use crate::id::StoreId;
 use crate::policy::JOURNAL_LEVEL;
-use crate::segment::tail::Tail;
+use crate::scheduler::Scheduler;
 use futures_channel::oneshot;
+use std::cell::Cell;
 use std::future::Future;
-use strandline_disk::{Buffer, Disk, DiskError, Position};
+use std::rc::Rc;
+use std::sync::Arc;
+use strandline_disk::{Disk, DiskError, Position};
 
 const GROW_RETRY_NS: u64 = 1_000_000_000;
 
@@ -29,16 +33,20 @@ pub struct Manifest<D> {
     disk: D,
     copies: Copies,
     store: StoreId,
-    sequence: u64,
-    number: u64,
-    tail: Tail,
+    /// The end of the region in force. It is empty until the first checkpoint of this open.
+    page: Page,
     state: State,
     /// What readers see of the policies: what is durable.
     policies: PublishedPolicies,
     /// At least what the state reserves, in bytes of edits.
     reserved: usize,
     inbox: Inbox,
-    is_growing: bool,
+    scheduler: Arc<Scheduler>,
+    checkpoint: Option<Checkpoint>,
+    /// The next checkpoint starts when the region is filled up to here.
+    checkpoint_at: Position,
+    checkpoint_waiters: Vec<oneshot::Sender<EditAnswer>>,
+    is_writing: bool,
     /// The boot time before which a failed growth is not retried.
     grow_from_ns: u64,
     in_commit: Vec<oneshot::Sender<EditAnswer>>,
@@ -47,52 +55,86 @@ pub struct Manifest<D> {
 impl<D> std::fmt::Debug for Manifest<D> {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         f.debug_struct("Manifest")
-            .field("sequence", &self.sequence)
-            .field("number", &self.number)
+            .field("sequence", &self.page.sequence)
+            .field("number", &self.page.number)
             .finish_non_exhaustive()
     }
 }
 
-/// What a commit of the manifest came to.
+/// A background checkpoint.
+struct Checkpoint {
+    /// The edits since its state was copied.
+    later: Vec<Edit>,
+    /// How many more bytes of edits fit after it.
+    space: usize,
+    blocks_edits: Rc<Cell<bool>>,
+    written: Option<(Copies, Page)>,
+}
+
+/// The outcome of a step.
 #[derive(Debug)]
-pub struct ManifestCommit {
-    result: Result<(), DiskError>,
-    /// The written buffer and its position, when a frame was appended.
-    appended: Option<(Buffer, Position, Position)>,
-    /// The doubled files, with the checkpoint in force and its sequence.
-    grown: Option<(Copies, u64, Page)>,
+pub struct ManifestCommit(Done);
+
+#[derive(Debug)]
+enum Done {
+    Appended(Result<(), DiskError>),
+    Switched(Result<(), DiskError>),
+    /// `None` if the files could not grow.
+    Checkpointed(Result<Option<(Copies, Page)>, DiskError>),
 }
 
 /// What the manifest does next.
-enum Step {
-    Append { buffer: Buffer, at: Position, end: Position },
-    Turn { page: Page },
-    Grow { pages: [(u64, Page); 2] },
+enum Step<D> {
+    Append((Position, Vec<u8>)),
+    /// Writes the remaining frames of the other region, and its header.
+    Switch((Position, Vec<u8>)),
+    Checkpoint {
+        writer: CheckpointWriter<D>,
+        state: State,
+        grows: bool,
+    },
 }
 
 impl<D: Disk> Manifest<D> {
     /// A manifest as it was read. Its page must be turned before it takes edits.
     #[must_use]
     pub fn new(disk: D, copies: Copies, store: StoreId, sequence: u64, state: State) -> Manifest<D> {
-        // The region is treated as full, so that the first commit turns the page whatever it is.
-        let tail = Tail::at_boundary(Position(copies.region_bytes()));
         let (inbox, in_commit, reserved) = (Inbox::new(disk.doorbell()), Vec::new(), state.reserved_bytes());
-        let (number, policies) = (0, PublishedPolicies::new(state.policies.clone()));
+        let (page, policies) = (Page::new(store, sequence), PublishedPolicies::new(state.policies.clone()));
         Manifest {
             disk,
             copies,
             store,
-            sequence,
-            number,
-            tail,
+            page,
             state,
             policies,
             reserved,
             inbox,
             in_commit,
-            is_growing: false,
+            scheduler: Arc::default(),
+            checkpoint: None,
+            checkpoint_at: Position(u64::MAX),
+            checkpoint_waiters: Vec::new(),
+            is_writing: false,
             grow_from_ns: 0,
         }
+    }
+
+    /// Has background checkpoints paced.
+    pub fn set_scheduler(&mut self, scheduler: Arc<Scheduler>) {
+        self.scheduler = scheduler;
+    }
+
+    /// Starts a background checkpoint soon, and reports its end.
+    pub fn request_checkpoint(&mut self) -> oneshot::Receiver<EditAnswer> {
+        let (sender, receiver) = oneshot::channel();
+        self.checkpoint_waiters.extend((self.is_format_2() && self.inbox.latched().is_none()).then_some(sender));
+        self.checkpoint_at = Position(0);
+        receiver
+    }
+
+    fn is_format_2(&self) -> bool {
+        self.state.policies.levels.fields >= JOURNAL_LEVEL
     }
 
     /// What the manifest says, edits in the making included.
@@ -128,7 +170,8 @@ impl<D: Disk> Manifest<D> {
     /// True while a commit is under way: what is handed in meanwhile waits for its end.
     #[must_use]
     pub fn is_committing(&self) -> bool {
-        !self.in_commit.is_empty() || self.is_growing
+        self.is_writing
+            || self.checkpoint.as_ref().is_some_and(|next| next.blocks_edits.get() && next.written.is_none())
     }
 
     /// Starts a commit of what has been handed in, unless one is under way. Its outcome goes to [`Manifest::settle`].
@@ -141,7 +184,9 @@ impl<D: Disk> Manifest<D> {
         &mut self,
         watch: W,
     ) -> Option<impl Future<Output = ManifestCommit> + use<D, W>> {
-        if self.is_committing() || self.inbox.is_empty() {
+        if self.is_committing()
+            || (self.inbox.is_empty() && self.checkpoint.is_none() && self.page.end() < self.checkpoint_at)
+        {
             return None;
         }
         if let Some(source) = self.inbox.latched() {
@@ -149,67 +194,75 @@ impl<D: Disk> Manifest<D> {
             self.inbox.waiting().drain(..).for_each(|submitted| drop(submitted.answer.send(Err(error.clone()))));
             return None;
         }
-        let step = match self.plan_growth() {
-            Some(step) => step,
-            // There are none if all were rejected for lack of space.
-            None => {
-                let batch = Some(self.take_edits()).filter(|batch| !batch.is_empty())?;
-                self.plan(&batch)?
-            }
-        };
-        let (disk, copies, store, sequence) = (self.disk.clone(), self.copies.clone(), self.store, self.sequence);
+        let step = self.plan_switch().or_else(|| self.plan_checkpoint()).or_else(|| self.plan_edits())?;
+        self.is_writing = !matches!(step, Step::Checkpoint { .. });
+        let (disk, copies, store, sequence) = (self.disk.clone(), self.copies.clone(), self.store, self.page.sequence);
         Some(async move {
-            match step {
-                Step::Append { buffer, at, end } => {
-                    let (buffer, result) = copies.write_durably(&disk, &watch, sequence, at, buffer).await;
-                    ManifestCommit { result, appended: Some((buffer, at, end)), grown: None }
-                }
-                Step::Turn { page } => {
-                    let result = copies.turn_page(&disk, &watch, store, sequence, &page.bytes).await;
-                    ManifestCommit { result, appended: None, grown: None }
-                }
-                Step::Grow { pages } => match grow(&disk, &watch, &copies, store, pages).await {
-                    Ok(grown) => ManifestCommit { result: Ok(()), appended: None, grown },
-                    Err(error) => ManifestCommit { result: Err(error), appended: None, grown: None },
-                },
-            }
+            ManifestCommit(match step {
+                Step::Append(frames) => Done::Appended(copies.write_frames(&disk, &watch, sequence, &frames).await),
+                Step::Switch(frames) => Done::Switched(copies.turn_page(&disk, &watch, store, sequence, &frames).await),
+                Step::Checkpoint { writer, state, grows } => Done::Checkpointed(
+                    async {
+                        let Some(copies) = (if grows { writer.double(&watch, &copies).await? } else { Some(copies) })
+                        else {
+                            return Ok(None);
+                        };
+                        let page =
+                            writer.write(&watch, &copies, (store, (sequence + 1) | u64::from(grows)), &state).await?;
+                        Ok(Some((copies, page)))
+                    }
+                    .await,
+                ),
+            })
         })
     }
 
-    /// Takes over the outcome of a commit and answers those who handed its edits in.
-    pub fn settle(&mut self, commit: ManifestCommit) {
-        if let Some((buffer, at, end)) = commit.appended {
-            self.tail.advance(&buffer, at, end);
-        }
-        match (std::mem::take(&mut self.is_growing), commit.grown) {
-            (_, Some((copies, sequence, page))) => {
-                self.copies = copies;
-                self.continue_after(sequence, &page);
+    /// Applies the outcome of a step, and responds to those who wait for it.
+    pub fn settle(&mut self, ManifestCommit(done): ManifestCommit) {
+        let result = match done {
+            Done::Appended(result) => result,
+            Done::Switched(result) => {
+                self.in_commit.append(&mut self.checkpoint_waiters);
+                result
             }
-            (true, None) => self.grow_from_ns = self.disk.now().boot_ns + GROW_RETRY_NS,
-            (false, None) => {}
+            Done::Checkpointed(Ok(written @ Some(_))) => {
+                return self.checkpoint = self.checkpoint.take().map(|checkpoint| Checkpoint { written, ..checkpoint });
+            }
+            Done::Checkpointed(result) => {
+                (self.checkpoint, self.grow_from_ns) = (None, self.disk.now().boot_ns + GROW_RETRY_NS);
+                self.checkpoint_waiters.clear();
+                return result.err().iter().for_each(|source| self.inbox.latch(source));
+            }
+        };
+        self.is_writing = false;
+        match &result {
+            // Before any response: whoever knows of a change can read it. Nothing was applied since the step began.
+            Ok(()) => self.policies.publish(&self.state.policies),
+            Err(source) => {
+                self.inbox.latch(source);
+                self.in_commit.append(&mut self.checkpoint_waiters);
+            }
         }
-        if let Err(source) = &commit.result {
-            self.inbox.latch(source);
-        } else {
-            // Before anybody is answered: whoever knows of a change reads it. Nothing else was applied since the commit was planned.
-            self.policies.publish(&self.state.policies);
-        }
-        let answer = commit.result.map_err(ManifestError::Disk);
+        let answer = result.map_err(ManifestError::Disk);
         self.in_commit.drain(..).for_each(|waiting| drop(waiting.send(answer.clone())));
     }
 
     /// Takes as many groups of edits as one frame holds. A group that the region has no room for is refused.
-    fn take_edits(&mut self) -> Vec<Edit> {
+    fn take_edits(&mut self, bytes_max: usize) -> Vec<Edit> {
         let (mut batch, mut bytes, mut grown) = (Vec::new(), 0, 0);
         while let Some(next) = self.inbox.waiting().front() {
             bytes += next.edits.iter().map(Edit::encoded_bytes).sum::<usize>();
-            if bytes > format::FRAME_BYTES_MAX / 4 && !batch.is_empty() {
+            if bytes > bytes_max || (bytes > format::FRAME_BYTES_MAX / 4 && !batch.is_empty()) {
                 break;
             }
             let Some(submitted) = self.inbox.waiting().pop_front() else { break };
             match self.reserve(&submitted.edits, grown) {
                 Ok(more) => grown += more,
+                // The manifest may be about to grow.
+                Err(_) if self.checkpoint.is_some() => {
+                    self.inbox.waiting().push_front(submitted);
+                    break;
+                }
                 Err(error) => {
                     let _ = submitted.answer.send(Err(error));
                     continue;
@@ -238,86 +291,96 @@ impl<D: Disk> Manifest<D> {
         Ok(more)
     }
 
-    /// Applies the edits and decides how they are written. `None` when they do not fit and were refused.
-    fn plan(&mut self, batch: &[Edit]) -> Option<Step> {
+    /// Applies waiting edits and decides how they are written. `None` if they were rejected or must wait.
+    fn plan_edits(&mut self) -> Option<Step<D>> {
         let room = self.copies.region_bytes();
-        let frame = {
-            let place = FramePlace { store: self.store, sequence: self.sequence, position: self.tail.end() };
-            format::encode_frame(batch, self.number, place)
-        };
-        if self.tail.end().0 + frame.len() as u64 <= room {
-            // While the arena is in use the edits go by a page turn, which waits for its buffers.
-            if let Some(mut laid) = self.tail.lay(self.disk.pool(), frame.len()) {
-                apply(&mut self.state, batch);
-                laid.buffer[laid.kept..laid.kept + frame.len()].copy_from_slice(&frame);
-                self.number += 1;
-                return Some(Step::Append { buffer: laid.buffer, at: laid.at, end: self.tail.end().plus(frame.len()) });
-            }
+        let free = if self.page.number == 0 { 0 } else { (room - self.page.end().0) as usize };
+        let free = free.saturating_sub(format::FRAME_HEADER_BYTES + format::FRAME_ALIGN).min(format::FRAME_BYTES_MAX);
+        let has_waiting = !self.inbox.is_empty();
+        let batch = self.take_edits(self.checkpoint.as_ref().map_or(usize::MAX, |next| next.space.min(free)));
+        let bytes: usize = batch.iter().map(Edit::encoded_bytes).sum();
+        if let Some(checkpoint) = &mut self.checkpoint {
+            checkpoint.blocks_edits.set(has_waiting && batch.is_empty() && !self.inbox.is_empty());
+            checkpoint.later.extend_from_slice(&batch);
+            checkpoint.space -= bytes;
+        }
+        if batch.is_empty() {
+            return None;
+        }
+        if bytes <= free {
+            apply(&mut self.state, &batch);
+            self.page.push(&batch);
+            return Some(Step::Append(self.page.take()));
         }
         let mut next = self.state.clone();
-        apply(&mut next, batch);
-        let page = Page::snapshot(self.store, self.sequence + 1, &next);
+        apply(&mut next, &batch);
+        let page = Page::snapshot(self.store, self.page.sequence + 1, &next);
         if page.end().0 > room {
             let error = ManifestError::Full { needed: page.end().0, room };
             self.in_commit.drain(..).for_each(|waiting| drop(waiting.send(Err(error.clone()))));
             return None;
         }
         self.state = next;
-        self.continue_after(self.sequence + 1, &page);
-        Some(Step::Turn { page })
+        Some(self.switch_to(page))
     }
 
-    fn continue_after(&mut self, sequence: u64, page: &Page) {
-        (self.sequence, self.number) = (sequence, page.number);
-        // The tail's kept bytes are those after the last whole block of the page.
-        let kept_from = page.bytes.len() - page.bytes.len() % strandline_disk::BLOCK;
-        self.tail = Tail::from_block(page.end(), &page.bytes[kept_from..]);
+    fn switch_to(&mut self, page: Page) -> Step<D> {
+        self.checkpoint_at = page.end().plus((self.copies.region_bytes() - page.end().0) as usize / 4 * 3 + 1);
+        self.page = page;
+        Step::Switch(self.page.take())
     }
 
-    /// Doubles the manifest of a format-2 store before it is full.
-    fn plan_growth(&mut self) -> Option<Step> {
+    /// Puts a finished background checkpoint in force.
+    fn plan_switch(&mut self) -> Option<Step<D>> {
+        let Checkpoint { later, written, .. } = self.checkpoint.take_if(|next| next.written.is_some())?;
+        let (copies, mut page) = written?;
+        page.fill(&mut later.into_iter().peekable(), usize::MAX);
+        let has_grown = std::mem::replace(&mut self.copies, copies).region_bytes() < self.copies.region_bytes();
+        let step = self.switch_to(page);
+        if has_grown {
+            self.checkpoint_at = Position(0); // The front header still has the old size.
+        }
+        Some(step)
+    }
+
+    /// Starts a background checkpoint if the region is filling up or the manifest has to grow.
+    fn plan_checkpoint(&mut self) -> Option<Step<D>> {
+        if self.checkpoint.is_some() || self.page.number == 0 || !self.is_format_2() {
+            return None;
+        }
+        let grows = self.checkpoint_at > Position(0) && self.should_grow();
+        let room = self.copies.region_bytes() << u32::from(grows);
+        // Half is left for frame headers.
+        let space = room
+            .checked_sub(page::bytes_at_most(self.reserved))
+            .filter(|_| grows || self.page.end() >= self.checkpoint_at)? as usize
+            / 2;
+        let blocks_edits = Rc::new(Cell::new(false));
+        let writer = CheckpointWriter {
+            disk: self.disk.clone(),
+            scheduler: self.scheduler.clone(),
+            is_urgent: blocks_edits.clone(),
+        };
+        self.checkpoint = Some(Checkpoint {
+            later: Vec::new(),
+            space: space.saturating_sub(format::FRAME_HEADER_BYTES),
+            blocks_edits,
+            written: None,
+        });
+        Some(Step::Checkpoint { writer, state: self.state.clone(), grows })
+    }
+
+    fn should_grow(&mut self) -> bool {
         let edits = self.inbox.waiting().iter().flat_map(|submitted| &submitted.edits);
         let (more, room): (usize, _) = (edits.map(|edit| self.state.growth(edit)).sum(), self.copies.region_bytes());
-        // Not before the first checkpoint of this open, which brings the front header up to date.
-        let may_grow =
-            self.state.policies.levels.fields >= JOURNAL_LEVEL && self.number > 0 && 2 * room <= REGION_BYTES_MAX;
-        if !may_grow
-            || more == 0
-            || page::bytes_at_most(self.reserved + more) <= room / 8 * 7
-            || self.disk.now().boot_ns < self.grow_from_ns
-        {
-            return None;
+        let may_grow = more > 0 && 2 * room <= REGION_BYTES_MAX && self.disk.now().boot_ns >= self.grow_from_ns;
+        if !may_grow || page::bytes_at_most(self.reserved + more) <= room / 8 * 7 {
+            return false;
         }
         // The lower threshold keeps this recount rare.
         self.reserved = self.state.reserved_bytes();
-        self.is_growing = page::bytes_at_most(self.reserved + more) > room / 4 * 3;
-        let odd = (self.sequence + 1) | 1;
-        self.is_growing.then(|| Step::Grow {
-            pages: [odd, odd + 1].map(|sequence| (sequence, Page::snapshot(self.store, sequence, &self.state))),
-        })
+        page::bytes_at_most(self.reserved + more) > room / 4 * 3
     }
-}
-
-/// Checkpoints into the new space, and then over the two old regions. `None` if the files cannot be extended.
-async fn grow<D: Disk>(
-    disk: &D,
-    watch: &impl FlushWatch,
-    copies: &Copies,
-    store: StoreId,
-    pages: [(u64, Page); 2],
-) -> Result<Option<(Copies, u64, Page)>, DiskError> {
-    let copies = match copies.doubled(disk).await {
-        Err(error) if !error.is_failed_flush() => {
-            tracing::warn!(%error, "cannot grow the manifest");
-            return Ok(None);
-        }
-        doubled => doubled?,
-    };
-    for (sequence, page) in &pages {
-        copies.turn_page(disk, watch, store, *sequence, &page.bytes).await?;
-    }
-    let [_, (sequence, page)] = pages;
-    Ok(Some((copies, sequence, page)))
 }
 
 /// Applies edits that come from the shard, which knows the state: a contradiction is a defect of it, not of the disk.

@@ -36,7 +36,8 @@ impl State {
             Edit::Replaced { segment, .. } => released_bytes(segment),
             Edit::Released { segment, uid, .. } => {
                 let log = self.logs.get(&segment.log);
-                let is_listed = log.is_some_and(|log| log.segments.values().any(|record| record.uid == *uid));
+                let is_listed =
+                    log.is_some_and(|log| log.segments.get(&segment.seq).is_some_and(|record| record.uid == *uid));
                 if is_listed || self.released.contains_key(uid) { 0 } else { released_bytes(segment) }
             }
             Edit::Cleaned { log, .. } => {
@@ -54,16 +55,12 @@ impl State {
         self.edits().collect()
     }
 
-    /// The same, made log by log: those of many logs take far more memory than what they become.
+    /// The same, made lazily: all at once they take far more memory than what they become.
     pub fn edits(&self) -> impl Iterator<Item = Edit> {
         let mut first = vec![Edit::Opened { life: self.life }];
         first.extend(self.clock_sure_ms.map(|wall_ms| Edit::ClockSure { wall_ms }));
         first.extend(self.scrub.clone().map(Edit::Scrubbed));
-        let of_logs = self.logs.iter().flat_map(|(id, log)| {
-            let mut edits = Vec::new();
-            log.snapshot(id, &mut edits);
-            edits
-        });
+        let of_logs = self.logs.iter().flat_map(|(id, log)| log.snapshot(id));
         let released = self.released.iter().map(|(uid, released)| released.edit(*uid));
         // Last, since a binding says nothing of a topic without logs.
         first.into_iter().chain(of_logs).chain(released).chain(self.policy_edits())
@@ -71,8 +68,8 @@ impl State {
 }
 
 impl LogRecord {
-    fn snapshot(&self, id: &LogId, edits: &mut Vec<Edit>) {
-        edits.push(Edit::LogCreated { log: id.clone() });
+    fn snapshot(&self, id: &LogId) -> impl Iterator<Item = Edit> {
+        let mut edits = vec![Edit::LogCreated { log: id.clone() }];
         // The cut comes before the start, which may have moved past it since.
         if let Some(Cut { end, epoch }) = self.cut {
             edits.push(Edit::Truncated { log: id.clone(), end, epoch });
@@ -88,19 +85,23 @@ impl LogRecord {
         if self.fence.is_some() {
             edits.push(Edit::LogFenced { log: id.clone(), until: self.fence });
         }
-        for (seq, record) in &self.segments {
-            record.snapshot(&SegmentId { log: id.clone(), seq: *seq }, edits);
-        }
+        let segments = self.segments.iter().flat_map(|(seq, record)| {
+            let mut edits = Vec::new();
+            record.snapshot(&SegmentId { log: id.clone(), seq: *seq }, &mut edits);
+            edits
+        });
         // Last, since what a segment becomes ends the rest of its log.
-        if let Some(Clean { seq, end, end_position, last_store_time_ms }) = self.clean {
-            let segment = SegmentId { log: id.clone(), seq };
-            edits.push(Edit::Clean { segment, end, end_position, last_store_time_ms });
-        }
+        let clean = self.clean.map(|Clean { seq, end, end_position, last_store_time_ms }| Edit::Clean {
+            segment: SegmentId { log: id.clone(), seq },
+            end,
+            end_position,
+            last_store_time_ms,
+        });
+        edits.into_iter().chain(segments).chain(clean)
     }
 
     /// The bytes of all that may be said of this log, its segments included.
     fn reserved_bytes(&self, id: &LogId) -> usize {
-        let mut own = Vec::new();
         let fullest = LogRecord {
             cut: Some(Cut::default()),
             fence: Some(Offset::default()),
@@ -110,9 +111,9 @@ impl LogRecord {
             cleaned: self.cleaned,
             ..LogRecord::default()
         };
-        fullest.snapshot(id, &mut own);
+
         let segment = segment_bytes(&SegmentId { log: id.clone(), seq: Seq::default() });
-        own.iter().map(Edit::encoded_bytes).sum::<usize>() + self.segments.len() * segment
+        fullest.snapshot(id).map(|edit| edit.encoded_bytes()).sum::<usize>() + self.segments.len() * segment
     }
 }
 

@@ -1,5 +1,6 @@
 //! What the manifest says: plain data, built from edits. No I/O. The edits that build it again are made by `snapshot.rs`.
 
+use super::segment_map::SegmentMap;
 use crate::format::manifest::{Edit, ReleaseReason, ScrubCursor};
 use crate::id::{Cleaned, Cut, Epoch, Generation, Life, LogId, Offset, SegmentId, Seq, Uid};
 use crate::policy::Policies;
@@ -42,7 +43,7 @@ pub struct LogRecord {
     /// The largest segment number that it has ever used.
     pub last_seq: Option<Seq>,
     /// Its segments.
-    pub segments: BTreeMap<Seq, SegmentRecord>,
+    pub segments: SegmentMap,
 }
 
 /// Where a log that rests ends.
@@ -319,7 +320,7 @@ impl State {
 
     fn delete(&mut self, id: &LogId) -> Result<(), String> {
         let log = self.logs.remove(id).ok_or_else(|| format!("log {id} is deleted and was never created"))?;
-        for (seq, record) in log.segments {
+        for (&seq, record) in log.segments.iter() {
             let segment = SegmentId { log: id.clone(), seq };
             let released = ReleasedRecord {
                 segment,
@@ -342,8 +343,8 @@ impl State {
             return Err(format!("segment {segment} starts at {} and ends at {end}", opening.base));
         }
         let log = self.log(&segment.log)?;
-        let is_later = |(seq, record): (&Seq, &SegmentRecord)| *seq > segment.seq && record.opening().is_some();
-        if log.segments.iter().any(is_later) {
+        let mut later = log.segments.iter().rev().take_while(|(seq, _)| **seq > segment.seq);
+        if later.any(|(_, record)| record.opening().is_some()) {
             return Err(format!("segment {segment} is clean and not the last one of its log"));
         }
         log.clean = Some(Clean {
@@ -402,6 +403,30 @@ fn ended(opening: Opening, edit: &Edit) -> Option<Stage> {
         }
         Edit::Fenced { end, end_position, .. } => Some(Stage::Fenced { opening, end: *end, position: *end_position }),
         _ => None,
+    }
+}
+
+/// The listed segments at one moment. It is cheap to take, and indexes them only when asked.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct ListedFiles {
+    logs: Vec<(LogId, SegmentMap)>,
+    uids: std::sync::OnceLock<std::collections::HashSet<Uid>>,
+}
+
+impl ListedFiles {
+    pub fn of(state: &State) -> ListedFiles {
+        ListedFiles {
+            logs: state.logs.iter().map(|(id, log)| (id.clone(), log.segments.clone())).collect(),
+            ..Default::default()
+        }
+    }
+
+    pub fn iter(&self) -> impl Iterator<Item = (&LogId, Seq, Uid)> {
+        self.logs.iter().flat_map(|(id, segments)| segments.iter().map(move |(seq, record)| (id, *seq, record.uid)))
+    }
+
+    pub fn contains(&self, uid: &Uid) -> bool {
+        self.uids.get_or_init(|| self.iter().map(|(.., uid)| uid).collect()).contains(uid)
     }
 }
 

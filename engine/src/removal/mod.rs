@@ -3,5 +3,4 @@
 pub mod pool;
 pub mod reclaim;
 pub mod space;
-pub mod throttle;
 pub mod workers;

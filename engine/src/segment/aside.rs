@@ -1,4 +1,4 @@
-//! Aside: where a file is kept that was found damaged, under a name of its own. Nobody removes it but an operator.
+//! Aside: where a file is kept that was found damaged, under a name of its own. Only an operator or `erase_within` removes it.
 
 use crate::id::{Generation, SegmentId, Uid};
 use crate::layout;
@@ -26,6 +26,29 @@ pub async fn keep<D: Disk>(
     // Durable before its old name is given up: else a power cut could take both.
     transfer::sync_directory(disk, &kept).await?;
     Ok(format!("{}/{name}/{as_uid}", layout::ASIDE_DIRECTORY))
+}
+
+/// Deletes the kept files that are in `seen`, and returns the others.
+pub(crate) async fn erase<D: Disk>(disk: &D, seen: &[Uid]) -> Result<Vec<Uid>, DiskError> {
+    let aside = match transfer::open_directory(disk, &disk.root(), &plain(layout::ASIDE_DIRECTORY)).await {
+        Err(error) if error.is_absent() => return Ok(Vec::new()),
+        opened => opened?,
+    };
+    let (mut others, entries) = (Vec::new(), disk.list(&aside)?);
+    let directories = entries.iter().filter(|entry| entry.kind == strandline_disk::EntryKind::Directory);
+    for name in directories.filter_map(|entry| Name::new(entry.name.to_str()?).ok()) {
+        let directory = transfer::open_directory(disk, &aside, &name).await?;
+        for uid in disk.list(&directory)?.iter().filter_map(|entry| layout::uid_of_directory(entry.name.to_str()?)) {
+            if seen.contains(&uid) {
+                transfer::unlink(disk, &directory, &layout::uid_directory_name(uid)).await?;
+                // Or a power failure could bring the file back.
+                transfer::sync_directory(disk, &directory).await?;
+            } else {
+                others.push(uid);
+            }
+        }
+    }
+    Ok(others)
 }
 
 #[expect(clippy::expect_used, reason = "the store's own names")]

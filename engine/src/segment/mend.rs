@@ -47,7 +47,7 @@ pub async fn neutralise<D: Disk>(
     disk: &D,
     segment: &PreparedFile,
     found: &Survey,
-    life: Life,
+    life: Option<Life>,
 ) -> Result<Option<Name>, DiskError> {
     let mut aside = None;
     if holds_whole_batches(found) {
@@ -72,10 +72,10 @@ pub async fn set_aside_torn<D: Disk>(
     directory: &Directory,
     file: &File,
     found: &Survey,
-    life: Life,
+    life: Option<Life>,
 ) -> Result<Option<Name>, DiskError> {
-    match found.torn.as_ref().filter(|torn| torn.batches > 0) {
-        Some(torn) => set_aside(disk, directory, file, found.end..torn.end, life).await.map(Some),
+    match found.torn.as_ref().filter(|torn| torn.batches > 0).zip(life) {
+        Some((torn, life)) => set_aside(disk, directory, file, found.end..torn.end, life).await.map(Some),
         None => Ok(None),
     }
 }

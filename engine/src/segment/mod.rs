@@ -25,3 +25,12 @@ pub mod tail;
 pub mod time;
 pub mod unopened;
 pub mod walk;
+
+use strandline_disk::{Disk, DiskError, Errno, File, transfer};
+
+/// Allocates a file up to `length`. Without `fallocate` this does nothing, and the file grows as it is written.
+pub(crate) async fn preallocate<D: Disk>(disk: &D, file: &File, length: u64) -> Result<(), DiskError> {
+    transfer::allocate(disk, file, length)
+        .await
+        .or_else(|error| if error.errno == Errno::OPNOTSUPP { Ok(()) } else { Err(error) })
+}

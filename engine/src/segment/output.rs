@@ -57,10 +57,9 @@ impl<D: Disk> Output<D> {
         }
     }
 
-    /// Has it written in other strides from here on.
-    #[must_use]
-    pub fn in_strides(self, stride: Stride) -> Output<D> {
-        Output { stride, ..self }
+    /// Changes the size and depth of further I/O.
+    pub fn set_stride(&mut self, stride: Stride) {
+        self.stride = stride;
     }
 
     /// Where the next batch goes.

@@ -16,7 +16,7 @@ impl Stride {
     pub const LONG: Stride = Stride { piece: 512 << 10, ahead: 3 };
 
     /// For what goes slowly beside appends: an append waits behind one small piece at most.
-    pub const SHORT: Stride = Stride { piece: 64 << 10, ahead: 1 };
+    pub const SHORT: Stride = Stride { piece: 128 << 10, ahead: 1 };
 
     /// Bytes of a piece where buffers come from the pool of this disk.
     pub(super) fn piece_on<D: Disk>(self, disk: &D) -> usize {

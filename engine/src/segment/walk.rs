@@ -53,10 +53,9 @@ impl<D: Disk> Walk<D> {
         Walk { disk, file, uid, at: from, to, bytes: Vec::new(), walked, next, stride, pieces, read: 0 }
     }
 
-    /// Has it read in other strides from here on.
-    #[must_use]
-    pub fn in_strides(self, stride: Stride) -> Walk<D> {
-        Walk { stride, ..self }
+    /// Changes the size and depth of further I/O.
+    pub fn set_stride(&mut self, stride: Stride) {
+        self.stride = stride;
     }
 
     /// How many bytes were read since this was asked last.

@@ -4,6 +4,7 @@ mod audited;
 mod clock;
 mod compacting;
 mod descriptors;
+mod driver;
 mod fit;
 mod follower;
 mod keyed;
@@ -25,6 +26,7 @@ mod wait;
 
 pub use audited::{Audited, Deed, Refusal as AuditedRefusal};
 pub use compacting::Compacting;
+pub use driver::{ShardDriver, ShardStarter};
 pub use follower::Follower;
 pub use log::{Appending, Log, ReadOptions, Reading, Seeking};
 pub use memory::MemoryBounds;

@@ -91,25 +91,21 @@ impl Store {
         }
     }
 
-    /// Lists the manifest's segments, in pages so as not to stall a shard. Segments created meanwhile may be missing.
+    /// Lists the manifest's segments.
     ///
     /// # Errors
     /// [`OrphanError::Verb`].
     pub fn listed_segments(&self) -> Result<ListedSegments, OrphanError> {
-        let mut all = ListedSegments { whole: true, ..ListedSegments::default() };
-        let mut after = None;
-        loop {
-            let page = self.ask_orphan(|answer| OrphanAsked::Listed { after, answer })?;
-            all.store = page.store;
-            all.whole &= page.whole;
-            all.segments.extend(page.segments);
-            all.leaving.extend(page.leaving);
-            all.making.extend(page.making);
-            after = page.next;
-            if after.is_none() {
-                return Ok(all);
-            }
-        }
+        let listed = self.ask_orphan(|answer| OrphanAsked::Listed { answer })?;
+        let segments =
+            listed.segments.iter().map(|(log, seq, uid)| (SegmentId { log: log.clone(), seq }, uid)).collect();
+        Ok(ListedSegments {
+            store: listed.store,
+            whole: listed.whole,
+            segments,
+            leaving: listed.leaving,
+            making: listed.making,
+        })
     }
 
     /// Quarantines a directory that belongs to no segment. Checks that it still matches `seen`, records it durably and

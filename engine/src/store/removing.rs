@@ -119,7 +119,7 @@ fn remove(work: &Work, first: &mut Option<&Tell>) -> Result<Result<(), ManifestE
         disk.take_failed_flush().inspect(|error| siblings.note_failed_flush(error));
         flushes.report(&disk);
     };
-    drive_with(&disk, work, report_flushes).map_err(OpenError::Disk)
+    drive_with(&disk, work, report_flushes, || *siblings.removal.wake_ns()).map_err(OpenError::Disk)
 }
 
 fn options(config: &CheckedConfig) -> DiskOptions {

@@ -2,14 +2,16 @@
 //!
 //! The first shard owns the manifest: it loads it, distributes the logs and commits all edits.
 
+use super::driver::{CloseOnDrop, Exit, Running, ShardStarter};
 use super::removing::{Removing, Work};
 use crate::config::{CheckedConfig, DirectIo};
 use crate::error::OpenError;
 use crate::id::{LogId, StoreId};
 use crate::manifest::{Edits, Manifest, PublishedPolicies};
 use crate::shard::protocol::Queue;
-use crate::shard::{self, OpenReport, Opened, Shard, Share, Siblings, Turned, Woken};
+use crate::shard::{self, OpenReport, Opened, Share, Siblings, Woken};
 use std::panic::{AssertUnwindSafe, catch_unwind};
+use std::sync::OnceLock;
 use std::sync::{Arc, mpsc};
 use std::task::{Context, Poll, Waker};
 use std::thread::JoinHandle;
@@ -24,7 +26,7 @@ pub(super) struct Served {
     pub(super) backend: Backend,
     /// Present on the shard that owns the manifest.
     pub(super) policies: Option<PublishedPolicies>,
-    pub(super) thread: Option<JoinHandle<()>>,
+    pub(super) thread: Option<ShardThread>,
 }
 
 /// Sent by a shard thread once it is open.
@@ -67,7 +69,7 @@ pub(super) struct Started {
 }
 
 /// Starts all shards and waits until they are open. If one fails, stops the rest.
-pub(super) fn start(config: &CheckedConfig) -> Result<Started, OpenError> {
+pub(super) fn start(config: &CheckedConfig, mut assign: Assign<'_>) -> Result<Started, OpenError> {
     let lock = RootLock::acquire(&config.root, config.lock_wait).map_err(|error| OpenError::Setup(Arc::new(error)))?;
     let start = Start { config: config.clone(), lock };
     let mut waiting = Vec::new();
@@ -76,10 +78,10 @@ pub(super) fn start(config: &CheckedConfig) -> Result<Started, OpenError> {
     for number in 1..config.shards {
         let (give, given) = mpsc::sync_channel::<Handed>(1);
         let start = start.clone();
-        waiting.push(spawn(number, move |tell| serve_share(&start, &given, tell))?);
+        waiting.push(spawn(&mut assign, number, move |tell| serve_share(&start, &given, tell))?);
         others.push(give);
     }
-    waiting.insert(0, spawn(0, move |tell| serve_manifest(&start, others, tell))?);
+    waiting.insert(0, spawn(&mut assign, 0, move |tell| serve_manifest(&start, others, tell))?);
     gather(of_all, waiting)
 }
 
@@ -92,20 +94,59 @@ struct Handed {
     logs: Vec<(LogId, crate::manifest::state::LogRecord)>,
 }
 
-type Waiting = (mpsc::Receiver<Result<Ready, OpenError>>, JoinHandle<()>);
+type Waiting = (mpsc::Receiver<Result<Ready, OpenError>>, ShardThread);
 
-fn spawn(number: usize, serve: impl FnOnce(&Tell) + Send + 'static) -> Result<Waiting, OpenError> {
-    let (tell, told) = mpsc::sync_channel(1);
-    let guarded = move || {
-        if let Err(panic) = catch_unwind(AssertUnwindSafe(|| serve(&tell))) {
+/// Receives each shard, if the application runs them.
+pub(super) type Assign<'a> = Option<&'a mut dyn FnMut(ShardStarter)>;
+
+#[derive(Debug)]
+pub(super) struct ShardThread {
+    exited: Arc<OnceLock<()>>,
+    own: Option<JoinHandle<()>>,
+}
+
+impl ShardThread {
+    pub(super) fn is_finished(&self) -> bool {
+        self.exited.get().is_some()
+    }
+
+    pub(super) fn is_current(&self) -> bool {
+        super::driver::is_driven_here(&self.exited)
+    }
+
+    fn join(self) {
+        self.exited.wait();
+        let _ = self.own.map(JoinHandle::join);
+    }
+}
+
+fn spawn(
+    assign: &mut Assign<'_>,
+    index: usize,
+    open: impl FnOnce(&Tell) -> Option<Running> + Send + 'static,
+) -> Result<Waiting, OpenError> {
+    let ((tell, told), exit) = (mpsc::sync_channel(1), Exit::default());
+    let open = Box::new(move || {
+        catch_unwind(AssertUnwindSafe(|| open(&tell)))
+            .unwrap_or_else(|panic| fail(&tell, OpenError::ShardGone(panic_text(&*panic))))
+    });
+    let (exited, starter) = (exit.0.clone(), ShardStarter { index, open, exit });
+    if let Some(assign) = assign {
+        assign(starter);
+        return Ok((told, ShardThread { exited, own: None }));
+    }
+    let thread = std::thread::Builder::new().name(format!("strandline-{index}")).spawn(move || {
+        if let Err(panic) = catch_unwind(AssertUnwindSafe(|| starter.run_alone())) {
             let panic = panic_text(&*panic);
             tracing::error!(panic, "a shard thread panicked; its requests have failed and the store must be reopened");
-            // Received only if `Store::open` is still waiting.
-            let _ = tell.try_send(Err(OpenError::ShardGone(panic)));
         }
-    };
-    let thread = std::thread::Builder::new().name(format!("strandline-{number}")).spawn(guarded);
-    Ok((told, thread.map_err(|error| OpenError::Thread(error.to_string()))?))
+    });
+    Ok((told, ShardThread { exited, own: Some(thread.map_err(|error| OpenError::Thread(error.to_string()))?) }))
+}
+
+fn fail(tell: &Tell, error: OpenError) -> Option<Running> {
+    let _ = tell.try_send(Err(error));
+    None
 }
 
 /// Waits for every shard to open. On failure, closes the others and returns the first error.
@@ -122,12 +163,12 @@ fn gather(Start { config, lock }: Start, waiting: Vec<Waiting>) -> Result<Starte
             }
             Ok(Err(error)) => {
                 // The thread exits by itself; joining ensures that its lock is released.
-                let _ = thread.join();
+                thread.join();
                 // Later shards may have failed only because the first did.
                 failed.get_or_insert(error);
             }
             Err(_) => {
-                let _ = thread.join();
+                thread.join();
                 failed.get_or_insert(OpenError::ShardGone("no error was reported".to_owned()));
             }
         }
@@ -158,22 +199,22 @@ pub(super) fn stop(served: &mut [Served]) -> Vec<Result<(), crate::error::CloseE
         let Some(thread) = shard.thread.take() else { continue };
         let (answer, pending) = crate::pending::pair();
         shard.queue.push(crate::shard::protocol::Command::Close { answer });
-        let _ = thread.join();
+        thread.join();
         answers.push(pending.wait());
     }
     answers
 }
 
-/// The thread of the shard that keeps the manifest.
-fn serve_manifest(start: &Start, others: Vec<mpsc::SyncSender<Handed>>, tell: &Tell) {
-    let Some(disk) = open_disk(start, tell) else { return };
+/// Opens the shard that owns the manifest.
+fn serve_manifest(start: &Start, others: Vec<mpsc::SyncSender<Handed>>, tell: &Tell) -> Option<Running> {
+    let disk = open_disk(start, tell)?;
     let config = &start.config;
     let queue = Queue::new(config, disk.doorbell());
-    let _closes = CloseOnDrop(queue.clone());
+    let closes = CloseOnDrop(queue);
     let opened = match drive(&disk, shard::open_manifest(&disk, config)) {
         Ok(Ok(opened)) => opened,
-        Ok(Err(error)) => return drop(tell.send(Err(error))),
-        Err(error) => return drop(tell.send(Err(OpenError::Disk(error)))),
+        Ok(Err(error)) => return fail(tell, error),
+        Err(error) => return fail(tell, OpenError::Disk(error)),
     };
     let Opened { manifest, store, life, logs, released, siblings, report } = opened;
     let edits = manifest.edits();
@@ -189,36 +230,37 @@ fn serve_manifest(start: &Start, others: Vec<mpsc::SyncSender<Handed>>, tell: &T
     let logs = shares.pop().unwrap_or_default();
     let share = Share { store, life, edits, manifest: Some(manifest), siblings, logs };
     share.siblings.give(released);
-    recover_and_run(&disk, config, queue, share, report, tell);
+    recover(&disk, config, closes, share, report, tell)
 }
 
-/// The thread of any other shard.
-fn serve_share(start: &Start, given: &mpsc::Receiver<Handed>, tell: &Tell) {
-    let Some(disk) = open_disk(start, tell) else { return };
+/// Opens any other shard.
+fn serve_share(start: &Start, given: &mpsc::Receiver<Handed>, tell: &Tell) -> Option<Running> {
+    let disk = open_disk(start, tell)?;
     let queue = Queue::new(&start.config, disk.doorbell());
-    let _closes = CloseOnDrop(queue.clone());
+    let closes = CloseOnDrop(queue);
     let Ok(Handed { store, life, edits, siblings, logs }) = given.recv() else {
         let gone = OpenError::ShardGone("the shard that owns the manifest did not open".to_owned());
-        return drop(tell.send(Err(gone)));
+        return fail(tell, gone);
     };
     let share: Part = Share { store, life, edits, manifest: None, siblings, logs };
-    recover_and_run(&disk, &start.config, queue, share, OpenReport::default(), tell);
+    recover(&disk, &start.config, closes, share, OpenReport::default(), tell)
 }
 
-fn recover_and_run(
+fn recover(
     disk: &RealDisk,
     config: &CheckedConfig,
-    queue: Arc<Queue>,
+    closes: CloseOnDrop,
     share: Part,
     mut report: OpenReport,
     tell: &Tell,
-) {
+) -> Option<Running> {
+    let queue = closes.0.clone();
     let policies = share.manifest.as_ref().map(Manifest::policies);
     let (store, edits, siblings) = (share.store, share.edits.clone(), share.siblings.clone());
     let (mut shard, part) = match drive(disk, shard::open_logs(disk.clone(), config.clone(), queue.clone(), share)) {
         Ok(Ok(opened)) => opened,
-        Ok(Err(error)) => return drop(tell.send(Err(error))),
-        Err(error) => return drop(tell.send(Err(OpenError::Disk(error)))),
+        Ok(Err(error)) => return fail(tell, error),
+        Err(error) => return fail(tell, OpenError::Disk(error)),
     };
     report.took += part.took;
     report.absorb(part);
@@ -227,21 +269,12 @@ fn recover_and_run(
     if cores > config.shards + 1 {
         shard.spin(config.spin);
     }
+    let running = Running { shard, _closes: closes, disk: disk.clone() };
     let (capabilities, backend, disk) = ((*disk.capabilities()).clone(), disk.backend(), disk.counters());
     report.fallback.clone_from(&capabilities.fallback);
-    if tell.send(Ok(Ready { queue, capabilities, report, disk, backend, policies, store, edits, siblings })).is_ok() {
-        run(shard);
-    }
-}
-
-/// Fails outstanding requests however the thread exits.
-struct CloseOnDrop(Arc<Queue>);
-
-impl Drop for CloseOnDrop {
-    fn drop(&mut self) {
-        self.0.close();
-        self.0.abandon();
-    }
+    tell.send(Ok(Ready { queue, capabilities, report, disk, backend, policies, store, edits, siblings }))
+        .is_ok()
+        .then_some(running)
 }
 
 fn open_disk(start: &Start, tell: &Tell) -> Option<RealDisk> {
@@ -249,26 +282,17 @@ fn open_disk(start: &Start, tell: &Tell) -> Option<RealDisk> {
     disk.map_err(|error| drop(tell.send(Err(OpenError::Setup(Arc::new(error)))))).ok()
 }
 
-fn run(mut shard: Shard<RealDisk>) {
-    loop {
-        match shard.turn() {
-            Ok(Turned::Open) => {}
-            Ok(Turned::Closed) => return,
-            Err(error) => return shard.abort(&error),
-        }
-    }
-}
-
 /// Polls a future on this thread, turning the disk whenever it waits.
 pub(super) fn drive<D: Disk, F: Future>(disk: &D, future: F) -> Result<F::Output, DiskError> {
-    drive_with(disk, future, || drop(disk.take_failed_flush()))
+    drive_with(disk, future, || drop(disk.take_failed_flush()), || None)
 }
 
-/// Like `drive`, but calls `report_flushes` before and after each turn.
+/// Like `drive`, but calls `report_flushes` before and after each turn, and also polls at `wake_ns`.
 pub(super) fn drive_with<D: Disk, F: Future>(
     disk: &D,
     future: F,
     report_flushes: impl Fn(),
+    wake_ns: impl Fn() -> Option<u64>,
 ) -> Result<F::Output, DiskError> {
     let mut future = std::pin::pin!(future);
     let doorbell = disk.doorbell();
@@ -281,7 +305,7 @@ pub(super) fn drive_with<D: Disk, F: Future>(
         report_flushes();
         doorbell.about_to_sleep();
         // Edits from other shards ring the doorbell too.
-        let turned = disk.turn(if woken.take() { Wait::No } else { Wait::Event });
+        let turned = disk.turn(if woken.take() { Wait::No } else { wake_ns().map_or(Wait::Event, Wait::Until) });
         doorbell.awake();
         report_flushes();
         turned?;

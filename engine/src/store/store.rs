@@ -14,9 +14,9 @@ use crate::id::{LogId, RangeNumber, Topic};
 use crate::manifest::PublishedPolicies;
 use crate::pending::pair;
 use crate::removal::space::pressure::Pressure;
-use crate::removal::throttle::latencies::Seen as CommitTimes;
 use crate::removal::workers::exchange::Removed;
 use crate::removal::workers::scrubber::ScrubCounters;
+use crate::scheduler::latencies::Seen as CommitTimes;
 use crate::shard::protocol::{Command, Queue, Refused};
 use crate::shard::{OpenReport, Siblings};
 use std::sync::Arc;
@@ -120,6 +120,37 @@ impl Store {
     /// # Errors
     /// As [`Store::open`].
     pub fn open_with(options: crate::Options) -> Result<Store, OpenError> {
+        Store::open_on(options, None)
+    }
+
+    /// Like [`Store::open_with`], but the application runs the shards. `assign` must pass each to a thread of its own,
+    /// other than this one, which calls [`ShardStarter::start`](crate::ShardStarter::start) and drives the result.
+    ///
+    /// ```
+    /// # use strandline::{Config, Store};
+    /// # let directory = tempfile::tempdir()?;
+    /// let store = Store::open_driven(Config::new(directory.path().join("store")).into(), |shard| {
+    ///     std::thread::spawn(|| shard.start().map(|driver| driver.run())); // or `block_on` the thread's own work
+    /// })?;
+    /// # Ok::<(), Box<dyn std::error::Error>>(())
+    /// ```
+    ///
+    /// # Errors
+    /// As [`Store::open`].
+    pub fn open_driven(
+        options: crate::Options,
+        mut assign: impl FnMut(crate::ShardStarter),
+    ) -> Result<Store, OpenError> {
+        Store::open_on(options, Some(&mut assign))
+    }
+
+    /// The number of the shard that runs a log.
+    #[must_use]
+    pub fn shard_of(&self, log: &LogId) -> usize {
+        shard_of(log, self.shards.len())
+    }
+
+    fn open_on(options: crate::Options, assign: serve::Assign<'_>) -> Result<Store, OpenError> {
         let config = options.check()?;
         let (what, bytes) = fit::largest_file(&config);
         check_file_size(what, bytes).map_err(|error| OpenError::Setup(Arc::new(error)))?;
@@ -129,7 +160,7 @@ impl Store {
             tracing::warn!("{told}");
         }
         let Decided { config, limit, warning } = descriptors::decide(&config)?;
-        let Started { shards, mut capabilities, mut report, siblings, removing, lock } = serve::start(&config)?;
+        let Started { shards, mut capabilities, mut report, siblings, removing, lock } = serve::start(&config, assign)?;
         capabilities.warnings.extend(less_memory);
         (report.open_files_limit, report.descriptors_max) = (limit, config.descriptors_max);
         report.warnings.extend(warning);
@@ -174,8 +205,12 @@ impl Store {
                 return Err(LogError::Overloaded { outstanding, limit: queue.limits().0 });
             }
         }
-        let opened = pending.wait()?;
-        Ok(Log::new(id, opened, &self.config, queue.clone(), KeyRule::new(self.key_rules.clone())))
+        Ok(self.handle(id, pending.wait()?))
+    }
+
+    pub(super) fn handle(&self, id: LogId, opened: crate::shard::protocol::OpenedLog) -> Log {
+        let queue = self.queue_of(&id).clone();
+        Log::new(id, opened, &self.config, queue, KeyRule::new(self.key_rules.clone()))
     }
 
     pub(super) fn queues(&self) -> impl Iterator<Item = &Arc<Queue>> {
@@ -246,7 +281,7 @@ impl Store {
     /// Commit latencies since the store was opened. Use [`CommitTimes::since`] for an interval.
     #[must_use]
     pub fn commit_times(&self) -> CommitTimes {
-        self.siblings.removal.latencies.seen()
+        self.siblings.removal.scheduler.latencies.seen()
     }
 
     /// The current counters, summed over all shards.
@@ -334,6 +369,13 @@ fn summed_up(answers: Vec<Result<(), CloseError>>) -> Result<(), CloseError> {
 
 impl Drop for Store {
     fn drop(&mut self) {
+        if !self.is_forked() && self.shards.iter().flat_map(|shard| &shard.thread).any(serve::ShardThread::is_current) {
+            let (removing, mut shards) = (self.removing.take(), std::mem::take(&mut self.shards));
+            std::thread::spawn(move || {
+                drop(removing);
+                serve::stop(&mut shards)
+            });
+        }
         if let Err(error) = self.stop()
             && !self.is_forked()
         {

@@ -5,7 +5,7 @@ use super::store::Store;
 use super::verbs::Asked;
 use crate::error::{LogError, VerbError};
 use crate::id::{LogId, RangeNumber, SegmentId, Topic};
-use crate::pending::pair;
+
 use crate::shard::protocol::{Command, LogInfo};
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -34,14 +34,7 @@ impl Store {
         let mut inventory = Inventory::new();
         let asked: Vec<_> = self
             .queues()
-            .map(|queue| {
-                let (answer, pending) = pair();
-                match queue.room() {
-                    Ok(admitted) => queue.push(Command::Inventory { answer, admitted }),
-                    Err(refused) => answer.give(Err(refused)),
-                }
-                pending
-            })
+            .map(|queue| queue.request(|answer, admitted| Command::Inventory { answer, admitted }))
             .collect();
         for pending in asked {
             for log in pending.wait()? {
@@ -57,8 +50,16 @@ impl Store {
     /// # Errors
     /// [`VerbError`].
     pub fn topics(&self) -> Result<BTreeMap<Topic, Vec<RangeNumber>>, VerbError> {
-        let ranges = |logs: Vec<LogInfo>| logs.into_iter().map(|log| log.id.range).collect();
-        Ok(self.inventory()?.into_iter().map(|(topic, logs)| (topic, ranges(logs))).collect())
+        let mut topics = BTreeMap::<Topic, Vec<RangeNumber>>::new();
+        for queue in self.queues() {
+            for LogId { topic, range } in
+                queue.request(|answer, admitted| Command::ListLogs { answer, admitted }).wait()?
+            {
+                topics.entry(topic).or_default().push(range);
+            }
+        }
+        topics.values_mut().for_each(|ranges| ranges.sort_unstable());
+        Ok(topics)
     }
 
     /// Durably deletes a log and its records, if it exists. Open handles to it then return errors.
@@ -97,11 +98,9 @@ impl Store {
     /// # Errors
     /// [`VerbError::Known`], [`VerbError::Foreign`], or a disk error.
     pub fn delete_directory(&self, name: &str) -> Result<(), VerbError> {
-        let queue = self.manifest_queue();
-        let admitted = queue.room()?;
-        let (answer, pending) = pair();
-        queue.push(Command::DeleteDirectory { name: name.to_owned(), answer, admitted });
-        pending.wait()
+        self.manifest_queue()
+            .request(|answer, admitted| Command::DeleteDirectory { name: name.to_owned(), answer, admitted })
+            .wait()
     }
 
     /// Returns whether each log is fenced (false if it does not exist).
@@ -141,13 +140,18 @@ impl Store {
     /// from the topic's policy. Does not wait for other operations on the log. Fails with [`VerbError::NoSuchLog`] or
     /// [`VerbError::SegmentMaxAgeTooShort`].
     pub fn set_segment_max_age(&self, log: &LogId, age: Option<Duration>) -> Asked<()> {
-        let (answer, pending) = pair();
-        let queue = self.queue_of(log);
-        match queue.room() {
-            Ok(admitted) => queue.push(Command::SegmentMaxAge { log: log.clone(), age, answer, admitted }),
-            Err(refused) => answer.give(Err(refused)),
-        }
-        pending
+        self.queue_of(log).request(|answer, admitted| Command::SegmentMaxAge {
+            log: log.clone(),
+            age,
+            answer,
+            admitted,
+        })
+    }
+
+    /// Checkpoints the manifest of a format-2 store now, for benchmarks.
+    #[doc(hidden)]
+    pub fn checkpoint_manifest(&self) -> Asked<()> {
+        self.manifest_queue().request(|answer, admitted| Command::Checkpoint { answer, admitted })
     }
 
     /// Opens a log only if it already exists.
@@ -155,14 +159,9 @@ impl Store {
     /// # Errors
     /// [`VerbError`].
     pub fn find(&self, topic: &Topic, range: RangeNumber) -> Result<Option<Log>, VerbError> {
-        let exists = self.topics()?.get(topic).is_some_and(|ranges| ranges.contains(&range));
-        if !exists {
-            return Ok(None);
-        }
-        self.log(topic, range).map(Some).map_err(|error| match error {
-            LogError::Closed => VerbError::Closed,
-            LogError::Overloaded { outstanding, limit } => VerbError::Overloaded { outstanding, limit },
-            _ => VerbError::ShardGone,
-        })
+        let id = LogId { topic: topic.clone(), range };
+        let found =
+            self.queue_of(&id).request(|answer, admitted| Command::FindLog { log: id.clone(), answer, admitted });
+        Ok(found.wait()?.map(|opened| self.handle(id, opened)))
     }
 }

@@ -84,7 +84,7 @@ fn listed_log(id: &LogId, log: &LogRecord, file_bytes: FileBytes<'_>) -> ListedL
         _ => file_bytes(&SegmentId { log: id.clone(), seq: *seq }, record.generation).unwrap_or(record.size),
     };
     let mut segments: Vec<ListedSegment> = Vec::new();
-    for (seq, record) in &log.segments {
+    for (seq, record) in log.segments.iter() {
         let Some(opening) = record.opening() else { continue };
         // The one before it ended where this one begins.
         if let Some(before) = segments.last_mut().filter(|before| before.state == SegmentState::Active) {

@@ -164,17 +164,20 @@ impl<G: Ground> Cleaner<'_, G> {
     fn write(&mut self, survivors: Survivors) -> Result<Ended, Ended> {
         let end = survivors.end();
         let sieve = Arc::new(Mutex::new(RetainFilter::new(survivors, self.stopping.clone())));
-        let mut left: Vec<Segment> =
-            self.task.segments.iter().filter(|segment| segment.base < end || segment.end <= end).cloned().collect();
+        let segments = &self.task.segments[..];
+        let mut left = &segments[..segments.partition_point(|segment| segment.base < end || segment.end <= end)];
         while let Some(first) = left.first() {
             if self.outcome.damaged.contains(&first.seq) {
                 if first.end > first.base {
                     lock(&sieve).survivors.pass_over(first.base);
                 }
-                left.remove(0);
+                left = &left[1..];
                 continue;
             }
-            let whole = left.iter().position(|segment| self.outcome.damaged.contains(&segment.seq));
+            let whole = left
+                .iter()
+                .take(self.groups.segments_max)
+                .position(|segment| self.outcome.damaged.contains(&segment.seq));
             let group = first_group(&left[..whole.unwrap_or(left.len())], &self.groups);
             self.write_group(&mut left, group, &sieve)?;
         }
@@ -187,7 +190,7 @@ impl<G: Ground> Cleaner<'_, G> {
     /// Rewrites the first group and removes the finished segments from `left`.
     fn write_group(
         &mut self,
-        left: &mut Vec<Segment>,
+        left: &mut &[Segment],
         group: Group,
         sieve: &Arc<Mutex<RetainFilter>>,
     ) -> Result<(), Ended> {
@@ -196,7 +199,7 @@ impl<G: Ground> Cleaner<'_, G> {
         let merge = match foresee(&lock(sieve).survivors, inputs) {
             Some(Foreseen::Stays(kept)) if !group.merges => {
                 self.outcome.tally.kept += kept;
-                left.drain(..group.segments);
+                *left = &left[group.segments..];
                 return Ok(());
             }
             None if !group.merges => Merge::IfSomethingGoes,
@@ -210,7 +213,7 @@ impl<G: Ground> Cleaner<'_, G> {
         match rewritten {
             Ok(Rewritten::Unchanged(sifted)) => {
                 outcome.read_bytes += sifted.bytes;
-                left.drain(..group.segments);
+                *left = &left[group.segments..];
             }
             Ok(Rewritten::Done { sifted, last, bytes_before, bytes_after, .. }) => {
                 outcome.read_bytes += sifted.bytes;
@@ -218,7 +221,7 @@ impl<G: Ground> Cleaner<'_, G> {
                 outcome.bytes_after += bytes_after;
                 let done = seqs.iter().position(|seq| *seq == last.seq).unwrap_or_default() + 1;
                 outcome.merged += done as u64 - 1;
-                left.drain(..done);
+                *left = &left[done..];
             }
             Ok(Rewritten::Stopped) => return Err(Ended::Stopped),
             Ok(Rewritten::Changed) => return self.skip_what_expired(left),
@@ -238,10 +241,10 @@ impl<G: Ground> Cleaner<'_, G> {
     }
 
     /// Drops the segments that retention has deleted in the meantime.
-    fn skip_what_expired(&mut self, left: &mut Vec<Segment>) -> Result<(), Ended> {
+    fn skip_what_expired(&mut self, left: &mut &[Segment]) -> Result<(), Ended> {
         let start = self.ground.start().ok_or(Ended::Changed)?;
         let count = left.len();
-        left.retain(|segment| segment.end > start);
+        *left = &left[left.partition_point(|segment| segment.end <= start)..];
         if left.len() == count { Err(Ended::Changed) } else { Ok(()) }
     }
 }

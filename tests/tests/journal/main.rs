@@ -1,6 +1,7 @@
 //! Format 2: the journal, write-back and the growing manifest under crashes, errors and corruption, and the upgrade.
 
 mod corruption;
+mod erasure;
 mod errors;
 mod fixture;
 mod flushes;
@@ -8,5 +9,6 @@ mod limits;
 mod manifest;
 mod reads;
 mod replay;
+mod scheduler;
 mod upgrade;
 mod view;

@@ -5,10 +5,12 @@ use crate::view::export;
 use strandline::error::ManifestError;
 use strandline::format::manifest::{Edit, PolicyEdit};
 use strandline::id::{Life, StoreId};
+use strandline::manifest::flush_watch::FlushWatch;
 use strandline::manifest::{Manifest, load};
 use strandline::policy::{JOURNAL_LEVEL, Levels};
 use strandline::view::View;
 use strandline::{LogId, RangeNumber, layout};
+use strandline_disk::DiskError;
 use strandline_disk::sim::{Fault, Loss, SimDisk, SimWorld, Times, What, When, drive};
 use strandline_disk::{Access, BLOCK, Disk, Errno, Name, OpenFile, Verb, Wait, transfer};
 use strandline_tests::harness::edits::create_store;
@@ -25,6 +27,19 @@ pub fn store_at(fields: u32) -> SimWorld {
     let world = world();
     create_store(&world, STORE, fields, INITIAL_BYTES);
     world
+}
+
+/// Takes every injected fault for a failed flush.
+struct Watch(SimWorld);
+
+impl FlushWatch for Watch {
+    fn failures(&self) -> u64 {
+        self.0.faults_fired()
+    }
+
+    async fn failure_since(&self, seen: u64) -> Option<DiskError> {
+        (self.failures() > seen).then(|| DiskError::new(Verb::Sync, "other", Errno::IO))
+    }
 }
 
 /// A manifest without a shard.
@@ -51,7 +66,7 @@ impl Driver {
 
     fn commit(&mut self, edits: Vec<Edit>, before_turn: &mut dyn FnMut(&SimWorld)) -> Result<(), ManifestError> {
         let mut response = Box::pin(self.manifest.edits().submit(edits));
-        while let Some(mut commit) = self.manifest.stage().map(Box::pin) {
+        while let Some(mut commit) = self.manifest.stage_watched(Watch(self.world.clone())).map(Box::pin) {
             loop {
                 if let Some(done) = poll(&mut commit) {
                     break self.manifest.settle(done);
@@ -64,8 +79,7 @@ impl Driver {
     }
 
     fn add_logs(&mut self, before_turn: &mut dyn FnMut(&SimWorld)) -> Result<(), ManifestError> {
-        let id = |number: usize| LogId { topic: topic(format!("{number:0150}")), range: RangeNumber::default() };
-        let edits = (self.logs..).take(LOGS_PER_COMMIT).map(|number| Edit::LogCreated { log: id(number) });
+        let edits = (self.logs..).take(LOGS_PER_COMMIT).map(|number| Edit::LogCreated { log: log_id(number) });
         self.commit(edits.collect(), before_turn).map(|()| self.logs += LOGS_PER_COMMIT)
     }
 
@@ -207,4 +221,62 @@ fn a_store_that_outgrew_its_manifest_can_be_viewed_and_snapshotted() {
         assert_eq!((picture.logs.iter().flat_map(|log| &log.segments).count(), picture.damage.len()), (logs.len(), 0));
         sim.reopen(world).check().expect("nothing is lost");
     }
+}
+
+fn log_id(number: usize) -> LogId {
+    LogId { topic: topic(format!("{number:0150}")), range: RangeNumber::default() }
+}
+
+/// A manifest with space to spare, and `logs` logs.
+fn large(bytes: u64, logs: usize) -> Driver {
+    let world = world();
+    create_store(&world, STORE, JOURNAL_LEVEL, bytes);
+    let mut driver = Driver { logs, ..Driver::open(world) };
+    driver
+        .commit((0..logs).map(|number| Edit::LogCreated { log: log_id(number) }).collect(), &mut |_| {})
+        .expect("a commit");
+    driver
+}
+
+#[test]
+fn edits_are_acknowledged_during_a_checkpoint_and_survive_a_crash_at_any_turn() {
+    let (mut driver, mut seed) = (large(512 << 10, 120), 0);
+    let mut finished = driver.manifest.request_checkpoint();
+    let mut checkpoint = Box::pin(driver.manifest.stage().expect("a checkpoint"));
+    while poll(&mut finished).is_none() {
+        poll(&mut checkpoint).into_iter().for_each(|done| driver.manifest.settle(done));
+        let logs = driver.logs;
+        driver
+            .add_logs(&mut |world| {
+                seed += 1;
+                crashes(world, seed).into_iter().for_each(|(_, image)| check_recovery(image, logs));
+            })
+            .expect("a commit");
+    }
+    assert!(driver.logs >= 120 + 3 * LOGS_PER_COMMIT, "edits waited for the checkpoint");
+    check_recovery(driver.world.crash_image(1, Loss::DropAll), driver.logs);
+}
+
+#[test]
+fn an_abandoned_checkpoint_leaves_no_frames_after_a_shorter_one() {
+    let mut driver = large(1 << 20, 250);
+    drop(driver.manifest.request_checkpoint());
+    let _never_settled = drive(&driver.disk, driver.manifest.stage().expect("a checkpoint"));
+    driver
+        .commit((10..250).map(|number| Edit::LogDeleted { log: log_id(number) }).collect(), &mut |_| {})
+        .expect("a commit");
+    check_recovery(driver.world.crash_image(1, Loss::DropAll), 10);
+}
+
+#[test]
+fn a_group_of_edits_may_be_larger_than_a_frame() {
+    let mut driver = large(4 << 20, 1);
+    let trims = (1..=7_000).map(|start| Edit::StartOffset {
+        log: log_id(0),
+        start: strandline::Offset(start),
+        epoch: Default::default(),
+    });
+    driver.commit(trims.collect(), &mut |_| {}).expect("a commit");
+    let reopened = Driver::open(driver.world.crash_image(1, Loss::DropAll));
+    assert_eq!(reopened.manifest.state().logs[&log_id(0)].start.0, 7_000);
 }

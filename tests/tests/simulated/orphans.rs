@@ -318,7 +318,7 @@ fn an_orphan_that_could_not_be_moved_is_no_segment_that_the_store_removes() {
     machine.world.inject(Fault { when, what: What::Errno(Errno::BUSY), times: Times::Once });
     let failed = give_up(&mut machine, &orphan).expect("turns");
     assert!(failed.is_err(), "{failed:?}");
-    let listed = ask(&mut machine, |answer| OrphanAsked::Listed { after: None, answer });
+    let listed = ask(&mut machine, |answer| OrphanAsked::Listed { answer });
     let listed = answered(&mut machine, listed).expect("turns").expect("an answer");
     assert_eq!(listed.leaving, [], "whoever looks for orphans passes over those");
     assert_eq!(give_up(&mut machine, &orphan).expect("turns"), Ok(GivenUp::Held(orphan.uid)));

@@ -130,7 +130,10 @@ fn roused(machine: &Machine) -> (Reopened, SegmentFile) {
     let of_log = &disk.state().logs[&segment.id.log];
     let (closed, dormant) = idle_segment(&segment.id, &segment.record, of_log).expect("it rests");
     let on = machine.world.open();
-    (drive(&on, reopen_segment(&on, &closed, &dormant, disk.state().life)).expect("a disk without faults"), segment)
+    (
+        drive(&on, reopen_segment(&on, &closed, &dormant, Some(disk.state().life))).expect("a disk without faults"),
+        segment,
+    )
 }
 
 #[test]

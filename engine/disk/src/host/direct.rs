@@ -30,6 +30,8 @@ const RAMFS_MAGIC: u32 = 0x8584_58f6;
 pub(super) struct Trial {
     pub direct: Direct,
     pub fallocate: Vec<String>,
+    /// Unlike an empty list of modes, this is never due to a full disk.
+    pub lacks_fallocate: bool,
     pub reflink: Option<bool>,
     /// Whether blocks of files are overwritten where they are; absent where file systems do not tell.
     pub nocow: Option<bool>,
@@ -42,6 +44,8 @@ pub(super) fn run(root: BorrowedFd<'_>) -> Trial {
         Ok(file) => {
             trial.direct = try_direct(root, &file);
             trial.fallocate = try_fallocate(&file);
+            trial.lacks_fallocate =
+                rustix::fs::fallocate(&file.file, FallocateFlags::empty(), 0, 1) == Err(Errno::OPNOTSUPP);
             trial.reflink = try_clone(root, &file);
             trial.nocow = rustix::fs::ioctl_getflags(&file.file).ok().map(|flags| flags.contains(IFlags::NOCOW));
         }

@@ -9,6 +9,9 @@ use rustix::fd::BorrowedFd;
 /// Below this, a locked-memory limit is worth a warning, in bytes.
 const MEMLOCK_COMFORTABLE: u64 = 16 << 20;
 
+const NO_FALLOCATE: &str = "The file system does not support fallocate. Files grow as they are written and there is no \
+                            journal, as with preallocate = off, so appends to many logs are slower.";
+
 /// The host, as found.
 #[derive(Clone, Debug)]
 pub(crate) struct Host {
@@ -17,6 +20,7 @@ pub(crate) struct Host {
     drive: Drive,
     direct: Direct,
     fallocate: Vec<String>,
+    lacks_fallocate: bool,
     limits: Limits,
 }
 
@@ -31,8 +35,12 @@ impl Host {
         if !trial.direct.effective {
             tracing::warn!(reason = %trial.direct.reason, "direct I/O is unavailable; files are opened buffered");
         }
+        if trial.lacks_fallocate {
+            tracing::warn!("{NO_FALLOCATE}");
+        }
         Host {
             kernel: kernel_release(),
+            lacks_fallocate: trial.lacks_fallocate,
             filesystem,
             drive: drive::inspect(device),
             direct: trial.direct,
@@ -50,6 +58,7 @@ impl Host {
         // Plain calls lock no memory.
         let memlock_bytes = self.limits.memlock_bytes.filter(|_| backend == Backend::Uring);
         let mut warnings = warnings(&self.filesystem, memlock_bytes);
+        warnings.extend(self.lacks_fallocate.then(|| NO_FALLOCATE.to_owned()));
         if super::flush::fsync_skips_flush(&self.kernel, &self.filesystem, &self.drive) {
             warnings.push(
                 "Before Linux 6.5, fsync on ext4 without a journal may not flush the drive, and no journal was found. \

@@ -81,6 +81,11 @@ impl Ring {
         Ok((ring, pool, report))
     }
 
+    pub(super) fn duplicate(&self) -> std::io::Result<std::os::fd::OwnedFd> {
+        // SAFETY: `self.io` keeps the descriptor open during the borrow.
+        unsafe { BorrowedFd::borrow_raw(self.io.as_raw_fd()) }.try_clone_to_owned()
+    }
+
     pub(super) fn arena(&self) -> &Arena {
         &self.arena
     }

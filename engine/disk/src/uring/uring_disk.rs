@@ -17,6 +17,10 @@ use std::sync::Arc;
 pub(crate) struct UringDisk(Rc<Shared>);
 
 impl UringDisk {
+    pub(crate) fn readiness(&self) -> std::io::Result<std::os::fd::OwnedFd> {
+        self.0.ring.borrow().duplicate()
+    }
+
     /// Sets up a ring on this thread for a root that is locked already.
     pub(crate) fn open_locked(lock: Arc<RootLock>, options: &DiskOptions) -> Result<UringDisk, SetupError> {
         let mut capabilities = lock.host().report(Backend::Uring, options.access);

@@ -153,8 +153,8 @@ pub async fn pool<D: Disk>(disk: &D) -> Result<Directory, DiskError> {
 /// What is in the directory of the pool.
 #[derive(Debug, Default)]
 pub struct Pooled {
-    /// Spare files.
-    pub spares: Vec<Spare>,
+    /// Spare files, and how long they have been in the pool.
+    pub spares: Vec<(Spare, std::time::Duration)>,
     /// What is left of spare files that were being removed.
     pub half_removed: Vec<Uid>,
     /// Whatever else is there, by its path.
@@ -188,7 +188,13 @@ pub async fn find<D: Disk>(disk: &D, store: StoreId) -> Result<Pooled, DiskError
             _ => Seen::Foreign,
         };
         match seen {
-            Seen::Spare(spare) => found.spares.push(spare),
+            Seen::Spare(spare) => {
+                let moved_at_ms =
+                    disk.stat(&pool, &layout::uid_directory_name(spare.uid)).map_or(0, |stat| stat.ctime_ms);
+                found
+                    .spares
+                    .push((spare, std::time::Duration::from_millis(disk.now().wall_ms.saturating_sub(moved_at_ms))));
+            }
             Seen::HalfRemoved(uid) => found.half_removed.push(uid),
             Seen::Unfinished => {}
             Seen::Foreign => found.foreign.push(format!("{}/{text}", layout::SPARE_DIRECTORY)),

@@ -24,14 +24,14 @@ pub async fn reuse<D: Disk>(
     syncs: &Syncs,
     header: &SegmentHeader,
 ) -> Result<Option<File>, DiskError> {
-    let Some(spare) = spares.take(header.size) else { return Ok(None) };
-    let pool = recycle::pool(disk).await.inspect_err(|_| spares.put_back(spare))?;
+    let Some(taken @ (spare, _)) = spares.take(header.size) else { return Ok(None) };
+    let pool = recycle::pool(disk).await.inspect_err(|_| spares.put_back(taken))?;
     let root = disk.root();
     let name = layout::directory_name(&header.segment);
     match transfer::rename_to(disk, (&pool, &layout::uid_directory_name(spare.uid)), (&root, &name)).await {
         Ok(()) => {}
         Err(error) if [Errno::NOTEMPTY, Errno::EXIST].contains(&error.errno) || error.is_foreign() => {
-            spares.put_back(spare);
+            spares.put_back(taken);
             return Ok(None);
         }
         // Busy: something is mounted there.
@@ -40,7 +40,7 @@ pub async fn reuse<D: Disk>(
             return Ok(None);
         }
         Err(error) => {
-            spares.put_back(spare);
+            spares.put_back(taken);
             return Err(error);
         }
     }

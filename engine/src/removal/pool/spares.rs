@@ -5,13 +5,16 @@
 
 use crate::id::Uid;
 use std::collections::BTreeMap;
+use std::collections::VecDeque;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Mutex, MutexGuard, PoisonError};
+use std::time::Duration;
 
 /// The pool of a store, shared by its shards.
 #[derive(Debug, Default)]
 pub struct Spares {
     bytes_max: u64,
+    max_age_ns: u64,
     /// No file is taken in: the disk is short of room.
     closed: AtomicBool,
     /// Files that came into the pool, and files that left it for a segment.
@@ -24,9 +27,9 @@ pub struct Spares {
 struct Held {
     /// Bytes of all files, those that are on their way in included.
     bytes: u64,
-    /// The files of each size, the newest last.
-    files: BTreeMap<u64, Vec<Uid>>,
-    /// Files that were being removed when the process died.
+    /// The files of each size with the boot time at which they expire, the oldest first.
+    files: BTreeMap<u64, VecDeque<(u64, Uid)>>,
+    /// Files to remove: they expired, or were being removed when the process died.
     half_removed: Vec<Uid>,
 }
 
@@ -37,21 +40,49 @@ impl Held {
 }
 
 impl Spares {
-    /// A pool of at most `bytes_max` bytes, with what was found on the disk. What is over the limit stays until it is used.
+    /// A pool with the files found on disk, and their ages. They may exceed `bytes_max`. A `max_age` of zero turns it off.
     #[must_use]
-    pub fn new(bytes_max: u64, found: impl IntoIterator<Item = Spare>) -> Spares {
+    pub fn new(
+        bytes_max: u64,
+        max_age: Duration,
+        found: impl IntoIterator<Item = (Spare, Duration)>,
+        now_ns: u64,
+    ) -> Spares {
         let mut held = Held::default();
-        for Spare { size, uid } in found {
+        for (Spare { size, uid }, age) in found {
             held.bytes = held.bytes.saturating_add(size);
-            held.files.entry(size).or_default().push(uid);
+            held.files
+                .entry(size)
+                .or_default()
+                .push_back((now_ns + max_age.saturating_sub(age).as_nanos() as u64, uid));
         }
-        Spares { bytes_max, held: Mutex::new(held), ..Spares::default() }
+        held.files.values_mut().for_each(|files| files.make_contiguous().sort_unstable());
+        let (bytes_max, max_age_ns) = (if max_age.is_zero() { 0 } else { bytes_max }, max_age.as_nanos() as u64);
+        let spares = Spares { bytes_max, max_age_ns, held: Mutex::new(held), ..Spares::default() };
+        spares.expire(now_ns);
+        spares
+    }
+
+    /// Queues the files that have waited too long for removal. They still hold deleted records.
+    pub fn expire(&self, now_ns: u64) {
+        let Held { files, bytes, half_removed } = &mut *self.held();
+        for (size, files) in files {
+            while let Some((_, uid)) = files.pop_front_if(|(expires_ns, _)| *expires_ns <= now_ns) {
+                *bytes = bytes.saturating_sub(*size);
+                half_removed.push(uid);
+            }
+        }
+    }
+
+    #[must_use]
+    pub fn next_expiry_ns(&self) -> Option<u64> {
+        self.held().files.values().filter_map(|files| Some(files.front()?.0)).min()
     }
 
     /// With what is left of files that were being removed when the process died.
     #[must_use]
     pub fn with_half_removed(self, uids: Vec<Uid>) -> Spares {
-        self.held().half_removed = uids;
+        self.held().half_removed.extend(uids);
         self
     }
 
@@ -72,7 +103,7 @@ impl Spares {
             return Some(uid);
         }
         let (size, uid) =
-            held.files.iter_mut().rev().filter(|_| any).find_map(|(size, uids)| Some((*size, uids.pop()?)))?;
+            held.files.iter_mut().rev().filter(|_| any).find_map(|(size, uids)| Some((*size, uids.pop_front()?.1)))?;
         held.bytes = held.bytes.saturating_sub(size);
         Some(uid)
     }
@@ -81,7 +112,7 @@ impl Spares {
     #[must_use]
     pub fn count_to_remove(&self, any: bool) -> usize {
         let held = self.held();
-        held.half_removed.len() + held.files.values().filter(|_| any).map(Vec::len).sum::<usize>()
+        held.half_removed.len() + held.files.values().filter(|_| any).map(VecDeque::len).sum::<usize>()
     }
 
     /// Whether a file of this size may have a place, as far as room and size say.
@@ -108,9 +139,9 @@ impl Spares {
     }
 
     /// Adds a file for which room was taken.
-    pub fn put(&self, Spare { size, uid }: Spare) {
+    pub fn put(&self, Spare { size, uid }: Spare, now_ns: u64) {
         self.spared.fetch_add(1, Ordering::Relaxed);
-        self.held().files.entry(size).or_default().push(uid);
+        self.held().files.entry(size).or_default().push_back((now_ns + self.max_age_ns, uid));
     }
 
     /// Counts a spare file that has become a segment.
@@ -125,19 +156,19 @@ impl Spares {
     }
 
     /// Puts back what was taken and not used. Where its room is taken by now, the pool is over its limit for a while.
-    pub fn put_back(&self, spare: Spare) {
+    pub fn put_back(&self, (spare, expires_ns): (Spare, u64)) {
         let mut held = self.held();
         held.bytes += spare.size;
-        held.files.entry(spare.size).or_default().push(spare.uid);
+        held.files.entry(spare.size).or_default().push_front((expires_ns, spare.uid));
     }
 
-    /// Takes a file of exactly this size, and with it its room.
+    /// Takes the oldest file of exactly this size, and says when it would have expired.
     #[must_use]
-    pub fn take(&self, size: u64) -> Option<Spare> {
+    pub fn take(&self, size: u64) -> Option<(Spare, u64)> {
         let mut held = self.held();
-        let uid = held.files.get_mut(&size)?.pop()?;
+        let (expires_ns, uid) = held.files.get_mut(&size)?.pop_front()?;
         held.bytes = held.bytes.saturating_sub(size);
-        Some(Spare { size, uid })
+        Some((Spare { size, uid }, expires_ns))
     }
 
     /// How many files there are, and their bytes.
@@ -168,35 +199,39 @@ mod tests {
 
     const MIB: u64 = 1 << 20;
 
+    fn pool<const N: usize>(bytes_max: u64, found: [Spare; N]) -> Spares {
+        Spares::new(bytes_max, Duration::from_secs(1), found.map(|spare| (spare, Duration::ZERO)), 0)
+    }
+
     #[test]
     fn a_file_takes_the_place_of_one_of_its_size_only() {
-        let spares = Spares::new(4 * MIB, [Spare { size: MIB, uid: Uid(1) }, Spare { size: 2 * MIB, uid: Uid(2) }]);
+        let spares = pool(4 * MIB, [Spare { size: MIB, uid: Uid(1) }, Spare { size: 2 * MIB, uid: Uid(2) }]);
         assert_eq!(spares.count(), (2, 3 * MIB));
         assert_eq!(spares.take(4 * MIB), None);
-        assert_eq!(spares.take(2 * MIB), Some(Spare { size: 2 * MIB, uid: Uid(2) }));
+        assert_eq!(spares.take(2 * MIB), Some((Spare { size: 2 * MIB, uid: Uid(2) }, 1_000_000_000)));
         assert_eq!(spares.take(2 * MIB), None);
         assert_eq!(spares.count(), (1, MIB));
     }
 
     #[test]
     fn no_more_than_the_limit_is_kept_those_on_their_way_included() {
-        let spares = Spares::new(2 * MIB, []);
+        let spares = pool(2 * MIB, []);
         assert!(spares.take_room(MIB));
         assert!(spares.take_room(MIB));
         assert!(!spares.take_room(MIB));
         spares.give_room_back(MIB);
         assert!(spares.take_room(MIB));
-        spares.put(Spare { size: MIB, uid: Uid(1) });
+        spares.put(Spare { size: MIB, uid: Uid(1) }, 0);
         assert_eq!(spares.count(), (1, MIB), "the other one is still on its way");
         assert!(spares.take(MIB).is_some());
         assert!(spares.take_room(MIB));
-        assert!(!Spares::new(0, []).take_room(MIB), "a pool of no bytes is off");
+        assert!(!pool(0, []).take_room(MIB), "a pool of no bytes is off");
     }
 
     #[test]
     fn a_closed_pool_takes_nothing_in_and_is_given_back_the_largest_first() {
         let found = [Spare { size: MIB, uid: Uid(1) }, Spare { size: 2 * MIB, uid: Uid(2) }];
-        let spares = Spares::new(8 * MIB, found).with_half_removed(vec![Uid(3)]);
+        let spares = pool(8 * MIB, found).with_half_removed(vec![Uid(3)]);
         spares.open_or_close(false);
         assert!(!spares.may_take(MIB) && !spares.take_room(MIB));
         assert_eq!(spares.take_to_remove(false), Some(Uid(3)));

@@ -7,11 +7,10 @@ use crate::format::manifest::ReleaseReason;
 use crate::format::segment::{SegmentHeader, SegmentState};
 use crate::id::{Generation, StoreId, Uid};
 use crate::layout;
-use crate::manifest::state::{ReleasedRecord, State};
+use crate::manifest::state::{ListedFiles, ReleasedRecord, State};
 use crate::removal::pool::recycle::{self, Blocks, Place, Recyclable};
 use crate::removal::pool::spares::{Spare, Spares};
 use crate::segment::survey;
-use std::collections::HashSet;
 use strandline_disk::capabilities::Journal;
 use strandline_disk::{Access, BLOCK, Directory, Disk, DiskError, Errno, File, Name, OpenFile, transfer};
 
@@ -87,7 +86,7 @@ pub struct Removing<'a> {
 /// The released files whose bytes may go now: no hold is on them, and no segment stands in them.
 #[must_use]
 pub fn due(state: &State, wall_ms: u64) -> Vec<Given> {
-    let listed: HashSet<Uid> = state.uids().collect();
+    let listed = ListedFiles::of(state);
     let due = state.released.iter().filter(|(_, released)| released.hold_until_ms <= wall_ms);
     let due = due.filter(|(uid, _)| !listed.contains(uid));
     due.map(|(uid, record)| Given { uid: *uid, record: record.clone(), blocks: None }).collect()
@@ -200,14 +199,14 @@ impl Doomed {
     pub(crate) async fn unlink<D: Disk>(&mut self, disk: &D) -> Result<Taken, DiskError> {
         // Where an unlink needs a sync, open files keep their inodes from being reused before it.
         let needs_sync = disk.capabilities().filesystem.journal == Some(Journal::Absent);
-        let open_files = needs_sync.then_some((self.file.take(), std::mem::take(&mut self.next)));
+        let _open_files = needs_sync.then_some((self.file.take(), std::mem::take(&mut self.next)));
         for name in &self.files {
-            match transfer::unlink(disk, &self.directory, name).await {
+            match transfer::unlink_unsynced(disk, &self.directory, name).await {
                 Err(error) if !error.is_absent() => return Err(error),
                 _ => {}
             }
         }
-        drop(open_files);
+
         if !self.is_whole {
             return remove_directory(disk, &self.parent, &self.directory, &self.name).await;
         }

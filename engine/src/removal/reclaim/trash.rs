@@ -8,11 +8,11 @@ use super::release::{Doomed, Found};
 use crate::format::manifest::ReleaseReason;
 use crate::id::Uid;
 use crate::layout;
-use crate::manifest::state::{ReleasedRecord, State};
+use crate::manifest::state::{ListedFiles, ReleasedRecord, State};
 use crate::removal::pool::syncs::Syncs;
 use futures_channel::oneshot;
 use futures_util::future::join_all;
-use std::collections::{BTreeSet, HashSet};
+use std::collections::BTreeSet;
 use std::sync::Arc;
 use strandline_disk::{Access, Directory, Disk, DiskError, Errno, File, Name, OpenFile, transfer};
 
@@ -75,7 +75,7 @@ pub async fn find<D: Disk>(disk: &D, state: &State, degraded: bool) -> Result<Wa
             None => found.foreign.push(format!("{}/{text}", layout::TRASH_DIRECTORY)),
         }
     }
-    let listed: HashSet<Uid> = state.uids().collect();
+    let listed = ListedFiles::of(state);
     for (uid, record) in state.released.iter().filter(|(_, record)| is_held(record)) {
         if there.contains(uid) {
             found.held.insert(*uid);
@@ -113,7 +113,7 @@ enum Still {
 async fn is_still_it<D: Disk>(
     disk: &D,
     state: &State,
-    listed: &HashSet<Uid>,
+    listed: &ListedFiles,
     (uid, name): (Uid, &Name),
 ) -> Result<Still, DiskError> {
     let directory = match transfer::open_directory(disk, &disk.root(), name).await {
@@ -225,7 +225,7 @@ pub async fn holds<D: Disk>(disk: &D, uid: Uid) -> Result<bool, DiskError> {
 /// A directory in the trash that is to be removed for good.
 #[derive(Debug)]
 pub struct Orphan {
-    listed: Arc<HashSet<Uid>>,
+    listed: Arc<ListedFiles>,
     placed: Option<Placed>,
     tell: oneshot::Sender<Removed>,
 }
@@ -242,7 +242,7 @@ pub struct Placed {
 impl Orphan {
     /// With the uids that the manifest lists, and what is known of it. What becomes of it is told where that is awaited; nothing is told when
     /// nobody removes it any more.
-    pub fn new(listed: Arc<HashSet<Uid>>, placed: Option<Placed>) -> (Orphan, oneshot::Receiver<Removed>) {
+    pub fn new(listed: Arc<ListedFiles>, placed: Option<Placed>) -> (Orphan, oneshot::Receiver<Removed>) {
         let (tell, told) = oneshot::channel();
         (Orphan { listed, placed, tell }, told)
     }

@@ -2,7 +2,8 @@
 //! them its own again when there is some.
 
 use crate::layout;
-use strandline_disk::{Access, Disk, DiskError, File, Name, OpenFile, transfer};
+use crate::segment::mend;
+use strandline_disk::{Access, Disk, DiskError, Errno, File, Name, OpenFile, Position, transfer};
 
 /// The reserve of a store.
 #[derive(Debug)]
@@ -53,7 +54,16 @@ impl Reserve {
         };
         // The file system makes all of it or, when it has no room, may leave a part.
         transfer::truncate(disk, &file, 0).await?;
-        if let Err(error) = transfer::allocate(disk, &file, self.bytes).await {
+        let allocated = match transfer::allocate(disk, &file, self.bytes).await {
+            Err(error) if error.errno == Errno::OPNOTSUPP => {
+                match mend::clear(disk, &file, Position(0), &[], Position(self.bytes)).await {
+                    Ok(()) => transfer::truncate(disk, &file, self.bytes).await,
+                    failed => failed,
+                }
+            }
+            allocated => allocated,
+        };
+        if let Err(error) = allocated {
             transfer::truncate(disk, &file, 0).await?;
             return Err(error);
         }

@@ -2,6 +2,7 @@
 //! removes files, goes at a rate of its own that appends do not notice, and changes nothing that a log stands in.
 
 use super::exchange::Exchange;
+use super::inbox::Inbox;
 use super::successor::Successor;
 use crate::error::VerbError;
 use crate::format::batch::BatchHeader;
@@ -10,7 +11,7 @@ use crate::host::SharedLayout;
 use crate::id::{Offset, SegmentId, StoreId, Uid};
 use crate::manifest::Edits;
 use crate::pending::Answer;
-use crate::removal::throttle::pacer::{Pace, Pacer};
+use crate::scheduler::{Class, Permit};
 use crate::segment::closed::Loaded;
 use crate::segment::group::Group;
 use crate::segment::output::Output;
@@ -40,6 +41,8 @@ pub enum Wanted {
     Sift(Vec<Target>, Offset),
     /// What it keeps of them is written into one file.
     Rewrite(Group, Merge),
+    /// The segment is rewritten without the batches that end at or below this offset, if it has any.
+    Erase(Group, Offset),
 }
 
 /// Sealed segments are to be read for a sieve.
@@ -109,51 +112,56 @@ pub(super) struct Compactor<D: Disk> {
     store: StoreId,
     edits: Edits,
     exchange: Arc<Exchange>,
-    pacer: Pacer,
+    permit: Option<Permit<D>>,
     layout: Option<SharedLayout>,
     /// Short where it goes at a rate. It rests after each piece.
     stride: Stride,
-    /// What was read and written since it rested last, in bytes, and when that was.
+    /// What was read and written since it rested last, in bytes.
     owed: u64,
-    begun_ns: u64,
 }
 
 impl<D: Disk> Compactor<D> {
-    pub(super) fn new(disk: D, (store, edits): (StoreId, Edits), exchange: Arc<Exchange>, pace: Pace) -> Compactor<D> {
-        let stride = if pace.governed { Stride::SHORT } else { Stride::LONG };
-        Compactor { disk, store, edits, exchange, pacer: Pacer::new(pace), layout: None, stride, owed: 0, begun_ns: 0 }
+    pub(super) fn new(disk: D, (store, edits): (StoreId, Edits), exchange: Arc<Exchange>) -> Compactor<D> {
+        Compactor { disk, store, edits, exchange, permit: None, layout: None, stride: Stride::LONG, owed: 0 }
     }
 
     /// Works until removal ends.
-    pub(super) async fn run(mut self) {
+    pub(super) async fn run(mut self, inbox: &Inbox<CompactAsked>) {
         loop {
-            std::future::poll_fn(|context| self.exchange.compactions.poll_ready(context)).await;
-            if self.exchange.compactions.is_closed() {
+            std::future::poll_fn(|context| inbox.poll_ready(context)).await;
+            if inbox.is_closed() {
                 return;
             }
-            while let Some(asked) = self.exchange.compactions.take() {
+            while let Some(asked) = inbox.take() {
                 let CompactAsked { wanted, sieve, layout, stops, answer } = asked;
                 self.layout = layout;
-                self.pacer.look_first(&self.exchange.latencies, self.disk.now().boot_ns);
+
                 answer.give(match self.work(wanted, &sieve, &stops).await {
                     Ok(done) => Ok(done),
                     Err(Ended::Stopped) => Ok(Compacted::Stopped),
                     Err(Ended::Failed(error)) => Err(error),
                 });
+                self.permit = None;
             }
-            self.pacer.rest(&self.exchange.latencies);
         }
     }
 
     async fn work(&mut self, wanted: Wanted, sieve: &SharedSieve, stops: &AtomicBool) -> Result<Compacted, Ended> {
         lock(sieve).restart();
-        self.begun_ns = self.disk.now().boot_ns;
+        self.choose_stride();
         match wanted {
             Wanted::Sift(targets, from) => {
                 let reading = Reading { from, ..Reading::new(sieve, stops) };
                 Ok(Compacted::Sifted(self.look(&targets, reading).await?.0))
             }
-            Wanted::Rewrite(group, Merge::Always) => self.rewrite(&group, sieve, stops).await,
+            Wanted::Rewrite(group, Merge::Always) => self.rewrite(&group, Reading::new(sieve, stops)).await,
+            Wanted::Erase(group, start) => {
+                let reading = || Reading { erase_below: Some(start), ..Reading::new(sieve, stops) };
+                match self.look(&group.inputs, Reading { ends_at_a_change: true, ..reading() }).await? {
+                    (_, true) => self.rewrite(&group, reading()).await,
+                    (sifted, false) => Ok(Compacted::Sifted(sifted)),
+                }
+            }
             Wanted::Rewrite(group, Merge::IfSomethingGoes) => {
                 let reading = Reading { ends_at_a_change: true, ..Reading::new(sieve, stops) };
                 let (sifted, changes) = self.look(&group.inputs, reading).await?;
@@ -161,7 +169,7 @@ impl<D: Disk> Compactor<D> {
                     return Ok(Compacted::Sifted(sifted));
                 }
                 lock(sieve).restart();
-                self.rewrite(&group, sieve, stops).await
+                self.rewrite(&group, Reading::new(sieve, stops)).await
             }
         }
     }
@@ -198,7 +206,8 @@ impl<D: Disk> Compactor<D> {
         mut output: Option<&mut Output<D>>,
     ) -> Result<bool, Ended> {
         let span = (loaded.index.locate(reading.from), loaded.data_end);
-        let mut walk = Walk::new(self.disk.clone(), loaded.file.clone(), target.uid, span).in_strides(self.stride);
+        let mut walk = Walk::new(self.disk.clone(), loaded.file.clone(), target.uid, span);
+        walk.set_stride(self.stride);
         loop {
             let walked = walk.next().await.map_err(|error| failed(&target.segment, error))?;
             let Some(Walked { header, payload }) = walked else { return Ok(false) };
@@ -207,13 +216,16 @@ impl<D: Disk> Compactor<D> {
                 let layout = self.layout.as_ref().map(|layout| &*layout.0);
                 let sifted = &mut reading.sifted;
                 // What a host wrote must not end the thread that removes files.
-                let stays = catch_unwind(AssertUnwindSafe(|| {
-                    sift(&mut *lock(reading.sieve), &header, payload, layout, sifted)
+                let stays = catch_unwind(AssertUnwindSafe(|| match reading.erase_below {
+                    Some(start) if header.end <= start => Stays::Nothing,
+                    Some(_) => Stays::Whole(header),
+                    None => sift(&mut *lock(reading.sieve), &header, payload, layout, sifted),
                 }));
                 let stays = stays.map_err(|_| panicked(&target.segment, header.first))?;
                 match &mut output {
                     Some(output) => written = write(output, &header, payload, stays).await?,
                     None if reading.ends_at_a_change && stays != Stays::Whole(header) => return Ok(true),
+                    None if reading.erase_below.is_some() => return Ok(false),
                     None if !reading.ends_at_a_change && lock(reading.sieve).is_full() => {
                         reading.sifted.ended_at = Some(header.end);
                         return Ok(true);
@@ -223,12 +235,14 @@ impl<D: Disk> Compactor<D> {
             }
             let read = walk.take_read();
             reading.sifted.bytes += read;
-            self.pace(read + written, reading.stops).await?;
+            self.pace(read + written, reading).await?;
+            walk.set_stride(self.stride);
+            output.iter_mut().for_each(|output| output.set_stride(self.stride));
         }
     }
 
     /// Writes what is left of a group into a file of its own.
-    async fn rewrite(&mut self, group: &Group, sieve: &SharedSieve, stops: &AtomicBool) -> Result<Compacted, Ended> {
+    async fn rewrite(&mut self, group: &Group, reading: Reading<'_>) -> Result<Compacted, Ended> {
         let Some(first) = group.inputs.first() else { return Err(Ended::Stopped) };
         // Two that want the same segments get files of their own, and one of them finds that they have changed.
         let beside = (first.uid, first.generation);
@@ -237,7 +251,7 @@ impl<D: Disk> Compactor<D> {
                 .await
                 .map_err(Ended::Failed)?;
         let file = (&successor, file, directory);
-        let (sifted, inputs, footer, size) = self.write_anew(group, file, sieve, stops).await?;
+        let (sifted, inputs, footer, size) = self.write_anew(group, file, reading).await?;
         Ok(Compacted::Written(Box::new(Written { successor, sifted, inputs, footer, size })))
     }
 
@@ -245,17 +259,16 @@ impl<D: Disk> Compactor<D> {
         &mut self,
         group: &Group,
         (successor, file, directory): (&Successor, File, Directory),
-        sieve: &SharedSieve,
-        stops: &AtomicBool,
+        mut reading: Reading<'_>,
     ) -> Result<(Sifted, usize, SegmentFooter, u64), Ended> {
         let Some(first) = group.inputs.first() else { return Err(Ended::Stopped) };
         let (base, segment) = (first.base, first.segment.clone());
         let (uid, generation) = (successor.uid, successor.generation);
         // As much as all of it takes, the index and what it is padded with.
         let bytes = group.bytes + group.bytes / 64 + 4 * BLOCK as u64;
-        self.allocate((&file, uid), bytes.next_multiple_of(BLOCK as u64), stops).await?;
-        let mut output = Output::new(self.disk.clone(), file, uid, base).in_strides(self.stride);
-        let mut reading = Reading::new(sieve, stops);
+        self.allocate((&file, uid), bytes.next_multiple_of(BLOCK as u64), reading.stops).await?;
+        let mut output = Output::new(self.disk.clone(), file, uid, base);
+
         let (mut inputs, mut end) = (0, base);
         for target in &group.inputs {
             let loaded = self.load(target).await?;
@@ -278,6 +291,7 @@ impl<D: Disk> Compactor<D> {
             size,
             look_ahead,
         };
+        self.permit = None;
         let (footer, size) = output.finish((end, group.sealed_at_ms), None, header).await?;
         // Without its name the file could be gone when the manifest knows it.
         transfer::sync_directory(&self.disk, &directory).await?;
@@ -289,7 +303,7 @@ impl<D: Disk> Compactor<D> {
     async fn allocate(&self, (file, uid): (&File, Uid), bytes: u64, stops: &AtomicBool) -> Result<(), Ended> {
         let begun_ns = self.disk.now().boot_ns;
         loop {
-            match transfer::allocate(&self.disk, file, bytes).await {
+            match crate::segment::preallocate(&self.disk, file, bytes).await {
                 Err(error) if error.is_full() => {}
                 allocated => return Ok(allocated?),
             }
@@ -307,32 +321,26 @@ impl<D: Disk> Compactor<D> {
         }
     }
 
-    /// Counts what was read and written, and rests after each piece of it.
-    async fn pace(&mut self, bytes: u64, stops: &AtomicBool) -> Result<(), Ended> {
+    fn choose_stride(&mut self) {
+        let is_paced = self.exchange.scheduler.is_paced(Class::Compaction, self.disk.now().boot_ns);
+        self.stride = if is_paced { Stride::SHORT } else { Stride::LONG };
+    }
+
+    /// Counts transferred bytes, and waits for the scheduler after each piece.
+    async fn pace(&mut self, bytes: u64, reading: &Reading<'_>) -> Result<(), Ended> {
         self.owed += bytes;
         if self.owed < self.stride.piece as u64 {
             return Ok(());
         }
-        if stops.load(Ordering::Relaxed) || self.exchange.compactions.is_closed() {
-            return Err(Ended::Stopped);
-        }
-        let now_ns = self.disk.now().boot_ns;
-        self.pacer.look(&self.exchange.latencies, now_ns);
-        // What it took counts: a piece that was slow by itself is not followed by a rest.
-        self.pacer.went(self.begun_ns, std::mem::take(&mut self.owed));
-        self.begun_ns = now_ns.max(self.pacer.next_ns());
-        match self.begun_ns.saturating_sub(now_ns) {
-            // Whatever else this thread does has its turn.
-            0 => transfer::submit().await,
-            mut rest_ns => {
-                while rest_ns > 0 && !stops.load(Ordering::Relaxed) && !self.exchange.compactions.is_closed() {
-                    let part_ns = rest_ns.min(REST_NS);
-                    transfer::sleep(&self.disk, Duration::from_nanos(part_ns)).await?;
-                    rest_ns -= part_ns;
-                }
-            }
-        }
-        Ok(())
+        self.choose_stride();
+        let is_stopped = || reading.stops.load(Ordering::Relaxed) || self.exchange.compactions.is_closed();
+        // Erasure has a deadline, so compaction's cap does not apply.
+        let class = if reading.erase_below.is_some() { Class::Removal } else { Class::Compaction };
+        self.permit = None;
+        transfer::submit().await;
+        self.permit =
+            Some(self.exchange.scheduler.admit(&self.disk, class, std::mem::take(&mut self.owed), is_stopped).await);
+        if is_stopped() { Err(Ended::Stopped) } else { Ok(()) }
     }
 }
 
@@ -345,11 +353,13 @@ struct Reading<'a> {
     from: Offset,
     /// It ends at the first batch that does not stay as it is.
     ends_at_a_change: bool,
+    /// If set, decides instead of the sieve.
+    erase_below: Option<Offset>,
 }
 
 impl<'a> Reading<'a> {
     fn new(sieve: &'a SharedSieve, stops: &'a AtomicBool) -> Reading<'a> {
-        Reading { sieve, stops, sifted: Sifted::default(), from: Offset(0), ends_at_a_change: false }
+        Reading { sieve, stops, sifted: Sifted::default(), from: Offset(0), ends_at_a_change: false, erase_below: None }
     }
 }
 

@@ -6,7 +6,7 @@ use super::scrubber::{ScrubAsked, ScrubbedSoFar};
 use crate::removal::pool::spares::Spares;
 use crate::removal::reclaim::going::{Going, Outgoing};
 use crate::removal::space::gauge::Gauge;
-use crate::removal::throttle::latencies::Latencies;
+use crate::scheduler::Scheduler;
 use std::fmt;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -20,14 +20,18 @@ pub struct Exchange {
     pub scrubs: Inbox<ScrubAsked>,
     /// Sealed segments to read for a sieve, and to write anew.
     pub compactions: Inbox<CompactAsked>,
+    /// Rewrites for `erase_within`, which must not queue behind a compaction.
+    pub erasures: Inbox<CompactAsked>,
     /// Files on their way out.
     pub going: Arc<Going>,
     /// Files for new segments.
     pub spares: Spares,
-    /// How long commits took.
-    pub latencies: Latencies,
+    /// Paces background I/O.
+    pub scheduler: Arc<Scheduler>,
     /// How much room there is.
     pub gauge: Gauge,
+    /// When the idle removal thread must be polled again. A long sleep on its disk could not be cancelled.
+    wake_ns: std::sync::Mutex<Option<u64>>,
     /// What was done.
     pub done: Done,
     /// What was read again.
@@ -37,8 +41,12 @@ pub struct Exchange {
 impl Exchange {
     /// With these files for new segments.
     #[must_use]
-    pub fn new(spares: Spares) -> Exchange {
-        Exchange { spares, ..Exchange::default() }
+    pub fn new(spares: Spares, scheduler: Arc<Scheduler>) -> Exchange {
+        Exchange { spares, scheduler, ..Exchange::default() }
+    }
+
+    pub(crate) fn wake_ns(&self) -> std::sync::MutexGuard<'_, Option<u64>> {
+        self.wake_ns.lock().unwrap_or_else(std::sync::PoisonError::into_inner)
     }
 
     /// Nothing is taken in any more.
@@ -47,6 +55,7 @@ impl Exchange {
         self.inbox.close();
         self.scrubs.close();
         self.compactions.close();
+        self.erasures.close();
     }
 
     /// Room on the disk was used, or, with `refused`, was wanted and not there: how much is left is looked at soon.

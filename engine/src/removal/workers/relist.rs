@@ -35,7 +35,11 @@ fn struck_out(state: &State, given: &Given) -> Vec<SegmentId> {
     if record.reason != ReleaseReason::Orphan || now.is_none_or(|now| now.generation >= record.generation) {
         return Vec::new();
     }
-    let behind = log.into_iter().flat_map(|log| log.segments.range(segment.seq..)).skip(1).take(INPUTS_MAX - 1);
+    let behind = log
+        .into_iter()
+        .flat_map(|log| log.segments.iter().skip_while(|(seq, _)| **seq < segment.seq))
+        .skip(1)
+        .take(INPUTS_MAX - 1);
     behind.map(|(seq, _)| SegmentId { seq: *seq, ..segment.clone() }).collect()
 }
 

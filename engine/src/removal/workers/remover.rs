@@ -1,11 +1,13 @@
 //! The remover: takes what the shards give up, and gives it to the pool or back to the file system, on a disk of its own.
 //!
 //! What can be used again goes first: that costs a block and a rename, and appends wait for it. All else is shrunk in steps at the rate
-//! that the governor allows, unlinked in batches, and forgotten by the manifest when the names are durably gone. Between two steps it looks for
+//! that the scheduler allows, unlinked in batches, and forgotten by the manifest when the names are durably gone. Between two steps it looks for
 //! what came in. What fails is put off, for longer each time, and keeps nothing else waiting.
 
 use super::exchange::Exchange;
-use super::scrubber::Scrubber;
+use crate::scheduler::{Class, Permit};
+use std::task::Poll;
+
 use super::settings::Settings;
 use super::watch::Watch;
 use crate::format::manifest::Edit;
@@ -16,14 +18,12 @@ use crate::removal::pool::spares::Spare;
 use crate::removal::reclaim::going::Outgoing;
 use crate::removal::reclaim::release::{self, Doomed, Found, Removing, Taken};
 use crate::removal::reclaim::trash::{self, Removed};
-use crate::removal::space::pressure::{self, Stage};
-use crate::removal::throttle::governor::Governor;
+use crate::removal::space::pressure::{self};
 use futures_util::future::{Either, join_all, select};
 use std::collections::VecDeque;
 use std::pin::pin;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
-use std::task::Poll;
 use std::time::Duration;
 use strandline_disk::{Directory, Disk, DiskError, transfer};
 
@@ -31,7 +31,7 @@ use strandline_disk::{Directory, Disk, DiskError, transfer};
 const RECYCLED_AT_ONCE: usize = 16;
 /// So many orphans share a sync of the trash, and an edit, at most.
 const EMPTIED_AT_ONCE: usize = 4_096;
-/// What each name of an orphan costs of the rate at least, in bytes: an unlink takes its time however small the file is.
+/// What each name costs of the rate at least, in bytes: an unlink takes its time however small the file is.
 const NAME_BYTES: u64 = 64 << 10;
 /// After so many bytes that were cut off a file it is synced: discards follow the commits of the journal, and would come in bursts.
 const SYNC_EVERY_BYTES: u64 = 16 << 20;
@@ -39,8 +39,8 @@ const SYNC_EVERY_BYTES: u64 = 16 << 20;
 const RETRY_FIRST: Duration = Duration::from_secs(1);
 const RETRY_MAX: Duration = Duration::from_secs(300);
 
-/// How long it looks at the commits before it frees bytes.
-const CALM_LOOK: Duration = Duration::from_millis(200);
+/// Recycling is paced only while the pool has this many files.
+const STOCKED_FILES: usize = 4;
 
 /// Is told of flushes that failed.
 pub type Alarm = Box<dyn Fn(&DiskError)>;
@@ -53,7 +53,6 @@ pub struct Remover<D: Disk> {
     exchange: Arc<Exchange>,
     settings: Settings,
     alarm: Alarm,
-    governor: Governor,
     watch: Watch<D>,
     /// Files to be unlinked, the first of them opened, and those of them that need no more shrinking.
     backlog: VecDeque<Attempt>,
@@ -64,12 +63,12 @@ pub struct Remover<D: Disk> {
     emptied: Vec<Attempt>,
     /// Files that rest after an attempt that failed.
     later: Vec<(u64, Attempt)>,
-    scrubber: Scrubber<D>,
-    /// Something is being removed.
-    busy: bool,
-    /// When the next step may come, and how much was cut off since the last sync.
-    next_ns: u64,
+    /// Since when there has been something to remove.
+    busy_since_ns: Option<u64>,
+    /// Bytes cut off since the last sync.
     unsynced: u64,
+    /// When `aside/` is next checked, and the files that were there the last time.
+    repaired: (u64, Vec<crate::id::Uid>),
 }
 
 /// A file, and how often its removal has failed.
@@ -89,9 +88,8 @@ impl<D: Disk> Remover<D> {
         settings: Settings,
         alarm: Alarm,
     ) -> Remover<D> {
-        let governor = Governor::new(settings.allowed);
         let watch = Watch::new(disk.clone(), store, exchange.clone(), settings.room);
-        let scrubber = Scrubber::new(disk.clone(), exchange.clone(), settings.scrub());
+
         Remover {
             disk,
             edits,
@@ -99,7 +97,6 @@ impl<D: Disk> Remover<D> {
             exchange,
             settings,
             alarm,
-            governor,
             watch,
             backlog: VecDeque::new(),
             opened: VecDeque::new(),
@@ -107,10 +104,9 @@ impl<D: Disk> Remover<D> {
             trash: None,
             emptied: Vec::new(),
             later: Vec::new(),
-            scrubber,
-            busy: false,
-            next_ns: 0,
+            busy_since_ns: None,
             unsynced: 0,
+            repaired: Default::default(),
         }
     }
 
@@ -128,6 +124,8 @@ impl<D: Disk> Remover<D> {
     async fn work(&mut self) -> Result<(), ManifestError> {
         loop {
             self.wait().await;
+            *self.exchange.wake_ns() = None;
+            self.erase_repaired().await;
             self.watch_the_room().await;
             self.take_in().await?;
             if self.exchange.inbox.is_closed() {
@@ -135,10 +133,19 @@ impl<D: Disk> Remover<D> {
             }
             if self.has_work() {
                 self.free_some().await?;
-            } else {
-                self.scrubber.work().await;
             }
             self.say();
+        }
+    }
+
+    /// With `erase_within`, deletes the originals that repairs have kept, after one to two steps.
+    async fn erase_repaired(&mut self) {
+        let Some(step) = self.settings.erase_step.filter(|_| self.repaired.0 <= self.now_ns()) else { return };
+        // Files from before this open are due at once.
+        self.repaired.0 = if self.repaired.0 == 0 { 1 } else { self.now_ns() + step.as_nanos() as u64 };
+        match crate::segment::aside::erase(&self.disk, &self.repaired.1).await {
+            Ok(others) => self.repaired.1 = others,
+            Err(error) => tracing::warn!(%error, "erase_within: cannot delete the original of a repaired segment"),
         }
     }
 
@@ -156,9 +163,12 @@ impl<D: Disk> Remover<D> {
         if let Err(error) = self.watch.look().await {
             (self.alarm)(&error);
         }
-        if let Some(rate_min) = pressure::rate_min(self.exchange.gauge.stage(), self.settings.allowed.rate_min) {
-            self.governor.set_rate_min(rate_min);
-        }
+        let Settings { governed, rate_min, erase_step, .. } = self.settings;
+        let busy = Duration::from_nanos(self.busy_since_ns.map_or(0, |since_ns| self.now_ns() - since_ns));
+        let is_paced = governed && erase_step.is_none_or(|step| busy < step);
+        let rate_min = pressure::rate_min(self.exchange.gauge.stage(), rate_min).filter(|_| is_paced);
+        self.exchange.scheduler.set_rate_min(Class::Removal, rate_min);
+        self.exchange.spares.expire(self.now_ns());
         if self.watch.has_work() {
             self.say(); // Whoever looks sees at once that there is something to do.
         }
@@ -169,22 +179,20 @@ impl<D: Disk> Remover<D> {
         if self.has_work() || self.watch.due_ns().is_some_and(|due_ns| due_ns <= self.now_ns()) {
             return;
         }
-        if std::mem::take(&mut self.busy) {
-            self.governor.end(self.exchange.latencies.seen());
+        if self.busy_since_ns.take().is_some() {
             self.say();
         }
         let exchange = self.exchange.clone();
-        // While one segment is read the next is not asked after: what waits would be ready over and over.
-        let is_scrubbing = self.scrubber.rests_for().is_some();
-        let ready = pin!(std::future::poll_fn(move |context| {
-            let is_ready = exchange.inbox.poll_ready(context).is_ready();
-            let is_asked = !is_scrubbing && exchange.scrubs.poll_ready(context).is_ready();
-            if is_ready || is_asked { Poll::Ready(()) } else { Poll::Pending }
+        let erase_ns = self.settings.erase_step.map(|_| self.repaired.0);
+        let (disk, wake_ns) = (&self.disk, exchange.spares.next_expiry_ns().into_iter().chain(erase_ns).min());
+        *exchange.wake_ns() = wake_ns;
+        let ready = pin!(std::future::poll_fn(move |context| match wake_ns {
+            Some(wake_ns) if wake_ns <= disk.now().boot_ns => Poll::Ready(()),
+            _ => exchange.inbox.poll_ready(context),
         }));
         let due = self.later.iter().map(|(at_ns, _)| *at_ns).chain(self.watch.due_ns()).min();
         let retry = due.map(|at_ns| Duration::from_nanos(at_ns.saturating_sub(self.now_ns())));
-        let scrub = self.scrubber.rests_for();
-        match retry.into_iter().chain(scrub).min() {
+        match retry {
             None => ready.await,
             Some(rest) => match select(ready, pin!(transfer::sleep(&self.disk, rest))).await {
                 Either::Left(_) | Either::Right(_) => {}
@@ -205,10 +213,21 @@ impl<D: Disk> Remover<D> {
                 _ => self.backlog.push_back(attempt),
             }
             if quick.len() == RECYCLED_AT_ONCE {
-                self.look_at(std::mem::take(&mut quick)).await?;
+                self.recycle_paced(std::mem::take(&mut quick)).await?;
             }
         }
-        self.look_at(quick).await
+        self.recycle_paced(quick).await
+    }
+
+    async fn recycle_paced(&mut self, attempts: Vec<Attempt>) -> Result<(), ManifestError> {
+        let bytes = attempts.iter().flat_map(|attempt| attempt.file.given.blocks).map(|blocks| blocks.size).sum();
+        if bytes == 0 {
+            return Ok(());
+        }
+        let Exchange { scheduler, spares, inbox, .. } = &*self.exchange;
+        let is_urgent = || spares.count().0 < STOCKED_FILES || inbox.is_closed();
+        let _permit = scheduler.admit(&self.disk, Class::Recycling, bytes, is_urgent).await;
+        self.look_at(attempts).await
     }
 
     /// Looks at files, and does at once what makes them spare ones.
@@ -278,20 +297,20 @@ impl<D: Disk> Remover<D> {
             give_back(&spared);
             return Err(error);
         }
-        spared.into_iter().for_each(|(_, spare)| self.exchange.spares.put(spare));
+        spared.into_iter().for_each(|(_, spare)| self.exchange.spares.put(spare, self.now_ns()));
         Ok(())
     }
 
     /// One step of freeing bytes: opens some files, or cuts a piece off one, or unlinks those that are small by now.
     async fn free_some(&mut self) -> Result<(), ManifestError> {
-        if !std::mem::replace(&mut self.busy, true) || self.governor.wants_calm(self.now_ns()) {
-            self.look_before().await;
-        }
-        let step = if self.settings.governed { self.governor.step_bytes() } else { u64::MAX };
+        let now_ns = self.now_ns();
+        self.busy_since_ns.get_or_insert(now_ns);
+        let step =
+            if self.settings.governed { self.exchange.scheduler.piece_bytes(Class::Removal, now_ns) } else { u64::MAX };
         if self.watch.has_work() {
-            match self.watch.give_back(step).await {
-                Ok(freed) => self.pace(freed).await,
-                Err(error) => (self.alarm)(&error),
+            let _permit = self.admit(step).await;
+            if let Err(error) = self.watch.give_back(step).await {
+                (self.alarm)(&error);
             }
             return Ok(());
         }
@@ -299,7 +318,7 @@ impl<D: Disk> Remover<D> {
             return self.forget_emptied().await;
         }
         if self.opened.is_empty() && self.shrunk.is_empty() {
-            let next = self.backlog.len().min(self.settings.batch);
+            let next = self.backlog.len().min(self.settings.batch).min((step / NAME_BYTES) as usize);
             let attempts = self.backlog.drain(..next).collect();
             self.look_at(attempts).await?;
         }
@@ -310,26 +329,22 @@ impl<D: Disk> Remover<D> {
             }
             next => {
                 self.shrunk.extend(next.map(|(attempt, doomed)| (attempt, Some(doomed))));
-                let bytes: u64 = self.shrunk.iter().flat_map(|(_, doomed)| doomed).map(|doomed| doomed.bytes).sum();
+                let bytes: u64 = self
+                    .shrunk
+                    .iter()
+                    .flat_map(|(_, doomed)| doomed)
+                    .map(|doomed| doomed.bytes.max((doomed.files() + 1) * NAME_BYTES))
+                    .sum();
                 let is_enough = self.shrunk.len() >= self.settings.batch || bytes >= step;
                 if is_enough || self.opened.is_empty() { self.unlink(bytes).await } else { Ok(()) }
             }
         }
     }
 
-    /// Looks for a moment what commits take while nothing is removed: what they took long ago may have been other work.
-    async fn look_before(&mut self) {
-        if self.settings.governed && self.exchange.gauge.stage() < Stage::Hard {
-            self.governor.end(self.exchange.latencies.seen());
-            let _ = transfer::sleep(&self.disk, CALM_LOOK).await;
-        }
-        self.governor.begin(self.exchange.latencies.seen(), self.now_ns());
-    }
-
     async fn shrink(&mut self, attempt: Attempt, mut doomed: Doomed, step: u64) {
-        let from_ns = self.now_ns();
+        let _permit = self.admit(step).await;
         let shrunk = doomed.shrink(&self.disk, step).await;
-        self.governor.stepped(step, self.now_ns().saturating_sub(from_ns));
+
         self.unsynced += step;
         let result = match (shrunk, &doomed.file) {
             (Ok(freed), Some(file)) if self.unsynced >= SYNC_EVERY_BYTES => {
@@ -342,7 +357,6 @@ impl<D: Disk> Remover<D> {
             Ok(freed) => {
                 self.exchange.done.bytes.fetch_add(freed, Ordering::Relaxed);
                 self.opened.push_front((attempt, doomed));
-                self.pace(freed).await;
             }
             Err(error) => self.put_off(attempt, &error),
         }
@@ -350,19 +364,19 @@ impl<D: Disk> Remover<D> {
 
     /// Unlinks what is small enough, makes that durable, and has the manifest forget it.
     async fn unlink(&mut self, bytes: u64) -> Result<(), ManifestError> {
-        let disk = &self.disk;
+        let (disk, permit) = (&self.disk, self.admit(bytes).await);
         let unlinked = join_all(std::mem::take(&mut self.shrunk).into_iter().map(|(attempt, doomed)| async move {
             let Some(mut doomed) = doomed else { return (attempt, (0, 0), Ok(Taken::Directory)) };
             let taken = doomed.unlink(disk).await;
             (attempt, (doomed.files(), doomed.bytes), taken)
         }));
-        let (mut gone, mut stays, mut freed, mut names) = (Vec::new(), Vec::new(), 0, 0);
+        let (mut gone, mut stays, mut freed) = (Vec::new(), Vec::new(), 0);
         for (attempt, (files, bytes), taken) in unlinked.await {
             match taken {
                 Ok(_) if attempt.file.orphan.is_some() => {
                     self.exchange.done.files.fetch_add(files, Ordering::Relaxed);
                     self.exchange.done.bytes.fetch_add(bytes, Ordering::Relaxed);
-                    names += files + 1;
+
                     self.emptied.push(attempt);
                 }
                 Ok(taken) => {
@@ -376,11 +390,8 @@ impl<D: Disk> Remover<D> {
                 Err(error) => self.put_off(attempt, &error),
             }
         }
-        let bytes = bytes.max(names * NAME_BYTES);
+        drop(permit);
         if gone.is_empty() {
-            if names > 0 {
-                self.pace(bytes).await;
-            }
             return Ok(());
         }
         // Without these syncs the names could come back after the manifest has forgotten them.
@@ -395,7 +406,7 @@ impl<D: Disk> Remover<D> {
         self.exchange.done.bytes.fetch_add(freed, Ordering::Relaxed);
         drop(gone);
         self.watch.note_room();
-        self.pace(bytes).await;
+
         Ok(())
     }
 
@@ -500,20 +511,8 @@ impl<D: Disk> Remover<D> {
         forgotten
     }
 
-    /// Rests after so many bytes were freed, as the governor says.
-    async fn pace(&mut self, bytes: u64) {
-        if !self.settings.governed || self.exchange.gauge.stage() == Stage::Hard {
-            return;
-        }
-        let now_ns = self.now_ns();
-        if self.governor.wants_to_look(now_ns) {
-            self.governor.look(self.exchange.latencies.seen(), now_ns);
-        }
-        // The time that the step itself took counts.
-        let pause_ns = self.governor.pause(bytes).as_nanos() as u64;
-        self.next_ns = self.next_ns.max(now_ns.saturating_sub(pause_ns)).saturating_add(pause_ns);
-        // A sleep that fails makes it a little faster for once.
-        let _ = transfer::sleep(&self.disk, Duration::from_nanos(self.next_ns.saturating_sub(now_ns))).await;
+    async fn admit(&self, bytes: u64) -> Permit<D> {
+        self.exchange.scheduler.admit(&self.disk, Class::Removal, bytes, || self.exchange.inbox.is_closed()).await
     }
 
     /// Says in numbers how far it has come.
@@ -524,8 +523,9 @@ impl<D: Disk> Remover<D> {
         let done = &self.exchange.done;
         done.waiting.store(waiting as u64, Ordering::Relaxed);
         done.resting.store(self.later.len() as u64, Ordering::Relaxed);
-        done.held_back.store(self.governor.held_back(), Ordering::Relaxed);
-        done.rate.store(self.governor.rate(), Ordering::Relaxed);
+        let (rate, held_back) = self.exchange.scheduler.progress(Class::Removal);
+        done.held_back.store(held_back, Ordering::Relaxed);
+        done.rate.store(rate, Ordering::Relaxed);
     }
 
     fn now_ns(&self) -> u64 {

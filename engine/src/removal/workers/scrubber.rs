@@ -1,19 +1,15 @@
-//! Scrubber: reads segments again, where somebody asked for it, at a rate that appends do not notice. It goes when nothing is to be removed, a
-//! piece at a time, and writes nothing.
+//! Verifies sealed segments on request, a piece at a time. It writes nothing.
 
 use super::exchange::Exchange;
 use crate::error::VerbError;
 use crate::pending::Answer;
-use crate::removal::throttle::pacer::{Pace, Pacer};
+use crate::scheduler::Class;
 use crate::segment::scrub::{Found, Scrub, Step, Target};
 use std::fmt;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::time::Duration;
-use strandline_disk::{Disk, DiskError};
 
-/// What is read at once, in bytes. An append that meets a piece waits for it, however small: few large ones are met by few.
-const PIECE: u64 = 1 << 20;
+use strandline_disk::{Disk, DiskError};
 
 /// What a segment that was read again answers.
 pub type ScrubAnswer = Result<Found, VerbError>;
@@ -84,72 +80,31 @@ impl ScrubbedSoFar {
     }
 }
 
-/// Reads one segment at a time.
-pub(super) struct Scrubber<D: Disk> {
-    disk: D,
-    exchange: Arc<Exchange>,
-    pacer: Pacer,
-    at_work: Option<(Scrub, Answer<ScrubAnswer>)>,
-    /// A segment is wanted: the governor looks what commits take until the first piece.
-    asked: Option<ScrubAsked>,
+/// Serves requests until the store closes.
+pub(super) async fn run<D: Disk>(disk: D, exchange: Arc<Exchange>) {
+    while !exchange.scrubs.is_closed() {
+        std::future::poll_fn(|context| exchange.scrubs.poll_ready(context)).await;
+        while let Some(ScrubAsked { target, answer }) = exchange.scrubs.take() {
+            let Some(result) = scrub(&disk, &exchange, target).await.transpose() else { return };
+            answer.give(result.map_err(VerbError::from));
+        }
+    }
 }
 
-impl<D: Disk> Scrubber<D> {
-    /// Begins with nothing.
-    pub(super) fn new(disk: D, exchange: Arc<Exchange>, pace: Pace) -> Scrubber<D> {
-        Scrubber { disk, exchange, pacer: Pacer::new(pace), at_work: None, asked: None }
-    }
-
-    /// How long it rests until its next piece; `None` while it has nothing to read.
-    pub(super) fn rests_for(&self) -> Option<Duration> {
-        let has_work = self.at_work.is_some() || self.asked.is_some();
-        has_work.then(|| Duration::from_nanos(self.pacer.next_ns().saturating_sub(self.now_ns())))
-    }
-
-    /// Reads a piece, when it is time for one.
-    pub(super) async fn work(&mut self) {
-        if self.at_work.is_none() && self.asked.is_none() {
-            self.asked = self.exchange.scrubs.take();
-            match self.asked {
-                Some(_) => self.pacer.look_first(&self.exchange.latencies, self.disk.now().boot_ns),
-                None => return self.pacer.rest(&self.exchange.latencies),
-            }
-        }
-        if self.pacer.next_ns() > self.now_ns() {
-            return;
-        }
-        let result = self.step().await;
-        if let Err(error) = result {
-            let answer = self.at_work.take().map(|(_, answer)| answer);
-            if let Some(answer) = answer.or(self.asked.take().map(|asked| asked.answer)) {
-                answer.give(Err(error.into()));
-            }
+/// `None` if the store closed meanwhile.
+async fn scrub<D: Disk>(disk: &D, exchange: &Exchange, target: Target) -> Result<Option<Found>, DiskError> {
+    let (mut left, is_closed) = (target.size, || exchange.scrubs.is_closed());
+    let mut scrub = Scrub::begin(disk, target).await?;
+    while !is_closed() {
+        let piece = exchange.scheduler.piece_bytes(Class::Scrub, disk.now().boot_ns);
+        let _permit = exchange.scheduler.admit(disk, Class::Scrub, piece.min(left), is_closed).await;
+        let step = scrub.step(disk, piece as usize).await?;
+        let (Step::More(bytes) | Step::Done(bytes, _)) = step;
+        left = left.saturating_sub(bytes);
+        exchange.scrubbed.bytes.fetch_add(bytes, Ordering::Relaxed);
+        if let Step::Done(_, found) = step {
+            return Ok(Some(found));
         }
     }
-
-    async fn step(&mut self) -> Result<(), DiskError> {
-        self.pacer.look(&self.exchange.latencies, self.disk.now().boot_ns);
-        if let Some(asked) = &self.asked {
-            let scrub = Scrub::begin(&self.disk, asked.target.clone()).await?;
-            self.at_work = self.asked.take().map(|asked| (scrub, asked.answer));
-        }
-        let Some((scrub, _)) = &mut self.at_work else { return Ok(()) };
-        let from_ns = self.disk.now().boot_ns;
-        let bytes = match scrub.step(&self.disk, PIECE as usize).await? {
-            Step::More(bytes) => bytes,
-            Step::Done(bytes, found) => {
-                if let Some((_, answer)) = self.at_work.take() {
-                    answer.give(Ok(found));
-                }
-                bytes
-            }
-        };
-        self.exchange.scrubbed.bytes.fetch_add(bytes, Ordering::Relaxed);
-        self.pacer.went(from_ns, bytes);
-        Ok(())
-    }
-
-    fn now_ns(&self) -> u64 {
-        self.disk.now().boot_ns
-    }
+    Ok(None)
 }

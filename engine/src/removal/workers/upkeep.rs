@@ -22,8 +22,11 @@ pub async fn upkeep<D: Disk>(
     settings: Settings,
     alarm: Alarm,
 ) -> Result<(), ManifestError> {
-    let compactor = Compactor::new(disk.clone(), (store, edits.clone()), exchange.clone(), settings.compaction());
-    let remover = Remover::new(disk, (store, edits), exchange, settings, alarm);
+    let [compactor, eraser] = [&exchange.compactions, &exchange.erasures]
+        .map(|inbox| Compactor::new(disk.clone(), (store, edits.clone()), exchange.clone()).run(inbox));
+    let scrubs = super::scrubber::run(disk.clone(), exchange.clone());
+
+    let remover = Remover::new(disk, (store, edits), exchange.clone(), settings, alarm);
     // The one ends what the other waits for.
-    join(remover.run(), compactor.run()).await.0
+    join(remover.run(), join(join(compactor, eraser), scrubs)).await.0
 }

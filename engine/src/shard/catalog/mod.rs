@@ -61,8 +61,14 @@ impl<D: Disk> Catalog<D> {
     }
 
     /// Handles a command that concerns no single log.
-    pub fn handle(&self, cx: &Context<D>, command: Command) {
+    pub fn handle(&mut self, cx: &Context<D>, command: Command) {
         match command {
+            Command::Checkpoint { answer, admitted } => {
+                let done = self.manifest.request_checkpoint();
+                cx.spawn_detached(async move {
+                    admitted.answer(answer, done.await.map_or(Err(VerbError::Closed), |done| Ok(done?)))
+                });
+            }
             Command::DeleteDirectory { name, answer, admitted } => {
                 drop(admitted);
                 self.delete_stray(cx, name, answer);

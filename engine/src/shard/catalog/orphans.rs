@@ -4,9 +4,9 @@ use super::quarantine::{awaiting_removal, claim_directory};
 use super::{Catalog, CatalogCompletion};
 use crate::error::OrphanError;
 use crate::format::manifest::Edit;
-use crate::id::{LogId, SegmentId, Uid};
+use crate::id::Uid;
 use crate::layout;
-use crate::manifest::state::{ReleasedRecord, State};
+use crate::manifest::state::{ListedFiles, ReleasedRecord, State};
 use crate::pending::Answer;
 use crate::removal::pool::syncs::Syncs;
 use crate::removal::reclaim::going::Outgoing;
@@ -15,18 +15,13 @@ use crate::removal::reclaim::trash;
 use crate::removal::reclaim::trash::{Orphan, Removed};
 use crate::shard::context::Context;
 use crate::shard::protocol::{HeldRecord, LetGo, Listed, OrphanAnswer, OrphanAsked};
-use std::collections::HashSet;
-use std::ops::Bound;
 use std::sync::Arc;
 use strandline_disk::{Disk, Errno, Name};
-
-/// About how many segments one response lists, so that the shard is not held up.
-const PAGE_SEGMENTS: usize = 4_096;
 
 impl<D: Disk> Catalog<D> {
     pub(super) fn handle_orphans(&self, cx: &Context<D>, request: OrphanAsked) {
         match request {
-            OrphanAsked::Listed { after, answer } => answer.give(Ok(self.list_segments(cx, after.as_ref()))),
+            OrphanAsked::Listed { answer } => answer.give(Ok(self.list_segments(cx))),
             OrphanAsked::Held { answer } => answer.give(Ok(held_records(self.manifest.state()))),
             OrphanAsked::GiveUp { directories, hold_until_ms, answer } => {
                 self.quarantine(cx, directories, hold_until_ms.max(1), answer)
@@ -36,23 +31,10 @@ impl<D: Disk> Catalog<D> {
         }
     }
 
-    fn list_segments(&self, cx: &Context<D>, after: Option<&LogId>) -> Listed {
-        let (state, mut listed) =
-            (self.manifest.state(), Listed { store: cx.store, whole: !cx.siblings.degraded, ..Listed::default() });
-        if after.is_none() {
-            (listed.making, listed.leaving) = (cx.siblings.claimed(), awaiting_removal(state).cloned().collect());
-        }
-        for (log, record) in
-            state.logs.range::<LogId, _>((after.map_or(Bound::Unbounded, Bound::Excluded), Bound::Unbounded))
-        {
-            let segments = record.segments.iter();
-            listed.segments.extend(segments.map(|(seq, file)| (SegmentId { log: log.clone(), seq: *seq }, file.uid)));
-            if listed.segments.len() >= PAGE_SEGMENTS {
-                listed.next = Some(log.clone());
-                break;
-            }
-        }
-        listed
+    fn list_segments(&self, cx: &Context<D>) -> Listed {
+        let state = self.manifest.state();
+        let (making, leaving) = (cx.siblings.claimed(), awaiting_removal(state).cloned().collect());
+        Listed { store: cx.store, whole: !cx.siblings.degraded, segments: ListedFiles::of(state), making, leaving }
     }
 
     fn quarantined(&self, uid: Uid) -> Option<&ReleasedRecord> {
@@ -83,7 +65,7 @@ impl<D: Disk> Catalog<D> {
 
     /// Permanently removes those of `uids` whose hold is over. The manifest lists each until it is gone.
     fn purge(&self, cx: &Context<D>, uids: Vec<Uid>, now_ms: u64, answer: Answer<OrphanAnswer<LetGo>>) {
-        let (live, siblings) = (Arc::new(self.manifest.state().uids().collect::<HashSet<Uid>>()), cx.siblings.clone());
+        let (live, siblings) = (Arc::new(ListedFiles::of(self.manifest.state())), cx.siblings.clone());
         let due = uids.into_iter().filter_map(|uid| {
             let record = self.quarantined(uid).filter(|record| record.hold_until_ms <= now_ms)?.clone();
             // Once taken, it cannot be restored.

@@ -5,9 +5,9 @@ use super::{Catalog, CatalogCompletion};
 use crate::config::sabotaged;
 use crate::error::{OrphanError, VerbError};
 use crate::format::manifest::{Edit, ReleaseReason};
-use crate::id::{LogId, SegmentId, Seq, StoreId, Uid};
+use crate::id::{SegmentId, StoreId, Uid};
 use crate::layout;
-use crate::manifest::state::{ReleasedRecord, State};
+use crate::manifest::state::{ListedFiles, ReleasedRecord, State};
 use crate::manifest::{Edits, ManifestError};
 use crate::pending::Answer;
 use crate::removal::pool::syncs::Syncs;
@@ -17,7 +17,9 @@ use crate::removal::reclaim::going::Outgoing;
 use crate::removal::reclaim::release::Given;
 use crate::removal::reclaim::trash;
 use crate::removal::reclaim::trash::Placed;
+use crate::scheduler::Class;
 use crate::shard::context::Context;
+use crate::shard::context::Env;
 use crate::shard::context::siblings::Claim;
 use crate::shard::core::Core;
 use crate::shard::protocol::{GivenUp, OrphanAnswer, Sighted};
@@ -29,6 +31,11 @@ use strandline_disk::{Access, Disk, EntryKind, Errno, Name, transfer};
 
 /// Directories inspected concurrently. Each may need two descriptors.
 const INSPECTED_AT_ONCE: usize = 16;
+
+/// Segments compared with them in one step.
+const STEP_SEGMENTS: usize = 2_048;
+/// What the scheduler charges for that, or for one inspection.
+const STEP_BYTES: u64 = 8 << 10;
 
 /// A directory claimed for quarantine.
 pub struct Claimed {
@@ -42,6 +49,8 @@ pub struct Inspected {
     claimed: Claimed,
     contents: Contents,
     ctime_ms: u64,
+    /// A listed segment whose file has the uid of one in the directory.
+    live: Option<(Uid, SegmentId)>,
 }
 
 /// A directory about to move to the trash.
@@ -92,13 +101,17 @@ impl<D: Disk> Catalog<D> {
         let occupies = |id: &SegmentId| state.lists(id) || released.contains(id);
         let claims: Each<_> =
             directories.into_iter().map(|(name, seen)| Ok((claim_directory(cx, &name, occupies)?, seen))).collect();
+        let listed = ListedFiles::of(state);
         cx.spawn(&self.mailbox, async move {
             let inspections = claims.into_iter().map(|claim| async {
                 let (claimed, seen) = claim?;
+                let _permit =
+                    env.siblings.removal.scheduler.admit(&env.disk, Class::Metadata, STEP_BYTES, || false).await;
                 let contents = inspect(&env.disk, &claimed.name, &seen, env.store).await?;
-                Ok(contents.map(|contents| Inspected { claimed, contents, ctime_ms: seen.ctime_ms }))
+                Ok(contents.map(|contents| Inspected { claimed, contents, ctime_ms: seen.ctime_ms, live: None }))
             });
-            let directories = stream::iter(inspections).buffered(INSPECTED_AT_ONCE).collect().await;
+            let mut directories = stream::iter(inspections).buffered(INSPECTED_AT_ONCE).collect().await;
+            find_live_files(&env, &listed, &mut directories).await;
             CatalogCompletion::Inspected { directories, hold_until_ms, answer }
         });
     }
@@ -112,10 +125,10 @@ impl<D: Disk> Catalog<D> {
         answer: QuarantineAnswer,
     ) {
         let (state, env) = (self.manifest.state(), cx.env());
-        let live = live_uids(state);
+
         let directories = directories.into_iter().map(|inspected| {
             let Some(inspected) = inspected? else { return Ok(None) };
-            check_orphan(state, &live, &inspected.claimed, &inspected.contents)?;
+            check_orphan(state, &inspected)?;
             depart(cx, state, inspected, hold_until_ms).map(Some)
         });
         let (directories, moves_first) = (directories.collect(), sabotaged!(cx.config, MoveBeforeEdit));
@@ -280,18 +293,24 @@ async fn inspect<D: Disk>(
     Ok(Some(contents))
 }
 
-fn live_uids(state: &State) -> HashMap<Uid, (&LogId, Seq)> {
-    let segments = state.logs.iter().flat_map(|(log, record)| record.segments.iter().map(move |of| (log, of)));
-    segments.map(|(log, (seq, record))| (record.uid, (log, *seq))).collect()
+/// Looks for the directories' uids among all listed segments, in steps.
+async fn find_live_files<D: Disk>(env: &Env<D>, listed: &ListedFiles, directories: &mut Each<Option<Inspected>>) {
+    let uids: HashSet<&Uid> =
+        directories.iter().flatten().flatten().flat_map(|inspected| &inspected.contents.uids).collect();
+    let mut live = HashMap::new();
+    for (count, (log, seq, uid)) in (1..).zip(listed.iter()).take_while(|_| !uids.is_empty()) {
+        if count % STEP_SEGMENTS == 0 {
+            drop(env.siblings.removal.scheduler.admit(&env.disk, Class::Metadata, STEP_BYTES, || false).await);
+        }
+        live.extend(uids.contains(&uid).then(|| (uid, SegmentId { log: log.clone(), seq })));
+    }
+    for inspected in directories.iter_mut().flatten().flatten() {
+        inspected.live = inspected.contents.uids.iter().find_map(|uid| Some((*uid, live.get(uid)?.clone())));
+    }
 }
 
 /// Rechecks the orphan against the current manifest.
-fn check_orphan(
-    state: &State,
-    live: &HashMap<Uid, (&LogId, Seq)>,
-    claimed: &Claimed,
-    contents: &Contents,
-) -> Result<(), OrphanError> {
+fn check_orphan(state: &State, Inspected { claimed, contents, live, .. }: &Inspected) -> Result<(), OrphanError> {
     let name = || claimed.name.as_str().to_owned();
     if let Some(segment) = claimed.readings.iter().find(|id| state.lists(id)) {
         return Err(OrphanError::Known { name: name(), segment: segment.clone() });
@@ -303,9 +322,8 @@ fn check_orphan(
             reason: format!("its file belongs to segment {}", header.segment),
         });
     }
-    if let Some((uid, (log, seq))) = contents.uids.iter().find_map(|uid| live.get_key_value(uid)) {
-        let segment = SegmentId { log: (*log).clone(), seq: *seq };
-        return Err(OrphanError::LiveUid { name: name(), uid: *uid, segment });
+    if let Some((uid, segment)) = live.clone() {
+        return Err(OrphanError::LiveUid { name: name(), uid, segment });
     }
     let departing = |uid: &&Uid| state.released.get(uid).is_some_and(|record| !trash::is_held(record));
     match contents.uids.iter().find(departing).and_then(|uid| state.released.get(uid)) {

@@ -79,8 +79,8 @@ impl Drop for Claim {
 
 impl Siblings {
     #[must_use]
-    pub fn new(spares: Spares) -> Siblings {
-        Siblings { removal: Arc::new(Exchange::new(spares)), ..Siblings::default() }
+    pub fn new(spares: Spares, scheduler: Arc<crate::scheduler::Scheduler>) -> Siblings {
+        Siblings { removal: Arc::new(Exchange::new(spares, scheduler)), ..Siblings::default() }
     }
 
     #[must_use]

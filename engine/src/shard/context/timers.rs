@@ -19,6 +19,8 @@ pub enum Timer {
     Close,
     /// Retry failed background work.
     Retry,
+    /// Erase trimmed batches that share a segment with live ones.
+    Erase,
 }
 
 #[derive(Debug, Default)]
@@ -44,7 +46,16 @@ impl Timers {
     }
 
     pub fn forget(&mut self, log: LogNumber) {
-        for timer in [Timer::Mark, Timer::Flush, Timer::Linger, Timer::Clean, Timer::Age, Timer::Close, Timer::Retry] {
+        for timer in [
+            Timer::Mark,
+            Timer::Flush,
+            Timer::Linger,
+            Timer::Clean,
+            Timer::Age,
+            Timer::Close,
+            Timer::Retry,
+            Timer::Erase,
+        ] {
             self.clear(log, timer);
         }
     }

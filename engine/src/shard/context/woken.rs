@@ -1,5 +1,6 @@
 //! A waker that sets a flag and, from another thread, also rings the doorbell.
 
+use std::cell::Cell;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::task::Wake;
@@ -14,12 +15,13 @@ pub struct Woken {
 }
 
 thread_local! {
-    static ME: u8 = const { 0 };
+    /// Set while this thread is in the application's event loop, where only the doorbell brings it back.
+    static IS_AWAY: Cell<bool> = const { Cell::new(false) };
 }
 
 /// An id that is unique among live threads.
 fn this_thread() -> usize {
-    ME.with(|me| std::ptr::from_ref(me).addr())
+    IS_AWAY.with(|flag| std::ptr::from_ref(flag).addr())
 }
 
 impl Woken {
@@ -40,6 +42,10 @@ impl Woken {
         self.woken.load(Ordering::Acquire)
     }
 
+    pub fn set_away(is_away: bool) {
+        IS_AWAY.set(is_away);
+    }
+
     pub fn set(&self) {
         self.woken.store(true, Ordering::Release);
     }
@@ -54,7 +60,7 @@ impl Wake for Woken {
         self.set();
         // The owner wakes its own tasks during a turn, while still flagged as sleeping. Ringing then would cost two
         // system calls per commit.
-        if this_thread() != self.owner {
+        if this_thread() != self.owner || IS_AWAY.get() {
             self.doorbell.ring();
         }
     }

@@ -33,7 +33,7 @@ impl<D: Disk> Runner<'_, D> {
     /// Describes `seqs` if they are adjacent, sealed and unpinned, and `basis` still holds.
     pub fn group(&mut self, seqs: &[Seq], basis: Basis) -> Option<Group> {
         let (failures, log) = (self.core.cx.siblings.failures.count(), self.log_mut());
-        let inputs = log.segments.closed().iter().skip_while(|closed| Some(&closed.id.seq) != seqs.first());
+        let inputs = log.segments.closed().range(log.segments.index_of(*seqs.first()?)?..);
         let (inputs, start) = (inputs.take(seqs.len()).collect::<Vec<_>>(), log.meta.start());
         let (first, last) = (inputs.first()?, inputs.last()?);
         // An empty segment may sit exactly at the start.
@@ -66,8 +66,7 @@ impl<D: Disk> Runner<'_, D> {
         if let Err(error) = env.check_flushes_since(group.failures) {
             return answer.give(Err(error));
         }
-        let old: Vec<Closed> =
-            log.segments.closed().iter().filter(|closed| seqs.contains(&closed.id.seq)).cloned().collect();
+        let old: Vec<Closed> = seqs.iter().filter_map(|seq| log.segments.get(*seq)).cloned().collect();
         let Some(next) = merged(&old, &written).filter(|_| unchanged) else { return answer.give(Ok(None)) };
         let mut edits = vec![Edit::Gone { uid: next.uid }, replaced(&next, &written.footer)];
         edits.extend(first_gap(&log.id, log.meta.cleaned()));
@@ -108,7 +107,7 @@ impl<D: Disk> Runner<'_, D> {
             self.log_mut().segments.push_front(next.clone());
         }
         self.install(next);
-        self.log_mut().segments.remove(|uid| old.iter().any(|old| old.uid == uid));
+        self.log_mut().segments.remove(old.iter().map(|old| (old.id.seq, old.uid)));
         if !sabotaged!(self.core.cx.config, ReleaseBeforeSwap) {
             remove_files(self.core, self.number, old.iter().map(ReleasedFile::from));
         }

@@ -56,7 +56,10 @@ impl<D: Disk> Runner<'_, D> {
             return Err(VerbError::NotOldest { segment, oldest: oldest.id.clone() });
         }
         if let Some(from) = pin {
-            if live().map(|closed| closed.logical_bytes).sum::<u64>() <= self.core.cx.config.pin_bytes_max {
+            if live()
+                .try_fold(self.core.cx.config.pin_bytes_max, |left, closed| left.checked_sub(closed.logical_bytes))
+                .is_some()
+            {
                 return Err(VerbError::Host { segment, reason: format!("the log is pinned from offset {from}") });
             }
             tracing::warn!(%segment, %from, "pin exceeds pin_bytes_max; expiring its oldest segment");

@@ -8,6 +8,7 @@ use crate::id::{Cleaned, Offset, SegmentId, Seq};
 use crate::log::STAMP_AHEAD_MAX_MS;
 use crate::manifest::ManifestError;
 use crate::shard::protocol::{Restamped, Sealed, Truncated};
+use crate::shard::segments::release::schedule_erasure;
 use strandline_disk::Disk;
 
 pub enum Change {
@@ -61,6 +62,7 @@ impl<D: Disk> Runner<'_, D> {
                 self.log_mut().trim(start);
                 self.invalidate_caches(Some(start));
                 answer.give(Ok(start));
+                schedule_erasure(self.core, self.number);
                 self.segments.release_trimmed(self.core, self.number);
             }
             Change::Restamp(seq, restamped, answer) => {

@@ -4,7 +4,9 @@
 mod compact;
 mod delete;
 mod edit;
+mod erase;
 pub mod inspect;
+pub mod inventory;
 mod quarantine;
 mod repair;
 mod runner;
@@ -40,6 +42,9 @@ pub struct Control {
     /// Held by the one truncation that copies a sealed segment. Several could deadlock on the buffer pool.
     copy_lock: Rc<futures_util::lock::Mutex<()>>,
     mailbox: Mailbox<ControlCompletion>,
+    /// Logs whose trimmed batches are being erased.
+    erasing: std::collections::BTreeSet<LogNumber>,
+    erased: Mailbox<erase::Erased>,
 }
 
 impl Control {

@@ -86,7 +86,7 @@ impl<D: Disk> Runner<'_, D> {
     /// The log forgets the segment before its directory moves, so that no read looks for it.
     pub fn move_to_trash(&mut self, quarantine: Quarantine) {
         let (env, uid) = (self.core.cx.env(), quarantine.outgoing.given.uid);
-        self.log_mut().segments.remove(|other| other == uid);
+        self.log_mut().segments.remove([(quarantine.outgoing.given.record.segment.seq, uid)]);
         self.log_mut().trim(quarantine.end);
         self.invalidate_caches(Some(quarantine.end));
         let name = layout::directory_name(&quarantine.outgoing.given.record.segment);

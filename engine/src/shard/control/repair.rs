@@ -140,7 +140,7 @@ impl<D: Disk> RepairTask<D> {
     ) -> Verdict<(Closed, SegmentFooter)> {
         let Successor { uid, generation, .. } = *made;
         let bytes = found.data_end().0 + found.data_end().0 / 64 + 4 * BLOCK as u64;
-        transfer::allocate(&self.env.disk, &file, bytes.next_multiple_of(BLOCK as u64)).await?;
+        crate::segment::preallocate(&self.env.disk, &file, bytes.next_multiple_of(BLOCK as u64)).await?;
         let header = |size| SegmentHeader {
             uid,
             store: self.env.store,

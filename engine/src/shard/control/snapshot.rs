@@ -6,12 +6,12 @@ use crate::format::segment::DATA_START;
 use crate::id::Seq;
 use crate::layout;
 use crate::log::Log;
+use crate::manifest::segment_map::SegmentMap;
 use crate::manifest::state::{Closing, LogRecord, Opening, SegmentRecord, Stage};
 use crate::segment::closed::Closed;
 use crate::shard::catalog::snapshot::open_snapshot;
 use crate::shard::context::descriptors::Descriptors;
 use crate::shard::protocol::{Linked, Verdict};
-use std::collections::BTreeMap;
 use strandline_disk::{Directory, Disk, DiskError, Name, transfer};
 
 impl<D: Disk> Runner<'_, D> {
@@ -66,10 +66,10 @@ async fn link_all<D: Disk>(
     descriptors: &Descriptors,
     snapshot: &Name,
     closed: &[Closed],
-) -> Verdict<BTreeMap<Seq, SegmentRecord>> {
+) -> Verdict<SegmentMap> {
     // The snapshot directory and its parent, both segment directories, and the file.
     let _permit = descriptors.reserve(5).await?;
-    let (place, mut segments) = (open_snapshot(disk, snapshot).await?, BTreeMap::new());
+    let (place, mut segments) = (open_snapshot(disk, snapshot).await?, SegmentMap::default());
     for closed in closed {
         segments.insert(closed.id.seq, link_one(disk, &place, closed).await?);
     }

@@ -115,7 +115,7 @@ impl<D: Disk> Runner<'_, D> {
             }
             Remainder::Rewritten(next) => log.segments.replace(next),
         }
-        log.segments.remove(|uid| released.iter().any(|file| file.uid == uid));
+        log.segments.remove(released.iter().map(|file| (file.seq, file.uid)));
         log.truncate(cut);
         self.invalidate_caches(None);
         self.log_mut().notify_waiters();
@@ -197,7 +197,7 @@ impl<D: Disk> Truncation<D> {
         // Everything is opened before the commit, after which a lack of descriptors could not be reported as harmless.
         let directory =
             transfer::open_directory(&env.disk, &env.disk.root(), &layout::directory_name(&file.id)).await?;
-        mend::set_aside_torn(&env.disk, &directory, &file.file, &found, env.life).await?;
+        mend::set_aside_torn(&env.disk, &directory, &file.file, &found, env.config.torn_copy(env.life)).await?;
         self.commit(end, Vec::new()).await?;
         let cleared = mend::clear_torn(&env.disk, &file.file, &found).await;
         let Survey { tail, index, store_times_ms, .. } = found;
@@ -305,7 +305,7 @@ impl<D: Disk> Truncation<D> {
         (closed, loaded): (&Closed, &Loaded),
         (to, next): (&File, &Closed),
     ) -> Verdict<SegmentFooter> {
-        transfer::allocate(&self.env.disk, to, next.size).await?;
+        crate::segment::preallocate(&self.env.disk, to, next.size).await?;
         let header = SegmentHeader {
             uid: next.uid,
             store: self.env.store,

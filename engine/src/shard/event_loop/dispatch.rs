@@ -5,10 +5,10 @@ use crate::config::sabotaged;
 use crate::log::Waiting;
 use crate::shard::context::timers::Timer;
 use crate::shard::control::Parts;
-use crate::shard::control::inspect::{log_info, scrub_target};
+use crate::shard::control::inspect::scrub_target;
 use crate::shard::core::Core;
 use crate::shard::file_cache;
-use crate::shard::protocol::{Command, Operation};
+use crate::shard::protocol::{Command, OpenedLog, Operation};
 
 use crate::shard::segments::roll::{reschedule_age_check, set_max_age};
 use std::task::Poll;
@@ -58,8 +58,16 @@ impl<D: Disk> Shard<D> {
             }
             Command::Inventory { answer, admitted } => {
                 parts.segments.unblock_retention(core);
-                let live = core.logs.iter().filter(|log| !log.meta.is_deleted());
-                admitted.answer(answer, Ok(live.map(|log| log_info(log, &core.cx.config)).collect()));
+                self.inventories.start(&self.core, answer, admitted);
+            }
+            Command::ListLogs { answer, admitted } => admitted.answer(answer, Ok(core.logs.ids())),
+            Command::FindLog { log, answer, admitted } => {
+                let found = core
+                    .logs
+                    .find(&log)
+                    .ok()
+                    .map(|number| OpenedLog { number, shared: core.logs[number].shared.clone() });
+                admitted.answer(answer, Ok(found));
             }
             Command::Unpinned { log, .. } => parts.segments.release_trimmed(core, log),
             Command::OpenLog { log, options, answer, admitted } => {
@@ -74,7 +82,7 @@ impl<D: Disk> Shard<D> {
             }
             // A shard without a catalog drops the command, which responds with an error.
             store_wide => {
-                if let Some(catalog) = &self.catalog {
+                if let Some(catalog) = &mut self.catalog {
                     catalog.handle(&self.core.cx, store_wide);
                 }
             }
@@ -82,7 +90,7 @@ impl<D: Disk> Shard<D> {
     }
 
     pub(super) fn fire_timers(&mut self) {
-        let Shard { core, segments, writer, .. } = self;
+        let Shard { core, segments, writer, control, .. } = self;
         let now_ns = core.cx.now().boot_ns;
         while let Some((timer, number)) = core.cx.timers().pop(now_ns) {
             match timer {
@@ -105,6 +113,7 @@ impl<D: Disk> Shard<D> {
                         segments.release_parked(core, number);
                     }
                 }
+                Timer::Erase => control.erase_trimmed(core, segments, number),
                 Timer::Retry => segments.retry(core, number),
             }
         }
@@ -141,6 +150,8 @@ impl<D: Disk> Shard<D> {
             }
         } else if let Some(done) = control.completion() {
             control.complete(Parts { core, segments, writer, reader }, done);
+        } else if let Some(done) = control.erasure_completion() {
+            control.complete_erasure(core, done);
         } else if let Some(created) = core.logs.completion() {
             core.observe(&created.1);
             if let Some(number) = core.logs.complete(&core.cx, created) {

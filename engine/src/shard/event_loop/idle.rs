@@ -2,8 +2,9 @@
 
 use super::Shard;
 use crate::shard::catalog::Catalog;
-use crate::shard::context::Context;
+use crate::shard::context::woken::Woken;
 use crate::shard::core::Core;
+use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 use strandline_disk::{Disk, DiskError, Wait};
@@ -24,6 +25,9 @@ pub struct IdlePolicy {
     background_deferred: bool,
     gather_ns: u64,
     spin_ns: u64,
+    pub(super) resumes_gathering: bool,
+    /// Set when an application that shares this thread has work.
+    host: Option<Arc<Woken>>,
 }
 
 impl<D: Disk> Shard<D> {
@@ -35,6 +39,11 @@ impl<D: Disk> Shard<D> {
     /// Makes the shard wait this long for acknowledged callers to append again. Needs a real clock.
     pub fn gather_for(&mut self, duration: Duration) {
         self.idle.gather_ns = duration.as_nanos() as u64;
+    }
+
+    /// Ends the shard's waits whenever `host` is woken.
+    pub(crate) fn share_thread(&mut self, host: Arc<Woken>) {
+        self.idle.host = Some(host);
     }
 
     /// Callers that were acknowledged together tend to come back together: yields briefly so that they share a commit.
@@ -72,68 +81,87 @@ impl<D: Disk> Shard<D> {
 
     /// Runs work that no caller waits for. If it could delay a new commit, that is submitted first.
     pub(super) fn run_background(&mut self, has_new_commit: bool) {
-        let has_work = self.writer.has_background_work() || self.reader.has_evictions();
+        let has_work = self.writer.has_background_work() || self.reader.has_evictions() || !self.inventories.is_empty();
+        let follows_commit = self.idle.background_deferred;
         self.idle.background_deferred = has_new_commit && has_work && !self.idle.background_deferred;
         if self.idle.background_deferred {
             return self.core.cx.woken().set();
         }
         self.writer.run_background(&mut self.core);
         self.reader.evict(&self.core.logs);
+        self.inventories.step(&self.core, follows_commit);
+    }
+
+    /// A log that is still scheduled waits for a buffer or a write slot.
+    fn is_busy(&self) -> bool {
+        self.writer.is_committing() || self.core.logs.scheduled() > 0 || self.core.cx.is_closing()
+    }
+
+    fn deadline_ns(&mut self, is_busy: bool) -> u64 {
+        let Core { cx, files, .. } = &mut self.core;
+        cx.queue.counters.descriptors.store(cx.descriptors.open() as u64, Ordering::Relaxed);
+        let longest = if is_busy { cx.now().boot_ns.saturating_add(BUSY_SLEEP_NS) } else { u64::MAX };
+        let background = self.writer.deadline_ns().min(self.inventories.deadline_ns());
+        cx.timers().next_ns().min(files.deadline_ns(&cx.descriptors)).min(background).min(longest)
+    }
+
+    fn has_work(&self) -> bool {
+        let has_edits = |catalog: &Catalog<D>| catalog.manifest().is_busy() && !catalog.manifest().is_committing();
+        !self.core.cx.queue.is_empty()
+            || self.core.cx.woken().is_set()
+            || self.idle.host.as_ref().is_some_and(|host| host.is_set())
+            || self.catalog.as_ref().is_some_and(has_edits)
     }
 
     /// Submits I/O and waits for a completion, a caller or a timer.
     pub(super) fn wait(&mut self) -> Result<(), DiskError> {
-        let (Core { cx, logs, files, .. }, idle) = (&mut self.core, &mut self.idle);
-        if cx.woken().is_set() {
-            return cx.disk.turn(Wait::No);
+        if self.core.cx.woken().is_set() {
+            return self.core.cx.disk.turn(Wait::No);
         }
-        cx.queue.counters.descriptors.store(cx.descriptors.open() as u64, Ordering::Relaxed);
-        // A log that is still scheduled waits for a buffer or a write slot.
-        let is_busy = self.writer.is_committing() || logs.scheduled() > 0 || cx.is_closing();
-        let longest = if is_busy { cx.now().boot_ns.saturating_add(BUSY_SLEEP_NS) } else { u64::MAX };
-        let deadline =
-            cx.timers().next_ns().min(files.deadline_ns(&cx.descriptors)).min(self.writer.deadline_ns()).min(longest);
-        let demand = self.writer.take_demand();
-        idle.stay_responsive |= demand.pipelining || demand.immediate;
-        idle.doorbell_muted &= is_busy && !demand.pipelining && !cx.flushes.awaits_others();
-        if idle.doorbell_muted {
+        let is_busy = self.is_busy();
+        let (deadline, demand, cx) = (self.deadline_ns(is_busy), self.writer.take_demand(), &self.core.cx);
+        self.idle.stay_responsive |= demand.pipelining || demand.immediate || self.idle.host.is_some();
+        self.idle.doorbell_muted &= is_busy && !demand.pipelining && !cx.flushes.awaits_others();
+        if self.idle.doorbell_muted {
             return cx.disk.turn(Wait::Until(deadline));
         }
-        if idle.spin_ns > 0 && is_busy && spin_for_work(cx, idle.spin_ns)? {
+        if self.idle.spin_ns > 0 && is_busy && self.spin_for_work()? {
             return Ok(());
         }
         let doorbell = cx.disk.doorbell();
         doorbell.about_to_sleep();
-        // Checked again now that callers and other shards ring the doorbell.
-        let has_edits = self
-            .catalog
-            .as_ref()
-            .map(Catalog::manifest)
-            .is_some_and(|manifest| manifest.is_busy() && !manifest.is_committing());
         let result = cx.disk.turn(match deadline {
-            _ if has_edits || has_work(cx) => Wait::No,
+            // Checked again now that callers and other shards ring the doorbell.
+            _ if self.has_work() => Wait::No,
             u64::MAX => Wait::Event,
             deadline => Wait::Until(deadline),
         });
         doorbell.awake();
         // Callers arrive faster than commits complete.
-        idle.doorbell_muted = is_busy && !cx.queue.is_empty() && !std::mem::take(&mut idle.stay_responsive);
+        self.idle.doorbell_muted = is_busy && !cx.queue.is_empty() && !std::mem::take(&mut self.idle.stay_responsive);
         result
     }
-}
 
-fn has_work<D: Disk>(cx: &Context<D>) -> bool {
-    !cx.queue.is_empty() || cx.woken().is_set()
-}
-
-fn spin_for_work<D: Disk>(cx: &Context<D>, spin_ns: u64) -> Result<bool, DiskError> {
-    let until_ns = cx.disk.now().boot_ns.saturating_add(spin_ns);
-    while cx.disk.now().boot_ns < until_ns {
-        cx.disk.turn(Wait::No)?;
-        if has_work(cx) {
-            return Ok(true);
-        }
-        std::hint::spin_loop();
+    /// Submits I/O and leaves the doorbell armed. Returns how long another event loop may wait for the disk.
+    pub(crate) fn submit(&mut self) -> Result<Duration, DiskError> {
+        let (deadline, disk) = (self.deadline_ns(self.is_busy()), &self.core.cx.disk);
+        let in_flight = disk.in_flight();
+        disk.turn(Wait::No)?;
+        disk.doorbell().about_to_sleep();
+        let is_due = self.has_work() || disk.in_flight() != in_flight;
+        Ok(Duration::from_nanos(if is_due { 0 } else { deadline.saturating_sub(disk.now().boot_ns) }))
     }
-    Ok(false)
+
+    fn spin_for_work(&self) -> Result<bool, DiskError> {
+        let disk = &self.core.cx.disk;
+        let until_ns = disk.now().boot_ns.saturating_add(self.idle.spin_ns);
+        while disk.now().boot_ns < until_ns {
+            disk.turn(Wait::No)?;
+            if self.has_work() {
+                return Ok(true);
+            }
+            std::hint::spin_loop();
+        }
+        Ok(false)
+    }
 }

@@ -4,6 +4,7 @@ mod dispatch;
 mod idle;
 pub mod open;
 
+use super::control::inventory::Inventories;
 use crate::error::{AppendError, CloseError};
 use crate::manifest::PublishedPolicies;
 use crate::pending::Answer;
@@ -29,6 +30,7 @@ pub enum Turned {
 pub struct Shard<D: Disk> {
     catalog: Option<Catalog<D>>,
     control: Control,
+    inventories: Inventories,
     writer: Writer,
     segments: Segments,
     reader: Reader,
@@ -44,6 +46,14 @@ impl<D: Disk> Shard<D> {
     /// # Errors
     /// The ring failed. Drop the shard, which responds to every waiting caller.
     pub fn turn(&mut self) -> Result<Turned, DiskError> {
+        match self.advance() {
+            Turned::Open => self.wait().map(|()| Turned::Open),
+            closed => Ok(closed),
+        }
+    }
+
+    /// A turn without its wait.
+    pub(crate) fn advance(&mut self) -> Turned {
         self.core.cx.tick();
         // First, because a successful flush reaped in the same turn may have lost its data to the failed one.
         if let Some(source) = self.core.cx.disk.take_failed_flush() {
@@ -51,7 +61,9 @@ impl<D: Disk> Shard<D> {
         }
         self.core.cx.flushes.report(&self.core.cx.disk);
         let flushes = self.core.cx.disk.pending_flushes().end;
-        self.receive();
+        if !std::mem::take(&mut self.idle.resumes_gathering) {
+            self.receive();
+        }
         self.fire_timers();
         loop {
             self.gather();
@@ -61,17 +73,24 @@ impl<D: Disk> Shard<D> {
             progress |= self.catalog.as_mut().is_some_and(|catalog| catalog.commit(&self.core.cx));
             progress |= self.evict_files();
             progress |= self.run_tasks();
+            // The disk is idle while producers come back, so write-back is submitted first.
+            if self.writer.take_released() {
+                self.idle.resumes_gathering = true;
+                self.core.cx.woken().set();
+                self.core.cx.flushes.report(&self.core.cx.disk);
+                return Turned::Open;
+            }
             if !progress {
                 break;
             }
         }
         if self.core.cx.is_closing() && self.try_close() {
-            return Ok(Turned::Closed);
+            return Turned::Closed;
         }
         self.run_background(self.core.cx.disk.pending_flushes().end > flushes);
         self.reap_logs();
         self.core.cx.flushes.report(&self.core.cx.disk);
-        self.wait().map(|()| Turned::Open)
+        Turned::Open
     }
 
     /// Gives each scheduled log its turn.
@@ -112,7 +131,10 @@ impl<D: Disk> Shard<D> {
     /// Advances the shutdown: every log is flushed, marked and recorded as clean. Returns whether it is complete.
     fn try_close(&mut self) -> bool {
         let core = &mut self.core;
-        let is_drained = self.writer.drain(core) && self.control.is_idle() && core.cx.queue.is_empty();
+        let is_drained = self.writer.drain(core)
+            && self.control.is_idle()
+            && self.inventories.is_empty()
+            && core.cx.queue.is_empty();
         if !is_drained
             || core.cx.has_tasks()
             || self.catalog.as_ref().is_some_and(|catalog| catalog.manifest().is_busy())

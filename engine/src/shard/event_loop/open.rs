@@ -94,5 +94,8 @@ pub async fn open_logs<D: Disk>(
     with_manifest_commits(manifest.as_mut(), writer.start_journal(&mut core)).await;
     to_seal.into_iter().for_each(|(number, seq)| segments.seal(&mut core, number, seq));
     let (catalog, control, idle) = (manifest.map(Catalog::new), Control::default(), IdlePolicy::default());
-    Ok((Shard { catalog, control, writer, segments, reader, core, idle, closer: None }, report))
+    Ok((
+        Shard { catalog, control, writer, segments, reader, core, idle, closer: None, inventories: Default::default() },
+        report,
+    ))
 }

@@ -71,6 +71,10 @@ impl LogTable {
         self.slots.iter().filter_map(|slot| slot.log.as_deref())
     }
 
+    pub fn ids(&self) -> Vec<LogId> {
+        self.numbers.keys().cloned().collect()
+    }
+
     pub fn find(&self, id: &LogId) -> Result<LogNumber, VerbError> {
         self.numbers.get(id).copied().ok_or_else(|| VerbError::NoSuchLog { log: id.clone() })
     }

@@ -32,16 +32,14 @@ pub enum GivenUp {
     Absent,
 }
 
-/// One page of [`crate::ListedSegments`].
+/// The source of [`crate::ListedSegments`].
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Listed {
     pub store: StoreId,
     pub whole: bool,
-    pub segments: Vec<(SegmentId, Uid)>,
+    pub segments: crate::manifest::state::ListedFiles,
     pub leaving: Vec<SegmentId>,
     pub making: Vec<SegmentId>,
-    /// The cursor for the next page, if any.
-    pub next: Option<LogId>,
 }
 
 /// A quarantined orphan in the manifest.
@@ -63,7 +61,6 @@ pub struct LetGo {
 
 pub enum OrphanAsked {
     Listed {
-        after: Option<LogId>,
         answer: Answer<OrphanAnswer<Listed>>,
     },
     /// Quarantines directories.

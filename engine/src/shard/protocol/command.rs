@@ -72,6 +72,21 @@ pub enum Command {
         answer: Answer<Verdict<Vec<LogInfo>>>,
         admitted: Admitted,
     },
+    ListLogs {
+        answer: Answer<Verdict<Vec<LogId>>>,
+        admitted: Admitted,
+    },
+    /// Opens a log only if it exists.
+    FindLog {
+        log: LogId,
+        answer: Answer<Verdict<Option<OpenedLog>>>,
+        admitted: Admitted,
+    },
+    /// Checkpoints the manifest.
+    Checkpoint {
+        answer: Answer<Verdict<()>>,
+        admitted: Admitted,
+    },
     /// Deletes a directory that belongs to no known segment.
     DeleteDirectory {
         name: String,

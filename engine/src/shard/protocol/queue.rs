@@ -182,6 +182,19 @@ impl Queue {
         })
     }
 
+    /// Admits and queues a command, or responds with the reason why not.
+    pub fn request<T>(
+        self: &Arc<Queue>,
+        command: impl FnOnce(Answer<Result<T, VerbError>>, Admitted) -> Command,
+    ) -> crate::pending::Pending<Result<T, VerbError>> {
+        let (answer, pending) = crate::pending::pair();
+        match self.room() {
+            Ok(admitted) => self.push(command(answer, admitted)),
+            Err(refused) => answer.give(Err(refused)),
+        }
+        pending
+    }
+
     /// Queues a command that was admitted and wakes the shard.
     pub fn push(&self, command: Command) {
         // Admission bounds the command count, and `Close` has its own slot.

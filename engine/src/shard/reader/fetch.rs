@@ -232,10 +232,11 @@ pub fn plan_active<D: Disk>(
         false => (active.durable_end(), log.appends.durable_end()),
     });
     let (segment, uid, from) = (active.id.clone(), active.uid, active.index.locate(offset));
+    let scheduler = env.siblings.removal.scheduler.clone();
     let (file, memory) = (file_cache::open_active(env, active), env.queue.read_memory());
     async move {
         match file.await {
-            Ok(file) => Ok(Plan { segment, uid, file, from, to, until, end, offset, bytes, memory }),
+            Ok(file) => Ok(Plan { segment, uid, file, from, to, until, end, offset, bytes, memory, scheduler }),
             Err(source) => Err(ReadError::Disk { segment, position: from, source }),
         }
     }
@@ -274,7 +275,19 @@ async fn read_loaded<D: Disk>(env: &Env<D>, closed: &Closed, loaded: &Loaded, ra
     }
     let (file, from, to, memory) =
         (loaded.file.clone(), loaded.index.locate(offset), loaded.data_end, env.queue.read_memory());
-    Plan { segment, uid: closed.uid, file, from, to, until, end: closed.end, offset, bytes, memory }
-        .run(&env.disk)
-        .await
+    Plan {
+        segment,
+        uid: closed.uid,
+        file,
+        from,
+        to,
+        until,
+        end: closed.end,
+        offset,
+        bytes,
+        memory,
+        scheduler: env.siblings.removal.scheduler.clone(),
+    }
+    .run(&env.disk)
+    .await
 }

@@ -7,6 +7,7 @@ use crate::error::ReadError;
 use crate::format::batch::{BatchHeader, HEADER_BYTES, PAYLOAD_BYTES_MAX};
 use crate::format::scan::find_batches;
 use crate::id::{Offset, SegmentId, Uid};
+use crate::scheduler::{Class, Scheduler};
 use crate::shard::protocol::{RawAnswer, Unverified};
 use futures_util::stream::{FuturesOrdered, StreamExt};
 use std::sync::Arc;
@@ -18,6 +19,9 @@ const PIECE: usize = 256 << 10;
 
 /// Smaller windows are copied, which is cheap and does not tie up the arena.
 const LENT_BYTES_MIN: usize = 64 << 10;
+
+/// A smaller read delays a commit no more than a piece would, and its caller may be latency-sensitive.
+const PACED_BYTES_MIN: usize = 128 << 10;
 
 /// The inputs of one segment read.
 #[derive(Clone)]
@@ -36,6 +40,7 @@ pub struct Plan {
     pub offset: Offset,
     pub bytes: usize,
     pub memory: ReadMemory,
+    pub scheduler: Arc<Scheduler>,
 }
 
 /// The bytes starting at `Plan::from`.
@@ -191,7 +196,7 @@ impl Plan {
         let lent = if length >= LENT_BYTES_MIN { disk.pool().take_upper(whole) } else { None };
         let (bytes, unread) = match lent {
             Some(buffer) => {
-                let (mut buffer, result) = transfer::read_around(disk, &self.file, buffer, start).await;
+                let (mut buffer, result) = self.read_paced(disk, buffer, start).await;
                 // Bytes missing from a shortened file fail verification, like unreadable ones.
                 let (got, unread) = result?;
                 buffer.set_length(got.min(length));
@@ -205,6 +210,30 @@ impl Plan {
             Some((_, error)) if nothing_was_read => Err(error),
             _ => Ok(Window { bytes: Arc::new(bytes), skip }),
         }
+    }
+
+    /// Fills a buffer, in the scheduler's pieces if it is large and commits are running.
+    async fn read_paced<D: Disk>(
+        &self,
+        disk: &D,
+        mut buffer: strandline_disk::Buffer,
+        at: Position,
+    ) -> transfer::ReadAround {
+        let mut done = 0;
+        while buffer.len() >= PACED_BYTES_MIN && (done > 0 || self.scheduler.is_busy(disk.now().boot_ns)) {
+            let (left, piece) = (buffer.len() - done, self.scheduler.piece_bytes(Class::ColdRead, disk.now().boot_ns));
+            let length = (left / left.div_ceil(piece as usize)).next_multiple_of(BLOCK);
+            let _permit = self.scheduler.admit(disk, Class::ColdRead, length as u64, || false).await;
+            let result;
+            (buffer, result) = transfer::read_part(disk, &self.file, (buffer, done..done + length), at).await;
+            match result {
+                Ok(end) if end < done + length || end == buffer.len() => return (buffer, Ok((end, Unread::new()))),
+                Ok(end) => done = end,
+                Err(error) if error.errno == strandline_disk::Errno::IO => break, // Find the unreadable blocks.
+                Err(error) => return (buffer, Err(error)),
+            }
+        }
+        transfer::read_around(disk, &self.file, buffer, at).await
     }
 
     /// Reads `length` bytes at `start` into heap memory, in concurrent pieces.
@@ -229,7 +258,7 @@ impl Plan {
                     None if pieces.is_empty() => transfer::take_buffer(disk, want).await,
                     None => break,
                 };
-                pieces.push_back(transfer::read_around(disk, &self.file, buffer, at));
+                pieces.push_back(self.read_paced(disk, buffer, at));
                 at = at.plus(want);
             }
             let Some((buffer, result)) = pieces.next().await else { break };

@@ -68,7 +68,7 @@ impl<D: Disk> Recovery<'_, D> {
         let mut segments = Vec::new();
         let mut successor = None;
         let last = record.segments.keys().next_back();
-        for (seq, segment) in &record.segments {
+        for (seq, segment) in record.segments.iter() {
             // Any prepared segment may be the live one, since its `Live` edit can follow the next `Prepared`.
             match segment.stage {
                 Stage::Prepared if clean_seq.is_some() => {
@@ -249,7 +249,7 @@ impl<D: Disk> Recovery<'_, D> {
             return Ok(());
         }
         if !sabotaged!(self.config, KeepDeadTail) {
-            let aside = mend::neutralise(self.disk, &prepared, &found, self.life).await?;
+            let aside = mend::neutralise(self.disk, &prepared, &found, self.config.torn_copy(self.life)).await?;
             recovered.report.warnings.extend(aside.map(|name| {
                 let id = &closed.id;
                 format!("segment {id}: whole batches that were never acknowledged were set aside in {name}")

@@ -5,3 +5,4 @@ pub mod log;
 pub mod reopen;
 pub mod report;
 pub mod store;
+mod unapplied;

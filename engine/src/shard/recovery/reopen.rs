@@ -39,7 +39,7 @@ pub async fn reopen_segment<D: Disk>(
     disk: &D,
     closed: &Closed,
     idle: &IdleSegment,
-    life: Life,
+    life: Option<Life>,
 ) -> Result<Reopened, DiskError> {
     let prepared = idle.file.open(disk).await?;
     if let Some(known) = &closed.known

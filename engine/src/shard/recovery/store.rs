@@ -20,6 +20,7 @@ use crate::removal::reclaim::trash;
 use crate::removal::space::pressure::{MarksWanted, Stage};
 use crate::removal::workers::exchange::Exchange;
 use crate::removal::workers::relist;
+use crate::scheduler::Scheduler;
 use crate::shard::context::clock::StoreClock;
 use crate::shard::context::flushes::Flushes;
 use crate::shard::context::siblings::Siblings;
@@ -85,8 +86,11 @@ pub async fn open_manifest<D: Disk>(disk: &D, config: &CheckedConfig) -> Result<
     let degraded = !loaded.damage.is_empty();
     let trash = trash::find(disk, manifest.state(), degraded).await?;
     strays.extend(trash.foreign);
-    let spares = Spares::new(config.spare_bytes_max, pooled.spares).with_half_removed(pooled.half_removed);
-    let mut siblings = Siblings::new(spares).with_trash(trash.held, degraded).with_clock(clock);
+    let spares = Spares::new(config.spare_bytes_max, config.spare_max_age(), pooled.spares, disk.now().boot_ns)
+        .with_half_removed(pooled.half_removed);
+    let scheduler = Arc::new(Scheduler::new(config));
+    manifest.set_scheduler(scheduler.clone());
+    let mut siblings = Siblings::new(spares, scheduler).with_trash(trash.held, degraded).with_clock(clock);
     siblings.flushes = Flushes::new(config.shards);
     siblings.is_format_2 = (manifest.state().policies.levels.fields >= JOURNAL_LEVEL).into();
     let siblings = Arc::new(siblings.with_scrub(manifest.state().scrub.clone()));
@@ -107,7 +111,13 @@ pub async fn open_manifest<D: Disk>(disk: &D, config: &CheckedConfig) -> Result<
     }
     let logs = manifest.state().logs.iter().map(|(id, record)| (id.clone(), record.clone())).collect();
     let took = took(disk, started_ns);
-    let warnings = loaded.damage.into_iter().chain(trash.warnings).chain(replayed.warnings.drain(..)).collect();
+    let warnings = loaded
+        .damage
+        .into_iter()
+        .chain(trash.warnings)
+        .chain(replayed.warnings.drain(..))
+        .chain(super::unapplied::warnings(disk, config, &manifest))
+        .collect();
     let report =
         OpenReport { warnings, strays, took, damaged: std::mem::take(&mut replayed.damage), ..OpenReport::default() };
     *siblings.replayed() = replayed;
@@ -220,19 +230,17 @@ fn refused(error: ManifestError) -> OpenError {
 /// The directories that the manifest does not list, and the count of those it does.
 fn strays<D: Disk>(disk: &D, manifest: &Manifest<D>) -> Result<(Vec<String>, usize), OpenError> {
     let state = manifest.state();
-    let listed = state
-        .logs
-        .iter()
-        .flat_map(|(log, record)| record.segments.keys().map(|seq| SegmentId { log: log.clone(), seq: *seq }));
-    let released = state.released.values().map(|released| released.segment.clone());
-    let names = listed.chain(released).map(|segment| layout::directory_name(&segment).as_str().to_owned());
-    let known: BTreeSet<String> = names.collect();
+    let released: BTreeSet<&SegmentId> = state.released.values().map(|released| &released.segment).collect();
+    let is_known =
+        |name: &String| layout::candidate_ids(name).iter().any(|id| state.lists(id) || released.contains(id));
     let entries = disk.list(&disk.root())?;
     let directories = entries.into_iter().filter(|entry| entry.kind == EntryKind::Directory);
     let names = directories.map(|entry| entry.name.to_string_lossy().into_owned());
     let names = names.filter(|name| !layout::is_reserved(name));
-    let (found, strays): (Vec<String>, Vec<String>) = names.partition(|name| known.contains(name));
-    Ok((strays, found.len()))
+    let mut count = 0;
+    let strays: Vec<String> = names.inspect(|_| count += 1).filter(|name| !is_known(name)).collect();
+    let known = count - strays.len();
+    Ok((strays, known))
 }
 
 /// Fails if any directory holds data. Called when the manifest lists none of them.

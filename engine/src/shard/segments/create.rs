@@ -62,7 +62,7 @@ impl<D: Disk> Creator<D> {
                 Ok(prepared) => {
                     let allocated = prepared.allocated.max(self.allocation.min(prepared.size));
                     if allocated > prepared.allocated && self.env.config.preallocate != Preallocate::Off {
-                        transfer::allocate(&self.env.disk, &prepared.file, allocated).await?;
+                        crate::segment::preallocate(&self.env.disk, &prepared.file, allocated).await?;
                     }
                     return Ok(PreparedFile { allocated, ..prepared });
                 }
@@ -144,7 +144,7 @@ impl<D: Disk> Creator<D> {
         let name = layout::data_file_name(header.generation);
         let file = transfer::open(&self.env.disk, &directory, &name, OpenFile::New, Access::Auto).await?;
         if self.env.config.preallocate != Preallocate::Off {
-            transfer::allocate(&self.env.disk, &file, self.allocation).await?;
+            crate::segment::preallocate(&self.env.disk, &file, self.allocation).await?;
         }
         drop(permit);
         if self.has_taken_too_much() {

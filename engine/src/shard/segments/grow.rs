@@ -10,7 +10,7 @@ use crate::log::{Growth, preallocation};
 use crate::shard::core::Core;
 use crate::shard::file_cache;
 use crate::shard::protocol::LogNumber;
-use strandline_disk::{BLOCK, Disk, DiskError, Errno, Verb, transfer};
+use strandline_disk::{BLOCK, Disk, DiskError, Errno, Verb};
 
 impl Segments {
     /// Makes sure that `length` more bytes of the active segment are allocated.
@@ -67,7 +67,7 @@ impl Segments {
                 return Err(DiskError::new(Verb::Allocate, file.path().clone(), Errno::NOSPC));
             }
             let bytes = if free - hard < wanted { least } else { wanted };
-            transfer::allocate(&env.disk, &file, bytes).await.map(|()| bytes)
+            crate::segment::preallocate(&env.disk, &file, bytes).await.map(|()| bytes)
         };
         self.spawn(core, number, async move { SegmentCompletion::Grown(uid, grow.await) });
     }

@@ -103,7 +103,10 @@ impl Segments {
             }
             let Some((closed, idle)) = idle else { return Ok(None) };
             let _permit = env.descriptors.reserve(2).await.map_err(ReopenError::Disk)?;
-            reopen_segment(&env.disk, &closed, &idle, env.life).await.map(Some).map_err(ReopenError::Disk)
+            reopen_segment(&env.disk, &closed, &idle, env.config.torn_copy(env.life))
+                .await
+                .map(Some)
+                .map_err(ReopenError::Disk)
         };
         self.spawn(core, number, futures_util::FutureExt::map(reopen, SegmentCompletion::Reopened));
     }

@@ -74,6 +74,10 @@ impl Segments {
         schedule_mark(core, number);
         schedule_age_check(core, number);
         file_cache::schedule_close(&mut core.cx, number);
+        if core.cx.config.erase_step().is_some() {
+            // At once, or frequent restarts could put it off forever.
+            core.cx.set_timer(number, crate::shard::context::timers::Timer::Erase, std::time::Duration::ZERO);
+        }
         self.release_trimmed(core, number); // A crash may have interrupted a trim.
     }
 

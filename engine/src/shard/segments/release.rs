@@ -16,6 +16,7 @@ use crate::removal::workers::inbox::Inbox;
 use crate::segment::active::{Active, PreparedFile};
 use crate::segment::closed::Closed;
 use crate::segment::unopened::Unopened;
+use crate::shard::context::timers::Timer;
 use crate::shard::core::Core;
 use crate::shard::protocol::LogNumber;
 use std::time::Duration;
@@ -23,6 +24,8 @@ use strandline_disk::{BLOCK, Disk, File, transfer};
 
 /// How often to check whether a released file still has readers.
 const READER_POLL: Duration = Duration::from_millis(1);
+/// Keeps the manifest commit of a large trim short.
+const RELEASED_AT_ONCE: usize = 1_024;
 
 #[derive(Clone, Debug)]
 pub struct ReleasedFile {
@@ -104,7 +107,7 @@ impl Segments {
             kept_bytes -= closed.logical_bytes;
             !is_held && self.shrinking(number) != Some(closed.id.seq)
         };
-        let files: Vec<_> = trimmed.take_while(is_releasable).map(ReleasedFile::from).collect();
+        let files: Vec<_> = trimmed.take_while(is_releasable).take(RELEASED_AT_ONCE).map(ReleasedFile::from).collect();
         if files.is_empty() || log.gate.is_exclusive() {
             return;
         }
@@ -146,16 +149,29 @@ impl Segments {
         result: Result<(), ManifestError>,
     ) {
         core.logs[number].gate.set_exclusive(false);
+        let has_more = result.is_ok() && files.len() == RELEASED_AT_ONCE;
         core.observe(&result);
         match result {
             Ok(()) => {
-                core.logs[number].segments.remove(|uid| files.iter().any(|file| file.uid == uid));
+                core.logs[number].segments.remove(files.iter().map(|file| (file.seq, file.uid)));
                 remove_files(core, number, files);
             }
             // The next trim or open tries again.
             Err(error) => tracing::warn!(log = %core.logs[number].id, %error, "cannot release segments"),
         }
-        self.after_exclusive(core, number);
+        if has_more {
+            self.release_trimmed(core, number);
+        }
+        if !core.logs[number].gate.is_exclusive() {
+            self.after_exclusive(core, number);
+        }
+    }
+}
+
+/// With `erase_within`, has the trimmed part of a log's oldest segment erased. Trims until then share one rewrite.
+pub fn schedule_erasure<D: Disk>(core: &mut Core<D>, number: LogNumber) {
+    if let Some(step) = core.cx.config.erase_step() {
+        core.cx.set_timer(number, Timer::Erase, step);
     }
 }
 

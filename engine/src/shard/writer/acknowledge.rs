@@ -16,7 +16,7 @@ use std::sync::atomic::Ordering;
 use strandline_disk::Disk;
 
 fn note_latency<D: Disk>(core: &Core<D>, started_ns: u64) {
-    core.cx.siblings.removal.latencies.note(core.cx.now().boot_ns.saturating_sub(started_ns));
+    core.cx.siblings.removal.scheduler.note_commit(started_ns, core.cx.now().boot_ns);
 }
 
 impl Writer {

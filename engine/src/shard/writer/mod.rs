@@ -54,6 +54,7 @@ pub struct Writer {
     /// When background work is due without any other event.
     deadline_ns: u64,
     demand: Demand,
+    released: bool,
     acknowledged: usize,
     acknowledged_bytes: usize,
     // Reused, so that a commit does not allocate.
@@ -74,7 +75,16 @@ impl Writer {
 
     /// Submits the open journal frame if it is due. Returns whether it did.
     pub fn submit<D: Disk>(&mut self, core: &mut Core<D>) -> bool {
-        self.journal.submit_if_due(core, &self.mailbox)
+        let submitted = self.journal.submit_if_due(core, &self.mailbox);
+        if submitted {
+            self.write_back.hold(true);
+        }
+        submitted
+    }
+
+    /// Whether the end of a commit has let write-back go on, since the last call.
+    pub fn take_released(&mut self) -> bool {
+        std::mem::take(&mut self.released)
     }
 
     /// Starts write-back and journal maintenance. Called last in a turn, so that commits reach the disk first.
@@ -144,6 +154,7 @@ impl Writer {
             WriterCompletion::Journal(done) => {
                 self.journal.complete(core, done);
                 self.complete_frames(core, segments, reader);
+                self.released |= self.write_back.hold(false);
             }
             WriterCompletion::WrittenBack(number, done) => {
                 self.write_back.complete(core, number, done);

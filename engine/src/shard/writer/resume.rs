@@ -60,7 +60,7 @@ impl Writer {
                 return Ok(Rescanned::Corrupt);
             }
             mend::secure(&env.disk, &prepared.file, &found).await?;
-            mend::neutralise(&env.disk, &prepared, &found, env.life).await?;
+            mend::neutralise(&env.disk, &prepared, &found, env.config.torn_copy(env.life)).await?;
             let Survey { tail, index, store_times_ms, end_offset: end, durable_to: marked_end, .. } = found;
             if end == base && !announced {
                 return Ok(Rescanned::Empty(prepared));

@@ -56,6 +56,8 @@ pub const KNOBS: &[Knob] = &[
     knob!("descriptors_max", CountOrAuto, config.descriptors_max, "maximum file descriptors for segments"),
     knob!("lock_wait", Time, config.lock_wait, "time to wait for the store lock"),
     knob!("spare_bytes_max", Bytes, config.spare_bytes_max, "maximum size of the pool of reusable files"),
+    knob!("spare_max_age", Time, spare_max_age, "time after which an unused spare file is deleted"),
+    knob!("erase_within", TimeOrOff, erase_within, "deadline for removing deleted records from all files"),
     knob!("spare_files_min", Count, config.spare_files_min, "no effect; accepted for compatibility"),
     knob!("free_soft_bytes", BytesOrAuto, config.free_soft_bytes, "free space below which deletion accelerates"),
     knob!("free_hard_bytes", BytesOrAuto, config.free_hard_bytes, "free space below which appends are rejected"),
@@ -63,7 +65,7 @@ pub const KNOBS: &[Knob] = &[
     knob!("removal", Word, config.removal, "whether deletion is throttled to protect appends"),
     knob!("removal_batch", Count, config.removal_batch, "maximum files unlinked at once"),
     knob!("removal_workers", Count, config.removal_workers, "kernel threads for deletion"),
-    knob!("removal_budget", Time, config.removal_budget, "p99 commit latency always tolerated during deletion"),
+    knob!("removal_budget", Time, config.removal_budget, "latency budget of background I/O"),
     knob!(
         "removal_bytes_per_second_min",
         Bytes,

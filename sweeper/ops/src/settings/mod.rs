@@ -69,6 +69,8 @@ pub struct Settings {
     pub config: Config,
     journal_bytes: Option<u64>,
     write_back_bytes: Option<usize>,
+    spare_max_age: Duration,
+    erase_within: Option<Duration>,
     /// When passes are made, and what each may do. Scrubbing and compaction are here even where they are off: see [`Settings::schedule`].
     pub(crate) passes: Passes,
     origins: BTreeMap<&'static str, Origin>,
@@ -102,6 +104,8 @@ impl Settings {
             config: Config::new(root),
             journal_bytes: None,
             write_back_bytes: None,
+            spare_max_age: Duration::from_secs(300),
+            erase_within: None,
             passes,
             origins: BTreeMap::new(),
         }
@@ -138,6 +142,16 @@ impl Settings {
         settings.options().check().map_err(|error| refused(error.to_string()))?;
         settings.check_floors()?;
         Ok(settings)
+    }
+
+    /// Changes one setting, given in configuration syntax.
+    ///
+    /// # Errors
+    /// As [`Settings::load`].
+    pub fn with(mut self, name: &str, text: &str) -> Result<Settings, OpsError> {
+        self.set(name, text, Origin::Environment("override".to_owned()))?;
+        self.options().check().map_err(|error| refused(error.to_string()))?;
+        self.check_floors().map(|()| self)
     }
 
     /// Passes without a pause between them would keep a core busy, and the store from its work; those that may do nothing would never do what they are for.
@@ -188,7 +202,10 @@ impl Settings {
 
     /// Returns all store settings, for [`Store::open_with`](strandline::Store::open_with).
     pub fn options(&self) -> Options {
-        let mut options = Options::new(self.config.clone());
+        let mut options = Options::new(self.config.clone()).spare_max_age(self.spare_max_age);
+        if let Some(delay) = self.erase_within {
+            options = options.erase_within(delay);
+        }
         if let Some(bytes) = self.journal_bytes {
             options = options.journal_bytes(bytes);
         }

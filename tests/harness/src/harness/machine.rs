@@ -214,6 +214,8 @@ impl Machine {
             Options::from(self.config.clone())
                 .journal_bytes(self.journal.0)
                 .write_back_bytes(self.journal.1)
+                // An idle simulation jumps from timer to timer, which would soon empty the pool.
+                .spare_max_age(Duration::from_secs(366 * 86_400))
                 .check()
                 .expect("valid sizes")
         };

@@ -1,13 +1,14 @@
-//! The journal's background work: starting it, advancing its tail, and writing through a new ring while idle.
+//! The journal's background work: starting it, advancing its tail, writing through a new ring while idle,
+//! and zeroing old frames for `erase_within`.
 
 use super::{Journal, JournalCompletion, WriterCompletion};
 use crate::format::journal::{ENTRY_BYTES, JournalHeader};
 use crate::journal::file::{self, JournalFile};
 use crate::removal::space::pressure::Stage;
-use crate::shard::context::{Context, Mailbox};
+use crate::shard::context::{Context, Env, Mailbox};
 use crate::shard::core::Core;
 use std::sync::atomic::Ordering;
-use strandline_disk::{BLOCK, Disk, Errno, Position, transfer};
+use strandline_disk::{BLOCK, Disk, DiskError, Errno, File, Position, transfer};
 
 /// The tail advances in steps of this fraction (1/n) of the ring.
 const CHECKPOINT_FRACTION: u64 = 8;
@@ -22,8 +23,14 @@ const FILL_AHEAD_SEGMENTS: u64 = 4;
 pub struct Maintenance {
     is_running: bool,
     retry_at_ns: u64,
+    /// The ring is zero from the head up to this LSN.
     filled: u64,
     is_filling: bool,
+    fill_failed: bool,
+    /// The frames below this LSN are to be zeroed from this time on.
+    erasure: Option<(u64, u64)>,
+    /// The journal's byte count when that was planned.
+    erased_for: u64,
     /// The time of the last commit before the last checkpoint.
     checkpointed_commit_ns: u64,
     seen_failures: u64,
@@ -89,11 +96,14 @@ impl Journal {
             }
             return u64::MAX;
         }
+        let erase_ns = self.plan_erasure(cx, &header);
+        let erase_below = self.maintenance.erasure.filter(|_| erase_ns <= now_ns).map(|(lsn, _)| lsn);
         // A failed flush may have dropped the last header.
         let failures = cx.siblings.failures.count();
         let is_doubtful = std::mem::replace(&mut self.maintenance.seen_failures, failures) != failures;
         let has_commits = self.maintenance.checkpointed_commit_ns != last_commit_ns;
         if is_doubtful
+            || erase_below.is_some_and(|lsn| header.tail < lsn && lsn <= tail)
             || (has_commits && tail - header.tail >= header.capacity / CHECKPOINT_FRACTION)
             || (tail > header.tail && self.usage(header.tail) > 1.0)
         {
@@ -104,6 +114,13 @@ impl Journal {
             }
             self.checkpoint(cx, mailbox, tail, false);
             return u64::MAX;
+        }
+        if let Some(lsn) = erase_below.filter(|lsn| *lsn <= header.tail && !cx.is_closing()) {
+            let stale = self.maintenance.filled.max(self.head)..lsn + header.capacity;
+            if self.open.members.is_empty() || self.head + header.frame_bytes as u64 <= stale.start {
+                self.fill(cx, mailbox, stale);
+                return u64::MAX;
+            }
         }
         if self.is_committing() || cx.is_closing() {
             return u64::MAX;
@@ -117,9 +134,27 @@ impl Journal {
         if ends_ns <= now_ns && self.reserve(core, mailbox, ENTRY_BYTES) {
             self.submit(core, mailbox);
         } else if fill_ns <= now_ns {
-            self.fill(cx, mailbox);
+            self.fill(cx, mailbox, self.unfilled(cx, &header));
         }
-        [ends_ns, fill_ns].into_iter().filter(|due_ns| *due_ns > now_ns).min().unwrap_or(u64::MAX)
+        [ends_ns, fill_ns, erase_ns].into_iter().filter(|due_ns| *due_ns > now_ns).min().unwrap_or(u64::MAX)
+    }
+
+    /// Returns when erasure is due. Frames get one step in which a later lap may overwrite them for free.
+    fn plan_erasure<D: Disk>(&mut self, cx: &Context<D>, header: &JournalHeader) -> u64 {
+        let (Some(step), Maintenance { erasure, erased_for, filled, .. }) =
+            (cx.config.erase_step(), &mut self.maintenance)
+        else {
+            return u64::MAX;
+        };
+        erasure.take_if(|(lsn, _)| self.head.max(*filled) >= *lsn + header.capacity);
+        if erasure.is_none() && *erased_for != self.appended {
+            *erasure = Some((self.head, cx.now().boot_ns + step.as_nanos() as u64));
+            // The open frame is not below the head yet.
+            if self.open.members.is_empty() {
+                *erased_for = self.appended;
+            }
+        }
+        erasure.map_or(u64::MAX, |(_, due_ns)| due_ns)
     }
 
     /// Marks the journal as empty unless a failed log still needs it. Returns whether that is done.
@@ -174,7 +209,7 @@ impl Journal {
 
     /// The part of the ring to zero next. A frame in written blocks needs no metadata update.
     fn unfilled<D: Disk>(&self, cx: &Context<D>, header: &JournalHeader) -> std::ops::Range<u64> {
-        let ahead = if self.appended == 0 {
+        let ahead = if self.appended == 0 || self.maintenance.fill_failed {
             0
         } else {
             self.head.next_multiple_of(FILL_PIECE_BYTES)
@@ -183,19 +218,17 @@ impl Journal {
         self.maintenance.filled.max(self.head)..header.capacity.min(ahead)
     }
 
-    fn fill<D: Disk>(&mut self, cx: &Context<D>, mailbox: &Mailbox<WriterCompletion>) {
-        let (Some(JournalFile { file, header }), disk) = (self.ring.clone(), cx.disk.clone()) else { return };
-        let unfilled = self.unfilled(cx, &header);
-        let (from, to) = (unfilled.start, unfilled.end.min(unfilled.start + FILL_PIECE_BYTES));
-        (self.maintenance.filled, self.maintenance.is_filling, self.open.buffer) = (from, true, None);
-        self.spawn(cx, mailbox, async move {
-            let mut buffer = transfer::take_buffer(&disk, (to - from) as usize).await;
-            buffer.fill(0);
-            // Flushed now, so that no commit pays for it later.
-            JournalCompletion::Filled(
-                transfer::write(&disk, &file, buffer, header.position(from), true).await.1.map(|()| to),
-            )
-        });
+    /// Zeroes the first piece of a range of future LSNs.
+    fn fill<D: Disk>(&mut self, cx: &Context<D>, mailbox: &Mailbox<WriterCompletion>, range: std::ops::Range<u64>) {
+        let (Some(JournalFile { file, header }), env) = (self.ring.clone(), cx.env()) else { return };
+        let lap_end = (range.start + 1).next_multiple_of(header.capacity);
+        let (from, to) = (range.start, range.end.min(range.start + FILL_PIECE_BYTES).min(lap_end));
+        (self.maintenance.filled, self.maintenance.is_filling) = (from, true);
+        self.open.buffer.take_if(|_| self.open.members.is_empty());
+        // The last frame of a lap extends past the ring.
+        let overflow = if to == lap_end && cx.config.erase_step().is_some() { header.frame_bytes } else { 0 };
+        let span = header.position(from)..header.position(from).plus((to - from) as usize + overflow);
+        self.spawn(cx, mailbox, async move { JournalCompletion::Filled(zero(&env, &file, span).await.map(|()| to)) });
     }
 
     pub fn complete<D: Disk>(&mut self, core: &mut Core<D>, completion: JournalCompletion) {
@@ -209,6 +242,10 @@ impl Journal {
             JournalCompletion::Started(result) => result.map(|ring| {
                 let copies_on_write = core.cx.disk.capabilities().filesystem.copies_on_write == Some(true);
                 self.maintenance.filled = if copies_on_write { u64::MAX } else { ring.header.filled };
+                if core.cx.config.erase_step().is_some() {
+                    // The file may hold frames of an earlier open.
+                    (self.maintenance.filled, self.maintenance.erasure) = (0, Some((0, 0)));
+                }
                 self.ring = Some(ring);
                 self.note_all_durable(core);
             }),
@@ -219,12 +256,20 @@ impl Journal {
                 })
             }
             JournalCompletion::Filled(result) => {
-                (self.maintenance.filled, self.maintenance.is_filling) = (*result.as_ref().unwrap_or(&u64::MAX), false);
+                let Maintenance { filled, is_filling, erasure, fill_failed, .. } = &mut self.maintenance;
+                (*filled, *is_filling, *fill_failed) =
+                    (*result.as_ref().unwrap_or(filled), false, *fill_failed || result.is_err());
+                if let (Err(_), Some((_, due_ns))) = (&result, erasure) {
+                    *due_ns = core.cx.now().boot_ns + RETRY_NS;
+                }
                 result.map(drop)
             }
         };
         self.maintenance.is_running = false;
-        if let Err(error) = result {
+        if self.ring.is_none() && result.as_ref().is_err_and(|error| error.errno == Errno::OPNOTSUPP) {
+            // Without fallocate nothing reserves the space for write-back. The capability report says so.
+            self.maintenance.is_closed = true;
+        } else if let Err(error) = result {
             tracing::warn!(%error, "journal maintenance failed");
             self.maintenance.retry_at_ns = if self.ring.is_none() && error.errno == Errno::DQUOT {
                 u64::MAX // A new journal would take whatever the quota frees.
@@ -234,4 +279,18 @@ impl Journal {
             core.observe(&error);
         }
     }
+}
+
+/// Flushed now, so that no commit pays for it later and no crash brings old frames back.
+pub(super) async fn zero<D: Disk>(
+    env: &std::rc::Rc<Env<D>>,
+    file: &File,
+    span: std::ops::Range<Position>,
+) -> Result<(), DiskError> {
+    for at in (span.start.0..span.end.0).step_by(FILL_PIECE_BYTES as usize) {
+        let mut buffer = transfer::take_buffer(&env.disk, (span.end.0 - at).min(FILL_PIECE_BYTES) as usize).await;
+        buffer.fill(0);
+        env.write_durably(file, buffer, Position(at)).await?;
+    }
+    Ok(())
 }

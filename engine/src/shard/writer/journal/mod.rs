@@ -182,10 +182,16 @@ impl Journal {
         }
         cx.spawn(mailbox, async move {
             // The flush that every acknowledgement of this frame relies on.
-            let result = match sabotaged!(env.config, SkipFlush) {
+            let mut result = match sabotaged!(env.config, SkipFlush) {
                 true => transfer::write(&env.disk, &file, buffer, at, false).await.1,
                 false => env.write_durably(&file, buffer, at).await,
             };
+            // The last frame of a lap leaves old bytes after itself, and at the start of the ring.
+            if env.config.erase_step().is_some() && header.position(end) <= at {
+                for span in [at.plus(length)..Position(header.file_bytes()), header.position(0)..header.position(end)] {
+                    result = result.and(maintain::zero(&env, &file, span).await);
+                }
+            }
             WriterCompletion::Journal(JournalCompletion::Written(end, result))
         });
         true

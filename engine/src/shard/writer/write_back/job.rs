@@ -1,10 +1,10 @@
 //! The I/O of write-back: a backlog goes to its segment, or to a rescue file if that has failed.
 
-use super::pacer::Ticket;
 use crate::config::sabotaged;
 use crate::format::journal::{Entry, FrameBuilder, JournalHeader, RING_START};
 use crate::journal::file::{self, Kind};
 use crate::log::backlog::Image;
+use crate::scheduler::write_back::Ticket;
 use crate::shard::context::Env;
 use strandline_disk::{BLOCK, Disk, DiskError, File, Name, transfer};
 
@@ -22,11 +22,13 @@ pub async fn write_back<D: Disk>(env: &Env<D>, file: &File, image: &Image, ticke
             .await;
         let mut buffer = transfer::take_buffer(disk, length).await;
         image.copy_to(at, &mut buffer);
+        ticket.after_commit().await;
         transfer::write(disk, file, buffer, at, false).await.1?;
         at = at.plus(length);
     }
     // After this the journal's tail may pass these batches.
     if !sabotaged!(env.config, TailBeforeSync) {
+        ticket.after_commit().await;
         transfer::sync(disk, file).await?;
     }
     env.flushes.wait().await;

@@ -4,7 +4,6 @@
 
 mod failure;
 mod job;
-mod pacer;
 mod schedule;
 
 use super::WriterCompletion;
@@ -13,13 +12,13 @@ use crate::config::CheckedConfig;
 use crate::log::Log;
 use crate::log::backlog::Image;
 use crate::log::tail_cache::Chunk;
+use crate::scheduler::write_back::{Pacer, Ticket};
 use crate::shard::context::{Context, Mailbox};
 use crate::shard::core::Core;
 use crate::shard::file_cache;
 use crate::shard::protocol::{Admitted, LogNumber};
 use crate::shard::segments::idle::{schedule_clean, schedule_mark};
 use failure::Stranded;
-use pacer::{Pacer, Ticket};
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::rc::Rc;
 use std::sync::Arc;
@@ -96,6 +95,10 @@ impl WriteBack {
     /// Whether [`WriteBack::run`] may take a while.
     pub fn has_work(&self) -> bool {
         !self.released.is_empty() || !self.large.is_empty() || self.is_busy()
+    }
+
+    pub fn hold(&self, is_holding: bool) -> bool {
+        self.pacer.hold(is_holding)
     }
 
     pub fn is_drained(&self) -> bool {

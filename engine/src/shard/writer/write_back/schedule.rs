@@ -41,6 +41,7 @@ impl WriteBack {
         let jobs_max = if pace == Pace::Idle { IDLE_JOBS_MAX } else { JOBS_MAX.min(core.cx.descriptors.budget() / 8) };
         let next_grant_ns = now_ns + IDLE_NS;
         let age = AGE_MAX.min(config.idle_clean_after).min(config.idle_close_after.unwrap_or(AGE_MAX));
+        let age = config.erase_step().map_or(age, |step| age.min(step / 2));
         let can_start = |(lsn, number): &Key| *lsn < journal.completed_lsn() && !core.logs[*number].has_direct_writes();
         while self.running.len() < jobs_max {
             let oldest = self.waiting.iter().find(|(key, _)| can_start(key));

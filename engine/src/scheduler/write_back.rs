@@ -16,6 +16,9 @@ pub struct Pacer {
     /// What the running jobs have yet to write.
     owed: Cell<i64>,
     waiting: RefCell<Vec<Waker>>,
+    /// Whether a commit is in flight, and the I/O that waits for its end.
+    is_holding: Cell<bool>,
+    held: RefCell<Vec<Waker>>,
 }
 
 impl Pacer {
@@ -25,6 +28,12 @@ impl Pacer {
         if self.credit.get() > 0 {
             self.wake();
         }
+    }
+
+    /// Holds paced I/O back, or lets it go. Returns whether any was let go.
+    pub fn hold(&self, is_holding: bool) -> bool {
+        self.is_holding.set(is_holding);
+        !is_holding && self.held.borrow_mut().drain(..).map(Waker::wake).count() > 0
     }
 
     pub fn has_spare_credit(&self) -> bool {
@@ -63,9 +72,21 @@ impl Ticket {
         }
     }
 
+    /// Waits for the end of the commit in flight, after which the disk is idle until its producers come back.
+    pub async fn after_commit(&self) {
+        std::future::poll_fn(|context| {
+            if !self.pacer.is_holding.get() {
+                return Poll::Ready(());
+            }
+            self.pacer.held.borrow_mut().push(context.waker().clone());
+            Poll::Pending
+        })
+        .await;
+    }
+
     /// Waits for credit, and returns how many of `wanted` bytes to write now.
     pub async fn take(&self, wanted: usize) -> usize {
-        let Pacer { credit, owed, waiting } = &*self.pacer;
+        let Pacer { credit, owed, waiting, .. } = &*self.pacer;
         std::future::poll_fn(|context| {
             if self.left.get() == 0 {
                 return Poll::Ready(wanted);

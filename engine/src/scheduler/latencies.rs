@@ -1,4 +1,4 @@
-//! Latencies: how long commits took, counted in classes, so that the governor sees what removal does to appends.
+//! A histogram of commit latencies.
 
 use std::sync::atomic::{AtomicU64, Ordering};
 
@@ -10,7 +10,7 @@ const LOW: u32 = 10;
 const HIGH: u32 = 36;
 const CLASSES: usize = (HIGH - LOW) as usize * PARTS;
 
-/// Counts of commits by how long they took. Shards add, the governor reads.
+/// Counts of commits by how long they took. All shards add to it.
 #[derive(Debug)]
 pub struct Latencies([AtomicU64; CLASSES]);
 

@@ -1,0 +1,116 @@
+//! Writes a checkpoint into the manifest's unused region, in the background. It takes effect with its header, later.
+
+use super::copies::Copies;
+use super::flush_watch::FlushWatch;
+use super::page::Page;
+use super::state::State;
+use crate::id::StoreId;
+use crate::scheduler::{Class, Scheduler};
+use crate::segment::preallocate;
+use std::cell::Cell;
+use std::rc::Rc;
+use std::sync::Arc;
+use strandline_disk::{Disk, DiskError, File, Position, transfer};
+
+const PIECE_BYTES: usize = 128 << 10;
+const PACED_PIECE_BYTES: usize = 16 << 10;
+/// With buffered I/O, this bounds the sync that a commit may meet.
+const SYNC_BYTES: u64 = 4 << 20;
+const ATTEMPTS_MAX: usize = 16;
+
+pub(super) struct CheckpointWriter<D> {
+    pub disk: D,
+    pub scheduler: Arc<Scheduler>,
+    /// Set while edits wait for the checkpoint.
+    pub is_urgent: Rc<Cell<bool>>,
+}
+
+impl<D: Disk> CheckpointWriter<D> {
+    /// Doubles both files, so that the new space is the odd region. `None` if they cannot be extended.
+    pub async fn double(&self, watch: &impl FlushWatch, copies: &Copies) -> Result<Option<Copies>, DiskError> {
+        let (bytes, seen) = (2 * copies.region_bytes(), watch.failures());
+        match self.extend(copies, bytes).await {
+            // Another file's failed flush may have dropped the zeros.
+            Ok(()) if watch.failure_since(seen).await.is_some() => Ok(None),
+            Ok(()) => Ok(Some(Copies::new(copies.files().clone(), bytes))),
+            Err(error) if error.is_failed_flush() => Err(error),
+            Err(error) => {
+                tracing::warn!(%error, "cannot grow the manifest");
+                for file in copies.files().iter().filter(|_| error.is_without_room()) {
+                    let _ = transfer::truncate(&self.disk, file, bytes).await;
+                }
+                Ok(None)
+            }
+        }
+    }
+
+    /// The new space is zeroed, so that edits need no new blocks and find no frames of an earlier attempt.
+    async fn extend(&self, copies: &Copies, bytes: u64) -> Result<(), DiskError> {
+        for file in copies.files() {
+            preallocate(&self.disk, file, 2 * bytes).await?;
+        }
+        let mut at = Position(bytes);
+        while at.0 < 2 * bytes {
+            let zeros = vec![0; self.piece_bytes().min((2 * bytes - at.0) as usize)];
+            self.write_piece(copies.files(), at, &zeros, at.plus(zeros.len()).0 == 2 * bytes).await?;
+            at = at.plus(zeros.len());
+        }
+        Ok(())
+    }
+
+    /// Makes the frames of `state` durable in the region of `sequence`, and returns the page to continue with.
+    pub async fn write(
+        &self,
+        watch: &impl FlushWatch,
+        copies: &Copies,
+        (store, sequence): (StoreId, u64),
+        state: &State,
+    ) -> Result<Page, DiskError> {
+        let mut attempts = 1..ATTEMPTS_MAX;
+        loop {
+            let (seen, mut page, mut edits) = (watch.failures(), Page::new(store, sequence), state.edits().peekable());
+            // Durable before the rest: the next open recognizes an abandoned checkpoint by its first frame.
+            page.fill(&mut edits, 1);
+            copies.write_frames(&self.disk, watch, sequence, &page.take()).await?;
+            while edits.peek().is_some() {
+                page.fill(&mut edits, self.piece_bytes());
+                let (at, bytes) = page.take();
+                self.write_piece(
+                    copies.files(),
+                    copies.region(sequence).plus(at.0 as usize),
+                    &bytes,
+                    edits.peek().is_none(),
+                )
+                .await?;
+            }
+            // Another file's failed flush may have dropped these writes.
+            match watch.failure_since(seen).await {
+                None => return Ok(page),
+                Some(error) if attempts.next().is_none() => return Err(error),
+                Some(_) => {}
+            }
+        }
+    }
+
+    fn piece_bytes(&self) -> usize {
+        if self.scheduler.is_busy(self.disk.now().boot_ns) && !self.is_urgent.get() {
+            PACED_PIECE_BYTES
+        } else {
+            PIECE_BYTES
+        }
+    }
+
+    async fn write_piece(&self, files: &[File], at: Position, bytes: &[u8], is_last: bool) -> Result<(), DiskError> {
+        for file in files {
+            let _permit =
+                self.scheduler.admit(&self.disk, Class::Metadata, bytes.len() as u64, || self.is_urgent.get()).await;
+            let buffer = transfer::buffer_of(&self.disk, bytes).await;
+            transfer::write(&self.disk, file, buffer, at, false).await.1?;
+            if is_last || at.0 / SYNC_BYTES != at.plus(bytes.len()).0 / SYNC_BYTES {
+                // The header promises all frames before it.
+                transfer::sync(&self.disk, file).await?;
+            }
+        }
+        Ok(())
+    }
+}

@@ -1,0 +1,209 @@
+//! When each piece of background I/O starts, and how large it is. No clock and no I/O.
+
+use super::Class;
+use std::ops::{Range, RangeInclusive};
+
+const PIECE_ALIGNMENT: u64 = 64 << 10;
+/// After this many pieces comes a longer gap, in which commits show their undisturbed latency.
+const PIECES_PER_SAMPLE: u64 = 32;
+const WINDOW_NS: u64 = 50_000_000;
+/// A stalled commit must not stop background work for as long again.
+const GAP_NS_MAX: u64 = 20_000_000;
+
+/// Average commit latencies.
+#[derive(Clone, Copy)]
+pub struct Commits {
+    pub recent_ns: u64,
+    pub undisturbed_ns: u64,
+}
+
+/// A moving average that one stall hardly moves.
+pub fn average(average: u64, sample: u64) -> u64 {
+    if average == 0 { sample } else { (7 * average + sample.min(3 * average)).div_ceil(8) }
+}
+
+fn duration_ns(bytes: u64, rate: u64) -> u64 {
+    (u128::from(bytes) * 1_000_000_000 / u128::from(rate.max(1))) as u64
+}
+
+/// The limits and state of one class. Rates are in bytes per second.
+#[derive(Debug, Default)]
+pub struct Lane {
+    /// The rate that it gets whatever commits suffer; `None` if it is not paced.
+    pub rate_min: Option<u64>,
+    rate_max: Option<u64>,
+    stays_at_minimum: bool,
+    piece_limits: (u64, u64),
+    piece_bytes: u64,
+    piece_ns: u64,
+    /// The next piece starts no later than this under `rate_min`, and no earlier than that under `rate_max`.
+    due_ns: u64,
+    capped_until_ns: u64,
+    rate: u64,
+    delayed_windows: u64,
+    delayed_window: u64,
+}
+
+impl Lane {
+    pub fn new(piece: RangeInclusive<u64>, rate_min: Option<u64>, rate_max: Option<u64>) -> Lane {
+        Lane { rate_min, rate_max, piece_bytes: *piece.start(), piece_limits: piece.into_inner(), ..Lane::default() }
+    }
+
+    /// For work that gains nothing by going faster.
+    pub fn at_minimum(self) -> Lane {
+        Lane { stays_at_minimum: true, ..self }
+    }
+
+    pub fn piece_bytes(&self, is_busy: bool) -> u64 {
+        match self.rate_min.filter(|_| is_busy) {
+            Some(_) => self.piece_bytes - self.piece_bytes % PIECE_ALIGNMENT,
+            None => self.piece_limits.1,
+        }
+    }
+
+    /// Returns when the cap lets this piece start.
+    pub fn charge_cap(&mut self, bytes: u64, now_ns: u64) -> u64 {
+        let Some(rate) = self.rate_max else { return now_ns };
+        let start_ns = self.capped_until_ns.max(now_ns);
+        self.capped_until_ns = start_ns + duration_ns(bytes, rate);
+        start_ns
+    }
+
+    pub fn progress(&self) -> (u64, u64) {
+        (self.rate, self.delayed_windows)
+    }
+}
+
+/// Slots are handed out in request order, so busy classes take turns.
+#[derive(Debug, Default)]
+pub struct Timeline {
+    budget_ns: u64,
+    lanes: [Lane; 6],
+    free_ns: u64,
+    pieces: u64,
+}
+
+impl Timeline {
+    /// `lanes` are in the order of [`Class`].
+    pub fn new(budget_ns: u64, lanes: [Lane; 6]) -> Timeline {
+        Timeline { budget_ns, lanes, ..Timeline::default() }
+    }
+
+    pub fn lane(&mut self, class: Class) -> &mut Lane {
+        &mut self.lanes[class as usize]
+    }
+
+    /// Long enough for the commit that met one piece to end before the next.
+    fn gap_ns(&self, commits: Commits) -> u64 {
+        let is_sample = self.pieces.is_multiple_of(PIECES_PER_SAMPLE);
+        if is_sample { 3 * commits.recent_ns } else { commits.undisturbed_ns }.min(GAP_NS_MAX)
+    }
+
+    /// Reserves the time for a piece and the gap after it.
+    pub fn reserve(&mut self, class: Class, bytes: u64, now_ns: u64, commits: Commits) -> Range<u64> {
+        self.pieces += 1;
+        let (gap_ns, lane) = (self.gap_ns(commits), &mut self.lanes[class as usize]);
+        let at_minimum_ns = duration_ns(bytes, lane.rate_min.unwrap_or(u64::MAX));
+        // A class that has just become active owes one piece, or it would always skip the queue.
+        let due_ns = if lane.due_ns + at_minimum_ns < now_ns && !lane.stays_at_minimum {
+            now_ns + at_minimum_ns
+        } else {
+            lane.due_ns
+        };
+        let start_ns = if lane.stays_at_minimum { due_ns } else { self.free_ns.min(due_ns) }.max(now_ns);
+        lane.due_ns = start_ns + at_minimum_ns;
+        if start_ns > now_ns && std::mem::replace(&mut lane.delayed_window, now_ns / WINDOW_NS) != now_ns / WINDOW_NS {
+            lane.delayed_windows += 1;
+        }
+        let end_ns = start_ns + lane.piece_ns + gap_ns;
+        if !lane.stays_at_minimum {
+            self.free_ns = self.free_ns.max(end_ns);
+        }
+        start_ns..end_ns
+    }
+
+    /// Records a piece that ran during `time`. `slot_end_ns` is 0 if it was not paced.
+    pub fn finish(&mut self, class: Class, bytes: u64, time: Range<u64>, slot_end_ns: u64, commits: Commits) {
+        let (gap_ns, lane) = (self.gap_ns(commits), &mut self.lanes[class as usize]);
+        let took_ns = time.end.saturating_sub(time.start);
+        let at_minimum_ns = duration_ns(bytes, lane.rate_min.filter(|_| slot_end_ns > 0).unwrap_or(u64::MAX));
+        lane.rate = duration_ns(bytes, (took_ns + gap_ns).min(at_minimum_ns).max(took_ns));
+        if slot_end_ns == 0 {
+            return;
+        }
+        lane.piece_ns = average(lane.piece_ns, took_ns);
+        // A piece may add as much to a commit as that takes anyway. It also waits for half a commit itself.
+        let allowed_ns = commits.undisturbed_ns.max(self.budget_ns / 4) + commits.undisturbed_ns / 2;
+        if bytes >= lane.piece_bytes / 2 {
+            let sixteenths = if took_ns > allowed_ns && took_ns <= at_minimum_ns { 15 } else { 17 };
+            lane.piece_bytes = (lane.piece_bytes / 16 * sixteenths).clamp(lane.piece_limits.0, lane.piece_limits.1);
+        }
+        let later_ns = if self.free_ns == slot_end_ns { 0 } else { self.free_ns };
+        self.free_ns = later_ns.max(time.end + gap_ns);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const MIB: u64 = 1 << 20;
+    const MS: u64 = 1_000_000;
+
+    fn timeline(rate_min: u64) -> Timeline {
+        Timeline::new(MS, std::array::from_fn(|_| Lane::new(MIB / 8..=4 * MIB, Some(rate_min), None)))
+    }
+
+    /// Runs each worker's pieces for a second on a disk that moves 1 MiB per ms.
+    fn run(timeline: &mut Timeline, workers: &[Class], commit_ns: u64) -> Vec<(Class, u64, Range<u64>)> {
+        let commits = Commits { recent_ns: commit_ns, undisturbed_ns: commit_ns };
+        let request = |timeline: &mut Timeline, class, now_ns| {
+            let bytes = timeline.lane(class).piece_bytes(true);
+            (class, bytes, timeline.reserve(class, bytes, now_ns, commits))
+        };
+        let mut waiting: Vec<_> = workers.iter().map(|class| request(timeline, *class, 1_000 * MS)).collect();
+        let mut done = Vec::new();
+        while let Some(next) = waiting.iter_mut().min_by_key(|(.., slot)| slot.start)
+            && next.2.start < 2_000 * MS
+        {
+            let (class, bytes, slot) = next.clone();
+            let time = slot.start..slot.start + bytes * MS / MIB;
+            timeline.finish(class, bytes, time.clone(), slot.end, commits);
+            *next = request(timeline, class, time.end);
+            done.push((class, bytes, time));
+        }
+        done
+    }
+
+    #[test]
+    fn classes_take_turns_and_leave_time_for_a_commit() {
+        let done = run(&mut timeline(MIB), &[Class::Removal, Class::Scrub, Class::ColdRead], MS / 2);
+        for pair in done[done.len() / 2..].windows(2) {
+            assert_ne!(pair[0].0, pair[1].0);
+            assert!(pair[1].2.start >= pair[0].2.end + MS * 4 / 10, "{pair:?}");
+        }
+    }
+
+    #[test]
+    fn the_piece_size_follows_the_commit_latency_and_the_budget() {
+        for (commit_ns, expected) in [(MS / 50, MIB / 4), (MS, 3 * MIB / 2), (10 * MS, 4 * MIB)] {
+            let (_, bytes, _) = run(&mut timeline(MIB), &[Class::Removal], commit_ns).pop().expect("pieces");
+            assert!(bytes.abs_diff(expected) <= expected / 4, "{bytes} bytes beside commits of {commit_ns} ns");
+        }
+    }
+
+    #[test]
+    fn a_class_gets_its_minimum_beside_many_readers() {
+        let workers = [[Class::ColdRead; 100].as_slice(), &[Class::Removal]].concat();
+        let done = run(&mut timeline(64 * MIB), &workers, MS);
+        let removed: u64 = done.iter().filter(|(class, ..)| *class == Class::Removal).map(|(_, bytes, _)| bytes).sum();
+        assert!(removed >= 62 * MIB, "{removed}");
+    }
+
+    #[test]
+    fn a_cap_saves_nothing_up_while_idle() {
+        let mut lane = Lane::new(0..=0, None, Some(MIB));
+        let starts = [0, 0, 9_000 * MS, 9_000 * MS].map(|now_ns| lane.charge_cap(MIB, now_ns) / MS);
+        assert_eq!(starts, [0, 1_000, 9_000, 10_000]);
+    }
+}

@@ -1,0 +1,107 @@
+//! With `erase_within`, rewrites the segment that contains a log's start without its trimmed batches. It goes through
+//! the same operations as a compaction.
+
+use super::Control;
+use super::runner::Reply;
+use crate::batch::StoredRecord;
+use crate::error::VerbError;
+use crate::format::batch::BatchHeader;
+use crate::id::{Offset, SegmentId};
+use crate::pending::pair;
+use crate::removal::workers::compactor::{CompactAsked, Compacted, Wanted};
+use crate::segment::group::Basis;
+use crate::segment::sieve::Sieve;
+use crate::shard::context::Env;
+use crate::shard::core::Core;
+use crate::shard::protocol::{Command, LogNumber, Operation, Verdict};
+use crate::shard::segments::Segments;
+use crate::shard::segments::release::schedule_erasure;
+use std::sync::{Arc, Mutex};
+use strandline_disk::Disk;
+
+/// A log, and the offset below which it is now erased.
+pub type Erased = (LogNumber, Verdict<Offset>);
+
+struct KeepAll;
+
+impl Sieve for KeepAll {
+    fn begin(&mut self, _: &BatchHeader, _: bool) {}
+
+    fn keeps(&mut self, _: &StoredRecord<'_>) -> bool {
+        true
+    }
+}
+
+impl Control {
+    pub fn erase_trimmed<D: Disk>(&mut self, core: &mut Core<D>, segments: &Segments, number: LogNumber) {
+        let log = &core.logs[number];
+        if log.segments.closed().front().is_some_and(|oldest| oldest.end <= log.meta.start()) && !core.cx.is_closing() {
+            // A pin or an error has kept a whole segment.
+            segments.release_trimmed(core, number);
+            schedule_erasure(core, number);
+        }
+        let (log, env) = (&core.logs[number], core.cx.env());
+        let (start, closed) = (log.meta.start(), log.segments.closed());
+        let sealed =
+            closed.iter().find(|closed| closed.end > start || !closed.sealed).map(|closed| (&closed.id, closed.base));
+        let oldest = sealed.or(log.segments.active().map(|active| (&active.id, active.base)));
+        let Some((segment, _)) = oldest.filter(|(_, base)| *base < start) else { return };
+        if core.cx.is_closing() || !self.erasing.insert(number) {
+            return;
+        }
+        let is_active = log.segments.is_active(segment.seq) || log.segments.is_idle(segment.seq);
+        let (segment, basis) = (segment.clone(), Basis { epoch: log.meta.epoch(), to: start });
+        core.cx.spawn(&self.erased, async move { (number, rewrite(&env, number, (segment, is_active), basis).await) });
+    }
+
+    pub fn erasure_completion(&self) -> Option<Erased> {
+        self.erased.take()
+    }
+
+    pub fn complete_erasure<D: Disk>(&mut self, core: &mut Core<D>, (number, result): Erased) {
+        self.erasing.remove(&number);
+        match result {
+            _ if core.cx.is_closing() || core.logs[number].meta.is_deleted() => return,
+            Ok(below) if below >= core.logs[number].meta.start() => return,
+            Ok(_) => {}
+            Err(error) => {
+                tracing::warn!(log = %core.logs[number].id, %error, "erase_within: cannot erase trimmed records")
+            }
+        }
+        schedule_erasure(core, number);
+    }
+}
+
+async fn request<D, T>(env: &Env<D>, log: LogNumber, operation: impl FnOnce(Reply<T>) -> Operation) -> Verdict<T> {
+    let (answer, response) = pair();
+    env.queue.push(Command::Operation { log, admitted: env.queue.room()?, operation: operation(answer) });
+    response.await
+}
+
+/// Returns offset 0 if the segment is pinned or has changed.
+async fn rewrite<D: Disk>(
+    env: &Env<D>,
+    log: LogNumber,
+    (segment, is_active): (SegmentId, bool),
+    basis: Basis,
+) -> Verdict<Offset> {
+    if is_active {
+        request(env, log, |answer| Operation::Seal { at: None, answer }).await?;
+    }
+    let Some(group) = request(env, log, |answer| Operation::Group { seqs: vec![segment.seq], basis, answer }).await?
+    else {
+        return Ok(Offset(0));
+    };
+    let ((answer, response), sieve) = (pair(), Arc::new(Mutex::new(KeepAll)));
+    let wanted = Wanted::Erase(group.clone(), basis.to);
+    env.siblings.removal.erasures.put([CompactAsked { wanted, sieve, layout: None, stops: Arc::default(), answer }]);
+    let written = match response.await? {
+        Compacted::Written(written) => written,
+        Compacted::Sifted(_) => return Ok(basis.to),
+        Compacted::Stopped => return Err(VerbError::Closed),
+    };
+    // The swap rejects the file if a flush failed while it was written, so all of those must be known.
+    env.flushes.wait().await;
+    let swapped = request(env, log, |answer| Operation::Swap { group, written, answer }).await?;
+    Ok(swapped.map_or(Offset(0), |_| basis.to))
+}

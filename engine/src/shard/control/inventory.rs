@@ -1,0 +1,63 @@
+//! Lists a shard's logs a few at a time, between commits. Each log is listed as of one moment.
+
+use super::inspect::log_info;
+use super::runner::Reply;
+use crate::shard::core::Core;
+use crate::shard::protocol::{Admitted, LogInfo, LogNumber};
+use std::collections::VecDeque;
+use strandline_disk::Disk;
+
+/// A step lists about this many segments. A log counts as four more.
+const STEP_SEGMENTS: usize = 2_048;
+/// The time between steps that no commit prompts.
+const PAUSE_NS: u64 = 1_000_000;
+
+struct Request {
+    next: usize,
+    listed: Vec<(LogNumber, LogInfo)>,
+    answer: Reply<Vec<LogInfo>>,
+    admitted: Admitted,
+}
+
+#[derive(Default)]
+pub struct Inventories {
+    requests: VecDeque<Request>,
+    due_ns: u64,
+}
+
+impl Inventories {
+    pub fn start<D: Disk>(&mut self, core: &Core<D>, answer: Reply<Vec<LogInfo>>, admitted: Admitted) {
+        self.requests.push_back(Request { next: 0, listed: Vec::new(), answer, admitted });
+        self.step(core, true);
+    }
+
+    pub fn is_empty(&self) -> bool {
+        self.requests.is_empty()
+    }
+
+    pub fn deadline_ns(&self) -> u64 {
+        if self.is_empty() { u64::MAX } else { self.due_ns }
+    }
+
+    /// The best time for a step is right after a commit was submitted.
+    pub fn step<D: Disk>(&mut self, Core { cx, logs, .. }: &Core<D>, at_once: bool) {
+        let (now_ns, mut budget) = (cx.now().boot_ns, STEP_SEGMENTS);
+        let Some(request) = self.requests.front_mut().filter(|_| at_once || self.due_ns <= now_ns) else { return };
+        self.due_ns = if cx.siblings.removal.scheduler.is_busy(now_ns) { now_ns + PAUSE_NS } else { now_ns };
+        while budget > 0 && request.next < logs.numbers().len() {
+            let (number, log) = (LogNumber(request.next), &logs[LogNumber(request.next)]);
+            request.next += 1;
+            if !log.meta.is_deleted() {
+                budget = budget.saturating_sub(4 + log.segments.closed().len());
+                request.listed.push((number, log_info(log, &cx.config)));
+            }
+        }
+        if let Some(Request { listed, answer, admitted, .. }) =
+            self.requests.pop_front_if(|request| request.next == logs.numbers().len())
+        {
+            // A log that was recreated meanwhile must not appear twice.
+            let live = listed.into_iter().filter(|(number, _)| !logs[*number].meta.is_deleted());
+            admitted.answer(answer, Ok(live.map(|(_, info)| info).collect()));
+        }
+    }
+}

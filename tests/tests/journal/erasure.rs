@@ -1,0 +1,131 @@
+//! Deleted records leave every file within `erase_within`, and erasing them loses nothing else.
+
+use crate::fixture::*;
+use std::time::Duration;
+use strandline::{Offset, Options, Record};
+use strandline_disk::sim::{SimWorld, Times, What};
+use strandline_disk::{Errno, Verb};
+
+const SECONDS: u64 = 40;
+const SECRET: u8 = 0x5e;
+
+fn erasing(options: Options) -> Options {
+    options.erase_within(Duration::from_secs(SECONDS))
+}
+
+/// Appends to log 0, in the same commits as log 1.
+fn append_secrets(sim: &mut Sim, count: usize) {
+    for round in 0..count {
+        let mut batch = sim.logs[0].batch();
+        batch
+            .push(&Record { value: Some(&vec![SECRET; 2_000 + round % 3 * 2_000]), ..Record::default() })
+            .expect("fits");
+        let append = sim.logs[0].append(batch.build().expect("a batch")).expect("admitted");
+        sim.commit(&[1], 1);
+        sim.wait(append).expect("an append");
+    }
+}
+
+fn holders(world: &SimWorld) -> Vec<String> {
+    let holds =
+        |path: &String| world.read_file(path).is_some_and(|bytes| bytes.chunks(32).any(|chunk| chunk == [SECRET; 32]));
+    paths(world, "").into_iter().filter(holds).collect()
+}
+
+#[track_caller]
+fn assert_erased_in_time(sim: &mut Sim) {
+    (0..8).for_each(|_| sim.pass(SECONDS / 8));
+    assert_eq!((holders(&sim.world), holders(&sim.power_cut())), (vec![], vec![]));
+    sim.reopen(sim.power_cut()).check_log(1).expect("the other log is whole");
+}
+
+#[test]
+fn without_the_setting_the_journal_keeps_them_and_the_pool_does_for_five_minutes() {
+    let mut sim = Sim::new(roomy(config()), 2);
+    append_secrets(&mut sim, 80);
+    sim.delete(0);
+    sim.pass(0);
+    sim.pass(200);
+    assert!(holders(&sim.world).iter().any(|path| path.starts_with("spare/")));
+    // A restart does not reset the age.
+    for mut sim in [sim.reopen(sim.killed()), sim] {
+        sim.pass(101);
+        assert_eq!(holders(&sim.world), [ring(&sim.world)]);
+    }
+}
+
+#[test]
+fn a_deleted_log_is_erased_wherever_the_ring_stands() {
+    for (count, later_commits) in (5..17).chain([80]).flat_map(|count| [(count, 0), (count, 30)]) {
+        let mut sim = Sim::new(erasing(tight(config())), 3);
+        append_secrets(&mut sim, count);
+        sim.delete(0);
+        sim.commit(&[1, 2, 1, 2, 1, 2], later_commits);
+        assert_erased_in_time(&mut sim);
+    }
+}
+
+#[test]
+fn truncated_records_are_erased() {
+    for count in [5, 80] {
+        let mut sim = Sim::new(erasing(roomy(config())), 2);
+        sim.commit(&[0, 1], 3);
+        append_secrets(&mut sim, count);
+        sim.truncate(0, 3);
+        assert_erased_in_time(&mut sim);
+        sim.assert_durable();
+    }
+}
+
+fn trimmed(options: Options, secrets: usize, kept: usize) -> Sim {
+    let mut sim = Sim::new(options, 2);
+    append_secrets(&mut sim, secrets);
+    sim.commit(&[0, 1], kept);
+    sim.wait(sim.logs[0].trim(Offset(secrets as u64))).expect("a trim");
+    sim
+}
+
+fn assert_kept(sim: &mut Sim) {
+    let start = sim.logs[0].bounds().start;
+    assert_eq!(serials(&sim.read(0, start, 64 << 10).expect("readable")), sim.histories[0].sent);
+    assert_eq!((sim.check_log(1), sim.damage()), (Ok(()), String::new()));
+}
+
+#[test]
+fn trimmed_records_are_erased_from_active_and_sealed_segments_and_after_a_restart() {
+    for (secrets, kept) in [(5, 0), (5, 5), (70, 230)] {
+        let sim = trimmed(erasing(roomy(config())), secrets, kept);
+        for mut sim in [sim.reopen(sim.power_cut()), sim] {
+            assert_erased_in_time(&mut sim);
+            assert_kept(&mut sim);
+        }
+    }
+}
+
+#[test]
+fn a_crash_at_any_turn_of_an_erasure_loses_nothing() {
+    let mut sim = trimmed(erasing(tight(config())), 4, 2);
+    sim.moments = Some(Vec::new());
+    for _ in 0..3 {
+        sim.world.let_pass(SECONDS * 250);
+        sim.commit(&[1], 6);
+        sim.pass(0);
+    }
+    assert_eq!(holders(&sim.world), [""; 0]);
+    for (seed, (moment, histories)) in (0..).zip(sim.moments.take().expect("moments")) {
+        crashes(&moment, seed)
+            .into_iter()
+            .for_each(|(_, world)| assert_kept(&mut Sim::open(world, sim.options(), histories.clone())));
+    }
+}
+
+#[test]
+fn a_failed_rewrite_or_unlink_is_retried() {
+    for (verb, path) in [(Verb::Open, "data.1"), (Verb::Write, "data.1"), (Verb::Unlink, SEGMENT)] {
+        let mut sim = trimmed(erasing(roomy(config())), 5, 5);
+        inject(&sim.world, verb, path, What::Errno(Errno::IO), Times::Once);
+        assert_erased_in_time(&mut sim);
+        assert_eq!(sim.world.faults_fired(), 1);
+        assert_kept(&mut sim);
+    }
+}

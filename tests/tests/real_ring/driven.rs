@@ -1,0 +1,78 @@
+//! Shards that the application drives.
+
+use rustix::event::{PollFd, PollFlags, Timespec, poll};
+use std::sync::mpsc;
+use strandline::{AppendError, Config, Log, OpenError, ShardDriver, Store, VerbError};
+use strandline_tests::real::{append, log_of, one, open, place, small, topic, values};
+
+fn poll_until_closed(mut driver: ShardDriver) {
+    let Ok(readiness) = driver.readiness() else { return driver.run() };
+    while let Some(timeout) = driver.poll() {
+        let _ = poll(&mut [PollFd::new(&readiness, PollFlags::IN)], Timespec::try_from(timeout).ok().as_ref());
+    }
+}
+
+#[test]
+fn polled_shards_serve_other_threads_and_end_with_the_store() {
+    let place = place();
+    let config = Config { shards: 2, ..small(&place.path().join("store")) };
+    std::thread::scope(|scope| {
+        let store =
+            Store::open_driven(config.clone().into(), |shard| _ = scope.spawn(|| shard.start().map(poll_until_closed)))
+                .expect("opens");
+        let logs = store.create_topic(&topic("t"), 2).expect("created");
+        assert_ne!(store.shard_of(logs[0].id()), store.shard_of(logs[1].id()));
+        logs.iter().cycle().take(100).for_each(|log| _ = append(log, &[7; 9_000]));
+        store.close().expect("closes");
+    });
+    assert_eq!(values(&log_of(&open(config), "t")).len(), 50);
+}
+
+#[test]
+fn appends_on_the_driving_thread_are_durable_when_its_driver_is_dropped() {
+    let (place, (assign, assigned)) = (place(), mpsc::channel::<strandline::ShardStarter>());
+    let (config, (give, given)) =
+        (small(&place.path().join("store")), strandline::pending::pair::<Result<Log, VerbError>>());
+    let thread = std::thread::spawn(move || {
+        assigned.recv().ok()?.start()?.block_on(async {
+            let log = given.await.expect("a log");
+            log.append(one(&log, b"local")).expect("admitted").await.expect("durable");
+        })
+    });
+    let store = Store::open_driven(config.clone().into(), |shard| assign.send(shard).expect("sent")).expect("opens");
+    let log = log_of(&store, "t");
+    give.give(Ok(log.clone()));
+    assert_eq!((thread.join().expect("no panic"), store.counters().shards_gone), (Some(()), 1));
+    assert!(matches!(log.append_blocking(one(&log, b"late")), Err(AppendError::Closed | AppendError::ShardGone)));
+    assert!(store.close().is_err());
+    assert_eq!(values(&log_of(&open(config), "t")), [b"local"]);
+}
+
+#[test]
+fn a_shard_that_is_never_started_fails_the_open() {
+    let place = place();
+    assert!(matches!(
+        Store::open_driven(small(&place.path().join("store")).into(), drop),
+        Err(OpenError::ShardGone(_))
+    ));
+}
+
+#[test]
+fn a_store_dropped_on_its_driving_thread_closes() {
+    let (place, (assign, assigned)) = (place(), mpsc::channel::<strandline::ShardStarter>());
+    let (config, (give, given)) =
+        (small(&place.path().join("store")), strandline::pending::pair::<Result<Store, VerbError>>());
+    let thread = std::thread::spawn(move || {
+        let mut driver = assigned.recv().expect("assigned").start().expect("starts");
+        drop(driver.block_on(given));
+        driver.run();
+    });
+    let store = Store::open_driven(config.clone().into(), |shard| assign.send(shard).expect("sent")).expect("opens");
+    append(&log_of(&store, "t"), b"kept");
+    give.give(Ok(store));
+    thread.join().expect("no panic");
+    assert_eq!(
+        values(&log_of(&open(Config { lock_wait: std::time::Duration::from_secs(30), ..config }), "t")),
+        [b"kept"]
+    );
+}
