@@ -2,6 +2,7 @@
 //!
 //! What the machine does in one second it may not do in the next; only figures taken in turn can be compared.
 
+use crate::scenario::paced::Schedule;
 use anyhow::Result;
 use std::path::{Path, PathBuf};
 use std::sync::Barrier;
@@ -68,6 +69,32 @@ impl AppendCeiling {
         self.ring = BareRing::reopen(&path, self.shape)?;
         (self.path, self.length, self.next, self.wraps) = (path, length, 0, false);
         Ok(())
+    }
+
+    /// Group commit on a schedule: each durable write takes all records that are due, and each counts from then.
+    pub fn open_loop(&self, Schedule { rate, count, bytes, interrupt }: Schedule<'_>) -> Result<Window> {
+        use rustix::fs::{Mode, OFlags};
+        let open = |flags| rustix::fs::open(&self.path, OFlags::WRONLY | OFlags::DSYNC | flags, Mode::empty());
+        let file = std::fs::File::from(open(OFlags::DIRECT).or_else(|_| open(OFlags::empty()))?);
+        let (memory, mut window) = (strandline_measure::noise(APPEND_BLOCK_BYTES_MAX + BLOCK), Window::new());
+        let aligned = &memory[memory.as_ptr().align_offset(BLOCK)..];
+        window.timed(|window| {
+            let (started, mut position) = (Instant::now(), 0);
+            while window.records < count && !interrupt.is_set() {
+                let due = (started.elapsed().as_secs_f64() * rate) as u64 + 1;
+                let records =
+                    window.records..due.min(count).min(window.records + (APPEND_BLOCK_BYTES_MAX / bytes) as u64);
+                let length = ((records.end - records.start) as usize * bytes).next_multiple_of(BLOCK);
+                position = if position + length as u64 > self.length { 0 } else { position };
+                std::os::unix::fs::FileExt::write_all_at(&file, &aligned[..length], position)?;
+                (position, window.commits) = (position + length as u64, window.commits + u64::from(length > 0));
+                for record in records {
+                    window.completed(started + Duration::from_secs_f64(record as f64 / rate), 1, bytes as u64);
+                }
+            }
+            interrupt.check()
+        })?;
+        Ok(window)
     }
 
     /// Writes for so long.

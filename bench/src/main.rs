@@ -4,6 +4,7 @@
 
 mod ceiling;
 mod html;
+mod load_test;
 mod metrics;
 mod options;
 mod progress;
@@ -15,6 +16,7 @@ mod table;
 mod targets;
 mod trace;
 mod turnover;
+mod workload;
 
 use anyhow::{Context as _, Result};
 use clap::Parser;
@@ -65,9 +67,12 @@ fn list() -> String {
 }
 
 fn run(options: &Options) -> Result<ExitCode> {
+    process::raise_descriptor_limit();
+    if let Some(test) = &options.load_test {
+        return Ok(if load_test::run(options, test)? { ExitCode::SUCCESS } else { ExitCode::from(EXIT_MISSED) });
+    }
     let mut targets = Targets::load(&Scenario::ALL.map(Scenario::name))?;
     let interrupt = Interrupt::listen()?;
-    process::raise_descriptor_limit();
     let place = workdir::create(options.dir.as_deref(), "strandline-bench-", Some(options.allow_tmpfs))?;
     let mut host = Host { capabilities: probe(place.path())?, ..Host::probe(place.path()) };
     println!("{}", host.summary());
@@ -87,7 +92,7 @@ fn run(options: &Options) -> Result<ExitCode> {
     let ran: Vec<_> = options.scenarios().into_iter().map(Scenario::name).collect();
     targets.all_produced(&ran, measured.iter().flat_map(|outcome| &outcome.measurements))?;
     let report = Report::new(host, host::commit(false), measured, &targets);
-    print!("{}", table::render(&report));
+    print!("{}{}", table::render(&report), table::summary(&report));
     if let Some(file) = &options.json {
         workdir::write_report(file, &report.to_json()?)?;
     }

@@ -45,7 +45,7 @@ metrics! {
     ReadAmplification "read_amplification" "Bytes read by compaction per byte of log",
     WriteAmplification "write_amplification" "Bytes written per payload byte (compaction: per byte of log)",
     Payload "payload_mib" "Payload written per round",
-    Backlog "backlog_ms" "Time to expire all segments that are due",
+    Backlog "backlog_ms" "Time to finish the background work that is due",
     Passes "passes" "Sweeper passes needed to expire them",
     SegmentsPerSecond "segments_per_second" "Segments expired per second",
     DirectoriesPerSecond "directories_per_second" "Orphan directories removed per second, against remove_dir_all",
@@ -65,6 +65,9 @@ metrics! {
     Rss "rss_mib" "Resident memory",
     Arena "arena_mib" "Memory registered with io_uring",
     BytesPerLog "bytes_per_log" "Additional resident memory per log, compared with a store of one log",
+    BytesPerSegment "bytes_per_segment" "Additional resident memory per sealed segment",
+    Job "job_ms" "Time for one run of the background job",
+    CatchUp "catch_up_factor" "Read rate of the catch-up reader, divided by the append rate",
     Descriptors "descriptors" "Open file descriptors",
 }
 
@@ -83,7 +86,12 @@ pub fn figures(window: &Window) -> Figures {
         (Metric::RecordsPerSecond, records > 0.0, records / window.seconds()),
         (Metric::MibPerSecond, window.bytes > 0, mib(window.bytes) / window.seconds()),
         (Metric::CpuPerRecord, records > 0.0 && cpu > 0.0, cpu * 1e6 / records),
-        (Metric::SyscallsPerCommit, commits > 0.0 && window.enters > 0, window.enters as f64 / commits),
+        // Rounded as it is printed: timers and rolls add a few calls per thousand commits.
+        (
+            Metric::SyscallsPerCommit,
+            commits > 0.0 && window.enters > 0,
+            (100.0 * window.enters as f64 / commits).round() / 100.0,
+        ),
         (Metric::RecordsPerCommit, commits > 0.0, records / commits),
     ];
     all.into_iter().filter_map(|(metric, applies, value)| applies.then_some((metric, value))).collect()

@@ -7,7 +7,7 @@ use std::time::Duration;
 
 /// Benchmarks Strandline against a raw io_uring baseline measured on the same disk in the same run.
 ///
-/// Without arguments, runs the default scenarios (see --list) in two to three minutes. Data goes to a temporary
+/// Without arguments, runs the default scenarios (see --list) in about three minutes. Data goes to a temporary
 /// directory under target/, which is removed afterwards.
 #[derive(Debug, Parser)]
 #[command(name = "strandline-bench", version, args_conflicts_with_subcommands = true)]
@@ -24,7 +24,7 @@ pub struct Options {
     /// Allow a directory on tmpfs, where writes are not durable
     #[arg(long)]
     pub allow_tmpfs: bool,
-    /// Seconds per case, split over all rounds of store and baseline [default: 3; --scenario: 20; --full: 60]
+    /// Seconds per case, split over all rounds, or per load test trial [default: 3; --scenario: 20; --full: 60]
     #[arg(long, value_name = "N", value_parser = clap::value_parser!(u64).range(1..=86_400))]
     seconds: Option<u64>,
     /// Alternating rounds of store and baseline [default: 3; --scenario and --full: 5; --smoke: 1]
@@ -57,6 +57,8 @@ pub struct Options {
     /// Path of the HTML report
     #[arg(long, value_name = "FILE", default_value = "target/strandline-bench/report.html")]
     pub html: PathBuf,
+    #[command(flatten)]
+    pub load_test: Option<crate::load_test::LoadTest>,
     /// Internal: run as a child process
     #[command(subcommand)]
     pub part: Option<Part>,

@@ -1,16 +1,20 @@
 //! The subject: the store under test, through the few verbs that scenarios need. Nothing else knows its API.
 
 mod compaction;
+mod driven;
 mod expiry;
 mod groups;
+pub mod large;
 mod orphans;
 mod scrub;
 mod verify;
 mod victim;
 
 use anyhow::{Context as _, Result, bail, ensure};
+pub use driven::DrivenShard;
 pub use expiry::Expiry;
 use std::path::{Path, PathBuf};
+use std::sync::Arc;
 use std::time::{Duration, Instant};
 pub use strandline::config::{Preallocate, Removal};
 use strandline::{
@@ -19,6 +23,7 @@ use strandline::{
 };
 pub use strandline::{Config, Level, Options};
 use strandline_measure::{Interrupt, Until, Window, noise};
+use strandline_sweeper::schedule::{Schedule, Sweeper};
 pub use verify::verify;
 pub use victim::Victim;
 
@@ -41,7 +46,7 @@ const SMALL_BATCH_BYTES_MAX: u32 = 64 << 10;
 
 /// A store with its logs.
 pub struct Subject {
-    store: Store,
+    store: Arc<Store>,
     root: PathBuf,
     segment_bytes: u64,
     lanes: Vec<Lane>,
@@ -143,7 +148,7 @@ impl Subject {
             // Said of each store: one that is buffered and one that is not cannot be compared.
             eprintln!("warning: direct I/O is unavailable, using the page cache: {}", direct.reason);
         }
-        let mut subject = Subject { store: opened, root, segment_bytes, lanes: Vec::new() };
+        let mut subject = Subject { store: Arc::new(opened), root, segment_bytes, lanes: Vec::new() };
         subject.lanes = subject.logs_of("bench", logs, segment_bytes)?;
         Ok(subject)
     }
@@ -196,10 +201,23 @@ impl Subject {
         self.store.delete_topic(&topic).context("cannot delete a topic")
     }
 
+    /// Starts the background workers.
+    pub fn sweeper(&self, schedule: Schedule) -> Result<Sweeper> {
+        Sweeper::start(self.store.clone(), schedule).context("cannot start the sweeper")
+    }
+
+    /// Waits until no file is queued for removal.
+    pub fn wait_for_removal(&self, interrupt: &Interrupt) -> Result<()> {
+        while self.store.counters().removal.waiting > 0 {
+            interrupt.sleep(Duration::from_millis(1))?;
+        }
+        Ok(())
+    }
+
     /// Closes it in order.
     pub fn close(self) -> Result<()> {
         drop(self.lanes);
-        self.store.close().context("cannot close the store")
+        Arc::into_inner(self.store).context("the store is still in use")?.close().context("cannot close the store")
     }
 
     /// The size of its segments, in bytes.
@@ -250,9 +268,26 @@ impl Lane {
         Ok(self.0.append_with(self.batch(value)?, level).ok().map(Appending))
     }
 
+    /// Starts a durable append of several records. `None` under back-pressure.
+    pub fn try_start_batch(&self, value: &[u8], records: u32) -> Result<Option<Appending>> {
+        Ok(self.0.append(self.batch_of(value, records)?).ok().map(Appending))
+    }
+
+    /// The readable offsets.
+    pub fn offsets(&self) -> std::ops::Range<u64> {
+        let bounds = self.0.bounds();
+        bounds.start.0..bounds.end.0
+    }
+
     fn batch(&self, value: &[u8]) -> Result<Batch> {
+        self.batch_of(value, 1)
+    }
+
+    fn batch_of(&self, value: &[u8], records: u32) -> Result<Batch> {
         let mut batch = self.0.batch();
-        batch.push(&Record { value: Some(value), ..Record::default() }).context("cannot build a batch")?;
+        for _ in 0..records {
+            batch.push(&Record { value: Some(value), ..Record::default() }).context("cannot build a batch")?;
+        }
         batch.build().context("cannot build a batch")
     }
 
@@ -295,6 +330,12 @@ impl Lane {
 }
 
 impl Appending {
+    /// Whether it is acknowledged. If not, `waker` is woken then.
+    pub fn poll(&mut self, waker: &std::task::Waker) -> Result<bool> {
+        let polled = std::pin::Pin::new(&mut self.0).poll(&mut std::task::Context::from_waker(waker));
+        Ok(polled.map(|result| result.context("cannot append"))?.is_ready())
+    }
+
     /// Waits for its answer: where its log ends then.
     pub fn wait(self) -> Result<u64> {
         self.0.wait().map(|receipt| receipt.end.0).context("cannot append")

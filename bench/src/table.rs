@@ -26,6 +26,28 @@ pub fn render(report: &Report) -> String {
     text
 }
 
+/// One line per scenario, with its first missed target, or else its first target.
+pub fn summary(report: &Report) -> String {
+    let mut text = format!(
+        "\nSummary\n  {:<21} {:>5}  {:<44} {:>8}  target\n",
+        "scenario", "met", "first miss, or first target", "result"
+    );
+    for rows in report.results.chunk_by(|one, other| one.scenario == other.scenario) {
+        let aimed: Vec<&Row> = rows.iter().filter(|row| row.target.is_some()).collect();
+        let Some(shown) = aimed.iter().min_by_key(|row| row.met) else { continue };
+        let met = format!("{}/{}", aimed.iter().filter(|row| row.met == Some(true)).count(), aimed.len());
+        let [metric, value, _, ratio, target, verdict] = cells(shown);
+        let result = if target.contains('x') { ratio + " x" } else { value };
+        let _ = writeln!(
+            text,
+            "  {:<21} {met:>5}  {:<44} {result:>8}  {target} {verdict}",
+            shown.scenario,
+            format!("{}: {metric}", shown.case)
+        );
+    }
+    text
+}
+
 fn cells(row: &Row) -> [String; 6] {
     let ceiling = row.ceiling.map_or_else(|| "-".into(), figure);
     let ratio = row.ratio.map_or_else(|| "-".into(), |ratio| format!("{ratio:.2}"));
@@ -35,7 +57,17 @@ fn cells(row: &Row) -> [String; 6] {
         Some(false) => "MISSED",
         None => "",
     };
-    [row.metric.to_string(), figure(row.value), ceiling, ratio, target, verdict.into()]
+    // A narrow miss gets more digits, so that it does not read as the bound itself.
+    let (value, printed) = (figure(row.value), |text: &str| text.replace(',', "").parse::<f64>().ok());
+    let reads_as_met =
+        row.target.zip(printed(&value)).is_some_and(|(target, value)| target.met(value, printed(&ratio)));
+    let (value, ratio) = match row.met {
+        Some(false) if reads_as_met => {
+            (format!("{:.4}", row.value), row.ratio.map_or(ratio, |ratio| format!("{ratio:.4}")))
+        }
+        _ => (value, ratio),
+    };
+    [row.metric.to_string(), value, ceiling, ratio, target, verdict.into()]
 }
 
 fn widths(lines: &[[String; 6]]) -> [usize; 6] {

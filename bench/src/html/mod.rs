@@ -10,7 +10,7 @@ use maud::{DOCTYPE, Markup, PreEscaped, html};
 use strandline_measure::Host;
 use strandline_measure::table::figure;
 
-const STYLE: &str = include_str!("style.css");
+pub const STYLE: &str = include_str!("style.css");
 
 /// Renders a report.
 pub fn page(report: &Report) -> String {

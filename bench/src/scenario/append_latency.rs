@@ -6,6 +6,7 @@
 use super::produce::keep_in_flight;
 use super::{Context, Scenario};
 use crate::rounds::{Outcome, Rounds};
+use crate::subject::DrivenShard;
 use crate::subject::{Retention, Subject, config};
 use anyhow::Result;
 use std::time::Duration;
@@ -16,13 +17,16 @@ use strandline_measure::{Until, Window, noise};
 pub struct Case {
     pub name: &'static str,
     pub record_bytes: usize,
+    /// Whether the producer drives the shard on its own thread.
+    is_driven: bool,
 }
 
-pub const CASES: [Case; 4] = [
-    Case { name: "1 KiB", record_bytes: 1 << 10 },
-    Case { name: "4 KiB", record_bytes: 4 << 10 },
-    Case { name: "16 KiB", record_bytes: 16 << 10 },
-    Case { name: "64 KiB", record_bytes: 64 << 10 },
+pub const CASES: [Case; 5] = [
+    Case { name: "1 KiB, driven", record_bytes: 1_024, is_driven: true },
+    Case { name: "1 KiB", record_bytes: 1 << 10, is_driven: false },
+    Case { name: "4 KiB", record_bytes: 4 << 10, is_driven: false },
+    Case { name: "16 KiB", record_bytes: 16 << 10, is_driven: false },
+    Case { name: "64 KiB", record_bytes: 64 << 10, is_driven: false },
 ];
 
 /// What a store without a ring has to be compared with: one that has a ring.
@@ -68,21 +72,28 @@ fn run_without_ring(context: &Context<'_>) -> Result<Outcome> {
 fn run_case(context: &Context<'_>, case: &Case) -> Result<Outcome> {
     let scenario = Scenario::AppendLatency;
     context.preparing(scenario, case.name);
-    let directory = context.subdirectory(format!("append-latency-{}", case.record_bytes))?;
+    let directory = context.subdirectory(format!("append-latency-{}", case.name))?;
     // The ceiling first: were memory to lock scarce, the store could do with less of it, and the ceiling could not.
     let mut ceiling = context.append_ceiling(&directory, case.record_bytes)?;
-    let subject = context.open(&directory)?;
-    let value = noise(case.record_bytes);
-    let window = context.plan.window();
+    let (subject, driven) = match case.is_driven {
+        true => DrivenShard::open(context.config(config(&directory.join("store"))))
+            .map(|(subject, shard)| (subject, Some(shard)))?,
+        false => (context.open(&directory)?, None),
+    };
+    let (value, window) = (noise(case.record_bytes), context.plan.window());
+    let append = |time| match &driven {
+        Some(shard) => shard.append_for(&subject, &value, time),
+        None => append_for(context, &subject, &value, time),
+    };
     // Unmeasured: files are there to be used again, the first segment is made, buffers are touched for the first time.
     subject.warm(context.plan.spare_segments(), context.interrupt)?;
-    append_for(context, &subject, &value, window / 10)?;
+    append(window / 10)?;
     ceiling.window(window / 10, context.interrupt)?;
     let mut rounds = Rounds::default();
     for round in 0..context.plan.rounds {
         context.next_round(scenario, case.name, round);
         context.settle()?;
-        let store = append_for(context, &subject, &value, window)?;
+        let store = append(window)?;
         context.settle()?;
         let bare = ceiling.window(window, context.interrupt)?;
         rounds.pair(&store, &bare);

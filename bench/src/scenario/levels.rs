@@ -1,10 +1,10 @@
 //! levels: records at a fixed rate that are answered when they are accepted, when they are written, and when they are durable.
 //!
 //! Store: 100,000 records a second by schedule, a record a batch, latency from when each was due. Ceiling: for `accepted` a bare
-//! round trip between two threads at the same rate; for `durable` a bare ring that writes as many bytes at once as the store's
-//! commits had, one write after the other. What is only written has no ceiling of its own.
+//! round trip between two threads at the same rate; for `durable` direct durable writes on the same schedule.
+//! What is only written has no ceiling of its own.
 
-use super::append_throughput::{bytes_max, per_commit};
+use super::append_throughput::bytes_max;
 use super::paced::Schedule;
 use super::{Context, Scenario, round_trip};
 use crate::metrics::{Figures, Metric};
@@ -37,7 +37,7 @@ fn run_case(context: &Context<'_>, case: &Case) -> Result<Outcome> {
     let scenario = Scenario::Levels;
     context.preparing(scenario, case.name);
     let directory = context.subdirectory(format!("levels-{}", case.name))?;
-    let mut ceiling = context.append_ceiling(&directory, RECORD_BYTES)?;
+    let ceiling = context.append_ceiling(&directory, RECORD_BYTES)?;
     let subject = context.open(&directory)?;
     subject.warm(context.plan.spare_segments(), context.interrupt)?;
     let window = context.plan.window();
@@ -55,8 +55,7 @@ fn run_case(context: &Context<'_>, case: &Case) -> Result<Outcome> {
                 rounds.ceiling(&bare, Figures::new());
             }
             Level::Durable => {
-                ceiling.reshape(per_commit(&store, RECORD_BYTES), 1)?;
-                rounds.ceiling(&ceiling.window(window, context.interrupt)?, Figures::new());
+                rounds.ceiling(&ceiling.open_loop(schedule(context, window))?, Figures::new());
             }
             _ => {}
         }

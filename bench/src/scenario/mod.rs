@@ -3,6 +3,7 @@
 mod append_latency;
 mod append_throughput;
 mod beside;
+mod broker_day;
 mod child;
 mod compaction;
 mod compaction_under_load;
@@ -15,7 +16,7 @@ mod many_logs;
 mod mixed;
 mod open_loop;
 mod orphans;
-mod paced;
+pub mod paced;
 mod part;
 mod partitions;
 mod produce;
@@ -26,6 +27,7 @@ mod recovery;
 mod replay;
 mod round_trip;
 mod scrub_under_load;
+mod segments;
 mod shards;
 mod steady_state;
 mod sweep_under_load;
@@ -78,14 +80,17 @@ macro_rules! scenarios {
 }
 
 scenarios! {
+    BrokerDay broker_day "broker-day"
+        "100 logs at half of their peak rate, with consumers, a catch-up reader, retention, compaction and orphans"
+        "the same appends alone",
     AppendLatency append_latency "append-latency" "Latency of durable appends, one at a time"
         "raw io_uring; for the POSIX backend, the store on io_uring",
     AppendThroughput append_throughput "append-throughput"
         "Throughput with many durable single-record appends in flight" "raw io_uring writes as large as the commits",
     OpenLoop open_loop "open-loop" "Appends at a fixed share of the peak rate, timed from their scheduled start"
-        "raw io_uring, closed loop",
+        "direct durable writes on the same schedule",
     Levels levels "levels" "100,000 appends per second at each acknowledgement level"
-        "a round trip between two threads (accepted); raw io_uring (durable)",
+        "a round trip between two threads (accepted); direct durable writes on the same schedule (durable)",
     ManyLogs many_logs "many-logs" "One durable 4 KiB append to every log, repeated" "raw io_uring without any sync",
     Partitions partitions "partitions" "Durable appends to randomly chosen logs of a new store with default settings"
         "raw io_uring on one file (prewritten, or new for 256 KiB); for 10,000 logs, a store with 100",
@@ -113,6 +118,8 @@ scenarios! {
         "the producer alone",
     TenThousand ten_thousand "ten-thousand"
         "Opening, using and closing stores of 1 to 10,000 logs with ten segments each" "the store with one log",
+    Segments segments "segments" "Opening stores of up to 500,000 segments, and appends beside work on all of them"
+        "an empty store that only appends",
     RaftLog raft_log "raft-log" "Raft groups that share one log, with one entry in flight each"
         "plain appends at the same concurrency",
     Verify verify "verify" "Verification of all segments of a closed, uncached store" "raw io_uring",
@@ -191,7 +198,7 @@ impl Scenario {
     pub fn is_core(self) -> bool {
         use Scenario::*;
         matches!(self, AppendLatency | AppendThroughput | ManyLogs | Partitions | ReadCold | ReadTail | Recovery | Idle)
-            || matches!(self, CreateLogs | Replay)
+            || matches!(self, BrokerDay | CreateLogs | Replay)
     }
 
     /// Its cases; with `core`, those of the core set.
@@ -226,6 +233,8 @@ impl Scenario {
             Scenario::CompactionUnderLoad => compaction_under_load::CASES.iter().map(|case| case.name).collect(),
             Scenario::TenThousand => ten_thousand::CASES.iter().map(|case| case.name).collect(),
             Scenario::RaftLog => raft_log::CASES.iter().map(|case| case.name).collect(),
+            Scenario::BrokerDay => vec![broker_day::CASE],
+            Scenario::Segments => segments::SIZES.iter().flat_map(|(_, cases)| *cases).collect(),
             Scenario::Verify => vec![verify::CASE],
         }
     }
@@ -253,6 +262,7 @@ pub fn run_part(part: &Part) -> Result<()> {
         Part::ManyOpener(store) => ten_thousand::open_again(store),
         Part::ReplayWriter(store) => replay::write(store),
         Part::ReplayOpener(store) => replay::reopen(store),
+        Part::SegmentsOpener { root } => segments::open(root),
         part => recovery::run_part(part),
     }
 }

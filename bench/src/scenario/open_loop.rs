@@ -1,9 +1,9 @@
 //! open-loop: records come by a schedule, whether the store has answered the ones before or not.
 //!
 //! Store: the schedule is a part of the peak that the same store reached just before; latency counts from when a record
-//! was due. Ceiling: a bare ring that writes as many bytes at once as the store's commits had, one write after the other.
+//! was due. Baseline: direct durable writes on the same schedule.
 
-use super::append_throughput::{BUSY, append, bytes_max, per_commit};
+use super::append_throughput::{BUSY, append, bytes_max};
 use super::paced::Schedule;
 use super::{Context, Scenario};
 use crate::metrics::{self, Figures, Metric};
@@ -29,7 +29,7 @@ fn run_case(context: &Context<'_>, case: &Case) -> Result<Outcome> {
     let scenario = Scenario::OpenLoop;
     context.preparing(scenario, case.name);
     let directory = context.subdirectory(format!("open-loop-{:.0}", case.part * 100.0))?;
-    let mut ceiling = context.append_ceiling(&directory, BUSY.record_bytes)?;
+    let ceiling = context.append_ceiling(&directory, BUSY.record_bytes)?;
     let subject = context.open(&directory)?;
     subject.warm(context.plan.spare_segments(), context.interrupt)?;
     let window = context.plan.window();
@@ -42,9 +42,14 @@ fn run_case(context: &Context<'_>, case: &Case) -> Result<Outcome> {
         let rate = peak.get(&Metric::RecordsPerSecond).copied().unwrap_or(1.0) * case.part;
         context.settle()?;
         let (store, given_up) = follow(context, &subject, rate, window)?;
-        ceiling.reshape(per_commit(&store, BUSY.record_bytes), 1)?;
+
         context.settle()?;
-        let bare = ceiling.window(window, context.interrupt)?;
+        let bare = ceiling.open_loop(Schedule {
+            rate,
+            count: store.records + given_up,
+            bytes: BUSY.record_bytes,
+            interrupt: context.interrupt,
+        })?;
         let due = (store.records + given_up).max(1) as f64;
         let of_schedule = [(Metric::Offered, rate), (Metric::Unserved, 100.0 * given_up as f64 / due)];
         rounds.store(&store, Figures::from(of_schedule));

@@ -108,7 +108,7 @@ fn per_second(context: &Context<'_>, root: &Path, count: u64, empty: impl FnOnce
 }
 
 /// Makes directories as a store has them whose segments nobody knows any more. Their header blocks were never written.
-fn make_orphans(root: &Path, count: u64) -> Result<()> {
+pub fn make_orphans(root: &Path, count: u64) -> Result<()> {
     let block = [0; BLOCK];
     for number in 0..count {
         let directory = root.join(format!("orphan-r0-s{number}"));

@@ -17,6 +17,9 @@ const SLEEP_EXCESS: Duration = Duration::from_micros(150);
 
 /// An operation that will be answered. They are answered in the order in which they were asked for.
 pub trait Answered {
+    /// Whether the answer unparks the thread, which otherwise has to poll.
+    const UNPARKS: bool = false;
+
     /// Whether the answer has come.
     fn answered(&mut self) -> Result<bool>;
 }
@@ -63,7 +66,11 @@ impl Schedule<'_> {
                 self.take_answers(&mut flying, window)?;
             }
             self.take_answers(&mut flying, window)?;
-            rest_until((next < self.count).then(|| due(next)), flying.is_empty());
+            if A::UNPARKS {
+                std::thread::park_timeout(due(next).saturating_duration_since(Instant::now()));
+            } else {
+                rest_until((next < self.count).then(|| due(next)), flying.is_empty());
+            }
         }
         Ok(given_up)
     }

@@ -42,4 +42,7 @@ pub enum Part {
     /// Replays that journal
     #[command(hide = true)]
     ReplayOpener(KilledStore),
+    /// Opens a store with many segments
+    #[command(hide = true)]
+    SegmentsOpener { root: PathBuf },
 }

@@ -49,14 +49,17 @@ pub fn run(context: &Context<'_>) -> Result<Vec<Outcome>> {
     let scenario = Scenario::SweepUnderLoad;
     let mut measured = CASES.each_ref().map(|_| Rounds::default());
     for round in 0..context.plan.rounds {
-        let mut idle = Window::new();
+        let (mut idle, mut unpaced) = (Window::new(), Figures::new());
         for (case, rounds) in CASES.iter().zip(&mut measured) {
             context.next_round(scenario, case.name, round);
             let (window, figures) = run_case(context, case)?;
+            if case.way == Way::Unpaced(None) {
+                unpaced = figures.clone();
+            }
             rounds.store(&window, figures);
             match case.way {
                 Way::Idle => idle = window,
-                _ => rounds.ceiling(&idle, Figures::new()),
+                _ => rounds.ceiling(&idle, unpaced.clone()),
             }
         }
     }

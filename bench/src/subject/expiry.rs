@@ -26,9 +26,14 @@ pub struct Passed {
 impl Subject {
     /// From now on a topic keeps so many bytes of sealed segments in each of its logs.
     pub fn keep_bytes(&self, topic: &str, bytes: u64) -> Result<()> {
+        self.bind(topic, &Policy { max_bytes: Bound::Is(bytes), ..Policy::default() })
+    }
+
+    /// Gives a topic this policy.
+    pub fn bind(&self, topic: &str, policy: &Policy) -> Result<()> {
         let topic = Topic::new(topic).context("cannot name a topic")?;
-        let (policies, policy) = (self.store.policies(), Policy { max_bytes: Bound::Is(bytes), ..Policy::default() });
-        policies.define("bench", &policy, "bench").context("cannot define a policy")?;
+        let policies = self.store.policies();
+        policies.define("bench", policy, "bench").context("cannot define a policy")?;
         policies.bind(&topic, "bench", "bench").context("cannot bind a policy")?;
         Ok(())
     }

@@ -1,0 +1,120 @@
+//! A user's own load test: does this workload hold a p99 target, and up to which rate?
+
+mod options;
+mod report;
+
+pub use options::LoadTest;
+
+use crate::options::Options;
+use crate::subject::Subject;
+use crate::workload::Workload;
+use anyhow::Result;
+use report::{Point, Report, Variant};
+use std::time::Duration;
+use strandline_measure::partitions::{ensure_fits, wait_for_writes};
+use strandline_measure::{Host, Interrupt, noise, workdir};
+use strandline_ops::settings::Settings;
+
+const SEARCH_STEPS: usize = 6;
+
+/// Returns whether the test passed for every variant.
+pub fn run(options: &Options, test: &LoadTest) -> Result<bool> {
+    let (time, interrupt) = (options.plan().time, Interrupt::listen()?);
+    let place = workdir::create(options.dir.as_deref(), "strandline-bench-", Some(options.allow_tmpfs))?;
+    let (root, host) = (place.path().join("store"), Host::probe(place.path()));
+    let variants = test.variants(&root, time)?;
+    ensure_fits(place.path(), u64::from(test.rate.unwrap_or(0)).saturating_mul(test.record_bytes * time.as_secs()))?;
+    println!("{}", host.summary());
+    let mut report = Report::new(host, test);
+    for (name, settings) in variants {
+        report.variants.push(measure(test, name, &settings, time, &interrupt)?);
+        std::fs::remove_dir_all(&root)?;
+    }
+    print!("\n{report}");
+    if let Some(file) = &options.json {
+        workdir::write_report(file, &serde_json::to_string_pretty(&report)?)?;
+    }
+    workdir::write_report(&options.html, &report.page())?;
+    println!("{}", options.html.display());
+    Ok(report.variants.iter().all(|variant| variant.passed))
+}
+
+fn measure(
+    test: &LoadTest,
+    name: String,
+    settings: &Settings,
+    time: Duration,
+    interrupt: &Interrupt,
+) -> Result<Variant> {
+    let (subject, config) = (Subject::open_many(settings.options(), test.logs as usize)?, &settings.config);
+    test.retention.iter().try_for_each(|policy| subject.bind("bench", policy))?;
+    // Every trial has to include retention passes.
+    let mut schedule = settings.schedule();
+    schedule.retention.interval = schedule.retention.interval.min(time / 3);
+    let sweeper = subject.sweeper(schedule)?;
+    let load = Workload {
+        logs: subject.lanes(),
+        value: noise(test.record_bytes as usize),
+        batch_records: test.batch_records,
+        interrupt,
+    };
+    let depth = (config.outstanding_max.min(config.outstanding_bytes_max / test.batch_bytes() as usize) / 4).max(1);
+    load.peak(depth, time / 6)?;
+    wait_for_writes(interrupt)?;
+    let (peak, mut points) = (load.peak(depth, time / 3)?, Vec::new());
+    let mut holds = |rate: f64| {
+        ensure_fits(&config.root, (rate * time.as_secs_f64()) as u64 * test.record_bytes)?;
+        wait_for_writes(interrupt)?;
+        let point = Point::new(rate, &load.run(rate, test.consumers.into(), time)?, test.p99, time);
+        println!("{name}: {point}");
+        points.push(point);
+        Ok(point.failure.is_none())
+    };
+    let given = test.rate.map(|rate| holds(rate.into()).map(|holds| (rate.into(), holds))).transpose()?;
+    let lowest = options::BATCHES_MIN * f64::from(test.batch_records) / time.as_secs_f64();
+    let highest_rate = search(given, lowest..peak, holds)?;
+    let expired_segments = sweeper.retention().metrics().counts.expired.values().map(|expired| expired.segments).sum();
+    drop(sweeper);
+    subject.close()?;
+    let (at_rate, passed) = (given.map(|_| points[0]), given.map_or(highest_rate.is_some(), |(_, holds)| holds));
+    points.sort_by(|one, other| one.rate.total_cmp(&other.rate));
+    Ok(Variant {
+        name,
+        passed,
+        at_rate,
+        highest_rate,
+        expired_segments: test.retention.as_ref().map(|_| expired_segments),
+        points,
+    })
+}
+
+/// Bisects `rates` for the highest that holds, starting from the result at a given rate.
+fn search(
+    given: Option<(f64, bool)>,
+    rates: std::ops::Range<f64>,
+    mut holds: impl FnMut(f64) -> Result<bool>,
+) -> Result<Option<f64>> {
+    let mut best = given.filter(|(_, holds)| *holds).map(|(rate, _)| rate);
+    let mut high =
+        given.map_or(rates.end, |(rate, holds)| if holds { rates.end.max(1.25 * rate) } else { rates.end.min(rate) });
+    for _ in 0..SEARCH_STEPS {
+        match best.unwrap_or(0.0).midpoint(high).round() {
+            rate if rate < rates.start => break,
+            rate if holds(rate)? => best = Some(rate),
+            rate => high = rate,
+        }
+    }
+    Ok(best)
+}
+
+#[cfg(test)]
+mod tests {
+    #[test]
+    fn the_search_ends_just_below_the_limit() {
+        for given in [None, Some((100.0, true)), Some((5_000.0, false))] {
+            let best = super::search(given, 10.0..6_400.0, |rate| Ok(rate <= 4_321.0)).expect("trials");
+            assert!(best.is_some_and(|rate| (4_221.0..=4_321.0).contains(&rate)), "{best:?}");
+        }
+        assert_eq!(super::search(None, 1_000.0..6_400.0, |rate| Ok(rate < 900.0)).expect("trials"), None);
+    }
+}

@@ -1,0 +1,117 @@
+//! A broker's load: batches for random logs on a fixed schedule, and consumers at the tail.
+
+use crate::scenario::paced::{Answered, Schedule};
+use crate::subject::{Appending, Lane};
+use anyhow::{Context, Result};
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
+use std::task::{Wake, Waker};
+use std::time::{Duration, Instant};
+use strandline_measure::{Interrupt, Skew, Until, Window};
+
+/// A consumer fetches from all its logs this often.
+const FETCH_INTERVAL: Duration = Duration::from_millis(10);
+const FETCH_BYTES: usize = 1 << 20;
+
+pub struct Workload<'a> {
+    pub logs: &'a [Lane],
+    pub value: Vec<u8>,
+    pub batch_records: u32,
+    pub interrupt: &'a Interrupt,
+}
+
+/// The result of one open-loop run.
+pub struct Trial {
+    pub window: Window,
+    pub unserved_percent: f64,
+    /// How long the consumers needed after the last append.
+    pub consumer_lag: Duration,
+}
+
+struct Unpark(std::thread::Thread);
+
+impl Wake for Unpark {
+    fn wake(self: Arc<Self>) {
+        self.0.unpark();
+    }
+}
+
+impl Answered for (Appending, &Waker) {
+    const UNPARKS: bool = true;
+
+    fn answered(&mut self) -> Result<bool> {
+        self.0.poll(self.1)
+    }
+}
+
+impl Workload<'_> {
+    fn batch_bytes(&self) -> usize {
+        self.value.len() * self.batch_records as usize
+    }
+
+    /// Records per second with `depth` batches in flight.
+    pub fn peak(&self, depth: usize, time: Duration) -> Result<f64> {
+        let (mut window, mut pick) = (Window::without_series(), Skew::Uniform.picker(self.logs.len(), 0));
+        let load = Until::new(time, 1 << 30, self.interrupt).appending(self.batch_bytes());
+        let start =
+            || self.logs[pick()].try_start_batch(&self.value, self.batch_records)?.context("the store is overloaded");
+        window.timed(|window| load.pipelined(depth, window, start, |append| append.wait().map(drop)))?;
+        Ok(window.stats().records_per_second * f64::from(self.batch_records))
+    }
+
+    /// Appends `rate` records per second. Each consumer reads all of them.
+    pub fn run(&self, rate: f64, consumers: usize, time: Duration) -> Result<Trial> {
+        let rate = rate / f64::from(self.batch_records);
+        let schedule = Schedule {
+            rate,
+            count: (rate * time.as_secs_f64()).ceil() as u64,
+            bytes: self.batch_bytes(),
+            interrupt: self.interrupt,
+        };
+        let (waker, is_over) = (Waker::from(Arc::new(Unpark(std::thread::current()))), AtomicBool::new(false));
+        let (mut window, mut pick, mut unserved) = (Window::new(), Skew::Uniform.picker(self.logs.len(), 0), 0);
+        let start =
+            || Ok(self.logs[pick()].try_start_batch(&self.value, self.batch_records)?.map(|append| (append, &waker)));
+        std::thread::scope(|scope| {
+            let consumers: Vec<_> = (0..consumers).map(|_| scope.spawn(|| self.consume(&is_over))).collect();
+            let appended = window.timed(|window| schedule.follow(window, start).map(|count| unserved = count));
+            is_over.store(true, Relaxed);
+            let ended = Instant::now();
+            consumers
+                .into_iter()
+                .try_for_each(|consumer| consumer.join().expect("a consumer panicked"))
+                .and(appended)?;
+            window.records *= u64::from(self.batch_records);
+            Ok(Trial {
+                window,
+                unserved_percent: 100.0 * unserved as f64 / schedule.count as f64,
+                consumer_lag: ended.elapsed(),
+            })
+        })
+    }
+
+    fn consume(&self, is_over: &AtomicBool) -> Result<()> {
+        let mut positions: Vec<u64> = self.logs.iter().map(|log| log.offsets().end).collect();
+        loop {
+            let is_last = is_over.load(Relaxed);
+            for (log, next) in self.logs.iter().zip(&mut positions) {
+                let end = log.offsets().end;
+                while *next < end {
+                    *next = match log.read(*next, FETCH_BYTES) {
+                        Err(_) if *next < log.offsets().start => log.offsets().start, // Retention overtook it.
+                        Err(error)
+                            if matches!(error.downcast_ref(), Some(strandline::ReadError::Overloaded { .. })) =>
+                        {
+                            break;
+                        }
+                        read => read?.next,
+                    };
+                }
+            }
+            if is_last {
+                return Ok(());
+            }
+            self.interrupt.sleep(FETCH_INTERVAL)?;
+        }
+    }
+}
