@@ -2,7 +2,7 @@
 //!
 //! What the machine does in one second it may not do in the next; only figures taken in turn can be compared.
 
-use crate::scenario::paced::Schedule;
+use crate::paced::Schedule;
 use anyhow::Result;
 use std::path::{Path, PathBuf};
 use std::sync::Barrier;

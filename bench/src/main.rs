@@ -7,6 +7,7 @@ mod html;
 mod load_test;
 mod metrics;
 mod options;
+mod paced;
 mod progress;
 mod report;
 mod rounds;

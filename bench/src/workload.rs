@@ -1,6 +1,6 @@
 //! A broker's load: batches for random logs on a fixed schedule, and consumers at the tail.
 
-use crate::scenario::paced::{Answered, Schedule};
+use crate::paced::{Answered, Schedule};
 use crate::subject::{Appending, Lane};
 use anyhow::{Context, Result};
 use std::sync::Arc;

@@ -1,9 +1,8 @@
 //! A user's own load test: does this workload hold a p99 target, and up to which rate?
 
-mod options;
 mod report;
 
-pub use options::LoadTest;
+use crate::options::load_test::LoadTest;
 
 use crate::options::Options;
 use crate::subject::Subject;

@@ -5,9 +5,9 @@
 //! What is only written has no ceiling of its own.
 
 use super::append_throughput::bytes_max;
-use super::paced::Schedule;
 use super::{Context, Scenario, round_trip};
 use crate::metrics::{Figures, Metric};
+use crate::paced::Schedule;
 use crate::rounds::{Outcome, Rounds};
 use crate::subject::{Level, Retention, Subject};
 use anyhow::Result;

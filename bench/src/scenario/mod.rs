@@ -16,7 +16,6 @@ mod many_logs;
 mod mixed;
 mod open_loop;
 mod orphans;
-pub mod paced;
 mod part;
 mod partitions;
 mod produce;
@@ -358,7 +357,7 @@ mod tests {
             directories: None,
         };
         assert_eq!(plan.window(), Duration::from_secs(2));
-        assert_eq!(Scenario::AppendLatency.steps(plan), 30);
+        assert_eq!(Scenario::AppendLatency.steps(plan), 36);
         assert_eq!(Scenario::ManyLogs.steps(plan), 24);
         assert_eq!(Scenario::ManyLogs.steps(Plan { core: true, ..plan }), 6);
     }

@@ -4,9 +4,9 @@
 //! was due. Baseline: direct durable writes on the same schedule.
 
 use super::append_throughput::{BUSY, append, bytes_max};
-use super::paced::Schedule;
 use super::{Context, Scenario};
 use crate::metrics::{self, Figures, Metric};
+use crate::paced::Schedule;
 use crate::rounds::{Outcome, Rounds};
 use crate::subject::{Level, Retention, Subject};
 use anyhow::Result;

@@ -3,7 +3,7 @@
 //! It is the ceiling of an append that is answered before it is written. The way is the store's own: a lock-free queue there, a place of one
 //! element for the answer, and a thread on the other side that is parked when it has nothing to do.
 
-use super::paced::{Answered, BACKLOG_MAX, Schedule};
+use crate::paced::{Answered, BACKLOG_MAX, Schedule};
 use anyhow::Result;
 use crossbeam_queue::ArrayQueue;
 use std::sync::Arc;

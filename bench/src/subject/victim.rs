@@ -46,10 +46,11 @@ impl Victim<'_> {
             let done = self.files_done();
             let (left, looked) = (bytes_below(&self.subject.root)?, Instant::now());
             let time = looked - started;
-            if left == 0 || time > patience {
+            // Blocks are freed when a file is closed, which may be well after its name is gone.
+            if (left == 0 && self.subject.store.counters().removal.waiting == 0) || time > patience {
                 return Ok(Removed { bytes: self.bytes.saturating_sub(left), time });
             }
-            while self.files_done() == done && looked.elapsed() < LOOK_EVERY {
+            while self.files_done() == done && looked.elapsed() < if left == 0 { ASK_EVERY } else { LOOK_EVERY } {
                 std::thread::sleep(ASK_EVERY);
             }
         }

@@ -28,10 +28,8 @@ pub(super) struct CheckpointWriter<D> {
 impl<D: Disk> CheckpointWriter<D> {
     /// Doubles both files, so that the new space is the odd region. `None` if they cannot be extended.
     pub async fn double(&self, watch: &impl FlushWatch, copies: &Copies) -> Result<Option<Copies>, DiskError> {
-        let (bytes, seen) = (2 * copies.region_bytes(), watch.failures());
-        match self.extend(copies, bytes).await {
-            // Another file's failed flush may have dropped the zeros.
-            Ok(()) if watch.failure_since(seen).await.is_some() => Ok(None),
+        let bytes = 2 * copies.region_bytes();
+        match repeat_after_failed_flush(watch, async || self.extend(copies, bytes).await).await {
             Ok(()) => Ok(Some(Copies::new(copies.files().clone(), bytes))),
             Err(error) if error.is_failed_flush() => Err(error),
             Err(error) => {
@@ -66,9 +64,8 @@ impl<D: Disk> CheckpointWriter<D> {
         (store, sequence): (StoreId, u64),
         state: &State,
     ) -> Result<Page, DiskError> {
-        let mut attempts = 1..ATTEMPTS_MAX;
-        loop {
-            let (seen, mut page, mut edits) = (watch.failures(), Page::new(store, sequence), state.edits().peekable());
+        repeat_after_failed_flush(watch, async || {
+            let (mut page, mut edits) = (Page::new(store, sequence), state.edits().peekable());
             // Durable before the rest: the next open recognizes an abandoned checkpoint by its first frame.
             page.fill(&mut edits, 1);
             copies.write_frames(&self.disk, watch, sequence, &page.take()).await?;
@@ -83,13 +80,9 @@ impl<D: Disk> CheckpointWriter<D> {
                 )
                 .await?;
             }
-            // Another file's failed flush may have dropped these writes.
-            match watch.failure_since(seen).await {
-                None => return Ok(page),
-                Some(error) if attempts.next().is_none() => return Err(error),
-                Some(_) => {}
-            }
-        }
+            Ok(page)
+        })
+        .await
     }
 
     fn piece_bytes(&self) -> usize {
@@ -112,5 +105,21 @@ impl<D: Disk> CheckpointWriter<D> {
             }
         }
         Ok(())
+    }
+}
+
+/// Another file's failed flush may have dropped what `write` wrote.
+async fn repeat_after_failed_flush<T>(
+    watch: &impl FlushWatch,
+    write: impl AsyncFn() -> Result<T, DiskError>,
+) -> Result<T, DiskError> {
+    let mut attempts = 1..ATTEMPTS_MAX;
+    loop {
+        let (seen, written) = (watch.failures(), write().await?);
+        match watch.failure_since(seen).await {
+            None => return Ok(written),
+            Some(error) if attempts.next().is_none() => return Err(error),
+            Some(_) => {}
+        }
     }
 }

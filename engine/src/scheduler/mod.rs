@@ -44,7 +44,8 @@ pub struct Scheduler {
     /// Moving averages of all commits, and of those that met no piece.
     recent_ns: AtomicU64,
     undisturbed_ns: AtomicU64,
-    /// When the last piece ended; `u64::MAX` while one runs.
+    /// The pieces that are running, and when the last one ended.
+    running: AtomicU64,
     quiet_since_ns: AtomicU64,
     timeline: Mutex<Timeline>,
 }
@@ -72,7 +73,7 @@ impl Scheduler {
         self.latencies.note(took_ns);
         self.busy_until_ns.store(now_ns + IDLE_NS, Relaxed);
         add(&self.recent_ns);
-        if started_ns >= self.quiet_since_ns.load(Relaxed) {
+        if self.running.load(Relaxed) == 0 && started_ns >= self.quiet_since_ns.load(Relaxed) {
             add(&self.undisturbed_ns);
         }
     }
@@ -119,7 +120,7 @@ impl Scheduler {
         let is_paced = self.is_paced(class, now_ns) && !is_urgent();
         let slot = if is_paced { self.timeline().reserve(class, bytes, now_ns, self.commits()) } else { 0..0 };
         let started_ns = sleep_until(disk, slot.start, |now_ns| is_urgent() || !self.is_busy(now_ns)).await;
-        self.quiet_since_ns.store(u64::MAX, Relaxed);
+        self.running.fetch_add(1, Relaxed);
         Permit { scheduler: self.clone(), disk: disk.clone(), class, bytes, started_ns, slot_end_ns: slot.end }
     }
 
@@ -158,6 +159,7 @@ impl<D: Disk> Drop for Permit<D> {
     fn drop(&mut self) {
         let (scheduler, now_ns) = (&self.scheduler, self.disk.now().boot_ns);
         scheduler.quiet_since_ns.store(now_ns, Relaxed);
+        scheduler.running.fetch_sub(1, Relaxed);
         scheduler.timeline().finish(
             self.class,
             self.bytes,

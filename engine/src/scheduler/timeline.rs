@@ -36,6 +36,8 @@ pub struct Lane {
     piece_limits: (u64, u64),
     piece_bytes: u64,
     piece_ns: u64,
+    /// Pieces since the last paced one. Each doubles the size, so a short lull causes no long piece.
+    idle_pieces: u32,
     /// The next piece starts no later than this under `rate_min`, and no earlier than that under `rate_max`.
     due_ns: u64,
     capped_until_ns: u64,
@@ -55,8 +57,10 @@ impl Lane {
     }
 
     pub fn piece_bytes(&self, is_busy: bool) -> u64 {
-        match self.rate_min.filter(|_| is_busy) {
-            Some(_) => self.piece_bytes - self.piece_bytes % PIECE_ALIGNMENT,
+        let paced = self.piece_bytes - self.piece_bytes % PIECE_ALIGNMENT;
+        match self.rate_min {
+            Some(_) if is_busy => paced,
+            Some(_) => (paced << self.idle_pieces).min(self.piece_limits.1),
             None => self.piece_limits.1,
         }
     }
@@ -128,6 +132,7 @@ impl Timeline {
         let took_ns = time.end.saturating_sub(time.start);
         let at_minimum_ns = duration_ns(bytes, lane.rate_min.filter(|_| slot_end_ns > 0).unwrap_or(u64::MAX));
         lane.rate = duration_ns(bytes, (took_ns + gap_ns).min(at_minimum_ns).max(took_ns));
+        lane.idle_pieces = if slot_end_ns == 0 { (lane.idle_pieces + 1).min(8) } else { 0 };
         if slot_end_ns == 0 {
             return;
         }

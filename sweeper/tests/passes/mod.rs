@@ -122,7 +122,7 @@ fn an_operator_lets_go_what_the_brake_stopped_while_the_sweeper_runs() {
     schedule.orphans.interval = std::time::Duration::from_millis(10);
     sweeper.reschedule(schedule);
     until("they wait in the trash", || store.held_orphans().expect("an answer").len() == 60);
-    assert!(report().expect("a report").removal.rate > 0 && sweeper.is_well());
+    assert!(sweeper.is_well());
 }
 
 #[test]

@@ -50,6 +50,7 @@ fn without_the_setting_the_journal_keeps_them_and_the_pool_does_for_five_minutes
     // A restart does not reset the age.
     for mut sim in [sim.reopen(sim.killed()), sim] {
         sim.pass(101);
+        sim.pass(0);
         assert_eq!(holders(&sim.world), [ring(&sim.world)]);
     }
 }

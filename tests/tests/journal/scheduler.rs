@@ -21,9 +21,9 @@ fn a_cold_read_is_split_only_beside_commits_and_survives_a_failed_piece() {
     sim.write_back(0);
     sim.world.keep_trace(true);
     let reads = |sim: &mut Sim| {
-        let before = traced(&sim.world, &["read", SEGMENT]);
+        let before = traced(&sim.world, &["Read", SEGMENT]);
         assert_eq!(serials(&sim.read(0, Offset(0), 1 << 20).expect("readable")), sim.histories[0].sent);
-        traced(&sim.world, &["read", SEGMENT]) - before
+        traced(&sim.world, &["Read", SEGMENT]) - before
     };
     let busy = reads(&mut sim);
     for what in [What::Short, What::Errno(Errno::IO)] {

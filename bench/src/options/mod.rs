@@ -1,5 +1,7 @@
 //! The command line.
 
+pub mod load_test;
+
 use crate::scenario::{Part, Plan, RemovalPlan, Scale, Scenario};
 use clap::Parser;
 use std::path::PathBuf;
@@ -58,7 +60,7 @@ pub struct Options {
     #[arg(long, value_name = "FILE", default_value = "target/strandline-bench/report.html")]
     pub html: PathBuf,
     #[command(flatten)]
-    pub load_test: Option<crate::load_test::LoadTest>,
+    pub load_test: Option<load_test::LoadTest>,
     /// Internal: run as a child process
     #[command(subcommand)]
     pub part: Option<Part>,
