@@ -53,8 +53,8 @@ async fn main() -> Outcome<()> {
     let directory = std::env::temp_dir().join(format!("strandline-tokio-{}", std::process::id()));
     let config = Config::new(&directory);
     // Open (recovery) and close (draining requests) block, so keep them off the runtime's threads.
-    let store = tokio::task::spawn_blocking(|| Store::open(config)).await??;
-    let log = store.log(&Topic::new("clicks")?, RangeNumber::default())?;
+    let store = Store::open_async(config.into()).await?;
+    let log = store.log_async(&Topic::new("clicks")?, RangeNumber::default()).await?;
 
     let listener = TcpListener::bind((Ipv4Addr::LOCALHOST, 0)).await?;
     let address = listener.local_addr()?;
@@ -74,7 +74,7 @@ async fn main() -> Outcome<()> {
         store.counters().commits,
         read.batches.len()
     );
-    tokio::task::spawn_blocking(move || store.close()).await??;
+    store.close_async().await?;
     std::fs::remove_dir_all(&directory)?;
     Ok(())
 }

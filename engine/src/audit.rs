@@ -12,7 +12,7 @@ use std::collections::{BTreeMap, VecDeque};
 use strandline_disk::{Access, BLOCK, Directory, Disk, DiskError, File, Name, OpenFile, Position, transfer};
 
 /// The files, in the order in which they are used.
-const FILES: [&str; 4] = ["0.jsonl", "1.jsonl", "2.jsonl", "3.jsonl"];
+pub const FILES: [&str; 4] = ["0.jsonl", "1.jsonl", "2.jsonl", "3.jsonl"];
 
 /// The most bytes of a line. It fits a file of the smallest size.
 const LINE_BYTES_MAX: usize = 8 << 10;
@@ -27,7 +27,7 @@ const TEXT_CHARACTERS_MAX: usize = 512;
 const PIECE: usize = 128 << 10;
 
 /// The most bytes that are read of a file: a quarter of the largest log. One that is longer is no work of ours, and the rest of it is left alone.
-const FILE_BYTES_MAX: usize = 16 << 20;
+pub const FILE_BYTES_MAX: usize = 16 << 20;
 
 /// The numbers of lines stay below this, which no log reaches and every reader of JSON keeps exactly.
 const SEQ_MAX: u64 = 1 << 53;
@@ -62,6 +62,9 @@ pub struct AuditRecord {
     /// The segment's directory name.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub segment: Option<String>,
+    /// Orphan directory names.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub directories: Vec<String>,
     /// The snapshot.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub snapshot: Option<String>,
@@ -135,6 +138,7 @@ impl AuditRecord {
             segment: self.segment.as_ref().map(cut),
             reason: self.reason.as_ref().map(cut),
             fields: None,
+            directories: Vec::new(),
             settings: BTreeMap::new(),
             ..self.clone()
         }

@@ -4,7 +4,7 @@
 //! [`Log::append`] acknowledges a batch once it is durable; [`Log::read`] returns whole, checksum-verified batches.
 //! Block on the results or await them on any async runtime. The store keeps retention and compaction
 //! [policies](Store::policies), and the `strandline-sweeper` crate enforces them. The *host* is the embedding
-//! application.
+//! application. `strandline-embed` starts both with one call.
 //!
 //! # Compatibility
 //! Later releases keep the released public API working (`#[doc(hidden)]` items are internal) and open every store that
@@ -42,7 +42,7 @@ pub use batch::{Batch, BatchBuilder, BatchError, Codec, ForeignBatch, Header, Re
 pub use config::{Config, DirectIo, LogOptions, Options, Preallocate, Removal, SmallCommits, SyncMode};
 pub use error::{
     AppendError, CloseError, Latch, LogError, OpenError, OrphanError, Overloaded, PolicyError, ReadError,
-    SnapshotError, VerbError,
+    ReplicationError, SnapshotError, VerbError,
 };
 pub use format::codec::unpack_up_to;
 pub use format::manifest::{ScrubAt, ScrubCursor};
@@ -72,8 +72,10 @@ pub use shard::protocol::{
 };
 pub use store::{
     Appending, Applied, Asked, Audited, AuditedRefusal, Compacting, Counters, Deed, Follower, Inventory,
-    ListedSegments, Log, MemoryBounds, Pin, PolicyDesk, ReadOptions, Reading, RootEntry, Rows, Seeking, ShardDriver,
-    ShardStarter, Snapshot, Store, Table, WaitingOrphan,
+    ListedSegments, Log, MemoryBounds, Pin, PolicyDesk, ReadOptions, Reading, ReplicaPosition, ReplicaUpdate,
+    RootEntry, Rows, Seeking, ShardDriver, ShardStarter, Snapshot, Store, Table, WaitingOrphan,
 };
+#[doc(hidden)]
+pub use strandline_disk::cooperate;
 pub use strandline_disk::host::Backend;
 pub use strandline_disk::{Capabilities, DiskError, EntryKind, HostClock, Limits, Now};

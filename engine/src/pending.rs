@@ -65,6 +65,39 @@ impl<T: Unanswered> Places<T> {
     }
 }
 
+/// Runs a future of this crate on the calling thread, for programs without an async runtime.
+pub fn block_on<F: Future>(future: F) -> F::Output {
+    struct Thread(std::thread::Thread);
+    impl Wake for Thread {
+        fn wake(self: std::sync::Arc<Self>) {
+            self.0.unpark();
+        }
+    }
+    let (mut future, mut waker) = (std::pin::pin!(future), None);
+    loop {
+        match future.as_mut().poll(&mut Context::from_waker(waker.as_ref().unwrap_or(Waker::noop()))) {
+            Poll::Ready(output) => return output,
+            Poll::Pending if waker.is_none() => {
+                waker = Some(Waker::from(std::sync::Arc::new(Thread(std::thread::current()))))
+            }
+            Poll::Pending => std::thread::park(),
+        }
+    }
+}
+
+/// Starts a blocking call on a thread of its own, and resolves to its result on any async runtime. The call runs to its
+/// end even if the future is dropped.
+///
+/// # Panics
+/// If the call panics or no thread can be started.
+pub fn unblock<T: Send + 'static>(
+    call: impl FnOnce() -> T + Send + 'static,
+) -> impl Future<Output = T> + Send + 'static {
+    let (sender, receiver) = futures_channel::oneshot::channel();
+    std::thread::spawn(move || drop(sender.send(call())));
+    async { receiver.await.expect("the call panicked") }
+}
+
 /// Creates a one-shot channel.
 pub fn pair<T: Unanswered>() -> (Answer<T>, Pending<T>) {
     let place = Place::new();

@@ -1,11 +1,14 @@
 //! Named retention and compaction policies that topics share. The store keeps them; `strandline-sweeper` enforces them.
 
 mod cleanup;
+mod enforcement;
 mod fields;
 mod named;
 mod ratio;
 
 pub use cleanup::Cleanup;
+pub use enforcement::DefaultRetention;
+pub(crate) use enforcement::Enforcement;
 pub use fields::{
     FieldError, FieldValue, Fields, HOST_FIELD_BYTES_MAX, HOST_FIELDS_MAX, HOST_VALUE_BYTES_MAX,
     SEGMENT_MAX_AGE_MS_MIN, Vocabulary, is_own_field,

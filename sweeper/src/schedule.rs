@@ -102,6 +102,7 @@ impl Sweeper {
     /// # Errors
     /// As [`Sweeper::start`].
     pub fn start_with_pins(store: Arc<Store>, schedule: Schedule, pins: PinBoard) -> std::io::Result<Sweeper> {
+        store.policies().note_enforced();
         let clock = SharedClock::of(&store);
         let wakeup = Arc::<Wakeup>::default();
         let mut seen = (store.policies().changes(), store.pressure().risen);

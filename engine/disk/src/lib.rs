@@ -44,3 +44,6 @@ pub use position::Position;
 pub use rustix::io::Errno;
 pub use shared_buffer::SharedBuffer;
 pub use slot::{InFlight, Slots, Token};
+
+#[doc(hidden)]
+pub mod cooperate;

@@ -107,10 +107,11 @@ impl BatchBuilder {
             payload_crc: crc32c(&self.payload),
             payload: self.payload,
             record_count: self.record_count,
+            span: self.record_count,
             codec,
             uncompressed_bytes,
             flags: self.flags,
-            client_time_max_ms: self.client_time_max_ms,
+            client_time_max_ms: self.client_time_max_ms.unwrap_or(i64::MIN),
             host: self.host,
         })
     }

@@ -59,10 +59,11 @@ impl Batch {
             payload_crc: crc32c(&batch.payload),
             payload: batch.payload,
             record_count: batch.records,
+            span: batch.records,
             codec: batch.codec,
             uncompressed_bytes: batch.uncompressed_bytes.unwrap_or(0),
             flags: Flags { has_tombstones, has_keyless, is_foreign: true },
-            client_time_max_ms: batch.client_time_max_ms,
+            client_time_max_ms: batch.client_time_max_ms.unwrap_or(i64::MIN),
             host: batch.host,
         })
     }

@@ -73,15 +73,36 @@ pub struct Batch {
     pub(crate) payload: Vec<u8>,
     pub(crate) payload_crc: u32,
     pub(crate) record_count: u32,
+    /// The offsets that it takes: more than its records if it is a copy of a compacted batch.
+    pub(crate) span: u32,
     pub(crate) codec: Codec,
     /// The length of the payload before it was compressed; 0 when a host that compressed it does not say.
     pub(crate) uncompressed_bytes: u32,
     pub(crate) flags: Flags,
-    pub(crate) client_time_max_ms: Option<i64>,
+    /// `i64::MIN` for none, which keeps this type small.
+    pub(crate) client_time_max_ms: i64,
     pub(crate) host: [u8; HOST_BYTES],
 }
 
 impl Batch {
+    /// A copy of a stored batch or gap.
+    pub(crate) fn copy(header: &BatchHeader, payload: &[u8]) -> Batch {
+        let BatchHeader { payload_crc, records, codec, uncompressed_bytes, flags, client_time_max_ms, host, .. } =
+            *header;
+        let span = header.end.since(header.first) as u32;
+        Batch {
+            payload: payload.to_vec(),
+            payload_crc,
+            record_count: records,
+            span,
+            codec,
+            uncompressed_bytes,
+            flags,
+            client_time_max_ms: client_time_max_ms.unwrap_or(i64::MIN),
+            host,
+        }
+    }
+
     /// The payload as it will be stored, possibly compressed.
     #[must_use]
     pub fn payload(&self) -> &[u8] {
@@ -121,7 +142,7 @@ impl Batch {
     /// The largest client timestamp, in milliseconds.
     #[must_use]
     pub fn client_time_max_ms(&self) -> Option<i64> {
-        self.client_time_max_ms
+        Some(self.client_time_max_ms).filter(|ms| *ms != i64::MIN)
     }
 
     /// The opaque application metadata.
@@ -144,8 +165,8 @@ impl Batch {
             payload_bytes: self.payload.len() as u32,
             payload_crc: self.payload_crc,
             first,
-            end: first.plus(u64::from(self.record_count)),
-            client_time_max_ms: self.client_time_max_ms,
+            end: first.plus(u64::from(self.span)),
+            client_time_max_ms: self.client_time_max_ms(),
             records: self.record_count,
             codec: self.codec,
             flags: self.flags,

@@ -71,21 +71,12 @@ impl StoredBatch {
     }
 
     /// Copies the batch for [`Log::follow`](crate::Log::follow) on a replica. Returns `None` if compaction removed any
-    /// of its records.
+    /// of its records; [`Log::replicate`](crate::Log::replicate) copies those too.
     #[must_use]
     pub fn to_batch(&self) -> Option<Batch> {
         let header = &self.header;
         let is_whole = header.records > 0 && header.end.since(header.first) == u64::from(header.records);
-        is_whole.then(|| Batch {
-            payload: self.payload().to_vec(),
-            payload_crc: header.payload_crc,
-            record_count: header.records,
-            codec: header.codec,
-            uncompressed_bytes: header.uncompressed_bytes,
-            flags: header.flags,
-            client_time_max_ms: header.client_time_max_ms,
-            host: header.host,
-        })
+        is_whole.then(|| Batch::copy(header, self.payload()))
     }
 
     /// The batch's position in its segment file.

@@ -192,12 +192,24 @@ impl CheckedConfig {
         self.1.write_back_bytes.unwrap_or((2 * self.arena_bytes).min(64 << 20))
     }
 
-    pub(crate) fn spare_max_age(&self) -> Duration {
+    /// The deadline for erasing deleted records, if set.
+    #[must_use]
+    pub fn erase_within(&self) -> Option<Duration> {
+        self.1.erase_within
+    }
+
+    /// How long a spare file is kept.
+    #[must_use]
+    pub fn spare_max_age(&self) -> Duration {
         if self.erase_step().is_some() {
             Duration::ZERO
         } else {
             self.1.spare_max_age.unwrap_or(Duration::from_secs(300))
         }
+    }
+
+    pub(crate) fn default_retention(&self) -> crate::policy::DefaultRetention {
+        self.1.retention
     }
 
     /// A quarter of `erase_within`. Erasure waits for at most two such steps, which leaves half the time for its I/O.

@@ -2,6 +2,7 @@
 
 use super::checked::{in_range, multiple_of};
 use super::{CheckedConfig, Config, ConfigError};
+use crate::policy::DefaultRetention;
 use std::time::Duration;
 use strandline_disk::BLOCK;
 
@@ -30,6 +31,7 @@ pub(super) struct Extras {
     pub write_back_bytes: Option<usize>,
     pub spare_max_age: Option<Duration>,
     pub erase_within: Option<Duration>,
+    pub retention: DefaultRetention,
     #[cfg(feature = "simulation")]
     pub defect: Option<super::Defect>,
 }
@@ -50,6 +52,12 @@ impl Options {
     /// Starts from `config`, with defaults for the rest.
     pub fn new(config: Config) -> Options {
         Options { config, extras: Extras::default() }
+    }
+
+    /// Changes the wrapped [`Config`].
+    pub fn configure(mut self, change: impl FnOnce(&mut Config)) -> Options {
+        change(&mut self.config);
+        self
     }
 
     /// The size of each shard's journal: a multiple of 4,096 from 64 KiB to 64 GiB. The default is four times
@@ -78,10 +86,17 @@ impl Options {
     /// Off by default.
     ///
     /// This turns recycling off, zeroes old journal frames, rewrites partly trimmed segments, and keeps no copies of
-    /// truncated or repaired data. A pin, an I/O error or a disk that cannot keep up delays it. It covers
+    /// truncated or repaired data, not even earlier ones.
+    /// A pin, an I/O error or a disk that cannot keep up delays it. It covers
     /// what is deleted while it is set; a batch that a trim splits stays until all of it is trimmed.
     pub fn erase_within(mut self, delay: Duration) -> Options {
         self.extras.erase_within = Some(delay);
+        self
+    }
+
+    /// The retention of topics for which no stored policy or global value sets one.
+    pub fn default_retention(mut self, retention: DefaultRetention) -> Options {
+        self.extras.retention = retention;
         self
     }
 

@@ -6,9 +6,12 @@ mod policy;
 mod snapshot;
 mod verb;
 
+mod replication;
+
 pub use manifest::ManifestError;
 pub use orphan::OrphanError;
 pub use policy::PolicyError;
+pub use replication::ReplicationError;
 pub use snapshot::SnapshotError;
 pub use verb::VerbError;
 

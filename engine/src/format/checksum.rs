@@ -1,9 +1,12 @@
 //! CRC32C, the checksum of all on-disk structures. It detects accidental corruption, not tampering.
 
+/// `crc_fast` is faster from this length, and has the higher cost per call.
+const LONG_BYTES: usize = 512;
+
 /// The CRC32C of `bytes`.
 #[must_use]
 pub fn crc32c(bytes: &[u8]) -> u32 {
-    crc32c::crc32c(bytes)
+    if bytes.len() >= LONG_BYTES { crc_fast::crc32_iscsi(bytes) } else { crc32c::crc32c(bytes) }
 }
 
 /// An incremental CRC32C.
@@ -20,7 +23,12 @@ impl Checksum {
     /// Extends the checksum with `bytes`.
     #[must_use]
     pub fn with(self, bytes: &[u8]) -> Checksum {
-        Checksum(crc32c::crc32c_append(self.0, bytes))
+        if bytes.len() < LONG_BYTES {
+            return Checksum(crc32c::crc32c_append(self.0, bytes));
+        }
+        let mut digest = crc_fast::Digest::new_with_init_state(crc_fast::CrcAlgorithm::Crc32Iscsi, (!self.0).into());
+        digest.update(bytes);
+        Checksum(digest.finalize() as u32)
     }
 
     /// The checksum value.
@@ -95,10 +103,10 @@ mod tests {
 
     #[test]
     fn pieces_sum_up_to_the_whole_wherever_they_are_cut() {
-        let bytes: Vec<u8> = (0..=255).collect();
+        let bytes: Vec<u8> = (0..=250).cycle().take(3 * LONG_BYTES).collect();
         for cut in 0..=bytes.len() {
             let (head, tail) = bytes.split_at(cut);
-            assert_eq!(Checksum::new().with(head).with(tail).get(), crc32c(&bytes), "cut at {cut}");
+            assert_eq!(Checksum::new().with(head).with(tail).get(), crc32c::crc32c(&bytes), "cut at {cut}");
         }
     }
 }

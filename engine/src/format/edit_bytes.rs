@@ -274,7 +274,7 @@ fn read_replaced(fields: &mut Reader<'_>) -> Result<Edit, EditError> {
 }
 
 /// Where a fence ends. Without one the offset says nothing and is 0.
-fn read_until(fields: &mut Reader<'_>) -> Result<Option<Offset>, EditError> {
+pub(super) fn read_until(fields: &mut Reader<'_>) -> Result<Option<Offset>, EditError> {
     let is_fenced = read_bool(fields, "fenced")?;
     match read_offset(fields)? {
         until if is_fenced => Ok(Some(until)),
@@ -283,7 +283,7 @@ fn read_until(fields: &mut Reader<'_>) -> Result<Option<Offset>, EditError> {
     }
 }
 
-fn write_log(writer: &mut Writer<'_>, log: &LogId) {
+pub(super) fn write_log(writer: &mut Writer<'_>, log: &LogId) {
     let topic = log.topic.as_bytes();
     writer.u32(log.range.get());
     writer.u16(topic.len() as u16);
@@ -306,7 +306,7 @@ fn write_numbers<const N: usize>(writer: &mut Writer<'_>, numbers: [u64; N]) {
     numbers.into_iter().for_each(|number| writer.u64(number));
 }
 
-fn read_log(fields: &mut Reader<'_>) -> Result<LogId, EditError> {
+pub(super) fn read_log(fields: &mut Reader<'_>) -> Result<LogId, EditError> {
     let range = read_u32(fields)?;
     let topic = fields.short_bytes().ok_or(EditError::Short)?;
     log_of(range, topic).map_err(EditError::Field)
@@ -335,7 +335,7 @@ fn read_u64(fields: &mut Reader<'_>) -> Result<u64, EditError> {
     fields.u64().ok_or(EditError::Short)
 }
 
-fn read_offset(fields: &mut Reader<'_>) -> Result<Offset, EditError> {
+pub(super) fn read_offset(fields: &mut Reader<'_>) -> Result<Offset, EditError> {
     read_u64(fields).map(Offset)
 }
 

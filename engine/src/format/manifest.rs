@@ -2,6 +2,7 @@
 
 use super::block::{self, BLOCK_BYTES, BlockError, Magic, nothing_left};
 use super::checksum::{Checksum, Sums};
+use super::entry::Entry;
 use super::field::{Reader, Writer, counted};
 use crate::id::StoreId;
 use strandline_disk::Position;
@@ -137,7 +138,11 @@ pub fn edits_that_fit(edits: &[Edit]) -> usize {
 /// If the edits exceed [`FRAME_BYTES_MAX`]; check with [`edits_that_fit`].
 #[must_use]
 pub fn encode_frame(edits: &[Edit], number: u64, place: FramePlace) -> Vec<u8> {
-    let payload_bytes = edits.iter().map(Edit::encoded_bytes).sum::<usize>();
+    encode_entries(&edits.iter().cloned().map(Entry::Edit).collect::<Vec<_>>(), number, place)
+}
+
+pub(crate) fn encode_entries(edits: &[Entry], number: u64, place: FramePlace) -> Vec<u8> {
+    let payload_bytes = edits.iter().map(Entry::encoded_bytes).sum::<usize>();
     assert!(payload_bytes <= FRAME_BYTES_MAX, "a frame with {payload_bytes} bytes of edits");
     let mut bytes = vec![0; frame_bytes(payload_bytes)];
     let mut writer = Writer::new(&mut bytes);
@@ -159,11 +164,17 @@ pub fn encode_frame(edits: &[Edit], number: u64, place: FramePlace) -> Vec<u8> {
     bytes
 }
 
-/// Decodes frame number `expected` from the start of `bytes`. Also returns its padded length.
+/// Decodes frame number `expected` from the start of `bytes`. Also returns its padded length. Leader epochs and
+/// high watermarks are validated and left out.
 ///
 /// # Errors
 /// [`NotAFrame`].
 pub fn decode_frame(bytes: &[u8], expected: u64, place: FramePlace) -> Result<(Frame, usize), NotAFrame> {
+    let (entries, length) = decode_entries(bytes, expected, place)?;
+    Ok((Frame { number: expected, edits: entries.into_iter().filter_map(Entry::into_edit).collect() }, length))
+}
+
+pub(crate) fn decode_entries(bytes: &[u8], expected: u64, place: FramePlace) -> Result<(Vec<Entry>, usize), NotAFrame> {
     let Some(header) = bytes.first_chunk::<FRAME_HEADER_BYTES>() else {
         return Err(NotAFrame::Short);
     };
@@ -191,7 +202,7 @@ pub fn decode_frame(bytes: &[u8], expected: u64, place: FramePlace) -> Result<(F
         return Err(NotAFrame::Number { expected, found: number });
     }
     let edits = read_edits(reader.bytes(payload_bytes).ok_or(NotAFrame::Short)?, count)?;
-    Ok((Frame { number, edits }, frame_bytes(payload_bytes)))
+    Ok((edits, frame_bytes(payload_bytes)))
 }
 
 /// The length of a frame with so many bytes of edits, which [`FRAME_BYTES_MAX`] bounds.
@@ -220,7 +231,7 @@ pub fn frame_number(bytes: &[u8], sums: &Sums<'_>, place: FramePlace) -> Option<
     (reader.u64() == Some(0) && with_place(covered, place) == checksum).then_some(number)
 }
 
-fn read_edits(payload: &[u8], count: u32) -> Result<Vec<Edit>, NotAFrame> {
+fn read_edits(payload: &[u8], count: u32) -> Result<Vec<Entry>, NotAFrame> {
     // The count is believed only as far as the payload can hold so many edits.
     if count as usize > payload.len() / EDIT_HEADER_BYTES {
         return Err(NotAFrame::Field("number of edits"));
@@ -228,7 +239,7 @@ fn read_edits(payload: &[u8], count: u32) -> Result<Vec<Edit>, NotAFrame> {
     let mut reader = Reader::new(payload);
     let mut edits = Vec::with_capacity(count as usize);
     for index in 0..count {
-        edits.push(Edit::read(&mut reader).map_err(|error| NotAFrame::Edit { index, error })?);
+        edits.push(Entry::read(&mut reader).map_err(|error| NotAFrame::Edit { index, error })?);
     }
     if reader.rest().is_empty() { Ok(edits) } else { Err(NotAFrame::Field("number of edits")) }
 }

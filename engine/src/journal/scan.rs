@@ -10,7 +10,7 @@ use strandline_disk::transfer::Unread;
 use strandline_disk::{BLOCK, Disk, DiskError, Position};
 
 /// In frames of the largest size.
-const WINDOW_FRAMES: usize = 4;
+const WINDOW_FRAMES: usize = 8;
 
 pub struct Scanner<'a, D> {
     disk: &'a D,

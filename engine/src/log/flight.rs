@@ -32,6 +32,8 @@ pub enum Place {
     Behind(u64),
     /// At this offset, assigned by another replica.
     At(Offset),
+    /// Like `Next`, in this leader epoch.
+    Epoch(u64),
 }
 
 /// The acknowledgement of an append.

@@ -11,6 +11,10 @@ pub struct Meta {
     cleaned: Option<Cleaned>,
     truncated_since_cleaned: Option<Offset>,
     deleted: bool,
+    /// The high watermark as last sent to the manifest.
+    pub saved_watermark: Option<Offset>,
+    /// The highest leader epoch that an append has named, which may not be durable yet.
+    pub claimed_epoch: u64,
 }
 
 impl Meta {
@@ -66,8 +70,13 @@ impl Meta {
 
     pub(super) fn truncate(&mut self, Cut { end, epoch }: Cut) {
         self.epoch = epoch;
+        self.saved_watermark = None;
         self.cleaned = self.cleaned.map(|cleaned| cleaned.below(end));
         self.truncated_since_cleaned = Some(self.truncated_since_cleaned.map_or(end, |cut| cut.min(end)));
+    }
+
+    pub fn reset_start(&mut self, start: Offset) {
+        self.start = start;
     }
 
     pub(super) fn delete(&mut self) {

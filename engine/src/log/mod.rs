@@ -10,6 +10,7 @@ mod meta;
 pub mod pins;
 mod pipeline;
 pub mod preallocation;
+mod replica;
 mod segments;
 pub mod shared;
 mod state;

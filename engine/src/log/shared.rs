@@ -34,6 +34,7 @@ pub struct Shared {
     moved: Event,
     pub tail: TailCache,
     pub pins: Pins,
+    pub replica: super::replica::Replica,
 }
 
 impl Shared {
@@ -51,6 +52,7 @@ impl Shared {
             moved: Event::new(),
             tail: TailCache::default(),
             pins: Pins::default(),
+            replica: Default::default(),
         }
     }
 
@@ -59,6 +61,10 @@ impl Shared {
         self.start.store(start.0, Ordering::Release);
         self.written_end.store(written_end.0, Ordering::Release);
         self.durable_end.store(durable_end.0, Ordering::Release);
+        self.moved.notify(usize::MAX);
+    }
+
+    pub fn wake_followers(&self) {
         self.moved.notify(usize::MAX);
     }
 

@@ -58,9 +58,13 @@ impl<A> Log<A> {
         }
     }
 
-    /// Whether a pin holds an offset below `end`.
+    /// Whether a pin or the high watermark holds an offset below `end`.
     pub fn is_pinned_below(&self, end: Offset) -> bool {
-        self.shared.pins.lowest().is_some_and(|pinned| pinned < end)
+        self.held_from().is_some_and(|held| held < end)
+    }
+
+    pub fn held_from(&self) -> Option<Offset> {
+        self.shared.pins.lowest().into_iter().chain(self.shared.replica.high_watermark()).min()
     }
 
     /// The age at which its segments are rolled.
@@ -154,6 +158,7 @@ impl<A> Log<A> {
 
     pub fn trim(&mut self, start: Offset) {
         self.meta.trim(start);
+        self.shared.replica.with(|replica| replica.trim(start));
         self.publish_bounds();
     }
 
@@ -162,6 +167,11 @@ impl<A> Log<A> {
         self.meta.truncate(cut);
         self.appends.set_marked_end(Offset(0));
         self.rewind(cut.end);
+        // After the bounds, which limit a concurrent advance of the high watermark.
+        self.shared.replica.with(|replica| {
+            replica.truncate(cut.end);
+            replica.trim(self.meta.start());
+        });
     }
 
     /// Clears a transient failure. `end` is where the active segment was found to end.

@@ -4,6 +4,7 @@
 //! ends: a group that nobody will ever take is answered [`ManifestError::Gone`].
 
 use crate::error::ManifestError;
+use crate::format::entry::Entry;
 use crate::format::manifest::Edit;
 use crossbeam_queue::SegQueue;
 use futures_channel::oneshot;
@@ -18,7 +19,7 @@ pub(super) type EditAnswer = Result<(), ManifestError>;
 
 /// A group of edits that belong together, and who waits for it.
 pub(super) struct Submitted {
-    pub(super) edits: Vec<Edit>,
+    pub(super) edits: Vec<Entry>,
     pub(super) answer: oneshot::Sender<EditAnswer>,
 }
 
@@ -53,6 +54,13 @@ impl Edits {
     pub fn submit(
         &self,
         edits: Vec<Edit>,
+    ) -> impl Future<Output = Result<(), ManifestError>> + Send + Sync + Unpin + 'static + use<> {
+        self.submit_entries(edits.into_iter().map(Entry::Edit).collect())
+    }
+
+    pub fn submit_entries(
+        &self,
+        edits: Vec<Entry>,
     ) -> impl Future<Output = Result<(), ManifestError>> + Send + Sync + Unpin + 'static + use<> {
         let (answer, answered) = oneshot::channel();
         if edits.is_empty() {
@@ -171,7 +179,7 @@ mod tests {
         let mut answered = 0;
         while answered < 400 {
             for Submitted { edits, answer } in inbox.waiting().drain(..) {
-                let [Edit::Gone { uid }] = edits[..] else { panic!("{edits:?}") };
+                let [Entry::Edit(Edit::Gone { uid })] = edits[..] else { panic!("{edits:?}") };
                 let (hand, number) = ((uid.0 >> 64) as usize, uid.0 as u64);
                 assert_eq!(taken[hand], number);
                 taken[hand] += 1;

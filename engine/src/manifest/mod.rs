@@ -11,6 +11,7 @@ pub mod identity;
 pub mod load;
 pub mod page;
 pub mod policies;
+pub mod replica;
 mod runtime;
 pub mod segment_map;
 mod snapshot;

@@ -3,7 +3,8 @@
 
 use super::state::State;
 use crate::format::checksum::Sums;
-use crate::format::manifest::{self as format, Edit, FramePlace, NotAFrame};
+use crate::format::entry::Entry;
+use crate::format::manifest::{self as format, FramePlace, NotAFrame};
 use crate::format::scan::last_nonzero;
 use crate::id::StoreId;
 use strandline_disk::{BLOCK, Position};
@@ -45,12 +46,12 @@ impl Page {
     #[must_use]
     pub fn snapshot(store: StoreId, sequence: u64, state: &State) -> Page {
         let mut page = Page::new(store, sequence);
-        page.fill(&mut state.edits().peekable(), usize::MAX);
+        page.fill(&mut state.entries().peekable(), usize::MAX);
         page
     }
 
     /// Adds frames of `edits` until they run out or `bytes` are waiting.
-    pub(super) fn fill(&mut self, edits: &mut std::iter::Peekable<impl Iterator<Item = Edit>>, bytes: usize) {
+    pub(super) fn fill(&mut self, edits: &mut std::iter::Peekable<impl Iterator<Item = Entry>>, bytes: usize) {
         while self.bytes.len() < bytes
             && let Some(first) = edits.next()
         {
@@ -73,10 +74,10 @@ impl Page {
         (start, std::mem::replace(&mut self.bytes, kept))
     }
 
-    pub(super) fn push(&mut self, edits: &[Edit]) {
+    pub(super) fn push(&mut self, edits: &[Entry]) {
         let frame = {
             let place = FramePlace { store: self.store, sequence: self.sequence, position: self.end() };
-            format::encode_frame(edits, self.number, place)
+            format::encode_entries(edits, self.number, place)
         };
         self.bytes.extend_from_slice(&frame);
         self.number = self.number.saturating_add(1);
@@ -127,6 +128,10 @@ pub fn merge(copies: [&[u8]; 2], store: StoreId, sequence: u64) -> Result<Merged
         let is_same = first.is_ok() && one.get(span.clone()) == other.get(span);
         let read = [first, if is_same { Ok((Vec::new(), 0)) } else { frame_at(other, number, place) }];
         let Some((edits, consumed)) = read.iter().find_map(|read| read.as_ref().ok()) else {
+            // Its checksum holds, so it is not torn: a later release may have written it.
+            if let Some(Err(error)) = read.iter().find(|read| matches!(read, Err(NotAFrame::Edit { .. }))) {
+                return Err(Unreadable::Contradiction(error.to_string()));
+            }
             // The first frame was synced before the region header was written, so it cannot be torn.
             return match number == 0 || copies.iter().any(|bytes| verifies_later(bytes, number, place)) {
                 true => Err(Unreadable::Damaged(position)),
@@ -140,7 +145,7 @@ pub fn merge(copies: [&[u8]; 2], store: StoreId, sequence: u64) -> Result<Merged
             }
         }
         for edit in edits {
-            merged.state.apply(edit).map_err(Unreadable::Contradiction)?;
+            merged.state.apply_entry(edit).map_err(Unreadable::Contradiction)?;
         }
         position = position.plus(*consumed);
         number = number.saturating_add(1);
@@ -159,12 +164,11 @@ pub(super) fn has_frames(bytes: &[u8], store: StoreId, sequence: u64) -> bool {
         || verifies_later(bytes, 0, FramePlace { store, sequence, position: format::FRAMES_START })
 }
 
-type FrameRead = Result<(Vec<Edit>, usize), NotAFrame>;
+type FrameRead = Result<(Vec<Entry>, usize), NotAFrame>;
 
 fn frame_at(bytes: &[u8], number: u64, place: FramePlace) -> FrameRead {
     let rest = bytes.get(place.position.0 as usize..).unwrap_or_default();
-    let (frame, consumed) = format::decode_frame(rest, number, place)?;
-    Ok((frame.edits, consumed))
+    format::decode_entries(rest, number, place)
 }
 
 /// Whether a frame that came later verifies somewhere after `place`. Bytes may claim to be any number of frames above each other, so that none is

@@ -15,7 +15,8 @@ use super::page::{self, Page};
 use super::policies::PublishedPolicies;
 use super::state::State;
 use crate::error::ManifestError;
-use crate::format::manifest::{self as format, Edit};
+use crate::format::entry::Entry;
+use crate::format::manifest::{self as format};
 use crate::id::StoreId;
 use crate::policy::JOURNAL_LEVEL;
 use crate::scheduler::Scheduler;
@@ -64,7 +65,7 @@ impl<D> std::fmt::Debug for Manifest<D> {
 /// A background checkpoint.
 struct Checkpoint {
     /// The edits since its state was copied.
-    later: Vec<Edit>,
+    later: Vec<Entry>,
     /// How many more bytes of edits fit after it.
     space: usize,
     blocks_edits: Rc<Cell<bool>>,
@@ -248,10 +249,10 @@ impl<D: Disk> Manifest<D> {
     }
 
     /// Takes as many groups of edits as one frame holds. A group that the region has no room for is refused.
-    fn take_edits(&mut self, bytes_max: usize) -> Vec<Edit> {
+    fn take_edits(&mut self, bytes_max: usize) -> Vec<Entry> {
         let (mut batch, mut bytes, mut grown) = (Vec::new(), 0, 0);
         while let Some(next) = self.inbox.waiting().front() {
-            bytes += next.edits.iter().map(Edit::encoded_bytes).sum::<usize>();
+            bytes += next.edits.iter().map(Entry::encoded_bytes).sum::<usize>();
             if bytes > bytes_max || (bytes > format::FRAME_BYTES_MAX / 4 && !batch.is_empty()) {
                 break;
             }
@@ -276,8 +277,8 @@ impl<D: Disk> Manifest<D> {
 
     /// Takes room for edits with which the state grows, beside `grown` bytes that are taken and not yet applied. A region must
     /// always hold the snapshot: a store whose manifest did not fit it could never be opened again.
-    fn reserve(&mut self, edits: &[Edit], grown: usize) -> Result<usize, ManifestError> {
-        let more: usize = edits.iter().map(|edit| self.state.growth(edit)).sum();
+    fn reserve(&mut self, edits: &[Entry], grown: usize) -> Result<usize, ManifestError> {
+        let more: usize = edits.iter().map(|edit| self.state.entry_growth(edit)).sum();
         let room = self.copies.region_bytes();
         if more > 0 && page::bytes_at_most(self.reserved + more) > room {
             // What was released since has given its room back.
@@ -298,7 +299,7 @@ impl<D: Disk> Manifest<D> {
         let free = free.saturating_sub(format::FRAME_HEADER_BYTES + format::FRAME_ALIGN).min(format::FRAME_BYTES_MAX);
         let has_waiting = !self.inbox.is_empty();
         let batch = self.take_edits(self.checkpoint.as_ref().map_or(usize::MAX, |next| next.space.min(free)));
-        let bytes: usize = batch.iter().map(Edit::encoded_bytes).sum();
+        let bytes: usize = batch.iter().map(Entry::encoded_bytes).sum();
         if let Some(checkpoint) = &mut self.checkpoint {
             checkpoint.blocks_edits.set(has_waiting && batch.is_empty() && !self.inbox.is_empty());
             checkpoint.later.extend_from_slice(&batch);
@@ -372,7 +373,8 @@ impl<D: Disk> Manifest<D> {
 
     fn should_grow(&mut self) -> bool {
         let edits = self.inbox.waiting().iter().flat_map(|submitted| &submitted.edits);
-        let (more, room): (usize, _) = (edits.map(|edit| self.state.growth(edit)).sum(), self.copies.region_bytes());
+        let (more, room): (usize, _) =
+            (edits.map(|edit| self.state.entry_growth(edit)).sum(), self.copies.region_bytes());
         let may_grow = more > 0 && 2 * room <= REGION_BYTES_MAX && self.disk.now().boot_ns >= self.grow_from_ns;
         if !may_grow || page::bytes_at_most(self.reserved + more) <= room / 8 * 7 {
             return false;
@@ -384,8 +386,8 @@ impl<D: Disk> Manifest<D> {
 }
 
 /// Applies edits that come from the shard, which knows the state: a contradiction is a defect of it, not of the disk.
-fn apply(state: &mut State, edits: &[Edit]) {
+fn apply(state: &mut State, edits: &[Entry]) {
     for edit in edits {
-        state.apply(edit).unwrap_or_else(|text| panic!("bug: an edit contradicts the manifest: {text}"));
+        state.apply_entry(edit).unwrap_or_else(|text| panic!("bug: an edit contradicts the manifest: {text}"));
     }
 }

@@ -24,6 +24,7 @@ impl State {
             + logs
             + released
             + self.policies_bytes()
+            + self.replica_entries().map(|entry| entry.encoded_bytes()).sum::<usize>()
     }
 
     /// How many more bytes this state would reserve with this edit; 0 for one whose room was taken before.

@@ -44,6 +44,7 @@ pub struct LogRecord {
     pub last_seq: Option<Seq>,
     /// Its segments.
     pub segments: SegmentMap,
+    pub replica: super::replica::ReplicaRecord,
 }
 
 /// Where a log that rests ends.
@@ -187,6 +188,7 @@ impl State {
             Edit::StartOffset { log, start, epoch } => {
                 let log = self.log_before(log, *epoch)?;
                 (log.start, log.epoch) = (*start, *epoch);
+                log.replica.trim(*start);
             }
             Edit::Truncated { log, end, epoch } => self.truncate(log, Cut { end: *end, epoch: *epoch })?,
             Edit::Released { .. } => self.release(edit),
@@ -216,7 +218,7 @@ impl State {
         Ok(())
     }
 
-    fn log(&mut self, log: &LogId) -> Result<&mut LogRecord, String> {
+    pub(super) fn log(&mut self, log: &LogId) -> Result<&mut LogRecord, String> {
         self.logs.get_mut(log).ok_or_else(|| format!("log {log} was never created"))
     }
 
@@ -282,6 +284,7 @@ impl State {
             return Err(format!("log {id} starts at {} and is truncated to {}", log.start, cut.end));
         }
         (log.cut, log.epoch, log.clean) = (Some(cut), cut.epoch, None);
+        log.replica.truncate(cut.end);
         // What comes behind the cut was never looked at.
         log.cleaned = log.cleaned.map(|cleaned| cleaned.below(cut.end));
         Ok(())

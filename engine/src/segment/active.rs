@@ -273,11 +273,13 @@ impl Active {
     }
 
     fn note(&mut self, header: &BatchHeader, length: usize) {
-        self.index.note(self.staged, header);
-        if self.store_times_ms.0 == 0 {
-            self.store_times_ms.0 = header.store_time_ms;
+        if !header.is_mark() {
+            self.index.note(self.staged, header);
+            if self.store_times_ms.0 == 0 {
+                self.store_times_ms.0 = header.store_time_ms;
+            }
+            self.store_times_ms.1 = header.store_time_ms;
         }
-        self.store_times_ms.1 = header.store_time_ms;
         self.staged = self.staged.plus(length);
     }
 

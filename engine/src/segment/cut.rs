@@ -32,13 +32,14 @@ pub async fn boundary<D: Disk>(
     uid: Uid,
     (from, to): (Position, Position),
     offset: Offset,
+    splits_gaps: bool,
 ) -> Result<Offset, NoCut> {
     let mut at = from;
     while at < to {
         let bytes = survey::read_window(disk, file, at, at.plus(HEADER_BYTES)).await?;
         let header = BatchHeader::decode(&bytes, uid, at, PAYLOAD_BYTES_MAX).map_err(|_| NoCut::Damaged(at))?;
         if header.end > offset {
-            return Ok(if header.is_mark() { offset } else { header.first.min(offset) });
+            return Ok(if header.is_mark() && splits_gaps { offset } else { header.first.min(offset) });
         }
         at = at.plus(header.total_length());
     }

@@ -124,6 +124,24 @@ impl Refusal for SnapshotError {
 }
 
 impl Store {
+    /// Audits an event that concerns orphan directories. Failures are logged.
+    #[doc(hidden)]
+    pub fn audit_orphans(&self, event: &'static str, actor: &str, directories: &[String], reason: Option<String>) {
+        let queue = self.manifest_queue();
+        // This many of the longest names fit a line.
+        for names in directories.chunks(24) {
+            let (actor, directories, reason) = (audit::text(actor), names.to_vec(), reason.clone());
+            let record =
+                Box::new(AuditRecord { event, actor, directories, reason, outcome: "done", ..AuditRecord::default() });
+            let noted: Result<Pending<PolicyAnswer>, _> = queue
+                .room()
+                .map(|room| ask(queue, room, |answer, admitted| Command::Note(Noted { record, answer, admitted })));
+            if !noted.is_ok_and(|noted| noted.wait().is_ok_and(|changed| changed.unaudited.is_none())) {
+                tracing::warn!(event, ?names, "cannot write the audit log");
+            }
+        }
+    }
+
     /// Runs `act` on behalf of `actor` and audits the outcome. `deed` describes the action, given its result if any.
     ///
     /// # Errors

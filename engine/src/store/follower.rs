@@ -5,9 +5,15 @@ use crate::error::ReadError;
 use crate::id::Offset;
 use crate::shard::protocol::{ReadAnswer, ReadBatches};
 use event_listener::Listener;
+use futures_util::Stream;
+use futures_util::future::BoxFuture;
+use std::sync::{Mutex, PoisonError};
+use std::task::{Context, Poll, ready};
 use std::time::{Duration, Instant};
 
 /// A cursor that reads a log in order and waits at its end. Works on any thread and async runtime, and is cancel-safe.
+///
+/// As a [`Stream`] it yields reads of up to 1 MiB, and ends after an error until the next [`Follower::seek`].
 ///
 /// ```
 /// # use strandline::{Config, Offset, RangeNumber, Record, Store, Topic};
@@ -33,17 +39,18 @@ pub struct Follower {
     past_durable: bool,
     /// How many truncations `position` has been checked against.
     cuts: u64,
+    stream: StreamState,
 }
 
 impl Follower {
     pub(super) fn new(log: Log, position: Offset) -> Follower {
-        Follower { cuts: log.shared().cuts(), log, position, past_durable: false }
+        Follower { cuts: log.shared().cuts(), log, position, past_durable: false, stream: StreamState::default() }
     }
 
     /// Sets whether to read written records that are not yet durable, which a power failure may lose.
     #[must_use]
     pub fn past_durable(self, past_durable: bool) -> Follower {
-        Follower { past_durable, ..self }
+        Follower { past_durable, stream: StreamState::default(), ..self }
     }
 
     /// The next offset to read.
@@ -55,6 +62,7 @@ impl Follower {
     /// Moves to `offset`, accepting any truncation so far.
     pub fn seek(&mut self, offset: Offset) {
         (self.position, self.cuts) = (offset, self.log.shared().cuts());
+        self.stream = StreamState::default();
     }
 
     /// Waits for the next batches and returns about `bytes` of them, at least one.
@@ -65,6 +73,7 @@ impl Follower {
     /// truncation point as its `end`.
     pub async fn next(&mut self, bytes: usize) -> ReadAnswer {
         loop {
+            let end = self.readable_end();
             let read = self.log.read_with(self.position, self.options(bytes)).await;
             let Some(read) = self.validate(read)? else { continue };
             if !read.batches.is_empty() {
@@ -73,8 +82,21 @@ impl Follower {
             self.position = read.next; // Behind offsets of which nothing is left.
             // Listens before it looks: what happens in between is not missed.
             let moved = self.log.shared().listen();
-            if self.has_nothing_new() {
+            if self.has_nothing_new(end) {
                 moved.await;
+            }
+        }
+    }
+
+    /// Like [`Follower::next`], but returns no batches at the end of the log instead of waiting there.
+    ///
+    /// # Errors
+    /// As [`Follower::next`].
+    pub async fn next_available(&mut self, bytes: usize) -> ReadAnswer {
+        loop {
+            let read = self.log.read_with(self.position, self.options(bytes)).await;
+            if let Some(read) = self.validate(read)? {
+                return Ok(self.moved_on(read));
             }
         }
     }
@@ -87,6 +109,7 @@ impl Follower {
         // A time that is too far away to be told is none.
         let deadline = timeout.and_then(|timeout| Instant::now().checked_add(timeout));
         loop {
+            let end = self.readable_end();
             let read = self.log.read_with(self.position, self.options(bytes)).wait();
             let Some(read) = self.validate(read)? else { continue };
             if !read.batches.is_empty() {
@@ -94,7 +117,7 @@ impl Follower {
             }
             self.position = read.next;
             let moved = self.log.shared().listen();
-            if !self.has_nothing_new() {
+            if !self.has_nothing_new(end) {
                 continue;
             }
             match deadline {
@@ -131,14 +154,59 @@ impl Follower {
 
     fn moved_on(&mut self, read: ReadBatches) -> ReadBatches {
         self.position = read.next;
+        self.stream = StreamState::default();
         read
     }
 
-    /// Whether the log ends where this follower stands. One that was cut behind it, or got more, is read again; so is one that is
-    /// gone or closed, which then says so.
-    fn has_nothing_new(&self) -> bool {
+    pub(super) fn readable_end(&self) -> Offset {
         let bounds = self.log.bounds();
-        let end = if self.past_durable { bounds.written_end } else { bounds.end };
-        self.log.shared().is_open() && end == self.position && self.log.shared().cuts() == self.cuts
+        if self.past_durable { bounds.written_end } else { self.log.high_watermark().unwrap_or(bounds.end) }
+    }
+
+    /// Whether nothing has changed since an empty read that started when the log was readable up to `end`.
+    fn has_nothing_new(&self, end: Offset) -> bool {
+        // A high watermark may be inside the next batch, or below the position.
+        let is_at_end = end == self.position || (!self.past_durable && self.log.high_watermark().is_some());
+        self.log.shared().is_open() && is_at_end && self.readable_end() == end && self.log.shared().cuts() == self.cuts
+    }
+}
+
+#[derive(Default)]
+struct StreamState {
+    /// A copy of the follower, reading. The mutex only keeps `Follower` `Sync`.
+    reading: Mutex<Option<BoxFuture<'static, (Follower, ReadAnswer)>>>,
+    has_failed: bool,
+}
+
+impl Clone for StreamState {
+    fn clone(&self) -> StreamState {
+        StreamState::default()
+    }
+}
+
+impl std::fmt::Debug for StreamState {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.write_str("..")
+    }
+}
+
+impl Stream for Follower {
+    type Item = ReadAnswer;
+
+    fn poll_next(mut self: std::pin::Pin<&mut Self>, context: &mut Context<'_>) -> Poll<Option<ReadAnswer>> {
+        if self.stream.has_failed {
+            return Poll::Ready(None);
+        }
+        let mut copy = self.clone();
+        let reading = self.stream.reading.get_mut().unwrap_or_else(PoisonError::into_inner).get_or_insert_with(|| {
+            Box::pin(async move {
+                let read = copy.next(1 << 20).await;
+                (copy, read)
+            })
+        });
+        let (advanced, read) = ready!(reading.as_mut().poll(context));
+        *self = advanced;
+        self.stream.has_failed = read.is_err();
+        Poll::Ready(Some(read))
     }
 }

@@ -32,7 +32,8 @@ pub type Appending = Pending<Result<Receipt, AppendError>>;
 pub struct ReadOptions {
     /// Approximate payload bytes to return, capped at `read_bytes_max`. The first batch is always returned whole.
     pub bytes: usize,
-    /// Include batches that are written but not yet durable. A power failure may lose them.
+    /// Include batches that are written but not yet durable. A power failure may lose them. This also lifts
+    /// the limit of the high watermark.
     pub past_durable: bool,
 }
 
@@ -196,7 +197,7 @@ impl Log {
         self.hand_over(batch, Level::Durable, Place::At(expected))
     }
 
-    fn hand_over(&self, batch: Batch, level: Level, place: Place) -> Result<Appending, Overloaded> {
+    pub(super) fn hand_over(&self, batch: Batch, level: Level, place: Place) -> Result<Appending, Overloaded> {
         if let Some(error) = self.too_large(&batch) {
             return Ok(self.refused(error));
         }
@@ -230,15 +231,22 @@ impl Log {
     ///
     /// # Errors
     /// [`AppendError`].
-    pub async fn append_when_room(&self, mut batch: Batch) -> Result<Receipt, AppendError> {
+    pub async fn append_when_room(&self, batch: Batch) -> Result<Receipt, AppendError> {
+        self.submit_when_room(batch, Place::Next).await.await
+    }
+
+    pub(super) async fn submit_when_room(&self, mut batch: Batch, place: Place) -> Appending {
+        let mut room = None;
         loop {
-            // Listens before it tries: room that is made in between is not missed.
-            let room = self.queue.listen_for_room();
-            match self.append(batch) {
-                Ok(pending) => return pending.await,
+            match self.hand_over(batch, Level::Durable, place) {
+                Ok(pending) => return pending,
                 Err(overloaded) => batch = overloaded.batch,
             }
-            room.await;
+            // Listening allocates, so it comes after the first try. Another try follows it, or a release could be missed.
+            match room.take() {
+                Some(room) => room.await,
+                None => room = Some(self.queue.listen_for_room()),
+            }
         }
     }
 
@@ -246,15 +254,8 @@ impl Log {
     ///
     /// # Errors
     /// [`AppendError`].
-    pub fn append_blocking(&self, mut batch: Batch) -> Result<Receipt, AppendError> {
-        loop {
-            let room = self.queue.listen_for_room();
-            match self.append(batch) {
-                Ok(pending) => return pending.wait(),
-                Err(overloaded) => batch = overloaded.batch,
-            }
-            event_listener::Listener::wait(room);
-        }
+    pub fn append_blocking(&self, batch: Batch) -> Result<Receipt, AppendError> {
+        crate::pending::block_on(self.submit_when_room(batch, Place::Next)).wait()
     }
 
     /// Resolves when an acknowledged append is durable. `now` forces a flush instead of waiting for `flush_interval` or
@@ -310,7 +311,12 @@ impl Log {
     pub fn read_with(&self, offset: Offset, options: ReadOptions) -> Reading {
         let ReadOptions { bytes, past_durable } = options;
         let bytes = bytes.clamp(1, self.read_bytes_max);
-        let (answer, pending) = pair();
+        let (mut answer, pending) = pair::<RawAnswer>();
+        if let Some(limit) = self.shared.replica.high_watermark().filter(|_| !past_durable) {
+            let (inner, unlimited) = pair();
+            let outer = std::mem::replace(&mut answer, inner);
+            unlimited.on_ready(move |read| outer.give(read.map(|read| read.below(offset, limit))));
+        }
         if let Some(batches) = self.shared.read(offset, bytes, past_durable) {
             answer.give(Ok(Unverified::good(batches, offset)));
             return Unfinished::new(pending, verified);
@@ -380,7 +386,7 @@ impl Log {
         self.shared.bounds()
     }
 
-    fn too_large(&self, batch: &Batch) -> Option<AppendError> {
+    pub(super) fn too_large(&self, batch: &Batch) -> Option<AppendError> {
         let (bytes, records) = (batch.payload().len(), batch.record_count());
         if bytes > self.limits.bytes_max as usize {
             return Some(AppendError::BatchTooLarge { bytes, limit: self.limits.bytes_max });

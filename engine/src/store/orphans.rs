@@ -13,6 +13,7 @@ use std::collections::VecDeque;
 use std::ffi::{OsStr, OsString};
 use std::sync::mpsc;
 use std::time::Duration;
+use strandline_disk::cooperate::yield_every;
 use strandline_disk::host::Look;
 use strandline_disk::{DiskError, EntryKind, Name, Stat};
 
@@ -97,8 +98,12 @@ impl Store {
     /// [`OrphanError::Verb`].
     pub fn listed_segments(&self) -> Result<ListedSegments, OrphanError> {
         let listed = self.ask_orphan(|answer| OrphanAsked::Listed { answer })?;
-        let segments =
-            listed.segments.iter().map(|(log, seq, uid)| (SegmentId { log: log.clone(), seq }, uid)).collect();
+        let segments = listed
+            .segments
+            .iter()
+            .inspect(yield_every(1024))
+            .map(|(log, seq, uid)| (SegmentId { log: log.clone(), seq }, uid))
+            .collect();
         Ok(ListedSegments {
             store: listed.store,
             whole: listed.whole,

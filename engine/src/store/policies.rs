@@ -5,6 +5,7 @@ use crate::error::PolicyError;
 use crate::id::Topic;
 use crate::manifest::PublishedPolicies;
 use crate::pending::{Pending, pair};
+use crate::policy::DefaultRetention;
 use crate::policy::{Fields, Gate, Policies, TopicPolicy};
 use crate::shard::policy_of;
 use crate::shard::protocol::{Changed, Command, PolicyAnswer, PolicyAsked, PolicyChange, Refused};
@@ -149,5 +150,27 @@ impl PolicyDesk<'_> {
     #[must_use]
     pub fn stored(&self) -> Arc<Policies> {
         self.store.published_policies().map(PublishedPolicies::read).unwrap_or_default()
+    }
+
+    /// The retention from the configuration.
+    #[must_use]
+    pub fn default_retention(&self) -> DefaultRetention {
+        *self.store.siblings().enforcement.defaults()
+    }
+
+    /// Replaces it until the store is closed, from the next pass on.
+    pub fn set_default_retention(&self, retention: DefaultRetention) {
+        *self.store.siblings().enforcement.defaults() = retention;
+    }
+
+    /// Whether a policy expires or compacts data and no sweeper has run. The store logs a warning about that once.
+    #[must_use]
+    pub fn are_unenforced(&self) -> bool {
+        self.store.siblings().enforcement.is_missing(&self.stored())
+    }
+
+    /// Declares that something enforces the policies. The sweeper calls this.
+    pub fn note_enforced(&self) {
+        self.store.siblings().enforcement.is_enforced.store(true, std::sync::atomic::Ordering::Relaxed);
     }
 }

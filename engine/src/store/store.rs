@@ -13,6 +13,7 @@ use crate::host::SharedHost;
 use crate::id::{LogId, RangeNumber, Topic};
 use crate::manifest::PublishedPolicies;
 use crate::pending::pair;
+use crate::pending::{block_on, unblock};
 use crate::removal::space::pressure::Pressure;
 use crate::removal::workers::exchange::Removed;
 use crate::removal::workers::scrubber::ScrubCounters;
@@ -166,6 +167,7 @@ impl Store {
         report.warnings.extend(warning);
         tracing::info!("store uses {}", MemoryBounds::of(&config));
         let policies = shards.iter().find_map(|shard| shard.policies.clone());
+        *siblings.enforcement.defaults() = config.default_retention();
         let (key_rules, removing) = (KeyRules::new(policies, config.host.is_some()), Some(removing));
         Ok(Store { config, shards, capabilities, report, siblings, removing, lock, key_rules, memory_limit })
     }
@@ -190,11 +192,51 @@ impl Store {
         self.log_with(topic, range, LogOptions::default())
     }
 
+    /// The non-blocking form of [`Store::log`].
+    ///
+    /// # Errors
+    /// [`LogError`].
+    pub async fn log_async(&self, topic: &Topic, range: RangeNumber) -> Result<Log, LogError> {
+        self.log_with_async(topic, range, LogOptions::default()).await
+    }
+
+    /// The non-blocking form of [`Store::open_with`].
+    pub fn open_async(options: crate::Options) -> impl Future<Output = Result<Store, OpenError>> {
+        unblock(|| Store::open_with(options))
+    }
+
+    /// The non-blocking form of [`Store::close`].
+    pub fn close_async(self) -> impl Future<Output = Result<(), CloseError>> {
+        unblock(|| self.close())
+    }
+
+    /// The non-blocking form of every other call, such as those for snapshots, repairs and orphans. See [`unblock`].
+    pub fn unblock<T: Send + 'static, F: FnOnce(&Store) -> T + Send + 'static>(
+        self: &Arc<Self>,
+        call: F,
+    ) -> impl Future<Output = T> + use<T, F> {
+        let store = self.clone();
+        unblock(move || call(&store))
+    }
+
     /// Like [`Store::log`], with per-log options.
     ///
     /// # Errors
     /// [`LogError`].
     pub fn log_with(&self, topic: &Topic, range: RangeNumber, options: LogOptions) -> Result<Log, LogError> {
+        block_on(self.log_with_async(topic, range, options))
+    }
+
+    /// The non-blocking form of [`Store::log_with`].
+    ///
+    /// # Errors
+    /// As [`Store::log_with`].
+    pub async fn log_with_async(
+        &self,
+        topic: &Topic,
+        range: RangeNumber,
+        options: LogOptions,
+    ) -> Result<Log, LogError> {
         let id = LogId { topic: topic.clone(), range };
         let (answer, pending) = pair();
         let queue = self.queue_of(&id);
@@ -205,7 +247,7 @@ impl Store {
                 return Err(LogError::Overloaded { outstanding, limit: queue.limits().0 });
             }
         }
-        Ok(self.handle(id, pending.wait()?))
+        Ok(self.handle(id, pending.await?))
     }
 
     pub(super) fn handle(&self, id: LogId, opened: crate::shard::protocol::OpenedLog) -> Log {
@@ -232,7 +274,9 @@ impl Store {
         &self.key_rules
     }
 
-    pub(super) fn config(&self) -> &CheckedConfig {
+    /// The configuration in effect.
+    #[must_use]
+    pub fn config(&self) -> &CheckedConfig {
         &self.config
     }
 
@@ -334,6 +378,7 @@ impl Store {
             std::mem::forget((self.removing.take(), std::mem::take(&mut self.shards)));
             return Err(CloseError::ShardGone);
         }
+        self.siblings.enforcement.warn(&self.policies().stored());
         drop(self.removing.take());
         summed_up(serve::stop(&mut self.shards))
     }

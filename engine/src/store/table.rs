@@ -7,7 +7,6 @@ use crate::error::ReadError;
 use crate::id::Offset;
 use std::collections::{BTreeMap, HashMap};
 use std::hash::{BuildHasher, Hash};
-use std::time::Duration;
 
 /// How much is read at once, in bytes.
 const READ_BYTES: usize = 1 << 20;
@@ -82,10 +81,21 @@ impl Table {
     /// [`ReadError::OutOfRange`] if the log was trimmed past the position or truncated below it: clear the rows and
     /// call [`Table::restart`]. Otherwise as [`Log::read`]; the next call resumes where this one stopped.
     pub fn catch_up(&mut self, rows: &mut impl Rows) -> Result<Applied, ReadError> {
+        crate::pending::block_on(self.catch_up_async(rows))
+    }
+
+    /// The non-blocking form of [`Table::catch_up`].
+    ///
+    /// # Errors
+    /// As [`Table::catch_up`].
+    pub async fn catch_up_async(&mut self, rows: &mut impl Rows) -> Result<Applied, ReadError> {
         let (end, mut applied) = (self.log.latest(), Applied::default());
         while self.position() < end.min(self.log.latest()) {
             let from = self.position();
-            let read = self.follower.next_blocking(READ_BYTES, Some(Duration::ZERO))?;
+            let read = self.follower.next_available(READ_BYTES).await?;
+            if read.next == from {
+                break; // At the high watermark.
+            }
             read.batches.iter().for_each(|batch| apply(batch, from, rows, &mut applied));
         }
         self.follower.check_truncation()?;

@@ -5,6 +5,7 @@ use super::store::Store;
 use super::verbs::Asked;
 use crate::error::{LogError, VerbError};
 use crate::id::{LogId, RangeNumber, SegmentId, Topic};
+use crate::pending::block_on;
 
 use crate::shard::protocol::{Command, LogInfo};
 use std::collections::BTreeMap;
@@ -19,11 +20,23 @@ impl Store {
     /// # Errors
     /// [`LogError`]. Ranges already created remain, so the call can be retried.
     pub fn create_topic(&self, topic: &Topic, ranges: u32) -> Result<Vec<Log>, LogError> {
+        block_on(self.create_topic_async(topic, ranges))
+    }
+
+    /// The non-blocking form of [`Store::create_topic`].
+    ///
+    /// # Errors
+    /// As [`Store::create_topic`].
+    pub async fn create_topic_async(&self, topic: &Topic, ranges: u32) -> Result<Vec<Log>, LogError> {
         if ranges.checked_sub(1).is_some_and(|last| RangeNumber::new(last).is_none()) {
             return Err(LogError::TooManyRanges { ranges });
         }
         let numbers = (0..ranges).map(|number| RangeNumber::new(number).ok_or(LogError::TooManyRanges { ranges }));
-        numbers.map(|number| self.log(topic, number?)).collect()
+        let mut logs = Vec::new();
+        for number in numbers {
+            logs.push(self.log_async(topic, number?).await?);
+        }
+        Ok(logs)
     }
 
     /// Lists all logs and their segments from memory, without disk I/O.
@@ -31,13 +44,21 @@ impl Store {
     /// # Errors
     /// [`VerbError`].
     pub fn inventory(&self) -> Result<Inventory, VerbError> {
+        block_on(self.inventory_async())
+    }
+
+    /// The non-blocking form of [`Store::inventory`].
+    ///
+    /// # Errors
+    /// As [`Store::inventory`].
+    pub async fn inventory_async(&self) -> Result<Inventory, VerbError> {
         let mut inventory = Inventory::new();
         let asked: Vec<_> = self
             .queues()
             .map(|queue| queue.request(|answer, admitted| Command::Inventory { answer, admitted }))
             .collect();
         for pending in asked {
-            for log in pending.wait()? {
+            for log in pending.await? {
                 inventory.entry(log.id.topic.clone()).or_default().push(log);
             }
         }
@@ -50,10 +71,18 @@ impl Store {
     /// # Errors
     /// [`VerbError`].
     pub fn topics(&self) -> Result<BTreeMap<Topic, Vec<RangeNumber>>, VerbError> {
+        block_on(self.topics_async())
+    }
+
+    /// The non-blocking form of [`Store::topics`].
+    ///
+    /// # Errors
+    /// As [`Store::topics`].
+    pub async fn topics_async(&self) -> Result<BTreeMap<Topic, Vec<RangeNumber>>, VerbError> {
         let mut topics = BTreeMap::<Topic, Vec<RangeNumber>>::new();
         for queue in self.queues() {
             for LogId { topic, range } in
-                queue.request(|answer, admitted| Command::ListLogs { answer, admitted }).wait()?
+                queue.request(|answer, admitted| Command::ListLogs { answer, admitted }).await?
             {
                 topics.entry(topic).or_default().push(range);
             }
@@ -67,8 +96,16 @@ impl Store {
     /// # Errors
     /// [`VerbError`].
     pub fn delete_log(&self, topic: &Topic, range: RangeNumber) -> Result<(), VerbError> {
-        match self.find(topic, range)? {
-            Some(log) => log.ask(|answer| crate::shard::protocol::Operation::Delete { answer }).wait(),
+        block_on(self.delete_log_async(topic, range))
+    }
+
+    /// The non-blocking form of [`Store::delete_log`].
+    ///
+    /// # Errors
+    /// As [`Store::delete_log`].
+    pub async fn delete_log_async(&self, topic: &Topic, range: RangeNumber) -> Result<(), VerbError> {
+        match self.find_async(topic, range).await? {
+            Some(log) => log.ask(|answer| crate::shard::protocol::Operation::Delete { answer }).await,
             None => Ok(()),
         }
     }
@@ -78,8 +115,18 @@ impl Store {
     /// # Errors
     /// [`VerbError`]. Ranges already deleted stay deleted, so the call can be retried.
     pub fn delete_topic(&self, topic: &Topic) -> Result<(), VerbError> {
-        let ranges = self.topics()?.remove(topic).unwrap_or_default();
-        ranges.into_iter().try_for_each(|range| self.delete_log(topic, range))
+        block_on(self.delete_topic_async(topic))
+    }
+
+    /// The non-blocking form of [`Store::delete_topic`].
+    ///
+    /// # Errors
+    /// As [`Store::delete_topic`].
+    pub async fn delete_topic_async(&self, topic: &Topic) -> Result<(), VerbError> {
+        for range in self.topics_async().await?.remove(topic).unwrap_or_default() {
+            self.delete_log_async(topic, range).await?;
+        }
+        Ok(())
     }
 
     /// Durably deletes a segment, if it exists. It must be the oldest in its log.
@@ -159,9 +206,17 @@ impl Store {
     /// # Errors
     /// [`VerbError`].
     pub fn find(&self, topic: &Topic, range: RangeNumber) -> Result<Option<Log>, VerbError> {
+        block_on(self.find_async(topic, range))
+    }
+
+    /// The non-blocking form of [`Store::find`].
+    ///
+    /// # Errors
+    /// As [`Store::find`].
+    pub async fn find_async(&self, topic: &Topic, range: RangeNumber) -> Result<Option<Log>, VerbError> {
         let id = LogId { topic: topic.clone(), range };
         let found =
             self.queue_of(&id).request(|answer, admitted| Command::FindLog { log: id.clone(), answer, admitted });
-        Ok(found.wait()?.map(|opened| self.handle(id, opened)))
+        Ok(found.await?.map(|opened| self.handle(id, opened)))
     }
 }

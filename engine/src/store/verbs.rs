@@ -3,6 +3,7 @@
 use super::log::Log;
 use crate::error::VerbError;
 use crate::id::{Offset, Seq};
+use crate::pending::block_on;
 use crate::pending::{Answer, Pending, pair};
 use crate::shard::protocol::{Command, LogInfo, Operation, Sealed, Truncated, Verdict, Verified};
 
@@ -75,6 +76,15 @@ impl Log {
         self.ask(|answer| Operation::DeleteSegment { seq, end: Some(end), answer })
     }
 
+    /// Makes all earlier appends durable, unless the log has failed, and returns the durable end.
+    ///
+    /// # Errors
+    /// [`VerbError`].
+    pub async fn flush(&self) -> Result<Offset, VerbError> {
+        // Every operation waits for that, and this one does nothing else of note.
+        self.segment_bytes().await.map(|_| self.latest())
+    }
+
     /// Flushes, then returns the state of the log and its segments.
     pub fn stats(&self) -> Asked<LogInfo> {
         self.ask(|answer| Operation::Stats { answer })
@@ -123,9 +133,17 @@ impl Log {
     /// # Errors
     /// [`VerbError::PinTooLarge`] above `pin_bytes_max`, [`VerbError::OutOfRange`], or an error from [`Log::stats`].
     pub fn pin(&self, from: Offset) -> Result<Pin, VerbError> {
+        block_on(self.pin_async(from))
+    }
+
+    /// The non-blocking form of [`Log::pin`].
+    ///
+    /// # Errors
+    /// As [`Log::pin`].
+    pub async fn pin_async(&self, from: Offset) -> Result<Pin, VerbError> {
         // Register first: an expiry that misses the pin finishes before `stats`, which then shows the new start.
         let pin = Pin { number: self.shared.pins.hold(from), log: self.clone() };
-        let info = self.stats().wait()?;
+        let info = self.stats().await?;
         let held = info.segments.iter().filter(|segment| segment.end > from);
         let (bytes, limit) = (held.map(|segment| segment.file_bytes).sum::<u64>(), self.pin_bytes_max);
         if bytes > limit {

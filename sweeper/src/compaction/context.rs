@@ -104,6 +104,13 @@ impl<'a> PassContext<'a> {
             host: self.host,
         };
         let mut outcome = clean(&mut ground, &task, self.stopping);
+        // What could not be read stays dirty. A full key map first has to get past it.
+        if let Ended::Through(cleaned) = &mut outcome.ended
+            && outcome.tally.opaque > 0
+            && !outcome.was_full
+        {
+            cleaned.to = cleaned.map_from;
+        }
         if let (Ended::Through(cleaned), false) = (&outcome.ended, dry)
             && let Err(error) = compacting.keep_cleaned(*cleaned)
         {

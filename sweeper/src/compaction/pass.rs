@@ -19,6 +19,9 @@ use std::collections::BTreeMap;
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use strandline::{LogId, Store};
 
+/// A compaction that reads less is never worth a backoff.
+const CHEAP_BYTES: u64 = 128 << 10;
+
 /// Runs compaction passes over one store and tracks per-log backoff.
 ///
 /// ```
@@ -131,7 +134,8 @@ impl CompactSweep {
         match &outcome.ended {
             Ended::Through(_) => {
                 let freed_bytes = outcome.bytes_before.saturating_sub(outcome.bytes_after);
-                let gain = Gain { read_bytes: outcome.read_bytes, freed_bytes };
+                let is_cheap = outcome.read_bytes < CHEAP_BYTES && outcome.tally.opaque == 0;
+                let gain = Gain { read_bytes: if is_cheap { 0 } else { outcome.read_bytes }, freed_bytes };
                 self.backoff.lock().note_gain(log, boot_ms, dirty_bytes, (gain, outcome.was_full));
             }
             Ended::Changed | Ended::Stopped => {}

@@ -4,6 +4,7 @@ use super::pins::PinBoard;
 use super::policy::global;
 use crate::decide::{self, KeptLog, Pin};
 use std::sync::Arc;
+use strandline::cooperate::yield_every;
 use strandline::{Inventory, LogInfo, Policies, PolicyError, PolicyName, Stage, Store, Topic, VerbError};
 
 /// The holder that reports name for the engine's pins.
@@ -65,17 +66,35 @@ impl Source<'_> {
 
     fn resolve(&self, policies: &Policies, inventory: Inventory) -> Snapshot {
         let Policies { definitions, bindings, .. } = policies;
-        let global = global(&policies.global, self.store.segment_max_age_ms());
+        self.store.policies().note_enforced();
+        let defaults = self.store.policies().default_retention();
+        let global = global(&defaults.under(&policies.global), self.store.segment_max_age_ms());
         let needs_room = self.store.pressure().stage == Stage::Hard;
         let bound = bindings.iter().map(|(topic, name)| (topic, name.as_str()));
         let unresolved = decide::unresolved_policies(bound, definitions).into_iter().cloned().collect();
         let engine_pin = |from| Pin { holder: ENGINE_PIN.to_owned(), from, bytes_max: self.store.pin_bytes_max() };
         let infos: Vec<LogInfo> = inventory.into_values().flatten().collect();
-        let logs = infos.iter().map(|info| {
+        let logs = infos.iter().inspect(yield_every(1)).map(|info| {
             let name = bindings.get(&info.id.topic).map(PolicyName::as_str);
-            let effective = decide::effective(name, definitions, &global, self.backstop_max_age_ms);
+            let mut effective = decide::effective(name, definitions, &global, self.backstop_max_age_ms);
+            if let Some(age_ms) =
+                effective.max_age_ms.value.filter(|_| defaults.rolls_at_max_age && effective.cleanup.value.deletes())
+                && effective.segment_max_age_ms.value.is_none_or(|roll_ms| roll_ms > age_ms)
+            {
+                effective.segment_max_age_ms = decide::Setting {
+                    value: Some(age_ms.max(decide::SEGMENT_MAX_AGE_FLOOR_MS)),
+                    ..effective.max_age_ms
+                };
+            }
             let mut pins = self.pins.of(&info.id, self.pin_bytes_max);
-            pins.extend(info.pinned.map(engine_pin));
+            let log = info.pinned.and_then(|_| self.store.find(&info.id.topic, info.id.range).ok()?);
+            let watermark = log.and_then(|log| log.high_watermark());
+            pins.extend(watermark.map(|from| Pin {
+                holder: "the high watermark".to_owned(),
+                from,
+                bytes_max: u64::MAX,
+            }));
+            pins.extend(info.pinned.filter(|from| Some(*from) != watermark).map(engine_pin));
             KeptLog { pins, needs_room, ..KeptLog::new(info, effective) }
         });
         Snapshot { logs: logs.collect(), infos, unresolved }

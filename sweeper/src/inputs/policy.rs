@@ -13,7 +13,10 @@ pub fn applied(
     topic: &Topic,
     backstop_max_age_ms: Option<u64>,
 ) -> Result<(TopicPolicy, Effective), PolicyError> {
-    Ok(applied_of(&*store.policies().list()?, topic, store.segment_max_age_ms(), backstop_max_age_ms))
+    let policies = store.policies().list()?;
+    let global = global(&store.policies().default_retention().under(&policies.global), store.segment_max_age_ms());
+    let name = policies.bindings.get(topic).map(PolicyName::as_str);
+    Ok((policies.get(topic), decide::effective(name, &policies.definitions, &global, backstop_max_age_ms)))
 }
 
 /// Like [`applied`], with policies already read and the store's configured roll age.

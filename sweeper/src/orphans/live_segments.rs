@@ -4,6 +4,7 @@ use crate::decide::{self, Answers, Authority, Explained, Inquiry, LiveSet, Ready
 use crate::inputs::authority::HostAuthority;
 use std::collections::{HashMap, HashSet};
 use strandline::ListedSegments;
+use strandline::cooperate::yield_every;
 use strandline::id::{SegmentId, Uid};
 
 pub(crate) struct LiveSegments {
@@ -16,8 +17,14 @@ pub(crate) struct LiveSegments {
 
 impl LiveSegments {
     pub(crate) fn new(listed: &ListedSegments, host: bool) -> LiveSegments {
-        let ids = listed.segments.iter().map(|(id, _)| id).chain(&listed.leaving).chain(&listed.making);
-        let uids = listed.segments.iter().map(|(id, uid)| (*uid, id.clone())).collect();
+        let ids = listed
+            .segments
+            .iter()
+            .inspect(yield_every(512))
+            .map(|(id, _)| id)
+            .chain(&listed.leaving)
+            .chain(&listed.making);
+        let uids = listed.segments.iter().inspect(yield_every(512)).map(|(id, uid)| (*uid, id.clone())).collect();
         LiveSegments { segments: ids.cloned().collect(), uids, count: listed.segments.len() as u64, host }
     }
 

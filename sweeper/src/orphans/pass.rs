@@ -124,6 +124,7 @@ pub struct OrphanSweep {
     confirmed: Confirmed,
     trash: TrashCleaner,
     pacer: Pacer,
+    is_braked: bool,
     stopping: Stopping,
 }
 
@@ -133,7 +134,7 @@ impl OrphanSweep {
         let (sightings, attempts) = (Sightings::default(), Attempts::default());
         let (confirmed, stopping) = (Confirmed::default(), Stopping::default());
         let (trash, pacer) = (TrashCleaner::default(), Pacer::default());
-        OrphanSweep { clock: clock.into(), sightings, attempts, confirmed, trash, pacer, stopping }
+        OrphanSweep { clock: clock.into(), sightings, attempts, confirmed, trash, pacer, stopping, is_braked: false }
     }
 
     /// The handle for confirming directories that the circuit breaker stopped.
@@ -211,9 +212,22 @@ impl OrphanSweep {
         self.pacer.begin(pace.boot_ms, review.ready.len());
         self.carry_out(store, review.ready, &list, (&now, limits), &mut report);
         self.pacer.finish(boot_ms());
+        self.audit(store, &report);
         self.empty_trash(store, (&now, at.boot_ms), &mut report);
         report.removal = store.counters().removal;
         Ok(report)
+    }
+
+    fn audit(&mut self, store: &Store, report: &OrphanReport) {
+        let names: Vec<_> = report.given_up.iter().map(|ready| ready.candidate.name.to_string()).collect();
+        store.audit_orphans("orphans_quarantined", "sweeper", &names, None);
+        if !std::mem::replace(&mut self.is_braked, report.brake.is_some())
+            && let Some(brake) = &report.brake
+        {
+            tracing::warn!("orphan removal is paused: {brake}");
+            let examples: Vec<_> = report.held.iter().take(20).map(|held| held.candidate.name.to_string()).collect();
+            store.audit_orphans("orphan_brake_tripped", "sweeper", &examples, Some(brake.to_string()));
+        }
     }
 
     fn carry_out(

@@ -3,6 +3,7 @@
 use crate::decide::{Candidate, DirectoryName, Entry, Evidence, Kind, Now};
 use std::collections::HashSet;
 use std::os::unix::ffi::OsStrExt;
+use strandline::cooperate::yield_every;
 use strandline::id::SegmentId;
 use strandline::layout::candidate_ids;
 use strandline::{EntryKind, RootEntry, Sighted, Store};
@@ -17,7 +18,7 @@ pub(crate) struct Scan<'a> {
 
 /// Reads headers only in segment directories that are old and not known.
 pub(crate) fn entries(seen: &Scan<'_>, root: impl Iterator<Item = RootEntry>) -> Vec<Entry> {
-    root.filter_map(|entry| inspect(seen, entry)).collect()
+    root.inspect(yield_every(128)).filter_map(|entry| inspect(seen, entry)).collect()
 }
 
 fn inspect(seen: &Scan<'_>, RootEntry { name, kind, ctime_ms }: RootEntry) -> Option<Entry> {

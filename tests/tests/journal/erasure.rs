@@ -48,9 +48,8 @@ fn without_the_setting_the_journal_keeps_them_and_the_pool_does_for_five_minutes
     sim.pass(200);
     assert!(holders(&sim.world).iter().any(|path| path.starts_with("spare/")));
     // A restart does not reset the age.
-    for mut sim in [sim.reopen(sim.killed()), sim] {
+    for mut sim in [Sim::open(sim.killed(), sim.options(), Vec::new()), sim] {
         sim.pass(101);
-        sim.pass(0);
         assert_eq!(holders(&sim.world), [ring(&sim.world)]);
     }
 }

@@ -9,6 +9,7 @@ mod limits;
 mod manifest;
 mod reads;
 mod replay;
+mod replication;
 mod scheduler;
 mod upgrade;
 mod view;

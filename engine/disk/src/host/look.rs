@@ -39,7 +39,7 @@ impl Look {
         let root = self.0.directory();
         let listed = list(root).map_err(|errno| DiskError::new(Verb::List, ".", errno))?;
         let mut entries = Vec::with_capacity(listed.len());
-        for Entry { name, .. } in listed {
+        for Entry { name, .. } in listed.into_iter().inspect(crate::cooperate::yield_every(32)) {
             match stat(root, &*name) {
                 Ok(stat) => entries.push((name, stat)),
                 Err(Errno::NOENT) => {}

@@ -112,6 +112,7 @@ impl<D: Disk> Catalog<D> {
             CatalogCompletion::Committed(commit) => {
                 self.manifest.settle(commit);
                 // Only once the upgrade is durable: an older release would ignore the journal.
+                core.cx.siblings.enforcement.check(&self.manifest.policies().read(), core.cx.now().boot_ns);
                 if self.manifest.policies().read().levels.fields >= JOURNAL_LEVEL {
                     core.cx.siblings.is_format_2.store(true, Ordering::Relaxed);
                 }

@@ -17,6 +17,7 @@ use strandline_disk::DiskError;
 
 #[derive(Debug, Default)]
 pub struct Siblings {
+    pub(crate) enforcement: crate::policy::Enforcement,
     pub failures: Failures,
     pub flushes: Flushes,
     /// What journal replay found, for the recovery of the logs.

@@ -47,6 +47,11 @@ impl<D: Disk> Runner<'_, D> {
         if let Some(believed) = expected_end.filter(|expected| *expected != end) {
             return Err(VerbError::SegmentChanged { segment, end, believed });
         }
+        if let Some(watermark) =
+            log.shared.replica.high_watermark().filter(|watermark| expected_end.is_some() && *watermark < end)
+        {
+            return Err(VerbError::Host { segment, reason: format!("the high watermark is at offset {watermark}") });
+        }
         // Only expiry respects pins. `Log::pin` registers before its own operation reads the bounds, so a pin that is
         // missed here sees the new start and fails.
         let pin = log.shared.pins.lowest().filter(|from| expected_end.is_some() && end > start && *from < end);

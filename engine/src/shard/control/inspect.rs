@@ -47,7 +47,7 @@ pub fn log_info(log: &Log<Admitted>, config: &CheckedConfig) -> LogInfo {
         bounds: Bounds { start: log.meta.start(), end, written_end: log.appends.written_end() },
         epoch: log.meta.epoch(),
         fence: log.meta.fence(),
-        pinned: log.shared.pins.lowest(),
+        pinned: log.held_from(),
         failed: log.health.failure().cloned(),
         cleaned: log.meta.cleaned(),
         segment_max_age_ms: log.segment_max_age(config).map(|age| age.as_millis().try_into().unwrap_or(u64::MAX)),

@@ -9,6 +9,7 @@ pub mod inspect;
 pub mod inventory;
 mod quarantine;
 mod repair;
+pub mod replica;
 mod runner;
 mod snapshot;
 mod truncate;
@@ -16,10 +17,12 @@ mod truncate;
 use crate::shard::context::Mailbox;
 use crate::shard::core::Core;
 use crate::shard::log_table::LogTable;
+use crate::shard::protocol::ReplicaChange;
 use crate::shard::protocol::{Admitted, LogNumber, Operation};
 use crate::shard::reader::Reader;
 use crate::shard::segments::Segments;
 use crate::shard::writer::Writer;
+pub(super) use replica::clamp_replicas;
 use runner::Runner;
 use std::collections::{BTreeMap, VecDeque};
 use std::rc::Rc;
@@ -63,6 +66,9 @@ impl Control {
             segments.retry_seals(core, number, false);
         }
         let log = &mut core.logs[number];
+        if let Operation::Replica { change: ReplicaChange::Lead(epoch) | ReplicaChange::Copy(epoch), .. } = operation {
+            log.meta.claimed_epoch = log.meta.claimed_epoch.max(epoch);
+        }
         log.gate.enqueue(log.appends.accepted_batches(), operation.truncates());
         self.waiting.entry(number).or_default().push_back((operation, admitted));
         core.logs.schedule(number);

@@ -8,6 +8,7 @@ use super::repair::RepairDone;
 use super::truncate::{AfterTruncation, TruncationDone};
 use super::{Control, Parts};
 use crate::error::VerbError;
+use crate::format::entry::Entry;
 use crate::id::{Offset, Seq};
 use crate::log::Log;
 use crate::manifest::ManifestError;
@@ -33,6 +34,7 @@ pub enum Blocks {
 pub enum Outcome {
     Edited(Change, Verdict<()>),
     Truncated(TruncationDone),
+    Replica(Verdict<Entry>, super::replica::ReplicaReply),
     Verified(Verdict<Verified>, Reply<Verified>),
     Reindexed(Seq, Verdict<()>, Reply<()>),
     Swapped(Swap, Result<(), ManifestError>),
@@ -113,6 +115,8 @@ impl<'a, D: Disk> Runner<'a, D> {
             Operation::Seal { at: None, answer } => self.segments.seal_newest(self.core, self.number, 0, answer),
             Operation::Seal { at: Some(end), answer } => self.truncate(end, AfterTruncation::Seal(answer)),
             Operation::Truncate { end, answer } => self.truncate(end, AfterTruncation::Respond(answer)),
+            Operation::Reset { start, answer } => self.reset(start, answer),
+            Operation::Replica { change, answer } => self.change_replica(change, answer),
             Operation::Trim { start, answer } => self.trim(start, answer),
             Operation::DeleteSegment { seq, end, answer } => self.delete_segment(seq, end, answer),
             Operation::GiveUp { seq, uid, hold_until_ms, answer } => {
@@ -142,6 +146,7 @@ impl<'a, D: Disk> Runner<'a, D> {
         match *outcome {
             Outcome::Edited(change, Ok(())) => self.apply(change),
             Outcome::Edited(change, Err(error)) => self.abort(change, error),
+            Outcome::Replica(result, answer) => self.complete_replica(result, answer),
             Outcome::Truncated(done) => self.complete_truncation(done),
             Outcome::Verified(result, answer) => answer.give(result),
             Outcome::Reindexed(seq, result, answer) => {

@@ -18,15 +18,18 @@ impl<D: Disk> Runner<'_, D> {
     pub fn link(&mut self, snapshot: Name, answer: Reply<Linked>) {
         self.segments.cancel_shrinks(self.number, |_| true);
         let ((closed, stopped_by), env) = (self.linkable(), self.core.cx.env());
-        let Log { meta, appends, next, gate, .. } = self.log_mut();
+        let Log { meta, shared, appends, next, gate, .. } = self.log_mut();
         gate.set_linking(true);
         let end = closed.last().map_or(meta.start(), |last| last.end);
         let (has_more, cleaned) = (end < appends.written_end(), meta.cleaned().map(|cleaned| cleaned.below(end)));
         let last_seq = next.seq().and_then(|next| next.get().checked_sub(1)).and_then(Seq::new);
+        let mut replica = shared.replica.with(|replica| replica.clone());
+        replica.truncate(end);
         let (start, epoch, fence) = (meta.start(), meta.epoch(), meta.fence());
         self.spawn(Blocks::Operations, async move {
             let linked = link_all(&env.disk, &env.descriptors, &snapshot, &closed).await.map(|segments| {
-                let record = LogRecord { segments, start, epoch, fence, cleaned, last_seq, ..LogRecord::default() };
+                let record =
+                    LogRecord { segments, start, epoch, fence, cleaned, last_seq, replica, ..LogRecord::default() };
                 Linked { record, end, stopped_by, has_more }
             });
             Outcome::Linked(linked, answer)

@@ -4,8 +4,10 @@
 use super::compact::replaced;
 use super::edit::Change;
 use super::runner::{Blocks, Outcome, Reply, Runner};
+use crate::config::OFFSET_MAX;
 use crate::config::sabotaged;
 use crate::error::VerbError;
+use crate::format::entry::Entry;
 use crate::format::manifest::{Edit, ReleaseReason};
 use crate::format::segment::{SegmentFooter, SegmentHeader, SegmentState};
 use crate::host::Refusal;
@@ -45,6 +47,8 @@ enum Straddling {
 /// What is left of that segment.
 enum Remainder {
     None,
+    /// Nothing, and the log starts at the cut.
+    Reset,
     /// With the result of clearing the dropped bytes.
     Active(Active, Result<(), DiskError>),
     Rewritten(Closed),
@@ -85,6 +89,34 @@ impl<D: Disk> Runner<'_, D> {
         });
     }
 
+    /// Drops all records and leader epochs, and moves the log to `start`, in one commit.
+    pub fn reset(&mut self, start: Offset, answer: Reply<Truncated>) {
+        let (log, id) = (self.log(), || self.log().id.clone());
+        if start > OFFSET_MAX {
+            return answer.give(Err(VerbError::OutOfRange {
+                log: id(),
+                requested: start,
+                start: Offset(0),
+                end: OFFSET_MAX,
+            }));
+        }
+        let (cut, (_, released)) = (Cut { end: start, epoch: Epoch(log.meta.epoch().0 + 1) }, plan(log, Offset(0)));
+        let edits = [
+            Edit::StartOffset { log: id(), start, epoch: log.meta.epoch() },
+            Edit::Truncated { log: id(), end: start, epoch: cut.epoch },
+        ];
+        let edits = edits.into_iter().chain(released.iter().map(|file| file.expired_edit(&log.id))).map(Entry::Edit);
+        let cleared =
+            (log.shared.replica.epoch() > 0).then(|| Entry::LeaderEpoch { log: id(), epoch: 0, start: Offset(0) });
+        let (durable, then) =
+            (self.core.cx.edits.submit_entries(edits.chain(cleared).collect()), AfterTruncation::Respond(answer));
+        self.log_mut().gate.set_truncating(true);
+        self.spawn(Blocks::AppendsAndOperations, async move {
+            let result = durable.await.map(|()| (cut, Remainder::Reset)).map_err(VerbError::from);
+            Outcome::Truncated(TruncationDone { result, released, submitted: true, then })
+        });
+    }
+
     fn proceed(&mut self, then: AfterTruncation, result: Verdict<Truncated>) {
         match (then, result) {
             (AfterTruncation::Respond(answer), result) => answer.give(result),
@@ -106,9 +138,14 @@ impl<D: Disk> Runner<'_, D> {
 
     fn apply_truncation(&mut self, cut: Cut, remainder: Remainder, released: Vec<ReleasedFile>) -> Verdict<Truncated> {
         let (log, mut cleared) = (self.log_mut(), Ok(()));
-        let dropped = log.appends.end().since(cut.end);
+        let dropped =
+            log.appends.end().since(if matches!(remainder, Remainder::Reset) { log.meta.start() } else { cut.end });
         match remainder {
             Remainder::None => {}
+            Remainder::Reset => {
+                log.meta.reset_start(cut.end);
+                log.shared.replica.with(|replica| replica.begin_epoch(0, Offset(0)));
+            }
             Remainder::Active(active, result) => {
                 log.segments.activate(active);
                 cleared = result;
@@ -135,7 +172,7 @@ impl<D: Disk> Runner<'_, D> {
     pub fn fail_if_uncertain(&mut self, error: &VerbError) {
         if let VerbError::Manifest(error @ (ManifestError::Disk(_) | ManifestError::Gone)) = error {
             let source = as_disk_error(error);
-            tracing::error!(log = %self.log().id, %source, "outcome of truncation is unknown until the store is reopened");
+            tracing::error!(log = %self.log().id, %source, "outcome of a manifest change is unknown until the store is reopened");
             self.core.fail_log(self.number, &source);
         }
     }
@@ -187,7 +224,8 @@ impl<D: Disk> Truncation<D> {
             Some(Straddling::Closed(closed)) => return self.cut_closed(closed, end).await,
             Some(Straddling::Active { file, base, opened_at_ms, span }) => (file, base, opened_at_ms, span),
         };
-        let end = self.boundary(&file.file, file.uid, span, end, &file.id).await?;
+        // Unlike a rewrite, a cut in place cannot keep part of a gap.
+        let end = self.boundary(&file.file, file.uid, span, (end, false), &file.id).await?;
         if end == base || end < self.start {
             return self
                 .drop_whole(end, Some(ReleasedFile::unrecyclable(file.id.seq, file.uid, file.generation)))
@@ -232,7 +270,7 @@ impl<D: Disk> Truncation<D> {
         let (env, old) = (self.env.clone(), ReleasedFile::unrecyclable(closed.id.seq, closed.uid, closed.generation));
         let loaded = closed.load(&env.disk).await?;
         let end = self
-            .boundary(&loaded.file, closed.uid, (loaded.index.locate(end), loaded.data_end), end, &closed.id)
+            .boundary(&loaded.file, closed.uid, (loaded.index.locate(end), loaded.data_end), (end, true), &closed.id)
             .await?;
         if end == closed.base || end < self.start {
             return self.drop_whole(end, Some(old)).await;
@@ -271,10 +309,10 @@ impl<D: Disk> Truncation<D> {
         file: &File,
         uid: Uid,
         span: (Position, Position),
-        end: Offset,
+        (end, splits_gaps): (Offset, bool),
         segment: &crate::id::SegmentId,
     ) -> Verdict<Offset> {
-        cut::boundary(&self.env.disk, file, uid, span, end).await.map_err(|error| match error {
+        cut::boundary(&self.env.disk, file, uid, span, end, splits_gaps).await.map_err(|error| match error {
             NoCut::Disk(source) => VerbError::Disk(source),
             NoCut::Damaged(position) => VerbError::Damaged { segment: segment.clone(), position },
         })

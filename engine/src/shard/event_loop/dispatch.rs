@@ -6,6 +6,7 @@ use crate::log::Waiting;
 use crate::shard::context::timers::Timer;
 use crate::shard::control::Parts;
 use crate::shard::control::inspect::scrub_target;
+use crate::shard::control::replica::checkpoint_watermarks;
 use crate::shard::core::Core;
 use crate::shard::file_cache;
 use crate::shard::protocol::{Command, OpenedLog, Operation};
@@ -34,7 +35,12 @@ impl<D: Disk> Shard<D> {
         let core = &mut *parts.core;
         match command {
             Command::Append { log, batch, level, place, answer, admitted } => {
-                parts.writer.append(core, log, batch, (level, place), answer, admitted)
+                if let crate::log::Place::Epoch(epoch) = place
+                    && let Err(error) = control.claim_epoch(parts, log, epoch)
+                {
+                    return admitted.answer(answer, Err(error));
+                }
+                self.writer.append(&mut self.core, log, batch, (level, place), answer, admitted);
             }
             Command::UntilDurable { log, receipt, now, answer, admitted } => {
                 parts.writer.wait_until_durable(&mut core.logs, log, Waiting { receipt, answer, admitted }, now)
@@ -57,6 +63,7 @@ impl<D: Disk> Shard<D> {
                 admitted.answer(answer, set_max_age(core, &log, age))
             }
             Command::Inventory { answer, admitted } => {
+                checkpoint_watermarks(core);
                 parts.segments.unblock_retention(core);
                 self.inventories.start(&self.core, answer, admitted);
             }

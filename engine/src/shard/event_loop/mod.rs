@@ -9,6 +9,7 @@ use crate::error::{AppendError, CloseError};
 use crate::manifest::PublishedPolicies;
 use crate::pending::Answer;
 use crate::shard::catalog::Catalog;
+use crate::shard::control::replica::checkpoint_watermarks;
 use crate::shard::control::{Control, Parts};
 use crate::shard::core::Core;
 use crate::shard::reader::Reader;
@@ -141,6 +142,7 @@ impl<D: Disk> Shard<D> {
         {
             return false;
         }
+        checkpoint_watermarks(core);
         core.logs.numbers().for_each(|number| self.segments.record_clean(core, number));
         if core.cx.has_tasks() {
             return false;

@@ -13,6 +13,7 @@ use crate::shard::context::descriptors::Descriptors;
 use crate::shard::context::siblings::Siblings;
 use crate::shard::context::{Context, Env};
 use crate::shard::control::Control;
+use crate::shard::control::clamp_replicas;
 use crate::shard::core::Core;
 use crate::shard::failures::Failures;
 use crate::shard::file_cache::FileCache;
@@ -90,6 +91,12 @@ pub async fn open_logs<D: Disk>(
         segments.adopt(&mut core, number);
         to_seal.extend(unsealed.into_iter().map(|seq| (number, seq)));
         report.absorb(part);
+    }
+    let clamped = clamp_replicas(&mut core);
+    if !clamped.is_empty()
+        && let Err(error) = with_manifest_commits(manifest.as_mut(), core.cx.edits.submit_entries(clamped)).await
+    {
+        tracing::warn!(?error, "cannot save the leader epochs and high watermarks of damaged logs");
     }
     with_manifest_commits(manifest.as_mut(), writer.start_journal(&mut core)).await;
     to_seal.into_iter().for_each(|(number, seq)| segments.seal(&mut core, number, seq));

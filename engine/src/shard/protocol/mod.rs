@@ -16,3 +16,5 @@ pub use command::*;
 pub use operation::*;
 pub use queue::*;
 pub use read::*;
+
+pub use operation::ReplicaChange;

@@ -1,6 +1,7 @@
 //! Control operations on a log, and their results.
 
 use super::catalog::{GivenUp, OrphanAnswer};
+use crate::error::ReplicationError;
 use crate::error::{Latch, VerbError};
 use crate::id::{Cleaned, Epoch, Generation, LogId, Offset, SegmentId, Seq, Uid};
 use crate::log::shared::Bounds;
@@ -107,7 +108,7 @@ pub struct LogInfo {
     pub epoch: Epoch,
     /// The repair limit, if the log is fenced.
     pub fence: Option<Offset>,
-    /// The lowest offset held by a [`Pin`](crate::Pin). Segments from there on are not rewritten.
+    /// The lowest offset held by a [`Pin`](crate::Pin) or the high watermark. Later segments are not rewritten.
     pub pinned: Option<Offset>,
     /// The failure that stopped appends, if any.
     pub failed: Option<Latch>,
@@ -202,6 +203,15 @@ pub struct Repaired {
     pub aside: Option<String>,
 }
 
+#[derive(Clone, Copy, Debug)]
+pub enum ReplicaChange {
+    /// Starts a leader's epoch, unless it is stale.
+    Lead(u64),
+    /// Starts the epoch of copied records, which may be lower than an epoch without records.
+    Copy(u64),
+    HighWatermark(Option<Offset>),
+}
+
 /// An operation on a log, run in request order. Most mirror a method of [`crate::Log`] or [`crate::Store`].
 pub enum Operation {
     Fence {
@@ -218,6 +228,14 @@ pub enum Operation {
     Truncate {
         end: Offset,
         answer: Answer<Verdict<Truncated>>,
+    },
+    Reset {
+        start: Offset,
+        answer: Answer<Verdict<Truncated>>,
+    },
+    Replica {
+        change: ReplicaChange,
+        answer: Answer<Result<Offset, ReplicationError>>,
     },
     Trim {
         start: Offset,
@@ -305,7 +323,8 @@ impl Operation {
             Operation::GiveUp { answer, .. } => answer.give(Err(error.into())),
             Operation::RestampSeal { answer, .. } => answer.give(Err(error)),
             Operation::Seal { answer, .. } => answer.give(Err(error)),
-            Operation::Truncate { answer, .. } => answer.give(Err(error)),
+            Operation::Replica { answer, .. } => answer.give(Err(error.into())),
+            Operation::Reset { answer, .. } | Operation::Truncate { answer, .. } => answer.give(Err(error)),
             Operation::Stats { answer } => answer.give(Err(error)),
             Operation::SegmentBytes { answer } => answer.give(Err(error)),
             Operation::Verify { answer, .. } => answer.give(Err(error)),
@@ -319,7 +338,7 @@ impl Operation {
 
     #[must_use]
     pub fn truncates(&self) -> bool {
-        matches!(self, Operation::Truncate { .. } | Operation::Seal { at: Some(_), .. })
+        matches!(self, Operation::Reset { .. } | Operation::Truncate { .. } | Operation::Seal { at: Some(_), .. })
     }
 
     #[must_use]
@@ -349,7 +368,10 @@ impl Operation {
 
     #[must_use]
     pub fn needs_active_segment(&self) -> bool {
-        matches!(self, Operation::Truncate { .. } | Operation::Seal { .. } | Operation::Verify { .. })
+        matches!(
+            self,
+            Operation::Reset { .. } | Operation::Truncate { .. } | Operation::Seal { .. } | Operation::Verify { .. }
+        )
     }
 }
 

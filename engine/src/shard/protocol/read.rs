@@ -13,6 +13,14 @@ pub struct ReadBatches {
     pub next: Offset,
 }
 
+impl ReadBatches {
+    pub(crate) fn cut(&mut self, offset: Offset, limit: Offset) {
+        let count = self.batches.partition_point(|batch| batch.end() <= limit);
+        self.next = self.batches.get(count).map_or(self.next, StoredBatch::first).min(limit).max(offset);
+        self.batches.truncate(count);
+    }
+}
+
 /// The result of a read.
 pub type ReadAnswer = Result<ReadBatches, ReadError>;
 
@@ -36,6 +44,13 @@ impl Unverified {
     #[must_use]
     pub(crate) fn up_to(mut self, next: Offset) -> Unverified {
         self.read.next = self.read.next.max(next);
+        self
+    }
+
+    /// Drops the batches that end after `limit` from a read at `offset`.
+    #[must_use]
+    pub(crate) fn below(mut self, offset: Offset, limit: Offset) -> Unverified {
+        self.read.cut(offset, limit);
         self
     }
 

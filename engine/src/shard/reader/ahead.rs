@@ -14,7 +14,7 @@ use std::collections::VecDeque;
 use strandline_disk::Position;
 
 /// Prefetch depth per stream, including the read being waited for.
-const PREFETCHES: usize = 2;
+const PREFETCHES: usize = 3;
 
 /// The number of sequential readers tracked.
 const STREAMS: usize = 16;

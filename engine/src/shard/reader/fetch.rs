@@ -121,10 +121,12 @@ impl Reader {
             Ok(Place::Active(active)) => {
                 let end = if range.past_durable { log.appends.written_end() } else { log.appends.durable_end() };
                 if let Some(batches) = log.backlog.read(range.offset..end, range.bytes) {
+                    let next = batches.last().map_or(end, |last| last.end()); // Without batches the rest is a gap.
+
                     return self.begin_task(
                         cx,
                         number,
-                        std::future::ready(done(None, Ok(Unverified::good(batches, range.offset)))),
+                        std::future::ready(done(None, Ok(Unverified::good(batches, range.offset).up_to(next)))),
                     );
                 }
                 let plan = plan_active(&env, log, active, range);

@@ -49,11 +49,13 @@ impl<D: Disk> Recovery<'_, D> {
     pub async fn recover(&self, id: &LogId, record: &LogRecord) -> Result<Recovered, DiskError> {
         // Counts deleted segments too: no number is used twice.
         let next_seq = record.last_seq.map_or(Seq::new(0), Seq::next);
-        let log = Box::new(Log::new(
+        let mut log = Box::new(Log::new(
             id.clone(),
             Meta::new(record.start, record.epoch, record.fence, record.cleaned),
             next_seq,
         ));
+        log.shared.replica.with(|replica| replica.clone_from(&record.replica));
+        log.meta.saved_watermark = record.replica.high_watermark;
         let report = OpenReport { logs: 1, ..OpenReport::default() };
         let mut recovered = Recovered { log, edits: Vec::new(), unsealed: Vec::new(), report };
         let clean_seq = record.clean.map(|clean| clean.seq);

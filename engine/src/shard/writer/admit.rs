@@ -27,13 +27,13 @@ impl Writer {
             self.try_resume(core, number);
         }
         let (log, now) = (&mut core.logs[number], core.cx.now());
-        if let Some(error) = rejection(&core.cx, log, place, batch.record_count()) {
+        if let Some(error) = rejection(&core.cx, log, place, batch.span) {
             if !matches!(error, AppendError::Overtaking { .. }) {
                 log.shared.note_refusal();
             }
             return admitted.answer(answer, Err(error));
         }
-        let receipt = log.appends.next_receipt(batch.record_count(), level, now.wall_ms);
+        let receipt = log.appends.next_receipt(batch.span, level, now.wall_ms);
         let answer = match level {
             Level::Accepted => {
                 self.demand.immediate = true;

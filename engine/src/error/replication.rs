@@ -1,0 +1,42 @@
+//! Errors of replication.
+
+use super::{AppendError, VerbError};
+use crate::id::Offset;
+
+/// An error copying a log, or changing its leader epoch or high watermark.
+#[derive(Clone, Debug, thiserror::Error)]
+#[non_exhaustive]
+pub enum ReplicationError {
+    /// The store is at format 1.
+    #[error("leader epochs, high watermarks and copied gaps need format 2: run `strandline upgrade --finalize`")]
+    NeedsUpgrade,
+    /// The log has seen a later leader.
+    #[error("leader epoch {epoch} is stale: the log is at epoch {current}")]
+    StaleEpoch {
+        /// The rejected epoch.
+        epoch: u64,
+        /// The log's epoch.
+        current: u64,
+    },
+    /// The replica has changed since it asked for this update, or has applied it already.
+    #[error("the update is for another position than the replica's, which ends at {end}: fetch again")]
+    StaleUpdate {
+        /// The replica's end offset.
+        end: Offset,
+    },
+    /// An encoded update is truncated or corrupt.
+    #[error("the replica update is truncated or corrupt: fetch again")]
+    Malformed,
+    /// An append failed.
+    #[error(transparent)]
+    Append(#[from] AppendError),
+    /// Another operation failed.
+    #[error(transparent)]
+    Operation(#[from] VerbError),
+}
+
+impl<T> crate::pending::Unanswered for Result<T, ReplicationError> {
+    fn unanswered() -> Self {
+        Err(VerbError::ShardGone.into())
+    }
+}

@@ -1,0 +1,75 @@
+//! Manifest entries: the edits of format 1, whose type cannot grow, and those of format 2.
+
+use super::edit::{Edit, EditError};
+use super::edit_bytes::{EDIT_HEADER_BYTES, read_log, read_offset, read_until, write_log};
+use super::field::{Reader, Writer};
+use crate::id::{LogId, Offset};
+
+const LEADER_EPOCH: u8 = 30;
+const HIGH_WATERMARK: u8 = 31;
+
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum Entry {
+    Edit(Edit),
+    LeaderEpoch { log: LogId, epoch: u64, start: Offset },
+    HighWatermark { log: LogId, offset: Option<Offset> },
+}
+
+impl From<Edit> for Entry {
+    fn from(edit: Edit) -> Entry {
+        Entry::Edit(edit)
+    }
+}
+
+impl Entry {
+    #[must_use]
+    pub fn into_edit(self) -> Option<Edit> {
+        if let Entry::Edit(edit) = self { Some(edit) } else { None }
+    }
+
+    #[must_use]
+    pub fn encoded_bytes(&self) -> usize {
+        match self {
+            Entry::Edit(edit) => edit.encoded_bytes(),
+            Entry::LeaderEpoch { log, .. } => log.topic.as_bytes().len().saturating_add(EDIT_HEADER_BYTES + 6 + 16),
+            Entry::HighWatermark { log, .. } => log.topic.as_bytes().len().saturating_add(EDIT_HEADER_BYTES + 6 + 9),
+        }
+    }
+
+    pub(super) fn write(&self, writer: &mut Writer<'_>) {
+        let mut begin = |kind, log| {
+            writer.u8(kind);
+            writer.u32(self.encoded_bytes().saturating_sub(EDIT_HEADER_BYTES) as u32);
+            write_log(writer, log);
+        };
+        match self {
+            Entry::Edit(edit) => edit.write(writer),
+            Entry::LeaderEpoch { log, epoch, start } => {
+                begin(LEADER_EPOCH, log);
+                writer.u64(*epoch);
+                writer.u64(start.0);
+            }
+            Entry::HighWatermark { log, offset } => {
+                begin(HIGH_WATERMARK, log);
+                writer.u8(u8::from(offset.is_some()));
+                writer.u64(offset.unwrap_or_default().0);
+            }
+        }
+    }
+
+    pub(super) fn read(reader: &mut Reader<'_>) -> Result<Entry, EditError> {
+        if !matches!(reader.rest().first(), Some(&(LEADER_EPOCH | HIGH_WATERMARK))) {
+            return Edit::read(reader).map(Entry::Edit);
+        }
+        let (kind, length) = reader.u8().zip(reader.length()).ok_or(EditError::Short)?;
+        let fields = &mut Reader::new(reader.bytes(length).ok_or(EditError::Short)?);
+        let log = read_log(fields)?;
+        let entry = match kind {
+            LEADER_EPOCH => {
+                Entry::LeaderEpoch { log, epoch: fields.u64().ok_or(EditError::Short)?, start: read_offset(fields)? }
+            }
+            _ => Entry::HighWatermark { log, offset: read_until(fields)? },
+        };
+        if fields.rest().is_empty() { Ok(entry) } else { Err(EditError::Long) }
+    }
+}

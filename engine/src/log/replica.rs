@@ -1,0 +1,32 @@
+//! A log's replication state, shared between its shard and callers. Appends and reads never take the lock.
+
+use crate::id::Offset;
+use crate::manifest::replica::ReplicaRecord;
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::{Mutex, PoisonError};
+
+#[derive(Debug, Default)]
+pub struct Replica {
+    record: Mutex<ReplicaRecord>,
+    epoch: AtomicU64,
+    /// The high watermark plus one; 0 without one.
+    watermark: AtomicU64,
+}
+
+impl Replica {
+    pub fn epoch(&self) -> u64 {
+        self.epoch.load(Ordering::Acquire)
+    }
+
+    pub fn high_watermark(&self) -> Option<Offset> {
+        self.watermark.load(Ordering::Acquire).checked_sub(1).map(Offset)
+    }
+
+    pub fn with<T>(&self, access: impl FnOnce(&mut ReplicaRecord) -> T) -> T {
+        let mut record = self.record.lock().unwrap_or_else(PoisonError::into_inner);
+        let result = access(&mut record);
+        self.epoch.store(record.latest_epoch(), Ordering::Release);
+        self.watermark.store(record.high_watermark.map_or(0, |offset| offset.0.saturating_add(1)), Ordering::Release);
+        result
+    }
+}

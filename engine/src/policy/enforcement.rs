@@ -1,0 +1,73 @@
+//! The retention that the configuration asks for, and whether anything enforces a store's policies.
+
+use super::{Bound, Cleanup, Policies, Policy};
+use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
+use std::sync::{Mutex, MutexGuard, OnceLock, PoisonError};
+
+/// The time that an application gets to start its sweeper.
+const GRACE_NS: u64 = 10_000_000_000;
+
+/// Retention from the configuration. It is not stored, and stored policies and global values override it.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct DefaultRetention {
+    /// How long a segment is kept after it was sealed.
+    pub max_age_ms: Option<u64>,
+    /// The maximum size of each log.
+    pub max_bytes: Option<u64>,
+    /// Rolls each segment at its topic's age limit at the latest, but not within a minute, so that quiet topics expire.
+    pub rolls_at_max_age: bool,
+}
+
+impl DefaultRetention {
+    /// Fills in the limits that `global` leaves unset.
+    #[must_use]
+    pub fn under(self, global: &Policy) -> Policy {
+        let or = |bound, default: Option<u64>| default.filter(|_| bound == Bound::Inherit).map_or(bound, Bound::Is);
+        Policy {
+            max_age_ms: or(global.max_age_ms, self.max_age_ms),
+            max_bytes: or(global.max_bytes, self.max_bytes),
+            ..global.clone()
+        }
+    }
+}
+
+#[derive(Debug, Default)]
+pub(crate) struct Enforcement {
+    defaults: Mutex<DefaultRetention>,
+    pub is_enforced: AtomicBool,
+    has_warned: AtomicBool,
+    first_check_ns: OnceLock<u64>,
+}
+
+impl Enforcement {
+    pub fn defaults(&self) -> MutexGuard<'_, DefaultRetention> {
+        self.defaults.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    pub fn is_missing(&self, policies: &Policies) -> bool {
+        let removes = |policy: &Policy| {
+            matches!(policy.max_age_ms, Bound::Is(_))
+                || matches!(policy.max_bytes, Bound::Is(_))
+                || policy.cleanup.is_some_and(Cleanup::compacts)
+        };
+        let mut bound = policies.bindings.values().filter_map(|name| policies.definitions.get(name));
+        !self.is_enforced.load(Relaxed) && (removes(&self.defaults().under(&policies.global)) || bound.any(removes))
+    }
+
+    pub fn check(&self, policies: &Policies, now_ns: u64) {
+        if now_ns >= self.first_check_ns.get_or_init(|| now_ns) + GRACE_NS {
+            self.warn(policies);
+        }
+    }
+
+    /// Warns at most once.
+    pub fn warn(&self, policies: &Policies) {
+        if !self.has_warned.load(Relaxed) && self.is_missing(policies) {
+            self.has_warned.store(true, Relaxed);
+            tracing::warn!(
+                "nothing enforces this store's retention and compaction policies: start a Sweeper, or open it with strandline-embed"
+            );
+        }
+    }
+}

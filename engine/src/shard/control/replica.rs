@@ -1,0 +1,140 @@
+//! Records leader epochs and high watermarks in the manifest.
+
+use super::runner::{Blocks, Outcome, Runner};
+use super::{Control, Parts};
+use crate::error::{AppendError, ReplicationError, VerbError};
+use crate::format::entry::Entry;
+use crate::id::Offset;
+use crate::pending::{Answer, pair};
+use crate::shard::core::Core;
+use crate::shard::protocol::{LogNumber, Operation, ReplicaChange, Verdict};
+use std::sync::atomic::Ordering;
+use strandline_disk::Disk;
+
+pub type ReplicaReply = Answer<Result<Offset, ReplicationError>>;
+
+impl Control {
+    /// Rejects an append of a stale epoch, and queues the start of a new epoch ahead of its append.
+    pub fn claim_epoch<D: Disk>(
+        &mut self,
+        parts: Parts<'_, D>,
+        number: LogNumber,
+        epoch: u64,
+    ) -> Result<(), AppendError> {
+        let (log, queue) = (&mut parts.core.logs[number], &parts.core.cx.queue);
+        let current = log.shared.replica.epoch();
+        if epoch < current.max(log.meta.claimed_epoch) {
+            return Err(AppendError::Fenced { log: log.id.clone(), until: log.appends.end() });
+        }
+
+        if epoch > current {
+            let admitted = queue.room().map_err(|error| match error {
+                VerbError::Overloaded { outstanding, limit } => AppendError::Overloaded { outstanding, limit },
+                _ => AppendError::Closed,
+            })?;
+            self.enqueue(
+                parts,
+                number,
+                Operation::Replica { change: ReplicaChange::Lead(epoch), answer: pair().0 },
+                admitted,
+            );
+        }
+        Ok(())
+    }
+}
+
+impl<D: Disk> Runner<'_, D> {
+    /// Earlier appends are durable by now and later ones wait, so an epoch never starts past the durable end.
+    pub fn change_replica(&mut self, change: ReplicaChange, answer: ReplicaReply) {
+        let (log, end, current) =
+            (self.log().id.clone(), self.log().appends.staged_end(), self.log().shared.replica.epoch());
+        let entry = match change {
+            _ if !self.core.cx.siblings.is_format_2.load(Ordering::Relaxed) => {
+                return self.refuse_replica(ReplicationError::NeedsUpgrade, answer);
+            }
+            ReplicaChange::Lead(epoch) if epoch < current => {
+                return self.refuse_replica(ReplicationError::StaleEpoch { epoch, current }, answer);
+            }
+            ReplicaChange::Lead(epoch) | ReplicaChange::Copy(epoch) if epoch == current => return answer.give(Ok(end)),
+            ReplicaChange::Lead(epoch) | ReplicaChange::Copy(epoch) => Entry::LeaderEpoch { log, epoch, start: end },
+            ReplicaChange::HighWatermark(offset) => {
+                Entry::HighWatermark { log, offset: offset.map(|offset| offset.min(end).max(self.log().meta.start())) }
+            }
+        };
+        let durable = self.core.cx.edits.submit_entries(vec![entry.clone()]);
+        self.spawn(Blocks::AppendsAndOperations, async move {
+            Outcome::Replica(durable.await.map(|()| entry).map_err(VerbError::from), answer)
+        });
+    }
+
+    pub fn complete_replica(&mut self, result: Verdict<Entry>, answer: ReplicaReply) {
+        let log = self.log_mut();
+        match result {
+            Ok(Entry::LeaderEpoch { epoch, start, .. }) => {
+                log.shared.replica.with(|replica| replica.begin_epoch(epoch, start))
+            }
+            Ok(Entry::HighWatermark { offset, .. }) => {
+                log.shared.replica.with(|replica| replica.high_watermark = offset);
+                log.meta.saved_watermark = offset;
+                log.shared.wake_followers();
+            }
+            Ok(Entry::Edit(_)) => {}
+            Err(error) => {
+                self.core.observe(&error);
+                self.fail_if_uncertain(&error);
+                return self.refuse_replica(error.into(), answer);
+            }
+        }
+        answer.give(Ok(log.appends.staged_end()));
+    }
+
+    /// The appends behind a failed change must not be stored under the wrong epoch.
+    fn refuse_replica(&mut self, error: ReplicationError, answer: ReplicaReply) {
+        let rejection = AppendError::Host { log: self.log().id.clone(), reason: error.to_string() };
+        self.core.reject_queued(self.number, &rejection);
+        answer.give(Err(error));
+    }
+}
+
+/// Saves the high watermarks that have moved. Losing this only makes a log restart with a lower one.
+pub fn checkpoint_watermarks<D: Disk>(Core { logs, cx, .. }: &mut Core<D>) {
+    let entries: Vec<_> = logs
+        .numbers()
+        .filter_map(|number| {
+            let log = &mut logs[number];
+            // A running operation may be deleting or truncating the log.
+            let offset =
+                log.shared.replica.high_watermark().filter(|_| !log.gate.is_exclusive() && !log.meta.is_deleted())?;
+            (log.meta.saved_watermark.replace(offset) != Some(offset))
+                .then(|| Entry::HighWatermark { log: log.id.clone(), offset: Some(offset) })
+        })
+        .collect();
+    if !entries.is_empty() {
+        let durable = cx.edits.submit_entries(entries);
+        cx.spawn_detached(async move { drop(durable.await) });
+    }
+}
+
+/// Lowers epochs and high watermarks that lie past a log's recovered end, which only damage or repair can cause.
+pub fn clamp_replicas<D: Disk>(Core { logs, .. }: &mut Core<D>) -> Vec<Entry> {
+    let mut entries = Vec::new();
+    for number in logs.numbers() {
+        let log = &mut logs[number];
+        if log.health.failure().is_some() {
+            continue;
+        }
+        let end = log.appends.end();
+        log.shared.replica.with(|replica| {
+            let epoch = replica.latest_epoch();
+            if replica.epoch_at(end) != epoch {
+                replica.begin_epoch(epoch, end);
+                entries.push(Entry::LeaderEpoch { log: log.id.clone(), epoch, start: end });
+            }
+            if replica.high_watermark > Some(end) {
+                (replica.high_watermark, log.meta.saved_watermark) = (Some(end), Some(end));
+                entries.push(Entry::HighWatermark { log: log.id.clone(), offset: Some(end) });
+            }
+        });
+    }
+    entries
+}

@@ -1,0 +1,122 @@
+//! The request and response that copy a log, and the response's encoding.
+
+use crate::batch::{ReadBytes, StoredBatch};
+use crate::error::ReplicationError;
+use crate::format::batch::{BatchHeader, HEADER_BYTES, PAYLOAD_BYTES_MAX};
+use crate::format::checksum::crc32c;
+use crate::id::{Offset, Uid};
+use std::sync::Arc;
+use strandline_disk::Position;
+
+const MAGIC: u64 = u64::from_le_bytes(*b"SLREPL01");
+const NUMBERS: usize = 11;
+const HAS_EPOCH: u64 = 1;
+const HAS_WATERMARK: u64 = 2;
+const HAS_DIVERGED: u64 = 4;
+
+/// Where a replica stands; see [`Log::replica_position`](crate::Log::replica_position).
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct ReplicaPosition {
+    /// Its durable end.
+    pub end: Offset,
+    /// The leader epoch of its last offset, or `None` if it is empty.
+    pub last_epoch: Option<u64>,
+}
+
+/// What a replica has to do next to match its leader: truncate, or append batches and gaps of one epoch.
+#[derive(Clone, Debug, Default)]
+pub struct ReplicaUpdate {
+    pub(super) position: ReplicaPosition,
+    /// If set, `end` is where `epoch` ends on the leader, and there are no batches.
+    pub(super) has_diverged: bool,
+    pub(super) epoch: u64,
+    pub(super) end: Offset,
+    pub(super) leader_start: Offset,
+    pub(super) leader_epoch: u64,
+    pub(super) high_watermark: Option<Offset>,
+    pub(super) batches: Vec<StoredBatch>,
+}
+
+impl ReplicaUpdate {
+    /// The offset up to which the replica already matches the leader, for computing the high watermark. `None` if it
+    /// has to truncate first.
+    #[must_use]
+    pub fn matched(&self) -> Option<Offset> {
+        (!self.has_diverged).then_some(self.position.end)
+    }
+
+    /// Whether the replica already has every record.
+    #[must_use]
+    pub fn is_caught_up(&self) -> bool {
+        self.matched() == Some(self.end)
+    }
+
+    /// Encodes the update for the network, with checksums.
+    #[must_use]
+    pub fn to_bytes(&self) -> Vec<u8> {
+        let ReplicaUpdate { position, has_diverged, epoch, end, leader_start, high_watermark, .. } = *self;
+        let flags = position.last_epoch.map_or(0, |_| HAS_EPOCH)
+            | high_watermark.map_or(0, |_| HAS_WATERMARK)
+            | if has_diverged { HAS_DIVERGED } else { 0 };
+        let (last_epoch, watermark) = (position.last_epoch.unwrap_or(0), high_watermark.unwrap_or_default());
+        let numbers = [
+            MAGIC,
+            flags,
+            position.end.0,
+            last_epoch,
+            epoch,
+            end.0,
+            leader_start.0,
+            watermark.0,
+            self.leader_epoch,
+            self.batches.len() as u64,
+        ];
+        let mut bytes = numbers.map(u64::to_le_bytes).concat();
+        bytes.extend(u64::from(crc32c(&bytes)).to_le_bytes());
+        for batch in &self.batches {
+            bytes.extend(batch.header().encode(Uid(0), Position(bytes.len() as u64)));
+            bytes.extend(batch.payload());
+        }
+        bytes
+    }
+
+    /// Decodes and verifies the result of [`ReplicaUpdate::to_bytes`].
+    ///
+    /// # Errors
+    /// [`ReplicationError::Malformed`].
+    pub fn from_bytes(bytes: Vec<u8>) -> Result<ReplicaUpdate, ReplicationError> {
+        decode(&Arc::new(bytes.into())).ok_or(ReplicationError::Malformed)
+    }
+}
+
+fn decode(bytes: &Arc<ReadBytes>) -> Option<ReplicaUpdate> {
+    let [magic, flags, position, last_epoch, epoch, end, start, watermark, leader_epoch, count, checksum] =
+        bytes.as_chunks().0.first_chunk::<NUMBERS>()?.map(u64::from_le_bytes);
+    let (mut at, mut next, mut batches) = (8 * NUMBERS, Offset(0), Vec::new());
+    if magic != MAGIC || checksum != u64::from(crc32c(bytes.get(..at - 8)?)) {
+        return None;
+    }
+    for _ in 0..count {
+        let header = BatchHeader::decode(bytes.get(at..)?, Uid(0), Position(at as u64), PAYLOAD_BYTES_MAX).ok()?;
+        if header.is_mark()
+            || header.first < next
+            || header.end.0 > end
+            || header.end.since(header.first) > u32::MAX.into()
+        {
+            return None;
+        }
+        let payload = at + HEADER_BYTES..at + HEADER_BYTES + header.payload_bytes as usize;
+        (at, next) = (payload.end, header.end);
+        batches.push(StoredBatch::new(Position(0), header, bytes.clone(), payload)?);
+    }
+    (at == bytes.len()).then_some(ReplicaUpdate {
+        position: ReplicaPosition { end: Offset(position), last_epoch: (flags & HAS_EPOCH != 0).then_some(last_epoch) },
+        has_diverged: flags & HAS_DIVERGED != 0,
+        epoch,
+        end: Offset(end),
+        leader_start: Offset(start),
+        leader_epoch,
+        high_watermark: (flags & HAS_WATERMARK != 0).then_some(Offset(watermark)),
+        batches,
+    })
+}

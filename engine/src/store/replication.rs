@@ -1,0 +1,206 @@
+//! Leader epochs, the high watermark, and copying a log to a replica.
+
+use super::{Appending, Asked, Log, ReadOptions, ReplicaPosition, ReplicaUpdate};
+use crate::batch::Batch;
+use crate::error::{Overloaded, ReadError, ReplicationError};
+use crate::format::batch::BatchHeader;
+use crate::id::Offset;
+use crate::log::{Level, Place};
+use crate::pending::{Pending, pair};
+use crate::shard::protocol::{Operation, ReplicaChange, Truncated};
+
+impl Log {
+    /// Like [`Log::append_with`], as the leader of `epoch`. A new epoch is recorded durably before its first batch.
+    ///
+    /// # Errors
+    /// As [`Log::append`]. Resolves to [`AppendError::Fenced`](crate::AppendError::Fenced) if the log has seen a later
+    /// epoch, and to [`AppendError::Host`](crate::AppendError::Host) if the epoch cannot be recorded.
+    pub fn append_in_epoch(&self, batch: Batch, level: Level, epoch: u64) -> Result<Appending, Overloaded> {
+        self.hand_over(batch, level, Place::Epoch(epoch))
+    }
+
+    /// Durably starts a leader epoch without an append. Resolves to the log's end. If it fails, so do queued appends.
+    ///
+    /// A new leader awaits this before it serves replicas, which reject updates from an earlier epoch than theirs.
+    pub fn begin_epoch(&self, epoch: u64) -> Pending<Result<Offset, ReplicationError>> {
+        self.change_replica(ReplicaChange::Lead(epoch))
+    }
+
+    /// The latest leader epoch, to which plain appends belong too. It starts at 0.
+    #[must_use]
+    pub fn leader_epoch(&self) -> u64 {
+        self.shared.replica.epoch()
+    }
+
+    /// The highest known epoch up to `epoch` and its end offset, as in Kafka's OffsetForLeaderEpoch. Epochs that were
+    /// trimmed away count as epoch 0, which may end below [`Log::earliest`].
+    #[must_use]
+    pub fn epoch_end(&self, epoch: u64) -> (u64, Offset) {
+        self.shared.replica.with(|replica| replica.epoch_end(epoch, self.latest()))
+    }
+
+    /// The offset at which reads, retention and compaction stop, if one is set.
+    #[must_use]
+    pub fn high_watermark(&self) -> Option<Offset> {
+        self.shared.replica.high_watermark()
+    }
+
+    /// Durably sets the high watermark, clamped to the log's bounds, or turns it off. Resolves to the log's end. If it
+    /// fails, so do queued appends.
+    pub fn set_high_watermark(&self, offset: Option<Offset>) -> Pending<Result<Offset, ReplicationError>> {
+        self.change_replica(ReplicaChange::HighWatermark(offset))
+    }
+
+    /// Raises the high watermark, at most to the durable end, and returns it. Does nothing if none is set.
+    ///
+    /// This does no I/O. The value is saved with each retention pass and at close, so a crash may lower it.
+    pub fn advance_high_watermark(&self, offset: Offset) -> Option<Offset> {
+        self.shared.replica.with(|replica| {
+            replica.high_watermark = replica.high_watermark.map(|old| old.max(offset.min(self.latest())))
+        });
+        self.shared.wake_followers();
+        self.high_watermark()
+    }
+
+    /// Atomically drops all records and leader epochs, and makes the log start and end at `start`.
+    pub fn reset(&self, start: Offset) -> Asked<Truncated> {
+        self.ask(|answer| Operation::Reset { start, answer })
+    }
+
+    /// On a replica: the request for its leader's [`Log::fetch_for_replica`].
+    #[must_use]
+    pub fn replica_position(&self) -> ReplicaPosition {
+        let bounds = self.bounds();
+        let last_epoch = (bounds.end > bounds.start).then(|| self.epoch_at(Offset(bounds.end.0 - 1)));
+        ReplicaPosition { end: bounds.end, last_epoch }
+    }
+
+    /// On a leader: the next step for a replica at `position`, with about `bytes` of durable batches, including those
+    /// above the high watermark. Does not wait for new records.
+    ///
+    /// # Errors
+    /// As [`Log::read`].
+    pub async fn fetch_for_replica(&self, position: ReplicaPosition, bytes: usize) -> Result<ReplicaUpdate, ReadError> {
+        loop {
+            let (cuts, start) = (self.shared.cuts(), self.earliest());
+            let update = self.read_update(position, bytes).await;
+            if cuts == self.shared.cuts() && (update.is_ok() || start == self.earliest()) {
+                return update;
+            }
+        }
+    }
+
+    async fn read_update(&self, position: ReplicaPosition, bytes: usize) -> Result<ReplicaUpdate, ReadError> {
+        let leader_start = self.earliest();
+        let update = ReplicaUpdate {
+            position,
+            leader_start,
+            leader_epoch: self.leader_epoch(),
+            high_watermark: self.high_watermark(),
+            ..ReplicaUpdate::default()
+        };
+        let (epoch, end) = self.epoch_end(position.last_epoch.unwrap_or(u64::MAX));
+        if position.end > leader_start && (end < position.end || position.last_epoch.is_some_and(|last| last != epoch))
+        {
+            // A log that is unreadable or deleted has no true end, and must not truncate its replicas.
+            self.read_with(self.latest(), ReadOptions { bytes: 1, past_durable: true }).await?;
+            return Ok(ReplicaUpdate { has_diverged: true, epoch, end, ..update });
+        }
+        // The end is read first: the epochs below it are final.
+        let (from, durable_end) = (position.end.max(leader_start), self.latest());
+        let (epoch, end) = self.shared.replica.with(|replica| replica.epoch_end(replica.epoch_at(from), durable_end));
+        let mut read = self.read_with(from, ReadOptions { bytes, past_durable: true }).await?;
+        read.cut(from, end);
+        Ok(ReplicaUpdate { epoch, end: read.next, batches: read.batches, ..update })
+    }
+
+    /// On a replica: durably applies the leader's update, and adopts its start offset and high watermark. Records that
+    /// the leader does not have are truncated. Nothing else may append meanwhile.
+    ///
+    /// ```no_run
+    /// # async fn copy(leader: &strandline::Log, replica: &strandline::Log) -> Result<(), Box<dyn std::error::Error>> {
+    /// loop {
+    ///     let update = leader.fetch_for_replica(replica.replica_position(), 1 << 20).await?;
+    ///     replica.replicate(&update).await?;
+    ///     if update.is_caught_up() {
+    ///         return Ok(());
+    ///     }
+    /// }
+    /// # }
+    /// ```
+    ///
+    /// # Errors
+    /// [`ReplicationError`]. After an error, a crash or cancellation, a part may be applied: fetch again.
+    pub async fn replicate(&self, update: &ReplicaUpdate) -> Result<(), ReplicationError> {
+        if update.position != self.replica_position() {
+            return Err(ReplicationError::StaleUpdate { end: self.latest() });
+        }
+        if update.leader_epoch < self.leader_epoch() {
+            return Err(ReplicationError::StaleEpoch { epoch: update.leader_epoch, current: self.leader_epoch() });
+        }
+        if update.has_diverged {
+            let end = update.end.min(self.epoch_end(update.position.last_epoch.map_or(u64::MAX, |_| update.epoch)).1);
+            if end < self.earliest() { self.reset(end) } else { self.truncate_to(end) }.await?;
+            return Ok(());
+        }
+        // The leader's start may be inside its first batch, which is copied whole.
+        let from = update.position.end.max(update.leader_start);
+        let from = update.batches.first().map_or(from, |first| first.first().min(from));
+        let copies = copies(update, from);
+        if let Some(error) = copies.iter().find_map(|(_, copy)| self.too_large(copy)) {
+            return Err(error.into());
+        }
+        if update.high_watermark.is_some() != self.high_watermark().is_some() {
+            self.set_high_watermark(update.high_watermark.map(|_| Offset(0))).await?;
+        }
+        if from < update.position.end && from >= self.earliest() {
+            // The replica has a gap that ends inside the leader's batch.
+            self.truncate_to(from).await?;
+            return Ok(());
+        }
+        // Records below the leader's start cannot be compared, so they go before anything follows them.
+        if from != update.position.end || (from == update.leader_start && from > self.earliest()) {
+            self.reset(from).await?;
+        }
+        if update.epoch != self.leader_epoch() || copies.iter().any(|(_, copy)| copy.span != copy.record_count) {
+            self.change_replica(ReplicaChange::Copy(update.epoch)).await?; // This also checks the format.
+        }
+        let mut appends = Vec::with_capacity(copies.len());
+        for (first, copy) in copies {
+            appends.push(self.submit_when_room(copy, Place::At(first)).await);
+        }
+        for append in appends {
+            append.await?;
+        }
+        if update.leader_start > self.earliest() {
+            self.trim(update.leader_start).await?;
+        }
+        self.advance_high_watermark(update.high_watermark.unwrap_or_default());
+        Ok(())
+    }
+
+    fn epoch_at(&self, offset: Offset) -> u64 {
+        self.shared.replica.with(|replica| replica.epoch_at(offset))
+    }
+
+    fn change_replica(&self, change: ReplicaChange) -> Pending<Result<Offset, ReplicationError>> {
+        let (answer, pending) = pair();
+        self.ask_verb(Operation::Replica { change, answer });
+        pending
+    }
+}
+
+/// The batches of an update and the gaps around them, each with its first offset.
+fn copies(update: &ReplicaUpdate, mut next: Offset) -> Vec<(Offset, Batch)> {
+    let mut copies = Vec::new();
+    for batch in update.batches.iter().map(Some).chain([None]) {
+        let first = batch.map_or(update.end, |batch| batch.first());
+        let gap = BatchHeader { first: next, end: first.min(next.plus(u32::MAX.into())), ..BatchHeader::default() };
+        copies.extend((gap.end > next).then(|| (next, Batch::copy(&gap, &[]))));
+        // The next update continues a longer gap.
+        let Some(batch) = batch.filter(|_| gap.end == first) else { break };
+        copies.push((first, Batch::copy(batch.header(), batch.payload())));
+        next = batch.end();
+    }
+    copies
+}

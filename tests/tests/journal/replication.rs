@@ -1,0 +1,355 @@
+//! Leader epochs, high watermarks and copies of logs, under crashes and errors.
+
+use crate::fixture::*;
+use std::collections::BTreeMap;
+use std::sync::{Arc, Mutex};
+use strandline::format::batch::BatchHeader;
+use strandline::pending::pair;
+use strandline::removal::workers::compactor::{CompactAsked, Compacted, Wanted};
+use strandline::segment::group::Basis;
+use strandline::shard::protocol::Operation;
+use strandline::{
+    AppendError, Appending, Level, Log, Merge, Offset, ReadOptions, Record, ReplicaUpdate, ReplicationError, Sieve,
+    StoredRecord,
+};
+use strandline_disk::sim::{Times, What};
+use strandline_disk::{Errno, Verb};
+use strandline_testkit::Random;
+
+/// Compaction removes the records whose serial is not a multiple of this.
+const KEPT: i64 = 4;
+
+struct Thin;
+
+impl Sieve for Thin {
+    fn begin(&mut self, _: &BatchHeader, _: bool) {}
+
+    fn keeps(&mut self, record: &StoredRecord<'_>) -> bool {
+        record.timestamp_ms.is_some_and(|serial| serial % KEPT == 0)
+    }
+}
+
+fn node() -> Sim {
+    Sim::new(tight(config()), 2)
+}
+
+fn log(sim: &Sim) -> Log {
+    sim.logs[0].clone()
+}
+
+fn send(sim: &Sim, epoch: u64, serials: std::ops::Range<i64>) -> Appending {
+    let mut batch = log(sim).batch();
+    serials.for_each(|serial| {
+        batch.push(&Record { value: Some(&[1; 100]), timestamp_ms: Some(serial), ..Record::default() }).expect("fits")
+    });
+    log(sim).append_in_epoch(batch.build().expect("a batch"), Level::Durable, epoch).expect("admitted")
+}
+
+/// Serials by offset.
+fn records(sim: &mut Sim, past_durable: bool) -> BTreeMap<u64, i64> {
+    let (mut next, mut found) = (log(sim).earliest(), BTreeMap::new());
+    loop {
+        let read = sim.wait(log(sim).read_with(next, ReadOptions { bytes: 4 << 10, past_durable })).expect("a read");
+        let records =
+            read.batches.iter().flat_map(|batch| batch.records().flatten()).filter(|record| record.offset >= next);
+        found.extend(records.map(|record| (record.offset.0, record.timestamp_ms.expect("a serial"))));
+        if std::mem::replace(&mut next, read.next) == read.next {
+            assert!(!past_durable || next == log(sim).latest(), "stuck at {next}");
+            return found;
+        }
+    }
+}
+
+/// Seals the log and asks to compact each segment. The store has to refuse those above the high watermark.
+fn compact(sim: &mut Sim) {
+    sim.wait(log(sim).seal()).expect("sealed");
+    let info = sim.wait(log(sim).stats()).expect("stats");
+    for segment in info.segments {
+        let ((answer, group), basis) = (pair(), Basis { epoch: info.epoch, to: segment.end });
+        assert!(sim.machine.running().verb(0, Operation::Group { seqs: vec![segment.seq], basis, answer }));
+        let Some(group) = sim.wait(group).expect("a response") else { continue };
+        let ((answer, result), wanted) = (pair(), Wanted::Rewrite(group.clone(), Merge::IfSomethingGoes));
+        sim.machine.running().compactions_in().put([CompactAsked {
+            wanted,
+            sieve: Arc::new(Mutex::new(Thin)),
+            layout: None,
+            stops: Arc::default(),
+            answer,
+        }]);
+        let Compacted::Written(written) = sim.wait(result).expect("compacted") else { continue };
+        let (answer, swapped) = pair();
+        assert!(sim.machine.running().verb(0, Operation::Swap { group, written, answer }));
+        sim.wait(swapped).expect("swapped");
+    }
+}
+
+fn fetch(leader: &mut Sim, replica: &Log, bytes: usize) -> ReplicaUpdate {
+    let update = leader.wait(log(leader).fetch_for_replica(replica.replica_position(), bytes)).expect("fetched");
+    ReplicaUpdate::from_bytes(update.to_bytes()).expect("decoded")
+}
+
+fn catch_up(leader: &mut Sim, replica: &mut Sim) {
+    let caught_up = (0..200).any(|_| {
+        let update = fetch(leader, &log(replica), 2 << 10);
+        replica.commit(&[1], 1); // With two busy logs, copies go through the journal.
+        replica.wait(log(replica).replicate(&update)).expect("applied");
+        update.is_caught_up()
+    });
+    assert!(caught_up && log(replica).latest() == log(leader).latest());
+}
+
+/// Epochs 1, 3 and 5 from offsets 0, 6 and 12, in batches of two.
+fn three_epochs() -> Sim {
+    let mut sim = node();
+    for append in
+        (0..10).map(|batch| send(&sim, (batch / 3).min(2) as u64 * 2 + 1, batch * 2..batch * 2 + 2)).collect::<Vec<_>>()
+    {
+        sim.wait(append).expect("an append");
+    }
+    sim
+}
+
+#[track_caller]
+fn assert_epoch_ends(sim: &Sim, expected: [(u64, u64); 4]) {
+    let reopened = sim.reopen(sim.power_cut());
+    for sim in [sim, &reopened, &reopened.reopen(reopened.killed())] {
+        assert_eq!(
+            [1, 2, 3, 9].map(|epoch| log(sim).epoch_end(epoch)),
+            expected.map(|(epoch, end)| (epoch, Offset(end)))
+        );
+    }
+}
+
+#[test]
+fn epoch_ends_follow_compaction_truncation_trim_and_reset() {
+    let mut sim = three_epochs();
+    assert!(matches!(sim.wait(send(&sim, 4, 0..1)), Err(AppendError::Fenced { .. })));
+    assert!(matches!(sim.wait(log(&sim).begin_epoch(4)), Err(ReplicationError::StaleEpoch { current: 5, .. })));
+    compact(&mut sim);
+    assert_epoch_ends(&sim, [(1, 6), (1, 6), (3, 12), (5, 20)]);
+    sim.wait(log(&sim).truncate_to(Offset(10))).expect("truncated");
+    assert_epoch_ends(&sim, [(1, 6), (1, 6), (3, 10), (3, 10)]);
+    sim.wait(log(&sim).trim(Offset(7))).expect("trimmed");
+    assert_epoch_ends(&sim, [(0, 6), (0, 6), (3, 10), (3, 10)]);
+    for start in [100, 2] {
+        sim.wait(log(&sim).reset(Offset(start))).expect("reset");
+        assert_epoch_ends(&sim, [(0, start); 4]);
+    }
+}
+
+#[test]
+fn no_record_is_stored_under_an_epoch_that_could_not_be_recorded() {
+    let mut sim = three_epochs();
+    inject(&sim.world, Verb::Write, "manifest", What::Errno(Errno::IO), Times::Forever);
+    for append in [send(&sim, 6, 0..1), send(&sim, 6, 1..2)] {
+        assert!(sim.wait(append).is_err());
+    }
+    assert_epoch_ends(&sim, [(1, 6), (1, 6), (3, 12), (5, 20)]);
+}
+
+#[test]
+fn followers_wait_at_the_high_watermark_which_survives_a_restart() {
+    let mut sim = three_epochs();
+    sim.wait(log(&sim).set_high_watermark(Some(Offset(5)))).expect("set");
+    assert_eq!((records(&mut sim, false).len(), records(&mut sim, true).len()), (4, 20));
+    let mut follower = log(&sim).follower(Offset(4));
+    let mut next = Box::pin(follower.next(1 << 20));
+    for _ in 0..50 {
+        assert!(poll(&mut next).is_none());
+        sim.turn();
+    }
+    assert_eq!([8, 2].map(|offset| log(&sim).advance_high_watermark(Offset(offset))), [Some(Offset(8)); 2]);
+    assert_eq!(sim.wait(next).expect("a read").next, Offset(8));
+    assert_eq!(log(&sim.reopen(sim.power_cut())).high_watermark(), Some(Offset(5)));
+    sim.machine.close().expect("closed");
+    let mut sim = sim.reopen(sim.power_cut());
+    assert_eq!(log(&sim).high_watermark(), Some(Offset(8)));
+    sim.wait(log(&sim).truncate_to(Offset(6))).expect("truncated");
+    assert_eq!(log(&sim).high_watermark(), Some(Offset(6)));
+}
+
+#[test]
+fn a_copy_of_a_compacted_and_trimmed_log_resumes_after_a_crash_at_any_turn() {
+    for start in [3, 5] {
+        let (mut leader, mut replica) = (three_epochs(), node());
+        compact(&mut leader);
+        leader.wait(log(&leader).trim(Offset(start))).expect("trimmed");
+        replica.wait(send(&replica, 2, 90..98)).expect("records that the leader never had");
+        replica.moments = Some(Vec::new());
+        catch_up(&mut leader, &mut replica);
+        let (expected, moments) = (records(&mut leader, true), replica.moments.take().expect("moments"));
+        assert_eq!(records(&mut replica, true), expected);
+        for (_, world) in moments.iter().zip(0..).flat_map(|((moment, _), seed)| crashes(moment, seed)) {
+            let mut replica = replica.reopen(world);
+            catch_up(&mut leader, &mut replica);
+            assert_eq!(
+                (records(&mut replica, true), replica.damage(), log(&replica).epoch_end(4)),
+                (expected.clone(), String::new(), (3, Offset(12)))
+            );
+        }
+        assert_eq!(replica.wait(log(&replica).truncate_to(Offset(19))).expect("a cut in a gap").end, Offset(18));
+        replica.write_back(0);
+    }
+}
+
+#[test]
+fn a_corrupt_or_repeated_update_is_rejected() {
+    let (mut leader, mut replica) = (three_epochs(), node());
+    let update = fetch(&mut leader, &log(&replica), 600);
+    for at in 0..update.to_bytes().len() {
+        let mut bytes = update.to_bytes();
+        bytes[at] ^= 1;
+        assert!(
+            ReplicaUpdate::from_bytes(bytes[..at].to_vec()).is_err() && ReplicaUpdate::from_bytes(bytes).is_err(),
+            "{at}"
+        );
+    }
+    replica.wait(log(&replica).replicate(&update)).expect("applied");
+    assert!(matches!(replica.wait(log(&replica).replicate(&update)), Err(ReplicationError::StaleUpdate { .. })));
+}
+
+#[test]
+fn a_deposed_or_deleted_leader_cannot_truncate_a_replica() {
+    let (mut leader, mut replica) = (three_epochs(), three_epochs());
+    replica.wait(send(&replica, 6, 20..22)).expect("an append");
+    let update = fetch(&mut leader, &log(&replica), 600);
+    assert!(matches!(
+        replica.wait(log(&replica).replicate(&update)),
+        Err(ReplicationError::StaleEpoch { epoch: 5, current: 6 })
+    ));
+    assert_eq!(log(&replica).latest(), Offset(22));
+    leader.delete(0);
+    assert!(leader.wait(log(&leader).fetch_for_replica(log(&replica).replica_position(), 600)).is_err());
+}
+
+/// Three replicas that commit on a majority and elect as Raft does.
+struct Cluster {
+    nodes: [Sim; 3],
+    leader: usize,
+    epoch: u64,
+    /// The serial and epoch of each record in the history that each node holds, removed records included.
+    histories: [Vec<(i64, u64)>; 3],
+    committed: Vec<(i64, u64)>,
+    serial: i64,
+    divergences: usize,
+}
+
+impl Cluster {
+    fn append(&mut self, count: i64) {
+        let (leader, serials) = (&mut self.nodes[self.leader], self.serial..self.serial + count);
+        leader.wait(send(leader, self.epoch, serials.clone())).expect("an append");
+        self.serial = serials.end;
+        self.histories[self.leader].extend(serials.map(|serial| (serial, self.epoch)));
+    }
+
+    fn copy(&mut self, to: usize, random: &mut Random) {
+        let Ok([leader, replica]) = self.nodes.get_disjoint_mut([self.leader, to]) else { return };
+        let (update, before) =
+            (fetch(leader, &log(replica), random.pick(&[1, 4 << 10])), log(replica).replica_position());
+        let history = self.histories[self.leader].clone();
+        if let Some(end) =
+            update.matched().filter(|end| *end > log(leader).earliest() && history[end.0 as usize - 1].1 == self.epoch)
+        {
+            log(leader).advance_high_watermark(end);
+            self.committed = history[..self.committed.len().max(end.0 as usize)].to_vec();
+        }
+        replica.commit(&[1], random.below(2));
+        if random.one_in(6) {
+            let handle = log(replica);
+            let mut applying = Box::pin(handle.replicate(&update));
+            (0..random.below(20)).take_while(|_| poll(&mut applying).is_none()).for_each(|_| replica.turn());
+            crash(replica, random);
+        } else {
+            replica.wait(log(replica).replicate(&update)).expect("applied");
+        }
+        if update.matched().is_some() && log(replica).replica_position() != before {
+            self.histories[to] = history;
+        }
+        self.histories[to].truncate(log(replica).latest().0 as usize);
+        self.divergences += usize::from(update.matched().is_none());
+    }
+
+    fn elect(&mut self, absent: usize) {
+        let progress = |node: &usize| (self.histories[*node].last().map(|last| last.1), self.histories[*node].len());
+        self.leader = (0..3).filter(|node| *node != absent).max_by_key(progress).expect("a voter");
+        self.epoch += 1;
+        let leader = &mut self.nodes[self.leader];
+        leader.wait(log(leader).begin_epoch(self.epoch)).expect("a new epoch");
+        assert!(self.histories[self.leader].starts_with(&self.committed), "a majority lost committed records");
+    }
+
+    /// A node holds its history, less what retention and compaction may remove, and serves only committed records.
+    fn check(&mut self, node: usize) {
+        let (sim, history) = (&mut self.nodes[node], &self.histories[node]);
+        let (found, start) = (records(sim, true), log(sim).earliest().0 as usize);
+        assert!(start <= self.committed.len() && log(sim).latest().0 as usize == history.len());
+        for (offset, record) in history.iter().enumerate().skip(start) {
+            let is_removable = record.0 % KEPT != 0 && self.committed.get(offset) == Some(record);
+            assert!(
+                found.get(&(offset as u64)).map_or(is_removable, |serial| *serial == record.0),
+                "node {node} at {offset}"
+            );
+            let end = history.partition_point(|other| other.1 <= record.1);
+            assert_eq!(log(sim).epoch_end(record.1), (record.1, Offset(end as u64)));
+        }
+        assert!(records(sim, false).iter().all(|(offset, serial)| self.committed[*offset as usize].0 == *serial));
+    }
+
+    fn step(&mut self, random: &mut Random) {
+        let node = random.below(3);
+        let sim = &mut self.nodes[node];
+        match random.below(20) {
+            0..5 => self.append(random.pick(&[1, 2, 3])),
+            5 | 6 => self.elect(node),
+            7 => crash(sim, random),
+            8 => compact(sim),
+            9 => {
+                if let Some(oldest) = sim.wait(log(sim).stats()).expect("stats").segments.first() {
+                    let _refused_above_the_watermark = sim.wait(log(sim).expire_segment(oldest.seq, oldest.end));
+                }
+            }
+            10 => {
+                _ = sim
+                    .wait(log(sim).trim(Offset(random.below_u64(log(sim).high_watermark().expect("set").0 + 1))))
+                    .expect("trimmed")
+            }
+            _ => self.copy(node, random),
+        }
+        self.check(node);
+    }
+}
+
+fn crash(sim: &mut Sim, random: &mut Random) {
+    let (_, world) = crashes(&sim.world, random.bits()).into_iter().nth(random.below(3)).expect("three kinds");
+    *sim = sim.reopen(world);
+    assert_eq!(sim.damage(), "");
+}
+
+#[test]
+fn three_replicas_agree_on_committed_records() {
+    let (mut divergences, mut committed) = (0, 0);
+    for seed in 0..std::env::var("STRANDLINE_REPLICA_SEEDS").map_or(30, |seeds| seeds.parse().expect("a number")) {
+        println!("seed {seed}");
+        let (mut random, mut nodes) = (Random::new(seed), [node(), node(), node()]);
+        nodes.iter_mut().for_each(|sim| _ = sim.wait(log(sim).set_high_watermark(Some(Offset(0)))).expect("set"));
+        let mut cluster = Cluster {
+            nodes,
+            leader: 0,
+            epoch: 1,
+            histories: Default::default(),
+            committed: Vec::new(),
+            serial: 0,
+            divergences: 0,
+        };
+        (0..250).for_each(|_| cluster.step(&mut random));
+        for node in 0..3 {
+            if let Ok([leader, replica]) = cluster.nodes.get_disjoint_mut([cluster.leader, node]) {
+                catch_up(leader, replica);
+            }
+            cluster.histories[node] = cluster.histories[cluster.leader].clone();
+            cluster.check(node);
+        }
+        (divergences, committed) = (divergences + cluster.divergences, committed + cluster.committed.len());
+    }
+    assert!(divergences >= 30 && committed >= 500, "{divergences} divergences, {committed} committed");
+}
