@@ -13,7 +13,10 @@ use crate::users::Users;
 use std::net::{IpAddr, Ipv6Addr, SocketAddr};
 use std::str::FromStr;
 use std::sync::Arc;
+use std::sync::{Mutex, PoisonError};
 use strandline::{Config, Log, SharedFieldRule, SharedLayout, Store};
+use strandline_ops::desk::ConsumerLag;
+use strandline_sweeper::schedule::Sweeper;
 use tokio::sync::Semaphore;
 
 /// The address advertised to clients.
@@ -88,6 +91,9 @@ pub struct Broker {
     unpacking: Arc<Semaphore>,
     pub(crate) limits: Limits,
     pub(crate) manners: Manners,
+    pub(crate) sweeper: Option<Arc<Sweeper>>,
+    /// Starts as that of `manners`.
+    users: Mutex<Option<Arc<Users>>>,
 }
 
 /// How many batches are unpacked at once. Each may need [`UNPACKED_BYTES_MAX`](crate::record::layout::UNPACKED_BYTES_MAX).
@@ -104,18 +110,21 @@ pub(crate) const CLUSTER: &str = "strandline";
 #[error("cannot open the store's topics: {0}")]
 pub struct NoTopics(String);
 
-/// Adds the Kafka batch layout and the `segment.bytes` policy field to a store configuration.
+/// Adds the Kafka batch layout and the policy fields of topic configs to a store configuration.
 #[must_use]
 pub fn configured(mut config: Config) -> Config {
     config.layout = Some(SharedLayout(Arc::new(KafkaLayout)));
-    if !config.host_fields.iter().any(|field| field == settings::SEGMENT_BYTES) {
-        config.host_fields.push(settings::SEGMENT_BYTES.to_owned());
+    for field in settings::HOST_FIELDS.map(str::to_owned) {
+        if !config.host_fields.contains(&field) && config.host_fields.len() < strandline::policy::HOST_FIELDS_MAX {
+            config.host_fields.push(field);
+        }
+    }
+    let raised = Config { batch_bytes_max: crate::produce_rules::KAFKA_MESSAGE_BYTES, ..config.clone() };
+    if config.batch_bytes_max == Config::new("").batch_bytes_max && raised.clone().check().is_ok() {
+        config = raised;
     }
     let by = config.clone();
-    let rule = move |field: &str, value: &str| match field {
-        settings::SEGMENT_BYTES => settings::check_segment_bytes(&by, value),
-        _ => Ok(()),
-    };
+    let rule = move |field: &str, value: &str| settings::check_field(&by, field, value);
     config.field_rule = Some(SharedFieldRule(Arc::new(rule)));
     config
 }
@@ -145,6 +154,8 @@ impl Broker {
         let old_data = OldData::new(limits.old_bytes_per_second);
         let unpacking = Arc::new(Semaphore::new(UNPACKING_MAX));
         let broker = Broker {
+            sweeper: None,
+            users: Mutex::new(manners.users.clone()),
             store,
             topics,
             producers,
@@ -162,6 +173,36 @@ impl Broker {
             internal::log(&broker, name).map_err(NoTopics)?;
         }
         Ok(broker)
+    }
+
+    /// Lets the broker start passes early for topics with short retention or compaction times.
+    #[must_use]
+    pub fn with_sweeper(self, sweeper: Arc<Sweeper>) -> Broker {
+        Broker { sweeper: Some(sweeper), ..self }
+    }
+
+    /// Replaces the users for new connections, if the broker was started with any.
+    pub fn set_users(&self, users: Arc<Users>) {
+        if let Some(current) = &mut *self.users.lock().unwrap_or_else(PoisonError::into_inner) {
+            *current = users;
+        }
+    }
+
+    pub(crate) fn users(&self) -> Option<Arc<Users>> {
+        self.users.lock().unwrap_or_else(PoisonError::into_inner).clone()
+    }
+
+    /// The lag of every committed offset.
+    #[must_use]
+    pub fn consumer_lags(&self) -> Vec<ConsumerLag> {
+        let table = self.groups.committed();
+        let commits =
+            table.groups().flat_map(|group| table.of(group).map(move |(place, commit)| (group, place, commit.offset)));
+        commits
+            .filter_map(|(group, (topic, partition), offset)| {
+                Some(ConsumerLag::new(group, &self.topics.partition(topic, *partition)?, offset.try_into().ok()?))
+            })
+            .collect()
     }
 
     /// Does what may block, on a thread for that.

@@ -29,8 +29,10 @@ pub(crate) fn refuse(topic: &str) -> Result<(), (ResponseError, String)> {
 pub(crate) fn log(broker: &Broker, name: &str) -> Result<Log, String> {
     let topic = checked_name(name)?;
     let policies = broker.store.policies().list().map_err(|error| error.to_string())?;
-    // Whoever made it may have died before it had its policy.
-    if let Some(log) = broker.topics.partition(name, 0).filter(|_| policies.bindings.contains_key(&topic)) {
+    let policy = policies.bindings.get(&topic).and_then(|name| policies.definitions.get(name.as_str()));
+    // A crash may have left the topic without its policy.
+    let is_compacted = policy.is_some_and(|policy| policy.cleanup == Some(strandline::Cleanup::Compact));
+    if let Some(log) = broker.topics.partition(name, 0).filter(|_| is_compacted) {
         return Ok(log);
     }
     let there = broker.topics.find(&topic, name).map_err(|error| error.to_string())?;

@@ -17,12 +17,14 @@ pub mod limits;
 mod memory;
 pub mod net;
 mod old_data;
+mod produce_rules;
 mod producers;
-pub mod record;
 pub mod secrets;
 pub mod settings;
 pub mod shape;
+mod timers;
 mod topics;
 pub mod users;
 
 pub use strandline_client as client;
+pub use strandline_ops::kafka as record;

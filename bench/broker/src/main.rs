@@ -1,12 +1,12 @@
 //! `strandline-broker`: opens a store, runs its sweeper, and serves Kafka and admin requests until SIGINT or SIGTERM.
+//! SIGHUP reloads the configuration, tokens and users.
 #![forbid(unsafe_code)]
 
 use clap::Parser;
 use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 use std::error::Error;
-use std::fs::read_to_string;
 use std::net::{SocketAddr, TcpListener};
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 use std::process::ExitCode;
 use std::sync::Arc;
 use std::time::Duration;
@@ -16,18 +16,20 @@ use strandline_broker::limits::Limits;
 use strandline_broker::net::{self, Door, tls};
 use strandline_broker::users::Users;
 use strandline_broker::{admin, secrets};
-use strandline_ops::admin::SOCKET;
 use strandline_ops::ask::Role;
 use strandline_ops::desk::Desk;
-use strandline_ops::http::{Access, Budget, Office, Token, bind_socket, listen};
+use strandline_ops::error::OpsError;
+use strandline_ops::http::AdminServer;
+use strandline_ops::http::{Access, Budget, Token};
 use strandline_ops::print::{log_to_stderr, print_text};
 use strandline_ops::settings::Settings;
+use strandline_ops::startup;
 use strandline_sweeper::schedule::Sweeper;
-use tokio::signal::unix::{Signal, SignalKind, signal};
+use tokio::signal::unix::{SignalKind, signal};
 use tokio::sync::watch;
 
 /// A single-node Kafka-compatible reference broker on a Strandline store.
-#[derive(Debug, Parser)]
+#[derive(Clone, Debug, Parser)]
 #[command(version)]
 struct Options {
     /// Address to listen on for Kafka clients.
@@ -39,6 +41,9 @@ struct Options {
     /// Address to listen on for admin requests.
     #[arg(long, default_value = "127.0.0.1:9093", value_name = "ADDRESS")]
     admin_listen: SocketAddr,
+    /// Serve the dashboard, metrics and admin API over unencrypted HTTP here, with the tokens of --tokens.
+    #[arg(long, value_name = "ADDRESS")]
+    http_listen: Option<SocketAddr>,
     /// Admin token file with `NAME ROLE HASH` lines, from `strandline serve --new-token NAME`. By default a token is
     /// generated for this run and printed.
     #[arg(long, value_name = "FILE")]
@@ -88,6 +93,7 @@ type Outcome<T> = Result<T, Box<dyn Error>>;
 struct Doors {
     clients: Door,
     administrators: Door,
+    http: Option<TcpListener>,
 }
 
 impl Options {
@@ -97,21 +103,25 @@ impl Options {
             let text = "is a wildcard address, which clients cannot connect to; add --advertise HOST:PORT";
             return Err(format!("--listen {} {text}", self.listen).into());
         }
-        let bind = |option: &str, address: SocketAddr| {
-            let bound = TcpListener::bind(address);
-            bound.map_err(|error| format!("{option} {address}: {error}; choose another address or port"))
-        };
+
         self.check_exposed()?;
         let tls = match (&self.certificate, &self.key) {
             (Some(certificate), Some(key)) => Some(tls::load(certificate, key)?),
             _ => None,
         };
         let administrators = Door { listener: bind("--admin-listen", self.admin_listen)?, tls: tls.clone() };
-        Ok(Doors { clients: Door { listener: bind("--listen", self.listen)?, tls }, administrators })
+        let http = self.http_listen.map(|address| bind("--http-listen", address)).transpose()?;
+        Ok(Doors { http, clients: Door { listener: bind("--listen", self.listen)?, tls }, administrators })
     }
 
     /// Other hosts are let in by name and under encryption, or because somebody said so.
     fn check_exposed(&self) -> Outcome<()> {
+        if let Some(address) = self.http_listen.filter(|address| !address.ip().is_loopback() && !self.insecure) {
+            return Err(format!(
+                "--http-listen {address} accepts remote connections without TLS: use a proxy, or --insecure"
+            )
+            .into());
+        }
         let (users, certificate) = (("--users", self.users.is_some()), ("--certificate", self.certificate.is_some()));
         for (option, address, needed) in [
             ("--listen", self.listen, &[users, certificate][..]),
@@ -134,16 +144,20 @@ impl Options {
         Ok(Some(Arc::new(users)))
     }
 
-    /// Who administers; and where nobody was named, the token of whoever started this.
-    fn access(&self) -> Outcome<(Access, Option<Token>)> {
-        let Some(file) = &self.tokens else {
-            let token = Token::random()?;
-            let access = Access::parse(&token.line("console", Role::Administrator), Budget::default())?;
-            return Ok((access, Some(token)));
-        };
-        let told = |error: &dyn std::fmt::Display| format!("--tokens {}: {error}", file.display());
-        let lines = read_to_string(file).map_err(|error| told(&error))?;
-        Ok((Access::parse(&lines, Budget::default()).map_err(|error| told(&error))?, None))
+    /// The tokens of the file, or else the generated one.
+    fn access(&self, generated: &Token) -> Outcome<Access> {
+        Ok(match &self.tokens {
+            Some(file) => startup::read_tokens(file)?,
+            None => Access::parse(&generated.line("console", Role::Administrator), Budget::default())?,
+        })
+    }
+
+    fn settings(&self) -> Result<Settings, OpsError> {
+        let mut settings = Settings::load(&self.data, self.config.as_deref(), std::env::vars_os())?;
+        settings.config = broker::configured(settings.config);
+        let mut retention = settings.retention();
+        retention.rolls_at_max_age = true;
+        Ok(settings.or_retention(retention))
     }
 
     fn manners(&self, address: SocketAddr, settings: &Settings) -> Outcome<Manners> {
@@ -163,7 +177,7 @@ fn main() -> ExitCode {
     match run(&Options::parse()) {
         Ok(()) => ExitCode::SUCCESS,
         Err(error) => {
-            eprintln!("strandline-broker: {error}");
+            eprintln!("strandline-broker: {}", strandline_ops::text::escaped_lines(&error.to_string()));
             ExitCode::FAILURE
         }
     }
@@ -171,42 +185,50 @@ fn main() -> ExitCode {
 
 fn run(options: &Options) -> Outcome<()> {
     log_to_stderr(options.log);
-    let (doors, (access, token)) = (options.doors()?, options.access()?);
-    raise_descriptors(options.connections)?;
-    let address = doors.clients.listener.local_addr()?;
-    let mut settings = Settings::load(&options.data, options.config.as_deref(), std::env::vars_os())?;
-    let (config, schedule) = (broker::configured(settings.config.clone()), settings.schedule());
-    #[cfg(feature = "chaos")]
-    let config = strandline::Config { clock: wrong(options.wrong_clock.clone().unwrap_or_default()), ..config };
-    settings.config = config;
-    let manners = options.manners(address, &settings)?;
-    let limits = Limits {
-        connections_max: options.connections,
-        old_bytes_per_second: options.old_data_rate.saturating_mul(1 << 20),
-        ..Limits::default()
-    };
-    let store = Arc::new(Store::open_with(settings.options())?);
-    let broker = Broker::new(store.clone(), limits, manners)?;
-    let sweeper = Arc::new(Sweeper::start(store.clone(), schedule)?);
-    let desk = Desk::new(store.clone(), Some(sweeper), schedule);
-    let token = token.as_ref().map(Token::reveal).unwrap_or_default();
-    let addresses = format!("{address}\n{} {token}\n", doors.administrators.listener.local_addr()?);
+    let (settings, token) = (options.settings()?, Token::random()?);
     let ring = tokio_uring::Runtime::new(&tokio_uring::builder()).map_err(|error| {
         let advice = "networking needs it even with the POSIX backend; run `strandline doctor` to see what blocks it";
         format!("cannot set up io_uring: {error}; {advice}")
     })?;
-    let served = ring.block_on(async {
-        // Before anybody hears where it listens: who knows that may already tell it to stop.
-        let signals = (signal(SignalKind::interrupt())?, signal(SignalKind::terminate())?);
-        print_text(&addresses)?;
-        serve(Arc::new(broker), desk, access, doors, signals, &options.data).await
-    });
-    let _ = std::fs::remove_file(options.data.join(SOCKET));
-    served?;
-    // What was asked for is finished, and what is durable is marked. Somebody who still asks keeps the store: it closes with the process.
-    match Arc::into_inner(store).map(Store::close) {
-        Some(closed) => Ok(closed?),
-        None => Ok(()),
+    // A reload during recovery must not kill the process.
+    let hangup = ring.block_on(async { signal(SignalKind::hangup()) })?;
+    startup::report_lock(&settings.config);
+    let (doors, access) = (options.doors()?, options.access(&token)?);
+    raise_descriptors(options.connections)?;
+    let manners = options.manners(doors.clients.listener.local_addr()?, &settings)?;
+    let limits = Limits {
+        connections_max: options.connections,
+        old_bytes_per_second: options.old_data_rate.saturating_mul(1 << 20),
+        frame_bytes_max: Limits::default().frame_bytes_max.max(settings.config.batch_bytes_max as usize + (64 << 10)),
+        ..Limits::default()
+    };
+    let store_options = settings.options();
+    #[cfg(feature = "chaos")]
+    let store_options =
+        store_options.configure(|config| config.clock = wrong(options.wrong_clock.clone().unwrap_or_default()));
+    let store = Arc::new(Store::open_with(store_options)?);
+    let broker = Broker::new(store.clone(), limits, manners)?;
+    let sweeper = Arc::new(Sweeper::start(store.clone(), settings.schedule())?);
+    let broker = Arc::new(broker.with_sweeper(sweeper.clone()));
+    let desk = Desk::new(store.clone(), Some(sweeper), settings.schedule()).with_settings(settings);
+    ring.block_on(serve(options, broker, desk, (access, token), doors, hangup))?;
+    drop(ring);
+    // A request that is still running keeps the store open until the process exits.
+    Ok(Arc::into_inner(store).map_or(Ok(()), Store::close)?)
+}
+
+/// Retries for a while, because the kernel frees a killed broker's io_uring sockets only after the process is gone.
+fn bind(option: &str, address: SocketAddr) -> Result<TcpListener, String> {
+    let started = std::time::Instant::now();
+    loop {
+        match TcpListener::bind(address) {
+            Err(error) if error.kind() == std::io::ErrorKind::AddrInUse && started.elapsed().as_secs() < 5 => {
+                std::thread::sleep(Duration::from_millis(20))
+            }
+            bound => {
+                return bound.map_err(|error| format!("{option} {address}: {error}; choose another address or port"));
+            }
+        }
     }
 }
 
@@ -231,7 +253,7 @@ fn raise_descriptors(connections: usize) -> Outcome<()> {
 /// A clock that goes wrong as a file says, for as long as the process runs.
 #[cfg(feature = "chaos")]
 fn wrong(file: PathBuf) -> strandline::HostClock {
-    let ahead_ms = move || read_to_string(&file).ok().and_then(|text| text.trim().parse().ok()).unwrap_or(0);
+    let ahead_ms = move || std::fs::read_to_string(&file).ok().and_then(|text| text.trim().parse().ok()).unwrap_or(0);
     let clock = strandline::HostClock::ahead_by(ahead_ms());
     let wound = clock.clone();
     std::thread::spawn(move || {
@@ -253,39 +275,60 @@ async fn gone(store: &Store) {
     }
 }
 
-/// Answers until a signal comes: clients, administrators, and the command `strandline` by the socket in the store's directory.
+/// Serves clients and administrators until a signal stops it.
 async fn serve(
+    options: &Options,
     broker: Arc<Broker>,
     desk: Desk,
-    access: Access,
+    (access, token): (Access, Token),
     doors: Doors,
-    (mut interrupt, mut terminate): (Signal, Signal),
-    data: &Path,
+    mut hangup: tokio::signal::unix::Signal,
 ) -> Outcome<()> {
-    let socket = bind_socket(data).and_then(tokio::net::UnixListener::from_std);
-    let office = Office::open(desk.clone(), Access::default())?;
-    let (stop, stopped) = watch::channel(false);
-    let commands = match socket {
-        Ok(socket) => Some(tokio::spawn(listen::serve(socket, office.socket_router(), stopped))),
-        Err(error) => {
-            tracing::warn!(%error, "cannot create the admin socket; the `strandline` CLI cannot reach this broker");
-            None
+    // Before the addresses are printed: whoever reads them may send a signal at once.
+    let (mut interrupt, mut terminate) = (signal(SignalKind::interrupt())?, signal(SignalKind::terminate())?);
+    let (secret, fragment) = if options.tokens.is_none() { (token.reveal(), "#token=") } else { ("", "") };
+    let mut addresses =
+        format!("{}\n{} {secret}\n", doors.clients.listener.local_addr()?, doors.administrators.listener.local_addr()?);
+    if let Some(http) = &doors.http {
+        addresses += &format!("http://{}/{fragment}{secret}\n", http.local_addr()?);
+    }
+    let lagging = broker.clone();
+    let server = AdminServer::start(
+        desk.clone().with_consumers(move || lagging.consumer_lags()),
+        doors.http.zip(Some(access.clone())),
+    )?;
+    let (tokens, current) = watch::channel(Arc::new(access));
+    let administrators = tokio_uring::spawn(admin::serve_reloading(desk.clone(), current, doors.administrators));
+    print_text(&addresses)?;
+    let reload = async {
+        while hangup.recv().await.is_some() {
+            let (options, desk, broker) = (options.clone(), desk.clone(), broker.clone());
+            if let Ok(Some(access)) = tokio::task::spawn_blocking(move || reload(&options, &desk, &broker)).await {
+                server.set_tokens(access.clone());
+                tokens.send_replace(Arc::new(access));
+            }
         }
     };
-    let store = desk.store.clone();
-    let watched = &store;
-    let administrators = tokio_uring::spawn(admin::serve(desk, access, doors.administrators));
-    let told = async move {
-        tokio::select! { _ = interrupt.recv() => {}, _ = terminate.recv() => {}, () = gone(watched) => {} }
-        stop.send_replace(true);
+    let stop = async {
+        tokio::select! { _ = interrupt.recv() => {}, _ = terminate.recv() => {}, () = gone(&desk.store) => {}, () = reload => {} }
     };
-    net::serve(broker, doors.clients, told).await;
+    net::serve(broker.clone(), doors.clients, stop).await;
     administrators.abort();
-    if let Some(commands) = commands {
-        commands.await?;
-    }
-    if store.counters().shards_gone > 0 {
+    if desk.store.counters().shards_gone > 0 {
         return Err("a store thread died: check the log for a panic and restart the broker".into());
     }
     Ok(())
+}
+
+/// Applies the users and settings, and returns the tokens. A file that is rejected leaves its old values in force.
+fn reload(options: &Options, desk: &Desk, broker: &Broker) -> Option<Access> {
+    let report = |error: &dyn Error| tracing::error!("not reloaded: {error}");
+    match options.users() {
+        Ok(users) => users.into_iter().for_each(|users| broker.set_users(users)),
+        Err(error) => report(&*error),
+    }
+    if let Err(error) = desk.reload(|| options.settings()).and_then(|changes| print_text(&changes.to_string())) {
+        report(&error);
+    }
+    startup::read_tokens(options.tokens.as_ref()?).inspect_err(|error| report(error)).ok()
 }

@@ -45,7 +45,7 @@ pub enum SecretError {
     },
 }
 
-/// Reads a file that belongs to this user or root and that only its owner can access.
+/// Reads a file that belongs to this user or root and that only its owner can access, or a systemd credential.
 ///
 /// # Errors
 /// [`SecretError`].
@@ -60,7 +60,12 @@ pub fn read(path: &Path) -> Result<Vec<u8>, SecretError> {
         return Err(SecretError::Foreign { file: file(), owner, user });
     }
     let mode = metadata.mode() & 0o7777;
-    if mode & 0o077 != 0 {
+    // systemd grants access through an ACL, whose mask shows as the group bits.
+    let is_credential = mode == 0o440
+        && (metadata.gid() == 0
+            || std::env::var_os("CREDENTIALS_DIRECTORY")
+                .is_some_and(|directory| path.parent() == Some(directory.as_ref())));
+    if mode & 0o077 != 0 && !is_credential {
         return Err(SecretError::Exposed { file: file(), mode });
     }
     let mut bytes = Vec::new();

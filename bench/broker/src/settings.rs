@@ -1,6 +1,9 @@
 //! Maps Kafka topic configs to policy fields.
 
+use crate::produce_rules::{self, COMPRESSION, IN_SYNC, MESSAGE_BYTES, TIMESTAMP_TYPE};
 use std::fmt;
+use strandline::Bound;
+use strandline::policy::SEGMENT_MAX_AGE_MS_MIN;
 use strandline::policy::{FieldValue, Ratio};
 use strandline::{Config, Fields, Policy, TopicPolicy};
 use strandline_sweeper::decide::{Effective, Origin, Setting};
@@ -8,12 +11,38 @@ use strandline_sweeper::decide::{Effective, Origin, Setting};
 /// The policy field for a topic's segment size. The store persists it; the broker applies it when opening a log.
 pub const SEGMENT_BYTES: &str = "segment.bytes";
 
+/// The policy field for a roll age below the store's minimum.
+pub(crate) const SEGMENT_MS: &str = "segment.ms";
+/// The policy fields that the broker defines.
+pub(crate) const HOST_FIELDS: [&str; 6] =
+    [SEGMENT_BYTES, SEGMENT_MS, COMPRESSION, MESSAGE_BYTES, TIMESTAMP_TYPE, IN_SYNC];
+const UNLIMITED: &str = "9223372036854775807";
+/// Configs that are accepted and not stored: with any value if it means nothing here, or else at Kafka's default.
+const IGNORED: [(&str, Option<&str>); 15] = [
+    ("file.delete.delay.ms", None),
+    ("follower.replication.throttled.replicas", None),
+    ("index.interval.bytes", None),
+    ("leader.replication.throttled.replicas", None),
+    ("message.downconversion.enable", None),
+    ("preallocate", None),
+    ("segment.index.bytes", None),
+    ("segment.jitter.ms", None),
+    ("unclean.leader.election.enable", None),
+    ("flush.messages", Some(UNLIMITED)),
+    ("flush.ms", Some(UNLIMITED)),
+    ("message.timestamp.after.max.ms", Some(UNLIMITED)),
+    ("message.timestamp.before.max.ms", Some(UNLIMITED)),
+    ("message.timestamp.difference.max.ms", Some(UNLIMITED)),
+    ("remote.storage.enable", Some("false")),
+];
+
 /// The setting that says how a topic is cleaned.
 const CLEANUP: &str = "cleanup.policy";
 
 /// What a value of a setting is, by the numbers of the protocol.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Kind {
+    Text = 2,
     Int = 3,
     Long = 5,
     Double = 6,
@@ -21,7 +50,11 @@ pub(crate) enum Kind {
 }
 
 /// The settings: Kafka's name, the field of a policy, what its values are.
-pub(crate) const SETTINGS: [(&str, &str, Kind); 9] = [
+pub(crate) const SETTINGS: [(&str, &str, Kind); 13] = [
+    (COMPRESSION, COMPRESSION, Kind::Text),
+    (MESSAGE_BYTES, MESSAGE_BYTES, Kind::Int),
+    (TIMESTAMP_TYPE, TIMESTAMP_TYPE, Kind::Text),
+    (IN_SYNC, IN_SYNC, Kind::Int),
     (CLEANUP, "cleanup", Kind::List),
     ("delete.retention.ms", "delete_retention_ms", Kind::Long),
     ("max.compaction.lag.ms", "max_compaction_lag_ms", Kind::Long),
@@ -30,13 +63,19 @@ pub(crate) const SETTINGS: [(&str, &str, Kind); 9] = [
     ("retention.bytes", "retention.max_bytes", Kind::Long),
     ("retention.ms", "retention.max_age_ms", Kind::Long),
     (SEGMENT_BYTES, SEGMENT_BYTES, Kind::Int),
-    ("segment.ms", "retention.segment_max_age_ms", Kind::Long),
+    (SEGMENT_MS, "retention.segment_max_age_ms", Kind::Long),
 ];
 
 /// The size of segments that a policy asks for.
 pub(crate) fn segment_bytes(fields: &Fields) -> Option<u64> {
     let value = fields.iter().find(|(name, _)| *name == SEGMENT_BYTES)?.1;
     if let FieldValue::Text(text) = value { text.parse().ok() } else { None }
+}
+
+/// The policy's [`SEGMENT_MS`], unless its native roll age was set to something else since.
+pub(crate) fn short_segment_ms(policy: &Policy) -> Option<u64> {
+    let applies = matches!(policy.segment_max_age_ms, Bound::Inherit | Bound::Is(SEGMENT_MAX_AGE_MS_MIN));
+    policy.host.get(SEGMENT_MS)?.as_ref()?.parse().ok().filter(|_| applies)
 }
 
 /// An invalid topic config.
@@ -85,19 +124,30 @@ impl fmt::Display for Change {
     }
 }
 
-/// What the store takes as the size of a topic's segments, on every surface.
-pub(crate) fn check_segment_bytes(config: &Config, value: &str) -> Result<(), String> {
-    let advice = "expected a whole number of bytes";
-    let bytes = value.parse().map_err(|_| advice.to_owned())?;
-    let checked = Config { segment_bytes: bytes, ..config.clone() }.check();
-    checked.map(drop).map_err(|error| error.to_string())
+/// Validates one of [`HOST_FIELDS`], whichever interface sets it.
+pub(crate) fn check_field(config: &Config, field: &str, value: &str) -> Result<(), String> {
+    let range = match field {
+        SEGMENT_BYTES => 14..=4 << 30, // From Kafka's minimum. Opening the log rounds it up.
+        SEGMENT_MS => 1..=SEGMENT_MAX_AGE_MS_MIN - 1,
+        _ => return produce_rules::check(config, field, value),
+    };
+    value
+        .parse::<u64>()
+        .ok()
+        .filter(|number| range.contains(number))
+        .map(drop)
+        .ok_or_else(|| format!("expected a whole number from {} to {}", range.start(), range.end()))
 }
 
 /// The fields of a policy with one setting changed. `now` is how the topic is cleaned, for what is added to that.
 pub(crate) fn changed(fields: Fields, name: &str, change: &Change, now: &str) -> Result<Fields, SettingError> {
+    let is_default = |default: &str| *change == Change::Delete || *change == Change::Set(default.to_owned());
+    if IGNORED.iter().any(|(ignored, default)| *ignored == name && default.is_none_or(is_default)) {
+        return Ok(fields);
+    }
     let unknown = || SettingError::Unknown { name: name.to_owned() };
     let (_, field, kind) = SETTINGS.iter().find(|(kafka, ..)| *kafka == name).ok_or_else(unknown)?;
-    let others = fields.iter().filter(|(other, _)| other != field);
+    let others = fields.iter().filter(|(other, _)| other != field && *other != name);
     let others = others.fold(Fields::new(), |fields, (name, value)| fields.with(name, value.clone()));
     let parts = |list: &str| list.split(',').map(|part| part.trim().to_owned()).collect::<Vec<_>>();
     let value = match change {
@@ -110,7 +160,12 @@ pub(crate) fn changed(fields: Fields, name: &str, change: &Change, now: &str) ->
             cleanup(parts(now).into_iter().filter(|part| !less.contains(part)).collect())
         }
     };
-    Ok(others.with(*field, value))
+    Ok(match value {
+        FieldValue::Number(ms @ 1..SEGMENT_MAX_AGE_MS_MIN) if name == SEGMENT_MS => {
+            others.with(*field, FieldValue::Number(SEGMENT_MAX_AGE_MS_MIN)).with(name, FieldValue::Text(ms.to_string()))
+        }
+        value => others.with(*field, value),
+    })
 }
 
 /// A value as a field has it. What it may be beside its kind the store decides.
@@ -121,15 +176,24 @@ fn read(name: &str, kind: Kind, value: &str) -> Result<FieldValue, SettingError>
     };
     Ok(match kind {
         Kind::List => cleanup(value.split(',').map(|part| part.trim().to_owned()).collect()),
+        Kind::Text => FieldValue::Text(value.to_owned()),
         Kind::Int => FieldValue::Text(number()?.to_string()),
         _ if value == "-1" => FieldValue::Off,
-        Kind::Double => FieldValue::Text(value.to_owned()),
+        // The store counts thousandths.
+        Kind::Double => FieldValue::Text(
+            value
+                .parse::<f64>()
+                .ok()
+                .filter(|ratio| (0.0..=1.0).contains(ratio))
+                .map_or(value.to_owned(), |ratio| format!("{ratio:.3}")),
+        ),
         Kind::Long => FieldValue::Number(number()?),
     })
 }
 
 /// The ways to clean a topic in the order in which the store says them.
 fn cleanup(mut ways: Vec<String>) -> FieldValue {
+    ways.iter_mut().for_each(|way| way.make_ascii_lowercase());
     ways.sort();
     ways.dedup();
     FieldValue::Text(ways.join(","))
@@ -158,19 +222,25 @@ pub(crate) struct Told {
 }
 
 /// All settings of a topic. `segment_bytes` is what the store has where the topic says nothing.
-pub(crate) fn told(said: &TopicPolicy, effective: &Effective, segment_bytes: u64) -> Vec<Told> {
+pub(crate) fn told(said: &TopicPolicy, effective: &Effective, segment_bytes: u64, config: &Config) -> Vec<Told> {
     SETTINGS
         .iter()
         .map(|(name, field, kind)| {
-            let own = value_in(&said.fields, field);
+            let short = short_segment_ms(&said.fields).filter(|_| *name == SEGMENT_MS).map(|ms| ms.to_string());
+            let own = short.clone().or(value_in(&said.fields, field));
             let global = value_in(&said.global, field);
             let (value, source) = match in_force(effective, field) {
+                _ if short.is_some() => (short.unwrap_or_default(), Source::Topic),
                 Some((value, Origin::Policy)) => (value, Source::Topic),
                 Some((value, Origin::UnresolvedBackstop)) => (value, Source::Process),
                 Some((value, Origin::Global)) if global.is_some() => (value, Source::Store),
                 Some((value, Origin::Global)) => (value, Source::Default),
                 None if own.is_some() => (own.clone().unwrap_or_default(), Source::Topic),
-                None => (segment_bytes.to_string(), Source::Process),
+                None => match (produce_rules::default_value(config, field), &global) {
+                    (None, _) => (segment_bytes.to_string(), Source::Process),
+                    (_, Some(global)) => (global.clone(), Source::Store),
+                    (Some(default), None) => (default, Source::Default),
+                },
             };
             let policy = said.policy.as_ref().map(ToString::to_string).unwrap_or_default();
             let own = own.map(|value| (format!("{policy}: {field}"), value, Source::Topic));

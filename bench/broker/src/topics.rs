@@ -145,6 +145,7 @@ impl Topics {
     }
 
     fn open(&self, topic: &Topic, range: RangeNumber, segment_bytes: Option<u64>) -> Result<Log, LogError> {
+        let segment_bytes = segment_bytes.map(|bytes| bytes.max(self.store.config().segment_bytes_min()));
         self.store.log_with(topic, range, LogOptions { segment_bytes, ..LogOptions::default() })
     }
 

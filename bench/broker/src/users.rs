@@ -42,7 +42,8 @@ pub enum UsersError {
 
 struct User {
     name: String,
-    hash: [u8; 32],
+    /// The password as written, and without surrounding white space.
+    hashes: [[u8; 32]; 2],
 }
 
 /// The users allowed to connect.
@@ -62,7 +63,8 @@ impl Users {
     pub fn parse(bytes: &[u8]) -> Result<Users, UsersError> {
         let text = std::str::from_utf8(bytes).map_err(|_| UsersError::NoText)?;
         let mut users = Vec::<User>::new();
-        for (number, line) in text.lines().enumerate() {
+        for (number, line) in text.trim_start_matches('\u{feff}').lines().flat_map(|line| line.split('\r')).enumerate()
+        {
             let number = number + 1;
             if line.trim().is_empty() || line.starts_with('#') {
                 continue;
@@ -75,7 +77,13 @@ impl Users {
             if users.iter().any(|other| other.name == name) {
                 return Err(UsersError::Twice { line: number, name: name.to_owned() });
             }
-            users.push(User { name: name.to_owned(), hash: hash_of(password.as_bytes()) });
+            let trimmed =
+                Some(password.trim()).filter(|trimmed| trimmed.len() >= PASSWORD_BYTES_MIN).unwrap_or_else(|| {
+                    tracing::warn!(line = number, "the white space around this short password counts as part of it");
+                    password
+                });
+            users
+                .push(User { name: name.to_owned(), hashes: [password, trimmed].map(|word| hash_of(word.as_bytes())) });
         }
         if users.is_empty() || users.len() > USERS_MAX {
             return Err(UsersError::Count { count: users.len() });
@@ -95,7 +103,7 @@ impl Users {
         let (hash, mut found) = (hash_of(password), None);
         for user in &self.0 {
             let is_user: Choice = user.name.as_bytes().ct_eq(name);
-            if bool::from(is_user & user.hash.ct_eq(&hash)) {
+            if bool::from(is_user & (user.hashes[0].ct_eq(&hash) | user.hashes[1].ct_eq(&hash))) {
                 found = Some(user.name.as_str());
             }
         }

@@ -21,7 +21,7 @@ pub fn run(options: &Options, test: &LoadTest) -> Result<bool> {
     let (time, interrupt) = (options.plan().time, Interrupt::listen()?);
     let place = workdir::create(options.dir.as_deref(), "strandline-bench-", Some(options.allow_tmpfs))?;
     let (root, host) = (place.path().join("store"), Host::probe(place.path()));
-    let variants = test.variants(&root, time)?;
+    let variants = test.variants(&root, time, &Vec::from_iter(std::env::vars_os()))?;
     ensure_fits(place.path(), u64::from(test.rate.unwrap_or(0)).saturating_mul(test.record_bytes * time.as_secs()))?;
     println!("{}", host.summary());
     let mut report = Report::new(host, test);
@@ -70,7 +70,7 @@ fn measure(
         Ok(point.failure.is_none())
     };
     let given = test.rate.map(|rate| holds(rate.into()).map(|holds| (rate.into(), holds))).transpose()?;
-    let lowest = options::BATCHES_MIN * f64::from(test.batch_records) / time.as_secs_f64();
+    let lowest = crate::options::load_test::BATCHES_MIN * f64::from(test.batch_records) / time.as_secs_f64();
     let highest_rate = search(given, lowest..peak, holds)?;
     let expired_segments = sweeper.retention().metrics().counts.expired.values().map(|expired| expired.segments).sum();
     drop(sweeper);

@@ -1,6 +1,7 @@
 //! The load test's flags, all checked before anything runs.
 
 use anyhow::{Context, Result, anyhow, ensure};
+use std::ffi::OsString;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 use strandline::{Bound, Policy};
@@ -65,7 +66,12 @@ impl LoadTest {
     }
 
     /// The name and settings of each store to test, for trials of length `time`.
-    pub fn variants(&self, root: &Path, time: Duration) -> Result<Vec<(String, Settings)>> {
+    pub fn variants(
+        &self,
+        root: &Path,
+        time: Duration,
+        environment: &[(OsString, OsString)],
+    ) -> Result<Vec<(String, Settings)>> {
         ensure!(!self.p99.is_zero(), "--p99 must be more than 0");
         let batches =
             self.rate.map_or(BATCHES_MIN, |rate| f64::from(rate) / f64::from(self.batch_records) * time.as_secs_f64());
@@ -73,7 +79,9 @@ impl LoadTest {
             batches >= BATCHES_MIN,
             "--rate gives {batches:.0} batches per trial, but a p99 needs {BATCHES_MIN}: raise --rate or --seconds"
         );
-        let Some(compare) = &self.compare else { return Ok(vec![("store".to_owned(), self.settings(root, None)?)]) };
+        let Some(compare) = &self.compare else {
+            return Ok(vec![("store".to_owned(), self.settings(root, environment, None)?)]);
+        };
         let (name, values) = compare.split_once('=').unwrap_or_default();
         let values: Vec<_> = values.split(',').map(str::trim).collect();
         ensure!(
@@ -83,14 +91,22 @@ impl LoadTest {
         values
             .iter()
             .map(|value| {
-                Ok((format!("{name}={value}"), self.settings(root, Some((name, value))).context("--compare")?))
+                Ok((
+                    format!("{name}={value}"),
+                    self.settings(root, environment, Some((name, value))).context("--compare")?,
+                ))
             })
             .collect()
     }
 
-    fn settings(&self, root: &Path, change: Option<(&str, &str)>) -> Result<Settings> {
-        let mut settings =
-            Settings::load(root, self.config.as_deref(), std::env::vars_os()).map_err(|error| anyhow!("{error}"))?;
+    fn settings(
+        &self,
+        root: &Path,
+        environment: &[(OsString, OsString)],
+        change: Option<(&str, &str)>,
+    ) -> Result<Settings> {
+        let mut settings = Settings::load(root, self.config.as_deref(), environment.iter().cloned())
+            .map_err(|error| anyhow!("{error}"))?;
         if let Some((name, value)) = change {
             settings = settings.with(name, value).map_err(|error| anyhow!("{error}"))?;
         }
@@ -121,7 +137,7 @@ mod tests {
 
     fn variants(flags: &str) -> Result<Vec<(String, Settings)>> {
         let options = crate::options::Options::try_parse_from(["bench"].into_iter().chain(flags.split_whitespace()))?;
-        options.load_test.context("no load test")?.variants(Path::new("store"), Duration::from_secs(1))
+        options.load_test.context("no load test")?.variants(Path::new("store"), Duration::from_secs(1), &[])
     }
 
     #[test]

@@ -49,7 +49,12 @@ pub fn run(context: &Context<'_>) -> Result<Vec<Outcome>> {
         let (busy, read) = std::thread::scope(|scope| {
             let jobs = [
                 scope.spawn(|| expire(context, &subject, bytes, time)),
-                scope.spawn(|| subject.compact(&table).map(drop)),
+                // Each of retention's policy changes may cancel a pass.
+                scope.spawn(|| {
+                    (0..2 * RETENTION_PASSES)
+                        .fold(subject.compact(&table), |result, _| result.or_else(|_| subject.compact(&table)))
+                        .map(drop)
+                }),
                 scope.spawn(|| subject.empty_orphans(ORPHANS).map(drop)),
             ];
             let reader = scope.spawn(|| catch_up(&history, end));

@@ -178,6 +178,14 @@ function topics() {
     make("td", { className: "number", data: "Next expiry" }, topic.horizon?.next_ms ? ahead(topic.horizon.next_ms) : "—"))));
 }
 
+function consumers() {
+  $("consumers").parentElement.hidden = !store.consumers.length;
+  if (!changed("consumers", store.consumers)) return;
+  const number = (data, value) => make("td", { className: "number", data }, value.toLocaleString());
+  $("consumers").tBodies[0].replaceChildren(...store.consumers.map((row) => make("tr", {}, make("td", {}, row.group),
+    make("td", { data: "Topic" }, row.topic), number("Partition", row.partition), number("Committed", row.committed), number("Lag", row.lag))));
+}
+
 function facts(pairs) {
   return make("dl", { className: "facts" }, ...pairs.flatMap(([name, value]) => [make("dt", {}, name), make("dd", {}, value)]));
 }
@@ -325,13 +333,15 @@ function show() {
     failed ? `${count(failed, "topic")} with failed logs` : null,
     ill.length ? `unhealthy: ${ill.join(", ")}` : null,
   ].filter(Boolean);
-  $("state").className = trouble.length ? "bad" : "good";
-  $("state").textContent = `${trouble.join("; ") || "Healthy"} at ${clock(store.at_ms)}`;
+
   const holding = store.topics.filter((topic) => topic.is_undefined).length;
   const held = holding ? [`Data in ${count(holding, "topic")} will not expire because the bound policy is undefined.`] : [];
   const warnings = [...held, ...store.warnings];
+  if (warnings.length) trouble.push(count(warnings.length, "warning"));
+  $("state").className = trouble.length ? "bad" : "good";
+  $("state").textContent = `${trouble.join("; ") || "Healthy"} at ${clock(store.at_ms)}`;
   if (changed("warnings", warnings)) $("warnings").replaceChildren(...warnings.map((warning) => make("li", {}, warning)));
-  [figures, chart, topics, room, passes, orphans, policies].forEach((part) => part());
+  [figures, chart, topics, consumers, room, passes, orphans, policies].forEach((part) => part());
   if (shown.size && !shown.has("marked")) requestAnimationFrame(() => performance.mark("shown"));
   shown.set("marked", "");
 }

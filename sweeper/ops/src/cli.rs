@@ -78,7 +78,7 @@ pub enum Command {
     /// Run a compaction pass.
     #[command(after_help = "Example:\n  strandline compact --dry-run")]
     Compact(Compact),
-    /// List, restore or delete quarantined orphan directories.
+    /// List, restore, delete or confirm orphan directories.
     #[command(subcommand, after_help = "Example:\n  strandline orphans list")]
     Orphans(OrphansCommand),
     /// Take or list hard-link snapshots.
@@ -121,9 +121,7 @@ impl Cli {
     /// # Errors
     /// Neither `--root` nor `STRANDLINE_ROOT` is set.
     pub fn root(&self) -> Result<&Path, OpsError> {
-        let unnamed =
-            || OpsError::new(Exit::Usage, "no_root", "no store specified: pass --root DIR or set STRANDLINE_ROOT");
-        self.root.as_deref().ok_or_else(unnamed)
+        required_root(self.root.as_ref())
     }
 
     /// Loads settings from the configuration file and the environment.
@@ -134,4 +132,10 @@ impl Cli {
         let root = self.root.as_deref().unwrap_or(Path::new("."));
         Settings::load(root, self.config.as_deref(), std::env::vars_os())
     }
+}
+
+pub(crate) fn required_root(root: Option<&PathBuf>) -> Result<&Path, OpsError> {
+    root.map(PathBuf::as_path).ok_or_else(|| {
+        OpsError::new(Exit::Usage, "no_root", "no store specified: pass --root DIR or set STRANDLINE_ROOT")
+    })
 }

@@ -6,6 +6,8 @@ use crate::admin::{ACTOR_HEADER, ASK_ROUTE, socket_path};
 use crate::ask::Ask;
 use crate::error::{Exit, OpsError, exit_of};
 use crate::wire::Refusal;
+use serde::Serialize;
+use serde::de::DeserializeOwned;
 use serde_json::Value;
 use std::fs::File;
 use std::io::{self, Read, Write};
@@ -42,11 +44,20 @@ impl Client {
     /// # Errors
     /// What was refused there, or that there was no answer.
     pub fn ask(&self, ask: &Ask, actor: &str) -> Result<Value, OpsError> {
+        self.request(&format!("POST {ASK_ROUTE}"), ask, actor)
+    }
+
+    /// Calls a route, given as `METHOD /path`.
+    pub fn call<T: DeserializeOwned>(&self, route: &str, body: &impl Serialize) -> Result<T, OpsError> {
+        self.request(route, body, &crate::reach::actor("cli"))
+    }
+
+    fn request<T: DeserializeOwned>(&self, route: &str, body: &impl Serialize, actor: &str) -> Result<T, OpsError> {
         let failed = |error: io::Error| {
             let message = format!("no response from the server ({error}): check its log, or stop it and retry");
             OpsError::new(Exit::Failed, "no_answer", message)
         };
-        let answer = self.exchange(ask, actor).map_err(failed)?;
+        let answer = self.exchange(route, body, actor).map_err(failed)?;
         let (status, body) = split(&answer).ok_or_else(|| failed(io::Error::other("invalid HTTP response")))?;
         if status == 200 {
             return serde_json::from_slice(body).map_err(|error| failed(error.into()));
@@ -57,16 +68,16 @@ impl Client {
         }
     }
 
-    fn exchange(&self, ask: &Ask, actor: &str) -> io::Result<Vec<u8>> {
+    fn exchange(&self, route: &str, body: &impl Serialize, actor: &str) -> io::Result<Vec<u8>> {
         let mut stream = self.connect()?;
         stream.set_read_timeout(Some(ANSWER_WAIT))?;
-        let body = serde_json::to_vec(ask)?;
+        let body = if route.starts_with("GET") { Vec::new() } else { serde_json::to_vec(body)? };
         let length = body.len();
         // What ends a line would end the header.
         let actor: String = actor.chars().filter(|letter| !letter.is_control()).collect();
         write!(
             stream,
-            "POST {ASK_ROUTE} HTTP/1.0\r\nhost: localhost\r\ncontent-type: application/json\r\ncontent-length: {length}\r\n{ACTOR_HEADER}: {actor}\r\n\r\n"
+            "{route} HTTP/1.0\r\nhost: localhost\r\ncontent-type: application/json\r\ncontent-length: {length}\r\n{ACTOR_HEADER}: {actor}\r\n\r\n"
         )?;
         stream.write_all(&body)?;
         let mut answer = Vec::new();

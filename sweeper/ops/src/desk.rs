@@ -1,11 +1,16 @@
 //! The admin service, which validates and executes requests from every interface.
 
+mod brake;
+mod consumers;
 mod inventory;
 mod log;
 mod orphans;
 mod passes;
 mod policies;
+mod settings;
 
+pub(crate) use brake::Braked;
+pub use consumers::ConsumerLag;
 pub(crate) use inventory::state;
 pub(crate) use log::segment;
 pub(crate) use policies::{of_topic, told};
@@ -29,13 +34,15 @@ pub struct Desk {
     schedule: Schedule,
     /// Held by whoever has logs read only to be told what would go: each such look may take the memory of a compaction.
     looking: Arc<Mutex<()>>,
+    settings: Arc<Mutex<Option<crate::settings::Settings>>>,
+    consumers: Option<consumers::LagSource>,
 }
 
 impl Desk {
     /// Creates the service. `schedule` applies when there is no sweeper.
     #[must_use]
     pub fn new(store: Arc<Store>, sweeper: Option<Arc<Sweeper>>, schedule: Schedule) -> Desk {
-        Desk { store, sweeper, schedule, looking: Arc::default() }
+        Desk { store, sweeper, schedule, looking: Arc::default(), settings: Arc::default(), consumers: None }
     }
 
     /// The schedule whose limits apply to manual passes: the sweeper's current one, if there is a sweeper.

@@ -57,7 +57,7 @@ impl OpsError {
     pub fn tell(&self, as_json: bool) -> ExitCode {
         match serde_json::to_string(&self.refusal()) {
             Ok(json) if as_json => eprintln!("{json}"),
-            _ => eprintln!("strandline: {self}"),
+            _ => eprintln!("strandline: {}", crate::text::escaped_lines(&self.message)),
         }
         self.exit.into()
     }

@@ -12,6 +12,7 @@ pub mod dashboard;
 pub mod desk;
 pub mod error;
 pub mod http;
+pub mod kafka;
 #[cfg(doctest)]
 mod manual;
 mod metadata;
@@ -21,6 +22,7 @@ mod restoring;
 mod seen;
 pub mod serve;
 pub mod settings;
+pub mod startup;
 pub mod text;
 pub mod wire;
 

@@ -11,7 +11,7 @@ use std::io::{self, ErrorKind, Write};
 /// # Errors
 /// Writing to standard output failed. A broken pipe is ignored.
 pub fn print<T: Serialize + Display>(cli: &Cli, answer: &T) -> Result<(), OpsError> {
-    if cli.json { print_json(answer) } else { print_text(&answer.to_string()) }
+    if cli.json { print_json(answer) } else { print_text(&crate::text::escaped_lines(&answer.to_string())) }
 }
 
 /// Prints a value as one line of JSON.
@@ -53,7 +53,7 @@ pub fn table(rows: &[Vec<String>]) -> String {
     let width = |column: usize| rows.iter().filter_map(|row| row.get(column)).map(|cell| cell.chars().count()).max();
     let widths: Vec<usize> = (0..columns).map(|column| width(column).unwrap_or_default()).collect();
     let line = |row: &Vec<String>| {
-        let cells = row.iter().zip(&widths).map(|(cell, width)| format!("{cell:<width$}"));
+        let cells = row.iter().zip(&widths).map(|(cell, width)| format!("{:<width$}", crate::text::escaped(cell)));
         format!("{}\n", cells.collect::<Vec<_>>().join("  ").trim_end())
     };
     rows.iter().map(line).collect()

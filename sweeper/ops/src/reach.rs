@@ -70,8 +70,9 @@ impl Reach {
             flush_bytes: FLUSH_BYTES,
             ..settings.config
         };
-        let store = Store::open_with(settings.options()).map_err(|error| in_use(root, error))?;
-        Ok(Reach::Own(Box::new(Desk::new(Arc::new(store), None, settings.schedule()))))
+        let store = Store::open_with(with_kafka_layout(&settings)).map_err(|error| in_use(root, error))?;
+        store.policies().note_enforced(); // By the application, when it runs.
+        Ok(Reach::Own(Box::new(Desk::new(Arc::new(store), None, settings.schedule()).with_settings(settings))))
     }
 
     /// Asks, in the name of whoever runs the command.
@@ -149,11 +150,19 @@ pub(crate) fn check_store(root: &Path) -> Result<(), OpsError> {
     Ok(())
 }
 
+/// Lets compaction read a broker's batches. It leaves batches in other layouts alone.
+pub(crate) fn with_kafka_layout(settings: &Settings) -> strandline::Options {
+    settings
+        .options()
+        .configure(|config| config.layout = Some(strandline::SharedLayout(Arc::new(crate::kafka::layout::KafkaLayout))))
+}
+
 fn in_use(root: &Path, error: OpenError) -> OpsError {
     match &error {
         OpenError::Setup(setup) if matches!(**setup, SetupError::LockHeld { .. }) => {
+            let pid = crate::startup::lock_holder(root).map(|pid| format!(" (pid {pid})")).unwrap_or_default();
             let message = format!(
-                "{} is locked by a process that does not listen on {SOCKET}: stop it, or enable its admin socket (docs/reference/http.md). `ls`, `du`, `dump` and `verify` still work",
+                "{} is locked by a process{pid} that does not listen on {SOCKET}: stop it, or enable its admin socket (docs/reference/http.md). `ls`, `du`, `dump` and `verify` still work",
                 root.display()
             );
             OpsError::new(Exit::InUse, "in_use", message)

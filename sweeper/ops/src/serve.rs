@@ -5,29 +5,19 @@ use crate::ask::Role;
 use crate::cli::Cli;
 use crate::desk::Desk;
 use crate::error::{Exit, OpsError};
-use crate::http::{Access, Budget, Office, Token, bind_socket, listen};
+use crate::http::AdminServer;
+use crate::http::{Access, Budget, Token};
 use crate::print::{log_to_stderr, print, print_json, print_text};
-use crate::reach::actor;
-use crate::settings::{Reloaded, Settings, Turned};
+use crate::startup::read_protected_tokens;
 use clap::Args;
 use serde_json::json;
 use std::net::{SocketAddr, TcpListener};
-use std::os::unix::fs::MetadataExt;
-use std::os::unix::net::UnixListener;
 use std::path::{Path, PathBuf};
-use std::sync::{Arc, mpsc};
-use std::time::Duration;
-use strandline::{Audited, Deed, Store};
+use std::sync::Arc;
+use strandline::Store;
 use strandline_sweeper::schedule::Sweeper;
 use tokio::runtime::Runtime;
 use tokio::signal::unix::{Signal, SignalKind, signal};
-use tokio::sync::watch;
-
-/// How long answers that are at work when everything stops are waited for.
-const END_WAIT: Duration = Duration::from_secs(30);
-
-/// The bits of a mode by which others than the owner may write.
-const OTHERS_WRITE: u32 = 0o022;
 
 /// Arguments of `serve`.
 #[derive(Clone, Debug, Args)]
@@ -49,13 +39,6 @@ pub struct Serve {
     pub log: tracing::Level,
 }
 
-/// Where it listens.
-struct Doors {
-    http: TcpListener,
-    socket: UnixListener,
-    signals: Signals,
-}
-
 /// What it is told by signals. Each is kept from when this is made until somebody looks.
 struct Signals {
     interrupt: Signal,
@@ -64,6 +47,14 @@ struct Signals {
 }
 
 impl Signals {
+    async fn next_is_hangup(&mut self) -> bool {
+        tokio::select! {
+            _ = self.interrupt.recv() => false,
+            _ = self.terminate.recv() => false,
+            _ = self.hangup.recv() => true,
+        }
+    }
+
     fn watch(runtime: &Runtime) -> std::io::Result<Self> {
         let _in_it = runtime.enter();
         Ok(Self {
@@ -87,21 +78,30 @@ impl Serve {
         let root = cli.root()?;
         let (access, token) = self.access()?;
         let settings = cli.settings()?;
+        crate::startup::report_lock(&settings.config);
         // Before the store is opened: whoever has the address wrong hears of it at once.
         let http = TcpListener::bind(self.listen).map_err(|error| {
             failed("listen", format!("--listen {}: {error}; choose another address or port", self.listen))
         })?;
-        let store = Arc::new(Store::open_with(settings.options())?);
-        let socket =
-            bind_socket(root).map_err(|error| failed("socket", format!("{}: {error}", root.join(SOCKET).display())))?;
-        let runtime = Runtime::new().map_err(|error| failed("thread", error.to_string()))?;
-        // Before anybody hears where it listens: who knows that may already tell it to read its configuration again, or to stop.
-        let signals = Signals::watch(&runtime).map_err(|error| failed("signals", error.to_string()))?;
-        self.tell(root, &http, token.as_ref(), cli.json)?;
-        let doors = Doors { http, socket, signals };
-        let served = serve(&store, &Configured { cli, serve: self, settings }, access, runtime, doors);
-        let _ = std::fs::remove_file(root.join(SOCKET));
-        served?;
+        let store = Arc::new(Store::open_with(crate::reach::with_kafka_layout(&settings))?);
+        let (address, no_thread) =
+            (http.local_addr().unwrap_or(self.listen), |error: std::io::Error| failed("thread", error.to_string()));
+        let runtime = tokio::runtime::Builder::new_current_thread().enable_io().build().map_err(no_thread)?;
+        // Before the address is printed: whoever reads it may send a signal at once.
+        let mut signals = Signals::watch(&runtime).map_err(|error| failed("signals", error.to_string()))?;
+        let sweeper = Arc::new(Sweeper::start(store.clone(), settings.schedule()).map_err(no_thread)?);
+        let desk = Desk::new(store.clone(), Some(sweeper), settings.schedule()).with_settings(settings);
+        let server = AdminServer::start(desk.clone(), Some((http, access))).map_err(no_thread)?;
+        tell(root, address, token.as_ref(), cli.json)?;
+        while runtime.block_on(signals.next_is_hangup()) {
+            let tokens = self
+                .tokens
+                .iter()
+                .try_for_each(|file| read_protected_tokens(file).map(|access| server.set_tokens(access)));
+            let reloaded = desk.reload(|| cli.settings()).and_then(|reloaded| print(cli, &reloaded));
+            [tokens, reloaded].into_iter().filter_map(Result::err).for_each(|error| _ = error.tell(cli.json));
+        }
+        drop((server, desk));
         match Arc::into_inner(store).map(Store::close) {
             Some(Err(error)) => Err(failed("close", error.to_string())),
             // Somebody who still asks keeps it: it closes with the process, and everything that was acknowledged is safe.
@@ -117,26 +117,19 @@ impl Serve {
             let access = Access::parse(&token.line("console", Role::Administrator), Budget::default());
             return Ok((access.map_err(|error| usage(error.to_string()))?, Some(token)));
         };
-        let told = |what: &dyn std::fmt::Display| usage(format!("--tokens {}: {what}", file.display()));
-        let mode = std::fs::metadata(file).map_err(|error| told(&error))?.mode();
-        if mode & OTHERS_WRITE != 0 {
-            return Err(told(&"the file is writable by other users, who could add tokens: run chmod go-w on it"));
-        }
-        let text = std::fs::read_to_string(file).map_err(|error| told(&error))?;
-        Ok((Access::parse(&text, Budget::default()).map_err(|error| told(&error))?, None))
+        Ok((read_protected_tokens(file)?, None))
     }
+}
 
-    fn tell(&self, root: &Path, http: &TcpListener, token: Option<&Token>, as_json: bool) -> Result<(), OpsError> {
-        let address = http.local_addr().unwrap_or(self.listen);
-        let socket = root.join(SOCKET);
-        let token = token.map(Token::reveal);
-        if as_json {
-            return print_json(&json!({ "http": format!("http://{address}/"), "socket": socket, "token": token }));
-        }
-        // Behind the # it stays in the browser, and is in no log.
-        let fragment = token.map(|token| format!("#token={token}")).unwrap_or_default();
-        print_text(&format!("http://{address}/{fragment}\n{}\n", socket.display()))
+fn tell(root: &Path, address: SocketAddr, token: Option<&Token>, as_json: bool) -> Result<(), OpsError> {
+    let socket = root.join(SOCKET);
+    let token = token.map(Token::reveal);
+    if as_json {
+        return print_json(&json!({ "http": format!("http://{address}/"), "socket": socket, "token": token }));
     }
+    // Behind the # it stays in the browser, and is in no log.
+    let fragment = token.map(|token| format!("#token={token}")).unwrap_or_default();
+    print_text(&format!("http://{address}/{fragment}\n{}\n", socket.display()))
 }
 
 fn new_token(name: &str, role: Role, as_json: bool) -> Result<Exit, OpsError> {
@@ -157,103 +150,6 @@ fn new_token(name: &str, role: Role, as_json: bool) -> Result<Exit, OpsError> {
         print_text(&format!("{line}\n"))?;
     }
     Ok(Exit::Well)
-}
-
-/// What it was configured with, and where that is read again.
-struct Configured<'a> {
-    cli: &'a Cli,
-    serve: &'a Serve,
-    settings: Settings,
-}
-
-impl Configured<'_> {
-    /// Reads the configuration again, and has the sweeper go by it. One that is refused changes nothing. Who sends a signal is not told: the actor is the signal.
-    fn reload(&self, store: &Store, sweeper: &Sweeper, since: &mut Settings) {
-        let read = || -> Result<Reloaded, OpsError> {
-            let next = self.cli.settings()?;
-            let turned = since.turned(&next);
-            sweeper.reschedule(next.schedule());
-            since.take(&turned, &next);
-            Ok(turned)
-        };
-        let settings = |turned: &Turned| (turned.name.to_owned(), turned.to.clone());
-        let deed = |reloaded: Option<&Reloaded>| Deed::ConfigurationReloaded {
-            settings: reloaded.iter().flat_map(|reloaded| &reloaded.applied).map(settings).collect(),
-        };
-        match store.audited(&actor("sighup"), read, deed) {
-            Ok(Audited { done, unaudited }) => {
-                _ = print(self.cli, &done);
-                if let Some(error) = unaudited {
-                    tracing::warn!(%error, "cannot record the configuration reload in the audit log");
-                }
-            }
-            Err(error) => _ = error.tell(self.cli.json),
-        }
-    }
-
-    /// Reads the file of tokens again, where one was named. One that does not read leaves those that there are.
-    fn reload_tokens(&self, office: &Office) {
-        if self.serve.tokens.is_some() {
-            match self.serve.access() {
-                Ok((access, _)) => office.take_tokens(access),
-                Err(error) => _ = error.tell(self.cli.json),
-            }
-        }
-    }
-}
-
-/// Sweeps and answers until a signal comes.
-fn serve(
-    store: &Arc<Store>,
-    configured: &Configured<'_>,
-    access: Access,
-    runtime: Runtime,
-    doors: Doors,
-) -> Result<(), OpsError> {
-    let schedule = configured.settings.schedule();
-    let sweeper = Sweeper::start(store.clone(), schedule).map_err(|error| failed("thread", error.to_string()))?;
-    let sweeper = Arc::new(sweeper);
-    let desk = Desk::new(store.clone(), Some(sweeper.clone()), schedule);
-    let office = Office::open(desk, access).map_err(|error| failed("thread", error.to_string()))?;
-    let mut since = configured.settings.clone();
-    std::thread::scope(|scope| {
-        // On a thread of its own: what it waits for, the disk among it, must not keep anybody from being answered.
-        let (ask, asked) = mpsc::channel();
-        scope.spawn(|| {
-            for () in asked {
-                configured.reload_tokens(&office);
-                configured.reload(store, &sweeper, &mut since);
-            }
-        });
-        let reload = move || _ = ask.send(());
-        let ended =
-            runtime.block_on(until_told(&office, doors, reload)).map_err(|error| failed("listen", error.to_string()));
-        runtime.shutdown_timeout(END_WAIT);
-        ended
-    })
-}
-
-async fn until_told(office: &Office, doors: Doors, mut reload: impl FnMut()) -> std::io::Result<()> {
-    let Doors { http, socket, mut signals } = doors;
-    http.set_nonblocking(true)?;
-    let (http, socket) = (tokio::net::TcpListener::from_std(http)?, tokio::net::UnixListener::from_std(socket)?);
-    let (stop, stopped) = watch::channel(false);
-    let told = async {
-        loop {
-            tokio::select! {
-                _ = signals.interrupt.recv() => break,
-                _ = signals.terminate.recv() => break,
-                _ = signals.hangup.recv() => reload(),
-            }
-        }
-        stop.send_replace(true);
-    };
-    tokio::join!(
-        told,
-        listen::serve(http, office.router(), stopped.clone()),
-        listen::serve(socket, office.socket_router(), stopped)
-    );
-    Ok(())
 }
 
 fn failed(code: &str, message: String) -> OpsError {

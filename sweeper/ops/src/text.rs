@@ -4,18 +4,8 @@
 
 pub use strandline_sweeper::count;
 
-/// The units of bytes that are read, the first of each size printed.
-const BYTES: [(&str, u64); 9] = [
-    ("TiB", 1 << 40),
-    ("GiB", 1 << 30),
-    ("MiB", 1 << 20),
-    ("KiB", 1 << 10),
-    ("B", 1),
-    ("TB", 1_000_000_000_000),
-    ("GB", 1_000_000_000),
-    ("MB", 1_000_000),
-    ("kB", 1_000),
-];
+/// The units that sizes are printed in.
+const BYTES: [(&str, u64); 4] = [("TiB", 1 << 40), ("GiB", 1 << 30), ("MiB", 1 << 20), ("KiB", 1 << 10)];
 
 /// The units of time, in milliseconds.
 const TIMES: [(&str, u64); 6] =
@@ -24,7 +14,7 @@ const TIMES: [(&str, u64); 6] =
 /// Formats a size in binary units with at most one decimal.
 #[must_use]
 pub fn bytes(bytes: u64) -> String {
-    let (unit, size) = BYTES.iter().take(4).find(|(_, size)| bytes >= *size).copied().unwrap_or(("B", 1));
+    let (unit, size) = BYTES.iter().find(|(_, size)| bytes >= *size).copied().unwrap_or(("B", 1));
     let tenths = u128::from(bytes) * 10 / u128::from(size);
     match tenths % 10 {
         0 => format!("{} {unit}", tenths / 10),
@@ -72,38 +62,72 @@ fn civil(days: u64) -> (u64, u64, u64) {
     (year + u64::from(month <= 2), month, day)
 }
 
-/// Parses a size such as `4096`, `10GiB` or `500 MB` into bytes.
+/// Parses a size such as `4096`, `1.5GiB` or `64 mb` into bytes.
 ///
 /// # Errors
 /// The text is malformed or the value overflows.
 pub fn read_bytes(text: &str) -> Result<u64, String> {
-    read(
-        text,
-        &BYTES,
-        "a whole number of bytes, or a whole number followed by B, KiB, MiB, GiB, TiB, kB, MB, GB or TB, such as 10GiB",
-    )
+    let trimmed = text.trim();
+    let (number, unit) = trimmed
+        .split_at(trimmed.find(|letter: char| !letter.is_ascii_digit() && letter != '.').unwrap_or(trimmed.len()));
+    // The parser would also guess at `10G`, `1e3` and `1.5`.
+    let has_unit = unit.ends_with(['b', 'B']) && unit.trim_start().chars().all(char::is_alphabetic);
+    let size = if unit.is_empty() {
+        number.parse().ok()
+    } else {
+        parse_size::parse_size(trimmed).ok().filter(|_| has_unit && !number.is_empty())
+    };
+    size.ok_or_else(|| format!("cannot parse {text:?}: expected a whole number of bytes below 2^64, or a number followed by B, KiB, MiB, GiB, TiB, kB, MB, GB or TB, such as 10GiB"))
 }
 
-/// Parses a duration such as `3600000`, `90s` or `7d` into milliseconds.
+/// Parses a duration such as `3600000`, `1h30m` or `7 days` into milliseconds.
 ///
 /// # Errors
 /// The text is malformed or the value overflows.
 pub fn read_duration(text: &str) -> Result<u64, String> {
-    read(text, &TIMES, "a whole number of milliseconds, or a whole number followed by ms, s, m, h, d or w, such as 7d")
+    let time = read_time(text)?;
+    u64::try_from(time.as_millis())
+        .ok()
+        .filter(|_| time.subsec_nanos().is_multiple_of(1_000_000))
+        .ok_or_else(|| format!("{text:?} is not a whole number of milliseconds below 2^64"))
 }
 
-fn read(text: &str, units: &[(&str, u64)], wanted: &str) -> Result<u64, String> {
-    let refused = || format!("cannot parse {text:?}: expected {wanted}");
-    let split = text.find(|letter: char| !letter.is_ascii_digit()).unwrap_or(text.len());
-    let (number, unit) = text.split_at(split);
-    let number: u64 = number.parse().map_err(|_| refused())?;
-    let size = match unit.trim_start_matches(' ') {
-        "" if unit.is_empty() => 1,
-        unit => units.iter().find(|(name, _)| *name == unit).map(|(_, size)| *size).ok_or_else(refused)?,
+/// Like [`read_duration`], at any precision. Months and years have no fixed length, and `M` could mean either unit.
+pub(crate) fn read_time(text: &str) -> Result<std::time::Duration, String> {
+    let lower = text.trim().to_lowercase();
+    let is_vague =
+        text.split(|letter: char| !letter.is_alphabetic()).any(|unit| unit == "M" || unit.starts_with(['y', 'Y']))
+            || lower.contains("month");
+    let time = match lower.bytes().all(|byte| byte.is_ascii_digit()) {
+        true => lower.parse().ok().map(std::time::Duration::from_millis),
+        false => humantime::parse_duration(&lower).ok().filter(|_| !is_vague),
     };
-    number
-        .checked_mul(size)
-        .ok_or_else(|| format!("{text:?} exceeds 2^64-1: use a smaller value or turn the field off"))
+    time.ok_or_else(|| format!("cannot parse {text:?}: expected a whole number of milliseconds, or numbers followed by ms, s, m, h, d or w, such as 7d, 7 days or 1h30m"))
+}
+
+/// Escapes control characters, for a name or value that goes to a terminal.
+#[must_use]
+pub fn escaped(text: &str) -> String {
+    escape(text, &[])
+}
+
+/// The same for laid-out text, which keeps its line feeds and tabs.
+#[must_use]
+pub fn escaped_lines(text: &str) -> String {
+    escape(text, &['\n', '\t'])
+}
+
+fn escape(text: &str, kept: &[char]) -> String {
+    let mut shown = String::with_capacity(text.len());
+    for letter in text.chars() {
+        let reorders = matches!(letter, '\u{202a}'..='\u{202e}' | '\u{2066}'..='\u{2069}');
+        if (letter.is_control() || reorders) && !kept.contains(&letter) {
+            shown.extend(letter.escape_default())
+        } else {
+            shown.push(letter)
+        }
+    }
+    shown
 }
 
 #[cfg(test)]
@@ -112,19 +136,33 @@ mod tests {
 
     #[test]
     fn what_people_type_is_read_exactly_or_refused() {
-        for (text, read) in [("0", 0), ("4096", 4096), ("10GiB", 10 << 30), ("500 MB", 500_000_000), ("1TiB", 1 << 40)]
-        {
+        for (text, read) in [
+            ("0", 0),
+            ("4096", 4096),
+            ("1.5GiB", 3 << 29),
+            (" 64 mb ", 64_000_000),
+            ("10GiB", 10 << 30),
+            ("500 MB", 500_000_000),
+            ("1TiB", 1 << 40),
+        ] {
             assert_eq!(read_bytes(text), Ok(read), "{text}");
         }
-        for text in ["", "10G", "10gib", "1.5GiB", "-1", "+1", "1_000", "GiB", "10 ", "99999999TiB", "1e3", "0x10"] {
+        for text in ["", "10G", "10 gi", "1.5", "1,5GiB", "-1", "+1", "1_000", "GiB", "99999999TiB", "1e3", "0x10"] {
             assert!(read_bytes(text).is_err(), "{text:?}");
         }
-        for (text, read) in
-            [("3600000", 3_600_000), ("90s", 90_000), ("7d", 604_800_000), ("2w", 1_209_600_000), ("5 ms", 5)]
-        {
+        for (text, read) in [
+            ("3600000", 3_600_000),
+            ("90s", 90_000),
+            ("7 Days", 604_800_000),
+            ("1h30m", 5_400_000),
+            ("1.5H", 5_400_000),
+            ("7d", 604_800_000),
+            ("2w", 1_209_600_000),
+            ("5 ms", 5),
+        ] {
             assert_eq!(read_duration(text), Ok(read), "{text}");
         }
-        for text in ["7D", "1M", "1h30m", "forever", "-1", "1y"] {
+        for text in ["1 month", "1M", "1h30", "1.5", "1us", "", "forever", "-1", "1y"] {
             assert!(read_duration(text).is_err(), "{text:?}");
         }
     }

@@ -85,8 +85,8 @@ fn get(desk: &Desk, out: &mut Writer, answer: Value) -> Result<(), OpsError> {
             Some(Applied::Number(number)) => FieldValue::Number(number),
             Some(Applied::Text(text)) => FieldValue::Text(text),
         });
-        let origin = ["global", "policy"].iter().position(|origin| *origin == field.origin);
-        out.bytes(&[origin.map_or(2, |origin| origin as u8)]);
+        let origin = ["global", "policy", "unresolved_backstop"].iter().position(|origin| *origin == field.origin);
+        out.bytes(&[origin.map_or(0, |origin| origin as u8)]);
     }
     Ok(())
 }

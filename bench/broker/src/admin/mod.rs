@@ -6,4 +6,4 @@ mod session;
 pub mod wire;
 
 pub use answer::asked;
-pub use session::serve;
+pub use session::{serve, serve_reloading};

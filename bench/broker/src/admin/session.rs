@@ -13,6 +13,7 @@ use strandline_ops::desk::Desk;
 use strandline_ops::error::{Exit, OpsError};
 use strandline_ops::http::{Access, Holder};
 use tokio::sync::Semaphore;
+use tokio::sync::watch;
 
 /// The key of the frame by which a session begins: the token, a text.
 const LOGIN: u16 = 0;
@@ -32,8 +33,13 @@ const FRAME_PATIENCE: Duration = Duration::from_secs(5);
 
 /// Serves admin connections until the future is dropped. Requires a `tokio-uring` runtime.
 pub async fn serve(desk: Desk, access: Access, door: Door) {
+    serve_reloading(desk, watch::channel(Arc::new(access)).1, door).await;
+}
+
+/// Like [`serve`], with tokens that can be replaced. That ends the open sessions.
+pub async fn serve_reloading(desk: Desk, access: watch::Receiver<Arc<Access>>, door: Door) {
     let listener = tokio_uring::net::TcpListener::from_std(door.listener);
-    let (access, places) = (Arc::new(access), Arc::new(Semaphore::new(SESSIONS_MAX)));
+    let places = Arc::new(Semaphore::new(SESSIONS_MAX));
     loop {
         let Ok(place) = places.clone().acquire_owned().await else { return };
         match listener.accept().await {
@@ -55,12 +61,16 @@ pub async fn serve(desk: Desk, access: Access, door: Door) {
     }
 }
 
-async fn converse(desk: &Desk, access: &Access, line: &Line) -> Result<(), End> {
+async fn converse(desk: &Desk, tokens: &watch::Receiver<Arc<Access>>, line: &Line) -> Result<(), End> {
+    let access = &tokens.borrow().clone();
     line.shake_hands(tokio::time::Instant::now() + LOGIN_PATIENCE).await?;
     let (mut buffer, mut holder) = (BytesMut::new(), None);
     loop {
         let patience = if holder.is_some() { PATIENCE } else { LOGIN_PATIENCE };
         let frame = read_frame(line, &mut buffer, patience).await?;
+        if !Arc::ptr_eq(access, &tokens.borrow()) {
+            return Ok(());
+        }
         let mut reader = Reader(&frame);
         let (key, correlation) = (reader.u16().map_err(unreadable)?, reader.u32().map_err(unreadable)?);
         let answered = match key {

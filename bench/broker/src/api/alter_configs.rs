@@ -114,7 +114,7 @@ async fn alter(broker: &Arc<Broker>, wanted: Vec<Wanted>, only_checks: bool, act
     altered.await.unwrap_or_default()
 }
 
-fn duplicates<T: Clone + Ord>(items: impl Iterator<Item = T>) -> BTreeSet<T> {
+pub(super) fn duplicates<T: Clone + Ord>(items: impl Iterator<Item = T>) -> BTreeSet<T> {
     let mut seen = BTreeSet::new();
     items.filter(|item| !seen.insert(item.clone())).collect()
 }

@@ -15,16 +15,22 @@ use std::sync::Arc;
 pub(super) async fn answer(broker: &Arc<Broker>, request: CreatePartitionsRequest) -> CreatePartitionsResponse {
     let only_checks = request.validate_only;
     let results = broker.aside_alone(move |broker| {
+        let repeated = super::alter_configs::duplicates(request.topics.iter().map(|topic| topic.name.clone()));
         let create = |topic: CreatePartitionsTopic| {
             let result = CreatePartitionsTopicResult::default().with_name(topic.name.clone());
-            match create(broker, &topic, only_checks) {
+            let created = if repeated.contains(&topic.name) {
+                Err((ResponseError::InvalidRequest, "the topic is listed more than once".to_owned()))
+            } else {
+                create(broker, &topic, only_checks)
+            };
+            match created {
                 Ok(()) => result,
                 Err((error, text)) => {
                     result.with_error_code(error.code()).with_error_message(Some(StrBytes::from_string(text)))
                 }
             }
         };
-        request.topics.into_iter().map(create).collect()
+        super::each_once(request.topics, |topic| topic.name.clone()).into_iter().map(create).collect()
     });
     CreatePartitionsResponse::default().with_results(results.await.unwrap_or_default())
 }

@@ -40,7 +40,7 @@ async fn trim(broker: &Arc<Broker>, log: Log, before: i64, actor: &str) -> Resul
     if policies.cleanup(&log.id().topic) == Cleanup::Compact {
         return Err(ResponseError::PolicyViolation);
     }
-    let end = log.latest();
+    let end = super::acknowledged_end(&log).await;
     let start = match before {
         TO_THE_END => end,
         before => Offset(before.try_into().map_err(|_| ResponseError::OffsetOutOfRange)?),

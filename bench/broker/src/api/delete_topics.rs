@@ -16,9 +16,13 @@ use std::sync::Arc;
 pub(super) async fn answer(broker: &Arc<Broker>, request: DeleteTopicsRequest, actor: &str) -> DeleteTopicsResponse {
     let by_name = request.topic_names.into_iter().map(|name| DeleteTopicState::default().with_name(Some(name)));
     let topics: Vec<_> = by_name.chain(request.topics).collect();
+    let mut counts = std::collections::HashMap::new();
+    topics.iter().for_each(|topic| *counts.entry((topic.name.clone(), topic.topic_id)).or_insert(0) += 1);
+    let topics = topics
+        .into_iter()
+        .filter_map(move |topic| Some((counts.remove(&(topic.name.clone(), topic.topic_id))?, topic)));
     let actor = actor.to_owned();
-    let delete_all =
-        move |broker: &Broker| topics.into_iter().map(|topic| delete(broker, topic, &actor)).collect::<Vec<_>>();
+    let delete_all = move |broker: &Broker| topics.map(|topic| delete(broker, topic, &actor)).collect::<Vec<_>>();
     let results = broker.aside_alone(delete_all).await.unwrap_or_default();
     for name in results.iter().filter(|result| result.error_code == 0).filter_map(|result| result.name.as_ref()) {
         broker.groups.forget_topic(name).await;
@@ -26,8 +30,12 @@ pub(super) async fn answer(broker: &Arc<Broker>, request: DeleteTopicsRequest, a
     DeleteTopicsResponse::default().with_responses(results)
 }
 
-fn delete(broker: &Broker, wanted: DeleteTopicState, actor: &str) -> DeletableTopicResult {
+fn delete(broker: &Broker, (count, wanted): (usize, DeleteTopicState), actor: &str) -> DeletableTopicResult {
     let result = DeletableTopicResult::default().with_name(wanted.name.clone()).with_topic_id(wanted.topic_id);
+    if count > 1 {
+        let text = StrBytes::from_static_str("the request names this topic more than once");
+        return result.with_error_code(ResponseError::InvalidRequest.code()).with_error_message(Some(text));
+    }
     // Topics have no numbers here.
     let Some(name) = wanted.name else { return result.with_error_code(ResponseError::UnknownTopicId.code()) };
     if !wanted.topic_id.is_nil() {

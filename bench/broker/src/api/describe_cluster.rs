@@ -1,11 +1,24 @@
 //! DescribeCluster: the only node.
 
 use crate::broker::{Broker, CLUSTER, NODE};
+use kafka_protocol::ResponseError;
 use kafka_protocol::messages::DescribeClusterResponse;
 use kafka_protocol::messages::describe_cluster_response::DescribeClusterBroker;
 use kafka_protocol::protocol::StrBytes;
 
-pub(super) fn answer(broker: &Broker) -> DescribeClusterResponse {
+pub(super) fn answer(
+    broker: &Broker,
+    request: &kafka_protocol::messages::DescribeClusterRequest,
+) -> DescribeClusterResponse {
+    // 1 asks for brokers, and 2 for controllers.
+    if request.endpoint_type != 1 {
+        let error = if request.endpoint_type == 2 {
+            ResponseError::MismatchedEndpointType
+        } else {
+            ResponseError::UnsupportedEndpointType
+        };
+        return DescribeClusterResponse::default().with_error_code(error.code());
+    }
     let advertised = &broker.manners.advertised;
     let node = DescribeClusterBroker::default()
         .with_broker_id(NODE.into())
@@ -15,4 +28,8 @@ pub(super) fn answer(broker: &Broker) -> DescribeClusterResponse {
         .with_cluster_id(StrBytes::from_static_str(CLUSTER))
         .with_controller_id(NODE.into())
         .with_brokers(vec![node])
+        .with_cluster_authorized_operations(super::operations(
+            request.include_cluster_authorized_operations,
+            super::CLUSTER_OPERATIONS,
+        ))
 }

@@ -31,7 +31,7 @@ pub(super) async fn answer(broker: &Arc<Broker>, request: DescribeConfigsRequest
                 .with_resource_name(resource.resource_name.clone());
             match of(broker, &resource, with_synonyms) {
                 Ok(mut configs) => {
-                    if let Some(wanted) = &resource.configuration_keys {
+                    if let Some(wanted) = resource.configuration_keys.as_ref().filter(|keys| !keys.is_empty()) {
                         configs.retain(|config| wanted.contains(&config.name));
                     }
                     result.with_configs(configs)
@@ -60,7 +60,7 @@ fn of(broker: &Broker, resource: &DescribeConfigsResource, with_synonyms: bool) 
             let topic = partitions.values().next().map(|log| log.id().topic.clone()).ok_or_else(unknown)?;
             let (said, effective) = applied(&broker.store, &topic, broker.manners.backstop_max_age_ms)
                 .map_err(|error| (errors::of_policy(&error), error.to_string()))?;
-            let told = settings::told(&said, &effective, broker.manners.segment_bytes);
+            let told = settings::told(&said, &effective, broker.manners.segment_bytes, broker.store.config());
             Ok(told.into_iter().map(|setting| config(setting, with_synonyms)).collect())
         }
         BROKER if name.is_empty() || name == NODE.to_string() => Ok(of_the_broker(broker)),

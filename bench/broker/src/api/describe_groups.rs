@@ -7,18 +7,21 @@ use kafka_protocol::messages::describe_groups_response::{DescribedGroup, Describ
 use kafka_protocol::messages::{DescribeGroupsRequest, DescribeGroupsResponse, GroupId};
 use kafka_protocol::protocol::StrBytes;
 
-/// Nobody was asked who may do what.
-const NO_OPERATIONS: i32 = i32::MIN;
-
 pub(super) fn answer(broker: &Broker, request: DescribeGroupsRequest) -> DescribeGroupsResponse {
     let describe = |name: GroupId| {
         let described = broker.groups.look_at(&name, |group| group.map(told));
         let described = described.unwrap_or_else(|| {
             // As Kafka has it: nobody tells a group without members from one that never was.
-            let state = if broker.groups.committed().has(&name) { Phase::Empty.name() } else { "Dead" };
-            DescribedGroup::default().with_group_state(StrBytes::from_static_str(state))
+            let (state, protocol_type) =
+                if broker.groups.committed().has(&name) { (Phase::Empty.name(), "consumer") } else { ("Dead", "") };
+            DescribedGroup::default()
+                .with_group_state(StrBytes::from_static_str(state))
+                .with_protocol_type(StrBytes::from_static_str(protocol_type))
         });
-        described.with_group_id(name).with_authorized_operations(NO_OPERATIONS)
+        described.with_group_id(name).with_authorized_operations(super::operations(
+            request.include_authorized_operations,
+            super::GROUP_OPERATIONS,
+        ))
     };
     DescribeGroupsResponse::default()
         .with_groups(each_once(request.groups, Clone::clone).into_iter().map(describe).collect())
@@ -26,18 +29,21 @@ pub(super) fn answer(broker: &Broker, request: DescribeGroupsRequest) -> Describ
 
 fn told(group: &Group) -> DescribedGroup {
     let text = |text: &str| StrBytes::from_string(text.to_owned());
+    // During a rebalance, the protocol and assignments are outdated.
+    let is_stable = group.phase == Phase::Stable;
+    let protocol = if is_stable { &*group.protocol } else { "" };
     let members = group.members.iter().map(|(id, member)| {
         DescribedGroupMember::default()
             .with_member_id(text(id))
             .with_group_instance_id(member.said.instance.as_deref().map(text))
             .with_client_id(text(&member.said.client))
             .with_client_host(text(&format!("/{}", member.said.host)))
-            .with_member_metadata(member.metadata(&group.protocol))
-            .with_member_assignment(member.assignment.clone())
+            .with_member_metadata(member.metadata(protocol))
+            .with_member_assignment(if is_stable { member.assignment.clone() } else { bytes::Bytes::new() })
     });
     DescribedGroup::default()
         .with_group_state(text(group.phase.name()))
         .with_protocol_type(text(&group.protocol_type))
-        .with_protocol_data(text(&group.protocol))
+        .with_protocol_data(text(protocol))
         .with_members(members.collect())
 }

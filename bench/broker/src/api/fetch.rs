@@ -33,7 +33,8 @@ type Watched = (Log, Offset);
 
 pub(super) async fn answer(broker: &Broker, frame: &Frame) -> Result<Answer, Malformed> {
     let request: FetchRequest = frame.decode()?;
-    if request.session_id != 0 {
+    // Epochs 0 and -1 ask for a full fetch, whatever the ID.
+    if !matches!(request.session_epoch, -1 | 0) {
         let refused = FetchResponse::default().with_error_code(ResponseError::FetchSessionIdNotFound.code());
         return Ok(frame.answer(&refused).unwrap_or_default().into());
     }
@@ -42,7 +43,7 @@ pub(super) async fn answer(broker: &Broker, frame: &Frame) -> Result<Answer, Mal
     let deadline = Instant::now() + wait;
     let mut came = None;
     loop {
-        let (held, fetched) = read_within(broker, &request, room).await;
+        let (held, fetched) = read_within(broker, (&request, frame.version), room).await;
         let Fetched { response, bytes, is_old, is_over, watched } = fetched;
         let is_enough = is_over || bytes >= request.min_bytes.max(0).unsigned_abs() as usize;
         if is_enough || Instant::now() >= deadline {
@@ -62,7 +63,7 @@ pub(super) async fn answer(broker: &Broker, frame: &Frame) -> Result<Answer, Mal
 }
 
 /// Reads with the memory that the answer may need. Where others hold that, the answer is a small one, which needs none: they may never read theirs.
-async fn read_within(broker: &Broker, request: &FetchRequest, room: usize) -> (Held, Fetched) {
+async fn read_within(broker: &Broker, request: (&FetchRequest, i16), room: usize) -> (Held, Fetched) {
     let taking = broker.fetch_memory.take(room);
     if let Ok(held) = tokio::time::timeout(CROWDED_WAIT, taking).await {
         return (held, read(broker, request, room).await);
@@ -101,17 +102,17 @@ struct Fetched {
     watched: Vec<Watched>,
 }
 
-async fn read(broker: &Broker, request: &FetchRequest, room: usize) -> Fetched {
+async fn read(broker: &Broker, (request, version): (&FetchRequest, i16), room: usize) -> Fetched {
     let mut fetched = Fetched::default();
     for topic in &request.topics {
         let mut partitions = Vec::with_capacity(topic.partitions.len());
         for wanted in &topic.partitions {
             let data = PartitionData::default().with_partition_index(wanted.partition);
-            let data = match broker.topics.partition(&topic.topic, wanted.partition) {
-                Some(log) => read_log(broker, &log, wanted, (room, data), &mut fetched).await,
-                None => {
+            let data = match super::led_partition(broker, &topic.topic, wanted.partition, wanted.current_leader_epoch) {
+                Ok(log) => read_log(broker, &log, (wanted, version), (room, data), &mut fetched).await,
+                Err(error) => {
                     fetched.is_over = true;
-                    data.with_error_code(ResponseError::UnknownTopicOrPartition.code()).with_high_watermark(-1)
+                    data.with_error_code(error.code()).with_high_watermark(-1)
                 }
             };
             partitions.push(data);
@@ -135,7 +136,7 @@ async fn read_batches(broker: &Broker, log: &Log, from: Offset, bytes: usize) ->
 async fn read_log(
     broker: &Broker,
     log: &Log,
-    wanted: &FetchPartition,
+    (wanted, version): (&FetchPartition, i16),
     (room, data): (usize, PartitionData),
     fetched: &mut Fetched,
 ) -> PartitionData {
@@ -143,8 +144,10 @@ async fn read_log(
     let left = room.saturating_sub(fetched.bytes).min(wanted.partition_max_bytes.max(0).unsigned_abs() as usize);
     let is_first = fetched.bytes == 0;
     // Before the read: what comes meanwhile may be waited for with the rest.
-    let end = log.latest();
-    let read = if left > 0 || is_first { Some(read_batches(broker, log, from, left).await) } else { None };
+    let end = if from > log.latest() { super::acknowledged_end(log).await } else { log.latest() };
+    let is_unflushed = from > end && from <= log.bounds().written_end;
+    let read =
+        if (left > 0 || is_first) && !is_unflushed { Some(read_batches(broker, log, from, left).await) } else { None };
     let (read, is_old) = read.map_or((None, false), |(read, is_old)| (Some(read), is_old));
     let bounds = log.bounds();
     let data = data
@@ -161,6 +164,13 @@ async fn read_log(
             fetched.is_over = true;
             data.with_error_code(errors::of_read(&error).code())
         }
+        Some(Ok(read))
+            if version < 10
+                && read.batches.iter().any(|batch| batch.is_foreign() && batch.codec() == strandline::Codec::Zstd) =>
+        {
+            fetched.is_over = true;
+            data.with_error_code(ResponseError::UnsupportedCompressionType.code())
+        }
         Some(Ok(read)) => {
             // One batch is always read whole: it makes progress where it is the first, and waits for the next fetch where it is not.
             let fits = |batch: &&StoredBatch| is_first || batch.payload().len() <= left;
@@ -168,8 +178,11 @@ async fn read_log(
             // Where more was there than one read gives, nothing that comes makes the answer longer.
             fetched.is_over |= batches.len() < read.batches.len() || read.next < end;
             fetched.watched.push((log.clone(), read.next));
-            let records =
-                if read.batches.is_empty() && read.next > from { gap(from, read.next) } else { joined(&batches) };
+            let records = if read.batches.is_empty() && read.next > from {
+                gap(from, read.next, version)
+            } else {
+                joined(&batches)
+            };
             fetched.bytes += records.len();
             fetched.is_old |= is_old && !records.is_empty();
             data.with_records(Some(records))
@@ -177,10 +190,11 @@ async fn read_log(
     }
 }
 
-/// A batch of offsets of which compaction left nothing. A client goes on behind it, and waits for ever where the log ends with a gap and it is told nothing.
-fn gap(from: Offset, next: Offset) -> Bytes {
-    let last = next.since(from).saturating_sub(1).min(i32::MAX as u64) as u32;
-    own::with_gaps(from.0, [], Some(last)).into()
+/// Moves a client over the compacted offsets at the end of a log. Several clients fail on a batch without records, so
+/// this is a control batch. Clients of version 4 may not know those, but they skip a record below their offset.
+fn gap(from: Offset, next: Offset, version: i16) -> Bytes {
+    let base = if version > 4 { next } else { from };
+    own::filler(base.0 as i64 - 1, next.since(base).min(i32::MAX as u64) as u32).into()
 }
 
 /// Batches behind each other, each with its place in the log.

@@ -53,6 +53,7 @@ fn said(request: &JoinGroupRequest, frame: &Frame, actor: &str) -> Entering {
         session,
         rebalance: if frame.version == 0 { session } else { ms(request.rebalance_timeout_ms) },
         client: frame.client.clone(),
+        can_skip_assignment: frame.version >= 9,
         host: actor.rsplit_once('@').map_or(actor, |(_, host)| host).to_owned(),
     }
 }
@@ -66,6 +67,7 @@ fn told(joined: Joined, protocol_type: String) -> JoinGroupResponse {
     };
     JoinGroupResponse::default()
         .with_generation_id(joined.generation)
+        .with_skip_assignment(joined.skips_assignment)
         .with_protocol_type(Some(StrBytes::from_string(protocol_type)))
         .with_protocol_name(Some(StrBytes::from_string(joined.protocol)))
         .with_leader(StrBytes::from_string(joined.leader))

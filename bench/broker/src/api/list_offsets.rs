@@ -13,7 +13,7 @@ use strandline::{Log, Offset, ReadError, StoredBatch, Time};
 /// Times that are none.
 const LATEST: i64 = -1;
 const EARLIEST: i64 = -2;
-/// That of the latest record by its time. The store does not keep which it is.
+/// The first record with the largest timestamp.
 const MAX_TIMESTAMP: i64 = -3;
 
 /// How much is read at once of what stands behind a batch that has nothing of a time, in bytes.
@@ -25,14 +25,23 @@ pub(super) async fn answer(broker: &Arc<Broker>, request: ListOffsetsRequest, ve
     let mut topics = Vec::with_capacity(request.topics.len());
     for topic in request.topics {
         let mut partitions = Vec::with_capacity(topic.partitions.len());
+        let repeated = super::alter_configs::duplicates(topic.partitions.iter().map(|wanted| wanted.partition_index));
         for wanted in topic.partitions {
             let response = ListOffsetsPartitionResponse::default().with_partition_index(wanted.partition_index);
-            let found = match broker.topics.partition(&topic.name, wanted.partition_index) {
-                Some(log) => find(broker, log, wanted.timestamp).await,
-                None => Err(ResponseError::UnknownTopicOrPartition),
-            };
+            let found =
+                match super::led_partition(broker, &topic.name, wanted.partition_index, wanted.current_leader_epoch) {
+                    _ if repeated.contains(&wanted.partition_index) => Err(ResponseError::InvalidRequest),
+                    _ if wanted.timestamp < if version >= 7 { MAX_TIMESTAMP } else { EARLIEST } => {
+                        Err(ResponseError::UnsupportedVersion)
+                    }
+                    Ok(log) => find(broker, log, wanted.timestamp).await,
+                    Err(error) => Err(error),
+                };
             partitions.push(match found {
-                Ok((offset, time_ms)) => response.with_offset(offset).with_timestamp(time_ms).with_leader_epoch(epoch),
+                Ok((offset, time_ms)) => response
+                    .with_offset(offset)
+                    .with_timestamp(time_ms)
+                    .with_leader_epoch(if offset < 0 { -1 } else { epoch }),
                 Err(error) => response.with_offset(-1).with_timestamp(-1).with_error_code(error.code()),
             });
         }
@@ -43,28 +52,45 @@ pub(super) async fn answer(broker: &Arc<Broker>, request: ListOffsetsRequest, ve
 
 /// The first offset of a time or later, and the time of its record; -1 where there is none.
 async fn find(broker: &Arc<Broker>, log: Log, time_ms: i64) -> Result<(i64, i64), ResponseError> {
+    let end = super::acknowledged_end(&log).await;
     match time_ms {
-        LATEST => return Ok((log.latest().0 as i64, -1)),
+        LATEST => return Ok((end.0 as i64, -1)),
         EARLIEST => return Ok((log.earliest().0 as i64, -1)),
-        MAX_TIMESTAMP => return Err(ResponseError::UnsupportedVersion),
+
         _ => {}
     }
     // The store leaves it to whoever takes its answer to unpack the batch.
-    let found = broker.aside_unpacking(move |_| {
-        let (mut from, mut bytes) = (log.offset_at(Time::Client(time_ms)).wait()?, 1);
-        loop {
-            let read = log.read(from, bytes).wait()?;
-            let found = read.batches.iter().find_map(|batch| first_of(batch, from, time_ms));
-            if found.is_some() || read.next <= from {
-                return Ok(found);
-            }
-            // The log begins within a batch, behind those of its records that are of that time.
-            (from, bytes) = (read.next, READ_BYTES);
-        }
-    });
+    let found =
+        broker.aside_unpacking(move |_| if time_ms == MAX_TIMESTAMP { newest(&log) } else { first_at(&log, time_ms) });
     let record = found.await.ok_or(ResponseError::UnknownServerError)?;
     let record = record.map_err(|error: ReadError| errors::of_read(&error))?;
     Ok(record.map_or((-1, -1), |(offset, time_ms)| (offset.0 as i64, time_ms)))
+}
+
+fn first_at(log: &Log, time_ms: i64) -> Result<Option<(Offset, i64)>, ReadError> {
+    let (mut from, mut bytes) = (log.offset_at(Time::Client(time_ms)).wait()?, 1);
+    loop {
+        let read = log.read(from, bytes).wait()?;
+        let found = read.batches.iter().find_map(|batch| first_of(batch, from, time_ms));
+        if found.is_some() || read.next <= from {
+            return Ok(found);
+        }
+        // The matching records of that batch were trimmed.
+        (from, bytes) = (read.next, READ_BYTES);
+    }
+}
+
+/// Bisects over time. The store's indexes answer each step.
+fn newest(log: &Log) -> Result<Option<(Offset, i64)>, ReadError> {
+    let (Some(mut best), mut limit) = (first_at(log, 0)?, i64::MAX) else { return Ok(None) };
+    while best.1 < limit {
+        let middle = best.1.midpoint(limit) + 1;
+        match first_at(log, middle)? {
+            Some(later) => best = later,
+            None => limit = middle - 1,
+        }
+    }
+    Ok(Some(best))
 }
 
 /// The first record of a batch that is of this time or later, from an offset on. The store knows only the latest time of a batch that it did not write.
@@ -76,8 +102,10 @@ fn first_of(batch: &StoredBatch, from: Offset, time_ms: i64) -> Option<(Offset, 
     }
     let header = BatchHeader::read(batch.payload()).ok().filter(|header| header.time_max_ms >= time_ms)?;
     let records = codec::unpack(header.codec, batch.payload().get(HEADER_BYTES..)?, UNPACKED_BYTES_MAX)?;
-    let mut entries = Entries::new(&records, header.records, header.base_time_ms).flatten();
+    let entries = Entries::new(&records, header.records, header.base_time_ms).flatten();
     let offset = |delta: u32| batch.first().plus(delta.into());
-    let (entry, _) = entries.find(|(entry, _)| offset(entry.delta) >= from && entry.time_ms >= time_ms)?;
-    Some((offset(entry.delta), entry.time_ms))
+    let stamp = crate::record::batch::append_time_ms(batch.payload());
+    entries
+        .map(|(entry, _)| (offset(entry.delta), stamp.unwrap_or(entry.time_ms)))
+        .find(|found| found.0 >= from && found.1 >= time_ms)
 }

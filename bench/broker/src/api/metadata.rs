@@ -26,11 +26,26 @@ pub(super) async fn answer(broker: &Arc<Broker>, request: MetadataRequest, versi
         Some(wanted) => {
             let may_make = broker.manners.makes_topics && (version < 4 || request.allow_auto_topic_creation);
             for topic in each_once(wanted, |topic| (topic.name.clone(), topic.topic_id)) {
-                topics.push(find(broker, topic.name.unwrap_or_default(), may_make).await);
+                topics.push(match topic.topic_id.is_nil() {
+                    true => find(broker, topic.name.unwrap_or_default(), may_make).await,
+                    // Topics have no IDs here.
+                    false => MetadataResponseTopic::default()
+                        .with_name(topic.name.or((version < 12).then(Default::default)))
+                        .with_topic_id(topic.topic_id)
+                        .with_error_code(ResponseError::UnknownTopicId.code()),
+                });
             }
         }
     }
+    for topic in &mut topics {
+        topic.topic_authorized_operations =
+            super::operations(request.include_topic_authorized_operations, super::TOPIC_OPERATIONS);
+    }
     MetadataResponse::default()
+        .with_cluster_authorized_operations(super::operations(
+            request.include_cluster_authorized_operations,
+            super::CLUSTER_OPERATIONS,
+        ))
         .with_brokers(vec![node])
         .with_cluster_id(Some(StrBytes::from_static_str(CLUSTER)))
         .with_controller_id(NODE.into())

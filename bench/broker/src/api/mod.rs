@@ -35,7 +35,8 @@ use crate::limits::SMALL_BYTES;
 use crate::memory::{self, Held};
 use bytes::{Bytes, BytesMut};
 use futures_util::FutureExt;
-use kafka_protocol::messages::{ApiKey, DescribeClusterRequest};
+use kafka_protocol::ResponseError;
+use kafka_protocol::messages::ApiKey;
 use std::collections::BTreeSet;
 use std::pin::Pin;
 use std::sync::Arc;
@@ -142,10 +143,7 @@ async fn answer(broker: &Arc<Broker>, frame: &Frame, actor: &str) -> Result<Answ
         ApiKey::DescribeLogDirs => {
             frame.answer(&describe_log_dirs::answer(broker, frame.decode()?, frame.version).await)
         }
-        ApiKey::DescribeCluster => {
-            frame.decode::<DescribeClusterRequest>()?;
-            frame.answer(&describe_cluster::answer(broker))
-        }
+        ApiKey::DescribeCluster => frame.answer(&describe_cluster::answer(broker, &frame.decode()?)),
         ApiKey::FindCoordinator => {
             frame.answer(&find_coordinator::answer(broker, frame.decode()?, frame.version).await)
         }
@@ -162,6 +160,33 @@ async fn answer(broker: &Arc<Broker>, frame: &Frame, actor: &str) -> Result<Answ
         _ => None,
     };
     Ok(answer.unwrap_or_else(|| unsupported::answer(frame)).into())
+}
+
+/// There are no ACLs, so every operation on a resource is allowed. Each bit is an ACL operation code.
+const TOPIC_OPERATIONS: i32 = 0b1101_1111_1000;
+const GROUP_OPERATIONS: i32 = 0b1_0100_1000;
+const CLUSTER_OPERATIONS: i32 = 0b1_1111_1010_0000;
+
+fn operations(is_requested: bool, allowed: i32) -> i32 {
+    if is_requested { allowed } else { i32::MIN }
+}
+
+/// A partition, for a request that names its leader epoch. That is always 0 here, and -1 skips the check.
+fn led_partition(broker: &Broker, topic: &str, partition: i32, epoch: i32) -> Result<strandline::Log, ResponseError> {
+    let log = broker.topics.partition(topic, partition).ok_or(ResponseError::UnknownTopicOrPartition)?;
+    match epoch {
+        1.. => Err(ResponseError::UnknownLeaderEpoch),
+        -1 | 0 => Ok(log),
+        _ => Err(ResponseError::FencedLeaderEpoch),
+    }
+}
+
+/// The log's end, after flushing what `acks=1` has acknowledged: clients may already know those offsets.
+async fn acknowledged_end(log: &strandline::Log) -> strandline::Offset {
+    if log.bounds().written_end > log.latest() {
+        let _ = log.flush().await;
+    }
+    log.latest()
 }
 
 /// What was asked for, each once: a request that names a thing a hundred thousand times gets one answer of it.

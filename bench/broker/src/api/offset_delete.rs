@@ -12,22 +12,33 @@ pub(super) async fn answer(broker: &Broker, request: OffsetDeleteRequest) -> Off
     if !broker.groups.is_known(group) {
         return answer.with_error_code(ResponseError::GroupIdNotFound.code());
     }
-    // Which topics its members read only they know: while there are some, nothing is taken from them.
-    let error = if broker.groups.has_members(group) {
-        Some(ResponseError::GroupSubscribedToTopic)
-    } else {
-        let topics = request.topics.iter();
-        let places: Vec<Place> = topics
-            .flat_map(|topic| topic.partitions.iter().map(|of| (topic.name.to_string(), of.partition_index)))
-            .collect();
-        broker.groups.forget(group, Some(&places)).await.err()
-    };
-    let code = error.map_or(0, |error| error.code());
-    let topics = request.topics.iter().map(|topic| {
-        let partitions = topic.partitions.iter().map(|of| {
-            OffsetDeleteResponsePartition::default().with_partition_index(of.partition_index).with_error_code(code)
+    let mut topics = Vec::new();
+    for topic in &request.topics {
+        let is_subscribed = broker.groups.look_at(group, |group| {
+            group.is_some_and(|group| group.members.values().any(|member| member.subscribes_to(&topic.name)))
         });
-        OffsetDeleteResponseTopic::default().with_name(topic.name.clone()).with_partitions(partitions.collect())
-    });
-    answer.with_topics(topics.collect())
+        let (known, unknown): (Vec<Place>, Vec<Place>) = topic
+            .partitions
+            .iter()
+            .map(|of| (topic.name.to_string(), of.partition_index))
+            .partition(|(name, index)| broker.topics.partition(name, *index).is_some());
+        let error = if is_subscribed {
+            Some(ResponseError::GroupSubscribedToTopic)
+        } else {
+            broker.groups.forget(group, Some(&known)).await.err()
+        };
+        let results = known
+            .iter()
+            .map(|place| (place.1, error))
+            .chain(unknown.iter().map(|place| (place.1, Some(ResponseError::UnknownTopicOrPartition))));
+        let partitions = results.map(|(index, error)| {
+            OffsetDeleteResponsePartition::default()
+                .with_partition_index(index)
+                .with_error_code(error.map_or(0, |error| error.code()))
+        });
+        topics.push(
+            OffsetDeleteResponseTopic::default().with_name(topic.name.clone()).with_partitions(partitions.collect()),
+        );
+    }
+    answer.with_topics(topics)
 }

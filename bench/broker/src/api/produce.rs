@@ -5,8 +5,9 @@ use crate::broker::Broker;
 use crate::errors;
 use crate::frame::Frame;
 use crate::internal;
+use crate::produce_rules::ProduceRules;
 use crate::producers::{End, Numbered, Verdict, kept};
-use crate::record::{BatchHeader, HEADER_BYTES, RecordError, Seen, batch, look};
+use crate::record::{BatchHeader, HEADER_BYTES, RecordError, batch};
 use bytes::Bytes;
 use futures_util::FutureExt;
 use kafka_protocol::ResponseError;
@@ -37,9 +38,8 @@ enum Taken {
     Handed(JoinHandle<PartitionProduceResponse>),
     /// The store refused it at once.
     Answered(Box<PartitionProduceResponse>),
-    Stored(Offset),
-    /// It is in the store from this offset on, and was answered before it was durable. Now it is to be.
-    Written(Log, Offset),
+    /// A duplicate of the batch at this offset, to be acknowledged at this level.
+    Stored(Log, Offset, Level),
     Refused(Refused),
 }
 
@@ -65,7 +65,14 @@ pub(super) async fn take(broker: &Arc<Broker>, frame: Frame) -> Waiting {
         for data in topic.partition_data {
             let taken = match &level {
                 Ok(level) => {
-                    take_batch(broker, &topic.name, data.index, data.records.unwrap_or_default(), *level).await
+                    take_batch(
+                        broker,
+                        &topic.name,
+                        data.index,
+                        data.records.unwrap_or_default(),
+                        (*level, frame.version),
+                    )
+                    .await
                 }
                 Err(refused) => Err(refused.clone()),
             };
@@ -85,6 +92,12 @@ pub(super) async fn take(broker: &Arc<Broker>, frame: Frame) -> Waiting {
             let name = StrBytes::from_string(name).into();
             responses.push(TopicProduceResponse::default().with_name(name).with_partition_responses(answers));
         }
+        // Closing the connection is the only way to tell such a producer.
+        if acks == 0
+            && responses.iter().flat_map(|topic| &topic.partition_responses).any(|answer| answer.error_code != 0)
+        {
+            return Err(Unreadable);
+        }
         let response = ProduceResponse::default().with_responses(responses);
         let answer = if acks == 0 { None } else { frame.answer(&response) };
         Ok(answer.unwrap_or_default().into())
@@ -97,7 +110,7 @@ async fn take_batch(
     topic: &str,
     partition: i32,
     records: Bytes,
-    level: Level,
+    (level, version): (Level, i16),
 ) -> Result<Taken, Refused> {
     let unknown = || (ResponseError::UnknownTopicOrPartition, format!("the topic has no partition {partition}"));
     let log = broker.topics.partition(topic, partition).ok_or_else(unknown)?;
@@ -108,15 +121,10 @@ async fn take_batch(
         let text = format!("producer {} sent the negative sequence number {}", header.producer, header.sequence);
         return Err((ResponseError::InvalidRecord, text));
     }
-    let seen = match header.codec {
-        Codec::None => look(&records, &header),
-        _ => {
-            let packed = records.clone();
-            let looked = broker.aside_unpacking(move |_| look(&packed, &header)).await;
-            looked.unwrap_or(Err(RecordError::Records))
-        }
-    };
-    let batch = stored(&records, &header, seen.map_err(refusal)?)?;
+    if header.codec == Codec::Zstd && version < 7 {
+        return Err((ResponseError::UnsupportedCompressionType, "zstd needs Produce version 7".to_owned()));
+    }
+    let batch = stored(broker, records, header, ProduceRules::of(&broker.store, &log.id().topic)).await?;
     let numbered = (header.producer >= 0).then_some(Numbered {
         producer: header.producer,
         epoch: header.epoch,
@@ -134,6 +142,7 @@ async fn hand_over(
     level: Level,
     numbered: Option<Numbered>,
 ) -> Taken {
+    let stamp = batch::append_time_ms(batch.payload()).unwrap_or(-1);
     loop {
         let appending = match numbered {
             None => log.append_with(batch, level),
@@ -144,7 +153,7 @@ async fn hand_over(
         };
         match appending {
             Ok(appending) => {
-                let mut settling = Box::pin(settle(broker.clone(), log, appending, numbered));
+                let mut settling = Box::pin(settle(broker.clone(), log, appending, numbered, stamp));
                 // Before the producer's next batch is judged: behind one that was refused it is out of order.
                 return match (&mut settling).now_or_never() {
                     Some(answer) => Taken::Answered(Box::new(answer)),
@@ -177,10 +186,7 @@ async fn judged(broker: &Arc<Broker>, log: &Log, level: Level, numbered: Numbere
     };
     let (error, text) = match verdict {
         Verdict::Take(refusals) => return Ok(refusals),
-        Verdict::Stored(offset) if level == Level::Durable && log.latest() <= offset => {
-            return Err(Taken::Written(log.clone(), offset));
-        }
-        Verdict::Stored(offset) => return Err(Taken::Stored(offset)),
+        Verdict::Stored(offset) => return Err(Taken::Stored(log.clone(), offset, level)),
         Verdict::Underway => (ResponseError::RequestTimedOut, "an earlier attempt is still in flight; retry"),
         Verdict::InDoubt => {
             (ResponseError::RequestTimedOut, "cannot determine whether an earlier failed write stored the batch; retry")
@@ -201,6 +207,7 @@ async fn settle(
     log: Log,
     appending: Appending,
     numbered: Option<Numbered>,
+    append_time_ms: i64,
 ) -> PartitionProduceResponse {
     let receipt = appending.await;
     if let Some(numbered) = numbered {
@@ -212,7 +219,7 @@ async fn settle(
         broker.producers.end(log.id(), numbered, end);
     }
     match receipt {
-        Ok(receipt) => stored_at(receipt.first).with_log_start_offset(log.earliest().0 as i64),
+        Ok(receipt) => stored_at(&log, receipt.first).with_log_append_time_ms(append_time_ms),
         Err(error) => {
             if matches!(error, AppendError::Deleted { .. }) {
                 // Somebody else did it, by another way, and may have made it again.
@@ -227,9 +234,26 @@ async fn settle(
 }
 
 /// The batch as the store takes it.
-fn stored(records: &[u8], header: &BatchHeader, seen: Seen) -> Result<Batch, Refused> {
-    let mut payload = records.to_vec();
-    batch::place(&mut payload, 0);
+async fn stored(
+    broker: &Arc<Broker>,
+    records: Bytes,
+    header: BatchHeader,
+    rules: ProduceRules,
+) -> Result<Batch, Refused> {
+    let (sent_bytes, codec) = (records.len(), rules.codec.unwrap_or(header.codec));
+    let convert = move || crate::record::normalize(&records, &header, codec, rules.append_time_ms);
+    let (payload, seen) = match (header.codec, codec) {
+        (Codec::None, Codec::None) => convert(),
+        _ => broker.aside_unpacking(move |_| convert()).await.unwrap_or(Err(RecordError::Records)),
+    }
+    .map_err(refusal)?;
+    let (header, bytes) = (BatchHeader::read(&payload).map_err(refusal)?, sent_bytes.max(payload.len()));
+    if bytes > rules.bytes_max {
+        return Err((
+            ResponseError::MessageTooLarge,
+            format!("a batch of {bytes} bytes exceeds max.message.bytes = {}", rules.bytes_max),
+        ));
+    }
     let foreign = ForeignBatch {
         payload,
         codec: header.codec,
@@ -259,12 +283,19 @@ fn refusal(error: RecordError) -> Refused {
 async fn answer(taken: Taken) -> PartitionProduceResponse {
     match taken {
         Taken::Answered(answer) => *answer,
-        Taken::Stored(offset) => stored_at(offset),
-        // Followers are given what is durable.
-        Taken::Written(log, offset) => match log.follower(offset).next(1).await {
-            Ok(_) => stored_at(offset),
-            Err(error) => refused((errors::of_read(&error), error.to_string())),
-        },
+        Taken::Stored(log, offset, level) => {
+            if level == Level::Durable && log.latest() <= offset && !log.flush().await.is_ok_and(|end| end > offset) {
+                return refused((ResponseError::RequestTimedOut, "the batch is not durable yet; retry".to_owned()));
+            }
+            let read = log
+                .read_with(offset, strandline::ReadOptions { bytes: 1, past_durable: true })
+                .await
+                .unwrap_or_default();
+            let original = read.batches.first().filter(|batch| batch.first() == offset);
+            stored_at(&log, offset).with_log_append_time_ms(
+                original.and_then(|batch| batch::append_time_ms(batch.payload())).unwrap_or(-1),
+            )
+        }
         Taken::Refused(why) => refused(why),
         Taken::Handed(settling) => settling.await.unwrap_or_else(|_| {
             let text = "the batch may or may not have been stored; see the broker log";
@@ -273,8 +304,8 @@ async fn answer(taken: Taken) -> PartitionProduceResponse {
     }
 }
 
-fn stored_at(offset: Offset) -> PartitionProduceResponse {
-    PartitionProduceResponse::default().with_log_append_time_ms(-1).with_base_offset(offset.0 as i64)
+fn stored_at(log: &Log, offset: Offset) -> PartitionProduceResponse {
+    PartitionProduceResponse::default().with_log_start_offset(log.earliest().0 as i64).with_base_offset(offset.0 as i64)
 }
 
 fn refused((error, text): Refused) -> PartitionProduceResponse {

@@ -8,6 +8,16 @@ use kafka_protocol::protocol::StrBytes;
 
 pub(super) async fn answer(broker: &Broker, request: SyncGroupRequest) -> SyncGroupResponse {
     let asker = (&*request.member_id, request.group_instance_id.as_deref(), request.generation_id);
+    let differs = |sent: &Option<StrBytes>, actual: &str| sent.as_deref().is_some_and(|sent| sent != actual);
+    if broker.groups.look_at(&request.group_id, |group| {
+        group.is_some_and(|group| {
+            group.generation == request.generation_id
+                && (differs(&request.protocol_type, &group.protocol_type)
+                    || differs(&request.protocol_name, &group.protocol))
+        })
+    }) {
+        return SyncGroupResponse::default().with_error_code(ResponseError::InconsistentGroupProtocol.code());
+    }
     let shared = request.assignments.iter();
     // A part of what was read would keep all of it.
     let shared = shared.map(|of| (of.member_id.to_string(), Bytes::copy_from_slice(&of.assignment))).collect();

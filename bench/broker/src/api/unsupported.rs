@@ -7,16 +7,19 @@ use kafka_protocol::messages::{
     AddOffsetsToTxnResponse, AlterPartitionReassignmentsResponse, ApiKey, ConsumerGroupHeartbeatResponse,
     CreateDelegationTokenResponse, DescribeAclsResponse, DescribeClientQuotasResponse, DescribeDelegationTokenResponse,
     DescribeUserScramCredentialsResponse, ElectLeadersResponse, EndTxnResponse, ExpireDelegationTokenResponse,
-    ListPartitionReassignmentsResponse, ListTransactionsResponse, RenewDelegationTokenResponse, SaslHandshakeResponse,
+    ListPartitionReassignmentsResponse, ListTransactionsResponse, RenewDelegationTokenResponse,
+    SaslAuthenticateResponse, SaslHandshakeResponse,
 };
 
 /// An answer that says that the request is not supported. Where its words are not known it is the error alone.
 pub(super) fn answer(frame: &Frame) -> BytesMut {
-    let error = ResponseError::UnsupportedVersion.code();
     let is_known = frame.api().is_some_and(|key| {
         let versions = key.valid_versions();
         (versions.min..=versions.max).contains(&frame.version)
     });
+    // SASL is handled before the session starts.
+    let is_sasl = is_known && matches!(frame.api(), Some(ApiKey::SaslHandshake | ApiKey::SaslAuthenticate));
+    let error = if is_sasl { ResponseError::IllegalSaslState } else { ResponseError::UnsupportedVersion }.code();
     // Each request with its answer, where that has a place for an error of the whole.
     macro_rules! said {
         ($($request:ident: $answer:ident),* $(,)?) => {
@@ -41,6 +44,7 @@ pub(super) fn answer(frame: &Frame) -> BytesMut {
         ListPartitionReassignments: ListPartitionReassignmentsResponse,
         ListTransactions: ListTransactionsResponse,
         RenewDelegationToken: RenewDelegationTokenResponse,
+        SaslAuthenticate: SaslAuthenticateResponse,
         SaslHandshake: SaslHandshakeResponse,
     );
     said.unwrap_or_else(|| frame.error(error))

@@ -53,6 +53,8 @@ pub(crate) fn answer(frame: &Frame, asks_who: bool) -> Option<BytesMut> {
     let greeting = if asks_who { &GREETING[..] } else { &[] };
     let taken = TAKEN.iter().filter_map(|key| Some((*key, shape::versions(*key)?))).chain(greeting.iter().copied());
     let taken = taken.map(|(key, (from, to))| {
+        // Like Kafka, which rejects these versions too: librdkafka compresses only if Produce starts at 0.
+        let from = if matches!(key, ApiKey::Produce) { 0 } else { from };
         ApiVersion::default().with_api_key(key as i16).with_min_version(from).with_max_version(to)
     });
     let answer = ApiVersionsResponse::default().with_api_keys(taken.collect());

@@ -247,7 +247,10 @@ impl Groups {
             Some(only) => only.to_vec(),
             None => self.committed().of(name).map(|(place, _)| place.clone()).collect(),
         };
-        self.store(name, places.into_iter().map(|place| (place, None)).collect()).await
+        for places in places.chunks(FORGOTTEN_AT_ONCE) {
+            self.store(name, places.iter().map(|place| (place.clone(), None)).collect()).await?;
+        }
+        Ok(())
     }
 
     /// Takes back what was committed of a topic that is gone: another one of its name begins anew.

@@ -116,19 +116,24 @@ impl Group {
 
     /// Whether a member that was started again shares the work as it did, of the same topics.
     fn wants_the_same(&self, before: &str, said: &Entering) -> bool {
-        let topics = |of: &Entering| of.protocols.iter().map(|(name, says)| (name.clone(), topics_of(says))).collect();
+        fn topics(of: &Entering) -> Vec<(&String, Vec<&[u8]>)> {
+            of.protocols.iter().map(|(name, says)| (name, topics_of(says).unwrap_or(vec![says]))).collect()
+        }
         let was: Option<Vec<_>> = self.members.get(before).map(|member| topics(&member.said));
         was == Some(topics(said))
     }
 
     /// A member that was started again goes on with its part under a new name: the others have nothing to do with that.
     fn succeed(&mut self, before: &str, said: Entering, now: Instant) -> Joined {
-        let id = said.id.clone();
+        let (id, skips_assignment) = (said.id.clone(), said.can_skip_assignment && self.leader == before);
         let old = self.members.remove(before);
         let assignment = old.map(|old| old.assignment).unwrap_or_default();
         self.members.insert(id.clone(), Member { assignment, ..Member::new(said, now) });
-        // Who leads is told of the one that it was, so that it does not share the work again.
-        let joined = self.joined(&id);
+        // An older client is given its former ID as the leader, so that it does not assign again.
+        if skips_assignment {
+            self.leader.clone_from(&id);
+        }
+        let joined = Joined { skips_assignment, ..self.joined(&id) };
         if self.leader == before {
             self.leader = id;
         }
@@ -167,7 +172,11 @@ impl Group {
         }
         let from = if self.phase == Phase::Empty { now + FIRST_WAIT } else { now };
         self.phase = Phase::Joining { from, until: (now + self.patience()).max(from) };
-        self.members.values_mut().for_each(|member| member.answer_sync(Err(ResponseError::RebalanceInProgress)));
+        for member in self.members.values_mut().filter(|member| member.syncs.is_some()) {
+            // It could not send heartbeats while it waited.
+            member.heard = now;
+            member.answer_sync(Err(ResponseError::RebalanceInProgress));
+        }
     }
 
     /// Lets go of who fell silent, and ends what is due.
@@ -194,7 +203,9 @@ impl Group {
 
     /// Those who have joined are the group from now on.
     fn end_joining(&mut self, now: Instant) {
-        self.members.retain(|_, member| member.has_joined());
+        // A static member stays until its session expires.
+        let any_joined = self.members.values().any(Member::has_joined);
+        self.members.retain(|_, member| member.has_joined() || (any_joined && member.said.instance.is_some()));
         self.generation = self.generation.wrapping_add(1).max(1);
         if self.members.is_empty() {
             self.phase = Phase::Empty;
@@ -202,14 +213,22 @@ impl Group {
             return;
         }
         self.protocol = self.elected();
-        if !self.members.contains_key(&self.leader) {
-            self.leader = self.members.keys().next().cloned().unwrap_or_default();
+        if !self.members.get(&self.leader).is_some_and(Member::has_joined) {
+            self.leader = self
+                .members
+                .iter()
+                .find(|(_, member)| member.has_joined())
+                .map(|(id, _)| id.clone())
+                .unwrap_or_default();
         }
         self.phase = Phase::Syncing { until: now + self.patience() };
         for id in self.members.keys().cloned().collect::<Vec<_>>() {
             let joined = self.joined(&id);
             if let Some(member) = self.members.get_mut(&id) {
-                (member.heard, member.assignment) = (now, Bytes::new());
+                member.assignment = Bytes::new();
+                if member.has_joined() {
+                    member.heard = now;
+                }
                 member.answer_join(Ok(joined));
             }
         }
@@ -230,6 +249,7 @@ impl Group {
             generation: self.generation,
             protocol: self.protocol.clone(),
             leader: self.leader.clone(),
+            skips_assignment: false,
             members: if self.leader == id { self.members.iter().map(of).collect() } else { Vec::new() },
         }
     }
@@ -311,6 +331,7 @@ impl Group {
         let known = match self.instance(instance) {
             Some(known) if id.is_empty() || known == id => known,
             Some(_) => return Err(ResponseError::FencedInstanceId),
+            None if instance.is_some() => return Err(ResponseError::UnknownMemberId),
             None => id.to_owned(),
         };
         if self.promised.remove(&known).is_some() {
@@ -367,7 +388,7 @@ impl Group {
         if self.instance(instance).is_some_and(|known| known != id) {
             return Err(ResponseError::FencedInstanceId);
         }
-        if !self.members.contains_key(id) {
+        if !self.members.contains_key(id) || (instance.is_some() && self.instance(instance).is_none()) {
             return Err(ResponseError::UnknownMemberId);
         }
         if generation != self.generation { Err(ResponseError::IllegalGeneration) } else { Ok(()) }
@@ -444,6 +465,16 @@ mod tests {
         assert_eq!(told(waits).map(|synced| synced.assignment), Ok("the other".into()));
         assert_eq!(group.phase, Phase::Stable);
         group
+    }
+
+    #[test]
+    fn members_that_wait_for_a_silent_leader_outlive_it() {
+        let (mut group, now) = (Group::default(), Instant::now());
+        let _joins = (join(&mut group, "a", now), join(&mut group, "b", now));
+        group.go_on(now + SECOND);
+        let _sync = group.sync(("b", None, 1), Vec::new(), now + SECOND);
+        [12, 13].into_iter().for_each(|seconds| group.go_on(now + seconds * SECOND));
+        assert_eq!(Vec::from_iter(group.members.keys()), ["b"]);
     }
 
     #[test]

@@ -23,6 +23,8 @@ pub(crate) struct Entering {
     /// What it calls itself, and where it connects from.
     pub(crate) client: String,
     pub(crate) host: String,
+    /// Whether its JoinGroup version has `skip_assignment`.
+    pub(crate) can_skip_assignment: bool,
 }
 
 impl Entering {
@@ -34,18 +36,16 @@ impl Entering {
     }
 }
 
-/// The topics that a consumer says it wants, as they stand behind the version of what it says; all that it says where that is laid out otherwise. What it had read before
-/// stands behind them.
-pub(super) fn topics_of(says: &Bytes) -> Bytes {
-    let end = || {
-        let (count, mut rest) = says.get(2..)?.split_first_chunk()?;
-        for _ in 0..i32::from_be_bytes(*count) {
-            let (length, behind) = rest.split_first_chunk()?;
-            rest = behind.get(usize::try_from(i16::from_be_bytes(*length)).ok()?..)?;
-        }
-        Some(says.len() - rest.len())
+/// The topics in a consumer's subscription.
+pub(super) fn topics_of(metadata: &[u8]) -> Option<Vec<&[u8]>> {
+    let (count, mut rest) = metadata.get(2..)?.split_first_chunk()?;
+    let next = |_| {
+        let (length, after) = rest.split_first_chunk()?;
+        let topic;
+        (topic, rest) = after.split_at_checked(usize::try_from(i16::from_be_bytes(*length)).ok()?)?;
+        Some(topic)
     };
-    end().map_or_else(|| says.clone(), |end| says.slice(2..end))
+    (0..i32::from_be_bytes(*count)).map(next).collect()
 }
 
 /// How a round of joining ended for a member.
@@ -57,6 +57,8 @@ pub(crate) struct Joined {
     pub(crate) leader: String,
     /// Everybody, for the leader: id, instance, and what it says for the protocol. Nobody for the others.
     pub(crate) members: Vec<(String, Option<String>, Bytes)>,
+    /// The member is a restarted static leader, and the assignment stays.
+    pub(crate) skips_assignment: bool,
 }
 
 /// What a member is to do, in words that only clients understand.
@@ -105,6 +107,14 @@ impl Member {
 
     pub(super) fn knows(&self, protocol: &str) -> bool {
         self.said.protocols.iter().any(|(name, _)| name == protocol)
+    }
+
+    /// Whether it may consume `topic`. True if its subscription cannot be decoded.
+    pub(crate) fn subscribes_to(&self, topic: &str) -> bool {
+        self.said
+            .protocols
+            .iter()
+            .any(|(_, metadata)| topics_of(metadata).is_none_or(|topics| topics.contains(&topic.as_bytes())))
     }
 
     /// What it says for a protocol.

@@ -34,7 +34,7 @@ pub(super) async fn greet(
     buffer: &mut BytesMut,
 ) -> Result<Arc<str>, End> {
     line.shake_hands(Instant::now() + broker.limits.greeting_max).await?;
-    let Some(users) = &broker.manners.users else {
+    let Some(users) = &broker.users() else {
         // Who it is nobody has asked: the audit log says from where it came.
         return Ok(Arc::from(format!("kafka@{peer}")));
     };

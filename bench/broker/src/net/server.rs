@@ -43,7 +43,12 @@ pub async fn serve(broker: Arc<Broker>, door: Door, stop: impl Future<Output = (
     broker.groups.forget_others(|topic| broker.topics.get(topic).is_some()).await;
     let keeper = broker.clone();
     let keeping = tokio_uring::spawn(async move {
-        tokio::join!(keeper.groups.keep_time(), kept::keep_on(&keeper), topics::follow_on(&keeper))
+        tokio::join!(
+            keeper.groups.keep_time(),
+            kept::keep_on(&keeper),
+            topics::follow_on(&keeper),
+            crate::timers::run(&keeper)
+        )
     });
     loop {
         let accepted = tokio::select! {

@@ -93,7 +93,7 @@ fn settings_are_a_policy_of_the_topic_and_read_back_with_their_source() {
     assert_eq!(settings["segment.bytes"].0, "2097152");
     assert_eq!(settings["retention.bytes"].0, "-1");
     assert_eq!((settings["cleanup.policy"].0.as_str(), settings["cleanup.policy"].1), ("delete", 5));
-    assert_eq!(settings.len(), 9);
+    assert_eq!(settings.len(), 13);
 
     // Off, a number and nothing are three things.
     assert_eq!(change(client, "t", 0, "retention.ms", "-1").0, 0);
@@ -124,10 +124,10 @@ fn what_cannot_be_is_refused_and_changes_nothing() {
     for (setting, value) in [
         ("flush.ms", "1"),
         ("retention.ms", "1h"),
-        ("segment.ms", "59999"),
+        ("segment.ms", "0"),
         ("min.cleanable.dirty.ratio", "1.5"),
         ("cleanup.policy", "burn"),
-        ("segment.bytes", "1000"),
+        ("segment.bytes", "10"),
     ] {
         let (code, said) = change(client, "t", 0, setting, value);
         assert_eq!(code, invalid, "{setting}");
@@ -140,7 +140,7 @@ fn what_cannot_be_is_refused_and_changes_nothing() {
     let said = std::fs::read_to_string(place.path().join("audit/0.jsonl")).expect("an audit log");
     let refused = said.lines().filter(|line| line.contains("\"refused\"") && line.contains("kafka@")).count();
     assert_eq!(refused, 12, "{said}");
-    let only_checked = create_request("u", 1, &[("segment.bytes", "1000")]).with_validate_only(true);
+    let only_checked = create_request("u", 1, &[("min.insync.replicas", "2")]).with_validate_only(true);
     let checked = client.ask(5, &only_checked).expect("an answer");
     assert_eq!(checked.topics[0].error_code, invalid, "what would be refused");
     let again = std::fs::read_to_string(place.path().join("audit/0.jsonl")).expect("an audit log");
@@ -156,8 +156,8 @@ fn the_size_of_segments_follows_the_policy_of_the_topic_whoever_changes_it() {
     create(client, "t", 1, &[]);
     let (topic, desk) = (Topic::new("t").expect("short"), broker.store.policies());
     let sized = |bytes: &str| Fields::new().with("segment.bytes", FieldValue::Text(bytes.to_owned()));
-    let refused = desk.define("small", sized("100"), "test").expect_err("no batch would fit").to_string();
-    assert!(refused.contains("segment.bytes") && refused.contains("100"), "{refused}");
+    let refused = desk.define("small", sized("10"), "test").expect_err("below Kafka's minimum").to_string();
+    assert!(refused.contains("segment.bytes") && refused.contains("10"), "{refused}");
     desk.define("small", sized("2097152"), "test").expect("defined");
     desk.bind(&topic, "small", "test").expect("bound");
     let since = Instant::now();
@@ -315,7 +315,16 @@ fn a_client_comes_to_the_end_of_a_log_that_ends_with_a_gap() {
     let read = fetch(client, "t", 1);
     assert_eq!((read.error_code, read.high_watermark), (0, 3));
     let header = BatchHeader::read(&read.records.expect("records")).expect("a batch");
-    assert_eq!((header.base, header.last, header.records), (1, 1, 0), "the next offset is 3");
+    assert_eq!((header.base, header.last, header.records, header.control), (2, 0, 1, true), "the next offset is 3");
+    let old = client
+        .ask(4, &crate::common::fetch_request("t", 1, 0, 0))
+        .expect("a response")
+        .responses
+        .remove(0)
+        .partitions
+        .remove(0);
+    let header = BatchHeader::read(&old.records.expect("records")).expect("a batch");
+    assert_eq!((header.base, header.last), (0, 2), "its one record is below the fetch offset");
     assert_eq!(fetch(client, "t", 3).records.as_deref(), Some(&b""[..]));
 }
 

@@ -124,7 +124,11 @@ pub fn create_request(topic: &str, partitions: i32, configs: &[(&str, &str)]) ->
 pub fn versions(client: &mut Client) -> impl Fn(ApiKey) -> RangeInclusive<i16> + use<> {
     let taken = client.ask(3, &ApiVersionsRequest::default()).expect("an answer").api_keys;
     move |key| {
-        taken.iter().find(|of| of.api_key == key as i16).map(|of| of.min_version..=of.max_version).expect("taken")
+        taken
+            .iter()
+            .find(|of| of.api_key == key as i16)
+            .map(|of| strandline_broker::shape::versions(key).map_or(of.min_version, |(from, _)| from)..=of.max_version)
+            .expect("taken")
     }
 }
 

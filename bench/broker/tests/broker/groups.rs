@@ -282,3 +282,28 @@ fn transactions_are_refused_where_a_producer_asks_first() {
     let begin = InitProducerIdRequest::default().with_transactional_id(Some(text("pay").into()));
     assert_eq!(client.ask(4, &begin).expect("an answer").error_code, refused);
 }
+
+#[test]
+fn a_static_leader_restarts_without_a_rebalance_and_protects_only_its_own_topics() {
+    let place = tempfile::tempdir().expect("a directory");
+    let broker = start(place.path());
+    let client = &mut coordinated(&broker);
+    create(client, "t", 1, &[]);
+    let mut request = join_request("").with_group_instance_id(Some(text("one")));
+    request.protocols[0].metadata = Bytes::from_static(b"\0\0\0\0\0\x01\0\x05other");
+    let first = client.ask(9, &request).expect("an answer");
+    let sync = sync_request(&first.member_id, first.generation_id);
+    let codes = [
+        sync.clone().with_protocol_name(Some(text("sticky"))),
+        sync.clone().with_group_instance_id(Some(text("two"))),
+        sync,
+    ]
+    .map(|sync| client.ask(5, &sync).expect("an answer").error_code);
+    assert_eq!(codes, [ResponseError::InconsistentGroupProtocol.code(), ResponseError::UnknownMemberId.code(), 0]);
+    let second = client.ask(9, &request).expect("an answer");
+    assert_eq!(
+        (second.skip_assignment, second.generation_id, second.leader),
+        (true, first.generation_id, second.member_id)
+    );
+    assert_eq!(client.ask(0, &delete_request()).expect("an answer").topics[0].partitions[0].error_code, 0);
+}

@@ -40,6 +40,14 @@ fn kcat_reads_what_kcat_wrote_in_every_codec() {
         let Some(_) = kcat(broker.address, &["-P", "-t", &topic, "-K:", "-H", "h=1", "-z", codec], &lines) else {
             return;
         };
+        let log =
+            broker.store.log(&strandline::Topic::new(&topic).expect("a name"), Default::default()).expect("a log");
+        let stored = log.read(log.earliest(), 1 << 20).wait().expect("a read").batches;
+        // A tiny batch may not be worth compressing.
+        assert_eq!(
+            stored.iter().max_by_key(|batch| batch.record_count()).map(|batch| batch.codec().name()),
+            Some(codec)
+        );
         let consume = ["-C", "-t", &topic, "-o", "beginning", "-e", "-q", SHORT_POLL, "-f", "%o %k %s %h\\n"];
         assert_eq!(kcat(broker.address, &consume, "").as_deref(), Some(&expected[..]), "{codec}");
     }

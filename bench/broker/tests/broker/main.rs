@@ -9,11 +9,13 @@ mod fuzzing;
 mod groups;
 mod kcat;
 mod no_room;
+mod operating;
 mod options;
 mod producers;
 mod protocol;
 mod security;
 mod sequences;
+mod topic_configs;
 
 use strandline_testkit::memory::Counting;
 

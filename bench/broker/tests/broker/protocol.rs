@@ -266,14 +266,12 @@ fn others_are_answered_while_a_large_batch_is_unpacked() {
     create(client, "t", 1, &[]);
     let plain = batch(&[&"0".repeat(60 << 20)]);
     assert_eq!(produce(client, "t", packed(&plain, &plain[HEADER_BYTES..], 1)).error_code, 0);
-    let topic = ListOffsetsTopic::default().with_name(name("t")).with_partitions(vec![
-        ListOffsetsPartition::default()
-            .with_timestamp(0);
-        20
-    ]);
+    let topic = ListOffsetsTopic::default()
+        .with_name(name("t"))
+        .with_partitions(vec![ListOffsetsPartition::default().with_timestamp(0)]);
     let asker = std::thread::spawn({
         let mut asker = broker.client();
-        move || asker.ask(5, &ListOffsetsRequest::default().with_topics(vec![topic])).expect("an answer")
+        move || asker.ask(5, &ListOffsetsRequest::default().with_topics(vec![topic; 20])).expect("an answer")
     });
     let mut answered = 0;
     while !asker.is_finished() {

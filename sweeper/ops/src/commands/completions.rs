@@ -1,9 +1,8 @@
 //! `completions`: generates shell completion scripts.
 
-use crate::cli::Cli;
 use crate::error::{Exit, OpsError};
 use crate::print::print_text;
-use clap::{Args, CommandFactory};
+use clap::Args;
 use clap_complete::Shell;
 
 /// Arguments of `completions`.
@@ -16,7 +15,7 @@ pub struct Completions {
 impl Completions {
     pub(super) fn run(self) -> Result<Exit, OpsError> {
         let mut script = Vec::new();
-        clap_complete::generate(self.shell, &mut Cli::command(), "strandline", &mut script);
+        clap_complete::generate(self.shell, &mut super::syntax(), "strandline", &mut script);
         print_text(&String::from_utf8_lossy(&script))?;
         Ok(Exit::Well)
     }

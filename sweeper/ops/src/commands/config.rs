@@ -1,9 +1,10 @@
 //! `config`: validates and prints settings.
 
 use crate::cli::Cli;
+use crate::client::Client;
 use crate::error::{Exit, OpsError};
 use crate::print::{print, table};
-use crate::settings::{KNOBS, Settings};
+use crate::settings::Shown;
 use clap::Subcommand;
 use serde::Serialize;
 use std::fmt;
@@ -14,18 +15,9 @@ pub enum ConfigCommand {
     /// Validate the configuration and print the settings that it overrides.
     #[command(after_help = "Example:\n  strandline --config store.toml config check")]
     Check,
-    /// Print every setting with its value and origin.
+    /// Print every setting with its value and origin: those of the running process, if there is one.
     #[command(after_help = "Example:\n  STRANDLINE_SHARDS=2 strandline config show")]
     Show,
-}
-
-/// A value, as it is printed.
-#[derive(Serialize)]
-struct Shown {
-    name: &'static str,
-    value: String,
-    origin: String,
-    about: &'static str,
 }
 
 #[derive(Serialize)]
@@ -45,8 +37,15 @@ impl fmt::Display for All {
 
 impl ConfigCommand {
     pub(super) fn run(self, cli: &Cli) -> Result<Exit, OpsError> {
-        let settings = cli.settings()?;
-        let mut all = shown(&settings);
+        let running = cli.root.as_deref().filter(|_| matches!(self, ConfigCommand::Show)).and_then(Client::find);
+        let mut all = All(match running.map(|client| client.call("GET /config", &())) {
+            Some(Err(error)) if error.code == "no_such_route" => {
+                eprintln!("the running process is of an older release; showing the local configuration");
+                cli.settings()?.shown()
+            }
+            Some(shown) => shown?,
+            None => cli.settings()?.shown(),
+        });
         if matches!(self, ConfigCommand::Check) {
             // What somebody set is what he wants to see again.
             all.0.retain(|shown| shown.origin != "default");
@@ -54,14 +53,4 @@ impl ConfigCommand {
         print(cli, &all)?;
         Ok(Exit::Well)
     }
-}
-
-fn shown(settings: &Settings) -> All {
-    let shown = |knob: &crate::settings::Knob| Shown {
-        name: knob.name,
-        value: knob.value(settings),
-        origin: settings.origin(knob).to_string(),
-        about: knob.about,
-    };
-    All(KNOBS.iter().map(shown).collect())
 }

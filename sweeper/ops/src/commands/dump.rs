@@ -4,7 +4,9 @@ use crate::cli::Cli;
 use crate::desk::no_such_topic;
 use crate::desk::segment;
 use crate::error::{Exit, OpsError};
+use crate::kafka;
 use crate::print::{print_json, print_text};
+use crate::text::escaped;
 use crate::text::instant;
 use crate::topic_text::{show, show_bytes};
 use clap::{Args, ValueEnum};
@@ -31,10 +33,10 @@ pub struct Dump {
     #[arg(long, value_name = "N")]
     limit: Option<u64>,
     /// Output format for keys.
-    #[arg(long, value_enum, default_value_t = Form::Text)]
+    #[arg(long, value_enum, ignore_case = true, default_value_t = Form::Text)]
     keys: Form,
     /// Output format for values.
-    #[arg(long, value_enum, default_value_t = Form::Text)]
+    #[arg(long, value_enum, ignore_case = true, default_value_t = Form::Text)]
     values: Form,
 }
 
@@ -134,22 +136,12 @@ impl Dump {
 
     /// A batch with as many of its records as are left to print.
     fn batch(&self, segment: &str, batch: &StoredBatch, left: &mut u64) -> Value {
-        let mut records = Vec::new();
-        for record in batch.records() {
-            match record {
-                Ok(record) if record.offset.0 < self.from => {}
-                Ok(_) if *left == 0 => break,
-                Ok(record) => {
-                    *left -= 1;
-                    records.push(self.record(&record));
-                }
-                // The payload verifies, so it is the host's: nothing can be read out of it.
-                Err(error) => {
-                    records.push(json!({ "unreadable": error.to_string() }));
-                    break;
-                }
-            }
-        }
+        let wanted = self
+            .records(batch)
+            .into_iter()
+            .filter(|record| record["offset"].as_u64().is_none_or(|offset| offset >= self.from));
+        let records: Vec<_> = wanted.take(*left as usize).collect();
+        *left -= records.len() as u64;
         json!({
             "segment": segment,
             "position": batch.position().0,
@@ -162,10 +154,39 @@ impl Dump {
         })
     }
 
-    fn record(&self, record: &StoredRecord<'_>) -> Value {
-        let headers = record.headers().map(|header| json!([show_bytes(header.name), Form::Text.of(header.value)]));
+    /// Native or Kafka records. A batch in any other layout counts as one unreadable record.
+    fn records(&self, batch: &StoredBatch) -> Vec<Value> {
+        let Some((header, bytes)) = batch.is_foreign().then(|| kafka::decompress(batch.payload())).flatten() else {
+            let native = |record: StoredRecord<'_>| self.record(record.offset, &record, record.headers());
+            return batch
+                .records()
+                .map(|record| record.map_or_else(|error| json!({ "unreadable": error.to_string() }), native))
+                .collect();
+        };
+        let entries = kafka::Entries::new(&bytes, header.records, header.base_time_ms).flatten();
+        entries
+            .map(|(entry, span)| {
+                let time_ms =
+                    kafka::batch::append_time_ms(batch.payload()).or(Some(entry.time_ms)).filter(|ms| *ms >= 0);
+                let record = StoredRecord::of_a_host(entry.delta, time_ms, entry.key, entry.value);
+                self.record(
+                    batch.first().plus(entry.delta.into()),
+                    &record,
+                    kafka::entry::headers(&bytes[span]).into_iter().flatten(),
+                )
+            })
+            .collect()
+    }
+
+    fn record<'a>(
+        &self,
+        offset: Offset,
+        record: &StoredRecord<'_>,
+        headers: impl Iterator<Item = strandline::Header<'a>>,
+    ) -> Value {
+        let headers = headers.map(|header| json!([show_bytes(header.name), Form::Text.of(header.value)]));
         json!({
-            "offset": record.offset.0,
+            "offset": offset.0,
             "timestamp_ms": record.timestamp_ms,
             "key": self.keys.of(record.key),
             "value": self.values.of(record.value),
@@ -181,9 +202,9 @@ fn say(cli: &Cli, said: &Value) -> Result<(), OpsError> {
 /// The same for people: a line for the batch, and one for each record.
 fn lines(said: &Value) -> String {
     let text = |value: &Value| match value {
-        Value::String(text) => text.clone(),
+        Value::String(text) => escaped(text),
         Value::Null => "(absent)".to_owned(),
-        other => other.to_string(),
+        other => escaped(&other.to_string()),
     };
     if let (Some(from), Some(to)) = (said.get("damaged_from"), said.get("damaged_to")) {
         return format!("{} is damaged from position {from} to {to}\n", text(&said["segment"]));

@@ -1,9 +1,8 @@
 //! `man`: generates man pages.
 
-use crate::cli::Cli;
 use crate::error::{Exit, OpsError};
 use crate::print::print_text;
-use clap::{Args, CommandFactory};
+use clap::Args;
 
 /// Arguments of `man`.
 #[derive(Clone, Debug, Args)]
@@ -14,7 +13,7 @@ pub struct Man {
 
 impl Man {
     pub(super) fn run(&self) -> Result<Exit, OpsError> {
-        let mut all = Cli::command();
+        let mut all = super::syntax();
         all.build();
         let unknown = || {
             let message = format!("unknown command {:?}: see `strandline help`", self.command.join(" "));

@@ -1,8 +1,10 @@
 //! CLI subcommands and their dispatch.
 
+mod audit;
 pub mod clock;
 pub mod completions;
 pub mod config;
+mod confirm;
 pub mod doctor;
 pub mod du;
 pub mod dump;
@@ -26,9 +28,36 @@ use crate::cli::{Cli, Command};
 use crate::error::{Exit, OpsError};
 use crate::print::print;
 use crate::reach::Reach;
+use clap::{Args, CommandFactory, FromArgMatches};
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 use std::fmt::Display;
+
+/// The whole command line: [`Cli`], whose enums cannot grow, and the subcommands added since.
+#[must_use]
+pub fn syntax() -> clap::Command {
+    Cli::command()
+        .subcommand(audit::Audit::augment_args(clap::Command::new("audit")))
+        .mut_subcommand("orphans", |orphans| {
+            orphans.subcommand(confirm::Confirm::augment_args(clap::Command::new("confirm")))
+        })
+}
+
+/// Runs a command that [`syntax`] has parsed.
+///
+/// # Errors
+/// As [`run`].
+pub fn run_matches(matches: &clap::ArgMatches) -> Result<Exit, OpsError> {
+    let (root, as_json) = (crate::cli::required_root(matches.get_one("root")), matches.get_flag("json"));
+    let usage = |error: clap::Error| OpsError::new(Exit::Usage, "bad_usage", error.to_string());
+    match matches.subcommand().map(|(name, args)| (name, args, args.subcommand())) {
+        Some(("audit", args, _)) => audit::Audit::from_arg_matches(args).map_err(usage)?.run(root?, as_json),
+        Some(("orphans", _, Some(("confirm", args)))) => {
+            confirm::Confirm::from_arg_matches(args).map_err(usage)?.run(root?, as_json)
+        }
+        _ => run(&Cli::from_arg_matches(matches).map_err(usage)?),
+    }
+}
 
 /// Runs the parsed command.
 ///

@@ -92,7 +92,7 @@ pub struct Said {
 
 #[derive(Clone, Debug, Args)]
 struct FieldArgs {
-    /// Set a field. Numbers accept units, such as 7d or 10GiB; 0 is a limit of zero, not "unlimited".
+    /// Set a field. Numbers accept units, such as 7d or 10GiB, or "off"; 0 is a limit of zero, not "unlimited".
     #[arg(long, value_name = "FIELD=VALUE")]
     set: Vec<String>,
     /// Disable a limit instead of inheriting it.
@@ -154,7 +154,7 @@ fn confirm_clearing(cli: &Cli, args: &FieldArgs, policy: Option<&str>) -> Result
 }
 
 fn field_lines(fields: &Fields) -> String {
-    fields.iter().map(|(name, value)| format!("{name}\t{}\n", field_text(value))).collect()
+    fields.iter().map(|(name, value)| format!("{}\t{}\n", crate::text::escaped(name), field_text(value))).collect()
 }
 
 /// Reads the policies from the server, or from the files without locking them.
@@ -177,7 +177,10 @@ fn get(cli: &Cli, text: String) -> Result<(), OpsError> {
         return Err(desk::no_such_topic(&text));
     }
     let rolled_ms = settings.config.segment_max_age.map(|age| age.as_millis() as u64);
-    print(cli, &desk::of_topic(policies, &topic, rolled_ms, &settings.schedule()))
+    print(
+        cli,
+        &desk::of_topic(policies, &topic, rolled_ms, &settings.schedule(), (settings.retention(), Some(&settings))),
+    )
 }
 
 fn fields(args: &FieldArgs) -> Result<Fields, OpsError> {
@@ -198,7 +201,17 @@ fn refused(message: String) -> OpsError {
 
 /// A value with its unit taken away. What the field is called says which unit that can be; the store judges the rest.
 fn value(name: &str, text: &str) -> Result<FieldValue, String> {
+    let word = text.trim().to_lowercase();
     match name {
+        "cleanup" => Ok(FieldValue::Text(
+            Vec::from_iter(word.split(',').map(str::trim).collect::<std::collections::BTreeSet<_>>()).join(","),
+        )),
+        // In an application's text field, "off" is a value like any other.
+        _ if word == "off"
+            && (strandline::policy::is_own_field(name) || name.ends_with("bytes") || name.ends_with("_ms")) =>
+        {
+            Ok(FieldValue::Off)
+        }
         _ if name.ends_with("_ms") => read_duration(text).map(FieldValue::Number),
         _ if name.ends_with("_bytes") => read_bytes(text).map(FieldValue::Number),
         _ => Ok(FieldValue::Text(text.to_owned())),

@@ -22,6 +22,7 @@ const FRESH: Duration = Duration::from_secs(2);
 
 /// The most orphans that are listed.
 const ORPHANS_MAX: usize = 200;
+const CONSUMERS_MAX: usize = 20;
 
 /// How many beats make a minute, for what is said of the last one.
 const BEATS_OF_A_MINUTE: usize = 6;
@@ -50,6 +51,7 @@ struct Told<'a> {
     orphans_in_all: usize,
     trash_bytes: u64,
     topics: Vec<TopicTold>,
+    consumers: Vec<crate::desk::ConsumerLag>,
     policies: Vec<PolicyTold<'a>>,
     global: Fields,
 }
@@ -122,10 +124,12 @@ impl Overview {
         let held_back = beats.iter().rev().take(BEATS_OF_A_MINUTE).map(|beat| beat.held_back).sum();
         let capabilities = store.capabilities();
         let warnings = capabilities.warnings.iter().chain(&store.report().warnings).chain(&store.report().damaged);
+        let of_orphans = desk.orphan_warnings(waiting.len());
         let told = Told {
+            consumers: desk.consumers().into_iter().take(CONSUMERS_MAX).collect(),
             at_ms: now_ms,
             backend: &capabilities.backend,
-            warnings: warnings.map(String::as_str).collect(),
+            warnings: warnings.chain(&of_orphans).map(String::as_str).collect(),
             room,
             spare_files: counters.spare_files,
             spare_bytes: counters.spare_bytes,

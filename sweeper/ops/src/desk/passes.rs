@@ -125,7 +125,7 @@ impl Desk {
             let name = format!("{}-r{}", show(&log.log.topic), log.log.range.get());
             log.warnings.iter().map(|warning| format!("{name}: {warning}")).collect::<Vec<_>>()
         };
-        Ok(explained.iter().flat_map(of_log).collect())
+        Ok(explained.iter().flat_map(of_log).chain(self.orphan_warnings(self.store.held_orphans()?.len())).collect())
     }
 
     /// What explains where no sweeper runs.

@@ -96,7 +96,13 @@ impl Desk {
     pub(super) fn topic_policy(&self, text: &str) -> Result<wire::TopicPolicy, OpsError> {
         let (topic, all) = (topic(text)?, self.store.policies().list()?);
         self.check_topic(&topic, &all)?;
-        Ok(of_topic(&all, &topic, self.store.segment_max_age_ms(), &self.schedule()))
+        Ok(of_topic(
+            &all,
+            &topic,
+            self.store.segment_max_age_ms(),
+            &self.schedule(),
+            (self.store.policies().default_retention(), self.settings().as_ref()),
+        ))
     }
 }
 
@@ -120,10 +126,24 @@ pub(crate) fn of_topic(
     topic: &Topic,
     segment_max_age_ms: Option<u64>,
     schedule: &Schedule,
+    (defaults, settings): (strandline::policy::DefaultRetention, Option<&crate::settings::Settings>),
 ) -> wire::TopicPolicy {
     let backstop = schedule.retention.limits.backstop_max_age_ms;
-    let (said, effective) = applied_of(all, topic, segment_max_age_ms, backstop);
+    let (said, effective) = applied_of(
+        &Policies { global: defaults.under(&all.global), ..all.clone() },
+        topic,
+        segment_max_age_ms,
+        backstop,
+    );
     let mut fields = fields(&effective);
+    let configured = [said.global.max_age_ms != all.global.max_age_ms, said.global.max_bytes != all.global.max_bytes];
+    for (field, _) in
+        fields.iter_mut().zip(configured).filter(|(field, is_configured)| *is_configured && field.origin == "global")
+    {
+        field.origin = settings
+            .and_then(|settings| settings.origin_of(&field.field))
+            .map_or("configuration".to_owned(), ToString::to_string);
+    }
     fields.extend(host_fields(&said));
     let policy = said.policy.map(|name| name.to_string());
     wire::TopicPolicy { topic: show(&said.topic), policy, undefined: said.undefined, fields }

@@ -1,4 +1,4 @@
-//! The HTTP admin API. Mount an [`Office`] in your own server, or serve it with [`listen`].
+//! The HTTP admin API. Start an [`AdminServer`], or mount an [`Office`] in your own server.
 //!
 //! This module handles authentication, rate limits and request parsing. Routes build an [`Ask`](crate::ask::Ask), which
 //! the [`Desk`](crate::desk::Desk) executes.
@@ -35,6 +35,7 @@ mod parts;
 mod refusal;
 mod routes;
 mod scrape;
+mod server;
 mod socket;
 
 pub use access::{Access, AccessError, Holder, Token};
@@ -43,4 +44,5 @@ pub(crate) use fresh::Fresh;
 pub use guard::Caller;
 pub use office::Office;
 pub(crate) use refusal::typed;
+pub use server::AdminServer;
 pub use socket::bind as bind_socket;

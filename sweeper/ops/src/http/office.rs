@@ -95,6 +95,15 @@ impl Office {
         Ok(json(StatusCode::OK, &answer))
     }
 
+    /// Runs a request that [`Ask`], whose variants are fixed, cannot express.
+    pub(super) async fn call<T: serde::Serialize + Send + 'static>(
+        &self,
+        work: impl FnOnce(&Desk) -> Result<T, crate::error::OpsError> + Send + 'static,
+    ) -> Result<Response, Refused> {
+        let behind = self.0.clone();
+        Ok(json(StatusCode::OK, &self.at_work(move || work(&behind.desk)).await??))
+    }
+
     /// What the page shows, as JSON.
     pub(super) async fn overview(&self) -> Result<Bytes, Refused> {
         let behind = self.0.clone();

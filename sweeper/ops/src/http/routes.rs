@@ -80,7 +80,16 @@ pub(super) fn all() -> Router<Office> {
         .route("/global", put(set_global))
         .route("/sweep", get(passes).post(pass(|dry_run| Ask::Sweep { dry_run })))
         .route("/compact", post(pass(|dry_run| Ask::Compact { dry_run })))
+        .route(
+            "/config",
+            get(async |session: Session| session.0.call(|desk| Ok(desk.running_settings().shown())).await),
+        )
+        .route("/consumers", get(async |session: Session| session.0.call(|desk| Ok(desk.consumers())).await))
         .route("/orphans", read(Ask::Orphans {}))
+        .route(
+            "/orphans/confirm",
+            get(async |session: Session| session.0.call(|desk| Ok(desk.braked())).await).post(confirm_orphans),
+        )
         .route("/orphans/{uid}", delete(change_named(|uid| Ask::DropOrphan { uid })))
         .route("/orphans/{uid}/restore", post(change_named(|uid| Ask::RestoreOrphan { uid })))
         .route("/snapshots/{name}", put(change_named(|name| Ask::TakeSnapshot { name })))
@@ -99,6 +108,18 @@ pub(super) fn of_the_socket() -> Router<Office> {
 async fn any_request(session: Session, request: Request) -> Answer {
     let ask = session.body(request, "a request such as `{\"ask\": \"topics\"}`").await?;
     session.ask(ask).await
+}
+
+#[derive(Deserialize)]
+#[serde(deny_unknown_fields)]
+struct Confirmation {
+    digest: String,
+}
+
+async fn confirm_orphans(session: Session, request: Request) -> Answer {
+    let Confirmation { digest } = session.body(request, "`{\"digest\": \"...\"}` from GET /orphans/confirm").await?;
+    let Session(office, caller) = session;
+    office.call(move |desk| desk.confirm_orphans(&digest, &caller.actor)).await
 }
 
 async fn overview(State(office): State<Office>, Extension(caller): Extension<Caller>) -> Answer {

@@ -1,6 +1,7 @@
 //! The scrape: all series as text for a Prometheus, from a recorder of their own, so that a host's is left alone.
 
 use super::Fresh;
+use crate::desk::ConsumerLag;
 use crate::desk::Desk;
 use axum::body::Bytes;
 use metrics_exporter_prometheus::{PrometheusBuilder, PrometheusHandle, PrometheusRecorder};
@@ -16,6 +17,10 @@ const FRESH: Duration = Duration::from_secs(1);
 
 /// A series that was not published for so long is gone: its topic was deleted.
 const IDLE: Duration = Duration::from_secs(60);
+
+const LAG: &str = "strandline_consumer_lag";
+/// Clients choose group names, so their series need a bound.
+const LAG_SERIES_MAX: usize = 10_000;
 
 /// Reads the series of one store.
 pub struct Scrape {
@@ -52,7 +57,16 @@ impl Scrape {
     pub fn read(&self, desk: &Desk) -> Bytes {
         let Ok(text) = self.last.read(|| {
             let mut publisher = self.publisher.lock().unwrap_or_else(PoisonError::into_inner);
-            metrics::with_local_recorder(&self.recorder, || publisher.publish(&desk.store, desk.sweeper.as_deref()));
+            metrics::with_local_recorder(&self.recorder, || {
+                publisher.publish(&desk.store, desk.sweeper.as_deref());
+                metrics::describe_gauge!(LAG, "Offsets that a consumer group has yet to read in a partition.");
+                for ConsumerLag { group, topic, partition, lag, .. } in
+                    desk.consumers().into_iter().take(LAG_SERIES_MAX)
+                {
+                    metrics::gauge!(LAG, "group" => group, "topic" => topic, "partition" => partition.to_string())
+                        .set(lag as f64);
+                }
+            });
             self.handle.run_upkeep();
             Ok::<_, Infallible>(Bytes::from(self.handle.render()))
         });

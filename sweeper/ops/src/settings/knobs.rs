@@ -2,6 +2,7 @@
 
 use super::Settings;
 use super::knob::Knob;
+use super::value::AgeOrOff;
 use super::value::{
     Absent, Bytes, BytesOrAuto, BytesOrOff, Count, CountOrAuto, Millis, MillisOrOff, Names, Switch, Time, TimeOrOff,
     Word,
@@ -78,6 +79,8 @@ pub const KNOBS: &[Knob] = &[
     knob!("audit_bytes", Bytes, config.audit_bytes, "audit log size"),
     knob!("host_fields", Names, config.host_fields, "policy fields defined by the application"),
     knob!("adopt_unknown", Switch, config.adopt_unknown, "open even if the manifest knows none of the data"),
+    knob!("retention.max_age_ms", AgeOrOff, retention.max_age_ms, "default retention time"),
+    knob!("retention.max_bytes", BytesOrOff, retention.max_bytes, "default retention size per log"),
     knob!("retention.interval", Time, passes.schedule.retention.interval, "time between retention passes"),
     knob!(
         "retention.segments_per_pass",

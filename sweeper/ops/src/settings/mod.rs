@@ -9,6 +9,7 @@ mod value;
 
 pub use knob::Knob;
 pub use knobs::KNOBS;
+pub(crate) use reload::Shown;
 pub use reload::{Reloaded, Turned};
 
 use crate::error::{Exit, OpsError};
@@ -17,6 +18,7 @@ use std::ffi::OsString;
 use std::fmt;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
+use strandline::policy::DefaultRetention;
 use strandline::{Config, Options};
 use strandline_sweeper::compact::CompactLimits;
 use strandline_sweeper::schedule::Schedule;
@@ -37,9 +39,6 @@ const DEADLINE_MIN: Duration = Duration::from_millis(100);
 
 /// The least age of an orphan: what is just being made is none.
 const ORPHAN_AGE_MIN: Duration = Duration::from_secs(60);
-
-/// The most bytes of a file that are read.
-const FILE_BYTES_MAX: u64 = 1 << 20;
 
 /// The source of a setting's value.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -71,6 +70,7 @@ pub struct Settings {
     write_back_bytes: Option<usize>,
     spare_max_age: Duration,
     erase_within: Option<Duration>,
+    retention: DefaultRetention,
     /// When passes are made, and what each may do. Scrubbing and compaction are here even where they are off: see [`Settings::schedule`].
     pub(crate) passes: Passes,
     origins: BTreeMap<&'static str, Origin>,
@@ -106,6 +106,7 @@ impl Settings {
             write_back_bytes: None,
             spare_max_age: Duration::from_secs(300),
             erase_within: None,
+            retention: DefaultRetention::default(),
             passes,
             origins: BTreeMap::new(),
         }
@@ -189,7 +190,7 @@ impl Settings {
     fn set(&mut self, name: &str, text: &str, origin: Origin) -> Result<(), OpsError> {
         let knob = KNOBS.iter().find(|knob| knob.name == name);
         let knob = knob.ok_or_else(|| unknown(name, KNOBS.iter().map(|knob| knob.name.to_owned())))?;
-        (knob.set)(self, text).map_err(|wanted| refused(format!("{name} = {text:?} ({origin}): {wanted}")))?;
+        (knob.set)(self, text.trim()).map_err(|wanted| refused(format!("{name} = {text:?} ({origin}): {wanted}")))?;
         self.origins.insert(knob.name, origin);
         Ok(())
     }
@@ -200,9 +201,33 @@ impl Settings {
         self.origins.get(knob.name).unwrap_or(&Origin::Default)
     }
 
+    pub(crate) fn origin_of(&self, name: &str) -> Option<&Origin> {
+        self.origins.get(name)
+    }
+
+    /// The configured retention.
+    #[must_use]
+    pub fn retention(&self) -> DefaultRetention {
+        self.retention
+    }
+
+    /// Takes from `fallback` what neither the file nor the environment has set.
+    #[must_use]
+    pub fn or_retention(mut self, fallback: DefaultRetention) -> Settings {
+        let configured = std::mem::replace(&mut self.retention, fallback);
+        if self.origins.contains_key("retention.max_age_ms") {
+            self.retention.max_age_ms = configured.max_age_ms;
+        }
+        if self.origins.contains_key("retention.max_bytes") {
+            self.retention.max_bytes = configured.max_bytes;
+        }
+        self
+    }
+
     /// Returns all store settings, for [`Store::open_with`](strandline::Store::open_with).
     pub fn options(&self) -> Options {
-        let mut options = Options::new(self.config.clone()).spare_max_age(self.spare_max_age);
+        let mut options =
+            Options::new(self.config.clone()).spare_max_age(self.spare_max_age).default_retention(self.retention);
         if let Some(delay) = self.erase_within {
             options = options.erase_within(delay);
         }
@@ -241,11 +266,7 @@ fn unknown(name: &str, known: impl Iterator<Item = String>) -> OpsError {
 /// The names and values of a file. Those of a table stand behind its name and a point.
 fn read_file(path: &Path) -> Result<Vec<(String, String)>, OpsError> {
     let failed = |why: String| refused(format!("{} cannot be read: {why}", path.display()));
-    let length = std::fs::metadata(path).map_err(|error| failed(error.to_string()))?.len();
-    if length > FILE_BYTES_MAX {
-        return Err(failed(format!("its size of {length} bytes exceeds the limit of {FILE_BYTES_MAX}")));
-    }
-    let text = std::fs::read_to_string(path).map_err(|error| failed(error.to_string()))?;
+    let text = crate::startup::read_text(path).map_err(|error| failed(error.to_string()))?;
     let table: toml::Table = text.parse().map_err(|error: toml::de::Error| failed(error.to_string()))?;
     let mut found = Vec::new();
     for (name, value) in table {

@@ -4,6 +4,14 @@ use super::{KNOBS, Settings};
 use serde::Serialize;
 use std::fmt;
 
+#[derive(Serialize, serde::Deserialize)]
+pub(crate) struct Shown {
+    pub name: String,
+    pub value: String,
+    pub origin: String,
+    pub about: String,
+}
+
 /// A changed setting.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]
 pub struct Turned {
@@ -40,6 +48,42 @@ impl Settings {
             }
         }
         reloaded
+    }
+
+    /// Takes the values of an open store and its sweeper.
+    pub(crate) fn adopt(
+        &mut self,
+        config: &strandline::config::CheckedConfig,
+        schedule: strandline_sweeper::schedule::Schedule,
+        retention: strandline::policy::DefaultRetention,
+    ) {
+        (self.config, self.retention, self.erase_within, self.spare_max_age) =
+            ((**config).clone(), retention, config.erase_within(), config.spare_max_age());
+        (self.journal_bytes, self.write_back_bytes) = (config.journal_bytes(), Some(config.write_back_bytes()));
+        self.passes = super::Passes {
+            schedule,
+            scrubs: schedule.scrub.is_some(),
+            scrub: schedule.scrub.unwrap_or(self.passes.scrub),
+            compacts: schedule.compaction.is_some(),
+            compaction: schedule.compaction.unwrap_or(self.passes.compaction),
+        };
+    }
+
+    /// Every setting with its value and origin.
+    pub(crate) fn shown(&self) -> Vec<Shown> {
+        let defaults = Settings::new(&self.config.root);
+        KNOBS
+            .iter()
+            .map(|knob| {
+                let (value, origin) = (knob.value(self), self.origin(knob));
+                let origin = if *origin == super::Origin::Default && value != knob.value(&defaults) {
+                    "process".to_owned()
+                } else {
+                    origin.to_string()
+                };
+                Shown { name: knob.name.to_owned(), value, origin, about: knob.about.to_owned() }
+            })
+            .collect()
     }
 
     /// Takes over what applies by now. What waits for a restart is told again the next time.

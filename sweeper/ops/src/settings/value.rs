@@ -45,14 +45,10 @@ pub(super) struct Time;
 
 impl Time {
     pub(super) fn read(text: &str) -> Result<Duration, String> {
-        let micros = text.strip_suffix("us").and_then(|number| number.trim_end().parse().ok());
-        match micros {
-            Some(micros) => Ok(Duration::from_micros(micros)),
-            None if text != "0" && text.bytes().all(|byte| byte.is_ascii_digit()) => {
-                Err("missing unit: use us, ms, s, m, h, d or w, such as 30s".to_owned())
-            }
-            None => text::read_duration(text).map(Duration::from_millis),
+        if text != "0" && text.bytes().all(|byte| byte.is_ascii_digit()) {
+            return Err("missing unit: use us, ms, s, m, h, d or w, such as 30s".to_owned());
         }
+        text::read_time(text)
     }
 
     pub(super) fn show(value: &Duration) -> String {
@@ -85,7 +81,7 @@ macro_rules! optional {
 
         $(impl Absent<$type> for $name {
             fn read(text: &str) -> Result<Option<$type>, String> {
-                if text == $word { Ok(None) } else { $kind::read(text).map(Some).map_err(|why| format!("{why}; or {}", $word)) }
+                if text.eq_ignore_ascii_case($word) { Ok(None) } else { $kind::read(text).map(Some).map_err(|why| format!("{why}; or {}", $word)) }
             }
 
             fn show(value: &Option<$type>) -> String {
@@ -106,13 +102,31 @@ optional!(BytesOrAuto, "auto", Bytes, u64, usize);
 optional!(CountOrAuto, "auto", Count, usize);
 optional!(TimeOrOff, "off", Time, Duration);
 optional!(MillisOrOff, "off", Millis, u64);
+optional!(AgeOrOff, "off", Age, u64);
+
+/// Milliseconds in a setting whose name gives that unit, so a plain number is clear.
+struct Age;
+
+impl Age {
+    fn read(text: &str) -> Result<u64, String> {
+        text::read_duration(text)
+    }
+
+    fn show(value: &u64) -> String {
+        Millis::show(value)
+    }
+}
 
 /// Yes or no.
 pub(super) struct Switch;
 
 impl Switch {
     pub(super) fn read(text: &str) -> Result<bool, String> {
-        text.parse().map_err(|_| "expected true or false".to_owned())
+        match text.to_lowercase().as_str() {
+            "true" | "on" => Ok(true),
+            "false" | "off" => Ok(false),
+            _ => Err("expected true or false (or on or off)".to_owned()),
+        }
     }
 
     pub(super) fn show(value: &bool) -> String {
@@ -144,7 +158,7 @@ pub(super) trait Worded: Copy + PartialEq + 'static {
 impl Word {
     pub(super) fn read<T: Worded>(text: &str) -> Result<T, String> {
         let words = || T::WORDS.iter().map(|(word, _)| *word).collect::<Vec<_>>().join(", ");
-        let found = T::WORDS.iter().find(|(word, _)| *word == text);
+        let found = T::WORDS.iter().find(|(word, _)| word.eq_ignore_ascii_case(text));
         found.map(|(_, value)| *value).ok_or_else(|| format!("expected one of {}", words()))
     }
 

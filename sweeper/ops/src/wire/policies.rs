@@ -1,5 +1,6 @@
 //! Policies: their definitions, who is bound to them, and what applies to a topic.
 
+use crate::text::escaped;
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 use std::fmt;
@@ -53,7 +54,7 @@ fn fields(f: &mut fmt::Formatter<'_>, fields: &Fields) -> fmt::Result {
 pub(crate) fn field_text(value: &FieldValue) -> String {
     match value {
         FieldValue::Off => "off".to_owned(),
-        FieldValue::Text(text) => text.clone(),
+        FieldValue::Text(text) => escaped(text),
         value => value.to_string(),
     }
 }
@@ -78,7 +79,7 @@ pub struct Field {
     pub field: String,
     /// Effective value; `None` means off.
     pub value: Option<Applied>,
-    /// Source of the value: `policy`, `global` or `unresolved_backstop`.
+    /// Source of the value: `policy`, `global`, `unresolved_backstop`, or the file or variable that configures it.
     pub origin: String,
 }
 
@@ -98,7 +99,7 @@ impl fmt::Display for Field {
         match value {
             None => writeln!(f, "{field}\toff\t({origin})"),
             Some(Applied::Number(number)) => writeln!(f, "{field}\t{number}\t({origin})"),
-            Some(Applied::Text(text)) => writeln!(f, "{field}\t{text}\t({origin})"),
+            Some(Applied::Text(text)) => writeln!(f, "{field}\t{}\t({origin})", escaped(text)),
         }
     }
 }

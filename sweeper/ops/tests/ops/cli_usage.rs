@@ -1,10 +1,8 @@
 //! What is said and how: help, configuration, completions, the manual page, the socket of a process that serves.
 
 use crate::common::{Place, run};
-use clap::CommandFactory;
 use std::io::{Read, Write};
 use std::os::unix::net::UnixListener;
-use strandline_ops::cli::Cli;
 use strandline_ops::settings::{KNOBS, Settings};
 use strandline_sweeper::series::SERIES;
 
@@ -15,7 +13,7 @@ fn every_help_has_an_example() {
         assert!(command.is_hide_set() || help.contains("Example:\n"), "{} has none", command.get_name());
         command.get_subcommands().filter(|below| below.get_name() != "help").for_each(check);
     }
-    let cli = Cli::command();
+    let cli = strandline_ops::commands::syntax();
     cli.clone().debug_assert();
     check(&cli);
 }

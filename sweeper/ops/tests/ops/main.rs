@@ -12,6 +12,8 @@ mod corruption;
 mod dashboard;
 mod http;
 mod journal;
+mod kafka;
+mod live;
 mod metrics;
 mod operations;
 mod parameters;

@@ -53,6 +53,17 @@ pub fn with_gaps<'a>(base: u64, records: impl IntoIterator<Item = (u32, Written<
     batch
 }
 
+/// A control batch that takes the offsets `base..=base + last`. Its one record, at `base`, is a commit marker of no
+/// transaction, which clients skip.
+#[must_use]
+pub fn filler(base: i64, last: u32) -> Vec<u8> {
+    let marker: Written<'_> = (None, Some(&[0, 0, 0, 1]), Some(&[0; 6]), &[]);
+    let mut batch = with_gaps(base.cast_unsigned(), [(0, marker)], Some(last));
+    batch[22] |= 0x20;
+    sum_up(&mut batch);
+    batch
+}
+
 fn put_field(record: &mut Vec<u8>, field: Option<&[u8]>) {
     put(record, field.map_or(-1, |field| field.len() as i64));
     record.extend_from_slice(field.unwrap_or_default());

@@ -1,6 +1,6 @@
 //! Lets compaction read and rewrite Kafka batches.
 
-use super::batch::{BatchHeader, HEADER_BYTES, sum_up};
+use super::batch::{HEADER_BYTES, sum_up};
 use super::codec;
 use super::entry::Entries;
 use strandline::{BatchLayout, Codec, StoredRecord};
@@ -14,25 +14,22 @@ pub struct KafkaLayout;
 
 impl BatchLayout for KafkaLayout {
     fn sift(&self, payload: &[u8], packed: Codec, keeps: &mut dyn FnMut(&StoredRecord<'_>) -> bool) -> Option<Vec<u8>> {
-        let header = BatchHeader::read(payload).ok()?;
-        let (front, records) = payload.split_at_checked(HEADER_BYTES)?;
-        let records = codec::unpack(packed, records, UNPACKED_BYTES_MAX)?;
-        // Before anything is asked: a batch that reads only half stays whole.
-        let entries = || Entries::new(&records, header.records, header.base_time_ms);
-        if !entries().all(|entry| entry.is_some()) {
-            return None;
-        }
-        let (mut left, mut count) = (Vec::new(), 0_i32);
-        for (entry, place) in entries().flatten() {
-            let time_ms = Some(entry.time_ms).filter(|time_ms| *time_ms >= 0);
+        // Whether a transaction's records count is not known here.
+        let (header, records) = super::decompress(payload)
+            .filter(|(header, _)| header.codec == packed && !header.transactional && !header.control)?;
+        let (front, append_time_ms) = (payload.get(..HEADER_BYTES)?, super::batch::append_time_ms(payload));
+        let (mut left, mut count, mut time_max_ms) = (Vec::new(), 0_i32, None);
+        for (entry, place) in Entries::new(&records, header.records, header.base_time_ms).flatten() {
+            let time_ms = append_time_ms.or(Some(entry.time_ms)).filter(|time_ms| *time_ms >= 0);
             if keeps(&StoredRecord::of_a_host(entry.delta, time_ms, entry.key, entry.value)) {
                 left.extend_from_slice(records.get(place)?);
-                count += 1;
+                (count, time_max_ms) = (count + 1, time_ms.max(time_max_ms));
             }
         }
         // The offsets that the batch takes stay what they were, and so does its last one.
         let mut batch = [front, &codec::pack(packed, left)?].concat();
         batch.get_mut(57..HEADER_BYTES)?.copy_from_slice(&count.to_be_bytes());
+        batch.get_mut(35..43)?.copy_from_slice(&time_max_ms.unwrap_or(-1).to_be_bytes());
         sum_up(&mut batch);
         Some(batch)
     }
@@ -59,7 +56,7 @@ mod tests {
     fn what_stays_of_a_batch_is_a_batch_with_the_same_offsets() {
         for packed in [Codec::None, Codec::Gzip, Codec::Snappy, Codec::Lz4, Codec::Zstd] {
             let left = KafkaLayout.sift(&batch(packed), packed, &mut |record| record.offset.0 >= 2).expect("read");
-            let header = BatchHeader::read(&left).expect("a batch");
+            let header = crate::kafka::BatchHeader::read(&left).expect("a batch");
             assert_eq!((header.base, header.last, header.records, header.codec), (40, 3, 2, packed));
             let records = codec::unpack(packed, &left[HEADER_BYTES..], 1_000).expect("unpacked");
             let deltas: Vec<_> = Entries::new(&records, 2, 0).flatten().map(|(entry, _)| entry.delta).collect();

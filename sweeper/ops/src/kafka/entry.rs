@@ -48,6 +48,14 @@ impl<'a> Entries<'a> {
     }
 }
 
+/// The headers of the record in one of the ranges that [`Entries`] yields.
+#[must_use]
+pub fn headers(mut bytes: &[u8]) -> Option<Vec<strandline::Header<'_>>> {
+    let record = &mut field(&mut bytes)??.get(1..)?;
+    let _time_offset_key_value = (take(record)?, take(record)?, field(record)?, field(record)?);
+    (0..take(record)?).map(|_| Some(strandline::Header { name: field(record)??, value: field(record)? })).collect()
+}
+
 /// Bytes behind their length, of which -1 says that they are absent. `None` when they run out.
 fn field<'a>(from: &mut &'a [u8]) -> Option<Option<&'a [u8]>> {
     let length = take(from)?;

@@ -21,15 +21,25 @@ pub struct Seen {
 /// # Errors
 /// [`RecordError::Records`].
 pub fn look(batch: &[u8], header: &BatchHeader) -> Result<Seen, RecordError> {
-    let mut records = Cow::Borrowed(batch.get(HEADER_BYTES..).unwrap_or_default());
-    if header.codec != Codec::None {
-        records = codec::unpack(header.codec, &records, UNPACKED_BYTES_MAX).ok_or(RecordError::Records)?.into();
+    scan(&records(batch, header)?, header).map(|(seen, _)| seen)
+}
+
+pub(super) fn records<'a>(batch: &'a [u8], header: &BatchHeader) -> Result<Cow<'a, [u8]>, RecordError> {
+    let stored = batch.get(HEADER_BYTES..).unwrap_or_default();
+    if header.codec == Codec::None {
+        return Ok(stored.into());
     }
-    let mut seen = Seen::default();
-    for (place, entry) in Entries::new(&records, header.records, header.base_time_ms).enumerate() {
+    codec::unpack(header.codec, stored, UNPACKED_BYTES_MAX).map(Cow::from).ok_or(RecordError::Records)
+}
+
+/// Also returns the largest timestamp.
+pub(super) fn scan(records: &[u8], header: &BatchHeader) -> Result<(Seen, i64), RecordError> {
+    let (mut seen, mut time_max_ms) = (Seen::default(), -1);
+    for (place, entry) in Entries::new(records, header.records, header.base_time_ms).enumerate() {
         let (entry, _) = entry.filter(|(entry, _)| entry.delta as usize == place).ok_or(RecordError::Records)?;
         seen.keyless |= entry.key.is_none();
         seen.tombstones |= entry.value.is_none();
+        time_max_ms = entry.time_ms.max(time_max_ms);
     }
-    Ok(seen)
+    Ok((seen, time_max_ms))
 }

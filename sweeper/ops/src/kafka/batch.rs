@@ -6,7 +6,7 @@ use strandline::Codec;
 pub const HEADER_BYTES: usize = 61;
 
 /// Where the part begins that the batch's checksum covers.
-const CHECKED_FROM: usize = 21;
+pub(super) const CHECKED_FROM: usize = 21;
 
 /// What stands before the length of a batch and in it.
 const LENGTH_BYTES: usize = 12;
@@ -15,6 +15,7 @@ const LENGTH_BYTES: usize = 12;
 const CODEC_BITS: i16 = 0x07;
 const TRANSACTIONAL: i16 = 0x10;
 const CONTROL: i16 = 0x20;
+pub(super) const LOG_APPEND_TIME: i16 = 0x08;
 
 /// Why a record batch is invalid.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
@@ -151,6 +152,12 @@ impl BatchHeader {
         }
         Ok(header)
     }
+}
+
+/// The timestamp of all records of a batch that the broker has stamped.
+#[must_use]
+pub fn append_time_ms(batch: &[u8]) -> Option<i64> {
+    (i16::from_be_bytes(at(batch, CHECKED_FROM)) & LOG_APPEND_TIME != 0).then(|| i64::from_be_bytes(at(batch, 35)))
 }
 
 /// Sets the base offset and zeroes the leader epoch. The checksum covers neither.

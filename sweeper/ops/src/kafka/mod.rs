@@ -4,10 +4,12 @@ pub mod batch;
 pub mod codec;
 pub mod entry;
 pub mod layout;
+mod normalize;
 pub mod own;
 mod seen;
 mod varint;
 
 pub use batch::{BatchHeader, HEADER_BYTES, RecordError};
 pub use entry::{Entries, Entry};
+pub use normalize::{decompress, normalize};
 pub use seen::{Seen, look};

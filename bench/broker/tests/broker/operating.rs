@@ -1,0 +1,149 @@
+//! The broker process: short topic times, HTTP, reloads and restarts.
+
+use crate::common::*;
+use kafka_protocol::messages::offset_commit_request::{OffsetCommitRequestPartition, OffsetCommitRequestTopic};
+use kafka_protocol::messages::{FindCoordinatorRequest, OffsetCommitRequest};
+use rustix::process::{Pid, Signal, kill_process};
+use std::io::{BufRead, BufReader, Read, Write};
+use std::os::unix::fs::{MetadataExt, PermissionsExt};
+use std::path::Path;
+use std::process::{Child, Command, Stdio};
+use std::time::{Duration, Instant};
+use strandline_broker::client::Client;
+use strandline_broker::record::{Entries, decompress, own};
+
+struct Process {
+    child: Child,
+    addresses: Vec<String>,
+}
+
+impl Process {
+    fn start(place: &Path, listen: &str) -> Process {
+        std::fs::write(place.join("store.toml"), "").expect("written");
+        let mut command = Command::new(env!("CARGO_BIN_EXE_strandline-broker"));
+        command.env_clear().current_dir(place).args(["--config", "store.toml", "--listen", listen]);
+        let mut child = command
+            .args(["--admin-listen", "127.0.0.1:0", "--http-listen", "127.0.0.1:0"])
+            .stdout(Stdio::piped())
+            .spawn()
+            .expect("started");
+        let addresses = BufReader::new(child.stdout.take().expect("a pipe")).lines().take(3).flatten().collect();
+        Process { child, addresses }
+    }
+
+    fn client(&self) -> Client {
+        Client::connect(self.addresses[0].parse().expect("an address")).expect("connected")
+    }
+
+    fn get(&self, path: &str) -> String {
+        let (address, token) = self.addresses[2].trim_start_matches("http://").split_once("/#token=").expect("a URL");
+        let (mut stream, mut response) = (std::net::TcpStream::connect(address).expect("connected"), String::new());
+        write!(stream, "GET {path} HTTP/1.0\r\nauthorization: Bearer {token}\r\n\r\n").expect("sent");
+        stream.read_to_string(&mut response).expect("a response");
+        response
+    }
+}
+
+impl Drop for Process {
+    fn drop(&mut self) {
+        let _ = self.child.kill().and_then(|()| self.child.wait());
+    }
+}
+
+/// Gives up before the sweeper's regular pass.
+#[track_caller]
+fn until(mut is_done: impl FnMut() -> bool) {
+    let started = Instant::now();
+    while !is_done() {
+        assert!(started.elapsed() < Duration::from_secs(45), "timed out");
+        std::thread::sleep(Duration::from_millis(200));
+    }
+}
+
+fn a1_b1_a2_b_null() -> Vec<u8> {
+    let records = [(b"a", Some(&b"1"[..])), (b"b", Some(b"1")), (b"a", Some(b"2")), (b"b", None)];
+    own::batch(0, records.into_iter().zip(0..).map(|((key, value), ms)| (Some(ms), Some(&key[..]), value, &[][..])))
+}
+
+#[test]
+fn topic_configs_alone_make_quiet_topics_expire_and_compact() {
+    let place = tempfile::tempdir().expect("a directory");
+    let broker = Process::start(place.path(), "127.0.0.1:0");
+    let client = &mut broker.client();
+    let compacted = |trigger| vec![("cleanup.policy", "compact"), ("delete.retention.ms", "100"), (trigger, "100")];
+    for (topic, configs) in [
+        ("kept", vec![]),
+        ("expires", vec![("retention.ms", "500")]),
+        ("rolls", compacted("segment.ms")),
+        ("lags", compacted("max.compaction.lag.ms")),
+    ] {
+        assert_eq!((create(client, topic, 1, &configs), produce(client, topic, a1_b1_a2_b_null()).error_code), (0, 0));
+    }
+    until(|| fetch(client, "expires", 4).log_start_offset == 4);
+    for topic in ["rolls", "lags"] {
+        until(|| {
+            let batch = fetch(client, topic, 0).records.expect("records");
+            let (header, records) = decompress(&batch).expect("one batch");
+            header.time_max_ms == 2
+                && Entries::new(&records, header.records, 0).flatten().map(|(entry, _)| entry.delta).eq([2])
+        });
+    }
+    assert_eq!(fetch(client, "kept", 0).records.expect("records"), a1_b1_a2_b_null());
+}
+
+#[test]
+fn http_shows_consumer_lag_and_what_sighup_reloaded() {
+    let place = tempfile::tempdir().expect("a directory");
+    let broker = Process::start(place.path(), "127.0.0.1:0");
+    let client = &mut broker.client();
+    assert_eq!((create(client, "t", 1, &[]), produce(client, "t", a1_b1_a2_b_null()).error_code), (0, 0));
+    client.ask(2, &FindCoordinatorRequest::default().with_key(text("g"))).expect("a response");
+    let topic = OffsetCommitRequestTopic::default()
+        .with_name(name("t"))
+        .with_partitions(vec![OffsetCommitRequestPartition::default().with_committed_offset(1)]);
+    client
+        .ask(7, &OffsetCommitRequest::default().with_group_id(text("g").into()).with_topics(vec![topic]))
+        .expect("a response");
+    assert!(broker.get("/metrics").contains(r#"strandline_consumer_lag{group="g",topic="t",partition="0"} 3"#));
+    assert!(broker.get("/overview").contains(r#""committed":1,"lag":3"#));
+
+    std::fs::write(place.path().join("store.toml"), "shards = 2\n[retention]\nmax_age_ms = 500").expect("written");
+    kill_process(Pid::from_child(&broker.child), Signal::HUP).expect("signalled");
+    until(|| fetch(client, "t", 4).log_start_offset == 4);
+    let config = broker.get("/config");
+    assert!(
+        config.contains(r#""value":"500ms","origin":"store.toml""#) && config.contains(r#""shards","value":"1""#),
+        "{config}"
+    );
+}
+
+#[test]
+fn a_restart_waits_for_its_port() {
+    let place = tempfile::tempdir().expect("a directory");
+    let lingering = std::net::TcpListener::bind("127.0.0.1:0").expect("a port");
+    let address = lingering.local_addr().expect("an address").to_string();
+    std::thread::spawn(move || {
+        std::thread::sleep(Duration::from_millis(500));
+        drop(lingering);
+    });
+    (0..3).for_each(|_| assert_eq!(Process::start(place.path(), &address).addresses.first(), Some(&address)));
+}
+
+#[test]
+fn a_users_file_may_have_stray_white_space_and_be_a_systemd_credential() {
+    let users = strandline_broker::users::Users::parse(
+        b"ann high tide at noon \r\nbo  low tide at night\rcy slack water at six\r",
+    )
+    .expect("users");
+    for plain in
+        ["\0ann\0high tide at noon", "\0ann\0high tide at noon ", "\0bo\0low tide at night", "\0cy\0slack water at six"]
+    {
+        assert!(users.known_by(plain.as_bytes()).is_some(), "{plain:?}");
+    }
+    let file = tempfile::NamedTempFile::new().expect("a file");
+    file.as_file().set_permissions(PermissionsExt::from_mode(0o440)).expect("set");
+    assert_eq!(
+        strandline_broker::secrets::read(file.path()).is_ok(),
+        file.as_file().metadata().expect("metadata").gid() == 0
+    );
+}

@@ -1,0 +1,54 @@
+//! `orphans confirm`: lets the running sweeper past its circuit breaker.
+
+use crate::client::Client;
+use crate::desk::Braked;
+use crate::error::{Exit, OpsError};
+use crate::print::{print_json, print_text};
+use crate::text::escaped;
+use crate::wire::Done;
+use clap::Args;
+use std::io::{IsTerminal, stdin};
+use std::path::Path;
+
+/// List the directories that the mass-deletion guard holds, and confirm that they are orphans.
+#[derive(Args)]
+#[command(after_help = "Example:\n  strandline orphans confirm")]
+pub(super) struct Confirm {
+    /// Do not ask. Required without a terminal.
+    #[arg(long, short)]
+    yes: bool,
+}
+
+impl Confirm {
+    pub(super) fn run(&self, root: &Path, as_json: bool) -> Result<Exit, OpsError> {
+        crate::reach::check_store(root)?;
+        let refused = |code, message: &str| OpsError::new(Exit::Refused, code, message);
+        let client = Client::find(root).ok_or_else(|| {
+            refused("not_running", "only a running sweeper holds orphans: start the broker or `strandline serve`")
+        })?;
+        let Braked { directories, digest } = client.call("GET /orphans/confirm", &())?;
+        if directories.is_empty() {
+            return Err(refused("nothing_held", "no directories are waiting for confirmation"));
+        }
+        directories
+            .iter()
+            .filter(|_| !as_json || stdin().is_terminal())
+            .for_each(|name| eprintln!("{}", escaped(name)));
+        if !self.yes && !agrees(directories.len()) {
+            return Err(refused("cancelled", "nothing was confirmed: answer yes, or pass --yes"));
+        }
+        let done: Done = client.call("POST /orphans/confirm", &serde_json::json!({ "digest": digest }))?;
+        if as_json { print_json(&done) } else { print_text(&done.to_string()) }.map(|()| Exit::Well)
+    }
+}
+
+fn agrees(count: usize) -> bool {
+    stdin().is_terminal() && {
+        eprint!("Quarantine and later delete these {count} directories? [y/N] ");
+        stdin()
+            .lines()
+            .next()
+            .and_then(Result::ok)
+            .is_some_and(|reply| matches!(reply.trim().to_lowercase().as_str(), "y" | "yes"))
+    }
+}

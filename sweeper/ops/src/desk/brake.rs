@@ -1,0 +1,67 @@
+//! The orphan sweep's circuit breaker: what it holds, and the operator's confirmation.
+
+use super::Desk;
+use crate::error::{Exit, OpsError};
+use crate::text::count;
+use crate::wire::Done;
+use serde::{Deserialize, Serialize};
+use sha2::{Digest, Sha256};
+use strandline_sweeper::orphans::OrphanReport;
+
+/// The directories that wait for confirmation.
+#[derive(Serialize, Deserialize)]
+pub(crate) struct Braked {
+    pub directories: Vec<String>,
+    /// Identifies this list, so that a confirmation covers only what the operator saw.
+    pub digest: String,
+}
+
+impl Braked {
+    fn of(report: Option<&OrphanReport>) -> Braked {
+        let mut directories: Vec<_> =
+            report.into_iter().flat_map(OrphanReport::braked).map(|held| held.name.to_string()).collect();
+        directories.sort();
+        let digest = Sha256::digest(directories.join("/")).iter().map(|byte| format!("{byte:02x}")).collect();
+        Braked { directories, digest }
+    }
+}
+
+impl Desk {
+    fn orphan_report(&self) -> Option<OrphanReport> {
+        self.sweeper.as_ref()?.orphans()?.health().last_report
+    }
+
+    pub(crate) fn braked(&self) -> Braked {
+        Braked::of(self.orphan_report().as_ref())
+    }
+
+    pub(crate) fn confirm_orphans(&self, digest: &str, actor: &str) -> Result<Done, OpsError> {
+        let report = self.orphan_report();
+        let braked = Braked::of(report.as_ref());
+        let Some((sweeper, report)) = self.sweeper.as_ref().zip(report).filter(|_| braked.digest == digest) else {
+            return Err(OpsError::new(
+                Exit::Refused,
+                "orphans_changed",
+                "the list of held directories has changed: review it again",
+            ));
+        };
+        self.store.audit_orphans("orphans_confirmed", actor, &braked.directories, None);
+        sweeper.confirm_orphans(report.braked());
+        let confirmed = count(braked.directories.len() as u64, "directory");
+        Ok(super::done(format!("{confirmed} confirmed; orphans.mode and orphans.removals_per_pass still apply"), None))
+    }
+
+    pub(crate) fn orphan_warnings(&self, quarantined: usize) -> Vec<String> {
+        let brake = self
+            .orphan_report()
+            .and_then(|report| report.brake)
+            .map(|brake| format!("orphans: {brake} with `strandline orphans confirm`"));
+        let held = (quarantined > 0).then(|| {
+            format!(
+                "orphans: {} in quarantine, awaiting deletion: see `strandline orphans list`",
+                count(quarantined as u64, "directory")
+            )
+        });
+        brake.into_iter().chain(held).collect()
+    }
+}

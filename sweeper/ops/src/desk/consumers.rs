@@ -1,0 +1,58 @@
+//! Consumer lag, which the application reports.
+
+use super::Desk;
+use serde::Serialize;
+use std::sync::{Arc, Mutex, PoisonError};
+
+/// How far a consumer group is behind in one partition.
+#[derive(Clone, Debug, Serialize)]
+pub struct ConsumerLag {
+    pub(crate) group: String,
+    pub(crate) topic: String,
+    pub(crate) partition: u32,
+    committed: u64,
+    pub(crate) lag: u64,
+}
+
+impl ConsumerLag {
+    /// `committed` is the next offset that the group will read. Expired offsets do not count as lag.
+    #[must_use]
+    pub fn new(group: &str, log: &strandline::Log, committed: u64) -> ConsumerLag {
+        let lag = log.high_watermark().unwrap_or(log.latest()).0.saturating_sub(committed.max(log.earliest().0));
+        ConsumerLag {
+            group: group.to_owned(),
+            topic: crate::topic_text::show(&log.id().topic),
+            partition: log.id().range.get(),
+            committed,
+            lag,
+        }
+    }
+}
+
+#[derive(Clone)]
+pub(super) struct LagSource(Arc<Mutex<dyn FnMut() -> Vec<ConsumerLag> + Send>>);
+
+impl std::fmt::Debug for LagSource {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.write_str("LagSource")
+    }
+}
+
+impl Desk {
+    /// Sets where the dashboard, the metrics and `GET /consumers` get consumer lag from.
+    #[must_use]
+    pub fn with_consumers(self, source: impl FnMut() -> Vec<ConsumerLag> + Send + 'static) -> Desk {
+        Desk { consumers: Some(LagSource(Arc::new(Mutex::new(source)))), ..self }
+    }
+
+    /// The largest lag first.
+    pub(crate) fn consumers(&self) -> Vec<ConsumerLag> {
+        let mut lags = self
+            .consumers
+            .as_ref()
+            .map(|source| source.0.lock().unwrap_or_else(PoisonError::into_inner)())
+            .unwrap_or_default();
+        lags.sort_by(|one, other| other.lag.cmp(&one.lag).then_with(|| one.group.cmp(&other.group)));
+        lags
+    }
+}

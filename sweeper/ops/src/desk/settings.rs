@@ -1,0 +1,53 @@
+//! The settings that the process runs with, and their reload.
+
+use super::Desk;
+use crate::error::OpsError;
+use crate::settings::{Reloaded, Settings, Turned};
+use std::sync::{MutexGuard, PoisonError};
+use strandline::{Audited, Deed};
+
+impl Desk {
+    /// Records the settings that the store was opened with, for `config show` and [`Desk::reload`].
+    #[must_use]
+    pub fn with_settings(self, settings: Settings) -> Desk {
+        *self.settings() = Some(settings);
+        self
+    }
+
+    pub(crate) fn settings(&self) -> MutexGuard<'_, Option<Settings>> {
+        self.settings.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// The settings in effect, including limits that the engine chose or lowered at open.
+    pub(crate) fn running_settings(&self) -> Settings {
+        let config = self.store.config();
+        let mut settings = self.settings().clone().unwrap_or_else(|| Settings::new(&config.root));
+        settings.adopt(config, self.schedule(), self.store.policies().default_retention());
+        settings
+    }
+
+    /// Applies what can change while the store is open, as on SIGHUP, and audits that. Blocks.
+    ///
+    /// # Errors
+    /// That of `load`. Nothing has changed then.
+    pub fn reload(&self, load: impl FnOnce() -> Result<Settings, OpsError>) -> Result<Reloaded, OpsError> {
+        let apply = || {
+            let (next, running, mut current) = (load()?, self.running_settings(), self.settings());
+            let current = current.get_or_insert(running);
+            let changes = current.turned(&next);
+            self.store.policies().set_default_retention(next.retention());
+            self.sweeper.iter().for_each(|sweeper| sweeper.reschedule(next.schedule()));
+            current.take(&changes, &next);
+            Ok::<_, OpsError>(changes)
+        };
+        let entry = |change: &Turned| (change.name.to_owned(), change.to.clone());
+        let deed = |reloaded: Option<&Reloaded>| Deed::ConfigurationReloaded {
+            settings: reloaded.iter().flat_map(|reloaded| &reloaded.applied).map(entry).collect(),
+        };
+        let Audited { done, unaudited } = self.store.audited(&crate::reach::actor("sighup"), apply, deed)?;
+        if let Some(error) = unaudited {
+            tracing::warn!(%error, "cannot record the configuration reload in the audit log");
+        }
+        Ok(done)
+    }
+}

@@ -1,0 +1,53 @@
+//! Converts a producer's batch to the form that is stored, and opens stored batches.
+
+use super::batch::{CHECKED_FROM, LOG_APPEND_TIME, at, place, sum_up};
+use super::{BatchHeader, Entries, HEADER_BYTES, RecordError, Seen, codec, seen};
+use std::borrow::Cow;
+use strandline::Codec;
+
+/// Validates a batch's records and recomputes the header fields that a broker must not trust: base offset, leader epoch,
+/// attributes and maximum timestamp. Converts it to `codec`, and stamps it with `append_time_ms` if that is given.
+///
+/// # Errors
+/// [`RecordError::Records`].
+pub fn normalize(
+    batch: &[u8],
+    header: &BatchHeader,
+    codec: Codec,
+    append_time_ms: Option<i64>,
+) -> Result<(Vec<u8>, Seen), RecordError> {
+    let (records, front) = (seen::records(batch, header)?, batch.get(..HEADER_BYTES).ok_or(RecordError::Records)?);
+    let (seen, time_max_ms) = seen::scan(&records, header)?;
+    let mut stored = if codec == header.codec {
+        batch.to_vec()
+    } else {
+        [front, &codec::pack(codec, records.into_owned()).ok_or(RecordError::Records)?].concat()
+    };
+    let codec_bits = match codec {
+        Codec::None => 0,
+        Codec::Gzip => 1,
+        Codec::Snappy => 2,
+        Codec::Lz4 => 3,
+        Codec::Zstd => 4,
+    };
+    stored[CHECKED_FROM..][..2]
+        .copy_from_slice(&(codec_bits | append_time_ms.map_or(0, |_| LOG_APPEND_TIME)).to_be_bytes());
+    stored[35..43].copy_from_slice(&append_time_ms.unwrap_or(time_max_ms).to_be_bytes());
+    if !stored.starts_with(front) {
+        sum_up(&mut stored);
+    }
+    place(&mut stored, 0);
+    Ok((stored, seen))
+}
+
+/// The header and decompressed records of a payload, if it is a well-formed Kafka batch with a valid checksum.
+#[must_use]
+pub fn decompress(payload: &[u8]) -> Option<(BatchHeader, Cow<'_, [u8]>)> {
+    let header = BatchHeader::read(payload)
+        .ok()
+        .filter(|_| u32::from_be_bytes(at(payload, 17)) == crc32c::crc32c(&payload[CHECKED_FROM..]))?;
+    let records = seen::records(payload, &header).ok()?;
+    Entries::new(&records, header.records, header.base_time_ms)
+        .all(|entry| entry.is_some())
+        .then_some((header, records))
+}

@@ -1,0 +1,70 @@
+//! What a server needs before it opens its store: small files, tokens, and who holds the lock.
+
+use crate::error::{Exit, OpsError};
+use crate::http::{Access, Budget};
+use std::io::{self, Read};
+use std::os::unix::fs::MetadataExt;
+use std::path::Path;
+
+const FILE_BYTES_MAX: u64 = 1 << 20;
+const WRITABLE: &str = "the file is writable by other users, who could add tokens: run chmod go-w on it";
+
+/// The limit applies to what is read, since devices and pipes have no size.
+pub(crate) fn read_text(path: &Path) -> io::Result<String> {
+    let mut bytes = Vec::new();
+    if std::fs::File::open(path)?.take(FILE_BYTES_MAX + 1).read_to_end(&mut bytes)? as u64 > FILE_BYTES_MAX {
+        return Err(io::Error::other(format!("its size exceeds the limit of {FILE_BYTES_MAX} bytes")));
+    }
+    String::from_utf8(bytes).map_err(io::Error::other)
+}
+
+/// Reads a token file.
+///
+/// # Errors
+/// It is unreadable, too large or malformed.
+pub fn read_tokens(file: &Path) -> Result<Access, OpsError> {
+    if is_writable_by_others(file) {
+        tracing::warn!("--tokens {}: {WRITABLE}", file.display());
+    }
+    Access::parse(&read_text(file).map_err(|error| bad_tokens(file, error))?, Budget::default())
+        .map_err(|error| bad_tokens(file, error))
+}
+
+pub(crate) fn read_protected_tokens(file: &Path) -> Result<Access, OpsError> {
+    if is_writable_by_others(file) {
+        return Err(bad_tokens(file, WRITABLE));
+    }
+    read_tokens(file)
+}
+
+fn is_writable_by_others(file: &Path) -> bool {
+    std::fs::metadata(file).is_ok_and(|metadata| metadata.mode() & 0o022 != 0)
+}
+
+fn bad_tokens(file: &Path, why: impl std::fmt::Display) -> OpsError {
+    OpsError::new(Exit::Usage, "bad_tokens", format!("--tokens {}: {why}", file.display()))
+}
+
+/// The process that has locked the store at `root`, if it is visible from this PID namespace.
+#[must_use]
+pub fn lock_holder(root: &Path) -> Option<u32> {
+    let lock = std::fs::metadata(root.join("strandline.id")).ok()?;
+    let file = format!("{:02x}:{:02x}:{}", rustix::fs::major(lock.dev()), rustix::fs::minor(lock.dev()), lock.ino());
+    std::fs::read_to_string("/proc/locks").ok()?.lines().find_map(|line| {
+        match line.split_whitespace().collect::<Vec<_>>()[..] {
+            [_, "FLOCK", _, _, pid, locked, ..] if locked == file => pid.parse().ok().filter(|pid| *pid > 0),
+            _ => None,
+        }
+    })
+}
+
+/// Logs who holds the store's lock, since opening will wait for it.
+pub fn report_lock(config: &strandline::Config) {
+    if let Some(pid) = lock_holder(&config.root) {
+        tracing::error!(
+            "{} is locked by pid {pid}; waiting up to {:?} (lock_wait) for it to exit",
+            config.root.display(),
+            config.lock_wait
+        );
+    }
+}
