@@ -25,10 +25,13 @@ struct Options {
     /// Append to two logs in turn, through the journal, instead of directly to one.
     #[arg(long)]
     journal: bool,
+    /// Append through `Log` (direct) or `strandline-embed` (facade) instead of the shard's queue.
+    #[arg(long, value_parser = ["direct", "facade"])]
+    api: Option<String>,
 }
 
 fn main() {
-    let Options { records, outstanding, bytes, journal } = Options::parse();
+    let Options { records, outstanding, bytes, journal, api } = Options::parse();
     // One segment, of which nothing is made ahead: no roll is counted among the appends.
     let config = Config {
         segment_bytes: 64 << 20,
@@ -45,7 +48,16 @@ fn main() {
         .start(None)
         .and_then(|_| machine.run(&[Step::OpenLog(0), Step::OpenLog(1), Step::Answer]))
         .expect("a store");
+    let config = machine.config.clone();
     let running = machine.running();
+    let opened = running.opened[&0].1.clone();
+    let log = strandline_embed::Log::from(strandline::Log::simulated(
+        opened.shared.id.clone(),
+        opened,
+        &config,
+        running.queues[0].clone(),
+    ));
+    let is_facade = api.map(|api| api == "facade");
     let (queue, numbers) =
         (running.queues[0].clone(), [0, usize::from(journal)].map(|log| running.opened[&log].1.number));
     let shard = running.shards[0].as_mut().expect("it is open");
@@ -54,20 +66,19 @@ fn main() {
     let (mut asked, mut flying) = (0, VecDeque::with_capacity(outstanding));
     while asked < records || !flying.is_empty() {
         while asked < records && flying.len() < outstanding {
+            if let Some(is_facade) = is_facade {
+                flying.push_back(strandline_append(&log, is_facade, &value));
+                asked += 1;
+                continue;
+            }
             let mut batch = BatchBuilder::with_buffer(limits, queue.payload());
             batch.push(&Record { value: Some(&value), ..Record::default() }).expect("room");
             let batch = batch.build().expect("a record");
             let admitted = queue.admit(batch.payload().len()).expect("room");
             let (answer, pending) = pair();
             let level = Level::Durable;
-            queue.push(Command::Append {
-                log: numbers[asked as usize % 2],
-                batch,
-                level,
-                place: Place::Next,
-                answer,
-                admitted,
-            });
+            let log = numbers[asked as usize % 2];
+            queue.push(Command::Append { log, batch, level, place: Place::Next, answer, admitted });
             flying.push_back(pending);
             asked += 1;
         }
@@ -84,4 +95,16 @@ fn main() {
     }
     let commits = queue.counters.commits.load(std::sync::atomic::Ordering::Relaxed) - before;
     println!("{records} {commits}");
+}
+
+/// Counted with the engine, since the facade is inlined here.
+#[inline(never)]
+fn strandline_append(log: &strandline_embed::Log, is_facade: bool, value: &[u8]) -> strandline::Appending {
+    let record = Record { value: Some(value), ..Record::default() };
+    if is_facade {
+        return log.submit(&record).expect("admitted");
+    }
+    let mut batch = log.engine().batch();
+    batch.push(&record).expect("fits");
+    log.engine().append(batch.build().expect("a record")).expect("admitted")
 }

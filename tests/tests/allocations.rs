@@ -409,3 +409,26 @@ fn a_log_that_was_deleted_leaves_little_more_than_its_number_behind() {
     assert!(left <= DELETED_BYTES_MAX, "{left} bytes for a log that was deleted");
     store.close().expect("a clean close");
 }
+
+#[test]
+fn the_facade_allocates_nothing_per_record() {
+    let (_turn, directory) = (TURN.lock(), tempfile::tempdir().expect("a directory"));
+    let builder = strandline_embed::Strandline::builder(directory.path().join("store"))
+        .configure(|config| config.tail_cache_bytes = 0);
+    let log = builder.open().and_then(|store| store.log("t", 0)).expect("a log");
+    let allocations = |work: &dyn Fn()| {
+        let before = OF_THREAD.get();
+        work();
+        OF_THREAD.get() - before
+    };
+    let batch = |count| {
+        let mut batch = log.engine().batch();
+        (0..count).for_each(|_| batch.push(&Record { value: Some(b"v"), ..Record::default() }).expect("fits"));
+        batch.build().expect("a batch")
+    };
+    let direct = allocations(&|| (0..500).for_each(|_| drop(log.engine().append(batch(1)).expect("admitted").wait())));
+    let facade = allocations(&|| (0..500).for_each(|_| drop(log.append("v"))));
+    log.engine().append_blocking(batch(1_000)).expect("appended");
+    let reading = allocations(&|| assert_eq!(log.records(1_000).count(), 1_000));
+    assert!(facade < direct + 250 && reading < 50, "{facade} against {direct}, and {reading} for reading");
+}
