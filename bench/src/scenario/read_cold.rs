@@ -26,8 +26,8 @@ pub const CASES: [Case; 2] = [Case { name: "1 reader", readers: 1 }, Case { name
 const RECORD_BYTES: u64 = 16 << 10;
 const READ_BYTES: u64 = 1 << 20;
 
-/// In how many stretches a round goes through the data.
-const STRETCHES: u64 = 8;
+/// The sides alternate this often in a round. Each turn ends with read-ahead that the store has to discard.
+const STRETCHES: u64 = 2;
 
 pub fn run(context: &Context<'_>) -> Result<Vec<Outcome>> {
     let directory = context.subdirectory("read-cold".to_owned())?;

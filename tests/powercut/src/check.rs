@@ -233,7 +233,12 @@ pub fn misplaced(store: &Store) -> Result<Vec<String>, String> {
     let before = listed(store)?;
     let entries = store.survey_root().map_err(|error| format!("what lies below the root: {error}"))?;
     let after = listed(store)?;
-    let names: BTreeSet<String> = entries.iter().map(|entry| entry.name.to_string_lossy().into_owned()).collect();
+    // Without a journal, e2fsck can turn a half-created directory into a file. The store skips such a name.
+    let names: BTreeSet<String> = entries
+        .iter()
+        .filter(|entry| entry.kind == strandline::EntryKind::Directory)
+        .map(|entry| entry.name.to_string_lossy().into_owned())
+        .collect();
     let gone = before.live.intersection(&after.live).filter(|name| !names.contains(*name));
     let mut wrong: Vec<String> = gone.map(|name| format!("the manifest lists {name}, and it is gone")).collect();
     let strays = &store.report().strays;

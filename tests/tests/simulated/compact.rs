@@ -103,6 +103,13 @@ fn cp_08_every_combination_of_names_that_a_crash_leaves_has_one_outcome() {
                         .iter()
                         .map(|segment| segment.path.clone())
                         .collect::<Vec<_>>();
+                    // Removal goes oldest first, so the opposite order has to be made here.
+                    if seed % 2 == 1
+                        && names(known.clone()) == "0.1"
+                        && names(image.files().into_iter().map(|(path, _)| path)) == "0.0 0.1 1.0"
+                    {
+                        image.remove_file("t0-r0-s1/data.0");
+                    }
                     let state = (names(image.files().into_iter().map(|(path, _)| path)), names(known));
                     let mut model = model.clone();
                     model.power_failed();

@@ -307,8 +307,8 @@ mod tests {
 
     #[test]
     fn what_is_ahead_of_all_callers_together_stays_within_its_limit_and_the_last_one_to_read_comes_first() {
-        let mut ahead = ReadAhead::new(3 * BYTES);
-        for (log, pushed) in [(LogNumber(0), 2), (LogNumber(1), 1), (LogNumber(2), 2)] {
+        let mut ahead = ReadAhead::new((PREFETCHES + 1) * BYTES);
+        for (log, pushed) in [(LogNumber(0), PREFETCHES), (LogNumber(1), 1), (LogNumber(2), PREFETCHES)] {
             ahead.note(log, Offset(0), BYTES, Offset(10));
             ahead.note(log, Offset(10), BYTES, Offset(20));
             let mut prefetches = 0;
@@ -317,7 +317,7 @@ mod tests {
                 prefetches += 1;
             }
             assert_eq!(prefetches, pushed, "{log:?}");
-            assert!(ahead.streams.iter().map(Stream::bytes_ahead).sum::<usize>() <= 3 * BYTES);
+            assert!(ahead.streams.iter().map(Stream::bytes_ahead).sum::<usize>() <= (PREFETCHES + 1) * BYTES);
         }
         ahead.forget(LogNumber(2));
         assert!(ahead.find(LogNumber(2), Offset(20), BYTES).is_none());
