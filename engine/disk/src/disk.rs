@@ -326,6 +326,15 @@ pub trait Disk: Clone + 'static {
         0..0
     }
 
+    /// Prepares a new file for growing while it holds live data. Call it before the file's first sync. Only ext4
+    /// without a journal needs this; there it blocks briefly and takes five blocks, until the file is truncated.
+    ///
+    /// # Errors
+    /// The blocks cannot be allocated.
+    fn pin_extent_tree(&self, _file: &File) -> Result<(), DiskError> {
+        Ok(())
+    }
+
     /// The root directory.
     fn root(&self) -> Directory;
 

@@ -2,7 +2,6 @@
 
 use crate::disk::Wait;
 use crate::error::DiskError;
-use crate::handle::Directory;
 use crate::host::{
     Backend, Base, DiskCounters, DiskOptions, OnHost, PROBE_BYTES, RootLock, SetupError, check_file_size,
 };
@@ -107,12 +106,12 @@ impl OnHost for RealDisk {
 
     fn with_descriptor<R>(
         &self,
-        directory: &Directory,
+        number: u32,
         look: impl FnOnce(BorrowedFd<'_>) -> Result<R, Errno>,
     ) -> Result<R, Errno> {
         match &self.0 {
-            Carrier::Uring(disk) => disk.with_descriptor(directory, look),
-            Carrier::Posix(disk) => disk.with_descriptor(directory, look),
+            Carrier::Uring(disk) => disk.with_descriptor(number, look),
+            Carrier::Posix(disk) => disk.with_descriptor(number, look),
         }
     }
 }

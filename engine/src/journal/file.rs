@@ -171,8 +171,11 @@ pub async fn start<D: Disk>(
         return Err(DiskError::new(Verb::Allocate, layout::JOURNAL_DIRECTORY, Errno::NOSPC));
     }
     let header = header_for(most);
-    let name =
-        create(disk, Kind::Ring, async |file| transfer::allocate(disk, file, most).await.map(|()| header)).await?;
+    let allocate = async |file: &File| {
+        transfer::allocate(disk, file, most).await?;
+        disk.pin_extent_tree(file).map(|()| header)
+    };
+    let name = create(disk, Kind::Ring, allocate).await?;
     let opened = open(disk, store, &name, OpenFile::Existing)
         .await
         .and_then(|opened| opened.ok_or_else(|| DiskError::new(Verb::Read, layout::JOURNAL_DIRECTORY, Errno::IO)));

@@ -45,7 +45,10 @@ impl<D: Disk> CheckpointWriter<D> {
     /// The new space is zeroed, so that edits need no new blocks and find no frames of an earlier attempt.
     async fn extend(&self, copies: &Copies, bytes: u64) -> Result<(), DiskError> {
         for file in copies.files() {
+            // A copied or truncated file is not pinned. One copy at a time, so that a power cut cannot empty both.
+            self.disk.pin_extent_tree(file)?;
             preallocate(&self.disk, file, 2 * bytes).await?;
+            transfer::sync(&self.disk, file).await?;
         }
         let mut at = Position(bytes);
         while at.0 < 2 * bytes {

@@ -52,6 +52,7 @@ async fn make_copy<D: Disk>(disk: &D, directory: &Directory, copy: &str, bytes: 
         _ => {}
     }
     let file = transfer::open(disk, directory, &name, OpenFile::New, Access::Auto).await?;
+    disk.pin_extent_tree(&file)?;
     copies::extend(disk, &file, 0..bytes).await?;
     Ok(file)
 }

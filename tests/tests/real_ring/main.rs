@@ -11,6 +11,7 @@ mod descriptors;
 mod device;
 mod driven;
 mod erasure;
+mod extents;
 mod files;
 mod filesystems;
 mod follow;

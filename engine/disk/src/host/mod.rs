@@ -7,6 +7,7 @@ mod control_group;
 mod counters;
 pub(crate) mod direct;
 mod drive;
+mod extents;
 mod file_size;
 mod filesystem;
 mod flush;

@@ -3,12 +3,12 @@
 use super::base::Base;
 use super::look;
 use crate::buffer::Pool;
-use crate::capabilities::Capabilities;
+use crate::capabilities::{Capabilities, Journal};
 use crate::clock::Now;
 use crate::disk::{Disk, Entry, Operation, Space, Stat, Wait};
 use crate::doorbell::Doorbell;
 use crate::error::{DiskError, Verb};
-use crate::handle::{Directory, Handles};
+use crate::handle::{Directory, File, Handles};
 use crate::name::Name;
 use crate::slot::InFlight;
 use rustix::fd::BorrowedFd;
@@ -32,13 +32,13 @@ pub trait OnHost: Clone + 'static {
     /// As there.
     fn cycle(&self, wait: Wait) -> Result<(), DiskError>;
 
-    /// Looks at an open directory past whoever carries the operations out.
+    /// Makes a blocking call on a handle's descriptor.
     ///
     /// # Errors
     /// What the look answered, EBADF for a handle of another disk.
     fn with_descriptor<R>(
         &self,
-        directory: &Directory,
+        number: u32,
         look: impl FnOnce(BorrowedFd<'_>) -> Result<R, Errno>,
     ) -> Result<R, Errno>;
 }
@@ -66,24 +66,32 @@ impl<T: OnHost> Disk for T {
         self.base().slots.pending_flushes()
     }
 
+    fn pin_extent_tree(&self, file: &File) -> Result<(), DiskError> {
+        if self.base().capabilities.filesystem.journal != Some(Journal::Absent) {
+            return Ok(());
+        }
+        self.with_descriptor(file.number(), super::extents::pin_tree)
+            .map_err(|errno| DiskError::new(Verb::Allocate, file.path().clone(), errno))
+    }
+
     fn root(&self) -> Directory {
         self.base().root.clone()
     }
 
     fn list(&self, directory: &Directory) -> Result<Vec<Entry>, DiskError> {
         let list = if self.base().is_root(directory) { look::list } else { look::list_own };
-        self.with_descriptor(directory, list)
+        self.with_descriptor(directory.number(), list)
             .map_err(|errno| DiskError::new(Verb::List, directory.path().clone(), errno))
     }
 
     fn stat(&self, directory: &Directory, name: &Name) -> Result<Stat, DiskError> {
-        self.with_descriptor(directory, |directory| look::stat(directory, name.as_c_str()))
+        self.with_descriptor(directory.number(), |directory| look::stat(directory, name.as_c_str()))
             .map_err(|errno| DiskError::new(Verb::Stat, directory.path_of(name.as_str()), errno))
     }
 
     fn space(&self) -> Result<Space, DiskError> {
         let root = &self.base().root;
-        let found = self.with_descriptor(root, |root| rustix::fs::fstatvfs(root));
+        let found = self.with_descriptor(root.number(), |root| rustix::fs::fstatvfs(root));
         let found = found.map_err(|errno| DiskError::new(Verb::Space, root.path().clone(), errno))?;
         let bytes = |blocks: u64| blocks.saturating_mul(found.f_frsize);
         Ok(Space { free: bytes(found.f_bavail), total: bytes(found.f_blocks) })

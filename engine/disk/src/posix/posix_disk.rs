@@ -4,7 +4,6 @@ use super::shared::Shared;
 use crate::buffer::Pool;
 use crate::disk::Wait;
 use crate::error::{DiskError, Verb};
-use crate::handle::Directory;
 use crate::host::{Backend, Base, DiskOptions, OnHost, RootLock, SetupError, limits};
 use rustix::fd::BorrowedFd;
 use rustix::io::Errno;
@@ -49,9 +48,9 @@ impl OnHost for PosixDisk {
 
     fn with_descriptor<R>(
         &self,
-        directory: &Directory,
+        number: u32,
         look: impl FnOnce(BorrowedFd<'_>) -> Result<R, Errno>,
     ) -> Result<R, Errno> {
-        self.0.with_descriptor(directory, look)
+        self.0.with_descriptor(number, look)
     }
 }

@@ -11,7 +11,6 @@ use crate::buffer::Pool;
 use crate::capabilities::Capabilities;
 use crate::disk::{Access, Operation, Success, Wait};
 use crate::error::{DiskError, Verb};
-use crate::handle::Directory;
 use crate::host::numbers::Numbers;
 use crate::host::{Base, DiskCounters, DiskOptions, Opened, RootLock};
 use crate::host_clock::boot_ns;
@@ -69,10 +68,10 @@ impl Shared {
 
     pub(super) fn with_descriptor<R>(
         &self,
-        directory: &Directory,
+        number: u32,
         look: impl FnOnce(BorrowedFd<'_>) -> Result<R, Errno>,
     ) -> Result<R, Errno> {
-        self.held.borrow().get(directory.number()).ok_or(Errno::BADF).and_then(|held| look(held.as_fd()))
+        self.held.borrow().get(number).ok_or(Errno::BADF).and_then(|held| look(held.as_fd()))
     }
 
     /// Hands on, waits and completes. See [`crate::Disk::turn`].

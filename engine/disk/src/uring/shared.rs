@@ -10,7 +10,6 @@ use crate::buffer::Pool;
 use crate::capabilities::Capabilities;
 use crate::disk::{Access, OpenFile, Operation, Success, Wait};
 use crate::error::DiskError;
-use crate::handle::Directory;
 use crate::host::beneath::open_beneath;
 use crate::host::ways::{check_file, check_ours, file_to_read};
 use crate::host::{Base, Opened, RootLock};
@@ -60,11 +59,11 @@ impl Shared {
 
     pub(super) fn with_descriptor<R>(
         &self,
-        directory: &Directory,
+        number: u32,
         look: impl FnOnce(BorrowedFd<'_>) -> Result<R, Errno>,
     ) -> Result<R, Errno> {
         let descriptors = self.descriptors.borrow();
-        descriptors.descriptor(directory.number()).ok_or(Errno::BADF).and_then(look)
+        descriptors.descriptor(number).ok_or(Errno::BADF).and_then(look)
     }
 
     /// Submits, waits and completes. See [`crate::Disk::turn`].

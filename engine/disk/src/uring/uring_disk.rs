@@ -5,7 +5,6 @@ use super::shared::Shared;
 use crate::capabilities::Capabilities;
 use crate::disk::Wait;
 use crate::error::DiskError;
-use crate::handle::Directory;
 use crate::host::{Backend, Base, DiskOptions, OnHost, RootLock, SetupError, limits};
 use rustix::fd::BorrowedFd;
 use rustix::io::Errno;
@@ -43,10 +42,10 @@ impl OnHost for UringDisk {
 
     fn with_descriptor<R>(
         &self,
-        directory: &Directory,
+        number: u32,
         look: impl FnOnce(BorrowedFd<'_>) -> Result<R, Errno>,
     ) -> Result<R, Errno> {
-        self.0.with_descriptor(directory, look)
+        self.0.with_descriptor(number, look)
     }
 }
 

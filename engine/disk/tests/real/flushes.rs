@@ -1,4 +1,4 @@
-//! Before Linux 6.5, ext4 without a journal flushes the drive only on syncfs.
+//! The workarounds for ext4 without a journal.
 
 use crate::support::{filled, make_file, open_at, options, run};
 use strandline_disk::{BLOCK, Disk, Operation, Position, Wait, transfer};
@@ -36,5 +36,25 @@ fn old_kernels_follow_each_flush_with_syncfs_on_ext4_without_a_journal() {
         for case in ["sync", "barrier", "directory", "durable", "plain"] {
             assert_eq!(needs_syncfs(&mounted, case), affected && case != "plain", "{feature}: {case}");
         }
+    }
+}
+
+#[test]
+fn pinning_an_extent_tree_reports_errors_only_where_it_is_needed() {
+    let cases = [
+        ("^has_journal", libc::ENOSPC, true),
+        ("^has_journal", libc::EOPNOTSUPP, false),
+        ("has_journal", libc::EIO, false),
+    ];
+    for (feature, errno, fails) in cases {
+        let Some(mounted) = Mounted::new(32, &["mkfs.ext4", "-q", "-F", "-O", feature], &[], "rw") else { return };
+        let pin = || {
+            let disk = open_at(&mounted.root(), &options());
+            let file = make_file(&disk, &disk.root(), "file").expect("a file");
+            seccomp::refuse(libc::SYS_fallocate as u32, errno);
+            disk.pin_extent_tree(&file)
+        };
+        let result = std::thread::scope(|scope| scope.spawn(pin).join().expect("no panic"));
+        assert_eq!(result.err().map(|error| error.errno.raw_os_error()), fails.then_some(errno), "{feature}");
     }
 }

@@ -153,6 +153,7 @@ impl<D: Disk> Creator<D> {
             return Err(DiskError::new(Verb::Allocate, name.as_str(), Errno::NOSPC).into());
         }
         let Env { disk, config, syncs, .. } = &*self.env;
+        disk.pin_extent_tree(&file)?;
         let buffer = transfer::buffer_of(disk, &header.encode()).await;
         transfer::write(disk, &file, buffer, Position(0), false).await.1?;
         // Otherwise a power failure could lose the file, its directory or its header under an acknowledged record.
