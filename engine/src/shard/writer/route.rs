@@ -6,8 +6,6 @@ use crate::shard::protocol::{Admitted, LogNumber};
 
 /// From this size on, writing a log's share twice costs more than a durable write of its own.
 const BYPASS_BYTES: usize = 192 << 10;
-/// The same for the only log that is being written, which has no commit to share.
-const SOLE_BYPASS_BYTES: usize = 32 << 10;
 /// A log is the only one after this many writes in a row.
 const SOLE_WRITES: u32 = 32;
 /// The backlog that a direct write of any size may take along.
@@ -62,7 +60,7 @@ impl Router {
         // An overwrite of a recycled file is as fast as the journal, and a write without a flush is faster.
         let is_cheap =
             || first.receipt.level < Level::Durable || log.segments.active().is_some_and(|active| active.anchored);
-        let bypasses = queued >= BYPASS_BYTES || (self.is_sole(number) && (queued >= SOLE_BYPASS_BYTES || is_cheap()));
+        let bypasses = queued >= BYPASS_BYTES || (self.is_sole(number) && is_cheap());
         if length <= entry_max && !bypasses {
             return Route::Journal;
         }
