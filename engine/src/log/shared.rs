@@ -32,6 +32,8 @@ pub struct Shared {
     refusals: AtomicU64,
     open: AtomicBool,
     moved: Event,
+    /// Whether `moved` may have listeners. Notifying takes a lock in memory of its own, even without any.
+    has_listeners: AtomicBool,
     pub tail: TailCache,
     pub pins: Pins,
     pub replica: super::replica::Replica,
@@ -50,6 +52,7 @@ impl Shared {
             refusals: AtomicU64::new(0),
             open: AtomicBool::new(true),
             moved: Event::new(),
+            has_listeners: AtomicBool::new(false),
             tail: TailCache::default(),
             pins: Pins::default(),
             replica: Default::default(),
@@ -61,11 +64,14 @@ impl Shared {
         self.start.store(start.0, Ordering::Release);
         self.written_end.store(written_end.0, Ordering::Release);
         self.durable_end.store(durable_end.0, Ordering::Release);
-        self.moved.notify(usize::MAX);
+        self.wake_followers();
     }
 
     pub fn wake_followers(&self) {
-        self.moved.notify(usize::MAX);
+        // Pairs with the swap in `listen`: either this sees the listener, or the listener sees the change.
+        if self.has_listeners.swap(false, Ordering::AcqRel) {
+            self.moved.notify(usize::MAX);
+        }
     }
 
     /// Records a truncation. Call it after publishing the new bounds and before the next append, or a reader with the
@@ -103,7 +109,7 @@ impl Shared {
     /// Routes all further reads to the shard, which reports that the log is closed or deleted.
     pub fn close(&self) {
         self.open.store(false, Ordering::Release);
-        self.moved.notify(usize::MAX);
+        self.wake_followers();
     }
 
     #[must_use]
@@ -116,7 +122,9 @@ impl Shared {
     /// Listens for new bounds. Check [`Shared::bounds`] after this and before waiting.
     #[must_use]
     pub fn listen(&self) -> EventListener {
-        self.moved.listen()
+        let listener = self.moved.listen();
+        self.has_listeners.swap(true, Ordering::AcqRel);
+        listener
     }
 
     /// Whether reads may bypass the shard.

@@ -61,10 +61,14 @@ impl<D> Env<D> {
 }
 
 impl<D: Disk> Env<D> {
+    /// Whether one failed flush can drop the data of another.
+    pub fn has_volatile_cache(&self) -> bool {
+        self.disk.capabilities().drive.write_cache.as_deref() != Some("write through")
+    }
+
     /// After a successful flush: waits until any failed flush that overlapped it is known.
     pub async fn await_other_flushes(&self) {
-        let has_cache = self.disk.capabilities().drive.write_cache.as_deref() != Some("write through");
-        if has_cache && !sabotaged!(self.config, IgnoreOtherFlushes) {
+        if self.has_volatile_cache() && !sabotaged!(self.config, IgnoreOtherFlushes) {
             self.flushes.wait().await;
         }
     }

@@ -105,17 +105,19 @@ impl<D: Disk> Shard<D> {
         cx.timers().next_ns().min(files.deadline_ns(&cx.descriptors)).min(background).min(longest)
     }
 
+    /// Whether a task, or an application that shares this thread, can run.
+    fn is_woken(&self) -> bool {
+        self.core.cx.woken().is_set() || self.idle.host.as_ref().is_some_and(|host| host.is_set())
+    }
+
     fn has_work(&self) -> bool {
         let has_edits = |catalog: &Catalog<D>| catalog.manifest().is_busy() && !catalog.manifest().is_committing();
-        !self.core.cx.queue.is_empty()
-            || self.core.cx.woken().is_set()
-            || self.idle.host.as_ref().is_some_and(|host| host.is_set())
-            || self.catalog.as_ref().is_some_and(has_edits)
+        !self.core.cx.queue.is_empty() || self.is_woken() || self.catalog.as_ref().is_some_and(has_edits)
     }
 
     /// Submits I/O and waits for a completion, a caller or a timer.
     pub(super) fn wait(&mut self) -> Result<(), DiskError> {
-        if self.core.cx.woken().is_set() {
+        if self.is_woken() {
             return self.core.cx.disk.turn(Wait::No);
         }
         let is_busy = self.is_busy();

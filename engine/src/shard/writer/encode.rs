@@ -62,7 +62,8 @@ impl Writer {
         let carried =
             (!log.backlog.is_empty() && !log.has_direct_writes()).then(|| log.backlog.image(active.uid, u64::MAX));
         let prefix = carried.as_ref().map_or(active.prefix_bytes(), Image::bytes);
-        let (count, length) = select_batches(log, active, cx.config.commit_bytes_max as usize / BLOCK * BLOCK - prefix);
+        let bytes_max = (cx.config.commit_bytes_max as usize / BLOCK * BLOCK - prefix).min(pipeline_share(log, active));
+        let (count, length) = select_batches(log, active, bytes_max);
         self.demand.pipelining |= are_large(count, length);
         let pads =
             cx.config.small_commits == SmallCommits::Pad || (cx.config.commit_depth > 1 && length >= PAD_FROM_BYTES);
@@ -98,6 +99,15 @@ impl Writer {
         self.direct.write((cx, &self.mailbox), (log, number), (file, buffer, at), level, flight);
         Some(())
     }
+}
+
+/// Limits a write that overlaps others. One that took most of the outstanding bytes would leave none to follow it.
+fn pipeline_share(log: &Log<Admitted>, active: &Active) -> usize {
+    if !log.has_direct_writes() {
+        return usize::MAX;
+    }
+    let outstanding = log.appends.queued_bytes() + active.staged_end().since(active.written_end()) as usize;
+    (outstanding / 5).max(2 * PIPELINE_BYTES)
 }
 
 /// Whether a few more batches like these would be worth a pipelined write.
