@@ -6,7 +6,7 @@
 use super::file::JournalFile;
 use crate::format::journal::{Frame, JournalHeader};
 use crate::segment::survey::read_window_around;
-use strandline_disk::transfer::Unread;
+use strandline_disk::transfer::{self, Unread};
 use strandline_disk::{BLOCK, Disk, DiskError, Position};
 
 /// In frames of the largest size.
@@ -95,13 +95,37 @@ impl<'a, D: Disk> Scanner<'a, D> {
 
     async fn was_durable(&mut self, lsn: u64) -> Result<bool, DiskError> {
         let JournalHeader { tail, capacity, .. } = self.journal.header;
-        let mut later = (lsn..(tail + capacity).min(lsn + self.search_bytes)).step_by(BLOCK);
-        while self.proven <= lsn
-            && let Some(later) = later.next()
-        {
-            self.proven = self.frame_at(later).await?.map_or(0, |frame| frame.durable);
+        let (mut later, end) = (lsn, (tail + capacity).min(lsn + self.search_bytes));
+        while self.proven <= lsn && later < end {
+            let skipped = self.bytes_without_frames(later).await?;
+            if skipped == 0 {
+                self.proven = self.frame_at(later).await?.map_or(0, |frame| frame.durable);
+            }
+            later += skipped.max(BLOCK) as u64;
         }
         Ok(self.proven > lsn)
+    }
+
+    /// How far from `lsn` no frame starts. Outside the window this looks without copying, since the search after the
+    /// last frame covers the whole ring.
+    async fn bytes_without_frames(&self, lsn: u64) -> Result<usize, DiskError> {
+        let JournalFile { file, header } = self.journal;
+        let at = header.position(lsn);
+        if self.covers(at) {
+            return Ok(0);
+        }
+        let length = (self.disk.pool().largest() / 8).min((header.capacity - lsn % header.capacity) as usize);
+        let buffer = transfer::take_buffer(self.disk, length.next_multiple_of(BLOCK)).await;
+        let (buffer, result) = transfer::read_around(self.disk, file, buffer, at).await;
+        let mut blocks = buffer[..result?.0].chunks(BLOCK).zip((lsn..).step_by(BLOCK));
+        Ok(blocks
+            .position(|(block, lsn)| Frame::starts(block, header.salt, lsn))
+            .map_or(buffer.len(), |index| index * BLOCK))
+    }
+
+    /// Whether the window holds any frame that starts at `at`.
+    fn covers(&self, at: Position) -> bool {
+        self.covered.start <= at && at.plus(self.journal.header.frame_bytes) <= self.covered.end
     }
 
     async fn frame_at(&mut self, lsn: u64) -> Result<Option<Frame<'_>>, DiskError> {
@@ -112,7 +136,7 @@ impl<'a, D: Disk> Scanner<'a, D> {
     async fn bytes_at(&mut self, lsn: u64) -> Result<&[u8], DiskError> {
         let JournalFile { file, header } = self.journal;
         let at = header.position(lsn);
-        if at < self.covered.start || at.plus(header.frame_bytes) > self.covered.end {
+        if !self.covers(at) {
             self.covered = at..at.plus(WINDOW_FRAMES * header.frame_bytes).min(Position(header.file_bytes()));
             (self.window, self.unread) = read_window_around(self.disk, file, at, self.covered.end).await?;
         }

@@ -27,6 +27,7 @@ pub struct ReadAhead {
     /// The limit on bytes requested by all prefetches.
     bytes_max: usize,
     next_number: u64,
+    reads: u64,
 }
 
 /// A reader that appears to be sequential.
@@ -34,6 +35,8 @@ struct Stream {
     log: LogNumber,
     next: Offset,
     bytes: usize,
+    /// The count of all reads at its latest one.
+    read_at: u64,
     /// In offset order.
     prefetches: VecDeque<Prefetch>,
 }
@@ -92,7 +95,7 @@ impl Stream {
 
 impl ReadAhead {
     pub fn new(bytes_max: usize) -> ReadAhead {
-        ReadAhead { streams: VecDeque::new(), bytes_max, next_number: 0 }
+        ReadAhead { streams: VecDeque::new(), bytes_max, next_number: 0, reads: 0 }
     }
 
     /// Serves a read from a completed or in-flight prefetch.
@@ -160,7 +163,9 @@ impl ReadAhead {
         let matches = |stream: &Stream| (stream.log, stream.next, stream.bytes) == (log, offset, bytes);
         let known = self.streams.iter().position(matches).and_then(|place| self.streams.remove(place));
         let reads_on = known.is_some();
-        let mut stream = known.unwrap_or(Stream { log, next, bytes, prefetches: VecDeque::new() });
+        let mut stream = known.unwrap_or(Stream { log, next, bytes, read_at: 0, prefetches: VecDeque::new() });
+        self.reads += 1;
+        stream.read_at = self.reads;
         stream.next = next;
         if stream.prefetches.front().is_some_and(|prefetch| prefetch.start != next) {
             stream.discard();
@@ -179,13 +184,17 @@ impl ReadAhead {
         let matches = |stream: &Stream| (stream.log, stream.next, stream.bytes) == (log, next, bytes);
         let place = self.streams.iter().position(matches)?;
         let own = self.streams[place].prefetches.len();
-        if own >= PREFETCHES {
+        let reads = self.reads;
+        let is_active = |stream: &Stream| reads - stream.read_at < STREAMS as u64;
+        // Active streams share the budget, or they would evict what the others are about to read.
+        let sharers = self.streams.iter().filter(|stream| is_active(stream) && !stream.prefetches.is_empty()).count();
+        if own >= PREFETCHES || (own > 0 && (own + 1) * bytes * sharers > self.bytes_max) {
             return None;
         }
         let mut ahead: usize = self.streams.iter().map(Stream::bytes_ahead).sum();
         for other in (0..self.streams.len()).filter(|other| *other != place) {
-            // Only a stream's first prefetch may evict those of other streams.
-            if own > 0 || ahead + bytes <= self.bytes_max {
+            // Only a stream's first prefetch may evict those of active streams.
+            if (own > 0 && is_active(&self.streams[other])) || ahead + bytes <= self.bytes_max {
                 break;
             }
             let stream = &mut self.streams[other];
@@ -308,7 +317,7 @@ mod tests {
     #[test]
     fn what_is_ahead_of_all_callers_together_stays_within_its_limit_and_the_last_one_to_read_comes_first() {
         let mut ahead = ReadAhead::new((PREFETCHES + 1) * BYTES);
-        for (log, pushed) in [(LogNumber(0), PREFETCHES), (LogNumber(1), 1), (LogNumber(2), PREFETCHES)] {
+        for (log, pushed) in [(LogNumber(0), PREFETCHES), (LogNumber(1), 1), (LogNumber(2), 2)] {
             ahead.note(log, Offset(0), BYTES, Offset(10));
             ahead.note(log, Offset(10), BYTES, Offset(20));
             let mut prefetches = 0;
