@@ -5,6 +5,7 @@ use crate::decide::{self, KeptLog, LogExplained, Now, Reading, Rhythm, Schedule,
 use crate::inputs::clock::SharedClock;
 use crate::inputs::pins::PinBoard;
 use crate::retention::pass::{Limits, Skip, Sweep};
+use strandline::cooperate::yield_every;
 use strandline::id::SegmentId;
 use strandline::{LogId, LogInfo, Store};
 
@@ -36,7 +37,9 @@ impl Explainer<'_> {
     pub(crate) fn all(&self, at: Reading) -> Result<Vec<(LogInfo, LogExplained)>, Skip> {
         let now = self.clock.look(at);
         let kept = self.limits.source(self.store, self.pins).read()?;
-        let explained = kept.logs.iter().zip(kept.infos).map(|(kept, info)| {
+        let mut pause = yield_every(1024);
+        let explained = kept.logs.into_iter().zip(kept.infos).map(|(ref kept, info)| {
+            kept.segments.iter().for_each(|_| pause(&()));
             let explained = decide::explain_log(kept, &now, &self.schedule, rhythm(self.store, kept, &info, &now));
             (info, explained)
         });

@@ -10,3 +10,9 @@ pub fn yield_every<T>(items: usize) -> impl FnMut(&T) {
         }
     }
 }
+
+/// Drops a large collection, yielding the CPU after every `items` items.
+pub fn drop_gradually(collection: impl IntoIterator, items: usize) {
+    let mut pause = yield_every(items);
+    collection.into_iter().for_each(|item| pause(&item));
+}

@@ -165,7 +165,7 @@ pub struct Config {
     pub removal: Removal,
     /// Maximum files unlinked per batch, 1 to 128. Default 64.
     pub removal_batch: usize,
-    /// Maximum kernel worker threads for removal, 1 to 8. Default 1.
+    /// Maximum kernel worker threads for removal, 1 to 8. Default 2.
     pub removal_workers: u32,
     /// The latency budget of all background I/O. A piece of it may delay a commit by a quarter of this, or by the
     /// usual commit latency if that is more. Default 1 ms.
@@ -174,7 +174,7 @@ pub struct Config {
     pub removal_bytes_per_second_min: u64,
     /// Maximum read rate for scrubbing by a sweeper or [`crate::Store::scrub`], 64 KiB/s to 1 TiB/s. Default 8 MiB/s.
     pub scrub_bytes_per_second: u64,
-    /// Maximum combined read and write rate for compaction, 64 KiB/s to 1 TiB/s, less beside appends.
+    /// Maximum combined read and write rate for compaction, 64 KiB/s to 1 TiB/s, lower during appends.
     /// `None` disables all throttling. Default 256 MiB/s.
     pub compaction_bytes_per_second: Option<u64>,
     /// Limit for [`Log::pin`](crate::Log::pin): the most file bytes that a new pin may cover, and the most logical
@@ -252,7 +252,7 @@ impl Config {
             reserve_bytes: 1 << 20,
             removal: Removal::Governed,
             removal_batch: 64,
-            removal_workers: 1,
+            removal_workers: 2,
             removal_budget: Duration::from_millis(1),
             removal_bytes_per_second_min: 32 << 20,
             scrub_bytes_per_second: 8 << 20,

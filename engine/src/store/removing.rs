@@ -145,6 +145,6 @@ mod tests {
             assert_eq!(options(&config).workers, removal_workers);
         }
         let default = Config::new("store").check().expect("it can work");
-        assert_eq!(options(&default).workers, 1, "unlinks in one directory wait for each other");
+        assert_eq!(options(&default).workers, 2, "one unlinks while the other waits for the disk");
     }
 }

@@ -6,6 +6,7 @@ use super::entry::{DirectoryName, Entry, Evidence, Header, Kind, readings};
 use std::cmp::Reverse;
 use std::collections::{HashMap, HashSet};
 use std::fmt;
+use strandline::cooperate::yield_every;
 use strandline::id::{SegmentId, StoreId, Uid};
 
 /// Default minimum age of an orphan candidate.
@@ -128,7 +129,7 @@ pub fn candidates(entries: &[Entry], now: &Now, survey: &Survey<'_>, attempts: &
         return Err(hold);
     }
     let mut all = Candidates::default();
-    for entry in entries {
+    for entry in entries.iter().inspect(yield_every(128)) {
         let sorted = sort(entry, now, survey);
         if !matches!(sorted, Sorted::Foreign) {
             all.directories = all.directories.saturating_add(1);

@@ -5,6 +5,7 @@ use super::effective::Resolution;
 use super::expired::{Expiry, Reasons, expired};
 use super::segment::{KeptLog, Pin, Segment, State};
 use std::fmt;
+use strandline::cooperate::yield_every;
 use strandline::id::Seq;
 
 /// The retention decision for a segment.
@@ -94,7 +95,7 @@ pub fn fates<'a>(log: &'a KeptLog, now: &Now) -> Vec<(&'a Segment, Fate)> {
 
     let mut due = due.into_iter().peekable();
     let mut fates = Vec::with_capacity(segments.len());
-    for (at, segment) in segments.into_iter().enumerate() {
+    for (at, segment) in segments.into_iter().inspect(yield_every(1024)).enumerate() {
         let reasons = due.next_if(|expiry| expiry.seq == segment.seq).map(|expiry| expiry.reasons);
         let fate = match (reasons, first_stays) {
             (None, _) => Fate::Stays(stay(segment, log, now)),

@@ -10,6 +10,7 @@ use super::segment::{KeptLog, Segment, State};
 use super::warning::{Rhythm, Warning, warnings};
 use std::fmt;
 use strandline::LogId;
+use strandline::cooperate::yield_every;
 use strandline::id::{SegmentId, Seq};
 
 /// How often the sweep runs and how long a seal takes.
@@ -139,7 +140,7 @@ pub fn record_lives_at_most_ms(effective: &Effective, schedule: &Schedule) -> Op
 pub fn explain_log(log: &KeptLog, now: &Now, schedule: &Schedule, rhythm: Option<Rhythm>) -> LogExplained {
     let mut before = Window { earliest_ms: Some(0), latest_ms: Some(0) };
     let mut segments = Vec::with_capacity(log.segments.len());
-    for (segment, fate) in fates(log, now) {
+    for (segment, fate) in fates(log, now).into_iter().inspect(yield_every(512)) {
         let pinning = log.pins.iter().filter(|pin| segment.end > pin.from);
         let pins: Vec<_> = pinning.map(|pin| (pin.holder.clone(), pin.bytes_max)).collect();
         let mut own = alone(segment, &fate, log, now, schedule);

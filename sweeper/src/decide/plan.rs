@@ -6,6 +6,7 @@ use super::fate::{Fate, fates};
 use super::roll::{Roll, StampAhead, rolls_by_age, stamp_ahead};
 use super::segment::{KeptLog, Segment, State};
 use std::fmt;
+use strandline::cooperate::yield_every;
 use strandline::id::{SegmentId, Seq};
 use strandline::{LogId, Offset};
 
@@ -136,7 +137,9 @@ struct Queue<'a> {
 pub fn plan(logs: &[KeptLog], now: &Now, caps: &Caps, turn: Turn) -> Plan {
     let mut plan = Plan { clock_held: now.held, turn, ..Plan::default() };
     let mut queues: Vec<Queue<'_>> = Vec::new();
+    let mut pause = yield_every(1024);
     for log in logs {
+        log.segments.iter().for_each(|_| pause(&()));
         let due = judge(log, now, &mut plan);
         if !due.is_empty() {
             queues.push(Queue { log, due, granted: 0 });

@@ -74,18 +74,12 @@ impl Source<'_> {
         let unresolved = decide::unresolved_policies(bound, definitions).into_iter().cloned().collect();
         let engine_pin = |from| Pin { holder: ENGINE_PIN.to_owned(), from, bytes_max: self.store.pin_bytes_max() };
         let infos: Vec<LogInfo> = inventory.into_values().flatten().collect();
-        let logs = infos.iter().inspect(yield_every(1)).map(|info| {
+        let mut pause = yield_every(1024);
+        let logs = infos.iter().map(|info| {
+            info.segments.iter().for_each(|_| pause(&()));
             let name = bindings.get(&info.id.topic).map(PolicyName::as_str);
-            let mut effective = decide::effective(name, definitions, &global, self.backstop_max_age_ms);
-            if let Some(age_ms) =
-                effective.max_age_ms.value.filter(|_| defaults.rolls_at_max_age && effective.cleanup.value.deletes())
-                && effective.segment_max_age_ms.value.is_none_or(|roll_ms| roll_ms > age_ms)
-            {
-                effective.segment_max_age_ms = decide::Setting {
-                    value: Some(age_ms.max(decide::SEGMENT_MAX_AGE_FLOOR_MS)),
-                    ..effective.max_age_ms
-                };
-            }
+            let effective =
+                decide::effective(name, definitions, &global, self.backstop_max_age_ms).with_default_roll(defaults);
             let mut pins = self.pins.of(&info.id, self.pin_bytes_max);
             let log = info.pinned.and_then(|_| self.store.find(&info.id.topic, info.id.range).ok()?);
             let watermark = log.and_then(|log| log.high_watermark());

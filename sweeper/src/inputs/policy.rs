@@ -2,6 +2,7 @@
 
 use crate::decide::{self, Effective, Global};
 use strandline::error::PolicyError;
+use strandline::policy::DefaultRetention;
 use strandline::{Bound, Policies, Policy, PolicyName, Store, Topic, TopicPolicy};
 
 /// Returns a topic's configured and effective policy. A nonexistent topic counts as unbound.
@@ -31,6 +32,21 @@ pub fn applied_of(
     let name = policies.bindings.get(topic).map(PolicyName::as_str);
     let effective = decide::effective(name, &policies.definitions, &global, backstop_max_age_ms);
     (policies.get(topic), effective)
+}
+
+impl Effective {
+    /// Applies [`DefaultRetention::rolls_at_max_age`], as the passes do.
+    #[must_use]
+    pub fn with_default_roll(mut self, defaults: DefaultRetention) -> Effective {
+        if let Some(age_ms) =
+            self.max_age_ms.value.filter(|_| defaults.rolls_at_max_age && self.cleanup.value.deletes())
+            && self.segment_max_age_ms.value.is_none_or(|roll_ms| roll_ms > age_ms)
+        {
+            self.segment_max_age_ms =
+                decide::Setting { value: Some(age_ms.max(decide::SEGMENT_MAX_AGE_FLOOR_MS)), ..self.max_age_ms };
+        }
+        self
+    }
 }
 
 /// The store-wide defaults: the manifest's values, falling back to the configuration.

@@ -4,7 +4,7 @@ use crate::decide::{self, Answers, Authority, Explained, Inquiry, LiveSet, Ready
 use crate::inputs::authority::HostAuthority;
 use std::collections::{HashMap, HashSet};
 use strandline::ListedSegments;
-use strandline::cooperate::yield_every;
+use strandline::cooperate::{drop_gradually, yield_every};
 use strandline::id::{SegmentId, Uid};
 
 pub(crate) struct LiveSegments {
@@ -15,16 +15,23 @@ pub(crate) struct LiveSegments {
     host: bool,
 }
 
+impl Drop for LiveSegments {
+    fn drop(&mut self) {
+        drop_gradually(self.segments.drain(), 1024);
+        drop_gradually(self.uids.drain(), 1024);
+    }
+}
+
 impl LiveSegments {
     pub(crate) fn new(listed: &ListedSegments, host: bool) -> LiveSegments {
         let ids = listed
             .segments
             .iter()
-            .inspect(yield_every(512))
+            .inspect(yield_every(128))
             .map(|(id, _)| id)
             .chain(&listed.leaving)
             .chain(&listed.making);
-        let uids = listed.segments.iter().inspect(yield_every(512)).map(|(id, uid)| (*uid, id.clone())).collect();
+        let uids = listed.segments.iter().inspect(yield_every(128)).map(|(id, uid)| (*uid, id.clone())).collect();
         LiveSegments { segments: ids.cloned().collect(), uids, count: listed.segments.len() as u64, host }
     }
 

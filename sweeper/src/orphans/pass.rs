@@ -7,15 +7,14 @@ use super::report::{OrphanCounts, OrphanFailure, OrphanReport};
 use super::scan::{self, Scan};
 use super::trash::TrashCleaner;
 use crate::decide::{
-    self, Attempts, DirectoryName, Mode, Now, Reading, Ready, ReviewLimits, Sightings, Skipped, Survey, WhyHeld,
-    review_paced,
+    self, Attempts, Mode, Now, Reading, Ready, ReviewLimits, Sightings, Skipped, Survey, WhyHeld, review_paced,
 };
 use crate::inputs::authority::{HostAuthority, ask};
 use crate::inputs::clock::SharedClock;
 use crate::runtime::stopping::Stopping;
 use crate::runtime::worker::Pass;
-use std::collections::HashSet;
 use std::time::{Duration, Instant};
+use strandline::cooperate::drop_gradually;
 use strandline::{DiskError, GivenUp, LetGo, OrphanError, Removed, Store};
 
 /// Settings of an orphan pass.
@@ -186,8 +185,10 @@ impl OrphanSweep {
         self.sightings.confirm(&self.confirmed.take());
         let pace = self.pacer.pace(boot_ms());
         let review = review_paced(&explained.unexplained, &self.sightings, &self.attempts, &limits.review, pace);
-        let names: HashSet<&DirectoryName> = entries.iter().map(|entry| &entry.name).collect();
-        self.attempts.retain(|name| names.contains(name));
+        // The entries are in name order.
+        self.attempts.retain(|name| entries.binary_search_by(|entry| entry.name.cmp(name)).is_ok());
+        drop_gradually(entries, 1024);
+        drop_gradually(listed.segments, 1024);
         self.sightings = review.sightings;
         let mut report = OrphanReport {
             at_ms: now.ms,

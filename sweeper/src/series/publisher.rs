@@ -7,6 +7,7 @@ use super::workers::Workers;
 use crate::schedule::Sweeper;
 use std::cmp::Reverse;
 use std::sync::Arc;
+use strandline::cooperate::yield_every;
 use strandline::{Counters, Inventory, LogInfo, Pressure, Store, Topic};
 
 /// Sends one store's metrics to the current recorder.
@@ -52,8 +53,12 @@ impl Publisher {
         s::LOGS.is(logs().count() as u64, &[]);
         s::LOGS_FAILED.is(logs().filter(|log| log.failed.is_some()).count() as u64, &[]);
         s::SEGMENTS.is(logs().map(|log| log.segments.len() as u64).sum(), &[]);
-        let sizes = |logs: &Vec<LogInfo>| {
-            [logs.iter().map(LogInfo::byte_size).sum(), logs.iter().map(LogInfo::file_bytes).sum()]
+        let mut pause = yield_every(2048);
+        let mut sizes = |logs: &Vec<LogInfo>| {
+            logs.iter().fold([0, 0], |[bytes, file_bytes], log| {
+                log.segments.iter().for_each(|_| pause(&()));
+                [bytes + log.byte_size(), file_bytes + log.file_bytes()]
+            })
         };
         let mut sized: Vec<(&Topic, [u64; 2])> = inventory.iter().map(|(topic, logs)| (topic, sizes(logs))).collect();
         sized.sort_by_key(|(_, [_, file_bytes])| Reverse(*file_bytes));

@@ -397,9 +397,10 @@ fn rt_15_a_topic_changes_from_delete_to_compact_and_back_and_somebody_who_asks_i
 #[test]
 fn rt_19_retention_never_waits_for_a_compaction() {
     let root = tempfile::tempdir().expect("a directory");
-    let slow = Config { compaction_bytes_per_second: Some(512 << 10), ..config(root.path()) };
+    // Reading 3.7 MB at this rate takes longer than `until` waits.
+    let slow = Config { compaction_bytes_per_second: Some(64 << 10), ..config(root.path()) };
     let store = Arc::new(Store::open(slow).expect("a store"));
-    for _ in 0..60 {
+    for _ in 0..120 {
         (0..12).for_each(|key| put(&store, "large", &[(key, true); 8]));
     }
     seal(&store, "large");

@@ -7,6 +7,7 @@ use super::beneath::open_beneath;
 use super::root::RootLock;
 use super::ways::check_file;
 use crate::buffer::BLOCK;
+use crate::cooperate::yield_every;
 use crate::disk::{Entry, EntryKind, OpenFile, Stat};
 use crate::error::{DiskError, Verb};
 use rustix::fd::{AsFd, BorrowedFd, OwnedFd};
@@ -39,7 +40,7 @@ impl Look {
         let root = self.0.directory();
         let listed = list(root).map_err(|errno| DiskError::new(Verb::List, ".", errno))?;
         let mut entries = Vec::with_capacity(listed.len());
-        for Entry { name, .. } in listed.into_iter().inspect(crate::cooperate::yield_every(32)) {
+        for Entry { name, .. } in listed.into_iter().inspect(yield_every(32)) {
             match stat(root, &*name) {
                 Ok(stat) => entries.push((name, stat)),
                 Err(Errno::NOENT) => {}
@@ -130,7 +131,9 @@ pub(crate) fn list_own(directory: BorrowedFd<'_>) -> Result<Vec<Entry>, Errno> {
     rustix::fs::seek(directory, SeekFrom::Start(0))?;
     let (mut entries, mut buffer) = (Vec::new(), [MaybeUninit::uninit(); LISTED_BYTES]);
     let mut listing = RawDir::new(directory, &mut buffer);
+    let mut pause = yield_every(256);
     while let Some(entry) = listing.next() {
+        pause(&());
         let entry = entry?;
         let name = entry.file_name();
         if name == c"." || name == c".." {
@@ -140,7 +143,11 @@ pub(crate) fn list_own(directory: BorrowedFd<'_>) -> Result<Vec<Entry>, Errno> {
         let Some(kind) = kind_of(directory, name, entry.file_type())? else { continue };
         entries.push(Entry { name: OsStr::from_bytes(name.to_bytes()).to_owned(), kind });
     }
-    entries.sort();
+    let mut pause = yield_every(2048);
+    entries.sort_unstable_by(|one, other| {
+        pause(&());
+        one.cmp(other)
+    });
     Ok(entries)
 }
 

@@ -92,7 +92,7 @@ impl Evidence {
 
     /// What a first block says.
     fn of_block(block: &[u8]) -> Evidence {
-        if block.iter().all(|byte| *byte == 0) {
+        if crate::format::scan::last_nonzero(block).is_none() {
             return Evidence::AllZero;
         }
         let Ok(header) = SegmentHeader::decode(block) else { return Evidence::NoHeader };
