@@ -18,6 +18,10 @@ impl OperationGate {
         !self.waiting.is_empty()
     }
 
+    pub fn is_idle(&self) -> bool {
+        self.waiting.is_empty() && !self.exclusive
+    }
+
     /// Whether an operation is running that appends and other operations must wait for.
     pub fn is_exclusive(&self) -> bool {
         self.exclusive

@@ -13,7 +13,7 @@ pub struct Meta {
     deleted: bool,
     /// The high watermark as last sent to the manifest.
     pub saved_watermark: Option<Offset>,
-    /// The highest leader epoch that an append has named, which may not be durable yet.
+    /// The highest leader epoch among the pending operations. Stale once they have finished.
     pub claimed_epoch: u64,
 }
 

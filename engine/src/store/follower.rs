@@ -4,7 +4,7 @@ use super::log::{Log, ReadOptions};
 use crate::error::ReadError;
 use crate::id::Offset;
 use crate::shard::protocol::{ReadAnswer, ReadBatches};
-use event_listener::Listener;
+use event_listener::{EventListener, Listener};
 use futures_util::Stream;
 use futures_util::future::BoxFuture;
 use std::sync::{Mutex, PoisonError};
@@ -80,9 +80,7 @@ impl Follower {
                 return Ok(self.moved_on(read));
             }
             self.position = read.next; // Behind offsets of which nothing is left.
-            // Listens before it looks: what happens in between is not missed.
-            let moved = self.log.shared().listen();
-            if self.has_nothing_new(end) {
+            while let Some(moved) = self.listen_if_nothing_new(end) {
                 moved.await;
             }
         }
@@ -116,14 +114,12 @@ impl Follower {
                 return Ok(self.moved_on(read));
             }
             self.position = read.next;
-            let moved = self.log.shared().listen();
-            if !self.has_nothing_new(end) {
-                continue;
-            }
-            match deadline {
-                None => moved.wait(),
-                Some(deadline) if moved.wait_deadline(deadline).is_none() => return Ok(read),
-                Some(_) => {}
+            while let Some(moved) = self.listen_if_nothing_new(end) {
+                match deadline {
+                    None => moved.wait(),
+                    Some(deadline) if moved.wait_deadline(deadline).is_none() => return Ok(read),
+                    Some(_) => {}
+                }
             }
         }
     }
@@ -163,11 +159,13 @@ impl Follower {
         if self.past_durable { bounds.written_end } else { self.log.high_watermark().unwrap_or(bounds.end) }
     }
 
-    /// Whether nothing has changed since an empty read that started when the log was readable up to `end`.
-    fn has_nothing_new(&self, end: Offset) -> bool {
+    /// The next change, unless there was one since an empty read that started when the log was readable up to `end`.
+    fn listen_if_nothing_new(&self, end: Offset) -> Option<EventListener> {
+        let (shared, moved) = (self.log.shared(), self.log.shared().listen()); // First, so that no change is missed.
         // A high watermark may be inside the next batch, or below the position.
         let is_at_end = end == self.position || (!self.past_durable && self.log.high_watermark().is_some());
-        self.log.shared().is_open() && is_at_end && self.readable_end() == end && self.log.shared().cuts() == self.cuts
+        let is_in_range = shared.is_open() && shared.cuts() == self.cuts && self.log.earliest() <= self.position;
+        (is_in_range && is_at_end && self.readable_end() == end).then_some(moved)
     }
 }
 

@@ -140,7 +140,8 @@ impl Log {
         }
         if update.has_diverged {
             let end = update.end.min(self.epoch_end(update.position.last_epoch.map_or(u64::MAX, |_| update.epoch)).1);
-            if end < self.earliest() { self.reset(end) } else { self.truncate_to(end) }.await?;
+            let keeps_nothing = end < self.earliest().max(update.leader_start);
+            if keeps_nothing { self.reset(update.leader_start) } else { self.truncate_to(end) }.await?;
             return Ok(());
         }
         // The leader's start may be inside its first batch, which is copied whole.
@@ -159,7 +160,7 @@ impl Log {
             return Ok(());
         }
         // Records below the leader's start cannot be compared, so they go before anything follows them.
-        if from != update.position.end || (from == update.leader_start && from > self.earliest()) {
+        if from != update.position.end || (from <= update.leader_start && from > self.earliest()) {
             self.reset(from).await?;
         }
         if update.epoch != self.leader_epoch() || copies.iter().any(|(_, copy)| copy.span != copy.record_count) {

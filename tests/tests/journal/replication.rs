@@ -135,6 +135,22 @@ fn epoch_ends_follow_compaction_truncation_trim_and_reset() {
         sim.wait(log(&sim).reset(Offset(start))).expect("reset");
         assert_epoch_ends(&sim, [(0, start); 4]);
     }
+    sim.wait(send(&sim, 1, 0..1)).expect("an append in an epoch below the dropped ones");
+}
+
+#[test]
+fn epochs_and_the_high_watermark_are_lowered_to_the_end_of_a_log_that_lost_records() {
+    let mut sim = three_epochs();
+    let from = sim.read(0, Offset(8), 1).expect("a read")[0].position().0;
+    sim.wait(log(&sim).set_high_watermark(Some(Offset(18)))).expect("set");
+    let sim = sim.reopen(sim.killed());
+    let world = without(sim.killed(), RING);
+    world.zero(SEGMENT, from..world.read_file(SEGMENT).expect("a segment").len() as u64);
+    let mut sim = sim.reopen(world);
+    assert_eq!((log(&sim).latest(), log(&sim).high_watermark()), (Offset(8), Some(Offset(8))));
+    sim.wait(send(&sim, 5, 8..20)).expect("an append");
+    assert_epoch_ends(&sim, [(1, 6), (1, 6), (3, 8), (5, 20)]);
+    assert_eq!(log(&sim.reopen(sim.power_cut())).high_watermark(), Some(Offset(8)));
 }
 
 #[test]
@@ -158,6 +174,9 @@ fn followers_wait_at_the_high_watermark_which_survives_a_restart() {
         assert!(poll(&mut next).is_none());
         sim.turn();
     }
+    sim.wait(send(&sim, 5, 20..21)).expect("an append");
+    assert!(poll(&mut next).is_none());
+    assert!(sim.machine.running().queues.iter().all(|queue| queue.is_empty()), "a commit above it causes no read");
     assert_eq!([8, 2].map(|offset| log(&sim).advance_high_watermark(Offset(offset))), [Some(Offset(8)); 2]);
     assert_eq!(sim.wait(next).expect("a read").next, Offset(8));
     assert_eq!(log(&sim.reopen(sim.power_cut())).high_watermark(), Some(Offset(5)));
@@ -170,17 +189,19 @@ fn followers_wait_at_the_high_watermark_which_survives_a_restart() {
 
 #[test]
 fn a_copy_of_a_compacted_and_trimmed_log_resumes_after_a_crash_at_any_turn() {
-    for start in [3, 5] {
+    for (start, stale) in [(3, 90..98), (5, 90..98), (5, 90..94)] {
         let (mut leader, mut replica) = (three_epochs(), node());
         compact(&mut leader);
         leader.wait(log(&leader).trim(Offset(start))).expect("trimmed");
-        replica.wait(send(&replica, 2, 90..98)).expect("records that the leader never had");
+        replica.wait(send(&replica, 2, stale)).expect("records that the leader never had");
         replica.moments = Some(Vec::new());
         catch_up(&mut leader, &mut replica);
         let (expected, moments) = (records(&mut leader, true), replica.moments.take().expect("moments"));
         assert_eq!(records(&mut replica, true), expected);
         for (_, world) in moments.iter().zip(0..).flat_map(|((moment, _), seed)| crashes(moment, seed)) {
             let mut replica = replica.reopen(world);
+            let is_stale = Vec::from_iter(records(&mut replica, true).into_values().map(|serial| serial >= 90));
+            assert!(is_stale.windows(2).all(|pair| pair[0] == pair[1]), "copies follow stale records: {is_stale:?}");
             catch_up(&mut leader, &mut replica);
             assert_eq!(
                 (records(&mut replica, true), replica.damage(), log(&replica).epoch_end(4)),
@@ -189,6 +210,21 @@ fn a_copy_of_a_compacted_and_trimmed_log_resumes_after_a_crash_at_any_turn() {
         }
         assert_eq!(replica.wait(log(&replica).truncate_to(Offset(19))).expect("a cut in a gap").end, Offset(18));
         replica.write_back(0);
+    }
+}
+
+#[test]
+fn a_diverged_replica_with_nothing_in_common_restarts_at_the_leaders_start() {
+    for (leader_start, replica_start) in [(0, 100), (14, 0)] {
+        let (mut leader, mut replica) = (three_epochs(), node());
+        leader.wait(log(&leader).trim(Offset(leader_start))).expect("trimmed");
+        replica.wait(log(&replica).reset(Offset(replica_start))).expect("reset");
+        replica.wait(send(&replica, 2, 90..106)).expect("records that the leader never had");
+        let update = fetch(&mut leader, &log(&replica), 600);
+        replica.wait(log(&replica).replicate(&update)).expect("applied");
+        assert_eq!([log(&replica).earliest(), log(&replica).latest()], [Offset(leader_start); 2]);
+        catch_up(&mut leader, &mut replica);
+        assert_eq!(records(&mut replica, true), records(&mut leader, true));
     }
 }
 

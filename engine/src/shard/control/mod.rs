@@ -66,6 +66,9 @@ impl Control {
             segments.retry_seals(core, number, false);
         }
         let log = &mut core.logs[number];
+        if log.gate.is_idle() {
+            log.meta.claimed_epoch = 0;
+        }
         if let Operation::Replica { change: ReplicaChange::Lead(epoch) | ReplicaChange::Copy(epoch), .. } = operation {
             log.meta.claimed_epoch = log.meta.claimed_epoch.max(epoch);
         }

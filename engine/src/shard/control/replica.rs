@@ -23,7 +23,7 @@ impl Control {
     ) -> Result<(), AppendError> {
         let (log, queue) = (&mut parts.core.logs[number], &parts.core.cx.queue);
         let current = log.shared.replica.epoch();
-        if epoch < current.max(log.meta.claimed_epoch) {
+        if epoch < current || (epoch < log.meta.claimed_epoch && !log.gate.is_idle()) {
             return Err(AppendError::Fenced { log: log.id.clone(), until: log.appends.end() });
         }
 
