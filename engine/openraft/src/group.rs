@@ -70,11 +70,11 @@ impl<C: RaftTypeConfig> Groups<C> {
     /// The store fails, the topic holds other data, or records were deleted outside openraft. In the last case votes
     /// may be lost, and the node must rejoin under a new ID.
     pub async fn open(store: &Store, topic: &Topic, options: LogOptions) -> io::Result<Groups<C>> {
-        let log = store.log_with(topic, RangeNumber::default(), options).map_err(other)?;
-        let pin = LogPin::new(log.clone());
+        let log = store.log_with_async(topic, RangeNumber::default(), options).await.map_err(other)?;
+        let pin = LogPin::new(log.clone()).await;
         let shared = Shared::open(log, Tidiness::default(), options.begins_at, Some(pin)).await?;
         // After the replay, so that a topic opened by mistake keeps its policy.
-        retention::ensure_policy(store, topic)?;
+        retention::ensure_policy(store, topic).await?;
         Ok(Groups(Arc::new(shared)))
     }
 

@@ -6,7 +6,8 @@
 use std::io;
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
-use strandline::{Bound, Cleanup, Log, LogInfo, Offset, Pin, Policy, Store, Topic, VerbError};
+use strandline::pending::unblock;
+use strandline::{Bound, Cleanup, Log, LogInfo, Offset, Pin, Policy, PolicyChange, Store, Topic, VerbError};
 
 /// The policy's name, and the actor in the audit log.
 const POLICY: &str = "openraft";
@@ -17,22 +18,23 @@ fn keep_all(policy: &Policy) -> Policy {
 }
 
 /// Binds the topic to the `openraft` policy, unless its current policy already disables expiry and compaction.
-pub(crate) fn ensure_policy(store: &Store, topic: &Topic) -> io::Result<()> {
+pub(crate) async fn ensure_policy(store: &Store, topic: &Topic) -> io::Result<()> {
     let policies = store.policies();
     let known = policies.list().map_err(io::Error::other)?;
     let current = known.get(topic);
     if current.fields == keep_all(&current.fields) {
         return Ok(());
     }
-    let rebind = || {
+    let rebind = async {
         let defined = known.definitions.get(POLICY).cloned().unwrap_or_default();
         if defined != keep_all(&defined) {
-            policies.define(POLICY, keep_all(&defined), POLICY)?;
+            let fields = keep_all(&defined).into();
+            policies.change(PolicyChange::Define { name: POLICY.to_owned(), fields }, POLICY).await?;
         }
-        policies.bind(topic, POLICY, POLICY).map(drop)
+        policies.change(PolicyChange::Bind { topic: topic.clone(), name: POLICY.to_owned() }, POLICY).await.map(drop)
     };
-    let Some(policy) = current.policy else { return rebind().map_err(io::Error::other) };
-    match rebind() {
+    let Some(policy) = current.policy else { return rebind.await.map_err(io::Error::other) };
+    match rebind.await {
         Ok(()) => tracing::warn!(%topic, %policy, "replaced a policy that could delete Raft state"),
         // Not fatal: the application may own the bindings.
         Err(error) => tracing::warn!(%topic, %policy, %error, "cannot replace a policy that could delete Raft state"),
@@ -48,11 +50,13 @@ pub(crate) struct LogPin {
 }
 
 impl LogPin {
-    /// Pins the log. Blocks.
-    pub(crate) fn new(log: Log) -> Arc<LogPin> {
+    pub(crate) async fn new(log: Log) -> Arc<LogPin> {
         let pin = Arc::new(LogPin { log, pin: Mutex::default() });
-        pin.renew();
-        pin
+        unblock(move || {
+            pin.renew();
+            pin
+        })
+        .await
     }
 
     /// Moves the pin to the log's new start, which frees the trimmed segments. Uses a thread because `Log::pin` blocks.

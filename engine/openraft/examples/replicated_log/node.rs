@@ -37,7 +37,7 @@ struct Node {
 pub async fn run(number: u64, port: u16, directory: &Path) -> Result<(), Box<dyn Error + Send + Sync>> {
     std::fs::create_dir_all(directory)?;
     let config = strandline::Config { segment_bytes: 4 << 20, ..strandline::Config::new(directory.join("store")) };
-    let store = Arc::new(Store::open(config)?);
+    let store = Arc::new(Store::open_async(config.into()).await?);
     let groups = Groups::<Types>::open(&store, &Topic::new("raft")?, LogOptions::default()).await?;
     let machine = Machine::open(&directory.join("snapshots"))?;
     let config = Config {

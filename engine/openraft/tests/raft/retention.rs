@@ -4,8 +4,11 @@ use crate::Types;
 use crate::many::{entries, groups, id, open, told};
 use openraft::storage::{RaftLogStorage, RaftLogStorageExt};
 use openraft::{RaftLogReader, Vote};
+use std::sync::{Arc, mpsc};
 use std::time::Duration;
-use strandline::{Bound, Cleanup, Config, Log, LogOptions, Offset, Policy, RangeNumber, Record, Store, Topic};
+use strandline::{
+    Bound, Cleanup, Config, Log, LogOptions, Offset, Policy, RangeNumber, Record, ShardStarter, Store, Topic,
+};
 use strandline_openraft::Groups;
 use strandline_sweeper::clock::{self, SharedClock};
 use strandline_sweeper::compact::CompactSweep;
@@ -197,4 +200,26 @@ async fn append_note(log: &Log, note: &[u8]) {
     let mut batch = log.batch();
     batch.push(&Record { key: Some(&[0; 8]), value: Some(note), ..Record::default() }).expect("pushed");
     log.append_when_room(batch.build().expect("a batch")).await.expect("appended");
+}
+
+#[test]
+fn opening_groups_does_not_block_the_thread_that_drives_the_shard() {
+    let directory = tempfile::tempdir().expect("a directory");
+    let ((assign, assigned), (finish, finished)) = (mpsc::channel::<ShardStarter>(), mpsc::channel());
+    let (give, given) = strandline::pending::pair::<Result<Arc<Store>, strandline::VerbError>>();
+    std::thread::spawn(move || {
+        assigned.recv().ok()?.start()?.block_on(async {
+            let store = given.await.expect("a store");
+            groups(&store).await;
+            finish.send(store.policies().stored().bindings.len()).expect("sent");
+        })
+    });
+    let config = Config::new(directory.path().join("store")).into();
+    let store = Arc::new(Store::open_driven(config, |shard| assign.send(shard).expect("sent")).expect("opens"));
+    give.give(Ok(store.clone()));
+    let bindings = finished.recv_timeout(TIMEOUT);
+    if bindings.is_err() {
+        std::mem::forget(store); // Closing would wait for the blocked shard.
+    }
+    assert_eq!(bindings, Ok(1));
 }
