@@ -68,14 +68,20 @@ impl Strandline {
         Ok(())
     }
 
-    /// Durably deletes all partitions of a topic, if it exists.
+    /// Durably deletes all partitions of a topic and its own policy, if they exist.
     pub fn delete_topic(&self, topic: &str) -> Result<()> {
         block_on(self.delete_topic_async(topic))
     }
 
     /// The non-blocking form of [`Strandline::delete_topic`].
     pub async fn delete_topic_async(&self, topic: &str) -> Result<()> {
-        Ok(self.store()?.delete_topic_async(&topic_of(topic)?).await?)
+        let (store, name) = (self.store()?, format!("topic:{topic}"));
+        store.delete_topic_async(&topic_of(topic)?).await?;
+        let policies = store.policies().stored();
+        if policies.definitions.get_key_value(name.as_str()).is_some_and(|(own, _)| policies.bound_to(own).is_empty()) {
+            store.policies().change(PolicyChange::Delete { name, forced: false }, ACTOR).await?;
+        }
+        Ok(())
     }
 
     /// Calls the engine or the sweeper directly. Closing waits for the call, so do not close inside it.

@@ -137,3 +137,13 @@ fn a_bare_store_knows_that_nothing_enforces_its_policies() -> Test {
     assert!(Store::open(Config::new(directory.path().join("data")))?.policies().are_unenforced());
     Ok(())
 }
+
+#[test]
+fn deleting_a_topic_deletes_its_own_policy() -> Test {
+    let directory = tempfile::tempdir()?;
+    let store = builder(directory.path()).open()?;
+    store.log("t", 0).and_then(|_| store.set_policy("t", &Policy::default()))?;
+    store.delete_topic("t").and_then(|()| store.delete_topic("t"))?;
+    assert!(store.with(|store, _| store.policies().stored().definitions.is_empty())?);
+    Ok(())
+}
