@@ -316,7 +316,8 @@ impl Store {
         &self.report
     }
 
-    /// The latest disk space pressure, sampled about once a second while segments are being created or space is low.
+    /// The latest disk space pressure. It is sampled about once a second while segments are being created or space is
+    /// low, and after each [`Store::inventory`].
     #[must_use]
     pub fn pressure(&self) -> Pressure {
         self.siblings.removal.gauge.read()

@@ -52,6 +52,8 @@ impl Store {
     /// # Errors
     /// As [`Store::inventory`].
     pub async fn inventory_async(&self) -> Result<Inventory, VerbError> {
+        // Passes and scrapes come here, so even an idle store notices when other programs fill the disk.
+        self.siblings().removal.note_use(false);
         let mut inventory = Inventory::new();
         let asked: Vec<_> = self
             .queues()

@@ -155,6 +155,16 @@ fn fill_and_free(root: &Path) {
 }
 
 /// The directories of the pool.
+#[test]
+fn an_inventory_makes_an_idle_store_notice_that_others_filled_the_disk() {
+    let Some(mounted) = image(EXT4) else { return };
+    let store = real::open(config(&mounted.root()));
+    std::thread::sleep(Duration::from_millis(2_500)); // The samples that opening causes.
+    let _ballast = Ballast::fill(&mounted.root(), 0);
+    store.inventory().expect("listed");
+    assert!(within(10, || store.pressure().stage == Stage::Hard));
+}
+
 fn files_in_the_pool(root: &Path) -> Vec<PathBuf> {
     std::fs::read_dir(root.join("spare")).expect("a pool").map(|entry| entry.expect("an entry").path()).collect()
 }
