@@ -18,7 +18,7 @@ pub(crate) const HOST_FIELDS: [&str; 6] =
     [SEGMENT_BYTES, SEGMENT_MS, COMPRESSION, MESSAGE_BYTES, TIMESTAMP_TYPE, IN_SYNC];
 const UNLIMITED: &str = "9223372036854775807";
 /// Configs that are accepted and not stored: with any value if it means nothing here, or else at Kafka's default.
-const IGNORED: [(&str, Option<&str>); 15] = [
+const IGNORED: [(&str, Option<&str>); 21] = [
     ("file.delete.delay.ms", None),
     ("follower.replication.throttled.replicas", None),
     ("index.interval.bytes", None),
@@ -28,6 +28,12 @@ const IGNORED: [(&str, Option<&str>); 15] = [
     ("segment.index.bytes", None),
     ("segment.jitter.ms", None),
     ("unclean.leader.election.enable", None),
+    ("compression.gzip.level", Some("-1")),
+    ("compression.lz4.level", Some("9")),
+    ("compression.zstd.level", Some("3")),
+    ("local.retention.bytes", Some("-2")),
+    ("local.retention.ms", Some("-2")),
+    ("message.format.version", Some("3.0-IV1")),
     ("flush.messages", Some(UNLIMITED)),
     ("flush.ms", Some(UNLIMITED)),
     ("message.timestamp.after.max.ms", Some(UNLIMITED)),
@@ -72,10 +78,12 @@ pub(crate) fn segment_bytes(fields: &Fields) -> Option<u64> {
     if let FieldValue::Text(text) = value { text.parse().ok() } else { None }
 }
 
-/// The policy's [`SEGMENT_MS`], unless its native roll age was set to something else since.
-pub(crate) fn short_segment_ms(policy: &Policy) -> Option<u64> {
+/// The topic's or the global [`SEGMENT_MS`], unless the native roll age was set to something else since.
+pub(crate) fn short_segment_ms(said: &TopicPolicy) -> Option<(u64, Source)> {
+    let inherits = said.fields.segment_max_age_ms == Bound::Inherit && !said.fields.host.contains_key(SEGMENT_MS);
+    let (policy, source) = if inherits { (&said.global, Source::Store) } else { (&said.fields, Source::Topic) };
     let applies = matches!(policy.segment_max_age_ms, Bound::Inherit | Bound::Is(SEGMENT_MAX_AGE_MS_MIN));
-    policy.host.get(SEGMENT_MS)?.as_ref()?.parse().ok().filter(|_| applies)
+    Some((policy.host.get(SEGMENT_MS)?.as_ref()?.parse().ok().filter(|_| applies)?, source))
 }
 
 /// An invalid topic config.
@@ -128,6 +136,9 @@ impl fmt::Display for Change {
 pub(crate) fn check_field(config: &Config, field: &str, value: &str) -> Result<(), String> {
     let range = match field {
         SEGMENT_BYTES => 14..=4 << 30, // From Kafka's minimum. Opening the log rounds it up.
+        SEGMENT_MS if value.parse().is_ok_and(|ms: u64| ms >= SEGMENT_MAX_AGE_MS_MIN) => {
+            return Err("for a minute or more, set retention.segment_max_age_ms instead".to_owned());
+        }
         SEGMENT_MS => 1..=SEGMENT_MAX_AGE_MS_MIN - 1,
         _ => return produce_rules::check(config, field, value),
     };
@@ -226,14 +237,19 @@ pub(crate) fn told(said: &TopicPolicy, effective: &Effective, segment_bytes: u64
     SETTINGS
         .iter()
         .map(|(name, field, kind)| {
-            let short = short_segment_ms(&said.fields).filter(|_| *name == SEGMENT_MS).map(|ms| ms.to_string());
-            let own = short.clone().or(value_in(&said.fields, field));
-            let global = value_in(&said.global, field);
+            let short = short_segment_ms(said).filter(|_| *name == SEGMENT_MS);
+            let short_from = |from| short.filter(|(_, source)| *source == from).map(|(ms, _)| ms.to_string());
+            let own = short_from(Source::Topic).or(value_in(&said.fields, field));
+            let global = short_from(Source::Store).or(value_in(&said.global, field));
             let (value, source) = match in_force(effective, field) {
-                _ if short.is_some() => (short.unwrap_or_default(), Source::Topic),
+                _ if let Some((ms, source)) = short => (ms.to_string(), source),
                 Some((value, Origin::Policy)) => (value, Source::Topic),
                 Some((value, Origin::UnresolvedBackstop)) => (value, Source::Process),
                 Some((value, Origin::Global)) if global.is_some() => (value, Source::Store),
+                // Retention is off by default, so a limit comes from the environment or the settings file.
+                Some((value, Origin::Global)) if name.starts_with("retention.") && value != "-1" => {
+                    (value, Source::Process)
+                }
                 Some((value, Origin::Global)) => (value, Source::Default),
                 None if own.is_some() => (own.clone().unwrap_or_default(), Source::Topic),
                 None => match (produce_rules::default_value(config, field), &global) {

@@ -34,7 +34,7 @@ fn tick(broker: &Broker) {
         let cleanup = effective.cleanup.value;
 
         let ages = [
-            crate::settings::short_segment_ms(&said.fields),
+            crate::settings::short_segment_ms(&said).map(|(ms, _)| ms),
             effective.max_age_ms.value.filter(|_| cleanup.deletes()),
             effective.max_compaction_lag_ms.value.filter(|_| cleanup.compacts()),
         ];

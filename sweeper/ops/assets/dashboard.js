@@ -159,7 +159,8 @@ function strip(horizon) {
 function bounds({ max_age_ms: age, max_bytes: size, cleanup }) {
   if (cleanup === "compact") return "latest value per key";
   const parts = [age?.value != null ? time(age.value) : null, size?.value != null ? `${bytes(size.value)} per range` : null];
-  return parts.filter(Boolean).join(", or ") || "no limit";
+  const limits = parts.filter(Boolean).join(", or ");
+  return [cleanup?.includes("compact") && "latest value per key", limits].filter(Boolean).join("; ") || "no limit";
 }
 
 function topics() {

@@ -1,5 +1,6 @@
 //! Detects likely mistakes in a topic's policy.
 
+use super::SEGMENT_MAX_AGE_FLOOR_MS;
 use super::effective::{Effective, Resolution};
 use super::roll::roll_timer_ms;
 use std::fmt;
@@ -102,7 +103,9 @@ pub fn warnings(effective: &Effective, rhythm: Option<Rhythm>) -> Vec<Warning> {
     let mut found = Vec::new();
     match (roll, age) {
         (None, Some(max_age_ms)) => found.push(Warning::NeverRolls { max_age_ms }),
-        (Some(segment_max_age_ms), Some(max_age_ms)) if segment_max_age_ms > max_age_ms => {
+        (Some(segment_max_age_ms), Some(max_age_ms))
+            if segment_max_age_ms > max_age_ms.max(SEGMENT_MAX_AGE_FLOOR_MS) =>
+        {
             found.push(Warning::RollLongAgainstMaxAge { segment_max_age_ms, max_age_ms });
         }
         _ => {}

@@ -107,6 +107,9 @@ fn explain_warns_of_bounds_that_do_not_fit_how_a_log_is_written_and_says_nothing
     give(&store, "rare", Policy { max_age_ms: Bound::Is(MINUTE), segment_max_age_ms, ..Policy::default() });
     let explained = explain(&sweep, &store, "rare", now);
     assert!(matches!(explained.warnings[..], [Warning::RollLongAgainstMaxAge { .. }]), "{explained}");
+    let segment_max_age_ms = Bound::Is(MINUTE);
+    give(&store, "rare", Policy { max_age_ms: Bound::Is(10_000), segment_max_age_ms, ..Policy::default() });
+    assert_eq!(explain(&sweep, &store, "rare", now).warnings, [], "the roll age cannot be lowered");
     let nowhere = LogId { topic: topic("nowhere"), range: RangeNumber::default() };
     let explained = sweep.explain_log((&store, &nowhere), now, &Limits::default(), Schedule::default());
     assert_eq!(explained, Ok(None));

@@ -119,6 +119,11 @@ pub(super) fn duplicates<T: Clone + Ord>(items: impl Iterator<Item = T>) -> BTre
     items.filter(|item| !seen.insert(item.clone())).collect()
 }
 
+pub(super) fn check_distinct<'a>(configs: impl Iterator<Item = &'a str>) -> Result<(), Refused> {
+    let repeated = |config| Err((ResponseError::InvalidRequest, format!("config {config} is listed more than once")));
+    duplicates(configs).first().map_or(Ok(()), repeated)
+}
+
 /// Fails if redefining the topic's own policy would also change another topic.
 pub(super) fn check_unshared(broker: &Broker, topic: &Topic, own: &str) -> Result<(), Refused> {
     let policies = broker.store.policies().list().map_err(|error| (errors::of_policy(&error), error.to_string()))?;
@@ -137,9 +142,7 @@ fn alter_one(broker: &Broker, wanted: &Wanted, only_checks: bool, actor: &str) -
     }
     internal::refuse(name)?;
     let changes = wanted.changes.as_ref().map_err(Clone::clone)?;
-    if let Some(config) = duplicates(changes.iter().map(|(name, _)| name)).first() {
-        return Err((ResponseError::InvalidRequest, format!("config {config} is listed more than once")));
-    }
+    check_distinct(changes.iter().map(|(name, _)| &**name))?;
     let unknown = || (ResponseError::UnknownTopicOrPartition, format!("topic {name} does not exist"));
     let topic = checked_name(name).map_err(|_| unknown())?;
     let found = broker.topics.find(&topic, name).map_err(|error| (errors::of_topics(&error), error.to_string()))?;

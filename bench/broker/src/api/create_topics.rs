@@ -52,6 +52,7 @@ fn create(
     actor: &str,
 ) -> Result<(i32, Option<Vec<CreatableTopicConfigs>>), Refused> {
     let (topic, count) = check(broker, wanted)?;
+    alter_configs::check_distinct(wanted.configs.iter().map(|config| &*config.name))?;
     let changes = wanted.configs.iter().map(|config| {
         let change = config.value.as_ref().map_or(Change::Delete, |value| Change::Set(value.to_string()));
         (&*config.name, change)

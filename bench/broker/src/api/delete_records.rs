@@ -36,8 +36,8 @@ pub(super) async fn answer(broker: &Arc<Broker>, request: DeleteRecordsRequest, 
 async fn trim(broker: &Arc<Broker>, log: Log, before: i64, actor: &str) -> Result<Offset, ResponseError> {
     let policies = broker.aside(|broker| broker.store.policies().list()).await;
     let policies = policies.ok_or(ResponseError::UnknownServerError)?.map_err(|error| errors::of_policy(&error))?;
-    // The oldest record of a compact-only topic may be the live value of its key.
-    if policies.cleanup(&log.id().topic) == Cleanup::Compact {
+    // The oldest record of a compact-only topic may be the live value of its key. An undefined policy may be one.
+    if policies.cleanup(&log.id().topic) == Cleanup::Compact || policies.get(&log.id().topic).undefined {
         return Err(ResponseError::PolicyViolation);
     }
     let end = super::acknowledged_end(&log).await;

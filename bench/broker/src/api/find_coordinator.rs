@@ -11,6 +11,7 @@ use std::sync::Arc;
 
 /// What a key of this type names: a group.
 const GROUP: i8 = 0;
+const TRANSACTION: i8 = 1;
 
 const NO_TRANSACTIONS: &str = "transactions are not supported: unset transactional.id";
 
@@ -25,16 +26,20 @@ pub(super) async fn answer(
             (error, error.map(|error| error.to_string()))
         }
         // A producer that wants some hears it here first. Of the errors on which clients give up this is the one that fits best.
-        _ => (Some(ResponseError::TransactionalIdAuthorizationFailed), Some(NO_TRANSACTIONS.to_owned())),
+        TRANSACTION => (Some(ResponseError::TransactionalIdAuthorizationFailed), Some(NO_TRANSACTIONS.to_owned())),
+        other => (Some(ResponseError::InvalidRequest), Some(format!("unsupported key type {other}"))),
     };
     let (code, advertised) = (error.map_or(0, |error| error.code()), &broker.manners.advertised);
     let text = text.map(StrBytes::from_string);
-    let (host, port) = (StrBytes::from_string(advertised.host.clone()), i32::from(advertised.port));
+    let (node, host, port) = match error {
+        None => (NODE, StrBytes::from_string(advertised.host.clone()), i32::from(advertised.port)),
+        Some(_) => (-1, StrBytes::default(), -1),
+    };
     if version < 4 {
         return FindCoordinatorResponse::default()
             .with_error_code(code)
             .with_error_message(text)
-            .with_node_id(NODE.into())
+            .with_node_id(node.into())
             .with_host(host)
             .with_port(port);
     }
@@ -43,7 +48,7 @@ pub(super) async fn answer(
             .with_key(key.clone())
             .with_error_code(code)
             .with_error_message(text.clone())
-            .with_node_id(NODE.into())
+            .with_node_id(node.into())
             .with_host(host.clone())
             .with_port(port)
     };

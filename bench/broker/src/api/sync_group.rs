@@ -6,16 +6,19 @@ use kafka_protocol::ResponseError;
 use kafka_protocol::messages::{SyncGroupRequest, SyncGroupResponse};
 use kafka_protocol::protocol::StrBytes;
 
-pub(super) async fn answer(broker: &Broker, request: SyncGroupRequest) -> SyncGroupResponse {
+pub(super) async fn answer(broker: &Broker, request: SyncGroupRequest, version: i16) -> SyncGroupResponse {
     let asker = (&*request.member_id, request.group_instance_id.as_deref(), request.generation_id);
     let differs = |sent: &Option<StrBytes>, actual: &str| sent.as_deref().is_some_and(|sent| sent != actual);
-    if broker.groups.look_at(&request.group_id, |group| {
-        group.is_some_and(|group| {
-            group.generation == request.generation_id
-                && (differs(&request.protocol_type, &group.protocol_type)
-                    || differs(&request.protocol_name, &group.protocol))
+    let lacks_protocol = version >= 5 && (request.protocol_type.is_none() || request.protocol_name.is_none());
+    if lacks_protocol
+        || broker.groups.look_at(&request.group_id, |group| {
+            group.is_some_and(|group| {
+                group.generation == request.generation_id
+                    && (differs(&request.protocol_type, &group.protocol_type)
+                        || differs(&request.protocol_name, &group.protocol))
+            })
         })
-    }) {
+    {
         return SyncGroupResponse::default().with_error_code(ResponseError::InconsistentGroupProtocol.code());
     }
     let shared = request.assignments.iter();

@@ -257,18 +257,10 @@ impl Groups {
     pub(crate) async fn forget_topic(&self, topic: &str) {
         let places = self.committed().of_topic(topic);
         for of_group in places.chunk_by(|(one, _), (other, _)| one == other) {
-            for some in of_group.chunks(FORGOTTEN_AT_ONCE) {
-                let changes = some.iter().map(|(_, place)| (place.clone(), None)).collect();
-                if let Some((group, _)) = some.first()
-                    && let Err(error) = self.store(group, changes).await
-                {
-                    tracing::warn!(
-                        group,
-                        topic,
-                        ?error,
-                        "cannot delete a deleted topic's offsets until the next start"
-                    );
-                }
+            let Some((group, _)) = of_group.first() else { continue };
+            let places: Vec<_> = of_group.iter().map(|(_, place)| place.clone()).collect();
+            if let Err(error) = self.forget(group, Some(&places)).await {
+                tracing::warn!(group, topic, ?error, "cannot delete a deleted topic's offsets until the next start");
             }
         }
     }

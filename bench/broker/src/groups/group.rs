@@ -82,7 +82,7 @@ impl Group {
     ) -> Result<Receiver<Result<Joined, ResponseError>>, (ResponseError, String)> {
         let refused = |error| (error, said.id.clone());
         let namesake = self.instance(said.instance.as_deref());
-        if said.protocols.is_empty() || !self.suits(&said) {
+        if said.protocol_type.is_empty() || said.protocols.is_empty() || !self.suits(&said) {
             return Err(refused(ResponseError::InconsistentGroupProtocol));
         }
         match (said.id.is_empty(), namesake) {

@@ -9,7 +9,7 @@ use kafka_protocol::messages::delete_topics_request::DeleteTopicState;
 use kafka_protocol::messages::{
     CreatePartitionsRequest, DeleteRecordsRequest, DeleteTopicsRequest, FindCoordinatorRequest,
 };
-use strandline::{Cleanup, Policy, Store, Topic};
+use strandline::{Cleanup, Policy, PolicyChange, Store, Topic};
 use strandline_broker::client::Client;
 use strandline_broker::limits::Limits;
 
@@ -46,7 +46,12 @@ fn delete_records_needs_a_cleanup_policy_that_deletes() {
         store.policies().set_global(&global, "test").expect("set");
         assert_eq!(create(client, "both", 1, &[("cleanup.policy", "compact,delete")]), 0);
         let rejected = (PolicyViolation.code(), 0);
-        for (topic, expected) in [("t", rejected), ("u", rejected), ("both", (0, 1))] {
+        for (topic, expected) in [("t", rejected), ("u", rejected), ("both", (0, 1)), ("t", rejected)] {
+            if topic == "both" {
+                // From here on, t's policy is undefined.
+                let change = PolicyChange::Delete { name: "topic:t".to_owned(), forced: true };
+                store.policies().change(change, "test").wait().expect("deleted");
+            }
             produce(client, topic, keyed("k", Some(b"v")));
             let all = vec![DeleteRecordsPartition::default().with_offset(-1)];
             let topics = vec![DeleteRecordsTopic::default().with_name(name(topic)).with_partitions(all)];
@@ -80,8 +85,9 @@ fn ambiguous_config_changes_are_rejected() {
                 unknown_operation.expect("a response").responses[0].error_code,
                 client.ask(2, &twice).expect("a response").responses[0].error_code,
                 alter(client, "t", &[("retention.ms", "-1"), ("retention.ms", "1")]),
+                create(client, "v", 1, &[("retention.ms", "-1"), ("retention.ms", "1")]),
             ];
-            assert_eq!(codes, [InvalidRequest.code(); 3]);
+            assert_eq!(codes, [InvalidRequest.code(); 4]);
         });
     });
 }

@@ -53,6 +53,8 @@ pub fn sync_request(id: &str, generation: i32) -> SyncGroupRequest {
     let part =
         SyncGroupRequestAssignment::default().with_member_id(text(id)).with_assignment(Bytes::from_static(b"all"));
     SyncGroupRequest::default()
+        .with_protocol_type(Some(text("consumer")))
+        .with_protocol_name(Some(text("range")))
         .with_group_id(group("g"))
         .with_generation_id(generation)
         .with_member_id(text(id))

@@ -79,6 +79,8 @@ fn topic_configs_alone_make_quiet_topics_expire_and_compact() {
     ] {
         assert_eq!((create(client, topic, 1, &configs), produce(client, topic, a1_b1_a2_b_null()).error_code), (0, 0));
     }
+    let policy = broker.get("/topics/expires/policy");
+    assert!(policy.contains(r#""value":60000}"#), "the roll age that passes use: {policy}");
     until(|| fetch(client, "expires", 4).log_start_offset == 4);
     for topic in ["rolls", "lags"] {
         until(|| {

@@ -2,10 +2,15 @@
 
 use crate::common::*;
 use kafka_protocol::ResponseError;
+use kafka_protocol::messages::join_group_request::JoinGroupRequestProtocol;
 use kafka_protocol::messages::list_offsets_request::{ListOffsetsPartition, ListOffsetsTopic};
-use kafka_protocol::messages::{DescribeClusterRequest, ListOffsetsRequest, MetadataRequest};
+use kafka_protocol::messages::{
+    DescribeClusterRequest, FindCoordinatorRequest, HeartbeatRequest, JoinGroupRequest, ListOffsetsRequest,
+    MetadataRequest, SyncGroupRequest,
+};
 use std::time::Duration;
-use strandline::{Codec, Config};
+use strandline::policy::FieldValue;
+use strandline::{Codec, Config, Fields};
 use strandline_broker::client::Client;
 use strandline_broker::limits::Limits;
 use strandline_broker::record::{BatchHeader, batch::append_time_ms, own};
@@ -41,6 +46,9 @@ fn kafkas_values_are_accepted_unless_one_node_cannot_honour_them() {
         ("max.message.bytes", "1048588"),
         ("min.cleanable.dirty.ratio", "0.0001"),
         ("preallocate", "false"),
+        ("local.retention.ms", "-2"),
+        ("compression.gzip.level", "-1"),
+        ("message.format.version", "3.0-IV1"),
     ];
     let created = broker.client().ask(5, &create_request("t", 1, &configs)).expect("a response").topics.remove(0);
     assert_eq!(created.error_code, 0, "{created:?}");
@@ -143,4 +151,38 @@ fn optional_request_fields_are_served() {
     assert_eq!(client.ask(9, &metadata).expect("a response").topics[0].topic_authorized_operations, 3576);
     let controllers = client.ask(1, &DescribeClusterRequest::default().with_endpoint_type(2)).expect("a response");
     assert_eq!(controllers.error_code, ResponseError::MismatchedEndpointType.code());
+}
+
+#[test]
+fn invalid_group_requests_get_kafkas_errors() {
+    let place = tempfile::tempdir().expect("a directory");
+    let broker = start(place.path());
+    let (client, group) = (&mut broker.client(), || text("g").into());
+    let found = client.ask(3, &FindCoordinatorRequest::default().with_key_type(9)).expect("a response");
+    assert_eq!((found.error_code, found.node_id.0, found.port), (ResponseError::InvalidRequest.code(), -1, -1));
+    client.ask(3, &FindCoordinatorRequest::default().with_key(text("g"))).expect("a response");
+    let untyped = JoinGroupRequest::default()
+        .with_group_id(group())
+        .with_session_timeout_ms(10_000)
+        .with_protocols(vec![JoinGroupRequestProtocol::default().with_name(text("range"))]);
+    let codes = [
+        client.ask(4, &HeartbeatRequest::default()).expect("a response").error_code,
+        client.ask(3, &untyped).expect("a response").error_code,
+        client.ask(5, &SyncGroupRequest::default().with_group_id(group())).expect("a response").error_code,
+    ];
+    let inconsistent = ResponseError::InconsistentGroupProtocol.code();
+    assert_eq!(codes, [ResponseError::InvalidGroupId.code(), inconsistent, inconsistent]);
+}
+
+#[test]
+fn a_global_segment_ms_applies_to_topics_without_a_roll_age() {
+    let place = tempfile::tempdir().expect("a directory");
+    let broker = start(place.path());
+    let global = Fields::new().with("segment.ms", FieldValue::Text("100".to_owned()));
+    broker.store.policies().set_global(global, "test").expect("set");
+    for (topic, own, expected) in [("t", &[][..], "100"), ("u", &[("segment.ms", "90000")], "90000")] {
+        let created = broker.client().ask(5, &create_request(topic, 1, own)).expect("a response").topics.remove(0);
+        let config = created.configs.into_iter().flatten().find(|config| *config.name == *"segment.ms");
+        assert_eq!(config.and_then(|config| config.value).as_deref(), Some(expected));
+    }
 }

@@ -10,7 +10,7 @@ use clap::Args;
 use std::io::{IsTerminal, stdin};
 use std::path::Path;
 
-/// List the directories that the mass-deletion guard holds, and confirm that they are orphans.
+/// List the directories that the circuit breaker holds, and confirm that they are orphans.
 #[derive(Args)]
 #[command(after_help = "Example:\n  strandline orphans confirm")]
 pub(super) struct Confirm {
@@ -34,21 +34,11 @@ impl Confirm {
             .iter()
             .filter(|_| !as_json || stdin().is_terminal())
             .for_each(|name| eprintln!("{}", escaped(name)));
-        if !self.yes && !agrees(directories.len()) {
+        let question = format!("Quarantine and later delete these {} directories?", directories.len());
+        if !(self.yes || (stdin().is_terminal() && super::prompt::agrees(&question))) {
             return Err(refused("cancelled", "nothing was confirmed: answer yes, or pass --yes"));
         }
         let done: Done = client.call("POST /orphans/confirm", &serde_json::json!({ "digest": digest }))?;
         if as_json { print_json(&done) } else { print_text(&done.to_string()) }.map(|()| Exit::Well)
-    }
-}
-
-fn agrees(count: usize) -> bool {
-    stdin().is_terminal() && {
-        eprint!("Quarantine and later delete these {count} directories? [y/N] ");
-        stdin()
-            .lines()
-            .next()
-            .and_then(Result::ok)
-            .is_some_and(|reply| matches!(reply.trim().to_lowercase().as_str(), "y" | "yes"))
     }
 }

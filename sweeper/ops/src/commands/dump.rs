@@ -65,8 +65,13 @@ impl Form {
 impl Dump {
     pub(super) fn run(&self, cli: &Cli) -> Result<Exit, OpsError> {
         let view = View::open(cli.root()?)?;
+        let (segments, start) = self.segments(&view)?;
+        Dump { from: self.from.max(start.0), ..self.clone() }.print(cli, &view, segments)
+    }
+
+    fn print(&self, cli: &Cli, view: &View, segments: Vec<ListedSegment>) -> Result<Exit, OpsError> {
         let (mut left, mut exit) = (self.limit.unwrap_or(u64::MAX), Exit::Well);
-        for segment in self.segments(&view)? {
+        for segment in segments.into_iter().filter(|segment| segment.end.is_none_or(|end| end.0 > self.from)) {
             let (mut printed, mut reached, mut reported) = (Ok(()), segment.base, 0);
             let name = directory_name(&segment.id).to_string();
             let read = view.batches(&segment, Offset(self.from), |stretch| {
@@ -109,12 +114,12 @@ impl Dump {
         Ok(exit)
     }
 
-    /// The segments that hold what is asked for.
-    fn segments(&self, view: &View) -> Result<Vec<ListedSegment>, OpsError> {
+    /// The segments to print, and where their records start. A segment given by name includes its trimmed records.
+    fn segments(&self, view: &View) -> Result<(Vec<ListedSegment>, Offset), OpsError> {
         let logs = view.read()?.logs;
         let is_meant = |id: &strandline::LogId| show(&id.topic) == self.what && id.range.get() == self.range;
-        let segments = match logs.iter().find(|log| is_meant(&log.id)) {
-            Some(log) => log.segments.clone(),
+        Ok(match logs.iter().find(|log| is_meant(&log.id)) {
+            Some(log) => (log.segments.clone(), log.start),
             None if logs.iter().any(|log| show(&log.id.topic) == self.what) => {
                 let (topic, range) = (&self.what, self.range);
                 let message =
@@ -128,10 +133,9 @@ impl Dump {
                 if found.is_empty() {
                     return Err(no_such_topic(&self.what));
                 }
-                found
+                (found, Offset(0))
             }
-        };
-        Ok(segments.into_iter().filter(|segment| segment.end.is_none_or(|end| end.0 > self.from)).collect())
+        })
     }
 
     /// A batch with as many of its records as are left to print.

@@ -15,6 +15,7 @@ pub mod man;
 pub mod orphans;
 pub mod pass;
 pub mod policy;
+mod prompt;
 pub mod repair;
 pub mod restamp;
 pub mod restore;

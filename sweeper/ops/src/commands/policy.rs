@@ -145,12 +145,10 @@ fn confirm_clearing(cli: &Cli, args: &FieldArgs, policy: Option<&str>) -> Result
     if current == Fields::new() {
         return Ok(());
     }
-    eprint!("This clears {what}:\n{}The next pass may then delete data. Continue? [y/N] ", field_lines(&current));
-    let mut reply = String::new();
-    if io::stdin().read_line(&mut reply).is_ok() && matches!(reply.trim().to_lowercase().as_str(), "y" | "yes") {
-        return Ok(());
-    }
-    Err(OpsError::new(Exit::Refused, "cancelled", "cancelled; nothing was changed"))
+    super::prompt::confirm(&format!(
+        "This clears {what}:\n{}The next pass may then delete data.",
+        field_lines(&current)
+    ))
 }
 
 fn field_lines(fields: &Fields) -> String {
@@ -206,6 +204,10 @@ fn value(name: &str, text: &str) -> Result<FieldValue, String> {
         "cleanup" => Ok(FieldValue::Text(
             Vec::from_iter(word.split(',').map(str::trim).collect::<std::collections::BTreeSet<_>>()).join(","),
         )),
+        // The Kafka broker's fields, which are text.
+        "segment.ms" | "segment.bytes" | "max.message.bytes" if word == "off" => Ok(FieldValue::Off),
+        "segment.ms" => read_duration(text).map(|ms| FieldValue::Text(ms.to_string())),
+        "segment.bytes" | "max.message.bytes" => read_bytes(text).map(|bytes| FieldValue::Text(bytes.to_string())),
         // In an application's text field, "off" is a value like any other.
         _ if word == "off"
             && (strandline::policy::is_own_field(name) || name.ends_with("bytes") || name.ends_with("_ms")) =>
@@ -215,5 +217,18 @@ fn value(name: &str, text: &str) -> Result<FieldValue, String> {
         _ if name.ends_with("_ms") => read_duration(text).map(FieldValue::Number),
         _ if name.ends_with("_bytes") => read_bytes(text).map(FieldValue::Number),
         _ => Ok(FieldValue::Text(text.to_owned())),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_brokers_fields_take_units() {
+        for (name, typed, stored) in [("segment.ms", "1s", "1000"), ("max.message.bytes", "512KiB", "524288")] {
+            assert_eq!(value(name, typed), Ok(FieldValue::Text(stored.to_owned())));
+            assert_eq!(value(name, "OFF"), Ok(FieldValue::Off));
+        }
     }
 }

@@ -135,6 +135,7 @@ pub(crate) fn of_topic(
         segment_max_age_ms,
         backstop,
     );
+    let effective = effective.with_default_roll(defaults);
     let mut fields = fields(&effective);
     let configured = [said.global.max_age_ms != all.global.max_age_ms, said.global.max_bytes != all.global.max_bytes];
     for (field, _) in

@@ -86,6 +86,10 @@ pub(super) fn query<T: DeserializeOwned>(uri: &Uri) -> Result<T, Refused> {
 }
 
 fn parse<T: DeserializeOwned>(bytes: &[u8], expected: &str) -> Result<T, Refused> {
+    // serde would take an array for a struct's fields in order.
+    if !bytes.trim_ascii_start().starts_with(b"{") {
+        return Err(bad_body(format!("the request body is not a JSON object: send {expected}")));
+    }
     serde_json::from_slice(bytes).map_err(|error| bad_body(format!("invalid request body ({error}): send {expected}")))
 }
 

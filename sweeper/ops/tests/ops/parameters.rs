@@ -82,6 +82,7 @@ fn ambiguous_parameters_are_rejected() {
         ("POST /sweep", r#"{"topic":"orders"}"#, "topic"),
         ("POST /sweep", "dry_run=true", "JSON object"),
         ("POST /sweep", "[]", "JSON object"),
+        ("PUT /global", "[{}]", "JSON object"),
         ("POST /ask?dry_run=true", r#"{"ask":"sweep","dry_run":false}"#, "dry_run"),
         ("POST /ask", r#"{"ask":"sweep","dry_run":true,"dry_run":false}"#, "dry_run"),
     ] {

@@ -49,6 +49,17 @@ fn bare_forms_ask_on_a_terminal() {
 }
 
 #[test]
+fn trimming_a_compacted_topic_asks_on_a_terminal_and_dump_omits_what_was_trimmed() {
+    let place = configured();
+    let first = || place.run(&["--json", "dump", "clicks", "--limit", "1"]).out;
+    let (code, prompt) = on_terminal(&place, "trim clicks --before 5", "n\n");
+    assert!(code == Some(3) && prompt.contains("latest value"), "{code:?} {prompt}");
+    assert!(first().contains(r#""offset":0,"#));
+    assert_eq!(on_terminal(&place, "trim clicks --before 5 --yes", "n\n").0, Some(0));
+    assert!(first().contains(r#""offset":5,"#), "{}", first());
+}
+
+#[test]
 fn every_change_prints_what_it_replaced() {
     let (offline, live) = (Place::filled("orders", 1), Open::new());
     for root in [&offline.root(), live.root.path()] {
