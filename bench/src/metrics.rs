@@ -86,11 +86,11 @@ pub fn figures(window: &Window) -> Figures {
         (Metric::RecordsPerSecond, records > 0.0, records / window.seconds()),
         (Metric::MibPerSecond, window.bytes > 0, mib(window.bytes) / window.seconds()),
         (Metric::CpuPerRecord, records > 0.0 && cpu > 0.0, cpu * 1e6 / records),
-        // Rounded as it is printed: timers and rolls add a few calls per thousand commits.
+        // To a tenth: timers, rolls and the benchmark's own trims add up to two calls per hundred commits.
         (
             Metric::SyscallsPerCommit,
             commits > 0.0 && window.enters > 0,
-            (100.0 * window.enters as f64 / commits).round() / 100.0,
+            (10.0 * window.enters as f64 / commits).round() / 10.0,
         ),
         (Metric::RecordsPerCommit, commits > 0.0, records / commits),
     ];

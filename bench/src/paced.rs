@@ -9,8 +9,8 @@ use std::collections::VecDeque;
 use std::time::{Duration, Instant};
 use strandline_measure::{Interrupt, Window};
 
-/// Most operations that wait for their answer. What is due beyond is given up: by then the subject is far behind.
-pub const BACKLOG_MAX: usize = 2_048;
+/// The limit on outstanding operations. It is above a default store's, so that the store is the one to reject.
+pub const BACKLOG_MAX: usize = 8_192;
 
 /// Sleeping takes about this much longer than asked for: a schedule that has something due sooner is kept awake for.
 const SLEEP_EXCESS: Duration = Duration::from_micros(150);
@@ -138,7 +138,7 @@ mod tests {
 
     #[test]
     fn what_finds_the_backlog_full_is_given_up_and_counted() {
-        let end_of_stall = Instant::now() + Duration::from_millis(100);
+        let end_of_stall = Instant::now() + Duration::from_secs(1);
         let (window, given_up) = follow(1e9, BACKLOG_MAX as u64 + 7, || end_of_stall);
         assert_eq!((window.records, given_up), (BACKLOG_MAX as u64, 7));
     }

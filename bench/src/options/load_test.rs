@@ -123,7 +123,7 @@ impl LoadTest {
         ] {
             ensure!(
                 needed <= limit,
-                "{flags} needs {setting} = {needed}, but it is {limit}: raise it in --config, or ask for less"
+                "{flags} needs {setting} = {needed}, but it is {limit}: raise it in --config, or lower the load"
             );
         }
         Ok(settings)

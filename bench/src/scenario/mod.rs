@@ -117,7 +117,7 @@ scenarios! {
         "the producer alone",
     TenThousand ten_thousand "ten-thousand"
         "Opening, using and closing stores of 1 to 10,000 logs with ten segments each" "the store with one log",
-    Segments segments "segments" "Opening stores of up to 500,000 segments, and appends beside work on all of them"
+    Segments segments "segments" "Opening stores of up to 500,000 segments, and append latency during background work"
         "an empty store that only appends",
     RaftLog raft_log "raft-log" "Raft groups that share one log, with one entry in flight each"
         "plain appends at the same concurrency",
