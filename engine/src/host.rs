@@ -45,7 +45,7 @@ impl Unanswered for HostBindings {
 pub enum Standing {
     /// The application does not list the segment.
     Unknown,
-    /// No node could be reached to answer.
+    /// No node could be reached.
     Unroutable,
     /// The topic is migrating and neither side lists the segment.
     Migrating,

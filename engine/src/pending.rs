@@ -118,7 +118,7 @@ impl<T: Unanswered> Answer<T> {
     }
 
     /// Sends the value and returns the receiver's waker for the caller to wake.
-    #[must_use = "somebody may sleep until it is woken"]
+    #[must_use = "the receiver waits until this is woken"]
     pub fn leave(mut self, value: T) -> Option<Waker> {
         self.fill(value)
     }
@@ -144,7 +144,7 @@ impl<T: Unanswered> Drop for Answer<T> {
 
 /// A future result. Await it, or use [`wait`](Pending::wait), [`try_take`](Pending::try_take) or
 /// [`on_ready`](Pending::on_ready). Dropping it does not cancel the operation.
-#[must_use = "what was asked for goes on, but nobody will see the answer"]
+#[must_use = "dropping this discards the result but does not cancel the request"]
 pub struct Pending<T> {
     /// Let go of with the answer: others use it from then on.
     place: Option<sync::Arc<Place<T>>>,
@@ -234,7 +234,7 @@ impl<T> std::fmt::Debug for Pending<T> {
 }
 
 /// A [`Pending`] result with a final step that runs on the receiver's thread, to keep that work off the shard.
-#[must_use = "what was asked for goes on, but nobody will see the answer"]
+#[must_use = "dropping this discards the result but does not cancel the request"]
 pub struct Unfinished<A, B> {
     pending: Pending<A>,
     finish: fn(A) -> B,

@@ -73,7 +73,7 @@ pub enum OpenError {
     },
     /// The header of the newest page (a checkpoint and its edits) is damaged in both manifest copies.
     #[error(
-        "both copies of the manifest have a damaged header for page {sequence}, which holds the newest valid edits: restore one copy; nothing was changed"
+        "both copies of the manifest have a damaged header for checkpoint {sequence}, which holds the newest valid edits: restore one copy; nothing was changed"
     )]
     ManifestHeadersDamaged {
         /// The page's sequence number.
@@ -118,7 +118,7 @@ pub enum OpenError {
         /// The underlying I/O error.
         source: DiskError,
     },
-    /// `sync = barrier` is set, but one flush cannot make several files durable on this system.
+    /// Never returned; kept for compatibility.
     #[error("sync = barrier cannot be used here ({reason}): set sync = auto, which uses barriers only where safe")]
     NoBarrier {
         /// The condition that does not hold.

@@ -50,7 +50,7 @@ pub enum PolicyError {
     },
     /// The change needs a finalized upgrade, because older releases cannot read it.
     #[error(
-        "{what} needs level {needed} and the store is at {level}: finish the upgrade (finalize) once you no longer need to roll back to an older release"
+        "{what} needs level {needed} and the store is at {level}: finish the upgrade with `strandline upgrade --finalize` once you no longer need to roll back to an older release"
     )]
     NotFinalized {
         /// The attempted change.

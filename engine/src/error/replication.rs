@@ -18,7 +18,7 @@ pub enum ReplicationError {
         /// The log's epoch.
         current: u64,
     },
-    /// The replica has changed since it asked for this update, or has applied it already.
+    /// The replica has changed since it requested this update, or has applied it already.
     #[error("the update is for another position than the replica's, which ends at {end}: fetch again")]
     StaleUpdate {
         /// The replica's end offset.

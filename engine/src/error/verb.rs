@@ -81,7 +81,9 @@ pub enum VerbError {
         now_ms: u64,
     },
     /// The operation needs a finalized upgrade, because older releases cannot read its result.
-    #[error("log {log}: cannot store {what} while an older release can still open the store: finalize the upgrade")]
+    #[error(
+        "log {log}: cannot store {what} while an older release can still open the store: run `strandline upgrade --finalize`"
+    )]
     NotFinalized {
         /// The log.
         log: LogId,

@@ -226,7 +226,7 @@ impl State {
     fn log_before(&mut self, id: &LogId, epoch: Epoch) -> Result<&mut LogRecord, String> {
         let log = self.log(id)?;
         if epoch < log.epoch {
-            return Err(format!("log {id} goes from epoch {} back to {epoch}", log.epoch));
+            return Err(format!("the epoch of log {id} decreases from {} to {epoch}", log.epoch));
         }
         Ok(log)
     }

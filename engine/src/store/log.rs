@@ -150,15 +150,15 @@ impl Log {
     /// # let store = Store::open(config)?;
     /// # let log = store.log(&Topic::new("events")?, RangeNumber::default())?;
     /// let refusals = log.refusals();
-    /// let mut answers = Vec::new();
+    /// let mut appends = Vec::new();
     /// for value in [b"first", b"later"] {
     ///     let mut batch = log.batch();
     ///     batch.push(&Record { value: Some(value), ..Record::default() })?;
-    ///     answers.push(log.append_in_order(batch.build()?, Level::Durable, refusals)?);
+    ///     appends.push(log.append_in_order(batch.build()?, Level::Durable, refusals)?);
     /// }
     /// // If one append is rejected, so are all later ones. Resend them in order.
-    /// for answer in answers {
-    ///     answer.wait()?;
+    /// for append in appends {
+    ///     append.wait()?;
     /// }
     /// # Ok::<(), Box<dyn std::error::Error>>(())
     /// ```

@@ -264,13 +264,13 @@ impl Store {
         ended
     }
 
-    /// Calls [`Host::lookup`] for these segments. Returns `None` if no host is configured.
+    /// Calls [`Host::lookup`] for these segments. Returns `None` if `Config::host` is unset.
     #[must_use]
     pub fn ask_host(&self, segments: &[SegmentId]) -> Option<Pending<HostStandings>> {
         self.ask_of_host(|host, answer| host.lookup(segments, answer))
     }
 
-    /// Calls [`Host::forget`] for these expired segments. Returns `None` if no host is configured.
+    /// Calls [`Host::forget`] for these expired segments. Returns `None` if `Config::host` is unset.
     #[must_use]
     pub fn have_host_forget(&self, segments: &[SegmentId]) -> Option<Pending<HostForgotten>> {
         self.ask_of_host(|host, answer| host.forget(segments, answer))

@@ -146,7 +146,7 @@ impl PolicyDesk<'_> {
         Ok(by_host.unwrap_or(policies))
     }
 
-    /// Returns the policies that the store itself holds. Unlike [`list`](Self::list), it never asks the application.
+    /// Returns the policies that the store itself holds. Unlike [`list`](Self::list), it never calls the application.
     #[must_use]
     pub fn stored(&self) -> Arc<Policies> {
         self.store.published_policies().map(PublishedPolicies::read).unwrap_or_default()

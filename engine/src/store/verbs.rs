@@ -174,7 +174,7 @@ impl Log {
 
 /// A guard from [`Log::pin`] that protects records from deletion until dropped.
 #[derive(Debug)]
-#[must_use = "nothing is held any more when it is dropped"]
+#[must_use = "the pin is released when dropped"]
 pub struct Pin {
     number: u64,
     log: Log,

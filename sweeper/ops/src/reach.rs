@@ -162,7 +162,7 @@ fn in_use(root: &Path, error: OpenError) -> OpsError {
         OpenError::Setup(setup) if matches!(**setup, SetupError::LockHeld { .. }) => {
             let pid = crate::startup::lock_holder(root).map(|pid| format!(" (pid {pid})")).unwrap_or_default();
             let message = format!(
-                "{} is locked by a process{pid} that does not listen on {SOCKET}: stop it, or enable its admin socket (docs/reference/http.md). `ls`, `du`, `dump` and `verify` still work",
+                "{} is locked by a process{pid} that does not listen on {SOCKET}: stop it, or enable its admin socket (docs/guides/embedding.md). `ls`, `du`, `dump` and `verify` still work",
                 root.display()
             );
             OpsError::new(Exit::InUse, "in_use", message)

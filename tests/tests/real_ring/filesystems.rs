@@ -112,7 +112,7 @@ fn od_03_od_04_a_file_system_that_asks_for_more_than_a_block_is_used_buffered_an
 fn od_01_in_memory_and_on_an_overlay_over_memory_a_store_is_buffered_and_says_why() {
     let Some(memory) = Mounted::in_memory(64) else { return };
     let direct = live_on(&memory, "tmpfs").direct;
-    assert!(!direct.effective && direct.reason.contains("lives in memory"), "{direct:?}");
+    assert!(!direct.effective && direct.reason.contains("is in memory"), "{direct:?}");
     let Some(overlay) = memory.overlay() else { return };
     let direct = live_on(&overlay, "overlay").direct;
     assert!(!direct.effective, "{direct:?}");

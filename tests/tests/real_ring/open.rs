@@ -165,6 +165,7 @@ fn a_manifest_without_room_says_so() {
     let value = bytes_of(1, 30 << 10);
     let full = (0..10).find_map(|_| log.append(one(&log, &value)).expect("room").wait().err());
     assert!(matches!(&full, Some(AppendError::DiskFull { .. })), "{full:?}");
+    assert!(full.is_some_and(|error| error.to_string().contains("strandline upgrade --finalize")));
     let kept = values(&log);
     drop(store);
     // Opening needs no more room than was there: one that was full opens.

@@ -148,7 +148,7 @@ impl Drop for ProbeFile<'_> {
 fn try_direct(root: BorrowedFd<'_>, probe: &ProbeFile<'_>) -> Direct {
     // These take O_DIRECT too, and mean nothing by it.
     if rustix::fs::fstatfs(root).is_ok_and(|found| [TMPFS_MAGIC, RAMFS_MAGIC].contains(&(found.f_type as u32))) {
-        return buffered(Reported::default(), "the file system lives in memory".into());
+        return buffered(Reported::default(), "the file system is in memory".into());
     }
     let reported = Reported::of(probe.file.as_fd());
     if let Some(reason) = reported.refusal() {

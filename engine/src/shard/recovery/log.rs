@@ -254,7 +254,7 @@ impl<D: Disk> Recovery<'_, D> {
             let aside = mend::neutralise(self.disk, &prepared, &found, self.config.torn_copy(self.life)).await?;
             recovered.report.warnings.extend(aside.map(|name| {
                 let id = &closed.id;
-                format!("segment {id}: whole batches that were never acknowledged were set aside in {name}")
+                format!("segment {id}: valid batches that were never acknowledged were saved in {name}")
             }));
             // Truncated data does not count as torn.
             let torn = found.torn.as_ref().filter(|_| found.dropped_to.is_none());

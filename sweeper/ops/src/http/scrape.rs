@@ -59,7 +59,7 @@ impl Scrape {
             let mut publisher = self.publisher.lock().unwrap_or_else(PoisonError::into_inner);
             metrics::with_local_recorder(&self.recorder, || {
                 publisher.publish(&desk.store, desk.sweeper.as_deref());
-                metrics::describe_gauge!(LAG, "Offsets that a consumer group has yet to read in a partition.");
+                metrics::describe_gauge!(LAG, "Offsets that a consumer group has yet to commit in a partition.");
                 for ConsumerLag { group, topic, partition, lag, .. } in
                     desk.consumers().into_iter().take(LAG_SERIES_MAX)
                 {

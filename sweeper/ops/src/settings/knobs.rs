@@ -134,7 +134,7 @@ pub const KNOBS: &[Knob] = &[
         "orphans.mass_confirmed",
         Switch,
         passes.schedule.orphans.limits.review.mass_confirmed,
-        "disable the mass-deletion guard"
+        "disable the circuit breaker"
     ),
     knob!("orphans.deadline", Time, passes.schedule.orphans.limits.deadline, "timeout for application callbacks"),
     knob!(

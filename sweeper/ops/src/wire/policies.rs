@@ -33,7 +33,7 @@ impl fmt::Display for Policies {
             writeln!(f, "no policies")?;
         }
         for (name, policy) in &self.policies {
-            let undefined = if policy.undefined { "\t(undefined: its topics hold their data)" } else { "" };
+            let undefined = if policy.undefined { "\t(undefined: its topics' data will not expire)" } else { "" };
             writeln!(f, "{name}{undefined}")?;
             fields(f, &policy.fields)?;
             policy.topics.iter().try_for_each(|topic| writeln!(f, "  topic {topic}"))?;
@@ -108,7 +108,9 @@ impl fmt::Display for TopicPolicy {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         writeln!(f, "topic\t{}", self.topic)?;
         match &self.policy {
-            Some(name) if self.undefined => writeln!(f, "policy\t{name}\t(undefined: this topic holds its data)")?,
+            Some(name) if self.undefined => {
+                writeln!(f, "policy\t{name}\t(undefined: this topic's data will not expire)")?
+            }
             Some(name) => writeln!(f, "policy\t{name}")?,
             None => writeln!(f, "policy\tnone")?,
         }

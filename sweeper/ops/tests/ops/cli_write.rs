@@ -35,7 +35,7 @@ fn a_bound_policy_goes_only_by_force_and_its_topics_hold_their_data() {
     let refused = place.run(&["--json", "policy", "delete", "none"]);
     assert_eq!((refused.code, refused.err.contains("\"error\":\"policy_in_use\"")), (3, true), "{}", refused.err);
     place.json(&["policy", "delete", "none", "--force"]);
-    assert!(place.run(&["policy", "get", "clicks"]).out.contains("(undefined: this topic holds its data)"));
+    assert!(place.run(&["policy", "get", "clicks"]).out.contains("(undefined: this topic's data will not expire)"));
     let swept = place.json(&["sweep", "--once"]);
     assert_eq!((&swept["expired"], &swept["unresolved"][0]), (&serde_json::json!([]), &"clicks".into()));
     let refused = place.run(&["policy", "bind", "clicks", "none"]);
