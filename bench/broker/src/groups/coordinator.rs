@@ -335,7 +335,8 @@ mod tests {
     fn members_take_no_more_memory_than_they_may_whatever_is_long() {
         let long = "x".repeat(1 << 20);
         let protocols = vec![("range".to_owned(), Bytes::new())];
-        let plain = Entering { session: Duration::from_secs(10), protocols, ..Entering::default() };
+        let (session, protocol_type) = (Duration::from_secs(10), "consumer".to_owned());
+        let plain = Entering { session, protocol_type, protocols, ..Entering::default() };
         let shapes = [
             Entering { client: long.clone(), ..plain.clone() },
             Entering { host: long.clone(), ..plain.clone() },
