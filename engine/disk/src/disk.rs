@@ -335,6 +335,15 @@ pub trait Disk: Clone + 'static {
         Ok(())
     }
 
+    /// Discards the block at `at` and ends the extent before it, which ext4 without a journal needs before a live file
+    /// is truncated there. Blocks briefly, and does nothing on other file systems.
+    ///
+    /// # Errors
+    /// The extent cannot be split.
+    fn split_extent(&self, _file: &File, _at: Position) -> Result<(), DiskError> {
+        Ok(())
+    }
+
     /// The root directory.
     fn root(&self) -> Directory;
 

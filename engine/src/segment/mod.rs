@@ -6,6 +6,7 @@ pub mod aside;
 mod chain;
 pub mod closed;
 pub mod cut;
+pub(crate) mod extents;
 pub mod group;
 mod lookout;
 pub mod mend;

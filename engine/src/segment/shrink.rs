@@ -2,7 +2,7 @@
 //! the file is cut in small steps, since a device that discards what is cut stalls everybody else's writes meanwhile.
 
 use super::closed::Closed;
-use super::seal;
+use super::{extents, seal};
 use crate::format::index;
 use std::time::Duration;
 use strandline_disk::{BLOCK, Disk, DiskError, File, Position, transfer};
@@ -35,6 +35,7 @@ pub async fn prepare<D: Disk>(disk: &D, file: &File, closed: &Closed, size: u64)
 /// # Errors
 /// What the disk answered. What is left over does no harm.
 pub async fn cut<D: Disk>(disk: &D, file: &File, mut from: u64, size: u64) -> Result<(), DiskError> {
+    extents::prepare_shrink(disk, file, size).await?;
     while from > size {
         from = from.saturating_sub(STEP_BYTES).max(size);
         transfer::truncate(disk, file, from).await?;

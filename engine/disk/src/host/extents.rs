@@ -1,11 +1,9 @@
-//! Keeps ext4 without a journal from moving the extent tree of a file that holds live data.
-//!
-//! An inode holds four extents. With the fifth they all move to a new block, and a sync writes that block and the inode
-//! with no flush between them. If only the inode survives a power cut, e2fsck empties the file.
+//! Extent operations for ext4 without a journal, which writes an inode and its extent block in no safe order.
 
+use crate::buffer::BLOCK;
 use rustix::fd::BorrowedFd;
 use rustix::fs::{FallocateFlags, fallocate};
-use rustix::io::Errno;
+use rustix::io::{Errno, retry_on_intr};
 
 const EXTENTS_IN_INODE: u64 = 4;
 /// Past the end of any file of a store.
@@ -13,11 +11,19 @@ const START: u64 = 1 << 38;
 /// More than any block size, so that the extents do not merge.
 const GAP: u64 = 1 << 20;
 
-/// Allocates single blocks past the end, so that the extents move with the file's first block and never move back.
+/// With the fifth extent, all move from the inode to a new block. If only the inode then survives a power cut, e2fsck
+/// empties the file. Single blocks past the end make them move with the file's first block, and never back.
 pub(super) fn pin_tree(file: BorrowedFd<'_>) -> Result<(), Errno> {
-    let allocate =
-        |index| rustix::io::retry_on_intr(|| fallocate(file, FallocateFlags::KEEP_SIZE, START + index * GAP, 1));
-    match (0..EXTENTS_IN_INODE).try_for_each(allocate) {
+    (0..EXTENTS_IN_INODE).try_for_each(|index| allocate(file, FallocateFlags::empty(), START + index * GAP, 1))
+}
+
+/// Makes the block at `at` unwritten, so that no extent spans it.
+pub(super) fn split(file: BorrowedFd<'_>, at: u64) -> Result<(), Errno> {
+    allocate(file, FallocateFlags::ZERO_RANGE, at, BLOCK as u64)
+}
+
+fn allocate(file: BorrowedFd<'_>, flags: FallocateFlags, at: u64, length: u64) -> Result<(), Errno> {
+    match retry_on_intr(|| fallocate(file, flags | FallocateFlags::KEEP_SIZE, at, length)) {
         Err(Errno::OPNOTSUPP | Errno::FBIG) => Ok(()), // The file does not use extents.
         result => result,
     }

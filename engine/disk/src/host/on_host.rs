@@ -1,7 +1,8 @@
 //! On the host: every disk on real files is a [`Disk`], by what it has in common with the others and three verbs of its own.
 
 use super::base::Base;
-use super::look;
+use super::{extents, look};
+use crate::Position;
 use crate::buffer::Pool;
 use crate::capabilities::{Capabilities, Journal};
 use crate::clock::Now;
@@ -43,6 +44,18 @@ pub trait OnHost: Clone + 'static {
     ) -> Result<R, Errno>;
 }
 
+fn change_extents(
+    disk: &impl OnHost,
+    file: &File,
+    change: impl FnOnce(BorrowedFd<'_>) -> Result<(), Errno>,
+) -> Result<(), DiskError> {
+    if disk.base().capabilities.filesystem.journal != Some(Journal::Absent) {
+        return Ok(());
+    }
+    disk.with_descriptor(file.number(), change)
+        .map_err(|errno| DiskError::new(Verb::Allocate, file.path().clone(), errno))
+}
+
 impl<T: OnHost> Disk for T {
     fn start(&self, operation: Operation) -> InFlight {
         self.base().start(operation)
@@ -67,11 +80,11 @@ impl<T: OnHost> Disk for T {
     }
 
     fn pin_extent_tree(&self, file: &File) -> Result<(), DiskError> {
-        if self.base().capabilities.filesystem.journal != Some(Journal::Absent) {
-            return Ok(());
-        }
-        self.with_descriptor(file.number(), super::extents::pin_tree)
-            .map_err(|errno| DiskError::new(Verb::Allocate, file.path().clone(), errno))
+        change_extents(self, file, extents::pin_tree)
+    }
+
+    fn split_extent(&self, file: &File, at: Position) -> Result<(), DiskError> {
+        change_extents(self, file, |file| extents::split(file, at.0))
     }
 
     fn root(&self) -> Directory {

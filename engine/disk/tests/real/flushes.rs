@@ -40,7 +40,7 @@ fn old_kernels_follow_each_flush_with_syncfs_on_ext4_without_a_journal() {
 }
 
 #[test]
-fn pinning_an_extent_tree_reports_errors_only_where_it_is_needed() {
+fn changing_extents_reports_errors_only_where_it_is_needed() {
     let cases = [
         ("^has_journal", libc::ENOSPC, true),
         ("^has_journal", libc::EOPNOTSUPP, false),
@@ -52,9 +52,10 @@ fn pinning_an_extent_tree_reports_errors_only_where_it_is_needed() {
             let disk = open_at(&mounted.root(), &options());
             let file = make_file(&disk, &disk.root(), "file").expect("a file");
             seccomp::refuse(libc::SYS_fallocate as u32, errno);
-            disk.pin_extent_tree(&file)
+            [disk.pin_extent_tree(&file), disk.split_extent(&file, Position(0))]
         };
-        let result = std::thread::scope(|scope| scope.spawn(pin).join().expect("no panic"));
-        assert_eq!(result.err().map(|error| error.errno.raw_os_error()), fails.then_some(errno), "{feature}");
+        let results = std::thread::scope(|scope| scope.spawn(pin).join().expect("no panic"));
+        let errnos = results.map(|result| result.err().map(|error| error.errno.raw_os_error()));
+        assert_eq!(errnos, [fails.then_some(errno); 2], "{feature}");
     }
 }

@@ -10,8 +10,7 @@ use crate::layout;
 use crate::manifest::state::{ListedFiles, ReleasedRecord, State};
 use crate::removal::pool::recycle::{self, Blocks, Place, Recyclable};
 use crate::removal::pool::spares::{Spare, Spares};
-use crate::segment::survey;
-use strandline_disk::capabilities::Journal;
+use crate::segment::{extents, survey};
 use strandline_disk::{Access, BLOCK, Directory, Disk, DiskError, Errno, File, Name, OpenFile, transfer};
 
 /// How far a file without a good header block is looked at for a batch that says whose it is, in bytes.
@@ -198,22 +197,44 @@ impl Doomed {
     /// is done again.
     pub(crate) async fn unlink<D: Disk>(&mut self, disk: &D) -> Result<Taken, DiskError> {
         // Where an unlink needs a sync, open files keep their inodes from being reused before it.
-        let needs_sync = disk.capabilities().filesystem.journal == Some(Journal::Absent);
-        let _open_files = needs_sync.then_some((self.file.take(), std::mem::take(&mut self.next)));
+        let mut open_files = Vec::new();
+        (self.file, self.next) = (None, Vec::new());
         for name in &self.files {
+            if extents::need_care(disk) {
+                match open_unshared(disk, &self.directory, name).await {
+                    Err(error) if error.is_out_of_descriptors() => return Err(error),
+                    opened => open_files.extend(opened.ok().flatten()), // It can be unlinked even so.
+                }
+            }
             match transfer::unlink_unsynced(disk, &self.directory, name).await {
                 Err(error) if !error.is_absent() => return Err(error),
                 _ => {}
             }
         }
+        let taken = if self.is_whole {
+            match transfer::remove_directory(disk, &self.parent, &self.name).await {
+                Err(error) if !error.is_absent() => return Err(error),
+                _ => Taken::Directory,
+            }
+        } else {
+            remove_directory(disk, &self.parent, &self.directory, &self.name).await?
+        };
+        for file in &open_files {
+            extents::free(disk, file).await?;
+        }
+        Ok(taken)
+    }
+}
 
-        if !self.is_whole {
-            return remove_directory(disk, &self.parent, &self.directory, &self.name).await;
-        }
-        match transfer::remove_directory(disk, &self.parent, &self.name).await {
-            Err(error) if !error.is_absent() => Err(error),
-            _ => Ok(Taken::Directory),
-        }
+/// Opens a file to truncate it. `None` if it is missing or has another hard link.
+pub(super) async fn open_unshared<D: Disk>(
+    disk: &D,
+    directory: &Directory,
+    name: &Name,
+) -> Result<Option<File>, DiskError> {
+    match transfer::open(disk, directory, name, OpenFile::Existing, Access::Auto).await {
+        Err(error) if error.is_absent() || error.errno == Errno::MLINK => Ok(None),
+        opened => opened.map(Some),
     }
 }
 
@@ -224,10 +245,7 @@ async fn destroyed_under<D: Disk>(
     record: &ReleasedRecord,
     (directory, name): (&Directory, &Name),
 ) -> Result<Option<File>, DiskError> {
-    let file = match transfer::open(disk, directory, name, OpenFile::Existing, Access::Auto).await {
-        Err(error) if error.is_absent() || error.errno == Errno::MLINK => return Ok(None),
-        opened => opened?,
-    };
+    let Some(file) = open_unshared(disk, directory, name).await? else { return Ok(None) };
     let header = survey::read_header(disk, &file).await?;
     Ok(header.is_ok_and(|header| was_destroyed(&header, store, record)).then_some(file))
 }

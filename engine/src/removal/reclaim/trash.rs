@@ -4,7 +4,7 @@
 //! look at what stands there now; one between the move back and its edit moves it into the trash again. Nothing is ever lost by either.
 
 use super::evidence::{self, Contents, Evidence};
-use super::release::{Doomed, Found};
+use super::release::{Doomed, Found, open_unshared};
 use crate::format::manifest::ReleaseReason;
 use crate::id::Uid;
 use crate::layout;
@@ -14,7 +14,7 @@ use futures_channel::oneshot;
 use futures_util::future::join_all;
 use std::collections::BTreeSet;
 use std::sync::Arc;
-use strandline_disk::{Access, Directory, Disk, DiskError, Errno, File, Name, OpenFile, transfer};
+use strandline_disk::{Access, Directory, Disk, DiskError, Name, transfer};
 
 /// Smaller files are unlinked whole, whatever a step of removal is.
 const LARGE_BYTES: u64 = 1 << 20;
@@ -304,19 +304,10 @@ pub(crate) async fn examine<D: Disk>(
         };
         bytes += length;
         if length > LARGE_BYTES {
-            large.extend(open_large(disk, &directory, file).await?);
+            large.extend(open_unshared(disk, &directory, file).await?);
         }
     }
     Ok(Found::Doomed(Doomed::orphan((trash, directory, name), files, (large, bytes))))
-}
-
-/// Opens a file that is shrunk before it is unlinked: the discards of a large one that goes whole are met by every append.
-async fn open_large<D: Disk>(disk: &D, directory: &Directory, name: &Name) -> Result<Option<File>, DiskError> {
-    match transfer::open(disk, directory, name, OpenFile::Existing, Access::Auto).await {
-        // What is gone, or has another name somewhere, is not cut.
-        Err(error) if error.is_absent() || error.errno == Errno::MLINK => Ok(None),
-        opened => opened.map(Some),
-    }
 }
 
 /// A rename is durable when both directories are.

@@ -15,8 +15,8 @@ use crate::removal::pool::recycle;
 use crate::removal::pool::reuse;
 use crate::removal::space::pressure::Stage;
 use crate::segment::active::PreparedFile;
-use crate::segment::survey;
 use crate::segment::unopened::Unopened;
+use crate::segment::{extents, survey};
 use crate::shard::context::Env;
 use futures_util::future::join;
 use std::rc::Rc;
@@ -62,7 +62,7 @@ impl<D: Disk> Creator<D> {
                 Ok(prepared) => {
                     let allocated = prepared.allocated.max(self.allocation.min(prepared.size));
                     if allocated > prepared.allocated && self.env.config.preallocate != Preallocate::Off {
-                        crate::segment::preallocate(&self.env.disk, &prepared.file, allocated).await?;
+                        extents::grow(&self.env.disk, &prepared.file, allocated).await?;
                     }
                     return Ok(PreparedFile { allocated, ..prepared });
                 }
@@ -153,7 +153,9 @@ impl<D: Disk> Creator<D> {
             return Err(DiskError::new(Verb::Allocate, name.as_str(), Errno::NOSPC).into());
         }
         let Env { disk, config, syncs, .. } = &*self.env;
-        disk.pin_extent_tree(&file)?;
+        if config.preallocate != Preallocate::Off {
+            disk.pin_extent_tree(&file)?;
+        }
         let buffer = transfer::buffer_of(disk, &header.encode()).await;
         transfer::write(disk, &file, buffer, Position(0), false).await.1?;
         // Otherwise a power failure could lose the file, its directory or its header under an acknowledged record.

@@ -7,6 +7,7 @@ use crate::config::Preallocate;
 use crate::format::index::reserve_bytes;
 use crate::id::Uid;
 use crate::log::{Growth, preallocation};
+use crate::segment::extents;
 use crate::shard::core::Core;
 use crate::shard::file_cache;
 use crate::shard::protocol::LogNumber;
@@ -67,7 +68,7 @@ impl Segments {
                 return Err(DiskError::new(Verb::Allocate, file.path().clone(), Errno::NOSPC));
             }
             let bytes = if free - hard < wanted { least } else { wanted };
-            crate::segment::preallocate(&env.disk, &file, bytes).await.map(|()| bytes)
+            extents::grow(&env.disk, &file, bytes).await.map(|()| bytes)
         };
         self.spawn(core, number, async move { SegmentCompletion::Grown(uid, grow.await) });
     }

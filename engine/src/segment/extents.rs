@@ -1,0 +1,35 @@
+//! Grows, shrinks and frees files safely on ext4 without a journal.
+//!
+//! There an inode and its extent block reach the disk separately. After a power cut, e2fsck drops a written extent that
+//! ends past the inode's size, and deletes a file whose extent block a stale inode also claims.
+
+use super::preallocate;
+use strandline_disk::capabilities::Journal;
+use strandline_disk::{Disk, DiskError, File, Position, transfer};
+
+pub(crate) fn need_care(disk: &impl Disk) -> bool {
+    disk.capabilities().filesystem.journal == Some(Journal::Absent)
+}
+
+/// Extends the allocation of a file that holds live data.
+pub(crate) async fn grow<D: Disk>(disk: &D, file: &File, length: u64) -> Result<(), DiskError> {
+    preallocate(disk, file, length).await?;
+    // The new size is durable before any write past the old one.
+    if need_care(disk) { transfer::sync(disk, file).await } else { Ok(()) }
+}
+
+/// Precedes truncating a file that holds live data to `length`.
+pub(crate) async fn prepare_shrink<D: Disk>(disk: &D, file: &File, length: u64) -> Result<(), DiskError> {
+    if !need_care(disk) {
+        return Ok(());
+    }
+    disk.split_extent(file, Position(length))?;
+    // No extent spans the new end by the time the new size can be written.
+    transfer::sync(disk, file).await
+}
+
+/// Frees the blocks of an unlinked file. Closing it would free them too, but leave its old inode on the disk.
+pub(crate) async fn free<D: Disk>(disk: &D, file: &File) -> Result<(), DiskError> {
+    transfer::truncate(disk, file, 0).await?;
+    transfer::sync(disk, file).await
+}
