@@ -231,7 +231,16 @@ impl Machine {
             // The verb behind it may have been done in the same turn.
             let asked = self.model.logs.iter().any(|log| log.id == segment.log && !log.changes.is_empty());
             let start = disk.state().logs.get(&segment.log).map_or(sealed.end, |log| log.start);
-            return ensure(asked || start >= sealed.end, PROMISE, || format!("{segment} is not in the manifest"));
+            // So may a compaction that merged it into another segment.
+            let is_merged = !self.running().compactions.is_empty()
+                && disk.segments().iter().any(|other| {
+                    let Stage::Sealed { opening, closing } = other.record.stage else { return false };
+                    let covers = opening.base < sealed.end && sealed.end <= closing.end;
+                    other.id.log == segment.log && other.record.generation.0 > 0 && covers
+                });
+            return ensure(asked || is_merged || start >= sealed.end, PROMISE, || {
+                format!("{segment} is not in the manifest")
+            });
         };
         let Stage::Sealed { closing, .. } = found.record.stage else {
             return broken(PROMISE, format!("{segment} is {:?}", found.record.stage));

@@ -204,7 +204,7 @@ fn engine_and_disk_rows() -> Vec<Control> {
         engine(Sabotage::SkipDirectorySync, By::Sequence(&[Roll, Commit]), FILES),
         engine(Sabotage::AnswerBeforeCompletion, By::Histories, READABLE),
         engine(Sabotage::AnswerBeforeCompletion, By::Sequence(&[Commit]), READABLE),
-        engine(Sabotage::AnswerBeforeCompletion, By::Kills, &[kills::KEPT]),
+        engine(Sabotage::AnswerBeforeCompletion, By::Kills, &[kills::KEPT, super::killed_table::KEPT]),
         engine(Sabotage::AnswerBeforeCompletion, By::Fault, READABLE),
         engine(Sabotage::SkipFlush, By::PowerCuts { cuts: 40, mode: None }, LOST),
         engine(Sabotage::AnswerBeforeCompletion, By::PowerCuts { cuts: 80, mode: None }, LOST),
