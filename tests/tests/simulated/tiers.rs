@@ -62,3 +62,9 @@ fn what_is_intact_can_be_read_whatever_is_damaged() {
         outcome(|| stores.run(number).map(drop)).unwrap_or_else(|text| panic!("STRANDLINE_SEED={seed}: {text}"));
     }
 }
+
+/// Two compactions of one segment and a deletion: the slower one left its output in a recycled directory.
+#[test]
+fn a_stale_compaction_writes_nothing_into_a_directory_that_is_being_recycled() {
+    histories::run(11_185, WHOLE, &histories::twist_of(11_185)).expect("no violation");
+}

@@ -12,7 +12,7 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 /// The files of a store that are on their way out.
 #[derive(Debug, Default)]
 pub struct Going {
-    files: Mutex<BTreeMap<SegmentId, Vec<(Uid, Generation)>>>,
+    files: Mutex<BTreeMap<SegmentId, Vec<(Uid, Generation, ReleaseReason)>>>,
     ended: AtomicBool,
 }
 
@@ -20,10 +20,10 @@ impl Going {
     /// These are removed from now on.
     pub fn note<'a>(&self, released: impl Iterator<Item = (Uid, &'a ReleasedRecord)>) {
         let mut going = self.going();
-        for (uid, ReleasedRecord { segment, generation, .. }) in released {
+        for (uid, ReleasedRecord { segment, generation, reason, .. }) in released {
             let files = going.entry(segment.clone()).or_default();
-            if !files.contains(&(uid, *generation)) {
-                files.push((uid, *generation));
+            if !files.iter().any(|(other, known, _)| (*other, known) == (uid, generation)) {
+                files.push((uid, *generation, *reason));
             }
         }
     }
@@ -43,7 +43,7 @@ impl Going {
     fn strike(&self, Given { uid, record: ReleasedRecord { segment, .. }, .. }: &Given) {
         let mut going = self.going();
         let Some(files) = going.get_mut(segment) else { return };
-        files.retain(|(going, _)| going != uid);
+        files.retain(|(going, ..)| going != uid);
         if files.is_empty() {
             going.remove(segment);
         }
@@ -53,30 +53,37 @@ impl Going {
     fn claim(&self, segment: &SegmentId, (uid, now): (Uid, Generation)) -> Generation {
         let mut going = self.going();
         let files = going.entry(segment.clone()).or_default();
-        let newest = files.iter().map(|(_, generation)| *generation).fold(now, Generation::max);
+        let newest = files.iter().map(|(_, generation, _)| *generation).fold(now, Generation::max);
         let next = Generation(newest.0.saturating_add(1));
-        files.push((uid, next));
+        files.push((uid, next, ReleaseReason::Orphan));
         next
     }
 
     /// The newest generation among the files of a segment that are being removed.
     #[must_use]
     pub fn newest(&self, segment: &SegmentId) -> Option<Generation> {
-        self.going().get(segment)?.iter().map(|(_, generation)| *generation).max()
+        self.going().get(segment)?.iter().map(|(_, generation, _)| *generation).max()
     }
 
     /// Whether this file of a segment is being removed.
     #[must_use]
     pub fn has(&self, segment: &SegmentId, file: Uid) -> bool {
-        self.going().get(segment).is_some_and(|files| files.iter().any(|(uid, _)| *uid == file))
+        self.going().get(segment).is_some_and(|files| files.iter().any(|(uid, ..)| *uid == file))
+    }
+
+    /// Whether a file that replaced this generation of a segment is being removed in turn.
+    pub(crate) fn has_replacement(&self, segment: &SegmentId, of: Generation) -> bool {
+        self.going().get(segment).is_some_and(|files| {
+            files.iter().any(|(_, generation, reason)| *generation > of && *reason != ReleaseReason::Orphan)
+        })
     }
 
     /// Whether any file but this one is being removed.
     pub(crate) fn has_others(&self, than: Uid) -> bool {
-        self.going().values().flatten().any(|(uid, _)| *uid != than)
+        self.going().values().flatten().any(|(uid, ..)| *uid != than)
     }
 
-    fn going(&self) -> MutexGuard<'_, BTreeMap<SegmentId, Vec<(Uid, Generation)>>> {
+    fn going(&self) -> MutexGuard<'_, BTreeMap<SegmentId, Vec<(Uid, Generation, ReleaseReason)>>> {
         self.files.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
@@ -130,7 +137,7 @@ impl Outgoing {
     /// again when the other is removed.
     pub(crate) fn is_alone(&self) -> bool {
         let segment = &self.given.record.segment;
-        self.going.going().get(segment).is_none_or(|files| files.iter().all(|(uid, _)| *uid == self.given.uid))
+        self.going.going().get(segment).is_none_or(|files| files.iter().all(|(uid, ..)| *uid == self.given.uid))
     }
 
     /// Its removal has come to this. Only of an orphan somebody wants to know.

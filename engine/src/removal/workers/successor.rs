@@ -36,7 +36,7 @@ impl Successor {
         let (uid, generation) = (outgoing.given.uid, outgoing.given.record.generation);
         // A file that was found alone takes its directory along into the pool. From here on none is alone in this one; what was looked at before
         // is among those that go.
-        if exchange.going.has(segment, uid_now) {
+        if exchange.going.has(segment, uid_now) || exchange.going.has_replacement(segment, generation_now) {
             return Err(VerbError::NoSuchSegment { segment: segment.clone() });
         }
         let directory = transfer::open_directory(disk, &disk.root(), &layout::directory_name(segment)).await?;
