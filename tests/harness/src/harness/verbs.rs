@@ -304,13 +304,15 @@ impl Machine {
         let may = segment.state == SegmentState::Sealed && oldest;
         let (answer, pending) = pair();
         // Its age may seal an idle one before its turn comes.
-        let changes = if oldest { vec![Change::Trim(segment.end)] } else { Vec::new() };
+        // Segments that a trim has emptied may be released before then.
+        let is_next = info.segments.iter().all(|other| other.seq >= segment.seq || other.end <= info.bounds.start);
+        let changes = if is_next { vec![Change::Trim(segment.end)] } else { Vec::new() };
         let asked = VerbAnswer::DeleteSegment(pending);
         // As retention does, which chose it before.
         let verb = Operation::DeleteSegment { seq: segment.seq, end: Some(segment.end), answer };
         let Some(answer) = self.ask_and_wait(log, verb, changes, asked)? else { return Ok(()) };
         let right = match &answer {
-            Ok(()) => oldest || segment.end <= self.model.logs[log].start,
+            Ok(()) => is_next || segment.end <= self.model.logs[log].start,
             // It may have become one with others before its turn came, or been cut.
             Err(VerbError::SegmentChanged { end, .. }) => *end != segment.end,
             Err(VerbError::NotSealed { .. }) => !may,
