@@ -9,10 +9,12 @@ use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
+type Files = Vec<(Uid, Generation, ReleaseReason)>;
+
 /// The files of a store that are on their way out.
 #[derive(Debug, Default)]
 pub struct Going {
-    files: Mutex<BTreeMap<SegmentId, Vec<(Uid, Generation, ReleaseReason)>>>,
+    files: Mutex<BTreeMap<SegmentId, Files>>,
     ended: AtomicBool,
 }
 
@@ -83,7 +85,7 @@ impl Going {
         self.going().values().flatten().any(|(uid, ..)| *uid != than)
     }
 
-    fn going(&self) -> MutexGuard<'_, BTreeMap<SegmentId, Vec<(Uid, Generation, ReleaseReason)>>> {
+    fn going(&self) -> MutexGuard<'_, BTreeMap<SegmentId, Files>> {
         self.files.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
