@@ -2,7 +2,7 @@
 
 use crate::fixture::*;
 use strandline::config::Defect;
-use strandline::{Config, SyncMode};
+use strandline::{Config, SmallCommits, SyncMode};
 use strandline_disk::Verb;
 use strandline_disk::sim::{Times, What};
 
@@ -107,5 +107,25 @@ fn commits_and_manifest_edits_wait_for_an_overlapping_flush_of_their_own_ring() 
             assert_eq!([sim.logs[0].latest().0 == 4, poll(&mut trim).is_some()], [defect.is_some(); 2], "{sync:?}");
             sim.finish(slow).and_then(|()| sim.finish(append)).expect("both appends");
         }
+    }
+}
+
+#[test]
+fn pipelined_writes_share_flushes_only_on_a_drive_with_a_volatile_cache() {
+    let options = || tight(Config { shards: 1, commit_depth: 4, small_commits: SmallCommits::Pad, ..config() });
+    for (mut sim, shares) in [(Sim::new(options(), 1), true), (Sim::write_through(options(), 1), false)] {
+        sim.append(0, BYPASS_BYTES).expect("an append");
+        sim.world.keep_trace(true);
+        sim.moments = Some(Vec::new());
+        inject(&sim.world, Verb::DurableWrite, SEGMENT, What::Delay(5), Times::Once);
+        let mut appends = Vec::new();
+        for _ in 0..6 {
+            appends.push(sim.send(0, BYPASS_BYTES));
+            sim.turn();
+        }
+        appends.into_iter().for_each(|append| sim.finish(append).expect("an append"));
+        assert_eq!(traced(&sim.world, &["Sync", SEGMENT]) > 0, shares);
+        sim.pass(1);
+        sim.check_moments().expect("nothing acknowledged is lost");
     }
 }

@@ -51,8 +51,7 @@ impl DirectPath {
         level: Level,
         mut flight: Flight<Admitted>,
     ) {
-        // `RWF_DSYNC` does not cover earlier plain writes; those need a flush.
-        flight.durable = level == Level::Durable && cx.config.sync != SyncMode::PerFile && !has_plain_writes(log);
+        flight.durable = level == Level::Durable && uses_dsync(cx, log);
         let dsync = flight.durable && !sabotaged!(cx.config, SkipFlush);
         let (env, end, started_ns) = (cx.env(), flight.end, cx.now().boot_ns);
         log.appends.begin_write(flight);
@@ -109,6 +108,17 @@ fn start_flush<D: Disk>(core: &mut Core<D>, mailbox: &Mailbox<WriterCompletion>,
         WriterCompletion::Flushed(FlushDone { number, covered, result, started_ns })
     });
     true
+}
+
+/// Whether a durable write flushes for itself, instead of sharing the log's next flush.
+fn uses_dsync<D: Disk>(cx: &Context<D>, log: &Log<Admitted>) -> bool {
+    match cx.config.sync {
+        SyncMode::PerFile => false,
+        // Overlapping flushes would have to wait for each other.
+        SyncMode::Auto | SyncMode::Barrier if log.appends.has_io() && cx.has_volatile_cache() => false,
+        // `RWF_DSYNC` does not cover earlier plain writes.
+        _ => !has_plain_writes(log),
+    }
 }
 
 fn has_plain_writes(log: &Log<Admitted>) -> bool {

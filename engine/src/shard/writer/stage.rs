@@ -76,16 +76,6 @@ impl Writer {
                 let may_overlap = is_direct
                     && in_flight < config.commit_depth
                     && log.segments.active().is_some_and(Active::ends_on_a_block);
-                // A commit waits for the flushes in flight at its end. With half of the depth held back, the drive
-                // has work during that wait.
-                if may_overlap
-                    && self.router.is_sole(number)
-                    && core.cx.has_volatile_cache()
-                    && core.cx.disk.pending_flushes().count() >= (config.commit_depth / 2).max(2)
-                {
-                    core.logs.schedule(number);
-                    return None;
-                }
                 return (in_flight == 0 || may_overlap).then_some(Route::Direct);
             }
             Route::AfterWriteBack => {
