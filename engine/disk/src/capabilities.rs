@@ -93,6 +93,14 @@ pub struct Filesystem {
     pub zoned: Option<bool>,
 }
 
+impl Filesystem {
+    /// Whether this is known to be ext4 without a journal, which writes its metadata in no safe order.
+    #[must_use]
+    pub fn is_ext4_without_journal(&self) -> bool {
+        self.journal == Some(Journal::Absent)
+    }
+}
+
 /// The journal of an ext4 file system. Its mode is `ordered`, `writeback` or `journal`.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(tag = "place", rename_all = "snake_case")]

@@ -1,7 +1,6 @@
 //! Async helpers over any [`Disk`] that resume short transfers and retry interrupted operations.
 
 use crate::buffer::{BLOCK, Buffer};
-use crate::capabilities::Journal;
 use crate::disk::{Access, Disk, OpenFile, Operation, Success};
 use crate::error::{DiskError, Verb};
 use crate::handle::{Directory, File};
@@ -299,7 +298,7 @@ pub async fn link<D: Disk>(
 /// revive the stale entry as a hard link to whichever file reused the inode.
 pub async fn unlink<D: Disk>(disk: &D, directory: &Directory, name: &Name) -> Result<(), DiskError> {
     unlink_unsynced(disk, directory, name).await?;
-    if disk.capabilities().filesystem.journal == Some(Journal::Absent) {
+    if disk.capabilities().filesystem.is_ext4_without_journal() {
         sync_directory(disk, directory).await?;
     }
     Ok(())
@@ -313,7 +312,7 @@ pub async fn unlink_unsynced<D: Disk>(disk: &D, directory: &Directory, name: &Na
 /// Removes an empty directory. On ext4 without a journal it also syncs it, before its block can be reused: after a
 /// power failure, e2fsck would revive it with hard links to the files of the block's next owner.
 pub async fn remove_directory<D: Disk>(disk: &D, directory: &Directory, name: &Name) -> Result<(), DiskError> {
-    let needs_sync = disk.capabilities().filesystem.journal == Some(Journal::Absent);
+    let needs_sync = disk.capabilities().filesystem.is_ext4_without_journal();
     let held = if needs_sync { Some(open_directory(disk, directory, name).await?) } else { None };
     let removed =
         steady(disk, || Operation::RemoveDirectory { directory: directory.clone(), name: name.clone() }).await;

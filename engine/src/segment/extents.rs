@@ -4,11 +4,10 @@
 //! ends past the inode's size, and deletes a file whose extent block a stale inode also claims.
 
 use super::preallocate;
-use strandline_disk::capabilities::Journal;
 use strandline_disk::{Disk, DiskError, File, Position, transfer};
 
 pub(crate) fn need_care(disk: &impl Disk) -> bool {
-    disk.capabilities().filesystem.journal == Some(Journal::Absent)
+    disk.capabilities().filesystem.is_ext4_without_journal()
 }
 
 /// Extends the allocation of a file that holds live data.

@@ -4,7 +4,7 @@ use super::base::Base;
 use super::{extents, look};
 use crate::Position;
 use crate::buffer::Pool;
-use crate::capabilities::{Capabilities, Journal};
+use crate::capabilities::Capabilities;
 use crate::clock::Now;
 use crate::disk::{Disk, Entry, Operation, Space, Stat, Wait};
 use crate::doorbell::Doorbell;
@@ -49,7 +49,7 @@ fn change_extents(
     file: &File,
     change: impl FnOnce(BorrowedFd<'_>) -> Result<(), Errno>,
 ) -> Result<(), DiskError> {
-    if disk.base().capabilities.filesystem.journal != Some(Journal::Absent) {
+    if !disk.base().capabilities.filesystem.is_ext4_without_journal() {
         return Ok(());
     }
     disk.with_descriptor(file.number(), change)
