@@ -58,9 +58,10 @@ impl Turnover {
         self.look_below(&root)
     }
 
-    /// Looks for the last time, while nothing moves.
+    /// Looks twice more, since one look can miss a directory that is being recycled.
     pub fn end(mut self) -> Result<Turned> {
         self.look()?;
+        self.look_below(&self.root.clone())?;
         let (files, directories) = (self.files, self.directories);
         Ok(Turned { files_made: files.made(), files_gone: files.gone(), directories_gone: directories.gone() })
     }

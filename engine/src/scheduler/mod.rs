@@ -56,7 +56,7 @@ impl Scheduler {
         let (governed, compaction) = (config.removal == Removal::Governed, config.compaction_bytes_per_second);
         let lanes = [
             Lane::new(128 * KIB..=4 * MIB, governed.then_some(config.removal_bytes_per_second_min), None),
-            Lane::new(0..=0, governed.then_some(1024 * MIB), None).at_minimum(),
+            Lane::new(0..=0, governed.then_some(512 * MIB), None).at_minimum(),
             Lane::new(0..=0, compaction.map(|_| 16 * MIB), compaction),
             Lane::new(256 * KIB..=MIB, governed.then_some(MIB), Some(config.scrub_bytes_per_second)),
             Lane::new(256 * KIB..=MIB, Some(128 * MIB), None),

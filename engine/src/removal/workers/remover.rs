@@ -27,8 +27,9 @@ use std::sync::atomic::Ordering;
 use std::time::Duration;
 use strandline_disk::{Directory, Disk, DiskError, transfer};
 
-/// So many files are made spare ones at once.
+/// The limits of one piece of recycling. Larger files have more unwritten blocks to fill.
 const RECYCLED_AT_ONCE: usize = 16;
+const RECYCLED_BYTES_AT_ONCE: u64 = 256 << 20;
 /// So many orphans share a sync of the trash, and an edit, at most.
 const EMPTIED_AT_ONCE: usize = 4_096;
 /// What each name costs of the rate at least, in bytes: an unlink takes its time however small the file is.
@@ -39,7 +40,7 @@ const SYNC_EVERY_BYTES: u64 = 16 << 20;
 const RETRY_FIRST: Duration = Duration::from_secs(1);
 const RETRY_MAX: Duration = Duration::from_secs(300);
 
-/// Recycling is paced only while the pool has this many files.
+/// Recycling is paced only while the pool has this many files and does not shrink.
 const STOCKED_FILES: usize = 4;
 
 /// Is told of flushes that failed.
@@ -77,6 +78,10 @@ struct Attempt {
     failures: u32,
     /// There was no room for its way into the pool.
     in_place: bool,
+}
+
+fn file_bytes(attempts: &[Attempt]) -> u64 {
+    attempts.iter().flat_map(|attempt| attempt.file.given.blocks).map(|blocks| blocks.size).sum()
 }
 
 impl<D: Disk> Remover<D> {
@@ -212,7 +217,7 @@ impl<D: Disk> Remover<D> {
                 Some(Blocks { size, .. }) if self.exchange.spares.may_take(size) => quick.push(attempt),
                 _ => self.backlog.push_back(attempt),
             }
-            if quick.len() == RECYCLED_AT_ONCE {
+            if quick.len() == RECYCLED_AT_ONCE || file_bytes(&quick) >= RECYCLED_BYTES_AT_ONCE {
                 self.recycle_paced(std::mem::take(&mut quick)).await?;
             }
         }
@@ -220,12 +225,13 @@ impl<D: Disk> Remover<D> {
     }
 
     async fn recycle_paced(&mut self, attempts: Vec<Attempt>) -> Result<(), ManifestError> {
-        let bytes = attempts.iter().flat_map(|attempt| attempt.file.given.blocks).map(|blocks| blocks.size).sum();
+        let bytes = file_bytes(&attempts);
         if bytes == 0 {
             return Ok(());
         }
         let Exchange { scheduler, spares, inbox, .. } = &*self.exchange;
-        let is_urgent = || spares.count().0 < STOCKED_FILES || inbox.is_closed();
+        let stocked = spares.count().0.max(STOCKED_FILES);
+        let is_urgent = || spares.count().0 < stocked || inbox.is_closed();
         let _permit = scheduler.admit(&self.disk, Class::Recycling, bytes, is_urgent).await;
         self.look_at(attempts).await
     }
