@@ -69,6 +69,7 @@ fn list() -> String {
 
 fn run(options: &Options) -> Result<ExitCode> {
     process::raise_descriptor_limit();
+    options.json.iter().chain([&options.html]).try_for_each(|file| workdir::check_report(file))?;
     if let Some(test) = &options.load_test {
         return Ok(if load_test::run(options, test)? { ExitCode::SUCCESS } else { ExitCode::from(EXIT_MISSED) });
     }

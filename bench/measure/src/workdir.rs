@@ -58,9 +58,33 @@ pub fn write_report(file: &Path, text: &str) -> Result<()> {
     created.and_then(|()| std::fs::write(file, text)).with_context(|| format!("cannot write {}", file.display()))
 }
 
+/// Fails now if [`write_report`] would fail after the run. Leaves an earlier report as it is.
+pub fn check_report(file: &Path) -> Result<()> {
+    if file.symlink_metadata().is_err() {
+        return write_report(file, "").and_then(|()| Ok(std::fs::remove_file(file)?));
+    }
+    // Opening a pipe would end its reader's input.
+    if file.is_file() || file.is_dir() {
+        std::fs::File::options().append(true).open(file).with_context(|| format!("cannot write {}", file.display()))?;
+    }
+    Ok(())
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn an_unwritable_report_is_found_without_changing_any() {
+        let directory = tempfile::tempdir().expect("a directory");
+        let [old, new] = ["old.json", "new.json"].map(|name| directory.path().join(name));
+        write_report(&old, "kept").expect("written");
+        check_report(&old).and_then(|()| check_report(&new)).expect("writable");
+        assert_eq!((std::fs::read_to_string(&old).expect("readable").as_str(), new.exists()), ("kept", false));
+        for file in [directory.path(), &old.join("below")] {
+            assert!(check_report(file).expect_err("unwritable").to_string().starts_with("cannot write"));
+        }
+    }
 
     #[test]
     fn a_directory_in_memory_is_refused_unless_told() {
