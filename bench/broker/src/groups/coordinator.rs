@@ -161,15 +161,15 @@ impl Groups {
         shared: Vec<(String, Bytes)>,
     ) -> Result<Receiver<Result<Synced, ResponseError>>, ResponseError> {
         let more = shared.iter().map(|(_, part)| part.len()).sum();
-        self.with(name, more, |group, now| group.sync(asker, shared, now))?
+        self.with(non_empty(name)?, more, |group, now| group.sync(asker, shared, now))?
     }
 
     pub(crate) fn heartbeat(&self, name: &str, asker: Asker<'_>) -> Result<(), ResponseError> {
-        self.with(name, 0, |group, now| group.heartbeat(asker, now))?
+        self.with(non_empty(name)?, 0, |group, now| group.heartbeat(asker, now))?
     }
 
     pub(crate) fn leave(&self, name: &str, id: &str, instance: Option<&str>) -> Result<(), ResponseError> {
-        self.with(name, 0, |group, now| group.leave(id, instance, now))?
+        self.with(non_empty(name)?, 0, |group, now| group.leave(id, instance, now))?
     }
 
     /// Shows each group that has members.
@@ -309,6 +309,11 @@ impl Groups {
             locked(&self.usage).going.remove(&group);
         }
     }
+}
+
+/// As in Kafka, offsets may be committed under an empty group ID, but such a group has no members.
+fn non_empty(name: &str) -> Result<&str, ResponseError> {
+    if name.is_empty() { Err(ResponseError::InvalidGroupId) } else { Ok(name) }
 }
 
 #[cfg(test)]

@@ -5,8 +5,8 @@ use kafka_protocol::ResponseError;
 use kafka_protocol::messages::join_group_request::JoinGroupRequestProtocol;
 use kafka_protocol::messages::list_offsets_request::{ListOffsetsPartition, ListOffsetsTopic};
 use kafka_protocol::messages::{
-    DescribeClusterRequest, FindCoordinatorRequest, HeartbeatRequest, JoinGroupRequest, ListOffsetsRequest,
-    MetadataRequest, SyncGroupRequest,
+    DescribeClusterRequest, FindCoordinatorRequest, HeartbeatRequest, JoinGroupRequest, LeaveGroupRequest,
+    ListOffsetsRequest, MetadataRequest, SyncGroupRequest,
 };
 use std::time::Duration;
 use strandline::policy::FieldValue;
@@ -167,11 +167,14 @@ fn invalid_group_requests_get_kafkas_errors() {
         .with_protocols(vec![JoinGroupRequestProtocol::default().with_name(text("range"))]);
     let codes = [
         client.ask(4, &HeartbeatRequest::default()).expect("a response").error_code,
+        client.ask(4, &SyncGroupRequest::default()).expect("a response").error_code,
+        client.ask(2, &LeaveGroupRequest::default()).expect("a response").error_code,
         client.ask(3, &untyped).expect("a response").error_code,
         client.ask(5, &SyncGroupRequest::default().with_group_id(group())).expect("a response").error_code,
     ];
-    let inconsistent = ResponseError::InconsistentGroupProtocol.code();
-    assert_eq!(codes, [ResponseError::InvalidGroupId.code(), inconsistent, inconsistent]);
+    let (invalid, inconsistent) =
+        (ResponseError::InvalidGroupId.code(), ResponseError::InconsistentGroupProtocol.code());
+    assert_eq!(codes, [invalid, invalid, invalid, inconsistent, inconsistent]);
 }
 
 #[test]
