@@ -117,6 +117,9 @@ fn an_orphan_is_restored_and_a_policy_changed_by_hand() {
     };
     browser.find(&enter(&open.reader));
     browser.wait_for("document.querySelectorAll('#orphans tbody tr').length === 1");
+    let state = browser.find("document.querySelector('#state').innerText");
+    let warnings = browser.find("document.querySelectorAll('#warnings li').length");
+    assert!(state.as_str().is_some_and(|state| state.contains(&format!("{warnings} warnings at"))), "{state}");
     assert_eq!(
         browser.find("document.querySelectorAll('#orphans button, #policies button').length"),
         0,
