@@ -47,3 +47,5 @@ pub use slot::{InFlight, Slots, Token};
 
 #[doc(hidden)]
 pub mod cooperate;
+#[doc(hidden)]
+pub mod prefetch;

@@ -8,6 +8,7 @@ use crate::id::{Offset, Uid};
 use std::collections::VecDeque;
 use std::ops::Range;
 use std::sync::Arc;
+use strandline_disk::prefetch::prefetch;
 use strandline_disk::{BLOCK, Position};
 
 /// The memory of a chunk beside its batches.
@@ -62,6 +63,10 @@ impl Backlog {
     /// Precedes the first chunk.
     pub fn begin(&mut self, prefix: Vec<u8>) {
         (self.prefix, self.was_used) = (prefix, true);
+    }
+
+    pub(super) fn prefetch(&self) {
+        self.chunks.back().inspect(|last| prefetch(*last));
     }
 
     /// Returns the memory that the chunk takes.

@@ -5,6 +5,7 @@ use crate::error::{AppendError, Latch};
 use crate::id::{LogId, Offset};
 use std::collections::VecDeque;
 use strandline_disk::Position;
+use strandline_disk::prefetch::prefetch;
 
 /// How far a store timestamp may be ahead of the clock, in ms.
 pub const STAMP_AHEAD_MAX_MS: u64 = 10 * 60 * 1000;
@@ -187,6 +188,12 @@ impl<A> Pipeline<A> {
     pub fn next_receipt(&self, records: u32, level: Level, wall_ms: u64) -> Receipt {
         let (first, store_time_ms) = (self.end(), self.stamp(wall_ms));
         Receipt { first, end: first.plus(u64::from(records)), store_time_ms, level, losses: self.losses.count }
+    }
+
+    /// Prefetches the slots that the next batch and write take if none are waiting.
+    pub(super) fn prefetch(&self) {
+        prefetch(self.queued.as_slices().0.as_ptr());
+        prefetch(self.flights.as_slices().0.as_ptr());
     }
 
     #[inline]

@@ -16,6 +16,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 use strandline_disk::Position;
+use strandline_disk::prefetch::prefetch;
 
 /// One log, owned by its shard. `A` is the admission permit that an append holds.
 pub struct Log<A> {
@@ -43,6 +44,17 @@ impl<A> Log<A> {
         log.appends.reset_to(log.meta.start());
         log.publish_bounds();
         log
+    }
+
+    /// Prefetches the memory outside this struct that an append touches.
+    pub fn prefetch_for_append(&self) {
+        prefetch(Arc::as_ptr(&self.shared));
+        self.appends.prefetch();
+        self.backlog.prefetch();
+        if let Some(active) = self.segments.active() {
+            prefetch(active);
+            active.index.entries().last().inspect(|entry| prefetch(*entry));
+        }
     }
 
     pub fn segment_id(&self, seq: Seq) -> SegmentId {

@@ -184,7 +184,8 @@ impl Store {
         self.memory_limit.map(|limit| limit / 8)
     }
 
-    /// Opens a log, creating it durably if it does not exist.
+    /// Opens a log, creating it durably if it does not exist. When many are created one after another, the later ones
+    /// get their first segment file only with their first append.
     ///
     /// # Errors
     /// [`LogError`].

@@ -237,6 +237,12 @@ impl Sim {
         self.histories[log] = History::default();
     }
 
+    pub fn create(&mut self) {
+        let log = self.open_log(self.logs.len());
+        self.logs.push(log);
+        self.histories.push(History::default());
+    }
+
     pub fn recreate(&mut self, log: usize) {
         self.logs[log] = self.open_log(log);
     }

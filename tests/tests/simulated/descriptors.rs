@@ -146,7 +146,8 @@ fn a_head_that_was_quiet_goes_on_where_it_ended_and_its_last_block_is_all_that_i
 /// Its mark fills the block, since it will be let go of.
 #[test]
 fn a_head_that_made_room_for_others_goes_on_in_a_block_of_its_own_and_nothing_is_read() {
-    assert_eq!(started_by_an_append(direct(tight()), LOGS), Vec::<String>::new());
+    let config = Config { idle_clean_after: quiet().idle_clean_after, ..tight() };
+    assert_eq!(started_by_an_append(direct(config), LOGS), Vec::<String>::new());
 }
 
 #[test]
@@ -347,6 +348,8 @@ fn where_descriptors_are_few_a_log_rests_longer_before_it_gets_its_mark() {
         let idle_mark_after = Duration::from_millis(100);
         let config = Config { idle_mark_after, descriptors_max: Some(most), ..direct(small()) };
         let mut machine = begun(9, config, LOGS).expect("logs");
+        // Reopens the files that were evicted while others were created.
+        (0..LOGS).try_for_each(|log| machine.run(&[append(log, 1, 300), Step::Answer])).expect("appends");
         machine.world.let_pass(5_000);
         machine.apply(Step::Turn(40)).expect("all rest");
         let written_ns = now_ns(&mut machine);

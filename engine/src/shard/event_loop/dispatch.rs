@@ -2,7 +2,7 @@
 
 use super::Shard;
 use crate::config::sabotaged;
-use crate::log::Waiting;
+use crate::log::{Log, Waiting};
 use crate::shard::context::timers::Timer;
 use crate::shard::control::Parts;
 use crate::shard::control::inspect::scrub_target;
@@ -12,15 +12,25 @@ use crate::shard::file_cache;
 use crate::shard::protocol::{Command, OpenedLog, Operation};
 
 use crate::shard::segments::roll::{reschedule_age_check, set_max_age};
+use smallvec::SmallVec;
 use std::task::Poll;
 use strandline_disk::Disk;
+use strandline_disk::prefetch::prefetch;
 
 /// Commands taken per turn, so that callers cannot starve completions.
 const COMMANDS_PER_TURN: usize = 4_096;
+/// The state of fewer logs stays in the CPU's cache.
+const PREFETCH_FROM_LOGS: usize = 256;
+/// Commands whose cache misses overlap.
+const PREFETCH_GROUP: usize = 8;
 
 impl<D: Disk> Shard<D> {
     /// Dispatches queued commands and returns how many there were.
     pub(super) fn receive(&mut self) -> usize {
+        if self.core.logs.numbers().len() >= PREFETCH_FROM_LOGS {
+            let groups = (0..COMMANDS_PER_TURN / PREFETCH_GROUP).map(|_| self.receive_group());
+            return groups.take_while(|count| *count > 0).sum();
+        }
         for count in 0..COMMANDS_PER_TURN {
             match self.core.cx.queue.pop() {
                 Some(command) => self.dispatch(command),
@@ -28,6 +38,22 @@ impl<D: Disk> Shard<D> {
             }
         }
         COMMANDS_PER_TURN
+    }
+
+    /// Dispatches a few commands after prefetching their logs, and returns how many.
+    fn receive_group(&mut self) -> usize {
+        let Core { cx, logs, .. } = &self.core;
+        let log_of = |command: &Command| match command {
+            Command::Append { log, .. } => Some(&logs[*log]),
+            _ => None,
+        };
+        let commands = std::iter::from_fn(|| cx.queue.pop()).take(PREFETCH_GROUP);
+        let mut group: SmallVec<[Command; PREFETCH_GROUP]> =
+            commands.inspect(|command| log_of(command).into_iter().for_each(|log| prefetch(log))).collect();
+        group.iter().filter_map(log_of).for_each(Log::prefetch_for_append);
+        let count = group.len();
+        group.drain(..).for_each(|command| self.dispatch(command));
+        count
     }
 
     fn dispatch(&mut self, command: Command) {
@@ -163,7 +189,12 @@ impl<D: Disk> Shard<D> {
             core.observe(&created.1);
             if let Some(number) = core.logs.complete(&core.cx, created) {
                 reader.set_log_count(core.logs.numbers().len());
-                segments.prepare(core, number);
+                // Segments share syncs only if they are created together, as they are by the first appends.
+                if core.logs.extends_burst(core.cx.now().boot_ns) {
+                    core.logs.finish_creation(number);
+                } else {
+                    segments.prepare(core, number);
+                }
             }
         } else if let Some(catalog) = catalog
             && let Some(done) = catalog.completion()

@@ -16,6 +16,9 @@ use strandline_disk::Disk;
 
 /// How many deleted logs are examined per turn.
 const REAPED_PER_TURN: usize = 4;
+/// More creations than this in a row, each within `BURST_GAP_NS` of the last, are a burst.
+const BURST_LOGS: u32 = 16;
+const BURST_GAP_NS: u64 = 20_000_000;
 
 /// The outcome of recording a new log in the manifest.
 pub type Created = (LogId, Result<(), ManifestError>);
@@ -31,6 +34,8 @@ pub struct LogTable {
     placeholder: Box<Log<Admitted>>,
     numbers: BTreeMap<LogId, LogNumber>,
     creating: BTreeMap<LogId, (LogOptions, Vec<Answer<LogAnswer>>)>,
+    /// Consecutive creations, and the time of the last.
+    streak: (u32, u64),
     /// Deleted logs, with the state that callers' handles keep alive.
     deleted: VecDeque<(LogNumber, Weak<Shared>)>,
     ready: VecDeque<LogNumber>,
@@ -58,8 +63,8 @@ impl LogTable {
         let id = LogId { topic: Topic::new("deleted").expect("a valid name"), range: RangeNumber::default() };
         let mut placeholder = Box::new(Log::new(id, Meta::default(), None));
         placeholder.delete();
-        let (slots, numbers, creating, deleted, ready, mailbox) = Default::default();
-        LogTable { slots, placeholder, numbers, creating, deleted, ready, mailbox }
+        let (slots, numbers, creating, streak, deleted, ready, mailbox) = Default::default();
+        LogTable { slots, placeholder, numbers, creating, streak, deleted, ready, mailbox }
     }
 
     /// Every number assigned so far.
@@ -169,7 +174,15 @@ impl LogTable {
         None
     }
 
-    /// Hands a new log to its callers once its first segment is prepared, so that their first append is not slow.
+    /// Counts a creation, and returns whether it is one of many that a caller makes one after another.
+    pub fn extends_burst(&mut self, now_ns: u64) -> bool {
+        let (count, last_ns) = self.streak;
+        let follows = now_ns <= last_ns + BURST_GAP_NS && self.creating.len() == 1;
+        self.streak = (if follows { count.saturating_add(1) } else { 1 }, now_ns);
+        self.streak.0 > BURST_LOGS
+    }
+
+    /// Hands a new log to its callers, normally once its first segment is prepared, so that their first append is fast.
     pub fn finish_creation(&mut self, number: LogNumber) {
         let shared = self[number].shared.clone();
         self.respond(&shared.id.clone(), &Ok(OpenedLog { number, shared }));
