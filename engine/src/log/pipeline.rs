@@ -201,7 +201,7 @@ impl<A> Pipeline<A> {
         (self.ends.accepted, self.last_store_time_ms) = (queued.receipt.end, queued.receipt.store_time_ms);
         self.queued_bytes += queued.batch.payload().len();
         self.accepted_batches += 1;
-        self.queued.push_back(queued);
+        push_sparingly(&mut self.queued, queued);
     }
 
     /// Takes the next batch for a write.
@@ -214,7 +214,7 @@ impl<A> Pipeline<A> {
     }
 
     pub fn begin_write(&mut self, flight: Flight<A>) {
-        self.flights.push_back(flight);
+        push_sparingly(&mut self.flights, flight);
     }
 
     /// Completes the write that ends at `end`.
@@ -329,6 +329,15 @@ impl<A> Pipeline<A> {
         self.unflushed.shrink_to_fit();
         self.waiters.shrink_to_fit();
     }
+}
+
+/// Starts a queue with one slot instead of four: among thousands of logs, few ever need a second.
+#[inline]
+fn push_sparingly<T>(queue: &mut VecDeque<T>, item: T) {
+    if queue.capacity() == 0 {
+        queue.reserve_exact(1);
+    }
+    queue.push_back(item);
 }
 
 #[cfg(test)]
