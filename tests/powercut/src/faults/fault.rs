@@ -68,10 +68,11 @@ impl Kind {
         !matches!(self, Kind::Read | Kind::Open | Kind::List)
     }
 
-    /// A transfer that answers EAGAIN for ever ends late: the kernel makes each of the engine's thousand attempts about 128 times more. A read of
-    /// half a block that is half a block again the next time is the end of the file.
+    /// A transfer that always fails with EAGAIN takes too long: io_uring repeats each of the engine's thousand attempts
+    /// about 128 times. That includes the sync within a durable write. A read that is always short is the end of the file.
     fn has_no_end(self, way: Way) -> bool {
-        self.is_transfer() && way == Way::Errno(Errno::AGAIN) || self == Kind::Read && way == Way::Short
+        (self.is_transfer() || self == Kind::Sync) && way == Way::Errno(Errno::AGAIN)
+            || self == Kind::Read && way == Way::Short
     }
 
     fn is_transfer(self) -> bool {
