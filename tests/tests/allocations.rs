@@ -356,7 +356,8 @@ fn logs_that_come_to_rest_again_and_again_leave_no_memory_behind() {
         }
         std::thread::sleep(Duration::from_millis(15));
     };
-    (0..5).for_each(|_| rest());
+    // Until each log has filled a block, its copy of the last block still grows.
+    (0..RESTS).for_each(|_| rest());
     let (before, commits) = (bytes_at_rest(), store.counters().commits);
     (0..RESTS).for_each(|_| rest());
     let (left, appends) = (bytes_at_rest().saturating_sub(before), (RESTS * RESTING_LOGS) as u64);

@@ -413,7 +413,8 @@ fn rt_19_retention_never_waits_for_a_compaction() {
     until("a compaction under way", || compaction.health().under_way_since_ms.is_some());
     keep_bytes(&store, "short", 0);
     until("only the write head", || segments(&store, "short") <= 1);
-    assert!(compaction.health().under_way_since_ms.is_some(), "it was over before retention was asked");
+    // The new policy restarts a pass that was still choosing its logs.
+    until("the compaction still under way", || compaction.health().under_way_since_ms.is_some());
     let began = std::time::Instant::now();
     drop(sweeper);
     assert!(began.elapsed() < Duration::from_secs(10), "it stopped after {:?}", began.elapsed());
