@@ -3,7 +3,7 @@
 use super::options::DirectMode;
 use super::{Backend, direct, drive, filesystem, limits};
 use crate::barrier;
-use crate::capabilities::{Capabilities, Direct, Drive, Filesystem, Journal, Limits};
+use crate::capabilities::{Capabilities, Direct, Drive, Filesystem, Limits};
 use rustix::fd::BorrowedFd;
 
 /// Below this, a locked-memory limit is worth a warning, in bytes.
@@ -93,7 +93,7 @@ fn warnings(filesystem: &Filesystem, memlock_bytes: Option<u64>) -> Vec<String> 
             "The file system is mounted with `discard`: freed blocks stall the drive, so deletion is paced.".into(),
         );
     }
-    if filesystem.journal == Some(Journal::Absent) {
+    if filesystem.is_ext4_without_journal() {
         warnings.push("The ext4 file system has no journal: a power cut can damage its metadata.".into());
     }
     if filesystem.copies_on_write == Some(true) {
@@ -120,7 +120,7 @@ mod tests {
     fn what_an_operator_should_know_is_said() {
         let mut filesystem = Filesystem { kind: "ext4".into(), discard: true, ..Filesystem::default() };
         assert_eq!(warnings(&filesystem, Some(8 << 20)).len(), 2, "a journal that is not known is not missing");
-        filesystem.journal = Some(Journal::Absent);
+        filesystem.journal = Some(crate::capabilities::Journal::Absent);
         assert_eq!(warnings(&filesystem, Some(8 << 20)).len(), 3);
         let btrfs = |copies_on_write| Filesystem { kind: "btrfs".into(), copies_on_write, ..Filesystem::default() };
         assert_eq!([None, Some(false), Some(true)].map(|copies| warnings(&btrfs(copies), None).len()), [0, 0, 1]);
