@@ -405,16 +405,19 @@ fn rt_19_retention_never_waits_for_a_compaction() {
     }
     seal(&store, "large");
     compacted(&store, "large", Cleanup::Compact);
-    fill(&store, "short", 3);
+    fill(&store, "short", 0);
+    // Bound now, since a policy change restarts a compaction pass that is still choosing its logs.
+    keep_bytes(&store, "short", 0);
     let every = Every { interval: Duration::from_secs(3_600), limits: CompactLimits::default() };
     let schedule = Schedule { compaction: Some(every), ..rarely(Limits::default()) };
     let sweeper = Sweeper::start(store.clone(), schedule).expect("threads");
     let compaction = sweeper.compaction().expect("a worker").clone();
     until("a compaction under way", || compaction.health().under_way_since_ms.is_some());
-    keep_bytes(&store, "short", 0);
+    wait_for_passes(&sweeper, 1);
+    fill(&store, "short", 3);
+    sweeper.retention().nudge();
     until("only the write head", || segments(&store, "short") <= 1);
-    // The new policy restarts a pass that was still choosing its logs.
-    until("the compaction still under way", || compaction.health().under_way_since_ms.is_some());
+    assert!(compaction.health().under_way_since_ms.is_some(), "it was over before retention was asked");
     let began = std::time::Instant::now();
     drop(sweeper);
     assert!(began.elapsed() < Duration::from_secs(10), "it stopped after {:?}", began.elapsed());
