@@ -41,9 +41,10 @@ pub enum Class {
 pub struct Scheduler {
     pub latencies: Latencies,
     busy_until_ns: AtomicU64,
-    /// Moving averages of all commits, and of those that met no piece.
+    /// Moving averages of all commits, of those that met no piece, and of the others.
     recent_ns: AtomicU64,
     undisturbed_ns: AtomicU64,
+    disturbed_ns: AtomicU64,
     /// The pieces that are running, and when the last one ended.
     running: AtomicU64,
     quiet_since_ns: AtomicU64,
@@ -73,9 +74,8 @@ impl Scheduler {
         self.latencies.note(took_ns);
         self.busy_until_ns.store(now_ns + IDLE_NS, Relaxed);
         add(&self.recent_ns);
-        if self.running.load(Relaxed) == 0 && started_ns >= self.quiet_since_ns.load(Relaxed) {
-            add(&self.undisturbed_ns);
-        }
+        let is_undisturbed = self.running.load(Relaxed) == 0 && started_ns >= self.quiet_since_ns.load(Relaxed);
+        add(if is_undisturbed { &self.undisturbed_ns } else { &self.disturbed_ns });
     }
 
     /// Whether there was a commit recently.
@@ -125,7 +125,11 @@ impl Scheduler {
     }
 
     fn commits(&self) -> Commits {
-        Commits { recent_ns: self.recent_ns.load(Relaxed), undisturbed_ns: self.undisturbed_ns.load(Relaxed) }
+        Commits {
+            recent_ns: self.recent_ns.load(Relaxed),
+            undisturbed_ns: self.undisturbed_ns.load(Relaxed),
+            disturbed_ns: self.disturbed_ns.load(Relaxed),
+        }
     }
 
     fn timeline(&self) -> MutexGuard<'_, Timeline> {

@@ -15,6 +15,7 @@ const GAP_NS_MAX: u64 = 20_000_000;
 pub struct Commits {
     pub recent_ns: u64,
     pub undisturbed_ns: u64,
+    pub disturbed_ns: u64,
 }
 
 /// A moving average that one stall hardly moves.
@@ -138,9 +139,12 @@ impl Timeline {
         }
         lane.piece_ns = average(lane.piece_ns, took_ns);
         // A piece may add as much to a commit as that takes anyway. It also waits for half a commit itself.
-        let allowed_ns = commits.undisturbed_ns.max(self.budget_ns / 4) + commits.undisturbed_ns / 2;
+        let delay_ns = commits.undisturbed_ns.max(self.budget_ns / 4);
+        let is_long = took_ns > delay_ns + commits.undisturbed_ns / 2;
+        // Much of that can be wakeups, which delay no commit. On average a commit waits for half a piece.
+        let is_felt = commits.disturbed_ns > commits.undisturbed_ns + delay_ns / 2;
         if bytes >= lane.piece_bytes / 2 {
-            let sixteenths = if took_ns > allowed_ns && took_ns <= at_minimum_ns { 15 } else { 17 };
+            let sixteenths = if is_long && is_felt && took_ns <= at_minimum_ns { 15 } else { 17 };
             lane.piece_bytes = (lane.piece_bytes / 16 * sixteenths).clamp(lane.piece_limits.0, lane.piece_limits.1);
         }
         let later_ns = if self.free_ns == slot_end_ns { 0 } else { self.free_ns };
@@ -161,7 +165,7 @@ mod tests {
 
     /// Runs each worker's pieces for a second on a disk that moves 1 MiB per ms.
     fn run(timeline: &mut Timeline, workers: &[Class], commit_ns: u64) -> Vec<(Class, u64, Range<u64>)> {
-        let commits = Commits { recent_ns: commit_ns, undisturbed_ns: commit_ns };
+        let commits = Commits { recent_ns: commit_ns, undisturbed_ns: commit_ns, disturbed_ns: u64::MAX };
         let request = |timeline: &mut Timeline, class, now_ns| {
             let bytes = timeline.lane(class).piece_bytes(true);
             (class, bytes, timeline.reserve(class, bytes, now_ns, commits))
@@ -194,6 +198,18 @@ mod tests {
         for (commit_ns, expected) in [(MS / 50, MIB / 4), (MS, 3 * MIB / 2), (10 * MS, 4 * MIB)] {
             let (_, bytes, _) = run(&mut timeline(MIB), &[Class::Removal], commit_ns).pop().expect("pieces");
             assert!(bytes.abs_diff(expected) <= expected / 4, "{bytes} bytes beside commits of {commit_ns} ns");
+        }
+    }
+
+    #[test]
+    fn slow_pieces_shrink_only_if_they_delay_commits() {
+        for (disturbed_ns, expected) in [(MS * 5 / 4, 4 * MIB), (2 * MS, MIB / 8)] {
+            let (mut timeline, commits) = (timeline(MIB), Commits { recent_ns: MS, undisturbed_ns: MS, disturbed_ns });
+            for start_ns in (1..100).map(|piece| piece * 10 * MS) {
+                let bytes = timeline.lane(Class::Removal).piece_bytes(true);
+                timeline.finish(Class::Removal, bytes, start_ns..start_ns + 2 * MS, start_ns + 3 * MS, commits);
+            }
+            assert_eq!(timeline.lane(Class::Removal).piece_bytes(true), expected);
         }
     }
 
