@@ -64,8 +64,13 @@ pub(super) fn within_memory(
             told.push(format!("{field} is {given} instead of {wanted}"));
         }
     }
-    let told = (!told.is_empty())
-        .then(|| format!("The memory limit of the control group is {limit_bytes} bytes: {}.", told.join(", ")));
+    let told = (!told.is_empty()).then(|| {
+        format!(
+            "The memory limit of the control group is {limit_bytes} bytes: {}. If many threads append, set \
+             MALLOC_ARENA_MAX=1, or glibc keeps freed payloads for each of them.",
+            told.join(", ")
+        )
+    });
     Ok((config.with_memory(arena, tail, outstanding, write_back), told))
 }
 

@@ -30,8 +30,9 @@ impl ControlGroup {
         make(limit).map_err(|why| skipped(format_args!("no control group is to be had: {why}"))).ok()
     }
 
-    /// Has a child know of it.
+    /// Tells a child about the group, and undoes CI's malloc settings, under which freed memory is never returned.
     pub fn told_to<'child>(&self, child: &'child mut Command) -> &'child mut Command {
+        child.env_remove("MALLOC_TRIM_THRESHOLD_").env_remove("MALLOC_MMAP_THRESHOLD_");
         child.env(GROUP, self.0.as_deref().expect("it is the parent that starts children"))
     }
 }

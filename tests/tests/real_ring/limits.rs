@@ -207,6 +207,56 @@ fn at_a_memory_limit_that_was_accepted_a_store_under_load_is_not_killed() {
     }
 }
 
+/// With glibc's default of a heap per thread, each producer keeps what its burst took, and the process is killed.
+#[test]
+fn with_one_malloc_arena_a_memory_limit_holds_for_many_producer_threads() {
+    let test = "limits::with_one_malloc_arena_a_memory_limit_holds_for_many_producer_threads";
+    let Some(group) = ControlGroup::for_child(Limit::Memory(48 << 20)) else { return };
+    let Some(root) = child_with(test, false, |child| group.told_to(child).env("MALLOC_ARENA_MAX", "1")) else { return };
+    control_group::enter();
+    bounded(move || {
+        let store = open(in_little(&root));
+        assert!(store.capabilities().warnings.iter().any(|warning| warning.contains("MALLOC_ARENA_MAX=1")));
+        let (log, value) = (log_of(&store, "log"), bytes_of(1, 200_000));
+        let (turn, finished) = (std::sync::Mutex::new(()), std::sync::Barrier::new(12));
+        std::thread::scope(|scope| {
+            for _ in 0..12 {
+                scope.spawn(|| {
+                    let turn = turn.lock();
+                    append_burst(&log, &value, 40);
+                    drop(turn);
+                    finished.wait(); // A thread that exits passes its heap on.
+                });
+            }
+        });
+        assert_eq!(log.latest(), Offset(480));
+        store.close().expect("a clean close");
+    });
+}
+
+/// Appends `count` records with as many in flight as the store accepts.
+fn append_burst(log: &Log, value: &[u8], count: usize) {
+    let mut waiting = std::collections::VecDeque::new();
+    let mut taken = 0;
+    while taken < count {
+        match log.append(strandline_tests::real::one(log, value)) {
+            Ok(pending) => {
+                waiting.push_back(pending);
+                taken += 1;
+            }
+            Err(_) => match waiting.pop_front() {
+                Some(pending) => {
+                    pending.wait().expect("an append");
+                }
+                None => std::thread::yield_now(),
+            },
+        }
+    }
+    for pending in waiting {
+        pending.wait().expect("an append");
+    }
+}
+
 /// What is tried at the limits.
 fn in_little(root: &Path) -> Config {
     Config { segment_bytes: 4 << 20, manifest_bytes: 1 << 20, ..Config::new(root) }
@@ -295,27 +345,7 @@ fn work_hard(config: &Config) {
     let value = bytes_of(1, 200_000);
     std::thread::scope(|scope| {
         for log in &logs {
-            scope.spawn(|| {
-                let mut waiting = std::collections::VecDeque::new();
-                let mut taken = 0;
-                while taken < 100 {
-                    match log.append(strandline_tests::real::one(log, &value)) {
-                        Ok(pending) => {
-                            waiting.push_back(pending);
-                            taken += 1;
-                        }
-                        Err(_) => match waiting.pop_front() {
-                            Some(pending) => {
-                                pending.wait().expect("an append");
-                            }
-                            None => std::thread::yield_now(),
-                        },
-                    }
-                }
-                for pending in waiting {
-                    pending.wait().expect("an append");
-                }
-            });
+            scope.spawn(|| append_burst(log, &value, 100));
             scope.spawn(|| {
                 for from in [0, 50] {
                     let mut next = Offset(from);
