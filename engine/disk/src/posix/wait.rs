@@ -5,6 +5,7 @@ use crate::disk::Wait;
 use crate::host_clock::boot_ns;
 use rustix::event::{PollFd, PollFlags, Timespec, poll};
 use rustix::io::Errno;
+use std::time::Duration;
 
 impl Shared {
     /// Waits as told, unless there is something to be seen already. A signal does not cut it short.
@@ -42,16 +43,21 @@ impl Shared {
         let limit =
             left_ns.map(|ns| Timespec { tv_sec: (ns / 1_000_000_000) as i64, tv_nsec: (ns % 1_000_000_000) as i64 });
         self.base.counters.called(1 + u64::from(armed));
-        match poll(&mut watched, limit.as_ref()) {
-            Ok(_) => {}
+        let [is_answered, has_rung] = match poll(&mut watched, limit.as_ref()) {
+            Ok(_) => [0, 1].map(|index| watched[index].revents().contains(PollFlags::IN)),
             Err(Errno::INTR) => return Ok(false),
+            // `poll` refuses more descriptors than RLIMIT_NOFILE, even if they are open. The reads below do not block.
+            Err(Errno::INVAL) => {
+                std::thread::sleep(Duration::from_millis(1));
+                [true; 2]
+            }
             Err(errno) => return Err(errno),
-        }
-        if watched[0].revents().contains(PollFlags::IN) {
+        };
+        if is_answered {
             self.base.counters.called(1);
             let _ = rustix::io::read(self.answers.event(), &mut [0; 8]);
         }
-        let Some(bell) = doorbell.filter(|_| watched[1].revents().contains(PollFlags::IN)) else { return Ok(false) };
+        let Some(bell) = doorbell.filter(|_| has_rung) else { return Ok(false) };
         self.base.counters.called(1);
         Ok(rustix::io::read(bell, &mut [0; 8]).is_ok())
     }
