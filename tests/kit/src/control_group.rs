@@ -11,11 +11,11 @@ const GROUP: &str = "STRANDLINE_TEST_GROUP";
 
 /// What is limited.
 #[derive(Clone, Copy)]
-pub enum Limit {
+pub enum Limit<'a> {
     /// Memory, in bytes.
     Memory(u64),
     /// Writes to a device (`loop0`), in bytes a second.
-    Writes(&'static str, u64),
+    Writes(&'a str, u64),
 }
 
 /// A group without processes, with a limit.
@@ -23,7 +23,7 @@ pub struct ControlGroup(Option<PathBuf>);
 
 impl ControlGroup {
     /// In the parent: a new group with this limit, or nothing, which is said. In a child: nothing new.
-    pub fn for_child(limit: Limit) -> Option<ControlGroup> {
+    pub fn for_child(limit: Limit<'_>) -> Option<ControlGroup> {
         if std::env::var_os(GROUP).is_some() {
             return Some(ControlGroup(None));
         }
@@ -57,7 +57,7 @@ pub fn enter() {
     std::fs::write(Path::new(&group).join("cgroup.procs"), "0").expect("entered");
 }
 
-fn make(limit: Limit) -> Result<ControlGroup, String> {
+fn make(limit: Limit<'_>) -> Result<ControlGroup, String> {
     static NUMBER: AtomicU32 = AtomicU32::new(0);
     let (above, version) = place_for_groups(limit.controllers())?;
     let number = NUMBER.fetch_add(1, Ordering::Relaxed);
@@ -78,7 +78,7 @@ enum Version {
     Two,
 }
 
-impl Limit {
+impl Limit<'_> {
     /// The name of what keeps it, in each version.
     fn controllers(self) -> [&'static str; 2] {
         match self {

@@ -49,8 +49,7 @@ fn the_lock_outlives_the_slow_writes_of_a_process_that_was_killed() {
     run(&disk, transfer::write(&disk, &file, filled(&disk, LENGTH, 1), Position(0), true)).1.expect("written");
     let is_on_ring = on_ring(&disk);
     drop((file, disk));
-    let device = image.device().to_owned().leak();
-    let Some(group) = ControlGroup::for_child(Limit::Writes(device, BYTES_PER_SECOND)) else { return };
+    let Some(group) = ControlGroup::for_child(Limit::Writes(image.device(), BYTES_PER_SECOND)) else { return };
     let ended = child_at("killed::child_with_a_slow_write", &root, false, |child| group.told_to(child));
     let (status, killed) = (ended.expect("root may do all of it"), Instant::now());
     assert_eq!(status.signal(), Some(libc::SIGKILL), "{status}");
