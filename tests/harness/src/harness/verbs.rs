@@ -172,16 +172,19 @@ impl Machine {
                 ensure(tolerant || out_of_range || gone, "a verb fails only when something failed", || {
                     format!("log {}: {wanted:?}: {error}", log.id)
                 })?;
+                // Of two changes the first may have been made before the second was refused.
+                let half = wanted.len() > 1 && matches!(&error, VerbError::Manifest(_) | VerbError::Damaged { .. });
                 // A truncation that fails while it clears the dropped bytes has taken effect.
                 let has_shrunk = shown == Some(after.end())
                     && after.epoch > log.epoch
                     && !log.waiting.iter().any(|sent| sent.failed);
-                if let (VerbError::Disk(_), Some(cut), true) = (&error, wanted.first(), has_shrunk) {
+                if let Some(cut) = wanted.first()
+                    && has_shrunk
+                    && (half || matches!(error, VerbError::Disk(_)))
+                {
                     log.make(cut);
                     log.changes.retain(|other| (other.serial, other.change) != (cut.serial, cut.change));
                 }
-                // Of two changes the first may have been made before the second was refused.
-                let half = wanted.len() > 1 && matches!(&error, VerbError::Manifest(_) | VerbError::Damaged { .. });
                 if half || matches!(&error, VerbError::Disk(_) | VerbError::Manifest(ManifestError::Disk(_))) {
                     let until = after.fence.unwrap_or_default();
                     // It may be durable all the same.
