@@ -29,7 +29,8 @@ impl Log {
 
     /// Truncates the log at `end`, fences it there and seals it. Reports how much was dropped.
     ///
-    /// After an error, the log may be truncated but not fenced. Repeating the call is safe.
+    /// After an error, the log may be truncated but not fenced, and then accepts appends. Repeating the call drops
+    /// those that reach past `end`.
     pub fn seal_at(&self, end: Offset) -> Asked<Sealed> {
         self.ask(|answer| Operation::Seal { at: Some(end), answer })
     }
