@@ -1,5 +1,7 @@
 //! CRC32C, the checksum of all on-disk structures. It detects accidental corruption, not tampering.
 
+use std::sync::OnceLock;
+
 /// `crc_fast` is faster from this length, and has the higher cost per call.
 const LONG_BYTES: usize = 512;
 
@@ -41,25 +43,22 @@ impl Checksum {
 /// How far apart the sums of [`Sums`] stand, in bytes.
 const SUM_EVERY: usize = 8;
 
-/// Prefix checksums of a buffer. They give the checksum of any range without rereading it, which keeps scans fast when
-/// corrupt input claims many overlapping structures.
+/// Ranges up to this length are read again, which costs less than combining two prefix checksums.
+const REREAD_BYTES_MAX: usize = 64 << 10;
+
+/// Checksums of ranges of a buffer, each in bounded time, which keeps scans fast when corrupt input claims many
+/// overlapping structures. Long ranges are derived from prefix checksums.
 #[derive(Clone, Debug)]
 pub struct Sums<'bytes> {
     bytes: &'bytes [u8],
-    beginnings: Vec<u32>,
+    prefixes: OnceLock<Vec<u32>>,
 }
 
 impl<'bytes> Sums<'bytes> {
-    /// Computes the prefix checksums in one pass, using half as much memory as `bytes`.
+    /// The first long range computes the prefix checksums in one pass, using half as much memory as `bytes`.
     #[must_use]
     pub fn of(bytes: &'bytes [u8]) -> Sums<'bytes> {
-        let mut sum = Checksum::new();
-        let first = std::iter::once(sum.get());
-        let beginnings = first.chain(bytes.chunks_exact(SUM_EVERY).map(|piece| {
-            sum = sum.with(piece);
-            sum.get()
-        }));
-        Sums { bytes, beginnings: beginnings.collect() }
+        Sums { bytes, prefixes: OnceLock::new() }
     }
 
     /// The checksum of a range, or `None` if it is out of bounds or `start` is not a multiple of 8.
@@ -67,11 +66,26 @@ impl<'bytes> Sums<'bytes> {
     pub fn part(&self, start: usize, length: usize) -> Option<Checksum> {
         let end = start.checked_add(length).filter(|_| start.is_multiple_of(SUM_EVERY))?;
         let whole = self.bytes.get(..end)?;
-        let before = *self.beginnings.get(start / SUM_EVERY)?;
-        let up_to = *self.beginnings.get(end / SUM_EVERY)?;
+        if length <= REREAD_BYTES_MAX {
+            return Some(Checksum::new().with(whole.get(start..)?));
+        }
+        let prefixes = self.prefixes();
+        let (before, up_to) = (*prefixes.get(start / SUM_EVERY)?, *prefixes.get(end / SUM_EVERY)?);
         let sum = Checksum(up_to).with(whole.chunks_exact(SUM_EVERY).remainder());
-        // The sum of two parts is that of the first, moved on by the length of the second, and that of the second.
+        // crc(a + b) is crc(b) xor crc(a) shifted by the length of b.
         Some(Checksum(sum.get() ^ crc32c::crc32c_combine(before, 0, length)))
+    }
+
+    fn prefixes(&self) -> &[u32] {
+        self.prefixes.get_or_init(|| {
+            let mut sum = Checksum::new();
+            let empty = std::iter::once(sum.get());
+            let longer = self.bytes.chunks_exact(SUM_EVERY).map(|piece| {
+                sum = sum.with(piece);
+                sum.get()
+            });
+            empty.chain(longer).collect()
+        })
     }
 }
 
@@ -91,6 +105,20 @@ mod tests {
             assert_eq!(sums.part(start, bytes.len() - start + 1), None);
         }
         assert_eq!((sums.part(3, 1), sums.part(8, usize::MAX)), (None, None));
+    }
+
+    #[test]
+    fn only_long_ranges_use_prefix_checksums() {
+        let bytes: Vec<u8> = (0..=250).cycle().take(REREAD_BYTES_MAX + 61).collect();
+        let sums = Sums::of(&bytes);
+        for length in REREAD_BYTES_MAX - 9..=bytes.len() {
+            for start in (0..=bytes.len() - length).step_by(8) {
+                let sum = sums.part(start, length).map(Checksum::get);
+                assert_eq!(sum, Some(crc32c(&bytes[start..start + length])), "{start}, {length}");
+            }
+            assert_eq!(sums.prefixes.get().is_some(), length > REREAD_BYTES_MAX, "{length}");
+        }
+        assert_eq!(sums.part(8, bytes.len() - 7), None);
     }
 
     #[test]

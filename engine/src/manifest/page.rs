@@ -176,15 +176,10 @@ fn frame_at(bytes: &[u8], number: u64, place: FramePlace) -> FrameRead {
 fn verifies_later(bytes: &[u8], number: u64, place: FramePlace) -> bool {
     // Frames start with a magic, so none starts in the zeros at the end.
     let written = last_nonzero(bytes).map_or(0, |last| last.saturating_add(1)) as u64;
-    let (mut position, mut sums) = (place.position.plus(format::FRAME_ALIGN), None);
+    let (mut position, sums) = (place.position.plus(format::FRAME_ALIGN), Sums::of(bytes));
     while position.0 < written {
-        let begins = bytes.get(position.0 as usize..).is_some_and(|rest| rest.starts_with(&format::FRAME_MAGIC));
-        if begins {
-            let sums = sums.get_or_insert_with(|| Sums::of(bytes));
-            let found = format::frame_number(bytes, sums, FramePlace { position, ..place });
-            if found.is_some_and(|found| found > number) {
-                return true;
-            }
+        if format::frame_number(bytes, &sums, FramePlace { position, ..place }).is_some_and(|found| found > number) {
+            return true;
         }
         position = position.plus(format::FRAME_ALIGN);
     }
