@@ -102,7 +102,9 @@ impl Writer {
             }
             (_, 11..=40) => {
                 let rest = self.random.below_u64(1 + self.role.rest.as_micros() as u64);
-                let left = if self.random.one_in(2) { 0 } else { IN_FLIGHT_MAX };
+                // A rejection is judged by when it is reported, so none may wait through a long rest.
+                let drains = self.random.one_in(2) || self.role.rest >= Duration::from_secs(1);
+                let left = if drains { 0 } else { IN_FLIGHT_MAX };
                 self.settle(left);
                 self.shared.rest(self.role.rest / 2 + Duration::from_micros(rest / 2));
             }
