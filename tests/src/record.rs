@@ -84,9 +84,10 @@ pub fn read(path: &Path) -> Vec<Run> {
 /// # Panics
 /// When it cannot be written.
 pub fn add(path: &Path, run: &Run) {
-    let line = serde_json::to_string(run).expect("plain data");
+    let line = serde_json::to_string(run).expect("plain data") + "\n";
     let file = std::fs::OpenOptions::new().create(true).append(true).open(path);
-    let written = file.and_then(|mut file| writeln!(file, "{line}"));
+    // One write, so that the lines of concurrent runs do not mix.
+    let written = file.and_then(|mut file| file.write_all(line.as_bytes()));
     written.unwrap_or_else(|error| panic!("{}: {error}", path.display()));
 }
 

@@ -130,7 +130,7 @@ impl Part {
                 return self.end(end);
             }
             let left = until.saturating_duration_since(Instant::now());
-            let event = self.plan.event(left < time / 3);
+            let event = self.plan.event(left < time / 4);
             if !(self.happens(event)? && self.look()?) {
                 return Ok(false);
             }

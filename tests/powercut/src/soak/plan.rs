@@ -7,11 +7,8 @@ use std::fmt;
 use std::time::Duration;
 use strandline_testkit::Random;
 
-/// The shortest and the longest mean life, in seconds.
-const LIFE_S: (f64, f64) = (100.0, 150.0);
-
-/// How many lives a part has, as far as that allows.
-const LIVES: f64 = 6.0;
+/// The share of a part that its first process lives. Only a long life shows a memory leak; the short ones after it add crashes.
+const FIRST_LIFE: f64 = 0.75;
 
 /// What happens to a store while it is used.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -66,14 +63,14 @@ impl fmt::Display for End {
 pub struct Plan {
     random: Random,
     below: bool,
-    life_s: f64,
+    first_life: Option<Duration>,
 }
 
 impl Plan {
     /// Of a part that takes so long. `below`: what is below the store can be made to fail.
     pub fn new(seed: u64, takes: Duration, below: bool) -> Plan {
-        let life_s = (takes.as_secs_f64() / LIVES).clamp(LIFE_S.0, LIFE_S.1);
-        Plan { random: Random::salted(seed, 300 + u64::from(below)), below, life_s }
+        let first_life = Some(takes.mul_f64(FIRST_LIFE));
+        Plan { random: Random::salted(seed, 300 + u64::from(below)), below, first_life }
     }
 
     fn between(&mut self, low_ms: u64, high_ms: u64) -> Duration {
@@ -82,8 +79,7 @@ impl Plan {
 
     /// How long the next process lives.
     pub fn life(&mut self) -> Duration {
-        let mean_ms = (self.life_s * 1e3) as u64;
-        self.between(mean_ms * 7 / 10, mean_ms * 13 / 10)
+        self.first_life.take().unwrap_or_else(|| self.between(15_000, 45_000))
     }
 
     /// How long nothing happens.
@@ -167,11 +163,10 @@ mod tests {
     }
 
     #[test]
-    fn lives_are_long_enough_to_be_judged_and_several() {
-        for seconds in [60, 150, 900, 7_200] {
-            let mut plan = Plan::new(1, Duration::from_secs(seconds), false);
-            let lives: Vec<u64> = (0..100).map(|_| plan.life().as_secs()).collect();
-            assert!(lives.iter().all(|life| (70..=195).contains(life)), "{lives:?}");
-        }
+    fn one_long_life_is_followed_by_short_ones() {
+        let mut plan = Plan::new(1, TAKES, false);
+        assert_eq!(plan.life(), Duration::from_secs(675));
+        let lives: Vec<u64> = (0..100).map(|_| plan.life().as_secs()).collect();
+        assert!(lives.iter().all(|life| (15..45).contains(life)), "{lives:?}");
     }
 }

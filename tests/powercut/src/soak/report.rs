@@ -171,7 +171,7 @@ mod tests {
     use super::*;
     use strandline_tests::tiers::promise::{Broken, Promise};
 
-    /// A part of 100 s in one process, that leaks.
+    /// A part of 330 s in one process, that leaks.
     fn of(leak: Option<Leak>, broken: bool) -> Report {
         let sample = |at: u64| {
             let by = |of: Leak| if leak == Some(of) { at } else { 0 };
@@ -191,7 +191,7 @@ mod tests {
         };
         let broken = if broken { vec![Broken::new(Promise::Kept, "x")] } else { Vec::new() };
         let course =
-            Course { samples: (0..100).map(sample).collect(), broken, on: "ext4".to_owned(), ..Course::default() };
+            Course { samples: (0..330).map(sample).collect(), broken, on: "ext4".to_owned(), ..Course::default() };
         Report::new(Kept { courses: vec![course], ..Kept::default() })
     }
 

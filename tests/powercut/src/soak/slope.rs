@@ -1,27 +1,24 @@
 //! Slope: whether a measure grows over time, told apart from noise. Pure.
 //!
-//! The rule. Samples are taken each second. Three kinds of stretches are judged: a whole part, each process, and each time that the store was
-//! open. Of each the first 20 s are left out; of a whole part the first 20 s of every process; and the first third of a part everywhere (20 s at
-//! least, 90 s at most), in which the store fills. What is left is put into bins of 5 s, each with the median of its times and figures. The slope is the
+//! Samples are taken each second and judged over a whole part, each process, and each time that the store was open. The warm-up of each
+//! process or opening is left out ([`Measure::warm_up_s`]), and so is the first third of a part (90 s at most), in which the store fills.
+//! The rest is put into bins of 5 s, each with the median of its times and figures. The slope is the
 //! median of the slopes of all pairs of bins (Theil and Sen). Its interval is that of Sen at 99 %: the slopes at the ranks (N -+ 2.576 s) / 2
 //! of the N pairs, where s squared is n (n - 1) (2 n + 5) / 18 for n bins, made larger by (1 + r) / (1 - r) for what a bin has of the one
 //! before it, r being the correlation of neighbours among what the line leaves (0 at least, 0.9 at most).
 //!
 //! A measure grows when the lower end of the interval is above 0 and the slope, over the time that was looked at, comes to more than its floor
-//! ([`Measure::floor`]), which is what one step of it more or less may be. Fewer than 8 bins are not judged. A measure that shrinks does not
+//! ([`Measure::floor`]), which is what one step of it more or less may be. Fewer than 24 bins are not judged. A measure that shrinks does not
 //! grow.
 
 use super::sample::Sample;
 use serde::Serialize;
 
-/// Seconds of a stretch that are left out.
-pub const WARM_UP_S: f64 = 20.0;
-
 /// Seconds of a bin.
 const BIN_S: f64 = 5.0;
 
-/// Fewer bins are not judged.
-const BINS_MIN: usize = 8;
+/// Fewer bins are not judged: segment counts swing by a fifth within a minute, and one upswing would look like a leak.
+const BINS_MIN: usize = 24;
 
 /// The quantile of 99 %, both sides.
 const QUANTILE: f64 = 2.576;
@@ -76,10 +73,18 @@ impl Measure {
         }
     }
 
+    /// Seconds that it may rise after a process starts or the store opens.
+    fn warm_up_s(self) -> f64 {
+        match self {
+            // Reused buffers grow to the largest batch they have held, and the heap to its peak.
+            Measure::Anonymous | Measure::Resident => 180.0,
+            Measure::Descriptors | Measure::Threads | Measure::Bytes | Measure::Files => 20.0,
+        }
+    }
+
     /// How much it may come to more over the time that was looked at, where it stands at `level`.
     pub fn floor(self, level: f64) -> f64 {
         let (least, share) = match self {
-            // Buffers that are used again become as large as the largest batch that each of them held, which takes minutes.
             Measure::Anonymous | Measure::Resident => (2_048.0, 0.05),
             Measure::Threads => (3.0, 0.03),
             // A segment is a descriptor while its file is open, and two entries of the directory: their number swings with the load.
@@ -196,23 +201,22 @@ pub struct Judged {
 
 /// Judges the samples of a part, measure by measure.
 pub fn judge(samples: &[Sample]) -> Vec<Judged> {
-    let stretches = stretches(samples);
     let judged = MEASURES.into_iter().flat_map(|measure| {
-        stretches.iter().filter_map(move |(stretch, samples)| {
+        stretches(samples, measure.warm_up_s()).into_iter().filter_map(move |(stretch, samples)| {
             let points: Vec<(f64, f64)> = samples.iter().map(|sample| (sample.at_s, measure.of(sample))).collect();
             let slope = Slope::through(&points)?;
-            Some(Judged { measure, stretch: *stretch, slope, grows: slope.grows(measure) })
+            Some(Judged { measure, stretch, slope, grows: slope.grows(measure) })
         })
     });
     judged.collect()
 }
 
 /// The samples of each stretch, without those that are left out.
-fn stretches(samples: &[Sample]) -> Vec<(Stretch, Vec<Sample>)> {
+fn stretches(samples: &[Sample], warm_up_s: f64) -> Vec<(Stretch, Vec<Sample>)> {
     let of = |is_of: &dyn Fn(&Sample) -> bool| samples.iter().copied().filter(is_of).collect::<Vec<_>>();
-    let from = (samples.last().map_or(0.0, |sample| sample.at_s) / 3.0).clamp(WARM_UP_S, 90.0);
-    let whole = of(&|sample| sample.age_s >= WARM_UP_S && sample.at_s >= from);
-    let open = of(&|sample| sample.open_s >= WARM_UP_S && sample.at_s >= from);
+    let from = (samples.last().map_or(0.0, |sample| sample.at_s) / 3.0).min(90.0);
+    let whole = of(&|sample| sample.age_s >= warm_up_s && sample.at_s >= from);
+    let open = of(&|sample| sample.open_s >= warm_up_s && sample.at_s >= from);
     let lives = whole.chunk_by(|one, other| one.life == other.life);
     let openings = open.chunk_by(|one, other| one.opening == other.opening);
     let named = |stretch: fn(&Sample) -> Stretch| move |samples: &[Sample]| (stretch(&samples[0]), samples.to_vec());
@@ -285,23 +289,23 @@ mod tests {
         assert!(!grows(Measure::Anonymous, &points(300, 1, |at, _| 50_000.0 - 9.0 * at)));
         assert!(!grows(Measure::Anonymous, &points(300, 1, |at, _| 20_000.0 + at)), "300 KiB in all");
         assert!(grows(Measure::Anonymous, &points(3_600, 1, |at, _| 20_000.0 + at)), "3,600 KiB in all");
-        assert_eq!(Slope::through(&points(34, 1, |_, _| 1.0)), None, "too few bins");
+        assert_eq!(Slope::through(&points(115, 1, |_, _| 1.0)), None, "too few bins");
         assert_eq!(Slope::through(&[]), None);
     }
 
     #[test]
     fn each_stretch_is_judged_by_what_is_left_when_it_is_warm() {
         let sample = |at: u64| {
-            let (life, age_s, open_s) = (at / 200, (at % 200) as f64, (at % 100) as f64);
-            // Memory grows for 20 s in each process and then not; the disk grows from process to process; descriptors only in the second one;
+            let (life, age_s, open_s) = (at / 400, (at % 400) as f64, (at % 200) as f64);
+            // Memory grows by 6 MiB while each process warms up; the disk grows from process to process; descriptors only in the second one;
             // threads while the store is open for the third time.
-            let anonymous = (10 << 20) + ((age_s.min(20.0) as u64) << 20);
-            let (bytes, descriptors) = ((20 << 20) + (life << 20), if life == 1 { 50 + at % 200 } else { 100 });
-            let threads = if at / 100 == 2 { at % 100 } else { 50 };
-            let (at_s, opening) = (at as f64, at / 100);
+            let anonymous = (10 << 20) + (age_s.min(180.0) as u64) * (6 << 20) / 180;
+            let (bytes, descriptors) = ((20 << 20) + (life << 20), if life == 1 { 50 + at % 400 } else { 100 });
+            let threads = if at / 200 == 2 { at % 200 } else { 100 };
+            let (at_s, opening) = (at as f64, at / 200);
             Sample { at_s, life, age_s, opening, open_s, anonymous, bytes, descriptors, threads, ..Sample::default() }
         };
-        let judged = judge(&(0..1_000).map(sample).collect::<Vec<_>>());
+        let judged = judge(&(0..2_000).map(sample).collect::<Vec<_>>());
         let grown = judged.iter().filter(|judged| judged.grows).map(|judged| (judged.measure, judged.stretch));
         assert_eq!(
             grown.collect::<Vec<_>>(),
@@ -313,7 +317,18 @@ mod tests {
                 (Measure::Bytes, Stretch::Whole),
             ]
         );
-        let whole = judged.iter().find(|judged| judged.stretch == Stretch::Whole).expect("the whole part");
-        assert!((890.0..=910.0).contains(&whole.slope.span_s), "{whole:?}");
+        let whole = judged.iter().find(|judged| (judged.measure, judged.stretch) == (Measure::Bytes, Stretch::Whole));
+        assert!((1_890.0..=1_910.0).contains(&whole.expect("the whole part").slope.span_s), "{whole:?}");
+    }
+
+    #[test]
+    fn a_slow_memory_leak_is_found_after_the_warm_up() {
+        let sample = |at: u64| {
+            let (at_s, anonymous) = (at as f64, (20 << 20) + at.min(180) * (30 << 10) + at * (10 << 10));
+            Sample { at_s, age_s: at_s, open_s: at_s, anonymous, ..Sample::default() }
+        };
+        let judged = judge(&(0..450).map(sample).collect::<Vec<_>>());
+        let grown = judged.iter().find(|judged| judged.grows).expect("10 KiB/s for 270 s exceed 2 MiB");
+        assert_eq!((grown.measure, grown.slope.per_s), (Measure::Anonymous, 10.0));
     }
 }
