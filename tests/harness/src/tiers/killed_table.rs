@@ -4,6 +4,7 @@
 use crate::harness::violation::{Checked, broken, ensure};
 use crate::real::{self, log_of, topic};
 use std::collections::BTreeMap;
+use std::io::Write;
 use std::sync::Arc;
 use strandline::policy::{Bound, Policy};
 use strandline::{Batch, Cleanup, Log, Offset, Record, Store};
@@ -16,6 +17,9 @@ const KEYS: u64 = 16;
 
 /// What is broken otherwise.
 pub const KEPT: &str = "the newest value of each key survives compaction and kills";
+
+/// The child's line for a pass that removed records.
+pub(super) const COMPACTED: &str = "compacted\n";
 
 /// Has the table compacted without a rest, for as long as this process lives.
 ///
@@ -33,6 +37,9 @@ pub(super) fn compact(store: &Arc<Store>) {
             let report = sweep.pass(&store, clock::read(), &CompactLimits::default()).expect("a pass");
             if let Some(failed) = report.logs.iter().find(|log| log.has_failed()) {
                 panic!("{failed}");
+            }
+            if report.logs.iter().any(|log| log.outcome.tally.superseded > 0) {
+                std::io::stderr().write_all(COMPACTED.as_bytes()).expect("the parent listens");
             }
         }
     });

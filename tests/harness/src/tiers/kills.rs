@@ -11,7 +11,7 @@ use std::io::{BufRead, BufReader, Write};
 use std::path::Path;
 use std::process::{Child, ChildStderr, Command, Stdio};
 use std::sync::Arc;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 use strandline::config::Sabotage;
 use strandline::{Batch, Config, Log, Offset, Record, Store, StoredBatch};
 use strandline_testkit::Random;
@@ -28,6 +28,10 @@ const OUTSTANDING: usize = 8;
 const WHOLE_EVERY: u64 = 25;
 /// After so many cycles a new directory begins.
 const CYCLES_MAX: u64 = 300;
+/// One child in so many lives until it has compacted its table. On a slow host, no other would get that far.
+const COMPACTS_EVERY: u64 = 10;
+/// The longest wait for that.
+const COMPACTS_WITHIN: Duration = Duration::from_secs(30);
 
 fn config(root: &Path) -> Config {
     Config { lock_wait: Duration::from_secs(30), manifest_bytes: 4 << 20, ..real::small(root) }
@@ -123,15 +127,19 @@ impl Victim {
         Pid::from_child(&self.child)
     }
 
-    /// Kills it at a random moment after its first acknowledgement of a log, sometimes after it was stopped; gives all that it told.
-    fn kill(mut self, random: &mut Random) -> Vec<String> {
+    /// Kills it at a random moment after its first acknowledgement, and after its first compaction if that comes
+    /// within `patience`. Sometimes stops it first. Returns its output.
+    fn kill(mut self, random: &mut Random, patience: Duration) -> Vec<String> {
         let mut told = self.told.take().expect("taken once");
         let mut lines = Vec::new();
-        while lines.last().is_none_or(|line: &String| line.starts_with("tab ")) {
+        let (started, mut has_acknowledged, mut has_compacted) = (Instant::now(), false, false);
+        while !has_acknowledged || (!has_compacted && started.elapsed() < patience) {
             let mut line = String::new();
             if told.read_line(&mut line).expect("a line") == 0 {
                 break;
             }
+            has_acknowledged |= line.starts_with("ack ");
+            has_compacted |= line == killed_table::COMPACTED;
             lines.push(line);
         }
         // Its pipe must not fill up while it is to be busy.
@@ -313,7 +321,8 @@ impl Kills {
             self.table = KnownTable::default();
         }
         let life = 2 * self.cycle;
-        for line in Victim::start((self.child)(), self.place.path(), life).kill(&mut self.random) {
+        let patience = if (self.cycle + 1).is_multiple_of(COMPACTS_EVERY) { COMPACTS_WITHIN } else { Duration::ZERO };
+        for line in Victim::start((self.child)(), self.place.path(), life).kill(&mut self.random, patience) {
             if line.starts_with("tab ") && line.ends_with('\n') {
                 self.table.note(&line).expect("two numbers");
                 continue;
