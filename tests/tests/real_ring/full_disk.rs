@@ -23,6 +23,12 @@ impl Ballast {
     fn fill(root: &Path, leave: u64) -> Ballast {
         let path = root.parent().expect("a mount point").join("ballast");
         let mut file = File::options().append(true).create(true).open(&path).expect("a file");
+        // XFS allocates ahead of appending writes while it has room, and frees the excess on close.
+        let bulk = free(root).saturating_sub(leave);
+        if leave > 0 && bulk > 0 {
+            let end = file.metadata().expect("a length").len();
+            rustix::fs::fallocate(&file, rustix::fs::FallocateFlags::empty(), end, bulk).expect("allocated");
+        }
         let mut piece = vec![1; 1 << 20];
         while free(root) > leave && !piece.is_empty() {
             let most = (free(root) - leave).clamp(1, piece.len() as u64) as usize;
@@ -183,8 +189,13 @@ fn df_07_the_pool_is_given_back_before_anything_else_when_a_disk_fills() {
         let pooled = files_in_the_pool(&root);
         assert!(pooled.len() >= 2, "{kind}: {pooled:?}");
         let ballast = Ballast::fill(&root, 6 << 20);
-        // What is written has the room looked at.
-        let gone = within(20, || attempt(&log).is_ok() && store.counters().spare_files == 0);
+        // Appends make the store sample free space. Until it has, take whatever the trim still frees.
+        let gone = within(20, || {
+            if store.pressure().risen == 0 {
+                Ballast::fill(&root, 6 << 20);
+            }
+            attempt(&log).is_ok() && store.counters().spare_files == 0
+        });
         assert!(gone, "{kind}: {:?} {:?}", store.pressure(), store.counters());
         // With the pool back it may be calm again by now.
         assert!(store.pressure().risen > 0, "{kind}: {:?}", store.pressure());
