@@ -164,11 +164,16 @@ impl Report {
         if drops && self.total.dropped == 0 {
             return Err("no write was dropped: this run shows nothing".to_owned());
         }
-        let missed: Vec<Verb> = self.missed().collect();
-        if !missed.is_empty() && self.total.cuts >= ci_cuts(self.file_system) {
+        if self.lacks_verbs() {
+            let missed: Vec<Verb> = self.missed().collect();
             return Err(format!("no cut of {} met these in flight: {missed:?}", self.total.cuts));
         }
         Ok(())
+    }
+
+    /// Whether the run is large enough that every verb must have been cut in flight, and one was not.
+    pub fn lacks_verbs(&self) -> bool {
+        self.total.cuts >= ci_cuts(self.file_system) && self.missed().next().is_some()
     }
 
     /// The verbs that no cut met in flight.

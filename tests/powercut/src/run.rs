@@ -10,7 +10,7 @@ use crate::fuse;
 use crate::history::ways;
 use crate::image::Image;
 use crate::job::{Again, Checked, Job, Task, Worked, save, sentences};
-use crate::mounted::Device;
+use crate::mounted::{Device, FileSystem};
 use crate::options::Options;
 use crate::report::{Counts, Report};
 use crate::server::{Server, lock};
@@ -58,6 +58,9 @@ struct Wanted {
 /// One recovery in so many is cut too.
 const AGAIN_ONE_IN: u64 = 3;
 
+/// A run that has not cut some verb in flight continues, up to this multiple of the requested cuts.
+const EXTENSION_MAX: u64 = 8;
+
 impl<'a> Run<'a> {
     /// Serves disks at a temporary directory in memory.
     ///
@@ -83,15 +86,19 @@ impl<'a> Run<'a> {
     pub fn run(mut self) -> Result<Report, Trouble> {
         let since = Instant::now();
         let until = self.options.seconds.map(|seconds| since + Duration::from_secs(seconds));
+        let cuts_max = |report: &Report| match report.lacks_verbs() && report.violations.is_empty() {
+            true => self.options.cuts.saturating_mul(EXTENSION_MAX),
+            false => self.options.cuts,
+        };
         let is_over = |report: &Report| {
             let late = until.is_some_and(|until| Instant::now() >= until);
             let found = self.options.expect_violation && !report.violations.is_empty();
-            late || found || report.total.cuts >= self.options.cuts
+            late || found || report.total.cuts >= cuts_max(report)
         };
         let mut number = 0;
         while !is_over(&self.report) {
             let work = self.work(shape(self.options, number))?;
-            let cuts = self.options.cuts_each.min(self.options.cuts - self.report.total.cuts);
+            let cuts = self.options.cuts_each.min(cuts_max(&self.report) - self.report.total.cuts);
             for strict in [false, true] {
                 let mut cutter = Cutter::new(&work.recorded.base, &work.recorded.events, strict);
                 for wanted in
@@ -176,10 +183,14 @@ impl<'a> Run<'a> {
     /// Cuts the recovery after a cut, anywhere.
     fn cut_again(&mut self, work: &Work, wanted: Wanted, before: &Recorded, checked: Checked) -> Result<(), Trouble> {
         let mut random = Random::salted(work.shape.seed, wanted.number + 2_000);
-        let position = random.below_u64(before.events.len() as u64 + 1);
+        let first = checked.repair_events;
+        let position = first + random.below_u64(before.events.len() as u64 + 1 - first);
         let mut cutter = Cutter::new(&before.base, &before.events, wanted.mode == Mode::Strict);
         let left = cutter.cut(position as usize, wanted.mode, &mut random);
-        let (checked, _) = self.check(work, wanted, &left, Some(Again { position, seen: checked.seen }))?;
+        let (mut checked, _) = self.check(work, wanted, &left, Some(Again { position, seen: checked.seen }))?;
+        for broken in &mut checked.violations {
+            broken.seen += &format!(" (after a second cut, before event {position} of the recovery)");
+        }
         self.report.again += 1;
         self.note(work, wanted, &left, &checked)
     }
@@ -232,6 +243,12 @@ impl<'a> Run<'a> {
             Err(_) if torn => return Ok(Checked { refused: true, ..Checked::default() }),
             Err(trouble) => return Ok(violated(Promise::Mounts, trouble.to_string())),
         };
+        let repair_events = match self.options.fs {
+            FileSystem::Ext4NoJournal => {
+                Clock::open(&self.path("clock")).and_then(|clock| clock.read()).map_err(system("the clock"))?.events
+            }
+            FileSystem::Ext4 | FileSystem::Xfs | FileSystem::Btrfs => 0,
+        };
         let ways = (0..ALL).map(|log| ways(&work.worked.steps, log, wanted.position as u64)).collect();
         // What recovers is whole, except where the defect is one of recovery.
         let defect = work.shape.defect.filter(|defect| defect.affects_recovery());
@@ -239,7 +256,7 @@ impl<'a> Run<'a> {
         let outcome = self.send::<Result<Checked, String>>(&job)?;
         drop(mounted);
         match outcome {
-            Outcome::Answered(Ok(checked)) => Ok(checked),
+            Outcome::Answered(Ok(checked)) => Ok(Checked { repair_events, ..checked }),
             Outcome::Answered(Err(why)) => Err(Trouble::Workload(why)),
             Outcome::Died(why) => Ok(violated(Promise::Lives, why)),
         }
