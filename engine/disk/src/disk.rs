@@ -344,6 +344,15 @@ pub trait Disk: Clone + 'static {
         Ok(())
     }
 
+    /// Prepares a new directory for about 10,000 entries. Sync it afterwards. Only ext4 without a journal needs this;
+    /// there it blocks for about 0.1 s, and a crash can leave empty files whose names start with `prefix`.
+    ///
+    /// # Errors
+    /// The directory cannot grow, or such a file exists.
+    fn pregrow_directory(&self, _directory: &Directory, _prefix: &Name) -> Result<(), DiskError> {
+        Ok(())
+    }
+
     /// The root directory.
     fn root(&self) -> Directory;
 

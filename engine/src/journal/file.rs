@@ -4,6 +4,7 @@ use crate::config::CheckedConfig;
 use crate::format::journal::{FRAME_BYTES_MAX, JournalHeader, RING_START};
 use crate::id::{Life, StoreId, Uid};
 use crate::layout;
+use crate::segment::extents;
 use crate::segment::survey::read_window_around;
 use strandline_disk::{
     Access, BLOCK, Buffer, Directory, Disk, DiskError, Errno, File, Name, OpenFile, Position, Verb, transfer,
@@ -92,7 +93,7 @@ pub async fn open<D: Disk>(
 
 /// Needs no sync: replaying the file once more would be harmless.
 pub async fn remove<D: Disk>(disk: &D, name: &Name) {
-    let result = async { transfer::unlink(disk, &directory(disk).await?, name).await }.await;
+    let result = async { extents::unlink(disk, &directory(disk).await?, name).await }.await;
     if let Some(error) = result.err().filter(|error| !error.is_absent()) {
         tracing::warn!(%error, "cannot remove an unused journal file");
     }
@@ -123,7 +124,7 @@ pub async fn create<D: Disk>(
     .await;
     if created.is_err() {
         for name in [&temporary, &name] {
-            let _ = transfer::unlink(disk, &directory, name).await;
+            let _ = extents::unlink(disk, &directory, name).await;
         }
     }
     created.map(|()| name)

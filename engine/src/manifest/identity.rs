@@ -7,10 +7,14 @@ use crate::id::StoreId;
 use crate::layout;
 use crate::manifest::load;
 use crate::manifest::state::State;
-use strandline_disk::{Access, BLOCK, Directory, Disk, DiskError, File, Name, OpenFile, Position, transfer};
+use crate::segment::extents;
+use strandline_disk::{Access, BLOCK, Directory, Disk, DiskError, EntryKind, File, Name, OpenFile, Position, transfer};
 
 /// The name under which the format marker is written before it is renamed into place.
 const FORMAT_FILE_NEW: &str = "strandline.format.new";
+
+/// The prefix of the temporary files that grow a new root directory.
+const PADDING_PREFIX: &str = "strandline.padding.";
 
 /// Reads which store this is; makes a new one in a directory that holds nothing else.
 ///
@@ -51,9 +55,22 @@ pub async fn read<D: Disk>(disk: &D, marker: &'static str) -> Result<Option<Stor
 async fn create<D: Disk>(disk: &D, config: &CheckedConfig) -> Result<StoreId, OpenError> {
     let root = disk.root();
     let ours = [layout::ID_FILE, layout::PROBE_FILE, layout::MANIFEST_DIRECTORY, FORMAT_FILE_NEW, "lost+found"];
-    if let Some(other) = disk.list(&root)?.iter().find(|entry| !ours.iter().any(|name| entry.name == **name)) {
+    let mut padding = Vec::new();
+    for other in disk.list(&root)?.iter().filter(|entry| !ours.iter().any(|name| entry.name == **name)) {
         let entry = other.name.to_string_lossy().into_owned();
-        return Err(OpenError::NotAStore { root: config.root.clone(), entry });
+        match Name::new(&entry) {
+            Ok(name) if entry.starts_with(PADDING_PREFIX) && other.kind == EntryKind::File => padding.push(name),
+            _ => return Err(OpenError::NotAStore { root: config.root.clone(), entry }),
+        }
+    }
+    // Left by an interrupted creation. The root is synced before the format marker is written.
+    for name in &padding {
+        transfer::unlink_unsynced(disk, &root, name).await?;
+    }
+    disk.pregrow_directory(&root, &plain(PADDING_PREFIX))?;
+    if extents::need_care(disk) {
+        // Before a new file reuses the padding's inode.
+        transfer::sync_directory(disk, &root).await?;
     }
     let store = StoreId(disk.random());
     make(disk, &root, layout::FORMAT_FILE, store, (&State::of_a_new_store(), config.manifest_bytes)).await?;

@@ -9,6 +9,7 @@ use crate::error::OpenError;
 use crate::format::block::BlockError;
 use crate::format::manifest::RegionHeader;
 use crate::id::StoreId;
+use crate::segment::extents;
 use strandline_disk::{Access, BLOCK, Directory, Disk, DiskError, File, Name, OpenFile, Position, transfer};
 
 /// The sequence of the page that a new manifest starts with.
@@ -47,7 +48,7 @@ pub async fn create<D: Disk>(
 /// Makes one copy: allocated and written, so that edits need no new blocks and no extent conversion.
 async fn make_copy<D: Disk>(disk: &D, directory: &Directory, copy: &str, bytes: u64) -> Result<File, DiskError> {
     let name = copy_name(copy);
-    match transfer::unlink(disk, directory, &name).await {
+    match extents::unlink(disk, directory, &name).await {
         Err(error) if !error.is_absent() => return Err(error),
         _ => {}
     }

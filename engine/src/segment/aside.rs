@@ -2,6 +2,7 @@
 
 use crate::id::{Generation, SegmentId, Uid};
 use crate::layout;
+use crate::segment::extents;
 use strandline_disk::{Disk, DiskError, Errno, Name, transfer};
 
 /// Gives the data file of a segment another name below `aside`, durably, and says which. One that has it already keeps it: uids are no other file's.
@@ -40,7 +41,7 @@ pub(crate) async fn erase<D: Disk>(disk: &D, seen: &[Uid]) -> Result<Vec<Uid>, D
         let directory = transfer::open_directory(disk, &aside, &name).await?;
         for uid in disk.list(&directory)?.iter().filter_map(|entry| layout::uid_of_directory(entry.name.to_str()?)) {
             if seen.contains(&uid) {
-                transfer::unlink(disk, &directory, &layout::uid_directory_name(uid)).await?;
+                extents::unlink(disk, &directory, &layout::uid_directory_name(uid)).await?;
                 // Or a power failure could bring the file back.
                 transfer::sync_directory(disk, &directory).await?;
             } else {

@@ -4,7 +4,7 @@
 //! ends past the inode's size, and deletes a file whose extent block a stale inode also claims.
 
 use super::preallocate;
-use strandline_disk::{Disk, DiskError, File, Position, transfer};
+use strandline_disk::{Access, Directory, Disk, DiskError, Errno, File, Name, OpenFile, Position, transfer};
 
 pub(crate) fn need_care(disk: &impl Disk) -> bool {
     disk.capabilities().filesystem.is_ext4_without_journal()
@@ -31,4 +31,32 @@ pub(crate) async fn prepare_shrink<D: Disk>(disk: &D, file: &File, length: u64) 
 pub(crate) async fn free<D: Disk>(disk: &D, file: &File) -> Result<(), DiskError> {
     transfer::truncate(disk, file, 0).await?;
     transfer::sync(disk, file).await
+}
+
+/// Unlinks a file and, where that needs care, [frees](free) it unless it has another hard link.
+pub(crate) async fn unlink<D: Disk>(disk: &D, directory: &Directory, name: &Name) -> Result<(), DiskError> {
+    if !need_care(disk) {
+        return transfer::unlink(disk, directory, name).await;
+    }
+    let file = match open_unshared(disk, directory, name).await {
+        Err(error) if error.is_out_of_descriptors() => return Err(error),
+        opened => opened.ok().flatten(), // It can be unlinked even so.
+    };
+    transfer::unlink(disk, directory, name).await?;
+    match file {
+        Some(file) => free(disk, &file).await,
+        None => Ok(()),
+    }
+}
+
+/// Opens a file to truncate it. `None` if it is missing or has another hard link.
+pub(crate) async fn open_unshared<D: Disk>(
+    disk: &D,
+    directory: &Directory,
+    name: &Name,
+) -> Result<Option<File>, DiskError> {
+    match transfer::open(disk, directory, name, OpenFile::Existing, Access::Auto).await {
+        Err(error) if error.is_absent() || error.errno == Errno::MLINK => Ok(None),
+        opened => opened.map(Some),
+    }
 }

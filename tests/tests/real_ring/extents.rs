@@ -1,9 +1,10 @@
-//! On ext4 without a journal, a power cut can empty a file whose extents are moving out of its inode.
+//! The workarounds for ext4 without a journal, where a power cut can lose extents and directory entries that are moving.
 
+use std::fs::File;
 use std::os::unix::fs::MetadataExt;
 use std::path::Path;
 use std::process::Command;
-use strandline::Config;
+use strandline::{Config, OpenError, Store};
 use strandline_testkit::mounted::Mounted;
 use strandline_tests::real::{bytes_of, log_of, one, open, place, small};
 
@@ -47,4 +48,71 @@ fn a_copied_manifest_is_pinned_when_it_grows() {
     (0..100).for_each(|number| drop(log_of(&store, format!("{number:0231}"))));
     store.close().expect("closed");
     assert!(copies.iter().all(|copy| extent_block(&mounted, copy).is_some()));
+}
+
+fn padding(root: &Path) -> usize {
+    let names = root.read_dir().expect("a directory").flatten().map(|entry| entry.file_name());
+    names.filter(|name| name.to_string_lossy().starts_with("strandline.padding.")).count()
+}
+
+#[test]
+fn the_root_takes_ten_thousand_segments_without_moving_an_entry() {
+    let Some(mounted) = Mounted::new(256, &MKFS, &[], "defaults") else { return };
+    let root = mounted.root();
+    open(small(&root)).close().expect("closed");
+    assert_eq!(padding(&root), 0);
+    let before = root.metadata().expect("a directory").len();
+    let other = root.with_file_name("other");
+    File::create(&other).expect("a file");
+    for number in 0..10_000 {
+        std::fs::hard_link(&other, root.join(format!("orders-r{}-s{number}", number % 100))).expect("a link");
+    }
+    assert_eq!(root.metadata().expect("a directory").len(), before);
+}
+
+#[test]
+fn a_creation_that_was_interrupted_or_ran_out_of_space_while_growing_the_root_can_be_repeated() {
+    let mkfs = [&MKFS[..], &["-m", "0"]].concat();
+    let Some(mounted) = Mounted::new(128, &mkfs, &[], "defaults") else { return };
+    let (root, ballast) = (mounted.root(), mounted.root().with_file_name("ballast"));
+    std::fs::create_dir_all(&root).expect("a directory");
+    let leave_padding = || File::create(root.join(format!("strandline.padding.{:0236}", 0))).expect("a file");
+
+    leave_padding();
+    File::create(root.join("foreign")).expect("a file");
+    assert!(matches!(Store::open(small(&root)), Err(OpenError::NotAStore { entry, .. }) if entry == "foreign"));
+    assert_eq!(padding(&root), 1, "a refused directory is left alone");
+    std::fs::remove_file(root.join("foreign")).expect("removed");
+
+    let space = rustix::fs::statvfs(&root).expect("a file system");
+    let bytes = space.f_bavail * space.f_frsize - (512 << 10);
+    rustix::fs::fallocate(File::create(&ballast).expect("a file"), rustix::fs::FallocateFlags::empty(), 0, bytes)
+        .expect("allocated");
+    let error = Store::open(small(&root)).expect_err("there is no space").to_string();
+    assert!(error.contains("space"), "{error}");
+    assert_eq!(padding(&root), 0);
+    std::fs::remove_file(ballast).expect("removed");
+
+    leave_padding();
+    assert_eq!(open(small(&root)).report().strays, Vec::<String>::new());
+    assert_eq!(padding(&root), 0);
+}
+
+/// Only the truncation and sync keep its stale inode from claiming the extent block of a later file.
+#[test]
+fn a_leftover_segment_file_is_emptied_when_it_is_replaced_unless_it_has_another_link() {
+    let Some(mounted) = Mounted::new(256, &MKFS, &[], "defaults") else { return };
+    let root = mounted.root();
+    let store = open(small(&root));
+    for (topic, is_shared, left) in [("alone", false, 0), ("shared", true, 8_192)] {
+        let path = root.join(format!("{topic}-r0-s0/data.0"));
+        std::fs::create_dir(path.parent().expect("a parent")).expect("a directory");
+        std::fs::write(&path, [0; 8_192]).expect("written");
+        if is_shared {
+            std::fs::hard_link(&path, root.with_file_name("link")).expect("a link");
+        }
+        let (leftover, log) = (File::open(&path).expect("a file"), log_of(&store, topic));
+        log.append_blocking(one(&log, b"new")).expect("durable");
+        assert_eq!(leftover.metadata().expect("a file").len(), left, "{topic}");
+    }
 }

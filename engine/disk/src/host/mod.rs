@@ -6,6 +6,7 @@ pub(crate) mod beneath;
 mod control_group;
 mod counters;
 pub(crate) mod direct;
+mod directory;
 mod drive;
 mod extents;
 mod file_size;

@@ -87,6 +87,14 @@ impl<T: OnHost> Disk for T {
         change_extents(self, file, |file| extents::split(file, at.0))
     }
 
+    fn pregrow_directory(&self, directory: &Directory, prefix: &Name) -> Result<(), DiskError> {
+        if !self.base().capabilities.filesystem.is_ext4_without_journal() {
+            return Ok(());
+        }
+        self.with_descriptor(directory.number(), |directory| super::directory::pregrow(directory, prefix))
+            .map_err(|errno| DiskError::new(Verb::Allocate, directory.path().clone(), errno))
+    }
+
     fn root(&self) -> Directory {
         self.base().root.clone()
     }

@@ -9,6 +9,7 @@ use crate::format::block::BlockError;
 use crate::format::segment::{SegmentHeader, SegmentState};
 use crate::id::{Epoch, Generation, Offset, SegmentId, StoreId, Uid};
 use crate::layout;
+use crate::segment::extents;
 use crate::segment::{mend, survey};
 use strandline_disk::{Access, BLOCK, Buffer, Directory, Disk, DiskError, File, Name, OpenFile, Position, transfer};
 
@@ -238,7 +239,7 @@ async fn look_at<D: Disk>(
         Err(BlockError::Empty) if disk.list(&directory)?.len() == 1 => {
             drop(file);
             // What cannot be removed is looked at again by the next open.
-            if transfer::unlink(disk, &directory, &file_name).await.is_ok() {
+            if extents::unlink(disk, &directory, &file_name).await.is_ok() {
                 let _ = transfer::remove_directory(disk, pool, name).await;
             }
             Ok(Seen::Unfinished)

@@ -201,7 +201,7 @@ impl Doomed {
         (self.file, self.next) = (None, Vec::new());
         for name in &self.files {
             if extents::need_care(disk) {
-                match open_unshared(disk, &self.directory, name).await {
+                match extents::open_unshared(disk, &self.directory, name).await {
                     Err(error) if error.is_out_of_descriptors() => return Err(error),
                     opened => open_files.extend(opened.ok().flatten()), // It can be unlinked even so.
                 }
@@ -226,18 +226,6 @@ impl Doomed {
     }
 }
 
-/// Opens a file to truncate it. `None` if it is missing or has another hard link.
-pub(super) async fn open_unshared<D: Disk>(
-    disk: &D,
-    directory: &Directory,
-    name: &Name,
-) -> Result<Option<File>, DiskError> {
-    match transfer::open(disk, directory, name, OpenFile::Existing, Access::Auto).await {
-        Err(error) if error.is_absent() || error.errno == Errno::MLINK => Ok(None),
-        opened => opened.map(Some),
-    }
-}
-
 /// The file of this name, if its header says that it was on its way into the pool.
 async fn destroyed_under<D: Disk>(
     disk: &D,
@@ -245,7 +233,7 @@ async fn destroyed_under<D: Disk>(
     record: &ReleasedRecord,
     (directory, name): (&Directory, &Name),
 ) -> Result<Option<File>, DiskError> {
-    let Some(file) = open_unshared(disk, directory, name).await? else { return Ok(None) };
+    let Some(file) = extents::open_unshared(disk, directory, name).await? else { return Ok(None) };
     let header = survey::read_header(disk, &file).await?;
     Ok(header.is_ok_and(|header| was_destroyed(&header, store, record)).then_some(file))
 }
@@ -294,7 +282,7 @@ async fn remove_directory<D: Disk>(
             Some(foreign) => tracing::warn!(directory = %name, foreign, "keeping a directory with unrecognized files"),
             None => {
                 for life in names.iter().filter_map(|name| layout::torn_file_life(name)) {
-                    transfer::unlink(disk, directory, &layout::torn_file_name(life)).await?;
+                    extents::unlink(disk, directory, &layout::torn_file_name(life)).await?;
                 }
                 left = transfer::remove_directory(disk, parent, name).await;
             }

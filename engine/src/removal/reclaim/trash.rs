@@ -4,12 +4,13 @@
 //! look at what stands there now; one between the move back and its edit moves it into the trash again. Nothing is ever lost by either.
 
 use super::evidence::{self, Contents, Evidence};
-use super::release::{Doomed, Found, open_unshared};
+use super::release::{Doomed, Found};
 use crate::format::manifest::ReleaseReason;
 use crate::id::Uid;
 use crate::layout;
 use crate::manifest::state::{ListedFiles, ReleasedRecord, State};
 use crate::removal::pool::syncs::Syncs;
+use crate::segment::extents;
 use futures_channel::oneshot;
 use futures_util::future::join_all;
 use std::collections::BTreeSet;
@@ -304,7 +305,7 @@ pub(crate) async fn examine<D: Disk>(
         };
         bytes += length;
         if length > LARGE_BYTES {
-            large.extend(open_unshared(disk, &directory, file).await?);
+            large.extend(extents::open_unshared(disk, &directory, file).await?);
         }
     }
     Ok(Found::Doomed(Doomed::orphan((trash, directory, name), files, (large, bytes))))

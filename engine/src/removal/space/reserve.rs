@@ -2,6 +2,7 @@
 //! them its own again when there is some.
 
 use crate::layout;
+use crate::segment::extents;
 use crate::segment::mend;
 use strandline_disk::{Access, Disk, DiskError, Errno, File, Name, OpenFile, Position, transfer};
 
@@ -32,7 +33,7 @@ impl Reserve {
     pub(crate) async fn find<D: Disk>(&mut self, disk: &D) -> Result<(), DiskError> {
         match open(disk).await? {
             Some(_) if self.bytes == 0 => {
-                transfer::unlink(disk, &disk.root(), &name()).await?;
+                extents::unlink(disk, &disk.root(), &name()).await?;
                 transfer::sync_directory(disk, &disk.root()).await
             }
             found => {

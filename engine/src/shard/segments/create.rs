@@ -211,7 +211,7 @@ impl<D: Disk> Creator<D> {
                 }
             }
         }
-        transfer::unlink(&self.env.disk, &directory, &file_name).await?;
+        extents::unlink(&self.env.disk, &directory, &file_name).await?;
         Ok(Some(directory))
     }
 }
