@@ -94,8 +94,6 @@ pub struct Checked {
     pub torn_bytes: u64,
     /// What was found and done, for a second cut.
     pub seen: Vec<Seen>,
-    /// The disk events of `e2fsck` before the check. It is not crash-safe, so a second cut comes after them.
-    pub repair_events: u64,
 }
 
 /// Writes something for another process.

@@ -40,6 +40,13 @@ pub struct Run<'a> {
     place: TempDir,
 }
 
+/// What the disk was asked to do after a cut.
+struct Recovery {
+    recorded: Recorded,
+    /// The leading events that came from `e2fsck`. It is not crash-safe, so a second cut comes after them.
+    repair_events: u64,
+}
+
 /// A workload that was recorded.
 struct Work {
     shape: Shape,
@@ -168,22 +175,22 @@ impl<'a> Run<'a> {
     /// Checks what one cut left.
     fn cut(&mut self, work: &Work, wanted: Wanted, left: Left) -> Result<(), Trouble> {
         self.interrupt.check().or(Err(Trouble::Interrupted))?;
-        let (checked, recorded) = self.check(work, wanted, &left, None)?;
+        let (checked, recovery) = self.check(work, wanted, &left, None)?;
         let whole = checked.violations.is_empty() && !checked.refused;
         if !checked.refused {
             self.report.met(&work.worked.spans, wanted.position as u64);
         }
         self.note(work, wanted, &left, &checked)?;
         if whole && wanted.number.is_multiple_of(AGAIN_ONE_IN) {
-            self.cut_again(work, wanted, &recorded, checked)?;
+            self.cut_again(work, wanted, &recovery, checked)?;
         }
         Ok(())
     }
 
-    /// Cuts the recovery after a cut, anywhere.
-    fn cut_again(&mut self, work: &Work, wanted: Wanted, before: &Recorded, checked: Checked) -> Result<(), Trouble> {
+    /// Cuts the recovery after a cut.
+    fn cut_again(&mut self, work: &Work, wanted: Wanted, recovery: &Recovery, checked: Checked) -> Result<(), Trouble> {
         let mut random = Random::salted(work.shape.seed, wanted.number + 2_000);
-        let first = checked.repair_events;
+        let (before, first) = (&recovery.recorded, recovery.repair_events);
         let position = first + random.below_u64(before.events.len() as u64 + 1 - first);
         let mut cutter = Cutter::new(&before.base, &before.events, wanted.mode == Mode::Strict);
         let left = cutter.cut(position as usize, wanted.mode, &mut random);
@@ -217,30 +224,32 @@ impl<'a> Run<'a> {
         wanted: Wanted,
         left: &Left,
         again: Option<Again>,
-    ) -> Result<(Checked, Recorded), Trouble> {
+    ) -> Result<(Checked, Recovery), Trouble> {
         let mut disk = Disk::new(left.image.clone());
         disk.begin(Clock::make(&self.path("clock")).map_err(system("the clock"))?);
         let (number, file, disk) = self.server.put_up(disk);
         let checked = self.check_disk(work, (wanted, left.torn > 0), &file, again);
         self.server.take_down(number);
         let recorded = lock(&disk).end().ok_or_else(|| Trouble::Workload("its disk kept no record".to_owned()))?;
-        Ok((checked?, recorded))
+        let (checked, repair_events) = checked?;
+        Ok((checked, Recovery { recorded, repair_events }))
     }
 
+    /// Also returns [`Recovery::repair_events`].
     fn check_disk(
         &self,
         work: &Work,
         (wanted, torn): (Wanted, bool),
         file: &Path,
         again: Option<Again>,
-    ) -> Result<Checked, Trouble> {
+    ) -> Result<(Checked, u64), Trouble> {
         let violated =
-            |promise, seen: String| Checked { violations: vec![Broken::new(promise, seen)], ..Checked::default() };
+            |promise, seen: String| (Checked { violations: vec![Broken::new(promise, seen)], ..Checked::default() }, 0);
         let device = Device::attach(file)?;
         let mounted = match device.mount(self.options.fs, &self.path("mounted")) {
             Ok(mounted) => mounted,
             // Some file systems rest on blocks that are written whole: what they make of torn ones is not the store's doing.
-            Err(_) if torn => return Ok(Checked { refused: true, ..Checked::default() }),
+            Err(_) if torn => return Ok((Checked { refused: true, ..Checked::default() }, 0)),
             Err(trouble) => return Ok(violated(Promise::Mounts, trouble.to_string())),
         };
         let repair_events = match self.options.fs {
@@ -256,7 +265,7 @@ impl<'a> Run<'a> {
         let outcome = self.send::<Result<Checked, String>>(&job)?;
         drop(mounted);
         match outcome {
-            Outcome::Answered(Ok(checked)) => Ok(Checked { repair_events, ..checked }),
+            Outcome::Answered(Ok(checked)) => Ok((checked, repair_events)),
             Outcome::Answered(Err(why)) => Err(Trouble::Workload(why)),
             Outcome::Died(why) => Ok(violated(Promise::Lives, why)),
         }
