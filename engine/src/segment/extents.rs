@@ -6,7 +6,7 @@
 use super::preallocate;
 use strandline_disk::{Access, Directory, Disk, DiskError, Errno, File, Name, OpenFile, Position, transfer};
 
-pub(crate) fn need_care(disk: &impl Disk) -> bool {
+fn need_care(disk: &impl Disk) -> bool {
     disk.capabilities().filesystem.is_ext4_without_journal()
 }
 
@@ -35,17 +35,26 @@ pub(crate) async fn free<D: Disk>(disk: &D, file: &File) -> Result<(), DiskError
 
 /// Unlinks a file and, where that needs care, [frees](free) it unless it has another hard link.
 pub(crate) async fn unlink<D: Disk>(disk: &D, directory: &Directory, name: &Name) -> Result<(), DiskError> {
-    if !need_care(disk) {
-        return transfer::unlink(disk, directory, name).await;
-    }
-    let file = match open_unshared(disk, directory, name).await {
-        Err(error) if error.is_out_of_descriptors() => return Err(error),
-        opened => opened.ok().flatten(), // It can be unlinked even so.
-    };
+    let file = open_to_free(disk, directory, name).await?;
     transfer::unlink(disk, directory, name).await?;
     match file {
         Some(file) => free(disk, &file).await,
         None => Ok(()),
+    }
+}
+
+/// Opens a file before its unlink, if it must be [freed](free) afterwards.
+pub(crate) async fn open_to_free<D: Disk>(
+    disk: &D,
+    directory: &Directory,
+    name: &Name,
+) -> Result<Option<File>, DiskError> {
+    if !need_care(disk) {
+        return Ok(None);
+    }
+    match open_unshared(disk, directory, name).await {
+        Err(error) if error.is_out_of_descriptors() => Err(error),
+        opened => Ok(opened.ok().flatten()), // It can be unlinked even so.
     }
 }
 

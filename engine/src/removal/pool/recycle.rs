@@ -9,8 +9,7 @@ use crate::format::block::BlockError;
 use crate::format::segment::{SegmentHeader, SegmentState};
 use crate::id::{Epoch, Generation, Offset, SegmentId, StoreId, Uid};
 use crate::layout;
-use crate::segment::extents;
-use crate::segment::{mend, survey};
+use crate::segment::{extents, mend, survey};
 use strandline_disk::{Access, BLOCK, Buffer, Directory, Disk, DiskError, File, Name, OpenFile, Position, transfer};
 
 /// Which blocks of a file are known to have been written, and then synced.

@@ -200,12 +200,7 @@ impl Doomed {
         let mut open_files = Vec::new();
         (self.file, self.next) = (None, Vec::new());
         for name in &self.files {
-            if extents::need_care(disk) {
-                match extents::open_unshared(disk, &self.directory, name).await {
-                    Err(error) if error.is_out_of_descriptors() => return Err(error),
-                    opened => open_files.extend(opened.ok().flatten()), // It can be unlinked even so.
-                }
-            }
+            open_files.extend(extents::open_to_free(disk, &self.directory, name).await?);
             match transfer::unlink_unsynced(disk, &self.directory, name).await {
                 Err(error) if !error.is_absent() => return Err(error),
                 _ => {}

@@ -2,8 +2,7 @@
 //! them its own again when there is some.
 
 use crate::layout;
-use crate::segment::extents;
-use crate::segment::mend;
+use crate::segment::{extents, mend};
 use strandline_disk::{Access, Disk, DiskError, Errno, File, Name, OpenFile, Position, transfer};
 
 /// The reserve of a store.
