@@ -322,6 +322,15 @@ pub async fn remove_directory<D: Disk>(disk: &D, directory: &Directory, name: &N
     removed.map(drop)
 }
 
+/// [`Disk::pregrow_directory`], then a sync, before a new file can reuse the padding's inode.
+pub async fn pregrow_directory<D: Disk>(disk: &D, directory: &Directory, prefix: &Name) -> Result<(), DiskError> {
+    if !disk.capabilities().filesystem.is_ext4_without_journal() {
+        return Ok(());
+    }
+    disk.pregrow_directory(directory, prefix)?;
+    sync_directory(disk, directory).await
+}
+
 /// Sleeps on the disk's clock.
 pub async fn sleep<D: Disk>(disk: &D, duration: Duration) -> Result<(), DiskError> {
     steady(disk, || Operation::Sleep { duration }).await.map(drop)

@@ -7,14 +7,13 @@ use crate::id::StoreId;
 use crate::layout;
 use crate::manifest::load;
 use crate::manifest::state::State;
-use crate::segment::extents;
 use strandline_disk::{Access, BLOCK, Directory, Disk, DiskError, EntryKind, File, Name, OpenFile, Position, transfer};
 
 /// The name under which the format marker is written before it is renamed into place.
 const FORMAT_FILE_NEW: &str = "strandline.format.new";
 
 /// The prefix of the temporary files that grow a new root directory.
-const PADDING_PREFIX: &str = "strandline.padding.";
+pub const PADDING_PREFIX: &str = "strandline.padding.";
 
 /// Reads which store this is; makes a new one in a directory that holds nothing else.
 ///
@@ -67,11 +66,7 @@ async fn create<D: Disk>(disk: &D, config: &CheckedConfig) -> Result<StoreId, Op
     for name in &padding {
         transfer::unlink_unsynced(disk, &root, name).await?;
     }
-    disk.pregrow_directory(&root, &plain(PADDING_PREFIX))?;
-    if extents::need_care(disk) {
-        // Before a new file reuses the padding's inode.
-        transfer::sync_directory(disk, &root).await?;
-    }
+    transfer::pregrow_directory(disk, &root, &plain(PADDING_PREFIX)).await?;
     let store = StoreId(disk.random());
     make(disk, &root, layout::FORMAT_FILE, store, (&State::of_a_new_store(), config.manifest_bytes)).await?;
     Ok(store)

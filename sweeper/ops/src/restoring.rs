@@ -13,6 +13,9 @@ use std::io::{self, ErrorKind, Read, Write};
 use std::os::unix::fs::{DirBuilderExt, OpenOptionsExt};
 use std::path::{Path, PathBuf};
 use strandline::layout::{FORMAT_FILE, ID_FILE, MANIFEST_DIRECTORY, SNAPSHOT_FILE, data_file_name, directory_name};
+use strandline::manifest::identity::PADDING_PREFIX;
+use strandline_disk::Name;
+use strandline_disk::host::pregrow_directory;
 
 /// How much is copied at once, in bytes.
 const PIECE: usize = 1 << 20;
@@ -80,6 +83,9 @@ fn restore_with(from: &Path, to: &Path, sync: Sync<'_>) -> Result<Restored, OpsE
     make_root(to)?;
     // Without its own name all that is in it would be gone.
     sync(above(to)).map_err(failed)?;
+    let segments = picture.logs.iter().map(|log| log.segments.len()).sum::<usize>();
+    let padding = Name::new(PADDING_PREFIX).map_err(|error| failed(io::Error::other(error)))?;
+    pregrow_directory(to, &padding, 2 * segments).map_err(failed)?;
     let mut restored =
         Restored { root: to.to_owned(), segments: 0, bytes: 0, damage: Vec::new(), manifest: picture.damage };
     for segment in picture.logs.iter().flat_map(|log| &log.segments) {

@@ -3,23 +3,41 @@
 //! When a directory block is full, ext4 moves entries to a new one. If a power cut keeps only some of those writes,
 //! e2fsck moves the entries to `lost+found`. Directories never shrink, so blocks added in advance avoid such moves.
 
-use crate::name::Name;
-use rustix::fd::BorrowedFd;
+use super::filesystem;
+use crate::name::{NAME_BYTES_MAX, Name};
+use rustix::fd::{AsFd, BorrowedFd};
 use rustix::fs::{AtFlags, Mode, OFlags, linkat, openat, unlinkat};
 use rustix::io::Errno;
+use std::path::Path;
 
 /// This many names of the greatest length leave 1.5 MiB of blocks, which hold about 15,000 names of 25 bytes.
 const NAMES: usize = 4_096;
-const NAME_BYTES: usize = 255;
+/// The entries that [`NAMES`] is meant for, with a margin for uneven hashes.
+const ENTRIES: usize = 10_000;
+/// Below ext4's limit of hard links to one file.
+const NAMES_MAX: usize = 15 * NAMES;
 
-/// Creates and removes temporary names that start with `prefix`.
-pub(super) fn pregrow(directory: BorrowedFd<'_>, prefix: &Name) -> Result<(), Errno> {
-    let width = NAME_BYTES.saturating_sub(prefix.as_str().len());
+/// [`Disk::pregrow_directory`](crate::Disk::pregrow_directory) outside an open store, for up to 150,000 `entries`.
+/// Syncs the directory if it grew.
+#[doc(hidden)]
+pub fn pregrow_directory(path: &Path, prefix: &Name, entries: usize) -> std::io::Result<()> {
+    let directory = std::fs::File::open(path)?;
+    if !filesystem::inspect(directory.as_fd()).0.is_ext4_without_journal() {
+        return Ok(());
+    }
+    pregrow(directory.as_fd(), prefix, entries)?;
+    directory.sync_all()
+}
+
+/// Makes room for `entries`, or [`ENTRIES`] if that is more, with temporary names that start with `prefix`.
+pub(super) fn pregrow(directory: BorrowedFd<'_>, prefix: &Name, entries: usize) -> Result<(), Errno> {
+    let names = (entries.saturating_mul(NAMES) / ENTRIES).clamp(NAMES, NAMES_MAX);
+    let width = NAME_BYTES_MAX.saturating_sub(prefix.as_str().len());
     let name = |index: usize| format!("{}{index:0width$}", prefix.as_str());
     let (first, flags) = (name(0), OFlags::CREATE | OFlags::EXCL | OFlags::WRONLY | OFlags::CLOEXEC);
     drop(openat(directory, &first, flags, Mode::RUSR | Mode::WUSR)?);
     let mut created = 1;
-    let linked = (1..NAMES).try_for_each(|index| {
+    let linked = (1..names).try_for_each(|index| {
         linkat(directory, &first, directory, name(index), AtFlags::empty()).map(|()| created += 1)
     });
     let removed = (0..created).try_for_each(|index| unlinkat(directory, name(index), AtFlags::empty()));

@@ -26,6 +26,8 @@ pub(crate) mod ways;
 pub use backend::{BACKEND_VARIABLE, Backend};
 pub use control_group::memory_limit;
 pub use counters::DiskCounters;
+#[doc(hidden)]
+pub use directory::pregrow_directory;
 pub use file_size::{check_file_size, file_size_limit};
 pub use limits::open_files;
 pub use look::Look;

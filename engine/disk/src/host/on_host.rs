@@ -1,6 +1,7 @@
 //! On the host: every disk on real files is a [`Disk`], by what it has in common with the others and three verbs of its own.
 
 use super::base::Base;
+use super::directory::pregrow;
 use super::{extents, look};
 use crate::Position;
 use crate::buffer::Pool;
@@ -16,6 +17,7 @@ use rustix::fd::BorrowedFd;
 use rustix::io::Errno;
 use std::hash::{BuildHasher, Hasher, RandomState};
 use std::rc::Rc;
+use std::sync::Arc;
 
 /// 64 bits that nobody can foretell, from the keys that the standard library gives its maps.
 fn hashed() -> u64 {
@@ -44,16 +46,16 @@ pub trait OnHost: Clone + 'static {
     ) -> Result<R, Errno>;
 }
 
-fn change_extents(
+/// Applies a workaround for ext4 without a journal. Does nothing elsewhere.
+fn change_allocation(
     disk: &impl OnHost,
-    file: &File,
+    (number, path): (u32, &Arc<str>),
     change: impl FnOnce(BorrowedFd<'_>) -> Result<(), Errno>,
 ) -> Result<(), DiskError> {
     if !disk.base().capabilities.filesystem.is_ext4_without_journal() {
         return Ok(());
     }
-    disk.with_descriptor(file.number(), change)
-        .map_err(|errno| DiskError::new(Verb::Allocate, file.path().clone(), errno))
+    disk.with_descriptor(number, change).map_err(|errno| DiskError::new(Verb::Allocate, path.clone(), errno))
 }
 
 impl<T: OnHost> Disk for T {
@@ -80,19 +82,15 @@ impl<T: OnHost> Disk for T {
     }
 
     fn pin_extent_tree(&self, file: &File) -> Result<(), DiskError> {
-        change_extents(self, file, extents::pin_tree)
+        change_allocation(self, (file.number(), file.path()), extents::pin_tree)
     }
 
     fn split_extent(&self, file: &File, at: Position) -> Result<(), DiskError> {
-        change_extents(self, file, |file| extents::split(file, at.0))
+        change_allocation(self, (file.number(), file.path()), |file| extents::split(file, at.0))
     }
 
     fn pregrow_directory(&self, directory: &Directory, prefix: &Name) -> Result<(), DiskError> {
-        if !self.base().capabilities.filesystem.is_ext4_without_journal() {
-            return Ok(());
-        }
-        self.with_descriptor(directory.number(), |directory| super::directory::pregrow(directory, prefix))
-            .map_err(|errno| DiskError::new(Verb::Allocate, directory.path().clone(), errno))
+        change_allocation(self, (directory.number(), directory.path()), |directory| pregrow(directory, prefix, 0))
     }
 
     fn root(&self) -> Directory {
