@@ -16,6 +16,7 @@ pub mod orphans;
 pub mod pass;
 pub mod policy;
 mod prompt;
+mod reattach;
 pub mod repair;
 pub mod restamp;
 pub mod restore;
@@ -39,6 +40,7 @@ use std::fmt::Display;
 pub fn syntax() -> clap::Command {
     Cli::command()
         .subcommand(audit::Audit::augment_args(clap::Command::new("audit")))
+        .subcommand(reattach::Reattach::augment_args(clap::Command::new("reattach")))
         .mut_subcommand("orphans", |orphans| {
             orphans.subcommand(confirm::Confirm::augment_args(clap::Command::new("confirm")))
         })
@@ -53,6 +55,7 @@ pub fn run_matches(matches: &clap::ArgMatches) -> Result<Exit, OpsError> {
     let usage = |error: clap::Error| OpsError::new(Exit::Usage, "bad_usage", error.to_string());
     match matches.subcommand().map(|(name, args)| (name, args, args.subcommand())) {
         Some(("audit", args, _)) => audit::Audit::from_arg_matches(args).map_err(usage)?.run(root?, as_json),
+        Some(("reattach", args, _)) => reattach::Reattach::from_arg_matches(args).map_err(usage)?.run(root?, as_json),
         Some(("orphans", _, Some(("confirm", args)))) => {
             confirm::Confirm::from_arg_matches(args).map_err(usage)?.run(root?, as_json)
         }

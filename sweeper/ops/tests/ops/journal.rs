@@ -39,7 +39,7 @@ fn journalled(root: &Path) -> Store {
 }
 
 /// The same store after its process ended without closing it.
-fn crashed() -> Place {
+pub fn crashed() -> Place {
     if let Some(root) = root_of_child() {
         let _store = journalled(&root);
         std::process::exit(0);
@@ -55,7 +55,7 @@ fn offsets(place: &Place, topic: &str) -> Vec<u64> {
     dump.lines().filter_map(|line| line.strip_prefix("  ")?.split('\t').next()?.parse().ok()).collect()
 }
 
-fn assert_all_visible(place: &Place) {
+pub fn assert_all_visible(place: &Place) {
     assert_eq!(place.json(&["ls", "a"])["ranges"][0]["end"], 10);
     assert_eq!(offsets(place, "a"), Vec::from_iter(0..10));
     assert!(place.run(&["dump", "b", "--from", "9"]).out.contains("record 9 of b"));

@@ -19,6 +19,7 @@ mod operations;
 mod parameters;
 mod policies;
 mod policy_changes;
+mod reattach;
 mod repair;
 mod serve;
 mod snapshots;
