@@ -28,6 +28,10 @@ fn names(text: &str) -> BTreeSet<&str> {
         .collect()
 }
 
+fn declared(scrape: &str) -> BTreeSet<&str> {
+    scrape.lines().filter_map(|line| line.strip_prefix("# TYPE ")?.split(' ').next()).collect()
+}
+
 fn known() -> BTreeSet<&'static str> {
     SERIES.iter().map(|series| series.name).collect()
 }
@@ -47,22 +51,21 @@ fn fill(store: &Store) {
 #[test]
 fn a_store_answers_with_exactly_the_series_that_there_are() {
     let open = Open::with(fill, Schedule::default());
+    let expected: BTreeSet<&str> = known().into_iter().filter(|name| !SILENT.contains(name)).collect();
     let begun = Instant::now();
+    // The workers finish their first passes in any order.
     let text = loop {
         let text = get(open.address, "/metrics", &open.reader).body;
         let passes =
             ["strandline_expired_bytes_total{", "strandline_topic_unresolved_passes_total{", "worker=\"scrub\""];
-        if passes.iter().all(|one| text.contains(one)) {
+        let missing = Vec::from_iter(expected.difference(&declared(&text)).map(ToString::to_string));
+        if missing.is_empty() && passes.iter().all(|one| text.contains(one)) {
             break text;
         }
-        assert!(begun.elapsed() < Duration::from_secs(60), "{text}");
+        assert!(begun.elapsed() < Duration::from_secs(60), "{missing:?}\n{text}");
         std::thread::sleep(Duration::from_millis(300));
     };
-    let said: BTreeSet<&str> =
-        text.lines().filter_map(|line| line.strip_prefix("# TYPE ")?.split(' ').next()).collect();
-    let expected: BTreeSet<&str> = known().into_iter().filter(|name| !SILENT.contains(name)).collect();
-    let missing: Vec<_> = expected.difference(&said).collect();
-    assert!(missing.is_empty(), "{missing:?}");
+    let said = declared(&text);
     assert!(said.is_subset(&known()), "{said:?}");
     assert!(
         text.contains("# TYPE strandline_pass_duration_seconds histogram"),
