@@ -8,8 +8,8 @@
 //! before it, r being the correlation of neighbours among what the line leaves (0 at least, 0.9 at most).
 //!
 //! A measure grows when the lower end of the interval is above 0 and the slope, over the time that was looked at, comes to more than its floor
-//! ([`Measure::floor`]), which is what one step of it more or less may be. Fewer than 24 bins are not judged. A measure that shrinks does not
-//! grow.
+//! ([`Measure::floor`]), which is what one step of it more or less may be. At a lower end of exactly 0 it must come to twice the floor. Fewer
+//! than 24 bins are not judged. A measure that shrinks does not grow.
 
 use super::sample::Sample;
 use serde::Serialize;
@@ -143,7 +143,9 @@ impl Slope {
 
     /// Whether it grows.
     pub fn grows(&self, measure: Measure) -> bool {
-        self.low > 0.0 && self.growth() > measure.floor(self.level)
+        let floors = self.growth() / measure.floor(self.level);
+        // Resident memory rises in steps, whose flat stretches put the lower end at exactly 0.
+        (self.low > 0.0 && floors > 1.0) || (self.low == 0.0 && floors > 2.0)
     }
 }
 
@@ -254,6 +256,18 @@ mod tests {
             // What the store throws away and takes again, and a file of 64 KiB that stays in each 10 s.
             let disk = points(600, seed, |at, chance| 9_000.0 + 6.4 * at + 500.0 * (at % 37.0) / 37.0 + 300.0 * chance);
             assert!(grows(Measure::Bytes, &disk));
+        }
+    }
+
+    #[test]
+    fn a_leak_that_shows_in_steps_grows_but_a_single_step_does_not() {
+        for period in [15.0, 30.0, 45.0, 60.0] {
+            let stairs = points(180, 1, |at, _| 35_000.0 + 64.0 * period * (at / period).floor());
+            assert!(grows(Measure::Anonymous, &stairs), "{period}: {:?}", Slope::through(&stairs));
+        }
+        for when in 0..180 {
+            let step = points(180, 1, |at, _| if at < f64::from(when) { 25_000.0 } else { 28_000.0 });
+            assert!(!grows(Measure::Anonymous, &step), "{when}: {:?}", Slope::through(&step));
         }
     }
 
