@@ -24,7 +24,11 @@ fn a_deleted_topic_and_the_original_of_its_repaired_segment_leave_every_file() {
     let aside = root.join("aside/secret-r0-s0");
     std::fs::create_dir_all(&aside).expect("created");
     std::fs::copy(root.join("secret-r0-s0/data.0"), aside.join(format!("{:032x}", 7))).expect("copied");
-    assert!(is_found(&root.join("journal")));
+    // On a slow machine, the frames can be erased before the search reaches them.
+    eventually("the journal has the records", || {
+        append(&secret, SECRET.as_bytes());
+        is_found(&root.join("journal"))
+    });
     store.delete_topic(&topic("secret")).expect("deleted");
     eventually("no file has the records", || !is_found(&root));
     assert_eq!(values(&other), vec![b"kept"; 100]);
