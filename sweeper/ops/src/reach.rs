@@ -70,7 +70,10 @@ impl Reach {
             flush_bytes: FLUSH_BYTES,
             ..settings.config
         };
-        let store = Store::open_with(with_kafka_layout(&settings)).map_err(|error| in_use(root, error))?;
+        let advice = format!(
+            " that does not listen on {SOCKET}: stop it, or enable its admin socket (docs/guides/embedding.md). `ls`, `du`, `dump` and `verify` still work"
+        );
+        let store = Store::open_with(with_kafka_layout(&settings)).map_err(|error| open_error(root, error, &advice))?;
         store.policies().note_enforced(); // By the application, when it runs.
         Ok(Reach::Own(Box::new(Desk::new(Arc::new(store), None, settings.schedule()).with_settings(settings))))
     }
@@ -157,15 +160,12 @@ pub(crate) fn with_kafka_layout(settings: &Settings) -> strandline::Options {
         .configure(|config| config.layout = Some(strandline::SharedLayout(Arc::new(crate::kafka::layout::KafkaLayout))))
 }
 
-fn in_use(root: &Path, error: OpenError) -> OpsError {
+/// Reports a held lock as `in_use`, with the holder's pid followed by `advice`.
+pub(crate) fn open_error(root: &Path, error: OpenError, advice: &str) -> OpsError {
     match &error {
         OpenError::Setup(setup) if matches!(**setup, SetupError::LockHeld { .. }) => {
             let pid = crate::startup::lock_holder(root).map(|pid| format!(" (pid {pid})")).unwrap_or_default();
-            let message = format!(
-                "{} is locked by a process{pid} that does not listen on {SOCKET}: stop it, or enable its admin socket (docs/guides/embedding.md). `ls`, `du`, `dump` and `verify` still work",
-                root.display()
-            );
-            OpsError::new(Exit::InUse, "in_use", message)
+            OpsError::new(Exit::InUse, "in_use", format!("{} is locked by a process{pid}{advice}", root.display()))
         }
         _ => error.into(),
     }

@@ -164,7 +164,7 @@ fn copy(from: &Path, to: &Path) -> io::Result<u64> {
     }
 }
 
-fn sync(directory: &Path) -> io::Result<()> {
+pub(crate) fn sync(directory: &Path) -> io::Result<()> {
     File::open(directory)?.sync_all()
 }
 

@@ -3,6 +3,7 @@
 use crate::error::{Exit, OpsError};
 use crate::print::{print_json, print_text};
 use crate::text::{count, escaped};
+use crate::{reach, restoring};
 use clap::Args;
 use rustix::fs::{CWD, RenameFlags, renameat_with};
 use serde::Serialize;
@@ -11,7 +12,9 @@ use std::fs::{self, File};
 use std::io;
 use std::os::unix::fs::FileExt;
 use std::path::{Path, PathBuf};
+use std::sync::Arc;
 use std::time::Duration;
+use strandline::OpenError;
 use strandline::format::block::{StoreFormat, StoreIdentity};
 use strandline::format::journal::JournalHeader;
 use strandline::format::manifest::RegionHeader;
@@ -49,14 +52,7 @@ impl Reattach {
         let _lock = if self.apply { lock(root)? } else { None };
         let report = Report { applied: self.apply, ..plan(root, &self.from)? };
         if self.apply {
-            // The format marker comes last, so that an interrupted run leaves a root that does not open.
-            let (marker, others): (Vec<_>, Vec<_>) = report.moves.iter().partition(|(name, _)| *name == FORMAT_FILE);
-            for moves in [others, marker] {
-                moves.into_iter().try_for_each(|(name, from)| move_into(root, name, from))?;
-                for directory in [root, &self.from] {
-                    File::open(directory).and_then(|file| file.sync_all()).map_err(failed("sync", directory))?;
-                }
-            }
+            apply(root, &self.from, &report.moves, restoring::sync)?;
         }
         if as_json { print_json(&report) } else { print_text(&report.text()) }?;
         Ok(if report.conflicts.is_empty() { Exit::Well } else { Exit::Found })
@@ -78,15 +74,34 @@ impl Report {
 }
 
 /// Takes the store lock, unless the file that holds it is lost too.
-fn lock(root: &Path) -> Result<Option<std::sync::Arc<RootLock>>, OpsError> {
+fn lock(root: &Path) -> Result<Option<Arc<RootLock>>, OpsError> {
     let lock = root.join(ID_FILE).exists().then(|| RootLock::acquire(root, Duration::ZERO)).transpose();
-    lock.map_err(|error| OpsError::new(Exit::InUse, "in_use", format!("cannot lock the store: {error}")))
+    lock.map_err(|error| reach::open_error(root, OpenError::Setup(error.into()), ": stop it first"))
+}
+
+/// Moves the format marker last, so that a root that lost it does not open until everything else is durable.
+fn apply(
+    root: &Path,
+    from: &Path,
+    moves: &BTreeMap<String, PathBuf>,
+    sync: impl Fn(&Path) -> io::Result<()>,
+) -> Result<(), OpsError> {
+    let (marker, others): (Vec<_>, Vec<_>) = moves.iter().partition(|(name, _)| *name == FORMAT_FILE);
+    for moves in [others, marker] {
+        moves.into_iter().try_for_each(|(name, from)| move_into(root, name, from))?;
+        [root, from].into_iter().try_for_each(|directory| sync(directory).map_err(failed("sync", directory)))?;
+    }
+    Ok(())
 }
 
 fn plan(root: &Path, from: &Path) -> Result<Report, OpsError> {
     let found = identify_all(from)?;
     let stores = |entries: &[Entry]| BTreeSet::from_iter(entries.iter().filter_map(|(_, id)| Some(id.as_ref()?.0)));
-    let (own, lost) = (stores(&identify_all(root)?), stores(&found));
+    let own = match identify(&root.join(FORMAT_FILE)) {
+        Ok(Some((store, _))) => BTreeSet::from([store]),
+        _ => stores(&identify_all(root)?),
+    };
+    let lost = stores(&found);
     let refuse = |why: &str| OpsError::new(Exit::Refused, "other_store", format!("{} {why}", from.display()));
     let ours = if own.is_empty() { &lost } else { &own };
     if ours.len() > 1 {
@@ -169,4 +184,32 @@ fn read_block(path: &Path, position: u64) -> io::Result<[u8; BLOCK]> {
 fn failed(verb: &str, path: &Path) -> impl FnOnce(io::Error) -> OpsError + use<> {
     let action = format!("cannot {verb} {}", path.display());
     move |error| OpsError::new(Exit::Failed, "disk", format!("{action}: {error}"))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use strandline::{Config, Store};
+
+    #[test]
+    fn a_failed_move_or_sync_leaves_the_marker_out_and_a_second_run_finishes() {
+        for verb in ["move", "sync"] {
+            let place = tempfile::tempdir().expect("a directory");
+            let (root, lost) = (place.path().join("store"), place.path().join("lost+found"));
+            Store::open(Config::new(&lost)).expect("a store").close().expect("closed");
+            fs::create_dir(&root).expect("a directory");
+
+            let mut moves = plan(&root, &lost).expect("a plan").moves;
+            if verb == "move" {
+                moves.insert(ID_FILE.to_owned(), lost.join("gone"));
+            }
+            let error = apply(&root, &lost, &moves, |_| Err(io::Error::other("injected"))).expect_err(verb);
+            assert!(error.to_string().starts_with(&format!("cannot {verb} ")), "{error}");
+            assert!(root.join(MANIFEST_DIRECTORY).exists() && !root.join(FORMAT_FILE).exists(), "{verb}");
+
+            apply(&root, &lost, &plan(&root, &lost).expect("a plan").moves, restoring::sync).expect("moved");
+            assert!(root.join(FORMAT_FILE).exists(), "{verb}");
+            Store::open(Config::new(&root)).expect("the store").close().expect("closed");
+        }
+    }
 }

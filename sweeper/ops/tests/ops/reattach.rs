@@ -84,10 +84,13 @@ fn a_locked_store_another_store_or_an_unclear_one_is_refused_and_nothing_moves()
         assert_eq!((said.code, said.err.contains(why), names(&lost)), (code, true, before), "{}", said.err);
     };
     let store = other.open();
-    refused(&other.root(), 4, "cannot lock");
+    refused(&other.root(), 4, &format!("(pid {}): stop it", std::process::id()));
     store.close().expect("closed");
     refused(&other.root(), 3, "use an empty directory");
     refused(&place.root().join("missing"), 5, "cannot list");
+    fs::create_dir(place.root().join("strandline.id")).expect("a directory, which cannot be locked");
+    refused(&place.root(), 5, "strandline.id");
+    fs::remove_dir(place.root().join("strandline.id")).expect("removed");
     lose(&other, &lost, ["manifest"]);
     refused(&place.root(), 3, "several stores");
 }
