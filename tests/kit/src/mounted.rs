@@ -7,6 +7,19 @@ use std::process::Command;
 use std::time::Duration;
 use tempfile::TempDir;
 
+/// The `mkfs` of [`Mounted::new`] for ext4 without a journal.
+pub const EXT4_NO_JOURNAL: [&str; 7] = ["mkfs.ext4", "-q", "-F", "-b", "4096", "-O", "^has_journal"];
+
+/// Asserts that an ext4 directory takes `entries` segment names without growing, which would move entries.
+pub fn assert_has_room(directory: &Path, entries: u32) {
+    let (before, file) = (directory.metadata().expect("a directory").len(), directory.join("file"));
+    std::fs::write(&file, "").expect("a file");
+    for number in 0..entries {
+        std::fs::hard_link(&file, directory.join(format!("orders-r{}-s{number}", number % 100))).expect("a link");
+    }
+    assert_eq!(directory.metadata().expect("a directory").len(), before, "a block was split");
+}
+
 /// A mounted image. Dropping it unmounts, detaches and removes.
 pub struct Mounted {
     place: TempDir,

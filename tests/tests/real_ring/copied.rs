@@ -8,7 +8,7 @@ use std::process::Command;
 use std::time::Duration;
 use strandline::{Config, Log, Store};
 use strandline_testkit::child::{child_at, root_of_child};
-use strandline_testkit::mounted::Mounted;
+use strandline_testkit::mounted::{EXT4_NO_JOURNAL, Mounted};
 use strandline_tests::real::{bytes_of, eventually, log_of, one, open, place, small, topic, values};
 
 /// Shell commands that copy the store `$1` to `$2`.
@@ -139,8 +139,7 @@ fn check_copies(megabytes: u64, mkfs: &[&str], options: &str, copies: &[&str]) {
 
 #[test]
 fn appends_survive_a_power_cut_on_ext4_without_a_journal() {
-    let mkfs = ["mkfs.ext4", "-q", "-F", "-b", "4096", "-O", "^has_journal"];
-    check_copies(64, &mkfs, "defaults", &[SPARSE, DIG_HOLES, UNWRITTEN]);
+    check_copies(64, &EXT4_NO_JOURNAL, "defaults", &[SPARSE, DIG_HOLES, UNWRITTEN]);
 }
 
 #[test]

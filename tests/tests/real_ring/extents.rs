@@ -5,10 +5,8 @@ use std::os::unix::fs::MetadataExt;
 use std::path::Path;
 use std::process::Command;
 use strandline::{Config, OpenError, Store};
-use strandline_testkit::mounted::Mounted;
+use strandline_testkit::mounted::{EXT4_NO_JOURNAL, Mounted, assert_has_room};
 use strandline_tests::real::{bytes_of, log_of, one, open, place, small};
-
-const MKFS: [&str; 7] = ["mkfs.ext4", "-q", "-F", "-b", "4096", "-O", "^has_journal"];
 
 /// The block that holds a file's extents, unless its inode does.
 fn extent_block(mounted: &Mounted, file: &Path) -> Option<String> {
@@ -20,7 +18,7 @@ fn extent_block(mounted: &Mounted, file: &Path) -> Option<String> {
 
 #[test]
 fn extents_do_not_move_once_a_file_has_live_data() {
-    let Some(mounted) = Mounted::new(256, &MKFS, &[], "defaults") else { return };
+    let Some(mounted) = Mounted::new(256, &EXT4_NO_JOURNAL, &[], "defaults") else { return };
     let root = mounted.root();
     let store = open(small(&root));
     let log = log_of(&store, "t");
@@ -38,7 +36,7 @@ fn extents_do_not_move_once_a_file_has_live_data() {
 
 #[test]
 fn a_copied_manifest_is_pinned_when_it_grows() {
-    let Some(mounted) = Mounted::new(256, &MKFS, &[], "defaults") else { return };
+    let Some(mounted) = Mounted::new(256, &EXT4_NO_JOURNAL, &[], "defaults") else { return };
     let (original, root) = (place(), mounted.root());
     let config = |root| Config { manifest_bytes: 64 << 10, ..small(root) };
     open(config(original.path())).close().expect("closed");
@@ -57,22 +55,16 @@ fn padding(root: &Path) -> usize {
 
 #[test]
 fn the_root_takes_ten_thousand_segments_without_moving_an_entry() {
-    let Some(mounted) = Mounted::new(256, &MKFS, &[], "defaults") else { return };
+    let Some(mounted) = Mounted::new(256, &EXT4_NO_JOURNAL, &[], "defaults") else { return };
     let root = mounted.root();
     open(small(&root)).close().expect("closed");
     assert_eq!(padding(&root), 0);
-    let before = root.metadata().expect("a directory").len();
-    let other = root.with_file_name("other");
-    File::create(&other).expect("a file");
-    for number in 0..10_000 {
-        std::fs::hard_link(&other, root.join(format!("orders-r{}-s{number}", number % 100))).expect("a link");
-    }
-    assert_eq!(root.metadata().expect("a directory").len(), before);
+    assert_has_room(&root, 10_000);
 }
 
 #[test]
 fn a_creation_that_was_interrupted_or_ran_out_of_space_while_growing_the_root_can_be_repeated() {
-    let mkfs = [&MKFS[..], &["-m", "0"]].concat();
+    let mkfs = [&EXT4_NO_JOURNAL[..], &["-m", "0"]].concat();
     let Some(mounted) = Mounted::new(128, &mkfs, &[], "defaults") else { return };
     let (root, ballast) = (mounted.root(), mounted.root().with_file_name("ballast"));
     std::fs::create_dir_all(&root).expect("a directory");
@@ -101,7 +93,7 @@ fn a_creation_that_was_interrupted_or_ran_out_of_space_while_growing_the_root_ca
 /// Only the truncation and sync keep its stale inode from claiming the extent block of a later file.
 #[test]
 fn a_leftover_segment_file_is_emptied_when_it_is_replaced_unless_it_has_another_link() {
-    let Some(mounted) = Mounted::new(256, &MKFS, &[], "defaults") else { return };
+    let Some(mounted) = Mounted::new(256, &EXT4_NO_JOURNAL, &[], "defaults") else { return };
     let root = mounted.root();
     let store = open(small(&root));
     for (topic, is_shared, left) in [("alone", false, 0), ("shared", true, 8_192)] {

@@ -2,11 +2,10 @@
 
 use crate::common::{Place, fill, log, run};
 use std::os::unix::fs::MetadataExt;
-use std::path::Path;
 use strandline::{Config, Store};
 use strandline_disk::Name;
 use strandline_disk::host::pregrow_directory;
-use strandline_testkit::mounted::Mounted;
+use strandline_testkit::mounted::{EXT4_NO_JOURNAL, Mounted, assert_has_room};
 
 #[test]
 fn a_snapshot_keeps_what_the_store_gives_up_and_becomes_a_store_of_its_own() {
@@ -87,8 +86,7 @@ fn what_a_snapshot_lacks_is_named_and_is_no_success() {
 
 #[test]
 fn a_restored_root_has_room_to_grow_on_ext4_without_a_journal() {
-    let mkfs = ["mkfs.ext4", "-q", "-F", "-b", "4096", "-O", "^has_journal"];
-    let Some(mounted) = Mounted::new(2_048, &mkfs, &[], "defaults") else { return };
+    let Some(mounted) = Mounted::new(2_048, &EXT4_NO_JOURNAL, &[], "defaults") else { return };
     let (place, root) = (Place::filled("clicks", 2), mounted.root());
     place.json(&["snapshot", "take", "monday"]);
     place.json(&["restore", "monday", "--to", root.to_str().expect("text")]);
@@ -103,13 +101,4 @@ fn a_restored_root_has_room_to_grow_on_ext4_without_a_journal() {
     pregrow_directory(&large, &Name::new("padding.").expect("a name"), 40_000).expect("grown");
     assert_eq!(large.read_dir().expect("a directory").count(), 0);
     assert_has_room(&large, 40_000);
-}
-
-fn assert_has_room(directory: &Path, entries: u32) {
-    let (before, file) = (directory.metadata().expect("a directory").len(), directory.join("file"));
-    std::fs::write(&file, "").expect("a file");
-    for number in 0..entries {
-        std::fs::hard_link(&file, directory.join(format!("orders-r{}-s{number}", number % 100))).expect("a link");
-    }
-    assert_eq!(directory.metadata().expect("a directory").len(), before, "a block was split");
 }
