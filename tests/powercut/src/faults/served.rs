@@ -13,6 +13,7 @@ use fuser::{
 };
 use rustix::fs::FallocateFlags;
 use rustix::io::Errno as System;
+use std::collections::BTreeMap;
 use std::ffi::OsStr;
 use std::io;
 use std::path::Path;
@@ -42,6 +43,8 @@ pub struct Server {
 #[derive(Debug)]
 struct Shared {
     tree: Tree,
+    /// The kernel's lookup count of each node that it may still refer to.
+    lookups: BTreeMap<u64, u64>,
     faults: Faults,
     /// Counts up with every tree: what was opened on an earlier one is gone.
     era: u64,
@@ -55,7 +58,8 @@ impl Server {
     /// # Errors
     /// The kernel has no FUSE, or mounting is not for us.
     pub fn start(point: &Path) -> io::Result<Server> {
-        let shared = Shared { tree: Tree::default(), faults: Faults::default(), era: 0, clock: None };
+        let shared =
+            Shared { tree: Tree::default(), lookups: BTreeMap::new(), faults: Faults::default(), era: 0, clock: None };
         let shared = Arc::new(Mutex::new(shared));
         let fuse = Fuse::start(Served(shared.clone()), point)?;
         Ok(Server { shared, _fuse: fuse })
@@ -66,6 +70,7 @@ impl Server {
         let mut shared = lock(&self.shared);
         shared.faults.arm(fault);
         (shared.tree, shared.clock) = (tree, clock);
+        shared.lookups.clear();
         shared.era += 1;
     }
 
@@ -141,6 +146,13 @@ impl Shared {
         })
     }
 
+    /// The attributes for a reply that gives the kernel a reference to the node.
+    fn entry(&mut self, number: u64) -> Done<FileAttr> {
+        let attributes = self.attributes(number)?;
+        *self.lookups.entry(number).or_default() += 1;
+        Ok(attributes)
+    }
+
     /// Whether the operation that begins goes wrong. Before anybody hears of it, the clock shows it.
     fn strike(&mut self, kind: Kind, at: (u64, Option<&OsStr>)) -> Option<Way> {
         let tree = &self.tree;
@@ -195,7 +207,7 @@ impl Served {
 
     /// A node, after whatever changed it.
     fn entry(&self, number: u64) -> Result<FileAttr, Errno> {
-        lock(&self.0).attributes(number).map_err(errno)
+        lock(&self.0).entry(number).map_err(errno)
     }
 
     fn look(&self, number: INodeNo) -> Result<FileAttr, Errno> {
@@ -290,9 +302,18 @@ impl Filesystem for Served {
     }
 
     fn lookup(&self, _: &Request, parent: INodeNo, name: &OsStr, reply: ReplyEntry) {
-        let shared = lock(&self.0);
+        let mut shared = lock(&self.0);
         let found = shared.inside(parent).and_then(|parent| shared.tree.find(parent, name));
-        entry(reply, found.and_then(|number| shared.attributes(number)).map_err(errno));
+        entry(reply, found.and_then(|number| shared.entry(number)).map_err(errno));
+    }
+
+    fn forget(&self, _: &Request, ino: INodeNo, lookups: u64) {
+        let mut shared = lock(&self.0);
+        let Ok(number) = shared.inside(ino) else { return };
+        let left = shared.lookups.remove(&number).unwrap_or(0).saturating_sub(lookups);
+        if left > 0 {
+            shared.lookups.insert(number, left);
+        }
     }
 
     fn getattr(&self, _: &Request, ino: INodeNo, _: Option<FileHandle>, reply: ReplyAttr) {
@@ -449,7 +470,11 @@ impl Filesystem for Served {
             tree.sync_names();
             Ok(())
         };
-        empty(reply, self.change(Kind::SyncDirectory, (ino, None), synced));
+        let done = self.change(Kind::SyncDirectory, (ino, None), synced);
+        // A sync visits every node, so keeping the removed ones would slow a long run down.
+        let Shared { tree, lookups, .. } = &mut *lock(&self.0);
+        tree.forget_nameless(|number| lookups.contains_key(&number));
+        empty(reply, done);
     }
 
     fn statfs(&self, _: &Request, _: INodeNo, reply: ReplyStatfs) {
@@ -482,6 +507,7 @@ impl Filesystem for Served {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use std::fs::File;
     use strandline::{Config, Store};
 
     /// The probe decides, not the name of the file system.
@@ -499,6 +525,33 @@ mod tests {
             assert!(store.capabilities().direct.effective, "{:?}", store.capabilities());
             store.close().expect("a clean close");
         }
+    }
+
+    #[test]
+    fn a_removed_file_is_freed_once_it_is_closed() {
+        let place = crate::fuse::place().expect("a directory");
+        let server = match Server::start(place.path()) {
+            Ok(server) => server,
+            Err(error) => return strandline_testkit::skipped(format_args!("nothing can be mounted here: {error}")),
+        };
+        server.put_up(Tree::default(), None, None);
+        let path = place.path().join("file");
+        std::fs::write(&path, "kept").expect("written");
+        let number = lock(&server.shared).tree.find(ROOT, OsStr::new("file")).expect("a node");
+        let is_freed = || {
+            File::open(place.path()).and_then(|directory| directory.sync_all()).expect("synced");
+            lock(&server.shared).tree.node(number).is_err()
+        };
+        let file = File::open(&path).expect("opened");
+        std::fs::remove_file(&path).expect("removed");
+        assert!(!is_freed());
+        assert_eq!(io::read_to_string(file).expect("read"), "kept");
+        // The kernel drops its reference in the background.
+        let is_freed_soon = (0..1_000).any(|_| {
+            std::thread::sleep(Duration::from_millis(10));
+            is_freed()
+        });
+        assert!(is_freed_soon);
     }
 
     #[test]

@@ -325,14 +325,14 @@ impl Tree {
         self.forget_unnamed();
     }
 
-    /// Forgets what has no name, neither now nor after a power cut. Nobody must have any of it open.
-    pub fn forget_nameless(&mut self) {
+    /// Frees the nodes that have no name, now or after a power cut, and are not in use.
+    pub fn forget_nameless(&mut self, is_in_use: impl Fn(u64) -> bool) {
         let (mut found, mut at) = (BTreeSet::from([ROOT]), vec![ROOT]);
         while let Some(number) = at.pop() {
             let Some(Node::Directory { now, durable, .. }) = self.nodes.get(&number) else { continue };
             at.extend(now.values().chain(durable.values()).copied().filter(|inner| found.insert(*inner)));
         }
-        self.nodes.retain(|number, _| found.contains(number));
+        self.nodes.retain(|number, _| found.contains(number) || is_in_use(*number));
     }
 
     /// How many files and directories have a name, and the bytes of these files.
@@ -481,11 +481,11 @@ mod tests {
         tree.write(kept, 0, b"seven b", false).expect("written");
         assert_eq!(tree.extent(), (3, 7));
         tree.unlink(inner, name("gone")).expect("removed");
-        tree.forget_nameless();
+        tree.forget_nameless(|_| false);
         assert!(tree.node(gone).is_err() && tree.node(kept).is_ok());
         tree.sync_names();
         tree.unlink(inner, name("kept")).expect("removed");
-        tree.forget_nameless();
+        tree.forget_nameless(|_| false);
         assert!(tree.node(kept).is_ok() && tree.extent() == (1, 0));
         assert_eq!(after(&tree, Loss::All, 1).find(inner, name("kept")), Ok(kept));
     }

@@ -83,7 +83,6 @@ impl Ground {
         if let Some(loss) = cut {
             tree.cut(loss, random);
         }
-        tree.forget_nameless();
         server.put_up(tree, None, None);
     }
 }
