@@ -18,7 +18,7 @@ pub enum On {
 /// Options of `soak`.
 #[derive(Clone, Debug, Args)]
 pub struct Options {
-    /// Total duration in minutes. Each kind of storage needs at least 8 for a verdict on memory.
+    /// Total duration in minutes. Each kind of storage needs at least 10 for a verdict on memory.
     #[arg(long, default_value_t = 30.0)]
     pub minutes: f64,
     /// Seed for the configuration and faults; thread scheduling is not seeded. Default: the next seed in the --record
