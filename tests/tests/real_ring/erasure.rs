@@ -3,7 +3,7 @@
 use std::path::Path;
 use std::time::Duration;
 use strandline::{Options, Store};
-use strandline_tests::real::{append, eventually, log_of, place, small, topic, values};
+use strandline_tests::real::{append, eventually, log_of, open, place, small, topic, values};
 
 const SECRET: &str = "card 4111-1111-1111-1111 ";
 
@@ -11,26 +11,31 @@ fn is_found(root: &Path) -> bool {
     std::process::Command::new("grep").args(["-rqsaF", SECRET]).arg(root).status().expect("grep runs").code() != Some(1)
 }
 
-#[test]
-fn a_deleted_topic_and_the_original_of_its_repaired_segment_leave_every_file() {
-    let place = place();
-    let root = place.path().join("store");
-    let store = Store::open_with(Options::new(small(&root)).erase_within(Duration::from_secs(1))).expect("opens");
-    let (secret, other) = (log_of(&store, "secret"), log_of(&store, "other"));
+fn fill(store: &Store) {
+    let (secret, other) = (log_of(store, "secret"), log_of(store, "other"));
     for _ in 0..100 {
         append(&secret, SECRET.repeat(200).as_bytes());
         append(&other, b"kept");
     }
+}
+
+#[test]
+fn a_deleted_topic_and_the_original_of_its_repaired_segment_leave_every_file() {
+    let place = place();
+    let root = place.path().join("store");
+    // Once erasure is on, it can outrun a search of the journal.
+    let store = open(small(&root));
+    fill(&store);
+    store.close().expect("closes");
+    assert!(is_found(&root.join("journal")));
+
+    let store = Store::open_with(Options::new(small(&root)).erase_within(Duration::from_secs(1))).expect("opens");
+    fill(&store);
     let aside = root.join("aside/secret-r0-s0");
     std::fs::create_dir_all(&aside).expect("created");
     std::fs::copy(root.join("secret-r0-s0/data.0"), aside.join(format!("{:032x}", 7))).expect("copied");
-    // On a slow machine, the frames can be erased before the search reaches them.
-    eventually("the journal has the records", || {
-        append(&secret, SECRET.as_bytes());
-        is_found(&root.join("journal"))
-    });
     store.delete_topic(&topic("secret")).expect("deleted");
     eventually("no file has the records", || !is_found(&root));
-    assert_eq!(values(&other), vec![b"kept"; 100]);
+    assert_eq!(values(&log_of(&store, "other")), vec![b"kept"; 200]);
     store.close().expect("closes");
 }

@@ -23,9 +23,9 @@ fn value(log: usize, offset: usize) -> Vec<u8> {
     bytes_of((log * RECORDS + offset) as u64, 16).repeat(1_000)
 }
 
-fn assert_complete(logs: &[Log]) {
+fn assert_records(logs: &[Log], count: usize) {
     for (at, log) in logs.iter().enumerate() {
-        assert!(values(log).into_iter().eq((0..RECORDS).map(|offset| value(at, offset))), "log {at}");
+        assert!(values(log).into_iter().eq((0..count).map(|offset| value(at, offset))), "log {at}");
     }
 }
 
@@ -37,13 +37,16 @@ fn child_appends_and_exits() {
     let store = store.expect("an open store");
     let logs = logs(&store);
     for offset in 0..RECORDS {
+        // Not after the last round: on a slow machine, write-back would come due during the reads.
+        if offset == RECORDS - 1 {
+            assert_records(&logs, offset);
+        }
         let appends: Vec<_> =
             logs.iter().enumerate().map(|(at, log)| log.append(one(log, &value(at, offset)))).collect();
         for append in appends {
             append.expect("queued").wait().expect("durable");
         }
     }
-    assert_complete(&logs);
     std::process::exit(0);
 }
 
@@ -53,7 +56,7 @@ fn child_replays() {
     let store = open(Config::new(&root));
     assert_eq!(store.report().damaged, [""; 0]);
     let logs = logs(&store);
-    assert_complete(&logs);
+    assert_records(&logs, RECORDS);
     append(&logs[0], b"written back by the close");
     store.close().expect("a clean close");
     assert!(first_segment_contains(&root, b"written back by the close"));
