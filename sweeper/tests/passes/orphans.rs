@@ -308,7 +308,8 @@ fn os_06_an_empty_list_beside_directories_stops_the_sweep() {
 fn os_07_a_root_whose_data_the_manifest_does_not_know_is_refused_and_nothing_of_another_store_is_removed() {
     let other = Place::new();
     let place = Place::with(|_| {});
-    let Place { root, .. } = place;
+    let Place { root, store, .. } = place;
+    drop(store);
     let inside = root.path().join("store");
     drop(other.store);
     fs::remove_dir_all(&inside).expect("removed");
