@@ -107,7 +107,8 @@ pub struct Config {
     pub batch_records_max: u32,
     /// Maximum bytes per commit (one write). Must fit the largest batch. Default 2 MiB.
     pub commit_bytes_max: u32,
-    /// Maximum queued and in-flight requests per shard; further ones fail with `Overloaded`. Default 4,096.
+    /// Maximum queued and in-flight appends per shard; further ones fail with `Overloaded`. Reads, waits for durability,
+    /// control operations and maintenance each have the same capacity of their own. Default 4,096.
     pub outstanding_max: usize,
     /// Maximum queued and in-flight payload bytes per shard; more fails with `Overloaded`. Default 64 MiB.
     pub outstanding_bytes_max: usize,

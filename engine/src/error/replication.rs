@@ -1,6 +1,6 @@
 //! Errors of replication.
 
-use super::{AppendError, VerbError};
+use super::{AppendError, ReadError, VerbError};
 use crate::id::Offset;
 
 /// An error copying a log, or changing its leader epoch or high watermark.
@@ -24,6 +24,17 @@ pub enum ReplicationError {
         /// The replica's end offset.
         end: Offset,
     },
+    /// The replica has other records than the leader in the same epoch. Nothing was changed.
+    #[error(
+        "the replica's records below {end} differ from the leader's, whose log was recreated, restored or truncated without a new epoch: reset the replica, or follow another leader"
+    )]
+    Diverged {
+        /// The replica's end offset.
+        end: Offset,
+    },
+    /// The replica could not read its own records to compare them.
+    #[error(transparent)]
+    Read(#[from] ReadError),
     /// An encoded update is truncated or corrupt.
     #[error("the replica update is truncated or corrupt: fetch again")]
     Malformed,

@@ -32,8 +32,17 @@ pub enum Place {
     Behind(u64),
     /// At this offset, assigned by another replica.
     At(Offset),
+    /// Both `At` and `Behind`, so that the rest of an update cannot follow a part that was rejected.
+    AtBehind(Offset, u64),
     /// Like `Next`, in this leader epoch.
     Epoch(u64),
+}
+
+impl Place {
+    /// The offset that another replica assigned, if the batch is a copy.
+    pub(crate) fn offset(self) -> Option<Offset> {
+        if let Place::At(offset) | Place::AtBehind(offset, _) = self { Some(offset) } else { None }
+    }
 }
 
 /// The acknowledgement of an append.

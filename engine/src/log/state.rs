@@ -181,7 +181,9 @@ impl<A> Log<A> {
         self.rewind(cut.end);
         // After the bounds, which limit a concurrent advance of the high watermark.
         self.shared.replica.with(|replica| {
+            let latest = replica.latest_epoch();
             replica.truncate(cut.end);
+            replica.begin_epoch(latest, cut.end);
             replica.trim(self.meta.start());
         });
     }

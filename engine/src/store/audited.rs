@@ -7,7 +7,7 @@ use crate::error::{ManifestError, OrphanError, SnapshotError, VerbError};
 use crate::id::{LogId, Offset, SegmentId, Uid};
 use crate::layout;
 use crate::pending::Pending;
-use crate::shard::protocol::{Command, Noted, PolicyAnswer};
+use crate::shard::protocol::{Class, Command, Noted, PolicyAnswer};
 use crate::shard::topic_text;
 use std::collections::BTreeMap;
 use std::fmt::Display;
@@ -134,7 +134,7 @@ impl Store {
             let record =
                 Box::new(AuditRecord { event, actor, directories, reason, outcome: "done", ..AuditRecord::default() });
             let noted: Result<Pending<PolicyAnswer>, _> = queue
-                .room()
+                .room(Class::Control)
                 .map(|room| ask(queue, room, |answer, admitted| Command::Note(Noted { record, answer, admitted })));
             if !noted.is_ok_and(|noted| noted.wait().is_ok_and(|changed| changed.unaudited.is_none())) {
                 tracing::warn!(event, ?names, "cannot write the audit log");
@@ -153,7 +153,7 @@ impl Store {
         deed: impl FnOnce(Option<&T>) -> Deed,
     ) -> Result<Audited<T>, E> {
         let queue = self.manifest_queue();
-        let room = queue.room()?;
+        let room = queue.room(Class::Control)?;
         let result = act();
         let outcome = match &result {
             Ok(_) => "done",

@@ -8,7 +8,7 @@ use crate::id::SegmentId;
 use crate::pending::{Answer, Pending, Unanswered, pair};
 use crate::policy::DEFINITION_LEVEL;
 use crate::shard::clock::StoreClock;
-use crate::shard::protocol::{Admitted, Command, Operation, Queue, Restamped, Verdict};
+use crate::shard::protocol::{Admitted, Class, Command, Operation, Queue, Restamped, Verdict};
 use strandline_disk::Now;
 
 impl Store {
@@ -40,7 +40,8 @@ impl Store {
             return Ok(());
         }
         let queue = self.manifest_queue();
-        ask(queue, queue.room()?, |answer, admitted| Command::SureTime { wall_ms, answer, admitted }).wait()
+        ask(queue, queue.room(Class::Maintenance)?, |answer, admitted| Command::SureTime { wall_ms, answer, admitted })
+            .wait()
     }
 
     /// Durably resets a seal time that is over 10 minutes in the future to now, so that a past clock error does not

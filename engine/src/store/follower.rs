@@ -74,7 +74,7 @@ impl Follower {
     pub async fn next(&mut self, bytes: usize) -> ReadAnswer {
         loop {
             let end = self.readable_end();
-            let read = self.log.read_with(self.position, self.options(bytes)).await;
+            let read = self.log.read_when_room(self.position, self.options(bytes)).await;
             let Some(read) = self.validate(read)? else { continue };
             if !read.batches.is_empty() {
                 return Ok(self.moved_on(read));
@@ -92,7 +92,7 @@ impl Follower {
     /// As [`Follower::next`].
     pub async fn next_available(&mut self, bytes: usize) -> ReadAnswer {
         loop {
-            let read = self.log.read_with(self.position, self.options(bytes)).await;
+            let read = self.log.read_when_room(self.position, self.options(bytes)).await;
             if let Some(read) = self.validate(read)? {
                 return Ok(self.moved_on(read));
             }
@@ -108,7 +108,7 @@ impl Follower {
         let deadline = timeout.and_then(|timeout| Instant::now().checked_add(timeout));
         loop {
             let end = self.readable_end();
-            let read = self.log.read_with(self.position, self.options(bytes)).wait();
+            let read = crate::pending::block_on(self.log.read_when_room(self.position, self.options(bytes)));
             let Some(read) = self.validate(read)? else { continue };
             if !read.batches.is_empty() {
                 return Ok(self.moved_on(read));

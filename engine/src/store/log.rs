@@ -13,8 +13,8 @@ use crate::log::{Level, Place, Receipt, Shared};
 use crate::pending::{Answer, Pending, Unfinished, pair};
 use crate::segment::time::Time;
 use crate::shard::protocol::{
-    Admitted, Command, LogNumber, OpenedLog, Queue, RawAnswer, ReadAnswer, Refused, SeekAnswer, Unverified, offset_of,
-    verified,
+    Admitted, Class, Command, LogNumber, OpenedLog, Queue, RawAnswer, ReadAnswer, Refused, SeekAnswer, Unverified,
+    offset_of, verified,
 };
 use std::sync::Arc;
 
@@ -202,7 +202,7 @@ impl Log {
             return Ok(self.refused(error));
         }
         if batch.flags().has_keyless
-            && !matches!(place, Place::At(_))
+            && place.offset().is_none()
             && let Some(cleanup) = self.key_rule.compaction(&self.id.topic)
         {
             return Ok(self.refused(AppendError::Keyless { log: self.id.clone(), cleanup }));
@@ -266,7 +266,7 @@ impl Log {
             answer.give(Ok(()));
             return pending;
         }
-        match self.queue.admit(0) {
+        match self.queue.admit_as(Class::Wait) {
             Ok(admitted) => {
                 let (log, receipt) = (self.number, *receipt);
                 self.queue.push(Command::UntilDurable { log, receipt, now, answer, admitted });
@@ -309,6 +309,24 @@ impl Log {
 
     /// Like [`Log::read`], with options. Tail cache hits complete immediately on the calling thread.
     pub fn read_with(&self, offset: Offset, options: ReadOptions) -> Reading {
+        self.start_read(offset, options, None)
+    }
+
+    /// Like [`Log::read_with`], but waits for queue capacity instead of failing with [`ReadError::Overloaded`].
+    ///
+    /// # Errors
+    /// As [`Log::read`].
+    pub async fn read_when_room(&self, offset: Offset, options: ReadOptions) -> ReadAnswer {
+        match self.read_with(offset, options).await {
+            Err(ReadError::Overloaded { .. }) => {
+                let admitted = self.queue.admit_when_room(Class::Read).await.ok_or(ReadError::Closed)?;
+                self.start_read(offset, options, Some(admitted)).await
+            }
+            read => read,
+        }
+    }
+
+    fn start_read(&self, offset: Offset, options: ReadOptions, admitted: Option<Admitted>) -> Reading {
         let ReadOptions { bytes, past_durable } = options;
         let bytes = bytes.clamp(1, self.read_bytes_max);
         let (mut answer, pending) = pair::<RawAnswer>();
@@ -322,7 +340,7 @@ impl Log {
             return Unfinished::new(pending, verified);
         }
         let log = self.number;
-        self.ask_to_read(answer, |answer, admitted| Command::Read {
+        self.ask_to_read(answer, admitted, |answer, admitted| Command::Read {
             log,
             offset,
             bytes,
@@ -339,7 +357,7 @@ impl Log {
     pub fn offset_at(&self, time: Time) -> Seeking {
         let (answer, pending) = pair();
         let log = self.number;
-        self.ask_to_read(answer, |answer, admitted| Command::Seek { log, time, answer, admitted });
+        self.ask_to_read(answer, None, |answer, admitted| Command::Seek { log, time, answer, admitted });
         Unfinished::new(pending, offset_of)
     }
 
@@ -347,9 +365,10 @@ impl Log {
     fn ask_to_read<T>(
         &self,
         answer: Answer<Result<T, ReadError>>,
+        admitted: Option<Admitted>,
         command: impl FnOnce(Answer<Result<T, ReadError>>, Admitted) -> Command,
     ) {
-        match self.queue.admit(0) {
+        match admitted.map_or_else(|| self.queue.admit_as(Class::Read), Ok) {
             Ok(admitted) => self.queue.push(command(answer, admitted)),
             Err(Refused::Closed) => answer.give(Err(ReadError::Closed)),
             Err(Refused::Overloaded(outstanding, _)) => {

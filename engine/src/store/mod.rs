@@ -5,6 +5,7 @@ mod clock;
 mod compacting;
 mod descriptors;
 mod driver;
+mod fingerprint;
 mod fit;
 mod follower;
 mod keyed;

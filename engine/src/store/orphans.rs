@@ -8,7 +8,9 @@ use crate::id::{SegmentId, StoreId, Uid};
 use crate::layout;
 use crate::pending::{Answer, Pending, Unanswered, pair};
 use crate::removal::reclaim::evidence::{self, Evidence};
-use crate::shard::protocol::{Command, GivenUp, HeldRecord, LetGo, Operation, OrphanAnswer, OrphanAsked, Sighted};
+use crate::shard::protocol::{
+    Class, Command, GivenUp, HeldRecord, LetGo, Operation, OrphanAnswer, OrphanAsked, Sighted,
+};
 use std::collections::VecDeque;
 use std::ffi::{OsStr, OsString};
 use std::sync::mpsc;
@@ -292,7 +294,7 @@ impl Store {
         asked: impl FnOnce(Answer<OrphanAnswer<T>>) -> OrphanAsked,
     ) -> Result<Pending<OrphanAnswer<T>>, OrphanError> {
         let queue = self.manifest_queue();
-        let admitted = queue.room()?;
+        let admitted = queue.room(Class::Maintenance)?;
         let (answer, pending) = pair();
         queue.push(Command::Orphan { asked: asked(answer), admitted });
         Ok(pending)

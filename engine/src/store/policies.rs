@@ -8,7 +8,7 @@ use crate::pending::{Pending, pair};
 use crate::policy::DefaultRetention;
 use crate::policy::{Fields, Gate, Policies, TopicPolicy};
 use crate::shard::policy_of;
-use crate::shard::protocol::{Changed, Command, PolicyAnswer, PolicyAsked, PolicyChange, Refused};
+use crate::shard::protocol::{Changed, Class, Command, PolicyAnswer, PolicyAsked, PolicyChange, Refused};
 use std::sync::Arc;
 
 /// Reads, validates and changes a store's policies. Every change, accepted or rejected, is audited under its `actor`: a
@@ -106,7 +106,7 @@ impl PolicyDesk<'_> {
     pub fn change(&self, change: PolicyChange, actor: &str) -> Pending<PolicyAnswer> {
         let (answer, pending) = pair::<Result<Changed, PolicyError>>();
         let (queue, actor) = (self.store.manifest_queue(), actor.to_owned());
-        match queue.admit(0) {
+        match queue.admit_as(Class::Control) {
             Ok(admitted) => queue.push(Command::Policy(PolicyAsked { change, actor, answer, admitted })),
             Err(Refused::Closed) => answer.give(Err(PolicyError::Closed)),
             Err(Refused::Overloaded(outstanding, _)) => {

@@ -1,5 +1,6 @@
 //! The request and response that copy a log, and the response's encoding.
 
+use super::fingerprint::Fingerprint;
 use crate::batch::{ReadBytes, StoredBatch};
 use crate::error::ReplicationError;
 use crate::format::batch::{BatchHeader, HEADER_BYTES, PAYLOAD_BYTES_MAX};
@@ -13,6 +14,9 @@ const NUMBERS: usize = 11;
 const HAS_EPOCH: u64 = 1;
 const HAS_WATERMARK: u64 = 2;
 const HAS_DIVERGED: u64 = 4;
+// The fingerprint is in bits of the flags that earlier releases ignore. Without one, its offset count is 0.
+const OFFSETS_SHIFT: u32 = 24;
+const CHECKSUM_SHIFT: u32 = 32;
 
 /// Where a replica stands; see [`Log::replica_position`](crate::Log::replica_position).
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -34,6 +38,8 @@ pub struct ReplicaUpdate {
     pub(super) leader_start: Offset,
     pub(super) leader_epoch: u64,
     pub(super) high_watermark: Option<Offset>,
+    /// Of the leader's records below `position`.
+    pub(super) fingerprint: Option<Fingerprint>,
     pub(super) batches: Vec<StoredBatch>,
 }
 
@@ -57,6 +63,9 @@ impl ReplicaUpdate {
         let ReplicaUpdate { position, has_diverged, epoch, end, leader_start, high_watermark, .. } = *self;
         let flags = position.last_epoch.map_or(0, |_| HAS_EPOCH)
             | high_watermark.map_or(0, |_| HAS_WATERMARK)
+            | self.fingerprint.map_or(0, |Fingerprint { offsets, checksum }| {
+                u64::from(offsets) << OFFSETS_SHIFT | u64::from(checksum) << CHECKSUM_SHIFT
+            })
             | if has_diverged { HAS_DIVERGED } else { 0 };
         let (last_epoch, watermark) = (position.last_epoch.unwrap_or(0), high_watermark.unwrap_or_default());
         let numbers = [
@@ -117,6 +126,11 @@ fn decode(bytes: &Arc<ReadBytes>) -> Option<ReplicaUpdate> {
         leader_start: Offset(start),
         leader_epoch,
         high_watermark: (flags & HAS_WATERMARK != 0).then_some(Offset(watermark)),
+        fingerprint: Some(Fingerprint {
+            offsets: (flags >> OFFSETS_SHIFT) as u8,
+            checksum: (flags >> CHECKSUM_SHIFT) as u32,
+        })
+        .filter(|fingerprint| fingerprint.offsets > 0),
         batches,
     })
 }

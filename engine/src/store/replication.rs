@@ -103,15 +103,16 @@ impl Log {
         if position.end > leader_start && (end < position.end || position.last_epoch.is_some_and(|last| last != epoch))
         {
             // A log that is unreadable or deleted has no true end, and must not truncate its replicas.
-            self.read_with(self.latest(), ReadOptions { bytes: 1, past_durable: true }).await?;
+            self.read_when_room(self.latest(), ReadOptions { bytes: 1, past_durable: true }).await?;
             return Ok(ReplicaUpdate { has_diverged: true, epoch, end, ..update });
         }
+        let fingerprint = if position.end > leader_start { self.fingerprint(position.end).await? } else { None };
         // The end is read first: the epochs below it are final.
         let (from, durable_end) = (position.end.max(leader_start), self.latest());
         let (epoch, end) = self.shared.replica.with(|replica| replica.epoch_end(replica.epoch_at(from), durable_end));
-        let mut read = self.read_with(from, ReadOptions { bytes, past_durable: true }).await?;
+        let mut read = self.read_when_room(from, ReadOptions { bytes, past_durable: true }).await?;
         read.cut(from, end);
-        Ok(ReplicaUpdate { epoch, end: read.next, batches: read.batches, ..update })
+        Ok(ReplicaUpdate { epoch, end: read.next, fingerprint, batches: read.batches, ..update })
     }
 
     /// On a replica: durably applies the leader's update, and adopts its start offset and high watermark. Records that
@@ -130,8 +131,12 @@ impl Log {
     /// ```
     ///
     /// # Errors
-    /// [`ReplicationError`]. After an error, a crash or cancellation, a part may be applied: fetch again.
+    /// [`ReplicationError`]. After an error, a crash or cancellation, a part may be applied: fetch again. Only
+    /// [`ReplicationError::Diverged`] needs a decision, such as [`Log::reset`].
     pub async fn replicate(&self, update: &ReplicaUpdate) -> Result<(), ReplicationError> {
+        // A cancelled update, or an append from when this log was the leader, may still be in flight.
+        self.flush().await?;
+        let refusals = self.refusals();
         if update.position != self.replica_position() {
             return Err(ReplicationError::StaleUpdate { end: self.latest() });
         }
@@ -143,6 +148,11 @@ impl Log {
             let keeps_nothing = end < self.earliest().max(update.leader_start);
             if keeps_nothing { self.reset(update.leader_start) } else { self.truncate_to(end) }.await?;
             return Ok(());
+        }
+        if let Some(fingerprint) = update.fingerprint
+            && self.contradicts(update.position.end, fingerprint).await?
+        {
+            return Err(ReplicationError::Diverged { end: update.position.end });
         }
         // The leader's start may be inside its first batch, which is copied whole.
         let from = update.position.end.max(update.leader_start);
@@ -164,11 +174,11 @@ impl Log {
             self.reset(from).await?;
         }
         if update.epoch != self.leader_epoch() || copies.iter().any(|(_, copy)| copy.span != copy.record_count) {
-            self.change_replica(ReplicaChange::Copy(update.epoch)).await?; // This also checks the format.
+            self.change_replica(ReplicaChange::Copy(update.epoch, from)).await?; // This also checks the format.
         }
         let mut appends = Vec::with_capacity(copies.len());
         for (first, copy) in copies {
-            appends.push(self.submit_when_room(copy, Place::At(first)).await);
+            appends.push(self.submit_when_room(copy, Place::AtBehind(first, refusals)).await);
         }
         for append in appends {
             append.await?;

@@ -10,7 +10,7 @@ use crate::pending::pair;
 use crate::policy::DEFINITION_LEVEL;
 use crate::removal::workers::scrubber::ScrubAsked;
 use crate::segment::scrub::{Found, Target};
-use crate::shard::protocol::{Command, Operation, Rot, Scrubbed};
+use crate::shard::protocol::{Class, Command, Operation, Rot, Scrubbed};
 
 impl Store {
     /// Rereads a sealed segment at `scrub_bytes_per_second` and reports corruption. Writes nothing and blocks no other
@@ -65,6 +65,11 @@ impl Store {
             return Ok(());
         }
         let queue = self.manifest_queue();
-        ask(queue, queue.room()?, |answer, admitted| Command::ScrubCursor { cursor, answer, admitted }).wait()
+        ask(queue, queue.room(Class::Maintenance)?, |answer, admitted| Command::ScrubCursor {
+            cursor,
+            answer,
+            admitted,
+        })
+        .wait()
     }
 }

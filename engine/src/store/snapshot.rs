@@ -7,7 +7,7 @@ use crate::id::{LogId, Offset};
 use crate::layout;
 use crate::manifest::state::{LogRecord, Stage};
 use crate::pending::{Answer, Pending, pair};
-use crate::shard::protocol::{Command, Linked, Operation, Sealed, SnapshotAnswer, SnapshotAsked, Verdict};
+use crate::shard::protocol::{Class, Command, Linked, Operation, Sealed, SnapshotAnswer, SnapshotAsked, Verdict};
 use std::collections::BTreeMap;
 use strandline_disk::Name;
 
@@ -93,14 +93,14 @@ impl Store {
         verb: impl FnOnce(Answer<Verdict<T>>) -> Operation,
     ) -> Verdict<Pending<Verdict<T>>> {
         let queue = self.queue_of(log);
-        let (admitted, (answer, pending)) = (queue.room()?, pair());
+        let (admitted, (answer, pending)) = (queue.room(Class::Control)?, pair());
         queue.push(Command::OfLog { log: log.clone(), operation: verb(answer), admitted });
         Ok(pending)
     }
 
     fn ask_snapshot(&self, asked: impl FnOnce(Answer<SnapshotAnswer>) -> SnapshotAsked) -> SnapshotAnswer {
         let queue = self.manifest_queue();
-        let (admitted, (answer, pending)) = (queue.room()?, pair());
+        let (admitted, (answer, pending)) = (queue.room(Class::Control)?, pair());
         queue.push(Command::Snapshot { asked: asked(answer), admitted });
         pending.wait()
     }

@@ -18,7 +18,7 @@ use crate::removal::space::pressure::Pressure;
 use crate::removal::workers::exchange::Removed;
 use crate::removal::workers::scrubber::ScrubCounters;
 use crate::scheduler::latencies::Seen as CommitTimes;
-use crate::shard::protocol::{Command, Queue, Refused};
+use crate::shard::protocol::{Class, Command, Queue, Refused};
 use crate::shard::{OpenReport, Siblings};
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -241,7 +241,7 @@ impl Store {
         let id = LogId { topic: topic.clone(), range };
         let (answer, pending) = pair();
         let queue = self.queue_of(&id);
-        match queue.admit(0) {
+        match queue.admit_as(Class::Control) {
             Ok(admitted) => queue.push(Command::OpenLog { log: id.clone(), options, answer, admitted }),
             Err(Refused::Closed) => return Err(LogError::Closed),
             Err(Refused::Overloaded(outstanding, _)) => {
@@ -380,12 +380,34 @@ impl Store {
             std::mem::forget((self.removing.take(), std::mem::take(&mut self.shards)));
             return Err(CloseError::ShardGone);
         }
+        if self.shards.is_empty() {
+            return Ok(());
+        }
         self.siblings.enforcement.warn(&self.policies().stored());
-        drop(self.removing.take());
-        summed_up(serve::stop(&mut self.shards))
+        let is_on_shard_thread = self.is_on_shard_thread();
+        let (removing, mut shards) = (self.removing.take(), std::mem::take(&mut self.shards));
+        let stop = move || {
+            drop(removing);
+            summed_up(serve::stop(&mut shards))
+        };
+        if !is_on_shard_thread {
+            return stop();
+        }
+        std::thread::spawn(move || {
+            stop().inspect_err(|error| tracing::warn!(%error, "the store did not close cleanly"))
+        });
+        Ok(())
     }
 
-    /// Completes all submitted operations, records each log's durable end and stops the store's threads.
+    /// Whether the caller runs on one of this store's shards, as [`on_ready`](crate::Pending::on_ready) callbacks do.
+    /// It must not wait for the store there.
+    #[must_use]
+    pub fn is_on_shard_thread(&self) -> bool {
+        self.shards.iter().flat_map(|shard| &shard.thread).any(serve::ShardThread::is_current)
+    }
+
+    /// Completes all submitted operations, records each log's durable end and stops the store's threads. On a shard's
+    /// thread it returns at once, and the store closes in the background.
     ///
     /// # Errors
     /// [`CloseError`]. Data acknowledged as durable is safe regardless.
@@ -416,13 +438,6 @@ fn summed_up(answers: Vec<Result<(), CloseError>>) -> Result<(), CloseError> {
 
 impl Drop for Store {
     fn drop(&mut self) {
-        if !self.is_forked() && self.shards.iter().flat_map(|shard| &shard.thread).any(serve::ShardThread::is_current) {
-            let (removing, mut shards) = (self.removing.take(), std::mem::take(&mut self.shards));
-            std::thread::spawn(move || {
-                drop(removing);
-                serve::stop(&mut shards)
-            });
-        }
         if let Err(error) = self.stop()
             && !self.is_forked()
         {

@@ -7,7 +7,7 @@ use crate::error::{LogError, VerbError};
 use crate::id::{LogId, RangeNumber, SegmentId, Topic};
 use crate::pending::block_on;
 
-use crate::shard::protocol::{Command, LogInfo};
+use crate::shard::protocol::{Class, Command, LogInfo};
 use std::collections::BTreeMap;
 use std::time::Duration;
 
@@ -57,7 +57,7 @@ impl Store {
         let mut inventory = Inventory::new();
         let asked: Vec<_> = self
             .queues()
-            .map(|queue| queue.request(|answer, admitted| Command::Inventory { answer, admitted }))
+            .map(|queue| queue.request(Class::Maintenance, |answer, admitted| Command::Inventory { answer, admitted }))
             .collect();
         for pending in asked {
             for log in pending.await? {
@@ -84,7 +84,7 @@ impl Store {
         let mut topics = BTreeMap::<Topic, Vec<RangeNumber>>::new();
         for queue in self.queues() {
             for LogId { topic, range } in
-                queue.request(|answer, admitted| Command::ListLogs { answer, admitted }).await?
+                queue.request(Class::Control, |answer, admitted| Command::ListLogs { answer, admitted }).await?
             {
                 topics.entry(topic).or_default().push(range);
             }
@@ -148,7 +148,11 @@ impl Store {
     /// [`VerbError::Known`], [`VerbError::Foreign`], or a disk error.
     pub fn delete_directory(&self, name: &str) -> Result<(), VerbError> {
         self.manifest_queue()
-            .request(|answer, admitted| Command::DeleteDirectory { name: name.to_owned(), answer, admitted })
+            .request(Class::Control, |answer, admitted| Command::DeleteDirectory {
+                name: name.to_owned(),
+                answer,
+                admitted,
+            })
             .wait()
     }
 
@@ -189,7 +193,7 @@ impl Store {
     /// from the topic's policy. Does not wait for other operations on the log. Fails with [`VerbError::NoSuchLog`] or
     /// [`VerbError::SegmentMaxAgeTooShort`].
     pub fn set_segment_max_age(&self, log: &LogId, age: Option<Duration>) -> Asked<()> {
-        self.queue_of(log).request(|answer, admitted| Command::SegmentMaxAge {
+        self.queue_of(log).request(Class::Maintenance, |answer, admitted| Command::SegmentMaxAge {
             log: log.clone(),
             age,
             answer,
@@ -200,7 +204,7 @@ impl Store {
     /// Checkpoints the manifest of a format-2 store now, for benchmarks.
     #[doc(hidden)]
     pub fn checkpoint_manifest(&self) -> Asked<()> {
-        self.manifest_queue().request(|answer, admitted| Command::Checkpoint { answer, admitted })
+        self.manifest_queue().request(Class::Control, |answer, admitted| Command::Checkpoint { answer, admitted })
     }
 
     /// Opens a log only if it already exists.
@@ -217,8 +221,11 @@ impl Store {
     /// As [`Store::find`].
     pub async fn find_async(&self, topic: &Topic, range: RangeNumber) -> Result<Option<Log>, VerbError> {
         let id = LogId { topic: topic.clone(), range };
-        let found =
-            self.queue_of(&id).request(|answer, admitted| Command::FindLog { log: id.clone(), answer, admitted });
+        let found = self.queue_of(&id).request(Class::Maintenance, |answer, admitted| Command::FindLog {
+            log: id.clone(),
+            answer,
+            admitted,
+        });
         Ok(found.await?.map(|opened| self.handle(id, opened)))
     }
 }

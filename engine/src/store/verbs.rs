@@ -5,7 +5,7 @@ use crate::error::VerbError;
 use crate::id::{Offset, Seq};
 use crate::pending::block_on;
 use crate::pending::{Answer, Pending, pair};
-use crate::shard::protocol::{Command, LogInfo, Operation, Sealed, Truncated, Verdict, Verified};
+use crate::shard::protocol::{Class, Command, LogInfo, Operation, Sealed, Truncated, Verdict, Verified};
 
 /// A pending administrative operation.
 pub type Asked<T> = Pending<Verdict<T>>;
@@ -168,7 +168,7 @@ impl Log {
 
     /// Hands a verb over, or refuses it.
     pub(super) fn ask_verb(&self, verb: Operation) {
-        match self.queue.room() {
+        match self.queue.room(verb.class()) {
             Ok(admitted) => self.queue.push(Command::Operation { log: self.number, operation: verb, admitted }),
             Err(refused) => verb.refuse(refused),
         }
@@ -187,7 +187,7 @@ impl Drop for Pin {
     fn drop(&mut self) {
         self.log.shared.pins.let_go(self.number);
         // What was held may go now. A store that is too busy or closed for it looks at the next trim.
-        if let Ok(admitted) = self.log.queue.admit(0) {
+        if let Ok(admitted) = self.log.queue.admit_as(Class::Maintenance) {
             self.log.queue.push(Command::Unpinned { log: self.log.number, admitted });
         }
     }

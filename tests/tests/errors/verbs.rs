@@ -5,8 +5,8 @@ use std::time::Duration;
 use strandline::id::{SegmentId, Seq};
 use strandline::pending::Answer;
 use strandline::{
-    AppendError, Config, DirectIo, Host, Level, Log, LogError, LogId, LogOptions, Offset, RangeNumber, ReadError,
-    Receipt, Refusal, SharedHost, SnapshotError, Store, SyncMode, VerbError,
+    AppendError, Config, DirectIo, Host, Log, LogError, LogId, LogOptions, Offset, RangeNumber, ReadError, Refusal,
+    SharedHost, SnapshotError, Store, SyncMode, VerbError,
 };
 use strandline_tests::real::{append, bytes_of, log_of, one, open, place, small, topic};
 
@@ -167,11 +167,9 @@ fn a_closed_store_and_one_with_too_much_in_hand_refuse_verbs() {
     let place = place();
     let store = open(Config { outstanding_max: 1, ..small(place.path()) });
     let log = log_of(&store, "busy");
-    let mut never: Receipt = append(&log, b"v");
-    (never.end, never.level) = (Offset(1_000), Level::Written);
-    let wait = log.until_durable(&never, false);
-    assert_eq!(log.stats().wait(), Err(VerbError::Overloaded { outstanding: 1, limit: 1 }));
-    drop(wait);
+    let refusal =
+        (0..100_000).find_map(|_| [(); 2].map(|()| log.stats()).into_iter().find_map(|stats| stats.wait().err()));
+    assert_eq!(refusal, Some(VerbError::Overloaded { outstanding: 1, limit: 1 }));
     drop(store);
     assert_eq!(log.stats().wait(), Err(VerbError::Closed));
 }

@@ -3,14 +3,15 @@
 use crate::fixture::*;
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex};
+use std::time::Duration;
 use strandline::format::batch::BatchHeader;
 use strandline::pending::pair;
 use strandline::removal::workers::compactor::{CompactAsked, Compacted, Wanted};
 use strandline::segment::group::Basis;
 use strandline::shard::protocol::Operation;
 use strandline::{
-    AppendError, Appending, Level, Log, Merge, Offset, ReadOptions, Record, ReplicaUpdate, ReplicationError, Sieve,
-    StoredRecord,
+    AppendError, Appending, Config, Level, Log, Merge, Offset, ReadOptions, Record, ReplicaPosition, ReplicaUpdate,
+    ReplicationError, Sieve, StoredRecord,
 };
 use strandline_disk::sim::{Times, What};
 use strandline_disk::{Errno, Verb};
@@ -38,11 +39,15 @@ fn log(sim: &Sim) -> Log {
 }
 
 fn send(sim: &Sim, epoch: u64, serials: std::ops::Range<i64>) -> Appending {
+    send_at(sim, Level::Durable, epoch, serials)
+}
+
+fn send_at(sim: &Sim, level: Level, epoch: u64, serials: std::ops::Range<i64>) -> Appending {
     let mut batch = log(sim).batch();
     serials.for_each(|serial| {
         batch.push(&Record { value: Some(&[1; 100]), timestamp_ms: Some(serial), ..Record::default() }).expect("fits")
     });
-    log(sim).append_in_epoch(batch.build().expect("a batch"), Level::Durable, epoch).expect("admitted")
+    log(sim).append_in_epoch(batch.build().expect("a batch"), level, epoch).expect("admitted")
 }
 
 /// Serials by offset.
@@ -128,9 +133,9 @@ fn epoch_ends_follow_compaction_truncation_trim_and_reset() {
     compact(&mut sim);
     assert_epoch_ends(&sim, [(1, 6), (1, 6), (3, 12), (5, 20)]);
     sim.wait(log(&sim).truncate_to(Offset(10))).expect("truncated");
-    assert_epoch_ends(&sim, [(1, 6), (1, 6), (3, 10), (3, 10)]);
+    assert_epoch_ends(&sim, [(1, 6), (1, 6), (3, 10), (5, 10)]);
     sim.wait(log(&sim).trim(Offset(7))).expect("trimmed");
-    assert_epoch_ends(&sim, [(0, 6), (0, 6), (3, 10), (3, 10)]);
+    assert_epoch_ends(&sim, [(0, 6), (0, 6), (3, 10), (5, 10)]);
     for start in [100, 2] {
         sim.wait(log(&sim).reset(Offset(start))).expect("reset");
         assert_epoch_ends(&sim, [(0, start); 4]);
@@ -258,6 +263,90 @@ fn a_deposed_or_deleted_leader_cannot_truncate_a_replica() {
     assert!(leader.wait(log(&leader).fetch_for_replica(log(&replica).replica_position(), 600)).is_err());
 }
 
+/// A node with one batch for each serial.
+fn holding(epoch: u64, serials: &[i64]) -> Sim {
+    let mut sim = Sim::new(tight(Config { linger: Duration::from_millis(2), ..config() }), 2);
+    extend(&mut sim, epoch, serials);
+    sim
+}
+
+fn extend(sim: &mut Sim, epoch: u64, serials: &[i64]) {
+    serials.iter().for_each(|serial| _ = sim.wait(send(sim, epoch, *serial..serial + 1)).expect("an append"));
+}
+
+fn held(sim: &mut Sim) -> Vec<i64> {
+    records(sim, true).into_values().collect()
+}
+
+/// Copies until the replica reports that it has caught up, or has failed too often.
+fn follow(leader: &mut Sim, replica: &mut Sim) -> Result<(), ReplicationError> {
+    let mut errors = 0;
+    loop {
+        let update = fetch(leader, &log(replica), 4 << 10);
+        match replica.wait(log(replica).replicate(&update)) {
+            Ok(()) if update.is_caught_up() => return Ok(()),
+            Ok(()) => {}
+            Err(error) if errors == 5 => return Err(error),
+            Err(_) => errors += 1,
+        }
+    }
+}
+
+#[test]
+fn the_latest_epoch_survives_a_truncation_and_keeps_fencing() {
+    let (mut leader, mut replica) = (holding(1, &[1, 2]), node());
+    catch_up(&mut leader, &mut replica);
+    leader.wait(log(&leader).begin_epoch(2)).expect("a new epoch");
+    leader.wait(log(&leader).truncate_to(Offset(1))).expect("truncated");
+    for mut leader in [leader.reopen(leader.power_cut()), leader] {
+        assert!(matches!(leader.wait(send(&leader, 1, 9..10)), Err(AppendError::Fenced { .. })));
+        leader.append(0, 100).expect("a plain append");
+        let mut replica = replica.reopen(replica.killed());
+        catch_up(&mut leader, &mut replica);
+        assert_eq!((held(&mut replica), log(&replica).leader_epoch()), (held(&mut leader), 2));
+    }
+}
+
+#[test]
+fn a_cancelled_update_leaves_nothing_under_the_next_leaders_records() {
+    for (turns, next) in (0..12).flat_map(|turns| [(turns, &[7, 8][..]), (turns, &[])]) {
+        let (mut old, mut new, mut replica) = (holding(1, &[1, 2]), holding(1, &[1]), holding(1, &[1]));
+        new.wait(log(&new).begin_epoch(2)).expect("a new epoch");
+        extend(&mut new, 2, next);
+        let (update, handle) = (fetch(&mut old, &log(&replica), 600), log(&replica));
+        let mut applying = Box::pin(handle.replicate(&update));
+        (0..=turns).take_while(|_| poll(&mut applying).is_none()).skip(1).for_each(|_| replica.turn());
+        drop(applying);
+        follow(&mut new, &mut replica).expect("caught up");
+        replica.pass(1);
+        assert_eq!(held(&mut replica), held(&mut new), "after {turns} turns");
+    }
+}
+
+#[test]
+fn a_leader_with_other_records_in_the_same_epoch_is_refused() {
+    for (epoch, serials) in [0, 1].into_iter().flat_map(|epoch| [&[7][..], &[7, 8], &[7, 2, 9]].map(|new| (epoch, new)))
+    {
+        for is_recreated in [true, false] {
+            let (mut leader, mut replica) = (holding(epoch, &[1, 2]), node());
+            catch_up(&mut leader, &mut replica);
+            if is_recreated {
+                leader.delete(0);
+                leader.recreate(0);
+            } else {
+                leader.wait(log(&leader).truncate_to(Offset(0))).expect("truncated");
+            }
+            extend(&mut leader, epoch, serials);
+            let refusal = follow(&mut leader, &mut replica).expect_err("the histories differ");
+            assert!(refusal.to_string().contains("reset the replica"), "{refusal}");
+            assert!([1, 2].starts_with(&held(&mut replica)));
+            replica.wait(log(&replica).reset(Offset(0))).expect("reset");
+            catch_up(&mut leader, &mut replica);
+            assert_eq!(held(&mut replica), serials);
+        }
+    }
+}
+
 /// Three replicas that commit on a majority and elect as Raft does.
 struct Cluster {
     nodes: [Sim; 3],
@@ -265,57 +354,84 @@ struct Cluster {
     epoch: u64,
     /// The serial and epoch of each record in the history that each node holds, removed records included.
     histories: [Vec<(i64, u64)>; 3],
+    /// The history of each epoch's leader.
+    led: BTreeMap<u64, Vec<(i64, u64)>>,
     committed: Vec<(i64, u64)>,
     serial: i64,
     divergences: usize,
 }
 
 impl Cluster {
-    fn append(&mut self, count: i64) {
+    fn append(&mut self, count: i64, level: Level) {
         let (leader, serials) = (&mut self.nodes[self.leader], self.serial..self.serial + count);
-        leader.wait(send(leader, self.epoch, serials.clone())).expect("an append");
+        leader.until("there is capacity", |sim| sim.machine.running().queues[0].outstanding().0 < 4);
+        leader.wait(send_at(leader, level, self.epoch, serials.clone())).expect("an append");
         self.serial = serials.end;
-        self.histories[self.leader].extend(serials.map(|serial| (serial, self.epoch)));
+        self.led.entry(self.epoch).or_default().extend(serials.map(|serial| (serial, self.epoch)));
     }
 
     fn copy(&mut self, to: usize, random: &mut Random) {
         let Ok([leader, replica]) = self.nodes.get_disjoint_mut([self.leader, to]) else { return };
-        let (update, before) =
-            (fetch(leader, &log(replica), random.pick(&[1, 4 << 10])), log(replica).replica_position());
-        let history = self.histories[self.leader].clone();
+        let load = random.one_in(4).then(|| [overload(leader), overload(replica)]);
+        let update = fetch(leader, &log(replica), random.pick(&[1, 4 << 10]));
+        let history = &self.led[&self.epoch];
         if let Some(end) =
             update.matched().filter(|end| *end > log(leader).earliest() && history[end.0 as usize - 1].1 == self.epoch)
         {
             log(leader).advance_high_watermark(end);
             self.committed = history[..self.committed.len().max(end.0 as usize)].to_vec();
         }
-        replica.commit(&[1], random.below(2));
-        if random.one_in(6) {
+        if load.is_none() && replica.machine.running().queues[0].outstanding().0 < 4 {
+            replica.commit(&[1], random.below(2));
+        }
+        if random.one_in(3) {
             let handle = log(replica);
             let mut applying = Box::pin(handle.replicate(&update));
             (0..random.below(20)).take_while(|_| poll(&mut applying).is_none()).for_each(|_| replica.turn());
-            crash(replica, random);
+            drop(applying);
+            if random.one_in(2) {
+                crash(replica, random);
+            }
         } else {
-            replica.wait(log(replica).replicate(&update)).expect("applied");
+            match replica.wait(log(replica).replicate(&update)) {
+                Ok(()) if update.is_caught_up() => {
+                    assert_eq!(replica.wait(log(replica).flush()), Ok(update.matched().expect("an offset")))
+                }
+                Ok(()) | Err(ReplicationError::StaleUpdate { .. }) => {}
+                Err(error) => panic!("{error}"),
+            }
         }
-        if update.matched().is_some() && log(replica).replica_position() != before {
-            self.histories[to] = history;
-        }
-        self.histories[to].truncate(log(replica).latest().0 as usize);
         self.divergences += usize::from(update.matched().is_none());
     }
 
-    fn elect(&mut self, absent: usize) {
+    /// Completes what a node has in flight, and finds its history: that of the leader who wrote its last offset.
+    fn settle(&mut self, node: usize) {
+        let sim = &mut self.nodes[node];
+        sim.wait(log(sim).flush()).expect("flushed");
+        let ReplicaPosition { end, last_epoch } = log(sim).replica_position();
+        self.histories[node] = last_epoch.map_or(&self.committed, |epoch| &self.led[&epoch])[..end.0 as usize].to_vec();
+    }
+
+    fn elect(&mut self, absent: usize, random: &mut Random) {
+        let voters = (0..3).filter(|node| *node != absent);
+        voters.clone().for_each(|node| self.settle(node));
         let progress = |node: &usize| (self.histories[*node].last().map(|last| last.1), self.histories[*node].len());
-        self.leader = (0..3).filter(|node| *node != absent).max_by_key(progress).expect("a voter");
+        self.leader = voters.max_by_key(progress).expect("a voter");
         self.epoch += 1;
-        let leader = &mut self.nodes[self.leader];
+        let (leader, history) = (&mut self.nodes[self.leader], &mut self.histories[self.leader]);
         leader.wait(log(leader).begin_epoch(self.epoch)).expect("a new epoch");
-        assert!(self.histories[self.leader].starts_with(&self.committed), "a majority lost committed records");
+        assert!(history.starts_with(&self.committed), "a majority lost committed records");
+        if random.one_in(3) {
+            let end = leader.wait(log(leader).truncate_to(Offset(self.committed.len() as u64))).expect("truncated").end;
+            history.truncate(end.0 as usize);
+            assert_eq!(log(leader).leader_epoch(), self.epoch);
+        }
+        self.led.insert(self.epoch, history.clone());
     }
 
     /// A node holds its history, less what retention and compaction may remove, and serves only committed records.
     fn check(&mut self, node: usize) {
+        self.settle(node);
         let (sim, history) = (&mut self.nodes[node], &self.histories[node]);
         let (found, start) = (records(sim, true), log(sim).earliest().0 as usize);
         assert!(start <= self.committed.len() && log(sim).latest().0 as usize == history.len());
@@ -335,9 +451,18 @@ impl Cluster {
         let node = random.below(3);
         let sim = &mut self.nodes[node];
         match random.below(20) {
-            0..5 => self.append(random.pick(&[1, 2, 3])),
-            5 | 6 => self.elect(node),
-            7 => crash(sim, random),
+            0..5 => {
+                self.append(random.pick(&[1, 2, 3]), random.pick(&[Level::Accepted, Level::Written, Level::Durable]))
+            }
+            5 | 6 => self.elect(node, random),
+            7 => {
+                crash(sim, random);
+                if node == self.leader {
+                    // It may have lost appends that were not durable.
+                    let end = log(sim).latest().0 as usize;
+                    self.led.get_mut(&self.epoch).expect("a history").truncate(end);
+                }
+            }
             8 => compact(sim),
             9 => {
                 if let Some(oldest) = sim.wait(log(sim).stats()).expect("stats").segments.first() {
@@ -351,8 +476,17 @@ impl Cluster {
             }
             _ => self.copy(node, random),
         }
-        self.check(node);
+        // Otherwise a cancelled update or a weak append is still in flight at the next step.
+        if random.one_in(2) {
+            self.check(node);
+        }
     }
+}
+
+/// Fills a node's queue with appends to another log.
+fn overload(sim: &mut Sim) -> Vec<Appending> {
+    let other = sim.logs[1].clone();
+    std::iter::from_fn(|| other.append(sim.batch(1, 10)).ok()).collect()
 }
 
 fn crash(sim: &mut Sim, random: &mut Random) {
@@ -366,24 +500,27 @@ fn three_replicas_agree_on_committed_records() {
     let (mut divergences, mut committed) = (0, 0);
     for seed in 0..std::env::var("STRANDLINE_REPLICA_SEEDS").map_or(30, |seeds| seeds.parse().expect("a number")) {
         println!("seed {seed}");
-        let (mut random, mut nodes) = (Random::new(seed), [node(), node(), node()]);
+        let (mut random, mut nodes) =
+            (Random::new(seed), [(); 3].map(|()| Sim::new(tight(Config { outstanding_max: 8, ..config() }), 2)));
         nodes.iter_mut().for_each(|sim| _ = sim.wait(log(sim).set_high_watermark(Some(Offset(0)))).expect("set"));
         let mut cluster = Cluster {
             nodes,
             leader: 0,
             epoch: 1,
             histories: Default::default(),
+            led: [(1, Vec::new())].into(),
             committed: Vec::new(),
             serial: 0,
             divergences: 0,
         };
         (0..250).for_each(|_| cluster.step(&mut random));
+        (0..3).for_each(|node| cluster.settle(node));
         for node in 0..3 {
             if let Ok([leader, replica]) = cluster.nodes.get_disjoint_mut([cluster.leader, node]) {
                 catch_up(leader, replica);
             }
-            cluster.histories[node] = cluster.histories[cluster.leader].clone();
             cluster.check(node);
+            assert_eq!(cluster.histories[node], cluster.led[&cluster.epoch]);
         }
         (divergences, committed) = (divergences + cluster.divergences, committed + cluster.committed.len());
     }

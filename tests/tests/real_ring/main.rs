@@ -24,6 +24,7 @@ mod lent;
 mod limits;
 mod lives;
 mod open;
+mod overload;
 mod quotas;
 mod read;
 mod read_only;

@@ -84,19 +84,18 @@ fn room_is_there_again_when_an_answer_is() {
 }
 
 #[test]
-fn reads_and_new_logs_count_against_the_same_limit() {
+fn reads_and_new_logs_have_limits_of_their_own() {
     let place = place();
     let store = open(Config { outstanding_max: 1, ..small(place.path()) });
     let log = log_of(&store, "one");
     append(&log, b"v");
-    let refusal = (0..100_000).find_map(|_| {
-        let first = log.append(one(&log, b"v"));
-        let read = log.read(Offset(0), 1).wait();
-        let made = store.log(&Topic::new("two").expect("a topic"), RangeNumber::default());
-        drop(first.map(|pending| pending.wait()));
-        read.err().zip(made.err())
+    let read = (0..100_000)
+        .find_map(|_| [(); 2].map(|()| log.read(Offset(0), 1)).into_iter().find_map(|read| read.wait().err()));
+    let made = (0..100_000).find_map(|_| {
+        let _stats = log.stats();
+        store.log(&Topic::new("two").expect("a topic"), RangeNumber::default()).err()
     });
-    let (read, made) = refusal.expect("one append is all that is allowed");
+    let (read, made) = read.zip(made).expect("one of each is all that is allowed");
     assert_eq!(read, ReadError::Overloaded { outstanding: 1, limit: 1 });
     assert_eq!(made, LogError::Overloaded { outstanding: 1, limit: 1 });
 }

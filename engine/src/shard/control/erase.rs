@@ -13,7 +13,7 @@ use crate::segment::group::Basis;
 use crate::segment::sieve::Sieve;
 use crate::shard::context::Env;
 use crate::shard::core::Core;
-use crate::shard::protocol::{Command, LogNumber, Operation, Verdict};
+use crate::shard::protocol::{Class, Command, LogNumber, Operation, Verdict};
 use crate::shard::segments::Segments;
 use crate::shard::segments::release::schedule_erasure;
 use std::sync::{Arc, Mutex};
@@ -74,7 +74,11 @@ impl Control {
 
 async fn request<D, T>(env: &Env<D>, log: LogNumber, operation: impl FnOnce(Reply<T>) -> Operation) -> Verdict<T> {
     let (answer, response) = pair();
-    env.queue.push(Command::Operation { log, admitted: env.queue.room()?, operation: operation(answer) });
+    env.queue.push(Command::Operation {
+        log,
+        admitted: env.queue.room(Class::Maintenance)?,
+        operation: operation(answer),
+    });
     response.await
 }
 

@@ -69,7 +69,8 @@ impl Control {
         if log.gate.is_idle() {
             log.meta.claimed_epoch = 0;
         }
-        if let Operation::Replica { change: ReplicaChange::Lead(epoch) | ReplicaChange::Copy(epoch), .. } = operation {
+        if let Operation::Replica { change: ReplicaChange::Lead(epoch) | ReplicaChange::Copy(epoch, _), .. } = operation
+        {
             log.meta.claimed_epoch = log.meta.claimed_epoch.max(epoch);
         }
         log.gate.enqueue(log.appends.accepted_batches(), operation.truncates());

@@ -7,7 +7,7 @@ use crate::format::entry::Entry;
 use crate::id::Offset;
 use crate::pending::{Answer, pair};
 use crate::shard::core::Core;
-use crate::shard::protocol::{LogNumber, Operation, ReplicaChange, Verdict};
+use crate::shard::protocol::{Class, LogNumber, Operation, ReplicaChange, Verdict};
 use std::sync::atomic::Ordering;
 use strandline_disk::Disk;
 
@@ -28,7 +28,7 @@ impl Control {
         }
 
         if epoch > current {
-            let admitted = queue.room().map_err(|error| match error {
+            let admitted = queue.room(Class::Control).map_err(|error| match error {
                 VerbError::Overloaded { outstanding, limit } => AppendError::Overloaded { outstanding, limit },
                 _ => AppendError::Closed,
             })?;
@@ -52,11 +52,16 @@ impl<D: Disk> Runner<'_, D> {
             _ if !self.core.cx.siblings.is_format_2.load(Ordering::Relaxed) => {
                 return self.refuse_replica(ReplicationError::NeedsUpgrade, answer);
             }
+            ReplicaChange::Copy(_, expected) if expected != end => {
+                return self.refuse_replica(ReplicationError::StaleUpdate { end }, answer);
+            }
             ReplicaChange::Lead(epoch) if epoch < current => {
                 return self.refuse_replica(ReplicationError::StaleEpoch { epoch, current }, answer);
             }
-            ReplicaChange::Lead(epoch) | ReplicaChange::Copy(epoch) if epoch == current => return answer.give(Ok(end)),
-            ReplicaChange::Lead(epoch) | ReplicaChange::Copy(epoch) => Entry::LeaderEpoch { log, epoch, start: end },
+            ReplicaChange::Lead(epoch) | ReplicaChange::Copy(epoch, _) if epoch == current => {
+                return answer.give(Ok(end));
+            }
+            ReplicaChange::Lead(epoch) | ReplicaChange::Copy(epoch, _) => Entry::LeaderEpoch { log, epoch, start: end },
             ReplicaChange::HighWatermark(offset) => {
                 Entry::HighWatermark { log, offset: offset.map(|offset| offset.min(end).max(self.log().meta.start())) }
             }

@@ -80,7 +80,9 @@ impl<D: Disk> Runner<'_, D> {
             copy_lock = Some(self.control.copy_lock.clone());
         }
         let (env, epoch, sealed_at_ms) = (self.core.cx.env(), Epoch(epoch.0 + 1), self.core.cx.seal_time_ms());
-        let mut task = Truncation { env, log: id, start, epoch, sealed_at_ms, released, submitted: false };
+        let leader_epoch = self.log().shared.replica.epoch();
+        let mut task =
+            Truncation { env, log: id, start, epoch, leader_epoch, sealed_at_ms, released, submitted: false };
         self.log_mut().gate.set_truncating(true);
         self.spawn(Blocks::AppendsAndOperations, async move {
             let _guard = if let Some(lock) = &copy_lock { Some(lock.lock().await) } else { None };
@@ -209,6 +211,7 @@ struct Truncation<D> {
     log: LogId,
     start: Offset,
     epoch: Epoch,
+    leader_epoch: u64,
     sealed_at_ms: u64,
     released: Vec<ReleasedFile>,
     /// Whether the manifest edit was submitted.
@@ -256,8 +259,14 @@ impl<D: Disk> Truncation<D> {
     /// Makes the new end durable, in one frame with `more` and the releases.
     async fn commit(&mut self, end: Offset, more: Vec<Edit>) -> Result<(), ManifestError> {
         let edits = [Edit::Truncated { log: self.log.clone(), end, epoch: self.epoch }].into_iter().chain(more);
-        let durable =
-            self.env.edits.submit(edits.chain(self.released.iter().map(|file| file.expired_edit(&self.log))).collect());
+        let edits = edits.chain(self.released.iter().map(|file| file.expired_edit(&self.log))).map(Entry::Edit);
+        // `Truncated` drops the epochs from `end` on, but the latest one must keep fencing older leaders.
+        let latest = (self.leader_epoch > 0).then(|| Entry::LeaderEpoch {
+            log: self.log.clone(),
+            epoch: self.leader_epoch,
+            start: end,
+        });
+        let durable = self.env.edits.submit_entries(edits.chain(latest).collect());
         self.submitted = true;
         if sabotaged!(self.env.config, CutBeforeEdit) { Ok(()) } else { durable.await }
     }

@@ -207,8 +207,8 @@ pub struct Repaired {
 pub enum ReplicaChange {
     /// Starts a leader's epoch, unless it is stale.
     Lead(u64),
-    /// Starts the epoch of copied records, which may be lower than an epoch without records.
-    Copy(u64),
+    /// Starts the epoch of copied records if the log ends at this offset. It may be lower than an epoch without records.
+    Copy(u64, Offset),
     HighWatermark(Option<Offset>),
 }
 
@@ -333,6 +333,21 @@ impl Operation {
             Operation::Swap { answer, .. } => answer.give(Err(error)),
             Operation::Repair { answer, .. } => answer.give(Err(error)),
             Operation::Link { answer, .. } => answer.give(Err(error)),
+        }
+    }
+
+    /// Whose capacity it takes.
+    #[must_use]
+    pub fn class(&self) -> super::Class {
+        match self {
+            Operation::DeleteSegment { .. }
+            | Operation::GiveUp { .. }
+            | Operation::RestampSeal { .. }
+            | Operation::KeepCleaned { .. }
+            | Operation::Group { .. }
+            | Operation::Swap { .. }
+            | Operation::Target { .. } => super::Class::Maintenance,
+            _ => super::Class::Control,
         }
     }
 

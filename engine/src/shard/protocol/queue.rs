@@ -1,4 +1,4 @@
-//! The bounded, lock-free queue into a shard. A full queue rejects a command at once.
+//! The bounded queue into a shard. Each class of requests has its own capacity, so that none can starve another.
 
 use super::command::{AppendAnswer, Command};
 use crate::batch::ReadMemory;
@@ -7,11 +7,12 @@ use crate::error::VerbError;
 use crate::log::tail_cache::Home;
 use crate::pending::{Answer, Places, Unanswered};
 use crate::sync;
-use crate::sync::{ArrayQueue, AtomicBool};
+use crate::sync::{AtomicBool, Mutex};
 use event_listener::IntoNotification;
 use event_listener::{Event, EventListener};
-use std::sync::Arc;
+use std::collections::VecDeque;
 use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::{Arc, PoisonError};
 use std::task::Waker;
 use strandline_disk::Doorbell;
 
@@ -32,18 +33,36 @@ pub struct ShardCounters {
     pub descriptors_refused: AtomicU64,
 }
 
+/// Up to `outstanding_max` requests of each class can be outstanding.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Class {
+    Append,
+    Read,
+    /// Waits for an append to become durable.
+    Wait,
+    /// Operations of applications and operators.
+    Control,
+    /// Retention, compaction, erasure and scrubbing.
+    Maintenance,
+}
+
+#[derive(Default)]
+struct Capacity {
+    /// Operations and bytes, packed so that both are reserved atomically. A partial reservation could spuriously
+    /// reject another caller, which would then sleep despite free capacity.
+    outstanding: sync::AtomicU64,
+    released: Event,
+}
+
 /// A shard's bounded command queue.
 pub struct Queue {
-    commands: ArrayQueue<Command>,
+    commands: Mutex<VecDeque<Command>>,
     doorbell: Doorbell,
     closed: AtomicBool,
     gone: AtomicBool,
-    /// Outstanding operations and bytes, packed so that both are reserved atomically. A partial reservation could
-    /// spuriously reject another caller, which would then sleep despite free capacity.
-    outstanding: sync::AtomicU64,
+    capacities: [Capacity; 5],
     limit: usize,
     bytes_limit: usize,
-    room: Event,
     /// Pooled response channels for appends.
     pub(crate) receipts: Places<AppendAnswer>,
     /// The number of journal frames so far. Producers that share a frame are woken together.
@@ -76,6 +95,7 @@ fn operations_and_bytes(share: u64) -> (usize, usize) {
 /// A reservation of queue capacity, released on drop.
 pub struct Admitted {
     queue: Arc<Queue>,
+    class: Class,
     bytes: usize,
 }
 
@@ -96,9 +116,10 @@ impl Admitted {
 
 impl Drop for Admitted {
     fn drop(&mut self) {
-        self.queue.outstanding.fetch_sub(share(1, self.bytes), Ordering::Release);
+        let capacity = &self.queue.capacities[self.class as usize];
+        capacity.outstanding.fetch_sub(share(1, self.bytes), Ordering::Release);
         // `additional`, so that each release wakes a different waiter.
-        self.queue.room.notify(1.additional());
+        capacity.released.notify(1.additional());
     }
 }
 
@@ -129,15 +150,14 @@ impl Queue {
     #[must_use]
     pub fn new(config: &CheckedConfig, doorbell: Doorbell) -> Arc<Queue> {
         Arc::new(Queue {
-            // One extra slot, so that `Close` always fits.
-            commands: ArrayQueue::new(config.outstanding_max + 1),
+            commands: Mutex::default(),
             doorbell,
             closed: AtomicBool::new(false),
             gone: AtomicBool::new(false),
-            outstanding: sync::AtomicU64::new(0),
+            capacities: Default::default(),
             limit: config.outstanding_max,
             bytes_limit: config.outstanding_bytes_max,
-            room: Event::new(),
+
             receipts: Places::new(config.outstanding_max),
             frames: AtomicU64::new(0),
             payloads: Home {
@@ -149,21 +169,45 @@ impl Queue {
         })
     }
 
-    /// Reserves capacity for one operation with `bytes` of payload.
+    /// Reserves capacity for one append with `bytes` of payload.
     ///
     /// # Errors
     /// [`Refused`].
     pub fn admit(self: &Arc<Queue>, bytes: usize) -> Result<Admitted, Refused> {
+        self.reserve(Class::Append, bytes)
+    }
+
+    /// Reserves capacity for one request without a payload.
+    ///
+    /// # Errors
+    /// [`Refused`].
+    pub fn admit_as(self: &Arc<Queue>, class: Class) -> Result<Admitted, Refused> {
+        self.reserve(class, 0)
+    }
+
+    /// Waits for capacity for one request. `None` if the store is closed.
+    pub async fn admit_when_room(self: &Arc<Queue>, class: Class) -> Option<Admitted> {
+        loop {
+            let released = self.capacities[class as usize].released.listen(); // First, so that no release is missed.
+            match self.admit_as(class) {
+                Err(Refused::Overloaded(..)) => released.await,
+                admitted => return admitted.ok(),
+            }
+        }
+    }
+
+    fn reserve(self: &Arc<Queue>, class: Class, bytes: usize) -> Result<Admitted, Refused> {
         if self.closed.load(Ordering::Acquire) {
             return Err(Refused::Closed);
         }
-        let taken = self.outstanding.fetch_update(Ordering::AcqRel, Ordering::Acquire, |taken| {
-            let (operations, held) = operations_and_bytes(taken);
-            let fits = operations < self.limit && held.saturating_add(bytes) <= self.bytes_limit;
-            fits.then(|| share(operations + 1, held + bytes))
-        });
+        let taken =
+            self.capacities[class as usize].outstanding.fetch_update(Ordering::AcqRel, Ordering::Acquire, |taken| {
+                let (operations, held) = operations_and_bytes(taken);
+                let fits = operations < self.limit && held.saturating_add(bytes) <= self.bytes_limit;
+                fits.then(|| share(operations + 1, held + bytes))
+            });
         match taken {
-            Ok(_) => Ok(Admitted { queue: self.clone(), bytes }),
+            Ok(_) => Ok(Admitted { queue: self.clone(), class, bytes }),
             Err(taken) => {
                 let (operations, held) = operations_and_bytes(taken);
                 Err(Refused::Overloaded(operations, held))
@@ -175,8 +219,8 @@ impl Queue {
     ///
     /// # Errors
     /// [`VerbError::Closed`], [`VerbError::Overloaded`].
-    pub fn room(self: &Arc<Queue>) -> Result<Admitted, VerbError> {
-        self.admit(0).map_err(|refused| match refused {
+    pub fn room(self: &Arc<Queue>, class: Class) -> Result<Admitted, VerbError> {
+        self.admit_as(class).map_err(|refused| match refused {
             Refused::Closed => VerbError::Closed,
             Refused::Overloaded(outstanding, _) => VerbError::Overloaded { outstanding, limit: self.limit },
         })
@@ -185,10 +229,11 @@ impl Queue {
     /// Admits and queues a command, or responds with the reason why not.
     pub fn request<T>(
         self: &Arc<Queue>,
+        class: Class,
         command: impl FnOnce(Answer<Result<T, VerbError>>, Admitted) -> Command,
     ) -> crate::pending::Pending<Result<T, VerbError>> {
         let (answer, pending) = crate::pending::pair();
-        match self.room() {
+        match self.room(class) {
             Ok(admitted) => self.push(command(answer, admitted)),
             Err(refused) => answer.give(Err(refused)),
         }
@@ -197,31 +242,32 @@ impl Queue {
 
     /// Queues a command that was admitted and wakes the shard.
     pub fn push(&self, command: Command) {
-        // Admission bounds the command count, and `Close` has its own slot.
-        if self.commands.push(command).is_err() {
-            unreachable!("the queue holds every admitted command");
-        }
+        self.commands().push_back(command);
         self.doorbell.ring();
         if self.gone.load(Ordering::SeqCst) && !sync::is_broken() {
             // The shard's final drain may have preceded this push.
-            while self.commands.pop().is_some() {}
+            while self.pop().is_some() {}
         }
     }
 
     #[must_use]
     pub fn pop(&self) -> Option<Command> {
-        self.commands.pop()
+        self.commands().pop_front()
+    }
+
+    fn commands(&self) -> impl std::ops::DerefMut<Target = VecDeque<Command>> {
+        self.commands.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     #[must_use]
     pub fn is_empty(&self) -> bool {
-        self.commands.is_empty()
+        self.commands().is_empty()
     }
 
     /// Operations and payload bytes outstanding.
     #[must_use]
     pub fn outstanding(&self) -> (usize, usize) {
-        operations_and_bytes(self.outstanding.load(Ordering::Relaxed))
+        operations_and_bytes(self.capacities.iter().map(|capacity| capacity.outstanding.load(Ordering::Relaxed)).sum())
     }
 
     /// The limits on operations and payload bytes.
@@ -233,7 +279,7 @@ impl Queue {
     /// Listens for released capacity.
     #[must_use]
     pub fn listen_for_room(&self) -> EventListener {
-        self.room.listen()
+        self.capacities[Class::Append as usize].released.listen()
     }
 
     pub(crate) fn wake_lane(&self, log: super::LogNumber) -> usize {
@@ -246,7 +292,7 @@ impl Queue {
     /// Stops admitting commands.
     pub fn close(&self) {
         self.closed.store(true, Ordering::Release);
-        self.room.notify(usize::MAX);
+        self.capacities.iter().for_each(|capacity| _ = capacity.released.notify(usize::MAX));
     }
 
     #[must_use]
@@ -257,7 +303,7 @@ impl Queue {
     /// Marks the shard as exited and fails all queued commands with `ShardGone`.
     pub fn abandon(&self) {
         self.gone.store(true, Ordering::SeqCst);
-        while self.commands.pop().is_some() {}
+        while self.pop().is_some() {}
     }
 
     #[must_use]

@@ -42,7 +42,7 @@ impl Writer {
             }
             Level::Written | Level::Durable => Some(answer),
         };
-        let (after_ms, repairs) = (log.appends.last_store_time_ms(), matches!(place, Place::At(_)));
+        let (after_ms, repairs) = (log.appends.last_store_time_ms(), place.offset().is_some());
         log.appends.enqueue(Queued { batch, receipt, taken_ns: now.boot_ns, after_ms, repairs, answer, admitted });
         core.logs.schedule(number);
     }
@@ -67,15 +67,19 @@ impl Writer {
 
 fn rejection<D>(cx: &Context<D>, log: &Log<Admitted>, place: Place, records: u32) -> Option<AppendError> {
     let (id, end, gauge) = (|| log.id.clone(), log.appends.end(), &cx.siblings.removal.gauge);
-    let passes_fence = |until| matches!(place, Place::At(_)) && end.plus(u64::from(records)) <= until;
+    let passes_fence = |until| place.offset().is_some() && end.plus(u64::from(records)) <= until;
     Some(match (place, log.meta.fence()) {
         _ if log.meta.is_deleted() => AppendError::Deleted { log: id() },
         _ if end > OFFSET_MAX => AppendError::Exhausted { log: id(), what: "offsets" },
         _ if log.health.is_failed() => return log.failure_error(),
         _ if log.gate.has_truncation() => AppendError::Truncating { log: id() },
         (_, Some(until)) if !passes_fence(until) => AppendError::Fenced { log: id(), until },
-        (Place::At(expected), _) if expected != end => AppendError::OutOfSync { log: id(), expected, end },
-        (Place::Behind(refusals), _) if refusals != log.shared.refusals() => AppendError::Overtaking { log: id() },
+        (Place::At(expected) | Place::AtBehind(expected, _), _) if expected != end => {
+            AppendError::OutOfSync { log: id(), expected, end }
+        }
+        (Place::Behind(refusals) | Place::AtBehind(_, refusals), _) if refusals != log.shared.refusals() => {
+            AppendError::Overtaking { log: id() }
+        }
         _ if gauge.stage() == Stage::Hard => {
             let Pressure { free, marks, .. } = gauge.read();
             AppendError::DiskAlmostFull { log: id(), free, mark: marks.hard }

@@ -34,7 +34,12 @@ pub const KNOBS: &[Knob] = &[
     knob!("batch_records_max", Count, config.batch_records_max, "maximum records per batch"),
     knob!("commit_bytes_max", Bytes, config.commit_bytes_max, "maximum size of one write"),
     knob!("commit_depth", Count, config.commit_depth, "maximum in-flight commits per log"),
-    knob!("outstanding_max", Count, config.outstanding_max, "maximum pending appends and reads"),
+    knob!(
+        "outstanding_max",
+        Count,
+        config.outstanding_max,
+        "maximum pending appends; also that of reads, and of operations"
+    ),
     knob!("outstanding_bytes_max", Bytes, config.outstanding_bytes_max, "maximum pending payload bytes"),
     knob!("read_bytes_max", Bytes, config.read_bytes_max, "maximum bytes per read"),
     knob!("arena_bytes", Bytes, config.arena_bytes, "registered I/O memory per shard"),
