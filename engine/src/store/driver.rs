@@ -31,6 +31,16 @@ impl Drop for CloseOnDrop {
 #[derive(Default)]
 pub(super) struct Exit(pub Arc<OnceLock<()>>);
 
+impl Exit {
+    /// Records that the shard runs on this thread.
+    fn claim_thread(&self) {
+        DRIVEN.with_borrow_mut(|driven| {
+            driven.retain(|exit| exit.get().is_none());
+            driven.push(self.0.clone());
+        });
+    }
+}
+
 impl Drop for Exit {
     fn drop(&mut self) {
         let _ = self.0.set(());
@@ -67,10 +77,7 @@ impl ShardStarter {
     #[must_use]
     pub fn start(self) -> Option<ShardDriver> {
         let mut running = (self.open)()?;
-        DRIVEN.with_borrow_mut(|driven| {
-            driven.retain(|exit| exit.get().is_none());
-            driven.push(self.exit.0.clone());
-        });
+        self.exit.claim_thread();
         let woken = Woken::new(false, running.disk.doorbell());
         running.shard.share_thread(woken.clone());
         running.shard.gather_for(Duration::ZERO); // Producers on this thread cannot run meanwhile.
@@ -80,6 +87,7 @@ impl ShardStarter {
     /// Runs the shard on a thread of its own.
     pub(super) fn run_alone(self) {
         let Some(running) = (self.open)() else { return };
+        self.exit.claim_thread();
         let woken = Woken::new(false, running.disk.doorbell());
         ShardDriver { running: Some((running, self.exit)), woken }.run();
     }

@@ -1,5 +1,6 @@
 //! The open store and its shutdown.
 
+use crate::calls::Calls;
 use crate::{Error, Log, Result};
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
@@ -22,7 +23,23 @@ pub(crate) struct Services {
 /// An open store with its maintenance running. Clones share it. It closes with [`Strandline::close`], or when the last
 /// clone and the last of its logs are dropped.
 #[derive(Clone, Debug)]
-pub struct Strandline(Arc<Mutex<Option<Services>>>);
+pub struct Strandline(Arc<State>);
+
+#[derive(Debug)]
+struct State {
+    services: Mutex<Option<Services>>,
+    calls: Calls,
+}
+
+impl Drop for State {
+    fn drop(&mut self) {
+        let services = self.services.get_mut().unwrap_or_else(PoisonError::into_inner);
+        // Stopping them waits for the shards.
+        if let Some(services) = services.take_if(|services| services.store.is_on_shard_thread()) {
+            std::thread::spawn(|| drop(services));
+        }
+    }
+}
 
 fn topic_of(name: &str) -> Result<Topic> {
     Topic::new(name).map_err(|error| Error::Invalid(error.to_string()))
@@ -30,7 +47,7 @@ fn topic_of(name: &str) -> Result<Topic> {
 
 impl Strandline {
     pub(crate) fn new(services: Services) -> Strandline {
-        Strandline(Arc::new(Mutex::new(Some(services))))
+        Strandline(Arc::new(State { services: Mutex::new(Some(services)), calls: Calls::default() }))
     }
 
     /// Opens one partition of a topic, creating it durably if it is missing.
@@ -42,7 +59,9 @@ impl Strandline {
     pub async fn log_async(&self, topic: &str, partition: u32) -> Result<Log> {
         let range = RangeNumber::new(partition)
             .ok_or_else(|| Error::Invalid(format!("partition number {partition} is too large")))?;
-        Ok(Log { inner: self.store()?.log_async(&topic_of(topic)?, range).await?, _store: Some(self.clone()) })
+        let (store, topic) = (self.store()?, topic_of(topic)?);
+        let inner = self.0.calls.run(async move { Ok(store.log_async(&topic, range).await?) }).await?;
+        Ok(Log { inner, _store: Some(self.clone()) })
     }
 
     /// Durably gives an existing topic its own retention or compaction, as the policy `topic:NAME`.
@@ -53,19 +72,29 @@ impl Strandline {
     /// The non-blocking form of [`Strandline::set_policy`].
     pub async fn set_policy_async(&self, topic: &str, policy: &Policy) -> Result<()> {
         let (store, name, topic) = (self.store()?, format!("topic:{topic}"), topic_of(topic)?);
-        if !store.topics_async().await?.contains_key(&topic) {
-            return Err(strandline::PolicyError::NoSuchTopic { topic }.into());
-        }
-        if let Some((other, _)) =
-            store.policies().stored().bindings.iter().find(|(other, bound)| **other != topic && bound.as_str() == name)
-        {
-            return Err(Error::Invalid(format!(
-                "policy {name} also applies to topic {other}: unbind that topic first"
-            )));
-        }
-        store.policies().change(PolicyChange::Define { name: name.clone(), fields: policy.into() }, ACTOR).await?;
-        store.policies().change(PolicyChange::Bind { topic, name }, ACTOR).await?;
-        Ok(())
+        let fields = policy.into();
+        self.0
+            .calls
+            .run(async move {
+                if !store.topics_async().await?.contains_key(&topic) {
+                    return Err(strandline::PolicyError::NoSuchTopic { topic }.into());
+                }
+                if let Some((other, _)) = store
+                    .policies()
+                    .stored()
+                    .bindings
+                    .iter()
+                    .find(|(other, bound)| **other != topic && bound.as_str() == name)
+                {
+                    return Err(Error::Invalid(format!(
+                        "policy {name} also applies to topic {other}: unbind that topic first"
+                    )));
+                }
+                store.policies().change(PolicyChange::Define { name: name.clone(), fields }, ACTOR).await?;
+                store.policies().change(PolicyChange::Bind { topic, name }, ACTOR).await?;
+                Ok(())
+            })
+            .await
     }
 
     /// Durably deletes all partitions of a topic and its own policy, if they exist.
@@ -75,13 +104,22 @@ impl Strandline {
 
     /// The non-blocking form of [`Strandline::delete_topic`].
     pub async fn delete_topic_async(&self, topic: &str) -> Result<()> {
-        let (store, name) = (self.store()?, format!("topic:{topic}"));
-        store.delete_topic_async(&topic_of(topic)?).await?;
-        let policies = store.policies().stored();
-        if policies.definitions.get_key_value(name.as_str()).is_some_and(|(own, _)| policies.bound_to(own).is_empty()) {
-            store.policies().change(PolicyChange::Delete { name, forced: false }, ACTOR).await?;
-        }
-        Ok(())
+        let (store, name, topic) = (self.store()?, format!("topic:{topic}"), topic_of(topic)?);
+        self.0
+            .calls
+            .run(async move {
+                store.delete_topic_async(&topic).await?;
+                let policies = store.policies().stored();
+                if policies
+                    .definitions
+                    .get_key_value(name.as_str())
+                    .is_some_and(|(own, _)| policies.bound_to(own).is_empty())
+                {
+                    store.policies().change(PolicyChange::Delete { name, forced: false }, ACTOR).await?;
+                }
+                Ok(())
+            })
+            .await
     }
 
     /// Calls the engine or the sweeper directly. Closing waits for the call, so do not close inside it.
@@ -103,12 +141,22 @@ impl Strandline {
         unblock(move || handle.with(call)).await
     }
 
-    /// Stops the admin server and maintenance, waits for running calls, and closes the store for all clones.
+    /// Stops the admin server and maintenance, and closes the store for all clones. It waits for [`Strandline::with`];
+    /// other unfinished calls get [`Error::Closed`]. In an `on_ready` callback, the store closes in the background.
     pub fn close(self) -> Result<()> {
         let services = self.services().take().ok_or(Error::Closed)?;
+        if services.store.is_on_shard_thread() {
+            std::thread::spawn(move || self.stop(services));
+            return Ok(());
+        }
+        self.stop(services)
+    }
+
+    fn stop(&self, services: Services) -> Result<()> {
         let mut store = services.store.clone();
         drop(services);
         loop {
+            self.0.calls.cancel();
             match Arc::try_unwrap(store) {
                 Ok(store) => return Ok(store.close()?),
                 Err(shared) => store = shared,
@@ -127,6 +175,6 @@ impl Strandline {
     }
 
     fn services(&self) -> std::sync::MutexGuard<'_, Option<Services>> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+        self.0.services.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }

@@ -22,6 +22,7 @@
 #![forbid(unsafe_code)]
 
 mod builder;
+mod calls;
 mod error;
 mod handle;
 mod log;

@@ -1,9 +1,13 @@
 //! Shards that the application drives.
 
 use rustix::event::{PollFd, PollFlags, Timespec, poll};
+use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::mpsc;
+use std::time::Duration;
 use strandline::{AppendError, Config, Log, OpenError, ShardDriver, Store, VerbError};
 use strandline_tests::real::{append, log_of, one, open, place, small, topic, values};
+
+const PATIENCE: Duration = Duration::from_secs(30);
 
 fn poll_until_closed(mut driver: ShardDriver) {
     let Ok(readiness) = driver.readiness() else { return driver.run() };
@@ -26,6 +30,54 @@ fn polled_shards_serve_other_threads_and_end_with_the_store() {
         store.close().expect("closes");
     });
     assert_eq!(values(&log_of(&open(config), "t")).len(), 50);
+}
+
+/// Some kernels do not wake a thread that polls the ring's own descriptor; `.ci/vm` runs this on one.
+#[test]
+fn a_request_from_another_thread_makes_an_idle_shard_readable() {
+    let place = place();
+    let missed = AtomicUsize::new(0);
+    let drive = |mut driver: ShardDriver| {
+        let Ok(readiness) = driver.readiness() else { return driver.run() };
+        while let Some(timeout) = driver.poll() {
+            let limit = Timespec::try_from(timeout.min(PATIENCE)).expect("a short time");
+            let ready = poll(&mut [PollFd::new(&readiness, PollFlags::IN)], Some(&limit));
+            missed.fetch_add(usize::from(ready == Ok(0) && timeout >= PATIENCE), Ordering::Relaxed);
+        }
+    };
+    let mut config = small(&place.path().join("store"));
+    // No timer may end the wait.
+    (config.segment_max_age, config.idle_clean_after) = (None, Duration::from_secs(3600));
+    std::thread::scope(|scope| {
+        let store =
+            Store::open_driven(config.into(), |shard| _ = scope.spawn(|| shard.start().map(drive))).expect("opens");
+        for name in ["a", "b", "c"] {
+            std::thread::sleep(Duration::from_millis(200));
+            log_of(&store, name);
+        }
+        store.close().expect("closes");
+    });
+    assert_eq!(missed.into_inner(), 0);
+}
+
+#[test]
+fn a_store_dropped_or_closed_in_a_callback_closes_in_the_background() {
+    for closes in [false, true] {
+        let place = place();
+        let config = Config { linger: Duration::from_millis(200), ..small(place.path()) };
+        let (store, (done, finished)) = (open(config.clone()), mpsc::channel());
+        let log = log_of(&store, "t");
+        log.append(one(&log, b"kept")).expect("admitted").on_ready(move |_| {
+            if closes {
+                store.close().expect("closes")
+            } else {
+                drop(store)
+            }
+            done.send(()).expect("sent");
+        });
+        finished.recv_timeout(PATIENCE).expect("the callback returns");
+        assert_eq!(values(&log_of(&open(config), "t")), [b"kept"]);
+    }
 }
 
 #[test]
@@ -71,8 +123,5 @@ fn a_store_dropped_on_its_driving_thread_closes() {
     append(&log_of(&store, "t"), b"kept");
     give.give(Ok(store));
     thread.join().expect("no panic");
-    assert_eq!(
-        values(&log_of(&open(Config { lock_wait: std::time::Duration::from_secs(30), ..config }), "t")),
-        [b"kept"]
-    );
+    assert_eq!(values(&log_of(&open(Config { lock_wait: PATIENCE, ..config }), "t")), [b"kept"]);
 }

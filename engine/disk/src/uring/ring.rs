@@ -9,7 +9,8 @@ use crate::host::{DiskCounters, DiskOptions, SetupError};
 use crate::host_clock::boot_ns;
 use io_uring::types::{SubmitArgs, Timespec};
 use io_uring::{IoUring, opcode, squeue};
-use rustix::fd::{AsRawFd, BorrowedFd};
+use rustix::event::{EventfdFlags, eventfd};
+use rustix::fd::{AsRawFd, BorrowedFd, OwnedFd};
 use rustix::io::Errno;
 use std::sync::Arc;
 use std::time::Duration;
@@ -35,6 +36,7 @@ pub(super) struct Ring {
     files: u32,
     truncates: bool,
     counters: Arc<DiskCounters>,
+    readiness: Option<OwnedFd>,
     /// Completions taken and not yet handled.
     pub landed: Vec<Landed>,
 }
@@ -73,7 +75,7 @@ impl Ring {
                 .push("The kernel lacks io_uring FTRUNCATE (6.9): files are resized by a blocking call.".into());
         }
         let counters = Arc::new(DiskCounters::default());
-        let mut ring = Ring { io, arena, files, truncates, counters, landed: Vec::new() };
+        let mut ring = Ring { io, arena, files, truncates, counters, readiness: None, landed: Vec::new() };
         // One empty call, so that a policy against io_uring_enter is met now and not at the first write.
         if let Err(errno @ (Errno::PERM | Errno::ACCESS | Errno::NOSYS)) = ring.enter(false, None) {
             return Err(refused("io_uring_enter", errno));
@@ -81,9 +83,25 @@ impl Ring {
         Ok((ring, pool, report))
     }
 
-    pub(super) fn duplicate(&self) -> std::io::Result<std::os::fd::OwnedFd> {
-        // SAFETY: `self.io` keeps the descriptor open during the borrow.
-        unsafe { BorrowedFd::borrow_raw(self.io.as_raw_fd()) }.try_clone_to_owned()
+    /// An eventfd that is readable while the ring needs a cycle. Some kernels do not wake a thread that polls the
+    /// descriptor of a `DEFER_TASKRUN` ring itself.
+    pub(super) fn readiness(&mut self) -> std::io::Result<OwnedFd> {
+        if let Some(event) = &self.readiness {
+            return event.try_clone();
+        }
+        // It starts readable, since work may be pending already.
+        let event = eventfd(1, EventfdFlags::CLOEXEC | EventfdFlags::NONBLOCK)?;
+        self.io.submitter().register_eventfd(event.as_raw_fd())?;
+        self.readiness.insert(event).try_clone()
+    }
+
+    /// Clears the readiness, unless work is left. The kernel signals deferred work only when there was none before.
+    pub(super) fn reset_readiness(&mut self) {
+        let Some(event) = &self.readiness else { return };
+        let _ = rustix::io::read(event, &mut [0; 8]);
+        if self.io.submission().taskrun() || !self.io.completion().is_empty() {
+            let _ = rustix::io::write(event, &1u64.to_ne_bytes());
+        }
     }
 
     pub(super) fn arena(&self) -> &Arena {

@@ -30,6 +30,7 @@ const OPCODES_NEEDED: [(u8, &str); 14] = [
 /// Register opcodes that are used after the ring is enabled (linux/io_uring.h; the crate keeps its numbers to itself).
 const UNREGISTER_BUFFERS: u8 = 1;
 const UNREGISTER_FILES: u8 = 3;
+const REGISTER_EVENTFD: u8 = 4;
 const REGISTER_FILES_UPDATE: u8 = 6;
 
 /// What is asked for, the best first: from Linux 6.1, from 5.19, and always.
@@ -123,7 +124,9 @@ pub(super) fn limit_workers(io: &IoUring, workers: u32, report: &mut capabilitie
 /// Allows the opcodes that are used and nothing else, for the case that somebody else gets hold of the ring.
 pub(super) fn restrict(io: &IoUring, supported: &[u8], report: &mut capabilities::Ring) {
     let mut allowed: Vec<Restriction> = supported.iter().map(|&code| Restriction::sqe_op(code)).collect();
-    allowed.extend([UNREGISTER_BUFFERS, UNREGISTER_FILES, REGISTER_FILES_UPDATE].map(Restriction::register_op));
+    allowed.extend(
+        [UNREGISTER_BUFFERS, UNREGISTER_FILES, REGISTER_EVENTFD, REGISTER_FILES_UPDATE].map(Restriction::register_op),
+    );
     allowed.push(Restriction::sqe_flags_allowed(squeue::Flags::FIXED_FILE.bits()));
     match io.submitter().register_restrictions(&mut allowed) {
         Ok(()) => report.restricted = true,

@@ -1,0 +1,71 @@
+//! Asynchronous calls that a close can cancel. A suspended future would otherwise hold the store open until its owner
+//! polls it again, which may be never.
+
+use crate::{Error, Result};
+use std::collections::HashMap;
+use std::pin::Pin;
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::task::{Poll, Waker};
+
+type Cancel = Box<dyn FnOnce() + Send>;
+
+/// The running calls.
+#[derive(Default)]
+pub(crate) struct Calls {
+    next: AtomicU64,
+    running: Mutex<HashMap<u64, Cancel>>,
+}
+
+struct Call<F> {
+    /// `None` once cancelled.
+    future: Option<Pin<Box<F>>>,
+    waker: Waker,
+}
+
+struct Registration<'a>(&'a Calls, u64);
+
+impl Drop for Registration<'_> {
+    fn drop(&mut self) {
+        let _cancel = lock(&self.0.running).remove(&self.1);
+    }
+}
+
+fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
+    mutex.lock().unwrap_or_else(PoisonError::into_inner)
+}
+
+impl Calls {
+    /// Runs `future`, or fails with [`Error::Closed`] if it is cancelled first.
+    pub async fn run<T>(&self, future: impl Future<Output = Result<T>> + Send + 'static) -> Result<T> {
+        let call = Arc::new(Mutex::new(Call { future: Some(Box::pin(future)), waker: Waker::noop().clone() }));
+        let (registration, cancelled) = (Registration(self, self.next.fetch_add(1, Ordering::Relaxed)), call.clone());
+        let cancel = move || {
+            let waker = {
+                let mut call = lock(&cancelled);
+                call.future = None;
+                call.waker.clone()
+            };
+            waker.wake();
+        };
+        lock(&self.running).insert(registration.1, Box::new(cancel));
+        std::future::poll_fn(|context| {
+            let mut call = lock(&call);
+            call.waker.clone_from(context.waker());
+            call.future.as_mut().map_or(Poll::Ready(Err(Error::Closed)), |future| future.as_mut().poll(context))
+        })
+        .await
+    }
+
+    /// Drops the future of every running call.
+    pub fn cancel(&self) {
+        let running = std::mem::take(&mut *lock(&self.running));
+        running.into_values().for_each(|cancel| cancel());
+    }
+}
+
+impl std::fmt::Debug for Calls {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        write!(f, "Calls({} running)", lock(&self.running).len())
+    }
+}
