@@ -4,13 +4,14 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
 
 /// The floors of the engine, lowest first.
-const ENGINE: [&[&str]; 8] = [
+const ENGINE: [&[&str]; 9] = [
     &["id", "layout", "pending", "policy", "sync"],
     &["format"],
     &["batch", "config", "error", "host"],
     &["scheduler", "segment"],
     &["audit", "log", "manifest"],
-    &["journal", "removal"],
+    &["journal"],
+    &["removal"],
     &["shard"],
     &["store", "view"],
 ];

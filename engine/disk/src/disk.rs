@@ -353,6 +353,20 @@ pub trait Disk: Clone + 'static {
         Ok(())
     }
 
+    /// How many bytes of blocks a file has, if that is known. Fewer than its length means that it has holes. Does no I/O.
+    fn allocated_bytes(&self, _file: &File) -> Option<u64> {
+        None
+    }
+
+    /// Gives a file its own copy of the blocks that it shares with a clone, so that overwriting them needs no free
+    /// space. Blocks while it copies. Does nothing on file systems without this operation.
+    ///
+    /// # Errors
+    /// The blocks cannot be copied. The file's contents are unchanged.
+    fn unshare(&self, _file: &File) -> Result<(), DiskError> {
+        Ok(())
+    }
+
     /// The root directory.
     fn root(&self) -> Directory;
 

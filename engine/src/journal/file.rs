@@ -99,6 +99,15 @@ pub async fn remove<D: Disk>(disk: &D, name: &Name) {
     }
 }
 
+/// Removes a file durably, so that a power failure cannot bring deleted records back.
+pub async fn erase<D: Disk>(disk: &D, name: &Name) -> Result<(), DiskError> {
+    let directory = directory(disk).await?;
+    match extents::unlink(disk, &directory, name).await {
+        Err(error) if !error.is_absent() => Err(error),
+        _ => transfer::sync_directory(disk, &directory).await,
+    }
+}
+
 /// Both copies of a header.
 pub async fn header_buffer<D: Disk>(disk: &D, header: &JournalHeader) -> Buffer {
     transfer::buffer_of(disk, [header.encode(); 2].as_flattened()).await

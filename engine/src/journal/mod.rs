@@ -6,4 +6,6 @@
 pub mod file;
 pub mod patch;
 pub mod replay;
+pub mod rescue;
+pub mod retained;
 pub mod scan;

@@ -23,6 +23,8 @@ pub struct Replayed {
     pub failed: BTreeMap<Uid, DiskError>,
     /// Journals that the shards can reuse.
     pub reusable: Vec<Name>,
+    /// Journals that were not fully replayed.
+    pub kept: Vec<Name>,
     pub damage: Vec<String>,
     pub warnings: Vec<String>,
 }
@@ -81,6 +83,7 @@ pub async fn replay<D: Disk>(
             };
         if is_needed {
             outcome.warnings.push(format!("journal/{name} was not fully replayed and is kept for the next open"));
+            outcome.kept.push(name);
         } else if kind == Kind::Ring && config.wants_journal() && outcome.reusable.len() < config.shards {
             outcome.reusable.push(name);
         } else {

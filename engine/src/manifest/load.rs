@@ -87,6 +87,12 @@ pub async fn load<D: Disk>(disk: &D, directory: &Directory, store: StoreId) -> R
         whole_copy(disk, directory, a, found_a, region_bytes, &mut damage).await?,
         whole_copy(disk, directory, b, found_b, region_bytes, &mut damage).await?,
     ];
+    // After `cp -a` on XFS, edits would fail once the disk is full. The last free space is left to the edits.
+    for file in files.iter().filter(|file| disk.space().is_ok_and(|space| space.free / 2 > file.length())) {
+        if let Err(error) = disk.unshare(file) {
+            tracing::warn!(%error, "the manifest may share blocks with a copy; it then needs free space for edits");
+        }
+    }
     let copies = Copies::new(files, region_bytes);
     copies.secure(disk, sequence).await?;
     copies.clear_abandoned(disk, store, sequence.saturating_add(1)).await?;

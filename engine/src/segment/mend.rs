@@ -75,7 +75,15 @@ pub async fn set_aside_torn<D: Disk>(
     life: Option<Life>,
 ) -> Result<Option<Name>, DiskError> {
     match found.torn.as_ref().filter(|torn| torn.batches > 0).zip(life) {
-        Some((torn, life)) => set_aside(disk, directory, file, found.end..torn.end, life).await.map(Some),
+        Some((torn, life)) => match set_aside(disk, directory, file, found.end..torn.end, life).await {
+            // They were never acknowledged, and are not worth failing the log.
+            Err(error) if error.is_without_room() => {
+                tracing::warn!(%error, "no space to save the batches of a torn tail; dropping them");
+                let _ = super::extents::unlink(disk, directory, &layout::torn_file_name(life)).await;
+                Ok(None)
+            }
+            saved => saved.map(Some),
+        },
         None => Ok(None),
     }
 }

@@ -43,14 +43,16 @@ impl Unopened {
     /// What the disk answered.
     pub async fn open<D: Disk>(&self, disk: &D) -> Result<PreparedFile, DiskError> {
         let file = closed::open_data(disk, &self.id, self.generation).await?;
+        // An interrupted seal or a sparse copy leaves holes. Such a file is allocated again before it takes a batch.
+        let has_holes = disk.allocated_bytes(&file).is_none_or(|bytes| bytes < file.length());
         Ok(PreparedFile {
             id: self.id.clone(),
             uid: self.uid,
             generation: self.generation,
             size: self.size,
             look_ahead: self.look_ahead,
-            anchored: self.written,
-            allocated: file.length().min(self.size),
+            anchored: self.written && !has_holes,
+            allocated: if has_holes { 0 } else { file.length().min(self.size) },
             file,
         })
     }

@@ -129,3 +129,32 @@ fn a_failed_rewrite_or_unlink_is_retried() {
         assert_kept(&mut sim);
     }
 }
+
+/// A killed store whose log 1 has lost its segment, so that the journal is kept. Also returns the segment's uid.
+fn with_a_missing_segment(options: Options) -> (Sim, strandline::id::Uid) {
+    let mut sim = Sim::new(options, 3);
+    sim.commit(&[0, 1, 2], 1);
+    append_secrets(&mut sim, 5);
+    sim.pass(0);
+    let world = sim.killed();
+    let segment = uid(&world, "t1-r0-s0/data.0");
+    let mut sim = sim.reopen(without(world, "t1-r0-s0/data.0"));
+    assert!(sim.damage().contains("cannot be recovered"));
+    (sim, segment)
+}
+
+#[test]
+fn a_journal_kept_for_a_missing_segment_holds_only_that_segments_batches() {
+    let (mut sim, needed) = with_a_missing_segment(erasing(roomy(config())));
+    let batches = journalled(&sim.world, needed);
+    assert!(!batches.is_empty());
+    inject(&sim.world, Verb::Write, "journal/new.", What::Errno(Errno::NOSPC), Times::Once);
+    sim.delete(0);
+    (0..8).for_each(|_| sim.pass(SECONDS / 8));
+    assert_eq!((holders(&sim.world), holders(&sim.power_cut())), (vec![], vec![]));
+    assert_eq!(journalled(&sim.power_cut(), needed), batches);
+
+    [1, 2].into_iter().for_each(|log| sim.delete(log));
+    (0..8).for_each(|_| sim.pass(SECONDS / 8));
+    assert_eq!(paths(&sim.power_cut(), "journal/"), [ring(&sim.world)]);
+}

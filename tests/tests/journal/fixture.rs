@@ -353,7 +353,7 @@ pub fn header(world: &SimWorld) -> JournalHeader {
 /// The position and entries of each frame that replay would read.
 pub fn frames(world: &SimWorld) -> Vec<(u64, Vec<Entry>)> {
     let mut frames = Vec::new();
-    for bytes in paths(world, RING).iter().filter_map(|path| world.read_file(path)) {
+    for bytes in paths(world, "journal/r").iter().filter_map(|path| world.read_file(path)) {
         let header = JournalHeader::decode(&bytes).expect("a valid header");
         let mut lsn = header.tail;
         while let Some(frame) = Frame::decode(&bytes[header.position(lsn).0 as usize..], header.salt, lsn) {

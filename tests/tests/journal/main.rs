@@ -6,6 +6,7 @@ mod erasure;
 mod errors;
 mod fixture;
 mod flushes;
+mod full_disk;
 mod limits;
 mod manifest;
 mod reads;

@@ -259,3 +259,66 @@ fn cp_10_a_store_that_only_compacts_takes_many_times_what_its_disk_holds() {
     }
     drop(sweeper);
 }
+
+/// Copies a stopped store. On XFS the copy shares its blocks, so that overwriting either needs free space.
+fn clone_store(root: &Path) {
+    let copied = std::process::Command::new("cp")
+        .arg("-a")
+        .arg("--reflink=always")
+        .arg(root)
+        .arg(root.with_file_name("copy"))
+        .status();
+    assert!(copied.expect("cp runs").success());
+}
+
+#[test]
+fn a_store_with_shared_extents_opens_reads_and_deletes_on_a_full_disk() {
+    for is_opened_before in [true, false] {
+        let Some(image) = image(XFS) else { return };
+        let (root, options) = (image.root(), Config { manifest_bytes: 8 << 20, ..config(&image.root()) });
+        let store = real::open(options.clone());
+        let end = filled(&store, "log", 4).latest();
+        assert!(within(10, || root.join("strandline.reserve").exists()));
+        store.close().expect("a clean close");
+        clone_store(&root);
+        if is_opened_before {
+            let store = real::open(options.clone());
+            Ballast::fill(&root, 0);
+            log_of(&store, "log").trim(Offset(1)).wait().expect("a trim");
+        }
+        Ballast::fill(&root, 0);
+        let store = real::open(options);
+        let log = log_of(&store, "log");
+        assert_eq!(read_from(&log, Offset(1)).expect("readable").len() as u64, end.0 - 1);
+        log.trim(Offset(70)).wait().expect("a trim");
+        store.delete_topic(&topic("log")).expect("a deletion");
+        assert!(within(30, || directories(&root, "log-") == 0));
+    }
+}
+
+/// A seal writes its footer at the end of the file, which leaves a hole if it is interrupted.
+#[test]
+fn a_sparse_active_segment_is_allocated_before_appends_are_acknowledged() {
+    let Some(image) = image(XFS) else { return };
+    let (root, size) = (image.root(), 16 << 20);
+    let options = Config { segment_bytes: size, ..config(&root) };
+    let store = real::open(options.clone());
+    ["log", "other"].into_iter().for_each(|name| _ = append(&log_of(&store, name), b"first"));
+    store.close().expect("a clean close");
+    File::options()
+        .write(true)
+        .open(root.join("log-r0-s0/data.0"))
+        .and_then(|file| file.set_len(size))
+        .expect("a hole");
+
+    let store = real::open(options.clone());
+    let (log, other) = (log_of(&store, "log"), log_of(&store, "other"));
+    [&log, &other].into_iter().for_each(|log| _ = append(log, b"second"));
+    Ballast::fill(&root, 0);
+    let acknowledged = (0..50).filter(|_| attempt(&log).is_ok()).count();
+    drop(store);
+    let store = real::open(options);
+    let log = log_of(&store, "log");
+    assert_eq!(read_from(&log, Offset(0)).expect("readable").len(), 2 + acknowledged);
+    log.trim(Offset(1)).wait().expect("a trim");
+}

@@ -14,6 +14,7 @@ use crate::handle::{Directory, File, Handles};
 use crate::name::Name;
 use crate::slot::InFlight;
 use rustix::fd::BorrowedFd;
+use rustix::fs::{FallocateFlags, fallocate};
 use rustix::io::Errno;
 use std::hash::{BuildHasher, Hasher, RandomState};
 use std::rc::Rc;
@@ -91,6 +92,18 @@ impl<T: OnHost> Disk for T {
 
     fn pregrow_directory(&self, directory: &Directory, prefix: &Name) -> Result<(), DiskError> {
         change_allocation(self, (directory.number(), directory.path()), |directory| pregrow(directory, prefix, 0))
+    }
+
+    fn allocated_bytes(&self, file: &File) -> Option<u64> {
+        self.with_descriptor(file.number(), |file| rustix::fs::fstat(file)).ok().map(|stat| stat.st_blocks as u64 * 512)
+    }
+
+    fn unshare(&self, file: &File) -> Result<(), DiskError> {
+        let flags = FallocateFlags::UNSHARE_RANGE | FallocateFlags::KEEP_SIZE;
+        match self.with_descriptor(file.number(), |descriptor| fallocate(descriptor, flags, 0, file.length().max(1))) {
+            Ok(()) | Err(Errno::OPNOTSUPP) => Ok(()),
+            Err(errno) => Err(DiskError::new(Verb::Allocate, file.path().clone(), errno)),
+        }
     }
 
     fn root(&self) -> Directory {

@@ -206,6 +206,12 @@ impl Disk for SimDisk {
         Ok(Stat { kind: link.kind, ctime_ms, bytes: file.map_or(0, |file| file.length()) })
     }
 
+    fn allocated_bytes(&self, file: &File) -> Option<u64> {
+        let world = self.is_alive().then(|| self.0.world.0.borrow())?;
+        let inode = inode_of(&world, self.0.disk, file.number(), file.path());
+        world.files.get(&inode).map(|file| (file.allocated_blocks() * crate::BLOCK) as u64)
+    }
+
     fn handles(&self) -> Handles {
         self.0.handles.clone()
     }

@@ -2,4 +2,4 @@
 
 pub mod gauge;
 pub mod pressure;
-pub(super) mod reserve;
+pub(crate) mod reserve;

@@ -78,15 +78,17 @@ impl Reserve {
     /// # Errors
     /// What the disk answered.
     pub(crate) async fn spend<D: Disk>(&mut self, disk: &D) -> Result<bool, DiskError> {
-        if !std::mem::take(&mut self.there) {
-            return Ok(false);
-        }
-        let Some(file) = open(disk).await? else { return Ok(false) };
-        transfer::truncate(disk, &file, 0).await?;
-        // Freed blocks can be used only when the journal has committed that they are free.
-        transfer::sync(disk, &file).await?;
-        Ok(true)
+        if std::mem::take(&mut self.there) { release(disk).await } else { Ok(false) }
     }
+}
+
+/// Frees the reserve's blocks. Returns whether it had any.
+pub(crate) async fn release<D: Disk>(disk: &D) -> Result<bool, DiskError> {
+    let Some(file) = open(disk).await?.filter(|file| file.length() > 0) else { return Ok(false) };
+    transfer::truncate(disk, &file, 0).await?;
+    // Freed blocks can be used only when the journal has committed that they are free.
+    transfer::sync(disk, &file).await?;
+    Ok(true)
 }
 
 async fn open<D: Disk>(disk: &D) -> Result<Option<File>, DiskError> {

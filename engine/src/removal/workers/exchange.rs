@@ -26,6 +26,7 @@ pub struct Exchange {
     pub going: Arc<Going>,
     /// Files for new segments.
     pub spares: Spares,
+    pub(crate) retained: crate::journal::retained::Retained,
     /// Paces background I/O.
     pub scheduler: Arc<Scheduler>,
     /// How much room there is.

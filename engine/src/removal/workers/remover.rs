@@ -130,7 +130,7 @@ impl<D: Disk> Remover<D> {
         loop {
             self.wait().await;
             *self.exchange.wake_ns() = None;
-            self.erase_repaired().await;
+            self.erase_leftovers().await;
             self.watch_the_room().await;
             self.take_in().await?;
             if self.exchange.inbox.is_closed() {
@@ -143,14 +143,21 @@ impl<D: Disk> Remover<D> {
         }
     }
 
-    /// With `erase_within`, deletes the originals that repairs have kept, after one to two steps.
-    async fn erase_repaired(&mut self) {
+    /// With `erase_within`, deletes the originals that repairs have kept, after one to two steps, and reduces the
+    /// journals that the open has kept.
+    async fn erase_leftovers(&mut self) {
         let Some(step) = self.settings.erase_step.filter(|_| self.repaired.0 <= self.now_ns()) else { return };
         // Files from before this open are due at once.
         self.repaired.0 = if self.repaired.0 == 0 { 1 } else { self.now_ns() + step.as_nanos() as u64 };
         match crate::segment::aside::erase(&self.disk, &self.repaired.1).await {
             Ok(others) => self.repaired.1 = others,
             Err(error) => tracing::warn!(%error, "erase_within: cannot delete the original of a repaired segment"),
+        }
+        if let Err(error) = self.exchange.retained.erase(&self.disk, self.store).await {
+            tracing::warn!(%error, "erase_within: cannot erase a journal that was kept for a failed log");
+            if error.is_failed_flush() {
+                (self.alarm)(&error);
+            }
         }
     }
 

@@ -58,6 +58,9 @@ impl<D: Disk> Recovery<'_, D> {
             }
             Err(error) => forget(recovered, &id, &record, error)?,
         }
+        if !recovered.log.health.is_failed() {
+            self.siblings.removal.retained.forget_segment(record.uid);
+        }
         Ok(None)
     }
 
@@ -82,8 +85,10 @@ impl<D: Disk> Recovery<'_, D> {
         if !wanted {
             return Ok(Looked::Empty(None));
         }
-        self.reset(candidate, &prepared.file, (header.as_ref(), data)).await?;
-        Ok(Looked::Empty(Some(prepared)))
+        match self.reset(candidate, &prepared.file, (header.as_ref(), data)).await {
+            Err(error) if error.is_without_room() => Ok(Looked::Empty(None)),
+            reset => reset.map(|()| Looked::Empty(Some(prepared))),
+        }
     }
 
     /// The segment's base offset and opening time, if it became live.

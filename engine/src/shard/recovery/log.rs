@@ -5,6 +5,7 @@
 
 use super::report::OpenReport;
 use crate::config::{CheckedConfig, sabotaged};
+use crate::error::Latch;
 use crate::format::manifest::Edit;
 use crate::format::segment::{DATA_START, SegmentHeader};
 use crate::id::Cut;
@@ -251,7 +252,17 @@ impl<D: Disk> Recovery<'_, D> {
             return Ok(());
         }
         if !sabotaged!(self.config, KeepDeadTail) {
-            let aside = mend::neutralise(self.disk, &prepared, &found, self.config.torn_copy(self.life)).await?;
+            let aside = match mend::neutralise(self.disk, &prepared, &found, self.config.torn_copy(self.life)).await {
+                // The log stays readable. Resuming it clears the tail before the next append.
+                Err(source) if source.is_without_room() => {
+                    let (segment, health) = (closed.id.clone(), &mut recovered.log.health);
+                    recovered.report.warnings.push(format!("segment {segment}: cannot clear its torn tail ({source}); its log rejects appends until there is space"));
+                    health.fail(Latch { segment, position: found.end, source }, true);
+                    expected.cut.into_iter().for_each(|cut| health.set_uncleared(cut));
+                    None
+                }
+                aside => aside?,
+            };
             recovered.report.warnings.extend(aside.map(|name| {
                 let id = &closed.id;
                 format!("segment {id}: valid batches that were never acknowledged were saved in {name}")

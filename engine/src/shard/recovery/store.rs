@@ -18,6 +18,7 @@ use crate::removal::reclaim::release;
 use crate::removal::reclaim::release::Given;
 use crate::removal::reclaim::trash;
 use crate::removal::space::pressure::{MarksWanted, Stage};
+use crate::removal::space::reserve;
 use crate::removal::workers::exchange::Exchange;
 use crate::removal::workers::relist;
 use crate::scheduler::Scheduler;
@@ -67,6 +68,17 @@ pub struct Opened<D> {
 /// [`OpenError`].
 pub async fn open_manifest<D: Disk>(disk: &D, config: &CheckedConfig) -> Result<Opened<D>, OpenError> {
     assert!(!sabotaged!(config, PanicOnOpen), "a deliberate panic");
+    match try_open_manifest(disk, config).await {
+        // Even an overwrite needs space if the file system copies on write.
+        Err(OpenError::Disk(error)) if error.is_full() && reserve::release(disk).await == Ok(true) => {
+            tracing::warn!(%error, "opening ran out of disk space; released the reserve");
+            try_open_manifest(disk, config).await
+        }
+        opened => opened,
+    }
+}
+
+async fn try_open_manifest<D: Disk>(disk: &D, config: &CheckedConfig) -> Result<Opened<D>, OpenError> {
     // Anchor the clock first, since loading may take long.
     let opened_at = disk.now();
     let started_ns = opened_at.boot_ns;
@@ -120,6 +132,11 @@ pub async fn open_manifest<D: Disk>(disk: &D, config: &CheckedConfig) -> Result<
         .collect();
     let report =
         OpenReport { warnings, strays, took, damaged: std::mem::take(&mut replayed.damage), ..OpenReport::default() };
+    siblings.removal.retained.set(
+        std::mem::take(&mut replayed.kept),
+        replayed.failed.keys().copied(),
+        manifest.state(),
+    );
     *siblings.replayed() = replayed;
     Ok(Opened { manifest, store, life, logs, released, siblings, report })
 }

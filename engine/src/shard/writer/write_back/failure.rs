@@ -108,7 +108,11 @@ impl WriteBack {
 
     pub(super) fn forget_stranded<D: Disk>(&mut self, cx: &Context<D>, number: LogNumber) {
         if let (Some(Stranded::Rescued(name)), disk) = (self.stranded.remove(&number), cx.disk.clone()) {
-            cx.spawn_detached(async move { file::remove(&disk, &name).await });
+            cx.spawn_detached(async move {
+                if let Err(error) = file::erase(&disk, &name).await {
+                    tracing::warn!(%error, "cannot remove an unused rescue file");
+                }
+            });
         }
     }
 

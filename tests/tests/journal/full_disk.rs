@@ -1,0 +1,51 @@
+//! Recovery on a disk without free space.
+
+use crate::fixture::*;
+use strandline::Offset;
+use strandline_disk::sim::{SimWorld, Times, What};
+use strandline_disk::{Errno, Verb};
+
+/// A store whose log 0 has three durable batches, then a torn one, then a whole one that was never acknowledged.
+fn with_a_torn_tail() -> (Sim, SimWorld) {
+    let mut sim = Sim::new(strandline::Config { sync: strandline::config::SyncMode::Dsync, ..config() }.into(), 1);
+    sim.commit(&[0], 3);
+    sim.pass(0);
+    let histories = sim.histories.clone();
+    [sim.send(0, 5_000), sim.send(0, 5_000)].into_iter().for_each(|append| sim.finish(append).expect("an append"));
+    let (world, torn) = (sim.killed(), sim.read(0, Offset(3), 1).expect("a read")[0].position().0);
+    world.zero(SEGMENT, torn..torn + 512);
+    sim.histories = histories;
+    (sim, world)
+}
+
+#[test]
+fn a_torn_tail_that_cannot_be_saved_or_cleared_leaves_the_log_readable_and_deletable() {
+    for (verb, path) in [(Verb::Open, "torn."), (Verb::Write, "torn."), (Verb::Write, SEGMENT)] {
+        let (sim, world) = with_a_torn_tail();
+        inject(&world, verb, path, What::Errno(Errno::NOSPC), Times::Forever);
+        let mut sim = sim.reopen(world);
+        assert!(sim.world.faults_fired() > 0);
+        assert_eq!((sim.check(), sim.logs[0].latest()), (Ok(()), Offset(3)), "{path}");
+
+        let mut trimmed = sim.reopen(sim.world.snapshot());
+        assert_eq!(trimmed.wait(trimmed.logs[0].trim(Offset(2))), Ok(Offset(2)));
+        trimmed.delete(0);
+
+        sim.world.clear_faults();
+        sim.until("appends resume", |sim| sim.append(0, 900).is_ok());
+        sim.assert_durable();
+    }
+}
+
+#[test]
+fn a_sparse_file_is_allocated_before_a_batch_is_journalled() {
+    let mut sim = Sim::new(roomy(config()), 2);
+    sim.commit(&[0, 1], 1);
+    let world = sim.killed();
+    world.truncate_file(SEGMENT, config().segment_bytes);
+    let mut sim = sim.reopen(world);
+    sim.commit(&[0, 1], 1);
+    inject(&sim.world, Verb::Allocate, SEGMENT, What::Errno(Errno::NOSPC), Times::Forever);
+    assert!((0..20).any(|_| sim.append(0, 10_000).is_err()), "batches were acknowledged into a hole");
+    sim.assert_durable();
+}
