@@ -9,8 +9,8 @@ use crate::host::{DiskCounters, DiskOptions, SetupError};
 use crate::host_clock::boot_ns;
 use io_uring::types::{SubmitArgs, Timespec};
 use io_uring::{IoUring, opcode, squeue};
-use rustix::event::{EventfdFlags, eventfd};
-use rustix::fd::{AsRawFd, BorrowedFd, OwnedFd};
+use rustix::event::{EventfdFlags, epoll, eventfd};
+use rustix::fd::{AsFd, AsRawFd, BorrowedFd, OwnedFd};
 use rustix::io::Errno;
 use std::sync::Arc;
 use std::time::Duration;
@@ -29,6 +29,12 @@ pub(super) struct Landed {
     pub more: bool,
 }
 
+/// What an application's event loop waits for.
+struct Readiness {
+    epoll: OwnedFd,
+    completions: OwnedFd,
+}
+
 /// A ring, enabled on this thread.
 pub(super) struct Ring {
     io: IoUring,
@@ -36,7 +42,7 @@ pub(super) struct Ring {
     files: u32,
     truncates: bool,
     counters: Arc<DiskCounters>,
-    readiness: Option<OwnedFd>,
+    readiness: Option<Readiness>,
     /// Completions taken and not yet handled.
     pub landed: Vec<Landed>,
 }
@@ -83,24 +89,29 @@ impl Ring {
         Ok((ring, pool, report))
     }
 
-    /// An eventfd that is readable while the ring needs a cycle. Some kernels do not wake a thread that polls the
-    /// descriptor of a `DEFER_TASKRUN` ring itself.
-    pub(super) fn readiness(&mut self) -> std::io::Result<OwnedFd> {
-        if let Some(event) = &self.readiness {
-            return event.try_clone();
+    /// A descriptor that is readable while the ring needs a cycle, or `doorbell` has rung.
+    ///
+    /// It watches the doorbell itself: the kernel passes a wake-up from one eventfd on to another late, or never.
+    pub(super) fn readiness(&mut self, doorbell: BorrowedFd<'_>) -> std::io::Result<OwnedFd> {
+        if let Some(Readiness { epoll, .. }) = &self.readiness {
+            return epoll.try_clone();
         }
         // It starts readable, since work may be pending already.
-        let event = eventfd(1, EventfdFlags::CLOEXEC | EventfdFlags::NONBLOCK)?;
-        self.io.submitter().register_eventfd(event.as_raw_fd())?;
-        self.readiness.insert(event).try_clone()
+        let completions = eventfd(1, EventfdFlags::CLOEXEC | EventfdFlags::NONBLOCK)?;
+        let epoll = epoll::create(epoll::CreateFlags::CLOEXEC)?;
+        for event in [completions.as_fd(), doorbell] {
+            epoll::add(&epoll, event, epoll::EventData::new_u64(0), epoll::EventFlags::IN)?;
+        }
+        self.io.submitter().register_eventfd(completions.as_raw_fd())?;
+        self.readiness.insert(Readiness { epoll, completions }).epoll.try_clone()
     }
 
     /// Clears the readiness, unless work is left. The kernel signals deferred work only when there was none before.
-    pub(super) fn reset_readiness(&mut self) {
-        let Some(event) = &self.readiness else { return };
-        let _ = rustix::io::read(event, &mut [0; 8]);
+    pub(super) fn reset_readiness(&mut self, doorbell: Option<BorrowedFd<'_>>) {
+        let Some(Readiness { completions, .. }) = &self.readiness else { return };
+        doorbell.into_iter().chain([completions.as_fd()]).for_each(|event| _ = rustix::io::read(event, &mut [0; 8]));
         if self.io.submission().taskrun() || !self.io.completion().is_empty() {
-            let _ = rustix::io::write(event, &1u64.to_ne_bytes());
+            let _ = rustix::io::write(completions, &1u64.to_ne_bytes());
         }
     }
 

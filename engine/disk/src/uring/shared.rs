@@ -82,7 +82,7 @@ impl Shared {
         self.watch_doorbell(&mut ring)?;
         self.push_queued(&mut ring)?;
         let wait = if self.answered.borrow().is_empty() { wait } else { Wait::No };
-        ring.cycle(wait).inspect(|()| ring.reset_readiness())
+        ring.cycle(wait).inspect(|()| ring.reset_readiness(self.base.doorbell.event()))
     }
 
     /// Closes what has no handle left.

@@ -17,7 +17,7 @@ pub(crate) struct UringDisk(Rc<Shared>);
 
 impl UringDisk {
     pub(crate) fn readiness(&self) -> std::io::Result<std::os::fd::OwnedFd> {
-        self.0.ring.borrow_mut().readiness()
+        self.0.ring.borrow_mut().readiness(self.0.base.doorbell.event().ok_or(Errno::BADF)?)
     }
 
     /// Sets up a ring on this thread for a root that is locked already.
