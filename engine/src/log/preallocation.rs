@@ -9,6 +9,15 @@ const RECENT_SEGMENTS: usize = 2;
 const GROWTH: u64 = 4;
 const BYTES_MIN: u64 = 128 << 10;
 
+/// A shard's logs allocate about this much ahead of their data, and each at least `STEP_BYTES_MIN`.
+const AHEAD_BYTES: u64 = 1 << 30;
+const STEP_BYTES_MIN: u64 = 8 << 20;
+
+/// How far ahead of its data one of `logs` may allocate.
+pub fn step_max(logs: usize) -> u64 {
+    (AHEAD_BYTES / logs.max(1) as u64).max(STEP_BYTES_MIN).next_multiple_of(BYTES_MIN)
+}
+
 /// The allocation for a file of `size` bytes that is expected to hold `used`.
 pub fn for_usage(used: u64, size: u64) -> u64 {
     let mut bytes = BYTES_MIN;
@@ -41,5 +50,15 @@ mod tests {
         let kib = |used: u64| for_usage(used << 10, 64 << 20) >> 10;
         assert_eq!([0, 96, 97, 3_000, 32_768, 1 << 40].map(kib), [128, 128, 512, 8_192, 65_536, 65_536]);
         assert_eq!(for_usage(0, 64 << 10), 64 << 10);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn many_logs_share_one_budget_for_allocating_ahead() {
+        assert_eq!([1, 16, 128, 10_000].map(step_max), [1 << 30, 64 << 20, 8 << 20, 8 << 20]);
     }
 }

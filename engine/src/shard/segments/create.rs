@@ -44,6 +44,8 @@ pub struct Creator<D> {
     pub env: Rc<Env<D>>,
     pub epoch: Epoch,
     pub size: u64,
+    /// How much of the file the log is likely to use.
+    pub expected: u64,
     /// How much of a new file to allocate.
     pub allocation: u64,
 }
@@ -123,7 +125,7 @@ impl<D: Disk> Creator<D> {
         let permit = self.env.descriptors.reserve(4).await?;
         // Sample free space even when reusing a spare, since other programs may fill the disk.
         self.env.siblings.removal.note_use(false);
-        if self.size <= self.allocation.max(SMALL_SPARE_BYTES)
+        if self.size <= self.expected.max(SMALL_SPARE_BYTES)
             && let Some(file) = reuse::reuse(
                 &self.env.disk,
                 &self.env.config,

@@ -44,6 +44,7 @@ impl Segments {
         if let (Some(active), Growth::None) = (segments.active(), segments.growth())
             && active.allocated() < active.size
             && preallocation::is_nearly_used(active.staged_end().0, active.allocated())
+            && active.allocated() < active.staged_end().0 + preallocation::step_max(core.logs.numbers().len()) / 4
             && core.cx.config.preallocate != Preallocate::Off
         {
             self.grow(core, number, 0);
@@ -51,10 +52,12 @@ impl Segments {
     }
 
     fn grow<D: Disk>(&self, core: &mut Core<D>, number: LogNumber, length: usize) {
+        let step = preallocation::step_max(core.logs.numbers().len());
         let (segments, env) = (&mut core.logs[number].segments, core.cx.env());
         let Some(active) = segments.active() else { return };
         let (uid, allocated, end) = (active.uid, active.allocated(), active.staged_end().plus(length).0);
-        let wanted = preallocation::for_usage(end, active.size);
+        let limit = (end + 2 * reserve_bytes(end) + step).next_multiple_of(BLOCK as u64);
+        let wanted = preallocation::for_usage(end, active.size).min(limit);
         // On a nearly full disk: the batch and its index, and at least half as much again as before.
         let least = (end + 2 * reserve_bytes(end)).max(allocated / 2 * 3).next_multiple_of(BLOCK as u64).min(wanted);
         let file = file_cache::open_active(&env, active);

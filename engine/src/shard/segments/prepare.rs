@@ -36,6 +36,7 @@ impl Segments {
 
     /// Starts creating the next segment, or reopening the parked one.
     pub fn prepare<D: Disk>(&self, core: &mut Core<D>, number: LogNumber) {
+        let step = preallocation::step_max(core.logs.numbers().len());
         let log = &mut core.logs[number];
         if log.next.is_exhausted() {
             return;
@@ -43,8 +44,9 @@ impl Segments {
         let (parked, next) = (log.next.parked().cloned(), log.next.seq().map(|seq| log.segment_id(seq)));
         log.next.set_state(Successor::Preparing);
         let size = log.next_segment_bytes(&core.cx.config);
-        let allocation = preallocation::for_next_segment(log, size);
-        let creator = Creator { env: core.cx.env(), epoch: log.meta.epoch(), size, allocation };
+        let expected = preallocation::for_next_segment(log, size);
+        let allocation = expected.min(step.max(preallocation::for_usage(log.appends.queued_bytes() as u64, size)));
+        let creator = Creator { env: core.cx.env(), epoch: log.meta.epoch(), size, expected, allocation };
         core.files.note_open(&core.logs, number);
         self.spawn(
             core,
