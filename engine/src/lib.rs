@@ -72,8 +72,8 @@ pub use shard::protocol::{
 };
 pub use store::{
     Appending, Applied, Asked, Audited, AuditedRefusal, Compacting, Counters, Deed, Follower, Inventory,
-    ListedSegments, Log, MemoryBounds, Pin, PolicyDesk, ReadOptions, Reading, ReplicaPosition, ReplicaUpdate,
-    RootEntry, Rows, Seeking, ShardDriver, ShardStarter, Snapshot, Store, Table, WaitingOrphan,
+    ListedSegments, Log, MemoryBounds, MultiAppend, Pin, PolicyDesk, ReadOptions, Reading, ReplicaPosition,
+    ReplicaUpdate, RootEntry, Rows, Seeking, ShardDriver, ShardStarter, Snapshot, Store, Table, WaitingOrphan,
 };
 #[doc(hidden)]
 pub use strandline_disk::cooperate;

@@ -1,7 +1,6 @@
 //! One-shot results that can be awaited, blocked on, polled or passed to a callback.
 //!
-//! The channel is lock-free and, when pooled, does not allocate. Exactly one value is delivered: dropping the sender
-//! delivers [`Unanswered::unanswered`].
+//! Exactly one value is delivered: dropping the sender delivers [`Unanswered::unanswered`].
 
 use crate::sync::{self, ArrayQueue, AtomicWaker, Mutex, Thread};
 use std::future::Future;
@@ -13,10 +12,10 @@ use std::task::{Context, Poll, Wake, Waker};
 mod bell;
 #[cfg(all(test, loom))]
 mod loom_models;
-mod wakes;
+mod poller;
 
-use bell::Bells;
-pub(crate) use wakes::Wakes;
+pub(crate) use bell::Bells;
+pub(crate) use poller::Poller;
 
 /// The fallback result for an [`Answer`] dropped without a value.
 pub trait Unanswered {
@@ -35,33 +34,42 @@ impl<T> Place<T> {
     }
 }
 
-/// Places that are used again, so that an append allocates nothing in steady state.
-pub(crate) struct Places<T>(sync::Arc<Kept<T>>);
+/// Results that are stored and published together, each in a numbered slot.
+pub(crate) trait Slots<T>: Send + Sync {
+    fn get(&self, slot: u8) -> Option<T>;
 
-/// Places that nobody uses, and what threads that wait at one sleep on.
-struct Kept<T> {
-    places: ArrayQueue<sync::Arc<Place<T>>>,
-    bells: Bells,
+    /// Wakes `waker` when the slot is filled, unless it is already.
+    fn register(&self, slot: u8, waker: &Waker);
+
+    /// Blocks until the slot is filled.
+    fn wait(&self, slot: u8) -> T;
 }
 
-/// Bells of a shard. Threads that share one are woken for each other's commits.
-const BELLS: usize = if cfg!(any(loom, shuttle)) { 1 } else { 64 };
+/// Where a result arrives.
+enum Source<T> {
+    Channel(sync::Arc<Place<T>>),
+    Slot(Arc<dyn Slots<T>>, u8),
+    Taken,
+}
 
-impl<T> Clone for Places<T> {
+impl<T> Clone for Source<T> {
     fn clone(&self) -> Self {
-        Places(self.0.clone())
+        match self {
+            Source::Channel(place) => Source::Channel(place.clone()),
+            Source::Slot(slots, slot) => Source::Slot(slots.clone(), *slot),
+            Source::Taken => Source::Taken,
+        }
     }
 }
 
-impl<T: Unanswered> Places<T> {
-    pub(crate) fn new(capacity: usize) -> Places<T> {
-        Places(sync::Arc::new(Kept { places: ArrayQueue::new(capacity), bells: Bells::new(BELLS) }))
-    }
-
-    /// A place. Threads that wait for answers of the same `lane` are woken together.
-    pub(crate) fn pair(&self, lane: usize) -> (Answer<T>, Pending<T>) {
-        let place = self.0.places.pop().unwrap_or_else(Place::new);
-        (Answer { place: Some(place.clone()) }, Pending { place: Some(place), home: Some(self.clone()), lane })
+impl<T> Source<T> {
+    /// Has `waker` woken when the result arrives. It may have arrived by now.
+    fn register(&self, waker: &Waker) {
+        match self {
+            Source::Channel(place) => place.waker.register(waker),
+            Source::Slot(slots, slot) => slots.register(*slot, waker),
+            Source::Taken => {}
+        }
     }
 }
 
@@ -101,7 +109,7 @@ pub fn unblock<T: Send + 'static>(
 /// Creates a one-shot channel.
 pub fn pair<T: Unanswered>() -> (Answer<T>, Pending<T>) {
     let place = Place::new();
-    (Answer { place: Some(place.clone()) }, Pending { place: Some(place), home: None, lane: 0 })
+    (Answer { place: Some(place.clone()) }, Pending(Source::Channel(place)))
 }
 
 /// The sending half of a one-shot channel.
@@ -124,7 +132,6 @@ impl<T: Unanswered> Answer<T> {
     }
 
     fn fill(&mut self, value: T) -> Option<Waker> {
-        // Lets go of the place before anybody is woken, so that whoever is woken can use it again.
         let place = self.place.take()?;
         // The place is empty: this side alone fills it, and only once.
         let _ = place.value.push(value);
@@ -145,55 +152,42 @@ impl<T: Unanswered> Drop for Answer<T> {
 /// A future result. Await it, or use [`wait`](Pending::wait), [`try_take`](Pending::try_take) or
 /// [`on_ready`](Pending::on_ready). Dropping it does not cancel the operation.
 #[must_use = "dropping this discards the result but does not cancel the request"]
-pub struct Pending<T> {
-    /// Let go of with the answer: others use it from then on.
-    place: Option<sync::Arc<Place<T>>>,
-    home: Option<Places<T>>,
-    /// Which bell of its home wakes a thread.
-    lane: usize,
-}
+pub struct Pending<T>(Source<T>);
 
 impl<T> Pending<T> {
-    /// Takes the result if it is ready. Always returns `None` once it has been taken.
-    pub fn try_take(&mut self) -> Option<T> {
-        let value = self.place.as_ref()?.value.pop()?;
-        // A place is used again only when the answering side has let go of it: its wake could otherwise take the waker of the next
-        // user, whose callback would then never run.
-        let place = self.place.take().and_then(|mut place| sync::Arc::get_mut(&mut place).is_some().then_some(place));
-        if let (Some(home), Some(place)) = (self.home.take(), place) {
-            let _ = home.0.places.push(place);
-        }
-        Some(value)
+    #[inline]
+    pub(crate) fn in_slot(slots: Arc<dyn Slots<T>>, slot: u8) -> Pending<T> {
+        Pending(Source::Slot(slots, slot))
     }
 
-    /// Has `waker` woken when the answer comes; it may have come by now.
-    fn register(&self, waker: &Waker) {
-        if let Some(place) = &self.place {
-            place.waker.register(waker);
-        }
+    /// Takes the result if it is ready. Always returns `None` once it has been taken.
+    pub fn try_take(&mut self) -> Option<T> {
+        let value = match &self.0 {
+            Source::Channel(place) => place.value.pop(),
+            Source::Slot(slots, slot) => slots.get(*slot),
+            Source::Taken => None,
+        }?;
+        self.0 = Source::Taken;
+        Some(value)
     }
 
     /// Blocks until the result is ready. Do not call this on an async executor thread.
     pub fn wait(mut self) -> T {
-        let (home, lane) = (self.home.clone(), self.lane);
+        if let Source::Slot(slots, slot) = &self.0 {
+            return slots.wait(*slot);
+        }
         if let Some(value) = self.try_take() {
             return value;
         }
-        let mut answered = |waker: &Waker| {
-            self.register(waker);
-            self.try_take()
-        };
-        match home {
-            Some(home) => home.0.bells.sleep_until(lane, answered),
-            None => PARKER.with(|waker| {
-                loop {
-                    if let Some(value) = answered(waker) {
-                        return value;
-                    }
-                    sync::park();
+        PARKER.with(|waker| {
+            loop {
+                self.0.register(waker);
+                if let Some(value) = self.try_take() {
+                    return value;
                 }
-            }),
-        }
+                sync::park();
+            }
+        })
     }
 
     /// Calls `f` with the result, immediately if ready and otherwise on the shard thread. `f` must not block. A panic
@@ -205,11 +199,9 @@ impl<T> Pending<T> {
         if let Some(value) = self.try_take() {
             return f(value);
         }
-        let Some(place) = self.place.clone() else { return };
+        let source = self.0.clone();
         let callback = Arc::new(Callback { pending: Mutex::new(Some((self, Box::new(f)))) });
-        place.waker.register(&Waker::from(callback.clone()));
-        // Before the answer is looked for, so that the place can be used again.
-        drop(place);
+        source.register(&Waker::from(callback.clone()));
         callback.run_if_answered();
     }
 }
@@ -221,14 +213,18 @@ impl<T> Future for Pending<T> {
         if let Some(value) = self.try_take() {
             return Poll::Ready(value);
         }
-        self.register(context.waker());
+        self.0.register(context.waker());
         self.try_take().map_or(Poll::Pending, Poll::Ready)
     }
 }
 
 impl<T> std::fmt::Debug for Pending<T> {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        let is_waiting = self.place.as_ref().is_some_and(|place| place.value.is_empty());
+        let is_waiting = match &self.0 {
+            Source::Channel(place) => place.value.is_empty(),
+            Source::Slot(slots, slot) => slots.get(*slot).is_none(),
+            Source::Taken => false,
+        };
         write!(f, "Pending({})", if is_waiting { "not yet answered" } else { "answered" })
     }
 }
@@ -366,49 +362,5 @@ mod tests {
             }
             assert_eq!(seen.iter().collect::<Vec<_>>(), [3]);
         }
-    }
-
-    #[test]
-    fn a_place_is_used_again_and_never_shows_an_old_answer() {
-        let places = Places::new(4);
-        for round in 0..100u32 {
-            let (answer, mut pending) = places.pair(0);
-            assert_eq!(pending.try_take(), None);
-            answer.give(round);
-            assert_eq!(pending.wait(), round);
-        }
-        assert_eq!(places.0.places.len(), 1);
-        let (answer, pending) = places.pair(0);
-        drop(pending);
-        answer.give(5u32);
-        let (_answer, mut pending) = places.pair(0);
-        assert_eq!(pending.try_take(), None, "a place whose answer nobody took is not used again");
-    }
-
-    #[test]
-    fn an_answer_is_taken_once_whoever_uses_its_place_by_then() {
-        let places = Places::new(4);
-        let (answer, mut first) = places.pair(0);
-        answer.give(1u32);
-        assert_eq!(first.try_take(), Some(1));
-        let (answer, mut second) = places.pair(0);
-        answer.give(2);
-        assert_eq!(first.try_take(), None, "the answer is somebody else's");
-        assert_eq!(second.try_take(), Some(2));
-    }
-
-    #[test]
-    fn a_place_is_not_used_again_while_its_answering_side_still_holds_it() {
-        let places = Places::<u32>::new(4);
-        let (answer, mut pending) = places.pair(0);
-        let held = answer.place.clone();
-        answer.give(1);
-        assert_eq!(pending.try_take(), Some(1));
-        assert_eq!(places.0.places.len(), 0, "a late wake of it would take the next user's waker");
-        drop(held);
-        let (answer, mut pending) = places.pair(0);
-        answer.give(2);
-        assert_eq!(pending.try_take(), Some(2));
-        assert_eq!(places.0.places.len(), 1);
     }
 }

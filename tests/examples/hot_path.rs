@@ -74,12 +74,8 @@ fn main() {
             let mut batch = BatchBuilder::with_buffer(limits, queue.payload());
             batch.push(&Record { value: Some(&value), ..Record::default() }).expect("room");
             let batch = batch.build().expect("a record");
-            let admitted = queue.admit(batch.payload().len()).expect("room");
-            let (answer, pending) = pair();
-            let level = Level::Durable;
             let log = numbers[asked as usize % 2];
-            queue.push(Command::Append { log, batch, level, place: Place::Next, answer, admitted });
-            flying.push_back(pending);
+            flying.push_back(queue.append(log, batch, Level::Durable, Place::Next).expect("room"));
             asked += 1;
         }
         // As callers who are answered together come back together.

@@ -48,4 +48,6 @@ pub use slot::{InFlight, Slots, Token};
 #[doc(hidden)]
 pub mod cooperate;
 #[doc(hidden)]
+pub mod crc;
+#[doc(hidden)]
 pub mod prefetch;

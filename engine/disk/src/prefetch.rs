@@ -10,6 +10,14 @@ pub fn prefetch<T>(address: *const T) {
     }
 }
 
+/// Like [`prefetch`], for `bytes` bytes.
+#[inline]
+pub fn prefetch_bytes(address: *const u8, bytes: usize) {
+    for offset in (0..bytes + LINE_BYTES / 2).step_by(LINE_BYTES) {
+        load_line(address.cast::<i8>().wrapping_add(offset));
+    }
+}
+
 #[cfg(target_arch = "x86_64")]
 #[inline]
 fn load_line(address: *const i8) {

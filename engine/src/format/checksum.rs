@@ -3,12 +3,18 @@
 use std::sync::OnceLock;
 
 /// `crc_fast` is faster from this length, and has the higher cost per call.
-const LONG_BYTES: usize = 512;
+const LONG_BYTES: usize = 1280;
 
 /// The CRC32C of `bytes`.
 #[must_use]
+#[inline]
 pub fn crc32c(bytes: &[u8]) -> u32 {
-    if bytes.len() >= LONG_BYTES { crc_fast::crc32_iscsi(bytes) } else { crc32c::crc32c(bytes) }
+    if bytes.len() >= LONG_BYTES { crc_fast::crc32_iscsi(bytes) } else { append_short(0, bytes) }
+}
+
+#[inline]
+fn append_short(crc: u32, bytes: &[u8]) -> u32 {
+    strandline_disk::crc::crc32c_append(crc, bytes).unwrap_or_else(|| crc32c::crc32c_append(crc, bytes))
 }
 
 /// An incremental CRC32C.
@@ -24,9 +30,10 @@ impl Checksum {
 
     /// Extends the checksum with `bytes`.
     #[must_use]
+    #[inline]
     pub fn with(self, bytes: &[u8]) -> Checksum {
         if bytes.len() < LONG_BYTES {
-            return Checksum(crc32c::crc32c_append(self.0, bytes));
+            return Checksum(append_short(self.0, bytes));
         }
         let mut digest = crc_fast::Digest::new_with_init_state(crc_fast::CrcAlgorithm::Crc32Iscsi, (!self.0).into());
         digest.update(bytes);

@@ -1,31 +1,73 @@
-//! A log's share of the write-back buffer: batches that went to the journal and are not yet synced to the active
-//! segment. It shares their memory with the tail cache.
+//! A log's share of the write-back buffer: the bytes that went to the journal and are not yet synced to the active
+//! segment, exactly as they belong there.
 
-use super::tail_cache::{Chunk, bytes_of, read_chunks};
-use crate::batch::StoredBatch;
-use crate::format::batch::{ALIGN, HEADER_BYTES};
+use crate::batch::{ReadBytes, StoredBatch};
+use crate::format::batch::{BatchHeader, HEADER_BYTES, PAYLOAD_BYTES_MAX};
 use crate::id::{Offset, Uid};
 use std::collections::VecDeque;
 use std::ops::Range;
+use std::rc::Rc;
 use std::sync::Arc;
-use strandline_disk::prefetch::prefetch;
+use strandline_disk::prefetch::prefetch_bytes;
 use strandline_disk::{BLOCK, Position};
 
-/// The memory of a chunk beside its batches.
-const CHUNK_BYTES: usize = 96;
+/// A new page holds this fraction (1/n) of the backlog so far, which bounds the unused memory of each log.
+const PAGE_FRACTION: usize = 4;
+const PAGE_BYTES_MAX: usize = 64 << 10;
+/// The memory of a page beside its bytes.
+const PAGE_OVERHEAD_BYTES: usize = 112;
 
-/// A chunk, with what write-back needs to know without touching its memory.
-struct Journalled {
-    lsn: u64,
-    memory: usize,
-    chunk: Arc<Chunk>,
+/// The start of a journal entry: in the journal, the segment and the log.
+#[derive(Clone, Copy, Debug, Default)]
+pub struct Cursor {
+    pub lsn: u64,
+    pub position: Position,
+    pub offset: Offset,
+}
+
+/// Whole entries.
+#[derive(Clone)]
+struct Page {
+    start: Cursor,
+    bytes: Rc<Vec<u8>>,
+}
+
+impl Page {
+    fn end(&self) -> Position {
+        self.start.position.plus(self.bytes.len())
+    }
+
+    fn memory(&self) -> usize {
+        self.bytes.capacity() + PAGE_OVERHEAD_BYTES
+    }
+
+    /// Each batch and mark, with its position and payload.
+    fn batches(&self, uid: Uid) -> impl Iterator<Item = (Position, BatchHeader, &[u8])> {
+        batches(&self.bytes, uid, self.start.position)
+    }
+}
+
+fn batches(bytes: &[u8], uid: Uid, start: Position) -> impl Iterator<Item = (Position, BatchHeader, &[u8])> {
+    let mut at = 0;
+    std::iter::from_fn(move || {
+        let (position, bytes) = (start.plus(at), bytes.get(at..).filter(|rest| !rest.is_empty())?);
+        let header = BatchHeader::decode(bytes, uid, position, PAYLOAD_BYTES_MAX).expect("the writer encoded it");
+        at += header.total_length();
+        Some((position, header, &bytes[HEADER_BYTES..][..header.payload_bytes as usize]))
+    })
 }
 
 #[derive(Default)]
 pub struct Backlog {
-    /// The file's bytes from a block boundary up to the first chunk.
+    uid: Uid,
+    /// The file's bytes from a block boundary up to the start.
     prefix: Vec<u8>,
-    chunks: VecDeque<Journalled>,
+    /// The first page may begin before this.
+    start: Cursor,
+    pages: VecDeque<Page>,
+    /// The page that takes entries, and where it starts.
+    open: Vec<u8>,
+    open_start: Cursor,
     bytes: usize,
     memory: usize,
     was_used: bool,
@@ -33,7 +75,7 @@ pub struct Backlog {
 
 impl Backlog {
     pub fn is_empty(&self) -> bool {
-        self.chunks.is_empty()
+        self.bytes == 0
     }
 
     /// Whether the log has ever appended through the journal.
@@ -52,59 +94,110 @@ impl Backlog {
 
     /// The oldest frame that it needs.
     pub fn lsn(&self) -> Option<u64> {
-        self.chunks.front().map(|first| first.lsn)
+        (!self.is_empty()).then_some(self.start.lsn)
     }
 
     /// Where it starts. Everything before that is durable in the segment.
     pub fn start(&self) -> Option<(Position, Offset)> {
-        self.chunks.front().map(|Journalled { chunk, .. }| (chunk.span().start, chunk.first()))
+        (!self.is_empty()).then_some((self.start.position, self.start.offset))
     }
 
-    /// Precedes the first chunk.
-    pub fn begin(&mut self, prefix: Vec<u8>) {
-        (self.prefix, self.was_used) = (prefix, true);
+    /// Precedes the first entry.
+    pub fn begin(&mut self, uid: Uid, start: Cursor, prefix: Vec<u8>) {
+        (self.uid, self.start, self.prefix, self.was_used) = (uid, start, prefix, true);
     }
 
-    pub(super) fn prefetch(&self) {
-        self.chunks.back().inspect(|last| prefetch(*last));
+    /// Prefetches the memory for `bytes` that will follow `skipped` others.
+    #[inline]
+    pub fn prefetch(&self, skipped: usize, bytes: usize) {
+        let at = self.open.len() + skipped;
+        prefetch_bytes(self.open.as_ptr().wrapping_add(at), bytes.min(self.open.capacity().saturating_sub(at)));
     }
 
-    /// Returns the memory that the chunk takes.
-    pub fn push(&mut self, lsn: u64, chunk: Arc<Chunk>) -> usize {
-        let memory = bytes_of(chunk.batches()) + CHUNK_BYTES;
-        self.bytes += chunk.length();
-        self.memory += memory;
-        self.chunks.push_back(Journalled { lsn, memory, chunk });
-        memory
-    }
-
-    /// The chunks of the frames below `lsn`.
-    pub fn image(&self, uid: Uid, lsn: u64) -> Image {
-        let count = self.chunks.partition_point(|other| other.lsn < lsn);
-        let chunks: Vec<_> = self.chunks.range(..count).map(|Journalled { chunk, .. }| chunk.clone()).collect();
-        let data = self.start().map_or(Position(0), |(position, _)| position);
-        let span = Position(data.0 - self.prefix.len() as u64)..chunks.last().map_or(data, |last| last.span().end);
-        Image { uid, span, prefix: self.prefix.clone(), chunks }
-    }
-
-    /// Removes the chunks of an image that is durable. If none are left, returns the segment's partly filled last block.
-    pub fn release(&mut self, image: &Image, mut released: impl FnMut(Arc<Chunk>)) -> Option<Vec<u8>> {
-        self.bytes -= image.bytes() - self.prefix.len();
-        for Journalled { memory, chunk, .. } in self.chunks.drain(..image.chunks.len()) {
-            self.memory -= memory;
-            released(chunk);
+    /// Adds an entry, and returns how much more memory the backlog takes.
+    #[inline]
+    pub fn push(&mut self, start: Cursor, entry: &[u8]) -> usize {
+        assert_eq!(start.position, self.start.position.plus(self.bytes), "a backlog has no gaps");
+        self.bytes += entry.len();
+        let before = self.memory;
+        if self.open.capacity() - self.open.len() < entry.len() {
+            self.close_page();
+            let entries = (self.bytes / PAGE_FRACTION).min(PAGE_BYTES_MAX) / entry.len();
+            (self.open, self.open_start) = (Vec::with_capacity(entry.len() * entries.max(1)), start);
+            self.memory += self.open.capacity() + PAGE_OVERHEAD_BYTES;
         }
-        let block = image.span.end.block_floor(BLOCK);
-        self.prefix = vec![0; image.span.end.since(block) as usize];
-        image.copy_to(block, &mut self.prefix);
-        self.is_empty().then(|| std::mem::replace(self, Backlog { was_used: true, ..Backlog::default() }).prefix)
+        self.open.extend_from_slice(entry);
+        self.memory - before
     }
 
-    /// About `bytes` of batches, if `offsets` starts in the backlog.
+    fn close_page(&mut self) {
+        if !self.open.is_empty() {
+            self.pages.push_back(Page { start: self.open_start, bytes: Rc::new(std::mem::take(&mut self.open)) });
+        }
+    }
+
+    /// Its contents before the entry at `until`, or all of them.
+    pub fn image(&mut self, until: Option<Cursor>) -> Image {
+        self.close_page();
+        let Cursor { position: data, .. } = self.start;
+        let end = until.map_or(data.plus(self.bytes), |until| until.position);
+        let pages = self.pages.iter().take_while(|page| page.start.position < end).cloned().collect();
+        Image {
+            uid: self.uid,
+            span: Position(data.0 - self.prefix.len() as u64)..end,
+            prefix: self.prefix.clone(),
+            pages,
+            until,
+        }
+    }
+
+    /// Removes an image that is durable. If nothing is left, returns the segment's partly filled last block.
+    pub fn release(&mut self, image: &Image) -> Option<Vec<u8>> {
+        let end = image.span.end;
+        self.bytes -= end.since(self.start.position) as usize;
+        while let Some(page) = self.pages.pop_front_if(|page| page.end() <= end) {
+            self.memory -= page.memory();
+        }
+        let mut prefix = vec![0; end.since(end.block_floor(BLOCK)) as usize];
+        image.copy_to(end.block_floor(BLOCK), &mut prefix);
+        if self.is_empty() {
+            *self = Backlog { was_used: true, ..Backlog::default() };
+            return Some(prefix);
+        }
+        let next_page = self.pages.front().map_or(self.open_start, |first| first.start);
+        // An entry that came after the image was taken has started a page.
+        (self.start, self.prefix) = (image.until.unwrap_or(next_page), prefix);
+        assert_eq!(self.start.position, end, "the rest of a backlog follows what was written back");
+        None
+    }
+
+    /// Copies about `bytes` of batches, if `offsets` starts in the backlog.
     pub fn read(&self, offsets: Range<Offset>, bytes: usize) -> Option<Vec<StoredBatch>> {
         self.start().filter(|(_, first)| *first <= offsets.start)?;
-        let from = self.chunks.partition_point(|Journalled { chunk, .. }| chunk.end() <= offsets.start);
-        Some(read_chunks(self.chunks.range(from..).map(|Journalled { chunk, .. }| chunk.clone()), offsets, bytes))
+        let is_in_open_page = !self.open.is_empty() && self.open_start.offset <= offsets.start;
+        let from = self
+            .pages
+            .partition_point(|page| page.start.offset <= offsets.start)
+            .saturating_sub(usize::from(!is_in_open_page));
+        let closed = self.pages.range(from..).flat_map(|page| page.batches(self.uid));
+        let batches = closed.chain(batches(&self.open, self.uid, self.open_start.position));
+        let (mut found, mut payloads) = (Vec::new(), Vec::new());
+        for (position, header, payload) in
+            batches.filter(|(_, header, _)| header.end > offsets.start && !header.is_mark())
+        {
+            if (!found.is_empty() && payloads.len() + payload.len() > bytes) || header.end > offsets.end {
+                break;
+            }
+            found.push((position, header, payloads.len()..payloads.len() + payload.len()));
+            payloads.extend_from_slice(payload);
+        }
+        let payloads = Arc::new(ReadBytes::from(payloads));
+        Some(
+            found
+                .into_iter()
+                .map(|(position, header, range)| StoredBatch::kept(position, header, payloads.clone(), range))
+                .collect(),
+        )
     }
 }
 
@@ -113,7 +206,8 @@ pub struct Image {
     pub uid: Uid,
     pub span: Range<Position>,
     prefix: Vec<u8>,
-    pub chunks: Vec<Arc<Chunk>>,
+    pages: Vec<Page>,
+    until: Option<Cursor>,
 }
 
 impl Image {
@@ -121,10 +215,17 @@ impl Image {
         self.span.end.since(self.span.start) as usize
     }
 
+    /// The position and header of each batch and mark.
+    pub fn batches(&self) -> impl Iterator<Item = (Position, BatchHeader)> {
+        let data = self.span.start.plus(self.prefix.len())..self.span.end;
+        let all = self.pages.iter().flat_map(|page| page.batches(self.uid));
+        all.filter(move |(position, ..)| data.contains(position)).map(|(position, header, _)| (position, header))
+    }
+
     /// Fills `buffer` with the bytes from `from` on, and with zeros past the end.
     pub fn copy_to(&self, from: Position, buffer: &mut [u8]) {
-        let to = from.plus(buffer.len());
-        buffer[self.span.end.min(to).since(from) as usize..].fill(0);
+        let to = from.plus(buffer.len()).min(self.span.end);
+        buffer[to.since(from) as usize..].fill(0);
         let mut put = |at: Position, bytes: &[u8]| {
             let (start, end) = (at.max(from), at.plus(bytes.len()).min(to));
             if start < end {
@@ -133,15 +234,71 @@ impl Image {
             }
         };
         put(self.span.start, &self.prefix);
-        let chunks = &self.chunks[self.chunks.partition_point(|chunk| chunk.span().end <= from)..];
-        let batches = chunks
-            .iter()
-            .flat_map(|chunk| chunk.batches())
-            .skip_while(|kept| kept.position.plus(kept.header.total_length()) <= from);
-        for kept in batches.take_while(|kept| kept.position < to) {
-            put(kept.position, &kept.header.encode(self.uid, kept.position));
-            put(kept.position.plus(HEADER_BYTES), &kept.payload);
-            put(kept.position.plus(HEADER_BYTES + kept.payload.len()), &[0; ALIGN][..kept.header.padding()]);
+        let pages = &self.pages[self.pages.partition_point(|page| page.end() <= from)..];
+        pages.iter().take_while(|page| page.start.position < to).for_each(|page| put(page.start.position, &page.bytes));
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::format::checksum::crc32c;
+    use crate::format::segment::DATA_START;
+
+    /// Random pushes and partial write-backs, against the bytes of the whole file.
+    #[test]
+    fn it_always_holds_the_bytes_and_batches_after_what_was_released() {
+        let mut state = 7u64;
+        let mut below = |limit: usize| {
+            state = state.wrapping_mul(6_364_136_223_846_793_005).wrapping_add(1);
+            (state >> 33) as usize % limit
+        };
+        let (uid, mut file, mut starts) = (Uid(9), vec![0; DATA_START.0 as usize], Vec::<Cursor>::new());
+        let (mut backlog, mut released, mut running) = (Backlog::default(), 0, None);
+        for number in 0..2_000 {
+            let start = Cursor { lsn: number, position: Position(file.len() as u64), offset: Offset(number) };
+            if backlog.is_empty() {
+                backlog.begin(uid, start, file[start.position.block_floor(BLOCK).0 as usize..].to_vec());
+            }
+            let payload = vec![number as u8; 8 + 8 * below(200)];
+            let (payload_bytes, payload_crc, first) = (payload.len() as u32, crc32c(&payload), start.offset);
+            let header = BatchHeader {
+                payload_bytes,
+                uncompressed_bytes: payload_bytes,
+                payload_crc,
+                first,
+                end: first.plus(1),
+                records: 1,
+                ..BatchHeader::default()
+            };
+            let entry = [&header.encode(uid, start.position)[..], &payload].concat();
+            backlog.push(start, &entry);
+            file.extend(entry);
+            starts.push(start);
+
+            match running.take_if(|_| below(4) == 0) {
+                Some((image, end)) => {
+                    assert_eq!(backlog.release(&image).is_some(), end == starts.len());
+                    released = end;
+                }
+                None if running.is_none() && below(30) == 0 => {
+                    let end = (starts.len() - below(3).min(starts.len() - released - 1)).max(released + 1);
+                    let image = backlog.image(starts.get(end).copied());
+                    let mut bytes = vec![1; image.bytes()];
+                    image.copy_to(image.span.start, &mut bytes);
+                    assert!(bytes == file[image.span.start.0 as usize..image.span.end.0 as usize]);
+                    assert_eq!(image.batches().count(), end - released);
+                    running = Some((image, end));
+                }
+                None => {}
+            }
+            assert_eq!(backlog.lsn(), starts.get(released).map(|start| start.lsn));
+            assert!(backlog.memory() >= backlog.bytes());
+            let from = (released + below(starts.len() - released)) as u64;
+            let read = backlog.read(Offset(from)..first.plus(1), usize::MAX).expect("in the backlog");
+            assert!(
+                read.iter().map(|batch| batch.first().0).eq(from..=number) && read.iter().all(StoredBatch::verifies)
+            );
         }
     }
 }

@@ -1,5 +1,7 @@
 //! The stages of an append: queued, staged into a write, and in flight.
 
+use super::acks::Ticket;
+use super::backlog::Cursor;
 use super::tail_cache::Chunk;
 use crate::batch::Batch;
 use crate::error::AppendError;
@@ -60,8 +62,8 @@ pub struct Receipt {
     pub(crate) losses: u32,
 }
 
-/// An accepted batch waiting to be staged. `A` is its admission permit.
-pub struct Queued<A> {
+/// An accepted batch waiting to be staged.
+pub struct Queued {
     pub batch: Batch,
     pub receipt: Receipt,
     /// The boot time at acceptance.
@@ -71,11 +73,10 @@ pub struct Queued<A> {
     /// A replicated batch, which a fence may allow.
     pub repairs: bool,
     /// `None` once acknowledged at `Level::Accepted`.
-    pub answer: Option<Answer<Result<Receipt, AppendError>>>,
-    pub admitted: A,
+    pub ticket: Option<Ticket>,
 }
 
-impl<A> Queued<A> {
+impl Queued {
     /// Whether the batch must start a new segment because append time went backwards.
     #[must_use]
     pub fn rolls(&self) -> bool {
@@ -83,23 +84,21 @@ impl<A> Queued<A> {
     }
 }
 
-/// A batch in a write.
-pub struct Staged<A> {
+/// A batch in a write. It holds queue capacity until it reaches its level, or at least is written.
+pub struct Staged {
     /// Its level is the one requested.
     pub receipt: Receipt,
     pub payload_bytes: u32,
-    pub answer: Option<Answer<Result<Receipt, AppendError>>>,
-    /// Held until the append is acknowledged.
-    pub admitted: Option<A>,
+    pub ticket: Option<Ticket>,
 }
 
 /// An in-flight write of batches or a mark.
-pub struct Flight<A> {
-    pub staged: Vec<Staged<A>>,
-    /// The batches, for the tail cache.
+pub struct Flight {
+    pub staged: Vec<Staged>,
+    /// The batches, if the log uses the tail cache.
     pub chunk: Option<Arc<Chunk>>,
-    /// It is part of a journal frame.
-    pub journalled: bool,
+    /// Where it starts, if it is an entry of a journal frame.
+    pub entry: Option<Cursor>,
     pub end_offset: Offset,
     pub end: Position,
     /// The durable end recorded in its batch headers.
@@ -107,6 +106,13 @@ pub struct Flight<A> {
     /// The write needs no separate flush.
     pub durable: bool,
     pub completed: bool,
+}
+
+impl Flight {
+    /// The strongest level that its batches wait for.
+    pub fn level(&self) -> Option<Level> {
+        self.staged.iter().map(|staged| staged.receipt.level).max()
+    }
 }
 
 /// A request waiting for an append to become durable.

@@ -1,5 +1,6 @@
 //! The in-memory state of one log, split by concern. Only this module changes it; there is no I/O here.
 
+pub mod acks;
 pub mod backlog;
 pub mod flight;
 mod gate;
@@ -7,6 +8,7 @@ mod health;
 mod idle;
 pub mod locate;
 mod meta;
+pub mod payloads;
 pub mod pins;
 mod pipeline;
 pub mod preallocation;
@@ -20,7 +22,7 @@ pub mod tail_cache;
 pub use flight::{Flight, Level, Place, Queued, Receipt, Staged, Waiting};
 pub use meta::Meta;
 pub use pipeline::STAMP_AHEAD_MAX_MS;
-pub use segments::{Growth, IdleSegment};
+pub use segments::{Growth, IdleSegment, SegmentList};
 pub use shared::Shared;
 pub use state::Log;
 pub use successor::{Successor, Unprepared};

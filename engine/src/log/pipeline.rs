@@ -1,5 +1,6 @@
 //! A log's appends from acceptance to acknowledgement: queued, in flight, written, durable.
 
+use super::acks::Ledger;
 use super::{Flight, Level, Queued, Receipt, Staged, Waiting};
 use crate::error::{AppendError, Latch};
 use crate::id::{LogId, Offset};
@@ -50,7 +51,7 @@ struct FlushState {
     dirty_since_ns: Option<u64>,
 }
 
-/// `A` is the admission permit that an append holds until it is acknowledged.
+/// `A` is the admission permit that a waiter holds.
 pub struct Pipeline<A> {
     ends: Ends,
     flush: FlushState,
@@ -58,12 +59,12 @@ pub struct Pipeline<A> {
     last_store_time_ms: u64,
     last_commit_ns: u64,
     accepted_batches: u64,
-    queued: VecDeque<Queued<A>>,
+    queued: VecDeque<Queued>,
     queued_bytes: usize,
     /// Submitted writes, in offset order.
-    flights: VecDeque<Flight<A>>,
+    flights: VecDeque<Flight>,
     /// Written batches that are acknowledged after a flush.
-    unflushed: VecDeque<Staged<A>>,
+    unflushed: VecDeque<Staged>,
     waiters: Vec<Waiting<A>>,
 }
 
@@ -121,7 +122,7 @@ impl<A> Pipeline<A> {
         self.accepted_batches
     }
 
-    pub fn queued(&self) -> &VecDeque<Queued<A>> {
+    pub fn queued(&self) -> &VecDeque<Queued> {
         &self.queued
     }
 
@@ -133,7 +134,7 @@ impl<A> Pipeline<A> {
         self.queued_bytes
     }
 
-    pub fn flights(&self) -> &VecDeque<Flight<A>> {
+    pub fn flights(&self) -> &VecDeque<Flight> {
         &self.flights
     }
 
@@ -197,7 +198,7 @@ impl<A> Pipeline<A> {
     }
 
     #[inline]
-    pub fn enqueue(&mut self, queued: Queued<A>) {
+    pub fn enqueue(&mut self, queued: Queued) {
         (self.ends.accepted, self.last_store_time_ms) = (queued.receipt.end, queued.receipt.store_time_ms);
         self.queued_bytes += queued.batch.payload().len();
         self.accepted_batches += 1;
@@ -206,15 +207,26 @@ impl<A> Pipeline<A> {
 
     /// Takes the next batch for a write.
     #[inline]
-    pub fn stage_next(&mut self) -> Option<Queued<A>> {
+    pub fn stage_next(&mut self) -> Option<Queued> {
         let next = self.queued.front()?;
         self.queued_bytes -= next.batch.payload().len();
         self.ends.staged = next.receipt.end;
         self.queued.pop_front()
     }
 
-    pub fn begin_write(&mut self, flight: Flight<A>) {
+    pub fn begin_write(&mut self, flight: Flight) {
         push_sparingly(&mut self.flights, flight);
+    }
+
+    /// Notes that the entry which ends at `end` is written but not durable. Takes its batches that need no more.
+    pub fn take_written(&mut self, end: Position) -> impl Iterator<Item = Staged> {
+        let flight = self
+            .flights
+            .iter_mut()
+            .rfind(|flight| flight.end == end)
+            .expect("an entry is in flight until it is durable");
+        self.ends.written = flight.end_offset;
+        flight.staged.extract_if(.., |staged| staged.receipt.level < Level::Durable)
     }
 
     /// Completes the write that ends at `end`.
@@ -225,9 +237,10 @@ impl<A> Pipeline<A> {
     }
 
     /// Takes the oldest write if it has completed. Later ones wait for it, which keeps acknowledgements in order.
-    pub(super) fn pop_completed(&mut self) -> Option<Flight<A>> {
+    pub(super) fn pop_completed(&mut self) -> Option<Flight> {
         let flight = self.flights.pop_front_if(|flight| flight.completed)?;
-        (self.ends.written, self.ends.marked) = (flight.end_offset, self.ends.marked.max(flight.durable_to));
+        (self.ends.written, self.ends.marked) =
+            (self.ends.written.max(flight.end_offset), self.ends.marked.max(flight.durable_to));
         Some(flight)
     }
 
@@ -235,11 +248,11 @@ impl<A> Pipeline<A> {
         self.ends.durable = self.ends.durable.max(end);
     }
 
-    pub fn hold_until_flushed(&mut self, staged: Staged<A>) {
+    pub fn hold_until_flushed(&mut self, staged: Staged) {
         self.unflushed.push_back(staged);
     }
 
-    pub fn pop_flushed(&mut self) -> Option<Staged<A>> {
+    pub fn pop_flushed(&mut self) -> Option<Staged> {
         self.unflushed.pop_front_if(|staged| staged.receipt.end <= self.ends.durable)
     }
 
@@ -299,20 +312,17 @@ impl<A> Pipeline<A> {
     }
 
     /// Fails every batch whose write has completed and that is not acknowledged yet.
-    pub fn fail_written(&mut self, error: &AppendError) {
+    pub fn fail_written(&mut self, error: &AppendError, ledger: &mut Ledger) {
         let completed =
             self.flights.iter_mut().filter(|flight| flight.completed).flat_map(|flight| flight.staged.drain(..));
-        for Staged { answer, admitted, .. } in self.unflushed.drain(..).chain(completed) {
-            drop(admitted);
-            if let Some(answer) = answer {
-                answer.give(Err(error.clone()));
-            }
+        for Staged { ticket, payload_bytes, .. } in self.unflushed.drain(..).chain(completed) {
+            ledger.reject(ticket, payload_bytes as usize, error);
         }
         self.flights.retain(|flight| !flight.completed);
     }
 
     /// Removes the queued batches after the first `kept`, as if they had never been accepted.
-    pub(super) fn unqueue(&mut self, kept: usize) -> VecDeque<Queued<A>> {
+    pub(super) fn unqueue(&mut self, kept: usize) -> VecDeque<Queued> {
         let removed = self.queued.split_off(kept);
         if let Some(first) = removed.front() {
             (self.ends.accepted, self.last_store_time_ms) = (first.receipt.first, first.after_ms);

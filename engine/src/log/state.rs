@@ -1,5 +1,6 @@
 //! A log's parts, and the transitions that involve more than one of them.
 
+use super::acks::Ledger;
 use super::backlog::Backlog;
 use super::gate::OperationGate;
 use super::health::Health;
@@ -12,13 +13,14 @@ use crate::config::{CheckedConfig, LogOptions, grade};
 use crate::error::{AppendError, VerbError};
 use crate::id::{Cut, LogId, Offset, SegmentId, Seq};
 use crate::segment::closed::Closed;
+use std::cell::Cell;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 use strandline_disk::Position;
 use strandline_disk::prefetch::prefetch;
 
-/// One log, owned by its shard. `A` is the admission permit that an append holds.
+/// One log, owned by its shard. `A` is the admission permit that a waiter for durability holds.
 pub struct Log<A> {
     pub id: LogId,
     /// Overrides of the store's segment size and age.
@@ -30,6 +32,8 @@ pub struct Log<A> {
     pub backlog: Backlog,
     pub health: Health,
     pub gate: OperationGate,
+    /// Whether its commits enter the tail cache. This never ends, since the cache cannot have gaps.
+    pub is_cached: Cell<bool>,
     /// What other threads see.
     pub shared: Arc<Shared>,
 }
@@ -37,10 +41,21 @@ pub struct Log<A> {
 impl<A> Log<A> {
     /// A log without segments.
     pub fn new(id: LogId, meta: Meta, next_seq: Option<Seq>) -> Log<A> {
-        let (options, segments, backlog, health, gate) = Default::default();
+        let (options, segments, backlog, health, gate, is_cached) = Default::default();
         let (shared, next) = (Arc::new(Shared::new(id.clone())), NextSegment::new(next_seq));
-        let mut log =
-            Log { id, options, meta, segments, next, appends: Pipeline::new(), backlog, health, gate, shared };
+        let mut log = Log {
+            id,
+            options,
+            meta,
+            segments,
+            next,
+            appends: Pipeline::new(),
+            backlog,
+            health,
+            gate,
+            is_cached,
+            shared,
+        };
         log.appends.reset_to(log.meta.start());
         log.publish_bounds();
         log
@@ -50,7 +65,7 @@ impl<A> Log<A> {
     pub fn prefetch_for_append(&self) {
         prefetch(Arc::as_ptr(&self.shared));
         self.appends.prefetch();
-        self.backlog.prefetch();
+
         if let Some(active) = self.segments.active() {
             prefetch(active);
             active.index.entries().last().inspect(|entry| prefetch(*entry));
@@ -103,7 +118,7 @@ impl<A> Log<A> {
     pub fn has_direct_writes(&self) -> bool {
         self.appends.is_flushing()
             || self.has_unflushed()
-            || self.appends.flights().front().is_some_and(|flight| !flight.journalled)
+            || self.appends.flights().front().is_some_and(|flight| flight.entry.is_none())
     }
 
     /// Whether everything staged is durable in the segment itself.
@@ -126,7 +141,7 @@ impl<A> Log<A> {
     }
 
     /// Takes the oldest write if it has completed, and says whether the log is now durable up to its end.
-    pub fn pop_completed_write(&mut self) -> Option<(Flight<A>, bool)> {
+    pub fn pop_completed_write(&mut self) -> Option<(Flight, bool)> {
         let flight = self.appends.pop_completed()?;
         let durable = flight.durable && !self.has_unflushed();
         if durable {
@@ -152,18 +167,15 @@ impl<A> Log<A> {
     }
 
     /// Rejects the queued batches after the first `kept`. Counts in `lost` those already acknowledged as accepted.
-    pub fn reject_queued(&mut self, kept: usize, error: &AppendError, lost: &AtomicU64) {
+    pub fn reject_queued(&mut self, kept: usize, error: &AppendError, lost: &AtomicU64, ledger: &mut Ledger) {
         let rejected = self.appends.unqueue(kept);
         if !rejected.is_empty() {
             self.shared.note_refusal();
         }
         self.gate.rewind(self.appends.accepted_batches());
-        lost.fetch_add(rejected.iter().filter(|queued| queued.answer.is_none()).count() as u64, Ordering::Relaxed);
-        for Queued { answer, admitted, .. } in rejected {
-            drop(admitted);
-            if let Some(answer) = answer {
-                answer.give(Err(error.clone()));
-            }
+        lost.fetch_add(rejected.iter().filter(|queued| queued.ticket.is_none()).count() as u64, Ordering::Relaxed);
+        for Queued { batch, ticket, .. } in rejected {
+            ledger.reject(ticket, batch.payload().len(), error);
         }
         self.notify_waiters();
     }

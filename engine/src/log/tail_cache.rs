@@ -2,11 +2,12 @@
 //!
 //! The shard publishes one chunk per commit into a ring. Disk reads never enter it, so scans evict nothing.
 
+use super::payloads::PayloadPool;
 use crate::batch::{SharedBytes, StoredBatch};
 use crate::format::batch::BatchHeader;
 use crate::id::Offset;
 use arc_swap::ArcSwapOption;
-use crossbeam_queue::ArrayQueue;
+
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, OnceLock};
 use strandline_disk::Position;
@@ -39,47 +40,16 @@ pub struct Chunk {
     number: AtomicU64,
     batches: Batches,
     /// Receives the payload buffers on drop.
-    home: Home,
-}
-
-/// A pool of payload buffers.
-#[derive(Clone, Debug)]
-pub struct Home {
-    pub buffers: Arc<ArrayQueue<Vec<u8>>>,
-    /// Larger ones are not kept.
-    pub bytes_max: usize,
-}
-
-impl Home {
-    /// Returns a buffer to the pool, unless it is too large.
-    pub fn give_back(&self, buffer: Vec<u8>) {
-        if buffer.capacity() <= self.bytes_max {
-            let _ = self.buffers.push(buffer);
-        }
-    }
+    home: Arc<PayloadPool>,
 }
 
 impl Chunk {
-    pub fn new(batches: impl Into<Batches>, home: &Home) -> Arc<Chunk> {
+    pub fn new(batches: impl Into<Batches>, home: &Arc<PayloadPool>) -> Arc<Chunk> {
         Arc::new(Chunk { number: AtomicU64::new(0), batches: batches.into(), home: home.clone() })
     }
 
     pub fn batches(&self) -> &[Kept] {
         &self.batches
-    }
-
-    /// Its byte range in the segment.
-    pub fn span(&self) -> std::ops::Range<Position> {
-        let ends = self.batches.first().zip(self.batches.last());
-        ends.map_or(Position(0)..Position(0), |(first, last)| {
-            first.position..last.position.plus(last.header.total_length())
-        })
-    }
-
-    /// The length of [`Chunk::span`].
-    pub fn length(&self) -> usize {
-        let span = self.span();
-        span.end.since(span.start) as usize
     }
 
     pub fn first(&self) -> Offset {
@@ -93,9 +63,7 @@ impl Chunk {
 
 impl Drop for Chunk {
     fn drop(&mut self) {
-        for kept in self.batches.drain(..) {
-            self.home.give_back(kept.payload);
-        }
+        self.home.give_back(self.batches.drain(..).map(|kept| kept.payload));
     }
 }
 
@@ -213,7 +181,7 @@ impl TailCache {
 }
 
 /// About `bytes` of the whole batches in `offsets`, without copying them.
-pub fn read_chunks(
+fn read_chunks(
     chunks: impl Iterator<Item = Arc<Chunk>>,
     offsets: std::ops::Range<Offset>,
     bytes: usize,
@@ -249,8 +217,8 @@ pub fn bytes_of(batches: &[Kept]) -> usize {
 mod tests {
     use super::*;
 
-    fn home() -> Home {
-        Home { buffers: Arc::new(ArrayQueue::new(8)), bytes_max: 1 << 20 }
+    fn home() -> Arc<PayloadPool> {
+        Arc::new(PayloadPool::new(8, 1 << 20))
     }
 
     fn kept(first: u64, records: u64, bytes: usize) -> Kept {
@@ -284,7 +252,7 @@ mod tests {
         }
         assert_eq!(offsets(cache.read(Offset(2), Offset(1000), 10)), None);
         assert_eq!(offsets(cache.read(Offset(3), Offset(1000), 10)), Some(vec![3]));
-        assert_eq!(home.buffers.len(), 3);
+        assert_eq!(home.len(), 3);
         let held = cache.read(Offset(3), Offset(1000), 10).expect("kept");
         assert!(cache.clear().0 > 0);
         assert_eq!(held[0].payload(), [3; 10], "a reader keeps what it has");

@@ -17,10 +17,10 @@ impl Wake for Bell {
 }
 
 /// Bells for the logs of one shard; logs share them where there are more.
-pub(super) struct Bells(Box<[(Arc<Bell>, Waker)]>);
+pub(crate) struct Bells(Box<[(Arc<Bell>, Waker)]>);
 
 impl Bells {
-    pub(super) fn new(count: usize) -> Bells {
+    pub(crate) fn new(count: usize) -> Bells {
         let pair = |_| {
             let bell = Arc::new(Bell(Rings::new()));
             (bell.clone(), Waker::from(bell))
@@ -29,7 +29,7 @@ impl Bells {
     }
 
     /// Sleeps on a bell until `answered` has something to say. It is given the waker to leave behind first.
-    pub(super) fn sleep_until<T>(&self, lane: usize, mut answered: impl FnMut(&Waker) -> Option<T>) -> T {
+    pub(crate) fn sleep_until<T>(&self, lane: usize, mut answered: impl FnMut(&Waker) -> Option<T>) -> T {
         let (bell, waker) = &self.0[lane % self.0.len()];
         loop {
             // Before the waker is left: a ring that comes between that and the sleep ends the sleep at once.

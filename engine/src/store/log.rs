@@ -14,7 +14,7 @@ use crate::pending::{Answer, Pending, Unfinished, pair};
 use crate::segment::time::Time;
 use crate::shard::protocol::{
     Admitted, Class, Command, LogNumber, OpenedLog, Queue, RawAnswer, ReadAnswer, Refused, SeekAnswer, Unverified,
-    offset_of, verified,
+    failed_append, offset_of, verified,
 };
 use std::sync::Arc;
 
@@ -197,34 +197,22 @@ impl Log {
         self.hand_over(batch, Level::Durable, Place::At(expected))
     }
 
+    #[inline]
     pub(super) fn hand_over(&self, batch: Batch, level: Level, place: Place) -> Result<Appending, Overloaded> {
-        if let Some(error) = self.too_large(&batch) {
-            return Ok(self.refused(error));
-        }
-        if batch.flags().has_keyless
-            && place.offset().is_none()
-            && let Some(cleanup) = self.key_rule.compaction(&self.id.topic)
-        {
-            return Ok(self.refused(AppendError::Keyless { log: self.id.clone(), cleanup }));
-        }
-        match self.queue.admit(batch.payload().len()) {
-            Ok(admitted) => {
-                let (answer, pending) = self.queue.receipts.pair(self.queue.wake_lane(self.number));
-                self.queue.push(Command::Append { log: self.number, batch, level, place, answer, admitted });
-                Ok(pending)
-            }
-            Err(Refused::Closed) => Ok(self.refused(AppendError::Closed)),
-            Err(Refused::Overloaded(outstanding, bytes)) => {
-                let (limit, bytes_limit) = self.queue.limits();
-                Err(Overloaded { batch, outstanding, limit, bytes, bytes_limit })
-            }
+        match self.check(&batch, place) {
+            Some(error) => Ok(failed_append(error)),
+            None => self.queue.append(self.number, batch, level, place),
         }
     }
 
-    fn refused(&self, error: AppendError) -> Appending {
-        let (answer, pending) = self.queue.receipts.pair(self.number.0);
-        answer.give(Err(error));
-        pending
+    /// Why a batch is rejected without asking the shard.
+    #[inline]
+    pub(super) fn check(&self, batch: &Batch, place: Place) -> Option<AppendError> {
+        self.too_large(batch).or_else(|| {
+            let needs_keys = batch.flags().has_keyless && place.offset().is_none();
+            let cleanup = needs_keys.then(|| self.key_rule.compaction(&self.id.topic))??;
+            Some(AppendError::Keyless { log: self.id.clone(), cleanup })
+        })
     }
 
     /// Appends a batch durably, waiting for queue capacity if the store is overloaded.
@@ -266,14 +254,14 @@ impl Log {
             answer.give(Ok(()));
             return pending;
         }
-        match self.queue.admit_as(Class::Wait) {
+        match self.queue.admit(Class::Wait) {
             Ok(admitted) => {
                 let (log, receipt) = (self.number, *receipt);
                 self.queue.push(Command::UntilDurable { log, receipt, now, answer, admitted });
             }
             Err(Refused::Closed) => answer.give(Err(AppendError::Closed)),
-            Err(Refused::Overloaded(outstanding, _)) => {
-                answer.give(Err(AppendError::Overloaded { outstanding, limit: self.queue.limits().0 }));
+            Err(Refused::Overloaded(outstanding)) => {
+                answer.give(Err(AppendError::Overloaded { outstanding, limit: self.queue.limit() }));
             }
         }
         pending
@@ -368,11 +356,11 @@ impl Log {
         admitted: Option<Admitted>,
         command: impl FnOnce(Answer<Result<T, ReadError>>, Admitted) -> Command,
     ) {
-        match admitted.map_or_else(|| self.queue.admit_as(Class::Read), Ok) {
+        match admitted.map_or_else(|| self.queue.admit(Class::Read), Ok) {
             Ok(admitted) => self.queue.push(command(answer, admitted)),
             Err(Refused::Closed) => answer.give(Err(ReadError::Closed)),
-            Err(Refused::Overloaded(outstanding, _)) => {
-                answer.give(Err(ReadError::Overloaded { outstanding, limit: self.queue.limits().0 }));
+            Err(Refused::Overloaded(outstanding)) => {
+                answer.give(Err(ReadError::Overloaded { outstanding, limit: self.queue.limit() }));
             }
         }
     }

@@ -4,7 +4,7 @@ use super::removing;
 use crate::config::{CheckedConfig, grade};
 use crate::format::index::{INDEX_ENTRY_BYTES, STRETCH_BYTES};
 use crate::shard::LOADED_MAX;
-use crate::shard::protocol::{PAYLOAD_BYTES_KEPT, READS_KEPT, payloads_kept};
+use crate::shard::protocol::{READS_KEPT, payload_pool_bytes};
 use std::fmt;
 
 /// What a log takes beside the index of its segment, in bytes: `tests/allocations.rs` counts it.
@@ -31,7 +31,7 @@ impl MemoryBounds {
     pub(super) fn of(config: &CheckedConfig) -> MemoryBounds {
         let shards = config.shards as u64;
         let reads = READS_KEPT as u64 * 2 * u64::from(config.read_bytes_max);
-        let payloads = (payloads_kept(config) * PAYLOAD_BYTES_KEPT) as u64;
+        let payloads = payload_pool_bytes(config) as u64;
         // It grows by doubling.
         let index = 2 * grade(config.segment_bytes) / STRETCH_BYTES * INDEX_ENTRY_BYTES as u64;
         MemoryBounds {

@@ -106,11 +106,11 @@ impl PolicyDesk<'_> {
     pub fn change(&self, change: PolicyChange, actor: &str) -> Pending<PolicyAnswer> {
         let (answer, pending) = pair::<Result<Changed, PolicyError>>();
         let (queue, actor) = (self.store.manifest_queue(), actor.to_owned());
-        match queue.admit_as(Class::Control) {
+        match queue.admit(Class::Control) {
             Ok(admitted) => queue.push(Command::Policy(PolicyAsked { change, actor, answer, admitted })),
             Err(Refused::Closed) => answer.give(Err(PolicyError::Closed)),
-            Err(Refused::Overloaded(outstanding, _)) => {
-                answer.give(Err(PolicyError::Overloaded { outstanding, limit: queue.limits().0 }));
+            Err(Refused::Overloaded(outstanding)) => {
+                answer.give(Err(PolicyError::Overloaded { outstanding, limit: queue.limit() }));
             }
         }
         pending

@@ -19,6 +19,9 @@ use strandline_disk::host::{Backend, DirectMode, DiskCounters, DiskOptions, Root
 use strandline_disk::real::RealDisk;
 use strandline_disk::{Capabilities, Disk, DiskError, Wait};
 
+/// A lone appender polls for this many times the `spin` setting: about one commit on a fast drive.
+const LONE_POLL_SPINS: u32 = 5;
+
 #[derive(Debug)]
 pub(super) struct Served {
     pub(super) queue: Arc<Queue>,
@@ -266,6 +269,9 @@ fn recover(
     report.absorb(part);
     shard.gather_for(config.gather);
     let cores = std::thread::available_parallelism().map_or(1, usize::from);
+    if cores > config.shards {
+        shard.poll_lone_appends(config.spin * LONE_POLL_SPINS);
+    }
     if cores > config.shards + 1 {
         shard.spin(config.spin);
     }

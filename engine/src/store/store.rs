@@ -241,11 +241,11 @@ impl Store {
         let id = LogId { topic: topic.clone(), range };
         let (answer, pending) = pair();
         let queue = self.queue_of(&id);
-        match queue.admit_as(Class::Control) {
+        match queue.admit(Class::Control) {
             Ok(admitted) => queue.push(Command::OpenLog { log: id.clone(), options, answer, admitted }),
             Err(Refused::Closed) => return Err(LogError::Closed),
-            Err(Refused::Overloaded(outstanding, _)) => {
-                return Err(LogError::Overloaded { outstanding, limit: queue.limits().0 });
+            Err(Refused::Overloaded(outstanding)) => {
+                return Err(LogError::Overloaded { outstanding, limit: queue.limit() });
             }
         }
         Ok(self.handle(id, pending.await?))

@@ -187,7 +187,7 @@ impl Drop for Pin {
     fn drop(&mut self) {
         self.log.shared.pins.let_go(self.number);
         // What was held may go now. A store that is too busy or closed for it looks at the next trim.
-        if let Ok(admitted) = self.log.queue.admit_as(Class::Maintenance) {
+        if let Ok(admitted) = self.log.queue.admit(Class::Maintenance) {
             self.log.queue.push(Command::Unpinned { log: self.log.number, admitted });
         }
     }

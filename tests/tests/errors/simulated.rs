@@ -5,7 +5,9 @@ use std::sync::Arc;
 use strandline::batch::BatchLimits;
 use strandline::config::Sabotage;
 use strandline::pending::{Pending, Unanswered, pair};
-use strandline::shard::protocol::{AppendAnswer, Command, LogNumber, OpenedLog, Place, Queue, ReadAnswer, verified};
+use strandline::shard::protocol::{
+    AppendAnswer, Class, Command, LogNumber, OpenedLog, Place, Queue, ReadAnswer, verified,
+};
 use strandline::shard::{self, Shard};
 use strandline::{
     AppendError, BatchBuilder, CloseError, Config, Level, LogError, LogId, Offset, OpenError, RangeNumber, ReadError,
@@ -70,7 +72,7 @@ impl Machine {
             log,
             options: strandline::LogOptions::default(),
             answer,
-            admitted: queue.admit(0).expect("room"),
+            admitted: queue.admit(Class::Control).expect("room"),
         })
     }
 
@@ -86,17 +88,14 @@ impl Machine {
         let mut builder = BatchBuilder::new(BatchLimits { records_max: 10, bytes_max: 32 << 10 });
         builder.push(&Record { value: Some(&vec![b'v'; bytes]), ..Record::default() }).expect("room");
         let batch = builder.build().expect("a record");
-        self.ask(|answer, queue| {
-            let admitted = queue.admit(0).expect("room");
-            Command::Append { log, batch, level, place, answer, admitted }
-        })
+        self.turn_until(self.queue.append(log, batch, level, place).expect("room"))
     }
 
     pub(super) fn read(&mut self, log: LogNumber) -> ReadAnswer {
         let (offset, bytes) = (Offset(0), 1);
         let past_durable = false;
         verified(self.ask(|answer, queue| {
-            let admitted = queue.admit(0).expect("room");
+            let admitted = queue.admit(Class::Control).expect("room");
             Command::Read { log, offset, bytes, past_durable, answer, admitted }
         }))
     }
@@ -172,14 +171,14 @@ fn an_append_that_was_accepted_and_could_not_be_written_is_named_to_whoever_wait
     let receipt = machine.append_at(log, Level::Accepted).expect("it is in memory");
     assert_eq!((receipt.first, receipt.level), (Offset(0), Level::Accepted));
     let lost = machine.ask(|answer, queue| {
-        let admitted = queue.admit(0).expect("room");
+        let admitted = queue.admit(Class::Control).expect("room");
         Command::UntilDurable { log, receipt, now: true, answer, admitted }
     });
     assert!(matches!(lost, Err(AppendError::Lost { first: Offset(0), .. })), "{lost:?}");
     let again = (0..100_000).find_map(|_| machine.append(log).ok());
     assert_eq!(again.map(|receipt| receipt.first), Some(Offset(0)), "its offset is given again");
     let lost = machine.ask(|answer, queue| {
-        let admitted = queue.admit(0).expect("room");
+        let admitted = queue.admit(Class::Control).expect("room");
         Command::UntilDurable { log, receipt, now: true, answer, admitted }
     });
     assert!(matches!(lost, Err(AppendError::Lost { .. })), "another append's offset makes it no less lost: {lost:?}");
@@ -230,7 +229,7 @@ fn a_shard_that_goes_answers_whoever_waits_for_a_log() {
         log,
         options: strandline::LogOptions::default(),
         answer,
-        admitted: machine.queue.admit(0).expect("room"),
+        admitted: machine.queue.admit(Class::Control).expect("room"),
     });
     machine.queue.abandon();
     drop(machine);

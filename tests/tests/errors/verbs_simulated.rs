@@ -4,7 +4,7 @@ use super::simulated::{Machine, on_commit, on_data};
 use strandline::batch::{Batch, BatchLimits};
 use strandline::id::Seq;
 use strandline::pending::pair;
-use strandline::shard::protocol::{Command, LogNumber, Operation, Place, Verdict};
+use strandline::shard::protocol::{Class, Command, LogNumber, Operation, Place, Verdict};
 use strandline::{AppendError, BatchBuilder, Offset, Record, VerbError};
 use strandline_disk::sim::{Fault, Times, What, When};
 use strandline_disk::{Errno, Verb as DiskVerb};
@@ -18,7 +18,7 @@ impl Machine {
         self.ask(|answer, queue| Command::Operation {
             log,
             operation: verb(answer),
-            admitted: queue.admit(0).expect("room"),
+            admitted: queue.admit(Class::Control).expect("room"),
         })
     }
 }
@@ -35,19 +35,10 @@ fn an_append_that_meets_a_truncation_is_refused_and_taken_when_that_was_answered
     let log = machine.log("a").expect("a log");
     machine.append(log).expect("an append");
     let (answer, truncated) = pair();
-    let (refusal, refused) = pair();
-    let admitted = || machine.queue.admit(0).expect("room");
+    let admitted = machine.queue.admit(Class::Control).expect("room");
     let verb = Operation::Truncate { end: Offset(0), answer };
-    machine.queue.push(Command::Operation { log, operation: verb, admitted: admitted() });
-    let level = strandline::Level::Durable;
-    machine.queue.push(Command::Append {
-        log,
-        batch: batch(),
-        level,
-        place: Place::Next,
-        answer: refusal,
-        admitted: admitted(),
-    });
+    machine.queue.push(Command::Operation { log, operation: verb, admitted });
+    let refused = machine.queue.append(log, batch(), strandline::Level::Durable, Place::Next).expect("room");
     let refused = machine.turn_until(refused);
     assert!(matches!(refused, Err(AppendError::Truncating { .. })), "{refused:?}");
     let truncated = machine.turn_until(truncated).expect("truncated");
@@ -147,7 +138,7 @@ fn a_shard_that_goes_answers_whoever_waits_for_a_verb() {
     let mut machine = Machine::new();
     let log = machine.log("a").expect("a log");
     let (answer, waiting) = pair::<Verdict<_>>();
-    let admitted = machine.queue.admit(0).expect("room");
+    let admitted = machine.queue.admit(Class::Control).expect("room");
     machine.queue.push(Command::Operation { log, operation: Operation::Stats { answer }, admitted });
     drop(machine.shard);
     machine.queue.abandon();

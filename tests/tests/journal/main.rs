@@ -7,6 +7,7 @@ mod errors;
 mod fixture;
 mod flushes;
 mod full_disk;
+mod levels;
 mod limits;
 mod manifest;
 mod reads;

@@ -3,7 +3,7 @@
 use crate::fixture::*;
 use crate::manifest::store_at;
 use strandline::policy::JOURNAL_LEVEL;
-use strandline::shard::protocol::{Command, PolicyAsked};
+use strandline::shard::protocol::{Class, Command, PolicyAsked};
 use strandline::{Config, Gate, PolicyChange};
 use strandline_tests::harness::files;
 
@@ -35,7 +35,7 @@ fn a_crash_at_any_turn_of_an_upgrade_under_load_loses_nothing() {
         sim.moments = Some(Vec::new());
         let (queue, (answer, finalized)) = (sim.machine.running().queues[0].clone(), strandline::pending::pair());
         let (change, admitted) =
-            (PolicyChange::Finalize { gate: Gate::Definitions }, queue.admit(0).expect("admitted"));
+            (PolicyChange::Finalize { gate: Gate::Definitions }, queue.admit(Class::Control).expect("admitted"));
         queue.push(Command::Policy(PolicyAsked { change, actor: "test".into(), answer, admitted }));
         let is_journalled = (0..100).any(|_| {
             sim.commit(&[0, 1], 1);

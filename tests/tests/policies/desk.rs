@@ -12,7 +12,7 @@ use strandline::manifest::state::State;
 use strandline::pending::{Answer, Pending, Unanswered, pair};
 use strandline::policy::{FieldValue, Levels};
 use strandline::shard::protocol::{
-    AppendAnswer, Command, LogNumber, Operation, Place, PolicyAnswer, PolicyAsked, Queue,
+    AppendAnswer, Class, Command, LogNumber, Operation, Place, PolicyAnswer, PolicyAsked, Queue,
 };
 use strandline::shard::{self, Shard};
 use strandline::{
@@ -124,7 +124,7 @@ impl Desk {
     /// Asks for a change without waiting for it.
     pub fn begin(&self, change: PolicyChange) -> Pending<PolicyAnswer> {
         let (answer, pending) = pair();
-        let admitted = self.queue.admit(0).expect("room");
+        let admitted = self.queue.admit(Class::Control).expect("room");
         self.queue.push(Command::Policy(PolicyAsked { change, actor: "tester".to_owned(), answer, admitted }));
         pending
     }
@@ -171,7 +171,7 @@ impl Desk {
     pub fn log(&mut self, name: &str, range: u32) -> Option<LogNumber> {
         let log = LogId { topic: topic(name), range: RangeNumber::new(range).expect("small") };
         let opened = self.command(|answer, queue| {
-            let (options, admitted) = (LogOptions::default(), queue.admit(0).expect("room"));
+            let (options, admitted) = (LogOptions::default(), queue.admit(Class::Control).expect("room"));
             Command::OpenLog { log, options, answer, admitted }
         });
         opened.ok().map(|opened| opened.number)
@@ -180,22 +180,19 @@ impl Desk {
     pub fn begin_append(&self, log: LogNumber, level: Level) -> Pending<AppendAnswer> {
         let mut builder = BatchBuilder::new(BatchLimits { records_max: 10, bytes_max: 1_000 });
         builder.push(&Record { value: Some(b"v"), ..Record::default() }).expect("room");
-        let (batch, admitted) = (builder.build().expect("a record"), self.queue.admit(0).expect("room"));
-        let (answer, pending) = pair();
-        self.queue.push(Command::Append { log, batch, level, place: Place::Next, answer, admitted });
-        pending
+        self.queue.append(log, builder.build().expect("a record"), level, Place::Next).expect("room")
     }
 
     pub fn until_durable(&mut self, log: LogNumber, receipt: Receipt) -> Result<(), AppendError> {
         self.command(|answer, queue| {
-            let admitted = queue.admit(0).expect("room");
+            let admitted = queue.admit(Class::Control).expect("room");
             Command::UntilDurable { log, receipt, now: true, answer, admitted }
         })
     }
 
     pub fn delete_log(&mut self, log: LogNumber) -> Result<(), VerbError> {
         self.command(|answer, queue| {
-            let admitted = queue.admit(0).expect("room");
+            let admitted = queue.admit(Class::Control).expect("room");
             Command::Operation { log, operation: Operation::Delete { answer }, admitted }
         })
     }

@@ -2,7 +2,7 @@
 
 use strandline::config::Config;
 use strandline::pending::{Answer, Pending, Unanswered, pair};
-use strandline::shard::protocol::{Admitted, Command, LogNumber, Operation as Asked};
+use strandline::shard::protocol::{Admitted, Class, Command, LogNumber, Operation as Asked};
 use strandline_disk::Verb;
 use strandline_tests::harness::{Machine, Step};
 
@@ -49,7 +49,7 @@ pub fn send<T: Unanswered>(
     let running = machine.running();
     let (shard, number) = running.opened.get(&log).map_or((0, LogNumber(0)), |(shard, log)| (*shard, log.number));
     let (answer, pending) = pair();
-    let admitted = running.queues[shard].admit(0).expect("room");
+    let admitted = running.queues[shard].admit(Class::Control).expect("room");
     running.queues[shard].push(command(number, answer, admitted));
     pending
 }

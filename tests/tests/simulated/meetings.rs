@@ -41,7 +41,9 @@ fn send_verb<T: Unanswered>(machine: &mut Machine, verb: impl FnOnce(Answer<T>) 
 fn send_append(machine: &mut Machine, expected: Option<u64>) -> Pending<AppendAnswer> {
     let batch: Batch = batch_of(77, 2, 100);
     let (level, place) = (Level::Durable, expected.map_or(Place::Next, |at| Place::At(Offset(at))));
-    send(machine, 0, |log, answer, admitted| Command::Append { log, batch, level, place, answer, admitted })
+    let running = machine.running();
+    let (shard, log) = &running.opened[&0];
+    running.queues[*shard].append(log.number, batch, level, place).expect("room")
 }
 
 fn delete_directory(machine: &mut Machine, name: &str) -> Pending<Verdict<()>> {

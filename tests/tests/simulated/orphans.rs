@@ -7,7 +7,7 @@ use strandline::config::{Config, Sabotage};
 use strandline::format::segment::{SegmentHeader, SegmentState};
 use strandline::id::Uid;
 use strandline::pending::{Answer, Pending, pair};
-use strandline::shard::protocol::{Command, OrphanAnswer, OrphanAsked};
+use strandline::shard::protocol::{Class, Command, OrphanAnswer, OrphanAsked};
 use strandline::{Evidence, FileHeader, GivenUp, LetGo, OrphanError, Sighted};
 use strandline_disk::sim::{Fault, Loss, SimWorld, Times, What, When};
 use strandline_disk::{BLOCK, Disk as _, Errno, Name, Verb};
@@ -86,7 +86,7 @@ fn ask<T>(
 ) -> Pending<OrphanAnswer<T>> {
     let queue = machine.running().queues[0].clone();
     let (answer, pending) = pair();
-    let admitted = queue.admit(0).expect("room");
+    let admitted = queue.admit(Class::Control).expect("room");
     queue.push(Command::Orphan { asked: asked(answer), admitted });
     pending
 }

@@ -5,8 +5,7 @@ use std::cell::Cell;
 use std::rc::Rc;
 use strandline::config::Config;
 use strandline::format::segment::{SegmentHeader, SegmentState};
-use strandline::pending::pair;
-use strandline::shard::protocol::{AppendAnswer, Command, Place};
+use strandline::shard::protocol::{AppendAnswer, Place};
 use strandline::{AppendError, Level, Offset, Preallocate, Stage};
 use strandline_disk::sim::{Fault, Loss, SimWorld, Times, What, When};
 use strandline_disk::{Errno, Verb};
@@ -88,10 +87,8 @@ fn released(machine: &Machine) -> usize {
 /// An append beside the model, and its answer.
 fn append(machine: &mut Machine, serial: u64, bytes: usize) -> AppendAnswer {
     let queue = machine.running().queues[0].clone();
-    let admitted = queue.admit(bytes).unwrap_or_else(|_| panic!("there is room in the queue"));
-    let (answer, mut pending) = pair();
     let (log, batch) = (machine.running().opened[&0].1.number, batch_of(1 << 40 | serial, 1, bytes));
-    queue.push(Command::Append { log, batch, level: Level::Durable, place: Place::Next, answer, admitted });
+    let mut pending = queue.append(log, batch, Level::Durable, Place::Next).expect("room");
     loop {
         machine.turn().expect("a turn");
         if let Some(answer) = pending.try_take() {

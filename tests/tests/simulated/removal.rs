@@ -4,8 +4,7 @@ use crate::cases::direct;
 use std::cell::Cell;
 use std::rc::Rc;
 use strandline::config::Config;
-use strandline::pending::pair;
-use strandline::shard::protocol::{Command, Place};
+use strandline::shard::protocol::Place;
 use strandline::{AppendError, Level, Removal};
 use strandline_disk::sim::{Fault, Times, What, When};
 use strandline_disk::{Errno, Verb};
@@ -179,10 +178,8 @@ fn a_flush_of_the_removal_that_fails_latches_the_logs_with_something_in_flight()
         });
         run.unwrap_or_else(|text| panic!("{text}"));
         let queue = machine.running().queues[0].clone();
-        let admitted = queue.admit(100).unwrap_or_else(|_| panic!("there is room"));
-        let (answer, mut pending) = pair();
         let (log, batch) = (machine.running().opened[&0].1.number, batch_of(1 << 40, 1, 100));
-        queue.push(Command::Append { log, batch, level: Level::Durable, place: Place::Next, answer, admitted });
+        let mut pending = queue.append(log, batch, Level::Durable, Place::Next).expect("room");
         let answer = loop {
             machine.turn().expect("a turn");
             if let Some(answer) = pending.try_take() {

@@ -9,7 +9,7 @@ use std::ops::Range;
 use std::sync::Arc;
 use strandline::config::Sabotage;
 use strandline::pending::pair;
-use strandline::shard::protocol::{Command, Queue};
+use strandline::shard::protocol::{Class, Command, Queue};
 use strandline::shard::{self, Shard};
 use strandline::{Config, Log, LogOptions, RangeNumber, Topic};
 use strandline_disk::sim::{Fault, Loss, SimDisk, SimWorld, Times, What, When, drive};
@@ -131,7 +131,7 @@ impl Life {
     async fn groups(&self) -> Groups<Types> {
         let log = strandline::LogId { topic: Topic::new("raft").expect("short"), range: RangeNumber::default() };
         let (answer, pending) = pair();
-        let admitted = self.queue.admit(0).expect("room");
+        let admitted = self.queue.admit(Class::Control).expect("room");
         self.queue.push(Command::OpenLog { log: log.clone(), options: LogOptions::default(), answer, admitted });
         let opened = pending.await.expect("a log");
         let config = self.config.clone().check().expect("a configuration");

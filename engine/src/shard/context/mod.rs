@@ -11,6 +11,7 @@ use crate::config::{CheckedConfig, sabotaged};
 use crate::error::VerbError;
 use crate::host::Refusal;
 use crate::id::{Life, SegmentId, StoreId};
+use crate::log::acks::Ledger;
 use crate::manifest::Edits;
 use crate::manifest::flush_watch::{self, FlushWatch};
 use crate::removal::pool::syncs::Syncs;
@@ -19,7 +20,7 @@ use descriptors::Descriptors;
 use futures_util::stream::FuturesUnordered;
 use futures_util::{FutureExt, StreamExt};
 use siblings::Siblings;
-use std::cell::Cell;
+use std::cell::{Cell, RefCell, RefMut};
 use std::future::Future;
 use std::pin::Pin;
 use std::rc::Rc;
@@ -110,6 +111,7 @@ impl<T> Mailbox<T> {
 type Task = Pin<Box<dyn Future<Output = Option<LogNumber>>>>;
 
 pub struct Context<D> {
+    ledger: RefCell<Ledger>,
     tasks: FuturesUnordered<Task>,
     env: Rc<Env<D>>,
     now: Now,
@@ -127,11 +129,30 @@ impl<D> std::ops::Deref for Context<D> {
     }
 }
 
+impl<D> Context<D> {
+    /// Collects the results of appends. Callers see them after [`Context::publish`].
+    #[inline]
+    pub fn ledger(&self) -> RefMut<'_, Ledger> {
+        self.ledger.borrow_mut()
+    }
+
+    pub fn publish(&self) {
+        self.queue.publish(&mut self.ledger());
+    }
+}
+
+impl<D> Drop for Context<D> {
+    fn drop(&mut self) {
+        // No ticket is issued after this, and dropping the ledger fails the outstanding ones.
+        self.queue.abandon();
+    }
+}
+
 impl<D: Disk> Context<D> {
     pub fn new(env: Env<D>) -> Context<D> {
         let (now, woken) = (env.disk.now(), Woken::new(true, env.disk.doorbell()));
         let (tasks, timers, waker) = (FuturesUnordered::new(), Timers::default(), Waker::from(woken.clone()));
-        Context { tasks, env: Rc::new(env), now, timers, woken, waker, closing: false }
+        Context { ledger: RefCell::default(), tasks, env: Rc::new(env), now, timers, woken, waker, closing: false }
     }
 
     pub fn env(&self) -> Rc<Env<D>> {

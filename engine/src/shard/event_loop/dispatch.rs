@@ -2,7 +2,7 @@
 
 use super::Shard;
 use crate::config::sabotaged;
-use crate::log::{Log, Waiting};
+use crate::log::Waiting;
 use crate::shard::context::timers::Timer;
 use crate::shard::control::Parts;
 use crate::shard::control::inspect::scrub_target;
@@ -12,61 +12,60 @@ use crate::shard::file_cache;
 use crate::shard::protocol::{Command, OpenedLog, Operation};
 
 use crate::shard::segments::roll::{reschedule_age_check, set_max_age};
-use smallvec::SmallVec;
+
 use std::task::Poll;
 use strandline_disk::Disk;
 use strandline_disk::prefetch::prefetch;
 
-/// Commands taken per turn, so that callers cannot starve completions.
-const COMMANDS_PER_TURN: usize = 4_096;
 /// The state of fewer logs stays in the CPU's cache.
 const PREFETCH_FROM_LOGS: usize = 256;
 /// Commands whose cache misses overlap.
 const PREFETCH_GROUP: usize = 8;
 
 impl<D: Disk> Shard<D> {
-    /// Dispatches queued commands and returns how many there were.
+    /// Dispatches queued commands and returns how many. It stops at a frame's worth of appends, so that callers get
+    /// their acknowledgements in order, and prepare their next batches while the rest is written.
     pub(super) fn receive(&mut self) -> usize {
-        if self.core.logs.numbers().len() >= PREFETCH_FROM_LOGS {
-            let groups = (0..COMMANDS_PER_TURN / PREFETCH_GROUP).map(|_| self.receive_group());
-            return groups.take_while(|count| *count > 0).sum();
+        let (has_many_logs, mut count) = (self.core.logs.numbers().len() >= PREFETCH_FROM_LOGS, 0);
+        if self.commands.is_empty() {
+            self.core.cx.queue.take(&mut self.commands, &mut self.core.cx.ledger());
         }
-        for count in 0..COMMANDS_PER_TURN {
-            match self.core.cx.queue.pop() {
-                Some(command) => self.dispatch(command),
-                None => return count,
+        while !self.commands.is_empty() {
+            if has_many_logs {
+                for command in self.commands.iter().take(PREFETCH_GROUP) {
+                    if let Command::Append { log, .. } = command {
+                        prefetch(&self.core.logs[*log]);
+                    }
+                }
+            }
+            for _ in 0..PREFETCH_GROUP {
+                let Some(command) = self.commands.pop_front() else { break };
+                self.dispatch(command);
+                count += 1;
+            }
+            if self.writer.has_full_frame(&self.core.logs) {
+                break;
             }
         }
-        COMMANDS_PER_TURN
+        self.core.cx.publish();
+        count
     }
 
-    /// Dispatches a few commands after prefetching their logs, and returns how many.
-    fn receive_group(&mut self) -> usize {
-        let Core { cx, logs, .. } = &self.core;
-        let log_of = |command: &Command| match command {
-            Command::Append { log, .. } => Some(&logs[*log]),
-            _ => None,
-        };
-        let commands = std::iter::from_fn(|| cx.queue.pop()).take(PREFETCH_GROUP);
-        let mut group: SmallVec<[Command; PREFETCH_GROUP]> =
-            commands.inspect(|command| log_of(command).into_iter().for_each(|log| prefetch(log))).collect();
-        group.iter().filter_map(log_of).for_each(Log::prefetch_for_append);
-        let count = group.len();
-        group.drain(..).for_each(|command| self.dispatch(command));
-        count
+    pub(super) fn has_commands(&self) -> bool {
+        !self.commands.is_empty() || !self.core.cx.queue.is_empty()
     }
 
     fn dispatch(&mut self, command: Command) {
         let (control, parts) = self.control();
         let core = &mut *parts.core;
         match command {
-            Command::Append { log, batch, level, place, answer, admitted } => {
+            Command::Append { log, batch, level, place, ticket } => {
                 if let crate::log::Place::Epoch(epoch) = place
                     && let Err(error) = control.claim_epoch(parts, log, epoch)
                 {
-                    return admitted.answer(answer, Err(error));
+                    return self.core.cx.ledger().reject(Some(ticket), batch.payload().len(), &error);
                 }
-                self.writer.append(&mut self.core, log, batch, (level, place), answer, admitted);
+                self.writer.append(&mut self.core, log, batch, (level, place), ticket);
             }
             Command::UntilDurable { log, receipt, now, answer, admitted } => {
                 parts.writer.wait_until_durable(&mut core.logs, log, Waiting { receipt, answer, admitted }, now)
@@ -165,6 +164,7 @@ impl<D: Disk> Shard<D> {
                     logs.wake_operations(number);
                 }
                 self.complete();
+                self.core.cx.publish();
             }
         }
         polled

@@ -1,4 +1,4 @@
-//! The idle policy: when the loop gathers callers, spins or sleeps, and whether callers may wake it.
+//! The idle policy: when the loop spins or sleeps, and whether callers may wake it.
 
 use super::Shard;
 use crate::shard::catalog::Catalog;
@@ -13,9 +13,6 @@ use strandline_disk::{Disk, DiskError, Wait};
 /// anyway, and waking for each would cost more than it saves.
 const BUSY_SLEEP_NS: u64 = 5_000_000;
 
-/// Gathering lasts at most this many times the `gather` setting.
-const GATHER_PAUSES_MAX: u64 = 10;
-
 #[derive(Default)]
 pub struct IdlePolicy {
     /// Callers do not wake the shard until no commit is in flight.
@@ -23,7 +20,7 @@ pub struct IdlePolicy {
     /// A recent append needed a prompt turn, and the next probably will too.
     stay_responsive: bool,
     background_deferred: bool,
-    gather_ns: u64,
+
     spin_ns: u64,
     pub(super) resumes_gathering: bool,
     /// Set when an application that shares this thread has work.
@@ -36,59 +33,21 @@ impl<D: Disk> Shard<D> {
         self.idle.spin_ns = duration.as_nanos() as u64;
     }
 
-    /// Makes the shard wait this long for acknowledged callers to append again. Needs a real clock.
-    pub fn gather_for(&mut self, duration: Duration) {
-        self.idle.gather_ns = duration.as_nanos() as u64;
-    }
-
     /// Ends the shard's waits whenever `host` is woken.
     pub(crate) fn share_thread(&mut self, host: Arc<Woken>) {
         self.idle.host = Some(host);
     }
 
-    /// Callers that were acknowledged together tend to come back together: yields briefly so that they share a commit.
-    pub(super) fn gather(&mut self) {
-        let (acknowledged, is_bulk) = self.writer.take_acknowledged();
-        if acknowledged < 2 || self.idle.gather_ns == 0 || self.core.cx.is_closing() {
-            return;
-        }
-        let (started_ns, mut received) = (self.core.cx.disk.now().boot_ns, 0);
-        // Bulk data is pipelined, so waiting for all of it would only leave the disk idle.
-        let limit_ns = started_ns + self.idle.gather_ns * if is_bulk { 1 } else { GATHER_PAUSES_MAX };
-        // The first caller has to wake up; after that, only a pause ends the wait.
-        let mut until_ns = limit_ns.min(started_ns + 3 * self.idle.gather_ns);
-        loop {
-            let count = self.receive();
-            received += count;
-            if received >= acknowledged {
-                return;
-            }
-            if count > 0 && self.writer.stages_early() {
-                self.stage();
-            }
-            let now_ns = self.core.cx.disk.now().boot_ns;
-            if count > 0 {
-                until_ns = limit_ns.min(now_ns + self.idle.gather_ns);
-            }
-            if now_ns >= until_ns {
-                return;
-            }
-            if count == 0 {
-                std::thread::yield_now();
-            }
-        }
-    }
-
     /// Runs work that no caller waits for. If it could delay a new commit, that is submitted first.
     pub(super) fn run_background(&mut self, has_new_commit: bool) {
-        let has_work = self.writer.has_background_work() || self.reader.has_evictions() || !self.inventories.is_empty();
+        let has_work = self.writer.has_background_work() || !self.inventories.is_empty();
         let follows_commit = self.idle.background_deferred;
         self.idle.background_deferred = has_new_commit && has_work && !self.idle.background_deferred;
         if self.idle.background_deferred {
             return self.core.cx.woken().set();
         }
         self.writer.run_background(&mut self.core);
-        self.reader.evict(&self.core.logs);
+
         self.inventories.step(&self.core, follows_commit);
     }
 
@@ -112,12 +71,12 @@ impl<D: Disk> Shard<D> {
 
     fn has_work(&self) -> bool {
         let has_edits = |catalog: &Catalog<D>| catalog.manifest().is_busy() && !catalog.manifest().is_committing();
-        !self.core.cx.queue.is_empty() || self.is_woken() || self.catalog.as_ref().is_some_and(has_edits)
+        self.has_commands() || self.is_woken() || self.catalog.as_ref().is_some_and(has_edits)
     }
 
     /// Submits I/O and waits for a completion, a caller or a timer.
     pub(super) fn wait(&mut self) -> Result<(), DiskError> {
-        if self.is_woken() {
+        if self.is_woken() || !self.commands.is_empty() {
             return self.core.cx.disk.turn(Wait::No);
         }
         let is_busy = self.is_busy();

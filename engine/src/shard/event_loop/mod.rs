@@ -1,6 +1,7 @@
 //! The event loop. State changes only here and in the synchronous calls made from here, never inside a task.
 
 mod dispatch;
+mod gather;
 mod idle;
 pub mod open;
 
@@ -12,10 +13,12 @@ use crate::shard::catalog::Catalog;
 use crate::shard::control::replica::checkpoint_watermarks;
 use crate::shard::control::{Control, Parts};
 use crate::shard::core::Core;
+use crate::shard::protocol::Command;
 use crate::shard::reader::Reader;
 use crate::shard::segments::Segments;
 use crate::shard::writer::Writer;
 use idle::IdlePolicy;
+use std::collections::VecDeque;
 use strandline_disk::{Disk, DiskError};
 
 /// The state of a shard after a turn.
@@ -37,6 +40,9 @@ pub struct Shard<D: Disk> {
     reader: Reader,
     core: Core<D>,
     idle: IdlePolicy,
+    gathering: gather::Gathering,
+    /// Taken from the queue, and not dispatched yet.
+    commands: VecDeque<Command>,
     /// The caller waiting for shutdown.
     closer: Option<Answer<Result<(), CloseError>>>,
 }
@@ -62,8 +68,8 @@ impl<D: Disk> Shard<D> {
         }
         self.core.cx.flushes.report(&self.core.cx.disk);
         let flushes = self.core.cx.disk.pending_flushes().end;
-        if !std::mem::take(&mut self.idle.resumes_gathering) {
-            self.receive();
+        if !std::mem::take(&mut self.idle.resumes_gathering) && self.receive() > 0 {
+            self.gathering.note_commands(self.core.cx.now().boot_ns);
         }
         self.fire_timers();
         loop {
@@ -90,6 +96,7 @@ impl<D: Disk> Shard<D> {
         }
         self.run_background(self.core.cx.disk.pending_flushes().end > flushes);
         self.reap_logs();
+        self.core.cx.publish();
         self.core.cx.flushes.report(&self.core.cx.disk);
         Turned::Open
     }
@@ -103,6 +110,8 @@ impl<D: Disk> Shard<D> {
                 self.writer.stage(&mut self.core, &mut self.segments, number);
             }
         }
+        self.writer.end_round(&self.core.cx);
+        self.core.cx.publish();
     }
 
     fn control(&mut self) -> (&mut Control, Parts<'_, D>) {
@@ -121,8 +130,10 @@ impl<D: Disk> Shard<D> {
     }
 
     fn reap_logs(&mut self) {
-        let core = &mut self.core;
-        for number in core.logs.reap(|number| self.reader.is_reading(number) || !core.cx.queue.is_empty()) {
+        let (core, has_commands) = (&mut self.core, !self.commands.is_empty());
+        for number in
+            core.logs.reap(|number| self.reader.is_reading(number) || has_commands || !core.cx.queue.is_empty())
+        {
             core.cx.timers().forget(number);
             core.files.forget(number);
             self.segments.forget(core, number);
@@ -135,6 +146,7 @@ impl<D: Disk> Shard<D> {
         let is_drained = self.writer.drain(core)
             && self.control.is_idle()
             && self.inventories.is_empty()
+            && self.commands.is_empty()
             && core.cx.queue.is_empty();
         if !is_drained
             || core.cx.has_tasks()

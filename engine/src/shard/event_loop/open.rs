@@ -102,7 +102,19 @@ pub async fn open_logs<D: Disk>(
     to_seal.into_iter().for_each(|(number, seq)| segments.seal(&mut core, number, seq));
     let (catalog, control, idle) = (manifest.map(Catalog::new), Control::default(), IdlePolicy::default());
     Ok((
-        Shard { catalog, control, writer, segments, reader, core, idle, closer: None, inventories: Default::default() },
+        Shard {
+            catalog,
+            control,
+            writer,
+            segments,
+            reader,
+            core,
+            idle,
+            gathering: Default::default(),
+            commands: Default::default(),
+            closer: None,
+            inventories: Default::default(),
+        },
         report,
     ))
 }

@@ -116,7 +116,7 @@ impl LogTable {
 
     /// Rejects a log's queued appends after the first `kept`.
     pub fn reject_queued<D>(&mut self, cx: &Context<D>, number: LogNumber, kept: usize, error: &AppendError) {
-        self[number].reject_queued(kept, error, &cx.queue.counters.lost);
+        self[number].reject_queued(kept, error, &cx.queue.counters.lost, &mut cx.ledger());
         self.wake_operations(number);
     }
 

@@ -9,6 +9,7 @@ use crate::config::LogOptions;
 use crate::error::{AppendError, CloseError, LogError};
 use crate::format::manifest::ScrubCursor;
 use crate::id::{LogId, Offset};
+use crate::log::acks::Ticket;
 use crate::log::{Level, Place, Receipt, Shared};
 use crate::pending::Answer;
 use crate::segment::time::Time;
@@ -38,8 +39,7 @@ pub enum Command {
         batch: Batch,
         level: Level,
         place: Place,
-        answer: Answer<AppendAnswer>,
-        admitted: Admitted,
+        ticket: Ticket,
     },
     Read {
         log: LogNumber,

@@ -1,11 +1,12 @@
 //! Loom models of the command queue, including shard exit.
 
-use super::{Admitted, Command, Queue, Refused};
+use super::model_support::{append, serve_all, take};
+use super::{Admitted, Class, Command, Queue, Refused};
 use super::{LogInfo, Verdict};
 use crate::config::Config;
-use crate::error::VerbError;
+use crate::error::{AppendError, VerbError};
+use crate::log::acks::Ledger;
 use crate::pending::{Pending, pair};
-use event_listener::Listener;
 use loom::sync::atomic::{AtomicUsize, Ordering};
 use loom::thread;
 use std::sync::Arc;
@@ -32,12 +33,6 @@ fn ask(queue: &Queue, admitted: Admitted) -> Pending<Answered> {
     pending
 }
 
-fn serve(command: Command) {
-    if let Command::Inventory { answer, admitted } = command {
-        admitted.answer(answer, Ok(Vec::new()));
-    }
-}
-
 #[test]
 fn loom_no_more_are_admitted_than_the_limit_and_one_of_those_who_come_is() {
     bounded(4, || {
@@ -45,7 +40,7 @@ fn loom_no_more_are_admitted_than_the_limit_and_one_of_those_who_come_is() {
         let inside = Arc::new(AtomicUsize::new(0));
         let caller = || {
             let (queue, inside) = (queue.clone(), inside.clone());
-            move || match queue.admit(10) {
+            move || match queue.admit(Class::Control) {
                 Ok(admitted) => {
                     assert_eq!(inside.fetch_add(1, Ordering::Relaxed), 0, "two within a limit of one");
                     inside.fetch_sub(1, Ordering::Relaxed);
@@ -71,7 +66,7 @@ fn loom_a_command_that_meets_the_end_of_its_shard_is_answered() {
         let queue = queue(1);
         let ending = queue.clone();
         let shard = thread::spawn(move || ending.abandon());
-        let pending = ask(&queue, queue.admit(0).expect("room"));
+        let pending = ask(&queue, queue.admit(Class::Control).expect("room"));
         assert!(matches!(pending.wait(), Err(VerbError::ShardGone)));
         shard.join().expect("the shard");
         assert_eq!(queue.outstanding(), (0, 0));
@@ -96,7 +91,7 @@ fn loom_a_push_that_does_not_look_behind_itself_is_noticed() {
         let queue = queue(1);
         let ending = queue.clone();
         let shard = thread::spawn(move || ending.abandon());
-        let pending = ask(&queue, queue.admit(0).expect("room"));
+        let pending = ask(&queue, queue.admit(Class::Control).expect("room"));
         assert!(pending.wait().is_err());
         shard.join().expect("the shard");
     });
@@ -108,12 +103,10 @@ fn loom_a_command_is_served_or_told_that_the_shard_is_gone_and_never_both() {
         let queue = queue(1);
         let serving = queue.clone();
         let shard = thread::spawn(move || {
-            if let Some(command) = serving.pop() {
-                serve(command);
-            }
+            serve_all(&serving, &mut Ledger::default());
             serving.abandon();
         });
-        let pending = ask(&queue, queue.admit(0).expect("room"));
+        let pending = ask(&queue, queue.admit(Class::Control).expect("room"));
         assert!(matches!(pending.wait(), Ok(_) | Err(VerbError::ShardGone)));
         shard.join().expect("the shard");
         assert_eq!(queue.outstanding(), (0, 0));
@@ -127,10 +120,10 @@ fn loom_nothing_is_admitted_behind_a_close_that_was_seen() {
         let closing = queue.clone();
         let closer = thread::spawn(move || {
             closing.close();
-            assert!(matches!(closing.admit(0), Err(Refused::Closed)));
+            assert!(matches!(closing.admit(Class::Control), Err(Refused::Closed)));
         });
         let was_closed = queue.is_closed();
-        let admitted = queue.admit(0);
+        let admitted = queue.admit(Class::Control);
         assert!(!(was_closed && admitted.is_ok()));
         drop(admitted);
         closer.join().expect("the closer");
@@ -139,23 +132,15 @@ fn loom_nothing_is_admitted_behind_a_close_that_was_seen() {
     });
 }
 
-/// Like `Log::append_blocking`: listen, try, then sleep.
 fn admit_when_room(queue: &Arc<Queue>) -> Option<Admitted> {
-    loop {
-        let room = queue.listen_for_room();
-        match queue.admit(0) {
-            Ok(admitted) => return Some(admitted),
-            Err(Refused::Closed) => return None,
-            Err(Refused::Overloaded(..)) => room.wait(),
-        }
-    }
+    loom::future::block_on(queue.admit_when_room(Class::Control))
 }
 
 #[test]
 fn loom_whoever_waits_for_room_gets_it_when_a_share_comes_back() {
     bounded(3, || {
         let queue = queue(1);
-        let held = queue.admit(0).expect("room");
+        let held = queue.admit(Class::Control).expect("room");
         let waiting = queue.clone();
         let waiter = thread::spawn(move || assert!(admit_when_room(&waiting).is_some()));
         drop(held);
@@ -167,7 +152,7 @@ fn loom_whoever_waits_for_room_gets_it_when_a_share_comes_back() {
 fn loom_whoever_waits_for_room_is_told_of_a_close() {
     bounded(3, || {
         let queue = queue(1);
-        let held = queue.admit(0).expect("room");
+        let held = queue.admit(Class::Control).expect("room");
         let waiting = queue.clone();
         let waiter = thread::spawn(move || assert!(admit_when_room(&waiting).is_none()));
         queue.close();
@@ -180,7 +165,7 @@ fn loom_whoever_waits_for_room_is_told_of_a_close() {
 fn loom_each_share_that_comes_back_is_for_somebody_else() {
     bounded(2, || {
         let queue = queue(1);
-        let held = queue.admit(0).expect("room");
+        let held = queue.admit(Class::Control).expect("room");
         let waiters = [(); 2].map(|()| {
             let waiting = queue.clone();
             thread::spawn(move || assert!(admit_when_room(&waiting).is_some()))
@@ -189,5 +174,56 @@ fn loom_each_share_that_comes_back_is_for_somebody_else() {
         for waiter in waiters {
             waiter.join().expect("a waiter");
         }
+    });
+}
+
+/// Serves `count` appends, as a shard does.
+fn spawn_shard(queue: &Arc<Queue>, count: usize) -> thread::JoinHandle<()> {
+    let queue = queue.clone();
+    thread::spawn(move || {
+        let (mut ledger, mut served) = (Ledger::default(), 0);
+        while served < count {
+            served += serve_all(&queue, &mut ledger);
+            thread::yield_now();
+        }
+        queue.abandon();
+    })
+}
+
+#[test]
+fn loom_a_receipt_is_whole_and_its_capacity_is_free_however_the_caller_waits() {
+    bounded(2, || {
+        let queue = queue(1);
+        let shard = spawn_shard(&queue, 3);
+        assert_eq!(append(&queue, 1).expect("capacity").wait().map(|receipt| receipt.first.0), Ok(1));
+        let second = loom::future::block_on(append(&queue, 2).expect("capacity"));
+        assert_eq!(second.map(|receipt| receipt.first.0), Ok(2));
+        let calls = Arc::new(AtomicUsize::new(0));
+        let called = calls.clone();
+        append(&queue, 3).expect("capacity").on_ready(move |receipt| {
+            called.fetch_add(receipt.expect("a receipt").first.0 as usize, Ordering::Relaxed);
+        });
+        shard.join().expect("the shard");
+        assert_eq!(calls.load(Ordering::Relaxed), 3);
+    });
+}
+
+#[test]
+fn loom_an_append_that_meets_the_end_of_its_shard_gets_an_error() {
+    bounded(3, || {
+        let queue = queue(3);
+        let first = append(&queue, 1).expect("capacity");
+        let ending = queue.clone();
+        let shard = thread::spawn(move || {
+            let mut ledger = Ledger::default();
+            drop(take(&ending, &mut ledger));
+            ending.abandon();
+        });
+        // One shares the first one's block, and one starts another.
+        for pending in [first, append(&queue, 2).expect("capacity"), append(&queue, 3).expect("capacity")] {
+            assert_eq!(pending.wait(), Err(AppendError::ShardGone));
+        }
+        shard.join().expect("the shard");
+        assert_eq!(queue.outstanding(), (0, 0));
     });
 }

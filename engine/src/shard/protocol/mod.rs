@@ -4,6 +4,8 @@ mod catalog;
 mod command;
 #[cfg(all(test, loom))]
 mod loom_models;
+#[cfg(all(test, any(loom, shuttle)))]
+mod model_support;
 mod operation;
 mod queue;
 mod read;

@@ -1,23 +1,26 @@
 //! The bounded queue into a shard. Each class of requests has its own capacity, so that none can starve another.
+//!
+//! A caller takes one lock for any number of appends, and the shard takes all queued commands at once.
 
-use super::command::{AppendAnswer, Command};
-use crate::batch::ReadMemory;
+use super::command::{AppendAnswer, Command, LogNumber};
+use crate::batch::{Batch, ReadMemory};
 use crate::config::CheckedConfig;
-use crate::error::VerbError;
-use crate::log::tail_cache::Home;
-use crate::pending::{Answer, Places, Unanswered};
-use crate::sync;
-use crate::sync::{AtomicBool, Mutex};
-use event_listener::IntoNotification;
-use event_listener::{Event, EventListener};
+use crate::error::{AppendError, Overloaded, VerbError};
+use crate::log::acks::{Issuer, Ledger, Waiters};
+use crate::log::payloads::{BUFFER_BYTES_MAX, PayloadPool};
+use crate::log::{Level, Place};
+use crate::pending::{Answer, Pending, Unanswered, pair};
+use crate::sync::{self, AtomicBool, Mutex};
+use event_listener::{Event, EventListener, IntoNotification};
 use std::collections::VecDeque;
+use std::ops::DerefMut;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, PoisonError};
-use std::task::Waker;
 use strandline_disk::Doorbell;
 
 /// One shard's part of [`crate::Counters`].
 #[derive(Debug, Default)]
+#[repr(align(128))]
 pub struct ShardCounters {
     pub commits: AtomicU64,
     pub flushes: AtomicU64,
@@ -33,10 +36,9 @@ pub struct ShardCounters {
     pub descriptors_refused: AtomicU64,
 }
 
-/// Up to `outstanding_max` requests of each class can be outstanding.
+/// A kind of request other than an append. Up to `outstanding_max` of each can be outstanding.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Class {
-    Append,
     Read,
     /// Waits for an append to become durable.
     Wait,
@@ -48,26 +50,37 @@ pub enum Class {
 
 #[derive(Default)]
 struct Capacity {
-    /// Operations and bytes, packed so that both are reserved atomically. A partial reservation could spuriously
-    /// reject another caller, which would then sleep despite free capacity.
     outstanding: sync::AtomicU64,
     released: Event,
 }
 
+struct Inbox {
+    commands: VecDeque<Command>,
+    tickets: Issuer,
+    /// Outstanding appends and their payload bytes.
+    appends: usize,
+    bytes: usize,
+    /// Whether the shard has exited.
+    is_gone: bool,
+}
+
+/// Keeps what one side writes often off the cache lines that the other reads.
+#[repr(align(128))]
+struct Padded<T>(T);
+
 /// A shard's bounded command queue.
 pub struct Queue {
-    commands: Mutex<VecDeque<Command>>,
+    inbox: Padded<Mutex<Inbox>>,
+    /// Whether the inbox has commands. It changes only under the lock.
+    has_commands: Padded<AtomicBool>,
     doorbell: Doorbell,
     closed: AtomicBool,
-    gone: AtomicBool,
-    capacities: [Capacity; 5],
     limit: usize,
     bytes_limit: usize,
-    /// Pooled response channels for appends.
-    pub(crate) receipts: Places<AppendAnswer>,
-    /// The number of journal frames so far. Producers that share a frame are woken together.
-    pub(crate) frames: AtomicU64,
-    payloads: Home,
+    appends_released: Event,
+    capacities: Padded<[Capacity; 4]>,
+    pub(crate) waiters: Arc<Waiters>,
+    payloads: Arc<PayloadPool>,
     read_memory: ReadMemory,
     pub counters: ShardCounters,
 }
@@ -75,28 +88,14 @@ pub struct Queue {
 impl std::fmt::Debug for Queue {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         let (outstanding, bytes) = self.outstanding();
-        write!(f, "Queue({outstanding} of {} operations, {bytes} of {} bytes)", self.limit, self.bytes_limit)
+        write!(f, "Queue({outstanding} requests, {bytes} of {} bytes)", self.bytes_limit)
     }
-}
-
-/// Bits for the byte count. The configuration allows up to 2^40 bytes and 2^20 operations.
-const BYTES_BITS: u32 = 42;
-
-/// Packs both counts into one number.
-fn share(operations: usize, bytes: usize) -> u64 {
-    (operations as u64) << BYTES_BITS | bytes as u64
-}
-
-/// The inverse of `share`.
-fn operations_and_bytes(share: u64) -> (usize, usize) {
-    ((share >> BYTES_BITS) as usize, (share & ((1 << BYTES_BITS) - 1)) as usize)
 }
 
 /// A reservation of queue capacity, released on drop.
 pub struct Admitted {
     queue: Arc<Queue>,
     class: Class,
-    bytes: usize,
 }
 
 impl Admitted {
@@ -105,19 +104,12 @@ impl Admitted {
         drop(self);
         answer.give(value);
     }
-
-    /// Like `answer`, but returns the waker.
-    #[must_use = "the receiver sleeps until it is woken"]
-    pub fn leave<T: Unanswered>(self, answer: Answer<T>, value: T) -> Option<Waker> {
-        drop(self);
-        answer.leave(value)
-    }
 }
 
 impl Drop for Admitted {
     fn drop(&mut self) {
-        let capacity = &self.queue.capacities[self.class as usize];
-        capacity.outstanding.fetch_sub(share(1, self.bytes), Ordering::Release);
+        let capacity = &self.queue.capacities.0[self.class as usize];
+        capacity.outstanding.fetch_sub(1, Ordering::Release);
         // `additional`, so that each release wakes a different waiter.
         capacity.released.notify(1.additional());
     }
@@ -126,8 +118,8 @@ impl Drop for Admitted {
 /// Why nothing was queued.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Refused {
-    /// The limits are reached: operations and bytes outstanding.
-    Overloaded(usize, usize),
+    /// This many requests of the class are outstanding.
+    Overloaded(usize),
     /// The store is closed, closing, or its shard is gone.
     Closed,
 }
@@ -135,94 +127,183 @@ pub enum Refused {
 /// Pooled read buffers.
 pub(crate) const READS_KEPT: usize = 8;
 
-/// Pooled payload buffers.
-const PAYLOADS_KEPT: usize = 1_024;
+/// The memory of pooled payload buffers. It is no more than can be queued.
+pub(crate) fn payload_pool_bytes(config: &CheckedConfig) -> usize {
+    (config.outstanding_max.min(1_024) * BUFFER_BYTES_MAX).min(config.outstanding_bytes_max).max(BUFFER_BYTES_MAX)
+}
 
-/// The largest payload buffer that is pooled.
-pub(crate) const PAYLOAD_BYTES_KEPT: usize = 64 << 10;
+/// An append that has failed already.
+pub(crate) fn failed_append(error: AppendError) -> Pending<AppendAnswer> {
+    let (answer, pending) = pair();
+    answer.give(Err(error));
+    pending
+}
 
-/// The pool never holds more buffers than can be queued.
-pub(crate) fn payloads_kept(config: &CheckedConfig) -> usize {
-    PAYLOADS_KEPT.min(config.outstanding_max).min(config.outstanding_bytes_max / PAYLOAD_BYTES_KEPT).max(1)
+/// Queues appends under one lock; see [`Queue::submit`].
+pub struct Submission<'a> {
+    queue: &'a Queue,
+    inbox: &'a mut Inbox,
+    is_full: bool,
+}
+
+impl Submission<'_> {
+    /// Queues an append. Once one has found no capacity, so do all later ones, which keeps them in order.
+    ///
+    /// # Errors
+    /// [`Overloaded`].
+    #[inline]
+    pub fn append(
+        &mut self,
+        log: LogNumber,
+        batch: Batch,
+        level: Level,
+        place: Place,
+    ) -> Result<Pending<AppendAnswer>, Overloaded> {
+        let (Queue { limit, bytes_limit, .. }, inbox) = (self.queue, &mut *self.inbox);
+        if self.queue.is_closed() {
+            return Ok(failed_append(AppendError::Closed));
+        }
+        if inbox.is_gone && !sync::is_broken() {
+            return Ok(failed_append(AppendError::ShardGone));
+        }
+        let bytes = inbox.bytes + batch.payload().len();
+        self.is_full |= inbox.appends >= *limit || bytes > *bytes_limit;
+        if self.is_full {
+            return Err(Overloaded {
+                batch,
+                outstanding: inbox.appends,
+                limit: *limit,
+                bytes: inbox.bytes,
+                bytes_limit: *bytes_limit,
+            });
+        }
+        (inbox.appends, inbox.bytes) = (inbox.appends + 1, bytes);
+        let (ticket, pending) = inbox.tickets.issue();
+        inbox.commands.push_back(Command::Append { log, batch, level, place, ticket });
+        Ok(pending)
+    }
 }
 
 impl Queue {
     #[must_use]
     pub fn new(config: &CheckedConfig, doorbell: Doorbell) -> Arc<Queue> {
+        let waiters = Arc::new(Waiters::default());
+        let tickets = Issuer::new(config.outstanding_max, waiters.clone());
         Arc::new(Queue {
-            commands: Mutex::default(),
+            inbox: Padded(Mutex::new(Inbox {
+                commands: VecDeque::new(),
+                tickets,
+                appends: 0,
+                bytes: 0,
+                is_gone: false,
+            })),
+            has_commands: Padded(AtomicBool::new(false)),
             doorbell,
             closed: AtomicBool::new(false),
-            gone: AtomicBool::new(false),
-            capacities: Default::default(),
             limit: config.outstanding_max,
             bytes_limit: config.outstanding_bytes_max,
-
-            receipts: Places::new(config.outstanding_max),
-            frames: AtomicU64::new(0),
-            payloads: Home {
-                buffers: Arc::new(crossbeam_queue::ArrayQueue::new(payloads_kept(config))),
-                bytes_max: PAYLOAD_BYTES_KEPT,
-            },
+            appends_released: Event::new(),
+            capacities: Padded(Default::default()),
+            waiters,
+            payloads: Arc::new(PayloadPool::new(config.outstanding_max, payload_pool_bytes(config))),
             read_memory: ReadMemory::new(READS_KEPT, config.read_bytes_max as usize * 2),
             counters: ShardCounters::default(),
         })
     }
 
-    /// Reserves capacity for one append with `bytes` of payload.
-    ///
-    /// # Errors
-    /// [`Refused`].
-    pub fn admit(self: &Arc<Queue>, bytes: usize) -> Result<Admitted, Refused> {
-        self.reserve(Class::Append, bytes)
+    #[inline]
+    fn inbox(&self) -> impl DerefMut<Target = Inbox> {
+        self.inbox.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Reserves capacity for one request without a payload.
+    /// Changes the inbox, and wakes the shard if that gave it its first command.
+    #[inline]
+    fn fill<T>(&self, change: impl FnOnce(&mut Inbox) -> T) -> T {
+        let mut inbox = self.inbox();
+        let was_empty = inbox.commands.is_empty();
+        let result = change(&mut inbox);
+        if was_empty && !inbox.commands.is_empty() {
+            self.has_commands.0.store(true, Ordering::Release);
+            drop(inbox);
+            self.doorbell.ring();
+        }
+        result
+    }
+
+    /// Queues any number of appends with one handoff. `submit` must not run an application's code.
+    #[inline]
+    pub fn submit<T>(&self, submit: impl FnOnce(&mut Submission<'_>) -> T) -> T {
+        self.fill(|inbox| submit(&mut Submission { queue: self, inbox, is_full: false }))
+    }
+
+    /// Queues one append.
+    ///
+    /// # Errors
+    /// [`Overloaded`].
+    #[inline]
+    pub fn append(
+        &self,
+        log: LogNumber,
+        batch: Batch,
+        level: Level,
+        place: Place,
+    ) -> Result<Pending<AppendAnswer>, Overloaded> {
+        self.submit(|submission| submission.append(log, batch, level, place))
+    }
+
+    /// Listens for released append capacity.
+    #[must_use]
+    pub fn listen_for_room(&self) -> EventListener {
+        self.appends_released.listen()
+    }
+
+    /// Releases the capacity that a ledger has collected, and publishes its results.
+    #[inline]
+    pub(crate) fn publish(&self, ledger: &mut Ledger) {
+        ledger.publish(|(appends, bytes)| {
+            let mut inbox = self.inbox();
+            if !inbox.is_gone {
+                (inbox.appends, inbox.bytes) = (inbox.appends - appends, inbox.bytes - bytes);
+            }
+            drop(inbox);
+            self.appends_released.notify(appends.additional());
+        });
+    }
+
+    /// Reserves capacity for one request.
     ///
     /// # Errors
     /// [`Refused`].
-    pub fn admit_as(self: &Arc<Queue>, class: Class) -> Result<Admitted, Refused> {
-        self.reserve(class, 0)
+    pub fn admit(self: &Arc<Queue>, class: Class) -> Result<Admitted, Refused> {
+        if self.is_closed() {
+            return Err(Refused::Closed);
+        }
+        let reserve = |taken| (taken < self.limit as u64).then_some(taken + 1);
+        match self.capacities.0[class as usize].outstanding.fetch_update(Ordering::AcqRel, Ordering::Acquire, reserve) {
+            Ok(_) => Ok(Admitted { queue: self.clone(), class }),
+            Err(taken) => Err(Refused::Overloaded(taken as usize)),
+        }
     }
 
     /// Waits for capacity for one request. `None` if the store is closed.
     pub async fn admit_when_room(self: &Arc<Queue>, class: Class) -> Option<Admitted> {
         loop {
-            let released = self.capacities[class as usize].released.listen(); // First, so that no release is missed.
-            match self.admit_as(class) {
-                Err(Refused::Overloaded(..)) => released.await,
+            let released = self.capacities.0[class as usize].released.listen(); // First, so that no release is missed.
+            match self.admit(class) {
+                Err(Refused::Overloaded(_)) => released.await,
                 admitted => return admitted.ok(),
             }
         }
     }
 
-    fn reserve(self: &Arc<Queue>, class: Class, bytes: usize) -> Result<Admitted, Refused> {
-        if self.closed.load(Ordering::Acquire) {
-            return Err(Refused::Closed);
-        }
-        let taken =
-            self.capacities[class as usize].outstanding.fetch_update(Ordering::AcqRel, Ordering::Acquire, |taken| {
-                let (operations, held) = operations_and_bytes(taken);
-                let fits = operations < self.limit && held.saturating_add(bytes) <= self.bytes_limit;
-                fits.then(|| share(operations + 1, held + bytes))
-            });
-        match taken {
-            Ok(_) => Ok(Admitted { queue: self.clone(), class, bytes }),
-            Err(taken) => {
-                let (operations, held) = operations_and_bytes(taken);
-                Err(Refused::Overloaded(operations, held))
-            }
-        }
-    }
-
-    /// Reserves capacity for an operation without a payload.
+    /// Like [`Queue::admit`], with the errors of an operation.
     ///
     /// # Errors
     /// [`VerbError::Closed`], [`VerbError::Overloaded`].
     pub fn room(self: &Arc<Queue>, class: Class) -> Result<Admitted, VerbError> {
-        self.admit_as(class).map_err(|refused| match refused {
+        self.admit(class).map_err(|refused| match refused {
             Refused::Closed => VerbError::Closed,
-            Refused::Overloaded(outstanding, _) => VerbError::Overloaded { outstanding, limit: self.limit },
+            Refused::Overloaded(outstanding) => VerbError::Overloaded { outstanding, limit: self.limit },
         })
     }
 
@@ -231,8 +312,8 @@ impl Queue {
         self: &Arc<Queue>,
         class: Class,
         command: impl FnOnce(Answer<Result<T, VerbError>>, Admitted) -> Command,
-    ) -> crate::pending::Pending<Result<T, VerbError>> {
-        let (answer, pending) = crate::pending::pair();
+    ) -> Pending<Result<T, VerbError>> {
+        let (answer, pending) = pair();
         match self.room(class) {
             Ok(admitted) => self.push(command(answer, admitted)),
             Err(refused) => answer.give(Err(refused)),
@@ -240,59 +321,52 @@ impl Queue {
         pending
     }
 
-    /// Queues a command that was admitted and wakes the shard.
+    /// Queues a command that was admitted. If the shard has exited, the command is dropped, which responds to it.
     pub fn push(&self, command: Command) {
-        self.commands().push_back(command);
-        self.doorbell.ring();
-        if self.gone.load(Ordering::SeqCst) && !sync::is_broken() {
-            // The shard's final drain may have preceded this push.
-            while self.pop().is_some() {}
+        let _rejected = self.fill(|inbox| {
+            if inbox.is_gone && !sync::is_broken() {
+                return Some(command);
+            }
+            inbox.commands.push_back(command);
+            None
+        });
+    }
+
+    /// Moves all commands to `commands`, which must be empty, and the blocks of their tickets to `ledger`.
+    pub(crate) fn take(&self, commands: &mut VecDeque<Command>, ledger: &mut Ledger) {
+        if !self.is_empty() {
+            let mut inbox = self.inbox();
+            std::mem::swap(&mut inbox.commands, commands);
+            ledger.adopt(inbox.tickets.unseen.drain(..));
+            self.has_commands.0.store(false, Ordering::Relaxed);
         }
-    }
-
-    #[must_use]
-    pub fn pop(&self) -> Option<Command> {
-        self.commands().pop_front()
-    }
-
-    fn commands(&self) -> impl std::ops::DerefMut<Target = VecDeque<Command>> {
-        self.commands.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     #[must_use]
     pub fn is_empty(&self) -> bool {
-        self.commands().is_empty()
+        !self.has_commands.0.load(Ordering::Acquire)
     }
 
-    /// Operations and payload bytes outstanding.
+    /// Requests of all classes and payload bytes outstanding.
     #[must_use]
     pub fn outstanding(&self) -> (usize, usize) {
-        operations_and_bytes(self.capacities.iter().map(|capacity| capacity.outstanding.load(Ordering::Relaxed)).sum())
+        let others: u64 = self.capacities.0.iter().map(|capacity| capacity.outstanding.load(Ordering::Relaxed)).sum();
+        let inbox = self.inbox();
+        (inbox.appends + others as usize, inbox.bytes)
     }
 
-    /// The limits on operations and payload bytes.
+    /// The limit on the requests of each class.
     #[must_use]
-    pub fn limits(&self) -> (usize, usize) {
-        (self.limit, self.bytes_limit)
-    }
-
-    /// Listens for released capacity.
-    #[must_use]
-    pub fn listen_for_room(&self) -> EventListener {
-        self.capacities[Class::Append as usize].released.listen()
-    }
-
-    pub(crate) fn wake_lane(&self, log: super::LogNumber) -> usize {
-        match self.frames.load(Ordering::Relaxed) {
-            0 => log.0,
-            frames => frames as usize,
-        }
+    pub fn limit(&self) -> usize {
+        self.limit
     }
 
     /// Stops admitting commands.
     pub fn close(&self) {
-        self.closed.store(true, Ordering::Release);
-        self.capacities.iter().for_each(|capacity| _ = capacity.released.notify(usize::MAX));
+        // Under the lock, so that every admitted append is queued before the command that closes the shard.
+        self.fill(|_| self.closed.store(true, Ordering::Release));
+        self.appends_released.notify(usize::MAX);
+        self.capacities.0.iter().for_each(|capacity| _ = capacity.released.notify(usize::MAX));
     }
 
     #[must_use]
@@ -300,10 +374,16 @@ impl Queue {
         self.closed.load(Ordering::Acquire)
     }
 
-    /// Marks the shard as exited and fails all queued commands with `ShardGone`.
+    /// Marks the shard as exited and fails all queued commands with `ShardGone`. Appends in a block that the shard's
+    /// ledger has taken fail when that is dropped.
     pub fn abandon(&self) {
-        self.gone.store(true, Ordering::SeqCst);
-        while self.pop().is_some() {}
+        let (_commands, blocks) = self.fill(|inbox| {
+            (inbox.is_gone, inbox.appends, inbox.bytes) = (true, 0, 0);
+            self.has_commands.0.store(false, Ordering::Relaxed);
+            (std::mem::take(&mut inbox.commands), std::mem::take(&mut inbox.tickets.unseen))
+        });
+        blocks.iter().for_each(|block| block.abandon());
+        self.appends_released.notify(usize::MAX);
     }
 
     #[must_use]
@@ -311,56 +391,17 @@ impl Queue {
         self.read_memory.clone()
     }
 
-    /// An empty payload buffer, pooled if possible.
+    /// A payload buffer, pooled if possible.
     #[must_use]
+    #[inline]
     pub fn payload(&self) -> Vec<u8> {
-        self.payloads.buffers.pop().unwrap_or_default()
+        self.payloads.take()
     }
 
-    #[must_use]
-    pub fn payloads(&self) -> &Home {
+    pub(crate) fn payloads(&self) -> &Arc<PayloadPool> {
         &self.payloads
     }
 }
 
-#[cfg(test)]
-mod tests {
-    use super::*;
-    use crate::config::Config;
-    use event_listener::Listener;
-    use std::time::Duration;
-
-    fn queue(outstanding_max: usize) -> Arc<Queue> {
-        let config = Config { outstanding_max, ..Config::new("nowhere") }.check().expect("a configuration that works");
-        Queue::new(&config, Doorbell::silent())
-    }
-
-    #[test]
-    fn whoever_is_refused_is_not_woken_by_the_refusal() {
-        let queue = queue(1);
-        let held = queue.admit(0).expect("room");
-        let room = queue.listen_for_room();
-        assert_eq!(queue.admit(0).err(), Some(Refused::Overloaded(1, 0)));
-        let room = room.wait_timeout(Duration::from_millis(1));
-        assert!(room.is_none(), "it would try again at once, and again");
-
-        let room = queue.listen_for_room();
-        drop(held);
-        assert!(room.wait_timeout(Duration::from_secs(60)).is_some());
-    }
-
-    #[test]
-    fn operations_and_bytes_are_counted_apart_up_to_their_limits() {
-        let queue = queue(2);
-        let bytes = queue.limits().1;
-        let first = queue.admit(bytes - 1).expect("room");
-        assert_eq!(queue.admit(2).err(), Some(Refused::Overloaded(1, bytes - 1)));
-        let second = queue.admit(1).expect("exactly the bytes that are left");
-        assert_eq!((queue.outstanding(), queue.admit(0).err()), ((2, bytes), Some(Refused::Overloaded(2, bytes))));
-        drop(first);
-        assert_eq!(queue.outstanding(), (1, 1));
-        drop(second);
-        assert_eq!(queue.outstanding(), (0, 0));
-        assert_eq!(operations_and_bytes(share(1 << 20, 1 << 40)), (1 << 20, 1 << 40));
-    }
-}
+#[cfg(all(test, not(any(loom, shuttle))))]
+mod tests;

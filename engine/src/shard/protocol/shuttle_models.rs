@@ -1,18 +1,17 @@
 //! Randomized queue models that are too large for loom. `STRANDLINE_SCHEDULES` sets the number of schedules.
 
-use super::{Admitted, Command, Queue, Refused};
-use super::{LogInfo, Verdict};
+use super::model_support::{append, serve_all};
+use super::{AppendAnswer, Class, Command, Queue};
 use crate::config::Config;
-use crate::error::VerbError;
-use crate::pending::{Places, pair};
+use crate::error::{AppendError, VerbError};
+use crate::log::acks::Ledger;
+use crate::pending::{Pending, pair};
 use crate::sync;
 use shuttle::rand::{Rng, thread_rng};
 use shuttle::sync::atomic::{AtomicUsize, Ordering};
 use shuttle::thread;
 use std::sync::Arc;
 use strandline_disk::Doorbell;
-
-type Answered = Verdict<Vec<LogInfo>>;
 
 const CALLERS: usize = 4;
 const COMMANDS: usize = 5;
@@ -21,9 +20,6 @@ const LIMIT: usize = 2;
 
 struct Shared {
     queue: Arc<Queue>,
-    places: Places<Answered>,
-    /// Callers that have been admitted and not yet answered.
-    inside: AtomicUsize,
     /// Callers that are not done.
     left: AtomicUsize,
     /// Responses delivered to callbacks.
@@ -32,9 +28,9 @@ struct Shared {
 
 fn shared() -> Arc<Shared> {
     let config = Config { outstanding_max: LIMIT, ..Config::new("nowhere") }.check().expect("it works");
-    let [inside, called] = [(); 2].map(|()| AtomicUsize::new(0));
+
     let (queue, left) = (Queue::new(&config, Doorbell::silent()), AtomicUsize::new(CALLERS));
-    Arc::new(Shared { queue, places: Places::new(LIMIT), inside, left, called })
+    Arc::new(Shared { queue, left, called: AtomicUsize::new(0) })
 }
 
 /// Runs a model under random schedules and under rarely preempting ones.
@@ -47,67 +43,63 @@ fn schedules(model: impl Fn() + Send + Sync + 'static) {
 }
 
 /// Like `Log::append_when_room`: listen, try, then sleep.
-fn admit_when_room(queue: &Arc<Queue>) -> Option<Admitted> {
-    shuttle::future::block_on(async {
-        loop {
-            let room = queue.listen_for_room();
-            match queue.admit(10) {
-                Ok(admitted) => return Some(admitted),
-                Err(Refused::Closed) => return None,
-                Err(Refused::Overloaded(..)) => room.await,
-            }
+async fn append_when_room(queue: &Queue, offset: u64) -> Pending<AppendAnswer> {
+    loop {
+        let room = queue.listen_for_room();
+        match append(queue, offset) {
+            Ok(pending) => return pending,
+            Err(_) => room.await,
         }
-    })
+    }
 }
 
-/// Sends requests using every way of waiting. Returns the responses received without a callback.
+/// Sends appends and one operation, using every way of waiting. Returns the responses received without a callback.
 fn call(shared: &Arc<Shared>, caller: usize) -> usize {
     let mut answers = 0;
-    for round in 0..COMMANDS {
-        let Some(admitted) = admit_when_room(&shared.queue) else { break };
-        assert!(shared.inside.fetch_add(1, Ordering::SeqCst) < LIMIT, "more are inside than the limit");
-        let (answer, pending) = if round % 2 == 0 { shared.places.pair(caller) } else { pair() };
-        // Decrement before the shard can release the reservation.
-        shared.inside.fetch_sub(1, Ordering::SeqCst);
-        shared.queue.push(Command::Inventory { answer, admitted });
+    for round in 1..COMMANDS {
+        let offset = (caller * COMMANDS + round) as u64;
+        let pending = shuttle::future::block_on(append_when_room(&shared.queue, offset));
+        assert!(shared.queue.outstanding().0 <= 2 * LIMIT, "more are inside than the limits");
         match (caller + round) % 3 {
-            0 => answers += told(&pending.wait()),
-            1 => answers += told(&shuttle::future::block_on(pending)),
+            0 => answers += told(pending.wait(), offset),
+            1 => answers += told(shuttle::future::block_on(pending), offset),
             _ => {
                 let sum = shared.clone();
-                pending.on_ready(move |answer| {
-                    sum.called.fetch_add(told(&answer), Ordering::SeqCst);
-                });
+                pending.on_ready(move |answer| _ = sum.called.fetch_add(told(answer, offset), Ordering::SeqCst));
             }
         }
+    }
+    if let Some(admitted) = shuttle::future::block_on(shared.queue.admit_when_room(Class::Control)) {
+        let (answer, pending) = pair();
+        shared.queue.push(Command::Inventory { answer, admitted });
+        assert!(matches!(pending.wait(), Ok(_) | Err(VerbError::ShardGone)));
+        answers += 1;
     }
     shared.left.fetch_sub(1, Ordering::SeqCst);
     answers
 }
 
-fn told(answer: &Answered) -> usize {
-    assert!(matches!(answer, Ok(_) | Err(VerbError::ShardGone)));
+fn told(answer: AppendAnswer, offset: u64) -> usize {
+    match answer {
+        Ok(receipt) => assert_eq!(receipt.first.0, offset, "another append's receipt"),
+        Err(error) => assert!(matches!(error, AppendError::ShardGone | AppendError::Closed)),
+    }
     1
 }
 
 /// Serves commands, exiting early after `dies_after`. Returns the number served.
 fn serve(shared: &Shared, dies_after: Option<usize>) -> usize {
-    let mut served = 0;
-    while shared.left.load(Ordering::SeqCst) > 0 || !shared.queue.is_empty() {
-        if dies_after == Some(served) {
-            shared.queue.close();
-            shared.queue.abandon();
-            return served;
-        }
-        match shared.queue.pop() {
-            Some(Command::Inventory { answer, admitted }) => {
-                admitted.answer(answer, Ok(Vec::new()));
-                served += 1;
-            }
-            Some(_) => unreachable!("nobody asks for anything else"),
-            None => thread::yield_now(),
-        }
+    let (mut ledger, mut served) = (Ledger::default(), 0);
+    while (shared.left.load(Ordering::SeqCst) > 0 || !shared.queue.is_empty())
+        && dies_after.is_none_or(|most| served < most)
+    {
+        served += serve_all(&shared.queue, &mut ledger);
+        thread::yield_now();
     }
+    shared.queue.abandon();
+    drop(ledger);
+    thread::yield_now();
+    shared.queue.close();
     served
 }
 

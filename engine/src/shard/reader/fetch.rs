@@ -90,7 +90,7 @@ impl Reader {
         (answer, admitted): Caller,
     ) {
         let (log, bytes) = (&core.logs[number], bytes.clamp(1, core.cx.config.read_bytes_max as usize));
-        self.start_caching(number);
+        log.is_cached.set(true); // Until a log is first read, its backlog is enough.
         // The caller may have checked the tail cache before the last commit reached it.
         if let Some(batches) = log.shared.read(offset, bytes, past_durable).filter(|batches| !batches.is_empty()) {
             return admitted.answer(answer, Ok(Unverified::good(batches, offset)));

@@ -39,8 +39,6 @@ pub struct Reader {
     parked: Vec<(LogNumber, Retry)>,
     ahead: ReadAhead,
     tail_budget: TailBudget,
-    /// Which logs use the tail cache. None ever stops, since the cache cannot have gaps.
-    is_cached: Vec<bool>,
     /// The number of reads and lookups in flight, for each log that has some.
     in_flight: BTreeMap<LogNumber, u32>,
     mailbox: Mailbox<ReaderCompletion>,
@@ -51,14 +49,7 @@ impl Reader {
         // Half of what the pool lends to readers; the rest is for responses that callers hold.
         let (ahead, tail_budget) =
             (ReadAhead::new(cx.disk.pool().largest() / 4), TailBudget::new(cx.config.tail_cache_bytes));
-        Reader {
-            parked: Vec::new(),
-            is_cached: Vec::new(),
-            ahead,
-            tail_budget,
-            in_flight: BTreeMap::new(),
-            mailbox: Mailbox::default(),
-        }
+        Reader { parked: Vec::new(), ahead, tail_budget, in_flight: BTreeMap::new(), mailbox: Mailbox::default() }
     }
 
     pub fn set_log_count(&mut self, logs: usize) {
@@ -69,32 +60,17 @@ impl Reader {
         self.in_flight.contains_key(&number)
     }
 
-    /// Adds the batches of a completed write to the tail cache. Until a log is first read, its backlog is enough.
-    pub fn cache(&mut self, logs: &LogTable, number: LogNumber, chunk: Arc<Chunk>, is_in_backlog: bool) {
-        if !is_in_backlog {
-            self.start_caching(number);
-        }
-        if !self.tail_budget.is_off() && self.is_cached.get(number.0) == Some(&true) {
+    /// Adds the batches of a completed write to the tail cache.
+    pub fn cache(&mut self, logs: &LogTable, number: LogNumber, chunk: Arc<Chunk>) {
+        if !self.tail_budget.is_off() {
             self.tail_budget.note(number, bytes_of(chunk.batches()), logs[number].shared.tail.publish(chunk));
         }
-        // This frees payload buffers just before their producers need new ones. A backlog would still hold them.
-        if !is_in_backlog {
-            self.evict(logs);
-        }
-    }
-
-    fn start_caching(&mut self, number: LogNumber) {
-        self.is_cached.resize(self.is_cached.len().max(number.0 + 1), false);
-        self.is_cached[number.0] = true;
-    }
-
-    /// Whether [`Reader::evict`] has more than a few batches to free.
-    pub fn has_evictions(&self) -> bool {
-        self.tail_budget.excess() > 16 << 10
+        // This frees payload buffers just before their producers need new ones.
+        self.evict(logs);
     }
 
     /// Shrinks the tail cache to its budget.
-    pub fn evict(&mut self, logs: &LogTable) {
+    fn evict(&mut self, logs: &LogTable) {
         while let Some(oldest) = self.tail_budget.next_to_go() {
             self.tail_budget.freed(logs[oldest].shared.tail.evict());
         }

@@ -36,10 +36,6 @@ impl TailBudget {
         self.limit = limit_beside(logs, self.most);
     }
 
-    pub fn excess(&self) -> usize {
-        self.bytes.saturating_sub(self.limit)
-    }
-
     pub fn is_off(&self) -> bool {
         self.limit == 0
     }

@@ -3,7 +3,8 @@
 use super::Writer;
 use super::direct::{FlushDone, WriteDone};
 use crate::error::Latch;
-use crate::log::{Level, Staged};
+use crate::log::{Level, Receipt, Staged};
+use crate::shard::context::Context;
 use crate::shard::context::timers::Timer;
 use crate::shard::core::Core;
 use crate::shard::failures;
@@ -12,11 +13,42 @@ use crate::shard::reader::Reader;
 use crate::shard::segments::Segments;
 use crate::shard::segments::idle::schedule_mark;
 use std::ops::Range;
-use std::sync::atomic::Ordering;
+use std::sync::atomic::{AtomicU64, Ordering};
 use strandline_disk::Disk;
+use strandline_disk::prefetch::prefetch;
 
 fn note_latency<D: Disk>(core: &Core<D>, started_ns: u64) {
     core.cx.siblings.removal.scheduler.note_commit(started_ns, core.cx.now().boot_ns);
+}
+
+/// Adds to a counter that only this thread writes.
+#[inline]
+fn count(counter: &AtomicU64, more: u64) {
+    counter.store(counter.load(Ordering::Relaxed) + more, Ordering::Relaxed);
+}
+
+/// Appends that were acknowledged, and their payload bytes.
+#[derive(Default)]
+pub struct Acknowledged {
+    pub appends: usize,
+    pub bytes: usize,
+}
+
+impl Acknowledged {
+    #[inline]
+    fn respond<D>(&mut self, cx: &Context<D>, &Staged { receipt, payload_bytes, ticket }: &Staged, level: Level) {
+        let mut ledger = cx.ledger();
+        ledger.release(payload_bytes as usize);
+        if let Some(ticket) = ticket {
+            if level != receipt.level {
+                ledger.prepare(ticket, &Receipt { level, ..receipt });
+            }
+            ledger.acknowledge(ticket);
+        }
+        count(&cx.queue.counters.records, receipt.end.since(receipt.first));
+        count(&cx.queue.counters.bytes, payload_bytes.into());
+        (self.appends, self.bytes) = (self.appends + 1, self.bytes + payload_bytes as usize);
+    }
 }
 
 impl Writer {
@@ -39,19 +71,36 @@ impl Writer {
 
     /// Acknowledges the journal frames that have completed, in order.
     pub(super) fn complete_frames<D: Disk>(&mut self, core: &mut Core<D>, segments: &Segments, reader: &mut Reader) {
-        while let Some((mut frame, result)) = self.journal.pop_completed() {
+        while let Some((frame, result)) = self.journal.pop_completed() {
             let started_ns = frame.started_ns;
             core.observe(&result);
             if !frame.members.is_empty() {
                 note_latency(core, started_ns);
             }
-            for (number, Range { start: at, end }) in frame.members.drain(..) {
+            for (index, &(number, Range { start: at, end })) in frame.members.iter().enumerate() {
+                let ahead = |count: usize| frame.members.get(index + count).map(|(number, _)| &core.logs[*number]);
+                ahead(4).inspect(|log| prefetch(*log));
+                ahead(2).inspect(|log| log.prefetch_for_append());
+                ahead(1)
+                    .and_then(|log| log.appends.flights().front())
+                    .inspect(|flight| prefetch(flight.staged.as_ptr()));
                 self.complete_flight(
                     core,
                     segments,
                     reader,
                     WriteDone { number, at, end, result: result.clone(), started_ns },
                 );
+            }
+        }
+        while let Some(frame) = self.journal.next_written() {
+            for (number, Range { end, .. }) in &frame.members {
+                let log = &mut core.logs[*number];
+                if !log.health.is_failed() {
+                    log.appends
+                        .take_written(*end)
+                        .for_each(|staged| self.acknowledged.respond(&core.cx, &staged, Level::Written));
+                    log.publish_bounds();
+                }
             }
         }
     }
@@ -64,7 +113,7 @@ impl Writer {
         done: WriteDone,
     ) {
         self.last_commit_ns = core.cx.now().boot_ns;
-        core.cx.queue.counters.commits.fetch_add(1, Ordering::Relaxed);
+        count(&core.cx.queue.counters.commits, 1);
         let WriteDone { number, at, end, result, .. } = done;
         let log = &mut core.logs[number];
         log.appends.complete_write(end);
@@ -85,7 +134,7 @@ impl Writer {
             failures::fail_appends(&core.cx, &mut core.logs, number);
         } else {
             self.advance_written(core, reader, number);
-            self.acknowledge(core, segments, number);
+            self.resume_waiters(core, segments, number);
         }
     }
 
@@ -95,15 +144,14 @@ impl Writer {
         while let Some((mut flight, durable)) = core.logs[number].pop_completed_write() {
             needs_flush |= flight.durable && !durable;
             if let Some(chunk) = flight.chunk {
-                reader.cache(&core.logs, number, chunk, flight.journalled);
+                reader.cache(&core.logs, number, chunk);
             }
-            for mut staged in flight.staged.drain(..) {
+            for staged in flight.staged.drain(..) {
                 if staged.receipt.level == Level::Durable && !durable {
                     needs_flush = true;
                     core.logs[number].appends.hold_until_flushed(staged);
                 } else {
-                    staged.receipt.level = if durable { Level::Durable } else { Level::Written };
-                    self.responses.push(staged);
+                    self.acknowledged.respond(&core.cx, &staged, if durable { Level::Durable } else { Level::Written });
                 }
             }
             self.spare_lists.push(flight.staged);
@@ -131,25 +179,17 @@ impl Writer {
         }
         log.advance_durable(end, position);
         log.appends.touch(core.cx.now().boot_ns);
-        self.responses.extend(std::iter::from_fn(|| log.appends.pop_flushed()));
-        self.acknowledge(core, segments, number);
+        while let Some(staged) = log.appends.pop_flushed() {
+            self.acknowledged.respond(&core.cx, &staged, Level::Durable);
+        }
+        self.resume_waiters(core, segments, number);
     }
 
-    /// Sends the collected responses, and resumes whatever waited for this log to advance.
-    fn acknowledge<D: Disk>(&mut self, core: &mut Core<D>, segments: &Segments, number: LogNumber) {
-        let (log, counters) = (&mut core.logs[number], &core.cx.queue.counters);
-        log.publish_bounds(); // First, so that a producer can read what was acknowledged.
+    /// Publishes a log's new ends, and resumes whatever waited for it to advance.
+    fn resume_waiters<D: Disk>(&mut self, core: &mut Core<D>, segments: &Segments, number: LogNumber) {
+        let log = &mut core.logs[number];
+        log.publish_bounds(); // Before the ledger is published, so that a producer can read what was acknowledged.
         self.journal.note_durable(number, core.cx.now().boot_ns);
-        self.acknowledged += self.responses.len();
-        for Staged { receipt, payload_bytes, answer, admitted, .. } in self.responses.drain(..) {
-            counters.records.fetch_add(receipt.end.since(receipt.first), Ordering::Relaxed);
-            self.acknowledged_bytes += payload_bytes as usize;
-            counters.bytes.fetch_add(u64::from(payload_bytes), Ordering::Relaxed);
-            if let (Some(answer), Some(admitted)) = (answer, admitted) {
-                self.wakes.add(admitted.leave(answer, Ok(receipt)));
-            }
-        }
-
         log.notify_waiters();
         if !log.has_unflushed() {
             log.appends.stop_flush_interval();

@@ -4,14 +4,19 @@ use super::Writer;
 use crate::batch::Batch;
 use crate::config::OFFSET_MAX;
 use crate::error::AppendError;
+use crate::format::batch::HEADER_BYTES;
+use crate::log::acks::Ticket;
 use crate::log::{Level, Log, Place, Queued, Waiting};
-use crate::pending::Answer;
 use crate::removal::space::pressure::{Pressure, Stage};
 use crate::shard::context::Context;
 use crate::shard::core::Core;
 use crate::shard::log_table::LogTable;
-use crate::shard::protocol::{Admitted, AppendAnswer, LogNumber};
+use crate::shard::protocol::{Admitted, LogNumber};
 use strandline_disk::Disk;
+use strandline_disk::prefetch::prefetch_bytes;
+
+/// Beyond this, the CPU follows a copy by itself.
+const PREFETCH_BYTES: usize = 1280;
 
 impl Writer {
     pub fn append<D: Disk>(
@@ -20,8 +25,7 @@ impl Writer {
         number: LogNumber,
         batch: Batch,
         (level, place): (Level, Place),
-        answer: Answer<AppendAnswer>,
-        admitted: Admitted,
+        ticket: Ticket,
     ) {
         if core.logs[number].health.is_resumable() {
             self.try_resume(core, number);
@@ -31,19 +35,22 @@ impl Writer {
             if !matches!(error, AppendError::Overtaking { .. }) {
                 log.shared.note_refusal();
             }
-            return admitted.answer(answer, Err(error));
+            return core.cx.ledger().reject(Some(ticket), batch.payload().len(), &error);
         }
         let receipt = log.appends.next_receipt(batch.span, level, now.wall_ms);
-        let answer = match level {
+        core.cx.ledger().prepare(ticket, &receipt);
+        let ticket = match level {
             Level::Accepted => {
                 self.demand.immediate = true;
-                answer.give(Ok(receipt));
+                core.cx.ledger().acknowledge(ticket);
                 None
             }
-            Level::Written | Level::Durable => Some(answer),
+            Level::Written | Level::Durable => Some(ticket),
         };
         let (after_ms, repairs) = (log.appends.last_store_time_ms(), place.offset().is_some());
-        log.appends.enqueue(Queued { batch, receipt, taken_ns: now.boot_ns, after_ms, repairs, answer, admitted });
+        self.admitted_bytes += HEADER_BYTES + batch.payload().len();
+        prefetch_for_staging(log, batch.payload());
+        log.appends.enqueue(Queued { batch, receipt, taken_ns: now.boot_ns, after_ms, repairs, ticket });
         core.logs.schedule(number);
     }
 
@@ -63,6 +70,17 @@ impl Writer {
             self.request_flush(logs, number);
         }
     }
+}
+
+/// The caller's core wrote the payload, and its place in the backlog has long left the cache.
+#[inline]
+fn prefetch_for_staging(log: &Log<Admitted>, payload: &[u8]) {
+    let (bytes, queued) = (payload.len().min(PREFETCH_BYTES), log.appends.queued().len());
+    if queued == 0 {
+        log.prefetch_for_append();
+    }
+    prefetch_bytes(payload.as_ptr(), bytes);
+    log.backlog.prefetch(log.appends.queued_bytes() + queued * HEADER_BYTES, HEADER_BYTES + bytes);
 }
 
 fn rejection<D>(cx: &Context<D>, log: &Log<Admitted>, place: Place, records: u32) -> Option<AppendError> {

@@ -49,13 +49,14 @@ impl DirectPath {
         (log, number): (&mut Log<Admitted>, LogNumber),
         (file, buffer, at): (File, Buffer, Position),
         level: Level,
-        mut flight: Flight<Admitted>,
+        mut flight: Flight,
     ) {
         flight.durable = level == Level::Durable && uses_dsync(cx, log);
         let dsync = flight.durable && !sabotaged!(cx.config, SkipFlush);
         let (env, end, started_ns) = (cx.env(), flight.end, cx.now().boot_ns);
         log.appends.begin_write(flight);
         self.writes_in_flight += 1;
+        cx.queue.waiters.commits.fetch_add(1, Ordering::Relaxed);
         cx.spawn(mailbox, async move {
             // With `dsync`, this is the flush that a durable acknowledgement relies on.
             let (_, result) = transfer::write(&env.disk, &file, buffer, at, dsync).await;

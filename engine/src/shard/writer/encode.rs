@@ -4,9 +4,9 @@ use super::Writer;
 use crate::config::{SmallCommits, sabotaged};
 use crate::format::batch::{BatchHeader, HEADER_BYTES, total_length};
 use crate::format::journal::Entry;
-use crate::log::backlog::Image;
+use crate::log::backlog::{Cursor, Image};
 use crate::log::tail_cache::{Batches, Chunk, Kept};
-use crate::log::{Flight, Level, Log, Queued, Staged};
+use crate::log::{Flight, Level, Log, Queued, SegmentList, Staged};
 use crate::segment::active::Active;
 use crate::segment::tail::Laid;
 use crate::shard::context::Context;
@@ -19,51 +19,46 @@ pub const PIPELINE_BYTES: usize = 128 << 10;
 const PAD_FROM_BYTES: usize = 16 * BLOCK;
 
 impl Writer {
-    /// Adds the log's queued batches to the open frame, or a mark if it has none.
-    pub(super) fn encode_entry<D: Disk>(
-        &mut self,
-        cx: &Context<D>,
-        log: &mut Log<Admitted>,
-        number: LogNumber,
-    ) -> Option<()> {
-        let space = self.journal.space();
-        let (count, length) = select_batches(log, log.segments.active()?, space.len());
-        let (position, epoch) = (log.segments.active()?.staged_end(), log.meta.epoch());
+    /// Adds the log's queued batches to the open frame and to its backlog, or a mark if it has none.
+    pub(super) fn encode_entry<D: Disk>(&mut self, cx: &Context<D>, log: &mut Log<Admitted>, number: LogNumber) {
+        let (offset, epoch, active) = (log.appends.staged_end(), log.meta.epoch(), active_of(&mut log.segments));
+        let (uid, start) = (active.uid, Cursor { lsn: self.journal.open_lsn(), position: active.staged_end(), offset });
         if log.backlog.is_empty() {
-            log.backlog.begin(log.segments.active_mut()?.take_prefix());
+            log.backlog.begin(uid, start, active.take_prefix());
         }
+        let space = self.journal.space();
+        let (count, length) = select_batches(log, space.len());
         self.demand.pipelining |= are_large(count, length);
-        let mut flight = encode_batches(cx, log, count, space, self.spare_lists.pop().unwrap_or_default())?;
-        let chunk = match &flight.chunk {
-            Some(chunk) => chunk.clone(),
-            None => {
-                let header = encode_mark(cx, log, &mut space[..HEADER_BYTES], &mut flight)?;
-                Chunk::new([Kept { position, header, payload: Vec::new() }], cx.queue.payloads())
-            }
-        };
-        let (uid, length) = (log.segments.active()?.uid, flight.end.since(position) as usize);
-        let lsn = self.journal.push(number, Entry { uid, position, length, epoch, end: flight.end_offset });
-        self.write_back.push(cx, (log, number), lsn, chunk);
-        log.appends.begin_write(Flight { journalled: true, durable: true, ..flight });
+        let mut flight =
+            encode_batches(cx, log, count, space, self.spare_lists.pop().unwrap_or_default(), &mut self.spent);
+        if count == 0 {
+            encode_mark(cx, log, &mut space[..HEADER_BYTES], &mut flight);
+        }
+        let (position, length) = (start.position, flight.end.since(start.position) as usize);
+        self.write_back.push(cx, (log, number), start, &space[..length], count == 0);
+        let level = flight.level().unwrap_or(Level::Durable);
+        self.journal.push(number, Entry { uid, position, length, epoch, end: flight.end_offset }, level);
+        log.appends.begin_write(Flight { entry: Some(start), durable: true, ..flight });
         if cx.descriptors.are_scarce() {
             log.drop_active_file();
         }
-        Some(())
     }
 
-    /// Writes the log's backlog and queued batches to its segment, or a mark if none are queued.
+    /// Writes the log's backlog and queued batches to its segment, or a mark if none are queued. `None` if no buffer
+    /// is free.
     pub(super) fn encode_direct<D: Disk>(
         &mut self,
         cx: &Context<D>,
         log: &mut Log<Admitted>,
         number: LogNumber,
     ) -> Option<()> {
-        let (active, file) = (log.segments.active()?, log.active_file()?.clone());
-        let carried =
-            (!log.backlog.is_empty() && !log.has_direct_writes()).then(|| log.backlog.image(active.uid, u64::MAX));
+        let active = log.segments.active().expect("space was reserved in an active segment");
+        let file = active.file.clone().expect("a direct write reopens the file first");
+        log.is_cached.set(true); // No backlog serves reads of these batches.
+        let carried = (!log.backlog.is_empty() && !log.has_direct_writes()).then(|| log.backlog.image(None));
         let prefix = carried.as_ref().map_or(active.prefix_bytes(), Image::bytes);
         let bytes_max = (cx.config.commit_bytes_max as usize / BLOCK * BLOCK - prefix).min(pipeline_share(log, active));
-        let (count, length) = select_batches(log, active, bytes_max);
+        let (count, length) = select_batches(log, bytes_max);
         self.demand.pipelining |= are_large(count, length);
         let pads =
             cx.config.small_commits == SmallCommits::Pad || (cx.config.commit_depth > 1 && length >= PAD_FROM_BYTES);
@@ -80,22 +75,22 @@ impl Writer {
                 image.copy_to(image.span.start, &mut buffer);
                 Laid { buffer, at: image.span.start, kept: prefix }
             }
-            None => log.segments.active_mut()?.lay(cx.disk.pool(), length + mark_bytes)?,
+            None => active_of(&mut log.segments).lay(cx.disk.pool(), length + mark_bytes)?,
         };
-        let mut flight =
-            encode_batches(cx, log, count, &mut buffer[kept..], self.spare_lists.pop().unwrap_or_default())?;
+        let mut flight = encode_batches(
+            cx,
+            log,
+            count,
+            &mut buffer[kept..],
+            self.spare_lists.pop().unwrap_or_default(),
+            &mut self.spent,
+        );
         if mark_bytes > 0 {
-            encode_mark(cx, log, &mut buffer[kept + length..][..mark_bytes], &mut flight)?;
+            encode_mark(cx, log, &mut buffer[kept + length..][..mark_bytes], &mut flight);
         }
-        log.segments.active_mut()?.laid(&buffer, at);
+        active_of(&mut log.segments).laid(&buffer, at);
         // The backlog is dropped when this write completes, so it has to be durable by then.
-        let level = flight
-            .staged
-            .iter()
-            .map(|staged| staged.receipt.level)
-            .max()
-            .filter(|_| carried.is_none())
-            .unwrap_or(Level::Durable);
+        let level = flight.level().filter(|_| carried.is_none()).unwrap_or(Level::Durable);
         self.direct.write((cx, &self.mailbox), (log, number), (file, buffer, at), level, flight);
         Some(())
     }
@@ -115,49 +110,56 @@ fn are_large(count: usize, length: usize) -> bool {
     length >= PIPELINE_BYTES / 8 * count.max(1)
 }
 
-/// Encodes the next `count` batches at the start of `buffer`.
+fn active_of(segments: &mut SegmentList) -> &mut Active {
+    segments.active_mut().expect("space was reserved in an active segment")
+}
+
+/// Encodes the next `count` batches at the start of `buffer`. Their payload buffers go to the tail cache or to `spent`.
+#[inline]
 fn encode_batches<D>(
     cx: &Context<D>,
     log: &mut Log<Admitted>,
     count: usize,
     buffer: &mut [u8],
-    mut staged: Vec<Staged<Admitted>>,
-) -> Option<Flight<Admitted>> {
+    mut staged: Vec<Staged>,
+    spent: &mut Vec<Vec<u8>>,
+) -> Flight {
     let (durable_to, epoch, life) = (log.appends.durable_end(), log.meta.epoch(), cx.life);
-    let (active, mut batches, mut used) = (log.segments.active_mut()?, Batches::with_capacity(count), 0);
+    let mut cached =
+        (count > 0 && log.is_cached.get() && cx.config.tail_cache_bytes > 0).then(|| Batches::with_capacity(count));
+    let (active, mut used) = (active_of(&mut log.segments), 0);
     for _ in 0..count {
-        let Some(Queued { batch, receipt, mut answer, admitted, .. }) = log.appends.stage_next() else { break };
-        if let Some(answer) = answer.take_if(|_| sabotaged!(cx.config, AnswerBeforeCompletion)) {
-            answer.give(Ok(receipt));
+        let Queued { batch, receipt, mut ticket, .. } = log.appends.stage_next().expect("a selected batch is queued");
+        if let Some(ticket) = ticket.take_if(|_| sabotaged!(cx.config, AnswerBeforeCompletion)) {
+            cx.ledger().acknowledge(ticket);
         }
         let (store_time_ms, position) = (receipt.store_time_ms, active.staged_end());
         let header = BatchHeader { store_time_ms, durable_to, epoch, life, ..batch.header(receipt.first) };
         used += active.lay_batch(&header, batch.payload(), &mut buffer[used..]);
-        staged.push(Staged { receipt, payload_bytes: header.payload_bytes, answer, admitted: Some(admitted) });
-        batches.push(Kept { position, header, payload: batch.into_payload() });
+        staged.push(Staged { receipt, payload_bytes: header.payload_bytes, ticket });
+        match &mut cached {
+            Some(cached) => cached.push(Kept { position, header, payload: batch.into_payload() }),
+            None => spent.push(batch.into_payload()),
+        }
     }
-    let chunk = (count > 0).then(|| Chunk::new(batches, cx.queue.payloads()));
+    let chunk = cached.map(|batches| Chunk::new(batches, cx.queue.payloads()));
     let (end_offset, end) = (log.appends.staged_end(), active.staged_end());
-    Some(Flight { staged, chunk, end_offset, end, durable_to, journalled: false, durable: false, completed: false })
+    Flight { staged, chunk, end_offset, end, durable_to, entry: None, durable: false, completed: false }
 }
 
 /// Ends a write with a mark that fills `buffer`.
-fn encode_mark<D>(
-    cx: &Context<D>,
-    log: &mut Log<Admitted>,
-    buffer: &mut [u8],
-    flight: &mut Flight<Admitted>,
-) -> Option<BatchHeader> {
+fn encode_mark<D>(cx: &Context<D>, log: &mut Log<Admitted>, buffer: &mut [u8], flight: &mut Flight) {
     let (first, durable_to, store_time_ms) = (flight.end_offset, flight.durable_to, log.appends.last_store_time_ms());
-    let (epoch, life, active) = (log.meta.epoch(), cx.life, log.segments.active_mut()?);
+    let (epoch, life, active) = (log.meta.epoch(), cx.life, active_of(&mut log.segments));
     let header = BatchHeader { first, end: first, store_time_ms, durable_to, epoch, life, ..BatchHeader::default() };
     active.lay_mark(&header, buffer);
     flight.end = active.staged_end();
-    Some(header)
 }
 
 /// How many queued batches go into the next write, and their encoded length.
-fn select_batches(log: &Log<Admitted>, active: &Active, bytes_max: usize) -> (usize, usize) {
+#[inline]
+fn select_batches(log: &Log<Admitted>, bytes_max: usize) -> (usize, usize) {
+    let active = log.segments.active().expect("space was reserved in an active segment");
     let (mut count, mut length) = (0, 0);
     for queued in log.appends.queued().iter().take(log.batches_before_operation()) {
         let more = length + total_length(queued.batch.payload().len());

@@ -47,8 +47,9 @@ impl Writer {
         let may_be_direct = log.backlog.is_empty() && log.active_file().is_some();
         let prefers_direct = may_be_direct && (!log.backlog.was_used() || self.router.is_sole(number));
         if !prefers_direct && self.entry_bytes_max() >= HEADER_BYTES {
-            self.reserve_entry(core, HEADER_BYTES).then_some(())?;
-            return self.encode_entry(&core.cx, &mut core.logs[number], number);
+            return self
+                .reserve_entry(core, HEADER_BYTES)
+                .then(|| self.encode_entry(&core.cx, &mut core.logs[number], number));
         }
         if may_be_direct {
             return self.encode_direct(&core.cx, &mut core.logs[number], number);

@@ -13,8 +13,8 @@ mod stage;
 mod write_back;
 
 use crate::log::{Log, Staged};
-use crate::pending::Wakes;
-use crate::shard::context::Mailbox;
+
+use crate::shard::context::{Context, Mailbox};
 use crate::shard::core::Core;
 use crate::shard::log_table::LogTable;
 use crate::shard::protocol::{Admitted, LogNumber};
@@ -26,6 +26,9 @@ use resume::Rescanned;
 use route::Router;
 use strandline_disk::{Disk, DiskError};
 use write_back::{JobDone, WriteBack};
+
+/// Appends that are spread over this many logs go to the journal, however many more arrive.
+const SHARED_FRAME_LOGS: usize = 16;
 
 pub enum WriterCompletion {
     Written(WriteDone),
@@ -55,12 +58,13 @@ pub struct Writer {
     deadline_ns: u64,
     demand: Demand,
     released: bool,
-    acknowledged: usize,
-    acknowledged_bytes: usize,
+    /// The encoded length of the batches admitted since the last round of staging.
+    admitted_bytes: usize,
+    acknowledged: acknowledge::Acknowledged,
     // Reused, so that a commit does not allocate.
-    spare_lists: Vec<Vec<Staged<Admitted>>>,
-    responses: Vec<Staged<Admitted>>,
-    wakes: Wakes,
+    spare_lists: Vec<Vec<Staged>>,
+    /// Payload buffers that were copied and go back to the pool.
+    spent: Vec<Vec<u8>>,
     mailbox: Mailbox<WriterCompletion>,
 }
 
@@ -80,6 +84,19 @@ impl Writer {
             self.write_back.hold(true);
         }
         submitted
+    }
+
+    /// Whether a frame's worth of appends is waiting to be submitted. Those of only a few logs may bypass the journal
+    /// instead, and the more of them there are the better.
+    pub fn has_full_frame(&self, logs: &LogTable) -> bool {
+        self.admitted_bytes + self.journal.open_bytes() >= encode::PIPELINE_BYTES
+            && logs.scheduled() + self.journal.open_entries() >= SHARED_FRAME_LOGS
+    }
+
+    /// Follows each round of staging. Returns the payload buffers of staged batches to their producers.
+    pub fn end_round<D>(&mut self, cx: &Context<D>) {
+        self.admitted_bytes = 0;
+        cx.queue.payloads().give_back(self.spent.drain(..));
     }
 
     /// Whether the end of a commit has let write-back go on, since the last call.
@@ -124,6 +141,10 @@ impl Writer {
         self.direct.has_flush_requests() && self.direct.start_flushes(core, &self.mailbox)
     }
 
+    pub fn is_writing_frame(&self) -> bool {
+        self.journal.is_writing()
+    }
+
     pub fn is_committing(&self) -> bool {
         self.direct.is_busy() || self.journal.is_committing()
     }
@@ -134,7 +155,8 @@ impl Writer {
 
     /// The number of appends acknowledged since the last call, and whether they would fill more than one write.
     pub fn take_acknowledged(&mut self) -> (usize, bool) {
-        (std::mem::take(&mut self.acknowledged), std::mem::take(&mut self.acknowledged_bytes) >= encode::PIPELINE_BYTES)
+        let acknowledged = std::mem::take(&mut self.acknowledged);
+        (acknowledged.appends, acknowledged.bytes >= encode::PIPELINE_BYTES)
     }
 
     pub fn completion(&self) -> Option<WriterCompletion> {
@@ -154,6 +176,7 @@ impl Writer {
             WriterCompletion::Journal(done) => {
                 self.journal.complete(core, done);
                 self.complete_frames(core, segments, reader);
+                self.journal.sync(&core.cx, &self.mailbox);
                 self.released |= self.write_back.hold(false);
             }
             WriterCompletion::WrittenBack(number, done) => {
@@ -166,7 +189,6 @@ impl Writer {
             }
             WriterCompletion::Rescanned(number, result) => resume::complete(core, segments, reader, number, result),
         }
-        self.wakes.wake();
     }
 
     /// Flushes, marks and writes back every log for shutdown. Returns whether nothing is left to write.

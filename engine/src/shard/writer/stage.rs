@@ -37,13 +37,14 @@ impl Writer {
         match segments.reserve(core, number) {
             Ok(()) => {
                 let log = &mut core.logs[number];
-                let staged = if route == Route::Journal {
-                    self.encode_entry(&core.cx, log, number)
+                let is_left_over = if route == Route::Journal {
+                    self.encode_entry(&core.cx, log, number);
+                    log.appends.has_queued()
                 } else {
-                    self.encode_direct(&core.cx, log, number)
+                    self.encode_direct(&core.cx, log, number).is_none()
                 };
-                // No buffer was free, or the frame is full.
-                if staged.is_none() || (route == Route::Journal && log.appends.has_queued()) {
+                // The frame is full, or no buffer was free.
+                if is_left_over {
                     core.logs.schedule(number);
                 }
                 self.router.note_write(number);

@@ -21,7 +21,7 @@ use strandline::removal::workers::settings::Settings;
 use strandline::removal::workers::upkeep::upkeep;
 use strandline::shard::clock::StoreClock;
 use strandline::shard::protocol::{
-    AppendAnswer, Command, DurableAnswer, LogAnswer, LogNumber, OpenedLog, Operation, Place, Queue, Refused, Swapped,
+    AppendAnswer, Class, Command, DurableAnswer, LogAnswer, LogNumber, OpenedLog, Operation, Place, Queue, Swapped,
     Verdict,
 };
 use strandline::shard::{self, Opened, Shard, Share, Siblings, Turned};
@@ -474,16 +474,15 @@ impl Running {
         model: &Model,
     ) -> bool {
         let (queue, number) = self.way_to(log);
-        let admitted = match queue.admit(batch.payload().len()) {
-            Ok(admitted) => admitted,
-            Err(Refused::Overloaded(..) | Refused::Closed) => return false,
+        if queue.is_closed() {
+            return false;
+        }
+        let Ok(pending) = queue.append(number, batch, level, expected.map_or(Place::Next, Place::At)) else {
+            return false;
         };
         let of_log = model.logs.get(log);
         let asked_for = of_log.is_some_and(|log| !log.changes.is_empty());
         let fenced = of_log.is_some_and(|log| log.fence.is_some());
-        let (answer, pending) = pair();
-        let place = expected.map_or(Place::Next, Place::At);
-        queue.push(Command::Append { log: number, batch, level, place, answer, admitted });
         self.appends.push(AskedAppend {
             log,
             serial,
@@ -502,10 +501,7 @@ impl Running {
     /// When the queue is full.
     pub fn append_apart(&mut self, log: usize, batch: Batch) -> Pending<AppendAnswer> {
         let (queue, log) = self.way_to(log);
-        let admitted = queue.admit(batch.payload().len()).expect("room in the queue");
-        let (answer, pending) = pair();
-        queue.push(Command::Append { log, batch, level: Level::Durable, place: Place::Next, answer, admitted });
-        pending
+        queue.append(log, batch, Level::Durable, Place::Next).expect("room in the queue")
     }
 
     /// Asks for a read; `None` when the queue is full.
@@ -517,7 +513,7 @@ impl Running {
         past_durable: bool,
     ) -> Option<strandline::Reading> {
         let (queue, number) = self.way_to(log);
-        let admitted = queue.admit(0).ok()?;
+        let admitted = queue.admit(Class::Read).ok()?;
         let (answer, pending) = pair();
         queue.push(Command::Read { log: number, offset, bytes, past_durable, answer, admitted });
         Some(strandline::Unfinished::new(pending, strandline::shard::protocol::verified))
@@ -530,7 +526,7 @@ impl Running {
             return None;
         }
         let (queue, number) = self.way_to(log);
-        let admitted = queue.admit(0).ok()?;
+        let admitted = queue.admit(Class::Wait).ok()?;
         let (answer, pending) = pair();
         queue.push(Command::UntilDurable { log: number, receipt, now, answer, admitted });
         Some(AskedDurable { log, end: receipt.end, version, answer: pending })
@@ -544,7 +540,7 @@ impl Running {
     /// The same with options; `None` when the queue is full.
     pub fn open_log_with(&mut self, id: LogId, options: strandline::LogOptions) -> Option<Pending<LogAnswer>> {
         let queue = &self.queues[shard_of(&id, self.queues.len())];
-        let admitted = queue.admit(0).ok()?;
+        let admitted = queue.admit(Class::Control).ok()?;
         let (answer, pending) = pair();
         queue.push(Command::OpenLog { log: id, options, answer, admitted });
         Some(pending)
@@ -553,7 +549,7 @@ impl Running {
     /// Asks for the age at which a log's segments are rolled.
     pub fn segment_max_age(&mut self, id: &LogId, age: Option<Duration>) -> Option<Pending<Verdict<()>>> {
         let queue = &self.queues[shard_of(id, self.queues.len())];
-        let admitted = queue.admit(0).ok()?;
+        let admitted = queue.admit(Class::Control).ok()?;
         let (answer, pending) = pair();
         queue.push(Command::SegmentMaxAge { log: id.clone(), age, answer, admitted });
         Some(pending)
@@ -562,7 +558,7 @@ impl Running {
     /// Asks for a verb; false when the queue is full.
     pub fn verb(&mut self, log: usize, verb: Operation) -> bool {
         let (queue, number) = self.way_to(log);
-        let Ok(admitted) = queue.admit(0) else { return false };
+        let Ok(admitted) = queue.admit(Class::Control) else { return false };
         queue.push(Command::Operation { log: number, operation: verb, admitted });
         true
     }

@@ -6,7 +6,7 @@ use super::violation::{Checked, broken};
 use std::collections::BTreeMap;
 use strandline::layout::{FORMAT_FILE, SNAPSHOT_FILE, SNAPSHOTS_DIRECTORY};
 use strandline::pending::{Answer, Pending, Unanswered, pair};
-use strandline::shard::protocol::{Command, Linked, Operation, SnapshotAnswer, SnapshotAsked, Verdict};
+use strandline::shard::protocol::{Class, Command, Linked, Operation, SnapshotAnswer, SnapshotAsked, Verdict};
 use strandline::{Offset, Sealed, SnapshotError, VerbError};
 use strandline_disk::sim::{SimWorld, drive};
 use strandline_disk::{Disk as _, Name, transfer};
@@ -45,7 +45,7 @@ impl Machine {
     fn ask_snapshot(&mut self, asked: impl FnOnce(Answer<SnapshotAnswer>) -> SnapshotAsked) -> Checked<SnapshotAnswer> {
         let (answer, pending) = pair();
         let queue = self.running().queues[0].clone();
-        let admitted = queue.admit(0).unwrap_or_else(|_| panic!("nothing else is asked"));
+        let admitted = queue.admit(Class::Control).unwrap_or_else(|_| panic!("nothing else is asked"));
         queue.push(Command::Snapshot { asked: asked(answer), admitted });
         self.until(pending)
     }

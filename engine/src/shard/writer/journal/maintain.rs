@@ -1,4 +1,4 @@
-//! The journal's background work: starting it, advancing its tail, writing through a new ring while idle,
+//! The journal's background work: starting it, advancing its tail, writing through a new ring,
 //! and zeroing old frames for `erase_within`.
 
 use super::{Journal, JournalCompletion, WriterCompletion};
@@ -16,6 +16,8 @@ const CHECKPOINT_FRACTION: u64 = 8;
 const RETRY_NS: u64 = 1_000_000_000;
 const FILL_IDLE_NS: u64 = 20_000_000;
 const FILL_PIECE_BYTES: u64 = 256 << 10;
+/// Large, so that fewer than one in a hundred commits meet a piece.
+const BUSY_FILL_BYTES: u64 = 2 << 20;
 /// Filling stays within this many segment sizes of the head, so that a small store does little of it.
 const FILL_AHEAD_SEGMENTS: u64 = 4;
 
@@ -26,6 +28,8 @@ pub struct Maintenance {
     /// The ring is zero from the head up to this LSN.
     filled: u64,
     is_filling: bool,
+    /// Whether frames are small enough that filling ahead of them pays.
+    pub wants_fill: bool,
     fill_failed: bool,
     /// The frames below this LSN are to be zeroed from this time on.
     erasure: Option<(u64, u64)>,
@@ -118,25 +122,42 @@ impl Journal {
         if let Some(lsn) = erase_below.filter(|lsn| *lsn <= header.tail && !cx.is_closing()) {
             let stale = self.maintenance.filled.max(self.head)..lsn + header.capacity;
             if self.open.members.is_empty() || self.head + header.frame_bytes as u64 <= stale.start {
-                self.fill(cx, mailbox, stale);
+                self.fill(cx, mailbox, stale, FILL_PIECE_BYTES);
                 return u64::MAX;
             }
+        }
+        if let Some(range) = self.fill_ahead(cx, &header) {
+            self.fill(cx, mailbox, range, BUSY_FILL_BYTES);
+            return u64::MAX;
         }
         if self.is_committing() || cx.is_closing() {
             return u64::MAX;
         }
+        let idle_ns = self.maintain_idle(core, mailbox, &header, last_commit_ns);
+        if erase_ns > now_ns { idle_ns.min(erase_ns) } else { idle_ns }
+    }
+
+    /// Records pending durable ends or fills the ring. Returns when to call again.
+    fn maintain_idle<D: Disk>(
+        &mut self,
+        core: &Core<D>,
+        mailbox: &Mailbox<WriterCompletion>,
+        header: &JournalHeader,
+        last_commit_ns: u64,
+    ) -> u64 {
+        let (cx, now_ns) = (&core.cx, core.cx.now().boot_ns);
         let ends_ns = if self.ends.queue.is_empty() {
             u64::MAX
         } else {
             self.ends.since_ns.saturating_add(cx.config.idle_mark_after.as_nanos() as u64)
         };
-        let fill_ns = if self.unfilled(cx, &header).is_empty() { u64::MAX } else { last_commit_ns + FILL_IDLE_NS };
+        let fill_ns = if self.unfilled(cx, header).is_empty() { u64::MAX } else { last_commit_ns + FILL_IDLE_NS };
         if ends_ns <= now_ns && self.reserve(core, mailbox, ENTRY_BYTES) {
             self.submit(core, mailbox);
         } else if fill_ns <= now_ns {
-            self.fill(cx, mailbox, self.unfilled(cx, &header));
+            self.fill(cx, mailbox, self.unfilled(cx, header), FILL_PIECE_BYTES);
         }
-        [ends_ns, fill_ns, erase_ns].into_iter().filter(|due_ns| *due_ns > now_ns).min().unwrap_or(u64::MAX)
+        [ends_ns, fill_ns].into_iter().filter(|due_ns| *due_ns > now_ns).min().unwrap_or(u64::MAX)
     }
 
     /// Returns when erasure is due. Frames get one step in which a later lap may overwrite them for free.
@@ -218,11 +239,28 @@ impl Journal {
         self.maintenance.filled.max(self.head)..header.capacity.min(ahead)
     }
 
+    /// The part of the ring to zero between small commits, which may never leave the shard idle.
+    fn fill_ahead<D: Disk>(&mut self, cx: &Context<D>, header: &JournalHeader) -> Option<std::ops::Range<u64>> {
+        // Erasure relies on everything below `filled` being zero, and this skips what frames may need meanwhile.
+        if !std::mem::take(&mut self.maintenance.wants_fill) || cx.is_closing() || cx.config.erase_step().is_some() {
+            return None;
+        }
+        let (frame, unfilled) = (header.frame_bytes as u64, self.unfilled(cx, header));
+        let from = unfilled.start.max(self.head + 2 * frame);
+        (from < unfilled.end.min(self.head + 3 * frame)).then_some(from..unfilled.end)
+    }
+
     /// Zeroes the first piece of a range of future LSNs.
-    fn fill<D: Disk>(&mut self, cx: &Context<D>, mailbox: &Mailbox<WriterCompletion>, range: std::ops::Range<u64>) {
+    fn fill<D: Disk>(
+        &mut self,
+        cx: &Context<D>,
+        mailbox: &Mailbox<WriterCompletion>,
+        range: std::ops::Range<u64>,
+        bytes: u64,
+    ) {
         let (Some(JournalFile { file, header }), env) = (self.ring.clone(), cx.env()) else { return };
         let lap_end = (range.start + 1).next_multiple_of(header.capacity);
-        let (from, to) = (range.start, range.end.min(range.start + FILL_PIECE_BYTES).min(lap_end));
+        let (from, to) = (range.start, range.end.min(range.start + bytes).min(lap_end));
         (self.maintenance.filled, self.maintenance.is_filling) = (from, true);
         self.open.buffer.take_if(|_| self.open.members.is_empty());
         // The last frame of a lap extends past the ring.
@@ -233,12 +271,8 @@ impl Journal {
 
     pub fn complete<D: Disk>(&mut self, core: &mut Core<D>, completion: JournalCompletion) {
         let result = match completion {
-            JournalCompletion::Written(end, result) => {
-                if let Some(frame) = self.in_flight.iter_mut().find(|frame| frame.end == end) {
-                    frame.result = Some(result);
-                }
-                return;
-            }
+            JournalCompletion::Written(end, result) => return self.complete_write(end, result),
+            JournalCompletion::Synced(end, result) => return self.complete_sync(end, &result),
             JournalCompletion::Started(result) => result.map(|ring| {
                 let copies_on_write = core.cx.disk.capabilities().filesystem.copies_on_write == Some(true);
                 self.maintenance.filled = if copies_on_write { u64::MAX } else { ring.header.filled };
@@ -287,8 +321,9 @@ pub(super) async fn zero<D: Disk>(
     file: &File,
     span: std::ops::Range<Position>,
 ) -> Result<(), DiskError> {
-    for at in (span.start.0..span.end.0).step_by(FILL_PIECE_BYTES as usize) {
-        let mut buffer = transfer::take_buffer(&env.disk, (span.end.0 - at).min(FILL_PIECE_BYTES) as usize).await;
+    let piece = BUSY_FILL_BYTES.min(env.disk.pool().largest() as u64 / 8).next_multiple_of(BLOCK as u64);
+    for at in (span.start.0..span.end.0).step_by(piece as usize) {
+        let mut buffer = transfer::take_buffer(&env.disk, (span.end.0 - at).min(piece) as usize).await;
         buffer.fill(0);
         env.write_durably(file, buffer, Position(at)).await?;
     }

@@ -7,7 +7,9 @@ use crate::config::sabotaged;
 use crate::format::journal::{ENTRY_BYTES, Entry, FRAME_HEADER_BYTES, FrameBuilder, JournalHeader};
 use crate::format::segment::DATA_START;
 use crate::journal::file::JournalFile;
-use crate::shard::context::Mailbox;
+use crate::log::Level;
+use crate::manifest::flush_watch::FlushWatch;
+use crate::shard::context::{Context, Mailbox};
 use crate::shard::core::Core;
 use crate::shard::log_table::LogTable;
 use crate::shard::protocol::LogNumber;
@@ -19,6 +21,8 @@ use strandline_disk::{Buffer, Disk, DiskError, Position, transfer};
 
 /// A frame of this size is submitted beside those in flight. Smaller ones wait and grow.
 const PIPELINE_BYTES: usize = 128 << 10;
+/// Up to this size, a frame gains more from blocks that were written before than writing them costs.
+const SMALL_FRAME_BYTES: usize = 16 << 10;
 const FRAMES_IN_FLIGHT_MAX: usize = 4;
 /// Durable ends that a frame records beyond one per entry.
 const EXTRA_ENDS: usize = 100;
@@ -27,6 +31,8 @@ pub enum JournalCompletion {
     Started(Result<JournalFile, DiskError>),
     /// Of the frame that ends at this LSN.
     Written(u64, Result<(), DiskError>),
+    /// Of the plain frames up to this LSN.
+    Synced(u64, Result<(), DiskError>),
     Checkpointed(Result<JournalHeader, DiskError>),
     /// With how much of the ring is filled now.
     Filled(Result<u64, DiskError>),
@@ -37,6 +43,10 @@ pub struct SubmittedFrame {
     pub members: Vec<(LogNumber, Range<Position>)>,
     pub started_ns: u64,
     end: u64,
+    /// For a plain write, which a sync follows: the count of failed flushes before it.
+    plain: Option<u64>,
+    is_written: bool,
+    /// Set once it is durable or has failed.
     result: Option<Result<(), DiskError>>,
 }
 
@@ -46,6 +56,8 @@ struct OpenFrame {
     buffer: Option<Buffer>,
     builder: FrameBuilder,
     members: Vec<(LogNumber, Range<Position>)>,
+    /// The strongest level that its batches wait for.
+    level: Option<Level>,
 }
 
 /// Logs whose durable end is still to be recorded. With that record, recovery reports lost batches as damage even if
@@ -65,6 +77,11 @@ pub struct Journal {
     head: u64,
     /// All frames below this LSN have completed.
     completed: u64,
+    /// The frames below this LSN were acknowledged as written.
+    written: u64,
+    /// Frames whose write is in flight.
+    writing: usize,
+    is_syncing: bool,
     open: OpenFrame,
     in_flight: VecDeque<SubmittedFrame>,
     ends: PendingEnds,
@@ -129,12 +146,29 @@ impl Journal {
         self.open.builder.space(self.open.buffer.as_deref_mut().unwrap_or_default())
     }
 
-    /// Adds the entry for what was written to [`Journal::space`], and returns the frame's LSN.
-    pub fn push(&mut self, number: LogNumber, entry: Entry) -> u64 {
+    pub fn open_bytes(&self) -> usize {
+        self.open.builder.bytes()
+    }
+
+    pub fn open_entries(&self) -> usize {
+        self.open.members.len()
+    }
+
+    pub fn is_writing(&self) -> bool {
+        self.writing > 0
+    }
+
+    pub fn open_lsn(&self) -> u64 {
+        self.head
+    }
+
+    /// Adds the entry for what was written to [`Journal::space`].
+    #[inline]
+    pub fn push(&mut self, number: LogNumber, entry: Entry, level: Level) {
+        self.open.level = self.open.level.max(Some(level));
         self.open.builder.push(entry);
         self.open.members.push((number, entry.position..entry.position.plus(entry.length)));
         self.appended += entry.length as u64;
-        self.head
     }
 
     /// Has one of the next frames record the log's durable end.
@@ -156,11 +190,11 @@ impl Journal {
             self.open.buffer = None;
             return false;
         }
-        (self.in_flight.is_empty() || self.open.builder.bytes() >= PIPELINE_BYTES) && self.submit(core, mailbox)
+        (self.writing == 0 || self.open.builder.bytes() >= PIPELINE_BYTES) && self.submit(core, mailbox)
     }
 
     fn submit<D: Disk>(&mut self, Core { cx, logs, .. }: &Core<D>, mailbox: &Mailbox<WriterCompletion>) -> bool {
-        if self.in_flight.len() >= cx.config.commit_depth.min(FRAMES_IN_FLIGHT_MAX) {
+        if self.writing >= cx.config.commit_depth.min(FRAMES_IN_FLIGHT_MAX) {
             return false;
         }
         self.add_ends(logs);
@@ -173,16 +207,20 @@ impl Journal {
         let (env, at, end, count) =
             (cx.env(), header.position(self.head), self.head + length as u64, self.open.members.len());
         let members = std::mem::replace(&mut self.open.members, Vec::with_capacity(count));
-        self.in_flight.push_back(SubmittedFrame { members, started_ns: cx.now().boot_ns, end, result: None });
+        let is_plain = self.open.level.take().is_some_and(|level| level < Level::Durable);
+        let (plain, started_ns) = (is_plain.then(|| cx.siblings.failures.count()), cx.now().boot_ns);
+        self.in_flight.push_back(SubmittedFrame { members, started_ns, end, plain, is_written: false, result: None });
+        self.writing += 1;
+        self.maintenance.wants_fill = count > 0 && !is_plain && length <= SMALL_FRAME_BYTES;
         self.head = end;
-        env.queue.frames.fetch_add(1, Ordering::Relaxed);
-        if count > 1 {
+        env.queue.waiters.commits.fetch_add(1, Ordering::Relaxed);
+        if count > 1 && !is_plain {
             env.queue.counters.flushes.fetch_add(1, Ordering::Relaxed);
             env.queue.counters.barriers.fetch_add(1, Ordering::Relaxed);
         }
         cx.spawn(mailbox, async move {
             // The flush that every acknowledgement of this frame relies on.
-            let mut result = match sabotaged!(env.config, SkipFlush) {
+            let mut result = match is_plain || sabotaged!(env.config, SkipFlush) {
                 true => transfer::write(&env.disk, &file, buffer, at, false).await.1,
                 false => env.write_durably(&file, buffer, at).await,
             };
@@ -210,6 +248,54 @@ impl Journal {
         }
     }
 
+    fn complete_write(&mut self, end: u64, result: Result<(), DiskError>) {
+        let frame =
+            self.in_flight.iter_mut().rfind(|frame| frame.end == end).expect("a frame is in flight until it completes");
+        self.writing -= 1;
+        frame.is_written = result.is_ok();
+        frame.result = Some(result).filter(|result| result.is_err() || frame.plain.is_none());
+    }
+
+    /// The next frame that is written like all before it, but not durable yet.
+    pub fn next_written(&mut self) -> Option<&SubmittedFrame> {
+        let next = self.in_flight.partition_point(|frame| frame.end <= self.written);
+        self.in_flight
+            .get(next)
+            .filter(|frame| frame.is_written && self.failure.is_none())
+            .inspect(|frame| self.written = frame.end)
+    }
+
+    /// Starts a sync of the plain frames that are written, unless one is running. They share it, and nothing else waits.
+    pub fn sync<D: Disk>(&mut self, cx: &Context<D>, mailbox: &Mailbox<WriterCompletion>) {
+        // Only a plain frame is still the oldest when it is written.
+        let Some(seen) = self
+            .in_flight
+            .front()
+            .filter(|oldest| oldest.is_written && !self.is_syncing)
+            .and_then(|oldest| oldest.plain)
+        else {
+            return;
+        };
+        let end = self.in_flight.iter().take_while(|frame| frame.is_written).last().map_or(0, |frame| frame.end);
+        let (env, file) = (cx.env(), self.ring.as_ref().expect("frames have a journal").file.clone());
+        self.is_syncing = true;
+        env.queue.counters.flushes.fetch_add(1, Ordering::Relaxed);
+        cx.spawn(mailbox, async move {
+            // The flush that makes these frames durable. Any that failed since their writes may have dropped them.
+            let result =
+                if sabotaged!(env.config, SkipFlush) { Ok(()) } else { transfer::sync(&env.disk, &file).await };
+            let result = result.and(env.failure_since(seen).await.map_or(Ok(()), Err));
+            WriterCompletion::Journal(JournalCompletion::Synced(end, result))
+        });
+    }
+
+    fn complete_sync(&mut self, end: u64, result: &Result<(), DiskError>) {
+        self.is_syncing = false;
+        for frame in self.in_flight.iter_mut().take_while(|frame| frame.end <= end) {
+            frame.result.get_or_insert_with(|| result.clone());
+        }
+    }
+
     /// Takes the oldest frame if it has completed. After a failed frame, all later ones fail too.
     pub fn pop_completed(&mut self) -> Option<(SubmittedFrame, Result<(), DiskError>)> {
         let mut frame = self.in_flight.pop_front_if(|frame| frame.result.is_some())?;
@@ -230,6 +316,8 @@ impl Journal {
                 members,
                 started_ns: u64::MAX,
                 end: self.head,
+                plain: None,
+                is_written: false,
                 result: Some(Ok(())),
             });
         }

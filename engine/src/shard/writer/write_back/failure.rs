@@ -91,10 +91,10 @@ impl WriteBack {
                     self.discard(log, number);
                     self.forget_stranded(&core.cx, number);
                 }
-                (Some(active), Some(header))
+                (Some(_), Some(header))
                     if retry_ns.is_some_and(|retry_ns| retry_ns <= last_commit_ns) && self.running.len() < JOBS_MAX =>
                 {
-                    let image = log.backlog.image(active.uid, u64::MAX);
+                    let image = log.backlog.image(None);
                     self.running.entry(number).or_insert(self.pacer.ticket(0)).hurry();
                     core.cx.spawn(mailbox, async move {
                         WriterCompletion::WrittenBack(number, JobDone::Rescued(job::rescue(&env, header, &image).await))

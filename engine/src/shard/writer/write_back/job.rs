@@ -42,9 +42,9 @@ pub async fn rescue<D: Disk>(env: &Env<D>, journal: JournalHeader, image: &Image
     let _permit = env.descriptors.reserve(2).await?;
     let name = file::create(disk, Kind::Rescue, async |file| {
         let mut writer = RescueWriter::new(disk, file, journal);
-        for chunk in &image.chunks {
-            let (position, length, epoch) = (chunk.span().start, chunk.length(), chunk.batches()[0].header.epoch);
-            let entry = Entry { uid: image.uid, position, length, epoch, end: chunk.end() };
+        for (position, header) in image.batches() {
+            let entry =
+                Entry { uid: image.uid, position, length: header.total_length(), epoch: header.epoch, end: header.end };
             writer.push(entry, |space| image.copy_to(position, space)).await?;
         }
         writer.finish().await

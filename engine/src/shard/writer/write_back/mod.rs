@@ -10,8 +10,7 @@ use super::WriterCompletion;
 use super::journal::Journal;
 use crate::config::CheckedConfig;
 use crate::log::Log;
-use crate::log::backlog::Image;
-use crate::log::tail_cache::Chunk;
+use crate::log::backlog::{Cursor, Image};
 use crate::scheduler::write_back::{Pacer, Ticket};
 use crate::shard::context::{Context, Mailbox};
 use crate::shard::core::Core;
@@ -21,12 +20,12 @@ use crate::shard::segments::idle::{schedule_clean, schedule_mark};
 use failure::Stranded;
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::rc::Rc;
-use std::sync::Arc;
+
 use strandline_disk::{BLOCK, Disk, DiskError, File, Name};
 
 /// A backlog of this size is written regardless. It bounds the wait of a roll.
 const LARGE_BYTES: usize = 2 << 20;
-const FREED_PER_TURN: usize = 96;
+
 const JOBS_MAX: usize = 32;
 
 pub enum JobDone {
@@ -54,8 +53,6 @@ pub struct WriteBack {
     /// Everything below this LSN is written without pacing.
     urgent_below: u64,
     memory: usize,
-    /// Chunks to free a few at a time. All at once, they would delay a commit.
-    released: Vec<Arc<Chunk>>,
     is_stalled: bool,
     /// Whether appends wait for space in the buffer or the journal.
     is_saturated: bool,
@@ -94,7 +91,7 @@ impl WriteBack {
 
     /// Whether [`WriteBack::run`] may take a while.
     pub fn has_work(&self) -> bool {
-        !self.released.is_empty() || !self.large.is_empty() || self.is_busy()
+        !self.large.is_empty() || self.is_busy()
     }
 
     pub fn hold(&self, is_holding: bool) -> bool {
@@ -105,20 +102,22 @@ impl WriteBack {
         self.running.is_empty() && self.waiting.is_empty()
     }
 
-    /// Adds a chunk of the frame at `lsn` to a log's backlog.
+    /// Adds a journal entry to a log's backlog.
+    #[inline]
     pub fn push<D: Disk>(
         &mut self,
         cx: &Context<D>,
         (log, number): (&mut Log<Admitted>, LogNumber),
-        lsn: u64,
-        chunk: Arc<Chunk>,
+        start: Cursor,
+        entry: &[u8],
+        is_mark: bool,
     ) {
         let before = log.backlog.bytes();
         if before == 0 {
             // A mark means that the log is idle, so there is nothing to wait for.
-            self.waiting.insert((lsn, number), if chunk.first() == chunk.end() { 0 } else { cx.now().boot_ns });
+            self.waiting.insert((start.lsn, number), if is_mark { 0 } else { cx.now().boot_ns });
         }
-        self.memory += log.backlog.push(lsn, chunk);
+        self.memory += log.backlog.push(start, entry);
         if before < LARGE_BYTES && log.backlog.bytes() >= LARGE_BYTES {
             self.large.push_back(number);
         }
@@ -170,12 +169,6 @@ impl WriteBack {
         if self.is_stalled || !self.stranded.is_empty() {
             self.tend_stranded(core, mailbox, journal, last_commit_ns);
         }
-        let kept = if journal.is_committing() {
-            self.released.len().saturating_sub(FREED_PER_TURN.max(self.released.len() / 16))
-        } else {
-            0
-        };
-        self.released.truncate(kept);
         if self.memory == 0 {
             return u64::MAX;
         }
@@ -189,16 +182,16 @@ impl WriteBack {
 
     fn start<D: Disk>(
         &mut self,
-        core: &Core<D>,
+        core: &mut Core<D>,
         mailbox: &Mailbox<WriterCompletion>,
         journal: &Journal,
         number: LogNumber,
     ) -> Rc<Ticket> {
-        let (log, env) = (&core.logs[number], core.cx.env());
+        let (log, env) = (&mut core.logs[number], core.cx.env());
         let (active, lsn) = log.segments.active().zip(log.backlog.lsn()).expect("only an active segment has a backlog");
         self.held.extend(self.waiting.remove_entry(&(lsn, number)).map(|(key, _)| key));
-        let (image, file) =
-            (log.backlog.image(active.uid, journal.completed_lsn()), file_cache::open_active(&env, active));
+        let in_flight = log.appends.flights().front().and_then(|flight| flight.entry);
+        let (image, file) = (log.backlog.image(in_flight), file_cache::open_active(&env, active));
         let ticket = self.pacer.ticket(image.bytes().next_multiple_of(BLOCK));
         // A file whose flush may have failed is not synced again.
         let failure = log.health.failure().filter(|_| !log.health.is_resumable()).map(|latch| latch.source.clone());
@@ -225,7 +218,7 @@ impl WriteBack {
         match done {
             JobDone::Synced(image, file) => {
                 self.held.remove(&key);
-                self.release(core, number, image, file);
+                self.release(core, number, &image, file);
             }
             JobDone::Uncertain => self.requeue(key),
             JobDone::Failed(error) => self.fail(core, key, &error),
@@ -238,12 +231,11 @@ impl WriteBack {
     }
 
     /// Frees what a job has synced.
-    fn release<D: Disk>(&mut self, core: &mut Core<D>, number: LogNumber, mut image: Image, file: File) {
+    fn release<D: Disk>(&mut self, core: &mut Core<D>, number: LogNumber, image: &Image, file: File) {
         self.forget_stranded(&core.cx, number);
         let (cx, Log { backlog, segments, .. }) = (&mut core.cx, &mut core.logs[number]);
         let before = backlog.memory();
-        let last_block = backlog.release(&image, |chunk| self.released.push(chunk));
-        self.released.append(&mut image.chunks);
+        let last_block = backlog.release(image);
         self.memory -= before - backlog.memory();
         self.waiting.extend(backlog.lsn().map(|lsn| ((lsn, number), cx.now().boot_ns)));
         self.large.extend((backlog.bytes() >= LARGE_BYTES).then_some(number));

@@ -30,7 +30,7 @@ impl WriteBack {
     /// Starts the jobs that nothing waits for, and returns when to call again.
     pub(super) fn start_due<D: Disk>(
         &mut self,
-        core: &Core<D>,
+        core: &mut Core<D>,
         mailbox: &Mailbox<WriterCompletion>,
         journal: &Journal,
     ) -> u64 {
@@ -42,8 +42,9 @@ impl WriteBack {
         let next_grant_ns = now_ns + IDLE_NS;
         let age = AGE_MAX.min(config.idle_clean_after).min(config.idle_close_after.unwrap_or(AGE_MAX));
         let age = config.erase_step().map_or(age, |step| age.min(step / 2));
-        let can_start = |(lsn, number): &Key| *lsn < journal.completed_lsn() && !core.logs[*number].has_direct_writes();
         while self.running.len() < jobs_max {
+            let can_start =
+                |(lsn, number): &Key| *lsn < journal.completed_lsn() && !core.logs[*number].has_direct_writes();
             let oldest = self.waiting.iter().find(|(key, _)| can_start(key));
             let aged_ns = oldest.map_or(u64::MAX, |(_, since_ns)| since_ns + age.as_nanos() as u64);
             let is_due = |(lsn, _): &Key| usage > USAGE_LOW || *lsn < self.urgent_below || aged_ns <= now_ns;

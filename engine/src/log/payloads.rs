@@ -1,0 +1,83 @@
+//! A shard's pool of payload buffers. Both sides move them in bulk, so a batch costs no synchronization of its own.
+
+use std::cell::RefCell;
+use std::sync::{Mutex, MutexGuard, PoisonError};
+
+/// Larger buffers are not kept.
+pub const BUFFER_BYTES_MAX: usize = 64 << 10;
+/// A thread takes this many buffers at once, and stops early at `BUFFER_BYTES_MAX` in all.
+const TAKEN_AT_ONCE: usize = 32;
+
+thread_local! {
+static TAKEN: RefCell<Vec<Vec<u8>>> = const { RefCell::new(Vec::new()) };
+}
+
+#[derive(Debug, Default)]
+struct Free {
+    /// The last one is the most likely to be in a CPU cache.
+    buffers: Vec<Vec<u8>>,
+    bytes: usize,
+}
+
+#[derive(Debug)]
+#[repr(align(128))]
+pub struct PayloadPool {
+    free: Mutex<Free>,
+    buffers_max: usize,
+    bytes_max: usize,
+}
+
+impl PayloadPool {
+    pub fn new(buffers_max: usize, bytes_max: usize) -> PayloadPool {
+        PayloadPool { free: Mutex::default(), buffers_max, bytes_max }
+    }
+
+    fn free(&self) -> MutexGuard<'_, Free> {
+        self.free.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// A buffer with stale contents, or a new one.
+    #[inline]
+    pub fn take(&self) -> Vec<u8> {
+        let take = |taken: &RefCell<Vec<Vec<u8>>>| {
+            let mut taken = taken.borrow_mut();
+            taken.pop().or_else(|| self.refill(&mut taken))
+        };
+        TAKEN.try_with(take).ok().flatten().unwrap_or_default()
+    }
+
+    fn refill(&self, taken: &mut Vec<Vec<u8>>) -> Option<Vec<u8>> {
+        let (mut free, mut bytes) = (self.free(), 0);
+        // Leaves most of a small pool to other threads.
+        let count = TAKEN_AT_ONCE.min(free.buffers.len().div_ceil(2));
+        while taken.len() < count
+            && bytes < BUFFER_BYTES_MAX
+            && let Some(buffer) = free.buffers.pop()
+        {
+            bytes += buffer.capacity();
+            taken.push(buffer);
+        }
+        free.bytes -= bytes;
+        taken.pop()
+    }
+
+    /// Keeps the buffers that fit, and frees the others.
+    pub fn give_back(&self, buffers: impl Iterator<Item = Vec<u8>>) {
+        let mut buffers = buffers.filter(|buffer| (1..=BUFFER_BYTES_MAX).contains(&buffer.capacity())).peekable();
+        if buffers.peek().is_none() {
+            return;
+        }
+        let mut free = self.free();
+        for buffer in buffers {
+            if free.buffers.len() < self.buffers_max && free.bytes + buffer.capacity() <= self.bytes_max {
+                free.bytes += buffer.capacity();
+                free.buffers.push(buffer);
+            }
+        }
+    }
+
+    #[cfg(test)]
+    pub fn len(&self) -> usize {
+        self.free().buffers.len()
+    }
+}

@@ -1,0 +1,76 @@
+//! Frames of weak appends: acknowledged after a plain write, and made durable by a shared sync.
+
+use crate::fixture::*;
+use strandline::{AppendError, Appending, Level, Offset, ReadOptions};
+use strandline_disk::sim::{Times, What};
+use strandline_disk::{Errno, Verb};
+
+/// A store with two busy logs, so that appends go through the journal.
+fn busy() -> Sim {
+    let mut sim = Sim::new(roomy(config()), 2);
+    sim.commit(&[0, 1], 2);
+    sim
+}
+
+fn send_at(sim: &mut Sim, log: usize, level: Level) -> Appending {
+    let batch = sim.batch(log, 900);
+    sim.logs[log].append_with(batch, level).expect("admitted")
+}
+
+#[test]
+fn a_written_append_does_not_wait_for_the_sync_and_survives_a_kill() {
+    let mut sim = busy();
+    let append = send_at(&mut sim, 0, Level::Written);
+    let receipt = sim.wait(append).expect("written");
+    let bounds = sim.logs[0].bounds();
+    assert_eq!((receipt.level, bounds.end, bounds.written_end), (Level::Written, Offset(2), Offset(3)));
+    assert_eq!(sim.reopen(sim.killed()).logs[0].latest(), Offset(3));
+    assert_eq!(sim.reopen(sim.power_cut()).logs[0].latest(), Offset(2));
+    let read = sim.logs[0].read_with(Offset(2), ReadOptions { bytes: 1, past_durable: true });
+    assert_eq!(sim.wait(read).expect("a read").next, Offset(3));
+
+    sim.wait(sim.logs[0].until_durable(&receipt, false)).expect("durable");
+    sim.histories[0].acknowledged = 3;
+    sim.assert_durable();
+}
+
+#[test]
+fn a_durable_append_behind_plain_frames_survives_a_crash_at_any_turn() {
+    let mut sim = busy();
+    sim.moments = Some(Vec::new());
+    for round in 0..6 {
+        let weak = send_at(&mut sim, 0, [Level::Written, Level::Accepted][round % 2]);
+        sim.wait(weak).expect("acknowledged");
+        sim.append(round / 3, 900).expect("durable");
+    }
+    sim.pass(0);
+    sim.check_moments().expect("nothing durable is lost");
+}
+
+#[test]
+fn a_failed_flush_fails_the_logs_of_frames_that_it_may_have_dropped() {
+    for (verb, path) in [(Verb::Sync, RING), (Verb::DurableWrite, "manifest")] {
+        let mut sim = busy();
+        inject(&sim.world, verb, path, What::Errno(Errno::IO), Times::Once);
+        let append = send_at(&mut sim, 0, Level::Written);
+        let _edit = (verb != Verb::Sync).then(|| sim.logs[1].fence(None));
+        let receipt = sim.wait(append).expect("written");
+        let durable = sim.wait(sim.logs[0].until_durable(&receipt, true));
+        assert!(matches!(durable, Err(AppendError::Failed { .. })), "{path}: {durable:?}");
+        assert_eq!((sim.world.faults_fired(), sim.logs[0].latest()), (1, Offset(2)));
+        if verb == Verb::Sync {
+            sim.append(1, 900).expect("the other log continues");
+        }
+        sim.reopen(sim.power_cut()).check().expect("nothing durable is lost");
+    }
+}
+
+#[test]
+fn a_new_journal_is_filled_ahead_of_small_commits_that_never_pause() {
+    let segment_bytes = 1 << 20;
+    let mut sim = Sim::new(roomy(strandline::Config { segment_bytes, ..config() }).journal_bytes(4 << 20), 2);
+    sim.commit(&[0, 1], 40);
+    sim.reopen(sim.power_cut()).check().expect("the zeros replaced no frame");
+    sim.machine.close().expect("closed");
+    assert!(header(&sim.world).filled >= 1 << 20, "{:?}", header(&sim.world));
+}
