@@ -17,7 +17,7 @@ use kafka_protocol::protocol::StrBytes;
 use std::sync::Arc;
 use std::time::Duration;
 use strandline::batch::BatchLimits;
-use strandline::{AppendError, Appending, Batch, Codec, ForeignBatch, Level, Log, Offset};
+use strandline::{AppendError, Appending, Batch, Codec, ForeignBatch, Level, Log, MultiAppend, Offset, Overloaded};
 use tokio::task::JoinHandle;
 
 /// How long is waited before a store that has too much in hand is asked again.
@@ -29,18 +29,30 @@ const LIMITS: BatchLimits = BatchLimits { records_max: u32::MAX, bytes_max: u32:
 /// What the answer for one partition holds until it is given, about, in bytes.
 const WAITING_BYTES: usize = 128;
 
+/// Converted batches are handed over at this size, since conversion can make them larger than their request.
+const GROUP_BYTES_MAX: usize = 1 << 20;
+
 /// What is said of a batch that is not stored.
 type Refused = (ResponseError, String);
 
 /// What becomes of the batch for one partition.
 enum Taken {
-    /// It goes into the store, whether anybody still waits for the answer or not.
+    /// A batch with a sequence number. Its outcome is recorded even if nobody waits for the response any more.
     Handed(JoinHandle<PartitionProduceResponse>),
+    /// A batch without one, and its append time.
+    Appending(Log, Appending, i64),
     /// The store refused it at once.
     Answered(Box<PartitionProduceResponse>),
     /// A duplicate of the batch at this offset, to be acknowledged at this level.
     Stored(Log, Offset, Level),
     Refused(Refused),
+}
+
+/// A valid batch that is ready for the store.
+struct Ready {
+    log: Log,
+    batch: Batch,
+    numbered: Option<Numbered>,
 }
 
 /// Hands all batches of a request over, in their order, and waits for room where the store has none. The answer comes later.
@@ -59,35 +71,38 @@ pub(super) async fn take(broker: &Arc<Broker>, frame: Frame) -> Waiting {
         -1 => Ok(Level::Durable),
         _ => Err((ResponseError::InvalidRequiredAcks, format!("acks = {acks}: set 0, 1 or all"))),
     };
-    let mut topics = Vec::with_capacity(request.topic_data.len());
+    let (mut topics, mut taken) = (Vec::with_capacity(request.topic_data.len()), Vec::new());
+    let (mut group, mut group_bytes) = (Vec::new(), 0);
     for topic in request.topic_data {
         let mut partitions = Vec::with_capacity(topic.partition_data.len());
         for data in topic.partition_data {
-            let taken = match &level {
-                Ok(level) => {
-                    take_batch(
-                        broker,
-                        &topic.name,
-                        data.index,
-                        data.records.unwrap_or_default(),
-                        (*level, frame.version),
-                    )
-                    .await
+            let ready = match &level {
+                Ok(_) => {
+                    prepare(broker, &topic.name, data.index, data.records.unwrap_or_default(), frame.version).await
                 }
                 Err(refused) => Err(refused.clone()),
             };
-            partitions.push((data.index, taken.unwrap_or_else(Taken::Refused)));
+            group_bytes += ready.as_ref().map_or(0, |ready| ready.batch.payload().len());
+            group.push(ready);
+            partitions.push(data.index);
+            if group_bytes >= GROUP_BYTES_MAX {
+                group_bytes = 0;
+                taken
+                    .extend(hand_over_all(broker, std::mem::take(&mut group), level.clone().unwrap_or_default()).await);
+            }
         }
         let name = topic.name.to_string();
         bytes += name.len() + partitions.len() * WAITING_BYTES;
         topics.push((name, partitions));
     }
+    taken.extend(hand_over_all(broker, group, level.unwrap_or_default()).await);
+    let (broker, mut taken) = (broker.clone(), taken.into_iter());
     let answering = Box::pin(async move {
         let mut responses = Vec::with_capacity(topics.len());
         for (name, partitions) in topics {
             let mut answers = Vec::with_capacity(partitions.len());
-            for (index, taken) in partitions {
-                answers.push(answer(taken).await.with_index(index));
+            for (index, taken) in partitions.into_iter().zip(&mut taken) {
+                answers.push(answer(&broker, taken).await.with_index(index));
             }
             let name = StrBytes::from_string(name).into();
             responses.push(TopicProduceResponse::default().with_name(name).with_partition_responses(answers));
@@ -105,13 +120,13 @@ pub(super) async fn take(broker: &Arc<Broker>, frame: Frame) -> Waiting {
     Waiting { answering, bytes }
 }
 
-async fn take_batch(
+async fn prepare(
     broker: &Arc<Broker>,
     topic: &str,
     partition: i32,
     records: Bytes,
-    (level, version): (Level, i16),
-) -> Result<Taken, Refused> {
+    version: i16,
+) -> Result<Ready, Refused> {
     let unknown = || (ResponseError::UnknownTopicOrPartition, format!("the topic has no partition {partition}"));
     let log = broker.topics.partition(topic, partition).ok_or_else(unknown)?;
     broker.old_data.note_produced(records.len());
@@ -131,40 +146,120 @@ async fn take_batch(
         sequence: header.sequence,
         records: header.records,
     });
-    Ok(hand_over(broker, log, batch, level, numbered).await)
+    Ok(Ready { log, batch, numbered })
+}
+
+/// Gives batches to the store in one call. Those that have to wait, for capacity or for a search, follow one by one.
+async fn hand_over_all(broker: &Arc<Broker>, group: Vec<Result<Ready, Refused>>, level: Level) -> Vec<Taken> {
+    let (mut targets, mut batches) = (Vec::with_capacity(group.len()), Vec::with_capacity(group.len()));
+    for ready in group {
+        let (target, batch) = match ready {
+            Ok(Ready { log, batch, numbered }) => (Ok((log, numbered, append_time_ms(&batch))), Some(batch)),
+            Err(refused) => (Err(refused), None),
+        };
+        targets.push(target);
+        batches.push(batch);
+    }
+    // Nothing is awaited from the first verdict until every submitted batch is being settled.
+    let (mut appends, mut verdicts) = (MultiAppend::with_capacity(targets.len()), Vec::with_capacity(targets.len()));
+    for (target, batch) in targets.iter().zip(&mut batches) {
+        let (Ok((log, numbered, _)), Some(ready)) = (target, batch.take()) else {
+            verdicts.push(None);
+            continue;
+        };
+        let verdict = numbered.map(|numbered| broker.producers.judge(log.id(), position(log), numbered));
+        match verdict {
+            None => appends.push(log, ready, level),
+            Some(Verdict::Take(refusals)) => appends.push_in_order(log, ready, level, refusals),
+            Some(Verdict::InDoubt) => {
+                *batch = Some(ready);
+                break;
+            }
+            Some(_) => {}
+        }
+        verdicts.push(verdict);
+    }
+    let (mut submitted, mut verdicts) = (appends.submit().collect::<Vec<_>>().into_iter(), verdicts.into_iter());
+    let outcomes: Vec<Result<Taken, Ready>> = targets
+        .into_iter()
+        .zip(batches)
+        .map(|(target, batch)| {
+            let verdict = verdicts.next().flatten();
+            let (log, numbered, stamp) = match target {
+                Ok(target) => target,
+                Err(refused) => return Ok(Taken::Refused(refused)),
+            };
+            if let Some(batch) = batch {
+                return Err(Ready { log, batch, numbered });
+            }
+            if let Some(Err(taken)) = verdict.map(|verdict| follow_verdict(&log, level, verdict)) {
+                return Ok(taken);
+            }
+            let result = submitted.next().expect("a result for each submitted batch");
+            track(broker, (log, numbered, stamp), result)
+        })
+        .collect();
+    let mut all = Vec::with_capacity(outcomes.len());
+    for outcome in outcomes {
+        all.push(match outcome {
+            Ok(taken) => taken,
+            Err(ready) => hand_over(broker, ready, level).await,
+        });
+    }
+    all
+}
+
+fn append_time_ms(batch: &Batch) -> i64 {
+    batch::append_time_ms(batch.payload()).unwrap_or(-1)
+}
+
+/// A log's end and its count of refusals. The count is read first: a batch that a later search misses may be there.
+fn position(log: &Log) -> (Offset, u64) {
+    let refusals = log.refusals();
+    (log.bounds().end, refusals)
+}
+
+/// Follows a submitted batch, or returns one for which the store had no capacity.
+fn track(
+    broker: &Arc<Broker>,
+    (log, numbered, stamp): (Log, Option<Numbered>, i64),
+    submitted: Result<Appending, Overloaded>,
+) -> Result<Taken, Ready> {
+    match submitted {
+        Ok(appending) if numbered.is_none() => Ok(Taken::Appending(log, appending, stamp)),
+        Ok(appending) => {
+            let mut settling = Box::pin(settle(broker.clone(), log, appending, numbered, stamp));
+            // Before the producer's next batch is judged: behind one that was refused it is out of order.
+            Ok(match (&mut settling).now_or_never() {
+                Some(answer) => Taken::Answered(Box::new(answer)),
+                None => Taken::Handed(tokio_uring::spawn(settling)),
+            })
+        }
+        Err(Overloaded { batch, .. }) => {
+            // The connection may break while this waits, and nobody would say that the batch was not stored.
+            if let Some(numbered) = numbered {
+                broker.producers.end(log.id(), numbered, End::Refused);
+            }
+            Err(Ready { log, batch, numbered })
+        }
+    }
 }
 
 /// Gives a batch to the store, when it comes next and there is room. Meanwhile nothing more is read from the producer.
-async fn hand_over(
-    broker: &Arc<Broker>,
-    log: Log,
-    mut batch: Batch,
-    level: Level,
-    numbered: Option<Numbered>,
-) -> Taken {
-    let stamp = batch::append_time_ms(batch.payload()).unwrap_or(-1);
+async fn hand_over(broker: &Arc<Broker>, mut ready: Ready, level: Level) -> Taken {
     loop {
-        let appending = match numbered {
+        let Ready { log, batch, numbered } = ready;
+        let stamp = append_time_ms(&batch);
+        let submitted = match numbered {
             None => log.append_with(batch, level),
             Some(numbered) => match judged(broker, &log, level, numbered).await {
                 Ok(refusals) => log.append_in_order(batch, level, refusals),
                 Err(taken) => return taken,
             },
         };
-        match appending {
-            Ok(appending) => {
-                let mut settling = Box::pin(settle(broker.clone(), log, appending, numbered, stamp));
-                // Before the producer's next batch is judged: behind one that was refused it is out of order.
-                return match (&mut settling).now_or_never() {
-                    Some(answer) => Taken::Answered(Box::new(answer)),
-                    None => Taken::Handed(tokio_uring::spawn(settling)),
-                };
-            }
-            Err(overloaded) => batch = overloaded.batch,
-        }
-        // The connection may break while this waits, and nobody would say that the batch was not stored.
-        if let Some(numbered) = numbered {
-            broker.producers.end(log.id(), numbered, End::Refused);
+        match track(broker, (log, numbered, stamp), submitted) {
+            Ok(taken) => return taken,
+            Err(returned) => ready = returned,
         }
         tokio::time::sleep(ROOM_WAIT).await;
     }
@@ -172,9 +267,8 @@ async fn hand_over(
 
 /// Behind how many refusals a numbered batch is stored that comes next; or what is said of one that does not.
 async fn judged(broker: &Arc<Broker>, log: &Log, level: Level, numbered: Numbered) -> Result<u64, Taken> {
-    // Before the log is looked at: where it goes on meanwhile, what was not found may be there.
-    let refusals = log.refusals();
-    let verdict = match broker.producers.judge(log.id(), (log.bounds().end, refusals), numbered) {
+    let (end, refusals) = position(log);
+    let verdict = match broker.producers.judge(log.id(), (end, refusals), numbered) {
         Verdict::InDoubt => {
             let looking = log.clone();
             match broker.aside(move |broker| kept::look(&broker.producers, &looking)).await {
@@ -184,6 +278,10 @@ async fn judged(broker: &Arc<Broker>, log: &Log, level: Level, numbered: Numbere
         }
         verdict => verdict,
     };
+    follow_verdict(log, level, verdict)
+}
+
+fn follow_verdict(log: &Log, level: Level, verdict: Verdict) -> Result<u64, Taken> {
     let (error, text) = match verdict {
         Verdict::Take(refusals) => return Ok(refusals),
         Verdict::Stored(offset) => return Err(Taken::Stored(log.clone(), offset, level)),
@@ -280,9 +378,10 @@ fn refusal(error: RecordError) -> Refused {
     (code, error.to_string())
 }
 
-async fn answer(taken: Taken) -> PartitionProduceResponse {
+async fn answer(broker: &Arc<Broker>, taken: Taken) -> PartitionProduceResponse {
     match taken {
         Taken::Answered(answer) => *answer,
+        Taken::Appending(log, appending, stamp) => settle(broker.clone(), log, appending, None, stamp).await,
         Taken::Stored(log, offset, level) => {
             if level == Level::Durable && log.latest() <= offset && !log.flush().await.is_ok_and(|end| end > offset) {
                 return refused((ResponseError::RequestTimedOut, "the batch is not durable yet; retry".to_owned()));

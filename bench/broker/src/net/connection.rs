@@ -151,12 +151,12 @@ pub(super) async fn read_frame(
 /// Room for the rest of a request. A buffer that was large and is empty begins small again.
 fn make_room(buffer: &mut BytesMut, whole: usize) {
     // What is left behind a large request has no room, and holds all of its memory.
-    let is_rest = buffer.capacity() > SMALL_BYTES || buffer.capacity() == 0;
+    let is_rest = buffer.capacity() > BUFFER_BYTES || buffer.capacity() == 0;
     if buffer.is_empty() && whole <= BUFFER_BYTES && is_rest {
         *buffer = BytesMut::new();
     }
-    // Who sends much at once is read in larger pieces.
-    let piece = if buffer.len() >= BUFFER_BYTES { SMALL_BYTES } else { BUFFER_BYTES };
+    // A read that filled the buffer shows a client that sends much at once.
+    let piece = if buffer.len() >= BUFFER_BYTES.min(buffer.capacity()) { SMALL_BYTES } else { BUFFER_BYTES };
     if buffer.capacity() == buffer.len() || buffer.capacity() < whole {
         buffer.reserve(whole.saturating_sub(buffer.len()).max(piece));
     }
