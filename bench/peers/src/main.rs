@@ -3,6 +3,7 @@
 
 mod child;
 mod engine;
+mod fast_drive;
 mod host;
 mod options;
 mod part;
@@ -66,7 +67,9 @@ fn run(options: &Options) -> Result<()> {
     }
     process::raise_descriptor_limit();
     let interrupt = Interrupt::listen()?;
-    let place = workdir::create(options.dir.as_deref(), "strandline-peers-", None)?;
+    let drive = options.fast.then(fast_drive::FastDrive::mount).transpose()?;
+    let parent = drive.as_ref().map(fast_drive::FastDrive::path).or(options.dir.clone());
+    let place = workdir::create(parent.as_deref(), "strandline-peers-", None)?;
     let mut host = Host::probe(place.path());
     let load = Load::watch();
     let measured = measure(options, place.path(), &interrupt);
@@ -75,7 +78,12 @@ fn run(options: &Options) -> Result<()> {
     let (syncs, rows, skipped) = measured?;
     let plan = options.plan();
     let report = Report::new(host, command(), (plan.window.as_secs_f64(), plan.rounds), syncs, rows);
-    let report = Report { skipped, ..report };
+    let mut report = Report { skipped, ..report };
+    report.verdicts.extend(verdict::judge_appends(
+        &report.rows,
+        &Report::struck(report.syncs.as_deref()),
+        options.fast,
+    ));
     let markdown = report.markdown();
     print!("{markdown}");
     write(options.markdown.as_deref(), &markdown)?;
@@ -94,8 +102,7 @@ fn measure(options: &Options, place: &Path, interrupt: &Interrupt) -> Result<Mea
     let (mut rows, mut skipped) = (Vec::new(), Vec::new());
     for workload in WORKLOADS.iter().filter(|workload| options.workload.iter().any(|text| workload.name.contains(text)))
     {
-        let able: Vec<Kind> =
-            kinds.iter().copied().filter(|kind| workload.layout == Layout::Native || kind.has_groups()).collect();
+        let able: Vec<Kind> = kinds.iter().copied().filter(|kind| workload.runs_on(*kind)).collect();
         if !able.is_empty() {
             let measured = rounds::run(workload, &able, options.plan(), place, interrupt);
             interrupt.check()?;

@@ -22,6 +22,9 @@ pub struct Options {
     /// Create the temporary directory in DIR [default: target]
     #[arg(long, value_name = "DIR", global = true)]
     pub dir: Option<PathBuf>,
+    /// Run on XFS on a write-through loop device in memory, a stand-in for NVMe; needs root and up to 16 GiB
+    #[arg(long, conflicts_with = "dir")]
+    pub fast: bool,
     /// Seconds per engine and round [default: 4]
     #[arg(long, value_name = "N", value_parser = clap::value_parser!(u64).range(1..=3_600))]
     seconds: Option<u64>,

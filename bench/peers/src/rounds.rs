@@ -116,7 +116,7 @@ fn start(kind: Kind, workload: &Workload, plan: Plan, place: &Path) -> Result<Co
         layout => (layout, 0, BYTES_MAX),
     };
     ensure_fits(place, bytes_min * u64::from(plan.rounds))?;
-    let setting = Setting { producers: workload.threads, layout, small: plan.small, synced: true };
+    let setting = Setting { producers: workload.threads, layout, mode: workload.mode, small: plan.small, synced: true };
     let work = Work::Windows { time: plan.window, bytes_min, bytes_max };
     Contestant::start(&Part { kind, directory, setting, record_bytes: workload.record_bytes, work })
 }

@@ -58,7 +58,7 @@ pub fn look(place: &Path, kind: Kind, appends: u64, synced: bool) -> Result<Foun
     let made = made.context("cannot create a directory")?;
     let (directory, written) = (made.path().join("engine"), made.path().join("strace"));
     std::fs::create_dir(&directory).context("cannot create a directory")?;
-    let setting = Setting { producers: 1, layout: Layout::Native, small: true, synced };
+    let setting = Setting { producers: 1, layout: Layout::Native, mode: Default::default(), small: true, synced };
     let work = Work::Marked(appends);
     let part = Part { kind, directory: directory.clone(), setting, record_bytes: RECORD_BYTES, work };
     let output = command(strace::trace_self(&written)?, &part)?.stderr(Stdio::inherit()).output();

@@ -1,7 +1,7 @@
 //! Verdicts: ours against the best of the peers whose durability was seen, for each target. Pure.
 
 use crate::rounds::Row;
-use crate::workload::{Layout, WORKLOADS};
+use crate::workload::{Layout, WORKLOADS, Workload};
 use serde::Serialize;
 use strandline_measure::partitions::{CASES, Case};
 
@@ -104,6 +104,20 @@ pub fn judge_partitions(rows: &[Row], struck: &[&str]) -> Vec<Verdict> {
         Some(vec![Verdict::new(ours, peer, Figure::Rate, rate_min), Verdict::new(ours, peer, Figure::P99, p99_max)])
     };
     CASES.into_iter().filter_map(|(_, case)| verdicts(case)).flatten().collect()
+}
+
+/// Checks the targets that workloads have on this kind of drive.
+pub fn judge_appends(rows: &[Row], struck: &[&str], is_fast: bool) -> Vec<Verdict> {
+    let verdicts = |workload: &Workload| {
+        let (rate_min, p99_max) = workload.targets[usize::from(is_fast)]?;
+        let row = |is_ours| {
+            rows.iter()
+                .find(|row| row.workload == workload.name && row.is_ours == is_ours && !struck.contains(&row.engine))
+        };
+        let (ours, peer) = (row(true)?, row(false)?);
+        Some([Verdict::new(ours, peer, Figure::Rate, rate_min), Verdict::new(ours, peer, Figure::P99, p99_max)])
+    };
+    WORKLOADS.iter().filter_map(verdicts).flatten().collect()
 }
 
 /// Where a peer has a better figure than ours with as many threads: workload, peer, what, and the ratio of ours to theirs.

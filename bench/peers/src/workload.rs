@@ -1,7 +1,9 @@
-//! The workloads. In all of them, a record is durable before it is acknowledged.
+//! The workloads. A record is durable before it is acknowledged, except with [`Mode::Written`].
 
+use crate::engine::Kind;
 use std::sync::LazyLock;
 use strandline_measure::partitions::{CASES, Case};
+use strandline_measure::{Producers, Skew};
 
 /// A record size, a concurrency and a layout of logs.
 #[derive(Debug)]
@@ -12,7 +14,46 @@ pub struct Workload {
     /// Appends in flight on one thread, measured as well on engines that support it.
     pub outstanding: Option<usize>,
     pub layout: Layout,
+    pub mode: Mode,
+    /// The least rate and the most p99 as ratios to the peer, on a disk and on the fast drive.
+    pub targets: [Option<(f64, f64)>; 2],
 }
+
+/// How Strandline is called in `partitions`.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, serde::Serialize, serde::Deserialize)]
+pub enum Mode {
+    /// One durable append per record.
+    #[default]
+    Each,
+    /// Durable, with a quarter of the appends in flight in each `MultiAppend`.
+    Multi,
+    /// One append per record at `Level::Written`, against a buffered file per log.
+    Written,
+}
+
+impl Workload {
+    pub fn runs_on(&self, kind: Kind) -> bool {
+        match self.mode {
+            Mode::Written => kind.is_ours() || kind == Kind::Naive,
+            _ => self.layout == Layout::Native || kind.has_groups(),
+        }
+    }
+}
+
+/// Logs, appends in flight, record size, mode and targets.
+type AppendRow = (usize, usize, usize, Mode, [Option<(f64, f64)>; 2]);
+
+/// The cases that show the cost of the append path.
+const APPEND_ROWS: [AppendRow; 8] = [
+    (100, 1_024, 128, Mode::Each, [None, Some((0.8, 1.5))]),
+    (100, 1_024, 128, Mode::Multi, [None, Some((1.2, 1.5))]),
+    (100, 1_024, 1_024, Mode::Each, [None, Some((1.8, 0.7))]),
+    (100, 64, 1_024, Mode::Each, [Some((1.25, 1.0)), Some((2.2, 0.6))]),
+    (100, 64, 16_384, Mode::Each, [None, Some((2.2, 0.6))]),
+    (1, 1, 1_024, Mode::Each, [Some((0.85, 1.2)); 2]),
+    (1, 64, 1_024, Mode::Each, [Some((1.3, 1.0)), None]),
+    (100, 64, 1_024, Mode::Written, [Some((0.8, 1.5)), None]),
+];
 
 /// Which logs an engine appends to.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, serde::Serialize, serde::Deserialize)]
@@ -44,6 +85,8 @@ pub static WORKLOADS: LazyLock<Vec<Workload>> = LazyLock::new(|| {
         threads,
         outstanding,
         layout,
+        mode: Mode::Each,
+        targets: [None; 2],
     };
     let mut all = vec![
         workload("1 producer, 1 KiB", 1, 1, None, Layout::Native),
@@ -56,6 +99,16 @@ pub static WORKLOADS: LazyLock<Vec<Workload>> = LazyLock::new(|| {
     for (name, case) in CASES {
         let name = format!("partitions, {name}");
         all.push(workload(&name, case.record_bytes >> 10, case.threads(), None, Layout::Partitions(case)));
+    }
+    for (logs, depth, record_bytes, mode, targets) in APPEND_ROWS {
+        let case = Case { logs, producers: Producers::Outstanding(depth), record_bytes, skew: Skew::Uniform };
+        let suffix = match mode {
+            Mode::Each => "",
+            Mode::Multi => ", multi-log calls",
+            Mode::Written => ", written",
+        };
+        let name = format!("append, logs {logs}, {depth} x {record_bytes} B{suffix}");
+        all.push(Workload { record_bytes, mode, targets, ..workload(&name, 0, 1, None, Layout::Partitions(case)) });
     }
     all
 });

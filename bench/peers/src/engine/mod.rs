@@ -13,7 +13,7 @@ mod partitions;
 mod raft;
 mod walrus;
 
-use crate::workload::Layout;
+use crate::workload::{Layout, Mode};
 use anyhow::{Result, bail};
 use serde::{Deserialize, Serialize};
 use std::path::Path;
@@ -52,6 +52,7 @@ pub struct Setting {
     pub producers: usize,
     /// Which logs they append to.
     pub layout: Layout,
+    pub mode: Mode,
     /// Small files, where only the way is tried.
     pub small: bool,
     /// Whether appends are durable. They are not only to see that the check finds that.
@@ -73,7 +74,7 @@ pub enum Kind {
     Walrus,
     /// The journal of a key-value store.
     Fjall,
-    /// One locked file, with write and fdatasync per record.
+    /// One locked file, with write and fdatasync per record; in `written`, a buffered file per log.
     Naive,
     /// One pre-written file with group commit; no checksums or recovery.
     NaiveGrouped,
@@ -143,7 +144,7 @@ impl Kind {
                 Layout::Native => Box::new(ours::Ours::open(directory, setting, backend)?),
                 Layout::Groups => Box::new(groups::Groups::open(directory, setting.producers, backend)?),
                 Layout::Partitions(case) => {
-                    Box::new(partitions::Strandline::open(directory, case, backend, interrupt)?)
+                    Box::new(partitions::Strandline::open(directory, (case, setting.mode), backend, interrupt)?)
                 }
             },
             Kind::Okaywal => Box::new(okaywal::Okaywal::open(directory, setting)?),
@@ -153,7 +154,10 @@ impl Kind {
             },
             Kind::Walrus => Box::new(walrus::OfTopics::open(setting)?),
             Kind::Fjall => Box::new(fjall::Journal::open(directory, setting)?),
-            Kind::Naive => Box::new(naive::Naive::open(directory, setting)?),
+            Kind::Naive => match setting.layout {
+                Layout::Partitions(case) => Box::new(partitions::BufferedFiles::open(directory, case)?),
+                _ => Box::new(naive::Naive::open(directory, setting)?),
+            },
             Kind::NaiveGrouped => Box::new(grouped::Grouped::open(directory, setting)?),
         })
     }
@@ -174,6 +178,6 @@ impl Setting {
     /// One producer, small files, durable.
     #[cfg(test)]
     pub fn small() -> Setting {
-        Setting { producers: 1, layout: Layout::Native, small: true, synced: true }
+        Setting { producers: 1, layout: Layout::Native, mode: Mode::Each, small: true, synced: true }
     }
 }

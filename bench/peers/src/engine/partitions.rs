@@ -3,11 +3,15 @@
 use super::Engine;
 use super::ours::{NAME, start};
 use super::raft::Raft;
+use crate::workload::Mode;
 use anyhow::{Context as _, Result};
+use std::collections::VecDeque;
+use std::fs::File;
+use std::io::Write;
 use std::path::Path;
 use std::sync::Mutex;
 use std::time::Instant;
-use strandline::{Backend, Config, Level, Log, RangeNumber, Store, Topic};
+use strandline::{Backend, Config, Level, Log, MultiAppend, RangeNumber, Record, Store, Topic};
 use strandline_measure::partitions::Case;
 use strandline_measure::{Interrupt, Until, Window, noise};
 
@@ -31,15 +35,43 @@ pub struct Strandline {
     logs: Vec<Log>,
     store: Store,
     pickers: Pickers,
+    mode: Mode,
 }
 
 impl Strandline {
-    pub fn open(directory: &Path, case: Case, backend: Backend, interrupt: &Interrupt) -> Result<Strandline> {
+    pub fn open(
+        directory: &Path,
+        (case, mode): (Case, Mode),
+        backend: Backend,
+        interrupt: &Interrupt,
+    ) -> Result<Strandline> {
         let store = Store::open(Config { backend, ..Config::new(directory.join(NAME)) })?;
         let (topic, value) = (Topic::new("partitions")?, noise(case.record_bytes));
         let open = |index| Ok(store.log(&topic, RangeNumber::new(index as u32).expect("a range number"))?);
         let logs = case.create_logs(directory, interrupt, open, |log| append(log, &value))?;
-        Ok(Strandline { logs, store, pickers: Pickers::new(case) })
+        Ok(Strandline { logs, store, pickers: Pickers::new(case), mode })
+    }
+
+    /// Keeps four calls in flight.
+    fn multi_log_calls(&self, depth: usize, value: &[u8], until: Until<'_>, window: &mut Window) -> Result<()> {
+        let (each, mut calls, started) = (depth / 4, VecDeque::new(), Instant::now());
+        let load = until.appending(each * value.len());
+        loop {
+            while calls.len() < 4 && load.claim(started.elapsed()) {
+                let (submitted, mut appends) = (Instant::now(), MultiAppend::with_capacity(each));
+                for log in (0..each).map(|_| &self.logs[self.pickers.next(0)]) {
+                    let mut batch = log.batch();
+                    batch.push(&Record { value: Some(value), ..Record::default() })?;
+                    appends.push(log, batch.build()?, Level::Durable);
+                }
+                calls.push_back((submitted, appends.submit()));
+            }
+            let Some((submitted, appends)) = calls.pop_front() else { return Ok(()) };
+            for append in appends {
+                append?.wait().context("cannot append")?;
+                window.completed(submitted, 1, value.len() as u64);
+            }
+        }
     }
 }
 
@@ -53,7 +85,12 @@ impl Engine for Strandline {
     }
 
     fn outstanding(&self, depth: usize, value: &[u8], until: Until<'_>, window: &mut Window) -> Result<()> {
-        let submit = || start(&self.logs[self.pickers.next(0)], value, Level::Durable);
+        let level = match self.mode {
+            Mode::Each => Level::Durable,
+            Mode::Written => Level::Written,
+            Mode::Multi => return self.multi_log_calls(depth, value, until, window),
+        };
+        let submit = || start(&self.logs[self.pickers.next(0)], value, level);
         let load = until.appending(value.len());
         load.pipelined(depth, window, submit, |append| append.wait().map(drop).context("cannot append"))
     }
@@ -94,6 +131,38 @@ impl Engine for RaftEngine {
             for _ in groups {
                 window.completed(submitted, 1, value.len() as u64);
             }
+        }
+        Ok(())
+    }
+}
+
+/// Kafka's design: a buffered file per log, a checksum per record, and no sync.
+pub struct BufferedFiles {
+    files: Vec<File>,
+    pickers: Pickers,
+}
+
+impl BufferedFiles {
+    pub fn open(directory: &Path, case: Case) -> Result<BufferedFiles> {
+        let files =
+            (0..case.logs).map(|log| File::create_new(directory.join(log.to_string()))).collect::<Result<_, _>>()?;
+        Ok(BufferedFiles { files, pickers: Pickers::new(case) })
+    }
+}
+
+impl Engine for BufferedFiles {
+    fn append(&self, producer: usize, value: &[u8]) -> Result<()> {
+        let record = [&strandline::format::checksum::crc32c(value).to_le_bytes(), value].concat();
+        (&self.files[self.pickers.next(producer)]).write_all(&record).context("cannot write")
+    }
+
+    /// Writes `depth` records at a time. Each one's latency is that of its group.
+    fn outstanding(&self, depth: usize, value: &[u8], until: Until<'_>, window: &mut Window) -> Result<()> {
+        let (load, started) = (until.appending(depth * value.len()), Instant::now());
+        while load.claim(started.elapsed()) {
+            let submitted = Instant::now();
+            (0..depth).try_for_each(|_| self.append(0, value))?;
+            (0..depth).for_each(|_| _ = window.completed(submitted, 1, value.len() as u64));
         }
         Ok(())
     }
