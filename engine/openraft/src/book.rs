@@ -2,13 +2,20 @@
 //! order. No I/O.
 
 use crate::note::{Note, Said};
-use crate::state::State;
+use crate::sizes::Sizes;
+use crate::state::{Run, State};
 use openraft::NodeId;
 use std::collections::BTreeMap;
 use strandline::Offset;
 
 /// As many times the entries that are needed, records that are not are left alone.
 const SPAN_TIMES: u64 = 4;
+
+/// The log is trimmed after this many bytes of entries were purged, truncated or deleted.
+const RELEASED_BYTES_MAX: u64 = 16 << 20;
+
+/// An idle group may hold back this many unneeded bytes, plus [`SPAN_TIMES`] the needed ones, before it is rewritten.
+const SPAN_BYTES_MIN: u64 = 64 << 20;
 
 /// How much is left lying about.
 #[derive(Clone, Copy, Debug)]
@@ -32,18 +39,32 @@ pub(crate) struct Book<N: NodeId> {
     /// Where the next record goes.
     pub(crate) next: Offset,
     pub(crate) tidiness: Tidiness,
+    pub(crate) sizes: Sizes,
+    /// The count and bytes of the entries that were purged, truncated or deleted since the last trim began.
+    pub(crate) released: (u64, u64),
 }
 
 impl<N: NodeId> Book<N> {
     /// Nothing is known yet, and the log begins here.
     pub(crate) fn new(next: Offset, tidiness: Tidiness) -> Book<N> {
-        Book { groups: BTreeMap::new(), next, tidiness }
+        Book { groups: BTreeMap::new(), next, tidiness, sizes: Sizes::default(), released: (0, 0) }
     }
 
     /// The next record says something of a group.
     pub(crate) fn hear(&mut self, group: u64, said: Said<N>) {
         let offset = self.next;
         self.next = offset.plus(1);
+        let (from, to) = match &said {
+            Said::Note(Note::Summary { purged: Some(purged), .. }) => (0, purged.index + 1),
+            Said::Note(Note::Truncated(from)) => (*from, u64::MAX),
+            Said::Note(Note::Deleted) => (0, u64::MAX),
+            _ => (0, 0),
+        };
+        if from < to {
+            for run in self.look(group, |state| state.places(from, to)).unwrap_or_default() {
+                self.released = (self.released.0 + run.count, self.released.1 + self.bytes_of(&run));
+            }
+        }
         match said {
             Said::Note(Note::Witness) => {}
             Said::Note(Note::Deleted) => drop(self.groups.remove(&group)),
@@ -74,6 +95,26 @@ impl<N: NodeId> Book<N> {
     /// Nothing before this offset is needed.
     pub(crate) fn start(&self) -> Offset {
         self.groups.values().map(State::start).fold(self.next, Offset::min)
+    }
+
+    fn bytes_of(&self, run: &Run<N>) -> u64 {
+        self.sizes.between(run.offset, run.offset.plus(run.count))
+    }
+
+    /// Whether a trim is worthwhile, by the count or the bytes of the released entries.
+    pub(crate) fn has_released_enough(&self) -> bool {
+        self.released.0 >= self.tidiness.every || self.released.1 >= RELEASED_BYTES_MAX
+    }
+
+    /// The bytes of all live entries.
+    pub(crate) fn needed_bytes(&self) -> u64 {
+        self.groups.values().flat_map(|state| state.places(0, u64::MAX)).map(|run| self.bytes_of(&run)).sum()
+    }
+
+    /// Like [`Book::in_the_way`], by bytes.
+    pub(crate) fn holds_back_bytes(&self, needed_bytes: u64) -> Option<u64> {
+        let (number, oldest) = self.groups.iter().min_by_key(|(_, state)| state.start())?;
+        (self.sizes.between(oldest.start(), self.next) > SPAN_BYTES_MIN + SPAN_TIMES * needed_bytes).then_some(*number)
     }
 
     /// A group that is to be written again, so that much can go which stands behind its oldest record and is needed by nobody.

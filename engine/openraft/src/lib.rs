@@ -11,6 +11,7 @@ mod group;
 mod note;
 mod retention;
 mod shared;
+mod sizes;
 mod snapshots;
 mod state;
 mod telling;

@@ -105,6 +105,7 @@ impl<C: RaftTypeConfig> Shared<C> {
                     if said == Said::Note(Note::Witness) {
                         marker = Some(TrimMarker(group));
                     }
+                    book.sizes.add(book.next, record.value.map_or(0, <[u8]>::len));
                     book.hear(group, said);
                 }
             }
@@ -198,7 +199,10 @@ impl<C: RaftTypeConfig> Shared<C> {
                 match handed {
                     Ok(appending) => {
                         let first = book.next;
-                        said.into_iter().for_each(|said| book.hear(group, said));
+                        for (at, said) in said.into_iter().enumerate() {
+                            book.sizes.add(book.next, entries.get(at).map_or(0, |entry| entry.len()));
+                            book.hear(group, said);
+                        }
                         return Some(then(appending, first, entries));
                     }
                     Err(overloaded) => batch = overloaded.batch,
@@ -295,11 +299,12 @@ impl<C: RaftTypeConfig> Shared<C> {
     pub(crate) fn tidy_later(self: &Arc<Self>) {
         {
             let mut inner = self.inner();
-            let is_due = inner.book.next.since(inner.tidied) >= inner.book.tidiness.every;
+            let is_due =
+                inner.book.next.since(inner.tidied) >= inner.book.tidiness.every || inner.book.has_released_enough();
             if inner.is_tidying || !(is_due || self.log.earliest() > inner.expected_start) {
                 return;
             }
-            inner.is_tidying = true;
+            (inner.is_tidying, inner.book.released) = (true, (0, 0));
         }
         let shared = self.clone();
         // Nobody waits for it.
@@ -309,6 +314,11 @@ impl<C: RaftTypeConfig> Shared<C> {
             }
             let mut inner = shared.inner();
             (inner.is_tidying, inner.tidied) = (false, inner.book.next);
+            // A purge during this trim may be the last one.
+            if inner.book.has_released_enough() {
+                drop(inner);
+                shared.tidy_later();
+            }
         }));
     }
 
@@ -316,10 +326,12 @@ impl<C: RaftTypeConfig> Shared<C> {
     async fn tidy(self: &Arc<Self>) -> io::Result<()> {
         // Each of them stands at the end then.
         let most = self.inner().book.groups().len();
+        let needed_bytes = self.inner().book.needed_bytes();
         for _ in 0..most {
             // Votes that something else has trimmed are still in memory, and rewriting the group restores them.
             let trimmed = self.inner().book.group_before(self.log.earliest());
-            let Some(group) = trimmed.or_else(|| self.inner().book.in_the_way()) else { break };
+            let by_count = trimmed.or_else(|| self.inner().book.in_the_way());
+            let Some(group) = by_count.or_else(|| self.inner().book.holds_back_bytes(needed_bytes)) else { break };
             if let Err(error) = self.move_on(group).await {
                 tracing::warn!(log = %self.log.id(), group, %error, "cannot rewrite a Raft group");
                 break;
@@ -329,6 +341,7 @@ impl<C: RaftTypeConfig> Shared<C> {
         // The book knows what was handed over. Only when all of that is durable may go what it replaces.
         self.note(TrimMarker::at(start).0, Note::Witness).await?;
         self.inner().expected_start = start;
+        self.inner().book.sizes.trim(start);
         loop {
             match self.log.trim(start).await {
                 Err(VerbError::Overloaded { .. }) => C::AsyncRuntime::sleep(ROOM_WAIT).await,

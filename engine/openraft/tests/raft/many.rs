@@ -88,3 +88,31 @@ pub async fn groups_that_rest_keep_nothing_else_and_lose_nothing() {
         assert_eq!(told(all.group(number)).await, before, "group {number}");
     }
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_few_large_entries_are_trimmed_once_purged() {
+    for (has_idle_group, purges) in [(false, &[197][..]), (false, &[0, 197]), (true, &[0, 197])] {
+        let place = tempfile::tempdir().expect("a directory");
+        let store = open(place.path());
+        let all = groups(&store).await;
+        if has_idle_group {
+            all.group(2).blocking_append(entries(2, 0..3)).await.expect("appended");
+        }
+        let mut group = all.group(1);
+        for index in 0..200 {
+            let entry = Entry { log_id: id(index), payload: EntryPayload::Normal("x".repeat(512 << 10)) };
+            group.blocking_append([entry]).await.expect("appended");
+        }
+        for through in purges {
+            group.purge(id(*through)).await.expect("purged");
+        }
+        let log = store.log(&Topic::new("raft").expect("short"), RangeNumber::default()).expect("the log");
+        let since = Instant::now();
+        while let kept @ 8_000_000.. = log.stats().await.expect("statistics").byte_size() {
+            assert!(since.elapsed() < Duration::from_secs(30), "{kept} bytes stay after purges {purges:?}");
+            tokio::time::sleep(Duration::from_millis(10)).await;
+        }
+        assert_eq!(told(group).await.0.len(), 2);
+        assert_eq!(told(all.group(2)).await.0.len(), if has_idle_group { 3 } else { 0 });
+    }
+}
