@@ -60,13 +60,18 @@ impl Mounted {
 
     /// An overlay whose upper directory is on this one, which has to stay longer.
     pub fn overlay(&self) -> Option<Mounted> {
+        self.overlay_with("")
+    }
+
+    /// The same with more mount options, each preceded by a comma.
+    pub fn overlay_with(&self, more: &str) -> Option<Mounted> {
         let make = || {
             let mut mounted = Mounted::nothing()?;
             let point = mounted.make_point();
             let [lower, upper, work] = [mounted.place.path().join("lower"), self.at("upper"), self.at("work")];
             [&lower, &upper, &work].into_iter().for_each(|path| std::fs::create_dir(path).expect("made"));
             let (lower, upper, work) = (lower.display(), upper.display(), work.display());
-            let options = format!("lowerdir={lower},upperdir={upper},workdir={work}");
+            let options = format!("lowerdir={lower},upperdir={upper},workdir={work}{more}");
             run("mount", &["-t", "overlay", "-o", &options, "none", &point.to_string_lossy()])?;
             mounted.mounted = true;
             Ok(mounted)

@@ -1,9 +1,9 @@
-//! What file system holds the root, and with which of the options that matter to durability. Reads only.
+//! What file system holds the root, and with which of the options that matter to durability.
 
 use super::mounts::{self, Mount};
 use crate::capabilities::{Filesystem, Journal};
-use rustix::fd::BorrowedFd;
-use rustix::fs::{AtFlags, StatxFlags};
+use rustix::fd::{AsFd, BorrowedFd};
+use rustix::fs::{AtFlags, Mode, OFlags, StatxFlags};
 use std::path::Path;
 
 /// A block device's number.
@@ -25,7 +25,8 @@ pub(super) fn inspect(root: BorrowedFd<'_>) -> (Filesystem, Option<Device>) {
     };
     let device = block_device(&mount, device);
     match (mount.kind.as_str(), device) {
-        ("ext4", Some(device)) => describe_ext4(&mut filesystem, device),
+        ("ext4", Some(device)) => describe_ext4(&mut filesystem, device, root),
+        ("overlay", _) => filesystem.fast_commit = upper_has_fast_commit(&mount, root).then_some(true),
         ("xfs", Some(device)) => filesystem.zoned = is_zoned_xfs(Path::new(SYS_XFS), device_name(device)),
         _ => {}
     }
@@ -59,7 +60,26 @@ fn is_zoned_xfs(described: &Path, device: Option<String>) -> Option<bool> {
     described.is_dir().then(|| described.join("zoned").exists())
 }
 
-fn describe_ext4(filesystem: &mut Filesystem, device: Device) {
+/// False also where the upper directory is out of reach, as in a container.
+fn upper_has_fast_commit(overlay: &Mount, root: BorrowedFd<'_>) -> bool {
+    let path = overlay.options.iter().find_map(|option| option.strip_prefix("upperdir="));
+    let flags = OFlags::PATH | OFlags::DIRECTORY | OFlags::CLOEXEC;
+    let upper = path.and_then(|path| rustix::fs::open(path, flags, Mode::empty()).ok());
+    let mut filesystem = Filesystem::default();
+    if let Some((_, device)) = upper.and_then(|upper| mount_of(upper.as_fd())).filter(|(mount, _)| mount.kind == "ext4")
+    {
+        describe_ext4(&mut filesystem, device, root);
+    }
+    filesystem.fast_commit == Some(true)
+}
+
+/// Syncs an unnamed file twice. If fast commits are enabled, the second sync is one, and ext4 counts it.
+fn provoke_fast_commit(root: BorrowedFd<'_>) -> rustix::io::Result<()> {
+    let file = rustix::fs::openat(root, ".", OFlags::TMPFILE | OFlags::WRONLY | OFlags::CLOEXEC, Mode::RUSR)?;
+    (0..2).try_for_each(|_| rustix::io::write(&file, &[0]).and_then(|_| rustix::fs::fsync(&file)))
+}
+
+fn describe_ext4(filesystem: &mut Filesystem, device: Device, root: BorrowedFd<'_>) {
     let Some(name) = device_name(device) else { return };
     let options = std::fs::read_to_string(format!("/proc/fs/ext4/{name}/options")).unwrap_or_default();
     let journals = std::fs::read_dir("/proc/fs/jbd2").ok().map(|journals| {
@@ -67,8 +87,13 @@ fn describe_ext4(filesystem: &mut Filesystem, device: Device) {
     });
     filesystem.journal = journal(&options, journals.as_deref(), &name);
     filesystem.fast_commit = fast_commit(&options, || {
-        let commits = std::fs::read_to_string(format!("/proc/fs/ext4/{name}/fc_info")).unwrap_or_default();
-        if has_fast_commits(&commits) { Some(true) } else { fast_commit_of_superblock(device) }
+        let counted = || {
+            let info = std::fs::read_to_string(format!("/proc/fs/ext4/{name}/fc_info")).unwrap_or_default();
+            has_fast_commits(&info).then_some(true)
+        };
+        counted()
+            .or_else(|| fast_commit_of_superblock(device))
+            .or_else(|| provoke_fast_commit(root).ok().and(counted()))
     });
     // What the mount does not list, as the defaults of the file system, matters just as much.
     for option in options.lines().skip(1).filter(|option| *option == "barrier" || *option == "nobarrier") {

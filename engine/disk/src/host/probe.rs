@@ -32,6 +32,9 @@ impl Host {
         let trial = direct::run(root);
         filesystem.reflink = trial.reflink;
         filesystem.copies_on_write = trial.nocow.filter(|_| filesystem.kind == "btrfs").map(|nocow| !nocow);
+        for warning in data_loss_warnings(&filesystem) {
+            tracing::warn!("{warning}");
+        }
         if !trial.direct.effective {
             tracing::warn!(reason = %trial.direct.reason, "direct I/O is unavailable; files are opened buffered");
         }
@@ -86,8 +89,32 @@ pub(crate) fn kernel_release() -> String {
     rustix::system::uname().release().to_string_lossy().into_owned()
 }
 
+/// Features with which a sync can succeed although the data is not durable.
+fn data_loss_warnings(filesystem: &Filesystem) -> Vec<String> {
+    let has = |wanted: &str| filesystem.options.iter().any(|option| option == wanted);
+    let causes = [
+        (
+            filesystem.fast_commit == Some(true),
+            "ext4 has `fast_commit` enabled",
+            "Unmount it and run `tune2fs -O ^fast_commit DEVICE`",
+        ),
+        (
+            filesystem.kind == "overlay" && (has("volatile") || has("fsync=volatile")),
+            "The overlay file system is mounted `volatile` and ignores syncs",
+            "Put the store on a volume, or mount without that option",
+        ),
+        (
+            has("nobarrier") || has("barrier=0"),
+            "The file system is mounted with `nobarrier` and never flushes the drive",
+            "Remove that option unless the drive's cache is protected",
+        ),
+    ];
+    let found = causes.into_iter().filter(|(applies, ..)| *applies);
+    found.map(|(_, cause, remedy)| format!("{cause}: a power cut can lose acknowledged records. {remedy}.")).collect()
+}
+
 fn warnings(filesystem: &Filesystem, memlock_bytes: Option<u64>) -> Vec<String> {
-    let mut warnings = Vec::new();
+    let mut warnings = data_loss_warnings(filesystem);
     if filesystem.discard {
         warnings.push(
             "The file system is mounted with `discard`: freed blocks stall the drive, so deletion is paced.".into(),
@@ -122,6 +149,10 @@ mod tests {
         assert_eq!(warnings(&filesystem, Some(8 << 20)).len(), 2, "a journal that is not known is not missing");
         filesystem.journal = Some(crate::capabilities::Journal::Absent);
         assert_eq!(warnings(&filesystem, Some(8 << 20)).len(), 3);
+        for option in ["volatile", "fsync=volatile", "nobarrier"] {
+            let lossy = Filesystem { kind: "overlay".into(), options: vec![option.into()], ..Filesystem::default() };
+            assert!(warnings(&lossy, None)[0].contains("can lose acknowledged records"), "{option}");
+        }
         let btrfs = |copies_on_write| Filesystem { kind: "btrfs".into(), copies_on_write, ..Filesystem::default() };
         assert_eq!([None, Some(false), Some(true)].map(|copies| warnings(&btrfs(copies), None).len()), [0, 0, 1]);
         assert_eq!(warnings(&Filesystem { kind: "xfs".into(), ..Filesystem::default() }, None), Vec::<String>::new());
