@@ -1,8 +1,11 @@
 //! The retention that the configuration asks for, and whether anything enforces a store's policies.
 
 use super::{Bound, Cleanup, Policies, Policy};
+use crate::id::Topic;
+use crate::manifest::PublishedPolicies;
 use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 use std::sync::{Mutex, MutexGuard, OnceLock, PoisonError};
+use std::time::Duration;
 
 /// The time that an application gets to start its sweeper.
 const GRACE_NS: u64 = 10_000_000_000;
@@ -16,7 +19,11 @@ pub struct DefaultRetention {
     /// The maximum size of each log.
     pub max_bytes: Option<u64>,
     /// Rolls each segment at its topic's age limit at the latest, but not within a minute, so that quiet topics expire.
+    /// A roll age that is off stays off.
     pub rolls_at_max_age: bool,
+    /// The application rolls segments itself at ages under a minute, as the Kafka broker does: at the age limit, the
+    /// compaction lag or the policy field `segment.ms`. Needs `rolls_at_max_age`.
+    pub rolls_within_a_minute: bool,
 }
 
 impl DefaultRetention {
@@ -38,11 +45,26 @@ pub(crate) struct Enforcement {
     pub is_enforced: AtomicBool,
     has_warned: AtomicBool,
     first_check_ns: OnceLock<u64>,
+    pub policies: OnceLock<PublishedPolicies>,
 }
 
 impl Enforcement {
     pub fn defaults(&self) -> MutexGuard<'_, DefaultRetention> {
         self.defaults.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// The roll age of a log whose timer no pass has set yet: `configured`, unless its policy rolls later or never.
+    pub fn initial_roll_age(&self, topic: &Topic, configured: Duration) -> Option<Duration> {
+        let policies = self.policies.get().map(PublishedPolicies::read).unwrap_or_default();
+        let own = match policies.bindings.get(topic) {
+            Some(name) => policies.definitions.get(name)?.segment_max_age_ms,
+            None => Bound::Inherit,
+        };
+        match if own == Bound::Inherit { policies.global.segment_max_age_ms } else { own } {
+            Bound::Inherit => Some(configured),
+            Bound::Off => None,
+            Bound::Is(ms) => Some(configured.max(Duration::from_millis(ms))),
+        }
     }
 
     pub fn is_missing(&self, policies: &Policies) -> bool {

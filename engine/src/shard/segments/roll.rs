@@ -182,7 +182,7 @@ pub fn reschedule_age_check<D: Disk>(core: &mut Core<D>, number: LogNumber) {
 
 pub fn schedule_age_check<D: Disk>(core: &mut Core<D>, number: LogNumber) {
     let (cx, log) = (&mut core.cx, &core.logs[number]);
-    let (Some(age), Some(at_ms)) = (log.segment_max_age(&cx.config), opened_at_ms(log)) else { return };
+    let (Some(age), Some(at_ms)) = (roll_age(cx, log), opened_at_ms(log)) else { return };
     let left = age.saturating_sub(Duration::from_millis(cx.now().wall_ms.saturating_sub(at_ms)));
     let soonest =
         if cx.siblings.clock.believes(cx.now()) && !log.health.is_failed() { AGE_CHECK_MIN } else { AGE_CHECK_MAX };
@@ -197,7 +197,16 @@ fn opened_at_ms(log: &Log<Admitted>) -> Option<u64> {
 /// No segment is old while the wall clock is in doubt.
 fn is_old<D: Disk>(cx: &Context<D>, log: &Log<Admitted>, opened_at_ms: u64) -> bool {
     let age_ms = u128::from(cx.now().wall_ms.saturating_sub(opened_at_ms));
-    log.segment_max_age(&cx.config).is_some_and(|max| age_ms >= max.as_millis()) && cx.siblings.clock.believes(cx.now())
+    let has_reached = |max: Option<Duration>| max.is_some_and(|max| age_ms >= max.as_millis());
+    // The first test keeps the policy lookup off the append path.
+    has_reached(log.segment_max_age(&cx.config))
+        && has_reached(roll_age(cx, log))
+        && cx.siblings.clock.believes(cx.now())
+}
+
+fn roll_age<D: Disk>(cx: &Context<D>, log: &Log<Admitted>) -> Option<Duration> {
+    let initial = || cx.siblings.enforcement.initial_roll_age(&log.id.topic, cx.config.segment_max_age?);
+    log.options.segment_max_age.unwrap_or_else(initial)
 }
 
 fn into_closed(full: Active, end: Offset) -> Closed {
