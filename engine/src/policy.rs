@@ -3,6 +3,7 @@
 mod cleanup;
 mod enforcement;
 mod fields;
+mod internal;
 mod named;
 mod ratio;
 
@@ -13,6 +14,7 @@ pub use fields::{
     FieldError, FieldValue, Fields, HOST_FIELD_BYTES_MAX, HOST_FIELDS_MAX, HOST_VALUE_BYTES_MAX,
     SEGMENT_MAX_AGE_MS_MIN, Vocabulary, is_own_field,
 };
+pub(crate) use internal::has_internal_name;
 pub use named::{
     BINDING_LEVEL, COMPACTION_LEVEL, DEFINITION_LEVEL, FIELD_LEVEL, Gate, JOURNAL_LEVEL, Levels, POLICIES_MAX,
     POLICY_NAME_BYTES_MAX, Policies, PolicyName, PolicyNameError, TopicPolicy,

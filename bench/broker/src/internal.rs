@@ -29,10 +29,8 @@ pub(crate) fn refuse(topic: &str) -> Result<(), (ResponseError, String)> {
 pub(crate) fn log(broker: &Broker, name: &str) -> Result<Log, String> {
     let topic = checked_name(name)?;
     let policies = broker.store.policies().list().map_err(|error| error.to_string())?;
-    let policy = policies.bindings.get(&topic).and_then(|name| policies.definitions.get(name.as_str()));
-    // A crash may have left the topic without its policy.
-    let is_compacted = policy.is_some_and(|policy| policy.cleanup == Some(strandline::Cleanup::Compact));
-    if let Some(log) = broker.topics.partition(name, 0).filter(|_| is_compacted) {
+    // A crash may have left the topic without its policy, and an older release may have bound another.
+    if let Some(log) = broker.topics.partition(name, 0).filter(|_| policies.is_internal(&topic)) {
         return Ok(log);
     }
     let there = broker.topics.find(&topic, name).map_err(|error| error.to_string())?;

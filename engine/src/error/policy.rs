@@ -42,8 +42,9 @@ pub enum PolicyError {
     /// The application manages bindings and cannot list them right now.
     #[error("bindings_unavailable: the application cannot list topic bindings ({0}): try again, or force it")]
     BindingsUnavailable(#[from] BindingsUnavailable),
-    /// The application manages bindings, so they must be changed there.
-    #[error("the application manages topic bindings: bind {topic} there")]
+    /// The application manages bindings, so they must be changed there, or the change would let an
+    /// [internal](crate::Policies::is_internal) topic expire.
+    #[error("{}", managed(topic))]
     HostKeepsBindings {
         /// The topic.
         topic: Topic,
@@ -83,6 +84,16 @@ pub enum PolicyError {
     /// The shard's thread died; open the store again.
     #[error("the shard thread exited (panic or io_uring failure): open the store again")]
     ShardGone,
+}
+
+fn managed(topic: &Topic) -> String {
+    if crate::policy::has_internal_name(topic) {
+        format!(
+            "topic {topic} is internal to the broker, which manages its policy: it must stay compacted and not expire"
+        )
+    } else {
+        format!("the application manages topic bindings: bind {topic} there")
+    }
 }
 
 /// How many topics a refusal lists.

@@ -152,6 +152,20 @@ impl Store {
         act: impl FnOnce() -> Result<T, E>,
         deed: impl FnOnce(Option<&T>) -> Deed,
     ) -> Result<Audited<T>, E> {
+        self.audited_as(actor, act, |done, base| record(&deed(done), base))
+    }
+
+    /// Like [`Store::audited`], for events that [`Deed`] lacks. `describe` completes the record.
+    ///
+    /// # Errors
+    /// As [`Store::audited`].
+    #[doc(hidden)]
+    pub fn audited_as<T, E: Refusal>(
+        &self,
+        actor: &str,
+        act: impl FnOnce() -> Result<T, E>,
+        describe: impl FnOnce(Option<&T>, AuditRecord) -> AuditRecord,
+    ) -> Result<Audited<T>, E> {
         let queue = self.manifest_queue();
         let room = queue.room(Class::Control)?;
         let result = act();
@@ -168,7 +182,7 @@ impl Store {
             reason: refused.map(|error| audit::text(&error.to_string())),
             ..AuditRecord::default()
         };
-        let record = Box::new(record(&deed(result.as_ref().ok()), base));
+        let record = Box::new(describe(result.as_ref().ok(), base));
         let noted: Pending<PolicyAnswer> =
             ask(queue, room, |answer, admitted| Command::Note(Noted { record, answer, admitted }));
         // Where nobody answers, nobody knows that it was written.

@@ -11,7 +11,8 @@ use crate::id::Topic;
 use crate::manifest::PublishedPolicies;
 use crate::pending::pair;
 use crate::policy::{
-    BINDING_LEVEL, DEFINITION_LEVEL, FieldError, Fields, POLICIES_MAX, Policies, Policy, PolicyName, Vocabulary,
+    BINDING_LEVEL, Cleanup, DEFINITION_LEVEL, FieldError, Fields, POLICIES_MAX, Policies, Policy, PolicyName,
+    Vocabulary,
 };
 use crate::shard::context::{Context, Env};
 use crate::shard::protocol::{Changed, Noted, PolicyAsked, PolicyChange};
@@ -85,6 +86,7 @@ impl<D: Disk> PolicyWorker<D> {
     async fn apply(&self, change: &PolicyChange) -> Result<(), PolicyError> {
         // Changes are serialized, so this snapshot stays current.
         let now = self.policies.read();
+        check_internal(&self.env.config, &now, change)?;
         let edit = match change {
             PolicyChange::Define { name, fields } => self.define(&now, name, fields)?,
             PolicyChange::Delete { name, forced } => self.delete(&now, name, *forced).await?,
@@ -213,6 +215,21 @@ pub(crate) fn policy_of(config: &CheckedConfig, now: &Policies, fields: &Fields)
         }
     }
     Ok(policy)
+}
+
+/// Refuses a change after which an internal topic could expire.
+fn check_internal(config: &CheckedConfig, now: &Policies, change: &PolicyChange) -> Result<(), PolicyError> {
+    let expires = |fields| policy_of(config, now, fields).is_ok_and(|policy| policy.cleanup != Some(Cleanup::Compact));
+    let topic = match change {
+        PolicyChange::Define { name, fields } => now.internal_topic_of(name).filter(|_| expires(fields)),
+        PolicyChange::Delete { name, .. } => now.internal_topic_of(name),
+        PolicyChange::Bind { topic, name } if now.internal_topic_of(name).as_ref() == Some(topic) => None,
+        PolicyChange::Bind { topic, .. } | PolicyChange::Unbind { topic } => {
+            now.is_internal(topic).then(|| topic.clone())
+        }
+        PolicyChange::SetGlobal { .. } | PolicyChange::Finalize { .. } => None,
+    };
+    topic.map_or(Ok(()), |topic| Err(PolicyError::HostKeepsBindings { topic }))
 }
 
 fn is_open(what: &'static str, needed: u32, level: u32) -> Result<(), PolicyError> {

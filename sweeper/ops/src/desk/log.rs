@@ -34,6 +34,11 @@ impl Desk {
             );
             self.store.audited(actor, || Err(OpsError::new(Exit::Refused, "raft_topic", message)), deed)?;
         }
+        if self.store.policies().stored().is_internal(&id.topic) {
+            let message =
+                format!("topic {topic} is internal to the broker, which would lose its state: compact it instead");
+            self.store.audited(actor, || Err(OpsError::new(Exit::Refused, "internal_topic", message)), deed)?;
+        }
         let Audited { done: start, unaudited } = self.store.audited(actor, || log.trim(Offset(before)).wait(), deed)?;
         Ok(done(format!("log {id} now starts at offset {start}"), unaudited))
     }
