@@ -25,7 +25,7 @@ pub(crate) struct Explainer<'a> {
 impl Explainer<'_> {
     pub(crate) fn log(&self, log: &LogId, at: Reading) -> Result<Option<LogExplained>, Skip> {
         let now = self.clock.look(at);
-        let kept = self.limits.source(self.store, self.pins).read()?;
+        let kept = self.limits.source(self.store, self.pins).read()?.with_oversized_sealed(self.store);
         let found = kept.logs.iter().zip(&kept.infos).find(|(kept, _)| kept.id == *log);
         Ok(found.map(|(kept, info)| {
             let explained = decide::explain_log(kept, &now, &self.schedule, rhythm(self.store, kept, info, &now));
@@ -36,7 +36,7 @@ impl Explainer<'_> {
 
     pub(crate) fn all(&self, at: Reading) -> Result<Vec<(LogInfo, LogExplained)>, Skip> {
         let now = self.clock.look(at);
-        let kept = self.limits.source(self.store, self.pins).read()?;
+        let kept = self.limits.source(self.store, self.pins).read()?.with_oversized_sealed(self.store);
         let mut pause = yield_every(1024);
         let explained = kept.logs.into_iter().zip(kept.infos).map(|(ref kept, info)| {
             kept.segments.iter().for_each(|_| pause(&()));

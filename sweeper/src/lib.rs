@@ -29,8 +29,8 @@ pub mod topic_text;
 
 pub use compaction::{cleaner as cleaning, pass as compact};
 pub use count::count;
-pub use inputs::policy::{applied, applied_of};
-pub use inputs::{clock, pins, reply};
+pub use inputs::policy::{applied, applied_of, in_force, short_roll};
+pub use inputs::{clock, last_run, pins, reply};
 #[doc(inline)]
 pub use orphans::confirmed;
 pub use retention::{pass, report};

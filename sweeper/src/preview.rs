@@ -3,11 +3,12 @@
 use crate::compaction::context::PassContext;
 use crate::compaction::pass::CompactLimits;
 use crate::compaction::report::LogCompacted;
-use crate::decide::{self, Caps, KeptLog, Planned, Reach, Turn};
+use crate::decide::{self, Caps, Fate, KeptLog, Planned, Reach, Roll, SegmentExplained, Turn};
 use crate::inputs::clock::{self, SharedClock};
 use crate::inputs::logs::Skip;
 use crate::inputs::pins::PinBoard;
 use crate::runtime::stopping::Stopping;
+use crate::schedule::Schedule;
 use strandline::policy::PolicyName;
 use strandline::{Store, Topic};
 
@@ -33,7 +34,7 @@ impl Preview {
     ) -> Result<Preview, Skip> {
         let (at, limits) = (clock::read_of(store), CompactLimits { dry_run: true, ..*limits });
         let now = clock.look(at);
-        let logs = limits.source(store, pins).read_as(topic, policy)?.logs;
+        let logs = limits.source(store, pins).read_as(topic, policy)?.with_oversized_sealed(store).logs;
         let all = Caps { segments_per_pass: usize::MAX, segments_per_log: usize::MAX };
         let expires = decide::plan(&logs, &now, &all, Turn::default()).expire;
         let stopping = Stopping::default();
@@ -45,5 +46,30 @@ impl Preview {
         };
         let compacts = logs.iter().filter(|log| log.effective.cleanup.value.compacts());
         Ok(Preview { expires, compacted: compacts.filter_map(compact).collect() })
+    }
+
+    /// The segments that are not in [`Preview::expires`] but would later expire by age without further appends, each
+    /// with its logical bytes. This includes an active segment that rolls by age.
+    ///
+    /// # Errors
+    /// As [`Preview::of`].
+    pub fn later(
+        (store, clock, pins): (&Store, &SharedClock, &PinBoard),
+        (topic, policy): (&Topic, &PolicyName),
+        schedule: &Schedule,
+    ) -> Result<Vec<(SegmentExplained, u64)>, Skip> {
+        let now = clock.look(clock::read_of(store));
+        let kept = schedule.retention.limits.source(store, pins).read_as(topic, policy)?.with_oversized_sealed(store);
+        let mut later = Vec::new();
+        for log in kept.logs.iter().filter(|log| log.effective.max_age_ms.value.is_some()) {
+            let explained = decide::explain_log(log, &now, &schedule.decided(), None).segments;
+            for (explained, segment) in explained.into_iter().zip(&log.segments) {
+                let stays = explained.window.earliest_ms.is_none() || matches!(explained.roll, Roll::Off | Roll::Empty);
+                if !stays && !matches!(explained.fate, Fate::Expire(_)) {
+                    later.push((explained, segment.byte_size));
+                }
+            }
+        }
+        Ok(later)
     }
 }

@@ -5,6 +5,7 @@ use crate::compaction::pass::{CompactLimits, CompactSweep};
 use crate::decide::{self, Candidate, LogExplained, Mode, SegmentExplained};
 use crate::explain::Explainer;
 use crate::inputs::clock::{self, SharedClock};
+use crate::inputs::last_run::LastRun;
 use crate::inputs::pins::PinBoard;
 use crate::orphans::confirmed::Confirmed;
 use crate::orphans::{OrphanLimits, OrphanSweep};
@@ -124,7 +125,13 @@ impl Sweeper {
         workers.extend(orphans.iter().map(|worker| Box::new(worker.clone()) as Box<dyn Supervised>));
         workers.extend(compaction.iter().map(|worker| Box::new(worker.clone()) as Box<dyn Supervised>));
         let (watched, nudged, nudged_too) = (store.clone(), retention.clone(), compaction.clone());
+        let mut recorded = LastRun::of(&store);
+        recorded.record(&store);
         let look = move || {
+            let running = LastRun::of(&watched);
+            if std::mem::replace(&mut recorded, running) != running {
+                running.record(&watched);
+            }
             let now = (watched.policies().changes(), watched.pressure().risen);
             if now != seen {
                 seen = now;
@@ -230,10 +237,10 @@ impl Sweeper {
     /// Whether every worker is healthy.
     #[must_use]
     pub fn is_well(&self) -> bool {
-        let others = self.orphans.iter().all(|worker| worker.health().is_well())
-            && self.scrub.iter().all(|worker| worker.health().is_well())
-            && self.compaction.iter().all(|worker| worker.health().is_well());
-        self.retention.health().is_well() && others
+        self.retention.is_well()
+            && self.orphans.iter().all(Worker::is_well)
+            && self.scrub.iter().all(Worker::is_well)
+            && self.compaction.iter().all(Worker::is_well)
     }
 
     /// Accepts the wall clock as correct, which resumes age-based rules and the engine's roll timers.
@@ -310,6 +317,7 @@ impl Drop for Sweeper {
     fn drop(&mut self) {
         if !self.store.is_forked() {
             self.clock.keep_last(&self.store);
+            LastRun::of(&self.store).record(&self.store);
         }
     }
 }

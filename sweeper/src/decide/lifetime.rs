@@ -5,7 +5,7 @@ use super::compaction::{Due, NotDue, judge};
 use super::effective::Effective;
 use super::fate::{Fate, fates};
 use super::respite::Respite;
-use super::roll::{Roll, roll_timer_ms, rolls_by_age};
+use super::roll::{Roll, roll_age_ms, rolls_at};
 use super::segment::{KeptLog, Segment, State};
 use super::warning::{Rhythm, Warning, warnings};
 use std::fmt;
@@ -127,7 +127,7 @@ impl fmt::Display for LogExplained {
 /// Includes two sweep intervals, for the roll and the expiry. Pins, caps and an untrusted clock can extend it.
 #[must_use]
 pub fn record_lives_at_most_ms(effective: &Effective, schedule: &Schedule) -> Option<u64> {
-    let (roll, age) = (roll_timer_ms(effective)?, effective.max_age_ms.value?);
+    let (roll, age) = (roll_age_ms(effective)?, effective.max_age_ms.value?);
     if !effective.cleanup.value.deletes() {
         return None;
     }
@@ -154,7 +154,7 @@ pub fn explain_log(log: &KeptLog, now: &Now, schedule: &Schedule, rhythm: Option
         };
         before = window;
         let id = SegmentId { log: log.id.clone(), seq: segment.seq };
-        let roll = rolls_by_age(segment, now, &log.effective);
+        let roll = rolls_at(roll_age_ms(&log.effective), segment, now, &log.effective);
         segments.push(SegmentExplained { segment: id, fate, roll, window, pins });
     }
     LogExplained {
@@ -218,7 +218,7 @@ fn by_age(segment: &Segment, effective: &Effective, now: &Now, schedule: &Schedu
         }
         // It may fill up and be sealed this instant, or rest until the timer rolls it.
         State::Active if segment.holds_data() => {
-            let rolled = roll_timer_ms(effective).zip(segment.known_opened_at_ms());
+            let rolled = roll_age_ms(effective).zip(segment.known_opened_at_ms());
             let sealed_at_ms = rolled.map(|(roll_ms, opened_at_ms)| {
                 let rolled_at_ms = opened_at_ms.saturating_add(roll_ms).max(now.ms);
                 rolled_at_ms.saturating_add(sweep_interval_ms).saturating_add(seal_ms)

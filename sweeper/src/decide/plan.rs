@@ -3,7 +3,7 @@
 use super::clock::{Hold, Now};
 use super::expired::Reasons;
 use super::fate::{Fate, fates};
-use super::roll::{Roll, StampAhead, rolls_by_age, stamp_ahead};
+use super::roll::{Roll, StampAhead, roll_age_ms, rolls_at, stamp_ahead};
 use super::segment::{KeptLog, Segment, State};
 use std::fmt;
 use strandline::cooperate::yield_every;
@@ -179,7 +179,7 @@ fn judge<'a>(log: &'a KeptLog, now: &Now, plan: &mut Plan) -> Vec<(&'a Segment, 
         {
             plan.stamps_ahead.push((id(segment), ahead));
         }
-        let roll = rolls_by_age(segment, now, &log.effective);
+        let roll = rolls_at(roll_age_ms(&log.effective), segment, now, &log.effective);
         if matches!(roll, Roll::Due { .. }) {
             plan.roll.push((id(segment), roll));
         }

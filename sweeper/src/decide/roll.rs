@@ -26,6 +26,11 @@ pub fn roll_timer_ms(effective: &Effective) -> Option<u64> {
     }
 }
 
+/// Like [`roll_timer_ms`], but below the floor where the application rolls that early.
+pub(super) fn roll_age_ms(effective: &Effective) -> Option<u64> {
+    roll_timer_ms(effective).map(|ms| effective.segment_max_age_ms.value.map_or(ms, |own| own.min(ms)))
+}
+
 /// Whether a segment is rolled by age.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Roll {
@@ -75,13 +80,18 @@ impl fmt::Display for Roll {
 /// Decides whether a segment rolls by age. Unlike for expiry, reaching the limit is enough.
 #[must_use]
 pub fn rolls_by_age(segment: &Segment, now: &Now, effective: &Effective) -> Roll {
+    rolls_at(roll_timer_ms(effective), segment, now, effective)
+}
+
+/// Like [`rolls_by_age`], for the given roll age.
+pub(super) fn rolls_at(roll_ms: Option<u64>, segment: &Segment, now: &Now, effective: &Effective) -> Roll {
     if segment.state != State::Active {
         return Roll::NotActive(segment.state);
     }
     if !segment.holds_data() {
         return Roll::Empty;
     }
-    let Some(segment_max_age_ms) = roll_timer_ms(effective) else {
+    let Some(segment_max_age_ms) = roll_ms else {
         return if effective.resolution == Resolution::Unresolved { Roll::Unresolved } else { Roll::Off };
     };
     let Some(opened_at_ms) = segment.known_opened_at_ms() else { return Roll::OpenTimeUnknown };

@@ -1,10 +1,11 @@
 //! Reads each log with its effective policy and pins. Passes, `explain` and previews all start here, so they agree.
 
 use super::pins::PinBoard;
-use super::policy::global;
-use crate::decide::{self, KeptLog, Pin};
+use super::policy::in_force;
+use crate::decide::{self, KeptLog, Pin, State};
 use std::sync::Arc;
 use strandline::cooperate::yield_every;
+use strandline::id::SegmentId;
 use strandline::{Inventory, LogInfo, Policies, PolicyError, PolicyName, Stage, Store, Topic, VerbError};
 
 /// The holder that reports name for the engine's pins.
@@ -41,6 +42,33 @@ pub(crate) struct Snapshot {
     pub(crate) unresolved: Vec<Topic>,
 }
 
+impl Snapshot {
+    /// While the disk is short of space, a pass seals each active segment that alone exceeds its log's `max_bytes`, so
+    /// that it expires. Returns those segments, and marks them as sealed in this snapshot only.
+    pub(crate) fn mark_oversized(&mut self, store: &Store) -> Vec<SegmentId> {
+        let is_short = store.pressure().stage != Stage::Calm;
+        let mark = |log: &mut KeptLog| {
+            let max = log.effective.max_bytes.value.filter(|_| is_short && log.effective.cleanup.value.deletes())?;
+            let active = log.segments.last_mut().filter(|last| last.state == State::Active && last.byte_size > max)?;
+            active.state = State::Sealed;
+            Some(SegmentId { log: log.id.clone(), seq: active.seq })
+        };
+        self.logs.iter_mut().filter_map(mark).collect()
+    }
+
+    /// The snapshot as the next pass would plan from it.
+    pub(crate) fn with_oversized_sealed(mut self, store: &Store) -> Snapshot {
+        self.mark_oversized(store);
+        self
+    }
+
+    /// The state of a segment, if it exists.
+    pub(crate) fn state(&self, id: &SegmentId) -> Option<State> {
+        let log = self.logs.iter().find(|log| log.id == id.log)?;
+        log.segments.iter().rfind(|segment| segment.seq == id.seq).map(|segment| segment.state)
+    }
+}
+
 pub(crate) struct Source<'a> {
     pub(crate) store: &'a Store,
     pub(crate) pins: &'a PinBoard,
@@ -67,8 +95,7 @@ impl Source<'_> {
     fn resolve(&self, policies: &Policies, inventory: Inventory) -> Snapshot {
         let Policies { definitions, bindings, .. } = policies;
         self.store.policies().note_enforced();
-        let defaults = self.store.policies().default_retention();
-        let global = global(&defaults.under(&policies.global), self.store.segment_max_age_ms());
+        let defaults = (self.store.policies().default_retention(), self.store.segment_max_age_ms());
         let needs_room = self.store.pressure().stage == Stage::Hard;
         let bound = bindings.iter().map(|(topic, name)| (topic, name.as_str()));
         let unresolved = decide::unresolved_policies(bound, definitions).into_iter().cloned().collect();
@@ -77,9 +104,7 @@ impl Source<'_> {
         let mut pause = yield_every(1024);
         let logs = infos.iter().map(|info| {
             info.segments.iter().for_each(|_| pause(&()));
-            let name = bindings.get(&info.id.topic).map(PolicyName::as_str);
-            let effective =
-                decide::effective(name, definitions, &global, self.backstop_max_age_ms).with_default_roll(defaults);
+            let effective = in_force(policies, &info.id.topic, defaults, self.backstop_max_age_ms);
             let mut pins = self.pins.of(&info.id, self.pin_bytes_max);
             let log = info.pinned.and_then(|_| self.store.find(&info.id.topic, info.id.range).ok()?);
             let watermark = log.and_then(|log| log.high_watermark());

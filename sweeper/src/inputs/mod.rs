@@ -4,6 +4,7 @@ pub(crate) mod approval;
 pub(crate) mod authority;
 pub mod clock;
 pub(crate) mod deregistration;
+pub mod last_run;
 pub(crate) mod logs;
 pub mod pins;
 pub(crate) mod policy;

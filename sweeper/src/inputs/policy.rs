@@ -1,6 +1,6 @@
 //! Looks up a topic's effective policy in a store.
 
-use crate::decide::{self, Effective, Global};
+use crate::decide::{self, Effective, Global, Origin, Setting};
 use strandline::error::PolicyError;
 use strandline::policy::DefaultRetention;
 use strandline::{Bound, Policies, Policy, PolicyName, Store, Topic, TopicPolicy};
@@ -15,12 +15,42 @@ pub fn applied(
     backstop_max_age_ms: Option<u64>,
 ) -> Result<(TopicPolicy, Effective), PolicyError> {
     let policies = store.policies().list()?;
-    let global = global(&store.policies().default_retention().under(&policies.global), store.segment_max_age_ms());
-    let name = policies.bindings.get(topic).map(PolicyName::as_str);
-    Ok((policies.get(topic), decide::effective(name, &policies.definitions, &global, backstop_max_age_ms)))
+    let defaults = store.policies().default_retention();
+    Ok((policies.get(topic), in_force(&policies, topic, (defaults, store.segment_max_age_ms()), backstop_max_age_ms)))
 }
 
-/// Like [`applied`], with policies already read and the store's configured roll age.
+/// The effective policy that passes enforce, given the application's defaults and the store's configured roll age.
+#[must_use]
+pub fn in_force(
+    policies: &Policies,
+    topic: &Topic,
+    (defaults, segment_max_age_ms): (DefaultRetention, Option<u64>),
+    backstop_max_age_ms: Option<u64>,
+) -> Effective {
+    let global = global(&defaults.under(&policies.global), segment_max_age_ms);
+    let name = policies.bindings.get(topic).map(PolicyName::as_str);
+    let mut effective = decide::effective(name, &policies.definitions, &global, backstop_max_age_ms);
+    if defaults.rolls_within_a_minute
+        && effective.segment_max_age_ms.value.is_some()
+        && let Some(short) = short_roll(name.and_then(|name| policies.definitions.get(name)), &policies.global)
+    {
+        effective.segment_max_age_ms = short;
+    }
+    effective.with_default_roll(defaults)
+}
+
+/// The roll age in the Kafka broker's field `segment.ms`, unless the native field was set to something else since.
+#[must_use]
+pub fn short_roll(own: Option<&Policy>, global: &Policy) -> Option<Setting> {
+    const FIELD: &str = "segment.ms";
+    let own = own.filter(|own| own.segment_max_age_ms != Bound::Inherit || own.host.contains_key(FIELD));
+    let (policy, origin) = own.map_or((global, Origin::Global), |own| (own, Origin::Policy));
+    let applies = matches!(policy.segment_max_age_ms, Bound::Inherit | Bound::Is(decide::SEGMENT_MAX_AGE_FLOOR_MS));
+    let ms = policy.host.get(FIELD)?.as_ref()?.parse().ok()?;
+    applies.then_some(Setting { value: Some(ms), origin })
+}
+
+/// Like [`applied`], with policies already read and the store's configured roll age, and without [`DefaultRetention`].
 #[must_use]
 pub fn applied_of(
     policies: &Policies,
@@ -35,22 +65,28 @@ pub fn applied_of(
 }
 
 impl Effective {
-    /// Applies [`DefaultRetention::rolls_at_max_age`], as the passes do.
+    /// Applies [`DefaultRetention::rolls_at_max_age`], as the passes do. A roll age that is off stays off.
     #[must_use]
     pub fn with_default_roll(mut self, defaults: DefaultRetention) -> Effective {
-        if let Some(age_ms) =
-            self.max_age_ms.value.filter(|_| defaults.rolls_at_max_age && self.cleanup.value.deletes())
-            && self.segment_max_age_ms.value.is_none_or(|roll_ms| roll_ms > age_ms)
-        {
-            self.segment_max_age_ms =
-                decide::Setting { value: Some(age_ms.max(decide::SEGMENT_MAX_AGE_FLOOR_MS)), ..self.max_age_ms };
+        let floor_ms = if defaults.rolls_within_a_minute { 0 } else { decide::SEGMENT_MAX_AGE_FLOOR_MS };
+        let cleanup = self.cleanup.value;
+        let limits = [
+            (self.max_age_ms, cleanup.deletes()),
+            (self.max_compaction_lag_ms, cleanup.compacts() && defaults.rolls_within_a_minute),
+        ];
+        for (limit, applies) in limits {
+            if let Some(ms) = limit.value.filter(|_| defaults.rolls_at_max_age && applies).map(|ms| ms.max(floor_ms))
+                && self.segment_max_age_ms.value.is_some_and(|roll_ms| roll_ms > ms)
+            {
+                self.segment_max_age_ms = Setting { value: Some(ms), ..limit };
+            }
         }
         self
     }
 }
 
 /// The store-wide defaults: the manifest's values, falling back to the configuration.
-pub(super) fn global(policy: &Policy, segment_max_age_ms: Option<u64>) -> Global {
+fn global(policy: &Policy, segment_max_age_ms: Option<u64>) -> Global {
     let or = Global { segment_max_age_ms, ..Global::default() };
     let value = |bound: Bound, or: Option<u64>| match bound {
         Bound::Inherit => or,

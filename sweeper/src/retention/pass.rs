@@ -3,7 +3,7 @@
 //! The store durably records each expiry before it deletes any data.
 
 use super::report::{Doing, Failure, Report, RetentionCounts, RollTimer};
-use crate::decide::{self, Caps, Planned, Reading, Turn};
+use crate::decide::{self, Caps, Planned, Reading, State, Turn};
 use crate::inputs::approval::Approval;
 use crate::inputs::clock::SharedClock;
 pub use crate::inputs::logs::Skip;
@@ -14,6 +14,9 @@ use crate::runtime::worker::Pass;
 use std::time::{Duration, Instant};
 use strandline::id::SegmentId;
 use strandline::{Log, LogId, Store, VerbError};
+
+/// How long a pass waits for seals that the store retries on a full disk.
+const SEAL_RETRY_WAIT: Duration = Duration::from_secs(5);
 
 /// Settings of a retention pass.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -95,18 +98,30 @@ impl Sweep {
     pub fn pass(&mut self, store: &Store, at: Reading, limits: &Limits) -> Result<Report, Skip> {
         let now = self.clock.observe(at);
         self.clock.keep(store, &now);
-        let kept = limits.source(store, &self.pins).read()?;
+        let source = limits.source(store, &self.pins);
+        let mut kept = source.read()?;
+        let (mut rolled, mut failures) = (kept.mark_oversized(store), Vec::new());
+        if !limits.dry_run && !rolled.is_empty() {
+            (kept, failures) = seal_for_space(&source, &rolled)?;
+            rolled.retain(|segment| failures.iter().all(|failure| failure.segment != *segment));
+        }
         let timers = changed_timers(&kept);
         let mut plan = decide::plan(&kept.logs, &now, &limits.caps, self.turn.clone());
         let (expire, roll) = (std::mem::take(&mut plan.expire), std::mem::take(&mut plan.roll));
-        let mut report = Report { unresolved: kept.unresolved, dry_run: limits.dry_run, ..Report::new(now, &plan) };
+        let mut report = Report {
+            unresolved: kept.unresolved,
+            dry_run: limits.dry_run,
+            rolled,
+            failures,
+            ..Report::new(now, &plan)
+        };
         let deadline = Instant::now() + limits.deadline;
         let due: Vec<SegmentId> = expire.iter().map(|planned| planned.segment.clone()).collect();
         let approval = Approval::ask(store, &due, deadline);
         let expire = prefix(expire, |segment| approval.to(segment), |segment, error| report.note_kept(segment, error));
         if limits.dry_run {
             expire.into_iter().for_each(|planned| report.note_expired(planned));
-            report.rolled = roll.into_iter().map(|(segment, _)| segment).collect();
+            report.rolled.extend(roll.into_iter().map(|(segment, _)| segment));
             (report.timers, report.removal) = (timers, store.counters().removal);
             return Ok(report);
         }
@@ -201,6 +216,28 @@ fn carry_out_expiries(store: &Store, expire: Vec<Planned>, report: &mut Report) 
             }
             Ok(()) | Err(_) => report.note_expired(planned),
         }
+    }
+}
+
+/// Seals active segments so that they can expire, and reads the logs again.
+///
+/// On a full disk, a seal fails for lack of space for its footer. Listing the logs makes the store retry it without one,
+/// in the background, which this waits for.
+fn seal_for_space(source: &Source<'_>, segments: &[SegmentId]) -> Result<(Snapshot, Vec<Failure>), Skip> {
+    let failure = |segment: &SegmentId| {
+        let error = roll_one(source.store, segment).err()?.into();
+        Some(Failure { segment: segment.clone(), doing: Doing::Roll, error })
+    };
+    let mut failures: Vec<Failure> = segments.iter().filter_map(failure).collect();
+    let deadline = Instant::now() + SEAL_RETRY_WAIT;
+    loop {
+        let kept = source.read()?;
+        failures.retain(|failure| kept.state(&failure.segment) != Some(State::Sealed));
+        let is_retrying = |failure: &Failure| kept.state(&failure.segment) == Some(State::Fenced);
+        if !failures.iter().any(is_retrying) || Instant::now() >= deadline {
+            return Ok((kept, failures));
+        }
+        std::thread::sleep(SEAL_RETRY_WAIT / 100);
     }
 }
 

@@ -106,7 +106,7 @@ pub struct Report {
     pub per_topic: BTreeMap<Topic, Expired>,
     /// Segments that are due but kept.
     pub held: Vec<Held>,
-    /// Active segments sealed because of their age.
+    /// Active segments sealed because of their age, or to free space.
     pub rolled: Vec<SegmentId>,
     /// Logs whose roll age was updated.
     pub timers: Vec<RollTimer>,

@@ -164,6 +164,14 @@ impl<P: Pass> Worker<P> {
         self.0.state().health.clone()
     }
 
+    /// Like [`Health::is_well`], except that a worker which only waits for a trusted clock is healthy.
+    #[must_use]
+    pub fn is_well(&self) -> bool {
+        let health = &self.0.state().health;
+        let has_no_fault = health.last_skip.as_ref().is_none_or(|skip| P::cause(skip) == "clock_held");
+        health.is_alive && !health.is_overdue && !health.last_panicked && has_no_fault
+    }
+
     /// The counters, which survive thread restarts.
     #[must_use]
     pub fn metrics(&self) -> Metrics<P::Counts> {

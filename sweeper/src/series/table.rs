@@ -130,7 +130,7 @@ series! {
     PASS_DONE: Gauge "strandline_pass_done_timestamp_seconds" ["worker"] "Unix time of the last completed pass; 0 before the first.";
     SKIPPED: Counter "strandline_passes_skipped_total" ["worker", "cause"] "Passes skipped.";
     PANICKED: Counter "strandline_passes_panicked_total" ["worker"] "Passes that panicked. Indicates a bug.";
-    WELL: Gauge "strandline_worker_well" ["worker"] "1 if the worker is alive, not stuck, and completed its last pass.";
+    WELL: Gauge "strandline_worker_well" ["worker"] "1 if the worker is alive, not stuck, and completed its last pass or only waits for a trusted clock.";
     EXPIRED: Counter "strandline_expired_segments_total" ["topic"] "Segments expired.";
     EXPIRED_BYTES: Counter "strandline_expired_bytes_total" ["topic"] "Logical bytes expired.";
     EXPIRY_FAILED: Counter "strandline_expiry_failures_total" ["reply"] "Expiries that failed or were refused.";

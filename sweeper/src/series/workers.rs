@@ -65,7 +65,7 @@ impl Workers {
         }
         *given_out = metrics.durations;
         s::PASS_DONE.is(health.last_done_at_ms.unwrap_or_default() / 1_000, &[P::NAME]);
-        s::WELL.is(health.is_well().into(), &[P::NAME]);
+        s::WELL.is(worker.is_well().into(), &[P::NAME]);
         s::PANICKED.is(metrics.panicked, &[P::NAME]);
         metrics.skipped.iter().for_each(|(cause, count)| s::SKIPPED.is(*count, &[P::NAME, cause]));
         metrics.counts

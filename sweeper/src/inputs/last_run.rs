@@ -1,0 +1,58 @@
+//! The retention defaults that the store's sweeper last ran with, so that tools resolve policies the same way while it
+//! is stopped.
+//!
+//! They are a hint in an extended attribute of the store directory, and not part of the on-disk format.
+
+use rustix::fs::{XattrFlags, getxattr, removexattr, setxattr};
+use std::path::Path;
+use strandline::policy::DefaultRetention;
+use strandline::{Config, Store};
+
+const ATTRIBUTE: &str = "user.strandline.retention";
+
+/// The configured values that stored policies inherit from.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct LastRun {
+    /// The default limits, and how the roll age is derived.
+    pub retention: DefaultRetention,
+    /// The configured roll age.
+    pub segment_max_age_ms: Option<u64>,
+}
+
+impl LastRun {
+    /// Returns `None` if the store ran with the built-in defaults, or nothing is recorded.
+    #[must_use]
+    pub fn read(root: &Path) -> Option<LastRun> {
+        let mut bytes = [0; 256];
+        let length = getxattr(root, ATTRIBUTE, &mut bytes).ok()?;
+        let mut words = std::str::from_utf8(&bytes[..length]).ok()?.split(' ');
+        let mut limit =
+            || words.next().and_then(|word| if word == "off" { Some(None) } else { word.parse().ok().map(Some) });
+        let mut retention = DefaultRetention::default();
+        (retention.max_age_ms, retention.max_bytes) = (limit()?, limit()?);
+        let segment_max_age_ms = limit()?;
+        (retention.rolls_at_max_age, retention.rolls_within_a_minute) =
+            (words.next()?.parse().ok()?, words.next()?.parse().ok()?);
+        Some(LastRun { retention, segment_max_age_ms })
+    }
+
+    pub(crate) fn of(store: &Store) -> LastRun {
+        LastRun { retention: store.policies().default_retention(), segment_max_age_ms: store.segment_max_age_ms() }
+    }
+
+    /// Records the values. On failure, an older record is removed so that it cannot mislead.
+    pub(crate) fn record(self, store: &Store) {
+        let (root, retention) = (&store.config().root, self.retention);
+        let is_default = retention == DefaultRetention::default()
+            && store.config().segment_max_age == Config::new("").segment_max_age;
+        if !is_default {
+            let limits = [retention.max_age_ms, retention.max_bytes, self.segment_max_age_ms];
+            let limits = limits.map(|limit| limit.map_or("off".to_owned(), |limit| limit.to_string())).join(" ");
+            let text = format!("{limits} {} {}", retention.rolls_at_max_age, retention.rolls_within_a_minute);
+            let Err(error) = setxattr(root, ATTRIBUTE, text.as_bytes(), XattrFlags::empty()) else { return };
+            tracing::info!(%error, "cannot record the retention defaults; the CLI will not see them on the stopped store");
+        }
+        let _absent = removexattr(root, ATTRIBUTE);
+    }
+}
