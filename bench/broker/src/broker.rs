@@ -135,6 +135,10 @@ impl Broker {
     /// # Errors
     /// [`NoTopics`].
     pub fn new(store: Arc<Store>, limits: Limits, manners: Manners) -> Result<Broker, NoTopics> {
+        // The broker's timers roll that early, however the store was opened.
+        let mut retention = store.policies().default_retention();
+        (retention.rolls_at_max_age, retention.rolls_within_a_minute) = (true, true);
+        store.policies().set_default_retention(retention);
         let topics = Topics::new(store.clone(), manners.segment_bytes);
         topics.look().map_err(|error: TopicsError| NoTopics(error.to_string()))?;
         let (producers, groups) = (Producers::default(), Groups::default());

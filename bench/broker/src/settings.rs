@@ -2,7 +2,6 @@
 
 use crate::produce_rules::{self, COMPRESSION, IN_SYNC, MESSAGE_BYTES, TIMESTAMP_TYPE};
 use std::fmt;
-use strandline::Bound;
 use strandline::policy::SEGMENT_MAX_AGE_MS_MIN;
 use strandline::policy::{FieldValue, Ratio};
 use strandline::{Config, Fields, Policy, TopicPolicy};
@@ -80,10 +79,8 @@ pub(crate) fn segment_bytes(fields: &Fields) -> Option<u64> {
 
 /// The topic's or the global [`SEGMENT_MS`], unless the native roll age was set to something else since.
 pub(crate) fn short_segment_ms(said: &TopicPolicy) -> Option<(u64, Source)> {
-    let inherits = said.fields.segment_max_age_ms == Bound::Inherit && !said.fields.host.contains_key(SEGMENT_MS);
-    let (policy, source) = if inherits { (&said.global, Source::Store) } else { (&said.fields, Source::Topic) };
-    let applies = matches!(policy.segment_max_age_ms, Bound::Inherit | Bound::Is(SEGMENT_MAX_AGE_MS_MIN));
-    Some((policy.host.get(SEGMENT_MS)?.as_ref()?.parse().ok().filter(|_| applies)?, source))
+    let Setting { value, origin } = strandline_sweeper::short_roll(Some(&said.fields), &said.global)?;
+    Some((value?, if origin == Origin::Policy { Source::Topic } else { Source::Store }))
 }
 
 /// An invalid topic config.

@@ -23,23 +23,17 @@ fn tick(broker: &Broker) {
     if broker.sweeper.as_ref().is_some_and(|sweeper| sweeper.schedule().retention.limits.dry_run) {
         return;
     }
+    let Ok(policies) = broker.store.policies().list() else { return };
+    let defaults = (broker.store.policies().default_retention(), broker.store.segment_max_age_ms());
     let (mut expires, mut compacts) = (false, false);
     for (_, partitions) in broker.topics.all() {
         let Some(topic) = partitions.values().next().map(|log| &log.id().topic) else { continue };
-        let Some((said, effective)) =
-            strandline_sweeper::applied(&broker.store, topic, None).ok().filter(|(said, _)| !said.undefined)
-        else {
-            continue;
-        };
+        let effective = strandline_sweeper::in_force(&policies, topic, defaults, None);
         let cleanup = effective.cleanup.value;
-
-        let ages = [
-            crate::settings::short_segment_ms(&said).map(|(ms, _)| ms),
-            effective.max_age_ms.value.filter(|_| cleanup.deletes()),
-            effective.max_compaction_lag_ms.value.filter(|_| cleanup.compacts()),
-        ];
-        let roll_ms = ages.into_iter().flatten().min().filter(|ms| *ms < SHORT_MS);
+        let roll_ms = effective.segment_max_age_ms.value.filter(|ms| *ms < SHORT_MS);
+        let expires_soon = cleanup.deletes() && effective.max_age_ms.value.is_some_and(|ms| ms < SHORT_MS);
         if roll_ms.is_some()
+            || expires_soon
             || (cleanup.compacts() && effective.delete_retention_ms.value.is_some_and(|ms| ms < SHORT_MS))
         {
             for due in partitions.values().filter_map(|log| check(log, effective, roll_ms, broker.store.now().wall_ms))

@@ -2,7 +2,7 @@
 // One answer, `overview`, holds everything that is shown. Whatever comes from the store is put in as text and never as markup.
 
 const EVERY_MS = 5000;
-const ROWS = 20;
+const ROWS = 20, WARNINGS = 5;
 const HORIZON = [
   ["due", "now"], ["hour", "within an hour"], ["day", "within a day"], ["week", "within a week"], ["later", "later"],
   ["by_size", "at size limit"], ["held", "held back"], ["stays", "never"],
@@ -323,6 +323,15 @@ function edit(policy) {
   dialog.showModal();
 }
 
+function warn() {
+  if (!changed("warnings", store.warnings)) return;
+  const items = store.warnings.map((warning) => make("li", {}, readable(warning)));
+  const rest = items.splice(WARNINGS);
+  $("warnings").replaceChildren(...items);
+  $("more-warnings").hidden = !rest.length;
+  $("more-warnings").replaceChildren(make("summary", {}, count(rest.length, "more warning")), make("ul", {}, ...rest));
+}
+
 function show() {
   $("entry").hidden = true;
   $("all").hidden = false;
@@ -335,14 +344,11 @@ function show() {
     ill.length ? `unhealthy: ${ill.join(", ")}` : null,
   ].filter(Boolean);
 
-  const holding = store.topics.filter((topic) => topic.is_undefined).length;
-  const held = holding ? [`Data in ${count(holding, "topic")} will not expire because the bound policy is undefined.`] : [];
-  const warnings = [...held, ...store.warnings];
+  const { warnings } = store;
   if (warnings.length) trouble.push(count(warnings.length, "warning"));
   $("state").className = trouble.length ? "bad" : "good";
   $("state").textContent = `${trouble.join("; ") || "Healthy"} at ${clock(store.at_ms)}`;
-  if (changed("warnings", warnings)) $("warnings").replaceChildren(...warnings.map((warning) => make("li", {}, warning)));
-  [figures, chart, topics, consumers, room, passes, orphans, policies].forEach((part) => part());
+  [warn, figures, chart, topics, consumers, room, passes, orphans, policies].forEach((part) => part());
   if (shown.size && !shown.has("marked")) requestAnimationFrame(() => performance.mark("shown"));
   shown.set("marked", "");
 }

@@ -56,7 +56,7 @@ pub enum Ask {
         /// Topic name.
         topic: String,
     },
-    /// Reports what binding a topic to a policy would delete, without changing anything: `Previewed`.
+    /// Reports what binding a topic to a policy would delete, without changing anything: `PolicyPreview`.
     PreviewPolicy {
         /// Topic name.
         topic: String,
@@ -115,7 +115,7 @@ pub enum Ask {
     Finalize {},
     /// Returns the capability report for the kernel, file system and drive.
     Capabilities {},
-    /// Returns the `Explain` warnings of all logs as strings prefixed with the log name.
+    /// Returns everything that an operator must act on, as strings. Those about a policy start with the log name.
     Warnings {},
 }
 

@@ -8,6 +8,7 @@ mod orphans;
 mod passes;
 mod policies;
 mod settings;
+mod warnings;
 
 pub(crate) use brake::Braked;
 pub use consumers::ConsumerLag;

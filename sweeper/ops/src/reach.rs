@@ -15,6 +15,7 @@ use strandline::layout::{FORMAT_FILE, ID_FILE};
 use strandline::{Audited, Config, Deed, OpenError, Store, VerbError};
 use strandline_disk::DiskError;
 use strandline_disk::host::SetupError;
+use strandline_sweeper::last_run::LastRun;
 
 /// How long a lock is waited for: that of a process which has just ended is let go of within this.
 const LOCK_WAIT: Duration = Duration::from_secs(1);
@@ -51,7 +52,7 @@ impl Reach {
             return Ok(Reach::Live(client));
         }
         check_store(root)?;
-        Reach::open_files(root, &cli.settings()?)
+        Reach::open_files(root, &offline_settings(cli)?)
     }
 
     /// Opens a store that no process has open, for a moment.
@@ -139,6 +140,23 @@ impl Reach {
         let Some(store) = Arc::into_inner(desk.store) else { return Ok(()) };
         store.close().map_err(|error| OpsError::new(Exit::Failed, "unclean", error.to_string()))
     }
+}
+
+/// The settings for a stopped store, completed from those that its application last ran with.
+pub(crate) fn offline_settings(cli: &Cli) -> Result<Settings, OpsError> {
+    let settings = cli.settings()?;
+    let Some(LastRun { mut retention, segment_max_age_ms, .. }) = LastRun::read(cli.root()?) else {
+        return Ok(settings);
+    };
+    // A file replaces the recorded limits, which may have come from an older version of it.
+    if cli.config.is_some() {
+        (retention.max_age_ms, retention.max_bytes) = (None, None);
+    }
+    let mut settings = settings.or_retention(retention);
+    if cli.config.is_none() && settings.origin_of("segment_max_age").is_none() {
+        settings.config.segment_max_age = segment_max_age_ms.map(Duration::from_millis);
+    }
+    Ok(settings)
 }
 
 /// Opening makes a store where there is none, which nobody wants of a mistyped path.

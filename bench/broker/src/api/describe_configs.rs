@@ -12,7 +12,8 @@ use kafka_protocol::messages::describe_configs_response::{
 use kafka_protocol::messages::{DescribeConfigsRequest, DescribeConfigsResponse};
 use kafka_protocol::protocol::StrBytes;
 use std::sync::Arc;
-use strandline_sweeper::applied;
+use strandline::Policies;
+use strandline_sweeper::applied_of;
 
 /// What settings belong to, by the numbers of the protocol.
 pub(super) const TOPIC: i8 = 2;
@@ -58,8 +59,24 @@ fn of(broker: &Broker, resource: &DescribeConfigsResource, with_synonyms: bool) 
             let unknown = || (ResponseError::UnknownTopicOrPartition, format!("topic {name} does not exist"));
             let partitions = broker.topics.get(name).ok_or_else(unknown)?;
             let topic = partitions.values().next().map(|log| log.id().topic.clone()).ok_or_else(unknown)?;
-            let (said, effective) = applied(&broker.store, &topic, broker.manners.backstop_max_age_ms)
-                .map_err(|error| (errors::of_policy(&error), error.to_string()))?;
+            let store = &broker.store;
+            let all = store.policies().list().map_err(|error| (errors::of_policy(&error), error.to_string()))?;
+            // Kafka's `segment.ms` is the configured value, without the roll that `retention.ms` adds.
+            let global = store.policies().default_retention().under(&all.global);
+            let said = all.get(&topic);
+            let own = Policies {
+                levels: all.levels,
+                global,
+                definitions: said
+                    .policy
+                    .iter()
+                    .filter(|_| !said.undefined)
+                    .map(|name| (name.clone(), said.fields.clone()))
+                    .collect(),
+                bindings: said.policy.iter().map(|name| (topic.clone(), name.clone())).collect(),
+            };
+            let (_, effective) =
+                applied_of(&own, &topic, store.segment_max_age_ms(), broker.manners.backstop_max_age_ms);
             let told = settings::told(&said, &effective, broker.manners.segment_bytes, broker.store.config());
             Ok(told.into_iter().map(|setting| config(setting, with_synonyms)).collect())
         }

@@ -11,6 +11,8 @@ use std::process::{Child, Command, Stdio};
 use std::time::{Duration, Instant};
 use strandline_broker::client::Client;
 use strandline_broker::record::{Entries, decompress, own};
+use strandline_ops::commands;
+use strandline_ops::error::{Exit, OpsError};
 
 struct Process {
     child: Child,
@@ -80,7 +82,7 @@ fn topic_configs_alone_make_quiet_topics_expire_and_compact() {
         assert_eq!((create(client, topic, 1, &configs), produce(client, topic, a1_b1_a2_b_null()).error_code), (0, 0));
     }
     let policy = broker.get("/topics/expires/policy");
-    assert!(policy.contains(r#""value":60000}"#), "the roll age that passes use: {policy}");
+    assert!(policy.matches(r#""value":500}"#).count() == 2, "the age limit is also the roll age: {policy}");
     until(|| fetch(client, "expires", 4).log_start_offset == 4);
     for topic in ["rolls", "lags"] {
         until(|| {
@@ -91,6 +93,64 @@ fn topic_configs_alone_make_quiet_topics_expire_and_compact() {
         });
     }
     assert_eq!(fetch(client, "kept", 0).records.expect("records"), a1_b1_a2_b_null());
+}
+
+/// Runs the CLI in this process, on the store of a running or stopped broker.
+fn cli(place: &Path, words: &[&str]) -> Result<Exit, OpsError> {
+    let root = place.join("strandline-data");
+    let words = [&["strandline", "--root", root.to_str().expect("text")], words].concat();
+    commands::run_matches(&commands::syntax().try_get_matches_from(words).expect("valid syntax"))
+}
+
+#[test]
+fn a_topic_whose_roll_age_is_off_does_not_roll() {
+    let place = tempfile::tempdir().expect("a directory");
+    let broker = Process::start(place.path(), "127.0.0.1:0");
+    let client = &mut broker.client();
+    let off = ["--set", "retention.max_age_ms=500", "--off", "retention.segment_max_age_ms"];
+    cli(place.path(), &[&["policy", "define", "off"], &off[..]].concat()).expect("defined");
+    assert_eq!(create(client, "by-cli", 1, &[]), 0);
+    cli(place.path(), &["policy", "bind", "by-cli", "off"]).expect("bound");
+    assert_eq!(create(client, "by-config", 1, &[("retention.ms", "500"), ("segment.ms", "-1")]), 0);
+    assert_eq!(create(client, "control", 1, &[("retention.ms", "1500")]), 0);
+    for topic in ["by-cli", "by-config", "control"] {
+        assert_eq!(produce(client, topic, a1_b1_a2_b_null()).error_code, 0);
+    }
+    until(|| fetch(client, "control", 4).log_start_offset == 4);
+    for topic in ["by-cli", "by-config"] {
+        assert_eq!(fetch(client, topic, 4).log_start_offset, 0, "{topic}");
+        let explained = broker.get(&format!("/topics/{topic}/explain"));
+        assert!(explained.contains("segment_max_age_ms is off"), "{explained}");
+    }
+}
+
+#[test]
+fn internal_topics_keep_their_policy_and_records() {
+    let place = tempfile::tempdir().expect("a directory");
+    let mut broker = Some(Process::start(place.path(), "127.0.0.1:0"));
+    let client = &mut broker.as_ref().expect("running").client();
+    client.ask(2, &FindCoordinatorRequest::default().with_key(text("g"))).expect("a response");
+    cli(place.path(), &["policy", "define", "short", "--set", "retention.max_age_ms=1s"]).expect("defined");
+    let own = "topic:__consumer_offsets";
+    for _running_then_stopped in 0..2 {
+        for words in [
+            &["policy", "bind", "__consumer_offsets", "short"][..],
+            &["policy", "unbind", "__consumer_offsets"],
+            &["policy", "define", own, "--set", "retention.max_age_ms=1s"],
+            &["policy", "define", own, "--set", "cleanup=compact,delete"],
+            &["policy", "delete", own, "--force"],
+            &["trim", "__consumer_offsets", "--before", "0", "--yes"],
+        ] {
+            let error = cli(place.path(), words).expect_err(&words.join(" "));
+            assert!(error.exit == Exit::Refused && error.message.contains("internal"), "{words:?}: {error}");
+        }
+        let tuned = ["policy", "define", own, "--set", "cleanup=compact", "--set", "min_cleanable_dirty_ratio=0.1"];
+        cli(place.path(), &tuned).expect("it stays compacted");
+        drop(broker.take());
+    }
+    let store = strandline::Store::open(config(&place.path().join("strandline-data"))).expect("a store");
+    let topic = strandline::Topic::new("__consumer_offsets").expect("a name");
+    assert!(store.policies().bind(&topic, "short", "test").is_err(), "the library refuses too");
 }
 
 #[test]

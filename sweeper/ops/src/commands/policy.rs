@@ -7,9 +7,9 @@ use crate::client::Client;
 use crate::desk;
 use crate::error::{Exit, OpsError};
 use crate::print::{print, print_json, print_text};
-use crate::reach::Reach;
+use crate::reach::{Reach, offline_settings};
 use crate::text::{read_bytes, read_duration};
-use crate::wire::{Done, Policies, Previewed, TopicPolicy, field_text};
+use crate::wire::{Done, Policies, PolicyPreview, TopicPolicy, field_text};
 use clap::{Args, Subcommand};
 use std::io::{self, IsTerminal};
 use strandline::Fields;
@@ -123,7 +123,7 @@ impl PolicyCommand {
             PolicyCommand::List => print(cli, &list(cli)?),
             PolicyCommand::Get { topic } => get(cli, topic),
             PolicyCommand::Preview { topic, policy } => {
-                ask::<Previewed>(cli, Ask::PreviewPolicy { topic, policy }).map(drop)
+                ask::<PolicyPreview>(cli, Ask::PreviewPolicy { topic, policy }).map(drop)
             }
             PolicyCommand::Bind { topic, policy } => ask::<Done>(cli, Ask::BindPolicy { topic, policy }).map(drop),
             PolicyCommand::Unbind { topic } => ask::<Done>(cli, Ask::UnbindPolicy { topic }).map(drop),
@@ -169,7 +169,7 @@ fn get(cli: &Cli, text: String) -> Result<(), OpsError> {
     if Client::find(root).is_some() {
         return ask::<TopicPolicy>(cli, Ask::TopicPolicy { topic: text }).map(drop);
     }
-    let (topic, settings, picture) = (desk::topic(&text)?, cli.settings()?, View::open(root)?.read()?);
+    let (topic, settings, picture) = (desk::topic(&text)?, offline_settings(cli)?, View::open(root)?.read()?);
     let policies = &picture.state.policies;
     if !policies.bindings.contains_key(&topic) && !picture.logs.iter().any(|log| log.id.topic == topic) {
         return Err(desk::no_such_topic(&text));

@@ -13,7 +13,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 use strandline::policy::Policies;
-use strandline::{Fields, Inventory, LogInfo, Pressure, Topic, WaitingOrphan};
+use strandline::{Fields, LogInfo, Pressure, Topic, WaitingOrphan};
 use strandline_sweeper::decide::{LogExplained, Setting};
 use strandline_sweeper::series::{Beat, Pulse};
 
@@ -38,7 +38,7 @@ pub struct Overview {
 struct Told<'a> {
     at_ms: u64,
     backend: &'a str,
-    warnings: Vec<&'a str>,
+    warnings: Vec<String>,
     room: Pressure,
     spare_files: u64,
     spare_bytes: u64,
@@ -123,13 +123,12 @@ impl Overview {
         let beats = self.pulse.beats();
         let held_back = beats.iter().rev().take(BEATS_OF_A_MINUTE).map(|beat| beat.held_back).sum();
         let capabilities = store.capabilities();
-        let warnings = capabilities.warnings.iter().chain(&store.report().warnings).chain(&store.report().damaged);
-        let of_orphans = desk.orphan_warnings(waiting.len());
+        let logs = desk.explain_all().map_err(|skip| unsaid("overloaded", &skip))?;
         let told = Told {
             consumers: desk.consumers().into_iter().take(CONSUMERS_MAX).collect(),
             at_ms: now_ms,
             backend: &capabilities.backend,
-            warnings: warnings.chain(&of_orphans).map(String::as_str).collect(),
+            warnings: desk.warnings_of(&logs, waiting.len()),
             room,
             spare_files: counters.spare_files,
             spare_bytes: counters.spare_bytes,
@@ -140,7 +139,7 @@ impl Overview {
             orphans_in_all: waiting.len(),
             trash_bytes: waiting.iter().filter_map(|orphan| orphan.bytes).sum(),
             orphans: waiting.into_iter().take(ORPHANS_MAX).map(orphan).collect(),
-            topics: topics(desk, &policies, now_ms)?,
+            topics: topics(desk, &logs, &policies, now_ms),
             policies: defined(&policies),
             global: Fields::from(&policies.global),
         };
@@ -157,25 +156,17 @@ fn orphan(WaitingOrphan { uid, name, bytes, since_ms, until_ms }: WaitingOrphan)
 }
 
 /// The topics, the largest first: those are looked for when a disk is full.
-fn topics(desk: &Desk, policies: &Policies, now_ms: u64) -> Result<Vec<TopicTold>, OpsError> {
+fn topics(desk: &Desk, logs: &[(LogInfo, LogExplained)], policies: &Policies, now_ms: u64) -> Vec<TopicTold> {
     let mut topics = BTreeMap::<Topic, TopicTold>::new();
-    match &desk.sweeper {
-        Some(sweeper) => {
-            let explained = sweeper.explain_all().map_err(|skip| unsaid("overloaded", &skip))?;
-            explained
-                .iter()
-                .for_each(|(info, explained)| topic_of(&mut topics, info, policies).explain(info, explained, now_ms));
-        }
-        None => {
-            let inventory: Inventory = desk.store.inventory().map_err(|error| unsaid("overloaded", &error))?;
-            inventory.values().flatten().for_each(|info| {
-                topic_of(&mut topics, info, policies);
-            });
+    for (info, explained) in logs {
+        let topic = topic_of(&mut topics, info, policies);
+        if desk.sweeper.is_some() {
+            topic.explain(info, explained, now_ms);
         }
     }
     let mut topics: Vec<TopicTold> = topics.into_values().collect();
     topics.sort_by_key(|topic| std::cmp::Reverse((topic.file_bytes, topic.bytes)));
-    Ok(topics)
+    topics
 }
 
 /// The topic of a log, with this log counted.

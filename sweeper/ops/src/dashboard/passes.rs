@@ -40,7 +40,7 @@ fn told<P: Pass<Report: Display>>(worker: &Worker<P>) -> PassTold {
     let health = worker.health();
     PassTold {
         worker: P::NAME,
-        is_well: health.is_well(),
+        is_well: worker.is_well(),
         passes: health.passes,
         last_done_at_ms: health.last_done_at_ms,
         under_way_since_ms: health.under_way_since_ms,

@@ -27,7 +27,7 @@ impl Braked {
 }
 
 impl Desk {
-    fn orphan_report(&self) -> Option<OrphanReport> {
+    pub(super) fn orphan_report(&self) -> Option<OrphanReport> {
         self.sweeper.as_ref()?.orphans()?.health().last_report
     }
 
@@ -49,19 +49,5 @@ impl Desk {
         sweeper.confirm_orphans(report.braked());
         let confirmed = count(braked.directories.len() as u64, "directory");
         Ok(super::done(format!("{confirmed} confirmed; orphans.mode and orphans.removals_per_pass still apply"), None))
-    }
-
-    pub(crate) fn orphan_warnings(&self, quarantined: usize) -> Vec<String> {
-        let brake = self
-            .orphan_report()
-            .and_then(|report| report.brake)
-            .map(|brake| format!("orphans: {brake} with `strandline orphans confirm`"));
-        let held = (quarantined > 0).then(|| {
-            format!(
-                "orphans: {} in quarantine, awaiting deletion: see `strandline orphans list`",
-                count(quarantined as u64, "directory")
-            )
-        });
-        brake.into_iter().chain(held).collect()
     }
 }

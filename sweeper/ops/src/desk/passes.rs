@@ -5,7 +5,9 @@ use super::{Desk, topic};
 use crate::error::OpsError;
 use crate::text::{bytes, instant};
 use crate::topic_text::show;
-use crate::wire::{Compacted, CompactedLog, Explained, ExplainedSegment, Left, Previewed, Swept, SweptSegment};
+use crate::wire::{
+    Compacted, CompactedLog, Explained, ExplainedSegment, Left, PolicyPreview, Previewed, Swept, SweptSegment,
+};
 use strandline::id::SegmentId;
 use strandline::layout::directory_name;
 use strandline::policy::PolicyName;
@@ -14,7 +16,7 @@ use strandline_sweeper::cleaning::Ended;
 use strandline_sweeper::clock::{SharedClock, read_of};
 use strandline_sweeper::compact::{CompactLimits, CompactReport, CompactSweep, LogCompacted};
 use strandline_sweeper::decide::{self, LogExplained, Planned, Roll, SegmentExplained};
-use strandline_sweeper::pass::{Limits, Sweep};
+use strandline_sweeper::pass::{Limits, Skip, Sweep};
 use strandline_sweeper::pins::PinBoard;
 use strandline_sweeper::preview::Preview;
 use strandline_sweeper::report::{Expired, Report};
@@ -67,7 +69,7 @@ impl Desk {
         })
     }
 
-    pub(super) fn preview(&self, text: &str, policy: &str) -> Result<Previewed, OpsError> {
+    pub(super) fn preview(&self, text: &str, policy: &str) -> Result<PolicyPreview, OpsError> {
         let (topic, name) = (topic(text)?, PolicyName::new(policy).map_err(PolicyError::from)?);
         if !self.store.policies().list()?.definitions.contains_key(&name) {
             return Err(PolicyError::NoSuchPolicy { name }.into());
@@ -78,12 +80,15 @@ impl Desk {
         let limits = self.schedule().compaction.map(|every| every.limits).unwrap_or_default();
         let (clock, _alone) = (SharedClock::of(&self.store), self.look_alone()?);
         let preview = Preview::of((&self.store, &clock, &self.pins()), (&topic, &name), &limits)?;
-        Ok(Previewed {
+        let later = Preview::later((&self.store, &clock, &self.pins()), (&topic, &name), &self.schedule())?;
+        let now = Previewed {
             topic: text.to_owned(),
             policy: policy.to_owned(),
             expires: preview.expires.iter().map(planned).collect(),
             compacted: preview.compacted.iter().map(compacted).collect(),
-        })
+        };
+        let later_bytes = later.iter().map(|(_, bytes)| bytes).sum();
+        Ok(PolicyPreview { now, later: later.iter().map(|(segment, _)| explained(segment)).collect(), later_bytes })
     }
 
     /// Makes a pass, and has the audit log say so unless it only tells.
@@ -112,20 +117,15 @@ impl Desk {
         explained.map(|log| said(&log)).ok_or_else(|| Desk::no_such_log(&id))
     }
 
-    /// What explaining each log would warn of.
-    pub(super) fn warnings(&self) -> Result<Vec<String>, OpsError> {
-        let explained = match &self.sweeper {
-            Some(sweeper) => sweeper.explain_all()?,
+    /// Explains every log.
+    pub(crate) fn explain_all(&self) -> Result<Vec<(LogInfo, LogExplained)>, Skip> {
+        match &self.sweeper {
+            Some(sweeper) => sweeper.explain_all(),
             None => {
                 let (sweep, limits, schedule) = self.alone();
-                sweep.explain_all(&self.store, read_of(&self.store), &limits, schedule)?
+                sweep.explain_all(&self.store, read_of(&self.store), &limits, schedule)
             }
-        };
-        let of_log = |(_, log): &(LogInfo, LogExplained)| {
-            let name = format!("{}-r{}", show(&log.log.topic), log.log.range.get());
-            log.warnings.iter().map(|warning| format!("{name}: {warning}")).collect::<Vec<_>>()
-        };
-        Ok(explained.iter().flat_map(of_log).chain(self.orphan_warnings(self.store.held_orphans()?.len())).collect())
+        }
     }
 
     /// What explains where no sweeper runs.
@@ -188,19 +188,22 @@ fn said_of(segment: &SegmentExplained) -> String {
     says
 }
 
-fn said(log: &LogExplained) -> Explained {
-    let segments = log.segments.iter().map(|segment| ExplainedSegment {
+fn explained(segment: &SegmentExplained) -> ExplainedSegment {
+    ExplainedSegment {
         segment: name(&segment.segment),
         earliest_ms: segment.window.earliest_ms,
         latest_ms: segment.window.latest_ms,
         says: said_of(segment),
-    });
+    }
+}
+
+fn said(log: &LogExplained) -> Explained {
     Explained {
         topic: show(&log.log.topic),
         range: log.log.range.get(),
         fields: fields(&log.effective),
         record_lives_at_most_ms: log.record_lives_at_most_ms,
-        segments: segments.collect(),
+        segments: log.segments.iter().map(explained).collect(),
         compaction: log.compaction.as_ref().map(|judged| match judged {
             Ok(due) => format!("compaction is due: {due}"),
             Err(not_due) => format!("compaction is not due: {not_due}"),

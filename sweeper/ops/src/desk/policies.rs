@@ -6,8 +6,8 @@ use crate::topic_text::show;
 use crate::wire::{self, Applied, Done, Field, field_text};
 use strandline::policy::Ratio;
 use strandline::{Changed, Fields, Policies, PolicyError, Topic, TopicPolicy};
-use strandline_sweeper::applied_of;
 use strandline_sweeper::decide::{Effective, Setting};
+use strandline_sweeper::in_force;
 use strandline_sweeper::schedule::Schedule;
 
 fn replaced_fields(before: Fields, after: Fields) -> String {
@@ -129,13 +129,8 @@ pub(crate) fn of_topic(
     (defaults, settings): (strandline::policy::DefaultRetention, Option<&crate::settings::Settings>),
 ) -> wire::TopicPolicy {
     let backstop = schedule.retention.limits.backstop_max_age_ms;
-    let (said, effective) = applied_of(
-        &Policies { global: defaults.under(&all.global), ..all.clone() },
-        topic,
-        segment_max_age_ms,
-        backstop,
-    );
-    let effective = effective.with_default_roll(defaults);
+    let said = TopicPolicy { global: defaults.under(&all.global), ..all.get(topic) };
+    let effective = in_force(all, topic, (defaults, segment_max_age_ms), backstop);
     let mut fields = fields(&effective);
     let configured = [said.global.max_age_ms != all.global.max_age_ms, said.global.max_bytes != all.global.max_bytes];
     for (field, _) in

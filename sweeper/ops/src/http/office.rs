@@ -138,11 +138,15 @@ impl Office {
         self.at_work(move || behind.scrape.read(&behind.desk)).await
     }
 
-    /// Whether the store takes appends and every worker is well.
-    pub(super) fn is_well(&self) -> bool {
-        self.0.desk.sweeper.as_ref().is_none_or(|sweeper| sweeper.is_well())
-            && self.0.desk.store.pressure().stage < Stage::Hard
-            && self.0.desk.store.counters().shards_gone == 0
+    /// The codes of what makes the store unhealthy.
+    pub(super) fn faults(&self) -> Vec<&'static str> {
+        let Desk { store, sweeper, .. } = &self.0.desk;
+        let faults = [
+            ("disk_full", store.pressure().stage == Stage::Hard),
+            ("shard_gone", store.counters().shards_gone > 0),
+            ("worker_unhealthy", sweeper.as_ref().is_some_and(|sweeper| !sweeper.is_well())),
+        ];
+        faults.into_iter().filter_map(|(code, applies)| applies.then_some(code)).collect()
     }
 
     /// Does something that blocks, on a thread for that, and no more of it at once than is good for the store. What has begun is finished, whether

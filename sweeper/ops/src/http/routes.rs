@@ -133,11 +133,12 @@ async fn metrics(State(office): State<Office>) -> Answer {
     Ok(typed(StatusCode::OK, "text/plain; version=0.0.4", office.scrape().await?))
 }
 
-/// Needs no token, so it reveals only whether the store is healthy.
+/// Needs no token, so it reveals only codes and no names.
 pub(super) async fn health(State(office): State<Office>) -> Response {
-    let is_well = office.is_well();
-    let status = if is_well { StatusCode::OK } else { StatusCode::SERVICE_UNAVAILABLE };
-    json(status, &json!({ "is_well": is_well }))
+    match office.faults() {
+        reasons if reasons.is_empty() => json(StatusCode::OK, &json!({ "is_well": true })),
+        reasons => json(StatusCode::SERVICE_UNAVAILABLE, &json!({ "is_well": false, "reasons": reasons })),
+    }
 }
 
 async fn segments(State(office): State<Office>, Extension(caller): Extension<Caller>, Named(topic): Named) -> Answer {

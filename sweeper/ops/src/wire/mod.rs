@@ -12,7 +12,9 @@ mod snapshots;
 pub use damage::{Damage, DamageKind, Repaired};
 pub use inventory::{Log, Segment, Topic, Topics};
 pub use orphans::{Orphan, Orphans};
-pub use passes::{Compacted, CompactedLog, Explained, ExplainedSegment, Left, Previewed, Swept, SweptSegment};
+pub use passes::{
+    Compacted, CompactedLog, Explained, ExplainedSegment, Left, PolicyPreview, Previewed, Swept, SweptSegment,
+};
 pub(crate) use policies::field_text;
 pub use policies::{Applied, Field, Policies, Policy, TopicPolicy};
 pub use snapshots::{CutShort, LeftOut, SnapshotTaken};

@@ -14,7 +14,7 @@ pub struct Swept {
     pub expired: Vec<SweptSegment>,
     /// Segments that are due to expire but were held back.
     pub held: Vec<SweptSegment>,
-    /// Active segments rolled because of their age.
+    /// Active segments rolled because of their age, or to free space.
     pub rolled: Vec<String>,
     /// Error messages. The next pass retries these operations.
     pub failures: Vec<String>,
@@ -48,7 +48,7 @@ impl fmt::Display for Swept {
         let segments = count(self.expired.len() as u64, "segment");
         writeln!(f, "{expired} {segments}, {}; {rolled} {}", bytes(total), self.rolled.len())?;
         self.expired.iter().chain(&self.held).try_for_each(|segment| writeln!(f, "{}", segment.why))?;
-        self.rolled.iter().try_for_each(|segment| writeln!(f, "{segment}: {rolled} by age"))?;
+        self.rolled.iter().try_for_each(|segment| writeln!(f, "{segment}: {rolled}"))?;
         let sentences = self.failures.iter().chain(&self.stamps_ahead).chain(&self.clock_held);
         sentences.into_iter().try_for_each(|sentence| writeln!(f, "{sentence}"))?;
         self.unresolved
@@ -141,6 +141,42 @@ impl fmt::Display for Previewed {
         writeln!(f, "policy {policy} would permanently delete from topic {topic}: {segments}, {}", bytes(total))?;
         expires.iter().try_for_each(|segment| writeln!(f, "{}", segment.why))?;
         compacted.iter().try_for_each(|log| writeln!(f, "{}", log.says))
+    }
+}
+
+/// The full response to a preview: what would be deleted at once, and what later.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[non_exhaustive]
+pub struct PolicyPreview {
+    /// What the next passes would delete.
+    #[serde(flatten)]
+    pub now: Previewed,
+    /// The other segments that would expire by age, even without further appends.
+    #[serde(default)]
+    pub later: Vec<ExplainedSegment>,
+    /// Their logical bytes.
+    #[serde(default)]
+    pub later_bytes: u64,
+}
+
+impl fmt::Display for PolicyPreview {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let Previewed { topic, policy, expires, compacted } = &self.now;
+        if self.later.is_empty() || !expires.is_empty() || !compacted.is_empty() {
+            self.now.fmt(f)?;
+        }
+        if self.later.is_empty() {
+            return Ok(());
+        }
+        let (segments, total) = (count(self.later.len() as u64, "segment"), bytes(self.later_bytes));
+        write!(f, "policy {policy} would permanently delete from topic {topic} as they age: {segments}, {total}")?;
+        if let Some(first) = self.later.iter().filter_map(|segment| segment.earliest_ms).min() {
+            write!(f, ", from {}", instant(first))?;
+        }
+        match self.later.iter().try_fold(0, |last: u64, segment| Some(last.max(segment.latest_ms?))) {
+            Some(last) => writeln!(f, " to {}", instant(last)),
+            None => writeln!(f),
+        }
     }
 }
 

@@ -62,7 +62,11 @@ impl Open {
 
     /// With what `fill` puts into the store before it is served.
     pub fn with(fill: impl FnOnce(&Store), schedule: Schedule) -> Open {
-        let root = tempfile::tempdir().expect("a temporary directory");
+        Open::at(tempfile::tempdir().expect("a temporary directory"), fill, schedule)
+    }
+
+    /// The same in a directory that may already hold a store.
+    pub fn at(root: TempDir, fill: impl FnOnce(&Store), schedule: Schedule) -> Open {
         let store = Arc::new(Store::open(small(root.path())).expect("an open store"));
         fill(&store);
         let sweeper = Arc::new(Sweeper::start(store.clone(), schedule).expect("a sweeper"));

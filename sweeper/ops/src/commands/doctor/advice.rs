@@ -12,11 +12,18 @@ const MEMORY_COMFORTABLE: u64 = 512 << 20;
 
 /// One thing that could be better.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]
-pub(super) struct Advice {
+pub(crate) struct Advice {
     /// What was found.
     found: String,
     /// What to change, and by how much.
     change: Option<String>,
+}
+
+impl Advice {
+    /// The finding and its remedy on one line.
+    pub(crate) fn line(&self) -> String {
+        self.change.iter().fold(self.found.clone(), |found, change| format!("{found} {change}"))
+    }
 }
 
 impl fmt::Display for Advice {
@@ -26,22 +33,30 @@ impl fmt::Display for Advice {
     }
 }
 
-/// What could be better here, what costs data first.
-pub(super) fn advice(capabilities: &Capabilities, flushes: &Flushes) -> Vec<Advice> {
-    let mut advice = of_the_disk(capabilities, flushes);
-    // What the report says is a sentence that says what to change already.
+/// The advice that needs no measurement.
+pub(crate) fn of_the_host(capabilities: &Capabilities) -> Vec<Advice> {
+    let mut advice = Vec::new();
+    let mut say = |found: String, change: &str| advice.push(Advice { found, change: Some(change.to_owned()) });
+    if capabilities.filesystem.kind == "tmpfs" {
+        say("The directory is in memory (tmpfs): nothing survives a restart.".to_owned(), "Use a directory on a disk.");
+    }
+    if !capabilities.direct.effective {
+        say(
+            format!("Direct I/O is not in use: {}.", capabilities.direct.reason),
+            "Use ext4 or XFS. Buffered I/O caches data twice and makes writeback unpredictable.",
+        );
+    }
+    // These already say what to change.
     let said = capabilities.warnings.iter().chain(&capabilities.ring.reasons);
     advice.extend(said.map(|found| Advice { found: found.clone(), change: None }));
     advice.extend(of_limits(&capabilities.limits));
     advice
 }
 
-fn of_the_disk(capabilities: &Capabilities, flushes: &Flushes) -> Vec<Advice> {
+pub(super) fn of_flushes(capabilities: &Capabilities, flushes: &Flushes) -> Vec<Advice> {
     let mut advice = Vec::new();
     let mut say = |found: String, change: &str| advice.push(Advice { found, change: Some(change.to_owned()) });
-    if capabilities.filesystem.kind == "tmpfs" {
-        say("The directory is in memory (tmpfs): nothing survives a restart.".to_owned(), "Use a directory on a disk.");
-    } else if flushes.is_too_good() {
+    if flushes.is_too_good() && capabilities.filesystem.kind != "tmpfs" {
         say(
             format!(
                 "A durable write takes {} us, which is implausibly fast: flushes are probably being ignored.",
@@ -57,12 +72,6 @@ fn of_the_disk(capabilities: &Capabilities, flushes: &Flushes) -> Vec<Advice> {
                 flushes.p50_us / 1_000
             ),
             "Use an SSD, or check for other processes writing to this drive.",
-        );
-    }
-    if !capabilities.direct.effective {
-        say(
-            format!("Direct I/O is not in use: {}.", capabilities.direct.reason),
-            "Use ext4 or XFS. Buffered I/O caches data twice and makes writeback unpredictable.",
         );
     }
     advice
@@ -107,11 +116,14 @@ mod tests {
     fn a_good_host_gets_no_advice_and_a_lying_disk_does() {
         let mut capabilities = Capabilities::default();
         capabilities.direct.effective = true;
-        assert_eq!(of_the_disk(&capabilities, &flushes(100)), []);
-        let lying = of_the_disk(&capabilities, &flushes(3));
+        assert_eq!(of_flushes(&capabilities, &flushes(100)), []);
+        let lying = of_flushes(&capabilities, &flushes(3));
         assert!(lying[0].found.contains("takes 3 us"), "{lying:?}");
         capabilities.filesystem.kind = "tmpfs".to_owned();
-        assert!(of_the_disk(&capabilities, &flushes(3))[0].found.contains("in memory"));
+        assert!(
+            of_the_host(&capabilities)[0].found.contains("in memory")
+                && of_flushes(&capabilities, &flushes(3)).is_empty()
+        );
     }
 
     #[test]

@@ -1,6 +1,6 @@
-//! `doctor`: checks the machine and warns about questionable retention settings.
+//! `doctor`: checks the machine, and prints the warnings of the store.
 
-mod advice;
+pub(crate) mod advice;
 mod flushes;
 
 use crate::ask::Ask;
@@ -9,7 +9,7 @@ use crate::client::Client;
 use crate::error::{Exit, OpsError};
 use crate::print::print;
 use crate::reach::{Reach, check_store};
-use advice::{Advice, advice};
+use advice::Advice;
 use clap::Args;
 use flushes::Flushes;
 use serde::Serialize;
@@ -42,59 +42,71 @@ struct Report {
     capabilities: Capabilities,
     free_bytes: u64,
     total_bytes: u64,
-    flushes: Flushes,
+    /// Absent if the disk is too full to measure.
+    flushes: Option<Flushes>,
     advice: Vec<Advice>,
-    /// What of the topics' bounds may not be meant.
+    /// The same as `GET /warnings`.
     warnings: Vec<String>,
 }
 
 impl Doctor {
     pub(super) fn run(self, cli: &Cli) -> Result<Exit, OpsError> {
         let root = cli.root()?;
-        let place = Place::make(root)?;
-        // A store is locked while it is open, and this place is not the store's.
-        let disk = RealDisk::open(&place.0, &DiskOptions::default());
-        let disk = disk.map_err(|error| OpsError::new(Exit::Found, "no_disk", error.to_string()))?;
-        let of_server = Client::find(root).and_then(|client| Reach::Live(client).ask(Ask::Capabilities {}).ok());
-        let seen_by = if of_server.is_some() { SeenBy::Server } else { SeenBy::Command };
-        let capabilities = of_server.unwrap_or_else(|| (*disk.capabilities()).clone());
-        let space = disk.space().map_err(|error| OpsError::new(Exit::Failed, "disk", error.to_string()))?;
-        drop(disk);
-        let flushes = Flushes::measure(&place.0)?;
-        drop(place);
-        let mut report = Report {
-            advice: advice(&capabilities, &flushes),
-            seen_by,
-            capabilities,
-            free_bytes: space.free,
-            total_bytes: space.total,
-            flushes,
-            warnings: Vec::new(),
+        let (probed, is_store) = (probe(root), check_store(root).is_ok());
+        let seen_by = if Client::find(root).is_some() { SeenBy::Server } else { SeenBy::Command };
+        let (of_store, mut warnings) = match is_store.then(|| ask_store(cli)) {
+            Some(Ok((capabilities, warnings))) => (capabilities, warnings),
+            Some(Err(error)) => (None, vec![format!("cannot check the store: {error}")]),
+            None => (None, Vec::new()),
         };
-        if check_store(root).is_ok() {
-            // A store that cannot be asked has no warnings, and says why.
-            report.warnings = warnings(cli).unwrap_or_else(|error| vec![format!("cannot check topics: {error}")]);
-        }
+        let (capabilities, flushes, seen_by) = match (probed, of_store) {
+            (Ok((_, flushes)), Some(capabilities)) if seen_by == SeenBy::Server => {
+                (capabilities, Some(flushes), seen_by)
+            }
+            (Ok((capabilities, flushes)), _) => (capabilities, Some(flushes), SeenBy::Command),
+            // A full disk must not hide the warnings.
+            (Err(error), Some(capabilities)) => {
+                warnings.push(format!("cannot measure flushes: {error}"));
+                (capabilities, None, seen_by)
+            }
+            (Err(error), None) => return Err(error),
+        };
+        let space = rustix::fs::statvfs(Place::parent(root)?);
+        let space = space.map_err(|error| OpsError::new(Exit::Failed, "disk", error.to_string()))?;
+        let mut advice = flushes.map(|flushes| advice::of_flushes(&capabilities, &flushes)).unwrap_or_default();
+        advice.extend(advice::of_the_host(&capabilities));
+        let (free_bytes, total_bytes) = (space.f_bavail * space.f_frsize, space.f_blocks * space.f_frsize);
+        let report = Report { seen_by, capabilities, free_bytes, total_bytes, flushes, advice, warnings };
         print(cli, &report)?;
         Ok(if report.advice.is_empty() && report.warnings.is_empty() { Exit::Well } else { Exit::Found })
     }
 }
 
-/// What `explain` warns of, over all logs.
-fn warnings(cli: &Cli) -> Result<Vec<String>, OpsError> {
+/// Measures in a directory of its own, because the store may be locked.
+fn probe(root: &Path) -> Result<(Capabilities, Flushes), OpsError> {
+    let place = Place::make(root)?;
+    let disk = RealDisk::open(&place.0, &DiskOptions::default());
+    let capabilities =
+        (*disk.map_err(|error| OpsError::new(Exit::Found, "no_disk", error.to_string()))?.capabilities()).clone();
+    Ok((capabilities, Flushes::measure(&place.0)?))
+}
+
+/// The store's capabilities, unless another release serves it, and its warnings.
+fn ask_store(cli: &Cli) -> Result<(Option<Capabilities>, Vec<String>), OpsError> {
     let reach = Reach::open(cli)?;
-    let warnings = reach.ask(Ask::Warnings {})?;
+    let found = (reach.ask(Ask::Capabilities {}).ok(), reach.ask(Ask::Warnings {})?);
     reach.close()?;
-    Ok(warnings)
+    Ok(found)
 }
 
 /// A directory of our own, on the file system in question. It is gone when this is dropped.
 struct Place(PathBuf);
 
 impl Place {
-    /// Makes it in the root, or beside it where there is none yet. No segment has such a name.
-    fn make(root: &Path) -> Result<Place, OpsError> {
-        let within = if root.is_dir() { Some(root) } else { root.parent().filter(|parent| parent.is_dir()) };
+    /// The root, or its parent if the root does not exist yet.
+    fn parent(root: &Path) -> Result<&Path, OpsError> {
+        let parent = root.parent().map(|parent| if parent.as_os_str().is_empty() { Path::new(".") } else { parent });
+        let within = if root.is_dir() { Some(root) } else { parent.filter(|parent| parent.is_dir()) };
         let missing = || {
             OpsError::new(
                 Exit::Usage,
@@ -102,11 +114,17 @@ impl Place {
                 format!("neither {} nor its parent exists: create the parent directory first", root.display()),
             )
         };
-        let path = within.ok_or_else(missing)?.join(format!(".strandline-doctor-{}", std::process::id()));
+        within.ok_or_else(missing)
+    }
+
+    /// No segment has such a name.
+    fn make(root: &Path) -> Result<Place, OpsError> {
+        let path = Place::parent(root)?.join(format!(".strandline-doctor-{}", std::process::id()));
         match fs::create_dir(&path) {
             Err(error) if error.kind() != ErrorKind::AlreadyExists => {
                 let advice = match error.kind() {
                     ErrorKind::ReadOnlyFilesystem => "the file system is read-only: remount it (mount -o remount,rw)",
+                    ErrorKind::StorageFull | ErrorKind::QuotaExceeded => "free some space",
                     _ => "run this command as the store's owner",
                 };
                 let message = format!("cannot create {}: {error}; {advice}", path.display());
@@ -144,11 +162,13 @@ impl fmt::Display for Report {
         writeln!(f, "drive          {name}, write cache: {}", drive.write_cache.as_deref().unwrap_or("unknown"))?;
         writeln!(f, "direct I/O     {} ({})", yes(direct.effective), direct.reason)?;
         writeln!(f, "one barrier    {} ({})", yes(barrier.allowed), barrier.reason)?;
-        writeln!(f, "durable write  {}", self.flushes)?;
-        self.advice.iter().try_for_each(|advice| writeln!(f, "\n{advice}"))?;
-        if !self.warnings.is_empty() {
+        self.flushes.iter().try_for_each(|flushes| writeln!(f, "durable write  {flushes}"))?;
+        let advised: Vec<String> = self.advice.iter().map(Advice::line).collect();
+        let mut others = self.warnings.iter().filter(|warning| !advised.contains(warning)).peekable();
+        if others.peek().is_some() {
             writeln!(f)?;
         }
-        self.warnings.iter().try_for_each(|warning| writeln!(f, "{warning}"))
+        others.try_for_each(|warning| writeln!(f, "{}", crate::text::escaped(warning)))?;
+        self.advice.iter().try_for_each(|advice| writeln!(f, "\n{advice}"))
     }
 }

@@ -1,0 +1,88 @@
+//! What `doctor`, `/warnings`, `/health` and the dashboard report.
+
+use crate::common::{Said, run, strandline};
+use crate::server::{Open, append, get, small};
+use std::io::Read;
+use std::os::unix::fs::chown;
+use std::os::unix::process::CommandExt;
+use std::path::Path;
+use std::process::Stdio;
+use strandline::Store;
+use strandline_sweeper::schedule::Schedule;
+use strandline_testkit::child::NOBODY;
+use strandline_testkit::mounted::Mounted;
+
+fn cli(root: &Path, words: &[&str]) -> Said {
+    run(&[&["--root", root.to_str().expect("text")], words].concat(), &[])
+}
+
+/// Checks the warning in `doctor`, and in the log of a server that opens the store.
+fn assert_warns(root: &Path, cause: &str) {
+    let doctor = cli(root, &["doctor"]);
+    assert!(doctor.code == 1 && doctor.out.lines().any(|line| is_loss_warning(line, cause)), "{}", doctor.out);
+    let mut serve = strandline();
+    serve.arg("--root").arg(root).args(["serve", "--listen", "127.0.0.1:0"]);
+    let mut server = serve.stdout(Stdio::piped()).stderr(Stdio::piped()).spawn().expect("started");
+    let _has_opened = server.stdout.as_mut().expect("a pipe").read(&mut [0]);
+    server.kill().expect("killed");
+    let log = String::from_utf8(server.wait_with_output().expect("ended").stderr).expect("text");
+    assert!(log.lines().any(|line| is_loss_warning(line, cause)), "{log}");
+}
+
+fn is_loss_warning(line: &str, cause: &str) -> bool {
+    line.contains(cause) && line.contains("lose acknowledged records")
+}
+
+const EXT4: [&str; 3] = ["mkfs.ext4", "-q", "-F"];
+const FAST_COMMIT: [&str; 5] = ["mkfs.ext4", "-q", "-F", "-O", "fast_commit"];
+
+#[test]
+fn file_systems_that_lose_synced_writes_are_reported_at_open_and_by_doctor() {
+    let Some(fast) = Mounted::new(128, &FAST_COMMIT, &[], "rw") else { return };
+    assert_warns(&fast.root(), "fast_commit");
+    if let Some(overlay) = fast.overlay() {
+        assert_warns(&overlay.root(), "fast_commit");
+    }
+    let Some(plain) = Mounted::new(128, &EXT4, &[], "rw") else { return };
+    assert!(!cli(&plain.root(), &["doctor"]).out.lines().any(|line| is_loss_warning(line, "`")));
+    if let Some(overlay) = plain.overlay_with(",volatile") {
+        assert_warns(&overlay.root(), "volatile");
+    }
+}
+
+#[test]
+fn fast_commit_is_detected_without_access_to_the_device() {
+    let Some(fast) = Mounted::new(128, &FAST_COMMIT, &[], "rw") else { return };
+    chown(fast.at(""), Some(NOBODY), Some(NOBODY)).expect("changed");
+    // The build directory may be closed to other users.
+    let program = std::fs::File::open(strandline().get_program()).expect("the CLI");
+    let mut doctor = std::process::Command::new("/proc/self/fd/0");
+    let output = doctor.stdin(program).uid(NOBODY).gid(NOBODY).arg("--root").arg(fast.root()).arg("doctor").output();
+    let out = String::from_utf8(output.expect("run").stdout).expect("text");
+    assert!(out.lines().any(|line| is_loss_warning(line, "fast_commit")), "{out}");
+}
+
+#[test]
+fn a_clock_hold_after_two_days_of_downtime_is_a_warning_and_not_a_failure() {
+    let root = tempfile::tempdir().expect("a directory");
+    let clock = strandline::HostClock::ahead_by(-2 * 86_400_000);
+    let store = Store::open(strandline::Config { clock, ..small(root.path()) }).expect("a store");
+    append(&store, "old", b"1");
+    store.close().expect("closed");
+    assert!(cli(root.path(), &["doctor"]).out.contains("strandline clock confirm"), "on a stopped store");
+
+    let open = Open::at(root, |_| {}, Schedule::default());
+    while open.sweeper.orphans().expect("a worker").health().passes == 0 {
+        std::thread::sleep(std::time::Duration::from_millis(5));
+    }
+    assert_eq!(get(open.address, "/health", "").status, 200);
+    assert!(get(open.address, "/metrics", &open.reader).body.contains("strandline_worker_well{worker=\"orphans\"} 1"));
+    let names_the_hold = || {
+        let [warnings, overview] = ["/warnings", "/overview"].map(|path| get(open.address, path, &open.reader).body);
+        [warnings, overview, cli(open.root.path(), &["doctor"]).out]
+            .map(|text| text.contains("strandline clock confirm"))
+    };
+    assert_eq!(names_the_hold(), [true; 3]);
+    assert_eq!(cli(open.root.path(), &["clock", "confirm"]).code, 0);
+    assert_eq!(names_the_hold(), [false; 3]);
+}
