@@ -101,29 +101,33 @@ fn rest_until(due: Option<Instant>, idle: bool) {
 mod tests {
     use super::*;
 
-    /// Answered from a moment on.
-    struct At(Instant);
+    /// Answered once it has been polled this many times.
+    struct After(u64);
 
-    impl Answered for At {
+    impl Answered for After {
         fn answered(&mut self) -> Result<bool> {
-            Ok(Instant::now() >= self.0)
+            self.0 = self.0.saturating_sub(1);
+            Ok(self.0 == 0)
         }
     }
 
-    fn follow(rate: f64, count: u64, answer: impl Fn() -> Instant) -> (Window, u64) {
-        let mut window = Window::new();
-        let interrupt = Interrupt::default();
+    /// Calls `first` to start the first operation. The others are answered at once.
+    fn follow(rate: f64, count: u64, first: impl FnOnce() -> After) -> (Window, u64) {
+        let (mut window, interrupt, mut first) = (Window::new(), Interrupt::default(), Some(first));
         let schedule = Schedule { rate, count, bytes: 1, interrupt: &interrupt };
-        let given_up = schedule.follow(&mut window, || Ok(Some(At(answer())))).expect("nothing fails");
+        let start = || Ok(Some(first.take().map_or(After(0), |first| first())));
+        let given_up = schedule.follow(&mut window, start).expect("nothing fails");
         (window, given_up)
     }
 
     #[test]
     fn a_stall_is_charged_to_everything_that_was_due_meanwhile() {
-        let end_of_stall = Instant::now() + Duration::from_millis(100);
-        let (window, given_up) = follow(1_000.0, 50, || end_of_stall);
+        let (window, given_up) = follow(1_000.0, 50, || {
+            std::thread::sleep(Duration::from_millis(100));
+            After(0)
+        });
         assert_eq!((window.records, given_up), (50, 0));
-        // The 26th was due 25 ms after the first, and waited for the rest of the 100.
+        // The 26th was due 25 ms into the stall. A busy machine can only add to its wait.
         let median_us = window.latency().value_at_quantile(0.5) as f64 / 1e3;
         assert!(median_us > 60_000.0, "{median_us}");
     }
@@ -132,14 +136,14 @@ mod tests {
     fn what_is_refused_is_given_up() {
         let (mut window, interrupt) = (Window::new(), Interrupt::default());
         let schedule = Schedule { rate: 1e6, count: 10, bytes: 1, interrupt: &interrupt };
-        let given_up = schedule.follow(&mut window, || Ok(None::<At>)).expect("nothing fails");
+        let given_up = schedule.follow(&mut window, || Ok(None::<After>)).expect("nothing fails");
         assert_eq!((window.records, given_up), (0, 10));
     }
 
     #[test]
     fn what_finds_the_backlog_full_is_given_up_and_counted() {
-        let end_of_stall = Instant::now() + Duration::from_secs(1);
-        let (window, given_up) = follow(1e9, BACKLOG_MAX as u64 + 7, || end_of_stall);
+        // All are due at once, and the first is polled once after each.
+        let (window, given_up) = follow(f64::INFINITY, BACKLOG_MAX as u64 + 7, || After(BACKLOG_MAX as u64 + 8));
         assert_eq!((window.records, given_up), (BACKLOG_MAX as u64, 7));
     }
 }

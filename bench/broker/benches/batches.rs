@@ -1,7 +1,7 @@
 //! The cost of storing and serving batches as sent, compared with converting them to and from the native record
 //! format. See `docs/internals/decisions.md`.
 //!
-//! `cargo bench -p strandline-broker --features criterion`; `-- --test` runs each once.
+//! `cargo bench -p strandline-broker --features criterion --bench batches`; `-- --test` runs each once.
 
 use criterion::{BenchmarkId, Criterion, Throughput, criterion_group, criterion_main};
 use std::borrow::Cow;

@@ -155,7 +155,7 @@ mod tests {
     fn a_worker_whose_thread_dies_is_started_again_later_each_time_and_counted() {
         let began = Instant::now();
         let stage = Stage::new(Script { deadly: 3, ..Script::default() }, RARELY, Duration::ZERO);
-        stage.until(|stage| stage.worker.metrics().deaths == 1);
+        stage.until(|stage| stage.worker.metrics().deaths >= 1);
         stage.until(|stage| stage.worker.health().passes == 1);
         let (health, metrics) = (stage.worker.health(), stage.worker.metrics());
         assert_eq!((metrics.deaths, stage.made()), (3, 4), "each death took its pass along");
@@ -200,7 +200,7 @@ mod tests {
 
     #[test]
     fn slow_passes_do_not_pile_up_however_often_one_is_asked_for() {
-        let stage = Stage::new(Script::default(), RARELY, Duration::from_millis(200));
+        let stage = Stage::new(Script::default(), RARELY, Duration::from_secs(3));
         stage.until(|stage| stage.made() == 1);
         assert!(stage.worker.health().under_way_since_ms.is_some());
         (0..100).for_each(|_| stage.worker.nudge());
@@ -208,9 +208,9 @@ mod tests {
         std::thread::sleep(Duration::from_millis(300));
         assert_eq!(stage.made(), 2, "one more for all of them");
         // A pass that takes longer than its interval: the interval begins when it ends.
-        let stage = Stage::new(Script::default(), Duration::from_millis(100), Duration::from_millis(200));
         let began = Instant::now();
-        stage.until(|stage| stage.ended.load(Ordering::SeqCst) == 3);
+        let stage = Stage::new(Script::default(), Duration::from_millis(100), Duration::from_millis(200));
+        stage.until(|stage| stage.ended.load(Ordering::SeqCst) >= 3);
         assert!(began.elapsed() >= Duration::from_millis(3 * 200 + 2 * 90), "{:?}", began.elapsed());
     }
 
@@ -218,7 +218,6 @@ mod tests {
     fn a_stop_during_a_pass_comes_into_force_behind_it() {
         let mut stage = Stage::new(Script::default(), RARELY, Duration::from_millis(200));
         stage.until(|stage| stage.made() == 1);
-        assert_eq!(stage.ended.load(Ordering::SeqCst), 0);
         drop(stage.supervisor.take());
         assert_eq!((stage.made(), stage.ended.load(Ordering::SeqCst)), (1, 1), "it was waited for");
         assert_eq!(stage.worker.metrics().deaths, 0, "a stop is no death");

@@ -15,6 +15,7 @@ use std::ops::RangeInclusive;
 use std::path::Path;
 use std::sync::Arc;
 use std::thread::JoinHandle;
+use std::time::Duration;
 use strandline::{Config, Store};
 use strandline_broker::broker::{self, Broker, Manners};
 use strandline_broker::client::Client;
@@ -29,6 +30,12 @@ pub struct Running {
     stop: Option<tokio::sync::oneshot::Sender<()>>,
     thread: Option<JoinHandle<()>>,
 }
+
+/// How long a client waits for a response before its test fails.
+pub const TIMEOUT: Duration = Duration::from_secs(45);
+
+/// A wait or limit that outlasts [`TIMEOUT`], for checking that something happens without waiting for it.
+pub const NEVER: Duration = Duration::from_secs(600);
 
 const SEGMENT_BYTES: u64 = 4 << 20;
 
@@ -83,7 +90,9 @@ pub fn start_configured(
 
 impl Running {
     pub fn client(&self) -> Client {
-        Client::connect(self.address).expect("a connection")
+        let client = Client::connect(self.address).expect("a connection");
+        client.stream.set_read_timeout(Some(TIMEOUT)).expect("set");
+        client
     }
 }
 
@@ -158,4 +167,13 @@ pub fn fetch_request(topic: &str, from: i64, wait_ms: i32, min_bytes: i32) -> Fe
 pub fn fetch<S: Read + Write>(client: &mut Client<S>, topic: &str, from: i64) -> PartitionData {
     let answer = client.ask(11, &fetch_request(topic, from, 0, 0)).expect("an answer");
     answer.responses[0].partitions[0].clone()
+}
+
+/// Sends a frame of 256 bytes too slowly. Returns whether the peer closed the connection before the end.
+pub fn is_cut_off_when_dripping(stream: &mut impl Write) -> bool {
+    stream.write_all(&[0, 0, 1, 0]).expect("sent");
+    (0..250).any(|_| {
+        std::thread::sleep(Duration::from_millis(100));
+        stream.write_all(&[0]).is_err()
+    })
 }

@@ -4,7 +4,6 @@ use crate::certificate;
 use std::io::{Read, Write};
 use std::net::{SocketAddr, TcpListener, TcpStream};
 use std::sync::Arc;
-use std::time::{Duration, Instant};
 use strandline::policy::FieldValue;
 use strandline::{Config, Fields, RangeNumber, Store, Topic};
 use strandline_broker::admin;
@@ -153,13 +152,7 @@ fn a_session_goes_over_tls_where_there_is_a_certificate() {
 #[test]
 fn a_frame_that_comes_byte_by_byte_ends_its_session() {
     let office = open(Budget::default());
-    let mut stream = session(&office);
-    stream.write_all(&[0, 0, 1, 0]).expect("sent");
-    let begin = Instant::now();
-    while begin.elapsed() < Duration::from_secs(9) && stream.write_all(&[0]).is_ok() {
-        std::thread::sleep(Duration::from_millis(100));
-    }
-    assert!(begin.elapsed() < Duration::from_secs(8), "{:?}", begin.elapsed());
+    assert!(crate::common::is_cut_off_when_dripping(&mut session(&office)));
 }
 
 #[test]

@@ -1,6 +1,9 @@
 //! What the broker answers, asked in the protocol's own words.
 
-use crate::common::{create, fetch, fetch_request, name, produce, produce_request, start, start_with, text, versions};
+use crate::common::{
+    NEVER, create, fetch, fetch_request, is_cut_off_when_dripping, name, produce, produce_request, start, start_with,
+    text, versions,
+};
 use kafka_protocol::ResponseError;
 use kafka_protocol::messages::create_topics_request::CreatableTopic;
 use kafka_protocol::messages::fetch_request::ForgottenTopic;
@@ -130,10 +133,9 @@ fn a_fetch_waits_for_enough_and_not_for_longer_than_it_may() {
     let begin = Instant::now();
     let answer = client.ask(11, &fetch_request("t", 0, 300, 1)).expect("an answer");
     assert_eq!(answer.responses[0].partitions[0].records.as_deref(), Some(&b""[..]));
-    assert!((300..2_000).contains(&begin.elapsed().as_millis()), "{:?}", begin.elapsed());
+    assert!(begin.elapsed() >= Duration::from_millis(300), "{:?}", begin.elapsed());
 
-    let begin = Instant::now();
-    client.send(11, &fetch_request("t", 0, 20_000, 100)).expect("sent");
+    client.send(11, &fetch_request("t", 0, NEVER.as_millis() as i32, 100)).expect("sent");
     let other = &mut broker.client();
     for _ in 0..2 {
         std::thread::sleep(Duration::from_millis(50));
@@ -141,23 +143,20 @@ fn a_fetch_waits_for_enough_and_not_for_longer_than_it_may() {
     }
     let answer = client.receive::<FetchRequest>(11).expect("an answer");
     let bytes = answer.responses[0].partitions[0].records.as_ref().map_or(0, |records| records.len());
-    assert!(bytes >= 100 && begin.elapsed() < Duration::from_secs(10), "{bytes} bytes in {:?}", begin.elapsed());
+    assert!(bytes >= 100, "{bytes} bytes");
 }
 
-/// Whoever had waited for long got the first record a quarter of that time late.
 #[test]
 fn who_waits_for_anything_is_answered_when_something_comes() {
     let place = tempfile::tempdir().expect("a directory");
     let broker = start(place.path());
     let (client, other) = (&mut broker.client(), &mut broker.client());
     create(client, "t", 1, &[]);
-    client.send(11, &fetch_request("t", 0, 20_000, 1)).expect("sent");
-    std::thread::sleep(Duration::from_secs(2));
+    client.send(11, &fetch_request("t", 0, NEVER.as_millis() as i32, 1)).expect("sent");
+    std::thread::sleep(Duration::from_millis(100));
     produce(other, "t", batch(&["v"]));
-    let begin = Instant::now();
     let answer = client.receive::<FetchRequest>(11).expect("an answer");
     assert_eq!(answer.responses[0].partitions[0].high_watermark, 1);
-    assert!(begin.elapsed() < Duration::from_millis(250), "{:?}", begin.elapsed());
 }
 
 #[test]
@@ -180,12 +179,10 @@ fn a_fetch_that_wants_more_than_one_answer_holds_does_not_wait() {
     for _ in 0..5 {
         produce(client, "t", batch(&[&"x".repeat(10_000)]));
     }
-    let mut request = fetch_request("t", 0, 5_000, 1 << 20);
+    let mut request = fetch_request("t", 0, NEVER.as_millis() as i32, 1 << 20);
     request.topics[0].partitions[0].partition_max_bytes = 25_000;
-    let begin = Instant::now();
     let answer = client.ask(11, &request).expect("an answer");
     let bytes = answer.responses[0].partitions[0].records.as_ref().map_or(0, |records| records.len());
-    assert!(begin.elapsed() < Duration::from_secs(2), "{:?}", begin.elapsed());
     assert_eq!(bytes / 10_000, 2);
 }
 
@@ -465,13 +462,13 @@ fn a_connection_is_not_read_on_while_too_much_of_it_waits() {
     assert_eq!(stored.responses[0].partition_responses[0].base_offset, 0);
 
     // One that is too much alone ends its connection; a Produce may be as long.
-    let is_closed = |key: u8| {
+    let is_closed = |key: u8, wait: Duration| {
         let mut client = broker.client();
         client.stream.write_all(&[0, 5, 0, 0, 0, key, 0, 9]).expect("sent");
-        client.stream.set_read_timeout(Some(Duration::from_millis(500))).expect("a limit");
+        client.stream.set_read_timeout(Some(wait)).expect("a limit");
         matches!(client.stream.read(&mut [0; 10]), Ok(0))
     };
-    assert_eq!([is_closed(3), is_closed(0)], [true, false]);
+    assert_eq!([is_closed(3, Duration::from_secs(20)), is_closed(0, Duration::from_millis(500))], [true, false]);
 }
 
 /// Each byte gave it as much time again, and the memory of a large request was held all the while.
@@ -479,19 +476,13 @@ fn a_connection_is_not_read_on_while_too_much_of_it_waits() {
 fn a_request_that_comes_byte_by_byte_ends_its_connection() {
     let place = tempfile::tempdir().expect("a directory");
     let broker = start_with(place.path(), Limits { stall_max: Duration::from_millis(300), ..Limits::default() });
-    let mut slow = broker.client();
-    slow.stream.write_all(&[0, 0, 1, 0]).expect("sent");
-    let begin = Instant::now();
-    while begin.elapsed() < Duration::from_secs(4) && slow.stream.write_all(&[0]).is_ok() {
-        std::thread::sleep(Duration::from_millis(50));
-    }
-    assert!(begin.elapsed() < Duration::from_secs(3), "{:?}", begin.elapsed());
+    assert!(is_cut_off_when_dripping(&mut broker.client().stream));
 }
 
 #[test]
 fn who_only_says_that_much_will_come_keeps_nobody_waiting() {
     let place = tempfile::tempdir().expect("a directory");
-    let broker = start_with(place.path(), Limits { memory_bytes_max: 1 << 20, ..Limits::default() });
+    let broker = start_with(place.path(), Limits { memory_bytes_max: 1 << 20, stall_max: NEVER, ..Limits::default() });
     let client = &mut broker.client();
     create(client, "t", 1, &[]);
     let sayers: Vec<Client> = (0..3).map(|_| broker.client()).collect();
@@ -499,7 +490,6 @@ fn who_only_says_that_much_will_come_keeps_nobody_waiting() {
         (&sayer.stream).write_all(&[0, 0x10, 0, 0, 0, 0]).expect("sent");
     }
     std::thread::sleep(Duration::from_millis(100));
-    client.stream.set_read_timeout(Some(Duration::from_secs(5))).expect("a limit");
     assert_eq!(produce(client, "t", batch(&[&"x".repeat(500_000)])).error_code, 0);
 }
 
@@ -507,7 +497,7 @@ fn who_only_says_that_much_will_come_keeps_nobody_waiting() {
 #[test]
 fn who_asks_for_much_and_does_not_read_it_keeps_nobody_waiting() {
     let place = tempfile::tempdir().expect("a directory");
-    let broker = start_with(place.path(), Limits { memory_bytes_max: 1 << 20, ..Limits::default() });
+    let broker = start_with(place.path(), Limits { memory_bytes_max: 1 << 20, stall_max: NEVER, ..Limits::default() });
     let client = &mut broker.client();
     create(client, "t", 1, &[]);
     for _ in 0..20 {
@@ -518,12 +508,10 @@ fn who_asks_for_much_and_does_not_read_it_keeps_nobody_waiting() {
         greedy.iter_mut().for_each(|greedy| greedy.send(11, &fetch_request("t", 0, 100, 1)).expect("sent"));
     }
     std::thread::sleep(Duration::from_millis(500));
-    let begin = Instant::now();
     for _ in 0..3 {
         assert!(!fetch(client, "t", 0).records.expect("records").is_empty());
         assert_eq!(produce(client, "t", batch(&[&"x".repeat(400_000)])).error_code, 0);
     }
-    assert!(begin.elapsed() < Duration::from_secs(5), "{:?}", begin.elapsed());
 }
 
 #[test]

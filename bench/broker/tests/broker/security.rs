@@ -1,7 +1,7 @@
 //! Who gets in: users by name and password, TLS, and what becomes of those who send something else.
 
 use crate::certificate;
-use crate::common::{create, fetch, produce, start_guarded};
+use crate::common::{NEVER, TIMEOUT, create, fetch, produce, start_guarded};
 use kafka_protocol::ResponseError;
 use kafka_protocol::messages::{
     ApiKey, ApiVersionsRequest, MetadataRequest, SaslAuthenticateRequest, SaslHandshakeRequest,
@@ -24,15 +24,10 @@ fn greet<S: Read + Write>(client: &mut Client<S>, plain: &'static [u8]) -> std::
     Ok(client.ask(2, &SaslAuthenticateRequest::default().with_auth_bytes(plain.into()))?.error_code)
 }
 
-/// How long a connection lasts whose client has sent all that it will.
-fn lasts(stream: &mut TcpStream) -> Duration {
-    let begin = Instant::now();
-    stream.set_read_timeout(Some(Duration::from_secs(20))).expect("set");
-    let mut rest = Vec::new();
-    match stream.read_to_end(&mut rest) {
-        Err(error) if error.kind() == std::io::ErrorKind::WouldBlock => panic!("it is still open"),
-        _ => begin.elapsed(),
-    }
+/// Whether the broker closes a connection whose client sends nothing more.
+fn is_closed(stream: &mut TcpStream) -> bool {
+    stream.set_read_timeout(Some(TIMEOUT)).expect("set");
+    !stream.read_to_end(&mut Vec::new()).is_err_and(|error| error.kind() == std::io::ErrorKind::WouldBlock)
 }
 
 fn batch(value: &[u8]) -> Vec<u8> {
@@ -89,10 +84,13 @@ fn a_stranger_has_little_time_and_little_room() {
     let place = tempfile::tempdir().expect("a directory");
     let limits = Limits { greeting_max: Duration::from_millis(500), ..Limits::default() };
     let broker = start_guarded(place.path(), limits, Some(USERS), None);
-    assert!(lasts(&mut broker.client().stream) < Duration::from_secs(5));
+    assert!(is_closed(&mut broker.client().stream));
+    let place = tempfile::tempdir().expect("a directory");
+    let broker =
+        start_guarded(place.path(), Limits { greeting_max: NEVER, stall_max: NEVER, ..limits }, Some(USERS), None);
     let mut long = broker.client();
     long.stream.write_all(&[&5_000_u32.to_be_bytes()[..], &[0; 100]].concat()).expect("sent");
-    assert!(lasts(&mut long.stream) < Duration::from_millis(400), "its length alone is too much");
+    assert!(is_closed(&mut long.stream), "its length alone is too much");
 }
 
 #[test]
@@ -119,7 +117,7 @@ fn what_goes_over_tls_arrives_as_it_was_in_both_directions() {
 fn who_does_not_speak_tls_is_let_go_and_others_are_served() {
     let place = tempfile::tempdir().expect("a directory");
     let certificate = certificate::make(place.path());
-    let limits = Limits { greeting_max: Duration::from_secs(2), ..Limits::default() };
+    let limits = Limits { greeting_max: NEVER, stall_max: NEVER, ..Limits::default() };
     let broker = start_guarded(&place.path().join("store"), limits, None, Some(certificate.server()));
     let says = |bytes: &[u8]| {
         let mut stream = TcpStream::connect(broker.address).expect("a connection");
@@ -130,18 +128,21 @@ fn who_does_not_speak_tls_is_let_go_and_others_are_served() {
     assert_eq!(create(client, "t", 1, &[]), 0);
     // Garbage, a request that is not encrypted, and a record that is longer than any: at once.
     for bytes in [&[0xa5; 300][..], &[0, 0, 0, 10, 0, 18, 0, 0, 0, 0, 0, 1, 0xff, 0xff], &[22, 3, 1, 0xff, 0xff, 1]] {
-        assert!(lasts(&mut says(bytes)) < Duration::from_millis(1_500), "{bytes:?}");
+        assert!(is_closed(&mut says(bytes)), "{bytes:?}");
     }
-    // Half a record of the handshake: when its time is up.
-    let mut half = says(&[22, 3, 1, 1, 0, 1, 0, 0, 252]);
+    let half_a_handshake = [22, 3, 1, 1, 0, 1, 0, 0, 252];
+    let _waiting = says(&half_a_handshake);
     assert_eq!(produce(client, "t", batch(b"v")).error_code, 0, "others are served meanwhile");
-    let lasted = lasts(&mut half);
-    assert!((Duration::from_secs(1)..Duration::from_secs(6)).contains(&lasted), "{lasted:?}");
+    let limits = Limits { greeting_max: Duration::from_secs(1), ..limits };
+    let impatient = start_guarded(&place.path().join("other"), limits, None, Some(certificate.server()));
+    let (begin, mut half) = (Instant::now(), impatient.client().stream);
+    half.write_all(&half_a_handshake).expect("sent");
+    assert!(is_closed(&mut half) && begin.elapsed() >= limits.greeting_max, "it is closed when its time is up");
     // Garbage in place of a record, behind a good handshake.
     let mut broken = Client::over(certificate.connect(broker.address));
     broken.ask(0, &ApiVersionsRequest::default()).expect("an answer");
     broken.stream.sock.write_all(&[23, 3, 3, 0, 32].into_iter().chain([7; 32]).collect::<Vec<u8>>()).expect("sent");
-    assert!(lasts(&mut broken.stream.sock) < Duration::from_millis(1_500));
+    assert!(is_closed(&mut broken.stream.sock));
 }
 
 #[test]

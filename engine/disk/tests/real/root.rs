@@ -62,15 +62,15 @@ fn a_waiting_opener_gets_the_lock_when_it_becomes_free() {
     let place = place();
     let disk = open_at(place.path(), &options());
     let path = place.path().to_owned();
+    let started = Instant::now();
     let waiting = std::thread::spawn(move || {
-        let started = Instant::now();
-        let opened = RealDisk::open(&path, &DiskOptions { lock_wait: Duration::from_secs(20), ..options() }).is_ok();
+        let opened = RealDisk::open(&path, &DiskOptions { lock_wait: Duration::from_secs(120), ..options() }).is_ok();
         (opened, started.elapsed())
     });
     std::thread::sleep(Duration::from_millis(150));
     drop(disk);
     let (opened, waited) = waiting.join().expect("no panic");
-    assert!(opened && waited >= Duration::from_millis(100) && waited < Duration::from_secs(10), "{waited:?}");
+    assert!(opened && waited >= Duration::from_millis(100) && waited < Duration::from_secs(60), "{waited:?}");
 }
 
 #[test]

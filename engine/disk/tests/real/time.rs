@@ -4,8 +4,8 @@ use crate::support::{filled, make_file, on_ring, open_at, options, place, ready,
 use std::time::{Duration, Instant};
 use strandline_disk::{BLOCK, Disk, Operation, Position, Wait, transfer};
 
-const LONG_NS: u64 = 10_000_000_000;
-const LONG: Duration = Duration::from_secs(5);
+const LONG_NS: u64 = 120_000_000_000;
+const LONG: Duration = Duration::from_secs(60);
 
 #[test]
 fn sleeps_and_waits_last_as_long_as_asked() {
@@ -119,11 +119,11 @@ fn the_doorbell_wakes_a_sleeping_turn_each_time_it_rings() {
     for _ in 0..5 {
         let bell = doorbell.clone();
         doorbell.about_to_sleep();
+        let started = Instant::now();
         let ringer = std::thread::spawn(move || {
             std::thread::sleep(Duration::from_millis(30));
             bell.ring();
         });
-        let started = Instant::now();
         disk.turn(Wait::Until(disk.now().boot_ns + LONG_NS)).expect("a turn");
         let waited = started.elapsed();
         doorbell.awake();

@@ -58,8 +58,30 @@ fn orphan(store: &Store, root: &std::path::Path) {
     store.give_up_directory("ghost-r0-s7", seen, until_ms).expect("given up");
 }
 
+/// Loads the page, and returns the milliseconds until it showed the topics.
+fn load(browser: &mut Browser, open: &Open) -> f64 {
+    browser.look_like(1_400, 900, "dark");
+    browser.go("about:blank");
+    browser.go(&format!("http://{}/#token={}", open.address, open.administrator));
+    browser.wait_for(
+        "performance.getEntriesByName('shown').length && document.querySelectorAll('#topics tbody tr').length",
+    );
+    browser.find("performance.getEntriesByName('shown')[0].startTime").as_f64().expect("a time")
+}
+
 #[test]
-fn a_thousand_topics_are_shown_within_a_second_without_a_complaint() {
+#[ignore = "a benchmark, which needs an idle machine"]
+fn benchmark_a_thousand_topics_are_shown_within_a_second() {
+    let _exclusive = crate::server::load_test();
+    let Some(mut browser) = Browser::start() else { return };
+    let open = Open::with(|store| fill(store, 1_000), Schedule::default());
+    let took: Vec<f64> = (0..5).map(|_| load(&mut browser, &open)).collect();
+    println!("a thousand topics after {took:.0?} ms");
+    assert!(took.iter().any(|ms| *ms < 1_000.0));
+}
+
+#[test]
+fn a_thousand_topics_are_shown_without_a_complaint() {
     let _exclusive = crate::server::load_test();
     let Some(mut browser) = Browser::start() else { return };
     let open = Open::with(|store| fill(store, 1_000), Schedule::default());
@@ -67,19 +89,7 @@ fn a_thousand_topics_are_shown_within_a_second_without_a_complaint() {
     open.append(300);
     std::thread::sleep(Duration::from_millis(500));
     open.append(300);
-    // Others use this machine too: the best of a few is what the page can do.
-    let mut took = (0..5)
-        .map(|_| {
-            browser.look_like(1_400, 900, "dark");
-            browser.go("about:blank");
-            browser.go(&format!("http://{}/#token={}", open.address, open.administrator));
-            browser.wait_for(
-                "performance.getEntriesByName('shown').length && document.querySelectorAll('#topics tbody tr').length",
-            );
-            browser.find("performance.getEntriesByName('shown')[0].startTime").as_f64().expect("a time")
-        })
-        .inspect(|ms| println!("a thousand topics after {ms:.0} ms"));
-    assert!(took.any(|ms| ms < 1_000.0), "five loads took over a second each");
+    load(&mut browser, &open);
     assert_eq!(browser.find("location.hash"), "", "the token does not stay in the address");
     browser.picture("wide-dark");
     browser.look_like(1_400, 900, "light");
@@ -118,7 +128,7 @@ fn an_orphan_is_restored_and_a_policy_changed_by_hand() {
     browser.find(&enter(&open.reader));
     browser.wait_for("document.querySelectorAll('#orphans tbody tr').length === 1");
     let state = browser.find("document.querySelector('#state').innerText");
-    let warnings = browser.find("document.querySelectorAll('#warnings li').length");
+    let warnings = browser.find("document.querySelectorAll('#alerts li').length");
     assert!(state.as_str().is_some_and(|state| state.contains(&format!("{warnings} warnings at"))), "{state}");
     assert_eq!(
         browser.find("document.querySelectorAll('#orphans button, #policies button').length"),

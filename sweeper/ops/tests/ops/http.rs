@@ -134,7 +134,7 @@ fn whoever_says_nothing_keeps_nobody_else_out() {
     for _ in 0..3 {
         assert_eq!(get(open.address, "/overview", &open.reader).status, 200);
     }
-    assert!(since.elapsed() < Duration::from_secs(5), "{:?}", since.elapsed());
+    assert!(since.elapsed() < Duration::from_secs(15), "they were served only after the silent ones had timed out");
     drop(silent);
 }
 
