@@ -56,6 +56,12 @@ pub struct AuditRecord {
     /// The first offset kept by a trim.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub before: Option<u64>,
+    /// The consumer group.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub group: Option<String>,
+    /// Where its offsets were reset to.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub to: Option<String>,
     /// The uid of the quarantined orphan.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub uid: Option<String>,
@@ -80,7 +86,7 @@ pub struct AuditRecord {
     /// The number of segments deleted.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub segments: Option<u64>,
-    /// How many logs were compacted.
+    /// How many logs were compacted, created or deleted.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub logs: Option<u64>,
     /// The logical bytes removed.
@@ -135,6 +141,7 @@ impl AuditRecord {
             actor: cut(&self.actor),
             policy: self.policy.as_ref().map(cut),
             topic: self.topic.as_ref().map(cut),
+            group: self.group.as_ref().map(cut),
             segment: self.segment.as_ref().map(cut),
             reason: self.reason.as_ref().map(cut),
             fields: None,

@@ -35,6 +35,15 @@ fn escape(text: &mut String, bytes: &[u8]) {
 /// # Errors
 /// A message describing the invalid escape or name.
 pub fn read(text: &str) -> Result<Topic, String> {
+    let bytes = read_bytes(text).map_err(|why| format!("topic {why}"))?;
+    Topic::new(bytes).map_err(|error| format!("topic {text:?}: {error}"))
+}
+
+/// Reverses [`show_bytes`].
+///
+/// # Errors
+/// A message describing the invalid escape.
+pub fn read_bytes(text: &str) -> Result<Vec<u8>, String> {
     let (mut bytes, mut rest) = (Vec::new(), text);
     while let Some((plain, behind)) = rest.split_once('\\') {
         bytes.extend_from_slice(plain.as_bytes());
@@ -50,13 +59,13 @@ pub fn read(text: &str) -> Result<Topic, String> {
             }
             _ => {
                 return Err(format!(
-                    "topic {text:?}: a backslash must be followed by a backslash, or by x and two hex digits"
+                    "{text:?}: a backslash must be followed by a backslash, or by x and two hex digits"
                 ));
             }
         };
     }
     bytes.extend_from_slice(rest.as_bytes());
-    Topic::new(bytes).map_err(|error| format!("topic {text:?}: {error}"))
+    Ok(bytes)
 }
 
 #[cfg(test)]

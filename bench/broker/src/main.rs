@@ -293,8 +293,9 @@ async fn serve(
         addresses += &format!("http://{}/{fragment}{secret}\n", http.local_addr()?);
     }
     let lagging = broker.clone();
+    let application = Arc::new(admin::BrokerAdmin::new(broker.clone(), tokio::runtime::Handle::current()));
     let server = AdminServer::start(
-        desk.clone().with_consumers(move || lagging.consumer_lags()),
+        desk.clone().with_consumers(move || lagging.consumer_lags()).with_application(application),
         doors.http.zip(Some(access.clone())),
     )?;
     let (tokens, current) = watch::channel(Arc::new(access));

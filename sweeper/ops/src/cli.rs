@@ -61,7 +61,9 @@ pub enum Command {
     #[command(after_help = "Example:\n  strandline repair --plan\n  strandline repair --apply clicks")]
     Repair(Repair),
     /// Print batches and records.
-    #[command(after_help = "Example:\n  strandline dump clicks --from 1200 --limit 10 --values json")]
+    #[command(
+        after_help = "Example:\n  strandline dump clicks --from 1200 --limit 10 --values json\n  strandline dump clicks --follow --from-end"
+    )]
     Dump(Dump),
     /// Explain why segments are retained and when they expire.
     #[command(after_help = "Example:\n  strandline explain clicks\n  strandline explain clicks-r0-s4")]

@@ -1,20 +1,29 @@
 //! The admin service, which validates and executes requests from every interface.
 
+mod application;
 mod brake;
 mod consumers;
+mod groups;
 mod inventory;
 mod log;
+mod operation;
 mod orphans;
 mod passes;
 mod policies;
+mod records;
 mod settings;
+mod topics;
 mod warnings;
 
+pub use application::Application;
 pub(crate) use brake::Braked;
 pub use consumers::ConsumerLag;
+pub(crate) use groups::{Group, OffsetsReset, Reset, no_such_group};
 pub(crate) use inventory::state;
 pub(crate) use log::segment;
+pub(crate) use operation::{OPERATION_ROUTE, Operation};
 pub(crate) use policies::{of_topic, told};
+pub(crate) use records::{ReadRecords, RecordsRead};
 
 use crate::ask::Ask;
 use crate::error::{Exit, OpsError};
@@ -37,13 +46,28 @@ pub struct Desk {
     looking: Arc<Mutex<()>>,
     settings: Arc<Mutex<Option<crate::settings::Settings>>>,
     consumers: Option<consumers::LagSource>,
+    application: Option<Arc<dyn Application>>,
+    /// Makes checking for a topic and creating or deleting it one step.
+    changing_topics: Arc<Mutex<()>>,
+    /// The configured `logs_max`, if the store was opened with a higher one.
+    pub(crate) logs_max: Option<usize>,
 }
 
 impl Desk {
     /// Creates the service. `schedule` applies when there is no sweeper.
     #[must_use]
     pub fn new(store: Arc<Store>, sweeper: Option<Arc<Sweeper>>, schedule: Schedule) -> Desk {
-        Desk { store, sweeper, schedule, looking: Arc::default(), settings: Arc::default(), consumers: None }
+        Desk {
+            store,
+            sweeper,
+            schedule,
+            looking: Arc::default(),
+            settings: Arc::default(),
+            consumers: None,
+            application: None,
+            changing_topics: Arc::default(),
+            logs_max: None,
+        }
     }
 
     /// The schedule whose limits apply to manual passes: the sweeper's current one, if there is a sweeper.

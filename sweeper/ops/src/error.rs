@@ -72,14 +72,13 @@ pub(crate) fn exit_of(code: &str) -> Exit {
     }
 }
 
-/// These errors occur before any change, so the outcome is always known.
 impl AuditedRefusal for OpsError {
     fn code(&self) -> &str {
         &self.code
     }
 
     fn is_unknown(&self) -> bool {
-        false
+        matches!(self.code.as_str(), "manifest" | "shard_gone")
     }
 }
 

@@ -18,6 +18,7 @@ mod manual;
 mod metadata;
 pub mod print;
 mod reach;
+mod render;
 mod restoring;
 mod seen;
 pub mod serve;

@@ -4,7 +4,7 @@ use crate::admin::SOCKET;
 use crate::ask::Ask;
 use crate::cli::Cli;
 use crate::client::Client;
-use crate::desk::Desk;
+use crate::desk::{Desk, OPERATION_ROUTE, Operation};
 use crate::error::{Exit, OpsError};
 use crate::settings::Settings;
 use serde::de::DeserializeOwned;
@@ -60,7 +60,7 @@ impl Reach {
     /// # Errors
     /// As [`Reach::open`].
     pub fn open_files(root: &Path, settings: &Settings) -> Result<Reach, OpsError> {
-        let mut settings = settings.clone();
+        let (logs_max, mut settings) = (settings.config.logs_max, settings.clone());
         settings.config = Config {
             root: root.to_owned(),
             lock_wait: settings.config.lock_wait.min(LOCK_WAIT),
@@ -76,7 +76,9 @@ impl Reach {
         );
         let store = Store::open_with(with_kafka_layout(&settings)).map_err(|error| open_error(root, error, &advice))?;
         store.policies().note_enforced(); // By the application, when it runs.
-        Ok(Reach::Own(Box::new(Desk::new(Arc::new(store), None, settings.schedule()).with_settings(settings))))
+        let mut desk = Desk::new(Arc::new(store), None, settings.schedule()).with_settings(settings);
+        desk.logs_max = Some(logs_max);
+        Ok(Reach::Own(Box::new(desk)))
     }
 
     /// Asks, in the name of whoever runs the command.
@@ -89,10 +91,20 @@ impl Reach {
             Reach::Live(client) => client.ask(&ask, &actor)?,
             Reach::Own(desk) => desk.answer(ask, &actor)?,
         };
-        serde_json::from_value(answer).map_err(|error| {
-            let message = format!("the server runs a different release ({error}): use the matching CLI");
-            OpsError::new(Exit::Failed, "another_release", message)
-        })
+        serde_json::from_value(answer).map_err(another_release)
+    }
+
+    /// Like [`Reach::ask`], for newer requests.
+    pub(crate) fn perform<T: DeserializeOwned>(&self, operation: Operation) -> Result<T, OpsError> {
+        match self {
+            Reach::Live(client) => match client.call(&format!("POST {OPERATION_ROUTE}"), &operation) {
+                Err(error) if error.code == "no_such_route" => Err(another_release("it lacks this operation")),
+                response => response,
+            },
+            Reach::Own(desk) => {
+                serde_json::from_value(desk.perform(operation, &actor("cli"))?).map_err(another_release)
+            }
+        }
     }
 
     /// Has the audit log of a store that is open here begin with the snapshot of which it was made.
@@ -140,6 +152,11 @@ impl Reach {
         let Some(store) = Arc::into_inner(desk.store) else { return Ok(()) };
         store.close().map_err(|error| OpsError::new(Exit::Failed, "unclean", error.to_string()))
     }
+}
+
+fn another_release(why: impl std::fmt::Display) -> OpsError {
+    let message = format!("the server runs a different release ({why}): use the matching CLI");
+    OpsError::new(Exit::Failed, "another_release", message)
 }
 
 /// The settings for a stopped store, completed from those that its application last ran with.

@@ -2,8 +2,10 @@
 //! the CLI and the HTTP API.
 
 mod answer;
+mod application;
 mod session;
 pub mod wire;
 
 pub use answer::asked;
+pub use application::BrokerAdmin;
 pub use session::{serve, serve_reloading};

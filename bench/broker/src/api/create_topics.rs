@@ -19,7 +19,7 @@ use strandline::{Fields, Topic};
 /// Why a topic is not made, with a sentence for whoever wants it.
 pub(super) type Refused = (ResponseError, String);
 
-pub(super) async fn answer(broker: &Arc<Broker>, request: CreateTopicsRequest, actor: &str) -> CreateTopicsResponse {
+pub(crate) async fn answer(broker: &Arc<Broker>, request: CreateTopicsRequest, actor: &str) -> CreateTopicsResponse {
     let (wanted, only_checks, actor) = (request.topics, request.validate_only, actor.to_owned());
     let made = broker.aside_alone(move |broker| {
         let repeated = alter_configs::duplicates(wanted.iter().map(|topic| topic.name.clone()));

@@ -13,7 +13,7 @@ use kafka_protocol::messages::{DeleteTopicsRequest, DeleteTopicsResponse};
 use kafka_protocol::protocol::StrBytes;
 use std::sync::Arc;
 
-pub(super) async fn answer(broker: &Arc<Broker>, request: DeleteTopicsRequest, actor: &str) -> DeleteTopicsResponse {
+pub(crate) async fn answer(broker: &Arc<Broker>, request: DeleteTopicsRequest, actor: &str) -> DeleteTopicsResponse {
     let by_name = request.topic_names.into_iter().map(|name| DeleteTopicState::default().with_name(Some(name)));
     let topics: Vec<_> = by_name.chain(request.topics).collect();
     let mut counts = std::collections::HashMap::new();

@@ -2,10 +2,10 @@
 
 mod alter_configs;
 mod create_partitions;
-mod create_topics;
+pub(crate) mod create_topics;
 mod delete_groups;
 mod delete_records;
-mod delete_topics;
+pub(crate) mod delete_topics;
 mod describe_cluster;
 mod describe_configs;
 mod describe_groups;

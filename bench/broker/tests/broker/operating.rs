@@ -1,8 +1,9 @@
 //! The broker process: short topic times, HTTP, reloads and restarts.
 
 use crate::common::*;
+use kafka_protocol::messages::join_group_request::JoinGroupRequestProtocol;
 use kafka_protocol::messages::offset_commit_request::{OffsetCommitRequestPartition, OffsetCommitRequestTopic};
-use kafka_protocol::messages::{FindCoordinatorRequest, OffsetCommitRequest};
+use kafka_protocol::messages::{FindCoordinatorRequest, JoinGroupRequest, OffsetCommitRequest};
 use rustix::process::{Pid, Signal, kill_process};
 use std::io::{BufRead, BufReader, Read, Write};
 use std::os::unix::fs::{MetadataExt, PermissionsExt};
@@ -153,19 +154,69 @@ fn internal_topics_keep_their_policy_and_records() {
     assert!(store.policies().bind(&topic, "short", "test").is_err(), "the library refuses too");
 }
 
+fn commit(client: &mut Client, group: &str, topic: &str, offset: i64) {
+    client.ask(2, &FindCoordinatorRequest::default().with_key(text(group))).expect("a response");
+    let partition = OffsetCommitRequestPartition::default().with_committed_offset(offset);
+    let topic = OffsetCommitRequestTopic::default().with_name(name(topic)).with_partitions(vec![partition]);
+    let request = OffsetCommitRequest::default().with_group_id(text(group).into()).with_topics(vec![topic]);
+    assert_eq!(client.ask(7, &request).expect("a response").topics[0].partitions[0].error_code, 0);
+}
+
+#[test]
+fn the_cli_manages_the_topics_and_groups_of_a_running_broker() {
+    let place = tempfile::tempdir().expect("a directory");
+    let run = |words: &str| cli(place.path(), &words.split(' ').collect::<Vec<_>>()).map_err(|error| error.code);
+    let refused = |code: &str| Err(code.to_owned());
+    let broker = Process::start(place.path(), "127.0.0.1:0");
+    let client = &mut broker.client();
+    assert_eq!(run("topic create a/b"), refused("bad_topic"));
+    assert_eq!(run("topic create t --partitions 2"), Ok(Exit::Well));
+    assert_eq!(produce(client, "t", a1_b1_a2_b_null()).error_code, 0);
+    commit(client, "g", "t", 1);
+    assert_eq!(
+        [run("group list"), run("group list g"), run("group list h")],
+        [Ok(Exit::Well), Ok(Exit::Well), refused("no_such_group")]
+    );
+    let has_lag = |partitions: u32, lag: u32| {
+        broker.get("/groups").contains(&format!(r#"{{"group":"g","members":0,"partitions":{partitions},"lag":{lag}}}"#))
+    };
+    assert_eq!(run("group reset g --topic t --to latest --dry-run"), Ok(Exit::Well));
+    assert_eq!(run("group reset g --topic t --to 3 --yes"), refused("out_of_range"), "partition 1 is empty");
+    assert_eq!(run("group reset g --topic t --to soon --yes"), refused("bad_position"));
+    assert_eq!(run("group reset h --topic t --to latest --yes"), refused("no_such_group"));
+    assert!(has_lag(1, 3), "nothing has changed");
+    for (to, lag) in
+        [("LATEST", 0), ("earliest", 4), ("3 --partition 0", 1), ("1970-01-01", 4), ("2026-01-31T12:00:00Z", 0)]
+    {
+        assert_eq!(run(&format!("group reset g --topic t --yes --to {to}")), Ok(Exit::Well));
+        assert!(has_lag(2, lag), "{to}: {}", broker.get("/groups"));
+    }
+    let audit = std::fs::read_to_string(place.path().join("strandline-data/audit/0.jsonl")).expect("an audit log");
+    assert!(audit.contains(r#""topic":"t","range":0,"group":"g","to":"3","outcome":"done""#), "{}", audit.trim());
+
+    let join = JoinGroupRequest::default()
+        .with_group_id(text("g").into())
+        .with_session_timeout_ms(600_000)
+        .with_protocol_type(text("consumer"))
+        .with_protocols(vec![JoinGroupRequestProtocol::default().with_name(text("range"))]);
+    assert_eq!(client.ask(0, &join).expect("a response").error_code, 0);
+    assert_eq!(run("group reset g --topic t --to earliest --yes"), refused("group_active"));
+
+    assert_eq!(run("topic delete __consumer_offsets --yes"), refused("internal_topic"));
+    assert_eq!([run("topic delete t --yes"), run("topic create t")], [Ok(Exit::Well), Ok(Exit::Well)]);
+    assert!(broker.get("/consumers").ends_with("[]"), "the old offsets are gone");
+    assert_eq!(produce(client, "t", a1_b1_a2_b_null()).base_offset, 0);
+    drop(broker);
+    assert_eq!([run("topic delete t --yes"), run("group list")], [refused("not_running"), refused("not_running")]);
+}
+
 #[test]
 fn http_shows_consumer_lag_and_what_sighup_reloaded() {
     let place = tempfile::tempdir().expect("a directory");
     let broker = Process::start(place.path(), "127.0.0.1:0");
     let client = &mut broker.client();
     assert_eq!((create(client, "t", 1, &[]), produce(client, "t", a1_b1_a2_b_null()).error_code), (0, 0));
-    client.ask(2, &FindCoordinatorRequest::default().with_key(text("g"))).expect("a response");
-    let topic = OffsetCommitRequestTopic::default()
-        .with_name(name("t"))
-        .with_partitions(vec![OffsetCommitRequestPartition::default().with_committed_offset(1)]);
-    client
-        .ask(7, &OffsetCommitRequest::default().with_group_id(text("g").into()).with_topics(vec![topic]))
-        .expect("a response");
+    commit(client, "g", "t", 1);
     assert!(broker.get("/metrics").contains(r#"strandline_consumer_lag{group="g",topic="t",partition="0"} 3"#));
     assert!(broker.get("/overview").contains(r#""committed":1,"lag":3"#));
 

@@ -9,6 +9,8 @@ pub mod doctor;
 pub mod du;
 pub mod dump;
 pub mod explain;
+mod follow;
+mod group;
 mod look;
 pub mod ls;
 pub mod man;
@@ -21,6 +23,7 @@ pub mod repair;
 pub mod restamp;
 pub mod restore;
 pub mod snapshot;
+mod topic;
 pub mod trim;
 pub mod upgrade;
 pub mod verify;
@@ -30,15 +33,31 @@ use crate::cli::{Cli, Command};
 use crate::error::{Exit, OpsError};
 use crate::print::print;
 use crate::reach::Reach;
-use clap::{Args, CommandFactory, FromArgMatches};
+use clap::{Args, CommandFactory, FromArgMatches, Subcommand};
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 use std::fmt::Display;
 
+/// The subcommands that [`Command`] cannot hold.
+#[derive(Subcommand)]
+enum Added {
+    /// Create or delete a topic.
+    #[command(subcommand, after_help = "Example:\n  strandline topic create clicks --partitions 12")]
+    Topic(topic::TopicCommand),
+    /// Seal a log's active segment, so that retention and compaction apply to it.
+    #[command(after_help = "Example:\n  strandline seal clicks --range 3")]
+    Seal(topic::Seal),
+    /// List the consumer groups of a running broker, or reset their offsets.
+    #[command(subcommand, after_help = "Example:\n  strandline group list")]
+    Group(group::GroupCommand),
+}
+
 /// The whole command line: [`Cli`], whose enums cannot grow, and the subcommands added since.
 #[must_use]
 pub fn syntax() -> clap::Command {
+    let added = Added::augment_subcommands(clap::Command::new("added"));
     Cli::command()
+        .subcommands(added.get_subcommands().cloned())
         .subcommand(audit::Audit::augment_args(clap::Command::new("audit")))
         .subcommand(reattach::Reattach::augment_args(clap::Command::new("reattach")))
         .mut_subcommand("orphans", |orphans| {
@@ -58,6 +77,16 @@ pub fn run_matches(matches: &clap::ArgMatches) -> Result<Exit, OpsError> {
         Some(("reattach", args, _)) => reattach::Reattach::from_arg_matches(args).map_err(usage)?.run(root?, as_json),
         Some(("orphans", _, Some(("confirm", args)))) => {
             confirm::Confirm::from_arg_matches(args).map_err(usage)?.run(root?, as_json)
+        }
+        Some((name, ..)) if Added::has_subcommand(name) => {
+            // These read only the global options of `Cli`, so any `command` will do.
+            let (root, config) = (Some(root?.to_owned()), matches.get_one("config").cloned());
+            let cli = Cli { root, config, json: as_json, command: Command::Doctor(doctor::Doctor {}) };
+            match Added::from_arg_matches(matches).map_err(usage)? {
+                Added::Topic(topic) => topic.run(&cli),
+                Added::Seal(seal) => seal.run(&cli),
+                Added::Group(group) => group.run(&cli),
+            }
         }
         _ => run(&Cli::from_arg_matches(matches).map_err(usage)?),
     }

@@ -1,16 +1,16 @@
 //! Consumer lag, which the application reports.
 
 use super::Desk;
-use serde::Serialize;
+use serde::{Deserialize, Serialize};
 use std::sync::{Arc, Mutex, PoisonError};
 
 /// How far a consumer group is behind in one partition.
-#[derive(Clone, Debug, Serialize)]
+#[derive(Clone, Debug, Serialize, Deserialize)]
 pub struct ConsumerLag {
     pub(crate) group: String,
     pub(crate) topic: String,
     pub(crate) partition: u32,
-    committed: u64,
+    pub(crate) committed: u64,
     pub(crate) lag: u64,
 }
 

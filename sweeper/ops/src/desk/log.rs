@@ -9,7 +9,7 @@ use strandline::layout::candidate_ids;
 use strandline::{Audited, Deed, Gate, LogId, Offset};
 
 /// The policy that `strandline-openraft` binds its topic to.
-const RAFT_POLICY: &str = "openraft";
+pub(super) const RAFT_POLICY: &str = "openraft";
 
 impl Desk {
     /// The log that these name.

@@ -7,7 +7,7 @@ use super::routes;
 use super::scrape::Scrape;
 use crate::ask::{Ask, Role};
 use crate::dashboard::{Overview, PassTold, page, passes};
-use crate::desk::Desk;
+use crate::desk::{Desk, Operation, Reset};
 use axum::Router;
 use axum::body::Bytes;
 use axum::http::StatusCode;
@@ -102,6 +102,18 @@ impl Office {
     ) -> Result<Response, Refused> {
         let behind = self.0.clone();
         Ok(json(StatusCode::OK, &self.at_work(move || work(&behind.desk)).await??))
+    }
+
+    /// Executes an operation if the caller's role allows it.
+    pub(super) async fn perform(&self, caller: Caller, operation: Operation) -> Result<Response, Refused> {
+        let only_reads = matches!(operation, Operation::ResetOffsets(Reset { dry_run: true, .. }));
+        caller.check(if only_reads { Role::Reader } else { Role::Administrator })?;
+        let changes = !only_reads && !matches!(operation, Operation::ReadRecords(_));
+        let response = self.call(move |desk| desk.perform(operation, &caller.actor)).await;
+        if changes {
+            self.0.overview.forget();
+        }
+        response
     }
 
     /// What the page shows, as JSON.

@@ -37,6 +37,8 @@ impl From<OpsError> for Refused {
                 | "not_finalized"
                 | "host_keeps_bindings"
                 | "taken"
+                | "topic_exists"
+                | "group_active"
                 | "clock_held"
                 | "seal_time_not_ahead"
                 | "damaged",

@@ -5,6 +5,7 @@ use super::office::Office;
 use super::parts::{Before, By, DryRun, Empty, Force, Named, Params, Range, json_body, query};
 use super::refusal::{Refused, json, typed};
 use crate::ask::{Ask, Role};
+use crate::desk::{OPERATION_ROUTE, Operation};
 use axum::Router;
 use axum::extract::{Extension, FromRequestParts, Request, State};
 use axum::http::request::Parts;
@@ -47,6 +48,10 @@ impl Session {
         self.0.ask(&self.1, ask).await
     }
 
+    async fn perform(self, operation: Operation) -> Answer {
+        self.0.perform(self.1, operation).await
+    }
+
     /// Reads the body of a request that only an administrator may send.
     async fn body<T: serde::de::DeserializeOwned>(&self, request: Request, expected: &str) -> Result<T, Refused> {
         self.1.check(Role::Administrator)?;
@@ -67,6 +72,8 @@ pub(super) fn all() -> Router<Office> {
         .route("/capabilities", read(Ask::Capabilities {}))
         .route("/warnings", read(Ask::Warnings {}))
         .route("/topics", read(Ask::Topics {}))
+        .route("/topics/{topic}", put(create_topic).delete(delete_topic))
+        .route("/topics/{topic}/seal", post(seal))
         .route("/topics/{topic}/segments", get(segments))
         .route("/topics/{topic}/explain", get(explain))
         .route("/topics/{topic}/trim", post(trim))
@@ -85,6 +92,8 @@ pub(super) fn all() -> Router<Office> {
             get(async |session: Session| session.0.call(|desk| Ok(desk.running_settings().shown())).await),
         )
         .route("/consumers", get(async |session: Session| session.0.call(|desk| Ok(desk.consumers())).await))
+        .route("/groups", get(async |session: Session| session.0.call(|desk| Ok(desk.groups(&desk.consumers()))).await))
+        .route("/groups/reset", post(reset_offsets))
         .route("/orphans", read(Ask::Orphans {}))
         .route(
             "/orphans/confirm",
@@ -100,9 +109,38 @@ pub(super) fn all() -> Router<Office> {
         .method_not_allowed_fallback(another_method)
 }
 
-/// The CLI's route, served only on the admin socket.
+/// The CLI's routes, served only on the admin socket.
 pub(super) fn of_the_socket() -> Router<Office> {
-    Router::new().route(crate::admin::ASK_ROUTE, post(any_request))
+    Router::new().route(crate::admin::ASK_ROUTE, post(any_request)).route(OPERATION_ROUTE, post(any_operation))
+}
+
+async fn any_operation(session: Session, request: Request) -> Answer {
+    let operation = session.body(request, "an operation of the CLI").await?;
+    session.perform(operation).await
+}
+
+#[derive(Deserialize)]
+#[serde(deny_unknown_fields)]
+struct NewTopic {
+    partitions: Option<u32>,
+    policy: Option<String>,
+}
+
+async fn create_topic(session: Session, Named(topic): Named, Params(new): Params<NewTopic>) -> Answer {
+    session.perform(Operation::CreateTopic { topic, partitions: new.partitions.unwrap_or(1), policy: new.policy }).await
+}
+
+async fn delete_topic(session: Session, Named(topic): Named, _: Params<Empty>) -> Answer {
+    session.perform(Operation::DeleteTopic { topic }).await
+}
+
+async fn seal(session: Session, Named(topic): Named, Params(Range { range }): Params<Range>) -> Answer {
+    session.perform(Operation::Seal { topic, range }).await
+}
+
+async fn reset_offsets(session: Session, request: Request) -> Answer {
+    let reset = json_body(request, "`{\"group\": \"NAME\", \"topic\": \"NAME\", \"to\": \"earliest\"}`").await?;
+    session.perform(Operation::ResetOffsets(reset)).await
 }
 
 async fn any_request(session: Session, request: Request) -> Answer {

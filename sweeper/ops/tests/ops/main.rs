@@ -25,4 +25,5 @@ mod reattach;
 mod repair;
 mod serve;
 mod snapshots;
+mod topics;
 mod warnings;

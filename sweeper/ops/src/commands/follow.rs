@@ -1,0 +1,80 @@
+//! `dump --follow`: polls the running store through its admin socket, or else its files.
+
+use super::dump::{Dump, Output};
+use crate::client::Client;
+use crate::desk::{Operation, ReadRecords, RecordsRead, no_such_topic};
+use crate::error::OpsError;
+use crate::reach::Reach;
+use rustix::event::{PollFd, PollFlags, Timespec, poll};
+use std::collections::BTreeMap;
+use std::ops::ControlFlow;
+use std::path::Path;
+use std::time::Duration;
+use strandline::view::{ListedLog, Stretch, View};
+
+const SOCKET_INTERVAL: Duration = Duration::from_millis(200);
+/// Longer, because each poll reads the manifest, the journal and the active segments.
+const FILES_INTERVAL: Duration = Duration::from_secs(1);
+
+/// Runs until the record limit is reached, standard output is closed or the topic is deleted.
+pub(super) fn run(dump: &Dump, root: &Path, view: &View, output: &mut Output) -> Result<(), OpsError> {
+    logs(dump, view)?;
+    let (mut next, mut from) = (BTreeMap::new(), (!dump.from_end).then_some(dump.from));
+    while output.left > 0 {
+        let request =
+            ReadRecords { topic: dump.what.clone(), range: dump.range, next: next.clone(), from, forms: dump.forms };
+        let live =
+            Client::find(root).and_then(|client| Reach::Live(client).perform(Operation::ReadRecords(request)).ok());
+        let pause = if let Some(RecordsRead { batches, next: reached }) = live {
+            let pause = if batches.is_empty() { SOCKET_INTERVAL } else { Duration::ZERO };
+            for batch in batches {
+                if output.left > 0 {
+                    output.batch(batch)?;
+                }
+            }
+            next = reached;
+            pause
+        } else {
+            // The files also get past corruption, and bridge a restart.
+            for log in logs(dump, view)? {
+                let reached = match next.get(&log.id.range.get()).copied().or(from) {
+                    Some(from) if output.left > 0 => dump.print(view, &log.segments, from.max(log.start.0), output)?,
+                    Some(from) => from,
+                    None => end(view, &log)?,
+                };
+                next.insert(log.id.range.get(), reached);
+            }
+            FILES_INTERVAL
+        };
+        // Partitions that are added later start at their beginning.
+        from = Some(0);
+        if output.left > 0 && is_output_closed_within(pause) {
+            break;
+        }
+    }
+    Ok(())
+}
+
+fn logs(dump: &Dump, view: &View) -> Result<Vec<ListedLog>, OpsError> {
+    Some(dump.logs(&view.read()?.logs, dump.range)?)
+        .filter(|logs| !logs.is_empty())
+        .ok_or_else(|| no_such_topic(&dump.what))
+}
+
+fn end(view: &View, log: &ListedLog) -> Result<u64, OpsError> {
+    let Some(last) = log.segments.last() else { return Ok(log.start.0) };
+    let mut end = last.end.unwrap_or(last.base);
+    view.batches(last, end, |stretch| {
+        if let Stretch::Batch(batch) = stretch {
+            end = batch.end();
+        }
+        ControlFlow::Continue(())
+    })?;
+    Ok(end.0)
+}
+
+/// Waits for `pause`, unless the reader of a pipe such as `| head` is gone.
+fn is_output_closed_within(pause: Duration) -> bool {
+    let (stdout, timeout) = (std::io::stdout(), Timespec::try_from(pause).unwrap_or_default());
+    poll(&mut [PollFd::new(&stdout, PollFlags::empty())], Some(&timeout)).is_ok_and(|ready| ready > 0)
+}

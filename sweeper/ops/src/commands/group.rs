@@ -1,0 +1,120 @@
+//! `group`: lists the consumer groups of a running broker and resets their offsets.
+
+use super::prompt;
+use crate::cli::Cli;
+use crate::client::Client;
+use crate::desk::{ConsumerLag, Group, OffsetsReset, Operation, Reset, no_such_group};
+use crate::error::{Exit, OpsError};
+use crate::print::{print_json, print_text, table};
+use crate::reach::{Reach, check_store};
+use crate::topic_text::{read_bytes, show_bytes};
+use clap::Subcommand;
+use serde::Serialize;
+
+#[derive(Subcommand)]
+pub(super) enum GroupCommand {
+    /// List groups with their total lag, or the partitions of one group.
+    #[command(after_help = "Example:\n  strandline group list\n  strandline group list billing")]
+    List {
+        /// Group name.
+        group: Option<String>,
+    },
+    /// Move the committed offsets of a group that has no members.
+    #[command(after_help = "Example:\n  strandline group reset billing --topic clicks --to earliest")]
+    Reset {
+        /// Group name.
+        group: String,
+        /// Topic name.
+        #[arg(long)]
+        topic: String,
+        /// Only this range (partition). Default: all.
+        #[arg(long, visible_alias = "partition")]
+        range: Option<u32>,
+        /// `earliest`, `latest`, an offset, or a UTC time such as 2026-01-31T12:00:00Z.
+        #[arg(long, value_name = "POSITION")]
+        to: String,
+        /// Print the new offsets without changing anything.
+        #[arg(long)]
+        dry_run: bool,
+        /// Do not ask. Required without a terminal.
+        #[arg(long, short)]
+        yes: bool,
+    },
+}
+
+impl GroupCommand {
+    pub(super) fn run(self, cli: &Cli) -> Result<Exit, OpsError> {
+        check_store(cli.root()?)?;
+        let stopped = || OpsError::new(Exit::Refused, "not_running", "consumer groups need a running broker: start it");
+        let client = Client::find(cli.root()?).ok_or_else(stopped)?;
+        match self {
+            GroupCommand::List { group: None } => list(cli, &client),
+            GroupCommand::List { group: Some(group) } => list_one(cli, &client, &name(&group)?),
+            GroupCommand::Reset { group, topic, range, to, dry_run, yes } => {
+                let (reach, reset) = (Reach::Live(client), Reset { group: name(&group)?, topic, range, to, dry_run });
+                let send = |dry_run| {
+                    reach.perform::<OffsetsReset>(Operation::ResetOffsets(Reset { dry_run, ..reset.clone() }))
+                };
+                if !dry_run && !yes {
+                    let plan = moves(&send(true)?);
+                    prompt::require(
+                        false,
+                        &format!("Group {group} would skip or repeat records:\n{plan}The old offsets are not kept."),
+                    )?;
+                }
+                let done = send(dry_run)?;
+                let verb = if dry_run { "would reset" } else { "reset" };
+                let unaudited =
+                    done.unaudited.iter().map(|why| format!("warning: not yet recorded in the audit log: {why}\n"));
+                output(cli, &done, &format!("{verb} the offsets:\n{}{}", moves(&done), unaudited.collect::<String>()))
+            }
+        }
+        .map(|()| Exit::Well)
+    }
+}
+
+/// Group names are escaped like topic names.
+fn name(text: &str) -> Result<String, OpsError> {
+    let name =
+        read_bytes(text).and_then(|bytes| String::from_utf8(bytes).map_err(|_| format!("{text:?} is not UTF-8")));
+    name.map_err(|why| OpsError::new(Exit::Usage, "bad_group", format!("group {why}")))
+}
+
+fn list(cli: &Cli, client: &Client) -> Result<(), OpsError> {
+    let groups: Vec<Group> = client.call("GET /groups", &())?;
+    let row = |Group { group, members, partitions, lag }: &Group| {
+        [show_bytes(group.as_bytes()), or_dash(*members), partitions.to_string(), lag.to_string()]
+    };
+    output(cli, &groups, &titled(["GROUP", "MEMBERS", "PARTITIONS", "LAG"], groups.iter().map(row)))
+}
+
+fn list_one(cli: &Cli, client: &Client, group: &str) -> Result<(), OpsError> {
+    if !client.call::<Vec<Group>>("GET /groups", &())?.iter().any(|known| known.group == group) {
+        return Err(no_such_group(group));
+    }
+    let mut lags: Vec<ConsumerLag> = client.call("GET /consumers", &())?;
+    lags.retain(|lag| lag.group == group);
+    lags.sort_by(|one, other| (&one.topic, one.partition).cmp(&(&other.topic, other.partition)));
+    let row = |lag: &ConsumerLag| {
+        [lag.topic.clone(), lag.partition.to_string(), lag.committed.to_string(), lag.lag.to_string()]
+    };
+    output(cli, &lags, &titled(["TOPIC", "PARTITION", "COMMITTED", "LAG"], lags.iter().map(row)))
+}
+
+fn moves(reset: &OffsetsReset) -> String {
+    let rows =
+        reset.partitions.iter().map(|moved| [moved.partition.to_string(), or_dash(moved.from), moved.to.to_string()]);
+    titled(["PARTITION", "FROM", "TO"], rows)
+}
+
+fn or_dash(number: Option<impl ToString>) -> String {
+    number.map_or("-".to_owned(), |number| number.to_string())
+}
+
+fn titled<const N: usize>(titles: [&str; N], rows: impl Iterator<Item = [String; N]>) -> String {
+    table(&std::iter::once(titles.map(str::to_owned)).chain(rows).map(Vec::from).collect::<Vec<_>>())
+}
+
+fn output(cli: &Cli, json: &impl Serialize, text: &str) -> Result<(), OpsError> {
+    if cli.json { print_json(json) } else { print_text(text) }
+}

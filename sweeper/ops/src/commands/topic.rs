@@ -1,0 +1,86 @@
+//! `topic` and `seal`: create and delete topics, and seal a log.
+
+use super::prompt;
+use crate::ask::Ask;
+use crate::cli::Cli;
+use crate::desk::{self, Operation};
+use crate::error::{Exit, OpsError};
+use crate::print::print;
+use crate::reach::Reach;
+use crate::text::{any_count, bytes, count};
+use crate::topic_text::show;
+use crate::wire::{Done, Topics};
+use clap::{Args, Subcommand};
+
+#[derive(Subcommand)]
+pub(super) enum TopicCommand {
+    /// Create a topic.
+    #[command(after_help = "Example:\n  strandline topic create clicks --partitions 12 --policy week")]
+    Create {
+        /// Topic name.
+        topic: String,
+        /// Number of partitions (ranges).
+        #[arg(long, default_value_t = 1, value_name = "N", value_parser = any_count::<u32>)]
+        partitions: u32,
+        /// Bind the topic to this policy.
+        #[arg(long, value_name = "NAME")]
+        policy: Option<String>,
+    },
+    /// Permanently delete a topic and its records.
+    #[command(after_help = "Example:\n  strandline topic delete clicks")]
+    Delete {
+        /// Topic name.
+        topic: String,
+        /// Do not ask. Required without a terminal.
+        #[arg(long, short)]
+        yes: bool,
+    },
+}
+
+#[derive(Args)]
+pub(super) struct Seal {
+    /// Topic name.
+    topic: String,
+    /// Range (partition) number.
+    #[arg(long, visible_alias = "partition", default_value_t = 0)]
+    range: u32,
+}
+
+impl TopicCommand {
+    pub(super) fn run(self, cli: &Cli) -> Result<Exit, OpsError> {
+        match self {
+            TopicCommand::Create { topic, partitions, policy } => {
+                perform(cli, Operation::CreateTopic { topic, partitions, policy })
+            }
+            TopicCommand::Delete { topic, yes } => {
+                if !yes {
+                    prompt::require(false, &describe_loss(cli, &topic)?)?;
+                }
+                perform(cli, Operation::DeleteTopic { topic })
+            }
+        }
+    }
+}
+
+impl Seal {
+    pub(super) fn run(self, cli: &Cli) -> Result<Exit, OpsError> {
+        perform(cli, Operation::Seal { topic: self.topic, range: self.range })
+    }
+}
+
+/// Closes the store again, so that it is not locked while the user decides.
+fn describe_loss(cli: &Cli, name: &str) -> Result<String, OpsError> {
+    let (shown, reach) = (show(&desk::topic(name)?), Reach::open(cli)?);
+    let Topics { topics } = reach.ask(Ask::Topics {})?;
+    reach.close()?;
+    let topic = topics.iter().find(|topic| topic.topic == shown).ok_or_else(|| desk::no_such_topic(name))?;
+    let (partitions, size) = (count(topic.ranges.len() as u64, "partition"), bytes(topic.logical_bytes()));
+    Ok(format!("This permanently deletes topic {shown}: {partitions}, {size}."))
+}
+
+fn perform(cli: &Cli, operation: Operation) -> Result<Exit, OpsError> {
+    let reach = Reach::open(cli)?;
+    print(cli, &reach.perform::<Done>(operation)?)?;
+    reach.wait_for_removal();
+    reach.close().map(|()| Exit::Well)
+}

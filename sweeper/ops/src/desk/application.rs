@@ -1,0 +1,41 @@
+//! What a broker adds to the admin service.
+
+use super::Desk;
+use crate::error::OpsError;
+use std::collections::BTreeMap;
+use std::fmt::Debug;
+use std::sync::Arc;
+use strandline::Topic;
+
+/// A broker that keeps state of its own about topics and consumer groups. The admin service validates and audits each
+/// request, and calls these methods on a thread that may block.
+pub trait Application: Debug + Send + Sync {
+    /// Creates a topic that does not exist yet.
+    ///
+    /// # Errors
+    /// The broker does not accept the name or the partition count, or the store fails.
+    fn create_topic(&self, topic: &Topic, partitions: u32, actor: &str) -> Result<(), OpsError>;
+
+    /// Deletes a topic and everything that the broker keeps about it.
+    ///
+    /// # Errors
+    /// The broker needs the topic, or the store fails.
+    fn delete_topic(&self, topic: &Topic, actor: &str) -> Result<(), OpsError>;
+
+    /// The number of members of each consumer group that has members or offsets.
+    fn groups(&self) -> BTreeMap<String, usize>;
+
+    /// Durably commits the offsets of some partitions for a group.
+    ///
+    /// # Errors
+    /// The group has members, or the store fails.
+    fn commit_offsets(&self, group: &str, topic: &Topic, offsets: &BTreeMap<u32, u64>) -> Result<(), OpsError>;
+}
+
+impl Desk {
+    /// Routes the creation and deletion of topics, and requests about consumer groups, through `application`.
+    #[must_use]
+    pub fn with_application(self, application: Arc<dyn Application>) -> Desk {
+        Desk { application: Some(application), ..self }
+    }
+}

@@ -1,0 +1,145 @@
+//! Lists consumer groups and resets their offsets.
+
+use super::topics::event;
+use super::{Application, ConsumerLag, Desk, no_such_topic, topic};
+use crate::error::{Exit, OpsError};
+use crate::topic_text::show;
+use serde::{Deserialize, Serialize};
+use std::collections::BTreeMap;
+use std::time::UNIX_EPOCH;
+use strandline::audit::{self, AuditRecord};
+use strandline::{Audited, Log, Time, Topic};
+
+/// A consumer group.
+#[derive(Debug, Default, Serialize, Deserialize)]
+pub(crate) struct Group {
+    pub group: String,
+    /// `None` if the application does not report it.
+    pub members: Option<usize>,
+    /// Partitions with a committed offset.
+    pub partitions: usize,
+    /// Total lag in those.
+    pub lag: u64,
+}
+
+/// A request to reset a group's offsets in one topic.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub(crate) struct Reset {
+    pub group: String,
+    pub topic: String,
+    /// All partitions if absent.
+    pub range: Option<u32>,
+    /// `earliest`, `latest`, an offset or a UTC time.
+    pub to: String,
+    #[serde(default)]
+    pub dry_run: bool,
+}
+
+#[derive(Debug, Serialize, Deserialize)]
+pub(crate) struct OffsetsReset {
+    pub dry_run: bool,
+    pub partitions: Vec<Moved>,
+    pub unaudited: Option<String>,
+}
+
+#[derive(Debug, Serialize, Deserialize)]
+pub(crate) struct Moved {
+    pub partition: u32,
+    pub from: Option<u64>,
+    pub to: u64,
+}
+
+impl Desk {
+    /// Sums `lags` by group, the largest first.
+    pub(crate) fn groups(&self, lags: &[ConsumerLag]) -> Vec<Group> {
+        let members = self.application.iter().flat_map(|application| application.groups());
+        let mut groups: BTreeMap<_, _> =
+            members.map(|(name, members)| (name, Group { members: Some(members), ..Group::default() })).collect();
+        for ConsumerLag { group, lag, .. } in lags {
+            let sum = groups.entry(group.clone()).or_default();
+            (sum.partitions, sum.lag) = (sum.partitions + 1, sum.lag.saturating_add(*lag));
+        }
+        let mut groups: Vec<_> = groups.into_iter().map(|(group, sum)| Group { group, ..sum }).collect();
+        groups.sort_by_key(|group| std::cmp::Reverse(group.lag));
+        groups
+    }
+
+    pub(super) fn reset_offsets(&self, reset: &Reset, actor: &str) -> Result<OffsetsReset, OpsError> {
+        let topic = topic(&reset.topic)?;
+        if reset.dry_run {
+            return Ok(OffsetsReset { dry_run: true, partitions: self.plan_reset(reset, &topic)?, unaudited: None });
+        }
+        let apply = || {
+            let plan = self.plan_reset(reset, &topic)?;
+            let offsets = plan.iter().map(|moved| (moved.partition, moved.to)).collect();
+            self.coordinator()?.commit_offsets(&reset.group, &topic, &offsets).map(|()| plan)
+        };
+        let record = |_: Option<&Vec<Moved>>, base| AuditRecord {
+            group: Some(audit::text(&reset.group)),
+            range: reset.range,
+            to: Some(audit::text(&reset.to)),
+            ..event("group_offsets_reset", &topic, base)
+        };
+        let Audited { done: partitions, unaudited } = self.store.audited_as(actor, apply, record)?;
+        Ok(OffsetsReset { dry_run: false, partitions, unaudited: unaudited.map(|error| error.to_string()) })
+    }
+
+    fn coordinator(&self) -> Result<&dyn Application, OpsError> {
+        let message = "the process that has this store open does not manage consumer groups";
+        self.application.as_deref().ok_or_else(|| OpsError::new(Exit::Refused, "no_groups", message))
+    }
+
+    fn plan_reset(&self, reset: &Reset, topic: &Topic) -> Result<Vec<Moved>, OpsError> {
+        let group = &reset.group;
+        match self.coordinator()?.groups().get(group) {
+            None => return Err(no_such_group(group)),
+            Some(0) => {}
+            Some(_) => {
+                let message =
+                    format!("group {group:?} has members, which would overwrite the offsets: stop them first");
+                return Err(OpsError::new(Exit::Refused, "group_active", message));
+            }
+        }
+        let all = self.store.topics()?.remove(topic).ok_or_else(|| no_such_topic(&reset.topic))?;
+        let ranges = reset.range.map_or_else(|| all.iter().map(|range| range.get()).collect(), |range| vec![range]);
+        let (lags, name) = (self.consumers(), show(topic));
+        let own = lags.iter().filter(|lag| lag.group == *group && lag.topic == name);
+        let committed: BTreeMap<_, _> = own.map(|lag| (lag.partition, lag.committed)).collect();
+        let moved = |partition| {
+            let id = Desk::log_id(&reset.topic, partition)?;
+            let log = self.store.find(topic, id.range)?.ok_or_else(|| Desk::no_such_log(&id))?;
+            Ok(Moved { partition, from: committed.get(&partition).copied(), to: resolve(&log, &reset.to)? })
+        };
+        ranges.into_iter().map(moved).collect()
+    }
+}
+
+pub(crate) fn no_such_group(group: &str) -> OpsError {
+    OpsError::new(Exit::Refused, "no_such_group", format!("no group {group:?}: run `strandline group list`"))
+}
+
+fn resolve(log: &Log, to: &str) -> Result<u64, OpsError> {
+    let (first, end, word) = (log.earliest().0, log.latest().0, to.trim().to_uppercase());
+    let time =
+        humantime::parse_rfc3339_weak(&word).or_else(|_| humantime::parse_rfc3339_weak(&format!("{word}T00:00:00")));
+    if let Some(since) = time.ok().and_then(|time| time.duration_since(UNIX_EPOCH).ok()) {
+        let found = log.offset_at(Time::Client(since.as_millis().try_into().unwrap_or(i64::MAX))).wait();
+        return found.map(|offset| offset.0).map_err(|error| OpsError::new(Exit::Failed, "disk", error.to_string()));
+    }
+    match (word.as_str(), crate::text::read_count(to)) {
+        ("EARLIEST", _) => Ok(first),
+        ("LATEST", _) => Ok(end),
+        (_, Ok(offset)) if (first..=end).contains(&offset) => Ok(offset),
+        (_, Ok(offset)) => {
+            let message = format!("offset {offset} is outside {}: use {first} to {end}", log.id());
+            Err(OpsError::new(Exit::Refused, "out_of_range", message))
+        }
+        _ => {
+            let message = format!(
+                "cannot reset to {to:?}: use earliest, latest, an offset, or a UTC time such as 2026-01-31T12:00:00Z"
+            );
+            Err(OpsError::new(Exit::Usage, "bad_position", message))
+        }
+    }
+}

@@ -1,0 +1,45 @@
+//! Admin requests added after [`Ask`](crate::ask::Ask), whose variants are fixed.
+
+use super::groups::Reset;
+use super::records::ReadRecords;
+use super::{Desk, json};
+use crate::error::OpsError;
+use serde::{Deserialize, Serialize};
+use serde_json::Value;
+
+/// The admin socket's route for these requests.
+pub(crate) const OPERATION_ROUTE: &str = "/operation";
+
+#[derive(Clone, Debug, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case", deny_unknown_fields)]
+pub(crate) enum Operation {
+    CreateTopic {
+        topic: String,
+        partitions: u32,
+        policy: Option<String>,
+    },
+    DeleteTopic {
+        topic: String,
+    },
+    Seal {
+        topic: String,
+        range: u32,
+    },
+    ResetOffsets(Reset),
+    /// Only the admin socket offers this: HTTP tokens give no access to records.
+    ReadRecords(ReadRecords),
+}
+
+impl Desk {
+    pub(crate) fn perform(&self, operation: Operation, actor: &str) -> Result<Value, OpsError> {
+        match operation {
+            Operation::CreateTopic { topic, partitions, policy } => {
+                json(&self.create_topic(&topic, partitions, policy.as_deref(), actor)?)
+            }
+            Operation::DeleteTopic { topic } => json(&self.delete_topic(&topic, actor)?),
+            Operation::Seal { topic, range } => json(&self.seal(&topic, range, actor)?),
+            Operation::ResetOffsets(reset) => json(&self.reset_offsets(&reset, actor)?),
+            Operation::ReadRecords(read) => json(&self.read_records(&read)?),
+        }
+    }
+}
