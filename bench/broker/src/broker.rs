@@ -13,6 +13,7 @@ use crate::users::Users;
 use std::net::{IpAddr, Ipv6Addr, SocketAddr};
 use std::str::FromStr;
 use std::sync::Arc;
+use std::sync::atomic::AtomicU64;
 use std::sync::{Mutex, PoisonError};
 use strandline::{Config, Log, SharedFieldRule, SharedLayout, Store};
 use strandline_ops::desk::ConsumerLag;
@@ -88,6 +89,8 @@ pub struct Broker {
     pub(crate) fetch_memory: Memory,
     pub(crate) answer_memory: Memory,
     pub(crate) old_data: OldData,
+    /// Bytes of records in Fetch responses.
+    pub(crate) bytes_out: AtomicU64,
     unpacking: Arc<Semaphore>,
     pub(crate) limits: Limits,
     pub(crate) manners: Manners,
@@ -168,6 +171,7 @@ impl Broker {
             fetch_memory,
             answer_memory,
             old_data,
+            bytes_out: AtomicU64::new(0),
             unpacking,
             limits,
             manners,

@@ -75,7 +75,10 @@ function figures() {
     make("strong", { className: bad ? "bad" : "" }, value), make("small", {}, more));
   const sum = (what) => store.topics.reduce((total, topic) => total + topic[what], 0);
   const busy = last?.commits > 0;
+  const rate = store.throughput.at(-1), isCounted = rate?.bytes_out != null;
   $("figures").replaceChildren(
+    figure("Throughput in", rate ? `${bytes(rate.bytes_in)}/s` : "—", rate ? `${count(rate.records_in, "record")}/s` : "not sampled yet"),
+    figure("Throughput out", isCounted ? `${bytes(rate.bytes_out)}/s` : "—", isCounted ? "to consumers" : rate ? "not reported" : "not sampled yet"),
     figure("Commit latency, p99", busy ? latency(last.p99_us) : "no appends", busy ? `p50 ${latency(last.p50_us)}` : "in the latest sample"),
     figure("Topic data", bytes(sum("bytes")), `${count(store.topics.length, "topic")}, ${bytes(sum("file_bytes"))} on disk`),
     figure("Free space", room.total ? bytes(room.free) : "unknown", room.total ? `of ${bytes(room.total)}` : "not measured yet", room.stage === "hard"),
@@ -90,6 +93,40 @@ const SVG = (tag, attributes, text) => {
   if (text) element.textContent = text;
   return element;
 };
+
+function timeAxis(svg, from, to, x, height) {
+  const ticks = x(to) - x(from) < 400 ? 2 : 3;
+  for (let tick = 0; tick <= ticks; tick++) {
+    const ms = from + ((to - from) * tick) / ticks;
+    svg.append(SVG("text", { x: x(ms), y: height - 4, "text-anchor": tick === 0 ? "start" : tick === ticks ? "end" : "middle" }, clock(ms, to - from < 6e5 ? "2-digit" : undefined)));
+  }
+}
+
+function throughput() {
+  const svg = $("throughput"), samples = store.throughput;
+  const width = svg.clientWidth || 800, height = svg.clientHeight || 240, left = 64, right = 40, top = 8, bottom = 22;
+  svg.setAttribute("viewBox", `0 0 ${width} ${height}`);
+  svg.replaceChildren();
+  $("peak").textContent = "Not enough samples to plot yet.";
+  if (samples.length < 2) return;
+  const last = samples.at(-1), from = samples[0].at_ms;
+  const lines = ["in", "out"].filter((name) => last[`bytes_${name}`] !== null).map((name) => ({ name, values: samples.map((sample) => sample[`bytes_${name}`]) }));
+  $("peak").textContent = `Per second. Peak: ${lines.map(({ name, values }) => `${bytes(Math.max(...values))} ${name}`).join(", ")}`;
+  const high = 2 ** Math.ceil(Math.log2(Math.max(1024, ...lines.flatMap((line) => line.values))));
+  const x = (ms) => left + ((ms - from) / Math.max(1, last.at_ms - from)) * (width - left - right);
+  const y = (rate) => height - bottom - (rate / high) * (height - top - bottom);
+  for (const rate of [0, high / 4, high / 2, (high * 3) / 4, high]) {
+    svg.append(SVG("line", { class: "grid", x1: left, x2: width - right, y1: y(rate), y2: y(rate) }));
+    svg.append(SVG("text", { x: left - 6, y: y(rate) + 4, "text-anchor": "end" }, bytes(rate)));
+  }
+  timeAxis(svg, from, last.at_ms, x, height);
+  let below = Infinity; // Keeps the labels apart.
+  for (const { name, values } of lines.sort((one, other) => one.values.at(-1) - other.values.at(-1))) {
+    svg.append(SVG("path", { class: name, d: `M${values.map((rate, at) => `${x(samples[at].at_ms).toFixed(1)} ${y(rate).toFixed(1)}`).join("L")}` }));
+    below = Math.min(Math.max(y(values.at(-1)), below === Infinity ? top + 13 : top), below - 13);
+    svg.append(SVG("text", { class: name, x: width - right + 6, y: below + 4 }, name));
+  }
+}
 
 function chart() {
   const svg = $("latency"), beats = store.beats.filter((beat) => beat.commits > 0);
@@ -111,11 +148,7 @@ function chart() {
     svg.append(SVG("line", { class: "grid", x1: left, x2: width - right, y1: y(10 ** power), y2: y(10 ** power) }));
     svg.append(SVG("text", { x: left - 6, y: y(10 ** power) + 4, "text-anchor": "end" }, latency(10 ** power).replace(".0", "")));
   }
-  const ticks = width < 500 ? 2 : 5;
-  for (let tick = 0; tick <= ticks; tick++) {
-    const ms = from + ((to - from) * tick) / ticks;
-    svg.append(SVG("text", { x: x(ms), y: height - 4, "text-anchor": tick === 0 ? "start" : tick === ticks ? "end" : "middle" }, clock(ms, to - from < 6e5 ? "2-digit" : undefined)));
-  }
+  timeAxis(svg, from, to, x, height);
   const last = beats.at(-1), ends = { p99: y(last.p99_us), p50: Math.max(y(last.p50_us), y(last.p99_us) + 13) };
   for (const [name, what] of [["p99", "p99_us"], ["p50", "p50_us"]]) {
     let path = "", pen = "M";
@@ -163,6 +196,8 @@ function bounds({ max_age_ms: age, max_bytes: size, cleanup }) {
   return [cleanup?.includes("compact") && "latest value per key", limits].filter(Boolean).join("; ") || "no limit";
 }
 
+const numberCell = (data, value) => make("td", { className: "number", data }, value?.toLocaleString() ?? "—");
+
 function topics() {
   const wanted = $("filter").value.toLowerCase();
   const found = store.topics.filter(({ topic, policy }) => `${topic} ${policy ?? ""}`.toLowerCase().includes(wanted));
@@ -173,18 +208,27 @@ function topics() {
   $("topics").tBodies[0].replaceChildren(...rows.map((topic) => make("tr", {},
     make("td", {}, topic.topic || "(no name)", topic.failed ? make("span", { className: "bad" }, ` rejects appends in ${topic.failed} of ${topic.ranges} ranges`) : null),
     make("td", { className: topic.is_undefined ? "bad" : topic.policy ? "" : "dim" }, topic.is_undefined ? `${topic.policy}: undefined` : topic.policy ?? "global values"),
+    numberCell("Partitions", topic.ranges),
     make("td", { className: "number" }, bytes(topic.bytes)),
     make("td", { data: "Retention" }, bounds(topic)),
     make("td", { className: "whole" }, topic.horizon ? strip(topic.horizon) : "no sweeper"),
     make("td", { className: "number", data: "Next expiry" }, topic.horizon?.next_ms ? ahead(topic.horizon.next_ms) : "—"))));
 }
 
+function groups() {
+  $("groups").parentElement.hidden = !store.groups.length;
+  if (!changed("groups", store.groups, store.groups_in_all)) return;
+  $("groups").tBodies[0].replaceChildren(...store.groups.map((row) => make("tr", {}, make("td", {}, row.group),
+    numberCell("Members", row.members), numberCell("Partitions", row.partitions), numberCell("Total lag", row.lag))));
+  const more = store.groups_in_all - store.groups.length;
+  $("more-groups").textContent = more ? `and ${more.toLocaleString()} more: see \`strandline group list\`` : "";
+}
+
 function consumers() {
   $("consumers").parentElement.hidden = !store.consumers.length;
   if (!changed("consumers", store.consumers)) return;
-  const number = (data, value) => make("td", { className: "number", data }, value.toLocaleString());
   $("consumers").tBodies[0].replaceChildren(...store.consumers.map((row) => make("tr", {}, make("td", {}, row.group),
-    make("td", { data: "Topic" }, row.topic), number("Partition", row.partition), number("Committed", row.committed), number("Lag", row.lag))));
+    make("td", { data: "Topic" }, row.topic), numberCell("Partition", row.partition), numberCell("Committed", row.committed), numberCell("Lag", row.lag))));
 }
 
 function facts(pairs) {
@@ -348,7 +392,7 @@ function show() {
   if (warnings.length) trouble.push(count(warnings.length, "warning"));
   $("state").className = trouble.length ? "bad" : "good";
   $("state").textContent = `${trouble.join("; ") || "Healthy"} at ${clock(store.at_ms)}`;
-  [warn, figures, chart, topics, consumers, room, passes, orphans, policies].forEach((part) => part());
+  [warn, figures, throughput, chart, topics, groups, consumers, room, passes, orphans, policies].forEach((part) => part());
   if (shown.size && !shown.has("marked")) requestAnimationFrame(() => performance.mark("shown"));
   shown.set("marked", "");
 }
@@ -384,7 +428,7 @@ $("filter").oninput = () => store && topics();
 $("more").onclick = () => { all = true; topics(); };
 $("legend").append(...HORIZON.map(([name, when]) => make("li", {}, make("i", { className: name }), when)));
 document.addEventListener("visibilitychange", () => (document.hidden ? clearTimeout(timer) : look()));
-addEventListener("resize", () => store && chart());
+addEventListener("resize", () => store && [throughput, chart].forEach((part) => part()));
 
 const given = new URLSearchParams(location.hash.slice(1)).get("token");
 if (given) {

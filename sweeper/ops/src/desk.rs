@@ -46,7 +46,7 @@ pub struct Desk {
     looking: Arc<Mutex<()>>,
     settings: Arc<Mutex<Option<crate::settings::Settings>>>,
     consumers: Option<consumers::LagSource>,
-    application: Option<Arc<dyn Application>>,
+    pub(crate) application: Option<Arc<dyn Application>>,
     /// Makes checking for a topic and creating or deleting it one step.
     changing_topics: Arc<Mutex<()>>,
     /// The configured `logs_max`, if the store was opened with a higher one.

@@ -27,6 +27,6 @@ mod workers;
 
 pub use durations::bounds;
 pub use publisher::Publisher;
-pub use pulse::{Beat, EVERY, Pulse};
+pub use pulse::{Beat, EVERY, Pulse, Throughput};
 pub use table::{Kind, SERIES, Series};
 pub use topics::{OTHERS, TOPICS_MAX};

@@ -1,4 +1,4 @@
-//! Samples commit latency and keeps a history for the dashboard.
+//! Samples commit latency and throughput, and keeps a history for the dashboard.
 
 use crate::runtime::thread::Thread;
 use serde::Serialize;
@@ -6,7 +6,7 @@ use std::collections::VecDeque;
 use std::io;
 use std::sync::mpsc::{RecvTimeoutError, Sender, channel};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
-use std::time::Duration;
+use std::time::{Duration, Instant};
 use strandline::{CommitTimes, Counters, Store};
 
 /// The standard sampling interval.
@@ -32,10 +32,26 @@ pub struct Beat {
     pub held_back: u64,
 }
 
+/// The throughput in one sampling interval, per second.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize)]
+#[non_exhaustive]
+pub struct Throughput {
+    /// End of the interval, in Unix ms.
+    pub at_ms: u64,
+    /// Records acknowledged.
+    pub records_in: u64,
+    /// Payload bytes acknowledged.
+    pub bytes_in: u64,
+    /// Bytes sent to consumers, if the application counts them.
+    pub bytes_out: Option<u64>,
+}
+
+type Samples = VecDeque<(Beat, Throughput)>;
+
 /// A sampling thread that keeps the last 1,080 samples. Dropping it stops the thread.
 #[derive(Debug)]
 pub struct Pulse {
-    beats: Arc<Mutex<VecDeque<Beat>>>,
+    beats: Arc<Mutex<Samples>>,
     stop: Option<Sender<()>>,
     /// Ends behind that.
     _thread: Thread,
@@ -47,14 +63,27 @@ impl Pulse {
     /// # Errors
     /// The thread could not be started.
     pub fn start(store: &Arc<Store>, every: Duration) -> io::Result<Pulse> {
+        Pulse::start_with_bytes_out(store, every, || None)
+    }
+
+    /// Like [`Pulse::start`], and also samples the application's total of bytes sent to consumers.
+    ///
+    /// # Errors
+    /// As [`Pulse::start`].
+    pub fn start_with_bytes_out(
+        store: &Arc<Store>,
+        every: Duration,
+        bytes_out: impl Fn() -> Option<u64> + Send + 'static,
+    ) -> io::Result<Pulse> {
         let beats = Arc::new(Mutex::new(VecDeque::new()));
         let (stop, stopped) = channel::<()>();
-        let mut before = Before::of(store);
+        let mut before = Before::of(store, bytes_out());
         let (store, noted) = (Arc::downgrade(store), beats.clone());
         let thread = Thread::start("strandline-pulse", move || {
             while stopped.recv_timeout(every) == Err(RecvTimeoutError::Timeout) {
                 let Some(store) = store.upgrade() else { return };
-                let (beat, now) = before.beat(&store);
+                let now = Before::of(&store, bytes_out());
+                let beat = before.sample(&now, store.now().wall_ms);
                 before = now;
                 let mut beats = lock(&noted);
                 beats.truncate(BEATS_MAX - 1);
@@ -67,13 +96,19 @@ impl Pulse {
     /// The samples, oldest first.
     #[must_use]
     pub fn beats(&self) -> Vec<Beat> {
-        lock(&self.beats).iter().rev().copied().collect()
+        lock(&self.beats).iter().rev().map(|(beat, _)| *beat).collect()
+    }
+
+    /// The throughput of each sample, oldest first.
+    #[must_use]
+    pub fn throughput(&self) -> Vec<Throughput> {
+        lock(&self.beats).iter().rev().map(|(_, throughput)| *throughput).collect()
     }
 
     /// The latest sample, or zeros before the first.
     #[must_use]
     pub fn last(&self) -> Beat {
-        lock(&self.beats).front().copied().unwrap_or_default()
+        lock(&self.beats).front().map(|(beat, _)| *beat).unwrap_or_default()
     }
 }
 
@@ -87,28 +122,36 @@ impl Drop for Pulse {
 struct Before {
     times: CommitTimes,
     counters: Counters,
+    bytes_out: Option<u64>,
+    at: Instant,
 }
 
 impl Before {
-    fn of(store: &Store) -> Before {
-        Before { times: store.commit_times(), counters: store.counters() }
+    fn of(store: &Store, bytes_out: Option<u64>) -> Before {
+        Before { times: store.commit_times(), counters: store.counters(), bytes_out, at: Instant::now() }
     }
 
-    fn beat(&self, store: &Store) -> (Beat, Before) {
-        let now = Before::of(store);
+    fn sample(&self, now: &Before, at_ms: u64) -> (Beat, Throughput) {
         let times = now.times.since(&self.times);
         let beat = Beat {
-            at_ms: store.now().wall_ms,
+            at_ms,
             commits: times.count(),
             p50_us: times.percentile_ns(50) / 1_000,
             p99_us: times.percentile_ns(99) / 1_000,
             appended_bytes: now.counters.bytes - self.counters.bytes,
             held_back: now.counters.removal.held_back - self.counters.removal.held_back,
         };
-        (beat, now)
+        let rate = |count: u64| (count as f64 / (now.at - self.at).as_secs_f64()).ceil() as u64;
+        let throughput = Throughput {
+            at_ms,
+            records_in: rate(now.counters.records - self.counters.records),
+            bytes_in: rate(beat.appended_bytes),
+            bytes_out: now.bytes_out.zip(self.bytes_out).map(|(now, before)| rate(now.saturating_sub(before))),
+        };
+        (beat, throughput)
     }
 }
 
-fn lock(beats: &Mutex<VecDeque<Beat>>) -> MutexGuard<'_, VecDeque<Beat>> {
+fn lock(beats: &Mutex<Samples>) -> MutexGuard<'_, Samples> {
     beats.lock().unwrap_or_else(PoisonError::into_inner)
 }

@@ -9,6 +9,7 @@ use kafka_protocol::messages::{CreateTopicsRequest, DeleteTopicsRequest, TopicNa
 use kafka_protocol::protocol::StrBytes;
 use std::collections::BTreeMap;
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 use strandline::Topic;
 use strandline_ops::desk::Application;
 use strandline_ops::error::{Exit, OpsError};
@@ -48,6 +49,10 @@ impl Application for BrokerAdmin {
         let request = DeleteTopicsRequest::default().with_topic_names(vec![name(topic)]);
         let result = self.runtime.block_on(api::delete_topics::answer(&self.broker, request, actor)).responses.pop();
         outcome(result.map(|result| (result.error_code, result.error_message)))
+    }
+
+    fn bytes_out(&self) -> Option<u64> {
+        Some(self.broker.bytes_out.load(Ordering::Relaxed))
     }
 
     fn groups(&self) -> BTreeMap<String, usize> {

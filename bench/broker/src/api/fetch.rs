@@ -15,6 +15,7 @@ use kafka_protocol::ResponseError;
 use kafka_protocol::messages::fetch_request::FetchPartition;
 use kafka_protocol::messages::fetch_response::{FetchableTopicResponse, PartitionData};
 use kafka_protocol::messages::{FetchRequest, FetchResponse};
+use std::sync::atomic::Ordering;
 use std::time::Duration;
 use strandline::{Log, Offset, ReadAnswer, StoredBatch};
 use tokio::time::Instant;
@@ -48,6 +49,7 @@ pub(super) async fn answer(broker: &Broker, frame: &Frame) -> Result<Answer, Mal
         let is_enough = is_over || bytes >= request.min_bytes.max(0).unsigned_abs() as usize;
         if is_enough || Instant::now() >= deadline {
             let frame = frame.answer(&response).unwrap_or_default();
+            broker.bytes_out.fetch_add(bytes as u64, Ordering::Relaxed);
             let held = memory::keep(held, frame.len());
             return Ok(Answer { held, frame, is_old });
         }

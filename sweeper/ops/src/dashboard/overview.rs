@@ -15,7 +15,7 @@ use std::time::Duration;
 use strandline::policy::Policies;
 use strandline::{Fields, LogInfo, Pressure, Topic, WaitingOrphan};
 use strandline_sweeper::decide::{LogExplained, Setting};
-use strandline_sweeper::series::{Beat, Pulse};
+use strandline_sweeper::series::{Beat, Pulse, Throughput};
 
 /// An answer is given again for so long, however many look.
 const FRESH: Duration = Duration::from_secs(2);
@@ -46,12 +46,15 @@ struct Told<'a> {
     /// Segments in which scrubbing has found something that does not verify since the store was opened, each time.
     damaged: u64,
     beats: &'a [Beat],
+    throughput: Vec<Throughput>,
     passes: Vec<PassTold>,
     orphans: Vec<OrphanTold>,
     orphans_in_all: usize,
     trash_bytes: u64,
     topics: Vec<TopicTold>,
     consumers: Vec<crate::desk::ConsumerLag>,
+    groups: Vec<crate::desk::Group>,
+    groups_in_all: usize,
     policies: Vec<PolicyTold<'a>>,
     global: Fields,
 }
@@ -124,8 +127,13 @@ impl Overview {
         let held_back = beats.iter().rev().take(BEATS_OF_A_MINUTE).map(|beat| beat.held_back).sum();
         let capabilities = store.capabilities();
         let logs = desk.explain_all().map_err(|skip| unsaid("overloaded", &skip))?;
+        let lags = desk.consumers();
+        let groups = desk.groups(&lags);
         let told = Told {
-            consumers: desk.consumers().into_iter().take(CONSUMERS_MAX).collect(),
+            throughput: self.pulse.throughput(),
+            groups_in_all: groups.len(),
+            groups: groups.into_iter().take(CONSUMERS_MAX).collect(),
+            consumers: lags.into_iter().take(CONSUMERS_MAX).collect(),
             at_ms: now_ms,
             backend: &capabilities.backend,
             warnings: desk.warnings_of(&logs, waiting.len()),

@@ -30,6 +30,11 @@ pub trait Application: Debug + Send + Sync {
     /// # Errors
     /// The group has members, or the store fails.
     fn commit_offsets(&self, group: &str, topic: &Topic, offsets: &BTreeMap<u32, u64>) -> Result<(), OpsError>;
+
+    /// The total bytes of records sent to consumers, for the dashboard. Must not block.
+    fn bytes_out(&self) -> Option<u64> {
+        None
+    }
 }
 
 impl Desk {

@@ -53,7 +53,9 @@ impl Office {
     /// # Errors
     /// See [`Office::open`].
     pub fn open_with_pulse(desk: Desk, access: Access, every: Duration) -> std::io::Result<Office> {
-        let pulse = Arc::new(Pulse::start(&desk.store, every)?);
+        let application = desk.application.clone();
+        let pulse =
+            Arc::new(Pulse::start_with_bytes_out(&desk.store, every, move || application.as_ref()?.bytes_out())?);
         let (overview, scrape) = (Overview::new(pulse.clone()), Scrape::new(pulse));
         let turns = Arc::new(Semaphore::new(AT_WORK_MAX));
         Ok(Office(Arc::new(Behind { desk, access: Arc::new(Tokens::new(access)), turns, overview, scrape })))

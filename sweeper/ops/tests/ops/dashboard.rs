@@ -1,10 +1,17 @@
 //! The page, as somebody at night would use it. Skipped, with a word, where there is no Chromium.
 
 use crate::browser::Browser;
-use crate::server::{Open, append, log_of, topic};
-use serde_json::json;
-use std::time::Duration;
-use strandline::{Evidence, Fields, PolicyName, Sighted, Store};
+use crate::server::{Open, append, get, log_of, topic};
+use serde_json::{Value, json};
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::time::{Duration, Instant};
+use strandline::{Evidence, Fields, PolicyName, Record, Sighted, Store, Topic};
+use strandline_ops::ask::Role;
+use strandline_ops::desk::{Application, ConsumerLag, Desk};
+use strandline_ops::error::OpsError;
+use strandline_ops::http::{Access, Budget, Office, Token};
 use strandline_sweeper::schedule::Schedule;
 
 fn fields(json: &str) -> Fields {
@@ -169,4 +176,86 @@ fn an_orphan_is_restored_and_a_policy_changed_by_hand() {
     let expected =
         |complaint: &String| complaint.contains("400 (Bad Request)") || complaint.contains("401 (Unauthorized)");
     assert!(browser.complaints.iter().all(expected), "{:?}", browser.complaints);
+}
+
+/// Counts what the test says it has sent to consumers.
+#[derive(Debug, Default)]
+struct Broker(AtomicU64);
+
+impl Application for Broker {
+    fn create_topic(&self, _: &Topic, _: u32, _: &str) -> Result<(), OpsError> {
+        unreachable!("the dashboard creates no topics")
+    }
+
+    fn delete_topic(&self, _: &Topic, _: &str) -> Result<(), OpsError> {
+        unreachable!("the dashboard deletes no topics")
+    }
+
+    fn groups(&self) -> BTreeMap<String, usize> {
+        [("billing".to_owned(), 2)].into()
+    }
+
+    fn commit_offsets(&self, _: &str, _: &Topic, _: &BTreeMap<u32, u64>) -> Result<(), OpsError> {
+        unreachable!("the dashboard commits nothing")
+    }
+
+    fn bytes_out(&self) -> Option<u64> {
+        Some(self.0.load(Ordering::Relaxed))
+    }
+}
+
+#[test]
+fn throughput_partitions_and_the_total_lag_of_a_group_are_shown() {
+    let Some(mut browser) = Browser::start() else { return };
+    let (open, broker) = (Open::new(), Arc::new(Broker::default()));
+    // More partitions than the page lists, so that the total cannot come from that list.
+    let logs = open.store.create_topic(&topic("wide"), 30).expect("created");
+    for log in &logs {
+        let mut batch = log.batch();
+        (0..5).for_each(|_| batch.push(&Record::default()).expect("pushed"));
+        log.append_blocking(batch.build().expect("a batch")).expect("appended");
+    }
+    let desk = Desk::new(open.store.clone(), None, Schedule::default())
+        .with_consumers(move || logs.iter().map(|log| ConsumerLag::new("billing", log, 1)).collect())
+        .with_application(broker.clone());
+    let token = Token::random().expect("a token");
+    let access = Access::parse(&token.line("ann", Role::Reader), Budget::default()).expect("access");
+    let address =
+        open.also(Office::open_with_pulse(desk, access, Duration::from_millis(200)).expect("an office").router());
+    let since = Instant::now();
+    // Stop loading once a sample has seen it.
+    let rate = loop {
+        open.append(1);
+        broker.0.fetch_add(1 << 20, Ordering::Relaxed);
+        std::thread::sleep(Duration::from_millis(100));
+        let overview: Value = serde_json::from_str(&get(address, "/overview", token.reveal()).body).expect("JSON");
+        if let Some(busy) = overview["throughput"]
+            .as_array()
+            .expect("samples")
+            .iter()
+            .skip(1)
+            .find(|sample| sample["bytes_out"] != 0 && sample["bytes_in"] != 0)
+        {
+            break busy.clone();
+        }
+        assert!(since.elapsed() < Duration::from_secs(60), "{overview}");
+    };
+    assert!(
+        rate["bytes_out"].as_u64() > rate["bytes_in"].as_u64()
+            && rate["bytes_in"].as_u64() > rate["records_in"].as_u64(),
+        "{rate}"
+    );
+    browser.go(&format!("http://{address}/#token={}", token.reveal()));
+    browser.wait_for("document.querySelectorAll('#throughput path').length === 2");
+    let mut text = |selector: &str| {
+        browser.find(&format!("[...document.querySelectorAll('{selector}')].map((cell) => cell.innerText)"))
+    };
+    assert_eq!(text("#groups td"), json!(["billing", "2", "30", "120"]));
+    assert_eq!(text("#topics td:nth-child(3)"), json!(["30", "1"]));
+    assert!(
+        text("#figures strong").as_array().expect("figures")[..2]
+            .iter()
+            .all(|rate| rate.as_str().is_some_and(|rate| rate.ends_with("B/s")))
+    );
+    assert_eq!(browser.complaints, Vec::<String>::new());
 }
