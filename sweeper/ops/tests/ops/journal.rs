@@ -174,10 +174,13 @@ fn a_released_store_is_maintained_at_format_1_until_it_is_finalized() {
         assert_eq!((field_level(place), place.root().join("journal").exists()), (2, false));
     }
 
+    let is_advised = || place.run(&["doctor"]).out.contains("strandline upgrade --finalize");
+    assert!(is_advised());
     for words in [["upgrade", "--help"], ["upgrade", "--finalize"]] {
         let output = place.run(&words);
         assert!(output.code == 0 && output.out.contains("format 2"), "{}{}", output.out, output.err);
     }
+    assert!(!is_advised());
     for place in [&place, &restored(&root, "after")] {
         assert_eq!((field_level(place), journals(&place.root()).len()), (3, 1));
         assert_eq!(offsets(place, "rolled"), Vec::from_iter(20..600));

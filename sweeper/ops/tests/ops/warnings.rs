@@ -2,11 +2,13 @@
 
 use crate::common::{Said, run, strandline};
 use crate::server::{Open, append, get, small};
-use std::io::Read;
+use serde_json::Value;
+use std::io::{Read, Write};
 use std::os::unix::fs::chown;
 use std::os::unix::process::CommandExt;
 use std::path::Path;
 use std::process::Stdio;
+use std::time::{Duration, Instant};
 use strandline::Store;
 use strandline_sweeper::schedule::Schedule;
 use strandline_testkit::child::NOBODY;
@@ -73,7 +75,7 @@ fn a_clock_hold_after_two_days_of_downtime_is_a_warning_and_not_a_failure() {
 
     let open = Open::at(root, |_| {}, Schedule::default());
     while open.sweeper.orphans().expect("a worker").health().passes == 0 {
-        std::thread::sleep(std::time::Duration::from_millis(5));
+        std::thread::sleep(Duration::from_millis(5));
     }
     assert_eq!(get(open.address, "/health", "").status, 200);
     assert!(get(open.address, "/metrics", &open.reader).body.contains("strandline_worker_well{worker=\"orphans\"} 1"));
@@ -85,4 +87,63 @@ fn a_clock_hold_after_two_days_of_downtime_is_a_warning_and_not_a_failure() {
     assert_eq!(names_the_hold(), [true; 3]);
     assert_eq!(cli(open.root.path(), &["clock", "confirm"]).code, 0);
     assert_eq!(names_the_hold(), [false; 3]);
+}
+
+/// The warnings of a running store, after checking that all three places have the same.
+fn agreed_warnings(open: &Open) -> String {
+    let json = |path| serde_json::from_str::<Value>(&get(open.address, path, &open.reader).body).expect("JSON");
+    let since = Instant::now();
+    loop {
+        let (doctor, warnings) = (cli(open.root.path(), &["--json", "doctor"]), json("/warnings"));
+        // The overview is cached, and free space changes.
+        if doctor.json()["warnings"] == warnings && json("/overview")["warnings"] == warnings {
+            assert_eq!(doctor.code, 1);
+            return warnings.to_string();
+        }
+        assert!(since.elapsed() < Duration::from_secs(60), "{warnings}\n{}", doctor.out);
+    }
+}
+
+#[test]
+fn orphans_found_in_report_mode_are_warnings() {
+    let mut schedule = Schedule::default();
+    (schedule.orphans.limits.age_min_ms, schedule.orphans.limits.review.sightings) = (0, 1);
+    let fill = |store: &Store| {
+        append(store, "known", b"1");
+        std::fs::create_dir(store.config().root.join("lost-r0-s3")).expect("created");
+    };
+    let mut open = Open::with(fill, schedule);
+    while open.sweeper.orphans().expect("a worker").health().passes == 0 {
+        std::thread::sleep(Duration::from_millis(5));
+    }
+    let warnings = agreed_warnings(&open);
+    assert!(warnings.contains("lost-r0-s3 found and kept") && warnings.contains("orphans.mode"), "{warnings}");
+    let root = std::mem::replace(&mut open.root, tempfile::tempdir().expect("a directory"));
+    drop(open);
+    assert!(cli(root.path(), &["doctor"]).out.contains("lost-r0-s3"), "on the stopped store too");
+}
+
+#[test]
+fn rejected_appends_are_a_warning_even_if_the_disk_is_too_full_to_measure() {
+    let Some(disk) = Mounted::new(64, &["mkfs.ext4", "-q", "-m0"], &[], "rw") else { return };
+    let mut open = Open::at(tempfile::tempdir_in(disk.at("")).expect("a directory"), |_| {}, Schedule::default());
+    assert!(!cli(open.root.path(), &["doctor"]).out.contains("Appends are rejected"));
+    let mut other = std::fs::File::create(disk.at("other")).expect("created");
+    let since = Instant::now();
+    while get(open.address, "/health", "").status == 200 {
+        while other.write_all(&[1; 4_096]).is_ok() {}
+        open.store.inventory().expect("listing makes the store check its free space");
+        assert!(since.elapsed() < Duration::from_secs(60));
+        std::thread::sleep(Duration::from_millis(100));
+    }
+    assert!(get(open.address, "/health", "").body.contains("disk_full"));
+    for path in ["/warnings", "/overview"] {
+        assert!(get(open.address, path, &open.reader).body.contains("Appends are rejected"), "{path}");
+    }
+    let root = std::mem::replace(&mut open.root, tempfile::tempdir().expect("a directory"));
+    let running = cli(root.path(), &["doctor"]);
+    drop(open);
+    for doctor in [running, cli(root.path(), &["doctor"])] {
+        assert!(doctor.code == 1 && doctor.out.contains("Appends are rejected"), "{}{}", doctor.out, doctor.err);
+    }
 }
