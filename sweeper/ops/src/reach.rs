@@ -52,7 +52,7 @@ impl Reach {
             return Ok(Reach::Live(client));
         }
         check_store(root)?;
-        Reach::open_files(root, &offline_settings(cli)?)
+        Reach::open_files(root, &sized_for(cli, offline_settings(cli)?, root))
     }
 
     /// Opens a store that no process has open, for a moment.
@@ -174,6 +174,11 @@ pub(crate) fn offline_settings(cli: &Cli) -> Result<Settings, OpsError> {
         settings.config.segment_max_age = segment_max_age_ms.map(Duration::from_millis);
     }
     Ok(settings)
+}
+
+/// Without `--config`, the sizes that the application uses are unknown, so those of the files are kept.
+pub(crate) fn sized_for(cli: &Cli, settings: Settings, root: &Path) -> Settings {
+    if cli.config.is_some() { settings } else { settings.with_stored_sizes(root) }
 }
 
 /// Opening makes a store where there is none, which nobody wants of a mistyped path.

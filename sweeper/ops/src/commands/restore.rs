@@ -4,7 +4,7 @@ use super::look::look;
 use crate::cli::Cli;
 use crate::error::{Exit, OpsError};
 use crate::print::print;
-use crate::reach::Reach;
+use crate::reach::{Reach, sized_for};
 use crate::restoring::restore;
 use crate::wire::{Damage, DamageKind};
 use clap::Args;
@@ -37,7 +37,7 @@ impl Restore {
         restored.damage = look(cli, &self.to, &[], None)?.damage;
         check_trailing_markers(&self.to, &mut restored.damage)?;
         // Opening proves that the store works, and rewrites a damaged manifest copy.
-        let reach = Reach::open_files(&self.to, &settings)?;
+        let reach = Reach::open_files(&self.to, &sized_for(cli, settings, &self.to))?;
         reach.note_restored(&from)?;
         reach.close()?;
         print(cli, &restored)?;

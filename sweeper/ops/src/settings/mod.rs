@@ -5,6 +5,7 @@
 mod knob;
 mod knobs;
 mod reload;
+mod stored;
 mod value;
 
 pub use knob::Knob;

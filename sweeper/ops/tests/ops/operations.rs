@@ -4,7 +4,7 @@
 use crate::common::{Place, audit, fill, log, run};
 use crate::server::{Open, over};
 use clap::CommandFactory;
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::os::unix::net::UnixStream;
 use std::path::Path;
 use strandline::Store;
@@ -225,4 +225,46 @@ fn every_command_works_on_a_store_of_the_smallest_segments() {
 #[test]
 fn every_command_works_on_a_store_of_segments_larger_than_the_defaults() {
     works_on("segment_bytes = \"256MiB\"\npreallocate = \"allocated\"\nspare_files_min = 0\n");
+}
+
+/// The length of every file, by its top directory and in ascending order. Names change, for example of a reused journal.
+fn sizes(root: &Path) -> BTreeMap<String, Vec<u64>> {
+    fn lengths(path: &Path) -> Vec<u64> {
+        match std::fs::read_dir(path) {
+            Ok(entries) => entries.flatten().flat_map(|entry| lengths(&entry.path())).collect(),
+            Err(_) => vec![path.metadata().expect("a file").len()],
+        }
+    }
+    let entries = std::fs::read_dir(root).expect("listed").flatten();
+    let mut sizes: BTreeMap<_, _> =
+        entries.map(|entry| (entry.file_name().to_string_lossy().into_owned(), lengths(&entry.path()))).collect();
+    sizes.values_mut().for_each(|lengths| lengths.sort_unstable());
+    sizes.retain(|name, lengths| name != "snapshots" && !lengths.is_empty());
+    sizes
+}
+
+#[test]
+fn no_offline_command_without_a_configuration_resizes_a_file() {
+    let with_journals = "shards = 2\njournal_bytes = \"1MiB\"\nreserve_bytes = \"64KiB\"\naudit_bytes = \"128KiB\"\n";
+    for (configured, has_audit_log) in [(with_journals, true), ("sync = \"dsync\"\nreserve_bytes = 0\n", false)] {
+        let place = Place::new();
+        let file = place.root().with_extension("toml");
+        std::fs::write(&file, format!("{configured}segment_bytes = \"4MiB\"\nmanifest_bytes = \"256KiB\"\n"))
+            .expect("written");
+        let settings = Settings::load(&place.root(), Some(&file), []).expect("a configuration");
+        let store = Store::open_with(settings.options()).expect("a store");
+        fill(&log(&store, "orders"), 3);
+        if has_audit_log {
+            store.policies().define("any", strandline::Fields::new(), "test").expect("defined");
+        }
+        store.close().expect("closed");
+        let mut before = sizes(&place.root());
+        before.entry("audit".to_owned()).or_insert(vec![16 << 10; 4]); // The smallest, which can still grow to any size.
+        // The first of these is the first to write the audit log.
+        for command in ["snapshot take first"].into_iter().chain(ORDERS.iter().map(|order| order.command)) {
+            let said = place.run(&command.split(' ').collect::<Vec<_>>());
+            assert!(exits(command).contains(&said.code), "{command}: {}{}", said.out, said.err);
+            assert_eq!(sizes(&place.root()), before, "{command}");
+        }
+    }
 }
