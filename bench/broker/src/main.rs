@@ -24,6 +24,7 @@ use strandline_ops::http::{Access, Budget, Token};
 use strandline_ops::print::{log_to_stderr, print_text};
 use strandline_ops::settings::Settings;
 use strandline_ops::startup;
+use strandline_ops::text::{any_count, read_bytes};
 use strandline_sweeper::schedule::Sweeper;
 use tokio::signal::unix::{SignalKind, signal};
 use tokio::sync::watch;
@@ -70,13 +71,14 @@ struct Options {
     #[arg(long, default_value = "warn", value_name = "LEVEL")]
     log: tracing::Level,
     /// Default number of partitions per topic.
-    #[arg(long, default_value_t = 1, value_name = "COUNT")]
+    #[arg(long, default_value_t = 1, value_name = "COUNT", value_parser = any_count::<i32>)]
     partitions: i32,
     /// Maximum client connections. The soft limit on open files is raised to fit, up to the hard limit.
-    #[arg(long, default_value_t = Limits::default().connections_max, value_name = "COUNT")]
+    #[arg(long, default_value_t = Limits::default().connections_max, value_name = "COUNT", value_parser = any_count::<usize>)]
     connections: usize,
-    /// Cap on reads of data older than ten seconds while producers are active, in MiB/s; 0 leaves it to the store.
-    #[arg(long, default_value_t = 0, value_name = "MIB")]
+    /// Cap on reads of data older than ten seconds while producers are active, in MiB/s or as a size such as 1GiB/s; 0
+    /// leaves it to the store.
+    #[arg(long, default_value = "0", value_name = "MIB", value_parser = bytes_per_second)]
     old_data_rate: u64,
     /// Disable automatic topic creation.
     #[arg(long)]
@@ -85,6 +87,17 @@ struct Options {
     #[cfg(feature = "chaos")]
     #[arg(long, value_name = "FILE")]
     wrong_clock: Option<PathBuf>,
+}
+
+/// A plain number is in MiB.
+fn bytes_per_second(text: &str) -> Result<u64, String> {
+    let size = text.trim().trim_end_matches("/s");
+    match size.parse::<u64>() {
+        Ok(mib) => Ok(mib.saturating_mul(1 << 20)),
+        Err(_) => {
+            read_bytes(size).map_err(|_| "expected a whole number of MiB/s, or a size such as 500KiB/s".to_owned())
+        }
+    }
 }
 
 type Outcome<T> = Result<T, Box<dyn Error>>;
@@ -198,7 +211,7 @@ fn run(options: &Options) -> Outcome<()> {
     let manners = options.manners(doors.clients.listener.local_addr()?, &settings)?;
     let limits = Limits {
         connections_max: options.connections,
-        old_bytes_per_second: options.old_data_rate.saturating_mul(1 << 20),
+        old_bytes_per_second: options.old_data_rate,
         frame_bytes_max: Limits::default().frame_bytes_max.max(settings.config.batch_bytes_max as usize + (64 << 10)),
         ..Limits::default()
     };

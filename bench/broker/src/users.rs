@@ -15,7 +15,7 @@ const PASSWORD_BYTES_MIN: usize = 12;
 pub enum UsersError {
     /// A line is malformed.
     #[error(
-        "line {line}: expected NAME PASSWORD, with a name of letters, digits, '.', '_' or '-' and a password of at least {PASSWORD_BYTES_MIN} bytes"
+        "line {line}: expected NAME PASSWORD, separated by a space or tab, with a name of letters, digits or any of ._-@+ and a password of at least {PASSWORD_BYTES_MIN} bytes"
     )]
     Line {
         /// Line number, starting at 1.
@@ -56,26 +56,29 @@ impl fmt::Debug for Users {
 }
 
 impl Users {
-    /// Parses `NAME PASSWORD` lines, skipping blank lines and those that start with `#`.
+    /// Parses `NAME PASSWORD` lines, skipping blank lines and those that start with `#`. The password is the rest of
+    /// the line; a warning is logged if part of it looks like a comment, a separator or quotes.
     ///
     /// # Errors
     /// [`UsersError`].
     pub fn parse(bytes: &[u8]) -> Result<Users, UsersError> {
-        let text = std::str::from_utf8(bytes).map_err(|_| UsersError::NoText)?;
+        let text = strandline_ops::startup::decode_text(bytes).ok_or(UsersError::NoText)?;
         let mut users = Vec::<User>::new();
-        for (number, line) in text.trim_start_matches('\u{feff}').lines().flat_map(|line| line.split('\r')).enumerate()
-        {
-            let number = number + 1;
-            if line.trim().is_empty() || line.starts_with('#') {
+        for (number, line) in (1..).zip(text.lines().map(str::trim_start)) {
+            if line.is_empty() || line.starts_with('#') {
                 continue;
             }
-            let is_name = |name: &str| {
-                !name.is_empty() && name.bytes().all(|byte| byte.is_ascii_alphanumeric() || b"._-".contains(&byte))
-            };
-            let read = line.split_once(' ').filter(|(name, word)| is_name(name) && word.len() >= PASSWORD_BYTES_MIN);
+            let is_name = |name: &str| name.chars().all(|letter| letter.is_alphanumeric() || "._-@+".contains(letter));
+            let read =
+                line.split_once([' ', '\t']).filter(|(name, word)| is_name(name) && word.len() >= PASSWORD_BYTES_MIN);
             let (name, password) = read.ok_or(UsersError::Line { line: number })?;
             if users.iter().any(|other| other.name == name) {
                 return Err(UsersError::Twice { line: number, name: name.to_owned() });
+            }
+            if let Some(part) = ambiguous_part(password.trim()) {
+                tracing::warn!(
+                    "users file, line {number}: the password of {name} includes {part}; if that is not meant, remove it"
+                );
             }
             let trimmed =
                 Some(password.trim()).filter(|trimmed| trimmed.len() >= PASSWORD_BYTES_MIN).unwrap_or_else(|| {
@@ -111,6 +114,18 @@ impl Users {
     }
 }
 
+/// A part of a password that its author may have meant as syntax.
+fn ambiguous_part(password: &str) -> Option<&'static str> {
+    let is_quoted = ['"', '\''].iter().any(|quote| password.starts_with(*quote) && password.ends_with(*quote));
+    if password.starts_with(['=', ':']) {
+        Some("its leading '=' or ':'")
+    } else if password.split_whitespace().any(|word| word.starts_with('#')) {
+        Some("the '#' and all that follows it")
+    } else {
+        is_quoted.then_some("the quotes around it")
+    }
+}
+
 fn hash_of(password: &[u8]) -> [u8; 32] {
     Sha256::digest(password).into()
 }
@@ -139,6 +154,18 @@ mod tests {
             assert_eq!(users.known_by(plain), None, "{}", plain.escape_ascii());
         }
         assert_eq!(format!("{users:?}"), r#"["ann", "bo-2"]"#);
+    }
+
+    #[test]
+    fn a_file_is_read_as_editors_save_it() {
+        let text = "\u{feff}  # team\r\nalice@example.com\thigh tide at noon\r\n  zoë+ops \t low-tide-at-six\r\n";
+        let utf16 = |bytes: fn(u16) -> [u8; 2]| text.encode_utf16().flat_map(bytes).collect::<Vec<u8>>();
+        for bytes in [text.into(), utf16(u16::to_le_bytes), utf16(u16::to_be_bytes)] {
+            let users = Users::parse(&bytes).expect("two users");
+            for plain in ["\0alice@example.com\0high tide at noon", "\0zoë+ops\0low-tide-at-six"] {
+                assert!(users.known_by(plain.as_bytes()).is_some(), "{plain:?}");
+            }
+        }
     }
 
     #[test]

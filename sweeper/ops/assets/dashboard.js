@@ -14,7 +14,11 @@ const FIELDS = [
   ["max_compaction_lag_ms", "Max. compaction lag", "time"], ["delete_retention_ms", "Tombstone retention", "time"],
 ];
 const TIMES = ["d", "h", "min", "s", "ms"], SIZES = ["TiB", "GiB", "MiB", "KiB", "B"];
-const UNITS = { ms: 1, s: 1e3, min: 6e4, h: 36e5, d: 864e5, B: 1, KiB: 2 ** 10, MiB: 2 ** 20, GiB: 2 ** 30, TiB: 2 ** 40 };
+const UNITS = { ms: 1, s: 1e3, min: 6e4, h: 36e5, d: 864e5, B: 1, KiB: 2 ** 10, MiB: 2 ** 20, GiB: 2 ** 30, TiB: 2 ** 40, w: 6048e5, kB: 1e3, MB: 1e6, GB: 1e9, TB: 1e12 };
+const SPELLINGS = {
+  time: [["ms", /^ms$/i], ["s", /^s(ecs?|econds?)?$/i], ["min", /^m(ins?|inutes?)?$/i], ["h", /^h(rs?|ours?)?$/i], ["d", /^d(ays?)?$/i], ["w", /^w(eeks?)?$/i]],
+  bytes: [...SIZES, "kB", "MB", "GB", "TB"].map((unit) => [unit, new RegExp(`^${unit}$`, "i")]),
+};
 
 const $ = (id) => document.getElementById(id);
 const base = location.pathname.replace(/\/?$/, "/");
@@ -316,8 +320,10 @@ function policies() {
 /// The number that a person meant: `7 d`, `10 GiB`. Only 0 needs no unit: of 7 nobody knows whether days or milliseconds are meant.
 function exact(text, kind) {
   if (kind === "cleanup" || kind === "share") return text.trim();
-  const [, number, unit] = text.trim().match(/^(\d+(?:\.\d+)?)\s*([A-Za-z]*)$/) ?? [];
-  const isOne = number === "0" && !unit || (kind === "time" ? TIMES : SIZES).includes(unit);
+  const [, number, typed = ""] = text.trim().match(/^(\d+(?:\.\d+)?)\s*([A-Za-z]*)$/) ?? [];
+  // As in the CLI, a capital M is refused: it could mean months.
+  const unit = typed === "M" ? null : SPELLINGS[kind].find(([, pattern]) => pattern.test(typed))?.[0];
+  const isOne = number === "0" && !typed || unit;
   const result = number * (UNITS[unit] ?? 1);
   if (!isOne || !Number.isSafeInteger(result)) throw new Error(`${text} is not a valid ${kind === "time" ? "duration: use a value such as 90 min or 7 d" : "size: use a value such as 512 MiB or 10 GiB"}`);
   return result;

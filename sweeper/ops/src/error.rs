@@ -2,6 +2,7 @@
 
 use crate::wire::Refusal;
 use std::process::ExitCode;
+use strandline::policy::FieldError;
 use strandline::{AuditedRefusal, LogError, OpenError, OrphanError, PolicyError, SnapshotError, VerbError};
 use strandline_sweeper::pass::Skip;
 
@@ -90,7 +91,12 @@ impl From<Skip> for OpsError {
 
 impl From<PolicyError> for OpsError {
     fn from(error: PolicyError) -> OpsError {
-        OpsError::new(exit_of(error.code()), error.code(), error.to_string())
+        let meant = match &error {
+            PolicyError::Field(FieldError::Unknown { field, .. }) => crate::settings::suggest::policy_field(field),
+            _ => None,
+        };
+        let hint = meant.map(|field| format!(". Did you mean `{field}`?")).unwrap_or_default();
+        OpsError::new(exit_of(error.code()), error.code(), format!("{error}{hint}"))
     }
 }
 

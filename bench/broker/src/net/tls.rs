@@ -7,6 +7,7 @@ use rustls::pki_types::pem::{self, PemObject};
 use rustls::pki_types::{CertificateDer, PrivateKeyDer};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
+use strandline_ops::startup::{decode_text, read_small};
 
 /// Why the TLS configuration could not be loaded.
 #[derive(Debug, thiserror::Error)]
@@ -58,11 +59,13 @@ pub fn provider() -> Arc<CryptoProvider> {
 /// [`TlsError`].
 pub fn load(certificate: &Path, key: &Path) -> Result<Arc<ServerConfig>, TlsError> {
     let unread = |source| TlsError::Certificate { file: certificate.to_owned(), source };
-    let chain: Vec<_> = CertificateDer::pem_file_iter(certificate).and_then(Iterator::collect).map_err(unread)?;
+    let as_text = |bytes: Vec<u8>| decode_text(&bytes).map_or(bytes, String::into_bytes);
+    let pem = as_text(read_small(certificate).map_err(|error| unread(pem::Error::Io(error)))?);
+    let chain: Vec<_> = CertificateDer::pem_slice_iter(&pem).collect::<Result<_, _>>().map_err(unread)?;
     if chain.is_empty() {
         return Err(unread(pem::Error::NoItemsFound));
     }
-    let secret = PrivateKeyDer::from_pem_slice(&secrets::read(key)?);
+    let secret = PrivateKeyDer::from_pem_slice(&as_text(secrets::read(key)?));
     let secret = secret.map_err(|source| TlsError::Key { file: key.to_owned(), source })?;
     let configured = ServerConfig::builder_with_provider(provider())
         .with_safe_default_protocol_versions()

@@ -260,3 +260,23 @@ fn a_users_file_may_have_stray_white_space_and_be_a_systemd_credential() {
         file.as_file().metadata().expect("metadata").gid() == 0
     );
 }
+
+#[test]
+fn ambiguous_passwords_are_reported_and_keep_working() {
+    let place = tempfile::tempdir().expect("a directory");
+    let lines =
+        ["ann high tide at noon # ops", "bo = low tide at night", "cy \"slack water at six\"", "di spring#tide=today"];
+    let users = strandline_broker::users::Users::parse(lines.join("\n").as_bytes()).expect("users");
+    assert!(lines.iter().all(|line| users.known_by(format!("\0{}", line.replacen(' ', "\0", 1)).as_bytes()).is_some()));
+    let file = tempfile::NamedTempFile::new().expect("a file");
+    std::fs::write(&file, lines.join("\n")).expect("written");
+    let mut command = Command::new(env!("CARGO_BIN_EXE_strandline-broker"));
+    command.env_clear().current_dir(&place).args(["--listen", "127.0.0.1:0", "--admin-listen", "127.0.0.1:0"]);
+    command.args(["--connections", "1.5k", "--old-data-rate", "500KiB/s", "--users"]).arg(file.path());
+    let mut child = command.stdout(Stdio::piped()).stderr(Stdio::piped()).spawn().expect("started");
+    let has_started = child.stdout.as_mut().expect("a pipe").read(&mut [0]).is_ok_and(|bytes| bytes == 1);
+    child.kill().expect("killed");
+    let log = String::from_utf8(child.wait_with_output().expect("ended").stderr).expect("text");
+    assert_eq!([1, 2, 3, 4].map(|line| log.contains(&format!("line {line}:"))), [true, true, true, false], "{log}");
+    assert!(has_started && !log.contains("tide") && !log.contains("water"), "{log}");
+}

@@ -158,3 +158,17 @@ fn a_certificate_and_a_key_that_do_not_fit_are_named() {
     let exposed = load(&one.certificate, &one.certificate).map(|_| ()).map_err(said).expect_err("others may read it");
     assert!(exposed.contains("chmod 600"), "{exposed}");
 }
+
+#[test]
+fn pem_files_may_have_a_byte_order_mark_but_not_be_huge() {
+    let place = tempfile::tempdir().expect("a directory");
+    let made = certificate::make(place.path());
+    for file in [&made.certificate, &made.key] {
+        let text = std::fs::read_to_string(file).expect("read");
+        std::fs::write(file, format!("\u{feff}{}", text.replace('\n', "\r\n"))).expect("written");
+    }
+    strandline_broker::net::tls::load(&made.certificate, &made.key).expect("loaded");
+    std::fs::File::create(&made.certificate).and_then(|sparse| sparse.set_len(3 << 30)).expect("resized");
+    let error = strandline_broker::net::tls::load(&made.certificate, &made.key).expect_err("too large").to_string();
+    assert!(error.contains("exceeds the limit"), "{error}");
+}

@@ -14,7 +14,7 @@ use strandline::audit::{FILE_BYTES_MAX, FILES};
 #[command(after_help = "Example:\n  strandline audit --last 20")]
 pub(super) struct Audit {
     /// Print only the newest N records.
-    #[arg(long, value_name = "N")]
+    #[arg(long, value_name = "N", value_parser = crate::text::any_count::<usize>)]
     last: Option<usize>,
     /// Print only records of this event, such as policy_defined.
     #[arg(long, value_name = "NAME")]

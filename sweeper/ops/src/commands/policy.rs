@@ -187,6 +187,7 @@ fn fields(args: &FieldArgs) -> Result<Fields, OpsError> {
         let (name, text) = set
             .split_once('=')
             .ok_or_else(|| refused(format!("--set {set}: expected FIELD=VALUE, such as retention.max_age_ms=7d")))?;
+        let name = name.trim();
         fields =
             fields.with(name, value(name, text).map_err(|wanted| refused(format!("policy field {name}: {wanted}")))?);
     }

@@ -17,10 +17,10 @@ pub struct Trim {
     /// Topic name.
     topic: String,
     /// Range (partition) number.
-    #[arg(long, default_value_t = 0)]
+    #[arg(long, visible_alias = "partition", default_value_t = 0)]
     range: u32,
     /// First offset to keep.
-    #[arg(long, value_name = "OFFSET")]
+    #[arg(long, value_name = "OFFSET", value_parser = crate::text::any_count::<u64>)]
     before: u64,
     /// Do not ask before trimming a compacted topic on a terminal.
     #[arg(long)]

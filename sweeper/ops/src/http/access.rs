@@ -115,13 +115,14 @@ impl Access {
     /// See [`AccessError`].
     pub fn parse(text: &str, budget: Budget) -> Result<Access, AccessError> {
         let mut holders = Vec::<Holder>::new();
-        for (number, line) in text.lines().enumerate() {
+        for (number, line) in text.trim_start_matches('\u{feff}').lines().enumerate() {
             let (number, line) = (number + 1, line.trim());
             if line.is_empty() || line.starts_with('#') {
                 continue;
             }
             let words: Vec<&str> = line.split_whitespace().collect();
-            let holder = match words[..] {
+            let words = if words.get(3).is_some_and(|word| word.starts_with('#')) { &words[..3] } else { &words };
+            let holder = match *words {
                 [name, role, hash] => role_of(role).zip(from_hex(hash)).map(|(role, hash)| {
                     let bucket = Arc::new(Mutex::new(Bucket::full(budget)));
                     Holder { name: name.to_owned(), role, hash, bucket }
@@ -196,9 +197,9 @@ fn from_hex(text: &str) -> Option<[u8; 32]> {
 }
 
 fn role_of(word: &str) -> Option<Role> {
-    match word {
+    match word.to_ascii_lowercase().as_str() {
         "reader" => Some(Role::Reader),
-        "administrator" => Some(Role::Administrator),
+        "administrator" | "admin" => Some(Role::Administrator),
         _ => None,
     }
 }
@@ -231,6 +232,16 @@ mod tests {
         for wrong in ["", cut, "ann", &text[text.len() - 65..text.len() - 1]] {
             assert!(access.holder_of(wrong).is_none(), "{wrong}");
         }
+    }
+
+    #[test]
+    fn a_line_may_have_tabs_capitals_and_a_comment() {
+        let token = Token::random().expect("random bytes");
+        let hash = token.line("ann", Role::Reader).split_off(11).to_uppercase();
+        let access = Access::parse(&format!("\u{feff}  ann@example.com\tAdmin\t{hash}  # on call"), Budget::default());
+        let holder =
+            access.expect("a token").holder_of(token.reveal()).map(|holder| (holder.name.clone(), holder.role));
+        assert_eq!(holder, Some(("ann@example.com".to_owned(), Role::Administrator)));
     }
 
     #[test]

@@ -6,6 +6,7 @@ mod knob;
 mod knobs;
 mod reload;
 mod stored;
+pub(crate) mod suggest;
 mod value;
 
 pub use knob::Knob;
@@ -138,7 +139,7 @@ impl Settings {
             let text =
                 text.into_string().map_err(|text| refused(format!("{variable} = {text:?} is not valid UTF-8")))?;
             let name = KNOBS.iter().find(|knob| knob.variable() == variable).map(|knob| knob.name);
-            let name = name.ok_or_else(|| unknown(&variable, KNOBS.iter().map(Knob::variable)))?;
+            let name = name.ok_or_else(|| unknown(&variable, Knob::variable))?;
             settings.set(name, &text, Origin::Environment(variable))?;
         }
         settings.options().check().map_err(|error| refused(error.to_string()))?;
@@ -190,7 +191,7 @@ impl Settings {
 
     fn set(&mut self, name: &str, text: &str, origin: Origin) -> Result<(), OpsError> {
         let knob = KNOBS.iter().find(|knob| knob.name == name);
-        let knob = knob.ok_or_else(|| unknown(name, KNOBS.iter().map(|knob| knob.name.to_owned())))?;
+        let knob = knob.ok_or_else(|| unknown(name, |knob| knob.name.to_owned()))?;
         (knob.set)(self, text.trim()).map_err(|wanted| refused(format!("{name} = {text:?} ({origin}): {wanted}")))?;
         self.origins.insert(knob.name, origin);
         Ok(())
@@ -253,22 +254,25 @@ fn refused(message: String) -> OpsError {
     OpsError::new(Exit::Usage, "bad_config", message)
 }
 
-/// That nobody knows a name, with the one that is nearest to it.
-fn unknown(name: &str, known: impl Iterator<Item = String>) -> OpsError {
-    let nearest = known.max_by(|one, other| strsim::jaro(name, one).total_cmp(&strsim::jaro(name, other)));
-    let nearest = nearest.map(|nearest| format!("; did you mean `{nearest}`?")).unwrap_or_default();
-    OpsError::new(
-        Exit::Usage,
-        "unknown_key",
-        format!("unknown setting `{name}`{nearest} Run `strandline config show` to list settings"),
-    )
+/// `spell` gives a setting's name as the file or the environment has it.
+fn unknown(name: &str, spell: fn(&Knob) -> String) -> OpsError {
+    let setting = suggest::setting(name).and_then(|meant| KNOBS.iter().find(|knob| knob.name == meant));
+    let hint = match (setting, suggest::policy_field(name)) {
+        (Some(knob), _) => format!("; did you mean `{}`?", spell(knob)),
+        (None, Some(field)) => format!("; `{field}` is a policy field, set with `strandline policy global`."),
+        (None, None) => ".".to_owned(),
+    };
+    let message = format!("unknown setting `{name}`{hint} Run `strandline config show` to list settings");
+    OpsError::new(Exit::Usage, "unknown_key", message)
 }
 
 /// The names and values of a file. Those of a table stand behind its name and a point.
 fn read_file(path: &Path) -> Result<Vec<(String, String)>, OpsError> {
     let failed = |why: String| refused(format!("{} cannot be read: {why}", path.display()));
     let text = crate::startup::read_text(path).map_err(|error| failed(error.to_string()))?;
-    let table: toml::Table = text.parse().map_err(|error: toml::de::Error| failed(error.to_string()))?;
+    let table: toml::Table = text.parse().map_err(|error: toml::de::Error| {
+        failed(format!("{error}Settings are written NAME = VALUE. Put a value with a unit or a word in quotes, as in segment_bytes = \"16MiB\""))
+    })?;
     let mut found = Vec::new();
     for (name, value) in table {
         match value {

@@ -31,8 +31,7 @@ pub(super) struct Count;
 
 impl Count {
     pub(super) fn read<T: TryFrom<u64>>(text: &str) -> Result<T, String> {
-        let number = text.parse().ok().filter(|_| text.bytes().all(|byte| byte.is_ascii_digit()));
-        fits(number.ok_or("expected a whole number without unit, sign or separator")?, text)
+        fits(text::read_count(text)?, text)
     }
 
     pub(super) fn show<T: ToString>(value: &T) -> String {
@@ -123,8 +122,8 @@ pub(super) struct Switch;
 impl Switch {
     pub(super) fn read(text: &str) -> Result<bool, String> {
         match text.to_lowercase().as_str() {
-            "true" | "on" => Ok(true),
-            "false" | "off" => Ok(false),
+            "true" | "on" | "yes" | "1" => Ok(true),
+            "false" | "off" | "no" | "0" => Ok(false),
             _ => Err("expected true or false (or on or off)".to_owned()),
         }
     }

@@ -52,6 +52,9 @@ fn what_does_not_parse_or_nobody_knows_is_refused_with_what_to_write() {
         ("retention.interval = \"0\"", &[], "retention.interval"),
         ("[orphans]\nmode = \"of\"", &[], "delete, report, off"),
         ("shards", &[], "cannot be read"),
+        ("segment_bytes = 16MiB", &[], "in quotes"),
+        ("\u{feff}shards = 2\rretention.ms = 5", &[], "did you mean `retention.max_age_ms`?"),
+        ("cleanup.policy = \"compact\"", &[], "`cleanup` is a policy field"),
         ("", &[("STRANDLINE_SHARD", "2")], "did you mean `STRANDLINE_SHARDS`?"),
         ("", &[("STRANDLINE_SHARDS", "-1")], "a whole number"),
     ] {

@@ -160,7 +160,7 @@ fn an_orphan_is_restored_and_a_policy_changed_by_hand() {
     browser.find(&set("retention.segment_max_age_ms", "is", "5 s"));
     browser.find("document.querySelector('#save').click()");
     browser.wait_for("document.querySelector('#refusal').innerText.includes('60000')");
-    browser.find(&set("retention.segment_max_age_ms", "is", "2 h"));
+    browser.find(&set("retention.segment_max_age_ms", "is", "2 Hours"));
     browser.find(&set("retention.max_age_ms", "off", ""));
     browser.find(&set("retention.max_bytes", "inherits", ""));
     browser.find("document.querySelector('#save').click()");
