@@ -26,6 +26,13 @@ pub fn show_bytes(bytes: &[u8]) -> String {
     text
 }
 
+/// Escapes a name for a metric label. A backslash is `\x5c`, because exporters take `\\` for one that is already
+/// escaped, and would merge the series of different names.
+#[must_use]
+pub fn label(name: &[u8]) -> String {
+    show_bytes(name).replace("\\\\", "\\x5c")
+}
+
 fn escape(text: &mut String, bytes: &[u8]) {
     bytes.iter().for_each(|byte| text.push_str(&format!("\\x{byte:02x}")));
 }

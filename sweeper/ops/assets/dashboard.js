@@ -54,6 +54,10 @@ const clock = (ms, second) => new Date(ms).toLocaleTimeString([], { hour: "2-dig
 const count = (number, what) => `${number.toLocaleString()} ${what}${number === 1 ? "" : "s"}`;
 /// What reports say in milliseconds since 1970, as a time of the day.
 const readable = (text) => text.replace(/\b1\d{12}\b/g, (ms) => new Date(Number(ms)).toLocaleString([], { dateStyle: "medium", timeStyle: "short" }));
+/// Writes what a browser would hide or collapse as \xHH, as the CLI does.
+const visible = (name) => name.replace(/^ +| +$| {2,}|[^\S ]|[\p{Cc}\p{Cf}]/gu, (hidden) => encodeURIComponent(hidden).toLowerCase().replaceAll("%", "\\x"));
+/// Topic names arrive with their backslashes escaped; other names do not.
+const named = (name) => visible(name.replaceAll("\\", "\\\\"));
 const ago = (ms) => (ms ? `${time(Math.max(0, store.at_ms - ms))} ago` : "never");
 const ahead = (ms) => (ms <= store.at_ms ? "now" : `in ${time(ms - store.at_ms)}`);
 
@@ -210,8 +214,8 @@ function topics() {
   $("more").textContent = `Show all ${found.length.toLocaleString()}`;
   if (!changed("topics", rows, Math.floor(store.at_ms / 60000))) return;
   $("topics").tBodies[0].replaceChildren(...rows.map((topic) => make("tr", {},
-    make("td", {}, topic.topic || "(no name)", topic.failed ? make("span", { className: "bad" }, ` rejects appends in ${topic.failed} of ${topic.ranges} ranges`) : null),
-    make("td", { className: topic.is_undefined ? "bad" : topic.policy ? "" : "dim" }, topic.is_undefined ? `${topic.policy}: undefined` : topic.policy ?? "global values"),
+    make("td", {}, visible(topic.topic) || make("i", { className: "dim" }, "(no name)"), topic.failed ? make("span", { className: "bad" }, ` rejects appends in ${topic.failed} of ${topic.ranges} ranges`) : null),
+    make("td", { className: topic.is_undefined ? "bad" : topic.policy ? "" : "dim" }, topic.is_undefined ? `${named(topic.policy)}: undefined` : named(topic.policy ?? "global values")),
     numberCell("Partitions", topic.ranges),
     make("td", { className: "number" }, bytes(topic.bytes)),
     make("td", { data: "Retention" }, bounds(topic)),
@@ -222,7 +226,7 @@ function topics() {
 function groups() {
   $("groups").parentElement.hidden = !store.groups.length;
   if (!changed("groups", store.groups, store.groups_in_all)) return;
-  $("groups").tBodies[0].replaceChildren(...store.groups.map((row) => make("tr", {}, make("td", {}, row.group),
+  $("groups").tBodies[0].replaceChildren(...store.groups.map((row) => make("tr", {}, make("td", {}, named(row.group)),
     numberCell("Members", row.members), numberCell("Partitions", row.partitions), numberCell("Total lag", row.lag))));
   const more = store.groups_in_all - store.groups.length;
   $("more-groups").textContent = more ? `and ${more.toLocaleString()} more: see \`strandline group list\`` : "";
@@ -231,8 +235,8 @@ function groups() {
 function consumers() {
   $("consumers").parentElement.hidden = !store.consumers.length;
   if (!changed("consumers", store.consumers)) return;
-  $("consumers").tBodies[0].replaceChildren(...store.consumers.map((row) => make("tr", {}, make("td", {}, row.group),
-    make("td", { data: "Topic" }, row.topic), numberCell("Partition", row.partition), numberCell("Committed", row.committed), numberCell("Lag", row.lag))));
+  $("consumers").tBodies[0].replaceChildren(...store.consumers.map((row) => make("tr", {}, make("td", {}, named(row.group)),
+    make("td", { data: "Topic" }, visible(row.topic)), numberCell("Partition", row.partition), numberCell("Committed", row.committed), numberCell("Lag", row.lag))));
 }
 
 function facts(pairs) {
@@ -312,7 +316,7 @@ function policies() {
   const head = make("thead", {}, make("tr", {}, make("th", {}, "Policy"), make("th", { className: "number" }, "Topics"), ...used.map(([, title]) => make("th", {}, title)), make("th")));
   const rows = store.policies.map((policy) => {
     const button = make("button", { type: "button", onclick: () => edit(policy) }, "Edit");
-    return row(policy.name, count(policy.topics, "topic"), policy.fields, "inherits", mayChange ? button : "");
+    return row(named(policy.name), count(policy.topics, "topic"), policy.fields, "inherits", mayChange ? button : "");
   });
   $("policies").replaceChildren(make("table", {}, head, make("tbody", {}, row("global values", "", store.global, "default", ""), ...rows)));
 }

@@ -141,3 +141,8 @@ pub(crate) fn no_such_topic(name: &str) -> OpsError {
 pub(crate) fn topic(text: &str) -> Result<Topic, OpsError> {
     crate::topic_text::read(text).map_err(|error| OpsError::new(Exit::Usage, "bad_topic", error))
 }
+
+/// A topic's name as responses spell it, however it was escaped in the request.
+pub(crate) fn canonical(text: &str) -> String {
+    topic(text).map_or_else(|_| text.to_owned(), |topic| crate::topic_text::show(&topic))
+}

@@ -156,6 +156,30 @@ pub fn escaped_lines(text: &str) -> String {
     escape(text, &['\n', '\t'])
 }
 
+/// Makes a name unambiguous in a table: characters that look like nothing or like a space, and spaces at either end,
+/// become `\xHH`, which commands accept as input.
+pub(crate) fn visible(name: &str) -> String {
+    let mut shown = String::with_capacity(name.len());
+    let inner = name.len() - name.trim_start_matches(' ').len()..name.trim_end_matches(' ').len();
+    for (at, letter) in name.char_indices() {
+        let is_invisible = matches!(letter, '\u{ad}' | '\u{200b}'..='\u{200f}' | '\u{202a}'..='\u{202e}' | '\u{2060}'..='\u{2069}' | '\u{feff}');
+        let is_blank =
+            if letter == ' ' { !inner.contains(&at) } else { letter.is_whitespace() && !letter.is_control() };
+        if is_invisible || is_blank {
+            shown.extend(letter.encode_utf8(&mut [0; 4]).bytes().map(|byte| format!("\\x{byte:02x}")));
+        } else {
+            shown.push(letter);
+        }
+    }
+    shown
+}
+
+/// A policy's name, quoted if it could be taken for a placeholder or has invisible characters.
+pub(crate) fn policy_name(name: &str) -> String {
+    let is_plain = !["-", "none", "(global)"].contains(&name) && !name.starts_with('"') && visible(name) == name;
+    if is_plain { name.to_owned() } else { format!("{name:?}") }
+}
+
 fn escape(text: &str, kept: &[char]) -> String {
     let mut shown = String::with_capacity(text.len());
     for letter in text.chars() {

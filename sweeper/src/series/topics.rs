@@ -21,7 +21,10 @@ impl TopicLabels {
             if self.0.len() >= TOPICS_MAX {
                 return;
             }
-            self.0.entry(topic.clone()).or_insert_with(|| topic_text::show(topic));
+            self.0.entry(topic.clone()).or_insert_with(|| match topic_text::label(topic.as_bytes()) {
+                label if label == OTHERS => label.replace('(', "\\x28"),
+                label => label,
+            });
         }
     }
 

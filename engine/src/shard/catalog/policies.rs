@@ -270,9 +270,9 @@ fn record(change: &PolicyChange, actor: &str, result: &Result<(), PolicyError>) 
     }
 }
 
-/// A topic name as text, unchanged if it is UTF-8.
+/// A topic name as text, unchanged if it is UTF-8 without a backslash.
 #[must_use]
 pub fn topic_text(topic: &Topic) -> String {
     let bytes = topic.as_bytes();
-    std::str::from_utf8(bytes).map_or_else(|_| bytes.escape_ascii().to_string(), str::to_owned)
+    std::str::from_utf8(bytes).map_or_else(|_| bytes.escape_ascii().to_string(), |text| text.replace('\\', "\\\\"))
 }

@@ -44,6 +44,7 @@ impl Looked {
 /// Verifies the given topics under `root`, or all topics if none are given.
 pub(super) fn look(cli: &Cli, root: &Path, topics: &[String], jobs: Option<usize>) -> Result<Looked, OpsError> {
     let picture = crate::metadata::read(root)?;
+    let topics: Vec<String> = topics.iter().map(|name| crate::desk::canonical(name)).collect();
     if let Some(name) = topics.iter().find(|name| !picture.logs.iter().any(|log| show(&log.id.topic) == **name)) {
         return Err(no_such_topic(name));
     }

@@ -40,7 +40,8 @@ impl Ls {
             print(cli, &ByTopic(&all))?;
             return Ok(found(&all.topics));
         };
-        all.topics.retain(|topic| topic.topic == *name);
+        let shown = crate::desk::canonical(name);
+        all.topics.retain(|topic| topic.topic == shown);
         let topic = all.topics.first().ok_or_else(|| no_such_topic(name))?;
         print(cli, &OneTopic(topic))?;
         Ok(found(std::slice::from_ref(topic)))
@@ -66,7 +67,7 @@ impl fmt::Display for ByTopic<'_> {
         rows.extend(self.0.topics.iter().map(|topic| {
             let offsets: u64 = topic.ranges.iter().map(|log| log.end.saturating_sub(log.start)).sum();
             let failed = topic.ranges.iter().filter(|log| log.failed.is_some()).count();
-            let policy = topic.policy.clone().unwrap_or_else(|| "-".to_owned());
+            let policy = topic.policy.as_deref().map_or_else(|| "-".to_owned(), crate::text::policy_name);
             vec![
                 topic.topic.clone(),
                 topic.ranges.len().to_string(),

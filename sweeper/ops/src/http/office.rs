@@ -135,7 +135,7 @@ impl Office {
         let behind = self.0.clone();
         let mut all = self.at_work(move || behind.desk.answer(Ask::Topics {}, "")).await??;
         let topics = all["topics"].as_array_mut().map(std::mem::take).unwrap_or_default();
-        let found = topics.into_iter().find(|topic| topic["topic"] == name.as_str());
+        let found = topics.into_iter().find(|topic| topic["topic"] == crate::desk::canonical(&name));
         let missing = || {
             Refused::new(
                 StatusCode::NOT_FOUND,

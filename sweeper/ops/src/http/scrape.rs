@@ -3,6 +3,7 @@
 use super::Fresh;
 use crate::desk::ConsumerLag;
 use crate::desk::Desk;
+use crate::topic_text::{label, read_bytes};
 use axum::body::Bytes;
 use metrics_exporter_prometheus::{PrometheusBuilder, PrometheusHandle, PrometheusRecorder};
 use metrics_util::MetricKindMask;
@@ -63,6 +64,7 @@ impl Scrape {
                 for ConsumerLag { group, topic, partition, lag, .. } in
                     desk.consumers().into_iter().take(LAG_SERIES_MAX)
                 {
+                    let (group, topic) = (label(group.as_bytes()), label(&read_bytes(&topic).unwrap_or_default()));
                     metrics::gauge!(LAG, "group" => group, "topic" => topic, "partition" => partition.to_string())
                         .set(lag as f64);
                 }

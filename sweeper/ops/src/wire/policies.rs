@@ -1,6 +1,6 @@
 //! Policies: their definitions, who is bound to them, and what applies to a topic.
 
-use crate::text::escaped;
+use crate::text::{escaped, policy_name, visible};
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 use std::fmt;
@@ -34,9 +34,9 @@ impl fmt::Display for Policies {
         }
         for (name, policy) in &self.policies {
             let undefined = if policy.undefined { "\t(undefined: its topics' data will not expire)" } else { "" };
-            writeln!(f, "{name}{undefined}")?;
+            writeln!(f, "{}{undefined}", policy_name(name))?;
             fields(f, &policy.fields)?;
-            policy.topics.iter().try_for_each(|topic| writeln!(f, "  topic {topic}"))?;
+            policy.topics.iter().try_for_each(|topic| writeln!(f, "  topic {}", visible(topic)))?;
         }
         if self.global != Fields::default() {
             writeln!(f, "(global)")?;
@@ -106,8 +106,8 @@ impl fmt::Display for Field {
 
 impl fmt::Display for TopicPolicy {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        writeln!(f, "topic\t{}", self.topic)?;
-        match &self.policy {
+        writeln!(f, "topic\t{}", visible(&self.topic))?;
+        match self.policy.as_deref().map(policy_name) {
             Some(name) if self.undefined => {
                 writeln!(f, "policy\t{name}\t(undefined: this topic's data will not expire)")?
             }

@@ -1,7 +1,8 @@
 //! `topic`, `seal` and `dump --follow`, on running and stopped stores.
 
 use crate::common::{Place, Said, audit, fill, log, run, strandline};
-use crate::server::{Open, append, ask, topic};
+use crate::server::{Open, append, ask, get, topic};
+use std::collections::BTreeSet;
 use std::io::{BufRead, BufReader};
 use std::path::Path;
 use std::process::Stdio;
@@ -115,5 +116,46 @@ fn follow_from_the_end_skips_old_records_and_stops_when_its_reader_does() {
         assert!(line.contains(r#""value":"new""#), "{line}");
         assert!(child.wait().expect("ended").success());
         assert_eq!(cli(root, "dump absent --follow").code, 3);
+    }
+}
+
+#[test]
+fn similar_names_stay_distinct_in_every_output() {
+    let names: [&[u8]; 9] =
+        [b"a", b"a ", b" a", "a\u{200b}".as_bytes(), b"a\x01", b"a\\x01", b"a\xff", b"a\\xff", b"(others)"];
+    let open = Open::with(
+        |store| {
+            store.policies().define("none", strandline::Fields::new(), "test").expect("defined");
+            for name in names.map(|name| strandline::Topic::new(name).expect("a name")) {
+                store.create_topic(&name, 1).expect("created");
+                store.policies().bind(&name, "none", "test").expect("bound");
+            }
+        },
+        strandline_sweeper::schedule::Schedule::default(),
+    );
+    let root = open.root.path();
+    let listing = cli(root, "ls").out;
+    let listed: BTreeSet<_> = listing.lines().skip(1).filter_map(|line| line.split_whitespace().next()).collect();
+    assert!(
+        listed.len() == names.len() + 1 && listing.contains("\"none\"") && !listing.contains('\u{200b}'),
+        "{listing}"
+    );
+    for (name, command) in
+        listed.iter().flat_map(|name| ["ls", "dump", "verify", "policy get"].map(|command| (name, command)))
+    {
+        assert_eq!(cli(root, &format!("{command} {name}")).code, 0, "{command} {name}");
+    }
+    let audited: BTreeSet<_> =
+        audit(root).iter().filter_map(|record| record["topic"].as_str().map(str::to_owned)).collect();
+    assert_eq!(audited.len(), names.len(), "{audited:?}");
+    let metrics = get(open.address, "/metrics", &open.reader).body;
+    let series = metrics.lines().filter(|line| line.starts_with("strandline_topic_bytes{"));
+    let labels: BTreeSet<_> = series.filter_map(|line| Some(line.rsplit_once(' ')?.0)).collect();
+    assert!(labels.len() == names.len() + 1 && !metrics.contains("\"(others)\""), "{labels:?}");
+    if let Some(mut browser) = crate::browser::Browser::start() {
+        browser.go(&format!("http://{}/#token={}", open.address, open.reader));
+        browser.wait_for("document.querySelector('#topics td')");
+        let shown = "new Set([...document.querySelectorAll('#topics td:first-child')].map((cell) => cell.innerText.replace('\\u200b', ''))).size";
+        assert_eq!(browser.find(shown), names.len() + 1);
     }
 }
