@@ -32,33 +32,33 @@ pub(crate) async fn answer(broker: &Arc<Broker>, request: DeleteTopicsRequest, a
 
 fn delete(broker: &Broker, (count, wanted): (usize, DeleteTopicState), actor: &str) -> DeletableTopicResult {
     let result = DeletableTopicResult::default().with_name(wanted.name.clone()).with_topic_id(wanted.topic_id);
+    let refused = |error: ResponseError, text: &str| {
+        result.clone().with_error_code(error.code()).with_error_message(Some(StrBytes::from_string(text.to_owned())))
+    };
     if count > 1 {
-        let text = StrBytes::from_static_str("the request names this topic more than once");
-        return result.with_error_code(ResponseError::InvalidRequest.code()).with_error_message(Some(text));
+        return refused(ResponseError::InvalidRequest, "the request names this topic more than once");
     }
-    // Topics have no numbers here.
-    let Some(name) = wanted.name else { return result.with_error_code(ResponseError::UnknownTopicId.code()) };
+    let Some(name) = wanted.name else {
+        return refused(ResponseError::UnknownTopicId, "topics have no IDs on this broker: delete by name");
+    };
     if !wanted.topic_id.is_nil() {
-        let text = StrBytes::from_static_str("specify a topic name or a topic ID, not both");
-        return result.with_error_code(ResponseError::InvalidRequest.code()).with_error_message(Some(text));
+        return refused(ResponseError::InvalidRequest, "specify a topic name or a topic ID, not both");
     }
-    let unknown = ResponseError::UnknownTopicOrPartition.code();
     if internal::is_internal(&name) {
-        let text = StrBytes::from_static_str("internal topics cannot be deleted");
-        return result.with_error_code(ResponseError::PolicyViolation.code()).with_error_message(Some(text));
+        return refused(ResponseError::PolicyViolation, "internal topics cannot be deleted");
     }
-    let Ok(topic) = checked_name(&name) else { return result.with_error_code(unknown) };
+    let unknown = || refused(ResponseError::UnknownTopicOrPartition, "the topic does not exist");
+    let Ok(topic) = checked_name(&name) else { return unknown() };
     let deleted = match broker.store.topics() {
         Ok(topics) if !topics.contains_key(&topic) => {
             broker.topics.forget(&name);
-            return result.with_error_code(unknown);
+            return unknown();
         }
         Ok(_) => broker.store.delete_topic(&topic),
         Err(error) => Err(error),
     };
     if let Err(error) = deleted {
-        let text = Some(StrBytes::from_string(error.to_string()));
-        return result.with_error_code(errors::of_verb(&error).code()).with_error_message(text);
+        return refused(errors::of_verb(&error), &error.to_string());
     }
     for log in broker.topics.get(&name).iter().flat_map(|partitions| partitions.values()) {
         kept::forget(broker, log);

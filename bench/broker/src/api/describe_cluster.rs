@@ -17,7 +17,8 @@ pub(super) fn answer(
         } else {
             ResponseError::UnsupportedEndpointType
         };
-        return DescribeClusterResponse::default().with_error_code(error.code());
+        let text = format!("endpoint type {} is not served here: use 1, for brokers", request.endpoint_type);
+        return DescribeClusterResponse::default().with_error_code(error.code()).with_error_message(Some(text.into()));
     }
     let advertised = &broker.manners.advertised;
     let node = DescribeClusterBroker::default()

@@ -21,10 +21,7 @@ pub(super) async fn answer(
     version: i16,
 ) -> FindCoordinatorResponse {
     let (error, text) = match request.key_type {
-        GROUP => {
-            let error = open(broker).await.err();
-            (error, error.map(|error| error.to_string()))
-        }
+        GROUP => open(broker).await.err().unzip(),
         // A producer that wants some hears it here first. Of the errors on which clients give up this is the one that fits best.
         TRANSACTION => (Some(ResponseError::TransactionalIdAuthorizationFailed), Some(NO_TRANSACTIONS.to_owned())),
         other => (Some(ResponseError::InvalidRequest), Some(format!("unsupported key type {other}"))),
@@ -56,7 +53,7 @@ pub(super) async fn answer(
 }
 
 /// Makes the topic that keeps offsets, where the store does not have it yet.
-async fn open(broker: &Arc<Broker>) -> Result<(), ResponseError> {
+async fn open(broker: &Arc<Broker>) -> Result<(), (ResponseError, String)> {
     if broker.groups.is_open() {
         return Ok(());
     }
@@ -67,6 +64,6 @@ async fn open(broker: &Arc<Broker>) -> Result<(), ResponseError> {
     let made = broker.aside_alone(open).await;
     made.unwrap_or_else(|| Err("the broker is shutting down".to_owned())).map_err(|error| {
         tracing::error!(error, "cannot open the consumer offsets topic");
-        ResponseError::CoordinatorNotAvailable
+        (ResponseError::CoordinatorNotAvailable, format!("cannot open the consumer offsets topic: {error}"))
     })
 }

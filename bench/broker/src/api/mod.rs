@@ -23,6 +23,7 @@ mod offset_commit;
 mod offset_delete;
 mod offset_fetch;
 mod produce;
+mod record_errors;
 mod sync_group;
 mod unsupported;
 pub(crate) mod versions;

@@ -10,6 +10,7 @@ use crate::producers::{End, Numbered, Verdict, kept};
 use crate::record::{BatchHeader, HEADER_BYTES, RecordError, batch};
 use bytes::Bytes;
 use futures_util::FutureExt;
+use futures_util::future::LocalBoxFuture;
 use kafka_protocol::ResponseError;
 use kafka_protocol::messages::produce_response::{PartitionProduceResponse, TopicProduceResponse};
 use kafka_protocol::messages::{ProduceRequest, ProduceResponse};
@@ -39,8 +40,8 @@ type Refused = (ResponseError, String);
 enum Taken {
     /// A batch with a sequence number. Its outcome is recorded even if nobody waits for the response any more.
     Handed(JoinHandle<PartitionProduceResponse>),
-    /// A batch without one, and its append time.
-    Appending(Log, Appending, i64),
+    /// A batch without one.
+    Appending(LocalBoxFuture<'static, PartitionProduceResponse>),
     /// The store refused it at once.
     Answered(Box<PartitionProduceResponse>),
     /// A duplicate of the batch at this offset, to be acknowledged at this level.
@@ -72,14 +73,14 @@ pub(super) async fn take(broker: &Arc<Broker>, frame: Frame) -> Waiting {
         _ => Err((ResponseError::InvalidRequiredAcks, format!("acks = {acks}: set 0, 1 or all"))),
     };
     let (mut topics, mut taken) = (Vec::with_capacity(request.topic_data.len()), Vec::new());
-    let (mut group, mut group_bytes) = (Vec::new(), 0);
+    let (mut group, mut group_bytes, mut sent) = (Vec::new(), 0, Vec::new());
     for topic in request.topic_data {
         let mut partitions = Vec::with_capacity(topic.partition_data.len());
         for data in topic.partition_data {
+            let records = data.records.unwrap_or_default();
+            sent.push((topic.name.clone(), records.clone()));
             let ready = match &level {
-                Ok(_) => {
-                    prepare(broker, &topic.name, data.index, data.records.unwrap_or_default(), frame.version).await
-                }
+                Ok(_) => prepare(broker, &topic.name, data.index, records, frame.version).await,
                 Err(refused) => Err(refused.clone()),
             };
             group_bytes += ready.as_ref().map_or(0, |ready| ready.batch.payload().len());
@@ -96,13 +97,18 @@ pub(super) async fn take(broker: &Arc<Broker>, frame: Frame) -> Waiting {
         topics.push((name, partitions));
     }
     taken.extend(hand_over_all(broker, group, level.unwrap_or_default()).await);
-    let (broker, mut taken) = (broker.clone(), taken.into_iter());
+    for ((topic, records), taken) in sent.into_iter().zip(&mut taken) {
+        if let Taken::Answered(response) = taken {
+            super::record_errors::add(broker, &topic, records, response).await;
+        }
+    }
+    let mut taken = taken.into_iter();
     let answering = Box::pin(async move {
         let mut responses = Vec::with_capacity(topics.len());
         for (name, partitions) in topics {
             let mut answers = Vec::with_capacity(partitions.len());
             for (index, taken) in partitions.into_iter().zip(&mut taken) {
-                answers.push(answer(&broker, taken).await.with_index(index));
+                answers.push(answer(taken).await.with_index(index));
             }
             let name = StrBytes::from_string(name).into();
             responses.push(TopicProduceResponse::default().with_name(name).with_partition_responses(answers));
@@ -187,7 +193,7 @@ async fn hand_over_all(broker: &Arc<Broker>, group: Vec<Result<Ready, Refused>>,
             let verdict = verdicts.next().flatten();
             let (log, numbered, stamp) = match target {
                 Ok(target) => target,
-                Err(refused) => return Ok(Taken::Refused(refused)),
+                Err(why) => return Ok(Taken::Answered(Box::new(refused(why)))),
             };
             if let Some(batch) = batch {
                 return Err(Ready { log, batch, numbered });
@@ -226,12 +232,12 @@ fn track(
     submitted: Result<Appending, Overloaded>,
 ) -> Result<Taken, Ready> {
     match submitted {
-        Ok(appending) if numbered.is_none() => Ok(Taken::Appending(log, appending, stamp)),
         Ok(appending) => {
             let mut settling = Box::pin(settle(broker.clone(), log, appending, numbered, stamp));
             // Before the producer's next batch is judged: behind one that was refused it is out of order.
             Ok(match (&mut settling).now_or_never() {
                 Some(answer) => Taken::Answered(Box::new(answer)),
+                None if numbered.is_none() => Taken::Appending(settling),
                 None => Taken::Handed(tokio_uring::spawn(settling)),
             })
         }
@@ -378,10 +384,10 @@ fn refusal(error: RecordError) -> Refused {
     (code, error.to_string())
 }
 
-async fn answer(broker: &Arc<Broker>, taken: Taken) -> PartitionProduceResponse {
+async fn answer(taken: Taken) -> PartitionProduceResponse {
     match taken {
         Taken::Answered(answer) => *answer,
-        Taken::Appending(log, appending, stamp) => settle(broker.clone(), log, appending, None, stamp).await,
+        Taken::Appending(settling) => settling.await,
         Taken::Stored(log, offset, level) => {
             if level == Level::Durable && log.latest() <= offset && !log.flush().await.is_ok_and(|end| end > offset) {
                 return refused((ResponseError::RequestTimedOut, "the batch is not durable yet; retry".to_owned()));

@@ -4,6 +4,7 @@ mod admin;
 mod certificate;
 mod common;
 mod destructive;
+mod error_details;
 mod frames;
 mod fuzzing;
 mod groups;
