@@ -11,7 +11,7 @@ use std::sync::Arc;
 /// The maximum length of a policy name, in bytes.
 pub const POLICY_NAME_BYTES_MAX: usize = 255;
 
-/// The maximum number of policies in a store.
+/// The maximum number of policies in a store, plus one for each topic that the store has bound to a policy.
 pub const POLICIES_MAX: usize = 1_024;
 
 /// The lowest field level that supports policies.

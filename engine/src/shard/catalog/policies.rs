@@ -117,8 +117,9 @@ impl<D: Disk> PolicyWorker<D> {
         let name = PolicyName::new(name)?;
         is_open("defining policies", DEFINITION_LEVEL, now.levels.fields)?;
         let policy = policy_of(&self.env.config, now, fields)?;
-        if now.definitions.len() >= POLICIES_MAX && !now.definitions.contains_key(&name) {
-            return Err(PolicyError::TooManyPolicies { limit: POLICIES_MAX });
+        let limit = POLICIES_MAX + now.bindings.len();
+        if now.definitions.len() >= limit && !now.definitions.contains_key(&name) {
+            return Err(PolicyError::TooManyPolicies { limit });
         }
         Ok(PolicyEdit::Defined { name, policy })
     }
