@@ -6,6 +6,7 @@ mod fields;
 mod internal;
 mod named;
 mod ratio;
+mod setters;
 
 pub use cleanup::Cleanup;
 pub use enforcement::DefaultRetention;

@@ -1,15 +1,20 @@
 //! Configures and opens a store.
 
 use crate::Result;
+#[cfg(feature = "ops")]
+use crate::admin::{Admin, Sources};
+use crate::consumers::Consumers;
 use crate::handle::{Services, Strandline};
+use crate::root::Root;
 use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
+use strandline::pending::unblock;
 use strandline::policy::{DefaultRetention, SEGMENT_MAX_AGE_MS_MIN};
-use strandline::{Config, Options, Store};
+use strandline::{Config, OpenError, Options, Store};
 #[cfg(feature = "ops")]
 use strandline_ops::{
-    desk::Desk,
+    desk::{ConsumerLag, Desk},
     http::{Access, AdminServer},
     settings::Settings,
 };
@@ -30,14 +35,13 @@ pub struct Builder {
 #[cfg(feature = "ops")]
 #[derive(Default)]
 struct OpsSettings {
-    file: Option<PathBuf>,
-    reads_environment: bool,
+    sources: Sources,
     has_socket: bool,
     http: Option<(std::net::TcpListener, Access)>,
 }
 
 impl Strandline {
-    /// Starts to configure the store in `directory`, which is created if it is missing.
+    /// Starts to configure the store in `directory`, which is created with its parents if it is missing.
     pub fn builder(directory: impl Into<PathBuf>) -> Builder {
         let mut retention = DefaultRetention::default();
         retention.rolls_at_max_age = true;
@@ -85,12 +89,30 @@ impl Builder {
     }
 
     /// Recovers the store and starts retention, compaction, scrubbing and the orphan sweep.
+    ///
+    /// Fails at once with [`Error::AlreadyOpen`](crate::Error::AlreadyOpen) if this process has the store open. For
+    /// another process it waits up to [`Config::lock_wait`].
     pub fn open(self) -> Result<Strandline> {
+        let (root, plan) = self.resolve()?;
+        Ok(Strandline::new(root.claim()?, plan.start()?))
+    }
+
+    /// The non-blocking form of [`Builder::open`].
+    pub async fn open_async(self) -> Result<Strandline> {
+        let (root, plan) = unblock(|| self.resolve()).await?;
+        // The future holds the claim, so that a retry after cancelling it waits for the abandoned open.
+        let claim = root.claim()?;
+        Ok(Strandline::new(claim, unblock(|| plan.start()).await?))
+    }
+
+    /// Combines and checks the settings, then creates the directory.
+    fn resolve(self) -> Result<(Root, Plan)> {
         #[cfg(feature = "ops")]
-        let settings = self.load().map_err(|error| crate::Error::Invalid(error.message))?;
+        let sources = Sources { directory: self.directory, retention: self.retention, ..self.ops.sources };
         #[cfg(feature = "ops")]
-        let (options, schedule, retention): (_, Schedule, _) =
-            (settings.options(), settings.schedule(), settings.retention());
+        let settings = sources.load().map_err(|error| crate::Error::Invalid(error.message))?;
+        #[cfg(feature = "ops")]
+        let (options, schedule, retention) = (settings.options(), settings.schedule(), settings.retention());
         #[cfg(not(feature = "ops"))]
         let (options, schedule, retention) =
             (Options::new(Config::new(&self.directory)), Schedule::default(), self.retention);
@@ -103,29 +125,50 @@ impl Builder {
                     config.segment_max_age.min(Some(Duration::from_millis((age_ms / 4).max(SEGMENT_MAX_AGE_MS_MIN))));
             }
         });
-        let store =
-            Arc::new(Store::open_with(self.tuning.into_iter().fold(options, |options, change| change(options)))?);
-        let sweeper = Arc::new(Sweeper::start_with_pins(store.clone(), schedule, self.pins)?);
-        Ok(Strandline::new(Services {
+        let options = self.tuning.into_iter().fold(options, |options, change| change(options));
+        let root = Root::create(options.clone().check().map_err(OpenError::from)?.root.clone())?;
+        let plan = Plan {
+            options,
+            schedule,
+            pins: self.pins,
             #[cfg(feature = "ops")]
-            _admin: self
-                .ops
-                .has_socket
-                .then(|| {
-                    AdminServer::start(
-                        Desk::new(store.clone(), Some(sweeper.clone()), schedule).with_settings(settings),
-                        self.ops.http,
-                    )
-                })
-                .transpose()?,
+            ops: (OpsSettings { sources, ..self.ops }, settings),
+        };
+        Ok((root, plan))
+    }
+}
+
+/// A builder's final settings.
+struct Plan {
+    options: Options,
+    schedule: Schedule,
+    pins: PinBoard,
+    #[cfg(feature = "ops")]
+    ops: (OpsSettings, Settings),
+}
+
+impl Plan {
+    fn start(self) -> Result<Services> {
+        let (store, consumers) = (Arc::new(Store::open_with(self.options)?), Consumers::default());
+        let sweeper = Arc::new(Sweeper::start_with_pins(store.clone(), self.schedule, self.pins)?);
+        #[cfg(feature = "ops")]
+        let admin = {
+            let ((OpsSettings { mut sources, has_socket, http }, settings), reported) = (self.ops, consumers.clone());
+            sources.fixed_retention =
+                Some(store.policies().default_retention()).filter(|applied| *applied != settings.retention());
+            let desk = Desk::new(store.clone(), Some(sweeper.clone()), self.schedule)
+                .with_settings(settings)
+                .with_consumers(move || reported.map(ConsumerLag::new));
+            Admin { _server: has_socket.then(|| AdminServer::start(desk.clone(), http)).transpose()?, desk, sources }
+        };
+        Ok(Services {
+            #[cfg(feature = "ops")]
+            admin,
+            exporters: Default::default(),
+            consumers,
             sweeper,
             store,
-        }))
-    }
-
-    /// The non-blocking form of [`Builder::open`].
-    pub async fn open_async(self) -> Result<Strandline> {
-        strandline::pending::unblock(|| self.open()).await
+        })
     }
 }
 
@@ -133,13 +176,13 @@ impl Builder {
 impl Builder {
     /// Reads the TOML file that the `strandline` CLI takes. It overrides this builder's retention.
     pub fn config_file(mut self, path: impl Into<PathBuf>) -> Builder {
-        self.ops.file = Some(path.into());
+        self.ops.sources.file = Some(path.into());
         self
     }
 
     /// Reads `STRANDLINE_*` variables, which override the file. `STRANDLINE_CONFIG` names the default file.
     pub fn environment(mut self) -> Builder {
-        self.ops.reads_environment = true;
+        self.ops.sources.reads_environment = true;
         self
     }
 
@@ -153,15 +196,6 @@ impl Builder {
     pub fn http(mut self, listener: std::net::TcpListener, access: Access) -> Builder {
         self.ops.http = Some((listener, access));
         self.admin_socket()
-    }
-
-    fn load(&self) -> std::result::Result<Settings, strandline_ops::error::OpsError> {
-        let named = std::env::var_os("STRANDLINE_CONFIG").filter(|path| self.ops.reads_environment && !path.is_empty());
-        let (file, environment) = (
-            self.ops.file.clone().or(named.map(PathBuf::from)),
-            std::env::vars_os().filter(|_| self.ops.reads_environment),
-        );
-        Ok(Settings::load(&self.directory, file.as_deref(), environment)?.or_retention(self.retention))
     }
 }
 

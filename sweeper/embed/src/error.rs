@@ -1,5 +1,7 @@
 //! One error type for all calls.
 
+use strandline::{AppendError, LogError, PolicyError, ReadError, VerbError};
+
 /// A result with [`Error`].
 pub type Result<T> = std::result::Result<T, Error>;
 
@@ -10,37 +12,88 @@ pub enum Error {
     /// A name, number or setting is invalid.
     #[error("{0}")]
     Invalid(String),
-    /// The store was closed through this handle or a clone.
+    /// The store was closed through this handle or a clone. Test with [`Error::is_closed`], which also covers logs.
     #[error("the store is closed")]
     Closed,
+    /// This process has the store open already.
+    #[error("{} is already open in this process: clone its handle, or close it first", path.display())]
+    #[non_exhaustive]
+    AlreadyOpen {
+        /// The store's directory.
+        path: std::path::PathBuf,
+    },
+    /// The topic or this partition of it does not exist.
+    #[error("partition {partition} of topic {topic:?} does not exist")]
+    #[non_exhaustive]
+    NotFound {
+        /// The topic.
+        topic: String,
+        /// The partition.
+        partition: u32,
+    },
     /// The store did not open.
     #[error(transparent)]
     Open(#[from] strandline::OpenError),
     /// A log did not open.
     #[error(transparent)]
-    Log(#[from] strandline::LogError),
+    Log(#[from] LogError),
     /// A record is too large or invalid.
     #[error(transparent)]
     Record(#[from] strandline::BatchError),
     /// An append failed.
     #[error(transparent)]
-    Append(#[from] strandline::AppendError),
+    Append(#[from] AppendError),
     /// A read failed.
     #[error(transparent)]
-    Read(#[from] strandline::ReadError),
+    Read(#[from] ReadError),
     /// A batch is in an application's own layout.
     #[error(transparent)]
     Decode(#[from] strandline::batch::DecodeError),
     /// A policy was rejected.
     #[error(transparent)]
-    Policy(#[from] strandline::PolicyError),
-    /// Listing or deleting failed.
+    Policy(#[from] PolicyError),
+    /// Listing, trimming or deleting failed.
     #[error(transparent)]
-    Operation(#[from] strandline::VerbError),
+    Operation(#[from] VerbError),
     /// The store did not close cleanly. Acknowledged records are safe.
     #[error(transparent)]
     Close(#[from] strandline::CloseError),
-    /// A thread or socket could not be created.
+    /// A directory, thread or socket could not be created.
     #[error(transparent)]
     Io(#[from] std::io::Error),
+}
+
+impl Error {
+    /// Whether the call failed because the store was closed, whichever call it was.
+    #[must_use]
+    pub fn is_closed(&self) -> bool {
+        matches!(
+            self,
+            Error::Closed
+                | Error::Log(LogError::Closed)
+                | Error::Append(AppendError::Closed)
+                | Error::Read(ReadError::Closed)
+                | Error::Policy(PolicyError::Closed)
+                | Error::Operation(VerbError::Closed)
+        )
+    }
+
+    /// Whether too many requests were in flight. The call can be repeated.
+    #[must_use]
+    pub fn is_overloaded(&self) -> bool {
+        matches!(
+            self,
+            Error::Log(LogError::Overloaded { .. })
+                | Error::Append(AppendError::Overloaded { .. })
+                | Error::Read(ReadError::Overloaded { .. })
+                | Error::Policy(PolicyError::Overloaded { .. })
+                | Error::Operation(VerbError::Overloaded { .. })
+        )
+    }
+
+    /// Whether an offset is outside [`Log::offsets`](crate::Log::offsets), as when retention overtakes a consumer.
+    #[must_use]
+    pub fn is_out_of_range(&self) -> bool {
+        matches!(self, Error::Read(ReadError::OutOfRange { .. }) | Error::Operation(VerbError::OutOfRange { .. }))
+    }
 }

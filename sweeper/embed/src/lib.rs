@@ -17,24 +17,44 @@
 //! ```
 //!
 //! Each call that waits for the disk has an `_async` form that works on any runtime, and [`Log::follow`] is a `Stream`.
-//! For batches, replication and administration, [`Log::engine`] and [`Strandline::with`] lead to the crates underneath.
+//!
+//! | To | Use |
+//! |---|---|
+//! | create, open and list topics | [`Strandline::create_topic`], [`existing_log`](Strandline::existing_log), [`topics`](Strandline::topics) |
+//! | append | [`Log::append_record`], [`Batch`] |
+//! | read, seek and trim | [`Log::records`], [`follow`](Log::follow), [`offset_at`](Log::offset_at), [`trim`](Log::trim) |
+//! | set retention and compaction | [`Policy`], [`Strandline::set_policy`] |
+//! | monitor | [`Strandline::publish_metrics`], [`consumer_lag`](Strandline::consumer_lag) |
+//! | replicate, repair and take snapshots | the crates underneath, through [`Log::engine`] and [`Strandline::with`] |
 
 #![forbid(unsafe_code)]
 
+#[cfg(feature = "ops")]
+mod admin;
+mod batch;
 mod builder;
 mod calls;
+mod consumers;
 mod error;
 mod handle;
 mod log;
+mod monitoring;
+mod policies;
 mod records;
+mod root;
+mod topics;
 
+pub use batch::Batch;
 pub use builder::Builder;
+pub use consumers::Lag;
 pub use error::{Error, Result};
 pub use handle::Strandline;
 pub use log::Log;
 pub use records::{Entry, Follow, Records};
 pub use strandline as engine;
-pub use strandline::{Appending, Bound, Cleanup, Config, Header, Options, Policy, Record};
+pub use strandline::{Appending, Bound, Cleanup, Codec, Config, Header, Options, Policy, Record};
 #[cfg(feature = "ops")]
 pub use strandline_ops as ops;
+#[cfg(feature = "ops")]
+pub use strandline_ops::settings::Reloaded;
 pub use strandline_sweeper as sweeper;

@@ -1,7 +1,10 @@
-//! Appends records one at a time.
+//! Appends to, reads, searches and trims one partition.
 
-use crate::{Follow, Records, Result, Strandline};
-use strandline::{AppendError, Appending, Batch, BatchError, Overloaded, Record};
+use crate::{Batch, Follow, Records, Result, Strandline};
+use std::ops::Range;
+use std::time::{SystemTime, UNIX_EPOCH};
+use strandline::pending::block_on;
+use strandline::{AppendError, Appending, BatchError, Offset, Overloaded, Record, Time};
 
 /// One partition of a topic. Cheap to clone. Concurrent appends share their disk writes.
 #[derive(Clone, Debug)]
@@ -17,6 +20,18 @@ impl From<strandline::Log> for Log {
 }
 
 impl Log {
+    /// The topic's name. Bytes that are not UTF-8 are replaced.
+    #[must_use]
+    pub fn topic(&self) -> String {
+        String::from_utf8_lossy(self.inner.id().topic.as_bytes()).into_owned()
+    }
+
+    /// The partition number.
+    #[must_use]
+    pub fn partition(&self) -> u32 {
+        self.inner.id().range.get()
+    }
+
     /// Durably appends a value, and returns its offset.
     pub fn append(&self, value: impl AsRef<[u8]>) -> Result<u64> {
         self.append_record(&Record { value: Some(value.as_ref()), ..Record::default() })
@@ -29,23 +44,46 @@ impl Log {
 
     /// Like [`Log::append`], with a key, timestamp or headers. A record without a value is a tombstone.
     pub fn append_record(&self, record: &Record<'_>) -> Result<u64> {
-        Ok(self.inner.append_blocking(self.batch(record)?)?.first.0)
+        Ok(self.inner.append_blocking(self.single(record)?)?.first.0)
     }
 
     /// The non-blocking form of [`Log::append_record`].
     pub async fn append_record_async(&self, record: &Record<'_>) -> Result<u64> {
-        Ok(self.inner.append_when_room(self.batch(record)?).await?.first.0)
+        Ok(self.inner.append_when_room(self.single(record)?).await?.first.0)
     }
 
-    /// Starts an append, for pipelining. Fails with [`AppendError::Overloaded`] if too many are in flight.
+    /// Starts an append, for pipelining. If too many are in flight, the error
+    /// [`is_overloaded`](crate::Error::is_overloaded).
     #[inline]
     pub fn submit(&self, record: &Record<'_>) -> Result<Appending> {
-        self.inner
-            .append(self.batch(record)?)
-            .map_err(|Overloaded { outstanding, limit, .. }| AppendError::Overloaded { outstanding, limit }.into())
+        self.start(self.single(record)?)
     }
 
-    /// The records from exactly `from` to the log's current end. The iterator blocks on reads.
+    /// Starts an empty batch.
+    #[must_use]
+    pub fn batch(&self) -> Batch {
+        Batch::new(self.inner.batch())
+    }
+
+    /// Durably appends all records of a batch or none, and returns their offsets.
+    pub fn append_batch(&self, batch: Batch) -> Result<Range<u64>> {
+        let receipt = self.inner.append_blocking(batch.build()?)?;
+        Ok(receipt.first.0..receipt.end.0)
+    }
+
+    /// The non-blocking form of [`Log::append_batch`]. If it is cancelled, the batch is stored whole or not at all.
+    pub async fn append_batch_async(&self, batch: Batch) -> Result<Range<u64>> {
+        let receipt = self.inner.append_when_room(batch.build()?).await?;
+        Ok(receipt.first.0..receipt.end.0)
+    }
+
+    /// Like [`Log::submit`], for a batch. Clone the batch first to be able to retry.
+    pub fn submit_batch(&self, batch: Batch) -> Result<Appending> {
+        self.start(batch.build()?)
+    }
+
+    /// The records from exactly `from` to the log's current end. The iterator blocks on reads. If the store
+    /// closes first, it ends with an error, so that a partial scan is never taken for a complete one.
     pub fn records(&self, from: u64) -> Records {
         Records(self.records_async(from))
     }
@@ -55,25 +93,63 @@ impl Log {
         Follow::new(self, from, Some(self.offsets().end))
     }
 
-    /// A stream of the records from exactly `from` on, which waits for new ones.
+    /// A stream of the records from exactly `from` on, which waits for new ones until the store closes.
     pub fn follow(&self, from: u64) -> Follow {
         Follow::new(self, from, None)
     }
 
     /// The readable offsets.
     #[must_use]
-    pub fn offsets(&self) -> std::ops::Range<u64> {
+    pub fn offsets(&self) -> Range<u64> {
         self.inner.earliest().0..self.inner.high_watermark().unwrap_or(self.inner.latest()).0
     }
 
-    /// The engine's log, for batches, trimming and replication.
+    /// The offset of the first record that was appended at or after `time`, or else the log's end.
+    pub fn offset_at(&self, time: SystemTime) -> Result<u64> {
+        block_on(self.offset_at_async(time))
+    }
+
+    /// The non-blocking form of [`Log::offset_at`].
+    pub async fn offset_at_async(&self, time: SystemTime) -> Result<u64> {
+        let time_ms = time.duration_since(UNIX_EPOCH).unwrap_or_default().as_millis();
+        Ok(self.inner.offset_at(Time::Store(time_ms.try_into().unwrap_or(u64::MAX))).await?.0)
+    }
+
+    /// Like [`Log::offset_at`], by the producer's [`Record::timestamp_ms`]. Records without one never match.
+    pub fn offset_at_timestamp(&self, timestamp_ms: i64) -> Result<u64> {
+        block_on(self.offset_at_timestamp_async(timestamp_ms))
+    }
+
+    /// The non-blocking form of [`Log::offset_at_timestamp`].
+    pub async fn offset_at_timestamp_async(&self, timestamp_ms: i64) -> Result<u64> {
+        Ok(self.inner.offset_at(Time::Client(timestamp_ms)).await?.0)
+    }
+
+    /// Durably deletes the records before an offset, and returns the log's new start.
+    pub fn trim(&self, before: u64) -> Result<u64> {
+        block_on(self.trim_async(before))
+    }
+
+    /// The non-blocking form of [`Log::trim`].
+    pub async fn trim_async(&self, before: u64) -> Result<u64> {
+        Ok(self.inner.trim(Offset(before)).await?.0)
+    }
+
+    /// The engine's log, for replication and weaker acknowledgement levels.
     #[must_use]
     pub fn engine(&self) -> &strandline::Log {
         &self.inner
     }
 
     #[inline]
-    fn batch(&self, record: &Record<'_>) -> std::result::Result<Batch, BatchError> {
+    fn start(&self, batch: strandline::Batch) -> Result<Appending> {
+        self.inner
+            .append(batch)
+            .map_err(|Overloaded { outstanding, limit, .. }| AppendError::Overloaded { outstanding, limit }.into())
+    }
+
+    #[inline]
+    fn single(&self, record: &Record<'_>) -> std::result::Result<strandline::Batch, BatchError> {
         let mut batch = self.inner.batch();
         batch.push(record)?;
         batch.build()

@@ -6,7 +6,8 @@ use std::collections::VecDeque;
 use std::ops::Range;
 use std::pin::Pin;
 use std::task::{Context, Poll};
-use strandline::{Follower, Header, Offset, StoredBatch};
+use strandline::format::record;
+use strandline::{Follower, Header, Offset, ReadError, StoredBatch};
 
 const READ_BYTES: usize = 1 << 20;
 
@@ -18,6 +19,8 @@ pub struct Entry {
     timestamp_ms: Option<i64>,
     key: Option<Range<usize>>,
     value: Option<Range<usize>>,
+    /// Where the record starts in the unpacked payload.
+    start: usize,
 }
 
 impl Entry {
@@ -45,14 +48,12 @@ impl Entry {
         self.timestamp_ms.unwrap_or(self.batch.store_time_ms() as i64)
     }
 
-    /// Its headers. This scans its batch.
+    /// Its headers, in order.
     pub fn headers(&self) -> impl Iterator<Item = Header<'_>> {
-        self.batch
-            .records()
-            .flatten()
-            .find(|record| record.offset.0 == self.offset)
-            .into_iter()
-            .flat_map(|record| record.headers())
+        let from_here = self.batch.unpacked().map(|payload| &payload[self.start..]);
+        let record = from_here
+            .and_then(|bytes| record::Records::new(bytes, self.batch.first(), self.batch.end(), 1).next().transpose());
+        record.ok().flatten().expect("the record was decoded before").headers()
     }
 }
 
@@ -78,8 +79,12 @@ impl Cursor {
             let position = self.follower.position();
             let read = match self.end {
                 Some(end) if position.0 == end => return Ok(None),
-                Some(_) => self.follower.next_available(READ_BYTES).await?,
-                None => Follower::next(&mut self.follower, READ_BYTES).await?,
+                Some(_) => self.follower.next_available(READ_BYTES).await,
+                None => Follower::next(&mut self.follower, READ_BYTES).await,
+            };
+            let read = match read {
+                Err(ReadError::Closed) if self.end.is_none() => return Ok(None),
+                read => read?,
             };
             if read.next == position {
                 return Ok(None);
@@ -89,10 +94,12 @@ impl Cursor {
     }
 
     fn decode(&mut self, batch: &StoredBatch) -> Result<()> {
-        let base = batch.unpacked()?.as_ptr().addr();
+        let payload = batch.unpacked()?;
+        let (base, mut records) = (payload.as_ptr().addr(), batch.records());
         let range = |part: &[u8]| part.as_ptr().addr() - base..part.as_ptr_range().end.addr() - base;
-        for record in batch.records() {
-            let record = record?;
+        loop {
+            let start = payload.len() - records.left();
+            let Some(record) = records.next().transpose()? else { return Ok(()) };
             let (offset, timestamp_ms, key, value) =
                 (record.offset.0, record.timestamp_ms, record.key.map(range), record.value.map(range));
             self.entries.extend((offset >= self.from).then(|| Entry {
@@ -101,13 +108,13 @@ impl Cursor {
                 timestamp_ms,
                 key,
                 value,
+                start,
             }));
         }
-        Ok(())
     }
 }
 
-/// A [`Stream`] of records. It ends after an error, such as when retention overtakes it or the store closes.
+/// A [`Stream`] of records. It waits out overload, and ends after any other error, such as when retention overtakes it.
 #[must_use]
 pub struct Follow(BoxStream<'static, Result<Entry>>);
 

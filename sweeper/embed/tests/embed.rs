@@ -95,7 +95,7 @@ fn streams_wait_for_records_and_closing_ends_every_clone() -> Test {
     );
     run(store.clone().close_async())?;
     assert!(matches!(store.log("t", 3), Err(Error::Closed)) && log.append("b").is_err());
-    assert_eq!((run(batches.collect::<Vec<_>>()), run(records.count())), (vec![None], 1));
+    assert_eq!((run(batches.collect::<Vec<_>>()), run(records.count())), (vec![None], 0));
     assert_eq!(offsets(&builder(directory.path()).open()?.log("t", 3)?, 0), [0]);
     Ok(())
 }

@@ -44,5 +44,7 @@ pub(crate) use fresh::Fresh;
 pub use guard::Caller;
 pub use office::Office;
 pub(crate) use refusal::typed;
+#[doc(hidden)]
+pub use scrape::Scrape;
 pub use server::AdminServer;
 pub use socket::bind as bind_socket;

@@ -1,0 +1,52 @@
+//! Builds a [`Policy`] from durations and sizes.
+
+use super::{Bound, Cleanup, Policy};
+use std::time::Duration;
+
+fn millis(time: Duration) -> Bound {
+    Bound::Is(time.as_millis().try_into().unwrap_or(u64::MAX))
+}
+
+impl Policy {
+    /// Sets [`max_age_ms`](Policy::max_age_ms), the retention time.
+    #[must_use]
+    pub fn with_max_age(self, age: Duration) -> Policy {
+        Policy { max_age_ms: millis(age), ..self }
+    }
+
+    /// Sets [`max_bytes`](Policy::max_bytes), the retention size of each partition.
+    #[must_use]
+    pub fn with_max_bytes(self, bytes: u64) -> Policy {
+        Policy { max_bytes: Bound::Is(bytes), ..self }
+    }
+
+    /// Sets [`segment_max_age_ms`](Policy::segment_max_age_ms), which must be at least a minute.
+    #[must_use]
+    pub fn with_segment_max_age(self, age: Duration) -> Policy {
+        Policy { segment_max_age_ms: millis(age), ..self }
+    }
+
+    /// Sets [`cleanup`](Policy::cleanup). With [`Cleanup::Compact`], the retention time and size do not apply.
+    #[must_use]
+    pub fn with_cleanup(self, cleanup: Cleanup) -> Policy {
+        Policy { cleanup: Some(cleanup), ..self }
+    }
+
+    /// Sets [`min_compaction_lag_ms`](Policy::min_compaction_lag_ms).
+    #[must_use]
+    pub fn with_min_compaction_lag(self, lag: Duration) -> Policy {
+        Policy { min_compaction_lag_ms: millis(lag), ..self }
+    }
+
+    /// Sets [`max_compaction_lag_ms`](Policy::max_compaction_lag_ms).
+    #[must_use]
+    pub fn with_max_compaction_lag(self, lag: Duration) -> Policy {
+        Policy { max_compaction_lag_ms: millis(lag), ..self }
+    }
+
+    /// Sets [`delete_retention_ms`](Policy::delete_retention_ms), how long tombstones are kept.
+    #[must_use]
+    pub fn with_delete_retention(self, time: Duration) -> Policy {
+        Policy { delete_retention_ms: millis(time), ..self }
+    }
+}

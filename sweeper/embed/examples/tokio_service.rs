@@ -1,0 +1,131 @@
+//! A tokio service: keyed records in 200 partitions, tailing consumers that commit to a compacted topic, a policy
+//! change and a Prometheus exporter. It runs twice on one store, to show that the consumers resume.
+
+use std::collections::BTreeMap;
+use std::error::Error;
+use std::path::Path;
+use std::time::Duration;
+use strandline_embed::{Cleanup, Header, Log, Policy, Record, Strandline};
+use tokio::io::{AsyncBufReadExt, AsyncReadExt, AsyncWriteExt, BufReader};
+use tokio::net::{TcpListener, TcpStream};
+use tokio::task::JoinSet;
+
+type Result<T> = std::result::Result<T, Box<dyn Error + Send + Sync>>;
+
+const PARTITIONS: u32 = 200;
+const CUSTOMERS: u32 = 500;
+const GROUP: &str = "billing";
+const DAY: Duration = Duration::from_secs(86_400);
+
+#[tokio::main]
+async fn main() -> Result<()> {
+    let directory = tempfile::tempdir()?;
+    for _ in 0..2 {
+        run(&directory.path().join("shop/data")).await?;
+    }
+    Ok(())
+}
+
+async fn run(directory: &Path) -> Result<()> {
+    let store = Strandline::builder(directory).open_async().await?;
+    let orders = store.create_topic_async("orders", PARTITIONS, &Policy::default().with_max_age(DAY)).await?;
+    let compacted = Policy::default().with_cleanup(Cleanup::Compact);
+    let commits = store.create_topic_async("commits", 1, &compacted).await?.remove(0);
+    println!("orders has {} partitions", store.topics_async().await?["orders"].len());
+
+    let listener = TcpListener::bind("127.0.0.1:0").await?;
+    let address = listener.local_addr()?;
+    let exporter = tokio::spawn(export(store.clone(), listener));
+
+    let (committed, mut consumers) = (committed_offsets(&commits).await?, JoinSet::new());
+    for log in &orders {
+        let from = committed.get(&log.partition()).copied().unwrap_or(0);
+        store.report_consumer_offset(GROUP, log, from)?;
+        consumers.spawn(consume(store.clone(), log.clone(), from, commits.clone()));
+    }
+    // Concurrent appends share their disk writes.
+    let producers: JoinSet<_> =
+        (0..CUSTOMERS).map(|customer| produce(orders[(customer % PARTITIONS) as usize].clone(), customer)).collect();
+    producers.join_all().await.into_iter().collect::<Result<()>>()?;
+
+    let policy = store.policy_async("orders").await?.with_max_age(7 * DAY).with_max_bytes(1 << 30);
+    store.set_policy_async("orders", &policy).await?;
+
+    while store.consumer_lag()?.iter().any(|partition| partition.lag > 0) {
+        if let Some(ended) = consumers.try_join_next() {
+            return Err(format!("a consumer ended early: {ended:?}").into());
+        }
+        tokio::time::sleep(Duration::from_millis(10)).await;
+    }
+    let (mut scraper, mut response) = (TcpStream::connect(address).await?, String::new());
+    scraper.write_all(b"GET /metrics HTTP/1.0\r\n\r\n").await?;
+    scraper.read_to_string(&mut response).await?;
+    println!("{}", response.lines().find(|line| line.starts_with("strandline_logs ")).ok_or("a metric is missing")?);
+
+    exporter.abort();
+    store.close_async().await?; // Ends the consumers' streams.
+    let consumed: u32 = consumers.join_all().await.into_iter().sum::<Result<_>>()?;
+    println!("consumed {consumed} records");
+    assert_eq!(consumed, 2 * CUSTOMERS);
+    Ok(())
+}
+
+/// Stores a customer's two events atomically.
+async fn produce(log: Log, customer: u32) -> Result<()> {
+    let (key, headers) = (format!("customer-{customer}"), [Header { name: b"source", value: Some(b"web") }]);
+    let mut batch = log.batch();
+    for event in ["placed", "paid"] {
+        let (key, value) = (Some(key.as_bytes()), Some(event.as_bytes()));
+        batch.push(&Record { key, value, headers: &headers, ..Record::default() })?;
+    }
+    log.append_batch_async(batch).await?;
+    Ok(())
+}
+
+/// Tails a partition until the store closes, and returns how many records it has processed.
+async fn consume(store: Strandline, log: Log, from: u64, commits: Log) -> Result<u32> {
+    let (mut records, mut processed) = (log.follow(from), 0);
+    while let Some(record) = records.next().await {
+        let next = match record {
+            Ok(record) => {
+                processed += 1;
+                record.offset() + 1
+            }
+            // Retention overtook this consumer.
+            Err(error) if error.is_out_of_range() => {
+                let start = log.offsets().start;
+                records = log.follow(start);
+                start
+            }
+            Err(error) => return Err(error.into()),
+        };
+        let (key, value) = (log.partition().to_be_bytes(), next.to_be_bytes());
+        let commit = Record { key: Some(&key), value: Some(&value), ..Record::default() };
+        match commits.append_record_async(&commit).await.and_then(|_| store.report_consumer_offset(GROUP, &log, next)) {
+            Err(error) if error.is_closed() => break,
+            result => result?,
+        }
+    }
+    Ok(processed)
+}
+
+/// The latest commit of each partition. Compaction removes the earlier ones in the background.
+async fn committed_offsets(commits: &Log) -> Result<BTreeMap<u32, u64>> {
+    let (mut records, mut offsets) = (commits.records_async(commits.offsets().start), BTreeMap::new());
+    while let Some(record) = records.next().await.transpose()? {
+        let (key, value) = (record.key().unwrap_or_default(), record.value().unwrap_or_default());
+        offsets.insert(u32::from_be_bytes(key.try_into()?), u64::from_be_bytes(value.try_into()?));
+    }
+    Ok(offsets)
+}
+
+/// Responds to any request with the metrics. A real service would add a route to its HTTP server.
+async fn export(store: Strandline, listener: TcpListener) -> Result<()> {
+    loop {
+        let (mut connection, _) = listener.accept().await?;
+        let mut request = BufReader::new(&mut connection).lines();
+        while request.next_line().await?.is_some_and(|line| !line.is_empty()) {}
+        let response = format!("HTTP/1.0 200 OK\r\nContent-Type: text/plain\r\n\r\n{}", store.metrics_async().await?);
+        connection.write_all(response.as_bytes()).await?;
+    }
+}

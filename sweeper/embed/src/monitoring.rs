@@ -1,0 +1,74 @@
+//! Exports metrics.
+
+use crate::{Result, Strandline};
+use std::cmp::Reverse;
+use std::sync::{Arc, Mutex, PoisonError};
+use strandline::Store;
+use strandline_sweeper::series::{EVERY, Publisher, Pulse};
+
+const LAG: &str = "strandline_consumer_lag";
+/// The same bound as in the admin server.
+const LAG_SERIES_MAX: usize = 10_000;
+
+/// Each exporter starts on first use, since it needs a thread that samples commit latency.
+#[derive(Debug, Default)]
+pub(crate) struct Exporters {
+    publisher: Mutex<Option<Publisher>>,
+    #[cfg(feature = "ops")]
+    scrape: Mutex<Option<strandline_ops::http::Scrape>>,
+}
+
+fn with_exporter<E, T>(
+    slot: &Mutex<Option<E>>,
+    store: &Arc<Store>,
+    start: fn(Arc<Pulse>) -> E,
+    call: impl FnOnce(&mut E) -> T,
+) -> Result<T> {
+    Ok(call(match &mut *slot.lock().unwrap_or_else(PoisonError::into_inner) {
+        Some(exporter) => exporter,
+        empty => empty.insert(start(Arc::new(Pulse::start(store, EVERY)?))),
+    }))
+}
+
+impl Strandline {
+    /// Sends the current metrics, including consumer lag, to the application's recorder for the `metrics` crate. Call
+    /// it about every 10 s. Commit latency is sampled from the first call on.
+    pub fn publish_metrics(&self) -> Result<()> {
+        let (mut lags, services) = (self.consumer_lag()?, self.services()?);
+        with_exporter(&services.exporters.publisher, &services.store, Publisher::new, |publisher| {
+            publisher.publish(&services.store, Some(&services.sweeper));
+        })?;
+        metrics::describe_gauge!(LAG, "Offsets that a consumer group has yet to commit in a partition.");
+        lags.sort_by_key(|lag| Reverse(lag.lag));
+        for lag in lags.into_iter().take(LAG_SERIES_MAX) {
+            let topic = strandline_sweeper::topic_text::show_bytes(lag.topic.as_bytes());
+            metrics::gauge!(LAG, "group" => lag.group, "topic" => topic, "partition" => lag.partition.to_string())
+                .set(lag.lag as f64);
+        }
+        Ok(())
+    }
+
+    /// The non-blocking form of [`Strandline::publish_metrics`], for a global recorder.
+    pub async fn publish_metrics_async(&self) -> Result<()> {
+        let handle = self.clone();
+        strandline::pending::unblock(move || handle.publish_metrics()).await
+    }
+}
+
+#[cfg(feature = "ops")]
+impl Strandline {
+    /// The metrics, including consumer lag, in the Prometheus text format and at most a second old. Needs no recorder.
+    /// Commit latency is sampled from the first call on.
+    pub fn metrics(&self) -> Result<String> {
+        let services = self.services()?;
+        with_exporter(&services.exporters.scrape, &services.store, strandline_ops::http::Scrape::new, |scrape| {
+            String::from_utf8_lossy(&scrape.read(&services.admin.desk)).into_owned()
+        })
+    }
+
+    /// The non-blocking form of [`Strandline::metrics`].
+    pub async fn metrics_async(&self) -> Result<String> {
+        let handle = self.clone();
+        strandline::pending::unblock(move || handle.metrics()).await
+    }
+}
