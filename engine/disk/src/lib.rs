@@ -1,11 +1,12 @@
 //! The I/O layer of the Strandline store.
 //!
-//! The engine runs on the [`Disk`] trait. [`real`] implements it with io_uring or a POSIX fallback, [`sim`] as a
+//! The engine runs on the [`Disk`] trait. [`real`] implements it with io_uring or a POSIX fallback, `sim` as a
 //! deterministic in-memory simulation, and [`reader`] read-only without the store lock. Operations own their buffers
 //! and handles until completion (invariant 1 of [`slot`]), so callers need no `unsafe`.
 //!
 //! Later releases keep the released public API working.
 
+#[cfg(feature = "bare")]
 pub mod bare;
 pub mod barrier;
 pub mod buffer;
@@ -25,6 +26,7 @@ pub mod reader;
 pub mod real;
 mod returns;
 pub mod shared_buffer;
+#[cfg(feature = "sim")]
 pub mod sim;
 pub mod slot;
 pub mod together;
