@@ -7,6 +7,7 @@ use anyhow::Result;
 use std::path::{Path, PathBuf};
 use std::sync::Barrier;
 use std::time::{Duration, Instant};
+use strandline::format::checksum::crc32c;
 use strandline_disk::bare::{BareRing, Shape};
 use strandline_disk::{BLOCK, DiskError};
 use strandline_measure::{Interrupt, Window, workdir};
@@ -71,19 +72,23 @@ impl AppendCeiling {
         Ok(())
     }
 
-    /// Group commit on a schedule: each durable write takes all records that are due, and each counts from then.
-    pub fn open_loop(&self, Schedule { rate, count, bytes, interrupt }: Schedule<'_>) -> Result<Window> {
+    /// Opens the file for synchronous writes, direct where possible. Also returns its length.
+    pub fn durable_file(&self) -> Result<(std::fs::File, u64)> {
         use rustix::fs::{Mode, OFlags};
         let open = |flags| rustix::fs::open(&self.path, OFlags::WRONLY | OFlags::DSYNC | flags, Mode::empty());
-        let file = std::fs::File::from(open(OFlags::DIRECT).or_else(|_| open(OFlags::empty()))?);
-        let (memory, mut window) = (strandline_measure::noise(APPEND_BLOCK_BYTES_MAX + BLOCK), Window::new());
+        Ok((open(OFlags::DIRECT).or_else(|_| open(OFlags::empty()))?.into(), self.length))
+    }
+
+    /// Group commit on a schedule: each durable write takes all records that are due, and each counts from then.
+    pub fn open_loop(&self, Schedule { rate, count, bytes, interrupt }: Schedule<'_>) -> Result<Window> {
+        let ((file, _), write_bytes_max) = (self.durable_file()?, bytes.max(APPEND_BLOCK_BYTES_MAX));
+        let (memory, mut window) = (strandline_measure::noise(write_bytes_max + 2 * BLOCK), Window::new());
         let aligned = &memory[memory.as_ptr().align_offset(BLOCK)..];
         window.timed(|window| {
             let (started, mut position) = (Instant::now(), 0);
             while window.records < count && !interrupt.is_set() {
                 let due = (started.elapsed().as_secs_f64() * rate) as u64 + 1;
-                let records =
-                    window.records..due.min(count).min(window.records + (APPEND_BLOCK_BYTES_MAX / bytes) as u64);
+                let records = window.records..due.min(count).min(window.records + (write_bytes_max / bytes) as u64);
                 let length = ((records.end - records.start) as usize * bytes).next_multiple_of(BLOCK);
                 position = if position + length as u64 > self.length { 0 } else { position };
                 std::os::unix::fs::FileExt::write_all_at(&file, &aligned[..length], position)?;
@@ -177,9 +182,26 @@ impl ReadCeiling {
 
     /// Reads a block at each of `positions` and adds them to `window`.
     pub fn stretch(&mut self, window: &mut Window, positions: impl Iterator<Item = u64>) -> Result<(), DiskError> {
+        self.read(window, positions, |_| {})
+    }
+
+    /// Like [`ReadCeiling::stretch`], but checksums every record, as the store must.
+    pub fn verify(&mut self, window: &mut Window, positions: impl Iterator<Item = u64>) -> Result<(), DiskError> {
+        let record_bytes = self.record_bytes as usize;
+        self.read(window, positions, |block| {
+            block.chunks(record_bytes).for_each(|record| _ = std::hint::black_box(crc32c(record)));
+        })
+    }
+
+    fn read(
+        &mut self,
+        window: &mut Window,
+        positions: impl Iterator<Item = u64>,
+        inspect: impl FnMut(&[u8]),
+    ) -> Result<(), DiskError> {
         let ReadCeiling { ring, shape, record_bytes } = self;
         window.timed(|window| {
-            let tally = ring.read_loop(positions, |latency| window.took(latency))?;
+            let tally = ring.inspect_loop(positions, inspect, |latency| window.took(latency))?;
             let bytes = tally.transfers * shape.block as u64;
             window.bytes += bytes;
             window.records += bytes / *record_bytes;

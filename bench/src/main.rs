@@ -7,8 +7,10 @@ mod html;
 mod load_test;
 mod metrics;
 mod options;
+mod overview;
 mod paced;
 mod progress;
+mod reference;
 mod report;
 mod rounds;
 mod scenario;
@@ -94,7 +96,11 @@ fn run(options: &Options) -> Result<ExitCode> {
     let ran: Vec<_> = options.scenarios().into_iter().map(Scenario::name).collect();
     targets.all_produced(&ran, measured.iter().flat_map(|outcome| &outcome.measurements))?;
     let report = Report::new(host, host::commit(false), measured, &targets);
-    print!("{}{}", table::render(&report), table::summary(&report));
+    print!("{}", table::overview(&report));
+    if options.shows_details() {
+        print!("{}", table::render(&report));
+    }
+    print!("{}{}", table::summary(&report), table::raw_limits(&report));
     if let Some(file) = &options.json {
         workdir::write_report(file, &report.to_json()?)?;
     }

@@ -34,9 +34,11 @@ metrics! {
     MibPerSecond "mib_per_second" "Payload throughput",
     CpuPerRecord "cpu_us_per_record" "CPU time of the whole process per record",
     UsPerWrite "us_per_write" "Wall time of one append to every log, divided by the number of logs",
-    PerFileUsPerWrite "per_file_us_per_write" "As us_per_write, against a baseline that syncs each file separately",
+    PerFileUsPerWrite "per_file_us_per_write" "The same as us_per_write",
     SyscallsPerCommit "syscalls_per_commit" "io_uring_enter calls on the shard thread per commit",
     RecordsPerCommit "records_per_commit" "Records made durable by one commit",
+    PeakRate "peak_records_per_second" "Records per second with 64 appends in flight and no background work",
+    PeakP99 "peak_p99_us" "99th percentile latency at that rate",
     Offered "offered_per_second" "Scheduled records per second",
     Unserved "unserved_percent" "Share of scheduled records dropped because of back-pressure",
     RemovedMibPerSecond "removed_mib_per_second" "Removal throughput, from the deletion until the files are gone",
@@ -162,8 +164,10 @@ pub struct Measurement {
     pub metric: Metric,
     /// What the store did.
     pub value: f64,
-    /// What the bare ring did in the same run; absent where it has no such figure.
+    /// What the baseline did in the same run, if it has such a figure.
     pub ceiling: Option<f64>,
+    /// What raw I/O did, in cases where the baseline does more than that.
+    pub raw: Option<f64>,
 }
 
 #[cfg(test)]

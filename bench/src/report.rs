@@ -20,10 +20,13 @@ pub struct Row {
     pub metric: Metric,
     /// What the store did.
     pub value: f64,
-    /// What the bare ring did in the same run.
+    /// What the baseline did in the same run.
     pub ceiling: Option<f64>,
     /// value / ceiling.
     pub ratio: Option<f64>,
+    /// What raw I/O did, in cases where the baseline does more than that.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub raw: Option<f64>,
     /// What was asked for.
     pub target: Option<Target>,
     /// Whether it was met; absent without a target.
@@ -37,11 +40,11 @@ impl Row {
     }
 
     fn judge(measurement: Measurement, targets: &Targets) -> Row {
-        let Measurement { scenario, case, metric, value, ceiling } = measurement;
+        let Measurement { scenario, case, metric, value, ceiling, raw } = measurement;
         let ratio = ceiling.filter(|&ceiling| ceiling != 0.0).map(|ceiling| value / ceiling);
         let target = targets.of(scenario, &case, metric);
         let met = target.map(|target| target.met(value, ratio));
-        Row { scenario, case, metric, value, ceiling, ratio, target, met }
+        Row { scenario, case, metric, value, ceiling, ratio, raw, target, met }
     }
 }
 
@@ -108,18 +111,19 @@ pub(crate) mod tests {
 
     /// One row met, one missed, one without ceiling and target; a chart.
     pub(crate) fn example() -> Report {
-        let measured = |metric, value, ceiling| Measurement {
+        let measured = |metric, value, ceiling, raw| Measurement {
             scenario: "append-latency",
             case: "1 KiB".into(),
             metric,
             value,
             ceiling,
+            raw,
         };
         let targets = Targets::load(&Scenario::ALL.map(Scenario::name)).expect("bench/targets.toml");
         let measurements = vec![
-            measured(Metric::P50, 120.04, Some(104.0)),
-            measured(Metric::P99, 400.0, Some(200.0)),
-            measured(Metric::Rss, 12.5, None),
+            measured(Metric::P50, 120.04, Some(104.0), Some(80.0)),
+            measured(Metric::P99, 400.0, Some(200.0), None),
+            measured(Metric::Rss, 12.5, None, None),
         ];
         let side = |us: f64| Trace {
             curve: [0.0, 1.0, 2.0, f64::INFINITY].map(|nines| Point { nines, us: us * (1.0 + nines.min(3.0)) }).into(),
@@ -152,6 +156,7 @@ pub(crate) mod tests {
         assert_eq!(row["metric"], "p99_us");
         assert_eq!(row["target"]["ratio_max"], 1.3);
         assert_eq!(row["met"], false);
+        assert_eq!(json["results"][0]["raw"], 80.0);
         assert!(json["results"][2]["ceiling"].is_null() && json["results"][2]["met"].is_null());
     }
 }

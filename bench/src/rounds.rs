@@ -22,6 +22,7 @@ pub struct Outcome {
 pub struct Rounds {
     store: Side,
     ceiling: Side,
+    raw: Side,
 }
 
 /// All rounds of one side.
@@ -49,6 +50,11 @@ impl Rounds {
         self.ceiling.add(window, further);
     }
 
+    /// Adds what raw I/O did in a round. It is reported, but no target refers to it.
+    pub fn raw(&mut self, window: &Window, further: Figures) {
+        self.raw.add(window, further);
+    }
+
     /// Adds a value of the store that covers all rounds.
     pub fn overall(&mut self, metric: Metric, value: f64) {
         self.store.figures.push(Figures::from([(metric, value)]));
@@ -58,7 +64,7 @@ impl Rounds {
     pub fn outcome(self, scenario: &'static str, case: &str) -> Outcome {
         let measurement = |metric| {
             let (value, ceiling) = (self.store.figure(metric)?, self.ceiling.figure(metric));
-            Some(Measurement { scenario, case: case.to_owned(), metric, value, ceiling })
+            Some(Measurement { scenario, case: case.to_owned(), metric, value, ceiling, raw: self.raw.figure(metric) })
         };
         let measurements = Metric::ALL.into_iter().filter_map(measurement).collect();
         let (store, ceiling) = (self.store.traced(), self.ceiling.traced());

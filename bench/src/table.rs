@@ -1,10 +1,29 @@
 //! The table that a run prints.
 
+use crate::overview;
 use crate::report::{Report, Row};
 use std::fmt::Write;
 use strandline_measure::table::figure;
 
-const HEADINGS: [&str; 6] = ["metric", "strandline", "baseline", "ratio", "target", ""];
+const HEADINGS: [&str; 7] = ["metric", "strandline", "baseline", "ratio", "raw I/O", "target", ""];
+
+/// The answers that come first.
+pub fn overview(report: &Report) -> String {
+    let lines: String = overview::lines(report).iter().map(|(label, text)| format!("  {label:<21} {text}\n")).collect();
+    if lines.is_empty() { lines } else { format!("\n{}\n{lines}", overview::TITLE) }
+}
+
+/// One line per case that measured raw I/O beside its baseline, for the first metric with a target.
+pub fn raw_limits(report: &Report) -> String {
+    let line = |rows: &[Row]| {
+        let (row, raw) = rows.iter().filter(|row| row.target.is_some()).find_map(|row| Some((row, row.raw?)))?;
+        let (name, ratio) = (format!("{}, {}: {}", row.scenario, row.case, row.metric), row.value / raw);
+        Some(format!("  {name:<56} {:>10} {:>10} {ratio:>6.2}\n", figure(row.value), figure(raw)))
+    };
+    let lines: String = report.cases().filter_map(line).collect();
+    let heading = format!("{:<58} strandline    raw I/O  ratio", "Raw limits of this disk, for information");
+    if lines.is_empty() { lines } else { format!("\n{heading}\n{lines}") }
+}
 
 /// Renders a report: a block per case, a line per metric.
 pub fn render(report: &Report) -> String {
@@ -15,28 +34,27 @@ pub fn render(report: &Report) -> String {
             described = case[0].scenario;
             let _ = writeln!(text, "\n{}", case[0].about());
         }
-        let lines: Vec<[String; 6]> =
+        let lines: Vec<[String; 7]> =
             std::iter::once(HEADINGS.map(String::from)).chain(case.iter().map(cells)).collect();
         let _ = writeln!(text, "\n{}, {}", case[0].scenario, case[0].case);
         for line in &lines {
             let _ = writeln!(text, "{}", aligned(line, &widths(&lines)).trim_end());
         }
     }
-    text.extend(report.skipped.iter().map(|skipped| format!("\n{skipped}\n")));
     text
 }
 
 /// One line per scenario, with its first missed target, or else its first target.
 pub fn summary(report: &Report) -> String {
     let mut text = format!(
-        "\nSummary\n  {:<21} {:>5}  {:<44} {:>8}  target\n",
+        "\nTargets\n  {:<21} {:>5}  {:<44} {:>8}  target\n",
         "scenario", "met", "first miss, or first target", "result"
     );
     for rows in report.results.chunk_by(|one, other| one.scenario == other.scenario) {
         let aimed: Vec<&Row> = rows.iter().filter(|row| row.target.is_some()).collect();
         let Some(shown) = aimed.iter().min_by_key(|row| row.met) else { continue };
         let met = format!("{}/{}", aimed.iter().filter(|row| row.met == Some(true)).count(), aimed.len());
-        let [metric, value, _, ratio, target, verdict] = cells(shown);
+        let [metric, value, _, ratio, _, target, verdict] = cells(shown);
         let result = if target.contains('x') { ratio + " x" } else { value };
         let _ = writeln!(
             text,
@@ -45,10 +63,11 @@ pub fn summary(report: &Report) -> String {
             format!("{}: {metric}", shown.case)
         );
     }
+    text.extend(report.skipped.iter().map(|skipped| format!("\n{skipped}\n")));
     text
 }
 
-fn cells(row: &Row) -> [String; 6] {
+fn cells(row: &Row) -> [String; 7] {
     let ceiling = row.ceiling.map_or_else(|| "-".into(), figure);
     let ratio = row.ratio.map_or_else(|| "-".into(), |ratio| format!("{ratio:.2}"));
     let target = row.target.map_or_else(String::new, |target| target.to_string());
@@ -67,19 +86,19 @@ fn cells(row: &Row) -> [String; 6] {
         }
         _ => (value, ratio),
     };
-    [row.metric.to_string(), value, ceiling, ratio, target, verdict.into()]
+    [row.metric.to_string(), value, ceiling, ratio, row.raw.map_or_else(|| "-".into(), figure), target, verdict.into()]
 }
 
-fn widths(lines: &[[String; 6]]) -> [usize; 6] {
+fn widths(lines: &[[String; 7]]) -> [usize; 7] {
     std::array::from_fn(|column| lines.iter().map(|line| line[column].len()).max().unwrap_or(0))
 }
 
 /// Names to the left, figures to the right.
-fn aligned(line: &[String; 6], widths: &[usize; 6]) -> String {
+fn aligned(line: &[String; 7], widths: &[usize; 7]) -> String {
     let mut text = String::new();
     for (column, (cell, &width)) in line.iter().zip(widths).enumerate() {
         let _ = match column {
-            1..=3 => write!(text, "  {cell:>width$}"),
+            1..=4 => write!(text, "  {cell:>width$}"),
             _ => write!(text, "  {cell:<width$}"),
         };
     }
@@ -94,12 +113,19 @@ mod tests {
     fn a_table_shows_each_figure_beside_its_ceiling_and_its_target() {
         let expected = "
 append-latency, 1 KiB
-  metric   strandline  baseline  ratio  target
-  p50_us          120       104   1.15  <= 1.2 x  met
-  p99_us          400       200   2.00  <= 1.3 x  MISSED
-  rss_mib        12.5         -      -
+  metric   strandline  baseline  ratio  raw I/O  target
+  p50_us          120       104   1.15     80.0  <= 1.2 x  met
+  p99_us          400       200   2.00        -  <= 1.3 x  MISSED
+  rss_mib        12.5         -      -        -
 ";
         let about = crate::scenario::Scenario::AppendLatency.about();
         assert_eq!(render(&crate::report::tests::example()), format!("\n{about}\n{expected}"));
+    }
+
+    #[test]
+    fn raw_limits_have_a_ratio_and_no_verdict() {
+        let text = raw_limits(&crate::report::tests::example());
+        let words: Vec<_> = text.lines().last().expect("a line").split_whitespace().collect();
+        assert_eq!(words, ["append-latency,", "1", "KiB:", "p50_us", "120", "80.0", "1.50"]);
     }
 }

@@ -146,7 +146,7 @@ mod tests {
     }
 
     fn measured(metric: Metric) -> Measurement {
-        Measurement { scenario: "read-cold", case: "1 reader".into(), metric, value: 1.0, ceiling: None }
+        Measurement { scenario: "read-cold", case: "1 reader".into(), metric, value: 1.0, ceiling: None, raw: None }
     }
 
     #[test]

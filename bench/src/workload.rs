@@ -51,12 +51,17 @@ impl Workload<'_> {
 
     /// Records per second with `depth` batches in flight.
     pub fn peak(&self, depth: usize, time: Duration) -> Result<f64> {
+        Ok(self.saturate(depth, time)?.stats().records_per_second * f64::from(self.batch_records))
+    }
+
+    /// Keeps `depth` batches in flight. The window counts batches.
+    pub fn saturate(&self, depth: usize, time: Duration) -> Result<Window> {
         let (mut window, mut pick) = (Window::without_series(), Skew::Uniform.picker(self.logs.len(), 0));
         let load = Until::new(time, 1 << 30, self.interrupt).appending(self.batch_bytes());
         let start =
             || self.logs[pick()].try_start_batch(&self.value, self.batch_records)?.context("the store is overloaded");
         window.timed(|window| load.pipelined(depth, window, start, |append| append.wait().map(drop)))?;
-        Ok(window.stats().records_per_second * f64::from(self.batch_records))
+        Ok(window)
     }
 
     /// Appends `rate` records per second. Each consumer reads all of them.

@@ -4,6 +4,7 @@ mod growth;
 mod latency;
 mod series;
 
+use crate::overview;
 use crate::report::{Report, Row};
 use crate::trace::Chart;
 use maud::{DOCTYPE, Markup, PreEscaped, html};
@@ -26,23 +27,35 @@ pub fn page(report: &Report) -> String {
             body {
                 header {
                     h1 { "Strandline benchmark" }
-                    p { "Results against a raw io_uring baseline, unless noted, on the same disk in the same run." }
+                    p { "Targets refer to baselines on the same disk in the same run. Raw I/O is shown for information." }
                     p.facts { (report.host.date) ", commit " code { (report.commit) } }
                 }
-                main { (summary(report)) (cases(report)) (growth::section(report)) (host(&report.host)) }
+                main { (overview(report)) (summary(report)) (cases(report)) (growth::section(report)) (host(&report.host)) }
             }
         }
     };
     markup.into_string()
 }
 
+fn overview(report: &Report) -> Markup {
+    let lines = overview::lines(report);
+    html! {
+        @for warning in report.host.warnings() { p.warning { (warning) } }
+        @if !lines.is_empty() {
+            section id="overview" {
+                h2 { (overview::TITLE) }
+                dl { @for (label, text) in lines { dt { (label) } dd { (text) } } }
+            }
+        }
+    }
+}
+
 fn summary(report: &Report) -> Markup {
     let (aimed, missed): (usize, Vec<&Row>) = (report.aimed(), report.missed().collect());
     html! {
         section id="summary" {
-            h2 { "Summary" }
+            h2 { "Targets" }
             p.verdict { (aimed - missed.len()) " of " (aimed) " targets met" }
-            @for warning in report.host.warnings() { p.warning { (warning) } }
             @for skipped in &report.skipped { p.warning { (skipped) } }
             @if !missed.is_empty() {
                 h3 { "Missed targets" }
@@ -77,13 +90,14 @@ fn table(rows: &[Row]) -> Markup {
         div.scroll { table {
             thead { tr {
                 th { "metric" } th.number { "strandline" } th.number { "baseline" } th.number { "ratio" }
-                th { "target" } th { "result" }
+                th.number { "raw I/O" } th { "target" } th { "result" }
             } }
             tbody { @for row in rows { tr {
                 td title=(row.metric.about()) { (row.metric.name()) }
                 td.number { (figure(row.value)) }
                 td.number { @if let Some(ceiling) = row.ceiling { (figure(ceiling)) } }
                 td.number { @if let Some(ratio) = row.ratio { (format!("{ratio:.2}")) } }
+                td.number { @if let Some(raw) = row.raw { (figure(raw)) } }
                 td { @if let Some(target) = row.target { (target.to_string()) } }
                 @match row.met {
                     Some(true) => { td.met { "met" } }
@@ -176,7 +190,8 @@ mod tests {
         assert_eq!(count("tr"), report.results.len() + report.charts.len());
         assert_eq!(page.matches("class=\"percentiles\"").count(), report.charts.len());
         assert_eq!(count("svg"), 3 * report.charts.len());
-        assert!(page.contains("1 of 2 targets met") && page.contains("target &lt;= "));
+        let overview = page.find("p50 0.12 ms, p99 0.40 ms").expect("the overview");
+        assert!(page[overview..].contains("1 of 2 targets met") && page.contains("target &lt;= "));
     }
 
     #[test]

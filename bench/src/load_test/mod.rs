@@ -2,14 +2,17 @@
 
 mod report;
 
-use crate::options::load_test::LoadTest;
-
+use crate::ceiling::{APPEND_FILE_BYTES, AppendCeiling};
 use crate::options::Options;
+use crate::options::load_test::LoadTest;
+use crate::paced::Schedule;
 use crate::subject::Subject;
 use crate::workload::Workload;
 use anyhow::Result;
-use report::{Point, Report, Variant};
+use report::{Point, RawDisk, Report, Variant};
+use std::path::Path;
 use std::time::Duration;
+use strandline_disk::BLOCK;
 use strandline_measure::partitions::{ensure_fits, wait_for_writes};
 use strandline_measure::{Host, Interrupt, noise, workdir};
 use strandline_ops::settings::Settings;
@@ -28,6 +31,9 @@ pub fn run(options: &Options, test: &LoadTest) -> Result<bool> {
     for (name, settings) in variants {
         report.variants.push(measure(test, name, &settings, time, &interrupt)?);
         std::fs::remove_dir_all(&root)?;
+    }
+    if let Some(rate) = report.failed_rate() {
+        report.raw_disk = Some(measure_raw_disk(test, &place.path().join("raw"), rate, time, &interrupt)?);
     }
     print!("\n{report}");
     if let Some(file) = &options.json {
@@ -85,6 +91,16 @@ fn measure(
         expired_segments: test.retention.as_ref().map(|_| expired_segments),
         points,
     })
+}
+
+/// Offers the same batches to one prewritten file, to show whether the disk itself can meet the target.
+fn measure_raw_disk(test: &LoadTest, file: &Path, rate: f64, time: Duration, interrupt: &Interrupt) -> Result<RawDisk> {
+    let (batches, bytes) = (rate / f64::from(test.batch_records), test.batch_bytes() as usize);
+    let disk = AppendCeiling::create(file, APPEND_FILE_BYTES, BLOCK)?;
+    wait_for_writes(interrupt)?;
+    let count = (batches * time.as_secs_f64()).ceil() as u64;
+    let window = disk.open_loop(Schedule { rate: batches, count, bytes, interrupt })?;
+    Ok(RawDisk { rate, p50_ms: window.quantile_us(0.5) / 1e3, p99_ms: window.quantile_us(0.99) / 1e3 })
 }
 
 /// Bisects `rates` for the highest that holds, starting from the result at a given rate.

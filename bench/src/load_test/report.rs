@@ -10,8 +10,8 @@ use strandline_chart::{Drawing, Line, Scale};
 use strandline_measure::Host;
 use strandline_measure::table::{figure, thousands};
 
-/// The style and legend of each variant's line.
-const LINES: [(&str, &str); 4] = [("store", "A"), ("store b", "B"), ("store c", "C"), ("store d", "D")];
+/// The style of each variant's line.
+const CLASSES: [&str; 4] = ["store", "store b", "store c", "store d"];
 
 /// One trial.
 #[derive(Clone, Copy, Serialize)]
@@ -56,12 +56,22 @@ pub struct Variant {
     pub points: Vec<Point>,
 }
 
+/// Durable writes to one file with group commit, at a rate that the store did not sustain.
+#[derive(Serialize)]
+pub struct RawDisk {
+    pub rate: f64,
+    pub p50_ms: f64,
+    pub p99_ms: f64,
+}
+
 #[derive(Serialize)]
 pub struct Report {
     host: Host,
     workload: String,
     target_p99_ms: f64,
     pub variants: Vec<Variant>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub raw_disk: Option<RawDisk>,
 }
 
 impl Report {
@@ -69,27 +79,31 @@ impl Report {
         let workload = format!(
             "logs: {logs}, batch: {batch_records} x {record_bytes} bytes, consumers: {consumers}, p99 target: {p99:?}"
         );
-        Report { host, workload, target_p99_ms: p99.as_secs_f64() * 1e3, variants: Vec::new() }
+        Report { host, workload, target_p99_ms: p99.as_secs_f64() * 1e3, variants: Vec::new(), raw_disk: None }
+    }
+
+    /// If a variant failed: `--rate`, or else the lowest rate that it tried.
+    pub fn failed_rate(&self) -> Option<f64> {
+        let mut failed = self.variants.iter().filter(|variant| !variant.passed);
+        failed.find_map(|variant| Some(variant.at_rate.as_ref().or(variant.points.first())?.rate))
     }
 
     pub fn page(&self) -> String {
         let points = || self.variants.iter().flat_map(|variant| &variant.points);
         let across = Scale::from_zero(points().map(|point| point.rate));
         let up = Scale::logarithmic(points().map(|point| point.p99_ms).chain([self.target_p99_ms]));
-        let lines = self.variants.iter().zip(LINES).map(|(variant, (class, name))| {
+        let lines = self.variants.iter().zip(CLASSES).map(|(variant, class)| {
+            // The legend has space for the value only, and takes static text.
+            let name = variant.name.split_once('=').map_or(&*variant.name, |(_, value)| value).to_owned().leak();
             let points = variant.points.iter().map(|point| Some((across.place(point.rate), up.place(point.p99_ms))));
             Line { class, name, points: points.collect(), marked: true }
         });
         let target = [0.0, 1.0].map(|edge| Some((edge, up.place(self.target_p99_ms)))).to_vec();
         let lines = lines.chain([Line { class: "ceiling", name: "target", points: target, marked: false }]).collect();
-        let chart = Drawing {
-            class: "load",
-            caption: "Append p99 in ms against records per second",
-            across: across.marks(),
-            up,
-            turns: Vec::new(),
-            lines,
-        };
+        let compared = self.variants.first().and_then(|variant| variant.name.split_once('='));
+        let by_setting = compared.map(|(setting, _)| format!(", by {setting}")).unwrap_or_default();
+        let caption = format!("Append p99 in ms against records per second{by_setting}");
+        let chart = Drawing { class: "load", caption: &caption, across: across.marks(), up, turns: Vec::new(), lines };
         html! {
             (DOCTYPE)
             html lang="en" {
@@ -99,8 +113,8 @@ impl Report {
                     p.facts { (self.host.summary()) }
                     pre { (self) }
                     (chart.draw())
-                    @for (variant, (_, letter)) in self.variants.iter().zip(LINES) {
-                        h2 { (letter) ": " (variant.name) }
+                    @for variant in &self.variants {
+                        h2 { (variant.name) }
                         pre { @for point in &variant.points { (point) "\n" } }
                     }
                 }
@@ -124,9 +138,38 @@ impl fmt::Display for Report {
         row("highest records/s within target", |variant| Some(variant.highest_rate.map_or("none".into(), thousands)))?;
         row("segments expired", |variant| Some(variant.expired_segments?.to_string()))?;
         row("result", |variant| Some(if variant.passed { "PASS" } else { "FAIL" }.into()))?;
+        if let Some(RawDisk { rate, p50_ms, p99_ms }) = self.raw_disk {
+            let verdict = if p99_ms > self.target_p99_ms { "misses the target too" } else { "meets the target" };
+            let (rate, p50, p99) = (thousands(rate), figure(p50_ms), figure(p99_ms));
+            writeln!(f, "raw disk at {rate} records/s: p50 {p50} ms, p99 {p99} ms, which {verdict}")?;
+        }
         if self.variants.iter().any(|variant| variant.expired_segments == Some(0)) {
             writeln!(f, "warning: retention had no work; raise --seconds, or lower --retention or segment_bytes")?;
         }
         Ok(())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_failure_shows_the_raw_disk_and_the_plot_names_the_compared_values() {
+        let variant = |name: &str, passed| {
+            let points = vec![Point { rate: 500.0, p50_ms: 1.0, p99_ms: 9.0, unserved_percent: 0.0, failure: None }];
+            Variant { name: name.into(), passed, at_rate: None, highest_rate: None, expired_segments: None, points }
+        };
+        let (host, variants) = (Host::default(), vec![variant("sync=auto", true)]);
+        let mut report = Report { host, workload: String::new(), target_p99_ms: 5.0, variants, raw_disk: None };
+        assert_eq!(report.failed_rate(), None);
+        report.variants.push(variant("sync=dsync", false));
+        report.raw_disk = report.failed_rate().map(|rate| RawDisk { rate, p50_ms: 1.0, p99_ms: 6.0 });
+        let page = report.page();
+        for text in
+            ["at 500 records/s: p50 1.00 ms, p99 6.00 ms, which misses", ", by sync<", ">auto</text>", ">dsync</text>"]
+        {
+            assert!(page.contains(text), "{text}");
+        }
     }
 }

@@ -7,9 +7,9 @@ use clap::Parser;
 use std::path::PathBuf;
 use std::time::Duration;
 
-/// Benchmarks Strandline against a raw io_uring baseline measured on the same disk in the same run.
+/// Benchmarks Strandline against baselines measured on the same disk in the same run.
 ///
-/// Without arguments, runs the default scenarios (see --list) in about three minutes. Data goes to a temporary
+/// Without arguments, runs the default scenarios (see --list) in a few minutes. Data goes to a temporary
 /// directory under target/, which is removed afterwards.
 #[derive(Debug, Parser)]
 #[command(name = "strandline-bench", version, args_conflicts_with_subcommands = true)]
@@ -50,6 +50,9 @@ pub struct Options {
     /// Run every scenario, for longer and with more data
     #[arg(long)]
     full: bool,
+    /// Print every metric of every case, as --scenario and --full do
+    #[arg(long)]
+    details: bool,
     /// Exit with status 1 if a target is missed or a case cannot be measured
     #[arg(long)]
     pub enforce: bool,
@@ -101,6 +104,11 @@ impl Options {
             directories: self.directories,
             payload_bytes_min: u64::from(self.min_payload_mib) << 20,
         }
+    }
+
+    /// Whether the terminal gets the tables that the HTML report always has.
+    pub fn shows_details(&self) -> bool {
+        self.details || self.full || !self.scenarios.is_empty()
     }
 
     /// Nothing was named: a run that is short enough to be made often.

@@ -1,17 +1,20 @@
 //! append-latency: one producer, one record per batch, each durable before the next.
 //!
-//! Store: one that has been in use, with a short retention; from before the record is pushed into a builder until its receipt. Ceiling: a bare ring, one durable write of
-//! the same size in whole blocks. In the last case the store is served by plain system calls, and its ceiling is one that has a ring.
+//! The store has been in use, with a short retention. Latency counts from before the record is pushed into a builder
+//! until its receipt. The baseline is the [reference log](crate::reference), and raw I/O is one durable io_uring write
+//! of the same size in whole blocks. The last case compares the POSIX backend with a store on io_uring.
 
 use super::produce::keep_in_flight;
 use super::{Context, Scenario};
+use crate::metrics::Figures;
+use crate::reference;
 use crate::rounds::{Outcome, Rounds};
 use crate::subject::DrivenShard;
 use crate::subject::{Retention, Subject, config};
 use anyhow::Result;
 use std::time::Duration;
 use strandline::{Backend, Config};
-use strandline_measure::{Until, Window, noise};
+use strandline_measure::{Producers, Until, Window, noise};
 
 /// A size of record.
 pub struct Case {
@@ -95,8 +98,13 @@ fn run_case(context: &Context<'_>, case: &Case) -> Result<Outcome> {
         context.settle()?;
         let store = append(window)?;
         context.settle()?;
-        let bare = ceiling.window(window, context.interrupt)?;
-        rounds.pair(&store, &bare);
+        let until = Until::new(window, u64::MAX, context.interrupt);
+        let baseline = match case.is_driven {
+            true => reference::append_inline(&ceiling, &value, until)?,
+            false => reference::append(&ceiling, Producers::Outstanding(1), &value, until)?,
+        };
+        rounds.pair(&store, &baseline);
+        rounds.raw(&ceiling.window(window / 2, context.interrupt)?, Figures::new());
     }
     subject.close()?;
     context.progress.step();

@@ -1,12 +1,14 @@
 //! append-throughput: many appends in flight, a batch a record, each durable when it is answered.
 //!
 //! Store: one that has been in use, with a short retention, so that the files of old segments become those of new ones; one producer
-//! with many in flight, or many producers that wait. Ceiling: a bare ring that writes as many bytes at
-//! once as the store's commits of the same round had on average, and counts as many records for each write.
+//! with many in flight, or many producers that wait. The baseline is the [reference log](crate::reference) with the
+//! same producers. Raw I/O is a bare ring whose writes are as large as the store's mean commit of the same round.
 
 use super::produce::{keep_in_flight, side_by_side};
 use super::{Context, Plan, Scale, Scenario};
 use crate::ceiling::{AppendCeiling, Payload};
+use crate::metrics::Figures;
+use crate::reference;
 use crate::rounds::{Outcome, Rounds};
 use crate::subject::{Retention, Subject};
 use anyhow::Result;
@@ -50,13 +52,13 @@ fn run_case(context: &Context<'_>, case: &Case) -> Result<Outcome> {
     Ok(outcome)
 }
 
-/// Warms up, then alternates between the store and a baseline whose writes are as large as the store's commits.
+/// Warms up, then alternates between the store, the reference log and raw writes as large as the store's commits.
 pub fn compare(
     context: &Context<'_>,
     scenario: Scenario,
     case: &Case,
     subject: &Subject,
-    mut baseline: AppendCeiling,
+    mut raw: AppendCeiling,
 ) -> Result<Outcome> {
     let (time, mut rounds) = (context.plan.window(), Rounds::default());
     append(context, subject, case, time / 10)?;
@@ -64,9 +66,11 @@ pub fn compare(
         context.next_round(scenario, case.name, round);
         context.settle()?;
         let store = append(context, subject, case, time)?;
-        baseline.reshape(per_commit(&store, case.record_bytes), case.ceiling_depth)?;
+        raw.reshape(per_commit(&store, case.record_bytes), case.ceiling_depth)?;
         context.settle()?;
-        rounds.pair(&store, &baseline.window(time, context.interrupt)?);
+        let until = Until::new(time, bytes_max(context.plan), context.interrupt);
+        rounds.pair(&store, &reference::append(&raw, case.producers, &noise(case.record_bytes), until)?);
+        rounds.raw(&raw.window(time / 2, context.interrupt)?, Figures::new());
     }
     Ok(rounds.outcome(scenario.name(), case.name))
 }

@@ -35,7 +35,10 @@ pub fn run(context: &Context<'_>) -> Result<Vec<Outcome>> {
     // The warm-up fills the journal and the write-back buffer.
     load.peak(64, time / 3)?;
     context.settle()?;
-    let (rate, mut rounds) = (load.peak(64, time / 3)? / 2.0, Rounds::default());
+    let (peak, mut rounds) = (load.saturate(64, time)?.stats(), Rounds::default());
+    rounds.overall(Metric::PeakRate, peak.records_per_second);
+    rounds.overall(Metric::PeakP99, peak.p99_us);
+    let rate = peak.records_per_second / 2.0;
     let bytes = (rate * time.as_secs_f64()) as u64 * RECORD_BYTES as u64;
     for round in 0..context.plan.rounds {
         context.next_round(Scenario::BrokerDay, CASE, round);

@@ -1,7 +1,7 @@
 //! many-logs: rounds of 4 KiB to each of many logs; the next round starts when all of one are durable.
 //!
-//! Store: one producer that appends to every log and then awaits all. Ceiling: a bare ring that writes 4 KiB to each of as
-//! many files at once, without any sync. Per file: the same with each write on stable storage by itself.
+//! Store: one producer that appends to every log and then awaits all. Baseline: a bare ring that durably writes 4 KiB to
+//! each of as many files at once. Raw I/O: the same without any sync.
 
 use super::{Context, Scale, Scenario};
 use crate::ceiling::ManyFilesCeiling;
@@ -56,10 +56,9 @@ fn run_case(context: &Context<'_>, case: &Case) -> Result<Outcome> {
         let bare = ceiling.window(window, false, context.interrupt)?;
         context.settle()?;
         let per_file = ceiling.window(window, true, context.interrupt)?;
-        let own = us_per_write(&store);
-        rounds.store(&store, Figures::from([(Metric::UsPerWrite, own), (Metric::PerFileUsPerWrite, own)]));
-        let beside = [(Metric::UsPerWrite, us_per_write(&bare)), (Metric::PerFileUsPerWrite, us_per_write(&per_file))];
-        rounds.ceiling(&bare, Figures::from(beside));
+        rounds.store(&store, per_write(&store));
+        rounds.ceiling(&per_file, per_write(&per_file));
+        rounds.raw(&bare, per_write(&bare));
     }
     context.finish(subject, &directory)?;
     Ok(rounds.outcome(scenario.name(), case.name))
@@ -88,7 +87,8 @@ fn append_rounds(context: &Context<'_>, subject: &Subject, value: &[u8], time: D
     Ok(window)
 }
 
-/// Wall time a write.
-fn us_per_write(window: &Window) -> f64 {
-    metrics::figures(window).get(&Metric::RecordsPerSecond).map_or(f64::NAN, |rate| 1e6 / rate)
+/// Wall time per write, under both of its names.
+fn per_write(window: &Window) -> Figures {
+    let us = metrics::figures(window).get(&Metric::RecordsPerSecond).map_or(f64::NAN, |rate| 1e6 / rate);
+    Figures::from([(Metric::UsPerWrite, us), (Metric::PerFileUsPerWrite, us)])
 }

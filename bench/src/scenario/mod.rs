@@ -83,24 +83,24 @@ scenarios! {
         "100 logs at half of their peak rate, with consumers, a catch-up reader, retention, compaction and orphans"
         "the same appends alone",
     AppendLatency append_latency "append-latency" "Latency of durable appends, one at a time"
-        "raw io_uring; for the POSIX backend, the store on io_uring",
+        "a minimal log with checksums and a writer thread (none if driven); for the POSIX backend, the store on io_uring",
     AppendThroughput append_throughput "append-throughput"
-        "Throughput with many durable single-record appends in flight" "raw io_uring writes as large as the commits",
+        "Throughput with many durable single-record appends in flight" "a minimal log with checksums and group commit",
     OpenLoop open_loop "open-loop" "Appends at a fixed share of the peak rate, timed from their scheduled start"
         "direct durable writes on the same schedule",
     Levels levels "levels" "100,000 appends per second at each acknowledgement level"
         "a round trip between two threads (accepted); direct durable writes on the same schedule (durable)",
-    ManyLogs many_logs "many-logs" "One durable 4 KiB append to every log, repeated" "raw io_uring without any sync",
+    ManyLogs many_logs "many-logs" "One durable 4 KiB append to every log, repeated" "io_uring with a durable write per file",
     Partitions partitions "partitions" "Durable appends to randomly chosen logs of a new store with default settings"
         "raw io_uring on one file (prewritten, or new for 256 KiB); for 10,000 logs, a store with 100",
     CreateLogs create_logs "create-logs" "Creating 1,000 logs with one record each in a new store" "none",
     Shards shards "shards" "64 durable appends in flight over 16 logs, on one and two shards"
-        "raw io_uring with a write for each log's commit",
-    ReadCold read_cold "read-cold" "Sequential 1 MiB reads of an uncached log" "raw io_uring",
+        "one minimal log with checksums and group commit",
+    ReadCold read_cold "read-cold" "Sequential 1 MiB reads of an uncached log" "io_uring reads with checksums",
     ReadTail read_tail "read-tail" "Single-record reads at the tail of a growing log" "none",
     Mixed mixed "mixed" "Appends at full rate with a tail reader and a cold scan" "the same appends without readers",
     Recovery recovery "recovery" "Reopening a store with a large unsealed segment after SIGKILL"
-        "raw io_uring reads of the same file",
+        "io_uring reads of the same file, with checksums",
     Replay replay "replay" "Reopening a store with 1,000 logs and a full journal after SIGKILL" "none",
     Idle idle "idle" "CPU and memory use of an idle store with 100 logs" "none",
     SweepUnderLoad sweep_under_load "sweep-under-load" "Append latency while segments are deleted" "the producer alone",
@@ -121,7 +121,7 @@ scenarios! {
         "an empty store that only appends",
     RaftLog raft_log "raft-log" "Raft groups that share one log, with one entry in flight each"
         "plain appends at the same concurrency",
-    Verify verify "verify" "Verification of all segments of a closed, uncached store" "raw io_uring",
+    Verify verify "verify" "Verification of all segments of a closed, uncached store" "io_uring reads with checksums",
 }
 
 /// How large.

@@ -1,7 +1,7 @@
 //! read-cold: a log that is in no cache of this machine, read from its first offset to its last in reads of 1 MiB.
 //!
-//! Store: whole batches, their checksums verified. Ceiling: a bare ring, the same bytes per read, as many reads in flight
-//! as the store has readers. Store and ceiling take turns every eighth of the data.
+//! Store: whole batches, their checksums verified. Baseline: a bare ring that checksums what it reads, with the same
+//! bytes per read and one read in flight per reader. Raw I/O: the same without checksums.
 
 use super::{Context, Scale, Scenario};
 use crate::ceiling::ReadCeiling;
@@ -57,18 +57,24 @@ fn run_case(context: &Context<'_>, case: &Case, directory: &Path, bytes: u64) ->
         context.next_round(scenario, case.name, round);
         workdir::drop_cached(directory)?;
         context.settle()?;
-        let (mut store, mut bare) = (Window::new(), Window::new());
+        let (mut store, mut bare, mut raw) = (Window::new(), Window::new(), Window::new());
         let read_before = process::disk_read_bytes();
         for stretch in 0..STRETCHES {
             context.interrupt.check()?;
             let records: Vec<_> = parts(case.readers, stretch, bytes / RECORD_BYTES).collect();
             read_side_by_side(&subject, &mut store, &records)?;
             let blocks: Vec<_> = parts(case.readers, stretch, bytes / READ_BYTES).collect();
-            ceiling.stretch(&mut bare, in_turn(&blocks).map(|block| block * READ_BYTES))?;
+            ceiling.verify(&mut bare, in_turn(&blocks).map(|block| block * READ_BYTES))?;
         }
         let read = process::disk_read_bytes() - read_before - bare.bytes as f64;
         rounds.store(&store, Figures::from([(Metric::DiskRead, read / 1024.0)]));
         rounds.ceiling(&bare, Figures::new());
+        workdir::drop_cached(directory)?;
+        for stretch in 0..STRETCHES {
+            let blocks: Vec<_> = parts(case.readers, stretch, bytes / READ_BYTES).collect();
+            ceiling.stretch(&mut raw, in_turn(&blocks).map(|block| block * READ_BYTES))?;
+        }
+        rounds.raw(&raw, Figures::new());
     }
     subject.close()?;
     context.progress.step();

@@ -1,13 +1,13 @@
 //! recovery: a store whose process was killed with a segment full of records that nobody sealed, opened again.
 //!
-//! Store: a child opens it, says how long that took, and is killed; nothing is ever closed in order. Ceiling: a bare ring
-//! that reads the same bytes of the same file, 1 MiB each, four in flight.
+//! Store: a child opens it, says how long that took, and is killed; nothing is ever closed in order. Baseline: a bare ring
+//! that reads and checksums the same file, 1 MiB at a time with four in flight. Raw I/O: the same without checksums.
 
 use super::Part;
 use super::child::{self, Child};
 use super::{Context, Plan, Scale, Scenario};
 use crate::ceiling::ReadCeiling;
-use crate::metrics::{self, Figures, Metric};
+use crate::metrics::{Figures, Metric};
 use crate::rounds::{Outcome, Rounds};
 use crate::subject::{Subject, config};
 use anyhow::{Context as _, Result};
@@ -31,16 +31,21 @@ pub fn run(context: &Context<'_>) -> Result<Vec<Outcome>> {
     let mut rounds = Rounds::default();
     for round in 0..context.plan.rounds {
         context.next_round(scenario, CASE, round);
+        let (file, mut verified, mut raw) = (unsealed_file(&root, bytes)?, Window::new(), Window::new());
+        let (mut ring, blocks) = (ReadCeiling::open(&file, READ, RECORD_BYTES)?, (0..bytes).step_by(READ.block));
         workdir::drop_cached(&root)?;
         context.settle()?;
-        let bare = read_bare(&unsealed_file(&root, bytes)?, bytes)?;
+        ring.verify(&mut verified, blocks.clone())?;
+        workdir::drop_cached(&root)?;
+        ring.stretch(&mut raw, blocks)?;
         workdir::drop_cached(&root)?;
         context.settle()?;
         let mut child = start("recovery-opener", &root, bytes)?;
         child.kill()?;
         // One opening a round is no distribution: there are figures, and nothing to draw.
         rounds.store(&Window::new(), child.said.figures(bytes));
-        rounds.ceiling(&Window::new(), bare);
+        rounds.ceiling(&Window::new(), scan_figures(&verified));
+        rounds.raw(&Window::new(), scan_figures(&raw));
     }
     context.progress.step();
     Ok(vec![rounds.outcome(scenario.name(), CASE)])
@@ -136,10 +141,6 @@ fn unsealed_file(root: &Path, bytes: u64) -> Result<PathBuf> {
     found.into_iter().next().context("cannot find the unsealed segment file")
 }
 
-fn read_bare(file: &Path, bytes: u64) -> Result<Figures> {
-    let mut ceiling = ReadCeiling::open(file, READ, RECORD_BYTES)?;
-    let mut window = Window::new();
-    ceiling.stretch(&mut window, (0..bytes).step_by(READ.block))?;
-    let rate = metrics::figures(&window)[&Metric::MibPerSecond];
-    Ok(Figures::from([(Metric::Open, mib(bytes) / rate * 1e3), (Metric::MibPerSecond, rate)]))
+fn scan_figures(scan: &Window) -> Figures {
+    Figures::from([(Metric::Open, scan.seconds() * 1e3), (Metric::MibPerSecond, mib(scan.bytes) / scan.seconds())])
 }

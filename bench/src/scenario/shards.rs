@@ -1,6 +1,6 @@
 //! shards: the same load on stores of one and of two shards, over logs that both have a part of.
 //!
-//! Store: one producer with 64 appends in flight, log after log. Ceiling: a bare ring that writes as many bytes at once as the store's
+//! Store: one producer with 64 appends in flight, log after log. Baseline: the reference log. Raw I/O: a bare ring that writes as many bytes at once as the store's
 //! commits had, with as many writes in flight as there are shards.
 
 use super::append_throughput::{self, BUSY, compare};

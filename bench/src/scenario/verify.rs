@@ -1,9 +1,11 @@
 //! verify: all segments of a store that is closed and in no cache of this machine, as `strandline verify` reads them.
 //!
-//! Store: several segments at once, every header, checksum and index. Ceiling: a bare ring that reads as many bytes, as many reads of 1 MiB in flight.
+//! Store: several segments at once, every header, checksum and index. Baseline: a bare ring that reads and checksums
+//! as many bytes, with as many 1 MiB reads in flight. Raw I/O: the same without checksums.
 
 use super::{Context, Scale, Scenario};
 use crate::ceiling::ReadCeiling;
+use crate::metrics::Figures;
 use crate::rounds::{Outcome, Rounds};
 use crate::subject::{Subject, config, verify, with_segments_of};
 use anyhow::Result;
@@ -35,11 +37,14 @@ pub fn run(context: &Context<'_>) -> Result<Vec<Outcome>> {
         context.next_round(scenario, CASE, round);
         workdir::drop_cached(&directory)?;
         context.settle()?;
-        let (mut store, mut bare) = (Window::new(), Window::new());
+        let (mut store, mut bare, mut raw) = (Window::new(), Window::new(), Window::new());
         verify(&root, JOBS, &mut store)?;
         context.settle()?;
-        ceiling.stretch(&mut bare, (0..bytes / READ_BYTES).map(|block| block * READ_BYTES))?;
+        ceiling.verify(&mut bare, (0..bytes).step_by(shape.block))?;
         rounds.pair(&store, &bare);
+        workdir::drop_cached(&directory)?;
+        ceiling.stretch(&mut raw, (0..bytes).step_by(shape.block))?;
+        rounds.raw(&raw, Figures::new());
     }
     context.clear(&directory)?;
     context.progress.step();

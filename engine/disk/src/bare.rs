@@ -164,6 +164,19 @@ impl BareRing {
         self.turn(Kind::Read, Wake::First, of_one_file(positions), seen)
     }
 
+    /// Like [`BareRing::read_loop`], but also passes each block to `inspect`, whose time counts as latency.
+    ///
+    /// # Errors
+    /// As [`BareRing::write_loop`].
+    pub fn inspect_loop(
+        &mut self,
+        positions: impl Iterator<Item = u64>,
+        inspect: impl FnMut(&[u8]),
+        seen: impl FnMut(Duration),
+    ) -> Result<Tally, DiskError> {
+        self.turn_inspecting(Kind::Read, Wake::First, of_one_file(positions), inspect, seen)
+    }
+
     fn over(paths: &[PathBuf], access: OFlags, shape: Shape) -> Result<BareRing, DiskError> {
         assert!(shape.depth > 0 && shape.block > 0 && shape.block.is_multiple_of(BLOCK), "{shape:?} moves no blocks");
         assert!(!paths.is_empty(), "a ring over no file");
@@ -196,7 +209,18 @@ impl BareRing {
         &mut self,
         kind: Kind,
         wake: Wake,
+        spots: impl Iterator<Item = Spot>,
+        seen: impl FnMut(Duration),
+    ) -> Result<Tally, DiskError> {
+        self.turn_inspecting(kind, wake, spots, |_| {}, seen)
+    }
+
+    fn turn_inspecting(
+        &mut self,
+        kind: Kind,
+        wake: Wake,
         mut spots: impl Iterator<Item = Spot>,
+        mut inspect: impl FnMut(&[u8]),
         mut seen: impl FnMut(Duration),
     ) -> Result<Tally, DiskError> {
         assert_eq!(self.flying, 0, "a loop that panicked left transfers in flight");
@@ -221,6 +245,7 @@ impl BareRing {
                 let slot = entry.user_data() as usize;
                 self.flying -= 1;
                 tally.transfers += 1;
+                inspect(&self.buffer[slot * self.shape.block..][..self.shape.block]);
                 seen(self.started[slot].elapsed());
                 if entry.result() != self.shape.block as i32 {
                     failed.get_or_insert(DiskError::new(kind.verb(), self.path.as_str(), errno_in(entry.result())));
@@ -330,6 +355,17 @@ mod tests {
         drop(ring);
         let mut ring = BareRing::open(&path, SHAPE).expect("a ring");
         assert_eq!(ring.read_loop((0..3 << 20).step_by(8192), |_| {}).expect("reads").transfers, 384);
+    }
+
+    #[test]
+    fn inspection_sees_the_bytes_that_were_read() {
+        let directory = tempfile::tempdir().expect("a directory");
+        let path = directory.path().join("file");
+        std::fs::write(&path, [[1; 8192], [2; 8192], [3; 8192]].concat()).expect("a file");
+        let (mut ring, mut blocks) = (BareRing::open(&path, SHAPE).expect("a ring"), Vec::new());
+        ring.inspect_loop((0..3 * 8192).step_by(8192), |block| blocks.push(block.to_vec()), |_| {}).expect("reads");
+        blocks.sort();
+        assert_eq!(blocks, [[1; 8192], [2; 8192], [3; 8192]]);
     }
 
     #[test]

@@ -1,0 +1,98 @@
+//! The top of a report: what this disk sustains, at what p99, and whether that holds during background work.
+
+use crate::metrics::Metric;
+use crate::report::{Report, Row};
+use strandline_measure::table::{figure, thousands};
+
+pub const TITLE: &str = "What this disk sustains";
+
+/// A label and its statement, for each question that this run has measured.
+pub fn lines(report: &Report) -> Vec<(&'static str, String)> {
+    let lines = [
+        ("Peak", peak(report)),
+        ("At half the peak", steady(report)),
+        ("With background work", busy(report)),
+        ("One append at a time", lone(report)),
+        ("Large records", rate(report, "append-throughput", "256 KiB", "durable 256 KiB appends")),
+        ("Cold reads", rate(report, "read-cold", "4 readers", "verified reads by 4 readers")),
+    ];
+    lines.into_iter().filter_map(|(label, text)| Some((label, text?))).collect()
+}
+
+fn find<'a>(report: &'a Report, scenario: &str, case: &str, metric: Metric) -> Option<&'a Row> {
+    report.results.iter().find(|row| (row.scenario, row.case.as_str(), row.metric) == (scenario, case, metric))
+}
+
+fn day(report: &Report, metric: Metric) -> Option<&Row> {
+    find(report, "broker-day", "100 logs", metric)
+}
+
+fn ms(us: f64) -> String {
+    format!("{} ms", figure(us / 1e3))
+}
+
+fn peak(report: &Report) -> Option<String> {
+    let (rate, p99) = (thousands(day(report, Metric::PeakRate)?.value), ms(day(report, Metric::PeakP99)?.value));
+    Some(format!("{rate} records/s at p99 {p99} (durable 1 KiB appends to 100 logs, 64 in flight)"))
+}
+
+fn steady(report: &Report) -> Option<String> {
+    let (rate, p99) = (thousands(day(report, Metric::Offered)?.value), ms(day(report, Metric::P99)?.ceiling?));
+    let dropped = dropped(day(report, Metric::Unserved)?.ceiling?);
+    Some(format!("{rate} records/s at p99 {p99}{dropped} (on a fixed schedule)"))
+}
+
+fn busy(report: &Report) -> Option<String> {
+    let (p99, dropped) = (day(report, Metric::P99)?, dropped(day(report, Metric::Unserved)?.value));
+    let missed: Vec<_> =
+        report.missed().filter(|row| row.scenario == p99.scenario).map(|row| row.metric.name()).collect();
+    let verdict = if missed.is_empty() { "holds".to_owned() } else { format!("MISSES {}", missed.join(", ")) };
+    let work = "retention, compaction, orphan removal, consumers";
+    Some(format!("{verdict}: p99 {} at that rate{dropped} ({work})", ms(p99.value)))
+}
+
+fn dropped(percent: f64) -> String {
+    if percent > 0.0 { format!(", {}% rejected", figure(percent.max(0.01))) } else { String::new() }
+}
+
+fn lone(report: &Report) -> Option<String> {
+    let [p50, p99] = [Metric::P50, Metric::P99].map(|metric| find(report, "append-latency", "1 KiB", metric));
+    Some(format!("p50 {}, p99 {} (durable, 1 KiB)", ms(p50?.value), ms(p99?.value)))
+}
+
+fn rate(report: &Report, scenario: &str, case: &str, what: &str) -> Option<String> {
+    Some(format!("{} MiB/s ({what})", figure(find(report, scenario, case, Metric::MibPerSecond)?.value)))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::metrics::Figures;
+    use crate::rounds::Rounds;
+    use crate::scenario::Scenario;
+    use crate::targets::Targets;
+    use strandline_measure::{Host, Window};
+
+    fn day_with(p99_us: f64, unserved: f64) -> Vec<(&'static str, String)> {
+        let mut rounds = Rounds::default();
+        let load = [(Metric::PeakRate, 2e5), (Metric::PeakP99, 900.0), (Metric::Offered, 1e5)];
+        let busy = [(Metric::P99, p99_us), (Metric::Unserved, unserved)];
+        rounds.store(&Window::new(), load.into_iter().chain(busy).collect());
+        rounds.ceiling(&Window::new(), Figures::from([(Metric::P99, 1_000.0), (Metric::Unserved, 0.0)]));
+        let targets = Targets::load(&Scenario::ALL.map(Scenario::name)).expect("bench/targets.toml");
+        lines(&Report::new(Host::default(), String::new(), vec![rounds.outcome("broker-day", "100 logs")], &targets))
+    }
+
+    #[test]
+    fn it_states_the_rate_its_p99_and_whether_that_holds() {
+        let [(_, peak), (_, steady), (_, busy)] = &day_with(2_500.0, 0.0)[..] else { panic!("three lines") };
+        assert!(peak.starts_with("200,000 records/s at p99 0.90 ms"), "{peak}");
+        assert!(steady.starts_with("100,000 records/s at p99 1.00 ms ("), "{steady}");
+        assert!(busy.starts_with("holds: p99 2.50 ms at that rate ("), "{busy}");
+        let (_, busy) = &day_with(3_500.0, 2.0)[2];
+        assert!(
+            busy.starts_with("MISSES p99_us, unserved_percent: p99 3.50 ms at that rate, 2.00% rejected"),
+            "{busy}"
+        );
+    }
+}
