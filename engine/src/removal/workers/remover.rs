@@ -137,6 +137,7 @@ impl<D: Disk> Remover<D> {
                 return Ok(());
             }
             if self.has_work() {
+                self.say(); // The step may have to wait for its turn.
                 self.free_some().await?;
             }
             self.say();
