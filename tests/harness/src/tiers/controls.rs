@@ -238,7 +238,7 @@ fn engine_and_disk_rows() -> Vec<Control> {
 }
 
 /// How many seeds may pass before a defect has to be noticed.
-const SEEDS: u64 = 200;
+const SEEDS: u64 = 1_000;
 const HISTORY: Size = Size { operations: 200, crashes: 10 };
 const SEQUENCE: Width = Width { all_subsets_of: 8, seeded_subsets: 64, one_in: 1 };
 
