@@ -21,7 +21,7 @@
 //! | To | Use |
 //! |---|---|
 //! | create, open and list topics | [`Strandline::create_topic`], [`existing_log`](Strandline::existing_log), [`topics`](Strandline::topics) |
-//! | append | [`Log::append_record`], [`Batch`] |
+//! | append | [`Log::append_record`], [`Batch`], [`Strandline::append_many`] |
 //! | read, seek and trim | [`Log::records`], [`follow`](Log::follow), [`offset_at`](Log::offset_at), [`trim`](Log::trim) |
 //! | set retention and compaction | [`Policy`], [`Strandline::set_policy`] |
 //! | monitor | [`Strandline::publish_metrics`], [`consumer_lag`](Strandline::consumer_lag) |
@@ -39,6 +39,7 @@ mod error;
 mod handle;
 mod log;
 mod monitoring;
+mod multi;
 mod policies;
 mod records;
 mod root;

@@ -147,3 +147,25 @@ fn deleting_a_topic_deletes_its_own_policy() -> Test {
     assert!(store.with(|store, _| store.policies().stored().definitions.is_empty())?);
     Ok(())
 }
+
+#[test]
+fn one_call_appends_to_many_logs_in_order_beyond_the_queues_capacity() -> Test {
+    let directory = tempfile::tempdir()?;
+    let store = builder(directory.path()).configure(|config| config.outstanding_max = 8).open()?;
+    let logs = [store.log("t", 0)?, store.log("t", 1)?];
+    let batches = (0..41u8).map(|number| {
+        let (log, value) = (&logs[usize::from(number % 2)], [number]);
+        let mut batch = log.batch();
+        if number < 40 {
+            batch.push(&Record { value: Some(&value), ..Record::default() }).expect("fits");
+        }
+        (log, batch)
+    });
+    let mut results = store.append_many(batches);
+    assert!(results.pop().is_some_and(|empty| empty.is_err()));
+    assert!(results.into_iter().map(|result| result.expect("durable").start).eq((0..40).map(|number| number / 2)));
+    assert!(
+        logs[1].records(0).map(|entry| entry.expect("a record").value().expect("a value")[0]).eq((1..40).step_by(2))
+    );
+    Ok(())
+}

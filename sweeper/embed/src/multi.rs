@@ -1,0 +1,52 @@
+//! Appends batches to many logs in one call.
+
+use crate::{Batch, Log, Result, Strandline};
+use std::ops::Range;
+use strandline::pending::block_on;
+use strandline::{Level, MultiAppend, Receipt};
+
+impl Strandline {
+    /// Durably appends batches to any number of logs, with one handoff per shard. Returns each batch's offsets or
+    /// error, in the order given.
+    ///
+    /// Batches for the same log keep their order. This is not a transaction: each batch succeeds or fails by itself,
+    /// and after a crash each log has a prefix of its batches.
+    pub fn append_many<'a>(&self, batches: impl IntoIterator<Item = (&'a Log, Batch)>) -> Vec<Result<Range<u64>>> {
+        block_on(self.append_many_async(batches))
+    }
+
+    /// The non-blocking form of [`Strandline::append_many`]. If it is cancelled, each log gets a prefix of its batches.
+    pub async fn append_many_async<'a>(
+        &self,
+        batches: impl IntoIterator<Item = (&'a Log, Batch)>,
+    ) -> Vec<Result<Range<u64>>> {
+        let offsets = |receipt: Receipt| receipt.first.0..receipt.end.0;
+        let (mut results, mut waiting) = (Vec::new(), Vec::new());
+        for (index, (log, batch)) in batches.into_iter().enumerate() {
+            match batch.build() {
+                Ok(batch) => waiting.push((index, log.engine(), batch)),
+                Err(error) => results.push((index, Err(error))),
+            }
+        }
+        while !waiting.is_empty() {
+            let (mut appends, mut targets) = (MultiAppend::with_capacity(waiting.len()), Vec::new());
+            for (index, log, batch) in std::mem::take(&mut waiting) {
+                appends.push(log, batch, Level::Durable);
+                targets.push((index, log));
+            }
+            for (submitted, (index, log)) in appends.submit().zip(targets) {
+                match submitted {
+                    Ok(append) => results.push((index, append.await.map(offsets).map_err(Into::into))),
+                    Err(overloaded) => waiting.push((index, log, overloaded.batch)),
+                }
+            }
+            // Waiting for one is what keeps this from spinning while other callers hold the capacity.
+            if !waiting.is_empty() {
+                let (index, log, batch) = waiting.remove(0);
+                results.push((index, log.append_when_room(batch).await.map(offsets).map_err(Into::into)));
+            }
+        }
+        results.sort_by_key(|(index, _)| *index);
+        results.into_iter().map(|(_, result)| result).collect()
+    }
+}
