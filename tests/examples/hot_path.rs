@@ -4,8 +4,8 @@ use clap::Parser;
 use std::collections::VecDeque;
 use strandline::SyncMode;
 use strandline::batch::{BatchBuilder, BatchLimits, Record};
-use strandline::pending::pair;
-use strandline::shard::protocol::{Command, Place};
+
+use strandline::shard::protocol::Place;
 use strandline::{Config, Level};
 use strandline_tests::harness::machine::small;
 use strandline_tests::harness::{Machine, Step};

@@ -51,11 +51,6 @@ mod tests {
         assert_eq!([0, 96, 97, 3_000, 32_768, 1 << 40].map(kib), [128, 128, 512, 8_192, 65_536, 65_536]);
         assert_eq!(for_usage(0, 64 << 10), 64 << 10);
     }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
 
     #[test]
     fn many_logs_share_one_budget_for_allocating_ahead() {

@@ -186,7 +186,7 @@ async fn hand_over_all(broker: &Arc<Broker>, group: Vec<Result<Ready, Refused>>,
         verdicts.push(verdict);
     }
     let (mut submitted, mut verdicts) = (appends.submit().collect::<Vec<_>>().into_iter(), verdicts.into_iter());
-    let outcomes: Vec<Result<Taken, Ready>> = targets
+    let outcomes: Vec<Result<Taken, Box<Ready>>> = targets
         .into_iter()
         .zip(batches)
         .map(|(target, batch)| {
@@ -196,7 +196,7 @@ async fn hand_over_all(broker: &Arc<Broker>, group: Vec<Result<Ready, Refused>>,
                 Err(why) => return Ok(Taken::Answered(Box::new(refused(why)))),
             };
             if let Some(batch) = batch {
-                return Err(Ready { log, batch, numbered });
+                return Err(Box::new(Ready { log, batch, numbered }));
             }
             if let Some(Err(taken)) = verdict.map(|verdict| follow_verdict(&log, level, verdict)) {
                 return Ok(taken);
@@ -209,7 +209,7 @@ async fn hand_over_all(broker: &Arc<Broker>, group: Vec<Result<Ready, Refused>>,
     for outcome in outcomes {
         all.push(match outcome {
             Ok(taken) => taken,
-            Err(ready) => hand_over(broker, ready, level).await,
+            Err(ready) => hand_over(broker, *ready, level).await,
         });
     }
     all
@@ -230,7 +230,7 @@ fn track(
     broker: &Arc<Broker>,
     (log, numbered, stamp): (Log, Option<Numbered>, i64),
     submitted: Result<Appending, Overloaded>,
-) -> Result<Taken, Ready> {
+) -> Result<Taken, Box<Ready>> {
     match submitted {
         Ok(appending) => {
             let mut settling = Box::pin(settle(broker.clone(), log, appending, numbered, stamp));
@@ -246,7 +246,7 @@ fn track(
             if let Some(numbered) = numbered {
                 broker.producers.end(log.id(), numbered, End::Refused);
             }
-            Err(Ready { log, batch, numbered })
+            Err(Box::new(Ready { log, batch, numbered }))
         }
     }
 }
@@ -265,7 +265,7 @@ async fn hand_over(broker: &Arc<Broker>, mut ready: Ready, level: Level) -> Take
         };
         match track(broker, (log, numbered, stamp), submitted) {
             Ok(taken) => return taken,
-            Err(returned) => ready = returned,
+            Err(returned) => ready = *returned,
         }
         tokio::time::sleep(ROOM_WAIT).await;
     }

@@ -43,7 +43,7 @@ impl<D: Disk> Shard<D> {
                 self.dispatch(command);
                 count += 1;
             }
-            if self.writer.has_full_frame(&self.core.logs) {
+            if self.writer.has_full_frame(&self.core) {
                 break;
             }
         }

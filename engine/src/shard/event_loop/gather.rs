@@ -68,7 +68,7 @@ impl<D: Disk> Shard<D> {
         let mut until_ns = limit_ns.min(now_ns + FIRST_CALLER_PAUSES * pause_ns);
         // Staging as they arrive overlaps with the callers, but several batches of a log are cheaper as one entry.
         let stages_early = self.writer.stages_early() && expected < 2 * self.core.logs.numbers().len();
-        while now_ns < until_ns && !self.writer.has_full_frame(&self.core.logs) {
+        while now_ns < until_ns && !self.writer.has_full_frame(&self.core) {
             let count = self.receive();
             received += count;
             if received >= expected {

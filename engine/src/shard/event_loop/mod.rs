@@ -110,7 +110,7 @@ impl<D: Disk> Shard<D> {
                 self.writer.stage(&mut self.core, &mut self.segments, number);
             }
         }
-        self.writer.end_round(&self.core.cx);
+        self.writer.end_round(&self.core);
         self.core.cx.publish();
     }
 

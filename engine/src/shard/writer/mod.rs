@@ -14,7 +14,7 @@ mod write_back;
 
 use crate::log::{Log, Staged};
 
-use crate::shard::context::{Context, Mailbox};
+use crate::shard::context::Mailbox;
 use crate::shard::core::Core;
 use crate::shard::log_table::LogTable;
 use crate::shard::protocol::{Admitted, LogNumber};
@@ -60,6 +60,8 @@ pub struct Writer {
     released: bool,
     /// The encoded length of the batches admitted since the last round of staging.
     admitted_bytes: usize,
+    /// Whether that round left many logs waiting.
+    is_backed_up: bool,
     acknowledged: acknowledge::Acknowledged,
     // Reused, so that a commit does not allocate.
     spare_lists: Vec<Vec<Staged>>,
@@ -86,16 +88,19 @@ impl Writer {
         submitted
     }
 
-    /// Whether a frame's worth of appends is waiting to be submitted. Those of only a few logs may bypass the journal
+    /// Whether a frame's worth of appends can be submitted now. Those of only a few logs may bypass the journal
     /// instead, and the more of them there are the better.
-    pub fn has_full_frame(&self, logs: &LogTable) -> bool {
+    pub fn has_full_frame<D>(&self, Core { logs, cx, .. }: &Core<D>) -> bool {
         self.admitted_bytes + self.journal.open_bytes() >= encode::PIPELINE_BYTES
             && logs.scheduled() + self.journal.open_entries() >= SHARED_FRAME_LOGS
+            && !self.is_backed_up
+            && self.entry_bytes_max() > 0
+            && self.journal.has_free_slot(&cx.config)
     }
 
     /// Follows each round of staging. Returns the payload buffers of staged batches to their producers.
-    pub fn end_round<D>(&mut self, cx: &Context<D>) {
-        self.admitted_bytes = 0;
+    pub fn end_round<D>(&mut self, Core { logs, cx, .. }: &Core<D>) {
+        (self.admitted_bytes, self.is_backed_up) = (0, logs.scheduled() >= SHARED_FRAME_LOGS);
         cx.queue.payloads().give_back(self.spent.drain(..));
     }
 

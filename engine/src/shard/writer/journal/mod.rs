@@ -3,7 +3,7 @@
 mod maintain;
 
 use super::WriterCompletion;
-use crate::config::sabotaged;
+use crate::config::{CheckedConfig, sabotaged};
 use crate::format::journal::{ENTRY_BYTES, Entry, FRAME_HEADER_BYTES, FrameBuilder, JournalHeader};
 use crate::format::segment::DATA_START;
 use crate::journal::file::JournalFile;
@@ -158,6 +158,10 @@ impl Journal {
         self.writing > 0
     }
 
+    pub fn has_free_slot(&self, config: &CheckedConfig) -> bool {
+        self.writing < config.commit_depth.min(FRAMES_IN_FLIGHT_MAX)
+    }
+
     pub fn open_lsn(&self) -> u64 {
         self.head
     }
@@ -194,7 +198,7 @@ impl Journal {
     }
 
     fn submit<D: Disk>(&mut self, Core { cx, logs, .. }: &Core<D>, mailbox: &Mailbox<WriterCompletion>) -> bool {
-        if self.writing >= cx.config.commit_depth.min(FRAMES_IN_FLIGHT_MAX) {
+        if !self.has_free_slot(&cx.config) {
             return false;
         }
         self.add_ends(logs);
