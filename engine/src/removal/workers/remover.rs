@@ -136,8 +136,10 @@ impl<D: Disk> Remover<D> {
             if self.exchange.inbox.is_closed() {
                 return Ok(());
             }
+            if self.backlog.back().is_some_and(|newest| newest.failures == 0) {
+                self.say(); // Its first step may have to wait for its turn.
+            }
             if self.has_work() {
-                self.say(); // The step may have to wait for its turn.
                 self.free_some().await?;
             }
             self.say();
