@@ -7,8 +7,9 @@ use crate::decide::{self, Caps, Fate, KeptLog, Planned, Reach, Roll, SegmentExpl
 use crate::inputs::clock::{self, SharedClock};
 use crate::inputs::logs::Skip;
 use crate::inputs::pins::PinBoard;
+use crate::retention::pass::Limits;
 use crate::runtime::stopping::Stopping;
-use crate::schedule::Schedule;
+
 use strandline::policy::PolicyName;
 use strandline::{Store, Topic};
 
@@ -56,13 +57,13 @@ impl Preview {
     pub fn later(
         (store, clock, pins): (&Store, &SharedClock, &PinBoard),
         (topic, policy): (&Topic, &PolicyName),
-        schedule: &Schedule,
+        (limits, schedule): (&Limits, &decide::Schedule),
     ) -> Result<Vec<(SegmentExplained, u64)>, Skip> {
         let now = clock.look(clock::read_of(store));
-        let kept = schedule.retention.limits.source(store, pins).read_as(topic, policy)?.with_oversized_sealed(store);
+        let kept = limits.source(store, pins).read_as(topic, policy)?.with_oversized_sealed(store);
         let mut later = Vec::new();
         for log in kept.logs.iter().filter(|log| log.effective.max_age_ms.value.is_some()) {
-            let explained = decide::explain_log(log, &now, &schedule.decided(), None).segments;
+            let explained = decide::explain_log(log, &now, schedule, None).segments;
             for (explained, segment) in explained.into_iter().zip(&log.segments) {
                 let stays = explained.window.earliest_ms.is_none() || matches!(explained.roll, Roll::Off | Roll::Empty);
                 if !stays && !matches!(explained.fate, Fate::Expire(_)) {

@@ -2,7 +2,7 @@
 
 use super::{Bound, Cleanup, Policies, Policy};
 use crate::id::Topic;
-use crate::manifest::PublishedPolicies;
+
 use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 use std::sync::{Mutex, MutexGuard, OnceLock, PoisonError};
 use std::time::Duration;
@@ -45,26 +45,26 @@ pub(crate) struct Enforcement {
     pub is_enforced: AtomicBool,
     has_warned: AtomicBool,
     first_check_ns: OnceLock<u64>,
-    pub policies: OnceLock<PublishedPolicies>,
+}
+
+impl Policies {
+    /// The roll age of a log whose timer no pass has set yet: `configured`, unless its policy rolls later or never.
+    pub(crate) fn initial_roll_age(&self, topic: &Topic, configured: Duration) -> Option<Duration> {
+        let own = match self.bindings.get(topic) {
+            Some(name) => self.definitions.get(name)?.segment_max_age_ms,
+            None => Bound::Inherit,
+        };
+        match if own == Bound::Inherit { self.global.segment_max_age_ms } else { own } {
+            Bound::Inherit => Some(configured),
+            Bound::Off => None,
+            Bound::Is(ms) => Some(configured.max(Duration::from_millis(ms))),
+        }
+    }
 }
 
 impl Enforcement {
     pub fn defaults(&self) -> MutexGuard<'_, DefaultRetention> {
         self.defaults.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
-    /// The roll age of a log whose timer no pass has set yet: `configured`, unless its policy rolls later or never.
-    pub fn initial_roll_age(&self, topic: &Topic, configured: Duration) -> Option<Duration> {
-        let policies = self.policies.get().map(PublishedPolicies::read).unwrap_or_default();
-        let own = match policies.bindings.get(topic) {
-            Some(name) => policies.definitions.get(name)?.segment_max_age_ms,
-            None => Bound::Inherit,
-        };
-        match if own == Bound::Inherit { policies.global.segment_max_age_ms } else { own } {
-            Bound::Inherit => Some(configured),
-            Bound::Off => None,
-            Bound::Is(ms) => Some(configured.max(Duration::from_millis(ms))),
-        }
     }
 
     pub fn is_missing(&self, policies: &Policies) -> bool {

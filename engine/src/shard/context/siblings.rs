@@ -18,6 +18,7 @@ use strandline_disk::DiskError;
 #[derive(Debug, Default)]
 pub struct Siblings {
     pub(crate) enforcement: crate::policy::Enforcement,
+    pub(crate) policies: Option<crate::manifest::PublishedPolicies>,
     pub failures: Failures,
     pub flushes: Flushes,
     /// What journal replay found, for the recovery of the logs.

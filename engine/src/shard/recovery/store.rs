@@ -103,7 +103,7 @@ async fn try_open_manifest<D: Disk>(disk: &D, config: &CheckedConfig) -> Result<
     let scheduler = Arc::new(Scheduler::new(config));
     manifest.set_scheduler(scheduler.clone());
     let mut siblings = Siblings::new(spares, scheduler).with_trash(trash.held, degraded).with_clock(clock);
-    siblings.enforcement.policies = manifest.policies().into();
+    siblings.policies = Some(manifest.policies());
     siblings.flushes = Flushes::new(config.shards);
     siblings.is_format_2 = (manifest.state().policies.levels.fields >= JOURNAL_LEVEL).into();
     let siblings = Arc::new(siblings.with_scrub(manifest.state().scrub.clone()));

@@ -205,7 +205,8 @@ fn is_old<D: Disk>(cx: &Context<D>, log: &Log<Admitted>, opened_at_ms: u64) -> b
 }
 
 fn roll_age<D: Disk>(cx: &Context<D>, log: &Log<Admitted>) -> Option<Duration> {
-    let initial = || cx.siblings.enforcement.initial_roll_age(&log.id.topic, cx.config.segment_max_age?);
+    let policies = || cx.siblings.policies.as_ref().map(|policies| policies.read()).unwrap_or_default();
+    let initial = || policies().initial_roll_age(&log.id.topic, cx.config.segment_max_age?);
     log.options.segment_max_age.unwrap_or_else(initial)
 }
 

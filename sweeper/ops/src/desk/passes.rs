@@ -80,7 +80,9 @@ impl Desk {
         let limits = self.schedule().compaction.map(|every| every.limits).unwrap_or_default();
         let (clock, _alone) = (SharedClock::of(&self.store), self.look_alone()?);
         let preview = Preview::of((&self.store, &clock, &self.pins()), (&topic, &name), &limits)?;
-        let later = Preview::later((&self.store, &clock, &self.pins()), (&topic, &name), &self.schedule())?;
+        let schedule = self.schedule();
+        let retention = (&schedule.retention.limits, &schedule.decided());
+        let later = Preview::later((&self.store, &clock, &self.pins()), (&topic, &name), retention)?;
         let now = Previewed {
             topic: text.to_owned(),
             policy: policy.to_owned(),
