@@ -118,7 +118,8 @@ fn a_write_that_fails_latches_its_log_and_only_its_log_and_closing_says_so() {
     let mut machine = Machine::new();
     let (log, other) = (machine.log("a").expect("a log"), machine.log("b").expect("a log"));
     machine.append(log).expect("an append");
-    machine.fail(on_commit(), Errno::IO, Times::Once);
+    // The next write to the journal may be one that fills it.
+    machine.fail(on_commit(), Errno::IO, Times::Forever);
     let failed = machine.append(log).expect_err("its write failed");
     assert!(matches!(&failed, AppendError::Failed { latch, .. } if latch.source.errno == Errno::IO), "{failed}");
     let latched = machine.append(log).expect_err("the log is latched");

@@ -48,7 +48,7 @@ fn an_opcode_that_is_not_ours_is_refused() {
     push(&mut ring, opcode::Timeout::new(&TIME).build().user_data(10));
     let results: Vec<i32> = take(&mut ring, 4, true).into_iter().map(|landed| landed.result).collect();
     assert_eq!(results, [-libc::EACCES, -libc::EACCES, -libc::EACCES, -libc::ETIME]);
-    let registered = ring.io.submitter().register_eventfd(0).expect_err("refused");
+    let registered = ring.io.submitter().register_personality().expect_err("refused");
     assert_eq!(registered.raw_os_error(), Some(libc::EACCES));
 }
 
