@@ -24,8 +24,16 @@ pub fn run(
     interrupt: &Interrupt,
     place: &Path,
 ) -> Result<()> {
-    let syncs = if options.only.is_none() { count_syncs(programs, place)? } else { Vec::new() };
-    let (load, kinds) = (Load::watch(), options.only.map_or(COMPARED.to_vec(), |only| vec![only]));
+    let kinds = match (options.only, options.only.is_none().then(|| programs.nats_problem()).flatten()) {
+        (Some(only), _) => vec![only],
+        (None, None) => COMPARED.to_vec(),
+        (None, Some(problem)) => {
+            println!("JetStream is not compared: {problem}. Name a server with --nats.");
+            vec![Kind::Strandline]
+        }
+    };
+    let syncs = if options.only.is_none() { count_syncs(&kinds, programs, place)? } else { Vec::new() };
+    let load = Load::watch();
     let rows = measure(options, &kinds, programs, runtime, interrupt, place)?;
     println!("{}", report::host(place, load));
     println!("Medians of {} rounds of {} s.", options.rounds, options.seconds);
@@ -34,9 +42,10 @@ pub fn run(
 }
 
 /// Both are durable before they answer, or nothing is compared. A server that was told not to sync has to be noticed.
-fn count_syncs(programs: &Programs, place: &Path) -> Result<Vec<(Kind, Syncs)>> {
+fn count_syncs(kinds: &[Kind], programs: &Programs, place: &Path) -> Result<Vec<(Kind, Syncs)>> {
     const RECORDS: u64 = 200;
-    if syncs::look(Kind::JetstreamUnsynced, programs, place, RECORDS)?.is_durable() {
+    if kinds.contains(&Kind::Jetstream) && syncs::look(Kind::JetstreamUnsynced, programs, place, RECORDS)?.is_durable()
+    {
         bail!("the durability check is unreliable: JetStream passed with syncing disabled");
     }
     let look = |kind: Kind| {
@@ -45,7 +54,7 @@ fn count_syncs(programs: &Programs, place: &Path) -> Result<Vec<(Kind, Syncs)>> 
         ensure!(syncs.is_durable(), "{} acknowledged {answered} records, but only {durable} were durable", kind.name());
         Ok((kind, syncs))
     };
-    [Kind::StrandlinePosix, Kind::Jetstream].into_iter().map(look).collect()
+    kinds.iter().map(|&kind| if kind.is_ours() { Kind::StrandlinePosix } else { kind }).map(look).collect()
 }
 
 /// Each round has every server do one window of each workload, and begins with another server each time.

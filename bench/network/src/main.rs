@@ -33,7 +33,7 @@ struct Options {
     /// Path of a release build of strandline-broker
     #[arg(long, value_name = "FILE", default_value = "target/release/strandline-broker")]
     broker: PathBuf,
-    /// Path of nats-server, version 2.14 or newer
+    /// Path of nats-server, version 2.14 or newer; without one, the broker is measured alone
     #[arg(long, value_name = "FILE", default_value = "nats-server")]
     nats: PathBuf,
     /// Create the temporary directory in DIR

@@ -54,6 +54,28 @@ pub struct Programs {
     pub nats: PathBuf,
 }
 
+/// Syncing each record needs 2.10, and the batch workload is written for this version.
+const NATS_VERSION_MIN: (u32, u32) = (2, 14);
+
+impl Programs {
+    /// Why nats-server cannot take part in the comparison, if it cannot.
+    pub fn nats_problem(&self) -> Option<String> {
+        let (name, (major, minor)) = (self.nats.display(), NATS_VERSION_MIN);
+        let printed = match Command::new(&self.nats).arg("--version").stdin(Stdio::null()).output() {
+            Ok(output) => String::from_utf8_lossy(&output.stdout).into_owned(),
+            Err(error) => return Some(format!("cannot run {name}: {error}")),
+        };
+        let is_recent = nats_version(&printed).is_some_and(|version| version >= NATS_VERSION_MIN);
+        (!is_recent).then(|| format!("{name} reports {:?}, but {major}.{minor} or newer is needed", printed.trim()))
+    }
+}
+
+/// The major and minor version in the output of `nats-server --version`.
+fn nats_version(printed: &str) -> Option<(u32, u32)> {
+    let mut numbers = printed.strip_prefix("nats-server: v")?.split('.').map(str::parse);
+    Some((numbers.next()?.ok()?, numbers.next()?.ok()?))
+}
+
 /// One that runs until it is dropped.
 #[derive(Debug)]
 pub struct Server {
@@ -157,6 +179,13 @@ impl Drop for Server {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn versions_are_compared_as_numbers() {
+        assert!(nats_version("nats-server: v2.9.10\n").is_some_and(|version| version < NATS_VERSION_MIN));
+        assert_eq!(nats_version("nats-server: v2.14.6\n"), Some((2, 14)));
+        assert_eq!(nats_version("true (GNU coreutils) 9.1"), None);
+    }
 
     #[test]
     fn the_port_of_clients_is_read_from_the_file_of_ports() {
