@@ -94,9 +94,10 @@ fn probe(root: &Path) -> Result<(Capabilities, Flushes), OpsError> {
 /// The store's capabilities, unless another release serves it, and its warnings.
 fn ask_store(cli: &Cli) -> Result<(Option<Capabilities>, Vec<String>), OpsError> {
     let reach = Reach::open(cli)?;
-    let found = (reach.ask(Ask::Capabilities {}).ok(), reach.ask(Ask::Warnings {})?);
-    reach.close()?;
-    Ok(found)
+    let mut warnings: Vec<String> = reach.ask(Ask::Warnings {})?;
+    let capabilities = reach.ask(Ask::Capabilities {}).ok();
+    warnings.extend(reach.close().err().map(|error| error.message));
+    Ok((capabilities, warnings))
 }
 
 /// A directory of our own, on the file system in question. It is gone when this is dropped.
