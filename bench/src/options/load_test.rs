@@ -6,6 +6,7 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 use strandline::{Bound, Policy};
 use strandline_ops::settings::Settings;
+use strandline_ops::text::count_within;
 
 /// The most that a record adds to its value in a batch.
 const RECORD_OVERHEAD_BYTES: u64 = 32;
@@ -20,16 +21,16 @@ pub struct LoadTest {
     #[arg(long, value_name = "FILE")]
     config: Option<PathBuf>,
     /// Number of logs; each batch goes to a random one
-    #[arg(long, value_name = "N", default_value_t = 100, value_parser = clap::value_parser!(u32).range(1..))]
+    #[arg(long, value_name = "N", default_value_t = 100, value_parser = count_within::<u32, 1, { u64::MAX }>)]
     pub logs: u32,
     /// Size of a record
     #[arg(long, value_name = "SIZE", default_value = "1KiB", value_parser = size)]
     pub record_bytes: u64,
     /// Records per batch
-    #[arg(long, value_name = "N", default_value_t = 1, value_parser = clap::value_parser!(u32).range(1..))]
+    #[arg(long, value_name = "N", default_value_t = 1, value_parser = count_within::<u32, 1, { u64::MAX }>)]
     pub batch_records: u32,
     /// Records per second that must hold the target; otherwise the exit status is 1
-    #[arg(long, value_name = "N", value_parser = clap::value_parser!(u32).range(1..=100_000_000))]
+    #[arg(long, value_name = "N", value_parser = count_within::<u32, 1, 100_000_000>)]
     pub rate: Option<u32>,
     /// Tail consumers, each of which reads every log
     #[arg(long, value_name = "N", default_value_t = 1, value_parser = clap::value_parser!(u8).range(..=64))]

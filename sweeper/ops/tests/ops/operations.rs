@@ -239,7 +239,7 @@ fn sizes(root: &Path) -> BTreeMap<String, Vec<u64>> {
     let mut sizes: BTreeMap<_, _> =
         entries.map(|entry| (entry.file_name().to_string_lossy().into_owned(), lengths(&entry.path()))).collect();
     sizes.values_mut().for_each(|lengths| lengths.sort_unstable());
-    // A segment that was sealed just before the close is shrunk after the next open.
+    // Segments are left out: a snapshot seals the active one, which shrinks it to its data.
     sizes.retain(|name, lengths| name != "snapshots" && !name.starts_with("orders-") && !lengths.is_empty());
     sizes
 }
