@@ -35,6 +35,8 @@ pub(crate) type Encoded = Arc<[u8]>;
 #[derive(Debug)]
 pub(crate) struct Shared<C: RaftTypeConfig> {
     log: Log,
+    /// The same log, which also takes entries that were stored under a higher batch limit.
+    stored: Log,
     pin: Option<Arc<LogPin>>,
     /// Never locked across a wait.
     inner: Mutex<Inner<C::NodeId>>,
@@ -115,7 +117,7 @@ impl<C: RaftTypeConfig> Shared<C> {
         }
         check_start(&info, marker, begins_at)?;
         let inner = Mutex::new(Inner { tidied: book.start(), book, is_tidying: false, expected_start: start });
-        let shared = Shared { log, pin, inner, telling: Telling::new() };
+        let shared = Shared { stored: log.for_stored_records(), log, pin, inner, telling: Telling::new() };
         // Lets the next open check the start exactly.
         if marker.map_or(start > Offset(0), |marker| marker == TrimMarker::LEGACY)
             && let Err(error) = shared.note(TrimMarker::at(start).0, Note::Witness).await
@@ -149,7 +151,37 @@ impl<C: RaftTypeConfig> Shared<C> {
         group: u64,
         entries: impl Iterator<Item = io::Result<(LogId<C::NodeId>, Encoded)>>,
     ) -> io::Result<Vec<Laid<C::NodeId>>> {
-        let (mut laid, mut batch) = (Vec::new(), self.log.batch());
+        Self::lay_for(&self.log, group, entries)
+    }
+
+    /// Batches stored entries again. If one exceeds today's limit, each gets a batch of its own.
+    async fn lay_stored(
+        &self,
+        group: u64,
+        entries: &[(LogId<C::NodeId>, Encoded)],
+    ) -> io::Result<Vec<Laid<C::NodeId>>> {
+        let too_large = match self.lay_entries(group, entries.iter().cloned().map(Ok)) {
+            Ok(laid) => return Ok(laid),
+            Err(error) => error,
+        };
+        // A batch that the store rejects would stop the node.
+        let segment_bytes = self.log.segment_bytes().await.map_err(other)?;
+        if entries.iter().any(|(_, value)| value.len() as u64 > segment_bytes / 2) {
+            return Err(too_large);
+        }
+        let mut laid = Vec::new();
+        for entry in entries {
+            laid.extend(Self::lay_for(&self.stored, group, std::iter::once(Ok(entry.clone())))?);
+        }
+        Ok(laid)
+    }
+
+    fn lay_for(
+        log: &Log,
+        group: u64,
+        entries: impl Iterator<Item = io::Result<(LogId<C::NodeId>, Encoded)>>,
+    ) -> io::Result<Vec<Laid<C::NodeId>>> {
+        let (mut laid, mut batch) = (Vec::new(), log.batch());
         let (mut said, mut values) = (Vec::new(), Vec::new());
         for entry in entries {
             let (id, value) = entry?;
@@ -157,7 +189,7 @@ impl<C: RaftTypeConfig> Shared<C> {
             let record = Record { key: Some(&key), value: Some(&value), ..Record::default() };
             match batch.push(&record) {
                 Err(BatchError::TooLarge { .. } | BatchError::TooManyRecords { .. }) if !said.is_empty() => {
-                    let full = std::mem::replace(&mut batch, self.log.batch());
+                    let full = std::mem::replace(&mut batch, log.batch());
                     let (said, entries) = (std::mem::take(&mut said), std::mem::take(&mut values));
                     laid.push(Laid { batch: full.build().map_err(other)?, said, entries });
                     batch.push(&record).map_err(other)?;
@@ -193,7 +225,7 @@ impl<C: RaftTypeConfig> Shared<C> {
                     return None;
                 }
                 let handed = match level {
-                    Level::Durable => self.log.follow(book.next, batch),
+                    Level::Durable => self.stored.follow(book.next, batch),
                     weaker => self.log.append_with(batch, weaker),
                 };
                 match handed {
@@ -359,7 +391,7 @@ impl<C: RaftTypeConfig> Shared<C> {
             let entries = self.read(group, (from, end), READ_BYTES).await?;
             let Some((last, _)) = entries.last() else { break };
             from = last.index + 1;
-            for laid in self.lay_entries(group, entries.into_iter().map(Ok))? {
+            for laid in self.lay_stored(group, &entries).await? {
                 let Some((first, end)) = laid.indexes() else { continue };
                 let places = was.places(first, end);
                 let is_there =

@@ -134,6 +134,12 @@ impl CheckedConfig {
         Config { segment_bytes, segment_max_age, ..self.0.clone() }.check().map(drop)
     }
 
+    /// The largest payload that fits a commit and the queue. It is at least `batch_bytes_max`.
+    pub(crate) fn stored_batch_bytes_max(&self) -> u32 {
+        let commit = self.commit_bytes_max as usize / BLOCK * BLOCK - 2 * BLOCK - HEADER_BYTES;
+        commit.min(self.outstanding_bytes_max).min(crate::format::batch::PAYLOAD_BYTES_MAX as usize) as u32
+    }
+
     /// The smallest segment size that fits the largest batch, in bytes.
     #[must_use]
     pub fn segment_bytes_min(&self) -> u64 {

@@ -43,6 +43,7 @@ pub struct Log {
     id: LogId,
     pub(super) number: LogNumber,
     limits: BatchLimits,
+    stored_bytes_max: u32,
     read_bytes_max: usize,
     pub(super) pin_bytes_max: u64,
     pub(super) queue: Arc<Queue>,
@@ -70,6 +71,7 @@ impl Log {
             id,
             number,
             limits,
+            stored_bytes_max: config.stored_batch_bytes_max(),
             read_bytes_max: config.read_bytes_max as usize,
             pin_bytes_max: config.pin_bytes_max,
             queue,
@@ -90,6 +92,13 @@ impl Log {
     #[must_use]
     pub fn id(&self) -> &LogId {
         &self.id
+    }
+
+    /// This log for writing stored records again: it takes any batch that fits a commit, whatever the limits on new ones.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn for_stored_records(&self) -> Log {
+        Log { limits: BatchLimits { records_max: u32::MAX, bytes_max: self.stored_bytes_max }, ..self.clone() }
     }
 
     /// Starts a batch, reusing a pooled buffer if one is available.

@@ -157,9 +157,10 @@ impl Log {
         // The leader's start may be inside its first batch, which is copied whole.
         let from = update.position.end.max(update.leader_start);
         let from = update.batches.first().map_or(from, |first| first.first().min(from));
-        let copies = copies(update, from);
-        if let Some(error) = copies.iter().find_map(|(_, copy)| self.too_large(copy)) {
-            return Err(error.into());
+        let (copies, log) = (copies(update, from), self.for_stored_records());
+        if let Some((_, copy)) = copies.iter().find(|(_, copy)| log.too_large(copy).is_some()) {
+            // The error names the configured limit, which is the one to raise.
+            self.too_large(copy).map_or(Ok(()), Err)?;
         }
         if update.high_watermark.is_some() != self.high_watermark().is_some() {
             self.set_high_watermark(update.high_watermark.map(|_| Offset(0))).await?;
@@ -178,7 +179,7 @@ impl Log {
         }
         let mut appends = Vec::with_capacity(copies.len());
         for (first, copy) in copies {
-            appends.push(self.submit_when_room(copy, Place::AtBehind(first, refusals)).await);
+            appends.push(log.submit_when_room(copy, Place::AtBehind(first, refusals)).await);
         }
         for append in appends {
             append.await?;

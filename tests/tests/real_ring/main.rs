@@ -23,6 +23,7 @@ mod kill9;
 mod lent;
 mod limits;
 mod lives;
+mod lowered;
 mod multi;
 mod open;
 mod overload;

@@ -116,3 +116,29 @@ async fn a_few_large_entries_are_trimmed_once_purged() {
         assert_eq!(told(all.group(2)).await.0.len(), if has_idle_group { 3 } else { 0 });
     }
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn an_idle_group_with_an_entry_above_a_lowered_batch_limit_does_not_block_trimming() {
+    let place = tempfile::tempdir().expect("a directory");
+    let entry = |index, bytes| Entry { log_id: id(index), payload: EntryPayload::Normal("x".repeat(bytes)) };
+    let store = open(place.path());
+    let large = [entry(0, 10), entry(1, 900 << 10), entry(2, 10)];
+    groups(&store).await.group(2).blocking_append(large).await.expect("appended");
+    store.close().expect("closed");
+
+    let lowered = Config { segment_bytes: 2 << 20, batch_bytes_max: 600 << 10, ..Config::new(place.path()) };
+    let store = Store::open(lowered).expect("a store");
+    let all = groups(&store).await;
+    let mut group = all.group(1);
+    for index in 0..200 {
+        group.blocking_append([entry(index, 512 << 10)]).await.expect("appended");
+    }
+    group.purge(id(197)).await.expect("purged");
+    let log = store.log(&Topic::new("raft").expect("short"), RangeNumber::default()).expect("the log");
+    let since = Instant::now();
+    while log.earliest().0 < 100 {
+        assert!(since.elapsed() < Duration::from_secs(30), "the log starts at {}", log.earliest());
+        tokio::time::sleep(Duration::from_millis(10)).await;
+    }
+    assert_eq!(told(all.group(2)).await.0.len(), 3);
+}

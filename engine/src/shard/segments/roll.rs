@@ -65,6 +65,13 @@ impl Segments {
         if matches!(log.segments.growth(), Growth::Running) {
             return Err(NoSpace::Preparing); // It could undo the shrink after the seal.
         }
+        if let Successor::Ready(file) = log.next.state()
+            && batch_limit(file.size) < DATA_START.plus(length)
+        {
+            // Only a batch that was stored under a higher limit can be this large.
+            let bytes = log.appends.queued().front().map_or(0, |first| first.batch.payload().len());
+            return Err(NoSpace::Rejected(AppendError::BatchTooLarge { bytes, limit: cx.config.batch_bytes_max }));
+        }
         // A segment must be able to take its first batch at once. Reopening the file allocates for that batch.
         if matches!(log.next.state(), Successor::Ready(file) if batch_limit(file.allocated) < DATA_START.plus(length)) {
             log.next.park();
