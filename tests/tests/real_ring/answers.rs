@@ -67,8 +67,14 @@ fn a_callback_that_panics_harms_nobody_else() {
     let place = place();
     let store = open(small(place.path()));
     let log = log_of(&store, "host");
-    log.append(one(&log, b"first")).expect("room").on_ready(|_| panic!("a deliberate panic of the host"));
-    assert_eq!(append(&log, b"second").first, Offset(1));
+    // If the result comes first, the callback runs on this thread.
+    let panics_here = |_: &u64| {
+        let first = log.append(one(&log, b"first")).expect("room");
+        let register = || first.on_ready(|_| panic!("a deliberate panic of the host"));
+        std::panic::catch_unwind(std::panic::AssertUnwindSafe(register)).is_err()
+    };
+    let appended = (1..100).find(|attempt| !panics_here(attempt)).expect("a callback on the shard's thread");
+    assert_eq!(append(&log, b"second").first, Offset(appended));
     store.close().expect("a clean close");
 }
 
