@@ -294,7 +294,7 @@ async fn keep<D: Disk>(
     if content.len() < bytes || content.contains(&0) {
         content.resize(bytes, FREE);
         content.iter_mut().filter(|byte| **byte == 0).for_each(|byte| *byte = FREE);
-        crate::segment::preallocate(disk, &file, bytes as u64).await?;
+        strandline_disk::files::allocate(disk, &file, bytes as u64).await?;
         write_whole(disk, &file, &content).await?;
     }
     Ok((Kept { file, bytes }, content))

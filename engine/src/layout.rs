@@ -198,6 +198,11 @@ fn write_integer(term: &mut Vec<u8>, number: u32) {
     }
 }
 
+/// One of the store's own names.
+pub(crate) fn plain(name: &str) -> Name {
+    Name::new(name).expect("the store's own names are plain")
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;

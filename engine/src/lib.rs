@@ -60,7 +60,7 @@ pub use removal::space::pressure::{Marks, Pressure, Stage};
 pub use removal::workers::exchange::Removed;
 pub use removal::workers::scrubber::ScrubCounters;
 pub use scheduler::latencies::Seen as CommitTimes;
-pub use segment::sieve::{Merge, Rewritten, SharedSieve, Sieve, Sifted};
+pub use segment::filter::{Merge, Rewritten, SharedSieve, Sieve, Sifted};
 pub use segment::time::Time;
 pub use shard::OpenReport;
 pub use shard::clock::{

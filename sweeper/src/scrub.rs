@@ -1,4 +1,4 @@
-//! Periodically verifies sealed segments, to find corruption while another copy still exists.
+//! Periodically verifies segments, to find corruption while another copy still exists.
 //!
 //! Corrupt data is reported and never changed. A corrupt index is rebuilt if its data is intact.
 
@@ -306,12 +306,13 @@ fn keep(store: &Store, cursor: &ScrubCursor) {
 fn left(store: &Store, at: &ScrubAt) -> Result<Vec<SegmentId>, ScrubSkip> {
     let inventory = store.inventory().map_err(ScrubSkip::Inventory)?;
     let logs = inventory.into_values().flatten();
-    let sealed = logs.flat_map(|log| {
-        let sealed = log.segments.iter().filter(|segment| segment.state == SegmentState::Sealed);
-        sealed.map(|segment| SegmentId { log: log.id.clone(), seq: segment.seq }).collect::<Vec<_>>()
+    let segments = logs.flat_map(|log| {
+        let scrubbed =
+            log.segments.iter().filter(|segment| matches!(segment.state, SegmentState::Sealed | SegmentState::Active));
+        scrubbed.map(|segment| SegmentId { log: log.id.clone(), seq: segment.seq }).collect::<Vec<_>>()
     });
     let mut left: Vec<SegmentId> =
-        sealed.filter(|segment| !matches!(at, ScrubAt::Behind(read) if segment <= read)).collect();
+        segments.filter(|segment| !matches!(at, ScrubAt::Behind(read) if segment <= read)).collect();
     left.sort_unstable();
     Ok(left)
 }

@@ -4,11 +4,12 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
 
 /// The floors of the engine, lowest first.
-const ENGINE: [&[&str]; 9] = [
+const ENGINE: [&[&str]; 10] = [
     &["id", "layout", "pending", "policy", "sync"],
     &["format"],
     &["batch", "config", "error", "host"],
-    &["scheduler", "segment"],
+    &["scheduler"],
+    &["segment"],
     &["audit", "log", "manifest"],
     &["journal"],
     &["removal"],

@@ -15,6 +15,7 @@ pub mod clock;
 pub mod disk;
 pub mod doorbell;
 pub mod error;
+pub mod files;
 pub mod handle;
 pub mod host;
 mod host_clock;

@@ -51,16 +51,6 @@ enum Held {
     Own { bytes: Vec<u8>, home: Option<ReadMemory> },
 }
 
-impl ReadBytes {
-    /// Adds bytes to memory of its own, up to `length` in all.
-    pub(crate) fn extend(&mut self, more: &[u8], length: usize) {
-        if let Held::Own { bytes, .. } = &mut self.0 {
-            let room = length.saturating_sub(bytes.len()).min(more.len());
-            bytes.extend_from_slice(more.get(..room).unwrap_or_default());
-        }
-    }
-}
-
 impl From<Vec<u8>> for ReadBytes {
     fn from(bytes: Vec<u8>) -> ReadBytes {
         ReadBytes(Held::Own { bytes, home: None })

@@ -198,6 +198,25 @@ impl CheckedConfig {
         self.1.write_back_bytes.unwrap_or((2 * self.arena_bytes).min(64 << 20))
     }
 
+    /// The size of all shards' block caches together. Opening a store decides the default.
+    #[must_use]
+    pub fn block_cache_bytes(&self) -> usize {
+        let share = self.1.block_cache_bytes.unwrap_or(self.shards * self.arena_bytes) / self.shards;
+        share.checked_ilog2().map_or(0, |bits| self.shards << bits)
+    }
+
+    /// 0 unless the user chose a size.
+    pub(crate) fn chosen_block_cache_bytes(&self) -> usize {
+        self.1.block_cache_bytes.map_or(0, |_| self.block_cache_bytes())
+    }
+
+    /// Sizes the block cache for a process that may use `memory_bytes`. With `is_limit`, a chosen size is capped too.
+    pub(crate) fn with_block_cache_for(self, memory_bytes: u64, is_limit: bool) -> CheckedConfig {
+        let (default, most) = ((memory_bytes / 32).min(4 << 30), if is_limit { memory_bytes / 4 } else { u64::MAX });
+        let bytes = self.1.block_cache_bytes.map_or(default, |bytes| most.min(bytes as u64));
+        CheckedConfig(self.0, Extras { block_cache_bytes: Some(bytes as usize), ..self.1 })
+    }
+
     /// The deadline for erasing deleted records, if set.
     #[must_use]
     pub fn erase_within(&self) -> Option<Duration> {

@@ -29,6 +29,7 @@ pub struct Options {
 pub(super) struct Extras {
     pub journal_bytes: Option<u64>,
     pub write_back_bytes: Option<usize>,
+    pub block_cache_bytes: Option<usize>,
     pub spare_max_age: Option<Duration>,
     pub erase_within: Option<Duration>,
     pub retention: DefaultRetention,
@@ -72,6 +73,13 @@ impl Options {
     /// Appends wait when it is full. The default is twice `arena_bytes`, at most 64 MiB.
     pub fn write_back_bytes(mut self, bytes: usize) -> Options {
         self.extras.write_back_bytes = Some(bytes);
+        self
+    }
+
+    /// Memory for data that was read from disk and for read-ahead, up to 1 TiB; 0 disables both. Each shard's part is
+    /// rounded down to a power of two. The default is 1/32 of the machine's memory or of the cgroup limit, at most 4 GiB.
+    pub fn block_cache_bytes(mut self, bytes: usize) -> Options {
+        self.extras.block_cache_bytes = Some(bytes);
         self
     }
 
@@ -119,6 +127,7 @@ impl Options {
         if let Some(bytes) = self.extras.write_back_bytes {
             in_range("write_back_bytes", bytes as u64, 16 << 10, 64 << 30)?;
         }
+        in_range("block_cache_bytes", self.extras.block_cache_bytes.unwrap_or(0) as u64, 0, 1 << 40)?;
         for (field, time) in
             [("spare_max_age (s)", self.extras.spare_max_age), ("erase_within (s)", self.extras.erase_within)]
         {

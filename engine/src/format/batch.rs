@@ -31,7 +31,7 @@ pub fn total_length(payload: usize) -> usize {
 }
 
 /// What a batch starts with.
-const MAGIC: [u8; 4] = *b"SLB1";
+pub(crate) const MAGIC: [u8; 4] = *b"SLB1";
 
 /// A summary of a batch's records, available without decoding them.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash)]

@@ -96,6 +96,10 @@ impl Index {
         });
     }
 
+    pub(crate) fn entries_mut(&mut self) -> &mut Vec<IndexEntry> {
+        &mut self.entries
+    }
+
     /// Releases unused capacity.
     pub fn shrink(&mut self) {
         self.entries.shrink_to_fit();

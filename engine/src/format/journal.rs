@@ -199,6 +199,12 @@ impl<'a> Frame<'a> {
         (magic, reader.u64(), reader.u64()) == (Some(FRAME_MAGIC), Some(salt), Some(lsn))
     }
 
+    /// The unverified length of the frame with this salt and LSN, from its header.
+    pub(crate) fn stated_bytes(bytes: &[u8], salt: u64, lsn: u64) -> Option<usize> {
+        let mut reader = Reader::new(bytes.get(32..).filter(|_| Frame::starts(bytes, salt, lsn))?);
+        Some(FRAME_HEADER_BYTES.saturating_add(reader.length()?).saturating_add(reader.length()?))
+    }
+
     /// Decodes the frame with this salt and LSN from the start of `bytes`.
     #[must_use]
     pub fn decode(bytes: &'a [u8], salt: u64, lsn: u64) -> Option<Frame<'a>> {

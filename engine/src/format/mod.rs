@@ -16,6 +16,8 @@
 pub(crate) mod any;
 pub mod batch;
 pub mod block;
+#[doc(hidden)]
+pub mod checkpoint;
 pub mod checksum;
 pub mod codec;
 mod edit;

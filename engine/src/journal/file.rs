@@ -4,10 +4,10 @@ use crate::config::CheckedConfig;
 use crate::format::journal::{FRAME_BYTES_MAX, JournalHeader, RING_START};
 use crate::id::{Life, StoreId, Uid};
 use crate::layout;
-use crate::segment::extents;
-use crate::segment::survey::read_window_around;
+use crate::segment::source::SegmentSource;
+use crate::segment::stream::ByteStream;
 use strandline_disk::{
-    Access, BLOCK, Buffer, Directory, Disk, DiskError, Errno, File, Name, OpenFile, Position, Verb, transfer,
+    Access, BLOCK, Buffer, Directory, Disk, DiskError, Errno, File, Name, OpenFile, Position, Verb, files, transfer,
 };
 
 /// The default size is this many write-back buffers, within the limits below.
@@ -83,17 +83,18 @@ pub async fn open<D: Disk>(
     how: OpenFile,
 ) -> Result<Option<JournalFile>, DiskError> {
     let file = transfer::open(disk, &disk.root(), &directory_name().of(name), how, Access::Auto).await?;
-    let (blocks, unread) = read_window_around(disk, &file, Position(0), RING_START).await?;
+    let mut stream = ByteStream::new(SegmentSource::new(disk, &file), RING_START);
+    let blocks = stream.slice(Position(0)..RING_START).await?;
     let headers = blocks.chunks(BLOCK).filter_map(JournalHeader::decode).filter(|header| header.store == store);
     match headers.max_by_key(|header| (header.life, header.tail)) {
         Some(header) => Ok(Some(JournalFile { file, header })),
-        None => unread.into_iter().next().map_or(Ok(None), |(_, error)| Err(error)),
+        None => stream.unread_in(Position(0)..RING_START).map_or(Ok(None), |error| Err(error.clone())),
     }
 }
 
 /// Needs no sync: replaying the file once more would be harmless.
 pub async fn remove<D: Disk>(disk: &D, name: &Name) {
-    let result = async { extents::unlink(disk, &directory(disk).await?, name).await }.await;
+    let result = async { files::remove(disk, &directory(disk).await?, name).await }.await;
     if let Some(error) = result.err().filter(|error| !error.is_absent()) {
         tracing::warn!(%error, "cannot remove an unused journal file");
     }
@@ -102,7 +103,7 @@ pub async fn remove<D: Disk>(disk: &D, name: &Name) {
 /// Removes a file durably, so that a power failure cannot bring deleted records back.
 pub async fn erase<D: Disk>(disk: &D, name: &Name) -> Result<(), DiskError> {
     let directory = directory(disk).await?;
-    match extents::unlink(disk, &directory, name).await {
+    match files::remove(disk, &directory, name).await {
         Err(error) if !error.is_absent() => Err(error),
         _ => transfer::sync_directory(disk, &directory).await,
     }
@@ -133,7 +134,7 @@ pub async fn create<D: Disk>(
     .await;
     if created.is_err() {
         for name in [&temporary, &name] {
-            let _ = extents::unlink(disk, &directory, name).await;
+            let _ = files::remove(disk, &directory, name).await;
         }
     }
     created.map(|()| name)
@@ -181,10 +182,7 @@ pub async fn start<D: Disk>(
         return Err(DiskError::new(Verb::Allocate, layout::JOURNAL_DIRECTORY, Errno::NOSPC));
     }
     let header = header_for(most);
-    let allocate = async |file: &File| {
-        transfer::allocate(disk, file, most).await?;
-        disk.pin_extent_tree(file).map(|()| header)
-    };
+    let allocate = async |file: &File| files::reserve(disk, file, most).await.map(|()| header);
     let name = create(disk, Kind::Ring, allocate).await?;
     let opened = open(disk, store, &name, OpenFile::Existing)
         .await

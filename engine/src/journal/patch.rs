@@ -6,7 +6,8 @@ use crate::format::scan::find_batches;
 use crate::format::segment::{DATA_START, SegmentHeader, SegmentState};
 use crate::id::{Epoch, SegmentId, Uid};
 use crate::manifest::state::{SegmentRecord, Stage, State};
-use crate::segment::survey::read_window;
+use crate::segment::source::SegmentSource;
+use futures_util::future::join;
 use std::collections::BTreeMap;
 use strandline_disk::{BLOCK, Disk, DiskError, File, Position, transfer};
 
@@ -89,20 +90,22 @@ impl Patch {
     /// Writes the ranges without a sync. The bytes around them stay, as they may have bypassed the journal.
     pub async fn write<D: Disk>(self, disk: &D, file: &File) -> Result<(), DiskError> {
         let piece_bytes = (disk.pool().largest() / 32).max(BLOCK);
-        for (at, mut bytes) in self.0 {
+        let source = SegmentSource::new(disk, file);
+        for (at, bytes) in self.0 {
             let (start, end) = (at.block_floor(BLOCK), at.plus(bytes.len()));
-            bytes.extend(read_window(disk, file, end, end.block_ceiling(BLOCK)).await?);
-            bytes.splice(
-                ..0,
-                read_window(disk, file, start, at)
-                    .await?
-                    .into_iter()
-                    .chain(std::iter::repeat(0))
-                    .take(at.since(start) as usize),
-            );
-            for (index, piece) in bytes.chunks(piece_bytes).enumerate() {
-                let buffer = transfer::buffer_of(disk, piece).await;
-                transfer::write(disk, file, buffer, start.plus(index * piece_bytes), false).await.1?;
+            let (before, after) = join(source.read(start..at), source.read(end..end.block_ceiling(BLOCK))).await;
+            let parts = [(start, &before?), (at, &bytes), (end, &after?)];
+            for from in (start.0..end.0).step_by(piece_bytes).map(Position) {
+                let to = from.plus(piece_bytes).min(end.block_ceiling(BLOCK));
+                let mut buffer = transfer::take_buffer(disk, to.since(from) as usize).await;
+                buffer.fill(0);
+                for (part_at, part) in parts {
+                    let target = buffer.get_mut(part_at.since(from) as usize..).unwrap_or_default();
+                    let part = part.get(from.since(part_at) as usize..).unwrap_or_default();
+                    let length = part.len().min(target.len());
+                    target[..length].copy_from_slice(&part[..length]);
+                }
+                transfer::write(disk, file, buffer, from, false).await.1?;
             }
         }
         Ok(())

@@ -6,7 +6,8 @@ use super::scan::{Scanned, Scanner};
 use crate::config::{CheckedConfig, sabotaged};
 use crate::id::{Offset, StoreId, Uid};
 use crate::manifest::state::State;
-use crate::segment::closed::open_data;
+use crate::segment::checkpoint::Saved;
+use crate::segment::source::open_file;
 use futures_util::{StreamExt, stream};
 use std::collections::{BTreeMap, BTreeSet};
 use strandline_disk::{Disk, DiskError, Name, OpenFile, Verb, transfer};
@@ -21,6 +22,8 @@ pub struct Replayed {
     pub durable_ends: BTreeMap<Uid, Offset>,
     /// Segments that may lack acknowledged batches. Their journals are kept for the next open.
     pub failed: BTreeMap<Uid, DiskError>,
+    /// The checkpointed indexes of unsealed segments.
+    pub indexes: BTreeMap<Uid, Saved>,
     /// Journals that the shards can reuse.
     pub reusable: Vec<Name>,
     /// Journals that were not fully replayed.
@@ -152,7 +155,8 @@ impl<D: Disk> Pass<'_, D> {
         self.is_incomplete |= patches.len() < count;
         let writes = patches.into_iter().map(|(uid, patch)| async move {
             let write = async {
-                let file = open_data(disk, &targets[&uid].id, targets[&uid].record.generation).await?;
+                let file =
+                    open_file(disk, &targets[&uid].id, targets[&uid].record.generation, OpenFile::Existing).await?;
                 patch.write(disk, &file).await?;
                 // The journal is reused after this.
                 transfer::sync(disk, &file).await

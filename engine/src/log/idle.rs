@@ -6,7 +6,8 @@ use super::state::Log;
 use super::successor::Successor;
 use crate::format::manifest::Edit;
 use crate::segment::active::Active;
-use crate::segment::resting;
+use crate::segment::closed::Closed;
+use crate::segment::unopened::Unopened;
 use strandline_disk::File;
 
 impl<A> Log<A> {
@@ -71,7 +72,7 @@ impl<A> Log<A> {
         {
             let (seq, end_position, last_store_time_ms) =
                 (active.id.seq, active.durable_end(), self.appends.last_store_time_ms());
-            let (closed, file) = resting::rest(active, self.appends.durable_end());
+            let (file, closed) = (Unopened::from(&active), Closed::from_active(active, self.appends.durable_end()));
             self.segments.push_idle(closed, IdleSegment { seq, end_position, last_store_time_ms, file });
             self.appends.shrink_to_fit();
         }
@@ -98,8 +99,6 @@ impl<A> Log<A> {
 mod tests {
     use super::*;
     use crate::id::{Generation, LogId, Offset, RangeNumber, SegmentId, Seq, Topic, Uid};
-    use crate::segment::closed::Closed;
-    use crate::segment::unopened::Unopened;
     use strandline_disk::{DiskError, Errno, Position, Verb};
 
     #[test]
@@ -113,7 +112,7 @@ mod tests {
             generation: Generation(0),
             size: 1 << 20,
             look_ahead: 4_096,
-            written: true,
+            prewritten: true,
         };
         let closed = Closed::empty(&file, Offset(0), 0);
         log.segments.push_idle(closed, IdleSegment { seq, end_position: Position(8_192), last_store_time_ms: 1, file });

@@ -186,7 +186,7 @@ impl SegmentList {
 
     /// The store time of the newest batch, if it is known.
     pub(super) fn last_store_time_ms(&self) -> Option<u64> {
-        let active = self.active().map(|active| Some(active.store_times_ms.1));
+        let active = self.active().map(|active| Some(active.index.store_times_ms().1));
         let closed = self.closed.iter().rev().map(Closed::last_store_time_ms);
         active.into_iter().chain(closed).find(|last_ms| *last_ms != Some(0)).flatten()
     }

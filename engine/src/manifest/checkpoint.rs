@@ -6,10 +6,10 @@ use super::page::Page;
 use super::state::State;
 use crate::id::StoreId;
 use crate::scheduler::{Class, Scheduler};
-use crate::segment::preallocate;
 use std::cell::Cell;
 use std::rc::Rc;
 use std::sync::Arc;
+use strandline_disk::files;
 use strandline_disk::{Disk, DiskError, File, Position, transfer};
 
 const PIECE_BYTES: usize = 128 << 10;
@@ -45,10 +45,8 @@ impl<D: Disk> CheckpointWriter<D> {
     /// The new space is zeroed, so that edits need no new blocks and find no frames of an earlier attempt.
     async fn extend(&self, copies: &Copies, bytes: u64) -> Result<(), DiskError> {
         for file in copies.files() {
-            // A copied or truncated file is not pinned. One copy at a time, so that a power cut cannot empty both.
-            self.disk.pin_extent_tree(file)?;
-            preallocate(&self.disk, file, 2 * bytes).await?;
-            transfer::sync(&self.disk, file).await?;
+            // One copy at a time, so that a power cut cannot empty both.
+            files::grow_durably(&self.disk, file, 2 * bytes).await?;
         }
         let mut at = Position(bytes);
         while at.0 < 2 * bytes {

@@ -21,7 +21,7 @@ pub const REGION_BYTES_MAX: u64 = 1 << 29;
 
 /// Allocates and zeroes the end of a file, so that edits need no new blocks and no extent conversion.
 pub(super) async fn extend<D: Disk>(disk: &D, file: &File, range: std::ops::Range<u64>) -> Result<(), DiskError> {
-    crate::segment::preallocate(disk, file, range.end).await?;
+    strandline_disk::files::allocate(disk, file, range.end).await?;
     for at in range.clone().step_by(PIECE / 2) {
         let mut buffer = transfer::take_buffer(disk, (PIECE / 2).min((range.end - at) as usize)).await;
         buffer.fill(0);

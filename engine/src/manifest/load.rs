@@ -9,7 +9,7 @@ use crate::error::OpenError;
 use crate::format::block::BlockError;
 use crate::format::manifest::RegionHeader;
 use crate::id::StoreId;
-use crate::segment::extents;
+use strandline_disk::files;
 use strandline_disk::{Access, BLOCK, Directory, Disk, DiskError, File, Name, OpenFile, Position, transfer};
 
 /// The sequence of the page that a new manifest starts with.
@@ -48,12 +48,11 @@ pub async fn create<D: Disk>(
 /// Makes one copy: allocated and written, so that edits need no new blocks and no extent conversion.
 async fn make_copy<D: Disk>(disk: &D, directory: &Directory, copy: &str, bytes: u64) -> Result<File, DiskError> {
     let name = copy_name(copy);
-    match extents::unlink(disk, directory, &name).await {
+    match files::remove(disk, directory, &name).await {
         Err(error) if !error.is_absent() => return Err(error),
         _ => {}
     }
-    let file = transfer::open(disk, directory, &name, OpenFile::New, Access::Auto).await?;
-    disk.pin_extent_tree(&file)?;
+    let file = files::create(disk, directory, &name, bytes).await?;
     copies::extend(disk, &file, 0..bytes).await?;
     Ok(file)
 }

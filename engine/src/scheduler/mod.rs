@@ -84,6 +84,12 @@ impl Scheduler {
         now_ns < self.busy_until_ns.load(Relaxed)
     }
 
+    /// Whether the last commit was less than `within_ns` ago, which is at most the time that [`Scheduler::is_busy`] uses.
+    #[must_use]
+    pub fn had_commit_within(&self, within_ns: u64, now_ns: u64) -> bool {
+        self.is_busy(now_ns + (IDLE_NS - within_ns))
+    }
+
     /// Whether a class has to take turns with commits now.
     #[must_use]
     pub fn is_paced(&self, class: Class, now_ns: u64) -> bool {

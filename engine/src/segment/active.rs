@@ -1,145 +1,100 @@
-//! The active segment: the write head of a log. Plain state; what it lays into buffers others write.
-#![cfg_attr(not(test), expect(clippy::indexing_slicing, reason = "what it lays is its own, and no bytes from a disk"))]
+//! The segment that takes a log's appends. It encodes batches into buffers and does no I/O.
+#![cfg_attr(not(test), expect(clippy::indexing_slicing, reason = "it encodes its own bytes, not a disk's"))]
 
-use super::tail::{Laid, Tail};
+use super::index::SegmentIndex;
+use super::tail::{Tail, WriteBuffer};
 use crate::format::batch::{BatchHeader, HEADER_BYTES, total_length};
 use crate::format::checksum::crc32c;
-use crate::format::index::{self, Index};
-use crate::format::segment::SegmentHeader;
+use crate::format::index;
+use crate::format::segment::{DATA_START, SegmentHeader};
 use crate::id::{Generation, Offset, SegmentId, Uid};
 use strandline_disk::{BLOCK, Buffer, File, Pool, Position};
 
-/// A file that is ready to take records, and known to the manifest as prepared.
+/// An open file that the manifest lists and that can take records.
 #[derive(Clone, Debug)]
 pub struct PreparedFile {
-    /// Its segment.
     pub id: SegmentId,
-    /// Its uid.
     pub uid: Uid,
-    /// Its generation.
     pub generation: Generation,
-    /// Its size in bytes.
     pub size: u64,
-    /// The most that may be in flight past its durable end, in bytes, as the manifest recorded it.
+    /// The most bytes that may be in flight past its durable end. Recovery looks no further.
     pub look_ahead: u64,
-    /// Whether it was written whole and synced.
-    pub anchored: bool,
-    /// How much of it is allocated, in bytes.
+    /// Whether all its blocks were written and synced before, so that writes change no metadata.
+    pub prewritten: bool,
     pub allocated: u64,
-    /// The file, open.
     pub file: File,
 }
 
-/// What recovery found in a segment that goes on.
-#[derive(Debug)]
-pub struct Found {
-    /// Its end and the bytes of its last block.
-    pub tail: Tail,
-    /// Its batches.
-    pub index: Index,
-    /// Store times of the first and the last batch, 0 without one.
-    pub store_times_ms: (u64, u64),
-}
-
-/// The write head of a log.
 #[derive(Debug)]
 pub struct Active {
-    /// Its segment.
     pub id: SegmentId,
-    /// The uid of its file.
     pub uid: Uid,
-    /// Its generation.
     pub generation: Generation,
-    /// Its file. Appends through the journal do not need it open.
+    /// Appends through the journal do not need it open.
     pub file: Option<File>,
-    /// Its first offset.
     pub base: Offset,
-    /// When it took its first record, wall ms.
     pub opened_at_ms: u64,
-    /// Entries of batches that were staged; only those below the durable end may be used.
-    pub index: Index,
-    /// Store times of the first and the last batch, 0 before one.
-    pub store_times_ms: (u64, u64),
-    /// Size of its file in bytes.
+    /// Of all staged batches, including those past the durable end.
+    pub index: SegmentIndex,
     pub size: u64,
-    /// The most that may be in flight past its durable end, in bytes: recovery looks no further.
     pub look_ahead: u64,
-    /// The staged end and the bytes of its block.
     tail: Tail,
-    /// The position after the last batch of a completed write.
+    /// The ends of the written, durable and staged batches.
     written: Position,
-    /// The position after the last durable batch.
     durable: Position,
-    /// Where the next batch goes: ahead of the tail only while a commit is being laid.
     staged: Position,
-    /// Batches end here at the latest; behind it there is room for a mark, the largest index and the footer.
+    /// Batches end here at the latest, leaving space for a mark, the largest index and the footer.
     limit: Position,
     allocated: u64,
-    /// The header block, until it was laid into the first write.
+    /// The header block, until the first write takes it.
     header: Option<Box<SegmentHeader>>,
     /// Whether the manifest has been told that it is live.
     pub announced: bool,
-    /// Whether its blocks were written whole and synced before it was used, so that writes change no metadata.
-    pub anchored: bool,
+    pub prewritten: bool,
 }
 
-/// The position up to which batches may stand in a file of `size` bytes.
+/// Where batches must end in a file of `size` bytes.
 #[must_use]
 pub fn batch_limit(size: u64) -> Position {
     Position(size.saturating_sub(index::reserve_bytes(size)).saturating_sub(HEADER_BYTES as u64))
 }
 
 impl Active {
-    /// Begins a segment. Its header block goes with the first write.
+    /// Starts a segment. Its header block goes with the first write.
     #[must_use]
-    pub fn begin(prepared: PreparedFile, header: SegmentHeader) -> Active {
-        Active {
-            id: prepared.id,
-            uid: prepared.uid,
-            generation: prepared.generation,
-            file: Some(prepared.file),
-            base: header.base,
-            opened_at_ms: header.opened_at_ms,
-            index: Index::default(),
-            store_times_ms: (0, 0),
-            tail: Tail::at_boundary(Position(0)),
-            written: Position(BLOCK as u64),
-            durable: Position(BLOCK as u64),
-            staged: Position(BLOCK as u64),
-            size: prepared.size,
-            look_ahead: prepared.look_ahead,
-            limit: batch_limit(prepared.size),
-            allocated: prepared.allocated,
-            header: Some(Box::new(header)),
-            announced: false,
-            anchored: prepared.anchored,
-        }
+    pub fn begin(prepared: PreparedFile, header: SegmentHeader, index: SegmentIndex) -> Active {
+        let empty = Active::resume(prepared, header.base, header.opened_at_ms, (Tail::at_boundary(DATA_START), index));
+        Active { tail: Tail::at_boundary(Position(0)), header: Some(Box::new(header)), announced: false, ..empty }
     }
 
-    /// Goes on with a segment that was recovered up to `tail`.
+    /// Continues a segment that was recovered up to `tail`.
     #[must_use]
-    pub fn resume(prepared: PreparedFile, base: Offset, opened_at_ms: u64, found: Found) -> Active {
-        let Found { tail, index, store_times_ms } = found;
+    pub fn resume(
+        prepared: PreparedFile,
+        base: Offset,
+        opened_at_ms: u64,
+        (tail, index): (Tail, SegmentIndex),
+    ) -> Active {
+        let PreparedFile { id, uid, generation, size, look_ahead, prewritten, allocated, file } = prepared;
         Active {
-            id: prepared.id,
-            uid: prepared.uid,
-            generation: prepared.generation,
-            file: Some(prepared.file),
+            id,
+            uid,
+            generation,
+            file: Some(file),
             base,
             opened_at_ms,
             index,
-            store_times_ms,
             staged: tail.end(),
             written: tail.end(),
             durable: tail.end(),
             tail,
-            size: prepared.size,
-            look_ahead: prepared.look_ahead,
-            limit: batch_limit(prepared.size),
+            size,
+            look_ahead,
+            limit: batch_limit(size),
             header: None,
-            allocated: prepared.allocated,
+            allocated,
             announced: true,
-            anchored: prepared.anchored,
+            prewritten,
         }
     }
 
@@ -167,9 +122,9 @@ impl Active {
         self.durable.since(Position(BLOCK as u64))
     }
 
-    /// Whether `length` bytes of batches still fit behind what was staged.
+    /// Whether `length` more bytes of batches fit the segment.
     #[must_use]
-    pub fn has_room(&self, length: usize) -> bool {
+    pub fn has_space(&self, length: usize) -> bool {
         self.staged.plus(length) <= self.limit
     }
 
@@ -190,9 +145,9 @@ impl Active {
         self.allocated = self.allocated.max(bytes);
     }
 
-    /// Whether `length` bytes more may stand past the durable end: recovery looks no further than the look-ahead.
+    /// Whether `length` more bytes may be in flight.
     #[must_use]
-    pub fn may_fly(&self, length: usize) -> bool {
+    pub fn fits_look_ahead(&self, length: usize) -> bool {
         let from = if self.durable > Position(BLOCK as u64) { self.durable.block_floor(BLOCK) } else { Position(0) };
         self.staged.plus(length).block_ceiling(BLOCK).since(from) <= self.look_ahead
     }
@@ -203,14 +158,13 @@ impl Active {
         self.staged == self.staged.block_floor(BLOCK)
     }
 
-    /// How long a mark has to be that fills the block in which `length` bytes more would end; 0 when there is nothing to fill, or
-    /// no room for it.
+    /// The length of a mark that pads `length` more bytes to a block boundary; 0 if none is needed or fits.
     #[must_use]
     pub fn pad_bytes(&self, length: usize) -> usize {
         let end = self.staged.plus(length);
         let gap = end.block_ceiling(BLOCK).since(end) as usize;
         let gap = if (1..HEADER_BYTES).contains(&gap) { gap + BLOCK } else { gap };
-        if self.is_allocated(length + gap) && self.may_fly(length + gap) { gap } else { 0 }
+        if self.is_allocated(length + gap) && self.fits_look_ahead(length + gap) { gap } else { 0 }
     }
 
     /// The bytes that a direct write has in front of its batches.
@@ -223,17 +177,17 @@ impl Active {
         if self.header.is_some() { BLOCK } else { 0 }
     }
 
-    /// Takes a buffer for a commit of `length` batch bytes; `None` while the pool has none. The buffer begins with what
-    /// must stand before the batches: the kept bytes of the tail's block, or the header block of a new segment.
+    /// Takes a buffer for a direct write of `length` batch bytes, if the pool has one. It starts with the partly filled
+    /// last block, or with the header block of a new segment.
     #[must_use]
-    pub fn lay(&mut self, pool: &Pool, length: usize) -> Option<Laid> {
+    pub fn begin_write(&mut self, pool: &Pool, length: usize) -> Option<WriteBuffer> {
         let header = self.header_bytes();
-        let mut laid = self.tail.lay(pool, header + length)?;
+        let mut write = self.tail.begin_write(pool, header + length)?;
         if let Some(block) = self.header.take() {
-            laid.buffer[..BLOCK].copy_from_slice(&block.encode());
-            laid.kept = BLOCK;
+            write.buffer[..BLOCK].copy_from_slice(&block.encode());
+            write.kept = BLOCK;
         }
-        Some(laid)
+        Some(write)
     }
 
     /// Hands the block in front of the next batch to the write-back buffer: the header block or the partly filled one.
@@ -246,8 +200,8 @@ impl Active {
         self.tail = Tail::from_block(self.staged, bytes);
     }
 
-    /// Lays one batch into `room`, which starts where the batch will stand; gives the bytes that it took.
-    pub fn lay_batch(&mut self, header: &BatchHeader, payload: &[u8], room: &mut [u8]) -> usize {
+    /// Encodes the next batch at the start of `room`, and returns its length.
+    pub fn encode_batch(&mut self, header: &BatchHeader, payload: &[u8], room: &mut [u8]) -> usize {
         let length = total_length(payload.len());
         let payload_end = HEADER_BYTES + payload.len();
         room[..HEADER_BYTES].copy_from_slice(&header.encode(self.uid, self.staged));
@@ -257,8 +211,8 @@ impl Active {
         length
     }
 
-    /// Lays a mark that fills all of `room`.
-    pub fn lay_mark(&mut self, header: &BatchHeader, room: &mut [u8]) {
+    /// Encodes a mark that fills `room`.
+    pub fn encode_mark(&mut self, header: &BatchHeader, room: &mut [u8]) {
         let (head, filling) = room.split_at_mut(HEADER_BYTES);
         filling.fill(0);
         let (payload_bytes, payload_crc) = (filling.len() as u32, crc32c(filling));
@@ -267,23 +221,19 @@ impl Active {
         self.staged = self.staged.plus(HEADER_BYTES + filling.len());
     }
 
-    /// A commit was laid into `buffer`, which will be written at `at`: the next one goes on behind it.
-    pub fn laid(&mut self, buffer: &Buffer, at: Position) {
+    /// Keeps the last block of an encoded write, for the next one.
+    pub fn end_write(&mut self, buffer: &Buffer, at: Position) {
         self.tail.advance(buffer, at, self.staged);
     }
 
     fn note(&mut self, header: &BatchHeader, length: usize) {
         if !header.is_mark() {
             self.index.note(self.staged, header);
-            if self.store_times_ms.0 == 0 {
-                self.store_times_ms.0 = header.store_time_ms;
-            }
-            self.store_times_ms.1 = header.store_time_ms;
         }
         self.staged = self.staged.plus(length);
     }
 
-    /// True until its first write was laid.
+    /// True until its first write.
     #[must_use]
     pub fn is_new(&self) -> bool {
         self.header.is_some()
@@ -295,18 +245,16 @@ impl Active {
         self.staged
     }
 
-    /// A checksum of what it keeps of its last block.
+    /// The checksum of its partly filled last block.
     #[must_use]
     pub fn tail_checksum(&self) -> u32 {
         self.tail.checksum()
     }
 
-    /// What ends at `end` was written.
     pub fn note_written(&mut self, end: Position) {
         self.written = self.written.max(end);
     }
 
-    /// What ends at `end` is durable.
     pub fn note_durable(&mut self, end: Position) {
         self.durable = self.durable.max(end);
         self.written = self.written.max(end);

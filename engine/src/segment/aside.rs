@@ -1,14 +1,10 @@
-//! Aside: where a file is kept that was found damaged, under a name of its own. Only an operator or `erase_within` removes it.
+//! Keeps the corrupt files that repairs replaced. Only an operator or `erase_within` removes them.
 
 use crate::id::{Generation, SegmentId, Uid};
-use crate::layout;
-use crate::segment::extents;
-use strandline_disk::{Disk, DiskError, Errno, Name, transfer};
+use crate::layout::{self, plain};
+use strandline_disk::{Disk, DiskError, Errno, Name, files, transfer};
 
-/// Gives the data file of a segment another name below `aside`, durably, and says which. One that has it already keeps it: uids are no other file's.
-///
-/// # Errors
-/// What the disk answered. The file is where it was in any case.
+/// Durably links a segment's file below `aside`, unless it is there already, and returns that path.
 pub async fn keep<D: Disk>(
     disk: &D,
     segment: &SegmentId,
@@ -24,7 +20,7 @@ pub async fn keep<D: Disk>(
         Err(error) if error.errno != Errno::EXIST => return Err(error),
         _ => {}
     }
-    // Durable before its old name is given up: else a power cut could take both.
+    // Durable before its old name is removed, or a power failure could take both.
     transfer::sync_directory(disk, &kept).await?;
     Ok(format!("{}/{name}/{as_uid}", layout::ASIDE_DIRECTORY))
 }
@@ -41,7 +37,7 @@ pub(crate) async fn erase<D: Disk>(disk: &D, seen: &[Uid]) -> Result<Vec<Uid>, D
         let directory = transfer::open_directory(disk, &aside, &name).await?;
         for uid in disk.list(&directory)?.iter().filter_map(|entry| layout::uid_of_directory(entry.name.to_str()?)) {
             if seen.contains(&uid) {
-                extents::unlink(disk, &directory, &layout::uid_directory_name(uid)).await?;
+                files::remove(disk, &directory, &layout::uid_directory_name(uid)).await?;
                 // Or a power failure could bring the file back.
                 transfer::sync_directory(disk, &directory).await?;
             } else {
@@ -50,9 +46,4 @@ pub(crate) async fn erase<D: Disk>(disk: &D, seen: &[Uid]) -> Result<Vec<Uid>, D
         }
     }
     Ok(others)
-}
-
-#[expect(clippy::expect_used, reason = "the store's own names")]
-fn plain(name: &str) -> Name {
-    Name::new(name).expect("the store's own names are plain")
 }

@@ -1,134 +1,99 @@
-//! A closed segment: one that takes no more appends. Opened and indexed when it is first read.
+//! A segment that takes no appends. It is opened and indexed when it is first read.
 #![cfg_attr(not(test), deny(clippy::arithmetic_side_effects))]
 
-use super::survey::{self, Damage, Expected, Survey};
+use super::active::Active;
+use super::index::{self, SegmentIndex};
+use super::scan::{Damage, Expected, Scanned, Scanner};
+use super::source::{SegmentSource, open_file};
 use super::time::Latest;
 use super::unopened::Unopened;
 use crate::format::index::{INDEX_ENTRY_BYTES, Index};
 use crate::format::manifest::Edit;
 use crate::format::segment::SegmentFooter;
 use crate::id::{Generation, Offset, SegmentId, Uid};
-use crate::layout;
 use std::cell::Cell;
 use std::rc::Rc;
-use strandline_disk::{Access, BLOCK, Directory, Disk, DiskError, Errno, File, OpenFile, Position, transfer};
+use strandline_disk::{BLOCK, Disk, DiskError, Errno, File, OpenFile, Position};
 
-/// A segment that takes no more appends.
 #[derive(Clone, Debug)]
 pub struct Closed {
-    /// Its segment.
     pub id: SegmentId,
-    /// The uid of its file.
     pub uid: Uid,
-    /// Its generation.
     pub generation: Generation,
-    /// Size of its file in bytes.
     pub size: u64,
-    /// Until it is sealed, how much of that is allocated. An estimate if the file was not opened yet.
+    /// Until it is sealed, how much of `size` is allocated. An estimate if the file was not opened yet.
     pub allocated: u64,
-    /// The most that may have been in flight past its durable end, in bytes.
+    /// The most bytes that may have been in flight past its durable end.
     pub look_ahead: u64,
-    /// Whether its blocks were written whole and synced before it was used.
-    pub anchored: bool,
-    /// Its first offset.
+    /// Whether all its blocks were written and synced before it was used.
+    pub prewritten: bool,
     pub base: Offset,
-    /// One past its last offset.
     pub end: Offset,
-    /// When it took its first record, wall ms.
     pub opened_at_ms: u64,
-    /// Whether it has its footer.
     pub sealed: bool,
-    /// Whether the manifest says that it is damaged: it gets no footer, and is never written again.
+    /// Whether the manifest records it as corrupt. It gets no footer and is never written again.
     pub fenced: bool,
-    /// Its bytes without header block, preallocation or padding to a block, once it is sealed.
+    /// Its bytes without header block, preallocation and padding.
     pub logical_bytes: u64,
-    /// When it was sealed, wall ms; 0 before.
+    /// 0 until it is sealed.
     pub sealed_at_ms: u64,
-    /// How late its batches are, as far as the manifest or an earlier look at it said.
     pub latest: Latest,
-    /// Its file and index, once it was opened.
     pub loaded: Option<Rc<Loaded>>,
-    /// What is known of a write head that was let go of: its file need not be read to find its batches.
     pub known: Option<Rc<Known>>,
 }
 
-/// What a write head knew of its file when that was let go of.
-#[derive(Debug)]
+/// The index of an unsealed segment, kept when its file was closed or loaded from a checkpoint.
+#[derive(Clone, Debug)]
 pub struct Known {
-    /// Its index.
-    pub index: Index,
-    /// The position after its last batch or mark.
-    pub end: Position,
-    /// Store times of the first and the last batch, 0 without one.
-    pub store_times_ms: (u64, u64),
-    /// A checksum of what stands in its last block before that end.
-    pub tail_checksum: u32,
+    pub index: Rc<SegmentIndex>,
+    /// The end of the data, if the index covers all of it.
+    pub end: Option<Position>,
+    /// The checksum of the last block up to that end, if this process wrote it.
+    pub tail_checksum: Option<u32>,
 }
 
-impl Known {
-    /// How much it takes, in bytes.
-    #[must_use]
-    pub fn bytes(&self) -> usize {
-        self.index.entries().len().saturating_mul(INDEX_ENTRY_BYTES)
-    }
-}
-
-/// An open closed segment.
+/// An open segment.
 #[derive(Debug)]
 pub struct Loaded {
-    /// The file.
     pub file: File,
-    /// Its index.
-    pub index: Index,
-    /// The position after its last batch.
+    pub index: Rc<SegmentIndex>,
     pub data_end: Position,
-    /// Store times of the first and the last batch, 0 without one.
-    pub store_times_ms: (u64, u64),
-    /// The largest client timestamp in it, ms. An index that was read does not know it.
-    pub client_time_max_ms: Option<i64>,
-    /// Whether index and damage were found in the data itself, and not read from the footer.
-    pub surveyed: bool,
-    /// What does not verify below its end, as far as is known.
+    /// Whether the index and the damage come from a scan of all the data.
+    pub is_scanned: bool,
     pub damage: Vec<Damage>,
-    /// When it was read last, since boot in nanoseconds.
+    /// The boot time of its last read.
     pub used_ns: Cell<u64>,
 }
 
 impl Loaded {
-    /// A segment as it was surveyed.
     #[must_use]
-    pub fn surveyed(file: File, found: Survey) -> Loaded {
-        Loaded {
-            file,
-            client_time_max_ms: found.index.client_time_max_ms(),
-            index: found.index,
-            data_end: found.end,
-            store_times_ms: found.store_times_ms,
-            surveyed: true,
-            damage: found.damage,
-            used_ns: Cell::new(0),
-        }
+    pub fn new(file: File, index: Rc<SegmentIndex>, data_end: Position) -> Loaded {
+        Loaded { file, index, data_end, is_scanned: false, damage: Vec::new(), used_ns: Cell::new(0) }
     }
 
-    /// How late its batches are.
+    #[must_use]
+    pub fn scanned(file: File, Scanned { index, start, end, damage, .. }: Scanned) -> Loaded {
+        Loaded { is_scanned: start.0 == BLOCK as u64, damage, ..Loaded::new(file, Rc::new(index), end) }
+    }
+
     #[must_use]
     pub fn latest(&self) -> Latest {
-        Latest { store_ms: Some(self.store_times_ms.1), client_ms: Some(self.client_time_max_ms) }
+        Latest::of_index(&self.index)
     }
 }
 
 impl Closed {
-    /// A segment of which only the beginning is known.
+    /// A segment of which only the start is known.
     #[must_use]
     pub fn empty(file: &Unopened, base: Offset, opened_at_ms: u64) -> Closed {
-        let Unopened { id, uid, generation, size, look_ahead, written: anchored } = file.clone();
+        let Unopened { id, uid, generation, size, look_ahead, prewritten } = file.clone();
         Closed {
             id,
             uid,
             generation,
             size,
             look_ahead,
-            anchored,
+            prewritten,
             allocated: size,
             base,
             end: base,
@@ -141,6 +106,18 @@ impl Closed {
             loaded: None,
             known: None,
         }
+    }
+
+    /// Closes an active segment that is durable up to `end`. Nothing on disk changes.
+    #[must_use]
+    pub fn from_active(active: Active, end: Offset) -> Closed {
+        let empty = Closed::empty(&Unopened::from(&active), active.base, active.opened_at_ms);
+        let (logical_bytes, allocated, latest) =
+            (active.logical_bytes(), active.allocated(), Latest::of_index(&active.index));
+        let (data_end, tail_checksum, mut index) = (active.staged_end(), active.tail_checksum(), active.index);
+        index.set_entries_max(index.entries_max());
+        let known = Known { index: Rc::new(index), end: Some(data_end), tail_checksum: Some(tail_checksum) };
+        Closed { end, logical_bytes, allocated, latest, known: Some(Rc::new(known)), ..empty }
     }
 
     /// The position of the first known corruption.
@@ -163,134 +140,100 @@ impl Closed {
         Edit::Sealed { segment, end, logical_bytes, first_store_time_ms, last_store_time_ms, sealed_at_ms }
     }
 
-    /// The same with nothing open: what waits for a descriptor must not hold one that could be let go of for it.
+    /// A copy without the open file. A task that waits for a descriptor must not hold one that could be evicted for it.
     #[must_use]
     pub fn unopened(&self) -> Closed {
         Closed { loaded: None, ..self.clone() }
     }
 
-    /// The footer of this segment as it was loaded, without what is known only when index and footer are written.
     #[must_use]
     pub fn footer(&self, loaded: &Loaded, sealed_at_ms: u64) -> SegmentFooter {
-        SegmentFooter {
-            uid: self.uid,
-            base: self.base,
-            end: self.end,
-            data_end: loaded.data_end,
-            first_store_time_ms: loaded.store_times_ms.0,
-            last_store_time_ms: loaded.store_times_ms.1,
-            client_time_max_ms: loaded.index.client_time_max_ms(),
-            sealed_at_ms,
-            index_at: Position(0),
-            index_entries: 0,
-            index_crc: 0,
-        }
+        super::seal::footer(self.uid, self.base..self.end, (&loaded.index, loaded.data_end), sealed_at_ms)
     }
 
-    /// The store time of its last batch, wall ms, 0 without one; nothing where that is not known.
+    /// The store time of its last batch (0 without one), if known.
     #[must_use]
     pub fn last_store_time_ms(&self) -> Option<u64> {
-        self.latest.store_ms.or(self.loaded.as_ref().map(|loaded| loaded.store_times_ms.1))
+        self.latest.store_ms.or(self.loaded.as_ref().map(|loaded| loaded.index.store_times_ms().1))
     }
 
-    /// Opens the file and reads its index, unless that is known; where footer or index are missing or wrong, builds it from the data.
-    ///
-    /// # Errors
-    /// What the disk answered.
+    /// Opens the file and gets its index, from the data if there is no valid one.
     pub async fn load<D: Disk>(&self, disk: &D) -> Result<Loaded, DiskError> {
-        let file = self.open(disk).await?;
-        if let Some(known) = &self.known {
-            return Ok(Loaded {
-                file,
-                index: known.index.clone(),
-                data_end: known.end,
-                store_times_ms: known.store_times_ms,
-                client_time_max_ms: known.index.client_time_max_ms(),
-                surveyed: false,
-                damage: Vec::new(),
-                used_ns: Cell::new(0),
-            });
+        self.load_from(SegmentSource::new(disk, &self.open(disk).await?), index::entries_max(0)).await
+    }
+
+    /// Like [`Closed::load`], for an open file and with a limit on the index.
+    pub async fn load_from<D: Disk>(&self, source: SegmentSource<D>, entries_max: usize) -> Result<Loaded, DiskError> {
+        if let Some(Known { index, end: Some(end), .. }) = self.known.as_deref() {
+            return Ok(Loaded::new(source.file, index.clone(), *end));
         }
         if self.sealed {
-            match self.read_index(disk, &file).await? {
+            match self.read_index(&source).await? {
                 Ok((index, footer)) => {
-                    return Ok(Loaded {
-                        file,
-                        index,
-                        data_end: footer.data_end,
-                        store_times_ms: (footer.first_store_time_ms, footer.last_store_time_ms),
-                        client_time_max_ms: footer.client_time_max_ms,
-                        surveyed: false,
-                        damage: Vec::new(),
-                        used_ns: Cell::new(0),
-                    });
+                    let index = Rc::new(SegmentIndex::sealed(index, &footer, entries_max));
+                    return Ok(Loaded::new(source.file, index, footer.data_end));
                 }
                 Err(reason) => tracing::warn!(segment = %self.id, reason, "rebuilding the index from segment data"),
             }
         }
-        self.survey(disk, file).await
+        self.scan_from(source, self.known_index(entries_max)).await
     }
 
-    /// Opens the file. One that still gets its footer is opened to be written, unless it has another name too: readers are served all the same.
-    async fn open<D: Disk>(&self, disk: &D) -> Result<File, DiskError> {
+    /// The index from which a scan can continue.
+    #[must_use]
+    pub fn known_index(&self, entries_max: usize) -> SegmentIndex {
+        self.known.as_ref().map_or(SegmentIndex::new(entries_max), |known| (*known.index).clone())
+    }
+
+    /// Opens the file: for writing if it still gets a footer, unless it has another hard link.
+    pub async fn open<D: Disk>(&self, disk: &D) -> Result<File, DiskError> {
         if !self.sealed && !self.fenced {
-            match open_data(disk, &self.id, self.generation).await {
+            match open_file(disk, &self.id, self.generation, OpenFile::Existing).await {
                 Err(error) if error.errno == Errno::MLINK => {}
                 opened => return opened,
             }
         }
-        open_to_read(disk, &self.id, self.generation).await
+        open_file(disk, &self.id, self.generation, OpenFile::ToRead).await
     }
 
-    /// Builds the index from the data, and finds what is damaged.
-    ///
-    /// # Errors
-    /// What the disk answered.
-    pub async fn survey<D: Disk>(&self, disk: &D, file: File) -> Result<Loaded, DiskError> {
-        let found = survey::survey(disk, &file, &self.expected()).await?;
-        Ok(Loaded::surveyed(file, found))
+    /// Builds the index from all of the data, and finds any corruption.
+    pub async fn scan<D: Disk>(&self, source: SegmentSource<D>) -> Result<Loaded, DiskError> {
+        self.scan_from(source, SegmentIndex::default()).await
     }
 
-    /// What is known of it before it is surveyed.
+    pub async fn scan_from<D: Disk>(&self, source: SegmentSource<D>, index: SegmentIndex) -> Result<Loaded, DiskError> {
+        let (file, scanner) = (source.file.clone(), Scanner::new(source, &self.expected(), index));
+        Ok(Loaded::scanned(file, scanner.ending_at(self.data_end()).run().await?))
+    }
+
+    /// The end of its data, if the manifest or the log knows it.
+    #[must_use]
+    pub fn data_end(&self) -> Option<Position> {
+        (self.logical_bytes > 0).then(|| Position(self.logical_bytes).plus(BLOCK))
+    }
+
+    /// Its end is known, so neither a torn tail nor a truncation matters.
     #[must_use]
     pub fn expected(&self) -> Expected {
-        let Closed { uid, base, end, size, look_ahead, .. } = *self;
-        // Its end is known, and what a truncation dropped does not reach below it.
-        Expected { uid, base, end: Some(end), size, look_ahead, cut: None }
+        let Closed { uid, base, end, size, .. } = *self;
+        Expected { uid, base, end: Some(end), size, look_ahead: 0, cut: None }
     }
 
-    /// Reads from the footer alone how late its batches are. Nothing when it has none, or one that does not verify.
-    ///
-    /// # Errors
-    /// What the disk answered.
+    /// Reads its latest timestamps from the footer alone. `None` without a valid footer.
     pub async fn read_latest<D: Disk>(&self, disk: &D) -> Result<Option<Latest>, DiskError> {
         if !self.sealed {
             return Ok(None);
         }
-        let file = open_to_read(disk, &self.id, self.generation).await?;
-        let footer = self.read_footer(disk, &file).await?.ok();
-        Ok(footer.map(|footer| Latest::of(&footer)))
-    }
-
-    /// Whether footer and index verify, and are those of this segment.
-    ///
-    /// # Errors
-    /// What the disk answered.
-    pub(super) async fn check_index<D: Disk>(
-        &self,
-        disk: &D,
-        file: &File,
-    ) -> Result<Result<(), &'static str>, DiskError> {
-        Ok(self.read_index(disk, file).await?.map(drop))
+        let source = SegmentSource::open(disk, &self.id, self.generation).await?;
+        Ok(self.read_footer(&source).await?.ok().map(|footer| Latest::of(&footer)))
     }
 
     async fn read_footer<D: Disk>(
         &self,
-        disk: &D,
-        file: &File,
+        source: &SegmentSource<D>,
     ) -> Result<Result<SegmentFooter, &'static str>, DiskError> {
         let Some(footer_at) = self.size.checked_sub(BLOCK as u64) else { return Ok(Err("the size is too small")) };
-        let block = match survey::read_window(disk, file, Position(footer_at), Position(self.size)).await {
+        let block = match source.read(Position(footer_at)..Position(self.size)).await {
             Err(error) if error.errno == Errno::IO => return Ok(Err("the footer cannot be read")),
             block => block?,
         };
@@ -298,68 +241,30 @@ impl Closed {
         if footer.uid != self.uid || footer.base != self.base || footer.end != self.end {
             return Ok(Err("the footer belongs to another file"));
         }
-        let index_end = footer.index_at.plus(index_bytes(&footer));
-        if index_end.0 > footer_at || footer.data_end.0 > footer_at {
+        if index_end(&footer).0 > footer_at || footer.data_end.0 > footer_at {
             return Ok(Err("the footer points past the end"));
         }
         Ok(Ok(footer))
     }
 
-    async fn read_index<D: Disk>(
+    /// The stored index and footer, or why they cannot be used.
+    pub(super) async fn read_index<D: Disk>(
         &self,
-        disk: &D,
-        file: &File,
+        source: &SegmentSource<D>,
     ) -> Result<Result<(Index, SegmentFooter), &'static str>, DiskError> {
-        let footer = match self.read_footer(disk, file).await? {
+        let footer = match self.read_footer(source).await? {
             Ok(footer) => footer,
             Err(reason) => return Ok(Err(reason)),
         };
-        let index_end = footer.index_at.plus(index_bytes(&footer));
-        let bytes = match survey::read_window(disk, file, footer.index_at, index_end).await {
+        let bytes = match source.read(footer.index_at..index_end(&footer)).await {
             Err(error) if error.errno == Errno::IO => return Ok(Err("the index cannot be read")),
             bytes => bytes?,
         };
-        match Index::decode(&bytes, footer.index_entries, footer.index_crc) {
-            Ok(index) => Ok(Ok((index, footer))),
-            Err(_) => Ok(Err("the index is invalid")),
-        }
+        let index = Index::decode(&bytes, footer.index_entries, footer.index_crc);
+        Ok(index.map(|index| (index, footer)).map_err(|_| "the index is invalid"))
     }
 }
 
-/// How long the index is that a footer promises.
-fn index_bytes(footer: &SegmentFooter) -> usize {
-    (footer.index_entries as usize).saturating_mul(INDEX_ENTRY_BYTES)
-}
-
-/// Opens the data file of a segment to be read. It may have other names: a snapshot's, or the one under which damage is kept.
-///
-/// # Errors
-/// What the disk answered.
-pub async fn open_to_read<D: Disk>(disk: &D, segment: &SegmentId, generation: Generation) -> Result<File, DiskError> {
-    let name = layout::directory_name(segment).of(&layout::data_file_name(generation));
-    transfer::open(disk, &disk.root(), &name, OpenFile::ToRead, Access::Auto).await
-}
-
-/// Opens the data file of a segment, which is its alone.
-///
-/// # Errors
-/// What the disk answered.
-pub async fn open_data<D: Disk>(disk: &D, segment: &SegmentId, generation: Generation) -> Result<File, DiskError> {
-    let name = layout::directory_name(segment).of(&layout::data_file_name(generation));
-    transfer::open(disk, &disk.root(), &name, OpenFile::Existing, Access::Auto).await
-}
-
-/// Opens the data file of a segment, which is its alone, and the directory that it is in.
-///
-/// # Errors
-/// What the disk answered.
-pub async fn open_file<D: Disk>(
-    disk: &D,
-    segment: &SegmentId,
-    generation: Generation,
-) -> Result<(Directory, File), DiskError> {
-    let directory = transfer::open_directory(disk, &disk.root(), &layout::directory_name(segment)).await?;
-    let name = layout::data_file_name(generation);
-    let file = transfer::open(disk, &directory, &name, OpenFile::Existing, Access::Auto).await?;
-    Ok((directory, file))
+fn index_end(footer: &SegmentFooter) -> Position {
+    footer.index_at.plus((footer.index_entries as usize).saturating_mul(INDEX_ENTRY_BYTES))
 }

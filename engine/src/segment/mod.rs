@@ -1,37 +1,27 @@
-//! Segments: one directory, one file. What is written to them, what is found in them, and how they end.
+//! Segment files: reading, scanning, writing and sealing one file.
+//!
+//! All reads go through a [`source::SegmentSource`], and all batches through a [`reader::SegmentReader`].
 #![cfg_attr(not(test), deny(clippy::indexing_slicing, clippy::unwrap_used, clippy::expect_used, clippy::panic))]
 
 pub mod active;
 pub mod aside;
+pub mod cache;
 mod chain;
+pub mod checkpoint;
 pub mod closed;
-pub mod cut;
-pub(crate) mod extents;
+pub mod compact;
+pub mod filter;
 pub mod group;
-mod lookout;
-pub mod mend;
-pub mod output;
-pub mod resting;
+pub mod index;
+pub mod reader;
 pub mod rewrite;
-pub mod salvage;
+pub mod scan;
 pub mod scrub;
 pub mod seal;
-pub mod shrink;
-pub mod sieve;
-pub mod sift;
-pub mod sight;
-pub mod stride;
-pub mod survey;
+pub mod source;
+pub mod stream;
 pub mod tail;
 pub mod time;
+pub mod torn;
 pub mod unopened;
-pub mod walk;
-
-use strandline_disk::{Disk, DiskError, Errno, File, transfer};
-
-/// Allocates a file up to `length`. Without `fallocate` this does nothing, and the file grows as it is written.
-pub(crate) async fn preallocate<D: Disk>(disk: &D, file: &File, length: u64) -> Result<(), DiskError> {
-    transfer::allocate(disk, file, length)
-        .await
-        .or_else(|error| if error.errno == Errno::OPNOTSUPP { Ok(()) } else { Err(error) })
-}
+pub mod writer;

@@ -1,9 +1,8 @@
-//! The tail: the partly filled last block of a file that is appended to in whole blocks.
+//! The partly filled last block of a file that is appended to in whole blocks.
 //!
-//! Direct writes go in blocks of 4,096 bytes, appends do not. Each append writes the tail's block again, its kept bytes
-//! identical, with the new bytes behind them. That is sound because a 512-byte sector is old or new, never a mixture:
-//! with 1,000 bytes kept, sector 0 (bytes 0..512) is written with the same bytes, and sector 1 with its first 488 the same.
-#![cfg_attr(not(test), expect(clippy::indexing_slicing, reason = "what it lays is its own, and no bytes from a disk"))]
+//! Each append writes that block again, with the old bytes unchanged. This is safe because a 512-byte sector is written
+//! atomically.
+#![cfg_attr(not(test), expect(clippy::indexing_slicing, reason = "it encodes its own bytes, not a disk's"))]
 
 use crate::format::checksum::crc32c;
 use strandline_disk::{BLOCK, Buffer, Pool, Position};
@@ -18,12 +17,12 @@ pub struct Tail {
 
 /// A buffer that starts with the kept bytes of a tail.
 #[derive(Debug)]
-pub struct Laid {
-    /// The buffer: kept bytes, then room, then zeros up to the block boundary.
+pub struct WriteBuffer {
+    /// The kept bytes, space for new ones, and zeros up to a block boundary.
     pub buffer: Buffer,
-    /// Where its first byte stands in the file: a block boundary.
+    /// Its block-aligned position in the file.
     pub at: Position,
-    /// How many of its bytes are kept ones; new bytes go behind them.
+    /// The number of kept bytes.
     pub kept: usize,
 }
 
@@ -41,7 +40,9 @@ impl Tail {
     /// A tail that ends at `end`; `block` holds the file's bytes from the block boundary before `end`.
     #[must_use]
     pub fn from_block(end: Position, block: &[u8]) -> Tail {
-        Tail { end, block: block[..end.0 as usize % BLOCK].to_vec() }
+        let mut block = block.to_vec();
+        block.resize(end.0 as usize % BLOCK, 0); // A short file may lack the padding of its last batch.
+        Tail { end, block }
     }
 
     /// The position after the last byte.
@@ -73,16 +74,16 @@ impl Tail {
 
     /// Takes a buffer for an append of `length` bytes; `None` while the pool has none.
     #[must_use]
-    pub fn lay(&self, pool: &Pool, length: usize) -> Option<Laid> {
+    pub fn begin_write(&self, pool: &Pool, length: usize) -> Option<WriteBuffer> {
         let kept = self.kept();
         let mut buffer = pool.take(self.buffer_bytes(length))?;
         buffer[..kept].copy_from_slice(&self.block[..kept]);
         // No stale bytes of a former user of this memory reach the disk.
         buffer[kept + length..].fill(0);
-        Some(Laid { buffer, at: self.end.block_floor(BLOCK), kept })
+        Some(WriteBuffer { buffer, at: self.end.block_floor(BLOCK), kept })
     }
 
-    /// Takes over the end of a buffer that was written at `at`, whose last new byte stands before `end`.
+    /// Moves to `end`, keeping the last block of the buffer for position `at`.
     pub fn advance(&mut self, buffer: &[u8], at: Position, end: Position) {
         let block = end.block_floor(BLOCK);
         self.end = end;
@@ -109,16 +110,16 @@ mod tests {
             let (mut file, mut wanted) = (vec![0u8; 4096], vec![0u8; 4096]);
             for (mark, length) in lengths.into_iter().enumerate() {
                 let bytes: Vec<u8> = (0..length).map(|i| (i + mark) as u8 | 1).collect();
-                let mut laid = tail.lay(&pool, length).expect("room");
-                prop_assert_eq!(laid.at.0 % BLOCK as u64, 0);
-                laid.buffer[laid.kept..laid.kept + length].copy_from_slice(&bytes);
-                let at = laid.at.0 as usize;
-                prop_assert_eq!(&laid.buffer[..laid.kept], &file[at..at + laid.kept]);
+                let mut write = tail.begin_write(&pool, length).expect("room");
+                prop_assert_eq!(write.at.0 % BLOCK as u64, 0);
+                write.buffer[write.kept..write.kept + length].copy_from_slice(&bytes);
+                let at = write.at.0 as usize;
+                prop_assert_eq!(&write.buffer[..write.kept], &file[at..at + write.kept]);
                 file.truncate(at);
-                file.extend_from_slice(&laid.buffer);
+                file.extend_from_slice(&write.buffer);
                 wanted.extend_from_slice(&bytes);
                 let end = tail.end().plus(length);
-                tail.advance(&laid.buffer, laid.at, end);
+                tail.advance(&write.buffer, write.at, end);
                 prop_assert_eq!(&file[..wanted.len()], &wanted[..]);
                 prop_assert!(file[wanted.len()..].iter().all(|byte| *byte == 0));
             }

@@ -1,4 +1,4 @@
-//! Times: what a search by time asks for, and how late the batches of a segment are, so that a search passes it over unopened.
+//! Lookups by time, and the latest timestamps of a segment, which let a lookup skip it without opening it.
 
 use crate::format::batch::BatchHeader;
 use crate::format::index::Index;
@@ -40,23 +40,26 @@ impl Time {
     }
 }
 
-/// How late the batches of a segment are, as far as it is known.
+/// A segment's latest timestamps, as far as they are known.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Latest {
-    /// The store time of its last batch, wall ms. Within a segment it is the largest.
     pub store_ms: Option<u64>,
-    /// The largest client timestamp in it, ms, which may be none at all.
+    /// The inner `None` means that no record has one.
     pub client_ms: Option<Option<i64>>,
 }
 
 impl Latest {
-    /// What the footer of a segment says.
     #[must_use]
     pub fn of(footer: &SegmentFooter) -> Latest {
         Latest { store_ms: Some(footer.last_store_time_ms), client_ms: Some(footer.client_time_max_ms) }
     }
 
-    /// Whether something in the segment is of this time or later; nothing when that is not known.
+    #[must_use]
+    pub fn of_index(index: &super::index::SegmentIndex) -> Latest {
+        Latest { store_ms: Some(index.store_times_ms().1), client_ms: Some(index.client_time_max_ms()) }
+    }
+
+    /// Whether the segment has anything at or after `time`, if that is known.
     #[must_use]
     pub fn reaches(&self, time: Time) -> Option<bool> {
         match time {

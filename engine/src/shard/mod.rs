@@ -25,7 +25,7 @@ pub use context::siblings::Siblings;
 pub use context::woken::Woken;
 pub use event_loop::open::{Share, open, open_logs};
 pub use event_loop::{Shard, Turned};
-pub(crate) use file_cache::LOADED_MAX;
+
 pub use recovery::log::idle_segment;
 pub use recovery::reopen::{Reopened, reopen_segment};
 pub use recovery::report::OpenReport;

@@ -30,6 +30,11 @@ pub(super) fn largest_file(config: &CheckedConfig) -> (&'static str, u64) {
     largest
 }
 
+fn machine_memory_bytes() -> u64 {
+    let info = rustix::system::sysinfo();
+    (info.totalram as u64).saturating_mul(info.mem_unit.into())
+}
+
 /// The configuration with as much memory as the limit of the control group allows, and what to tell of that. Going past that limit is an OOM
 /// kill and no error, so a quarter of it is for the arenas of all threads, an eighth for their tail caches, an eighth for payloads that wait,
 /// a sixteenth for write-back, and the rest for everything else: what readers hold, the heap of the host and what it leaves unused, the page cache. Nothing is raised.
@@ -37,6 +42,8 @@ pub(super) fn within_memory(
     config: CheckedConfig,
     limit_bytes: Option<u64>,
 ) -> Result<(CheckedConfig, Option<String>), OpenError> {
+    let (machine, cache) = (machine_memory_bytes(), config.chosen_block_cache_bytes());
+    let config = config.with_block_cache_for(limit_bytes.unwrap_or(machine).min(machine), limit_bytes.is_some());
     let Some(limit_bytes) = limit_bytes else { return Ok((config, None)) };
     let (shards, removing) = (config.shards as u64, removing::ARENA_BYTES as u64);
     let pinned = shards * config.arena_bytes_min() as u64 + removing;
@@ -59,6 +66,7 @@ pub(super) fn within_memory(
         ("tail_cache_bytes", config.tail_cache_bytes, tail),
         ("outstanding_bytes_max", config.outstanding_bytes_max, outstanding),
         ("write_back_bytes", config.write_back_bytes(), write_back),
+        ("block_cache_bytes", cache, config.block_cache_bytes()),
     ] {
         if given < wanted {
             told.push(format!("{field} is {given} instead of {wanted}"));

@@ -1,10 +1,10 @@
 //! Memory: the most that a store may take, known before it takes any.
 
 use super::removing;
-use crate::config::{CheckedConfig, grade};
-use crate::format::index::{INDEX_ENTRY_BYTES, STRETCH_BYTES};
-use crate::shard::LOADED_MAX;
-use crate::shard::protocol::{READS_KEPT, payload_pool_bytes};
+use crate::config::CheckedConfig;
+use crate::format::index::INDEX_ENTRY_BYTES;
+use crate::segment::index::{ENTRIES_MIN, INDEX_BUDGET_BYTES};
+use crate::shard::protocol::payload_pool_bytes;
 use std::fmt;
 
 /// What a log takes beside the index of its segment, in bytes: `tests/allocations.rs` counts it.
@@ -18,10 +18,9 @@ pub struct MemoryBounds {
     pub arenas: u64,
     /// Queued and in-flight payloads.
     pub waiting: u64,
-    /// Tail caches, write-back buffers and pooled buffers.
+    /// Block caches, tail caches, write-back buffers and pooled buffers.
     pub caches: u64,
-    /// Log metadata and open segment indexes, assuming `logs_max` logs full of minimum-size records. Logs opened with
-    /// segments larger than `segment_bytes` use more.
+    /// Log metadata for `logs_max` logs, and the indexes of open segments.
     pub logs: u64,
     /// The manifest at its initial size; it is read in full on open. One that has grown takes more.
     pub manifest: u64,
@@ -30,15 +29,15 @@ pub struct MemoryBounds {
 impl MemoryBounds {
     pub(super) fn of(config: &CheckedConfig) -> MemoryBounds {
         let shards = config.shards as u64;
-        let reads = READS_KEPT as u64 * 2 * u64::from(config.read_bytes_max);
+        // With the bookkeeping for extents of one block each.
+        let blocks = config.block_cache_bytes() as u64 / 8 * 9;
         let payloads = payload_pool_bytes(config) as u64;
-        // It grows by doubling.
-        let index = 2 * grade(config.segment_bytes) / STRETCH_BYTES * INDEX_ENTRY_BYTES as u64;
+        let index = (ENTRIES_MIN * INDEX_ENTRY_BYTES) as u64;
         MemoryBounds {
             arenas: shards * config.arena_bytes as u64 + removing::ARENA_BYTES as u64,
             waiting: shards * config.outstanding_bytes_max as u64,
-            caches: shards * ((config.tail_cache_bytes + config.write_back_bytes()) as u64 + reads + payloads),
-            logs: config.logs_max as u64 * (LOG_BYTES + index) + shards * LOADED_MAX as u64 * index,
+            caches: shards * ((config.tail_cache_bytes + config.write_back_bytes()) as u64 + payloads) + blocks,
+            logs: config.logs_max as u64 * (LOG_BYTES + index) + shards * 2 * INDEX_BUDGET_BYTES as u64,
             manifest: 2 * config.manifest_bytes,
         }
     }

@@ -1,4 +1,4 @@
-//! Scrubbing, as a sweeper and an operator hold it: a sealed segment is read again beside its log, and how far a round has come is kept.
+//! Scrubs segments on request, and stores the progress of a round.
 
 use super::clock::ask;
 use super::store::Store;
@@ -13,11 +13,12 @@ use crate::segment::scrub::{Found, Target};
 use crate::shard::protocol::{Class, Command, Operation, Rot, Scrubbed};
 
 impl Store {
-    /// Rereads a sealed segment at `scrub_bytes_per_second` and reports corruption. Writes nothing and blocks no other
-    /// operation. Returns `None` if the segment was deleted or changed meanwhile.
+    /// Rereads a segment at `scrub_bytes_per_second` and reports corruption: of an active one, what its file holds so
+    /// far. Writes nothing and blocks no other operation.
+    /// Returns `None` if the segment was deleted or changed meanwhile.
     ///
     /// # Errors
-    /// [`VerbError::NoSuchLog`], [`VerbError::NoSuchSegment`], [`VerbError::NotSealed`], or a disk error.
+    /// [`VerbError::NoSuchLog`], [`VerbError::NoSuchSegment`], or a disk error.
     pub fn scrub(&self, segment: &SegmentId) -> Result<Option<Scrubbed>, VerbError> {
         self.scrub_while(segment, || true)
     }
@@ -33,7 +34,7 @@ impl Store {
         let Some(found) = wait_while(pending, goes_on) else { return Ok(None) };
         // Removed, cut, shrunk or written anew meanwhile: nothing was learnt of what it is now, and nothing is wrong.
         match self.target(segment) {
-            Ok(now) if now == target => {}
+            Ok(now) if target.is_unchanged_in(&now) => {}
             Ok(_) | Err(VerbError::NoSuchLog { .. } | VerbError::NoSuchSegment { .. }) => return Ok(None),
             Err(error) => return Err(error),
         }

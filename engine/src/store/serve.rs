@@ -9,6 +9,7 @@ use crate::error::OpenError;
 use crate::id::{LogId, StoreId};
 use crate::manifest::{Edits, Manifest, PublishedPolicies};
 use crate::shard::protocol::Queue;
+use crate::shard::protocol::shard_of;
 use crate::shard::{self, OpenReport, Opened, Share, Siblings, Woken};
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::OnceLock;
@@ -53,12 +54,6 @@ type Part = Share<RealDisk>;
 struct Start {
     config: CheckedConfig,
     lock: Arc<RootLock>,
-}
-
-/// The shard that runs a log. Nothing on disk depends on this mapping.
-pub(super) fn shard_of(log: &LogId, shards: usize) -> usize {
-    let topic = crate::format::checksum::crc32c(log.topic.as_bytes());
-    topic.wrapping_add(log.range.get()) as usize % shards.max(1)
 }
 
 #[derive(Debug)]

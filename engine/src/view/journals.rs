@@ -6,7 +6,7 @@ use crate::journal::file::{self, JournalFile, Kind};
 use crate::journal::patch::{self, Patch, Target};
 use crate::journal::scan::{Scanned, Scanner};
 use crate::manifest::state::State;
-use crate::segment::survey::read_window;
+use crate::segment::source::SegmentSource;
 use std::collections::BTreeMap;
 use strandline_disk::reader::ReadDisk;
 use strandline_disk::{DiskError, Name, OpenFile, Position, Verb};
@@ -108,7 +108,12 @@ impl JournalIndex {
         for (file, at, entry) in self.entries.get(&uid).into_iter().flatten() {
             if let (Some(JournalFile { file, header }), Some(target)) = (self.files.get(*file), self.targets.get(&uid))
             {
-                patch.add(header, target, (entry, &read_window(disk, file, *at, at.plus(entry.length)).await?), false);
+                patch.add(
+                    header,
+                    target,
+                    (entry, &SegmentSource::new(disk, file).read(*at..at.plus(entry.length)).await?),
+                    false,
+                );
             }
         }
         Ok(patch)

@@ -4,8 +4,8 @@ use crate::id::Seq;
 use crate::id::{Cut, Generation, LogId, Offset, SegmentId, Uid};
 use crate::manifest::state::SegmentRecord;
 use crate::manifest::state::{LogRecord, Stage, State};
+use crate::segment::scan::Expected;
 use crate::segment::scrub::Target;
-use crate::segment::survey::Expected;
 use crate::shard::protocol::SegmentState;
 
 /// A log as listed in the manifest.
@@ -61,6 +61,8 @@ impl ListedSegment {
             look_ahead: self.look_ahead,
             base: self.base,
             end: self.end.unwrap_or(self.base),
+            logical_bytes: self.logical_bytes.unwrap_or(0),
+            unsealed: (self.state != SegmentState::Sealed).then(Default::default),
         }
     }
 

@@ -9,10 +9,10 @@ use crate::id::{SegmentId, StoreId};
 use crate::layout;
 use crate::manifest::state::{Opening, Stage, State};
 use crate::manifest::{identity, load};
-use crate::segment::closed::{Closed, open_to_read};
-use crate::segment::scrub::{Found, Scrub, Step, Target, look_at_header};
-use crate::segment::survey::Expected;
-use crate::segment::survey::{self, Survey};
+use crate::segment::scan::{Expected, Scanned, scan};
+use crate::segment::scrub::{Found, check_metadata, scrub};
+use crate::segment::source::{SegmentSource, open_file};
+use crate::segment::stream::IoSize;
 use crate::shard::protocol::SegmentState;
 use std::cell::RefCell;
 use std::path::{Path, PathBuf};
@@ -20,11 +20,9 @@ use std::rc::Rc;
 use std::task::{Context, Poll, Waker};
 use std::time::Duration;
 use strandline_disk::reader::ReadDisk;
-use strandline_disk::{Disk, DiskError, File, Name, Wait, transfer};
+use strandline_disk::{Disk, DiskError, File, Name, OpenFile, Wait, transfer};
 
-/// Memory for what is read, in bytes, and how much of a segment is read at once.
-const ARENA_BYTES: usize = 8 << 20;
-const PIECE: usize = 1 << 20;
+const ARENA_BYTES: usize = 16 << 20;
 
 /// How often something is looked at before it counts as damaged, and how long it is left alone between: what is written just now looks half done.
 const LOOKS: u32 = 4;
@@ -152,7 +150,7 @@ impl View {
             for (seq, record) in prepared {
                 let segment = SegmentId { log: id.clone(), seq: *seq };
                 let Ok(file) = self.open_replayed(&segment, record.uid, record.generation).await else { continue };
-                let Ok(Ok(header)) = survey::read_header(&self.disk, &file).await else { continue };
+                let Ok(Ok(header)) = SegmentSource::new(&self.disk, &file).read_header().await else { continue };
                 if header.uid == record.uid && header.segment == segment && header.state == FileState::Live {
                     record.stage = Stage::Live(Opening { base: header.base, opened_at_ms: header.opened_at_ms });
                 }
@@ -163,12 +161,13 @@ impl View {
     /// Opens a file so that reads include its journalled batches, until the next call.
     async fn open_replayed(&self, id: &SegmentId, uid: Uid, generation: Generation) -> Result<File, DiskError> {
         let journals = self.journals.borrow().clone().unwrap_or_default();
-        let (patch, file) = (journals.load(&self.disk, uid).await?, open_to_read(&self.disk, id, generation).await?);
+        let (patch, file) =
+            (journals.load(&self.disk, uid).await?, open_file(&self.disk, id, generation, OpenFile::ToRead).await?);
         self.disk.set_overlay(file.path(), patch.0);
         Ok(file)
     }
 
-    async fn scan_unsealed(&self, segment: &ListedSegment) -> Result<(File, Survey), DiskError> {
+    async fn scan_unsealed(&self, segment: &ListedSegment) -> Result<(File, Scanned), DiskError> {
         // The segment may come from another thread's view.
         if self.journals.borrow().is_none()
             && let Err(ViewError::Disk(error)) = self.read_once().await
@@ -178,7 +177,9 @@ impl View {
         let file = self.open_replayed(&segment.id, segment.uid, segment.generation).await?;
         let durable = self.journals.borrow().as_ref().and_then(|journals| journals.durable_end(segment.uid));
         let cut = segment.cut.into_iter().chain(durable).max_by_key(|cut| (cut.epoch, cut.end));
-        survey::survey(&self.disk, &file, &Expected { cut, ..segment.expected() }).await.map(|found| (file, found))
+        scan(SegmentSource::new(&self.disk, &file), &Expected { cut, ..segment.expected() })
+            .await
+            .map(|found| (file, found))
     }
 
     /// The segment as the manifest lists it now; nothing when its file is another one.
@@ -235,24 +236,24 @@ impl View {
 
     async fn look_through(&self, segment: &ListedSegment, read: &mut impl FnMut(u64)) -> Result<Found, DiskError> {
         if segment.state != SegmentState::Sealed {
-            let (file, Survey { batches, end, damage, .. }) = self.scan_unsealed(segment).await?;
-            let header = look_at_header(&self.disk, &file, &Target::closed(segment.target())).await?;
+            let (file, Scanned { batches, end, damage, .. }) = self.scan_unsealed(segment).await?;
+            let (header, _) =
+                check_metadata(&SegmentSource::new(&self.disk, &file), &segment.target().closed()).await?;
 
             let damage = header.into_iter().chain(damage).collect();
             read(end.0);
             return Ok(Found { bytes: end.0, batches, damage, index: None });
         }
         self.disk.set_overlay("", Vec::new());
-        let mut scrub = Scrub::begin(&self.disk, segment.target()).await?;
-        loop {
-            match scrub.step(&self.disk, PIECE).await? {
-                Step::More(bytes) => read(bytes),
-                Step::Done(bytes, found) => {
-                    read(bytes);
-                    return Ok(found);
-                }
-            }
-        }
+        let mut counted = 0;
+        let pace = async |bytes| {
+            counted += bytes;
+            read(bytes);
+            Some(IoSize::single(IoSize::FAST.bytes))
+        };
+        let found = scrub(&self.disk, segment.target(), pace).await?.unwrap_or_default();
+        read(found.bytes.saturating_sub(counted));
+        Ok(found)
     }
 
     /// Opens a segment's file, and says where its batches lie: from the batch that holds `from`, or stands before it, to the last one.
@@ -263,8 +264,7 @@ impl View {
     ) -> Result<(File, strandline_disk::Position, strandline_disk::Position), DiskError> {
         if segment.state == SegmentState::Sealed {
             self.disk.set_overlay("", Vec::new());
-            let closed = Closed { sealed: true, ..Target::closed(segment.target()) };
-            let loaded = closed.load(&self.disk).await?;
+            let loaded = segment.target().closed().load(&self.disk).await?;
             return Ok((loaded.file, loaded.index.locate(from), loaded.data_end));
         }
         let (file, found) = self.scan_unsealed(segment).await?;

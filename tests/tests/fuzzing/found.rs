@@ -6,7 +6,8 @@ use strandline::format::batch::BatchHeader;
 use strandline::format::checksum::crc32c;
 use strandline::id::{Offset, StoreId, Uid};
 use strandline::manifest::page::{Page, merge};
-use strandline::segment::survey::{self, Expected};
+use strandline::segment::scan::{Expected, scan};
+use strandline::segment::source::SegmentSource;
 use strandline_disk::sim::{SimWorld, drive};
 use strandline_disk::{Access, BLOCK, Disk, Name, OpenFile, Position, transfer};
 use strandline_tests::fuzzing::TARGETS;
@@ -98,7 +99,7 @@ fn a_file_of_which_every_other_batch_is_damaged_is_surveyed_once() {
     let begun = Instant::now();
     let survey = drive(&disk, async {
         let file = transfer::open(&disk, &disk.root(), &name, OpenFile::Existing, Access::Auto).await?;
-        survey::survey(&disk, &file, &expected).await
+        scan(SegmentSource::new(&disk, &file), &expected).await
     });
     let survey = survey.expect("a disk without faults");
     // The last proof is that of the batch before the last good one.

@@ -1,5 +1,6 @@
 //! Format 2: the journal, write-back and the growing manifest under crashes, errors and corruption, and the upgrade.
 
+mod block_cache;
 mod corruption;
 mod creation;
 mod erasure;
@@ -13,6 +14,7 @@ mod manifest;
 mod reads;
 mod replay;
 mod replication;
+mod restart;
 mod scheduler;
 mod upgrade;
 mod view;

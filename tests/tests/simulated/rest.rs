@@ -131,7 +131,8 @@ fn roused(machine: &Machine) -> (Reopened, SegmentFile) {
     let (closed, dormant) = idle_segment(&segment.id, &segment.record, of_log).expect("it rests");
     let on = machine.world.open();
     (
-        drive(&on, reopen_segment(&on, &closed, &dormant, Some(disk.state().life))).expect("a disk without faults"),
+        drive(&on, reopen_segment(&on, (&closed, &dormant), 1_024, Some(disk.state().life)))
+            .expect("a disk without faults"),
         segment,
     )
 }

@@ -7,9 +7,10 @@ use strandline::id::{RangeNumber, SegmentId, Seq, Topic};
 use strandline::pending::{Pending, pair};
 use strandline::removal::workers::scrubber::{ScrubAnswer, ScrubAsked};
 use strandline::segment::active::batch_limit;
-use strandline::segment::closed::open_to_read;
-use strandline::segment::scrub::{Found, Scrub, Step as ScrubStep, Target};
-use strandline::segment::survey::{Damage, survey};
+use strandline::segment::scan::{Damage, scan};
+use strandline::segment::scrub::{self, Found, Target};
+use strandline::segment::source::SegmentSource;
+use strandline::segment::stream::IoSize;
 use strandline::shard::protocol::{Command, Operation as Asked, Verdict};
 use strandline::{LogId, ScrubAt, ScrubCursor, VerbError};
 use strandline_disk::sim::{Loss, drive};
@@ -285,18 +286,16 @@ fn a_damaged_segment_is_read_a_piece_at_a_time_and_told_of_as_by_a_survey() {
         }
         let (disk, piece, closed) = (world.open(), blocks * BLOCK, target.clone().closed());
         let (found, whole) = drive(&disk, async {
-            let mut scrub = Scrub::begin(&disk, target.clone()).await?;
-            let found = loop {
-                match scrub.step(&disk, piece).await? {
-                    ScrubStep::More(bytes) => assert!(bytes <= piece as u64, "{bytes} bytes at once"),
-                    ScrubStep::Done(bytes, found) => {
-                        assert!(bytes <= (piece + BLOCK) as u64, "{bytes} bytes at once");
-                        break found;
-                    }
-                }
+            let pace = async |bytes| {
+                assert!(
+                    bytes <= 2 * piece as u64 + 4 * BLOCK as u64,
+                    "{bytes} bytes at once, for a piece and the rest of a batch"
+                );
+                Some(IoSize::single(piece))
             };
-            let file = open_to_read(&disk, &closed.id, closed.generation).await?;
-            Ok::<_, DiskError>((found, survey(&disk, &file, &closed.expected()).await?))
+            let found = scrub::scrub(&disk, target.clone(), pace).await?.expect("not stopped");
+            let source = SegmentSource::open(&disk, &closed.id, closed.generation).await?;
+            Ok::<_, DiskError>((found, scan(source, &closed.expected()).await?))
         })
         .expect("a disk without faults");
         told.borrow_mut()[found.damage.len().min(3)] += 1;

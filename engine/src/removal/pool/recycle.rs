@@ -9,7 +9,8 @@ use crate::format::block::BlockError;
 use crate::format::segment::{SegmentHeader, SegmentState};
 use crate::id::{Epoch, Generation, Offset, SegmentId, StoreId, Uid};
 use crate::layout;
-use crate::segment::{extents, mend, survey};
+use crate::segment::source::SegmentSource;
+use strandline_disk::files;
 use strandline_disk::{Access, BLOCK, Buffer, Directory, Disk, DiskError, File, Name, OpenFile, Position, transfer};
 
 /// Which blocks of a file are known to have been written, and then synced.
@@ -77,7 +78,7 @@ pub(crate) async fn destroy<D: Disk>(
     let Blocks { size, written_to } = *blocks;
     if written_to < size {
         // The header that follows says that all blocks were written, and synced.
-        mend::clear(disk, &place.file, Position(written_to), &[], Position(size)).await?;
+        files::write_zeros(disk, &place.file, Position(written_to), &[], Position(size)).await?;
         transfer::sync(disk, &place.file).await?;
     }
     let spare = Spare { size, uid: Uid(disk.random()) };
@@ -231,14 +232,14 @@ async fn look_at<D: Disk>(
         }
         Err(_) => return Ok(Seen::Foreign),
     };
-    match survey::read_header(disk, &file).await? {
+    match SegmentSource::new(disk, &file).read_header().await? {
         Ok(header) if header.uid != uid || !is_spare(&header, store) => Ok(Seen::Foreign),
         Ok(header) if header.size > file.length() => Ok(Seen::HalfRemoved(uid)),
         Ok(header) => Ok(spare_of(&header, store, &file).map_or(Seen::Foreign, Seen::Spare)),
         Err(BlockError::Empty) if disk.list(&directory)?.len() == 1 => {
             drop(file);
             // What cannot be removed is looked at again by the next open.
-            if extents::unlink(disk, &directory, &file_name).await.is_ok() {
+            if files::remove(disk, &directory, &file_name).await.is_ok() {
                 let _ = transfer::remove_directory(disk, pool, name).await;
             }
             Ok(Seen::Unfinished)

@@ -7,8 +7,8 @@ use crate::config::{CheckedConfig, sabotaged};
 use crate::format::segment::SegmentHeader;
 use crate::id::Generation;
 use crate::layout;
-use crate::segment::closed::open_file;
-use crate::segment::survey;
+use crate::segment::source::SegmentSource;
+use crate::segment::source::open_file;
 use strandline_disk::{Disk, DiskError, Errno, File, transfer};
 
 /// Moves a spare file into the place of the segment that `header` names, and makes it say so, durably. `None` when there is none, or
@@ -44,14 +44,14 @@ pub async fn reuse<D: Disk>(
             return Err(error);
         }
     }
-    let file = match open_file(disk, &header.segment, Generation(0)).await {
+    let file = match open_file(disk, &header.segment, Generation(0), strandline_disk::OpenFile::Existing).await {
         Err(error) if error.is_foreign() || error.is_absent() => {
             tracing::warn!(uid = %spare.uid, %error, "a spare file was replaced by an unexpected entry");
             return Ok(None);
         }
-        opened => opened?.1,
+        opened => opened?,
     };
-    let found = survey::read_header(disk, &file).await?;
+    let found = SegmentSource::new(disk, &file).read_header().await?;
     if found.ok().and_then(|found| recycle::spare_of(&found, header.store, &file)) != Some(spare) {
         tracing::warn!(uid = %spare.uid, "a spare file's header does not match its name");
         return Ok(None);

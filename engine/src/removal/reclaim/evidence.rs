@@ -5,7 +5,7 @@
 use crate::format::segment::{SegmentHeader, SegmentState};
 use crate::id::{Generation, SegmentId, StoreId, Uid};
 use crate::layout;
-use crate::segment::survey;
+use crate::segment::source::SegmentSource;
 use std::ffi::OsStr;
 use std::fmt;
 use strandline_disk::{Access, BLOCK, Directory, Disk, DiskError, Entry, EntryKind, Name, OpenFile, transfer};
@@ -174,7 +174,7 @@ pub(crate) async fn read<D: Disk>(disk: &D, directory: &Directory, access: Acces
         let Wanted::FirstBlock(name) = contents.entry(&entry.name, entry.kind) else { continue };
         let read = async {
             let file = transfer::open(disk, directory, &name, OpenFile::ToRead, access).await?;
-            survey::read_first_block(disk, &file).await
+            SegmentSource::new(disk, &file).read_first_block().await
         };
         contents.weigh(read.await.map_or(Evidence::Unread, |block| Evidence::of_block(&block)));
     }

@@ -4,13 +4,16 @@
 //! header block, or by a batch, whose checksum covers the uid. Whatever else is found is left alone and reported.
 
 use crate::format::manifest::ReleaseReason;
+use crate::format::segment::DATA_START;
 use crate::format::segment::{SegmentHeader, SegmentState};
 use crate::id::{Generation, StoreId, Uid};
 use crate::layout;
 use crate::manifest::state::{ListedFiles, ReleasedRecord, State};
 use crate::removal::pool::recycle::{self, Blocks, Place, Recyclable};
 use crate::removal::pool::spares::{Spare, Spares};
-use crate::segment::{extents, survey};
+use crate::segment::reader::SegmentReader;
+use crate::segment::source::SegmentSource;
+use strandline_disk::files;
 use strandline_disk::{Access, BLOCK, Directory, Disk, DiskError, Errno, File, Name, OpenFile, transfer};
 
 /// How far a file without a good header block is looked at for a batch that says whose it is, in bytes.
@@ -120,7 +123,7 @@ pub(crate) async fn examine<D: Disk>(disk: &D, removing: Removing<'_>, given: &G
         }
         opened => opened?,
     };
-    match survey::read_header(disk, &file).await? {
+    match SegmentSource::new(disk, &file).read_header().await? {
         Ok(header) if header.uid == *uid || was_destroyed(&header, removing.store, record) => {
             let place = Place { directory, name, file, file_name };
             match spare(disk, removing, given, &header, place)? {
@@ -135,7 +138,7 @@ pub(crate) async fn examine<D: Disk>(disk: &D, removing: Removing<'_>, given: &G
         Err(why) => {
             // The rewritten file of a segment is given up before it is made, and nothing else was ever made under its name.
             let unfinished = record.reason == ReleaseReason::Orphan && record.generation > Generation(0);
-            if !unfinished && survey::first_batch(disk, &file, *uid, EVIDENCE_BYTES).await?.is_none() {
+            if !unfinished && !has_batch(disk, &file, *uid).await? {
                 return Ok(Found::Kept(format!("cannot identify the owner of {name}/{file_name}: {why}")));
             }
             Ok(Found::Doomed(Doomed::new(root, directory, (name, Some(file_name)), Some(file))))
@@ -196,12 +199,10 @@ impl Doomed {
     /// What the disk answered; of an orphan also that something else is in its directory. Some of it may be gone; it is finished when this
     /// is done again.
     pub(crate) async fn unlink<D: Disk>(&mut self, disk: &D) -> Result<Taken, DiskError> {
-        // Where an unlink needs a sync, open files keep their inodes from being reused before it.
-        let mut open_files = Vec::new();
+        let mut removal = files::Removal::default();
         (self.file, self.next) = (None, Vec::new());
         for name in &self.files {
-            open_files.extend(extents::open_to_free(disk, &self.directory, name).await?);
-            match transfer::unlink_unsynced(disk, &self.directory, name).await {
+            match removal.unlink(disk, &self.directory, name).await {
                 Err(error) if !error.is_absent() => return Err(error),
                 _ => {}
             }
@@ -214,11 +215,15 @@ impl Doomed {
         } else {
             remove_directory(disk, &self.parent, &self.directory, &self.name).await?
         };
-        for file in &open_files {
-            extents::free(disk, file).await?;
-        }
+        removal.finish(disk).await?;
         Ok(taken)
     }
+}
+
+/// Whether the start of a file has a valid batch of the file `uid`.
+async fn has_batch<D: Disk>(disk: &D, file: &File, uid: crate::id::Uid) -> Result<bool, DiskError> {
+    let span = DATA_START..DATA_START.plus(EVIDENCE_BYTES as usize);
+    Ok(SegmentReader::new(SegmentSource::new(disk, file), uid, span.clone()).find_batch(span.end).await?.is_some())
 }
 
 /// The file of this name, if its header says that it was on its way into the pool.
@@ -228,8 +233,8 @@ async fn destroyed_under<D: Disk>(
     record: &ReleasedRecord,
     (directory, name): (&Directory, &Name),
 ) -> Result<Option<File>, DiskError> {
-    let Some(file) = extents::open_unshared(disk, directory, name).await? else { return Ok(None) };
-    let header = survey::read_header(disk, &file).await?;
+    let Some(file) = files::open_unshared(disk, directory, name).await? else { return Ok(None) };
+    let header = SegmentSource::new(disk, &file).read_header().await?;
     Ok(header.is_ok_and(|header| was_destroyed(&header, store, record)).then_some(file))
 }
 
@@ -277,7 +282,7 @@ async fn remove_directory<D: Disk>(
             Some(foreign) => tracing::warn!(directory = %name, foreign, "keeping a directory with unrecognized files"),
             None => {
                 for life in names.iter().filter_map(|name| layout::torn_file_life(name)) {
-                    extents::unlink(disk, directory, &layout::torn_file_name(life)).await?;
+                    files::remove(disk, directory, &layout::torn_file_name(life)).await?;
                 }
                 left = transfer::remove_directory(disk, parent, name).await;
             }

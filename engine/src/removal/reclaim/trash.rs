@@ -10,11 +10,11 @@ use crate::id::Uid;
 use crate::layout;
 use crate::manifest::state::{ListedFiles, ReleasedRecord, State};
 use crate::removal::pool::syncs::Syncs;
-use crate::segment::extents;
 use futures_channel::oneshot;
 use futures_util::future::join_all;
 use std::collections::BTreeSet;
 use std::sync::Arc;
+use strandline_disk::files;
 use strandline_disk::{Access, Directory, Disk, DiskError, Name, transfer};
 
 /// Smaller files are unlinked whole, whatever a step of removal is.
@@ -305,7 +305,7 @@ pub(crate) async fn examine<D: Disk>(
         };
         bytes += length;
         if length > LARGE_BYTES {
-            large.extend(extents::open_unshared(disk, &directory, file).await?);
+            large.extend(files::open_unshared(disk, &directory, file).await?);
         }
     }
     Ok(Found::Doomed(Doomed::orphan((trash, directory, name), files, (large, bytes))))

@@ -2,7 +2,7 @@
 //! them its own again when there is some.
 
 use crate::layout;
-use crate::segment::{extents, mend};
+use strandline_disk::files;
 use strandline_disk::{Access, Disk, DiskError, Errno, File, Name, OpenFile, Position, transfer};
 
 /// The reserve of a store.
@@ -32,7 +32,7 @@ impl Reserve {
     pub(crate) async fn find<D: Disk>(&mut self, disk: &D) -> Result<(), DiskError> {
         match open(disk).await? {
             Some(_) if self.bytes == 0 => {
-                extents::unlink(disk, &disk.root(), &name()).await?;
+                files::remove(disk, &disk.root(), &name()).await?;
                 transfer::sync_directory(disk, &disk.root()).await
             }
             found => {
@@ -56,7 +56,7 @@ impl Reserve {
         transfer::truncate(disk, &file, 0).await?;
         let allocated = match transfer::allocate(disk, &file, self.bytes).await {
             Err(error) if error.errno == Errno::OPNOTSUPP => {
-                match mend::clear(disk, &file, Position(0), &[], Position(self.bytes)).await {
+                match files::write_zeros(disk, &file, Position(0), &[], Position(self.bytes)).await {
                     Ok(()) => transfer::truncate(disk, &file, self.bytes).await,
                     failed => failed,
                 }

@@ -13,20 +13,20 @@ use crate::manifest::Edits;
 use crate::pending::Answer;
 use crate::scheduler::{Class, Permit};
 use crate::segment::closed::Loaded;
+use crate::segment::compact::{Filtered, filter_batch};
+use crate::segment::filter::{Merge, SharedSieve, Sieve, Sifted};
 use crate::segment::group::Group;
-use crate::segment::output::Output;
-use crate::segment::rewrite::NotRewritten;
+use crate::segment::reader::SegmentReader;
 use crate::segment::scrub::Target;
-use crate::segment::sieve::{Merge, SharedSieve, Sieve, Sifted};
-use crate::segment::sift::{Stays, sift};
-use crate::segment::stride::Stride;
-use crate::segment::walk::{Walk, Walked};
+use crate::segment::source::SegmentSource;
+use crate::segment::stream::IoSize;
+use crate::segment::writer::SegmentWriter;
 use std::fmt;
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, MutexGuard, PoisonError};
 use std::time::Duration;
-use strandline_disk::{BLOCK, Directory, Disk, DiskError, File, transfer};
+use strandline_disk::{BLOCK, Directory, Disk, DiskError, File, files, transfer};
 
 /// It rests for so long at a stretch, in nanoseconds, and then looks whether it is to stop.
 const REST_NS: u64 = 50_000_000;
@@ -115,14 +115,14 @@ pub(super) struct Compactor<D: Disk> {
     permit: Option<Permit<D>>,
     layout: Option<SharedLayout>,
     /// Short where it goes at a rate. It rests after each piece.
-    stride: Stride,
+    io_size: IoSize,
     /// What was read and written since it rested last, in bytes.
     owed: u64,
 }
 
 impl<D: Disk> Compactor<D> {
     pub(super) fn new(disk: D, (store, edits): (StoreId, Edits), exchange: Arc<Exchange>) -> Compactor<D> {
-        Compactor { disk, store, edits, exchange, permit: None, layout: None, stride: Stride::LONG, owed: 0 }
+        Compactor { disk, store, edits, exchange, permit: None, layout: None, io_size: IoSize::FAST, owed: 0 }
     }
 
     /// Works until removal ends.
@@ -148,7 +148,7 @@ impl<D: Disk> Compactor<D> {
 
     async fn work(&mut self, wanted: Wanted, sieve: &SharedSieve, stops: &AtomicBool) -> Result<Compacted, Ended> {
         lock(sieve).restart();
-        self.choose_stride();
+        self.choose_io_size();
         match wanted {
             Wanted::Sift(targets, from) => {
                 let reading = Reading { from, ..Reading::new(sieve, stops) };
@@ -203,28 +203,28 @@ impl<D: Disk> Compactor<D> {
         target: &Target,
         loaded: &Loaded,
         reading: &mut Reading<'_>,
-        mut output: Option<&mut Output<D>>,
+        mut output: Option<&mut SegmentWriter<D>>,
     ) -> Result<bool, Ended> {
-        let span = (loaded.index.locate(reading.from), loaded.data_end);
-        let mut walk = Walk::new(self.disk.clone(), loaded.file.clone(), target.uid, span);
-        walk.set_stride(self.stride);
+        let (span, mut counted) = (loaded.index.locate(reading.from)..loaded.data_end, 0);
+        let mut reader = SegmentReader::new(SegmentSource::new(&self.disk, &loaded.file), target.uid, span);
+        reader.stream.set_io_size(self.io_size);
         loop {
-            let walked = walk.next().await.map_err(|error| failed(&target.segment, error))?;
-            let Some(Walked { header, payload }) = walked else { return Ok(false) };
+            let batch = reader.next().await.map_err(|error| Ended::Failed(error.in_segment(&target.segment)))?;
+            let Some((header, payload)) = batch else { return Ok(false) };
             let mut written = 0;
             if !header.is_mark() && header.end > reading.from {
                 let layout = self.layout.as_ref().map(|layout| &*layout.0);
                 let sifted = &mut reading.sifted;
                 // What a host wrote must not end the thread that removes files.
                 let stays = catch_unwind(AssertUnwindSafe(|| match reading.erase_below {
-                    Some(start) if header.end <= start => Stays::Nothing,
-                    Some(_) => Stays::Whole(header),
-                    None => sift(&mut *lock(reading.sieve), &header, payload, layout, sifted),
+                    Some(start) if header.end <= start => Filtered::Nothing,
+                    Some(_) => Filtered::Whole(header),
+                    None => filter_batch(&mut *lock(reading.sieve), &header, payload, layout, sifted),
                 }));
                 let stays = stays.map_err(|_| panicked(&target.segment, header.first))?;
                 match &mut output {
                     Some(output) => written = write(output, &header, payload, stays).await?,
-                    None if reading.ends_at_a_change && stays != Stays::Whole(header) => return Ok(true),
+                    None if reading.ends_at_a_change && stays != Filtered::Whole(header) => return Ok(true),
                     None if reading.erase_below.is_some() => return Ok(false),
                     None if !reading.ends_at_a_change && lock(reading.sieve).is_full() => {
                         reading.sifted.ended_at = Some(header.end);
@@ -233,11 +233,11 @@ impl<D: Disk> Compactor<D> {
                     None => {}
                 }
             }
-            let read = walk.take_read();
+            let read = reader.stream.bytes_read() - std::mem::replace(&mut counted, reader.stream.bytes_read());
             reading.sifted.bytes += read;
             self.pace(read + written, reading).await?;
-            walk.set_stride(self.stride);
-            output.iter_mut().for_each(|output| output.set_stride(self.stride));
+            reader.stream.set_io_size(self.io_size);
+            output.iter_mut().for_each(|output| output.set_io_size(self.io_size));
         }
     }
 
@@ -267,12 +267,12 @@ impl<D: Disk> Compactor<D> {
         // As much as all of it takes, the index and what it is padded with.
         let bytes = group.bytes + group.bytes / 64 + 4 * BLOCK as u64;
         self.allocate((&file, uid), bytes.next_multiple_of(BLOCK as u64), reading.stops).await?;
-        let mut output = Output::new(self.disk.clone(), file, uid, base);
+        let mut output = SegmentWriter::new(self.disk.clone(), file, uid, base);
 
         let (mut inputs, mut end) = (0, base);
         for target in &group.inputs {
             let loaded = self.load(target).await?;
-            if !output.may_be_followed_by(loaded.store_times_ms.0) {
+            if !output.may_be_followed_by(loaded.index.store_times_ms().0) {
                 break;
             }
             self.read(target, &loaded, &mut reading, Some(&mut output)).await?;
@@ -303,7 +303,7 @@ impl<D: Disk> Compactor<D> {
     async fn allocate(&self, (file, uid): (&File, Uid), bytes: u64, stops: &AtomicBool) -> Result<(), Ended> {
         let begun_ns = self.disk.now().boot_ns;
         loop {
-            match crate::segment::preallocate(&self.disk, file, bytes).await {
+            match files::allocate(&self.disk, file, bytes).await {
                 Err(error) if error.is_full() => {}
                 allocated => return Ok(allocated?),
             }
@@ -321,18 +321,18 @@ impl<D: Disk> Compactor<D> {
         }
     }
 
-    fn choose_stride(&mut self) {
+    fn choose_io_size(&mut self) {
         let is_paced = self.exchange.scheduler.is_paced(Class::Compaction, self.disk.now().boot_ns);
-        self.stride = if is_paced { Stride::SHORT } else { Stride::LONG };
+        self.io_size = if is_paced { IoSize::PACED } else { IoSize::FAST };
     }
 
     /// Counts transferred bytes, and waits for the scheduler after each piece.
     async fn pace(&mut self, bytes: u64, reading: &Reading<'_>) -> Result<(), Ended> {
         self.owed += bytes;
-        if self.owed < self.stride.piece as u64 {
+        if self.owed < self.io_size.bytes as u64 {
             return Ok(());
         }
-        self.choose_stride();
+        self.choose_io_size();
         let is_stopped = || reading.stops.load(Ordering::Relaxed) || self.exchange.compactions.is_closed();
         // Erasure has a deadline, so compaction's cap does not apply.
         let class = if reading.erase_below.is_some() { Class::Removal } else { Class::Compaction };
@@ -365,25 +365,18 @@ impl<'a> Reading<'a> {
 
 /// Writes what stays of a batch. Gives how many bytes that takes.
 async fn write<D: Disk>(
-    output: &mut Output<D>,
+    output: &mut SegmentWriter<D>,
     batch: &BatchHeader,
     payload: &[u8],
-    stays: Stays,
+    stays: Filtered,
 ) -> Result<u64, DiskError> {
     let before = output.end();
     match stays {
-        Stays::Nothing => output.leave_out(batch),
-        Stays::Whole(header) => output.take(&header, payload).await?,
-        Stays::Part(header, payload) => output.take(&header, &payload).await?,
+        Filtered::Nothing => output.skip(batch),
+        Filtered::Whole(header) => output.push(&header, payload).await?,
+        Filtered::Part(header, payload) => output.push(&header, &payload).await?,
     }
     Ok(output.end().since(before))
-}
-
-fn failed(segment: &SegmentId, error: NotRewritten) -> Ended {
-    Ended::Failed(match error {
-        NotRewritten::Disk(source) => source.into(),
-        NotRewritten::Damaged(position) => VerbError::Damaged { segment: segment.clone(), position },
-    })
 }
 
 fn panicked(segment: &SegmentId, offset: Offset) -> Ended {

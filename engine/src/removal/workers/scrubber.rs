@@ -1,10 +1,11 @@
-//! Verifies sealed segments on request, a piece at a time. It writes nothing.
+//! Verifies segments on request, a piece at a time. It writes nothing.
 
 use super::exchange::Exchange;
 use crate::error::VerbError;
 use crate::pending::Answer;
 use crate::scheduler::Class;
-use crate::segment::scrub::{Found, Scrub, Step, Target};
+use crate::segment::scrub::{Found, Target};
+use crate::segment::stream::IoSize;
 use std::fmt;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -94,17 +95,16 @@ pub(super) async fn run<D: Disk>(disk: D, exchange: Arc<Exchange>) {
 /// `None` if the store closed meanwhile.
 async fn scrub<D: Disk>(disk: &D, exchange: &Exchange, target: Target) -> Result<Option<Found>, DiskError> {
     let (mut left, is_closed) = (target.size, || exchange.scrubs.is_closed());
-    let mut scrub = Scrub::begin(disk, target).await?;
-    while !is_closed() {
-        let piece = exchange.scheduler.piece_bytes(Class::Scrub, disk.now().boot_ns);
-        let _permit = exchange.scheduler.admit(disk, Class::Scrub, piece.min(left), is_closed).await;
-        let step = scrub.step(disk, piece as usize).await?;
-        let (Step::More(bytes) | Step::Done(bytes, _)) = step;
-        left = left.saturating_sub(bytes);
+    let (mut permit, mut counted) = (None, 0);
+    let found = crate::segment::scrub::scrub(disk, target, async |bytes| {
+        (permit, left, counted) = (None, left.saturating_sub(bytes), counted + bytes);
         exchange.scrubbed.bytes.fetch_add(bytes, Ordering::Relaxed);
-        if let Step::Done(_, found) = step {
-            return Ok(Some(found));
-        }
-    }
-    Ok(None)
+        let piece = exchange.scheduler.piece_bytes(Class::Scrub, disk.now().boot_ns);
+        // A step reads to the end of a batch, so the last one may have exceeded its piece.
+        permit = Some(exchange.scheduler.admit(disk, Class::Scrub, piece.max(bytes).min(left), is_closed).await);
+        (!is_closed()).then_some(IoSize::single(piece as usize))
+    })
+    .await?;
+    exchange.scrubbed.bytes.fetch_add(found.as_ref().map_or(0, |found| found.bytes - counted), Ordering::Relaxed);
+    Ok(found)
 }

@@ -11,7 +11,7 @@ use crate::removal::pool::recycle;
 use crate::removal::reclaim::release::Doomed;
 use crate::removal::space::pressure::{MarksWanted, Stage};
 use crate::removal::space::reserve::Reserve;
-use crate::segment::survey;
+use crate::segment::source::SegmentSource;
 use std::sync::Arc;
 use strandline_disk::{Access, Disk, DiskError, Errno, OpenFile, transfer};
 
@@ -202,7 +202,7 @@ impl<D: Disk> Watch<D> {
             }
             opened => opened?,
         };
-        let header = survey::read_header(disk, &file).await?;
+        let header = SegmentSource::new(disk, &file).read_header().await?;
         if !header.is_ok_and(|header| header.uid == uid && recycle::is_spare(&header, self.store)) {
             tracing::warn!(%uid, "skipping a spare file whose header does not match its name");
             return Ok(None);

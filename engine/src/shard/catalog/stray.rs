@@ -5,9 +5,9 @@ use super::{Catalog, CatalogCompletion};
 use crate::error::{OrphanError, VerbError};
 use crate::layout;
 use crate::pending::Answer;
-use crate::segment::extents;
 use crate::shard::context::Context;
 use crate::shard::protocol::Verdict;
+use strandline_disk::files;
 use strandline_disk::{Disk, EntryKind, Name, transfer};
 
 impl<D: Disk> Catalog<D> {
@@ -48,7 +48,7 @@ async fn remove<D: Disk>(disk: &D, plain: &Name, name: &str) -> Verdict<()> {
     for entry in &entries {
         let file = entry.name.to_str().and_then(|name| Name::new(name).ok());
         if let Some(file) = file {
-            extents::unlink(disk, &directory, &file).await?;
+            files::remove(disk, &directory, &file).await?;
         }
     }
     transfer::remove_directory(disk, &root, plain).await?;

@@ -15,6 +15,8 @@ use crate::log::acks::Ledger;
 use crate::manifest::Edits;
 use crate::manifest::flush_watch::{self, FlushWatch};
 use crate::removal::pool::syncs::Syncs;
+use crate::segment::cache::BlockCache;
+use crate::segment::index::SegmentIndex;
 use crate::shard::protocol::{LogNumber, Queue};
 use descriptors::Descriptors;
 use futures_util::stream::FuturesUnordered;
@@ -43,9 +45,16 @@ pub struct Env<D> {
     pub syncs: Syncs,
     pub descriptors: Descriptors,
     pub flushes: flushes::FlushReporter,
+    pub cache: Rc<BlockCache>,
+    /// The limit for each segment's index, which falls as logs are added.
+    pub index_entries_max: Cell<usize>,
 }
 
 impl<D> Env<D> {
+    pub fn new_index(&self) -> SegmentIndex {
+        SegmentIndex::new(self.index_entries_max.get())
+    }
+
     /// Asks the application to list a segment before a file is written for it. An unlisted one counts as an orphan.
     pub async fn register(&self, segment: &SegmentId) -> Result<(), Refusal> {
         let Some(host) = &self.config.host else { return Ok(()) };

@@ -144,7 +144,7 @@ fn merged(old: &[Closed], written: &Written) -> Option<Closed> {
         generation: written.successor.generation,
         size: written.size,
         look_ahead: old.iter().map(|old| old.look_ahead).max().unwrap_or_default(),
-        anchored: false,
+        prewritten: false,
         end: last.end,
         logical_bytes: written.footer.logical_bytes(),
         // The current value, in case it was restamped meanwhile.

@@ -4,17 +4,19 @@ use super::runner::{Blocks, Outcome, Reply, Runner};
 use crate::config::CheckedConfig;
 use crate::error::VerbError;
 use crate::format::segment::DATA_START;
-use crate::id::{SegmentId, Seq};
+use crate::id::Seq;
 use crate::log::Log;
 use crate::log::shared::Bounds;
-use crate::segment::active::Active;
-use crate::segment::closed::{Closed, open_file, open_to_read};
+use crate::segment::closed::Closed;
+use crate::segment::index::{ENTRIES_MIN, SegmentIndex};
+use crate::segment::scan::Scanner;
 use crate::segment::scrub::Target;
-use crate::segment::survey::Expected;
-use crate::segment::{seal, survey};
+use crate::segment::seal;
+use crate::segment::source::{SegmentSource, open_file};
+use crate::segment::unopened::Unopened;
 use crate::shard::context::descriptors::Descriptors;
 use crate::shard::protocol::{Admitted, LogInfo, Rot, SegmentInfo, SegmentState, Verdict, Verified};
-use strandline_disk::Disk;
+use strandline_disk::{Disk, OpenFile};
 
 pub fn log_info(log: &Log<Admitted>, config: &CheckedConfig) -> LogInfo {
     let idle_bytes =
@@ -71,26 +73,29 @@ pub fn state_of(log: &Log<Admitted>, closed: &Closed) -> SegmentState {
     }
 }
 
-/// The file of a sealed segment. The scrubber asks again after reading it, in case it was removed or replaced.
+/// A segment's file. The scrubber asks again after reading it, in case it was removed or replaced.
 pub fn scrub_target(log: &Log<Admitted>, seq: Seq) -> Verdict<Target> {
     if log.meta.is_deleted() {
         return Err(VerbError::NoSuchLog { log: log.id.clone() });
     }
-    log.sealed_segment(seq).map(Target::from)
+    let closed = log.segments.get(seq).cloned().or_else(|| stored_part(log).filter(|active| active.id.seq == seq));
+    let closed = closed.ok_or_else(|| VerbError::NoSuchSegment { segment: log.segment_id(seq) })?;
+    Ok(Target { unsealed: (!closed.sealed).then(|| log.meta.epoch()), ..Target::from(&closed) })
+}
+
+/// What the active segment's file holds durably.
+fn stored_part(log: &Log<Admitted>) -> Option<Closed> {
+    let active = log.segments.active()?;
+    let (position, end) = log.backlog.start().unwrap_or((active.durable_end(), log.appends.durable_end()));
+    let empty = Closed::empty(&Unopened::from(active), active.base, active.opened_at_ms);
+    Some(Closed { end, logical_bytes: position.since(DATA_START), ..empty })
 }
 
 impl<D: Disk> Runner<'_, D> {
     pub(super) fn verify(&mut self, seq: Option<Seq>, answer: Reply<Verified>) {
         let (log, env) = (self.log(), self.core.cx.env());
-        // Only a failed log still has a backlog here.
-        let stored_end = log.backlog.start().map_or(log.appends.durable_end(), |(_, first)| first);
-        let closed =
-            log.segments.closed().iter().map(|closed| (closed.id.clone(), closed.generation, closed.expected()));
-        let active =
-            log.segments.active().map(|&Active { ref id, generation, uid, base, size, look_ahead, .. }| {
-                (id.clone(), generation, Expected { uid, base, end: Some(stored_end), size, look_ahead, cut: None })
-            });
-        let targets: Vec<_> = closed.chain(active).filter(|(id, ..)| seq.is_none_or(|seq| seq == id.seq)).collect();
+        let segments = log.segments.closed().iter().map(Closed::unopened).chain(stored_part(log));
+        let targets: Vec<_> = segments.filter(|closed| seq.is_none_or(|seq| seq == closed.id.seq)).collect();
         if let Some(seq) = seq.filter(|_| targets.is_empty()) {
             return answer.give(Err(VerbError::NoSuchSegment { segment: log.segment_id(seq) }));
         }
@@ -110,30 +115,27 @@ impl<D: Disk> Runner<'_, D> {
     }
 }
 
-async fn verify_all<D: Disk>(
-    disk: &D,
-    descriptors: &Descriptors,
-    targets: Vec<(SegmentId, crate::id::Generation, Expected)>,
-) -> Verdict<Verified> {
+async fn verify_all<D: Disk>(disk: &D, descriptors: &Descriptors, targets: Vec<Closed>) -> Verdict<Verified> {
     let mut verified = Verified::default();
-    for (segment, generation, expected) in targets {
+    for closed in targets {
         let _permit = descriptors.reserve(2).await?;
-        let file = open_to_read(disk, &segment, generation).await?;
-        let found = survey::survey(disk, &file, &expected).await?;
+        let source = SegmentSource::open(disk, &closed.id, closed.generation).await?;
+        let scanner = Scanner::new(source, &closed.expected(), SegmentIndex::new(ENTRIES_MIN));
+        let found = scanner.ending_at(closed.data_end()).run().await?;
         verified.segments += 1;
         verified.batches += found.batches;
-        verified.rot.extend(found.damage.into_iter().map(|damage| Rot::of(&segment, damage)));
+        verified.rot.extend(found.damage.into_iter().map(|damage| Rot::of(&closed.id, damage)));
     }
     Ok(verified)
 }
 
 async fn write_index<D: Disk>(disk: &D, descriptors: &Descriptors, closed: &Closed) -> Verdict<()> {
     let _permit = descriptors.reserve(2).await?;
-    let (_, file) = open_file(disk, &closed.id, closed.generation).await?;
-    let found = closed.survey(disk, file.clone()).await?;
+    let file = open_file(disk, &closed.id, closed.generation, OpenFile::Existing).await?;
+    let found = closed.scan(SegmentSource::new(disk, &file)).await?;
     if let Some(damage) = found.damage.first() {
         return Err(VerbError::Damaged { segment: closed.id.clone(), position: damage.position });
     }
     let footer = closed.footer(&found, closed.sealed_at_ms);
-    Ok(seal::seal(disk, &file, closed.size, &found.index, footer).await?)
+    Ok(seal::write(disk, (&file, closed.size), &found.index, footer, true).await?)
 }

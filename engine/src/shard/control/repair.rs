@@ -11,17 +11,16 @@ use crate::host::Refusal;
 use crate::id::{Epoch, Seq};
 use crate::manifest::ManifestError;
 use crate::removal::workers::successor::Successor;
+use crate::segment::aside;
 use crate::segment::closed::Closed;
-use crate::segment::rewrite::NotRewritten;
-use crate::segment::salvage::Diagnosis;
+use crate::segment::rewrite::{Diagnosis, salvage};
 use crate::segment::time::Latest;
-use crate::segment::{aside, salvage};
 use crate::shard::context::Env;
 use crate::shard::protocol::{Repaired, Rot, Verdict};
 use crate::shard::segments::release::{ReleasedFile, remove_files};
 use std::cell::Cell;
 use std::rc::Rc;
-use strandline_disk::{BLOCK, Disk, File, transfer};
+use strandline_disk::{BLOCK, Disk, File, files, transfer};
 
 struct Rebuilt {
     next: Closed,
@@ -90,8 +89,8 @@ impl<D: Disk> RepairTask<D> {
     async fn run(&self, closed: &Closed) -> Verdict<Option<Rebuilt>> {
         // The old file, the new one, and the directories of both links.
         let _permit = self.env.descriptors.reserve(5).await?;
-        let found = salvage::diagnose(&self.env.disk, closed).await?;
-        if found.is_well() {
+        let found = Diagnosis::of(&self.env.disk, closed).await?;
+        if found.is_intact() {
             return Ok(None);
         }
         // Retention may have removed it from the application's list.
@@ -140,7 +139,7 @@ impl<D: Disk> RepairTask<D> {
     ) -> Verdict<(Closed, SegmentFooter)> {
         let Successor { uid, generation, .. } = *made;
         let bytes = found.data_end().0 + found.data_end().0 / 64 + 4 * BLOCK as u64;
-        crate::segment::preallocate(&self.env.disk, &file, bytes.next_multiple_of(BLOCK as u64)).await?;
+        files::allocate(&self.env.disk, &file, bytes.next_multiple_of(BLOCK as u64)).await?;
         let header = |size| SegmentHeader {
             uid,
             store: self.env.store,
@@ -154,16 +153,13 @@ impl<D: Disk> RepairTask<D> {
             look_ahead: closed.look_ahead,
         };
         let sealed_at_ms = if closed.sealed { closed.sealed_at_ms } else { self.now_ms };
-        let written = salvage::salvage(&self.env.disk, (closed, found), (file, uid), sealed_at_ms, header).await;
-        let (footer, size) = written.map_err(|error| match error {
-            NotRewritten::Disk(source) => VerbError::from(source),
-            NotRewritten::Damaged(position) => VerbError::Damaged { segment: closed.id.clone(), position },
-        })?;
+        let written = salvage(&self.env.disk, (closed, found), (file, uid), sealed_at_ms, header).await;
+        let (footer, size) = written.map_err(|error| error.in_segment(&closed.id))?;
         let next = Closed {
             uid,
             generation,
             size,
-            anchored: false,
+            prewritten: false,
             sealed: true,
             fenced: false,
             logical_bytes: footer.logical_bytes(),

@@ -100,7 +100,7 @@ async fn stage<D: Disk>(disk: &D, closed: &Closed) -> Result<Stage, DiskError> {
     if !closed.sealed {
         return Ok(Stage::Fenced { opening, end: closed.end, position: loaded.data_end });
     }
-    let (first_store_time_ms, last_store_time_ms) = loaded.store_times_ms;
+    let (first_store_time_ms, last_store_time_ms) = loaded.index.store_times_ms();
     let closing = Closing {
         end: closed.end,
         logical_bytes: loaded.data_end.since(DATA_START),

@@ -9,20 +9,20 @@ use crate::config::sabotaged;
 use crate::error::VerbError;
 use crate::format::entry::Entry;
 use crate::format::manifest::{Edit, ReleaseReason};
-use crate::format::segment::{SegmentFooter, SegmentHeader, SegmentState};
+use crate::format::segment::{DATA_START, SegmentFooter, SegmentHeader, SegmentState};
 use crate::host::Refusal;
 use crate::id::{Cut, Epoch, LogId, Offset, Uid};
 use crate::layout;
 use crate::log::Log;
 use crate::manifest::ManifestError;
 use crate::removal::workers::successor::Successor;
-use crate::segment::active::{Active, Found, PreparedFile};
+use crate::segment::active::{Active, PreparedFile};
 use crate::segment::closed::{Closed, Loaded};
-use crate::segment::cut::NoCut;
-use crate::segment::rewrite::NotRewritten;
-use crate::segment::survey::{Expected, Survey};
+use crate::segment::reader::SegmentReader;
+use crate::segment::scan::{Expected, Scanned, Scanner};
+use crate::segment::source::SegmentSource;
 use crate::segment::time::Latest;
-use crate::segment::{cut, mend, rewrite, survey};
+use crate::segment::{rewrite, torn};
 use crate::shard::context::Env;
 use crate::shard::failures;
 use crate::shard::failures::as_disk_error;
@@ -30,7 +30,7 @@ use crate::shard::protocol::{Admitted, Sealed, Truncated, Verdict};
 use crate::shard::segments::idle::schedule_mark;
 use crate::shard::segments::release::{ReleasedFile, remove_files};
 use std::rc::Rc;
-use strandline_disk::{Disk, DiskError, File, Position, transfer};
+use strandline_disk::{Disk, DiskError, File, Position, files, transfer};
 
 pub enum AfterTruncation {
     Respond(Reply<Truncated>),
@@ -184,7 +184,7 @@ impl<D: Disk> Runner<'_, D> {
 fn plan(log: &Log<Admitted>, end: Offset) -> (Option<Straddling>, Vec<ReleasedFile>) {
     let mut released = Vec::new();
     if let Some(active) = log.segments.active() {
-        let Active { uid, generation, size, look_ahead, anchored, base, opened_at_ms, .. } = *active;
+        let Active { uid, generation, size, look_ahead, prewritten, base, opened_at_ms, .. } = *active;
         if base < end {
             let (id, file, span) = (
                 active.id.clone(),
@@ -192,7 +192,7 @@ fn plan(log: &Log<Admitted>, end: Offset) -> (Option<Straddling>, Vec<ReleasedFi
                 (active.index.locate(end), active.durable_end()),
             );
             let file =
-                PreparedFile { id, uid, generation, size, look_ahead, anchored, allocated: active.allocated(), file };
+                PreparedFile { id, uid, generation, size, look_ahead, prewritten, allocated: active.allocated(), file };
             return (Some(Straddling::Active { file, base, opened_at_ms, span }), released);
         }
         released.push(ReleasedFile::unrecyclable(active.id.seq, uid, generation));
@@ -234,18 +234,15 @@ impl<D: Disk> Truncation<D> {
                 .drop_whole(end, Some(ReleasedFile::unrecyclable(file.id.seq, file.uid, file.generation)))
                 .await;
         }
-        let found = self.survey_cut(&file, base, end).await?;
+        let found = self.scan_cut(&file, base, end).await?;
         // Everything is opened before the commit, after which a lack of descriptors could not be reported as harmless.
         let directory =
             transfer::open_directory(&env.disk, &env.disk.root(), &layout::directory_name(&file.id)).await?;
-        mend::set_aside_torn(&env.disk, &directory, &file.file, &found, env.config.torn_copy(env.life)).await?;
+        torn::save(&env.disk, &directory, &file.file, &found, env.config.torn_copy(env.life)).await?;
         self.commit(end, Vec::new()).await?;
-        let cleared = mend::clear_torn(&env.disk, &file.file, &found).await;
-        let Survey { tail, index, store_times_ms, .. } = found;
-        Ok((
-            end,
-            Remainder::Active(Active::resume(file, base, opened_at_ms, Found { tail, index, store_times_ms }), cleared),
-        ))
+        let cleared = torn::clear(&env.disk, &file.file, &found).await;
+        let Scanned { tail, index, .. } = found;
+        Ok((end, Remainder::Active(Active::resume(file, base, opened_at_ms, (tail, index)), cleared)))
     }
 
     /// Truncates between segments. A batch that spans the log's start is dropped whole, leaving the log empty.
@@ -295,7 +292,7 @@ impl<D: Disk> Truncation<D> {
         )
         .await?;
         let (uid, generation, sealed_at_ms) = (made.uid, made.generation, self.sealed_at_ms);
-        let next = Closed { uid, generation, end, sealed_at_ms, anchored: false, ..closed.unopened() };
+        let next = Closed { uid, generation, end, sealed_at_ms, prewritten: false, ..closed.unopened() };
         let failures = env.siblings.failures.count();
         let footer = self.rewrite((&closed, &loaded), (&file, &next)).await?;
         // The file's name must be durable before the manifest refers to it.
@@ -321,15 +318,13 @@ impl<D: Disk> Truncation<D> {
         (end, splits_gaps): (Offset, bool),
         segment: &crate::id::SegmentId,
     ) -> Verdict<Offset> {
-        cut::boundary(&self.env.disk, file, uid, span, end, splits_gaps).await.map_err(|error| match error {
-            NoCut::Disk(source) => VerbError::Disk(source),
-            NoCut::Damaged(position) => VerbError::Damaged { segment: segment.clone(), position },
-        })
+        let reader = SegmentReader::new(SegmentSource::new(&self.env.disk, file), uid, span.0..span.1);
+        rewrite::truncation_point(reader, end, splits_gaps).await.map_err(|error| error.in_segment(segment))
     }
 
     /// Scans the active segment for the cut. Cutting directly after corruption is refused, since the next append would
     /// overwrite the corrupt bytes.
-    async fn survey_cut(&self, file: &PreparedFile, base: Offset, end: Offset) -> Verdict<Survey> {
+    async fn scan_cut(&self, file: &PreparedFile, base: Offset, end: Offset) -> Verdict<Scanned> {
         // The cut gives the end. Passing it as `end` would hide dropped data far beyond it.
         let expected = Expected {
             uid: file.uid,
@@ -339,7 +334,8 @@ impl<D: Disk> Truncation<D> {
             look_ahead: file.look_ahead,
             cut: Some(Cut { end, epoch: self.epoch }),
         };
-        let found = survey::survey(&self.env.disk, &file.file, &expected).await?;
+        let found =
+            Scanner::new(SegmentSource::new(&self.env.disk, &file.file), &expected, self.env.new_index()).run().await?;
         match found.damage.iter().find(|damage| damage.to >= end) {
             Some(damage) => Err(VerbError::Damaged { segment: file.id.clone(), position: damage.position }),
             None => Ok(found),
@@ -352,7 +348,7 @@ impl<D: Disk> Truncation<D> {
         (closed, loaded): (&Closed, &Loaded),
         (to, next): (&File, &Closed),
     ) -> Verdict<SegmentFooter> {
-        crate::segment::preallocate(&self.env.disk, to, next.size).await?;
+        files::allocate(&self.env.disk, to, next.size).await?;
         let header = SegmentHeader {
             uid: next.uid,
             store: self.env.store,
@@ -365,11 +361,10 @@ impl<D: Disk> Truncation<D> {
             size: next.size,
             look_ahead: next.look_ahead,
         };
-        let (from, times) = ((&loaded.file, closed.uid), self.sealed_at_ms);
-        let footer = rewrite::rewrite(&self.env.disk, from, loaded.data_end, (to, &header), next.end, times).await;
-        footer.map_err(|error| match error {
-            NotRewritten::Disk(source) => VerbError::Disk(source),
-            NotRewritten::Damaged(position) => VerbError::Damaged { segment: closed.id.clone(), position },
-        })
+        let source = SegmentSource::new(&self.env.disk, &loaded.file);
+        let reader = SegmentReader::new(source, closed.uid, DATA_START..loaded.data_end);
+        rewrite::truncate(reader, (to, &header), next.end, self.sealed_at_ms)
+            .await
+            .map_err(|error| error.in_segment(&closed.id))
     }
 }

@@ -11,6 +11,7 @@ use crate::shard::core::Core;
 use crate::shard::file_cache;
 use crate::shard::protocol::{Command, OpenedLog, Operation};
 
+use crate::shard::segments::checkpoint::limit_indexes;
 use crate::shard::segments::roll::{reschedule_age_check, set_max_age};
 
 use std::task::Poll;
@@ -181,6 +182,8 @@ impl<D: Disk> Shard<D> {
             if let Some(source) = segments.complete(core, number, done) {
                 control.reopen_failed(&mut core.logs, number, source);
             }
+        } else if let Some(result) = segments.checkpoint_completion() {
+            core.observe(&result);
         } else if let Some(done) = control.completion() {
             control.complete(Parts { core, segments, writer, reader }, done);
         } else if let Some(done) = control.erasure_completion() {
@@ -189,6 +192,7 @@ impl<D: Disk> Shard<D> {
             core.observe(&created.1);
             if let Some(number) = core.logs.complete(&core.cx, created) {
                 reader.set_log_count(core.logs.numbers().len());
+                limit_indexes(core);
                 // Segments share syncs only if they are created together, as they are by the first appends.
                 if core.logs.extends_burst(core.cx.now().boot_ns) {
                     core.logs.finish_creation(number);

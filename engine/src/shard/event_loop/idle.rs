@@ -49,6 +49,7 @@ impl<D: Disk> Shard<D> {
         self.writer.run_background(&mut self.core);
 
         self.inventories.step(&self.core, follows_commit);
+        self.segments.checkpoint(&self.core, self.writer.appended_bytes());
     }
 
     /// A log that is still scheduled waits for a buffer or a write slot.

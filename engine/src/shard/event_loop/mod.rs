@@ -156,6 +156,7 @@ impl<D: Disk> Shard<D> {
         }
         checkpoint_watermarks(core);
         core.logs.numbers().for_each(|number| self.segments.record_clean(core, number));
+        self.segments.checkpoint_for_close(core, self.writer.appended_bytes());
         if core.cx.has_tasks() {
             return false;
         }

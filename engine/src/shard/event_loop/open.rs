@@ -8,6 +8,8 @@ use crate::id::{Life, LogId, StoreId};
 use crate::manifest::state::LogRecord;
 use crate::manifest::{Edits, Manifest};
 use crate::removal::pool::syncs::Syncs;
+use crate::segment::cache::BlockCache;
+use crate::segment::index;
 use crate::shard::catalog::Catalog;
 use crate::shard::context::descriptors::Descriptors;
 use crate::shard::context::siblings::Siblings;
@@ -75,13 +77,29 @@ pub async fn open_logs<D: Disk>(
         let released = manifest.state().released.iter().filter(|(uid, _)| !siblings.held.has(**uid));
         siblings.removal.going.note(released.map(|(uid, record)| (*uid, record)));
     }
-    let recovery = Recovery { disk: &disk, config: &config, life, store, siblings: &siblings };
+    let entries_max = index::entries_max(records.len());
+    let recovery = Recovery { disk: &disk, config: &config, life, store, siblings: &siblings, entries_max };
     let recovered = with_manifest_commits(manifest.as_mut(), recover_all(&recovery, &edits, records)).await?;
     siblings.found_logs(recovered.len());
     let mut report = OpenReport { took: took(&disk, started_ns), ..OpenReport::default() };
     let (syncs, descriptors) = (Syncs::default(), Descriptors::new(disk.handles(), config.descriptors_of_a_shard()));
     let flushes = siblings.flushes.join_as_shard();
-    let cx = Context::new(Env { disk, config, queue, store, life, edits, siblings, syncs, descriptors, flushes });
+    let cache = BlockCache::new(config.block_cache_bytes() / config.shards, siblings.removal.scheduler.clone());
+    let index_entries_max = index::entries_max(recovered.len()).into();
+    let cx = Context::new(Env {
+        disk,
+        config,
+        queue,
+        store,
+        life,
+        edits,
+        siblings,
+        syncs,
+        descriptors,
+        flushes,
+        cache,
+        index_entries_max,
+    });
     let (mut reader, mut writer, mut segments) = (Reader::new(&cx), Writer::default(), Segments::default());
     reader.set_log_count(recovered.len());
     let mut core = Core { logs: LogTable::new(), failures: Failures::default(), files: FileCache::default(), cx };
@@ -92,6 +110,7 @@ pub async fn open_logs<D: Disk>(
         to_seal.extend(unsealed.into_iter().map(|seq| (number, seq)));
         report.absorb(part);
     }
+    segments.note_scanned(report.scanned_bytes);
     let clamped = clamp_replicas(&mut core);
     if !clamped.is_empty()
         && let Err(error) = with_manifest_commits(manifest.as_mut(), core.cx.edits.submit_entries(clamped)).await

@@ -7,7 +7,9 @@ use crate::config::DESCRIPTORS_MIN;
 use crate::id::Seq;
 use crate::log::{Log, Successor};
 use crate::segment::active::Active;
-use crate::segment::closed::{Closed, Loaded, open_data};
+use crate::segment::closed::{Closed, Loaded};
+use crate::segment::index::SHARES_MIN;
+use crate::segment::source::{SegmentSource, open_file};
 use crate::shard::context::descriptors::Descriptors;
 use crate::shard::context::timers::Timer;
 use crate::shard::context::{Context, Env};
@@ -16,16 +18,14 @@ use crate::shard::protocol::{Admitted, LogNumber};
 use std::collections::{BTreeSet, VecDeque};
 use std::rc::Rc;
 use std::sync::atomic::Ordering;
-use strandline_disk::{Disk, DiskError, File};
+use strandline_disk::{Disk, DiskError, File, OpenFile};
 
 /// How long requests wait for descriptors without progress before they fail, in ns.
 const STALL_NS: u64 = 2_000_000_000;
 /// The most that one check counts towards that, in case the process was suspended.
 const CHECK_NS: u64 = STALL_NS / 8;
-/// The largest index that an idle segment keeps in memory.
-const IDLE_INDEX_BYTES: usize = 2_048;
-/// How many closed segments stay open, each with its index.
-pub const LOADED_MAX: usize = 64;
+/// The most closed segments that stay open. Below that it is one per log, for which their indexes are sized.
+const LOADED_MAX: usize = 2_048;
 
 /// Logs with the time of their last commit, oldest first. An entry is stale if that time has changed.
 type Candidates = VecDeque<(u64, LogNumber)>;
@@ -45,7 +45,7 @@ struct Stall {
 #[derive(Default)]
 pub struct FileCache {
     /// Closed segments that may be open for reads.
-    loaded: Vec<(LogNumber, Seq)>,
+    loaded: BTreeSet<(LogNumber, Seq)>,
     /// Logs that may have an active or next segment open.
     open_logs: BTreeSet<LogNumber>,
     prepared_candidates: Candidates,
@@ -68,13 +68,10 @@ impl FileCache {
 
     /// Notes that a closed segment was opened for reads.
     pub fn note_loaded(&mut self, logs: &mut LogTable, number: LogNumber, seq: Seq) {
-        if self.loaded.contains(&(number, seq)) {
-            return;
-        }
-        self.loaded.push((number, seq));
-        if self.loaded.len() > LOADED_MAX {
+        let most = logs.len().next_power_of_two().clamp(SHARES_MIN, LOADED_MAX);
+        if self.loaded.insert((number, seq)) && self.loaded.len() > most {
             self.prune_loaded(logs);
-            self.evict_loaded(logs, self.loaded.len().saturating_sub(LOADED_MAX));
+            self.evict_loaded(logs, self.loaded.len().saturating_sub(most - most / 16));
         }
     }
 
@@ -236,9 +233,6 @@ pub fn close_unused<D: Disk>(cx: &mut Context<D>, log: &mut Log<Admitted>, numbe
             log.close_active_file();
         }
         log.next.park();
-        if let Some(idle) = log.segments.idle().map(|idle| idle.seq).and_then(|seq| log.segments.get_mut(seq)) {
-            idle.known.take_if(|known| known.bytes() > IDLE_INDEX_BYTES);
-        }
     }
     let mut remaining =
         log.has_open_files() || log.segments.active().is_some() || (log.segments.idle().is_some() && !is_stale);
@@ -261,7 +255,8 @@ pub async fn load<D: Disk>(env: &Env<D>, closed: &Closed) -> Result<Rc<Loaded>, 
         return Ok(loaded.clone());
     }
     let _permit = env.descriptors.reserve(2).await?;
-    closed.load(&env.disk).await.map(Rc::new)
+    let source = SegmentSource::new(&env.disk, &closed.open(&env.disk).await?);
+    closed.load_from(source, env.index_entries_max.get()).await.map(Rc::new)
 }
 
 /// The active segment's file, which is opened if necessary.
@@ -276,7 +271,7 @@ pub fn open_active<D: Disk>(
             Err(closed) => closed,
         };
         let _permit = env.descriptors.reserve(1).await?;
-        open_data(&env.disk, &id, generation).await
+        open_file(&env.disk, &id, generation, OpenFile::Existing).await
     }
 }
 

@@ -72,6 +72,11 @@ impl LogTable {
         (0..self.slots.len()).map(LogNumber)
     }
 
+    /// The number of live logs.
+    pub fn len(&self) -> usize {
+        self.numbers.len()
+    }
+
     pub fn iter(&self) -> impl Iterator<Item = &Log<Admitted>> {
         self.slots.iter().filter_map(|slot| slot.log.as_deref())
     }

@@ -9,8 +9,8 @@ use crate::manifest::state::LogRecord;
 use crate::pending::Answer;
 use crate::removal::workers::compactor::Written;
 use crate::segment::group::{Basis, Group};
+use crate::segment::scan::Damage;
 use crate::segment::scrub::Target;
-use crate::segment::survey::Damage;
 use serde::Serialize;
 use strandline_disk::{DiskError, Name, Position};
 

@@ -3,7 +3,7 @@
 //! A caller takes one lock for any number of appends, and the shard takes all queued commands at once.
 
 use super::command::{AppendAnswer, Command, LogNumber};
-use crate::batch::{Batch, ReadMemory};
+use crate::batch::Batch;
 use crate::config::CheckedConfig;
 use crate::error::{AppendError, Overloaded, VerbError};
 use crate::log::acks::{Issuer, Ledger, Waiters};
@@ -81,7 +81,6 @@ pub struct Queue {
     capacities: Padded<[Capacity; 4]>,
     pub(crate) waiters: Arc<Waiters>,
     payloads: Arc<PayloadPool>,
-    read_memory: ReadMemory,
     pub counters: ShardCounters,
 }
 
@@ -123,9 +122,6 @@ pub enum Refused {
     /// The store is closed, closing, or its shard is gone.
     Closed,
 }
-
-/// Pooled read buffers.
-pub(crate) const READS_KEPT: usize = 8;
 
 /// The memory of pooled payload buffers. It is no more than can be queued.
 pub(crate) fn payload_pool_bytes(config: &CheckedConfig) -> usize {
@@ -206,7 +202,6 @@ impl Queue {
             capacities: Padded(Default::default()),
             waiters,
             payloads: Arc::new(PayloadPool::new(config.outstanding_max, payload_pool_bytes(config))),
-            read_memory: ReadMemory::new(READS_KEPT, config.read_bytes_max as usize * 2),
             counters: ShardCounters::default(),
         })
     }
@@ -384,11 +379,6 @@ impl Queue {
         });
         blocks.iter().for_each(|block| block.abandon());
         self.appends_released.notify(usize::MAX);
-    }
-
-    #[must_use]
-    pub fn read_memory(&self) -> ReadMemory {
-        self.read_memory.clone()
     }
 
     /// A payload buffer, pooled if possible.

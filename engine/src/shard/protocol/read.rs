@@ -3,6 +3,8 @@
 use crate::batch::StoredBatch;
 use crate::error::ReadError;
 use crate::id::{Offset, SegmentId};
+use crate::segment::cache::Extent;
+use std::sync::Arc;
 
 /// Whole batches, as they were appended.
 #[derive(Debug, Default)]
@@ -30,14 +32,20 @@ pub struct Unverified {
     read: ReadBatches,
     /// The source segment and requested offset; `None` if the batches never left memory.
     from: Option<(SegmentId, Offset)>,
+    /// The cached bytes that they came from.
+    extents: Vec<Arc<Extent>>,
 }
 
 pub type RawAnswer = Result<Unverified, ReadError>;
 
 impl Unverified {
     #[must_use]
-    pub(crate) fn new(batches: Vec<StoredBatch>, segment: SegmentId, offset: Offset) -> Unverified {
-        Unverified { from: Some((segment, offset)), ..Unverified::good(batches, offset) }
+    pub(crate) fn new(
+        batches: Vec<StoredBatch>,
+        (segment, offset): (SegmentId, Offset),
+        extents: Vec<Arc<Extent>>,
+    ) -> Unverified {
+        Unverified { from: Some((segment, offset)), extents, ..Unverified::good(batches, offset) }
     }
 
     /// Advances the next offset over a trailing compaction gap.
@@ -64,7 +72,7 @@ impl Unverified {
     #[must_use]
     pub(crate) fn good(batches: Vec<StoredBatch>, offset: Offset) -> Unverified {
         let next = batches.last().map_or(offset, StoredBatch::end);
-        Unverified { read: ReadBatches { batches, next }, from: None }
+        Unverified { read: ReadBatches { batches, next }, from: None, extents: Vec::new() }
     }
 
     /// The next offset, assuming that all payloads are valid.
@@ -86,7 +94,7 @@ impl Unverified {
         self.read.batches.drain(..place.min(self.read.batches.len()));
         let first = self.read.batches.first().map_or(self.read.next, StoredBatch::first);
         let from = self.from.map(|(segment, _)| (segment, first));
-        Unverified { from, ..Unverified::good(self.read.batches, first) }
+        Unverified { from, extents: self.extents, ..Unverified::good(self.read.batches, first) }
     }
 }
 
@@ -95,9 +103,10 @@ impl Unverified {
 /// # Errors
 /// The read's error, or [`ReadError::Corrupt`] if the first batch is corrupt.
 pub fn verified(answer: RawAnswer) -> ReadAnswer {
-    let Unverified { mut read, from } = answer?;
+    let Unverified { mut read, from, extents } = answer?;
     let Some((segment, offset)) = from else { return Ok(read) };
     let Some(place) = read.batches.iter().position(|batch| !batch.verifies()) else { return Ok(read) };
+    extents.iter().for_each(|extent| extent.distrust());
     let bad = read.batches.split_off(place);
     match (read.batches.last(), bad.first()) {
         (None, Some(bad)) => Err(ReadError::Corrupt {

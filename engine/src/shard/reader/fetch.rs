@@ -1,14 +1,16 @@
-//! Reads whole batches from an offset: from the tail cache, the write-back buffer, read-ahead or disk.
+//! Reads whole batches from an offset: from the tail cache, the write-back buffer, the block cache or disk.
 
-use super::ahead::{Caller, Served, predict_end};
 use super::window::Plan;
 use super::{Reader, ReaderCompletion, Retry};
 use crate::error::ReadError;
 use crate::id::{Epoch, Offset, Seq, Uid};
 use crate::log::Log;
 use crate::log::locate::{Place, locate};
+use crate::pending::Answer;
 use crate::segment::active::Active;
+use crate::segment::cache::FileKey;
 use crate::segment::closed::{Closed, Loaded};
+use crate::segment::source::SegmentSource;
 use crate::shard::context::Env;
 use crate::shard::core::Core;
 use crate::shard::file_cache;
@@ -22,19 +24,19 @@ pub struct ReadRange {
     pub offset: Offset,
     pub bytes: usize,
     pub past_durable: bool,
-    /// Where to stop, if a batch is known to begin there.
-    pub until: Option<Position>,
 }
 
 impl ReadRange {
     pub fn durable(offset: Offset, bytes: usize) -> ReadRange {
-        ReadRange { offset, bytes, past_durable: false, until: None }
+        ReadRange { offset, bytes, past_durable: false }
     }
 }
 
-pub enum Recipient {
-    Caller(Caller),
-    Prefetch(u64),
+pub type Caller = (Answer<RawAnswer>, Admitted);
+
+/// A file's name in the block cache. It changes whenever the log reassigns offsets, and with them positions.
+pub fn file_key(log: &Log<Admitted>, uid: Uid) -> FileKey {
+    (uid, log.shared.cuts())
 }
 
 /// Identifies a closed segment's contents, which may be rewritten, extended or truncated while a task reads it.
@@ -61,7 +63,7 @@ impl SegmentVersion {
     /// Keeps the file that a task opened for later reads, if the segment has not changed.
     pub fn keep_open<D: Disk>(self, core: &mut Core<D>, number: LogNumber, loaded: Option<Rc<Loaded>>) {
         let (Some(closed), Some(loaded)) = (self.resolve(&mut core.logs[number]), loaded) else { return };
-        if closed.loaded.is_none() || loaded.surveyed {
+        if closed.loaded.is_none() || loaded.is_scanned {
             loaded.used_ns.set(core.cx.now().boot_ns);
             closed.loaded = Some(loaded);
             core.files.note_loaded(&mut core.logs, number, self.seq);
@@ -73,7 +75,9 @@ impl SegmentVersion {
 pub struct ReadDone {
     number: LogNumber,
     range: ReadRange,
-    recipient: Recipient,
+    caller: Caller,
+    /// The file that was read.
+    file: Option<FileKey>,
     /// The log's epoch when the read started.
     epoch: Epoch,
     /// The closed segment that was read, and its file if this read opened it.
@@ -95,23 +99,14 @@ impl Reader {
         if let Some(batches) = log.shared.read(offset, bytes, past_durable).filter(|batches| !batches.is_empty()) {
             return admitted.answer(answer, Ok(Unverified::good(batches, offset)));
         }
-        let range = ReadRange { offset, bytes, past_durable, until: None };
-        let served = match (log.meta.start()..log.appends.durable_end()).contains(&offset) {
-            true => self.ahead.serve(number, offset, bytes, (answer, admitted)),
-            false => Served::No((answer, admitted)),
-        };
-        match served {
-            Served::Now(caller, result) => self.respond(core, number, range, caller, *result),
-            Served::Later => {}
-            Served::No(caller) => self.fetch(core, number, range, Recipient::Caller(caller)),
-        }
+        self.fetch(core, number, ReadRange { offset, bytes, past_durable }, (answer, admitted));
     }
 
-    pub(super) fn fetch<D: Disk>(&mut self, core: &Core<D>, number: LogNumber, range: ReadRange, recipient: Recipient) {
+    pub(super) fn fetch<D: Disk>(&mut self, core: &Core<D>, number: LogNumber, range: ReadRange, caller: Caller) {
         let (cx, log, env) = (&core.cx, &core.logs[number], core.cx.env());
         let epoch = log.meta.epoch();
-        let done = move |segment, result| {
-            ReaderCompletion::Read(Box::new(ReadDone { number, range, recipient, epoch, segment, result }))
+        let done = move |file, segment, result| {
+            ReaderCompletion::Read(Box::new(ReadDone { number, range, caller, file, epoch, segment, result }))
         };
         let place = match log.meta.is_deleted() {
             true => Err(ReadError::Deleted { log: log.id.clone() }),
@@ -122,41 +117,39 @@ impl Reader {
                 let end = if range.past_durable { log.appends.written_end() } else { log.appends.durable_end() };
                 if let Some(batches) = log.backlog.read(range.offset..end, range.bytes) {
                     let next = batches.last().map_or(end, |last| last.end()); // Without batches the rest is a gap.
-
-                    return self.begin_task(
-                        cx,
-                        number,
-                        std::future::ready(done(None, Ok(Unverified::good(batches, range.offset).up_to(next)))),
-                    );
+                    let result = Ok(Unverified::good(batches, range.offset).up_to(next));
+                    return self.begin_task(cx, number, std::future::ready(done(None, None, result)));
                 }
-                let plan = plan_active(&env, log, active, range);
-                self.begin_task(
-                    cx,
-                    number,
-                    async move { done(None, async { plan.await?.run(&env.disk).await }.await) },
-                );
+                let (key, plan) = (file_key(log, active.uid), plan_active(&env, log, active, range));
+                let cursor = self.history.position(number, range.offset, key);
+                self.begin_task(cx, number, async move {
+                    let read =
+                        async |plan: Plan| Plan { from: cursor.unwrap_or(plan.from), ..plan }.run(&env.disk).await;
+                    done(Some(key), None, async { read(plan.await?).await }.await)
+                });
             }
             Ok(Place::Closed(index)) => {
                 let closed = log.segments.closed()[index].clone();
                 if let Some(loaded) = &closed.loaded {
                     loaded.used_ns.set(cx.now().boot_ns);
                 }
-                let version = SegmentVersion::of(log, &closed);
+                let (version, key) = (SegmentVersion::of(log, &closed), file_key(log, closed.uid));
+                let cursor = self.history.position(number, range.offset, key);
                 self.begin_task(cx, number, async move {
-                    let (loaded, result) = read_closed(&env, &closed, range).await;
-                    done(Some((version, loaded)), result)
+                    let (loaded, result) = read_closed(&env, (&closed, key), cursor, range).await;
+                    done(Some(key), Some((version, loaded)), result)
                 });
             }
             end_or_error => {
                 let result = end_or_error.map(|_| Unverified::good(Vec::new(), range.offset));
-                return self.begin_task(cx, number, std::future::ready(done(None, result)));
+                return self.begin_task(cx, number, std::future::ready(done(None, None, result)));
             }
         }
         cx.queue.counters.reads.fetch_add(1, Ordering::Relaxed);
     }
 
     pub(super) fn complete_read<D: Disk>(&mut self, core: &mut Core<D>, done: ReadDone) {
-        let ReadDone { number, range, recipient, epoch, segment, result } = done;
+        let ReadDone { number, range, caller, file, epoch, segment, result } = done;
         self.end_task(number);
         let result = result.map_err(|error| core.cx.descriptors.explain_read(error));
         // An active segment that this read had to open may have been sealed and rewritten meanwhile.
@@ -173,47 +166,20 @@ impl Reader {
         let from_disk = failed || result.as_ref().is_ok_and(|read| read.next() > range.offset);
         let truncated = epoch != log.meta.epoch() || (log.gate.is_truncating() && from_disk);
         let removed = failed && (range.offset < log.meta.start() || log.meta.is_deleted() || replaced);
-        let (caller, result) = match recipient {
-            Recipient::Caller(caller) => (caller, result),
-            Recipient::Prefetch(id) => match self.ahead.landed(id, result) {
-                Some(waiting) => waiting,
-                None => return,
-            },
-        };
         if truncated || removed {
-            self.retry(core, number, Retry::Read(range, caller));
-        } else {
-            self.respond(core, number, range, caller, result);
+            return self.retry(core, number, Retry::Read(range, caller));
         }
-    }
-
-    /// Responds to a caller, skipping compaction gaps, and reads ahead if it reads sequentially.
-    fn respond<D: Disk>(
-        &mut self,
-        core: &Core<D>,
-        number: LogNumber,
-        range: ReadRange,
-        caller: Caller,
-        result: RawAnswer,
-    ) {
         if let Ok(read) = &result {
-            let (log, next, bytes) = (&core.logs[number], read.next(), range.bytes);
+            let next = read.next();
             if read.is_gap(range.offset) && next < log.appends.durable_end() {
-                return self.fetch(core, number, ReadRange::durable(next, bytes), Recipient::Caller(caller));
+                return self.fetch(core, number, ReadRange::durable(next, range.bytes), caller);
             }
-            if next > range.offset && self.ahead.note(number, range.offset, bytes, next) {
-                while let Some(offset) =
-                    self.ahead.wants(number, next, bytes).filter(|offset| *offset < log.appends.durable_end())
-                {
-                    let (until, end) = predict_end(log, offset, bytes).unzip();
-                    let id = self.ahead.push(number, next, bytes, offset, end);
-                    self.fetch(
-                        core,
-                        number,
-                        ReadRange { until, ..ReadRange::durable(offset, bytes) },
-                        Recipient::Prefetch(id),
-                    );
-                }
+            if let (Some(file), Some(first), Some(last)) = (file, read.batches().first(), read.batches().last()) {
+                let span = first.position()..last.position().plus(last.header().total_length());
+                let (offsets, budget) =
+                    ((range.offset..next, range.offset == log.meta.start()), core.cx.cache.read_ahead_bytes());
+                let bytes = self.history.note(number, offsets, (file, span), budget as u64);
+                self.read_ahead(core, number, next, bytes);
             }
         }
         let (answer, admitted) = caller;
@@ -228,17 +194,16 @@ pub fn plan_active<D: Disk>(
     active: &Active,
     range: ReadRange,
 ) -> impl Future<Output = Result<Plan, ReadError>> + use<D> {
-    let ReadRange { offset, bytes, past_durable, until } = range;
+    let ReadRange { offset, bytes, past_durable } = range;
     let (to, end) = log.backlog.start().unwrap_or(match past_durable {
         true => (active.written_end(), log.appends.written_end()),
         false => (active.durable_end(), log.appends.durable_end()),
     });
     let (segment, uid, from) = (active.id.clone(), active.uid, active.index.locate(offset));
-    let scheduler = env.siblings.removal.scheduler.clone();
-    let (file, memory) = (file_cache::open_active(env, active), env.queue.read_memory());
+    let (file, cache) = (file_cache::open_active(env, active), env.cache.file(file_key(log, uid)));
     async move {
         match file.await {
-            Ok(file) => Ok(Plan { segment, uid, file, from, to, until, end, offset, bytes, memory, scheduler }),
+            Ok(file) => Ok(Plan { segment, uid, file, cache, from, to, end, offset, bytes }),
             Err(source) => Err(ReadError::Disk { segment, position: from, source }),
         }
     }
@@ -246,19 +211,24 @@ pub fn plan_active<D: Disk>(
 
 /// Reads a closed segment, and returns it if this opened or scanned it. The stored index is only a hint: on corruption
 /// the read is repeated with an index rebuilt from the data, which also locates the damage.
-pub async fn read_closed<D: Disk>(env: &Env<D>, closed: &Closed, range: ReadRange) -> (Option<Rc<Loaded>>, RawAnswer) {
+pub async fn read_closed<D: Disk>(
+    env: &Env<D>,
+    (closed, key): (&Closed, FileKey),
+    cursor: Option<Position>,
+    range: ReadRange,
+) -> (Option<Rc<Loaded>>, RawAnswer) {
     let loaded = match file_cache::load(env, closed).await {
         Ok(loaded) => loaded,
         Err(source) => return (None, Err(cannot_open(closed, source))),
     };
     let opened = closed.loaded.is_none().then(|| loaded.clone());
-    let read = read_loaded(env, closed, &loaded, range).await;
-    if loaded.surveyed || !matches!(read, Err(ReadError::Corrupt { .. })) {
+    let read = read_loaded(env, (closed, key), &loaded, cursor, range).await;
+    if loaded.is_scanned || !matches!(read, Err(ReadError::Corrupt { .. })) {
         return (opened, read);
     }
-    match closed.survey(&env.disk, loaded.file.clone()).await {
+    match closed.scan_from(SegmentSource::new(&env.disk, &loaded.file), env.new_index()).await {
         Ok(scanned) => {
-            let read = read_loaded(env, closed, &scanned, range).await;
+            let read = read_loaded(env, (closed, key), &scanned, None, range).await;
             (Some(Rc::new(scanned)), read)
         }
         Err(source) => (opened, Err(cannot_open(closed, source))),
@@ -269,27 +239,21 @@ pub fn cannot_open(closed: &Closed, source: DiskError) -> ReadError {
     ReadError::Disk { segment: closed.id.clone(), position: Position(0), source }
 }
 
-async fn read_loaded<D: Disk>(env: &Env<D>, closed: &Closed, loaded: &Loaded, range: ReadRange) -> RawAnswer {
-    let (ReadRange { offset, bytes, until, .. }, segment) = (range, closed.id.clone());
+async fn read_loaded<D: Disk>(
+    env: &Env<D>,
+    (closed, key): (&Closed, FileKey),
+    loaded: &Loaded,
+    cursor: Option<Position>,
+    range: ReadRange,
+) -> RawAnswer {
+    let (ReadRange { offset, bytes, .. }, segment) = (range, closed.id.clone());
     if let Some(damage) = loaded.damage.iter().find(|damage| damage.from <= offset && offset < damage.to) {
         let (position, reason) = (damage.position, damage.reason.clone());
         return Err(ReadError::Corrupt { segment, position, from: offset, to: damage.to, reason });
     }
-    let (file, from, to, memory) =
-        (loaded.file.clone(), loaded.index.locate(offset), loaded.data_end, env.queue.read_memory());
-    Plan {
-        segment,
-        uid: closed.uid,
-        file,
-        from,
-        to,
-        until,
-        end: closed.end,
-        offset,
-        bytes,
-        memory,
-        scheduler: env.siblings.removal.scheduler.clone(),
-    }
-    .run(&env.disk)
-    .await
+    let (file, cache, from) =
+        (loaded.file.clone(), env.cache.file(key), cursor.unwrap_or_else(|| loaded.index.locate(offset)));
+    Plan { segment, uid: closed.uid, file, cache, from, to: loaded.data_end, end: closed.end, offset, bytes }
+        .run(&env.disk)
+        .await
 }

@@ -1,4 +1,4 @@
-//! Serves reads and time lookups, and owns both caches of records: the tail cache and read-ahead.
+//! Serves reads and time lookups, reads ahead, and keeps the tail cache within its budget.
 
 mod ahead;
 mod fetch;
@@ -14,10 +14,10 @@ use crate::shard::context::{Context, Mailbox};
 use crate::shard::core::Core;
 use crate::shard::log_table::LogTable;
 use crate::shard::protocol::{Admitted, LogNumber, SeekAnswer};
-use ahead::{Caller, ReadAhead};
-use fetch::{ReadDone, ReadRange, Recipient};
+use ahead::{History, Opened};
+use fetch::{Caller, ReadDone, ReadRange};
 use seek::SeekDone;
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::future::Future;
 use std::sync::Arc;
 use strandline_disk::Disk;
@@ -26,6 +26,8 @@ use tail_budget::TailBudget;
 pub enum ReaderCompletion {
     Read(Box<ReadDone>),
     Seek(Box<SeekDone>),
+    Opened(Box<Opened>),
+    Prefetched(LogNumber),
 }
 
 /// A request whose result a change to the log has made stale.
@@ -37,7 +39,9 @@ enum Retry {
 pub struct Reader {
     /// Retries that wait for a truncation to end.
     parked: Vec<(LogNumber, Retry)>,
-    ahead: ReadAhead,
+    history: History,
+    /// Logs whose next segment is being opened for read-ahead.
+    opening: BTreeSet<LogNumber>,
     tail_budget: TailBudget,
     /// The number of reads and lookups in flight, for each log that has some.
     in_flight: BTreeMap<LogNumber, u32>,
@@ -46,10 +50,15 @@ pub struct Reader {
 
 impl Reader {
     pub fn new<D: Disk>(cx: &Context<D>) -> Reader {
-        // Half of what the pool lends to readers; the rest is for responses that callers hold.
-        let (ahead, tail_budget) =
-            (ReadAhead::new(cx.disk.pool().largest() / 4), TailBudget::new(cx.config.tail_cache_bytes));
-        Reader { parked: Vec::new(), ahead, tail_budget, in_flight: BTreeMap::new(), mailbox: Mailbox::default() }
+        let (parked, history, opening, in_flight, mailbox) = Default::default();
+        Reader {
+            parked,
+            history,
+            opening,
+            tail_budget: TailBudget::new(cx.config.tail_cache_bytes),
+            in_flight,
+            mailbox,
+        }
     }
 
     pub fn set_log_count(&mut self, logs: usize) {
@@ -76,13 +85,12 @@ impl Reader {
         }
     }
 
-    /// Drops everything cached of a log's offsets below `end`, or of all its offsets. Every change to stored records
-    /// other than an append must call this before it is acknowledged.
+    /// Drops a log's offsets below `end`, or all of them, from the tail cache. Every change to stored records other than
+    /// an append must call this before it is acknowledged.
     pub fn invalidate(&mut self, logs: &LogTable, number: LogNumber, end: Option<Offset>) {
         let tail = &logs[number].shared.tail;
         let (bytes, commits) = end.map_or_else(|| tail.clear(), |end| tail.evict_below(end));
         self.tail_budget.forget(number, bytes, commits);
-        self.ahead.forget(number);
     }
 
     pub fn completion(&self) -> Option<ReaderCompletion> {
@@ -93,6 +101,8 @@ impl Reader {
         match completion {
             ReaderCompletion::Read(done) => self.complete_read(core, *done),
             ReaderCompletion::Seek(done) => self.complete_seek(core, *done),
+            ReaderCompletion::Opened(opened) => self.complete_open(core, *opened),
+            ReaderCompletion::Prefetched(number) => self.end_task(number),
         }
     }
 
@@ -100,7 +110,7 @@ impl Reader {
     fn retry<D: Disk>(&mut self, core: &Core<D>, number: LogNumber, retry: Retry) {
         match retry {
             _ if core.logs[number].gate.is_truncating() => self.parked.push((number, retry)),
-            Retry::Read(range, caller) => self.fetch(core, number, range, Recipient::Caller(caller)),
+            Retry::Read(range, caller) => self.fetch(core, number, range, caller),
             Retry::Seek(time, answer, admitted) => self.seek(core, number, time, answer, admitted),
         }
     }

@@ -1,6 +1,6 @@
 //! Finds the first offset at or after a time, skipping segments known to end before it.
 
-use super::fetch::{ReadRange, SegmentVersion, cannot_open, plan_active, read_closed};
+use super::fetch::{ReadRange, SegmentVersion, cannot_open, file_key, plan_active, read_closed};
 use super::window::Plan;
 use super::{Reader, ReaderCompletion, Retry};
 use crate::batch::StoredBatch;
@@ -8,6 +8,7 @@ use crate::error::ReadError;
 use crate::id::{Epoch, Offset};
 use crate::log::locate::{Place, locate_time};
 use crate::pending::Answer;
+use crate::segment::cache::FileKey;
 use crate::segment::closed::{Closed, Loaded};
 use crate::segment::time::{Latest, Time};
 use crate::shard::context::Env;
@@ -78,9 +79,10 @@ impl Reader {
         match locate_time(log, time, from, seek.until) {
             Ok(Place::Closed(index)) => {
                 let closed = log.segments.closed()[index].clone();
-                let (version, mut learned) = (SegmentVersion::of(log, &closed), Learned::default());
+                let (version, key, mut learned) =
+                    (SegmentVersion::of(log, &closed), file_key(log, closed.uid), Learned::default());
                 self.begin_task(&core.cx, seek.number, async move {
-                    let result = search_closed(&env, closed, time, from, &mut learned).await;
+                    let result = search_closed(&env, (closed, key), time, from, &mut learned).await;
                     ReaderCompletion::Seek(Box::new(SeekDone { seek, learned: Some((version, learned)), result }))
                 });
             }
@@ -161,7 +163,7 @@ fn matches_only_below(batch: &StoredBatch, time: Time, from: Offset) -> bool {
 
 async fn search_closed<D: Disk>(
     env: &Env<D>,
-    mut closed: Closed,
+    (mut closed, key): (Closed, FileKey),
     time: Time,
     from: Offset,
     learned: &mut Learned,
@@ -184,7 +186,7 @@ async fn search_closed<D: Disk>(
     let mut next = time.start(&loaded.index, closed.base).1.max(from);
     closed.loaded = Some(loaded);
     while next < closed.end {
-        let (loaded, result) = read_closed(env, &closed, ReadRange::durable(next, SEEK_BYTES)).await;
+        let (loaded, result) = read_closed(env, (&closed, key), None, ReadRange::durable(next, SEEK_BYTES)).await;
         if loaded.is_some() {
             (closed.loaded, learned.loaded) = (loaded.clone(), loaded);
         }

@@ -1,287 +1,119 @@
-//! Reads a byte range (a window) of one segment and finds its batches, verifying only their headers.
-//!
-//! Large windows are lent from the arena without copying, unless too much of it is already lent.
+//! Reads the batches of one response from one segment, verifying only their headers.
 
-use crate::batch::{ReadBytes, ReadMemory, StoredBatch};
+use crate::batch::StoredBatch;
 use crate::error::ReadError;
-use crate::format::batch::{BatchHeader, HEADER_BYTES, PAYLOAD_BYTES_MAX};
-use crate::format::scan::find_batches;
+use crate::format::batch::HEADER_BYTES;
 use crate::id::{Offset, SegmentId, Uid};
-use crate::scheduler::{Class, Scheduler};
+use crate::segment::cache::CachedFile;
+use crate::segment::reader::SegmentReader;
+use crate::segment::source::SegmentSource;
 use crate::shard::protocol::{RawAnswer, Unverified};
-use futures_util::stream::{FuturesOrdered, StreamExt};
-use std::sync::Arc;
-use strandline_disk::transfer::Unread;
-use strandline_disk::{BLOCK, Disk, DiskError, File, Position, transfer};
+use strandline_disk::{BLOCK, Disk, DiskError, File, Position};
 
-/// The I/O size for copied windows. The pieces are read concurrently.
-const PIECE: usize = 256 << 10;
-
-/// Smaller windows are copied, which is cheap and does not tie up the arena.
-const LENT_BYTES_MIN: usize = 64 << 10;
-
-/// A smaller read delays a commit no more than a piece would, and its caller may be latency-sensitive.
-const PACED_BYTES_MIN: usize = 128 << 10;
-
-/// The inputs of one segment read.
 #[derive(Clone)]
 pub struct Plan {
     pub segment: SegmentId,
     pub uid: Uid,
     pub file: File,
+    pub cache: CachedFile,
     /// A position at or before the requested batch.
     pub from: Position,
-    /// The exclusive read limit.
+    /// The end of the readable data, and the offset there.
     pub to: Position,
-    /// Where to stop, when a batch is known to begin there.
-    pub until: Option<Position>,
-    /// One past the last offset before `to`.
     pub end: Offset,
     pub offset: Offset,
     pub bytes: usize,
-    pub memory: ReadMemory,
-    pub scheduler: Arc<Scheduler>,
 }
 
-/// The bytes starting at `Plan::from`.
-struct Window {
-    bytes: Arc<ReadBytes>,
-    /// Leading bytes read for block alignment.
-    skip: usize,
+/// Why there is no first batch.
+enum Failure {
+    Disk(DiskError),
+    Corrupt { position: Position, to: Offset, reason: String },
 }
 
-impl Window {
-    fn bytes(&self) -> &[u8] {
-        self.bytes.get(self.skip..).unwrap_or_default()
+impl From<DiskError> for Failure {
+    fn from(source: DiskError) -> Failure {
+        Failure::Disk(source)
     }
-}
-
-enum Found {
-    /// The batches found, and the next offset.
-    Batches(Vec<StoredBatch>, Offset),
-    /// The window is too small: this many bytes from `Plan::from` are needed.
-    Wants(usize),
-    /// The requested offset is in a corrupt range.
-    Damaged { position: Position, to: Offset, reason: String },
-}
-
-/// What follows an invalid header.
-enum Behind {
-    /// The requested batch, intact.
-    Wanted(Position),
-    /// A later batch, or the segment's end, at this offset.
-    Later(Offset),
-    /// No valid batch within the window.
-    Unknown,
-}
-
-/// The end of a window of about `bytes`. Large windows are trimmed to fit a power-of-two arena buffer.
-pub fn window_end(from: Position, bytes: usize) -> Position {
-    let most = from.plus(bytes + 2 * BLOCK);
-    if bytes < LENT_BYTES_MIN {
-        return most;
-    }
-    let piece = bytes.div_ceil(BLOCK).next_power_of_two() * BLOCK;
-    most.min(from.block_floor(BLOCK).plus(piece))
 }
 
 impl Plan {
+    /// The result depends only on the segment's contents, not on `from` or on what is cached.
     pub async fn run<D: Disk>(self, disk: &D) -> RawAnswer {
-        let mut to = self.until.unwrap_or_else(|| window_end(self.from, self.bytes)).min(self.to);
-        loop {
-            let window = match self.read_window(disk, to).await {
-                Ok(window) => window,
-                Err(source) => {
-                    return Err(ReadError::Disk { segment: self.segment, position: self.from, source });
-                }
-            };
-            match self.find(&window, to) {
-                Found::Wants(bytes) => to = self.from.plus(bytes).min(self.to),
-                Found::Batches(batches, next) => {
-                    return Ok(Unverified::new(batches, self.segment, self.offset).up_to(next));
-                }
-                Found::Damaged { position, to, reason } => {
-                    let from = self.offset;
-                    return Err(ReadError::Corrupt { segment: self.segment, position, from, to, reason });
-                }
+        let source = SegmentSource::new(disk, &self.file).cached(self.cache.clone());
+        let mut reader = SegmentReader::new(source, self.uid, self.from..self.to);
+        let extents = reader.stream.preload(self.from..self.from.plus(self.bytes + 2 * BLOCK)).await;
+        let (mut batches, mut next) = (Vec::new(), self.offset);
+        let result = self.collect(&mut reader, &mut batches, &mut next).await;
+        if let (Some(first), Some(last)) = (batches.first(), batches.last()) {
+            self.cache.note_consumed(first.position()..last.position().plus(last.header().total_length()));
+        }
+        let Plan { segment, offset, from, .. } = self;
+        match result.err().filter(|_| batches.is_empty()) {
+            None => Ok(Unverified::new(batches, (segment, offset), extents).up_to(next)),
+            Some(Failure::Disk(source)) => Err(ReadError::Disk { segment, position: from, source }),
+            Some(Failure::Corrupt { position, to, reason }) => {
+                extents.iter().for_each(|extent| extent.distrust());
+                Err(ReadError::Corrupt { segment, position, from: offset, to, reason })
             }
         }
     }
 
-    /// Finds the wanted batches in a window that ends at `to`.
-    fn find(&self, window: &Window, to: Position) -> Found {
-        let bytes = window.bytes();
-        // A short window means end of file.
-        let cut = to < self.to && bytes.len() as u64 == to.since(self.from);
-        let (mut batches, mut at, mut taken, mut next) = (Vec::new(), self.from, 0, self.offset);
-        while at < to {
-            let start = at.since(self.from) as usize;
-            let rest = bytes.get(start..).unwrap_or_default();
-            if cut && rest.len() < HEADER_BYTES {
-                break;
-            }
-            let header = match BatchHeader::decode(rest, self.uid, at, PAYLOAD_BYTES_MAX) {
+    /// Adds batches until their payloads, or their length in the file less one block, would exceed `bytes`.
+    async fn collect<D: Disk>(
+        &self,
+        reader: &mut SegmentReader<D>,
+        batches: &mut Vec<StoredBatch>,
+        next: &mut Offset,
+    ) -> Result<(), Failure> {
+        let (mut limit, mut taken) = (self.to, 0);
+        while reader.position().plus(HEADER_BYTES) <= limit {
+            let position = reader.position();
+            let corrupt = |to, reason: &str| Failure::Corrupt { position, to, reason: reason.to_owned() };
+            let header = match reader.header().await? {
                 Ok(header) => header,
-                Err(why) if batches.is_empty() => match self.behind(rest, at, cut) {
-                    Behind::Wanted(position) => {
-                        at = position;
-                        continue;
-                    }
-                    Behind::Later(to) => return Found::Damaged { position: at, to, reason: why.to_string() },
-                    Behind::Unknown => return Found::Wants(2 * bytes.len()),
+                Err(_) if !batches.is_empty() => break,
+                Err(why) => match self.resume(reader).await? {
+                    first if first <= self.offset => continue,
+                    first => return Err(corrupt(first, &why.to_string())),
                 },
-                Err(_) => break,
             };
-            if header.is_mark() && header.first <= next {
-                next = next.max(header.end); // Skips a compaction gap.
-            } else if header.end > next && !header.is_mark() {
-                let (is_first, length) = (batches.is_empty(), header.payload_bytes as usize);
-                if is_first && header.first > next {
-                    let reason = "the batches before it are missing".to_owned();
-                    return Found::Damaged { position: at, to: header.first, reason };
-                }
-                if !is_first && taken + length > self.bytes {
-                    break;
-                }
-                if rest.len() < HEADER_BYTES + length {
-                    if is_first && !cut {
-                        let reason = "the file ends within it".to_owned();
-                        return Found::Damaged { position: at, to: header.end, reason };
+            if header.is_mark() && header.first <= *next {
+                *next = header.end.max(*next); // Skips a compaction gap.
+            } else if header.end > *next && !header.is_mark() {
+                taken += header.payload_bytes as usize;
+                if batches.is_empty() {
+                    if header.first > *next {
+                        return Err(corrupt(header.first, "the batches before it are missing"));
                     }
+                    limit = position.plus(self.bytes + BLOCK).min(self.to);
+                    batches.reserve(limit.since(position) as usize / header.total_length().max(1 << 10));
+                } else if taken > self.bytes || position.plus(header.total_length()) > limit {
                     break;
                 }
-                let payload = window.skip + start + HEADER_BYTES;
-                batches.push(StoredBatch::kept(at, header, window.bytes.clone(), payload..payload + length));
-                (taken, next) = (taken + length, header.end);
+                batches.push(
+                    reader.unverified(header).await?.ok_or_else(|| corrupt(header.end, "the file ends within it"))?,
+                );
+                *next = header.end;
             }
-            at = at.plus(header.total_length());
+            reader.skip(&header);
         }
-        match (batches.is_empty(), cut) {
-            (false, _) => Found::Batches(batches, next),
-            (true, true) => Found::Wants(self.wanted_bytes(bytes, at)),
-            (true, false) if next > self.offset && next == self.end => Found::Batches(batches, next),
-            (true, false) => {
-                Found::Damaged { position: at, to: self.end, reason: "the segment ends before it".to_owned() }
-            }
+        if batches.is_empty() && !(*next > self.offset && *next == self.end) {
+            let reason = "the segment ends before it".to_owned();
+            return Err(Failure::Corrupt { position: reader.position(), to: self.end, reason });
         }
+        Ok(())
     }
 
-    /// The window size needed to include the partly read batch at `at`.
-    fn wanted_bytes(&self, window: &[u8], at: Position) -> usize {
-        let start = at.since(self.from) as usize;
-        let rest = window.get(start..).unwrap_or_default();
-        let length = match BatchHeader::decode(rest, self.uid, at, PAYLOAD_BYTES_MAX) {
-            Ok(header) => header.total_length(),
-            Err(_) => self.bytes,
-        };
-        (start + length).max(window.len()) + 2 * BLOCK
-    }
-
-    /// Searches `rest`, which starts with the invalid header at `at`.
-    fn behind(&self, rest: &[u8], at: Position, cut: bool) -> Behind {
-        let later = find_batches(rest, at, self.uid, PAYLOAD_BYTES_MAX);
-        match later.iter().find(|found| found.header.end > self.offset && !found.header.is_mark()) {
-            Some(found) if found.header.first <= self.offset => Behind::Wanted(found.position),
-            Some(found) => Behind::Later(found.header.first),
-            None if cut => Behind::Unknown,
-            None => Behind::Later(self.end),
-        }
-    }
-
-    /// Reads up to `to`, into a lent arena buffer if one is available.
-    async fn read_window<D: Disk>(&self, disk: &D, to: Position) -> Result<Window, DiskError> {
-        let start = self.from.block_floor(BLOCK);
-        let (length, skip) = (to.since(start) as usize, self.from.since(start) as usize);
-        let whole = length.next_multiple_of(BLOCK);
-        let lent = if length >= LENT_BYTES_MIN { disk.pool().take_upper(whole) } else { None };
-        let (bytes, unread) = match lent {
-            Some(buffer) => {
-                let (mut buffer, result) = self.read_paced(disk, buffer, start).await;
-                // Bytes missing from a shortened file fail verification, like unreadable ones.
-                let (got, unread) = result?;
-                buffer.set_length(got.min(length));
-                (ReadBytes::from(buffer.share()), unread)
+    /// Moves from an invalid header to the next batch that reaches the requested offset. Returns its first offset, or the
+    /// segment's end.
+    async fn resume<D: Disk>(&self, reader: &mut SegmentReader<D>) -> Result<Offset, DiskError> {
+        while let Some(header) = reader.find_header(self.to).await? {
+            if header.end > self.offset && !header.is_mark() {
+                return Ok(header.first);
             }
-            None => self.copy_window(disk, start, length).await?,
-        };
-        // If nothing is readable the device may be temporarily down. Fail, so that readers do not skip intact data.
-        let nothing_was_read = unread.len() * BLOCK >= bytes.len();
-        match unread.into_iter().next() {
-            Some((_, error)) if nothing_was_read => Err(error),
-            _ => Ok(Window { bytes: Arc::new(bytes), skip }),
+            reader.skip(&header);
         }
-    }
-
-    /// Fills a buffer, in the scheduler's pieces if it is large and commits are running.
-    async fn read_paced<D: Disk>(
-        &self,
-        disk: &D,
-        mut buffer: strandline_disk::Buffer,
-        at: Position,
-    ) -> transfer::ReadAround {
-        let mut done = 0;
-        while buffer.len() >= PACED_BYTES_MIN && (done > 0 || self.scheduler.is_busy(disk.now().boot_ns)) {
-            let (left, piece) = (buffer.len() - done, self.scheduler.piece_bytes(Class::ColdRead, disk.now().boot_ns));
-            let length = (left / left.div_ceil(piece as usize)).next_multiple_of(BLOCK);
-            let _permit = self.scheduler.admit(disk, Class::ColdRead, length as u64, || false).await;
-            let result;
-            (buffer, result) = transfer::read_part(disk, &self.file, (buffer, done..done + length), at).await;
-            match result {
-                Ok(end) if end < done + length || end == buffer.len() => return (buffer, Ok((end, Unread::new()))),
-                Ok(end) => done = end,
-                Err(error) if error.errno == strandline_disk::Errno::IO => break, // Find the unreadable blocks.
-                Err(error) => return (buffer, Err(error)),
-            }
-        }
-        transfer::read_around(disk, &self.file, buffer, at).await
-    }
-
-    /// Reads `length` bytes at `start` into heap memory, in concurrent pieces.
-    async fn copy_window<D: Disk>(
-        &self,
-        disk: &D,
-        start: Position,
-        length: usize,
-    ) -> Result<(ReadBytes, Unread), DiskError> {
-        let piece = PIECE.min(disk.pool().largest() / 8).next_multiple_of(BLOCK);
-        let to = start.plus(length);
-        let (mut pieces, mut unread) = (FuturesOrdered::new(), Unread::new());
-        let mut bytes = self.memory.take(length);
-        let mut at = start;
-        loop {
-            while at < to {
-                let want = piece.min(to.since(at) as usize).next_multiple_of(BLOCK);
-                // Take buffers in piece order. Two reads holding later pieces could otherwise fill the arena and
-                // deadlock.
-                let buffer = match disk.pool().take(want) {
-                    Some(buffer) => buffer,
-                    None if pieces.is_empty() => transfer::take_buffer(disk, want).await,
-                    None => break,
-                };
-                pieces.push_back(self.read_paced(disk, buffer, at));
-                at = at.plus(want);
-            }
-            let Some((buffer, result)) = pieces.next().await else { break };
-            let (got, missing) = result?;
-            unread.extend(missing);
-            bytes.extend(buffer.get(..got).unwrap_or_default(), length);
-            if got < buffer.len() {
-                break; // The file was shortened; the missing bytes fail verification.
-            }
-        }
-        Ok((bytes, unread))
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn a_large_window_fills_its_piece_of_the_arena_and_no_larger_one() {
-        let reaches = |from: u64, bytes| window_end(Position(from), bytes).0;
-        assert_eq!(reaches(4096 + 40, 1 << 20), 4096 + (1 << 20));
-        assert_eq!(reaches(4096, (1 << 20) - 3 * 4096), 4096 + (1 << 20) - 4096);
-        assert_eq!(reaches(4096 + 40, 1000), 4096 + 40 + 1000 + 8192, "little is copied, and may as well be whole");
+        Ok(self.end.max(self.offset.plus(1)))
     }
 }

@@ -2,16 +2,17 @@
 //! be live, or hold a torn first write.
 
 use super::log::{Recovered, Recovery, release, unopened};
+use crate::format::batch::BatchHeader;
 use crate::format::manifest::Edit;
-use crate::format::scan;
-use crate::format::segment::{SegmentHeader, SegmentState};
+use crate::format::segment::{DATA_START, SegmentHeader, SegmentState};
 use crate::id::{Epoch, Offset, SegmentId, Seq};
 use crate::layout;
 use crate::log::Successor;
 use crate::manifest::state::{Opening, SegmentRecord, Stage};
 use crate::segment::active::PreparedFile;
-use crate::segment::{mend, survey};
-use strandline_disk::{BLOCK, Disk, DiskError, File, Position, transfer};
+use crate::segment::reader::SegmentReader;
+use crate::segment::source::SegmentSource;
+use strandline_disk::{BLOCK, Disk, DiskError, File, Position, files, transfer};
 
 struct Candidate<'a> {
     id: SegmentId,
@@ -38,7 +39,7 @@ impl<D: Disk> Recovery<'_, D> {
         let id = SegmentId { log: recovered.log.id.clone(), seq };
         let candidate = Candidate { id: id.clone(), record: &record, epoch: recovered.log.meta.epoch() };
         let lost_end = self.siblings.replayed().durable_ends.get(&record.uid).copied();
-        match self.survey_prepared(&candidate, is_last && lost_end.is_none() && self.suits(&record)).await {
+        match self.scan_prepared(&candidate, is_last && lost_end.is_none() && self.suits(&record)).await {
             Ok(Looked::Live(opening)) => {
                 recovered.edits.push(Edit::Live {
                     segment: id,
@@ -70,38 +71,46 @@ impl<D: Disk> Recovery<'_, D> {
     }
 
     /// Scans as far as a roll could have written. Resets an empty file if it is `wanted`.
-    async fn survey_prepared(&self, candidate: &Candidate<'_>, wanted: bool) -> Result<Looked, DiskError> {
+    async fn scan_prepared(&self, candidate: &Candidate<'_>, wanted: bool) -> Result<Looked, DiskError> {
         let record = candidate.record;
         self.check_replayed(record)?;
         let prepared = unopened(&candidate.id, record).open(self.disk).await?;
-        // Cap the buffer at the file size, so that concurrent recoveries do not wait for memory.
-        let end = Position(BLOCK as u64).plus(record.look_ahead as usize).min(Position(record.size));
-        let bytes = survey::read_window(self.disk, &prepared.file, Position(0), end).await?;
-        let (block, data) = bytes.split_at(BLOCK.min(bytes.len()));
-        let header = SegmentHeader::decode(block).ok().filter(|header| header.uid == record.uid);
-        if let Some(opening) = self.find_opening(candidate, &prepared.file, (header.as_ref(), data)).await? {
+        let source = SegmentSource::new(self.disk, &prepared.file);
+        let header = source.read_header().await?.ok().filter(|header| header.uid == record.uid);
+        let end = DATA_START.plus(record.look_ahead as usize).min(Position(record.size));
+        let (mut reader, mut first) = (SegmentReader::new(source, record.uid, DATA_START..end), None);
+        while let Some(batch) = reader.find_batch(end).await? {
+            let (.., durable_to) = first.get_or_insert((reader.position(), batch, batch.durable_to));
+            *durable_to = batch.durable_to.max(*durable_to);
+            reader.skip(&batch);
+        }
+        reader.stream.unread_in(DATA_START..end).map_or(Ok(()), |error| Err(error.clone()))?;
+        let nonzero_end = reader.nonzero_end();
+        drop(reader);
+        if let Some(opening) = self.find_opening(candidate, &prepared.file, (header.as_ref(), first)).await? {
             return Ok(Looked::Live(opening));
         }
         if !wanted {
             return Ok(Looked::Empty(None));
         }
-        match self.reset(candidate, &prepared.file, (header.as_ref(), data)).await {
+        match self.reset(candidate, &prepared.file, (header.as_ref(), nonzero_end)).await {
             Err(error) if error.is_without_room() => Ok(Looked::Empty(None)),
             reset => reset.map(|()| Looked::Empty(Some(prepared))),
         }
     }
 
-    /// The segment's base offset and opening time, if it became live.
+    /// The segment's base offset and opening time, if it became live. `first` is its first valid batch, with the largest
+    /// `durable_to` of all.
     async fn find_opening(
         &self,
         candidate: &Candidate<'_>,
         file: &File,
-        (header, data): (Option<&SegmentHeader>, &[u8]),
+        (header, first): (Option<&SegmentHeader>, Option<(Position, BatchHeader, Offset)>),
     ) -> Result<Option<Opening>, DiskError> {
         // Batch checksums cover the uid, so they identify the file even if its header is torn or corrupt.
         let header = header.filter(|header| header.state == SegmentState::Live);
         let announced = header.is_some();
-        let first = survey::first_batch_in(data, candidate.record.uid);
+
         let Some((position, first, durable_to)) = first else { return Ok(None) };
         let opened_at_ms = header.map_or(first.store_time_ms, |header| header.opened_at_ms);
         let base = header.map_or(first.first, |header| header.base);
@@ -146,12 +155,9 @@ impl<D: Disk> Recovery<'_, D> {
         &self,
         candidate: &Candidate<'_>,
         file: &File,
-        (header, data): (Option<&SegmentHeader>, &[u8]),
+        (header, nonzero_end): (Option<&SegmentHeader>, Position),
     ) -> Result<(), DiskError> {
-        let start = Position(BLOCK as u64);
-        if let Some(last) = scan::last_nonzero(data) {
-            mend::clear(self.disk, file, start, &[], start.plus(last + 1)).await?;
-        }
+        files::write_zeros(self.disk, file, DATA_START, &[], nonzero_end).await?;
         if header.is_none() {
             // This file may have replaced the one in the manifest without its directory entry being synced.
             let directory =

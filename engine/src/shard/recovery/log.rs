@@ -1,4 +1,4 @@
-//! Crash recovery for one log. Scans only unsealed segments, and none of a clean log.
+//! Crash recovery for one log. Scans only unsealed segments, from their last checkpoint, and none of a clean log.
 //!
 //! Recovery is idempotent and changes nothing below the durable end. A torn tail is saved aside if it has whole
 //! batches, and durably cleared before any append.
@@ -7,23 +7,25 @@ use super::report::OpenReport;
 use crate::config::{CheckedConfig, sabotaged};
 use crate::error::Latch;
 use crate::format::manifest::Edit;
-use crate::format::segment::{DATA_START, SegmentHeader};
+use crate::format::segment::DATA_START;
 use crate::id::Cut;
 use crate::id::{Life, LogId, SegmentId, Seq, StoreId};
 use crate::log::preallocation::{for_next_segment, for_usage};
 use crate::log::{IdleSegment, Log, Meta};
 use crate::manifest::state::{Clean, LogRecord, Opening, SegmentRecord, Stage};
-use crate::segment::active::{Active, Found};
-use crate::segment::closed::{Closed, Loaded};
-use crate::segment::sight::{FIRST_LOOK, Sight};
-use crate::segment::survey::{Expected, Survey};
+use crate::segment::active::Active;
+use crate::segment::closed::{Closed, Known, Loaded};
+use crate::segment::index::SegmentIndex;
+use crate::segment::scan::{Expected, Scanned, Scanner};
+use crate::segment::scrub::check_metadata;
+use crate::segment::source::SegmentSource;
 use crate::segment::time::Latest;
+use crate::segment::torn;
 use crate::segment::unopened::Unopened;
-use crate::segment::{mend, survey};
 use crate::shard::context::siblings::Siblings;
 use crate::shard::protocol::Admitted;
 use std::rc::Rc;
-use strandline_disk::{BLOCK, Disk, DiskError, Position};
+use strandline_disk::{Disk, DiskError, Position};
 
 /// A recovered log, and the edits to commit before it is used.
 pub struct Recovered {
@@ -40,6 +42,8 @@ pub struct Recovery<'a, D> {
     pub life: Life,
     pub store: StoreId,
     pub siblings: &'a Siblings,
+    /// The limit for each index.
+    pub entries_max: usize,
 }
 
 impl<D: Disk> Recovery<'_, D> {
@@ -115,6 +119,12 @@ impl<D: Disk> Recovery<'_, D> {
         of_log.cut.into_iter().chain(durable).max_by_key(|cut| cut.end)
     }
 
+    fn saved_index(&self, record: &SegmentRecord) -> Option<(SegmentIndex, Option<Position>)> {
+        let mut saved = self.siblings.replayed().indexes.remove(&record.uid)?;
+        saved.index.set_entries_max(self.entries_max);
+        Some((saved.index, saved.end))
+    }
+
     /// Keeps a clean log's prepared file, which must be empty, without opening it.
     fn keep_unopened(
         &self,
@@ -167,6 +177,10 @@ impl<D: Disk> Recovery<'_, D> {
             }
             Stage::Live(_) => {
                 if let Some((mut closed, idle)) = idle_segment(&id, record, of_log) {
+                    closed.known = self.saved_index(record).map(|(index, end)| {
+                        let end = end.filter(|end| *end == idle.end_position);
+                        Rc::new(Known { index: Rc::new(index), end, tail_checksum: None })
+                    });
                     if !record.written {
                         closed.allocated =
                             for_usage(idle.end_position.0, record.size).max(for_next_segment(log, record.size));
@@ -203,7 +217,7 @@ impl<D: Disk> Recovery<'_, D> {
     async fn note_stamps_of_fenced(&self, log: &mut Log<Admitted>, closed: &mut Closed) -> Result<(), DiskError> {
         match closed.load(self.disk).await {
             Ok(loaded) => {
-                log.appends.restore_store_time(loaded.store_times_ms.1);
+                log.appends.restore_store_time(loaded.index.store_times_ms().1);
                 closed.loaded = Some(Rc::new(loaded));
             }
             Err(error) if error.is_out_of_descriptors() => return Err(error),
@@ -225,34 +239,40 @@ impl<D: Disk> Recovery<'_, D> {
         self.check_replayed(record)?;
         let prepared = unopened(&closed.id, record).open(self.disk).await?;
         let file = &prepared.file;
-        let mut sight = Sight::of(self.disk, file);
-        let header = sight.look(Position(0), Position(record.size.min(FIRST_LOOK as u64))).await?;
-        recovered.report.damaged.extend(check_header(&closed, header));
-        let found = survey::survey_on(&mut sight, &expected).await?;
-        recovered.report.scanned_bytes += found.end.0;
-        recovered.log.appends.restore_store_time(found.store_times_ms.1);
+        let source = SegmentSource::new(self.disk, file);
+        let index = self.saved_index(record).map_or(SegmentIndex::new(self.entries_max), |(index, _)| index);
+        let (metadata, found) = futures_util::future::join(
+            check_metadata(&source, &closed),
+            Scanner::new(source.clone(), &expected, index).run(),
+        )
+        .await;
+        let ((header, _), found) = (metadata?, found?);
+        // This loses nothing, because the manifest has the uid.
+        recovered.report.damaged.extend(header.map(|damage| format!("segment {}: {}", closed.id, damage.reason)));
+        recovered.report.scanned_bytes += found.end.since(found.start) + DATA_START.0;
+        recovered.log.appends.restore_store_time(found.index.store_times_ms().1);
         closed.end = found.end_offset;
         closed.logical_bytes = found.end.0.saturating_sub(DATA_START.0);
         recovered.log.appends.reset_to(found.end_offset);
         if expected.end.is_none() && !sabotaged!(self.config, TrustPageCache) {
-            mend::secure(self.disk, file, &found).await?;
+            torn::make_durable(self.disk, file, &found).await?;
         }
         if !found.damage.is_empty() {
             let position = found.end;
             closed.fenced = true;
-            closed.loaded = Some(Rc::new(Loaded::surveyed(prepared.file, found)));
+            closed.loaded = Some(Rc::new(Loaded::scanned(prepared.file, found)));
             recovered.edits.push(fenced(&closed, position, &mut recovered.report));
             recovered.log.segments.push(closed);
             return Ok(());
         }
         if expected.end.is_some() {
             recovered.unsealed.push(closed.id.seq);
-            closed.loaded = Some(Rc::new(Loaded::surveyed(prepared.file, found)));
+            closed.loaded = Some(Rc::new(Loaded::scanned(prepared.file, found)));
             recovered.log.segments.push(closed);
             return Ok(());
         }
         if !sabotaged!(self.config, KeepDeadTail) {
-            let aside = match mend::neutralise(self.disk, &prepared, &found, self.config.torn_copy(self.life)).await {
+            let aside = match torn::discard(self.disk, &prepared, &found, self.config.torn_copy(self.life)).await {
                 // The log stays readable. Resuming it clears the tail before the next append.
                 Err(source) if source.is_without_room() => {
                     let (segment, health) = (closed.id.clone(), &mut recovered.log.health);
@@ -268,25 +288,14 @@ impl<D: Disk> Recovery<'_, D> {
                 format!("segment {id}: valid batches that were never acknowledged were saved in {name}")
             }));
             // Truncated data does not count as torn.
-            let torn = found.torn.as_ref().filter(|_| found.dropped_to.is_none());
+            let torn = found.torn.as_ref().filter(|_| found.truncated_to.is_none());
             recovered.report.torn_bytes += torn.map_or(0, |torn| torn.end.since(found.end));
         }
         let log = &mut recovered.log;
         log.appends.set_marked_end(found.durable_to);
-        let Survey { tail, index, store_times_ms, .. } = found;
-        let found = Found { tail, index, store_times_ms };
-        log.segments.activate(Active::resume(prepared, closed.base, closed.opened_at_ms, found));
+        let Scanned { tail, index, .. } = found;
+        log.segments.activate(Active::resume(prepared, closed.base, closed.opened_at_ms, (tail, index)));
         Ok(())
-    }
-}
-
-/// Reports a corrupt header block. It loses nothing, because the manifest has the uid.
-fn check_header(closed: &Closed, file: &[u8]) -> Option<String> {
-    let same = |header: &SegmentHeader| header.uid == closed.uid && header.segment == closed.id;
-    match SegmentHeader::decode(file.get(..BLOCK).unwrap_or(file)) {
-        Ok(header) if same(&header) => None,
-        Ok(_) => Some(format!("the header block of segment {} names another file", closed.id)),
-        Err(why) => Some(format!("the header block of segment {} is invalid: {why}", closed.id)),
     }
 }
 
@@ -304,7 +313,8 @@ fn close_files(log: &mut Log<Admitted>) {
 pub fn idle_segment(id: &SegmentId, record: &SegmentRecord, of_log: &LogRecord) -> Option<(Closed, IdleSegment)> {
     let Clean { seq, end, end_position, last_store_time_ms } = of_log.clean.filter(|clean| clean.seq == id.seq)?;
     let latest = Latest { store_ms: Some(last_store_time_ms), client_ms: None };
-    let closed = Closed { end, latest, ..closed(id, record, record.opening()?) };
+    let logical_bytes = end_position.since(DATA_START);
+    let closed = Closed { end, latest, logical_bytes, ..closed(id, record, record.opening()?) };
     let file = unopened(id, record);
     Some((closed, IdleSegment { seq, end_position, last_store_time_ms, file }))
 }
@@ -339,6 +349,6 @@ pub fn unopened(id: &SegmentId, record: &SegmentRecord) -> Unopened {
         generation: record.generation,
         size: record.size,
         look_ahead: record.look_ahead,
-        written: record.written,
+        prewritten: record.written,
     }
 }

@@ -5,9 +5,9 @@ use super::report::OpenReport;
 use crate::config::{CheckedConfig, sabotaged};
 use crate::error::OpenError;
 use crate::format::manifest::Edit;
-use crate::id::{Life, LogId, SegmentId, StoreId};
+use crate::id::{Life, LogId, SegmentId, StoreId, Uid};
 use crate::journal::replay::replay;
-use crate::manifest::state::LogRecord;
+use crate::manifest::state::{self, LogRecord};
 use crate::manifest::{Edits, Manifest, ManifestError};
 use crate::policy::JOURNAL_LEVEL;
 use crate::removal::pool::recycle;
@@ -22,13 +22,15 @@ use crate::removal::space::reserve;
 use crate::removal::workers::exchange::Exchange;
 use crate::removal::workers::relist;
 use crate::scheduler::Scheduler;
+use crate::segment::checkpoint::{self, Saved};
+use crate::segment::index;
 use crate::shard::context::clock::StoreClock;
 use crate::shard::context::flushes::Flushes;
 use crate::shard::context::siblings::Siblings;
 use crate::{layout, manifest};
 use futures_util::stream;
 use futures_util::stream::{StreamExt, TryStreamExt};
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::future::Future;
 use std::pin::pin;
 use std::sync::Arc;
@@ -42,11 +44,6 @@ const RECOVERED_AT_ONCE: usize = 16;
 
 /// Directory and file of a segment and of its successor, a torn-tail file, and a segment awaiting its seal.
 const DESCRIPTORS_OF_A_RECOVERY: usize = 6;
-
-/// Memory per recovery: the whole look-ahead range, plus the initial read.
-fn bytes_of_a_recovery(config: &CheckedConfig) -> usize {
-    config.look_ahead() as usize + (1 << 20)
-}
 
 /// A store whose manifest is loaded and whose new incarnation is durable.
 #[derive(Debug)]
@@ -116,6 +113,7 @@ async fn try_open_manifest<D: Disk>(disk: &D, config: &CheckedConfig) -> Result<
     // After the commit above, so that what decides which entries apply is durable.
     let mut replayed =
         replay(disk, config, store, manifest.state()).await.map_err(|source| open_error(disk, config, source))?;
+    replayed.indexes = load_indexes(disk, config, manifest.state()).await;
     let mut released = release::due(manifest.state(), disk.now().wall_ms);
     // Only a sweep, which checks the clock, deletes quarantined orphans.
     released.retain(|given| !trash::is_held(&given.record));
@@ -140,6 +138,14 @@ async fn try_open_manifest<D: Disk>(disk: &D, config: &CheckedConfig) -> Result<
     );
     *siblings.replayed() = replayed;
     Ok(Opened { manifest, store, life, logs, released, siblings, report })
+}
+
+async fn load_indexes<D: Disk>(disk: &D, config: &CheckedConfig, state: &state::State) -> BTreeMap<Uid, Saved> {
+    let live = state.logs.values().flat_map(|log| {
+        let live = log.segments.iter().filter(|(_, record)| matches!(record.stage, state::Stage::Live(_)));
+        live.map(|(_, record)| (record.uid, log.epoch))
+    });
+    checkpoint::load(disk, &live.collect(), index::entries_max(state.logs.len() / config.shards)).await
 }
 
 /// Runs before any request, so that a full disk rejects even the first append.
@@ -170,9 +176,7 @@ pub async fn recover_all<D: Disk>(
     logs: Vec<(LogId, LogRecord)>,
 ) -> Result<Vec<Recovered>, OpenError> {
     let most = recovery.config.descriptors_of_a_shard() / 2 / DESCRIPTORS_OF_A_RECOVERY;
-    // The queue and cache are still empty, so recovery can use their memory.
-    let free = recovery.config.outstanding_bytes_max + recovery.config.tail_cache_bytes;
-    let at_once = RECOVERED_AT_ONCE.min(most).min(free / bytes_of_a_recovery(recovery.config)).max(1);
+    let at_once = RECOVERED_AT_ONCE.min(most).max(1);
     // Drop each manifest record after its recovery, to limit peak memory with many logs.
     let recoveries = logs.into_iter().enumerate().map(|(place, (id, record))| async move {
         let mut recovered = recovery

@@ -15,12 +15,12 @@ use crate::removal::pool::recycle;
 use crate::removal::pool::reuse;
 use crate::removal::space::pressure::Stage;
 use crate::segment::active::PreparedFile;
+use crate::segment::source::SegmentSource;
 use crate::segment::unopened::Unopened;
-use crate::segment::{extents, survey};
 use crate::shard::context::Env;
 use futures_util::future::join;
 use std::rc::Rc;
-use strandline_disk::{Access, Directory, Disk, DiskError, Errno, File, OpenFile, Position, Verb, transfer};
+use strandline_disk::{Access, Directory, Disk, DiskError, Errno, File, OpenFile, Position, Verb, files, transfer};
 
 /// Any log may take a spare file up to this size. Larger ones go to logs that will fill them.
 const SMALL_SPARE_BYTES: u64 = 4 << 20;
@@ -64,7 +64,7 @@ impl<D: Disk> Creator<D> {
                 Ok(prepared) => {
                     let allocated = prepared.allocated.max(self.allocation.min(prepared.size));
                     if allocated > prepared.allocated && self.env.config.preallocate != Preallocate::Off {
-                        extents::grow(&self.env.disk, &prepared.file, allocated).await?;
+                        files::grow(&self.env.disk, &prepared.file, allocated).await?;
                     }
                     return Ok(PreparedFile { allocated, ..prepared });
                 }
@@ -101,7 +101,7 @@ impl<D: Disk> Creator<D> {
             durable.await.map_err(PrepareError::Manifest)?;
         }
         let allocated = if written { size } else { self.allocation };
-        Ok(PreparedFile { id: segment, allocated, uid, generation, size, look_ahead, anchored: written, file })
+        Ok(PreparedFile { id: segment, allocated, uid, generation, size, look_ahead, prewritten: written, file })
     }
 
     /// Durably creates the file, from a spare if possible, and reports whether it is fully written. `None` if the
@@ -144,10 +144,8 @@ impl<D: Disk> Creator<D> {
         }
         let Some(directory) = self.make_directory(segment).await? else { return Ok(None) };
         let name = layout::data_file_name(header.generation);
-        let file = transfer::open(&self.env.disk, &directory, &name, OpenFile::New, Access::Auto).await?;
-        if self.env.config.preallocate != Preallocate::Off {
-            crate::segment::preallocate(&self.env.disk, &file, self.allocation).await?;
-        }
+        let allocation = if self.env.config.preallocate == Preallocate::Off { 0 } else { self.allocation };
+        let file = files::create(&self.env.disk, &directory, &name, allocation).await?;
         drop(permit);
         if self.has_taken_too_much() {
             transfer::truncate(&self.env.disk, &file, 0).await?;
@@ -155,9 +153,7 @@ impl<D: Disk> Creator<D> {
             return Err(DiskError::new(Verb::Allocate, name.as_str(), Errno::NOSPC).into());
         }
         let Env { disk, config, syncs, .. } = &*self.env;
-        if config.preallocate != Preallocate::Off {
-            disk.pin_extent_tree(&file)?;
-        }
+
         let buffer = transfer::buffer_of(disk, &header.encode()).await;
         transfer::write(disk, &file, buffer, Position(0), false).await.1?;
         // Otherwise a power failure could lose the file, its directory or its header under an acknowledged record.
@@ -206,14 +202,14 @@ impl<D: Disk> Creator<D> {
             Err(error) if error.is_foreign() => return foreign(error),
             Err(error) => return Err(error),
             Ok(file) => {
-                let header = survey::read_header(&self.env.disk, &file).await?;
+                let header = SegmentSource::new(&self.env.disk, &file).read_header().await?;
                 if header.is_ok_and(|header| header.state == SegmentState::Live) {
                     tracing::warn!(directory = %name, "skipping a live segment that the manifest does not list");
                     return Ok(None);
                 }
             }
         }
-        extents::unlink(&self.env.disk, &directory, &file_name).await?;
+        files::remove(&self.env.disk, &directory, &file_name).await?;
         Ok(Some(directory))
     }
 }

@@ -7,11 +7,11 @@ use crate::config::Preallocate;
 use crate::format::index::reserve_bytes;
 use crate::id::Uid;
 use crate::log::{Growth, preallocation};
-use crate::segment::extents;
+
 use crate::shard::core::Core;
 use crate::shard::file_cache;
 use crate::shard::protocol::LogNumber;
-use strandline_disk::{BLOCK, Disk, DiskError, Errno, Verb};
+use strandline_disk::{BLOCK, Disk, DiskError, Errno, Verb, files};
 
 impl Segments {
     /// Makes sure that `length` more bytes of the active segment are allocated.
@@ -71,7 +71,7 @@ impl Segments {
                 return Err(DiskError::new(Verb::Allocate, file.path().clone(), Errno::NOSPC));
             }
             let bytes = if free - hard < wanted { least } else { wanted };
-            extents::grow(&env.disk, &file, bytes).await.map(|()| bytes)
+            files::grow(&env.disk, &file, bytes).await.map(|()| bytes)
         };
         self.spawn(core, number, async move { SegmentCompletion::Grown(uid, grow.await) });
     }

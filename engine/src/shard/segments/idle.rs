@@ -103,7 +103,7 @@ impl Segments {
             }
             let Some((closed, idle)) = idle else { return Ok(None) };
             let _permit = env.descriptors.reserve(2).await.map_err(ReopenError::Disk)?;
-            reopen_segment(&env.disk, &closed, &idle, env.config.torn_copy(env.life))
+            reopen_segment(&env.disk, (&closed, &idle), env.index_entries_max.get(), env.config.torn_copy(env.life))
                 .await
                 .map(Some)
                 .map_err(ReopenError::Disk)
@@ -121,7 +121,10 @@ impl Segments {
         segments.set_reopening(false);
         segments.set_clean(false);
         match reopened.filter(|_| segments.idle().is_some()) {
-            Some(Reopened::Active { active }) => segments.activate(*active),
+            Some(Reopened::Active { mut active }) => {
+                active.index.set_entries_max(core.cx.index_entries_max.get());
+                segments.activate(*active);
+            }
             Some(Reopened::Damaged { closed, edit, sentences }) => {
                 segments.replace(*closed);
                 sentences.iter().for_each(|sentence| tracing::error!("{sentence}"));

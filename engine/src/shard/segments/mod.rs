@@ -1,5 +1,6 @@
 //! The life cycle of segments: prepare, grow, roll, idle and reopen, seal, shrink, release.
 
+pub mod checkpoint;
 mod create;
 mod grow;
 pub mod idle;
@@ -64,6 +65,7 @@ pub struct Segments {
     /// Logs that are being reopened only to write a mark.
     reopening_for_mark: Vec<LogNumber>,
     failed_edits: Vec<DiskError>,
+    checkpoints: checkpoint::Checkpoints,
     mailbox: Mailbox<(LogNumber, SegmentCompletion)>,
 }
 

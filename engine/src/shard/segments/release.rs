@@ -39,40 +39,40 @@ pub struct ReleasedFile {
 
 impl From<&Closed> for ReleasedFile {
     fn from(closed: &Closed) -> ReleasedFile {
-        let Closed { uid, generation, size, anchored, sealed, logical_bytes, .. } = *closed;
+        let Closed { uid, generation, size, prewritten, sealed, logical_bytes, .. } = *closed;
         let file = closed.loaded.as_ref().map(|loaded| loaded.file.clone());
         // Past its data, a sealed file has only its index and footer written.
         let data_end = DATA_START.plus(logical_bytes as usize).block_ceiling(BLOCK).0;
         let written = sealed.then_some(Blocks { size, written_to: data_end.min(size) });
-        ReleasedFile { seq: closed.id.seq, uid, generation, blocks: whole(anchored, size).or(written), file }
+        ReleasedFile { seq: closed.id.seq, uid, generation, blocks: whole(prewritten, size).or(written), file }
     }
 }
 
 impl From<&Active> for ReleasedFile {
     fn from(active: &Active) -> ReleasedFile {
-        let Active { uid, generation, size, anchored, .. } = *active;
+        let Active { uid, generation, size, prewritten, .. } = *active;
         let file = active.file.clone();
-        ReleasedFile { seq: active.id.seq, uid, generation, blocks: whole(anchored, size), file }
+        ReleasedFile { seq: active.id.seq, uid, generation, blocks: whole(prewritten, size), file }
     }
 }
 
 impl From<&PreparedFile> for ReleasedFile {
     fn from(prepared: &PreparedFile) -> ReleasedFile {
-        let PreparedFile { uid, generation, size, anchored, .. } = *prepared;
+        let PreparedFile { uid, generation, size, prewritten, .. } = *prepared;
         let file = Some(prepared.file.clone());
-        ReleasedFile { seq: prepared.id.seq, uid, generation, blocks: whole(anchored, size), file }
+        ReleasedFile { seq: prepared.id.seq, uid, generation, blocks: whole(prewritten, size), file }
     }
 }
 
 impl From<&Unopened> for ReleasedFile {
     fn from(unopened: &Unopened) -> ReleasedFile {
-        let Unopened { uid, generation, size, written, .. } = *unopened;
-        ReleasedFile { seq: unopened.id.seq, uid, generation, blocks: whole(written, size), file: None }
+        let Unopened { uid, generation, size, prewritten, .. } = *unopened;
+        ReleasedFile { seq: unopened.id.seq, uid, generation, blocks: whole(prewritten, size), file: None }
     }
 }
 
-fn whole(anchored: bool, size: u64) -> Option<Blocks> {
-    anchored.then_some(Blocks { size, written_to: size })
+fn whole(prewritten: bool, size: u64) -> Option<Blocks> {
+    prewritten.then_some(Blocks { size, written_to: size })
 }
 
 impl ReleasedFile {

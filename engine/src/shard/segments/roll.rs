@@ -11,13 +11,12 @@ use crate::log::{Growth, Log, Successor, Unprepared};
 use crate::policy::SEGMENT_MAX_AGE_MS_MIN;
 use crate::segment::active::{Active, PreparedFile, batch_limit};
 use crate::segment::closed::{Closed, Loaded};
-use crate::segment::resting;
-use crate::segment::unopened::Unopened;
+
 use crate::shard::context::Context;
 use crate::shard::context::timers::Timer;
 use crate::shard::core::Core;
 use crate::shard::protocol::{Admitted, LogNumber, Verdict};
-use std::cell::Cell;
+
 use std::rc::Rc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
@@ -46,8 +45,8 @@ impl Segments {
         let (length, opened_at_ms) = (total_length(first.batch.payload().len()), first.receipt.store_time_ms);
         if let Some(active) = log.segments.active() {
             let time_went_back = first.rolls() && active.base < log.appends.staged_end();
-            if !time_went_back && !is_old(cx, log, active.opened_at_ms) && active.has_room(length) {
-                if active.may_fly(length) {
+            if !time_went_back && !is_old(cx, log, active.opened_at_ms) && active.has_space(length) {
+                if active.fits_look_ahead(length) {
                     return self.allocate(core, number, length);
                 }
                 if !log.is_settled() {
@@ -92,7 +91,7 @@ impl Segments {
         };
         cx.queue.counters.rolls.fetch_add(1, Ordering::Relaxed);
         self.close_active(core, number);
-        core.logs[number].segments.activate(Active::begin(prepared, header));
+        core.logs[number].segments.activate(Active::begin(prepared, header, core.cx.new_index()));
         schedule_age_check(core, number);
         Ok(())
     }
@@ -218,12 +217,8 @@ fn roll_age<D: Disk>(cx: &Context<D>, log: &Log<Admitted>) -> Option<Duration> {
 }
 
 fn into_closed(full: Active, end: Offset) -> Closed {
-    let Some(file) = full.file.clone() else { return resting::rest(full, end).0 };
-    let empty =
-        Closed { allocated: full.allocated(), ..Closed::empty(&Unopened::from(&full), full.base, full.opened_at_ms) };
-    let (data_end, logical_bytes, client_time_max_ms) =
-        (full.staged_end(), full.logical_bytes(), full.index.client_time_max_ms());
-    let (Active { index, store_times_ms, .. }, damage, used_ns) = (full, Vec::new(), Cell::new(0));
-    let loaded = Loaded { file, client_time_max_ms, index, data_end, store_times_ms, surveyed: true, damage, used_ns };
-    Closed { end, logical_bytes, latest: loaded.latest(), loaded: Some(Rc::new(loaded)), ..empty }
+    let (file, data_end, closed) = (full.file.clone(), full.staged_end(), Closed::from_active(full, end));
+    let loaded =
+        file.zip(closed.known.as_ref()).map(|(file, known)| Rc::new(Loaded::new(file, known.index.clone(), data_end)));
+    Closed { loaded, ..closed }
 }

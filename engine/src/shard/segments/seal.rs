@@ -10,7 +10,9 @@ use crate::id::{SegmentId, Seq};
 use crate::layout;
 use crate::manifest::ManifestError;
 use crate::pending::Answer;
-use crate::segment::closed::{Closed, open_data};
+use crate::segment::closed::Closed;
+use crate::segment::seal;
+use crate::segment::source::open_file;
 use crate::shard::context::Env;
 use crate::shard::context::timers::Timer;
 use crate::shard::core::Core;
@@ -18,7 +20,7 @@ use crate::shard::failures::as_disk_error;
 use crate::shard::file_cache;
 use crate::shard::protocol::{LogNumber, Sealed, Verdict};
 use std::collections::BTreeSet;
-use strandline_disk::{Disk, DiskError, Errno, Position, Verb};
+use strandline_disk::{Disk, DiskError, Errno, OpenFile, Position, Verb};
 
 pub enum SealError {
     Read(DiskError),
@@ -193,13 +195,13 @@ async fn write_seal<D: Disk>(
     let file = if loaded.file.is_read_only() {
         // It had a hard link when a reader opened it. Opening for writing fails if it still has.
         let _permit = env.descriptors.reserve(2).await.map_err(SealError::Read)?;
-        open_data(&env.disk, &closed.id, closed.generation).await.map_err(SealError::Read)?
+        open_file(&env.disk, &closed.id, closed.generation, OpenFile::Existing).await.map_err(SealError::Read)?
     } else {
         loaded.file.clone()
     };
     let footer = closed.footer(&loaded, at_ms);
-    let shrink_to = match crate::segment::seal::seal(&env.disk, &file, closed.size, &loaded.index, footer).await {
-        Ok(()) => crate::segment::shrink::shrunk_size(closed.size, loaded.data_end, loaded.index.entries().len()),
+    let shrink_to = match seal::write(&env.disk, (&file, closed.size), &loaded.index, footer, true).await {
+        Ok(()) => seal::shrunk_size(closed.size, loaded.data_end, loaded.index.rebuilt_entries_max()),
         Err(error) if footer_optional && error.is_full() => {
             tracing::warn!(segment = %closed.id, %error, "sealing without an index so that the segment can expire");
             None

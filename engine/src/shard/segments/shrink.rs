@@ -4,13 +4,14 @@ use super::{BACKGROUND_RETRY, SegmentCompletion, Segments};
 use crate::error::VerbError;
 use crate::format::manifest::Edit;
 use crate::id::Seq;
-use crate::segment::closed::{Closed, open_file};
-use crate::segment::shrink;
+use crate::segment::closed::Closed;
+use crate::segment::source::{SegmentSource, open_file};
+use crate::segment::{index, seal};
 use crate::shard::context::Env;
 use crate::shard::context::timers::Timer;
 use crate::shard::core::Core;
 use crate::shard::protocol::{LogNumber, Verdict};
-use strandline_disk::{Disk, File};
+use strandline_disk::{Disk, File, OpenFile, files};
 
 #[derive(Clone, Copy)]
 pub struct Shrink {
@@ -66,7 +67,7 @@ impl Segments {
                 }
                 let disk = core.cx.disk.clone();
                 core.cx.spawn(&self.mailbox, async move {
-                    (number, SegmentCompletion::Truncated(shrink::cut(&disk, &file, old_size, size).await))
+                    (number, SegmentCompletion::Truncated(files::shrink(&disk, &file, old_size, size).await))
                 });
             }
             // Not retried if an operation would have to wait for it.
@@ -97,9 +98,11 @@ impl Segments {
 /// Makes the segment valid at `size`. Returns its file and its allocated size.
 async fn move_footer<D: Disk>(env: &Env<D>, closed: &Closed, size: u64) -> Verdict<(File, u64)> {
     let permit = env.descriptors.reserve(2).await?;
-    let (_, file) = open_file(&env.disk, &closed.id, closed.generation).await?;
+    let file = open_file(&env.disk, &closed.id, closed.generation, OpenFile::Existing).await?;
     drop(permit);
-    shrink::prepare(&env.disk, &file, closed, size).await?;
+    // The old index and footer stay, so the file is valid at both sizes.
+    let loaded = closed.load_from(SegmentSource::new(&env.disk, &file), index::entries_max(0)).await?;
+    seal::write(&env.disk, (&file, size), &loaded.index, closed.footer(&loaded, closed.sealed_at_ms), true).await?;
     // Durable before the file is truncated: the manifest says where the footer is.
     env.edits.submit(vec![Edit::Shrunk { segment: closed.id.clone(), size }]).await?;
     // The rest is a hole, which the first step cuts off.

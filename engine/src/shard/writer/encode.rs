@@ -8,7 +8,7 @@ use crate::log::backlog::{Cursor, Image};
 use crate::log::tail_cache::{Batches, Chunk, Kept};
 use crate::log::{Flight, Level, Log, Queued, SegmentList, Staged};
 use crate::segment::active::Active;
-use crate::segment::tail::Laid;
+use crate::segment::tail::WriteBuffer;
 use crate::shard::context::Context;
 use crate::shard::protocol::{Admitted, LogNumber};
 use strandline_disk::{BLOCK, Disk};
@@ -69,13 +69,13 @@ impl Writer {
             _ if pads => active.pad_bytes(length),
             _ => 0,
         };
-        let Laid { mut buffer, at, kept } = match &carried {
+        let WriteBuffer { mut buffer, at, kept } = match &carried {
             Some(image) => {
                 let mut buffer = cx.disk.pool().take((prefix + length + mark_bytes).next_multiple_of(BLOCK))?;
                 image.copy_to(image.span.start, &mut buffer);
-                Laid { buffer, at: image.span.start, kept: prefix }
+                WriteBuffer { buffer, at: image.span.start, kept: prefix }
             }
-            None => active_of(&mut log.segments).lay(cx.disk.pool(), length + mark_bytes)?,
+            None => active_of(&mut log.segments).begin_write(cx.disk.pool(), length + mark_bytes)?,
         };
         let mut flight = encode_batches(
             cx,
@@ -88,7 +88,7 @@ impl Writer {
         if mark_bytes > 0 {
             encode_mark(cx, log, &mut buffer[kept + length..][..mark_bytes], &mut flight);
         }
-        active_of(&mut log.segments).laid(&buffer, at);
+        active_of(&mut log.segments).end_write(&buffer, at);
         // The backlog is dropped when this write completes, so it has to be durable by then.
         let level = flight.level().filter(|_| carried.is_none()).unwrap_or(Level::Durable);
         self.direct.write((cx, &self.mailbox), (log, number), (file, buffer, at), level, flight);
@@ -135,7 +135,7 @@ fn encode_batches<D>(
         }
         let (store_time_ms, position) = (receipt.store_time_ms, active.staged_end());
         let header = BatchHeader { store_time_ms, durable_to, epoch, life, ..batch.header(receipt.first) };
-        used += active.lay_batch(&header, batch.payload(), &mut buffer[used..]);
+        used += active.encode_batch(&header, batch.payload(), &mut buffer[used..]);
         staged.push(Staged { receipt, payload_bytes: header.payload_bytes, ticket });
         match &mut cached {
             Some(cached) => cached.push(Kept { position, header, payload: batch.into_payload() }),
@@ -152,7 +152,7 @@ fn encode_mark<D>(cx: &Context<D>, log: &mut Log<Admitted>, buffer: &mut [u8], f
     let (first, durable_to, store_time_ms) = (flight.end_offset, flight.durable_to, log.appends.last_store_time_ms());
     let (epoch, life, active) = (log.meta.epoch(), cx.life, active_of(&mut log.segments));
     let header = BatchHeader { first, end: first, store_time_ms, durable_to, epoch, life, ..BatchHeader::default() };
-    active.lay_mark(&header, buffer);
+    active.encode_mark(&header, buffer);
     flight.end = active.staged_end();
 }
 
@@ -163,7 +163,7 @@ fn select_batches(log: &Log<Admitted>, bytes_max: usize) -> (usize, usize) {
     let (mut count, mut length) = (0, 0);
     for queued in log.appends.queued().iter().take(log.batches_before_operation()) {
         let more = length + total_length(queued.batch.payload().len());
-        let fits = more <= bytes_max && active.is_allocated(more) && active.may_fly(more);
+        let fits = more <= bytes_max && active.is_allocated(more) && active.fits_look_ahead(more);
         if count > 0 && (!fits || queued.rolls()) {
             break;
         }

@@ -60,6 +60,8 @@ pub struct Writer {
     released: bool,
     /// The encoded length of the batches admitted since the last round of staging.
     admitted_bytes: usize,
+    /// And of all before that.
+    appended_bytes: u64,
     /// Whether that round left many logs waiting.
     is_backed_up: bool,
     acknowledged: acknowledge::Acknowledged,
@@ -100,6 +102,7 @@ impl Writer {
 
     /// Follows each round of staging. Returns the payload buffers of staged batches to their producers.
     pub fn end_round<D>(&mut self, Core { logs, cx, .. }: &Core<D>) {
+        self.appended_bytes += self.admitted_bytes as u64;
         (self.admitted_bytes, self.is_backed_up) = (0, logs.scheduled() >= SHARED_FRAME_LOGS);
         cx.queue.payloads().give_back(self.spent.drain(..));
     }
@@ -124,6 +127,10 @@ impl Writer {
     /// Whether appends can be staged as they arrive without splitting their commit.
     pub fn stages_early(&self) -> bool {
         self.entry_bytes_max() > 0 && !self.router.has_sole_log()
+    }
+
+    pub fn appended_bytes(&self) -> u64 {
+        self.appended_bytes
     }
 
     pub fn deadline_ns(&self) -> u64 {

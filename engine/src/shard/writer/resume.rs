@@ -6,10 +6,11 @@
 use super::{Writer, WriterCompletion};
 use crate::id::Offset;
 use crate::removal::space::pressure::Stage;
-use crate::segment::active::{Active, Found, PreparedFile};
-use crate::segment::survey::{Expected, Survey};
+use crate::segment::active::{Active, PreparedFile};
+use crate::segment::scan::{Expected, Scanned, Scanner};
+use crate::segment::source::SegmentSource;
+use crate::segment::torn;
 use crate::segment::unopened::Unopened;
-use crate::segment::{mend, survey};
 use crate::shard::core::Core;
 use crate::shard::file_cache;
 use crate::shard::protocol::LogNumber;
@@ -55,18 +56,18 @@ impl Writer {
         let rescan = async move {
             let _permit = env.descriptors.reserve(3).await?;
             let prepared = file.open(&env.disk).await?;
-            let found = survey::survey(&env.disk, &prepared.file, &expected).await?;
+            let found =
+                Scanner::new(SegmentSource::new(&env.disk, &prepared.file), &expected, env.new_index()).run().await?;
             if !found.damage.is_empty() || found.end_offset < durable_end {
                 return Ok(Rescanned::Corrupt);
             }
-            mend::secure(&env.disk, &prepared.file, &found).await?;
-            mend::neutralise(&env.disk, &prepared, &found, env.config.torn_copy(env.life)).await?;
-            let Survey { tail, index, store_times_ms, end_offset: end, durable_to: marked_end, .. } = found;
+            torn::make_durable(&env.disk, &prepared.file, &found).await?;
+            torn::discard(&env.disk, &prepared, &found, env.config.torn_copy(env.life)).await?;
+            let Scanned { tail, index, end_offset: end, durable_to: marked_end, .. } = found;
             if end == base && !announced {
                 return Ok(Rescanned::Empty(prepared));
             }
-            let mut active =
-                Box::new(Active::resume(prepared, base, opened_at_ms, Found { tail, index, store_times_ms }));
+            let mut active = Box::new(Active::resume(prepared, base, opened_at_ms, (tail, index)));
             active.announced = announced;
             Ok(Rescanned::Active { active, end, marked_end })
         };

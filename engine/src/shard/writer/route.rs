@@ -59,7 +59,7 @@ impl Router {
             (total_length(first.batch.payload().len()), log.appends.queued_bytes(), log.backlog.bytes());
         // An overwrite of a recycled file is as fast as the journal, and a write without a flush is faster.
         let is_cheap =
-            || first.receipt.level < Level::Durable || log.segments.active().is_some_and(|active| active.anchored);
+            || first.receipt.level < Level::Durable || log.segments.active().is_some_and(|active| active.prewritten);
         let bypasses = queued >= BYPASS_BYTES || (self.is_sole(number) && is_cheap());
         if length <= entry_max && !bypasses {
             return Route::Journal;

@@ -11,7 +11,7 @@ use serde_json::{Value, json};
 use std::ops::ControlFlow;
 use strandline::Offset;
 use strandline::layout::directory_name;
-use strandline::segment::survey::Damage;
+use strandline::segment::scan::Damage;
 use strandline::view::{ListedLog, ListedSegment, Stretch, View, ViewError};
 
 /// Arguments of `dump`.

@@ -49,6 +49,7 @@ pub const KNOBS: &[Knob] = &[
     knob!("sync", Word, config.sync, "how writes are made durable"),
     knob!("journal_bytes", BytesOrAuto, journal_bytes, "journal size per shard"),
     knob!("write_back_bytes", BytesOrAuto, write_back_bytes, "memory per shard for batches awaiting write-back"),
+    knob!("block_cache_bytes", BytesOrAuto, block_cache_bytes, "memory for data read from disk; 0 disables it"),
     knob!("linger", Time, config.linger, "time a commit waits for more appends"),
     knob!("gather", Time, config.gather, "time a commit waits for producers just acknowledged"),
     knob!("small_commits", Word, config.small_commits, "handling of a partly filled last block"),
@@ -148,7 +149,7 @@ pub const KNOBS: &[Knob] = &[
         passes.schedule.orphans.limits.asked_at_once,
         "segments per application lookup"
     ),
-    knob!("scrub.enabled", Switch, passes.scrubs, "verify sealed segments in the background"),
+    knob!("scrub.enabled", Switch, passes.scrubs, "verify segments in the background"),
     knob!("scrub.interval", Time, passes.scrub.interval, "time between checks for a due scrub"),
     knob!("scrub.round", Time, passes.scrub.limits.round, "time between full scrubs"),
     knob!("compaction.enabled", Switch, passes.compacts, "run background compaction"),

@@ -70,6 +70,7 @@ pub struct Settings {
     pub config: Config,
     journal_bytes: Option<u64>,
     write_back_bytes: Option<usize>,
+    block_cache_bytes: Option<usize>,
     spare_max_age: Duration,
     erase_within: Option<Duration>,
     retention: DefaultRetention,
@@ -106,6 +107,7 @@ impl Settings {
             config: Config::new(root),
             journal_bytes: None,
             write_back_bytes: None,
+            block_cache_bytes: None,
             spare_max_age: Duration::from_secs(300),
             erase_within: None,
             retention: DefaultRetention::default(),
@@ -235,6 +237,9 @@ impl Settings {
         }
         if let Some(bytes) = self.journal_bytes {
             options = options.journal_bytes(bytes);
+        }
+        if let Some(bytes) = self.block_cache_bytes {
+            options = options.block_cache_bytes(bytes);
         }
         if let Some(bytes) = self.write_back_bytes {
             options = options.write_back_bytes(bytes);

@@ -4,11 +4,12 @@ use super::{INPUT_BYTES_MAX, UID, choices, cut, sign};
 use strandline::format::batch::HEADER_BYTES;
 use strandline::format::segment::DATA_START;
 use strandline::id::{Cut, Epoch, Generation, LogId, Offset, RangeNumber, SegmentId, Seq, Topic};
-use strandline::segment::closed::open_to_read;
-use strandline::segment::scrub::{Scrub, Step, Target};
-use strandline::segment::survey::{self, Damage, Expected, Survey};
+use strandline::segment::scan::{Damage, Expected, Scanned, scan};
+use strandline::segment::scrub::{self, Target};
+use strandline::segment::source::{SegmentSource, open_file};
+use strandline::segment::stream::IoSize;
 use strandline_disk::sim::{SimDisk, SimWorld, drive};
-use strandline_disk::{BLOCK, File, Position};
+use strandline_disk::{BLOCK, File, OpenFile, Position};
 
 /// The simulated disk's buffers, in bytes.
 const POOL_BYTES: usize = 1 << 20;
@@ -50,42 +51,41 @@ fn disk_of(content: &[u8]) -> (SimDisk, File) {
     world.put_directory("t0-r0-s0");
     world.put_file("t0-r0-s0/data.0", content);
     let disk = world.open();
-    let file = drive(&disk, open_to_read(&disk, &segment(), Generation(0)));
+    let file = drive(&disk, open_file(&disk, &segment(), Generation(0), OpenFile::ToRead));
     (disk, file.expect("the file is there"))
 }
 
 fn look(content: &[u8], expected: &Expected) {
     let (disk, file) = disk_of(content);
     let before = disk.world().operations();
-    let survey = drive(&disk, survey::survey(&disk, &file, expected)).expect("the disk answers");
+    let survey = drive(&disk, scan(SegmentSource::new(&disk, &file), expected)).expect("the disk answers");
     let reads = disk.world().operations() - before;
     within(&survey, content.len() as u64, expected);
     // At most: the walk, its windows and what lies behind the end, each of which goes over the file a few times.
     let most = 64 + 16 * (content.len() / BLOCK) as u64;
     assert!(reads <= most, "{reads} reads of a file of {} bytes, {} damages", content.len(), survey.damage.len());
     scrub(&disk, &file, expected, &survey);
-    let first = drive(&disk, survey::first_batch(&disk, &file, UID, expected.look_ahead)).expect("the disk answers");
-    if let Some((position, header, _)) = first {
-        assert!(position >= DATA_START && position.plus(header.total_length()).0 <= padded(content.len() as u64));
-    }
 }
 
 /// The same file as a sealed segment: read a piece at a time, the same is found in it as at one look.
-fn scrub(disk: &SimDisk, file: &File, expected: &Expected, survey: &Survey) {
+fn scrub(disk: &SimDisk, file: &File, expected: &Expected, survey: &Scanned) {
     let size = file.length().next_multiple_of(BLOCK as u64) + BLOCK as u64;
     let (base, end, look_ahead) = (expected.base, survey.end_offset, expected.look_ahead);
-    let target = Target { segment: segment(), uid: UID, generation: Generation(0), size, look_ahead, base, end };
+    let target = Target {
+        segment: segment(),
+        uid: UID,
+        generation: Generation(0),
+        size,
+        look_ahead,
+        base,
+        end,
+        logical_bytes: 0,
+        unsealed: None,
+    };
     let closed = target.clone().closed();
-    let whole = drive(disk, survey::survey(disk, file, &closed.expected())).expect("the disk answers");
-    let found = drive(disk, async {
-        let mut scrub = Scrub::begin(disk, target).await?;
-        loop {
-            if let Step::Done(_, found) = scrub.step(disk, 3 * BLOCK).await? {
-                return Ok::<_, strandline_disk::DiskError>(found);
-            }
-        }
-    });
-    let found = found.expect("the disk answers");
+    let whole = drive(disk, scan(SegmentSource::new(disk, file), &closed.expected())).expect("the disk answers");
+    let found = drive(disk, scrub::scrub(disk, target, async |_| Some(IoSize::single(3 * BLOCK))));
+    let found = found.expect("the disk answers").expect("not stopped");
     // Of the header block only the survey's caller looks. In words a file that ends within a block may be told of otherwise.
     let places = |damage: &[Damage]| {
         let behind = damage.iter().filter(|damage| damage.position >= DATA_START);
@@ -100,7 +100,7 @@ fn padded(length: u64) -> u64 {
 }
 
 /// Every position that is reported lies in the file, and every number agrees with the others.
-fn within(survey: &Survey, length: u64, expected: &Expected) {
+fn within(survey: &Scanned, length: u64, expected: &Expected) {
     let end = padded(length);
     assert!(survey.end >= DATA_START && survey.end.0 <= end.max(DATA_START.0), "{} of {length} bytes", survey.end);
     assert!(survey.end_offset >= expected.base);
@@ -117,7 +117,7 @@ fn within(survey: &Survey, length: u64, expected: &Expected) {
         assert!(torn.end > survey.end && torn.end.0 <= end, "{torn:?}");
         assert!(torn.batches <= INPUT_BYTES_MAX / HEADER_BYTES);
     }
-    let dropped_to = survey.dropped_to.unwrap_or(survey.end);
+    let dropped_to = survey.truncated_to.unwrap_or(survey.end);
     assert!(dropped_to.0 <= Position(expected.size).max(survey.end).0);
     assert_eq!(survey.tail.end(), survey.end);
 }

@@ -1,4 +1,4 @@
-//! Sieve: what stays of sealed segments when they are written anew. Who decides that is passed in from above: here is only what is asked.
+//! The compaction filter's interface and results.
 
 use crate::format::batch::BatchHeader;
 use crate::format::record::StoredRecord;

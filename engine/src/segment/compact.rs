@@ -1,8 +1,7 @@
-//! Sift: what is left of one batch when a sieve has seen its records. Records keep their offsets, a batch its span, its times and what its host
-//! says. No I/O.
+//! Applies a compaction filter to one batch. Records keep their offsets; the batch keeps its span, times and metadata.
 #![cfg_attr(not(test), deny(clippy::arithmetic_side_effects))]
 
-use super::sieve::{Sieve, Sifted};
+use super::filter::{Sieve, Sifted};
 use crate::format::batch::{BatchHeader, Codec, Flags};
 use crate::format::checksum::crc32c;
 use crate::format::codec::{pack, unpack};
@@ -11,26 +10,26 @@ use crate::host::BatchLayout;
 use std::borrow::Cow;
 use std::ops::Range;
 
-/// What stays of a batch.
+/// What a filter keeps of a batch.
 #[derive(Debug, PartialEq, Eq)]
-pub enum Stays {
+pub enum Filtered {
     /// None of its records.
     Nothing,
-    /// All of them. Its header may say another tombstone horizon.
+    /// All of them, possibly with a new tombstone horizon.
     Whole(BatchHeader),
     /// Some of them, in this payload.
     Part(BatchHeader, Vec<u8>),
 }
 
-/// Shows the records of a batch to `sieve`; those of a host's own by its `layout`, where there is one. What cannot be read out of a batch that
-/// verifies stays, and none of it is shown: a record of it might make an older one go that nobody can read again.
-pub fn sift(
+/// Filters a batch, a foreign one through `layout`. A batch that cannot be decoded is kept whole and hidden from the
+/// filter, since its records must not supersede readable ones.
+pub fn filter_batch(
     sieve: &mut dyn Sieve,
     batch: &BatchHeader,
     payload: &[u8],
     layout: Option<&dyn BatchLayout>,
     sifted: &mut Sifted,
-) -> Stays {
+) -> Filtered {
     sifted.batches = sifted.batches.saturating_add(1);
     let unpacked = match batch.codec {
         _ if batch.flags.is_foreign => None,
@@ -43,32 +42,31 @@ pub fn sift(
             let mut records = Records::new(unpacked, batch.first, batch.end, batch.records);
             records.all(|record| record.inspect(|record| sieve.expect(record)).is_ok())
         }
-        (None, Some(layout)) => asked(layout, batch, payload, &mut |_| false).is_some(),
+        (None, Some(layout)) => filter_foreign(layout, batch, payload, &mut |_| false).is_some(),
         (None, None) => false,
     };
     sieve.begin(batch, !is_readable);
     if !is_readable {
         sifted.opaque = sifted.opaque.saturating_add(1);
-        return Stays::Whole(*batch);
+        return Filtered::Whole(*batch);
     }
     let kept = match (&unpacked, layout) {
-        (None, Some(layout)) => Kept::of_a_host(sieve, batch, payload, layout),
+        (None, Some(layout)) => Kept::of_foreign(sieve, batch, payload, layout),
         _ => Kept::of(sieve, batch, unpacked.as_deref().unwrap_or_default()),
     };
-    // A host that takes back what it said a moment ago.
+    // The layout contradicted its first pass.
     let Some(kept) = kept else {
         sifted.opaque = sifted.opaque.saturating_add(1);
-        return Stays::Whole(*batch);
+        return Filtered::Whole(*batch);
     };
     let records = u64::from(batch.records);
     sifted.records = sifted.records.saturating_add(records);
     sifted.records_gone = sifted.records_gone.saturating_add(records.saturating_sub(kept.records.into()));
-    kept.stays(sieve, batch, unpacked.as_deref().unwrap_or_default())
+    kept.finish(sieve, batch, unpacked.as_deref().unwrap_or_default())
 }
 
-/// What a host leaves of a batch when it is told of each record whether it stays. `None` when it does not know the payload, or tells of other
-/// records than the header.
-fn asked(
+/// The payload that `layout` builds from the kept records. `None` if it cannot parse the batch or contradicts its header.
+fn filter_foreign(
     layout: &dyn BatchLayout,
     batch: &BatchHeader,
     payload: &[u8],
@@ -84,23 +82,28 @@ fn asked(
     (seen == batch.records).then_some(left)
 }
 
-/// Which records of a batch stay.
+/// The kept records of a batch.
 #[derive(Default)]
 struct Kept {
     records: u32,
-    /// Where they stand in the payload; neighbours are one.
+    /// Their ranges in the payload, with adjacent ones merged.
     ranges: Vec<Range<usize>>,
     flags: Flags,
     client_time_max_ms: Option<i64>,
-    /// What a host made of those that stay.
+    /// The new payload of a foreign batch.
     payload: Option<Vec<u8>>,
 }
 
 impl Kept {
-    /// `None` when the host says something else than before, or leaves nothing of records that stay.
-    fn of_a_host(sieve: &mut dyn Sieve, batch: &BatchHeader, payload: &[u8], layout: &dyn BatchLayout) -> Option<Kept> {
+    /// `None` if the layout fails, or returns no payload for kept records.
+    fn of_foreign(
+        sieve: &mut dyn Sieve,
+        batch: &BatchHeader,
+        payload: &[u8],
+        layout: &dyn BatchLayout,
+    ) -> Option<Kept> {
         let mut kept = Kept { flags: Flags { is_foreign: true, ..Flags::default() }, ..Kept::default() };
-        let left = asked(layout, batch, payload, &mut |record| {
+        let left = filter_foreign(layout, batch, payload, &mut |record| {
             let mut shown = *record;
             shown.offset = batch.first.plus(record.offset.0);
             let stays = sieve.keeps(&shown);
@@ -139,17 +142,17 @@ impl Kept {
         Some(kept)
     }
 
-    fn stays(self, sieve: &mut dyn Sieve, batch: &BatchHeader, payload: &[u8]) -> Stays {
+    fn finish(self, sieve: &mut dyn Sieve, batch: &BatchHeader, payload: &[u8]) -> Filtered {
         if self.records == 0 {
-            return Stays::Nothing;
+            return Filtered::Nothing;
         }
         let tombstone_horizon_ms = if self.flags.has_tombstones { sieve.horizon_ms(batch) } else { 0 };
         let header = BatchHeader { tombstone_horizon_ms, ..*batch };
         if self.records == batch.records {
-            return Stays::Whole(header);
+            return Filtered::Whole(header);
         }
         let (left, codec, uncompressed_bytes) = match self.payload {
-            // How long it is when it is unpacked only the host knows.
+            // Only the application knows the uncompressed length.
             Some(left) => {
                 let uncompressed_bytes = if batch.codec == Codec::None { left.len() as u32 } else { 0 };
                 (left, batch.codec, uncompressed_bytes)
@@ -173,7 +176,7 @@ impl Kept {
             uncompressed_bytes,
             ..header
         };
-        Stays::Part(header, left)
+        Filtered::Part(header, left)
     }
 }
 
@@ -254,19 +257,19 @@ mod tests {
             let (kept, values): (Vec<bool>, Vec<_>) = records.into_iter().unzip();
             let (before, payload) = batch(&values, codec);
             let mut sifted = Sifted::default();
-            let stays = sift(&mut Places::new(&kept), &before, &payload, None, &mut sifted);
+            let stays = filter_batch(&mut Places::new(&kept), &before, &payload, None, &mut sifted);
             let places: Vec<usize> = (0..kept.len()).filter(|place| kept[*place]).collect();
             prop_assert_eq!((sifted.records, sifted.records_gone), (kept.len() as u64, (kept.len() - places.len()) as u64));
             let (header, payload) = match stays {
-                Stays::Nothing => {
+                Filtered::Nothing => {
                     prop_assert!(places.is_empty());
                     return Ok(());
                 }
-                Stays::Whole(header) => {
+                Filtered::Whole(header) => {
                     prop_assert_eq!(places.len(), kept.len());
                     (header, payload)
                 }
-                Stays::Part(header, payload) => (header, payload),
+                Filtered::Part(header, payload) => (header, payload),
             };
             prop_assert_eq!((header.first, header.end, header.store_time_ms), (before.first, before.end, 5));
             let horizon_ms = if header.flags.has_tombstones { 77 } else { 0 };
@@ -292,7 +295,7 @@ mod tests {
         let lying = BatchHeader { records: 1, ..good };
         for header in [foreign, lying] {
             let (mut sieve, mut sifted) = (Places::new(&[false, false]), Sifted::default());
-            assert_eq!(sift(&mut sieve, &header, &payload, None, &mut sifted), Stays::Whole(header));
+            assert_eq!(filter_batch(&mut sieve, &header, &payload, None, &mut sifted), Filtered::Whole(header));
             assert_eq!((sieve.opaque, sieve.next, sifted.opaque, sifted.records_gone), (1, 0, 1, 0));
         }
     }
@@ -335,8 +338,8 @@ mod tests {
         let (header, payload) = foreign(3);
         let mut sifted = Sifted::default();
         let mut sieve = Places::new(&[false, true, true]);
-        let stays = sift(&mut sieve, &header, &payload, Some(&Lines), &mut sifted);
-        let Stays::Part(left, payload) = stays else { panic!("{stays:?}") };
+        let stays = filter_batch(&mut sieve, &header, &payload, Some(&Lines), &mut sifted);
+        let Filtered::Part(left, payload) = stays else { panic!("{stays:?}") };
         assert_eq!((left.first, left.end, left.records, left.codec), (Offset(7), Offset(10), 2, Codec::Gzip));
         assert_eq!(unpack_up_to(Codec::Gzip, &payload, 100), Ok(b"b=1\na=2".to_vec()));
         assert_eq!((sieve.opaque, sifted.records_gone), (0, 1));
@@ -344,8 +347,8 @@ mod tests {
         for records in [2, 4] {
             let (header, payload) = foreign(records);
             let mut sieve = Places::new(&[false; 3]);
-            let stays = sift(&mut sieve, &header, &payload, Some(&Lines), &mut sifted);
-            assert_eq!((stays, sieve.opaque, sieve.next), (Stays::Whole(header), 1, 0), "{records} records");
+            let stays = filter_batch(&mut sieve, &header, &payload, Some(&Lines), &mut sifted);
+            assert_eq!((stays, sieve.opaque, sieve.next), (Filtered::Whole(header), 1, 0), "{records} records");
         }
     }
 }

@@ -1,0 +1,142 @@
+//! Creates, grows, shrinks and removes files so that a power failure at any step leaves live data intact.
+//!
+//! Only ext4 without a journal needs more than the plain operation. There an inode and its extent block reach the disk
+//! separately. After a power failure, e2fsck drops a written extent that ends past the inode's size, and deletes a file
+//! whose extent block a stale inode also claims.
+
+use crate::{Access, Directory, Disk, DiskError, Errno, File, Name, OpenFile, Position, transfer};
+use std::time::Duration;
+
+/// Shrinking frees this much at a time and then pauses, since a discard stalls the device's other writes.
+const SHRINK_STEP_BYTES: u64 = 2 << 20;
+const SHRINK_PAUSE: Duration = Duration::from_millis(2);
+
+fn is_unordered(disk: &impl Disk) -> bool {
+    disk.capabilities().filesystem.is_ext4_without_journal()
+}
+
+fn unless_unsupported(result: Result<(), DiskError>) -> Result<(), DiskError> {
+    result.or_else(|error| if error.errno == Errno::OPNOTSUPP { Ok(()) } else { Err(error) })
+}
+
+/// Creates a file that is written in place later, and allocates `length` bytes of it if the file system can.
+pub async fn create<D: Disk>(disk: &D, directory: &Directory, name: &Name, length: u64) -> Result<File, DiskError> {
+    let file = transfer::open(disk, directory, name, OpenFile::New, Access::Auto).await?;
+    if length > 0 {
+        unless_unsupported(reserve(disk, &file, length).await)?;
+    }
+    Ok(file)
+}
+
+/// Allocates a file that is written in place later. Sync it before that. Fails without `fallocate`.
+pub async fn reserve<D: Disk>(disk: &D, file: &File, length: u64) -> Result<(), DiskError> {
+    disk.pin_extent_tree(file)?;
+    transfer::allocate(disk, file, length).await
+}
+
+/// Allocates a file that is complete before anything relies on it. Does nothing without `fallocate`.
+pub async fn allocate<D: Disk>(disk: &D, file: &File, length: u64) -> Result<(), DiskError> {
+    unless_unsupported(transfer::allocate(disk, file, length).await)
+}
+
+/// Extends the allocation of a file from [`create`] that holds live data.
+pub async fn grow<D: Disk>(disk: &D, file: &File, length: u64) -> Result<(), DiskError> {
+    allocate(disk, file, length).await?;
+    // The new size is durable before any write past the old one.
+    if is_unordered(disk) { transfer::sync(disk, file).await } else { Ok(()) }
+}
+
+/// Like [`grow`], for a file that may have been copied or truncated since it was created. Always syncs it.
+pub async fn grow_durably<D: Disk>(disk: &D, file: &File, length: u64) -> Result<(), DiskError> {
+    unless_unsupported(reserve(disk, file, length).await)?;
+    transfer::sync(disk, file).await
+}
+
+/// Truncates a file that holds live data from `from` bytes to `length`, in steps.
+pub async fn shrink<D: Disk>(disk: &D, file: &File, mut from: u64, length: u64) -> Result<(), DiskError> {
+    if is_unordered(disk) {
+        disk.split_extent(file, Position(length))?;
+        // No extent spans the new end by the time the new size can be written.
+        transfer::sync(disk, file).await?;
+    }
+    while from > length {
+        from = from.saturating_sub(SHRINK_STEP_BYTES).max(length);
+        transfer::truncate(disk, file, from).await?;
+        transfer::sleep(disk, SHRINK_PAUSE).await?;
+    }
+    Ok(())
+}
+
+/// Removes a file. Other hard links keep their data.
+pub async fn remove<D: Disk>(disk: &D, directory: &Directory, name: &Name) -> Result<(), DiskError> {
+    let mut removal = Removal::default();
+    removal.hold(disk, directory, name).await?;
+    transfer::unlink(disk, directory, name).await?;
+    removal.finish(disk).await
+}
+
+/// Removes several files of a directory that the caller then syncs or removes.
+#[derive(Debug, Default)]
+#[must_use = "call `finish`"]
+pub struct Removal {
+    /// Open files keep their inodes from being reused before the directory is synced.
+    held: Vec<File>,
+}
+
+impl Removal {
+    /// Unlinks a file.
+    pub async fn unlink<D: Disk>(&mut self, disk: &D, directory: &Directory, name: &Name) -> Result<(), DiskError> {
+        self.hold(disk, directory, name).await?;
+        transfer::unlink_unsynced(disk, directory, name).await
+    }
+
+    /// Frees the files' blocks. Closing them would do that too, but leave their old inodes on the disk.
+    pub async fn finish<D: Disk>(self, disk: &D) -> Result<(), DiskError> {
+        for file in &self.held {
+            transfer::truncate(disk, file, 0).await?;
+            transfer::sync(disk, file).await?;
+        }
+        Ok(())
+    }
+
+    async fn hold<D: Disk>(&mut self, disk: &D, directory: &Directory, name: &Name) -> Result<(), DiskError> {
+        if is_unordered(disk) {
+            match open_unshared(disk, directory, name).await {
+                Err(error) if error.is_out_of_descriptors() => return Err(error),
+                opened => self.held.extend(opened.ok().flatten()), // It can be unlinked even so.
+            }
+        }
+        Ok(())
+    }
+}
+
+/// Opens a file to truncate it. `None` if it is missing or has another hard link.
+pub async fn open_unshared<D: Disk>(disk: &D, directory: &Directory, name: &Name) -> Result<Option<File>, DiskError> {
+    match transfer::open(disk, directory, name, OpenFile::Existing, Access::Auto).await {
+        Err(error) if error.is_absent() || error.errno == Errno::MLINK => Ok(None),
+        opened => opened.map(Some),
+    }
+}
+
+/// Writes `prefix` at the block boundary `from` and zeros up to `to`, durably.
+pub async fn write_zeros<D: Disk>(
+    disk: &D,
+    file: &File,
+    from: Position,
+    prefix: &[u8],
+    to: Position,
+) -> Result<(), DiskError> {
+    const PIECE_BYTES: usize = 256 << 10;
+    let (mut at, to) = (from, to.block_ceiling(crate::BLOCK));
+    while at < to {
+        let length = (to.since(at) as usize).min(PIECE_BYTES);
+        let mut buffer = transfer::take_buffer(disk, length).await;
+        buffer.fill(0);
+        if at == from {
+            buffer.iter_mut().zip(prefix).for_each(|(byte, kept)| *byte = *kept);
+        }
+        transfer::write(disk, file, buffer, at, true).await.1?;
+        at = at.plus(length);
+    }
+    Ok(())
+}

@@ -1,0 +1,369 @@
+//! A shard's block cache: extents of segment files, shared by its readers from the moment that a read starts.
+//!
+//! The policy is 2Q. A new extent stays until shortly after it has been consumed, which serves readers that move
+//! together, and keeps a scan within a little warm memory. One that is read again after its eviction joins an LRU list.
+//! A key never names different bytes, so nothing has to be invalidated.
+
+use crate::batch::{ReadBytes, SharedBytes};
+use crate::id::Uid;
+use crate::scheduler::{Class, Scheduler};
+use futures_util::FutureExt;
+use futures_util::future::{LocalBoxFuture, Shared, join_all};
+use std::cell::RefCell;
+use std::collections::{BTreeMap, VecDeque};
+use std::ops::Range;
+use std::rc::Rc;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
+use strandline_disk::transfer::{self, ReadAround, Unread};
+use strandline_disk::{BLOCK, Buffer, Disk, DiskError, Errno, File, Pool, Position};
+
+const EXTENT_BYTES_MAX: usize = 1 << 20;
+/// Consumed extents keep this fraction (1/n) of the cache.
+const CONSUMED_FRACTION: usize = 32;
+/// A smaller read delays a commit no more than a piece would, and its caller may be latency-sensitive.
+const PACED_BYTES_MIN: usize = 128 << 10;
+/// Reads are paced for this long after a commit. Unlike other background I/O, they have a caller waiting.
+const PACED_FOR_NS: u64 = 30_000_000;
+
+/// Consecutive bytes of a file.
+#[derive(Debug)]
+pub struct Extent {
+    start: Position,
+    bytes: ReadBytes,
+    unread: Unread,
+    is_suspect: AtomicBool,
+}
+
+pub(super) type ExtentRead = LocalBoxFuture<'static, Result<Arc<Extent>, DiskError>>;
+
+impl Extent {
+    /// The result of reading `span`. It ends earlier if the file does.
+    pub(super) fn of(span: Range<Position>, (mut buffer, result): ReadAround) -> Result<Extent, DiskError> {
+        let (length, unread) = result?;
+        buffer.set_length(length.min(span.end.since(span.start) as usize));
+        Ok(Extent { start: span.start, bytes: buffer.share().into(), unread, is_suspect: false.into() })
+    }
+
+    pub fn start(&self) -> Position {
+        self.start
+    }
+
+    pub fn end(&self) -> Position {
+        self.start.plus(self.bytes.len())
+    }
+
+    /// The part of `range` that it holds, from the start of `range`.
+    #[inline]
+    pub fn slice(&self, range: Range<Position>) -> &[u8] {
+        let to = (range.end.since(self.start) as usize).min(self.bytes.len());
+        self.bytes.get(range.start.since(self.start) as usize..to).unwrap_or_default()
+    }
+
+    /// The blocks that the device could not read. They hold filler that fails verification.
+    pub fn unread(&self) -> &Unread {
+        &self.unread
+    }
+
+    /// Makes the next reader go to the disk again, because something in it failed verification.
+    pub fn distrust(&self) {
+        self.is_suspect.store(true, Ordering::Relaxed);
+    }
+}
+
+impl SharedBytes for Extent {
+    fn bytes(&self) -> &[u8] {
+        &self.bytes
+    }
+}
+
+/// A file, and the number of times that its log has reassigned offsets.
+pub type FileKey = (Uid, u64);
+type Key = (FileKey, Position);
+
+struct Entry {
+    end: Position,
+    read: Shared<ExtentRead>,
+    memory: usize,
+    queue: Queue,
+    /// Its key in that queue.
+    tick: u64,
+}
+
+#[derive(Clone, Copy, PartialEq)]
+enum Queue {
+    New,
+    Consumed,
+    Reused,
+}
+
+impl Entry {
+    fn is_usable(&self) -> bool {
+        let is_whole = |extent: &Arc<Extent>| {
+            extent.end() == self.end && extent.unread.is_empty() && !extent.is_suspect.load(Ordering::Relaxed)
+        };
+        self.read.peek().is_none_or(|result| result.as_ref().is_ok_and(is_whole))
+    }
+}
+
+#[derive(Default)]
+struct Entries {
+    /// Mapped on first use. Extents that callers still hold count towards it, so the bound is exact.
+    pool: Option<Pool>,
+    map: BTreeMap<Key, Entry>,
+    /// For each `Queue`: its entries, oldest first, and their memory.
+    queues: [(BTreeMap<u64, Key>, usize); 3],
+    ticks: u64,
+    /// The ends of recently evicted extents, and their order and memory.
+    evicted: BTreeMap<Key, Position>,
+    evicted_order: (VecDeque<(Key, usize)>, usize),
+}
+
+impl Entries {
+    /// The entry that holds `at`.
+    fn find(&mut self, file: FileKey, at: Position) -> Option<&Entry> {
+        let (&key, entry) = self.map.range((file, Position(0))..=(file, at)).next_back()?;
+        if !entry.is_usable() {
+            self.remove(key);
+        }
+        self.map.get(&key).filter(|entry| at < entry.end)
+    }
+
+    fn queue(&mut self, queue: Queue) -> &mut (BTreeMap<u64, Key>, usize) {
+        let [new, consumed, reused] = &mut self.queues;
+        match queue {
+            Queue::New => new,
+            Queue::Consumed => consumed,
+            Queue::Reused => reused,
+        }
+    }
+
+    fn insert(&mut self, key: Key, entry: Entry) {
+        self.remove(key);
+        self.ticks += 1;
+        let (tick, (order, bytes)) = (self.ticks, self.queue(entry.queue));
+        order.insert(tick, key);
+        *bytes += entry.memory;
+        self.map.insert(key, Entry { tick, ..entry });
+    }
+
+    fn remove(&mut self, key: Key) -> Option<Entry> {
+        let entry = self.map.remove(&key)?;
+        let (order, bytes) = self.queue(entry.queue);
+        order.remove(&entry.tick);
+        *bytes -= entry.memory;
+        Some(entry)
+    }
+
+    /// Evicts a queue's oldest entry, and remembers as many evictions as the cache would hold.
+    fn evict(&mut self, queue: Queue, capacity: usize) -> Option<()> {
+        let key = *self.queue(queue).0.first_key_value()?.1;
+        let (Entry { end, memory, .. }, (order, bytes)) = (self.remove(key)?, &mut self.evicted_order);
+        self.evicted.insert(key, end);
+        order.push_back((key, memory));
+        *bytes += memory;
+        while let Some((key, memory)) = order.pop_front_if(|_| *bytes > capacity) {
+            self.evicted.remove(&key);
+            *bytes -= memory;
+        }
+        Some(())
+    }
+
+    fn was_evicted(&self, file: FileKey, at: Position) -> bool {
+        self.evicted.range((file, Position(0))..=(file, at)).next_back().is_some_and(|(_, end)| at < *end)
+    }
+
+    /// Takes up to `length` bytes, evicting as needed. `None` if callers hold all of the memory.
+    fn allocate(&mut self, capacity: usize, mut length: usize) -> Option<Buffer> {
+        if self.pool.is_none() && capacity > 0 {
+            self.pool = Pool::new(capacity).ok();
+        }
+        for (queue, most) in [(Queue::Consumed, capacity / CONSUMED_FRACTION), (Queue::New, capacity / 2)] {
+            while self.queue(queue).1 > most && self.evict(queue, capacity).is_some() {}
+        }
+        let pool = self.pool.clone()?;
+        loop {
+            if let Some(buffer) = pool.take(length) {
+                return Some(buffer);
+            }
+            if pool.free_bytes() >= capacity / 4 && length > BLOCK {
+                length = (length / 2).next_multiple_of(BLOCK); // It is fragmented, not full.
+            } else {
+                [Queue::Reused, Queue::Consumed, Queue::New]
+                    .into_iter()
+                    .find_map(|queue| self.evict(queue, capacity))?;
+            }
+        }
+    }
+}
+
+pub struct BlockCache {
+    capacity: usize,
+    scheduler: Arc<Scheduler>,
+    entries: RefCell<Entries>,
+}
+
+impl BlockCache {
+    /// `bytes` is rounded down to a power of two. With 0, every read goes to the disk.
+    pub fn new(bytes: usize, scheduler: Arc<Scheduler>) -> Rc<BlockCache> {
+        let capacity = bytes.checked_ilog2().map_or(0, |bits| 1 << bits);
+        Rc::new(BlockCache { capacity, scheduler, entries: RefCell::default() })
+    }
+
+    /// How much all readers together may read ahead without evicting each other's extents.
+    pub fn read_ahead_bytes(&self) -> usize {
+        self.capacity / 4
+    }
+
+    pub fn file(self: &Rc<Self>, key: FileKey) -> CachedFile {
+        CachedFile { cache: self.clone(), key }
+    }
+}
+
+/// One file's part of the cache.
+#[derive(Clone)]
+pub struct CachedFile {
+    cache: Rc<BlockCache>,
+    key: FileKey,
+}
+
+impl CachedFile {
+    /// The first position from `at` on that is neither cached nor being read, looking up to `to`.
+    fn first_missing(&self, mut at: Position, to: Position) -> Option<Position> {
+        let mut entries = self.cache.entries.borrow_mut();
+        while at < to {
+            let Some(entry) = entries.find(self.key, at) else { return Some(at) };
+            at = entry.end;
+        }
+        None
+    }
+
+    /// Records that a reader was given the bytes in `span`.
+    pub fn note_consumed(&self, span: Range<Position>) {
+        let mut entries = self.cache.entries.borrow_mut();
+        let before = entries.map.range((self.key, Position(0))..(self.key, span.end)).rev();
+        let moves =
+            before.take_while(|(_, entry)| entry.end > span.start).filter_map(|(key, entry)| match entry.queue {
+                Queue::New if entry.end <= span.end.plus(2 * BLOCK) => Some((*key, Queue::Consumed)),
+                Queue::New => None,
+                queue => Some((*key, queue)),
+            });
+        for (key, queue) in Vec::from_iter(moves).into_iter().rev() {
+            entries.remove(key).into_iter().for_each(|entry| entries.insert(key, Entry { queue, ..entry }));
+        }
+    }
+
+    /// The extent that holds `wanted.start`, and where it ends. The caller must poll the read until it completes.
+    pub(super) fn read<D: Disk>(
+        &self,
+        disk: &D,
+        file: &File,
+        wanted: Range<Position>,
+        limit: Position,
+    ) -> (Position, ExtentRead) {
+        if let Some(entry) = self.cache.entries.borrow_mut().find(self.key, wanted.start) {
+            return (entry.end, entry.read.clone().boxed_local());
+        }
+        if let Some(started) = self.insert(disk, file, wanted.clone(), limit) {
+            return started;
+        }
+        let (disk, file, scheduler) = (disk.clone(), file.clone(), self.cache.scheduler.clone());
+        let start = wanted.start.block_floor(BLOCK);
+        let length = (wanted.end.since(start) as usize).min(disk.pool().largest() / 16).next_multiple_of(BLOCK);
+        let end = start.plus(length).min(limit);
+        let read = async move {
+            let buffer = transfer::take_buffer(&disk, length).await;
+            let extent = fill(&disk, &file, &scheduler, buffer, start..end).await?;
+            // The caller may keep it, and commits need the arena.
+            Ok(Arc::new(Extent { bytes: extent.bytes.to_vec().into(), ..extent }))
+        };
+        (end, read.boxed_local())
+    }
+
+    /// Reads what is missing of `range`, in pieces of equal size that may reach past it. The caller must poll the
+    /// result until it completes.
+    pub fn prefetch<D: Disk>(
+        &self,
+        (disk, file): (&D, &File),
+        range: Range<Position>,
+        limit: Position,
+    ) -> Option<impl Future<Output = ()> + use<D>> {
+        let piece = 1 << (range.end.since(range.start) as usize / 2).max(8 * BLOCK).ilog2();
+        let (mut at, mut reads) = (range.start, Vec::new());
+        while let Some(missing) = self.first_missing(at, range.end.min(limit))
+            && let Some((end, read)) =
+                self.insert(disk, file, missing..missing.block_floor(BLOCK).plus(piece).min(limit), limit)
+        {
+            at = end;
+            reads.push(read);
+        }
+        (!reads.is_empty()).then(|| join_all(reads).map(drop))
+    }
+
+    /// Adds an entry for the start of `wanted`. `None` if there is no memory.
+    fn insert<D: Disk>(
+        &self,
+        disk: &D,
+        file: &File,
+        wanted: Range<Position>,
+        limit: Position,
+    ) -> Option<(Position, ExtentRead)> {
+        let (BlockCache { capacity, scheduler, entries }, key) = (&*self.cache, self.key);
+        let (mut entries, start) = (entries.borrow_mut(), wanted.start.block_floor(BLOCK));
+        let next = entries.map.range((key, start.plus(1))..(key, wanted.end)).next().map(|((_, next), _)| *next);
+        let length = next.unwrap_or(wanted.end.block_ceiling(BLOCK)).since(start) as usize;
+        let buffer = entries.allocate(*capacity, length.min(EXTENT_BYTES_MAX).min(BLOCK.max(capacity / 16)))?;
+        let (end, memory) = (start.plus(buffer.len()).min(limit), buffer.capacity());
+        let (disk, file, scheduler) = (disk.clone(), file.clone(), scheduler.clone());
+        let read = async move { fill(&disk, &file, &scheduler, buffer, start..end).await.map(Arc::new) };
+        let read = read.boxed_local().shared();
+        let is_reused = entries.was_evicted(key, start.plus(end.since(start) as usize / 2));
+        let queue = if is_reused { Queue::Reused } else { Queue::New };
+        entries.insert((key, start), Entry { end, read: read.clone(), memory, queue, tick: 0 });
+        Some((end, read.boxed_local()))
+    }
+}
+
+async fn fill<D: Disk>(
+    disk: &D,
+    file: &File,
+    scheduler: &Arc<Scheduler>,
+    buffer: Buffer,
+    span: Range<Position>,
+) -> Result<Extent, DiskError> {
+    let extent = Extent::of(span.clone(), read_paced(disk, file, scheduler, buffer, span.start).await)?;
+    match extent.unread.first() {
+        // The device may be temporarily down. Fail, so that readers do not skip intact data.
+        Some((_, error)) if extent.unread.len() * BLOCK >= extent.bytes.len() => Err(error.clone()),
+        _ => Ok(extent),
+    }
+}
+
+/// Fills a buffer, in the scheduler's pieces if it is large and commits are running.
+async fn read_paced<D: Disk>(
+    disk: &D,
+    file: &File,
+    scheduler: &Arc<Scheduler>,
+    mut buffer: Buffer,
+    at: Position,
+) -> ReadAround {
+    let mut done = 0;
+    while buffer.len() >= PACED_BYTES_MIN && (done > 0 || scheduler.had_commit_within(PACED_FOR_NS, disk.now().boot_ns))
+    {
+        let (left, piece) = (buffer.len() - done, scheduler.piece_bytes(Class::ColdRead, disk.now().boot_ns));
+        let length = (left / left.div_ceil(piece as usize)).next_multiple_of(BLOCK);
+        let _permit = scheduler.admit(disk, Class::ColdRead, length as u64, || false).await;
+        let result;
+        (buffer, result) = transfer::read_part(disk, file, (buffer, done..done + length), at).await;
+        match result {
+            Ok(end) if end < done + length || end == buffer.len() => return (buffer, Ok((end, Unread::new()))),
+            Ok(end) => done = end,
+            Err(error) if error.errno == Errno::IO => break, // Find the unreadable blocks.
+            Err(error) => return (buffer, Err(error)),
+        }
+    }
+    transfer::read_around(disk, file, buffer, at).await
+}
+
+#[cfg(test)]
+mod tests;

@@ -1,0 +1,106 @@
+//! Where a segment's bytes are, and positional reads of them.
+
+use super::cache::{CachedFile, Extent, ExtentRead};
+use crate::format::block::BlockError;
+use crate::format::segment::SegmentHeader;
+use crate::id::{Generation, SegmentId};
+use crate::layout;
+use futures_util::FutureExt;
+use std::ops::Range;
+use std::sync::Arc;
+use strandline_disk::{Access, BLOCK, Disk, DiskError, File, OpenFile, Position, transfer};
+
+/// Opens a segment's file. A file with another hard link opens only with [`OpenFile::ToRead`].
+pub async fn open_file<D: Disk>(
+    disk: &D,
+    segment: &SegmentId,
+    generation: Generation,
+    how: OpenFile,
+) -> Result<File, DiskError> {
+    let name = layout::directory_name(segment).of(&layout::data_file_name(generation));
+    transfer::open(disk, &disk.root(), &name, how, Access::Auto).await
+}
+
+/// A readable file, with or without the block cache.
+#[derive(Clone)]
+pub struct SegmentSource<D> {
+    pub disk: D,
+    pub file: File,
+    cache: Option<CachedFile>,
+}
+
+impl<D: Disk> SegmentSource<D> {
+    /// Reads the disk itself, as recovery and verification must.
+    pub fn new(disk: &D, file: &File) -> Self {
+        SegmentSource { disk: disk.clone(), file: file.clone(), cache: None }
+    }
+
+    /// Opens a segment read-only.
+    pub async fn open(disk: &D, segment: &SegmentId, generation: Generation) -> Result<Self, DiskError> {
+        Ok(SegmentSource::new(disk, &open_file(disk, segment, generation, OpenFile::ToRead).await?))
+    }
+
+    /// Reads through the block cache. Callers may keep the extents for any time.
+    #[must_use]
+    pub fn cached(self, cache: CachedFile) -> Self {
+        SegmentSource { cache: Some(cache), ..self }
+    }
+
+    /// Starts reading an extent that contains `wanted.start`, and returns where it will end. Bytes from `limit` on may
+    /// still change and are left out.
+    pub(super) fn start_read(&self, wanted: Range<Position>, limit: Position) -> (Position, ExtentRead) {
+        if let Some(cache) = &self.cache {
+            return cache.read(&self.disk, &self.file, wanted, limit);
+        }
+        let (disk, file, span) = (self.disk.clone(), self.file.clone(), aligned(&wanted));
+        let end = span.end.min(limit);
+        let read = async move {
+            let buffer = transfer::take_buffer(&disk, span.end.since(span.start) as usize).await;
+            Extent::of(span.start..end, transfer::read_around(&disk, &file, buffer, span.start).await).map(Arc::new)
+        };
+        (end, transfer::begin(read).boxed_local())
+    }
+
+    /// Like `start_read` past the cache, if the arena has a spare buffer. Read-ahead must not starve commits.
+    pub(super) fn start_read_ahead(&self, wanted: Range<Position>, limit: Position) -> Option<(Position, ExtentRead)> {
+        let (disk, file, span) = (self.disk.clone(), self.file.clone(), aligned(&wanted));
+        let (buffer, end) = (disk.pool().take_upper(span.end.since(span.start) as usize)?, span.end.min(limit));
+        let read = async move {
+            Extent::of(span.start..end, transfer::read_around(&disk, &file, buffer, span.start).await).map(Arc::new)
+        };
+        Some((end, transfer::begin(read).boxed_local()))
+    }
+
+    /// Copies a range, and fails if any block is unreadable. Past the end of the file there are zeros up to the next
+    /// block boundary, and then nothing.
+    pub async fn read(&self, range: Range<Position>) -> Result<Vec<u8>, DiskError> {
+        let (mut bytes, mut at) = (Vec::new(), range.start);
+        while at < range.end {
+            let (end, read) = self.start_read(at..at.plus(self.disk.pool().largest() / 8).min(range.end), range.end);
+            let extent = read.await?;
+            extent.unread().first().map_or(Ok(()), |(_, error)| Err(error.clone()))?;
+            bytes.extend_from_slice(extent.slice(at..end));
+            if extent.end() < end {
+                bytes.resize(extent.end().max(at).block_ceiling(BLOCK).min(range.end).since(range.start) as usize, 0);
+                break;
+            }
+            at = end;
+        }
+        Ok(bytes)
+    }
+
+    /// The first block, padded with zeros.
+    pub async fn read_first_block(&self) -> Result<Vec<u8>, DiskError> {
+        let mut block = self.read(Position(0)..Position(BLOCK as u64)).await?;
+        block.resize(BLOCK, 0);
+        Ok(block)
+    }
+
+    pub async fn read_header(&self) -> Result<Result<SegmentHeader, BlockError>, DiskError> {
+        Ok(SegmentHeader::decode(&self.read_first_block().await?))
+    }
+}
+
+fn aligned(range: &Range<Position>) -> Range<Position> {
+    range.start.block_floor(BLOCK)..range.end.block_ceiling(BLOCK)
+}
