@@ -127,7 +127,16 @@ impl Sweeper {
         let (watched, nudged, nudged_too) = (store.clone(), retention.clone(), compaction.clone());
         let mut recorded = LastRun::of(&store);
         recorded.record(&store);
+        let (mut overruns, mut next_overrun_pass) = (0, std::time::Instant::now());
         let look = move || {
+            let counted = watched.policies().size_overruns();
+            if std::time::Instant::now() >= next_overrun_pass && std::mem::replace(&mut overruns, counted) != counted {
+                // Such passes take about a tenth of the time at most.
+                let durations = nudged.metrics().durations;
+                next_overrun_pass =
+                    std::time::Instant::now() + durations.sum.mul_f64(10.0 / durations.count().max(1) as f64);
+                nudged.nudge();
+            }
             let running = LastRun::of(&watched);
             if std::mem::replace(&mut recorded, running) != running {
                 running.record(&watched);

@@ -140,7 +140,7 @@ impl Broker {
     pub fn new(store: Arc<Store>, limits: Limits, manners: Manners) -> Result<Broker, NoTopics> {
         // The broker's timers roll that early, however the store was opened.
         let mut retention = store.policies().default_retention();
-        (retention.rolls_at_max_age, retention.rolls_within_a_minute) = (true, true);
+        (retention.rolls_at_max_age, retention.rolls_within_a_minute, retention.follows_max_bytes) = (true, true, true);
         store.policies().set_default_retention(retention);
         let topics = Topics::new(store.clone(), manners.segment_bytes);
         topics.look().map_err(|error: TopicsError| NoTopics(error.to_string()))?;

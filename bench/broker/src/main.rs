@@ -169,7 +169,7 @@ impl Options {
         let mut settings = Settings::load(&self.data, self.config.as_deref(), std::env::vars_os())?;
         settings.config = broker::configured(settings.config);
         let mut retention = settings.retention();
-        (retention.rolls_at_max_age, retention.rolls_within_a_minute) = (true, true);
+        (retention.rolls_at_max_age, retention.rolls_within_a_minute, retention.follows_max_bytes) = (true, true, true);
         Ok(settings.or_retention(retention))
     }
 

@@ -67,6 +67,12 @@ pub async fn shrink<D: Disk>(disk: &D, file: &File, mut from: u64, length: u64) 
     Ok(())
 }
 
+/// Frees the allocation from `length` on, of a file that is still written in place. Does nothing on ext4 without a
+/// journal, where that would undo what [`create`] prepared.
+pub async fn release<D: Disk>(disk: &D, file: &File, length: u64) -> Result<(), DiskError> {
+    if is_unordered(disk) || file.length() <= length { Ok(()) } else { transfer::truncate(disk, file, length).await }
+}
+
 /// Removes a file. Other hard links keep their data.
 pub async fn remove<D: Disk>(disk: &D, directory: &Directory, name: &Name) -> Result<(), DiskError> {
     let mut removal = Removal::default();

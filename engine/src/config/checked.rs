@@ -252,6 +252,11 @@ impl CheckedConfig {
         matches!(self.sync, SyncMode::Auto | SyncMode::Barrier) && self.preallocate != Preallocate::Off
     }
 
+    /// Whether a journal starts small, and is replaced by a larger one when the store gets busy.
+    pub(crate) fn grows_journal(&self) -> bool {
+        self.journal_bytes().is_none() && self.erase_step().is_none()
+    }
+
     /// The clocks that the store reads.
     pub(crate) fn host_clock(&self) -> HostClock {
         #[cfg(feature = "simulation")]

@@ -22,6 +22,8 @@ use std::time::Duration;
 use strandline_disk::HostClock;
 use strandline_disk::host::Backend;
 
+pub(crate) const SEGMENT_BYTES_DEFAULT: u64 = 64 << 20;
+
 /// How a segment file is allocated before its first append.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize)]
 #[serde(rename_all = "snake_case")]
@@ -222,7 +224,7 @@ impl Config {
     pub fn new(root: impl Into<PathBuf>) -> Config {
         Config {
             root: root.into(),
-            segment_bytes: 64 << 20,
+            segment_bytes: SEGMENT_BYTES_DEFAULT,
             preallocate: Preallocate::Written,
             direct: DirectIo::Auto,
             backend: Backend::Auto,

@@ -12,6 +12,8 @@ use strandline_disk::{
 
 /// The default size is this many write-back buffers, within the limits below.
 const BUFFERS_PER_JOURNAL: u64 = 4;
+/// Until a store gets busy, its journal is this fraction (1/n) of one.
+const INITIAL_FRACTION: u64 = 8;
 /// All journals together take at most this fraction (1/n) of the disk, and of its free space.
 const DISK_FRACTION: u64 = 32;
 const FREE_FRACTION: u64 = 8;
@@ -45,6 +47,10 @@ pub struct JournalFile {
 }
 
 impl JournalFile {
+    pub fn name(&self) -> Name {
+        layout::plain(self.file.path().rsplit('/').next().unwrap_or_default())
+    }
+
     /// Whether frames may have been cut off.
     pub fn is_truncated(&self) -> bool {
         !self.header.closed && self.file.length() < self.header.file_bytes()
@@ -153,21 +159,11 @@ pub async fn start<D: Disk>(
     (store, life): (StoreId, Life),
     replayed: Option<Name>,
 ) -> Result<JournalFile, DiskError> {
-    let header_for = |bytes: u64| {
-        let frame_bytes = (FRAME_BYTES_MAX
-            .min(config.commit_bytes_max as usize)
-            .min(disk.pool().largest() / 8)
-            .min(bytes as usize / 8)
-            / BLOCK)
-            .max(1)
-            * BLOCK;
-        let capacity = Position(bytes - RING_START.0 - frame_bytes as u64).block_floor(BLOCK).0;
-        JournalHeader { store, life, salt: disk.random() as u64, capacity, frame_bytes, ..JournalHeader::default() }
-    };
+    let header_for = |bytes| header(disk, config, (store, life), bytes);
     if let Some(name) = replayed {
         if let Ok(Some(JournalFile { file, header: old })) = open(disk, store, &name, OpenFile::Existing).await
             && let (least, most) = size_range(disk, config, file.length())?
-            && (least..=most).contains(&file.length())
+            && (least.min(initial_bytes(config, most))..=most).contains(&file.length())
         {
             let header = JournalHeader { filled: old.filled, ..header_for(file.length()) };
             // Replay finds the new frames only under the new salt.
@@ -181,10 +177,44 @@ pub async fn start<D: Disk>(
     if most < least {
         return Err(DiskError::new(Verb::Allocate, layout::JOURNAL_DIRECTORY, Errno::NOSPC));
     }
-    let header = header_for(most);
-    let allocate = async |file: &File| files::reserve(disk, file, most).await.map(|()| header);
+    create_ring(disk, header_for(initial_bytes(config, most))).await
+}
+
+/// Creates a journal of the full size to follow `current`, whose head is at `head`. `None` if it would gain little.
+pub async fn successor<D: Disk>(
+    disk: &D,
+    config: &CheckedConfig,
+    current: JournalHeader,
+    head: u64,
+) -> Result<Option<JournalFile>, DiskError> {
+    let (_, most) = size_range(disk, config, 0)?;
+    if most < 2 * current.file_bytes() {
+        return Ok(None);
+    }
+    let header = header(disk, config, (current.store, current.life), most);
+    // It starts a lap, above any LSN that the current one can reach without another checkpoint.
+    let tail = (head + current.file_bytes()).next_multiple_of(header.capacity);
+    create_ring(disk, JournalHeader { tail, ..header }).await.map(Some)
+}
+
+fn header<D: Disk>(disk: &D, config: &CheckedConfig, (store, life): (StoreId, Life), bytes: u64) -> JournalHeader {
+    let most =
+        FRAME_BYTES_MAX.min(config.commit_bytes_max as usize).min(disk.pool().largest() / 8).min(bytes as usize / 8);
+    let frame_bytes = (most / BLOCK).max(1) * BLOCK;
+    let capacity = Position(bytes - RING_START.0 - frame_bytes as u64).block_floor(BLOCK).0;
+    JournalHeader { store, life, salt: disk.random() as u64, capacity, frame_bytes, ..JournalHeader::default() }
+}
+
+/// The size of a new journal that may reach `most` bytes. With `erase_within` it is never replaced.
+fn initial_bytes(config: &CheckedConfig, most: u64) -> u64 {
+    let quiet = (config.write_back_bytes() as u64 / INITIAL_FRACTION).next_multiple_of(BLOCK as u64);
+    if config.grows_journal() { quiet.max(crate::config::JOURNAL_BYTES_MIN).min(most) } else { most }
+}
+
+async fn create_ring<D: Disk>(disk: &D, header: JournalHeader) -> Result<JournalFile, DiskError> {
+    let allocate = async |file: &File| files::reserve(disk, file, header.file_bytes()).await.map(|()| header);
     let name = create(disk, Kind::Ring, allocate).await?;
-    let opened = open(disk, store, &name, OpenFile::Existing)
+    let opened = open(disk, header.store, &name, OpenFile::Existing)
         .await
         .and_then(|opened| opened.ok_or_else(|| DiskError::new(Verb::Read, layout::JOURNAL_DIRECTORY, Errno::IO)));
     if opened.is_err() {

@@ -1,59 +1,44 @@
-//! How much of a segment file is allocated. Space follows a log's traffic, from 128 KiB up to whole segments.
+//! How much of a segment file is allocated. A log's unused space stays within half of its data plus 256 KiB.
 
 use super::Log;
 use crate::id::Generation;
+use strandline_disk::BLOCK;
 
-/// Recent segments considered, so that one early seal does not shrink the next.
-const RECENT_SEGMENTS: usize = 2;
-/// Large steps keep the number of extents per file low.
-const GROWTH: u64 = 4;
-const BYTES_MIN: u64 = 128 << 10;
+/// The closed segments that count as a log's recent data.
+const RECENT_SEGMENTS: usize = 3;
+/// What the active and the next segment may each take regardless of data.
+pub const BYTES_MIN: u64 = 128 << 10;
 
 /// A shard's logs allocate about this much ahead of their data, and each at least `STEP_BYTES_MIN`.
 const AHEAD_BYTES: u64 = 1 << 30;
 const STEP_BYTES_MIN: u64 = 8 << 20;
 
-/// How far ahead of its data one of `logs` may allocate.
-pub fn step_max(logs: usize) -> u64 {
-    (AHEAD_BYTES / logs.max(1) as u64).max(STEP_BYTES_MIN).next_multiple_of(BYTES_MIN)
-}
-
-/// The allocation for a file of `size` bytes that is expected to hold `used`.
-pub fn for_usage(used: u64, size: u64) -> u64 {
-    let mut bytes = BYTES_MIN;
-    while bytes < size && is_nearly_used(used, bytes) {
-        bytes = bytes.saturating_mul(GROWTH);
-    }
-    bytes.min(size)
-}
-
-/// Whether an allocation should grow.
-pub fn is_nearly_used(used: u64, allocated: u64) -> bool {
-    used > allocated / 4 * 3
-}
-
-/// The allocation for a log's next file, from the usage of its recent segments and the appends that wait for it.
-pub fn for_next_segment<A>(log: &Log<A>, size: u64) -> u64 {
-    // Rewritten segments understate usage.
+/// The logical bytes of a log's recent closed segments. Rewritten ones would understate its traffic.
+fn recent<A>(log: &Log<A>) -> impl Iterator<Item = u64> {
     let closed = log.segments.closed().iter().rev().filter(|closed| closed.generation == Generation(0));
-    let used = closed.take(RECENT_SEGMENTS).map(|closed| closed.logical_bytes);
-    let active = log.segments.active().map(|active| active.staged_end().0);
-    for_usage(used.chain(active).fold(log.appends.queued_bytes() as u64, u64::max), size)
+    closed.take(RECENT_SEGMENTS).map(|closed| closed.logical_bytes)
 }
 
-#[cfg(test)]
-mod tests {
-    use super::*;
+fn active_bytes<A>(log: &Log<A>) -> u64 {
+    log.segments.active().map_or(0, |active| active.staged_end().0)
+}
 
-    #[test]
-    fn allocation_stays_ahead_of_usage_and_within_the_segment() {
-        let kib = |used: u64| for_usage(used << 10, 64 << 20) >> 10;
-        assert_eq!([0, 96, 97, 3_000, 32_768, 1 << 40].map(kib), [128, 128, 512, 8_192, 65_536, 65_536]);
-        assert_eq!(for_usage(0, 64 << 10), 64 << 10);
-    }
+/// How far one of a shard's `logs` may allocate ahead of its data.
+pub fn headroom<A>(log: &Log<A>, logs: usize) -> u64 {
+    let most = (AHEAD_BYTES / logs.max(1) as u64).max(STEP_BYTES_MIN);
+    ((recent(log).sum::<u64>() + active_bytes(log)) / 2 + BYTES_MIN).min(most)
+}
 
-    #[test]
-    fn many_logs_share_one_budget_for_allocating_ahead() {
-        assert_eq!([1, 16, 128, 10_000].map(step_max), [1 << 30, 64 << 20, 8 << 20, 8 << 20]);
-    }
+/// How much a log's next segment is likely to hold, from its recent segments and the appends that wait for it.
+pub fn expected_bytes<A>(log: &Log<A>) -> u64 {
+    recent(log).chain([active_bytes(log), log.appends.queued_bytes() as u64]).max().unwrap_or(0)
+}
+
+/// The first allocation of a log's next file of `size` bytes.
+pub fn for_next_segment<A>(log: &Log<A>, size: u64, logs: usize) -> u64 {
+    // The active segment may still take this much of the headroom.
+    let unused = log.segments.active().map_or(0, |active| active.size - active.staged_end().0.min(active.size));
+    let ahead = headroom(log, logs).saturating_sub(unused).min(expected_bytes(log) / 2 * 3);
+    let waiting = log.appends.queued_bytes() as u64 / 4 * 5;
+    (ahead.max(waiting) / BLOCK as u64 * BLOCK as u64).max(BYTES_MIN).min(size)
 }

@@ -18,7 +18,7 @@ pub struct IdleSegment {
     pub file: Unopened,
 }
 
-/// The state of extending the active segment's allocation.
+/// The state of changing the active segment's allocation.
 #[derive(Default)]
 pub enum Growth {
     #[default]
@@ -111,6 +111,15 @@ impl SegmentList {
 
     pub fn set_growth(&mut self, growth: Growth) {
         self.growth = growth;
+    }
+
+    /// Records the allocation of the active or idle segment, if it is this file.
+    pub fn set_allocated(&mut self, uid: Uid, bytes: u64) {
+        match (&mut self.active, self.closed.back_mut()) {
+            (Some(active), _) if active.uid == uid => active.set_allocated(bytes),
+            (_, Some(last)) if last.uid == uid => last.allocated = bytes,
+            _ => {}
+        }
     }
 
     pub fn set_clean(&mut self, clean: bool) {

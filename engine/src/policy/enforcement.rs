@@ -24,6 +24,10 @@ pub struct DefaultRetention {
     /// The application rolls segments itself at ages under a minute, as the Kafka broker does: at the age limit, the
     /// compaction lag or the policy field `segment.ms`. Needs `rolls_at_max_age`.
     pub rolls_within_a_minute: bool,
+    /// Keeps logs close to their size limit. Segments roll at half of it, rounded down to a power of two and at least
+    /// 256 KiB, unless the store or the log has a segment size other than the default. A seal that leaves a log over
+    /// its limit triggers a retention pass.
+    pub follows_max_bytes: bool,
 }
 
 impl DefaultRetention {
@@ -43,11 +47,26 @@ impl DefaultRetention {
 pub(crate) struct Enforcement {
     defaults: Mutex<DefaultRetention>,
     pub is_enforced: AtomicBool,
+    pub overruns: std::sync::atomic::AtomicU64,
     has_warned: AtomicBool,
     first_check_ns: OnceLock<u64>,
 }
 
 impl Policies {
+    /// A topic's size limit, unless its policy is undefined or only compacts.
+    pub(crate) fn max_bytes(&self, topic: &Topic, defaults: DefaultRetention) -> Option<u64> {
+        let own = match self.bindings.get(topic) {
+            Some(name) => self.definitions.get(name)?.max_bytes,
+            None => Bound::Inherit,
+        };
+        let bytes = match if own == Bound::Inherit { self.global.max_bytes } else { own } {
+            Bound::Inherit => defaults.max_bytes,
+            Bound::Off => None,
+            Bound::Is(bytes) => Some(bytes),
+        };
+        bytes.filter(|_| self.cleanup(topic) != Cleanup::Compact)
+    }
+
     /// The roll age of a log whose timer no pass has set yet: `configured`, unless its policy rolls later or never.
     pub(crate) fn initial_roll_age(&self, topic: &Topic, configured: Duration) -> Option<Duration> {
         let own = match self.bindings.get(topic) {

@@ -46,6 +46,11 @@ pub struct Active {
     /// Batches end here at the latest, leaving space for a mark, the largest index and the footer.
     limit: Position,
     allocated: u64,
+    /// The unused allocation right after it last changed.
+    last_step: u64,
+    /// The size at which it rolls for its retention limit, and where that limit is looked up again.
+    pub roll_bytes: u64,
+    pub next_size_check: Position,
     /// The header block, until the first write takes it.
     header: Option<Box<SegmentHeader>>,
     /// Whether the manifest has been told that it is live.
@@ -93,6 +98,9 @@ impl Active {
             limit: batch_limit(size),
             header: None,
             allocated,
+            last_step: u64::MAX,
+            roll_bytes: size,
+            next_size_check: Position(0),
             announced: true,
             prewritten,
         }
@@ -140,9 +148,13 @@ impl Active {
         self.allocated
     }
 
-    /// Records a larger allocation.
     pub fn set_allocated(&mut self, bytes: u64) {
-        self.allocated = self.allocated.max(bytes);
+        (self.allocated, self.last_step) = (bytes, bytes.saturating_sub(self.staged.0));
+    }
+
+    #[must_use]
+    pub fn last_step(&self) -> u64 {
+        self.last_step
     }
 
     /// Whether `length` more bytes may be in flight.

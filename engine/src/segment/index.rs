@@ -5,7 +5,7 @@ use crate::format::index::{INDEX_ENTRY_BYTES, Index, IndexEntry, STRETCH_BYTES};
 use crate::format::segment::SegmentFooter;
 use strandline_disk::Position;
 
-/// The memory for the indexes of a shard's active segments. Its open sealed segments get as much again.
+/// The memory for the indexes of a shard's active segments. Its open sealed segments get twice that.
 pub const INDEX_BUDGET_BYTES: usize = 32 << 20;
 /// The budget is divided as if there were at least this many logs.
 pub const SHARES_MIN: usize = 64;

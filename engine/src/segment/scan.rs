@@ -10,6 +10,7 @@ use super::chain::Chain;
 use super::index::SegmentIndex;
 use super::reader::SegmentReader;
 use super::source::SegmentSource;
+use super::stream::ByteStream;
 use super::tail::Tail;
 use crate::format::batch::{BatchHeader, HEADER_BYTES};
 use crate::format::index::IndexEntry;
@@ -147,6 +148,14 @@ impl<D: Disk> Scanner<D> {
         self
     }
 
+    /// Reads the header block, with the same request as the first batches if the scan starts there.
+    pub async fn first_block(&mut self) -> Result<Vec<u8>, DiskError> {
+        let stream = &mut self.reader.stream;
+        let mut own = ByteStream::new(stream.source().clone(), DATA_START);
+        let stream = if self.checkpoint.is_some() { &mut own } else { stream };
+        Ok(stream.slice(Position(0)..DATA_START).await?.to_vec())
+    }
+
     pub async fn run(mut self) -> Result<Scanned, DiskError> {
         while self.step().await? {}
         self.finish().await
@@ -196,6 +205,9 @@ impl<D: Disk> Scanner<D> {
     fn note_break(&mut self, why: StopReason) {
         let at = self.chain.position;
         self.broken = Some(why);
+        if let StopReason::PayloadChecksum(header) = why {
+            self.skip_invalid(&header, self.window_end(at));
+        }
         if self.chain.known_end().is_some() {
             return;
         }
@@ -213,8 +225,7 @@ impl<D: Disk> Scanner<D> {
         let Some(header) = self.reader.search_step(limit).await? else { return Ok(()) };
         let at = self.reader.position();
         if self.reader.verify(&header).await?.is_err() {
-            self.reader.skip(&header);
-            self.seen_end = self.reader.position().min(limit).min(self.reader.stream.end());
+            self.skip_invalid(&header, limit);
             return Ok(());
         }
         let resumes = self.admits(&header) && !self.chain.is_complete();
@@ -224,6 +235,11 @@ impl<D: Disk> Scanner<D> {
         }
         self.accept(&header, resumes);
         Ok(())
+    }
+
+    fn skip_invalid(&mut self, header: &BatchHeader, limit: Position) {
+        self.reader.skip(header);
+        self.seen_end = self.reader.position().min(limit).min(self.reader.stream.end());
     }
 
     fn admits(&self, header: &BatchHeader) -> bool {

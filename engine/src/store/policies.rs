@@ -169,6 +169,12 @@ impl PolicyDesk<'_> {
         self.store.siblings().enforcement.is_missing(&self.stored())
     }
 
+    /// How many seals have left a log over its size limit, with [`DefaultRetention::follows_max_bytes`].
+    #[must_use]
+    pub fn size_overruns(&self) -> u64 {
+        self.store.siblings().enforcement.overruns.load(std::sync::atomic::Ordering::Relaxed)
+    }
+
     /// Declares that something enforces the policies. The sweeper calls this.
     pub fn note_enforced(&self) {
         self.store.siblings().enforcement.is_enforced.store(true, std::sync::atomic::Ordering::Relaxed);

@@ -14,6 +14,9 @@ use std::time::Duration;
 /// The logs of each topic, ordered by range.
 pub type Inventory = BTreeMap<Topic, Vec<LogInfo>>;
 
+/// Logs that are created together share a manifest commit.
+const CREATED_AT_ONCE: usize = 512;
+
 impl Store {
     /// Opens ranges `0..ranges` of a topic, durably creating any that are missing.
     ///
@@ -31,10 +34,13 @@ impl Store {
         if ranges.checked_sub(1).is_some_and(|last| RangeNumber::new(last).is_none()) {
             return Err(LogError::TooManyRanges { ranges });
         }
-        let numbers = (0..ranges).map(|number| RangeNumber::new(number).ok_or(LogError::TooManyRanges { ranges }));
         let mut logs = Vec::new();
-        for number in numbers {
-            logs.push(self.log_async(topic, number?).await?);
+        let limit = self.queues().map(|queue| queue.limit() / 2).min().unwrap_or(1).clamp(1, CREATED_AT_ONCE);
+        for first in (0..ranges).step_by(limit) {
+            let numbers = (first..ranges).take(limit).filter_map(RangeNumber::new);
+            for log in futures_util::future::join_all(numbers.map(|number| self.log_async(topic, number))).await {
+                logs.push(log?);
+            }
         }
         Ok(logs)
     }

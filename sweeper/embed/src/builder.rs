@@ -44,7 +44,7 @@ impl Strandline {
     /// Starts to configure the store in `directory`, which is created with its parents if it is missing.
     pub fn builder(directory: impl Into<PathBuf>) -> Builder {
         let mut retention = DefaultRetention::default();
-        retention.rolls_at_max_age = true;
+        (retention.rolls_at_max_age, retention.follows_max_bytes) = (true, true);
         Builder {
             directory: directory.into(),
             retention,
@@ -65,7 +65,9 @@ impl Builder {
         self
     }
 
-    /// Deletes the oldest sealed segments of any log that is larger than this.
+    /// Deletes the oldest segments of any log that is larger than this.
+    ///
+    /// Unless a segment size is configured, segments roll at half of this or less, but not below 256 KiB.
     pub fn retention_bytes(mut self, bytes: u64) -> Builder {
         self.retention.max_bytes = Some(bytes);
         self

@@ -196,6 +196,10 @@ fn a_read_that_fails_says_where_and_harms_nothing() {
     machine.append(log).expect("an append");
     machine.fail(on_data(Verb::Read), Errno::IO, Times::Once);
     machine.read(log).expect("it is read again, in blocks");
+    machine.close().expect("a clean close"); // It empties the block cache.
+    let mut machine = Machine::open(machine.world).expect("an open store");
+    let log = machine.log("a").expect("the log");
+    machine.append(log).expect("an append");
     machine.fail(on_data(Verb::Read), Errno::IO, Times::Forever);
     let failed = machine.read(log).expect_err("its reads fail");
     assert!(matches!(&failed, ReadError::Disk { source, .. } if source.errno == Errno::IO), "{failed}");

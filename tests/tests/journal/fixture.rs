@@ -77,6 +77,7 @@ impl Sim {
 
     pub fn open(world: SimWorld, options: Options, histories: Vec<History>) -> Sim {
         let mut machine = Machine::on(world.clone(), options.check().expect("valid options"), Model::default());
+        machine.journal = (0, machine.config.write_back_bytes());
         assert!(machine.start(None).expect("the store opens"));
         let serial = histories.iter().flat_map(|history| &history.sent).max().map_or(0, |last| last + 1000);
         let mut sim = Sim { machine, world, logs: Vec::new(), histories, moments: None, serial };

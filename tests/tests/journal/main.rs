@@ -8,6 +8,7 @@ mod errors;
 mod fixture;
 mod flushes;
 mod full_disk;
+mod growth;
 mod levels;
 mod limits;
 mod manifest;

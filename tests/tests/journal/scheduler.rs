@@ -9,14 +9,14 @@ use strandline_disk::{Errno, Verb};
 fn a_cold_read_is_split_only_beside_commits_and_survives_a_failed_piece() {
     let config = Config {
         segment_bytes: 2 << 20,
-        arena_bytes: 8 << 20,
+        arena_bytes: 16 << 20,
         read_bytes_max: 1 << 20,
         tail_cache_bytes: 0,
         ..config()
     };
     let world = SimWorld::new(1);
     world.set_pool_bytes(config.arena_bytes);
-    let mut sim = Sim::open(world, roomy(config), vec![History::default(); 2]);
+    let mut sim = Sim::open(world, roomy(config).block_cache_bytes(0), vec![History::default(); 2]);
     (0..60).for_each(|_| sim.append(0, 15_000).expect("an append"));
     sim.write_back(0);
     sim.world.keep_trace(true);

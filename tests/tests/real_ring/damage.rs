@@ -140,6 +140,7 @@ fn rot_below_the_durable_end_of_the_write_head_is_kept_named_and_never_appended_
     let file = data_file(place.path(), 0);
     flip(&file, hit.position.0 + 200, 1);
     let before = fs::read(&file).expect("there");
+    fs::remove_file(place.path().join("manifest/index.0.1")).expect("a checkpoint, which would hide it from recovery");
     for life in 0..3_u64 {
         let store = open(config.clone());
         let report = store.report();

@@ -8,7 +8,10 @@ use tempfile::TempDir;
 /// A store that keeps what was appended last, and a log in it.
 fn with_tail(records: u64) -> (TempDir, Store, Log) {
     let place = place();
-    let store = open(Config { tail_cache_bytes: 4 << 20, ..small(place.path()) });
+    let store = strandline::Store::open_with(
+        strandline::Options::new(Config { tail_cache_bytes: 4 << 20, ..small(place.path()) }).journal_bytes(4 << 20),
+    )
+    .expect("a store");
     let log = log_of(&store, "followed");
     for number in 0..records {
         append(&log, &bytes_of(number, 300));

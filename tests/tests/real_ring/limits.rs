@@ -94,7 +94,8 @@ fn a_limit_that_is_lowered_under_an_open_segment_refuses_and_the_log_goes_on_whe
     let Some(root) = child_with(test, true, |child| child) else { return };
     ignore_file_size_signal(true);
     bounded(move || {
-        let store = open(small(&root));
+        let store = strandline::Store::open_with(strandline::Options::new(small(&root)).journal_bytes(4 << 20))
+            .expect("a store");
         let (log, other) = (log_of(&store, "log"), log_of(&store, "other"));
         append(&other, b"v");
         let mut kept: Vec<Vec<u8>> = (0..8).map(|number| bytes_of(number, 10_000)).collect();

@@ -48,7 +48,8 @@ fn df_01_no_more_than_a_segment_is_allocated_at_once_and_logs_that_share_the_las
     for seed in 0..5 {
         let mut machine = opened(seed, Config { spare_bytes_max: 0, ..small() }, LOGS);
         machine.tolerant = true;
-        machine.world.set_capacity(used(&machine.world) + ROOM * SEGMENT);
+        // And a little for index checkpoints.
+        machine.world.set_capacity(used(&machine.world) + ROOM * SEGMENT + SEGMENT / 4);
         listen(&machine);
         for _ in 0..24 {
             let all: Vec<Step> = (0..LOGS).map(big).chain([Step::Answer]).collect();

@@ -196,7 +196,10 @@ fn a_time_lookup_overtaken_by_a_truncation_or_trim_stays_within_the_new_bounds()
 /// Known corruption is reported without I/O, so repeating such a read at once would never let the truncation finish.
 #[test]
 fn reads_of_known_corruption_during_a_truncation_do_not_hang_the_shard() {
-    let [mut store, _] = with_and_without_cache();
+    let mut store = Fixture::new(small()); // Unread, so nothing is in the block cache.
+    store.fill(0..6);
+    store.wait(store.log.seal()).expect("a seal");
+    store.fill(6..8);
     store.machine.world.rot("t0-r0-s0/data.0", BLOCK as u64 + 20, 1);
     store.machine.idle().expect("no shrink closes the segment later");
     store.wait(store.log.read(Offset(0), 1)).expect_err("a corrupt header");

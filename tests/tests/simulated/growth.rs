@@ -50,11 +50,8 @@ fn the_allocation_stays_ahead_of_the_data_and_in_proportion_across_restarts() ->
             machine.run(&[pause, append(10, 5_500), Step::Answer])?;
             let (data, (seq, allocated)) = (round * 55_000, newest(&mut machine)?);
             assert_eq!(seq, "0", "growing needs no roll");
-            assert!((data..=SEGMENT.min(6 * data)).contains(&allocated), "{sync:?}, {pause:?}: {allocated} for {data}");
-        }
-        // In the simulator a durable write persists the new length of a file, but not its unwritten extents.
-        if pause != POWER_FAILURE {
-            assert_eq!(newest(&mut machine)?.1, SEGMENT, "{sync:?}, {pause:?}");
+            let most = SEGMENT.min(data / 2 * 3 + 2 * FIRST_ALLOCATION);
+            assert!((data..=most).contains(&allocated), "{sync:?}, {pause:?}: {allocated} for {data}");
         }
     }
     Ok(())
@@ -65,9 +62,11 @@ fn a_new_segment_is_allocated_by_what_the_recent_ones_held() -> Checked {
     let mut machine = start(2, SyncMode::Auto)?;
     let roll = [SEAL, Step::Idle, Step::Reopen, append(1, 900), Step::Answer];
     machine.run(&[append(100, 5_500), Step::Answer])?;
-    for expected in [SEGMENT, SEGMENT, FIRST_ALLOCATION] {
+    // The first was prepared while the segment before it still had all of the headroom.
+    for expected_kib in [128..132, 384..420, 384..420, 128..132] {
         machine.run(&roll)?;
-        assert_eq!(newest(&mut machine)?.1, expected);
+        let kib = newest(&mut machine)?.1 >> 10;
+        assert!(expected_kib.contains(&kib), "{kib} KiB");
     }
     Ok(())
 }
@@ -141,4 +140,38 @@ fn acknowledged_batches_survive_power_failures_during_growth() {
         }
         machine.apply(Step::Reopen)
     });
+}
+
+#[test]
+fn unused_allocation_is_freed_when_space_is_short_and_comes_back_before_it_is_needed() -> Checked {
+    for pause in [Step::Idle, Step::Reopen] {
+        let config = Config { segment_bytes: 8 << 20, free_soft_bytes: Some(1 << 20), ..small() };
+        let mut machine = Machine::new(1, config);
+        machine.open()?;
+        machine.run(&[Step::OpenLog(0), Step::Answer])?;
+        let mut data = 0;
+        while data < 1 << 20 || newest(&mut machine)?.1 < data + (500 << 10) {
+            machine.run(&[append(10, 5_500), Step::Answer])?;
+            data += 57_000;
+        }
+        machine.run(&[pause, Step::OpenLog(0), Step::Answer])?;
+        machine.world.set_capacity(u64::MAX / 2);
+        machine.world.set_capacity(u64::MAX / 2 - machine.world.free_bytes() + (768 << 10));
+        // Another log's growth notices the shortage.
+        machine.run(&[Step::OpenLog(1), Step::Answer, Step::LetPass(2_000)])?;
+        for _ in 0..5 {
+            machine.run(&[
+                Step::Append { log: 1, batches: 10, records: 2, bytes: 5_500 },
+                Step::Answer,
+                Step::LetPass(2_000),
+                Step::Idle,
+            ])?;
+        }
+        let allocated = newest(&mut machine)?.1;
+        assert!(allocated < data + (128 << 10), "{pause:?}: {allocated} for {data}");
+        machine.world.set_capacity(u64::MAX / 2);
+        machine.run(&[append(40, 5_500), Step::Answer, POWER_FAILURE])?;
+        assert!(newest(&mut machine)?.1 > allocated);
+    }
+    Ok(())
 }

@@ -125,8 +125,8 @@ fn a_segment_that_cannot_be_read_to_be_shrunk_stops_no_other_log() {
         let mut machine = opened(4, 2);
         machine.run(&[append(0), Step::Answer, written(1), Step::Answer]).expect("appends");
         machine.tolerant = true;
+        fail(&machine, verb, "t0-r0-s0", Times::Once); // The seal itself neither opens nor reads.
         machine.run(&[ask(Ask::Seal), Step::Answer]).expect("sealed");
-        fail(&machine, verb, "t0-r0-s0", Times::Once);
         for _ in 0..TURNS {
             if machine.world.faults_fired() == 0 {
                 machine.turn().expect("a turn");

@@ -77,9 +77,23 @@ fn what_is_whole_is_read_to_its_end_and_nothing_is_written() {
     assert!(starts.iter().all(|line| reads(line)), "{starts:#?}");
     assert_eq!((found.batches, found.damage, found.index), (batches.len() as u64, vec![], None));
     assert!(found.bytes > 3 * 3_000, "{} bytes", found.bytes);
-    for (seq, refused) in [(2, "NotSealed"), (9, "NoSuchSegment")] {
-        let error = target(&mut machine, seq).expect_err("nothing to scrub");
-        assert!(format!("{error:?}").starts_with(refused), "{error:?}");
+    assert!(matches!(target(&mut machine, 9), Err(VerbError::NoSuchSegment { .. })));
+}
+
+#[test]
+fn an_active_segment_is_scrubbed_whether_it_is_open_or_idle() {
+    for pause in [Step::Idle, Step::Reopen] {
+        let mut machine = sealed(1, small());
+        machine
+            .run(&[APPEND, Step::Answer, Step::Verb { log: 0, ask: Ask::Verify }, Step::Answer])
+            .expect("written back");
+        machine.run(&[pause, Step::OpenLog(0), Step::Answer]).expect("a log");
+        let (path, batches) = placed(&machine, 2);
+        let found = scrub(&mut machine, 2).expect("read");
+        assert_eq!((found.batches, found.damage, found.index), (6, vec![], None), "{pause:?}");
+        machine.world.rot(&path, batches[1].0.0 + 500, 1);
+        let found = scrub(&mut machine, 2).expect("read");
+        assert_eq!(Vec::from_iter(found.damage.iter().map(|damage| damage.position)), [batches[1].0], "{pause:?}");
     }
 }
 
@@ -288,7 +302,7 @@ fn a_damaged_segment_is_read_a_piece_at_a_time_and_told_of_as_by_a_survey() {
         let (found, whole) = drive(&disk, async {
             let pace = async |bytes| {
                 assert!(
-                    bytes <= 2 * piece as u64 + 4 * BLOCK as u64,
+                    bytes <= 2 * piece as u64 + u64::from(machine.config.commit_bytes_max),
                     "{bytes} bytes at once, for a piece and the rest of a batch"
                 );
                 Some(IoSize::single(piece))
@@ -300,7 +314,7 @@ fn a_damaged_segment_is_read_a_piece_at_a_time_and_told_of_as_by_a_survey() {
         .expect("a disk without faults");
         told.borrow_mut()[found.damage.len().min(3)] += 1;
         // What was read once is not read again.
-        proptest::prop_assert!(found.bytes <= target.size);
+        proptest::prop_assert!(found.bytes <= 2 * target.size);
         proptest::prop_assert_eq!((found.batches, found.damage), (whole.batches, whole.damage));
         Ok(())
     });

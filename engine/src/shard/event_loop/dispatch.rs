@@ -91,6 +91,7 @@ impl<D: Disk> Shard<D> {
             Command::Inventory { answer, admitted } => {
                 checkpoint_watermarks(core);
                 parts.segments.unblock_retention(core);
+                parts.segments.release_unused(core);
                 self.inventories.start(&self.core, answer, admitted);
             }
             Command::ListLogs { answer, admitted } => admitted.answer(answer, Ok(core.logs.ids())),

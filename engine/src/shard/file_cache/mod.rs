@@ -24,7 +24,7 @@ use strandline_disk::{Disk, DiskError, File, OpenFile};
 const STALL_NS: u64 = 2_000_000_000;
 /// The most that one check counts towards that, in case the process was suspended.
 const CHECK_NS: u64 = STALL_NS / 8;
-/// The most closed segments that stay open. Below that it is one per log, for which their indexes are sized.
+/// The most closed segments that stay open. Below that it is two per log: the one being read, and the next.
 const LOADED_MAX: usize = 2_048;
 
 /// Logs with the time of their last commit, oldest first. An entry is stale if that time has changed.
@@ -68,7 +68,7 @@ impl FileCache {
 
     /// Notes that a closed segment was opened for reads.
     pub fn note_loaded(&mut self, logs: &mut LogTable, number: LogNumber, seq: Seq) {
-        let most = logs.len().next_power_of_two().clamp(SHARES_MIN, LOADED_MAX);
+        let most = (2 * logs.len().next_power_of_two().max(SHARES_MIN / 2)).min(LOADED_MAX);
         if self.loaded.insert((number, seq)) && self.loaded.len() > most {
             self.prune_loaded(logs);
             self.evict_loaded(logs, self.loaded.len().saturating_sub(most - most / 16));

@@ -18,6 +18,8 @@ use strandline_disk::Disk;
 const REAPED_PER_TURN: usize = 4;
 /// More creations than this in a row, each within `BURST_GAP_NS` of the last, are a burst.
 const BURST_LOGS: u32 = 16;
+/// So are more concurrent creations than this.
+const BULK_LOGS: usize = 64;
 const BURST_GAP_NS: u64 = 20_000_000;
 
 /// The outcome of recording a new log in the manifest.
@@ -179,10 +181,11 @@ impl LogTable {
         None
     }
 
-    /// Counts a creation, and returns whether it is one of many that a caller makes one after another.
+    /// Counts a creation, and returns whether it is one of many that a caller makes.
     pub fn extends_burst(&mut self, now_ns: u64) -> bool {
         let (count, last_ns) = self.streak;
-        let follows = now_ns <= last_ns + BURST_GAP_NS && self.creating.len() == 1;
+        let is_bulk = self.creating.len() > BULK_LOGS || count > BURST_LOGS;
+        let follows = now_ns <= last_ns + BURST_GAP_NS && (self.creating.len() == 1 || is_bulk);
         self.streak = (if follows { count.saturating_add(1) } else { 1 }, now_ns);
         self.streak.0 > BURST_LOGS
     }

@@ -94,7 +94,11 @@ impl Reader {
         mut bytes: u64,
     ) {
         let (cx, log) = (&core.cx, &core.logs[number]);
-        while bytes > 0 && !cx.is_closing() && !log.gate.is_exclusive() {
+        // One segment more at most, so that a reader keeps two files open.
+        for _ in 0..2 {
+            if bytes == 0 || cx.is_closing() || log.gate.is_exclusive() {
+                return;
+            }
             let (uid, file, index, limit, next) = match locate(log, offset, false) {
                 Ok(Place::Closed(place)) => {
                     let closed = &log.segments.closed()[place];
@@ -108,6 +112,7 @@ impl Reader {
                         }
                         return;
                     };
+                    loaded.used_ns.set(cx.now().boot_ns);
                     (closed.uid, Some(&loaded.file), &*loaded.index, loaded.data_end, Some(closed.end))
                 }
                 Ok(Place::Active(active)) => {

@@ -76,15 +76,17 @@ impl<D: Disk> Recovery<'_, D> {
         self.check_replayed(record)?;
         let prepared = unopened(&candidate.id, record).open(self.disk).await?;
         let source = SegmentSource::new(self.disk, &prepared.file);
-        let header = source.read_header().await?.ok().filter(|header| header.uid == record.uid);
+
         let end = DATA_START.plus(record.look_ahead as usize).min(Position(record.size));
         let (mut reader, mut first) = (SegmentReader::new(source, record.uid, DATA_START..end), None);
+        let header = SegmentHeader::decode(reader.stream.slice(Position(0)..DATA_START).await?);
+        let header = header.ok().filter(|header| header.uid == record.uid);
         while let Some(batch) = reader.find_batch(end).await? {
             let (.., durable_to) = first.get_or_insert((reader.position(), batch, batch.durable_to));
             *durable_to = batch.durable_to.max(*durable_to);
             reader.skip(&batch);
         }
-        reader.stream.unread_in(DATA_START..end).map_or(Ok(()), |error| Err(error.clone()))?;
+        reader.stream.unread_in(Position(0)..end).map_or(Ok(()), |error| Err(error.clone()))?;
         let nonzero_end = reader.nonzero_end();
         drop(reader);
         if let Some(opening) = self.find_opening(candidate, &prepared.file, (header.as_ref(), first)).await? {

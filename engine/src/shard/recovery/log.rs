@@ -7,17 +7,17 @@ use super::report::OpenReport;
 use crate::config::{CheckedConfig, sabotaged};
 use crate::error::Latch;
 use crate::format::manifest::Edit;
-use crate::format::segment::DATA_START;
+use crate::format::segment::{DATA_START, SegmentHeader};
 use crate::id::Cut;
 use crate::id::{Life, LogId, SegmentId, Seq, StoreId};
-use crate::log::preallocation::{for_next_segment, for_usage};
+use crate::log::preallocation::BYTES_MIN;
 use crate::log::{IdleSegment, Log, Meta};
 use crate::manifest::state::{Clean, LogRecord, Opening, SegmentRecord, Stage};
 use crate::segment::active::Active;
 use crate::segment::closed::{Closed, Known, Loaded};
 use crate::segment::index::SegmentIndex;
 use crate::segment::scan::{Expected, Scanned, Scanner};
-use crate::segment::scrub::check_metadata;
+
 use crate::segment::source::SegmentSource;
 use crate::segment::time::Latest;
 use crate::segment::torn;
@@ -182,8 +182,7 @@ impl<D: Disk> Recovery<'_, D> {
                         Rc::new(Known { index: Rc::new(index), end, tail_checksum: None })
                     });
                     if !record.written {
-                        closed.allocated =
-                            for_usage(idle.end_position.0, record.size).max(for_next_segment(log, record.size));
+                        closed.allocated = (idle.end_position.0 / 2 * 3 + BYTES_MIN).min(record.size);
                     }
                     log.appends.reset_to(closed.end);
                     log.appends.set_marked_end(closed.end);
@@ -241,14 +240,9 @@ impl<D: Disk> Recovery<'_, D> {
         let file = &prepared.file;
         let source = SegmentSource::new(self.disk, file);
         let index = self.saved_index(record).map_or(SegmentIndex::new(self.entries_max), |(index, _)| index);
-        let (metadata, found) = futures_util::future::join(
-            check_metadata(&source, &closed),
-            Scanner::new(source.clone(), &expected, index).run(),
-        )
-        .await;
-        let ((header, _), found) = (metadata?, found?);
-        // This loses nothing, because the manifest has the uid.
-        recovered.report.damaged.extend(header.map(|damage| format!("segment {}: {}", closed.id, damage.reason)));
+        let mut scanner = Scanner::new(source, &expected, index);
+        recovered.report.damaged.extend(check_header(&closed, &scanner.first_block().await?));
+        let found = scanner.run().await?;
         recovered.report.scanned_bytes += found.end.since(found.start) + DATA_START.0;
         recovered.log.appends.restore_store_time(found.index.store_times_ms().1);
         closed.end = found.end_offset;
@@ -296,6 +290,15 @@ impl<D: Disk> Recovery<'_, D> {
         let Scanned { tail, index, .. } = found;
         log.segments.activate(Active::resume(prepared, closed.base, closed.opened_at_ms, (tail, index)));
         Ok(())
+    }
+}
+
+/// Reports a corrupt header block. It loses nothing, because the manifest has the uid.
+fn check_header(closed: &Closed, block: &[u8]) -> Option<String> {
+    match SegmentHeader::decode(block) {
+        Ok(header) if header.uid == closed.uid && header.segment == closed.id => None,
+        Ok(_) => Some(format!("the header block of segment {} names another file", closed.id)),
+        Err(why) => Some(format!("the header block of segment {} is invalid: {why}", closed.id)),
     }
 }
 

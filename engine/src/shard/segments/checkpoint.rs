@@ -2,7 +2,8 @@
 
 use super::Segments;
 use crate::log::Log;
-use crate::removal::space::pressure::Stage;
+use crate::log::preallocation::BYTES_MIN;
+
 use crate::segment::{checkpoint, index};
 use crate::shard::context::Mailbox;
 use crate::shard::core::Core;
@@ -90,11 +91,15 @@ impl Segments {
 impl Checkpoints {
     fn write<D: Disk>(&mut self, Core { cx, logs, .. }: &Core<D>, records: Vec<u8>) {
         (self.size, self.state) = (records.len() as u64, State::Idle);
-        let has_space = cx.siblings.removal.gauge.stage() == Stage::Calm;
-        let Some(log) = logs.iter().next().filter(|_| has_space && !records.is_empty()) else { return };
+        let Some(log) = logs.iter().next().filter(|_| !records.is_empty()) else { return };
         (self.slot, self.state) = (!self.slot, State::Writing);
         let (env, name, is_paced) = (cx.env(), (shard_of(&log.id, cx.config.shards), self.slot), !cx.is_closing());
         cx.spawn(&self.mailbox, async move {
+            if env.disk.space()?.free
+                < env.siblings.removal.gauge.read().marks.soft + 2 * records.len() as u64 + BYTES_MIN
+            {
+                return Ok(()); // Records need the space more.
+            }
             let _permit = env.descriptors.reserve(2).await?;
             checkpoint::write(&env.disk, is_paced.then_some(&env.siblings.removal.scheduler), name, records).await
         });

@@ -1,17 +1,26 @@
 //! Extends the allocation of an active segment. A batch is staged only into allocated space, so a full disk rejects it
 //! before it is acknowledged.
 
-use super::roll::{NoSpace, rejection};
+use super::idle::schedule_mark;
+use super::roll::{NoSpace, rejection, schedule_age_check};
 use super::{RETRY_NS, SegmentCompletion, Segments};
 use crate::config::Preallocate;
 use crate::format::index::reserve_bytes;
 use crate::id::Uid;
-use crate::log::{Growth, preallocation};
+use crate::log::Growth;
+use crate::log::preallocation::{self, BYTES_MIN};
+use crate::removal::space::pressure::Stage;
+use crate::segment::active::Active;
+use crate::segment::source::open_file;
+use crate::segment::unopened::Unopened;
 
 use crate::shard::core::Core;
 use crate::shard::file_cache;
 use crate::shard::protocol::LogNumber;
-use strandline_disk::{BLOCK, Disk, DiskError, Errno, Verb, files};
+use strandline_disk::{BLOCK, Disk, DiskError, Errno, OpenFile, Verb, files};
+
+const SHARE_BYTES_MIN: u64 = 32 << 10;
+const RELEASE_INTERVAL_NS: u64 = 1_000_000_000;
 
 impl Segments {
     /// Makes sure that `length` more bytes of the active segment are allocated.
@@ -43,8 +52,9 @@ impl Segments {
         let segments = &core.logs[number].segments;
         if let (Some(active), Growth::None) = (segments.active(), segments.growth())
             && active.allocated() < active.size
-            && preallocation::is_nearly_used(active.staged_end().0, active.allocated())
-            && active.allocated() < active.staged_end().0 + preallocation::step_max(core.logs.numbers().len()) / 4
+            && is_nearly_used(active)
+            && active.allocated().saturating_sub(active.staged_end().0)
+                < preallocation::headroom(&core.logs[number], core.logs.len()).min(active.last_step()) / 4
             && core.cx.config.preallocate != Preallocate::Off
         {
             self.grow(core, number, 0);
@@ -52,14 +62,12 @@ impl Segments {
     }
 
     fn grow<D: Disk>(&self, core: &mut Core<D>, number: LogNumber, length: usize) {
-        let step = preallocation::step_max(core.logs.numbers().len());
-        let (segments, env) = (&mut core.logs[number].segments, core.cx.env());
+        let (logs, env) = (core.logs.len() as u64, core.cx.env());
+        let step = preallocation::headroom(&core.logs[number], core.logs.len());
+        let segments = &mut core.logs[number].segments;
         let Some(active) = segments.active() else { return };
-        let (uid, allocated, end) = (active.uid, active.allocated(), active.staged_end().plus(length).0);
-        let limit = (end + 2 * reserve_bytes(end) + step).next_multiple_of(BLOCK as u64);
-        let wanted = preallocation::for_usage(end, active.size).min(limit);
-        // On a nearly full disk: the batch and its index, and at least half as much again as before.
-        let least = (end + 2 * reserve_bytes(end)).max(allocated / 2 * 3).next_multiple_of(BLOCK as u64).min(wanted);
+        let (uid, size, allocated, end) =
+            (active.uid, active.size, active.allocated(), active.staged_end().plus(length).0);
         let file = file_cache::open_active(&env, active);
         segments.set_growth(Growth::Running);
         let grow = async move {
@@ -70,14 +78,60 @@ impl Segments {
             if free < hard {
                 return Err(DiskError::new(Verb::Allocate, file.path().clone(), Errno::NOSPC));
             }
-            let bytes = if free - hard < wanted { least } else { wanted };
+            let wanted = (end + step.min(share_of(free - hard, logs))) / BLOCK as u64 * BLOCK as u64;
+            let bytes = wanted.max(least_for(end)).max(allocated + BLOCK as u64).min(size);
             files::grow(&env.disk, &file, bytes).await.map(|()| bytes)
         };
         self.spawn(core, number, async move { SegmentCompletion::Grown(uid, grow.await) });
     }
 
+    /// Frees what logs have allocated far ahead of their data, if the disk is short of space.
+    pub fn release_unused<D: Disk>(&mut self, core: &mut Core<D>) {
+        let now_ns = core.cx.now().boot_ns;
+        if core.cx.siblings.removal.gauge.stage() == Stage::Calm
+            || now_ns < self.release_after_ns
+            || core.cx.is_closing()
+        {
+            return;
+        }
+        self.release_after_ns = now_ns + RELEASE_INTERVAL_NS;
+        for number in core.logs.numbers() {
+            let log = &mut core.logs[number];
+            let is_busy = log.gate.is_exclusive()
+                || log.gate.has_waiting()
+                || log.gate.has_background_tasks()
+                || log.health.is_failed();
+            let active =
+                log.announced_segment().map(|active| (Unopened::from(active), active.staged_end(), active.allocated()));
+            let idle = log.segments.idle().zip(log.segments.idle_entry());
+            let idle = idle.map(|(idle, closed)| (idle.file.clone(), idle.end_position, closed.allocated));
+            let Some((file, end, allocated)) = active.or(idle).filter(|(file, ..)| !is_busy && !file.prewritten) else {
+                continue;
+            };
+            let (bytes, env) = (least_for(end.0) + SHARE_BYTES_MIN, core.cx.env());
+            if allocated < bytes + 2 * BYTES_MIN {
+                continue;
+            }
+            // First, so that nothing is staged into the space that is being freed.
+            log.segments.set_allocated(file.uid, bytes);
+            log.segments.set_growth(Growth::Running);
+            self.spawn(core, number, async move {
+                let release = async {
+                    let _permit = env.descriptors.reserve(1).await?;
+                    let opened = open_file(&env.disk, &file.id, file.generation, OpenFile::Existing).await?;
+                    files::release(&env.disk, &opened, bytes).await
+                };
+                if let Err(error) = release.await {
+                    tracing::warn!(segment = %file.id, %error, "cannot free unused allocation");
+                }
+                env.siblings.removal.note_use(true);
+                SegmentCompletion::Grown(file.uid, Ok(bytes))
+            });
+        }
+    }
+
     pub(super) fn complete_grow<D: Disk>(
-        &self,
+        &mut self,
         core: &mut Core<D>,
         number: LogNumber,
         uid: Uid,
@@ -86,14 +140,35 @@ impl Segments {
         let segments = &mut core.logs[number].segments;
         segments.set_growth(Growth::None);
         match (segments.active_mut().filter(|active| active.uid == uid), result) {
-            (Some(active), Ok(bytes)) => active.set_allocated(bytes),
+            (_, Ok(bytes)) => segments.set_allocated(uid, bytes),
             (Some(active), Err(error)) => {
                 tracing::warn!(segment = %active.id, %error, "cannot allocate more of the active segment");
                 core.cx.siblings.removal.note_use(error.is_full());
                 segments.set_growth(Growth::Failed(Box::new(error), core.cx.now().boot_ns));
             }
-            (None, _) => {}
+            (None, Err(_)) => {}
         }
         core.logs.schedule(number);
+        if core.logs[number].segments.idle().is_some() {
+            // They may have wanted to reopen it meanwhile.
+            schedule_mark(core, number);
+            schedule_age_check(core, number);
+        }
+        self.release_unused(core);
     }
+}
+
+/// The allocation for data up to `end` and its index.
+fn least_for(end: u64) -> u64 {
+    (end + 2 * reserve_bytes(end) + BLOCK as u64).next_multiple_of(BLOCK as u64)
+}
+
+/// What one of `logs` may allocate of the `available` bytes, so that the disk fills with data and not with reservations.
+fn share_of(available: u64, logs: u64) -> u64 {
+    (available / (2 * logs.max(1))).max(SHARE_BYTES_MIN)
+}
+
+/// A cheap test that precedes the exact one.
+fn is_nearly_used(active: &Active) -> bool {
+    active.staged_end().0 > active.allocated() / 4 * 3
 }

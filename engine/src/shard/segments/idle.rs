@@ -90,7 +90,8 @@ impl Segments {
     /// Makes an idle log writable, unless that is under way.
     pub fn reopen<D: Disk>(&self, core: &mut Core<D>, number: LogNumber) {
         let (log, env) = (&mut core.logs[number], core.cx.env());
-        if log.segments.is_reopening() {
+        // Opening the file reads its allocation, which must not be changing.
+        if log.segments.is_reopening() || matches!(log.segments.growth(), crate::log::Growth::Running) {
             return;
         }
         log.segments.set_reopening(true);

@@ -9,6 +9,7 @@ pub mod release;
 pub mod roll;
 mod seal;
 mod shrink;
+mod size_limit;
 
 use crate::error::VerbError;
 use crate::format::manifest::Edit;
@@ -65,6 +66,8 @@ pub struct Segments {
     /// Logs that are being reopened only to write a mark.
     reopening_for_mark: Vec<LogNumber>,
     failed_edits: Vec<DiskError>,
+    /// The earliest time for freeing unused allocation again.
+    release_after_ns: u64,
     checkpoints: checkpoint::Checkpoints,
     mailbox: Mailbox<(LogNumber, SegmentCompletion)>,
 }

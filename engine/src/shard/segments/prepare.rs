@@ -2,7 +2,7 @@
 
 use super::create::{Creator, PrepareError};
 use super::release::{ReleasedFile, release_unused, remove_files};
-use super::{RETRY_NS, SegmentCompletion, Segments};
+use super::{RETRY_NS, SegmentCompletion, Segments, size_limit};
 use crate::log::preallocation;
 use crate::log::{Successor, Unprepared};
 use crate::segment::active::PreparedFile;
@@ -22,7 +22,7 @@ impl Segments {
         let log = &core.logs[number];
         // The manifest must record this segment as live before it records the next as prepared.
         let Some(active) = log.segments.active().filter(|active| active.announced) else { return };
-        if active.staged_end().0 * 1000 < active.size * NEEDED_SOON_PER_MILLE {
+        if active.staged_end().0 * 1000 < active.roll_bytes * NEEDED_SOON_PER_MILLE {
             return;
         }
         match log.next.state() {
@@ -36,16 +36,16 @@ impl Segments {
 
     /// Starts creating the next segment, or reopening the parked one.
     pub fn prepare<D: Disk>(&self, core: &mut Core<D>, number: LogNumber) {
-        let step = preallocation::step_max(core.logs.numbers().len());
+        let (logs, size) = (core.logs.len(), size_limit::next_segment_bytes(&core.cx, &core.logs[number]));
         let log = &mut core.logs[number];
         if log.next.is_exhausted() {
             return;
         }
         let (parked, next) = (log.next.parked().cloned(), log.next.seq().map(|seq| log.segment_id(seq)));
         log.next.set_state(Successor::Preparing);
-        let size = log.next_segment_bytes(&core.cx.config);
-        let expected = preallocation::for_next_segment(log, size);
-        let allocation = expected.min(step.max(preallocation::for_usage(log.appends.queued_bytes() as u64, size)));
+        // A spare file is worth taking for a log that will fill most of it.
+        let (expected, allocation) =
+            (preallocation::expected_bytes(log) * 4, preallocation::for_next_segment(log, size, logs));
         let creator = Creator { env: core.cx.env(), epoch: log.meta.epoch(), size, expected, allocation };
         core.files.note_open(&core.logs, number);
         self.spawn(

@@ -1,6 +1,6 @@
 //! Replaces a full or old active segment by the prepared one. A roll does no I/O.
 
-use super::{RETRY_NS, Segments};
+use super::{RETRY_NS, Segments, size_limit};
 use crate::config::sabotaged;
 use crate::error::{AppendError, VerbError};
 use crate::format::batch::total_length;
@@ -42,9 +42,12 @@ impl Segments {
     pub fn reserve<D: Disk>(&mut self, core: &mut Core<D>, number: LogNumber) -> Result<(), NoSpace> {
         let (cx, log) = (&core.cx, &mut core.logs[number]);
         let Some(first) = log.appends.queued().front() else { return Ok(()) };
-        let (length, opened_at_ms) = (total_length(first.batch.payload().len()), first.receipt.store_time_ms);
-        if let Some(active) = log.segments.active() {
-            let time_went_back = first.rolls() && active.base < log.appends.staged_end();
+        let (length, opened_at_ms, rolls) =
+            (total_length(first.batch.payload().len()), first.receipt.store_time_ms, first.rolls());
+        if !size_limit::is_reached(cx, log, length)
+            && let Some(active) = log.segments.active()
+        {
+            let time_went_back = rolls && active.base < log.appends.staged_end();
             if !time_went_back && !is_old(cx, log, active.opened_at_ms) && active.has_space(length) {
                 if active.fits_look_ahead(length) {
                     return self.allocate(core, number, length);

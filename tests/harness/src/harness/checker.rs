@@ -5,7 +5,7 @@ use super::model::{LogModel, Seen};
 use super::violation::{Checked, broken, ensure};
 use strandline::batch::StoredBatch;
 use strandline::format::batch::{BatchHeader, PAYLOAD_BYTES_MAX, verify_payload};
-use strandline::format::index::{INDEX_ENTRY_BYTES, Index};
+use strandline::format::index::{INDEX_ENTRY_BYTES, Index, IndexEntry};
 use strandline::format::scan::find_batches;
 use strandline::format::segment::{SegmentFooter, SegmentHeader, SegmentState};
 use strandline::id::Uid;
@@ -276,7 +276,7 @@ pub fn the_tail_is_dead(disk: &Disk) -> Checked {
 /// # Errors
 /// The segment, and what differs.
 pub fn indexes_equal_scans(disk: &Disk) -> Checked {
-    const PROMISE: &str = "the index of a sealed segment equals what a scan finds";
+    const PROMISE: &str = "the index of a sealed segment agrees with a scan";
     for segment in disk.segments() {
         let Stage::Sealed { opening, closing } = segment.record.stage else { continue };
         let Some(bytes) = disk.bytes(&segment.path) else { continue };
@@ -291,15 +291,21 @@ pub fn indexes_equal_scans(disk: &Disk) -> Checked {
         let from = footer.index_at.0 as usize;
         let stored = &bytes[from..from + footer.index_entries as usize * INDEX_ENTRY_BYTES];
         let stored = Index::decode(stored, footer.index_entries, footer.index_crc);
-        let mut scanned = Index::new();
-        let mut end = Position(BLOCK as u64);
-        for (at, header) in walk(bytes, segment.record.uid) {
+        // It may be sparse, but it starts with the first batch and every entry is right.
+        let (mut scanned, mut client_time_max_ms, mut end) = (Vec::new(), None, Position(BLOCK as u64));
+        for (position, header) in walk(bytes, segment.record.uid) {
             if !header.is_mark() {
-                scanned.note(at, &header);
+                client_time_max_ms = client_time_max_ms.max(header.client_time_max_ms);
+                let (first_offset, store_time_ms) = (header.first, header.store_time_ms);
+                scanned.push(IndexEntry { position, first_offset, store_time_ms, client_time_max_ms });
             }
-            end = at.plus(header.total_length());
+            end = position.plus(header.total_length());
         }
-        let equal = stored.as_ref().is_ok_and(|stored| stored.entries() == scanned.entries()) && end == footer.data_end;
+        let is_right = |stored: &Index| {
+            stored.entries().first() == scanned.first() && stored.entries().iter().all(|entry| scanned.contains(entry))
+        };
+        let equal = stored.as_ref().is_ok_and(is_right)
+            && (end, client_time_max_ms) == (footer.data_end, footer.client_time_max_ms);
         ensure(equal, PROMISE, || format!("{}: {stored:?} of {footer:?}, a scan gives {scanned:?}", segment.path))?;
     }
     Ok(())

@@ -84,7 +84,10 @@ impl Disk {
     #[must_use]
     pub fn explains(&self, path: &str) -> bool {
         let own = [layout::FORMAT_FILE, layout::ID_FILE, layout::RESERVE_FILE, "manifest/a", "manifest/b"];
-        if own.contains(&path) || self.segments.iter().any(|segment| segment.path == path) {
+        if own.contains(&path)
+            || path.starts_with("manifest/index.")
+            || self.segments.iter().any(|segment| segment.path == path)
+        {
             return true;
         }
         let Some((directory, name)) = path.split_once('/') else { return false };

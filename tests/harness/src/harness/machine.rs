@@ -34,7 +34,7 @@ pub struct Machine {
     pub tolerant: bool,
     /// Called for every turn.
     pub observer: Option<Observer>,
-    /// Journal and write-back buffer sizes for the next open, unless `config` sets the journal size.
+    /// Journal and write-back buffer sizes for the next open, unless `config` sets the former. 0 lets it grow.
     pub journal: (u64, usize),
     pub(super) serial: u64,
 }
@@ -210,15 +210,10 @@ impl Machine {
             (Some(observer), Some(moment)) => observer(&moment, model),
             _ => Ok(()),
         };
-        let small_journal = || {
-            Options::from(self.config.clone())
-                .journal_bytes(self.journal.0)
-                .write_back_bytes(self.journal.1)
-                // An idle simulation jumps from timer to timer, which would soon empty the pool.
-                .spare_max_age(Duration::from_secs(366 * 86_400))
-                .check()
-                .expect("valid sizes")
-        };
+        // An idle simulation jumps from timer to timer, which would soon empty the pool.
+        let options = Options::from(self.config.clone()).spare_max_age(Duration::from_secs(366 * 86_400));
+        let options = Some(self.journal.0).filter(|bytes| *bytes > 0).into_iter().fold(options, Options::journal_bytes);
+        let small_journal = || options.write_back_bytes(self.journal.1).check().expect("valid sizes");
         let config = self.config.journal_bytes().map_or_else(small_journal, |_| self.config.clone());
         match open(world, &config, turns, seen)? {
             Opening::Serves(running) => {

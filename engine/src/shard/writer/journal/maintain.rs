@@ -42,6 +42,11 @@ pub struct Maintenance {
 }
 
 impl Maintenance {
+    /// Starts over in a ring that begins at this LSN.
+    pub fn note_new_ring(&mut self, base: u64) {
+        self.filled = self.filled.max(base);
+    }
+
     /// The LSN that frames must stay below, because zeros are being written there.
     pub fn filling_from(&self) -> u64 {
         if self.is_filling { self.filled } else { u64::MAX }
@@ -87,15 +92,19 @@ impl Journal {
             return u64::MAX;
         }
         let may_retry = last_commit_ns >= self.maintenance.retry_at_ns && !cx.is_closing();
+        if self.ring.is_some() && self.grow(cx, mailbox, oldest) {
+            return u64::MAX;
+        }
         let Some(&header) = self.header() else {
             if may_retry && let Some(task) = self.start(cx, true) {
                 self.spawn(cx, mailbox, task);
             }
             return u64::MAX;
         };
-        let tail = oldest.unwrap_or(u64::MAX).min(self.completed);
+        // Older frames are in the ring that this one replaced.
+        let tail = oldest.unwrap_or(u64::MAX).min(self.completed).max(header.tail);
         if let Some(error) = &self.failure {
-            if error.is_without_room() && may_retry && tail == self.head {
+            if error.is_without_room() && may_retry && tail == self.head && oldest.is_none() {
                 self.checkpoint(cx, mailbox, tail, false);
             }
             return u64::MAX;
@@ -202,7 +211,7 @@ impl Journal {
         }
     }
 
-    fn spawn<D: Disk>(
+    pub(super) fn spawn<D: Disk>(
         &mut self,
         cx: &Context<D>,
         mailbox: &Mailbox<WriterCompletion>,
@@ -218,7 +227,7 @@ impl Journal {
         let header = JournalHeader {
             tail,
             closed,
-            filled: self.maintenance.filled.max(self.head).min(header.capacity),
+            filled: (self.maintenance.filled.max(self.head) - self.growth.base).min(header.capacity),
             ..header
         };
         self.spawn(cx, mailbox, async move {
@@ -236,7 +245,7 @@ impl Journal {
             self.head.next_multiple_of(FILL_PIECE_BYTES)
                 + FILL_AHEAD_SEGMENTS * cx.config.segment_bytes.next_multiple_of(BLOCK as u64)
         };
-        self.maintenance.filled.max(self.head)..header.capacity.min(ahead)
+        self.maintenance.filled.max(self.head)..(self.growth.base + header.capacity).min(ahead)
     }
 
     /// The part of the ring to zero between small commits, which may never leave the shard idle.
@@ -283,6 +292,10 @@ impl Journal {
                 self.ring = Some(ring);
                 self.note_all_durable(core);
             }),
+            JournalCompletion::Grown(result) => {
+                self.note_all_durable(core); // The old ring has the records of that.
+                result.map(|next| self.growth.next = next)
+            }
             JournalCompletion::Checkpointed(result) => {
                 result.inspect_err(|error| self.fail(error.clone())).map(|header| {
                     self.ring.iter_mut().for_each(|ring| ring.header = header);

@@ -1,5 +1,6 @@
 //! A shard's journal. One durable write, a frame, commits the batches of all logs.
 
+mod grow;
 mod maintain;
 
 use super::WriterCompletion;
@@ -34,6 +35,8 @@ pub enum JournalCompletion {
     /// Of the plain frames up to this LSN.
     Synced(u64, Result<(), DiskError>),
     Checkpointed(Result<JournalHeader, DiskError>),
+    /// With the larger file, if one was created.
+    Grown(Result<Option<JournalFile>, DiskError>),
     /// With how much of the ring is filled now.
     Filled(Result<u64, DiskError>),
 }
@@ -90,6 +93,7 @@ pub struct Journal {
     /// A frame may be missing. Replay would stop there, so no frame is written until the tail has passed it.
     failure: Option<DiskError>,
     maintenance: Maintenance,
+    growth: grow::Growth,
 }
 
 impl Journal {
@@ -133,6 +137,7 @@ impl Journal {
             self.submit(core, mailbox);
         }
         if self.open.buffer.is_none()
+            && self.switch_ring()
             && let Some(&JournalHeader { tail, capacity, frame_bytes, .. }) = self.header()
             && self.head + frame_bytes as u64 <= (tail + capacity).min(self.maintenance.filling_from())
         {

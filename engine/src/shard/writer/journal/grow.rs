@@ -1,0 +1,92 @@
+//! Replaces a quiet store's small journal by one of the full size, without a pause.
+//!
+//! LSNs continue in the new file after a jump. The old one stays until its frames are written back, and a crash before
+//! that replays both.
+
+use super::{Journal, JournalCompletion, WriterCompletion};
+use crate::journal::file::{self, JournalFile};
+use crate::removal::space::pressure::Stage;
+use crate::shard::context::{Context, Mailbox};
+use strandline_disk::Disk;
+
+/// A store is busy if it uses this fraction (1/n) of the ring within `WINDOW_NS`.
+const BUSY_FRACTION: u64 = 4;
+const WINDOW_NS: u64 = 10_000_000_000;
+
+#[derive(Default)]
+pub struct Growth {
+    /// The head and the time when the current window began.
+    window: (u64, u64),
+    /// No attempt is made before this time.
+    pub retry_at_ns: u64,
+    /// It takes over once no frame is in flight.
+    pub next: Option<JournalFile>,
+    previous: Option<JournalFile>,
+    /// The LSN at which the current ring began.
+    pub base: u64,
+}
+
+impl Journal {
+    /// Takes the next step, given the oldest frame that is needed. Returns whether other maintenance has to wait.
+    pub(super) fn grow<D: Disk>(
+        &mut self,
+        cx: &Context<D>,
+        mailbox: &Mailbox<WriterCompletion>,
+        oldest: Option<u64>,
+    ) -> bool {
+        let (true, Some(&header)) = (self.switch_ring(), self.header()) else { return true };
+        let (growth, now_ns, head) = (&mut self.growth, cx.now().boot_ns, self.head);
+        if let Some(previous) = growth.previous.take_if(|_| oldest.is_none_or(|lsn| lsn >= growth.base)) {
+            let (env, name) = (cx.env(), previous.name());
+            self.spawn(cx, mailbox, async move {
+                let _permit = env.descriptors.reserve(2).await;
+                file::remove(&env.disk, &name).await;
+                JournalCompletion::Grown(Ok(None))
+            });
+            return true;
+        }
+        if now_ns >= growth.window.1 + WINDOW_NS {
+            growth.window = (head, now_ns);
+        }
+        let is_due = head - growth.window.0 >= header.capacity / BUSY_FRACTION
+            && header.file_bytes() <= 2 * cx.config.write_back_bytes() as u64
+            && now_ns >= growth.retry_at_ns
+            && growth.previous.is_none()
+            && self.failure.is_none()
+            && cx.config.grows_journal()
+            && !cx.is_closing()
+            && cx.siblings.removal.gauge.stage() == Stage::Calm;
+        if is_due {
+            growth.retry_at_ns = now_ns + WINDOW_NS;
+            let env = cx.env();
+            self.spawn(cx, mailbox, async move {
+                let (_permit, seen) = (env.descriptors.reserve(2).await, env.siblings.failures.count());
+                let created = file::successor(&env.disk, &env.config, header, head).await;
+                env.flushes.wait().await;
+                // A failed flush may have dropped its header.
+                JournalCompletion::Grown(env.siblings.failures.since(seen).map_or(created, |(_, source)| Err(source)))
+            });
+        }
+        is_due
+    }
+
+    /// Moves to the larger ring if it is ready. Returns false while frames in flight delay that.
+    pub(super) fn switch_ring(&mut self) -> bool {
+        if self.growth.next.is_none() {
+            return true;
+        }
+        if self.is_committing() {
+            return false;
+        }
+        // After a failure the file stays empty, and the next open reuses or removes it.
+        if let Some(next) = self.growth.next.take().filter(|_| self.failure.is_none()) {
+            let base = next.header.tail;
+            assert!(base > self.head, "LSNs only grow");
+            (self.head, self.completed, self.written, self.growth.base) = (base, base, base, base);
+            self.open.buffer = None;
+            self.maintenance.note_new_ring(base);
+            self.growth.previous = self.ring.replace(next);
+        }
+        true
+    }
+}
