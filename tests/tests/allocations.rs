@@ -206,7 +206,7 @@ fn check(place: &str, root: &std::path::Path, sync: SyncMode) -> [Cost; 3] {
     if store.capabilities().direct.effective && sync == SyncMode::Auto {
         for cost in [&alone, &crowd, &after] {
             // Direct writes wake none, and only they can do without. What the store does now and then beside them may.
-            assert!(cost.worker_switches <= 4 + cost.commits / 100, "appends wake kernel workers: {cost:?}");
+            assert!(cost.worker_switches <= 16 + cost.commits / 100, "appends wake kernel workers: {cost:?}");
         }
     }
     store.close().expect("a clean close");

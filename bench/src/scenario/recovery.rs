@@ -38,6 +38,7 @@ pub fn run(context: &Context<'_>) -> Result<Vec<Outcome>> {
         ring.verify(&mut verified, blocks.clone())?;
         workdir::drop_cached(&root)?;
         ring.stretch(&mut raw, blocks)?;
+        remove_index_checkpoints(&root)?;
         workdir::drop_cached(&root)?;
         context.settle()?;
         let mut child = start("recovery-opener", &root, bytes)?;
@@ -49,6 +50,17 @@ pub fn run(context: &Context<'_>) -> Result<Vec<Outcome>> {
     }
     context.progress.step();
     Ok(vec![rounds.outcome(scenario.name(), CASE)])
+}
+
+/// The worst case, in which everything is scanned.
+fn remove_index_checkpoints(root: &Path) -> Result<()> {
+    for entry in std::fs::read_dir(root.join("manifest"))? {
+        let entry = entry?;
+        if entry.file_name().to_string_lossy().starts_with("index.") {
+            std::fs::remove_file(entry.path())?;
+        }
+    }
+    Ok(())
 }
 
 fn start(part: &str, root: &Path, bytes: u64) -> Result<Child<Ready>> {

@@ -1,12 +1,12 @@
 //! A log's share of the write-back buffer: the bytes that went to the journal and are not yet synced to the active
 //! segment, exactly as they belong there.
 
-use crate::batch::{ReadBytes, StoredBatch};
+use crate::batch::{SharedBytes, StoredBatch};
 use crate::format::batch::{BatchHeader, HEADER_BYTES, PAYLOAD_BYTES_MAX};
 use crate::id::{Offset, Uid};
 use std::collections::VecDeque;
 use std::ops::Range;
-use std::rc::Rc;
+
 use std::sync::Arc;
 use strandline_disk::prefetch::prefetch_bytes;
 use strandline_disk::{BLOCK, Position};
@@ -29,21 +29,30 @@ pub struct Cursor {
 #[derive(Clone)]
 struct Page {
     start: Cursor,
-    bytes: Rc<Vec<u8>>,
+    bytes: Arc<PageBytes>,
+}
+
+/// Reads share them.
+struct PageBytes(Vec<u8>);
+
+impl SharedBytes for PageBytes {
+    fn bytes(&self) -> &[u8] {
+        &self.0
+    }
 }
 
 impl Page {
     fn end(&self) -> Position {
-        self.start.position.plus(self.bytes.len())
+        self.start.position.plus(self.bytes.0.len())
     }
 
     fn memory(&self) -> usize {
-        self.bytes.capacity() + PAGE_OVERHEAD_BYTES
+        self.bytes.0.capacity() + PAGE_OVERHEAD_BYTES
     }
 
     /// Each batch and mark, with its position and payload.
     fn batches(&self, uid: Uid) -> impl Iterator<Item = (Position, BatchHeader, &[u8])> {
-        batches(&self.bytes, uid, self.start.position)
+        batches(&self.bytes.0, uid, self.start.position)
     }
 }
 
@@ -132,7 +141,8 @@ impl Backlog {
 
     fn close_page(&mut self) {
         if !self.open.is_empty() {
-            self.pages.push_back(Page { start: self.open_start, bytes: Rc::new(std::mem::take(&mut self.open)) });
+            self.pages
+                .push_back(Page { start: self.open_start, bytes: Arc::new(PageBytes(std::mem::take(&mut self.open))) });
         }
     }
 
@@ -171,7 +181,7 @@ impl Backlog {
         None
     }
 
-    /// Copies about `bytes` of batches, if `offsets` starts in the backlog.
+    /// About `bytes` of batches, if `offsets` starts in the backlog. Only those of the open page are copied.
     pub fn read(&self, offsets: Range<Offset>, bytes: usize) -> Option<Vec<StoredBatch>> {
         self.start().filter(|(_, first)| *first <= offsets.start)?;
         let is_in_open_page = !self.open.is_empty() && self.open_start.offset <= offsets.start;
@@ -179,25 +189,24 @@ impl Backlog {
             .pages
             .partition_point(|page| page.start.offset <= offsets.start)
             .saturating_sub(usize::from(!is_in_open_page));
-        let closed = self.pages.range(from..).flat_map(|page| page.batches(self.uid));
-        let batches = closed.chain(batches(&self.open, self.uid, self.open_start.position));
-        let (mut found, mut payloads) = (Vec::new(), Vec::new());
-        for (position, header, payload) in
-            batches.filter(|(_, header, _)| header.end > offsets.start && !header.is_mark())
+        let closed =
+            self.pages.range(from..).flat_map(|page| page.batches(self.uid).map(move |batch| (batch, Some(page))));
+        let open = batches(&self.open, self.uid, self.open_start.position).map(|batch| (batch, None));
+        let (mut found, mut taken) = (Vec::new(), 0);
+        for ((position, header, payload), page) in
+            closed.chain(open).filter(|((_, header, _), _)| header.end > offsets.start && !header.is_mark())
         {
-            if (!found.is_empty() && payloads.len() + payload.len() > bytes) || header.end > offsets.end {
+            taken += payload.len();
+            if (!found.is_empty() && taken > bytes) || header.end > offsets.end {
                 break;
             }
-            found.push((position, header, payloads.len()..payloads.len() + payload.len()));
-            payloads.extend_from_slice(payload);
+            let (shared, at) = match page {
+                Some(page) => (page.bytes.clone(), position.since(page.start.position) as usize + HEADER_BYTES),
+                None => (Arc::new(PageBytes(payload.to_vec())), 0),
+            };
+            found.push(StoredBatch::kept(position, header, shared, at..at + payload.len()));
         }
-        let payloads = Arc::new(ReadBytes::from(payloads));
-        Some(
-            found
-                .into_iter()
-                .map(|(position, header, range)| StoredBatch::kept(position, header, payloads.clone(), range))
-                .collect(),
-        )
+        Some(found)
     }
 }
 
@@ -235,7 +244,10 @@ impl Image {
         };
         put(self.span.start, &self.prefix);
         let pages = &self.pages[self.pages.partition_point(|page| page.end() <= from)..];
-        pages.iter().take_while(|page| page.start.position < to).for_each(|page| put(page.start.position, &page.bytes));
+        pages
+            .iter()
+            .take_while(|page| page.start.position < to)
+            .for_each(|page| put(page.start.position, &page.bytes.0));
     }
 }
 

@@ -1,7 +1,8 @@
 //! A shard's block cache: extents of segment files, shared by its readers from the moment that a read starts.
 //!
-//! The policy is 2Q. A new extent stays until shortly after it has been consumed, which serves readers that move
-//! together, and keeps a scan within a little warm memory. One that is read again after its eviction joins an LRU list.
+//! The policy is 2Q. A new extent stays until shortly after as many readers have consumed it as other extents lately had.
+//! That serves readers that follow each other, and keeps a scan within a little warm memory.
+//! One that is read again after its eviction joins an LRU list.
 //! A key never names different bytes, so nothing has to be invalidated.
 
 use crate::batch::{ReadBytes, SharedBytes};
@@ -21,6 +22,9 @@ use strandline_disk::{BLOCK, Buffer, Disk, DiskError, Errno, File, Pool, Positio
 const EXTENT_BYTES_MAX: usize = 1 << 20;
 /// Consumed extents keep this fraction (1/n) of the cache.
 const CONSUMED_FRACTION: usize = 32;
+/// Only large extents count towards the number of readers, since small ones may simply be hot.
+const SHARED_BYTES_MIN: usize = 256 << 10;
+const READERS_MAX: u32 = 16;
 /// A smaller read delays a commit no more than a piece would, and its caller may be latency-sensitive.
 const PACED_BYTES_MIN: usize = 128 << 10;
 /// Reads are paced for this long after a commit. Unlike other background I/O, they have a caller waiting.
@@ -88,6 +92,10 @@ struct Entry {
     queue: Queue,
     /// Its key in that queue.
     tick: u64,
+    /// How often it was consumed to its end.
+    uses: u32,
+    /// Whether the readable data ended with it.
+    is_last: bool,
 }
 
 #[derive(Clone, Copy, PartialEq)]
@@ -114,6 +122,8 @@ struct Entries {
     /// For each `Queue`: its entries, oldest first, and their memory.
     queues: [(BTreeMap<u64, Key>, usize); 3],
     ticks: u64,
+    /// How many readers a new extent waits for.
+    readers: u32,
     /// The ends of recently evicted extents, and their order and memory.
     evicted: BTreeMap<Key, Position>,
     evicted_order: (VecDeque<(Key, usize)>, usize),
@@ -158,7 +168,10 @@ impl Entries {
     /// Evicts a queue's oldest entry, and remembers as many evictions as the cache would hold.
     fn evict(&mut self, queue: Queue, capacity: usize) -> Option<()> {
         let key = *self.queue(queue).0.first_key_value()?.1;
-        let (Entry { end, memory, .. }, (order, bytes)) = (self.remove(key)?, &mut self.evicted_order);
+        let (Entry { end, memory, uses, .. }, (order, bytes)) = (self.remove(key)?, &mut self.evicted_order);
+        if queue == Queue::New && uses > 0 {
+            self.readers = uses; // The others did not come.
+        }
         self.evicted.insert(key, end);
         order.push_back((key, memory));
         *bytes += memory;
@@ -178,7 +191,7 @@ impl Entries {
         if self.pool.is_none() && capacity > 0 {
             self.pool = Pool::new(capacity).ok();
         }
-        for (queue, most) in [(Queue::Consumed, capacity / CONSUMED_FRACTION), (Queue::New, capacity / 2)] {
+        for (queue, most) in [(Queue::Consumed, capacity / CONSUMED_FRACTION), (Queue::New, capacity / 8 * 3)] {
             while self.queue(queue).1 > most && self.evict(queue, capacity).is_some() {}
         }
         let pool = self.pool.clone()?;
@@ -242,14 +255,19 @@ impl CachedFile {
     pub fn note_consumed(&self, span: Range<Position>) {
         let mut entries = self.cache.entries.borrow_mut();
         let before = entries.map.range((self.key, Position(0))..(self.key, span.end)).rev();
-        let moves =
-            before.take_while(|(_, entry)| entry.end > span.start).filter_map(|(key, entry)| match entry.queue {
-                Queue::New if entry.end <= span.end.plus(2 * BLOCK) => Some((*key, Queue::Consumed)),
-                Queue::New => None,
-                queue => Some((*key, queue)),
-            });
-        for (key, queue) in Vec::from_iter(moves).into_iter().rev() {
-            entries.remove(key).into_iter().for_each(|entry| entries.insert(key, Entry { queue, ..entry }));
+        let keys = Vec::from_iter(before.take_while(|(_, entry)| entry.end > span.start).map(|(key, _)| *key));
+        for key in keys.into_iter().rev() {
+            let Some(mut entry) = entries.remove(key) else { continue };
+            // Only marks may follow the last batch of a file.
+            let is_done = entry.end <= span.end.plus(if entry.is_last { 2 * BLOCK } else { 0 });
+            entry.uses += u32::from(is_done && entry.uses < READERS_MAX);
+            if entry.memory >= SHARED_BYTES_MIN {
+                entries.readers = entries.readers.max(entry.uses);
+            }
+            if entry.queue == Queue::New && entry.uses >= entries.readers.max(1) {
+                entry.queue = Queue::Consumed;
+            }
+            entries.insert(key, entry);
         }
     }
 
@@ -319,7 +337,10 @@ impl CachedFile {
         let read = read.boxed_local().shared();
         let is_reused = entries.was_evicted(key, start.plus(end.since(start) as usize / 2));
         let queue = if is_reused { Queue::Reused } else { Queue::New };
-        entries.insert((key, start), Entry { end, read: read.clone(), memory, queue, tick: 0 });
+        entries.insert(
+            (key, start),
+            Entry { end, read: read.clone(), memory, queue, tick: 0, uses: 0, is_last: end == limit },
+        );
         Some((end, read.boxed_local()))
     }
 }

@@ -45,10 +45,10 @@ fn a_round_tells_what_is_damaged_builds_indexes_again_and_removes_nothing() {
     let store = Store::open(config(root.path())).expect("a store");
     fill(&store, "a", 3);
     fill(&store, "b", 3);
-    let sealed: usize = ["a", "b"].iter().map(|name| segments(&store, name) - 1).sum();
+    let all: usize = ["a", "b"].iter().map(|name| segments(&store, name)).sum();
     let mut sweep = ScrubSweep::default();
     let whole = round(&store, &mut sweep);
-    assert_eq!((whole.segments, whole.ended), (sealed, true), "{whole}");
+    assert_eq!((whole.segments, whole.ended), (all, true), "{whole}");
     assert_eq!((whole.rot.len(), whole.rebuilt.len(), whole.failures.len()), (0, 0, 0), "{whole}");
     store.close().expect("a clean close");
     flip(root.path(), "a", 1, |_| 4_096 + 100);
@@ -64,7 +64,7 @@ fn a_round_tells_what_is_damaged_builds_indexes_again_and_removes_nothing() {
     // What was built again is whole; what is damaged is still there, and said again.
     let again = round(&store, &mut sweep);
     assert_eq!((again.rot, again.rebuilt), (report.rot, vec![]));
-    assert_eq!(["a", "b"].iter().map(|name| segments(&store, name) - 1).sum::<usize>(), sealed);
+    assert_eq!(["a", "b"].iter().map(|name| segments(&store, name)).sum::<usize>(), all);
     let refused = store.scrub(&segment("nobody", 0));
     assert!(matches!(refused, Err(VerbError::NoSuchLog { .. })), "{refused:?}");
 }
@@ -84,7 +84,7 @@ fn a_round_that_was_stopped_goes_on_where_it_was_after_a_restart_and_the_next_wa
     // It is stopped when it has read some.
     let stopping = Stopping::default();
     sweep.heed(stopping.clone());
-    let sealed = segments(&store, "t") - 1;
+    let all = segments(&store, "t");
     let stopped = std::thread::scope(|scope| {
         scope.spawn(|| {
             until("a segment was read", || store.counters().scrub.bytes > 0);
@@ -93,19 +93,15 @@ fn a_round_that_was_stopped_goes_on_where_it_was_after_a_restart_and_the_next_wa
         sweep.pass(&store, later(hour_ms), &limits).expect("a pass")
     });
     assert!(stopped.stopped && !stopped.ended, "{stopped}");
-    assert!(stopped.segments < sealed, "{stopped}");
+    assert!(stopped.segments < all, "{stopped}");
     store.close().expect("a clean close");
     let store = Store::open(config(root.path())).expect("a store");
     let mut sweep = ScrubSweep::default();
     let rest = sweep.pass(&store, later(hour_ms + 5), &limits).expect("a pass");
-    assert_eq!(
-        (rest.round_begun_ms, rest.segments),
-        (Some(later(hour_ms).wall_ms), sealed - stopped.segments),
-        "{rest}"
-    );
+    assert_eq!((rest.round_begun_ms, rest.segments), (Some(later(hour_ms).wall_ms), all - stopped.segments), "{rest}");
     assert!(rest.ended && store.scrub_cursor().is_some_and(|cursor| cursor.at == ScrubAt::End));
     assert_eq!(sweep.pass(&store, later(2 * hour_ms - 1), &limits).expect("a pass").round_begun_ms, None);
-    assert_eq!(sweep.pass(&store, later(2 * hour_ms), &limits).expect("a pass").segments, sealed);
+    assert_eq!(sweep.pass(&store, later(2 * hour_ms), &limits).expect("a pass").segments, all);
 }
 
 #[test]
@@ -120,6 +116,6 @@ fn a_sweeper_scrubs_by_itself_and_counts_what_it_finds() {
     let worker = sweeper.scrub().expect("a worker");
     until("a round", || worker.metrics().counts.rounds == 1);
     let counts = worker.metrics().counts;
-    assert_eq!((counts.segments, counts.damaged, counts.failed), (segments(&store, "t") as u64 - 1, 0, 0));
+    assert_eq!((counts.segments, counts.damaged, counts.failed), (segments(&store, "t") as u64, 0, 0));
     assert!(counts.bytes > 0 && counts.next_round_ms > clock::read().wall_ms && sweeper.is_well());
 }

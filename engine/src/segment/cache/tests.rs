@@ -1,3 +1,5 @@
+//! The cache on a simulated file.
+
 use super::*;
 use crate::config::Config;
 use crate::segment::source::SegmentSource;
@@ -7,7 +9,7 @@ use strandline_disk::{Access, Name, OpenFile};
 
 const CAPACITY: usize = 1 << 20;
 const FILE_BYTES: usize = 4 * CAPACITY;
-const STEP: usize = 50_000;
+const STEP: usize = 12 * BLOCK;
 
 struct Fixture {
     disk: SimDisk,
@@ -81,4 +83,15 @@ fn a_distrusted_extent_is_read_again() {
     let fixture = Fixture::new(CAPACITY);
     drive(&fixture.disk, fixture.read(0, STEP)).iter().for_each(|extent| extent.distrust());
     assert_eq!([fixture.scan(0..STEP), fixture.scan(0..STEP)], [1, 0]);
+}
+
+#[test]
+fn a_reader_that_falls_behind_still_shares_the_reads_of_the_one_ahead() {
+    const BYTES: usize = 256 << 10;
+    let fixture = Fixture::new(8 * CAPACITY);
+    let before = fixture.disk.world().operations();
+    for step in [0, 0].into_iter().chain(1..9).chain(1..9) {
+        drive(&fixture.disk, fixture.read(step * BYTES, BYTES));
+    }
+    assert_eq!(fixture.disk.world().operations() - before, 9);
 }

@@ -82,24 +82,7 @@ pub async fn open_logs<D: Disk>(
     let recovered = with_manifest_commits(manifest.as_mut(), recover_all(&recovery, &edits, records)).await?;
     siblings.found_logs(recovered.len());
     let mut report = OpenReport { took: took(&disk, started_ns), ..OpenReport::default() };
-    let (syncs, descriptors) = (Syncs::default(), Descriptors::new(disk.handles(), config.descriptors_of_a_shard()));
-    let flushes = siblings.flushes.join_as_shard();
-    let cache = BlockCache::new(config.block_cache_bytes() / config.shards, siblings.removal.scheduler.clone());
-    let index_entries_max = index::entries_max(recovered.len()).into();
-    let cx = Context::new(Env {
-        disk,
-        config,
-        queue,
-        store,
-        life,
-        edits,
-        siblings,
-        syncs,
-        descriptors,
-        flushes,
-        cache,
-        index_entries_max,
-    });
+    let cx = context(disk, config, queue, (store, life, edits, siblings), entries_max);
     let (mut reader, mut writer, mut segments) = (Reader::new(&cx), Writer::default(), Segments::default());
     reader.set_log_count(recovered.len());
     let mut core = Core { logs: LogTable::new(), failures: Failures::default(), files: FileCache::default(), cx };
@@ -136,4 +119,30 @@ pub async fn open_logs<D: Disk>(
         },
         report,
     ))
+}
+
+fn context<D: Disk>(
+    disk: D,
+    config: CheckedConfig,
+    queue: Arc<Queue>,
+    (store, life, edits, siblings): (StoreId, Life, Edits, Arc<Siblings>),
+    entries_max: usize,
+) -> Context<D> {
+    let (syncs, descriptors) = (Syncs::default(), Descriptors::new(disk.handles(), config.descriptors_of_a_shard()));
+    let (flushes, index_entries_max) = (siblings.flushes.join_as_shard(), entries_max.into());
+    let cache = BlockCache::new(config.block_cache_bytes() / config.shards, siblings.removal.scheduler.clone());
+    Context::new(Env {
+        disk,
+        config,
+        queue,
+        store,
+        life,
+        edits,
+        siblings,
+        syncs,
+        descriptors,
+        flushes,
+        cache,
+        index_entries_max,
+    })
 }

@@ -144,7 +144,8 @@ fn journal_settings_come_from_the_file_and_the_environment() {
     let cli = |words: [&str; 2], variables: &[(&str, &str)]| run(&[&common[..], &words].concat(), variables);
     let shown: Vec<Value> = serde_json::from_str(&cli(["config", "show"], &[]).out).expect("a list");
     assert!(shown.iter().any(|setting| setting["name"] == "write_back_bytes" && setting["value"] == "1MiB"));
-    for (value, bytes) in [("", 3 << 20), ("1MiB", 1 << 20), ("auto", 4 << 20)] {
+    // With `auto`, a journal keeps its size until the store is busy.
+    for (value, bytes) in [("", 3 << 20), ("1MiB", 1 << 20), ("auto", 1 << 20)] {
         assert_eq!(cli(["clock", "confirm"], &[("STRANDLINE_JOURNAL_BYTES", value)]).code, 0);
         assert_eq!(journals(&root)[0].metadata().expect("a journal").len(), bytes, "{value}");
     }

@@ -114,8 +114,12 @@ impl Open {
         self.append(1);
         let log = log_of(&self.store, "orders");
         assert_eq!(log.latest().0, self.appended.load(Ordering::Relaxed));
-        let batches = log.read(log.earliest(), 1 << 20).wait().expect("a read");
-        assert_eq!(batches.batches.len() as u64, self.appended.load(Ordering::Relaxed));
+        let (mut next, mut batches) = (log.earliest(), 0);
+        while next < log.latest() {
+            let read = log.read(next, 1 << 20).wait().expect("a read");
+            (next, batches) = (read.next, batches + read.batches.len());
+        }
+        assert_eq!(batches as u64, self.appended.load(Ordering::Relaxed));
     }
 
     /// Sends this and gives what comes back.
