@@ -56,7 +56,7 @@ impl Place {
 
     /// Runs the command on the store.
     pub fn run(&self, words: &[&str]) -> Said {
-        run(&[&["--root", self.root().to_str().expect("text")], words].concat(), &[])
+        cli(&self.root(), words)
     }
 
     /// The lines of the audit log, oldest first.
@@ -109,6 +109,11 @@ pub fn strandline() -> Command {
         command.env_remove(name);
     }
     command
+}
+
+/// Runs the CLI on the store at `root`.
+pub fn cli(root: &Path, words: &[&str]) -> Said {
+    run(&[&["--root", root.to_str().expect("text")], words].concat(), &[])
 }
 
 /// Runs the CLI with these variables.

@@ -1,6 +1,6 @@
 //! Commands that read or copy stored data name any damage and exit with 1.
 
-use crate::common::{Place, Said, run};
+use crate::common::{Place, Said, cli};
 use crate::server::Open;
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -39,10 +39,6 @@ fn snapshot() -> (Place, PathBuf) {
     (place, path)
 }
 
-fn on(root: &Path, arguments: &[&str]) -> Said {
-    run(&[&["--root", root.to_str().expect("UTF-8")], arguments].concat(), &[])
-}
-
 #[track_caller]
 fn assert_reports(Said { code, out, err }: Said, name: &str) {
     assert!(code == 1 && (out.contains(name) || err.contains(name)), "{name}: exit {code}: {out}{err}");
@@ -71,7 +67,7 @@ fn restore_names_a_damaged_segment_and_keeps_the_others() {
     // Payload, batch header, segment header, index, footer.
     let faults = [At(4096 + 130), At(4096 + 8), At(20), FromEnd(8192), FromEnd(4090), Truncate, Remove];
     restore_each(&[SEGMENT], &faults, "clicks-r0-s1", |_, to| {
-        let records = on(to, &["dump", "clicks"]).out;
+        let records = cli(to, &["dump", "clicks"]).out;
         assert!(records.contains("  9\tk9") && records.contains("  29\tk9"), "{records}");
     });
 }
@@ -82,9 +78,9 @@ fn restore_names_a_damaged_manifest_copy_and_uses_the_other() {
     for file in ["manifest/a", "manifest/b"] {
         let faults = [At(FRAME), At(MANIFEST_BYTES / 2 + 20), FromEnd(4), Truncate, Remove];
         restore_each(&[file], &faults, file, |place, to| {
-            assert_reports(on(&place.root().join("snapshots/monday"), &["verify"]), file);
+            assert_reports(cli(&place.root().join("snapshots/monday"), &["verify"]), file);
             assert_reports(place.run(&["snapshot", "list"]), file);
-            let verified = on(to, &["--json", "verify"]);
+            let verified = cli(to, &["--json", "verify"]);
             assert_eq!((verified.code, &verified.json()["segments"]), (0, &3.into()), "{}", verified.out);
         });
     }
@@ -116,7 +112,7 @@ fn verify_and_repair_notice_a_lost_manifest_copy() {
 fn repair_does_not_claim_to_rewrite_the_manifest_of_a_running_store() {
     let open = Open::new();
     inject(&open.root.path().join("manifest/b"), Fault::Remove);
-    assert_reports(on(open.root.path(), &["repair", "--apply"]), "next time the store opens");
+    assert_reports(cli(open.root.path(), &["repair", "--apply"]), "next time the store opens");
 }
 
 #[test]

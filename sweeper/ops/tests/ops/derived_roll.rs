@@ -1,6 +1,6 @@
 //! An application that rolls segments at their age limit: the CLI gives one answer, whether it runs or not.
 
-use crate::common::run;
+use crate::common::cli;
 use crate::server::{Open, append, small, topic};
 use std::time::Duration;
 use strandline::policy::DefaultRetention;
@@ -13,14 +13,13 @@ fn get_explain_and_preview_show_the_derived_roll_on_a_running_and_a_stopped_stor
     (defaults.rolls_at_max_age, defaults.max_age_ms) = (true, Some(7_200_000));
     let mut open = Open::with(|store| store.policies().set_default_retention(defaults), Schedule::default());
     let root = std::mem::replace(&mut open.root, tempfile::tempdir().expect("a directory"));
-    let cli = |words: &[&str]| run(&[&["--root", root.path().to_str().expect("text")], words].concat(), &[]);
-    assert_eq!(cli(&["policy", "define", "hour", "--set", "retention.max_age_ms=1h"]).code, 0);
+    assert_eq!(cli(root.path(), &["policy", "define", "hour", "--set", "retention.max_age_ms=1h"]).code, 0);
     let answers = || {
         [&["policy", "get", "orders"][..], &["explain", "orders"], &["policy", "preview", "orders", "hour"]]
-            .map(|words| cli(&[&["--json"], words].concat()).json())
+            .map(|words| cli(root.path(), &[&["--json"], words].concat()).json())
     };
     let running = answers();
-    let preview = cli(&["policy", "preview", "orders", "hour"]).out;
+    let preview = cli(root.path(), &["policy", "preview", "orders", "hour"]).out;
     drop(open);
     let stopped = answers();
     assert_eq!(running[0], stopped[0]);

@@ -1,6 +1,6 @@
 //! The runbook for a full disk, from docs/operations/repair.md.
 
-use crate::common::run;
+use crate::common::cli;
 use crate::server::topic;
 use std::io::Write;
 use strandline::{Config, RangeNumber, Record, Store};
@@ -31,7 +31,7 @@ fn a_lower_size_limit_frees_a_disk_that_active_segments_fill() {
         }
 
         let cli = |words: &[&str]| {
-            let said = run(&[&["--root", root.to_str().expect("text")], words].concat(), &[]);
+            let said = cli(&root, words);
             assert_eq!(said.code, 0, "{words:?}: {}{}", said.out, said.err);
             said.out
         };

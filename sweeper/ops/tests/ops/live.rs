@@ -1,6 +1,6 @@
 //! What an operator sees of a running store, and the settings that they type.
 
-use crate::common::{Place, run};
+use crate::common::{Place, cli, run};
 use crate::server::{Open, append, ask, get};
 use strandline_sweeper::decide::Mode;
 use strandline_sweeper::schedule::Schedule;
@@ -19,7 +19,7 @@ fn the_orphan_brake_is_reported_confirmed_and_audited() {
         },
         schedule,
     );
-    let cli = |words: &[&str]| run(&[&["--root", open.root.path().to_str().expect("text")], words].concat(), &[]);
+    let cli = |words: &[&str]| cli(open.root.path(), words);
     let warnings_after = |passes| {
         while open.sweeper.orphans().expect("a worker").health().passes < passes {
             std::thread::sleep(std::time::Duration::from_millis(5));

@@ -1,22 +1,17 @@
 //! `topic`, `seal` and `dump --follow`, on running and stopped stores.
 
-use crate::common::{Place, Said, audit, fill, log, run, strandline};
+use crate::common::{Place, audit, cli, fill, log, strandline};
 use crate::server::{Open, append, ask, get, topic};
 use std::collections::BTreeSet;
 use std::io::{BufRead, BufReader};
-use std::path::Path;
 use std::process::Stdio;
 use strandline::{Header, RangeNumber, Record, Store};
-
-fn cli(root: &Path, words: &str) -> Said {
-    run(&["--root", root.to_str().expect("text")].into_iter().chain(words.split(' ')).collect::<Vec<_>>(), &[])
-}
 
 #[test]
 fn topics_are_created_sealed_and_deleted_and_each_attempt_is_audited() {
     let (running, stopped) = (Open::new(), Place::filled("orders", 1));
     for root in [running.root.path(), &stopped.root()] {
-        assert_eq!(cli(root, "policy define week --set retention.max_age_ms=7d").code, 0);
+        assert_eq!(cli(root, &["policy", "define", "week", "--set", "retention.max_age_ms=7d"]).code, 0);
         for (words, exit, says, event) in [
             ("topic create clicks --partitions 3 --policy week", 0, "3 partitions", "topic_created done"),
             ("topic create clicks", 3, "already exists", "topic_created refused"),
@@ -31,7 +26,7 @@ fn topics_are_created_sealed_and_deleted_and_each_attempt_is_audited() {
             ("topic delete order --yes", 3, "no topic", "topic_deleted refused"),
             ("topic delete orders --yes", 0, "1 partition", "topic_deleted done"),
         ] {
-            let said = cli(root, words);
+            let said = cli(root, &words.split(' ').collect::<Vec<_>>());
             assert!(
                 said.code == exit && (said.out.clone() + &said.err).contains(says),
                 "{words}: {}{}",
@@ -41,7 +36,7 @@ fn topics_are_created_sealed_and_deleted_and_each_attempt_is_audited() {
             let last = audit(root).pop().expect("a record");
             assert_eq!([&last["event"], &last["outcome"]].map(|word| word.as_str().expect("text")).join(" "), event);
         }
-        let topics = cli(root, "--json ls").json()["topics"].take();
+        let topics = cli(root, &["--json", "ls"]).json()["topics"].take();
         let only =
             (topics.as_array().map(Vec::len), &topics[0]["policy"], topics[0]["ranges"].as_array().map(Vec::len));
         assert_eq!(only, (Some(1), &"week".into(), Some(3)), "{topics}");
@@ -115,7 +110,7 @@ fn follow_from_the_end_skips_old_records_and_stops_when_its_reader_does() {
         let line = first.join().expect("no panic").expect("a line");
         assert!(line.contains(r#""value":"new""#), "{line}");
         assert!(child.wait().expect("ended").success());
-        assert_eq!(cli(root, "dump absent --follow").code, 3);
+        assert_eq!(cli(root, &["dump", "absent", "--follow"]).code, 3);
     }
 }
 
@@ -134,7 +129,7 @@ fn similar_names_stay_distinct_in_every_output() {
         strandline_sweeper::schedule::Schedule::default(),
     );
     let root = open.root.path();
-    let listing = cli(root, "ls").out;
+    let listing = cli(root, &["ls"]).out;
     let listed: BTreeSet<_> = listing.lines().skip(1).filter_map(|line| line.split_whitespace().next()).collect();
     assert!(
         listed.len() == names.len() + 1 && listing.contains("\"none\"") && !listing.contains('\u{200b}'),
@@ -143,7 +138,7 @@ fn similar_names_stay_distinct_in_every_output() {
     for (name, command) in
         listed.iter().flat_map(|name| ["ls", "dump", "verify", "policy get"].map(|command| (name, command)))
     {
-        assert_eq!(cli(root, &format!("{command} {name}")).code, 0, "{command} {name}");
+        assert_eq!(cli(root, &command.split(' ').chain([*name]).collect::<Vec<_>>()).code, 0, "{command} {name}");
     }
     let audited: BTreeSet<_> =
         audit(root).iter().filter_map(|record| record["topic"].as_str().map(str::to_owned)).collect();

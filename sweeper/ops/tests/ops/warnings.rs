@@ -1,6 +1,6 @@
 //! What `doctor`, `/warnings`, `/health` and the dashboard report.
 
-use crate::common::{Said, run, strandline};
+use crate::common::{cli, strandline};
 use crate::server::{Open, append, get, small};
 use serde_json::Value;
 use std::io::{Read, Write};
@@ -13,10 +13,6 @@ use strandline::Store;
 use strandline_sweeper::schedule::Schedule;
 use strandline_testkit::child::NOBODY;
 use strandline_testkit::mounted::Mounted;
-
-fn cli(root: &Path, words: &[&str]) -> Said {
-    run(&[&["--root", root.to_str().expect("text")], words].concat(), &[])
-}
 
 /// Checks the warning in `doctor`, and in the log of a server that opens the store.
 fn assert_warns(root: &Path, cause: &str) {
