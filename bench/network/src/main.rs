@@ -20,6 +20,7 @@ use clap::{Parser, Subcommand};
 use server::{Kind, Programs};
 use std::path::PathBuf;
 use std::process::ExitCode;
+use strandline_count::count_within;
 use strandline_measure::{Interrupt, workdir};
 use strandline_produce::kafka;
 use tokio::runtime::Runtime;
@@ -43,7 +44,7 @@ struct Options {
     #[arg(long, value_name = "N", default_value_t = 4, value_parser = clap::value_parser!(u64).range(1..=3_600))]
     seconds: u64,
     /// Number of rounds
-    #[arg(long, value_name = "N", default_value_t = 5, value_parser = clap::value_parser!(u32).range(1..=1_000))]
+    #[arg(long, value_name = "N", default_value_t = 5, value_parser = count_within::<u32, 1, 1_000>)]
     rounds: u32,
     /// Measure only this server and skip the durability check
     #[arg(long, value_name = "NAME")]
@@ -58,13 +59,13 @@ enum Instead {
     /// Measure the reference broker's producer-to-consumer latency with 1, 10 and 100 partitions
     EndToEnd {
         /// Records per second
-        #[arg(long, value_name = "N", default_value_t = 2_000, value_parser = clap::value_parser!(u64).range(1..=1_000_000))]
+        #[arg(long, value_name = "N", default_value_t = 2_000, value_parser = count_within::<u64, 1, 1_000_000>)]
         rate: u64,
     },
     /// Measure the reference broker's produce latency while consumers read a backlog from disk
     CatchUp {
         /// Records per second
-        #[arg(long, value_name = "N", default_value_t = 2_000, value_parser = clap::value_parser!(u64).range(1..=1_000_000))]
+        #[arg(long, value_name = "N", default_value_t = 2_000, value_parser = count_within::<u64, 1, 1_000_000>)]
         rate: u64,
         /// Size of the backlog in MiB
         #[arg(long, value_name = "N", default_value_t = 2_048, value_parser = clap::value_parser!(u64).range(1..=1_000_000))]

@@ -5,6 +5,7 @@ use crate::rounds::Plan;
 use clap::{Parser, Subcommand};
 use std::path::PathBuf;
 use std::time::Duration;
+use strandline_count::count_within;
 
 /// Compares durable appends on Strandline and other embeddable engines, in alternating rounds on the same disk.
 ///
@@ -29,7 +30,7 @@ pub struct Options {
     #[arg(long, value_name = "N", value_parser = clap::value_parser!(u64).range(1..=3_600))]
     seconds: Option<u64>,
     /// Rounds per workload [default: 5; --smoke: 1]
-    #[arg(long, value_name = "N", value_parser = clap::value_parser!(u32).range(1..=1_000))]
+    #[arg(long, value_name = "N", value_parser = count_within::<u32, 1, 1_000>)]
     rounds: Option<u32>,
     /// Extend each round of partitions until N MiB of payload are written; published figures use 768
     #[arg(long, value_name = "N", default_value_t = 0)]
@@ -60,7 +61,7 @@ pub enum Instead {
     /// Run only the durability check
     Syncs {
         /// Appends per engine
-        #[arg(long, value_name = "N", default_value_t = 200, value_parser = clap::value_parser!(u64).range(1..=100_000))]
+        #[arg(long, value_name = "N", default_value_t = 200, value_parser = count_within::<u64, 1, 100_000>)]
         appends: u64,
         /// Negative control: disable syncing where possible, and expect each of those engines to fail the check
         #[arg(long)]

@@ -10,6 +10,7 @@ use std::path::{Path, PathBuf};
 use std::process::{Child, Command, ExitCode, Stdio};
 use std::time::Duration;
 use strandline_client::Client;
+use strandline_count::count_within;
 use strandline_measure::partitions::{ensure_fits, wait_for_writes_of};
 use strandline_measure::table::{header, thousands};
 use strandline_measure::{Host, Interrupt, Load, Skew, Stats, Until, Window, noise, workdir};
@@ -27,7 +28,7 @@ const RECORD_BYTES: usize = 1 << 10;
 struct Options {
     /// Partition counts to measure
     #[arg(long, value_name = "N,...", value_delimiter = ',', default_value = "1,100")]
-    #[arg(value_parser = clap::value_parser!(u16).range(1..=1_000))]
+    #[arg(value_parser = count_within::<u16, 1, 1_000>)]
     partitions: Vec<u16>,
     /// Payload per partition count; the default is three journal sizes
     #[arg(long, value_name = "N", default_value_t = 768, value_parser = clap::value_parser!(u64).range(1..=1 << 20))]

@@ -33,7 +33,7 @@ pub struct LoadTest {
     #[arg(long, value_name = "N", value_parser = count_within::<u32, 1, 100_000_000>)]
     pub rate: Option<u32>,
     /// Tail consumers, each of which reads every log
-    #[arg(long, value_name = "N", default_value_t = 1, value_parser = clap::value_parser!(u8).range(..=64))]
+    #[arg(long, value_name = "N", default_value_t = 1, value_parser = count_within::<u8, 0, 64>)]
     pub consumers: u8,
     /// Retention per log, as an age (30s) or a size (256MiB). Only sealed segments expire
     #[arg(long, value_name = "LIMIT", value_parser = retention)]

@@ -6,6 +6,7 @@ use crate::scenario::{Part, Plan, RemovalPlan, Scale, Scenario};
 use clap::Parser;
 use std::path::PathBuf;
 use std::time::Duration;
+use strandline_ops::text::count_within;
 
 /// Benchmarks Strandline against baselines measured on the same disk in the same run.
 ///
@@ -30,16 +31,16 @@ pub struct Options {
     #[arg(long, value_name = "N", value_parser = clap::value_parser!(u64).range(1..=86_400))]
     seconds: Option<u64>,
     /// Alternating rounds of store and baseline [default: 3; --scenario and --full: 5; --smoke: 1]
-    #[arg(long, value_name = "N", value_parser = clap::value_parser!(u32).range(1..=1_000))]
+    #[arg(long, value_name = "N", value_parser = count_within::<u32, 1, 1_000>)]
     rounds: Option<u32>,
     /// Files unlinked per batch [default: the store's default]
-    #[arg(long, value_name = "N", value_parser = at_once)]
+    #[arg(long, value_name = "N", value_parser = count_within::<usize, 1, 4_096>)]
     removal_batch: Option<usize>,
     /// Kernel workers that remove files concurrently [default: the store's default]
-    #[arg(long, value_name = "N", value_parser = clap::value_parser!(u32).range(1..=8))]
+    #[arg(long, value_name = "N", value_parser = count_within::<u32, 1, 8>)]
     removal_workers: Option<u32>,
     /// Directories to remove in the orphans scenario [default: 10000; --smoke: 200]
-    #[arg(long, value_name = "N", value_parser = clap::value_parser!(u64).range(10..=1_000_000))]
+    #[arg(long, value_name = "N", value_parser = count_within::<u64, 10, 1_000_000>)]
     directories: Option<u64>,
     /// Extend each round of partitions until N MiB of payload are written; published figures use 768
     #[arg(long, value_name = "N", default_value_t = 0)]
@@ -67,12 +68,6 @@ pub struct Options {
     /// Internal: run as a child process
     #[command(subcommand)]
     pub part: Option<Part>,
-}
-
-/// A number of files from 1 to 4,096.
-fn at_once(text: &str) -> Result<usize, String> {
-    let within = text.parse().ok().filter(|files| (1..=4_096).contains(files));
-    within.ok_or_else(|| "expected a number from 1 to 4096".to_owned())
 }
 
 impl Options {
@@ -174,10 +169,10 @@ mod tests {
     #[test]
     fn how_files_are_removed_can_be_set() {
         let options =
-            parsed("bench --scenario orphans --removal-batch 8 --removal-workers 2 --directories 99").expect("options");
+            parsed("bench --scenario orphans --removal-batch 8 --removal-workers 2 --directories 2k").expect("options");
         let plan = options.plan();
         assert_eq!(plan.removal, RemovalPlan { batch: Some(8), workers: Some(2) });
-        assert_eq!(plan.directories, Some(99));
+        assert_eq!(plan.directories, Some(2_000));
     }
 
     #[test]
