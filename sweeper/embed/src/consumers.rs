@@ -21,6 +21,11 @@ pub struct Lag {
     pub lag: u64,
 }
 
+pub(crate) fn lag(log: &strandline::Log, offset: u64) -> u64 {
+    let readable = Log::from(log.clone()).offsets();
+    readable.end.saturating_sub(offset.max(readable.start))
+}
+
 type Offsets = BTreeMap<(String, LogId), (strandline::Log, u64)>;
 
 /// Each group's next offset in each log. It holds the engine's logs, which do not keep the store open.
@@ -60,9 +65,7 @@ impl Strandline {
     /// The current lag behind each reported offset, ordered by group, topic and partition. Does not block.
     pub fn consumer_lag(&self) -> Result<Vec<Lag>> {
         Ok(self.services()?.consumers.map(|group, log, offset| {
-            let log = Log::from(log.clone());
-            let readable = log.offsets();
-            let lag = readable.end.saturating_sub(offset.max(readable.start));
+            let (lag, log) = (lag(log, offset), Log::from(log.clone()));
             Lag { group: group.to_owned(), topic: log.topic(), partition: log.partition(), offset, lag }
         }))
     }

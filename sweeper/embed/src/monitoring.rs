@@ -1,14 +1,10 @@
 //! Exports metrics.
 
+use crate::consumers::lag;
 use crate::{Result, Strandline};
-use std::cmp::Reverse;
 use std::sync::{Arc, Mutex, PoisonError};
 use strandline::Store;
-use strandline_sweeper::series::{EVERY, Publisher, Pulse};
-
-const LAG: &str = "strandline_consumer_lag";
-/// The same bound as in the admin server.
-const LAG_SERIES_MAX: usize = 10_000;
+use strandline_sweeper::series::{EVERY, Publisher, Pulse, publish_consumer_lag};
 
 /// Each exporter starts on first use, since it needs a thread that samples commit latency.
 #[derive(Debug, Default)]
@@ -34,17 +30,13 @@ impl Strandline {
     /// Sends the current metrics, including consumer lag, to the application's recorder for the `metrics` crate. Call
     /// it about every 10 s. Commit latency is sampled from the first call on.
     pub fn publish_metrics(&self) -> Result<()> {
-        let (mut lags, services) = (self.consumer_lag()?, self.services()?);
+        let services = self.services()?;
         with_exporter(&services.exporters.publisher, &services.store, Publisher::new, |publisher| {
             publisher.publish(&services.store, Some(&services.sweeper));
         })?;
-        metrics::describe_gauge!(LAG, "Offsets that a consumer group has yet to commit in a partition.");
-        lags.sort_by_key(|lag| Reverse(lag.lag));
-        for lag in lags.into_iter().take(LAG_SERIES_MAX) {
-            let topic = strandline_sweeper::topic_text::show_bytes(lag.topic.as_bytes());
-            metrics::gauge!(LAG, "group" => lag.group, "topic" => topic, "partition" => lag.partition.to_string())
-                .set(lag.lag as f64);
-        }
+        publish_consumer_lag(services.consumers.map(|group, log, offset| {
+            (group.to_owned(), log.id().topic.as_bytes().to_vec(), log.id().range.get(), lag(log, offset))
+        }));
         Ok(())
     }
 

@@ -1,6 +1,7 @@
 //! What a service does besides appending and reading, without the engine's types.
 
 use futures_util::FutureExt;
+use std::collections::BTreeSet;
 use std::path::Path;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 use strandline_embed::{Bound, Builder, Cleanup, Codec, Error, Log, Policy, Record, Strandline};
@@ -156,6 +157,26 @@ fn consumer_lag_reaches_both_exporters() -> Test {
     // Neither the reported logs nor the exporters keep the store open.
     drop((store, log, other));
     assert!(builder(directory.path()).open()?.consumer_lag()?.is_empty());
+    Ok(())
+}
+
+#[test]
+fn distinct_groups_and_topics_have_distinct_lag_series() -> Test {
+    let directory = tempfile::tempdir()?;
+    let store = builder(directory.path()).open()?;
+    for topic in [&b"a\\b"[..], b"a\\\\b", b"\xfe", b"\xff"] {
+        let topic = strandline_embed::engine::Topic::new(topic)?;
+        let log = Log::from(store.with(|store, _| store.log(&topic, Default::default()))??);
+        for group in [r"g\h", r"g\\h"] {
+            store.report_consumer_offset(group, &log, 0)?;
+        }
+    }
+    let recorder = metrics_exporter_prometheus::PrometheusBuilder::new().build_recorder();
+    metrics::with_local_recorder(&recorder, || store.publish_metrics())?;
+    let [scraped, published]: [BTreeSet<_>; 2] = [store.metrics()?, recorder.handle().render()].map(|text| {
+        text.lines().filter(|line| line.starts_with("strandline_consumer_lag{")).map(str::to_owned).collect()
+    });
+    assert_eq!((published.len(), published), (8, scraped));
     Ok(())
 }
 

@@ -19,6 +19,7 @@
 //! At most [`TOPICS_MAX`] topics get their own label value. Segments are never labels.
 
 mod durations;
+mod lag;
 mod publisher;
 mod pulse;
 mod table;
@@ -26,6 +27,7 @@ mod topics;
 mod workers;
 
 pub use durations::bounds;
+pub use lag::publish_consumer_lag;
 pub use publisher::Publisher;
 pub use pulse::{Beat, EVERY, Pulse, Throughput};
 pub use table::{Kind, SERIES, Series};

@@ -3,7 +3,7 @@
 use super::Fresh;
 use crate::desk::ConsumerLag;
 use crate::desk::Desk;
-use crate::topic_text::{label, read_bytes};
+use crate::topic_text::read_bytes;
 use axum::body::Bytes;
 use metrics_exporter_prometheus::{PrometheusBuilder, PrometheusHandle, PrometheusRecorder};
 use metrics_util::MetricKindMask;
@@ -11,17 +11,13 @@ use std::convert::Infallible;
 use std::fmt;
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
-use strandline_sweeper::series::{Publisher, Pulse, bounds};
+use strandline_sweeper::series::{Publisher, Pulse, bounds, publish_consumer_lag};
 
 /// An answer is given again for so long, however many ask.
 const FRESH: Duration = Duration::from_secs(1);
 
 /// A series that was not published for so long is gone: its topic was deleted.
 const IDLE: Duration = Duration::from_secs(60);
-
-const LAG: &str = "strandline_consumer_lag";
-/// Clients choose group names, so their series need a bound.
-const LAG_SERIES_MAX: usize = 10_000;
 
 /// Reads the series of one store.
 pub struct Scrape {
@@ -60,14 +56,10 @@ impl Scrape {
             let mut publisher = self.publisher.lock().unwrap_or_else(PoisonError::into_inner);
             metrics::with_local_recorder(&self.recorder, || {
                 publisher.publish(&desk.store, desk.sweeper.as_deref());
-                metrics::describe_gauge!(LAG, "Offsets that a consumer group has yet to commit in a partition.");
-                for ConsumerLag { group, topic, partition, lag, .. } in
-                    desk.consumers().into_iter().take(LAG_SERIES_MAX)
-                {
-                    let (group, topic) = (label(group.as_bytes()), label(&read_bytes(&topic).unwrap_or_default()));
-                    metrics::gauge!(LAG, "group" => group, "topic" => topic, "partition" => partition.to_string())
-                        .set(lag as f64);
-                }
+                let lags = desk.consumers().into_iter().map(|ConsumerLag { group, topic, partition, lag, .. }| {
+                    (group, read_bytes(&topic).unwrap_or_default(), partition, lag)
+                });
+                publish_consumer_lag(lags.collect());
             });
             self.handle.run_upkeep();
             Ok::<_, Infallible>(Bytes::from(self.handle.render()))
