@@ -222,7 +222,7 @@ impl fmt::Display for Report {
         let name = file_system.name();
         write!(
             f,
-            "{name}, seed {seed}, kernel {kernel}, commit {commit}: {workloads} workloads, {barriers} barriers, "
+            "{name}, seed {seed}, kernel {kernel}, commit {commit}: {workloads} workloads, {barriers} shared frames, "
         )?;
         writeln!(f, "{again} of the cuts during a recovery; {:.1} s", *took_ms as f64 / 1e3)
     }

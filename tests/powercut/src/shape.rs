@@ -23,13 +23,12 @@ pub enum Io {
 #[serde(rename_all = "snake_case")]
 pub enum Sync {
     /// Through the journal, unless the store bypasses it.
+    #[value(alias = "barrier")]
     Auto,
     /// One synchronous write per log.
     Dsync,
     /// One write and one sync per log.
     File,
-    /// The same as `auto`.
-    Barrier,
 }
 
 /// An injected defect.
@@ -145,7 +144,6 @@ impl Shape {
                 Sync::Auto => SyncMode::Auto,
                 Sync::Dsync => SyncMode::Dsync,
                 Sync::File => SyncMode::PerFile,
-                Sync::Barrier => SyncMode::Barrier,
             },
             host_fields: HOST_FIELDS.map(str::to_owned).to_vec(),
             shards: random.pick(&[1, 1, 2]),

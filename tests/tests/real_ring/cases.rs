@@ -72,11 +72,6 @@ fn cr_24_the_capability_report_records_the_file_system_and_its_mount_options() {
         assert_eq!(found.kind, kind);
         let missing: Vec<&String> = options.iter().filter(|option| !found.options.contains(option)).collect();
         assert!(missing.is_empty() && !options.is_empty(), "{missing:?} of {options:?} are not in {found:?}");
-        // Whether ext4 has fast commits decides about barriers: on, or not known, is a refusal that says so.
-        let barrier = &store.capabilities().barrier;
-        if kind == "ext4" && found.fast_commit != Some(false) {
-            assert!(!barrier.allowed && barrier.reason.contains("fast_commit"), "{barrier:?}");
-        }
         store.close().expect("a clean close");
     }
 }

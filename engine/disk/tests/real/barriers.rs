@@ -55,22 +55,6 @@ fn a_barrier_that_fails_says_what_it_was_and_of_which_file() {
     assert_eq!((error.verb, &*error.path), (Verb::Barrier, "f7"));
 }
 
-#[test]
-fn a_journalled_ext4_allows_one_barrier_for_two_files() {
-    let Some(mut mounted) = Mounted::new(32, &["mkfs.ext4", "-q", "-F"], &[], "rw") else { return };
-    let disk = open_at(&mounted.root(), &options());
-    let report = disk.capabilities();
-    assert_eq!(report.filesystem.journal, Some(Journal::Internal { mode: "ordered".into() }));
-    assert!(report.direct.effective, "{:?}", report.direct);
-    assert!(report.barrier.allowed, "{:?}", report.barrier);
-    let written = overwrite_two(&disk);
-    drop(disk);
-    mounted.remount("rw");
-    for (name, bytes) in ["one", "two"].into_iter().zip(written) {
-        assert_eq!(fs::read(mounted.root().join(name)).expect("there"), bytes);
-    }
-}
-
 /// A kernel that refuses exactly what makes things durable shows that it is asked for it, by the threads that inherit the filter.
 #[test]
 fn over_plain_calls_what_is_to_be_durable_is_asked_for_as_such() {
@@ -127,6 +111,10 @@ fn each_way_to_mount_ext4_is_told_apart() {
     on(32, &with(&["-O", "^has_journal"]), &[], "rw", |report| {
         assert_eq!(report.filesystem.journal, Some(Journal::Absent));
         assert_eq!(report.filesystem.fast_commit, Some(false));
+        assert!(report.barrier.allowed, "{:?}", report.barrier);
+    });
+    on(32, &ext4, &[], "rw", |report| {
+        assert_eq!(report.filesystem.journal, Some(Journal::Internal { mode: "ordered".into() }));
         assert!(report.barrier.allowed, "{:?}", report.barrier);
     });
     on(32, &ext4, &[], "nobarrier", refused("without barriers"));

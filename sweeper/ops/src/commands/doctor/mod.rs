@@ -144,7 +144,7 @@ impl Drop for Place {
 
 impl fmt::Display for Report {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let Capabilities { barrier, backend, kernel, ring, filesystem, drive, direct, .. } = &self.capabilities;
+        let Capabilities { backend, kernel, ring, filesystem, drive, direct, .. } = &self.capabilities;
         let yes = |yes: bool| if yes { "yes" } else { "no" };
         let seen_by = match self.seen_by {
             SeenBy::Server => "the process that serves the store",
@@ -162,7 +162,6 @@ impl fmt::Display for Report {
         let name = drive.name.as_deref().unwrap_or("unknown");
         writeln!(f, "drive          {name}, write cache: {}", drive.write_cache.as_deref().unwrap_or("unknown"))?;
         writeln!(f, "direct I/O     {} ({})", yes(direct.effective), direct.reason)?;
-        writeln!(f, "one barrier    {} ({})", yes(barrier.allowed), barrier.reason)?;
         self.flushes.iter().try_for_each(|flushes| writeln!(f, "durable write  {flushes}"))?;
         let advised: Vec<String> = self.advice.iter().map(Advice::line).collect();
         let mut others = self.warnings.iter().filter(|warning| !advised.contains(warning)).peekable();
