@@ -22,6 +22,7 @@ mod produce;
 mod raft_log;
 mod read_cold;
 mod read_tail;
+mod read_turns;
 mod recovery;
 mod replay;
 mod round_trip;
@@ -97,6 +98,8 @@ scenarios! {
     Shards shards "shards" "64 durable appends in flight over 16 logs, on one and two shards"
         "one minimal log with checksums and group commit",
     ReadCold read_cold "read-cold" "Sequential 1 MiB reads of an uncached log" "io_uring reads with checksums",
+    ReadTurns read_turns "read-turns" "One reader that takes turns over 200 uncached logs, 256 KiB from each"
+        "the same reads, one log after another",
     ReadTail read_tail "read-tail" "Single-record reads at the tail of a growing log" "none",
     Mixed mixed "mixed" "Appends at full rate with a tail reader and a cold scan" "the same appends without readers",
     Recovery recovery "recovery" "Reopening a store with a large unsealed segment after SIGKILL"
@@ -216,6 +219,7 @@ impl Scenario {
             }
             Scenario::Partitions => partitions::cases(core).map(|(name, _)| name).collect(),
             Scenario::ReadCold => read_cold::CASES.iter().map(|case| case.name).collect(),
+            Scenario::ReadTurns => vec![read_turns::CASE],
             Scenario::ReadTail => vec![read_tail::CASE],
             Scenario::Mixed => mixed::CASES.to_vec(),
             Scenario::Recovery => vec![recovery::CASE],

@@ -1,0 +1,73 @@
+//! read-turns: one reader takes turns over 200 uncached logs, as a consumer of many partitions does.
+//!
+//! Baseline: the same reads of the same store, one log after another. The store is reopened before each side.
+
+use super::{Context, Scale, Scenario};
+use crate::metrics::{Figures, Metric};
+use crate::rounds::{Outcome, Rounds};
+use crate::subject::{Lane, Subject, config};
+use anyhow::Result;
+use std::collections::VecDeque;
+use std::path::Path;
+use std::time::Instant;
+use strandline_measure::{Window, noise, process, workdir};
+
+pub const CASE: &str = "200 logs";
+
+const RECORD_BYTES: u64 = 16 << 10;
+const READ_BYTES: usize = 256 << 10;
+
+pub fn run(context: &Context<'_>) -> Result<Vec<Outcome>> {
+    let scenario = Scenario::ReadTurns;
+    let directory = context.subdirectory("read-turns".to_owned())?;
+    let (logs, log_bytes): (usize, u64) = match context.plan.scale {
+        Scale::Smoke => (8, 1 << 20),
+        Scale::Normal => (200, 4 << 20),
+        Scale::Full => (200, 16 << 20),
+    };
+    context.preparing(scenario, CASE);
+    let (subject, value) = (open(context, &directory, logs)?, noise(RECORD_BYTES as usize));
+    subject.lanes().iter().try_for_each(|log| log.fill(&value, log_bytes / RECORD_BYTES, context.interrupt))?;
+    subject.close()?;
+    let mut rounds = Rounds::default();
+    for round in 0..context.plan.rounds {
+        context.next_round(scenario, CASE, round);
+        let (window, figures) = read_cold(context, &directory, logs, logs)?;
+        rounds.store(&window, figures);
+        let (window, figures) = read_cold(context, &directory, logs, 1)?;
+        rounds.ceiling(&window, figures);
+    }
+    context.progress.step();
+    context.clear(&directory)?;
+    Ok(vec![rounds.outcome(scenario.name(), CASE)])
+}
+
+fn open(context: &Context<'_>, directory: &Path, logs: usize) -> Result<Subject> {
+    Subject::open_many(context.config(config(&directory.join("store"))), logs)
+}
+
+/// Reopens the store and reads all of it, taking turns over `at_once` logs.
+fn read_cold(context: &Context<'_>, directory: &Path, logs: usize, at_once: usize) -> Result<(Window, Figures)> {
+    workdir::drop_cached(directory)?;
+    let subject = open(context, directory, logs)?;
+    context.settle()?;
+    let (mut window, read_before) = (Window::new(), process::disk_read_bytes());
+    window.timed(|window| subject.lanes().chunks(at_once).try_for_each(|logs| read_in_turns(context, window, logs)))?;
+    let read = process::disk_read_bytes() - read_before;
+    subject.close()?;
+    Ok((window, Figures::from([(Metric::DiskRead, read / 1024.0)])))
+}
+
+fn read_in_turns(context: &Context<'_>, window: &mut Window, logs: &[Lane]) -> Result<()> {
+    let mut unread: VecDeque<_> = logs.iter().map(|log| (log, log.offsets())).collect();
+    while let Some((log, offsets)) = unread.pop_front() {
+        context.interrupt.check()?;
+        let started = Instant::now();
+        let read = log.read(offsets.start, READ_BYTES)?;
+        window.completed(started, read.records, read.bytes);
+        if read.next < offsets.end {
+            unread.push_back((log, read.next..offsets.end));
+        }
+    }
+    Ok(())
+}
