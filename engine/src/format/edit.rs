@@ -57,7 +57,7 @@ pub enum Edit {
         size: u64,
         /// The maximum bytes in flight past the durable end.
         look_ahead: u64,
-        /// Whether all blocks were written and synced, which a barrier on another file requires.
+        /// Whether all blocks were written and synced, so that overwriting them changes no metadata.
         written: bool,
     },
     /// A segment became its log's active segment.

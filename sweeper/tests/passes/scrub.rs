@@ -60,7 +60,7 @@ fn a_round_tells_what_is_damaged_builds_indexes_again_and_removes_nothing() {
     assert_eq!(report.rebuilt, [segment("b", 0)], "{report}");
     assert!(report.to_string().contains("a-r0-s1 is damaged at byte 4096"), "{report}");
     let scrubbed = store.counters().scrub;
-    assert_eq!((scrubbed.segments, scrubbed.damaged, scrubbed.indexes), (sealed as u64, 1, 1));
+    assert_eq!((scrubbed.segments, scrubbed.damaged, scrubbed.indexes), (all as u64, 1, 1));
     // What was built again is whole; what is damaged is still there, and said again.
     let again = round(&store, &mut sweep);
     assert_eq!((again.rot, again.rebuilt), (report.rot, vec![]));

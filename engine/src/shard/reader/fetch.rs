@@ -32,6 +32,8 @@ impl ReadRange {
     }
 }
 
+const FINISHED_AGE_NS: u64 = 5_000_000_000;
+
 pub type Caller = (Answer<RawAnswer>, Admitted);
 
 /// A file's name in the block cache. It changes whenever the log reassigns offsets, and with them positions.
@@ -157,7 +159,15 @@ impl Reader {
             && core.logs[number].health.unreadable().is_none();
         let replaced = segment.map_or(has_rolled, |(version, loaded)| {
             version.keep_open(core, number, loaded);
-            version.resolve(&mut core.logs[number]).is_none()
+            let closed = version.resolve(&mut core.logs[number]);
+            // A segment that was read to its end is closed before those that other readers are still in.
+            let finished = closed
+                .as_ref()
+                .filter(|closed| result.as_ref().is_ok_and(|read| closed.sealed && read.next() >= closed.end));
+            finished
+                .and_then(|closed| closed.loaded.as_ref())
+                .inspect(|loaded| loaded.used_ns.update(|ns| ns.saturating_sub(FINISHED_AGE_NS)));
+            closed.is_none()
         });
         let log = &core.logs[number];
         let failed =
