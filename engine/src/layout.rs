@@ -199,6 +199,7 @@ fn write_integer(term: &mut Vec<u8>, number: u32) {
 }
 
 /// One of the store's own names.
+#[expect(clippy::expect_used, reason = "called only with names that the store defines")]
 pub(crate) fn plain(name: &str) -> Name {
     Name::new(name).expect("the store's own names are plain")
 }

@@ -190,7 +190,11 @@ impl<D: Disk> Scanner<D> {
                 && self.admits(header)
                 && checkpoint.is_none_or(|entry| entry.store_time_ms == header.store_time_ms && !header.is_mark())
         };
-        match header.and_then(|header| if is_next(&header) { Ok(header) } else { Err(StopReason::Refused(header)) }) {
+        let header = match header {
+            Ok(header) if !is_next(&header) => Err(StopReason::Refused(header)),
+            other => other,
+        };
+        match header {
             Ok(header) => self.accept(&header, true),
             Err(_) if checkpoint.is_some() => {
                 (self.chain, self.start, self.seen_end) = (Chain::new(&self.expected), DATA_START, DATA_START);

@@ -189,8 +189,8 @@ impl Journal {
 
     /// Marks the journal as empty unless a failed log still needs it. Returns whether that is done.
     pub fn close<D: Disk>(&mut self, core: &Core<D>, mailbox: &Mailbox<WriterCompletion>, oldest: Option<u64>) -> bool {
-        if !self.maintenance.is_running
-            && !(self.ring.is_some() && self.grow(&core.cx, mailbox, oldest))
+        let is_busy = self.maintenance.is_running || (self.ring.is_some() && self.grow(&core.cx, mailbox, oldest));
+        if !is_busy
             && !std::mem::replace(&mut self.maintenance.is_closed, true)
             && oldest.is_none()
             && self.failure.is_none()
