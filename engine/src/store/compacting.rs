@@ -9,7 +9,7 @@ use crate::host::Refusal;
 use crate::id::{Cleaned, LogId, Offset, SegmentId, Seq};
 use crate::pending::pair;
 use crate::policy::COMPACTION_LEVEL;
-use crate::removal::workers::compactor::{CompactAsked, Compacted, Wanted, Written};
+use crate::removal::workers::compactor::{CompactRequest, Compacted, Wanted, Written};
 use crate::segment::filter::{Merge, Rewritten, SharedSieve, Sifted};
 use crate::segment::group::{Basis, Group, INPUTS_MAX};
 use crate::shard::protocol::{LogInfo, Operation, Verdict};
@@ -150,7 +150,7 @@ impl Compacting<'_> {
         }
         let (stops, sieve) = (Arc::new(AtomicBool::new(false)), sieve.clone());
         let (layout, (answer, pending)) = (self.store.config().layout.clone(), pair());
-        let asked = CompactAsked { wanted, sieve, layout, stops: stops.clone(), answer };
+        let asked = CompactRequest { wanted, sieve, layout, stops: stops.clone(), answer };
         self.store.siblings().removal.compactions.put([asked]);
         // What was begun is ended in any case: the sieve is the caller's again.
         let answered = wait_while(pending, || {

@@ -8,7 +8,7 @@ use crate::format::manifest::ScrubCursor;
 use crate::id::SegmentId;
 use crate::pending::pair;
 use crate::policy::DEFINITION_LEVEL;
-use crate::removal::workers::scrubber::ScrubAsked;
+use crate::removal::workers::scrubber::ScrubRequest;
 use crate::segment::scrub::{Found, Target};
 use crate::shard::protocol::{Class, Command, Operation, Rot, Scrubbed};
 
@@ -30,7 +30,7 @@ impl Store {
     pub fn scrub_while(&self, segment: &SegmentId, goes_on: impl Fn() -> bool) -> Result<Option<Scrubbed>, VerbError> {
         let target = self.target(segment)?;
         let (answer, pending) = pair();
-        self.siblings().removal.scrubs.put([ScrubAsked { target: target.clone(), answer }]);
+        self.siblings().removal.scrubs.put([ScrubRequest { target: target.clone(), answer }]);
         let Some(found) = wait_while(pending, goes_on) else { return Ok(None) };
         // Removed, cut, shrunk or written anew meanwhile: nothing was learnt of what it is now, and nothing is wrong.
         match self.target(segment) {

@@ -6,7 +6,7 @@ use std::sync::{Arc, Mutex};
 use std::time::Duration;
 use strandline::format::batch::BatchHeader;
 use strandline::pending::pair;
-use strandline::removal::workers::compactor::{CompactAsked, Compacted, Wanted};
+use strandline::removal::workers::compactor::{CompactRequest, Compacted, Wanted};
 use strandline::segment::group::Basis;
 use strandline::shard::protocol::Operation;
 use strandline::{
@@ -74,7 +74,7 @@ fn compact(sim: &mut Sim) {
         assert!(sim.machine.running().verb(0, Operation::Group { seqs: vec![segment.seq], basis, answer }));
         let Some(group) = sim.wait(group).expect("a response") else { continue };
         let ((answer, result), wanted) = (pair(), Wanted::Rewrite(group.clone(), Merge::IfSomethingGoes));
-        sim.machine.running().compactions_in().put([CompactAsked {
+        sim.machine.running().compactions_in().put([CompactRequest {
             wanted,
             sieve: Arc::new(Mutex::new(Thin)),
             layout: None,

@@ -5,7 +5,7 @@ use super::clock::{crash_everywhere, fail_everywhere, pictures};
 use strandline::config::Config;
 use strandline::id::{RangeNumber, SegmentId, Seq, Topic};
 use strandline::pending::{Pending, pair};
-use strandline::removal::workers::scrubber::{ScrubAnswer, ScrubAsked};
+use strandline::removal::workers::scrubber::{ScrubAnswer, ScrubRequest};
 use strandline::segment::active::batch_limit;
 use strandline::segment::scan::{Damage, scan};
 use strandline::segment::scrub::{self, Found, Target};
@@ -44,7 +44,7 @@ fn target(machine: &mut Machine, seq: u32) -> Verdict<Target> {
 
 fn begin(machine: &mut Machine, target: Target) -> Pending<ScrubAnswer> {
     let (answer, pending) = pair();
-    machine.running().scrubs().put([ScrubAsked { target, answer }]);
+    machine.running().scrubs().put([ScrubRequest { target, answer }]);
     pending
 }
 

@@ -45,7 +45,7 @@ const UNWRITTEN_PART_MAX: u64 = 4;
 
 /// Takes room in the pool for a file. `None` when it is not of a full grade, too much of it was never written, it is not alone in its
 /// directory, or the pool is full.
-pub(crate) fn take_room<D: Disk>(
+pub(crate) fn reserve_slot<D: Disk>(
     disk: &D,
     spares: &Spares,
     blocks: Option<Blocks>,
@@ -57,7 +57,7 @@ pub(crate) fn take_room<D: Disk>(
     });
     let Some(blocks) = fit else { return Ok(None) };
     let is_alone = disk.list(&place.directory)?.len() == 1;
-    Ok((is_alone && spares.take_room(blocks.size)).then_some(blocks))
+    Ok((is_alone && spares.reserve_slot(blocks.size)).then_some(blocks))
 }
 
 /// Destroys the header of the file, durably: from then on it is a spare one.

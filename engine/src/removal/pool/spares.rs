@@ -123,7 +123,7 @@ impl Spares {
 
     /// Takes room for one file. False when the pool is full.
     #[must_use]
-    pub fn take_room(&self, size: u64) -> bool {
+    pub fn reserve_slot(&self, size: u64) -> bool {
         let mut held = self.held();
         let fits = !self.is_closed() && held.has_room(size, self.bytes_max);
         if fits {
@@ -216,16 +216,16 @@ mod tests {
     #[test]
     fn no_more_than_the_limit_is_kept_those_on_their_way_included() {
         let spares = pool(2 * MIB, []);
-        assert!(spares.take_room(MIB));
-        assert!(spares.take_room(MIB));
-        assert!(!spares.take_room(MIB));
+        assert!(spares.reserve_slot(MIB));
+        assert!(spares.reserve_slot(MIB));
+        assert!(!spares.reserve_slot(MIB));
         spares.give_room_back(MIB);
-        assert!(spares.take_room(MIB));
+        assert!(spares.reserve_slot(MIB));
         spares.put(Spare { size: MIB, uid: Uid(1) }, 0);
         assert_eq!(spares.count(), (1, MIB), "the other one is still on its way");
         assert!(spares.take(MIB).is_some());
-        assert!(spares.take_room(MIB));
-        assert!(!pool(0, []).take_room(MIB), "a pool of no bytes is off");
+        assert!(spares.reserve_slot(MIB));
+        assert!(!pool(0, []).reserve_slot(MIB), "a pool of no bytes is off");
     }
 
     #[test]
@@ -233,12 +233,12 @@ mod tests {
         let found = [Spare { size: MIB, uid: Uid(1) }, Spare { size: 2 * MIB, uid: Uid(2) }];
         let spares = pool(8 * MIB, found).with_half_removed(vec![Uid(3)]);
         spares.open_or_close(false);
-        assert!(!spares.may_take(MIB) && !spares.take_room(MIB));
+        assert!(!spares.may_take(MIB) && !spares.reserve_slot(MIB));
         assert_eq!(spares.take_to_remove(false), Some(Uid(3)));
         assert_eq!((spares.count_to_remove(false), spares.take_to_remove(false)), (0, None));
         assert_eq!([spares.take_to_remove(true), spares.take_to_remove(true)], [Some(Uid(2)), Some(Uid(1))]);
         assert_eq!((spares.count_to_remove(true), spares.count()), (0, (0, 0)));
         spares.open_or_close(true);
-        assert!(spares.take_room(8 * MIB), "their room came back with them");
+        assert!(spares.reserve_slot(8 * MIB), "their room came back with them");
     }
 }

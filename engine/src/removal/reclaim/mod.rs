@@ -1,6 +1,6 @@
 //! Identifies, quarantines and deletes released files.
 
 pub mod evidence;
-pub mod going;
+pub mod pending;
 pub mod release;
 pub mod trash;

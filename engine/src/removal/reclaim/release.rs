@@ -27,14 +27,14 @@ pub(crate) enum Found {
     /// It is fit for the pool, in which room for it was taken.
     Spare(Box<Recyclable>),
     /// It can be removed.
-    Doomed(Doomed),
+    Removable(Removable),
     /// It is left alone, for this reason.
     Kept(String),
 }
 
 /// Files that are to be removed, and their directory with them.
 #[derive(Debug)]
-pub(crate) struct Doomed {
+pub(crate) struct Removable {
     /// Where the directory is.
     parent: Directory,
     directory: Directory,
@@ -56,7 +56,7 @@ pub(crate) struct Doomed {
 
 /// Which names a removal took, and which therefore have to be synced.
 #[derive(Debug)]
-pub(crate) enum Taken {
+pub(crate) enum Unlinked {
     /// The directory's own.
     Directory,
     /// One in a directory that stays.
@@ -65,7 +65,7 @@ pub(crate) enum Taken {
 
 /// A file that was given up.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Given {
+pub struct FileRelease {
     /// The file.
     pub uid: Uid,
     /// What the manifest says of it.
@@ -76,7 +76,7 @@ pub struct Given {
 
 /// What the removal of a store's files needs to know.
 #[derive(Clone, Copy, Debug)]
-pub struct Removing<'a> {
+pub struct RemovalContext<'a> {
     /// Which store it is.
     pub store: StoreId,
     /// Where files go that can be used again.
@@ -87,19 +87,23 @@ pub struct Removing<'a> {
 
 /// The released files whose bytes may go now: no hold is on them, and no segment stands in them.
 #[must_use]
-pub fn due(state: &State, wall_ms: u64) -> Vec<Given> {
+pub fn due(state: &State, wall_ms: u64) -> Vec<FileRelease> {
     let listed = ListedFiles::of(state);
     let due = state.released.iter().filter(|(_, released)| released.hold_until_ms <= wall_ms);
     let due = due.filter(|(uid, _)| !listed.contains(uid));
-    due.map(|(uid, record)| Given { uid: *uid, record: record.clone(), blocks: None }).collect()
+    due.map(|(uid, record)| FileRelease { uid: *uid, record: record.clone(), blocks: None }).collect()
 }
 
 /// Looks what stands at the place of a released file.
 ///
 /// # Errors
 /// What the disk answered.
-pub(crate) async fn examine<D: Disk>(disk: &D, removing: Removing<'_>, given: &Given) -> Result<Found, DiskError> {
-    let Given { uid, record, .. } = given;
+pub(crate) async fn examine<D: Disk>(
+    disk: &D,
+    removing: RemovalContext<'_>,
+    release: &FileRelease,
+) -> Result<Found, DiskError> {
+    let FileRelease { uid, record, .. } = release;
     let (root, name) = (disk.root(), layout::directory_name(&record.segment));
     let directory = match transfer::open_directory(disk, &root, &name).await {
         // It may have been removed just before a kill, and not durably.
@@ -116,20 +120,22 @@ pub(crate) async fn examine<D: Disk>(disk: &D, removing: Removing<'_>, given: &G
         }
     }
     let file = match opened {
-        Err(error) if error.is_absent() => return Ok(Found::Doomed(Doomed::new(root, directory, (name, None), None))),
+        Err(error) if error.is_absent() => {
+            return Ok(Found::Removable(Removable::new(root, directory, (name, None), None)));
+        }
         // A snapshot has it too. Whatever it is, to take this name from it loses none of its bytes.
         Err(error) if error.errno == Errno::MLINK => {
-            return Ok(Found::Doomed(Doomed::new(root, directory, (name, Some(file_name)), None)));
+            return Ok(Found::Removable(Removable::new(root, directory, (name, Some(file_name)), None)));
         }
         opened => opened?,
     };
     match SegmentSource::new(disk, &file).read_header().await? {
         Ok(header) if header.uid == *uid || was_destroyed(&header, removing.store, record) => {
             let place = Place { directory, name, file, file_name };
-            match spare(disk, removing, given, &header, place)? {
+            match spare(disk, removing, release, &header, place)? {
                 Ok(recyclable) => Ok(Found::Spare(Box::new(recyclable))),
                 Err(Place { directory, name, file, file_name }) => {
-                    Ok(Found::Doomed(Doomed::new(root, directory, (name, Some(file_name)), Some(file))))
+                    Ok(Found::Removable(Removable::new(root, directory, (name, Some(file_name)), Some(file))))
                 }
             }
         }
@@ -141,22 +147,22 @@ pub(crate) async fn examine<D: Disk>(disk: &D, removing: Removing<'_>, given: &G
             if !unfinished && !has_batch(disk, &file, *uid).await? {
                 return Ok(Found::Kept(format!("cannot identify the owner of {name}/{file_name}: {why}")));
             }
-            Ok(Found::Doomed(Doomed::new(root, directory, (name, Some(file_name)), Some(file))))
+            Ok(Found::Removable(Removable::new(root, directory, (name, Some(file_name)), Some(file))))
         }
     }
 }
 
-impl Doomed {
+impl Removable {
     /// A directory of this name in `parent`, and the file in it, where there is one.
     pub(crate) fn new(
         parent: Directory,
         directory: Directory,
         (name, file_name): (Name, Option<Name>),
         file: Option<File>,
-    ) -> Doomed {
+    ) -> Removable {
         let bytes = file.as_ref().map_or(0, File::length);
         let (files, next) = (file_name.into_iter().collect(), Vec::new());
-        Doomed { parent, directory, name, files, is_whole: false, file, length: bytes, next, bytes }
+        Removable { parent, directory, name, files, is_whole: false, file, length: bytes, next, bytes }
     }
 
     /// An orphan of this name in the trash, with all its files, `large` ones among them to be shrunk first, of so many bytes together.
@@ -164,10 +170,10 @@ impl Doomed {
         (trash, directory, name): (Directory, Directory, Name),
         files: Vec<Name>,
         (mut next, bytes): (Vec<File>, u64),
-    ) -> Doomed {
+    ) -> Removable {
         let file = next.pop();
         let length = file.as_ref().map_or(0, File::length);
-        Doomed { parent: trash, directory, name, files, is_whole: true, file, length, next, bytes }
+        Removable { parent: trash, directory, name, files, is_whole: true, file, length, next, bytes }
     }
 
     /// How many files it has.
@@ -198,7 +204,7 @@ impl Doomed {
     /// # Errors
     /// What the disk answered; of an orphan also that something else is in its directory. Some of it may be gone; it is finished when this
     /// is done again.
-    pub(crate) async fn unlink<D: Disk>(&mut self, disk: &D) -> Result<Taken, DiskError> {
+    pub(crate) async fn unlink<D: Disk>(&mut self, disk: &D) -> Result<Unlinked, DiskError> {
         let mut removal = files::Removal::default();
         (self.file, self.next) = (None, Vec::new());
         for name in &self.files {
@@ -210,7 +216,7 @@ impl Doomed {
         let taken = if self.is_whole {
             match transfer::remove_directory(disk, &self.parent, &self.name).await {
                 Err(error) if !error.is_absent() => return Err(error),
-                _ => Taken::Directory,
+                _ => Unlinked::Directory,
             }
         } else {
             remove_directory(disk, &self.parent, &self.directory, &self.name).await?
@@ -246,8 +252,8 @@ fn was_destroyed(header: &SegmentHeader, store: StoreId, record: &ReleasedRecord
 /// Takes room in the pool for a released file, where it is fit for that and there is some. Else gives the place back.
 fn spare<D: Disk>(
     disk: &D,
-    Removing { store, spares, in_place }: Removing<'_>,
-    given: &Given,
+    RemovalContext { store, spares, in_place }: RemovalContext<'_>,
+    release: &FileRelease,
     header: &SegmentHeader,
     place: Place,
 ) -> Result<Result<Recyclable, Place>, DiskError> {
@@ -257,7 +263,7 @@ fn spare<D: Disk>(
     let destroyed = recycle::spare_of(header, store, &place.file);
     // Only a file whose blocks were all written ever got such a header.
     let whole = destroyed.map(|Spare { size, .. }| Blocks { size, written_to: size });
-    let room = recycle::take_room(disk, spares, whole.or(given.blocks), &place)?;
+    let room = recycle::reserve_slot(disk, spares, whole.or(release.blocks), &place)?;
     Ok(match room {
         Some(blocks) => Ok(Recyclable { place, blocks, destroyed }),
         None => Err(place),
@@ -270,7 +276,7 @@ async fn remove_directory<D: Disk>(
     parent: &Directory,
     directory: &Directory,
     name: &Name,
-) -> Result<Taken, DiskError> {
+) -> Result<Unlinked, DiskError> {
     let mut left = transfer::remove_directory(disk, parent, name).await;
     if left.as_ref().is_err_and(is_not_empty) {
         let entries = disk.list(directory)?;
@@ -289,9 +295,9 @@ async fn remove_directory<D: Disk>(
         }
     }
     match left {
-        Err(error) if is_not_empty(&error) => Ok(Taken::File(directory.clone())),
+        Err(error) if is_not_empty(&error) => Ok(Unlinked::File(directory.clone())),
         Err(error) if !error.is_absent() => Err(error),
-        _ => Ok(Taken::Directory),
+        _ => Ok(Unlinked::Directory),
     }
 }
 

@@ -4,7 +4,7 @@
 //! look at what stands there now; one between the move back and its edit moves it into the trash again. Nothing is ever lost by either.
 
 use super::evidence::{self, Contents, Evidence};
-use super::release::{Doomed, Found};
+use super::release::{Found, Removable};
 use crate::format::manifest::ReleaseReason;
 use crate::id::Uid;
 use crate::layout;
@@ -308,7 +308,7 @@ pub(crate) async fn examine<D: Disk>(
             large.extend(files::open_unshared(disk, &directory, file).await?);
         }
     }
-    Ok(Found::Doomed(Doomed::orphan((trash, directory, name), files, (large, bytes))))
+    Ok(Found::Removable(Removable::orphan((trash, directory, name), files, (large, bytes))))
 }
 
 /// A rename is durable when both directories are.

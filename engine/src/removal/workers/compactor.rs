@@ -46,7 +46,7 @@ pub enum Wanted {
 }
 
 /// Sealed segments are to be read for a sieve.
-pub struct CompactAsked {
+pub struct CompactRequest {
     /// Which, and what for.
     pub wanted: Wanted,
     /// What decides.
@@ -59,9 +59,9 @@ pub struct CompactAsked {
     pub answer: Answer<CompactAnswer>,
 }
 
-impl fmt::Debug for CompactAsked {
+impl fmt::Debug for CompactRequest {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("CompactAsked").field("wanted", &self.wanted).finish_non_exhaustive()
+        f.debug_struct("CompactRequest").field("wanted", &self.wanted).finish_non_exhaustive()
     }
 }
 
@@ -126,14 +126,14 @@ impl<D: Disk> Compactor<D> {
     }
 
     /// Works until removal ends.
-    pub(super) async fn run(mut self, inbox: &Inbox<CompactAsked>) {
+    pub(super) async fn run(mut self, inbox: &Inbox<CompactRequest>) {
         loop {
             std::future::poll_fn(|context| inbox.poll_ready(context)).await;
             if inbox.is_closed() {
                 return;
             }
             while let Some(asked) = inbox.take() {
-                let CompactAsked { wanted, sieve, layout, stops, answer } = asked;
+                let CompactRequest { wanted, sieve, layout, stops, answer } = asked;
                 self.layout = layout;
 
                 answer.give(match self.work(wanted, &sieve, &stops).await {
@@ -251,11 +251,11 @@ impl<D: Disk> Compactor<D> {
                 .await
                 .map_err(Ended::Failed)?;
         let file = (&successor, file, directory);
-        let (sifted, inputs, footer, size) = self.write_anew(group, file, reading).await?;
+        let (sifted, inputs, footer, size) = self.write_replacement(group, file, reading).await?;
         Ok(Compacted::Written(Box::new(Written { successor, sifted, inputs, footer, size })))
     }
 
-    async fn write_anew(
+    async fn write_replacement(
         &mut self,
         group: &Group,
         (successor, file, directory): (&Successor, File, Directory),
@@ -311,7 +311,7 @@ impl<D: Disk> Compactor<D> {
             transfer::truncate(&self.disk, file, 0).await?;
             self.exchange.note_use(true);
             let waited_ns = self.disk.now().boot_ns.saturating_sub(begun_ns);
-            if waited_ns >= ROOM_NS || !self.exchange.going.has_others(uid) {
+            if waited_ns >= ROOM_NS || !self.exchange.pending.has_others(uid) {
                 return Ok(());
             }
             if stops.load(Ordering::Relaxed) || self.exchange.compactions.is_closed() {

@@ -1,10 +1,10 @@
 //! Exchange: what the shards of a store share with the one that removes files.
 
-use super::compactor::CompactAsked;
+use super::compactor::CompactRequest;
 use super::inbox::Inbox;
-use super::scrubber::{ScrubAsked, ScrubbedSoFar};
+use super::scrubber::{ScrubRequest, ScrubTotals};
 use crate::removal::pool::spares::Spares;
-use crate::removal::reclaim::going::{Going, Outgoing};
+use crate::removal::reclaim::pending::{Outgoing, PendingRemovals};
 use crate::removal::space::gauge::Gauge;
 use crate::scheduler::Scheduler;
 use std::fmt;
@@ -17,13 +17,13 @@ pub struct Exchange {
     /// Files to remove.
     pub inbox: Inbox<Outgoing>,
     /// Segments to read again.
-    pub scrubs: Inbox<ScrubAsked>,
+    pub scrubs: Inbox<ScrubRequest>,
     /// Sealed segments to read for a sieve, and to write anew.
-    pub compactions: Inbox<CompactAsked>,
+    pub compactions: Inbox<CompactRequest>,
     /// Rewrites for `erase_within`, which must not queue behind a compaction.
-    pub erasures: Inbox<CompactAsked>,
+    pub erasures: Inbox<CompactRequest>,
     /// Files on their way out.
-    pub going: Arc<Going>,
+    pub pending: Arc<PendingRemovals>,
     /// Files for new segments.
     pub spares: Spares,
     pub(crate) retained: crate::journal::retained::Retained,
@@ -36,7 +36,7 @@ pub struct Exchange {
     /// What was done.
     pub done: Done,
     /// What was read again.
-    pub scrubbed: ScrubbedSoFar,
+    pub scrubbed: ScrubTotals,
 }
 
 impl Exchange {
@@ -52,7 +52,7 @@ impl Exchange {
 
     /// Nothing is taken in any more.
     pub fn close(&self) {
-        self.going.end();
+        self.pending.end();
         self.inbox.close();
         self.scrubs.close();
         self.compactions.close();

@@ -7,29 +7,29 @@ use crate::host::SharedHost;
 use crate::id::SegmentId;
 use crate::manifest::state::State;
 use crate::pending::pair;
-use crate::removal::reclaim::going::Outgoing;
-use crate::removal::reclaim::release::Given;
+use crate::removal::reclaim::pending::Outgoing;
+use crate::removal::reclaim::release::FileRelease;
 use crate::segment::group::INPUTS_MAX;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex, PoisonError};
 
 /// Keeps those files of `released` back that were written to stand in the place of segments and never did. Each goes when the host lists again what it
 /// may have struck out for it; where the host refuses, it stays until the next open, which asks again.
-pub fn relist(host: &SharedHost, exchange: &Arc<Exchange>, state: &State, released: &mut Vec<Given>) {
+pub fn relist(host: &SharedHost, exchange: &Arc<Exchange>, state: &State, released: &mut Vec<FileRelease>) {
     let mut kept = Vec::new();
-    released.retain(|given| {
-        let behind = struck_out(state, given);
-        kept.extend((!behind.is_empty()).then(|| (given.clone(), behind.clone())));
+    released.retain(|release| {
+        let behind = struck_out(state, release);
+        kept.extend((!behind.is_empty()).then(|| (release.clone(), behind.clone())));
         behind.is_empty()
     });
-    for (given, segments) in kept {
-        list_again(host, exchange, given, &segments);
+    for (release, segments) in kept {
+        list_again(host, exchange, release, &segments);
     }
 }
 
 /// The segments that the host may have struck out for this file.
-fn struck_out(state: &State, given: &Given) -> Vec<SegmentId> {
-    let (segment, record) = (&given.record.segment, &given.record);
+fn struck_out(state: &State, release: &FileRelease) -> Vec<SegmentId> {
+    let (segment, record) = (&release.record.segment, &release.record);
     let log = state.logs.get(&segment.log);
     let now = log.and_then(|log| log.segments.get(&segment.seq));
     if record.reason != ReleaseReason::Orphan || now.is_none_or(|now| now.generation >= record.generation) {
@@ -43,16 +43,16 @@ fn struck_out(state: &State, given: &Given) -> Vec<SegmentId> {
     behind.map(|(seq, _)| SegmentId { seq: *seq, ..segment.clone() }).collect()
 }
 
-fn list_again(host: &SharedHost, exchange: &Arc<Exchange>, given: Given, segments: &[SegmentId]) {
-    let (left, given) = (Arc::new(AtomicUsize::new(segments.len())), Arc::new(Mutex::new(Some(given))));
+fn list_again(host: &SharedHost, exchange: &Arc<Exchange>, release: FileRelease, segments: &[SegmentId]) {
+    let (left, release) = (Arc::new(AtomicUsize::new(segments.len())), Arc::new(Mutex::new(Some(release))));
     for segment in segments {
         let (answer, pending) = pair();
         host.0.register(segment, answer);
-        let (left, given, exchange, segment) = (left.clone(), given.clone(), exchange.clone(), segment.clone());
+        let (left, release, exchange, segment) = (left.clone(), release.clone(), exchange.clone(), segment.clone());
         pending.on_ready(move |answer| match answer {
             Ok(()) if left.fetch_sub(1, Ordering::AcqRel) == 1 => {
-                let given = given.lock().unwrap_or_else(PoisonError::into_inner).take();
-                exchange.inbox.put(given.map(|given| Outgoing::new(given, &exchange.going)));
+                let release = release.lock().unwrap_or_else(PoisonError::into_inner).take();
+                exchange.inbox.put(release.map(|release| Outgoing::new(release, &exchange.pending)));
             }
             Ok(()) => {}
             Err(error) => {

@@ -15,8 +15,8 @@ use crate::id::StoreId;
 use crate::manifest::{Edits, ManifestError};
 use crate::removal::pool::recycle::{self, Blocks, Recyclable};
 use crate::removal::pool::spares::Spare;
-use crate::removal::reclaim::going::Outgoing;
-use crate::removal::reclaim::release::{self, Doomed, Found, Removing, Taken};
+use crate::removal::reclaim::pending::Outgoing;
+use crate::removal::reclaim::release::{self, Found, Removable, RemovalContext, Unlinked};
 use crate::removal::reclaim::trash::{self, Removed};
 use crate::removal::space::pressure::{self};
 use futures_util::future::{Either, join_all, select};
@@ -57,8 +57,8 @@ pub struct Remover<D: Disk> {
     watch: Watch<D>,
     /// Files to be unlinked, the first of them opened, and those of them that need no more shrinking.
     backlog: VecDeque<Attempt>,
-    opened: VecDeque<(Attempt, Doomed)>,
-    shrunk: Vec<(Attempt, Option<Doomed>)>,
+    opened: VecDeque<(Attempt, Removable)>,
+    shrunk: Vec<(Attempt, Option<Removable>)>,
     /// The trash, and orphans of it that are gone, though not yet durably.
     trash: Option<Directory>,
     emptied: Vec<Attempt>,
@@ -81,7 +81,7 @@ struct Attempt {
 }
 
 fn file_bytes(attempts: &[Attempt]) -> u64 {
-    attempts.iter().flat_map(|attempt| attempt.file.given.blocks).map(|blocks| blocks.size).sum()
+    attempts.iter().flat_map(|attempt| attempt.file.release.blocks).map(|blocks| blocks.size).sum()
 }
 
 impl<D: Disk> Remover<D> {
@@ -223,7 +223,7 @@ impl<D: Disk> Remover<D> {
         let mut quick = Vec::new();
         while let Some(file) = self.exchange.inbox.take() {
             let attempt = Attempt { file, failures: 0, in_place: false };
-            match attempt.file.given.blocks {
+            match attempt.file.release.blocks {
                 Some(Blocks { size, .. }) if self.exchange.spares.may_take(size) => quick.push(attempt),
                 _ => self.backlog.push_back(attempt),
             }
@@ -269,7 +269,7 @@ impl<D: Disk> Remover<D> {
         };
         let (disk, store, into) = (&self.disk, self.store, &pool);
         let moved = join_all(fit.into_iter().map(|(attempt, recyclable)| async move {
-            let segment = &attempt.file.given.record.segment;
+            let segment = &attempt.file.release.record.segment;
             let spared = async {
                 let spare = recycle::destroy(disk, store, segment, &recyclable).await?;
                 recycle::move_in(disk, into, spare, &recyclable).await?;
@@ -339,17 +339,17 @@ impl<D: Disk> Remover<D> {
             self.look_at(attempts).await?;
         }
         match self.opened.pop_front() {
-            Some((attempt, doomed)) if doomed.file.is_some() && doomed.bytes > step => {
-                self.shrink(attempt, doomed, step).await;
+            Some((attempt, removable)) if removable.file.is_some() && removable.bytes > step => {
+                self.shrink(attempt, removable, step).await;
                 Ok(())
             }
             next => {
-                self.shrunk.extend(next.map(|(attempt, doomed)| (attempt, Some(doomed))));
+                self.shrunk.extend(next.map(|(attempt, removable)| (attempt, Some(removable))));
                 let bytes: u64 = self
                     .shrunk
                     .iter()
-                    .flat_map(|(_, doomed)| doomed)
-                    .map(|doomed| doomed.bytes.max((doomed.files() + 1) * NAME_BYTES))
+                    .flat_map(|(_, removable)| removable)
+                    .map(|removable| removable.bytes.max((removable.files() + 1) * NAME_BYTES))
                     .sum();
                 let is_enough = self.shrunk.len() >= self.settings.batch || bytes >= step;
                 if is_enough || self.opened.is_empty() { self.unlink(bytes).await } else { Ok(()) }
@@ -357,12 +357,12 @@ impl<D: Disk> Remover<D> {
         }
     }
 
-    async fn shrink(&mut self, attempt: Attempt, mut doomed: Doomed, step: u64) {
+    async fn shrink(&mut self, attempt: Attempt, mut removable: Removable, step: u64) {
         let _permit = self.admit(step).await;
-        let shrunk = doomed.shrink(&self.disk, step).await;
+        let shrunk = removable.shrink(&self.disk, step).await;
 
         self.unsynced += step;
-        let result = match (shrunk, &doomed.file) {
+        let result = match (shrunk, &removable.file) {
             (Ok(freed), Some(file)) if self.unsynced >= SYNC_EVERY_BYTES => {
                 self.unsynced = 0;
                 transfer::sync(&self.disk, file).await.map(|()| freed)
@@ -372,7 +372,7 @@ impl<D: Disk> Remover<D> {
         match result {
             Ok(freed) => {
                 self.exchange.done.bytes.fetch_add(freed, Ordering::Relaxed);
-                self.opened.push_front((attempt, doomed));
+                self.opened.push_front((attempt, removable));
             }
             Err(error) => self.put_off(attempt, &error),
         }
@@ -381,10 +381,10 @@ impl<D: Disk> Remover<D> {
     /// Unlinks what is small enough, makes that durable, and has the manifest forget it.
     async fn unlink(&mut self, bytes: u64) -> Result<(), ManifestError> {
         let (disk, permit) = (&self.disk, self.admit(bytes).await);
-        let unlinked = join_all(std::mem::take(&mut self.shrunk).into_iter().map(|(attempt, doomed)| async move {
-            let Some(mut doomed) = doomed else { return (attempt, (0, 0), Ok(Taken::Directory)) };
-            let taken = doomed.unlink(disk).await;
-            (attempt, (doomed.files(), doomed.bytes), taken)
+        let unlinked = join_all(std::mem::take(&mut self.shrunk).into_iter().map(|(attempt, removable)| async move {
+            let Some(mut removable) = removable else { return (attempt, (0, 0), Ok(Unlinked::Directory)) };
+            let taken = removable.unlink(disk).await;
+            (attempt, (removable.files(), removable.bytes), taken)
         }));
         let (mut gone, mut stays, mut freed) = (Vec::new(), Vec::new(), 0);
         for (attempt, (files, bytes), taken) in unlinked.await {
@@ -399,8 +399,8 @@ impl<D: Disk> Remover<D> {
                     freed += bytes;
                     gone.push(attempt);
                     stays.extend(match taken {
-                        Taken::Directory => None,
-                        Taken::File(directory) => Some(directory),
+                        Unlinked::Directory => None,
+                        Unlinked::File(directory) => Some(directory),
                     });
                 }
                 Err(error) => self.put_off(attempt, &error),
@@ -451,11 +451,11 @@ impl<D: Disk> Remover<D> {
         let (store, spares, trash) = (self.store, &self.exchange.spares, &self.trash);
         let disk = &self.disk;
         let looks = attempts.into_iter().map(|attempt| async move {
-            let Outgoing { given, orphan, .. } = &attempt.file;
-            let removing = Removing { store, spares, in_place: attempt.in_place || !attempt.file.is_alone() };
+            let Outgoing { release, orphan, .. } = &attempt.file;
+            let removing = RemovalContext { store, spares, in_place: attempt.in_place || !attempt.file.is_alone() };
             let found = match orphan {
-                Some(orphan) => trash::examine(disk, trash.as_ref(), given.uid, orphan).await,
-                None => release::examine(disk, removing, given).await,
+                Some(orphan) => trash::examine(disk, trash.as_ref(), release.uid, orphan).await,
+                None => release::examine(disk, removing, release).await,
             };
             (attempt, found)
         });
@@ -475,11 +475,11 @@ impl<D: Disk> Remover<D> {
         for (attempt, found) in found {
             match found {
                 Found::Spare(recyclable) => fit.push((attempt, recyclable)),
-                Found::Doomed(doomed) => self.opened.push_back((attempt, doomed)),
+                Found::Removable(removable) => self.opened.push_back((attempt, removable)),
                 Found::Gone => self.shrunk.push((attempt, None)),
                 Found::Kept(reason) if attempt.file.orphan.is_some() => attempt.file.end(Removed::Kept(reason)),
                 Found::Kept(reason) => {
-                    let record = &attempt.file.given.record;
+                    let record = &attempt.file.release.record;
                     tracing::warn!(segment = %record.segment, generation = %record.generation, reason, "skipped removing a released file");
                 }
             }
@@ -497,7 +497,7 @@ impl<D: Disk> Remover<D> {
             // Whoever let it go tries again, when he is told to.
             return file.end(Removed::Kept(error.to_string()));
         }
-        let segment = &file.given.record.segment;
+        let segment = &file.release.record.segment;
         if error.is_failed_flush() {
             tracing::warn!(%segment, %error, "cannot remove a released file; will retry at the next open");
             return (self.alarm)(error);
@@ -519,7 +519,7 @@ impl<D: Disk> Remover<D> {
 
     /// Has the manifest forget files, durably.
     async fn submit<'a>(&self, attempts: impl Iterator<Item = &'a Attempt>) -> Result<(), ManifestError> {
-        let edits = attempts.map(|attempt| Edit::Gone { uid: attempt.file.given.uid }).collect();
+        let edits = attempts.map(|attempt| Edit::Gone { uid: attempt.file.release.uid }).collect();
         let forgotten = self.edits.submit(edits).await;
         if let Err(ManifestError::Disk(source) | ManifestError::Latched(source)) = &forgotten {
             (self.alarm)(source);

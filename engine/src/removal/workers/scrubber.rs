@@ -16,22 +16,22 @@ use strandline_disk::{Disk, DiskError};
 pub type ScrubAnswer = Result<Found, VerbError>;
 
 /// A segment is to be read again.
-pub struct ScrubAsked {
+pub struct ScrubRequest {
     /// Which.
     pub target: Target,
     /// Who waits for it.
     pub answer: Answer<ScrubAnswer>,
 }
 
-impl fmt::Debug for ScrubAsked {
+impl fmt::Debug for ScrubRequest {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("ScrubAsked").field("target", &self.target).finish_non_exhaustive()
+        f.debug_struct("ScrubRequest").field("target", &self.target).finish_non_exhaustive()
     }
 }
 
 /// What was read again since the store was opened, as it is counted.
 #[derive(Debug, Default)]
-pub struct ScrubbedSoFar {
+pub struct ScrubTotals {
     segments: AtomicU64,
     bytes: AtomicU64,
     damaged: AtomicU64,
@@ -54,7 +54,7 @@ pub struct ScrubCounters {
     pub failures: u64,
 }
 
-impl ScrubbedSoFar {
+impl ScrubTotals {
     /// In numbers.
     #[must_use]
     pub fn counters(&self) -> ScrubCounters {
@@ -85,7 +85,7 @@ impl ScrubbedSoFar {
 pub(super) async fn run<D: Disk>(disk: D, exchange: Arc<Exchange>) {
     while !exchange.scrubs.is_closed() {
         std::future::poll_fn(|context| exchange.scrubs.poll_ready(context)).await;
-        while let Some(ScrubAsked { target, answer }) = exchange.scrubs.take() {
+        while let Some(ScrubRequest { target, answer }) = exchange.scrubs.take() {
             let Some(result) = scrub(&disk, &exchange, target).await.transpose() else { return };
             answer.give(result.map_err(VerbError::from));
         }

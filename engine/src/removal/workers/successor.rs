@@ -7,7 +7,7 @@ use crate::format::manifest::{Edit, ReleaseReason};
 use crate::id::{Generation, SegmentId, Uid};
 use crate::layout;
 use crate::manifest::Edits;
-use crate::removal::reclaim::going::Outgoing;
+use crate::removal::reclaim::pending::Outgoing;
 use std::sync::Arc;
 use strandline_disk::{Access, Directory, Disk, DiskError, Errno, File, Name, OpenFile, Verb, transfer};
 
@@ -32,11 +32,11 @@ impl Successor {
         segment: &SegmentId,
         (uid_now, generation_now): (Uid, Generation),
     ) -> Result<(Successor, File, Directory), VerbError> {
-        let outgoing = Outgoing::next(segment, (Uid(disk.random()), generation_now), &exchange.going);
-        let (uid, generation) = (outgoing.given.uid, outgoing.given.record.generation);
+        let outgoing = Outgoing::next(segment, (Uid(disk.random()), generation_now), &exchange.pending);
+        let (uid, generation) = (outgoing.release.uid, outgoing.release.record.generation);
         // A file that was found alone takes its directory along into the pool. From here on none is alone in this one; what was looked at before
         // is among those that go.
-        if exchange.going.has(segment, uid_now) || exchange.going.has_replacement(segment, generation_now) {
+        if exchange.pending.has(segment, uid_now) || exchange.pending.has_replacement(segment, generation_now) {
             return Err(VerbError::NoSuchSegment { segment: segment.clone() });
         }
         let directory = transfer::open_directory(disk, &disk.root(), &layout::directory_name(segment)).await?;

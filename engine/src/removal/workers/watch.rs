@@ -8,7 +8,7 @@ use super::exchange::Exchange;
 use crate::id::{Generation, StoreId};
 use crate::layout;
 use crate::removal::pool::recycle;
-use crate::removal::reclaim::release::Doomed;
+use crate::removal::reclaim::release::Removable;
 use crate::removal::space::pressure::{MarksWanted, Stage};
 use crate::removal::space::reserve::Reserve;
 use crate::segment::source::SegmentSource;
@@ -41,7 +41,7 @@ pub(super) struct Watch<D> {
     /// Removal itself was refused for want of room.
     refused: bool,
     /// Files of the pool that are being removed, the last one just now.
-    leaving: Vec<Doomed>,
+    leaving: Vec<Removable>,
 }
 
 impl<D: Disk> Watch<D> {
@@ -162,28 +162,28 @@ impl<D: Disk> Watch<D> {
     }
 
     async fn step(&mut self, step: u64) -> Result<u64, DiskError> {
-        let mut doomed = match self.leaving.pop() {
-            Some(doomed) => doomed,
+        let mut removable = match self.leaving.pop() {
+            Some(removable) => removable,
             None => match self.next().await? {
-                Some(doomed) => doomed,
+                Some(removable) => removable,
                 None => return Ok(0),
             },
         };
-        if doomed.file.is_some() && doomed.bytes > step {
-            let freed = doomed.shrink(&self.disk, step).await?;
-            self.leaving.push(doomed);
+        if removable.file.is_some() && removable.bytes > step {
+            let freed = removable.shrink(&self.disk, step).await?;
+            self.leaving.push(removable);
             return Ok(freed);
         }
-        doomed.unlink(&self.disk).await?;
+        removable.unlink(&self.disk).await?;
         // It need not be gone for good before anything else happens, but its blocks are free only then.
         transfer::sync_directory(&self.disk, &recycle::pool(&self.disk).await?).await?;
         // There may be enough now: no more is given back than is needed.
         self.looked_ns = self.looked_ns.map(|_| 0);
-        Ok(doomed.bytes)
+        Ok(removable.bytes)
     }
 
     /// Opens the next spare file that is to go. `None` when there is none, or it is not what it should be.
-    async fn next(&self) -> Result<Option<Doomed>, DiskError> {
+    async fn next(&self) -> Result<Option<Removable>, DiskError> {
         let disk = &self.disk;
         let Some(uid) = self.exchange.spares.take_to_remove(self.gives_the_pool_back()) else { return Ok(None) };
         let (pool, name) = (recycle::pool(disk).await?, layout::uid_directory_name(uid));
@@ -194,11 +194,11 @@ impl<D: Disk> Watch<D> {
         let file_name = layout::data_file_name(Generation(0));
         let file = match transfer::open(disk, &directory, &file_name, OpenFile::Existing, Access::Auto).await {
             Err(error) if error.is_absent() => {
-                return Ok(Some(Doomed::new(pool, directory, (name, None), None)));
+                return Ok(Some(Removable::new(pool, directory, (name, None), None)));
             }
             // A snapshot has it too: only its name here goes.
             Err(error) if error.errno == Errno::MLINK => {
-                return Ok(Some(Doomed::new(pool, directory, (name, Some(file_name)), None)));
+                return Ok(Some(Removable::new(pool, directory, (name, Some(file_name)), None)));
             }
             opened => opened?,
         };
@@ -207,7 +207,7 @@ impl<D: Disk> Watch<D> {
             tracing::warn!(%uid, "skipping a spare file whose header does not match its name");
             return Ok(None);
         }
-        Ok(Some(Doomed::new(pool, directory, (name, Some(file_name)), Some(file))))
+        Ok(Some(Removable::new(pool, directory, (name, Some(file_name)), Some(file))))
     }
 
     /// Says that something failed, once until something else works. A flush that failed concerns others: it is handed on.

@@ -9,8 +9,8 @@ use crate::layout;
 use crate::manifest::state::{ListedFiles, ReleasedRecord, State};
 use crate::pending::Answer;
 use crate::removal::pool::syncs::Syncs;
-use crate::removal::reclaim::going::Outgoing;
-use crate::removal::reclaim::release::Given;
+use crate::removal::reclaim::pending::Outgoing;
+use crate::removal::reclaim::release::FileRelease;
 use crate::removal::reclaim::trash;
 use crate::removal::reclaim::trash::{Orphan, Removed};
 use crate::shard::context::Context;
@@ -71,7 +71,7 @@ impl<D: Disk> Catalog<D> {
             // Once taken, it cannot be restored.
             let (orphan, outcome) = Orphan::new(live.clone(), siblings.held.take(uid)?);
             Some((
-                Outgoing::from_trash(Given { uid, record, blocks: None }, orphan, &siblings.removal.going),
+                Outgoing::from_trash(FileRelease { uid, record, blocks: None }, orphan, &siblings.removal.pending),
                 (uid, outcome),
             ))
         });

@@ -13,8 +13,8 @@ use crate::pending::Answer;
 use crate::removal::pool::syncs::Syncs;
 use crate::removal::reclaim::evidence;
 use crate::removal::reclaim::evidence::{Contents, Evidence};
-use crate::removal::reclaim::going::Outgoing;
-use crate::removal::reclaim::release::Given;
+use crate::removal::reclaim::pending::Outgoing;
+use crate::removal::reclaim::release::FileRelease;
 use crate::removal::reclaim::trash;
 use crate::removal::reclaim::trash::Placed;
 use crate::scheduler::Class;
@@ -167,7 +167,7 @@ fn depart<D: Disk>(
         hold_until_ms,
     });
     // Keeps new segments from taking this name until the directory has moved.
-    let outgoing = Outgoing::new(Given { uid, record, blocks: None }, &cx.siblings.removal.going);
+    let outgoing = Outgoing::new(FileRelease { uid, record, blocks: None }, &cx.siblings.removal.pending);
     Ok(Departing { inspected, outgoing, edit })
 }
 
@@ -182,13 +182,13 @@ pub fn finish<D: Disk>(
         let Some(Departing { inspected, outgoing, .. }) = departing? else { return Ok(GivenUp::Absent) };
         let moved = moved.next().unwrap_or(Err(VerbError::Closed.into()));
         core.observe(&moved);
-        let (siblings, Given { uid, record, .. }) = (&core.cx.siblings, outgoing.given.clone());
+        let (siblings, FileRelease { uid, record, .. }) = (&core.cx.siblings, outgoing.release.clone());
         drop(outgoing);
         match moved {
             Ok(Some(ctime_ms)) => _ = siblings.held.put(uid, Some(Placed { contents: inspected.contents, ctime_ms })),
             Ok(None) => {}
             // Its name stays reserved until the next attempt or the next open.
-            Err(_) => siblings.removal.going.note(std::iter::once((uid, &record))),
+            Err(_) => siblings.removal.pending.note(std::iter::once((uid, &record))),
         }
         siblings.arriving.take(uid);
         Ok(moved?.map_or(GivenUp::Absent, |_| GivenUp::Held(uid)))
@@ -217,7 +217,7 @@ async fn move_all<D: Disk>(
     let recorded: Vec<_> = departing.zip(durable.into_iter().chain(std::iter::repeat(Ok(())))).collect();
     let go = recorded.iter().filter(|(_, durable)| durable.is_ok()).map(|(departing, _)| {
         let Inspected { claimed, ctime_ms, .. } = &departing.inspected;
-        (claimed.name.clone(), departing.outgoing.given.uid, *ctime_ms)
+        (claimed.name.clone(), departing.outgoing.release.uid, *ctime_ms)
     });
     let go: Vec<_> = go.collect();
     let mut moved = trash::move_all_in(disk, syncs, &go).await.into_iter();
@@ -228,7 +228,7 @@ async fn move_all<D: Disk>(
             Ok(()) => moved.next().unwrap_or(Ok(None)).map_err(OrphanError::from),
         };
         let gone =
-            matches!(moved, Ok(None)).then(|| edits.submit(vec![Edit::Gone { uid: departing.outgoing.given.uid }]));
+            matches!(moved, Ok(None)).then(|| edits.submit(vec![Edit::Gone { uid: departing.outgoing.release.uid }]));
         let forgotten = match gone {
             Some(gone) => gone.await,
             None => Ok(()),

@@ -6,8 +6,8 @@ use crate::format::manifest::ScrubCursor;
 use crate::id::{SegmentId, Uid};
 use crate::journal::replay::Replayed;
 use crate::removal::pool::spares::Spares;
-use crate::removal::reclaim::going::Outgoing;
-use crate::removal::reclaim::release::Given;
+use crate::removal::reclaim::pending::Outgoing;
+use crate::removal::reclaim::release::FileRelease;
 use crate::removal::reclaim::trash::Placed;
 use crate::removal::workers::exchange::Exchange;
 use std::collections::{BTreeMap, BTreeSet};
@@ -117,8 +117,8 @@ impl Siblings {
     }
 
     /// Queues released files that have no readers for removal.
-    pub fn give(&self, released: Vec<Given>) {
-        self.removal.inbox.put(released.into_iter().map(|given| Outgoing::new(given, &self.removal.going)));
+    pub fn give(&self, released: Vec<FileRelease>) {
+        self.removal.inbox.put(released.into_iter().map(|given| Outgoing::new(given, &self.removal.pending)));
     }
 
     /// Records a failed flush outside the shards. Each shard checks this before acknowledging.

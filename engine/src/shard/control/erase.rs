@@ -8,7 +8,7 @@ use crate::error::VerbError;
 use crate::format::batch::BatchHeader;
 use crate::id::{Offset, SegmentId};
 use crate::pending::pair;
-use crate::removal::workers::compactor::{CompactAsked, Compacted, Wanted};
+use crate::removal::workers::compactor::{CompactRequest, Compacted, Wanted};
 use crate::segment::filter::Sieve;
 use crate::segment::group::Basis;
 use crate::shard::context::Env;
@@ -98,7 +98,7 @@ async fn rewrite<D: Disk>(
     };
     let ((answer, response), sieve) = (pair(), Arc::new(Mutex::new(KeepAll)));
     let wanted = Wanted::Erase(group.clone(), basis.to);
-    env.siblings.removal.erasures.put([CompactAsked { wanted, sieve, layout: None, stops: Arc::default(), answer }]);
+    env.siblings.removal.erasures.put([CompactRequest { wanted, sieve, layout: None, stops: Arc::default(), answer }]);
     let written = match response.await? {
         Compacted::Written(written) => written,
         Compacted::Sifted(_) => return Ok(basis.to),

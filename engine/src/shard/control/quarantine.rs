@@ -9,8 +9,8 @@ use crate::layout;
 use crate::log::Meta;
 use crate::manifest::state::ReleasedRecord;
 use crate::pending::Answer;
-use crate::removal::reclaim::going::Outgoing;
-use crate::removal::reclaim::release::Given;
+use crate::removal::reclaim::pending::Outgoing;
+use crate::removal::reclaim::release::FileRelease;
 use crate::removal::reclaim::trash;
 use crate::segment::closed::Closed;
 use crate::shard::context::siblings::Claim;
@@ -26,8 +26,8 @@ pub struct Quarantine {
 
 impl Quarantine {
     pub fn edits(&self, meta: &Meta) -> Vec<Edit> {
-        let Given { uid, record: ReleasedRecord { segment, generation, reason, hold_until_ms }, .. } =
-            self.outgoing.given.clone();
+        let FileRelease { uid, record: ReleasedRecord { segment, generation, reason, hold_until_ms }, .. } =
+            self.outgoing.release.clone();
         let trim =
             Edit::StartOffset { log: segment.log.clone(), start: meta.start().max(self.end), epoch: meta.epoch() };
         vec![trim, Edit::Released { segment, uid, generation, reason, hold_until_ms }]
@@ -46,7 +46,7 @@ impl<D: Disk> Runner<'_, D> {
         };
         let (segment, generation) = (closed.id.clone(), closed.generation);
         let record = ReleasedRecord { segment, generation, reason: ReleaseReason::Orphan, hold_until_ms };
-        let outgoing = Outgoing::new(Given { uid, record, blocks: None }, &self.core.cx.siblings.removal.going);
+        let outgoing = Outgoing::new(FileRelease { uid, record, blocks: None }, &self.core.cx.siblings.removal.pending);
         self.edit(Change::Quarantine(Box::new(Quarantine { outgoing, end: closed.end, claim, answer })));
     }
 
@@ -85,11 +85,11 @@ impl<D: Disk> Runner<'_, D> {
 
     /// The log forgets the segment before its directory moves, so that no read looks for it.
     pub fn move_to_trash(&mut self, quarantine: Quarantine) {
-        let (env, uid) = (self.core.cx.env(), quarantine.outgoing.given.uid);
-        self.log_mut().segments.remove([(quarantine.outgoing.given.record.segment.seq, uid)]);
+        let (env, uid) = (self.core.cx.env(), quarantine.outgoing.release.uid);
+        self.log_mut().segments.remove([(quarantine.outgoing.release.record.segment.seq, uid)]);
         self.log_mut().trim(quarantine.end);
         self.invalidate_caches(Some(quarantine.end));
-        let name = layout::directory_name(&quarantine.outgoing.given.record.segment);
+        let name = layout::directory_name(&quarantine.outgoing.release.record.segment);
         let moved =
             async move { trash::move_in(&env.disk, &trash::open(&env.disk).await?, &env.syncs, (&name, uid)).await };
         self.spawn(Blocks::Nothing, async move {
@@ -99,12 +99,12 @@ impl<D: Disk> Runner<'_, D> {
 
     pub fn complete_quarantine(&mut self, Quarantine { outgoing, claim, answer, .. }: Quarantine, result: Verdict<()>) {
         self.core.observe(&result);
-        let (siblings, Given { uid, record, .. }) = (&self.core.cx.siblings, outgoing.given.clone());
+        let (siblings, FileRelease { uid, record, .. }) = (&self.core.cx.siblings, outgoing.release.clone());
         drop(outgoing);
         match result {
             Ok(()) => _ = siblings.held.put(uid, None),
             // Its name stays reserved, and the next open moves it.
-            Err(_) => siblings.removal.going.note(std::iter::once((uid, &record))),
+            Err(_) => siblings.removal.pending.note(std::iter::once((uid, &record))),
         }
         drop(claim);
         answer.give(result.map(|()| GivenUp::Held(uid)).map_err(OrphanError::from));

@@ -75,7 +75,7 @@ pub async fn open_logs<D: Disk>(
     if let Some(manifest) = &manifest {
         // Reserves the names of files awaiting removal, before any shard creates a file.
         let released = manifest.state().released.iter().filter(|(uid, _)| !siblings.held.has(**uid));
-        siblings.removal.going.note(released.map(|(uid, record)| (*uid, record)));
+        siblings.removal.pending.note(released.map(|(uid, record)| (*uid, record)));
     }
     let entries_max = index::entries_max(records.len());
     let recovery = Recovery { disk: &disk, config: &config, life, store, siblings: &siblings, entries_max };

@@ -15,7 +15,7 @@ use crate::removal::pool::spares::Spares;
 use crate::removal::reclaim::evidence;
 use crate::removal::reclaim::evidence::Evidence;
 use crate::removal::reclaim::release;
-use crate::removal::reclaim::release::Given;
+use crate::removal::reclaim::release::FileRelease;
 use crate::removal::reclaim::trash;
 use crate::removal::space::pressure::{MarksWanted, Stage};
 use crate::removal::space::reserve;
@@ -54,7 +54,7 @@ pub struct Opened<D> {
     /// Its logs, in the order of their ids.
     pub logs: Vec<(LogId, LogRecord)>,
     /// Released files that can be removed now.
-    pub released: Vec<Given>,
+    pub released: Vec<FileRelease>,
     pub siblings: Arc<Siblings>,
     pub report: OpenReport,
 }

@@ -85,7 +85,7 @@ impl<D: Disk> Creator<D> {
         // The claim stops the directory being treated as an orphan before the manifest lists it.
         let ((header, file, written), _claim) = loop {
             let claim = self.env.siblings.claim(vec![segment.clone()]);
-            let made = match (&claim, self.env.siblings.removal.going.newest(&segment)) {
+            let made = match (&claim, self.env.siblings.removal.pending.newest(&segment)) {
                 (Ok(_), None) => self.make_file(&segment).await?,
                 _ => None, // A stray or a deleted log's directory is being removed under this name.
             };

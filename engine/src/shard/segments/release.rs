@@ -10,8 +10,8 @@ use crate::log::{Log, Successor};
 use crate::manifest::ManifestError;
 use crate::manifest::state::ReleasedRecord;
 use crate::removal::pool::recycle::Blocks;
-use crate::removal::reclaim::going::Outgoing;
-use crate::removal::reclaim::release::Given;
+use crate::removal::reclaim::pending::Outgoing;
+use crate::removal::reclaim::release::FileRelease;
 use crate::removal::workers::inbox::Inbox;
 use crate::segment::active::{Active, PreparedFile};
 use crate::segment::closed::Closed;
@@ -181,7 +181,7 @@ pub fn remove_files<D: Disk>(core: &Core<D>, number: LogNumber, files: impl Into
     let outgoing = files.into_iter().map(|ReleasedFile { seq, uid, generation, blocks, file }| {
         let (segment, blocks) = (log.segment_id(seq), blocks.filter(|_| !log.segments.is_compacting(uid)));
         let record = ReleasedRecord { segment, generation, reason: ReleaseReason::Expired, hold_until_ms: 0 };
-        (Outgoing::new(Given { uid, record, blocks }, &env.siblings.removal.going), file)
+        (Outgoing::new(FileRelease { uid, record, blocks }, &env.siblings.removal.pending), file)
     });
     let outgoing = outgoing.collect();
     core.cx.spawn_detached(async move { remove_when_unread(&env.disk, &env.siblings.removal.inbox, outgoing).await });

@@ -9,7 +9,7 @@ use std::sync::{Arc, Mutex};
 use strandline::format::batch::BatchHeader;
 use strandline::id::{Offset, Seq};
 use strandline::pending::{Pending, pair};
-use strandline::removal::workers::compactor::{CompactAnswer, CompactAsked, Compacted, Wanted};
+use strandline::removal::workers::compactor::{CompactAnswer, CompactRequest, Compacted, Wanted};
 use strandline::segment::group::{Basis, Group};
 use strandline::shard::protocol::{Operation, Swapped, Verdict};
 use strandline::{LogInfo, Merge, SegmentState, SharedSieve, Sieve, StoredRecord, VerbError};
@@ -126,7 +126,7 @@ impl Running {
                     let (answer, pending) = pair();
                     let wanted = Wanted::Rewrite(group.clone(), asked.merge);
                     let (sieve, stops) = (asked.sieve.clone(), Arc::new(AtomicBool::new(false)));
-                    self.compactions_in().put([CompactAsked { wanted, sieve, layout: None, stops, answer }]);
+                    self.compactions_in().put([CompactRequest { wanted, sieve, layout: None, stops, answer }]);
                     Next::Stage(Stage::Written(group, pending))
                 }
             },

@@ -13,10 +13,10 @@ use strandline::config::CheckedConfig;
 use strandline::format::checksum::crc32c;
 use strandline::pending::{Pending, pair};
 use strandline::removal::space::pressure::{Pressure, Stage};
-use strandline::removal::workers::compactor::CompactAsked;
+use strandline::removal::workers::compactor::CompactRequest;
 use strandline::removal::workers::exchange::Removed;
 use strandline::removal::workers::inbox::Inbox;
-use strandline::removal::workers::scrubber::ScrubAsked;
+use strandline::removal::workers::scrubber::ScrubRequest;
 use strandline::removal::workers::settings::Settings;
 use strandline::removal::workers::upkeep::upkeep;
 use strandline::shard::clock::StoreClock;
@@ -408,13 +408,13 @@ impl Running {
 
     /// Where segments are put that are to be read again.
     #[must_use]
-    pub fn scrubs(&self) -> &Inbox<ScrubAsked> {
+    pub fn scrubs(&self) -> &Inbox<ScrubRequest> {
         &self.siblings.removal.scrubs
     }
 
     /// Where sealed segments are put that are to be read for a sieve.
     #[must_use]
-    pub fn compactions_in(&self) -> &Inbox<CompactAsked> {
+    pub fn compactions_in(&self) -> &Inbox<CompactRequest> {
         &self.siblings.removal.compactions
     }
 

@@ -11,7 +11,7 @@ use std::sync::atomic::AtomicBool;
 use strandline::batch::{Batch, BatchBuilder, BatchLimits, Codec, Record};
 use strandline::id::{Offset, Seq};
 use strandline::pending::{Pending, pair};
-use strandline::removal::workers::compactor::{CompactAsked, Compacted, Wanted};
+use strandline::removal::workers::compactor::{CompactRequest, Compacted, Wanted};
 use strandline::segment::group::Basis;
 use strandline::shard::protocol::{Operation, Verdict};
 use strandline::{LogInfo, Merge, Rewritten, SegmentState, SharedSieve, Sifted, VerbError};
@@ -244,7 +244,7 @@ impl SimGround<'_> {
     fn compact(&mut self, wanted: Wanted, sieve: &SharedSieve) -> Verdict<Compacted> {
         let (answer, pending) = pair();
         let (sieve, stops) = (sieve.clone(), Arc::new(AtomicBool::new(false)));
-        self.keyed.machine.running().compactions_in().put([CompactAsked {
+        self.keyed.machine.running().compactions_in().put([CompactRequest {
             wanted,
             sieve,
             layout: None,
