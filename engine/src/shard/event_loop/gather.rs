@@ -7,6 +7,10 @@ use strandline_disk::Disk;
 // In multiples of the `gather` setting.
 const FIRST_CALLER_PAUSES: u64 = 3;
 const PAUSES_MAX: u64 = 10;
+/// After this many waits in a row that fewer than half of the callers met, appends arrive at their own pace. Then only
+/// one commit in `PROBE_INTERVAL` waits.
+const MISSES_MAX: u32 = 6;
+const PROBE_INTERVAL: u32 = 16;
 /// Taking commands more often would slow their caller, who needs the same lock.
 const TAKE_INTERVAL_NS: u64 = 3_000;
 
@@ -19,6 +23,8 @@ pub struct Gathering {
     lone_since_ns: Option<u64>,
     /// Whether the last lone appender came back soon enough to be worth waiting for.
     lone_returns: bool,
+    /// Commits since callers last came back together.
+    misses: u32,
 }
 
 impl Gathering {
@@ -56,10 +62,18 @@ impl<D: Disk> Shard<D> {
         if is_lone && (lone_poll.is_zero() || !lone_returns) {
             return self.gathering.lone_since_ns = Some(started_ns);
         }
+        let misses = self.gathering.misses;
+        self.gathering.misses = misses.wrapping_add(1);
+        if !is_lone && misses >= MISSES_MAX && !misses.is_multiple_of(PROBE_INTERVAL) {
+            return;
+        }
         // Bulk data is pipelined, so waiting for all of it would only leave the disk idle.
         let limit_ns = started_ns + pause_ns * if is_bulk { 1 } else { PAUSES_MAX };
         let received = self.wait_for_callers(acknowledged, started_ns, limit_ns);
         self.gathering.lone_returns &= received > 0;
+        if 2 * received > acknowledged || is_bulk || self.writer.has_full_frame(&self.core) {
+            self.gathering.misses = 0;
+        }
     }
 
     /// Receives up to `expected` commands or a frame's worth, until they pause. Returns how many came.
