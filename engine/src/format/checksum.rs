@@ -9,7 +9,20 @@ const LONG_BYTES: usize = 1280;
 #[must_use]
 #[inline]
 pub fn crc32c(bytes: &[u8]) -> u32 {
-    if bytes.len() >= LONG_BYTES { crc_fast::crc32_iscsi(bytes) } else { append_short(0, bytes) }
+    if bytes.len() >= LONG_BYTES { checksum_long(bytes) } else { append_short(0, bytes) }
+}
+
+// Inlining would compile all of `crc_fast`'s kernels again for each caller.
+#[inline(never)]
+fn checksum_long(bytes: &[u8]) -> u32 {
+    crc_fast::crc32_iscsi(bytes)
+}
+
+#[inline(never)]
+fn append_long(crc: u32, bytes: &[u8]) -> u32 {
+    let mut digest = crc_fast::Digest::new_with_init_state(crc_fast::CrcAlgorithm::Crc32Iscsi, (!crc).into());
+    digest.update(bytes);
+    digest.finalize() as u32
 }
 
 #[inline]
@@ -32,12 +45,7 @@ impl Checksum {
     #[must_use]
     #[inline]
     pub fn with(self, bytes: &[u8]) -> Checksum {
-        if bytes.len() < LONG_BYTES {
-            return Checksum(append_short(self.0, bytes));
-        }
-        let mut digest = crc_fast::Digest::new_with_init_state(crc_fast::CrcAlgorithm::Crc32Iscsi, (!self.0).into());
-        digest.update(bytes);
-        Checksum(digest.finalize() as u32)
+        Checksum(if bytes.len() < LONG_BYTES { append_short(self.0, bytes) } else { append_long(self.0, bytes) })
     }
 
     /// The checksum value.
