@@ -56,7 +56,7 @@ pub fn run(context: &Context<'_>) -> Result<Vec<Outcome>> {
 fn remove_index_checkpoints(root: &Path) -> Result<()> {
     for entry in std::fs::read_dir(root.join("manifest"))? {
         let entry = entry?;
-        if entry.file_name().to_string_lossy().starts_with("index.") {
+        if entry.file_name().to_string_lossy().starts_with(strandline::layout::INDEX_CHECKPOINT_PREFIX) {
             std::fs::remove_file(entry.path())?;
         }
     }

@@ -18,7 +18,6 @@ use strandline_disk::{Access, Directory, Disk, DiskError, Name, OpenFile, Positi
 /// Less than this is scanned with one small read anyway.
 const SEGMENT_BYTES_MIN: u64 = 16 << 10;
 const PIECE_BYTES: usize = 128 << 10;
-const PREFIX: &str = "index.";
 
 /// A segment's saved index.
 #[derive(Debug)]
@@ -59,7 +58,10 @@ pub async fn write<D: Disk>(
     (shard, slot): (usize, bool),
     mut records: Vec<u8>,
 ) -> Result<(), DiskError> {
-    let (directory, name) = (directory(disk).await?, layout::plain(&format!("{PREFIX}{shard}.{}", u8::from(slot))));
+    let (directory, name) = (
+        directory(disk).await?,
+        layout::plain(&format!("{}{shard}.{}", layout::INDEX_CHECKPOINT_PREFIX, u8::from(slot))),
+    );
     let file = match transfer::open(disk, &directory, &name, OpenFile::Existing, Access::Auto).await {
         Err(error) if error.is_absent() => {
             let file = transfer::open(disk, &directory, &name, OpenFile::New, Access::Auto).await?;
@@ -90,7 +92,10 @@ pub async fn load<D: Disk>(disk: &D, epochs: &BTreeMap<Uid, Epoch>, entries_max:
     let load = async {
         let directory = directory(disk).await?;
         let entries = disk.list(&directory)?;
-        let names = entries.iter().filter_map(|entry| entry.name.to_str()).filter(|name| name.starts_with(PREFIX));
+        let names = entries
+            .iter()
+            .filter_map(|entry| entry.name.to_str())
+            .filter(|name| name.starts_with(layout::INDEX_CHECKPOINT_PREFIX));
         for name in names.filter_map(|name| Name::new(name).ok()) {
             let file = transfer::open(disk, &directory, &name, OpenFile::ToRead, Access::Auto).await?;
             let mut stream = ByteStream::new(SegmentSource::new(disk, &file), Position(file.length()));

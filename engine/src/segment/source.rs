@@ -8,7 +8,7 @@ use crate::layout;
 use futures_util::FutureExt;
 use std::ops::Range;
 use std::sync::Arc;
-use strandline_disk::{Access, BLOCK, Disk, DiskError, File, OpenFile, Position, transfer};
+use strandline_disk::{Access, BLOCK, Buffer, Disk, DiskError, File, OpenFile, Position, transfer};
 
 /// Opens a segment's file. A file with another hard link opens only with [`OpenFile::ToRead`].
 pub async fn open_file<D: Disk>(
@@ -52,23 +52,27 @@ impl<D: Disk> SegmentSource<D> {
         if let Some(cache) = &self.cache {
             return cache.read(&self.disk, &self.file, wanted, limit);
         }
-        let (disk, file, span) = (self.disk.clone(), self.file.clone(), aligned(&wanted));
-        let end = span.end.min(limit);
-        let read = async move {
-            let buffer = transfer::take_buffer(&disk, span.end.since(span.start) as usize).await;
-            Extent::of(span.start..end, transfer::read_around(&disk, &file, buffer, span.start).await).map(Arc::new)
-        };
-        (end, transfer::begin(read).boxed_local())
+        self.read_into(None, aligned(&wanted), limit)
     }
 
     /// Like `start_read` past the cache, if the arena has a spare buffer. Read-ahead must not starve commits.
     pub(super) fn start_read_ahead(&self, wanted: Range<Position>, limit: Position) -> Option<(Position, ExtentRead)> {
-        let (disk, file, span) = (self.disk.clone(), self.file.clone(), aligned(&wanted));
-        let (buffer, end) = (disk.pool().take_upper(span.end.since(span.start) as usize)?, span.end.min(limit));
+        let span = aligned(&wanted);
+        let buffer = self.disk.pool().take_upper(span.end.since(span.start) as usize)?;
+        Some(self.read_into(Some(buffer), span, limit))
+    }
+
+    /// Without a buffer, the read waits for one.
+    fn read_into(&self, buffer: Option<Buffer>, span: Range<Position>, limit: Position) -> (Position, ExtentRead) {
+        let (disk, file, end) = (self.disk.clone(), self.file.clone(), span.end.min(limit));
         let read = async move {
+            let buffer = match buffer {
+                Some(buffer) => buffer,
+                None => transfer::take_buffer(&disk, span.end.since(span.start) as usize).await,
+            };
             Extent::of(span.start..end, transfer::read_around(&disk, &file, buffer, span.start).await).map(Arc::new)
         };
-        Some((end, transfer::begin(read).boxed_local()))
+        (end, transfer::begin(read).boxed_local())
     }
 
     /// Copies a range, and fails if any block is unreadable. Past the end of the file there are zeros up to the next
