@@ -159,6 +159,11 @@ impl Subject {
         self.store.log(&Topic::new("bench")?, range).map(Lane).context("cannot open a log")
     }
 
+    /// Creates this many logs with one call.
+    pub fn create_topic(&self, logs: u32) -> Result<()> {
+        self.store.create_topic(&Topic::new("bench")?, logs).map(drop).context("cannot create a topic")
+    }
+
     /// Opens so many logs of another topic, with segments of so many bytes.
     pub fn logs_of(&self, topic: &str, logs: usize, segment_bytes: u64) -> Result<Vec<Lane>> {
         let topic = Topic::new(topic).context("cannot name a topic")?;

@@ -1,7 +1,7 @@
 //! Verdicts: ours against the best of the peers whose durability was seen, for each target. Pure.
 
 use crate::rounds::Row;
-use crate::workload::{Layout, WORKLOADS, Workload};
+use crate::workload::{Layout, SCALE, WORKLOADS, Workload};
 use serde::Serialize;
 use strandline_measure::partitions::{CASES, Case};
 
@@ -117,7 +117,9 @@ pub fn judge_appends(rows: &[Row], struck: &[&str], is_fast: bool) -> Vec<Verdic
         let (ours, peer) = (row(true)?, row(false)?);
         Some([Verdict::new(ours, peer, Figure::Rate, rate_min), Verdict::new(ours, peer, Figure::P99, p99_max)])
     };
-    WORKLOADS.iter().filter_map(verdicts).flatten().collect()
+        let [few, many] = SCALE.map(|(name, _)| rows.iter().find(|row| row.is_ours && row.workload == name));
+    let scale = many.zip(few).map(|(many, few)| Verdict::new(many, few, Figure::Rate, 0.6));
+    WORKLOADS.iter().filter_map(verdicts).flatten().chain(scale).collect()
 }
 
 /// Where a peer has a better figure than ours with as many threads: workload, peer, what, and the ratio of ours to theirs.

@@ -44,7 +44,7 @@ impl Workload {
 type AppendRow = (usize, usize, usize, Mode, [Option<(f64, f64)>; 2]);
 
 /// The cases that show the cost of the append path.
-const APPEND_ROWS: [AppendRow; 8] = [
+const APPEND_ROWS: [AppendRow; 10] = [
     (100, 1_024, 128, Mode::Each, [None, Some((0.8, 1.5))]),
     (100, 1_024, 128, Mode::Multi, [None, Some((1.2, 1.5))]),
     (100, 1_024, 1_024, Mode::Each, [None, Some((1.8, 0.7))]),
@@ -52,8 +52,13 @@ const APPEND_ROWS: [AppendRow; 8] = [
     (100, 64, 16_384, Mode::Each, [None, Some((2.2, 0.6))]),
     (1, 1, 1_024, Mode::Each, [Some((0.85, 1.2)); 2]),
     (1, 64, 1_024, Mode::Each, [Some((1.3, 1.0)), None]),
-    (100, 64, 1_024, Mode::Written, [Some((0.8, 1.5)), None]),
+        (100, 64, 1_024, Mode::Written, [Some((0.8, 1.5)), None]),
+    (1_000, 64, 1_024, Mode::Each, [Some((1.2, 1.0)); 2]),
+    (10_000, 64, 1_024, Mode::Each, [Some((1.0, 1.25)); 2]),
 ];
+
+/// Workloads that compare Strandline with itself, and their logs.
+pub const SCALE: [(&str, usize); 2] = [("scale, 1,000 logs", 1_000), ("scale, 100,000 logs", 100_000)];
 
 /// Which logs an engine appends to.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, serde::Serialize, serde::Deserialize)]
@@ -109,6 +114,11 @@ pub static WORKLOADS: LazyLock<Vec<Workload>> = LazyLock::new(|| {
         };
         let name = format!("append, logs {logs}, {depth} x {record_bytes} B{suffix}");
         all.push(Workload { record_bytes, mode, targets, ..workload(&name, 0, 1, None, Layout::Partitions(case)) });
+        }
+    for (name, logs) in SCALE {
+        let case = Case { logs, producers: Producers::Outstanding(64), record_bytes: 1_024, skew: Skew::Uniform };
+        all.push(workload(name, 1, 1, None, Layout::Partitions(case)));
     }
     all
+
 });

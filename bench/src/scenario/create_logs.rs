@@ -9,8 +9,10 @@ use std::time::Instant;
 use strandline_measure::partitions::allocated_bytes;
 use strandline_measure::{Window, noise};
 
-/// Each with its number of threads. `Store::log` blocks, so one thread creates one log at a time.
-pub const CASES: [(&str, usize); 2] = [("1000 logs", 1), ("1000 logs, 16 threads", 16)];
+/// Each with its number of threads. `Store::log` blocks, so one thread creates one log at a time. Without threads, one
+/// `create_topic` call creates them all, and nothing is appended.
+pub const CASES: [(&str, Option<usize>); 3] =
+    [("1000 logs", Some(1)), ("1000 logs, 16 threads", Some(16)), ("10000 logs, one call", None)];
 
 pub fn run(context: &Context<'_>) -> Result<Vec<Outcome>> {
     let mut outcomes = Vec::new();
@@ -18,7 +20,10 @@ pub fn run(context: &Context<'_>) -> Result<Vec<Outcome>> {
         let mut rounds = Rounds::default();
         for round in 0..context.plan.setup_rounds() {
             context.next_round(Scenario::CreateLogs, name, round);
-            rounds.store(&Window::new(), measure(context, threads)?);
+            rounds.store(
+                &Window::new(),
+                threads.map_or_else(|| measure_bulk(context), |threads| measure(context, threads))?,
+            );
         }
         context.progress.step();
         outcomes.push(rounds.outcome(Scenario::CreateLogs.name(), name));
@@ -47,4 +52,16 @@ fn measure(context: &Context<'_>, threads: usize) -> Result<Figures> {
     subject.close()?;
     context.clear(&directory)?;
     Ok(Figures::from([(Metric::Create, create_ms), (Metric::DiskPerLog, added_kib / logs as f64)]))
+}
+
+fn measure_bulk(context: &Context<'_>) -> Result<Figures> {
+    let directory = context.subdirectory("create-logs".to_owned())?;
+    let subject = Subject::open_many(config(&directory.join("store")), 0)?;
+    context.settle()?;
+    let started = Instant::now();
+    subject.create_topic(if context.plan.scale == Scale::Smoke { 200 } else { 10_000 })?;
+    let create_ms = started.elapsed().as_secs_f64() * 1e3;
+    subject.close()?;
+    context.clear(&directory)?;
+    Ok(Figures::from([(Metric::Create, create_ms)]))
 }

@@ -94,7 +94,7 @@ scenarios! {
     ManyLogs many_logs "many-logs" "One durable 4 KiB append to every log, repeated" "io_uring with a durable write per file",
     Partitions partitions "partitions" "Durable appends to randomly chosen logs of a new store with default settings"
         "raw io_uring on one file (prewritten, or new for 256 KiB); for 10,000 logs, a store with 100",
-    CreateLogs create_logs "create-logs" "Creating 1,000 logs with one record each in a new store" "none",
+    CreateLogs create_logs "create-logs" "Creating 1,000 logs with one record each, or 10,000 empty ones" "none",
     Shards shards "shards" "64 durable appends in flight over 16 logs, on one and two shards"
         "one minimal log with checksums and group commit",
     ReadCold read_cold "read-cold" "Sequential 1 MiB reads of an uncached log" "io_uring reads with checksums",

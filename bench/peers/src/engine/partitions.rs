@@ -11,9 +11,12 @@ use std::io::Write;
 use std::path::Path;
 use std::sync::Mutex;
 use std::time::Instant;
-use strandline::{Backend, Config, Level, Log, MultiAppend, RangeNumber, Record, Store, Topic};
-use strandline_measure::partitions::Case;
+use strandline::{Backend, Config, Level, Log, MultiAppend, Record, Store, Topic};
+use strandline_measure::partitions::{Case, ensure_fits, wait_for_writes};
 use strandline_measure::{Interrupt, Until, Window, noise};
+
+/// The disk space of a new log.
+const LOG_BYTES: u64 = 160 << 10;
 
 type Picker = Box<dyn FnMut() -> usize + Send>;
 
@@ -45,10 +48,18 @@ impl Strandline {
         backend: Backend,
         interrupt: &Interrupt,
     ) -> Result<Strandline> {
-        let store = Store::open(Config { backend, ..Config::new(directory.join(NAME)) })?;
+                let defaults = Config::new(directory.join(NAME));
+        let store = Store::open(Config { backend, logs_max: defaults.logs_max.max(case.logs), ..defaults })?;
         let (topic, value) = (Topic::new("partitions")?, noise(case.record_bytes));
-        let open = |index| Ok(store.log(&topic, RangeNumber::new(index as u32).expect("a range number"))?);
-        let logs = case.create_logs(directory, interrupt, open, |log| append(log, &value))?;
+                ensure_fits(directory, case.logs as u64 * LOG_BYTES)?;
+        let logs = store.create_topic(&topic, case.logs as u32)?;
+        for part in logs.chunks(256) {
+            interrupt.check()?;
+            for append in part.iter().map(|log| start(log, &value, Level::Durable)).collect::<Result<Vec<_>>>()? {
+                append.wait().context("cannot append")?;
+            }
+        }
+        wait_for_writes(interrupt)?;
         Ok(Strandline { logs, store, pickers: Pickers::new(case), mode })
     }
 
