@@ -15,6 +15,10 @@ pub const DESCRIPTORS_MIN: usize = 8;
 /// Descriptors each shard reserves for the root directory, the manifest and the audit log.
 pub const DESCRIPTORS_OF_ITS_OWN: usize = 8;
 
+/// A smaller backlog is not worth a write and a sync of its own.
+pub(crate) const SPILL_BELOW_BYTES: usize = 32 << 10;
+const SPILL_FROM_MIN: usize = 256;
+
 /// The smallest segment, in bytes.
 const SEGMENT_BYTES_MIN: u64 = 64 << 10;
 /// No append is taken by a log that has come so far: what is outstanding then still fits the number range.
@@ -255,6 +259,14 @@ impl CheckedConfig {
     /// Whether a journal starts small, and is replaced by a larger one when the store gets busy.
     pub(crate) fn grows_journal(&self) -> bool {
         self.journal_bytes().is_none() && self.erase_step().is_none()
+    }
+
+    /// From this many backlogs on, a shard spills the small ones. With `erase_within` it never does.
+    pub(crate) fn spill_from(&self) -> usize {
+        let backlogs = (self.write_back_bytes() / SPILL_BELOW_BYTES).max(SPILL_FROM_MIN);
+        #[cfg(feature = "simulation")]
+        let backlogs = self.1.spill_from.unwrap_or(backlogs);
+        if self.erase_step().is_some() { usize::MAX } else { backlogs }
     }
 
     /// The clocks that the store reads.

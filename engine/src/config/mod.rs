@@ -5,8 +5,8 @@ mod log_options;
 mod options;
 mod sabotage;
 
-pub(crate) use checked::OFFSET_MAX;
 pub use checked::{CheckedConfig, ConfigError, DESCRIPTORS_MIN, DESCRIPTORS_OF_ITS_OWN, grade};
+pub(crate) use checked::{OFFSET_MAX, SPILL_BELOW_BYTES};
 pub use log_options::LogOptions;
 pub(crate) use options::JOURNAL_BYTES_MIN;
 pub use options::Options;

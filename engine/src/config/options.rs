@@ -35,6 +35,8 @@ pub(super) struct Extras {
     pub retention: DefaultRetention,
     #[cfg(feature = "simulation")]
     pub defect: Option<super::Defect>,
+    #[cfg(feature = "simulation")]
+    pub spill_from: Option<usize>,
 }
 
 impl From<Config> for Options {
@@ -61,9 +63,9 @@ impl Options {
         self
     }
 
-    /// The size of each shard's journal: a multiple of 4,096 from 64 KiB to 64 GiB. The default is four times
-    /// [`write_back_bytes`](Options::write_back_bytes), but all journals together take at most 1/32 of the disk and an
-    /// eighth of its free space.
+    /// The size of each shard's journal: a multiple of 4,096 from 64 KiB to 64 GiB. By default it grows with the
+    /// number of busy logs, up to four times [`write_back_bytes`](Options::write_back_bytes), but all journals together
+    /// take at most 1/32 of the disk and an eighth of its free space.
     pub fn journal_bytes(mut self, bytes: u64) -> Options {
         self.extras.journal_bytes = Some(bytes);
         self
@@ -112,6 +114,14 @@ impl Options {
     #[doc(hidden)]
     pub fn defect(mut self, defect: Option<super::Defect>) -> Options {
         self.extras.defect = defect;
+        self
+    }
+
+    /// Lets a shard spill from this many backlogs on.
+    #[cfg(feature = "simulation")]
+    #[doc(hidden)]
+    pub fn spill_from(mut self, backlogs: Option<usize>) -> Options {
+        self.extras.spill_from = backlogs;
         self
     }
 

@@ -57,6 +57,8 @@ pub enum Defect {
     ReplayIgnoresTruncation,
     /// Trust a flush while another is still unreported.
     IgnoreOtherFlushes,
+    /// Advance the journal's tail without syncing the spill file.
+    TailBeforeSpill,
 }
 
 #[cfg(feature = "simulation")]

@@ -14,6 +14,11 @@ use strandline_disk::{
 const BUFFERS_PER_JOURNAL: u64 = 4;
 /// Until a store gets busy, its journal is this fraction (1/n) of one.
 const INITIAL_FRACTION: u64 = 8;
+/// With this much of the ring per log, write-back is efficient.
+const BYTES_PER_BACKLOG: u64 = 512 << 10;
+/// A spill file takes this much per log, up to this many write-back buffers.
+const SPILL_BYTES_PER_LOG: u64 = 128 << 10;
+const BUFFERS_PER_SPILL_FILE: u64 = 16;
 /// All journals together take at most this fraction (1/n) of the disk, and of its free space.
 const DISK_FRACTION: u64 = 32;
 const FREE_FRACTION: u64 = 8;
@@ -23,7 +28,7 @@ const FREE_FRACTION: u64 = 8;
 pub enum Kind {
     /// A shard's journal.
     Ring,
-    /// The batches of one log whose write-back failed.
+    /// Batches that were moved out of a journal: a shard's spill file, or those of a log whose write-back failed.
     Rescue,
     /// Either of those while it is being created.
     New,
@@ -177,24 +182,50 @@ pub async fn start<D: Disk>(
     if most < least {
         return Err(DiskError::new(Verb::Allocate, layout::JOURNAL_DIRECTORY, Errno::NOSPC));
     }
-    create_ring(disk, header_for(initial_bytes(config, most))).await
+    create_ring(disk, Kind::Ring, header_for(initial_bytes(config, most))).await
 }
 
-/// Creates a journal of the full size to follow `current`, whose head is at `head`. `None` if it would gain little.
+/// Creates a journal of up to `wanted` bytes to follow `current`, whose head is at `head`. `None` if it would gain little.
 pub async fn successor<D: Disk>(
     disk: &D,
     config: &CheckedConfig,
     current: JournalHeader,
-    head: u64,
+    (head, wanted): (u64, u64),
 ) -> Result<Option<JournalFile>, DiskError> {
-    let (_, most) = size_range(disk, config, 0)?;
+    let most = size_range(disk, config, 0)?.1.min(wanted);
     if most < 2 * current.file_bytes() {
         return Ok(None);
     }
     let header = header(disk, config, (current.store, current.life), most);
     // It starts a lap, above any LSN that the current one can reach without another checkpoint.
     let tail = (head + current.file_bytes()).next_multiple_of(header.capacity);
-    create_ring(disk, JournalHeader { tail, ..header }).await.map(Some)
+    create_ring(disk, Kind::Ring, JournalHeader { tail, ..header }).await.map(Some)
+}
+
+/// Creates the spill file of a shard with this many logs.
+pub async fn create_spill<D: Disk>(
+    disk: &D,
+    config: &CheckedConfig,
+    owner: (StoreId, Life),
+    logs: usize,
+) -> Result<JournalFile, DiskError> {
+    let buffer = config.write_back_bytes() as u64;
+    let bytes = (logs as u64 * SPILL_BYTES_PER_LOG)
+        .min(buffer * BUFFERS_PER_SPILL_FILE)
+        .min(disk.space()?.free / FREE_FRACTION / config.shards as u64)
+        .min(disk.capabilities().limits.file_bytes.unwrap_or(u64::MAX));
+    if bytes < (2 * buffer).max(crate::config::JOURNAL_BYTES_MIN) {
+        return Err(DiskError::new(Verb::Allocate, layout::JOURNAL_DIRECTORY, Errno::NOSPC));
+    }
+    create_ring(disk, Kind::Rescue, header(disk, config, owner, bytes)).await
+}
+
+/// The size for a busy shard with this many backlogs. A larger ring would only take longer to write through once, and
+/// to search after a crash.
+pub fn busy_bytes(config: &CheckedConfig, backlogs: usize) -> u64 {
+    let buffer = config.write_back_bytes() as u64;
+    let bytes = (backlogs as u64 * BYTES_PER_BACKLOG).next_power_of_two();
+    bytes.clamp(buffer / 2, buffer * BUFFERS_PER_JOURNAL).next_multiple_of(BLOCK as u64)
 }
 
 fn header<D: Disk>(disk: &D, config: &CheckedConfig, (store, life): (StoreId, Life), bytes: u64) -> JournalHeader {
@@ -211,9 +242,9 @@ fn initial_bytes(config: &CheckedConfig, most: u64) -> u64 {
     if config.grows_journal() { quiet.max(crate::config::JOURNAL_BYTES_MIN).min(most) } else { most }
 }
 
-async fn create_ring<D: Disk>(disk: &D, header: JournalHeader) -> Result<JournalFile, DiskError> {
+async fn create_ring<D: Disk>(disk: &D, kind: Kind, header: JournalHeader) -> Result<JournalFile, DiskError> {
     let allocate = async |file: &File| files::reserve(disk, file, header.file_bytes()).await.map(|()| header);
-    let name = create(disk, Kind::Ring, allocate).await?;
+    let name = create(disk, kind, allocate).await?;
     let opened = open(disk, header.store, &name, OpenFile::Existing)
         .await
         .and_then(|opened| opened.ok_or_else(|| DiskError::new(Verb::Read, layout::JOURNAL_DIRECTORY, Errno::IO)));

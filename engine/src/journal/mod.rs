@@ -3,6 +3,7 @@
 //! An entry says which bytes belong where in a segment file. Within an epoch those bytes never change, so entries can
 //! be replayed any number of times and in any order.
 
+pub mod extents;
 pub mod file;
 pub mod patch;
 pub mod replay;

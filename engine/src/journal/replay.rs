@@ -1,15 +1,19 @@
 //! Copies journalled batches into their segments when a store opens, before any segment is scanned.
 
+use super::extents;
 use super::file::{self, JournalFile, Kind};
 use super::patch::{self, Patch, Target};
-use super::scan::{Scanned, Scanner};
+use super::scan::Scanner;
 use crate::config::{CheckedConfig, sabotaged};
+use crate::format::journal::Entry;
 use crate::id::{Offset, StoreId, Uid};
 use crate::manifest::state::State;
 use crate::segment::checkpoint::Saved;
+use crate::segment::source::SegmentSource;
 use crate::segment::source::open_file;
 use futures_util::{StreamExt, stream};
 use std::collections::{BTreeMap, BTreeSet};
+use strandline_disk::Position;
 use strandline_disk::{Disk, DiskError, Name, OpenFile, Verb, transfer};
 
 /// Segments that are written concurrently.
@@ -112,27 +116,42 @@ impl<D: Disk> Pass<'_, D> {
         let (mut scanner, JournalFile { file, header }) =
             (Scanner::new(self.disk, journal, journal.header.capacity), journal);
         let (mut patches, mut buffered, mut affected) = (BTreeMap::<Uid, Patch>::new(), 0, BTreeSet::new());
-        while let Some(Scanned { frame, is_intact, .. }) = scanner.next().await? {
-            for (entry, data) in frame.entries() {
+        // The entries that are not applied yet, and whether their batches were left in the file.
+        let (mut pending, mut defers) = (BTreeMap::<Uid, Vec<_>>::new(), false);
+        while let Some(scanned) = scanner.next().await? {
+            for (at, entry, data) in scanned.entries() {
                 let applies =
                     |target: &&Target| target.accepts(&entry) || sabotaged!(self.config, ReplayIgnoresTruncation);
                 let Some(target) = self.targets.get(&entry.uid).filter(applies) else { continue };
-                let is_corrupt = !is_intact && !entry.verifies(data, header.life);
+                let is_corrupt = !scanned.is_intact && !entry.verifies(data, header.life);
                 // Everything before an entry is in the segment or in an earlier frame, so a gap there is damage.
                 let end = self.outcome.durable_ends.entry(entry.uid).or_default();
                 *end = entry.end.max(*end);
                 affected.extend(is_corrupt.then(|| format!(", with batches of log {}", target.id.log)));
                 if !data.is_empty() {
+                    pending.entry(entry.uid).or_default().push((at, entry));
+                }
+                if !data.is_empty() && !defers {
                     patches.entry(entry.uid).or_default().add(header, target, (&entry, data), !is_corrupt);
                     buffered += data.len();
                 }
             }
             if buffered >= self.config.write_back_bytes() {
-                self.apply(std::mem::take(&mut patches)).await?;
+                // Each of many logs would otherwise get a small write and a sync for every buffer.
+                defers = patches.len() >= self.config.spill_from();
+                let patches = std::mem::take(&mut patches);
+                if !defers {
+                    self.apply(patches).await?;
+                    pending.clear();
+                }
                 buffered = 0;
             }
         }
-        self.apply(patches).await?;
+        if defers {
+            self.apply_from(journal, pending).await?
+        } else {
+            self.apply(patches).await?
+        }
         if let Some(position) = scanner.corrupt_at {
             let (path, logs) = (file.path(), String::from_iter(affected));
             self.outcome
@@ -145,6 +164,39 @@ impl<D: Disk> Pass<'_, D> {
         if let Some(error) = scanner.unreadable_end {
             self.outcome.fail_all(self.targets, &error);
             self.is_incomplete = true;
+        }
+        Ok(())
+    }
+
+    /// Reads the entries' batches again, for a buffer's worth of segments at a time.
+    async fn apply_from(
+        &mut self,
+        journal: &JournalFile,
+        pending: BTreeMap<Uid, Vec<(Position, Entry)>>,
+    ) -> Result<(), DiskError> {
+        let (mut segments, source) =
+            (Vec::from_iter(pending.into_values()), SegmentSource::new(self.disk, &journal.file));
+        // Neighbours in one lap of a spill are neighbours in all.
+        segments.sort_by_key(|entries| entries.last().map(|(at, _)| *at));
+        let mut entries = segments.into_iter().flatten().peekable();
+        while entries.peek().is_some() {
+            let mut space = self.config.write_back_bytes() / 2;
+            let group = Vec::from_iter(std::iter::from_fn(|| {
+                entries.next_if(|_| space > 0).inspect(|(_, entry)| space = space.saturating_sub(entry.length))
+            }));
+            let ranges = Vec::from_iter(group.iter().map(|(at, entry)| *at..at.plus(entry.length)));
+            let mut patches = BTreeMap::<Uid, Patch>::new();
+            for ((_, entry), part) in group.iter().zip(extents::read_all(&source, &ranges).await) {
+                match part {
+                    Ok(data) => {
+                        let (target, is_intact) =
+                            (&self.targets[&entry.uid], entry.verifies(&data, journal.header.life));
+                        patches.entry(entry.uid).or_default().add(&journal.header, target, (entry, &data), is_intact);
+                    }
+                    Err(error) => self.fail(entry.uid, error),
+                }
+            }
+            self.apply(patches).await?;
         }
         Ok(())
     }
@@ -170,16 +222,20 @@ impl<D: Disk> Pass<'_, D> {
             if error.is_out_of_descriptors() {
                 return Err(error);
             }
-            // Recovery takes a prepared segment for empty, and would only warn.
-            if let Target { id, record, .. } = &targets[&uid]
-                && record.opening().is_none()
-            {
-                self.outcome.damage.push(format!("cannot restore the journalled batches of segment {id}: {error}"));
-            }
-            self.is_incomplete = true;
-            self.flush_failed |= error.is_failed_flush();
-            self.outcome.failed.insert(uid, error);
+            self.fail(uid, error);
         }
         Ok(())
+    }
+
+    fn fail(&mut self, uid: Uid, error: DiskError) {
+        // Recovery takes a prepared segment for empty, and would only warn.
+        if let Target { id, record, .. } = &self.targets[&uid]
+            && record.opening().is_none()
+        {
+            self.outcome.damage.push(format!("cannot restore the journalled batches of segment {id}: {error}"));
+        }
+        self.is_incomplete = true;
+        self.flush_failed |= error.is_failed_flush();
+        self.outcome.failed.insert(uid, error);
     }
 }

@@ -4,7 +4,7 @@
 //! frames are acknowledged in order, so neither it nor any after it was.
 
 use super::file::JournalFile;
-use crate::format::journal::{FRAME_HEADER_BYTES, Frame, JournalHeader};
+use crate::format::journal::{Entry, FRAME_HEADER_BYTES, Frame, JournalHeader};
 use crate::segment::source::SegmentSource;
 use crate::segment::stream::ByteStream;
 use strandline_disk::{BLOCK, Disk, DiskError, Position};
@@ -31,6 +31,15 @@ pub struct Scanned<'a> {
     pub frame: Frame<'a>,
     /// Whether all its batches verify.
     pub is_intact: bool,
+}
+
+impl<'a> Scanned<'a> {
+    /// Each entry with its unverified batches, and their position in the file.
+    pub fn entries(&self) -> impl Iterator<Item = (Position, Entry, &'a [u8])> + use<'a> {
+        self.frame.entries().scan(self.position.plus(FRAME_HEADER_BYTES), |at, (entry, data)| {
+            Some((std::mem::replace(at, at.plus(entry.length)), entry, data))
+        })
+    }
 }
 
 impl<'a, D: Disk> Scanner<'a, D> {

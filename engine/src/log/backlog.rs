@@ -1,6 +1,7 @@
 //! A log's share of the write-back buffer: the bytes that went to the journal and are not yet synced to the active
-//! segment, exactly as they belong there.
+//! segment, exactly as they belong there. Its oldest part may be spilled.
 
+use super::spilled::{Extent, Spilled};
 use crate::batch::{SharedBytes, StoredBatch};
 use crate::format::batch::{BatchHeader, HEADER_BYTES, PAYLOAD_BYTES_MAX};
 use crate::id::{Offset, Uid};
@@ -9,13 +10,16 @@ use std::ops::Range;
 
 use std::sync::Arc;
 use strandline_disk::prefetch::prefetch_bytes;
-use strandline_disk::{BLOCK, Position};
+use strandline_disk::{BLOCK, File, Position};
 
 /// A new page holds this fraction (1/n) of the backlog so far, which bounds the unused memory of each log.
 const PAGE_FRACTION: usize = 4;
 const PAGE_BYTES_MAX: usize = 64 << 10;
 /// The memory of a page beside its bytes.
 const PAGE_OVERHEAD_BYTES: usize = 112;
+
+/// The LSN of a backlog that is spilled entirely, and so needs no frame of the journal.
+pub const NO_LSN: u64 = u64::MAX;
 
 /// The start of a journal entry: in the journal, the segment and the log.
 #[derive(Clone, Copy, Debug, Default)]
@@ -33,7 +37,7 @@ struct Page {
 }
 
 /// Reads share them.
-struct PageBytes(Vec<u8>);
+pub struct PageBytes(pub Vec<u8>);
 
 impl SharedBytes for PageBytes {
     fn bytes(&self) -> &[u8] {
@@ -71,15 +75,20 @@ pub struct Backlog {
     uid: Uid,
     /// The file's bytes from a block boundary up to the start.
     prefix: Vec<u8>,
-    /// The first page may begin before this.
+    spilled: Option<Spilled>,
+    /// Of the part in memory. The first page may begin before this.
     start: Cursor,
     pages: VecDeque<Page>,
     /// The page that takes entries, and where it starts.
     open: Vec<u8>,
     open_start: Cursor,
+    /// The lengths of both parts, and of that in memory.
     bytes: usize,
+    resident: usize,
     memory: usize,
     was_used: bool,
+    /// Whether it is queued for write-back because of its size.
+    pub is_large: bool,
 }
 
 impl Backlog {
@@ -101,14 +110,24 @@ impl Backlog {
         self.memory
     }
 
-    /// The oldest frame that it needs.
+    /// The length of the batches that it has in memory.
+    pub fn resident_bytes(&self) -> usize {
+        self.resident
+    }
+
+    pub fn spilled(&self) -> Option<&Spilled> {
+        self.spilled.as_ref()
+    }
+
+    /// The oldest frame that it needs, or [`NO_LSN`].
     pub fn lsn(&self) -> Option<u64> {
         (!self.is_empty()).then_some(self.start.lsn)
     }
 
     /// Where it starts. Everything before that is durable in the segment.
     pub fn start(&self) -> Option<(Position, Offset)> {
-        (!self.is_empty()).then_some((self.start.position, self.start.offset))
+        let start = self.spilled().map_or(self.start, Spilled::start);
+        (!self.is_empty()).then_some((start.position, start.offset))
     }
 
     /// Precedes the first entry.
@@ -126,12 +145,15 @@ impl Backlog {
     /// Adds an entry, and returns how much more memory the backlog takes.
     #[inline]
     pub fn push(&mut self, start: Cursor, entry: &[u8]) -> usize {
-        assert_eq!(start.position, self.start.position.plus(self.bytes), "a backlog has no gaps");
-        self.bytes += entry.len();
+        assert_eq!(start.position, self.start.position.plus(self.resident), "a backlog has no gaps");
+        if self.resident == 0 {
+            self.start = start;
+        }
+        (self.bytes, self.resident) = (self.bytes + entry.len(), self.resident + entry.len());
         let before = self.memory;
         if self.open.capacity() - self.open.len() < entry.len() {
             self.close_page();
-            let entries = (self.bytes / PAGE_FRACTION).min(PAGE_BYTES_MAX) / entry.len();
+            let entries = (self.resident / PAGE_FRACTION).min(PAGE_BYTES_MAX) / entry.len();
             (self.open, self.open_start) = (Vec::with_capacity(entry.len() * entries.max(1)), start);
             self.memory += self.open.capacity() + PAGE_OVERHEAD_BYTES;
         }
@@ -146,44 +168,70 @@ impl Backlog {
         }
     }
 
-    /// Its contents before the entry at `until`, or all of them.
+    /// Its contents before the entry at `until`, or all of them. The spilled part is still to be [added](Image::prepend).
     pub fn image(&mut self, until: Option<Cursor>) -> Image {
-        self.close_page();
-        let Cursor { position: data, .. } = self.start;
-        let end = until.map_or(data.plus(self.bytes), |until| until.position);
-        let pages = self.pages.iter().take_while(|page| page.start.position < end).cloned().collect();
+        let (image, data) = (self.resident_image(until), self.spilled().map_or(self.start, Spilled::start).position);
         Image {
-            uid: self.uid,
-            span: Position(data.0 - self.prefix.len() as u64)..end,
+            span: Position(data.0 - self.prefix.len() as u64)..image.span.end,
             prefix: self.prefix.clone(),
-            pages,
-            until,
+            ..image
         }
+    }
+
+    /// The same for the batches in memory only.
+    pub fn resident_image(&mut self, until: Option<Cursor>) -> Image {
+        self.close_page();
+        let end = until.map_or(self.start.position.plus(self.resident), |until| until.position);
+        let pages = self.pages.iter().take_while(|page| page.start.position < end).cloned().collect();
+        Image { uid: self.uid, span: self.start.position..end, prefix: Vec::new(), pages, until }
     }
 
     /// Removes an image that is durable. If nothing is left, returns the segment's partly filled last block.
     pub fn release(&mut self, image: &Image) -> Option<Vec<u8>> {
         let end = image.span.end;
-        self.bytes -= end.since(self.start.position) as usize;
-        while let Some(page) = self.pages.pop_front_if(|page| page.end() <= end) {
-            self.memory -= page.memory();
-        }
+        self.free_pages(image);
+        (self.spilled, self.bytes) = (None, self.resident);
         let mut prefix = vec![0; end.since(end.block_floor(BLOCK)) as usize];
         image.copy_to(end.block_floor(BLOCK), &mut prefix);
         if self.is_empty() {
             *self = Backlog { was_used: true, ..Backlog::default() };
             return Some(prefix);
         }
-        let next_page = self.pages.front().map_or(self.open_start, |first| first.start);
-        // An entry that came after the image was taken has started a page.
-        (self.start, self.prefix) = (image.until.unwrap_or(next_page), prefix);
-        assert_eq!(self.start.position, end, "the rest of a backlog follows what was written back");
+        self.prefix = prefix;
         None
     }
 
-    /// About `bytes` of batches, if `offsets` starts in the backlog. Only those of the open page are copied.
+    /// Frees a resident image that is durable at `at`, in the frame of the spill file with this LSN. It ends at `end`.
+    pub fn spill(&mut self, image: &Image, end: Offset, (file, lsn, at): (&File, u64, Position)) {
+        let extent = Extent { start: Cursor { lsn, ..self.start }, end, at, length: image.bytes() };
+        let extents =
+            &mut self.spilled.get_or_insert_with(|| Spilled { file: file.clone(), extents: Vec::new() }).extents;
+        extents.reserve_exact(1);
+        extents.push(extent);
+        self.free_pages(image);
+        if self.resident == 0 {
+            (self.start, self.pages) = (Cursor { lsn: NO_LSN, position: image.span.end, offset: end }, VecDeque::new());
+        }
+    }
+
+    fn free_pages(&mut self, image: &Image) {
+        let end = image.span.end;
+        self.resident -= end.since(self.start.position) as usize;
+        while let Some(page) = self.pages.pop_front_if(|page| page.end() <= end) {
+            self.memory -= page.memory();
+        }
+        if self.resident > 0 {
+            // An entry that came after the image was taken has started a page.
+            self.start = image.until.unwrap_or(self.pages.front().map_or(self.open_start, |first| first.start));
+            assert_eq!(self.start.position, end, "the rest of a backlog follows what was written");
+        }
+    }
+
+    /// About `bytes` of batches, if `offsets` starts in memory. Only those of the open page are copied.
     pub fn read(&self, offsets: Range<Offset>, bytes: usize) -> Option<Vec<StoredBatch>> {
-        self.start().filter(|(_, first)| *first <= offsets.start)?;
+        if self.is_empty() || offsets.start < self.start.offset {
+            return None;
+        }
         let is_in_open_page = !self.open.is_empty() && self.open_start.offset <= offsets.start;
         let from = self
             .pages
@@ -210,7 +258,7 @@ impl Backlog {
     }
 }
 
-/// The contents of a byte range of a segment file, starting at a block boundary.
+/// The contents of a byte range of a segment file.
 pub struct Image {
     pub uid: Uid,
     pub span: Range<Position>,
@@ -224,9 +272,17 @@ impl Image {
         self.span.end.since(self.span.start) as usize
     }
 
-    /// The position and header of each batch and mark.
+    /// Adds the bytes of the spilled extents.
+    pub fn prepend(&mut self, extents: impl Iterator<Item = (Extent, Vec<u8>)>) {
+        self.pages.splice(
+            ..0,
+            extents.map(|(extent, bytes)| Page { start: extent.start, bytes: Arc::new(PageBytes(bytes)) }),
+        );
+    }
+
+    /// The position and header of each batch and mark of a resident image.
     pub fn batches(&self) -> impl Iterator<Item = (Position, BatchHeader)> {
-        let data = self.span.start.plus(self.prefix.len())..self.span.end;
+        let data = self.span.clone();
         let all = self.pages.iter().flat_map(|page| page.batches(self.uid));
         all.filter(move |(position, ..)| data.contains(position)).map(|(position, header, _)| (position, header))
     }
@@ -299,7 +355,7 @@ mod tests {
                     let mut bytes = vec![1; image.bytes()];
                     image.copy_to(image.span.start, &mut bytes);
                     assert!(bytes == file[image.span.start.0 as usize..image.span.end.0 as usize]);
-                    assert_eq!(image.batches().count(), end - released);
+                    assert_eq!(backlog.resident_image(starts.get(end).copied()).batches().count(), end - released);
                     running = Some((image, end));
                 }
                 None => {}

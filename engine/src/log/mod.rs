@@ -15,6 +15,7 @@ pub mod preallocation;
 mod replica;
 mod segments;
 pub mod shared;
+pub mod spilled;
 mod state;
 mod successor;
 pub mod tail_cache;

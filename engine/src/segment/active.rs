@@ -157,6 +157,13 @@ impl Active {
         self.last_step
     }
 
+    /// Between half of `bytes` and all, depending on the file. Logs that grow evenly would otherwise reach their
+    /// thresholds together, and stall commits with a burst of I/O.
+    #[must_use]
+    pub fn staggered(&self, bytes: u64) -> u64 {
+        bytes - bytes / 2 * u64::from(self.uid.0 as u8) / 256
+    }
+
     /// Whether `length` more bytes may be in flight.
     #[must_use]
     pub fn fits_look_ahead(&self, length: usize) -> bool {

@@ -11,7 +11,7 @@ use std::fmt;
 const LOG_BYTES: u64 = 9 << 10;
 
 /// Upper bounds on a store's memory use under any load, in bytes. Excludes read results held by callers, each of which
-/// is at most `read_bytes_max` or one batch.
+/// is at most `read_bytes_max` or one batch, and up to 128 KiB of payload buffers per thread that appends.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct MemoryBounds {
     /// The I/O buffer arenas of all threads.

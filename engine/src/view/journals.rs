@@ -1,13 +1,13 @@
 //! Shows a view the batches that are only in a journal, as if they had been written back.
 
-use crate::format::journal::{Entry, FRAME_HEADER_BYTES};
+use crate::format::journal::Entry;
 use crate::id::{Cut, StoreId, Uid};
 use crate::journal::file::{self, JournalFile, Kind};
-use crate::journal::patch::{self, Patch, Target};
+use crate::journal::patch::{Patch, Target};
 use crate::journal::scan::{Scanned, Scanner};
-use crate::manifest::state::State;
 use crate::segment::source::SegmentSource;
 use std::collections::BTreeMap;
+use std::rc::Rc;
 use strandline_disk::reader::ReadDisk;
 use strandline_disk::{DiskError, Name, OpenFile, Position, Verb};
 
@@ -18,7 +18,7 @@ const SEARCH_BYTES: u64 = 16 << 20;
 #[derive(Debug, Default)]
 pub struct JournalIndex {
     files: Vec<JournalFile>,
-    targets: BTreeMap<Uid, Target>,
+    targets: Rc<BTreeMap<Uid, Target>>,
     /// With the file's index, and the position in it.
     entries: BTreeMap<Uid, Vec<(usize, Position, Entry)>>,
     durable_ends: BTreeMap<Uid, Cut>,
@@ -29,23 +29,34 @@ impl JournalIndex {
     pub async fn build(
         disk: &ReadDisk,
         store: StoreId,
-        state: &State,
+        targets: Rc<BTreeMap<Uid, Target>>,
         damage: &mut Vec<String>,
     ) -> Result<JournalIndex, DiskError> {
-        let mut index = JournalIndex { targets: patch::targets(state), ..JournalIndex::default() };
+        let mut index = JournalIndex { targets, ..JournalIndex::default() };
         if index.targets.is_empty() {
             return Ok(index);
         }
-        for (_, name) in file::list(disk).await?.into_iter().filter(|(kind, _)| *kind != Kind::New) {
-            match file::open(disk, store, &name, OpenFile::ToRead).await {
-                Ok(Some(journal)) => damage.extend(index.scan(disk, &name, journal).await?),
-                Ok(None) => damage.push(format!("both headers of journal/{name} are invalid")),
-                Err(error) if error.is_absent() => {}
-                Err(error) if error.verb == Verb::Read => damage.push(error.to_string()),
-                Err(error) => return Err(error),
+        // In the order in which a live store moves batches.
+        for wanted in [Kind::Ring, Kind::Rescue] {
+            for (_, name) in file::list(disk).await?.into_iter().filter(|(kind, _)| *kind == wanted) {
+                match file::open(disk, store, &name, OpenFile::ToRead).await {
+                    Ok(Some(journal)) => damage.extend(index.scan(disk, &name, journal).await?),
+                    Ok(None) => damage.push(format!("both headers of journal/{name} are invalid")),
+                    Err(error) if error.is_absent() => {}
+                    Err(error) if error.verb == Verb::Read => damage.push(error.to_string()),
+                    Err(error) => return Err(error),
+                }
             }
         }
         Ok(index)
+    }
+
+    /// A new index, if batches that have left a journal may be in a spill file instead of their segment.
+    pub async fn refresh(&self, disk: &ReadDisk, store: StoreId) -> Result<Option<JournalIndex>, DiskError> {
+        if file::list(disk).await?.iter().all(|(kind, _)| *kind != Kind::Rescue) {
+            return Ok(None);
+        }
+        JournalIndex::build(disk, store, self.targets.clone(), &mut Vec::new()).await.map(Some)
     }
 
     /// Indexes one journal, and describes its damage if it has any.
@@ -81,8 +92,7 @@ impl JournalIndex {
     }
 
     fn add(&mut self, scanned: &Scanned<'_>) {
-        let mut at = scanned.position.plus(FRAME_HEADER_BYTES);
-        for (entry, _) in scanned.frame.entries() {
+        for (at, entry, _) in scanned.entries() {
             match self.targets.get(&entry.uid).is_some_and(|target| target.accepts(&entry)) {
                 false => {}
                 true if entry.length > 0 => {
@@ -93,7 +103,6 @@ impl JournalIndex {
                     *known = Cut { end: known.end.max(entry.end), epoch: entry.epoch };
                 }
             }
-            at = at.plus(entry.length);
         }
     }
 
@@ -102,20 +111,18 @@ impl JournalIndex {
         self.durable_ends.get(&uid).copied()
     }
 
-    /// Reads a segment's journalled batches. Any that were overwritten since the scan are in the segment by now.
-    pub async fn load(&self, disk: &ReadDisk, uid: Uid) -> Result<Patch, DiskError> {
-        let mut patch = Patch::default();
+    /// Reads a segment's journalled batches, and says whether all were still there. The others have moved on since the scan.
+    pub async fn load(&self, disk: &ReadDisk, uid: Uid) -> Result<(Patch, bool), DiskError> {
+        let (mut patch, mut is_current) = (Patch::default(), true);
         for (file, at, entry) in self.entries.get(&uid).into_iter().flatten() {
             if let (Some(JournalFile { file, header }), Some(target)) = (self.files.get(*file), self.targets.get(&uid))
             {
-                patch.add(
-                    header,
-                    target,
-                    (entry, &SegmentSource::new(disk, file).read(*at..at.plus(entry.length)).await?),
-                    false,
-                );
+                let data = SegmentSource::new(disk, file).read(*at..at.plus(entry.length)).await?;
+                let is_intact = entry.verifies(&data, header.life);
+                patch.add(header, target, (entry, &data), is_intact);
+                is_current &= is_intact;
             }
         }
-        Ok(patch)
+        Ok((patch, is_current))
     }
 }

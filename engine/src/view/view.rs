@@ -6,6 +6,7 @@ use crate::error::OpenError;
 use crate::format::segment::{DATA_START, SegmentState as FileState};
 use crate::id::{Generation, Uid};
 use crate::id::{SegmentId, StoreId};
+use crate::journal::patch;
 use crate::layout;
 use crate::manifest::state::{Opening, Stage, State};
 use crate::manifest::{identity, load};
@@ -132,7 +133,8 @@ impl View {
             .map_err(|error| OpenError::ManifestContradiction(error.to_string()))?;
         let directory = transfer::open_directory(&self.disk, &self.disk.root(), &name).await?;
         let load::Said { mut state, mut damage, .. } = load::read(&self.disk, &directory, self.store).await?;
-        let journals = JournalIndex::build(&self.disk, self.store, &state, &mut damage).await?;
+        let journals =
+            JournalIndex::build(&self.disk, self.store, Rc::new(patch::targets(&state)), &mut damage).await?;
         self.journals.replace(Some(Rc::new(journals)));
         self.note_rolls(&mut state).await;
         // A file that is not sealed grows with its data.
@@ -161,8 +163,14 @@ impl View {
     /// Opens a file so that reads include its journalled batches, until the next call.
     async fn open_replayed(&self, id: &SegmentId, uid: Uid, generation: Generation) -> Result<File, DiskError> {
         let journals = self.journals.borrow().clone().unwrap_or_default();
-        let (patch, file) =
-            (journals.load(&self.disk, uid).await?, open_file(&self.disk, id, generation, OpenFile::ToRead).await?);
+        let (mut patch, mut is_current) = journals.load(&self.disk, uid).await?;
+        for _ in 1..LOOKS {
+            if !is_current && let Some(fresh) = journals.refresh(&self.disk, self.store).await? {
+                (patch, is_current) = fresh.load(&self.disk, uid).await?;
+                self.journals.replace(Some(Rc::new(fresh)));
+            }
+        }
+        let file = open_file(&self.disk, id, generation, OpenFile::ToRead).await?;
         self.disk.set_overlay(file.path(), patch.0);
         Ok(file)
     }

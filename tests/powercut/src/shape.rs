@@ -114,6 +114,7 @@ impl Shape {
         Options::new(config)
             .journal_bytes(random.pick(&[64 << 10, 64 << 10, 256 << 10, 1 << 20]))
             .write_back_bytes(random.pick(&[16 << 10, 64 << 10, 256 << 10]))
+            .spill_from(random.pick(&[None, Some(1)]))
             .defect(self.defect.map(Defect::engine))
     }
 

@@ -5,8 +5,7 @@ use strandline::AppendError;
 use strandline_disk::sim::{Times, What};
 use strandline_disk::{Errno, Verb};
 
-const RESCUE: &str = "journal/rescue.";
-const SEGMENT_FAULTS: [(Verb, What); 4] = [
+pub const SEGMENT_FAULTS: [(Verb, What); 4] = [
     (Verb::Write, What::Errno(Errno::IO)),
     (Verb::Sync, What::Errno(Errno::NOSPC)),
     (Verb::Sync, What::FailedSyncDropsDirty),

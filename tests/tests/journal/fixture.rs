@@ -14,6 +14,8 @@ use strandline_tests::harness::machine::small;
 use strandline_tests::harness::{Machine, Model, Step};
 
 pub const RING: &str = "journal/ring.";
+/// Spill files have this name too.
+pub const RESCUE: &str = "journal/rescue.";
 /// The first segment of log 0.
 pub const SEGMENT: &str = "t0-r0-s0/data.0";
 /// A record of this size does not fit a frame of a [`tight`] journal.

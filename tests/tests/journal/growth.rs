@@ -5,7 +5,7 @@ use strandline::{Config, Level, Options};
 use strandline_disk::sim::{Times, What};
 use strandline_disk::{Errno, Verb};
 
-/// The journal grows from 64 KiB to 1 MiB.
+/// The journal grows from 64 KiB to 512 KiB for each busy log.
 fn growing() -> Sim {
     Sim::new(Options::new(config()).write_back_bytes(256 << 10), 2)
 }
@@ -20,7 +20,7 @@ fn sizes_kib(sim: &Sim) -> Vec<u64> {
 }
 
 #[test]
-fn a_quiet_store_keeps_its_small_journal_and_a_busy_one_keeps_the_large_one() {
+fn a_quiet_store_keeps_its_small_journal_and_a_busy_one_gets_one_for_its_logs() {
     let mut sim = Sim::new(Options::new(Config { segment_bytes: 8 << 20, ..config() }).write_back_bytes(1 << 20), 2);
     for _ in 0..40 {
         sim.commit(&[0, 1], 1);
@@ -28,6 +28,11 @@ fn a_quiet_store_keeps_its_small_journal_and_a_busy_one_keeps_the_large_one() {
     }
     assert_eq!(sizes_kib(&sim), [128]);
     sim.commit(&[0, 1], 30);
+    sim.pass(31);
+    assert_eq!(sizes_kib(&sim), [1_024]);
+    (2..8).for_each(|_| sim.create());
+    sim.commit(&Vec::from_iter(0..8), 40);
+    sim.pass(31);
     assert_eq!(sizes_kib(&sim), [4_096]);
     sim.lap(0);
     sim.assert_durable();

@@ -20,6 +20,8 @@ fn send_at(sim: &mut Sim, log: usize, level: Level) -> Appending {
 #[test]
 fn a_written_append_does_not_wait_for_the_sync_and_survives_a_kill() {
     let mut sim = busy();
+    sim.pass(0);
+    inject(&sim.world, Verb::Sync, RING, What::Delay(50), Times::Once);
     let append = send_at(&mut sim, 0, Level::Written);
     let receipt = sim.wait(append).expect("written");
     let bounds = sim.logs[0].bounds();
@@ -72,5 +74,5 @@ fn a_new_journal_is_filled_ahead_of_small_commits_that_never_pause() {
     sim.commit(&[0, 1], 40);
     sim.reopen(sim.power_cut()).check().expect("the zeros replaced no frame");
     sim.machine.close().expect("closed");
-    assert!(header(&sim.world).filled >= 1 << 20, "{:?}", header(&sim.world));
+    assert!(header(&sim.world).filled >= 512 << 10, "{:?}", header(&sim.world));
 }

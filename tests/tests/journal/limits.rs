@@ -72,7 +72,7 @@ fn a_full_journal_or_write_back_buffer_makes_appends_wait() {
 
 #[test]
 fn replay_streams_a_large_journal_within_the_write_back_budget() {
-    let mut sim = Sim::new(roomy(config()).journal_bytes(4 << 20), 8);
+    let mut sim = Sim::new(roomy(Config { segment_bytes: 1 << 20, ..config() }).journal_bytes(4 << 20), 8);
     (0..96).for_each(|index| sim.append(index % 8, 15_000).expect("an append"));
     assert_eq!(in_segments(&sim.world, 0), 0);
     // What is written between two reads of the journal was in memory at once.

@@ -16,6 +16,8 @@ mod reads;
 mod replay;
 mod replication;
 mod restart;
+mod rolls;
 mod scheduler;
+mod spill;
 mod upgrade;
 mod view;

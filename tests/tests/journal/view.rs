@@ -18,7 +18,7 @@ pub fn export(world: &SimWorld) -> TempDir {
 }
 
 /// The batches of each log of an undamaged store.
-fn dump(root: &Path) -> Vec<Vec<StoredBatch>> {
+pub fn dump(root: &Path) -> Vec<Vec<StoredBatch>> {
     let view = View::open(root).expect("a store");
     let picture = view.read().expect("a manifest");
     assert_eq!(picture.damage, [""; 0]);

@@ -1,5 +1,6 @@
-//! Reads whole batches from an offset: from the tail cache, the write-back buffer, the block cache or disk.
+//! Reads whole batches from an offset: from the tail cache, the backlog, the block cache or disk.
 
+use super::spilled::SpilledRead;
 use super::window::Plan;
 use super::{Reader, ReaderCompletion, Retry};
 use crate::error::ReadError;
@@ -82,6 +83,8 @@ pub struct ReadDone {
     file: Option<FileKey>,
     /// The log's epoch when the read started.
     epoch: Epoch,
+    /// And where its backlog began.
+    backlog: Option<(Position, Offset)>,
     /// The closed segment that was read, and its file if this read opened it.
     segment: Option<(SegmentVersion, Option<Rc<Loaded>>)>,
     result: RawAnswer,
@@ -106,9 +109,9 @@ impl Reader {
 
     pub(super) fn fetch<D: Disk>(&mut self, core: &Core<D>, number: LogNumber, range: ReadRange, caller: Caller) {
         let (cx, log, env) = (&core.cx, &core.logs[number], core.cx.env());
-        let epoch = log.meta.epoch();
+        let (epoch, backlog) = (log.meta.epoch(), log.backlog.start());
         let done = move |file, segment, result| {
-            ReaderCompletion::Read(Box::new(ReadDone { number, range, caller, file, epoch, segment, result }))
+            ReaderCompletion::Read(Box::new(ReadDone { number, range, caller, file, epoch, backlog, segment, result }))
         };
         let place = match log.meta.is_deleted() {
             true => Err(ReadError::Deleted { log: log.id.clone() }),
@@ -121,6 +124,9 @@ impl Reader {
                     let next = batches.last().map_or(end, |last| last.end()); // Without batches the rest is a gap.
                     let result = Ok(Unverified::good(batches, range.offset).up_to(next));
                     return self.begin_task(cx, number, std::future::ready(done(None, None, result)));
+                }
+                if let Some(read) = SpilledRead::plan(log, range.offset, range.bytes) {
+                    return self.begin_task(cx, number, async move { done(None, None, read.run(&env.disk).await) });
                 }
                 let (key, plan) = (file_key(log, active.uid), plan_active(&env, log, active, range));
                 let cursor = self.history.position(number, range.offset, key);
@@ -151,7 +157,7 @@ impl Reader {
     }
 
     pub(super) fn complete_read<D: Disk>(&mut self, core: &mut Core<D>, done: ReadDone) {
-        let ReadDone { number, range, caller, file, epoch, segment, result } = done;
+        let ReadDone { number, range, caller, file, epoch, backlog, segment, result } = done;
         self.end_task(number);
         let result = result.map_err(|error| core.cx.descriptors.explain_read(error));
         // An active segment that this read had to open may have been sealed and rewritten meanwhile.
@@ -175,7 +181,11 @@ impl Reader {
         // A running truncation may be clearing what was read.
         let from_disk = failed || result.as_ref().is_ok_and(|read| read.next() > range.offset);
         let truncated = epoch != log.meta.epoch() || (log.gate.is_truncating() && from_disk);
-        let removed = failed && (range.offset < log.meta.start() || log.meta.is_deleted() || replaced);
+        let removed = failed
+            && (range.offset < log.meta.start()
+                || log.meta.is_deleted()
+                || replaced
+                || has_left(log, backlog, range.offset));
         if truncated || removed {
             return self.retry(core, number, Retry::Read(range, caller));
         }
@@ -195,6 +205,11 @@ impl Reader {
         let (answer, admitted) = caller;
         admitted.answer(answer, result);
     }
+}
+
+/// Whether `offset` was in a backlog with this start, which has been written back since.
+pub fn has_left(log: &Log<Admitted>, start: Option<(Position, Offset)>, offset: Offset) -> bool {
+    start.is_some_and(|(_, first)| first <= offset) && log.backlog.start() != start
 }
 
 /// Plans a read of what the active segment's file holds, which ends where the backlog starts.

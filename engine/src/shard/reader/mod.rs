@@ -3,6 +3,7 @@
 mod ahead;
 mod fetch;
 mod seek;
+mod spilled;
 mod tail_budget;
 mod window;
 

@@ -1,6 +1,7 @@
 //! Finds the first offset at or after a time, skipping segments known to end before it.
 
-use super::fetch::{ReadRange, SegmentVersion, cannot_open, file_key, plan_active, read_closed};
+use super::fetch::{ReadRange, SegmentVersion, cannot_open, file_key, has_left, plan_active, read_closed};
+use super::spilled::SpilledRead;
 use super::window::Plan;
 use super::{Reader, ReaderCompletion, Retry};
 use crate::batch::StoredBatch;
@@ -17,7 +18,7 @@ use crate::shard::file_cache;
 use crate::shard::protocol::{Admitted, LogNumber, SeekAnswer, Sought, Unverified};
 use std::rc::Rc;
 use std::sync::atomic::Ordering;
-use strandline_disk::{BLOCK, Disk};
+use strandline_disk::{BLOCK, Disk, Position};
 
 /// Bytes per read, which covers one index interval.
 const SEEK_BYTES: usize = 4 * BLOCK;
@@ -38,6 +39,8 @@ struct Seek {
 pub struct SeekDone {
     seek: Seek,
     learned: Option<(SegmentVersion, Learned)>,
+    /// The start of the spilled backlog that was searched.
+    spilled: Option<(Position, Offset)>,
     result: Result<Searched, ReadError>,
 }
 
@@ -83,7 +86,12 @@ impl Reader {
                     (SegmentVersion::of(log, &closed), file_key(log, closed.uid), Learned::default());
                 self.begin_task(&core.cx, seek.number, async move {
                     let result = search_closed(&env, (closed, key), time, from, &mut learned).await;
-                    ReaderCompletion::Seek(Box::new(SeekDone { seek, learned: Some((version, learned)), result }))
+                    ReaderCompletion::Seek(Box::new(SeekDone {
+                        seek,
+                        learned: Some((version, learned)),
+                        spilled: None,
+                        result,
+                    }))
                 });
             }
             Ok(Place::Active(active)) => {
@@ -93,12 +101,22 @@ impl Reader {
                     let found = first_of(Unverified::good(batches, from), time, from);
                     return seek.admitted.answer(seek.answer, Ok(found.unwrap_or(Sought::At(seek.until))));
                 }
+                if let Some(read) = SpilledRead::plan(log, first.max(from), SEEK_BYTES) {
+                    let spilled = log.backlog.start();
+                    return self.begin_task(&core.cx, seek.number, async move {
+                        let result = read.run(&env.disk).await.map(|read| {
+                            let next = read.next();
+                            first_of(read, time, from).map_or(Searched::Past(next), Searched::Found)
+                        });
+                        ReaderCompletion::Seek(Box::new(SeekDone { seek, learned: None, spilled, result }))
+                    });
+                }
                 let plan = plan_active(&env, log, active, ReadRange::durable(first.max(from), SEEK_BYTES));
                 self.begin_task(&core.cx, seek.number, async move {
                     let result =
                         async { search_active(&env.disk, Plan { from: position, ..plan.await? }, time, from).await }
                             .await;
-                    ReaderCompletion::Seek(Box::new(SeekDone { seek, learned: None, result }))
+                    ReaderCompletion::Seek(Box::new(SeekDone { seek, learned: None, spilled: None, result }))
                 });
             }
             end_or_error => {
@@ -110,7 +128,11 @@ impl Reader {
         core.cx.queue.counters.reads.fetch_add(1, Ordering::Relaxed);
     }
 
-    pub(super) fn complete_seek<D: Disk>(&mut self, core: &mut Core<D>, SeekDone { seek, learned, result }: SeekDone) {
+    pub(super) fn complete_seek<D: Disk>(
+        &mut self,
+        core: &mut Core<D>,
+        SeekDone { seek, learned, spilled, result }: SeekDone,
+    ) {
         self.end_task(seek.number);
         let mut replaced = false;
         if let Some((version, Learned { latest, loaded })) = learned {
@@ -129,7 +151,7 @@ impl Reader {
             return self.retry(core, seek.number, Retry::Seek(seek.time, seek.answer, seek.admitted));
         }
         match result {
-            Err(_) if replaced => self.search_next(core, seek),
+            Err(_) if replaced || has_left(log, spilled, seek.until) => self.search_next(core, seek),
             Err(error) => seek.admitted.answer(seek.answer, Err(core.cx.descriptors.explain_read(error))),
             Ok(Searched::Found(sought)) => seek.admitted.answer(seek.answer, Ok(sought)),
             Ok(Searched::Past(from)) => self.search_next(core, Seek { from, ..seek }),

@@ -54,7 +54,8 @@ impl Segments {
             && active.allocated() < active.size
             && is_nearly_used(active)
             && active.allocated().saturating_sub(active.staged_end().0)
-                < preallocation::headroom(&core.logs[number], core.logs.len()).min(active.last_step()) / 4
+                < active
+                    .staggered(preallocation::headroom(&core.logs[number], core.logs.len()).min(active.last_step()) / 2)
             && core.cx.config.preallocate != Preallocate::Off
         {
             self.grow(core, number, 0);
@@ -170,5 +171,5 @@ fn share_of(available: u64, logs: u64) -> u64 {
 
 /// A cheap test that precedes the exact one.
 fn is_nearly_used(active: &Active) -> bool {
-    active.staged_end().0 > active.allocated() / 4 * 3
+    active.staged_end().0 > active.allocated() / 2
 }

@@ -1,6 +1,7 @@
 //! Sizes segments by their log's retention limit, since retention deletes only whole sealed segments.
 
 use crate::config::{SEGMENT_BYTES_DEFAULT, grade};
+use crate::id::Seq;
 use crate::log::Log;
 use crate::shard::context::Context;
 use crate::shard::protocol::Admitted;
@@ -35,7 +36,9 @@ pub fn is_reached<D>(cx: &Context<D>, log: &mut Log<Admitted>, length: usize) ->
     }
     let (roll_bytes, end) = (roll_bytes(cx, log), log.appends.staged_end());
     log.segments.active_mut().is_some_and(|active| {
-        active.roll_bytes = roll_bytes.map_or(active.size, |bytes| bytes.min(active.size));
+        // A shorter first segment keeps logs that grow evenly out of step from then on.
+        let staggered = |bytes| if active.id.seq == Seq::default() { active.staggered(bytes) } else { bytes };
+        active.roll_bytes = roll_bytes.map_or(active.size, |bytes| staggered(bytes).min(active.size));
         active.next_size_check.0 = active.roll_bytes.min(active.staged_end().0 + ROLL_BYTES_MIN);
         active.staged_end().plus(length).0 > active.roll_bytes && active.base < end
     })

@@ -13,7 +13,7 @@ use crate::shard::context::Context;
 use crate::shard::protocol::{Admitted, LogNumber};
 use strandline_disk::{BLOCK, Disk};
 
-/// A log starts a write beside those in flight once this many bytes are queued. Fewer would only split the next one.
+/// A frame or a direct write starts beside those in flight once it has this many bytes. Fewer would only split the next one.
 pub const PIPELINE_BYTES: usize = 128 << 10;
 /// A write of this size is padded to a block so that another can start beside it. That wastes at most a sixteenth.
 const PAD_FROM_BYTES: usize = 16 * BLOCK;

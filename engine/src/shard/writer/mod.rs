@@ -25,7 +25,7 @@ use journal::{Journal, JournalCompletion};
 use resume::Rescanned;
 use route::Router;
 use strandline_disk::{Disk, DiskError};
-use write_back::{JobDone, WriteBack};
+use write_back::{JobDone, SpillDone, WriteBack};
 
 /// Appends that are spread over this many logs go to the journal, however many more arrive.
 const SHARED_FRAME_LOGS: usize = 16;
@@ -35,6 +35,7 @@ pub enum WriterCompletion {
     Flushed(FlushDone),
     Journal(JournalCompletion),
     WrittenBack(LogNumber, JobDone),
+    Spilled(SpillDone),
     Rescanned(LogNumber, Result<Rescanned, DiskError>),
 }
 
@@ -117,7 +118,7 @@ impl Writer {
         let write_back_ns = self.write_back.run(core, &self.mailbox, &self.journal, self.last_commit_ns);
         let last_commit_ns = if self.direct.is_busy() { core.cx.now().boot_ns } else { self.last_commit_ns };
         self.deadline_ns =
-            write_back_ns.min(self.journal.maintain(core, &self.mailbox, self.write_back.oldest_lsn(), last_commit_ns));
+            write_back_ns.min(self.journal.maintain(core, &self.mailbox, self.write_back.backlogs(), last_commit_ns));
     }
 
     pub fn has_background_work(&self) -> bool {
@@ -199,6 +200,7 @@ impl Writer {
                     self.try_resume(core, number);
                 }
             }
+            WriterCompletion::Spilled(done) => self.write_back.complete_spill(core, done),
             WriterCompletion::Rescanned(number, result) => resume::complete(core, segments, reader, number, result),
         }
     }
@@ -227,6 +229,6 @@ impl Writer {
             && !self.direct.has_flush_requests()
             && !self.is_committing()
             && self.write_back.is_drained()
-            && self.journal.close(core, &self.mailbox, self.write_back.oldest_lsn())
+            && self.journal.close(core, &self.mailbox, self.write_back.backlogs())
     }
 }

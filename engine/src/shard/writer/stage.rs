@@ -70,8 +70,13 @@ impl Writer {
         {
             return None;
         }
-        let carry_max =
-            || if self.write_back.is_writing(number) { 0 } else { config.commit_bytes_max as usize - 2 * BLOCK };
+        let carry_max = || {
+            if self.write_back.is_writing(number) || log.backlog.spilled().is_some() {
+                0
+            } else {
+                config.commit_bytes_max as usize - 2 * BLOCK
+            }
+        };
         match self.router.choose(log, number, self.entry_bytes_max(), carry_max) {
             Route::Direct => {
                 let may_overlap = is_direct

@@ -171,7 +171,7 @@ pub fn table() -> Vec<Control> {
 }
 
 fn journal_rows() -> Vec<Control> {
-    use config::Defect::{IgnoreOtherFlushes, ReplayIgnoresTruncation, TailBeforeSync};
+    use config::Defect::{IgnoreOtherFlushes, ReplayIgnoresTruncation, TailBeforeSpill, TailBeforeSync};
     vec![
         disk(Lie::SkipSyncOf("journal/ring".to_owned()), By::Script(scripts::journal_laps), READABLE),
         engine(Sabotage::SkipFlush, By::Script(scripts::journal_laps), READABLE),
@@ -182,6 +182,11 @@ fn journal_rows() -> Vec<Control> {
         journal(
             IgnoreOtherFlushes,
             By::Test("journal/flushes.rs", "a_direct_write_that_another_ring_dropped_is_not_acknowledged"),
+            &[],
+        ),
+        journal(
+            TailBeforeSpill,
+            By::Test("journal/spill.rs", "spilled_records_survive_a_crash_and_need_the_file_and_its_flush"),
             &[],
         ),
         journal(TailBeforeSync, By::FaultsBelow { cases: 80 }, LOST),

@@ -76,10 +76,10 @@ const fn append(batches: usize, records: usize, bytes: usize) -> Step {
     Step::Append { log: 0, batches, records, bytes }
 }
 
-/// Rolls that have to wait for their segment.
+/// Rolls that have to wait for their segment. Without the journal, since write-back would wait for the slow edit too.
 #[must_use]
 pub fn rolls() -> Script {
-    Script { slow: manifest_writes(), ..of(&[], &[append(12, 2, 5_500), Step::Answer]) }
+    Script { config: direct(), slow: manifest_writes(), ..of(&[], &[append(12, 2, 5_500), Step::Answer]) }
 }
 
 /// Two bursts, so that the second is written over what the first left.

@@ -1,9 +1,9 @@
-//! Replaces a quiet store's small journal by one of the full size, without a pause.
+//! Replaces a journal that has become too small by a larger one, without a pause.
 //!
 //! LSNs continue in the new file after a jump. The old one stays until its frames are written back, and a crash before
 //! that replays both.
 
-use super::{Journal, JournalCompletion, WriterCompletion};
+use super::{Backlogs, Journal, JournalCompletion, WriterCompletion};
 use crate::journal::file::{self, JournalFile};
 use crate::removal::space::pressure::Stage;
 use crate::shard::context::{Context, Mailbox};
@@ -32,7 +32,7 @@ impl Journal {
         &mut self,
         cx: &Context<D>,
         mailbox: &Mailbox<WriterCompletion>,
-        oldest: Option<u64>,
+        Backlogs { oldest, count }: Backlogs,
     ) -> bool {
         let (true, Some(&header)) = (self.switch_ring(), self.header()) else { return true };
         let (growth, now_ns, head) = (&mut self.growth, cx.now().boot_ns, self.head);
@@ -48,8 +48,9 @@ impl Journal {
         if now_ns >= growth.window.1 + WINDOW_NS {
             growth.window = (head, now_ns);
         }
+        let wanted = file::busy_bytes(&cx.config, count);
         let is_due = head - growth.window.0 >= header.capacity / BUSY_FRACTION
-            && header.file_bytes() <= 2 * cx.config.write_back_bytes() as u64
+            && 2 * header.file_bytes() <= wanted
             && now_ns >= growth.retry_at_ns
             && growth.previous.is_none()
             && self.failure.is_none()
@@ -58,10 +59,11 @@ impl Journal {
             && cx.siblings.removal.gauge.stage() == Stage::Calm;
         if is_due {
             growth.retry_at_ns = now_ns + WINDOW_NS;
+
             let env = cx.env();
             self.spawn(cx, mailbox, async move {
                 let (_permit, seen) = (env.descriptors.reserve(2).await, env.siblings.failures.count());
-                let created = file::successor(&env.disk, &env.config, header, head).await;
+                let created = file::successor(&env.disk, &env.config, header, (head, wanted)).await;
                 env.flushes.wait().await;
                 // A failed flush may have dropped its header.
                 JournalCompletion::Grown(env.siblings.failures.since(seen).map_or(created, |(_, source)| Err(source)))
@@ -83,7 +85,8 @@ impl Journal {
             let base = next.header.tail;
             assert!(base > self.head, "LSNs only grow");
             (self.head, self.completed, self.written, self.growth.base) = (base, base, base, base);
-            self.open.buffer = None;
+            (self.open.buffer, self.growth.retry_at_ns, self.growth.window.0) = (None, 0, base);
+
             self.maintenance.note_new_ring(base);
             self.growth.previous = self.ring.replace(next);
         }

@@ -1,7 +1,7 @@
 //! The journal's background work: starting it, advancing its tail, writing through a new ring,
 //! and zeroing old frames for `erase_within`.
 
-use super::{Journal, JournalCompletion, WriterCompletion};
+use super::{Backlogs, Journal, JournalCompletion, WriterCompletion};
 use crate::format::journal::{ENTRY_BYTES, JournalHeader};
 use crate::journal::file::{self, JournalFile};
 use crate::removal::space::pressure::Stage;
@@ -16,8 +16,10 @@ const CHECKPOINT_FRACTION: u64 = 8;
 const RETRY_NS: u64 = 1_000_000_000;
 const FILL_IDLE_NS: u64 = 20_000_000;
 const FILL_PIECE_BYTES: u64 = 256 << 10;
-/// Large, so that fewer than one in a hundred commits meet a piece.
-const BUSY_FILL_BYTES: u64 = 2 << 20;
+/// Large enough that fewer than one in a hundred lone appends meet a piece.
+const BUSY_FILL_BYTES: u64 = 512 << 10;
+/// Filling pays after this many small frames in a row.
+const SMALL_FRAMES_MIN: u32 = 16;
 /// Filling stays within this many segment sizes of the head, so that a small store does little of it.
 const FILL_AHEAD_SEGMENTS: u64 = 4;
 
@@ -28,8 +30,9 @@ pub struct Maintenance {
     /// The ring is zero from the head up to this LSN.
     filled: u64,
     is_filling: bool,
-    /// Whether frames are small enough that filling ahead of them pays.
-    pub wants_fill: bool,
+    /// The latest frames that were all small.
+    small_frames: u32,
+    wants_fill: bool,
     fill_failed: bool,
     /// The frames below this LSN are to be zeroed from this time on.
     erasure: Option<(u64, u64)>,
@@ -42,6 +45,11 @@ pub struct Maintenance {
 }
 
 impl Maintenance {
+    pub fn note_frame(&mut self, is_small: bool) {
+        self.small_frames = if is_small { self.small_frames.saturating_add(1) } else { 0 };
+        self.wants_fill = self.small_frames >= SMALL_FRAMES_MIN;
+    }
+
     /// Starts over in a ring that begins at this LSN.
     pub fn note_new_ring(&mut self, base: u64) {
         self.filled = self.filled.max(base);
@@ -79,12 +87,12 @@ impl Journal {
         })
     }
 
-    /// Starts what is due, and returns when to call again. Frames from `oldest` on are still needed.
+    /// Starts what is due, and returns when to call again.
     pub fn maintain<D: Disk>(
         &mut self,
         core: &Core<D>,
         mailbox: &Mailbox<WriterCompletion>,
-        oldest: Option<u64>,
+        backlogs @ Backlogs { oldest, .. }: Backlogs,
         last_commit_ns: u64,
     ) -> u64 {
         let (cx, now_ns) = (&core.cx, core.cx.now().boot_ns);
@@ -92,7 +100,7 @@ impl Journal {
             return u64::MAX;
         }
         let may_retry = last_commit_ns >= self.maintenance.retry_at_ns && !cx.is_closing();
-        if self.ring.is_some() && self.grow(cx, mailbox, oldest) {
+        if self.ring.is_some() && self.grow(cx, mailbox, backlogs) {
             return u64::MAX;
         }
         let Some(&header) = self.header() else {
@@ -188,11 +196,11 @@ impl Journal {
     }
 
     /// Marks the journal as empty unless a failed log still needs it. Returns whether that is done.
-    pub fn close<D: Disk>(&mut self, core: &Core<D>, mailbox: &Mailbox<WriterCompletion>, oldest: Option<u64>) -> bool {
-        let is_busy = self.maintenance.is_running || (self.ring.is_some() && self.grow(&core.cx, mailbox, oldest));
+    pub fn close<D: Disk>(&mut self, core: &Core<D>, mailbox: &Mailbox<WriterCompletion>, backlogs: Backlogs) -> bool {
+        let is_busy = self.maintenance.is_running || (self.ring.is_some() && self.grow(&core.cx, mailbox, backlogs));
         if !is_busy
             && !std::mem::replace(&mut self.maintenance.is_closed, true)
-            && oldest.is_none()
+            && backlogs.oldest.is_none()
             && self.failure.is_none()
         {
             self.checkpoint(&core.cx, mailbox, self.head, true);
@@ -203,7 +211,7 @@ impl Journal {
     fn note_all_durable<D: Disk>(&mut self, Core { logs, cx, .. }: &Core<D>) {
         for number in logs.numbers() {
             let log = &logs[number];
-            if log.backlog.is_empty()
+            if log.backlog.resident_bytes() == 0
                 && !log.segments.is_clean()
                 && (log.segments.active().is_some() || log.segments.idle().is_some())
             {

@@ -4,6 +4,7 @@ mod grow;
 mod maintain;
 
 use super::WriterCompletion;
+use super::encode::PIPELINE_BYTES;
 use crate::config::{CheckedConfig, sabotaged};
 use crate::format::journal::{ENTRY_BYTES, Entry, FRAME_HEADER_BYTES, FrameBuilder, JournalHeader};
 use crate::format::segment::DATA_START;
@@ -20,8 +21,6 @@ use std::ops::Range;
 use std::sync::atomic::Ordering;
 use strandline_disk::{Buffer, Disk, DiskError, Position, transfer};
 
-/// A frame of this size is submitted beside those in flight. Smaller ones wait and grow.
-const PIPELINE_BYTES: usize = 128 << 10;
 /// Up to this size, a frame gains more from blocks that were written before than writing them costs.
 const SMALL_FRAME_BYTES: usize = 16 << 10;
 const FRAMES_IN_FLIGHT_MAX: usize = 4;
@@ -39,6 +38,14 @@ pub enum JournalCompletion {
     Grown(Result<Option<JournalFile>, DiskError>),
     /// With how much of the ring is filled now.
     Filled(Result<u64, DiskError>),
+}
+
+/// The backlogs that need the journal.
+#[derive(Clone, Copy)]
+pub struct Backlogs {
+    /// The oldest frame of any.
+    pub oldest: Option<u64>,
+    pub count: usize,
 }
 
 pub struct SubmittedFrame {
@@ -220,7 +227,8 @@ impl Journal {
         let (plain, started_ns) = (is_plain.then(|| cx.siblings.failures.count()), cx.now().boot_ns);
         self.in_flight.push_back(SubmittedFrame { members, started_ns, end, plain, is_written: false, result: None });
         self.writing += 1;
-        self.maintenance.wants_fill = count > 0 && !is_plain && length <= SMALL_FRAME_BYTES;
+        self.maintenance.note_frame(count > 0 && !is_plain && length <= SMALL_FRAME_BYTES);
+
         self.head = end;
         env.queue.waiters.commits.fetch_add(1, Ordering::Relaxed);
         if count > 1 && !is_plain {

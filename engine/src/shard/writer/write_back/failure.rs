@@ -94,7 +94,7 @@ impl WriteBack {
                 (Some(_), Some(header))
                     if retry_ns.is_some_and(|retry_ns| retry_ns <= last_commit_ns) && self.running.len() < JOBS_MAX =>
                 {
-                    let image = log.backlog.image(None);
+                    let image = log.backlog.resident_image(None); // The spill file keeps the rest.
                     self.running.entry(number).or_insert(self.pacer.ticket(0)).hurry();
                     core.cx.spawn(mailbox, async move {
                         WriterCompletion::WrittenBack(number, JobDone::Rescued(job::rescue(&env, header, &image).await))

@@ -1,13 +1,18 @@
-//! The I/O of write-back: a backlog goes to its segment, or to a rescue file if that has failed.
+//! The I/O of write-back: a backlog goes to its segment, to the spill file, or to a rescue file.
 
+use super::spill::Member;
 use crate::config::sabotaged;
-use crate::format::journal::{Entry, JournalHeader};
-use crate::journal::file::{self, Kind};
+use crate::format::journal::{Entry, FrameBuilder, JournalHeader};
+use crate::journal::extents;
+use crate::journal::file::{self, JournalFile, Kind};
 use crate::journal::rescue::RescueWriter;
 use crate::log::backlog::Image;
+use crate::log::spilled::{Extent, Spilled};
 use crate::scheduler::write_back::Ticket;
+use crate::segment::source::SegmentSource;
 use crate::shard::context::Env;
-use strandline_disk::{BLOCK, Disk, DiskError, File, Name, transfer};
+use futures_channel::oneshot;
+use strandline_disk::{BLOCK, Disk, DiskError, File, Name, Position, transfer};
 
 const PIECE_BYTES_MAX: usize = 1 << 20;
 
@@ -23,6 +28,7 @@ pub async fn write_back<D: Disk>(env: &Env<D>, file: &File, image: &Image, ticke
             .await;
         let mut buffer = transfer::take_buffer(disk, length).await;
         image.copy_to(at, &mut buffer);
+
         ticket.after_commit().await;
         transfer::write(disk, file, buffer, at, false).await.1?;
         at = at.plus(length);
@@ -32,8 +38,60 @@ pub async fn write_back<D: Disk>(env: &Env<D>, file: &File, image: &Image, ticke
         ticket.after_commit().await;
         transfer::sync(disk, file).await?;
     }
+    Ok(check_flushes(env, seen).await.is_ok())
+}
+
+/// Fails if any flush has failed since their count was `seen`, which may have dropped what was written since.
+pub async fn check_flushes<D: Disk>(env: &Env<D>, seen: u64) -> Result<(), DiskError> {
     env.flushes.wait().await;
-    Ok(env.siblings.failures.count() == seen)
+    env.siblings.failures.since(seen).map_or(Ok(()), |(_, source)| Err(source))
+}
+
+/// Writes the frame at `lsn` of the spill file, after its new tail if there is one. Returns the file's header and the
+/// frame's length.
+pub async fn spill<D: Disk>(
+    env: &Env<D>,
+    JournalFile { file, mut header }: JournalFile,
+    (tail, lsn): (Option<u64>, u64),
+    members: &[Member],
+    ticket: &Ticket,
+) -> Result<(JournalHeader, usize), DiskError> {
+    let (disk, seen) = (&env.disk, env.siblings.failures.count());
+    if let Some(tail) = tail {
+        header.tail = tail;
+        // Durable before the freed space is reused, or replay would start at an overwritten frame.
+        transfer::write(disk, &file, file::header_buffer(disk, &header).await, Position(0), true).await.1?;
+        check_flushes(env, seen).await?;
+    }
+    let mut unpaid: usize = members.iter().map(|member| member.entry.length).sum();
+    while unpaid > 0 {
+        unpaid -= ticket.take(unpaid).await;
+    }
+    let (mut buffer, mut builder) = (transfer::take_buffer(disk, header.frame_bytes).await, FrameBuilder::default());
+    for Member { entry, image, .. } in members {
+        image.copy_to(entry.position, &mut builder.space(&mut buffer)[..entry.length]);
+        builder.push(*entry);
+    }
+    let length = builder.finish(&mut buffer, header.salt, lsn, lsn);
+    buffer.set_length(length);
+    ticket.after_commit().await;
+    // After this the journal's tail may pass these batches.
+    transfer::write(disk, &file, buffer, header.position(lsn), !sabotaged!(env.config, TailBeforeSpill)).await.1?;
+    check_flushes(env, seen).await.map(|()| (header, length))
+}
+
+/// A backlog's spilled extents with their bytes.
+pub type Loaded = Result<Vec<(Extent, Vec<u8>)>, DiskError>;
+
+/// Reads the spilled parts of several backlogs together, and sends each to its job.
+pub async fn load_spilled<D: Disk>(disk: &D, requests: Vec<(Spilled, oneshot::Sender<Loaded>)>) {
+    let ranges = Vec::from_iter(requests.iter().flat_map(|(spilled, _)| &spilled.extents).map(Extent::range));
+    let Some((Spilled { file, .. }, _)) = requests.first() else { return };
+    let mut parts = extents::read_all(&SegmentSource::new(disk, file), &ranges).await.into_iter();
+    for (spilled, job) in requests {
+        let loaded = Vec::from_iter(spilled.extents.into_iter().zip(&mut parts));
+        let _ = job.send(loaded.into_iter().map(|(extent, bytes)| Ok((extent, bytes?))).collect());
+    }
 }
 
 /// Copies a backlog into a journal file of its own, which the next open replays.
@@ -50,8 +108,7 @@ pub async fn rescue<D: Disk>(env: &Env<D>, journal: JournalHeader, image: &Image
         writer.finish().await
     })
     .await?;
-    env.flushes.wait().await;
-    let Some((_, source)) = env.siblings.failures.since(seen) else { return Ok(name) };
+    let Err(source) = check_flushes(env, seen).await else { return Ok(name) };
     file::remove(disk, &name).await;
     Err(source)
 }

@@ -1,16 +1,18 @@
 //! Writes each log's backlog to its segment.
 //!
-//! A backlog stays in memory until its segment is synced, so a failure loses nothing and needs no second sync.
+//! A backlog stays in memory or in the spill file until its segment is synced, so a failure loses nothing and needs no second sync.
 
 mod failure;
 mod job;
 mod schedule;
+mod spill;
 
 use super::WriterCompletion;
-use super::journal::Journal;
+use super::journal::{Backlogs, Journal};
 use crate::config::CheckedConfig;
 use crate::log::Log;
-use crate::log::backlog::{Cursor, Image};
+use crate::log::backlog::{Cursor, Image, NO_LSN};
+use crate::log::spilled::Spilled;
 use crate::scheduler::write_back::{Pacer, Ticket};
 use crate::shard::context::{Context, Mailbox};
 use crate::shard::core::Core;
@@ -18,13 +20,18 @@ use crate::shard::file_cache;
 use crate::shard::protocol::{Admitted, LogNumber};
 use crate::shard::segments::idle::{schedule_clean, schedule_mark};
 use failure::Stranded;
+use futures_channel::oneshot;
+use spill::Spill;
+pub use spill::SpillDone;
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::rc::Rc;
 
 use strandline_disk::{BLOCK, Disk, DiskError, File, Name};
 
-/// A backlog of this size is written regardless. It bounds the wait of a roll.
+/// A backlog of this size is written regardless.
 const LARGE_BYTES: usize = 2 << 20;
+/// Before a roll, which waits for the backlog, that size falls to this.
+const BEFORE_ROLL_BYTES: usize = 128 << 10;
 
 const JOBS_MAX: usize = 32;
 
@@ -50,6 +57,12 @@ pub struct WriteBack {
     /// Logs whose appends or operations wait for their write-back.
     awaited: BTreeSet<LogNumber>,
     large: VecDeque<LogNumber>,
+    /// For this many more bytes of appends, some log is about to roll.
+    before_roll: usize,
+    spill: Spill,
+
+    /// The spilled parts of the jobs that were just started.
+    to_load: Vec<(Spilled, oneshot::Sender<job::Loaded>)>,
     /// Everything below this LSN is written without pacing.
     urgent_below: u64,
     memory: usize,
@@ -64,8 +77,19 @@ pub struct WriteBack {
 }
 
 impl WriteBack {
-    pub fn oldest_lsn(&self) -> Option<u64> {
-        self.waiting.keys().next().into_iter().chain(self.held.first()).map(|(lsn, _)| *lsn).min()
+    pub fn backlogs(&self) -> Backlogs {
+        Backlogs { oldest: self.oldest_lsn(), count: self.waiting.len() + self.held.len() }
+    }
+
+    fn oldest_lsn(&self) -> Option<u64> {
+        self.waiting
+            .keys()
+            .next()
+            .into_iter()
+            .chain(self.held.first())
+            .map(|(lsn, _)| *lsn)
+            .min()
+            .filter(|lsn| *lsn != NO_LSN)
     }
 
     pub fn is_full(&self, config: &CheckedConfig) -> bool {
@@ -78,7 +102,7 @@ impl WriteBack {
     }
 
     pub fn is_writing(&self, number: LogNumber) -> bool {
-        self.running.contains_key(&number)
+        self.running.contains_key(&number) || self.spill.is_writing(number)
     }
 
     pub fn is_awaited(&self, number: LogNumber) -> bool {
@@ -86,7 +110,7 @@ impl WriteBack {
     }
 
     pub fn is_busy(&self) -> bool {
-        !self.running.is_empty()
+        !self.running.is_empty() || self.spill.is_running()
     }
 
     /// Whether [`WriteBack::run`] may take a while.
@@ -99,7 +123,8 @@ impl WriteBack {
     }
 
     pub fn is_drained(&self) -> bool {
-        self.running.is_empty() && self.waiting.is_empty()
+        // The spill file stays only if a failed log needs it.
+        !self.is_busy() && self.waiting.is_empty() && !(self.spill.has_file() && self.spill.logs.is_empty())
     }
 
     /// Adds a journal entry to a log's backlog.
@@ -112,14 +137,25 @@ impl WriteBack {
         entry: &[u8],
         is_mark: bool,
     ) {
-        let before = log.backlog.bytes();
-        if before == 0 {
-            // A mark means that the log is idle, so there is nothing to wait for.
-            self.waiting.insert((start.lsn, number), if is_mark { 0 } else { cx.now().boot_ns });
+        if log.backlog.resident_bytes() == 0 {
+            let (spilled, key) = ((NO_LSN, number), (start.lsn, number));
+            if !log.backlog.is_empty() && self.waiting.remove(&spilled).is_none() && self.held.remove(&spilled) {
+                self.held.insert(key);
+            } else {
+                // A mark means that the log is idle, so there is nothing to wait for, unless it can be spilled.
+                let is_due = is_mark && !self.spill.has_file();
+                self.waiting.insert(key, if is_due { 0 } else { cx.now().boot_ns });
+            }
         }
         self.memory += log.backlog.push(start, entry);
-        if before < LARGE_BYTES && log.backlog.bytes() >= LARGE_BYTES {
+        let bytes = log.backlog.bytes();
+        if bytes >= BEFORE_ROLL_BYTES && !log.backlog.is_large && bytes >= large_bytes(log) && !self.is_writing(number)
+        {
+            log.backlog.is_large = true;
             self.large.push_back(number);
+            if large_bytes(log) < LARGE_BYTES {
+                self.before_roll = LARGE_BYTES.min(self.before_roll + bytes);
+            }
         }
     }
 
@@ -129,6 +165,7 @@ impl WriteBack {
         self.waiting.remove(&(lsn, number));
         self.held.remove(&(lsn, number));
         self.awaited.remove(&number);
+        self.spill.forget(log, number);
         self.memory -= std::mem::take(&mut log.backlog).memory();
     }
 
@@ -138,6 +175,9 @@ impl WriteBack {
         let has_job = self.running.get(&number).inspect(|ticket| ticket.hurry()).is_some()
             || is_waiting
             || self.is_awaited(number);
+        if self.spill.is_writing(number) {
+            self.spill.hurry();
+        }
         self.awaited.extend(has_job.then_some(number));
         has_job
     }
@@ -169,7 +209,7 @@ impl WriteBack {
         if self.is_stalled || !self.stranded.is_empty() {
             self.tend_stranded(core, mailbox, journal, last_commit_ns);
         }
-        if self.memory == 0 {
+        if self.memory == 0 && !self.spill.has_file() {
             return u64::MAX;
         }
         let is_ready = |number: &&LogNumber| !self.is_writing(**number) && !core.logs[**number].appends.has_io();
@@ -177,7 +217,12 @@ impl WriteBack {
         for number in Vec::from_iter(self.awaited.iter().filter(is_ready).take(slots).copied()) {
             self.start(core, mailbox, journal, number).hurry();
         }
-        self.start_due(core, mailbox, journal)
+        let due_ns = self.start_due(core, mailbox, journal, last_commit_ns);
+        if !self.to_load.is_empty() {
+            let (disk, requests) = (core.cx.disk.clone(), std::mem::take(&mut self.to_load));
+            core.cx.spawn_detached(async move { job::load_spilled(&disk, requests).await });
+        }
+        due_ns
     }
 
     fn start<D: Disk>(
@@ -191,14 +236,22 @@ impl WriteBack {
         let (active, lsn) = log.segments.active().zip(log.backlog.lsn()).expect("only an active segment has a backlog");
         self.held.extend(self.waiting.remove_entry(&(lsn, number)).map(|(key, _)| key));
         let in_flight = log.appends.flights().front().and_then(|flight| flight.entry);
-        let (image, file) = (log.backlog.image(in_flight), file_cache::open_active(&env, active));
+        let (mut image, file) = (log.backlog.image(in_flight), file_cache::open_active(&env, active));
         let ticket = self.pacer.ticket(image.bytes().next_multiple_of(BLOCK));
         // A file whose flush may have failed is not synced again.
         let failure = log.health.failure().filter(|_| !log.health.is_resumable()).map(|latch| latch.source.clone());
         let failure = failure.filter(|source| Some(source) != journal.failure());
         self.running.insert(number, ticket.clone());
+        let spilled = log.backlog.spilled().map(|spilled| {
+            let (sender, receiver) = oneshot::channel();
+            self.to_load.push((spilled.clone(), sender));
+            receiver
+        });
         let job = async move {
             failure.map_or(Ok(()), Err)?;
+            if let Some(spilled) = spilled {
+                image.prepend(spilled.await.expect("every request gets a response")?.into_iter());
+            }
             let file = file.await?;
             Ok(if job::write_back(&env, &file, &image, &ticket).await? {
                 JobDone::Synced(image, file)
@@ -233,12 +286,14 @@ impl WriteBack {
     /// Frees what a job has synced.
     fn release<D: Disk>(&mut self, core: &mut Core<D>, number: LogNumber, image: &Image, file: File) {
         self.forget_stranded(&core.cx, number);
+        self.spill.forget(&core.logs[number], number);
         let (cx, Log { backlog, segments, .. }) = (&mut core.cx, &mut core.logs[number]);
         let before = backlog.memory();
         let last_block = backlog.release(image);
         self.memory -= before - backlog.memory();
         self.waiting.extend(backlog.lsn().map(|lsn| ((lsn, number), cx.now().boot_ns)));
-        self.large.extend((backlog.bytes() >= LARGE_BYTES).then_some(number));
+        backlog.is_large = false;
+
         let Some(active) = segments.active_mut() else { return };
         if !cx.descriptors.are_scarce() {
             active.file.get_or_insert(file);
@@ -250,4 +305,10 @@ impl WriteBack {
         }
         schedule_mark(core, number);
     }
+}
+
+/// The size from which a log's backlog is due.
+fn large_bytes(log: &Log<Admitted>) -> usize {
+    let until_roll = log.segments.active().map_or(0, |active| active.roll_bytes.saturating_sub(active.staged_end().0));
+    LARGE_BYTES.min(until_roll as usize / 2)
 }

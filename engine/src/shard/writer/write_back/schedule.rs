@@ -2,9 +2,10 @@
 //!
 //! The oldest goes first: that frees the journal's tail, and gives every log the longest time to collect a large write.
 
-use super::{JOBS_MAX, Key, LARGE_BYTES, WriteBack};
+use super::{JOBS_MAX, Key, WriteBack};
 use crate::shard::context::{Context, Mailbox};
 use crate::shard::core::Core;
+use crate::shard::protocol::LogNumber;
 use crate::shard::writer::WriterCompletion;
 use crate::shard::writer::journal::Journal;
 use std::time::Duration;
@@ -12,6 +13,14 @@ use strandline_disk::Disk;
 
 /// Write-back starts at this usage of the buffer or the journal, and speeds up from there.
 const USAGE_LOW: f64 = 0.6;
+/// Spilling takes larger steps from this usage on.
+const USAGE_BEHIND: f64 = 0.8;
+const USAGE_HIGH: f64 = 0.95;
+/// Spilled batches wait this many times as long as those in memory.
+const SPILL_AGES: u64 = 20;
+/// Write-back outruns appends by at least this factor, and by more while a backlog must shrink before its roll.
+const PACE_MIN: f64 = 1.125;
+const PACE_BEFORE_ROLL: f64 = 2.0;
 const AGE_MAX: Duration = Duration::from_secs(30);
 /// Without a journal commit for this long, write-back is not paced.
 const IDLE_NS: u64 = 2_000_000;
@@ -33,29 +42,60 @@ impl WriteBack {
         core: &mut Core<D>,
         mailbox: &Mailbox<WriterCompletion>,
         journal: &Journal,
+        last_commit_ns: u64,
     ) -> u64 {
-        let (config, now_ns) = (&core.cx.config, core.cx.now().boot_ns);
+        let (config, now_ns, completed) = (&core.cx.config, core.cx.now().boot_ns, journal.completed_lsn());
+        let age = AGE_MAX.min(config.idle_clean_after).min(config.idle_close_after.unwrap_or(AGE_MAX));
+        let age_ns = config.erase_step().map_or(age, |step| age.min(step / 2)).as_nanos() as u64;
         let of_journal = self.oldest_lsn().map_or(0.0, |lsn| journal.usage(lsn));
         let usage = of_journal.max(self.memory as f64 / config.write_back_bytes() as f64);
-        let pace = self.grant(&core.cx, journal, usage);
+        // A full spill file stalls nothing, since backlogs then go to their segments.
+        let of_spill =
+            self.oldest_spilled(core).next().map_or(0.0, |((lsn, _), _)| self.spill.usage(lsn).min(USAGE_HIGH));
+        let pace = self.grant(&core.cx, journal, usage.max(of_spill));
         let jobs_max = if pace == Pace::Idle { IDLE_JOBS_MAX } else { JOBS_MAX.min(core.cx.descriptors.budget() / 8) };
+        // An idle store drains its spill file and removes it.
+        let retire_ns = if self.spill.is_unwanted(&core.cx) { 0 } else { last_commit_ns + age_ns };
+        if retire_ns <= now_ns {
+            self.spill.retire(&core.cx, mailbox);
+        }
         let next_grant_ns = now_ns + IDLE_NS;
-        let age = AGE_MAX.min(config.idle_clean_after).min(config.idle_close_after.unwrap_or(AGE_MAX));
-        let age = config.erase_step().map_or(age, |step| age.min(step / 2));
         while self.running.len() < jobs_max {
-            let can_start =
-                |(lsn, number): &Key| *lsn < journal.completed_lsn() && !core.logs[*number].has_direct_writes();
-            let oldest = self.waiting.iter().find(|(key, _)| can_start(key));
-            let aged_ns = oldest.map_or(u64::MAX, |(_, since_ns)| since_ns + age.as_nanos() as u64);
+            let can_start = |key: &Key| key.0 < completed && self.can_start(core, *key);
+            let oldest = self.waiting.range(..(completed, LogNumber(0))).find(|(key, _)| can_start(key));
+            let aged_ns = oldest.map_or(u64::MAX, |(_, since_ns)| since_ns + age_ns);
             let is_due = |(lsn, _): &Key| usage > USAGE_LOW || *lsn < self.urgent_below || aged_ns <= now_ns;
             let oldest = oldest.map(|(key, _)| *key).filter(is_due);
-            if oldest.is_none() && self.large.is_empty() {
-                return if self.pacer.is_owed() { next_grant_ns } else { aged_ns };
+            let drain_ns = self.oldest_spilled(core).next().map_or(u64::MAX, |(_, since_ns)| {
+                if of_spill > USAGE_LOW { 0 } else { retire_ns.min(since_ns + SPILL_AGES * age_ns) }
+            });
+            if oldest.is_none() && self.large.is_empty() && drain_ns > now_ns {
+                let retire_ns = Some(retire_ns).filter(|ns| *ns > now_ns && self.spill.has_file()).unwrap_or(u64::MAX);
+                return if self.pacer.is_owed() { next_grant_ns } else { aged_ns.min(drain_ns).min(retire_ns) };
             }
             if pace != Pace::Urgent && !self.pacer.has_spare_credit() {
                 break;
             }
-            if let Some((_, number)) = self.pop_large(core).filter(can_start).or(oldest) {
+            let numbers = if let Some((lsn, number)) = self.pop_large(core) {
+                Vec::from_iter((lsn < completed && self.can_start(core, (lsn, number))).then_some(number))
+            } else if drain_ns <= now_ns && (oldest.is_none() || of_spill >= usage || retire_ns == 0) {
+                // Neighbours share their reads.
+                if self.running.len() > jobs_max / 2 {
+                    break;
+                }
+                self.oldest_spilled(core).take(jobs_max.div_ceil(2)).map(|((_, number), _)| number).collect()
+            } else if let Some((_, number)) = oldest.filter(|(lsn, _)| *lsn >= self.urgent_below && retire_ns > now_ns)
+                && self.prefers_spill(core, mailbox, number)
+            {
+                self.start_spill(core, mailbox, completed, usage > USAGE_BEHIND);
+                if pace == Pace::Urgent {
+                    self.spill.hurry();
+                }
+                break;
+            } else {
+                Vec::from_iter(oldest.map(|(_, number)| number))
+            };
+            for number in numbers {
                 let ticket = self.start(core, mailbox, journal, number);
                 if pace == Pace::Urgent {
                     ticket.hurry();
@@ -65,8 +105,21 @@ impl WriteBack {
         next_grant_ns
     }
 
-    fn pop_large<D>(&mut self, core: &Core<D>) -> Option<Key> {
-        let number = self.large.pop_front().filter(|number| core.logs[*number].backlog.bytes() >= LARGE_BYTES)?;
+    fn can_start<D>(&self, core: &Core<D>, (_, number): Key) -> bool {
+        !core.logs[number].has_direct_writes() && !self.spill.is_writing(number)
+    }
+
+    /// The logs with spilled batches whose job can start, oldest first, with the time of their first spill.
+    fn oldest_spilled<D>(&self, core: &Core<D>) -> impl Iterator<Item = (Key, u64)> {
+        self.spill.logs.iter().map(|(key, since_ns)| (*key, *since_ns)).filter(|((_, number), _)| {
+            let key = core.logs[*number].backlog.lsn().map(|lsn| (lsn, *number));
+            key.is_some_and(|key| self.waiting.contains_key(&key) && self.can_start(core, key))
+        })
+    }
+
+    fn pop_large<D>(&mut self, core: &mut Core<D>) -> Option<Key> {
+        let number =
+            self.large.pop_front().filter(|number| std::mem::take(&mut core.logs[*number].backlog.is_large))?;
         Some((core.logs[number].backlog.lsn()?, number)).filter(|key| self.waiting.contains_key(key))
     }
 
@@ -80,6 +133,8 @@ impl WriteBack {
         let has_urgent = self.waiting.keys().next().is_some_and(|(lsn, _)| *lsn < self.urgent_below);
         if self.is_saturated || has_urgent || cx.is_closing() {
             self.running.values().for_each(|ticket| ticket.hurry());
+            self.spill.hurry();
+
             return Pace::Urgent;
         }
         if cx.now().boot_ns >= self.busy_ns + IDLE_NS {
@@ -87,10 +142,12 @@ impl WriteBack {
             return Pace::Idle;
         }
         if appended > 0 {
-            // As fast as the appends up to 73 % usage, twice at 80 %, six times at 90 %.
+            // Twice as fast as the appends at 80 %, six times at 90 %.
             let for_usage = 2.0 * (usage - USAGE_LOW) / (1.0 - usage);
-            let for_large = 1.0 + self.large.len().min(4) as f64 / 16.0;
-            self.pacer.grant((appended as f64 * for_usage.clamp(for_large, 64.0)) as i64);
+
+            let least = if self.before_roll > 0 { PACE_BEFORE_ROLL } else { PACE_MIN };
+            self.before_roll = self.before_roll.saturating_sub(appended as usize);
+            self.pacer.grant((appended as f64 * for_usage.clamp(least, 64.0)) as i64);
         }
         Pace::PerCommit
     }

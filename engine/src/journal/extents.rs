@@ -1,0 +1,58 @@
+//! Reads scattered ranges of a journal file, neighbouring ones with one read.
+
+use crate::segment::source::SegmentSource;
+use futures_util::{StreamExt, stream};
+use std::ops::Range;
+use strandline_disk::{Disk, DiskError, Errno, Position, Verb};
+
+/// Reading through a gap of this size is cheaper than another read.
+const GAP_BYTES: u64 = 32 << 10;
+const READ_BYTES_MAX: u64 = 1 << 20;
+const CONCURRENCY: usize = 4;
+
+/// The bytes of each range. An unreadable block fails only the ranges that it belongs to.
+pub async fn read_all<D: Disk>(
+    source: &SegmentSource<D>,
+    ranges: &[Range<Position>],
+) -> Vec<Result<Vec<u8>, DiskError>> {
+    let mut sorted = Vec::from_iter(ranges.iter().cloned().enumerate());
+    sorted.sort_by_key(|(_, range)| range.start);
+    let mut runs: Vec<(Range<Position>, Vec<_>)> = Vec::new();
+    for (index, range) in sorted {
+        match runs.last_mut() {
+            Some((span, members))
+                if range.start.since(span.end) <= GAP_BYTES && range.end.since(span.start) <= READ_BYTES_MAX =>
+            {
+                span.end = span.end.max(range.end);
+                members.push((index, range));
+            }
+            _ => runs.push((range.clone(), vec![(index, range)])),
+        }
+    }
+    let reads = runs.into_iter().map(|(span, members)| async move {
+        let (bytes, mut parts) = (source.read(span.clone()).await.unwrap_or_default(), Vec::new());
+        for (index, range) in members {
+            let part = bytes.get(range.start.since(span.start) as usize..range.end.since(span.start) as usize);
+            parts.push((
+                index,
+                match part {
+                    Some(part) => Ok(part.to_vec()),
+                    None => read_exactly(source, range).await,
+                },
+            ));
+        }
+        parts
+    });
+    let mut parts = stream::iter(reads).buffer_unordered(CONCURRENCY).concat().await;
+    parts.sort_by_key(|(index, _)| *index);
+    parts.into_iter().map(|(_, part)| part).collect()
+}
+
+async fn read_exactly<D: Disk>(source: &SegmentSource<D>, range: Range<Position>) -> Result<Vec<u8>, DiskError> {
+    let bytes = source.read(range.clone()).await?;
+    if range.start.plus(bytes.len()) == range.end {
+        Ok(bytes)
+    } else {
+        Err(DiskError::new(Verb::Read, source.file.path().clone(), Errno::IO))
+    }
+}

@@ -1,0 +1,259 @@
+//! Among thousands of logs, a backlog is too small for a write and a sync of its own when its memory is needed. Such
+//! backlogs move to the shard's spill file, a second ring in the journal's format, until they add up to a larger write.
+//!
+//! Logs are spilled in the order of their numbers, so neighbours are read back together.
+
+use super::{WriteBack, job};
+use crate::config::SPILL_BELOW_BYTES;
+use crate::format::journal::{ENTRY_BYTES, Entry, FRAME_HEADER_BYTES, JournalHeader};
+use crate::journal::file::{self, JournalFile};
+use crate::log::Log;
+use crate::log::backlog::Image;
+use crate::removal::space::pressure::Stage;
+use crate::scheduler::write_back::Ticket;
+use crate::shard::context::{Context, Mailbox};
+use crate::shard::core::Core;
+use crate::shard::protocol::{Admitted, LogNumber};
+use crate::shard::writer::WriterCompletion;
+use std::collections::{BTreeMap, BTreeSet};
+use std::rc::Rc;
+use strandline_disk::{BLOCK, Disk, DiskError};
+
+/// A log with this much in the spill file is written back instead.
+const EXTENTS_MAX: usize = 32;
+const SPILLED_BYTES_MAX: usize = 8 * SPILL_BELOW_BYTES;
+/// The size of a frame while write-back keeps up, so that it delays a commit little.
+const PACED_FRAME_BYTES: usize = 256 << 10;
+/// The logs that are examined for one frame.
+const SCANNED_MAX: usize = 4_096;
+/// The tail advances in steps of this fraction (1/n) of the ring.
+const CHECKPOINT_FRACTION: u64 = 8;
+const RETRY_NS: u64 = 10_000_000_000;
+
+/// A log's part of a frame.
+pub struct Member {
+    number: LogNumber,
+    pub entry: Entry,
+    pub image: Image,
+}
+
+pub enum SpillDone {
+    Created(Result<JournalFile, DiskError>),
+    /// With the header as it is on disk now, and the frame's length.
+    Written(Vec<Member>, Result<(JournalHeader, usize), DiskError>),
+    Removed,
+}
+
+#[derive(Default)]
+pub struct Spill {
+    ring: Option<JournalFile>,
+    /// The LSN of the next frame.
+    head: u64,
+    /// The logs with spilled batches, by their oldest frame, and the time when that was written.
+    pub logs: BTreeMap<(u64, LogNumber), u64>,
+    /// The log to examine next.
+    cursor: usize,
+    is_running: bool,
+    /// The logs of the frame in flight, and its ticket.
+    writing: BTreeSet<LogNumber>,
+    ticket: Option<Rc<Ticket>>,
+    /// After a failed write the file takes no more frames, since replay would stop there.
+    has_failed: bool,
+    retry_at_ns: u64,
+}
+
+impl Spill {
+    pub fn is_running(&self) -> bool {
+        self.is_running
+    }
+
+    pub fn has_file(&self) -> bool {
+        self.ring.is_some()
+    }
+
+    pub fn is_writing(&self, number: LogNumber) -> bool {
+        self.writing.contains(&number)
+    }
+
+    pub fn hurry(&self) {
+        self.ticket.iter().for_each(|ticket| ticket.hurry());
+    }
+
+    /// How full the ring would be with its tail at `lsn`.
+    pub fn usage(&self, lsn: u64) -> f64 {
+        self.ring.as_ref().map_or(0.0, |ring| (self.head - lsn) as f64 / ring.header.capacity as f64)
+    }
+
+    /// Whether the file is to be drained and removed.
+    pub fn is_unwanted<D: Disk>(&self, cx: &Context<D>) -> bool {
+        self.has_failed || cx.is_closing() || cx.siblings.removal.gauge.stage() != Stage::Calm
+    }
+
+    /// Forgets a log's spilled batches, before they leave its backlog.
+    pub fn forget(&mut self, log: &Log<Admitted>, number: LogNumber) {
+        log.backlog.spilled().inspect(|spilled| _ = self.logs.remove(&(spilled.start().lsn, number)));
+    }
+
+    /// Removes the file if nothing needs it.
+    pub fn retire<D: Disk>(&mut self, cx: &Context<D>, mailbox: &Mailbox<WriterCompletion>) {
+        if let Some(ring) = self.ring.take_if(|_| self.logs.is_empty() && !self.is_running) {
+            let (env, name) = (cx.env(), ring.name());
+            (self.head, self.has_failed) = (0, false);
+            self.spawn(cx, mailbox, async move {
+                let _permit = env.descriptors.reserve(2).await;
+                file::remove(&env.disk, &name).await;
+                SpillDone::Removed
+            });
+        }
+    }
+
+    fn tail(&self) -> u64 {
+        self.logs.keys().next().map_or(self.head, |(lsn, _)| *lsn)
+    }
+
+    /// Whether the ring has space, and the log's backlog is small enough.
+    fn takes(&self, log: &Log<Admitted>) -> bool {
+        let (bytes, extents) =
+            (log.backlog.resident_bytes(), log.backlog.spilled().map_or(0, |spilled| spilled.extents.len()));
+        let fits = |JournalFile { header, .. }: &JournalFile| {
+            FRAME_HEADER_BYTES + bytes + ENTRY_BYTES <= header.frame_bytes
+                && self.head + header.frame_bytes as u64 <= self.tail() + header.capacity
+        };
+        bytes < SPILL_BELOW_BYTES
+            && extents < EXTENTS_MAX
+            && log.backlog.bytes() < SPILLED_BYTES_MAX
+            && !log.health.is_failed()
+            && self.ring.as_ref().is_none_or(fits)
+    }
+
+    fn spawn<D: Disk>(
+        &mut self,
+        cx: &Context<D>,
+        mailbox: &Mailbox<WriterCompletion>,
+        task: impl Future<Output = SpillDone> + 'static,
+    ) {
+        self.is_running = true;
+        cx.spawn(mailbox, async move { WriterCompletion::Spilled(task.await) });
+    }
+}
+
+impl WriteBack {
+    /// Whether a backlog that is due should wait for the spill instead of being written back.
+    pub(super) fn prefers_spill<D: Disk>(
+        &mut self,
+        core: &Core<D>,
+        mailbox: &Mailbox<WriterCompletion>,
+        number: LogNumber,
+    ) -> bool {
+        let (is_awaited, cx, spill, logs) = (self.is_awaited(number), &core.cx, &mut self.spill, core.logs.len());
+        if self.waiting.len() < cx.config.spill_from() || is_awaited || !spill.takes(&core.logs[number]) {
+            return false;
+        }
+        if spill.ring.is_none() && !spill.is_running && cx.now().boot_ns >= spill.retry_at_ns {
+            let env = cx.env();
+            spill.spawn(cx, mailbox, async move {
+                let create = async {
+                    let (_permit, seen) = (env.descriptors.reserve(2).await?, env.siblings.failures.count());
+                    let ring = file::create_spill(&env.disk, &env.config, (env.store, env.life), logs).await?;
+                    // A failed flush may have dropped its header.
+                    let Err(error) = job::check_flushes(&env, seen).await else { return Ok(ring) };
+                    file::remove(&env.disk, &ring.name()).await;
+                    Err(error)
+                };
+                SpillDone::Created(create.await)
+            });
+        }
+        spill.ring.is_some() || spill.is_running
+    }
+
+    /// Writes the next frame, unless one is in flight. Only entries below the `completed` LSN are durable.
+    pub(super) fn start_spill<D: Disk>(
+        &mut self,
+        core: &mut Core<D>,
+        mailbox: &Mailbox<WriterCompletion>,
+        completed: u64,
+        is_behind: bool,
+    ) {
+        let Some(ring) = self.spill.ring.clone().filter(|_| !self.spill.is_running) else { return };
+        let bytes_max =
+            if is_behind { ring.header.frame_bytes } else { ring.header.frame_bytes.min(PACED_FRAME_BYTES) };
+        let (mut members, mut bytes, count) = (Vec::new(), FRAME_HEADER_BYTES, core.logs.numbers().len());
+        for _ in 0..count.min(SCANNED_MAX) {
+            let number = LogNumber(self.spill.cursor % count);
+            let log = &mut core.logs[number];
+            if log.backlog.lsn().is_some_and(|lsn| lsn < completed && self.waiting.contains_key(&(lsn, number)))
+                && self.spill.takes(log)
+                && !log.has_direct_writes()
+                && !self.is_awaited(number)
+            {
+                if bytes + log.backlog.resident_bytes() + ENTRY_BYTES > bytes_max {
+                    break;
+                }
+                let image = log.backlog.resident_image(log.appends.flights().front().and_then(|flight| flight.entry));
+                let (position, length, epoch) = (image.span.start, image.bytes(), log.meta.epoch());
+                let entry = Entry { uid: image.uid, position, length, epoch, end: log.appends.durable_end() };
+                bytes += length + ENTRY_BYTES;
+                members.push(Member { number, entry, image });
+            }
+            self.spill.cursor = number.0 + 1;
+        }
+        if members.is_empty() {
+            return core.cx.woken().set(); // The next turn looks further.
+        }
+        let (spill, env, ticket) = (&mut self.spill, core.cx.env(), self.pacer.ticket(bytes.next_multiple_of(BLOCK)));
+        let (lsn, tail, JournalHeader { tail: recorded, capacity, frame_bytes, .. }) =
+            (spill.head, spill.tail(), ring.header);
+        let advances =
+            tail - recorded >= capacity / CHECKPOINT_FRACTION || lsn + frame_bytes as u64 > recorded + capacity;
+        (spill.writing, spill.ticket) = (members.iter().map(|member| member.number).collect(), Some(ticket.clone()));
+        spill.spawn(&core.cx, mailbox, async move {
+            let result = job::spill(&env, ring, (advances.then_some(tail), lsn), &members, &ticket).await;
+            SpillDone::Written(members, result)
+        });
+    }
+
+    pub fn complete_spill<D: Disk>(&mut self, core: &mut Core<D>, done: SpillDone) {
+        let spill = &mut self.spill;
+        spill.hurry();
+        (spill.is_running, spill.ticket, spill.writing) = Default::default();
+        let result = match done {
+            SpillDone::Created(result) => result.map(|ring| spill.ring = Some(ring)),
+            SpillDone::Written(members, result) => {
+                spill.has_failed = result.is_err();
+                result.map(|(header, length)| self.release_spilled(core, &members, header, length))
+            }
+            SpillDone::Removed => Ok(()),
+        };
+        if let Err(error) = result {
+            tracing::warn!(%error, "cannot spill; small backlogs go straight to their segments");
+            self.spill.retry_at_ns = core.cx.now().boot_ns + RETRY_NS;
+            core.observe(&error);
+        }
+    }
+
+    /// Frees the memory and the journal frames of what is durable in the spill file.
+    fn release_spilled<D: Disk>(
+        &mut self,
+        core: &mut Core<D>,
+        members: &[Member],
+        header: JournalHeader,
+        length: usize,
+    ) {
+        let (ring, lsn, now_ns) =
+            (self.spill.ring.as_mut().expect("a frame has a file"), self.spill.head, core.cx.now().boot_ns);
+        (ring.header, self.spill.head) = (header, lsn + length as u64);
+        let mut at = header.position(lsn).plus(FRAME_HEADER_BYTES);
+        for &Member { number, entry, ref image } in members {
+            let backlog = &mut core.logs[number].backlog;
+            let before = (backlog.lsn().expect("a backlog outlives its spill"), backlog.memory());
+            if backlog.spilled().is_none() {
+                self.spill.logs.insert((lsn, number), now_ns);
+            }
+            backlog.spill(image, entry.end, (&ring.file, lsn, at));
+            self.memory -= before.1 - backlog.memory();
+            self.waiting.remove(&(before.0, number));
+            self.waiting.extend(backlog.lsn().map(|lsn| ((lsn, number), now_ns)));
+            at = at.plus(entry.length);
+        }
+    }
+}
