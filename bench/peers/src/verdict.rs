@@ -117,7 +117,7 @@ pub fn judge_appends(rows: &[Row], struck: &[&str], is_fast: bool) -> Vec<Verdic
         let (ours, peer) = (row(true)?, row(false)?);
         Some([Verdict::new(ours, peer, Figure::Rate, rate_min), Verdict::new(ours, peer, Figure::P99, p99_max)])
     };
-        let [few, many] = SCALE.map(|(name, _)| rows.iter().find(|row| row.is_ours && row.workload == name));
+    let [few, many] = SCALE.map(|(name, _)| rows.iter().find(|row| row.is_ours && row.workload == name));
     let scale = many.zip(few).map(|(many, few)| Verdict::new(many, few, Figure::Rate, 0.6));
     WORKLOADS.iter().filter_map(verdicts).flatten().chain(scale).collect()
 }

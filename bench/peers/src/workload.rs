@@ -52,7 +52,7 @@ const APPEND_ROWS: [AppendRow; 10] = [
     (100, 64, 16_384, Mode::Each, [None, Some((2.2, 0.6))]),
     (1, 1, 1_024, Mode::Each, [Some((0.85, 1.2)); 2]),
     (1, 64, 1_024, Mode::Each, [Some((1.3, 1.0)), None]),
-        (100, 64, 1_024, Mode::Written, [Some((0.8, 1.5)), None]),
+    (100, 64, 1_024, Mode::Written, [Some((0.8, 1.5)), None]),
     (1_000, 64, 1_024, Mode::Each, [Some((1.2, 1.0)); 2]),
     (10_000, 64, 1_024, Mode::Each, [Some((1.0, 1.25)); 2]),
 ];
@@ -114,11 +114,10 @@ pub static WORKLOADS: LazyLock<Vec<Workload>> = LazyLock::new(|| {
         };
         let name = format!("append, logs {logs}, {depth} x {record_bytes} B{suffix}");
         all.push(Workload { record_bytes, mode, targets, ..workload(&name, 0, 1, None, Layout::Partitions(case)) });
-        }
+    }
     for (name, logs) in SCALE {
         let case = Case { logs, producers: Producers::Outstanding(64), record_bytes: 1_024, skew: Skew::Uniform };
         all.push(workload(name, 1, 1, None, Layout::Partitions(case)));
     }
     all
-
 });

@@ -48,10 +48,10 @@ impl Strandline {
         backend: Backend,
         interrupt: &Interrupt,
     ) -> Result<Strandline> {
-                let defaults = Config::new(directory.join(NAME));
+        let defaults = Config::new(directory.join(NAME));
         let store = Store::open(Config { backend, logs_max: defaults.logs_max.max(case.logs), ..defaults })?;
         let (topic, value) = (Topic::new("partitions")?, noise(case.record_bytes));
-                ensure_fits(directory, case.logs as u64 * LOG_BYTES)?;
+        ensure_fits(directory, case.logs as u64 * LOG_BYTES)?;
         let logs = store.create_topic(&topic, case.logs as u32)?;
         for part in logs.chunks(256) {
             interrupt.check()?;
