@@ -42,7 +42,7 @@ pub const ASIDE_DIRECTORY: &str = "aside";
 /// The directory of snapshots. The store never deletes them.
 pub const SNAPSHOTS_DIRECTORY: &str = "snapshots";
 
-/// How the names of index checkpoints in the journal directory begin.
+/// How the names of index checkpoints in the manifest directory begin.
 pub const INDEX_CHECKPOINT_PREFIX: &str = "index.";
 /// The directory of the journals, from format 2 on.
 pub const JOURNAL_DIRECTORY: &str = "journal";

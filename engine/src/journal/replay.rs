@@ -9,12 +9,10 @@ use crate::format::journal::Entry;
 use crate::id::{Offset, StoreId, Uid};
 use crate::manifest::state::State;
 use crate::segment::checkpoint::Saved;
-use crate::segment::source::SegmentSource;
-use crate::segment::source::open_file;
+use crate::segment::source::{SegmentSource, open_file};
 use futures_util::{StreamExt, stream};
 use std::collections::{BTreeMap, BTreeSet};
-use strandline_disk::Position;
-use strandline_disk::{Disk, DiskError, Name, OpenFile, Verb, transfer};
+use strandline_disk::{Disk, DiskError, Name, OpenFile, Position, Verb, transfer};
 
 /// Segments that are written concurrently.
 const CONCURRENCY: usize = 16;
@@ -118,6 +116,7 @@ impl<D: Disk> Pass<'_, D> {
         let (mut patches, mut buffered, mut affected) = (BTreeMap::<Uid, Patch>::new(), 0, BTreeSet::new());
         // The entries that are not applied yet, and whether their batches were left in the file.
         let (mut pending, mut defers) = (BTreeMap::<Uid, Vec<_>>::new(), false);
+        let may_defer = self.targets.len() >= self.config.spill_from();
         while let Some(scanned) = scanner.next().await? {
             for (at, entry, data) in scanned.entries() {
                 let applies =
@@ -128,7 +127,7 @@ impl<D: Disk> Pass<'_, D> {
                 let end = self.outcome.durable_ends.entry(entry.uid).or_default();
                 *end = entry.end.max(*end);
                 affected.extend(is_corrupt.then(|| format!(", with batches of log {}", target.id.log)));
-                if !data.is_empty() {
+                if !data.is_empty() && may_defer {
                     pending.entry(entry.uid).or_default().push((at, entry));
                 }
                 if !data.is_empty() && !defers {

@@ -126,8 +126,13 @@ impl Backlog {
 
     /// Where it starts. Everything before that is durable in the segment.
     pub fn start(&self) -> Option<(Position, Offset)> {
-        let start = self.spilled().map_or(self.start, Spilled::start);
+        let start = self.first();
         (!self.is_empty()).then_some((start.position, start.offset))
+    }
+
+    /// The start of its first entry, spilled or not.
+    fn first(&self) -> Cursor {
+        self.spilled().map_or(self.start, Spilled::start)
     }
 
     /// Precedes the first entry.
@@ -170,7 +175,7 @@ impl Backlog {
 
     /// Its contents before the entry at `until`, or all of them. The spilled part is still to be [added](Image::prepend).
     pub fn image(&mut self, until: Option<Cursor>) -> Image {
-        let (image, data) = (self.resident_image(until), self.spilled().map_or(self.start, Spilled::start).position);
+        let (image, data) = (self.resident_image(until), self.first().position);
         Image {
             span: Position(data.0 - self.prefix.len() as u64)..image.span.end,
             prefix: self.prefix.clone(),

@@ -164,11 +164,14 @@ impl View {
     async fn open_replayed(&self, id: &SegmentId, uid: Uid, generation: Generation) -> Result<File, DiskError> {
         let journals = self.journals.borrow().clone().unwrap_or_default();
         let (mut patch, mut is_current) = journals.load(&self.disk, uid).await?;
-        for _ in 1..LOOKS {
-            if !is_current && let Some(fresh) = journals.refresh(&self.disk, self.store).await? {
-                (patch, is_current) = fresh.load(&self.disk, uid).await?;
-                self.journals.replace(Some(Rc::new(fresh)));
-            }
+        let mut looks = 1;
+        while !is_current
+            && looks < LOOKS
+            && let Some(fresh) = journals.refresh(&self.disk, self.store).await?
+        {
+            (patch, is_current) = fresh.load(&self.disk, uid).await?;
+            self.journals.replace(Some(Rc::new(fresh)));
+            looks = looks.saturating_add(1);
         }
         let file = open_file(&self.disk, id, generation, OpenFile::ToRead).await?;
         self.disk.set_overlay(file.path(), patch.0);

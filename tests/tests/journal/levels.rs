@@ -71,8 +71,8 @@ fn a_failed_flush_fails_the_logs_of_frames_that_it_may_have_dropped() {
 fn a_new_journal_is_filled_ahead_of_small_commits_that_never_pause() {
     let segment_bytes = 1 << 20;
     let mut sim = Sim::new(roomy(strandline::Config { segment_bytes, ..config() }).journal_bytes(4 << 20), 2);
-    sim.commit(&[0, 1], 40);
+    sim.commit(&[0, 1], 160);
     sim.reopen(sim.power_cut()).check().expect("the zeros replaced no frame");
     sim.machine.close().expect("closed");
-    assert!(header(&sim.world).filled >= 512 << 10, "{:?}", header(&sim.world));
+    assert!(header(&sim.world).filled >= 1 << 20, "{:?}", header(&sim.world));
 }

@@ -83,6 +83,12 @@ impl<D: Disk> Env<D> {
         }
     }
 
+    /// As [`Env::check_flushes_since`], once the flushes now in flight are reported, on any kind of drive.
+    pub async fn confirm_flushes_since(&self, seen: u64) -> Result<(), DiskError> {
+        self.flushes.wait().await;
+        self.siblings.failures.since(seen).map_or(Ok(()), |(_, source)| Err(source))
+    }
+
     /// Writes durably, and again if another flush failed meanwhile.
     pub async fn write_durably(self: &Rc<Self>, file: &File, buffer: Buffer, at: Position) -> Result<(), DiskError> {
         flush_watch::write_durably(&self.disk, self, file, buffer, at).await.1

@@ -171,5 +171,6 @@ fn share_of(available: u64, logs: u64) -> u64 {
 
 /// A cheap test that precedes the exact one.
 fn is_nearly_used(active: &Active) -> bool {
-    active.staged_end().0 > active.allocated() / 2
+    let (end, allocated) = (active.staged_end().0, active.allocated());
+    end > allocated / 2 && allocated.saturating_sub(end) < active.last_step() / 2
 }

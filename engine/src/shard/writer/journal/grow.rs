@@ -59,14 +59,12 @@ impl Journal {
             && cx.siblings.removal.gauge.stage() == Stage::Calm;
         if is_due {
             growth.retry_at_ns = now_ns + WINDOW_NS;
-
             let env = cx.env();
             self.spawn(cx, mailbox, async move {
                 let (_permit, seen) = (env.descriptors.reserve(2).await, env.siblings.failures.count());
                 let created = file::successor(&env.disk, &env.config, header, (head, wanted)).await;
-                env.flushes.wait().await;
                 // A failed flush may have dropped its header.
-                JournalCompletion::Grown(env.siblings.failures.since(seen).map_or(created, |(_, source)| Err(source)))
+                JournalCompletion::Grown(env.confirm_flushes_since(seen).await.and(created))
             });
         }
         is_due
@@ -86,7 +84,6 @@ impl Journal {
             assert!(base > self.head, "LSNs only grow");
             (self.head, self.completed, self.written, self.growth.base) = (base, base, base, base);
             (self.open.buffer, self.growth.retry_at_ns, self.growth.window.0) = (None, 0, base);
-
             self.maintenance.note_new_ring(base);
             self.growth.previous = self.ring.replace(next);
         }

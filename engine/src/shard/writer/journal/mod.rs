@@ -228,7 +228,6 @@ impl Journal {
         self.in_flight.push_back(SubmittedFrame { members, started_ns, end, plain, is_written: false, result: None });
         self.writing += 1;
         self.maintenance.note_frame(count > 0 && !is_plain && length <= SMALL_FRAME_BYTES);
-
         self.head = end;
         env.queue.waiters.commits.fetch_add(1, Ordering::Relaxed);
         if count > 1 && !is_plain {

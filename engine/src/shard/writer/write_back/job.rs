@@ -28,7 +28,6 @@ pub async fn write_back<D: Disk>(env: &Env<D>, file: &File, image: &Image, ticke
             .await;
         let mut buffer = transfer::take_buffer(disk, length).await;
         image.copy_to(at, &mut buffer);
-
         ticket.after_commit().await;
         transfer::write(disk, file, buffer, at, false).await.1?;
         at = at.plus(length);
@@ -38,13 +37,7 @@ pub async fn write_back<D: Disk>(env: &Env<D>, file: &File, image: &Image, ticke
         ticket.after_commit().await;
         transfer::sync(disk, file).await?;
     }
-    Ok(check_flushes(env, seen).await.is_ok())
-}
-
-/// Fails if any flush has failed since their count was `seen`, which may have dropped what was written since.
-pub async fn check_flushes<D: Disk>(env: &Env<D>, seen: u64) -> Result<(), DiskError> {
-    env.flushes.wait().await;
-    env.siblings.failures.since(seen).map_or(Ok(()), |(_, source)| Err(source))
+    Ok(env.confirm_flushes_since(seen).await.is_ok())
 }
 
 /// Writes the frame at `lsn` of the spill file, after its new tail if there is one. Returns the file's header and the
@@ -61,7 +54,7 @@ pub async fn spill<D: Disk>(
         header.tail = tail;
         // Durable before the freed space is reused, or replay would start at an overwritten frame.
         transfer::write(disk, &file, file::header_buffer(disk, &header).await, Position(0), true).await.1?;
-        check_flushes(env, seen).await?;
+        env.confirm_flushes_since(seen).await?;
     }
     let mut unpaid: usize = members.iter().map(|member| member.entry.length).sum();
     while unpaid > 0 {
@@ -77,7 +70,7 @@ pub async fn spill<D: Disk>(
     ticket.after_commit().await;
     // After this the journal's tail may pass these batches.
     transfer::write(disk, &file, buffer, header.position(lsn), !sabotaged!(env.config, TailBeforeSpill)).await.1?;
-    check_flushes(env, seen).await.map(|()| (header, length))
+    env.confirm_flushes_since(seen).await.map(|()| (header, length))
 }
 
 /// A backlog's spilled extents with their bytes.
@@ -108,7 +101,7 @@ pub async fn rescue<D: Disk>(env: &Env<D>, journal: JournalHeader, image: &Image
         writer.finish().await
     })
     .await?;
-    let Err(source) = check_flushes(env, seen).await else { return Ok(name) };
+    let Err(source) = env.confirm_flushes_since(seen).await else { return Ok(name) };
     file::remove(disk, &name).await;
     Err(source)
 }

@@ -60,7 +60,6 @@ pub struct WriteBack {
     /// For this many more bytes of appends, some log is about to roll.
     before_roll: usize,
     spill: Spill,
-
     /// The spilled parts of the jobs that were just started.
     to_load: Vec<(Spilled, oneshot::Sender<job::Loaded>)>,
     /// Everything below this LSN is written without pacing.
@@ -293,7 +292,6 @@ impl WriteBack {
         self.memory -= before - backlog.memory();
         self.waiting.extend(backlog.lsn().map(|lsn| ((lsn, number), cx.now().boot_ns)));
         backlog.is_large = false;
-
         let Some(active) = segments.active_mut() else { return };
         if !cx.descriptors.are_scarce() {
             active.file.get_or_insert(file);

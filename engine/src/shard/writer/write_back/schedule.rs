@@ -61,8 +61,8 @@ impl WriteBack {
         }
         let next_grant_ns = now_ns + IDLE_NS;
         while self.running.len() < jobs_max {
-            let can_start = |key: &Key| key.0 < completed && self.can_start(core, *key);
-            let oldest = self.waiting.range(..(completed, LogNumber(0))).find(|(key, _)| can_start(key));
+            let oldest =
+                self.waiting.range(..(completed, LogNumber(0))).find(|((_, number), _)| self.can_start(core, *number));
             let aged_ns = oldest.map_or(u64::MAX, |(_, since_ns)| since_ns + age_ns);
             let is_due = |(lsn, _): &Key| usage > USAGE_LOW || *lsn < self.urgent_below || aged_ns <= now_ns;
             let oldest = oldest.map(|(key, _)| *key).filter(is_due);
@@ -77,7 +77,7 @@ impl WriteBack {
                 break;
             }
             let numbers = if let Some((lsn, number)) = self.pop_large(core) {
-                Vec::from_iter((lsn < completed && self.can_start(core, (lsn, number))).then_some(number))
+                Vec::from_iter((lsn < completed && self.can_start(core, number)).then_some(number))
             } else if drain_ns <= now_ns && (oldest.is_none() || of_spill >= usage || retire_ns == 0) {
                 // Neighbours share their reads.
                 if self.running.len() > jobs_max / 2 {
@@ -105,7 +105,7 @@ impl WriteBack {
         next_grant_ns
     }
 
-    fn can_start<D>(&self, core: &Core<D>, (_, number): Key) -> bool {
+    fn can_start<D>(&self, core: &Core<D>, number: LogNumber) -> bool {
         !core.logs[number].has_direct_writes() && !self.spill.is_writing(number)
     }
 
@@ -113,7 +113,7 @@ impl WriteBack {
     fn oldest_spilled<D>(&self, core: &Core<D>) -> impl Iterator<Item = (Key, u64)> {
         self.spill.logs.iter().map(|(key, since_ns)| (*key, *since_ns)).filter(|((_, number), _)| {
             let key = core.logs[*number].backlog.lsn().map(|lsn| (lsn, *number));
-            key.is_some_and(|key| self.waiting.contains_key(&key) && self.can_start(core, key))
+            key.is_some_and(|key| self.waiting.contains_key(&key) && self.can_start(core, *number))
         })
     }
 
@@ -134,7 +134,6 @@ impl WriteBack {
         if self.is_saturated || has_urgent || cx.is_closing() {
             self.running.values().for_each(|ticket| ticket.hurry());
             self.spill.hurry();
-
             return Pace::Urgent;
         }
         if cx.now().boot_ns >= self.busy_ns + IDLE_NS {
@@ -144,7 +143,6 @@ impl WriteBack {
         if appended > 0 {
             // Twice as fast as the appends at 80 %, six times at 90 %.
             let for_usage = 2.0 * (usage - USAGE_LOW) / (1.0 - usage);
-
             let least = if self.before_roll > 0 { PACE_BEFORE_ROLL } else { PACE_MIN };
             self.before_roll = self.before_roll.saturating_sub(appended as usize);
             self.pacer.grant((appended as f64 * for_usage.clamp(least, 64.0)) as i64);

@@ -156,7 +156,7 @@ impl WriteBack {
                     let (_permit, seen) = (env.descriptors.reserve(2).await?, env.siblings.failures.count());
                     let ring = file::create_spill(&env.disk, &env.config, (env.store, env.life), logs).await?;
                     // A failed flush may have dropped its header.
-                    let Err(error) = job::check_flushes(&env, seen).await else { return Ok(ring) };
+                    let Err(error) = env.confirm_flushes_since(seen).await else { return Ok(ring) };
                     file::remove(&env.disk, &ring.name()).await;
                     Err(error)
                 };
