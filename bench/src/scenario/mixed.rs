@@ -12,6 +12,7 @@ use crate::subject::{Lane, Subject, config};
 use anyhow::Result;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::{Duration, Instant};
+use strandline::Options;
 use strandline_measure::{Producers, Until, Window, noise};
 
 pub const CASES: [&str; 3] = ["appends", "tail reader", "cold scan"];
@@ -32,8 +33,11 @@ pub fn run(context: &Context<'_>) -> Result<Vec<Outcome>> {
     let scenario = Scenario::Mixed;
     context.preparing(scenario, CASES[0]);
     let directory = context.subdirectory("mixed".to_owned())?;
-    let subject = Subject::open_many(context.config(config(&directory.join("store"))), 2)?;
-    let cold_records = cold_bytes(context.plan.scale) / COLD_RECORD_BYTES;
+    let cold_bytes = cold_bytes(context.plan.scale);
+    // The scan repeats, and must not find its log in the block cache.
+    let options =
+        Options::new(context.config(config(&directory.join("store")))).block_cache_bytes(cold_bytes as usize / 4);
+    let (subject, cold_records) = (Subject::open_many(options, 2)?, cold_bytes / COLD_RECORD_BYTES);
     subject.lanes()[1].fill(&noise(COLD_RECORD_BYTES as usize), cold_records, context.interrupt)?;
     subject.warm(context.plan.spare_segments(), context.interrupt)?;
     let window = context.plan.window();

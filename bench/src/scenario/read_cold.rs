@@ -51,10 +51,11 @@ fn run_case(context: &Context<'_>, case: &Case, directory: &Path, bytes: u64) ->
     let shape = Shape { block: READ_BYTES as usize, depth: case.readers as usize };
     let bare_file = directory.join(format!("ceiling-{}", case.readers));
     let mut ceiling = ReadCeiling::create(&bare_file, bytes, shape, RECORD_BYTES)?;
-    let subject = context.open(directory)?;
     let mut rounds = Rounds::default();
     for round in 0..context.plan.rounds {
         context.next_round(scenario, case.name, round);
+        // Reopened, since its block cache would serve a later round.
+        let subject = context.open(directory)?;
         workdir::drop_cached(directory)?;
         context.settle()?;
         let (mut store, mut bare, mut raw) = (Window::new(), Window::new(), Window::new());
@@ -69,6 +70,7 @@ fn run_case(context: &Context<'_>, case: &Case, directory: &Path, bytes: u64) ->
         let read = process::disk_read_bytes() - read_before - bare.bytes as f64;
         rounds.store(&store, Figures::from([(Metric::DiskRead, read / 1024.0)]));
         rounds.ceiling(&bare, Figures::new());
+        subject.close()?;
         workdir::drop_cached(directory)?;
         for stretch in 0..STRETCHES {
             let blocks: Vec<_> = parts(case.readers, stretch, bytes / READ_BYTES).collect();
@@ -76,7 +78,6 @@ fn run_case(context: &Context<'_>, case: &Case, directory: &Path, bytes: u64) ->
         }
         rounds.raw(&raw, Figures::new());
     }
-    subject.close()?;
     context.progress.step();
     Ok(rounds.outcome(scenario.name(), case.name))
 }
