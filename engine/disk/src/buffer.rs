@@ -97,7 +97,7 @@ impl Pool {
             free.pieces[split].insert(start + (BLOCK << split));
         }
         free.bytes -= BLOCK << class;
-        Buffer { pool: self.clone(), start, length, class: class as u32, shared: false }
+        Buffer { pool: self.clone(), start, length, class: class as u32, shared: false, is_offloaded: false }
     }
 
     /// The largest possible allocation.
@@ -178,6 +178,7 @@ pub struct Buffer {
     class: u32,
     /// Its piece went to a [`SharedBuffer`].
     shared: bool,
+    is_offloaded: bool,
 }
 
 impl Buffer {
@@ -202,6 +203,16 @@ impl Buffer {
     pub fn set_length(&mut self, length: usize) {
         assert!(length <= self.capacity(), "a buffer of {} bytes cannot hold {length}", self.capacity());
         self.length = length;
+    }
+
+    /// Has a kernel worker submit reads into this buffer, so that its page faults do not block the calling thread.
+    #[doc(hidden)]
+    pub fn offload_reads(&mut self) {
+        self.is_offloaded = true;
+    }
+
+    pub(crate) fn is_offloaded(&self) -> bool {
+        self.is_offloaded
     }
 
     /// The size of the underlying allocation.

@@ -20,8 +20,11 @@ use strandline_disk::transfer::{self, ReadAround, Unread};
 use strandline_disk::{BLOCK, Buffer, Disk, DiskError, Errno, File, Pool, Position};
 
 const EXTENT_BYTES_MAX: usize = 1 << 20;
-/// Consumed extents keep this fraction (1/n) of the cache.
+/// Consumed extents keep this fraction (1/n) of the cache, and less while no reader follows another.
 const CONSUMED_FRACTION: usize = 32;
+const UNSHARED_FRACTION: usize = 128;
+/// Each byte that is consumed again lets this many wait for further readers.
+const CREDIT_FACTOR: usize = 4;
 /// Only large extents count towards the number of readers, since small ones may simply be hot.
 const SHARED_BYTES_MIN: usize = 256 << 10;
 const READERS_MAX: u32 = 16;
@@ -124,6 +127,10 @@ struct Entries {
     ticks: u64,
     /// How many readers a new extent waits for.
     readers: u32,
+    /// How many more bytes may wait for them without any coming.
+    credit: usize,
+    /// The address up to which the pool's memory has been used.
+    touched: usize,
     /// The ends of recently evicted extents, and their order and memory.
     evicted: BTreeMap<Key, Position>,
     evicted_order: (VecDeque<(Key, usize)>, usize),
@@ -182,6 +189,15 @@ impl Entries {
         Some(())
     }
 
+    /// Adapts the expected number of readers to an extent that was just consumed.
+    fn note_use(&mut self, entry: &Entry, capacity: usize) {
+        self.credit = match entry.uses {
+            1 => self.credit.saturating_sub(entry.memory),
+            _ => capacity.min(self.credit + CREDIT_FACTOR * entry.memory),
+        };
+        self.readers = if self.credit == 0 { 1 } else { self.readers.max(entry.uses) };
+    }
+
     fn was_evicted(&self, file: FileKey, at: Position) -> bool {
         self.evicted.range((file, Position(0))..=(file, at)).next_back().is_some_and(|(_, end)| at < *end)
     }
@@ -191,12 +207,18 @@ impl Entries {
         if self.pool.is_none() && capacity > 0 {
             self.pool = Pool::new(capacity).ok();
         }
-        for (queue, most) in [(Queue::Consumed, capacity / CONSUMED_FRACTION), (Queue::New, capacity / 8 * 3)] {
+        let consumed = capacity / if self.readers > 1 { CONSUMED_FRACTION } else { UNSHARED_FRACTION };
+        for (queue, most) in [(Queue::Consumed, consumed), (Queue::New, capacity / 8 * 3)] {
             while self.queue(queue).1 > most && self.evict(queue, capacity).is_some() {}
         }
         let pool = self.pool.clone()?;
         loop {
-            if let Some(buffer) = pool.take(length) {
+            if let Some(mut buffer) = pool.take(length) {
+                // The first use of a huge page takes milliseconds on a virtual machine, which commits must not wait for.
+                if buffer.as_ptr_range().end.addr() > self.touched {
+                    self.touched = buffer.as_ptr_range().end.addr();
+                    buffer.offload_reads();
+                }
                 return Some(buffer);
             }
             if pool.free_bytes() >= capacity / 4 && length > BLOCK {
@@ -261,8 +283,8 @@ impl CachedFile {
             // Only marks may follow the last batch of a file.
             let is_done = entry.end <= span.end.plus(if entry.is_last { 2 * BLOCK } else { 0 });
             entry.uses += u32::from(is_done && entry.uses < READERS_MAX);
-            if entry.memory >= SHARED_BYTES_MIN {
-                entries.readers = entries.readers.max(entry.uses);
+            if is_done && entry.memory >= SHARED_BYTES_MIN {
+                entries.note_use(&entry, self.cache.capacity);
             }
             if entry.queue == Queue::New && entry.uses >= entries.readers.max(1) {
                 entry.queue = Queue::Consumed;
@@ -306,7 +328,7 @@ impl CachedFile {
         range: Range<Position>,
         limit: Position,
     ) -> Option<impl Future<Output = ()> + use<D>> {
-        let piece = 1 << (range.end.since(range.start) as usize / 2).max(8 * BLOCK).ilog2();
+        let piece = (range.end.since(range.start) as usize).max(8 * BLOCK).next_power_of_two();
         let (mut at, mut reads) = (range.start, Vec::new());
         while let Some(missing) = self.first_missing(at, range.end.min(limit))
             && let Some((end, read)) =

@@ -22,6 +22,8 @@ pub struct IoSize {
 impl IoSize {
     /// Keeps the disk busy.
     pub const FAST: IoSize = IoSize { bytes: 1 << 20, depth: 4 };
+    /// Keeps it busy while the caller verifies reads that completed together.
+    const SCAN: IoSize = IoSize { depth: 8, ..IoSize::FAST };
     /// Delays a commit by one small transfer at most.
     pub const PACED: IoSize = IoSize::single(128 << 10);
 
@@ -58,7 +60,7 @@ pub struct ByteStream<D> {
 impl<D: Disk> ByteStream<D> {
     pub fn new(source: SegmentSource<D>, end: Position) -> Self {
         let (current, queue, joined, unread) = Default::default();
-        let (size, expected_end) = (IoSize::FAST, end.min(Position(source.file.length())));
+        let (size, expected_end) = (IoSize::SCAN, end.min(Position(source.file.length())));
         ByteStream {
             source,
             size,

@@ -78,7 +78,8 @@ fn entry(operation: &mut Operation, token: Token, parts: Parts<'_>) -> Result<En
         }
         Operation::Read { file, buffer, span, position } => {
             let part = transfer(buffer, span, *position, parts.arena)?;
-            on_file(at, file, |fd| part.read(fd))?
+            let flags = if buffer.is_offloaded() { Flags::ASYNC } else { Flags::empty() };
+            on_file(at, file, |fd| part.read(fd))?.flags(flags)
         }
         // What else a barrier covers is the file system's doing; where it does none of it, the report forbids barriers.
         Operation::Sync { file } | Operation::Barrier { file } => {

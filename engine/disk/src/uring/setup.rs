@@ -127,7 +127,7 @@ pub(super) fn restrict(io: &IoUring, supported: &[u8], report: &mut capabilities
     allowed.extend(
         [UNREGISTER_BUFFERS, UNREGISTER_FILES, REGISTER_EVENTFD, REGISTER_FILES_UPDATE].map(Restriction::register_op),
     );
-    allowed.push(Restriction::sqe_flags_allowed(squeue::Flags::FIXED_FILE.bits()));
+    allowed.push(Restriction::sqe_flags_allowed((squeue::Flags::FIXED_FILE | squeue::Flags::ASYNC).bits()));
     match io.submitter().register_restrictions(&mut allowed) {
         Ok(()) => report.restricted = true,
         Err(error) => report.reasons.push(format!("The ring could not be restricted: {error}.")),

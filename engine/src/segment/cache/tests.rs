@@ -90,8 +90,19 @@ fn a_reader_that_falls_behind_still_shares_the_reads_of_the_one_ahead() {
     const BYTES: usize = 256 << 10;
     let fixture = Fixture::new(8 * CAPACITY);
     let before = fixture.disk.world().operations();
-    for step in [0, 0].into_iter().chain(1..9).chain(1..9) {
+    for step in [0, 0, 1, 1, 2, 2].into_iter().chain(3..11).chain(3..11) {
         drive(&fixture.disk, fixture.read(step * BYTES, BYTES));
     }
-    assert_eq!(fixture.disk.world().operations() - before, 9);
+    assert_eq!(fixture.disk.world().operations() - before, 11);
+}
+
+#[test]
+fn one_repeated_read_does_not_make_a_scan_wait_for_another_reader() {
+    const BYTES: usize = 256 << 10;
+    let fixture = Fixture::new(32 * CAPACITY);
+    for step in [0].into_iter().chain(0..FILE_BYTES / BYTES) {
+        drive(&fixture.disk, fixture.read(step * BYTES, BYTES));
+    }
+    let cached: usize = fixture.cached.cache.entries.borrow().queues.iter().map(|(_, bytes)| bytes).sum();
+    assert!(cached <= FILE_BYTES / 2, "{cached} bytes");
 }

@@ -19,7 +19,8 @@ use strandline_disk::{Disk, Position};
 
 /// The number of recent reads that are remembered.
 const HISTORY: usize = 4_096;
-const AHEAD_BYTES_MAX: u64 = 8 << 20;
+/// For all logs of one reader together.
+const AHEAD_BYTES_MAX: u64 = 4 << 20;
 
 /// Where a read ended.
 #[derive(Clone, Copy)]
@@ -66,9 +67,12 @@ impl History {
             self.cursors.remove(&key);
         }
         let share = match previous {
-            // Its part of the reads since its last one.
-            Some(previous) => budget.saturating_mul(bytes) / (total - previous.total).max(1),
-            None if is_log_start => budget / 64,
+            // Its part of the reads since its last one. Among many, a single read has a whole round to complete.
+            Some(previous) => {
+                let part = |all: u64| all.saturating_mul(bytes) / (total - previous.total).max(1);
+                part(budget).min(part(AHEAD_BYTES_MAX).max(bytes))
+            }
+            None if is_log_start => (budget / 64).min(bytes),
             None => 0,
         };
         Some(share.min(4 * run).min(AHEAD_BYTES_MAX)).filter(|ahead| *ahead >= bytes.min(AHEAD_BYTES_MAX)).unwrap_or(0)
@@ -163,11 +167,12 @@ mod tests {
     }
 
     #[test]
-    fn logs_that_are_read_in_turns_share_the_budget() {
+    fn logs_that_are_read_in_turns_are_one_read_ahead_if_the_budget_allows() {
         let mut history = History::default();
-        let mut round = |step| (0..500).map(|log| read(&mut history, log, step, 1_000 * BYTES)).collect::<Vec<_>>();
-        round(0);
-        (1..20).for_each(|step| assert_eq!(round(step), [2 * BYTES; 500]));
+        let mut round = |step, budget| (0..500).map(|log| read(&mut history, log, step, budget)).collect::<Vec<_>>();
+        round(0, 0);
+        (1..20).for_each(|step| assert_eq!(round(step, 1_000 * BYTES), [BYTES; 500]));
+        assert_eq!(round(20, 400 * BYTES), [0; 500]);
         assert_eq!(history.cursors.len(), HISTORY);
     }
 }

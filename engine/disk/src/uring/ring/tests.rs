@@ -43,8 +43,8 @@ fn an_opcode_that_is_not_ours_is_refused() {
     let path = c"/etc/hostname".as_ptr();
     push(&mut ring, opcode::Nop::new().build().user_data(7));
     push(&mut ring, opcode::OpenAt::new(io_uring::types::Fd(libc::AT_FDCWD), path).build().user_data(8));
-    let linked = opcode::Timeout::new(&TIME).build().flags(squeue::Flags::ASYNC).user_data(9);
-    push(&mut ring, linked);
+    let flagged = opcode::Timeout::new(&TIME).build().flags(squeue::Flags::SKIP_SUCCESS).user_data(9);
+    push(&mut ring, flagged);
     push(&mut ring, opcode::Timeout::new(&TIME).build().user_data(10));
     let results: Vec<i32> = take(&mut ring, 4, true).into_iter().map(|landed| landed.result).collect();
     assert_eq!(results, [-libc::EACCES, -libc::EACCES, -libc::EACCES, -libc::ETIME]);
