@@ -55,12 +55,15 @@ impl Scheduler {
     #[must_use]
     pub fn new(config: &CheckedConfig) -> Scheduler {
         let (governed, compaction) = (config.removal == Removal::Governed, config.compaction_bytes_per_second);
+        // Much of a discard's time is fixed, so smaller pieces cost rate and gain little.
+        let removal_bytes_min =
+            (config.removal_budget.as_micros() as u64 * 512 * KIB / 1_000).clamp(128 * KIB, 512 * KIB);
         let lanes = [
-            Lane::new(128 * KIB..=4 * MIB, governed.then_some(config.removal_bytes_per_second_min), None),
-            Lane::new(0..=0, governed.then_some(512 * MIB), None).at_minimum(),
+            Lane::new(removal_bytes_min..=4 * MIB, governed.then_some(config.removal_bytes_per_second_min), None),
+            Lane::new(0..=0, governed.then_some(256 * MIB), None).at_minimum(),
             Lane::new(0..=0, compaction.map(|_| 16 * MIB), compaction),
             Lane::new(256 * KIB..=MIB, governed.then_some(MIB), Some(config.scrub_bytes_per_second)),
-            Lane::new(256 * KIB..=MIB, Some(128 * MIB), None),
+            Lane::new(256 * KIB..=MIB, Some(128 * MIB), None).with_long_gaps(),
             Lane::new(0..=0, Some(16 * MIB), None),
         ];
         let timeline = Mutex::new(Timeline::new(config.removal_budget.as_nanos() as u64, lanes));

@@ -34,6 +34,7 @@ pub struct Lane {
     pub rate_min: Option<u64>,
     rate_max: Option<u64>,
     stays_at_minimum: bool,
+    has_long_gaps: bool,
     piece_limits: (u64, u64),
     piece_bytes: u64,
     piece_ns: u64,
@@ -55,6 +56,11 @@ impl Lane {
     /// For work that gains nothing by going faster.
     pub fn at_minimum(self) -> Lane {
         Lane { stays_at_minimum: true, ..self }
+    }
+
+    /// For work whose caller then needs a core: two commits pass between its pieces.
+    pub fn with_long_gaps(self) -> Lane {
+        Lane { has_long_gaps: true, ..self }
     }
 
     pub fn piece_bytes(&self, is_busy: bool) -> u64 {
@@ -99,15 +105,16 @@ impl Timeline {
     }
 
     /// Long enough for the commit that met one piece to end before the next.
-    fn gap_ns(&self, commits: Commits) -> u64 {
+    fn gap_ns(&self, class: Class, commits: Commits) -> u64 {
         let is_sample = self.pieces.is_multiple_of(PIECES_PER_SAMPLE);
-        if is_sample { 3 * commits.recent_ns } else { commits.undisturbed_ns }.min(GAP_NS_MAX)
+        let count = 1 + u64::from(self.lanes[class as usize].has_long_gaps);
+        if is_sample { 3 * commits.recent_ns } else { count * commits.undisturbed_ns }.min(GAP_NS_MAX)
     }
 
     /// Reserves the time for a piece and the gap after it.
     pub fn reserve(&mut self, class: Class, bytes: u64, now_ns: u64, commits: Commits) -> Range<u64> {
         self.pieces += 1;
-        let (gap_ns, lane) = (self.gap_ns(commits), &mut self.lanes[class as usize]);
+        let (gap_ns, lane) = (self.gap_ns(class, commits), &mut self.lanes[class as usize]);
         let at_minimum_ns = duration_ns(bytes, lane.rate_min.unwrap_or(u64::MAX));
         // A class that has just become active owes one piece, or it would always skip the queue.
         let due_ns = if lane.due_ns + at_minimum_ns < now_ns && !lane.stays_at_minimum {
@@ -129,7 +136,7 @@ impl Timeline {
 
     /// Records a piece that ran during `time`. `slot_end_ns` is 0 if it was not paced.
     pub fn finish(&mut self, class: Class, bytes: u64, time: Range<u64>, slot_end_ns: u64, commits: Commits) {
-        let (gap_ns, lane) = (self.gap_ns(commits), &mut self.lanes[class as usize]);
+        let (gap_ns, lane) = (self.gap_ns(class, commits), &mut self.lanes[class as usize]);
         let took_ns = time.end.saturating_sub(time.start);
         let at_minimum_ns = duration_ns(bytes, lane.rate_min.filter(|_| slot_end_ns > 0).unwrap_or(u64::MAX));
         lane.rate = duration_ns(bytes, (took_ns + gap_ns).min(at_minimum_ns).max(took_ns));
@@ -191,6 +198,14 @@ mod tests {
             assert_ne!(pair[0].0, pair[1].0);
             assert!(pair[1].2.start >= pair[0].2.end + MS * 4 / 10, "{pair:?}");
         }
+    }
+
+    #[test]
+    fn long_gaps_leave_time_for_two_commits() {
+        let mut timeline = timeline(MIB);
+        timeline.lane(Class::ColdRead).has_long_gaps = true;
+        let done = run(&mut timeline, &[Class::ColdRead], MS);
+        assert!(done.len() > 100 && done.windows(2).all(|pair| pair[1].2.start >= pair[0].2.end + 2 * MS));
     }
 
     #[test]
