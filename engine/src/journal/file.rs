@@ -10,6 +10,8 @@ use strandline_disk::{
     Access, BLOCK, Buffer, Directory, Disk, DiskError, Errno, File, Name, OpenFile, Position, Verb, files, transfer,
 };
 
+/// A ring's tail advances in steps of this fraction (1/n) of it.
+pub const CHECKPOINT_FRACTION: u64 = 8;
 /// The default size is this many write-back buffers, within the limits below.
 const BUFFERS_PER_JOURNAL: u64 = 4;
 /// Until a store gets busy, its journal is this fraction (1/n) of one.

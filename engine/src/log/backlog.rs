@@ -7,7 +7,6 @@ use crate::format::batch::{BatchHeader, HEADER_BYTES, PAYLOAD_BYTES_MAX};
 use crate::id::{Offset, Uid};
 use std::collections::VecDeque;
 use std::ops::Range;
-
 use std::sync::Arc;
 use strandline_disk::prefetch::prefetch_bytes;
 use strandline_disk::{BLOCK, File, Position};
@@ -15,6 +14,7 @@ use strandline_disk::{BLOCK, File, Position};
 /// A new page holds this fraction (1/n) of the backlog so far, which bounds the unused memory of each log.
 const PAGE_FRACTION: usize = 4;
 const PAGE_BYTES_MAX: usize = 64 << 10;
+const FIRST_PAGE_BYTES_MAX: usize = 8 << 10;
 /// The memory of a page beside its bytes.
 const PAGE_OVERHEAD_BYTES: usize = 112;
 
@@ -87,6 +87,9 @@ pub struct Backlog {
     resident: usize,
     memory: usize,
     was_used: bool,
+    /// The size of its next page after a write, so that a small backlog does not allocate for every entry.
+    first_page_bytes: u16,
+
     /// Whether it is queued for write-back because of its size.
     pub is_large: bool,
 }
@@ -158,7 +161,9 @@ impl Backlog {
         let before = self.memory;
         if self.open.capacity() - self.open.len() < entry.len() {
             self.close_page();
-            let entries = (self.resident / PAGE_FRACTION).min(PAGE_BYTES_MAX) / entry.len();
+            let is_mark = entry.len() == HEADER_BYTES;
+            let least = if is_mark { 0 } else { std::mem::take(&mut self.first_page_bytes).into() };
+            let entries = (self.resident / PAGE_FRACTION).clamp(least, PAGE_BYTES_MAX) / entry.len();
             (self.open, self.open_start) = (Vec::with_capacity(entry.len() * entries.max(1)), start);
             self.memory += self.open.capacity() + PAGE_OVERHEAD_BYTES;
         }
@@ -199,7 +204,7 @@ impl Backlog {
         let mut prefix = vec![0; end.since(end.block_floor(BLOCK)) as usize];
         image.copy_to(end.block_floor(BLOCK), &mut prefix);
         if self.is_empty() {
-            *self = Backlog { was_used: true, ..Backlog::default() };
+            *self = Backlog { was_used: true, first_page_bytes: self.first_page_bytes, ..Backlog::default() };
             return Some(prefix);
         }
         self.prefix = prefix;
@@ -221,7 +226,10 @@ impl Backlog {
 
     fn free_pages(&mut self, image: &Image) {
         let end = image.span.end;
-        self.resident -= end.since(self.start.position) as usize;
+        let bytes = end.since(self.start.position) as usize;
+        self.resident -= bytes;
+        self.first_page_bytes = (bytes / 2).min(FIRST_PAGE_BYTES_MAX) as u16;
+
         while let Some(page) = self.pages.pop_front_if(|page| page.end() <= end) {
             self.memory -= page.memory();
         }

@@ -22,6 +22,28 @@ fn a_commit_of_many_logs_is_one_disk_operation() {
 }
 
 #[test]
+fn frames_grow_with_the_bytes_in_flight() {
+    let (arena_bytes, world, logs) = (8 << 20, world(), Vec::from_iter(0..32));
+    world.set_pool_bytes(arena_bytes);
+    let config = Config {
+        arena_bytes,
+        segment_bytes: 4 << 20,
+        commit_bytes_max: 1 << 20,
+        outstanding_max: 128,
+        outstanding_bytes_max: 4 << 20,
+        ..config()
+    };
+    let mut sim = Sim::open(world, roomy(config).journal_bytes(8 << 20), vec![History::default(); logs.len()]);
+    sim.commit(&logs, 1);
+    let before = frames(&sim.world).len();
+    for append in Vec::from_iter((0..96).map(|count| sim.send(count % logs.len(), 12_000))) {
+        sim.finish(append).expect("an append");
+    }
+    assert!((2..=4).contains(&(frames(&sim.world).len() - before)), "{} frames", frames(&sim.world).len() - before);
+    sim.assert_durable();
+}
+
+#[test]
 fn an_idle_log_is_written_back_by_age() {
     let mut sim = Sim::new(roomy(config()), 1);
     sim.commit(&[0], 3);

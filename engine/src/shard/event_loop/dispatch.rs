@@ -28,8 +28,10 @@ impl<D: Disk> Shard<D> {
     /// their acknowledgements in order, and prepare their next batches while the rest is written.
     pub(super) fn receive(&mut self) -> usize {
         let (has_many_logs, mut count) = (self.core.logs.numbers().len() >= PREFETCH_FROM_LOGS, 0);
-        if self.commands.is_empty() {
-            self.core.cx.queue.take(&mut self.commands, &mut self.core.cx.ledger());
+        if self.commands.is_empty()
+            && let Some(bytes) = self.core.cx.queue.take(&mut self.commands, &mut self.core.cx.ledger())
+        {
+            self.writer.note_outstanding(bytes);
         }
         while !self.commands.is_empty() {
             if has_many_logs {

@@ -1,6 +1,7 @@
 //! Waits briefly for callers that were just acknowledged. They tend to come back together, and then share a commit.
 
 use super::Shard;
+use crate::shard::writer::Acknowledged;
 use std::time::Duration;
 use strandline_disk::Disk;
 
@@ -13,6 +14,8 @@ const MISSES_MAX: u32 = 6;
 const PROBE_INTERVAL: u32 = 16;
 /// Taking commands more often would slow their caller, who needs the same lock.
 const TAKE_INTERVAL_NS: u64 = 3_000;
+/// From this size on, copying a batch costs more than an entry of its own.
+const COPY_BOUND_BYTES: usize = 512;
 
 #[derive(Clone, Copy, Default)]
 pub struct Gathering {
@@ -47,12 +50,13 @@ impl<D: Disk> Shard<D> {
     }
 
     pub(super) fn gather(&mut self) {
-        let (acknowledged, is_bulk) = self.writer.take_acknowledged();
-        if acknowledged == 0 {
+        let acknowledged = self.writer.take_acknowledged();
+        if acknowledged.appends == 0 {
             return;
         }
         // With more appends than one, a polling caller would take the core that their I/O needs.
-        let (is_lone, Gathering { pause_ns, lone_poll, lone_returns, .. }) = (acknowledged == 1, self.gathering);
+        let (is_lone, Gathering { pause_ns, lone_poll, lone_returns, .. }) =
+            (acknowledged.appends == 1, self.gathering);
         self.core.cx.queue.waiters.poller.set_limit(if is_lone { lone_poll } else { Duration::ZERO });
         // While a frame is in flight, its completion comes first.
         if pause_ns == 0 || self.core.cx.is_closing() || self.writer.is_writing_frame() {
@@ -68,20 +72,22 @@ impl<D: Disk> Shard<D> {
             return;
         }
         // Bulk data is pipelined, so waiting for all of it would only leave the disk idle.
-        let limit_ns = started_ns + pause_ns * if is_bulk { 1 } else { PAUSES_MAX };
-        let received = self.wait_for_callers(acknowledged, started_ns, limit_ns);
+        let limit_ns = started_ns + pause_ns * if acknowledged.is_bulk() { 1 } else { PAUSES_MAX };
+        let received = self.wait_for_callers(&acknowledged, started_ns, limit_ns);
         self.gathering.lone_returns &= received > 0;
-        if 2 * received > acknowledged || is_bulk || self.writer.has_full_frame(&self.core) {
+        if 2 * received > acknowledged.appends || acknowledged.is_bulk() || self.writer.has_full_frame(&self.core) {
             self.gathering.misses = 0;
         }
     }
 
-    /// Receives up to `expected` commands or a frame's worth, until they pause. Returns how many came.
-    fn wait_for_callers(&mut self, expected: usize, mut now_ns: u64, limit_ns: u64) -> usize {
-        let (pause_ns, mut received) = (self.gathering.pause_ns, 0);
+    /// Receives as many commands as were acknowledged or a frame's worth, until they pause. Returns how many.
+    fn wait_for_callers(&mut self, acknowledged: &Acknowledged, mut now_ns: u64, limit_ns: u64) -> usize {
+        let (pause_ns, expected, mut received) = (self.gathering.pause_ns, acknowledged.appends, 0);
         let mut until_ns = limit_ns.min(now_ns + FIRST_CALLER_PAUSES * pause_ns);
-        // Staging as they arrive overlaps with the callers, but several batches of a log are cheaper as one entry.
-        let stages_early = self.writer.stages_early() && expected < 2 * self.core.logs.numbers().len();
+        // Staging as they arrive overlaps with the callers, but several small batches of a log are cheaper as one entry.
+        let is_copy_bound = acknowledged.bytes >= expected * COPY_BOUND_BYTES && !acknowledged.is_bulk();
+        let stages_early =
+            self.writer.stages_early() && (is_copy_bound || expected < 2 * self.core.logs.numbers().len());
         while now_ns < until_ns && !self.writer.has_full_frame(&self.core) {
             let count = self.receive();
             received += count;

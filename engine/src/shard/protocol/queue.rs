@@ -327,14 +327,16 @@ impl Queue {
         });
     }
 
-    /// Moves all commands to `commands`, which must be empty, and the blocks of their tickets to `ledger`.
-    pub(crate) fn take(&self, commands: &mut VecDeque<Command>, ledger: &mut Ledger) {
-        if !self.is_empty() {
+    /// Moves all commands to `commands`, which must be empty, and the blocks of their tickets to `ledger`. If there
+    /// were any, returns the payload bytes of all outstanding appends.
+    pub(crate) fn take(&self, commands: &mut VecDeque<Command>, ledger: &mut Ledger) -> Option<usize> {
+        (!self.is_empty()).then(|| {
             let mut inbox = self.inbox();
             std::mem::swap(&mut inbox.commands, commands);
             ledger.adopt(inbox.tickets.unseen.drain(..));
             self.has_commands.0.store(false, Ordering::Relaxed);
-        }
+            inbox.bytes
+        })
     }
 
     #[must_use]

@@ -2,6 +2,7 @@
 
 use super::Writer;
 use super::direct::{FlushDone, WriteDone};
+use super::encode::PIPELINE_BYTES;
 use crate::error::Latch;
 use crate::log::{Level, Receipt, Staged};
 use crate::shard::context::Context;
@@ -35,6 +36,11 @@ pub struct Acknowledged {
 }
 
 impl Acknowledged {
+    /// Whether they would fill more than one write.
+    pub fn is_bulk(&self) -> bool {
+        self.bytes >= PIPELINE_BYTES
+    }
+
     #[inline]
     fn respond<D>(&mut self, cx: &Context<D>, &Staged { receipt, payload_bytes, ticket }: &Staged, level: Level) {
         let mut ledger = cx.ledger();

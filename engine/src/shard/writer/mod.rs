@@ -12,6 +12,8 @@ mod route;
 mod stage;
 mod write_back;
 
+pub use acknowledge::Acknowledged;
+
 use crate::log::{Log, Staged};
 
 use crate::shard::context::Mailbox;
@@ -65,7 +67,7 @@ pub struct Writer {
     appended_bytes: u64,
     /// Whether that round left many logs waiting.
     is_backed_up: bool,
-    acknowledged: acknowledge::Acknowledged,
+    acknowledged: Acknowledged,
     // Reused, so that a commit does not allocate.
     spare_lists: Vec<Vec<Staged>>,
     /// Payload buffers that were copied and go back to the pool.
@@ -94,11 +96,16 @@ impl Writer {
     /// Whether a frame's worth of appends can be submitted now. Those of only a few logs may bypass the journal
     /// instead, and the more of them there are the better.
     pub fn has_full_frame<D>(&self, Core { logs, cx, .. }: &Core<D>) -> bool {
-        self.admitted_bytes + self.journal.open_bytes() >= encode::PIPELINE_BYTES
+        self.admitted_bytes + self.journal.open_bytes() >= self.journal.full_bytes()
             && logs.scheduled() + self.journal.open_entries() >= SHARED_FRAME_LOGS
             && !self.is_backed_up
             && self.entry_bytes_max() > 0
             && self.journal.has_free_slot(&cx.config)
+    }
+
+    /// Records the payload bytes that callers have in flight.
+    pub fn note_outstanding(&mut self, bytes: usize) {
+        self.journal.note_outstanding(bytes);
     }
 
     /// Follows each round of staging. Returns the payload buffers of staged batches to their producers.
@@ -166,10 +173,9 @@ impl Writer {
         std::mem::take(&mut self.demand)
     }
 
-    /// The number of appends acknowledged since the last call, and whether they would fill more than one write.
-    pub fn take_acknowledged(&mut self) -> (usize, bool) {
-        let acknowledged = std::mem::take(&mut self.acknowledged);
-        (acknowledged.appends, acknowledged.bytes >= encode::PIPELINE_BYTES)
+    /// What was acknowledged since the last call.
+    pub fn take_acknowledged(&mut self) -> Acknowledged {
+        std::mem::take(&mut self.acknowledged)
     }
 
     pub fn completion(&self) -> Option<WriterCompletion> {

@@ -3,15 +3,13 @@
 
 use super::{Backlogs, Journal, JournalCompletion, WriterCompletion};
 use crate::format::journal::{ENTRY_BYTES, JournalHeader};
-use crate::journal::file::{self, JournalFile};
+use crate::journal::file::{self, CHECKPOINT_FRACTION, JournalFile};
 use crate::removal::space::pressure::Stage;
 use crate::shard::context::{Context, Env, Mailbox};
 use crate::shard::core::Core;
 use std::sync::atomic::Ordering;
 use strandline_disk::{BLOCK, Disk, DiskError, Errno, File, Position, transfer};
 
-/// The tail advances in steps of this fraction (1/n) of the ring.
-const CHECKPOINT_FRACTION: u64 = 8;
 /// After a failure, the first commit that is this much later triggers another attempt.
 const RETRY_NS: u64 = 1_000_000_000;
 const FILL_IDLE_NS: u64 = 20_000_000;

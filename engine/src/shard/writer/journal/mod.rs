@@ -24,6 +24,8 @@ use strandline_disk::{Buffer, Disk, DiskError, Position, transfer};
 /// Up to this size, a frame gains more from blocks that were written before than writing them costs.
 const SMALL_FRAME_BYTES: usize = 16 << 10;
 const FRAMES_IN_FLIGHT_MAX: usize = 4;
+/// Callers, encoding and the disk each need a frame's worth to work on.
+const PIPELINE_STAGES: usize = 3;
 /// Durable ends that a frame records beyond one per entry.
 const EXTRA_ENDS: usize = 100;
 
@@ -97,6 +99,8 @@ pub struct Journal {
     ends: PendingEnds,
     /// The bytes of all journalled batches.
     appended: u64,
+    /// The most payload bytes that callers lately had in flight.
+    outstanding: usize,
     /// A frame may be missing. Replay would stop there, so no frame is written until the tail has passed it.
     failure: Option<DiskError>,
     maintenance: Maintenance,
@@ -140,7 +144,8 @@ impl Journal {
 
     /// Makes space for `length` bytes of batches in the open frame. Returns false if that has to wait.
     pub fn reserve<D: Disk>(&mut self, core: &Core<D>, mailbox: &Mailbox<WriterCompletion>, length: usize) -> bool {
-        if self.open.buffer.is_some() && (self.space().len() < length || self.open.builder.bytes() >= PIPELINE_BYTES) {
+        if self.open.buffer.is_some() && (self.space().len() < length || self.open.builder.bytes() >= self.full_bytes())
+        {
             self.submit(core, mailbox);
         }
         if self.open.buffer.is_none()
@@ -160,6 +165,15 @@ impl Journal {
 
     pub fn open_bytes(&self) -> usize {
         self.open.builder.bytes()
+    }
+
+    pub fn note_outstanding(&mut self, bytes: usize) {
+        self.outstanding = self.outstanding.max(bytes);
+    }
+
+    /// The size at which a frame starts beside others. In a larger one, more batches share an entry.
+    pub fn full_bytes(&self) -> usize {
+        (self.outstanding / PIPELINE_STAGES).min(self.entry_bytes_max() / 2).max(PIPELINE_BYTES)
     }
 
     pub fn open_entries(&self) -> usize {
@@ -206,7 +220,7 @@ impl Journal {
             self.open.buffer = None;
             return false;
         }
-        (self.writing == 0 || self.open.builder.bytes() >= PIPELINE_BYTES) && self.submit(core, mailbox)
+        (self.writing == 0 || self.open.builder.bytes() >= self.full_bytes()) && self.submit(core, mailbox)
     }
 
     fn submit<D: Disk>(&mut self, Core { cx, logs, .. }: &Core<D>, mailbox: &Mailbox<WriterCompletion>) -> bool {
@@ -227,6 +241,7 @@ impl Journal {
         let (plain, started_ns) = (is_plain.then(|| cx.siblings.failures.count()), cx.now().boot_ns);
         self.in_flight.push_back(SubmittedFrame { members, started_ns, end, plain, is_written: false, result: None });
         self.writing += 1;
+        self.outstanding -= self.outstanding / 8;
         self.maintenance.note_frame(count > 0 && !is_plain && length <= SMALL_FRAME_BYTES);
         self.head = end;
         env.queue.waiters.commits.fetch_add(1, Ordering::Relaxed);

@@ -6,7 +6,7 @@
 use super::{WriteBack, job};
 use crate::config::SPILL_BELOW_BYTES;
 use crate::format::journal::{ENTRY_BYTES, Entry, FRAME_HEADER_BYTES, JournalHeader};
-use crate::journal::file::{self, JournalFile};
+use crate::journal::file::{self, CHECKPOINT_FRACTION, JournalFile};
 use crate::log::Log;
 use crate::log::backlog::Image;
 use crate::removal::space::pressure::Stage;
@@ -26,8 +26,6 @@ const SPILLED_BYTES_MAX: usize = 8 * SPILL_BELOW_BYTES;
 const PACED_FRAME_BYTES: usize = 256 << 10;
 /// The logs that are examined for one frame.
 const SCANNED_MAX: usize = 4_096;
-/// The tail advances in steps of this fraction (1/n) of the ring.
-const CHECKPOINT_FRACTION: u64 = 8;
 const RETRY_NS: u64 = 10_000_000_000;
 
 /// A log's part of a frame.
