@@ -4,16 +4,14 @@ use super::Subject;
 use anyhow::{Context as _, Result};
 use std::path::Path;
 use std::time::{Duration, Instant};
-use strandline::{Counters, Topic};
+use strandline::Topic;
 use strandline_measure::{Interrupt, noise};
 
 const TOPIC: &str = "victim";
 const VALUE_BYTES: u64 = 256 << 10;
 
-/// How often the store is asked how many files it has done with, which costs next to nothing.
-const ASK_EVERY: Duration = Duration::from_millis(1);
-/// How often it is looked at least whether bytes are still there: seldom enough that looking does not show.
-const LOOK_EVERY: Duration = Duration::from_millis(20);
+/// Progress is polled at this fraction (1/n) of the time so far. Each poll takes a core from the measured appends.
+const POLL_FRACTION: u32 = 50;
 
 /// Segments that are there to be removed.
 pub struct Victim<'a> {
@@ -43,23 +41,13 @@ impl Victim<'_> {
         let (topic, started) = (Topic::new(TOPIC).context("cannot name a topic")?, Instant::now());
         self.subject.store.delete_topic(&topic).context("cannot delete a topic")?;
         loop {
-            let done = self.files_done();
-            let (left, looked) = (bytes_below(&self.subject.root)?, Instant::now());
-            let time = looked - started;
+            let (left, time) = (bytes_below(&self.subject.root)?, started.elapsed());
             // Blocks are freed when a file is closed, which may be well after its name is gone.
             if (left == 0 && self.subject.store.counters().removal.waiting == 0) || time > patience {
                 return Ok(Removed { bytes: self.bytes.saturating_sub(left), time });
             }
-            while self.files_done() == done && looked.elapsed() < if left == 0 { ASK_EVERY } else { LOOK_EVERY } {
-                std::thread::sleep(ASK_EVERY);
-            }
+            std::thread::sleep((time / POLL_FRACTION).max(Duration::from_millis(1)));
         }
-    }
-
-    /// How many files the store has given to its pool or unlinked so far, by its own account.
-    fn files_done(&self) -> u64 {
-        let Counters { spared, removal, .. } = self.subject.store.counters();
-        spared + removal.files
     }
 }
 
