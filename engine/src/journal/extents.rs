@@ -48,7 +48,8 @@ pub async fn read_all<D: Disk>(
     parts.into_iter().map(|(_, part)| part).collect()
 }
 
-async fn read_exactly<D: Disk>(source: &SegmentSource<D>, range: Range<Position>) -> Result<Vec<u8>, DiskError> {
+/// Fails if the file ends within `range`.
+pub async fn read_exactly<D: Disk>(source: &SegmentSource<D>, range: Range<Position>) -> Result<Vec<u8>, DiskError> {
     let bytes = source.read(range.clone()).await?;
     if range.start.plus(bytes.len()) == range.end {
         Ok(bytes)

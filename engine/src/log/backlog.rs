@@ -4,6 +4,7 @@
 use super::spilled::{Extent, Spilled};
 use crate::batch::{SharedBytes, StoredBatch};
 use crate::format::batch::{BatchHeader, HEADER_BYTES, PAYLOAD_BYTES_MAX};
+use crate::format::scan::last_nonzero;
 use crate::id::{Offset, Uid};
 use std::collections::VecDeque;
 use std::ops::Range;
@@ -73,8 +74,9 @@ fn batches(bytes: &[u8], uid: Uid, start: Position) -> impl Iterator<Item = (Pos
 #[derive(Default)]
 pub struct Backlog {
     uid: Uid,
-    /// The file's bytes from a block boundary up to the start.
-    prefix: Vec<u8>,
+    /// The file's bytes from a block boundary up to the start, without a header's padding. `None` if they are to be read back.
+    prefix: Option<Vec<u8>>,
+    prefix_bytes: u16,
     spilled: Option<Spilled>,
     /// Of the part in memory. The first page may begin before this.
     start: Cursor,
@@ -140,7 +142,17 @@ impl Backlog {
 
     /// Precedes the first entry.
     pub fn begin(&mut self, uid: Uid, start: Cursor, prefix: Vec<u8>) {
-        (self.uid, self.start, self.prefix, self.was_used) = (uid, start, prefix, true);
+        (self.uid, self.start, self.was_used) = (uid, start, true);
+        self.set_prefix(prefix);
+    }
+
+    fn set_prefix(&mut self, mut prefix: Vec<u8>) {
+        self.prefix_bytes = prefix.len() as u16;
+        if prefix.len() == BLOCK {
+            // A header block is mostly padding.
+            prefix = prefix[..last_nonzero(&prefix).map_or(0, |last| last + 1)].to_vec();
+        }
+        self.prefix = Some(prefix);
     }
 
     /// Prefetches the memory for `bytes` that will follow `skipped` others.
@@ -178,12 +190,15 @@ impl Backlog {
         }
     }
 
-    /// Its contents before the entry at `until`, or all of them. The spilled part is still to be [added](Image::prepend).
+    /// Its contents before the entry at `until`, or all of them. If it is spilled, its [extents](Image::prepend)
+    /// and perhaps its [prefix](Image::missing_prefix) are still to be added.
     pub fn image(&mut self, until: Option<Cursor>) -> Image {
         let (image, data) = (self.resident_image(until), self.first().position);
+        let mut prefix = self.prefix.clone();
+        prefix.iter_mut().for_each(|prefix| prefix.resize(self.prefix_bytes.into(), 0));
         Image {
-            span: Position(data.0 - self.prefix.len() as u64)..image.span.end,
-            prefix: self.prefix.clone(),
+            span: Position(data.0 - u64::from(self.prefix_bytes))..image.span.end,
+            prefix: prefix.ok_or(self.prefix_bytes),
             ..image
         }
     }
@@ -193,7 +208,7 @@ impl Backlog {
         self.close_page();
         let end = until.map_or(self.start.position.plus(self.resident), |until| until.position);
         let pages = self.pages.iter().take_while(|page| page.start.position < end).cloned().collect();
-        Image { uid: self.uid, span: self.start.position..end, prefix: Vec::new(), pages, until }
+        Image { uid: self.uid, span: self.start.position..end, prefix: Ok(Vec::new()), pages, until }
     }
 
     /// Removes an image that is durable. If nothing is left, returns the segment's partly filled last block.
@@ -207,7 +222,7 @@ impl Backlog {
             *self = Backlog { was_used: true, first_page_bytes: self.first_page_bytes, ..Backlog::default() };
             return Some(prefix);
         }
-        self.prefix = prefix;
+        self.set_prefix(prefix);
         None
     }
 
@@ -218,6 +233,8 @@ impl Backlog {
             &mut self.spilled.get_or_insert_with(|| Spilled { file: file.clone(), extents: Vec::new() }).extents;
         extents.reserve_exact(1);
         extents.push(extent);
+        // Unlike a header, a partly filled block is durable in the segment already.
+        self.prefix.take_if(|_| (1..BLOCK).contains(&self.prefix_bytes.into()));
         self.free_pages(image);
         if self.resident == 0 {
             (self.start, self.pages) = (Cursor { lsn: NO_LSN, position: image.span.end, offset: end }, VecDeque::new());
@@ -275,7 +292,8 @@ impl Backlog {
 pub struct Image {
     pub uid: Uid,
     pub span: Range<Position>,
-    prefix: Vec<u8>,
+    /// Or its length, while it is missing.
+    prefix: Result<Vec<u8>, u16>,
     pages: Vec<Page>,
     until: Option<Cursor>,
 }
@@ -283,6 +301,15 @@ pub struct Image {
 impl Image {
     pub fn bytes(&self) -> usize {
         self.span.end.since(self.span.start) as usize
+    }
+
+    /// The range at its start that has to be read from the segment and [added](Image::set_prefix).
+    pub fn missing_prefix(&self) -> Option<Range<Position>> {
+        self.prefix.as_ref().err().map(|bytes| self.span.start..self.span.start.plus((*bytes).into()))
+    }
+
+    pub fn set_prefix(&mut self, bytes: Vec<u8>) {
+        self.prefix = Ok(bytes);
     }
 
     /// Adds the bytes of the spilled extents.
@@ -311,7 +338,7 @@ impl Image {
                     .copy_from_slice(&bytes[start.since(at) as usize..end.since(at) as usize]);
             }
         };
-        put(self.span.start, &self.prefix);
+        put(self.span.start, self.prefix.as_ref().expect("a job reads the prefix first"));
         let pages = &self.pages[self.pages.partition_point(|page| page.end() <= from)..];
         pages
             .iter()

@@ -116,6 +116,27 @@ fn reads_and_lookups_cross_the_segment_the_spill_file_and_memory() {
 }
 
 #[test]
+fn the_last_block_of_a_spilled_log_is_read_back_and_an_error_there_loses_nothing() {
+    for fails in [false, true] {
+        let mut sim = spilled();
+        sim.write_back(0);
+        for _ in 0..9 {
+            sim.world.let_pass(2);
+            sim.commit(&LOGS, 1);
+        }
+        if fails {
+            inject(&sim.world, Verb::Read, SEGMENT, What::Errno(Errno::IO), Times::Forever);
+        }
+        let reads = traced(&sim.world, &["start", "Read", SEGMENT]);
+        (0..2).for_each(|_| sim.pass(31));
+        assert!(traced(&sim.world, &["start", "Read", SEGMENT]) > reads);
+        assert_eq!(in_segments(&sim.world, 0), if fails { 12 } else { 21 });
+        assert_eq!(sim.append(0, 900).is_err(), fails);
+        sim.reopen(sim.power_cut()).check().expect("nothing is lost");
+    }
+}
+
+#[test]
 fn a_read_that_write_back_overtakes_is_repeated() {
     let mut sim = spilled();
     inject(&sim.world, Verb::Read, RESCUE, What::Delay(5_000), Times::Once);

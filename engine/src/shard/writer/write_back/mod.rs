@@ -10,10 +10,12 @@ mod spill;
 use super::WriterCompletion;
 use super::journal::{Backlogs, Journal};
 use crate::config::CheckedConfig;
+use crate::journal::extents::read_exactly;
 use crate::log::Log;
 use crate::log::backlog::{Cursor, Image, NO_LSN};
 use crate::log::spilled::Spilled;
 use crate::scheduler::write_back::{Pacer, Ticket};
+use crate::segment::source::SegmentSource;
 use crate::shard::context::{Context, Mailbox};
 use crate::shard::core::Core;
 use crate::shard::file_cache;
@@ -252,6 +254,10 @@ impl WriteBack {
                 image.prepend(spilled.await.expect("every request gets a response")?.into_iter());
             }
             let file = file.await?;
+            if let Some(range) = image.missing_prefix() {
+                image.set_prefix(read_exactly(&SegmentSource::new(&env.disk, &file), range).await?);
+            }
+
             Ok(if job::write_back(&env, &file, &image, &ticket).await? {
                 JobDone::Synced(image, file)
             } else {
