@@ -229,6 +229,9 @@ fn the_cli_manages_the_topics_and_groups_of_a_running_broker() {
     assert!(broker.get("/consumers").ends_with("[]"), "the old offsets are gone");
     assert_eq!(produce(client, "t", a1_b1_a2_b_null()).base_offset, 0);
     drop(broker);
+    // The kernel releases a killed store's lock only once its ring is torn down.
+    until(|| run("topic delete t --yes") != refused("in_use"));
+
     assert_eq!([run("topic delete t --yes"), run("group list")], [refused("not_running"), refused("not_running")]);
 }
 
