@@ -3,7 +3,7 @@
 use crate::segment::source::SegmentSource;
 use futures_util::{StreamExt, stream};
 use std::ops::Range;
-use strandline_disk::{Disk, DiskError, Errno, Position, Verb};
+use strandline_disk::{Disk, DiskError, Position};
 
 /// Reading through a gap of this size is cheaper than another read.
 const GAP_BYTES: u64 = 32 << 10;
@@ -37,7 +37,7 @@ pub async fn read_all<D: Disk>(
                 index,
                 match part {
                     Some(part) => Ok(part.to_vec()),
-                    None => read_exactly(source, range).await,
+                    None => source.read_exactly(range).await,
                 },
             ));
         }
@@ -46,14 +46,4 @@ pub async fn read_all<D: Disk>(
     let mut parts = stream::iter(reads).buffer_unordered(CONCURRENCY).concat().await;
     parts.sort_by_key(|(index, _)| *index);
     parts.into_iter().map(|(_, part)| part).collect()
-}
-
-/// Fails if the file ends within `range`.
-pub async fn read_exactly<D: Disk>(source: &SegmentSource<D>, range: Range<Position>) -> Result<Vec<u8>, DiskError> {
-    let bytes = source.read(range.clone()).await?;
-    if range.start.plus(bytes.len()) == range.end {
-        Ok(bytes)
-    } else {
-        Err(DiskError::new(Verb::Read, source.file.path().clone(), Errno::IO))
-    }
 }

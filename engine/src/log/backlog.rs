@@ -91,7 +91,6 @@ pub struct Backlog {
     was_used: bool,
     /// The size of its next page after a write, so that a small backlog does not allocate for every entry.
     first_page_bytes: u16,
-
     /// Whether it is queued for write-back because of its size.
     pub is_large: bool,
 }
@@ -196,11 +195,7 @@ impl Backlog {
         let (image, data) = (self.resident_image(until), self.first().position);
         let mut prefix = self.prefix.clone();
         prefix.iter_mut().for_each(|prefix| prefix.resize(self.prefix_bytes.into(), 0));
-        Image {
-            span: Position(data.0 - u64::from(self.prefix_bytes))..image.span.end,
-            prefix: prefix.ok_or(self.prefix_bytes),
-            ..image
-        }
+        Image { span: Position(data.0 - u64::from(self.prefix_bytes))..image.span.end, data, prefix, ..image }
     }
 
     /// The same for the batches in memory only.
@@ -208,7 +203,14 @@ impl Backlog {
         self.close_page();
         let end = until.map_or(self.start.position.plus(self.resident), |until| until.position);
         let pages = self.pages.iter().take_while(|page| page.start.position < end).cloned().collect();
-        Image { uid: self.uid, span: self.start.position..end, prefix: Ok(Vec::new()), pages, until }
+        Image {
+            uid: self.uid,
+            span: self.start.position..end,
+            data: self.start.position,
+            prefix: Some(Vec::new()),
+            pages,
+            until,
+        }
     }
 
     /// Removes an image that is durable. If nothing is left, returns the segment's partly filled last block.
@@ -246,7 +248,6 @@ impl Backlog {
         let bytes = end.since(self.start.position) as usize;
         self.resident -= bytes;
         self.first_page_bytes = (bytes / 2).min(FIRST_PAGE_BYTES_MAX) as u16;
-
         while let Some(page) = self.pages.pop_front_if(|page| page.end() <= end) {
             self.memory -= page.memory();
         }
@@ -292,8 +293,9 @@ impl Backlog {
 pub struct Image {
     pub uid: Uid,
     pub span: Range<Position>,
-    /// Or its length, while it is missing.
-    prefix: Result<Vec<u8>, u16>,
+    /// Where its batches start, and the bytes before that unless they are still to be read.
+    data: Position,
+    prefix: Option<Vec<u8>>,
     pages: Vec<Page>,
     until: Option<Cursor>,
 }
@@ -305,11 +307,11 @@ impl Image {
 
     /// The range at its start that has to be read from the segment and [added](Image::set_prefix).
     pub fn missing_prefix(&self) -> Option<Range<Position>> {
-        self.prefix.as_ref().err().map(|bytes| self.span.start..self.span.start.plus((*bytes).into()))
+        self.prefix.is_none().then_some(self.span.start..self.data)
     }
 
     pub fn set_prefix(&mut self, bytes: Vec<u8>) {
-        self.prefix = Ok(bytes);
+        self.prefix = Some(bytes);
     }
 
     /// Adds the bytes of the spilled extents.

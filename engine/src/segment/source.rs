@@ -8,7 +8,7 @@ use crate::layout;
 use futures_util::FutureExt;
 use std::ops::Range;
 use std::sync::Arc;
-use strandline_disk::{Access, BLOCK, Buffer, Disk, DiskError, File, OpenFile, Position, transfer};
+use strandline_disk::{Access, BLOCK, Buffer, Disk, DiskError, Errno, File, OpenFile, Position, Verb, transfer};
 
 /// Opens a segment's file. A file with another hard link opens only with [`OpenFile::ToRead`].
 pub async fn open_file<D: Disk>(
@@ -91,6 +91,16 @@ impl<D: Disk> SegmentSource<D> {
             at = end;
         }
         Ok(bytes)
+    }
+
+    /// Like [`SegmentSource::read`], but fails if that returns less than `range`.
+    pub async fn read_exactly(&self, range: Range<Position>) -> Result<Vec<u8>, DiskError> {
+        let bytes = self.read(range.clone()).await?;
+        if range.start.plus(bytes.len()) == range.end {
+            Ok(bytes)
+        } else {
+            Err(DiskError::new(Verb::Read, self.file.path().clone(), Errno::IO))
+        }
     }
 
     /// The first block, padded with zeros.

@@ -10,7 +10,6 @@ mod spill;
 use super::WriterCompletion;
 use super::journal::{Backlogs, Journal};
 use crate::config::CheckedConfig;
-use crate::journal::extents::read_exactly;
 use crate::log::Log;
 use crate::log::backlog::{Cursor, Image, NO_LSN};
 use crate::log::spilled::Spilled;
@@ -255,9 +254,8 @@ impl WriteBack {
             }
             let file = file.await?;
             if let Some(range) = image.missing_prefix() {
-                image.set_prefix(read_exactly(&SegmentSource::new(&env.disk, &file), range).await?);
+                image.set_prefix(SegmentSource::new(&env.disk, &file).read_exactly(range).await?);
             }
-
             Ok(if job::write_back(&env, &file, &image, &ticket).await? {
                 JobDone::Synced(image, file)
             } else {
