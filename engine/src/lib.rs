@@ -26,6 +26,7 @@ mod log;
 pub mod manifest;
 pub mod pending;
 pub mod policy;
+pub mod remote;
 #[doc(hidden)]
 pub mod removal;
 #[doc(hidden)]
@@ -75,6 +76,8 @@ pub use store::{
     ListedSegments, Log, MemoryBounds, MultiAppend, Pin, PolicyDesk, ReadOptions, Reading, ReplicaPosition,
     ReplicaUpdate, RootEntry, Rows, Seeking, ShardDriver, ShardStarter, Snapshot, Store, Table, WaitingOrphan,
 };
+#[doc(hidden)]
+pub use store::{Tiers, create_from_state};
 #[doc(hidden)]
 pub use strandline_disk::cooperate;
 pub use strandline_disk::host::Backend;

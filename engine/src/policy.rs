@@ -7,6 +7,7 @@ mod internal;
 mod named;
 mod ratio;
 mod setters;
+mod tiering;
 
 pub use cleanup::Cleanup;
 pub use enforcement::DefaultRetention;
@@ -17,10 +18,11 @@ pub use fields::{
 };
 pub(crate) use internal::has_internal_name;
 pub use named::{
-    BINDING_LEVEL, COMPACTION_LEVEL, DEFINITION_LEVEL, FIELD_LEVEL, Gate, JOURNAL_LEVEL, Levels, POLICIES_MAX,
-    POLICY_NAME_BYTES_MAX, Policies, PolicyName, PolicyNameError, TopicPolicy,
+    BINDING_LEVEL, COMPACTION_LEVEL, DEFINITION_LEVEL, FIELD_LEVEL, FORMAT_3_LEVEL, Gate, JOURNAL_LEVEL, Levels,
+    POLICIES_MAX, POLICY_NAME_BYTES_MAX, Policies, PolicyName, PolicyNameError, TopicPolicy,
 };
 pub use ratio::{RATIO_MAX, Ratio};
+pub use tiering::{TIERING_FIELDS, Tiering};
 
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
@@ -56,7 +58,8 @@ pub struct Policy {
     pub max_compaction_lag_ms: Bound,
     /// Milliseconds to keep a tombstone after a pass first finds it in the compacted part. `Off` keeps it forever.
     pub delete_retention_ms: Bound,
-    /// Application-defined fields, which the store does not interpret. `None` means disabled.
+    /// Application-defined fields, which the store does not interpret, and the [`TIERING_FIELDS`]. `None` means
+    /// disabled.
     pub host: BTreeMap<String, Option<String>>,
 }
 

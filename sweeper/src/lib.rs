@@ -1,10 +1,10 @@
-//! Background maintenance for a Strandline store: retention, compaction, orphan removal and scrubbing.
+//! Background maintenance for a Strandline store: retention, compaction, orphan removal, scrubbing and tiered storage.
 //!
-//! Most applications only need [`Sweeper::start`](schedule::Sweeper::start), which runs all four jobs.
+//! Most applications only need [`Sweeper::start`](schedule::Sweeper::start), which runs all jobs.
 //!
 //! | To | Use |
 //! |---|---|
-//! | run a single pass | [`pass`] (retention), [`compact`], [`orphans`], [`scrub`] |
+//! | run a single pass | [`pass`] (retention), [`compact`], [`orphans`], [`scrub`], [`tiering`] |
 //! | find out why a segment is kept | [`Sweeper::explain_log`](schedule::Sweeper::explain_log) |
 //! | see what a policy would delete | [`preview`] |
 //! | keep data for a slow consumer | [`pins`] or [`strandline::Log::pin`] |
@@ -25,6 +25,7 @@ mod runtime;
 pub mod schedule;
 pub mod scrub;
 pub mod series;
+pub mod tiering;
 pub mod topic_text;
 
 pub use compaction::{cleaner as cleaning, pass as compact};

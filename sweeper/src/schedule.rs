@@ -15,6 +15,7 @@ use crate::runtime::supervisor::Supervisor;
 use crate::runtime::wakeup::Wakeup;
 use crate::runtime::worker::{Every, Supervised, Worker};
 use crate::scrub::{RoundAsked, ScrubLimits, ScrubSweep};
+use crate::tiering::{SharedStatus, TierLimits, TierStatus, TierSweep};
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 use strandline::id::SegmentId;
@@ -52,6 +53,16 @@ impl Schedule {
         let sweep_interval_ms = self.retention.interval.as_millis().try_into().unwrap_or(u64::MAX);
         decide::Schedule { sweep_interval_ms, ..decide::Schedule::default() }
     }
+
+    /// Changes start most tiering passes. Listing a bucket is slow and billed, so it happens every twelfth orphan pass.
+    fn tiering(&self) -> Every<TierLimits> {
+        let (leftovers, leftover_interval) = (self.orphans.limits, self.orphans.interval.saturating_mul(12));
+        let delete_delay = self.retention.interval.min(TierLimits::default().delete_delay);
+        Every {
+            interval: self.retention.interval,
+            limits: TierLimits { leftovers, leftover_interval, delete_delay, ..TierLimits::default() },
+        }
+    }
 }
 
 /// A store's background workers, each on its own thread and restarted if it dies.
@@ -70,6 +81,7 @@ pub struct Sweeper {
     round_asked: RoundAsked,
     compaction: Option<Worker<CompactSweep>>,
     backoff: SharedBackoff,
+    tiering: Option<(Worker<TierSweep>, SharedStatus)>,
     /// Stops the workers when it is dropped.
     _supervisor: Supervisor,
 }
@@ -120,15 +132,22 @@ impl Sweeper {
         let backoff = compact_sweep.backoff().clone();
         let compaction =
             schedule.compaction.map(|every| Worker::new(store.clone(), compact_sweep, every, wakeup.clone()));
+        let tier_sweep = TierSweep::new(clock.clone());
+        let (status, trigger) = (tier_sweep.status.clone(), tier_sweep.trigger.clone());
+        let tiering =
+            store.config().bucket().map(|_| Worker::new(store.clone(), tier_sweep, schedule.tiering(), wakeup.clone()));
         let mut workers: Vec<Box<dyn Supervised>> = vec![Box::new(retention.clone())];
+        workers.extend(tiering.iter().map(|worker| Box::new(worker.clone()) as Box<dyn Supervised>));
         workers.extend(scrub.iter().map(|worker| Box::new(worker.clone()) as Box<dyn Supervised>));
         workers.extend(orphans.iter().map(|worker| Box::new(worker.clone()) as Box<dyn Supervised>));
         workers.extend(compaction.iter().map(|worker| Box::new(worker.clone()) as Box<dyn Supervised>));
-        let (watched, nudged, nudged_too) = (store.clone(), retention.clone(), compaction.clone());
+        let (watched, nudged, nudged_too, uploader) =
+            (store.clone(), retention.clone(), compaction.clone(), tiering.clone());
         let mut recorded = LastRun::of(&store);
         recorded.record(&store);
         let (mut overruns, mut next_overrun_pass) = (0, std::time::Instant::now());
         let look = move || {
+            uploader.iter().filter(|_| trigger.is_due(&watched)).for_each(Worker::nudge);
             let counted = watched.policies().size_overruns();
             if std::time::Instant::now() >= next_overrun_pass && std::mem::replace(&mut overruns, counted) != counted {
                 // Such passes take about a tenth of the time at most.
@@ -161,6 +180,7 @@ impl Sweeper {
             round_asked,
             compaction,
             backoff,
+            tiering: tiering.map(|worker| (worker, status)),
             _supervisor: supervisor,
         })
     }
@@ -190,6 +210,7 @@ impl Sweeper {
         }
         *self.schedule.lock().unwrap_or_else(PoisonError::into_inner) = next;
         self.retention.reschedule(next.retention);
+        self.tiering().iter().for_each(|worker| worker.reschedule(next.tiering()));
         self.orphans.iter().for_each(|worker| worker.reschedule(next.orphans));
         self.scrub.iter().zip(next.scrub).for_each(|(worker, every)| worker.reschedule(every));
         self.compaction.iter().zip(next.compaction).for_each(|(worker, every)| worker.reschedule(every));
@@ -220,6 +241,18 @@ impl Sweeper {
         self.compaction.as_ref()
     }
 
+    /// The tiering worker, if the store has a bucket. It starts a pass within about a second of a seal or a removal.
+    #[must_use]
+    pub fn tiering(&self) -> Option<&Worker<TierSweep>> {
+        self.tiering.as_ref().map(|(worker, _)| worker)
+    }
+
+    /// The state of tiered storage, if the store has a bucket. An outage shows here, not in [`Sweeper::is_well`].
+    #[must_use]
+    pub fn tier_status(&self) -> Option<TierStatus> {
+        self.tiering.as_ref().map(|(_, status)| status.lock().clone())
+    }
+
     /// Previews what binding `topic` to `policy` would delete. See [`Preview::of`].
     ///
     /// # Errors
@@ -241,6 +274,7 @@ impl Sweeper {
         self.orphans.iter().for_each(Worker::nudge);
         self.scrub.iter().for_each(Worker::nudge);
         self.compaction.iter().for_each(Worker::nudge);
+        self.tiering().into_iter().for_each(Worker::nudge);
     }
 
     /// Whether every worker is healthy.
@@ -249,6 +283,7 @@ impl Sweeper {
         self.retention.is_well()
             && self.orphans.iter().all(Worker::is_well)
             && self.scrub.iter().all(Worker::is_well)
+            && self.tiering().is_none_or(Worker::is_well)
             && self.compaction.iter().all(Worker::is_well)
     }
 

@@ -302,13 +302,14 @@ fn keep(store: &Store, cursor: &ScrubCursor) {
     }
 }
 
-/// The sealed segments that are left in a round, in the order of their ids.
+/// The local segments that are left in a round, in the order of their ids.
 fn left(store: &Store, at: &ScrubAt) -> Result<Vec<SegmentId>, ScrubSkip> {
     let inventory = store.inventory().map_err(ScrubSkip::Inventory)?;
     let logs = inventory.into_values().flatten();
     let segments = logs.flat_map(|log| {
-        let scrubbed =
-            log.segments.iter().filter(|segment| matches!(segment.state, SegmentState::Sealed | SegmentState::Active));
+        let scrubbed = log.segments.iter().filter(|segment| {
+            matches!(segment.state, SegmentState::Sealed | SegmentState::Active) && !segment.is_remote()
+        });
         scrubbed.map(|segment| SegmentId { log: log.id.clone(), seq: segment.seq }).collect::<Vec<_>>()
     });
     let mut left: Vec<SegmentId> =

@@ -5,7 +5,7 @@ use std::path::{Path, PathBuf};
 
 /// The floors of the engine, lowest first.
 const ENGINE: [&[&str]; 10] = [
-    &["id", "layout", "pending", "policy", "sync"],
+    &["id", "layout", "pending", "policy", "remote", "sync"],
     &["format"],
     &["batch", "config", "error", "host"],
     &["scheduler"],
@@ -46,7 +46,7 @@ const COMPONENTS: [(&str, Names, &[Names]); 3] = [
             &["inputs"],
             &["runtime"],
             &["compaction", "orphans", "retention", "scrub"],
-            &["explain", "metrics", "preview"],
+            &["explain", "metrics", "preview", "tiering"],
             &["schedule"],
             &["series"],
         ],

@@ -4,7 +4,7 @@ use crate::produce_rules::{self, COMPRESSION, IN_SYNC, MESSAGE_BYTES, TIMESTAMP_
 use std::fmt;
 use strandline::policy::SEGMENT_MAX_AGE_MS_MIN;
 use strandline::policy::{FieldValue, Ratio};
-use strandline::{Config, Fields, Policy, TopicPolicy};
+use strandline::{Config, Fields, Policy, Store, TopicPolicy};
 use strandline_sweeper::decide::{Effective, Origin, Setting};
 
 /// The policy field for a topic's segment size. The store persists it; the broker applies it when opening a log.
@@ -17,7 +17,7 @@ pub(crate) const HOST_FIELDS: [&str; 6] =
     [SEGMENT_BYTES, SEGMENT_MS, COMPRESSION, MESSAGE_BYTES, TIMESTAMP_TYPE, IN_SYNC];
 const UNLIMITED: &str = "9223372036854775807";
 /// Configs that are accepted and not stored: with any value if it means nothing here, or else at Kafka's default.
-const IGNORED: [(&str, Option<&str>); 21] = [
+const IGNORED: [(&str, Option<&str>); 18] = [
     ("file.delete.delay.ms", None),
     ("follower.replication.throttled.replicas", None),
     ("index.interval.bytes", None),
@@ -30,16 +30,18 @@ const IGNORED: [(&str, Option<&str>); 21] = [
     ("compression.gzip.level", Some("-1")),
     ("compression.lz4.level", Some("9")),
     ("compression.zstd.level", Some("3")),
-    ("local.retention.bytes", Some("-2")),
-    ("local.retention.ms", Some("-2")),
     ("message.format.version", Some("3.0-IV1")),
     ("flush.messages", Some(UNLIMITED)),
     ("flush.ms", Some(UNLIMITED)),
     ("message.timestamp.after.max.ms", Some(UNLIMITED)),
     ("message.timestamp.before.max.ms", Some(UNLIMITED)),
     ("message.timestamp.difference.max.ms", Some(UNLIMITED)),
-    ("remote.storage.enable", Some("false")),
 ];
+
+/// The switch of tiered storage.
+pub(crate) const REMOTE: &str = "remote.storage.enable";
+/// Kafka's value for a local limit that is not set.
+const UNSET: &str = "-2";
 
 /// The setting that says how a topic is cleaned.
 const CLEANUP: &str = "cleanup.policy";
@@ -47,6 +49,7 @@ const CLEANUP: &str = "cleanup.policy";
 /// What a value of a setting is, by the numbers of the protocol.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Kind {
+    Boolean = 1,
     Text = 2,
     Int = 3,
     Long = 5,
@@ -55,16 +58,19 @@ pub(crate) enum Kind {
 }
 
 /// The settings: Kafka's name, the field of a policy, what its values are.
-pub(crate) const SETTINGS: [(&str, &str, Kind); 13] = [
+pub(crate) const SETTINGS: [(&str, &str, Kind); 16] = [
     (COMPRESSION, COMPRESSION, Kind::Text),
     (MESSAGE_BYTES, MESSAGE_BYTES, Kind::Int),
     (TIMESTAMP_TYPE, TIMESTAMP_TYPE, Kind::Text),
     (IN_SYNC, IN_SYNC, Kind::Int),
     (CLEANUP, "cleanup", Kind::List),
     ("delete.retention.ms", "delete_retention_ms", Kind::Long),
+    ("local.retention.bytes", "remote.local_max_bytes", Kind::Long),
+    ("local.retention.ms", "remote.local_max_age_ms", Kind::Long),
     ("max.compaction.lag.ms", "max_compaction_lag_ms", Kind::Long),
     ("min.cleanable.dirty.ratio", "min_cleanable_dirty_ratio", Kind::Double),
     ("min.compaction.lag.ms", "min_compaction_lag_ms", Kind::Long),
+    (REMOTE, "remote.enabled", Kind::Boolean),
     ("retention.bytes", "retention.max_bytes", Kind::Long),
     ("retention.ms", "retention.max_age_ms", Kind::Long),
     (SEGMENT_BYTES, SEGMENT_BYTES, Kind::Int),
@@ -160,6 +166,7 @@ pub(crate) fn changed(fields: Fields, name: &str, change: &Change, now: &str) ->
     let parts = |list: &str| list.split(',').map(|part| part.trim().to_owned()).collect::<Vec<_>>();
     let value = match change {
         Change::Delete => return Ok(others),
+        Change::Set(value) if name.starts_with("local.") && value.trim() == UNSET => return Ok(others),
         Change::Set(value) => read(name, *kind, value)?,
         _ if *kind != Kind::List => return Err(SettingError::NotAList { name: name.to_owned() }),
         Change::Append(more) => cleanup([parts(now), parts(more)].concat()),
@@ -185,6 +192,7 @@ fn read(name: &str, kind: Kind, value: &str) -> Result<FieldValue, SettingError>
     Ok(match kind {
         Kind::List => cleanup(value.split(',').map(|part| part.trim().to_owned()).collect()),
         Kind::Text => FieldValue::Text(value.to_owned()),
+        Kind::Boolean => FieldValue::Text(value.to_ascii_lowercase()),
         Kind::Int => FieldValue::Text(number()?.to_string()),
         _ if value == "-1" => FieldValue::Off,
         // The store counts thousandths.
@@ -230,7 +238,8 @@ pub(crate) struct Told {
 }
 
 /// All settings of a topic. `segment_bytes` is what the store has where the topic says nothing.
-pub(crate) fn told(said: &TopicPolicy, effective: &Effective, segment_bytes: u64, config: &Config) -> Vec<Told> {
+pub(crate) fn told(said: &TopicPolicy, effective: &Effective, segment_bytes: u64, store: &Store) -> Vec<Told> {
+    let config = store.config();
     SETTINGS
         .iter()
         .map(|(name, field, kind)| {
@@ -249,12 +258,17 @@ pub(crate) fn told(said: &TopicPolicy, effective: &Effective, segment_bytes: u64
                 }
                 Some((value, Origin::Global)) => (value, Source::Default),
                 None if own.is_some() => (own.clone().unwrap_or_default(), Source::Topic),
-                None => match (produce_rules::default_value(config, field), &global) {
+                None => match (
+                    produce_rules::default_value(config, field).or_else(|| tiering_default(store, field)),
+                    &global,
+                ) {
                     (None, _) => (segment_bytes.to_string(), Source::Process),
                     (_, Some(global)) => (global.clone(), Source::Store),
                     (Some(default), None) => (default, Source::Default),
                 },
             };
+            let is_tiered = config.bucket().is_some() && !effective.cleanup.value.compacts();
+            let value = if *name == REMOTE { (is_tiered && value == "true").to_string() } else { value };
             let policy = said.policy.as_ref().map(ToString::to_string).unwrap_or_default();
             let own = own.map(|value| (format!("{policy}: {field}"), value, Source::Topic));
             let global = global.map(|value| (format!("global: {field}"), value, Source::Store));
@@ -265,6 +279,17 @@ pub(crate) fn told(said: &TopicPolicy, effective: &Effective, segment_bytes: u64
             Told { name, kind: *kind, value, source, synonyms }
         })
         .collect()
+}
+
+fn tiering_default(store: &Store, field: &str) -> Option<String> {
+    let tiering = store.policies().default_retention().tiering;
+    let limit = |limit: Option<u64>| Some(limit.map_or(UNSET.to_owned(), |limit| limit.to_string()));
+    match field {
+        "remote.enabled" => Some(tiering.is_enabled.to_string()),
+        "remote.local_max_age_ms" => limit(tiering.local_max_age_ms),
+        "remote.local_max_bytes" => limit(tiering.local_max_bytes),
+        _ => None,
+    }
 }
 
 /// What a policy says of a field, in Kafka's words.

@@ -46,6 +46,7 @@ pub fn generate(root: &Path, segments: u32) -> Result<()> {
                     look_ahead: 0,
                     written: false,
                     stage,
+                    tier: Default::default(),
                 },
             );
             std::fs::create_dir(root.join(layout::directory_name(&SegmentId { log: id.clone(), seq }).as_str()))?;

@@ -227,6 +227,12 @@ impl CheckedConfig {
         self.1.erase_within
     }
 
+    /// The bucket for tiered storage, if set.
+    #[must_use]
+    pub fn bucket(&self) -> Option<&std::sync::Arc<dyn crate::remote::Bucket>> {
+        self.1.bucket.as_ref().map(|bucket| &bucket.0)
+    }
+
     /// How long a spare file is kept.
     #[must_use]
     pub fn spare_max_age(&self) -> Duration {

@@ -3,6 +3,8 @@
 use super::checked::{in_range, multiple_of};
 use super::{CheckedConfig, Config, ConfigError};
 use crate::policy::DefaultRetention;
+use crate::remote::Bucket;
+use std::sync::Arc;
 use std::time::Duration;
 use strandline_disk::BLOCK;
 
@@ -33,10 +35,27 @@ pub(super) struct Extras {
     pub spare_max_age: Option<Duration>,
     pub erase_within: Option<Duration>,
     pub retention: DefaultRetention,
+    pub bucket: Option<ByAddress<dyn Bucket>>,
     #[cfg(feature = "simulation")]
     pub defect: Option<super::Defect>,
     #[cfg(feature = "simulation")]
     pub spill_from: Option<usize>,
+}
+
+/// Compares by identity.
+#[derive(Debug)]
+pub(super) struct ByAddress<T: ?Sized>(pub Arc<T>);
+
+impl<T: ?Sized> Clone for ByAddress<T> {
+    fn clone(&self) -> Self {
+        ByAddress(self.0.clone())
+    }
+}
+
+impl<T: ?Sized> PartialEq for ByAddress<T> {
+    fn eq(&self, other: &Self) -> bool {
+        Arc::ptr_eq(&self.0, &other.0)
+    }
 }
 
 impl From<Config> for Options {
@@ -107,6 +126,12 @@ impl Options {
     /// The retention of topics for which no stored policy or global value sets one.
     pub fn default_retention(mut self, retention: DefaultRetention) -> Options {
         self.extras.retention = retention;
+        self
+    }
+
+    /// The bucket for tiered storage. The store reads evicted segments from it, and a sweeper uploads and evicts them.
+    pub fn remote(mut self, bucket: Arc<dyn Bucket>) -> Options {
+        self.extras.bucket = Some(ByAddress(bucket));
         self
     }
 

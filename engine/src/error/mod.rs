@@ -436,6 +436,17 @@ pub enum ReadError {
     ShardGone,
 }
 
+impl ReadError {
+    /// Whether the same read may succeed later: the store is overloaded, or its bucket is unavailable.
+    #[must_use]
+    pub fn is_retryable(&self) -> bool {
+        match self {
+            ReadError::Disk { source, .. } => source.is_passing(),
+            other => matches!(other, ReadError::Overloaded { .. } | ReadError::TooManyOpen { .. }),
+        }
+    }
+}
+
 /// An error opening or creating a log.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum LogError {

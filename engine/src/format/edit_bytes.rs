@@ -290,7 +290,7 @@ pub(super) fn write_log(writer: &mut Writer<'_>, log: &LogId) {
     writer.bytes(topic);
 }
 
-fn write_segment(writer: &mut Writer<'_>, segment: &SegmentId) {
+pub(super) fn write_segment(writer: &mut Writer<'_>, segment: &SegmentId) {
     write_log(writer, &segment.log);
     writer.u32(segment.seq.get());
 }
@@ -312,14 +312,14 @@ pub(super) fn read_log(fields: &mut Reader<'_>) -> Result<LogId, EditError> {
     log_of(range, topic).map_err(EditError::Field)
 }
 
-fn read_segment(fields: &mut Reader<'_>) -> Result<SegmentId, EditError> {
+pub(super) fn read_segment(fields: &mut Reader<'_>) -> Result<SegmentId, EditError> {
     let range = read_u32(fields)?;
     let topic = fields.short_bytes().ok_or(EditError::Short)?;
     let seq = read_u32(fields)?;
     segment_of(range, seq, topic).map_err(EditError::Field)
 }
 
-fn read_generation(fields: &mut Reader<'_>) -> Result<Generation, EditError> {
+pub(super) fn read_generation(fields: &mut Reader<'_>) -> Result<Generation, EditError> {
     counted_generation(read_u32(fields)?).ok_or(EditError::Field("generation"))
 }
 
@@ -331,7 +331,7 @@ fn read_u32(fields: &mut Reader<'_>) -> Result<u32, EditError> {
     fields.u32().ok_or(EditError::Short)
 }
 
-fn read_u64(fields: &mut Reader<'_>) -> Result<u64, EditError> {
+pub(super) fn read_u64(fields: &mut Reader<'_>) -> Result<u64, EditError> {
     fields.u64().ok_or(EditError::Short)
 }
 
@@ -339,7 +339,7 @@ pub(super) fn read_offset(fields: &mut Reader<'_>) -> Result<Offset, EditError> 
     read_u64(fields).map(Offset)
 }
 
-fn read_bool(fields: &mut Reader<'_>, name: &'static str) -> Result<bool, EditError> {
+pub(super) fn read_bool(fields: &mut Reader<'_>, name: &'static str) -> Result<bool, EditError> {
     match fields.u8().ok_or(EditError::Short)? {
         0 => Ok(false),
         1 => Ok(true),
@@ -347,7 +347,7 @@ fn read_bool(fields: &mut Reader<'_>, name: &'static str) -> Result<bool, EditEr
     }
 }
 
-fn read_uid(fields: &mut Reader<'_>) -> Result<Uid, EditError> {
+pub(super) fn read_uid(fields: &mut Reader<'_>) -> Result<Uid, EditError> {
     fields.u128().map(Uid).ok_or(EditError::Short)
 }
 

@@ -1,8 +1,9 @@
-//! Manifest entries: the edits of format 1, whose type cannot grow, and those of format 2.
+//! Manifest entries: the edits of format 1, whose type cannot grow, and those of later formats.
 
 use super::edit::{Edit, EditError};
 use super::edit_bytes::{EDIT_HEADER_BYTES, read_log, read_offset, read_until, write_log};
 use super::field::{Reader, Writer};
+use super::remote_entry::RemoteEntry;
 use crate::id::{LogId, Offset};
 
 const LEADER_EPOCH: u8 = 30;
@@ -13,6 +14,7 @@ pub enum Entry {
     Edit(Edit),
     LeaderEpoch { log: LogId, epoch: u64, start: Offset },
     HighWatermark { log: LogId, offset: Option<Offset> },
+    Remote(RemoteEntry),
 }
 
 impl From<Edit> for Entry {
@@ -33,42 +35,51 @@ impl Entry {
             Entry::Edit(edit) => edit.encoded_bytes(),
             Entry::LeaderEpoch { log, .. } => log.topic.as_bytes().len().saturating_add(EDIT_HEADER_BYTES + 6 + 16),
             Entry::HighWatermark { log, .. } => log.topic.as_bytes().len().saturating_add(EDIT_HEADER_BYTES + 6 + 9),
+            Entry::Remote(entry) => entry.fields_bytes().saturating_add(EDIT_HEADER_BYTES),
         }
     }
 
     pub(super) fn write(&self, writer: &mut Writer<'_>) {
-        let mut begin = |kind, log| {
+        let mut begin = |kind| {
             writer.u8(kind);
             writer.u32(self.encoded_bytes().saturating_sub(EDIT_HEADER_BYTES) as u32);
-            write_log(writer, log);
         };
         match self {
             Entry::Edit(edit) => edit.write(writer),
             Entry::LeaderEpoch { log, epoch, start } => {
-                begin(LEADER_EPOCH, log);
+                begin(LEADER_EPOCH);
+                write_log(writer, log);
                 writer.u64(*epoch);
                 writer.u64(start.0);
             }
             Entry::HighWatermark { log, offset } => {
-                begin(HIGH_WATERMARK, log);
+                begin(HIGH_WATERMARK);
+                write_log(writer, log);
                 writer.u8(u8::from(offset.is_some()));
                 writer.u64(offset.unwrap_or_default().0);
+            }
+            Entry::Remote(entry) => {
+                begin(entry.kind());
+                entry.write_fields(writer);
             }
         }
     }
 
     pub(super) fn read(reader: &mut Reader<'_>) -> Result<Entry, EditError> {
-        if !matches!(reader.rest().first(), Some(&(LEADER_EPOCH | HIGH_WATERMARK))) {
+        if reader.rest().first().is_none_or(|kind| !(LEADER_EPOCH..=*RemoteEntry::KINDS.end()).contains(kind)) {
             return Edit::read(reader).map(Entry::Edit);
         }
         let (kind, length) = reader.u8().zip(reader.length()).ok_or(EditError::Short)?;
         let fields = &mut Reader::new(reader.bytes(length).ok_or(EditError::Short)?);
-        let log = read_log(fields)?;
+
         let entry = match kind {
-            LEADER_EPOCH => {
-                Entry::LeaderEpoch { log, epoch: fields.u64().ok_or(EditError::Short)?, start: read_offset(fields)? }
-            }
-            _ => Entry::HighWatermark { log, offset: read_until(fields)? },
+            LEADER_EPOCH => Entry::LeaderEpoch {
+                log: read_log(fields)?,
+                epoch: fields.u64().ok_or(EditError::Short)?,
+                start: read_offset(fields)?,
+            },
+            HIGH_WATERMARK => Entry::HighWatermark { log: read_log(fields)?, offset: read_until(fields)? },
+            _ => Entry::Remote(RemoteEntry::read_fields(kind, fields)?),
         };
         if fields.rest().is_empty() { Ok(entry) } else { Err(EditError::Long) }
     }

@@ -164,8 +164,8 @@ pub(crate) fn encode_entries(edits: &[Entry], number: u64, place: FramePlace) ->
     bytes
 }
 
-/// Decodes frame number `expected` from the start of `bytes`. Also returns its padded length. Leader epochs and
-/// high watermarks are validated and left out.
+/// Decodes frame number `expected` from the start of `bytes`. Also returns its padded length. Entries that
+/// are not an [`Edit`] are validated and left out.
 ///
 /// # Errors
 /// [`NotAFrame`].

@@ -29,7 +29,11 @@ pub mod index;
 #[doc(hidden)]
 pub mod journal;
 pub mod manifest;
+#[doc(hidden)]
+pub mod object;
 mod policy_edit;
 pub mod record;
+#[doc(hidden)]
+pub mod remote_entry;
 pub mod scan;
 pub mod segment;

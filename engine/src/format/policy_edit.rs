@@ -47,6 +47,9 @@ pub enum PolicyEdit {
     },
 }
 
+/// The fields of tiered storage are stored like the application's.
+const STORED_FIELDS_MAX: usize = HOST_FIELDS_MAX + crate::policy::TIERING_FIELDS.len();
+
 /// The bytes of a bound: its state and its number.
 const BOUND_BYTES: usize = 1 + 8;
 
@@ -60,7 +63,7 @@ pub(super) const POLICY_EDIT_BYTES_MAX: usize = 5
     + 3 * BOUND_BYTES
     + COMPACTION_BYTES
     + 2
-    + HOST_FIELDS_MAX * (2 + HOST_FIELD_BYTES_MAX + 1 + 2 + HOST_VALUE_BYTES_MAX);
+    + STORED_FIELDS_MAX * (2 + HOST_FIELD_BYTES_MAX + 1 + 2 + HOST_VALUE_BYTES_MAX);
 
 const _: () = assert!(POLICY_EDIT_BYTES_MAX <= 8 << 10);
 
@@ -239,7 +242,7 @@ fn read_policy(fields: &mut Reader<'_>, speaks_of_compaction: bool) -> Result<Po
         read_compaction(fields, &mut policy)?;
     }
     let count = fields.u16().ok_or(EditError::Short)?;
-    if usize::from(count) > HOST_FIELDS_MAX {
+    if usize::from(count) > STORED_FIELDS_MAX {
         return Err(EditError::Field("host fields"));
     }
     for _ in 0..count {
@@ -360,7 +363,7 @@ pub(super) mod tests {
             (10, 1, "bound"), // Off with a number.
             (19, 1, "bound"), // Inherited with a number.
             (18, 2, "segment max age"),
-            (27, 17, "host fields"),
+            (27, 20, "host fields"),
             (31, 0xff, "host field name"),
             (35, 1, "host field value"), // On without a value.
             (44, 0, "host field value"), // Off with a value.
@@ -406,7 +409,8 @@ pub(super) mod tests {
     #[test]
     fn the_largest_policy_is_no_longer_than_it_may_be() {
         let field = |number: usize| format!("{number:064}");
-        let host = (0..HOST_FIELDS_MAX).map(|number| (field(number), Some("v".repeat(HOST_VALUE_BYTES_MAX)))).collect();
+        let host =
+            (0..STORED_FIELDS_MAX).map(|number| (field(number), Some("v".repeat(HOST_VALUE_BYTES_MAX)))).collect();
         let policy = Policy { host, cleanup: Some(Cleanup::Compact), ..Policy::default() };
         let edit = PolicyEdit::Defined { name: name(&"n".repeat(POLICY_NAME_BYTES_MAX)), policy };
         assert_eq!(Edit::Policy(edit).encoded_bytes(), POLICY_EDIT_BYTES_MAX);

@@ -85,6 +85,16 @@ impl<A> Log<A> {
         }
     }
 
+    /// Like [`Log::sealed_segment`], for a change to its file.
+    pub fn local_segment(&self, seq: Seq) -> Result<&Closed, VerbError> {
+        match self.sealed_segment(seq)? {
+            closed @ Closed { evicted: None, .. } => Ok(closed),
+            Closed { id, .. } => {
+                Err(VerbError::Host { segment: id.clone(), reason: "it is only in the bucket".to_owned() })
+            }
+        }
+    }
+
     /// Whether a pin or the high watermark holds an offset below `end`.
     pub fn is_pinned_below(&self, end: Offset) -> bool {
         self.held_from().is_some_and(|held| held < end)

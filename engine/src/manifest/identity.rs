@@ -52,6 +52,17 @@ pub async fn read<D: Disk>(disk: &D, marker: &'static str) -> Result<Option<Stor
 
 /// Makes a store. The format marker comes last, so a directory without it holds nothing that was ever acknowledged.
 async fn create<D: Disk>(disk: &D, config: &CheckedConfig) -> Result<StoreId, OpenError> {
+    prepare_root(disk, config).await?;
+    let store = StoreId(disk.random());
+    make(disk, &disk.root(), layout::FORMAT_FILE, store, (&State::of_a_new_store(), config.manifest_bytes)).await?;
+    Ok(store)
+}
+
+/// Readies a directory for [`make`].
+///
+/// # Errors
+/// [`OpenError::NotAStore`] if it holds anything but the remains of an interrupted creation, or a disk error.
+pub async fn prepare_root<D: Disk>(disk: &D, config: &CheckedConfig) -> Result<(), OpenError> {
     let root = disk.root();
     let ours = [layout::ID_FILE, layout::PROBE_FILE, layout::MANIFEST_DIRECTORY, FORMAT_FILE_NEW, "lost+found"];
     let mut padding = Vec::new();
@@ -67,9 +78,7 @@ async fn create<D: Disk>(disk: &D, config: &CheckedConfig) -> Result<StoreId, Op
         transfer::unlink_unsynced(disk, &root, name).await?;
     }
     transfer::pregrow_directory(disk, &root, &plain(PADDING_PREFIX)).await?;
-    let store = StoreId(disk.random());
-    make(disk, &root, layout::FORMAT_FILE, store, (&State::of_a_new_store(), config.manifest_bytes)).await?;
-    Ok(store)
+    Ok(())
 }
 
 /// Makes the identity and the manifest of a store in a directory, and last the marker that says that all of it is there.

@@ -3,6 +3,7 @@
 
 #[cfg(test)]
 mod any;
+pub mod catalog;
 mod checkpoint;
 pub mod copies;
 mod edits;
@@ -11,6 +12,7 @@ pub mod identity;
 pub mod load;
 pub mod page;
 pub mod policies;
+pub mod remote;
 pub mod replica;
 mod runtime;
 pub mod segment_map;

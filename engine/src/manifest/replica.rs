@@ -2,7 +2,7 @@
 
 use super::state::State;
 use crate::format::entry::Entry;
-use crate::id::Offset;
+use crate::id::{LogId, Offset};
 
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct ReplicaRecord {
@@ -48,6 +48,11 @@ impl ReplicaRecord {
         self.epochs.drain(..self.epochs.partition_point(|(_, first)| *first < start).saturating_sub(1));
         self.high_watermark = self.high_watermark.map(|offset| offset.max(start));
     }
+
+    pub(super) fn entries(&self, id: &LogId) -> impl Iterator<Item = Entry> {
+        let epochs = self.epochs.iter().map(|&(epoch, start)| Entry::LeaderEpoch { log: id.clone(), epoch, start });
+        epochs.chain(self.high_watermark.map(|offset| Entry::HighWatermark { log: id.clone(), offset: Some(offset) }))
+    }
 }
 
 impl State {
@@ -57,6 +62,7 @@ impl State {
             Entry::Edit(edit) => self.apply(edit)?,
             Entry::LeaderEpoch { log, epoch, start } => self.log(log)?.replica.begin_epoch(*epoch, *start),
             Entry::HighWatermark { log, offset } => self.log(log)?.replica.high_watermark = *offset,
+            Entry::Remote(entry) => self.apply_remote(entry),
         }
         Ok(())
     }
@@ -69,22 +75,18 @@ impl State {
             {
                 0
             }
+            Entry::Remote(remote) if !self.remote_grows(remote) => 0,
             _ => entry.encoded_bytes(),
         }
     }
 
     /// A complete checkpoint.
     pub fn entries(&self) -> impl Iterator<Item = Entry> {
-        self.edits().map(Entry::Edit).chain(self.replica_entries())
+        self.edits().map(Entry::Edit).chain(self.later_entries())
     }
 
-    pub(super) fn replica_entries(&self) -> impl Iterator<Item = Entry> {
-        self.logs.iter().flat_map(|(id, log)| {
-            let epochs =
-                log.replica.epochs.iter().map(|&(epoch, start)| Entry::LeaderEpoch { log: id.clone(), epoch, start });
-            epochs.chain(
-                log.replica.high_watermark.map(|offset| Entry::HighWatermark { log: id.clone(), offset: Some(offset) }),
-            )
-        })
+    /// The part of a checkpoint that is not of format 1.
+    pub(super) fn later_entries(&self) -> impl Iterator<Item = Entry> {
+        self.logs.iter().flat_map(|(id, log)| log.replica.entries(id)).chain(self.remote_entries())
     }
 }

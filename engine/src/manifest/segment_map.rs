@@ -140,6 +140,7 @@ mod tests {
         {
             let (seq, uid) = (Seq::new(number).expect("a number"), Uid(step as u128));
             let record = SegmentRecord {
+                tier: Default::default(),
                 uid,
                 generation: Generation(0),
                 size: 0,

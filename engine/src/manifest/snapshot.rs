@@ -24,7 +24,7 @@ impl State {
             + logs
             + released
             + self.policies_bytes()
-            + self.replica_entries().map(|entry| entry.encoded_bytes()).sum::<usize>()
+            + self.later_entries().map(|entry| entry.encoded_bytes()).sum::<usize>()
     }
 
     /// How many more bytes this state would reserve with this edit; 0 for one whose room was taken before.
@@ -62,14 +62,15 @@ impl State {
         first.extend(self.clock_sure_ms.map(|wall_ms| Edit::ClockSure { wall_ms }));
         first.extend(self.scrub.clone().map(Edit::Scrubbed));
         let of_logs = self.logs.iter().flat_map(|(id, log)| log.snapshot(id));
-        let released = self.released.iter().map(|(uid, released)| released.edit(*uid));
+        let released = self.released.iter().filter(|(uid, released)| !self.is_evicted(**uid, released));
+        let released = released.map(|(uid, released)| released.edit(*uid));
         // Last, since a binding says nothing of a topic without logs.
         first.into_iter().chain(of_logs).chain(released).chain(self.policy_edits())
     }
 }
 
 impl LogRecord {
-    fn snapshot(&self, id: &LogId) -> impl Iterator<Item = Edit> {
+    pub(super) fn snapshot(&self, id: &LogId) -> impl Iterator<Item = Edit> {
         let mut edits = vec![Edit::LogCreated { log: id.clone() }];
         // The cut comes before the start, which may have moved past it since.
         if let Some(Cut { end, epoch }) = self.cut {
@@ -165,8 +166,15 @@ impl ReleasedRecord {
 /// its older generations take room of their own.
 fn segment_bytes(segment: &SegmentId) -> usize {
     let sealed = Stage::Sealed { opening: Default::default(), closing: Closing::default() };
-    let record =
-        SegmentRecord { uid: Uid(0), generation: Generation(0), size: 0, look_ahead: 0, written: false, stage: sealed };
+    let record = SegmentRecord {
+        uid: Uid(0),
+        generation: Generation(0),
+        size: 0,
+        look_ahead: 0,
+        written: false,
+        stage: sealed,
+        tier: Default::default(),
+    };
     let mut edits = Vec::new();
     record.snapshot(segment, &mut edits);
     edits.iter().map(Edit::encoded_bytes).sum::<usize>() + released_bytes(segment)

@@ -2,6 +2,7 @@
 
 use super::segment_map::SegmentMap;
 use crate::format::manifest::{Edit, ReleaseReason, ScrubCursor};
+use crate::format::remote_entry::Tier;
 use crate::id::{Cleaned, Cut, Epoch, Generation, Life, LogId, Offset, SegmentId, Seq, Uid};
 use crate::policy::Policies;
 use std::collections::BTreeMap;
@@ -23,6 +24,7 @@ pub struct State {
     pub clock_sure_ms: Option<u64>,
     /// How far the last round of scrubbing has come.
     pub scrub: Option<ScrubCursor>,
+    pub remote: super::remote::RemoteState,
 }
 
 /// What the manifest says of a log.
@@ -75,6 +77,7 @@ pub struct SegmentRecord {
     pub written: bool,
     /// How far it has come.
     pub stage: Stage,
+    pub tier: Tier,
 }
 
 /// How far a segment has come.
@@ -295,10 +298,14 @@ impl State {
         let Edit::Released { segment, uid, generation, reason, hold_until_ms } = edit else { return };
         if let Some(log) = self.logs.get_mut(&segment.log) {
             let LogRecord { segments, clean, .. } = log;
-            if segments.get(&segment.seq).is_some_and(|record| record.uid == *uid) {
+            if let Some(record) = segments.get(&segment.seq).filter(|record| record.uid == *uid) {
+                self.remote.release(record);
                 segments.remove(&segment.seq);
             }
             clean.take_if(|clean| !segments.contains_key(&clean.seq));
+        }
+        if self.remote.was_evicted(*uid) {
+            return;
         }
         let released = ReleasedRecord {
             segment: segment.clone(),
@@ -317,13 +324,15 @@ impl State {
             let (old, new) = (record.generation, next.generation);
             return Err(format!("generation {new} of segment {segment} replaces generation {old} and is not newer"));
         }
-        *record = next;
+        let old = std::mem::replace(record, next);
+        self.remote.release(&old);
         Ok(())
     }
 
     fn delete(&mut self, id: &LogId) -> Result<(), String> {
         let log = self.logs.remove(id).ok_or_else(|| format!("log {id} is deleted and was never created"))?;
-        for (&seq, record) in log.segments.iter() {
+        log.segments.values().for_each(|record| self.remote.release(record));
+        for (&seq, record) in log.segments.iter().filter(|(_, record)| !record.is_remote()) {
             let segment = SegmentId { log: id.clone(), seq };
             let released = ReleasedRecord {
                 segment,
@@ -370,6 +379,7 @@ fn prepared(edit: &Edit) -> Option<(&SegmentId, SegmentRecord)> {
         look_ahead: *look_ahead,
         written: *written,
         stage: Stage::Prepared,
+        tier: Tier::default(),
     };
     Some((segment, record))
 }
@@ -386,6 +396,7 @@ fn replacement(edit: &Edit) -> Option<(&SegmentId, SegmentRecord)> {
         look_ahead: *look_ahead,
         written: *written,
         stage: ended(Opening { base: *base, opened_at_ms: *opened_at_ms }, edit)?,
+        tier: Tier::default(),
     };
     Some((segment, record))
 }
@@ -409,7 +420,7 @@ fn ended(opening: Opening, edit: &Edit) -> Option<Stage> {
     }
 }
 
-/// The listed segments at one moment. It is cheap to take, and indexes them only when asked.
+/// The local segments at one moment. It is cheap to take, and indexes them only when asked.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct ListedFiles {
     logs: Vec<(LogId, SegmentMap)>,
@@ -425,7 +436,8 @@ impl ListedFiles {
     }
 
     pub fn iter(&self) -> impl Iterator<Item = (&LogId, Seq, Uid)> {
-        self.logs.iter().flat_map(|(id, segments)| segments.iter().map(move |(seq, record)| (id, *seq, record.uid)))
+        let segments = self.logs.iter().flat_map(|(id, segments)| segments.iter().map(move |segment| (id, segment)));
+        segments.filter(|(_, (_, record))| !record.is_remote()).map(|(id, (seq, record))| (id, *seq, record.uid))
     }
 
     pub fn contains(&self, uid: &Uid) -> bool {

@@ -28,6 +28,8 @@ pub struct DefaultRetention {
     /// 256 KiB, unless the store or the log has a segment size other than the default. A seal that leaves a log over
     /// its limit triggers a retention pass.
     pub follows_max_bytes: bool,
+    /// How topics use the bucket, if the store has one.
+    pub tiering: super::Tiering,
 }
 
 impl DefaultRetention {

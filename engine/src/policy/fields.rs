@@ -1,7 +1,7 @@
 //! Fields: a policy as it comes over a wire or in a request, a map from names to numbers, texts and null. One set of checks for every
 //! surface. Nothing is guessed: what is not exactly right is refused, and the refusal names the field, its value and what to change.
 
-use super::{Bound, Cleanup, Policy, RATIO_MAX, Ratio};
+use super::{Bound, Cleanup, FORMAT_3_LEVEL, Policy, RATIO_MAX, Ratio, TIERING_FIELDS, tiering};
 use serde::de::{Deserialize, Deserializer, IgnoredAny, MapAccess, SeqAccess, Visitor};
 use serde::ser::{Serialize, SerializeMap, Serializer};
 use std::fmt;
@@ -39,7 +39,11 @@ const OWN: [(&str, u32); 8] = [
     (DELETE_RETENTION_MS, 2),
 ];
 
-/// Whether `name` is a built-in policy field.
+fn own_fields<'a>() -> impl Iterator<Item = (&'a str, u32)> {
+    OWN.into_iter().chain(TIERING_FIELDS.map(|name| (name, FORMAT_3_LEVEL)))
+}
+
+/// Whether `name` is a built-in policy field other than the [`TIERING_FIELDS`].
 #[must_use]
 pub fn is_own_field(name: &str) -> bool {
     OWN.iter().any(|(own, _)| *own == name)
@@ -234,8 +238,9 @@ impl Fields {
     pub fn policy(&self, vocabulary: Vocabulary<'_>) -> Result<Policy, FieldError> {
         let mut policy = Policy::default();
         for (place, (name, value)) in self.0.iter().enumerate() {
-            let own = OWN.iter().find(|(own, _)| own == name);
             let is_host = vocabulary.host_fields.contains(name);
+            // Applications could declare the names of the tiering fields before those existed.
+            let own = own_fields().find(|(own, level)| own == name && !(is_host && *level == FORMAT_3_LEVEL));
             let field = || shown(name);
             if own.is_none() && !is_host {
                 let known = known(vocabulary);
@@ -246,12 +251,13 @@ impl Fields {
             }
             match own {
                 None => drop(policy.host.insert(name.clone(), text(name, value)?)),
-                Some((_, needed)) if *needed > vocabulary.level => {
-                    let (value, needed, level) = (shown(&value.to_string()), *needed, vocabulary.level);
+                Some((_, needed)) if needed > vocabulary.level => {
+                    let (value, needed, level) = (shown(&value.to_string()), needed, vocabulary.level);
                     return Err(FieldError::Unsupported { field: field(), value, needed, level });
                 }
                 Some((CLEANUP, _)) => policy.cleanup = Some(cleanup(name, value)?),
                 Some((DIRTY_RATIO, _)) => policy.min_cleanable_dirty_ratio = ratio(name, value)?,
+                Some((_, FORMAT_3_LEVEL)) => drop(policy.host.insert(name.clone(), tiering::parse(name, value)?)),
                 Some((own, _)) => *bound_of(&mut policy, own) = bound(name, value)?,
             }
         }
@@ -261,6 +267,7 @@ impl Fields {
 
 /// A policy whose fields are each right, unless they cannot be followed.
 fn possible(policy: Policy) -> Result<Policy, FieldError> {
+    policy.check_tiering(None)?;
     if let Bound::Is(value) = policy.segment_max_age_ms
         && value < SEGMENT_MAX_AGE_MS_MIN
     {
@@ -326,13 +333,13 @@ fn text(field: &str, value: &FieldValue) -> Result<Option<String>, FieldError> {
 }
 
 /// What a refusal shows of a name or a value, which may be of any length.
-fn shown(text: &str) -> String {
+pub(super) fn shown(text: &str) -> String {
     text.chars().take(SHOWN_CHARACTERS).collect()
 }
 
 /// The fields that a store takes now, for whoever named another.
 fn known(vocabulary: Vocabulary<'_>) -> String {
-    let own = OWN.iter().filter(|(_, level)| *level <= vocabulary.level).map(|(name, _)| *name);
+    let own = own_fields().filter(|(_, level)| *level <= vocabulary.level).map(|(name, _)| name);
     own.chain(vocabulary.host_fields.iter().map(String::as_str)).collect::<Vec<_>>().join(", ")
 }
 
@@ -554,7 +561,7 @@ mod tests {
         let refused = parse(r#"{"retention.max_bytes": 1, "retention.max_bytes": 1}"#).expect_err("given twice");
         assert!(matches!(&refused, FieldError::Duplicate { field, .. } if field == "retention.max_bytes"));
         let long = parse(&format!(r#"{{"{}": 1}}"#, "x".repeat(10_000))).expect_err("nobody knows it");
-        assert!(long.to_string().len() < 400, "a refusal stays short");
+        assert!(long.to_string().len() < 500, "a refusal stays short");
     }
 
     #[test]

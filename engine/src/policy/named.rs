@@ -21,8 +21,10 @@ pub const DEFINITION_LEVEL: u32 = 1;
 pub const COMPACTION_LEVEL: u32 = 2;
 /// The lowest field level of format 2, which has a journal.
 pub const JOURNAL_LEVEL: u32 = 3;
+/// The lowest field level of format 3, which has tiered storage.
+pub const FORMAT_3_LEVEL: u32 = 4;
 /// This release's field level.
-pub const FIELD_LEVEL: u32 = 3;
+pub const FIELD_LEVEL: u32 = 4;
 
 /// This release's binding level.
 pub const BINDING_LEVEL: u32 = 1;

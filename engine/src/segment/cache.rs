@@ -52,6 +52,14 @@ impl Extent {
         Ok(Extent { start: span.start, bytes: buffer.share().into(), unread, is_suspect: false.into() })
     }
 
+    pub(super) fn owned(start: Position, bytes: Vec<u8>) -> Extent {
+        Extent { start, bytes: bytes.into(), unread: Unread::new(), is_suspect: false.into() }
+    }
+
+    pub(super) fn is_suspect(&self) -> bool {
+        self.is_suspect.load(Ordering::Relaxed)
+    }
+
     pub fn start(&self) -> Position {
         self.start
     }
@@ -110,9 +118,8 @@ enum Queue {
 
 impl Entry {
     fn is_usable(&self) -> bool {
-        let is_whole = |extent: &Arc<Extent>| {
-            extent.end() == self.end && extent.unread.is_empty() && !extent.is_suspect.load(Ordering::Relaxed)
-        };
+        let is_whole =
+            |extent: &Arc<Extent>| extent.end() == self.end && extent.unread.is_empty() && !extent.is_suspect();
         self.read.peek().is_none_or(|result| result.as_ref().is_ok_and(is_whole))
     }
 }

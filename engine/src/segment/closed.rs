@@ -3,17 +3,19 @@
 
 use super::active::Active;
 use super::index::{self, SegmentIndex};
+use super::remote::{Evicted, RemoteFile};
 use super::scan::{Damage, Expected, Scanned, Scanner};
-use super::source::{SegmentSource, open_file};
+use super::source::{Backing, SegmentSource, open_file};
 use super::time::Latest;
 use super::unopened::Unopened;
 use crate::format::index::{INDEX_ENTRY_BYTES, Index};
 use crate::format::manifest::Edit;
+use crate::format::object::Objects;
 use crate::format::segment::SegmentFooter;
 use crate::id::{Generation, Offset, SegmentId, Uid};
 use std::cell::Cell;
 use std::rc::Rc;
-use strandline_disk::{BLOCK, Disk, DiskError, Errno, File, OpenFile, Position};
+use strandline_disk::{BLOCK, Disk, DiskError, Errno, OpenFile, Position};
 
 #[derive(Clone, Debug)]
 pub struct Closed {
@@ -40,6 +42,8 @@ pub struct Closed {
     pub latest: Latest,
     pub loaded: Option<Rc<Loaded>>,
     pub known: Option<Rc<Known>>,
+    /// Set once it has no local file. `size` is then that of its objects.
+    pub evicted: Option<Evicted>,
 }
 
 /// The index of an unsealed segment, kept when its file was closed or loaded from a checkpoint.
@@ -55,7 +59,7 @@ pub struct Known {
 /// An open segment.
 #[derive(Debug)]
 pub struct Loaded {
-    pub file: File,
+    pub file: Backing,
     pub index: Rc<SegmentIndex>,
     pub data_end: Position,
     /// Whether the index and the damage come from a scan of all the data.
@@ -67,12 +71,12 @@ pub struct Loaded {
 
 impl Loaded {
     #[must_use]
-    pub fn new(file: File, index: Rc<SegmentIndex>, data_end: Position) -> Loaded {
-        Loaded { file, index, data_end, is_scanned: false, damage: Vec::new(), used_ns: Cell::new(0) }
+    pub fn new(file: impl Into<Backing>, index: Rc<SegmentIndex>, data_end: Position) -> Loaded {
+        Loaded { file: file.into(), index, data_end, is_scanned: false, damage: Vec::new(), used_ns: Cell::new(0) }
     }
 
     #[must_use]
-    pub fn scanned(file: File, Scanned { index, start, end, damage, .. }: Scanned) -> Loaded {
+    pub fn scanned(file: impl Into<Backing>, Scanned { index, start, end, damage, .. }: Scanned) -> Loaded {
         Loaded { is_scanned: start.0 == BLOCK as u64, damage, ..Loaded::new(file, Rc::new(index), end) }
     }
 
@@ -105,6 +109,7 @@ impl Closed {
             latest: Latest::default(),
             loaded: None,
             known: None,
+            evicted: None,
         }
     }
 
@@ -159,7 +164,7 @@ impl Closed {
 
     /// Opens the file and gets its index, from the data if there is no valid one.
     pub async fn load<D: Disk>(&self, disk: &D) -> Result<Loaded, DiskError> {
-        self.load_from(SegmentSource::new(disk, &self.open(disk).await?), index::entries_max(0)).await
+        self.load_from(SegmentSource::new(disk, self.open(disk).await?), index::entries_max(0)).await
     }
 
     /// Like [`Closed::load`], for an open file and with a limit on the index.
@@ -185,15 +190,40 @@ impl Closed {
         self.known.as_ref().map_or(SegmentIndex::new(entries_max), |known| (*known.index).clone())
     }
 
+    /// Its objects, if it is evicted.
+    #[must_use]
+    pub fn remote_file(&self) -> Option<RemoteFile> {
+        let (Evicted { cache, term }, Closed { uid, generation, logical_bytes, .. }) = (self.evicted.clone()?, self);
+        Some(RemoteFile {
+            cache,
+            objects: Objects { uid: *uid, generation: *generation, term, logical_bytes: *logical_bytes },
+        })
+    }
+
+    /// Reads it from the bucket from now on. `client_time_max_ms` is `i64::MIN` for none.
+    pub fn evict(&mut self, evicted: Evicted, client_time_max_ms: i64) {
+        (self.evicted, self.loaded, self.known, self.prewritten) = (Some(evicted), None, None, false);
+        self.size = self.remote_file().map_or(self.size, |file| file.objects.size());
+        self.latest.client_ms = Some(Some(client_time_max_ms).filter(|ms| *ms != i64::MIN));
+    }
+
+    /// Opens it only for reading.
+    pub async fn source<D: Disk>(&self, disk: &D) -> Result<SegmentSource<D>, DiskError> {
+        match self.remote_file() {
+            Some(file) => Ok(SegmentSource::new(disk, Backing::Remote(file))),
+            None => SegmentSource::open(disk, &self.id, self.generation).await,
+        }
+    }
+
     /// Opens the file: for writing if it still gets a footer, unless it has another hard link.
-    pub async fn open<D: Disk>(&self, disk: &D) -> Result<File, DiskError> {
+    pub async fn open<D: Disk>(&self, disk: &D) -> Result<Backing, DiskError> {
         if !self.sealed && !self.fenced {
             match open_file(disk, &self.id, self.generation, OpenFile::Existing).await {
                 Err(error) if error.errno == Errno::MLINK => {}
-                opened => return opened,
+                opened => return opened.map(Backing::Local),
             }
         }
-        open_file(disk, &self.id, self.generation, OpenFile::ToRead).await
+        Ok(self.source(disk).await?.file)
     }
 
     /// Builds the index from all of the data, and finds any corruption.
@@ -224,7 +254,7 @@ impl Closed {
         if !self.sealed {
             return Ok(None);
         }
-        let source = SegmentSource::open(disk, &self.id, self.generation).await?;
+        let source = self.source(disk).await?;
         Ok(self.read_footer(&source).await?.ok().map(|footer| Latest::of(&footer)))
     }
 

@@ -25,14 +25,16 @@ pub struct Target {
     pub logical_bytes: u64,
     /// The log's epoch, if the segment is not sealed.
     pub unsealed: Option<Epoch>,
+    pub evicted: Option<super::remote::Evicted>,
 }
 
 impl Target {
     #[must_use]
     pub fn closed(self) -> Closed {
-        let Target { segment: id, uid, generation, size, look_ahead, base, end, logical_bytes, unsealed } = self;
+        let Target { segment: id, uid, generation, size, look_ahead, base, end, logical_bytes, unsealed, evicted } =
+            self;
         let file = Unopened { id, uid, generation, size, look_ahead, prewritten: false };
-        Closed { end, logical_bytes, sealed: unsealed.is_none(), ..Closed::empty(&file, base, 0) }
+        Closed { end, logical_bytes, evicted, sealed: unsealed.is_none(), ..Closed::empty(&file, base, 0) }
     }
 
     /// Whether the bytes that it described are still those of `now`.
@@ -55,6 +57,7 @@ impl From<&Closed> for Target {
             end,
             logical_bytes,
             unsealed: None,
+            evicted: closed.evicted.clone(),
         }
     }
 }
@@ -78,8 +81,8 @@ pub async fn scrub<D: Disk>(
     target: Target,
     mut pace: impl AsyncFnMut(u64) -> Option<IoSize>,
 ) -> Result<Option<Found>, DiskError> {
-    let source = SegmentSource::open(disk, &target.segment, target.generation).await?;
     let (closed, mut reported) = (target.closed(), 0);
+    let source = closed.source(disk).await?;
     let mut scanner =
         Scanner::new(source.clone(), &closed.expected(), SegmentIndex::new(ENTRIES_MIN)).ending_at(closed.data_end());
     let result = loop {

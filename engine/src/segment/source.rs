@@ -1,6 +1,7 @@
 //! Where a segment's bytes are, and positional reads of them.
 
 use super::cache::{CachedFile, Extent, ExtentRead};
+use super::remote::{CHUNK_BYTES, RemoteFile};
 use crate::format::block::BlockError;
 use crate::format::segment::SegmentHeader;
 use crate::id::{Generation, SegmentId};
@@ -21,23 +22,63 @@ pub async fn open_file<D: Disk>(
     transfer::open(disk, &disk.root(), &name, how, Access::Auto).await
 }
 
-/// A readable file, with or without the block cache.
+/// A segment's file, or its objects once it is evicted.
+#[derive(Clone, Debug)]
+pub enum Backing {
+    Local(File),
+    Remote(RemoteFile),
+}
+
+impl Backing {
+    #[must_use]
+    pub fn local(&self) -> Option<&File> {
+        if let Backing::Local(file) = self { Some(file) } else { None }
+    }
+
+    #[must_use]
+    pub fn length(&self) -> u64 {
+        match self {
+            Backing::Local(file) => file.length(),
+            Backing::Remote(file) => file.objects.size(),
+        }
+    }
+}
+
+impl From<File> for Backing {
+    fn from(file: File) -> Backing {
+        Backing::Local(file)
+    }
+}
+
+impl From<&File> for Backing {
+    fn from(file: &File) -> Backing {
+        Backing::Local(file.clone())
+    }
+}
+
+impl From<&Backing> for Backing {
+    fn from(backing: &Backing) -> Backing {
+        backing.clone()
+    }
+}
+
+/// A readable segment, with or without the block cache.
 #[derive(Clone)]
 pub struct SegmentSource<D> {
     pub disk: D,
-    pub file: File,
+    pub file: Backing,
     cache: Option<CachedFile>,
 }
 
 impl<D: Disk> SegmentSource<D> {
     /// Reads the disk itself, as recovery and verification must.
-    pub fn new(disk: &D, file: &File) -> Self {
-        SegmentSource { disk: disk.clone(), file: file.clone(), cache: None }
+    pub fn new(disk: &D, file: impl Into<Backing>) -> Self {
+        SegmentSource { disk: disk.clone(), file: file.into(), cache: None }
     }
 
     /// Opens a segment read-only.
     pub async fn open(disk: &D, segment: &SegmentId, generation: Generation) -> Result<Self, DiskError> {
-        Ok(SegmentSource::new(disk, &open_file(disk, segment, generation, OpenFile::ToRead).await?))
+        Ok(SegmentSource::new(disk, open_file(disk, segment, generation, OpenFile::ToRead).await?))
     }
 
     /// Reads through the block cache. Callers may keep the extents for any time.
@@ -49,22 +90,35 @@ impl<D: Disk> SegmentSource<D> {
     /// Starts reading an extent that contains `wanted.start`, and returns where it will end. Bytes from `limit` on may
     /// still change and are left out.
     pub(super) fn start_read(&self, wanted: Range<Position>, limit: Position) -> (Position, ExtentRead) {
-        if let Some(cache) = &self.cache {
-            return cache.read(&self.disk, &self.file, wanted, limit);
+        match (&self.file, &self.cache) {
+            (Backing::Local(file), Some(cache)) => cache.read(&self.disk, file, wanted, limit),
+            (Backing::Local(file), None) => self.read_into(file, None, aligned(&wanted), limit),
+            (Backing::Remote(file), _) => {
+                let (end, read) = file.read(wanted.start, self.disk.now().boot_ns);
+                (end.min(limit), read)
+            }
         }
-        self.read_into(None, aligned(&wanted), limit)
     }
 
     /// Like `start_read` past the cache, if the arena has a spare buffer. Read-ahead must not starve commits.
     pub(super) fn start_read_ahead(&self, wanted: Range<Position>, limit: Position) -> Option<(Position, ExtentRead)> {
-        let span = aligned(&wanted);
+        if let Backing::Remote(file) = &self.file {
+            file.prefetch(wanted.start..wanted.start.plus(4 * CHUNK_BYTES).min(limit), self.disk.now().boot_ns);
+        }
+        let (file, span) = (self.file.local()?, aligned(&wanted));
         let buffer = self.disk.pool().take_upper(span.end.since(span.start) as usize)?;
-        Some(self.read_into(Some(buffer), span, limit))
+        Some(self.read_into(file, Some(buffer), span, limit))
     }
 
     /// Without a buffer, the read waits for one.
-    fn read_into(&self, buffer: Option<Buffer>, span: Range<Position>, limit: Position) -> (Position, ExtentRead) {
-        let (disk, file, end) = (self.disk.clone(), self.file.clone(), span.end.min(limit));
+    fn read_into(
+        &self,
+        file: &File,
+        buffer: Option<Buffer>,
+        span: Range<Position>,
+        limit: Position,
+    ) -> (Position, ExtentRead) {
+        let (disk, file, end) = (self.disk.clone(), file.clone(), span.end.min(limit));
         let read = async move {
             let buffer = match buffer {
                 Some(buffer) => buffer,
@@ -99,7 +153,7 @@ impl<D: Disk> SegmentSource<D> {
         if range.start.plus(bytes.len()) == range.end {
             Ok(bytes)
         } else {
-            Err(DiskError::new(Verb::Read, self.file.path().clone(), Errno::IO))
+            Err(DiskError::new(Verb::Read, self.file.local().map_or("".into(), |file| file.path().clone()), Errno::IO))
         }
     }
 

@@ -3,7 +3,9 @@
 use super::removing;
 use crate::config::CheckedConfig;
 use crate::format::index::INDEX_ENTRY_BYTES;
+use crate::format::object::PART_BYTES;
 use crate::segment::index::{ENTRIES_MIN, INDEX_BUDGET_BYTES};
+use crate::segment::remote;
 use crate::shard::protocol::payload_pool_bytes;
 use std::fmt;
 
@@ -18,7 +20,7 @@ pub struct MemoryBounds {
     pub arenas: u64,
     /// Queued and in-flight payloads.
     pub waiting: u64,
-    /// Block caches, tail caches, write-back buffers and pooled buffers.
+    /// Block caches, tail caches, write-back buffers, pooled buffers and transfers with the bucket.
     pub caches: u64,
     /// Log metadata for `logs_max` logs, and the indexes of open segments.
     pub logs: u64,
@@ -32,11 +34,15 @@ impl MemoryBounds {
         // With the bookkeeping for extents of one block each.
         let blocks = config.block_cache_bytes() as u64 / 8 * 9;
         let payloads = payload_pool_bytes(config) as u64;
+        // With the parts that a sweeper uploads.
+        let transfers = config.bucket().map_or(0, |_| remote::MEMORY_BYTES_MAX as u64 + 6 * PART_BYTES);
         let index = (ENTRIES_MIN * INDEX_ENTRY_BYTES) as u64;
         MemoryBounds {
             arenas: shards * config.arena_bytes as u64 + removing::ARENA_BYTES as u64,
             waiting: shards * config.outstanding_bytes_max as u64,
-            caches: shards * ((config.tail_cache_bytes + config.write_back_bytes()) as u64 + payloads) + blocks,
+            caches: shards * ((config.tail_cache_bytes + config.write_back_bytes()) as u64 + payloads)
+                + blocks
+                + transfers,
             logs: config.logs_max as u64 * (LOG_BYTES + index) + shards * 3 * INDEX_BUDGET_BYTES as u64,
             manifest: 2 * config.manifest_bytes,
         }

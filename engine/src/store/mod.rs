@@ -24,6 +24,7 @@ mod snapshot;
 #[expect(clippy::module_inception, reason = "the noun of this file is the store")]
 mod store;
 mod table;
+mod tiers;
 mod topic;
 mod verbs;
 mod wait;
@@ -41,5 +42,6 @@ pub use replica_update::{ReplicaPosition, ReplicaUpdate};
 pub use snapshot::Snapshot;
 pub use store::{Counters, Store};
 pub use table::{Applied, Rows, Table};
+pub use tiers::{Tiers, create_from_state};
 pub use topic::Inventory;
 pub use verbs::{Asked, Pin};

@@ -283,7 +283,7 @@ impl Store {
     }
 
     /// What the shards share.
-    pub(super) fn siblings(&self) -> &Siblings {
+    pub(super) fn siblings(&self) -> &Arc<Siblings> {
         &self.siblings
     }
 
@@ -385,6 +385,7 @@ impl Store {
             return Ok(());
         }
         self.siblings.enforcement.warn(&self.policies().stored());
+        self.siblings.remote.close();
         let is_on_shard_thread = self.is_on_shard_thread();
         let (removing, mut shards) = (self.removing.take(), std::mem::take(&mut self.shards));
         let stop = move || {

@@ -98,7 +98,7 @@ impl Log {
         self.ask(|answer| Operation::SegmentBytes { answer })
     }
 
-    /// Verifies every batch of the log, or of one segment, and reports corruption. Appends wait until it finishes.
+    /// Verifies the log's local segments, or any one segment, and reports corruption. Appends wait until it finishes.
     pub fn verify(&self, seq: Option<Seq>) -> Asked<Verified> {
         self.ask(|answer| Operation::Verify { seq, answer })
     }

@@ -4,9 +4,12 @@ use crate::id::Seq;
 use crate::id::{Cut, Generation, LogId, Offset, SegmentId, Uid};
 use crate::manifest::state::SegmentRecord;
 use crate::manifest::state::{LogRecord, Stage, State};
+use crate::remote::Location;
+use crate::segment::remote::{Evicted, RemoteCache};
 use crate::segment::scan::Expected;
 use crate::segment::scrub::Target;
 use crate::shard::protocol::SegmentState;
+use std::sync::Arc;
 
 /// A log as listed in the manifest.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -46,14 +49,18 @@ pub struct ListedSegment {
     pub opened_at_ms: u64,
     /// The seal time in Unix milliseconds.
     pub sealed_at_ms: Option<u64>,
+    /// Where its bytes are. A remote segment has no file.
+    pub location: Location,
+    pub(super) term: u16,
     pub(super) size: u64,
     pub(super) look_ahead: u64,
     pub(super) cut: Option<Cut>,
 }
 
 impl ListedSegment {
-    pub(super) fn target(&self) -> Target {
+    pub(super) fn target(&self, cache: &Arc<RemoteCache>) -> Target {
         Target {
+            evicted: (self.location == Location::Remote).then(|| Evicted { cache: cache.clone(), term: self.term }),
             segment: self.id.clone(),
             uid: self.uid,
             generation: self.generation,
@@ -82,6 +89,7 @@ pub(super) fn listed(state: &State, file_bytes: FileBytes<'_>) -> Vec<ListedLog>
 
 fn listed_log(id: &LogId, log: &LogRecord, file_bytes: FileBytes<'_>) -> ListedLog {
     let bytes = |seq: &Seq, record: &SegmentRecord| match record.stage {
+        _ if record.is_remote() => 0,
         Stage::Sealed { .. } => record.size,
         _ => file_bytes(&SegmentId { log: id.clone(), seq: *seq }, record.generation).unwrap_or(record.size),
     };
@@ -106,6 +114,8 @@ fn listed_log(id: &LogId, log: &LogRecord, file_bytes: FileBytes<'_>) -> ListedL
             sealed_at_ms: None,
             look_ahead: record.look_ahead,
             cut: log.cut,
+            location: record.tier.location,
+            term: record.tier.term,
         };
         match record.stage {
             Stage::Sealed { closing, .. } => {

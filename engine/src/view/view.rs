@@ -10,14 +10,17 @@ use crate::journal::patch;
 use crate::layout;
 use crate::manifest::state::{Opening, Stage, State};
 use crate::manifest::{identity, load};
+use crate::remote::Bucket;
+use crate::segment::remote::RemoteCache;
 use crate::segment::scan::{Expected, Scanned, scan};
 use crate::segment::scrub::{Found, check_metadata, scrub};
-use crate::segment::source::{SegmentSource, open_file};
+use crate::segment::source::{Backing, SegmentSource, open_file};
 use crate::segment::stream::IoSize;
 use crate::shard::protocol::SegmentState;
 use std::cell::RefCell;
 use std::path::{Path, PathBuf};
 use std::rc::Rc;
+use std::sync::Arc;
 use std::task::{Context, Poll, Waker};
 use std::time::Duration;
 use strandline_disk::reader::ReadDisk;
@@ -66,6 +69,7 @@ pub struct View {
     pub(super) disk: ReadDisk,
     /// As of the last [`View::read`].
     journals: RefCell<Option<Rc<JournalIndex>>>,
+    remote: Arc<RemoteCache>,
 }
 
 /// The manifest's contents at one point in time.
@@ -91,7 +95,12 @@ impl View {
             true => ViewError::NoStore { root: root.to_owned() },
             false => error.into(),
         })?;
-        let view = View { store: StoreId(0), disk, journals: RefCell::default() };
+        let view = View {
+            store: StoreId(0),
+            disk,
+            journals: RefCell::default(),
+            remote: Arc::new(RemoteCache::new(None, "a bucket")),
+        };
         let store = match view.run(identity::read(&view.disk, layout::FORMAT_FILE))? {
             None => view.run(identity::read(&view.disk, layout::SNAPSHOT_FILE))?,
             store => store,
@@ -100,12 +109,21 @@ impl View {
         Ok(View { store, ..view })
     }
 
+    /// Reads evicted segments from `bucket`. Without one, that fails.
+    #[must_use]
+    pub fn with_bucket(self, bucket: Arc<dyn Bucket>) -> View {
+        View { remote: Arc::new(RemoteCache::new(Some(bucket), "")), ..self }
+    }
+
     /// Drives what only reads to its end.
     pub(super) fn run<F: Future>(&self, future: F) -> F::Output {
         let mut future = std::pin::pin!(future);
         loop {
             if let Poll::Ready(output) = future.as_mut().poll(&mut Context::from_waker(Waker::noop())) {
                 return output;
+            }
+            if self.disk.in_flight() == 0 && self.remote.is_downloading() {
+                std::thread::sleep(Duration::from_micros(500));
             }
             // This disk does not fail as a whole.
             let _ = self.disk.turn(Wait::No);
@@ -249,7 +267,7 @@ impl View {
         if segment.state != SegmentState::Sealed {
             let (file, Scanned { batches, end, damage, .. }) = self.scan_unsealed(segment).await?;
             let (header, _) =
-                check_metadata(&SegmentSource::new(&self.disk, &file), &segment.target().closed()).await?;
+                check_metadata(&SegmentSource::new(&self.disk, &file), &segment.target(&self.remote).closed()).await?;
 
             let damage = header.into_iter().chain(damage).collect();
             read(end.0);
@@ -262,7 +280,7 @@ impl View {
             read(bytes);
             Some(IoSize::single(IoSize::FAST.bytes))
         };
-        let found = scrub(&self.disk, segment.target(), pace).await?.unwrap_or_default();
+        let found = scrub(&self.disk, segment.target(&self.remote), pace).await?.unwrap_or_default();
         read(found.bytes.saturating_sub(counted));
         Ok(found)
     }
@@ -272,13 +290,13 @@ impl View {
         &self,
         segment: &ListedSegment,
         from: crate::id::Offset,
-    ) -> Result<(File, strandline_disk::Position, strandline_disk::Position), DiskError> {
+    ) -> Result<(Backing, strandline_disk::Position, strandline_disk::Position), DiskError> {
         if segment.state == SegmentState::Sealed {
             self.disk.set_overlay("", Vec::new());
-            let loaded = segment.target().closed().load(&self.disk).await?;
+            let loaded = segment.target(&self.remote).closed().load(&self.disk).await?;
             return Ok((loaded.file, loaded.index.locate(from), loaded.data_end));
         }
         let (file, found) = self.scan_unsealed(segment).await?;
-        Ok((file, found.index.locate(from), found.end))
+        Ok((file.into(), found.index.locate(from), found.end))
     }
 }

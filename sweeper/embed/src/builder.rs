@@ -28,6 +28,8 @@ pub struct Builder {
     retention: DefaultRetention,
     pins: PinBoard,
     tuning: Vec<Box<dyn FnOnce(Options) -> Options + Send>>,
+    #[cfg(feature = "remote")]
+    remote: Option<crate::Remote>,
     #[cfg(feature = "ops")]
     ops: OpsSettings,
 }
@@ -49,6 +51,8 @@ impl Strandline {
             directory: directory.into(),
             retention,
             tuning: Vec::new(),
+            #[cfg(feature = "remote")]
+            remote: None,
             pins: PinBoard::default(),
             #[cfg(feature = "ops")]
             ops: OpsSettings::default(),
@@ -70,6 +74,16 @@ impl Builder {
     /// Unless a segment size is configured, segments roll at half of this or less, but not below 256 KiB.
     pub fn retention_bytes(mut self, bytes: u64) -> Builder {
         self.retention.max_bytes = Some(bytes);
+        self
+    }
+
+    /// Uploads sealed segments to a bucket: `"s3://bucket/prefix"`, `"file:///path"` or a [`Remote`](crate::Remote).
+    ///
+    /// Local copies stay until a policy limits them, as with [`Policy::with_local_max_bytes`](crate::Policy::with_local_max_bytes).
+    /// `remote.url` in the configuration overrides this.
+    #[cfg(feature = "remote")]
+    pub fn remote(mut self, remote: impl Into<crate::Remote>) -> Builder {
+        self.remote = Some(remote.into());
         self
     }
 
@@ -127,6 +141,13 @@ impl Builder {
                     config.segment_max_age.min(Some(Duration::from_millis((age_ms / 4).max(SEGMENT_MAX_AGE_MS_MIN))));
             }
         });
+        #[cfg(feature = "remote")]
+        let options = match self.remote {
+            Some(remote) if options.clone().check().is_ok_and(|config| config.bucket().is_none()) => {
+                options.remote(remote.connect()?)
+            }
+            _ => options,
+        };
         let options = self.tuning.into_iter().fold(options, |options, change| change(options));
         let root = Root::create(options.clone().check().map_err(OpenError::from)?.root.clone())?;
         let plan = Plan {

@@ -58,6 +58,9 @@ pub enum Error {
     /// The store did not close cleanly. Acknowledged records are safe.
     #[error(transparent)]
     Close(#[from] strandline::CloseError),
+    /// The settings of the bucket are invalid.
+    #[error(transparent)]
+    Remote(#[from] strandline::remote::RemoteError),
     /// A directory, thread or socket could not be created.
     #[error(transparent)]
     Io(#[from] std::io::Error),
@@ -89,6 +92,12 @@ impl Error {
                 | Error::Policy(PolicyError::Overloaded { .. })
                 | Error::Operation(VerbError::Overloaded { .. })
         )
+    }
+
+    /// Whether the same call may succeed later: the store is overloaded, or a read needs a bucket that is unavailable.
+    #[must_use]
+    pub fn is_retryable(&self) -> bool {
+        self.is_overloaded() || matches!(self, Error::Read(error) if error.is_retryable())
     }
 
     /// Whether an offset is outside [`Log::offsets`](crate::Log::offsets), as when retention overtakes a consumer.

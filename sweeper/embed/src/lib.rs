@@ -58,4 +58,6 @@ pub use strandline::{Appending, Bound, Cleanup, Codec, Config, Header, Options, 
 pub use strandline_ops as ops;
 #[cfg(feature = "ops")]
 pub use strandline_ops::settings::Reloaded;
+#[cfg(feature = "remote")]
+pub use strandline_remote::Remote;
 pub use strandline_sweeper as sweeper;

@@ -12,7 +12,17 @@ tests:
         values: '60x60'
       - series: 'strandline_pass_done_timestamp_seconds{instance="new", worker="retention"}'
         values: '0x60'
+      - series: 'strandline_remote_backlog_age_seconds{instance="a"}'
+        values: '0+60x60'
     alert_rule_test:
+      - { eval_time: 19m, alertname: StrandlineUploadBacklog, exp_alerts: [] }
+      - eval_time: 22m
+        alertname: StrandlineUploadBacklog
+        exp_alerts:
+          - exp_labels: { instance: a, severity: warning }
+            exp_annotations:
+              summary: 'Sealed data has waited more than 15 minutes for its upload'
+              description: 'It would be lost with this disk. Check the bucket and the network.'
       - { eval_time: 5m, alertname: StrandlineAppendsRefused, exp_alerts: [] }
       - eval_time: 8m
         alertname: StrandlineAppendsRefused

@@ -102,3 +102,19 @@ groups:
         annotations:
           summary: 'The store has run out of file descriptors'
           description: 'Raise the open file limit (LimitNOFILE).'
+      - alert: StrandlineRemoteFailing
+        expr: strandline_remote_failing == 1
+        for: 5m
+        labels:
+          severity: warning
+        annotations:
+          summary: 'Tiered storage is failing, so data stays on the local disk'
+          description: 'Run `strandline doctor` for the cause.'
+      - alert: StrandlineUploadBacklog
+        expr: strandline_remote_backlog_age_seconds > 900
+        for: 5m
+        labels:
+          severity: warning
+        annotations:
+          summary: 'Sealed data has waited more than 15 minutes for its upload'
+          description: 'It would be lost with this disk. Check the bucket and the network.'

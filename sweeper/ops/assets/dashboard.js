@@ -12,6 +12,8 @@ const FIELDS = [
   ["retention.segment_max_age_ms", "Segment roll time", "time"], ["cleanup", "Cleanup policy", "cleanup"],
   ["min_cleanable_dirty_ratio", "Min. dirty ratio", "share"], ["min_compaction_lag_ms", "Min. compaction lag", "time"],
   ["max_compaction_lag_ms", "Max. compaction lag", "time"], ["delete_retention_ms", "Tombstone retention", "time"],
+  ["remote.enabled", "Tiered storage", "switch"], ["remote.local_max_age_ms", "Local retention time", "time"],
+  ["remote.local_max_bytes", "Local size per range", "bytes"],
 ];
 const TIMES = ["d", "h", "min", "s", "ms"], SIZES = ["TiB", "GiB", "MiB", "KiB", "B"];
 const UNITS = { ms: 1, s: 1e3, min: 6e4, h: 36e5, d: 864e5, B: 1, KiB: 2 ** 10, MiB: 2 ** 20, GiB: 2 ** 30, TiB: 2 ** 40, w: 6048e5, kB: 1e3, MB: 1e6, GB: 1e9, TB: 1e12 };
@@ -78,7 +80,7 @@ function changed(id, ...data) {
 }
 
 function figures() {
-  const last = store.beats.at(-1), { room } = store;
+  const last = store.beats.at(-1), { room, remote } = store;
   const figure = (name, value, more, bad) => make("div", { className: "figure" }, make("small", {}, name),
     make("strong", { className: bad ? "bad" : "" }, value), make("small", {}, more));
   const sum = (what) => store.topics.reduce((total, topic) => total + topic[what], 0);
@@ -92,6 +94,10 @@ function figures() {
     figure("Free space", room.total ? bytes(room.free) : "unknown", room.total ? `of ${bytes(room.total)}` : "not measured yet", room.stage === "hard"),
     figure("Spare pool", bytes(store.spare_bytes), `${count(store.spare_files, "file")} ready for reuse`),
     figure("Quarantine", bytes(store.trash_bytes), count(store.orphans_in_all, "orphan")),
+    ...(remote ? [
+      figure("In the bucket", bytes(remote.uploaded_bytes), `${bytes(remote.remote_only_bytes)} only there${remote.is_read_only ? ", read-only" : ""}`),
+      figure("Upload backlog", bytes(remote.backlog_bytes), remote.backlog_bytes ? `oldest ${time(remote.backlog_age_ms)}` : "all sealed data is uploaded", remote.error),
+    ] : []),
   );
 }
 
@@ -206,18 +212,20 @@ function bounds({ max_age_ms: age, max_bytes: size, cleanup }) {
 
 const numberCell = (data, value) => make("td", { className: "number", data }, value?.toLocaleString() ?? "—");
 
+const remoteOnly = ({ topic }) => store.remote?.topics[topic]?.remote_only_bytes;
+
 function topics() {
   const wanted = $("filter").value.toLowerCase();
   const found = store.topics.filter(({ topic, policy }) => `${topic} ${policy ?? ""}`.toLowerCase().includes(wanted));
   const rows = all ? found : found.slice(0, ROWS);
   $("more").hidden = rows.length === found.length;
   $("more").textContent = `Show all ${found.length.toLocaleString()}`;
-  if (!changed("topics", rows, Math.floor(store.at_ms / 60000))) return;
+  if (!changed("topics", rows, rows.map(remoteOnly), Math.floor(store.at_ms / 60000))) return;
   $("topics").tBodies[0].replaceChildren(...rows.map((topic) => make("tr", {},
     make("td", {}, visible(topic.topic) || make("i", { className: "dim" }, "(no name)"), topic.failed ? make("span", { className: "bad" }, ` rejects appends in ${topic.failed} of ${topic.ranges} ranges`) : null),
     make("td", { className: topic.is_undefined ? "bad" : topic.policy ? "" : "dim" }, topic.is_undefined ? `${named(topic.policy)}: undefined` : named(topic.policy ?? "global values")),
     numberCell("Partitions", topic.ranges),
-    make("td", { className: "number" }, bytes(topic.bytes)),
+    make("td", { className: "number" }, bytes(topic.bytes), remoteOnly(topic) ? make("div", { className: "dim" }, `${bytes(remoteOnly(topic))} remote`) : null),
     make("td", { data: "Retention" }, bounds(topic)),
     make("td", { className: "whole" }, topic.horizon ? strip(topic.horizon) : "no sweeper"),
     make("td", { className: "number", data: "Next expiry" }, topic.horizon?.next_ms ? ahead(topic.horizon.next_ms) : "—"))));
@@ -323,7 +331,7 @@ function policies() {
 
 /// The number that a person meant: `7 d`, `10 GiB`. Only 0 needs no unit: of 7 nobody knows whether days or milliseconds are meant.
 function exact(text, kind) {
-  if (kind === "cleanup" || kind === "share") return text.trim();
+  if (!(kind in SPELLINGS)) return text.trim();
   const [, number, typed = ""] = text.trim().match(/^(\d+(?:\.\d+)?)\s*([A-Za-z]*)$/) ?? [];
   // As in the CLI, a capital M is refused: it could mean months.
   const unit = typed === "M" ? null : SPELLINGS[kind].find(([, pattern]) => pattern.test(typed))?.[0];
@@ -347,7 +355,7 @@ function edit(policy) {
   $("bound").textContent = rounded ? "This policy has values too large to edit exactly in a browser. Use the CLI." : `Changes apply to ${count(policy.topics, "topic")} from the next pass.`;
   $("save").disabled = rounded;
   $("refusal").textContent = "";
-  const inputs = FIELDS.map(([field, title, kind]) => {
+  const inputs = FIELDS.filter(([field]) => store.remote || !field.startsWith("remote.")).map(([field, title, kind]) => {
     const of = policy.fields[field], id = `field-${field}`;
     const states = ["inherits", ...(kind === "cleanup" ? [] : ["off"]), "is"];
     const state = make("select", { id }, ...states.map((name) => make("option", { value: name }, name === "is" ? "set to" : name)));

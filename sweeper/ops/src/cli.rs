@@ -86,8 +86,10 @@ pub enum Command {
     /// Take or list hard-link snapshots.
     #[command(subcommand, after_help = "Example:\n  strandline snapshot take monday")]
     Snapshot(SnapshotCommand),
-    /// Create a new store from a snapshot and verify it.
-    #[command(after_help = "Example:\n  strandline restore monday --to /var/lib/broker-restored")]
+    /// Create a new store from a snapshot or a bucket.
+    #[command(
+        after_help = "Example:\n  strandline restore monday --to /var/lib/broker-restored\n  strandline restore s3://archive/broker-1 --to /var/lib/broker --take-over"
+    )]
     Restore(Restore),
     /// Validate or show the configuration.
     #[command(subcommand, after_help = "Example:\n  strandline --config store.toml config check")]

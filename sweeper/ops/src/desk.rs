@@ -12,6 +12,7 @@ mod passes;
 mod policies;
 mod records;
 mod settings;
+mod tiers;
 mod topics;
 mod warnings;
 

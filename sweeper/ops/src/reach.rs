@@ -167,7 +167,7 @@ pub(crate) fn offline_settings(cli: &Cli) -> Result<Settings, OpsError> {
     };
     // A file replaces the recorded limits, which may have come from an older version of it.
     if cli.config.is_some() {
-        (retention.max_age_ms, retention.max_bytes) = (None, None);
+        (retention.max_age_ms, retention.max_bytes, retention.tiering) = Default::default();
     }
     let mut settings = settings.or_retention(retention);
     if cli.config.is_none() && settings.origin_of("segment_max_age").is_none() {

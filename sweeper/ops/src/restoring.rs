@@ -88,7 +88,8 @@ fn restore_with(from: &Path, to: &Path, sync: Sync<'_>) -> Result<Restored, OpsE
     pregrow_directory(to, &padding, 2 * segments).map_err(failed)?;
     let mut restored =
         Restored { root: to.to_owned(), segments: 0, bytes: 0, damage: Vec::new(), manifest: picture.damage };
-    for segment in picture.logs.iter().flat_map(|log| &log.segments) {
+    let listed = picture.logs.iter().flat_map(|log| &log.segments);
+    for segment in listed.filter(|segment| segment.location != strandline::remote::Location::Remote) {
         let (directory, file) = (directory_name(&segment.id), data_file_name(segment.generation));
         let place = to.join(directory.as_str());
         make_directory(&place).map_err(failed)?;

@@ -1,12 +1,17 @@
 //! What a store holds, seen without its lock, in the words of the wire.
 
-use crate::desk::state;
+use crate::cli::Cli;
+use crate::client::Client;
+use crate::desk::{Operation, state};
 use crate::error::{Exit, OpsError};
+use crate::reach::Reach;
 use crate::topic_text::show;
 use crate::wire;
 use strandline::layout::directory_name;
 use strandline::view::{ListedLog, ListedSegment, Picture, View, ViewError};
 use strandline_disk::DiskError;
+use strandline_sweeper::last_run::LastRun;
+use strandline_sweeper::tiering::TierStatus;
 
 impl From<ViewError> for OpsError {
     fn from(error: ViewError) -> OpsError {
@@ -79,4 +84,35 @@ fn segment_of(segment: &ListedSegment) -> wire::Segment {
         opened_at_ms: segment.opened_at_ms,
         sealed_at_ms: segment.sealed_at_ms,
     }
+}
+
+/// The state of tiered storage: from the process that serves the store, or else from `picture`.
+pub(crate) fn tiers(
+    cli: &Cli,
+    picture: Option<&Picture>,
+    topic: Option<&str>,
+) -> Result<Option<wire::Tiers>, OpsError> {
+    if picture.is_some_and(|picture| picture.state.remote.claim.is_none()) && Client::find(cli.root()?).is_none() {
+        return Ok(None);
+    }
+    // An older server does not know the request, and has no bucket.
+    let ask = |client| Reach::Live(client).perform(Operation::Tiers { topic: topic.map(str::to_owned) }).ok();
+    if let Some(tiers) = Client::find(cli.root()?).and_then(ask) {
+        return Ok(tiers);
+    }
+    let Some(Picture { state, .. }) = picture.filter(|picture| picture.state.remote.claim.is_some()) else {
+        return Ok(None);
+    };
+    let defaults = LastRun::read(cli.root()?).map(|last| last.retention).unwrap_or_default();
+    let status = TierStatus::of(state, &state.policies, defaults);
+    Ok(Some(wire::Tiers::new(status, strandline_sweeper::clock::read().wall_ms).with_segments(state, topic)))
+}
+
+/// Opens a view that reads from the configured bucket, if there is one. No other setting matters to it.
+pub(crate) fn view_with_bucket(cli: &Cli) -> Result<View, OpsError> {
+    let bucket = match cli.settings() {
+        Err(error) if error.code == crate::settings::BAD_REMOTE => return Err(error),
+        settings => settings.ok().and_then(|settings| settings.bucket().cloned()),
+    };
+    Ok(bucket.into_iter().fold(View::open(cli.root()?)?, View::with_bucket))
 }

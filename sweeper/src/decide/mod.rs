@@ -34,6 +34,7 @@ mod roll;
 mod seen;
 mod segment;
 mod survivors;
+mod tiering;
 mod warning;
 
 pub use attempts::Attempts;
@@ -68,5 +69,6 @@ pub use seen::Foreseen;
 pub use segment::{KeptLog, Pin, Segment, State};
 pub use strandline::Cleanup;
 pub use survivors::{BatchSpan, Survivors, Terms, Verdict};
+pub(crate) use tiering::{Leftover, LeftoverSightings, TieredLog, TieredSegment};
 pub(crate) use warning::SEGMENTS_A_DAY_MAX;
 pub use warning::{Rhythm, Warning, warnings};

@@ -281,7 +281,7 @@ pub(crate) fn review_paced(
 }
 
 /// Counted before the cap of a pass: the cap must not hide from the brake how many there are.
-fn brake(ready: usize, directories: usize) -> Option<Brake> {
+pub(super) fn brake(ready: usize, directories: usize) -> Option<Brake> {
     if ready > READY_MAX {
         return Some(Brake::Count { ready });
     }

@@ -27,13 +27,19 @@ impl LastRun {
         let mut bytes = [0; 256];
         let length = getxattr(root, ATTRIBUTE, &mut bytes).ok()?;
         let mut words = std::str::from_utf8(&bytes[..length]).ok()?.split(' ');
-        let mut limit =
-            || words.next().and_then(|word| if word == "off" { Some(None) } else { word.parse().ok().map(Some) });
+        let limit = |word: Option<&str>| {
+            word.and_then(|word| if word == "off" { Some(None) } else { word.parse().ok().map(Some) })
+        };
         let mut retention = DefaultRetention::default();
-        (retention.max_age_ms, retention.max_bytes) = (limit()?, limit()?);
-        let segment_max_age_ms = limit()?;
+        (retention.max_age_ms, retention.max_bytes) = (limit(words.next())?, limit(words.next())?);
+        let segment_max_age_ms = limit(words.next())?;
         (retention.rolls_at_max_age, retention.rolls_within_a_minute) =
             (words.next()?.parse().ok()?, words.next()?.parse().ok()?);
+        if let Some(is_enabled) = words.next() {
+            let tiering = &mut retention.tiering;
+            (tiering.is_enabled, tiering.local_max_age_ms, tiering.local_max_bytes) =
+                (is_enabled.parse().ok()?, limit(words.next())?, limit(words.next())?);
+        }
         Some(LastRun { retention, segment_max_age_ms })
     }
 
@@ -47,9 +53,18 @@ impl LastRun {
         let is_default = retention == DefaultRetention::default()
             && store.config().segment_max_age == Config::new("").segment_max_age;
         if !is_default {
-            let limits = [retention.max_age_ms, retention.max_bytes, self.segment_max_age_ms];
-            let limits = limits.map(|limit| limit.map_or("off".to_owned(), |limit| limit.to_string())).join(" ");
-            let text = format!("{limits} {} {}", retention.rolls_at_max_age, retention.rolls_within_a_minute);
+            let word = |limit: Option<u64>| limit.map_or("off".to_owned(), |limit| limit.to_string());
+            let text = [
+                word(retention.max_age_ms),
+                word(retention.max_bytes),
+                word(self.segment_max_age_ms),
+                retention.rolls_at_max_age.to_string(),
+                retention.rolls_within_a_minute.to_string(),
+                retention.tiering.is_enabled.to_string(),
+                word(retention.tiering.local_max_age_ms),
+                word(retention.tiering.local_max_bytes),
+            ]
+            .join(" ");
             let Err(error) = setxattr(root, ATTRIBUTE, text.as_bytes(), XattrFlags::empty()) else { return };
             tracing::info!(%error, "cannot record the retention defaults; the CLI will not see them on the stopped store");
         }

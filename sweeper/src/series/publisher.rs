@@ -43,7 +43,7 @@ impl Publisher {
             Err(error) => tracing::warn!(%error, "cannot list logs; topic metrics were not updated"),
         }
         if let Some(sweeper) = sweeper {
-            self.workers.publish(sweeper, &mut self.labels);
+            self.workers.publish(sweeper, &mut self.labels, store.now().wall_ms);
         }
     }
 

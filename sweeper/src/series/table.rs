@@ -150,4 +150,14 @@ series! {
     SCRUBBED: Counter "strandline_scrubbed_bytes_total" [] "Bytes read by scrubbing.";
     DAMAGED: Counter "strandline_scrub_damaged_total" [] "Corrupt regions found, counted again in each scrub.";
     SCRUB_NEXT: Gauge "strandline_scrub_next_round_timestamp_seconds" [] "Unix time at which the next scrub is due.";
+    REMOTE_BYTES: Gauge "strandline_remote_bytes" [] "Logical size of the segments in the bucket.";
+    REMOTE_ONLY: Gauge "strandline_remote_only_bytes" [] "Logical size of the segments that have no local copy.";
+    UPLOAD_BACKLOG: Gauge "strandline_remote_backlog_bytes" [] "Sealed data waiting for upload.";
+    UPLOAD_BACKLOG_AGE: Gauge "strandline_remote_backlog_age_seconds" [] "Time since the oldest of it was sealed; 0 if there is none.";
+    UPLOADED: Counter "strandline_remote_uploaded_bytes_total" [] "Logical bytes uploaded.";
+    EVICTED: Counter "strandline_remote_evicted_segments_total" [] "Uploaded segments whose local files were released.";
+    REMOTE_DELETED: Counter "strandline_remote_deleted_segments_total" [] "Segments deleted from the bucket.";
+    REMOTE_TO_DELETE: Gauge "strandline_remote_pending_deletions" [] "Removed segments that are still in the bucket.";
+    REMOTE_LEFTOVERS: Gauge "strandline_remote_leftovers" [] "Segments in the bucket that the manifest does not list.";
+    REMOTE_FAILING: Gauge "strandline_remote_failing" [] "1 if the last tiering pass had an error.";
 }

@@ -13,8 +13,25 @@ use std::collections::BTreeMap;
 pub(super) struct Workers(BTreeMap<&'static str, Histogram>);
 
 impl Workers {
-    pub(super) fn publish(&mut self, sweeper: &Sweeper, labels: &mut TopicLabels) {
+    pub(super) fn publish(&mut self, sweeper: &Sweeper, labels: &mut TopicLabels, now_ms: u64) {
         self.retention(sweeper, labels);
+        if let Some((worker, status)) = sweeper.tiering().zip(sweeper.tier_status()) {
+            let counts = self.worker(worker);
+            for (series, value) in [
+                (s::REMOTE_BYTES, status.total.uploaded_bytes),
+                (s::REMOTE_ONLY, status.total.remote_only_bytes),
+                (s::UPLOAD_BACKLOG, status.total.backlog_bytes),
+                (s::UPLOAD_BACKLOG_AGE, status.total.backlog_age_ms(now_ms) / 1_000),
+                (s::UPLOADED, counts.uploaded_bytes),
+                (s::EVICTED, counts.evicted),
+                (s::REMOTE_DELETED, counts.deleted),
+                (s::REMOTE_TO_DELETE, status.pending_deletions),
+                (s::REMOTE_LEFTOVERS, status.leftovers),
+                (s::REMOTE_FAILING, status.error.is_some().into()),
+            ] {
+                series.is(value, &[]);
+            }
+        }
         if let Some(worker) = sweeper.orphans() {
             let counts = self.worker(worker);
             s::GIVEN_UP.is(counts.given_up, &[]);

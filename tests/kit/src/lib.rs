@@ -3,6 +3,7 @@
 pub mod child;
 pub mod control_group;
 pub mod memory;
+pub mod minio;
 pub mod mounted;
 pub mod mutation;
 mod random;

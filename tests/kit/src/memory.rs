@@ -58,3 +58,12 @@ pub fn largest_request(call: impl FnOnce()) -> usize {
     call();
     LARGEST.get()
 }
+
+/// The bytes that this process has allocated and not freed.
+#[cfg(target_env = "gnu")]
+#[must_use]
+pub fn heap_bytes() -> usize {
+    // SAFETY: it only reads the allocator's statistics.
+    let info = unsafe { libc::mallinfo2() };
+    info.uordblks + info.hblkhd
+}

@@ -19,5 +19,6 @@ mod restart;
 mod rolls;
 mod scheduler;
 mod spill;
+mod tiering;
 mod upgrade;
 mod view;

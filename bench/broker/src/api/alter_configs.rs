@@ -186,6 +186,16 @@ pub(super) fn read<'a>(
     for (name, change) in changes {
         // No field takes such a value: it is only to be said.
         let said = || Fields::new().with(name, FieldValue::Other(change.to_string()));
+        let sets_remote = |to: &str| {
+            name == settings::REMOTE && matches!(&change, Change::Set(value) if value.trim().eq_ignore_ascii_case(to))
+        };
+        if sets_remote("true") && broker.store.config().bucket().is_none() {
+            return Err(refused(said(), format!("{name} needs a bucket: start the broker with remote.url")));
+        }
+        // A store that older releases can open has no such field, and uploads nothing.
+        if sets_remote("false") && desk.stored().levels != strandline::policy::Levels::CURRENT {
+            continue;
+        }
         fields = settings::changed(fields, name, &change, now).map_err(|error| refused(said(), error.to_string()))?;
     }
     match desk.check(&fields) {

@@ -95,12 +95,7 @@ fn configs(broker: &Broker, topic: &Topic, fields: &Fields) -> Option<Vec<Creata
             .with_value(Some(told.value.into()))
             .with_config_source(told.source as i8)
     };
-    Some(
-        settings::told(&said, &effective, broker.manners.segment_bytes, store.config())
-            .into_iter()
-            .map(config)
-            .collect(),
-    )
+    Some(settings::told(&said, &effective, broker.manners.segment_bytes, store).into_iter().map(config).collect())
 }
 
 /// The topic that is wanted, and how many partitions it gets.

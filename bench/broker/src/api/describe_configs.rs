@@ -77,7 +77,7 @@ fn of(broker: &Broker, resource: &DescribeConfigsResource, with_synonyms: bool) 
             };
             let (_, effective) =
                 applied_of(&own, &topic, store.segment_max_age_ms(), broker.manners.backstop_max_age_ms);
-            let told = settings::told(&said, &effective, broker.manners.segment_bytes, broker.store.config());
+            let told = settings::told(&said, &effective, broker.manners.segment_bytes, &broker.store);
             Ok(told.into_iter().map(|setting| config(setting, with_synonyms)).collect())
         }
         BROKER if name.is_empty() || name == NODE.to_string() => Ok(of_the_broker(broker)),

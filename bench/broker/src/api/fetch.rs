@@ -26,6 +26,10 @@ const WAIT_MAX: Duration = Duration::from_secs(60);
 /// How long memory for a large answer is waited for.
 const CROWDED_WAIT: Duration = Duration::from_millis(100);
 
+/// How long a fetch waits for the bucket, and after that for each further partition. The download continues, and a later
+/// fetch finds it in the cache.
+const REMOTE_WAIT: [Duration; 2] = [Duration::from_secs(2), Duration::from_millis(100)];
+
 /// The shortest rest between two looks of whoever wants more than there is.
 const REST_MIN: Duration = Duration::from_millis(1);
 
@@ -45,7 +49,7 @@ pub(super) async fn answer(broker: &Broker, frame: &Frame) -> Result<Answer, Mal
     let mut came = None;
     loop {
         let (held, fetched) = read_within(broker, (&request, frame.version), room).await;
-        let Fetched { response, bytes, is_old, is_over, watched } = fetched;
+        let Fetched { response, bytes, is_old, is_over, watched, .. } = fetched;
         let is_enough = is_over || bytes >= request.min_bytes.max(0).unsigned_abs() as usize;
         if is_enough || Instant::now() >= deadline {
             let frame = frame.answer(&response).unwrap_or_default();
@@ -102,6 +106,8 @@ struct Fetched {
     /// There is nothing to wait for: an error is to be told, or the answer is full.
     is_over: bool,
     watched: Vec<Watched>,
+    /// A read has timed out.
+    is_late: bool,
 }
 
 async fn read(broker: &Broker, (request, version): (&FetchRequest, i16), room: usize) -> Fetched {
@@ -148,8 +154,16 @@ async fn read_log(
     // Before the read: what comes meanwhile may be waited for with the rest.
     let end = if from > log.latest() { super::acknowledged_end(log).await } else { log.latest() };
     let is_unflushed = from > end && from <= log.bounds().written_end;
-    let read =
-        if (left > 0 || is_first) && !is_unflushed { Some(read_batches(broker, log, from, left).await) } else { None };
+    let reading = ((left > 0 || is_first) && !is_unflushed).then(|| read_batches(broker, log, from, left));
+    let read = match reading {
+        Some(reading) if broker.store.config().bucket().is_some() => {
+            let read = tokio::time::timeout(REMOTE_WAIT[usize::from(fetched.is_late)], reading).await.ok();
+            (fetched.is_late, fetched.is_over) = (fetched.is_late || read.is_none(), fetched.is_over || read.is_none());
+            read
+        }
+        Some(reading) => Some(reading.await),
+        None => None,
+    };
     let (read, is_old) = read.map_or((None, false), |(read, is_old)| (Some(read), is_old));
     let bounds = log.bounds();
     let data = data

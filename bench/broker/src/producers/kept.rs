@@ -48,6 +48,10 @@ pub(crate) fn restore(producers: &Producers, log: Option<&Log>, logs: &[Log]) ->
             }
             None => log.earliest(),
         };
+        // Starting must not wait for the bucket. No client retries a batch that old.
+        let evicted =
+            log.stats().wait().ok().and_then(|info| info.segments.into_iter().rfind(|segment| segment.is_remote()));
+        let from = evicted.map_or(from, |segment| from.max(segment.end));
         if let Err(error) = each_numbered(log, from, |batch, at| producers.learn(log.id(), batch, at)) {
             // A batch that comes again from there may be stored twice; nobody is kept from producing for that.
             tracing::warn!(log = %log.id(), %error, "cannot restore producer state; retries may be stored twice");

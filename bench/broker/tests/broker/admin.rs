@@ -93,7 +93,11 @@ fn settings_are_a_policy_of_the_topic_and_read_back_with_their_source() {
     assert_eq!(settings["segment.bytes"].0, "2097152");
     assert_eq!(settings["retention.bytes"].0, "-1");
     assert_eq!((settings["cleanup.policy"].0.as_str(), settings["cleanup.policy"].1), ("delete", 5));
-    assert_eq!(settings.len(), 13);
+    assert_eq!(
+        (settings["remote.storage.enable"].0.as_str(), settings["local.retention.ms"].0.as_str()),
+        ("false", "-2")
+    );
+    assert_eq!(settings.len(), 16);
 
     // Off, a number and nothing are three things.
     assert_eq!(change(client, "t", 0, "retention.ms", "-1").0, 0);

@@ -63,12 +63,12 @@ pub fn start_guarded(
 }
 
 pub fn start_configured(
-    config: Config,
+    config: impl Into<strandline::Options>,
     limits: Limits,
     users: Option<&str>,
     tls: Option<Arc<rustls::ServerConfig>>,
 ) -> Running {
-    let store = Arc::new(Store::open(config).expect("a store"));
+    let store = Arc::new(Store::open_with(config.into()).expect("a store"));
     let listener = TcpListener::bind("127.0.0.1:0").expect("a port");
     let address = listener.local_addr().expect("an address");
     let manners = Manners {

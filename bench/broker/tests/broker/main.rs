@@ -16,6 +16,7 @@ mod producers;
 mod protocol;
 mod security;
 mod sequences;
+mod tiering;
 mod topic_configs;
 
 use strandline_testkit::memory::Counting;

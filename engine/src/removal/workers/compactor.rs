@@ -246,6 +246,9 @@ impl<D: Disk> Compactor<D> {
         let Some(first) = group.inputs.first() else { return Err(Ended::Stopped) };
         // Two that want the same segments get files of their own, and one of them finds that they have changed.
         let beside = (first.uid, first.generation);
+        if first.evicted.is_some() {
+            Successor::restore_directory(&self.disk, &self.exchange, &first.segment).await.map_err(Ended::Failed)?;
+        }
         let (successor, file, directory) =
             Successor::begin((&self.disk, &self.edits, &self.exchange), &first.segment, beside)
                 .await

@@ -22,6 +22,7 @@ pub struct Exchange {
     pub compactions: Inbox<CompactRequest>,
     /// Rewrites for `erase_within`, which must not queue behind a compaction.
     pub erasures: Inbox<CompactRequest>,
+    pub exports: Inbox<super::exporter::ExportRequest>,
     /// Files on their way out.
     pub pending: Arc<PendingRemovals>,
     /// Files for new segments.
@@ -57,6 +58,7 @@ impl Exchange {
         self.scrubs.close();
         self.compactions.close();
         self.erasures.close();
+        self.exports.close();
     }
 
     /// Room on the disk was used, or, with `refused`, was wanted and not there: how much is left is looked at soon.

@@ -2,6 +2,7 @@
 
 pub mod compactor;
 pub mod exchange;
+pub mod exporter;
 pub mod inbox;
 pub mod relist;
 pub mod remover;

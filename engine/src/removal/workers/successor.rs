@@ -11,6 +11,8 @@ use crate::removal::reclaim::pending::Outgoing;
 use std::sync::Arc;
 use strandline_disk::{Access, Directory, Disk, DiskError, Errno, File, Name, OpenFile, Verb, transfer};
 
+const REMOVAL_WAIT_NS: u64 = 30_000_000_000;
+
 /// A file in the making. It is removed when this is dropped, unless it was kept.
 #[derive(Debug)]
 pub struct Successor {
@@ -61,6 +63,25 @@ impl Successor {
                 Err(error.into())
             }
         }
+    }
+
+    /// Gives an evicted segment a directory again, for [`Successor::begin`]. Waits until its old one is removed.
+    pub async fn restore_directory<D: Disk>(
+        disk: &D,
+        exchange: &Exchange,
+        segment: &SegmentId,
+    ) -> Result<(), VerbError> {
+        let (name, until_ns) = (layout::directory_name(segment), disk.now().boot_ns + REMOVAL_WAIT_NS);
+        while exchange.pending.newest(segment).is_some() {
+            if disk.now().boot_ns > until_ns || exchange.inbox.is_closed() {
+                let reason = "its evicted file is still being removed; try again".to_owned();
+                return Err(VerbError::Host { segment: segment.clone(), reason });
+            }
+            transfer::sleep(disk, std::time::Duration::from_millis(10)).await?;
+        }
+        transfer::open_or_create_directory(disk, &disk.root(), &name).await?;
+        // Also if it was there: a killed process may have created it.
+        Ok(transfer::sync_directory(disk, &disk.root()).await?)
     }
 
     /// The segment stands in it, or the next open sees whether it does.

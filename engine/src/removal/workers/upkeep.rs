@@ -24,9 +24,12 @@ pub async fn upkeep<D: Disk>(
 ) -> Result<(), ManifestError> {
     let [compactor, eraser] = [&exchange.compactions, &exchange.erasures]
         .map(|inbox| Compactor::new(disk.clone(), (store, edits.clone()), exchange.clone()).run(inbox));
-    let scrubs = super::scrubber::run(disk.clone(), exchange.clone());
+    let reads = join(
+        super::scrubber::run(disk.clone(), exchange.clone()),
+        super::exporter::run(disk.clone(), exchange.clone()),
+    );
 
     let remover = Remover::new(disk, (store, edits), exchange.clone(), settings, alarm);
     // The one ends what the other waits for.
-    join(remover.run(), join(join(compactor, eraser), scrubs)).await.0
+    join(remover.run(), join(join(compactor, eraser), reads)).await.0
 }

@@ -23,7 +23,7 @@ use strandline_disk::Disk;
 
 pub enum CatalogCompletion {
     Committed(ManifestCommit),
-    Saved(Progress, Verdict<()>, Answer<Verdict<()>>, Admitted),
+    Saved(Option<Progress>, Verdict<()>, Answer<Verdict<()>>, Admitted),
     StrayDeleted(Verdict<()>, Answer<Verdict<()>>),
     Snapshot(SnapshotAnswer, Answer<SnapshotAnswer>),
     Inspected { directories: Each<Option<Inspected>>, hold_until_ms: u64, answer: QuarantineAnswer },
@@ -69,6 +69,23 @@ impl<D: Disk> Catalog<D> {
                     admitted.answer(answer, done.await.map_or(Err(VerbError::Closed), |done| Ok(done?)))
                 });
             }
+            Command::State { answer, admitted } => {
+                let (env, state) = (cx.env(), self.manifest.state().clone());
+                // An edit that changes nothing follows those being written.
+                let barrier =
+                    Vec::from_iter(self.manifest.is_committing().then_some(Edit::Opened { life: state.life }));
+                let durable = env.edits.submit(barrier);
+                cx.spawn_detached(async move {
+                    let error = durable.await.err().or(env.edits.refusal());
+                    admitted.answer(answer, error.map_or(Ok((env.store, state)), |error| Err(error.into())));
+                });
+            }
+            Command::Commit { entries, answer, admitted } => {
+                let durable = cx.edits.submit_entries(entries);
+                cx.spawn(&self.mailbox, async move {
+                    CatalogCompletion::Saved(None, durable.await.map_err(VerbError::from), answer, admitted)
+                });
+            }
             Command::DeleteDirectory { name, answer, admitted } => {
                 drop(admitted);
                 self.delete_stray(cx, name, answer);
@@ -99,7 +116,7 @@ impl<D: Disk> Catalog<D> {
             Progress::Scrub(cursor) => Edit::Scrubbed(cursor.clone()),
         }]);
         cx.spawn(&self.mailbox, async move {
-            CatalogCompletion::Saved(progress, durable.await.map_err(VerbError::from), answer, admitted)
+            CatalogCompletion::Saved(Some(progress), durable.await.map_err(VerbError::from), answer, admitted)
         });
     }
 
@@ -111,6 +128,7 @@ impl<D: Disk> Catalog<D> {
         match completion {
             CatalogCompletion::Committed(commit) => {
                 self.manifest.settle(commit);
+                core.cx.siblings.manifest_commits.fetch_add(1, Ordering::Relaxed);
                 // Only once the upgrade is durable: an older release would ignore the journal.
                 core.cx.siblings.enforcement.check(&self.manifest.policies().read(), core.cx.now().boot_ns);
                 if self.manifest.policies().read().levels.fields >= JOURNAL_LEVEL {
@@ -120,8 +138,9 @@ impl<D: Disk> Catalog<D> {
             CatalogCompletion::Saved(progress, result, answer, admitted) => {
                 match (&result, progress) {
                     (Err(error), _) => core.observe(error),
-                    (Ok(()), Progress::Clock(wall_ms)) => core.cx.siblings.clock.note_sure(wall_ms),
-                    (Ok(()), Progress::Scrub(cursor)) => core.cx.siblings.scrub.note(cursor),
+                    (Ok(()), Some(Progress::Clock(wall_ms))) => core.cx.siblings.clock.note_sure(wall_ms),
+                    (Ok(()), Some(Progress::Scrub(cursor))) => core.cx.siblings.scrub.note(cursor),
+                    (Ok(()), None) => {}
                 }
                 admitted.answer(answer, result);
             }

@@ -100,7 +100,9 @@ impl<D: Disk> PolicyWorker<D> {
             }
             PolicyChange::SetGlobal { fields } => {
                 is_open("setting global policy values", DEFINITION_LEVEL, now.levels.fields)?;
-                PolicyEdit::Global { policy: policy_of(&self.env.config, &now, fields)? }
+                let policy = policy_of(&self.env.config, &now, fields)?;
+                now.definitions.values().try_for_each(|defined| defined.check_tiering(policy.cleanup))?;
+                PolicyEdit::Global { policy }
             }
             PolicyChange::Finalize { gate } => {
                 let levels = now.levels.opened(*gate);
@@ -117,6 +119,7 @@ impl<D: Disk> PolicyWorker<D> {
         let name = PolicyName::new(name)?;
         is_open("defining policies", DEFINITION_LEVEL, now.levels.fields)?;
         let policy = policy_of(&self.env.config, now, fields)?;
+        policy.check_tiering(now.global.cleanup)?;
         let limit = POLICIES_MAX + now.bindings.len();
         if now.definitions.len() >= limit && !now.definitions.contains_key(&name) {
             return Err(PolicyError::TooManyPolicies { limit });
@@ -210,7 +213,7 @@ impl<D: Disk> PolicyWorker<D> {
 pub(crate) fn policy_of(config: &CheckedConfig, now: &Policies, fields: &Fields) -> Result<Policy, PolicyError> {
     let policy = fields.policy(Vocabulary { host_fields: &config.host_fields, level: now.levels.fields })?;
     for (field, value) in policy.host.iter().filter_map(|(field, value)| Some((field, value.as_ref()?))) {
-        if let Some(rule) = &config.field_rule {
+        if let Some(rule) = config.field_rule.as_ref().filter(|_| config.host_fields.contains(field)) {
             let refused = |reason| FieldError::Host { field: field.clone(), value: value.clone(), reason };
             (rule.0)(field, value).map_err(refused)?;
         }

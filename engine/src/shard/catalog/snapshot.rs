@@ -3,8 +3,10 @@
 
 use super::{Catalog, CatalogCompletion};
 use crate::error::SnapshotError;
+use crate::format::remote_entry::Claim;
 use crate::layout;
 use crate::manifest::identity;
+use crate::manifest::remote::RemoteState;
 use crate::manifest::state::State;
 use crate::shard::context::Context;
 use crate::shard::protocol::{SnapshotAnswer, SnapshotAsked};
@@ -22,7 +24,12 @@ impl<D: Disk> Catalog<D> {
             }
             SnapshotAsked::End { name, logs, answer } => {
                 let (life, policies, clock_sure_ms) = (state.life, state.policies.clone(), state.clock_sure_ms);
-                let state = State { life, logs, policies, clock_sure_ms, ..State::default() };
+                let needs_bucket = logs.values().flat_map(|log| log.segments.values()).any(|record| record.is_remote());
+                // A restored snapshot must not pass for the bucket's owner.
+                let claim = state.remote.claim.clone().filter(|_| needs_bucket);
+                let claim = claim.map(|claim| Claim { tokens: [0; 2], is_read_only: true, ..claim });
+                let remote = RemoteState { claim, ..RemoteState::default() };
+                let state = State { life, logs, policies, clock_sure_ms, remote, ..State::default() };
                 let end = async move {
                     let directory = open_snapshot(&env.disk, &name).await?;
                     Ok(identity::make(&env.disk, &directory, layout::SNAPSHOT_FILE, env.store, (&state, bytes)).await?)

@@ -36,6 +36,8 @@ pub struct Siblings {
     pub degraded: bool,
     pub clock: StoreClock,
     pub scrub: ScrubRound,
+    pub remote: Arc<crate::segment::remote::RemoteCache>,
+    pub manifest_commits: AtomicU64,
     logs: AtomicUsize,
 }
 

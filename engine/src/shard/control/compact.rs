@@ -152,6 +152,7 @@ fn merged(old: &[Closed], written: &Written) -> Option<Closed> {
         latest: Latest::of(&written.footer),
         loaded: None,
         known: None,
+        evicted: None,
         ..first.clone()
     })
 }

@@ -28,7 +28,13 @@ pub fn log_info(log: &Log<Admitted>, config: &CheckedConfig) -> LogInfo {
         base: closed.base,
         end: closed.end,
         byte_size: idle_bytes(closed.id.seq).unwrap_or(closed.logical_bytes),
-        file_bytes: if closed.sealed { closed.size } else { closed.allocated },
+        file_bytes: if closed.evicted.is_some() {
+            0
+        } else if closed.sealed {
+            closed.size
+        } else {
+            closed.allocated
+        },
         opened_at_ms: closed.opened_at_ms,
         sealed_at_ms: closed.sealed.then_some(closed.sealed_at_ms),
     });
@@ -95,7 +101,8 @@ impl<D: Disk> Runner<'_, D> {
     pub(super) fn verify(&mut self, seq: Option<Seq>, answer: Reply<Verified>) {
         let (log, env) = (self.log(), self.core.cx.env());
         let segments = log.segments.closed().iter().map(Closed::unopened).chain(stored_part(log));
-        let targets: Vec<_> = segments.filter(|closed| seq.is_none_or(|seq| seq == closed.id.seq)).collect();
+        let targets: Vec<_> =
+            segments.filter(|closed| seq.map_or(closed.evicted.is_none(), |seq| seq == closed.id.seq)).collect();
         if let Some(seq) = seq.filter(|_| targets.is_empty()) {
             return answer.give(Err(VerbError::NoSuchSegment { segment: log.segment_id(seq) }));
         }
@@ -105,7 +112,7 @@ impl<D: Disk> Runner<'_, D> {
     }
 
     pub(super) fn rebuild_index(&mut self, seq: Seq, answer: Reply<()>) {
-        let (closed, env) = match self.log().sealed_segment(seq) {
+        let (closed, env) = match self.log().local_segment(seq) {
             Ok(closed) => (closed.unopened(), self.core.cx.env()),
             Err(error) => return answer.give(Err(error)),
         };
@@ -119,7 +126,7 @@ async fn verify_all<D: Disk>(disk: &D, descriptors: &Descriptors, targets: Vec<C
     let mut verified = Verified::default();
     for closed in targets {
         let _permit = descriptors.reserve(2).await?;
-        let source = SegmentSource::open(disk, &closed.id, closed.generation).await?;
+        let source = closed.source(disk).await?;
         let scanner = Scanner::new(source, &closed.expected(), SegmentIndex::new(ENTRIES_MIN));
         let found = scanner.ending_at(closed.data_end()).run().await?;
         verified.segments += 1;

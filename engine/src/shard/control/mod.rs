@@ -5,6 +5,7 @@ mod compact;
 mod delete;
 mod edit;
 mod erase;
+mod evict;
 pub mod inspect;
 pub mod inventory;
 mod quarantine;

@@ -54,7 +54,7 @@ impl<D: Disk> Runner<'_, D> {
     fn claim_oldest(&self, seq: Seq, uid: Uid) -> OrphanAnswer<Option<(&Closed, Claim)>> {
         let log = self.log();
         let (segment, name) = (log.segment_id(seq), log.segment_id(seq).to_string());
-        let closed = match log.sealed_segment(seq) {
+        let closed = match log.local_segment(seq) {
             Err(VerbError::NoSuchSegment { .. }) => {
                 let newest = log.segments.active().map(|active| &active.id).or(log
                     .segments

@@ -45,6 +45,10 @@ impl<D: Disk> Runner<'_, D> {
         else {
             return answer.give(Err(VerbError::NoSuchSegment { segment: log.segment_id(seq) }));
         };
+        // Corruption in transit looks the same, and a repair would drop those records for good.
+        if let Some(Err(error)) = old.evicted.as_ref().map(|_| log.local_segment(seq)) {
+            return answer.give(Err(error));
+        }
         let (epoch, first_gap) = (log.meta.epoch(), first_gap(&log.id, log.meta.cleaned()));
         let repair =
             RepairTask { env: cx.env(), epoch, now_ms: cx.seal_time_ms(), first_gap, fenced: Cell::new(false) };

@@ -83,7 +83,7 @@ impl<D: Disk> Runner<'_, D> {
                 log.meta.saved_watermark = offset;
                 log.shared.wake_followers();
             }
-            Ok(Entry::Edit(_)) => {}
+            Ok(_) => {}
             Err(error) => {
                 self.core.observe(&error);
                 self.fail_if_uncertain(&error);

@@ -14,7 +14,7 @@ use crate::log::Log;
 use crate::manifest::ManifestError;
 use crate::pending::Answer;
 use crate::shard::core::Core;
-use crate::shard::protocol::{Admitted, Linked, LogNumber, Operation, Verdict, Verified};
+use crate::shard::protocol::{Admitted, Linked, LogNumber, Operation, Uploaded, Verdict, Verified};
 use crate::shard::reader::Reader;
 use crate::shard::segments::Segments;
 use std::future::Future;
@@ -41,6 +41,7 @@ pub enum Outcome {
     Repaired(RepairDone),
     Linked(Verdict<Linked>, Reply<Linked>),
     Quarantined(Quarantine, Verdict<()>),
+    Evicted(Verdict<Vec<Uploaded>>, Reply<usize>),
 }
 
 pub struct ControlCompletion {
@@ -136,6 +137,7 @@ impl<'a, D: Disk> Runner<'a, D> {
             Operation::RebuildIndex { seq, answer } => self.rebuild_index(seq, answer),
             Operation::Repair { seq, answer } => self.repair(seq, answer),
             Operation::Link { snapshot, answer } => self.link(snapshot, answer),
+            Operation::Evict { segments, answer } => self.evict(segments, answer),
         }
     }
 
@@ -157,6 +159,7 @@ impl<'a, D: Disk> Runner<'a, D> {
                 answer.give(result);
             }
             Outcome::Swapped(swap, result) => self.complete_swap(swap, result),
+            Outcome::Evicted(result, answer) => self.complete_eviction(result, answer),
             Outcome::Repaired(done) => self.complete_repair(done),
             Outcome::Linked(result, answer) => {
                 self.log_mut().gate.set_linking(false);

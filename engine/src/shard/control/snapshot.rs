@@ -2,12 +2,14 @@
 
 use super::runner::{Blocks, Outcome, Reply, Runner};
 use crate::error::VerbError;
+use crate::format::remote_entry::Tier;
 use crate::format::segment::DATA_START;
 use crate::id::Seq;
 use crate::layout;
 use crate::log::Log;
 use crate::manifest::segment_map::SegmentMap;
 use crate::manifest::state::{Closing, LogRecord, Opening, SegmentRecord, Stage};
+use crate::remote::Location;
 use crate::segment::closed::Closed;
 use crate::shard::catalog::snapshot::open_snapshot;
 use crate::shard::context::descriptors::Descriptors;
@@ -80,7 +82,16 @@ async fn link_all<D: Disk>(
 }
 
 async fn link_one<D: Disk>(disk: &D, place: &Directory, closed: &Closed) -> Result<SegmentRecord, DiskError> {
-    let stage = stage(disk, closed).await?;
+    let (Closed { uid, generation, size, look_ahead, .. }, stage) = (closed.unopened(), stage(disk, closed).await?);
+    // A restored copy may have different extents.
+    let record = SegmentRecord { uid, generation, size, look_ahead, written: false, stage, tier: Tier::default() };
+    if let Some(evicted) = &closed.evicted {
+        let client_time_max_ms = closed.latest.client_ms.flatten().unwrap_or(i64::MIN);
+        return Ok(SegmentRecord {
+            tier: Tier { location: Location::Remote, term: evicted.term, client_time_max_ms },
+            ..record
+        });
+    }
     let (name, file) = (layout::directory_name(&closed.id), layout::data_file_name(closed.generation));
     let from = transfer::open_directory(disk, &disk.root(), &name).await?;
     transfer::create_directory(disk, place, &name).await?;
@@ -88,25 +99,30 @@ async fn link_one<D: Disk>(disk: &D, place: &Directory, closed: &Closed) -> Resu
     transfer::link(disk, (&from, &file), (&to, &file)).await?;
     // The link must be durable before the snapshot marker. The parent is synced when the snapshot ends.
     transfer::sync_directory(disk, &to).await?;
-    let Closed { uid, generation, size, look_ahead, .. } = *closed;
-    // A restored copy may have different extents.
-    Ok(SegmentRecord { uid, generation, size, look_ahead, written: false, stage })
+    Ok(record)
 }
 
 /// The manifest stage of a closed segment.
 async fn stage<D: Disk>(disk: &D, closed: &Closed) -> Result<Stage, DiskError> {
     let opening = Opening { base: closed.base, opened_at_ms: closed.opened_at_ms };
+    let Closed { end, logical_bytes, sealed_at_ms, latest, .. } = *closed;
+    if let Some(last_store_time_ms) = latest.store_ms.filter(|_| closed.evicted.is_some()) {
+        // A snapshot must not need the bucket, and nothing depends on the exact first time.
+        let first_store_time_ms = opening.opened_at_ms.min(last_store_time_ms);
+        let closing = Closing { end, logical_bytes, first_store_time_ms, last_store_time_ms, sealed_at_ms };
+        return Ok(Stage::Sealed { opening, closing });
+    }
     let loaded = closed.load(disk).await?;
     if !closed.sealed {
         return Ok(Stage::Fenced { opening, end: closed.end, position: loaded.data_end });
     }
     let (first_store_time_ms, last_store_time_ms) = loaded.index.store_times_ms();
     let closing = Closing {
-        end: closed.end,
+        end,
         logical_bytes: loaded.data_end.since(DATA_START),
         first_store_time_ms,
         last_store_time_ms,
-        sealed_at_ms: closed.sealed_at_ms,
+        sealed_at_ms,
     };
     Ok(Stage::Sealed { opening, closing })
 }

@@ -20,9 +20,9 @@ use crate::segment::active::{Active, PreparedFile};
 use crate::segment::closed::{Closed, Loaded};
 use crate::segment::reader::SegmentReader;
 use crate::segment::scan::{Expected, Scanned, Scanner};
-use crate::segment::source::SegmentSource;
+use crate::segment::source::{Backing, SegmentSource};
 use crate::segment::time::Latest;
-use crate::segment::{rewrite, torn};
+use crate::segment::{rewrite, seal, torn};
 use crate::shard::context::Env;
 use crate::shard::failures;
 use crate::shard::failures::as_disk_error;
@@ -30,7 +30,7 @@ use crate::shard::protocol::{Admitted, Sealed, Truncated, Verdict};
 use crate::shard::segments::idle::schedule_mark;
 use crate::shard::segments::release::{ReleasedFile, remove_files};
 use std::rc::Rc;
-use strandline_disk::{Disk, DiskError, File, Position, files, transfer};
+use strandline_disk::{BLOCK, Disk, DiskError, File, Position, files, transfer};
 
 pub enum AfterTruncation {
     Respond(Reply<Truncated>),
@@ -201,7 +201,7 @@ fn plan(log: &Log<Admitted>, end: Offset) -> (Option<Straddling>, Vec<ReleasedFi
         if closed.base < end {
             return ((closed.end > end).then(|| Straddling::Closed(closed.unopened())), released);
         }
-        released.push(ReleasedFile::unrecyclable(closed.id.seq, closed.uid, closed.generation));
+        released.push(ReleasedFile::truncated(closed));
     }
     (None, released)
 }
@@ -273,7 +273,7 @@ impl<D: Disk> Truncation<D> {
         if !closed.sealed {
             return Err(VerbError::Damaged { segment: closed.id, position: Position(0) });
         }
-        let (env, old) = (self.env.clone(), ReleasedFile::unrecyclable(closed.id.seq, closed.uid, closed.generation));
+        let (env, old) = (self.env.clone(), ReleasedFile::truncated(&closed));
         let loaded = closed.load(&env.disk).await?;
         let end = self
             .boundary(&loaded.file, closed.uid, (loaded.index.locate(end), loaded.data_end), (end, true), &closed.id)
@@ -285,6 +285,9 @@ impl<D: Disk> Truncation<D> {
         env.register(&closed.id)
             .await
             .map_err(|Refusal { reason }| VerbError::Host { segment: closed.id.clone(), reason })?;
+        if closed.evicted.is_some() {
+            Successor::restore_directory(&env.disk, &env.siblings.removal, &closed.id).await?;
+        }
         let (made, file, directory) = Successor::begin(
             (&env.disk, &env.edits, &env.siblings.removal),
             &closed.id,
@@ -292,7 +295,11 @@ impl<D: Disk> Truncation<D> {
         )
         .await?;
         let (uid, generation, sealed_at_ms) = (made.uid, made.generation, self.sealed_at_ms);
-        let next = Closed { uid, generation, end, sealed_at_ms, prewritten: false, ..closed.unopened() };
+        // The objects have space only for a sparse index.
+        let dense = seal::fitting_size(loaded.data_end, loaded.data_end.0 as usize / BLOCK);
+        let size = if closed.evicted.is_some() { dense } else { closed.size };
+        let next =
+            Closed { uid, generation, size, end, sealed_at_ms, prewritten: false, evicted: None, ..closed.unopened() };
         let failures = env.siblings.failures.count();
         let footer = self.rewrite((&closed, &loaded), (&file, &next)).await?;
         // The file's name must be durable before the manifest refers to it.
@@ -312,7 +319,7 @@ impl<D: Disk> Truncation<D> {
 
     async fn boundary(
         &self,
-        file: &File,
+        file: impl Into<Backing>,
         uid: Uid,
         span: (Position, Position),
         (end, splits_gaps): (Offset, bool),

@@ -182,7 +182,8 @@ impl FileCache {
     fn evict_loaded(&mut self, logs: &mut LogTable, count: usize) -> usize {
         let unused = self.loaded.iter().filter_map(|&(number, seq)| {
             let loaded = logs[number].segments.get(seq)?.loaded.as_ref()?;
-            (Rc::strong_count(loaded) == 1 && loaded.file.holders() == 1).then(|| (loaded.used_ns.get(), (number, seq)))
+            (Rc::strong_count(loaded) == 1 && loaded.file.local().is_none_or(|file| file.holders() == 1))
+                .then(|| (loaded.used_ns.get(), (number, seq)))
         });
         let evicted = oldest(unused.collect(), count);
         for &(_, (number, seq)) in &evicted {
@@ -254,8 +255,8 @@ pub async fn load<D: Disk>(env: &Env<D>, closed: &Closed) -> Result<Rc<Loaded>, 
     if let Some(loaded) = &closed.loaded {
         return Ok(loaded.clone());
     }
-    let _permit = env.descriptors.reserve(2).await?;
-    let source = SegmentSource::new(&env.disk, &closed.open(&env.disk).await?);
+    let _permit = if closed.evicted.is_none() { Some(env.descriptors.reserve(2).await?) } else { None };
+    let source = SegmentSource::new(&env.disk, closed.open(&env.disk).await?);
     closed.load_from(source, env.index_entries_max.get()).await.map(Rc::new)
 }
 

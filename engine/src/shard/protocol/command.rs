@@ -7,10 +7,12 @@ use super::read::{RawAnswer, SeekAnswer};
 use crate::batch::Batch;
 use crate::config::LogOptions;
 use crate::error::{AppendError, CloseError, LogError};
+use crate::format::entry::Entry;
 use crate::format::manifest::ScrubCursor;
-use crate::id::{LogId, Offset};
+use crate::id::{LogId, Offset, StoreId};
 use crate::log::acks::Ticket;
 use crate::log::{Level, Place, Receipt, Shared};
+use crate::manifest::state::State;
 use crate::pending::Answer;
 use crate::segment::time::Time;
 use std::sync::Arc;
@@ -84,6 +86,17 @@ pub enum Command {
     },
     /// Checkpoints the manifest.
     Checkpoint {
+        answer: Answer<Verdict<()>>,
+        admitted: Admitted,
+    },
+    /// Copies the manifest's state, and responds once all of that is durable.
+    State {
+        answer: Answer<Verdict<(StoreId, State)>>,
+        admitted: Admitted,
+    },
+    /// Commits entries that no shard has to know of.
+    Commit {
+        entries: Vec<Entry>,
         answer: Answer<Verdict<()>>,
         admitted: Admitted,
     },

@@ -89,12 +89,20 @@ pub struct SegmentInfo {
     pub end: Offset,
     /// Its size excluding the header block, preallocation and block padding.
     pub byte_size: u64,
-    /// The size of its file in bytes.
+    /// The size of its file in bytes; 0 if it is only in the bucket.
     pub file_bytes: u64,
     /// The time of its first append, in Unix milliseconds.
     pub opened_at_ms: u64,
     /// The seal time in Unix milliseconds, if sealed.
     pub sealed_at_ms: Option<u64>,
+}
+
+impl SegmentInfo {
+    /// Whether it was evicted, and so is only in the bucket.
+    #[must_use]
+    pub fn is_remote(&self) -> bool {
+        self.state == SegmentState::Sealed && self.file_bytes == 0
+    }
 }
 
 /// A log's state and segments.
@@ -212,6 +220,14 @@ pub enum ReplicaChange {
     HighWatermark(Option<Offset>),
 }
 
+/// A segment that the manifest records as uploaded.
+#[derive(Clone, Copy, Debug)]
+pub struct Uploaded {
+    pub seq: Seq,
+    pub uid: Uid,
+    pub tier: crate::format::remote_entry::Tier,
+}
+
 /// An operation on a log, run in request order. Most mirror a method of [`crate::Log`] or [`crate::Store`].
 pub enum Operation {
     Fence {
@@ -304,6 +320,11 @@ pub enum Operation {
         snapshot: Name,
         answer: Answer<Verdict<Linked>>,
     },
+    /// Releases local files, and responds with their number.
+    Evict {
+        segments: Vec<Uploaded>,
+        answer: Answer<Verdict<usize>>,
+    },
     RebuildIndex {
         seq: Seq,
         answer: Answer<Verdict<()>>,
@@ -333,6 +354,7 @@ impl Operation {
             Operation::Swap { answer, .. } => answer.give(Err(error)),
             Operation::Repair { answer, .. } => answer.give(Err(error)),
             Operation::Link { answer, .. } => answer.give(Err(error)),
+            Operation::Evict { answer, .. } => answer.give(Err(error)),
         }
     }
 
@@ -346,6 +368,7 @@ impl Operation {
             | Operation::KeepCleaned { .. }
             | Operation::Group { .. }
             | Operation::Swap { .. }
+            | Operation::Evict { .. }
             | Operation::Target { .. } => super::Class::Maintenance,
             _ => super::Class::Control,
         }
@@ -378,6 +401,7 @@ impl Operation {
                 | Operation::DeleteSegment { .. }
                 | Operation::GiveUp { .. }
                 | Operation::KeepCleaned { .. }
+                | Operation::Evict { .. }
         )
     }
 

@@ -46,6 +46,8 @@ pub enum Class {
     Control,
     /// Retention, compaction, erasure and scrubbing.
     Maintenance,
+    /// Reads that wait for the bucket.
+    Remote,
 }
 
 #[derive(Default)]
@@ -78,7 +80,7 @@ pub struct Queue {
     limit: usize,
     bytes_limit: usize,
     appends_released: Event,
-    capacities: Padded<[Capacity; 4]>,
+    capacities: Padded<[Capacity; 5]>,
     pub(crate) waiters: Arc<Waiters>,
     payloads: Arc<PayloadPool>,
     pub counters: ShardCounters,
@@ -98,6 +100,22 @@ pub struct Admitted {
 }
 
 impl Admitted {
+    /// Takes capacity of another class instead.
+    ///
+    /// # Errors
+    /// That class has none.
+    pub fn exchange(self, class: Class) -> Result<Admitted, crate::error::ReadError> {
+        if self.class == class {
+            return Ok(self);
+        }
+        self.queue.admit(class).map_err(|refused| match refused {
+            Refused::Closed => crate::error::ReadError::Closed,
+            Refused::Overloaded(outstanding) => {
+                crate::error::ReadError::Overloaded { outstanding, limit: self.queue.limit }
+            }
+        })
+    }
+
     /// Releases the capacity before responding, so that the caller can reuse it immediately.
     pub fn answer<T: Unanswered>(self, answer: Answer<T>, value: T) {
         drop(self);

@@ -3,11 +3,13 @@
 //! A reader is sequential if it starts where a recent read of that log ended, however many other logs it read between.
 
 use super::fetch::{SegmentVersion, file_key};
-use super::{Reader, ReaderCompletion};
+use super::{Reader, ReaderCompletion, remote};
+use crate::format::segment::DATA_START;
 use crate::id::Offset;
 use crate::log::locate::{Place, locate};
 use crate::segment::cache::FileKey;
 use crate::segment::closed::Loaded;
+use crate::segment::remote::AHEAD_BYTES;
 use crate::shard::core::Core;
 use crate::shard::file_cache;
 use crate::shard::protocol::LogNumber;
@@ -53,7 +55,7 @@ impl History {
         log: LogNumber,
         (offsets, is_log_start): (Range<Offset>, bool),
         (file, span): (FileKey, Range<Position>),
-        budget: u64,
+        (budget, most): (u64, u64),
     ) -> u64 {
         let (previous, bytes) = (self.cursors.get(&(log, offsets.start)).copied(), span.end.since(span.start));
         self.total += bytes;
@@ -70,12 +72,23 @@ impl History {
             // Its part of the reads since its last one. Among many, a single read has a whole round to complete.
             Some(previous) => {
                 let part = |all: u64| all.saturating_mul(bytes) / (total - previous.total).max(1);
-                part(budget).min(part(AHEAD_BYTES_MAX).max(bytes))
+                part(budget).min(part(most).max(bytes))
             }
             None if is_log_start => (budget / 64).min(bytes),
             None => 0,
         };
-        Some(share.min(4 * run).min(AHEAD_BYTES_MAX)).filter(|ahead| *ahead >= bytes.min(AHEAD_BYTES_MAX)).unwrap_or(0)
+        Some(share.min(4 * run).min(most)).filter(|ahead| *ahead >= bytes.min(most)).unwrap_or(0)
+    }
+}
+
+/// How far all readers together, and one of them, may read ahead of `offset`.
+pub fn limits<D>(core: &Core<D>, number: LogNumber, offset: Offset) -> (u64, u64) {
+    let log = &core.logs[number];
+    match locate(log, offset, false) {
+        Ok(Place::Closed(index)) if log.segments.closed()[index].evicted.is_some() => {
+            (AHEAD_BYTES as u64, AHEAD_BYTES as u64)
+        }
+        _ => (core.cx.cache.read_ahead_bytes() as u64, AHEAD_BYTES_MAX),
     }
 }
 
@@ -106,6 +119,11 @@ impl Reader {
             let (uid, file, index, limit, next) = match locate(log, offset, false) {
                 Ok(Place::Closed(place)) => {
                     let closed = &log.segments.closed()[place];
+                    if closed.evicted.is_some() {
+                        let from =
+                            self.history.position(number, offset, file_key(log, closed.uid)).unwrap_or(DATA_START);
+                        return remote::read_ahead(log.segments.closed().range(place..), from, bytes, cx.now().boot_ns);
+                    }
                     let Some(loaded) = &closed.loaded else {
                         if !cx.descriptors.are_scarce() && self.opening.insert(number) {
                             let (env, version, closed) = (cx.env(), SegmentVersion::of(log, closed), closed.clone());
@@ -117,7 +135,7 @@ impl Reader {
                         return;
                     };
                     loaded.used_ns.set(cx.now().boot_ns);
-                    (closed.uid, Some(&loaded.file), &*loaded.index, loaded.data_end, Some(closed.end))
+                    (closed.uid, loaded.file.local(), &*loaded.index, loaded.data_end, Some(closed.end))
                 }
                 Ok(Place::Active(active)) => {
                     let limit = log.backlog.start().map_or(active.durable_end(), |(position, _)| position);
@@ -155,7 +173,12 @@ mod tests {
 
     fn read(history: &mut History, log: usize, step: u64, budget: u64) -> u64 {
         let span = Position(step * BYTES)..Position((step + 1) * BYTES);
-        history.note(LogNumber(log), (Offset(step)..Offset(step + 1), false), ((Uid(1), 0), span), budget)
+        history.note(
+            LogNumber(log),
+            (Offset(step)..Offset(step + 1), false),
+            ((Uid(1), 0), span),
+            (budget, AHEAD_BYTES_MAX),
+        )
     }
 
     #[test]

@@ -1,8 +1,9 @@
 //! Reads whole batches from an offset: from the tail cache, the backlog, the block cache or disk.
 
+use super::ahead::limits;
 use super::spilled::SpilledRead;
 use super::window::Plan;
-use super::{Reader, ReaderCompletion, Retry};
+use super::{Reader, ReaderCompletion, Retry, remote};
 use crate::error::ReadError;
 use crate::id::{Epoch, Offset, Seq, Uid};
 use crate::log::Log;
@@ -11,6 +12,7 @@ use crate::pending::Answer;
 use crate::segment::active::Active;
 use crate::segment::cache::FileKey;
 use crate::segment::closed::{Closed, Loaded};
+use crate::segment::remote::CHUNK_BYTES;
 use crate::segment::source::SegmentSource;
 use crate::shard::context::Env;
 use crate::shard::core::Core;
@@ -18,7 +20,7 @@ use crate::shard::file_cache;
 use crate::shard::protocol::{Admitted, LogNumber, RawAnswer, Unverified};
 use std::rc::Rc;
 use std::sync::atomic::Ordering;
-use strandline_disk::{Disk, DiskError, Position};
+use strandline_disk::{BLOCK, Disk, DiskError, Position};
 
 #[derive(Clone, Copy, Debug)]
 pub struct ReadRange {
@@ -49,18 +51,26 @@ pub struct SegmentVersion {
     uid: Uid,
     end: Offset,
     epoch: Epoch,
+    is_evicted: bool,
 }
 
 impl SegmentVersion {
     pub fn of(log: &Log<Admitted>, closed: &Closed) -> SegmentVersion {
-        SegmentVersion { seq: closed.id.seq, uid: closed.uid, end: closed.end, epoch: log.meta.epoch() }
+        SegmentVersion {
+            seq: closed.id.seq,
+            uid: closed.uid,
+            end: closed.end,
+            epoch: log.meta.epoch(),
+            is_evicted: closed.evicted.is_some(),
+        }
     }
 
     /// The segment, if it has not changed.
     pub fn resolve(self, log: &mut Log<Admitted>) -> Option<&mut Closed> {
-        log.segments
-            .get_mut(self.seq)
-            .filter(|closed| (closed.uid, closed.end, log.meta.epoch()) == (self.uid, self.end, self.epoch))
+        log.segments.get_mut(self.seq).filter(|closed| {
+            (closed.uid, closed.end, log.meta.epoch(), closed.evicted.is_some())
+                == (self.uid, self.end, self.epoch, self.is_evicted)
+        })
     }
 
     /// Keeps the file that a task opened for later reads, if the segment has not changed.
@@ -110,12 +120,13 @@ impl Reader {
     pub(super) fn fetch<D: Disk>(&mut self, core: &Core<D>, number: LogNumber, range: ReadRange, caller: Caller) {
         let (cx, log, env) = (&core.cx, &core.logs[number], core.cx.env());
         let (epoch, backlog) = (log.meta.epoch(), log.backlog.start());
-        let done = move |file, segment, result| {
-            ReaderCompletion::Read(Box::new(ReadDone { number, range, caller, file, epoch, backlog, segment, result }))
-        };
         let place = match log.meta.is_deleted() {
             true => Err(ReadError::Deleted { log: log.id.clone() }),
             false => locate(log, range.offset, range.past_durable),
+        };
+        let Some(caller) = remote::admit(log, &place, caller) else { return };
+        let done = move |file, segment, result| {
+            ReaderCompletion::Read(Box::new(ReadDone { number, range, caller, file, epoch, backlog, segment, result }))
         };
         match place {
             Ok(Place::Active(active)) => {
@@ -144,7 +155,10 @@ impl Reader {
                 let (version, key) = (SegmentVersion::of(log, &closed), file_key(log, closed.uid));
                 let cursor = self.history.position(number, range.offset, key);
                 self.begin_task(cx, number, async move {
-                    let (loaded, result) = read_closed(&env, (&closed, key), cursor, range).await;
+                    let (loaded, result) = match remote::turn(&closed).await {
+                        Ok(_turn) => read_closed(&env, (&closed, key), cursor, range).await,
+                        Err(error) => (None, Err(error)),
+                    };
                     done(Some(key), Some((version, loaded)), result)
                 });
             }
@@ -196,9 +210,9 @@ impl Reader {
             }
             if let (Some(file), Some(first), Some(last)) = (file, read.batches().first(), read.batches().last()) {
                 let span = first.position()..last.position().plus(last.header().total_length());
-                let (offsets, budget) =
-                    ((range.offset..next, range.offset == log.meta.start()), core.cx.cache.read_ahead_bytes());
-                let bytes = self.history.note(number, offsets, (file, span), budget as u64);
+                let (offsets, limits) =
+                    ((range.offset..next, range.offset == log.meta.start()), limits(core, number, next));
+                let bytes = self.history.note(number, offsets, (file, span), limits);
                 self.read_ahead(core, number, next, bytes);
             }
         }
@@ -228,7 +242,7 @@ pub fn plan_active<D: Disk>(
     let (file, cache) = (file_cache::open_active(env, active), env.cache.file(file_key(log, uid)));
     async move {
         match file.await {
-            Ok(file) => Ok(Plan { segment, uid, file, cache, from, to, end, offset, bytes }),
+            Ok(file) => Ok(Plan { segment, uid, file: file.into(), cache, from, to, end, offset, bytes }),
             Err(source) => Err(ReadError::Disk { segment, position: from, source }),
         }
     }
@@ -276,6 +290,7 @@ async fn read_loaded<D: Disk>(
         let (position, reason) = (damage.position, damage.reason.clone());
         return Err(ReadError::Corrupt { segment, position, from: offset, to: damage.to, reason });
     }
+    let bytes = if closed.evicted.is_some() { bytes.min(CHUNK_BYTES - 2 * BLOCK) } else { bytes };
     let (file, cache, from) =
         (loaded.file.clone(), env.cache.file(key), cursor.unwrap_or_else(|| loaded.index.locate(offset)));
     Plan { segment, uid: closed.uid, file, cache, from, to: loaded.data_end, end: closed.end, offset, bytes }

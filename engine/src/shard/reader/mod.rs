@@ -2,6 +2,7 @@
 
 mod ahead;
 mod fetch;
+mod remote;
 mod seek;
 mod spilled;
 mod tail_budget;

@@ -3,7 +3,7 @@
 use super::fetch::{ReadRange, SegmentVersion, cannot_open, file_key, has_left, plan_active, read_closed};
 use super::spilled::SpilledRead;
 use super::window::Plan;
-use super::{Reader, ReaderCompletion, Retry};
+use super::{Reader, ReaderCompletion, Retry, remote};
 use crate::batch::StoredBatch;
 use crate::error::ReadError;
 use crate::id::{Epoch, Offset};
@@ -79,7 +79,10 @@ impl Reader {
             return seek.admitted.answer(seek.answer, Err(ReadError::Deleted { log: log.id.clone() }));
         }
         let (time, from) = (seek.time, seek.from.max(log.meta.start()));
-        match locate_time(log, time, from, seek.until) {
+        let place = locate_time(log, time, from, seek.until);
+        let Some((answer, admitted)) = remote::admit(log, &place, (seek.answer, seek.admitted)) else { return };
+        let seek = Seek { answer, admitted, ..seek };
+        match place {
             Ok(Place::Closed(index)) => {
                 let closed = log.segments.closed()[index].clone();
                 let (version, key, mut learned) =
@@ -190,7 +193,8 @@ async fn search_closed<D: Disk>(
     from: Offset,
     learned: &mut Learned,
 ) -> Result<Searched, ReadError> {
-    let failed = |source| cannot_open(&closed, source);
+    let evicted = closed.unopened();
+    let (_turn, failed) = (remote::turn(&evicted).await?, |source| cannot_open(&closed, source));
     if closed.latest.reaches(time).is_none() && closed.loaded.is_none() {
         // The footer is enough to rule out most segments.
         let _permit = env.descriptors.reserve(2).await.map_err(failed)?;

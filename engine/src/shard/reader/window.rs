@@ -6,15 +6,16 @@ use crate::format::batch::HEADER_BYTES;
 use crate::id::{Offset, SegmentId, Uid};
 use crate::segment::cache::CachedFile;
 use crate::segment::reader::SegmentReader;
-use crate::segment::source::SegmentSource;
+use crate::segment::remote::CHUNK_BYTES;
+use crate::segment::source::{Backing, SegmentSource};
 use crate::shard::protocol::{RawAnswer, Unverified};
-use strandline_disk::{BLOCK, Disk, DiskError, File, Position};
+use strandline_disk::{BLOCK, Disk, DiskError, Position};
 
 #[derive(Clone)]
 pub struct Plan {
     pub segment: SegmentId,
     pub uid: Uid,
-    pub file: File,
+    pub file: Backing,
     pub cache: CachedFile,
     /// A position at or before the requested batch.
     pub from: Position,
@@ -46,7 +47,15 @@ impl Plan {
         let (mut batches, mut next) = (Vec::new(), self.offset);
         let result = self.collect(&mut reader, &mut batches, &mut next).await;
         if let (Some(first), Some(last)) = (batches.first(), batches.last()) {
-            self.cache.note_consumed(first.position()..last.position().plus(last.header().total_length()));
+            let span = first.position()..last.position().plus(last.header().total_length());
+            match self.file {
+                Backing::Local(_) => self.cache.note_consumed(span),
+                // A small response must not hold a whole chunk.
+                Backing::Remote(_) if span.end.since(span.start) < CHUNK_BYTES as u64 / 4 => {
+                    batches = batches.iter().map(StoredBatch::detached).collect();
+                }
+                Backing::Remote(_) => {}
+            }
         }
         let Plan { segment, offset, from, .. } = self;
         match result.err().filter(|_| batches.is_empty()) {

@@ -16,8 +16,8 @@ use crate::manifest::state::{Clean, LogRecord, Opening, SegmentRecord, Stage};
 use crate::segment::active::Active;
 use crate::segment::closed::{Closed, Known, Loaded};
 use crate::segment::index::SegmentIndex;
+use crate::segment::remote::Evicted;
 use crate::segment::scan::{Expected, Scanned, Scanner};
-
 use crate::segment::source::SegmentSource;
 use crate::segment::time::Latest;
 use crate::segment::torn;
@@ -160,6 +160,7 @@ impl<D: Disk> Recovery<'_, D> {
                 (closed.end, closed.sealed) = (closing.end, true);
                 (closed.logical_bytes, closed.sealed_at_ms) = (closing.logical_bytes, closing.sealed_at_ms);
                 closed.latest.store_ms = Some(closing.last_store_time_ms);
+                self.note_eviction(&mut closed, record);
                 log.appends.reset_to(closing.end);
                 log.appends.restore_store_time(closing.last_store_time_ms);
                 log.segments.push(closed);
@@ -210,6 +211,13 @@ impl<D: Disk> Recovery<'_, D> {
             }
         }
         Ok(())
+    }
+
+    fn note_eviction(&self, closed: &mut Closed, record: &SegmentRecord) {
+        if record.is_remote() {
+            let evicted = Evicted { cache: self.siblings.remote.clone(), term: record.tier.term };
+            closed.evict(evicted, record.tier.client_time_max_ms);
+        }
     }
 
     /// Reads a damaged segment's latest timestamps, which the manifest lacks and the next append may need.

@@ -24,6 +24,7 @@ use crate::removal::workers::relist;
 use crate::scheduler::Scheduler;
 use crate::segment::checkpoint::{self, Saved};
 use crate::segment::index;
+use crate::segment::remote::RemoteCache;
 use crate::shard::context::clock::StoreClock;
 use crate::shard::context::flushes::Flushes;
 use crate::shard::context::siblings::Siblings;
@@ -102,6 +103,8 @@ async fn try_open_manifest<D: Disk>(disk: &D, config: &CheckedConfig) -> Result<
     let mut siblings = Siblings::new(spares, scheduler).with_trash(trash.held, degraded).with_clock(clock);
     siblings.policies = Some(manifest.policies());
     siblings.flushes = Flushes::new(config.shards);
+    let url = manifest.state().remote.claim.as_ref().map_or("", |claim| &claim.url);
+    siblings.remote = Arc::new(RemoteCache::new(config.bucket().cloned(), url));
     siblings.is_format_2 = (manifest.state().policies.levels.fields >= JOURNAL_LEVEL).into();
     let siblings = Arc::new(siblings.with_scrub(manifest.state().scrub.clone()));
     measure_free_space(disk, config, &siblings);

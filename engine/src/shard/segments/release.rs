@@ -35,16 +35,25 @@ pub struct ReleasedFile {
     blocks: Option<Blocks>,
     /// The open handle, which in-flight reads may share.
     file: Option<File>,
+    /// Whether there is no local file to remove.
+    is_evicted: bool,
 }
 
 impl From<&Closed> for ReleasedFile {
     fn from(closed: &Closed) -> ReleasedFile {
         let Closed { uid, generation, size, prewritten, sealed, logical_bytes, .. } = *closed;
-        let file = closed.loaded.as_ref().map(|loaded| loaded.file.clone());
+        let file = closed.loaded.as_ref().and_then(|loaded| loaded.file.local().cloned());
         // Past its data, a sealed file has only its index and footer written.
         let data_end = DATA_START.plus(logical_bytes as usize).block_ceiling(BLOCK).0;
         let written = sealed.then_some(Blocks { size, written_to: data_end.min(size) });
-        ReleasedFile { seq: closed.id.seq, uid, generation, blocks: whole(prewritten, size).or(written), file }
+        ReleasedFile {
+            seq: closed.id.seq,
+            uid,
+            generation,
+            blocks: whole(prewritten, size).or(written),
+            file,
+            is_evicted: closed.evicted.is_some(),
+        }
     }
 }
 
@@ -52,7 +61,7 @@ impl From<&Active> for ReleasedFile {
     fn from(active: &Active) -> ReleasedFile {
         let Active { uid, generation, size, prewritten, .. } = *active;
         let file = active.file.clone();
-        ReleasedFile { seq: active.id.seq, uid, generation, blocks: whole(prewritten, size), file }
+        ReleasedFile { seq: active.id.seq, uid, generation, blocks: whole(prewritten, size), file, is_evicted: false }
     }
 }
 
@@ -60,14 +69,21 @@ impl From<&PreparedFile> for ReleasedFile {
     fn from(prepared: &PreparedFile) -> ReleasedFile {
         let PreparedFile { uid, generation, size, prewritten, .. } = *prepared;
         let file = Some(prepared.file.clone());
-        ReleasedFile { seq: prepared.id.seq, uid, generation, blocks: whole(prewritten, size), file }
+        ReleasedFile { seq: prepared.id.seq, uid, generation, blocks: whole(prewritten, size), file, is_evicted: false }
     }
 }
 
 impl From<&Unopened> for ReleasedFile {
     fn from(unopened: &Unopened) -> ReleasedFile {
         let Unopened { uid, generation, size, prewritten, .. } = *unopened;
-        ReleasedFile { seq: unopened.id.seq, uid, generation, blocks: whole(prewritten, size), file: None }
+        ReleasedFile {
+            seq: unopened.id.seq,
+            uid,
+            generation,
+            blocks: whole(prewritten, size),
+            file: None,
+            is_evicted: false,
+        }
     }
 }
 
@@ -78,7 +94,13 @@ fn whole(prewritten: bool, size: u64) -> Option<Blocks> {
 impl ReleasedFile {
     /// A file that is never recycled.
     pub fn unrecyclable(seq: Seq, uid: Uid, generation: Generation) -> ReleasedFile {
-        ReleasedFile { seq, uid, generation, blocks: None, file: None }
+        ReleasedFile { seq, uid, generation, blocks: None, file: None, is_evicted: false }
+    }
+
+    /// The same for a closed segment, which may be evicted.
+    pub fn truncated(closed: &Closed) -> ReleasedFile {
+        let file = ReleasedFile::unrecyclable(closed.id.seq, closed.uid, closed.generation);
+        ReleasedFile { is_evicted: closed.evicted.is_some(), ..file }
     }
 
     pub fn expired_edit(&self, log: &LogId) -> Edit {
@@ -178,11 +200,13 @@ pub fn schedule_erasure<D: Disk>(core: &mut Core<D>, number: LogNumber) {
 /// Passes files that the manifest has released to the removal thread.
 pub fn remove_files<D: Disk>(core: &Core<D>, number: LogNumber, files: impl IntoIterator<Item = ReleasedFile>) {
     let (log, env) = (&core.logs[number], core.cx.env());
-    let outgoing = files.into_iter().map(|ReleasedFile { seq, uid, generation, blocks, file }| {
-        let (segment, blocks) = (log.segment_id(seq), blocks.filter(|_| !log.segments.is_compacting(uid)));
-        let record = ReleasedRecord { segment, generation, reason: ReleaseReason::Expired, hold_until_ms: 0 };
-        (Outgoing::new(FileRelease { uid, record, blocks }, &env.siblings.removal.pending), file)
-    });
+    let outgoing = files.into_iter().filter(|file| !file.is_evicted).map(
+        |ReleasedFile { seq, uid, generation, blocks, file, .. }| {
+            let (segment, blocks) = (log.segment_id(seq), blocks.filter(|_| !log.segments.is_compacting(uid)));
+            let record = ReleasedRecord { segment, generation, reason: ReleaseReason::Expired, hold_until_ms: 0 };
+            (Outgoing::new(FileRelease { uid, record, blocks }, &env.siblings.removal.pending), file)
+        },
+    );
     let outgoing = outgoing.collect();
     core.cx.spawn_detached(async move { remove_when_unread(&env.disk, &env.siblings.removal.inbox, outgoing).await });
 }

@@ -193,12 +193,12 @@ async fn write_seal<D: Disk>(
         tracing::error!(segment = %closed.id, position = %damage.position, "segment is corrupt and stays unsealed");
         return Err(SealError::Corrupt(damage.position));
     }
-    let file = if loaded.file.is_read_only() {
+    let file = if let Some(file) = loaded.file.local().filter(|file| !file.is_read_only()) {
+        file.clone()
+    } else {
         // It had a hard link when a reader opened it. Opening for writing fails if it still has.
         let _permit = env.descriptors.reserve(2).await.map_err(SealError::Read)?;
         open_file(&env.disk, &closed.id, closed.generation, OpenFile::Existing).await.map_err(SealError::Read)?
-    } else {
-        loaded.file.clone()
     };
     let footer = closed.footer(&loaded, at_ms);
     let shrink_to = match seal::write(&env.disk, (&file, closed.size), &loaded.index, footer, true).await {

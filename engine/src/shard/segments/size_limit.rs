@@ -16,10 +16,20 @@ fn max_bytes<D>(cx: &Context<D>, log: &Log<Admitted>) -> Option<u64> {
     cx.siblings.policies.as_ref().filter(|_| defaults.follows_max_bytes)?.read().max_bytes(&log.id.topic, defaults)
 }
 
-/// Half the limit, rounded down to a power of two. `None` if the user chose a segment size.
+/// The same for its local size limit.
+fn local_max_bytes<D>(cx: &Context<D>, log: &Log<Admitted>) -> Option<u64> {
+    let defaults = *cx.siblings.enforcement.defaults();
+    let policies =
+        cx.siblings.policies.as_ref().filter(|_| defaults.follows_max_bytes && cx.config.bucket().is_some())?;
+    Some(policies.read().tiering(&log.id.topic, defaults)).filter(|tiering| tiering.is_enabled)?.local_max_bytes
+}
+
+/// Half the lower limit, rounded down to a power of two. `None` if the user chose a segment size.
 fn roll_bytes<D>(cx: &Context<D>, log: &Log<Admitted>) -> Option<u64> {
     let is_default = log.options.segment_bytes.is_none() && cx.config.segment_bytes == SEGMENT_BYTES_DEFAULT;
-    Some(1 << (max_bytes(cx, log).filter(|_| is_default)? / 2).max(ROLL_BYTES_MIN).ilog2())
+    // A local limit of 0 asks for eviction after the upload, not for tiny objects.
+    let limit = max_bytes(cx, log).into_iter().chain(local_max_bytes(cx, log).filter(|bytes| *bytes > 0)).min();
+    Some(1 << (limit.filter(|_| is_default)? / 2).max(ROLL_BYTES_MIN).ilog2())
 }
 
 /// The file size of a log's next segment, which always fits the largest batch.

@@ -60,8 +60,12 @@ impl Du {
     pub(super) fn run(self, cli: &Cli) -> Result<Exit, OpsError> {
         let root = cli.root()?;
         let view = View::open(root)?;
-        let usage = usage(root, &view, &view.read()?)?;
-        print(cli, &usage)?;
+        let picture = view.read()?;
+        let usage = usage(root, &view, &picture)?;
+        print(
+            cli,
+            &crate::wire::WithRemote { report: &usage, remote: crate::seen::tiers(cli, Some(&picture), None)? },
+        )?;
         Ok(if usage.unreadable.is_empty() { Exit::Well } else { Exit::Found })
     }
 }

@@ -67,7 +67,7 @@ impl Output {
 
 impl Dump {
     pub(super) fn run(&self, cli: &Cli) -> Result<Exit, OpsError> {
-        let view = View::open(cli.root()?)?;
+        let view = crate::seen::view_with_bucket(cli)?;
         let mut output = Output { as_json: cli.json, left: self.limit.unwrap_or(u64::MAX), exit: Exit::Well };
         if self.follow {
             super::follow::run(self, cli.root()?, &view, &mut output)?;

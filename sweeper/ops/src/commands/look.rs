@@ -10,9 +10,10 @@ use indicatif::{ProgressBar, ProgressStyle};
 use serde::Serialize;
 use std::path::Path;
 use std::sync::atomic::{AtomicUsize, Ordering};
-use std::sync::{Mutex, PoisonError};
+use std::sync::{Arc, Mutex, PoisonError};
 use std::thread::available_parallelism;
 use strandline::layout::directory_name;
+use strandline::remote::{Bucket, Location};
 use strandline::view::{ListedSegment, View};
 
 /// Upper limit for `--jobs`; fewer are enough to saturate a drive.
@@ -28,6 +29,8 @@ pub(super) struct Looked {
     pub(super) bytes: u64,
     /// Segments deleted or rewritten during the scan. Not an error.
     pub(super) gone: u64,
+    /// Segments that are only in the bucket and were not read.
+    pub(super) remote_skipped: u64,
     pub(super) damage: Vec<Damage>,
     /// Damage confined to one manifest copy.
     pub(super) manifest: Vec<String>,
@@ -41,8 +44,14 @@ impl Looked {
     }
 }
 
-/// Verifies the given topics under `root`, or all topics if none are given.
-pub(super) fn look(cli: &Cli, root: &Path, topics: &[String], jobs: Option<usize>) -> Result<Looked, OpsError> {
+/// Verifies the given topics under `root`, or all topics if none are given. Remote segments need `bucket`.
+pub(super) fn look(
+    cli: &Cli,
+    root: &Path,
+    topics: &[String],
+    jobs: Option<usize>,
+    bucket: Option<&Arc<dyn Bucket>>,
+) -> Result<Looked, OpsError> {
     let picture = crate::metadata::read(root)?;
     let topics: Vec<String> = topics.iter().map(|name| crate::desk::canonical(name)).collect();
     if let Some(name) = topics.iter().find(|name| !picture.logs.iter().any(|log| show(&log.id.topic) == **name)) {
@@ -50,13 +59,14 @@ pub(super) fn look(cli: &Cli, root: &Path, topics: &[String], jobs: Option<usize
     }
     let logs = picture.logs.into_iter();
     let logs = logs.filter(|log| topics.is_empty() || topics.contains(&show(&log.id.topic)));
-    let segments: Vec<ListedSegment> = logs.flat_map(|log| log.segments).collect();
+    let (segments, skipped): (Vec<_>, Vec<_>) =
+        logs.flat_map(|log| log.segments).partition(|segment| bucket.is_some() || segment.location != Location::Remote);
     let bar = if cli.json { ProgressBar::hidden() } else { bar(&segments) };
-    let mut found = read_all(root, &segments, at_once(jobs)?, &bar)?;
+    let mut found = read_all((root, bucket), &segments, at_once(jobs)?, &bar)?;
     bar.finish_and_clear();
     found.damage.sort_by(|one, other| (&one.segment, one.position).cmp(&(&other.segment, other.position)));
     let (journal, manifest) = picture.damage.into_iter().partition(|line| crate::metadata::is_about_journal(line));
-    Ok(Looked { manifest, journal, ..found })
+    Ok(Looked { manifest, journal, remote_skipped: skipped.len() as u64, ..found })
 }
 
 fn default_jobs(cores: usize) -> usize {
@@ -80,10 +90,15 @@ fn bar(segments: &[ListedSegment]) -> ProgressBar {
 }
 
 /// Each thread takes the next segment when it is through with one.
-fn read_all(root: &Path, segments: &[ListedSegment], jobs: usize, bar: &ProgressBar) -> Result<Looked, OpsError> {
+fn read_all(
+    (root, bucket): (&Path, Option<&Arc<dyn Bucket>>),
+    segments: &[ListedSegment],
+    jobs: usize,
+    bar: &ProgressBar,
+) -> Result<Looked, OpsError> {
     let (next, all) = (AtomicUsize::new(0), Mutex::new(Looked::default()));
     let work = || -> Result<(), OpsError> {
-        let view = View::open(root)?;
+        let view = bucket.cloned().into_iter().fold(View::open(root)?, View::with_bucket);
         while let Some(segment) = segments.get(next.fetch_add(1, Ordering::Relaxed)) {
             let found = read_one(&view, segment, bar)?;
             let mut all = all.lock().unwrap_or_else(PoisonError::into_inner);
@@ -115,6 +130,10 @@ fn read_one(view: &View, segment: &ListedSegment, bar: &ProgressBar) -> Result<L
     let found = match of_one(view.verify(segment, |bytes| bar.inc(bytes)))? {
         Ok(Some(found)) => found,
         Ok(None) => return Ok(Looked { gone: 1, ..Looked::default() }),
+        // An outage is no damage.
+        Err(error) if segment.location == Location::Remote && error.is_passing() => {
+            return Err(OpsError::new(Exit::Failed, "remote", error.to_string()));
+        }
         Err(error) => {
             let damage = vec![whole(DamageKind::File, to_offset, error.to_string())];
             return Ok(Looked { segments: 1, damage, ..Looked::default() });

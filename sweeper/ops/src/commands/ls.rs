@@ -8,7 +8,7 @@ use crate::error::{Exit, OpsError};
 use crate::print::{print, table};
 use crate::seen;
 use crate::text::{bytes, count, instant};
-use crate::wire::{Segment, Topic, Topics};
+use crate::wire::{Segment, Tiers, Topic, Topics, WithRemote};
 use clap::Args;
 use serde::Serialize;
 use std::fmt;
@@ -24,6 +24,7 @@ pub struct Ls {
 impl Ls {
     pub(super) fn run(&self, cli: &Cli) -> Result<Exit, OpsError> {
         let root = cli.root()?;
+        let mut picture = None;
         let mut all: Topics = match Client::find(root) {
             // It knows also what stands in no file: which logs have failed.
             Some(client) => {
@@ -33,17 +34,19 @@ impl Ls {
             }
             None => {
                 let view = View::open(root)?;
-                seen::topics(&view, &view.read()?)?
+                seen::topics(&view, picture.insert(view.read()?))?
             }
         };
+        let tiers = seen::tiers(cli, picture.as_ref(), self.topic.as_deref().map(crate::desk::canonical).as_deref())?;
+        let remote = tiers.as_ref();
         let Some(name) = &self.topic else {
-            print(cli, &ByTopic(&all))?;
+            print(cli, &WithRemote { report: ByTopic(&all, remote), remote })?;
             return Ok(found(&all.topics));
         };
         let shown = crate::desk::canonical(name);
         all.topics.retain(|topic| topic.topic == shown);
         let topic = all.topics.first().ok_or_else(|| no_such_topic(name))?;
-        print(cli, &OneTopic(topic))?;
+        print(cli, &WithRemote { report: OneTopic(topic, remote), remote })?;
         Ok(found(std::slice::from_ref(topic)))
     }
 }
@@ -56,7 +59,7 @@ fn found(topics: &[Topic]) -> Exit {
 
 #[derive(Serialize)]
 #[serde(transparent)]
-struct ByTopic<'a>(&'a Topics);
+struct ByTopic<'a>(&'a Topics, #[serde(skip)] Option<&'a Tiers>);
 
 impl fmt::Display for ByTopic<'_> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
@@ -81,18 +84,29 @@ impl fmt::Display for ByTopic<'_> {
                 },
             ]
         }));
+        if let Some(tiers) = self.1 {
+            rows[0].splice(5..5, ["REMOTE ONLY", "TO UPLOAD"].map(str::to_owned));
+            for (row, topic) in rows[1..].iter_mut().zip(&self.0.topics) {
+                let usage = tiers.topics.get(&topic.topic).copied().unwrap_or_default();
+                row.splice(5..5, [usage.remote_only_bytes, usage.backlog_bytes].map(bytes));
+            }
+        }
         f.write_str(&table(&rows))
     }
 }
 
 #[derive(Serialize)]
 #[serde(transparent)]
-struct OneTopic<'a>(&'a Topic);
+struct OneTopic<'a>(&'a Topic, #[serde(skip)] Option<&'a Tiers>);
 
 impl fmt::Display for OneTopic<'_> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let mut rows = vec![["SEGMENT", "STATE", "OFFSETS", "BYTES", "OPENED", "SEALED"].map(str::to_owned).to_vec()];
         rows.extend(self.0.segments().map(row));
+        if let Some(tiers) = self.1 {
+            rows[0].push("WHERE".to_owned());
+            rows[1..].iter_mut().for_each(|row| row.push(tiers.location(&row[0]).to_owned()));
+        }
         f.write_str(&table(&rows))?;
         self.0.ranges.iter().try_for_each(|log| match &log.failed {
             Some(why) => writeln!(f, "range {} rejects appends: {why}", log.range),

@@ -205,6 +205,11 @@ fn value(name: &str, text: &str) -> Result<FieldValue, String> {
         "cleanup" => Ok(FieldValue::Text(
             Vec::from_iter(word.split(',').map(str::trim).collect::<std::collections::BTreeSet<_>>()).join(","),
         )),
+        "remote.enabled" => Ok(FieldValue::Text(match word.as_str() {
+            "on" | "yes" | "1" => "true".to_owned(),
+            "off" | "no" | "0" => "false".to_owned(),
+            _ => word,
+        })),
         // The Kafka broker's fields, which are text.
         "segment.ms" | "segment.bytes" | "max.message.bytes" if word == "off" => Ok(FieldValue::Off),
         "segment.ms" => read_duration(text).map(|ms| FieldValue::Text(ms.to_string())),

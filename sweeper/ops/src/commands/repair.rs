@@ -73,7 +73,7 @@ struct Plan {
 
 impl Repair {
     pub(super) fn run(&self, cli: &Cli) -> Result<Exit, OpsError> {
-        let mut plan = plan(look(cli, cli.root()?, &self.topics, self.jobs)?);
+        let mut plan = plan(look(cli, cli.root()?, &self.topics, self.jobs, None)?);
         if self.how.apply && !plan.is_empty() {
             plan.apply(cli)?;
         }

@@ -1,47 +1,106 @@
-//! `restore`: creates an independent store from a snapshot.
+//! `restore`: creates a store from a snapshot or a bucket.
 
 use super::look::look;
 use crate::cli::Cli;
 use crate::error::{Exit, OpsError};
 use crate::print::print;
 use crate::reach::{Reach, sized_for};
-use crate::restoring::restore;
-use crate::wire::{Damage, DamageKind};
+use crate::restoring::{Restored, restore};
+use crate::settings::{BAD_REMOTE, Settings};
+use crate::wire::{Damage, DamageKind, Needed, WithRemote};
 use clap::Args;
 use std::ops::ControlFlow;
 use std::path::{Path, PathBuf};
+use std::sync::Arc;
 use strandline::Offset;
 use strandline::layout::{SNAPSHOTS_DIRECTORY, directory_name};
+use strandline::remote::{Bucket, Location};
 use strandline::view::{Stretch, View};
+use strandline_sweeper::tiering::{self, RestoreMode, TierError};
 
 /// Arguments of `restore`.
 #[derive(Clone, Debug, Args)]
 pub struct Restore {
-    /// Snapshot name, or a path (containing `/`) to a snapshot directory.
-    #[arg(value_name = "NAME|DIR")]
+    /// Snapshot name, a path (containing `/`) to a snapshot directory, or a store's remote.url.
+    #[arg(value_name = "NAME|DIR|URL")]
     snapshot: String,
     /// Directory for the new store. Must be empty or not exist.
     #[arg(long, value_name = "DIR")]
     to: PathBuf,
+    /// Become the bucket's owner. The previous owner can no longer write to it.
+    #[arg(long)]
+    take_over: bool,
+    /// Leave the bucket to its owner (default). A store restored from a bucket then rejects appends.
+    #[arg(long, conflicts_with = "take_over")]
+    read_only: bool,
+}
+
+impl From<TierError> for OpsError {
+    fn from(error: TierError) -> OpsError {
+        OpsError::new(Exit::Failed, "remote", error.to_string())
+    }
+}
+
+pub(super) fn bucket_of(settings: &Settings, option: &str) -> Result<Arc<dyn Bucket>, OpsError> {
+    let message = format!("{option} needs the bucket: set remote.url with --config or STRANDLINE_REMOTE_URL");
+    settings.bucket().cloned().ok_or(OpsError::new(Exit::Usage, BAD_REMOTE, message))
 }
 
 impl Restore {
     pub(super) fn run(&self, cli: &Cli) -> Result<Exit, OpsError> {
+        let (mut settings, is_url) = (cli.settings()?, self.snapshot.contains("://"));
         let from = match self.snapshot.contains('/') {
             true => Path::new(&self.snapshot).to_owned(),
             false => cli.root()?.join(SNAPSHOTS_DIRECTORY).join(&self.snapshot),
         };
-        let settings = cli.settings()?;
-        let mut restored = restore(&from, &self.to)?;
-        // Verify the copy rather than the source, and do so before recovery can change it.
-        restored.damage = look(cli, &self.to, &[], None)?.damage;
-        check_trailing_markers(&self.to, &mut restored.damage)?;
+        if is_url {
+            settings = settings.with("remote.url", &self.snapshot)?;
+        } else if self.take_over {
+            tiering::check(&*bucket_of(&settings, "--take-over")?, None).map_err(TierError::from)?;
+        }
+        let report = if is_url { self.restore_catalog(&settings)? } else { self.restore_snapshot(cli, &from)? };
         // Opening proves that the store works, and rewrites a damaged manifest copy.
         let reach = Reach::open_files(&self.to, &sized_for(cli, settings, &self.to))?;
+        if let Reach::Own(desk) = &reach
+            && self.take_over
+            && !is_url
+        {
+            tiering::take_over(&desk.store)?;
+        }
         reach.note_restored(&from)?;
         reach.close()?;
-        print(cli, &restored)?;
-        Ok(if restored.damage.is_empty() && restored.manifest.is_empty() { Exit::Well } else { Exit::Found })
+        let picture = View::open(&self.to)?.read()?;
+        let report = Restored { segments: picture.logs.iter().map(|log| log.segments.len() as u64).sum(), ..report };
+        let exit = if report.damage.is_empty() && report.manifest.is_empty() { Exit::Well } else { Exit::Found };
+        print(cli, &WithRemote { report, remote: Needed::of(&picture) })?;
+        match picture.state.remote.claim.filter(|_| !cli.json) {
+            Some(claim) if claim.is_read_only => {
+                eprintln!("The store only reads the bucket. To replace a lost store, restore with --take-over.")
+            }
+            Some(_) if is_url => eprintln!(
+                "Logs continue after their last uploaded record. Later offsets of the lost store will be used again."
+            ),
+            _ => {}
+        }
+        Ok(exit)
+    }
+
+    fn restore_catalog(&self, settings: &Settings) -> Result<Restored, OpsError> {
+        if std::fs::read_dir(&self.to).is_ok_and(|mut entries| entries.next().is_some()) {
+            let message = format!("--to {}: directory is not empty; use a new or empty directory", self.to.display());
+            return Err(OpsError::new(Exit::Refused, "taken", message));
+        }
+        let mode = if self.take_over { RestoreMode::TakeOver } else { RestoreMode::ReadOnly };
+        tiering::restore(settings.options().configure(|config| config.root = self.to.clone()), mode)?;
+        Ok(Restored { root: self.to.clone(), segments: 0, bytes: 0, damage: Vec::new(), manifest: Vec::new() })
+    }
+
+    fn restore_snapshot(&self, cli: &Cli, from: &Path) -> Result<Restored, OpsError> {
+        let mut restored = restore(from, &self.to)?;
+        // Verify the copy rather than the source, and do so before recovery can change it.
+        restored.damage = look(cli, &self.to, &[], None, None)?.damage;
+        check_trailing_markers(&self.to, &mut restored.damage)?;
+        Ok(restored)
     }
 }
 
@@ -50,7 +109,7 @@ fn check_trailing_markers(root: &Path, damage: &mut Vec<Damage>) -> Result<(), O
     let view = View::open(root)?;
     for segment in view.read()?.logs.iter().flat_map(|log| &log.segments) {
         let (name, Offset(end)) = (directory_name(&segment.id).to_string(), segment.end.unwrap_or(segment.base));
-        if damage.iter().any(|known| known.segment == name) {
+        if segment.location == Location::Remote || damage.iter().any(|known| known.segment == name) {
             continue;
         }
         view.batches(segment, Offset(end), |stretch| {

@@ -1,13 +1,12 @@
 //! `snapshot`: takes and lists snapshots.
 
-use super::ask;
 use crate::ask::Ask;
 use crate::cli::Cli;
 use crate::error::{Exit, OpsError};
 use crate::print::{print, table};
-use crate::reach::check_store;
+use crate::reach::{Reach, check_store};
 use crate::text::{bytes, instant};
-use crate::wire::SnapshotTaken;
+use crate::wire::{Needed, SnapshotTaken, WithRemote};
 use clap::Subcommand;
 use serde::Serialize;
 use std::fmt;
@@ -46,6 +45,8 @@ struct Listed {
     held_bytes: u64,
     /// Problems with the manifest or identity files. Segments are not read.
     damage: Vec<String>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    remote: Option<Needed>,
 }
 
 #[derive(Debug, Serialize)]
@@ -56,7 +57,11 @@ impl SnapshotCommand {
     pub(super) fn run(&self, cli: &Cli) -> Result<Exit, OpsError> {
         match self {
             SnapshotCommand::Take { name } => {
-                let taken: SnapshotTaken = ask(cli, Ask::TakeSnapshot { name: name.clone() })?;
+                let reach = Reach::open(cli)?;
+                let taken: SnapshotTaken = reach.ask(Ask::TakeSnapshot { name: name.clone() })?;
+                let picture = strandline::view::View::open(&cli.root()?.join(&taken.path)).and_then(|view| view.read());
+                print(cli, &WithRemote { report: &taken, remote: picture.ok().as_ref().and_then(Needed::of) })?;
+                reach.close()?;
                 Ok(if taken.is_complete() { Exit::Well } else { Exit::Found })
             }
             SnapshotCommand::List => {
@@ -96,6 +101,7 @@ fn look(place: &Path) -> io::Result<Listed> {
     Ok(Listed {
         name: place.file_name().unwrap_or_default().to_string_lossy().into_owned(),
         is_whole: picture.is_ok(),
+        remote: picture.as_ref().ok().and_then(Needed::of),
         damage,
         taken_at_ms,
         segments: segments().count() as u64,
@@ -129,6 +135,9 @@ impl fmt::Display for All {
             vec![one.name.clone(), taken, one.segments.to_string(), logical, held]
         }));
         f.write_str(&table(&rows))?;
+        for (one, needed) in self.0.iter().filter_map(|one| Some((one, one.remote.as_ref()?))) {
+            write!(f, "{} {needed}", one.name)?;
+        }
         let mut damage = self.0.iter().flat_map(|one| one.damage.iter().map(|damage| (&one.name, damage)));
         damage.try_for_each(|(name, damage)| writeln!(f, "{name}: {damage}"))
     }

@@ -21,6 +21,9 @@ pub struct Verify {
     /// Segments to read in parallel, 1 to 64 (default: 4 per core).
     #[arg(long, value_name = "N")]
     jobs: Option<usize>,
+    /// Also download and check the segments that are only in the bucket.
+    #[arg(long)]
+    remote: bool,
 }
 
 /// What was found, and how long that took.
@@ -34,7 +37,8 @@ struct Verified {
 impl Verify {
     pub(super) fn run(&self, cli: &Cli) -> Result<Exit, OpsError> {
         let began = Instant::now();
-        let found = look(cli, cli.root()?, &self.topics, self.jobs)?;
+        let bucket = self.remote.then(|| super::restore::bucket_of(&cli.settings()?, "--remote")).transpose()?;
+        let found = look(cli, cli.root()?, &self.topics, self.jobs, bucket.as_ref())?;
         let exit = if found.is_well() { Exit::Well } else { Exit::Found };
         print(cli, &Verified { found, took_ms: began.elapsed().as_millis().try_into().unwrap_or(u64::MAX) })?;
         Ok(exit)
@@ -56,6 +60,10 @@ impl fmt::Display for Verified {
         if found.gone > 0 {
             write!(f, "; {} deleted or rewritten during the scan", count(found.gone, "segment"))?;
         }
-        writeln!(f, ": {}", if found.is_well() { "all is well" } else { "damaged" })
+        writeln!(f, ": {}", if found.is_well() { "all is well" } else { "damaged" })?;
+        if found.remote_skipped > 0 {
+            writeln!(f, "not read: {} in the bucket only; use --remote", count(found.remote_skipped, "segment"))?;
+        }
+        Ok(())
     }
 }

@@ -57,6 +57,8 @@ struct Told<'a> {
     groups_in_all: usize,
     policies: Vec<PolicyTold<'a>>,
     global: Fields,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    remote: Option<crate::wire::Tiers>,
 }
 
 #[derive(Serialize)]
@@ -150,6 +152,7 @@ impl Overview {
             topics: topics(desk, &logs, &policies, now_ms),
             policies: defined(&policies),
             global: Fields::from(&policies.global),
+            remote: desk.last_tier_status().map(|status| crate::wire::Tiers::new(status, now_ms)),
         };
         serde_json::to_vec(&told).map_err(|error| OpsError::new(Exit::Failed, "broke_down", error.to_string()))
     }

@@ -11,7 +11,7 @@ const LINES_MAX: usize = 100;
 /// A worker's health and latest report.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]
 pub struct PassTold {
-    /// `retention`, `orphans`, `compaction` or `scrub`.
+    /// `retention`, `orphans`, `compaction`, `scrub` or `tiering`.
     pub worker: &'static str,
     /// Whether the worker is alive, is not stuck, and completed its last pass.
     pub is_well: bool,
@@ -32,7 +32,12 @@ pub struct PassTold {
 pub fn of(desk: &Desk) -> Vec<PassTold> {
     let Some(sweeper) = &desk.sweeper else { return Vec::new() };
     let retention = told(sweeper.retention());
-    let others = [sweeper.orphans().map(told), sweeper.compaction().map(told), sweeper.scrub().map(told)];
+    let others = [
+        sweeper.orphans().map(told),
+        sweeper.compaction().map(told),
+        sweeper.scrub().map(told),
+        sweeper.tiering().map(told),
+    ];
     [Some(retention)].into_iter().chain(others).flatten().collect()
 }
 

@@ -26,6 +26,10 @@ pub(crate) enum Operation {
         range: u32,
     },
     ResetOffsets(Reset),
+    /// With the locations of the segments of `topic`.
+    Tiers {
+        topic: Option<String>,
+    },
     /// Only the admin socket offers this: HTTP tokens give no access to records.
     ReadRecords(ReadRecords),
 }
@@ -39,6 +43,7 @@ impl Desk {
             Operation::DeleteTopic { topic } => json(&self.delete_topic(&topic, actor)?),
             Operation::Seal { topic, range } => json(&self.seal(&topic, range, actor)?),
             Operation::ResetOffsets(reset) => json(&self.reset_offsets(&reset, actor)?),
+            Operation::Tiers { topic } => json(&self.tiers(topic.as_deref())?),
             Operation::ReadRecords(read) => json(&self.read_records(&read)?),
         }
     }

@@ -140,7 +140,13 @@ pub(crate) fn of_topic(
             .and_then(|settings| settings.origin_of(&field.field))
             .map_or("configuration".to_owned(), ToString::to_string);
     }
-    fields.extend(host_fields(&said));
+    let mut others = host_fields(&said);
+    let is_tiering = |field: &Field| strandline::policy::TIERING_FIELDS.contains(&field.field.as_str());
+    if others.iter().any(is_tiering) || settings.is_some_and(|settings| settings.bucket().is_some()) {
+        others.retain(|field| !is_tiering(field));
+        fields.extend(super::tiers::fields(all, topic, defaults));
+    }
+    fields.extend(others);
     let policy = said.policy.map(|name| name.to_string());
     wire::TopicPolicy { topic: show(&said.topic), policy, undefined: said.undefined, fields }
 }

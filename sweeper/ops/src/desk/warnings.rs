@@ -29,12 +29,13 @@ impl Desk {
     pub(crate) fn warnings_of(&self, logs: &[(LogInfo, LogExplained)], quarantined: usize) -> Vec<String> {
         let mut all = self.failures(logs);
         all.extend(self.sweeper.iter().flat_map(|sweeper| worker_warnings(sweeper)));
+        all.extend(self.tier_warnings(logs));
         all.extend(self.retention_warnings(logs));
         all.extend(self.orphan_warnings(quarantined));
         let levels = self.store.policies().stored().levels;
         if levels != Levels::CURRENT {
             all.push(
-                "The store still has an older format, which is slower and lacks features. When you no longer need to \
+                "The store still has an older format, which lacks features and may be slower. When you no longer need to \
                  roll back, run `strandline upgrade --finalize`."
                     .to_owned(),
             );
@@ -149,6 +150,7 @@ fn worker_warnings(sweeper: &Sweeper) -> Vec<String> {
         sweeper.orphans().and_then(unhealthy),
         sweeper.compaction().and_then(unhealthy),
         sweeper.scrub().and_then(unhealthy),
+        sweeper.tiering().and_then(unhealthy),
     ];
     let mut all: Vec<String> = unhealthy.into_iter().flatten().collect();
     if let Some(report) = sweeper.retention().health().last_report {

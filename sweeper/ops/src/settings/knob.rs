@@ -22,9 +22,12 @@ impl Knob {
         format!("{PREFIX}{}", self.name.replace('.', "_").to_uppercase())
     }
 
-    /// Whether a reload applies this setting. True for sweeper settings other than `*.enabled`.
+    /// Whether a reload applies this setting. True for the defaults of policies, and for sweeper settings other than `*.enabled`.
     #[must_use]
     pub fn is_live(&self) -> bool {
+        if self.name.starts_with("remote.") {
+            return strandline::policy::TIERING_FIELDS.contains(&self.name);
+        }
         self.name.contains('.') && !self.name.ends_with(".enabled")
     }
 

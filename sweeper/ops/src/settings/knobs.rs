@@ -5,7 +5,7 @@ use super::knob::Knob;
 use super::value::AgeOrOff;
 use super::value::{
     Absent, Bytes, BytesOrAuto, BytesOrOff, Count, CountOrAuto, Millis, MillisOrOff, Names, Switch, Time, TimeOrOff,
-    Word,
+    Url, Word,
 };
 
 /// A knob: its name, how its value is written, where it is kept, and what it is.
@@ -163,4 +163,11 @@ pub const KNOBS: &[Knob] = &[
     ),
     knob!("compaction.deadline", Time, passes.compaction.limits.deadline, "timeout for application callbacks"),
     knob!("compaction.dry_run", Switch, passes.compaction.limits.dry_run, "background compaction only reports"),
+    knob!("remote.url", Url, remote.url, "bucket for tiered storage: s3://BUCKET/PREFIX or file:///PATH"),
+    knob!("remote.endpoint", Url, remote.endpoint, "address of an S3 server other than AWS"),
+    knob!("remote.instance_role", Switch, remote.instance_role, "without keys, use the instance's or container's role"),
+    knob!("remote.timeout", Time, remote.timeout, "deadline of a request to the bucket, with retries"),
+    knob!("remote.enabled", Switch, retention.tiering.is_enabled, "whether topics are uploaded by default"),
+    knob!("remote.local_max_age_ms", AgeOrOff, retention.tiering.local_max_age_ms, "default time on the local disk"),
+    knob!("remote.local_max_bytes", BytesOrOff, retention.tiering.local_max_bytes, "default local size per log"),
 ];

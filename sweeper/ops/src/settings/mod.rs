@@ -5,6 +5,7 @@
 mod knob;
 mod knobs;
 mod reload;
+mod remote;
 mod stored;
 pub(crate) mod suggest;
 mod value;
@@ -13,14 +14,17 @@ pub use knob::Knob;
 pub use knobs::KNOBS;
 pub(crate) use reload::Shown;
 pub use reload::{Reloaded, Turned};
+pub(crate) use remote::BAD_REMOTE;
 
 use crate::error::{Exit, OpsError};
 use std::collections::{BTreeMap, BTreeSet};
 use std::ffi::OsString;
 use std::fmt;
 use std::path::{Path, PathBuf};
+use std::sync::Arc;
 use std::time::Duration;
 use strandline::policy::DefaultRetention;
+use strandline::remote::Bucket;
 use strandline::{Config, Options};
 use strandline_sweeper::compact::CompactLimits;
 use strandline_sweeper::schedule::Schedule;
@@ -74,6 +78,8 @@ pub struct Settings {
     spare_max_age: Duration,
     erase_within: Option<Duration>,
     retention: DefaultRetention,
+    remote: remote::RemoteSettings,
+    bucket: Option<Arc<dyn Bucket>>,
     /// When passes are made, and what each may do. Scrubbing and compaction are here even where they are off: see [`Settings::schedule`].
     pub(crate) passes: Passes,
     origins: BTreeMap<&'static str, Origin>,
@@ -111,6 +117,8 @@ impl Settings {
             spare_max_age: Duration::from_secs(300),
             erase_within: None,
             retention: DefaultRetention::default(),
+            remote: remote::RemoteSettings::default(),
+            bucket: None,
             passes,
             origins: BTreeMap::new(),
         }
@@ -146,6 +154,7 @@ impl Settings {
         }
         settings.options().check().map_err(|error| refused(error.to_string()))?;
         settings.check_floors()?;
+        settings.bucket = settings.remote.connect()?;
         Ok(settings)
     }
 
@@ -156,7 +165,11 @@ impl Settings {
     pub fn with(mut self, name: &str, text: &str) -> Result<Settings, OpsError> {
         self.set(name, text, Origin::Environment("override".to_owned()))?;
         self.options().check().map_err(|error| refused(error.to_string()))?;
-        self.check_floors().map(|()| self)
+        self.check_floors()?;
+        if name.starts_with("remote.") {
+            self.bucket = self.remote.connect()?;
+        }
+        Ok(self)
     }
 
     /// Passes without a pause between them would keep a core busy, and the store from its work; those that may do nothing would never do what they are for.
@@ -171,6 +184,7 @@ impl Settings {
             ("retention.deadline", retention.limits.deadline, DEADLINE_MIN),
             ("orphans.deadline", orphans.limits.deadline, DEADLINE_MIN),
             ("compaction.deadline", compaction.limits.deadline, DEADLINE_MIN),
+            ("remote.timeout", self.remote.timeout, DEADLINE_MIN),
             ("orphans.age_min", Duration::from_millis(orphans.limits.age_min_ms), ORPHAN_AGE_MIN),
         ];
         if let Some((name, time, floor)) = times.into_iter().find(|(_, time, floor)| time < floor) {
@@ -225,7 +239,23 @@ impl Settings {
         if self.origins.contains_key("retention.max_bytes") {
             self.retention.max_bytes = configured.max_bytes;
         }
+        let (tiering, configured) = (&mut self.retention.tiering, configured.tiering);
+        if self.origins.contains_key("remote.enabled") {
+            tiering.is_enabled = configured.is_enabled;
+        }
+        if self.origins.contains_key("remote.local_max_age_ms") {
+            tiering.local_max_age_ms = configured.local_max_age_ms;
+        }
+        if self.origins.contains_key("remote.local_max_bytes") {
+            tiering.local_max_bytes = configured.local_max_bytes;
+        }
         self
+    }
+
+    /// The bucket at `remote.url`.
+    #[must_use]
+    pub fn bucket(&self) -> Option<&Arc<dyn Bucket>> {
+        self.bucket.as_ref()
     }
 
     /// Returns all store settings, for [`Store::open_with`](strandline::Store::open_with).
@@ -244,7 +274,7 @@ impl Settings {
         if let Some(bytes) = self.write_back_bytes {
             options = options.write_back_bytes(bytes);
         }
-        options
+        self.bucket.iter().cloned().fold(options, Options::remote)
     }
 
     /// Returns the sweeper's intervals and limits.

@@ -2,7 +2,7 @@
 //! unless it is close and in the same unit.
 
 /// Kafka's names without their `log.` prefix, with our setting, if there is one, and our policy field.
-const KAFKA: [(&str, Option<&str>, &str); 13] = [
+const KAFKA: [(&str, Option<&str>, &str); 16] = [
     ("retention.ms", Some("retention.max_age_ms"), "retention.max_age_ms"),
     ("retention.minutes", Some("retention.max_age_ms"), "retention.max_age_ms"),
     ("retention.hours", Some("retention.max_age_ms"), "retention.max_age_ms"),
@@ -11,6 +11,9 @@ const KAFKA: [(&str, Option<&str>, &str); 13] = [
     ("roll.ms", Some("segment_max_age"), "retention.segment_max_age_ms"),
     ("roll.hours", Some("segment_max_age"), "retention.segment_max_age_ms"),
     ("segment.max.age.ms", Some("segment_max_age"), "retention.segment_max_age_ms"),
+    ("local.retention.ms", Some("remote.local_max_age_ms"), "remote.local_max_age_ms"),
+    ("local.retention.bytes", Some("remote.local_max_bytes"), "remote.local_max_bytes"),
+    ("remote.storage.enable", Some("remote.enabled"), "remote.enabled"),
     ("cleanup.policy", None, "cleanup"),
     ("min.cleanable.dirty.ratio", None, "min_cleanable_dirty_ratio"),
     ("min.compaction.lag.ms", None, "min_compaction_lag_ms"),
@@ -50,7 +53,11 @@ fn nearest(name: &str, known: impl Iterator<Item = &'static str>) -> Option<&'st
         if has(&name, &time) && has(&known, &size) || has(&name, &size) && has(&known, &time) {
             return 0.0;
         }
-        let without_table = if known.ends_with(&format!(".{name}")) { SIMILARITY_MIN } else { 0.0 };
+        let without_table = if known.ends_with(&format!(".{name}")) && !known.ends_with(&format!(".local.{name}")) {
+            SIMILARITY_MIN
+        } else {
+            0.0
+        };
         strsim::normalized_damerau_levenshtein(&name, &known).max(without_table)
     };
     let best = known.map(|known| (similarity(known), known)).max_by(|one, other| one.0.total_cmp(&other.0));

@@ -146,6 +146,24 @@ impl Names {
     }
 }
 
+/// An address, or `off`. It is checked when the bucket is set up.
+pub(super) struct Url;
+
+impl Url {
+    pub(super) fn read(text: &str) -> Result<Option<String>, String> {
+        Ok((!text.is_empty() && !text.eq_ignore_ascii_case("off")).then(|| text.to_owned()))
+    }
+
+    pub(super) fn show(value: &Option<String>) -> String {
+        match value {
+            Some(url) if !url.starts_with("file:") && url.contains(['@', '?']) => {
+                "(hidden: it may hold a secret)".to_owned()
+            }
+            url => url.as_deref().unwrap_or("off").to_owned(),
+        }
+    }
+}
+
 /// One of a few words.
 pub(super) struct Word;
 

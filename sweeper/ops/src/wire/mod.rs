@@ -8,6 +8,7 @@ mod orphans;
 mod passes;
 mod policies;
 mod snapshots;
+mod tiers;
 
 pub use damage::{Damage, DamageKind, Repaired};
 pub use inventory::{Log, Segment, Topic, Topics};
@@ -18,6 +19,7 @@ pub use passes::{
 pub(crate) use policies::field_text;
 pub use policies::{Applied, Field, Policies, Policy, TopicPolicy};
 pub use snapshots::{CutShort, LeftOut, SnapshotTaken};
+pub(crate) use tiers::{Needed, Tiers, WithRemote};
 
 use serde::{Deserialize, Serialize};
 use std::fmt;

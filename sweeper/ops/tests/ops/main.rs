@@ -25,5 +25,6 @@ mod reattach;
 mod repair;
 mod serve;
 mod snapshots;
+mod tiering;
 mod topics;
 mod warnings;

@@ -51,7 +51,8 @@ fn fill(store: &Store) {
 #[test]
 fn a_store_answers_with_exactly_the_series_that_there_are() {
     let open = Open::with(fill, Schedule::default());
-    let expected: BTreeSet<&str> = known().into_iter().filter(|name| !SILENT.contains(name)).collect();
+    let expected: BTreeSet<&str> =
+        known().into_iter().filter(|name| !SILENT.contains(name) && !name.starts_with("strandline_remote_")).collect();
     let begun = Instant::now();
     // The workers finish their first passes in any order.
     let text = loop {

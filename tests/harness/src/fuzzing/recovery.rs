@@ -72,6 +72,7 @@ fn scrub(disk: &SimDisk, file: &File, expected: &Expected, survey: &Scanned) {
     let size = file.length().next_multiple_of(BLOCK as u64) + BLOCK as u64;
     let (base, end, look_ahead) = (expected.base, survey.end_offset, expected.look_ahead);
     let target = Target {
+        evicted: None,
         segment: segment(),
         uid: UID,
         generation: Generation(0),

@@ -47,7 +47,7 @@ impl Disk {
         for (log, record) in &state.logs {
             let opened = record.segments.iter().filter(|(_, record)| record.opening().is_some());
             let last = opened.map(|(seq, _)| *seq).max();
-            for (seq, record) in &record.segments {
+            for (seq, record) in record.segments.iter().filter(|(_, record)| !record.is_remote()) {
                 let id = SegmentId { log: log.clone(), seq: *seq };
                 let path = format!("{}/{}", layout::directory_name(&id), layout::data_file_name(record.generation));
                 segments.push(SegmentFile { id, record: *record, path, is_last: Some(*seq) >= last });

@@ -400,6 +400,12 @@ impl Running {
         short && idle && self.removed().waiting == 0
     }
 
+    /// What a tiering pass drives.
+    #[must_use]
+    pub fn tiers(&self) -> strandline::Tiers {
+        strandline::Tiers::new(self.queues.clone(), self.siblings.clone())
+    }
+
     /// What the remover has done, and what is left.
     #[must_use]
     pub fn removed(&self) -> Removed {

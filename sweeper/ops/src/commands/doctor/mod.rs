@@ -18,6 +18,7 @@ use std::fs;
 use std::io::ErrorKind;
 use std::path::{Path, PathBuf};
 use strandline::Capabilities;
+use strandline::view::{Picture, View};
 use strandline_disk::Disk;
 use strandline_disk::host::DiskOptions;
 use strandline_disk::real::RealDisk;
@@ -47,6 +48,8 @@ struct Report {
     advice: Vec<Advice>,
     /// The same as `GET /warnings`.
     warnings: Vec<String>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    remote: Option<crate::wire::Tiers>,
 }
 
 impl Doctor {
@@ -76,10 +79,22 @@ impl Doctor {
         let mut advice = flushes.map(|flushes| advice::of_flushes(&capabilities, &flushes)).unwrap_or_default();
         advice.extend(advice::of_the_host(&capabilities));
         let (free_bytes, total_bytes) = (space.f_bavail * space.f_frsize, space.f_blocks * space.f_frsize);
-        let report = Report { seen_by, capabilities, free_bytes, total_bytes, flushes, advice, warnings };
+        let picture = View::open(root).and_then(|view| view.read()).ok();
+        warnings.extend(check_bucket(cli, picture.as_ref()));
+        let remote = crate::seen::tiers(cli, picture.as_ref(), None)?;
+        let report = Report { seen_by, capabilities, free_bytes, total_bytes, flushes, advice, warnings, remote };
         print(cli, &report)?;
         Ok(if report.advice.is_empty() && report.warnings.is_empty() { Exit::Well } else { Exit::Found })
     }
+}
+
+/// Tries the configured bucket with this command's credentials. It writes nothing.
+fn check_bucket(cli: &Cli, picture: Option<&Picture>) -> Option<String> {
+    let problem = match cli.settings() {
+        Ok(settings) => strandline_sweeper::tiering::check(&**settings.bucket()?, picture).err()?.message,
+        Err(error) => (error.code == crate::settings::BAD_REMOTE).then_some(error.message)?,
+    };
+    Some(format!("cannot use the bucket: {problem}"))
 }
 
 /// Measures in a directory of its own, because the store may be locked.
@@ -163,6 +178,9 @@ impl fmt::Display for Report {
         writeln!(f, "drive          {name}, write cache: {}", drive.write_cache.as_deref().unwrap_or("unknown"))?;
         writeln!(f, "direct I/O     {} ({})", yes(direct.effective), direct.reason)?;
         self.flushes.iter().try_for_each(|flushes| writeln!(f, "durable write  {flushes}"))?;
+        self.remote.iter().try_for_each(|tiers| {
+            writeln!(f, "bucket         {}: {}", crate::text::escaped(&tiers.url), tiers.total)
+        })?;
         let advised: Vec<String> = self.advice.iter().map(Advice::line).collect();
         let mut others = self.warnings.iter().filter(|warning| !advised.contains(warning)).peekable();
         if others.peek().is_some() {

@@ -1,0 +1,77 @@
+//! Tiered storage with kcat and MinIO.
+
+use crate::common::{config, create, fetch, start, start_configured};
+use crate::kcat::{SHORT_POLL, kcat};
+use kafka_protocol::ResponseError;
+use std::time::{Duration, Instant};
+use strandline::{Options, Topic};
+use strandline_broker::limits::Limits;
+use strandline_remote::Remote;
+use strandline_sweeper::schedule::{Schedule, Sweeper};
+use strandline_sweeper::tiering::{RestoreMode, restore};
+use strandline_testkit::minio::{BUCKET, KEY_ID, Minio, SECRET};
+
+const LOCAL_BYTES: u64 = 4 << 20;
+
+#[test]
+fn ten_times_the_local_limit_survives_an_outage_and_the_loss_of_the_store() {
+    let place = tempfile::tempdir().expect("a directory");
+    let Some(minio) = Minio::start(place.path()) else { return };
+    let remote = Remote::new(format!("s3://{BUCKET}/broker")).endpoint(&minio.endpoint).credentials(KEY_ID, SECRET);
+    let root = place.path().join("store");
+    let options = || Options::new(config(&root)).remote(remote.connect().expect("a bucket"));
+    let broker = start_configured(options(), Limits::default(), None, None);
+    let sweeper = Sweeper::start(broker.store.clone(), Schedule::default()).expect("a sweeper");
+    let configs = [
+        ("remote.storage.enable", "true"),
+        ("local.retention.bytes", &LOCAL_BYTES.to_string()),
+        ("local.retention.ms", "-2"),
+    ];
+    assert_eq!(create(&mut broker.client(), "t", 1, &configs), 0);
+    let compacted = [configs[0], ("cleanup.policy", "compact")];
+    assert_eq!(create(&mut broker.client(), "c", 1, &compacted), ResponseError::InvalidConfig.code());
+
+    let lines: String = (0..10 * LOCAL_BYTES / 1_000).map(|number| format!("{number:999}\n")).collect();
+    minio.freeze(true);
+    let Some(_) = kcat(broker.address, &["-P", "-t", "t"], &lines) else { return };
+    let log = broker.store.log(&Topic::new("t").expect("a name"), Default::default()).expect("a log");
+    log.seal().wait().expect("a seal");
+    let local_bytes = || {
+        log.stats()
+            .wait()
+            .expect("stats")
+            .segments
+            .iter()
+            .filter(|segment| !segment.is_remote())
+            .map(|segment| segment.byte_size)
+            .sum::<u64>()
+    };
+    assert!(local_bytes() > 10 * LOCAL_BYTES);
+    minio.freeze(false);
+    let started = Instant::now();
+    while local_bytes() > LOCAL_BYTES || sweeper.tier_status().is_some_and(|status| status.total.backlog_bytes > 0) {
+        assert!(started.elapsed() < Duration::from_secs(180), "{:?}", sweeper.tier_status());
+        std::thread::sleep(Duration::from_millis(50));
+    }
+    minio.freeze(true);
+    assert_eq!(fetch(&mut broker.client(), "t", 0).records.unwrap_or_default().len(), 0, "the fetch does not hang");
+    minio.freeze(false);
+    let consume = ["-C", "-t", "t", "-o", "beginning", "-e", "-q", SHORT_POLL];
+    assert!(kcat(broker.address, &consume, "").is_some_and(|read| read == lines));
+
+    drop((log, sweeper, broker));
+    std::fs::remove_dir_all(&root).expect("a removal");
+    restore(options(), RestoreMode::TakeOver).expect("a restore");
+    let broker = start_configured(options(), Limits::default(), None, None);
+    kcat(broker.address, &["-P", "-t", "t"], "more\n");
+    assert!(kcat(broker.address, &consume, "").is_some_and(|read| read == lines + "more\n"));
+}
+
+#[test]
+fn without_a_bucket_only_turning_it_on_is_refused() {
+    let place = tempfile::tempdir().expect("a directory");
+    let broker = start(place.path());
+    let codes =
+        ["true", "false"].map(|value| create(&mut broker.client(), value, 1, &[("remote.storage.enable", value)]));
+    assert_eq!(codes, [ResponseError::InvalidConfig.code(), 0]);
+}

@@ -1,0 +1,185 @@
+//! Where a bucket is, and how to sign in to it.
+
+use crate::bucket::{ObjectBucket, Target};
+use object_store::aws::{AmazonS3Builder, AmazonS3ConfigKey};
+use object_store::local::LocalFileSystem;
+use object_store::path::Path;
+use object_store::prefix::PrefixStore;
+use object_store::{ClientConfigKey, RetryConfig};
+use std::sync::Arc;
+use std::time::Duration;
+use strandline::format::remote_entry::URL_BYTES_MAX;
+use strandline::remote::{Bucket, RemoteError, RemoteErrorKind};
+
+/// The settings of a bucket.
+#[derive(Clone, PartialEq, Eq)]
+#[must_use]
+pub struct Remote {
+    url: String,
+    endpoint: Option<String>,
+    credentials: Option<(String, String)>,
+    instance_role: bool,
+    timeout: Duration,
+}
+
+impl std::fmt::Debug for Remote {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.debug_struct("Remote").field("url", &redact(&self.url)).finish_non_exhaustive()
+    }
+}
+
+impl From<&str> for Remote {
+    fn from(url: &str) -> Remote {
+        Remote::new(url)
+    }
+}
+
+impl From<String> for Remote {
+    fn from(url: String) -> Remote {
+        Remote::new(url)
+    }
+}
+
+/// Hides the parts of a URL that may hold secrets.
+fn redact(url: &str) -> String {
+    let (scheme, rest) = url.split_once("://").map_or(("", url), |(scheme, rest)| (scheme, rest));
+    let rest = rest.rsplit_once('@').map_or(rest.to_owned(), |(_, rest)| format!("***@{rest}"));
+    let rest = rest.split_once('?').map_or(rest.clone(), |(rest, _)| format!("{rest}?***"));
+    if scheme.is_empty() { rest } else { format!("{scheme}://{rest}") }
+}
+
+impl Remote {
+    /// `url` is `s3://bucket/prefix`, or `file:///path` for a directory that exists. S3 also uses the `AWS_*` variables.
+    pub fn new(url: impl Into<String>) -> Remote {
+        Remote {
+            url: url.into(),
+            endpoint: None,
+            credentials: None,
+            instance_role: false,
+            timeout: Duration::from_secs(60),
+        }
+    }
+
+    /// The address of a server other than AWS, instead of `AWS_ENDPOINT_URL`.
+    pub fn endpoint(self, endpoint: impl Into<String>) -> Remote {
+        Remote { endpoint: Some(endpoint.into()), ..self }
+    }
+
+    /// Keys to use instead of `AWS_ACCESS_KEY_ID` and `AWS_SECRET_ACCESS_KEY`.
+    pub fn credentials(self, key_id: impl Into<String>, secret: impl Into<String>) -> Remote {
+        Remote { credentials: Some((key_id.into(), secret.into())), ..self }
+    }
+
+    /// Without keys, use the role of the instance, container or web identity. Off by default.
+    pub fn instance_role(self, is_allowed: bool) -> Remote {
+        Remote { instance_role: is_allowed, ..self }
+    }
+
+    /// The deadline of a request, with its retries. Default 60 s.
+    pub fn timeout(self, timeout: Duration) -> Remote {
+        Remote { timeout, ..self }
+    }
+
+    /// Checks the settings and starts the bucket's threads. It sends no request, so it works during an outage.
+    ///
+    /// # Errors
+    /// The URL or the endpoint is invalid, or there are no credentials.
+    pub fn connect(&self) -> Result<Arc<dyn Bucket>, RemoteError> {
+        let url = self.url.trim_end_matches('/');
+        let target = match url.split_once("://") {
+            _ if url.len() > URL_BYTES_MAX || url.contains(char::is_control) => {
+                Err("it is too long or has control characters".to_owned())
+            }
+            Some(("s3", place)) => self.s3(place),
+            Some(("file", path)) if path.starts_with('/') => directory(path),
+            _ => Err("use s3://BUCKET/PREFIX or file:///PATH".to_owned()),
+        };
+        let bucket =
+            target.and_then(|target| ObjectBucket::start(url, target, self.timeout).map_err(|error| error.to_string()));
+        let invalid =
+            |why| RemoteError::new(RemoteErrorKind::Invalid, format!("remote.url {:?}: {why}", redact(&self.url)));
+        Ok(Arc::new(bucket.map_err(invalid)?))
+    }
+
+    fn s3(&self, place: &str) -> Result<Target, String> {
+        if place.contains(['@', '?']) {
+            return Err(
+                "it must not hold credentials or options; set AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY".to_owned()
+            );
+        }
+        let (name, prefix) = place.split_once('/').unwrap_or((place, ""));
+        if name.is_empty() || !name.bytes().all(|byte| byte.is_ascii_alphanumeric() || b"-._".contains(&byte)) {
+            return Err(format!("{name:?} is not a bucket name; a server's address goes in remote.endpoint"));
+        }
+        let prefix = Path::parse(prefix).map_err(|_| "the prefix has an empty or invalid part")?;
+        let mut builder = AmazonS3Builder::new();
+        for (name, value) in
+            std::env::vars_os().filter_map(|(name, value)| name.into_string().ok().zip(value.into_string().ok()))
+        {
+            let key = name.starts_with("AWS_").then(|| name.to_ascii_lowercase().parse().ok()).flatten();
+            let is_replaced = match key {
+                Some(AmazonS3ConfigKey::Token) => self.credentials.is_some(),
+                Some(AmazonS3ConfigKey::ConditionalPut) => true, // Fencing depends on it.
+                _ => value.is_empty(),
+            };
+            builder =
+                key.filter(|_| !is_replaced).into_iter().fold(builder, |builder, key| builder.with_config(key, &value));
+        }
+        if let Some((key_id, secret)) = &self.credentials {
+            builder = builder.with_access_key_id(key_id).with_secret_access_key(secret);
+        }
+        let get = |key| builder.get_config_value(&key);
+        let keys =
+            [AmazonS3ConfigKey::AccessKeyId, AmazonS3ConfigKey::SecretAccessKey, AmazonS3ConfigKey::Token].map(get);
+        if keys.iter().take(2).any(Option::is_none) && !self.instance_role {
+            return Err(
+                "no credentials: set AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY, or remote.instance_role".to_owned()
+            );
+        }
+        if keys.iter().flatten().any(|key| !key.bytes().all(|byte| byte.is_ascii_graphic())) {
+            return Err("a credential has a space, a line break or a character that is not ASCII".to_owned());
+        }
+        let endpoint =
+            self.endpoint.clone().or(get(AmazonS3ConfigKey::S3Endpoint)).or(get(AmazonS3ConfigKey::Endpoint));
+        if let Some(endpoint) = &endpoint {
+            let is_plain = |url: reqwest::Url| ["http", "https"].contains(&url.scheme()) && url.has_host();
+            if !reqwest::Url::parse(endpoint).is_ok_and(is_plain) || endpoint.contains(['@', '?', '#', ' ']) {
+                return Err(format!(
+                    "remote.endpoint {:?} is invalid: use http://HOST:PORT or https://HOST",
+                    redact(endpoint)
+                ));
+            }
+            builder = builder
+                .with_config(AmazonS3ConfigKey::S3Endpoint, endpoint)
+                .with_allow_http(endpoint.starts_with("http:"));
+        }
+        // Fails only if the application has chosen a provider.
+        #[expect(
+            deprecated,
+            reason = "ring has no post-quantum key exchange, but the alternative takes minutes to build"
+        )]
+        let _ = rustls::crypto::ring::default_provider().install_default();
+        let builder = builder
+            .with_bucket_name(name)
+            .with_config(
+                AmazonS3ConfigKey::Client(ClientConfigKey::Timeout),
+                format!("{}ms", self.timeout.as_millis() / 2),
+            )
+            .with_retry(RetryConfig { max_retries: 3, retry_timeout: self.timeout, ..RetryConfig::default() });
+        let store = Arc::new(PrefixStore::new(builder.build().map_err(|error| error.to_string())?, prefix));
+        let secrets = keys.into_iter().skip(1).flatten().collect();
+        Ok(Target { store, directory: None, endpoint, secrets })
+    }
+}
+
+/// The directory is never created, since a missing one may be a file system that is not mounted.
+fn directory(path: &str) -> Result<Target, String> {
+    match std::fs::metadata(path) {
+        Ok(metadata) if metadata.is_dir() => {}
+        Ok(_) => return Err("it is not a directory".to_owned()),
+        Err(error) => return Err(format!("{error}; create or mount the directory")),
+    }
+    let store = LocalFileSystem::new_with_prefix(path).map_err(|error| error.to_string())?;
+    let store = Arc::new(store.with_fsync(true).with_automatic_cleanup(true));
+    Ok(Target { store, directory: Some(path.into()), endpoint: None, secrets: Vec::new() })
+}

@@ -1,0 +1,109 @@
+//! The catalog in the bucket: the manifest of a store that has only the uploaded segments, as pages of one frame each.
+
+use super::segment_map::SegmentMap;
+use super::state::{LogRecord, SegmentRecord, Stage, State};
+use crate::format::entry::Entry;
+use crate::format::manifest::{self as format, Edit, FramePlace};
+use crate::format::remote_entry::{RemoteEntry, Tier};
+use crate::id::{Seq, StoreId};
+use crate::remote::Location;
+use std::ops::RangeInclusive;
+use strandline_disk::Position;
+
+/// A page ends at one in so many uids, so a change moves no other page's boundaries.
+const UIDS_PER_PAGE: u128 = 1_024;
+
+impl LogRecord {
+    /// The segments that the catalog lists: consecutive uploaded ones, from the log's start unless an evicted one
+    /// follows a local one.
+    #[must_use]
+    pub fn cataloged(&self) -> Option<RangeInclusive<Seq>> {
+        let (mut found, mut first, mut is_wanted) = (None, None, true);
+        for (seq, record) in self.segments.iter().filter(|(_, record)| self.is_readable(record)) {
+            if record.tier.location.is_uploaded() {
+                is_wanted |= record.is_remote();
+                let first = *first.get_or_insert(*seq);
+                found = if is_wanted { Some(first..=*seq) } else { found };
+            } else {
+                (first, is_wanted) = (None, false);
+            }
+        }
+        found
+    }
+
+    /// Whether a segment has been written to and is not trimmed away.
+    #[must_use]
+    pub fn is_readable(&self, record: &SegmentRecord) -> bool {
+        match record.stage {
+            Stage::Prepared => false,
+            Stage::Sealed { opening, closing } => closing.end > self.start || opening.base >= self.start,
+            Stage::Live(_) | Stage::Fenced { .. } => true,
+        }
+    }
+
+    fn for_catalog(&self) -> LogRecord {
+        let listed = self.cataloged();
+        let segments =
+            self.segments.iter().filter(|(seq, _)| listed.as_ref().is_some_and(|listed| listed.contains(seq)));
+        let segments = SegmentMap::from_iter(segments.map(|(seq, record)| {
+            let (size, tier) = (record.objects().map_or(0, |objects| objects.size()), record.tier);
+            (*seq, SegmentRecord { size, written: false, tier: Tier { location: Location::Remote, ..tier }, ..*record })
+        }));
+        let first = segments.values().next().and_then(SegmentRecord::opening);
+        let start = first.map_or(self.start, |first| first.base.max(self.start));
+        let end = match segments.values().next_back().map(|last| last.stage) {
+            Some(Stage::Sealed { closing, .. }) => closing.end,
+            _ => start,
+        };
+        let mut replica = self.replica.clone();
+        replica.truncate(end);
+        replica.trim(start);
+        LogRecord {
+            start,
+            epoch: self.epoch,
+            fence: self.fence.map(|until| until.max(end)),
+            cleaned: self.cleaned.map(|cleaned| cleaned.below(end)),
+            last_seq: listed.map(|listed| *listed.end()),
+            segments,
+            replica,
+            ..LogRecord::default()
+        }
+    }
+}
+
+fn place(store: StoreId) -> FramePlace {
+    FramePlace { store, sequence: 0, position: Position(0) }
+}
+
+/// Encodes one page at a time.
+pub fn pages(store: StoreId, state: &State) -> impl Iterator<Item = Vec<u8>> {
+    let logs = state.logs.iter().flat_map(|(id, log)| {
+        let log = log.for_catalog();
+        let entries = log.snapshot(id).map(Entry::Edit).chain(log.replica.entries(id));
+        Vec::from_iter(entries.chain(log.tier_entries(id, |_| false)))
+    });
+    let opened = std::iter::once(Entry::Edit(Edit::Opened { life: state.life }));
+    let mut entries = opened.chain(logs).chain(state.policy_edits().into_iter().map(Entry::Edit));
+    std::iter::from_fn(move || {
+        let (mut page, mut bytes) = (Vec::new(), 0);
+        for entry in entries.by_ref() {
+            let is_boundary = matches!(&entry, Entry::Edit(Edit::Prepared { uid, .. }) | Entry::Remote(RemoteEntry::Moved { uid, .. })
+                if uid.0.is_multiple_of(UIDS_PER_PAGE));
+            bytes += entry.encoded_bytes();
+            page.push(entry);
+            if is_boundary || bytes > format::FRAME_BYTES_MAX / 2 {
+                break;
+            }
+        }
+        (!page.is_empty()).then(|| format::encode_entries(&page, 0, place(store)))
+    })
+}
+
+/// Applies the next page.
+///
+/// # Errors
+/// What is wrong with it.
+pub fn apply_page(store: StoreId, state: &mut State, page: &[u8]) -> Result<(), String> {
+    let (entries, _) = format::decode_entries(page, 0, place(store)).map_err(|error| error.to_string())?;
+    entries.iter().try_for_each(|entry| state.apply_entry(entry))
+}

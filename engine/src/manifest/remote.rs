@@ -1,0 +1,99 @@
+//! What the manifest records of the bucket: the claim on it, each segment's tier, and the objects to delete.
+
+use super::state::{LogRecord, ReleasedRecord, SegmentRecord, Stage, State};
+use crate::format::entry::Entry;
+use crate::format::manifest::ReleaseReason;
+use crate::format::object::Objects;
+use crate::format::remote_entry::{Claim, Deletion, RemoteEntry, Tier};
+use crate::id::{LogId, SegmentId, Uid};
+use crate::remote::Location;
+use std::collections::BTreeMap;
+
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct RemoteState {
+    pub claim: Option<Claim>,
+    pub deletions: BTreeMap<Uid, Deletion>,
+}
+
+impl RemoteState {
+    /// Queues the objects of a segment that leaves its log.
+    pub(super) fn release(&mut self, record: &SegmentRecord) {
+        let deletion = |objects| (record.uid, Deletion { objects, was_evicted: record.is_remote() });
+        self.deletions.extend(record.objects().map(deletion));
+    }
+
+    /// Whether a segment that has just left its log had no local file.
+    pub(super) fn was_evicted(&self, uid: Uid) -> bool {
+        self.deletions.get(&uid).is_some_and(|deletion| deletion.was_evicted)
+    }
+}
+
+impl SegmentRecord {
+    #[must_use]
+    pub fn is_remote(&self) -> bool {
+        self.tier.location == Location::Remote
+    }
+
+    /// Its objects, once an upload has started.
+    #[must_use]
+    pub fn objects(&self) -> Option<Objects> {
+        let (Stage::Sealed { closing, .. }, Tier { location, term, .. }) = (self.stage, self.tier) else { return None };
+        let objects =
+            Objects { uid: self.uid, generation: self.generation, term, logical_bytes: closing.logical_bytes };
+        (location != Location::Local).then_some(objects)
+    }
+}
+
+impl LogRecord {
+    pub(super) fn tier_entries(&self, id: &LogId, is_released: impl Fn(Uid) -> bool) -> impl Iterator<Item = Entry> {
+        self.segments.iter().filter(|(_, record)| record.tier.location != Location::Local).map(move |(seq, record)| {
+            let (segment, SegmentRecord { uid, tier, .. }) = (SegmentId { log: id.clone(), seq: *seq }, *record);
+            Entry::Remote(RemoteEntry::Moved { segment, uid, tier, releases_file: is_released(uid) })
+        })
+    }
+}
+
+impl State {
+    /// Uploads run beside the shards, so an entry for a file that has gone meanwhile is ignored.
+    pub(super) fn apply_remote(&mut self, entry: &RemoteEntry) {
+        match entry {
+            RemoteEntry::Claim(claim) => self.remote.claim = Some(claim.clone()),
+            RemoteEntry::Deleting(deletion) => _ = self.remote.deletions.insert(deletion.objects.uid, *deletion),
+            RemoteEntry::Deleted(uid) => _ = self.remote.deletions.remove(uid),
+            RemoteEntry::Moved { segment, uid, tier, releases_file } => {
+                let record = self.sealed(segment).ok().filter(|record| record.uid == *uid && !record.is_remote());
+                let Some(record) = record else { return };
+                record.tier = *tier;
+                if let Some(objects) = record.objects().filter(|_| record.is_remote()) {
+                    (record.size, record.written) = (objects.size(), false);
+                }
+                let (segment, generation, reason) = (segment.clone(), record.generation, ReleaseReason::Superseded);
+                let released = ReleasedRecord { segment, generation, reason, hold_until_ms: 0 };
+                self.released.extend(releases_file.then_some((*uid, released)));
+            }
+        }
+    }
+
+    /// Whether a released file is the local copy of a segment that its log still has.
+    pub(super) fn is_evicted(&self, uid: Uid, released: &ReleasedRecord) -> bool {
+        let log = self.logs.get(&released.segment.log);
+        log.and_then(|log| log.segments.get(&released.segment.seq)).is_some_and(|record| record.uid == uid)
+    }
+
+    pub(super) fn remote_entries(&self) -> impl Iterator<Item = Entry> {
+        let tiers = self.logs.iter().flat_map(|(id, log)| log.tier_entries(id, |uid| self.released.contains_key(&uid)));
+        let claim = self.remote.claim.clone().map(RemoteEntry::Claim);
+        let deletions = self.remote.deletions.values().copied().map(RemoteEntry::Deleting);
+        claim.into_iter().chain(deletions).map(Entry::Remote).chain(tiers)
+    }
+
+    /// An upload's first entry takes the space for all later ones, so a full manifest can still evict and delete.
+    pub(super) fn remote_grows(&self, entry: &RemoteEntry) -> bool {
+        match entry {
+            RemoteEntry::Claim(claim) => self.remote.claim.as_ref().is_none_or(|old| old.url.len() < claim.url.len()),
+            RemoteEntry::Moved { tier, .. } => tier.location == Location::Uploading,
+            RemoteEntry::Deleting(_) => true,
+            RemoteEntry::Deleted(_) => false,
+        }
+    }
+}

@@ -1,0 +1,180 @@
+//! The policy fields of tiered storage. [`Policy`] cannot grow, so they are kept as text in [`Policy::host`].
+
+use super::{Bound, Cleanup, DefaultRetention, FieldError, FieldValue, Policies, Policy};
+use crate::id::Topic;
+use std::time::Duration;
+
+const ENABLED: &str = "remote.enabled";
+const LOCAL_MAX_AGE_MS: &str = "remote.local_max_age_ms";
+const LOCAL_MAX_BYTES: &str = "remote.local_max_bytes";
+
+/// The names of the switch, the local age limit and the local size limit.
+pub const TIERING_FIELDS: [&str; 3] = [ENABLED, LOCAL_MAX_AGE_MS, LOCAL_MAX_BYTES];
+
+/// How a topic uses the store's bucket, if there is one.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct Tiering {
+    /// Whether sealed segments are uploaded. Default true. Those of compacted topics never are.
+    pub is_enabled: bool,
+    /// How long an uploaded segment stays on the local disk after it was sealed.
+    pub local_max_age_ms: Option<u64>,
+    /// How many bytes of each log's sealed segments stay on the local disk once they are uploaded.
+    pub local_max_bytes: Option<u64>,
+}
+
+impl Default for Tiering {
+    fn default() -> Tiering {
+        Tiering { is_enabled: true, local_max_age_ms: None, local_max_bytes: None }
+    }
+}
+
+impl Policy {
+    /// Whether the policy turns tiered storage on or off. `None` inherits.
+    #[must_use]
+    pub fn remote(&self) -> Option<bool> {
+        self.host.get(ENABLED).map(|value| value.as_deref() == Some("true"))
+    }
+
+    /// The policy's [`Tiering::local_max_age_ms`].
+    #[must_use]
+    pub fn local_max_age_ms(&self) -> Bound {
+        self.bound(LOCAL_MAX_AGE_MS)
+    }
+
+    /// The policy's [`Tiering::local_max_bytes`].
+    #[must_use]
+    pub fn local_max_bytes(&self) -> Bound {
+        self.bound(LOCAL_MAX_BYTES)
+    }
+
+    /// Turns tiered storage on or off.
+    #[must_use]
+    pub fn with_remote(self, is_enabled: bool) -> Policy {
+        self.with_text(ENABLED, is_enabled)
+    }
+
+    /// Sets [`Tiering::local_max_age_ms`].
+    #[must_use]
+    pub fn with_local_max_age(self, age: Duration) -> Policy {
+        self.with_text(LOCAL_MAX_AGE_MS, age.as_millis().try_into().unwrap_or(u64::MAX))
+    }
+
+    /// Sets [`Tiering::local_max_bytes`].
+    #[must_use]
+    pub fn with_local_max_bytes(self, bytes: u64) -> Policy {
+        self.with_text(LOCAL_MAX_BYTES, bytes)
+    }
+
+    fn with_text(mut self, field: &str, value: impl ToString) -> Policy {
+        self.host.insert(field.to_owned(), Some(value.to_string()));
+        self
+    }
+
+    fn bound(&self, field: &str) -> Bound {
+        let parse = |text: &Option<String>| text.as_ref().and_then(|text| text.parse().ok());
+        self.host.get(field).map_or(Bound::Inherit, |text| parse(text).map_or(Bound::Off, Bound::Is))
+    }
+
+    /// Refuses to turn tiered storage on together with compaction, be that its own or `inherited`.
+    pub(crate) fn check_tiering(&self, inherited: Option<Cleanup>) -> Result<(), FieldError> {
+        match self.cleanup.or(inherited).filter(|cleanup| cleanup.compacts() && self.remote() == Some(true)) {
+            None => Ok(()),
+            Some(cleanup) => Err(FieldError::Host {
+                field: ENABLED.to_owned(),
+                value: "true".to_owned(),
+                reason: format!(
+                    "a compacted topic (cleanup = {cleanup}) cannot use tiered storage: turn one of them off"
+                ),
+            }),
+        }
+    }
+}
+
+/// Validates one of [`TIERING_FIELDS`], and returns its stored form.
+pub(super) fn parse(field: &str, value: &FieldValue) -> Result<Option<String>, FieldError> {
+    let (FieldValue::Text(text) | FieldValue::Other(text)) = value else {
+        return match value {
+            FieldValue::Off => Ok(None),
+            FieldValue::Number(number) if field != ENABLED => Ok(Some(number.to_string())),
+            _ => Err(invalid(field, value)),
+        };
+    };
+    // `Fields::from` gives the stored text, since an application's own field may have the same name.
+    let is_valid = match field {
+        ENABLED => ["true", "false"].contains(&text.as_str()),
+        _ => text.parse::<u64>().is_ok_and(|number| number.to_string() == *text),
+    };
+    if is_valid { Ok(Some(text.clone())) } else { Err(invalid(field, value)) }
+}
+
+fn invalid(field: &str, value: &FieldValue) -> FieldError {
+    let (field, value) = (field.to_owned(), super::fields::shown(&value.to_string()));
+    match field.as_str() {
+        ENABLED => FieldError::Host { field, value: value.replace('"', ""), reason: "use true or false".to_owned() },
+        _ => FieldError::NotANumber { field, value },
+    }
+}
+
+impl Policies {
+    /// A topic's effective settings: from its policy, else the global values, else `defaults`.
+    #[must_use]
+    pub fn tiering(&self, topic: &Topic, defaults: DefaultRetention) -> Tiering {
+        let own = self.bindings.get(topic).and_then(|name| self.definitions.get(name));
+        let (layers, defaults) = (|| own.into_iter().chain([&self.global]), defaults.tiering);
+        let limit =
+            |field, default| match layers().map(|layer| layer.bound(field)).find(|bound| *bound != Bound::Inherit) {
+                Some(Bound::Is(limit)) => Some(limit),
+                Some(_) => None,
+                None => default,
+            };
+        Tiering {
+            is_enabled: layers().find_map(Policy::remote).unwrap_or(defaults.is_enabled)
+                && !self.cleanup(topic).compacts(),
+            local_max_age_ms: limit(LOCAL_MAX_AGE_MS, defaults.local_max_age_ms),
+            local_max_bytes: limit(LOCAL_MAX_BYTES, defaults.local_max_bytes),
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::policy::{FIELD_LEVEL, Fields, PolicyName, Vocabulary};
+
+    fn policy(json: &str) -> Result<Policy, FieldError> {
+        serde_json::from_str::<Fields>(json).expect("JSON").policy(Vocabulary { host_fields: &[], level: FIELD_LEVEL })
+    }
+
+    #[test]
+    fn inherit_off_and_zero_differ() {
+        let (topic, name) = (Topic::new("t").expect("a topic"), PolicyName::new("p").expect("a name"));
+        let mut policies = Policies { global: Policy::default().with_local_max_bytes(7), ..Policies::default() };
+        policies.bindings.insert(topic.clone(), name.clone());
+        for (json, is_enabled, local_max_bytes) in [
+            ("{}", true, Some(7)),
+            (r#"{"remote.local_max_bytes": null, "remote.enabled": true}"#, true, None),
+            (r#"{"remote.local_max_bytes": 0, "remote.enabled": false}"#, false, Some(0)),
+            (r#"{"remote.enabled": null}"#, false, Some(7)),
+            (r#"{"cleanup": "compact"}"#, false, Some(7)),
+        ] {
+            let own = policy(json).expect("valid");
+            assert_eq!(Fields::from(&own).policy(Vocabulary { host_fields: &[], level: FIELD_LEVEL }), Ok(own.clone()));
+            policies.definitions.insert(name.clone(), own);
+            let expected = Tiering { is_enabled, local_max_bytes, local_max_age_ms: None };
+            assert_eq!(policies.tiering(&topic, DefaultRetention::default()), expected, "{json}");
+        }
+    }
+
+    #[test]
+    fn bad_values_and_compacted_topics_are_refused() {
+        for (json, words) in [
+            (r#"{"remote.enabled": 1}"#, "use true or false"),
+            (r#"{"remote.local_max_bytes": -2}"#, "not a valid number"),
+            (r#"{"remote.local_max_age_ms": "1h"}"#, "not a valid number"),
+            (r#"{"remote.enabled": true, "cleanup": "compact,delete"}"#, "compacted topic"),
+        ] {
+            assert!(policy(json).expect_err(json).to_string().contains(words), "{json}");
+        }
+    }
+}

@@ -1,0 +1,44 @@
+//! Reads the parts of uploads, taking turns with commits like any other cold read.
+
+use super::exchange::Exchange;
+use crate::error::VerbError;
+use crate::pending::Answer;
+use crate::removal::space::pressure::Stage;
+use crate::scheduler::Class;
+use crate::segment::export::Export;
+use crate::segment::stream::IoSize;
+use std::sync::Arc;
+use strandline_disk::Disk;
+
+/// Asks for an export's next part. The export comes back with it.
+pub struct ExportRequest(pub Export, pub Answer<Result<(Export, Vec<u8>), VerbError>>);
+
+impl std::fmt::Debug for ExportRequest {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        write!(f, "ExportRequest({})", self.0.segment)
+    }
+}
+
+/// Serves requests until the store closes.
+pub(super) async fn run<D: Disk>(disk: D, exchange: Arc<Exchange>) {
+    let Exchange { exports, scheduler, gauge, .. } = &*exchange;
+    while !exports.is_closed() {
+        std::future::poll_fn(|context| exports.poll_ready(context)).await;
+        while let Some(ExportRequest(mut export, answer)) = exports.take() {
+            let mut permit = None;
+            let pace = async |bytes: u64| {
+                permit = None;
+                // Only uploads can free a disk that is filling up.
+                if !scheduler.is_busy(disk.now().boot_ns) || gauge.stage() != Stage::Calm {
+                    return IoSize::FAST;
+                }
+                permit = Some(scheduler.admit(&disk, Class::ColdRead, bytes, || exports.is_closed()).await);
+                IoSize::single(scheduler.piece_bytes(Class::ColdRead, disk.now().boot_ns) as usize)
+            };
+            match export.read_part(&disk, pace).await {
+                Ok(bytes) => answer.give(Ok((export, bytes))),
+                Err(error) => answer.give(Err(error.in_segment(&export.segment))),
+            }
+        }
+    }
+}

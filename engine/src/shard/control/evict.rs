@@ -1,0 +1,45 @@
+//! Releases the local files of uploaded segments. Reads move to the bucket only once that is durable.
+
+use super::runner::{Blocks, Outcome, Reply, Runner};
+use crate::error::VerbError;
+use crate::format::entry::Entry;
+use crate::format::remote_entry::{RemoteEntry, Tier};
+use crate::remote::Location;
+use crate::segment::closed::Closed;
+use crate::segment::remote::Evicted;
+use crate::shard::protocol::{Uploaded, Verdict};
+use crate::shard::segments::release::{ReleasedFile, remove_files};
+use strandline_disk::Disk;
+
+impl<D: Disk> Runner<'_, D> {
+    /// Skips segments that have changed, are trimmed or are being shrunk.
+    pub fn evict(&mut self, mut segments: Vec<Uploaded>, answer: Reply<usize>) {
+        let (log, shrinking) = (self.log(), self.segments.shrinking(self.number));
+        segments.retain(|Uploaded { seq, uid, .. }| {
+            let is_same =
+                |closed: &Closed| closed.uid == *uid && closed.evicted.is_none() && closed.end > log.meta.start();
+            log.segments.get(*seq).is_some_and(is_same) && shrinking != Some(*seq)
+        });
+        let entries = segments.iter().map(|&Uploaded { seq, uid, tier }| {
+            let tier = Tier { location: Location::Remote, ..tier };
+            Entry::Remote(RemoteEntry::Moved { segment: log.segment_id(seq), uid, tier, releases_file: true })
+        });
+        let durable = self.core.cx.edits.submit_entries(entries.collect());
+        self.segments.cancel_shrinks(self.number, |seq| segments.iter().any(|segment| segment.seq == seq));
+        self.spawn(Blocks::Operations, async move {
+            Outcome::Evicted(durable.await.map(|()| segments).map_err(VerbError::from), answer)
+        });
+    }
+
+    pub fn complete_eviction(&mut self, result: Verdict<Vec<Uploaded>>, answer: Reply<usize>) {
+        self.core.observe(&result);
+        let (cache, mut files) = (self.core.cx.siblings.remote.clone(), Vec::new());
+        for Uploaded { seq, tier, .. } in result.iter().flatten() {
+            let Some(closed) = self.log_mut().segments.get_mut(*seq) else { continue };
+            files.push(ReleasedFile::from(&*closed));
+            closed.evict(Evicted { cache: cache.clone(), term: tier.term }, tier.client_time_max_ms);
+        }
+        remove_files(self.core, self.number, files);
+        answer.give(result.map(|segments| segments.len()));
+    }
+}

@@ -1,0 +1,141 @@
+//! The store's part of tiered storage, for the sweeper that drives it. Nothing here blocks.
+
+use super::serve::{drive, options};
+use super::store::Store;
+use crate::config::CheckedConfig;
+use crate::error::OpenError;
+use crate::format::entry::Entry;
+use crate::format::remote_entry::RemoteEntry;
+use crate::format::segment::{SegmentHeader, SegmentState};
+use crate::id::{LogId, Offset, SegmentId, StoreId};
+use crate::layout;
+use crate::manifest::state::{Stage, State};
+use crate::manifest::{identity, page};
+use crate::pending::{Answer, Pending, pair};
+use crate::removal::workers::exporter::ExportRequest;
+use crate::segment::export::Export;
+use crate::shard::Siblings;
+use crate::shard::protocol::{Class, Command, Operation, Queue, Sealed, Uploaded, Verdict, shard_of};
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
+use strandline_disk::Disk;
+use strandline_disk::real::RealDisk;
+
+/// A handle that can outlive the store.
+#[derive(Clone, Debug)]
+pub struct Tiers {
+    queues: Vec<Arc<Queue>>,
+    siblings: Arc<Siblings>,
+}
+
+impl Store {
+    #[doc(hidden)]
+    #[must_use]
+    pub fn tiers(&self) -> Tiers {
+        Tiers::new(self.queues().cloned().collect(), self.siblings().clone())
+    }
+}
+
+impl Tiers {
+    /// For simulations.
+    #[must_use]
+    pub fn new(queues: Vec<Arc<Queue>>, siblings: Arc<Siblings>) -> Tiers {
+        Tiers { queues, siblings }
+    }
+
+    /// Changes whenever the state may have.
+    #[must_use]
+    pub fn changes(&self) -> u64 {
+        self.siblings.manifest_commits.load(Ordering::Relaxed)
+    }
+
+    /// Whether a manifest copy was damaged at open, so that the state may lack something.
+    #[must_use]
+    pub fn is_degraded(&self) -> bool {
+        self.siblings.degraded
+    }
+
+    /// The manifest's durable state.
+    pub fn state(&self) -> Pending<Verdict<(StoreId, State)>> {
+        self.queues[0].request(Class::Maintenance, |answer, admitted| Command::State { answer, admitted })
+    }
+
+    /// Commits entries atomically. Evictions must go through [`Tiers::evict`].
+    pub fn commit(&self, entries: impl IntoIterator<Item = RemoteEntry>) -> Pending<Verdict<()>> {
+        let entries = entries.into_iter().map(Entry::Remote).collect();
+        self.queues[0].request(Class::Maintenance, |answer, admitted| Command::Commit { entries, answer, admitted })
+    }
+
+    /// Starts reading a segment whose upload `state` records.
+    #[must_use]
+    pub fn export((store, state): (StoreId, &State), segment: &SegmentId) -> Option<Export> {
+        let log = state.logs.get(&segment.log)?;
+        let record = log.segments.get(&segment.seq)?;
+        let Stage::Sealed { opening, closing } = record.stage else { return None };
+        let header = SegmentHeader {
+            uid: record.uid,
+            store,
+            state: SegmentState::Live,
+            segment: segment.clone(),
+            generation: record.generation,
+            base: opening.base,
+            opened_at_ms: opening.opened_at_ms,
+            epoch: log.epoch,
+            size: record.size,
+            look_ahead: record.look_ahead,
+        };
+        Some(Export::new(header, record.objects()?, closing.end, closing.sealed_at_ms))
+    }
+
+    /// Reads and verifies the next part.
+    pub fn read_part(&self, export: Export) -> Pending<Verdict<(Export, Vec<u8>)>> {
+        let (answer, pending) = pair();
+        self.siblings.removal.exports.put([ExportRequest(export, answer)]);
+        pending
+    }
+
+    /// Releases the local files of uploaded segments, and returns how many.
+    pub fn evict(&self, log: &LogId, segments: Vec<Uploaded>) -> Pending<Verdict<usize>> {
+        self.run(log, |answer| Operation::Evict { segments, answer })
+    }
+
+    /// Seals the active segment.
+    pub fn seal(&self, log: &LogId) -> Pending<Verdict<Sealed>> {
+        self.run(log, |answer| Operation::Seal { at: None, answer })
+    }
+
+    /// The manifest's value can be a minute old.
+    ///
+    /// # Errors
+    /// The store is overloaded or closed.
+    pub async fn high_watermark(&self, log: &LogId) -> Verdict<Option<Offset>> {
+        let find = |answer, admitted| Command::FindLog { log: log.clone(), answer, admitted };
+        let found = self.queue_of(log).request(Class::Maintenance, find).await?;
+        Ok(found.and_then(|opened| opened.shared.replica.high_watermark()))
+    }
+
+    fn queue_of(&self, log: &LogId) -> &Arc<Queue> {
+        &self.queues[shard_of(log, self.queues.len())]
+    }
+
+    fn run<T>(&self, log: &LogId, operation: impl FnOnce(Answer<Verdict<T>>) -> Operation) -> Pending<Verdict<T>> {
+        let command = |answer, admitted| Command::OfLog { log: log.clone(), operation: operation(answer), admitted };
+        self.queue_of(log).request(Class::Maintenance, command)
+    }
+}
+
+/// Creates a store from a catalog. `claim` runs once the directory is locked and known to be empty, and returns the state.
+///
+/// # Errors
+/// The directory is not empty, `claim` failed, or an I/O error occurred.
+pub fn create_from_state<E: From<OpenError>>(
+    config: &CheckedConfig,
+    claim: impl FnOnce() -> Result<(StoreId, State), E>,
+) -> Result<(), E> {
+    let disk = RealDisk::open(&config.root, &options(config)).map_err(|error| OpenError::Setup(Arc::new(error)))?;
+    drive(&disk, identity::prepare_root(&disk, config)).map_err(OpenError::from)??;
+    let (store, state) = claim()?;
+    let bytes = (2 * page::bytes_at_most(state.reserved_bytes())).next_power_of_two().max(config.manifest_bytes);
+    let made = drive(&disk, identity::make(&disk, &disk.root(), layout::FORMAT_FILE, store, (&state, bytes)));
+    Ok(made.flatten().map_err(OpenError::from)?)
+}

@@ -1,0 +1,96 @@
+//! The state of tiered storage, and its warnings.
+
+use super::Desk;
+use crate::error::OpsError;
+use crate::text::{bytes, count, duration};
+use crate::wire::{Applied, Explained, Field, Tiers};
+use strandline::policy::{DefaultRetention, Policies, TIERING_FIELDS};
+use strandline::{LogInfo, Topic};
+use strandline_sweeper::decide::LogExplained;
+use strandline_sweeper::tiering::TierStatus;
+
+/// The age of the upload backlog that is worth a warning. The alert uses the same.
+const BACKLOG_WARNING_MS: u64 = 15 * 60_000;
+
+impl Desk {
+    /// `None` if the store neither has a bucket nor has had one.
+    pub(super) fn tiers(&self, topic: Option<&str>) -> Result<Option<Tiers>, OpsError> {
+        let ((_, state), desk) = (self.store.tiers().state().wait()?, self.store.policies());
+        let bucket = self.store.config().bucket();
+        if bucket.is_none() && state.remote.claim.is_none() {
+            return Ok(None);
+        }
+        let mut status = TierStatus::of(&state, &*desk.list()?, desk.default_retention());
+        bucket.iter().for_each(|bucket| status.url = bucket.url().to_owned());
+        if let Some(last) = self.last_tier_status() {
+            (status.leftovers, status.error) = (last.leftovers, last.error);
+        }
+        Ok(Some(Tiers::new(status, self.store.now().wall_ms).with_segments(&state, topic)))
+    }
+
+    pub(crate) fn last_tier_status(&self) -> Option<TierStatus> {
+        self.sweeper.as_ref()?.tier_status()
+    }
+
+    /// Adds the tiering fields and each segment's location.
+    pub(super) fn explain_tiers(&self, topic: &Topic, mut log: Explained) -> Result<Explained, OpsError> {
+        // Copying the manifest's state is too slow to do for each log of a store without a bucket.
+        let has_bucket = self.store.config().bucket().is_some();
+        let tiers = if has_bucket || self.sweeper.is_none() { self.tiers(Some(&log.topic))? } else { None };
+        let Some(tiers) = tiers else { return Ok(log) };
+        log.fields.extend(fields(&*self.store.policies().list()?, topic, self.store.policies().default_retention()));
+        for segment in &mut log.segments {
+            segment.says += match tiers.location(&segment.segment) {
+                "remote" => "; in the bucket only",
+                "both" => "; in the bucket and on the local disk",
+                "uploading" => "; being uploaded",
+                _ => "; on the local disk only",
+            };
+        }
+        let backlog = tiers.topics.get(&log.topic).filter(|usage| usage.backlog_bytes > 0 && tiers.error.is_some());
+        log.warnings.extend(backlog.map(|usage| format!("uploads are failing: the topic has {usage}")));
+        Ok(log)
+    }
+
+    pub(super) fn tier_warnings(&self, logs: &[(LogInfo, LogExplained)]) -> Vec<String> {
+        if self.store.config().bucket().is_none() {
+            let remote = logs.iter().flat_map(|(info, _)| &info.segments).filter(|segment| segment.is_remote());
+            let size = Some(remote.map(|segment| segment.byte_size).sum()).filter(|size| *size > 0).map(bytes);
+            return Vec::from_iter(size.map(|size| {
+                format!("{size} is only in a bucket and cannot be read: set remote.url to what `strandline du` shows.")
+            }));
+        }
+        let Some(status) = self.last_tier_status() else { return Vec::new() };
+        let mut all = Vec::from_iter(status.error.map(|error| format!("Tiered storage is failing: {error}")));
+        let age_ms = status.total.backlog_age_ms(self.store.now().wall_ms);
+        if age_ms >= BACKLOG_WARNING_MS {
+            let (size, age) = (bytes(status.total.backlog_bytes), duration(age_ms / 60_000 * 60_000));
+            all.push(format!(
+                "{size} is waiting for upload, the oldest for {age}. It stays on the local disk until then."
+            ));
+        }
+        if status.leftovers > 0 {
+            let segments = count(status.leftovers, "segment");
+            all.push(format!(
+                "orphans: the bucket holds {segments} that the manifest does not list; orphans.mode applies"
+            ));
+        }
+        all
+    }
+}
+
+/// The effective tiering fields of a topic.
+pub(super) fn fields(all: &Policies, topic: &Topic, defaults: DefaultRetention) -> Vec<Field> {
+    let (tiering, own) = (all.tiering(topic, defaults), all.get(topic).fields);
+    let values = [
+        Some(Applied::Text(tiering.is_enabled.to_string())),
+        tiering.local_max_age_ms.map(Applied::Number),
+        tiering.local_max_bytes.map(Applied::Number),
+    ];
+    let field = |(name, value): (&str, _)| {
+        let layer =
+            [(&own, "policy"), (&all.global, "global")].into_iter().find(|(layer, _)| layer.host.contains_key(name));
+        Field { field: name.to_owned(), value, origin: layer.map_or("configuration", |(_, origin)| origin).to_owned() }
+    };
+    TIERING_FIELDS.into_iter().zip(values).map(field).collect()
+}

@@ -1,0 +1,199 @@
+//! Tiered storage through the CLI, with a directory as the bucket.
+#![cfg(feature = "remote")]
+
+use crate::common::{Place, Said, fill, log, run, strandline};
+use serde_json::{Value, json};
+use std::path::Path;
+use std::sync::Arc;
+use strandline::Store;
+use strandline_ops::dashboard::Overview;
+use strandline_ops::desk::Desk;
+use strandline_ops::settings::Settings;
+use strandline_sweeper::clock::{SharedClock, read_of};
+use strandline_sweeper::schedule::Sweeper;
+use strandline_sweeper::series::{Publisher, Pulse, SERIES};
+use strandline_sweeper::tiering::{TierLimits, TierSweep};
+
+struct Tiered {
+    place: Place,
+    bucket: tempfile::TempDir,
+    url: String,
+}
+
+impl Tiered {
+    /// Topic `t` has three remote segments and an active one, of ten records each.
+    fn new() -> Tiered {
+        let bucket = tempfile::tempdir().expect("a directory");
+        let tiered = Tiered { place: Place::new(), url: format!("file://{}", bucket.path().display()), bucket };
+        let store = tiered.place.open();
+        fill(&log(&store, "t"), 4);
+        drop(store);
+        tiered.place.json(&[
+            "policy",
+            "define",
+            "cold",
+            "--set",
+            "remote.local_max_bytes=0",
+            "--set",
+            "remote.enabled=on",
+        ]);
+        tiered.place.json(&["policy", "bind", "t", "cold"]);
+        assert_eq!(tiered.pass(&tiered.place.root()), None);
+        tiered
+    }
+
+    /// Returns the error of a pass.
+    fn pass(&self, root: &Path) -> Option<String> {
+        let settings =
+            Settings::new(root).with("remote.url", &self.url).and_then(|all| all.with("journal_bytes", "4MiB"));
+        let (store, mut limits) =
+            (Store::open_with(settings.expect("settings").options()).expect("a store"), TierLimits::default());
+        limits.delete_delay = std::time::Duration::ZERO;
+        let report = TierSweep::new(SharedClock::of(&store)).pass(&store, read_of(&store), &limits).expect("a pass");
+        report.error.map(|error| error.to_string())
+    }
+
+    fn run(&self, root: &Path, words: &[&str]) -> Said {
+        run(&[&["--root", root.to_str().expect("text")], words].concat(), &[("STRANDLINE_REMOTE_URL", &self.url)])
+    }
+
+    fn records(&self, root: &Path) -> usize {
+        let said = self.run(root, &["--json", "dump", "t"]);
+        assert_eq!(said.code, 0, "{}{}", said.out, said.err);
+        said.out
+            .lines()
+            .map(|line| serde_json::from_str::<Value>(line).expect("JSON")["records"].as_array().map_or(0, Vec::len))
+            .sum()
+    }
+
+    fn objects(&self) -> Vec<std::path::PathBuf> {
+        let segments = std::fs::read_dir(self.bucket.path().join("segments")).into_iter().flatten();
+        segments.map(|entry| entry.expect("an entry").path().join("0000")).collect()
+    }
+}
+
+#[track_caller]
+fn assert_says(said: Said, code: i32, words: &str) {
+    assert!(
+        said.code == code && (said.out.contains(words) || said.err.contains(words)),
+        "{}: {}{}",
+        said.code,
+        said.out,
+        said.err
+    );
+}
+
+#[test]
+fn commands_show_where_data_is() {
+    let tiered = Tiered::new();
+    let (place, root) = (&tiered.place, tiered.place.root());
+    place.json(&["seal", "t"]);
+    let (listed, usage) = (place.json(&["ls", "t"]), place.json(&["du"]));
+    assert_eq!(listed["remote"]["segments"], json!({"t-r0-s0": "remote", "t-r0-s1": "remote", "t-r0-s2": "remote"}));
+    let size = |segment: usize| listed["ranges"][0]["segments"][segment]["logical_bytes"].as_u64().expect("a size");
+    assert_eq!(
+        [&usage["remote"]["remote_only_bytes"], &usage["remote"]["backlog_bytes"]],
+        [size(0) + size(1) + size(2), size(3)]
+    );
+    assert_says(place.run(&["ls"]), 0, "waiting for upload, the oldest for");
+    assert_says(place.run(&["explain", "t-r0-s1"]), 0, "in the bucket only");
+    assert_says(place.run(&["policy", "get", "t"]), 0, "remote.local_max_age_ms");
+    assert_says(place.run(&["doctor"]), 1, "set remote.url");
+    assert_says(place.run(&["dump", "t"]), 1, "set remote.url");
+    assert_says(place.run(&["verify"]), 0, "not read: 3 segments");
+    assert_eq!((tiered.records(&root), tiered.run(&root, &["verify", "--remote"]).code), (40, 0));
+    let object = tiered.objects().remove(0);
+    let mut bytes = std::fs::read(&object).expect("an object");
+    bytes[4096 + 70] ^= 1;
+    std::fs::write(object, bytes).expect("a write");
+    assert_says(tiered.run(&root, &["verify", "--remote"]), 1, "damaged");
+    std::fs::remove_file(tiered.bucket.path().join("owner")).expect("a removal");
+    assert_says(tiered.run(&root, &["doctor"]), 1, "no owner object");
+}
+
+#[test]
+fn a_restore_from_the_bucket_has_the_uploaded_records_and_the_policies() {
+    let tiered = Tiered::new();
+    let [copy, heir] = ["copy", "heir"].map(|name| tiered.place.root().with_file_name(name));
+    let restore = |to: &Path, more: &[&str]| {
+        run(&[&["restore", &tiered.url, "--to", to.to_str().expect("text")], more].concat(), &[])
+    };
+    assert_says(restore(&copy, &[]), 0, "needs 3 segments");
+    assert_says(restore(&copy, &["--take-over"]), 3, "not empty");
+    assert_eq!((tiered.records(&copy), tiered.pass(&tiered.place.root())), (30, None));
+    assert_says(restore(&heir, &["--take-over"]), 0, "3 segments");
+    assert_says(tiered.run(&heir, &["policy", "list"]), 0, "topic t");
+    assert!(tiered.pass(&tiered.place.root()).is_some_and(|error| error.contains("taken it over")));
+    assert_eq!(tiered.run(&heir, &["topic", "delete", "t", "--yes"]).code, 0);
+    assert_eq!((tiered.pass(&heir), tiered.objects()), (None, vec![]));
+}
+
+#[test]
+fn a_snapshot_states_what_it_needs_and_can_take_over() {
+    let tiered = Tiered::new();
+    let (root, to) = (tiered.place.root(), tiered.place.root().with_file_name("restored"));
+    assert_says(tiered.place.run(&["snapshot", "take", "monday"]), 0, "needs 3 segments");
+    assert_eq!(tiered.place.json(&["snapshot", "list"])[0]["remote"]["url"], tiered.url);
+    assert_says(
+        tiered.run(&root, &["restore", "monday", "--take-over", "--to", to.to_str().expect("text")]),
+        0,
+        "4 segments",
+    );
+    assert_eq!((tiered.records(&to), tiered.pass(&to), tiered.objects().len()), (40, None, 4));
+    assert!(tiered.pass(&root).is_some());
+}
+
+#[test]
+fn compaction_is_refused_with_tiering_and_brings_a_former_tiered_topic_home() {
+    let tiered = Tiered::new();
+    let root = tiered.place.root();
+    let define = ["policy", "define", "cold", "--set", "cleanup=compact", "--set", "remote.enabled=true"];
+    assert_says(tiered.place.run(&define), 2, "compacted topic");
+    tiered.place.json(&define[..5]);
+    assert_says(tiered.run(&root, &["compact", "--once"]), 0, "t-r0");
+    assert_eq!((tiered.pass(&root), tiered.records(&root)), (None, 20));
+}
+
+#[test]
+fn without_keys_nothing_is_contacted_and_secrets_stay_hidden() {
+    for (url, words) in [("s3://bucket/a", "no credentials"), ("s3://key:hunter2@bucket", "must not hold credentials")]
+    {
+        let variables = [("STRANDLINE_REMOTE_URL", url), ("STRANDLINE_REMOTE_ENDPOINT", "http://127.0.0.1:1")];
+        let output = strandline().env_clear().envs(variables).args(["config", "show"]).output().expect("an exit");
+        let message = String::from_utf8_lossy(&output.stderr);
+        assert!(
+            output.status.code() == Some(2) && message.contains(words) && !message.contains("hunter2"),
+            "{message}"
+        );
+    }
+}
+
+#[test]
+fn a_served_store_reports_a_failing_bucket_and_its_backlog() {
+    let tiered = Tiered::new();
+    std::fs::remove_file(tiered.bucket.path().join("owner")).expect("a removal");
+    let options = Settings::new(&tiered.place.root()).with("remote.url", &tiered.url).expect("settings").options();
+    let store = Arc::new(Store::open_with(options.journal_bytes(4 << 20)).expect("a store"));
+    log(&store, "t").seal().wait().expect("a seal");
+    let sweeper = Arc::new(Sweeper::start(store.clone(), Default::default()).expect("a sweeper"));
+    let started = std::time::Instant::now();
+    while sweeper.tier_status().is_some_and(|status| status.error.is_none()) {
+        assert!(started.elapsed().as_secs() < 60);
+        std::thread::sleep(std::time::Duration::from_millis(10));
+    }
+    let recorder = metrics_exporter_prometheus::PrometheusBuilder::new().build_recorder();
+    let pulse = Arc::new(Pulse::start(&store, std::time::Duration::from_secs(10)).expect("a thread"));
+    metrics::with_local_recorder(&recorder, || Publisher::new(pulse.clone()).publish(&store, Some(&sweeper)));
+    let text = recorder.handle().render();
+    assert!(
+        SERIES.iter().all(|series| !series.name.contains("_remote_") || text.contains(&format!("\n{} ", series.name)))
+    );
+    assert!(text.contains("strandline_remote_failing 1") && !text.contains("remote_backlog_bytes 0"), "{text}");
+    let overview =
+        Overview::new(pulse).read(&Desk::new(store, Some(sweeper), Default::default())).expect("an overview");
+    let overview: Value = serde_json::from_slice(&overview).expect("JSON");
+    assert!(
+        overview["remote"]["backlog_bytes"] != 0 && overview["warnings"].to_string().contains("no owner object"),
+        "{overview}"
+    );
+}

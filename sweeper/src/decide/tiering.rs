@@ -1,0 +1,187 @@
+//! Tiered storage: which segments to upload and to evict, and which leftover objects to delete.
+
+use super::clock::Now;
+use super::mode::Mode;
+use super::review::{Brake, ReviewLimits, brake};
+use super::roll::SEGMENT_MAX_AGE_FLOOR_MS;
+use std::collections::BTreeMap;
+use strandline::Offset;
+use strandline::policy::Tiering;
+use strandline::remote::Location;
+
+/// A sealed segment.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) struct TieredSegment {
+    pub location: Location,
+    pub end: Offset,
+    pub bytes: u64,
+    pub sealed_at_ms: u64,
+    /// Whether the bucket's catalog lists it.
+    pub is_cataloged: bool,
+}
+
+#[derive(Clone, Debug)]
+pub(crate) struct TieredLog {
+    /// Oldest first, up to the first that is not sealed.
+    pub segments: Vec<TieredSegment>,
+    /// When the active segment took its first record.
+    pub active_since_ms: Option<u64>,
+    pub tiering: Tiering,
+    pub is_compacted: bool,
+}
+
+impl TieredLog {
+    /// The indexes of the segments that belong in the bucket and are not there.
+    pub fn backlog(&self) -> impl Iterator<Item = usize> {
+        // With tiering off, a rewritten segment still goes up, or the catalog could not list those around it.
+        let evicted = || self.segments.iter().rposition(|segment| segment.location == Location::Remote);
+        let count = if self.tiering.is_enabled {
+            self.segments.len()
+        } else {
+            evicted().filter(|_| !self.is_compacted).unwrap_or(0)
+        };
+        let wanted = self.segments.iter().take(count).enumerate();
+        wanted.filter(|(_, segment)| !segment.location.is_uploaded()).map(|(index, _)| index)
+    }
+
+    /// The indexes of the segments whose local files go. Only what a restore would find is evicted.
+    pub fn evictions(&self, now: &Now, is_short_of_space: bool) -> Vec<usize> {
+        let Tiering { is_enabled, local_max_age_ms, local_max_bytes, .. } = self.tiering;
+        let (mut due, mut local_bytes) = (Vec::new(), 0_u64);
+        for (index, segment) in self.segments.iter().enumerate().rev() {
+            if segment.location == Location::Remote || !is_enabled {
+                continue;
+            }
+            local_bytes = local_bytes.saturating_add(segment.bytes);
+            let is_large = local_max_bytes.is_some_and(|most| most == 0 || local_bytes > most);
+            let is_old =
+                local_max_age_ms.is_some_and(|most| most == 0 || now.age_ms(segment.sealed_at_ms) > Some(most));
+            if segment.location == Location::Both && segment.is_cataloged && (is_large || is_old || is_short_of_space) {
+                due.push(index);
+            }
+        }
+        due.reverse();
+        due
+    }
+
+    /// Whether the active segment is older than the local age limit. A quiet log would otherwise never be uploaded.
+    pub fn needs_seal(&self, now: &Now) -> bool {
+        let age_ms = self.active_since_ms.and_then(|since_ms| now.age_ms(since_ms));
+        let most_ms = self.tiering.local_max_age_ms.filter(|_| self.tiering.is_enabled);
+        most_ms.is_some_and(|most_ms| age_ms > Some(most_ms.max(SEGMENT_MAX_AGE_FLOOR_MS)))
+    }
+}
+
+/// The objects of one segment that the manifest does not know.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub(crate) struct Leftover {
+    pub keys: Vec<String>,
+    pub modified_ms: u64,
+}
+
+/// Consecutive sightings of leftovers, by name.
+#[derive(Debug, Default)]
+pub(crate) struct LeftoverSightings(BTreeMap<String, Sighting>);
+
+#[derive(Debug)]
+struct Sighting {
+    count: u32,
+    first_boot_ms: u64,
+    leftover: Leftover,
+}
+
+impl LeftoverSightings {
+    /// Counts a sighting of those that are `age_min_ms` old, and returns the keys to delete or why none may be.
+    ///
+    /// Objects cannot be quarantined, so they stay for `hold_ms` after their first sighting instead.
+    pub fn review(
+        &mut self,
+        (found, known): (BTreeMap<String, Leftover>, usize),
+        (now, boot_ms): (&Now, u64),
+        (limits, age_min_ms, hold_ms): (&ReviewLimits, u64, u64),
+    ) -> Result<Vec<String>, Brake> {
+        let (total, mut before) = (known.saturating_add(found.len()), std::mem::take(&mut self.0));
+        let old = found.into_iter().filter(|(_, leftover)| now.age_ms(leftover.modified_ms) >= Some(age_min_ms));
+        for (name, leftover) in old.take(limits.tracked_max) {
+            let same = before.remove(&name).filter(|seen| seen.leftover == leftover);
+            let (count, first_boot_ms) =
+                same.map_or((1, boot_ms), |seen| (seen.count.saturating_add(1), seen.first_boot_ms));
+            self.0.insert(name, Sighting { count, first_boot_ms, leftover });
+        }
+        let is_seen = |seen: &&Sighting| seen.count >= limits.sightings;
+        // Counted before the hold and the cap, which must not hide how many there are.
+        match brake(self.0.values().filter(is_seen).count(), total).filter(|_| !limits.mass_confirmed) {
+            _ if limits.mode != Mode::Delete => Ok(Vec::new()),
+            Some(brake) => Err(brake),
+            None => {
+                let due = self
+                    .0
+                    .values()
+                    .filter(is_seen)
+                    .filter(|seen| boot_ms.saturating_sub(seen.first_boot_ms) >= hold_ms);
+                Ok(due.take(limits.removals_per_pass).flat_map(|seen| seen.leftover.keys.clone()).collect())
+            }
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use Location::{Both, Local, Remote, Uploading};
+
+    /// Segments of 10 bytes, sealed a second apart.
+    fn log(locations: &[Location], change: impl FnOnce(&mut Tiering)) -> TieredLog {
+        let segment = |(index, &location): (u64, _)| TieredSegment {
+            location,
+            end: Offset(index + 1),
+            bytes: 10,
+            sealed_at_ms: 1_000 * (index + 1),
+            is_cataloged: location >= Both,
+        };
+        let (segments, mut tiering) = ((0..).zip(locations).map(segment).collect(), Tiering::default());
+        change(&mut tiering);
+        TieredLog { segments, active_since_ms: Some(5_000), tiering, is_compacted: false }
+    }
+
+    #[test]
+    fn only_cataloged_segments_over_a_limit_are_evicted() {
+        let (all, now) = ([Remote, Both, Both, Uploading, Local], Now::trusted(5_000));
+        assert_eq!(log(&all, |_| {}).evictions(&now, false), [0; 0]);
+        assert_eq!(log(&all, |_| {}).evictions(&now, true), [1, 2]);
+        assert_eq!(log(&all, |tiering| tiering.is_enabled = false).evictions(&now, true), [0; 0]);
+        assert_eq!(log(&all, |tiering| tiering.local_max_bytes = Some(30)).evictions(&now, false), [1]);
+        assert_eq!(log(&all, |tiering| tiering.local_max_age_ms = Some(2_000)).evictions(&now, false), [1]);
+        let mut unlisted = log(&all, |tiering| tiering.local_max_bytes = Some(0));
+        unlisted.segments[2].is_cataloged = false;
+        assert_eq!(unlisted.evictions(&now, false), [1]);
+    }
+
+    #[test]
+    fn with_tiering_off_only_holes_before_evicted_segments_are_uploaded() {
+        let all = [Local, Remote, Uploading, Local];
+        assert_eq!(Vec::from_iter(log(&all, |_| {}).backlog()), [0, 2, 3]);
+        assert_eq!(Vec::from_iter(log(&all, |tiering| tiering.is_enabled = false).backlog()), [0]);
+    }
+
+    #[test]
+    fn leftovers_pass_the_age_the_sightings_the_hold_the_breaker_and_the_cap() {
+        let found = |count: usize, modified_ms| {
+            BTreeMap::from_iter(
+                (0..count).map(|name| (name.to_string(), Leftover { keys: vec![name.to_string()], modified_ms })),
+            )
+        };
+        let limits = ReviewLimits { mode: Mode::Delete, removals_per_pass: 2, ..ReviewLimits::default() };
+        let mut sightings = LeftoverSightings::default();
+        let mut review = |found, boot_ms, limits: &ReviewLimits| {
+            sightings.review((found, 1_000), (&Now::trusted(1_000), boot_ms), (limits, 100, 10)).map(|keys| keys.len())
+        };
+        assert_eq!([0, 20].map(|boot_ms| review(found(3, 950), boot_ms, &limits)), [Ok(0); 2], "too young");
+        assert_eq!([30, 35, 40].map(|boot_ms| review(found(3, 1), boot_ms, &limits)), [Ok(0), Ok(0), Ok(2)]);
+        assert_eq!(review(found(3, 1), 50, &ReviewLimits::default()), Ok(0), "it only reports");
+        assert_eq!(
+            [60, 70].map(|boot_ms| review(found(51, 2), boot_ms, &limits)),
+            [Ok(0), Err(Brake::Count { ready: 51 })]
+        );
+    }
+}

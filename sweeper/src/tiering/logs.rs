@@ -1,0 +1,93 @@
+//! Turns the manifest's state into the input of the decisions, one log at a time.
+
+use super::report::{TierStatus, TierUsage};
+use crate::decide::{TieredLog, TieredSegment};
+use strandline::LogId;
+use strandline::id::Seq;
+use strandline::manifest::state::{LogRecord, SegmentRecord, Stage, State};
+use strandline::policy::{DefaultRetention, Policies};
+use strandline::remote::Location;
+
+pub(super) struct Listed<'a> {
+    pub id: &'a LogId,
+    pub record: &'a LogRecord,
+    pub log: TieredLog,
+    /// In the order of `log.segments`.
+    pub segments: Vec<(Seq, &'a SegmentRecord)>,
+}
+
+pub(super) fn list<'a>(
+    state: &'a State,
+    policies: &'a Policies,
+    defaults: DefaultRetention,
+) -> impl Iterator<Item = Listed<'a>> {
+    state.logs.iter().map(move |(id, record)| {
+        let cataloged = record.cataloged();
+        let readable = record.segments.iter().filter(|(_, segment)| record.is_readable(segment));
+        let active_since_ms = match readable.clone().next_back().map(|(_, last)| last.stage) {
+            Some(Stage::Live(opening)) => Some(opening.opened_at_ms),
+            _ => None,
+        };
+        let sealed = readable.map_while(|(seq, segment)| {
+            let Stage::Sealed { closing, .. } = segment.stage else { return None };
+            let tiered = TieredSegment {
+                location: segment.tier.location,
+                end: closing.end,
+                bytes: closing.logical_bytes,
+                sealed_at_ms: closing.sealed_at_ms,
+                is_cataloged: cataloged.as_ref().is_some_and(|cataloged| cataloged.contains(seq)),
+            };
+            Some((tiered, (*seq, segment)))
+        });
+        let (tiered, segments) = sealed.unzip();
+        let (tiering, is_compacted) = (policies.tiering(&id.topic, defaults), policies.cleanup(&id.topic).compacts());
+        Listed { id, record, log: TieredLog { segments: tiered, active_since_ms, tiering, is_compacted }, segments }
+    })
+}
+
+impl Listed<'_> {
+    fn usage(&self) -> TierUsage {
+        let segments = &self.log.segments;
+        let bytes =
+            |from| segments.iter().filter(|segment| segment.location >= from).map(|segment| segment.bytes).sum();
+        // A damaged segment holds up all later ones, which count as backlog too.
+        let later =
+            self.record.segments.values().filter(|segment| self.record.is_readable(segment)).skip(segments.len());
+        let held_up = later.filter_map(|segment| match segment.stage {
+            Stage::Sealed { closing, .. } if self.log.tiering.is_enabled => {
+                Some((closing.logical_bytes, closing.sealed_at_ms))
+            }
+            _ => None,
+        });
+        let backlog =
+            self.log.backlog().map(|index| (segments[index].bytes, segments[index].sealed_at_ms)).chain(held_up);
+        let mut usage = TierUsage {
+            uploaded_bytes: bytes(Location::Both),
+            remote_only_bytes: bytes(Location::Remote),
+            ..TierUsage::default()
+        };
+        for (backlog_bytes, since_ms) in backlog {
+            usage.add(&TierUsage { backlog_bytes, backlog_since_ms: Some(since_ms), ..TierUsage::default() });
+        }
+        usage
+    }
+}
+
+impl TierStatus {
+    /// The status that a manifest shows, as [`View`](strandline::view::View) reads it. `policies` are those in force.
+    #[must_use]
+    pub fn of(state: &State, policies: &Policies, defaults: DefaultRetention) -> TierStatus {
+        let claim = state.remote.claim.clone().unwrap_or_default();
+        let pending_deletions = state.remote.deletions.len() as u64;
+        let mut status =
+            TierStatus { url: claim.url, is_read_only: claim.is_read_only, pending_deletions, ..TierStatus::default() };
+        for listed in list(state, policies, defaults) {
+            let usage = listed.usage();
+            if usage != TierUsage::default() {
+                status.total.add(&usage);
+                status.topics.entry(listed.id.topic.clone()).or_default().add(&usage);
+            }
+        }
+        status
+    }
+}

@@ -1,0 +1,133 @@
+//! The results and the status of tiered storage.
+
+use std::collections::BTreeMap;
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use strandline::remote::RemoteError;
+use strandline::{OpenError, PolicyError, Topic, VerbError};
+
+/// Why tiered storage cannot go on.
+#[derive(Clone, Debug, thiserror::Error)]
+#[non_exhaustive]
+pub enum TierError {
+    /// A request failed, or the prefix is not this store's.
+    #[error(transparent)]
+    Remote(#[from] RemoteError),
+    /// The store could not read a segment or record a step.
+    #[error(transparent)]
+    Store(#[from] VerbError),
+    /// The policies could not be read.
+    #[error(transparent)]
+    Policies(#[from] PolicyError),
+    /// A restored store could not be created.
+    #[error(transparent)]
+    Open(#[from] OpenError),
+    /// An older release can still open the store.
+    #[error("tiered storage needs format 3: run `strandline upgrade --finalize`")]
+    NotFinalized,
+    /// The store was opened without a bucket.
+    #[error("the store has no bucket: set remote.url")]
+    NoBucket,
+}
+
+/// The result of a pass.
+#[derive(Clone, Debug, Default)]
+#[non_exhaustive]
+pub struct TierReport {
+    /// Segments uploaded.
+    pub uploaded: u64,
+    /// Their logical bytes.
+    pub uploaded_bytes: u64,
+    /// Segments whose local files were released.
+    pub evicted: u64,
+    /// Segments whose objects were deleted.
+    pub deleted: u64,
+    /// Objects deleted that the manifest did not know.
+    pub leftovers_deleted: u64,
+    /// A cap deferred work.
+    pub has_more: bool,
+    /// What stopped the pass or one of its segments. Later passes retry.
+    pub error: Option<TierError>,
+}
+
+impl std::fmt::Display for TierReport {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        self.error.iter().try_for_each(|error| writeln!(f, "failed: {error}"))?;
+        let TierReport { uploaded, evicted, deleted, leftovers_deleted, .. } = self;
+        writeln!(
+            f,
+            "segments: {uploaded} uploaded, {evicted} evicted, {deleted} deleted; {leftovers_deleted} leftover objects deleted"
+        )
+    }
+}
+
+/// Totals over all passes.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct TierCounts {
+    /// Logical bytes uploaded.
+    pub uploaded_bytes: u64,
+    /// Segments evicted.
+    pub evicted: u64,
+    /// Segments whose objects were deleted.
+    pub deleted: u64,
+    /// Passes with an error.
+    pub failed: u64,
+}
+
+/// Where the sealed segments of a topic or a store are, in logical bytes.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct TierUsage {
+    /// In the bucket, with or without a local copy.
+    pub uploaded_bytes: u64,
+    /// Only in the bucket.
+    pub remote_only_bytes: u64,
+    /// Waiting for their upload.
+    pub backlog_bytes: u64,
+    /// When the oldest of those was sealed, in Unix milliseconds.
+    pub backlog_since_ms: Option<u64>,
+}
+
+impl TierUsage {
+    pub(super) fn add(&mut self, other: &TierUsage) {
+        self.uploaded_bytes += other.uploaded_bytes;
+        self.remote_only_bytes += other.remote_only_bytes;
+        self.backlog_bytes += other.backlog_bytes;
+        self.backlog_since_ms = self.backlog_since_ms.into_iter().chain(other.backlog_since_ms).min();
+    }
+
+    /// How long the oldest segment has waited for its upload, or 0.
+    #[must_use]
+    pub fn backlog_age_ms(&self, now_ms: u64) -> u64 {
+        self.backlog_since_ms.map_or(0, |since_ms| now_ms.saturating_sub(since_ms))
+    }
+}
+
+/// The state of tiered storage. A pass updates it before it waits for the bucket.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct TierStatus {
+    /// The prefix.
+    pub url: String,
+    /// Whether the store was restored read-only.
+    pub is_read_only: bool,
+    /// All topics together.
+    pub total: TierUsage,
+    /// Each topic that has something in the bucket or waiting for it.
+    pub topics: BTreeMap<Topic, TierUsage>,
+    /// Removed segments whose objects are still there.
+    pub pending_deletions: u64,
+    /// Segments in the bucket that the manifest does not know, as of the last listing.
+    pub leftovers: u64,
+    /// Why the last pass failed, if it did.
+    pub error: Option<String>,
+}
+
+#[derive(Clone, Debug, Default)]
+pub(crate) struct SharedStatus(Arc<Mutex<TierStatus>>);
+
+impl SharedStatus {
+    pub(crate) fn lock(&self) -> MutexGuard<'_, TierStatus> {
+        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}

@@ -1,0 +1,139 @@
+//! Runs tiering passes on a worker thread, and decides when the next is due.
+
+use super::pass::{PassInput, TierLimits, TierSweep};
+use super::report::{TierCounts, TierError, TierReport};
+use crate::decide::Reading;
+use crate::runtime::stopping::Stopping;
+use crate::runtime::worker::Pass;
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::task::{Context, Poll, Wake, Waker};
+use std::time::{Duration, Instant};
+use strandline::{Stage, Store};
+
+/// How often a waiting pass checks whether it should stop.
+const STOP_POLL: Duration = Duration::from_millis(50);
+const BACKOFF_MAX_MS: u64 = 30_000;
+
+/// Tells the supervisor when to start a pass before its interval is over.
+#[derive(Clone, Debug, Default)]
+pub(crate) struct Trigger(Arc<Mutex<Wait>>);
+
+/// Times are since boot, in ms.
+#[derive(Debug, Default)]
+struct Wait {
+    /// The store's changes that the last pass has seen. `None` while one runs.
+    seen: Option<(u64, u64)>,
+    not_before_ms: u64,
+    due_ms: u64,
+    failures: u32,
+}
+
+fn changes(store: &Store) -> (u64, u64) {
+    (store.tiers().changes(), store.pressure().risen)
+}
+
+impl Trigger {
+    fn lock(&self) -> MutexGuard<'_, Wait> {
+        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    pub(crate) fn is_due(&self, store: &Store) -> bool {
+        let (wait, now_ms) = (self.lock(), store.now().boot_ns / 1_000_000);
+        wait.seen.is_some_and(|seen| now_ms >= wait.not_before_ms && (seen != changes(store) || now_ms >= wait.due_ms))
+    }
+}
+
+struct Unpark(std::thread::Thread);
+
+impl Wake for Unpark {
+    fn wake(self: Arc<Self>) {
+        self.0.unpark();
+    }
+}
+
+/// Returns the result unless it was stopped, and how long this thread worked.
+fn block_on<T>(future: impl Future<Output = T>, stopping: &Stopping) -> (Option<T>, Duration) {
+    let waker = Waker::from(Arc::new(Unpark(std::thread::current())));
+    let (mut future, mut busy) = (std::pin::pin!(future), Duration::ZERO);
+    while !stopping.is_asked() {
+        let started = Instant::now();
+        let polled = future.as_mut().poll(&mut Context::from_waker(&waker));
+        busy += started.elapsed();
+        match polled {
+            Poll::Ready(output) => return (Some(output), busy),
+            Poll::Pending => std::thread::park_timeout(STOP_POLL),
+        }
+    }
+    (None, busy)
+}
+
+impl TierSweep {
+    /// Runs one pass at time `at`. A failure of the bucket is part of the report.
+    ///
+    /// # Errors
+    /// The store has no bucket, or its policies cannot be read.
+    pub fn pass(&mut self, store: &Store, at: Reading, limits: &TierLimits) -> Result<TierReport, TierError> {
+        let (bucket, policies) = (store.config().bucket().ok_or(TierError::NoBucket)?, store.policies().list()?);
+        let erase_delay = store.config().erase_within().map_or(Duration::MAX, |within| within / 8);
+        let (seen, boot_ms) = (changes(store), || store.now().boot_ns / 1_000_000);
+        let input = PassInput {
+            tiers: &store.tiers(),
+            bucket: &**bucket,
+            policies: &policies,
+            defaults: store.policies().default_retention(),
+            now: self.clock.observe(at),
+            boot_ms: &boot_ms,
+            is_short_of_space: store.pressure().stage != Stage::Calm,
+            limits: &TierLimits { delete_delay: limits.delete_delay.min(erase_delay), ..*limits },
+        };
+        let (stopping, before) = (self.stopping.clone(), self.status.lock().error.clone());
+        self.trigger.lock().seen = None;
+        let (report, busy) = block_on(self.run(input), &stopping);
+        let (report, mut wait) = (report.unwrap_or_default(), self.trigger.lock());
+        match (&report.error, before) {
+            (Some(error), None) => {
+                tracing::error!(%error, "tiered storage is failing; segments stay on the local disk")
+            }
+            (None, Some(_)) => tracing::info!("tiered storage has recovered"),
+            _ => {}
+        }
+        let is_stuck = report.error.is_some() && report.uploaded + report.evicted == 0;
+        let failures = if is_stuck { wait.failures.saturating_add(1) } else { 0 };
+        // Copying the state of very many logs stalls a shard, so passes take a tenth of the time at most.
+        let pause_ms = if is_stuck { BACKOFF_MAX_MS.min(250 << failures.min(8)) } else { 10 * busy.as_millis() as u64 };
+        let due_ms = if report.error.is_some() { 0 } else { self.due_ms };
+        *wait = Wait { seen: Some(seen), not_before_ms: boot_ms() + pause_ms, due_ms, failures };
+        Ok(report)
+    }
+}
+
+impl Pass for TierSweep {
+    const NAME: &'static str = "tiering";
+    type Limits = TierLimits;
+    type Report = TierReport;
+    type Skip = TierError;
+    type Counts = TierCounts;
+
+    fn pass(&mut self, store: &Store, at: Reading, limits: &TierLimits) -> Result<TierReport, TierError> {
+        TierSweep::pass(self, store, at, limits)
+    }
+
+    fn heed(&mut self, stopping: Stopping) {
+        self.stopping = stopping;
+    }
+
+    fn is_due_again(report: &TierReport) -> bool {
+        report.has_more && (report.error.is_none() || report.uploaded > 0)
+    }
+
+    fn cause(_: &TierError) -> &'static str {
+        "policies"
+    }
+
+    fn count(report: &TierReport, counts: &mut TierCounts) {
+        counts.uploaded_bytes += report.uploaded_bytes;
+        counts.evicted += report.evicted;
+        counts.deleted += report.deleted;
+        counts.failed += u64::from(report.error.is_some());
+    }
+}

@@ -1,0 +1,170 @@
+//! Tiered storage on a simulated disk and a simulated bucket.
+
+mod bucket;
+mod crashes;
+mod known_faults;
+mod reads;
+
+use crate::fixture::*;
+use bucket::{Failure, SimBucket};
+use std::sync::Arc;
+use std::time::Duration;
+use strandline::manifest::identity;
+use strandline::manifest::state::State;
+use strandline::policy::DefaultRetention;
+use strandline::remote::Location;
+use strandline::{Offset, Options, layout};
+use strandline_disk::sim::SimWorld;
+use strandline_disk::{Disk, Wait};
+use strandline_sweeper::decide::{ClockGuard, Now};
+use strandline_sweeper::tiering::{PassInput, RestoreMode, TierLimits, TierReport, TierSweep, restored_state};
+
+pub struct Tiered {
+    pub sim: Sim,
+    pub bucket: SimBucket,
+    pub sweep: TierSweep,
+    pub defaults: DefaultRetention,
+    pub limits: TierLimits,
+}
+
+impl Tiered {
+    /// Every uploaded segment is evicted, and deletions have no delay.
+    pub fn open(world: SimWorld, options: Options, bucket: SimBucket, histories: Vec<History>) -> Tiered {
+        let (mut defaults, mut limits) = (DefaultRetention::default(), TierLimits::default());
+        (defaults.tiering.local_max_bytes, limits.delete_delay) = (Some(0), Duration::ZERO);
+        let sim = Sim::open(world, options.remote(Arc::new(bucket.clone())), histories);
+        Tiered {
+            sim,
+            bucket,
+            sweep: TierSweep::new(ClockGuard::open(strandline_sweeper::clock::read(), None)),
+            defaults,
+            limits,
+        }
+    }
+
+    /// Each log has `segments` sealed segments of three records, and an active one.
+    pub fn filled(logs: usize, segments: usize) -> Tiered {
+        let mut store = Tiered::open(
+            world(),
+            roomy(config()),
+            SimBucket::new(1, Default::default()),
+            vec![History::default(); logs],
+        );
+        (0..logs).for_each(|log| store.fill(log, segments));
+        store.sim.commit(&Vec::from_iter(0..logs), 1);
+        store
+    }
+
+    pub fn fill(&mut self, log: usize, segments: usize) {
+        for _ in 0..segments {
+            self.sim.commit(&[log], 3);
+            self.sim.wait(self.sim.logs[log].seal()).expect("a seal");
+        }
+    }
+
+    pub fn reopen(&self, world: SimWorld, bucket: SimBucket) -> Tiered {
+        Tiered::open(world, self.sim.options(), bucket, self.sim.histories.clone())
+    }
+
+    /// Calls `watch` at each turn, and cancels the pass if it returns false.
+    pub fn watch_pass(&mut self, mut watch: impl FnMut(&mut Sim) -> bool) -> Option<TierReport> {
+        let (policies, now) = (self.state().policies, self.sim.machine.running().disks[0].now());
+        let input = PassInput {
+            tiers: &self.sim.machine.running().tiers(),
+            bucket: &self.bucket,
+            policies: &policies,
+            defaults: self.defaults,
+            now: Now::trusted(now.wall_ms),
+            boot_ms: &|| now.boot_ns / 1_000_000,
+            is_short_of_space: self.sim.machine.running().pressure().stage != strandline::Stage::Calm,
+            limits: &self.limits,
+        };
+        let (mut pass, mut report) = (Box::pin(self.sweep.run(input)), None);
+        self.sim.until("the pass ends", |sim| {
+            report = poll(&mut pass);
+            report.is_some() || !watch(sim)
+        });
+        report
+    }
+
+    pub fn pass(&mut self) -> TierReport {
+        self.watch_pass(|_| true).expect("a report")
+    }
+
+    /// Runs passes until nothing is left to do, and lets files be removed.
+    #[track_caller]
+    pub fn settle(&mut self) {
+        for _ in 0..3 {
+            let report = self.pass();
+            assert!(report.error.is_none(), "{report}");
+        }
+        self.sim.pass(1);
+    }
+
+    pub fn state(&mut self) -> State {
+        let state = self.sim.machine.running().tiers().state();
+        self.sim.wait(state).expect("the state").1
+    }
+
+    /// Those of the sealed segments of all logs.
+    pub fn locations(&mut self) -> Vec<Location> {
+        let state = self.state();
+        let sealed = state.logs.values().flat_map(|log| log.segments.values());
+        sealed
+            .filter(|segment| matches!(segment.stage, strandline::manifest::state::Stage::Sealed { .. }))
+            .map(|segment| segment.tier.location)
+            .collect()
+    }
+
+    pub fn trim(&mut self, log: usize, start: u64) {
+        self.sim.wait(self.sim.logs[log].trim(Offset(start))).expect("a trim");
+    }
+
+    /// Checks what a log holds against what was sent, and returns its offsets.
+    #[track_caller]
+    pub fn read_back(&mut self, log: usize) -> std::ops::Range<usize> {
+        let start = self.sim.logs[log].earliest().0 as usize;
+        let found = serials(&self.sim.read(log, Offset(start as u64), 64 << 10).expect("readable"));
+        let sent = self.sim.histories[log].sent.get(start..).unwrap_or_default();
+        assert!(sent.starts_with(&found), "log {log} has {found:?} from {start}, not {sent:?}");
+        start..start + found.len()
+    }
+
+    #[track_caller]
+    pub fn check(&mut self) {
+        for log in 0..self.sim.logs.len() {
+            assert!(self.read_back(log).end >= self.sim.histories[log].acknowledged, "log {log} lost records");
+        }
+        assert_eq!(self.sim.damage(), "");
+    }
+
+    /// The bucket holds the objects that the manifest lists, and no others.
+    #[track_caller]
+    pub fn assert_exact_objects(&mut self) {
+        let state = self.state();
+        let listed = state.logs.values().flat_map(|log| log.segments.values()).filter_map(|segment| segment.objects());
+        let mut keys = Vec::from_iter(listed.flat_map(|objects| Vec::from_iter(objects.keys())));
+        keys.sort();
+        assert_eq!((self.bucket.keys("segments/"), state.remote.deletions.len()), (keys, 0));
+    }
+
+    /// A new store from `bucket` alone.
+    pub fn restore(&self, bucket: &SimBucket, mode: RestoreMode) -> Tiered {
+        let (store, state) = strandline::pending::block_on(restored_state(bucket, mode)).expect("a catalog");
+        let (world, config) = (world(), &self.sim.machine.config);
+        {
+            let disk = world.open();
+            let mut creation = Box::pin(async {
+                identity::prepare_root(&disk, config).await?;
+                identity::make(&disk, &disk.root(), layout::FORMAT_FILE, store, (&state, config.manifest_bytes))
+                    .await
+                    .map_err(strandline::OpenError::from)
+            });
+            while poll(&mut creation).map(|created| created.expect("a store")).is_none() {
+                disk.turn(Wait::Event).expect("a turn");
+            }
+        }
+        world.kill();
+        self.reopen(world, bucket.clone())
+    }
+}
