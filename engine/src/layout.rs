@@ -47,10 +47,13 @@ pub const INDEX_CHECKPOINT_PREFIX: &str = "index.";
 /// The directory of the journals, from format 2 on.
 pub const JOURNAL_DIRECTORY: &str = "journal";
 
+/// The directory of the wrapped topic keys, from format 3 on.
+pub const KEYS_DIRECTORY: &str = "strandline.keys";
+
 /// Whether the store uses this name in its root directory, in any format.
 #[must_use]
 pub fn is_reserved(name: impl AsRef<[u8]>) -> bool {
-    RESERVED.iter().chain(&[JOURNAL_DIRECTORY]).any(|reserved| reserved.as_bytes() == name.as_ref())
+    RESERVED.iter().chain(&[JOURNAL_DIRECTORY, KEYS_DIRECTORY]).any(|reserved| reserved.as_bytes() == name.as_ref())
 }
 
 /// The reserved names of format 1; see [`is_reserved`]. None parses as a segment name.

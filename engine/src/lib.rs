@@ -15,6 +15,7 @@
 pub mod audit;
 pub mod batch;
 pub mod config;
+pub mod encryption;
 pub mod error;
 pub mod format;
 pub mod host;
@@ -74,10 +75,10 @@ pub use shard::protocol::{
 pub use store::{
     Appending, Applied, Asked, Audited, AuditedRefusal, Compacting, Counters, Deed, Follower, Inventory,
     ListedSegments, Log, MemoryBounds, MultiAppend, Pin, PolicyDesk, ReadOptions, Reading, ReplicaPosition,
-    ReplicaUpdate, RootEntry, Rows, Seeking, ShardDriver, ShardStarter, Snapshot, Store, Table, WaitingOrphan,
+    ReplicaUpdate, RootEntry, Rotated, Rows, Seeking, ShardDriver, ShardStarter, Snapshot, Store, Table, WaitingOrphan,
 };
 #[doc(hidden)]
-pub use store::{Tiers, create_from_state};
+pub use store::{Tiers, check_master_keys, create_from_state};
 #[doc(hidden)]
 pub use strandline_disk::cooperate;
 pub use strandline_disk::host::Backend;

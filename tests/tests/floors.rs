@@ -7,7 +7,7 @@ use std::path::{Path, PathBuf};
 const ENGINE: [&[&str]; 10] = [
     &["id", "layout", "pending", "policy", "remote", "sync"],
     &["format"],
-    &["batch", "config", "error", "host"],
+    &["batch", "config", "encryption", "error", "host"],
     &["scheduler"],
     &["segment"],
     &["audit", "log", "manifest"],

@@ -205,6 +205,14 @@ fn run(options: &Options) -> Outcome<()> {
     })?;
     // A reload during recovery must not kill the process.
     let hangup = ring.block_on(async { signal(SignalKind::hangup()) })?;
+    let keys = strandline::view::View::open(&settings.config.root).and_then(|view| view.keys());
+    if settings.key_file().is_none()
+        && let Some(key) = keys.unwrap_or_default().keys.first()
+    {
+        return Err(
+            format!("the store is encrypted and needs master key {}: set encryption.key_file", key.master).into()
+        );
+    }
     startup::report_lock(&settings.config);
     let (doors, access) = (options.doors()?, options.access(&token)?);
     raise_descriptors(options.connections)?;

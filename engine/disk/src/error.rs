@@ -98,7 +98,7 @@ impl Verb {
 
 /// A failed disk operation.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
-#[error("{} {path}: {errno}", verb.doing())]
+#[error("{}", self.message())]
 pub struct DiskError {
     /// The operation that failed.
     pub verb: Verb,
@@ -136,6 +136,7 @@ impl DiskError {
     #[must_use]
     pub fn remedy(&self) -> &'static str {
         match self.errno {
+            Errno::NOKEY | Errno::KEYREJECTED => "check encryption.key_file",
             Errno::NOSPC => "free space",
             Errno::DQUOT => "free space or raise the quota",
             Errno::FBIG => "raise the limit on the size of files (RLIMIT_FSIZE: `ulimit -f`, LimitFSIZE=)",
@@ -192,5 +193,16 @@ impl DiskError {
     #[must_use]
     pub fn is_passing(&self) -> bool {
         self.errno == Errno::INTR || self.errno == Errno::AGAIN
+    }
+
+    /// Whether an encryption key is missing or wrong. `path` then says which and why.
+    #[must_use]
+    pub fn is_about_key(&self) -> bool {
+        self.errno == Errno::NOKEY || self.errno == Errno::KEYREJECTED
+    }
+
+    fn message(&self) -> String {
+        let DiskError { verb, path, errno } = self;
+        if self.is_about_key() { path.to_string() } else { format!("{} {path}: {errno}", verb.doing()) }
     }
 }

@@ -8,7 +8,7 @@ mod foreign;
 mod memory;
 mod stored;
 
-use crate::format::batch::{BatchHeader, HOST_BYTES};
+use crate::format::batch::{BatchHeader, ENCRYPTED, HOST_BYTES};
 use crate::id::Offset;
 use std::fmt;
 
@@ -130,7 +130,7 @@ impl Batch {
     /// The uncompressed payload size, or `None` for a foreign batch that did not declare it.
     #[must_use]
     pub fn uncompressed_bytes(&self) -> Option<u32> {
-        (self.uncompressed_bytes != 0).then_some(self.uncompressed_bytes)
+        Some(self.uncompressed_bytes & !ENCRYPTED).filter(|bytes| *bytes != 0)
     }
 
     /// The flags that summarize the records.

@@ -2,8 +2,9 @@
 
 use super::Batch;
 use super::memory::{ReadBytes, SharedBytes};
-use crate::format::batch::{BatchHeader, Codec, HOST_BYTES, verify_payload};
+use crate::format::batch::{BatchHeader, Codec, ENCRYPTED, HOST_BYTES, verify_payload};
 use crate::format::codec::unpack;
+use crate::format::key::{KeyId, Trailer};
 use crate::format::record::{DecodeError, Records};
 use crate::id::Offset;
 use std::fmt;
@@ -71,12 +72,12 @@ impl StoredBatch {
     }
 
     /// Copies the batch for [`Log::follow`](crate::Log::follow) on a replica. Returns `None` if compaction removed any
-    /// of its records; [`Log::replicate`](crate::Log::replicate) copies those too.
+    /// of its records, or if it is still encrypted; [`Log::replicate`](crate::Log::replicate) copies those too.
     #[must_use]
     pub fn to_batch(&self) -> Option<Batch> {
         let header = &self.header;
         let is_whole = header.records > 0 && header.end.since(header.first) == u64::from(header.records);
-        is_whole.then(|| Batch::copy(header, self.payload()))
+        (is_whole && !header.is_encrypted()).then(|| Batch::copy(header, self.payload()))
     }
 
     /// The batch's position in its segment file.
@@ -130,8 +131,13 @@ impl StoredBatch {
     /// The uncompressed payload size, or `None` for a foreign batch that did not declare it.
     #[must_use]
     pub fn uncompressed_bytes(&self) -> Option<u32> {
-        let is_unknown = self.header.uncompressed_bytes == 0;
-        (!is_unknown).then_some(self.header.uncompressed_bytes)
+        Some(self.header.uncompressed_bytes & !ENCRYPTED).filter(|bytes| *bytes != 0)
+    }
+
+    /// The key that the payload is encrypted with. Only a [`View`](crate::view::View) without it returns such a batch.
+    #[must_use]
+    pub fn key(&self) -> Option<KeyId> {
+        Some(Trailer::split(self.payload()).filter(|_| self.header.is_encrypted())?.1.key)
     }
 
     /// Whether the application encoded the payload. The store does not decode such batches.
@@ -146,6 +152,9 @@ impl StoredBatch {
     /// [`DecodeError`] if the batch is foreign or does not decompress to its declared size.
     pub fn unpacked(&self) -> Result<&[u8], DecodeError> {
         let BatchHeader { codec, uncompressed_bytes, .. } = self.header;
+        if self.header.is_encrypted() {
+            return Err(DecodeError::Field { index: 0, field: "it is encrypted" });
+        }
         if self.is_foreign() {
             return Err(DecodeError::Foreign(codec.name()));
         }

@@ -233,6 +233,12 @@ impl CheckedConfig {
         self.1.bucket.as_ref().map(|bucket| &bucket.0)
     }
 
+    /// The source of the master keys, if set.
+    #[must_use]
+    pub fn key_provider(&self) -> Option<&std::sync::Arc<dyn crate::encryption::KeyProvider>> {
+        self.1.keys.as_ref().map(|keys| &keys.0)
+    }
+
     /// How long a spare file is kept.
     #[must_use]
     pub fn spare_max_age(&self) -> Duration {

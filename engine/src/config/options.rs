@@ -2,6 +2,7 @@
 
 use super::checked::{in_range, multiple_of};
 use super::{CheckedConfig, Config, ConfigError};
+use crate::encryption::KeyProvider;
 use crate::policy::DefaultRetention;
 use crate::remote::Bucket;
 use std::sync::Arc;
@@ -36,6 +37,7 @@ pub(super) struct Extras {
     pub erase_within: Option<Duration>,
     pub retention: DefaultRetention,
     pub bucket: Option<ByAddress<dyn Bucket>>,
+    pub keys: Option<ByAddress<dyn KeyProvider>>,
     #[cfg(feature = "simulation")]
     pub defect: Option<super::Defect>,
     #[cfg(feature = "simulation")]
@@ -132,6 +134,12 @@ impl Options {
     /// The bucket for tiered storage. The store reads evicted segments from it, and a sweeper uploads and evicts them.
     pub fn remote(mut self, bucket: Arc<dyn Bucket>) -> Options {
         self.extras.bucket = Some(ByAddress(bucket));
+        self
+    }
+
+    /// Encrypts new appends, and decrypts reads. See [`encryption`](crate::encryption).
+    pub fn encryption(mut self, keys: Arc<dyn KeyProvider>) -> Options {
+        self.extras.keys = Some(ByAddress(keys));
         self
     }
 

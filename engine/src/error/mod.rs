@@ -244,7 +244,9 @@ pub enum AppendError {
         mark: u64,
     },
     /// The next segment could not be prepared.
-    #[error("log {log}: preparing the next segment failed: {source}: {}; the next append retries", source.remedy())]
+    ///
+    /// Also if the batch could not be [encrypted](DiskError::is_about_key).
+    #[error("log {log}: {}", if source.is_about_key() { source.to_string() } else { format!("preparing the next segment failed: {source}: {}; the next append retries", source.remedy()) })]
     Prepare {
         /// The log.
         log: LogId,

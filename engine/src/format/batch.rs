@@ -21,6 +21,9 @@ pub const HOST_BYTES: usize = 32;
 /// The format's maximum payload size in bytes, regardless of configuration.
 pub const PAYLOAD_BYTES_MAX: u32 = 64 << 20;
 
+/// The bit of [`BatchHeader::uncompressed_bytes`] that marks an encrypted payload.
+pub(crate) const ENCRYPTED: u32 = 1 << 31;
+
 /// The maximum zero padding in a mark, in bytes.
 pub const PAD_BYTES_MAX: u32 = 64 << 10;
 
@@ -87,7 +90,8 @@ pub struct BatchHeader {
     pub flags: Flags,
     /// Opaque application metadata.
     pub host: [u8; HOST_BYTES],
-    /// The uncompressed payload size, or 0 for a foreign batch that did not declare it.
+    /// The uncompressed payload size, or 0 for a foreign batch that did not declare it. The top bit is set
+    /// if the payload is [encrypted](BatchHeader::is_encrypted).
     pub uncompressed_bytes: u32,
 }
 
@@ -116,6 +120,26 @@ impl BatchHeader {
     #[must_use]
     pub fn is_mark(&self) -> bool {
         self.records == 0
+    }
+
+    /// Whether the payload is encrypted. Reads return decrypted batches, for which this is false.
+    #[must_use]
+    pub fn is_encrypted(&self) -> bool {
+        self.uncompressed_bytes & ENCRYPTED != 0
+    }
+
+    /// What the tag of an encrypted payload covers besides it: the fields that are known before the append.
+    pub(crate) fn authenticated(&self) -> [u8; 26 + HOST_BYTES] {
+        let mut bytes = [0; 26 + HOST_BYTES];
+        let mut writer = Writer::new(&mut bytes);
+        writer.u64(self.end.since(self.first));
+        writer.time(self.client_time_max_ms);
+        writer.u32(self.records);
+        writer.u32(self.uncompressed_bytes | ENCRYPTED);
+        writer.u8(self.codec.number());
+        writer.u8(self.flags.number());
+        writer.bytes(&self.host);
+        bytes
     }
 
     /// A mark covering offsets `first..end`, all removed by compaction. `newest` is the last batch that held any.
@@ -262,10 +286,13 @@ impl BatchHeader {
         if !self.codec.is_ours() && !is_foreign {
             return Err("codec");
         }
-        let (stated, is_unknown) = (self.uncompressed_bytes, self.uncompressed_bytes == 0);
+        let overhead = if self.is_encrypted() { super::key::OVERHEAD_BYTES as u32 } else { 0 };
+        let stated = self.uncompressed_bytes & !ENCRYPTED;
+        let is_unknown = stated == 0;
         let may_be = match self.codec {
+            _ if self.is_encrypted() && (self.is_mark() || self.payload_bytes <= overhead) => false,
             _ if is_foreign && is_unknown => true,
-            Codec::None => stated == self.payload_bytes,
+            Codec::None => stated == self.payload_bytes.saturating_sub(overhead),
             _ => !is_unknown && stated <= PAYLOAD_BYTES_MAX,
         };
         if may_be { Ok(()) } else { Err("uncompressed length") }

@@ -3,18 +3,29 @@
 use super::edit::{Edit, EditError};
 use super::edit_bytes::{EDIT_HEADER_BYTES, read_log, read_offset, read_until, write_log};
 use super::field::{Reader, Writer};
+use super::key::KeyRecord;
 use super::remote_entry::RemoteEntry;
 use crate::id::{LogId, Offset};
 
 const LEADER_EPOCH: u8 = 30;
 const HIGH_WATERMARK: u8 = 31;
+const KEY: u8 = 36;
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Entry {
     Edit(Edit),
-    LeaderEpoch { log: LogId, epoch: u64, start: Offset },
-    HighWatermark { log: LogId, offset: Option<Offset> },
+    LeaderEpoch {
+        log: LogId,
+        epoch: u64,
+        start: Offset,
+    },
+    HighWatermark {
+        log: LogId,
+        offset: Option<Offset>,
+    },
     Remote(RemoteEntry),
+    /// Only in the catalog of a bucket.
+    Key(Box<KeyRecord>),
 }
 
 impl From<Edit> for Entry {
@@ -35,6 +46,7 @@ impl Entry {
             Entry::Edit(edit) => edit.encoded_bytes(),
             Entry::LeaderEpoch { log, .. } => log.topic.as_bytes().len().saturating_add(EDIT_HEADER_BYTES + 6 + 16),
             Entry::HighWatermark { log, .. } => log.topic.as_bytes().len().saturating_add(EDIT_HEADER_BYTES + 6 + 9),
+            Entry::Key(record) => record.fields_bytes().saturating_add(EDIT_HEADER_BYTES),
             Entry::Remote(entry) => entry.fields_bytes().saturating_add(EDIT_HEADER_BYTES),
         }
     }
@@ -58,6 +70,10 @@ impl Entry {
                 writer.u8(u8::from(offset.is_some()));
                 writer.u64(offset.unwrap_or_default().0);
             }
+            Entry::Key(record) => {
+                begin(KEY);
+                record.write_fields(writer);
+            }
             Entry::Remote(entry) => {
                 begin(entry.kind());
                 entry.write_fields(writer);
@@ -66,7 +82,7 @@ impl Entry {
     }
 
     pub(super) fn read(reader: &mut Reader<'_>) -> Result<Entry, EditError> {
-        if reader.rest().first().is_none_or(|kind| !(LEADER_EPOCH..=*RemoteEntry::KINDS.end()).contains(kind)) {
+        if reader.rest().first().is_none_or(|kind| !(LEADER_EPOCH..=KEY).contains(kind)) {
             return Edit::read(reader).map(Entry::Edit);
         }
         let (kind, length) = reader.u8().zip(reader.length()).ok_or(EditError::Short)?;
@@ -79,6 +95,7 @@ impl Entry {
                 start: read_offset(fields)?,
             },
             HIGH_WATERMARK => Entry::HighWatermark { log: read_log(fields)?, offset: read_until(fields)? },
+            KEY => Entry::Key(Box::new(KeyRecord::read_fields(fields).ok_or(EditError::Field("key"))?)),
             _ => Entry::Remote(RemoteEntry::read_fields(kind, fields)?),
         };
         if fields.rest().is_empty() { Ok(entry) } else { Err(EditError::Long) }

@@ -28,6 +28,8 @@ mod field;
 pub mod index;
 #[doc(hidden)]
 pub mod journal;
+#[doc(hidden)]
+pub mod key;
 pub mod manifest;
 #[doc(hidden)]
 pub mod object;

@@ -60,8 +60,6 @@ pub enum RemoteEntry {
 }
 
 impl RemoteEntry {
-    pub(super) const KINDS: std::ops::RangeInclusive<u8> = 32..=35;
-
     pub(super) fn kind(&self) -> u8 {
         match self {
             RemoteEntry::Claim(_) => 32,

@@ -37,6 +37,8 @@ pub struct Shared {
     pub tail: TailCache,
     pub pins: Pins,
     pub replica: super::replica::Replica,
+    /// The topic's key for appends, which outlives the log.
+    pub(crate) key: std::sync::OnceLock<std::sync::Arc<crate::encryption::Key>>,
 }
 
 impl Shared {
@@ -56,6 +58,7 @@ impl Shared {
             tail: TailCache::default(),
             pins: Pins::default(),
             replica: Default::default(),
+            key: Default::default(),
         }
     }
 

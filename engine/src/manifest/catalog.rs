@@ -83,7 +83,8 @@ pub fn pages(store: StoreId, state: &State) -> impl Iterator<Item = Vec<u8>> {
         Vec::from_iter(entries.chain(log.tier_entries(id, |_| false)))
     });
     let opened = std::iter::once(Entry::Edit(Edit::Opened { life: state.life }));
-    let mut entries = opened.chain(logs).chain(state.policy_edits().into_iter().map(Entry::Edit));
+    let keys = state.keys.iter().map(|record| Entry::Key(Box::new(record.clone())));
+    let mut entries = opened.chain(logs).chain(state.policy_edits().into_iter().map(Entry::Edit)).chain(keys);
     std::iter::from_fn(move || {
         let (mut page, mut bytes) = (Vec::new(), 0);
         for entry in entries.by_ref() {

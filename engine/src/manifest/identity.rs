@@ -102,6 +102,12 @@ pub async fn make<D: Disk>(
     }
     let directory = transfer::open_directory(disk, root, &manifest).await?;
     load::create(disk, &directory, store, (state, manifest_bytes)).await?;
+    if !state.keys.is_empty() {
+        let files = super::key_files::KeyFiles::open(disk, &(), store, root).await?;
+        for record in &state.keys {
+            files.create(disk.random(), record).await?;
+        }
+    }
     // Durable before the marker promises that they are there.
     transfer::sync_directory(disk, root).await?;
     let file = open_or_make(disk, root, FORMAT_FILE_NEW).await?;

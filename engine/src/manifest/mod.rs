@@ -9,6 +9,7 @@ pub mod copies;
 mod edits;
 pub mod flush_watch;
 pub mod identity;
+pub(crate) mod key_files;
 pub mod load;
 pub mod page;
 pub mod policies;

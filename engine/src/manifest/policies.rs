@@ -94,6 +94,12 @@ impl State {
         }
     }
 
+    /// Whether the topic has a log.
+    #[must_use]
+    pub fn has_topic(&self, topic: &Topic) -> bool {
+        has_a_log(&self.logs, topic)
+    }
+
     /// The edits that build what is said of policies, behind those of the logs.
     pub(super) fn policy_edits(&self) -> Vec<Edit> {
         let Policies { levels, global, definitions, bindings } = &*self.policies;

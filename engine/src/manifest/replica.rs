@@ -63,6 +63,7 @@ impl State {
             Entry::LeaderEpoch { log, epoch, start } => self.log(log)?.replica.begin_epoch(*epoch, *start),
             Entry::HighWatermark { log, offset } => self.log(log)?.replica.high_watermark = *offset,
             Entry::Remote(entry) => self.apply_remote(entry),
+            Entry::Key(record) => self.keys.push((**record).clone()),
         }
         Ok(())
     }

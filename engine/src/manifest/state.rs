@@ -25,6 +25,8 @@ pub struct State {
     /// How far the last round of scrubbing has come.
     pub scrub: Option<ScrubCursor>,
     pub remote: super::remote::RemoteState,
+    /// On their way to or from the catalog of a bucket. The manifest holds none.
+    pub keys: Vec<crate::format::key::KeyRecord>,
 }
 
 /// What the manifest says of a log.

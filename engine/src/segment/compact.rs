@@ -21,6 +21,19 @@ pub enum Filtered {
     Part(BatchHeader, Vec<u8>),
 }
 
+impl Filtered {
+    /// Turns the result for a decrypted batch into that for the batch as it is `stored`.
+    pub(crate) fn encrypted(self, stored: &BatchHeader, key: &crate::encryption::Key) -> Filtered {
+        match self {
+            Filtered::Nothing => Filtered::Nothing,
+            Filtered::Whole(BatchHeader { tombstone_horizon_ms, .. }) => {
+                Filtered::Whole(BatchHeader { tombstone_horizon_ms, ..*stored })
+            }
+            Filtered::Part(header, mut payload) => Filtered::Part(key.encrypt(header, &mut payload), payload),
+        }
+    }
+}
+
 /// Filters a batch, a foreign one through `layout`. A batch that cannot be decoded is kept whole and hidden from the
 /// filter, since its records must not supersede readable ones.
 pub fn filter_batch(

@@ -59,7 +59,7 @@ impl Log {
     }
 
     async fn batches_at(&self, offset: Offset, bytes: usize) -> Result<Vec<StoredBatch>, ReadError> {
-        match self.read_when_room(offset, ReadOptions { bytes, past_durable: true }).await {
+        match self.read_stored(offset, ReadOptions { bytes, past_durable: true }).await {
             Err(ReadError::OutOfRange { .. } | ReadError::Corrupt { .. }) => Ok(Vec::new()),
             read => read.map(|read| read.batches),
         }

@@ -6,6 +6,7 @@ use super::keyed::KeyRule;
 use super::keyed::KeyRules;
 use crate::batch::{Batch, BatchBuilder, BatchLimits};
 use crate::config::CheckedConfig;
+use crate::encryption::Decryptor;
 use crate::error::{AppendError, Overloaded, ReadError};
 use crate::id::{LogId, Offset};
 use crate::log::shared::Bounds;
@@ -14,7 +15,7 @@ use crate::pending::{Answer, Pending, Unfinished, pair};
 use crate::segment::time::Time;
 use crate::shard::protocol::{
     Admitted, Class, Command, LogNumber, OpenedLog, Queue, RawAnswer, ReadAnswer, Refused, SeekAnswer, Unverified,
-    failed_append, offset_of, verified,
+    decrypted, failed_append, offset_of, verified,
 };
 use std::sync::Arc;
 
@@ -43,7 +44,7 @@ pub struct Log {
     id: LogId,
     pub(super) number: LogNumber,
     limits: BatchLimits,
-    stored_bytes_max: u32,
+    pub(super) stored_bytes_max: u32,
     read_bytes_max: usize,
     pub(super) pin_bytes_max: u64,
     pub(super) queue: Arc<Queue>,
@@ -207,10 +208,10 @@ impl Log {
     }
 
     #[inline]
-    pub(super) fn hand_over(&self, batch: Batch, level: Level, place: Place) -> Result<Appending, Overloaded> {
-        match self.check(&batch, place) {
+    pub(super) fn hand_over(&self, mut batch: Batch, level: Level, place: Place) -> Result<Appending, Overloaded> {
+        match self.prepare(&mut batch, place) {
             Some(error) => Ok(failed_append(error)),
-            None => self.queue.append(self.number, batch, level, place),
+            None => self.queue.append(self.number, batch, level, place).map_err(|overloaded| self.returned(overloaded)),
         }
     }
 
@@ -233,9 +234,12 @@ impl Log {
     }
 
     pub(super) async fn submit_when_room(&self, mut batch: Batch, place: Place) -> Appending {
+        if let Some(error) = self.prepare(&mut batch, place) {
+            return failed_append(error);
+        }
         let mut room = None;
         loop {
-            match self.hand_over(batch, Level::Durable, place) {
+            match self.queue.append(self.number, batch, Level::Durable, place) {
                 Ok(pending) => return pending,
                 Err(overloaded) => batch = overloaded.batch,
             }
@@ -306,7 +310,7 @@ impl Log {
 
     /// Like [`Log::read`], with options. Tail cache hits complete immediately on the calling thread.
     pub fn read_with(&self, offset: Offset, options: ReadOptions) -> Reading {
-        self.start_read(offset, options, None)
+        self.start_read(offset, options, None, decrypted)
     }
 
     /// Like [`Log::read_with`], but waits for queue capacity instead of failing with [`ReadError::Overloaded`].
@@ -314,19 +318,39 @@ impl Log {
     /// # Errors
     /// As [`Log::read`].
     pub async fn read_when_room(&self, offset: Offset, options: ReadOptions) -> ReadAnswer {
-        match self.read_with(offset, options).await {
+        self.read_as(offset, options, decrypted).await
+    }
+
+    /// Like [`Log::read_when_room`], but leaves batches encrypted.
+    pub(super) async fn read_stored(&self, offset: Offset, options: ReadOptions) -> ReadAnswer {
+        self.read_as(offset, options, verified).await
+    }
+
+    async fn read_as(&self, offset: Offset, options: ReadOptions, finish: fn(RawAnswer) -> ReadAnswer) -> ReadAnswer {
+        match self.start_read(offset, options, None, finish).await {
             Err(ReadError::Overloaded { .. }) => {
                 let admitted = self.queue.admit_when_room(Class::Read).await.ok_or(ReadError::Closed)?;
-                self.start_read(offset, options, Some(admitted)).await
+                self.start_read(offset, options, Some(admitted), finish).await
             }
             read => read,
         }
     }
 
-    fn start_read(&self, offset: Offset, options: ReadOptions, admitted: Option<Admitted>) -> Reading {
+    fn start_read(
+        &self,
+        offset: Offset,
+        options: ReadOptions,
+        admitted: Option<Admitted>,
+        finish: fn(RawAnswer) -> ReadAnswer,
+    ) -> Reading {
         let ReadOptions { bytes, past_durable } = options;
         let bytes = bytes.clamp(1, self.read_bytes_max);
         let (mut answer, pending) = pair::<RawAnswer>();
+        if let Some(keyring) = self.keyring() {
+            let ((inner, encrypted), keys, log) = (pair(), Decryptor::new(keyring, &self.id.topic), self.id.clone());
+            let outer = std::mem::replace(&mut answer, inner);
+            encrypted.on_ready(move |read: RawAnswer| outer.give(read.map(|read| read.with_keys(keys, log))));
+        }
         if let Some(limit) = self.shared.replica.high_watermark().filter(|_| !past_durable) {
             let (inner, unlimited) = pair();
             let outer = std::mem::replace(&mut answer, inner);
@@ -334,7 +358,7 @@ impl Log {
         }
         if let Some(batches) = self.shared.read(offset, bytes, past_durable) {
             answer.give(Ok(Unverified::good(batches, offset)));
-            return Unfinished::new(pending, verified);
+            return Unfinished::new(pending, finish);
         }
         let log = self.number;
         self.ask_to_read(answer, admitted, |answer, admitted| Command::Read {
@@ -345,7 +369,7 @@ impl Log {
             answer,
             admitted,
         });
-        Unfinished::new(pending, verified)
+        Unfinished::new(pending, finish)
     }
 
     /// Finds the first batch (by store time) or record (by client timestamp) at or after `time` and returns its offset,

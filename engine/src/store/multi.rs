@@ -72,8 +72,8 @@ impl<'a> MultiAppend<'a> {
     }
 
     #[inline]
-    fn add(&mut self, log: &'a Log, batch: Batch, level: Level, place: Place) {
-        let result = log.check(&batch, place).map(|error| Ok(failed_append(error)));
+    fn add(&mut self, log: &'a Log, mut batch: Batch, level: Level, place: Place) {
+        let result = log.prepare(&mut batch, place).map(|error| Ok(failed_append(error)));
         self.0.push(Request { log, level, place, batch: result.is_none().then_some(batch), result });
     }
 
@@ -94,6 +94,11 @@ impl<'a> MultiAppend<'a> {
                 }
             });
         }
-        self.0.into_iter().map(|request| request.result.expect("every batch was submitted or rejected"))
+        self.0.into_iter().map(|request| {
+            request
+                .result
+                .expect("every batch was submitted or rejected")
+                .map_err(|overloaded| request.log.returned(overloaded))
+        })
     }
 }

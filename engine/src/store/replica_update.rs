@@ -5,6 +5,7 @@ use crate::batch::{ReadBytes, StoredBatch};
 use crate::error::ReplicationError;
 use crate::format::batch::{BatchHeader, HEADER_BYTES, PAYLOAD_BYTES_MAX};
 use crate::format::checksum::crc32c;
+use crate::format::key::WrappedKey;
 use crate::id::{Offset, Uid};
 use std::sync::Arc;
 use strandline_disk::Position;
@@ -14,6 +15,7 @@ const NUMBERS: usize = 11;
 const HAS_EPOCH: u64 = 1;
 const HAS_WATERMARK: u64 = 2;
 const HAS_DIVERGED: u64 = 4;
+const HAS_KEYS: u64 = 8;
 // The fingerprint is in bits of the flags that earlier releases ignore. Without one, its offset count is 0.
 const OFFSETS_SHIFT: u32 = 24;
 const CHECKSUM_SHIFT: u32 = 32;
@@ -41,6 +43,8 @@ pub struct ReplicaUpdate {
     /// Of the leader's records below `position`.
     pub(super) fingerprint: Option<Fingerprint>,
     pub(super) batches: Vec<StoredBatch>,
+    /// Those of the encrypted batches. They follow the batches, with a checksum, if there are any.
+    pub(super) keys: Vec<WrappedKey>,
 }
 
 impl ReplicaUpdate {
@@ -66,6 +70,7 @@ impl ReplicaUpdate {
             | self.fingerprint.map_or(0, |Fingerprint { offsets, checksum }| {
                 u64::from(offsets) << OFFSETS_SHIFT | u64::from(checksum) << CHECKSUM_SHIFT
             })
+            | if self.keys.is_empty() { 0 } else { HAS_KEYS }
             | if has_diverged { HAS_DIVERGED } else { 0 };
         let (last_epoch, watermark) = (position.last_epoch.unwrap_or(0), high_watermark.unwrap_or_default());
         let numbers = [
@@ -85,6 +90,10 @@ impl ReplicaUpdate {
         for batch in &self.batches {
             bytes.extend(batch.header().encode(Uid(0), Position(bytes.len() as u64)));
             bytes.extend(batch.payload());
+        }
+        if !self.keys.is_empty() {
+            let keys = Vec::from_iter(self.keys.iter().flat_map(WrappedKey::encode));
+            bytes.extend(crc32c(&keys).to_le_bytes().into_iter().chain(keys));
         }
         bytes
     }
@@ -118,7 +127,20 @@ fn decode(bytes: &Arc<ReadBytes>) -> Option<ReplicaUpdate> {
         (at, next) = (payload.end, header.end);
         batches.push(StoredBatch::new(Position(0), header, bytes.clone(), payload)?);
     }
-    (at == bytes.len()).then_some(ReplicaUpdate {
+    let keys = match bytes.get(at..)? {
+        [] if flags & HAS_KEYS == 0 => Vec::new(),
+        rest => {
+            let (checksum, keys) = rest.split_first_chunk()?;
+            let (whole @ [_, ..], []) = keys.as_chunks() else { return None };
+            whole
+                .iter()
+                .map(|key| WrappedKey::decode(key).filter(|_| flags & HAS_KEYS != 0))
+                .collect::<Option<_>>()
+                .filter(|_| *checksum == crc32c(keys).to_le_bytes())?
+        }
+    };
+    Some(ReplicaUpdate {
+        keys,
         position: ReplicaPosition { end: Offset(position), last_epoch: (flags & HAS_EPOCH != 0).then_some(last_epoch) },
         has_diverged: flags & HAS_DIVERGED != 0,
         epoch,

@@ -103,16 +103,23 @@ impl Log {
         if position.end > leader_start && (end < position.end || position.last_epoch.is_some_and(|last| last != epoch))
         {
             // A log that is unreadable or deleted has no true end, and must not truncate its replicas.
-            self.read_when_room(self.latest(), ReadOptions { bytes: 1, past_durable: true }).await?;
+            self.read_stored(self.latest(), ReadOptions { bytes: 1, past_durable: true }).await?;
             return Ok(ReplicaUpdate { has_diverged: true, epoch, end, ..update });
         }
         let fingerprint = if position.end > leader_start { self.fingerprint(position.end).await? } else { None };
         // The end is read first: the epochs below it are final.
         let (from, durable_end) = (position.end.max(leader_start), self.latest());
         let (epoch, end) = self.shared.replica.with(|replica| replica.epoch_end(replica.epoch_at(from), durable_end));
-        let mut read = self.read_when_room(from, ReadOptions { bytes, past_durable: true }).await?;
+        let mut read = self.read_stored(from, ReadOptions { bytes, past_durable: true }).await?;
         read.cut(from, end);
-        Ok(ReplicaUpdate { epoch, end: read.next, fingerprint, batches: read.batches, ..update })
+        Ok(ReplicaUpdate {
+            epoch,
+            end: read.next,
+            fingerprint,
+            keys: self.wrapped_keys(&read.batches),
+            batches: read.batches,
+            ..update
+        })
     }
 
     /// On a replica: durably applies the leader's update, and adopts its start offset and high watermark. Records that
@@ -162,6 +169,7 @@ impl Log {
             // The error names the configured limit, which is the one to raise.
             self.too_large(copy).map_or(Ok(()), Err)?;
         }
+        self.import_keys(&update.keys).await?;
         if update.high_watermark.is_some() != self.high_watermark().is_some() {
             self.set_high_watermark(update.high_watermark.map(|_| Offset(0))).await?;
         }

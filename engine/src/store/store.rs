@@ -249,7 +249,7 @@ impl Store {
                 return Err(LogError::Overloaded { outstanding, limit: queue.limit() });
             }
         }
-        Ok(self.handle(id, pending.await?))
+        Ok(self.handle(id, pending.await?).with_key().await)
     }
 
     pub(super) fn handle(&self, id: LogId, opened: crate::shard::protocol::OpenedLog) -> Log {

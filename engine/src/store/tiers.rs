@@ -3,6 +3,7 @@
 use super::serve::{drive, options};
 use super::store::Store;
 use crate::config::CheckedConfig;
+use crate::encryption::{Keyring, StoredKey};
 use crate::error::OpenError;
 use crate::format::entry::Entry;
 use crate::format::remote_entry::RemoteEntry;
@@ -138,4 +139,17 @@ pub fn create_from_state<E: From<OpenError>>(
     let bytes = (2 * page::bytes_at_most(state.reserved_bytes())).next_power_of_two().max(config.manifest_bytes);
     let made = drive(&disk, identity::make(&disk, &disk.root(), layout::FORMAT_FILE, store, (&state, bytes)));
     Ok(made.flatten().map_err(OpenError::from)?)
+}
+
+/// Checks that the configured master keys, if any, open the topic keys of a catalog.
+///
+/// # Errors
+/// As opening the store would.
+pub fn check_master_keys(config: &CheckedConfig, state: State) -> Result<(), OpenError> {
+    let keyring = Keyring::default();
+    for record in state.keys {
+        keyring.insert(StoredKey { record, file: 0, is_marked: false, needs_repair: false, key: None });
+    }
+    let checked = config.key_provider().map(|provider| keyring.set_masters(provider.master_keys()?)).transpose();
+    checked.map(drop).map_err(|error| OpenError::Disk(error.into_disk_error()))
 }

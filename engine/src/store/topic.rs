@@ -113,12 +113,12 @@ impl Store {
     /// As [`Store::delete_log`].
     pub async fn delete_log_async(&self, topic: &Topic, range: RangeNumber) -> Result<(), VerbError> {
         match self.find_async(topic, range).await? {
-            Some(log) => log.ask(|answer| crate::shard::protocol::Operation::Delete { answer }).await,
+            Some(log) => log.delete_with_keys(self.manifest_queue()).await,
             None => Ok(()),
         }
     }
 
-    /// Deletes all ranges of a topic, if it exists.
+    /// Deletes all ranges of a topic, if it exists, and destroys its encryption keys.
     ///
     /// # Errors
     /// [`VerbError`]. Ranges already deleted stay deleted, so the call can be retried.
@@ -134,7 +134,7 @@ impl Store {
         for range in self.topics_async().await?.remove(topic).unwrap_or_default() {
             self.delete_log_async(topic, range).await?;
         }
-        Ok(())
+        self.destroy_keys(topic).await
     }
 
     /// Durably deletes a segment, if it exists. It must be the oldest in its log.
@@ -232,6 +232,7 @@ impl Store {
             answer,
             admitted,
         });
-        Ok(found.await?.map(|opened| self.handle(id, opened)))
+        let Some(opened) = found.await? else { return Ok(None) };
+        Ok(Some(self.handle(id, opened).with_key().await))
     }
 }

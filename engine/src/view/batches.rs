@@ -3,6 +3,7 @@
 use super::listed::ListedSegment;
 use super::view::{View, ViewError};
 use crate::batch::{ReadBytes, StoredBatch};
+use crate::encryption::{Decryptor, NotDecrypted};
 use crate::id::Offset;
 use crate::segment::reader::{SegmentError, SegmentReader};
 use crate::segment::source::SegmentSource;
@@ -30,6 +31,7 @@ impl View {
         from: Offset,
         mut each: impl FnMut(Stretch) -> ControlFlow<()>,
     ) -> Result<(), ViewError> {
+        let mut keys = self.keyring.as_ref().map(|keyring| Decryptor::new(keyring, &segment.id.log.topic));
         self.run(async {
             let (file, start, end) = self.open_batches(segment, from).await?;
             let mut reader = SegmentReader::new(SegmentSource::new(&self.disk, &file), segment.uid, start..end);
@@ -40,7 +42,14 @@ impl View {
                     Ok(Some((header, _))) if header.is_mark() || header.end <= from => continue,
                     Ok(Some((header, payload))) => {
                         let bytes = Arc::new(ReadBytes::from(payload.to_vec()));
-                        Stretch::Batch(StoredBatch::kept(position, header, bytes, 0..payload.len()))
+                        let mut batch = [StoredBatch::kept(position, header, bytes, 0..payload.len())];
+                        match (keys.as_mut().map_or(Ok(()), |keys| keys.open_all(&mut batch)), batch) {
+                            (Ok(()), [batch]) => Stretch::Batch(batch),
+                            (Err((_, NotDecrypted::Forged)), _) => Stretch::Damage(position, reader.position()),
+                            (Err((_, NotDecrypted::NoKey(error))), _) => {
+                                return Err(ViewError::Disk(error.into_disk_error()));
+                            }
+                        }
                     }
                     Err(SegmentError::Disk(error)) => return Err(error.into()),
                     Err(SegmentError::Corrupt(_)) => {

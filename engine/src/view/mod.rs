@@ -6,10 +6,12 @@
 
 mod batches;
 mod journals;
+mod keys;
 mod listed;
 #[expect(clippy::module_inception, reason = "the noun of this file is the view")]
 mod view;
 
 pub use batches::Stretch;
+pub use keys::{ListedKey, ListedKeys};
 pub use listed::{ListedLog, ListedSegment};
 pub use view::{Picture, View, ViewError};

@@ -70,6 +70,7 @@ pub struct View {
     /// As of the last [`View::read`].
     journals: RefCell<Option<Rc<JournalIndex>>>,
     remote: Arc<RemoteCache>,
+    pub(super) keyring: Option<Arc<crate::encryption::Keyring>>,
 }
 
 /// The manifest's contents at one point in time.
@@ -99,6 +100,7 @@ impl View {
             store: StoreId(0),
             disk,
             journals: RefCell::default(),
+            keyring: None,
             remote: Arc::new(RemoteCache::new(None, "a bucket")),
         };
         let store = match view.run(identity::read(&view.disk, layout::FORMAT_FILE))? {

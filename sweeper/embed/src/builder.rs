@@ -9,6 +9,7 @@ use crate::root::Root;
 use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
+use strandline::encryption::{KeyFile, KeyProvider};
 use strandline::pending::unblock;
 use strandline::policy::{DefaultRetention, SEGMENT_MAX_AGE_MS_MIN};
 use strandline::{Config, OpenError, Options, Store};
@@ -85,6 +86,16 @@ impl Builder {
     pub fn remote(mut self, remote: impl Into<crate::Remote>) -> Builder {
         self.remote = Some(remote.into());
         self
+    }
+
+    /// Encrypts new appends with the master key in this file, as `strandline key generate` makes it.
+    pub fn key_file(self, path: impl Into<PathBuf>) -> Builder {
+        self.encryption(KeyFile::new(path))
+    }
+
+    /// Encrypts new appends with master keys from `keys`, such as a KMS. This overrides `encryption.key_file`.
+    pub fn encryption(self, keys: impl KeyProvider) -> Builder {
+        self.options(|options| options.encryption(Arc::new(keys)))
     }
 
     /// Pins that hold data from the first retention pass on.

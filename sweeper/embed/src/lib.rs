@@ -53,6 +53,7 @@ pub use handle::Strandline;
 pub use log::Log;
 pub use records::{Entry, Follow, Records};
 pub use strandline as engine;
+pub use strandline::encryption;
 pub use strandline::{Appending, Bound, Cleanup, Codec, Config, Header, Options, Policy, Record};
 #[cfg(feature = "ops")]
 pub use strandline_ops as ops;

@@ -102,6 +102,11 @@ impl From<PolicyError> for OpsError {
 
 impl From<VerbError> for OpsError {
     fn from(error: VerbError) -> OpsError {
+        if let VerbError::Disk(source) = &error
+            && source.is_about_key()
+        {
+            return OpsError::new(Exit::Usage, BAD_KEY, source.to_string());
+        }
         OpsError::new(exit_of(error.code()), error.code(), error.to_string())
     }
 }
@@ -118,8 +123,20 @@ impl From<SnapshotError> for OpsError {
     }
 }
 
+/// The error code for a key that is missing, wrong or unsafe.
+pub(crate) const BAD_KEY: &str = "bad_key";
+
+impl From<strandline::encryption::KeyError> for OpsError {
+    fn from(error: strandline::encryption::KeyError) -> OpsError {
+        OpsError::new(Exit::Usage, BAD_KEY, error.to_string())
+    }
+}
+
 impl From<OpenError> for OpsError {
     fn from(error: OpenError) -> OpsError {
+        if matches!(&error, OpenError::Disk(source) if source.is_about_key()) {
+            return OpsError::new(Exit::Usage, BAD_KEY, error.to_string());
+        }
         OpsError::new(Exit::Failed, "not_opened", error.to_string())
     }
 }

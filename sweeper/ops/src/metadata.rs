@@ -12,7 +12,9 @@ use strandline_disk::{BLOCK, Errno, Position};
 
 /// Reads the manifest. Unlike [`View::read`], also reports damage that reading tolerates.
 pub(crate) fn read(root: &Path) -> Result<Picture, ViewError> {
-    let mut picture = View::open(root)?.read()?;
+    let view = View::open(root)?;
+    let mut picture = view.read()?;
+    picture.damage.extend(view.keys()?.damage);
     let names = ["a", "b"].map(|copy| format!("{MANIFEST_DIRECTORY}/{copy}"));
     let lengths = names.each_ref().map(|name| fs::metadata(root.join(name)).map(|file| file.len()).ok());
     // An interrupted growth can leave one copy longer than its header says.

@@ -12,7 +12,9 @@ use std::fs::{self, DirBuilder, File, OpenOptions};
 use std::io::{self, ErrorKind, Read, Write};
 use std::os::unix::fs::{DirBuilderExt, OpenOptionsExt};
 use std::path::{Path, PathBuf};
-use strandline::layout::{FORMAT_FILE, ID_FILE, MANIFEST_DIRECTORY, SNAPSHOT_FILE, data_file_name, directory_name};
+use strandline::layout::{
+    FORMAT_FILE, ID_FILE, KEYS_DIRECTORY, MANIFEST_DIRECTORY, SNAPSHOT_FILE, data_file_name, directory_name,
+};
 use strandline::manifest::identity::PADDING_PREFIX;
 use strandline_disk::Name;
 use strandline_disk::host::pregrow_directory;
@@ -106,15 +108,20 @@ fn restore_with(from: &Path, to: &Path, sync: Sync<'_>) -> Result<Restored, OpsE
     Ok(restored)
 }
 
-/// Manifest and identity, and then the marker.
+/// Manifest, keys and identity, and then the marker.
 fn finish(from: &Path, to: &Path, sync: Sync<'_>) -> io::Result<()> {
-    let (manifest, own) = (from.join(MANIFEST_DIRECTORY), to.join(MANIFEST_DIRECTORY));
-    make_directory(&own)?;
-    for entry in fs::read_dir(&manifest)? {
-        let name = entry?.file_name();
-        copy(&manifest.join(&name), &own.join(&name))?;
+    for directory in [MANIFEST_DIRECTORY, KEYS_DIRECTORY] {
+        let (source, own) = (from.join(directory), to.join(directory));
+        if directory == KEYS_DIRECTORY && !source.try_exists()? {
+            continue;
+        }
+        make_directory(&own)?;
+        for entry in fs::read_dir(&source)? {
+            let name = entry?.file_name();
+            copy(&source.join(&name), &own.join(&name))?;
+        }
+        sync(&own)?;
     }
-    sync(&own)?;
     copy(&from.join(ID_FILE), &to.join(ID_FILE))?;
     // Durable before the marker promises that all of it is there.
     sync(to)?;

@@ -3,7 +3,7 @@
 use crate::cli::Cli;
 use crate::client::Client;
 use crate::desk::{Operation, state};
-use crate::error::{Exit, OpsError};
+use crate::error::{BAD_KEY, Exit, OpsError};
 use crate::reach::Reach;
 use crate::topic_text::show;
 use crate::wire;
@@ -16,6 +16,7 @@ use strandline_sweeper::tiering::TierStatus;
 impl From<ViewError> for OpsError {
     fn from(error: ViewError) -> OpsError {
         match &error {
+            ViewError::Disk(source) if source.is_about_key() => OpsError::new(Exit::Usage, BAD_KEY, source.to_string()),
             ViewError::NoStore { .. } => OpsError::new(Exit::Usage, "no_store", format!("{error} (see --root)")),
             _ => OpsError::new(Exit::Failed, "unreadable", error.to_string()),
         }
@@ -108,11 +109,13 @@ pub(crate) fn tiers(
     Ok(Some(wire::Tiers::new(status, strandline_sweeper::clock::read().wall_ms).with_segments(state, topic)))
 }
 
-/// Opens a view that reads from the configured bucket, if there is one. No other setting matters to it.
-pub(crate) fn view_with_bucket(cli: &Cli) -> Result<View, OpsError> {
-    let bucket = match cli.settings() {
-        Err(error) if error.code == crate::settings::BAD_REMOTE => return Err(error),
-        settings => settings.ok().and_then(|settings| settings.bucket().cloned()),
+/// Opens a view that uses the configured bucket and master key, if any. No other setting matters to it.
+pub(crate) fn view_of_records(cli: &Cli) -> Result<View, OpsError> {
+    let settings = match cli.settings() {
+        Err(error) if [crate::settings::BAD_REMOTE, BAD_KEY].contains(&error.code.as_str()) => return Err(error),
+        settings => settings.ok(),
     };
-    Ok(bucket.into_iter().fold(View::open(cli.root()?)?, View::with_bucket))
+    let (bucket, keys) = settings.map(|settings| (settings.bucket().cloned(), settings.key_file())).unwrap_or_default();
+    let view = bucket.into_iter().fold(View::open(cli.root()?)?, View::with_bucket);
+    Ok(view.decrypting(keys.as_ref().map(|file| file as _))?)
 }

@@ -30,7 +30,9 @@ pub enum RestoreMode {
 pub fn restore(options: Options, mode: RestoreMode) -> Result<(), TierError> {
     let config = options.check().map_err(OpenError::from)?;
     let bucket = config.bucket().ok_or(TierError::NoBucket)?;
-    block_on(read_owner(&**bucket))?; // Before the directory is created.
+    // Before the directory is created and the owner is fenced.
+    let (_, state) = block_on(restored_state(&**bucket, RestoreMode::ReadOnly))?;
+    strandline::check_master_keys(&config, state)?;
     strandline::create_from_state(&config, || Ok(block_on(restored_state(&**bucket, mode))?))
 }
 

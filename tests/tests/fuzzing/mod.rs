@@ -23,7 +23,7 @@ static MEMORY: memory::Counting = memory::Counting;
 const CHANGES: usize = 400;
 
 /// The most that the corpus of all targets may hold.
-const CORPUS_FILES_MAX: usize = 85;
+const CORPUS_FILES_MAX: usize = 90;
 const CORPUS_BYTES_MAX: usize = 200 << 10;
 
 fn folder(target: &str) -> PathBuf {

@@ -26,7 +26,21 @@ fn seeds_are_written_into_the_corpus() {
     names();
     policies();
     audit();
+    keys_and_objects();
     found();
+}
+
+fn keys_and_objects() {
+    use strandline::format::key::{KeyRecord, WrappedKey};
+    let wrapped = WrappedKey::decode(&[1; _]).expect("a key");
+    let record = KeyRecord { topic: Topic::new("t").expect("a name"), is_own: true, wrapped };
+    save("keys", "master", format!("{} # current\n", "ab".repeat(32)).as_bytes());
+    save("keys", "wrapped", &wrapped.encode());
+    save("keys", "file", &trimmed(record.encode(STORE)[..4092].to_vec()));
+    let page =
+        strandline::manifest::catalog::pages(STORE, &State { keys: vec![record], ..State::of_a_new_store() }).next();
+    save("objects", "entries", &trimmed(page.expect("a page")[32..].to_vec()));
+    save("objects", "name", format!("segments/{UID}.0.0/0000").as_bytes());
 }
 
 fn save(target: &str, name: &str, bytes: &[u8]) {

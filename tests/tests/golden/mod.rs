@@ -6,6 +6,7 @@
 
 mod batches;
 mod blocks;
+mod format_3;
 mod manifest;
 mod released;
 mod store;

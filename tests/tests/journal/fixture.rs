@@ -89,10 +89,12 @@ impl Sim {
 
     fn open_log(&mut self, log: usize) -> Log {
         self.machine.apply(Step::OpenLog(log)).expect("a request");
+        let moments = self.moments.take(); // Collecting them leaves the machine's requests unanswered.
         self.until("the log opens", |sim| sim.machine.running().asked() == 0);
+        self.moments = moments;
         let (shard, opened) = self.machine.running().opened[&log].clone();
         let queue = self.machine.running().queues[shard].clone();
-        Log::simulated(opened.shared.id.clone(), opened, &self.machine.config, queue)
+        self.wait(Log::simulated(opened.shared.id.clone(), opened, &self.machine.config, queue).simulated_with_key())
     }
 
     pub fn options(&self) -> Options {

@@ -3,6 +3,7 @@
 mod block_cache;
 mod corruption;
 mod creation;
+mod encryption;
 mod erasure;
 mod errors;
 mod fixture;

@@ -89,3 +89,22 @@ fn kcat_says_who_it_is_over_tls() {
     let read = produced.and_then(|_| ask(&["-C", "-t", "t", "-o", "beginning", "-e", "-q", SHORT_POLL], ""));
     assert!(read.is_none_or(|read| read == "1\n2\n"));
 }
+
+#[test]
+fn kafka_batches_are_encrypted() {
+    let place = tempfile::tempdir().expect("a directory");
+    let key = std::sync::Arc::new(strandline::encryption::MasterKey::new([1; 32]));
+    let options = || strandline::Options::new(crate::common::config(place.path())).encryption(key.clone());
+    let start = || crate::common::start_configured(options(), Limits::default(), None, None);
+    let broker = start();
+    let Some(_) = kcat(broker.address, &["-P", "-t", "t", "-K:", "-H", "hidden=hidden"], "hidden:hidden\n") else {
+        return;
+    };
+    drop(broker);
+    let search = Command::new("grep").args(["-rlaF", "hidden"]).arg(place.path()).output().expect("grep");
+    assert_eq!(search.status.code(), Some(1), "{search:?}");
+    let broker = start();
+    let read =
+        kcat(broker.address, &["-C", "-t", "t", "-o", "beginning", "-e", "-q", SHORT_POLL, "-f", "%k %s %h"], "");
+    assert_eq!(read.as_deref(), Some("hidden hidden hidden=hidden"));
+}

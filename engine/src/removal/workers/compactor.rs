@@ -4,6 +4,7 @@
 use super::exchange::Exchange;
 use super::inbox::Inbox;
 use super::successor::Successor;
+use crate::encryption::{Decryptor, NotDecrypted};
 use crate::error::VerbError;
 use crate::format::batch::BatchHeader;
 use crate::format::segment::{SegmentFooter, SegmentHeader, SegmentState};
@@ -208,18 +209,35 @@ impl<D: Disk> Compactor<D> {
         let (span, mut counted) = (loaded.index.locate(reading.from)..loaded.data_end, 0);
         let mut reader = SegmentReader::new(SegmentSource::new(&self.disk, &loaded.file), target.uid, span);
         reader.stream.set_io_size(self.io_size);
+        let (mut keys, mut plain) = (Decryptor::new(&self.exchange.keyring, &target.segment.log.topic), Vec::new());
         loop {
+            let position = reader.position();
             let batch = reader.next().await.map_err(|error| Ended::Failed(error.in_segment(&target.segment)))?;
             let Some((header, payload)) = batch else { return Ok(false) };
             let mut written = 0;
             if !header.is_mark() && header.end > reading.from {
                 let layout = self.layout.as_ref().map(|layout| &*layout.0);
                 let sifted = &mut reading.sifted;
+                plain.clear();
+                let opened = (header.is_encrypted() && reading.erase_below.is_none())
+                    .then(|| keys.open(&header, payload, &mut plain));
+                let opened = opened.transpose().map_err(|why| match why {
+                    NotDecrypted::NoKey(error) => error.into_disk_error().into(),
+                    NotDecrypted::Forged => {
+                        Ended::Failed(VerbError::Damaged { segment: target.segment.clone(), position })
+                    }
+                })?;
                 // What a host wrote must not end the thread that removes files.
                 let stays = catch_unwind(AssertUnwindSafe(|| match reading.erase_below {
                     Some(start) if header.end <= start => Filtered::Nothing,
                     Some(_) => Filtered::Whole(header),
-                    None => filter_batch(&mut *lock(reading.sieve), &header, payload, layout, sifted),
+                    None => match opened {
+                        Some((decrypted, key)) => {
+                            filter_batch(&mut *lock(reading.sieve), &decrypted, &plain, layout, sifted)
+                                .encrypted(&header, key)
+                        }
+                        None => filter_batch(&mut *lock(reading.sieve), &header, payload, layout, sifted),
+                    },
                 }));
                 let stays = stays.map_err(|_| panicked(&target.segment, header.first))?;
                 match &mut output {

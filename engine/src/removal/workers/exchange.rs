@@ -27,6 +27,7 @@ pub struct Exchange {
     pub pending: Arc<PendingRemovals>,
     /// Files for new segments.
     pub spares: Spares,
+    pub(crate) keyring: Arc<crate::encryption::Keyring>,
     pub(crate) retained: crate::journal::retained::Retained,
     /// Paces background I/O.
     pub scheduler: Arc<Scheduler>,

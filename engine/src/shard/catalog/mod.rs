@@ -1,5 +1,6 @@
 //! Store-wide state: the manifest, policies, the audit log and quarantined orphans. Only the first shard has a catalog.
 
+pub mod keys;
 mod orphans;
 pub mod policies;
 mod quarantine;
@@ -70,16 +71,12 @@ impl<D: Disk> Catalog<D> {
                 });
             }
             Command::State { answer, admitted } => {
-                let (env, state) = (cx.env(), self.manifest.state().clone());
-                // An edit that changes nothing follows those being written.
-                let barrier =
-                    Vec::from_iter(self.manifest.is_committing().then_some(Edit::Opened { life: state.life }));
-                let durable = env.edits.submit(barrier);
-                cx.spawn_detached(async move {
-                    let error = durable.await.err().or(env.edits.refusal());
-                    admitted.answer(answer, error.map_or(Ok((env.store, state)), |error| Err(error.into())));
-                });
+                let (store, mut state, durable) = (cx.store, self.manifest.state().clone(), self.durable(cx));
+                let keys = cx.siblings.removal.keyring.all().into_iter().map(|stored| stored.record);
+                state.keys = keys.filter(|record| state.has_topic(&record.topic)).collect();
+                cx.spawn_detached(async move { admitted.answer(answer, durable.await.map(|()| (store, state))) });
             }
+            Command::DestroyKeys { topic, answer } => self.destroy_keys(cx, &topic, answer),
             Command::Commit { entries, answer, admitted } => {
                 let durable = cx.edits.submit_entries(entries);
                 cx.spawn(&self.mailbox, async move {
@@ -108,6 +105,14 @@ impl<D: Disk> Catalog<D> {
             Command::Note(entry) => self.enqueue(cx, PolicyTask::Note(entry)),
             _ => unreachable!("the event loop dispatches commands for logs"),
         }
+    }
+
+    /// Resolves once the manifest's present state is durable.
+    fn durable(&self, cx: &Context<D>) -> impl Future<Output = Verdict<()>> + use<D> {
+        // An edit that changes nothing follows those being written.
+        let barrier = self.manifest.is_committing().then_some(Edit::Opened { life: self.manifest.state().life });
+        let (edits, durable) = (cx.edits.clone(), cx.edits.submit(Vec::from_iter(barrier)));
+        async move { durable.await.err().or(edits.refusal()).map_or(Ok(()), |error| Err(error.into())) }
     }
 
     fn save(&self, cx: &Context<D>, progress: Progress, answer: Answer<Verdict<()>>, admitted: Admitted) {

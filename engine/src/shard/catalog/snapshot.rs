@@ -24,14 +24,15 @@ impl<D: Disk> Catalog<D> {
             }
             SnapshotAsked::End { name, logs, answer } => {
                 let (life, policies, clock_sure_ms) = (state.life, state.policies.clone(), state.clock_sure_ms);
-                let needs_bucket = logs.values().flat_map(|log| log.segments.values()).any(|record| record.is_remote());
+
                 // A restored snapshot must not pass for the bucket's owner.
-                let claim = state.remote.claim.clone().filter(|_| needs_bucket);
-                let claim = claim.map(|claim| Claim { tokens: [0; 2], is_read_only: true, ..claim });
+                let claim =
+                    state.remote.claim.clone().map(|claim| Claim { tokens: [0; 2], is_read_only: true, ..claim });
                 let remote = RemoteState { claim, ..RemoteState::default() };
                 let state = State { life, logs, policies, clock_sure_ms, remote, ..State::default() };
                 let end = async move {
                     let directory = open_snapshot(&env.disk, &name).await?;
+                    super::keys::copy(&env, &directory, |topic| state.has_topic(topic)).await?;
                     Ok(identity::make(&env.disk, &directory, layout::SNAPSHOT_FILE, env.store, (&state, bytes)).await?)
                 };
                 cx.spawn(&self.mailbox, async move { CatalogCompletion::Snapshot(end.await, answer) });

@@ -165,6 +165,7 @@ impl<D> Drop for Context<D> {
 
 impl<D: Disk> Context<D> {
     pub fn new(env: Env<D>) -> Context<D> {
+        env.queue.keyring.get_or_init(|| env.siblings.removal.keyring.clone());
         let (now, woken) = (env.disk.now(), Woken::new(true, env.disk.doorbell()));
         let (tasks, timers, waker) = (FuturesUnordered::new(), Timers::default(), Waker::from(woken.clone()));
         Context { ledger: RefCell::default(), tasks, env: Rc::new(env), now, timers, woken, waker, closing: false }

@@ -83,8 +83,14 @@ impl Drop for Claim {
 
 impl Siblings {
     #[must_use]
-    pub fn new(spares: Spares, scheduler: Arc<crate::scheduler::Scheduler>) -> Siblings {
-        Siblings { removal: Arc::new(Exchange::new(spares, scheduler)), ..Siblings::default() }
+    pub(crate) fn new(
+        spares: Spares,
+        scheduler: Arc<crate::scheduler::Scheduler>,
+        keyring: Arc<crate::encryption::Keyring>,
+    ) -> Siblings {
+        let mut removal = Exchange::new(spares, scheduler);
+        removal.keyring = keyring;
+        Siblings { removal: Arc::new(removal), ..Siblings::default() }
     }
 
     #[must_use]

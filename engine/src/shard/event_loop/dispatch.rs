@@ -105,6 +105,14 @@ impl<D: Disk> Shard<D> {
                     .map(|number| OpenedLog { number, shared: core.logs[number].shared.clone() });
                 admitted.answer(answer, Ok(found));
             }
+            Command::Keys { change, answer, admitted } => {
+                let env = core.cx.env();
+                core.cx.spawn_detached(async move {
+                    let changed = crate::shard::catalog::keys::change(&env, change).await;
+                    drop(admitted);
+                    answer.give(changed)
+                });
+            }
             Command::Unpinned { log, .. } => parts.segments.release_trimmed(core, log),
             Command::OpenLog { log, options, answer, admitted } => {
                 drop(admitted);

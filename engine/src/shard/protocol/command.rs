@@ -94,6 +94,17 @@ pub enum Command {
         answer: Answer<Verdict<(StoreId, State)>>,
         admitted: Admitted,
     },
+    /// Changes key files, and responds with how many. Any shard serves it.
+    Keys {
+        change: KeyChange,
+        answer: Answer<Verdict<u64>>,
+        admitted: Option<Admitted>,
+    },
+    /// Destroys the keys of a topic if it has no logs. It follows a deletion, so it needs no admission.
+    DestroyKeys {
+        topic: crate::id::Topic,
+        answer: Answer<Verdict<()>>,
+    },
     /// Commits entries that no shard has to know of.
     Commit {
         entries: Vec<Entry>,
@@ -154,4 +165,16 @@ pub enum Command {
     Close {
         answer: Answer<Result<(), CloseError>>,
     },
+}
+
+#[derive(Debug)]
+pub enum KeyChange {
+    /// Gives the topic a key for its appends, unless it has one.
+    Create(crate::id::Topic),
+    /// Stores a leader's keys.
+    Import(crate::id::Topic, Vec<crate::format::key::WrappedKey>),
+    /// Precedes the deletion of one of the topic's logs.
+    Mark(crate::id::Topic),
+    /// Wraps all keys with the current master key.
+    Rewrap,
 }

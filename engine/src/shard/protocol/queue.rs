@@ -83,6 +83,8 @@ pub struct Queue {
     capacities: Padded<[Capacity; 5]>,
     pub(crate) waiters: Arc<Waiters>,
     payloads: Arc<PayloadPool>,
+    /// Set when the shard starts.
+    pub(crate) keyring: std::sync::OnceLock<Arc<crate::encryption::Keyring>>,
     pub counters: ShardCounters,
 }
 
@@ -220,6 +222,7 @@ impl Queue {
             capacities: Padded(Default::default()),
             waiters,
             payloads: Arc::new(PayloadPool::new(config.outstanding_max, payload_pool_bytes(config))),
+            keyring: Default::default(),
             counters: ShardCounters::default(),
         })
     }

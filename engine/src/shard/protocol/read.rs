@@ -1,8 +1,9 @@
 //! Read responses. Payload verification and decompression run on the receiver's thread, to keep them off the shard.
 
 use crate::batch::StoredBatch;
+use crate::encryption::{Decryptor, NotDecrypted};
 use crate::error::ReadError;
-use crate::id::{Offset, SegmentId};
+use crate::id::{LogId, Offset, SegmentId, Seq};
 use crate::segment::cache::Extent;
 use std::sync::Arc;
 
@@ -34,6 +35,8 @@ pub struct Unverified {
     from: Option<(SegmentId, Offset)>,
     /// The cached bytes that they came from.
     extents: Vec<Arc<Extent>>,
+    /// Only in a store that has keys.
+    keys: Option<Box<(Decryptor, LogId)>>,
 }
 
 pub type RawAnswer = Result<Unverified, ReadError>;
@@ -72,7 +75,12 @@ impl Unverified {
     #[must_use]
     pub(crate) fn good(batches: Vec<StoredBatch>, offset: Offset) -> Unverified {
         let next = batches.last().map_or(offset, StoredBatch::end);
-        Unverified { read: ReadBatches { batches, next }, from: None, extents: Vec::new() }
+        Unverified { read: ReadBatches { batches, next }, from: None, extents: Vec::new(), keys: None }
+    }
+
+    #[must_use]
+    pub(crate) fn with_keys(self, keys: Decryptor, log: LogId) -> Unverified {
+        Unverified { keys: Some(Box::new((keys, log))), ..self }
     }
 
     /// The next offset, assuming that all payloads are valid.
@@ -103,7 +111,7 @@ impl Unverified {
 /// # Errors
 /// The read's error, or [`ReadError::Corrupt`] if the first batch is corrupt.
 pub fn verified(answer: RawAnswer) -> ReadAnswer {
-    let Unverified { mut read, from, extents } = answer?;
+    let Unverified { mut read, from, extents, .. } = answer?;
     let Some((segment, offset)) = from else { return Ok(read) };
     let Some(place) = read.batches.iter().position(|batch| !batch.verifies()) else { return Ok(read) };
     extents.iter().for_each(|extent| extent.distrust());
@@ -119,6 +127,37 @@ pub fn verified(answer: RawAnswer) -> ReadAnswer {
         (last, _) => {
             read.next = last.map_or(offset, StoredBatch::end);
             Ok(read)
+        }
+    }
+}
+
+/// Verifies and decrypts payloads, and returns the batches before the first that fails.
+///
+/// # Errors
+/// As [`verified`], or the first batch's key is missing.
+pub fn decrypted(answer: RawAnswer) -> ReadAnswer {
+    let mut unverified = answer?;
+    if !unverified.batches().iter().any(|batch| batch.header().is_encrypted()) {
+        return verified(Ok(unverified));
+    }
+    let (keys, source) = (unverified.keys.take(), unverified.from.clone().map(|(segment, _)| segment));
+    let mut read = verified(Ok(unverified))?;
+    let (mut keys, segment) = match (keys.map(|keys| *keys), source) {
+        (Some((keys, log)), source) => (keys, source.unwrap_or(SegmentId { log, seq: Seq::default() })),
+        (None, Some(segment)) => (Decryptor::new(&Arc::default(), &segment.log.topic), segment),
+        // A replica got its first key during the read.
+        (None, None) => return Err(ReadError::Overloaded { outstanding: 0, limit: 0 }),
+    };
+    let Err((index, why)) = keys.open_all(&mut read.batches) else { return Ok(read) };
+    let bad = read.batches.split_off(index).swap_remove(0);
+    match (read.batches.last(), why) {
+        (Some(last), _) => Ok(ReadBatches { next: last.end(), ..read }),
+        (None, NotDecrypted::NoKey(error)) => {
+            Err(ReadError::Disk { segment, position: bad.position(), source: error.into_disk_error() })
+        }
+        (None, NotDecrypted::Forged) => {
+            let reason = "authentication failed: the batch was tampered with".to_owned();
+            Err(ReadError::Corrupt { segment, position: bad.position(), from: bad.first(), to: bad.end(), reason })
         }
     }
 }
@@ -144,7 +183,7 @@ pub type SeekAnswer = Result<Sought, ReadError>;
 pub fn offset_of(answer: SeekAnswer) -> Result<Offset, ReadError> {
     let (read, time_ms, from) = match answer? {
         Sought::At(offset) => return Ok(offset),
-        Sought::Within { read, time_ms, from } => (verified(Ok(read))?, time_ms, from),
+        Sought::Within { read, time_ms, from } => (decrypted(Ok(read))?, time_ms, from),
     };
     let Some(batch) = read.batches.first() else { return Ok(from) };
     let mut records = batch.records().map_while(Result::ok).filter(|record| record.offset >= from);

@@ -5,6 +5,7 @@ use super::spilled::SpilledRead;
 use super::window::Plan;
 use super::{Reader, ReaderCompletion, Retry, remote};
 use crate::batch::StoredBatch;
+use crate::encryption::Decryptor;
 use crate::error::ReadError;
 use crate::id::{Epoch, Offset};
 use crate::log::locate::{Place, locate_time};
@@ -59,6 +60,13 @@ struct Learned {
     loaded: Option<Rc<Loaded>>,
 }
 
+/// What a step of a lookup searches for.
+struct Target {
+    time: Time,
+    from: Offset,
+    keys: (Decryptor, crate::id::LogId),
+}
+
 impl Reader {
     pub fn seek<D: Disk>(
         &mut self,
@@ -79,6 +87,8 @@ impl Reader {
             return seek.admitted.answer(seek.answer, Err(ReadError::Deleted { log: log.id.clone() }));
         }
         let (time, from) = (seek.time, seek.from.max(log.meta.start()));
+        let target =
+            Target { time, from, keys: (Decryptor::new(&env.siblings.removal.keyring, &log.id.topic), log.id.clone()) };
         let place = locate_time(log, time, from, seek.until);
         let Some((answer, admitted)) = remote::admit(log, &place, (seek.answer, seek.admitted)) else { return };
         let seek = Seek { answer, admitted, ..seek };
@@ -88,7 +98,7 @@ impl Reader {
                 let (version, key, mut learned) =
                     (SegmentVersion::of(log, &closed), file_key(log, closed.uid), Learned::default());
                 self.begin_task(&core.cx, seek.number, async move {
-                    let result = search_closed(&env, (closed, key), time, from, &mut learned).await;
+                    let result = search_closed(&env, (closed, key), &target, &mut learned).await;
                     ReaderCompletion::Seek(Box::new(SeekDone {
                         seek,
                         learned: Some((version, learned)),
@@ -101,7 +111,7 @@ impl Reader {
                 let (position, first) = time.start(&active.index, active.base);
                 let end = log.appends.durable_end();
                 if let Some(batches) = log.backlog.read(first.max(from)..end, usize::MAX) {
-                    let found = first_of(Unverified::good(batches, from), time, from);
+                    let found = first_of(Unverified::good(batches, from), &target);
                     return seek.admitted.answer(seek.answer, Ok(found.unwrap_or(Sought::At(seek.until))));
                 }
                 if let Some(read) = SpilledRead::plan(log, first.max(from), SEEK_BYTES) {
@@ -109,7 +119,7 @@ impl Reader {
                     return self.begin_task(&core.cx, seek.number, async move {
                         let result = read.run(&env.disk).await.map(|read| {
                             let next = read.next();
-                            first_of(read, time, from).map_or(Searched::Past(next), Searched::Found)
+                            first_of(read, &target).map_or(Searched::Past(next), Searched::Found)
                         });
                         ReaderCompletion::Seek(Box::new(SeekDone { seek, learned: None, spilled, result }))
                     });
@@ -117,8 +127,7 @@ impl Reader {
                 let plan = plan_active(&env, log, active, ReadRange::durable(first.max(from), SEEK_BYTES));
                 self.begin_task(&core.cx, seek.number, async move {
                     let result =
-                        async { search_active(&env.disk, Plan { from: position, ..plan.await? }, time, from).await }
-                            .await;
+                        async { search_active(&env.disk, Plan { from: position, ..plan.await? }, &target).await }.await;
                     ReaderCompletion::Seek(Box::new(SeekDone { seek, learned: None, spilled: None, result }))
                 });
             }
@@ -176,12 +185,14 @@ fn is_trimmed(seek: &Seek, result: &Result<Searched, ReadError>, start: Offset) 
 }
 
 /// Whether only records below `from` give a batch its timestamp. A corrupt batch is left for the caller to report.
-fn matches_only_below(batch: &StoredBatch, time: Time, from: Offset) -> bool {
+fn matches_only_below(batch: &StoredBatch, &Target { time, from, ref keys }: &Target) -> bool {
     let Time::Client(time_ms) = time else { return false };
-    batch.first() < from
-        && !batch.is_foreign()
-        && batch.verifies()
-        && batch
+    if batch.first() >= from || batch.is_foreign() || !batch.verifies() {
+        return false;
+    }
+    let mut plain = [batch.clone()];
+    keys.0.clone().open_all(&mut plain).is_ok()
+        && plain[0]
             .records()
             .all(|record| record.is_ok_and(|record| record.offset < from || record.timestamp_ms < Some(time_ms)))
 }
@@ -189,8 +200,7 @@ fn matches_only_below(batch: &StoredBatch, time: Time, from: Offset) -> bool {
 async fn search_closed<D: Disk>(
     env: &Env<D>,
     (mut closed, key): (Closed, FileKey),
-    time: Time,
-    from: Offset,
+    target @ &Target { time, from, .. }: &Target,
     learned: &mut Learned,
 ) -> Result<Searched, ReadError> {
     let evicted = closed.unopened();
@@ -218,19 +228,19 @@ async fn search_closed<D: Disk>(
         }
         let read = result?;
         next = read.next();
-        if let Some(sought) = first_of(read, time, from) {
+        if let Some(sought) = first_of(read, target) {
             return Ok(Searched::Found(sought));
         }
     }
     Ok(Searched::Past(closed.end))
 }
 
-async fn search_active<D: Disk>(disk: &D, mut plan: Plan, time: Time, from: Offset) -> Result<Searched, ReadError> {
+async fn search_active<D: Disk>(disk: &D, mut plan: Plan, target: &Target) -> Result<Searched, ReadError> {
     while plan.offset < plan.end {
         let read = plan.clone().run(disk).await?;
         let Some(last) = read.batches().last() else { break };
         (plan.from, plan.offset) = (last.position().plus(last.header().total_length()), read.next());
-        if let Some(sought) = first_of(read, time, from) {
+        if let Some(sought) = first_of(read, target) {
             return Ok(Searched::Found(sought));
         }
     }
@@ -238,14 +248,17 @@ async fn search_active<D: Disk>(disk: &D, mut plan: Plan, time: Time, from: Offs
 }
 
 /// The first batch at or after `time`.
-fn first_of(read: Unverified, time: Time, from: Offset) -> Option<Sought> {
+fn first_of(read: Unverified, target @ &Target { time, from, .. }: &Target) -> Option<Sought> {
     let reached = |(_, batch): &(usize, &StoredBatch)| {
-        batch.end() > from && time.is_reached_by(batch.header()) && !matches_only_below(batch, time, from)
+        batch.end() > from && time.is_reached_by(batch.header()) && !matches_only_below(batch, target)
     };
     let (place, batch) = read.batches().iter().enumerate().find(reached)?;
     match time {
         // The receiver finds the exact record.
-        Time::Client(time_ms) if !batch.is_foreign() => Some(Sought::Within { read: read.only(place), time_ms, from }),
+        Time::Client(time_ms) if !batch.is_foreign() => {
+            let (keys, log) = target.keys.clone();
+            Some(Sought::Within { read: read.only(place).with_keys(keys, log), time_ms, from })
+        }
         Time::Client(_) | Time::Store(_) => Some(Sought::At(batch.first().max(from))),
     }
 }

@@ -3,6 +3,7 @@
 use super::log::{Recovered, Recovery};
 use super::report::OpenReport;
 use crate::config::{CheckedConfig, sabotaged};
+use crate::encryption::KeyError;
 use crate::error::OpenError;
 use crate::format::manifest::Edit;
 use crate::id::{Life, LogId, SegmentId, StoreId, Uid};
@@ -80,7 +81,10 @@ async fn try_open_manifest<D: Disk>(disk: &D, config: &CheckedConfig) -> Result<
     // Anchor the clock first, since loading may take long.
     let opened_at = disk.now();
     let started_ns = opened_at.boot_ns;
+    let masters =
+        config.key_provider().map(|keys| keys.master_keys()).transpose().map_err(KeyError::into_disk_error)?;
     let store = manifest::identity::identify(disk, config).await?;
+    let (keyring, key_files) = super::keys::load(disk, masters).await?;
     let name = Name::new(layout::MANIFEST_DIRECTORY).expect("a plain name");
     let directory = transfer::open_directory(disk, &disk.root(), &name).await?;
     let loaded = manifest::load::load(disk, &directory, store).await?;
@@ -100,7 +104,8 @@ async fn try_open_manifest<D: Disk>(disk: &D, config: &CheckedConfig) -> Result<
         .with_half_removed(pooled.half_removed);
     let scheduler = Arc::new(Scheduler::new(config));
     manifest.set_scheduler(scheduler.clone());
-    let mut siblings = Siblings::new(spares, scheduler).with_trash(trash.held, degraded).with_clock(clock);
+    let mut siblings =
+        Siblings::new(spares, scheduler, keyring.clone()).with_trash(trash.held, degraded).with_clock(clock);
     siblings.policies = Some(manifest.policies());
     siblings.flushes = Flushes::new(config.shards);
     let url = manifest.state().remote.claim.as_ref().map_or("", |claim| &claim.url);
@@ -116,6 +121,9 @@ async fn try_open_manifest<D: Disk>(disk: &D, config: &CheckedConfig) -> Result<
     // After the commit above, so that what decides which entries apply is durable.
     let mut replayed =
         replay(disk, config, store, manifest.state()).await.map_err(|source| open_error(disk, config, source))?;
+    replayed
+        .warnings
+        .extend(super::keys::recover(disk, config, (&keyring, key_files), (store, manifest.state())).await?);
     replayed.indexes = load_indexes(disk, config, manifest.state()).await;
     let mut released = release::due(manifest.state(), disk.now().wall_ms);
     // Only a sweep, which checks the clock, deletes quarantined orphans.

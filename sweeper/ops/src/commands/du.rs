@@ -1,5 +1,6 @@
 //! `du`: reports disk usage.
 
+use super::key_usage;
 use crate::cli::Cli;
 use crate::error::{Exit, OpsError};
 use crate::print::{print, table};
@@ -51,6 +52,8 @@ struct Usage {
     /// The journal's share of `other`. It is no category of its own, because scripts add those up to `total`.
     journal_bytes: u64,
     total: Room,
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    keys: Vec<key_usage::KeyUsage>,
     /// Write heads of which nobody can say how much they hold, and why.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     unreadable: Vec<String>,
@@ -59,9 +62,10 @@ struct Usage {
 impl Du {
     pub(super) fn run(self, cli: &Cli) -> Result<Exit, OpsError> {
         let root = cli.root()?;
-        let view = View::open(root)?;
+        let bucket = cli.settings().ok().and_then(|settings| settings.bucket().cloned());
+        let view = bucket.into_iter().fold(View::open(root)?, View::with_bucket);
         let picture = view.read()?;
-        let usage = usage(root, &view, &picture)?;
+        let usage = Usage { keys: key_usage::measure(&view, &picture)?, ..usage(root, &view, &picture)? };
         print(
             cli,
             &crate::wire::WithRemote { report: &usage, remote: crate::seen::tiers(cli, Some(&picture), None)? },
@@ -157,7 +161,7 @@ impl fmt::Display for Usage {
         let kept = kept.into_iter().filter(|(_, room)| room.allocated_bytes > 0);
         let rest = rest.into_iter().chain(kept).chain([("other", &other)]);
         rows.extend(rest.into_iter().chain([("total", &self.total)]).map(|(name, room)| row(name, room)));
-        f.write_str(&table(&rows))?;
+        f.write_str(&(table(&rows) + &key_usage::text(&self.keys)))?;
         self.unreadable.iter().try_for_each(|why| writeln!(f, "not counted: {why}"))
     }
 }

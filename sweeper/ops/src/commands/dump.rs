@@ -67,7 +67,7 @@ impl Output {
 
 impl Dump {
     pub(super) fn run(&self, cli: &Cli) -> Result<Exit, OpsError> {
-        let view = crate::seen::view_with_bucket(cli)?;
+        let view = crate::seen::view_of_records(cli)?;
         let mut output = Output { as_json: cli.json, left: self.limit.unwrap_or(u64::MAX), exit: Exit::Well };
         if self.follow {
             super::follow::run(self, cli.root()?, &view, &mut output)?;
@@ -116,7 +116,7 @@ impl Dump {
             }
             match read {
                 // One that cannot be read says nothing of the others.
-                Err(ViewError::Disk(error)) => {
+                Err(ViewError::Disk(error)) if !error.is_about_key() => {
                     output.problem(&json!({ "segment": name, "unreadable": error.to_string() }))?
                 }
                 read => read?,

@@ -11,6 +11,8 @@ pub mod dump;
 pub mod explain;
 mod follow;
 mod group;
+mod key;
+mod key_usage;
 mod look;
 pub mod ls;
 pub mod man;
@@ -50,6 +52,9 @@ enum Added {
     /// List the consumer groups of a running broker, or reset their offsets.
     #[command(subcommand, after_help = "Example:\n  strandline group list")]
     Group(group::GroupCommand),
+    /// Generate or rotate the master key for encryption.
+    #[command(subcommand, after_help = "Example:\n  strandline key generate master.key")]
+    Key(key::KeyCommand),
 }
 
 /// The whole command line: [`Cli`], whose enums cannot grow, and the subcommands added since.
@@ -80,12 +85,13 @@ pub fn run_matches(matches: &clap::ArgMatches) -> Result<Exit, OpsError> {
         }
         Some((name, ..)) if Added::has_subcommand(name) => {
             // These read only the global options of `Cli`, so any `command` will do.
-            let (root, config) = (Some(root?.to_owned()), matches.get_one("config").cloned());
+            let (root, config) = (root.ok().map(ToOwned::to_owned), matches.get_one("config").cloned());
             let cli = Cli { root, config, json: as_json, command: Command::Doctor(doctor::Doctor {}) };
             match Added::from_arg_matches(matches).map_err(usage)? {
                 Added::Topic(topic) => topic.run(&cli),
                 Added::Seal(seal) => seal.run(&cli),
                 Added::Group(group) => group.run(&cli),
+                Added::Key(key) => key.run(&cli),
             }
         }
         _ => run(&Cli::from_arg_matches(matches).map_err(usage)?),

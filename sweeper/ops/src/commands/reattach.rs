@@ -154,6 +154,8 @@ fn identify(path: &Path) -> io::Result<Option<(StoreId, String)>> {
         let identity = if layout::data_file_generation(&name).is_some() {
             let header = SegmentHeader::decode(&block).ok().filter(|header| header.state != SegmentState::Spare);
             header.map(|header| (header.store, layout::directory_name(&header.segment).to_string()))
+        } else if let Some((store, _)) = strandline::format::key::KeyRecord::decode(&block) {
+            Some((store, layout::KEYS_DIRECTORY.to_owned()))
         } else if let Ok(header) = RegionHeader::decode(&block) {
             Some((header.store, MANIFEST_DIRECTORY.to_owned()))
         } else {

@@ -37,7 +37,10 @@ pub struct Restore {
 
 impl From<TierError> for OpsError {
     fn from(error: TierError) -> OpsError {
-        OpsError::new(Exit::Failed, "remote", error.to_string())
+        match error {
+            TierError::Open(error) => error.into(),
+            error => OpsError::new(Exit::Failed, "remote", error.to_string()),
+        }
     }
 }
 
@@ -55,7 +58,12 @@ impl Restore {
         };
         if is_url {
             settings = settings.with("remote.url", &self.snapshot)?;
-        } else if self.take_over {
+        } else if let Some(file) = settings.key_file()
+            && let Ok(view) = View::open(&from)
+        {
+            view.decrypting(Some(&file))?;
+        }
+        if !is_url && self.take_over {
             tiering::check(&*bucket_of(&settings, "--take-over")?, None).map_err(TierError::from)?;
         }
         let report = if is_url { self.restore_catalog(&settings)? } else { self.restore_snapshot(cli, &from)? };

@@ -6,6 +6,7 @@ use super::{Desk, json};
 use crate::error::OpsError;
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
+use strandline::{Audited, Rotated};
 
 /// The admin socket's route for these requests.
 pub(crate) const OPERATION_ROUTE: &str = "/operation";
@@ -26,6 +27,7 @@ pub(crate) enum Operation {
         range: u32,
     },
     ResetOffsets(Reset),
+    RotateKeys {},
     /// With the locations of the segments of `topic`.
     Tiers {
         topic: Option<String>,
@@ -43,6 +45,14 @@ impl Desk {
             Operation::DeleteTopic { topic } => json(&self.delete_topic(&topic, actor)?),
             Operation::Seal { topic, range } => json(&self.seal(&topic, range, actor)?),
             Operation::ResetOffsets(reset) => json(&self.reset_offsets(&reset, actor)?),
+            Operation::RotateKeys {} => {
+                let Audited { done: Rotated { master, keys, .. }, unaudited } = self.store.rotate_keys(actor)?;
+                let keys = crate::text::count(keys, "topic key");
+                let done = format!(
+                    "master key {master} is in use; rewrapped {keys}. Keep the earlier keys for as long as backups need them"
+                );
+                json(&(master.to_string(), super::done(done, unaudited)))
+            }
             Operation::Tiers { topic } => json(&self.tiers(topic.as_deref())?),
             Operation::ReadRecords(read) => json(&self.read_records(&read)?),
         }

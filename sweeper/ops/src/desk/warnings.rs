@@ -30,6 +30,12 @@ impl Desk {
         let mut all = self.failures(logs);
         all.extend(self.sweeper.iter().flat_map(|sweeper| worker_warnings(sweeper)));
         all.extend(self.tier_warnings(logs));
+        if self.store.lacks_master_key() {
+            all.push(
+                "Encrypted topics cannot be read or compacted without their master key: set encryption.key_file."
+                    .to_owned(),
+            );
+        }
         all.extend(self.retention_warnings(logs));
         all.extend(self.orphan_warnings(quarantined));
         let levels = self.store.policies().stored().levels;

@@ -25,7 +25,7 @@ impl Knob {
     /// Whether a reload applies this setting. True for the defaults of policies, and for sweeper settings other than `*.enabled`.
     #[must_use]
     pub fn is_live(&self) -> bool {
-        if self.name.starts_with("remote.") {
+        if self.name.starts_with("remote.") || self.name.starts_with("encryption.") {
             return strandline::policy::TIERING_FIELDS.contains(&self.name);
         }
         self.name.contains('.') && !self.name.ends_with(".enabled")

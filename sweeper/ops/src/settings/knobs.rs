@@ -4,8 +4,8 @@ use super::Settings;
 use super::knob::Knob;
 use super::value::AgeOrOff;
 use super::value::{
-    Absent, Bytes, BytesOrAuto, BytesOrOff, Count, CountOrAuto, Millis, MillisOrOff, Names, Switch, Time, TimeOrOff,
-    Url, Word,
+    Absent, Bytes, BytesOrAuto, BytesOrOff, Count, CountOrAuto, File, Millis, MillisOrOff, Names, Switch, Time,
+    TimeOrOff, Url, Word,
 };
 
 /// A knob: its name, how its value is written, where it is kept, and what it is.
@@ -163,6 +163,7 @@ pub const KNOBS: &[Knob] = &[
     ),
     knob!("compaction.deadline", Time, passes.compaction.limits.deadline, "timeout for application callbacks"),
     knob!("compaction.dry_run", Switch, passes.compaction.limits.dry_run, "background compaction only reports"),
+    knob!("encryption.key_file", File, key_file, "file with the master key; encrypts new appends"),
     knob!("remote.url", Url, remote.url, "bucket for tiered storage: s3://BUCKET/PREFIX or file:///PATH"),
     knob!("remote.endpoint", Url, remote.endpoint, "address of an S3 server other than AWS"),
     knob!("remote.instance_role", Switch, remote.instance_role, "without keys, use the instance's or container's role"),

@@ -23,6 +23,7 @@ use std::fmt;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
+use strandline::encryption::{KeyFile, KeyProvider};
 use strandline::policy::DefaultRetention;
 use strandline::remote::Bucket;
 use strandline::{Config, Options};
@@ -80,6 +81,7 @@ pub struct Settings {
     retention: DefaultRetention,
     remote: remote::RemoteSettings,
     bucket: Option<Arc<dyn Bucket>>,
+    key_file: Option<PathBuf>,
     /// When passes are made, and what each may do. Scrubbing and compaction are here even where they are off: see [`Settings::schedule`].
     pub(crate) passes: Passes,
     origins: BTreeMap<&'static str, Origin>,
@@ -119,6 +121,7 @@ impl Settings {
             retention: DefaultRetention::default(),
             remote: remote::RemoteSettings::default(),
             bucket: None,
+            key_file: None,
             passes,
             origins: BTreeMap::new(),
         }
@@ -155,6 +158,7 @@ impl Settings {
         settings.options().check().map_err(|error| refused(error.to_string()))?;
         settings.check_floors()?;
         settings.bucket = settings.remote.connect()?;
+        settings.check_key_file()?;
         Ok(settings)
     }
 
@@ -169,7 +173,7 @@ impl Settings {
         if name.starts_with("remote.") {
             self.bucket = self.remote.connect()?;
         }
-        Ok(self)
+        self.check_key_file().map(|()| self)
     }
 
     /// Passes without a pause between them would keep a core busy, and the store from its work; those that may do nothing would never do what they are for.
@@ -252,6 +256,17 @@ impl Settings {
         self
     }
 
+    /// The file at `encryption.key_file`.
+    #[must_use]
+    pub fn key_file(&self) -> Option<KeyFile> {
+        self.key_file.as_ref().map(KeyFile::new)
+    }
+
+    fn check_key_file(&self) -> Result<(), OpsError> {
+        self.key_file().map(|file| file.master_keys()).transpose()?;
+        Ok(())
+    }
+
     /// The bucket at `remote.url`.
     #[must_use]
     pub fn bucket(&self) -> Option<&Arc<dyn Bucket>> {
@@ -273,6 +288,9 @@ impl Settings {
         }
         if let Some(bytes) = self.write_back_bytes {
             options = options.write_back_bytes(bytes);
+        }
+        if let Some(file) = self.key_file() {
+            options = options.encryption(Arc::new(file));
         }
         self.bucket.iter().cloned().fold(options, Options::remote)
     }

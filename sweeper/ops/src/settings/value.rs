@@ -164,6 +164,19 @@ impl Url {
     }
 }
 
+/// A path, or `off`.
+pub(super) struct File;
+
+impl File {
+    pub(super) fn read(text: &str) -> Result<Option<std::path::PathBuf>, String> {
+        Ok(Url::read(text)?.map(Into::into))
+    }
+
+    pub(super) fn show(value: &Option<std::path::PathBuf>) -> String {
+        value.as_ref().map_or("off".to_owned(), |path| path.display().to_string())
+    }
+}
+
 /// One of a few words.
 pub(super) struct Word;
 

@@ -11,6 +11,7 @@ mod cli_write;
 mod corruption;
 mod dashboard;
 mod derived_roll;
+mod encryption;
 mod full_disk;
 mod http;
 mod journal;

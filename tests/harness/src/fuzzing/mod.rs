@@ -9,9 +9,11 @@ pub mod batch;
 pub mod frame;
 pub mod index;
 pub mod journal;
+pub mod keys;
 pub mod manifest;
 pub mod marker;
 pub mod names;
+pub mod objects;
 pub mod policies;
 pub mod recovery;
 pub mod scan;
@@ -44,7 +46,7 @@ pub const BYTES_PER_BYTE: usize = 64;
 pub const INPUT_BYTES_MAX: usize = 128 << 10;
 
 /// All of them.
-pub const TARGETS: [Target; 12] = [
+pub const TARGETS: [Target; 14] = [
     // A payload may have been as long as this before it was packed.
     Target { name: "batch", check: batch::check, bytes_max: 64 << 20 },
     Target { name: "scan", check: scan::check, bytes_max: 64 << 10 },
@@ -58,6 +60,8 @@ pub const TARGETS: [Target; 12] = [
     Target { name: "marker", check: marker::check, bytes_max: 64 << 10 },
     Target { name: "names", check: names::check, bytes_max: 64 << 10 },
     Target { name: "policies", check: policies::check, bytes_max: 64 << 10 },
+    Target { name: "keys", check: keys::check, bytes_max: 64 << 10 },
+    Target { name: "objects", check: objects::check, bytes_max: 256 << 10 },
     Target { name: "audit", check: audit::check, bytes_max: 2 << 20 },
 ];
 

@@ -107,6 +107,29 @@ fn only_leftovers_with_our_names_are_deleted_and_only_in_capped_batches() {
 }
 
 #[test]
+fn the_catalog_has_a_topics_key_until_the_topic_is_deleted() {
+    let options = roomy(config()).encryption(Arc::new(strandline::encryption::MasterKey::new([1; 32])));
+    let mut store = Tiered::open(world(), options, SimBucket::new(1, Default::default()), vec![History::default()]);
+    store.fill(0, 2);
+    store.settle();
+    assert_eq!(store.restore(&store.bucket, RestoreMode::ReadOnly).read_back(0), 0..6);
+    let wrapped = store.state().keys.remove(0).wrapped.sealed;
+    let holders = |bucket: &SimBucket| {
+        bucket
+            .lock()
+            .objects
+            .values()
+            .filter(|(bytes, _)| bytes.windows(wrapped.len()).any(|window| window == wrapped))
+            .count()
+    };
+    assert_eq!(holders(&store.bucket), 1);
+    let (log, first) = (store.sim.logs[0].clone(), store.sim.machine.running().queues[0].clone());
+    store.sim.wait(log.delete_with_keys(&first)).expect("a deletion");
+    store.settle();
+    assert_eq!(holders(&store.bucket), 0);
+}
+
+#[test]
 fn a_read_only_restore_writes_nothing_and_a_take_over_continues_the_log() {
     let mut store = Tiered::filled(1, 2);
     store.settle();

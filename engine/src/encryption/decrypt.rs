@@ -1,0 +1,81 @@
+//! Decrypts the batches of one topic into memory of their own. What was read is shared with caches and other readers.
+
+use super::cipher::{Key, Subkey};
+use super::{KeyError, Keyring};
+use crate::batch::{ReadBytes, StoredBatch};
+use crate::format::batch::{BatchHeader, ENCRYPTED};
+use crate::format::checksum::crc32c;
+use crate::format::key::Trailer;
+use crate::id::Topic;
+use std::sync::Arc;
+
+#[derive(Clone, Debug)]
+pub enum NotDecrypted {
+    NoKey(KeyError),
+    /// The checksums match, but the tag does not.
+    Forged,
+}
+
+#[derive(Clone)]
+pub struct Decryptor {
+    keyring: Arc<Keyring>,
+    pub topic: Topic,
+    last: Option<(Arc<Key>, Option<Arc<Subkey>>)>,
+}
+
+impl std::fmt::Debug for Decryptor {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.debug_tuple("Decryptor").field(&self.topic).finish()
+    }
+}
+
+impl Decryptor {
+    pub fn new(keyring: &Arc<Keyring>, topic: &Topic) -> Decryptor {
+        Decryptor { keyring: keyring.clone(), topic: topic.clone(), last: None }
+    }
+
+    /// Appends the plaintext to `output`. Returns its header, and the key.
+    pub fn open(
+        &mut self,
+        header: &BatchHeader,
+        payload: &[u8],
+        output: &mut Vec<u8>,
+    ) -> Result<(BatchHeader, &Key), NotDecrypted> {
+        let (id, start) = (Trailer::split(payload).ok_or(NotDecrypted::Forged)?.1.key, output.len());
+        let (key, subkey) = match self.last.take().filter(|(key, _)| key.id == id) {
+            Some(last) => self.last.insert(last),
+            None => self.last.insert((self.keyring.key(&self.topic, id).map_err(NotDecrypted::NoKey)?, None)),
+        };
+        if !key.open(&header.authenticated(), payload, output, subkey) {
+            return Err(NotDecrypted::Forged);
+        }
+        let (plain, uncompressed_bytes) = (output.split_at(start).1, header.uncompressed_bytes & !ENCRYPTED);
+        Ok((
+            BatchHeader {
+                payload_bytes: plain.len() as u32,
+                payload_crc: crc32c(plain),
+                uncompressed_bytes,
+                ..*header
+            },
+            key,
+        ))
+    }
+
+    /// Replaces the encrypted batches, up to the first that fails, whose index is returned.
+    pub fn open_all(&mut self, batches: &mut [StoredBatch]) -> Result<(), (usize, NotDecrypted)> {
+        let encrypted = || batches.iter().enumerate().filter(|(_, batch)| batch.header().is_encrypted());
+        let mut output = Vec::with_capacity(encrypted().map(|(_, batch)| batch.payload().len()).sum());
+        let mut opened = Vec::with_capacity(batches.len());
+        let result = encrypted().try_for_each(|(index, batch)| {
+            let start = output.len();
+            let (header, _) = self.open(batch.header(), batch.payload(), &mut output).map_err(|why| (index, why))?;
+            opened.push((header, start..output.len()));
+            Ok(())
+        });
+        let bytes = Arc::new(ReadBytes::from(output));
+        for (batch, (header, payload)) in batches.iter_mut().filter(|batch| batch.header().is_encrypted()).zip(opened) {
+            *batch = StoredBatch::kept(batch.position(), header, bytes.clone(), payload);
+        }
+        result
+    }
+}

@@ -1,0 +1,157 @@
+//! The keys of an open store. A topic key is here only while its file is durable.
+
+use super::{Key, KeyError, KeyId, MasterKey};
+use crate::format::key::{KeyRecord, WrappedKey};
+use crate::id::Topic;
+use std::collections::BTreeMap;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Arc, PoisonError, RwLock, RwLockReadGuard, RwLockWriteGuard};
+
+/// A topic key and its file.
+#[derive(Clone, Debug)]
+pub struct StoredKey {
+    pub record: KeyRecord,
+    pub file: u128,
+    /// The file is marked: a log of the topic was about to be deleted.
+    pub is_marked: bool,
+    /// The other copy in the file is damaged or differs.
+    pub needs_repair: bool,
+    /// `None` without its master key.
+    pub key: Option<Arc<Key>>,
+}
+
+#[derive(Debug, Default)]
+pub struct Keyring {
+    /// Whether there is any key. Appends and reads of other stores look no further.
+    is_active: AtomicBool,
+    keys: RwLock<Keys>,
+    /// Held while key files change.
+    pub files: futures_util::lock::Mutex<()>,
+}
+
+#[derive(Debug, Default)]
+struct Keys {
+    /// The current one first.
+    masters: Vec<Arc<Key>>,
+    topics: BTreeMap<Topic, Vec<StoredKey>>,
+    /// The store has encrypted appends of its own, so it takes none in plaintext.
+    has_own: bool,
+}
+
+fn unwrap(masters: &[Arc<Key>], wrapped: &WrappedKey) -> Option<Arc<Key>> {
+    masters.iter().find(|master| master.id == wrapped.master())?.unwrap(wrapped).map(Arc::new)
+}
+
+impl Keyring {
+    fn read(&self) -> RwLockReadGuard<'_, Keys> {
+        self.keys.read().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    fn write(&self) -> RwLockWriteGuard<'_, Keys> {
+        self.keys.write().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    #[inline]
+    pub fn is_active(&self) -> bool {
+        self.is_active.load(Ordering::Acquire)
+    }
+
+    /// Unwraps the topic keys and makes the first of `masters` current. If they are wrong, nothing changes.
+    pub fn set_masters(&self, masters: Vec<MasterKey>) -> Result<KeyId, KeyError> {
+        let masters = Vec::from_iter(masters.into_iter().map(|MasterKey(secret)| Arc::new(Key::new(secret))));
+        let current = masters.first().ok_or(KeyError::new("the key provider returned no key"))?.id;
+        let mut keys = self.write();
+        let all = || keys.topics.values().flatten();
+        let unwrapped = Vec::from_iter(all().map(|stored| unwrap(&masters, &stored.record.wrapped)));
+        // A leader may have another master key than its replica.
+        let has_any = unwrapped.iter().any(Option::is_some);
+        if let Some((stored, _)) =
+            all().zip(&unwrapped).find(|(stored, key)| key.is_none() && (stored.record.is_own || !has_any))
+        {
+            let (topic, needed) = (&stored.record.topic, stored.record.wrapped.master());
+            return Err(KeyError::new(match masters.iter().any(|master| master.id == needed) {
+                true => format!("the stored key of topic {topic} was tampered with; nothing was changed"),
+                false => {
+                    format!("wrong master key {current}: topic {topic} needs master key {needed}; nothing was changed")
+                }
+            }));
+        }
+        for (stored, key) in keys.topics.values_mut().flatten().zip(unwrapped) {
+            stored.key = stored.key.take().or(key);
+        }
+        keys.masters = masters;
+        self.is_active.store(true, Ordering::Release);
+        Ok(current)
+    }
+
+    pub fn master(&self) -> Option<Arc<Key>> {
+        self.read().masters.first().cloned()
+    }
+
+    pub fn unwrap(&self, wrapped: &WrappedKey) -> Option<Arc<Key>> {
+        unwrap(&self.read().masters, wrapped)
+    }
+
+    pub fn insert(&self, stored: StoredKey) {
+        let mut keys = self.write();
+        keys.has_own |= stored.record.is_own;
+        keys.topics.entry(stored.record.topic.clone()).or_default().push(stored);
+        self.is_active.store(true, Ordering::Release);
+    }
+
+    /// Replaces a key's entry, unless it was removed meanwhile.
+    pub fn update(&self, stored: StoredKey) {
+        let mut keys = self.write();
+        if let Some(old) =
+            keys.topics.get_mut(&stored.record.topic).into_iter().flatten().find(|old| old.file == stored.file)
+        {
+            *old = stored;
+        }
+    }
+
+    pub fn remove(&self, topic: &Topic) -> Vec<StoredKey> {
+        self.write().topics.remove(topic).unwrap_or_default()
+    }
+
+    pub fn of_topic(&self, topic: &Topic) -> Vec<StoredKey> {
+        self.read().topics.get(topic).cloned().unwrap_or_default()
+    }
+
+    pub fn all(&self) -> Vec<StoredKey> {
+        self.read().topics.values().flatten().cloned().collect()
+    }
+
+    /// The key for a topic's appends, or `None` if they are stored in plaintext.
+    pub fn append_key(&self, topic: &Topic) -> Result<Option<Arc<Key>>, KeyError> {
+        let keys = self.read();
+        let own = keys.topics.get(topic).into_iter().flatten().find(|stored| stored.record.is_own);
+        match own.and_then(|stored| stored.key.clone()) {
+            None if !keys.masters.is_empty() => Err(KeyError::new(
+                "the topic's key could not be stored yet: free disk space or run `strandline upgrade --finalize`, and retry",
+            )),
+            None if keys.has_own || keys.topics.contains_key(topic) => {
+                Err(KeyError::new("the store is encrypted, so appends need its master key: set encryption.key_file"))
+            }
+            key => Ok(key),
+        }
+    }
+
+    /// Whether the topic should have a key for its appends and has none.
+    pub fn lacks_key(&self, topic: &Topic) -> bool {
+        self.is_active() && self.append_key(topic).is_err() && self.master().is_some()
+    }
+
+    pub fn key(&self, topic: &Topic, id: KeyId) -> Result<Arc<Key>, KeyError> {
+        let keys = self.read();
+        let stored = keys.topics.get(topic).into_iter().flatten().find(|stored| stored.record.wrapped.id == id);
+        let Some(StoredKey { key, record, .. }) = stored else {
+            return Err(KeyError::new(format!(
+                "topic {topic} is encrypted with key {id}, which was destroyed or is missing from strandline.keys"
+            )));
+        };
+        let master = record.wrapped.master();
+        key.clone().ok_or_else(|| {
+            KeyError::new(format!("topic {topic} is encrypted and needs master key {master}: set encryption.key_file"))
+        })
+    }
+}

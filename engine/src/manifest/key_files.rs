@@ -1,0 +1,240 @@
+//! The files of topic keys, each with two copies of its record. Snapshots have such files too. Rotating or destroying a
+//! key changes theirs first, so that the store's own file says after a crash what is left to do.
+
+use super::flush_watch::{FlushWatch, write_durably};
+use crate::encryption::{Keyring, StoredKey};
+use crate::format::key::KeyRecord;
+use crate::id::StoreId;
+use crate::layout::{KEYS_DIRECTORY, SNAPSHOTS_DIRECTORY};
+use futures_util::{StreamExt, TryStreamExt, stream};
+use strandline_disk::{Access, BLOCK, Directory, Disk, DiskError, EntryKind, File, Name, OpenFile, Position, transfer};
+
+/// The suffix of a file that is not complete yet.
+const NEW: &str = ".new";
+/// The suffix that permits the next open to destroy a key, if its topic has no logs. A manifest that merely lacks the
+/// topic is no reason: it may be an old one.
+const MARKED: &str = ".deleting";
+const READ_AT_ONCE: usize = 8;
+
+#[expect(clippy::expect_used, reason = "the store's own names")]
+fn plain(name: &str) -> Name {
+    Name::new(name).expect("a plain name")
+}
+
+fn name(file: u128, suffix: &str) -> Name {
+    plain(&format!("{file:032x}{suffix}"))
+}
+
+fn name_of(stored: &StoredKey) -> Name {
+    name(stored.file, if stored.is_marked { MARKED } else { "" })
+}
+
+fn found<T>(result: Result<T, DiskError>) -> Result<Option<T>, DiskError> {
+    result.map(Some).or_else(|error| if error.is_absent() { Ok(None) } else { Err(error) })
+}
+
+pub struct KeyFiles<'a, D, W> {
+    disk: &'a D,
+    watch: &'a W,
+    store: StoreId,
+    directory: Directory,
+}
+
+/// What is in the directory besides keys.
+#[derive(Debug, Default)]
+pub struct Others {
+    /// What an interrupted creation or destruction has left.
+    pub remains: Vec<Name>,
+    pub damage: Vec<String>,
+}
+
+/// Reads the keys under the root into `keyring`, and changes nothing.
+pub async fn load<D: Disk>(disk: &D, keyring: &Keyring) -> Result<Others, DiskError> {
+    let directory = match transfer::open_directory(disk, &disk.root(), &plain(KEYS_DIRECTORY)).await {
+        Err(error) if error.is_absent() => return Ok(Others::default()),
+        directory => directory?,
+    };
+    let ours = disk.list(&directory)?.into_iter().filter_map(|entry| {
+        let text = entry.name.to_str()?;
+        let file = u128::from_str_radix(text.get(..32)?, 16).ok()?;
+        ["", MARKED, NEW].into_iter().find(|suffix| name(file, suffix).as_str() == text).map(|suffix| (file, suffix))
+    });
+    let read = async |(file, suffix)| {
+        let opened = match transfer::open(disk, &directory, &name(file, suffix), OpenFile::ToRead, Access::Auto).await {
+            Err(error) if error.is_absent() => return Ok((file, suffix, Vec::new())),
+            opened => opened?,
+        };
+        let (buffer, result) =
+            transfer::read_around(disk, &opened, transfer::take_buffer(disk, 2 * BLOCK).await, Position(0)).await;
+        let (length, unreadable) = result?;
+        let mut bytes = buffer.get(..length).unwrap_or_default().to_vec();
+        // Unreadable blocks come back as zeros, which must not pass for a destroyed key.
+        bytes.extend((!unreadable.is_empty()).then_some(1));
+        Ok::<_, DiskError>((file, suffix, bytes))
+    };
+    let (mut files, mut others) =
+        (std::pin::pin!(stream::iter(ours).map(read).buffered(READ_AT_ONCE)), Others::default());
+    while let Some((file, suffix, bytes)) = files.try_next().await? {
+        let [first, second] = [0, BLOCK].map(|at| bytes.get(at..).and_then(KeyRecord::decode));
+        let (needs_repair, is_marked) = (first != second, suffix == MARKED);
+        match first.or(second) {
+            _ if suffix == NEW || bytes.iter().all(|byte| *byte == 0) => others.remains.push(name(file, suffix)),
+            Some((_, record)) => keyring.insert(StoredKey { record, file, is_marked, needs_repair, key: None }),
+            None => others
+                .damage
+                .push(format!("{KEYS_DIRECTORY}/{} is damaged: restore it from a backup", name(file, suffix))),
+        }
+    }
+    Ok(others)
+}
+
+impl<'a, D: Disk, W: FlushWatch> KeyFiles<'a, D, W> {
+    /// Opens or creates the directory in `root`.
+    pub async fn open(disk: &'a D, watch: &'a W, store: StoreId, root: &Directory) -> Result<Self, DiskError> {
+        Ok(KeyFiles {
+            disk,
+            watch,
+            store,
+            directory: transfer::open_or_create_directory(disk, root, &plain(KEYS_DIRECTORY)).await?,
+        })
+    }
+
+    /// One copy after the other, so that a crash leaves one.
+    async fn write(&self, file: &File, block: &[u8; BLOCK]) -> Result<(), DiskError> {
+        for at in [0, BLOCK as u64] {
+            write_durably(self.disk, self.watch, file, transfer::buffer_of(self.disk, block).await, Position(at))
+                .await
+                .1?;
+        }
+        Ok(())
+    }
+
+    async fn open_file(&self, name: &Name, how: OpenFile) -> Result<File, DiskError> {
+        transfer::open(self.disk, &self.directory, name, how, Access::Auto).await
+    }
+
+    pub async fn sync(&self) -> Result<(), DiskError> {
+        transfer::sync_directory(self.disk, &self.directory).await
+    }
+
+    /// Durably adds a file, and returns its number.
+    pub async fn create(&self, number: u128, record: &KeyRecord) -> Result<u128, DiskError> {
+        let failures = self.watch.failures();
+        let created = async {
+            let file = self.open_file(&name(number, NEW), OpenFile::New).await?;
+            self.write(&file, &record.encode(self.store)).await?;
+            transfer::sync(self.disk, &file).await?;
+            transfer::rename(self.disk, &self.directory, &name(number, NEW), &name(number, "")).await?;
+            self.sync().await?;
+            self.watch.failure_since(failures).await.map_or(Ok(number), Err)
+        }
+        .await;
+        for suffix in [NEW, ""].iter().filter(|_| created.is_err()) {
+            let _absent = self.remove(&name(number, suffix)).await;
+        }
+        created
+    }
+
+    /// Calls `change` for this key's file in each snapshot, and then for the store's own.
+    async fn for_each_copy(
+        &self,
+        number: u128,
+        change: impl AsyncFn(&Self, &Name, File) -> Result<(), DiskError>,
+    ) -> Result<(), DiskError> {
+        let apply = async |files: &Self| {
+            // The file may have been marked since the caller took the key from the keyring.
+            for name in ["", MARKED, NEW].map(|suffix| name(number, suffix)) {
+                if let Some(file) = found(files.open_file(&name, OpenFile::Existing).await)? {
+                    change(files, &name, file).await?;
+                }
+            }
+            Ok(())
+        };
+        if let Some(all) =
+            found(transfer::open_directory(self.disk, &self.disk.root(), &plain(SNAPSHOTS_DIRECTORY)).await)?
+        {
+            let entries = self.disk.list(&all)?.into_iter().filter(|entry| entry.kind == EntryKind::Directory);
+            for snapshot in entries.filter_map(|entry| Name::new(entry.name.to_str()?).ok()) {
+                let open = async {
+                    transfer::open_directory(
+                        self.disk,
+                        &transfer::open_directory(self.disk, &all, &snapshot).await?,
+                        &plain(KEYS_DIRECTORY),
+                    )
+                    .await
+                };
+                if let Some(directory) = found(open.await)? {
+                    apply(&KeyFiles { directory, ..*self }).await?;
+                }
+            }
+        }
+        apply(self).await
+    }
+
+    pub async fn rewrite(&self, stored: &StoredKey) -> Result<(), DiskError> {
+        let block = stored.record.encode(self.store);
+        self.for_each_copy(stored.file, async |files, _, file| {
+            let (buffer, read) =
+                transfer::read(self.disk, &file, transfer::take_buffer(self.disk, BLOCK).await, Position(BLOCK as u64))
+                    .await;
+            // The first copy is not touched while it may be the only good one.
+            if read != Ok(BLOCK) || KeyRecord::decode(&buffer).is_none() {
+                write_durably(
+                    self.disk,
+                    self.watch,
+                    &file,
+                    transfer::buffer_of(self.disk, &block).await,
+                    Position(BLOCK as u64),
+                )
+                .await
+                .1?;
+            }
+            files.write(&file, &block).await
+        })
+        .await
+    }
+
+    /// Takes effect with [`KeyFiles::sync`].
+    pub async fn set_mark(&self, stored: &mut StoredKey, is_marked: bool) -> Result<(), DiskError> {
+        let next = StoredKey { is_marked, ..stored.clone() };
+        transfer::rename(self.disk, &self.directory, &name_of(stored), &name_of(&next)).await.map(|()| *stored = next)
+    }
+
+    pub async fn destroy(&self, stored: &StoredKey) -> Result<(), DiskError> {
+        self.for_each_copy(stored.file, async |files, name, file| {
+            match files.write(&file, &[0; BLOCK]).await {
+                Err(error) if error.is_full() => {} // Removing it is all that a full copy-on-write file system allows.
+                zeroed => zeroed?,
+            }
+            drop(file);
+            files.remove(name).await?;
+            files.sync().await
+        })
+        .await
+    }
+
+    pub async fn remove(&self, name: &Name) -> Result<(), DiskError> {
+        strandline_disk::files::remove(self.disk, &self.directory, name).await
+    }
+
+    /// Wraps every key that is unwrapped here with the current master key, repairs files, and counts those rewritten.
+    pub async fn rewrap(&self, keyring: &Keyring) -> Result<u64, DiskError> {
+        let (master, mut count) = (keyring.master(), 0);
+        for mut stored in keyring.all() {
+            match master.as_ref().zip(stored.key.as_ref()) {
+                Some((master, key)) if stored.record.wrapped.master() != master.id => {
+                    stored.record.wrapped = master.wrap(key)
+                }
+                _ if stored.needs_repair => {}
+                _ => continue,
+            }
+            let written = self.rewrite(&stored).await;
+            match &written {
+                Ok(()) => keyring.update(StoredKey { needs_repair: false, ..stored }),
+                Err(_) => keyring.update(StoredKey { needs_repair: true, ..stored }),
+            }
+            count += written.map(|()| 1)?;
+        }
+        Ok(count)
+    }
+}

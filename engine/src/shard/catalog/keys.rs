@@ -1,0 +1,149 @@
+//! Creates, imports, rewraps and destroys topic keys. The keyring's lock orders the changes of all shards.
+
+use super::Catalog;
+use crate::encryption::{Key, KeyError, Keyring, StoredKey};
+use crate::format::key::{KeyRecord, WrappedKey};
+use crate::id::Topic;
+use crate::manifest::key_files::KeyFiles;
+use crate::pending::Answer;
+use crate::policy::FORMAT_3_LEVEL;
+use crate::shard::context::{Context, Env};
+use crate::shard::protocol::{KeyChange, Verdict};
+use std::rc::Rc;
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
+use strandline_disk::{Directory, Disk, DiskError};
+
+type Files<'a, D> = KeyFiles<'a, D, Rc<Env<D>>>;
+
+async fn with_files<D: Disk, T>(
+    env: &Rc<Env<D>>,
+    change: impl AsyncFnOnce(&Files<'_, D>, &Keyring) -> Result<T, DiskError>,
+) -> Result<T, DiskError> {
+    let keyring = &env.siblings.removal.keyring;
+    let _lock = keyring.files.lock().await;
+    if env.siblings.policies.as_ref().is_some_and(|policies| policies.read().levels.fields < FORMAT_3_LEVEL) {
+        return Err(KeyError::new("encryption needs format 3: run `strandline upgrade --finalize`").into_disk_error());
+    }
+    let _permit = env.descriptors.reserve(5).await?;
+    let result =
+        async { change(&KeyFiles::open(&env.disk, env, env.store, &env.disk.root()).await?, keyring).await }.await;
+    result
+        .as_ref()
+        .err()
+        .filter(|error| error.is_failed_flush())
+        .into_iter()
+        .for_each(|error| env.siblings.note_failed_flush(error));
+    // The catalog in the bucket has the keys too.
+    env.siblings.manifest_commits.fetch_add(1, Ordering::Relaxed);
+    result
+}
+
+pub async fn change<D: Disk>(env: &Rc<Env<D>>, change: KeyChange) -> Verdict<u64> {
+    let changed = with_files(env, async |files, keyring| match change {
+        KeyChange::Create(topic) => {
+            let Some(master) = keyring.master().filter(|_| keyring.lacks_key(&topic)) else { return Ok(0) };
+            let key = Arc::new(Key::generate());
+            add(files, keyring, KeyRecord { topic, is_own: true, wrapped: master.wrap(&key) }, Some(key))
+                .await
+                .map(|()| 1)
+        }
+        KeyChange::Import(topic, keys) => {
+            for wrapped in &keys {
+                import(files, keyring, &topic, wrapped).await?;
+            }
+            Ok(keys.len() as u64)
+        }
+        KeyChange::Mark(topic) => {
+            for mut stored in keyring.of_topic(&topic).into_iter().filter(|stored| !stored.is_marked) {
+                files.set_mark(&mut stored, true).await?;
+                keyring.update(stored);
+            }
+            files.sync().await.map(|()| 0)
+        }
+        KeyChange::Rewrap => files.rewrap(keyring).await,
+    });
+    Ok(changed.await?)
+}
+
+async fn add<D: Disk>(
+    files: &Files<'_, D>,
+    keyring: &Keyring,
+    record: KeyRecord,
+    key: Option<Arc<Key>>,
+) -> Result<(), DiskError> {
+    let file = files.create(u128::from_le_bytes(crate::encryption::random()), &record).await?;
+    keyring.insert(StoredKey { record, file, is_marked: false, needs_repair: false, key });
+    Ok(())
+}
+
+/// A key that cannot be unwrapped here is stored as it is, and replaced when the leader has rewrapped it.
+async fn import<D: Disk>(
+    files: &Files<'_, D>,
+    keyring: &Keyring,
+    topic: &Topic,
+    wrapped: &WrappedKey,
+) -> Result<(), DiskError> {
+    let key = keyring.unwrap(wrapped);
+    let wrapped = keyring.master().zip(key.as_ref()).map_or(*wrapped, |(master, key)| master.wrap(key));
+    match keyring.of_topic(topic).into_iter().find(|stored| stored.record.wrapped.id == wrapped.id) {
+        None => add(files, keyring, KeyRecord { topic: topic.clone(), is_own: false, wrapped }, key).await,
+        Some(stored) if stored.key.is_some() => Ok(()),
+        Some(stored) => {
+            let stored =
+                StoredKey { record: KeyRecord { wrapped, ..stored.record }, key, needs_repair: true, ..stored };
+            files.rewrite(&stored).await.map(|()| keyring.update(StoredKey { needs_repair: false, ..stored }))
+        }
+    }
+}
+
+/// Copies the keys of a snapshot's topics into it.
+pub(super) async fn copy<D: Disk>(
+    env: &Rc<Env<D>>,
+    snapshot: &Directory,
+    has_topic: impl Fn(&Topic) -> bool,
+) -> Result<(), DiskError> {
+    if env.siblings.removal.keyring.all().is_empty() {
+        return Ok(());
+    }
+    with_files(env, async |_, keyring| {
+        let copies = KeyFiles::open(&env.disk, env, env.store, snapshot).await?;
+        for stored in keyring.all().iter().filter(|stored| has_topic(&stored.record.topic)) {
+            copies.create(stored.file, &stored.record).await?;
+        }
+        Ok(())
+    })
+    .await
+}
+
+impl<D: Disk> Catalog<D> {
+    pub(super) fn destroy_keys(&self, cx: &Context<D>, topic: &Topic, answer: Answer<Verdict<()>>) {
+        // In one step with the check, so that a log that is created later cannot pick them up.
+        let keys =
+            if self.manifest.state().has_topic(topic) { Vec::new() } else { cx.siblings.removal.keyring.remove(topic) };
+        if keys.is_empty() {
+            return answer.give(Ok(()));
+        }
+        let (env, deleted) = (cx.env(), self.durable(cx));
+        cx.spawn_detached(async move {
+            let destroy = async |files: &Files<'_, D>, _: &Keyring| {
+                for stored in &keys {
+                    files.destroy(stored).await?;
+                }
+                Ok(())
+            };
+            let result = async { Ok(deleted.await.map(|()| with_files(&env, destroy))?.await?) }.await;
+            if result.is_err() {
+                // For a retry. Without its secret, nothing new is encrypted with it.
+                keys.into_iter().for_each(|stored| {
+                    env.siblings.removal.keyring.insert(StoredKey {
+                        key: None,
+                        record: KeyRecord { is_own: false, ..stored.record },
+                        ..stored
+                    })
+                });
+            }
+            answer.give(result);
+        });
+    }
+}

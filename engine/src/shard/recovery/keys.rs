@@ -1,0 +1,64 @@
+//! Loads the topic keys, and completes the rotation or destruction that a crash has interrupted.
+
+use crate::config::CheckedConfig;
+use crate::encryption::{KeyError, Keyring, MasterKey};
+use crate::manifest::key_files::{self, KeyFiles, Others};
+use crate::manifest::state::State;
+use crate::policy::FORMAT_3_LEVEL;
+use std::sync::Arc;
+use strandline_disk::{Disk, DiskError};
+
+/// Changes nothing, so that a wrong key leaves the store as it was.
+pub(super) async fn load<D: Disk>(
+    disk: &D,
+    masters: Option<Vec<MasterKey>>,
+) -> Result<(Arc<Keyring>, Others), DiskError> {
+    let keyring = Keyring::default();
+    let others = key_files::load(disk, &keyring).await?;
+    masters.map(|masters| keyring.set_masters(masters)).transpose().map_err(KeyError::into_disk_error)?;
+    Ok((Arc::new(keyring), others))
+}
+
+/// Returns warnings. `state` must be durable.
+pub(super) async fn recover<D: Disk>(
+    disk: &D,
+    config: &CheckedConfig,
+    (keyring, others): (&Keyring, Others),
+    (store, state): (crate::id::StoreId, &State),
+) -> Result<Vec<String>, DiskError> {
+    let (mut warnings, all) = (others.damage, keyring.all());
+    if config.key_provider().is_some() && state.policies.levels.fields < FORMAT_3_LEVEL {
+        warnings
+            .push("encryption needs format 3, so appends are rejected: run `strandline upgrade --finalize`".to_owned());
+    }
+    if all.is_empty() && others.remains.is_empty() {
+        return Ok(warnings);
+    }
+    let files = KeyFiles::open(disk, &(), store, &disk.root()).await?;
+    // A killed process may have left a file's name unsynced, and batches are about to depend on it.
+    files.sync().await?;
+    let tidied = async {
+        for name in &others.remains {
+            files.remove(name).await?;
+        }
+        for mut stored in all.into_iter().filter(|stored| stored.is_marked) {
+            if state.has_topic(&stored.record.topic) {
+                files.set_mark(&mut stored, false).await?;
+                keyring.update(stored);
+                continue;
+            }
+            for stored in keyring.remove(&stored.record.topic) {
+                files.destroy(&stored).await?;
+            }
+        }
+        files.rewrap(keyring).await?;
+        files.sync().await
+    };
+    match tidied.await {
+        Err(error) if !error.is_failed_flush() => {
+            warnings.push(format!("a key rotation or destruction is incomplete: {error}"))
+        }
+        tidied => tidied?,
+    }
+    Ok(warnings)
+}

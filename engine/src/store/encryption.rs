@@ -1,0 +1,203 @@
+//! Encrypts appends on the caller's thread, and manages topic keys as logs come and go.
+
+use super::{Audited, Log, Store};
+use crate::audit::AuditRecord;
+use crate::batch::{Batch, StoredBatch};
+use crate::encryption::{KeyError, KeyId, Keyring};
+use crate::error::{AppendError, Overloaded, VerbError};
+use crate::format::batch::ENCRYPTED;
+use crate::format::key::{OVERHEAD_BYTES, WrappedKey};
+use crate::id::Topic;
+use crate::log::Place;
+use crate::pending::{Pending, pair};
+use crate::shard::protocol::{Class, Command, KeyChange, Queue, Verdict};
+use std::collections::BTreeSet;
+use std::sync::Arc;
+
+/// The result of [`Store::rotate_keys`].
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct Rotated {
+    /// The master key that is current now.
+    pub master: KeyId,
+    /// How many topic keys were rewritten.
+    pub keys: u64,
+}
+
+/// Its caller waits for it, which bounds such requests.
+fn change_keys(queue: &Queue, change: KeyChange) -> Pending<Verdict<u64>> {
+    let (answer, pending) = pair();
+    queue.push(Command::Keys { change, answer, admitted: None });
+    pending
+}
+
+impl Log {
+    /// `None` if the store has no keys.
+    #[inline]
+    pub(super) fn keyring(&self) -> Option<&Arc<Keyring>> {
+        self.queue.keyring.get().filter(|keyring| keyring.is_active())
+    }
+
+    /// Stores the topic's key if it needs one. Reading and trimming must work on a full disk, so a failure is left for
+    /// the appends to report.
+    pub(super) async fn with_key(self) -> Log {
+        if self.keyring().is_some_and(|keyring| keyring.lacks_key(&self.id().topic))
+            && let Err(error) = change_keys(&self.queue, KeyChange::Create(self.id().topic.clone())).await
+        {
+            tracing::debug!(%error, log = %self.id(), "cannot store the topic's key");
+        }
+        self
+    }
+
+    /// Checks a batch and encrypts it if need be. A replica's copies stay as they are.
+    #[inline]
+    pub(super) fn prepare(&self, batch: &mut Batch, place: Place) -> Option<AppendError> {
+        self.check(batch, place).or_else(|| match self.keyring() {
+            Some(keyring) if !matches!(place, Place::AtBehind(..)) => self.encrypt(keyring, batch).err(),
+            _ => None,
+        })
+    }
+
+    fn encrypt(&self, keyring: &Keyring, batch: &mut Batch) -> Result<(), AppendError> {
+        let key = match self.shared.key.get() {
+            Some(key) => key,
+            None => match keyring.append_key(&self.id().topic).map_err(|error| self.without_key(keyring, error))? {
+                Some(key) => self.shared.key.get_or_init(|| key),
+                None => return Ok(()),
+            },
+        };
+        let (bytes, limit) = (batch.payload.len(), self.stored_bytes_max.saturating_sub(OVERHEAD_BYTES as u32));
+        if bytes > limit as usize {
+            return Err(AppendError::BatchTooLarge { bytes, limit });
+        }
+        key.encrypt_batch(batch);
+        Ok(())
+    }
+
+    #[cold]
+    fn without_key(&self, keyring: &Keyring, error: KeyError) -> AppendError {
+        let log = self.id().clone();
+        if !self.shared.is_open() {
+            return if self.queue.is_closed() { AppendError::Closed } else { AppendError::Deleted { log } };
+        }
+        // Later appends of a pipeline must not overtake this one.
+        self.shared.note_refusal();
+        if keyring.lacks_key(&log.topic)
+            && keyring.files.try_lock().is_some()
+            && let Ok(admitted) = self.queue.admit(Class::Maintenance)
+        {
+            self.queue.push(Command::Keys {
+                change: KeyChange::Create(log.topic.clone()),
+                answer: pair().0,
+                admitted: Some(admitted),
+            });
+        }
+        AppendError::Prepare { log, source: error.into_disk_error() }
+    }
+
+    /// The caller gets back the batch that it gave.
+    #[cold]
+    pub(super) fn returned(&self, mut overloaded: Overloaded) -> Overloaded {
+        if let Some(key) = self.shared.key.get().filter(|_| overloaded.batch.uncompressed_bytes & ENCRYPTED != 0) {
+            key.decrypt_batch(&mut overloaded.batch);
+        }
+        overloaded
+    }
+
+    /// On a leader: the keys of these batches.
+    pub(super) fn wrapped_keys(&self, batches: &[StoredBatch]) -> Vec<WrappedKey> {
+        let Some(keyring) = self.keyring() else { return Vec::new() };
+        let used = BTreeSet::from_iter(batches.iter().filter_map(StoredBatch::key));
+        let all = keyring.of_topic(&self.id().topic).into_iter().map(|stored| stored.record.wrapped);
+        all.filter(|wrapped| used.contains(&wrapped.id)).collect()
+    }
+
+    /// On a replica: makes a leader's keys durable, before their batches.
+    pub(super) async fn import_keys(&self, keys: &[WrappedKey]) -> Verdict<()> {
+        let known = self
+            .keyring()
+            .filter(|_| !keys.is_empty())
+            .map(|keyring| keyring.of_topic(&self.id().topic))
+            .unwrap_or_default();
+        let is_known = |wrapped: &WrappedKey| {
+            known.iter().any(|stored| {
+                stored.record.wrapped.id == wrapped.id
+                    && (stored.key.is_some() || stored.record.wrapped.master() == wrapped.master())
+            })
+        };
+        let new = Vec::from_iter(keys.iter().copied().filter(|wrapped| !is_known(wrapped)));
+        if new.is_empty() {
+            return Ok(());
+        }
+        change_keys(&self.queue, KeyChange::Import(self.id().topic.clone(), new)).await.map(drop)
+    }
+
+    /// Deletes the log, and the keys of its topic if it was the last. Once the deletion has started, both happen even if
+    /// the future is dropped. `first` is the queue of the first shard.
+    #[doc(hidden)]
+    pub async fn delete_with_keys(&self, first: &Arc<Queue>) -> Verdict<()> {
+        let (topic, first) = (self.id().topic.clone(), first.clone());
+        let delete = || self.ask(|answer| crate::shard::protocol::Operation::Delete { answer });
+        let Some(keyring) = self.keyring() else { return delete().await };
+        if keyring.of_topic(&topic).iter().any(|stored| !stored.is_marked)
+            && let Err(error) = change_keys(&self.queue, KeyChange::Mark(topic.clone())).await
+        {
+            tracing::warn!(%error, %topic, "a crash during this deletion would leave the topic's key: delete the topic again then");
+        }
+        let (answer, pending) = pair();
+        delete().on_ready(move |deleted| match deleted {
+            Ok(()) => first.push(Command::DestroyKeys { topic, answer }),
+            Err(error) => answer.give(Err(error)),
+        });
+        pending.await
+    }
+
+    /// As [`Store::log`] leaves a log, for a shard that a test drives.
+    #[cfg(feature = "simulation")]
+    #[doc(hidden)]
+    pub async fn simulated_with_key(self) -> Log {
+        self.with_key().await
+    }
+}
+
+impl Store {
+    /// Asks the [key provider](crate::Options::encryption) for its keys again, and durably wraps all topic keys with the
+    /// first, in snapshots too. No data is rewritten. Opening the store does the same, so the provider must return the
+    /// previous key as well until one of the two has succeeded. Audited under `actor`.
+    ///
+    /// # Errors
+    /// There is no provider, its keys are wrong, or a file could not be written.
+    pub fn rotate_keys(&self, actor: &str) -> Result<Audited<Rotated>, VerbError> {
+        let rotate = || {
+            let provider = self
+                .config()
+                .key_provider()
+                .ok_or(KeyError::new("the store has no master key: set encryption.key_file"));
+            let master =
+                provider.and_then(|provider| self.siblings().removal.keyring.set_masters(provider.master_keys()?));
+            let master = master.map_err(KeyError::into_disk_error)?;
+            Ok(Rotated { master, keys: change_keys(self.manifest_queue(), KeyChange::Rewrap).wait()? })
+        };
+        self.audited_as(actor, rotate, |rotated, record| {
+            let reason = rotated.map(|rotated| format!("master key {}", rotated.master)).or(record.reason);
+            AuditRecord { event: "key_rotated", reason, ..record }
+        })
+    }
+
+    /// Whether the store has topic keys that it cannot use, for lack of their master key.
+    #[must_use]
+    pub fn lacks_master_key(&self) -> bool {
+        let keyring = &self.siblings().removal.keyring;
+        keyring.is_active() && keyring.all().iter().any(|stored| stored.key.is_none())
+    }
+
+    /// For a retry after the topic's logs are gone.
+    pub(super) async fn destroy_keys(&self, topic: &Topic) -> Verdict<()> {
+        if self.siblings().removal.keyring.of_topic(topic).is_empty() {
+            return Ok(());
+        }
+        let (answer, pending) = pair();
+        self.manifest_queue().push(Command::DestroyKeys { topic: topic.clone(), answer });
+        pending.await
+    }
+}

@@ -1,0 +1,71 @@
+//! `key`: generates and rotates master keys.
+
+use crate::cli::Cli;
+use crate::desk::Operation;
+use crate::error::{BAD_KEY, Exit, OpsError};
+use crate::print::print;
+use crate::reach::Reach;
+use crate::wire::Done;
+use clap::Subcommand;
+use std::path::PathBuf;
+use strandline::encryption::{KeyError, KeyFile, KeyProvider};
+use strandline::view::View;
+
+#[derive(Clone, Debug, Subcommand)]
+pub(super) enum KeyCommand {
+    /// Create a file with a new master key, for encryption.key_file.
+    #[command(after_help = "Example:\n  strandline key generate /etc/strandline/master.key")]
+    Generate {
+        /// The file to create. It must not exist.
+        file: PathBuf,
+    },
+    /// Put a new master key first in encryption.key_file, and wrap the topic keys with it. No data is rewritten.
+    #[command(after_help = "Example:\n  strandline --config store.toml key rotate")]
+    Rotate {
+        /// Generate no key: use the one that is first in the file already.
+        #[arg(long)]
+        no_generate: bool,
+    },
+}
+
+impl KeyCommand {
+    pub(super) fn run(&self, cli: &Cli) -> Result<Exit, OpsError> {
+        let done = match self {
+            KeyCommand::Generate { file } => {
+                let (id, file) = (KeyFile::new(file).generate()?, file.display());
+                Done {
+                    done: format!("wrote master key {id} to {file}. Back it up: the data is lost without it"),
+                    unaudited: None,
+                }
+            }
+            KeyCommand::Rotate { no_generate } => rotate(cli, !no_generate)?,
+        };
+        print(cli, &done).map(|()| Exit::Well)
+    }
+}
+
+fn rotate(cli: &Cli, generates: bool) -> Result<Done, OpsError> {
+    let unset = KeyError::new("set encryption.key_file, with --config or STRANDLINE_ENCRYPTION_KEY_FILE");
+    let file = cli.settings()?.key_file().ok_or(unset)?;
+    // Before the file changes.
+    View::open(cli.root()?)?.decrypting(Some(&file))?;
+    let reach = Reach::open(cli)?;
+    let rotate = || {
+        let (master, done): (String, Done) = reach.perform(Operation::RotateKeys {})?;
+        let is_ours = file.master_keys()?.first().is_some_and(|first| first.id().to_string() == master);
+        let other = OpsError::new(
+            Exit::Usage,
+            BAD_KEY,
+            format!("the running store has master key {master}, from another file than encryption.key_file"),
+        );
+        if is_ours { Ok(done) } else { Err(other) }
+    };
+    if generates {
+        if matches!(reach, Reach::Live(_)) {
+            rotate()?; // Shows that it uses this file.
+        }
+        file.add_key()?;
+    }
+    let done = rotate()?;
+    reach.close().map(|()| done)
+}

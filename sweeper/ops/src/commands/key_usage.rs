@@ -1,0 +1,110 @@
+//! How many bytes are under each key, for `du`. It needs no master key, and reads only a few batches of each log.
+
+use crate::print::table;
+use crate::text::bytes;
+use crate::topic_text::show;
+use serde::Serialize;
+use std::collections::BTreeMap;
+use std::ops::ControlFlow;
+use strandline::encryption::KeyId;
+use strandline::view::{ListedKey, ListedSegment, Picture, Stretch, View, ViewError};
+use strandline::{Offset, Topic};
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+enum Class {
+    Plaintext,
+    Key(KeyId),
+    /// Unreadable, or in a bucket that is not configured.
+    Unknown,
+}
+
+#[derive(Debug, Serialize)]
+pub(super) struct KeyUsage {
+    topic: String,
+    /// A key's id, `plaintext` or `unknown`.
+    key: String,
+    master_key: Option<String>,
+    logical_bytes: u64,
+}
+
+/// Empty if the store has no keys.
+pub(super) fn measure(view: &View, picture: &Picture) -> Result<Vec<KeyUsage>, ViewError> {
+    let (keys, mut topics) = (view.keys()?.keys, BTreeMap::<&Topic, BTreeMap<Class, u64>>::new());
+    let of_topic = |topic: &Topic| -> &[ListedKey] {
+        &keys[keys.partition_point(|key| key.topic < *topic)..keys.partition_point(|key| key.topic <= *topic)]
+    };
+    for log in picture.logs.iter().filter(|_| !keys.is_empty()) {
+        let measured = log.segments.iter().filter_map(|segment| view.measure(segment).ok().flatten());
+        let segments = Vec::from_iter(measured.filter(|segment| segment.end > Some(segment.base)));
+        // With one key, plaintext comes only before it. Those of several leaders may alternate.
+        let at_once = if of_topic(&log.id.topic).len() > 1 { 1 } else { usize::MAX };
+        segments.chunks(at_once).for_each(|segments| add(view, segments, topics.entry(&log.id.topic).or_default()));
+    }
+    let rows = topics.into_iter().flat_map(|(topic, sums)| sums.into_iter().map(move |sum| (topic, sum)));
+    let row = |(topic, (class, logical_bytes))| {
+        let master = of_topic(topic).iter().find(|key| Class::Key(key.id) == class).map(|key| key.master.to_string());
+        let key = match class {
+            Class::Plaintext => "plaintext".to_owned(),
+            Class::Key(id) => id.to_string(),
+            Class::Unknown => "unknown".to_owned(),
+        };
+        KeyUsage { topic: show(topic), key, master_key: master, logical_bytes }
+    };
+    Ok(rows.map(row).collect())
+}
+
+/// Passes the class and size of each batch from `from` on, while `each` returns true.
+fn walk(view: &View, segment: &ListedSegment, from: Offset, mut each: impl FnMut(Class, u64) -> bool) {
+    let _unknown = view.batches(segment, from, |stretch| match stretch {
+        Stretch::Batch(batch)
+            if !each(batch.key().map_or(Class::Plaintext, Class::Key), batch.header().total_length() as u64) =>
+        {
+            ControlFlow::Break(())
+        }
+        _ => ControlFlow::Continue(()),
+    });
+}
+
+fn class_at(view: &View, segment: &ListedSegment, offset: Offset) -> Class {
+    let mut found = Class::Unknown;
+    walk(view, segment, offset, |class, _| {
+        found = class;
+        false
+    });
+    found
+}
+
+/// Bisects until both ends agree.
+fn add(view: &View, segments: &[ListedSegment], sums: &mut BTreeMap<Class, u64>) {
+    let (Some(first), Some(last)) = (segments.first(), segments.last()) else { return };
+    let (class, end) = (class_at(view, first, first.base), last.end.unwrap_or(last.base));
+    if class != Class::Unknown && class == class_at(view, last, Offset(end.0.saturating_sub(1))) {
+        *sums.entry(class).or_default() += segments.iter().filter_map(|segment| segment.logical_bytes).sum::<u64>();
+    } else if segments.len() > 1 {
+        segments.chunks(segments.len().div_ceil(2)).for_each(|half| add(view, half, sums));
+    } else {
+        // Markers count with the last batch.
+        let (mut rest, mut latest) = (first.logical_bytes.unwrap_or(0), Class::Unknown);
+        walk(view, first, first.base, |class, size| {
+            *sums.entry(class).or_default() += size;
+            (rest, latest) = (rest.saturating_sub(size), class);
+            true
+        });
+        *sums.entry(latest).or_default() += rest;
+    }
+}
+
+pub(super) fn text(usage: &[KeyUsage]) -> String {
+    let row = |usage: &KeyUsage| {
+        vec![
+            bytes(usage.logical_bytes),
+            usage.key.clone(),
+            usage.master_key.clone().unwrap_or("-".to_owned()),
+            usage.topic.clone(),
+        ]
+    };
+    let rows = [["LOGICAL", "KEY", "MASTER KEY", "TOPIC"].map(str::to_owned).to_vec()]
+        .into_iter()
+        .chain(usage.iter().map(row));
+    if usage.is_empty() { String::new() } else { format!("\n{}", table(&rows.collect::<Vec<_>>())) }
+}
