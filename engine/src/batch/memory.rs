@@ -19,6 +19,15 @@ impl ReadMemory {
         ReadMemory { kept: Arc::new(ArrayQueue::new(pieces.max(1))), bytes_max }
     }
 
+    /// Lets `write` fill a buffer with capacity for `bytes`.
+    pub(crate) fn fill<T>(&self, bytes: usize, write: impl FnOnce(&mut Vec<u8>) -> T) -> (ReadBytes, T) {
+        let mut memory = self.kept.pop().filter(|memory| memory.capacity() / 4 <= bytes).unwrap_or_default();
+        memory.clear();
+        memory.reserve_exact(bytes);
+        let result = write(&mut memory);
+        (ReadBytes(Held::Own { bytes: memory, home: Some(self.clone()) }), result)
+    }
+
     /// Returns an empty buffer with capacity for `bytes`.
     #[must_use]
     pub fn take(&self, bytes: usize) -> ReadBytes {

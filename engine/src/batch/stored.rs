@@ -52,6 +52,13 @@ impl StoredBatch {
         StoredBatch { position, header, bytes, payload, unpacked }
     }
 
+    /// Replaces an encrypted payload.
+    pub(crate) fn set_plaintext(&mut self, bytes: Arc<dyn SharedBytes>, payload: Range<usize>, payload_crc: u32) {
+        (self.header.payload_bytes, self.header.payload_crc) = (payload.len() as u32, payload_crc);
+        self.header.uncompressed_bytes &= !ENCRYPTED;
+        (self.bytes, self.payload) = (bytes, payload);
+    }
+
     /// Whether the payload is the one that the header was written for.
     #[must_use]
     pub(crate) fn verifies(&self) -> bool {

@@ -2,12 +2,16 @@
 
 use super::cipher::{Key, Subkey};
 use super::{KeyError, Keyring};
-use crate::batch::{ReadBytes, StoredBatch};
+use crate::batch::{ReadMemory, StoredBatch};
 use crate::format::batch::{BatchHeader, ENCRYPTED};
 use crate::format::checksum::crc32c;
 use crate::format::key::Trailer;
 use crate::id::Topic;
 use std::sync::Arc;
+
+/// A new buffer costs a page fault for every 4 KiB.
+const POOLED_BUFFERS: usize = 4;
+const POOLED_BYTES_MAX: usize = 2 << 20;
 
 #[derive(Clone, Debug)]
 pub enum NotDecrypted {
@@ -64,17 +68,21 @@ impl Decryptor {
     /// Replaces the encrypted batches, up to the first that fails, whose index is returned.
     pub fn open_all(&mut self, batches: &mut [StoredBatch]) -> Result<(), (usize, NotDecrypted)> {
         let encrypted = || batches.iter().enumerate().filter(|(_, batch)| batch.header().is_encrypted());
-        let mut output = Vec::with_capacity(encrypted().map(|(_, batch)| batch.payload().len()).sum());
+        let memory = self.keyring.memory.get_or_init(|| ReadMemory::new(POOLED_BUFFERS, POOLED_BYTES_MAX)).clone();
         let mut opened = Vec::with_capacity(batches.len());
-        let result = encrypted().try_for_each(|(index, batch)| {
-            let start = output.len();
-            let (header, _) = self.open(batch.header(), batch.payload(), &mut output).map_err(|why| (index, why))?;
-            opened.push((header, start..output.len()));
-            Ok(())
+        let (bytes, result) = memory.fill(encrypted().map(|(_, batch)| batch.payload().len()).sum(), |output| {
+            encrypted().try_for_each(|(index, batch)| {
+                let start = output.len();
+                let (header, _) = self.open(batch.header(), batch.payload(), output).map_err(|why| (index, why))?;
+                opened.push((header.payload_crc, start..output.len()));
+                Ok(())
+            })
         });
-        let bytes = Arc::new(ReadBytes::from(output));
-        for (batch, (header, payload)) in batches.iter_mut().filter(|batch| batch.header().is_encrypted()).zip(opened) {
-            *batch = StoredBatch::kept(batch.position(), header, bytes.clone(), payload);
+        let bytes = Arc::new(bytes);
+        for (batch, (payload_crc, payload)) in
+            batches.iter_mut().filter(|batch| batch.header().is_encrypted()).zip(opened)
+        {
+            batch.set_plaintext(bytes.clone(), payload, payload_crc);
         }
         result
     }

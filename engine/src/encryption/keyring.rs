@@ -27,6 +27,8 @@ pub struct Keyring {
     keys: RwLock<Keys>,
     /// Held while key files change.
     pub files: futures_util::lock::Mutex<()>,
+    /// For plaintext.
+    pub(super) memory: std::sync::OnceLock<crate::batch::ReadMemory>,
 }
 
 #[derive(Debug, Default)]

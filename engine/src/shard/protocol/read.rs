@@ -141,13 +141,18 @@ pub fn decrypted(answer: RawAnswer) -> ReadAnswer {
         return verified(Ok(unverified));
     }
     let (keys, source) = (unverified.keys.take(), unverified.from.clone().map(|(segment, _)| segment));
-    let mut read = verified(Ok(unverified))?;
     let (mut keys, segment) = match (keys.map(|keys| *keys), source) {
         (Some((keys, log)), source) => (keys, source.unwrap_or(SegmentId { log, seq: Seq::default() })),
         (None, Some(segment)) => (Decryptor::new(&Arc::default(), &segment.log.topic), segment),
         // A replica got its first key during the read.
         (None, None) => return Err(ReadError::Overloaded { outstanding: 0, limit: 0 }),
     };
+    // A valid tag makes the checksum redundant.
+    let is_all_encrypted = unverified.batches().iter().all(|batch| batch.header().is_encrypted());
+    if is_all_encrypted && keys.open_all(&mut unverified.read.batches).is_ok() {
+        return Ok(unverified.read);
+    }
+    let mut read = verified(Ok(unverified))?;
     let Err((index, why)) = keys.open_all(&mut read.batches) else { return Ok(read) };
     let bad = read.batches.split_off(index).swap_remove(0);
     match (read.batches.last(), why) {
