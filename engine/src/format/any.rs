@@ -91,7 +91,7 @@ fn shape() -> impl Strategy<Value = Shape> {
     });
     let codec = prop::sample::select(vec![Codec::None, Codec::Lz4, Codec::Zstd, Codec::Gzip, Codec::Snappy]);
     let flags = (any::<bool>(), any::<bool>(), any::<bool>());
-    let lengths = (1..=u32::MAX, 1..=PAYLOAD_BYTES_MAX, any::<bool>());
+    let lengths = (1..super::batch::ENCRYPTED, 1..=PAYLOAD_BYTES_MAX, any::<bool>());
     let batch = (lengths, any::<u32>(), 1..=u32::MAX, codec, flags).prop_map(
         |((payload_bytes, unpacked, is_known), payload_crc, records, codec, (has_tombstones, has_keyless, foreign))| {
             let is_foreign = foreign || !codec.is_ours();

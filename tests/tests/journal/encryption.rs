@@ -7,7 +7,7 @@ use strandline::encryption::{KeyError, KeyProvider, MasterKey};
 use strandline::format::key::{KeyRecord, Trailer};
 use strandline::format::segment::SegmentHeader;
 use strandline::shard::protocol::{Command, KeyChange};
-use strandline::{AppendError, Offset, Options};
+use strandline::{AppendError, Options};
 use strandline_disk::sim::{SimWorld, Times, What};
 use strandline_disk::{BLOCK, Errno, Verb};
 use strandline_tests::harness::checker::walk;
