@@ -159,7 +159,10 @@ fn round(directory: &Path) -> Result<Figures> {
     let (uploaded, upload_mib) = with_peak(|| mib_per_second(|| upload(&store, false)))?;
 
     fill(&log(&store, "more")?)?;
-    let rest = || Ok(std::thread::sleep(IDLE));
+    let rest = || {
+        std::thread::sleep(IDLE);
+        Ok(())
+    };
     let (idle, uploading) = (p99_during(&store, rest)?, p99_during(&store, || upload(&store, false))?);
     minio.freeze(true);
     log(&store, "live")?.seal().wait()?;

@@ -91,7 +91,7 @@ enum Step<D> {
     Switch((Position, Vec<u8>)),
     Checkpoint {
         writer: CheckpointWriter<D>,
-        state: State,
+        state: Box<State>,
         grows: bool,
     },
 }
@@ -368,7 +368,7 @@ impl<D: Disk> Manifest<D> {
             blocks_edits,
             written: None,
         });
-        Some(Step::Checkpoint { writer, state: self.state.clone(), grows })
+        Some(Step::Checkpoint { writer, state: Box::new(self.state.clone()), grows })
     }
 
     fn should_grow(&mut self) -> bool {

@@ -8,7 +8,7 @@ use crate::manifest::key_files::KeyFiles;
 use crate::pending::Answer;
 use crate::policy::FORMAT_3_LEVEL;
 use crate::shard::context::{Context, Env};
-use crate::shard::protocol::{KeyChange, Verdict};
+use crate::shard::protocol::{Admitted, KeyChange, Verdict};
 use std::rc::Rc;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -39,7 +39,16 @@ async fn with_files<D: Disk, T>(
     result
 }
 
-pub async fn change<D: Disk>(env: &Rc<Env<D>>, change: KeyChange) -> Verdict<u64> {
+pub fn start<D: Disk>(cx: &Context<D>, change: KeyChange, answer: Answer<Verdict<u64>>, admitted: Option<Admitted>) {
+    let env = cx.env();
+    cx.spawn_detached(async move {
+        let changed = apply(&env, change).await;
+        drop(admitted);
+        answer.give(changed)
+    });
+}
+
+async fn apply<D: Disk>(env: &Rc<Env<D>>, change: KeyChange) -> Verdict<u64> {
     let changed = with_files(env, async |files, keyring| match change {
         KeyChange::Create(topic) => {
             let Some(master) = keyring.master().filter(|_| keyring.lacks_key(&topic)) else { return Ok(0) };

@@ -3,6 +3,7 @@
 use super::Shard;
 use crate::config::sabotaged;
 use crate::log::Waiting;
+use crate::shard::catalog::keys;
 use crate::shard::context::timers::Timer;
 use crate::shard::control::Parts;
 use crate::shard::control::inspect::scrub_target;
@@ -105,14 +106,7 @@ impl<D: Disk> Shard<D> {
                     .map(|number| OpenedLog { number, shared: core.logs[number].shared.clone() });
                 admitted.answer(answer, Ok(found));
             }
-            Command::Keys { change, answer, admitted } => {
-                let env = core.cx.env();
-                core.cx.spawn_detached(async move {
-                    let changed = crate::shard::catalog::keys::change(&env, change).await;
-                    drop(admitted);
-                    answer.give(changed)
-                });
-            }
+            Command::Keys { change, answer, admitted } => keys::start(&core.cx, change, answer, admitted),
             Command::Unpinned { log, .. } => parts.segments.release_trimmed(core, log),
             Command::OpenLog { log, options, answer, admitted } => {
                 drop(admitted);

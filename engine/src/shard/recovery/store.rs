@@ -125,12 +125,7 @@ async fn try_open_manifest<D: Disk>(disk: &D, config: &CheckedConfig) -> Result<
         .warnings
         .extend(super::keys::recover(disk, config, (&keyring, key_files), (store, manifest.state())).await?);
     replayed.indexes = load_indexes(disk, config, manifest.state()).await;
-    let mut released = release::due(manifest.state(), disk.now().wall_ms);
-    // Only a sweep, which checks the clock, deletes quarantined orphans.
-    released.retain(|given| !trash::is_held(&given.record));
-    if let Some(host) = &config.host {
-        relist::relist(host, &siblings.removal, manifest.state(), &mut released);
-    }
+    let released = removable(disk, config, &siblings, manifest.state());
     let logs = manifest.state().logs.iter().map(|(id, record)| (id.clone(), record.clone())).collect();
     let took = took(disk, started_ns);
     let warnings = loaded
@@ -149,6 +144,17 @@ async fn try_open_manifest<D: Disk>(disk: &D, config: &CheckedConfig) -> Result<
     );
     *siblings.replayed() = replayed;
     Ok(Opened { manifest, store, life, logs, released, siblings, report })
+}
+
+/// The released files that can be removed now.
+fn removable<D: Disk>(disk: &D, config: &CheckedConfig, siblings: &Siblings, state: &state::State) -> Vec<FileRelease> {
+    let mut released = release::due(state, disk.now().wall_ms);
+    // Only a sweep, which checks the clock, deletes quarantined orphans.
+    released.retain(|given| !trash::is_held(&given.record));
+    if let Some(host) = &config.host {
+        relist::relist(host, &siblings.removal, state, &mut released);
+    }
+    released
 }
 
 async fn load_indexes<D: Disk>(disk: &D, config: &CheckedConfig, state: &state::State) -> BTreeMap<Uid, Saved> {
