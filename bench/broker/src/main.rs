@@ -205,9 +205,9 @@ fn run(options: &Options) -> Outcome<()> {
     })?;
     // A reload during recovery must not kill the process.
     let hangup = ring.block_on(async { signal(SignalKind::hangup()) })?;
-    let keys = strandline::view::View::open(&settings.config.root).and_then(|view| view.keys());
     if settings.key_file().is_none()
-        && let Some(key) = keys.unwrap_or_default().keys.first()
+        && let Ok(listed) = strandline::view::View::open(&settings.config.root).and_then(|view| view.keys())
+        && let Some(key) = listed.keys.first()
     {
         return Err(
             format!("the store is encrypted and needs master key {}: set encryption.key_file", key.master).into()
