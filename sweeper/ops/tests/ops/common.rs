@@ -123,3 +123,15 @@ pub fn run(words: &[&str], variables: &[(&str, &str)]) -> Said {
     let text = |bytes: Vec<u8>| String::from_utf8(bytes).expect("text");
     Said { code: status.code().expect("no signal"), out: text(stdout), err: text(stderr) }
 }
+
+#[cfg(feature = "remote")]
+#[track_caller]
+pub fn assert_says(said: Said, code: i32, words: &str) {
+    assert!(
+        said.code == code && (said.out.contains(words) || said.err.contains(words)),
+        "{}: {}{}",
+        said.code,
+        said.out,
+        said.err
+    );
+}

@@ -1,7 +1,7 @@
 //! Encryption on real files, through the API and the CLI.
 #![cfg(feature = "remote")]
 
-use crate::common::{Place, Said, fill, log, run};
+use crate::common::{Place, Said, assert_says, fill, log, run};
 use std::collections::BTreeMap;
 use std::fs;
 use std::os::unix::fs::PermissionsExt;
@@ -96,17 +96,6 @@ fn holders(directory: &Path) -> String {
     let found =
         std::process::Command::new("grep").args(["-rlaF", "attack at dawn", "."]).current_dir(directory).output();
     String::from_utf8(found.expect("grep").stdout).expect("text")
-}
-
-#[track_caller]
-fn assert_says(said: Said, code: i32, words: &str) {
-    assert!(
-        said.code == code && (said.out.contains(words) || said.err.contains(words)),
-        "{}: {}{}",
-        said.code,
-        said.out,
-        said.err
-    );
 }
 
 #[test]

@@ -1,7 +1,7 @@
 //! Tiered storage through the CLI, with a directory as the bucket.
 #![cfg(feature = "remote")]
 
-use crate::common::{Place, Said, fill, log, run, strandline};
+use crate::common::{Place, Said, assert_says, fill, log, run, strandline};
 use serde_json::{Value, json};
 use std::path::Path;
 use std::sync::Arc;
@@ -70,17 +70,6 @@ impl Tiered {
         let segments = std::fs::read_dir(self.bucket.path().join("segments")).into_iter().flatten();
         segments.map(|entry| entry.expect("an entry").path().join("0000")).collect()
     }
-}
-
-#[track_caller]
-fn assert_says(said: Said, code: i32, words: &str) {
-    assert!(
-        said.code == code && (said.out.contains(words) || said.err.contains(words)),
-        "{}: {}{}",
-        said.code,
-        said.out,
-        said.err
-    );
 }
 
 #[test]
