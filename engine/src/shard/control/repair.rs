@@ -45,7 +45,7 @@ impl<D: Disk> Runner<'_, D> {
         else {
             return answer.give(Err(VerbError::NoSuchSegment { segment: log.segment_id(seq) }));
         };
-        // Corruption in transit looks the same, and a repair would drop those records for good.
+        // Corruption in transit looks the same, and a repair would permanently delete those records.
         if let Some(Err(error)) = old.evicted.as_ref().map(|_| log.local_segment(seq)) {
             return answer.give(Err(error));
         }
