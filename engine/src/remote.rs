@@ -20,6 +20,13 @@ pub trait Bucket: fmt::Debug + Send + Sync + 'static {
     /// Reads an object, or a range of it.
     fn get(&self, key: &str, range: Option<Range<u64>>) -> Request<Object>;
 
+    /// Reads a range like [`Bucket::get`]. `buffer` is empty and large enough, and saves page faults if it is used for the
+    /// result.
+    fn get_into(&self, key: &str, range: Range<u64>, buffer: Vec<u8>) -> Request<Object> {
+        drop(buffer);
+        self.get(key, Some(range))
+    }
+
     /// Replaces an object atomically. Fails with [`RemoteErrorKind::Conflict`] unless `condition` holds.
     fn put(&self, key: &str, bytes: Vec<u8>, condition: Condition) -> Request<()>;
 

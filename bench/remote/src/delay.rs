@@ -14,18 +14,30 @@ pub struct Delayed {
     pub runtime: tokio::runtime::Handle,
 }
 
+impl Delayed {
+    fn later(&self, request: impl FnOnce(&dyn Bucket) -> Request<Object> + Send + 'static) -> Request<Object> {
+        let (bucket, delay) = (self.bucket.clone(), self.delay);
+        let request = self.runtime.spawn(async move {
+            tokio::time::sleep(delay).await;
+            request(&*bucket).await
+        });
+        request.map(|joined| joined.expect("the runtime outlives the store")).boxed()
+    }
+}
+
 impl Bucket for Delayed {
     fn url(&self) -> &str {
         self.bucket.url()
     }
 
     fn get(&self, key: &str, range: Option<Range<u64>>) -> Request<Object> {
-        let (bucket, key, delay) = (self.bucket.clone(), key.to_owned(), self.delay);
-        let request = self.runtime.spawn(async move {
-            tokio::time::sleep(delay).await;
-            bucket.get(&key, range).await
-        });
-        request.map(|joined| joined.expect("the runtime outlives the store")).boxed()
+        let key = key.to_owned();
+        self.later(move |bucket| bucket.get(&key, range))
+    }
+
+    fn get_into(&self, key: &str, range: Range<u64>, buffer: Vec<u8>) -> Request<Object> {
+        let key = key.to_owned();
+        self.later(move |bucket| bucket.get_into(&key, range, buffer))
     }
 
     fn put(&self, key: &str, bytes: Vec<u8>, condition: Condition) -> Request<()> {

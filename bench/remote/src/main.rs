@@ -50,8 +50,8 @@ fn mib_per_second(work: impl FnOnce() -> Result<()>) -> Result<f64> {
     work().map(|()| DATA_MIB as f64 / started.elapsed().as_secs_f64())
 }
 
-/// Puts of 8 MiB, 8 at a time, then gets of 2 MiB, 16 at a time.
-fn plain(minio: &Minio, runtime: &Runtime) -> Result<(f64, f64)> {
+/// Puts of 8 MiB, 8 at a time, then with `reads` gets of 2 MiB, 16 at a time.
+fn plain(minio: &Minio, runtime: &Runtime, reads: bool) -> Result<(f64, f64)> {
     let builder = AmazonS3Builder::new().with_endpoint(&minio.endpoint).with_allow_http(true).with_bucket_name(BUCKET);
     let client = builder.with_access_key_id(KEY_ID).with_secret_access_key(SECRET).build()?;
     let payload = PutPayload::from(strandline_testkit::Random::new(1).bytes(8 * MIB));
@@ -60,7 +60,7 @@ fn plain(minio: &Minio, runtime: &Runtime) -> Result<(f64, f64)> {
         let (client, key, payload) = (client.clone(), key(part), payload.clone());
         runtime.spawn(async move { client.put(&key, payload).await.map(drop) })
     });
-    let gets = stream::iter(0..DATA_MIB / 2).map(|chunk| {
+    let gets = stream::iter(0..if reads { DATA_MIB / 2 } else { 0 }).map(|chunk| {
         let (client, key, start) = (client.clone(), key(chunk / 4), (chunk % 4 * 2 * MIB) as u64);
         runtime.spawn(async move { client.get_range(&key, start..start + 2 * MIB as u64).await.map(drop) })
     });
@@ -151,7 +151,7 @@ fn round(directory: &Path) -> Result<Figures> {
     let (minio, runtime) = (Minio::start(Path::new(MEMORY)).context("minio must be in PATH")?, Runtime::new()?);
     let bucket =
         Remote::new(format!("s3://{BUCKET}/store")).endpoint(&minio.endpoint).credentials(KEY_ID, SECRET).connect()?;
-    let (put, get) = plain(&minio, &runtime)?;
+    let (put, get) = plain(&minio, &runtime, true)?;
     let place = tempfile::tempdir_in(directory)?;
     let config = Config::new(place.path().join("store"));
     let store = open(config.clone(), bucket.clone())?;
@@ -159,6 +159,7 @@ fn round(directory: &Path) -> Result<Figures> {
     let (uploaded, upload_mib) = with_peak(|| mib_per_second(|| upload(&store, false)))?;
 
     fill(&log(&store, "more")?)?;
+    let control = p99_during(&store, || plain(&minio, &runtime, false).map(drop))?;
     let rest = || {
         std::thread::sleep(IDLE);
         Ok(())
@@ -191,6 +192,7 @@ fn round(directory: &Path) -> Result<Figures> {
         ("with 30 ms per request / without", delayed / fetched),
         ("idle append p99, us", idle),
         ("append p99 while uploading / idle", uploading / idle),
+        ("append p99 beside plain puts / idle", control / idle),
         ("append p99 during an outage / idle", outage / idle),
         ("heap for uploads and reads together, MiB", upload_mib + read_mib),
     ])

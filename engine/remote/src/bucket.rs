@@ -14,8 +14,7 @@ use tokio::runtime::Runtime;
 use tokio::task::JoinHandle;
 
 const THREADS: usize = 2;
-/// Transfers yield the CPU to shards and producers.
-const NICE: i32 = 10;
+
 const LISTED_AT_ONCE: usize = 1_000;
 
 pub struct Target {
@@ -65,7 +64,6 @@ impl ObjectBucket {
             .worker_threads(THREADS)
             .max_blocking_threads(16)
             .thread_name("strandline-remote")
-            .on_thread_start(|| _ = rustix::process::nice(NICE))
             .enable_all()
             .build()?;
         let client = Arc::new(Client { url: url.to_owned(), target, timeout, runtime: runtime.handle().clone() });
@@ -135,6 +133,20 @@ impl Bucket for ObjectBucket {
             let (tag, bytes) = (result.meta.e_tag.clone(), Vec::from(result.bytes().await?));
             let version = if is_whole_file { version_of(&bytes) } else { tag.unwrap_or_default() };
             Ok(Object::new(bytes, version))
+        })
+    }
+
+    fn get_into(&self, key: &str, range: Range<u64>, mut buffer: Vec<u8>) -> Request<Object> {
+        let (Target { store, directory: None, .. }, path) = (&self.client.target, Path::from(key)) else {
+            return self.get(key, Some(range)); // A file would be streamed in small pieces.
+        };
+        let store = store.clone();
+        self.client.spawn(async move {
+            let mut pieces = store.get_opts(&path, GetOptions::new().with_range(Some(range))).await?.into_stream();
+            while let Some(piece) = pieces.try_next().await? {
+                buffer.extend_from_slice(&piece);
+            }
+            Ok(Object::new(buffer, String::new()))
         })
     }
 

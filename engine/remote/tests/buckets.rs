@@ -19,6 +19,7 @@ fn check_contract(bucket: &dyn Bucket) {
         put(key, b"0123456789", Condition::Always).expect("a write");
     }
     assert_eq!(get("d/2", Some(2..5)).expect("a range").bytes, b"234");
+    assert_eq!(block_on(bucket.get_into("d/2", 7..10, Vec::with_capacity(3))).expect("a range").bytes, b"789");
     block_on(bucket.delete(vec!["d/2".to_owned(), "d/absent".to_owned()])).expect("a deletion");
     let listed: Vec<_> =
         block_on(bucket.list("d").map_ok(|object| (object.key, object.bytes)).try_collect()).expect("a listing");

@@ -19,22 +19,23 @@ impl ReadMemory {
         ReadMemory { kept: Arc::new(ArrayQueue::new(pieces.max(1))), bytes_max }
     }
 
-    /// Lets `write` fill a buffer with capacity for `bytes`.
-    pub(crate) fn fill<T>(&self, bytes: usize, write: impl FnOnce(&mut Vec<u8>) -> T) -> (ReadBytes, T) {
-        let mut memory = self.kept.pop().filter(|memory| memory.capacity() / 4 <= bytes).unwrap_or_default();
-        memory.clear();
-        memory.reserve_exact(bytes);
-        let result = write(&mut memory);
-        (ReadBytes(Held::Own { bytes: memory, home: Some(self.clone()) }), result)
+    /// An empty buffer with capacity for `bytes`, to fill and pass to [`ReadMemory::share`].
+    pub(crate) fn buffer(&self, bytes: usize) -> Vec<u8> {
+        let mut buffer = self.kept.pop().filter(|buffer| buffer.capacity() / 4 <= bytes).unwrap_or_default();
+        buffer.clear();
+        buffer.reserve_exact(bytes);
+        buffer
+    }
+
+    /// The buffer returns to this pool when it is dropped.
+    pub(crate) fn share(&self, bytes: Vec<u8>) -> ReadBytes {
+        ReadBytes(Held::Own { bytes, home: Some(self.clone()) })
     }
 
     /// Returns an empty buffer with capacity for `bytes`.
     #[must_use]
     pub fn take(&self, bytes: usize) -> ReadBytes {
-        let mut memory = self.kept.pop().unwrap_or_default();
-        memory.clear();
-        memory.reserve(bytes);
-        ReadBytes(Held::Own { bytes: memory, home: Some(self.clone()) })
+        self.share(self.buffer(bytes))
     }
 }
 

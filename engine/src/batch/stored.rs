@@ -54,8 +54,7 @@ impl StoredBatch {
 
     /// Replaces an encrypted payload.
     pub(crate) fn set_plaintext(&mut self, bytes: Arc<dyn SharedBytes>, payload: Range<usize>, payload_crc: u32) {
-        (self.header.payload_bytes, self.header.payload_crc) = (payload.len() as u32, payload_crc);
-        self.header.uncompressed_bytes &= !ENCRYPTED;
+        self.header.set_plaintext(payload.len(), payload_crc);
         (self.bytes, self.payload) = (bytes, payload);
     }
 

@@ -3,7 +3,7 @@
 use super::cipher::{Key, Subkey};
 use super::{KeyError, Keyring};
 use crate::batch::{ReadMemory, StoredBatch};
-use crate::format::batch::{BatchHeader, ENCRYPTED};
+use crate::format::batch::BatchHeader;
 use crate::format::checksum::crc32c;
 use crate::format::key::Trailer;
 use crate::id::Topic;
@@ -53,16 +53,9 @@ impl Decryptor {
         if !key.open(&header.authenticated(), payload, output, subkey) {
             return Err(NotDecrypted::Forged);
         }
-        let (plain, uncompressed_bytes) = (output.split_at(start).1, header.uncompressed_bytes & !ENCRYPTED);
-        Ok((
-            BatchHeader {
-                payload_bytes: plain.len() as u32,
-                payload_crc: crc32c(plain),
-                uncompressed_bytes,
-                ..*header
-            },
-            key,
-        ))
+        let (plain, mut header) = (output.split_at(start).1, *header);
+        header.set_plaintext(plain.len(), crc32c(plain));
+        Ok((header, key))
     }
 
     /// Replaces the encrypted batches, up to the first that fails, whose index is returned.
@@ -70,15 +63,14 @@ impl Decryptor {
         let encrypted = || batches.iter().enumerate().filter(|(_, batch)| batch.header().is_encrypted());
         let memory = self.keyring.memory.get_or_init(|| ReadMemory::new(POOLED_BUFFERS, POOLED_BYTES_MAX)).clone();
         let mut opened = Vec::with_capacity(batches.len());
-        let (bytes, result) = memory.fill(encrypted().map(|(_, batch)| batch.payload().len()).sum(), |output| {
-            encrypted().try_for_each(|(index, batch)| {
-                let start = output.len();
-                let (header, _) = self.open(batch.header(), batch.payload(), output).map_err(|why| (index, why))?;
-                opened.push((header.payload_crc, start..output.len()));
-                Ok(())
-            })
+        let mut output = memory.buffer(encrypted().map(|(_, batch)| batch.payload().len()).sum());
+        let result = encrypted().try_for_each(|(index, batch)| {
+            let start = output.len();
+            let (header, _) = self.open(batch.header(), batch.payload(), &mut output).map_err(|why| (index, why))?;
+            opened.push((header.payload_crc, start..output.len()));
+            Ok(())
         });
-        let bytes = Arc::new(bytes);
+        let bytes = Arc::new(memory.share(output));
         for (batch, (payload_crc, payload)) in
             batches.iter_mut().filter(|batch| batch.header().is_encrypted()).zip(opened)
         {

@@ -142,6 +142,12 @@ impl BatchHeader {
         bytes
     }
 
+    /// Makes the header of an encrypted batch describe its plaintext.
+    pub(crate) fn set_plaintext(&mut self, payload_bytes: usize, payload_crc: u32) {
+        (self.payload_bytes, self.payload_crc) = (payload_bytes as u32, payload_crc);
+        self.uncompressed_bytes &= !ENCRYPTED;
+    }
+
     /// A mark covering offsets `first..end`, all removed by compaction. `newest` is the last batch that held any.
     #[must_use]
     pub fn gap(first: Offset, end: Offset, newest: &BatchHeader) -> BatchHeader {

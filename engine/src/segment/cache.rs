@@ -52,8 +52,8 @@ impl Extent {
         Ok(Extent { start: span.start, bytes: buffer.share().into(), unread, is_suspect: false.into() })
     }
 
-    pub(super) fn owned(start: Position, bytes: Vec<u8>) -> Extent {
-        Extent { start, bytes: bytes.into(), unread: Unread::new(), is_suspect: false.into() }
+    pub(super) fn owned(start: Position, bytes: ReadBytes) -> Extent {
+        Extent { start, bytes, unread: Unread::new(), is_suspect: false.into() }
     }
 
     pub(super) fn is_suspect(&self) -> bool {

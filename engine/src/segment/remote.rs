@@ -4,6 +4,7 @@
 //! whoever waits for a chunk gets it regardless.
 
 use super::cache::{Extent, ExtentRead};
+use crate::batch::ReadMemory;
 use crate::format::object::Objects;
 use crate::id::Uid;
 use crate::remote::{Bucket, RemoteError, RemoteErrorKind};
@@ -26,6 +27,8 @@ const READERS_MAX: usize = 8;
 pub const MEMORY_BYTES_MAX: usize = CACHE_BYTES + READERS_MAX * 2 * CHUNK_BYTES;
 /// Small chunks count as this much, which bounds the requests in flight.
 const CHARGE_BYTES_MIN: usize = 512 << 10;
+/// An evicted chunk's buffer serves the next download.
+const SPARE_BUFFERS: usize = 4;
 const STALE_NS: u64 = 5_000_000_000;
 
 type Download = Shared<BoxFuture<'static, Result<Arc<Extent>, DiskError>>>;
@@ -68,6 +71,7 @@ pub struct RemoteCache {
     /// Or else where the manifest says that the bucket is.
     bucket: Result<Arc<dyn Bucket>, String>,
     chunks: Arc<Mutex<Chunks>>,
+    memory: ReadMemory,
     reader_left: Event,
     closed: Shared<oneshot::Receiver<()>>,
 }
@@ -104,10 +108,17 @@ impl RemoteCache {
         let (open, closed) = oneshot::channel();
         let chunks = Arc::new(Mutex::new(Chunks { open: Some(open), ..Chunks::default() }));
         let bucket = bucket.ok_or_else(|| recorded_url.to_owned());
-        RemoteCache { bucket, chunks, reader_left: Event::new(), closed: closed.shared() }
+        RemoteCache {
+            bucket,
+            chunks,
+            memory: ReadMemory::new(SPARE_BUFFERS, CHUNK_BYTES),
+            reader_left: Event::new(),
+            closed: closed.shared(),
+        }
     }
 
-    fn url(&self) -> &str {
+    /// Empty if the store has never had a bucket.
+    pub fn url(&self) -> &str {
         self.bucket.as_ref().map_or_else(String::as_str, |bucket| bucket.url())
     }
 
@@ -150,9 +161,13 @@ impl RemoteCache {
     fn download(&self, objects: Objects, span: Range<Position>) -> Download {
         let part = objects.part_at(span.start);
         let (key, base) = (objects.key(part), objects.span(part).start);
-        let request = match &self.bucket {
-            Ok(bucket) => bucket.get(&key, Some(span.start.0 - base..span.end.0 - base)),
-            Err(url) => {
+        let range = span.start.0 - base..span.end.0 - base;
+        // A smaller chunk would hold more memory than it is charged.
+        let memory = (span.end.since(span.start) == CHUNK_BYTES as u64).then(|| self.memory.clone());
+        let request = match (&self.bucket, &memory) {
+            (Ok(bucket), Some(memory)) => bucket.get_into(&key, range, memory.buffer(CHUNK_BYTES)),
+            (Ok(bucket), None) => bucket.get(&key, Some(range)),
+            (Err(url), _) => {
                 let message = format!("the segment is only in {url}: set remote.url");
                 ready(Err(RemoteError::new(RemoteErrorKind::Invalid, message))).boxed()
             }
@@ -161,7 +176,11 @@ impl RemoteCache {
         let download = async move {
             let RemoteError { kind, message } = match select(request, closed).await {
                 Either::Left((Ok(object), _)) if object.bytes.len() as u64 == span.end.since(span.start) => {
-                    return Ok(Arc::new(Extent::owned(span.start, object.bytes)));
+                    let bytes = match memory {
+                        Some(memory) => memory.share(object.bytes),
+                        None => object.bytes.into(),
+                    };
+                    return Ok(Arc::new(Extent::owned(span.start, bytes)));
                 }
                 Either::Left((Ok(_), _)) => RemoteError::new(RemoteErrorKind::Invalid, "the object is too short"),
                 Either::Left((Err(error), _)) => error,
@@ -216,7 +235,7 @@ impl RemoteFile {
     /// Starts reading the chunk with `at`, and returns where it ends.
     pub(super) fn read(&self, at: Position, now_ns: u64) -> (Position, ExtentRead) {
         if at.0 >= self.objects.size() {
-            return (at.plus(CHUNK_BYTES), ready(Ok(Arc::new(Extent::owned(at, Vec::new())))).boxed_local());
+            return (at.plus(CHUNK_BYTES), ready(Ok(Arc::new(Extent::owned(at, Vec::new().into())))).boxed_local());
         }
         let span = self.chunk(at);
         let key = (self.objects.uid, span.start);
