@@ -28,6 +28,18 @@ impl RemoteState {
     }
 }
 
+impl State {
+    /// A copy with just one log, the policies and the claim.
+    pub(crate) fn of_log(&self, id: &LogId) -> State {
+        State {
+            logs: self.logs.get(id).map(|log| (id.clone(), log.clone())).into_iter().collect(),
+            policies: self.policies.clone(),
+            remote: RemoteState { claim: self.remote.claim.clone(), ..RemoteState::default() },
+            ..State::default()
+        }
+    }
+}
+
 impl SegmentRecord {
     #[must_use]
     pub fn is_remote(&self) -> bool {

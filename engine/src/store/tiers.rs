@@ -58,7 +58,18 @@ impl Tiers {
 
     /// The manifest's durable state.
     pub fn state(&self) -> Pending<Verdict<(StoreId, State)>> {
-        self.queues[0].request(Class::Maintenance, |answer, admitted| Command::State { answer, admitted })
+        self.state_of(None)
+    }
+
+    /// With a log, only that log, the policies and the claim on the bucket. Copying everything can stall a shard.
+    pub fn state_of(&self, only: Option<LogId>) -> Pending<Verdict<(StoreId, State)>> {
+        self.queues[0].request(Class::Maintenance, |answer, admitted| Command::State { only, answer, admitted })
+    }
+
+    /// Whether the store has a bucket, or has had one.
+    #[must_use]
+    pub fn is_used(&self) -> bool {
+        !self.siblings.remote.url().is_empty()
     }
 
     /// Commits entries atomically. Evictions must go through [`Tiers::evict`].

@@ -32,7 +32,12 @@ struct Snapshot {
 ///
 /// # Errors
 /// What the store answers.
-pub(crate) fn restore(producers: &Producers, log: Option<&Log>, logs: &[Log]) -> Result<(), ReadError> {
+pub(crate) fn restore(
+    producers: &Producers,
+    log: Option<&Log>,
+    logs: &[Log],
+    is_tiered: bool,
+) -> Result<(), ReadError> {
     let mut rows: BTreeMap<Vec<u8>, Vec<u8>> = BTreeMap::new();
     if let Some(log) = log {
         log.table().catch_up(&mut rows)?;
@@ -49,8 +54,8 @@ pub(crate) fn restore(producers: &Producers, log: Option<&Log>, logs: &[Log]) ->
             None => log.earliest(),
         };
         // Starting must not wait for the bucket. No client retries a batch that old.
-        let evicted =
-            log.stats().wait().ok().and_then(|info| info.segments.into_iter().rfind(|segment| segment.is_remote()));
+        let info = is_tiered.then(|| log.stats().wait().ok()).flatten();
+        let evicted = info.and_then(|info| info.segments.into_iter().rfind(|segment| segment.is_remote()));
         let from = evicted.map_or(from, |segment| from.max(segment.end));
         if let Err(error) = each_numbered(log, from, |batch, at| producers.learn(log.id(), batch, at)) {
             // A batch that comes again from there may be stored twice; nobody is kept from producing for that.

@@ -10,6 +10,7 @@ mod stray;
 use crate::error::VerbError;
 use crate::format::manifest::{Edit, ScrubCursor};
 use crate::id::SegmentId;
+use crate::manifest::state::State;
 use crate::manifest::{Manifest, ManifestCommit};
 use crate::pending::Answer;
 use crate::policy::JOURNAL_LEVEL;
@@ -70,10 +71,15 @@ impl<D: Disk> Catalog<D> {
                     admitted.answer(answer, done.await.map_or(Err(VerbError::Closed), |done| Ok(done?)))
                 });
             }
-            Command::State { answer, admitted } => {
-                let (store, mut state, durable) = (cx.store, self.manifest.state().clone(), self.durable(cx));
-                let keys = cx.siblings.removal.keyring.all().into_iter().map(|stored| stored.record);
-                state.keys = keys.filter(|record| state.has_topic(&record.topic)).collect();
+            Command::State { only, answer, admitted } => {
+                let (store, all, durable) = (cx.store, self.manifest.state(), self.durable(cx));
+                let state = match only {
+                    Some(log) => all.of_log(&log),
+                    None => {
+                        let keys = cx.siblings.removal.keyring.all().into_iter().map(|stored| stored.record);
+                        State { keys: keys.filter(|record| all.has_topic(&record.topic)).collect(), ..all.clone() }
+                    }
+                };
                 cx.spawn_detached(async move { admitted.answer(answer, durable.await.map(|()| (store, state))) });
             }
             Command::DestroyKeys { topic, answer } => self.destroy_keys(cx, &topic, answer),

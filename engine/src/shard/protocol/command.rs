@@ -91,6 +91,8 @@ pub enum Command {
     },
     /// Copies the manifest's state, and responds once all of that is durable.
     State {
+        /// Copies only this log, the policies and the claim on the bucket.
+        only: Option<LogId>,
         answer: Answer<Verdict<(StoreId, State)>>,
         admitted: Admitted,
     },

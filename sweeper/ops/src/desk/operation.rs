@@ -53,7 +53,7 @@ impl Desk {
                 );
                 json(&(master.to_string(), super::done(done, unaudited)))
             }
-            Operation::Tiers { topic } => json(&self.tiers(topic.as_deref())?),
+            Operation::Tiers { topic } => json(&self.tiers(topic.as_deref(), None)?),
             Operation::ReadRecords(read) => json(&self.read_records(&read)?),
         }
     }

@@ -116,7 +116,7 @@ impl Desk {
                 sweep.explain_log((&self.store, &id), read_of(&self.store), &limits, schedule)?
             }
         };
-        self.explain_tiers(&id.topic, said(&explained.ok_or_else(|| Desk::no_such_log(&id))?))
+        self.explain_tiers(&id, said(&explained.ok_or_else(|| Desk::no_such_log(&id))?))
     }
 
     /// Explains every log.

@@ -5,7 +5,7 @@ use crate::error::OpsError;
 use crate::text::{bytes, count, duration};
 use crate::wire::{Applied, Explained, Field, Tiers};
 use strandline::policy::{DefaultRetention, Policies, TIERING_FIELDS};
-use strandline::{LogInfo, Topic};
+use strandline::{LogId, LogInfo, Topic};
 use strandline_sweeper::decide::LogExplained;
 use strandline_sweeper::tiering::TierStatus;
 
@@ -13,13 +13,13 @@ use strandline_sweeper::tiering::TierStatus;
 const BACKLOG_WARNING_MS: u64 = 15 * 60_000;
 
 impl Desk {
-    /// `None` if the store neither has a bucket nor has had one.
-    pub(super) fn tiers(&self, topic: Option<&str>) -> Result<Option<Tiers>, OpsError> {
-        let ((_, state), desk) = (self.store.tiers().state().wait()?, self.store.policies());
-        let bucket = self.store.config().bucket();
-        if bucket.is_none() && state.remote.claim.is_none() {
+    /// Of all logs or `only` one. `None` if the store neither has a bucket nor has had one.
+    pub(super) fn tiers(&self, topic: Option<&str>, only: Option<&LogId>) -> Result<Option<Tiers>, OpsError> {
+        let (tiers, desk, bucket) = (self.store.tiers(), self.store.policies(), self.store.config().bucket());
+        if !tiers.is_used() {
             return Ok(None);
         }
+        let (_, state) = tiers.state_of(only.cloned()).wait()?;
         let mut status = TierStatus::of(&state, &*desk.list()?, desk.default_retention());
         bucket.iter().for_each(|bucket| status.url = bucket.url().to_owned());
         if let Some(last) = self.last_tier_status() {
@@ -33,12 +33,13 @@ impl Desk {
     }
 
     /// Adds the tiering fields and each segment's location.
-    pub(super) fn explain_tiers(&self, topic: &Topic, mut log: Explained) -> Result<Explained, OpsError> {
-        // Copying the manifest's state is too slow to do for each log of a store without a bucket.
-        let has_bucket = self.store.config().bucket().is_some();
-        let tiers = if has_bucket || self.sweeper.is_none() { self.tiers(Some(&log.topic))? } else { None };
-        let Some(tiers) = tiers else { return Ok(log) };
-        log.fields.extend(fields(&*self.store.policies().list()?, topic, self.store.policies().default_retention()));
+    pub(super) fn explain_tiers(&self, id: &LogId, mut log: Explained) -> Result<Explained, OpsError> {
+        let Some(tiers) = self.tiers(Some(&log.topic), Some(id))? else { return Ok(log) };
+        log.fields.extend(fields(
+            &*self.store.policies().list()?,
+            &id.topic,
+            self.store.policies().default_retention(),
+        ));
         for segment in &mut log.segments {
             segment.says += match tiers.location(&segment.segment) {
                 "remote" => "; in the bucket only",
@@ -48,7 +49,7 @@ impl Desk {
             };
         }
         let backlog = tiers.topics.get(&log.topic).filter(|usage| usage.backlog_bytes > 0 && tiers.error.is_some());
-        log.warnings.extend(backlog.map(|usage| format!("uploads are failing: the topic has {usage}")));
+        log.warnings.extend(backlog.map(|usage| format!("uploads are failing: the log has {usage}")));
         Ok(log)
     }
 

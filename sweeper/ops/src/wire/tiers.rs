@@ -62,15 +62,9 @@ impl Tiers {
     /// Adds the locations of a topic's segments.
     pub fn with_segments(mut self, state: &State, topic: Option<&str>) -> Tiers {
         for (id, log) in state.logs.iter().filter(|(id, _)| topic.is_some_and(|topic| show(&id.topic) == topic)) {
-            for (seq, record) in &log.segments {
-                let location = match record.tier.location {
-                    Location::Uploading => "uploading",
-                    Location::Both => "both",
-                    Location::Remote => "remote",
-                    _ => continue,
-                };
+            for (seq, record) in log.segments.iter().filter(|(_, record)| record.tier.location != Location::Local) {
                 let name = directory_name(&SegmentId { log: id.clone(), seq: *seq });
-                self.segments.insert(name.to_string(), location.to_owned());
+                self.segments.insert(name.to_string(), record.tier.location.to_string());
             }
         }
         self
