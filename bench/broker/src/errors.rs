@@ -2,7 +2,11 @@
 
 use crate::topics::TopicsError;
 use kafka_protocol::ResponseError;
+use std::sync::Mutex;
+use std::time::{Duration, Instant};
 use strandline::{AppendError, LogError, PolicyError, ReadError, VerbError};
+
+const LOG_INTERVAL: Duration = Duration::from_secs(10);
 
 pub(crate) fn of_append(error: &AppendError) -> ResponseError {
     match error {
@@ -24,7 +28,22 @@ pub(crate) fn of_read(error: &ReadError) -> ResponseError {
         ReadError::OutOfRange { .. } => ResponseError::OffsetOutOfRange,
         ReadError::Corrupt { .. } => ResponseError::CorruptMessage,
         ReadError::Deleted { .. } => ResponseError::UnknownTopicOrPartition,
+        ReadError::Disk { .. } => {
+            log_failed_read(error);
+            ResponseError::KafkaStorageError
+        }
         _ => ResponseError::KafkaStorageError,
+    }
+}
+
+/// Clients retry such reads silently and without end, so only the log can name the cause.
+fn log_failed_read(error: &ReadError) {
+    static LOGGED: Mutex<Option<Instant>> = Mutex::new(None);
+    if let Ok(mut logged) = LOGGED.try_lock()
+        && logged.is_none_or(|at| at.elapsed() >= LOG_INTERVAL)
+    {
+        *logged = Some(Instant::now());
+        tracing::warn!(%error, "a read failed; consumers will retry it");
     }
 }
 

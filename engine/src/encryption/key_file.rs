@@ -95,7 +95,9 @@ pub fn parse(text: &str) -> io::Result<Vec<MasterKey>> {
     });
     let keys = keys.collect::<io::Result<Vec<_>>>()?;
     if keys.is_empty() {
-        Err(io::Error::other("it holds no key: create one with `strandline key generate`"))
+        Err(io::Error::other(
+            "it holds no key: restore it from a backup, or for a new store remove it and run `strandline key generate`",
+        ))
     } else {
         Ok(keys)
     }

@@ -123,6 +123,11 @@ impl Keyring {
         self.read().topics.values().flatten().cloned().collect()
     }
 
+    /// Whether any key could not be unwrapped.
+    pub fn lacks_master(&self) -> bool {
+        self.read().topics.values().flatten().any(|stored| stored.key.is_none())
+    }
+
     /// The key for a topic's appends, or `None` if they are stored in plaintext.
     pub fn append_key(&self, topic: &Topic) -> Result<Option<Arc<Key>>, KeyError> {
         let keys = self.read();

@@ -5,7 +5,7 @@ use super::flush_watch::{FlushWatch, write_durably};
 use crate::encryption::{Keyring, StoredKey};
 use crate::format::key::KeyRecord;
 use crate::id::StoreId;
-use crate::layout::{KEYS_DIRECTORY, SNAPSHOTS_DIRECTORY};
+use crate::layout::{KEYS_DIRECTORY, SNAPSHOTS_DIRECTORY, plain};
 use futures_util::{StreamExt, TryStreamExt, stream};
 use strandline_disk::{Access, BLOCK, Directory, Disk, DiskError, EntryKind, File, Name, OpenFile, Position, transfer};
 
@@ -15,11 +15,6 @@ const NEW: &str = ".new";
 /// topic is no reason: it may be an old one.
 const MARKED: &str = ".deleting";
 const READ_AT_ONCE: usize = 8;
-
-#[expect(clippy::expect_used, reason = "the store's own names")]
-fn plain(name: &str) -> Name {
-    Name::new(name).expect("a plain name")
-}
 
 fn name(file: u128, suffix: &str) -> Name {
     plain(&format!("{file:032x}{suffix}"))
@@ -50,9 +45,8 @@ pub struct Others {
 
 /// Reads the keys under the root into `keyring`, and changes nothing.
 pub async fn load<D: Disk>(disk: &D, keyring: &Keyring) -> Result<Others, DiskError> {
-    let directory = match transfer::open_directory(disk, &disk.root(), &plain(KEYS_DIRECTORY)).await {
-        Err(error) if error.is_absent() => return Ok(Others::default()),
-        directory => directory?,
+    let Some(directory) = found(transfer::open_directory(disk, &disk.root(), &plain(KEYS_DIRECTORY)).await)? else {
+        return Ok(Others::default());
     };
     let ours = disk.list(&directory)?.into_iter().filter_map(|entry| {
         let text = entry.name.to_str()?;
@@ -60,25 +54,24 @@ pub async fn load<D: Disk>(disk: &D, keyring: &Keyring) -> Result<Others, DiskEr
         ["", MARKED, NEW].into_iter().find(|suffix| name(file, suffix).as_str() == text).map(|suffix| (file, suffix))
     });
     let read = async |(file, suffix)| {
-        let opened = match transfer::open(disk, &directory, &name(file, suffix), OpenFile::ToRead, Access::Auto).await {
-            Err(error) if error.is_absent() => return Ok((file, suffix, Vec::new())),
-            opened => opened?,
-        };
+        let opened = transfer::open(disk, &directory, &name(file, suffix), OpenFile::ToRead, Access::Auto).await;
+        let Some(opened) = found(opened)? else { return Ok(None) };
         let (buffer, result) =
             transfer::read_around(disk, &opened, transfer::take_buffer(disk, 2 * BLOCK).await, Position(0)).await;
         let (length, unreadable) = result?;
         let mut bytes = buffer.get(..length).unwrap_or_default().to_vec();
         // Unreadable blocks come back as zeros, which must not pass for a destroyed key.
         bytes.extend((!unreadable.is_empty()).then_some(1));
-        Ok::<_, DiskError>((file, suffix, bytes))
+        Ok::<_, DiskError>(Some((file, suffix, bytes)))
     };
     let (mut files, mut others) =
         (std::pin::pin!(stream::iter(ours).map(read).buffered(READ_AT_ONCE)), Others::default());
-    while let Some((file, suffix, bytes)) = files.try_next().await? {
+    while let Some(read) = files.try_next().await? {
+        let Some((file, suffix, bytes)) = read else { continue };
         let [first, second] = [0, BLOCK].map(|at| bytes.get(at..).and_then(KeyRecord::decode));
         let (needs_repair, is_marked) = (first != second, suffix == MARKED);
         match first.or(second) {
-            _ if suffix == NEW || bytes.iter().all(|byte| *byte == 0) => others.remains.push(name(file, suffix)),
+            _ if suffix == NEW || bytes == [0; 2 * BLOCK] => others.remains.push(name(file, suffix)),
             Some((_, record)) => keyring.insert(StoredKey { record, file, is_marked, needs_repair, key: None }),
             None => others
                 .damage

@@ -187,8 +187,7 @@ impl Store {
     /// Whether the store has topic keys that it cannot use, for lack of their master key.
     #[must_use]
     pub fn lacks_master_key(&self) -> bool {
-        let keyring = &self.siblings().removal.keyring;
-        keyring.is_active() && keyring.all().iter().any(|stored| stored.key.is_none())
+        self.siblings().removal.keyring.lacks_master()
     }
 
     /// For a retry after the topic's logs are gone.

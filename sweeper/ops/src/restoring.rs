@@ -36,7 +36,7 @@ pub struct Restored {
     pub bytes: u64,
     /// Corruption in the copied segments, filled in by the caller's verification.
     pub damage: Vec<Damage>,
-    /// Damage to one of the snapshot's manifest copies.
+    /// Damage to one of the snapshot's manifest copies, and its damaged or missing topic keys.
     pub manifest: Vec<String>,
 }
 
@@ -71,7 +71,7 @@ fn restore_with(from: &Path, to: &Path, sync: Sync<'_>) -> Result<Restored, OpsE
     };
     if !from.join(SNAPSHOT_FILE).is_file() {
         let message = format!(
-            "{} is not a complete snapshot ({SNAPSHOT_FILE} is missing): see `strandline snapshot list`",
+            "{} is not a complete snapshot ({SNAPSHOT_FILE} is missing): see `strandline snapshot list`, or write a directory as ./DIR",
             from.display()
         );
         return Err(OpsError::new(Exit::Refused, "no_snapshot", message));

@@ -109,10 +109,17 @@ pub(crate) fn tiers(
     Ok(Some(wire::Tiers::new(status, strandline_sweeper::clock::read().wall_ms).with_segments(state, topic)))
 }
 
-/// Opens a view that uses the configured bucket and master key, if any. No other setting matters to it.
+/// Whether the store has had topic keys.
+pub(crate) fn has_keys(root: &std::path::Path) -> bool {
+    root.join(strandline::layout::KEYS_DIRECTORY).exists()
+}
+
+/// Opens a view that uses the configured bucket and master key, if any.  A plaintext store needs no valid settings.
 pub(crate) fn view_of_records(cli: &Cli) -> Result<View, OpsError> {
     let settings = match cli.settings() {
         Err(error) if [crate::settings::BAD_REMOTE, BAD_KEY].contains(&error.code.as_str()) => return Err(error),
+        // Otherwise it would ask for a key that may be set.
+        Err(error) if has_keys(cli.root()?) => return Err(error),
         settings => settings.ok(),
     };
     let (bucket, keys) = settings.map(|settings| (settings.bucket().cloned(), settings.key_file())).unwrap_or_default();

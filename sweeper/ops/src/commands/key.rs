@@ -50,22 +50,22 @@ fn rotate(cli: &Cli, generates: bool) -> Result<Done, OpsError> {
     // Before the file changes.
     View::open(cli.root()?)?.decrypting(Some(&file))?;
     let reach = Reach::open(cli)?;
-    let rotate = || {
+    let rotate = |note: &str| {
         let (master, done): (String, Done) = reach.perform(Operation::RotateKeys {})?;
         let is_ours = file.master_keys()?.first().is_some_and(|first| first.id().to_string() == master);
         let other = OpsError::new(
             Exit::Usage,
             BAD_KEY,
-            format!("the running store has master key {master}, from another file than encryption.key_file"),
+            format!("the running store has master key {master}, from another file than encryption.key_file{note}"),
         );
         if is_ours { Ok(done) } else { Err(other) }
     };
     if generates {
         if matches!(reach, Reach::Live(_)) {
-            rotate()?; // Shows that it uses this file.
+            rotate("")?; // Shows that it uses this file.
         }
         file.add_key()?;
     }
-    let done = rotate()?;
+    let done = rotate(if generates { ", which has been given a new first key" } else { "" })?;
     reach.close().map(|()| done)
 }

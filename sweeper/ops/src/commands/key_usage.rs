@@ -1,14 +1,21 @@
-//! How many bytes are under each key, for `du`. It needs no master key, and reads only a few batches of each log.
+//! How many bytes are under each key, for `du` and verification. It needs no master key, and reads only a few batches of each log.
 
+use crate::cli::Cli;
 use crate::print::table;
+use crate::seen::has_keys;
 use crate::text::bytes;
 use crate::topic_text::show;
 use serde::Serialize;
 use std::collections::BTreeMap;
 use std::ops::ControlFlow;
+use std::path::Path;
 use strandline::encryption::KeyId;
-use strandline::view::{ListedKey, ListedSegment, Picture, Stretch, View, ViewError};
+use strandline::layout::KEYS_DIRECTORY;
+use strandline::view::{ListedKey, ListedKeys, ListedLog, ListedSegment, Picture, Stretch, View, ViewError};
 use strandline::{Offset, Topic};
+
+const PLAINTEXT: &str = "plaintext";
+const UNKNOWN: &str = "unknown";
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 enum Class {
@@ -29,11 +36,43 @@ pub(super) struct KeyUsage {
 
 /// Empty if the store has no keys.
 pub(super) fn measure(view: &View, picture: &Picture) -> Result<Vec<KeyUsage>, ViewError> {
-    let (keys, mut topics) = (view.keys()?.keys, BTreeMap::<&Topic, BTreeMap<Class, u64>>::new());
+    let keys = view.keys()?.keys;
+    Ok(if keys.is_empty() { Vec::new() } else { measure_logs(view, &picture.logs, &keys) })
+}
+
+/// Describes damaged key files, and the keys without a file that `topics` need, or all topics if there are none.
+pub(super) fn problems(cli: &Cli, root: &Path, topics: &[String]) -> Result<Vec<String>, ViewError> {
+    if !has_keys(root) && !cli.settings().is_ok_and(|settings| settings.key_file().is_some()) {
+        return Ok(Vec::new());
+    }
+    let view = &View::open(root)?;
+    let (mut logs, ListedKeys { keys: before, damage, .. }) = (view.read()?.logs, view.keys()?);
+    logs.retain(|log| {
+        topics.is_empty() || topics.iter().any(|name| crate::desk::canonical(name) == show(&log.id.topic))
+    });
+    let mut rows = measure_logs(view, &logs, &before);
+    rows.retain(|row| row.master_key.is_none() && ![PLAINTEXT, UNKNOWN].contains(&row.key.as_str()));
+    // A running store may have created or deleted a topic meanwhile.
+    if !rows.is_empty() {
+        let (logs, keys) = (view.read()?.logs, view.keys()?.keys);
+        rows.retain(|row| {
+            logs.iter().any(|log| show(&log.id.topic) == row.topic)
+                && keys.iter().all(|key| key.id.to_string() != row.key)
+        });
+    }
+    let line = |KeyUsage { topic, key, logical_bytes, .. }| {
+        let size = bytes(logical_bytes);
+        format!("{size} of topic {topic} needs key {key}, which was destroyed or is missing from {KEYS_DIRECTORY}")
+    };
+    Ok(damage.into_iter().chain(rows.into_iter().map(line)).collect())
+}
+
+fn measure_logs(view: &View, logs: &[ListedLog], keys: &[ListedKey]) -> Vec<KeyUsage> {
+    let mut topics = BTreeMap::<&Topic, BTreeMap<Class, u64>>::new();
     let of_topic = |topic: &Topic| -> &[ListedKey] {
         &keys[keys.partition_point(|key| key.topic < *topic)..keys.partition_point(|key| key.topic <= *topic)]
     };
-    for log in picture.logs.iter().filter(|_| !keys.is_empty()) {
+    for log in logs {
         let measured = log.segments.iter().filter_map(|segment| view.measure(segment).ok().flatten());
         let segments = Vec::from_iter(measured.filter(|segment| segment.end > Some(segment.base)));
         // With one key, plaintext comes only before it. Those of several leaders may alternate.
@@ -44,13 +83,13 @@ pub(super) fn measure(view: &View, picture: &Picture) -> Result<Vec<KeyUsage>, V
     let row = |(topic, (class, logical_bytes))| {
         let master = of_topic(topic).iter().find(|key| Class::Key(key.id) == class).map(|key| key.master.to_string());
         let key = match class {
-            Class::Plaintext => "plaintext".to_owned(),
+            Class::Plaintext => PLAINTEXT.to_owned(),
             Class::Key(id) => id.to_string(),
-            Class::Unknown => "unknown".to_owned(),
+            Class::Unknown => UNKNOWN.to_owned(),
         };
         KeyUsage { topic: show(topic), key, master_key: master, logical_bytes }
     };
-    Ok(rows.map(row).collect())
+    rows.map(row).collect()
 }
 
 /// Passes the class and size of each batch from `from` on, while `each` returns true.

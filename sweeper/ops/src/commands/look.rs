@@ -1,5 +1,6 @@
 //! Verifies segments in parallel without locking the store.
 
+use super::key_usage;
 use crate::cli::Cli;
 use crate::desk::no_such_topic;
 use crate::error::{Exit, OpsError};
@@ -36,11 +37,13 @@ pub(super) struct Looked {
     pub(super) manifest: Vec<String>,
     /// Corrupt journal frames or headers. Any offsets known to be lost are in `damage`.
     pub(super) journal: Vec<String>,
+    /// Topic keys that are damaged, or missing although records need them.
+    pub(super) keys: Vec<String>,
 }
 
 impl Looked {
     pub(super) fn is_well(&self) -> bool {
-        self.damage.is_empty() && self.manifest.is_empty() && self.journal.is_empty()
+        self.damage.is_empty() && self.manifest.is_empty() && self.journal.is_empty() && self.keys.is_empty()
     }
 }
 
@@ -65,8 +68,10 @@ pub(super) fn look(
     let mut found = read_all((root, bucket), &segments, at_once(jobs)?, &bar)?;
     bar.finish_and_clear();
     found.damage.sort_by(|one, other| (&one.segment, one.position).cmp(&(&other.segment, other.position)));
-    let (journal, manifest) = picture.damage.into_iter().partition(|line| crate::metadata::is_about_journal(line));
-    Ok(Looked { manifest, journal, remote_skipped: skipped.len() as u64, ..found })
+    let keys = key_usage::problems(cli, root, &topics)?;
+    let others = picture.damage.into_iter().filter(|line| !keys.contains(line));
+    let (journal, manifest) = others.partition(|line| crate::metadata::is_about_journal(line));
+    Ok(Looked { manifest, journal, keys, remote_skipped: skipped.len() as u64, ..found })
 }
 
 fn default_jobs(cores: usize) -> usize {

@@ -1,5 +1,6 @@
 //! `repair`: rebuilds corrupt segments and keeps the original files in `aside/`.
 
+use super::key_usage;
 use super::look::{Looked, look};
 use crate::ask::Ask;
 use crate::cli::Cli;
@@ -69,6 +70,8 @@ struct Plan {
     journal: Vec<String>,
     /// Whether `--apply` opened the store and recovery finished with every journal.
     journal_replayed: bool,
+    /// Problems with topic keys that remain. Opening the store repairs only a file with one good copy.
+    keys: Vec<String>,
 }
 
 impl Repair {
@@ -76,6 +79,7 @@ impl Repair {
         let mut plan = plan(look(cli, cli.root()?, &self.topics, self.jobs, None)?);
         if self.how.apply && !plan.is_empty() {
             plan.apply(cli)?;
+            plan.keys = key_usage::problems(cli, cli.root()?, &self.topics)?;
         }
         print(cli, &plan)?;
         Ok(if plan.is_left_to_look_at() { Exit::Found } else { Exit::Well })
@@ -83,7 +87,7 @@ impl Repair {
 }
 
 fn plan(found: Looked) -> Plan {
-    let mut plan = Plan { manifest: found.manifest, journal: found.journal, ..Plan::default() };
+    let mut plan = Plan { manifest: found.manifest, journal: found.journal, keys: found.keys, ..Plan::default() };
     for damage in found.damage {
         let step = if damage.kind == DamageKind::File { Step::Nothing } else { Step::Replace };
         let new = || Planned { step, damage: Vec::new(), repaired: None, refused: None };
@@ -94,12 +98,13 @@ fn plan(found: Looked) -> Plan {
 
 impl Plan {
     fn is_empty(&self) -> bool {
-        self.segments.is_empty() && self.manifest.is_empty() && self.journal.is_empty()
+        self.segments.is_empty() && self.manifest.is_empty() && self.journal.is_empty() && self.keys.is_empty()
     }
 
     fn is_left_to_look_at(&self) -> bool {
         let is_left = |planned: &Planned| planned.repaired.is_none();
         self.segments.values().any(is_left)
+            || !self.keys.is_empty()
             || (!self.manifest_rewritten && !self.manifest.is_empty())
             || (!self.journal_replayed && !self.journal.is_empty())
     }
@@ -162,6 +167,7 @@ impl fmt::Display for Plan {
             };
             writeln!(f, "{damage}; {outcome}")?;
         }
+        self.keys.iter().try_for_each(|problem| writeln!(f, "{problem}"))?;
         let segments = self.segments.len() as u64;
         match self.segments.values().filter(|planned| planned.repaired.is_some()).count() as u64 {
             _ if self.is_empty() => writeln!(f, "nothing is damaged"),

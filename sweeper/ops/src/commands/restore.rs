@@ -1,6 +1,6 @@
 //! `restore`: creates a store from a snapshot or a bucket.
 
-use super::look::look;
+use super::look::{Looked, look};
 use crate::cli::Cli;
 use crate::error::{Exit, OpsError};
 use crate::print::print;
@@ -106,7 +106,10 @@ impl Restore {
     fn restore_snapshot(&self, cli: &Cli, from: &Path) -> Result<Restored, OpsError> {
         let mut restored = restore(from, &self.to)?;
         // Verify the copy rather than the source, and do so before recovery can change it.
-        restored.damage = look(cli, &self.to, &[], None, None)?.damage;
+        let Looked { damage, mut keys, .. } = look(cli, &self.to, &[], None, None)?;
+        keys.retain(|problem| !restored.manifest.contains(problem));
+        restored.manifest.extend(keys);
+        restored.damage = damage;
         check_trailing_markers(&self.to, &mut restored.damage)?;
         Ok(restored)
     }

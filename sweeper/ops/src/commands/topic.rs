@@ -75,7 +75,9 @@ fn describe_loss(cli: &Cli, name: &str) -> Result<String, OpsError> {
     reach.close()?;
     let topic = topics.iter().find(|topic| topic.topic == shown).ok_or_else(|| desk::no_such_topic(name))?;
     let (partitions, size) = (count(topic.ranges.len() as u64, "partition"), bytes(topic.logical_bytes()));
-    Ok(format!("This permanently deletes topic {shown}: {partitions}, {size}."))
+    let key =
+        if crate::seen::has_keys(cli.root()?) { " Its key is destroyed, in the store's snapshots too." } else { "" };
+    Ok(format!("This permanently deletes topic {shown}: {partitions}, {size}.{key}"))
 }
 
 fn perform(cli: &Cli, operation: Operation) -> Result<Exit, OpsError> {

@@ -49,7 +49,12 @@ impl fmt::Display for Verified {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let Verified { found, took_ms } = self;
         found.damage.iter().try_for_each(|damage| writeln!(f, "{damage}"))?;
-        found.manifest.iter().chain(&found.journal).try_for_each(|damage| writeln!(f, "{damage}"))?;
+        found
+            .manifest
+            .iter()
+            .chain(&found.journal)
+            .chain(&found.keys)
+            .try_for_each(|damage| writeln!(f, "{damage}"))?;
         let (segments, batches) = (count(found.segments, "segment"), count(found.batches, "batch"));
         write!(f, "{segments}, {batches}, {}", bytes(found.bytes))?;
         // What took no time was not waited for, and says nothing of the drive.

@@ -194,6 +194,29 @@ fn a_missing_wrong_or_readable_key_changes_nothing() {
 }
 
 #[test]
+fn a_damaged_or_missing_topic_key_is_reported() {
+    let store = Encrypted::new();
+    fill(&log(&open(&store.root, &[]), "plain"), 1);
+    append(&log(&store.open(), "t"), 0..2, Codec::None);
+    let keys = store.root.join("strandline.keys");
+    files(&keys).keys().for_each(|file| fs::write(file, b"").expect("a truncation"));
+    assert_says(store.place.run(&["repair", "--apply"]), 1, "is damaged: restore it from a backup\n");
+    files(&keys).keys().for_each(|file| fs::remove_file(file).expect("a removal"));
+    assert_says(store.place.run(&["verify"]), 1, "of topic t needs key");
+    assert_says(store.place.run(&["verify", "plain"]), 0, "all is well");
+    fs::remove_dir(keys).expect("a removal");
+    assert_says(store.run(&store.root, &["verify"]), 1, "of topic t needs key");
+}
+
+#[test]
+fn dump_names_the_invalid_setting_that_hides_the_key() {
+    let store = Encrypted::new();
+    append(&log(&store.open(), "t"), 0..1, Codec::None);
+    let variables = [("STRANDLINE_ENCRYPTION_KEY_FILE", store.key.as_str()), ("STRANDLINE_SHARDS", "many")];
+    assert_says(run(&["--root", store.root.to_str().expect("text"), "dump", "t"], &variables), 2, "shards");
+}
+
+#[test]
 fn tampering_is_detected_despite_correct_checksums() {
     let store = Encrypted::new();
     (0..2).for_each(|_| append(&log(&store.open(), "t"), 0..2, Codec::None));
@@ -249,8 +272,8 @@ fn rotation_and_deletion_reach_snapshots_and_two_restores_share_no_nonce() {
         let root = store.path(name);
         assert_says(
             store.run(&store.root, &["restore", "monday", "--to", root.to_str().expect("text")]),
-            0,
-            "restored",
+            1,
+            "of topic deleted needs key",
         );
         assert_says(store.run(&root, &["dump", "deleted"]), 2, "destroyed");
         let engine = open(&root, &[("encryption.key_file", &store.key)]);
