@@ -6,6 +6,8 @@ use futures_util::stream::BoxStream;
 use std::fmt;
 use std::ops::Range;
 
+pub use bytes::Bytes;
+
 /// A request that has started, and that ends within a deadline. It can be polled on any thread, and may still take
 /// effect after it was dropped or has failed.
 pub type Request<T> = BoxFuture<'static, Result<T, RemoteError>>;
@@ -28,7 +30,7 @@ pub trait Bucket: fmt::Debug + Send + Sync + 'static {
     }
 
     /// Replaces an object atomically. Fails with [`RemoteErrorKind::Conflict`] unless `condition` holds.
-    fn put(&self, key: &str, bytes: Vec<u8>, condition: Condition) -> Request<()>;
+    fn put(&self, key: &str, bytes: Bytes, condition: Condition) -> Request<()>;
 
     /// Deletes objects. Those that do not exist count as deleted.
     fn delete(&self, keys: Vec<String>) -> Request<()>;

@@ -5,7 +5,7 @@ use futures_util::stream::BoxStream;
 use std::ops::Range;
 use std::sync::Arc;
 use std::time::Duration;
-use strandline::remote::{Bucket, Condition, Object, ObjectInfo, RemoteError, Request};
+use strandline::remote::{Bucket, Bytes, Condition, Object, ObjectInfo, RemoteError, Request};
 
 #[derive(Debug)]
 pub struct Delayed {
@@ -40,7 +40,7 @@ impl Bucket for Delayed {
         self.later(move |bucket| bucket.get_into(&key, range, buffer))
     }
 
-    fn put(&self, key: &str, bytes: Vec<u8>, condition: Condition) -> Request<()> {
+    fn put(&self, key: &str, bytes: Bytes, condition: Condition) -> Request<()> {
         self.bucket.put(key, bytes, condition)
     }
 

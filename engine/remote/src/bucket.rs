@@ -9,7 +9,7 @@ use std::ops::Range;
 use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
-use strandline::remote::{Bucket, Condition, Object, ObjectInfo, RemoteError, RemoteErrorKind, Request};
+use strandline::remote::{Bucket, Bytes, Condition, Object, ObjectInfo, RemoteError, RemoteErrorKind, Request};
 use tokio::runtime::Runtime;
 use tokio::task::JoinHandle;
 
@@ -101,7 +101,7 @@ fn version_of(bytes: &[u8]) -> String {
 async fn replace_file(
     store: Arc<dyn ObjectStore>,
     directory: PathBuf,
-    (path, bytes): (Path, Vec<u8>),
+    (path, bytes): (Path, Bytes),
     version: Option<String>,
 ) -> Result<(), Error> {
     let generic = |error: std::io::Error| Error::Generic { store: "file", source: error.into() };
@@ -150,7 +150,7 @@ impl Bucket for ObjectBucket {
         })
     }
 
-    fn put(&self, key: &str, bytes: Vec<u8>, condition: Condition) -> Request<()> {
+    fn put(&self, key: &str, bytes: Bytes, condition: Condition) -> Request<()> {
         let (store, directory, path) =
             (self.client.target.store.clone(), self.client.target.directory.clone(), Path::from(key));
         self.client.spawn(async move {

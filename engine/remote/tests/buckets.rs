@@ -8,8 +8,9 @@ use strandline_remote::Remote;
 use strandline_testkit::minio::{BUCKET, KEY_ID, Minio, SECRET};
 
 fn check_contract(bucket: &dyn Bucket) {
-    let put =
-        |key, bytes: &[u8], condition| block_on(bucket.put(key, bytes.to_vec(), condition)).map_err(|error| error.kind);
+    let put = |key, bytes: &[u8], condition| {
+        block_on(bucket.put(key, bytes.to_vec().into(), condition)).map_err(|error| error.kind)
+    };
     let get = |key, range| block_on(bucket.get(key, range)).map_err(|error| error.kind);
     assert_eq!(get("owner", None), Err(Kind::NotFound));
     assert_eq!([b"a", b"b"].map(|bytes| put("owner", bytes, Condition::Absent)), [Ok(()), Err(Kind::Conflict)]);

@@ -73,6 +73,12 @@ impl From<SharedBuffer> for ReadBytes {
     }
 }
 
+impl AsRef<[u8]> for ReadBytes {
+    fn as_ref(&self) -> &[u8] {
+        self
+    }
+}
+
 impl Deref for ReadBytes {
     type Target = [u8];
 

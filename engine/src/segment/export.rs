@@ -7,10 +7,12 @@ use super::reader::{SegmentError, SegmentReader};
 use super::seal;
 use super::source::SegmentSource;
 use super::stream::IoSize;
+use crate::batch::ReadMemory;
 use crate::format::checksum::crc32c;
-use crate::format::object::{INDEX_ENTRIES_PER_PART, Objects, PART_BYTES};
+use crate::format::object::{INDEX_ENTRIES_PER_PART, Objects};
 use crate::format::segment::{DATA_START, SegmentFooter, SegmentHeader};
 use crate::id::{Offset, SegmentId};
+use bytes::Bytes;
 use strandline_disk::{BLOCK, Disk, Position};
 
 /// An upload's progress through its segment.
@@ -27,11 +29,12 @@ pub struct Export {
     at: Position,
     next: Offset,
     index: SegmentIndex,
+    memory: ReadMemory,
 }
 
 impl Export {
     #[must_use]
-    pub fn new(header: SegmentHeader, objects: Objects, end: Offset, sealed_at_ms: u64) -> Export {
+    pub fn new(header: SegmentHeader, objects: Objects, end: Offset, sealed_at_ms: u64, memory: ReadMemory) -> Export {
         let header = SegmentHeader { size: objects.size(), ..header };
         Export {
             carried: header.encode().to_vec(),
@@ -43,6 +46,7 @@ impl Export {
             at: DATA_START,
             next: header.base,
             index: SegmentIndex::new(objects.parts() as usize * INDEX_ENTRIES_PER_PART),
+            memory,
         }
     }
 
@@ -62,12 +66,14 @@ impl Export {
         &mut self,
         disk: &D,
         mut pace: impl AsyncFnMut(u64) -> IoSize,
-    ) -> Result<Vec<u8>, SegmentError> {
+    ) -> Result<Bytes, SegmentError> {
         let (span, data_end, uid) = (self.objects.span(self.part), self.objects.data_end(), self.objects.uid);
         let source = SegmentSource::open(disk, &self.segment, self.objects.generation).await?;
         let (mut reader, mut paced) = (SegmentReader::new(source, uid, self.at..data_end), None);
-        let (length, mut bytes) = ((span.end - span.start) as usize, std::mem::take(&mut self.carried));
-        bytes.reserve_exact(length.saturating_sub(bytes.len()));
+        let length = (span.end - span.start) as usize;
+        let mut bytes = self.memory.buffer(length);
+        // A batch may be larger than a part.
+        bytes.extend(self.carried.drain(..length.min(self.carried.len())));
         reader.stream.expect_end(Position(span.end));
         while self.at < data_end.min(Position(span.end)) {
             let read = reader.stream.bytes_read();
@@ -93,10 +99,8 @@ impl Export {
         }
         self.part += 1;
         if self.part < self.objects.parts() {
-            // A batch may be larger than a part.
-            self.carried.splice(..0, bytes.drain(bytes.len().min(PART_BYTES as usize)..));
             bytes.resize(length, 0);
-            return Ok(bytes);
+            return Ok(Bytes::from_owner(self.memory.share(bytes)));
         }
         if self.next != self.offsets.end {
             return Err(SegmentError::Corrupt(self.at));
@@ -110,6 +114,6 @@ impl Export {
         bytes.extend_from_slice(
             &SegmentFooter { index_at, index_entries, index_crc: crc32c(&index), ..footer }.encode(),
         );
-        Ok(bytes)
+        Ok(Bytes::from_owner(self.memory.share(bytes)))
     }
 }

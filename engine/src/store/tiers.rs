@@ -2,6 +2,7 @@
 
 use super::serve::{drive, options};
 use super::store::Store;
+use crate::batch::ReadMemory;
 use crate::config::CheckedConfig;
 use crate::encryption::{Keyring, StoredKey};
 use crate::error::OpenError;
@@ -17,6 +18,7 @@ use crate::removal::workers::exporter::ExportRequest;
 use crate::segment::export::Export;
 use crate::shard::Siblings;
 use crate::shard::protocol::{Class, Command, Operation, Queue, Sealed, Uploaded, Verdict, shard_of};
+use bytes::Bytes;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use strandline_disk::Disk;
@@ -78,9 +80,9 @@ impl Tiers {
         self.queues[0].request(Class::Maintenance, |answer, admitted| Command::Commit { entries, answer, admitted })
     }
 
-    /// Starts reading a segment whose upload `state` records.
+    /// Starts reading a segment whose upload `state` records, into buffers from `memory`.
     #[must_use]
-    pub fn export((store, state): (StoreId, &State), segment: &SegmentId) -> Option<Export> {
+    pub fn export((store, state): (StoreId, &State), segment: &SegmentId, memory: &ReadMemory) -> Option<Export> {
         let log = state.logs.get(&segment.log)?;
         let record = log.segments.get(&segment.seq)?;
         let Stage::Sealed { opening, closing } = record.stage else { return None };
@@ -96,11 +98,11 @@ impl Tiers {
             size: record.size,
             look_ahead: record.look_ahead,
         };
-        Some(Export::new(header, record.objects()?, closing.end, closing.sealed_at_ms))
+        Some(Export::new(header, record.objects()?, closing.end, closing.sealed_at_ms, memory.clone()))
     }
 
     /// Reads and verifies the next part.
-    pub fn read_part(&self, export: Export) -> Pending<Verdict<(Export, Vec<u8>)>> {
+    pub fn read_part(&self, export: Export) -> Pending<Verdict<(Export, Bytes)>> {
         let (answer, pending) = pair();
         self.siblings.removal.exports.put([ExportRequest(export, answer)]);
         pending

@@ -91,7 +91,7 @@ impl Owner {
     async fn write(&self, bucket: &dyn Bucket, previous: Option<&Owner>) -> Result<(), RemoteError> {
         let condition = previous.map_or(Condition::Absent, |previous| Condition::Version(previous.version.clone()));
         let bytes = serde_json::to_vec(self).map_err(|error| invalid(bucket, error))?;
-        let Err(error) = bucket.put(OWNER_KEY, bytes, condition).await else { return Ok(()) };
+        let Err(error) = bucket.put(OWNER_KEY, bytes.into(), condition).await else { return Ok(()) };
         let is_same = |now: Owner| (now.token, &now.catalog) == (self.token, &self.catalog);
         let is_written = error.kind == RemoteErrorKind::Conflict && Owner::read(bucket).await?.is_some_and(is_same);
         if is_written { Ok(()) } else { Err(error) }
@@ -190,7 +190,7 @@ impl Publisher {
             let key = old.clone().unwrap_or_else(|| format!("{prefix}{:032x}", random()));
             known.insert(key.clone());
             keys.push(key.clone());
-            old.is_none().then(|| bucket.put(&key, page, Condition::Always))
+            old.is_none().then(|| bucket.put(&key, page.into(), Condition::Always))
         });
         stream::iter(writes).buffer_unordered(PAGES_AT_ONCE).try_collect::<()>().await?;
         // A write that timed out may still arrive, so its token is used again until one is seen to have done so.

@@ -226,8 +226,9 @@ impl TierSweep {
         input.tiers.commit(wanted.iter().map(|(segment, uid)| upload_started(segment, *uid, term))).await?;
         // Only this shows which of them were still there, and so have their objects deleted when they go.
         let (store, state) = input.tiers.state().await?;
+        let memory = upload::memory();
         let exports = wanted.iter().filter_map(|(segment, uid)| {
-            Tiers::export((store, &state), segment).filter(|export| export.objects.uid == *uid)
+            Tiers::export((store, &state), segment, &memory).filter(|export| export.objects.uid == *uid)
         });
         let exports = exports.collect();
         drop(state);

@@ -5,7 +5,8 @@ use futures_util::future::{Either, select};
 use futures_util::stream::FuturesUnordered;
 use futures_util::{FutureExt, StreamExt, TryStreamExt};
 use std::collections::BTreeMap;
-use strandline::format::object::Objects;
+use strandline::batch::ReadMemory;
+use strandline::format::object::{Objects, PART_BYTES};
 use strandline::format::remote_entry::{RemoteEntry, Tier};
 use strandline::id::Uid;
 use strandline::remote::{Bucket, Condition, Location, RemoteError};
@@ -14,6 +15,11 @@ use strandline::{Tiers, VerbError};
 
 /// With the one being read, that is 48 MiB.
 const PARTS_IN_FLIGHT: usize = 5;
+
+/// Buffers for one pass. Reusing them saves a page fault for every 4 KiB.
+pub(super) fn memory() -> ReadMemory {
+    ReadMemory::new(PARTS_IN_FLIGHT, PART_BYTES as usize)
+}
 
 #[derive(Default)]
 pub(super) struct Uploads {

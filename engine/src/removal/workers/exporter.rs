@@ -7,11 +7,12 @@ use crate::removal::space::pressure::Stage;
 use crate::scheduler::Class;
 use crate::segment::export::Export;
 use crate::segment::stream::IoSize;
+use bytes::Bytes;
 use std::sync::Arc;
 use strandline_disk::Disk;
 
 /// Asks for an export's next part. The export comes back with it.
-pub struct ExportRequest(pub Export, pub Answer<Result<(Export, Vec<u8>), VerbError>>);
+pub struct ExportRequest(pub Export, pub Answer<Result<(Export, Bytes), VerbError>>);
 
 impl std::fmt::Debug for ExportRequest {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {

@@ -6,7 +6,7 @@ use std::collections::BTreeMap;
 use std::ops::Range;
 use std::sync::{Arc, Mutex, MutexGuard};
 use std::task::{Poll, Waker};
-use strandline::remote::{Bucket, Condition, Object, ObjectInfo, RemoteError, RemoteErrorKind, Request};
+use strandline::remote::{Bucket, Bytes, Condition, Object, ObjectInfo, RemoteError, RemoteErrorKind, Request};
 use strandline_testkit::Random;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -137,8 +137,8 @@ impl Bucket for SimBucket {
         })
     }
 
-    fn put(&self, key: &str, bytes: Vec<u8>, condition: Condition) -> Request<()> {
-        let (key, bytes) = (key.to_owned(), Arc::<[u8]>::from(bytes));
+    fn put(&self, key: &str, bytes: Bytes, condition: Condition) -> Request<()> {
+        let (key, bytes) = (key.to_owned(), Arc::<[u8]>::from(&*bytes));
         self.request(format!("PUT {key}"), move |objects| {
             let version = objects.get(&key).map(|(_, version)| *version);
             let found = version.map_or(Condition::Absent, |version| Condition::Version(version.to_string()));
