@@ -4,6 +4,7 @@ use super::{Key, KeyError, KeyId, MasterKey};
 use crate::format::key::{KeyRecord, WrappedKey};
 use crate::id::Topic;
 use std::collections::BTreeMap;
+use std::panic::{RefUnwindSafe, UnwindSafe};
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, PoisonError, RwLock, RwLockReadGuard, RwLockWriteGuard};
 
@@ -30,6 +31,10 @@ pub struct Keyring {
     /// For plaintext.
     pub(super) memory: std::sync::OnceLock<crate::batch::ReadMemory>,
 }
+
+// Log handles reach the keyring, and are unwind safe. `files` guards no data.
+impl UnwindSafe for Keyring {}
+impl RefUnwindSafe for Keyring {}
 
 #[derive(Debug, Default)]
 struct Keys {

@@ -52,6 +52,10 @@ pub struct Log {
     key_rule: Arc<KeyRule>,
 }
 
+// Released programs may rely on it, and a private field can take it away.
+#[cfg(not(any(loom, shuttle)))]
+const _: &dyn std::panic::RefUnwindSafe = &std::marker::PhantomData::<Log>;
+
 impl std::fmt::Debug for Log {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         write!(f, "Log({})", self.id)
