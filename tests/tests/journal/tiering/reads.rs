@@ -93,14 +93,15 @@ fn only_leftovers_with_our_names_are_deleted_and_only_in_capped_batches() {
     store.settle();
     let ours = store.bucket.keys("segments/").remove(0);
     let leftover = format!("segments/{}{}", "0".repeat(32), &ours[41..]);
-    let foreign = ["notes", "segments/notes", "catalog/notes", &format!("{leftover}.bak")].map(str::to_owned);
+    let short = leftover.strip_suffix("000").expect("the first part").to_owned();
+    let foreign = ["notes", "segments/notes", "catalog/notes", &short, &format!("{leftover}.bak")].map(str::to_owned);
     store.bucket.lock().objects.extend(foreign.iter().chain([&leftover]).map(|key| (key.clone(), ([1].into(), 1))));
     (store.limits.leftover_interval, store.limits.leftovers.hold_ms) = (Duration::ZERO, 0);
     store.settle();
     assert_eq!((store.sweep.status().leftovers, store.bucket.keys(&leftover).len()), (1, 2), "it only reports");
     store.limits.leftovers.review.mode = Mode::Delete;
     store.settle();
-    assert_eq!(store.bucket.keys(&leftover), foreign[3..]);
+    assert_eq!(store.bucket.keys(&leftover), foreign[4..]);
     store.sim.delete(0);
     assert_eq!([store.pass().deleted, store.pass().deleted], [4, 2]);
     assert!(foreign.iter().all(|key| store.bucket.lock().objects.contains_key(key)));
