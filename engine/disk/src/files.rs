@@ -76,9 +76,16 @@ pub async fn release<D: Disk>(disk: &D, file: &File, length: u64) -> Result<(), 
 /// Removes a file. Other hard links keep their data.
 pub async fn remove<D: Disk>(disk: &D, directory: &Directory, name: &Name) -> Result<(), DiskError> {
     let mut removal = Removal::default();
-    removal.hold(disk, directory, name).await?;
-    transfer::unlink(disk, directory, name).await?;
+    removal.unlink(disk, directory, name).await?;
+    if is_unordered(disk) {
+        transfer::sync_directory(disk, directory).await?;
+    }
     removal.finish(disk).await
+}
+
+/// Frees the blocks of a file from [`create`] that was never used. An empty file may remain.
+pub async fn discard<D: Disk>(disk: &D, directory: &Directory, name: &Name, file: &File) -> Result<(), DiskError> {
+    if is_unordered(disk) { remove(disk, directory, name).await } else { transfer::truncate(disk, file, 0).await }
 }
 
 /// Removes several files of a directory that the caller then syncs or removes.
@@ -92,11 +99,17 @@ pub struct Removal {
 impl Removal {
     /// Unlinks a file.
     pub async fn unlink<D: Disk>(&mut self, disk: &D, directory: &Directory, name: &Name) -> Result<(), DiskError> {
-        self.hold(disk, directory, name).await?;
-        transfer::unlink_unsynced(disk, directory, name).await
+        let file = hold(disk, directory, name).await?;
+        transfer::unlink_unsynced(disk, directory, name).await?;
+        if let Some(file) = file {
+            // The inode is durably unlinked before another file can take its blocks.
+            transfer::sync(disk, &file).await?;
+            self.held.push(file);
+        }
+        Ok(())
     }
 
-    /// Frees the files' blocks. Closing them would do that too, but leave their old inodes on the disk.
+    /// Frees the files' blocks. Before Linux 6.5, a sync may skip an inode that was only unlinked, so this syncs again.
     pub async fn finish<D: Disk>(self, disk: &D) -> Result<(), DiskError> {
         for file in &self.held {
             transfer::truncate(disk, file, 0).await?;
@@ -104,15 +117,16 @@ impl Removal {
         }
         Ok(())
     }
+}
 
-    async fn hold<D: Disk>(&mut self, disk: &D, directory: &Directory, name: &Name) -> Result<(), DiskError> {
-        if is_unordered(disk) {
-            match open_unshared(disk, directory, name).await {
-                Err(error) if error.is_out_of_descriptors() => return Err(error),
-                opened => self.held.extend(opened.ok().flatten()), // It can be unlinked even so.
-            }
-        }
-        Ok(())
+/// Opens a file that is about to be unlinked, if the file system needs its inode synced.
+async fn hold<D: Disk>(disk: &D, directory: &Directory, name: &Name) -> Result<Option<File>, DiskError> {
+    if !is_unordered(disk) {
+        return Ok(None);
+    }
+    match open_unshared(disk, directory, name).await {
+        Err(error) if error.is_out_of_descriptors() => Err(error),
+        opened => Ok(opened.ok().flatten()), // It can be unlinked even so.
     }
 }
 

@@ -1,8 +1,10 @@
 //! The workarounds for ext4 without a journal.
 
-use crate::support::{filled, make_file, open_at, options, run};
-use strandline_disk::{BLOCK, Disk, Operation, Position, Wait, transfer};
-use strandline_testkit::mounted::Mounted;
+use crate::support::{filled, make_file, name, open_at, options, run};
+use std::process::Command;
+use std::task::{Context, Waker};
+use strandline_disk::{BLOCK, Disk, Operation, Position, Wait, files, transfer};
+use strandline_testkit::mounted::{EXT4_NO_JOURNAL, Mounted};
 use strandline_testkit::seccomp;
 
 /// The personality under which `uname` reports Linux 2.6.
@@ -57,5 +59,50 @@ fn changing_extents_reports_errors_only_where_it_is_needed() {
         let results = std::thread::scope(|scope| scope.spawn(pin).join().expect("no panic"));
         let errnos = results.map(|result| result.err().map(|error| error.errno.raw_os_error()));
         assert_eq!(errnos, [fails.then_some(errno); 2], "{feature}");
+    }
+}
+
+/// e2fsck may delete a file that shares its extent block with a stale inode.
+#[test]
+fn a_removal_frees_no_block_that_the_inode_on_disk_still_claims() {
+    for steps in 1.. {
+        let Some(mounted) = Mounted::new(32, &EXT4_NO_JOURNAL, &[], "rw") else { return };
+        let disk = open_at(&mounted.root(), &options());
+        let root = disk.root();
+        let allocate = |file| {
+            run(&disk, files::reserve(&disk, &file, BLOCK as u64)).expect("an allocation");
+            run(&disk, transfer::sync(&disk, &file)).expect("a sync");
+            run(&disk, transfer::sync_directory(&disk, &root)).expect("a sync");
+        };
+        // Syncing an inode writes its whole block, so the old one gets a block apart from the others.
+        let pad = |prefix| {
+            (0..32).for_each(|n| std::fs::write(mounted.root().join(format!("{prefix}{n}")), "").expect("a file"))
+        };
+        let new = make_file(&disk, &root, "new").expect("a file");
+        pad("before");
+        allocate(make_file(&disk, &root, "old").expect("a file"));
+        pad("after");
+        rustix::fs::syncfs(std::fs::File::open(mounted.root()).expect("a file")).expect("a sync");
+
+        let old = name("old");
+        let mut removal = Box::pin(files::remove(&disk, &root, &old));
+        let is_removed = (0..steps).any(|_| {
+            let is_ready = removal.as_mut().poll(&mut Context::from_waker(Waker::noop())).is_ready();
+            while disk.in_flight() > 0 {
+                disk.turn(Wait::Event).expect("a turn");
+            }
+            is_ready
+        });
+        allocate(new);
+
+        // The backing file holds what a power cut would leave.
+        let image =
+            std::fs::read_to_string(format!("/sys/block/{}/loop/backing_file", mounted.device())).expect("a file");
+        let report = Command::new("e2fsck").args(["-fn", image.trim()]).output().expect("e2fsck runs").stdout;
+        let report = String::from_utf8_lossy(&report);
+        assert!(report.contains("Pass 1") && !report.contains("Multiply-claimed"), "after {steps} steps: {report}");
+        if is_removed {
+            break;
+        }
     }
 }

@@ -146,12 +146,12 @@ impl<D: Disk> Creator<D> {
         let name = layout::data_file_name(header.generation);
         let allocation = if self.env.config.preallocate == Preallocate::Off { 0 } else { self.allocation };
         let file = files::create(&self.env.disk, &directory, &name, allocation).await?;
-        drop(permit);
         if self.has_taken_too_much() {
-            transfer::truncate(&self.env.disk, &file, 0).await?;
+            files::discard(&self.env.disk, &directory, &name, &file).await?;
             removal.note_use(true);
             return Err(DiskError::new(Verb::Allocate, name.as_str(), Errno::NOSPC).into());
         }
+        drop(permit);
         let Env { disk, config, syncs, .. } = &*self.env;
 
         let buffer = transfer::buffer_of(disk, &header.encode()).await;
