@@ -75,11 +75,10 @@ pub async fn release<D: Disk>(disk: &D, file: &File, length: u64) -> Result<(), 
 
 /// Removes a file. Other hard links keep their data.
 pub async fn remove<D: Disk>(disk: &D, directory: &Directory, name: &Name) -> Result<(), DiskError> {
+    let file = hold(disk, directory, name).await?;
+    transfer::unlink(disk, directory, name).await?;
     let mut removal = Removal::default();
-    removal.unlink(disk, directory, name).await?;
-    if is_unordered(disk) {
-        transfer::sync_directory(disk, directory).await?;
-    }
+    removal.keep(disk, file).await?;
     removal.finish(disk).await
 }
 
@@ -101,8 +100,12 @@ impl Removal {
     pub async fn unlink<D: Disk>(&mut self, disk: &D, directory: &Directory, name: &Name) -> Result<(), DiskError> {
         let file = hold(disk, directory, name).await?;
         transfer::unlink_unsynced(disk, directory, name).await?;
+        self.keep(disk, file).await
+    }
+
+    /// Keeps an unlinked file open, and syncs its inode before another file can take its blocks.
+    async fn keep<D: Disk>(&mut self, disk: &D, file: Option<File>) -> Result<(), DiskError> {
         if let Some(file) = file {
-            // The inode is durably unlinked before another file can take its blocks.
             transfer::sync(disk, &file).await?;
             self.held.push(file);
         }

@@ -3,7 +3,8 @@
 use crate::support::{filled, make_file, name, open_at, options, run};
 use std::process::Command;
 use std::task::{Context, Waker};
-use strandline_disk::{BLOCK, Disk, Operation, Position, Wait, files, transfer};
+use strandline_disk::real::RealDisk;
+use strandline_disk::{BLOCK, Disk, DiskError, File, Name, Operation, Position, Wait, files, transfer};
 use strandline_testkit::mounted::{EXT4_NO_JOURNAL, Mounted};
 use strandline_testkit::seccomp;
 
@@ -62,46 +63,55 @@ fn changing_extents_reports_errors_only_where_it_is_needed() {
     }
 }
 
-/// e2fsck may delete a file that shares its extent block with a stale inode.
 #[test]
 fn a_removal_frees_no_block_that_the_inode_on_disk_still_claims() {
+    check_blocks_are_never_shared(async |disk, name, _| files::remove(disk, &disk.root(), name).await);
+}
+
+#[test]
+fn a_discard_frees_no_block_that_the_inode_on_disk_still_claims() {
+    check_blocks_are_never_shared(async |disk, name, file| files::discard(disk, &disk.root(), name, file).await);
+}
+
+/// Allocates another file after each step of `free`. e2fsck may delete a file that shares a block with a stale inode.
+fn check_blocks_are_never_shared(free: impl AsyncFn(&RealDisk, &Name, &File) -> Result<(), DiskError>) {
     for steps in 1.. {
         let Some(mounted) = Mounted::new(32, &EXT4_NO_JOURNAL, &[], "rw") else { return };
         let disk = open_at(&mounted.root(), &options());
         let root = disk.root();
-        let allocate = |file| {
-            run(&disk, files::reserve(&disk, &file, BLOCK as u64)).expect("an allocation");
-            run(&disk, transfer::sync(&disk, &file)).expect("a sync");
-            run(&disk, transfer::sync_directory(&disk, &root)).expect("a sync");
+        let allocate = |file: &File| {
+            run(&disk, files::reserve(&disk, file, BLOCK as u64)).expect("an allocation");
+            run(&disk, transfer::sync(&disk, file)).expect("a file sync");
+            run(&disk, transfer::sync_directory(&disk, &root)).expect("a directory sync");
         };
         // Syncing an inode writes its whole block, so the old one gets a block apart from the others.
         let pad = |prefix| {
-            (0..32).for_each(|n| std::fs::write(mounted.root().join(format!("{prefix}{n}")), "").expect("a file"))
+            (0..32).for_each(|n| std::fs::write(mounted.root().join(format!("{prefix}{n}")), "").expect("padding"))
         };
-        let new = make_file(&disk, &root, "new").expect("a file");
+        let new = make_file(&disk, &root, "new").expect("the new file");
         pad("before");
-        allocate(make_file(&disk, &root, "old").expect("a file"));
+        let (old, old_name) = (make_file(&disk, &root, "old").expect("the old file"), name("old"));
+        allocate(&old);
         pad("after");
-        rustix::fs::syncfs(std::fs::File::open(mounted.root()).expect("a file")).expect("a sync");
+        rustix::fs::syncfs(std::fs::File::open(mounted.root()).expect("the mount point")).expect("a full sync");
 
-        let old = name("old");
-        let mut removal = Box::pin(files::remove(&disk, &root, &old));
-        let is_removed = (0..steps).any(|_| {
-            let is_ready = removal.as_mut().poll(&mut Context::from_waker(Waker::noop())).is_ready();
+        let mut freeing = Box::pin(free(&disk, &old_name, &old));
+        let is_freed = (0..steps).any(|_| {
+            let polled = freeing.as_mut().poll(&mut Context::from_waker(Waker::noop()));
             while disk.in_flight() > 0 {
                 disk.turn(Wait::Event).expect("a turn");
             }
-            is_ready
+            polled.map(|freed| freed.expect("the blocks are freed")).is_ready()
         });
-        allocate(new);
+        allocate(&new);
 
         // The backing file holds what a power cut would leave.
-        let image =
-            std::fs::read_to_string(format!("/sys/block/{}/loop/backing_file", mounted.device())).expect("a file");
+        let image = std::fs::read_to_string(format!("/sys/block/{}/loop/backing_file", mounted.device()))
+            .expect("the image's path");
         let report = Command::new("e2fsck").args(["-fn", image.trim()]).output().expect("e2fsck runs").stdout;
         let report = String::from_utf8_lossy(&report);
         assert!(report.contains("Pass 1") && !report.contains("Multiply-claimed"), "after {steps} steps: {report}");
-        if is_removed {
+        if is_freed {
             break;
         }
     }
