@@ -1,11 +1,12 @@
 //! `snapshot`: takes and lists snapshots.
 
+use super::key_usage;
 use crate::ask::Ask;
 use crate::cli::Cli;
 use crate::error::{Exit, OpsError};
 use crate::print::{print, table};
 use crate::reach::{Reach, check_store};
-use crate::text::{bytes, instant};
+use crate::text::{bytes, escaped, instant};
 use crate::wire::{Needed, SnapshotTaken, WithRemote};
 use clap::Subcommand;
 use serde::Serialize;
@@ -29,6 +30,16 @@ pub enum SnapshotCommand {
     /// List snapshots and the space that deleting each would free.
     #[command(after_help = "Example:\n  strandline snapshot list")]
     List,
+}
+
+/// The result of `snapshot take`.
+#[derive(Debug, Serialize)]
+struct Taken {
+    #[serde(flatten)]
+    snapshot: SnapshotTaken,
+    /// Topic keys that the snapshot's records need and that it lacks.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    keys: Vec<String>,
 }
 
 /// A snapshot, as it is listed.
@@ -58,11 +69,14 @@ impl SnapshotCommand {
         match self {
             SnapshotCommand::Take { name } => {
                 let reach = Reach::open(cli)?;
-                let taken: SnapshotTaken = reach.ask(Ask::TakeSnapshot { name: name.clone() })?;
-                let picture = strandline::view::View::open(&cli.root()?.join(&taken.path)).and_then(|view| view.read());
+                let snapshot: SnapshotTaken = reach.ask(Ask::TakeSnapshot { name: name.clone() })?;
+                // A client of the admin socket may have no access to the files.
+                let path = cli.root()?.join(&snapshot.path);
+                let picture = strandline::view::View::open(&path).and_then(|view| view.read());
+                let taken = Taken { snapshot, keys: key_usage::problems(cli, &path, &[]).unwrap_or_default() };
                 print(cli, &WithRemote { report: &taken, remote: picture.ok().as_ref().and_then(Needed::of) })?;
                 reach.close()?;
-                Ok(if taken.is_complete() { Exit::Well } else { Exit::Found })
+                Ok(if taken.snapshot.is_complete() && taken.keys.is_empty() { Exit::Well } else { Exit::Found })
             }
             SnapshotCommand::List => {
                 let root = cli.root()?;
@@ -117,6 +131,13 @@ fn held(path: &Path) -> io::Result<u64> {
         return Ok(if metadata.nlink() > 1 { 0 } else { metadata.blocks() * 512 });
     }
     fs::read_dir(path)?.map(|entry| held(&entry?.path())).sum()
+}
+
+impl fmt::Display for Taken {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        self.snapshot.fmt(f)?;
+        self.keys.iter().try_for_each(|problem| writeln!(f, "{}", escaped(problem)))
+    }
 }
 
 impl fmt::Display for All {

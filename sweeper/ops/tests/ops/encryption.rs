@@ -204,6 +204,8 @@ fn a_damaged_or_missing_topic_key_is_reported() {
     files(&keys).keys().for_each(|file| fs::remove_file(file).expect("a removal"));
     assert_says(store.place.run(&["verify"]), 1, "of topic t needs key");
     assert_says(store.place.run(&["verify", "plain"]), 0, "all is well");
+    assert_says(store.run(&store.root, &["doctor"]), 1, "of topic t needs key");
+    assert_says(store.run(&store.root, &["snapshot", "take", "monday"]), 1, "of topic t needs key");
     fs::remove_dir(keys).expect("a removal");
     assert_says(store.run(&store.root, &["verify"]), 1, "of topic t needs key");
 }

@@ -3,6 +3,7 @@
 pub(crate) mod advice;
 mod flushes;
 
+use super::key_usage;
 use crate::ask::Ask;
 use crate::cli::Cli;
 use crate::client::Client;
@@ -46,7 +47,7 @@ struct Report {
     /// Absent if the disk is too full to measure.
     flushes: Option<Flushes>,
     advice: Vec<Advice>,
-    /// The same as `GET /warnings`.
+    /// Those of `GET /warnings`, and problems with the bucket and topic keys.
     warnings: Vec<String>,
     #[serde(skip_serializing_if = "Option::is_none")]
     remote: Option<crate::wire::Tiers>,
@@ -81,6 +82,9 @@ impl Doctor {
         let (free_bytes, total_bytes) = (space.f_bavail * space.f_frsize, space.f_blocks * space.f_frsize);
         let picture = View::open(root).and_then(|view| view.read()).ok();
         warnings.extend(check_bucket(cli, picture.as_ref()));
+        let mut keys = key_usage::problems(cli, root, &[]).unwrap_or_default();
+        keys.retain(|problem| !warnings.iter().any(|warning| warning.contains(problem)));
+        warnings.extend(keys);
         let remote = crate::seen::tiers(cli, picture.as_ref(), None)?;
         let report = Report { seen_by, capabilities, free_bytes, total_bytes, flushes, advice, warnings, remote };
         print(cli, &report)?;
