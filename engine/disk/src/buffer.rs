@@ -36,6 +36,32 @@ struct Inner {
 struct Free {
     pieces: Vec<BTreeSet<usize>>,
     bytes: usize,
+    /// The start of the last allocation, if nothing was freed or allocated since.
+    last_taken: Option<usize>,
+    /// That allocation once freed, and not yet in `pieces`. Merging and splitting would only yield it again.
+    unmerged: Option<Piece>,
+}
+
+impl Free {
+    /// Brings `pieces` up to date before it is used.
+    fn settle(&mut self) {
+        self.last_taken = None;
+        if let Some(piece) = self.unmerged.take() {
+            self.merge(piece.start, piece.class);
+        }
+    }
+
+    fn merge(&mut self, mut start: usize, mut class: usize) {
+        while class + 1 < self.pieces.len() {
+            let buddy = start ^ (BLOCK << class);
+            if !self.pieces[class].remove(&buddy) {
+                break;
+            }
+            start = start.min(buddy);
+            class += 1;
+        }
+        self.pieces[class].insert(start);
+    }
 }
 
 impl Pool {
@@ -51,7 +77,7 @@ impl Pool {
         let memory = Arc::new(Memory::map(length)?);
         let mut pieces = vec![BTreeSet::new(); class + 1];
         pieces[class].insert(0);
-        let free = RefCell::new(Free { pieces, bytes: length });
+        let free = RefCell::new(Free { pieces, bytes: length, last_taken: None, unmerged: None });
         let (start, lent) = (memory.start(), Cell::new(0));
         Ok(Pool(Rc::new(Inner { start, length, largest: length, free, lent, memory })))
     }
@@ -62,8 +88,14 @@ impl Pool {
         self.take_returned();
         let class = class_of(length);
         let mut free = self.0.free.borrow_mut();
-        let from = (class..free.pieces.len()).find(|&class| !free.pieces[class].is_empty())?;
-        let start = free.pieces[from].pop_first()?;
+        let (from, start) = if let Some(piece) = free.unmerged.take_if(|piece| piece.class == class) {
+            (class, piece.start)
+        } else {
+            free.settle();
+            let from = (class..free.pieces.len()).find(|&class| !free.pieces[class].is_empty())?;
+            (from, free.pieces[from].pop_first()?)
+        };
+        free.last_taken = Some(start);
         Some(self.cut(&mut free, from, start, class, length))
     }
 
@@ -74,6 +106,7 @@ impl Pool {
         self.take_returned();
         let (class, half) = (class_of(length), self.0.length / 2);
         let mut free = self.0.free.borrow_mut();
+        free.settle();
         let all = free.pieces.len() - 1;
         let highest = |from: usize| Some((from, *free.pieces[from].last()?));
         let upper = (class..all).filter_map(highest).find(|(_, start)| *start >= half);
@@ -143,18 +176,15 @@ impl Pool {
         (self.0.start, self.0.length)
     }
 
-    fn give_back(&self, mut start: usize, mut class: usize) {
+    fn give_back(&self, start: usize, class: usize) {
         let mut free = self.0.free.borrow_mut();
         free.bytes += BLOCK << class;
-        while class + 1 < free.pieces.len() {
-            let buddy = start ^ (BLOCK << class);
-            if !free.pieces[class].remove(&buddy) {
-                break;
-            }
-            start = start.min(buddy);
-            class += 1;
+        if free.last_taken.take() == Some(start) {
+            free.unmerged = Some(Piece { start, class });
+        } else {
+            free.settle();
+            free.merge(start, class);
         }
-        free.pieces[class].insert(start);
     }
 }
 
@@ -285,6 +315,28 @@ mod tests {
     }
 
     proptest! {
+        #[test]
+        fn deferred_merging_changes_no_allocation(
+            steps in proptest::collection::vec((0..5u8, 1..6usize, any::<u8>()), 1..200),
+        ) {
+            let [deferred, eager] = [false, true].map(|is_eager| {
+                let (pool, mut held) = (Pool::new(32 * BLOCK).expect("a small map"), Vec::new());
+                Vec::from_iter(steps.iter().map(|&(step, blocks, which)| {
+                    match step {
+                        0 => held.extend(pool.take_upper(blocks * BLOCK)),
+                        1 | 2 => held.extend(pool.take(blocks * BLOCK)),
+                        3 if !held.is_empty() => drop(held.remove(usize::from(which) % held.len())),
+                        _ => drop(held.pop()),
+                    }
+                    if is_eager {
+                        pool.0.free.borrow_mut().settle();
+                    }
+                    (held.last().map(|buffer| buffer.start), pool.free_bytes())
+                }))
+            });
+            prop_assert_eq!(deferred, eager);
+        }
+
         #[test]
         fn however_the_upper_half_is_held_the_lower_one_is_dealt_again(
             sizes in proptest::collection::vec((1usize..20_000, any::<u8>(), any::<bool>()), 1..80),
