@@ -262,6 +262,11 @@ impl Ledger {
         (open.block.as_deref().expect("a block stays until it is full"), slot)
     }
 
+    #[inline]
+    pub fn has_unpublished(&self) -> bool {
+        self.released.0 > 0 || !self.changed.is_empty()
+    }
+
     /// Publishes the results. `release` gets the freed capacity first, so that a caller can reuse it at once.
     #[inline]
     pub fn publish(&mut self, release: impl FnOnce((usize, usize))) {

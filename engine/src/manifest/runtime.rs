@@ -180,14 +180,19 @@ impl<D: Disk> Manifest<D> {
         self.stage_watched(())
     }
 
+    /// False if [`Manifest::stage`] is sure to return `None`.
+    #[inline]
+    pub(crate) fn may_stage(&self) -> bool {
+        !self.is_committing()
+            && (!self.inbox.is_empty() || self.checkpoint.is_some() || self.page.end() >= self.checkpoint_at)
+    }
+
     /// Like [`Manifest::stage`], while other files are being flushed.
     pub fn stage_watched<W: FlushWatch>(
         &mut self,
         watch: W,
     ) -> Option<impl Future<Output = ManifestCommit> + use<D, W>> {
-        if self.is_committing()
-            || (self.inbox.is_empty() && self.checkpoint.is_none() && self.page.end() < self.checkpoint_at)
-        {
+        if !self.may_stage() {
             return None;
         }
         if let Some(source) = self.inbox.latched() {

@@ -57,6 +57,12 @@ impl<D: Disk> Catalog<D> {
 
     /// Starts committing the edits that all shards have submitted. Returns whether it did.
     pub fn commit(&mut self, cx: &Context<D>) -> bool {
+        self.manifest.may_stage() && self.start_commit(cx)
+    }
+
+    /// Out of line, so that an idle manifest does not pay for its stack frame.
+    #[inline(never)]
+    fn start_commit(&mut self, cx: &Context<D>) -> bool {
         let Some(commit) = self.manifest.stage_watched(cx.env()) else { return false };
         cx.spawn(&self.mailbox, async move { CatalogCompletion::Committed(commit.await) });
         true

@@ -68,6 +68,11 @@ impl Descriptors {
         self.waiting.take();
     }
 
+    #[inline]
+    pub fn has_waiters(&self) -> bool {
+        !self.waiting.borrow().is_empty()
+    }
+
     /// How many descriptors the oldest waiting request lacks.
     pub fn shortfall(&self) -> Option<usize> {
         self.waiting.borrow().front().map(|(count, _)| (self.used() + count).saturating_sub(self.limit.get()))

@@ -151,8 +151,12 @@ impl<D> Context<D> {
         self.ledger.borrow_mut()
     }
 
+    #[inline]
     pub fn publish(&self) {
-        self.queue.publish(&mut self.ledger());
+        let mut ledger = self.ledger();
+        if ledger.has_unpublished() {
+            self.queue.publish(&mut ledger);
+        }
     }
 }
 

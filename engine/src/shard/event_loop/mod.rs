@@ -121,7 +121,7 @@ impl<D: Disk> Shard<D> {
 
     fn evict_files(&mut self) -> bool {
         let core = &mut self.core;
-        let woke_tasks = core.files.serve_waiters(&core.cx, &mut core.logs);
+        let woke_tasks = core.files.has_work(&core.cx) && core.files.serve_waiters(&core.cx, &mut core.logs);
         if let Some(plan) = core.files.take_mark_plan(&core.logs) {
             let marked = self.writer.mark_for_eviction(core, plan);
             core.files.note_marked(marked);

@@ -109,6 +109,15 @@ impl FileCache {
         true
     }
 
+    /// Whether [`FileCache::serve_waiters`] has anything to do.
+    #[inline]
+    pub fn has_work<D>(&self, cx: &Context<D>) -> bool {
+        cx.descriptors.has_waiters()
+            || cx.descriptors.is_limited()
+            || cx.descriptors.shortages() != self.seen_shortages
+            || self.stall.is_some()
+    }
+
     /// When [`FileCache::serve_waiters`] must run again, in ns since boot.
     pub fn deadline_ns(&self, descriptors: &Descriptors) -> u64 {
         let Some(stall) = &self.stall else { return u64::MAX };

@@ -274,7 +274,7 @@ impl Queue {
     }
 
     /// Releases the capacity that a ledger has collected, and publishes its results.
-    #[inline]
+    #[inline(never)]
     pub(crate) fn publish(&self, ledger: &mut Ledger) {
         ledger.publish(|(appends, bytes)| {
             let mut inbox = self.inbox();

@@ -112,7 +112,9 @@ impl Writer {
     pub fn end_round<D>(&mut self, Core { logs, cx, .. }: &Core<D>) {
         self.appended_bytes += self.admitted_bytes as u64;
         (self.admitted_bytes, self.is_backed_up) = (0, logs.scheduled() >= SHARED_FRAME_LOGS);
-        cx.queue.payloads().give_back(self.spent.drain(..));
+        if !self.spent.is_empty() {
+            cx.queue.payloads().give_back(self.spent.drain(..));
+        }
     }
 
     /// Whether the end of a commit has let write-back go on, since the last call.
