@@ -22,6 +22,20 @@ pub async fn open_file<D: Disk>(
     transfer::open(disk, &disk.root(), &name, how, Access::Auto).await
 }
 
+/// Opens a segment's file to truncate it. Fails with `ESTALE` unless its header has this uid.
+pub(crate) async fn open_to_truncate<D: Disk>(
+    disk: &D,
+    segment: &SegmentId,
+    generation: Generation,
+    uid: crate::id::Uid,
+) -> Result<File, DiskError> {
+    let file = open_file(disk, segment, generation, OpenFile::Existing).await?;
+    match SegmentSource::new(disk, &file).read_header().await? {
+        Ok(header) if header.uid == uid => Ok(file),
+        _ => Err(DiskError::new(Verb::Open, file.path().clone(), Errno::STALE)),
+    }
+}
+
 /// A segment's file, or its objects once it is evicted.
 #[derive(Clone, Debug)]
 pub enum Backing {

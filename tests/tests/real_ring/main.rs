@@ -18,6 +18,7 @@ mod follow;
 mod full_disk;
 mod heard;
 mod hosts;
+mod identity;
 mod journal;
 mod kill9;
 mod lent;

@@ -111,7 +111,7 @@ fn one_that_resists_is_tried_again_and_holds_up_no_other() {
 fn a_file_with_another_name_is_only_unlinked() {
     let mut machine = filled(5, Config { spare_bytes_max: 1 << 30, ..config() });
     let when = When::VerbOnPath(Verb::Open, "t0-r0-s0/data.0".to_owned());
-    machine.world.inject(Fault { when, what: What::Errno(Errno::MLINK), times: Times::Forever });
+    machine.world.inject(Fault { when, what: What::Errno(Errno::MLINK), times: Times::Once });
     trim(&mut machine).expect("a trim");
     for verb in ["Truncate", "Write", "Rename"] {
         assert_eq!(done(&machine, &[verb, "t0-r0-s0/data.0"]), [""; 0]);

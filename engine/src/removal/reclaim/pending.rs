@@ -1,4 +1,4 @@
-//! Files pending removal. They are removed by name, so no new file may take such a name meanwhile.
+//! Files pending removal. No new file may take such a name until the manifest has dropped the old one.
 
 use super::release::FileRelease;
 use super::trash::{Orphan, Removed};
@@ -98,6 +98,7 @@ pub struct Outgoing {
     /// It is a directory in the trash: what else has to be known of it, and who waits for it.
     pub orphan: Option<Orphan>,
     pending: Arc<PendingRemovals>,
+    keeps_name: bool,
 }
 
 impl Outgoing {
@@ -105,7 +106,7 @@ impl Outgoing {
     #[must_use]
     pub fn new(release: FileRelease, pending: &Arc<PendingRemovals>) -> Outgoing {
         pending.note(std::iter::once((release.uid, &release.record)));
-        Outgoing { release, orphan: None, pending: pending.clone() }
+        Outgoing { release, orphan: None, pending: pending.clone(), keeps_name: false }
     }
 
     /// A file that is to be made for a segment, beside the one of this generation. It is on its way out until the segment stands in it.
@@ -114,7 +115,7 @@ impl Outgoing {
         let (segment, reason) = (segment.clone(), ReleaseReason::Orphan);
         let generation = pending.claim(&segment, (uid, now));
         let record = ReleasedRecord { segment, generation, reason, hold_until_ms: 0 };
-        Outgoing { release: FileRelease { uid, record, blocks: None }, orphan: None, pending: pending.clone() }
+        Outgoing { release: FileRelease::new(uid, record), orphan: None, pending: pending.clone(), keeps_name: false }
     }
 
     /// A segment stands in it: it is not on its way any more, also when removal has ended.
@@ -123,16 +124,14 @@ impl Outgoing {
     }
 
     /// Nobody removes it, and its name is given to no other file as long as the store is open.
-    pub fn leave_name(self) {
-        let (pending, uid, record) = (self.pending.clone(), self.release.uid, self.release.record.clone());
-        drop(self);
-        pending.note(std::iter::once((uid, &record)));
+    pub fn leave_name(mut self) {
+        self.keeps_name = true;
     }
 
     /// A directory in the trash. No segment stands in its way, nor it in one's.
     #[must_use]
     pub fn from_trash(release: FileRelease, orphan: Orphan, pending: &Arc<PendingRemovals>) -> Outgoing {
-        Outgoing { release, orphan: Some(orphan), pending: pending.clone() }
+        Outgoing { release, orphan: Some(orphan), pending: pending.clone(), keeps_name: false }
     }
 
     /// Whether no other file of its segment is on its way out. Two that stood in one place must not be taken for each other: one could be in use
@@ -152,7 +151,9 @@ impl Outgoing {
 
 impl Drop for Outgoing {
     fn drop(&mut self) {
-        self.pending.forget(&self.release);
+        if !self.keeps_name {
+            self.pending.forget(&self.release);
+        }
     }
 }
 

@@ -85,13 +85,28 @@ pub struct RemovalContext<'a> {
     pub in_place: bool,
 }
 
+impl FileRelease {
+    /// A file of which only the manifest's record is known.
+    #[must_use]
+    pub fn new(uid: Uid, record: ReleasedRecord) -> FileRelease {
+        FileRelease { uid, record, blocks: None }
+    }
+}
+
+/// Whether a listed file has taken the name of a released one, which is therefore gone.
+#[must_use]
+pub fn is_name_reused(state: &State, released: &ReleasedRecord) -> bool {
+    let listed = state.logs.get(&released.segment.log).and_then(|log| log.segments.get(&released.segment.seq));
+    listed.is_some_and(|listed| listed.generation == released.generation && !listed.is_remote())
+}
+
 /// The released files whose bytes may go now: no hold is on them, and no segment stands in them.
 #[must_use]
 pub fn due(state: &State, wall_ms: u64) -> Vec<FileRelease> {
     let listed = ListedFiles::of(state);
     let due = state.released.iter().filter(|(_, released)| released.hold_until_ms <= wall_ms);
     let due = due.filter(|(uid, _)| !listed.contains(uid));
-    due.map(|(uid, record)| FileRelease { uid: *uid, record: record.clone(), blocks: None }).collect()
+    due.map(|(uid, record)| FileRelease::new(*uid, record.clone())).collect()
 }
 
 /// Looks what stands at the place of a released file.
@@ -111,7 +126,7 @@ pub(crate) async fn examine<D: Disk>(
         opened => opened?,
     };
     let mut file_name = layout::data_file_name(record.generation);
-    let mut opened = transfer::open(disk, &directory, &file_name, OpenFile::Existing, Access::Auto).await;
+    let mut opened = open_to_identify(disk, &directory, &file_name).await;
     if record.generation > Generation(0) && opened.as_ref().is_err_and(DiskError::is_absent) {
         // On its way into the pool a rewritten file gets the first name before its directory moves.
         let first = layout::data_file_name(Generation(0));
@@ -122,10 +137,6 @@ pub(crate) async fn examine<D: Disk>(
     let file = match opened {
         Err(error) if error.is_absent() => {
             return Ok(Found::Removable(Removable::new(root, directory, (name, None), None)));
-        }
-        // A snapshot has it too. Whatever it is, to take this name from it loses none of its bytes.
-        Err(error) if error.errno == Errno::MLINK => {
-            return Ok(Found::Removable(Removable::new(root, directory, (name, Some(file_name)), None)));
         }
         opened => opened?,
     };
@@ -152,6 +163,16 @@ pub(crate) async fn examine<D: Disk>(
     }
 }
 
+/// Opens a file for writing, or read-only if a snapshot links to it.
+pub(crate) async fn open_to_identify<D: Disk>(disk: &D, directory: &Directory, name: &Name) -> Result<File, DiskError> {
+    match transfer::open(disk, directory, name, OpenFile::Existing, Access::Auto).await {
+        Err(error) if error.errno == Errno::MLINK => {
+            transfer::open(disk, directory, name, OpenFile::ToRead, Access::Auto).await
+        }
+        opened => opened,
+    }
+}
+
 impl Removable {
     /// A directory of this name in `parent`, and the file in it, where there is one.
     pub(crate) fn new(
@@ -160,6 +181,8 @@ impl Removable {
         (name, file_name): (Name, Option<Name>),
         file: Option<File>,
     ) -> Removable {
+        // A linked file is only unlinked, which frees nothing.
+        let file = file.filter(|file| !file.is_read_only());
         let bytes = file.as_ref().map_or(0, File::length);
         let (files, next) = (file_name.into_iter().collect(), Vec::new());
         Removable { parent, directory, name, files, is_whole: false, file, length: bytes, next, bytes }
@@ -257,7 +280,7 @@ fn spare<D: Disk>(
     header: &SegmentHeader,
     place: Place,
 ) -> Result<Result<Recyclable, Place>, DiskError> {
-    if in_place {
+    if in_place || place.file.is_read_only() {
         return Ok(Err(place));
     }
     let destroyed = recycle::spare_of(header, store, &place.file);

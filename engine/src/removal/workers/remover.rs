@@ -481,6 +481,7 @@ impl<D: Disk> Remover<D> {
                 Found::Kept(reason) => {
                     let record = &attempt.file.release.record;
                     tracing::warn!(segment = %record.segment, generation = %record.generation, reason, "skipped removing a released file");
+                    attempt.file.leave_name();
                 }
             }
         }
@@ -500,6 +501,7 @@ impl<D: Disk> Remover<D> {
         let segment = &file.release.record.segment;
         if error.is_failed_flush() {
             tracing::warn!(%segment, %error, "cannot remove a released file; will retry at the next open");
+            file.leave_name();
             return (self.alarm)(error);
         }
         let full = error.is_full();

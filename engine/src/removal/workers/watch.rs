@@ -8,12 +8,12 @@ use super::exchange::Exchange;
 use crate::id::{Generation, StoreId};
 use crate::layout;
 use crate::removal::pool::recycle;
-use crate::removal::reclaim::release::Removable;
+use crate::removal::reclaim::release::{Removable, open_to_identify};
 use crate::removal::space::pressure::{MarksWanted, Stage};
 use crate::removal::space::reserve::Reserve;
 use crate::segment::source::SegmentSource;
 use std::sync::Arc;
-use strandline_disk::{Access, Disk, DiskError, Errno, OpenFile, transfer};
+use strandline_disk::{Disk, DiskError, transfer};
 
 /// How far apart two looks are at least, in nanoseconds.
 const LOOK_EVERY_NS: u64 = 1_000_000_000;
@@ -192,13 +192,9 @@ impl<D: Disk> Watch<D> {
             opened => opened?,
         };
         let file_name = layout::data_file_name(Generation(0));
-        let file = match transfer::open(disk, &directory, &file_name, OpenFile::Existing, Access::Auto).await {
+        let file = match open_to_identify(disk, &directory, &file_name).await {
             Err(error) if error.is_absent() => {
                 return Ok(Some(Removable::new(pool, directory, (name, None), None)));
-            }
-            // A snapshot has it too: only its name here goes.
-            Err(error) if error.errno == Errno::MLINK => {
-                return Ok(Some(Removable::new(pool, directory, (name, Some(file_name)), None)));
             }
             opened => opened?,
         };

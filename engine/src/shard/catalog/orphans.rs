@@ -71,7 +71,7 @@ impl<D: Disk> Catalog<D> {
             // Once taken, it cannot be restored.
             let (orphan, outcome) = Orphan::new(live.clone(), siblings.held.take(uid)?);
             Some((
-                Outgoing::from_trash(FileRelease { uid, record, blocks: None }, orphan, &siblings.removal.pending),
+                Outgoing::from_trash(FileRelease::new(uid, record), orphan, &siblings.removal.pending),
                 (uid, outcome),
             ))
         });

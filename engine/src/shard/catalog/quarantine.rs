@@ -167,7 +167,7 @@ fn depart<D: Disk>(
         hold_until_ms,
     });
     // Keeps new segments from taking this name until the directory has moved.
-    let outgoing = Outgoing::new(FileRelease { uid, record, blocks: None }, &cx.siblings.removal.pending);
+    let outgoing = Outgoing::new(FileRelease::new(uid, record), &cx.siblings.removal.pending);
     Ok(Departing { inspected, outgoing, edit })
 }
 

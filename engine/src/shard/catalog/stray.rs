@@ -4,11 +4,13 @@ use super::quarantine::claim_directory;
 use super::{Catalog, CatalogCompletion};
 use crate::error::{OrphanError, VerbError};
 use crate::layout;
+use crate::manifest::state::ListedFiles;
 use crate::pending::Answer;
+use crate::removal::reclaim::evidence;
 use crate::shard::context::Context;
 use crate::shard::protocol::Verdict;
 use strandline_disk::files;
-use strandline_disk::{Disk, EntryKind, Name, transfer};
+use strandline_disk::{Access, Disk, EntryKind, Name, transfer};
 
 impl<D: Disk> Catalog<D> {
     pub(super) fn delete_stray(&self, cx: &Context<D>, name: String, answer: Answer<Verdict<()>>) {
@@ -21,15 +23,16 @@ impl<D: Disk> Catalog<D> {
             }
         };
         let disk = cx.disk.clone();
+        let listed = ListedFiles::of(self.manifest().state());
         cx.spawn(&self.mailbox, async move {
-            let result = remove(&disk, &claimed.name, &name).await;
+            let result = remove(&disk, &claimed.name, &name, &listed).await;
             drop(claimed);
             CatalogCompletion::StrayDeleted(result, answer)
         });
     }
 }
 
-async fn remove<D: Disk>(disk: &D, plain: &Name, name: &str) -> Verdict<()> {
+async fn remove<D: Disk>(disk: &D, plain: &Name, name: &str, listed: &ListedFiles) -> Verdict<()> {
     let root = disk.root();
     let directory = match transfer::open_directory(disk, &root, plain).await {
         Err(error) if error.is_absent() => return Ok(()), // Already gone.
@@ -43,6 +46,10 @@ async fn remove<D: Disk>(disk: &D, plain: &Name, name: &str) -> Verdict<()> {
     };
     if let Some(other) = entries.iter().find(|entry| !ours(entry)) {
         let reason = format!("it contains unexpected entry {:?}", other.name);
+        return Err(VerbError::Foreign { name: name.to_owned(), reason });
+    }
+    if evidence::read(disk, &directory, Access::Auto).await?.uids.iter().any(|uid| listed.contains(uid)) {
+        let reason = "it contains a file that the manifest lists under another name".to_owned();
         return Err(VerbError::Foreign { name: name.to_owned(), reason });
     }
     for entry in &entries {

@@ -46,7 +46,7 @@ impl<D: Disk> Runner<'_, D> {
         };
         let (segment, generation) = (closed.id.clone(), closed.generation);
         let record = ReleasedRecord { segment, generation, reason: ReleaseReason::Orphan, hold_until_ms };
-        let outgoing = Outgoing::new(FileRelease { uid, record, blocks: None }, &self.core.cx.siblings.removal.pending);
+        let outgoing = Outgoing::new(FileRelease::new(uid, record), &self.core.cx.siblings.removal.pending);
         self.edit(Change::Quarantine(Box::new(Quarantine { outgoing, end: closed.end, claim, answer })));
     }
 

@@ -12,7 +12,8 @@ use crate::id::Cut;
 use crate::id::{Life, LogId, SegmentId, Seq, StoreId};
 use crate::log::preallocation::BYTES_MIN;
 use crate::log::{IdleSegment, Log, Meta};
-use crate::manifest::state::{Clean, LogRecord, Opening, SegmentRecord, Stage};
+use crate::manifest::state::{Clean, LogRecord, Opening, ReleasedRecord, SegmentRecord, Stage};
+use crate::removal::reclaim::release::FileRelease;
 use crate::segment::active::Active;
 use crate::segment::closed::{Closed, Known, Loaded};
 use crate::segment::index::SegmentIndex;
@@ -31,6 +32,8 @@ use strandline_disk::{Disk, DiskError, Position};
 pub struct Recovered {
     pub log: Box<Log<Admitted>>,
     pub edits: Vec<Edit>,
+    /// The files that `edits` release.
+    pub released: Vec<FileRelease>,
     /// Segments that wait for their footer.
     pub unsealed: Vec<Seq>,
     pub report: OpenReport,
@@ -62,7 +65,7 @@ impl<D: Disk> Recovery<'_, D> {
         log.shared.replica.with(|replica| replica.clone_from(&record.replica));
         log.meta.saved_watermark = record.replica.high_watermark;
         let report = OpenReport { logs: 1, ..OpenReport::default() };
-        let mut recovered = Recovered { log, edits: Vec::new(), unsealed: Vec::new(), report };
+        let mut recovered = Recovered { log, edits: Vec::new(), released: Vec::new(), unsealed: Vec::new(), report };
         let clean_seq = record.clean.map(|clean| clean.seq);
         let is_open = |(seq, record): (&Seq, &SegmentRecord)| match record.stage {
             Stage::Live(_) => Some(*seq) != clean_seq,
@@ -350,6 +353,8 @@ pub fn fenced(closed: &Closed, end_position: Position, report: &mut OpenReport) 
 pub fn release(recovered: &mut Recovered, id: &SegmentId, record: &SegmentRecord) {
     let reason = crate::format::manifest::ReleaseReason::Orphan;
     recovered.edits.push(Edit::released(id, record.uid, record.generation, reason));
+    let released = ReleasedRecord { segment: id.clone(), generation: record.generation, reason, hold_until_ms: 0 };
+    recovered.released.push(FileRelease::new(record.uid, released));
 }
 
 /// A segment's file, not opened yet.

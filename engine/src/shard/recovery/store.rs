@@ -115,7 +115,7 @@ async fn try_open_manifest<D: Disk>(disk: &D, config: &CheckedConfig) -> Result<
     measure_free_space(disk, config, &siblings);
 
     // Durable before any write, so that no two incarnations share a number.
-    let gone = trash.gone.iter().map(|uid| Edit::Gone { uid: *uid });
+    let gone = trash.gone.into_iter().chain(replaced_files(manifest.state())).map(|uid| Edit::Gone { uid });
     let durable = manifest.edits().submit([Edit::Opened { life }].into_iter().chain(gone).collect());
     with_manifest_commits(Some(&mut manifest), durable).await.map_err(refused)?;
     // After the commit above, so that what decides which entries apply is durable.
@@ -144,6 +144,12 @@ async fn try_open_manifest<D: Disk>(disk: &D, config: &CheckedConfig) -> Result<
     );
     *siblings.replayed() = replayed;
     Ok(Opened { manifest, store, life, logs, released, siblings, report })
+}
+
+/// The released files whose names belong to listed files by now.
+fn replaced_files(state: &state::State) -> impl Iterator<Item = Uid> {
+    let in_place = state.released.iter().filter(|(_, record)| !trash::is_held(record));
+    in_place.filter(|(_, record)| release::is_name_reused(state, record)).map(|(uid, _)| *uid)
 }
 
 /// The released files that can be removed now.
@@ -208,11 +214,12 @@ pub async fn recover_all<D: Disk>(
     let mut recovered: Vec<_> = stream::iter(recoveries).buffer_unordered(at_once).try_collect().await?;
     recovered.sort_unstable_by_key(|(place, ..)| *place);
     let mut done = Vec::with_capacity(recovered.len());
-    for (_, log, durable) in recovered {
+    for (_, mut log, durable) in recovered {
         // Adoptions and fences must be durable before the first append.
         if let Some(durable) = durable {
             durable.await.map_err(refused)?;
         }
+        recovery.siblings.give(std::mem::take(&mut log.released));
         done.push(log);
     }
     Ok(done)

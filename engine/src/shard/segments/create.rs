@@ -6,7 +6,8 @@
 use super::release::release_unused;
 use crate::config::{Preallocate, sabotaged};
 use crate::format::manifest::Edit;
-use crate::format::segment::{SegmentHeader, SegmentState};
+use crate::format::scan::last_nonzero;
+use crate::format::segment::{DATA_START, SegmentHeader, SegmentState};
 use crate::host::Refusal;
 use crate::id::{Epoch, Generation, Offset, SegmentId, Uid};
 use crate::layout;
@@ -20,7 +21,9 @@ use crate::segment::unopened::Unopened;
 use crate::shard::context::Env;
 use futures_util::future::join;
 use std::rc::Rc;
-use strandline_disk::{Access, Directory, Disk, DiskError, Errno, File, OpenFile, Position, Verb, files, transfer};
+use strandline_disk::{
+    Access, BLOCK, Directory, Disk, DiskError, Errno, File, OpenFile, Position, Verb, files, transfer,
+};
 
 /// Any log may take a spare file up to this size. Larger ones go to logs that will fill them.
 const SMALL_SPARE_BYTES: u64 = 4 << 20;
@@ -202,9 +205,15 @@ impl<D: Disk> Creator<D> {
             Err(error) if error.is_foreign() => return foreign(error),
             Err(error) => return Err(error),
             Ok(file) => {
-                let header = SegmentSource::new(&self.env.disk, &file).read_header().await?;
-                if header.is_ok_and(|header| header.state == SegmentState::Live) {
-                    tracing::warn!(directory = %name, "skipping a live segment that the manifest does not list");
+                let source = SegmentSource::new(&self.env.disk, &file);
+                let header = source.read_header().await?;
+                let is_unused = match header {
+                    Ok(header) => header.state != SegmentState::Live && header.store == self.env.store,
+                    // Creation writes only the header, so anything after an invalid one may be records.
+                    Err(_) => last_nonzero(&source.read(DATA_START..DATA_START.plus(BLOCK)).await?).is_none(),
+                };
+                if !is_unused {
+                    tracing::warn!(directory = %name, "skipping a segment that the manifest does not list");
                     return Ok(None);
                 }
             }

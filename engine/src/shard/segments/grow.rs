@@ -11,13 +11,13 @@ use crate::log::Growth;
 use crate::log::preallocation::{self, BYTES_MIN};
 use crate::removal::space::pressure::Stage;
 use crate::segment::active::Active;
-use crate::segment::source::open_file;
+use crate::segment::source::open_to_truncate;
 use crate::segment::unopened::Unopened;
 
 use crate::shard::core::Core;
 use crate::shard::file_cache;
 use crate::shard::protocol::LogNumber;
-use strandline_disk::{BLOCK, Disk, DiskError, Errno, OpenFile, Verb, files};
+use strandline_disk::{BLOCK, Disk, DiskError, Errno, Verb, files};
 
 const SHARE_BYTES_MIN: u64 = 32 << 10;
 const RELEASE_INTERVAL_NS: u64 = 1_000_000_000;
@@ -119,7 +119,7 @@ impl Segments {
             self.spawn(core, number, async move {
                 let release = async {
                     let _permit = env.descriptors.reserve(1).await?;
-                    let opened = open_file(&env.disk, &file.id, file.generation, OpenFile::Existing).await?;
+                    let opened = open_to_truncate(&env.disk, &file.id, file.generation, file.uid).await?;
                     files::release(&env.disk, &opened, bytes).await
                 };
                 if let Err(error) = release.await {

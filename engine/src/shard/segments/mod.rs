@@ -52,6 +52,8 @@ pub enum SegmentCompletion {
     Shrunk(Shrink, Verdict<(File, u64)>),
     Truncated(Result<(), DiskError>),
     Released(Vec<ReleasedFile>, Result<(), ManifestError>),
+    /// The manifest has released a prepared file.
+    Discarded(ReleasedFile),
 }
 
 /// A caller waiting for a seal, with the number of offsets truncated before it.
@@ -119,6 +121,7 @@ impl Segments {
             SegmentCompletion::Shrunk(shrink, result) => self.complete_shrink(core, shrink, result),
             SegmentCompletion::Truncated(result) => self.finish_shrink(core, result.map_err(VerbError::Disk)),
             SegmentCompletion::Released(files, result) => self.complete_release(core, number, files, result),
+            SegmentCompletion::Discarded(file) => release::remove_files(core, number, [file]),
         }
         None
     }

@@ -1,7 +1,7 @@
 //! Decides when a log's next segment is prepared, so that a roll does not wait for it.
 
 use super::create::{Creator, PrepareError};
-use super::release::{ReleasedFile, release_unused, remove_files};
+use super::release::{ReleasedFile, remove_files};
 use super::{RETRY_NS, SegmentCompletion, Segments, size_limit};
 use crate::log::preallocation;
 use crate::log::{Successor, Unprepared};
@@ -69,9 +69,7 @@ impl Segments {
             }
             Err(PrepareError::Exhausted) => {
                 core.logs[number].next.set_exhausted();
-                if let Some(parked) = core.logs[number].next.release_parked() {
-                    self.record(core, number, release_unused(&parked));
-                }
+                self.discard_parked(core, number);
                 None
             }
             Err(PrepareError::Disk(source)) => {

@@ -157,6 +157,18 @@ impl Segments {
         }
     }
 
+    /// Releases a log's parked next segment, without blocking its appends.
+    pub(super) fn discard_parked<D: Disk>(&self, core: &mut Core<D>, number: LogNumber) {
+        let Some(parked) = core.logs[number].next.release_parked() else { return };
+        let durable = core.cx.edits.submit(vec![release_unused(&parked)]);
+        self.spawn(core, number, async move {
+            match durable.await {
+                Ok(()) => SegmentCompletion::Discarded(ReleasedFile::from(&parked)),
+                failed => SegmentCompletion::Recorded(failed),
+            }
+        });
+    }
+
     fn release<D: Disk>(&self, core: &mut Core<D>, number: LogNumber, files: Vec<ReleasedFile>, edits: Vec<Edit>) {
         let durable = core.cx.edits.submit(edits);
         core.logs[number].gate.set_exclusive(true);

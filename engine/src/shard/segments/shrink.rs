@@ -5,13 +5,13 @@ use crate::error::VerbError;
 use crate::format::manifest::Edit;
 use crate::id::Seq;
 use crate::segment::closed::Closed;
-use crate::segment::source::{SegmentSource, open_file};
+use crate::segment::source::{SegmentSource, open_to_truncate};
 use crate::segment::{index, seal};
 use crate::shard::context::Env;
 use crate::shard::context::timers::Timer;
 use crate::shard::core::Core;
 use crate::shard::protocol::{LogNumber, Verdict};
-use strandline_disk::{Disk, File, OpenFile, files};
+use strandline_disk::{Disk, File, files};
 
 #[derive(Clone, Copy)]
 pub struct Shrink {
@@ -98,7 +98,7 @@ impl Segments {
 /// Makes the segment valid at `size`. Returns its file and its allocated size.
 async fn move_footer<D: Disk>(env: &Env<D>, closed: &Closed, size: u64) -> Verdict<(File, u64)> {
     let permit = env.descriptors.reserve(2).await?;
-    let file = open_file(&env.disk, &closed.id, closed.generation, OpenFile::Existing).await?;
+    let file = open_to_truncate(&env.disk, &closed.id, closed.generation, closed.uid).await?;
     drop(permit);
     // The old index and footer stay, so the file is valid at both sizes.
     let loaded = closed.load_from(SegmentSource::new(&env.disk, &file), index::entries_max(0)).await?;
