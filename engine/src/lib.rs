@@ -59,7 +59,7 @@ pub use pending::{Pending, Unfinished};
 pub use policy::{Bound, Cleanup, Fields, Gate, Policies, Policy, PolicyName, TopicPolicy};
 pub use removal::reclaim::evidence::{Evidence, FileHeader};
 pub use removal::space::pressure::{Marks, Pressure, Stage};
-pub use removal::workers::exchange::Removed;
+pub use removal::workers::progress::Removed;
 pub use removal::workers::scrubber::ScrubCounters;
 pub use scheduler::latencies::Seen as CommitTimes;
 pub use segment::filter::{Merge, Rewritten, SharedSieve, Sieve, Sifted};
@@ -74,8 +74,9 @@ pub use shard::protocol::{
 };
 pub use store::{
     Appending, Applied, Asked, Audited, AuditedRefusal, Compacting, Counters, Deed, Follower, Inventory,
-    ListedSegments, Log, MemoryBounds, MultiAppend, Pin, PolicyDesk, ReadOptions, Reading, ReplicaPosition,
-    ReplicaUpdate, RootEntry, Rotated, Rows, Seeking, ShardDriver, ShardStarter, Snapshot, Store, Table, WaitingOrphan,
+    ListedSegments, Log, MemoryBounds, MultiAppend, Pin, PolicyDesk, ReadOptions, Reading, ReclaimStatus,
+    ReplicaPosition, ReplicaUpdate, RootEntry, Rotated, Rows, Seeking, ShardDriver, ShardStarter, Snapshot, Store,
+    Table, WaitingOrphan,
 };
 #[doc(hidden)]
 pub use store::{Tiers, check_master_keys, create_from_state};

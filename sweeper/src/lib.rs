@@ -27,6 +27,7 @@ pub mod scrub;
 pub mod series;
 pub mod tiering;
 pub mod topic_text;
+mod triggers;
 
 pub use compaction::{cleaner as cleaning, pass as compact};
 pub use count::count;

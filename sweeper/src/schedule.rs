@@ -16,6 +16,7 @@ use crate::runtime::wakeup::Wakeup;
 use crate::runtime::worker::{Every, Supervised, Worker};
 use crate::scrub::{RoundAsked, ScrubLimits, ScrubSweep};
 use crate::tiering::{SharedStatus, TierLimits, TierStatus, TierSweep};
+use crate::triggers::Triggers;
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 use strandline::id::SegmentId;
@@ -118,7 +119,6 @@ impl Sweeper {
         store.policies().note_enforced();
         let clock = SharedClock::of(&store);
         let wakeup = Arc::<Wakeup>::default();
-        let mut seen = (store.policies().changes(), store.pressure().risen);
         let sweep = Sweep::new(clock.clone()).with_pins(pins.clone());
         let retention = Worker::new(store.clone(), sweep, schedule.retention, wakeup.clone());
         let orphan_sweep = OrphanSweep::new(clock.clone());
@@ -141,30 +141,17 @@ impl Sweeper {
         workers.extend(scrub.iter().map(|worker| Box::new(worker.clone()) as Box<dyn Supervised>));
         workers.extend(orphans.iter().map(|worker| Box::new(worker.clone()) as Box<dyn Supervised>));
         workers.extend(compaction.iter().map(|worker| Box::new(worker.clone()) as Box<dyn Supervised>));
-        let (watched, nudged, nudged_too, uploader) =
-            (store.clone(), retention.clone(), compaction.clone(), tiering.clone());
+        let watched = store.clone();
+        let uploader = tiering.clone();
         let mut recorded = LastRun::of(&store);
         recorded.record(&store);
-        let (mut overruns, mut next_overrun_pass) = (0, std::time::Instant::now());
+        let mut triggers = Triggers::new(&store, wakeup.clone(), retention.clone(), compaction.clone());
         let look = move || {
             uploader.iter().filter(|_| trigger.is_due(&watched)).for_each(Worker::nudge);
-            let counted = watched.policies().size_overruns();
-            if std::time::Instant::now() >= next_overrun_pass && std::mem::replace(&mut overruns, counted) != counted {
-                // Such passes take about a tenth of the time at most.
-                let durations = nudged.metrics().durations;
-                next_overrun_pass =
-                    std::time::Instant::now() + durations.sum.mul_f64(10.0 / durations.count().max(1) as f64);
-                nudged.nudge();
-            }
+            triggers.poll(&watched);
             let running = LastRun::of(&watched);
             if std::mem::replace(&mut recorded, running) != running {
                 running.record(&watched);
-            }
-            let now = (watched.policies().changes(), watched.pressure().risen);
-            if now != seen {
-                seen = now;
-                nudged.nudge();
-                nudged_too.iter().for_each(Worker::nudge);
             }
         };
         let supervisor = Supervisor::start(workers, wakeup, look)?;
@@ -216,8 +203,8 @@ impl Sweeper {
         self.compaction.iter().zip(next.compaction).for_each(|(worker, every)| worker.reschedule(every));
     }
 
-    /// The retention worker. A policy change or rising disk pressure triggers a pass within about a second. An
-    /// application that manages the bindings must call [`Worker::nudge`] when they change.
+    /// The retention worker. A policy change, rising disk pressure or 32 MiB of newly sealed segments trigger a pass.
+    /// An application that manages the bindings must call [`Worker::nudge`] when they change.
     #[must_use]
     pub fn retention(&self) -> &Worker<Sweep> {
         &self.retention

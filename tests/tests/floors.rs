@@ -46,7 +46,7 @@ const COMPONENTS: [(&str, Names, &[Names]); 3] = [
             &["inputs"],
             &["runtime"],
             &["compaction", "orphans", "retention", "scrub"],
-            &["explain", "metrics", "preview", "tiering"],
+            &["explain", "metrics", "preview", "tiering", "triggers"],
             &["schedule"],
             &["series"],
         ],

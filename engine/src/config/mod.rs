@@ -23,6 +23,7 @@ use strandline_disk::HostClock;
 use strandline_disk::host::Backend;
 
 pub(crate) const SEGMENT_BYTES_DEFAULT: u64 = 64 << 20;
+pub(crate) const COMPACTION_RATE_DEFAULT: u64 = 256 << 20;
 
 /// How a segment file is allocated before its first append.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize)]
@@ -174,12 +175,13 @@ pub struct Config {
     /// The latency budget of all background I/O. A piece of it may delay a commit by a quarter of this, or by the
     /// usual commit latency if that is more. Default 1 ms.
     pub removal_budget: Duration,
-    /// Minimum removal rate, even if commits then exceed `removal_budget`. Default 32 MiB/s.
+    /// Minimum removal rate, even if commits then exceed `removal_budget`. It rises while removal falls behind
+    /// appends. Default 32 MiB/s.
     pub removal_bytes_per_second_min: u64,
     /// Maximum read rate for scrubbing by a sweeper or [`crate::Store::scrub`], 64 KiB/s to 1 TiB/s. Default 8 MiB/s.
     pub scrub_bytes_per_second: u64,
     /// Maximum combined read and write rate for compaction, 64 KiB/s to 1 TiB/s, lower during appends.
-    /// `None` disables all throttling. Default 256 MiB/s.
+    /// `None` disables all throttling. The default, 256 MiB/s, is lifted while compaction falls behind appends.
     pub compaction_bytes_per_second: Option<u64>,
     /// Limit for [`Log::pin`](crate::Log::pin): the most file bytes that a new pin may cover, and the most logical
     /// bytes of expired segments that pins retain per log. Default 16 GiB.
@@ -260,7 +262,7 @@ impl Config {
             removal_budget: Duration::from_millis(1),
             removal_bytes_per_second_min: 32 << 20,
             scrub_bytes_per_second: 8 << 20,
-            compaction_bytes_per_second: Some(256 << 20),
+            compaction_bytes_per_second: Some(COMPACTION_RATE_DEFAULT),
             pin_bytes_max: 16 << 30,
             idle_clean_after: Duration::from_secs(60),
             idle_close_after: Some(Duration::from_secs(30)),

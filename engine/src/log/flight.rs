@@ -66,8 +66,10 @@ pub struct Receipt {
 pub struct Queued {
     pub batch: Batch,
     pub receipt: Receipt,
-    /// The boot time at acceptance.
-    pub taken_ns: u64,
+    /// The boot time at acceptance, or a later one under back-pressure.
+    pub start_ns: u64,
+    /// It arrived while the disk was almost full.
+    pub awaits_space: bool,
     /// The previous batch's append time.
     pub after_ms: u64,
     /// A replicated batch, which a fence may allow.

@@ -24,9 +24,9 @@ pub struct DefaultRetention {
     /// The application rolls segments itself at ages under a minute, as the Kafka broker does: at the age limit, the
     /// compaction lag or the policy field `segment.ms`. Needs `rolls_at_max_age`.
     pub rolls_within_a_minute: bool,
-    /// Keeps logs close to their size limit. Segments roll at half of it, rounded down to a power of two and at least
-    /// 256 KiB, unless the store or the log has a segment size other than the default. A seal that leaves a log over
-    /// its limit triggers a retention pass.
+    /// Keeps logs close to their size limit. Segments roll by half of it, so that retention leaves the other half. A
+    /// seal that leaves a log over its limit triggers a retention pass, and a lowered limit or segment size applies to
+    /// the active segment too.
     pub follows_max_bytes: bool,
     /// How topics use the bucket, if the store has one.
     pub tiering: super::Tiering,

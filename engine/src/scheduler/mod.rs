@@ -1,14 +1,19 @@
-//! Schedules a store's background I/O around its commits, which never wait for the scheduler.
+//! Shares the disk between a store's commits and its background I/O.
 //!
 //! While commits are running, all classes share one `timeline` of small pieces, with time for a commit between any
-//! two. Write-back has to keep up with appends, so each commit earns it a piece instead. Without commits, only the
-//! configured caps apply.
+//! two. A class whose `backlog` grows gets larger pieces sooner, and if that is not enough, `appends` are delayed.
+//! Each commit earns write-back a piece instead. Without commits, only the configured caps apply.
 
+mod appends;
+pub mod backlog;
 pub mod latencies;
+pub mod sweeps;
 mod timeline;
 pub mod write_back;
 
-use crate::config::{CheckedConfig, Removal};
+use crate::config::{COMPACTION_RATE_DEFAULT, CheckedConfig, Removal};
+use appends::Appends;
+use backlog::{Backlog, Backlogs, Work};
 use latencies::Latencies;
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
@@ -26,9 +31,8 @@ const MIB: u64 = 1 << 20;
 /// A kind of background I/O.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Class {
+    /// Recycling too.
     Removal,
-    /// Counted in the bytes of the files, although little of them is written.
-    Recycling,
     Compaction,
     Scrub,
     ColdRead,
@@ -40,6 +44,7 @@ pub enum Class {
 #[derive(Debug, Default)]
 pub struct Scheduler {
     pub latencies: Latencies,
+    pub sweeps: sweeps::Sweeps,
     busy_until_ns: AtomicU64,
     /// Moving averages of all commits, of those that met no piece, and of the others.
     recent_ns: AtomicU64,
@@ -48,7 +53,33 @@ pub struct Scheduler {
     /// The pieces that are running, and when the last one ended.
     running: AtomicU64,
     quiet_since_ns: AtomicU64,
-    timeline: Mutex<Timeline>,
+    state: Mutex<State>,
+}
+
+#[derive(Debug, Default)]
+struct State {
+    timeline: Timeline,
+    backlogs: Backlogs,
+    appends: Appends,
+    free_bytes: Option<u64>,
+}
+
+impl State {
+    fn append_limit(&self, now_ns: u64) -> Option<u64> {
+        self.backlogs.append_limit(self.free_bytes.unwrap_or(u64::MAX), now_ns)
+    }
+
+    /// A class's lane, updated with the demand on it.
+    fn lane(&mut self, class: Class, now_ns: u64) -> &mut Lane {
+        let lane = self.timeline.lane(class);
+        match class {
+            Class::Removal => lane.deficit = self.backlogs.of(Work::Removal).deficit(),
+            Class::Compaction => lane.deficit = self.backlogs.of(Work::Compaction).deficit(),
+            Class::ColdRead => lane.chased_rate = self.appends.rate(now_ns),
+            Class::Scrub | Class::Metadata => {}
+        }
+        lane
+    }
 }
 
 impl Scheduler {
@@ -60,14 +91,44 @@ impl Scheduler {
             (config.removal_budget.as_micros() as u64 * 512 * KIB / 1_000).clamp(128 * KIB, 512 * KIB);
         let lanes = [
             Lane::new(removal_bytes_min..=4 * MIB, governed.then_some(config.removal_bytes_per_second_min), None),
-            Lane::new(0..=0, governed.then_some(256 * MIB), None).at_minimum(),
-            Lane::new(0..=0, compaction.map(|_| 16 * MIB), compaction),
+            Lane::new(0..=0, compaction.map(|_| 16 * MIB), compaction)
+                .with_soft_cap(compaction == Some(COMPACTION_RATE_DEFAULT)),
             Lane::new(256 * KIB..=MIB, governed.then_some(MIB), Some(config.scrub_bytes_per_second)),
             Lane::new(256 * KIB..=MIB, Some(128 * MIB), None).with_long_gaps(),
             Lane::new(0..=0, Some(16 * MIB), None),
         ];
-        let timeline = Mutex::new(Timeline::new(config.removal_budget.as_nanos() as u64, lanes));
-        Scheduler { timeline, ..Scheduler::default() }
+        let timeline = Timeline::new(config.removal_budget.as_nanos() as u64, lanes);
+        Scheduler { state: Mutex::new(State { timeline, ..State::default() }), ..Scheduler::default() }
+    }
+
+    /// Reads or changes a backlog.
+    pub fn backlog<T>(&self, work: Work, access: impl FnOnce(&mut Backlog) -> T) -> T {
+        access(self.state().backlogs.of(work))
+    }
+
+    pub fn set_free_bytes(&self, bytes: u64) {
+        self.state().free_bytes = Some(bytes);
+    }
+
+    /// Counts appended bytes. While appends are limited, returns when these may be written.
+    pub fn admit_appends(&self, bytes: u64, now_ns: u64) -> Option<u64> {
+        let mut state = self.state();
+        state.backlogs.note_appends(bytes);
+        let limit = state.append_limit(now_ns);
+        let start_ns = state.appends.admit(bytes, limit, now_ns);
+        limit.map(|_| start_ns)
+    }
+
+    /// The limit on appends in bytes per second, if there is one.
+    #[must_use]
+    pub fn append_limit(&self, now_ns: u64) -> Option<u64> {
+        self.state().append_limit(now_ns)
+    }
+
+    /// For how long in all that limit has kept appends waiting.
+    #[must_use]
+    pub fn append_delay(&self) -> Duration {
+        Duration::from_nanos(self.state().appends.delayed_ns())
     }
 
     /// Records a commit. Shards may overwrite each other's samples, which does no harm.
@@ -96,24 +157,24 @@ impl Scheduler {
     /// Whether a class has to take turns with commits now.
     #[must_use]
     pub fn is_paced(&self, class: Class, now_ns: u64) -> bool {
-        self.is_busy(now_ns) && self.timeline().lane(class).rate_min.is_some()
+        self.is_busy(now_ns) && self.state().timeline.lane(class).rate_min.is_some()
     }
 
     /// The size for the next piece of a class that can choose it.
     #[must_use]
     pub fn piece_bytes(&self, class: Class, now_ns: u64) -> u64 {
-        self.timeline().lane(class).piece_bytes(self.is_busy(now_ns))
+        self.state().lane(class, now_ns).piece_bytes(self.is_busy(now_ns))
     }
 
     /// Changes a class's guaranteed rate. `None` stops pacing it.
     pub fn set_rate_min(&self, class: Class, rate: Option<u64>) {
-        self.timeline().lane(class).rate_min = rate;
+        self.state().timeline.lane(class).rate_min = rate;
     }
 
     /// A class's latest rate, and the number of 50 ms windows in which it waited for commits.
     #[must_use]
     pub fn progress(&self, class: Class) -> (u64, u64) {
-        self.timeline().lane(class).progress()
+        self.state().timeline.lane(class).progress()
     }
 
     /// Waits until a piece of `bytes` may start or `is_urgent`. The piece ends when the permit is dropped.
@@ -124,10 +185,11 @@ impl Scheduler {
         bytes: u64,
         is_urgent: impl Fn() -> bool,
     ) -> Permit<D> {
-        let capped_ns = self.timeline().lane(class).charge_cap(bytes, disk.now().boot_ns);
+        let now_ns = disk.now().boot_ns;
+        let capped_ns = self.state().lane(class, now_ns).charge_cap(bytes, now_ns);
         let now_ns = sleep_until(disk, capped_ns, |_| is_urgent()).await;
         let is_paced = self.is_paced(class, now_ns) && !is_urgent();
-        let slot = if is_paced { self.timeline().reserve(class, bytes, now_ns, self.commits()) } else { 0..0 };
+        let slot = if is_paced { self.state().timeline.reserve(class, bytes, now_ns, self.commits()) } else { 0..0 };
         let started_ns = sleep_until(disk, slot.start, |now_ns| is_urgent() || !self.is_busy(now_ns)).await;
         self.running.fetch_add(1, Relaxed);
         Permit { scheduler: self.clone(), disk: disk.clone(), class, bytes, started_ns, slot_end_ns: slot.end }
@@ -141,8 +203,8 @@ impl Scheduler {
         }
     }
 
-    fn timeline(&self) -> MutexGuard<'_, Timeline> {
-        self.timeline.lock().unwrap_or_else(PoisonError::into_inner)
+    fn state(&self) -> MutexGuard<'_, State> {
+        self.state.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 
@@ -173,7 +235,7 @@ impl<D: Disk> Drop for Permit<D> {
         let (scheduler, now_ns) = (&self.scheduler, self.disk.now().boot_ns);
         scheduler.quiet_since_ns.store(now_ns, Relaxed);
         scheduler.running.fetch_sub(1, Relaxed);
-        scheduler.timeline().finish(
+        scheduler.state().timeline.finish(
             self.class,
             self.bytes,
             self.started_ns..now_ns,

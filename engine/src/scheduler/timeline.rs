@@ -9,6 +9,14 @@ const PIECES_PER_SAMPLE: u64 = 32;
 const WINDOW_NS: u64 = 50_000_000;
 /// A stalled commit must not stop background work for as long again.
 const GAP_NS_MAX: u64 = 20_000_000;
+/// A class that is behind runs fast enough to make up its deficit this many times a second.
+const CATCH_UPS_PER_SECOND: u64 = 64;
+/// Its pieces grow to an eighth of the deficit, up to this.
+const CATCH_UP_PIECE_MAX: u64 = 64 << 20;
+/// Waiting for its turns alone would leave a reader this many times the append rate.
+const READ_RATE_FACTOR: u64 = 8;
+/// A piece of a read is at least what is appended in this fraction (1/n) of a second.
+const READ_PIECES_PER_SECOND: u64 = 128;
 
 /// Average commit latencies.
 #[derive(Clone, Copy)]
@@ -23,7 +31,7 @@ pub fn average(average: u64, sample: u64) -> u64 {
     if average == 0 { sample } else { (7 * average + sample.min(3 * average)).div_ceil(8) }
 }
 
-fn duration_ns(bytes: u64, rate: u64) -> u64 {
+pub fn duration_ns(bytes: u64, rate: u64) -> u64 {
     (u128::from(bytes) * 1_000_000_000 / u128::from(rate.max(1))) as u64
 }
 
@@ -33,7 +41,12 @@ pub struct Lane {
     /// The rate that it gets whatever commits suffer; `None` if it is not paced.
     pub rate_min: Option<u64>,
     rate_max: Option<u64>,
-    stays_at_minimum: bool,
+    /// Whether `rate_max` applies only without a deficit.
+    has_soft_cap: bool,
+    /// See [`Backlog::deficit`](super::backlog::Backlog::deficit).
+    pub deficit: u64,
+    /// The append rate, if each of its callers has to outrun that.
+    pub chased_rate: u64,
     has_long_gaps: bool,
     piece_limits: (u64, u64),
     piece_bytes: u64,
@@ -53,9 +66,8 @@ impl Lane {
         Lane { rate_min, rate_max, piece_bytes: *piece.start(), piece_limits: piece.into_inner(), ..Lane::default() }
     }
 
-    /// For work that gains nothing by going faster.
-    pub fn at_minimum(self) -> Lane {
-        Lane { stays_at_minimum: true, ..self }
+    pub fn with_soft_cap(self, has_soft_cap: bool) -> Lane {
+        Lane { has_soft_cap, ..self }
     }
 
     /// For work whose caller then needs a core: two commits pass between its pieces.
@@ -63,18 +75,33 @@ impl Lane {
         Lane { has_long_gaps: true, ..self }
     }
 
+    pub fn guaranteed_rate(&self) -> u64 {
+        self.rate_min.unwrap_or(u64::MAX).saturating_add(self.deficit.saturating_mul(CATCH_UPS_PER_SECOND))
+    }
+
     pub fn piece_bytes(&self, is_busy: bool) -> u64 {
-        let paced = self.piece_bytes - self.piece_bytes % PIECE_ALIGNMENT;
-        match self.rate_min {
+        let aligned = |bytes| bytes - bytes % PIECE_ALIGNMENT;
+        let paced = aligned(self.piece_bytes.max(self.chased_rate / READ_PIECES_PER_SECOND));
+        let usual = match self.rate_min {
             Some(_) if is_busy => paced,
-            Some(_) => (paced << self.idle_pieces).min(self.piece_limits.1),
-            None => self.piece_limits.1,
+            Some(_) => paced << self.idle_pieces,
+            None => u64::MAX,
+        };
+        usual.min(self.piece_limits.1).max(aligned(self.deficit / 8).min(CATCH_UP_PIECE_MAX))
+    }
+
+    /// How long a piece may wait for its turn, however many others do. A pause without time for a commit is no use.
+    fn wait_max_ns(&self, bytes: u64, commits: Commits) -> u64 {
+        match duration_ns(bytes, self.chased_rate * READ_RATE_FACTOR) {
+            wait_ns if self.chased_rate > 0 && wait_ns < commits.recent_ns => 0,
+            wait_ns if self.chased_rate > 0 => wait_ns,
+            _ => u64::MAX,
         }
     }
 
     /// Returns when the cap lets this piece start.
     pub fn charge_cap(&mut self, bytes: u64, now_ns: u64) -> u64 {
-        let Some(rate) = self.rate_max else { return now_ns };
+        let Some(rate) = self.rate_max.filter(|_| !self.has_soft_cap || self.deficit == 0) else { return now_ns };
         let start_ns = self.capped_until_ns.max(now_ns);
         self.capped_until_ns = start_ns + duration_ns(bytes, rate);
         start_ns
@@ -89,14 +116,14 @@ impl Lane {
 #[derive(Debug, Default)]
 pub struct Timeline {
     budget_ns: u64,
-    lanes: [Lane; 6],
+    lanes: [Lane; 5],
     free_ns: u64,
     pieces: u64,
 }
 
 impl Timeline {
     /// `lanes` are in the order of [`Class`].
-    pub fn new(budget_ns: u64, lanes: [Lane; 6]) -> Timeline {
+    pub fn new(budget_ns: u64, lanes: [Lane; 5]) -> Timeline {
         Timeline { budget_ns, lanes, ..Timeline::default() }
     }
 
@@ -115,22 +142,17 @@ impl Timeline {
     pub fn reserve(&mut self, class: Class, bytes: u64, now_ns: u64, commits: Commits) -> Range<u64> {
         self.pieces += 1;
         let (gap_ns, lane) = (self.gap_ns(class, commits), &mut self.lanes[class as usize]);
-        let at_minimum_ns = duration_ns(bytes, lane.rate_min.unwrap_or(u64::MAX));
+        let at_minimum_ns = duration_ns(bytes, lane.guaranteed_rate());
         // A class that has just become active owes one piece, or it would always skip the queue.
-        let due_ns = if lane.due_ns + at_minimum_ns < now_ns && !lane.stays_at_minimum {
-            now_ns + at_minimum_ns
-        } else {
-            lane.due_ns
-        };
-        let start_ns = if lane.stays_at_minimum { due_ns } else { self.free_ns.min(due_ns) }.max(now_ns);
+        let is_new = lane.due_ns + at_minimum_ns < now_ns && lane.deficit == 0;
+        let due_ns = if is_new { now_ns + at_minimum_ns } else { lane.due_ns };
+        let start_ns = self.free_ns.min(due_ns).clamp(now_ns, now_ns.saturating_add(lane.wait_max_ns(bytes, commits)));
         lane.due_ns = start_ns + at_minimum_ns;
         if start_ns > now_ns && std::mem::replace(&mut lane.delayed_window, now_ns / WINDOW_NS) != now_ns / WINDOW_NS {
             lane.delayed_windows += 1;
         }
         let end_ns = start_ns + lane.piece_ns + gap_ns;
-        if !lane.stays_at_minimum {
-            self.free_ns = self.free_ns.max(end_ns);
-        }
+        self.free_ns = self.free_ns.max(end_ns);
         start_ns..end_ns
     }
 
@@ -138,7 +160,7 @@ impl Timeline {
     pub fn finish(&mut self, class: Class, bytes: u64, time: Range<u64>, slot_end_ns: u64, commits: Commits) {
         let (gap_ns, lane) = (self.gap_ns(class, commits), &mut self.lanes[class as usize]);
         let took_ns = time.end.saturating_sub(time.start);
-        let at_minimum_ns = duration_ns(bytes, lane.rate_min.filter(|_| slot_end_ns > 0).unwrap_or(u64::MAX));
+        let at_minimum_ns = if slot_end_ns > 0 { duration_ns(bytes, lane.guaranteed_rate()) } else { 0 };
         lane.rate = duration_ns(bytes, (took_ns + gap_ns).min(at_minimum_ns).max(took_ns));
         lane.idle_pieces = if slot_end_ns == 0 { (lane.idle_pieces + 1).min(8) } else { 0 };
         if slot_end_ns == 0 {
@@ -150,7 +172,7 @@ impl Timeline {
         let is_long = took_ns > delay_ns + commits.undisturbed_ns / 2;
         // Much of that can be wakeups, which delay no commit. On average a commit waits for half a piece.
         let is_felt = commits.disturbed_ns > commits.undisturbed_ns + delay_ns / 2;
-        if bytes >= lane.piece_bytes / 2 {
+        if bytes >= lane.piece_bytes / 2 && lane.deficit == 0 {
             let sixteenths = if is_long && is_felt && took_ns <= at_minimum_ns { 15 } else { 17 };
             lane.piece_bytes = (lane.piece_bytes / 16 * sixteenths).clamp(lane.piece_limits.0, lane.piece_limits.1);
         }
@@ -234,6 +256,24 @@ mod tests {
         let done = run(&mut timeline(64 * MIB), &workers, MS);
         let removed: u64 = done.iter().filter(|(class, ..)| *class == Class::Removal).map(|(_, bytes, _)| bytes).sum();
         assert!(removed >= 62 * MIB, "{removed}");
+    }
+
+    #[test]
+    fn each_of_many_readers_outruns_the_appends() {
+        for append_rate in [4 * MIB, 100 * MIB, 500 * MIB] {
+            let mut timeline = timeline(MIB);
+            timeline.lane(Class::ColdRead).chased_rate = append_rate;
+            let read: u64 = run(&mut timeline, &[Class::ColdRead; 100], MS).iter().map(|(_, bytes, _)| bytes).sum();
+            assert!(read / 100 > append_rate * 3 / 2, "{} of {append_rate}", read / 100);
+        }
+    }
+
+    #[test]
+    fn only_a_soft_cap_yields_to_a_deficit() {
+        for (is_soft, expected_ms) in [(true, [0, 0]), (false, [0, 1_000])] {
+            let mut lane = Lane { deficit: 1, ..Lane::new(0..=0, None, Some(MIB)).with_soft_cap(is_soft) };
+            assert_eq!([0, 0].map(|now_ns| lane.charge_cap(MIB, now_ns) / MS), expected_ms);
+        }
     }
 
     #[test]

@@ -51,6 +51,8 @@ pub struct Active {
     /// The size at which it rolls for its retention limit, and where that limit is looked up again.
     pub roll_bytes: u64,
     pub next_size_check: Position,
+    /// The count of policy changes at the last lookup.
+    pub policy_changes: u64,
     /// The header block, until the first write takes it.
     header: Option<Box<SegmentHeader>>,
     /// Whether the manifest has been told that it is live.
@@ -101,6 +103,7 @@ impl Active {
             last_step: u64::MAX,
             roll_bytes: size,
             next_size_check: Position(0),
+            policy_changes: 0,
             announced: true,
             prewritten,
         }

@@ -3,7 +3,7 @@
 use super::active::PreparedFile;
 use super::scan::Scanned;
 use super::source::SegmentSource;
-use crate::id::Life;
+use crate::id::{Life, StoreId};
 use crate::layout;
 use std::ops::Range;
 use strandline_disk::{
@@ -69,6 +69,43 @@ pub async fn save<D: Disk>(
         }
         saved => saved.map(|()| Some(name)),
     }
+}
+
+/// Deletes every copy that [`save`] has made for this store. One directory that fails does not stop the others.
+pub(crate) async fn erase_saved<D: Disk>(disk: &D, store: StoreId) -> Result<(), DiskError> {
+    let mut result = Ok(());
+    for name in names(disk, &disk.root())?.filter(|name| !layout::candidate_ids(name.as_str()).is_empty()) {
+        match erase_saved_in(disk, store, &name).await {
+            Err(error) if error.is_failed_flush() => return Err(error),
+            Err(error) if !error.is_absent() && !error.is_foreign() => result = Err(error),
+            _ => {}
+        }
+    }
+    result
+}
+
+async fn erase_saved_in<D: Disk>(disk: &D, store: StoreId, segment: &Name) -> Result<(), DiskError> {
+    let directory = transfer::open_directory(disk, &disk.root(), segment).await?;
+    let (saved, others): (Vec<_>, Vec<_>) =
+        names(disk, &directory)?.partition(|name| layout::torn_file_life(name.as_str()).is_some());
+    if saved.is_empty() {
+        return Ok(());
+    }
+    for name in others.iter().filter(|name| layout::data_file_generation(name.as_str()).is_some()) {
+        let file = transfer::open(disk, &directory, name, OpenFile::ToRead, Access::Auto).await?;
+        if SegmentSource::new(disk, &file).read_header().await?.is_ok_and(|header| header.store != store) {
+            return Ok(());
+        }
+    }
+    for name in &saved {
+        files::remove(disk, &directory, name).await?;
+    }
+    // Or a power failure could bring them back.
+    transfer::sync_directory(disk, &directory).await
+}
+
+fn names<D: Disk>(disk: &D, directory: &Directory) -> Result<impl Iterator<Item = Name> + use<D>, DiskError> {
+    Ok(disk.list(directory)?.into_iter().filter_map(|entry| Name::new(entry.name.to_str()?).ok()))
 }
 
 /// Zeroes torn and truncated bytes. Durable before the next append, so that they never reappear after a new batch.

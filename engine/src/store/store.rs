@@ -15,7 +15,7 @@ use crate::manifest::PublishedPolicies;
 use crate::pending::pair;
 use crate::pending::{block_on, unblock};
 use crate::removal::space::pressure::Pressure;
-use crate::removal::workers::exchange::Removed;
+use crate::removal::workers::progress::Removed;
 use crate::removal::workers::scrubber::ScrubCounters;
 use crate::scheduler::latencies::Seen as CommitTimes;
 use crate::shard::protocol::shard_of;
@@ -339,7 +339,7 @@ impl Store {
         (sum.spared, sum.reused) = removal.spares.turnover();
         let (files, bytes) = removal.spares.count();
         (sum.spare_files, sum.spare_bytes) = (files as u64, bytes);
-        sum.removal = removal.done.removed();
+        sum.removal = removal.removed();
         sum.scrub = removal.scrubbed.counters();
         let removing = self.removing.iter().map(Removing::backend);
         let backends = self.shards.iter().map(|shard| shard.backend).chain(removing);

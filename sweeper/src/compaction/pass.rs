@@ -17,6 +17,7 @@ use crate::runtime::stopping::Stopping;
 use crate::runtime::worker::Pass;
 use std::collections::BTreeMap;
 use std::panic::{AssertUnwindSafe, catch_unwind};
+use strandline::scheduler::backlog::{Backlog, Work};
 use strandline::{LogId, Store};
 
 /// A compaction that reads less is never worth a backoff.
@@ -97,12 +98,20 @@ impl CompactSweep {
         }
         let mut report = CompactReport { at_ms: now.ms, dry_run: limits.dry_run, left, ..CompactReport::default() };
         let context = PassContext::begin((store, &self.pins), (at, now), limits, &self.stopping);
-        for Chosen { log, due, .. } in chosen {
+        let update_backlog = |update: fn(&mut Backlog, u64, u64), bytes| {
+            if !limits.dry_run {
+                store.scheduler().backlog(Work::Compaction, |backlog| update(backlog, bytes, store.now().boot_ns));
+            }
+        };
+        update_backlog(Backlog::set, chosen.iter().map(|chosen| chosen.reach.dirty_bytes).sum());
+        for Chosen { log, due, reach } in chosen {
             // A policy change invalidates the selection and triggers another pass.
             if self.stopping.is_asked() || store.policies().changes() != changes {
                 break;
             }
             let outcome = by_id.get(&log).and_then(|kept| self.compact(&context, kept));
+            let (outcome, dirty_bytes) = outcome.unzip();
+            update_backlog(Backlog::complete, dirty_bytes.unwrap_or(reach.dirty_bytes));
             report.logs.extend(outcome.map(|outcome| LogCompacted { log, due: Some(due), outcome }));
         }
         if report.logs.is_empty() && needs_room && !limits.dry_run {
@@ -113,8 +122,8 @@ impl CompactSweep {
         Ok(report)
     }
 
-    /// Compacts one log and updates its backoff. Returns `None` if it is no longer due.
-    fn compact(&self, context: &PassContext<'_>, kept: &KeptLog) -> Option<Outcome> {
+    /// Compacts one log and updates its backoff. Also returns the dirty bytes that it cleaned; `None` if it is not due.
+    fn compact(&self, context: &PassContext<'_>, kept: &KeptLog) -> Option<(Outcome, u64)> {
         let (respite, (now, boot_ms)) = (self.backoff.lock().of(&kept.id).copied(), context.now());
         let reach = |log: &KeptLog| decide::judge(log, &now, boot_ms, respite.as_ref()).ok().map(|(_, reach)| reach);
         // A panic in one log must not stop the others.
@@ -127,7 +136,8 @@ impl CompactSweep {
         if !context.is_dry() {
             self.note(&kept.id, &outcome, dirty_bytes, context.now().1);
         }
-        Some(outcome)
+        let cleaned_bytes = if outcome.was_full { dirty_bytes.min(outcome.bytes_before) } else { dirty_bytes };
+        Some((outcome, cleaned_bytes))
     }
 
     fn note(&self, log: &LogId, outcome: &Outcome, dirty_bytes: u64, boot_ms: u64) {
@@ -166,6 +176,10 @@ impl Pass for CompactSweep {
     fn is_due_again(report: &CompactReport) -> bool {
         let goes_on = |log: &LogCompacted| log.outcome.was_full && matches!(log.outcome.ended, Ended::Through(_));
         !report.dry_run && !report.stopped && (report.sealed > 0 || report.logs.iter().any(goes_on))
+    }
+
+    fn found_work(report: &CompactReport) -> bool {
+        !report.dry_run && !report.logs.is_empty()
     }
 
     fn cause(skip: &Skip) -> &'static str {

@@ -11,6 +11,9 @@ use strandline::{Inventory, LogInfo, Policies, PolicyError, PolicyName, Stage, S
 /// The holder that reports name for the engine's pins.
 const ENGINE_PIN: &str = "Log::pin";
 
+/// Batches that exceed a tiny limit share segments of up to this size.
+const SMALL_SEGMENT_BYTES: u64 = 256 << 10;
+
 /// Why a retention or compaction pass was skipped.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum Skip {
@@ -43,13 +46,18 @@ pub(crate) struct Snapshot {
 }
 
 impl Snapshot {
-    /// While the disk is short of space, a pass seals each active segment that alone exceeds its log's `max_bytes`, so
-    /// that it expires. Returns those segments, and marks them as sealed in this snapshot only.
+    /// A pass seals an active segment that alone exceeds its log's `max_bytes`, so that it expires, if the disk is short
+    /// of space or the limit was lowered. Returns those segments, and marks them as sealed in this snapshot only.
     pub(crate) fn mark_oversized(&mut self, store: &Store) -> Vec<SegmentId> {
         let is_short = store.pressure().stage != Stage::Calm;
+        let follows_limits = store.policies().default_retention().follows_max_bytes;
         let mark = |log: &mut KeptLog| {
-            let max = log.effective.max_bytes.value.filter(|_| is_short && log.effective.cleanup.value.deletes())?;
+            let max = log.effective.max_bytes.value.filter(|_| log.effective.cleanup.value.deletes())?;
             let active = log.segments.last_mut().filter(|last| last.state == State::Active && last.byte_size > max)?;
+            let would_have_rolled = active.byte_size > SMALL_SEGMENT_BYTES && active.end.since(active.base) > 1;
+            if !(is_short || (follows_limits && would_have_rolled)) {
+                return None;
+            }
             active.state = State::Sealed;
             Some(SegmentId { log: log.id.clone(), seq: active.seq })
         };

@@ -11,12 +11,18 @@ use crate::inputs::logs::{Snapshot, Source};
 use crate::inputs::pins::{PIN_BYTES_MAX, PinBoard};
 use crate::inputs::reply::{Refused, Reply};
 use crate::runtime::worker::Pass;
+use futures_util::{StreamExt, stream};
 use std::time::{Duration, Instant};
 use strandline::id::SegmentId;
+use strandline::pending::block_on;
+use strandline::scheduler::backlog::Work;
 use strandline::{Log, LogId, Store, VerbError};
 
 /// How long a pass waits for seals that the store retries on a full disk.
 const SEAL_RETRY_WAIT: Duration = Duration::from_secs(5);
+
+/// The logs whose segments expire concurrently, and so share manifest commits.
+const LOGS_AT_ONCE: usize = 256;
 
 /// Settings of a retention pass.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -96,6 +102,15 @@ impl Sweep {
     /// # Errors
     /// [`Skip`] if the policies or logs cannot be read. Nothing was changed.
     pub fn pass(&mut self, store: &Store, at: Reading, limits: &Limits) -> Result<Report, Skip> {
+        let report = self.run(store, at, limits);
+        // Only what the next pass takes up at once can hold appends back.
+        if !limits.dry_run && !report.as_ref().is_ok_and(Sweep::is_due_again) {
+            store.scheduler().backlog(Work::Expiry, |backlog| backlog.cancel(u64::MAX));
+        }
+        report
+    }
+
+    fn run(&mut self, store: &Store, at: Reading, limits: &Limits) -> Result<Report, Skip> {
         let now = self.clock.observe(at);
         self.clock.keep(store, &now);
         let source = limits.source(store, &self.pins);
@@ -129,7 +144,12 @@ impl Sweep {
         let deregistration = approval.forget(store, &expire, deadline);
         let expire =
             prefix(expire, |segment| deregistration.to(segment), |segment, error| report.note_kept(segment, error));
+        let due_bytes = total_bytes(&expire).saturating_add(plan.backlog_bytes.try_into().unwrap_or(u64::MAX));
+        store.scheduler().backlog(Work::Expiry, |backlog| backlog.set(due_bytes, store.now().boot_ns));
         carry_out_expiries(store, expire, &mut report);
+        store
+            .scheduler()
+            .backlog(Work::Expiry, |backlog| backlog.complete(total_bytes(&report.expired), store.now().boot_ns));
         for (segment, _) in roll {
             match roll_one(store, &segment) {
                 Ok(()) => report.rolled.push(segment),
@@ -150,7 +170,14 @@ impl Pass for Sweep {
     type Counts = RetentionCounts;
 
     fn pass(&mut self, store: &Store, at: Reading, limits: &Limits) -> Result<Report, Skip> {
-        Sweep::pass(self, store, at, limits)
+        let started_ns = store.now().boot_ns;
+        let report = Sweep::pass(self, store, at, limits);
+        store.scheduler().sweeps.note_retention_pass(started_ns, store.now().boot_ns);
+        report
+    }
+
+    fn found_work(report: &Report) -> bool {
+        !report.dry_run && !report.expired.is_empty()
     }
 
     /// True if a cap deferred work. After a failure the worker waits, to avoid a busy loop.
@@ -189,34 +216,41 @@ fn prefix(
     going
 }
 
-/// Expires segments oldest first. A log stops at its first failure, so it never has holes.
+fn total_bytes(segments: &[Planned]) -> u64 {
+    segments.iter().map(|planned| planned.byte_size).sum()
+}
+
+/// Expires a plan's segments, which are grouped by log.
 fn carry_out_expiries(store: &Store, expire: Vec<Planned>, report: &mut Report) {
-    let mut stopped: Option<LogId> = None;
-    // A plan is grouped by log, so cache the last lookup.
-    let mut found: Option<(LogId, Option<Log>)> = None;
-    for planned in expire {
-        let of_log = &planned.segment.log;
-        if stopped.as_ref() == Some(of_log) {
-            continue;
-        }
-        let expired = match found.take_if(|(id, _)| id == of_log) {
-            Some((_, log)) => Ok(log),
-            None => store.find(&of_log.topic, of_log.range),
-        };
-        let answer = expired.and_then(|log| {
-            // The segments of a deleted log count as expired.
-            let answer = log.as_ref().map_or(Ok(()), |log| log.expire_segment(planned.segment.seq, planned.end).wait());
-            found = Some((of_log.clone(), log));
-            answer
-        });
-        match answer.map_err(Refused::from) {
-            Err(error) if !Reply::of(Err(&error)).is_expired() => {
-                stopped = Some(of_log.clone());
-                report.note_kept(planned.segment, error);
-            }
-            Ok(()) | Err(_) => report.note_expired(planned),
+    let logs = Vec::from_iter(expire.chunk_by(|one, next| one.segment.log == next.segment.log));
+    // Other jobs share the queue's capacity.
+    let at_once = (store.config().outstanding_max / 4).clamp(1, LOGS_AT_ONCE);
+    let expiries = stream::iter(&logs).map(|segments| expire_log(store, segments)).buffered(at_once);
+    for (segments, result) in logs.iter().zip(block_on(expiries.collect::<Vec<_>>())) {
+        let expired = result.as_ref().err().map_or(segments.len(), |(index, _)| *index);
+        segments[..expired].iter().for_each(|planned| report.note_expired(planned.clone()));
+        if let Err((index, error)) = result {
+            report.note_kept(segments[index].segment.clone(), error);
         }
     }
+}
+
+/// Expires one log's segments oldest first. Stops at the first failure, so that it leaves no hole, and returns its index.
+async fn expire_log(store: &Store, segments: &[Planned]) -> Result<(), (usize, Refused)> {
+    let LogId { topic, range } = &segments[0].segment.log;
+    let log: Result<Option<Log>, _> = store.find_async(topic, *range).await;
+    for (index, planned) in segments.iter().enumerate() {
+        let result = match &log {
+            Ok(Some(log)) => log.expire_segment(planned.segment.seq, planned.end).await,
+            Ok(None) => Ok(()), // The log was deleted.
+            Err(error) => Err(error.clone()),
+        };
+        match result.map_err(Refused::from) {
+            Err(error) if !Reply::of(Err(&error)).is_expired() => return Err((index, error)),
+            _ => {}
+        }
+    }
+    Ok(())
 }
 
 /// Seals active segments so that they can expire, and reads the logs again.

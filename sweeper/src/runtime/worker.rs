@@ -23,6 +23,10 @@ const BACKOFF_MAX: Duration = Duration::from_secs(60);
 const INTERVALS_OVERDUE: u32 = 10;
 const OVERDUE_MIN: Duration = Duration::from_secs(300);
 
+/// The pause before a hinted pass doubles with each of this many passes that find no work, which then take about 3% of
+/// the time at most.
+const IDLE_PASSES_MAX: u32 = 5;
+
 /// A job that a [`Worker`] runs.
 pub trait Pass: Send + 'static {
     /// The name used for the thread, log lines and metrics.
@@ -53,6 +57,11 @@ pub trait Pass: Send + 'static {
     /// Whether to run the next pass immediately.
     fn is_due_again(report: &Self::Report) -> bool;
 
+    /// Whether a pass found work. If not, appends start the next one less eagerly.
+    fn found_work(_report: &Self::Report) -> bool {
+        false
+    }
+
     /// The value of the `cause` metric label.
     fn cause(skip: &Self::Skip) -> &'static str;
 
@@ -73,6 +82,10 @@ pub struct Every<L> {
 struct State<P: Pass> {
     stop: bool,
     nudged: bool,
+    /// Appends may have made work since the last pass started.
+    hinted: bool,
+    /// Consecutive passes that found no work.
+    idle_passes: u32,
     health: Health<P::Report, P::Skip>,
     metrics: Metrics<P::Counts>,
     /// When the running pass started or last made progress.
@@ -95,6 +108,8 @@ impl<P: Pass> Default for State<P> {
         State {
             stop: false,
             nudged: false,
+            hinted: false,
+            idle_passes: 0,
             health: Health::default(),
             metrics: Metrics::default(),
             heard_of: None,
@@ -149,6 +164,12 @@ impl<P: Pass> Worker<P> {
     /// Requests an immediate pass. Requests made during a pass are coalesced into one more.
     pub fn nudge(&self) {
         self.0.state().nudged = true;
+        self.0.changed.notify_all();
+    }
+
+    /// Requests a pass because appends may have made work. It is put off if the last passes found none.
+    pub(crate) fn hint(&self) {
+        self.0.state().hinted = true;
         self.0.changed.notify_all();
     }
 
@@ -265,6 +286,8 @@ impl<P: Pass> State<P> {
         health.passes += 1;
         health.last_pass_at_ms = Some(now_ms);
         health.last_panicked = passed.is_none();
+        let found_work = matches!(&passed, Some(Ok(report)) if P::found_work(report));
+        self.idle_passes = if found_work { 0 } else { IDLE_PASSES_MAX.min(self.idle_passes + 1) };
         match passed {
             Some(Ok(report)) => {
                 self.metrics.durations.note(took);
@@ -322,7 +345,7 @@ impl<P: Pass> Shared<P> {
             let (passed, took) = (passed.ok(), began.elapsed());
             let again = matches!(&passed, Some(Ok(report)) if P::is_due_again(report));
             self.state().note_pass(passed, took);
-            self.rest(again);
+            self.rest(again, took);
         }
     }
 
@@ -330,6 +353,7 @@ impl<P: Pass> Shared<P> {
     fn begins(&self) -> bool {
         let mut state = self.state();
         state.nudged = false;
+        state.hinted = false;
         if !state.stop {
             (state.health.under_way_since_ms, state.heard_of) = (Some(clock::read().wall_ms), Some(Instant::now()));
         }
@@ -337,7 +361,7 @@ impl<P: Pass> Shared<P> {
     }
 
     /// Waits until the next pass is due.
-    fn rest(&self, again: bool) {
+    fn rest(&self, again: bool, took: Duration) {
         let mut state = self.state();
         state.deaths_in_a_row = 0;
         if again {
@@ -346,8 +370,13 @@ impl<P: Pass> Shared<P> {
         let interval = self.every().interval;
         let extra = if P::INTERVAL_IS_MINIMUM { interval / 10 } else { Duration::ZERO };
         let interval = jittered(interval).saturating_add(extra);
-        let asleep = self.changed.wait_timeout_while(state, interval, |state| !state.stop && !state.nudged);
-        drop(asleep.unwrap_or_else(PoisonError::into_inner));
+        let pause = took.saturating_mul((1 << state.idle_passes) - 1).min(interval);
+        let paused = self.changed.wait_timeout_while(state, pause, |state| !state.stop && !state.nudged);
+        let (state, _) = paused.unwrap_or_else(PoisonError::into_inner);
+        drop(
+            self.changed
+                .wait_timeout_while(state, interval - pause, |state| !state.stop && !state.nudged && !state.hinted),
+        );
     }
 }
 

@@ -8,7 +8,8 @@ use crate::runtime::worker::Pass;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::task::{Context, Poll, Wake, Waker};
 use std::time::{Duration, Instant};
-use strandline::{Stage, Store};
+use strandline::scheduler::backlog::Work;
+use strandline::{Policies, Stage, Store, Topic};
 
 /// How often a waiting pass checks whether it should stop.
 const STOP_POLL: Duration = Duration::from_millis(50);
@@ -98,12 +99,31 @@ impl TierSweep {
             _ => {}
         }
         let is_stuck = report.error.is_some() && report.uploaded + report.evicted == 0;
+        // An outage must not slow producers.
+        let backlog_bytes = if is_stuck { 0 } else { self.eviction_backlog(&policies, store) };
+        store.scheduler().backlog(Work::Upload, |backlog| {
+            let now_ns = store.now().boot_ns;
+            // What was sealed meanwhile counts first, or the backlog would seem to have emptied.
+            backlog.set(backlog_bytes + report.uploaded_bytes, now_ns);
+            backlog.complete(report.uploaded_bytes, now_ns);
+        });
         let failures = if is_stuck { wait.failures.saturating_add(1) } else { 0 };
         // Copying the state of very many logs stalls a shard, so passes take a tenth of the time at most.
         let pause_ms = if is_stuck { BACKOFF_MAX_MS.min(250 << failures.min(8)) } else { 10 * busy.as_millis() as u64 };
         let due_ms = if report.error.is_some() { 0 } else { self.due_ms };
         *wait = Wait { seen: Some(seen), not_before_ms: boot_ms() + pause_ms, due_ms, failures };
         Ok(report)
+    }
+
+    /// The bytes that local limits cannot evict until they are uploaded.
+    fn eviction_backlog(&self, policies: &Policies, store: &Store) -> u64 {
+        let defaults = store.policies().default_retention();
+        let has_local_limit = |topic: &Topic| {
+            let tiering = policies.tiering(topic, defaults);
+            tiering.local_max_bytes.is_some() || tiering.local_max_age_ms.is_some()
+        };
+        let status = self.status.lock();
+        status.topics.iter().filter(|(topic, _)| has_local_limit(topic)).map(|(_, usage)| usage.backlog_bytes).sum()
     }
 }
 

@@ -28,7 +28,7 @@ fn a_file_that_recovery_released_does_not_take_its_recreated_topic_along() {
     let store = open(config.clone());
     store.delete_topic(&topic("t")).expect("deleted");
     append(&log_of(&store, "t"), b"live");
-    store.snapshot("s").expect("a snapshot");
+    store.snapshot("s", "test").expect("a snapshot");
     wait_for_removal(&store);
     store.close().expect("closes");
 

@@ -4,7 +4,7 @@
 //! The header block is destroyed, durably, before anything else: from then on the file is nobody's, whatever name it has. A crash at any
 //! step leaves the file in its old place with a header that says `spare`, or in the pool; both are found by the next open.
 
-use super::spares::{Spare, Spares};
+use super::spares::Spare;
 use crate::format::block::BlockError;
 use crate::format::segment::{SegmentHeader, SegmentState};
 use crate::id::{Epoch, Generation, Offset, SegmentId, StoreId, Uid};
@@ -31,58 +31,44 @@ pub(crate) struct Place {
     pub(crate) file_name: Name,
 }
 
-/// A file that is fit for the pool. Room for it was taken.
-#[derive(Debug)]
-pub(crate) struct Recyclable {
-    pub(crate) place: Place,
-    pub(crate) blocks: Blocks,
-    /// Its header was destroyed already, before a crash or an error.
-    pub(crate) destroyed: Option<Spare>,
-}
-
-/// A file is filled up for the pool when no more of it than this part is unwritten.
+/// At most this fraction (1/n) of a file is zero-filled for the pool.
 const UNWRITTEN_PART_MAX: u64 = 4;
 
-/// Takes room in the pool for a file. `None` when it is not of a full grade, too much of it was never written, it is not alone in its
-/// directory, or the pool is full.
-pub(crate) fn reserve_slot<D: Disk>(
-    disk: &D,
-    spares: &Spares,
-    blocks: Option<Blocks>,
-    place: &Place,
-) -> Result<Option<Blocks>, DiskError> {
-    let fit = blocks.filter(|Blocks { size, written_to }| {
-        let few = size.saturating_sub(*written_to) <= size / UNWRITTEN_PART_MAX;
-        few && size.is_power_of_two() && place.file.length() == *size
-    });
-    let Some(blocks) = fit else { return Ok(None) };
-    let is_alone = disk.list(&place.directory)?.len() == 1;
-    Ok((is_alone && spares.reserve_slot(blocks.size)).then_some(blocks))
+impl Blocks {
+    pub(crate) fn unwritten(self) -> u64 {
+        self.size.saturating_sub(self.written_to)
+    }
+
+    pub(crate) fn are_recyclable(self) -> bool {
+        self.unwritten() <= self.size / UNWRITTEN_PART_MAX
+    }
+}
+
+impl Place {
+    /// Whether the file is whole, has no other link, and is alone in its directory.
+    pub(crate) fn is_recyclable<D: Disk>(&self, disk: &D, blocks: Blocks) -> Result<bool, DiskError> {
+        Ok(!self.file.is_read_only() && self.file.length() == blocks.size && disk.list(&self.directory)?.len() == 1)
+    }
 }
 
 /// Destroys the header of the file, durably: from then on it is a spare one.
 ///
 /// # Errors
-/// What the disk answered. It is finished when this is done again.
+/// What the disk answered.
 pub(crate) async fn destroy<D: Disk>(
     disk: &D,
     store: StoreId,
     segment: &SegmentId,
-    Recyclable { place, blocks, destroyed }: &Recyclable,
+    file: &File,
+    Blocks { size, written_to }: Blocks,
 ) -> Result<Spare, DiskError> {
-    if let Some(spare) = destroyed {
-        // It was read, which does not mean that it is durable.
-        write_header_apart(disk, &place.file, &spare_header(store, segment, *spare)).await?;
-        return Ok(*spare);
-    }
-    let Blocks { size, written_to } = *blocks;
     if written_to < size {
         // The header that follows says that all blocks were written, and synced.
-        files::write_zeros(disk, &place.file, Position(written_to), &[], Position(size)).await?;
-        transfer::sync(disk, &place.file).await?;
+        files::write_zeros(disk, file, Position(written_to), &[], Position(size)).await?;
+        transfer::sync(disk, file).await?;
     }
     let spare = Spare { size, uid: Uid(disk.random()) };
-    write_header_apart(disk, &place.file, &spare_header(store, segment, spare)).await?;
+    write_header_apart(disk, file, &spare_header(store, segment, spare)).await?;
     Ok(spare)
 }
 
@@ -103,15 +89,12 @@ pub(crate) async fn move_in<D: Disk>(
     disk: &D,
     pool: &Directory,
     spare: Spare,
-    Recyclable { place: Place { directory, name, file_name, .. }, destroyed, .. }: &Recyclable,
+    Place { directory, name, file_name, .. }: &Place,
 ) -> Result<(), DiskError> {
     let first = layout::data_file_name(Generation(0));
-    let has_other_name = *file_name != first;
-    if has_other_name {
+    if *file_name != first {
         transfer::rename(disk, directory, file_name, &first).await?;
-    }
-    // Of one that a crash or an error left here nobody knows whether its name is durable.
-    if has_other_name || destroyed.is_some() {
+        // A segment that reuses the file relies on this name.
         transfer::sync_directory(disk, directory).await?;
     }
     transfer::rename_to(disk, (&disk.root(), name), (pool, &layout::uid_directory_name(spare.uid))).await

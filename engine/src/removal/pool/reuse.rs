@@ -24,7 +24,7 @@ pub async fn reuse<D: Disk>(
     syncs: &Syncs,
     header: &SegmentHeader,
 ) -> Result<Option<File>, DiskError> {
-    let Some(taken @ (spare, _)) = spares.take(header.size) else { return Ok(None) };
+    let Some(taken @ (spare, _)) = spares.take(header.size, disk.now().boot_ns) else { return Ok(None) };
     let pool = recycle::pool(disk).await.inspect_err(|_| spares.put_back(taken))?;
     let root = disk.root();
     let name = layout::directory_name(&header.segment);

@@ -31,11 +31,25 @@ struct Held {
     files: BTreeMap<u64, VecDeque<(u64, Uid)>>,
     /// Files to remove: they expired, or were being removed when the process died.
     half_removed: Vec<Uid>,
+    /// When a new segment last asked for each size.
+    requested_ns: BTreeMap<u64, u64>,
 }
 
+/// Once no segment has asked for a size for this long, its files give way to a size that is missing.
+const UNWANTED_NS: u64 = 10_000_000_000;
+
 impl Held {
-    fn has_room(&self, size: u64, bytes_max: u64) -> bool {
-        self.bytes.saturating_add(size) <= bytes_max
+    fn wants(&self, size: u64, bytes_max: u64) -> bool {
+        self.requested_ns.contains_key(&size) && self.bytes.saturating_add(size) <= bytes_max
+    }
+
+    /// Queues the files of unwanted sizes for removal, and takes no more of them.
+    fn evict_unwanted(&mut self, now_ns: u64) {
+        self.requested_ns.retain(|_, at_ns| now_ns < *at_ns + UNWANTED_NS);
+        for (size, files) in self.files.extract_if(.., |size, _| !self.requested_ns.contains_key(size)) {
+            self.bytes = self.bytes.saturating_sub(size * files.len() as u64);
+            self.half_removed.extend(files.into_iter().map(|(_, uid)| uid));
+        }
     }
 }
 
@@ -65,7 +79,8 @@ impl Spares {
 
     /// Queues the files that have waited too long for removal. They still hold deleted records.
     pub fn expire(&self, now_ns: u64) {
-        let Held { files, bytes, half_removed } = &mut *self.held();
+        let Held { files, bytes, half_removed, requested_ns } = &mut *self.held();
+        requested_ns.retain(|_, at_ns| now_ns < *at_ns + self.max_age_ns);
         for (size, files) in files {
             while let Some((_, uid)) = files.pop_front_if(|(expires_ns, _)| *expires_ns <= now_ns) {
                 *bytes = bytes.saturating_sub(*size);
@@ -95,37 +110,41 @@ impl Spares {
         self.closed.load(Ordering::Relaxed)
     }
 
-    /// Takes a file that is to be removed: one whose removal was begun, or else, with `any`, a largest one.
+    /// Takes a file that is to be removed: one whose removal was begun, or else, if the pool is closed, a largest one.
     #[must_use]
-    pub fn take_to_remove(&self, any: bool) -> Option<Uid> {
+    pub fn take_to_remove(&self) -> Option<Uid> {
         let mut held = self.held();
         if let Some(uid) = held.half_removed.pop() {
             return Some(uid);
         }
-        let (size, uid) =
-            held.files.iter_mut().rev().filter(|_| any).find_map(|(size, uids)| Some((*size, uids.pop_front()?.1)))?;
+        let (size, uid) = held
+            .files
+            .iter_mut()
+            .rev()
+            .filter(|_| self.is_closed())
+            .find_map(|(size, uids)| Some((*size, uids.pop_front()?.1)))?;
         held.bytes = held.bytes.saturating_sub(size);
         Some(uid)
     }
 
     /// How many files there are for [`Spares::take_to_remove`].
     #[must_use]
-    pub fn count_to_remove(&self, any: bool) -> usize {
+    pub fn count_to_remove(&self) -> usize {
         let held = self.held();
-        held.half_removed.len() + held.files.values().filter(|_| any).map(VecDeque::len).sum::<usize>()
+        held.half_removed.len() + held.files.values().filter(|_| self.is_closed()).map(VecDeque::len).sum::<usize>()
     }
 
-    /// Whether a file of this size may have a place, as far as room and size say.
+    /// Whether new segments ask for this size, and the pool has space for another file.
     #[must_use]
-    pub fn may_take(&self, size: u64) -> bool {
-        size.is_power_of_two() && !self.is_closed() && self.held().has_room(size, self.bytes_max)
+    pub fn wants(&self, size: u64) -> bool {
+        !self.is_closed() && self.held().wants(size, self.bytes_max)
     }
 
     /// Takes room for one file. False when the pool is full.
     #[must_use]
     pub fn reserve_slot(&self, size: u64) -> bool {
         let mut held = self.held();
-        let fits = !self.is_closed() && held.has_room(size, self.bytes_max);
+        let fits = !self.is_closed() && held.wants(size, self.bytes_max);
         if fits {
             held.bytes += size;
         }
@@ -164,8 +183,12 @@ impl Spares {
 
     /// Takes the oldest file of exactly this size, and says when it would have expired.
     #[must_use]
-    pub fn take(&self, size: u64) -> Option<(Spare, u64)> {
+    pub fn take(&self, size: u64, now_ns: u64) -> Option<(Spare, u64)> {
         let mut held = self.held();
+        held.requested_ns.insert(size, now_ns);
+        if held.bytes > self.bytes_max / 2 && held.files.get(&size).is_none_or(VecDeque::is_empty) {
+            held.evict_unwanted(now_ns);
+        }
         let (expires_ns, uid) = held.files.get_mut(&size)?.pop_front()?;
         held.bytes = held.bytes.saturating_sub(size);
         Some((Spare { size, uid }, expires_ns))
@@ -205,17 +228,18 @@ mod tests {
 
     #[test]
     fn a_file_takes_the_place_of_one_of_its_size_only() {
-        let spares = pool(4 * MIB, [Spare { size: MIB, uid: Uid(1) }, Spare { size: 2 * MIB, uid: Uid(2) }]);
+        let spares = pool(8 * MIB, [Spare { size: MIB, uid: Uid(1) }, Spare { size: 2 * MIB, uid: Uid(2) }]);
         assert_eq!(spares.count(), (2, 3 * MIB));
-        assert_eq!(spares.take(4 * MIB), None);
-        assert_eq!(spares.take(2 * MIB), Some((Spare { size: 2 * MIB, uid: Uid(2) }, 1_000_000_000)));
-        assert_eq!(spares.take(2 * MIB), None);
+        assert_eq!(spares.take(4 * MIB, 0), None);
+        assert_eq!(spares.take(2 * MIB, 0), Some((Spare { size: 2 * MIB, uid: Uid(2) }, 1_000_000_000)));
+        assert_eq!(spares.take(2 * MIB, 0), None);
         assert_eq!(spares.count(), (1, MIB));
     }
 
     #[test]
     fn no_more_than_the_limit_is_kept_those_on_their_way_included() {
         let spares = pool(2 * MIB, []);
+        assert_eq!(spares.take(MIB, 0), None);
         assert!(spares.reserve_slot(MIB));
         assert!(spares.reserve_slot(MIB));
         assert!(!spares.reserve_slot(MIB));
@@ -223,21 +247,34 @@ mod tests {
         assert!(spares.reserve_slot(MIB));
         spares.put(Spare { size: MIB, uid: Uid(1) }, 0);
         assert_eq!(spares.count(), (1, MIB), "the other one is still on its way");
-        assert!(spares.take(MIB).is_some());
+        assert!(spares.take(MIB, 0).is_some());
         assert!(spares.reserve_slot(MIB));
-        assert!(!pool(0, []).reserve_slot(MIB), "a pool of no bytes is off");
+        let off = pool(0, []);
+        assert!(off.take(MIB, 0).is_none() && !off.reserve_slot(MIB), "a pool of no bytes is off");
+    }
+
+    #[test]
+    fn only_requested_sizes_are_kept() {
+        let spares = pool(4 * MIB, [1, 2, 3].map(|uid| Spare { size: MIB, uid: Uid(uid) }));
+        assert!(!spares.wants(MIB));
+        assert_eq!(spares.take(2 * MIB, 0), None);
+        assert!(spares.wants(2 * MIB));
+        assert_eq!(spares.count_to_remove(), 3);
+        spares.expire(1_000_000_000);
+        assert!(!spares.wants(2 * MIB), "the request is too old");
     }
 
     #[test]
     fn a_closed_pool_takes_nothing_in_and_is_given_back_the_largest_first() {
         let found = [Spare { size: MIB, uid: Uid(1) }, Spare { size: 2 * MIB, uid: Uid(2) }];
         let spares = pool(8 * MIB, found).with_half_removed(vec![Uid(3)]);
+        assert_eq!([4 * MIB, 8 * MIB].map(|size| spares.take(size, 0)), [None, None]);
+        assert_eq!(spares.take_to_remove(), Some(Uid(3)));
+        assert_eq!((spares.count_to_remove(), spares.take_to_remove()), (0, None));
         spares.open_or_close(false);
-        assert!(!spares.may_take(MIB) && !spares.reserve_slot(MIB));
-        assert_eq!(spares.take_to_remove(false), Some(Uid(3)));
-        assert_eq!((spares.count_to_remove(false), spares.take_to_remove(false)), (0, None));
-        assert_eq!([spares.take_to_remove(true), spares.take_to_remove(true)], [Some(Uid(2)), Some(Uid(1))]);
-        assert_eq!((spares.count_to_remove(true), spares.count()), (0, (0, 0)));
+        assert!(!spares.wants(4 * MIB) && !spares.reserve_slot(4 * MIB));
+        assert_eq!([spares.take_to_remove(), spares.take_to_remove()], [Some(Uid(2)), Some(Uid(1))]);
+        assert_eq!((spares.count_to_remove(), spares.count()), (0, (0, 0)));
         spares.open_or_close(true);
         assert!(spares.reserve_slot(8 * MIB), "their room came back with them");
     }

@@ -9,8 +9,7 @@ use crate::format::segment::{SegmentHeader, SegmentState};
 use crate::id::{Generation, StoreId, Uid};
 use crate::layout;
 use crate::manifest::state::{ListedFiles, ReleasedRecord, State};
-use crate::removal::pool::recycle::{self, Blocks, Place, Recyclable};
-use crate::removal::pool::spares::{Spare, Spares};
+use crate::removal::pool::recycle::{self, Blocks, Place};
 use crate::segment::reader::SegmentReader;
 use crate::segment::source::SegmentSource;
 use strandline_disk::files;
@@ -24,8 +23,8 @@ const EVIDENCE_BYTES: u64 = 1 << 20;
 pub(crate) enum Found {
     /// It is not there any more, or its name is another file's by now.
     Gone,
-    /// It is fit for the pool, in which room for it was taken.
-    Spare(Box<Recyclable>),
+    /// Its header identifies it, so it can be recycled or removed.
+    Owned(Place),
     /// It can be removed.
     Removable(Removable),
     /// It is left alone, for this reason.
@@ -72,24 +71,15 @@ pub struct FileRelease {
     pub record: ReleasedRecord,
     /// What is known of its blocks.
     pub blocks: Option<Blocks>,
-}
-
-/// What the removal of a store's files needs to know.
-#[derive(Clone, Copy, Debug)]
-pub struct RemovalContext<'a> {
-    /// Which store it is.
-    pub store: StoreId,
-    /// Where files go that can be used again.
-    pub spares: &'a Spares,
-    /// It is removed where it stands: the way into the pool was tried, and there was no room for it, or another file of its segment goes too.
-    pub in_place: bool,
+    /// Its size, if that is known.
+    pub bytes: Option<u64>,
 }
 
 impl FileRelease {
     /// A file of which only the manifest's record is known.
     #[must_use]
     pub fn new(uid: Uid, record: ReleasedRecord) -> FileRelease {
-        FileRelease { uid, record, blocks: None }
+        FileRelease { uid, record, blocks: None, bytes: None }
     }
 }
 
@@ -113,11 +103,7 @@ pub fn due(state: &State, wall_ms: u64) -> Vec<FileRelease> {
 ///
 /// # Errors
 /// What the disk answered.
-pub(crate) async fn examine<D: Disk>(
-    disk: &D,
-    removing: RemovalContext<'_>,
-    release: &FileRelease,
-) -> Result<Found, DiskError> {
+pub(crate) async fn examine<D: Disk>(disk: &D, store: StoreId, release: &FileRelease) -> Result<Found, DiskError> {
     let FileRelease { uid, record, .. } = release;
     let (root, name) = (disk.root(), layout::directory_name(&record.segment));
     let directory = match transfer::open_directory(disk, &root, &name).await {
@@ -130,7 +116,7 @@ pub(crate) async fn examine<D: Disk>(
     if record.generation > Generation(0) && opened.as_ref().is_err_and(DiskError::is_absent) {
         // On its way into the pool a rewritten file gets the first name before its directory moves.
         let first = layout::data_file_name(Generation(0));
-        if let Some(file) = destroyed_under(disk, removing.store, record, (&directory, &first)).await? {
+        if let Some(file) = destroyed_under(disk, store, record, (&directory, &first)).await? {
             (file_name, opened) = (first, Ok(file));
         }
     }
@@ -141,14 +127,8 @@ pub(crate) async fn examine<D: Disk>(
         opened => opened?,
     };
     match SegmentSource::new(disk, &file).read_header().await? {
-        Ok(header) if header.uid == *uid || was_destroyed(&header, removing.store, record) => {
-            let place = Place { directory, name, file, file_name };
-            match spare(disk, removing, release, &header, place)? {
-                Ok(recyclable) => Ok(Found::Spare(Box::new(recyclable))),
-                Err(Place { directory, name, file, file_name }) => {
-                    Ok(Found::Removable(Removable::new(root, directory, (name, Some(file_name)), Some(file))))
-                }
-            }
+        Ok(header) if header.uid == *uid || was_destroyed(&header, store, record) => {
+            Ok(Found::Owned(Place { directory, name, file, file_name }))
         }
         // Its name was taken by another file, which is not ours to remove.
         Ok(_) => Ok(Found::Gone),
@@ -163,8 +143,35 @@ pub(crate) async fn examine<D: Disk>(
     }
 }
 
+/// Opens a spare file to remove it. `None` if it is gone or is not that file.
+pub(crate) async fn examine_spare<D: Disk>(
+    disk: &D,
+    store: StoreId,
+    pool: &Directory,
+    uid: Uid,
+) -> Result<Option<Removable>, DiskError> {
+    let name = layout::uid_directory_name(uid);
+    let directory = match transfer::open_directory(disk, pool, &name).await {
+        Err(error) if error.is_absent() => return Ok(None),
+        opened => opened?,
+    };
+    let file_name = layout::data_file_name(Generation(0));
+    let file = match open_to_identify(disk, &directory, &file_name).await {
+        Err(error) if error.is_absent() => {
+            return Ok(Some(Removable::new(pool.clone(), directory, (name, None), None)));
+        }
+        opened => opened?,
+    };
+    let header = SegmentSource::new(disk, &file).read_header().await?;
+    if !header.is_ok_and(|header| header.uid == uid && recycle::is_spare(&header, store)) {
+        tracing::warn!(%uid, "skipping a spare file whose header does not match its name");
+        return Ok(None);
+    }
+    Ok(Some(Removable::at(pool.clone(), Place { directory, name, file, file_name })))
+}
+
 /// Opens a file for writing, or read-only if a snapshot links to it.
-pub(crate) async fn open_to_identify<D: Disk>(disk: &D, directory: &Directory, name: &Name) -> Result<File, DiskError> {
+async fn open_to_identify<D: Disk>(disk: &D, directory: &Directory, name: &Name) -> Result<File, DiskError> {
     match transfer::open(disk, directory, name, OpenFile::Existing, Access::Auto).await {
         Err(error) if error.errno == Errno::MLINK => {
             transfer::open(disk, directory, name, OpenFile::ToRead, Access::Auto).await
@@ -174,6 +181,10 @@ pub(crate) async fn open_to_identify<D: Disk>(disk: &D, directory: &Directory, n
 }
 
 impl Removable {
+    pub(crate) fn at(parent: Directory, Place { directory, name, file, file_name }: Place) -> Removable {
+        Removable::new(parent, directory, (name, Some(file_name)), Some(file))
+    }
+
     /// A directory of this name in `parent`, and the file in it, where there is one.
     pub(crate) fn new(
         parent: Directory,
@@ -270,27 +281,6 @@ async fn destroyed_under<D: Disk>(
 /// Whether this is the header of a file that was on its way into the pool when a crash or an error came between.
 fn was_destroyed(header: &SegmentHeader, store: StoreId, record: &ReleasedRecord) -> bool {
     header.state == SegmentState::Spare && header.store == store && header.segment == record.segment
-}
-
-/// Takes room in the pool for a released file, where it is fit for that and there is some. Else gives the place back.
-fn spare<D: Disk>(
-    disk: &D,
-    RemovalContext { store, spares, in_place }: RemovalContext<'_>,
-    release: &FileRelease,
-    header: &SegmentHeader,
-    place: Place,
-) -> Result<Result<Recyclable, Place>, DiskError> {
-    if in_place || place.file.is_read_only() {
-        return Ok(Err(place));
-    }
-    let destroyed = recycle::spare_of(header, store, &place.file);
-    // Only a file whose blocks were all written ever got such a header.
-    let whole = destroyed.map(|Spare { size, .. }| Blocks { size, written_to: size });
-    let room = recycle::reserve_slot(disk, spares, whole.or(release.blocks), &place)?;
-    Ok(match room {
-        Some(blocks) => Ok(Recyclable { place, blocks, destroyed }),
-        None => Err(place),
-    })
 }
 
 /// Removes a segment's directory, and what recovery had set aside in it, unless another data file is still there.

@@ -42,8 +42,13 @@ impl Gauge {
     /// Room was used. True when whoever looks should be told: nobody had said so since the last look.
     #[must_use]
     pub(crate) fn note_use(&self, full: bool) -> bool {
-        self.full.fetch_or(full, Ordering::Relaxed);
-        !self.stale.swap(true, Ordering::Relaxed)
+        let is_first_refusal = full && !self.full.swap(true, Ordering::Relaxed);
+        !self.stale.swap(true, Ordering::Relaxed) || is_first_refusal
+    }
+
+    /// Whether something has run out of space since the last sample.
+    pub(crate) fn has_refusal(&self) -> bool {
+        self.full.load(Ordering::Relaxed)
     }
 
     /// Whether a look would find something new.

@@ -12,6 +12,7 @@ use crate::host::SharedLayout;
 use crate::id::{Offset, SegmentId, StoreId, Uid};
 use crate::manifest::Edits;
 use crate::pending::Answer;
+use crate::scheduler::backlog::Work;
 use crate::scheduler::{Class, Permit};
 use crate::segment::closed::Loaded;
 use crate::segment::compact::{Filtered, filter_batch};
@@ -344,7 +345,8 @@ impl<D: Disk> Compactor<D> {
 
     fn choose_io_size(&mut self) {
         let is_paced = self.exchange.scheduler.is_paced(Class::Compaction, self.disk.now().boot_ns);
-        self.io_size = if is_paced { IoSize::PACED } else { IoSize::FAST };
+        let is_behind = self.exchange.scheduler.backlog(Work::Compaction, |backlog| backlog.deficit() > 0);
+        self.io_size = if is_paced && !is_behind { IoSize::PACED } else { IoSize::FAST };
     }
 
     /// Counts transferred bytes, and waits for the scheduler after each piece.
@@ -357,6 +359,7 @@ impl<D: Disk> Compactor<D> {
         let is_stopped = || reading.stops.load(Ordering::Relaxed) || self.exchange.compactions.is_closed();
         // Erasure has a deadline, so compaction's cap does not apply.
         let class = if reading.erase_below.is_some() { Class::Removal } else { Class::Compaction };
+        self.exchange.scheduler.backlog(Work::Compaction, |backlog| backlog.note_progress(self.disk.now().boot_ns));
         self.permit = None;
         transfer::submit().await;
         self.permit =

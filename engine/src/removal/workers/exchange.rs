@@ -2,14 +2,17 @@
 
 use super::compactor::CompactRequest;
 use super::inbox::Inbox;
+use super::progress::{Progress, Removed};
 use super::scrubber::{ScrubRequest, ScrubTotals};
 use crate::removal::pool::spares::Spares;
 use crate::removal::reclaim::pending::{Outgoing, PendingRemovals};
 use crate::removal::space::gauge::Gauge;
 use crate::scheduler::Scheduler;
-use std::fmt;
+use crate::scheduler::backlog::Work;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicU64, Ordering};
+
+/// Space can become available this long after removal has freed it, or after a segment has expired.
+const SETTLE_NS: u64 = 1_000_000_000;
 
 /// What the shards give, and what they take.
 #[derive(Debug, Default)]
@@ -35,8 +38,7 @@ pub struct Exchange {
     pub gauge: Gauge,
     /// When the idle removal thread must be polled again. A long sleep on its disk could not be cancelled.
     wake_ns: std::sync::Mutex<Option<u64>>,
-    /// What was done.
-    pub done: Done,
+    pub(crate) progress: Arc<Progress>,
     /// What was read again.
     pub scrubbed: ScrubTotals,
 }
@@ -45,7 +47,19 @@ impl Exchange {
     /// With these files for new segments.
     #[must_use]
     pub fn new(spares: Spares, scheduler: Arc<Scheduler>) -> Exchange {
-        Exchange { spares, scheduler, ..Exchange::default() }
+        Exchange { spares, progress: Arc::new(Progress::new(scheduler.clone())), scheduler, ..Exchange::default() }
+    }
+
+    #[must_use]
+    pub fn removed(&self) -> Removed {
+        let removed = self.progress.removed();
+        Removed { waiting: removed.waiting + self.spares.count_to_remove() as u64, ..removed }
+    }
+
+    /// Whether this work is about to make more space available.
+    pub(crate) fn is_freeing_space(&self, work: Work, now_ns: u64) -> bool {
+        self.scheduler
+            .backlog(work, |backlog| backlog.is_active(now_ns) || backlog.has_progressed_within(SETTLE_NS, now_ns))
     }
 
     pub(crate) fn wake_ns(&self) -> std::sync::MutexGuard<'_, Option<u64>> {
@@ -66,65 +80,6 @@ impl Exchange {
     pub fn note_use(&self, refused: bool) {
         if self.gauge.note_use(refused) {
             self.inbox.nudge();
-        }
-    }
-}
-
-/// What removal has done since the store was opened, and what is left.
-#[derive(Debug, Default)]
-pub struct Done {
-    pub(super) files: AtomicU64,
-    pub(super) bytes: AtomicU64,
-    pub(super) failures: AtomicU64,
-    pub(super) waiting: AtomicU64,
-    pub(super) resting: AtomicU64,
-    pub(super) held_back: AtomicU64,
-    pub(super) rate: AtomicU64,
-}
-
-/// File removal progress since the store was opened.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct Removed {
-    /// Files that were unlinked.
-    pub files: u64,
-    /// Bytes returned to the file system.
-    pub bytes: u64,
-    /// Attempts that failed.
-    pub failures: u64,
-    /// Files queued for removal.
-    pub waiting: u64,
-    /// Queued files that are backing off after a failure.
-    pub resting: u64,
-    /// Sampling windows in which removal was throttled because of commit latency.
-    pub held_back: u64,
-    /// The current or most recent removal rate, in bytes per second.
-    pub rate: u64,
-}
-
-impl fmt::Display for Removed {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let Removed { files, bytes, failures, waiting, resting, held_back, rate } = self;
-        write!(
-            f,
-            "removed: {files} files ({bytes} bytes), queued: {waiting}, awaiting retry: {resting} ({failures} \
-             failures in total); {rate} bytes/s, throttled in {held_back} windows"
-        )
-    }
-}
-
-impl Done {
-    /// In numbers.
-    #[must_use]
-    pub fn removed(&self) -> Removed {
-        let get = |counter: &AtomicU64| counter.load(Ordering::Relaxed);
-        Removed {
-            files: get(&self.files),
-            bytes: get(&self.bytes),
-            failures: get(&self.failures),
-            waiting: get(&self.waiting),
-            resting: get(&self.resting),
-            held_back: get(&self.held_back),
-            rate: get(&self.rate),
         }
     }
 }

@@ -5,6 +5,7 @@ use crate::error::VerbError;
 use crate::pending::Answer;
 use crate::removal::space::pressure::Stage;
 use crate::scheduler::Class;
+use crate::scheduler::backlog::Work;
 use crate::segment::export::Export;
 use crate::segment::stream::IoSize;
 use bytes::Bytes;
@@ -26,11 +27,15 @@ pub(super) async fn run<D: Disk>(disk: D, exchange: Arc<Exchange>) {
     while !exports.is_closed() {
         std::future::poll_fn(|context| exports.poll_ready(context)).await;
         while let Some(ExportRequest(mut export, answer)) = exports.take() {
+            let is_behind = scheduler.backlog(Work::Upload, |backlog| {
+                backlog.note_progress(disk.now().boot_ns);
+                backlog.deficit() > 0
+            });
             let mut permit = None;
             let pace = async |bytes: u64| {
                 permit = None;
                 // Only uploads can free a disk that is filling up.
-                if !scheduler.is_busy(disk.now().boot_ns) || gauge.stage() != Stage::Calm {
+                if is_behind || !scheduler.is_busy(disk.now().boot_ns) || gauge.stage() != Stage::Calm {
                     return IoSize::FAST;
                 }
                 permit = Some(scheduler.admit(&disk, Class::ColdRead, bytes, || exports.is_closed()).await);

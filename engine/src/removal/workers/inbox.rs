@@ -63,6 +63,22 @@ impl<T> Inbox<T> {
         self.queue.pop()
     }
 
+    #[must_use]
+    pub fn is_empty(&self) -> bool {
+        self.queue.is_empty()
+    }
+
+    /// Up to `most` items.
+    pub fn take_up_to(&self, most: usize) -> Vec<T> {
+        std::iter::from_fn(|| self.take()).take(most).collect()
+    }
+
+    /// Waits for an item or a nudge. Returns false once it is closed.
+    pub async fn wait(&self) -> bool {
+        std::future::poll_fn(|context| self.poll_ready(context)).await;
+        !self.is_closed()
+    }
+
     /// Ready when there is something, when there will be none any more, or once after a nudge.
     pub fn poll_ready(&self, context: &mut Context<'_>) -> Poll<()> {
         self.taker.register(context.waker());

@@ -1,6 +1,5 @@
 //! Settings: what the configuration means for the removal thread.
 
-use super::watch::Room;
 use crate::config::{CheckedConfig, Removal};
 use crate::removal::space::pressure::MarksWanted;
 
@@ -9,14 +8,14 @@ use crate::removal::space::pressure::MarksWanted;
 pub struct Settings {
     /// Whether removal is paced.
     pub governed: bool,
-    /// Most files that are unlinked at once.
+    /// Most files that are unlinked or recycled at once.
     pub batch: usize,
     /// The guaranteed rate while there is enough free space.
     pub rate_min: u64,
     /// See [`crate::Options::erase_within`].
     pub erase_step: Option<std::time::Duration>,
-    /// How much room the disk should have.
-    pub room: Room,
+    pub marks: MarksWanted,
+    pub reserve_bytes: u64,
 }
 
 impl Settings {
@@ -24,13 +23,15 @@ impl Settings {
     #[must_use]
     pub fn of(config: &CheckedConfig) -> Settings {
         let governed = config.removal == Removal::Governed;
-        let room = Room { wanted: MarksWanted::of(config), reserve_bytes: config.reserve_bytes };
+        // Each file of a batch takes descriptors beyond those of the shards.
+        let affordable = config.descriptors_max.map_or(usize::MAX, |descriptors| (descriptors / 32).max(4));
         Settings {
             governed,
-            batch: config.removal_batch,
+            batch: config.removal_batch.min(affordable),
             rate_min: config.removal_bytes_per_second_min,
             erase_step: config.erase_step(),
-            room,
+            marks: MarksWanted::of(config),
+            reserve_bytes: config.reserve_bytes,
         }
     }
 }

@@ -29,7 +29,7 @@ pub async fn upkeep<D: Disk>(
         super::exporter::run(disk.clone(), exchange.clone()),
     );
 
-    let remover = Remover::new(disk, (store, edits), exchange.clone(), settings, alarm);
+    let remover = Remover::new(disk, store, edits, exchange.clone(), settings, alarm);
     // The one ends what the other waits for.
     join(remover.run(), join(join(compactor, eraser), reads)).await.0
 }

@@ -21,6 +21,8 @@ pub enum Timer {
     Retry,
     /// Erase trimmed batches that share a segment with live ones.
     Erase,
+    /// Stage appends that back-pressure has held.
+    Throttle,
 }
 
 #[derive(Debug, Default)]
@@ -55,6 +57,7 @@ impl Timers {
             Timer::Close,
             Timer::Retry,
             Timer::Erase,
+            Timer::Throttle,
         ] {
             self.clear(log, timer);
         }

@@ -74,7 +74,9 @@ impl Control {
         {
             log.meta.claimed_epoch = log.meta.claimed_epoch.max(epoch);
         }
-        log.gate.enqueue(log.appends.accepted_batches(), operation.truncates());
+        // Queued appends may be waiting for the space that these free.
+        let overtakes = matches!(operation, Operation::DeleteSegment { end: Some(_), .. } | Operation::Evict { .. });
+        log.gate.enqueue(if overtakes { 0 } else { log.appends.accepted_batches() }, operation.truncates());
         self.waiting.entry(number).or_default().push_back((operation, admitted));
         core.logs.schedule(number);
     }

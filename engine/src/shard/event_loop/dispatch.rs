@@ -13,7 +13,7 @@ use crate::shard::file_cache;
 use crate::shard::protocol::{Command, OpenedLog, Operation};
 
 use crate::shard::segments::checkpoint::limit_indexes;
-use crate::shard::segments::roll::{reschedule_age_check, set_max_age};
+use crate::shard::segments::roll::{apply_options, set_max_age};
 
 use std::task::Poll;
 use strandline_disk::Disk;
@@ -111,7 +111,7 @@ impl<D: Disk> Shard<D> {
             Command::OpenLog { log, options, answer, admitted } => {
                 drop(admitted);
                 if let Some(number) = core.logs.open(&core.cx, log, options, answer) {
-                    reschedule_age_check(core, number);
+                    apply_options(core, number);
                 }
             }
             Command::Close { answer } => {
@@ -135,7 +135,7 @@ impl<D: Disk> Shard<D> {
                 Timer::Mark => writer.check_mark(core, segments, number),
                 Timer::Flush if core.logs[number].has_unflushed() => writer.request_flush(&mut core.logs, number),
                 Timer::Flush => {}
-                Timer::Linger => core.logs.schedule(number),
+                Timer::Linger | Timer::Throttle => core.logs.schedule(number),
                 Timer::Clean => segments.check_clean(core, number),
                 Timer::Age => {
                     if core.logs[number].health.is_resumable() {

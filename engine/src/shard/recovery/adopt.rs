@@ -65,9 +65,9 @@ impl<D: Disk> Recovery<'_, D> {
         Ok(None)
     }
 
-    /// Whether the file fits the largest batch of the current configuration.
+    /// Whether the file allows the commits of the current configuration.
     pub fn suits(&self, record: &SegmentRecord) -> bool {
-        record.size >= self.config.segment_bytes_min() && record.look_ahead >= self.config.look_ahead()
+        record.look_ahead >= self.config.look_ahead()
     }
 
     /// Scans as far as a roll could have written. Resets an empty file if it is `wanted`.

@@ -13,6 +13,7 @@ use crate::removal::pool::recycle::Blocks;
 use crate::removal::reclaim::pending::Outgoing;
 use crate::removal::reclaim::release::FileRelease;
 use crate::removal::workers::inbox::Inbox;
+use crate::scheduler::backlog::Work;
 use crate::segment::active::{Active, PreparedFile};
 use crate::segment::closed::Closed;
 use crate::segment::unopened::Unopened;
@@ -33,6 +34,7 @@ pub struct ReleasedFile {
     pub uid: Uid,
     pub generation: Generation,
     blocks: Option<Blocks>,
+    bytes: Option<u64>,
     /// The open handle, which in-flight reads may share.
     file: Option<File>,
     /// Whether there is no local file to remove.
@@ -51,6 +53,7 @@ impl From<&Closed> for ReleasedFile {
             uid,
             generation,
             blocks: whole(prewritten, size).or(written),
+            bytes: Some(if sealed { size } else { closed.allocated }),
             file,
             is_evicted: closed.evicted.is_some(),
         }
@@ -61,7 +64,15 @@ impl From<&Active> for ReleasedFile {
     fn from(active: &Active) -> ReleasedFile {
         let Active { uid, generation, size, prewritten, .. } = *active;
         let file = active.file.clone();
-        ReleasedFile { seq: active.id.seq, uid, generation, blocks: whole(prewritten, size), file, is_evicted: false }
+        ReleasedFile {
+            seq: active.id.seq,
+            uid,
+            generation,
+            blocks: whole(prewritten, size),
+            bytes: Some(active.allocated()),
+            file,
+            is_evicted: false,
+        }
     }
 }
 
@@ -69,7 +80,15 @@ impl From<&PreparedFile> for ReleasedFile {
     fn from(prepared: &PreparedFile) -> ReleasedFile {
         let PreparedFile { uid, generation, size, prewritten, .. } = *prepared;
         let file = Some(prepared.file.clone());
-        ReleasedFile { seq: prepared.id.seq, uid, generation, blocks: whole(prewritten, size), file, is_evicted: false }
+        ReleasedFile {
+            seq: prepared.id.seq,
+            uid,
+            generation,
+            blocks: whole(prewritten, size),
+            bytes: Some(prepared.allocated),
+            file,
+            is_evicted: false,
+        }
     }
 }
 
@@ -81,6 +100,7 @@ impl From<&Unopened> for ReleasedFile {
             uid,
             generation,
             blocks: whole(prewritten, size),
+            bytes: None,
             file: None,
             is_evicted: false,
         }
@@ -94,7 +114,7 @@ fn whole(prewritten: bool, size: u64) -> Option<Blocks> {
 impl ReleasedFile {
     /// A file that is never recycled.
     pub fn unrecyclable(seq: Seq, uid: Uid, generation: Generation) -> ReleasedFile {
-        ReleasedFile { seq, uid, generation, blocks: None, file: None, is_evicted: false }
+        ReleasedFile { seq, uid, generation, blocks: None, bytes: None, file: None, is_evicted: false }
     }
 
     /// The same for a closed segment, which may be evicted.
@@ -137,6 +157,12 @@ impl Segments {
         if sabotaged!(core.cx.config, ReleaseBeforeEdit) {
             remove_files(core, number, files.clone());
         }
+        // From now on, appends that lack space wait for these files.
+        core.cx
+            .siblings
+            .removal
+            .scheduler
+            .backlog(Work::Removal, |backlog| backlog.note_progress(core.cx.now().boot_ns));
         self.release(core, number, files, edits);
     }
 
@@ -213,10 +239,10 @@ pub fn schedule_erasure<D: Disk>(core: &mut Core<D>, number: LogNumber) {
 pub fn remove_files<D: Disk>(core: &Core<D>, number: LogNumber, files: impl IntoIterator<Item = ReleasedFile>) {
     let (log, env) = (&core.logs[number], core.cx.env());
     let outgoing = files.into_iter().filter(|file| !file.is_evicted).map(
-        |ReleasedFile { seq, uid, generation, blocks, file, .. }| {
+        |ReleasedFile { seq, uid, generation, blocks, bytes, file, .. }| {
             let (segment, blocks) = (log.segment_id(seq), blocks.filter(|_| !log.segments.is_compacting(uid)));
             let record = ReleasedRecord { segment, generation, reason: ReleaseReason::Expired, hold_until_ms: 0 };
-            (Outgoing::new(FileRelease { uid, record, blocks }, &env.siblings.removal.pending), file)
+            (Outgoing::new(FileRelease { uid, record, blocks, bytes }, &env.siblings.removal.pending), file)
         },
     );
     let outgoing = outgoing.collect();

@@ -70,9 +70,7 @@ impl Segments {
         if let Successor::Ready(file) = log.next.state()
             && batch_limit(file.size) < DATA_START.plus(length)
         {
-            // Only a batch that was stored under a higher limit can be this large.
-            let bytes = log.appends.queued().front().map_or(0, |first| first.batch.payload().len());
-            return Err(NoSpace::Rejected(AppendError::BatchTooLarge { bytes, limit: cx.config.batch_bytes_max }));
+            return Err(self.replace_next(core, number, length));
         }
         // A segment must be able to take its first batch at once. Reopening the file allocates for that batch.
         if matches!(log.next.state(), Successor::Ready(file) if batch_limit(file.allocated) < DATA_START.plus(length)) {
@@ -95,8 +93,22 @@ impl Segments {
         cx.queue.counters.rolls.fetch_add(1, Ordering::Relaxed);
         self.close_active(core, number);
         core.logs[number].segments.activate(Active::begin(prepared, header, core.cx.new_index()));
+        size_limit::is_reached(&core.cx, &mut core.logs[number], length); // Limits the first write too.
         schedule_age_check(core, number);
         Ok(())
+    }
+
+    /// Replaces a prepared file that is too small for the next batch.
+    fn replace_next<D: Disk>(&self, core: &mut Core<D>, number: LogNumber, length: usize) -> NoSpace {
+        let log = &mut core.logs[number];
+        if batch_limit(log.next_segment_bytes(&core.cx.config)) < DATA_START.plus(length) {
+            // Only a batch that was stored under a higher limit can be this large.
+            let bytes = log.appends.queued().front().map_or(0, |first| first.batch.payload().len());
+            return NoSpace::Rejected(AppendError::BatchTooLarge { bytes, limit: core.cx.config.batch_bytes_max });
+        }
+        log.next.park();
+        self.discard_parked(core, number);
+        self.await_next(core, number)
     }
 
     fn await_next<D: Disk>(&self, core: &mut Core<D>, number: LogNumber) -> NoSpace {
@@ -144,13 +156,14 @@ impl Segments {
         self.seal(core, number, seq);
     }
 
-    /// Rolls an old segment of a log without appends; the next append starts a new one. Returns whether the log must
+    /// Rolls an old or oversized segment of a log without appends; the next append starts a new one. Returns whether the log must
     /// be flushed and written back first.
     pub fn check_age<D: Disk>(&mut self, core: &mut Core<D>, number: LogNumber) -> bool {
         let (cx, log) = (&core.cx, &core.logs[number]);
         let (may_write, is_idle) = (!log.health.is_failed() && !cx.is_closing(), log.segments.idle().is_some());
-        let is_due =
-            may_write && !log.gate.is_exclusive() && opened_at_ms(log).is_some_and(|at_ms| is_old(cx, log, at_ms));
+        let is_over =
+            opened_at_ms(log).is_some_and(|at_ms| is_old(cx, log, at_ms)) || size_limit::exceeds_segment_size(cx, log);
+        let is_due = may_write && !log.gate.is_exclusive() && is_over;
         let rolls = is_due && !log.appends.has_queued();
         if is_idle && is_due {
             self.reopen(core, number); // Checks the age again when it completes.
@@ -184,13 +197,24 @@ pub fn set_max_age<D: Disk>(core: &mut Core<D>, log: &LogId, age: Option<Duratio
     Ok(())
 }
 
-pub fn reschedule_age_check<D: Disk>(core: &mut Core<D>, number: LogNumber) {
+/// Applies a log's changed options to its active segment.
+pub fn apply_options<D: Disk>(core: &mut Core<D>, number: LogNumber) {
+    if let Some(active) = core.logs[number].segments.active_mut() {
+        active.next_size_check.0 = 0;
+    }
+    reschedule_age_check(core, number);
+}
+
+fn reschedule_age_check<D: Disk>(core: &mut Core<D>, number: LogNumber) {
     core.cx.timers().clear(number, Timer::Age);
     schedule_age_check(core, number);
 }
 
 pub fn schedule_age_check<D: Disk>(core: &mut Core<D>, number: LogNumber) {
     let (cx, log) = (&mut core.cx, &core.logs[number]);
+    if !log.health.is_failed() && size_limit::exceeds_segment_size(cx, log) {
+        return cx.set_timer(number, Timer::Age, AGE_CHECK_MIN);
+    }
     let (Some(age), Some(at_ms)) = (roll_age(cx, log), opened_at_ms(log)) else { return };
     let left = age.saturating_sub(Duration::from_millis(cx.now().wall_ms.saturating_sub(at_ms)));
     let soonest =

@@ -121,7 +121,7 @@ impl Segments {
                     (true, at_ms, logical_bytes, None);
                 closed.known = None;
                 waiters.for_each(|(dropped, answer)| answer.give(Ok(sealed(closed, dropped))));
-                super::size_limit::note_seal(&core.cx, &core.logs[number]);
+                super::size_limit::note_seal(&core.cx, &core.logs[number], logical_bytes);
                 self.release_trimmed(core, number);
                 self.shrink_queue.extend(shrink_to.map(|size| Shrink { number, seq, size }));
                 self.retry(core, number);

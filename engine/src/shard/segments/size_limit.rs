@@ -1,14 +1,23 @@
 //! Sizes segments by their log's retention limit, since retention deletes only whole sealed segments.
 
 use crate::config::{SEGMENT_BYTES_DEFAULT, grade};
+use crate::format::batch::{HEADER_BYTES, total_length};
+use crate::format::segment::DATA_START;
 use crate::id::Seq;
 use crate::log::Log;
+use crate::removal::workers::remover::NAME_BYTES;
+use crate::scheduler::backlog::Work;
+use crate::segment::active::batch_limit;
 use crate::shard::context::Context;
 use crate::shard::protocol::Admitted;
 use std::sync::atomic::Ordering;
+use strandline_disk::Disk;
 
-/// The smallest size at which a limit rolls a segment, and how often a growing segment looks its limit up.
+const FILE_BYTES_MIN: u64 = 64 << 10;
+/// The least roll size where a smaller one would retain no more.
 const ROLL_BYTES_MIN: u64 = 256 << 10;
+/// How often a growing segment looks up the default limits, whose changes are not counted.
+const LOOKUP_BYTES: u64 = 256 << 10;
 
 /// The log's `max_bytes`, if the application asked to follow it.
 fn max_bytes<D>(cx: &Context<D>, log: &Log<Admitted>) -> Option<u64> {
@@ -24,41 +33,94 @@ fn local_max_bytes<D>(cx: &Context<D>, log: &Log<Admitted>) -> Option<u64> {
     Some(policies.read().tiering(&log.id.topic, defaults)).filter(|tiering| tiering.is_enabled)?.local_max_bytes
 }
 
-/// Half the lower limit, rounded down to a power of two. `None` if the user chose a segment size.
-fn roll_bytes<D>(cx: &Context<D>, log: &Log<Admitted>) -> Option<u64> {
+/// The position at which a log's limits roll a segment, if its next batch has `length` bytes.
+///
+/// Retention leaves more than the limit less one segment, so segments of up to half of it keep the other half.
+fn roll_bytes<D>(cx: &Context<D>, log: &Log<Admitted>, length: usize) -> u64 {
+    let half = |limit: u64, least: u64| 1_u64 << (limit / 2).max(least).ilog2();
+    let retained = max_bytes(cx, log).map(|limit| match length as u64 > limit {
+        true => half(limit, ROLL_BYTES_MIN), // No segment size would keep this batch.
+        false => half(limit, FILE_BYTES_MIN).min(DATA_START.0 + limit / 2),
+    });
+    // Eviction loses nothing, so a chosen size wins. A local limit of 0 does not ask for tiny objects.
     let is_default = log.options.segment_bytes.is_none() && cx.config.segment_bytes == SEGMENT_BYTES_DEFAULT;
-    // A local limit of 0 asks for eviction after the upload, not for tiny objects.
-    let limit = max_bytes(cx, log).into_iter().chain(local_max_bytes(cx, log).filter(|bytes| *bytes > 0)).min();
-    Some(1 << (limit.filter(|_| is_default)? / 2).max(ROLL_BYTES_MIN).ilog2())
+    let local =
+        local_max_bytes(cx, log).filter(|bytes| is_default && *bytes > 0).map(|limit| half(limit, ROLL_BYTES_MIN));
+    retained.into_iter().chain(local).min().unwrap_or(u64::MAX)
 }
 
-/// The file size of a log's next segment, which always fits the largest batch.
+/// The segment size, if the application asked to apply it to the active segment too.
+fn size_bytes<D>(cx: &Context<D>, log: &Log<Admitted>) -> u64 {
+    if cx.siblings.enforcement.defaults().follows_max_bytes { log.next_segment_bytes(&cx.config) } else { u64::MAX }
+}
+
+/// The file size of a log's next segment. It matches the roll size, so that the file fills up and can be recycled, but
+/// fits the batch that waits for it.
 pub fn next_segment_bytes<D>(cx: &Context<D>, log: &Log<Admitted>) -> u64 {
-    let derived = roll_bytes(cx, log).map_or(u64::MAX, |bytes| grade(bytes.max(cx.config.segment_bytes_min())));
-    log.next_segment_bytes(&cx.config).min(derived)
+    let most = log.next_segment_bytes(&cx.config);
+    let waiting = log.appends.queued().front().map_or(0, |first| total_length(first.batch.payload().len()));
+    // A batch that exceeded the roll size by itself is likely to be followed by another.
+    let oversized = log.segments.active().filter(|active| active.staged_end().0 > active.roll_bytes);
+    let previous =
+        oversized.map_or(0, |active| active.staged_end().since(DATA_START).min(cx.config.batch_bytes_max.into()));
+    let length = waiting.max(previous as usize).max(HEADER_BYTES);
+    let mut size = grade(roll_bytes(cx, log, length).max(FILE_BYTES_MIN).min(most));
+    while size < most && batch_limit(size) < DATA_START.plus(length) {
+        size *= 2;
+    }
+    size
 }
 
-/// Whether the active segment must roll before it takes `length` more bytes.
+/// Whether the active segment must roll before it takes `length` more bytes. Updates its roll size.
 #[inline]
 pub fn is_reached<D>(cx: &Context<D>, log: &mut Log<Admitted>, length: usize) -> bool {
-    if log.segments.active().is_none_or(|active| active.staged_end().plus(length) <= active.next_size_check) {
+    let changes = cx.siblings.policies.as_ref().map_or(0, |policies| policies.changes());
+    let Some(active) = log.segments.active() else { return false };
+    let end = active.staged_end().plus(length);
+    if end <= active.next_size_check && active.policy_changes == changes {
         return false;
     }
-    let (roll_bytes, end) = (roll_bytes(cx, log), log.appends.staged_end());
-    log.segments.active_mut().is_some_and(|active| {
+    let limit = match roll_bytes(cx, log, length) {
         // A shorter first segment keeps logs that grow evenly out of step from then on.
-        let staggered = |bytes| if active.id.seq == Seq::default() { active.staggered(bytes) } else { bytes };
-        active.roll_bytes = roll_bytes.map_or(active.size, |bytes| staggered(bytes).min(active.size));
-        active.next_size_check.0 = active.roll_bytes.min(active.staged_end().0 + ROLL_BYTES_MIN);
-        active.staged_end().plus(length).0 > active.roll_bytes && active.base < end
-    })
+        bytes if active.id.seq == Seq::default() && bytes < 2 * active.size => active.staggered(bytes),
+        bytes => bytes,
+    };
+    let roll_bytes = limit.min(size_bytes(cx, log)).min(active.size);
+    let is_only_for_this_batch = max_bytes(cx, log).is_some_and(|limit| length as u64 > limit);
+    let has_batches = active.base < log.appends.staged_end();
+    if let Some(active) = log.segments.active_mut() {
+        active.roll_bytes = roll_bytes;
+        active.policy_changes = changes;
+        active.next_size_check.0 = if is_only_for_this_batch { 0 } else { roll_bytes.min(end.0 + LOOKUP_BYTES) };
+    }
+    end.0 > roll_bytes && has_batches
 }
 
-/// After a seal: tells the sweeper if the log is over its limit.
-pub fn note_seal<D>(cx: &Context<D>, log: &Log<Admitted>) {
+/// Whether the log's own segment size was lowered below what the active or idle segment holds.
+pub fn exceeds_segment_size<D>(cx: &Context<D>, log: &Log<Admitted>) -> bool {
+    let active = log.segments.active().map(|active| active.staged_end());
+    let end = active.or(log.segments.idle().map(|idle| idle.end_position));
+    log.options.segment_bytes.is_some() && end.is_some_and(|end| end.0 > size_bytes(cx, log))
+}
+
+/// Tells the sweeper and the scheduler of the work that a sealed segment makes.
+pub fn note_seal<D: Disk>(cx: &Context<D>, log: &Log<Admitted>, sealed_bytes: u64) {
     let closed = log.segments.closed().iter().map(|closed| closed.logical_bytes);
     let bytes = closed.chain(log.segments.active().map(|active| active.logical_bytes()));
     if max_bytes(cx, log).is_some_and(|most| bytes.sum::<u64>() > most) {
         cx.siblings.enforcement.overruns.fetch_add(1, Ordering::Relaxed);
     }
+    let scheduler = &cx.siblings.removal.scheduler;
+    let now_ns = cx.now().boot_ns;
+    // A tiny segment makes more work than its appends account for.
+    scheduler.admit_appends(NAME_BYTES.saturating_sub(sealed_bytes), now_ns);
+    if cx.siblings.policies.as_ref().is_some_and(|policies| policies.read().cleanup(&log.id.topic).compacts()) {
+        // A pass can take long, and measures its backlog only when it starts.
+        scheduler.backlog(Work::Compaction, |backlog| {
+            if backlog.is_active(now_ns) {
+                backlog.add(sealed_bytes, now_ns);
+            }
+        });
+    }
+    scheduler.sweeps.note_seal(sealed_bytes.max(NAME_BYTES), now_ns);
 }

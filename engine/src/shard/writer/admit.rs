@@ -1,13 +1,13 @@
 //! Accepts or rejects an append, and assigns its offsets.
 
-use super::Writer;
+use super::{Writer, throttle};
 use crate::batch::Batch;
 use crate::config::OFFSET_MAX;
 use crate::error::AppendError;
 use crate::format::batch::HEADER_BYTES;
 use crate::log::acks::Ticket;
 use crate::log::{Level, Log, Place, Queued, Waiting};
-use crate::removal::space::pressure::{Pressure, Stage};
+use crate::removal::space::pressure::Stage;
 use crate::shard::context::Context;
 use crate::shard::core::Core;
 use crate::shard::log_table::LogTable;
@@ -31,7 +31,8 @@ impl Writer {
             self.try_resume(core, number);
         }
         let (log, now) = (&mut core.logs[number], core.cx.now());
-        if let Some(error) = rejection(&core.cx, log, place, batch.span) {
+        let awaits_space = core.cx.siblings.removal.gauge.stage() == Stage::Hard;
+        if let Some(error) = rejection(&core.cx, log, place, batch.span, awaits_space) {
             if !matches!(error, AppendError::Overtaking { .. }) {
                 log.shared.note_refusal();
             }
@@ -40,17 +41,19 @@ impl Writer {
         let receipt = log.appends.next_receipt(batch.span, level, now.wall_ms);
         core.cx.ledger().prepare(ticket, &receipt);
         let ticket = match level {
-            Level::Accepted => {
+            // One that may yet be rejected is acknowledged with its write.
+            Level::Accepted if !awaits_space => {
                 self.demand.immediate = true;
                 core.cx.ledger().acknowledge(ticket);
                 None
             }
-            Level::Written | Level::Durable => Some(ticket),
+            _ => Some(ticket),
         };
         let (after_ms, repairs) = (log.appends.last_store_time_ms(), place.offset().is_some());
         self.admitted_bytes += HEADER_BYTES + batch.payload().len();
         prefetch_for_staging(log, batch.payload());
-        log.appends.enqueue(Queued { batch, receipt, taken_ns: now.boot_ns, after_ms, repairs, ticket });
+        let start_ns = self.throttle.admit(&core.cx, HEADER_BYTES + batch.payload().len(), now.boot_ns);
+        log.appends.enqueue(Queued { batch, receipt, start_ns, awaits_space, after_ms, repairs, ticket });
         core.logs.schedule(number);
     }
 
@@ -83,8 +86,15 @@ fn prefetch_for_staging(log: &Log<Admitted>, payload: &[u8]) {
     log.backlog.prefetch(log.appends.queued_bytes() + queued * HEADER_BYTES, HEADER_BYTES + bytes);
 }
 
-fn rejection<D>(cx: &Context<D>, log: &Log<Admitted>, place: Place, records: u32) -> Option<AppendError> {
-    let (id, end, gauge) = (|| log.id.clone(), log.appends.end(), &cx.siblings.removal.gauge);
+fn rejection<D: Disk>(
+    cx: &Context<D>,
+    log: &Log<Admitted>,
+    place: Place,
+    records: u32,
+    lacks_space: bool,
+) -> Option<AppendError> {
+    let id = || log.id.clone();
+    let end = log.appends.end();
     let passes_fence = |until| place.offset().is_some() && end.plus(u64::from(records)) <= until;
     Some(match (place, log.meta.fence()) {
         _ if log.meta.is_deleted() => AppendError::Deleted { log: id() },
@@ -98,10 +108,7 @@ fn rejection<D>(cx: &Context<D>, log: &Log<Admitted>, place: Place, records: u32
         (Place::Behind(refusals) | Place::AtBehind(_, refusals), _) if refusals != log.shared.refusals() => {
             AppendError::Overtaking { log: id() }
         }
-        _ if gauge.stage() == Stage::Hard => {
-            let Pressure { free, marks, .. } = gauge.read();
-            AppendError::DiskAlmostFull { log: id(), free, mark: marks.hard }
-        }
+        _ if lacks_space && !throttle::expects_space(cx, log) => throttle::almost_full(cx, log),
         _ => return None,
     })
 }

@@ -160,6 +160,7 @@ fn encode_mark<D>(cx: &Context<D>, log: &mut Log<Admitted>, buffer: &mut [u8], f
 #[inline]
 fn select_batches(log: &Log<Admitted>, bytes_max: usize) -> (usize, usize) {
     let active = log.segments.active().expect("space was reserved in an active segment");
+    let bytes_max = bytes_max.min(active.roll_bytes.saturating_sub(active.staged_end().0) as usize);
     let (mut count, mut length) = (0, 0);
     for queued in log.appends.queued().iter().take(log.batches_before_operation()) {
         let more = length + total_length(queued.batch.payload().len());

@@ -10,6 +10,7 @@ mod mark;
 mod resume;
 mod route;
 mod stage;
+mod throttle;
 mod write_back;
 
 pub use acknowledge::Acknowledged;
@@ -52,6 +53,7 @@ pub struct Demand {
 
 #[derive(Default)]
 pub struct Writer {
+    throttle: throttle::Throttle,
     router: Router,
     direct: DirectPath,
     journal: Journal,

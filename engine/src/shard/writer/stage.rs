@@ -1,9 +1,10 @@
 //! Decides when a log's next write starts.
 
-use super::Writer;
 use super::encode::PIPELINE_BYTES;
 use super::route::Route;
+use super::{Writer, throttle};
 use crate::config::SmallCommits;
+use crate::error::AppendError;
 use crate::format::batch::total_length;
 use crate::segment::active::Active;
 use crate::shard::context::timers::Timer;
@@ -26,7 +27,7 @@ impl Writer {
         if log.segments.needs_reopen() {
             return segments.reopen(core, number);
         }
-        if lingers(core, number) {
+        if throttle::holds(core, number) || lingers(core, number) {
             return;
         }
         let Some(route) = self.take_slot(core, number) else { return };
@@ -55,6 +56,9 @@ impl Writer {
                 yield_descriptors(core, number);
             }
             Err(NoSpace::NeedsFlush) => self.request_flush(&mut core.logs, number),
+            Err(NoSpace::Rejected(error @ AppendError::DiskFull { .. })) => {
+                throttle::wait_for_space(core, number, &error)
+            }
             Err(NoSpace::Rejected(error)) => core.reject_queued(number, &error),
             Err(NoSpace::Preparing) => {}
         }
@@ -126,7 +130,7 @@ fn lingers<D: Disk>(core: &mut Core<D>, number: LogNumber) -> bool {
     let Some(first) = appends.queued().front().filter(|_| !cx.config.linger.is_zero() && !cx.is_closing()) else {
         return false;
     };
-    let due_ns = first.taken_ns.saturating_add(cx.config.linger.as_nanos() as u64);
+    let due_ns = first.start_ns.saturating_add(cx.config.linger.as_nanos() as u64);
     let lingers = due_ns > cx.now().boot_ns && appends.queued_bytes() < cx.config.commit_bytes_max as usize / 2;
     if lingers {
         cx.timers().set(number, Timer::Linger, due_ns);

@@ -14,8 +14,8 @@ use strandline::format::checksum::crc32c;
 use strandline::pending::{Pending, pair};
 use strandline::removal::space::pressure::{Pressure, Stage};
 use strandline::removal::workers::compactor::CompactRequest;
-use strandline::removal::workers::exchange::Removed;
 use strandline::removal::workers::inbox::Inbox;
+use strandline::removal::workers::progress::Removed;
 use strandline::removal::workers::scrubber::ScrubRequest;
 use strandline::removal::workers::settings::Settings;
 use strandline::removal::workers::upkeep::upkeep;
@@ -409,7 +409,7 @@ impl Running {
     /// What the remover has done, and what is left.
     #[must_use]
     pub fn removed(&self) -> Removed {
-        self.siblings.removal.done.removed()
+        self.siblings.removal.removed()
     }
 
     /// Where segments are put that are to be read again.

@@ -1,0 +1,144 @@
+//! Counts the files that are pending removal, and those that were removed.
+
+use crate::scheduler::Scheduler;
+use crate::scheduler::backlog::Work;
+use std::collections::BTreeSet;
+use std::fmt;
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+
+/// File removal progress since the store was opened.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct Removed {
+    /// Files that were unlinked.
+    pub files: u64,
+    /// Bytes returned to the file system.
+    pub bytes: u64,
+    /// Attempts that failed.
+    pub failures: u64,
+    /// Files queued for removal.
+    pub waiting: u64,
+    /// Queued files that are backing off after a failure.
+    pub resting: u64,
+    /// Sampling windows in which removal was throttled because of commit latency.
+    pub held_back: u64,
+    /// The current or most recent removal rate, in bytes per second.
+    pub rate: u64,
+}
+
+impl fmt::Display for Removed {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let Removed { files, bytes, failures, waiting, resting, held_back, rate } = self;
+        write!(
+            f,
+            "removed: {files} files ({bytes} bytes), queued: {waiting}, awaiting retry: {resting} ({failures} \
+             failures in total); {rate} bytes/s, throttled in {held_back} windows"
+        )
+    }
+}
+
+#[derive(Debug, Default)]
+pub(crate) struct Progress {
+    scheduler: Arc<Scheduler>,
+    totals: Mutex<Totals>,
+}
+
+#[derive(Debug, Default)]
+struct Totals {
+    removed: Removed,
+    pending_bytes: u64,
+    /// When each pending file was queued, with a serial number.
+    queued: BTreeSet<(u64, u64)>,
+    serial: u64,
+}
+
+impl Progress {
+    pub fn new(scheduler: Arc<Scheduler>) -> Progress {
+        Progress { scheduler, totals: Mutex::default() }
+    }
+
+    /// Counts a file as pending until the result is dropped.
+    pub fn track(self: &Arc<Self>, bytes: u64, now_ns: u64) -> Tracked {
+        self.scheduler.backlog(Work::Removal, |backlog| backlog.add(bytes, now_ns));
+        let mut totals = self.totals();
+        totals.serial += 1;
+        totals.pending_bytes += bytes;
+        let key = (now_ns, totals.serial);
+        totals.queued.insert(key);
+        Tracked { progress: self.clone(), key, bytes, has_failed: false, is_backing_off: false }
+    }
+
+    /// Counts what was returned to the file system.
+    pub fn note_freed(&self, files: u64, bytes: u64) {
+        let removed = &mut self.totals().removed;
+        removed.files += files;
+        removed.bytes += bytes;
+    }
+
+    pub fn removed(&self) -> Removed {
+        let (rate, held_back) = self.scheduler.progress(crate::scheduler::Class::Removal);
+        let totals = self.totals();
+        Removed { waiting: totals.queued.len() as u64, rate, held_back, ..totals.removed }
+    }
+
+    pub fn pending_bytes(&self) -> u64 {
+        self.totals().pending_bytes
+    }
+
+    /// The boot time at which the oldest pending file was queued.
+    pub fn oldest_ns(&self) -> Option<u64> {
+        self.totals().queued.first().map(|(queued_ns, _)| *queued_ns)
+    }
+
+    fn totals(&self) -> MutexGuard<'_, Totals> {
+        self.totals.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+/// One pending file.
+pub(crate) struct Tracked {
+    progress: Arc<Progress>,
+    key: (u64, u64),
+    bytes: u64,
+    has_failed: bool,
+    is_backing_off: bool,
+}
+
+impl Tracked {
+    /// Records that up to `bytes` of it were freed or recycled.
+    pub fn advance(&mut self, bytes: u64, now_ns: u64) {
+        let bytes = bytes.min(self.bytes);
+        self.bytes -= bytes;
+        self.progress.totals().pending_bytes -= bytes;
+        if !self.has_failed {
+            self.progress.scheduler.backlog(Work::Removal, |backlog| backlog.complete(bytes, now_ns));
+        }
+    }
+
+    /// Takes it out of the scheduler's backlog, so that no append waits for it.
+    pub fn fail(&mut self) {
+        self.leave_backlog();
+        self.progress.totals().removed.failures += 1;
+    }
+
+    pub fn set_backing_off(&mut self, is_backing_off: bool) {
+        let was = std::mem::replace(&mut self.is_backing_off, is_backing_off);
+        let count = &mut self.progress.totals().removed.resting;
+        *count = *count + u64::from(is_backing_off) - u64::from(was);
+    }
+
+    fn leave_backlog(&mut self) {
+        if !std::mem::replace(&mut self.has_failed, true) {
+            self.progress.scheduler.backlog(Work::Removal, |backlog| backlog.cancel(self.bytes));
+        }
+    }
+}
+
+impl Drop for Tracked {
+    fn drop(&mut self) {
+        self.leave_backlog();
+        self.set_backing_off(false);
+        let mut totals = self.progress.totals();
+        totals.pending_bytes -= self.bytes;
+        totals.queued.remove(&self.key);
+    }
+}

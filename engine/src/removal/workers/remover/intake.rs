@@ -1,0 +1,101 @@
+//! The first stage: routes released files to the others, and runs the pipeline's timers.
+
+use super::{Job, NAME_BYTES, Remover};
+use crate::layout;
+use crate::removal::reclaim::pending::Outgoing;
+use crate::removal::reclaim::release::FileRelease;
+use crate::removal::space::reserve::Reserve;
+use crate::removal::workers::leftovers::Leftovers;
+use futures_util::FutureExt;
+use futures_util::future::LocalBoxFuture;
+use std::collections::BTreeMap;
+use std::task::Poll;
+use std::time::Duration;
+use strandline_disk::{Disk, transfer};
+
+/// Files between two checks of the timers.
+const ROUTED_AT_ONCE: usize = 256;
+
+/// The sleeps in flight, by their end. They cannot be cancelled, so they are reused.
+type Sleeps<'a> = BTreeMap<u64, LocalBoxFuture<'a, ()>>;
+
+impl<D: Disk> Remover<D> {
+    pub(super) async fn run_intake(&self) {
+        let mut leftovers = self.settings.erase_step.map(Leftovers::new);
+        let mut reserve = Reserve::new(self.settings.reserve_bytes);
+        let mut sleeps = Sleeps::new();
+        while !self.is_closed() {
+            if let Err(error) = self.monitor.maintain(&mut reserve).await {
+                self.observe(&error);
+            }
+            if let Some(leftovers) = leftovers.as_mut().filter(|leftovers| leftovers.due_ns() <= self.now_ns()) {
+                for error in leftovers.erase(&self.disk, self.store, &self.exchange).await {
+                    tracing::warn!(%error, "erase_within: cannot delete a copy that a repair or recovery kept");
+                    self.observe(&error);
+                }
+            }
+            self.queue_due();
+            for file in self.exchange.inbox.take_up_to(ROUTED_AT_ONCE) {
+                self.route(file).await;
+            }
+            self.wait(&mut sleeps, leftovers.as_ref().map(Leftovers::due_ns), self.monitor.due_ns()).await;
+        }
+        self.to_recycle.close();
+        self.to_unlink.close();
+    }
+
+    /// Queues the retries and the spare files whose time has come.
+    fn queue_due(&self) {
+        let now_ns = self.now_ns();
+        for (_, mut job) in self.to_retry.borrow_mut().extract_if(.., |(due_ns, _)| *due_ns <= now_ns) {
+            job.tracked.set_backing_off(false);
+            self.to_unlink.put([job]);
+        }
+        self.exchange.spares.expire(now_ns);
+        if self.exchange.spares.count_to_remove() > 0 {
+            self.to_unlink.nudge();
+        }
+    }
+
+    async fn route(&self, file: Outgoing) {
+        let bytes = match file.release.bytes {
+            None if file.orphan.is_none() => self.measure(&file.release).await,
+            known => known,
+        };
+        let tracked = self.exchange.progress.track(bytes.unwrap_or(0).max(NAME_BYTES), self.now_ns());
+        let is_wanted = file
+            .release
+            .blocks
+            .is_some_and(|blocks| blocks.are_recyclable() && self.exchange.spares.wants(blocks.size));
+        let stage = if is_wanted { &self.to_recycle } else { &self.to_unlink };
+        stage.put([Job { file, tracked, failures: 0 }]);
+    }
+
+    async fn measure(&self, FileRelease { record, .. }: &FileRelease) -> Option<u64> {
+        let name = layout::directory_name(&record.segment);
+        let directory = transfer::open_directory(&self.disk, &self.disk.root(), &name).await.ok()?;
+        Some(self.disk.stat(&directory, &layout::data_file_name(record.generation)).ok()?.bytes)
+    }
+
+    /// Waits for a file, a nudge or a timer.
+    async fn wait<'a>(&'a self, sleeps: &mut Sleeps<'a>, erase_ns: Option<u64>, sample_ns: Option<u64>) {
+        let near_ns = self.to_retry.borrow().iter().map(|(due_ns, _)| *due_ns).chain(sample_ns).min();
+        if let Some(due_ns) = near_ns.filter(|due_ns| sleeps.keys().all(|end_ns| due_ns < end_ns)) {
+            let pause = Duration::from_nanos(due_ns.saturating_sub(self.now_ns()));
+            if pause.is_zero() {
+                return;
+            }
+            sleeps.insert(due_ns, transfer::sleep(&self.disk, pause).map(drop).boxed_local());
+        }
+        // The thread's own loop keeps the distant timers.
+        let distant_ns = self.exchange.spares.next_expiry_ns().into_iter().chain(erase_ns).min();
+        *self.exchange.wake_ns() = distant_ns;
+        std::future::poll_fn(|context| {
+            let has_slept = sleeps.extract_if(.., |_, sleep| sleep.poll_unpin(context).is_ready()).count() > 0;
+            let is_due = has_slept || distant_ns.is_some_and(|due_ns| due_ns <= self.now_ns());
+            if is_due { Poll::Ready(()) } else { self.exchange.inbox.poll_ready(context) }
+        })
+        .await;
+        *self.exchange.wake_ns() = None;
+    }
+}

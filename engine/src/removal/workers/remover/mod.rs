@@ -1,0 +1,169 @@
+//! Reclaims released files, in a pipeline whose stages run concurrently and work in batches.
+//!
+//! ```text
+//! intake --> recycle --> commit
+//!    |          v          ^
+//!    +-------> unlink -----+
+//! ```
+//!
+//! A file that fails goes back to `intake` with a backoff, and holds up no other.
+
+mod commit;
+mod intake;
+mod monitor;
+mod recycle;
+mod unlink;
+
+use super::exchange::Exchange;
+use super::inbox::Inbox;
+use super::progress::Tracked;
+use super::settings::Settings;
+use crate::id::StoreId;
+use crate::manifest::{Edits, ManifestError};
+use crate::removal::pool::spares::Spare;
+use crate::removal::reclaim::pending::Outgoing;
+use crate::removal::reclaim::trash::Removed;
+use crate::scheduler::{Class, Permit};
+use futures_channel::mpsc;
+use futures_util::future::join4;
+use monitor::SpaceMonitor;
+use std::cell::RefCell;
+use std::sync::Arc;
+use std::time::Duration;
+use strandline_disk::{Disk, DiskError};
+
+/// The least that the scheduler charges for an unlink or a rename.
+pub(crate) const NAME_BYTES: u64 = 64 << 10;
+const BACKOFF_MIN: Duration = Duration::from_secs(1);
+const BACKOFF_MAX: Duration = Duration::from_secs(300);
+
+/// Is told of failed flushes.
+pub type Alarm = Box<dyn Fn(&DiskError)>;
+
+/// One released file, or one orphan in the trash.
+struct Job {
+    file: Outgoing,
+    tracked: Tracked,
+    failures: u32,
+}
+
+/// A job whose name is gone, though not durably.
+struct Finished {
+    job: Job,
+    /// What its file has become, if it was recycled.
+    spare: Option<Spare>,
+}
+
+type ToCommit = mpsc::UnboundedSender<Finished>;
+
+/// What the stages share.
+pub struct Remover<D: Disk> {
+    disk: D,
+    store: StoreId,
+    edits: Edits,
+    exchange: Arc<Exchange>,
+    settings: Settings,
+    alarm: Alarm,
+    monitor: SpaceMonitor<D>,
+    to_recycle: Inbox<Job>,
+    to_unlink: Inbox<Job>,
+    /// With the boot time of the next attempt.
+    to_retry: RefCell<Vec<(u64, Job)>>,
+}
+
+impl<D: Disk> Remover<D> {
+    pub fn new(
+        disk: D,
+        store: StoreId,
+        edits: Edits,
+        exchange: Arc<Exchange>,
+        settings: Settings,
+        alarm: Alarm,
+    ) -> Self {
+        Remover {
+            monitor: SpaceMonitor::new(disk.clone(), exchange.clone(), settings.marks),
+            disk,
+            store,
+            edits,
+            exchange,
+            settings,
+            alarm,
+            to_recycle: Inbox::default(),
+            to_unlink: Inbox::default(),
+            to_retry: RefCell::default(),
+        }
+    }
+
+    /// Runs until the store closes. The next open removes what is left.
+    ///
+    /// # Errors
+    /// The manifest takes no more edits.
+    pub async fn run(self) -> Result<(), ManifestError> {
+        let (to_commit, finished) = mpsc::unbounded();
+        join4(
+            self.run_intake(),
+            self.run_recycling(to_commit.clone()),
+            self.run_unlinking(to_commit),
+            self.run_commits(finished),
+        )
+        .await
+        .3
+    }
+
+    /// Schedules another attempt, unless a flush failed: then only the next open can tell what happened.
+    fn retry(&self, mut job: Job, error: &DiskError) {
+        job.tracked.fail();
+        self.observe(error);
+        if job.file.orphan.is_some() {
+            return job.file.end(Removed::Kept(error.to_string())); // The orphan sweep retries it.
+        }
+        let segment = &job.file.release.record.segment;
+        if error.is_failed_flush() {
+            tracing::warn!(%segment, %error, "cannot remove a released file; will retry at the next open");
+            return job.file.leave_name();
+        }
+        let backoff = match job.failures {
+            0 if error.is_full() => Duration::ZERO, // The reserve is released first.
+            failures => BACKOFF_MIN.saturating_mul(1 << failures.min(16)).min(BACKOFF_MAX),
+        };
+        tracing::warn!(%segment, %error, ?backoff, "cannot remove a released file; will retry");
+        job.failures = job.failures.saturating_add(1);
+        job.tracked.set_backing_off(true);
+        self.to_retry.borrow_mut().push((self.now_ns() + backoff.as_nanos() as u64, job));
+        self.exchange.inbox.nudge();
+    }
+
+    /// Passes on an error that concerns more than one file.
+    fn observe(&self, error: &DiskError) {
+        if error.is_failed_flush() {
+            (self.alarm)(error);
+        } else if error.is_full() {
+            self.monitor.request_reserve();
+        }
+    }
+
+    /// The bytes that the next piece of work may free.
+    fn piece_bytes(&self) -> u64 {
+        match self.settings.governed {
+            true => self.exchange.scheduler.piece_bytes(Class::Removal, self.now_ns()),
+            false => u64::MAX,
+        }
+    }
+
+    /// The files that the next batch may have.
+    fn batch_files(&self) -> usize {
+        self.settings.batch.min((self.piece_bytes() / NAME_BYTES) as usize)
+    }
+
+    async fn admit(&self, bytes: u64, is_urgent: impl Fn() -> bool) -> Permit<D> {
+        self.exchange.scheduler.admit(&self.disk, Class::Removal, bytes, || self.is_closed() || is_urgent()).await
+    }
+
+    fn is_closed(&self) -> bool {
+        self.exchange.inbox.is_closed()
+    }
+
+    fn now_ns(&self) -> u64 {
+        self.disk.now().boot_ns
+    }
+}

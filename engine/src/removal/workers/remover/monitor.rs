@@ -1,0 +1,134 @@
+//! Samples free space and keeps the reserve. An idle store with enough space is not sampled.
+
+use crate::removal::space::pressure::{MarksWanted, Stage};
+use crate::removal::space::reserve::Reserve;
+use crate::removal::workers::exchange::Exchange;
+use crate::scheduler::backlog::Work;
+use std::cell::Cell;
+use std::sync::Arc;
+use strandline_disk::{Disk, DiskError};
+
+const INTERVAL_NS: u64 = 1_000_000_000;
+/// While appends may be waiting for space.
+const SHORT_INTERVAL_NS: u64 = 50_000_000;
+
+pub(super) struct SpaceMonitor<D> {
+    disk: D,
+    exchange: Arc<Exchange>,
+    marks: MarksWanted,
+    maintained_ns: Cell<Option<u64>>,
+    needs_reserve: Cell<bool>,
+    lacks_reserve: Cell<bool>,
+    has_warned: Cell<bool>,
+}
+
+impl<D: Disk> SpaceMonitor<D> {
+    pub fn new(disk: D, exchange: Arc<Exchange>, marks: MarksWanted) -> SpaceMonitor<D> {
+        SpaceMonitor {
+            disk,
+            exchange,
+            marks,
+            maintained_ns: Cell::new(None),
+            needs_reserve: Cell::new(false),
+            lacks_reserve: Cell::new(false),
+            has_warned: Cell::new(false),
+        }
+    }
+
+    /// When [`SpaceMonitor::maintain`] is due; `None` while nothing has changed.
+    pub fn due_ns(&self) -> Option<u64> {
+        let Some(last_ns) = self.maintained_ns.get().filter(|_| !self.needs_reserve.get()) else { return Some(0) };
+        if self.marks.is_off() && !self.lacks_reserve.get() {
+            return None;
+        }
+        let gauge = &self.exchange.gauge;
+        let is_urgent = match gauge.stage() {
+            Stage::Calm => gauge.has_refusal(),
+            Stage::Soft => false,
+            Stage::Hard => self.exchange.is_freeing_space(Work::Removal, last_ns),
+        };
+        let interval_ns = if is_urgent { SHORT_INTERVAL_NS } else { INTERVAL_NS };
+        (gauge.is_stale() || gauge.stage() > Stage::Calm).then_some(last_ns + interval_ns)
+    }
+
+    /// Removal itself has run out of space.
+    pub fn request_reserve(&self) {
+        self.needs_reserve.set(true);
+        self.exchange.note_use(true);
+        self.exchange.inbox.nudge();
+    }
+
+    /// Ends a shortage as soon as enough was freed.
+    pub fn note_freed(&self) {
+        if self.exchange.gauge.stage() > Stage::Calm {
+            self.sample(self.exchange.gauge.has_refusal());
+            self.exchange.inbox.nudge();
+        }
+        if self.lacks_reserve.get() {
+            self.exchange.note_use(false);
+        }
+    }
+
+    /// If it is due, samples free space, and releases or restores the reserve.
+    ///
+    /// # Errors
+    /// A flush failed. Other failures are only logged.
+    pub async fn maintain(&self, reserve: &mut Reserve) -> Result<(), DiskError> {
+        let now_ns = self.disk.now().boot_ns;
+        if self.due_ns().is_none_or(|due_ns| due_ns > now_ns) {
+            return Ok(());
+        }
+        let was_refused = self.exchange.gauge.begin_look();
+        if self.maintained_ns.replace(Some(now_ns)).is_none() {
+            self.report(reserve.find(&self.disk).await)?;
+        }
+        self.sample(was_refused);
+        let mut result = Ok(());
+        if self.needs_reserve.take() {
+            let released = reserve.spend(&self.disk).await;
+            if released == Ok(true) {
+                tracing::warn!("removal ran out of disk space; released the reserve");
+            }
+            result = self.report(released.map(drop));
+        } else if reserve.is_missing() && self.exchange.gauge.stage() == Stage::Calm {
+            result = self.report(reserve.make(&self.disk).await);
+        }
+        self.lacks_reserve.set(reserve.is_missing());
+        result
+    }
+
+    fn sample(&self, was_refused: bool) {
+        if self.marks.is_off() {
+            return;
+        }
+        let space = match self.disk.space() {
+            Ok(space) => space,
+            Err(error) => return self.warn(&error),
+        };
+        let marks = self.marks.marks(space.total);
+        let before = self.exchange.gauge.read();
+        let found = before.after(space, marks, was_refused);
+        if found.stage != before.stage {
+            tracing::warn!(stage = ?found.stage, free = found.free, soft = marks.soft, hard = marks.hard, "disk space pressure changed");
+        }
+        self.exchange.spares.open_or_close(found.stage == Stage::Calm);
+        self.exchange.scheduler.set_free_bytes(space.free);
+        self.exchange.gauge.show(found);
+    }
+
+    fn report(&self, result: Result<(), DiskError>) -> Result<(), DiskError> {
+        match result {
+            Ok(()) => self.has_warned.set(false),
+            Err(error) if error.is_failed_flush() => return Err(error),
+            Err(error) => self.warn(&error),
+        }
+        Ok(())
+    }
+
+    /// Logs a failure, once until something succeeds.
+    pub fn warn(&self, error: &DiskError) {
+        if !self.has_warned.replace(true) {
+            tracing::warn!(%error, "free space maintenance failed");
+        }
+    }
+}

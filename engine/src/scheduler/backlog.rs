@@ -1,0 +1,234 @@
+//! Decides how fast background work must run, and appends may, from how its backlog develops. No clock and no I/O.
+//!
+//! The size of a backlog says little: a deleted topic is large and harmless. What counts is the part that built up
+//! while appends outran the work.
+
+const MIB: u64 = 1 << 20;
+/// Segments arrive whole, so this much growth changes nothing.
+const GROWTH_TOLERATED: u64 = 64 * MIB;
+/// Appends slow down from this lag of expiry and removal, and are slowest at twice as much.
+const RECLAIM_LAG: u64 = 256 * MIB;
+/// Scales the curve of the append limit: halfway along it, the limit is half of this.
+const LIMIT_SCALE: f64 = (1_024 * MIB) as f64;
+const LIMIT_MIN: u64 = 8 * MIB;
+/// Work that makes no progress for this long is stuck, and slower appends would not help it.
+const STUCK_NS: u64 = 10_000_000_000;
+
+/// Work that appends create, and that frees disk space.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Work {
+    /// Segments that are due and that retention has yet to expire.
+    Expiry,
+    /// Released files.
+    Removal,
+    Compaction,
+    /// Segments that have a local limit and are not uploaded.
+    Upload,
+}
+
+/// The outstanding bytes of one kind of work.
+#[derive(Clone, Copy, Debug, Default)]
+pub struct Backlog {
+    bytes: u64,
+    /// By how much appends have outrun the work since it was last empty.
+    lead: u64,
+    /// The part of `bytes` that arrived faster than it was done, as far as `lead` explains it.
+    growth: u64,
+    /// By how much appends have outrun the work even after that growth sped it up. It rises only with appends, so the
+    /// limit on them never drops suddenly.
+    lag: u64,
+    progress_ns: Option<u64>,
+}
+
+impl Backlog {
+    #[must_use]
+    pub fn bytes(&self) -> u64 {
+        self.bytes
+    }
+
+    pub fn add(&mut self, bytes: u64, now_ns: u64) {
+        if self.bytes == 0 && bytes > 0 {
+            self.note_progress(now_ns);
+        }
+        self.bytes = self.bytes.saturating_add(bytes);
+        self.growth = self.growth.saturating_add(bytes).min(self.lead);
+    }
+
+    pub fn complete(&mut self, bytes: u64, now_ns: u64) {
+        // An eighth counts towards older work, which would otherwise never shrink.
+        let recent = bytes - bytes / 8;
+        self.lead = self.lead.saturating_sub(recent);
+        self.growth = self.growth.saturating_sub(recent);
+        self.lag = self.lag.saturating_sub(bytes);
+        self.cancel(bytes);
+        if bytes > 0 {
+            self.note_progress(now_ns);
+        }
+    }
+
+    /// Drops work that has failed or is no longer needed.
+    pub fn cancel(&mut self, bytes: u64) {
+        self.bytes = self.bytes.saturating_sub(bytes);
+        self.growth = self.growth.min(self.bytes);
+        self.lag = self.lag.min(self.growth);
+        if self.bytes == 0 {
+            self.lead = 0;
+        }
+    }
+
+    /// Takes a new measurement of the outstanding bytes.
+    pub fn set(&mut self, bytes: u64, now_ns: u64) {
+        match bytes.checked_sub(self.bytes) {
+            Some(more) => self.add(more, now_ns),
+            None => self.cancel(self.bytes - bytes),
+        }
+    }
+
+    pub fn note_progress(&mut self, now_ns: u64) {
+        self.progress_ns = Some(now_ns);
+    }
+
+    #[must_use]
+    pub fn has_progressed_within(&self, within_ns: u64, now_ns: u64) -> bool {
+        self.progress_ns.is_some_and(|at_ns| now_ns < at_ns + within_ns)
+    }
+
+    /// Whether there is work, and it is being done.
+    #[must_use]
+    pub fn is_active(&self, now_ns: u64) -> bool {
+        self.bytes > 0 && self.has_progressed_within(STUCK_NS, now_ns)
+    }
+
+    /// The bytes by which the work has to catch up.
+    #[must_use]
+    pub fn deficit(&self) -> u64 {
+        self.growth.saturating_sub(GROWTH_TOLERATED)
+    }
+}
+
+/// The backlogs of a store.
+#[derive(Debug, Default)]
+pub struct Backlogs([Backlog; 4]);
+
+impl Backlogs {
+    pub fn of(&mut self, work: Work) -> &mut Backlog {
+        &mut self.0[work as usize]
+    }
+
+    pub fn note_appends(&mut self, bytes: u64) {
+        for backlog in self.0.iter_mut().filter(|backlog| backlog.bytes > 0) {
+            backlog.lead += bytes;
+            backlog.lag = backlog.growth.min(backlog.lag + bytes);
+        }
+    }
+
+    /// The limit on appends in bytes per second, if there is one.
+    #[must_use]
+    pub fn append_limit(&self, free_bytes: u64, now_ns: u64) -> Option<u64> {
+        let [expiry, removal, compaction, upload] =
+            self.0.map(|backlog| if backlog.is_active(now_ns) { backlog.lag } else { 0 });
+        // These complete in long passes, so a lag matters only in proportion to the disk.
+        let slow = compaction + upload;
+        let limits = [limit(expiry + removal, RECLAIM_LAG), limit(slow, free_bytes.saturating_add(slow) / 8)];
+        limits.into_iter().flatten().min()
+    }
+}
+
+/// Falls continuously from no limit at `bound` to the minimum at twice that.
+fn limit(lag: u64, bound: u64) -> Option<u64> {
+    let excess = lag.checked_sub(bound).filter(|excess| *excess > 0)?;
+    let used = (excess as f64 / bound as f64).min(1.0);
+    Some(((LIMIT_SCALE * (1.0 - used).powi(2) / used) as u64).max(LIMIT_MIN))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::scheduler::timeline::Lane;
+
+    const GIB: u64 = 1 << 30;
+    const MS: u64 = 1_000_000;
+
+    /// A minute of appends beside work that gets only its guaranteed rate. Rates are per second.
+    struct Model {
+        work: Work,
+        offered: u64,
+        capacity: u64,
+        /// Each segment that is appended makes one of work.
+        segment: u64,
+        /// Arrives at once, after a second.
+        one_off: u64,
+    }
+
+    #[derive(Debug, Default)]
+    struct Outcome {
+        appended: u64,
+        done: u64,
+        peak: u64,
+        left: u64,
+        lowest_limit: Option<u64>,
+    }
+
+    const NVME: Model =
+        Model { work: Work::Removal, offered: 2 * GIB, capacity: 20 * GIB, segment: 64 * MIB, one_off: 0 };
+
+    fn run(model: &Model) -> Outcome {
+        let mut backlogs = Backlogs::default();
+        let mut lane = Lane::new(0..=0, Some(32 * MIB), None);
+        let mut outcome = Outcome::default();
+        for now_ns in (0..60_000).map(|ms| ms * MS) {
+            let limit = backlogs.append_limit(80 * GIB - outcome.left, now_ns);
+            let appended = model.offered.min(limit.unwrap_or(u64::MAX)) / 1_000;
+            let sealed = (outcome.appended + appended) / model.segment - outcome.appended / model.segment;
+            backlogs.note_appends(appended);
+            let backlog = backlogs.of(model.work);
+            backlog.add(sealed * model.segment + if now_ns == 1_000 * MS { model.one_off } else { 0 }, now_ns);
+            lane.deficit = backlog.deficit();
+            let done = (lane.guaranteed_rate().min(model.capacity) / 1_000).min(backlog.bytes());
+            backlog.complete(done, now_ns);
+            outcome.appended += appended;
+            outcome.done += done;
+            outcome.left = backlog.bytes();
+            outcome.peak = outcome.peak.max(outcome.left);
+            outcome.lowest_limit = outcome.lowest_limit.into_iter().chain(limit).min();
+        }
+        outcome
+    }
+
+    #[test]
+    fn removal_follows_appends_at_nvme_rates_without_delaying_them() {
+        for offered in [100 * MIB, 2 * GIB, 6 * GIB] {
+            for segment in [MIB / 2, 64 * MIB] {
+                let outcome = run(&Model { offered, segment, ..NVME });
+                assert!(outcome.lowest_limit.is_none() && outcome.peak < 400 * MIB, "{offered}: {outcome:?}");
+            }
+        }
+    }
+
+    #[test]
+    fn appends_settle_at_the_rate_of_work_that_cannot_keep_up() {
+        for (work, bound) in [(Work::Removal, GIB), (Work::Expiry, GIB), (Work::Upload, 20 * GIB)] {
+            let outcome = run(&Model { work, capacity: 200 * MIB, segment: MIB, ..NVME });
+            assert!(outcome.peak < bound && outcome.done > 59 * 200 * MIB, "{work:?}: {outcome:?}");
+            assert!(outcome.lowest_limit > Some(180 * MIB), "{work:?}: {outcome:?}");
+        }
+    }
+
+    #[test]
+    fn a_one_off_backlog_stays_at_the_minimum_rate_and_delays_nothing() {
+        let outcome = run(&Model { segment: u64::MAX, one_off: 50 * GIB, ..NVME });
+        assert!(outcome.lowest_limit.is_none() && outcome.done <= 60 * 32 * MIB, "{outcome:?}");
+    }
+
+    #[test]
+    fn a_one_off_backlog_drains_beside_steady_work() {
+        let outcome = run(&Model { one_off: 10 * GIB, ..NVME });
+        assert!(outcome.lowest_limit.is_none() && outcome.left < 400 * MIB, "{outcome:?}");
+    }
+
+    #[test]
+    fn stuck_work_stops_limiting_appends() {
+        let outcome = run(&Model { offered: GIB, capacity: 0, ..NVME });
+        assert!(outcome.appended > 49 * GIB, "{outcome:?}");
+    }
+}

@@ -1,0 +1,107 @@
+//! Asks a sweeper for passes when appends have made work for it, or need space.
+
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
+
+/// The sealed bytes that are worth a pass.
+const PASS_BYTES: u64 = 32 << 20;
+/// A retention pass shows for this long that nothing more can expire, unless a segment is sealed.
+const CURRENT_NS: u64 = 1_000_000_000;
+/// How long appends wait for a pass.
+const TIMEOUT_NS: u64 = 5_000_000_000;
+
+/// Why a pass is requested.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Demand {
+    /// Enough was sealed that any job may have work.
+    Sealed,
+    /// Appends are waiting for retention to free space.
+    Space,
+}
+
+/// Runs on a shard's thread, so it must not block.
+pub type Listener = dyn Fn(Demand) + Send + Sync;
+
+#[derive(Debug, Default)]
+pub struct Sweeps(Mutex<State>);
+
+#[derive(Debug, Default)]
+struct State {
+    listener: Option<Weak<Listener>>,
+    sealed_bytes: u64,
+    last_seal_ns: u64,
+    current_until_ns: u64,
+    requested_ns: Option<u64>,
+}
+
+impl Sweeps {
+    /// Sends demands to `listener` until it is dropped.
+    pub fn listen(&self, listener: &Arc<Listener>) {
+        self.state().listener = Some(Arc::downgrade(listener));
+    }
+
+    /// Records a retention pass, even one that was skipped.
+    pub fn note_retention_pass(&self, started_ns: u64, now_ns: u64) {
+        let mut state = self.state();
+        state.requested_ns = None;
+        if started_ns >= state.last_seal_ns {
+            state.current_until_ns = now_ns + CURRENT_NS;
+        }
+    }
+
+    pub(crate) fn note_seal(&self, bytes: u64, now_ns: u64) {
+        let mut state = self.state();
+        state.last_seal_ns = now_ns;
+        state.current_until_ns = 0;
+        state.sealed_bytes += bytes;
+        if state.sealed_bytes >= PASS_BYTES {
+            state.sealed_bytes = 0;
+            notify(state, Demand::Sealed);
+        }
+    }
+
+    /// Requests a retention pass unless the last is current. Returns whether there is one to wait for.
+    pub(crate) fn request_space(&self, now_ns: u64) -> bool {
+        let mut state = self.state();
+        if now_ns < state.current_until_ns
+            || state.listener.as_ref().is_none_or(|listener| listener.strong_count() == 0)
+        {
+            return false;
+        }
+        if let Some(requested_ns) = state.requested_ns {
+            return now_ns < requested_ns + TIMEOUT_NS;
+        }
+        state.requested_ns = Some(now_ns);
+        notify(state, Demand::Space);
+        true
+    }
+
+    fn state(&self) -> MutexGuard<'_, State> {
+        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+fn notify(state: MutexGuard<'_, State>, demand: Demand) {
+    let listener = state.listener.as_ref().and_then(Weak::upgrade);
+    drop(state);
+    listener.inspect(|listener| listener(demand));
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn appends_wait_for_a_pass_that_saw_the_last_seal_but_not_for_a_stuck_sweeper() {
+        let sweeps = Sweeps::default();
+        assert!(!sweeps.request_space(0), "there is no sweeper");
+        let listener: Arc<Listener> = Arc::new(|_| {});
+        sweeps.listen(&listener);
+        sweeps.note_seal(1, 2);
+        sweeps.note_retention_pass(1, 3);
+        assert!(sweeps.request_space(4));
+        sweeps.note_retention_pass(5, 6);
+        assert!(!sweeps.request_space(7));
+        assert!(sweeps.request_space(2 * CURRENT_NS));
+        assert!(!sweeps.request_space(2 * CURRENT_NS + TIMEOUT_NS));
+    }
+}
