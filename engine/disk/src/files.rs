@@ -22,8 +22,12 @@ fn unless_unsupported(result: Result<(), DiskError>) -> Result<(), DiskError> {
 /// Creates a file that is written in place later, and allocates `length` bytes of it if the file system can.
 pub async fn create<D: Disk>(disk: &D, directory: &Directory, name: &Name, length: u64) -> Result<File, DiskError> {
     let file = transfer::open(disk, directory, name, OpenFile::New, Access::Auto).await?;
-    if length > 0 {
-        unless_unsupported(reserve(disk, &file, length).await)?;
+    if length > 0
+        && let Err(error) = unless_unsupported(reserve(disk, &file, length).await)
+    {
+        // ext4 keeps what it had allocated before it ran out of space.
+        discard(disk, directory, name, &file).await?;
+        return Err(error);
     }
     Ok(file)
 }
@@ -44,6 +48,15 @@ pub async fn grow<D: Disk>(disk: &D, file: &File, length: u64) -> Result<(), Dis
     allocate(disk, file, length).await?;
     // The new size is durable before any write past the old one.
     if is_unordered(disk) { transfer::sync(disk, file).await } else { Ok(()) }
+}
+
+/// Like [`grow`], but frees what a full disk left allocated past `kept` bytes, with the exception of [`release`].
+pub async fn grow_or_undo<D: Disk>(disk: &D, file: &File, kept: u64, length: u64) -> Result<(), DiskError> {
+    let grown = grow(disk, file, length).await;
+    if grown.as_ref().is_err_and(DiskError::is_full) && !is_unordered(disk) {
+        transfer::truncate(disk, file, kept.max(file.length())).await?;
+    }
+    grown
 }
 
 /// Like [`grow`], for a file that may have been copied or truncated since it was created. Always syncs it.

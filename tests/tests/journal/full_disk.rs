@@ -31,6 +31,8 @@ fn a_torn_tail_that_cannot_be_saved_or_cleared_leaves_the_log_readable_and_delet
         assert_eq!(trimmed.wait(trimmed.logs[0].trim(Offset(2))), Ok(Offset(2)));
         trimmed.delete(0);
 
+        sim.reopen(sim.world.snapshot()).machine.close().expect("a clean close");
+
         sim.world.clear_faults();
         sim.until("appends resume", |sim| sim.append(0, 900).is_ok());
         sim.assert_durable();
@@ -47,5 +49,21 @@ fn a_sparse_file_is_allocated_before_a_batch_is_journalled() {
     sim.commit(&[0, 1], 1);
     inject(&sim.world, Verb::Allocate, SEGMENT, What::Errno(Errno::NOSPC), Times::Forever);
     assert!((0..20).any(|_| sim.append(0, 10_000).is_err()), "batches were acknowledged into a hole");
+    sim.assert_durable();
+}
+
+#[test]
+fn erasure_deletes_a_torn_tail_that_was_saved_before_it_was_on() {
+    let (sim, world) = with_a_torn_tail();
+    let sim = sim.reopen(world);
+    let saved = |world: &SimWorld| paths(world, "t0-r0-s0/torn.").len();
+    let world = sim.killed();
+    assert_eq!(saved(&world), 1);
+
+    inject(&world, Verb::Unlink, "torn.", What::Errno(Errno::IO), Times::Once);
+    let options = sim.options().erase_within(std::time::Duration::from_secs(4));
+    let mut sim = Sim::open(world, options, sim.histories.clone());
+    (0..4).for_each(|_| sim.pass(1));
+    assert_eq!((sim.world.faults_fired(), saved(&sim.power_cut())), (1, 0));
     sim.assert_durable();
 }

@@ -322,3 +322,63 @@ fn a_sparse_active_segment_is_allocated_before_appends_are_acknowledged() {
     assert_eq!(read_from(&log, Offset(0)).expect("readable").len(), 2 + acknowledged);
     log.trim(Offset(1)).wait().expect("a trim");
 }
+
+#[test]
+fn a_segment_that_does_not_fit_leaves_nothing_allocated() {
+    let Some(image) = image((256, EXT4.1)) else { return };
+    let root = image.root();
+    let store = real::open(Config { free_soft_bytes: Some(0), free_hard_bytes: Some(0), ..Config::new(&root) });
+    let log = log_of(&store, "log");
+    (0..60).for_each(|_| _ = append(&log, &[7; 500_000]));
+    log.seal().wait().expect("sealed");
+    store.snapshot("waits-for-the-shrink", "test").expect("a snapshot");
+    Ballast::fill(&root, 8 << 20);
+
+    assert!(matches!(attempt(&log), Err(AppendError::DiskFull { .. })));
+    assert_eq!(std::fs::metadata(root.join("log-r0-s1/data.0")).map_or(0, |file| file.len()), 0);
+}
+
+#[test]
+fn a_store_that_died_on_a_full_disk_closes_cleanly() {
+    let Some(image) = image(EXT4) else { return };
+    let config = |root: &Path| Config {
+        segment_bytes: 4 << 20,
+        free_soft_bytes: Some(0),
+        free_hard_bytes: Some(0),
+        ..config(root)
+    };
+    let store = real::open(config(&image.root()));
+    let log = filled(&store, "log", 2);
+    log.stats().wait().expect("the next segment is prepared");
+    Ballast::fill(&image.root(), 0);
+    log.seal().wait().expect_err("the footer needs a block");
+    attempt(&log).expect("it fits the prepared segment");
+    std::thread::sleep(Duration::from_secs(1)); // Until its mark is written.
+
+    let Some(crashed) = image.after_power_cut("defaults") else { return };
+    for _ in 0..2 {
+        Ballast::fill(&crashed.root(), 0);
+        let reopened = real::open(config(&crashed.root()));
+        assert_eq!(real::values(&log_of(&reopened, "log")).len() as u64, log.latest().0);
+        reopened.close().expect("a clean close");
+    }
+}
+
+/// The limit fits the disk, but what expires between two scheduled passes does not.
+#[test]
+fn appends_wait_for_retention_instead_of_failing() {
+    for (image, hard) in [EXT4, XFS].into_iter().filter_map(image).zip([0, 4 << 20]) {
+        let config = Config { free_soft_bytes: Some(hard), free_hard_bytes: Some(hard), ..config(&image.root()) };
+        let store = Arc::new(real::open(config));
+        store.policies().set_global(Policy::default().with_max_bytes(2 << 20), "test").expect("a limit");
+        let logs = ["a", "b"].map(|name| filled(&store, name, 1));
+        let _sweeper = Sweeper::start(store.clone(), Schedule::default()).expect("a sweeper");
+        Ballast::fill(&image.root(), hard + (14 << 20));
+        for round in 0..100 {
+            let appends = Vec::from_iter(logs.iter().cycle().take(20).map(|log| log.append(one(log, &VALUE))));
+            for append in appends {
+                append.expect("queued").wait().unwrap_or_else(|error| panic!("round {round}: {error}"));
+            }
+        }
+    }
+}

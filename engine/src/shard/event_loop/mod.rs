@@ -7,6 +7,7 @@ pub mod open;
 
 use super::control::inventory::Inventories;
 use crate::error::{AppendError, CloseError};
+use crate::log::Log;
 use crate::manifest::PublishedPolicies;
 use crate::pending::Answer;
 use crate::shard::catalog::Catalog;
@@ -19,6 +20,7 @@ use crate::shard::segments::Segments;
 use crate::shard::writer::Writer;
 use idle::IdlePolicy;
 use std::collections::VecDeque;
+use std::sync::atomic::Ordering;
 use strandline_disk::{Disk, DiskError};
 
 /// The state of a shard after a turn.
@@ -160,7 +162,17 @@ impl<D: Disk> Shard<D> {
         if core.cx.has_tasks() {
             return false;
         }
-        let failed = core.logs.iter().filter_map(|log| Some(log.health.failure()?.source.clone()));
+        let has_lost = core.cx.queue.counters.lost.load(Ordering::Relaxed) > 0;
+        // Such a log only lacks its mark, or still has its torn tail.
+        let only_lacks_space = |log: &Log<_>| {
+            let is_full = log.health.failure().is_some_and(|latch| latch.source.is_full());
+            is_full && log.health.is_resumable() && !log.has_unflushed() && log.backlog.is_empty() && !has_lost
+        };
+        let failed = core
+            .logs
+            .iter()
+            .filter(|log| !only_lacks_space(log))
+            .filter_map(|log| Some(log.health.failure()?.source.clone()));
         let errors: Vec<DiskError> = failed.chain(self.segments.errors(&core.logs)).collect();
         core.logs.iter().for_each(|log| log.shared.close());
         if let Some(closer) = self.closer.take() {

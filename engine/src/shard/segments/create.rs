@@ -67,7 +67,7 @@ impl<D: Disk> Creator<D> {
                 Ok(prepared) => {
                     let allocated = prepared.allocated.max(self.allocation.min(prepared.size));
                     if allocated > prepared.allocated && self.env.config.preallocate != Preallocate::Off {
-                        files::grow(&self.env.disk, &prepared.file, allocated).await?;
+                        files::grow_or_undo(&self.env.disk, &prepared.file, prepared.allocated, allocated).await?;
                     }
                     return Ok(PreparedFile { allocated, ..prepared });
                 }

@@ -69,6 +69,8 @@ impl Segments {
         let Some(active) = segments.active() else { return };
         let (uid, size, allocated, end) =
             (active.uid, active.size, active.allocated(), active.staged_end().plus(length).0);
+        // A sparse copy can hold more than it has allocated, and a mark may follow.
+        let kept = allocated.max(active.staged_end().block_ceiling(BLOCK).plus(BLOCK).0).min(size);
         let file = file_cache::open_active(&env, active);
         segments.set_growth(Growth::Running);
         let grow = async move {
@@ -81,7 +83,7 @@ impl Segments {
             }
             let wanted = (end + step.min(share_of(free - hard, logs))) / BLOCK as u64 * BLOCK as u64;
             let bytes = wanted.max(least_for(end)).max(allocated + BLOCK as u64).min(size);
-            files::grow(&env.disk, &file, bytes).await.map(|()| bytes)
+            files::grow_or_undo(&env.disk, &file, kept, bytes).await.map(|()| bytes)
         };
         self.spawn(core, number, async move { SegmentCompletion::Grown(uid, grow.await) });
     }

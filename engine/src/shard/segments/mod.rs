@@ -146,7 +146,8 @@ impl Segments {
             .failed_seals
             .iter()
             .filter_map(|((number, seq), error)| Some(error.to_disk_error(&logs[*number].segments.get(*seq)?.id)));
-        seals.chain(self.failed_edits.iter().cloned())
+        // Without its footer a segment is complete all the same, and the next open seals it.
+        seals.filter(|error| !error.is_full()).chain(self.failed_edits.iter().cloned())
     }
 
     fn spawn<D: Disk>(
