@@ -1,7 +1,7 @@
 //! A single-node reference broker that speaks the Kafka protocol and embeds a Strandline store.
 //!
 //! It shows how to build a broker on the store and lets standard Kafka clients exercise it.
-//! `docs/guides/kafka-broker.md` lists the supported requests.
+//! `docs/reference/kafka.md` lists the supported requests.
 #![forbid(unsafe_code)]
 
 pub mod admin;

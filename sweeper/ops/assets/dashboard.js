@@ -252,8 +252,8 @@ function facts(pairs) {
 }
 
 function room() {
-  const { room: { free, total, marks, stage }, governor } = store;
-  if (!changed("room", free, total, stage, governor)) return;
+  const { room: { free, total, marks, stage }, governor, reclaim } = store;
+  if (!changed("room", free, total, stage, governor, reclaim)) return;
   const bar = make("div", { className: "strip" }, ...[["used", total - free], ["free", free]].map(([className, size]) => {
     const part = make("i", { className });
     part.style.flexGrow = size;
@@ -267,6 +267,7 @@ function room() {
     ["Hard threshold", marks.hard ? bytes(marks.hard) : "off"],
     ["Deletion", governor.why],
     ["Deletion rate", rate],
+    ["Not yet freed", reclaim.pending_bytes ? `${bytes(reclaim.pending_bytes)}, the oldest for ${time(reclaim.pending_age_ms)}` : "nothing"],
     ["Pending", `${count(governor.waiting, "file")}${governor.resting ? `, ${governor.resting} awaiting retry` : ""}`],
   ]));
 }

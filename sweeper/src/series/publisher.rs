@@ -37,6 +37,7 @@ impl Publisher {
         s::MEMORY_MAX.is(store.memory_bounds().total(), &[]);
         s::BUFFERED.is(u64::from(!store.capabilities().direct.effective), &[]);
         files(&counters);
+        reclaiming(&store.reclaim_status());
         room(&store.pressure());
         match store.inventory() {
             Ok(inventory) => self.topics(&inventory),
@@ -95,6 +96,13 @@ fn appends(counters: &Counters, pulse: &Pulse) {
     ] {
         series.is(value, &[]);
     }
+}
+
+fn reclaiming(status: &strandline::ReclaimStatus) {
+    s::PENDING_BYTES.is(status.pending_bytes, &[]);
+    s::PENDING_AGE.measures(status.pending_age_ms as f64 / 1e3, &[]);
+    s::APPEND_LIMIT.is(status.append_limit.unwrap_or(0), &[]);
+    s::APPEND_DELAY.is(status.append_delay_ms / 1_000, &[]);
 }
 
 fn files(counters: &Counters) {

@@ -2,10 +2,13 @@
 
 use super::key_usage;
 use crate::cli::Cli;
+use crate::client::Client;
+use crate::desk::Operation;
 use crate::error::{Exit, OpsError};
 use crate::print::{print, table};
+use crate::reach::Reach;
 use crate::seen::of_one;
-use crate::text::bytes;
+use crate::text::{bytes, duration};
 use crate::topic_text::show;
 use clap::Args;
 use serde::Serialize;
@@ -17,8 +20,9 @@ use std::os::unix::fs::MetadataExt;
 use std::path::Path;
 use strandline::layout::{
     ASIDE_DIRECTORY, JOURNAL_DIRECTORY, MANIFEST_DIRECTORY, SNAPSHOTS_DIRECTORY, SPARE_DIRECTORY, TRASH_DIRECTORY,
-    directory_name,
+    data_file_name, directory_name,
 };
+use strandline::removal::reclaim::release::is_name_reused;
 use strandline::view::{Picture, View};
 
 /// Arguments of `du`.
@@ -51,6 +55,11 @@ struct Usage {
     other: Room,
     /// The journal's share of `other`. It is no category of its own, because scripts add those up to `total`.
     journal_bytes: u64,
+    /// The share of `other` that is expired or deleted and not yet freed.
+    pending_removal_bytes: u64,
+    /// How long the oldest of that has waited, at least.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pending_removal_age_ms: Option<u64>,
     total: Room,
     #[serde(skip_serializing_if = "Vec::is_empty")]
     keys: Vec<key_usage::KeyUsage>,
@@ -65,13 +74,38 @@ impl Du {
         let bucket = cli.settings().ok().and_then(|settings| settings.bucket().cloned());
         let view = bucket.into_iter().fold(View::open(root)?, View::with_bucket);
         let picture = view.read()?;
-        let usage = Usage { keys: key_usage::measure(&view, &picture)?, ..usage(root, &view, &picture)? };
+        let mut usage = Usage { keys: key_usage::measure(&view, &picture)?, ..usage(root, &view, &picture)? };
+        if usage.pending_removal_bytes > 0 {
+            usage.pending_removal_age_ms = pending_age_ms(root);
+        }
         print(
             cli,
             &crate::wire::WithRemote { report: &usage, remote: crate::seen::tiers(cli, Some(&picture), None)? },
         )?;
         Ok(if usage.unreadable.is_empty() { Exit::Well } else { Exit::Found })
     }
+}
+
+/// Asks the process that serves the store. Otherwise nothing was released after the manifest's last write.
+fn pending_age_ms(root: &Path) -> Option<u64> {
+    if let Some(client) = Client::find(root) {
+        return Reach::Live(client).perform(Operation::PendingRemovalAge {}).ok();
+    }
+    let copies = fs::read_dir(root.join(MANIFEST_DIRECTORY)).ok()?;
+    let written = copies.filter_map(|copy| copy.ok()?.metadata().ok()?.modified().ok()).max()?;
+    Some(written.elapsed().ok()?.as_millis() as u64)
+}
+
+/// The released files in each directory.
+fn released_files(picture: &Picture) -> BTreeMap<String, Vec<String>> {
+    let mut files = BTreeMap::<_, Vec<_>>::new();
+    for record in picture.state.released.values().filter(|record| !is_name_reused(&picture.state, record)) {
+        files
+            .entry(directory_name(&record.segment).to_string())
+            .or_default()
+            .push(data_file_name(record.generation).to_string());
+    }
+    files
 }
 
 fn usage(root: &Path, view: &View, picture: &Picture) -> Result<Usage, OpsError> {
@@ -103,9 +137,15 @@ fn usage(root: &Path, view: &View, picture: &Picture) -> Result<Usage, OpsError>
     // Last, since a file that the store has as well is counted where it is in use.
     entries.sort_by_key(|entry| [SNAPSHOTS_DIRECTORY, ASIDE_DIRECTORY].iter().any(|name| entry.file_name() == *name));
     let mut counted = HashSet::new();
+    let released = released_files(picture);
     for entry in entries {
         let allocated_bytes = allocated(&entry.path(), DEPTH, &mut counted).map_err(failed)?;
         let name = entry.file_name().to_string_lossy().into_owned();
+        let files = released.get(&name).into_iter().flatten();
+        let files = files.filter_map(|file| fs::symlink_metadata(entry.path().join(file)).ok());
+        let pending_bytes = files.map(|file| file.blocks() * 512).sum::<u64>().min(allocated_bytes);
+        usage.pending_removal_bytes += pending_bytes;
+        usage.other.allocated_bytes += pending_bytes;
         let room = match (name.as_str(), topic_of.get(&name)) {
             (_, Some(topic)) => usage.topics.entry(topic.clone()).or_default(),
             (SPARE_DIRECTORY, _) => &mut usage.spare,
@@ -119,7 +159,7 @@ fn usage(root: &Path, view: &View, picture: &Picture) -> Result<Usage, OpsError>
             (ASIDE_DIRECTORY, _) => &mut usage.aside,
             _ => &mut usage.other,
         };
-        room.allocated_bytes += allocated_bytes;
+        room.allocated_bytes += allocated_bytes - pending_bytes;
         usage.total.allocated_bytes += allocated_bytes;
     }
     usage.total.logical_bytes = usage.topics.values().map(|room| room.logical_bytes).sum();
@@ -155,8 +195,19 @@ impl fmt::Display for Usage {
         rows.extend(self.topics.iter().map(|(topic, room)| row(&format!("topic {topic}"), room)));
         let rest = [("spare", &self.spare), ("trash", &self.trash), ("manifest", &self.manifest)];
         let journal = Room { allocated_bytes: self.journal_bytes, ..Room::default() };
-        let other = Room { allocated_bytes: self.other.allocated_bytes - self.journal_bytes, ..self.other };
-        let kept = [("journal", &journal), ("snapshots", &self.snapshots), ("aside", &self.aside)];
+        let pending = Room { allocated_bytes: self.pending_removal_bytes, ..Room::default() };
+        let age = self.pending_removal_age_ms.map(|ms| format!(", the oldest for at least {}", duration(ms)));
+        let pending_label = format!("pending removal{}", age.unwrap_or_default());
+        let other = Room {
+            allocated_bytes: self.other.allocated_bytes - self.journal_bytes - self.pending_removal_bytes,
+            ..self.other
+        };
+        let kept = [
+            (pending_label.as_str(), &pending),
+            ("journal", &journal),
+            ("snapshots", &self.snapshots),
+            ("aside", &self.aside),
+        ];
         // Not every store has these.
         let kept = kept.into_iter().filter(|(_, room)| room.allocated_bytes > 0);
         let rest = rest.into_iter().chain(kept).chain([("other", &other)]);

@@ -43,6 +43,7 @@ struct Told<'a> {
     spare_files: u64,
     spare_bytes: u64,
     governor: Governor,
+    reclaim: strandline::ReclaimStatus,
     /// Segments in which scrubbing has found something that does not verify since the store was opened, each time.
     damaged: u64,
     beats: &'a [Beat],
@@ -143,6 +144,7 @@ impl Overview {
             spare_files: counters.spare_files,
             spare_bytes: counters.spare_bytes,
             governor: Governor::of(&counters.removal, &room, held_back),
+            reclaim: store.reclaim_status(),
             damaged: counters.scrub.damaged,
             beats: &beats,
             passes: passes::of(desk),

@@ -28,6 +28,8 @@ pub(crate) enum Operation {
     },
     ResetOffsets(Reset),
     RotateKeys {},
+    /// How long the oldest file has been pending removal, in ms.
+    PendingRemovalAge {},
     /// With the locations of the segments of `topic`.
     Tiers {
         topic: Option<String>,
@@ -53,6 +55,7 @@ impl Desk {
                 );
                 json(&(master.to_string(), super::done(done, unaudited)))
             }
+            Operation::PendingRemovalAge {} => json(&self.store.reclaim_status().pending_age_ms),
             Operation::Tiers { topic } => json(&self.tiers(topic.as_deref(), None)?),
             Operation::ReadRecords(read) => json(&self.read_records(&read)?),
         }

@@ -1,12 +1,12 @@
-//! Everything that an operator must act on. `doctor`, `GET /warnings` and the dashboard all show this one list.
+//! Everything that an operator must act on. `doctor`, `GET /warnings` and the dashboard show this list.
 
 use super::Desk;
 use crate::commands::doctor::advice;
 use crate::error::OpsError;
-use crate::text::{bytes, count};
+use crate::text::{bytes, count, duration};
 use crate::topic_text::show;
 use strandline::policy::Levels;
-use strandline::{LogInfo, Pressure, Stage};
+use strandline::{LogInfo, Pressure, ReclaimStatus, Stage};
 use strandline_sweeper::clock::{SharedClock, read_of};
 use strandline_sweeper::decide::{LogExplained, WhyHeld, stamp_ahead};
 use strandline_sweeper::schedule::Sweeper;
@@ -14,6 +14,8 @@ use strandline_sweeper::worker::{Pass, Worker};
 
 /// The most names that one warning lists.
 const NAMES_MAX: usize = 5;
+/// A file that is pending removal for this long is reported.
+const PENDING_AGE_MAX_MS: u64 = 60_000;
 
 impl Desk {
     pub(super) fn warnings(&self) -> Result<Vec<String>, OpsError> {
@@ -29,6 +31,7 @@ impl Desk {
     pub(crate) fn warnings_of(&self, logs: &[(LogInfo, LogExplained)], quarantined: usize) -> Vec<String> {
         let mut all = self.failures(logs);
         all.extend(self.sweeper.iter().flat_map(|sweeper| worker_warnings(sweeper)));
+        all.extend(reclaim_warnings(&self.store.reclaim_status(), self.store.counters().removal.resting));
         all.extend(self.tier_warnings(logs));
         if self.store.lacks_master_key() {
             all.push(
@@ -150,6 +153,27 @@ impl Desk {
     }
 }
 
+fn reclaim_warnings(status: &ReclaimStatus, failed_files: u64) -> Vec<String> {
+    let mut all = Vec::from_iter(status.append_limit.map(|limit| {
+        format!(
+            "Appends are slowed to {}/s because deletion, compaction or uploads cannot keep up: `strandline du` shows what is waiting.",
+            bytes(limit)
+        )
+    }));
+    if failed_files > 0 || status.pending_age_ms >= PENDING_AGE_MAX_MS {
+        let advice = match failed_files {
+            0 => "raise removal_bytes_per_second_min to free it sooner".to_owned(),
+            files => format!("{} cannot be removed; check the log", count(files, "file")),
+        };
+        let pending = bytes(status.pending_bytes);
+        all.push(format!(
+            "{pending} is deleted but not yet freed, the oldest for {}: {advice}.",
+            duration(status.pending_age_ms)
+        ));
+    }
+    all
+}
+
 fn worker_warnings(sweeper: &Sweeper) -> Vec<String> {
     let unhealthy = [
         unhealthy(sweeper.retention()),
@@ -194,4 +218,20 @@ fn listed(mut names: impl Iterator<Item = String>) -> Option<String> {
         more => format!(" and {more} more"),
     };
     (!first.is_empty()).then(|| first.join(", ") + &more)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn reclaiming_is_reported_only_when_it_is_late_or_slows_appends() {
+        let mut status = ReclaimStatus::default();
+        status.pending_bytes = 1 << 30;
+        assert_eq!(reclaim_warnings(&status, 0), [""; 0]);
+        status.pending_age_ms = PENDING_AGE_MAX_MS;
+        status.append_limit = Some(8 << 20);
+        let [slowed, late] = &reclaim_warnings(&status, 0)[..] else { panic!("two warnings") };
+        assert!(slowed.contains(&bytes(8 << 20)) && late.contains(&bytes(1 << 30)), "{slowed} {late}");
+    }
 }

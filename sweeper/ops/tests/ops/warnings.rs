@@ -143,3 +143,30 @@ fn rejected_appends_are_a_warning_even_if_the_disk_is_too_full_to_measure() {
         assert!(doctor.code == 1 && doctor.out.contains("Appends are rejected"), "{}{}", doctor.out, doctor.err);
     }
 }
+
+#[test]
+fn data_that_is_deleted_but_not_freed_shows_on_every_surface() {
+    let Some(image) = Mounted::new(256, &EXT4, &[], "rw") else { return };
+    let directory = tempfile::tempdir_in(image.at("")).expect("a directory");
+    let mut root = std::path::PathBuf::new();
+    let fill = |store: &Store| {
+        root.clone_from(&store.config().root);
+        append(store, "stuck", b"a record");
+        let immutable = std::process::Command::new("chattr").arg("+i").arg(root.join("stuck-r0-s0")).status();
+        assert!(immutable.expect("chattr runs").success());
+        store.delete_topic(&crate::server::topic("stuck")).expect("deleted");
+        let deadline = Instant::now() + Duration::from_secs(60);
+        while store.counters().removal.failures < 2 && Instant::now() < deadline {
+            std::thread::sleep(Duration::from_millis(10));
+        }
+    };
+    let open = Open::at(directory, fill, Schedule::default());
+    let text = |path| String::from_utf8(get(open.address, path, crate::server::READER).body.into()).expect("text");
+    assert!(text("/warnings").contains("is deleted but not yet freed"), "{}", text("/warnings"));
+    let overview: Value = serde_json::from_str(&text("/overview")).expect("JSON");
+    assert!(overview["reclaim"]["pending_age_ms"].as_u64() >= Some(1_000), "{overview}");
+    let du = cli(&root, &["du", "--json"]).json();
+    assert!(du["pending_removal_bytes"].as_u64() > Some(0), "{du}");
+    assert_eq!(du["pending_removal_bytes"], overview["reclaim"]["pending_bytes"]);
+    assert!(cli(&root, &["du"]).out.contains("pending removal, the oldest for at least"));
+}
