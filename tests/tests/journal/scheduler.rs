@@ -1,9 +1,10 @@
-//! Cold reads go in pieces while commits run, and whole otherwise.
+//! Cold reads go in pieces while commits run, and whole otherwise. Appends wait for reclaiming that lags.
 
 use crate::fixture::*;
-use strandline::{Config, Offset};
+use strandline::scheduler::backlog::Work;
+use strandline::{AppendError, Config, Level, Offset, Stage};
 use strandline_disk::sim::{SimWorld, Times, What};
-use strandline_disk::{Errno, Verb};
+use strandline_disk::{Disk, Errno, Verb};
 
 #[test]
 fn a_cold_read_is_split_only_beside_commits_and_survives_a_failed_piece() {
@@ -33,4 +34,61 @@ fn a_cold_read_is_split_only_beside_commits_and_survives_a_failed_piece() {
     (0..2).for_each(|_| sim.pass(1));
     let idle = reads(&mut sim);
     assert!(idle > 0 && busy >= 3 * idle && sim.world.faults_fired() == 2, "{busy} and {idle}");
+}
+
+fn now_ns(sim: &mut Sim) -> u64 {
+    sim.machine.running().disks[0].now().boot_ns
+}
+
+/// Reports that expiry has fallen a gigabyte behind.
+fn fall_behind(sim: &mut Sim) {
+    let now_ns = now_ns(sim);
+    let scheduler = sim.machine.running().scheduler();
+    for _ in 0..1_024 {
+        scheduler.backlog(Work::Expiry, |backlog| backlog.add(1 << 20, now_ns));
+        scheduler.admit_appends(1 << 20, now_ns);
+    }
+}
+
+#[test]
+fn held_appends_keep_their_order_and_hold_up_neither_reads_nor_a_close() {
+    for closes in [false, true] {
+        let mut sim = Sim::new(roomy(config()), 2);
+        fall_behind(&mut sim);
+        let mut appends = Vec::from_iter((0..60).map(|index| sim.send(index % 2, 15_000)));
+        drop(appends.remove(40)); // A cancelled append keeps its place.
+        (0..4).for_each(|_| sim.pass(0));
+        assert!(sim.logs.iter().all(|log| log.latest() < Offset(30)), "nothing was held");
+        sim.assert_durable();
+        if closes {
+            sim.machine.close().expect("a clean close");
+        } else {
+            sim.machine.running().scheduler().backlog(Work::Expiry, |backlog| backlog.cancel(u64::MAX));
+        }
+        appends.into_iter().for_each(|append| sim.finish(append).expect("an append"));
+        sim.reopen(sim.power_cut()).check().expect("all are durable");
+    }
+}
+
+#[test]
+fn an_append_to_a_full_disk_waits_only_while_space_is_being_freed() {
+    let config = Config { free_hard_bytes: Some(1 << 30), ..config() };
+    let mut sim = Sim::new(roomy(config), 1);
+    sim.commit(&[0], 1);
+    let sealed = sim.wait(sim.logs[0].seal()).expect("sealed");
+    sim.commit(&[0], 1);
+    let world = sim.killed();
+    world.set_capacity(1 << 29);
+    let mut sim = sim.reopen(world);
+    assert_eq!(sim.machine.running().pressure().stage, Stage::Hard);
+
+    let now_ns = now_ns(&mut sim);
+    sim.machine.running().scheduler().backlog(Work::Expiry, |backlog| backlog.add(1, now_ns));
+    let batch = sim.batch(0, 900);
+    let mut append = sim.logs[0].append_with(batch, Level::Accepted).expect("queued");
+    let expiry = sim.logs[0].expire_segment(sealed.segment.expect("a segment").seq, sealed.end);
+    sim.wait(expiry).expect("it overtakes the append");
+    assert!(poll(&mut append).is_none());
+    sim.pass(20);
+    assert!(matches!(sim.wait(append), Err(AppendError::DiskAlmostFull { .. })));
 }

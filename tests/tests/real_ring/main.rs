@@ -36,4 +36,5 @@ mod space;
 mod sweeps;
 mod table;
 mod time;
+mod triggers;
 mod unsupported;

@@ -406,6 +406,12 @@ impl Running {
         strandline::Tiers::new(self.queues.clone(), self.siblings.clone())
     }
 
+    /// Paces background work and appends.
+    #[must_use]
+    pub fn scheduler(&self) -> &strandline::scheduler::Scheduler {
+        &self.siblings.removal.scheduler
+    }
+
     /// What the remover has done, and what is left.
     #[must_use]
     pub fn removed(&self) -> Removed {
