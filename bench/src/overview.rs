@@ -9,9 +9,9 @@ pub const TITLE: &str = "What this disk sustains";
 /// A label and its statement, for each question that this run has measured.
 pub fn lines(report: &Report) -> Vec<(&'static str, String)> {
     let lines = [
-        ("Peak", peak(report)),
-        ("At half the peak", steady(report)),
-        ("With background work", busy(report)),
+        ("Sustained", sustained(report)),
+        ("That rate alone", steady(report)),
+        ("Short burst", peak(report)),
         ("One append at a time", lone(report)),
         ("Large records", rate(report, "append-throughput", "256 KiB", "durable 256 KiB appends")),
         ("Cold reads", rate(report, "read-cold", "4 readers", "verified reads by 4 readers")),
@@ -33,22 +33,26 @@ fn ms(us: f64) -> String {
 
 fn peak(report: &Report) -> Option<String> {
     let (rate, p99) = (thousands(day(report, Metric::PeakRate)?.value), ms(day(report, Metric::PeakP99)?.value));
-    Some(format!("{rate} records/s at p99 {p99} (durable 1 KiB appends to 100 logs, 64 in flight)"))
+    Some(format!("{rate} records/s at p99 {p99} (64 in flight, no consumers or retention)"))
 }
 
 fn steady(report: &Report) -> Option<String> {
     let (rate, p99) = (thousands(day(report, Metric::Offered)?.value), ms(day(report, Metric::P99)?.ceiling?));
     let dropped = dropped(day(report, Metric::Unserved)?.ceiling?);
-    Some(format!("{rate} records/s at p99 {p99}{dropped} (on a fixed schedule)"))
+    Some(format!("{rate} records/s at p99 {p99}{dropped} (no consumers or retention)"))
 }
 
-fn busy(report: &Report) -> Option<String> {
-    let (p99, dropped) = (day(report, Metric::P99)?, dropped(day(report, Metric::Unserved)?.value));
-    let missed: Vec<_> =
-        report.missed().filter(|row| row.scenario == p99.scenario).map(|row| row.metric.name()).collect();
-    let verdict = if missed.is_empty() { "holds".to_owned() } else { format!("MISSES {}", missed.join(", ")) };
-    let work = "retention, compaction, orphan removal, consumers";
-    Some(format!("{verdict}: p99 {} at that rate{dropped} ({work})", ms(p99.value)))
+fn sustained(report: &Report) -> Option<String> {
+    let p99 = day(report, Metric::P99)?;
+    let rate = thousands(day(report, Metric::Offered)?.value);
+    if day(report, Metric::Sustained).is_none() {
+        return Some(format!("NOT EVEN {rate} records/s{}", dropped(day(report, Metric::Unserved)?.value)));
+    }
+    let missed =
+        Vec::from_iter(report.missed().filter(|row| row.scenario == p99.scenario).map(|row| row.metric.name()));
+    let misses = if missed.is_empty() { String::new() } else { format!("; MISSES {}", missed.join(", ")) };
+    let work = "durable 1 KiB appends to 100 logs, with consumers, retention and compaction";
+    Some(format!("{rate} records/s at p99 {}, none rejected{misses} ({work})", ms(p99.value)))
 }
 
 fn dropped(percent: f64) -> String {
@@ -78,6 +82,9 @@ mod tests {
         let load = [(Metric::PeakRate, 2e5), (Metric::PeakP99, 900.0), (Metric::Offered, 1e5)];
         let busy = [(Metric::P99, p99_us), (Metric::Unserved, unserved)];
         rounds.store(&Window::new(), load.into_iter().chain(busy).collect());
+        if unserved == 0.0 {
+            rounds.overall(Metric::Sustained, 1e5);
+        }
         rounds.ceiling(&Window::new(), Figures::from([(Metric::P99, 1_000.0), (Metric::Unserved, 0.0)]));
         let targets = Targets::load(&Scenario::ALL.map(Scenario::name)).expect("bench/targets.toml");
         lines(&Report::new(Host::default(), String::new(), vec![rounds.outcome("broker-day", "100 logs")], &targets))
@@ -85,14 +92,11 @@ mod tests {
 
     #[test]
     fn it_states_the_rate_its_p99_and_whether_that_holds() {
-        let [(_, peak), (_, steady), (_, busy)] = &day_with(2_500.0, 0.0)[..] else { panic!("three lines") };
+        let [(_, busy), (_, steady), (_, peak)] = &day_with(2_500.0, 0.0)[..] else { panic!("three lines") };
         assert!(peak.starts_with("200,000 records/s at p99 0.90 ms"), "{peak}");
         assert!(steady.starts_with("100,000 records/s at p99 1.00 ms ("), "{steady}");
-        assert!(busy.starts_with("holds: p99 2.50 ms at that rate ("), "{busy}");
-        let (_, busy) = &day_with(3_500.0, 2.0)[2];
-        assert!(
-            busy.starts_with("MISSES p99_us, unserved_percent: p99 3.50 ms at that rate, 2.00% rejected"),
-            "{busy}"
-        );
+        assert!(busy.starts_with("100,000 records/s at p99 2.50 ms, none rejected ("), "{busy}");
+        assert!(day_with(3_500.0, 0.0)[0].1.contains("; MISSES p99_us ("));
+        assert_eq!(day_with(3_500.0, 2.0)[0].1, "NOT EVEN 100,000 records/s, 2.00% rejected");
     }
 }

@@ -129,8 +129,13 @@ pub(crate) mod tests {
             curve: [0.0, 1.0, 2.0, f64::INFINITY].map(|nines| Point { nines, us: us * (1.0 + nines.min(3.0)) }).into(),
             rounds: vec![vec![Slice { per_second: 1e6 / us, p99_us: Some(3.0 * us) }; 4]; 2],
         };
-        let chart =
-            Chart { scenario: "append-latency", case: "1 KiB".into(), store: side(120.0), ceiling: side(104.0) };
+        let chart = Chart {
+            scenario: "append-latency",
+            case: "1 KiB".into(),
+            store: side(120.0),
+            ceiling: side(104.0),
+            gauges: Vec::new(),
+        };
         Report::new(Host::default(), "abc".into(), vec![Outcome { measurements, chart, skipped: None }], &targets)
     }
 

@@ -68,7 +68,11 @@ impl Rounds {
         };
         let measurements = Metric::ALL.into_iter().filter_map(measurement).collect();
         let (store, ceiling) = (self.store.traced(), self.ceiling.traced());
-        Outcome { measurements, skipped: None, chart: Chart { scenario, case: case.to_owned(), store, ceiling } }
+        Outcome {
+            measurements,
+            skipped: None,
+            chart: Chart { scenario, case: case.to_owned(), store, ceiling, gauges: Vec::new() },
+        }
     }
 }
 

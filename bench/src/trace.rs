@@ -35,6 +35,15 @@ pub struct Chart {
     pub store: Trace,
     /// The bare ring, in the same run.
     pub ceiling: Trace,
+    pub gauges: Vec<Gauge>,
+}
+
+/// A level that was sampled while a case ran.
+#[derive(Clone, Debug, PartialEq)]
+pub struct Gauge {
+    pub caption: &'static str,
+    /// Seconds since the start, and the value then.
+    pub samples: Vec<(f64, f64)>,
 }
 
 /// The percentiles of latencies in nanoseconds.

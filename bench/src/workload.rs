@@ -4,7 +4,7 @@ use crate::paced::{Answered, Schedule};
 use crate::subject::{Appending, Lane};
 use anyhow::{Context, Result};
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering::Relaxed};
 use std::task::{Wake, Waker};
 use std::time::{Duration, Instant};
 use strandline_measure::{Interrupt, Skew, Until, Window};
@@ -27,6 +27,20 @@ pub struct Trial {
     /// How long the consumers needed after the last append.
     pub consumer_lag: Duration,
 }
+
+/// Lets another thread follow a run.
+#[derive(Default)]
+pub struct Watch {
+    /// Ends the run with [`Rejected`] at the first append that the store rejects.
+    pub is_strict: bool,
+    /// Records that the consumers have passed, in total, and how many of those had expired unread.
+    pub consumed: AtomicU64,
+    pub missed: AtomicU64,
+}
+
+#[derive(Debug, thiserror::Error)]
+#[error("the store rejected an append")]
+pub struct Rejected;
 
 struct Unpark(std::thread::Thread);
 
@@ -66,6 +80,10 @@ impl Workload<'_> {
 
     /// Appends `rate` records per second. Each consumer reads all of them.
     pub fn run(&self, rate: f64, consumers: usize, time: Duration) -> Result<Trial> {
+        self.run_watched(rate, consumers, time, &Watch::default())
+    }
+
+    pub fn run_watched(&self, rate: f64, consumers: usize, time: Duration, watch: &Watch) -> Result<Trial> {
         let rate = rate / f64::from(self.batch_records);
         let schedule = Schedule {
             rate,
@@ -75,10 +93,14 @@ impl Workload<'_> {
         };
         let (waker, is_over) = (Waker::from(Arc::new(Unpark(std::thread::current()))), AtomicBool::new(false));
         let (mut window, mut pick, mut unserved) = (Window::new(), Skew::Uniform.picker(self.logs.len(), 0), 0);
-        let start =
-            || Ok(self.logs[pick()].try_start_batch(&self.value, self.batch_records)?.map(|append| (append, &waker)));
+        let start = || match self.logs[pick()].try_start_batch(&self.value, self.batch_records)? {
+            None if watch.is_strict => Err(Rejected.into()),
+            append => Ok(append.map(|append| (append, &waker))),
+        };
+        let ends = Vec::from_iter(self.logs.iter().map(|log| log.offsets().end));
         std::thread::scope(|scope| {
-            let consumers: Vec<_> = (0..consumers).map(|_| scope.spawn(|| self.consume(&is_over))).collect();
+            let consumers: Vec<_> =
+                (0..consumers).map(|_| scope.spawn(|| self.consume(ends.clone(), &is_over, watch))).collect();
             let appended = window.timed(|window| schedule.follow(window, start).map(|count| unserved = count));
             is_over.store(true, Relaxed);
             let ended = Instant::now();
@@ -95,15 +117,18 @@ impl Workload<'_> {
         })
     }
 
-    fn consume(&self, is_over: &AtomicBool) -> Result<()> {
-        let mut positions: Vec<u64> = self.logs.iter().map(|log| log.offsets().end).collect();
+    fn consume(&self, mut positions: Vec<u64>, is_over: &AtomicBool, watch: &Watch) -> Result<()> {
         loop {
             let is_last = is_over.load(Relaxed);
             for (log, next) in self.logs.iter().zip(&mut positions) {
                 let end = log.offsets().end;
                 while *next < end {
-                    *next = match log.read(*next, FETCH_BYTES) {
-                        Err(_) if *next < log.offsets().start => log.offsets().start, // Retention overtook it.
+                    let reached = match log.read(*next, FETCH_BYTES) {
+                        Err(_) if *next < log.offsets().start => {
+                            let start = log.offsets().start;
+                            watch.missed.fetch_add(start - *next, Relaxed);
+                            start
+                        }
                         Err(error)
                             if matches!(error.downcast_ref(), Some(strandline::ReadError::Overloaded { .. })) =>
                         {
@@ -111,6 +136,7 @@ impl Workload<'_> {
                         }
                         read => read?.next,
                     };
+                    watch.consumed.fetch_add(reached - std::mem::replace(next, reached), Relaxed);
                 }
             }
             if is_last {

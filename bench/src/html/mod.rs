@@ -115,6 +115,7 @@ fn charts(chart: &Chart) -> Markup {
             @if let Some(drawn) = latency::percentiles(chart) { (drawn) }
             @if let Some(drawn) = series::p99(chart) { (drawn) }
             @if let Some(drawn) = series::throughput(chart) { (drawn) }
+            @for gauge in &chart.gauges { (series::gauge(gauge)) }
         }
     }
 }

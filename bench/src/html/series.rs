@@ -1,8 +1,8 @@
 //! The course of a case: slice by slice over all rounds of both sides, so that a stall is seen.
 
-use crate::trace::{Chart, Trace};
+use crate::trace::{Chart, Gauge, Trace};
 use maud::Markup;
-use strandline_chart::{Drawing, Line, Scale};
+use strandline_chart::{Drawing, Line, Mark, Scale};
 use strandline_measure::series::{SLICE, Slice};
 
 /// Draws the p99 of each slice. `None` where there are no latencies.
@@ -23,6 +23,21 @@ pub fn throughput(chart: &Chart) -> Option<Markup> {
     let up = Scale::from_zero(all(&chart.store).chain(all(&chart.ceiling)).map(|slice| slice.per_second));
     let caption = format!("records per second over time, {} ms intervals", SLICE.as_millis());
     Some(course(chart, "throughput", &caption, up, |slice| Some(slice.per_second)))
+}
+
+/// Draws a sampled level.
+pub fn gauge(Gauge { caption, samples }: &Gauge) -> Markup {
+    let seconds = samples.last().map_or(0.0, |(at, _)| *at).max(SLICE.as_secs_f64());
+    let up = Scale::from_zero(samples.iter().map(|(_, value)| *value).chain([1.0]));
+    let points = samples.iter().map(|(at, value)| Some((at / seconds, up.place(*value)))).collect();
+    let lines = vec![Line { class: "store", name: "strandline", points, marked: false }];
+    Drawing { class: "gauge", caption, across: time_axis(seconds), up, turns: Vec::new(), lines }.draw()
+}
+
+fn time_axis(seconds: f64) -> Vec<Mark> {
+    let mut marks = Scale::linear(0.0, seconds).marks();
+    marks.iter_mut().for_each(|mark| mark.text += " s");
+    marks
 }
 
 fn all(trace: &Trace) -> impl Iterator<Item = &Slice> {
@@ -54,9 +69,7 @@ fn course(
         Some(*end as f64 / total)
     });
     let turns = ends.take(widths.len().saturating_sub(1)).collect();
-    let seconds = Scale::linear(0.0, total * SLICE.as_secs_f64());
-    let mut across = seconds.marks();
-    across.iter_mut().for_each(|mark| mark.text += " s");
+    let across = time_axis(total * SLICE.as_secs_f64());
     Drawing { class, caption, across, up, turns, lines }.draw()
 }
 

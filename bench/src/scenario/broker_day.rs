@@ -1,100 +1,203 @@
-//! broker-day: an open-loop load on 100 logs while everything else that a broker does is running.
+//! broker-day: the open-loop rate that 100 logs sustain while everything else that a broker does is running.
 //!
-//! Background work is sized as in a steady state: retention expires as much as is appended, and a twentieth of that is
-//! compacted. Both work on prewritten topics, since a round is too short for the live logs to fill a segment.
+//! The logs are at their size limit, under a sweeper with default settings. A trial lasts until their data has turned
+//! over three times. Trials start below the peak rate and step down until nothing is rejected or expires unread.
 
 use super::{Context, Scale, Scenario};
 use crate::metrics::{Figures, Metric};
 use crate::rounds::{Outcome, Rounds};
-use crate::subject::{Expiry, Lane, Subject, config};
-use crate::workload::Workload;
-use anyhow::{Result, ensure};
+use crate::subject::{Lane, Options, Subject, config};
+use crate::trace::Gauge;
+use crate::workload::{Rejected, Trial, Watch, Workload};
+use anyhow::Result;
+use std::path::Path;
+use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 use std::time::{Duration, Instant};
+use strandline::policy::DefaultRetention;
+use strandline_measure::partitions::allocated_bytes;
 use strandline_measure::{mib, noise};
+use strandline_sweeper::schedule::Schedule;
 
 pub const CASE: &str = "100 logs";
 const RECORD_BYTES: usize = 1 << 10;
-const HISTORY_RECORD_BYTES: u64 = 64 << 10;
+const FILL_RECORD_BYTES: u64 = 64 << 10;
 const CONSUMERS: usize = 2;
 const ORPHANS: u64 = 16;
-const RETENTION_PASSES: u32 = 4;
+const TURNOVERS_MIN: u32 = 3;
+/// Each trial offers this share of the rate before it.
+const STEP: f64 = 0.75;
+const TRIALS_MAX: i32 = 8;
+const SAMPLE_INTERVAL: Duration = Duration::from_millis(250);
+
+struct Day<'a> {
+    subject: &'a Subject,
+    root: &'a Path,
+    load: Workload<'a>,
+    history: Lane,
+    /// The sum of the logs' size limits.
+    retained_bytes: u64,
+    turnovers: u32,
+}
+
+struct Sample {
+    seconds: f64,
+    /// In records, per consumer.
+    lag: f64,
+    disk_bytes: u64,
+}
+
+struct Measured {
+    rate: f64,
+    trial: Trial,
+    figures: Figures,
+    samples: Vec<Sample>,
+}
 
 pub fn run(context: &Context<'_>) -> Result<Vec<Outcome>> {
     context.preparing(Scenario::BrokerDay, CASE);
-    let (directory, interrupt) = (context.subdirectory("broker-day".to_owned())?, context.interrupt);
-    let (root, is_smoke) = (directory.join("store"), context.plan.scale == Scale::Smoke);
-    let subject = Subject::open_many(context.config(config(&root)), if is_smoke { 4 } else { 100 })?;
+    let interrupt = context.interrupt;
+    let directory = context.subdirectory("broker-day".to_owned())?;
+    let root = directory.join("store");
+    let is_smoke = context.plan.scale == Scale::Smoke;
+    let (logs, limit) = if is_smoke { (4, 1 << 20) } else { (100, 4 << 20) };
+    let mut retention = DefaultRetention::default();
+    retention.follows_max_bytes = true;
+    let subject = Subject::open_many(Options::new(context.config(config(&root))).default_retention(retention), logs)?;
+    subject.keep_bytes("bench", limit)?;
+    let fill =
+        |log: &Lane, bytes: u64| log.fill(&noise(FILL_RECORD_BYTES as usize), bytes / FILL_RECORD_BYTES, interrupt);
+    let history = subject.logs_of("history", 1, subject.segment_bytes())?.remove(0);
+    fill(&history, 4 * subject.segment_bytes())?;
+    Lane::sealed(history.seal())?;
+    subject.logs_of("table", 1, subject.segment_bytes())?;
+    subject.bind_compaction("table")?;
+
     let load = Workload { logs: subject.lanes(), value: noise(RECORD_BYTES), batch_records: 1, interrupt };
     let time = context.plan.window().max(Duration::from_secs(if is_smoke { 0 } else { 3 }));
-    let fill = |topic: &str, bytes: u64| -> Result<Lane> {
-        let log = subject.logs_of(topic, 1, subject.segment_bytes())?.remove(0);
-        log.fill(&noise(HISTORY_RECORD_BYTES as usize), bytes.div_ceil(HISTORY_RECORD_BYTES), interrupt)?;
-        Lane::sealed(log.seal()).map(|()| log)
-    };
-    let history = fill("history", 4 * subject.segment_bytes())?;
-    // The warm-up fills the journal and the write-back buffer.
-    load.peak(64, time / 3)?;
+    load.peak(64, time / 3)?; // Fills the journal and the write-back buffer.
     context.settle()?;
-    let (peak, mut rounds) = (load.saturate(64, time)?.stats(), Rounds::default());
+    let peak = load.saturate(64, time)?.stats();
+    let sweeper = subject.sweeper(Schedule::default())?;
+    subject.lanes().iter().try_for_each(|log| fill(log, limit))?;
+    let turnovers = context.plan.rounds.max(TURNOVERS_MIN);
+    let day = Day { subject: &subject, root: &root, load, history, retained_bytes: logs as u64 * limit, turnovers };
+    context.progress.step();
+    let Measured { rate, trial, figures, samples } = day.search(context, peak.records_per_second)?;
+    drop(sweeper);
+    context.settle()?;
+    let alone = day.load.run(rate, 0, time)?;
+    context.finish(subject, &directory)?;
+
+    let mut rounds = Rounds::default();
     rounds.overall(Metric::PeakRate, peak.records_per_second);
     rounds.overall(Metric::PeakP99, peak.p99_us);
-    let rate = peak.records_per_second / 2.0;
-    let bytes = (rate * time.as_secs_f64()) as u64 * RECORD_BYTES as u64;
-    for round in 0..context.plan.rounds {
-        context.next_round(Scenario::BrokerDay, CASE, round);
-        let table = format!("table-{round}");
-        fill("expiring", bytes)?;
-        subject.fill_keyed((&table, None), (bytes / 20).max(64 << 10), 2, interrupt)?;
-        super::orphans::make_orphans(&root, ORPHANS)?;
-        context.settle()?;
-        let alone = load.run(rate, 0, time)?;
-        let end = Instant::now() + time;
-        let (busy, read) = std::thread::scope(|scope| {
-            let jobs = [
-                scope.spawn(|| expire(context, &subject, bytes, time)),
-                // Each of retention's policy changes may cancel a pass.
-                scope.spawn(|| {
-                    (0..2 * RETENTION_PASSES)
-                        .fold(subject.compact(&table), |result, _| result.or_else(|_| subject.compact(&table)))
-                        .map(drop)
-                }),
-                scope.spawn(|| subject.empty_orphans(ORPHANS).map(drop)),
-            ];
-            let reader = scope.spawn(|| catch_up(&history, end));
-            let busy = load.run(rate, CONSUMERS, time)?;
-            jobs.into_iter().try_for_each(|job| job.join().expect("a job panicked"))?;
-            anyhow::Ok((busy, reader.join().expect("the reader panicked")?))
-        })?;
-        subject.wait_for_removal(interrupt)?;
-        let figures = [
-            (Metric::Offered, rate),
-            (Metric::Unserved, busy.unserved_percent),
-            (Metric::Backlog, end.elapsed().as_secs_f64() * 1e3),
-            (Metric::CatchUp, mib(read) / mib(bytes)),
-        ];
-        rounds.store(&busy.window, Figures::from(figures));
-        rounds.ceiling(&alone.window, Figures::from([(Metric::Unserved, alone.unserved_percent)]));
-    }
-    context.finish(subject, &directory)?;
-    Ok(vec![rounds.outcome(Scenario::BrokerDay.name(), CASE)])
+    rounds.store(&trial.window, figures);
+    rounds.ceiling(&alone.window, Figures::from([(Metric::Unserved, alone.unserved_percent)]));
+    let mut outcome = rounds.outcome(Scenario::BrokerDay.name(), CASE);
+    let gauge = |caption, value: fn(&Sample) -> f64| Gauge {
+        caption,
+        samples: samples.iter().map(|sample| (sample.seconds, value(sample))).collect(),
+    };
+    outcome.chart.gauges = vec![
+        gauge("consumer lag in records over time", |sample| sample.lag),
+        gauge("MiB of the logs' segments and spare files over time", |sample| mib(sample.disk_bytes)),
+    ];
+    Ok(vec![outcome])
 }
 
-/// Lowers the topic's size limit from `bytes` to 0, with a pass after each step.
-fn expire(context: &Context<'_>, subject: &Subject, bytes: u64, time: Duration) -> Result<()> {
-    let (mut expiry, mut expired) = (Expiry::of(subject), 0);
-    for left in (0..RETENTION_PASSES).rev() {
-        subject.keep_bytes("expiring", bytes * u64::from(left) / u64::from(RETENTION_PASSES))?;
-        expired += expiry.pass()?.expired;
-        context.interrupt.sleep(time * left.min(1) / RETENTION_PASSES)?;
+impl Day<'_> {
+    /// The first trial that holds, or else the last.
+    fn search(&self, context: &Context<'_>, peak: f64) -> Result<Measured> {
+        let trial = |step| {
+            let rate = peak * STEP.powi(step);
+            context.progress.say(format!("broker-day, {CASE}: trying {rate:.0} records/s"));
+            super::orphans::make_orphans(self.root, ORPHANS)?;
+            self.subject.wait_for_removal(context.interrupt)?;
+            context.settle()?;
+            self.trial(rate, &Watch { is_strict: step < TRIALS_MAX, ..Watch::default() })
+        };
+        for step in 1..TRIALS_MAX {
+            match trial(step) {
+                Ok(measured) if !measured.figures.contains_key(&Metric::Sustained) => {}
+                Err(error) if error.is::<Rejected>() => {}
+                result => return result,
+            }
+        }
+        trial(TRIALS_MAX)
     }
-    ensure!(expired > 0, "retention expired nothing");
-    Ok(())
+
+    fn trial(&self, rate: f64, watch: &Watch) -> Result<Measured> {
+        let records = u64::from(self.turnovers) * self.retained_bytes / RECORD_BYTES as u64;
+        let time = Duration::from_secs_f64(records as f64 / rate);
+        let is_over = AtomicBool::new(false);
+        let before = self.appended();
+        let (trial, backlog, read_bytes, samples) = std::thread::scope(|scope| {
+            let table = scope.spawn(|| self.update_table(rate, &is_over));
+            let orphans = scope.spawn(|| self.subject.empty_orphans(ORPHANS).map(drop));
+            let reader = scope.spawn(|| catch_up(&self.history, &is_over));
+            let sampler = scope.spawn(|| self.sample(before, watch, &is_over));
+            let trial = self.load.run_watched(rate, CONSUMERS, time, watch);
+            is_over.store(true, Relaxed);
+            let ended = Instant::now();
+            self.subject.wait_for_removal(self.load.interrupt)?;
+            let backlog = ended.elapsed();
+            [table, orphans].into_iter().try_for_each(|job| job.join().expect("a job panicked"))?;
+            let read_bytes = reader.join().expect("the reader panicked")?;
+            anyhow::Ok((trial?, backlog, read_bytes, sampler.join().expect("the sampler panicked")?))
+        })?;
+        let largest = |value: fn(&Sample) -> f64| samples.iter().map(value).fold(0.0, f64::max);
+        let mut figures = Figures::from([
+            (Metric::Offered, rate),
+            (Metric::Unserved, trial.unserved_percent),
+            (Metric::Backlog, (backlog + trial.consumer_lag).as_secs_f64() * 1e3),
+            (Metric::CatchUp, mib(read_bytes) / mib(trial.window.bytes)),
+            (Metric::Turnovers, mib(trial.window.bytes) / mib(self.retained_bytes)),
+            (Metric::DiskPeak, largest(|sample| mib(sample.disk_bytes)) / mib(self.retained_bytes)),
+            (Metric::ConsumerLag, largest(|sample| sample.lag) / rate * 1e3),
+        ]);
+        // A producer that falls behind its own schedule has not offered the rate.
+        let is_on_time = trial.window.seconds() + trial.consumer_lag.as_secs_f64() < 1.02 * time.as_secs_f64() + 0.1;
+        if trial.unserved_percent == 0.0 && watch.missed.load(Relaxed) == 0 && is_on_time {
+            figures.insert(Metric::Sustained, rate);
+        }
+        Ok(Measured { rate, trial, figures, samples })
+    }
+
+    fn appended(&self) -> u64 {
+        self.load.logs.iter().map(|log| log.offsets().end).sum()
+    }
+
+    /// Overwrites the keys of a compacted topic at a twentieth of the append rate, and seals it every second.
+    fn update_table(&self, rate: f64, is_over: &AtomicBool) -> Result<()> {
+        while !is_over.load(Relaxed) {
+            let started = Instant::now();
+            self.subject.fill_keyed(("table", None), rate as u64 * RECORD_BYTES as u64 / 20, 2, self.load.interrupt)?;
+            self.load.interrupt.sleep(Duration::from_secs(1).saturating_sub(started.elapsed()))?;
+        }
+        Ok(())
+    }
+
+    fn sample(&self, appended_before: u64, watch: &Watch, is_over: &AtomicBool) -> Result<Vec<Sample>> {
+        let started = Instant::now();
+        let mut samples = Vec::new();
+        while !is_over.load(Relaxed) {
+            let consumed = watch.consumed.load(Relaxed) / CONSUMERS as u64;
+            let lag = (self.appended() - appended_before - consumed) as f64;
+            let entries = std::fs::read_dir(self.root)?.flatten().filter(|entry| {
+                entry.file_name().to_str().is_some_and(|name| name.starts_with("bench-") || name == "spare")
+            });
+            let disk_bytes = entries.map(|entry| allocated_bytes(&entry.path())).sum();
+            samples.push(Sample { seconds: started.elapsed().as_secs_f64(), lag, disk_bytes });
+            self.load.interrupt.sleep(SAMPLE_INTERVAL)?;
+        }
+        Ok(samples)
+    }
 }
 
 /// Reads an old log over and over. Returns the bytes read.
-fn catch_up(log: &Lane, end: Instant) -> Result<u64> {
+fn catch_up(log: &Lane, is_over: &AtomicBool) -> Result<u64> {
     let (mut next, mut bytes) = (0, 0);
-    while Instant::now() < end {
+    while !is_over.load(Relaxed) {
         let read = log.read(next, 1 << 20)?;
         (next, bytes) = (read.next % log.offsets().end, bytes + read.bytes);
     }

@@ -81,7 +81,7 @@ macro_rules! scenarios {
 
 scenarios! {
     BrokerDay broker_day "broker-day"
-        "100 logs at half of their peak rate, with consumers, a catch-up reader, retention, compaction and orphans"
+        "The rate that 100 logs sustain with consumers, a catch-up reader, retention, compaction and orphans"
         "the same appends alone",
     AppendLatency append_latency "append-latency" "Latency of durable appends, one at a time"
         "a minimal log with checksums and a writer thread (none if driven); for the POSIX backend, the store on io_uring",
@@ -247,6 +247,7 @@ impl Scenario {
         // The cases of `mixed` are measured together.
         let cases = if self == Scenario::Mixed { 1 } else { self.cases(plan.core).len() as u64 };
         let rounds = match self {
+            Scenario::BrokerDay => 1,
             Scenario::ExpireMany => expire_many::rounds(plan),
             Scenario::TenThousand => ten_thousand::rounds(plan),
             Scenario::CreateLogs | Scenario::Replay => plan.setup_rounds(),

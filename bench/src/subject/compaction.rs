@@ -94,14 +94,20 @@ impl Subject {
         }
     }
 
-    /// Has a topic compacted, all of it.
-    pub fn compact(&self, topic: &str) -> Result<Moved> {
+    /// Makes every pass compact a topic.
+    pub fn bind_compaction(&self, topic: &str) -> Result<()> {
         let log = log_of(topic)?;
         let policy =
             Policy { cleanup: Some(Cleanup::Compact), min_cleanable_dirty_ratio: Bound::Is(0), ..Policy::default() };
         let policies = self.store.policies();
         policies.define("table", &policy, "bench").context("cannot define a policy")?;
-        policies.bind(&log.topic, "table", "bench").context("cannot bind a policy")?;
+        policies.bind(&log.topic, "table", "bench").map(drop).context("cannot bind a policy")
+    }
+
+    /// Has a topic compacted, all of it.
+    pub fn compact(&self, topic: &str) -> Result<Moved> {
+        let log = log_of(topic)?;
+        self.bind_compaction(topic)?;
         let before = self.store.compacting(&log).context("cannot inspect a log")?.1.byte_size();
         let mut sweep = CompactSweep::new(ClockGuard::open(clock::read(), None));
         let report = sweep.pass(&self.store, clock::read(), &CompactLimits::default());
