@@ -161,7 +161,7 @@ fn data_that_is_deleted_but_not_freed_shows_on_every_surface() {
         }
     };
     let open = Open::at(directory, fill, Schedule::default());
-    let text = |path| String::from_utf8(get(open.address, path, crate::server::READER).body.into()).expect("text");
+    let text = |path| get(open.address, path, &open.reader).body;
     assert!(text("/warnings").contains("is deleted but not yet freed"), "{}", text("/warnings"));
     let overview: Value = serde_json::from_str(&text("/overview")).expect("JSON");
     assert!(overview["reclaim"]["pending_age_ms"].as_u64() >= Some(1_000), "{overview}");
