@@ -37,6 +37,8 @@ pub struct Backlog {
     /// By how much appends have outrun the work even after that growth sped it up. It rises only with appends, so the
     /// limit on them never drops suddenly.
     lag: u64,
+    /// When it last stopped being empty.
+    started_ns: u64,
     progress_ns: Option<u64>,
 }
 
@@ -47,8 +49,8 @@ impl Backlog {
     }
 
     pub fn add(&mut self, bytes: u64, now_ns: u64) {
-        if self.bytes == 0 && bytes > 0 {
-            self.note_progress(now_ns);
+        if self.bytes == 0 {
+            self.started_ns = now_ns;
         }
         self.bytes = self.bytes.saturating_add(bytes);
         self.growth = self.growth.saturating_add(bytes).min(self.lead);
@@ -96,7 +98,13 @@ impl Backlog {
     /// Whether there is work, and it is being done.
     #[must_use]
     pub fn is_active(&self, now_ns: u64) -> bool {
-        self.bytes > 0 && self.has_progressed_within(STUCK_NS, now_ns)
+        self.bytes > 0 && (now_ns < self.started_ns + STUCK_NS || self.has_progressed_within(STUCK_NS, now_ns))
+    }
+
+    /// For how long it has not been empty.
+    #[must_use]
+    pub fn busy_ns(&self, now_ns: u64) -> u64 {
+        if self.bytes == 0 { 0 } else { now_ns.saturating_sub(self.started_ns) }
     }
 
     /// The bytes by which the work has to catch up.
@@ -224,6 +232,15 @@ mod tests {
     fn a_one_off_backlog_drains_beside_steady_work() {
         let outcome = run(&Model { one_off: 10 * GIB, ..NVME });
         assert!(outcome.lowest_limit.is_none() && outcome.left < 400 * MIB, "{outcome:?}");
+    }
+
+    #[test]
+    fn work_that_fails_at_once_is_no_progress() {
+        let mut backlog = Backlog::default();
+        backlog.set(MIB, 0);
+        backlog.complete(0, 0);
+        backlog.cancel(MIB);
+        assert!(!backlog.is_active(0) && !backlog.has_progressed_within(MS, 0));
     }
 
     #[test]

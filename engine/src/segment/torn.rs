@@ -72,9 +72,14 @@ pub async fn save<D: Disk>(
 }
 
 /// Deletes every copy that [`save`] has made for this store. One directory that fails does not stop the others.
-pub(crate) async fn erase_saved<D: Disk>(disk: &D, store: StoreId) -> Result<(), DiskError> {
+pub(crate) async fn erase_saved<D: Disk>(
+    disk: &D,
+    store: StoreId,
+    is_cancelled: impl Fn() -> bool,
+) -> Result<(), DiskError> {
     let mut result = Ok(());
-    for name in names(disk, &disk.root())?.filter(|name| !layout::candidate_ids(name.as_str()).is_empty()) {
+    let segments = names(disk, &disk.root())?.filter(|name| !layout::candidate_ids(name.as_str()).is_empty());
+    for name in segments.take_while(|_| !is_cancelled()) {
         match erase_saved_in(disk, store, &name).await {
             Err(error) if error.is_failed_flush() => return Err(error),
             Err(error) if !error.is_absent() && !error.is_foreign() => result = Err(error),

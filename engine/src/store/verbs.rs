@@ -79,6 +79,12 @@ impl Log {
         self.ask(|answer| Operation::DeleteSegment { seq, end: Some(end), answer })
     }
 
+    /// Trims the log unless it is pinned, and then rewrites its oldest segment without the trimmed batches.
+    #[doc(hidden)]
+    pub fn shorten(&self, start: Offset) -> Asked<Offset> {
+        self.ask(|answer| Operation::Shorten { start, answer })
+    }
+
     /// Makes all earlier appends durable, unless the log has failed, and returns the durable end.
     ///
     /// # Errors

@@ -74,7 +74,9 @@ fn half_of_the_limit_stays_wherever_the_log_rolls() {
                 append(&log, count, bytes);
                 log.engine().seal().wait().expect("sealed, as by an age roll");
                 sweep(&store);
-                let kept = log.engine().stats().wait().expect("statistics").byte_size();
+                let info = log.engine().stats().wait().expect("statistics");
+                let readable = info.segments.iter().filter(|segment| segment.end > info.bounds.start);
+                let kept: u64 = readable.map(|segment| segment.byte_size).sum();
                 assert!((limit / 2..=limit).contains(&kept), "{kept} of {limit} bytes after {count} records");
             }
         }
@@ -105,15 +107,23 @@ fn a_lowered_limit_or_segment_size_applies_without_another_append() {
     append(&limited, 30, 100_000);
     store.set_policy("limited", &Policy::default().with_max_bytes(LIMIT)).expect("a policy");
     sweep(&store);
-    assert!(limited.offsets().start >= 20, "{:?}", limited.offsets());
+    assert_eq!(limited.offsets(), 23..30);
+    wait_until(|| limited.engine().stats().wait().expect("statistics").file_bytes() <= LIMIT);
+    sweep(&store);
+    assert_eq!(limited.records(23).map_while(Result::ok).count(), 7);
 
     append(&resized, 30, 100_000);
     let id = resized.engine().id();
     let options = LogOptions { segment_bytes: Some(2 << 20), ..LogOptions::default() };
     store.with(|store, _| store.log_with(&id.topic, id.range, options)).expect("open").expect("a log");
+    wait_until(|| resized.engine().stats().wait().expect("statistics").segments[0].state == SegmentState::Sealed);
+}
+
+#[track_caller]
+fn wait_until(is_done: impl Fn() -> bool) {
     let started = Instant::now();
-    while resized.engine().stats().wait().expect("statistics").segments[0].state != SegmentState::Sealed {
-        assert!(started.elapsed() < Duration::from_secs(30), "it is still active");
+    while !is_done() {
+        assert!(started.elapsed() < Duration::from_secs(30), "timed out");
         std::thread::sleep(Duration::from_millis(20));
     }
 }

@@ -2,3 +2,4 @@
 
 pub mod pass;
 pub mod report;
+mod shorten;

@@ -3,7 +3,8 @@
 //! The store durably records each expiry before it deletes any data.
 
 use super::report::{Doing, Failure, Report, RetentionCounts, RollTimer};
-use crate::decide::{self, Caps, Planned, Reading, State, Turn};
+use super::shorten;
+use crate::decide::{self, Caps, HeldBy, Planned, Reading, State, Turn};
 use crate::inputs::approval::Approval;
 use crate::inputs::clock::SharedClock;
 pub use crate::inputs::logs::Skip;
@@ -12,6 +13,7 @@ use crate::inputs::pins::{PIN_BYTES_MAX, PinBoard};
 use crate::inputs::reply::{Refused, Reply};
 use crate::runtime::worker::Pass;
 use futures_util::{StreamExt, stream};
+use std::collections::BTreeSet;
 use std::time::{Duration, Instant};
 use strandline::id::SegmentId;
 use strandline::pending::block_on;
@@ -77,12 +79,14 @@ pub struct Sweep {
     pub(crate) clock: SharedClock,
     pub(crate) pins: PinBoard,
     turn: Turn,
+    /// The logs that failed in the last pass.
+    failing: BTreeSet<LogId>,
 }
 
 impl Sweep {
     /// Creates a sweep with an empty pin board. Pass the store's clock guard, [`SharedClock::of`].
     pub fn new(clock: impl Into<SharedClock>) -> Sweep {
-        Sweep { clock: clock.into(), pins: PinBoard::default(), turn: Turn::default() }
+        Sweep { clock: clock.into(), pins: PinBoard::default(), turn: Turn::default(), failing: BTreeSet::new() }
     }
 
     /// Sets the pin board to respect, in addition to [`Log::pin`].
@@ -120,6 +124,7 @@ impl Sweep {
             (kept, failures) = seal_for_space(&source, &rolled)?;
             rolled.retain(|segment| failures.iter().all(|failure| failure.segment != *segment));
         }
+        let cuts = if limits.dry_run { Vec::new() } else { shorten::choose(store, &mut kept) };
         let timers = changed_timers(&kept);
         let mut plan = decide::plan(&kept.logs, &now, &limits.caps, self.turn.clone());
         let (expire, roll) = (std::mem::take(&mut plan.expire), std::mem::take(&mut plan.roll));
@@ -144,12 +149,8 @@ impl Sweep {
         let deregistration = approval.forget(store, &expire, deadline);
         let expire =
             prefix(expire, |segment| deregistration.to(segment), |segment, error| report.note_kept(segment, error));
-        let due_bytes = total_bytes(&expire).saturating_add(plan.backlog_bytes.try_into().unwrap_or(u64::MAX));
-        store.scheduler().backlog(Work::Expiry, |backlog| backlog.set(due_bytes, store.now().boot_ns));
-        carry_out_expiries(store, expire, &mut report);
-        store
-            .scheduler()
-            .backlog(Work::Expiry, |backlog| backlog.complete(total_bytes(&report.expired), store.now().boot_ns));
+        self.expire(store, expire, &mut report);
+        shorten::apply(store, &cuts, deadline);
         for (segment, _) in roll {
             match roll_one(store, &segment) {
                 Ok(()) => report.rolled.push(segment),
@@ -160,6 +161,26 @@ impl Sweep {
         report.removal = store.counters().removal;
         Ok(report)
     }
+
+    /// Expires segments, and tells the scheduler how much is left.
+    fn expire(&mut self, store: &Store, expire: Vec<Planned>, report: &mut Report) {
+        let scheduler = store.scheduler();
+        let due_bytes = total_bytes(&expire) + deferred_bytes(report, &self.failing);
+        scheduler.backlog(Work::Expiry, |backlog| backlog.set(due_bytes, store.now().boot_ns));
+        carry_out_expiries(store, expire, report);
+        scheduler.backlog(Work::Expiry, |backlog| backlog.complete(total_bytes(&report.expired), store.now().boot_ns));
+        self.failing = failing_logs(report);
+    }
+}
+
+fn failing_logs(report: &Report) -> BTreeSet<LogId> {
+    report.failures.iter().map(|failure| failure.segment.log.clone()).collect()
+}
+
+/// What the caps have left for the next pass, in the logs that do not fail.
+fn deferred_bytes(report: &Report, failing: &BTreeSet<LogId>) -> u64 {
+    let capped = report.held.iter().filter(|held| matches!(held.by, HeldBy::LogCap(_) | HeldBy::PassCap(_)));
+    capped.filter(|held| !failing.contains(&held.segment.log)).map(|held| held.byte_size).sum()
 }
 
 impl Pass for Sweep {
@@ -180,9 +201,10 @@ impl Pass for Sweep {
         !report.dry_run && !report.expired.is_empty()
     }
 
-    /// True if a cap deferred work. After a failure the worker waits, to avoid a busy loop.
+    /// True if a cap deferred work, unless all of it is in logs that failed.
     fn is_due_again(report: &Report) -> bool {
-        report.budget_spent && !report.dry_run && report.failures.is_empty() && !report.expired.is_empty()
+        let can_continue = report.failures.is_empty() || deferred_bytes(report, &failing_logs(report)) > 0;
+        report.budget_spent && Sweep::found_work(report) && can_continue
     }
 
     fn cause(skip: &Skip) -> &'static str {
@@ -370,6 +392,14 @@ mod tests {
         assert_eq!(counts.failures.into_iter().collect::<Vec<_>>(), by_reply);
         assert_eq!(counts.expired[&whole.topic].segments, 2);
         assert_eq!(counts.expired[&whole.topic].bytes, 14);
+        for (of, expected) in [(&plan[6], true), (&plan[3], false)] {
+            let held =
+                decide::Held { segment: of.segment.clone(), byte_size: 7, reasons: of.reasons, by: HeldBy::PassCap(1) };
+            assert_eq!(
+                Sweep::is_due_again(&Report { budget_spent: true, held: vec![held], ..report.clone() }),
+                expected
+            );
+        }
         assert!(
             !Sweep::is_due_again(&Report { budget_spent: true, ..report }),
             "what fails is not tried without a pause"

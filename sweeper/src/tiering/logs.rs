@@ -3,7 +3,7 @@
 use super::report::{TierStatus, TierUsage};
 use crate::decide::{TieredLog, TieredSegment};
 use strandline::LogId;
-use strandline::id::Seq;
+use strandline::id::{Seq, Uid};
 use strandline::manifest::state::{LogRecord, SegmentRecord, Stage, State};
 use strandline::policy::{DefaultRetention, Policies};
 use strandline::remote::Location;
@@ -46,6 +46,17 @@ pub(super) fn list<'a>(
 }
 
 impl Listed<'_> {
+    /// The bytes that can be uploaded and that a local limit waits for.
+    pub fn awaited_bytes(&self, is_unreadable: impl Fn(&Uid) -> bool) -> u64 {
+        let TieredLog { segments, tiering, .. } = &self.log;
+        let has_limit = tiering.local_max_bytes.is_some() || tiering.local_max_age_ms.is_some();
+        let committed = self.record.replica.high_watermark;
+        let backlog = self.log.backlog().filter(|index| has_limit && !is_unreadable(&self.segments[*index].1.uid));
+        let backlog =
+            backlog.map(|index| segments[index]).filter(|segment| committed.is_none_or(|end| segment.end <= end));
+        backlog.map(|segment| segment.bytes).sum()
+    }
+
     fn usage(&self) -> TierUsage {
         let segments = &self.log.segments;
         let bytes =

@@ -82,6 +82,8 @@ pub struct TierSweep {
     pub(crate) trigger: super::Trigger,
     /// The boot time in ms at which something is due even if the store does not change.
     pub(super) due_ms: u64,
+    /// What local limits cannot evict until it is uploaded, without segments that cannot be.
+    pub(super) awaited_bytes: u64,
     publisher: Publisher,
     /// Since when the published catalog has lacked each segment that is to be deleted.
     unlisted: BTreeMap<Uid, u64>,
@@ -102,6 +104,7 @@ impl TierSweep {
             status,
             trigger,
             due_ms: u64::MAX,
+            awaited_bytes: 0,
             publisher,
             unlisted,
             unreadable,
@@ -149,6 +152,8 @@ impl TierSweep {
             self.upload(input, wanted, term, report).await?;
             state = self.read_state(input).await?.1;
         }
+        self.awaited_bytes =
+            input.logs(&state).map(|listed| listed.awaited_bytes(|uid| self.unreadable.contains_key(uid))).sum();
         if !self.publisher.is_current(store, &state) {
             self.publisher.publish((input.tiers, input.bucket), (store, &state), input.boot_ms).await?;
             // With the new token. The rest stays as it was published.

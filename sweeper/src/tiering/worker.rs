@@ -9,7 +9,7 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::task::{Context, Poll, Wake, Waker};
 use std::time::{Duration, Instant};
 use strandline::scheduler::backlog::Work;
-use strandline::{Policies, Stage, Store, Topic};
+use strandline::{Stage, Store};
 
 /// How often a waiting pass checks whether it should stop.
 const STOP_POLL: Duration = Duration::from_millis(50);
@@ -100,7 +100,7 @@ impl TierSweep {
         }
         let is_stuck = report.error.is_some() && report.uploaded + report.evicted == 0;
         // An outage must not slow producers.
-        let backlog_bytes = if is_stuck { 0 } else { self.eviction_backlog(&policies, store) };
+        let backlog_bytes = if is_stuck { 0 } else { self.awaited_bytes };
         store.scheduler().backlog(Work::Upload, |backlog| {
             let now_ns = store.now().boot_ns;
             // What was sealed meanwhile counts first, or the backlog would seem to have emptied.
@@ -113,17 +113,6 @@ impl TierSweep {
         let due_ms = if report.error.is_some() { 0 } else { self.due_ms };
         *wait = Wait { seen: Some(seen), not_before_ms: boot_ms() + pause_ms, due_ms, failures };
         Ok(report)
-    }
-
-    /// The bytes that local limits cannot evict until they are uploaded.
-    fn eviction_backlog(&self, policies: &Policies, store: &Store) -> u64 {
-        let defaults = store.policies().default_retention();
-        let has_local_limit = |topic: &Topic| {
-            let tiering = policies.tiering(topic, defaults);
-            tiering.local_max_bytes.is_some() || tiering.local_max_age_ms.is_some()
-        };
-        let status = self.status.lock();
-        status.topics.iter().filter(|(topic, _)| has_local_limit(topic)).map(|(_, usage)| usage.backlog_bytes).sum()
     }
 }
 

@@ -158,3 +158,27 @@ fn a_journal_kept_for_a_missing_segment_holds_only_that_segments_batches() {
     (0..8).for_each(|_| sim.pass(SECONDS / 8));
     assert_eq!(paths(&sim.power_cut(), "journal/"), [ring(&sim.world)]);
 }
+
+#[test]
+fn a_shortened_segment_keeps_its_tail_across_a_crash_at_any_moment() {
+    let mut sim = Sim::new(roomy(config()), 1);
+    (0..10).for_each(|_| sim.append(0, 15_000).expect("an append"));
+    sim.wait(sim.logs[0].seal()).expect("sealed");
+    let log = sim.logs[0].clone();
+    let pin = sim.wait(log.pin_async(Offset(3))).expect("a pin");
+    assert_eq!(sim.wait(log.shorten(Offset(8))), Ok(Offset(0)));
+    drop(pin);
+
+    sim.moments = Some(Vec::new());
+    assert_eq!(sim.wait(log.shorten(Offset(8))), Ok(Offset(8)));
+    sim.until("the old file is gone", |sim| sim.world.read_file(SEGMENT).is_none());
+    for (turn, (moment, _)) in sim.moments.take().expect("moments").iter().enumerate() {
+        for (crash, world) in crashes(moment, turn as u64) {
+            let mut sim = sim.reopen(world);
+            assert_eq!(sim.wait(sim.logs[0].shorten(Offset(8))), Ok(Offset(8)));
+            sim.until("the old file is gone", |sim| sim.world.read_file(SEGMENT).is_none());
+            let tail = serials(&sim.read(0, Offset(8), 64 << 10).expect("readable"));
+            assert_eq!(tail, sim.histories[0].sent[8..], "{crash:?} at turn {turn}");
+        }
+    }
+}

@@ -338,26 +338,33 @@ fn a_segment_that_does_not_fit_leaves_nothing_allocated() {
     assert_eq!(std::fs::metadata(root.join("log-r0-s1/data.0")).map_or(0, |file| file.len()), 0);
 }
 
+/// Unlike writes, a failed `fallocate` on ext4 leaves nothing free.
+fn take_every_block(image: &Mounted) {
+    let file = File::options().append(true).create(true).open(image.at("ballast")).expect("a file");
+    rustix::fs::fallocate(&file, rustix::fs::FallocateFlags::empty(), 0, 1 << 30).expect_err("it does not fit");
+    file.sync_all().expect("synced");
+}
+
 #[test]
 fn a_store_that_died_on_a_full_disk_closes_cleanly() {
     let Some(image) = image(EXT4) else { return };
     let config = |root: &Path| Config {
-        segment_bytes: 4 << 20,
+        segment_bytes: 16 << 20,
         free_soft_bytes: Some(0),
         free_hard_bytes: Some(0),
         ..config(root)
     };
     let store = real::open(config(&image.root()));
-    let log = filled(&store, "log", 2);
+    let log = filled(&store, "log", 9);
     log.stats().wait().expect("the next segment is prepared");
-    Ballast::fill(&image.root(), 0);
+    take_every_block(&image);
     log.seal().wait().expect_err("the footer needs a block");
     attempt(&log).expect("it fits the prepared segment");
     std::thread::sleep(Duration::from_secs(1)); // Until its mark is written.
 
     let Some(crashed) = image.after_power_cut("defaults") else { return };
     for _ in 0..2 {
-        Ballast::fill(&crashed.root(), 0);
+        take_every_block(&crashed);
         let reopened = real::open(config(&crashed.root()));
         assert_eq!(real::values(&log_of(&reopened, "log")).len() as u64, log.latest().0);
         reopened.close().expect("a clean close");

@@ -56,6 +56,16 @@ impl Exchange {
         Removed { waiting: removed.waiting + self.spares.count_to_remove() as u64, ..removed }
     }
 
+    /// Has all spare files removed. Returns whether there are any.
+    pub(crate) fn release_spares(&self) -> bool {
+        let has_spares = self.spares.count().0 > 0;
+        if has_spares {
+            self.spares.expire(u64::MAX);
+            self.inbox.nudge();
+        }
+        has_spares
+    }
+
     /// Whether this work is about to make more space available.
     pub(crate) fn is_freeing_space(&self, work: Work, now_ns: u64) -> bool {
         self.scheduler

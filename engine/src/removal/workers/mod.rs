@@ -4,7 +4,6 @@ pub mod compactor;
 pub mod exchange;
 pub mod exporter;
 pub mod inbox;
-mod leftovers;
 pub mod progress;
 pub mod relist;
 pub mod remover;

@@ -49,6 +49,8 @@ struct Totals {
     /// When each pending file was queued, with a serial number.
     queued: BTreeSet<(u64, u64)>,
     serial: u64,
+    /// When the first file was queued that only the next open can remove.
+    abandoned_ns: Option<u64>,
 }
 
 impl Progress {
@@ -64,7 +66,7 @@ impl Progress {
         totals.pending_bytes += bytes;
         let key = (now_ns, totals.serial);
         totals.queued.insert(key);
-        Tracked { progress: self.clone(), key, bytes, has_failed: false, is_backing_off: false }
+        Tracked { progress: self.clone(), key, bytes, has_failed: false }
     }
 
     /// Counts what was returned to the file system.
@@ -86,7 +88,8 @@ impl Progress {
 
     /// The boot time at which the oldest pending file was queued.
     pub fn oldest_ns(&self) -> Option<u64> {
-        self.totals().queued.first().map(|(queued_ns, _)| *queued_ns)
+        let totals = self.totals();
+        totals.queued.first().map(|(queued_ns, _)| *queued_ns).into_iter().chain(totals.abandoned_ns).min()
     }
 
     fn totals(&self) -> MutexGuard<'_, Totals> {
@@ -100,7 +103,6 @@ pub(crate) struct Tracked {
     key: (u64, u64),
     bytes: u64,
     has_failed: bool,
-    is_backing_off: bool,
 }
 
 impl Tracked {
@@ -109,25 +111,30 @@ impl Tracked {
         let bytes = bytes.min(self.bytes);
         self.bytes -= bytes;
         self.progress.totals().pending_bytes -= bytes;
-        if !self.has_failed {
-            self.progress.scheduler.backlog(Work::Removal, |backlog| backlog.complete(bytes, now_ns));
-        }
+        self.progress.scheduler.backlog(Work::Removal, |backlog| match self.has_failed {
+            true => backlog.note_progress(now_ns),
+            false => backlog.complete(bytes, now_ns),
+        });
+    }
+
+    /// Leaves its bytes pending until the store closes.
+    pub fn abandon(mut self) {
+        self.leave_backlog();
+        self.bytes = 0;
+        self.progress.totals().abandoned_ns.get_or_insert(self.key.0);
     }
 
     /// Takes it out of the scheduler's backlog, so that no append waits for it.
     pub fn fail(&mut self) {
         self.leave_backlog();
-        self.progress.totals().removed.failures += 1;
+        let removed = &mut self.progress.totals().removed;
+        removed.failures += 1;
+        removed.resting += u64::from(!self.has_failed);
+        self.has_failed = true;
     }
 
-    pub fn set_backing_off(&mut self, is_backing_off: bool) {
-        let was = std::mem::replace(&mut self.is_backing_off, is_backing_off);
-        let count = &mut self.progress.totals().removed.resting;
-        *count = *count + u64::from(is_backing_off) - u64::from(was);
-    }
-
-    fn leave_backlog(&mut self) {
-        if !std::mem::replace(&mut self.has_failed, true) {
+    fn leave_backlog(&self) {
+        if !self.has_failed {
             self.progress.scheduler.backlog(Work::Removal, |backlog| backlog.cancel(self.bytes));
         }
     }
@@ -136,9 +143,26 @@ impl Tracked {
 impl Drop for Tracked {
     fn drop(&mut self) {
         self.leave_backlog();
-        self.set_backing_off(false);
         let mut totals = self.progress.totals();
+        totals.removed.resting -= u64::from(self.has_failed);
         totals.pending_bytes -= self.bytes;
         totals.queued.remove(&self.key);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn failed_and_abandoned_files_stay_pending_but_leave_the_backlog() {
+        let progress = Arc::new(Progress::default());
+        let backlog = || progress.scheduler.backlog(Work::Removal, |backlog| backlog.bytes());
+        let [abandoned, mut failed, healthy] = [1, 10, 100].map(|bytes| progress.track(bytes, bytes));
+        abandoned.abandon();
+        (0..2).for_each(|_| failed.fail());
+        assert_eq!((backlog(), progress.pending_bytes(), progress.removed().resting), (100, 111, 1));
+        drop((failed, healthy));
+        assert_eq!((backlog(), progress.pending_bytes(), progress.oldest_ns()), (0, 1, Some(1)));
     }
 }

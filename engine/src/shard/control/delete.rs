@@ -22,6 +22,18 @@ impl<D: Disk> Runner<'_, D> {
         }
     }
 
+    pub fn shorten(&mut self, start: Offset, answer: Reply<Offset>) {
+        let log = self.log();
+        if log.is_pinned_below(start) || start > log.appends.durable_end() {
+            answer.give(Ok(log.meta.start()));
+        } else if start > log.meta.start() {
+            self.edit(Change::Shorten(start, answer));
+        } else {
+            // A restart or an error may have prevented the rewrite.
+            self.apply(Change::Shorten(log.meta.start(), answer));
+        }
+    }
+
     /// Trims the oldest segment away. Retention passes the end that it saw, since compaction may have merged it since.
     pub fn delete_segment(&mut self, seq: Seq, expected_end: Option<Offset>, answer: Reply<()>) {
         match self.check_deletion(seq, expected_end) {
@@ -55,8 +67,9 @@ impl<D: Disk> Runner<'_, D> {
         // Only expiry respects pins. `Log::pin` registers before its own operation reads the bounds, so a pin that is
         // missed here sees the new start and fails.
         let pin = log.shared.pins.lowest().filter(|from| expected_end.is_some() && end > start && *from < end);
-        // Trimmed segments that a pin keeps on disk must not block expiry.
-        let live = || log.segments.closed().iter().skip_while(|older| pin.is_some() && older.end <= start);
+        // Trimmed segments that a pin or a shrink keeps on disk must not block expiry.
+        let keeps_trimmed = pin.is_some() || (end > start && self.segments.shrinking(self.number).is_some());
+        let live = || log.segments.closed().iter().skip_while(|older| keeps_trimmed && older.end <= start);
         if let Some(oldest) = live().next().filter(|oldest| oldest.id.seq != seq) {
             return Err(VerbError::NotOldest { segment, oldest: oldest.id.clone() });
         }

@@ -7,8 +7,10 @@ use crate::format::manifest::Edit;
 use crate::id::{Cleaned, Offset, SegmentId, Seq};
 use crate::log::STAMP_AHEAD_MAX_MS;
 use crate::manifest::ManifestError;
+use crate::shard::context::timers::Timer;
 use crate::shard::protocol::{Restamped, Sealed, Truncated};
 use crate::shard::segments::release::schedule_erasure;
+use std::time::Duration;
 use strandline_disk::Disk;
 
 pub enum Change {
@@ -17,6 +19,7 @@ pub enum Change {
     /// The fence between the truncation and the seal of `seal_at`.
     FenceAndSeal(Truncated, Reply<Sealed>),
     Trim(Offset, Reply<Offset>),
+    Shorten(Offset, Reply<Offset>),
     Restamp(Seq, Restamped, Reply<Restamped>),
     Cleaned(Cleaned, Reply<()>),
     Quarantine(Box<Quarantine>),
@@ -31,7 +34,9 @@ impl<D: Disk> Runner<'_, D> {
                 vec![Edit::LogFenced { log, until: Some(*end) }]
             }
             Change::Unfence(_) => vec![Edit::LogFenced { log, until: None }],
-            Change::Trim(start, _) => vec![Edit::StartOffset { log, start: *start, epoch: meta.epoch() }],
+            Change::Trim(start, _) | Change::Shorten(start, _) => {
+                vec![Edit::StartOffset { log, start: *start, epoch: meta.epoch() }]
+            }
             &Change::Restamp(seq, Restamped { sealed_at_ms, .. }, _) => {
                 vec![Edit::SealRestamped { segment: SegmentId { log, seq }, sealed_at_ms }]
             }
@@ -65,6 +70,10 @@ impl<D: Disk> Runner<'_, D> {
                 schedule_erasure(self.core, self.number);
                 self.segments.release_trimmed(self.core, self.number);
             }
+            Change::Shorten(start, answer) => {
+                self.core.cx.set_timer(self.number, Timer::Erase, Duration::ZERO);
+                self.apply(Change::Trim(start, answer));
+            }
             Change::Restamp(seq, restamped, answer) => {
                 if let Some(closed) = self.log_mut().segments.get_mut(seq) {
                     closed.sealed_at_ms = restamped.sealed_at_ms;
@@ -87,7 +96,7 @@ impl<D: Disk> Runner<'_, D> {
         self.core.observe(&error);
         match change {
             Change::Fence(_, answer) => answer.give(Err(error)),
-            Change::Trim(_, answer) => {
+            Change::Trim(_, answer) | Change::Shorten(_, answer) => {
                 answer.give(Err(error));
                 self.segments.release_trimmed(self.core, self.number);
             }

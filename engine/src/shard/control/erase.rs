@@ -1,5 +1,5 @@
-//! With `erase_within`, rewrites the segment that contains a log's start without its trimmed batches. It goes through
-//! the same operations as a compaction.
+//! For `erase_within` or a lowered size limit, rewrites the segment that contains a log's start without its trimmed
+//! batches. It goes through the same operations as a compaction.
 
 use super::Control;
 use super::runner::Reply;
@@ -65,7 +65,7 @@ impl Control {
             Ok(below) if below >= core.logs[number].meta.start() => return,
             Ok(_) => {}
             Err(error) => {
-                tracing::warn!(log = %core.logs[number].id, %error, "erase_within: cannot erase trimmed records")
+                tracing::warn!(log = %core.logs[number].id, %error, "cannot erase trimmed records")
             }
         }
         schedule_erasure(core, number);

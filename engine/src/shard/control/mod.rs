@@ -15,6 +15,7 @@ mod runner;
 mod snapshot;
 mod truncate;
 
+use crate::log::Log;
 use crate::shard::context::Mailbox;
 use crate::shard::core::Core;
 use crate::shard::log_table::LogTable;
@@ -74,9 +75,10 @@ impl Control {
         {
             log.meta.claimed_epoch = log.meta.claimed_epoch.max(epoch);
         }
-        // Queued appends may be waiting for the space that these free.
-        let overtakes = matches!(operation, Operation::DeleteSegment { end: Some(_), .. } | Operation::Evict { .. });
-        log.gate.enqueue(if overtakes { 0 } else { log.appends.accepted_batches() }, operation.truncates());
+        log.gate.enqueue(
+            if overtakes_appends(log, &operation) { 0 } else { log.appends.accepted_batches() },
+            operation.truncates(),
+        );
         self.waiting.entry(number).or_default().push_back((operation, admitted));
         core.logs.schedule(number);
     }
@@ -131,6 +133,17 @@ impl Control {
 
     pub fn complete<D: Disk>(&mut self, mut parts: Parts<'_, D>, completion: ControlCompletion) {
         Runner::new(self, &mut parts, completion.number).complete(completion);
+    }
+}
+
+/// Whether an operation runs ahead of the queued appends, which may be waiting for the space that it frees.
+fn overtakes_appends(log: &Log<Admitted>, operation: &Operation) -> bool {
+    let awaits_space = log.appends.queued().front().is_some_and(|first| first.awaits_space);
+    match operation {
+        Operation::DeleteSegment { end: Some(_), .. } | Operation::Evict { .. } => true,
+        Operation::Trim { start, .. } => awaits_space && *start <= log.appends.durable_end(),
+        Operation::Seal { at: None, .. } => awaits_space,
+        _ => false,
     }
 }
 

@@ -257,6 +257,11 @@ pub enum Operation {
         start: Offset,
         answer: Answer<Verdict<Offset>>,
     },
+    /// A trim that respects pins, after which the oldest segment is rewritten without its trimmed batches.
+    Shorten {
+        start: Offset,
+        answer: Answer<Verdict<Offset>>,
+    },
     DeleteSegment {
         seq: Seq,
         /// If set, the segment is kept unless it still ends here.
@@ -335,7 +340,9 @@ impl Operation {
     /// Responds with `error`.
     pub fn refuse(self, error: VerbError) {
         match self {
-            Operation::Fence { answer, .. } | Operation::Trim { answer, .. } => answer.give(Err(error)),
+            Operation::Fence { answer, .. } | Operation::Trim { answer, .. } | Operation::Shorten { answer, .. } => {
+                answer.give(Err(error))
+            }
             Operation::Unfence { answer }
             | Operation::DeleteSegment { answer, .. }
             | Operation::KeepCleaned { answer, .. }
@@ -363,6 +370,7 @@ impl Operation {
     pub fn class(&self) -> super::Class {
         match self {
             Operation::DeleteSegment { .. }
+            | Operation::Shorten { .. }
             | Operation::GiveUp { .. }
             | Operation::RestampSeal { .. }
             | Operation::KeepCleaned { .. }

@@ -146,14 +146,7 @@ impl<D: Disk> Creator<D> {
             return Err(DiskError::new(Verb::Allocate, layout::directory_name(segment).as_str(), Errno::NOSPC).into());
         }
         let Some(directory) = self.make_directory(segment).await? else { return Ok(None) };
-        let name = layout::data_file_name(header.generation);
-        let allocation = if self.env.config.preallocate == Preallocate::Off { 0 } else { self.allocation };
-        let file = files::create(&self.env.disk, &directory, &name, allocation).await?;
-        if self.has_taken_too_much() {
-            files::discard(&self.env.disk, &directory, &name, &file).await?;
-            removal.note_use(true);
-            return Err(DiskError::new(Verb::Allocate, name.as_str(), Errno::NOSPC).into());
-        }
+        let file = self.allocate(segment, &directory).await?;
         drop(permit);
         let Env { disk, config, syncs, .. } = &*self.env;
 
@@ -170,6 +163,25 @@ impl<D: Disk> Creator<D> {
         let (contents, (inner, outer)) = join(transfer::sync(disk, &file), names).await;
         contents.and(inner).and(outer)?;
         Ok(Some((header, file, false)))
+    }
+
+    /// Creates a segment's file. Without space for it, removes the directory too, so that a spare can take its name.
+    async fn allocate(&self, segment: &SegmentId, directory: &Directory) -> Result<File, DiskError> {
+        let disk = &self.env.disk;
+        let name = layout::data_file_name(Generation(0));
+        let allocation = if self.env.config.preallocate == Preallocate::Off { 0 } else { self.allocation };
+        let error = match files::create(disk, directory, &name, allocation).await {
+            Ok(file) if self.has_taken_too_much() => {
+                files::discard(disk, directory, &name, &file).await?;
+                DiskError::new(Verb::Allocate, name.as_str(), Errno::NOSPC)
+            }
+            Err(error) if error.is_full() => error,
+            created => return created,
+        };
+        let file = files::remove(disk, directory, &name).await;
+        let directory = transfer::remove_directory(disk, &disk.root(), &layout::directory_name(segment)).await;
+        // The next attempt copes with whatever is left.
+        Err([file, directory].into_iter().filter_map(Result::err).find(DiskError::is_failed_flush).unwrap_or(error))
     }
 
     /// Whether free space was below the hard threshold before this allocation. The cached sample is up to a second old,

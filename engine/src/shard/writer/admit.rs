@@ -108,7 +108,7 @@ fn rejection<D: Disk>(
         (Place::Behind(refusals) | Place::AtBehind(_, refusals), _) if refusals != log.shared.refusals() => {
             AppendError::Overtaking { log: id() }
         }
-        _ if lacks_space && !throttle::expects_space(cx, log) => throttle::almost_full(cx, log),
+        _ if lacks_space && !throttle::expects_space(cx) => throttle::almost_full(cx, log),
         _ => return None,
     })
 }

@@ -47,43 +47,39 @@ pub fn holds<D: Disk>(core: &mut Core<D>, number: LogNumber) -> bool {
         wait_for_space(core, number, &error);
         return true;
     }
-    // An operation behind it may be the very work that has to catch up.
-    let is_held = first.start_ns > now_ns
-        && !log.gate.has_waiting()
-        && !core.cx.is_closing()
-        && core.cx.siblings.removal.scheduler.append_limit(now_ns).is_some();
-    if is_held {
-        core.cx.set_timer(number, Timer::Throttle, Duration::from_nanos(first.start_ns - now_ns).min(POLL));
+    if first.start_ns <= now_ns || core.cx.is_closing() {
+        return false;
     }
-    is_held
+    let Some(limit) = core.cx.siblings.removal.scheduler.append_limit(now_ns) else { return false };
+    let delay = Duration::from_nanos(first.start_ns - now_ns);
+    // An operation behind it may be the very work that has to catch up. Such appends run ahead, by a full queue at most.
+    if log.gate.has_waiting() && delay.as_secs_f64() * (limit as f64) < core.cx.config.outstanding_bytes_max as f64 {
+        return false;
+    }
+    core.cx.set_timer(number, Timer::Throttle, delay.min(POLL));
+    true
 }
 
 /// Has the log's queued appends tried again if space is being freed, and rejects them otherwise.
 pub fn wait_for_space<D: Disk>(core: &mut Core<D>, number: LogNumber, error: &AppendError) {
-    match expects_space(&core.cx, &core.logs[number]) {
+    match expects_space(&core.cx) {
         true => core.cx.set_timer(number, Timer::Throttle, POLL),
         false => core.reject_queued(number, error),
     }
 }
 
 /// Whether space is about to be freed. Asks for a retention pass if one could free some.
-pub fn expects_space<D: Disk>(cx: &Context<D>, log: &Log<Admitted>) -> bool {
+pub fn expects_space<D: Disk>(cx: &Context<D>) -> bool {
     let removal = &cx.siblings.removal;
     let now_ns = cx.now().boot_ns;
     if cx.is_closing() || removal.inbox.is_closed() {
         return false;
     }
-    // The next sample closes the pool.
-    let releases_pool =
-        removal.gauge.has_refusal() && removal.gauge.read().marks.soft > 0 && removal.spares.count().0 > 0;
-    // A pass cannot end while one of its operations waits behind these appends.
-    let is_in_the_way = log.gate.has_waiting() && log.batches_before_operation() > 0;
-    let expects_expiry = !is_in_the_way
-        && (removal.scheduler.sweeps.request_space(now_ns) || removal.is_freeing_space(Work::Expiry, now_ns));
-    expects_expiry
-        || releases_pool
+    removal.scheduler.sweeps.request_space(now_ns)
+        || removal.is_freeing_space(Work::Expiry, now_ns)
         || removal.spares.count_to_remove() > 0
         || removal.is_freeing_space(Work::Removal, now_ns)
+        || removal.release_spares()
 }
 
 pub fn almost_full<D>(cx: &Context<D>, log: &Log<Admitted>) -> AppendError {

@@ -162,7 +162,7 @@ fn reclaim_warnings(status: &ReclaimStatus, failed_files: u64) -> Vec<String> {
     }));
     if failed_files > 0 || status.pending_age_ms >= PENDING_AGE_MAX_MS {
         let advice = match failed_files {
-            0 => "raise removal_bytes_per_second_min to free it sooner".to_owned(),
+            0 => "check the log, or raise removal_bytes_per_second_min".to_owned(),
             files => format!("{} cannot be removed; check the log", count(files, "file")),
         };
         let pending = bytes(status.pending_bytes);

@@ -5,7 +5,6 @@ use crate::layout;
 use crate::removal::reclaim::pending::Outgoing;
 use crate::removal::reclaim::release::FileRelease;
 use crate::removal::space::reserve::Reserve;
-use crate::removal::workers::leftovers::Leftovers;
 use futures_util::FutureExt;
 use futures_util::future::LocalBoxFuture;
 use std::collections::BTreeMap;
@@ -21,25 +20,24 @@ type Sleeps<'a> = BTreeMap<u64, LocalBoxFuture<'a, ()>>;
 
 impl<D: Disk> Remover<D> {
     pub(super) async fn run_intake(&self) {
-        let mut leftovers = self.settings.erase_step.map(Leftovers::new);
+        let mut erase_ns = self.settings.erase_step.map(|_| 0);
         let mut reserve = Reserve::new(self.settings.reserve_bytes);
         let mut sleeps = Sleeps::new();
         while !self.is_closed() {
             if let Err(error) = self.monitor.maintain(&mut reserve).await {
                 self.observe(&error);
             }
-            if let Some(leftovers) = leftovers.as_mut().filter(|leftovers| leftovers.due_ns() <= self.now_ns()) {
-                for error in leftovers.erase(&self.disk, self.store, &self.exchange).await {
-                    tracing::warn!(%error, "erase_within: cannot delete a copy that a repair or recovery kept");
-                    self.observe(&error);
-                }
+            if erase_ns.is_some_and(|due_ns| due_ns <= self.now_ns()) {
+                erase_ns = self.settings.erase_step.map(|step| self.now_ns() + step.as_nanos() as u64);
+                self.erase_timer.nudge();
             }
             self.queue_due();
             for file in self.exchange.inbox.take_up_to(ROUTED_AT_ONCE) {
                 self.route(file).await;
             }
-            self.wait(&mut sleeps, leftovers.as_ref().map(Leftovers::due_ns), self.monitor.due_ns()).await;
+            self.wait(&mut sleeps, erase_ns, self.monitor.due_ns()).await;
         }
+        self.erase_timer.close();
         self.to_recycle.close();
         self.to_unlink.close();
     }
@@ -47,8 +45,7 @@ impl<D: Disk> Remover<D> {
     /// Queues the retries and the spare files whose time has come.
     fn queue_due(&self) {
         let now_ns = self.now_ns();
-        for (_, mut job) in self.to_retry.borrow_mut().extract_if(.., |(due_ns, _)| *due_ns <= now_ns) {
-            job.tracked.set_backing_off(false);
+        for (_, job) in self.to_retry.borrow_mut().extract_if(.., |(due_ns, _)| *due_ns <= now_ns) {
             self.to_unlink.put([job]);
         }
         self.exchange.spares.expire(now_ns);

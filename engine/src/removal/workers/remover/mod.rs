@@ -10,6 +10,7 @@
 
 mod commit;
 mod intake;
+mod leftovers;
 mod monitor;
 mod recycle;
 mod unlink;
@@ -25,7 +26,7 @@ use crate::removal::reclaim::pending::Outgoing;
 use crate::removal::reclaim::trash::Removed;
 use crate::scheduler::{Class, Permit};
 use futures_channel::mpsc;
-use futures_util::future::join4;
+use futures_util::future::join5;
 use monitor::SpaceMonitor;
 use std::cell::RefCell;
 use std::sync::Arc;
@@ -45,6 +46,14 @@ struct Job {
     file: Outgoing,
     tracked: Tracked,
     failures: u32,
+}
+
+impl Job {
+    /// Leaves the file, and its name, to the next open.
+    fn abandon(self) {
+        self.tracked.abandon();
+        self.file.leave_name();
+    }
 }
 
 /// A job whose name is gone, though not durably.
@@ -67,6 +76,8 @@ pub struct Remover<D: Disk> {
     monitor: SpaceMonitor<D>,
     to_recycle: Inbox<Job>,
     to_unlink: Inbox<Job>,
+    /// Nudged at each step of `erase_within`.
+    erase_timer: Inbox<()>,
     /// With the boot time of the next attempt.
     to_retry: RefCell<Vec<(u64, Job)>>,
 }
@@ -90,6 +101,7 @@ impl<D: Disk> Remover<D> {
             alarm,
             to_recycle: Inbox::default(),
             to_unlink: Inbox::default(),
+            erase_timer: Inbox::default(),
             to_retry: RefCell::default(),
         }
     }
@@ -100,14 +112,15 @@ impl<D: Disk> Remover<D> {
     /// The manifest takes no more edits.
     pub async fn run(self) -> Result<(), ManifestError> {
         let (to_commit, finished) = mpsc::unbounded();
-        join4(
+        join5(
             self.run_intake(),
+            self.run_leftovers(),
             self.run_recycling(to_commit.clone()),
             self.run_unlinking(to_commit),
             self.run_commits(finished),
         )
         .await
-        .3
+        .4
     }
 
     /// Schedules another attempt, unless a flush failed: then only the next open can tell what happened.
@@ -120,7 +133,7 @@ impl<D: Disk> Remover<D> {
         let segment = &job.file.release.record.segment;
         if error.is_failed_flush() {
             tracing::warn!(%segment, %error, "cannot remove a released file; will retry at the next open");
-            return job.file.leave_name();
+            return job.abandon();
         }
         let backoff = match job.failures {
             0 if error.is_full() => Duration::ZERO, // The reserve is released first.
@@ -128,7 +141,6 @@ impl<D: Disk> Remover<D> {
         };
         tracing::warn!(%segment, %error, ?backoff, "cannot remove a released file; will retry");
         job.failures = job.failures.saturating_add(1);
-        job.tracked.set_backing_off(true);
         self.to_retry.borrow_mut().push((self.now_ns() + backoff.as_nanos() as u64, job));
         self.exchange.inbox.nudge();
     }

@@ -90,7 +90,7 @@ impl<D: Disk> Remover<D> {
                 Ok(Found::Kept(reason)) => {
                     let record = &job.file.release.record;
                     tracing::warn!(segment = %record.segment, generation = %record.generation, reason, "skipped removing a released file");
-                    job.file.leave_name();
+                    job.abandon();
                 }
                 Err(error) => self.retry(job, &error),
             }
@@ -161,7 +161,7 @@ impl<D: Disk> Remover<D> {
 
     /// Waits for the scheduler: less if the disk is filling up, and not at all if erasure is late.
     async fn admit_freeing(&self, bytes: u64) -> Permit<D> {
-        let waited_ns = self.exchange.progress.oldest_ns().map_or(0, |queued_ns| self.now_ns() - queued_ns);
+        let waited_ns = self.exchange.scheduler.backlog(Work::Removal, |backlog| backlog.busy_ns(self.now_ns()));
         let is_late = self.settings.erase_step.is_some_and(|step| u128::from(waited_ns) >= step.as_nanos());
         let rate_min = pressure::rate_min(self.exchange.gauge.stage(), self.settings.rate_min);
         self.exchange.scheduler.set_rate_min(Class::Removal, rate_min.filter(|_| self.settings.governed && !is_late));

@@ -1,0 +1,92 @@
+//! Shortens a segment that was written under a higher size limit, where expiring it whole would leave less than half of
+//! the new one. Only for stores whose segments follow their limits.
+
+use crate::decide::{KeptLog, Segment, State};
+use crate::inputs::approval::Approval;
+use crate::inputs::logs::Snapshot;
+use futures_util::{StreamExt, stream};
+use std::time::Instant;
+use strandline::format::segment::DATA_START;
+use strandline::id::SegmentId;
+use strandline::pending::block_on;
+use strandline::{Log, LogInfo, Offset, ReadError, Stage, Store};
+
+const LOGS_AT_ONCE: usize = 16;
+
+pub(super) struct Cut {
+    log: Log,
+    segment: Segment,
+    start: Offset,
+}
+
+/// Chooses the cuts, and makes their segments just fit the limit in `snapshot`, so that only older ones expire.
+pub(super) fn choose(store: &Store, snapshot: &mut Snapshot) -> Vec<Cut> {
+    // A rewrite needs space.
+    if !store.policies().default_retention().follows_max_bytes || store.pressure().stage != Stage::Calm {
+        return Vec::new();
+    }
+    let logs = snapshot.logs.iter_mut().zip(&snapshot.infos).filter(|(log, _)| oversized(log).is_some());
+    let cuts = stream::iter(logs).map(|(log, info)| choose_in(store, log, info)).buffered(LOGS_AT_ONCE);
+    block_on(cuts.filter_map(std::future::ready).collect())
+}
+
+/// The index of the segment to shorten, and the bytes after it.
+fn oversized(log: &KeptLog) -> Option<(usize, u64)> {
+    let limit = log.effective.max_bytes.value.filter(|_| log.effective.cleanup.value.deletes())?;
+    let mut newer = 0;
+    for (index, segment) in log.segments.iter().enumerate().rev().filter(|(_, segment)| segment.state == State::Sealed)
+    {
+        if newer + segment.byte_size > limit {
+            return (newer < limit / 2).then_some((index, newer));
+        }
+        newer += segment.byte_size;
+    }
+    None
+}
+
+async fn choose_in(store: &Store, kept: &mut KeptLog, info: &LogInfo) -> Option<Cut> {
+    let limit = kept.effective.max_bytes.value?;
+    let (index, newer) = oversized(kept)?;
+    let segment = kept.segments[index].clone();
+    let is_local = info.segments.iter().any(|listed| listed.seq == segment.seq && listed.file_bytes > 0);
+    if !is_local || kept.pins.iter().any(|pin| pin.from < segment.end) {
+        return None;
+    }
+    let log = store.find_async(&kept.id.topic, kept.id.range).await.ok()??;
+    // Batches under a quarter of the limit then leave at least half of it.
+    let start = match tail_start(&log, &segment, limit - limit / 4 - newer).await {
+        Ok(start) if start < segment.end => start,
+        Err(error) if error.is_retryable() => segment.base,
+        _ => return None,
+    };
+    kept.segments[index].byte_size = limit - newer;
+    Some(Cut { log, segment, start })
+}
+
+/// Bisects for the first batch from which at most `bytes` of a segment remain.
+async fn tail_start(log: &Log, segment: &Segment, bytes: u64) -> Result<Offset, ReadError> {
+    let from = DATA_START.0 + segment.byte_size - bytes;
+    let mut range = segment.base.max(log.earliest())..segment.end;
+    let mut probe = range.start; // An earlier pass may have trimmed it there.
+    while range.start < range.end {
+        match log.read(probe, 1).await?.batches.first() {
+            Some(batch) if batch.first() < segment.end && batch.position().0 < from => range.start = batch.end(),
+            _ => range.end = probe,
+        }
+        probe = Offset(range.start.0.midpoint(range.end.0));
+    }
+    Ok(range.start)
+}
+
+/// Makes the cuts whose older segments have expired. The next pass finds the others again.
+pub(super) fn apply(store: &Store, cuts: &[Cut], deadline: Instant) {
+    let ids = Vec::from_iter(cuts.iter().map(|cut| SegmentId { log: cut.log.id().clone(), seq: cut.segment.seq }));
+    let approval = Approval::ask(store, &ids, deadline);
+    let due =
+        cuts.iter().zip(&ids).filter(|(cut, id)| cut.log.earliest() >= cut.segment.base && approval.to(id).is_ok());
+    block_on(stream::iter(due).for_each_concurrent(LOGS_AT_ONCE, async |(cut, segment)| {
+        if let Err(error) = cut.log.shorten(cut.start).await {
+            tracing::warn!(%segment, %error, "cannot shorten a segment to its size limit");
+        }
+    }));
+}
