@@ -68,7 +68,7 @@ pub struct Queued {
     pub receipt: Receipt,
     /// The boot time at acceptance, or a later one under back-pressure.
     pub start_ns: u64,
-    /// It arrived while the disk was almost full.
+    /// It arrived while the disk was almost full, or its segment could not be allocated.
     pub awaits_space: bool,
     /// The previous batch's append time.
     pub after_ms: u64,

@@ -71,6 +71,11 @@ impl OperationGate {
         self.waiting_truncations += usize::from(truncates);
     }
 
+    /// Stops the next operation from waiting for any batch.
+    pub fn overtake(&mut self) {
+        self.waiting.front_mut().into_iter().for_each(|(after, _)| *after = 0);
+    }
+
     pub fn dequeue(&mut self) {
         if let Some((_, true)) = self.waiting.pop_front() {
             self.waiting_truncations -= 1;

@@ -126,6 +126,10 @@ impl<A> Pipeline<A> {
         &self.queued
     }
 
+    pub fn await_space(&mut self) {
+        self.queued.front_mut().into_iter().for_each(|first| first.awaits_space = true);
+    }
+
     pub fn has_queued(&self) -> bool {
         !self.queued.is_empty()
     }

@@ -1,6 +1,6 @@
 //! Measures the append rate, and spaces appends out while it is limited. No clock and no I/O.
 
-use super::timeline::duration_ns;
+use super::timeline::{bytes_per_second, duration_ns};
 
 const WINDOW_NS: u64 = 100_000_000;
 
@@ -21,7 +21,7 @@ impl Appends {
         self.window_bytes += bytes;
         let elapsed_ns = now_ns.saturating_sub(self.window_start_ns);
         if elapsed_ns >= WINDOW_NS {
-            self.rate = duration_ns(std::mem::take(&mut self.window_bytes), elapsed_ns);
+            self.rate = bytes_per_second(std::mem::take(&mut self.window_bytes), elapsed_ns);
             self.window_start_ns = now_ns;
         }
         let Some(limit) = limit else {

@@ -119,6 +119,18 @@ impl Scheduler {
         limit.map(|_| start_ns)
     }
 
+    /// Counts the work that a sealed segment makes. A tiny one makes as much as one of `bytes_min`.
+    pub fn note_seal(&self, bytes: u64, bytes_min: u64, is_compacted: bool, now_ns: u64) {
+        self.admit_appends(bytes_min.saturating_sub(bytes), now_ns);
+        // A pass can take long, and measures its backlog only when it starts.
+        self.backlog(Work::Compaction, |backlog| {
+            if is_compacted && backlog.is_active(now_ns) {
+                backlog.add(bytes, now_ns);
+            }
+        });
+        self.sweeps.note_seal(bytes.max(bytes_min), now_ns);
+    }
+
     /// The limit on appends in bytes per second, if there is one.
     #[must_use]
     pub fn append_limit(&self, now_ns: u64) -> Option<u64> {

@@ -35,6 +35,10 @@ pub fn duration_ns(bytes: u64, rate: u64) -> u64 {
     (u128::from(bytes) * 1_000_000_000 / u128::from(rate.max(1))) as u64
 }
 
+pub fn bytes_per_second(bytes: u64, elapsed_ns: u64) -> u64 {
+    duration_ns(bytes, elapsed_ns) // The same quotient.
+}
+
 /// The limits and state of one class. Rates are in bytes per second.
 #[derive(Debug, Default)]
 pub struct Lane {
@@ -92,11 +96,11 @@ impl Lane {
 
     /// How long a piece may wait for its turn, however many others do. A pause without time for a commit is no use.
     fn wait_max_ns(&self, bytes: u64, commits: Commits) -> u64 {
-        match duration_ns(bytes, self.chased_rate * READ_RATE_FACTOR) {
-            wait_ns if self.chased_rate > 0 && wait_ns < commits.recent_ns => 0,
-            wait_ns if self.chased_rate > 0 => wait_ns,
-            _ => u64::MAX,
+        if self.chased_rate == 0 {
+            return u64::MAX;
         }
+        let wait_ns = duration_ns(bytes, self.chased_rate * READ_RATE_FACTOR);
+        if wait_ns < commits.recent_ns { 0 } else { wait_ns }
     }
 
     /// Returns when the cap lets this piece start.
@@ -161,7 +165,7 @@ impl Timeline {
         let (gap_ns, lane) = (self.gap_ns(class, commits), &mut self.lanes[class as usize]);
         let took_ns = time.end.saturating_sub(time.start);
         let at_minimum_ns = if slot_end_ns > 0 { duration_ns(bytes, lane.guaranteed_rate()) } else { 0 };
-        lane.rate = duration_ns(bytes, (took_ns + gap_ns).min(at_minimum_ns).max(took_ns));
+        lane.rate = bytes_per_second(bytes, (took_ns + gap_ns).min(at_minimum_ns).max(took_ns));
         lane.idle_pieces = if slot_end_ns == 0 { (lane.idle_pieces + 1).min(8) } else { 0 };
         if slot_end_ns == 0 {
             return;

@@ -67,3 +67,17 @@ fn erasure_deletes_a_torn_tail_that_was_saved_before_it_was_on() {
     assert_eq!((sim.world.faults_fired(), saved(&sim.power_cut())), (1, 0));
     sim.assert_durable();
 }
+
+#[test]
+fn a_trim_overtakes_an_append_that_waits_for_a_segment() {
+    let mut sim = Sim::new(roomy(config()), 1);
+    let sweeper: std::sync::Arc<strandline::scheduler::sweeps::Listener> = std::sync::Arc::new(|_| {});
+    sim.machine.running().scheduler().sweeps.listen(&sweeper);
+    sim.commit(&[0], 3);
+    inject(&sim.world, Verb::Allocate, "t0-r0-s", What::Errno(Errno::NOSPC), Times::Forever);
+    let mut appends = Vec::from_iter((0..30).map(|_| sim.send(0, 10_000).1));
+    assert_eq!(sim.wait(sim.logs[0].trim(Offset(2))), Ok(Offset(2)));
+    assert!(poll(&mut appends[29]).is_none(), "the last append is still waiting");
+    sim.world.clear_faults();
+    appends.into_iter().for_each(|append| sim.finish((0, append)).expect("an append"));
+}

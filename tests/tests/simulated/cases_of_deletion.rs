@@ -301,8 +301,10 @@ fn operations_of_a_close(segments: usize, dirty: usize) -> (u64, Vec<Operation>)
     machine.close().expect("a clean close");
     let all = started(&machine);
     // Whether a journal checkpoint is due depends on the position in the ring.
-    let checkpoints =
-        all.iter().filter(|one| one.path().starts_with("journal/") && one.line.contains(" at 0..")).count();
+    let checkpoints = all
+        .iter()
+        .filter(|one| one.path().starts_with("journal/") && one.is(Verb::Write) && one.word(4).starts_with("0.."))
+        .count();
     (machine.world.operations() - before - checkpoints as u64, all)
 }
 

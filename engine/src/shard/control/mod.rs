@@ -75,10 +75,7 @@ impl Control {
         {
             log.meta.claimed_epoch = log.meta.claimed_epoch.max(epoch);
         }
-        log.gate.enqueue(
-            if overtakes_appends(log, &operation) { 0 } else { log.appends.accepted_batches() },
-            operation.truncates(),
-        );
+        log.gate.enqueue(log.appends.accepted_batches(), operation.truncates());
         self.waiting.entry(number).or_default().push_back((operation, admitted));
         core.logs.schedule(number);
     }
@@ -105,7 +102,11 @@ impl Control {
     /// Runs a log's operations that are due. Returns whether its appends may be staged.
     pub fn run_due<D: Disk>(&mut self, mut parts: Parts<'_, D>, number: LogNumber) -> bool {
         while !parts.core.logs[number].gate.is_exclusive() {
-            if parts.core.logs[number].batches_before_operation() > 0 {
+            let log = &mut parts.core.logs[number];
+            if log.gate.has_waiting() && self.peek(number).is_some_and(|next| overtakes_appends(log, next)) {
+                log.gate.overtake();
+            }
+            if log.batches_before_operation() > 0 {
                 return true;
             }
             if !self.peek(number).is_some_and(|next| make_ready(&mut parts, number, next)) {

@@ -6,7 +6,6 @@ use crate::format::segment::DATA_START;
 use crate::id::Seq;
 use crate::log::Log;
 use crate::removal::workers::remover::NAME_BYTES;
-use crate::scheduler::backlog::Work;
 use crate::segment::active::batch_limit;
 use crate::shard::context::Context;
 use crate::shard::protocol::Admitted;
@@ -110,17 +109,7 @@ pub fn note_seal<D: Disk>(cx: &Context<D>, log: &Log<Admitted>, sealed_bytes: u6
     if max_bytes(cx, log).is_some_and(|most| bytes.sum::<u64>() > most) {
         cx.siblings.enforcement.overruns.fetch_add(1, Ordering::Relaxed);
     }
-    let scheduler = &cx.siblings.removal.scheduler;
-    let now_ns = cx.now().boot_ns;
-    // A tiny segment makes more work than its appends account for.
-    scheduler.admit_appends(NAME_BYTES.saturating_sub(sealed_bytes), now_ns);
-    if cx.siblings.policies.as_ref().is_some_and(|policies| policies.read().cleanup(&log.id.topic).compacts()) {
-        // A pass can take long, and measures its backlog only when it starts.
-        scheduler.backlog(Work::Compaction, |backlog| {
-            if backlog.is_active(now_ns) {
-                backlog.add(sealed_bytes, now_ns);
-            }
-        });
-    }
-    scheduler.sweeps.note_seal(sealed_bytes.max(NAME_BYTES), now_ns);
+    let policies = cx.siblings.policies.as_ref();
+    let is_compacted = policies.is_some_and(|policies| policies.read().cleanup(&log.id.topic).compacts());
+    cx.siblings.removal.scheduler.note_seal(sealed_bytes, NAME_BYTES, is_compacted, cx.now().boot_ns);
 }

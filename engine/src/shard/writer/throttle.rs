@@ -62,10 +62,11 @@ pub fn holds<D: Disk>(core: &mut Core<D>, number: LogNumber) -> bool {
 
 /// Has the log's queued appends tried again if space is being freed, and rejects them otherwise.
 pub fn wait_for_space<D: Disk>(core: &mut Core<D>, number: LogNumber, error: &AppendError) {
-    match expects_space(&core.cx) {
-        true => core.cx.set_timer(number, Timer::Throttle, POLL),
-        false => core.reject_queued(number, error),
+    if !expects_space(&core.cx) {
+        return core.reject_queued(number, error);
     }
+    core.logs[number].appends.await_space();
+    core.cx.set_timer(number, Timer::Throttle, POLL);
 }
 
 /// Whether space is about to be freed. Asks for a retention pass if one could free some.

@@ -49,6 +49,7 @@ impl<D: Disk> Remover<D> {
                 self.observe(&error);
             }
             let mut batch = Vec::new();
+            let mut batch_cost = 0;
             for (mut job, mut removable) in self.open(self.to_unlink.take_up_to(self.batch_files()), &mut output).await
             {
                 let note_freed = |bytes| {
@@ -57,10 +58,14 @@ impl<D: Disk> Remover<D> {
                 };
                 match self.shrink(&mut removable, note_freed).await {
                     Ok(()) if self.is_closed() => return,
-                    Ok(()) => batch.push((job, removable)),
+                    Ok(()) => {
+                        batch_cost += cost(&removable);
+                        batch.push((job, removable));
+                    }
                     Err(error) => self.retry(job, &error),
                 }
-                if batch.iter().map(|(_, removable)| cost(removable)).sum::<u64>() >= self.piece_bytes() {
+                if batch_cost >= self.piece_bytes() {
+                    batch_cost = 0;
                     self.unlink(std::mem::take(&mut batch), &mut output).await;
                 }
             }
