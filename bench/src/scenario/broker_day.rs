@@ -67,7 +67,8 @@ pub fn run(context: &Context<'_>) -> Result<Vec<Outcome>> {
     let fill =
         |log: &Lane, bytes: u64| log.fill(&noise(FILL_RECORD_BYTES as usize), bytes / FILL_RECORD_BYTES, interrupt);
     let history = subject.logs_of("history", 1, subject.segment_bytes())?.remove(0);
-    fill(&history, 4 * subject.segment_bytes())?;
+    // Several times the block cache, so that the reader stays cold.
+    fill(&history, if is_smoke { 4 } else { 16 } * subject.segment_bytes())?;
     Lane::sealed(history.seal())?;
     subject.logs_of("table", 1, subject.segment_bytes())?;
     subject.bind_compaction("table")?;

@@ -72,7 +72,7 @@ impl Builder {
 
     /// Deletes the oldest segments of any log that is larger than this.
     ///
-    /// Unless a segment size is configured, segments roll at half of this or less, but not below 256 KiB.
+    /// Segments roll at half of this or less, whatever the segment size.
     pub fn retention_bytes(mut self, bytes: u64) -> Builder {
         self.retention.max_bytes = Some(bytes);
         self

@@ -81,3 +81,15 @@ fn a_trim_overtakes_an_append_that_waits_for_a_segment() {
     sim.world.clear_faults();
     appends.into_iter().for_each(|append| sim.finish((0, append)).expect("an append"));
 }
+
+#[test]
+fn a_footer_that_does_not_fit_does_not_fail_a_close() {
+    let mut sim = Sim::new(roomy(config()), 1);
+    sim.commit(&[0], 3);
+    sim.write_back(0);
+    sim.pass(1);
+    inject(&sim.world, Verb::Write, SEGMENT, What::Errno(Errno::NOSPC), Times::Forever);
+    sim.wait(sim.logs[0].seal()).expect_err("no space for the footer");
+    sim.machine.close().expect("a clean close");
+    sim.reopen(sim.power_cut()).check().expect("all records");
+}

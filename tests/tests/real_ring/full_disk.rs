@@ -355,12 +355,10 @@ fn a_store_that_died_on_a_full_disk_closes_cleanly() {
         ..config(root)
     };
     let store = real::open(config(&image.root()));
-    let log = filled(&store, "log", 9);
-    log.stats().wait().expect("the next segment is prepared");
+    let log = filled(&store, "log", 1);
     take_every_block(&image);
-    log.seal().wait().expect_err("the footer needs a block");
-    attempt(&log).expect("it fits the prepared segment");
-    std::thread::sleep(Duration::from_secs(1)); // Until its mark is written.
+    assert!((0..2_000).any(|_| attempt(&log).is_err()));
+    let _may_fail = log.seal().wait();
 
     let Some(crashed) = image.after_power_cut("defaults") else { return };
     for _ in 0..2 {

@@ -451,7 +451,8 @@ impl Running {
     /// Operations in flight on all disks.
     #[must_use]
     pub fn in_flight(&self) -> usize {
-        self.disks.iter().map(Disk::in_flight).sum()
+        // Nothing turns the disk of a remover that has ended, so its last timer never fires.
+        self.disks.iter().take(self.shards.len() + usize::from(self.remover.is_some())).map(Disk::in_flight).sum()
     }
 
     /// How much was asked and not answered yet.

@@ -84,7 +84,7 @@ impl<D: Disk> Remover<D> {
             Some(orphan) => trash::examine(&self.disk, trash.as_ref(), job.file.release.uid, orphan).await,
             None => release::examine(&self.disk, self.store, &job.file.release).await,
         };
-        let found = join_all(jobs.iter().map(|job| examine(job))).await;
+        let found = join_all(jobs.iter().map(examine)).await;
         let mut opened = Vec::new();
         for (job, found) in jobs.into_iter().zip(found) {
             match found {
