@@ -38,6 +38,8 @@ pub mod segment;
 pub mod shard;
 mod store;
 mod sync;
+#[doc(hidden)]
+pub mod text;
 pub mod view;
 
 pub use batch::{Batch, BatchBuilder, BatchError, Codec, ForeignBatch, Header, Record, StoredBatch, StoredRecord};

@@ -35,6 +35,14 @@ pub trait Bucket: fmt::Debug + Send + Sync + 'static {
     /// Deletes objects. Those that do not exist count as deleted.
     fn delete(&self, keys: Vec<String>) -> Request<()>;
 
+    /// Reads the credentials again, for later requests. Unlike the other methods, it may block.
+    ///
+    /// # Errors
+    /// They are unreadable or invalid, and the previous ones stay in use.
+    fn reload(&self) -> Result<(), RemoteError> {
+        Ok(())
+    }
+
     /// Lists the objects whose keys start with `directory` and a slash, in any order.
     fn list(&self, directory: &str) -> BoxStream<'static, Result<ObjectInfo, RemoteError>>;
 }
@@ -95,12 +103,14 @@ impl ObjectInfo {
 pub enum RemoteErrorKind {
     /// A timeout, a network failure or a server error. A retry may succeed.
     Unavailable,
-    /// The object does not exist.
+    /// The object, or the requested range of it, does not exist.
     NotFound,
     /// A precondition does not hold, or another store owns the prefix.
     Conflict,
     /// The URL, the bucket, the credentials or the contents are wrong.
     Invalid,
+    /// The bucket is out of space or over its quota.
+    Full,
 }
 
 /// An error from object storage.

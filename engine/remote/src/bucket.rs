@@ -1,14 +1,16 @@
 //! Runs the engine's requests on an `object_store` client, in a runtime of its own.
 
+use crate::Remote;
+use crate::directory::{Directory, version_of};
 use crate::errors::{explain, place};
 use futures_util::stream::{self, BoxStream};
 use futures_util::{FutureExt, StreamExt, TryStreamExt};
 use object_store::path::Path;
-use object_store::{Error, GetOptions, ObjectStore, ObjectStoreExt, PutMode, UpdateVersion};
+use object_store::{Error, GetOptions, ObjectStore, PutMode, UpdateVersion};
 use std::ops::Range;
-use std::path::PathBuf;
-use std::sync::Arc;
-use std::time::Duration;
+use std::sync::atomic::{AtomicU32, Ordering::Relaxed};
+use std::sync::{Arc, PoisonError, RwLock};
+use std::time::{Duration, Instant};
 use strandline::remote::{Bucket, Bytes, Condition, Object, ObjectInfo, RemoteError, RemoteErrorKind, Request};
 use tokio::runtime::Runtime;
 use tokio::task::JoinHandle;
@@ -16,19 +18,26 @@ use tokio::task::JoinHandle;
 const THREADS: usize = 2;
 
 const LISTED_AT_ONCE: usize = 1_000;
+/// Writes of this size get a longer deadline after one has timed out, so that a slow uplink makes progress.
+const LARGE_BYTES: usize = 64 << 10;
+const DEADLINE_FACTOR_MAX: u32 = 16;
 
 pub struct Target {
     pub store: Arc<dyn ObjectStore>,
+    /// The same without a deadline for each attempt.
+    pub patient_store: Arc<dyn ObjectStore>,
     /// For `file://`.
-    pub directory: Option<PathBuf>,
+    pub directory: Option<Arc<Directory>>,
     pub endpoint: Option<String>,
     pub secrets: Vec<String>,
 }
 
 struct Client {
     url: String,
-    target: Target,
-    timeout: Duration,
+    settings: Remote,
+    target: RwLock<Arc<Target>>,
+    /// Multiplies the deadline of large writes.
+    deadline_factor: AtomicU32,
     runtime: tokio::runtime::Handle,
 }
 
@@ -59,31 +68,47 @@ impl<T> Drop for AbortOnDrop<T> {
 }
 
 impl ObjectBucket {
-    pub fn start(url: &str, target: Target, timeout: Duration) -> std::io::Result<ObjectBucket> {
+    pub fn start(url: &str, target: Target, settings: Remote) -> std::io::Result<ObjectBucket> {
         let runtime = tokio::runtime::Builder::new_multi_thread()
             .worker_threads(THREADS)
             .max_blocking_threads(16)
             .thread_name("strandline-remote")
             .enable_all()
             .build()?;
-        let client = Arc::new(Client { url: url.to_owned(), target, timeout, runtime: runtime.handle().clone() });
+        let client = Arc::new(Client {
+            url: url.to_owned(),
+            settings,
+            target: Arc::new(target).into(),
+            deadline_factor: 1.into(),
+            runtime: runtime.handle().clone(),
+        });
         Ok(ObjectBucket { client, runtime: Some(runtime) })
     }
 }
 
 impl Client {
-    fn spawn<T: Send + 'static>(
-        self: &Arc<Self>,
+    fn target(&self) -> Arc<Target> {
+        self.target.read().unwrap_or_else(PoisonError::into_inner).clone()
+    }
+
+    fn spawn<T: Send + 'static>(&self, work: impl Future<Output = Result<T, Error>> + Send + 'static) -> Request<T> {
+        self.spawn_within(self.settings.timeout, work)
+    }
+
+    fn spawn_within<T: Send + 'static>(
+        &self,
+        timeout: Duration,
         work: impl Future<Output = Result<T, Error>> + Send + 'static,
     ) -> Request<T> {
-        let (client, timeout) = (self.clone(), self.timeout);
+        let url = self.url.clone();
+        let target = self.target();
         let mut task = AbortOnDrop(self.runtime.spawn(async move { tokio::time::timeout(timeout, work).await }));
         async move {
-            let Client { url, target, .. } = &*client;
             let unavailable =
-                |why| RemoteError::new(RemoteErrorKind::Unavailable, format!("{}: {why}", place(url, target)));
-            match (&mut task.0).await {
-                Ok(Ok(result)) => result.map_err(|error| explain(url, target, &error)),
+                |why| RemoteError::new(RemoteErrorKind::Unavailable, format!("{}: {why}", place(&url, &target)));
+            // A caller that blocks inside a tokio task would use up that task's budget, and never be woken.
+            match tokio::task::unconstrained(&mut task.0).await {
+                Ok(Ok(result)) => result.map_err(|error| explain(&url, &target, &error)),
                 Ok(Err(_)) => Err(unavailable(format!("no response within {timeout:?} (remote.timeout)"))),
                 Err(_) => Err(unavailable("the request was aborted".to_owned())),
             }
@@ -92,32 +117,23 @@ impl Client {
     }
 }
 
-/// A directory has no ETags to rely on, so an object's contents are its version.
-fn version_of(bytes: &[u8]) -> String {
-    bytes.escape_ascii().to_string()
-}
-
-/// Compares and writes under a lock on the directory. It runs to its end, so that the lock outlasts the write.
-async fn replace_file(
-    store: Arc<dyn ObjectStore>,
-    directory: PathBuf,
-    (path, bytes): (Path, Bytes),
-    version: Option<String>,
-) -> Result<(), Error> {
-    let generic = |error: std::io::Error| Error::Generic { store: "file", source: error.into() };
-    let lock = tokio::task::spawn_blocking(move || {
-        let file = std::fs::File::options().append(true).create(true).open(directory.join("lock"))?;
-        file.lock().map(|()| file)
-    });
-    let _lock = lock.await?.map_err(generic)?;
-    let found = match store.get(&path).await {
-        Err(Error::NotFound { .. }) => None,
-        found => Some(version_of(&found?.bytes().await?)),
-    };
-    if found != version {
-        return Err(Error::Precondition { path: path.to_string(), source: "its contents differ".into() });
+async fn put(target: Arc<Target>, path: Path, bytes: Bytes, condition: Condition) -> Result<(), Error> {
+    if let Some(directory) = target.directory.clone() {
+        let write = move || match directory.put(path.as_ref(), &bytes, &condition) {
+            Ok(true) => Ok(()),
+            Ok(false) => Err(Error::Precondition { path: path.into(), source: "its contents differ".into() }),
+            Err(error) => Err(Error::Generic { store: "file", source: error.into() }),
+        };
+        return tokio::task::spawn_blocking(write).await?;
     }
-    store.put(&path, bytes.into()).await.map(drop)
+    let mode = match condition {
+        Condition::Always => PutMode::Overwrite,
+        Condition::Absent => PutMode::Create,
+        Condition::Version(tag) => PutMode::Update(UpdateVersion { e_tag: Some(tag), version: None }),
+        condition => return Err(Error::NotSupported { source: format!("{condition:?}").into() }),
+    };
+    let store = if bytes.len() < LARGE_BYTES { &target.store } else { &target.patient_store };
+    store.put_opts(&path, bytes.into(), mode.into()).await.map(drop)
 }
 
 impl Bucket for ObjectBucket {
@@ -126,7 +142,7 @@ impl Bucket for ObjectBucket {
     }
 
     fn get(&self, key: &str, range: Option<Range<u64>>) -> Request<Object> {
-        let (Target { store, directory, .. }, path) = (&self.client.target, Path::from(key));
+        let (Target { store, directory, .. }, path) = (&*self.client.target(), Path::from(key));
         let (store, is_whole_file) = (store.clone(), directory.is_some() && range.is_none());
         self.client.spawn(async move {
             let result = store.get_opts(&path, GetOptions::new().with_range(range)).await?;
@@ -137,7 +153,7 @@ impl Bucket for ObjectBucket {
     }
 
     fn get_into(&self, key: &str, range: Range<u64>, mut buffer: Vec<u8>) -> Request<Object> {
-        let (Target { store, directory: None, .. }, path) = (&self.client.target, Path::from(key)) else {
+        let (Target { store, directory: None, .. }, path) = (&*self.client.target(), Path::from(key)) else {
             return self.get(key, Some(range)); // A file would be streamed in small pieces.
         };
         let store = store.clone();
@@ -151,42 +167,50 @@ impl Bucket for ObjectBucket {
     }
 
     fn put(&self, key: &str, bytes: Bytes, condition: Condition) -> Request<()> {
-        let (store, directory, path) =
-            (self.client.target.store.clone(), self.client.target.directory.clone(), Path::from(key));
-        self.client.spawn(async move {
-            let mode = match (condition, directory) {
-                (Condition::Always, _) => PutMode::Overwrite,
-                (Condition::Absent, None) => PutMode::Create,
-                (Condition::Version(tag), None) => PutMode::Update(UpdateVersion { e_tag: Some(tag), version: None }),
-                (Condition::Absent, Some(directory)) => {
-                    return tokio::spawn(replace_file(store, directory, (path, bytes), None)).await?;
-                }
-                (Condition::Version(version), Some(directory)) => {
-                    return tokio::spawn(replace_file(store, directory, (path, bytes), Some(version))).await?;
-                }
-                (condition, _) => return Err(Error::NotSupported { source: format!("{condition:?}").into() }),
-            };
-            store.put_opts(&path, bytes.into(), mode.into()).await.map(drop)
-        })
+        let is_large = bytes.len() >= LARGE_BYTES;
+        let client = self.client.clone();
+        let write = put(client.target(), Path::from(key), bytes, condition);
+        if !is_large {
+            return client.spawn(write);
+        }
+        let started = Instant::now();
+        let request =
+            client.spawn_within(client.settings.timeout.saturating_mul(client.deadline_factor.load(Relaxed)), write);
+        let adapt = move |_: &Result<(), RemoteError>| {
+            let needed = (2.0 * started.elapsed().div_duration_f64(client.settings.timeout)).ceil() as u32;
+            // It falls slowly, since the last part of a segment is shorter.
+            let lowest = client.deadline_factor.load(Relaxed) - 1;
+            client.deadline_factor.store(needed.max(lowest).clamp(1, DEADLINE_FACTOR_MAX), Relaxed);
+        };
+        request.inspect(adapt).boxed()
     }
 
     fn delete(&self, keys: Vec<String>) -> Request<()> {
-        let store = self.client.target.store.clone();
+        let store = self.client.target().store.clone();
         self.client.spawn(async move {
             let mut results = store.delete_stream(stream::iter(keys).map(|key| Ok(Path::from(key))).boxed());
+            let mut outcome = Ok(());
             while let Some(result) = results.next().await {
                 match result {
                     Err(error @ Error::NotFound { .. }) if !error.to_string().contains("NoSuchBucket") => {}
-                    result => drop(result?),
+                    result => outcome = outcome.and(result.map(drop)),
                 }
             }
-            Ok(())
+            outcome
         })
+    }
+
+    fn reload(&self) -> Result<(), RemoteError> {
+        if self.client.target().directory.is_none() {
+            let target = Arc::new(self.client.settings.target()?);
+            *self.client.target.write().unwrap_or_else(PoisonError::into_inner) = target;
+        }
+        Ok(())
     }
 
     fn list(&self, directory: &str) -> BoxStream<'static, Result<ObjectInfo, RemoteError>> {
         let client = self.client.clone();
-        let objects = client.target.store.list(Some(&Path::from(directory)));
+        let objects = client.target().store.list(Some(&Path::from(directory)));
         // Each step has its own deadline.
         let steps = stream::try_unfold(Some(objects), move |objects| {
             client.spawn(async move {

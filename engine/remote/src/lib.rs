@@ -15,6 +15,7 @@
 #![forbid(unsafe_code)]
 
 mod bucket;
+mod directory;
 mod errors;
 mod settings;
 

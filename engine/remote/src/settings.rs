@@ -1,11 +1,15 @@
 //! Where a bucket is, and how to sign in to it.
 
 use crate::bucket::{ObjectBucket, Target};
-use object_store::aws::{AmazonS3Builder, AmazonS3ConfigKey};
+use crate::directory::Directory;
+use object_store::aws::{AmazonS3Builder, AmazonS3ConfigKey, Checksum};
 use object_store::local::LocalFileSystem;
 use object_store::path::Path;
 use object_store::prefix::PrefixStore;
 use object_store::{ClientConfigKey, RetryConfig};
+use std::collections::HashMap;
+use std::io::Read;
+use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 use strandline::format::remote_entry::URL_BYTES_MAX;
@@ -18,8 +22,9 @@ pub struct Remote {
     url: String,
     endpoint: Option<String>,
     credentials: Option<(String, String)>,
+    credentials_file: Option<PathBuf>,
     instance_role: bool,
-    timeout: Duration,
+    pub(crate) timeout: Duration,
 }
 
 impl std::fmt::Debug for Remote {
@@ -55,6 +60,7 @@ impl Remote {
             url: url.into(),
             endpoint: None,
             credentials: None,
+            credentials_file: None,
             instance_role: false,
             timeout: Duration::from_secs(60),
         }
@@ -70,12 +76,18 @@ impl Remote {
         Remote { credentials: Some((key_id.into(), secret.into())), ..self }
     }
 
+    /// A file with `NAME=VALUE` lines that replaces the variables `AWS_ACCESS_KEY_ID`, `AWS_SECRET_ACCESS_KEY` and
+    /// `AWS_SESSION_TOKEN`. The `[default]` profile of an AWS credentials file works too. [`Bucket::reload`] reads it again.
+    pub fn credentials_file(self, path: impl Into<PathBuf>) -> Remote {
+        Remote { credentials_file: Some(path.into()), ..self }
+    }
+
     /// Without keys, use the role of the instance, container or web identity. Off by default.
     pub fn instance_role(self, is_allowed: bool) -> Remote {
         Remote { instance_role: is_allowed, ..self }
     }
 
-    /// The deadline of a request, with its retries. Default 60 s.
+    /// The deadline of a request, with its retries. Default 60 s. Slow uploads get up to 16 times as long.
     pub fn timeout(self, timeout: Duration) -> Remote {
         Remote { timeout, ..self }
     }
@@ -85,6 +97,15 @@ impl Remote {
     /// # Errors
     /// The URL or the endpoint is invalid, or there are no credentials.
     pub fn connect(&self) -> Result<Arc<dyn Bucket>, RemoteError> {
+        let bucket = ObjectBucket::start(self.url.trim_end_matches('/'), self.target()?, self.clone());
+        Ok(Arc::new(bucket.map_err(|error| self.invalid(error))?))
+    }
+
+    fn invalid(&self, why: impl std::fmt::Display) -> RemoteError {
+        RemoteError::new(RemoteErrorKind::Invalid, format!("remote.url {:?}: {why}", redact(&self.url)))
+    }
+
+    pub(crate) fn target(&self) -> Result<Target, RemoteError> {
         let url = self.url.trim_end_matches('/');
         let target = match url.split_once("://") {
             _ if url.len() > URL_BYTES_MAX || url.contains(char::is_control) => {
@@ -94,11 +115,33 @@ impl Remote {
             Some(("file", path)) if path.starts_with('/') => directory(path),
             _ => Err("use s3://BUCKET/PREFIX or file:///PATH".to_owned()),
         };
-        let bucket =
-            target.and_then(|target| ObjectBucket::start(url, target, self.timeout).map_err(|error| error.to_string()));
-        let invalid =
-            |why| RemoteError::new(RemoteErrorKind::Invalid, format!("remote.url {:?}: {why}", redact(&self.url)));
-        Ok(Arc::new(bucket.map_err(invalid)?))
+        target.map_err(|why| self.invalid(why))
+    }
+
+    /// With the environment and the credentials.
+    fn builder(&self) -> Result<AmazonS3Builder, String> {
+        // Object Lock requires a checksum, and the signature needs this one anyway.
+        let mut builder = AmazonS3Builder::new().with_checksum_algorithm(Checksum::SHA256);
+        for (name, value) in
+            std::env::vars_os().filter_map(|(name, value)| name.into_string().ok().zip(value.into_string().ok()))
+        {
+            let key = name.starts_with("AWS_").then(|| name.to_ascii_lowercase().parse().ok()).flatten();
+            let is_replaced = match key {
+                Some(AmazonS3ConfigKey::Token) => self.credentials.is_some() || self.credentials_file.is_some(),
+                Some(AmazonS3ConfigKey::ConditionalPut) => true, // Fencing depends on it.
+                _ => value.is_empty(),
+            };
+            builder =
+                key.filter(|_| !is_replaced).into_iter().fold(builder, |builder, key| builder.with_config(key, &value));
+        }
+        if let Some((key_id, secret)) = &self.credentials {
+            builder = builder.with_access_key_id(key_id).with_secret_access_key(secret);
+        }
+        if let Some(path) = &self.credentials_file {
+            let keys = read_credentials(path).map_err(|why| format!("remote.credentials_file: {why}"))?;
+            builder = keys.into_iter().fold(builder, |builder, (key, value)| builder.with_config(key, value));
+        }
+        Ok(builder)
     }
 
     fn s3(&self, place: &str) -> Result<Target, String> {
@@ -112,22 +155,7 @@ impl Remote {
             return Err(format!("{name:?} is not a bucket name; a server's address goes in remote.endpoint"));
         }
         let prefix = Path::parse(prefix).map_err(|_| "the prefix has an empty or invalid part")?;
-        let mut builder = AmazonS3Builder::new();
-        for (name, value) in
-            std::env::vars_os().filter_map(|(name, value)| name.into_string().ok().zip(value.into_string().ok()))
-        {
-            let key = name.starts_with("AWS_").then(|| name.to_ascii_lowercase().parse().ok()).flatten();
-            let is_replaced = match key {
-                Some(AmazonS3ConfigKey::Token) => self.credentials.is_some(),
-                Some(AmazonS3ConfigKey::ConditionalPut) => true, // Fencing depends on it.
-                _ => value.is_empty(),
-            };
-            builder =
-                key.filter(|_| !is_replaced).into_iter().fold(builder, |builder, key| builder.with_config(key, &value));
-        }
-        if let Some((key_id, secret)) = &self.credentials {
-            builder = builder.with_access_key_id(key_id).with_secret_access_key(secret);
-        }
+        let mut builder = self.builder()?;
         let get = |key| builder.get_config_value(&key);
         let keys =
             [AmazonS3ConfigKey::AccessKeyId, AmazonS3ConfigKey::SecretAccessKey, AmazonS3ConfigKey::Token].map(get);
@@ -159,17 +187,42 @@ impl Remote {
             reason = "ring has no post-quantum key exchange, but the alternative takes minutes to build"
         )]
         let _ = rustls::crypto::ring::default_provider().install_default();
-        let builder = builder
-            .with_bucket_name(name)
-            .with_config(
-                AmazonS3ConfigKey::Client(ClientConfigKey::Timeout),
-                format!("{}ms", self.timeout.as_millis() / 2),
-            )
-            .with_retry(RetryConfig { max_retries: 3, retry_timeout: self.timeout, ..RetryConfig::default() });
-        let store = Arc::new(PrefixStore::new(builder.build().map_err(|error| error.to_string())?, prefix));
+        let builder = builder.with_bucket_name(name).with_retry(RetryConfig {
+            max_retries: 3,
+            retry_timeout: self.timeout,
+            ..RetryConfig::default()
+        });
+        let build = |attempt: Duration| {
+            let timeout = AmazonS3ConfigKey::Client(ClientConfigKey::Timeout);
+            let store = builder.clone().with_config(timeout, format!("{}ms", attempt.as_millis())).build();
+            store.map(|store| Arc::new(PrefixStore::new(store, prefix.clone()))).map_err(|error| error.to_string())
+        };
         let secrets = keys.into_iter().skip(1).flatten().collect();
-        Ok(Target { store, directory: None, endpoint, secrets })
+        let patient_store = build(Duration::from_secs(86_400))?;
+        Ok(Target { store: build(self.timeout / 2)?, patient_store, directory: None, endpoint, secrets })
     }
+}
+
+fn read_credentials(path: &std::path::Path) -> std::io::Result<HashMap<AmazonS3ConfigKey, String>> {
+    use AmazonS3ConfigKey::{AccessKeyId, SecretAccessKey, Token};
+    let mut bytes = Vec::new();
+    std::fs::File::open(path)?.take(1 << 20).read_to_end(&mut bytes)?;
+    let mut keys = HashMap::new();
+    let mut is_default = true;
+    for line in strandline::text::decode(&bytes).unwrap_or_default().lines().map(str::trim) {
+        if line.starts_with('[') {
+            is_default = line == "[default]";
+        } else if let Some((name, value)) = line.trim_start_matches("export ").split_once('=').filter(|_| is_default)
+            && let Ok(key @ (AccessKeyId | SecretAccessKey | Token)) = name.trim().to_ascii_lowercase().parse()
+        {
+            keys.insert(key, value.trim().trim_matches(['"', '\'']).to_owned());
+        }
+    }
+    keys.retain(|_, value| !value.is_empty());
+    if !keys.contains_key(&AccessKeyId) || !keys.contains_key(&SecretAccessKey) {
+        return Err(std::io::Error::other("it must set AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY"));
+    }
+    Ok(keys)
 }
 
 /// The directory is never created, since a missing one may be a file system that is not mounted.
@@ -181,5 +234,11 @@ fn directory(path: &str) -> Result<Target, String> {
     }
     let store = LocalFileSystem::new_with_prefix(path).map_err(|error| error.to_string())?;
     let store = Arc::new(store.with_fsync(true).with_automatic_cleanup(true));
-    Ok(Target { store, directory: Some(path.into()), endpoint: None, secrets: Vec::new() })
+    Ok(Target {
+        patient_store: store.clone(),
+        store,
+        directory: Some(Arc::new(Directory::new(path.into()))),
+        endpoint: None,
+        secrets: Vec::new(),
+    })
 }

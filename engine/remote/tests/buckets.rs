@@ -70,3 +70,94 @@ fn bad_settings_are_named_without_their_secrets() {
         assert!(message.contains(words) && !message.contains("secret"), "{message}");
     }
 }
+
+#[test]
+fn a_directory_is_private_and_loses_the_staging_files_of_a_killed_writer() {
+    use std::os::unix::fs::MetadataExt;
+    let directory = tempfile::tempdir().expect("a directory");
+    let path = |name: &str| directory.path().join(name);
+    let names = ["segments/a/0000#1", "catalog/ab.cd#2", "owner#1", "notes#1"];
+    for name in names {
+        std::fs::create_dir_all(path(name).parent().expect("a parent"))
+            .and_then(|()| std::fs::write(path(name), "x"))
+            .expect("a file");
+    }
+    let bucket = Remote::new(format!("file://{}", directory.path().display())).connect().expect("a bucket");
+    block_on(bucket.put("segments/b/0000", "x".into(), Condition::Always)).expect("a write");
+    assert_eq!(names.map(|name| path(name).exists()), [false, false, false, true]);
+    assert_eq!(
+        ["segments/b", "segments/b/0000"].map(|name| path(name).metadata().expect("it exists").mode() & 0o777),
+        [0o700, 0o600]
+    );
+    assert_eq!(block_on(bucket.get("segments/b/0000", Some(5..9))).map_err(|error| error.kind), Err(Kind::NotFound));
+}
+
+#[test]
+fn blocking_on_many_requests_inside_tokio_completes() {
+    let directory = tempfile::tempdir().expect("a directory");
+    let bucket = Remote::new(format!("file://{}", directory.path().display())).connect().expect("a bucket");
+    let (sender, receiver) = std::sync::mpsc::channel();
+    std::thread::spawn(move || {
+        let runtime = tokio::runtime::Builder::new_current_thread().build().expect("a runtime");
+        runtime.block_on(async { sender.send((0..300).all(|_| block_on(bucket.get("owner", None)).is_err())) })
+    });
+    assert_eq!(receiver.recv_timeout(Duration::from_secs(60)), Ok(true));
+}
+
+/// Answers each request on loopback with the status and error code that `respond` returns for its headers.
+fn mock(respond: fn(&str) -> (u16, &'static str)) -> Remote {
+    use std::io::{BufRead, BufReader, Read, Write};
+    let listener = std::net::TcpListener::bind("127.0.0.1:0").expect("a port");
+    let endpoint = format!("http://{}", listener.local_addr().expect("an address"));
+    let serve = move |stream: std::net::TcpStream| {
+        let mut reader = BufReader::new(&stream);
+        let mut headers = String::new();
+        while reader.read_line(&mut headers)? > 2 {}
+        let length = headers.lines().find_map(|line| line.strip_prefix("content-length: ")?.parse().ok());
+        std::io::copy(&mut reader.take(length.unwrap_or(0)), &mut std::io::sink())?;
+        let (status, code) = respond(&headers);
+        write!(
+            &stream,
+            "HTTP/1.1 {status} X\r\nETag: \"1\"\r\nConnection: close\r\n\r\n<Error><Code>{code}</Code></Error>"
+        )
+    };
+    std::thread::spawn(move || {
+        listener.incoming().flatten().for_each(|stream| drop(std::thread::spawn(move || serve(stream))))
+    });
+    Remote::new("s3://bucket").endpoint(endpoint).credentials(KEY_ID, SECRET)
+}
+
+#[test]
+fn uploads_carry_a_checksum_and_get_more_time_on_a_slow_link() {
+    let remote = mock(|headers| {
+        std::thread::sleep(Duration::from_millis(500));
+        (if headers.contains("x-amz-checksum-sha256") { 200 } else { 400 }, "InvalidRequest")
+    });
+    let bucket = remote.timeout(Duration::from_millis(300)).connect().expect("a bucket");
+    assert!((0..5).any(|_| block_on(bucket.put("part", vec![0; 1 << 20].into(), Condition::Always)).is_ok()));
+}
+
+#[test]
+fn refusals_are_named_and_a_reload_reads_new_credentials() {
+    let remote = mock(|headers| match headers {
+        _ if headers.contains("old-token") => (400, "ExpiredToken"),
+        _ if headers.starts_with("GET") => (403, "InvalidObjectState"),
+        _ => (400, "XMinioAdminBucketQuotaExceeded"),
+    });
+    let file = tempfile::NamedTempFile::new().expect("a file");
+    let write = |rest: &str| {
+        std::fs::write(&file, format!("[default]\naws_access_key_id = {KEY_ID}\n{rest}")).expect("a write")
+    };
+    write("AWS_SECRET_ACCESS_KEY=dummysecret\nAWS_SESSION_TOKEN=old-token");
+    let bucket = remote.credentials_file(file.path()).connect().expect("a bucket");
+    let refusal = || block_on(bucket.get("part", None)).expect_err("a refusal");
+    write("");
+    assert!(bucket.reload().is_err() && refusal().message.contains("has expired"));
+    write("AWS_SECRET_ACCESS_KEY=dummysecret\n[other]\nAWS_SESSION_TOKEN=old-token");
+    bucket.reload().expect("a reload");
+    assert!(refusal().kind == Kind::Invalid && refusal().message.contains("archived"));
+    assert_eq!(
+        block_on(bucket.put("part", "x".into(), Condition::Always)).map_err(|error| error.kind),
+        Err(Kind::Full)
+    );
+}

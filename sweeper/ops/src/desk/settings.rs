@@ -1,8 +1,8 @@
 //! The settings that the process runs with, and their reload.
 
 use super::Desk;
-use crate::error::OpsError;
-use crate::settings::{Reloaded, Settings, Turned};
+use crate::error::{Exit, OpsError};
+use crate::settings::{BAD_REMOTE, Reloaded, Settings, Turned};
 use std::sync::{MutexGuard, PoisonError};
 use strandline::{Audited, Deed};
 
@@ -33,6 +33,8 @@ impl Desk {
     pub fn reload(&self, load: impl FnOnce() -> Result<Settings, OpsError>) -> Result<Reloaded, OpsError> {
         let apply = || {
             let (next, running, mut current) = (load()?, self.running_settings(), self.settings());
+            let credentials = self.store.config().bucket().map_or(Ok(()), |bucket| bucket.reload());
+            credentials.map_err(|error| OpsError::new(Exit::Usage, BAD_REMOTE, error.message))?;
             let current = current.get_or_insert(running);
             let changes = current.turned(&next);
             self.store.policies().set_default_retention(next.retention());

@@ -166,6 +166,7 @@ pub const KNOBS: &[Knob] = &[
     knob!("encryption.key_file", File, key_file, "file with the master key; encrypts new appends"),
     knob!("remote.url", Url, remote.url, "bucket for tiered storage: s3://BUCKET/PREFIX or file:///PATH"),
     knob!("remote.endpoint", Url, remote.endpoint, "address of an S3 server other than AWS"),
+    knob!("remote.credentials_file", File, remote.credentials_file, "file with the S3 keys; read again on reload"),
     knob!("remote.instance_role", Switch, remote.instance_role, "without keys, use the instance's or container's role"),
     knob!("remote.timeout", Time, remote.timeout, "deadline of a request to the bucket, with retries"),
     knob!("remote.enabled", Switch, retention.tiering.is_enabled, "whether topics are uploaded by default"),

@@ -12,13 +12,20 @@ pub(crate) const BAD_REMOTE: &str = "bad_remote";
 pub(super) struct RemoteSettings {
     pub url: Option<String>,
     pub endpoint: Option<String>,
+    pub credentials_file: Option<std::path::PathBuf>,
     pub instance_role: bool,
     pub timeout: Duration,
 }
 
 impl Default for RemoteSettings {
     fn default() -> RemoteSettings {
-        RemoteSettings { url: None, endpoint: None, instance_role: false, timeout: Duration::from_secs(60) }
+        RemoteSettings {
+            url: None,
+            endpoint: None,
+            credentials_file: None,
+            instance_role: false,
+            timeout: Duration::from_secs(60),
+        }
     }
 }
 
@@ -32,6 +39,7 @@ impl RemoteSettings {
     #[cfg(feature = "remote")]
     fn bucket(&self, url: &str) -> Result<Arc<dyn Bucket>, String> {
         let remote = strandline_remote::Remote::new(url).instance_role(self.instance_role).timeout(self.timeout);
+        let remote = self.credentials_file.iter().fold(remote, strandline_remote::Remote::credentials_file);
         self.endpoint.iter().fold(remote, strandline_remote::Remote::endpoint).connect().map_err(|error| error.message)
     }
 
