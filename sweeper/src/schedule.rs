@@ -68,7 +68,7 @@ impl Schedule {
 
 /// A store's background workers, each on its own thread and restarted if it dies.
 ///
-/// Dropping the sweeper stops them and waits for running passes.
+/// Dropping the sweeper stops them and waits for running passes, and for up to 5 s to publish the bucket's catalog.
 #[derive(Debug)]
 pub struct Sweeper {
     store: Arc<Store>,

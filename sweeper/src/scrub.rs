@@ -276,7 +276,7 @@ fn note(store: &Store, segment: &SegmentId, scrubbed: Scrubbed, report: &mut Scr
     report.bytes += bytes;
     report.batches += batches;
     for Rot { position, from, to, reason, .. } in &rot {
-        tracing::error!(%segment, %position, %from, %to, reason, "corrupt segment left unchanged; restore it from a replica or backup");
+        tracing::error!(%segment, %position, %from, %to, reason, "corrupt segment; unless it is uploaded, restore it from a replica or backup");
     }
     if let Some(why) = index.filter(|_| rot.is_empty()) {
         tracing::warn!(%segment, why, "rebuilding corrupt index");

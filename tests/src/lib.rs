@@ -3,4 +3,4 @@
 
 pub mod record;
 
-pub use strandline_harness::{fuzzing, harness, real, tiers};
+pub use strandline_harness::{bucket, fuzzing, harness, real, tiers};

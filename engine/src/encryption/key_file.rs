@@ -8,13 +8,30 @@ use std::os::unix::fs::{MetadataExt, OpenOptionsExt, fchown};
 use std::path::{Path, PathBuf};
 use zeroize::Zeroizing;
 
-const FILE_BYTES_MAX: u64 = 64 << 10;
+const FILE_BYTES_MAX: u64 = 1 << 20;
+/// A generated line: the key, a comment with its ID, and a line feed.
+const LINE_BYTES: usize = 64 + 3 + 16 + 1;
+/// So many hexadecimal digits are most of a key.
+const SECRET_DIGITS_MIN: usize = 48;
 
 /// A file with one master key per line, as 64 hexadecimal digits. The first is current. `#` starts a comment.
 ///
 /// It must not be accessible to other users, or writable by its group.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, PartialEq, Eq)]
 pub struct KeyFile(PathBuf);
+
+impl std::fmt::Debug for KeyFile {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.debug_tuple("KeyFile").field(&redact_keys(&self.0.to_string_lossy())).finish()
+    }
+}
+
+/// Hides what looks like a key that was pasted in place of a path.
+#[must_use]
+pub fn redact_keys(text: &str) -> String {
+    let runs = text.split(|letter: char| !letter.is_ascii_hexdigit()).filter(|run| run.len() >= SECRET_DIGITS_MIN);
+    runs.fold(text.to_owned(), |text, run| text.replace(run, "<hidden: this looks like a key, not a path>"))
+}
 
 impl KeyFile {
     /// Names the file, without reading it.
@@ -44,13 +61,16 @@ impl KeyFile {
             let directory = File::open(path.parent().unwrap_or(&path))?;
             directory.lock()?;
             let (text, metadata) = read(&path)?;
+            if (text.len() + LINE_BYTES) as u64 > FILE_BYTES_MAX {
+                return Err(io::Error::other("another key would take it past 1 MiB: remove keys that no backup needs"));
+            }
             parse(&text).and_then(|_| replace(&path, &text, Some(&metadata)))
         };
         add().map_err(|error| self.error(error))
     }
 
     fn error(&self, why: impl std::fmt::Display) -> KeyError {
-        KeyError::new(format!("key file {}: {why}", self.0.display()))
+        KeyError::new(format!("key file {}: {why}", redact_keys(&self.0.to_string_lossy())))
     }
 }
 
@@ -63,7 +83,7 @@ impl KeyProvider for KeyFile {
 fn read(path: &Path) -> io::Result<(Zeroizing<String>, Metadata)> {
     let metadata = fs::metadata(path)?;
     if !metadata.is_file() || metadata.len() > FILE_BYTES_MAX {
-        return Err(io::Error::other("it is not a regular file of at most 64 KiB"));
+        return Err(io::Error::other("it is not a regular file of at most 1 MiB"));
     }
     if metadata.mode() & 0o027 != 0 {
         return Err(io::Error::other(format!(
@@ -71,9 +91,10 @@ fn read(path: &Path) -> io::Result<(Zeroizing<String>, Metadata)> {
             metadata.mode() & 0o777
         )));
     }
-    let mut text = Zeroizing::new(String::with_capacity(metadata.len() as usize + 1));
-    File::open(path)?.take(FILE_BYTES_MAX).read_to_string(&mut text)?;
-    Ok((text, metadata))
+    let mut bytes = Zeroizing::new(Vec::with_capacity(metadata.len() as usize + 1));
+    File::open(path)?.take(FILE_BYTES_MAX).read_to_end(&mut bytes)?;
+    let text = crate::text::decode(&bytes).ok_or_else(|| io::Error::other("it is not UTF-8 or UTF-16 text"))?;
+    Ok((Zeroizing::new(text), metadata))
 }
 
 /// The keys in a file's text.

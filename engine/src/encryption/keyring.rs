@@ -8,6 +8,8 @@ use std::panic::{RefUnwindSafe, UnwindSafe};
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, PoisonError, RwLock, RwLockReadGuard, RwLockWriteGuard};
 
+const UNREACHED_MAX: usize = 100;
+
 /// A topic key and its file.
 #[derive(Clone, Debug)]
 pub struct StoredKey {
@@ -28,6 +30,7 @@ pub struct Keyring {
     keys: RwLock<Keys>,
     /// Held while key files change.
     pub files: futures_util::lock::Mutex<()>,
+    pub topics: Arc<super::topic_gate::TopicGate>,
     /// For plaintext.
     pub(super) memory: std::sync::OnceLock<crate::batch::ReadMemory>,
 }
@@ -43,6 +46,10 @@ struct Keys {
     topics: BTreeMap<Topic, Vec<StoredKey>>,
     /// The store has encrypted appends of its own, so it takes none in plaintext.
     has_own: bool,
+    /// How often a topic's keys were removed.
+    destructions: u64,
+    /// Key files that had other hard links when they were last replaced or destroyed.
+    unreached: Vec<String>,
 }
 
 fn unwrap(masters: &[Arc<Key>], wrapped: &WrappedKey) -> Option<Arc<Key>> {
@@ -100,10 +107,19 @@ impl Keyring {
     }
 
     pub fn insert(&self, stored: StoredKey) {
+        self.insert_if(stored, |_| true);
+    }
+
+    /// Inserts a key if `is_current` accepts the count of [destructions](Keyring::destructions), and returns that.
+    pub fn insert_if(&self, stored: StoredKey, is_current: impl FnOnce(u64) -> bool) -> bool {
         let mut keys = self.write();
+        if !is_current(keys.destructions) {
+            return false;
+        }
         keys.has_own |= stored.record.is_own;
         keys.topics.entry(stored.record.topic.clone()).or_default().push(stored);
         self.is_active.store(true, Ordering::Release);
+        true
     }
 
     /// Replaces a key's entry, unless it was removed meanwhile.
@@ -117,7 +133,24 @@ impl Keyring {
     }
 
     pub fn remove(&self, topic: &Topic) -> Vec<StoredKey> {
-        self.write().topics.remove(topic).unwrap_or_default()
+        let mut keys = self.write();
+        keys.destructions += 1;
+        keys.topics.remove(topic).unwrap_or_default()
+    }
+
+    pub fn destructions(&self) -> u64 {
+        self.read().destructions
+    }
+
+    pub fn note_unreached(&self, path: String) {
+        tracing::warn!(path, "another hard link to this key file keeps its old contents");
+        let unreached = &mut self.write().unreached;
+        unreached.truncate(UNREACHED_MAX - 1);
+        unreached.insert(0, path);
+    }
+
+    pub fn take_unreached(&self) -> Vec<String> {
+        std::mem::take(&mut self.write().unreached)
     }
 
     pub fn of_topic(&self, topic: &Topic) -> Vec<StoredKey> {

@@ -2,6 +2,7 @@
 
 pub mod acks;
 pub mod backlog;
+pub mod eviction;
 pub mod flight;
 mod gate;
 mod health;

@@ -36,6 +36,7 @@ pub struct Shared {
     has_listeners: AtomicBool,
     pub tail: TailCache,
     pub pins: Pins,
+    pub eviction: super::eviction::Eviction,
     pub replica: super::replica::Replica,
     /// The topic's key for appends, which outlives the log.
     pub(crate) key: std::sync::OnceLock<std::sync::Arc<crate::encryption::Key>>,
@@ -57,6 +58,7 @@ impl Shared {
             has_listeners: AtomicBool::new(false),
             tail: TailCache::default(),
             pins: Pins::default(),
+            eviction: Default::default(),
             replica: Default::default(),
             key: Default::default(),
         }

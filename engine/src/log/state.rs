@@ -199,6 +199,7 @@ impl<A> Log<A> {
     /// Applies a durable truncation, after the segments were updated.
     pub fn truncate(&mut self, cut: Cut) {
         self.meta.truncate(cut);
+        self.shared.eviction.truncate(cut.end);
         self.appends.set_marked_end(Offset(0));
         self.rewind(cut.end);
         // After the bounds, which limit a concurrent advance of the high watermark.

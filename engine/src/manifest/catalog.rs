@@ -41,7 +41,40 @@ impl LogRecord {
         }
     }
 
-    fn for_catalog(&self) -> LogRecord {
+    /// Puts `published` segments in place of their rewrites that are not uploaded yet.
+    pub fn keep_published(&mut self, published: &LogRecord) {
+        let waiting =
+            self.segments.iter().filter(|(_, record)| !record.tier.location.is_uploaded() && self.is_readable(record));
+        let pairs = waiting.filter_map(|(seq, record)| Some((*seq, *record, *published.segments.get(seq)?)));
+        for (seq, new, old) in Vec::from_iter(pairs) {
+            let is_same_segment =
+                old.opening() == new.opening() && (old.uid == new.uid || old.generation != new.generation);
+            let Some((old_offsets, new_offsets)) = old.offsets().zip(new.offsets()) else { continue };
+            if !is_same_segment || !old.is_remote() || old_offsets.end < new_offsets.end {
+                continue;
+            }
+            let is_truncated = old_offsets.end > new_offsets.end;
+            if is_truncated && self.segments.iter().any(|(later, record)| *later > seq && record.is_remote()) {
+                continue;
+            }
+            self.segments.insert(seq, old);
+            if is_truncated {
+                // The log stays as it was before, since later segments would overlap this one.
+                self.segments = self
+                    .segments
+                    .iter()
+                    .filter(|(other, _)| **other <= seq)
+                    .map(|(seq, record)| (*seq, *record))
+                    .collect();
+                self.replica = published.replica.clone();
+                return;
+            }
+        }
+    }
+
+    /// The log as a restore would create it.
+    #[must_use]
+    pub fn for_catalog(&self) -> LogRecord {
         let listed = self.cataloged();
         let segments =
             self.segments.iter().filter(|(seq, _)| listed.as_ref().is_some_and(|listed| listed.contains(seq)));
@@ -75,10 +108,9 @@ fn place(store: StoreId) -> FramePlace {
     FramePlace { store, sequence: 0, position: Position(0) }
 }
 
-/// Encodes one page at a time.
+/// Encodes one page at a time. The logs come from [`LogRecord::for_catalog`].
 pub fn pages(store: StoreId, state: &State) -> impl Iterator<Item = Vec<u8>> {
     let logs = state.logs.iter().flat_map(|(id, log)| {
-        let log = log.for_catalog();
         let entries = log.snapshot(id).map(Entry::Edit).chain(log.replica.entries(id));
         Vec::from_iter(entries.chain(log.tier_entries(id, |_| false)))
     });
@@ -100,11 +132,12 @@ pub fn pages(store: StoreId, state: &State) -> impl Iterator<Item = Vec<u8>> {
     })
 }
 
-/// Applies the next page.
+/// Applies the next page, or after an unreadable one as much of it as possible.
 ///
 /// # Errors
 /// What is wrong with it.
 pub fn apply_page(store: StoreId, state: &mut State, page: &[u8]) -> Result<(), String> {
     let (entries, _) = format::decode_entries(page, 0, place(store)).map_err(|error| error.to_string())?;
-    entries.iter().try_for_each(|entry| state.apply_entry(entry))
+    let errors = Vec::from_iter(entries.iter().filter_map(|entry| state.apply_entry(entry).err()));
+    errors.into_iter().next().map_or(Ok(()), Err)
 }

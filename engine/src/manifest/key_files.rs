@@ -7,7 +7,9 @@ use crate::format::key::KeyRecord;
 use crate::id::StoreId;
 use crate::layout::{KEYS_DIRECTORY, SNAPSHOTS_DIRECTORY, plain};
 use futures_util::{StreamExt, TryStreamExt, stream};
-use strandline_disk::{Access, BLOCK, Directory, Disk, DiskError, EntryKind, File, Name, OpenFile, Position, transfer};
+use strandline_disk::{
+    Access, BLOCK, Directory, Disk, DiskError, EntryKind, Errno, File, Name, OpenFile, Position, transfer,
+};
 
 /// The suffix of a file that is not complete yet.
 const NEW: &str = ".new";
@@ -45,9 +47,13 @@ pub struct Others {
 
 /// Reads the keys under the root into `keyring`, and changes nothing.
 pub async fn load<D: Disk>(disk: &D, keyring: &Keyring) -> Result<Others, DiskError> {
-    let Some(directory) = found(transfer::open_directory(disk, &disk.root(), &plain(KEYS_DIRECTORY)).await)? else {
-        return Ok(Others::default());
-    };
+    match found(transfer::open_directory(disk, &disk.root(), &plain(KEYS_DIRECTORY)).await)? {
+        Some(directory) => load_from(disk, directory, keyring).await,
+        None => Ok(Others::default()),
+    }
+}
+
+async fn load_from<D: Disk>(disk: &D, directory: Directory, keyring: &Keyring) -> Result<Others, DiskError> {
     let ours = disk.list(&directory)?.into_iter().filter_map(|entry| {
         let text = entry.name.to_str()?;
         let file = u128::from_str_radix(text.get(..32)?, 16).ok()?;
@@ -112,75 +118,93 @@ impl<'a, D: Disk, W: FlushWatch> KeyFiles<'a, D, W> {
 
     /// Durably adds a file, and returns its number.
     pub async fn create(&self, number: u128, record: &KeyRecord) -> Result<u128, DiskError> {
-        let failures = self.watch.failures();
-        let created = async {
-            let file = self.open_file(&name(number, NEW), OpenFile::New).await?;
-            self.write(&file, &record.encode(self.store)).await?;
-            transfer::sync(self.disk, &file).await?;
-            transfer::rename(self.disk, &self.directory, &name(number, NEW), &name(number, "")).await?;
-            self.sync().await?;
-            self.watch.failure_since(failures).await.map_or(Ok(number), Err)
-        }
-        .await;
+        let created = self.replace(number, &name(number, ""), record).await;
         for suffix in [NEW, ""].iter().filter(|_| created.is_err()) {
             let _absent = self.remove(&name(number, suffix)).await;
         }
-        created
+        created.map(|()| number)
     }
 
-    /// Calls `change` for this key's file in each snapshot, and then for the store's own.
+    /// Atomically and durably gives `target` to a new file.
+    async fn replace(&self, number: u128, target: &Name, record: &KeyRecord) -> Result<(), DiskError> {
+        let failures = self.watch.failures();
+        let file = self.open_file(&name(number, NEW), OpenFile::New).await?;
+        self.write(&file, &record.encode(self.store)).await?;
+        transfer::sync(self.disk, &file).await?;
+        transfer::rename(self.disk, &self.directory, &name(number, NEW), target).await?;
+        self.sync().await?;
+        self.watch.failure_since(failures).await.map_or(Ok(()), Err)
+    }
+
+    /// Calls `visit` with the path and the key files of each snapshot.
+    async fn for_each_snapshot(
+        &self,
+        mut visit: impl AsyncFnMut(&str, &Self) -> Result<(), DiskError>,
+    ) -> Result<(), DiskError> {
+        let open =
+            async |parent: &Directory, name: &Name| found(transfer::open_directory(self.disk, parent, name).await);
+        let Some(all) = open(&self.disk.root(), &plain(SNAPSHOTS_DIRECTORY)).await? else { return Ok(()) };
+        let entries = self.disk.list(&all)?.into_iter().filter(|entry| entry.kind == EntryKind::Directory);
+        for name in entries.filter_map(|entry| Name::new(entry.name.to_str()?).ok()) {
+            if let Some(snapshot) = open(&all, &name).await?
+                && let Some(directory) = open(&snapshot, &plain(KEYS_DIRECTORY)).await?
+            {
+                visit(&format!("{SNAPSHOTS_DIRECTORY}/{name}/"), &KeyFiles { directory, ..*self }).await?;
+            }
+        }
+        Ok(())
+    }
+
+    /// The number of a lost key's file in the snapshots. Its new file needs the same, or their copies would outlive it.
+    pub async fn number_in_snapshots(&self, record: &KeyRecord) -> Result<Option<u128>, DiskError> {
+        let copies = Keyring::default();
+        self.for_each_snapshot(async |_, files| load_from(self.disk, files.directory.clone(), &copies).await.map(drop))
+            .await?;
+        let mut of_topic = copies.of_topic(&record.topic).into_iter();
+        Ok(of_topic.find(|stored| stored.record.wrapped.id == record.wrapped.id).map(|stored| stored.file))
+    }
+
+    /// Calls `change` for this key's file in each snapshot, and then for the store's own. It gets no file for one with
+    /// another hard link, which belongs to a backup that must not change.
     async fn for_each_copy(
         &self,
+        keyring: &Keyring,
         number: u128,
-        change: impl AsyncFn(&Self, &Name, File) -> Result<(), DiskError>,
+        change: impl AsyncFn(&Self, &Name, Option<File>) -> Result<(), DiskError>,
     ) -> Result<(), DiskError> {
-        let apply = async |files: &Self| {
+        let apply = async |path: &str, files: &Self| {
             // The file may have been marked since the caller took the key from the keyring.
             for name in ["", MARKED, NEW].map(|suffix| name(number, suffix)) {
-                if let Some(file) = found(files.open_file(&name, OpenFile::Existing).await)? {
-                    change(files, &name, file).await?;
+                match files.open_file(&name, OpenFile::Existing).await {
+                    Err(error) if error.is_absent() => {}
+                    Err(error) if error.errno == Errno::MLINK => {
+                        change(files, &name, None).await?;
+                        keyring.note_unreached(format!("{path}{KEYS_DIRECTORY}/{name}"));
+                    }
+                    file => change(files, &name, Some(file?)).await?,
                 }
             }
             Ok(())
         };
-        if let Some(all) =
-            found(transfer::open_directory(self.disk, &self.disk.root(), &plain(SNAPSHOTS_DIRECTORY)).await)?
-        {
-            let entries = self.disk.list(&all)?.into_iter().filter(|entry| entry.kind == EntryKind::Directory);
-            for snapshot in entries.filter_map(|entry| Name::new(entry.name.to_str()?).ok()) {
-                let open = async {
-                    transfer::open_directory(
-                        self.disk,
-                        &transfer::open_directory(self.disk, &all, &snapshot).await?,
-                        &plain(KEYS_DIRECTORY),
-                    )
-                    .await
-                };
-                if let Some(directory) = found(open.await)? {
-                    apply(&KeyFiles { directory, ..*self }).await?;
-                }
-            }
-        }
-        apply(self).await
+        self.for_each_snapshot(&apply).await?;
+        apply("", self).await
     }
 
-    pub async fn rewrite(&self, stored: &StoredKey) -> Result<(), DiskError> {
+    pub async fn rewrite(&self, keyring: &Keyring, stored: &StoredKey) -> Result<(), DiskError> {
         let block = stored.record.encode(self.store);
-        self.for_each_copy(stored.file, async |files, _, file| {
+        let second = Position(BLOCK as u64);
+        self.for_each_copy(keyring, stored.file, async |files, target, file| {
+            let Some(file) = file else {
+                found(files.remove(&name(stored.file, NEW)).await)?;
+                return files.replace(stored.file, target, &stored.record).await;
+            };
             let (buffer, read) =
-                transfer::read(self.disk, &file, transfer::take_buffer(self.disk, BLOCK).await, Position(BLOCK as u64))
-                    .await;
+                transfer::read(self.disk, &file, transfer::take_buffer(self.disk, BLOCK).await, second).await;
             // The first copy is not touched while it may be the only good one.
             if read != Ok(BLOCK) || KeyRecord::decode(&buffer).is_none() {
-                write_durably(
-                    self.disk,
-                    self.watch,
-                    &file,
-                    transfer::buffer_of(self.disk, &block).await,
-                    Position(BLOCK as u64),
-                )
-                .await
-                .1?;
+                write_durably(self.disk, self.watch, &file, transfer::buffer_of(self.disk, &block).await, second)
+                    .await
+                    .1?;
             }
             files.write(&file, &block).await
         })
@@ -193,17 +217,24 @@ impl<'a, D: Disk, W: FlushWatch> KeyFiles<'a, D, W> {
         transfer::rename(self.disk, &self.directory, &name_of(stored), &name_of(&next)).await.map(|()| *stored = next)
     }
 
-    pub async fn destroy(&self, stored: &StoredKey) -> Result<(), DiskError> {
-        self.for_each_copy(stored.file, async |files, name, file| {
-            match files.write(&file, &[0; BLOCK]).await {
-                Err(error) if error.is_full() => {} // Removing it is all that a full copy-on-write file system allows.
-                zeroed => zeroed?,
+    pub async fn destroy(&self, keyring: &Keyring, stored: &StoredKey) -> Result<(), DiskError> {
+        self.for_each_copy(keyring, stored.file, async |files, name, file| {
+            if let Some(file) = file {
+                match files.write(&file, &[0; BLOCK]).await {
+                    Err(error) if error.is_full() => {} // Removing it is all that a full copy-on-write file system allows.
+                    zeroed => zeroed?,
+                }
             }
-            drop(file);
             files.remove(name).await?;
             files.sync().await
         })
         .await
+    }
+
+    /// Undoes [`KeyFiles::create`].
+    pub async fn discard(&self, stored: &StoredKey) -> Result<(), DiskError> {
+        self.remove(&name_of(stored)).await?;
+        self.sync().await
     }
 
     pub async fn remove(&self, name: &Name) -> Result<(), DiskError> {
@@ -221,7 +252,7 @@ impl<'a, D: Disk, W: FlushWatch> KeyFiles<'a, D, W> {
                 _ if stored.needs_repair => {}
                 _ => continue,
             }
-            let written = self.rewrite(&stored).await;
+            let written = self.rewrite(keyring, &stored).await;
             match &written {
                 Ok(()) => keyring.update(StoredKey { needs_repair: false, ..stored }),
                 Err(_) => keyring.update(StoredKey { needs_repair: true, ..stored }),

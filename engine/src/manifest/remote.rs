@@ -5,7 +5,7 @@ use crate::format::entry::Entry;
 use crate::format::manifest::ReleaseReason;
 use crate::format::object::Objects;
 use crate::format::remote_entry::{Claim, Deletion, RemoteEntry, Tier};
-use crate::id::{LogId, SegmentId, Uid};
+use crate::id::{LogId, Offset, SegmentId, Topic, Uid};
 use crate::remote::Location;
 use std::collections::BTreeMap;
 
@@ -29,6 +29,27 @@ impl RemoteState {
 }
 
 impl State {
+    #[must_use]
+    pub fn record(&self, segment: &SegmentId) -> Option<&SegmentRecord> {
+        self.logs.get(&segment.log)?.segments.get(&segment.seq)
+    }
+
+    /// Whether a topic has a segment that `catalog` lists, and so was not deleted since.
+    #[must_use]
+    pub fn continues(&self, catalog: &State, topic: &Topic) -> bool {
+        let logs = self.logs.iter().filter(|(id, _)| id.topic == *topic);
+        logs.filter_map(|(id, log)| Some((log, catalog.logs.get(id)?))).any(|(log, listed)| {
+            listed.segments.iter().any(|(seq, old)| log.segments.get(seq).is_some_and(|new| new.uid == old.uid))
+        })
+    }
+
+    /// The segments of all logs.
+    pub fn records(&self) -> impl Iterator<Item = (SegmentId, &SegmentRecord)> {
+        self.logs.iter().flat_map(|(id, log)| {
+            log.segments.iter().map(|(seq, record)| (SegmentId { log: id.clone(), seq: *seq }, record))
+        })
+    }
+
     /// A copy with just one log, the policies and the claim.
     pub(crate) fn of_log(&self, id: &LogId) -> State {
         State {
@@ -44,6 +65,13 @@ impl SegmentRecord {
     #[must_use]
     pub fn is_remote(&self) -> bool {
         self.tier.location == Location::Remote
+    }
+
+    /// Its offsets, once it is sealed.
+    #[must_use]
+    pub fn offsets(&self) -> Option<std::ops::Range<Offset>> {
+        let Stage::Sealed { opening, closing } = self.stage else { return None };
+        Some(opening.base..closing.end)
     }
 
     /// Its objects, once an upload has started.
@@ -67,7 +95,7 @@ impl LogRecord {
 
 impl State {
     /// Uploads run beside the shards, so an entry for a file that has gone meanwhile is ignored.
-    pub(super) fn apply_remote(&mut self, entry: &RemoteEntry) {
+    pub fn apply_remote(&mut self, entry: &RemoteEntry) {
         match entry {
             RemoteEntry::Claim(claim) => self.remote.claim = Some(claim.clone()),
             RemoteEntry::Deleting(deletion) => _ = self.remote.deletions.insert(deletion.objects.uid, *deletion),

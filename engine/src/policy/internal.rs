@@ -1,5 +1,5 @@
-//! Protects the topics in which the Kafka broker keeps its state. The rule needs only the stored policies, so it also
-//! holds while the broker is stopped.
+//! Protects the topics in which the Kafka broker and Raft keep their state. The rules need only the stored policies, so
+//! they also hold while the application is stopped.
 
 use super::{Cleanup, Policies};
 use crate::id::Topic;
@@ -18,6 +18,14 @@ impl Policies {
         let Some(name) = self.bindings.get(topic).filter(|_| has_internal_name(topic)) else { return false };
         name.as_str().strip_prefix("topic:").is_some_and(|own| own.as_bytes() == topic.as_bytes())
             && self.definitions.get(name).is_some_and(|policy| policy.cleanup == Some(Cleanup::Compact))
+    }
+
+    /// Whether `strandline-openraft` keeps its log in this topic: it is bound to the policy `openraft`, or a policy named
+    /// `openraft:TOPIC` is defined.
+    #[must_use]
+    pub fn is_raft(&self, topic: &Topic) -> bool {
+        self.bindings.get(topic).is_some_and(|name| name.as_str() == "openraft")
+            || self.definitions.contains_key(format!("openraft:{topic}").as_str())
     }
 
     /// The internal topic whose policy this is.

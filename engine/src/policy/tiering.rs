@@ -117,7 +117,14 @@ fn invalid(field: &str, value: &FieldValue) -> FieldError {
 }
 
 impl Policies {
-    /// A topic's effective settings: from its policy, else the global values, else `defaults`.
+    /// Whether a topic is bound to a policy that is not defined.
+    #[must_use]
+    pub fn is_undefined(&self, topic: &Topic) -> bool {
+        self.bindings.get(topic).is_some_and(|name| !self.definitions.contains_key(name))
+    }
+
+    /// A topic's effective settings: from its policy, else the global values, else `defaults`. Nothing is uploaded under
+    /// an undefined policy, and a [Raft log](Policies::is_raft) only if its own policy says so.
     #[must_use]
     pub fn tiering(&self, topic: &Topic, defaults: DefaultRetention) -> Tiering {
         let own = self.bindings.get(topic).and_then(|name| self.definitions.get(name));
@@ -128,9 +135,11 @@ impl Policies {
                 Some(_) => None,
                 None => default,
             };
+        let inherited = || self.global.remote().unwrap_or(defaults.is_enabled) && !self.is_raft(topic);
         Tiering {
-            is_enabled: layers().find_map(Policy::remote).unwrap_or(defaults.is_enabled)
-                && !self.cleanup(topic).compacts(),
+            is_enabled: own.and_then(Policy::remote).unwrap_or_else(inherited)
+                && !self.cleanup(topic).compacts()
+                && !self.is_undefined(topic),
             local_max_age_ms: limit(LOCAL_MAX_AGE_MS, defaults.local_max_age_ms),
             local_max_bytes: limit(LOCAL_MAX_BYTES, defaults.local_max_bytes),
         }

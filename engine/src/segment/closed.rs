@@ -44,6 +44,8 @@ pub struct Closed {
     pub known: Option<Rc<Known>>,
     /// Set once it has no local file. `size` is then that of its objects.
     pub evicted: Option<Evicted>,
+    /// Set while it has a local file of which an upload has started.
+    pub uploaded: Option<Evicted>,
 }
 
 /// The index of an unsealed segment, kept when its file was closed or loaded from a checkpoint.
@@ -110,6 +112,7 @@ impl Closed {
             loaded: None,
             known: None,
             evicted: None,
+            uploaded: None,
         }
     }
 
@@ -200,9 +203,23 @@ impl Closed {
         })
     }
 
+    #[must_use]
+    pub fn is_in_bucket(&self) -> bool {
+        self.evicted.is_some() || self.uploaded.is_some()
+    }
+
+    /// The local file's copy in the bucket, as if it were evicted. Its objects may be incomplete.
+    #[must_use]
+    pub fn remote_copy(&self) -> Option<Closed> {
+        let mut copy = self.unopened();
+        copy.evict(self.uploaded.clone()?, i64::MIN);
+        Some(Closed { latest: self.latest, ..copy })
+    }
+
     /// Reads it from the bucket from now on. `client_time_max_ms` is `i64::MIN` for none.
     pub fn evict(&mut self, evicted: Evicted, client_time_max_ms: i64) {
         (self.evicted, self.loaded, self.known, self.prewritten) = (Some(evicted), None, None, false);
+        self.uploaded = None;
         self.size = self.remote_file().map_or(self.size, |file| file.objects.size());
         self.latest.client_ms = Some(Some(client_time_max_ms).filter(|ms| *ms != i64::MIN));
     }

@@ -17,6 +17,7 @@ pub mod index;
 pub mod reader;
 pub mod remote;
 pub mod rewrite;
+pub mod salvage;
 pub mod scan;
 pub mod scrub;
 pub mod seal;

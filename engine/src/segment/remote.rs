@@ -1,11 +1,12 @@
 //! Reads of evicted segments, through one bounded cache of chunks that all threads of a store share.
 //!
-//! Chunks that were read ahead keep their space until they are used or stale. The others are evicted in LRU order, and
-//! whoever waits for a chunk gets it regardless.
+//! Chunks that were read ahead keep their space until they are consumed or stale. The others are evicted in LRU order, and
+//! whoever waits for a chunk gets it regardless. Without read-ahead a chunk is no larger than its read, so that many
+//! readers do not evict what the others have yet to use.
 
 use super::cache::{Extent, ExtentRead};
 use crate::batch::ReadMemory;
-use crate::format::object::Objects;
+use crate::format::object::{OWNER_KEY, Objects};
 use crate::id::Uid;
 use crate::remote::{Bucket, RemoteError, RemoteErrorKind};
 use event_listener::Event;
@@ -15,26 +16,34 @@ use futures_util::future::{BoxFuture, Either, Shared, ready, select};
 use std::collections::BTreeMap;
 use std::ops::Range;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
-use strandline_disk::{DiskError, Errno, Position, Verb};
+use strandline_disk::{BLOCK, DiskError, Errno, Position, Verb};
 
-/// The size of a request. It divides the size of a part.
+/// No chunk crosses a multiple of this, which divides the size of a part.
 pub const CHUNK_BYTES: usize = 2 << 20;
+const CHUNK_BYTES_MIN: usize = 32 << 10;
 const CACHE_BYTES: usize = 48 << 20;
 /// For all readers together.
 pub const AHEAD_BYTES: usize = 40 << 20;
 /// Fetches that run at once. Each holds two chunks, or those of one large batch.
 const READERS_MAX: usize = 8;
 pub const MEMORY_BYTES_MAX: usize = CACHE_BYTES + READERS_MAX * 2 * CHUNK_BYTES;
-/// Small chunks count as this much, which bounds the requests in flight.
-const CHARGE_BYTES_MIN: usize = 512 << 10;
+/// Small chunks reserve this much, which bounds the requests in flight.
+const RESERVED_BYTES_MIN: usize = 512 << 10;
 /// An evicted chunk's buffer serves the next download.
 const SPARE_BUFFERS: usize = 4;
-const STALE_NS: u64 = 5_000_000_000;
+const STALE_NS: u64 = 30_000_000_000;
+
+/// Whether a read failed because an object is missing or too short, and not because the bucket refused it.
+#[must_use]
+pub fn is_missing(error: &DiskError) -> bool {
+    error.errno == Errno::NODATA
+}
 
 type Download = Shared<BoxFuture<'static, Result<Arc<Extent>, DiskError>>>;
 
 struct Chunk {
     download: Download,
+    end: Position,
     charge: usize,
     used_ns: u64,
     is_ahead: bool,
@@ -51,16 +60,25 @@ struct Chunks {
 }
 
 impl Chunks {
+    /// The chunk that contains `at`, and its start.
+    fn find(&mut self, uid: Uid, at: Position) -> Option<(Position, &mut Chunk)> {
+        let (&(_, start), chunk) = self.map.range_mut((uid, Position(0))..=(uid, at)).next_back()?;
+        (at < chunk.end).then_some((start, chunk))
+    }
+
     /// Evicts until `charge` more bytes fit. Returns false if read-ahead should wait.
     fn make_space(&mut self, charge: usize, is_ahead: bool, now_ns: u64) -> bool {
         let is_reserved = |chunk: &Chunk| chunk.is_ahead && now_ns < chunk.used_ns + STALE_NS;
-        let reserved: usize = self.map.values().filter(|chunk| is_reserved(chunk)).map(|chunk| chunk.charge).sum();
-        if is_ahead && reserved + charge > AHEAD_BYTES {
+        let reserved =
+            self.map.values().filter(|chunk| is_reserved(chunk)).map(|chunk| chunk.charge.max(RESERVED_BYTES_MIN));
+        if is_ahead && reserved.sum::<usize>() + charge > AHEAD_BYTES {
             return false;
         }
-        while self.map.values().map(|chunk| chunk.charge).sum::<usize>() + charge > CACHE_BYTES
-            && let Some((&key, _)) = self.map.iter().min_by_key(|(_, chunk)| (is_reserved(chunk), chunk.used_ns))
+        let mut used: usize = self.map.values().map(|chunk| chunk.charge).sum();
+        while used + charge > CACHE_BYTES
+            && let Some((&key, chunk)) = self.map.iter().min_by_key(|(_, chunk)| (is_reserved(chunk), chunk.used_ns))
         {
+            used -= chunk.charge;
             self.map.remove(&key);
         }
         true
@@ -158,6 +176,14 @@ impl RemoteCache {
         }
     }
 
+    /// Returns `error` unless it shows that an object is gone. At a wrong or unmounted prefix, all seem to be.
+    pub async fn confirm_missing(&self, error: DiskError) -> Result<(), DiskError> {
+        let Some(bucket) = self.bucket.as_ref().ok().filter(|_| is_missing(&error)) else { return Err(error) };
+        let unconfirmed =
+            |why| DiskError::new(Verb::Read, format!("{OWNER_KEY} ({why}: check remote.url)"), Errno::REMOTE);
+        bucket.get(OWNER_KEY, None).await.map(drop).map_err(unconfirmed)
+    }
+
     fn download(&self, objects: Objects, span: Range<Position>) -> Download {
         let part = objects.part_at(span.start);
         let (key, base) = (objects.key(part), objects.span(part).start);
@@ -168,7 +194,7 @@ impl RemoteCache {
             (Ok(bucket), Some(memory)) => bucket.get_into(&key, range, memory.buffer(CHUNK_BYTES)),
             (Ok(bucket), None) => bucket.get(&key, Some(range)),
             (Err(url), _) => {
-                let message = format!("the segment is only in {url}: set remote.url");
+                let message = format!("the records are only in {url}: set remote.url");
                 ready(Err(RemoteError::new(RemoteErrorKind::Invalid, message))).boxed()
             }
         };
@@ -182,12 +208,16 @@ impl RemoteCache {
                     };
                     return Ok(Arc::new(Extent::owned(span.start, bytes)));
                 }
-                Either::Left((Ok(_), _)) => RemoteError::new(RemoteErrorKind::Invalid, "the object is too short"),
+                Either::Left((Ok(_), _)) => RemoteError::new(RemoteErrorKind::NotFound, "the object is too short"),
                 Either::Left((Err(error), _)) => error,
                 Either::Right(_) => RemoteError::new(RemoteErrorKind::Unavailable, "the store is closing"),
             };
             // Never EIO, which would count as local corruption.
-            let errno = if kind == RemoteErrorKind::Unavailable { Errno::AGAIN } else { Errno::REMOTE };
+            let errno = match kind {
+                RemoteErrorKind::Unavailable => Errno::AGAIN,
+                RemoteErrorKind::NotFound => Errno::NODATA,
+                _ => Errno::REMOTE,
+            };
             let error = DiskError::new(Verb::Read, format!("{key} ({message})"), errno);
             if let Some(chunks) = chunks.upgrade().filter(|_| errno == Errno::AGAIN) {
                 let outages = &mut lock(&chunks).outages;
@@ -222,65 +252,93 @@ pub struct RemoteFile {
 }
 
 impl RemoteFile {
-    /// The chunk with `at`. The index and the footer are one of their own, unless the segment is small.
-    fn chunk(&self, at: Position) -> Range<Position> {
-        let (index_at, size) = (self.objects.index_at(), Position(self.objects.size()));
-        match at.block_floor(CHUNK_BYTES) {
-            _ if index_at.0 <= CHUNK_BYTES as u64 => Position(0)..size,
-            _ if at >= index_at => index_at..size,
-            start => start..start.plus(CHUNK_BYTES).min(index_at),
+    /// A new chunk for the start of `wanted`. The index and the footer are one of their own, unless the segment is tiny.
+    fn span(&self, chunks: &Chunks, wanted: Range<Position>) -> Range<Position> {
+        let uid = self.objects.uid;
+        let index_at = self.objects.index_at();
+        let size = Position(self.objects.size());
+        if index_at.0 <= CHUNK_BYTES_MIN as u64 {
+            return Position(0)..size;
         }
+        if wanted.start >= index_at {
+            return index_at..size;
+        }
+        let start = wanted.start.block_floor(BLOCK);
+        let limit = start.block_floor(CHUNK_BYTES).plus(CHUNK_BYTES).min(index_at);
+        let end = wanted.end.max(start.plus(CHUNK_BYTES_MIN)).min(limit).block_ceiling(BLOCK);
+        start..chunks.map.range((uid, start.plus(1))..(uid, end)).next().map_or(end, |((_, next), _)| *next)
     }
 
-    /// Starts reading the chunk with `at`, and returns where it ends.
-    pub(super) fn read(&self, at: Position, now_ns: u64) -> (Position, ExtentRead) {
+    /// Starts reading a chunk with the start of `wanted`, and returns where it ends.
+    pub(super) fn read(&self, wanted: Range<Position>, now_ns: u64) -> (Position, ExtentRead) {
+        let at = wanted.start;
         if at.0 >= self.objects.size() {
             return (at.plus(CHUNK_BYTES), ready(Ok(Arc::new(Extent::owned(at, Vec::new().into())))).boxed_local());
         }
-        let span = self.chunk(at);
-        let key = (self.objects.uid, span.start);
-        let cached = lock(&self.cache.chunks).map.get_mut(&key).map(|chunk| {
-            (chunk.used_ns, chunk.is_ahead) = (now_ns, false);
-            chunk.download.clone()
+        let cached = lock(&self.cache.chunks).find(self.objects.uid, at).map(|(_, chunk)| {
+            chunk.used_ns = now_ns;
+            (chunk.end, chunk.download.clone())
         });
         // Polled outside the lock, which a failing download takes.
-        let is_usable = |download: &Download| {
-            download.clone().now_or_never().is_none_or(|result| result.is_ok_and(|extent| !extent.is_suspect()))
-        };
-        let download = cached.filter(is_usable).unwrap_or_else(|| {
-            let mut chunks = lock(&self.cache.chunks);
-            chunks.map.remove(&key);
-            chunks.make_space(charge(&span), false, now_ns);
-            self.insert(&mut chunks, span.clone(), false, now_ns)
-        });
-        (span.end, download.boxed_local())
+        if let Some((end, download)) = cached
+            && download.clone().now_or_never().is_none_or(|result| result.is_ok_and(|extent| !extent.is_suspect()))
+        {
+            return (end, download.boxed_local());
+        }
+        let mut chunks = lock(&self.cache.chunks);
+        if let Some((start, _)) = chunks.find(self.objects.uid, at) {
+            chunks.map.remove(&(self.objects.uid, start));
+        }
+        let span = self.span(&chunks, wanted);
+        chunks.make_space(charge(&span), false, now_ns);
+        (span.end, self.insert(&mut chunks, span, false, now_ns).boxed_local())
     }
 
-    /// Starts downloading `range`. Returns false if there was not space for all of it.
-    pub fn prefetch(&self, range: Range<Position>, now_ns: u64) -> bool {
-        let (mut chunks, mut at) = (lock(&self.cache.chunks), range.start);
+    /// Ends the reservation of the chunks that a reader has passed, or of the index.
+    pub fn note_consumed(&self, end: Position) {
+        let uid = self.objects.uid;
+        let index_at = self.objects.index_at();
+        let start = if end > index_at { index_at } else { Position(0) };
+        // Marks may follow the last batch.
+        let is_last = end.plus(2 * BLOCK) >= index_at;
+        for (_, chunk) in lock(&self.cache.chunks).map.range_mut((uid, start)..(uid, end)) {
+            chunk.is_ahead &= chunk.end > end && !is_last;
+        }
+    }
+
+    /// Starts downloading `range` in requests of `chunk_bytes`. Returns false if there was not space for all of it.
+    pub fn prefetch(&self, range: Range<Position>, chunk_bytes: usize, now_ns: u64) -> bool {
+        let mut chunks = lock(&self.cache.chunks);
+        let mut at = range.start;
         while at < range.end.min(Position(self.objects.size())) {
-            let span = self.chunk(at);
-            at = span.end;
-            if let Some(chunk) = chunks.map.get_mut(&(self.objects.uid, span.start)) {
+            if let Some((_, chunk)) = chunks.find(self.objects.uid, at) {
                 chunk.used_ns = now_ns;
-            } else if chunks.make_space(charge(&span), true, now_ns) {
-                drop(self.insert(&mut chunks, span, true, now_ns));
-            } else {
+                at = chunk.end;
+                continue;
+            }
+            let span = self.span(&chunks, at..at.plus(chunk_bytes));
+            if !chunks.make_space(charge(&span), true, now_ns) {
                 return false;
             }
+            at = span.end;
+            drop(self.insert(&mut chunks, span, true, now_ns));
         }
         true
     }
 
+    /// Drops its chunks from the cache, since the objects may have been replaced.
+    pub fn invalidate(&self) {
+        lock(&self.cache.chunks).map.retain(|(uid, _), _| *uid != self.objects.uid);
+    }
+
     fn insert(&self, chunks: &mut Chunks, span: Range<Position>, is_ahead: bool, used_ns: u64) -> Download {
-        let (key, charge) = ((self.objects.uid, span.start), charge(&span));
-        let download = self.cache.download(self.objects, span);
-        chunks.map.insert(key, Chunk { download: download.clone(), charge, used_ns, is_ahead });
+        let download = self.cache.download(self.objects, span.clone());
+        let chunk = Chunk { download: download.clone(), end: span.end, charge: charge(&span), used_ns, is_ahead };
+        chunks.map.insert((self.objects.uid, span.start), chunk);
         download
     }
 }
 
 fn charge(span: &Range<Position>) -> usize {
-    (span.end.since(span.start) as usize).max(CHARGE_BYTES_MIN)
+    (span.end.since(span.start) as usize).max(CHUNK_BYTES_MIN / 2)
 }

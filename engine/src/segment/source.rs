@@ -107,8 +107,13 @@ impl<D: Disk> SegmentSource<D> {
         match (&self.file, &self.cache) {
             (Backing::Local(file), Some(cache)) => cache.read(&self.disk, file, wanted, limit),
             (Backing::Local(file), None) => self.read_into(file, None, aligned(&wanted), limit),
-            (Backing::Remote(file), _) => {
-                let (end, read) = file.read(wanted.start, self.disk.now().boot_ns);
+            (Backing::Remote(file), Some(_)) => {
+                let (end, read) = file.read(wanted, self.disk.now().boot_ns);
+                (end.min(limit), read)
+            }
+            (Backing::Remote(file), None) => {
+                let (end, read) = file.read(wanted.start..limit, self.disk.now().boot_ns);
+                file.note_consumed(end);
                 (end.min(limit), read)
             }
         }
@@ -117,7 +122,11 @@ impl<D: Disk> SegmentSource<D> {
     /// Like `start_read` past the cache, if the arena has a spare buffer. Read-ahead must not starve commits.
     pub(super) fn start_read_ahead(&self, wanted: Range<Position>, limit: Position) -> Option<(Position, ExtentRead)> {
         if let Backing::Remote(file) = &self.file {
-            file.prefetch(wanted.start..wanted.start.plus(4 * CHUNK_BYTES).min(limit), self.disk.now().boot_ns);
+            file.prefetch(
+                wanted.start..wanted.start.plus(4 * CHUNK_BYTES).min(limit),
+                CHUNK_BYTES,
+                self.disk.now().boot_ns,
+            );
         }
         let (file, span) = (self.file.local()?, aligned(&wanted));
         let buffer = self.disk.pool().take_upper(span.end.since(span.start) as usize)?;

@@ -22,6 +22,7 @@ pub use catalog::policies::topic_text;
 pub use context::clock;
 pub use context::flushes::FlushReporter;
 pub use context::siblings::Siblings;
+pub use context::suspects::Suspects;
 pub use context::woken::Woken;
 pub use event_loop::open::{Share, open, open_logs};
 pub use event_loop::{Shard, Turned};

@@ -25,7 +25,7 @@ pub struct Rotated {
 }
 
 /// Its caller waits for it, which bounds such requests.
-fn change_keys(queue: &Queue, change: KeyChange) -> Pending<Verdict<u64>> {
+pub(super) fn change_keys(queue: &Queue, change: KeyChange) -> Pending<Verdict<u64>> {
     let (answer, pending) = pair();
     queue.push(Command::Keys { change, answer, admitted: None });
     pending
@@ -139,12 +139,14 @@ impl Log {
         let (topic, first) = (self.id().topic.clone(), first.clone());
         let delete = || self.ask(|answer| crate::shard::protocol::Operation::Delete { answer });
         let Some(keyring) = self.keyring() else { return delete().await };
+        let deleting = keyring.topics.delete(&topic).await;
         if keyring.of_topic(&topic).iter().any(|stored| !stored.is_marked)
             && let Err(error) = change_keys(&self.queue, KeyChange::Mark(topic.clone())).await
         {
             tracing::warn!(%error, %topic, "a crash during this deletion would leave the topic's key: delete the topic again then");
         }
         let (answer, pending) = pair();
+        let answer = deleting.until(answer);
         delete().on_ready(move |deleted| match deleted {
             Ok(()) => first.push(Command::DestroyKeys { topic, answer }),
             Err(error) => answer.give(Err(error)),
@@ -188,6 +190,13 @@ impl Store {
     #[must_use]
     pub fn lacks_master_key(&self) -> bool {
         self.siblings().removal.keyring.lacks_master()
+    }
+
+    /// The key files, relative to the root, that had another hard link when a rotation or a topic's deletion changed them.
+    /// That link, as from `cp -al`, keeps the old key. Returns the latest 100 since the last call; all are logged.
+    #[must_use]
+    pub fn take_linked_key_files(&self) -> Vec<String> {
+        self.siblings().removal.keyring.take_unreached()
     }
 
     /// For a retry after the topic's logs are gone.

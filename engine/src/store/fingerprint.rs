@@ -3,19 +3,29 @@
 
 use super::{Log, ReadOptions};
 use crate::batch::StoredBatch;
+use crate::encryption::Decryptor;
 use crate::error::ReadError;
 use crate::format::checksum::Checksum;
+use crate::format::key::OVERHEAD_BYTES;
 use crate::id::Offset;
+use crate::pending::pair;
+use crate::shard::protocol::Command;
+use futures_util::future::{Either, select};
+use std::time::Duration;
 
 /// A fingerprint covers at most this many offsets, and about this many bytes or one batch.
 const OFFSETS_MAX: u64 = 64;
 const BYTES: usize = 64 << 10;
+/// Evicted records are compared only if they arrive within this time. Copying local records must not need the bucket.
+const BUCKET_WAIT: Duration = Duration::from_millis(500);
 
 /// A checksum of the batches that hold a log's last `offsets` below some end.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct Fingerprint {
     pub offsets: u8,
     pub checksum: u32,
+    /// If some are encrypted: a checksum of what encryption leaves visible.
+    pub outline: Option<u16>,
 }
 
 impl Log {
@@ -25,41 +35,71 @@ impl Log {
             return Ok(None);
         };
         let similar = BYTES as u64 * u64::from(last.record_count()) / last.payload().len().max(1) as u64;
-        let offsets = similar.min(OFFSETS_MAX).min(end.0.saturating_sub(self.earliest().0));
+        let local_start = self.earliest().max(self.eviction().evicted_end());
+        let offsets = similar.min(OFFSETS_MAX).min(end.0.saturating_sub(local_start.0));
+        let of = |offsets, batches: &[StoredBatch]| {
+            let is_encrypted = batches.iter().any(|batch| batch.key().is_some());
+            Fingerprint { offsets, checksum: checksum(batches), outline: is_encrypted.then(|| outline(batches)) }
+        };
         if offsets > u64::from(last.record_count())
-            && let Some(checksum) = self.checksum_below(end, offsets as u8).await?
+            && let Some(batches) = self.batches_below(end, offsets as u8).await?
         {
-            return Ok(Some(Fingerprint { offsets: offsets as u8, checksum }));
+            return Ok(Some(of(offsets as u8, &batches)));
         }
-        let is_comparable = is_whole(&last) && last.end() == end;
-        Ok(is_comparable.then(|| Fingerprint { offsets: 1, checksum: with_batch(Checksum::new(), &last).get() }))
+        Ok((is_whole(&last) && last.end() == end).then(|| of(1, &[last])))
     }
 
     /// On a replica: whether its records below `end` are known to differ from the leader's.
     pub(super) async fn contradicts(&self, end: Offset, leader: Fingerprint) -> Result<bool, ReadError> {
-        Ok(self.checksum_below(end, leader.offsets).await?.is_some_and(|own| own != leader.checksum))
+        let batches = self.batches_below(end, leader.offsets).await?;
+        let Some(mut batches) = batches.filter(|batches| checksum(batches) != leader.checksum) else {
+            return Ok(false);
+        };
+        // `follow` stores the same records under another key, or none.
+        let topic = &self.id().topic;
+        let keys = self.keyring().map(|keyring| keyring.of_topic(topic)).unwrap_or_default();
+        let is_copy = |batch: &StoredBatch| {
+            keys.iter().any(|key| !key.record.is_own && batch.key() == Some(key.record.wrapped.id))
+        };
+        Ok(match (leader.outline, self.keyring()) {
+            _ if batches.iter().all(is_copy) => true,
+            (Some(theirs), _) => outline(&batches) != theirs,
+            (None, Some(keyring)) => {
+                Decryptor::new(keyring, topic).open_all(&mut batches).is_ok() && checksum(&batches) != leader.checksum
+            }
+            (None, None) => true,
+        })
     }
 
-    /// `None` if some of the offsets are trimmed, compacted or corrupt.
-    async fn checksum_below(&self, end: Offset, offsets: u8) -> Result<Option<u32>, ReadError> {
-        let (mut next, mut checksum) = (Offset(end.0.saturating_sub(offsets.into())), Checksum::new());
+    /// `None` if some of the offsets are trimmed, compacted, corrupt or out of reach.
+    async fn batches_below(&self, end: Offset, offsets: u8) -> Result<Option<Vec<StoredBatch>>, ReadError> {
+        let mut next = Offset(end.0.saturating_sub(offsets.into()));
+        let mut batches = Vec::new();
         while next < end {
             let from = next;
-            for batch in self.batches_at(from, BYTES).await?.iter().take_while(|batch| batch.first() < end) {
-                if batch.first() > next || !is_whole(batch) {
+            for batch in self.batches_at(from, BYTES).await?.into_iter().take_while(|batch| batch.first() < end) {
+                if batch.first() > next || !is_whole(&batch) {
                     return Ok(None);
                 }
-                (next, checksum) = (batch.end(), with_batch(checksum, batch));
+                next = batch.end();
+                batches.push(batch);
             }
             if next == from {
                 return Ok(None);
             }
         }
-        Ok(Some(checksum.get()))
+        Ok(Some(batches))
     }
 
     async fn batches_at(&self, offset: Offset, bytes: usize) -> Result<Vec<StoredBatch>, ReadError> {
-        match self.read_stored(offset, ReadOptions { bytes, past_durable: true }).await {
+        let read = std::pin::pin!(self.read_stored(offset, ReadOptions { bytes, past_durable: true }));
+        if offset < self.eviction().evicted_end() {
+            let (answer, timeout) = pair();
+            self.queue.push(Command::Sleep { duration: BUCKET_WAIT, answer });
+            let Either::Left((Ok(read), _)) = select(read, timeout).await else { return Ok(Vec::new()) };
+            return Ok(read.batches);
+        }
+        match read.await {
             Err(ReadError::OutOfRange { .. } | ReadError::Corrupt { .. }) => Ok(Vec::new()),
             read => read.map(|read| read.batches),
         }
@@ -70,6 +110,18 @@ fn is_whole(batch: &StoredBatch) -> bool {
     batch.end().since(batch.first()) == u64::from(batch.record_count())
 }
 
-fn with_batch(checksum: Checksum, batch: &StoredBatch) -> Checksum {
-    checksum.with(&batch.first().0.to_le_bytes()).with(&batch.header().payload_crc.to_le_bytes())
+fn checksum(batches: &[StoredBatch]) -> u32 {
+    let add = |sum: Checksum, batch: &StoredBatch| {
+        sum.with(&batch.first().0.to_le_bytes()).with(&batch.header().payload_crc.to_le_bytes())
+    };
+    batches.iter().fold(Checksum::new(), add).get()
+}
+
+/// Covers offsets, plaintext sizes and timestamps. A checksum of the plaintext would reveal something of it.
+fn outline(batches: &[StoredBatch]) -> u16 {
+    let fields = batches.iter().flat_map(|batch| {
+        let bytes = batch.payload().len() - batch.key().map_or(0, |_| OVERHEAD_BYTES);
+        [batch.end().0, bytes as u64, batch.header().client_time_max_ms.unwrap_or(i64::MIN) as u64]
+    });
+    fields.fold(Checksum::new(), |sum, field| sum.with(&field.to_le_bytes())).get() as u16
 }

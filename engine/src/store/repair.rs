@@ -3,14 +3,16 @@
 use super::audited::{Audited, Deed};
 use super::store::Store;
 use crate::error::VerbError;
+use crate::format::object::Objects;
 use crate::id::SegmentId;
 use crate::policy::COMPACTION_LEVEL;
-use crate::shard::protocol::{Operation, Repaired, Verdict};
+use crate::shard::protocol::{Loss, Operation, Repaired, Verdict};
 
 impl Store {
     /// Verifies a segment and, if it is corrupt, rebuilds it from its valid batches, sealing it first if it is active.
-    /// Records keep their offsets and reads skip the lost ones. The original file is kept under `aside/`, where the
-    /// store never deletes it. Audited under `actor`.
+    /// Records keep their offsets and reads skip the lost ones. The original file is kept under `aside/`, where only
+    /// `erase_within` deletes it. Damaged records of an uploaded segment are taken from the bucket, which must be reachable.
+    /// Audited under `actor`.
     ///
     /// # Errors
     /// [`VerbError::NoSuchLog`], [`VerbError::NoSuchSegment`], [`VerbError::NotFinalized`], [`VerbError::Latched`],
@@ -21,12 +23,34 @@ impl Store {
         self.audited(actor, || self.repaired(segment), deed)
     }
 
+    /// The objects pending deletion that may hold the records of a rewritten segment that is not uploaded yet.
+    fn predecessors(&self, segment: &SegmentId) -> Verdict<Vec<Objects>> {
+        if !self.tiers().is_used() || self.policies().stored().cleanup(&segment.log.topic).compacts() {
+            return Ok(Vec::new());
+        }
+        let (_, state) = self.tiers().state().wait()?;
+        let record = state.record(segment).filter(|record| !record.tier.location.is_uploaded());
+        let mut all = Vec::from_iter(state.remote.deletions.values().map(|deletion| deletion.objects));
+        all.retain(|objects| record.is_some_and(|record| objects.generation < record.generation));
+        all.sort_by_key(|objects| objects.generation); // A later upload may be incomplete.
+        Ok(all)
+    }
+
     fn repaired(&self, segment: &SegmentId) -> Verdict<Repaired> {
         if !self.is_at(COMPACTION_LEVEL) {
             return Err(VerbError::NotFinalized { log: segment.log.clone(), what: "repaired segments" });
         }
         let (log, seq) = (self.log_of(segment)?, segment.seq);
-        let ask = || log.ask(|answer| Operation::Repair { seq, answer }).wait();
+        let predecessors = self.predecessors(segment)?;
+        let ask = || {
+            log.ask(|answer| Operation::Rebuild {
+                seq,
+                loss: Loss::Accepted,
+                predecessors: predecessors.clone(),
+                answer,
+            })
+            .wait()
+        };
         match ask() {
             Err(VerbError::NotSealed { .. }) => {
                 // One that is damaged may refuse to be sealed: it takes no more appends all the same.

@@ -17,6 +17,8 @@ const HAS_WATERMARK: u64 = 2;
 const HAS_DIVERGED: u64 = 4;
 const HAS_KEYS: u64 = 8;
 // The fingerprint is in bits of the flags that earlier releases ignore. Without one, its offset count is 0.
+const HAS_OUTLINE: u64 = 16;
+const OUTLINE_SHIFT: u32 = 8;
 const OFFSETS_SHIFT: u32 = 24;
 const CHECKSUM_SHIFT: u32 = 32;
 
@@ -67,8 +69,10 @@ impl ReplicaUpdate {
         let ReplicaUpdate { position, has_diverged, epoch, end, leader_start, high_watermark, .. } = *self;
         let flags = position.last_epoch.map_or(0, |_| HAS_EPOCH)
             | high_watermark.map_or(0, |_| HAS_WATERMARK)
-            | self.fingerprint.map_or(0, |Fingerprint { offsets, checksum }| {
-                u64::from(offsets) << OFFSETS_SHIFT | u64::from(checksum) << CHECKSUM_SHIFT
+            | self.fingerprint.map_or(0, |Fingerprint { offsets, checksum, outline }| {
+                outline.map_or(0, |outline| HAS_OUTLINE | u64::from(outline) << OUTLINE_SHIFT)
+                    | u64::from(offsets) << OFFSETS_SHIFT
+                    | u64::from(checksum) << CHECKSUM_SHIFT
             })
             | if self.keys.is_empty() { 0 } else { HAS_KEYS }
             | if has_diverged { HAS_DIVERGED } else { 0 };
@@ -151,6 +155,7 @@ fn decode(bytes: &Arc<ReadBytes>) -> Option<ReplicaUpdate> {
         fingerprint: Some(Fingerprint {
             offsets: (flags >> OFFSETS_SHIFT) as u8,
             checksum: (flags >> CHECKSUM_SHIFT) as u32,
+            outline: (flags & HAS_OUTLINE != 0).then_some((flags >> OUTLINE_SHIFT) as u16),
         })
         .filter(|fingerprint| fingerprint.offsets > 0),
         batches,

@@ -14,7 +14,8 @@ use crate::shard::protocol::{Class, Command, Operation, Rot, Scrubbed};
 
 impl Store {
     /// Rereads a segment at `scrub_bytes_per_second` and reports corruption: of an active one, what its file holds so
-    /// far. Writes nothing and blocks no other operation.
+    /// far. Writes nothing and blocks no other operation. If it is uploaded, the next tiering pass checks its objects
+    /// and heals either copy from the other.
     /// Returns `None` if the segment was deleted or changed meanwhile.
     ///
     /// # Errors
@@ -37,6 +38,10 @@ impl Store {
             Ok(now) if target.is_unchanged_in(&now) => {}
             Ok(_) | Err(VerbError::NoSuchLog { .. } | VerbError::NoSuchSegment { .. }) => return Ok(None),
             Err(error) => return Err(error),
+        }
+        if self.config().bucket().is_some() {
+            let is_intact = found.as_ref().is_ok_and(|found| found.damage.is_empty());
+            if is_intact { &self.siblings().unscrubbed_objects } else { &self.siblings().damaged_files }.add(segment);
         }
         let found = found.inspect_err(|_| self.siblings().removal.scrubbed.note_failure())?;
         self.siblings().removal.scrubbed.note(&found);

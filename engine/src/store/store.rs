@@ -240,7 +240,11 @@ impl Store {
         options: LogOptions,
     ) -> Result<Log, LogError> {
         let id = LogId { topic: topic.clone(), range };
-        let (answer, pending) = pair();
+        let (mut answer, pending) = pair();
+        let keyring = &self.siblings().removal.keyring;
+        if keyring.is_active() {
+            answer = keyring.topics.open(topic).await.until(answer);
+        }
         let queue = self.queue_of(&id);
         match queue.admit(Class::Control) {
             Ok(admitted) => queue.push(Command::OpenLog { log: id.clone(), options, answer, admitted }),

@@ -1,24 +1,32 @@
 //! The store's part of tiered storage, for the sweeper that drives it. Nothing here blocks.
 
+use super::encryption::change_keys;
 use super::serve::{drive, options};
 use super::store::Store;
 use crate::batch::ReadMemory;
 use crate::config::CheckedConfig;
-use crate::encryption::{Keyring, StoredKey};
-use crate::error::OpenError;
+use crate::encryption::{KeyError, KeyId, Keyring, StoredKey};
+use crate::error::{OpenError, ReadError, VerbError};
 use crate::format::entry::Entry;
+use crate::format::object::Objects;
 use crate::format::remote_entry::RemoteEntry;
 use crate::format::segment::{SegmentHeader, SegmentState};
-use crate::id::{LogId, Offset, SegmentId, StoreId};
+use crate::id::{LogId, Offset, SegmentId, StoreId, Topic};
 use crate::layout;
+use crate::log::eviction::Eviction;
+use crate::log::shared::Bounds;
 use crate::manifest::state::{Stage, State};
 use crate::manifest::{identity, page};
 use crate::pending::{Answer, Pending, pair};
 use crate::removal::workers::exporter::ExportRequest;
 use crate::segment::export::Export;
 use crate::shard::Siblings;
-use crate::shard::protocol::{Class, Command, Operation, Queue, Sealed, Uploaded, Verdict, shard_of};
+use crate::shard::Suspects;
+use crate::shard::protocol::{
+    Class, Command, KeyChange, Loss, OpenedLog, Operation, Queue, Repaired, Sealed, Uploaded, Verdict, shard_of,
+};
 use bytes::Bytes;
+use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use strandline_disk::Disk;
@@ -36,6 +44,14 @@ impl Store {
     #[must_use]
     pub fn tiers(&self) -> Tiers {
         Tiers::new(self.queues().cloned().collect(), self.siblings().clone())
+    }
+}
+
+impl super::Log {
+    #[doc(hidden)]
+    #[must_use]
+    pub fn eviction(&self) -> &Eviction {
+        &self.shared.eviction
     }
 }
 
@@ -76,7 +92,13 @@ impl Tiers {
 
     /// Commits entries atomically. Evictions must go through [`Tiers::evict`].
     pub fn commit(&self, entries: impl IntoIterator<Item = RemoteEntry>) -> Pending<Verdict<()>> {
-        let entries = entries.into_iter().map(Entry::Remote).collect();
+        let entries = Vec::from_iter(entries.into_iter().map(Entry::Remote));
+        for entry in &entries {
+            if let Entry::Remote(RemoteEntry::Moved { segment: SegmentId { log, seq }, uid, tier, .. }) = entry {
+                let segment = Uploaded { seq: *seq, uid: *uid, tier: *tier };
+                self.queue_of(log).push(Command::Uploading { log: log.clone(), segment });
+            }
+        }
         self.queues[0].request(Class::Maintenance, |answer, admitted| Command::Commit { entries, answer, admitted })
     }
 
@@ -123,9 +145,104 @@ impl Tiers {
     /// # Errors
     /// The store is overloaded or closed.
     pub async fn high_watermark(&self, log: &LogId) -> Verdict<Option<Offset>> {
-        let find = |answer, admitted| Command::FindLog { log: log.clone(), answer, admitted };
-        let found = self.queue_of(log).request(Class::Maintenance, find).await?;
-        Ok(found.and_then(|opened| opened.shared.replica.high_watermark()))
+        Ok(self.find(log).await?.and_then(|opened| opened.shared.replica.high_watermark()))
+    }
+
+    /// The offset up to which the application lets a log be evicted. It is told if that is less than `wanted`.
+    ///
+    /// # Errors
+    /// The store is overloaded or closed.
+    pub async fn evictable_end(&self, log: &LogId, wanted: Offset) -> Verdict<Offset> {
+        // The application may need an append to end its hold.
+        let holds_apply = self.siblings.removal.gauge.stage() != crate::Stage::Hard;
+        let opened = self.find(log).await?.filter(|_| holds_apply);
+        let end = opened.map_or(wanted, |opened| opened.shared.eviction.held_from());
+        self.siblings.awaits_hold.fetch_or(end < wanted, Ordering::Relaxed);
+        Ok(end)
+    }
+
+    /// Whether a hold has delayed an eviction since the last call.
+    #[must_use]
+    pub fn take_awaits_hold(&self) -> bool {
+        self.siblings.awaits_hold.swap(false, Ordering::Relaxed)
+    }
+
+    /// Segments whose file a read or a scrub found damaged.
+    #[must_use]
+    pub fn damaged_files(&self) -> &Suspects {
+        &self.siblings.damaged_files
+    }
+
+    /// Segments of which a scrub has checked only the file.
+    #[must_use]
+    pub fn unscrubbed_objects(&self) -> &Suspects {
+        &self.siblings.unscrubbed_objects
+    }
+
+    /// Rebuilds a damaged file with the help of its copy, or else of the `published` one that it replaces, if that loses no record.
+    pub fn heal(&self, segment: &SegmentId, published: Option<Objects>) -> Pending<Verdict<Repaired>> {
+        let predecessors = Vec::from_iter(published);
+        self.run(&segment.log, |answer| Operation::Rebuild {
+            seq: segment.seq,
+            loss: Loss::Refused,
+            predecessors,
+            answer,
+        })
+    }
+
+    /// Stores the keys of a `catalog` whose files were lost, but none of a deleted topic. Returns their topics.
+    ///
+    /// # Errors
+    /// A key cannot be stored, or a topic was deleted meanwhile.
+    pub async fn restore_keys(&self, catalog: &State) -> Verdict<Vec<Topic>> {
+        let destructions = self.siblings.removal.keyring.destructions();
+        let (_, state) = self.state().await?;
+        let present = BTreeSet::from_iter(state.keys.iter().map(|key| (&key.topic, key.wrapped.id)));
+        let mut restored = Vec::new();
+        for key in catalog.keys.iter().filter(|key| !present.contains(&(&key.topic, key.wrapped.id))) {
+            let mut is_needed = state.continues(catalog, &key.topic);
+            for log in state.logs.keys().filter(|log| log.topic == key.topic) {
+                is_needed = is_needed || self.may_use_key(log, key.wrapped.id).await?;
+            }
+            if is_needed {
+                change_keys(&self.queues[0], KeyChange::Restore(Box::new(key.clone()), destructions)).await?;
+                restored.push(key.topic.clone());
+            }
+        }
+        Ok(restored)
+    }
+
+    /// Reads a log up to the first batch that has this key.
+    async fn may_use_key(&self, id: &LogId, key: KeyId) -> Verdict<bool> {
+        let Some(OpenedLog { number: log, shared }) = self.find(id).await? else { return Ok(false) };
+        let Bounds { start: mut offset, end, .. } = shared.bounds();
+        let queue = self.queue_of(id);
+        while offset < end {
+            let admitted = queue.admit_when_room(Class::Read).await.ok_or(VerbError::Closed)?;
+            let (answer, pending) = pair();
+            queue.push(Command::Read { log, offset, bytes: 1 << 20, past_durable: false, answer, admitted });
+            offset = match pending.await {
+                Ok(read) if read.batches().iter().any(|batch| batch.key() == Some(key)) => return Ok(true),
+                Ok(read) if read.next() > offset => read.next(),
+                Err(ReadError::Corrupt { to: next, .. } | ReadError::OutOfRange { earliest: next, .. })
+                    if next > offset =>
+                {
+                    next
+                }
+                Ok(_) | Err(ReadError::OutOfRange { .. } | ReadError::Deleted { .. }) => break,
+                Err(error) => {
+                    return Err(KeyError::new(format!("cannot tell whether {id} needs key {key}: {error}"))
+                        .into_disk_error()
+                        .into());
+                }
+            };
+        }
+        Ok(false)
+    }
+
+    fn find(&self, log: &LogId) -> Pending<Verdict<Option<OpenedLog>>> {
+        let command = |answer, admitted| Command::FindLog { log: log.clone(), answer, admitted };
+        self.queue_of(log).request(Class::Maintenance, command)
     }
 
     fn queue_of(&self, log: &LogId) -> &Arc<Queue> {

@@ -118,7 +118,8 @@ impl Store {
         }
     }
 
-    /// Deletes all ranges of a topic, if it exists, and destroys its encryption keys.
+    /// Deletes all ranges of a topic, if it exists, and destroys its encryption keys. On an encrypted store, opening
+    /// one of its logs waits until that is done.
     ///
     /// # Errors
     /// [`VerbError`]. Ranges already deleted stay deleted, so the call can be retried.
@@ -126,11 +127,12 @@ impl Store {
         block_on(self.delete_topic_async(topic))
     }
 
-    /// The non-blocking form of [`Store::delete_topic`].
+    /// The non-blocking form of [`Store::delete_topic`]. Do not block its thread on opening a log of the same topic.
     ///
     /// # Errors
     /// As [`Store::delete_topic`].
     pub async fn delete_topic_async(&self, topic: &Topic) -> Result<(), VerbError> {
+        let _deleting = self.siblings().removal.keyring.topics.delete(topic).await;
         for range in self.topics_async().await?.remove(topic).unwrap_or_default() {
             self.delete_log_async(topic, range).await?;
         }

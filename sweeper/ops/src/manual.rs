@@ -12,5 +12,4 @@ pages! {
     compaction: "docs/guides/compaction.md",
     embedding: "docs/guides/embedding.md",
     replication: "docs/guides/replication.md",
-    monitor: "docs/operations/monitor.md",
 }

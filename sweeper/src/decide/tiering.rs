@@ -16,7 +16,7 @@ pub(crate) struct TieredSegment {
     pub end: Offset,
     pub bytes: u64,
     pub sealed_at_ms: u64,
-    /// Whether the bucket's catalog lists it.
+    /// Whether the bucket's catalog lists it, or the segment of which it is a rewrite.
     pub is_cataloged: bool,
 }
 
@@ -27,18 +27,23 @@ pub(crate) struct TieredLog {
     /// When the active segment took its first record.
     pub active_since_ms: Option<u64>,
     pub tiering: Tiering,
-    pub is_compacted: bool,
+    /// It is compacted, or its policy is undefined.
+    pub never_uploads: bool,
 }
 
 impl TieredLog {
     /// The indexes of the segments that belong in the bucket and are not there.
     pub fn backlog(&self) -> impl Iterator<Item = usize> {
-        // With tiering off, a rewritten segment still goes up, or the catalog could not list those around it.
-        let evicted = || self.segments.iter().rposition(|segment| segment.location == Location::Remote);
+        // With tiering off, a rewritten segment still goes up to replace the one in the catalog.
+        let is_needed = |segment: &TieredSegment| segment.location == Location::Remote || segment.is_cataloged;
         let count = if self.tiering.is_enabled {
             self.segments.len()
         } else {
-            evicted().filter(|_| !self.is_compacted).unwrap_or(0)
+            self.segments
+                .iter()
+                .rposition(is_needed)
+                .filter(|_| !self.never_uploads)
+                .map_or(0, |last| last.saturating_add(1))
         };
         let wanted = self.segments.iter().take(count).enumerate();
         wanted.filter(|(_, segment)| !segment.location.is_uploaded()).map(|(index, _)| index)
@@ -141,7 +146,7 @@ mod tests {
         };
         let (segments, mut tiering) = ((0..).zip(locations).map(segment).collect(), Tiering::default());
         change(&mut tiering);
-        TieredLog { segments, active_since_ms: Some(5_000), tiering, is_compacted: false }
+        TieredLog { segments, active_since_ms: Some(5_000), tiering, never_uploads: false }
     }
 
     #[test]

@@ -54,6 +54,9 @@ pub trait Pass: Send + 'static {
     /// Receives the current interval before each pass, for limits that apply per interval.
     fn set_interval(&mut self, _interval: Duration) {}
 
+    /// Runs when the worker stops, which waits for it.
+    fn finish(&mut self, _store: &Store, _at: Reading, _limits: &Self::Limits) {}
+
     /// Whether to run the next pass immediately.
     fn is_due_again(report: &Self::Report) -> bool;
 
@@ -347,6 +350,8 @@ impl<P: Pass> Shared<P> {
             self.state().note_pass(passed, took);
             self.rest(again, took);
         }
+        let mut pass = self.pass.lock().unwrap_or_else(PoisonError::into_inner);
+        pass.finish(&self.store, clock::read_of(&self.store), &self.every().limits);
     }
 
     /// Starts a pass and consumes pending nudges. Returns false once stopped.

@@ -18,11 +18,12 @@ pub(super) struct Listed<'a> {
 
 pub(super) fn list<'a>(
     state: &'a State,
+    catalog: &'a State,
     policies: &'a Policies,
     defaults: DefaultRetention,
 ) -> impl Iterator<Item = Listed<'a>> {
     state.logs.iter().map(move |(id, record)| {
-        let cataloged = record.cataloged();
+        let cataloged = catalog.logs.get(id);
         let readable = record.segments.iter().filter(|(_, segment)| record.is_readable(segment));
         let active_since_ms = match readable.clone().next_back().map(|(_, last)| last.stage) {
             Some(Stage::Live(opening)) => Some(opening.opened_at_ms),
@@ -35,23 +36,27 @@ pub(super) fn list<'a>(
                 end: closing.end,
                 bytes: closing.logical_bytes,
                 sealed_at_ms: closing.sealed_at_ms,
-                is_cataloged: cataloged.as_ref().is_some_and(|cataloged| cataloged.contains(seq)),
+                is_cataloged: cataloged.and_then(|log| log.segments.get(seq)).is_some_and(|listed| {
+                    let is_predecessor = !segment.tier.location.is_uploaded() && listed.opening() == segment.opening();
+                    listed.is_remote() && (listed.uid == segment.uid || is_predecessor)
+                }),
             };
             Some((tiered, (*seq, segment)))
         });
         let (tiered, segments) = sealed.unzip();
-        let (tiering, is_compacted) = (policies.tiering(&id.topic, defaults), policies.cleanup(&id.topic).compacts());
-        Listed { id, record, log: TieredLog { segments: tiered, active_since_ms, tiering, is_compacted }, segments }
+        let tiering = policies.tiering(&id.topic, defaults);
+        let never_uploads = policies.cleanup(&id.topic).compacts() || policies.is_undefined(&id.topic);
+        Listed { id, record, log: TieredLog { segments: tiered, active_since_ms, tiering, never_uploads }, segments }
     })
 }
 
 impl Listed<'_> {
     /// The bytes that can be uploaded and that a local limit waits for.
-    pub fn awaited_bytes(&self, is_unreadable: impl Fn(&Uid) -> bool) -> u64 {
+    pub fn awaited_bytes(&self, is_stalled: impl Fn(&Uid) -> bool) -> u64 {
         let TieredLog { segments, tiering, .. } = &self.log;
         let has_limit = tiering.local_max_bytes.is_some() || tiering.local_max_age_ms.is_some();
         let committed = self.record.replica.high_watermark;
-        let backlog = self.log.backlog().filter(|index| has_limit && !is_unreadable(&self.segments[*index].1.uid));
+        let backlog = self.log.backlog().filter(|index| has_limit && !is_stalled(&self.segments[*index].1.uid));
         let backlog =
             backlog.map(|index| segments[index]).filter(|segment| committed.is_none_or(|end| segment.end <= end));
         backlog.map(|segment| segment.bytes).sum()
@@ -92,7 +97,7 @@ impl TierStatus {
         let pending_deletions = state.remote.deletions.len() as u64;
         let mut status =
             TierStatus { url: claim.url, is_read_only: claim.is_read_only, pending_deletions, ..TierStatus::default() };
-        for listed in list(state, policies, defaults) {
+        for listed in list(state, state, policies, defaults) {
             let usage = listed.usage();
             if usage != TierUsage::default() {
                 status.total.add(&usage);

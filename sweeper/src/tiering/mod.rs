@@ -3,21 +3,35 @@
 //! A [`Sweeper`](crate::schedule::Sweeper) runs it if the store has a [bucket](strandline::Options::remote). The
 //! manifest records each step before its effect, and a write with an unknown outcome is only ever repeated.
 
-mod leftovers;
+mod audit;
+mod delete;
+mod evict;
+mod heal;
+mod input;
 mod logs;
+mod objects;
 mod owner;
 mod pass;
+mod publisher;
 mod report;
 mod restore;
+mod take_over;
 mod upload;
 mod worker;
 
 #[doc(hidden)]
-pub use pass::PassInput;
-pub use pass::{TierLimits, TierSweep};
+pub use audit::{CatalogProblems, check_catalog, is_copy_intact, missing_segments};
+pub use audit::{check, restore_keys};
+#[doc(hidden)]
+pub use input::PassInput;
+pub use input::TierLimits;
+pub use pass::TierSweep;
 pub(crate) use report::SharedStatus;
 pub use report::{TierCounts, TierError, TierReport, TierStatus, TierUsage};
 #[doc(hidden)]
 pub use restore::restored_state;
-pub use restore::{RestoreMode, check, restore, take_over};
+pub use restore::{RestoreMode, restore};
+#[doc(hidden)]
+pub use take_over::check_take_over;
+pub use take_over::{move_to_bucket, take_over, take_over_discarding};
 pub(crate) use worker::Trigger;

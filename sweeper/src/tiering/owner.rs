@@ -3,22 +3,20 @@
 //! Every write gives it a new random token, which the manifest records first. A copy of the store's directory therefore
 //! stops being the owner as soon as either side has published.
 
-use super::report::TierError;
-use futures_util::{StreamExt, TryStreamExt, stream};
+use futures_util::{StreamExt, stream};
 use serde::{Deserialize, Serialize};
 use siphasher::sip128::SipHasher13;
-use std::collections::{BTreeMap, BTreeSet};
-use strandline::Tiers;
-use strandline::format::remote_entry::{Claim, RemoteEntry};
+use std::collections::BTreeSet;
+use strandline::format::object::OWNER_KEY;
+use strandline::format::remote_entry::{Claim, URL_BYTES_MAX};
 use strandline::id::StoreId;
 use strandline::manifest::catalog;
 use strandline::manifest::state::State;
 use strandline::remote::{Bucket, Condition, RemoteError, RemoteErrorKind};
 
-const OWNER_KEY: &str = "owner";
-const CATALOG_DIRECTORY: &str = "catalog";
+pub(super) const CATALOG_DIRECTORY: &str = "catalog";
 const FORMAT: u32 = 3;
-const PAGES_AT_ONCE: usize = 8;
+pub(super) const PAGES_AT_ONCE: usize = 8;
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) struct Owner {
@@ -26,10 +24,10 @@ pub(super) struct Owner {
     #[serde(with = "hex")]
     pub store: u128,
     #[serde(with = "hex")]
-    token: u128,
+    pub token: u128,
     pub term: u16,
     /// The keys of its pages, in order.
-    catalog: Vec<String>,
+    pub catalog: Vec<String>,
     /// What the next write must find.
     #[serde(skip)]
     version: String,
@@ -51,7 +49,7 @@ pub(super) fn invalid(bucket: &dyn Bucket, why: impl std::fmt::Display) -> Remot
     RemoteError::new(RemoteErrorKind::Invalid, format!("{}: {why}", bucket.url()))
 }
 
-fn random() -> u128 {
+pub(super) fn random() -> u128 {
     let mut bytes = [0; 16];
     // It blocks only early in boot, and a signal may then interrupt it.
     while rustix::rand::getrandom(&mut bytes, rustix::rand::GetRandomFlags::empty()) == Err(rustix::io::Errno::INTR) {}
@@ -59,17 +57,46 @@ fn random() -> u128 {
 }
 
 /// The start of a page's key. A random rest follows, so that no key is ever used again after its deletion.
-fn page_prefix(page: &[u8]) -> String {
+pub(super) fn page_prefix(page: &[u8]) -> String {
     format!("{CATALOG_DIRECTORY}/{:032x}.", SipHasher13::new().hash(page).as_u128())
 }
 
-fn is_page_key(key: &str) -> bool {
+pub(super) fn is_page_key(key: &str) -> bool {
     let is_hex = |text: &str| text.len() == 32 && text.bytes().all(|byte| matches!(byte, b'0'..=b'9' | b'a'..=b'f'));
     let name = key.strip_prefix(CATALOG_DIRECTORY).and_then(|rest| rest.strip_prefix('/')?.split_once('.'));
     name.is_some_and(|(hash, rest)| is_hex(hash) && is_hex(rest))
 }
 
 impl Owner {
+    pub fn new(store: StoreId, token: u128, term: u16, catalog: Vec<String>) -> Owner {
+        Owner { format: FORMAT, store: store.0, token, term, catalog, version: String::new() }
+    }
+
+    /// What the manifest records of it.
+    pub fn claim(&self, bucket: &dyn Bucket) -> Claim {
+        let url = bucket.url()[..bucket.url().floor_char_boundary(URL_BYTES_MAX)].to_owned();
+        Claim { url, term: self.term, tokens: [self.token; 2], is_read_only: false }
+    }
+
+    /// Fails unless the server refuses writes whose condition does not hold. One that accepts them changes nothing.
+    pub async fn probe(&self, bucket: &dyn Bucket) -> Result<(), RemoteError> {
+        let bytes = serde_json::to_vec(self).map_err(|error| invalid(bucket, error))?;
+        let other = Condition::Version(format!("\"{:032x}\"", random()));
+        for (condition, header) in [(other, "If-Match"), (Condition::Absent, "If-None-Match")] {
+            match bucket.put(OWNER_KEY, bytes.clone().into(), condition).await {
+                Err(error) if error.kind == RemoteErrorKind::Conflict => {}
+                Err(error) => return Err(error),
+                Ok(()) => {
+                    return Err(invalid(
+                        bucket,
+                        format_args!("the server ignores {header}, so it cannot fence a second writer"),
+                    ));
+                }
+            }
+        }
+        Ok(())
+    }
+
     pub async fn read(bucket: &dyn Bucket) -> Result<Option<Owner>, RemoteError> {
         let object = match bucket.get(OWNER_KEY, None).await {
             Err(error) if error.kind == RemoteErrorKind::NotFound => return Ok(None),
@@ -88,7 +115,7 @@ impl Owner {
     }
 
     /// Replaces `previous`. A client that retries may meet its own write, so a conflict is checked.
-    async fn write(&self, bucket: &dyn Bucket, previous: Option<&Owner>) -> Result<(), RemoteError> {
+    pub async fn write(&self, bucket: &dyn Bucket, previous: Option<&Owner>) -> Result<(), RemoteError> {
         let condition = previous.map_or(Condition::Absent, |previous| Condition::Version(previous.version.clone()));
         let bytes = serde_json::to_vec(self).map_err(|error| invalid(bucket, error))?;
         let Err(error) = bucket.put(OWNER_KEY, bytes.into(), condition).await else { return Ok(()) };
@@ -101,21 +128,37 @@ impl Owner {
     pub async fn seize(&self, bucket: &dyn Bucket) -> Result<Claim, RemoteError> {
         let term = self.term.checked_add(1).ok_or_else(|| invalid(bucket, "it was taken over too often"))?;
         let next = Owner { token: random(), term, ..self.clone() };
+        self.probe(bucket).await?;
         next.write(bucket, Some(self)).await?;
-        Ok(Claim { url: bucket.url().to_owned(), term, tokens: [next.token; 2], is_read_only: false })
+        Ok(next.claim(bucket))
     }
 
     pub async fn read_catalog(&self, bucket: &dyn Bucket) -> Result<State, RemoteError> {
-        let mut pages = stream::iter(&self.catalog).map(|key| bucket.get(key, None)).buffered(PAGES_AT_ONCE);
+        let (state, damaged) = self.salvage_catalog(bucket).await?;
+        let Some(key) = damaged.first() else { return Ok(state) };
+        Err(RemoteError::new(RemoteErrorKind::NotFound, format!("{}: {key} is missing or corrupt", bucket.url())))
+    }
+
+    /// What can be read of the catalog, and the pages that are missing or corrupt.
+    pub async fn salvage_catalog(&self, bucket: &dyn Bucket) -> Result<(State, BTreeSet<String>), RemoteError> {
+        let pages = stream::iter(&self.catalog).map(|key| bucket.get(key, None)).buffered(PAGES_AT_ONCE);
+        let mut pages = pages.zip(stream::iter(&self.catalog));
         let mut state = State::default();
-        for key in &self.catalog {
-            let page =
-                pages.try_next().await?.map(|object| object.bytes).filter(|page| key.starts_with(&page_prefix(page)));
-            let page = page.ok_or_else(|| invalid(bucket, format_args!("{key} is corrupt")))?;
-            catalog::apply_page(StoreId(self.store), &mut state, &page)
-                .map_err(|why| invalid(bucket, format_args!("{key}: {why}")))?;
+        let mut damaged = BTreeSet::new();
+        while let Some((page, key)) = pages.next().await {
+            match page {
+                Ok(page) if key.starts_with(&page_prefix(&page.bytes)) => {
+                    if let Err(why) = catalog::apply_page(StoreId(self.store), &mut state, &page.bytes)
+                        && damaged.is_empty()
+                    {
+                        return Err(invalid(bucket, format_args!("{key}: {why}")));
+                    }
+                }
+                Err(error) if error.kind != RemoteErrorKind::NotFound => return Err(error),
+                _ => _ = damaged.insert(key.clone()),
+            }
         }
-        Ok(state)
+        Ok((state, damaged))
     }
 
     /// Reads the owner object, and fails unless the prefix is this store's or can become that.
@@ -128,7 +171,7 @@ impl Owner {
         let why = match &owner {
             None if has_objects() => {
                 let why = format_args!(
-                    "it has no owner object, but this store's segments were uploaded to {}: correct remote.url",
+                    "it has no owner object, but this store's segments were uploaded to {}: correct remote.url, or run `strandline move-bucket`",
                     claim.url
                 );
                 return Err(invalid(bucket, why));
@@ -145,69 +188,5 @@ impl Owner {
             _ => return Ok(owner),
         };
         Err(RemoteError::new(RemoteErrorKind::Conflict, format!("{}: {why}", bucket.url())))
-    }
-}
-
-/// Publishes catalogs, and tracks the pages that they no longer need.
-#[derive(Debug, Default)]
-pub(super) struct Publisher {
-    /// The catalog that this process is known to have published last.
-    published: Option<Vec<String>>,
-    /// All pages that may exist. `None` until they were listed.
-    pages: Option<BTreeSet<String>>,
-    /// Those that no catalog can name any more, with the boot time in ms when that was first seen.
-    pub superseded: BTreeMap<String, u64>,
-}
-
-impl Publisher {
-    /// Whether the published catalog is that of `state`.
-    pub fn is_current(&self, store: StoreId, state: &State) -> bool {
-        let mut pages = catalog::pages(store, state);
-        let is_next = |key: &String| pages.next().is_some_and(|page| key.starts_with(&page_prefix(&page)));
-        self.published.as_ref().is_some_and(|keys| keys.iter().all(is_next)) && pages.next().is_none()
-    }
-
-    pub async fn publish(
-        &mut self,
-        (tiers, bucket): (&Tiers, &dyn Bucket),
-        (store, state): (StoreId, &State),
-        boot_ms: impl Fn() -> u64,
-    ) -> Result<(), TierError> {
-        self.published = None;
-        let previous = Owner::verify(bucket, store, state).await?;
-        let known = match &mut self.pages {
-            Some(known) => known,
-            unknown => {
-                let listed = bucket.list(CATALOG_DIRECTORY).map_ok(|object| object.key).try_collect::<Vec<_>>().await?;
-                unknown.insert(listed.into_iter().filter(|key| is_page_key(key)).collect())
-            }
-        };
-        let (mut keys, reusable) = (Vec::new(), previous.iter().flat_map(|owner| &owner.catalog));
-        let reusable = BTreeMap::from_iter(reusable.filter_map(|key| Some((key.split_inclusive('.').next()?, key))));
-        let writes = catalog::pages(store, state).filter_map(|page| {
-            let prefix = page_prefix(&page);
-            let old = reusable.get(prefix.as_str()).map(|key| (*key).clone());
-            let key = old.clone().unwrap_or_else(|| format!("{prefix}{:032x}", random()));
-            known.insert(key.clone());
-            keys.push(key.clone());
-            old.is_none().then(|| bucket.put(&key, page.into(), Condition::Always))
-        });
-        stream::iter(writes).buffer_unordered(PAGES_AT_ONCE).try_collect::<()>().await?;
-        // A write that timed out may still arrive, so its token is used again until one is seen to have done so.
-        let [_, pending] = state.remote.claim.as_ref().map_or([0; 2], |claim| claim.tokens);
-        let (seen, term) = previous.as_ref().map_or((0, 0), |owner| (owner.token, owner.term));
-        let token = if pending == seen || pending == 0 { random() } else { pending };
-        let claim = Claim { url: bucket.url().to_owned(), term, tokens: [seen, token], is_read_only: false };
-        tiers.commit([RemoteEntry::Claim(claim)]).await?;
-        let owner = Owner { format: FORMAT, store: store.0, token, term, catalog: keys, version: String::new() };
-        owner.write(bucket, previous.as_ref()).await?;
-        let current = BTreeSet::from_iter(owner.catalog.iter().cloned());
-        self.superseded.extend(known.difference(&current).map(|key| (key.clone(), boot_ms())));
-        (*known, self.published) = (current, Some(owner.catalog));
-        Ok(())
-    }
-
-    pub fn has_published(&self) -> bool {
-        self.published.is_some()
     }
 }

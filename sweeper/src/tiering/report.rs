@@ -47,6 +47,27 @@ pub struct TierReport {
     pub has_more: bool,
     /// What stopped the pass or one of its segments. Later passes retry.
     pub error: Option<TierError>,
+    /// The boot time in ms at which something is due even if the store does not change.
+    pub(super) due_ms: Option<u64>,
+}
+
+impl TierReport {
+    /// Keeps the first error.
+    pub(super) fn fail(&mut self, error: impl Into<TierError>) {
+        self.error.get_or_insert(error.into());
+    }
+
+    pub(super) fn note<T>(&mut self, result: Result<T, impl Into<TierError>>) -> Option<T> {
+        result.map_err(|error| self.fail(error)).ok()
+    }
+
+    pub(super) fn note_due(&mut self, boot_ms: u64) {
+        self.due_ms = Some(self.due_ms.map_or(boot_ms, |due_ms| due_ms.min(boot_ms)));
+    }
+
+    pub(super) fn has_progressed(&self) -> bool {
+        self.uploaded + self.evicted + self.deleted > 0
+    }
 }
 
 impl std::fmt::Display for TierReport {
@@ -82,7 +103,7 @@ pub struct TierUsage {
     pub uploaded_bytes: u64,
     /// Only in the bucket.
     pub remote_only_bytes: u64,
-    /// Waiting for their upload.
+    /// Waiting for their upload, or for the catalog that lists them.
     pub backlog_bytes: u64,
     /// When the oldest of those was sealed, in Unix milliseconds.
     pub backlog_since_ms: Option<u64>,
@@ -119,6 +140,8 @@ pub struct TierStatus {
     pub pending_deletions: u64,
     /// Segments in the bucket that the manifest does not know, as of the last listing.
     pub leftovers: u64,
+    /// Evicted segments that lack an object, as of the last listing.
+    pub missing: u64,
     /// Why the last pass failed, if it did.
     pub error: Option<String>,
 }

@@ -1,92 +1,268 @@
 //! Uploads segments: one part is read while others are written.
 
-use super::report::TierError;
+use super::input::PassInput;
+use super::logs::Listed;
+use super::owner::invalid;
+use super::report::TierReport;
 use futures_util::future::{Either, select};
 use futures_util::stream::FuturesUnordered;
-use futures_util::{FutureExt, StreamExt, TryStreamExt};
-use std::collections::BTreeMap;
+use futures_util::{FutureExt, StreamExt};
+use std::collections::{BTreeMap, BTreeSet};
 use strandline::batch::ReadMemory;
 use strandline::format::object::{Objects, PART_BYTES};
 use strandline::format::remote_entry::{RemoteEntry, Tier};
-use strandline::id::Uid;
-use strandline::remote::{Bucket, Condition, Location, RemoteError};
+use strandline::id::{SegmentId, Uid};
+use strandline::manifest::state::{SegmentRecord, State};
+use strandline::remote::{Condition, Location};
 use strandline::segment::export::Export;
 use strandline::{Tiers, VerbError};
 
 /// With the one being read, that is 48 MiB.
-const PARTS_IN_FLIGHT: usize = 5;
+const PARTS_IN_FLIGHT_MAX: usize = 5;
+/// After a part that took longer, fewer share the uplink.
+const SLOW_PART_MS: u64 = 5_000;
+/// A pass starts no segment after this time, so that its other steps get their turn.
+const PASS_MS: u64 = 10_000;
+/// After this much more, it leaves the rest of a segment to the next pass.
+const OVERTIME_MS: u64 = 50_000;
+const UNREADABLE_RETRY_MS: u64 = 60_000;
+const WATERMARK_RETRY_MS: u64 = 1_000;
+/// For this long after an upload, its objects are trusted without being read back.
+const FRESH_MS: u64 = 600_000;
+/// Entries in one manifest commit.
+const ENTRIES_MAX: usize = 1_024;
 
-/// Buffers for one pass. Reusing them saves a page fault for every 4 KiB.
-pub(super) fn memory() -> ReadMemory {
-    ReadMemory::new(PARTS_IN_FLIGHT, PART_BYTES as usize)
+/// Times are since boot, in ms.
+#[derive(Debug, Default)]
+pub(super) struct Uploader {
+    /// Those that the manifest lists as in progress.
+    uploads: BTreeMap<Uid, Upload>,
+    completed_ms: BTreeMap<Uid, u64>,
+    /// Parts in flight besides the first.
+    window: usize,
+    failures: u64,
 }
 
-#[derive(Default)]
-pub(super) struct Uploads {
-    /// The entry for each complete upload, and its logical bytes.
-    pub done: Vec<(RemoteEntry, u64)>,
-    /// Segments that could not be read.
-    pub unreadable: Vec<(Uid, VerbError)>,
-    /// The failed request that ended the uploads.
-    pub error: Option<TierError>,
+#[derive(Debug, Default)]
+struct Upload {
+    /// The keys that a retry need not write again.
+    written: BTreeSet<String>,
+    /// Once it was read to its end: its objects, and the entry that calls it uploaded.
+    read: Option<(Objects, RemoteEntry)>,
+    /// Why it could not be read, and when to try again.
+    unreadable: Option<(VerbError, u64)>,
+    /// The number of its latest failure, which puts it behind the others.
+    failure: u64,
 }
 
-pub(super) async fn upload(tiers: &Tiers, bucket: &dyn Bucket, exports: Vec<Export>, progress: impl Fn()) -> Uploads {
-    let (mut uploads, mut exports) = (Uploads::default(), exports.into_iter());
-    let start = |export: Export| {
-        let (uid, key) = (export.objects.uid, export.next_key().unwrap_or_default());
-        tiers.read_part(export).map(move |part| (uid, key, part))
-    };
-    let (mut reading, mut writes) = (exports.next().map(start), FuturesUnordered::new());
-    // The parts that each segment has had written, and the segments that were read to their end.
-    let (mut written, mut read) = (BTreeMap::<Uid, u64>::new(), Vec::new());
-    loop {
-        let event = match reading.as_mut().filter(|_| writes.len() < PARTS_IN_FLIGHT) {
-            Some(part) if writes.is_empty() => Either::Right(part.await),
-            Some(part) => match select(writes.next(), part).await {
-                Either::Left((write, _)) => Either::Left(write),
-                Either::Right((part, _)) => Either::Right(part),
-            },
-            None => Either::Left(writes.next().await),
-        };
-        progress();
-        match event {
-            Either::Left(None) => break,
-            Either::Left(Some((uid, Ok(())))) => *written.entry(uid).or_default() += 1,
-            Either::Left(Some((_, Err::<(), RemoteError>(error)))) => {
-                (uploads.error, reading) = (Some(error.into()), None)
-            }
-            Either::Right((uid, key, Ok((export, bytes)))) => {
-                writes.push(bucket.put(&key, bytes, Condition::Always).map(move |result| (uid, result)));
-                reading = match export.next_key() {
-                    Some(_) => Some(start(export)),
-                    None => {
-                        read.push((export.objects, uploaded(&export)));
-                        exports.next().map(start)
-                    }
-                };
-            }
-            Either::Right((uid, _, Err(error))) => {
-                uploads.unreadable.push((uid, error));
-                reading = exports.next().map(start);
+impl Upload {
+    fn completed(&self) -> Option<&(Objects, RemoteEntry)> {
+        self.read.as_ref().filter(|(objects, _)| objects.parts() == self.written.len() as u64)
+    }
+}
+
+impl Uploader {
+    /// The entries for complete uploads, which are committed once the catalog lists them.
+    pub fn unpublished(&self) -> impl Iterator<Item = &RemoteEntry> {
+        self.uploads.values().filter_map(Upload::completed).map(|(_, entry)| entry)
+    }
+
+    /// Those that `catalog` lists.
+    pub fn published(&self, catalog: &State) -> Vec<RemoteEntry> {
+        let is_listed = |entry: &&RemoteEntry| matches!(entry, RemoteEntry::Moved { segment, uid, .. } if catalog.record(segment).is_some_and(|record| record.uid == *uid));
+        self.unpublished().filter(is_listed).take(ENTRIES_MAX).cloned().collect()
+    }
+
+    pub fn can_upload(&self, uid: &Uid) -> bool {
+        self.uploads.get(uid).is_none_or(|upload| upload.unreadable.is_none() && upload.completed().is_none())
+    }
+
+    pub fn is_fresh(&self, uid: &Uid) -> bool {
+        self.completed_ms.contains_key(uid)
+    }
+
+    pub fn read_error(&self) -> Option<VerbError> {
+        self.uploads.values().find_map(|upload| upload.unreadable.clone()).map(|(error, _)| error)
+    }
+
+    /// Forgets the uploads that are recorded, and those of segments that are gone.
+    pub fn retain(&mut self, state: &State, boot_ms: u64) {
+        let records =
+            state.logs.values().flat_map(|log| log.segments.values().filter(|record| log.is_readable(record)));
+        let started = records.filter(|record| record.tier.location == Location::Uploading);
+        self.uploads = started.filter_map(|record| self.uploads.remove_entry(&record.uid)).collect();
+        self.completed_ms.retain(|_, at_ms| boot_ms < *at_ms + FRESH_MS);
+    }
+
+    /// The oldest part of the backlog.
+    pub async fn choose(
+        &mut self,
+        input: PassInput<'_>,
+        state: &State,
+        catalog: &State,
+        report: &mut TierReport,
+    ) -> Result<Vec<(SegmentId, Uid)>, VerbError> {
+        let boot_ms = (input.boot_ms)();
+        let most = input.limits.segments_per_pass;
+        self.uploads
+            .values_mut()
+            .for_each(|upload| _ = upload.unreadable.take_if(|(_, retry_ms)| *retry_ms <= boot_ms));
+        let mut wanted = Vec::new();
+        for Listed { id, record, log, segments } in input.logs(state, catalog) {
+            let is_replicated = record.replica.high_watermark.is_some() && log.backlog().next().is_some();
+            let watermark = if is_replicated { input.tiers.high_watermark(id).await? } else { None };
+            let mut since_ms = 0;
+            for index in
+                log.backlog().filter(|index| self.can_upload(&segments[*index].1.uid)).take(most.saturating_add(1))
+            {
+                let tiered = log.segments[index];
+                let (seq, segment) = segments[index];
+                if watermark.is_some_and(|watermark| watermark < tiered.end) {
+                    // Records that are not committed may yet be truncated.
+                    report.note_due(boot_ms + WATERMARK_RETRY_MS);
+                    break;
+                }
+                since_ms = tiered.sealed_at_ms.max(since_ms);
+                let failure = self.uploads.get(&segment.uid).map_or(0, |upload| upload.failure);
+                wanted.push((failure, since_ms, SegmentId { log: id.clone(), seq }, segment.uid, tiered.bytes));
             }
         }
+        wanted.sort_unstable();
+        let all = wanted.len();
+        let mut bytes = 0;
+        let chosen = Vec::from_iter(wanted.into_iter().take(most).map_while(|(.., segment, uid, size)| {
+            bytes += size;
+            (bytes - size < input.limits.upload_bytes_per_pass).then_some((segment, uid))
+        }));
+        report.has_more |= chosen.len() < all;
+        Ok(chosen)
     }
-    let complete = read.into_iter().filter(|(objects, _)| written.get(&objects.uid) == Some(&objects.parts()));
-    Uploads { done: complete.map(|(objects, entry)| (entry, objects.logical_bytes)).collect(), ..uploads }
+
+    pub async fn upload(
+        &mut self,
+        input: PassInput<'_>,
+        wanted: Vec<(SegmentId, Uid)>,
+        term: u16,
+        catalog: &State,
+        report: &mut TierReport,
+    ) -> Result<(), VerbError> {
+        input.tiers.commit(wanted.iter().map(|(segment, uid)| started(segment, *uid, term))).await?;
+        // Only this shows which of them were still there, and so have their objects deleted when they go.
+        let (store, state) = input.tiers.state().await?;
+        // Reusing buffers saves a page fault for every 4 KiB.
+        let memory = ReadMemory::new(PARTS_IN_FLIGHT_MAX, PART_BYTES as usize);
+        let exports = Vec::from_iter(wanted.iter().filter_map(|(segment, uid)| {
+            Tiers::export((store, &state), segment, &memory).filter(|export| export.objects.uid == *uid)
+        }));
+        drop(state);
+        self.transfer(input, exports, report).await;
+        for (segment, uid) in &wanted {
+            let Some(upload) = self.uploads.get(uid) else { continue };
+            if let Some((objects, _)) = upload.completed() {
+                report.uploaded += 1;
+                report.uploaded_bytes += objects.logical_bytes;
+                self.completed_ms.insert(*uid, (input.boot_ms)());
+            } else if upload.unreadable.is_some() && catalog.record(segment).is_some() {
+                input.tiers.damaged_files().add(segment);
+            }
+        }
+        Ok(())
+    }
+
+    /// Ends at the first failed request.
+    async fn transfer(&mut self, input: PassInput<'_>, exports: Vec<Export>, report: &mut TierReport) {
+        let until_ms = (input.boot_ms)() + PASS_MS;
+        let mut exports = exports.into_iter();
+        let mut in_time = std::iter::from_fn(|| if (input.boot_ms)() < until_ms { exports.next() } else { None });
+        let start = |export: Export| {
+            let uid = export.objects.uid;
+            let key = export.next_key().unwrap_or_default();
+            input.tiers.read_part(export).map(move |part| (uid, key, part))
+        };
+        let mut reading = in_time.next().map(start);
+        let mut writes = FuturesUnordered::new();
+        loop {
+            let event = match reading.as_mut().filter(|_| writes.len() <= self.window) {
+                Some(part) if writes.is_empty() => Either::Right(part.await),
+                Some(part) => match select(writes.next(), part).await {
+                    Either::Left((write, _)) => Either::Left(write),
+                    Either::Right((part, _)) => Either::Right(part),
+                },
+                None => Either::Left(writes.next().await),
+            };
+            let boot_ms = (input.boot_ms)();
+            match event {
+                Either::Right((uid, key, Ok((export, bytes)))) => {
+                    let upload = self.uploads.entry(uid).or_default();
+                    if !upload.written.contains(&key) {
+                        writes.push(
+                            input
+                                .bucket
+                                .put(&key, bytes, Condition::Always)
+                                .map(move |result| (uid, key, boot_ms, result)),
+                        );
+                    }
+                    if export.next_key().is_some() {
+                        reading = Some(start(export));
+                    } else {
+                        upload.read = Some((export.objects, uploaded(&export)));
+                        reading = in_time.next().map(start);
+                    }
+                }
+                Either::Right((uid, _, Err(error))) => {
+                    self.uploads.entry(uid).or_default().unreadable = Some((error, boot_ms + UNREADABLE_RETRY_MS));
+                    reading = in_time.next().map(start);
+                }
+                Either::Left(Some((uid, key, started_ms, Ok(())))) => {
+                    self.uploads.entry(uid).or_default().written.insert(key);
+                    report.has_more |= reading.take_if(|_| boot_ms > until_ms + OVERTIME_MS).is_some();
+                    let is_slow = boot_ms > started_ms + SLOW_PART_MS;
+                    self.window =
+                        if is_slow { self.window / 2 } else { (self.window + 1).min(PARTS_IN_FLIGHT_MAX - 1) };
+                }
+                Either::Left(Some((uid, _, _, Err(error)))) => {
+                    self.failures += 1;
+                    self.uploads.entry(uid).or_default().failure = self.failures;
+                    self.window = 0;
+                    report.fail(error);
+                    reading = None;
+                }
+                Either::Left(None) => break,
+            }
+        }
+        report.has_more |= exports.len() > 0;
+    }
+}
+
+/// Returns local segments whose objects are missing or corrupt to the backlog.
+pub(super) async fn upload_again(
+    input: PassInput<'_>,
+    segments: &[(SegmentId, &SegmentRecord)],
+    report: &mut TierReport,
+) {
+    let Some((first, _)) = segments.first() else { return };
+    let why = format!(
+        "objects of segment {first} are missing or corrupt, and are uploaded again: check the bucket's lifecycle rules"
+    );
+    report.fail(invalid(input.bucket, why));
+    report.note(restart(input.tiers, segments).await);
+}
+
+pub(super) async fn restart(tiers: &Tiers, segments: &[(SegmentId, &SegmentRecord)]) -> Result<(), VerbError> {
+    for some in segments.chunks(ENTRIES_MAX) {
+        tiers.commit(some.iter().map(|(segment, record)| started(segment, record.uid, record.tier.term))).await?;
+    }
+    Ok(())
+}
+
+fn started(segment: &SegmentId, uid: Uid, term: u16) -> RemoteEntry {
+    let tier = Tier { location: Location::Uploading, term, ..Tier::default() };
+    RemoteEntry::Moved { segment: segment.clone(), uid, tier, releases_file: false }
 }
 
 fn uploaded(export: &Export) -> RemoteEntry {
-    let (Objects { uid, term, .. }, client_time_max_ms) =
-        (export.objects, export.client_time_max_ms().unwrap_or(i64::MIN));
-    let tier = Tier { location: Location::Both, term, client_time_max_ms };
+    let Objects { uid, term, .. } = export.objects;
+    let tier =
+        Tier { location: Location::Both, term, client_time_max_ms: export.client_time_max_ms().unwrap_or(i64::MIN) };
     RemoteEntry::Moved { segment: export.segment.clone(), uid, tier, releases_file: false }
-}
-
-/// Whether the bucket has all of a segment's objects, at their sizes. Days may have passed since the upload.
-pub(super) async fn is_present(bucket: &dyn Bucket, objects: Objects) -> Result<bool, RemoteError> {
-    let listed: BTreeMap<_, _> =
-        bucket.list(&objects.directory()).map_ok(|object| (object.key, object.bytes)).try_collect().await?;
-    Ok((0..objects.parts())
-        .all(|part| listed.get(&objects.key(part)) == Some(&(objects.span(part).end - objects.span(part).start))))
 }

@@ -1,8 +1,9 @@
 //! Runs tiering passes on a worker thread, and decides when the next is due.
 
-use super::pass::{PassInput, TierLimits, TierSweep};
+use super::input::{PassInput, TierLimits};
+use super::pass::TierSweep;
 use super::report::{TierCounts, TierError, TierReport};
-use crate::decide::Reading;
+use crate::decide::{Now, Reading};
 use crate::runtime::stopping::Stopping;
 use crate::runtime::worker::Pass;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
@@ -13,6 +14,8 @@ use strandline::{Stage, Store};
 
 /// How often a waiting pass checks whether it should stop.
 const STOP_POLL: Duration = Duration::from_millis(50);
+/// How long a sweeper that stops tries to publish the catalog.
+const LAST_PUBLISH: Duration = Duration::from_secs(5);
 const BACKOFF_MAX_MS: u64 = 30_000;
 
 /// Tells the supervisor when to start a pass before its interval is over.
@@ -40,7 +43,8 @@ impl Trigger {
 
     pub(crate) fn is_due(&self, store: &Store) -> bool {
         let (wait, now_ms) = (self.lock(), store.now().boot_ns / 1_000_000);
-        wait.seen.is_some_and(|seen| now_ms >= wait.not_before_ms && (seen != changes(store) || now_ms >= wait.due_ms))
+        let is_due = now_ms >= wait.due_ms || !store.tiers().damaged_files().is_empty();
+        wait.seen.is_some_and(|seen| now_ms >= wait.not_before_ms && (seen != changes(store) || is_due))
     }
 }
 
@@ -53,10 +57,10 @@ impl Wake for Unpark {
 }
 
 /// Returns the result unless it was stopped, and how long this thread worked.
-fn block_on<T>(future: impl Future<Output = T>, stopping: &Stopping) -> (Option<T>, Duration) {
+fn block_on<T>(future: impl Future<Output = T>, goes_on: impl Fn() -> bool) -> (Option<T>, Duration) {
     let waker = Waker::from(Arc::new(Unpark(std::thread::current())));
     let (mut future, mut busy) = (std::pin::pin!(future), Duration::ZERO);
-    while !stopping.is_asked() {
+    while goes_on() {
         let started = Instant::now();
         let polled = future.as_mut().poll(&mut Context::from_waker(&waker));
         busy += started.elapsed();
@@ -68,28 +72,44 @@ fn block_on<T>(future: impl Future<Output = T>, stopping: &Stopping) -> (Option<
     (None, busy)
 }
 
+fn with_input<T>(
+    store: &Store,
+    now: Now,
+    limits: &TierLimits,
+    run: impl FnOnce(PassInput<'_>) -> T,
+) -> Result<T, TierError> {
+    let erase_delay = store.config().erase_within().map_or(Duration::MAX, |within| within / 8);
+    Ok(run(PassInput {
+        tiers: &store.tiers(),
+        bucket: &**store.config().bucket().ok_or(TierError::NoBucket)?,
+        policies: &*store.policies().list()?,
+        defaults: store.policies().default_retention(),
+        now,
+        boot_ms: &|| store.now().boot_ns / 1_000_000,
+        is_short_of_space: store.pressure().stage != Stage::Calm,
+        limits: &TierLimits { delete_delay: limits.delete_delay.min(erase_delay), ..*limits },
+    }))
+}
+
 impl TierSweep {
     /// Runs one pass at time `at`. A failure of the bucket is part of the report.
     ///
     /// # Errors
     /// The store has no bucket, or its policies cannot be read.
     pub fn pass(&mut self, store: &Store, at: Reading, limits: &TierLimits) -> Result<TierReport, TierError> {
-        let (bucket, policies) = (store.config().bucket().ok_or(TierError::NoBucket)?, store.policies().list()?);
-        let erase_delay = store.config().erase_within().map_or(Duration::MAX, |within| within / 8);
-        let (seen, boot_ms) = (changes(store), || store.now().boot_ns / 1_000_000);
-        let input = PassInput {
-            tiers: &store.tiers(),
-            bucket: &**bucket,
-            policies: &policies,
-            defaults: store.policies().default_retention(),
-            now: self.clock.observe(at),
-            boot_ms: &boot_ms,
-            is_short_of_space: store.pressure().stage != Stage::Calm,
-            limits: &TierLimits { delete_delay: limits.delete_delay.min(erase_delay), ..*limits },
+        let seen = changes(store);
+        let boot_ms = || store.now().boot_ns / 1_000_000;
+        let stopping = self.stopping.clone();
+        let before = self.status.lock().error.clone();
+        // Every request has a deadline, so a pass that waits for the bucket is not stuck.
+        let goes_on = || {
+            stopping.note_progress();
+            !stopping.is_asked()
         };
-        let (stopping, before) = (self.stopping.clone(), self.status.lock().error.clone());
-        self.trigger.lock().seen = None;
-        let (report, busy) = block_on(self.run(input), &stopping);
+        let (report, busy) = with_input(store, self.clock.observe(at), limits, |input| {
+            self.trigger.lock().seen = None;
+            block_on(self.run(input), goes_on)
+        })?;
         let (report, mut wait) = (report.unwrap_or_default(), self.trigger.lock());
         match (&report.error, before) {
             (Some(error), None) => {
@@ -98,9 +118,9 @@ impl TierSweep {
             (None, Some(_)) => tracing::info!("tiered storage has recovered"),
             _ => {}
         }
-        let is_stuck = report.error.is_some() && report.uploaded + report.evicted == 0;
+        let is_stuck = report.error.is_some() && !report.has_progressed();
         // An outage must not slow producers.
-        let backlog_bytes = if is_stuck { 0 } else { self.awaited_bytes };
+        let backlog_bytes = if report.error.is_some() && report.uploaded == 0 { 0 } else { self.awaited_bytes };
         store.scheduler().backlog(Work::Upload, |backlog| {
             let now_ns = store.now().boot_ns;
             // What was sealed meanwhile counts first, or the backlog would seem to have emptied.
@@ -110,7 +130,7 @@ impl TierSweep {
         let failures = if is_stuck { wait.failures.saturating_add(1) } else { 0 };
         // Copying the state of very many logs stalls a shard, so passes take a tenth of the time at most.
         let pause_ms = if is_stuck { BACKOFF_MAX_MS.min(250 << failures.min(8)) } else { 10 * busy.as_millis() as u64 };
-        let due_ms = if report.error.is_some() { 0 } else { self.due_ms };
+        let due_ms = if report.error.is_some() || report.has_more { 0 } else { report.due_ms.unwrap_or(u64::MAX) };
         *wait = Wait { seen: Some(seen), not_before_ms: boot_ms() + pause_ms, due_ms, failures };
         Ok(report)
     }
@@ -127,12 +147,26 @@ impl Pass for TierSweep {
         TierSweep::pass(self, store, at, limits)
     }
 
+    fn finish(&mut self, store: &Store, at: Reading, limits: &TierLimits) {
+        let started = Instant::now();
+        let report = with_input(store, self.clock.observe(at), limits, |input| {
+            block_on(self.run_last(input), || started.elapsed() < LAST_PUBLISH).0
+        });
+        match report {
+            Ok(Some(TierReport { error: None, .. })) => {}
+            Ok(Some(TierReport { error: Some(error), .. })) | Err(error) => {
+                tracing::warn!(%error, "the bucket's catalog may lack the latest changes")
+            }
+            Ok(None) => tracing::warn!("timed out; the bucket's catalog may lack the latest changes"),
+        }
+    }
+
     fn heed(&mut self, stopping: Stopping) {
         self.stopping = stopping;
     }
 
     fn is_due_again(report: &TierReport) -> bool {
-        report.has_more && (report.error.is_none() || report.uploaded > 0)
+        report.has_more && report.has_progressed()
     }
 
     fn cause(_: &TierError) -> &'static str {

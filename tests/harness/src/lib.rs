@@ -8,6 +8,8 @@
 //! This is a separate package so that it can be optimised while the tests that call it are not.
 #![forbid(unsafe_code)]
 
+#[allow(missing_docs, missing_debug_implementations)]
+pub mod bucket;
 pub mod fuzzing;
 pub mod harness;
 pub mod real;

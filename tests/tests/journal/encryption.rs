@@ -202,3 +202,33 @@ fn no_nonce_repeats_across_truncations_crashes_and_copies_of_a_store() {
     }
     assert_eq!(seen.len(), 10 + 4 * 6);
 }
+
+#[test]
+fn a_rotation_replaces_a_hard_linked_key_file_and_survives_a_crash_at_any_step() {
+    use strandline_disk::{Disk, Name, sim::drive, transfer};
+    let mut sim = Sim::new(with(&[1]), 1);
+    sim.commit(&[0], 1);
+    let world = sim.killed();
+    let path = paths(&world, KEYS).remove(0);
+    let [directory, file, link] =
+        ["strandline.keys", &path[KEYS.len()..], "backup"].map(|name| Name::new(name).expect("a name"));
+    let disk = world.open();
+    let linking = async {
+        let keys = transfer::open_directory(&disk, &disk.root(), &directory).await?;
+        transfer::link(&disk, (&keys, &file), (&disk.root(), &link)).await?;
+        transfer::sync_directory(&disk, &disk.root()).await
+    };
+    drive(&disk, linking).expect("a link");
+    drop(disk);
+    world.kill();
+    let old = world.read_file(&path);
+    inject(&world, Verb::DurableWrite, KEYS, What::Errno(Errno::NOSPC), Times::Once);
+    let mut sim = Sim::open(world, with(&[2, 1]), sim.histories.clone());
+    sim.moments = Some(Vec::new());
+    let (answer, rewrapped) = strandline::pending::pair();
+    sim.machine.running().queues[0].push(Command::Keys { change: KeyChange::Rewrap, answer, admitted: None });
+    assert_eq!(sim.wait(rewrapped), Ok(1));
+    sim.check_moments().expect("a key at every step");
+    assert!(sim.world.read_file("backup") == old);
+    Sim::open(sim.power_cut(), with(&[2]), sim.histories.clone()).check().expect("the new key is enough");
+}

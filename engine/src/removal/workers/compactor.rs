@@ -12,6 +12,7 @@ use crate::host::SharedLayout;
 use crate::id::{Offset, SegmentId, StoreId, Uid};
 use crate::manifest::Edits;
 use crate::pending::Answer;
+use crate::removal::space::pressure::Stage;
 use crate::scheduler::backlog::Work;
 use crate::scheduler::{Class, Permit};
 use crate::segment::closed::Loaded;
@@ -28,7 +29,7 @@ use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, MutexGuard, PoisonError};
 use std::time::Duration;
-use strandline_disk::{BLOCK, Directory, Disk, DiskError, File, files, transfer};
+use strandline_disk::{BLOCK, Directory, Disk, DiskError, Errno, File, Verb, files, transfer};
 
 /// It rests for so long at a stretch, in nanoseconds, and then looks whether it is to stop.
 const REST_NS: u64 = 50_000_000;
@@ -263,15 +264,14 @@ impl<D: Disk> Compactor<D> {
     /// Writes what is left of a group into a file of its own.
     async fn rewrite(&mut self, group: &Group, reading: Reading<'_>) -> Result<Compacted, Ended> {
         let Some(first) = group.inputs.first() else { return Err(Ended::Stopped) };
-        // Two that want the same segments get files of their own, and one of them finds that they have changed.
-        let beside = (first.uid, first.generation);
-        if first.evicted.is_some() {
-            Successor::restore_directory(&self.disk, &self.exchange, &first.segment).await.map_err(Ended::Failed)?;
+        let downloads = reading.erase_below.is_none() && group.inputs.iter().any(|input| input.evicted.is_some());
+        if downloads && self.exchange.gauge.stage() != Stage::Calm {
+            let path = format!("a local copy of evicted segment {}", first.segment);
+            return Err(DiskError::new(Verb::Allocate, path, Errno::NOSPC).into());
         }
-        let (successor, file, directory) =
-            Successor::begin((&self.disk, &self.edits, &self.exchange), &first.segment, beside)
-                .await
-                .map_err(Ended::Failed)?;
+        // Two that want the same segments get files of their own, and one of them finds that they have changed.
+        let begun = Successor::begin(&self.disk, &self.edits, &self.exchange, &first.clone().closed()).await;
+        let (successor, file, directory) = begun.map_err(Ended::Failed)?;
         let file = (&successor, file, directory);
         let (sifted, inputs, footer, size) = self.write_replacement(group, file, reading).await?;
         Ok(Compacted::Written(Box::new(Written { successor, sifted, inputs, footer, size })))

@@ -4,10 +4,11 @@
 use super::exchange::Exchange;
 use crate::error::VerbError;
 use crate::format::manifest::{Edit, ReleaseReason};
-use crate::id::{Generation, SegmentId, Uid};
+use crate::id::{Generation, Uid};
 use crate::layout;
 use crate::manifest::Edits;
 use crate::removal::reclaim::pending::Outgoing;
+use crate::segment::closed::Closed;
 use std::sync::Arc;
 use strandline_disk::{Access, Directory, Disk, DiskError, Errno, File, Name, OpenFile, Verb, transfer};
 
@@ -30,10 +31,38 @@ impl Successor {
     /// # Errors
     /// [`VerbError::NoSuchSegment`] when the file that it has is on its way out; what the disk or the manifest answered.
     pub async fn begin<D: Disk>(
-        (disk, edits, exchange): (&D, &Edits, &Arc<Exchange>),
-        segment: &SegmentId,
-        (uid_now, generation_now): (Uid, Generation),
+        disk: &D,
+        edits: &Edits,
+        exchange: &Arc<Exchange>,
+        old: &Closed,
     ) -> Result<(Successor, File, Directory), VerbError> {
+        if !old.is_in_bucket() {
+            return Successor::create(disk, edits, exchange, old).await;
+        }
+        // A segment in the bucket may have no directory, and the removal of another rewrite may take an empty one along.
+        let until_ns = disk.now().boot_ns + REMOVAL_WAIT_NS;
+        while disk.now().boot_ns < until_ns && !exchange.inbox.is_closed() {
+            if !exchange.pending.has(&old.id, old.uid) {
+                let created = Successor::create(disk, edits, exchange, old).await;
+                if !matches!(&created, Err(VerbError::Disk(error)) if error.is_absent()) {
+                    // The directory must be durable before the manifest lists the file, whoever created it.
+                    transfer::sync_directory(disk, &disk.root()).await?;
+                    return created;
+                }
+            }
+            transfer::sleep(disk, std::time::Duration::from_millis(10)).await?;
+        }
+        let reason = "its evicted file is still being removed; try again".to_owned();
+        Err(VerbError::Host { segment: old.id.clone(), reason })
+    }
+
+    async fn create<D: Disk>(
+        disk: &D,
+        edits: &Edits,
+        exchange: &Arc<Exchange>,
+        old: &Closed,
+    ) -> Result<(Successor, File, Directory), VerbError> {
+        let Closed { id: ref segment, uid: uid_now, generation: generation_now, .. } = *old;
         let outgoing = Outgoing::next(segment, (Uid(disk.random()), generation_now), &exchange.pending);
         let (uid, generation) = (outgoing.release.uid, outgoing.release.record.generation);
         // A file that was found alone takes its directory along into the pool. From here on none is alone in this one; what was looked at before
@@ -41,16 +70,28 @@ impl Successor {
         if exchange.pending.has(segment, uid_now) || exchange.pending.has_replacement(segment, generation_now) {
             return Err(VerbError::NoSuchSegment { segment: segment.clone() });
         }
-        let directory = transfer::open_directory(disk, &disk.root(), &layout::directory_name(segment)).await?;
+        let directory_name = layout::directory_name(segment);
+        let existing = match transfer::open_directory(disk, &disk.root(), &directory_name).await {
+            Err(error) if error.is_absent() && old.is_in_bucket() => None,
+            opened => Some(opened?),
+        };
         let name = layout::data_file_name(generation);
         // What has this name is not ours. To give it up, were it only for a moment, could be its end.
-        match transfer::open(disk, &directory, &name, OpenFile::Existing, Access::Auto).await {
+        match transfer::open(disk, &disk.root(), &directory_name.of(&name), OpenFile::Existing, Access::Auto).await {
             Err(error) if error.is_absent() => {}
             found => return Err(taken(outgoing, found.map(drop), &name).into()),
         }
         edits.submit(vec![Edit::released(segment, uid, generation, ReleaseReason::Orphan)]).await?;
-        match transfer::open(disk, &directory, &name, OpenFile::New, Access::Auto).await {
-            Ok(file) => {
+        let open = async {
+            // Only after that edit, so that a crash leaves no empty directory behind.
+            let directory = match existing {
+                Some(directory) => directory,
+                None => transfer::open_or_create_directory(disk, &disk.root(), &directory_name).await?,
+            };
+            transfer::open(disk, &directory, &name, OpenFile::New, Access::Auto).await.map(|file| (file, directory))
+        };
+        match open.await {
+            Ok((file, directory)) => {
                 let successor = Successor { uid, generation, outgoing: Some(outgoing), exchange: exchange.clone() };
                 Ok((successor, file, directory))
             }
@@ -63,25 +104,6 @@ impl Successor {
                 Err(error.into())
             }
         }
-    }
-
-    /// Gives an evicted segment a directory again, for [`Successor::begin`]. Waits until its old one is removed.
-    pub async fn restore_directory<D: Disk>(
-        disk: &D,
-        exchange: &Exchange,
-        segment: &SegmentId,
-    ) -> Result<(), VerbError> {
-        let (name, until_ns) = (layout::directory_name(segment), disk.now().boot_ns + REMOVAL_WAIT_NS);
-        while exchange.pending.newest(segment).is_some() {
-            if disk.now().boot_ns > until_ns || exchange.inbox.is_closed() {
-                let reason = "its evicted file is still being removed; try again".to_owned();
-                return Err(VerbError::Host { segment: segment.clone(), reason });
-            }
-            transfer::sleep(disk, std::time::Duration::from_millis(10)).await?;
-        }
-        transfer::open_or_create_directory(disk, &disk.root(), &name).await?;
-        // Also if it was there: a killed process may have created it.
-        Ok(transfer::sync_directory(disk, &disk.root()).await?)
     }
 
     /// The segment stands in it, or the next open sees whether it does.

@@ -63,6 +63,7 @@ async fn apply<D: Disk>(env: &Rc<Env<D>>, change: KeyChange) -> Verdict<u64> {
             }
             Ok(keys.len() as u64)
         }
+        KeyChange::Restore(record, destructions) => restore(files, keyring, *record, destructions).await.map(|()| 1),
         KeyChange::Mark(topic) => {
             for mut stored in keyring.of_topic(&topic).into_iter().filter(|stored| !stored.is_marked) {
                 files.set_mark(&mut stored, true).await?;
@@ -86,6 +87,28 @@ async fn add<D: Disk>(
     Ok(())
 }
 
+async fn restore<D: Disk>(
+    files: &Files<'_, D>,
+    keyring: &Keyring,
+    record: KeyRecord,
+    destructions: u64,
+) -> Result<(), DiskError> {
+    if keyring.of_topic(&record.topic).iter().any(|stored| stored.record.wrapped.id == record.wrapped.id) {
+        return Ok(());
+    }
+    // As an own key whose master key is gone, it would keep the store from opening.
+    let record = KeyRecord { is_own: false, ..record };
+    let number = files.number_in_snapshots(&record).await?.unwrap_or(u128::from_le_bytes(crate::encryption::random()));
+    let file = files.create(number, &record).await?;
+    let stored =
+        StoredKey { key: keyring.unwrap(&record.wrapped), record, file, is_marked: false, needs_repair: false };
+    if !keyring.insert_if(stored.clone(), |now| now == destructions) {
+        files.discard(&stored).await?;
+        return Err(KeyError::new("a topic was deleted while a lost key was restored; try again").into_disk_error());
+    }
+    files.rewrap(keyring).await.map(drop)
+}
+
 /// A key that cannot be unwrapped here is stored as it is, and replaced when the leader has rewrapped it.
 async fn import<D: Disk>(
     files: &Files<'_, D>,
@@ -101,7 +124,7 @@ async fn import<D: Disk>(
         Some(stored) => {
             let stored =
                 StoredKey { record: KeyRecord { wrapped, ..stored.record }, key, needs_repair: true, ..stored };
-            files.rewrite(&stored).await.map(|()| keyring.update(StoredKey { needs_repair: false, ..stored }))
+            files.rewrite(keyring, &stored).await.map(|()| keyring.update(StoredKey { needs_repair: false, ..stored }))
         }
     }
 }
@@ -135,9 +158,9 @@ impl<D: Disk> Catalog<D> {
         }
         let (env, deleted) = (cx.env(), self.durable(cx));
         cx.spawn_detached(async move {
-            let destroy = async |files: &Files<'_, D>, _: &Keyring| {
+            let destroy = async |files: &Files<'_, D>, keyring: &Keyring| {
                 for stored in &keys {
-                    files.destroy(stored).await?;
+                    files.destroy(keyring, stored).await?;
                 }
                 Ok(())
             };

@@ -15,7 +15,7 @@ use crate::policy::{
     Vocabulary,
 };
 use crate::shard::context::{Context, Env};
-use crate::shard::protocol::{Changed, Noted, PolicyAsked, PolicyChange};
+use crate::shard::protocol::{Changed, Class, Command, Noted, PolicyAsked, PolicyChange};
 use std::cell::{Cell, RefCell};
 use std::collections::VecDeque;
 use std::rc::Rc;
@@ -176,7 +176,39 @@ impl<D: Disk> PolicyWorker<D> {
         pending.await
     }
 
+    /// Refuses to start compacting more evicted data than the disk has space for, since that rewrites it locally.
+    async fn check_evicted(&self, edit: &PolicyEdit) -> Result<(), PolicyError> {
+        let before = self.policies.read();
+        let own = match edit {
+            PolicyEdit::Defined { policy, .. } | PolicyEdit::Global { policy } => policy.cleanup,
+            PolicyEdit::Bound { name, .. } => before.definitions.get(name).and_then(|policy| policy.cleanup),
+            _ => None,
+        };
+        let cleanup = own.or(before.global.cleanup).unwrap_or_default();
+        if !cleanup.compacts() || self.env.siblings.remote.url().is_empty() {
+            return Ok(());
+        }
+        let admitted = self.env.queue.admit_when_room(Class::Maintenance).await.ok_or(PolicyError::Closed)?;
+        let (answer, state) = pair();
+        self.env.queue.push(Command::State { only: None, answer, admitted });
+        // Submitting the edit reports what is wrong with the manifest, or with the edit.
+        let Ok((_, mut state)) = state.await else { return Ok(()) };
+        let _invalid = state.apply(&Edit::Policy(edit.clone()));
+        let starts = |topic: &Topic| state.policies.cleanup(topic).compacts() && !before.cleanup(topic).compacts();
+        let evicted = || state.records().filter(|(id, record)| record.is_remote() && starts(&id.log.topic));
+        let bytes: u64 = evicted().map(|(_, record)| record.size).sum();
+        let pressure = self.env.siblings.removal.gauge.read();
+        let free = self.env.disk.space().map_or(pressure.free, |space| space.free).saturating_sub(pressure.marks.soft);
+        let Some((first, _)) = evicted().next().filter(|_| bytes > free) else { return Ok(()) };
+        let reason = format!(
+            "compaction would download {bytes} evicted bytes, starting with topic {}, and the disk has {free} to spare: trim first",
+            first.log.topic
+        );
+        Err(FieldError::Host { field: "cleanup".to_owned(), value: cleanup.to_string(), reason }.into())
+    }
+
     async fn submit(&self, edit: PolicyEdit) -> Result<(), PolicyError> {
+        self.check_evicted(&edit).await?;
         let durable = self.env.edits.submit(vec![Edit::Policy(edit)]);
         if sabotaged!(self.env.config, AnswerPolicyBeforeEdit) {
             return Ok(());

@@ -4,6 +4,7 @@ pub mod clock;
 pub mod descriptors;
 pub mod flushes;
 pub mod siblings;
+pub mod suspects;
 pub mod timers;
 pub mod woken;
 

@@ -37,6 +37,11 @@ pub struct Siblings {
     pub clock: StoreClock,
     pub scrub: ScrubRound,
     pub remote: Arc<crate::segment::remote::RemoteCache>,
+    /// Segments whose file is damaged, and those whose objects are due for a scrub.
+    pub damaged_files: super::suspects::Suspects,
+    pub unscrubbed_objects: super::suspects::Suspects,
+    /// A log's hold has delayed an eviction.
+    pub awaits_hold: AtomicBool,
     pub manifest_commits: AtomicU64,
     logs: AtomicUsize,
 }

@@ -153,6 +153,7 @@ fn merged(old: &[Closed], written: &Written) -> Option<Closed> {
         loaded: None,
         known: None,
         evicted: None,
+        uploaded: None,
         ..first.clone()
     })
 }

@@ -65,6 +65,9 @@ impl Control {
             Ok(below) if below >= core.logs[number].meta.start() => return,
             Ok(_) => {}
             Err(error) => {
+                if let VerbError::Damaged { segment, .. } = &error {
+                    core.cx.siblings.damaged_files.add(segment);
+                }
                 tracing::warn!(log = %core.logs[number].id, %error, "cannot erase trimmed records")
             }
         }

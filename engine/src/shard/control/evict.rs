@@ -4,12 +4,25 @@ use super::runner::{Blocks, Outcome, Reply, Runner};
 use crate::error::VerbError;
 use crate::format::entry::Entry;
 use crate::format::remote_entry::{RemoteEntry, Tier};
+use crate::id::LogId;
 use crate::remote::Location;
 use crate::segment::closed::Closed;
 use crate::segment::remote::Evicted;
+use crate::shard::core::Core;
 use crate::shard::protocol::{Uploaded, Verdict};
 use crate::shard::segments::release::{ReleasedFile, remove_files};
 use strandline_disk::Disk;
+
+/// Tells a segment where its copy will be.
+pub fn note_upload<D: Disk>(core: &mut Core<D>, log: &LogId, Uploaded { seq, uid, tier }: Uploaded) {
+    if let Ok(number) = core.logs.find(log)
+        && let Some(closed) = core.logs[number].segments.get_mut(seq)
+        && closed.uid == uid
+        && closed.evicted.is_none()
+    {
+        closed.uploaded = Some(Evicted { cache: core.cx.siblings.remote.clone(), term: tier.term });
+    }
+}
 
 impl<D: Disk> Runner<'_, D> {
     /// Skips segments that have changed, are trimmed or are being shrunk.
@@ -38,6 +51,9 @@ impl<D: Disk> Runner<'_, D> {
             let Some(closed) = self.log_mut().segments.get_mut(*seq) else { continue };
             files.push(ReleasedFile::from(&*closed));
             closed.evict(Evicted { cache: cache.clone(), term: tier.term }, tier.client_time_max_ms);
+            closed.remote_file().inspect(|file| file.invalidate());
+            let end = closed.end;
+            self.log().shared.eviction.note_evicted(end);
         }
         remove_files(self.core, self.number, files);
         answer.give(result.map(|segments| segments.len()));

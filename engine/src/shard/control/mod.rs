@@ -5,7 +5,7 @@ mod compact;
 mod delete;
 mod edit;
 mod erase;
-mod evict;
+pub mod evict;
 pub mod inspect;
 pub mod inventory;
 mod quarantine;
@@ -155,7 +155,10 @@ fn make_ready<D: Disk>(
     next: &Operation,
 ) -> bool {
     let log = &core.logs[number];
-    let takes_files = matches!(next, Operation::Swap { .. } | Operation::Repair { .. } | Operation::Link { .. });
+    let takes_files = matches!(
+        next,
+        Operation::Swap { .. } | Operation::Repair { .. } | Operation::Rebuild { .. } | Operation::Link { .. }
+    );
     if log.gate.has_background_tasks() || log.appends.has_io() || (takes_files && segments.shrinking(number).is_some())
     {
         return false;

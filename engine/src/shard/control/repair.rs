@@ -1,4 +1,4 @@
-//! Rebuilds a corrupt segment from its valid batches, in a file of the next generation.
+//! Rebuilds a corrupt segment from its valid batches and its copy in the bucket, in a file of the next generation.
 //!
 //! The corrupt file is kept under a hard link first. After a crash at any step the segment is in one file or the other.
 
@@ -6,17 +6,19 @@ use super::compact::{first_gap, replaced};
 use super::runner::{Blocks, Outcome, Reply, Runner};
 use crate::error::VerbError;
 use crate::format::manifest::{Edit, ReleaseReason};
+use crate::format::object::Objects;
 use crate::format::segment::{SegmentFooter, SegmentHeader, SegmentState};
 use crate::host::Refusal;
-use crate::id::{Epoch, Seq};
+use crate::id::{Epoch, Offset, Seq};
 use crate::manifest::ManifestError;
 use crate::removal::workers::successor::Successor;
 use crate::segment::aside;
 use crate::segment::closed::Closed;
-use crate::segment::rewrite::{Diagnosis, salvage};
+use crate::segment::salvage::{Diagnosis, find_predecessor};
 use crate::segment::time::Latest;
+use crate::segment::writer::SegmentWriter;
 use crate::shard::context::Env;
-use crate::shard::protocol::{Repaired, Rot, Verdict};
+use crate::shard::protocol::{Loss, Repaired, Rot, Verdict};
 use crate::shard::segments::release::{ReleasedFile, remove_files};
 use std::cell::Cell;
 use std::rc::Rc;
@@ -25,7 +27,7 @@ use strandline_disk::{BLOCK, Disk, File, files, transfer};
 struct Rebuilt {
     next: Closed,
     found: Diagnosis,
-    aside: String,
+    aside: Option<String>,
 }
 
 pub struct RepairDone {
@@ -36,7 +38,7 @@ pub struct RepairDone {
 }
 
 impl<D: Disk> Runner<'_, D> {
-    pub fn repair(&mut self, seq: Seq, answer: Reply<Repaired>) {
+    pub fn repair(&mut self, seq: Seq, loss: Loss, predecessors: Vec<Objects>, answer: Reply<Repaired>) {
         let (log, cx) = (self.log(), &self.core.cx);
         if log.segments.is_active(seq) || log.segments.is_idle(seq) {
             return answer.give(Err(VerbError::NotSealed { segment: log.segment_id(seq) }));
@@ -49,9 +51,20 @@ impl<D: Disk> Runner<'_, D> {
         if let Some(Err(error)) = old.evicted.as_ref().map(|_| log.local_segment(seq)) {
             return answer.give(Err(error));
         }
+        if loss == Loss::Refused && old.uploaded.is_none() && predecessors.is_empty() {
+            return answer.give(Ok(Repaired { rot: Vec::new(), index: None, aside: None }));
+        }
         let (epoch, first_gap) = (log.meta.epoch(), first_gap(&log.id, log.meta.cleaned()));
-        let repair =
-            RepairTask { env: cx.env(), epoch, now_ms: cx.seal_time_ms(), first_gap, fenced: Cell::new(false) };
+        let repair = RepairTask {
+            env: cx.env(),
+            loss,
+            predecessors,
+            start: log.meta.start(),
+            epoch,
+            now_ms: cx.seal_time_ms(),
+            first_gap,
+            fenced: Cell::new(false),
+        };
         self.segments.cancel_shrinks(self.number, |other| other == seq);
         self.log_mut().gate.set_linking(true);
         self.spawn(Blocks::Operations, async move {
@@ -74,12 +87,15 @@ impl<D: Disk> Runner<'_, D> {
         self.segments.clear_seal_error(self.number, old.id.seq);
         remove_files(self.core, self.number, [ReleasedFile::from(&old)]);
         let rot = damage.into_iter().map(|damage| Rot::of(&old.id, damage)).collect();
-        answer.give(Ok(Repaired { rot, index, aside: Some(aside) }));
+        answer.give(Ok(Repaired { rot, index, aside }));
     }
 }
 
 struct RepairTask<D> {
     env: Rc<Env<D>>,
+    loss: Loss,
+    predecessors: Vec<Objects>,
+    start: Offset,
     epoch: Epoch,
     now_ms: u64,
     /// Tells the manifest that the log may have gaps from now on.
@@ -93,7 +109,7 @@ impl<D: Disk> RepairTask<D> {
     async fn run(&self, closed: &Closed) -> Verdict<Option<Rebuilt>> {
         // The old file, the new one, and the directories of both links.
         let _permit = self.env.descriptors.reserve(5).await?;
-        let found = Diagnosis::of(&self.env.disk, closed).await?;
+        let mut found = Diagnosis::of(&self.env.disk, closed).await?;
         if found.is_intact() {
             return Ok(None);
         }
@@ -102,16 +118,20 @@ impl<D: Disk> RepairTask<D> {
             .register(&closed.id)
             .await
             .map_err(|Refusal { reason }| VerbError::Host { segment: closed.id.clone(), reason })?;
-        let beside = (closed.uid, closed.generation);
-        let removal = &self.env.siblings.removal;
         let (made, file, directory) =
-            Successor::begin((&self.env.disk, &self.env.edits, removal), &closed.id, beside).await?;
+            Successor::begin(&self.env.disk, &self.env.edits, &self.env.siblings.removal, closed).await?;
         let failures = self.env.siblings.failures.count();
-        let (next, footer) = self.write(closed, &found, (&made, file)).await?;
+        let (next, footer) = self.write(closed, &mut found, (&made, file)).await?;
+        // A file that cannot be opened may yet be intact.
+        let may_lose = self.loss == Loss::Accepted && found.has_file();
+        if let Some(lost) = found.damage.iter().find(|damage| damage.from < damage.to && !may_lose) {
+            return Err(VerbError::Damaged { segment: closed.id.clone(), position: lost.position });
+        }
         // The directory entry must be durable before the manifest refers to the file.
         transfer::sync_directory(&self.env.disk, &directory).await?;
         self.fence(closed, &found).await?;
-        let aside = aside::keep(&self.env.disk, &closed.id, closed.generation, closed.uid).await?;
+        let keep = aside::keep(&self.env.disk, &closed.id, closed.generation, closed.uid);
+        let aside = if may_lose { Some(keep.await?) } else { None };
         self.env.await_other_flushes().await;
         self.env.check_flushes_since(failures)?;
         let mut edits = replacement_edits(closed, &next, &footer);
@@ -138,7 +158,7 @@ impl<D: Disk> RepairTask<D> {
     async fn write(
         &self,
         closed: &Closed,
-        found: &Diagnosis,
+        found: &mut Diagnosis,
         (made, file): (&Successor, File),
     ) -> Verdict<(Closed, SegmentFooter)> {
         let Successor { uid, generation, .. } = *made;
@@ -157,8 +177,14 @@ impl<D: Disk> RepairTask<D> {
             look_ahead: closed.look_ahead,
         };
         let sealed_at_ms = if closed.sealed { closed.sealed_at_ms } else { self.now_ms };
-        let written = salvage(&self.env.disk, (closed, found), (file, uid), sealed_at_ms, header).await;
-        let (footer, size) = written.map_err(|error| error.in_segment(&closed.id))?;
+        let mut writer = SegmentWriter::new(self.env.disk.clone(), file, uid, closed.base);
+        let predecessor =
+            find_predecessor(&self.env.disk, &self.env.siblings.remote, closed, &self.predecessors).await?;
+        found
+            .salvage(&self.env.disk, closed, predecessor.or(closed.remote_copy()), self.start, &mut writer)
+            .await
+            .map_err(|error| error.in_segment(&closed.id))?;
+        let (footer, size) = writer.finish((closed.end, sealed_at_ms), None, header).await?;
         let next = Closed {
             uid,
             generation,
@@ -171,6 +197,7 @@ impl<D: Disk> RepairTask<D> {
             latest: Latest::of(&footer),
             loaded: None,
             known: None,
+            uploaded: None,
             ..closed.clone()
         };
         Ok((next, footer))

@@ -285,21 +285,22 @@ impl<D: Disk> Truncation<D> {
         env.register(&closed.id)
             .await
             .map_err(|Refusal { reason }| VerbError::Host { segment: closed.id.clone(), reason })?;
-        if closed.evicted.is_some() {
-            Successor::restore_directory(&env.disk, &env.siblings.removal, &closed.id).await?;
-        }
-        let (made, file, directory) = Successor::begin(
-            (&env.disk, &env.edits, &env.siblings.removal),
-            &closed.id,
-            (closed.uid, closed.generation),
-        )
-        .await?;
+        let (made, file, directory) = Successor::begin(&env.disk, &env.edits, &env.siblings.removal, &closed).await?;
         let (uid, generation, sealed_at_ms) = (made.uid, made.generation, self.sealed_at_ms);
         // The objects have space only for a sparse index.
         let dense = seal::fitting_size(loaded.data_end, loaded.data_end.0 as usize / BLOCK);
         let size = if closed.evicted.is_some() { dense } else { closed.size };
-        let next =
-            Closed { uid, generation, size, end, sealed_at_ms, prewritten: false, evicted: None, ..closed.unopened() };
+        let next = Closed {
+            uid,
+            generation,
+            size,
+            end,
+            sealed_at_ms,
+            prewritten: false,
+            evicted: None,
+            uploaded: None,
+            ..closed.unopened()
+        };
         let failures = env.siblings.failures.count();
         let footer = self.rewrite((&closed, &loaded), (&file, &next)).await?;
         // The file's name must be durable before the manifest refers to it.

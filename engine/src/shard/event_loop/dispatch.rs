@@ -3,21 +3,25 @@
 use super::Shard;
 use crate::config::sabotaged;
 use crate::log::Waiting;
+use crate::pending::Answer;
 use crate::shard::catalog::keys;
 use crate::shard::context::timers::Timer;
 use crate::shard::control::Parts;
+use crate::shard::control::evict::note_upload;
 use crate::shard::control::inspect::scrub_target;
 use crate::shard::control::replica::checkpoint_watermarks;
 use crate::shard::core::Core;
 use crate::shard::file_cache;
-use crate::shard::protocol::{Command, OpenedLog, Operation};
+use crate::shard::protocol::{Command, OpenedLog, Operation, Verdict};
 
 use crate::shard::segments::checkpoint::limit_indexes;
 use crate::shard::segments::roll::{apply_options, set_max_age};
 
 use std::task::Poll;
+use std::time::Duration;
 use strandline_disk::Disk;
 use strandline_disk::prefetch::prefetch;
+use strandline_disk::transfer::sleep;
 
 /// The state of fewer logs stays in the CPU's cache.
 const PREFETCH_FROM_LOGS: usize = 256;
@@ -107,6 +111,8 @@ impl<D: Disk> Shard<D> {
                 admitted.answer(answer, Ok(found));
             }
             Command::Keys { change, answer, admitted } => keys::start(&core.cx, change, answer, admitted),
+            Command::Uploading { log, segment } => note_upload(core, &log, segment),
+            Command::Sleep { duration, answer } => respond_after(core, duration, answer),
             Command::Unpinned { log, .. } => parts.segments.release_trimmed(core, log),
             Command::OpenLog { log, options, answer, admitted } => {
                 drop(admitted);
@@ -211,4 +217,9 @@ impl<D: Disk> Shard<D> {
             catalog.complete(core, done);
         }
     }
+}
+
+fn respond_after<D: Disk>(core: &Core<D>, duration: Duration, answer: Answer<Verdict<()>>) {
+    let env = core.cx.env();
+    core.cx.spawn_detached(async move { answer.give(sleep(&env.disk, duration).await.map_err(Into::into)) });
 }

@@ -36,6 +36,16 @@ pub struct OpenedLog {
 
 /// Orphan, policy, time, scrub, snapshot and audit commands go to the shard that owns the manifest.
 pub enum Command {
+    /// An upload is about to start.
+    Uploading {
+        log: LogId,
+        segment: super::Uploaded,
+    },
+    /// A timer for callers, which need no async runtime.
+    Sleep {
+        duration: std::time::Duration,
+        answer: Answer<Verdict<()>>,
+    },
     Append {
         log: LogNumber,
         batch: Batch,
@@ -175,6 +185,8 @@ pub enum KeyChange {
     Create(crate::id::Topic),
     /// Stores a leader's keys.
     Import(crate::id::Topic, Vec<crate::format::key::WrappedKey>),
+    /// Stores a key whose file was lost, unless the store's count of destroyed keys has changed from this one.
+    Restore(Box<crate::format::key::KeyRecord>, u64),
     /// Precedes the deletion of one of the topic's logs.
     Mark(crate::id::Topic),
     /// Wraps all keys with the current master key.

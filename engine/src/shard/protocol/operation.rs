@@ -230,6 +230,13 @@ pub struct Uploaded {
 
 /// An operation on a log, run in request order. Most mirror a method of [`crate::Log`] or [`crate::Store`].
 pub enum Operation {
+    /// Like `Repair`. If the segment is a rewrite that is not uploaded, one of `predecessors` may hold its records.
+    Rebuild {
+        seq: Seq,
+        loss: Loss,
+        predecessors: Vec<crate::format::object::Objects>,
+        answer: Answer<Verdict<Repaired>>,
+    },
     Fence {
         until: Option<Offset>,
         answer: Answer<Verdict<Offset>>,
@@ -359,7 +366,7 @@ impl Operation {
             Operation::Target { answer, .. } => answer.give(Err(error)),
             Operation::Group { answer, .. } => answer.give(Err(error)),
             Operation::Swap { answer, .. } => answer.give(Err(error)),
-            Operation::Repair { answer, .. } => answer.give(Err(error)),
+            Operation::Repair { answer, .. } | Operation::Rebuild { answer, .. } => answer.give(Err(error)),
             Operation::Link { answer, .. } => answer.give(Err(error)),
             Operation::Evict { answer, .. } => answer.give(Err(error)),
         }
@@ -428,4 +435,11 @@ pub struct Swapped {
     pub last: Seq,
     pub bytes_before: u64,
     pub bytes_after: u64,
+}
+
+/// Whether a repair may drop records that no copy has. It then keeps the old file.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Loss {
+    Accepted,
+    Refused,
 }

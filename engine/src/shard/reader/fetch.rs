@@ -12,7 +12,7 @@ use crate::pending::Answer;
 use crate::segment::active::Active;
 use crate::segment::cache::FileKey;
 use crate::segment::closed::{Closed, Loaded};
-use crate::segment::remote::CHUNK_BYTES;
+use crate::segment::remote::{CHUNK_BYTES, is_missing};
 use crate::segment::source::SegmentSource;
 use crate::shard::context::Env;
 use crate::shard::core::Core;
@@ -248,9 +248,37 @@ pub fn plan_active<D: Disk>(
     }
 }
 
-/// Reads a closed segment, and returns it if this opened or scanned it. The stored index is only a hint: on corruption
-/// the read is repeated with an index rebuilt from the data, which also locates the damage.
+/// Reads a closed segment, and returns it if this opened or scanned it. If its file is damaged, the bucket's copy is read.
 pub async fn read_closed<D: Disk>(
+    env: &Env<D>,
+    (closed, key): (&Closed, FileKey),
+    cursor: Option<Position>,
+    range: ReadRange,
+) -> (Option<Rc<Loaded>>, RawAnswer) {
+    let (loaded, local) = read_copy(env, (closed, key), cursor, range).await;
+    let Some(copy) = (closed.uploaded.is_some() && remote::is_damaged(&local)).then(|| closed.remote_copy()).flatten()
+    else {
+        return (loaded, local);
+    };
+    let download = async {
+        let _turn = remote::turn(&copy).await?;
+        read_copy(env, (&copy, key), None, range).await.1
+    };
+    let result = match Box::pin(download).await {
+        // Not as corruption, which a consumer may skip.
+        Err(ReadError::Disk { source, .. }) if !is_missing(&source) => Err(cannot_open(closed, source)),
+        downloaded if remote::is_damaged(&downloaded) => local,
+        downloaded => {
+            env.siblings.damaged_files.add(&closed.id);
+            downloaded
+        }
+    };
+    (loaded, result)
+}
+
+/// The stored index is only a hint: on corruption the read is repeated with an index rebuilt from the data, which also
+/// locates the damage.
+async fn read_copy<D: Disk>(
     env: &Env<D>,
     (closed, key): (&Closed, FileKey),
     cursor: Option<Position>,
@@ -293,7 +321,10 @@ async fn read_loaded<D: Disk>(
     let bytes = if closed.evicted.is_some() { bytes.min(CHUNK_BYTES - 2 * BLOCK) } else { bytes };
     let (file, cache, from) =
         (loaded.file.clone(), env.cache.file(key), cursor.unwrap_or_else(|| loaded.index.locate(offset)));
-    Plan { segment, uid: closed.uid, file, cache, from, to: loaded.data_end, end: closed.end, offset, bytes }
-        .run(&env.disk)
-        .await
+    let mut plan =
+        Plan { segment, uid: closed.uid, file, cache, from, to: loaded.data_end, end: closed.end, offset, bytes };
+    if closed.evicted.is_some() {
+        remote::end_at_batch(&mut plan, &loaded.index);
+    }
+    plan.run(&env.disk).await
 }

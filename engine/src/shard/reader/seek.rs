@@ -98,7 +98,7 @@ impl Reader {
                 let (version, key, mut learned) =
                     (SegmentVersion::of(log, &closed), file_key(log, closed.uid), Learned::default());
                 self.begin_task(&core.cx, seek.number, async move {
-                    let result = search_closed(&env, (closed, key), &target, &mut learned).await;
+                    let result = search_copies(&env, (closed, key), &target, &mut learned).await;
                     ReaderCompletion::Seek(Box::new(SeekDone {
                         seek,
                         learned: Some((version, learned)),
@@ -150,7 +150,8 @@ impl Reader {
         if let Some((version, Learned { latest, loaded })) = learned {
             match version.resolve(&mut core.logs[seek.number]) {
                 Some(closed) => {
-                    closed.latest = latest.or(loaded.as_deref().map(Loaded::latest)).unwrap_or(closed.latest)
+                    let intact = loaded.as_deref().filter(|loaded| loaded.damage.is_empty());
+                    closed.latest = latest.or(intact.map(Loaded::latest)).unwrap_or(closed.latest)
                 }
                 None => replaced = true,
             }
@@ -163,6 +164,8 @@ impl Reader {
             return self.retry(core, seek.number, Retry::Seek(seek.time, seek.answer, seek.admitted));
         }
         match result {
+            // A file that was being removed may have looked empty.
+            Ok(Searched::Past(_)) if replaced => self.search_next(core, seek),
             Err(_) if replaced || has_left(log, spilled, seek.until) => self.search_next(core, seek),
             Err(error) => seek.admitted.answer(seek.answer, Err(core.cx.descriptors.explain_read(error))),
             Ok(Searched::Found(sought)) => seek.admitted.answer(seek.answer, Ok(sought)),
@@ -197,6 +200,27 @@ fn matches_only_below(batch: &StoredBatch, &Target { time, from, ref keys }: &Ta
             .all(|record| record.is_ok_and(|record| record.offset < from || record.timestamp_ms < Some(time_ms)))
 }
 
+/// Searches the copy in the bucket if the file fails or has damage, which a rebuilt index would skip.
+async fn search_copies<D: Disk>(
+    env: &Env<D>,
+    (closed, key): (Closed, FileKey),
+    target: &Target,
+    learned: &mut Learned,
+) -> Result<Searched, ReadError> {
+    let copy = closed.remote_copy();
+    let was_damaged = closed.is_damaged();
+    let local = search_closed(env, (closed, key), target, learned).await;
+    let Some(copy) = copy else { return local };
+    let is_valid = match &local {
+        Ok(Searched::Found(Sought::Within { read, .. })) => read.batches().iter().all(StoredBatch::verifies),
+        result => result.is_ok(),
+    };
+    if is_valid && !was_damaged && learned.loaded.as_ref().is_none_or(|loaded| loaded.damage.is_empty()) {
+        return local;
+    }
+    Box::pin(search_closed(env, (copy, key), target, &mut Learned::default())).await
+}
+
 async fn search_closed<D: Disk>(
     env: &Env<D>,
     (mut closed, key): (Closed, FileKey),
@@ -215,7 +239,7 @@ async fn search_closed<D: Disk>(
     }
     let loaded = file_cache::load(env, &closed).await.map_err(failed)?;
     learned.loaded = closed.loaded.is_none().then(|| loaded.clone());
-    if loaded.latest().reaches(time) == Some(false) {
+    if loaded.damage.is_empty() && loaded.latest().reaches(time) == Some(false) {
         learned.latest = Some(loaded.latest());
         return Ok(Searched::Past(closed.end));
     }

@@ -48,13 +48,15 @@ impl Plan {
         let result = self.collect(&mut reader, &mut batches, &mut next).await;
         if let (Some(first), Some(last)) = (batches.first(), batches.last()) {
             let span = first.position()..last.position().plus(last.header().total_length());
-            match self.file {
+            match &self.file {
                 Backing::Local(_) => self.cache.note_consumed(span),
-                // A small response must not hold a whole chunk.
-                Backing::Remote(_) if span.end.since(span.start) < CHUNK_BYTES as u64 / 4 => {
-                    batches = batches.iter().map(StoredBatch::detached).collect();
+                Backing::Remote(file) => {
+                    file.note_consumed(span.end);
+                    // A small response must not hold a whole chunk.
+                    if span.end.since(span.start) < CHUNK_BYTES as u64 / 4 {
+                        batches = batches.iter().map(StoredBatch::detached).collect();
+                    }
                 }
-                Backing::Remote(_) => {}
             }
         }
         let Plan { segment, offset, from, .. } = self;

@@ -48,7 +48,7 @@ pub(super) async fn recover<D: Disk>(
                 continue;
             }
             for stored in keyring.remove(&stored.record.topic) {
-                files.destroy(&stored).await?;
+                files.destroy(keyring, &stored).await?;
             }
         }
         files.rewrap(keyring).await?;

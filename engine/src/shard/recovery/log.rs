@@ -163,7 +163,7 @@ impl<D: Disk> Recovery<'_, D> {
                 (closed.end, closed.sealed) = (closing.end, true);
                 (closed.logical_bytes, closed.sealed_at_ms) = (closing.logical_bytes, closing.sealed_at_ms);
                 closed.latest.store_ms = Some(closing.last_store_time_ms);
-                self.note_eviction(&mut closed, record);
+                self.note_tier(log, &mut closed, record);
                 log.appends.reset_to(closing.end);
                 log.appends.restore_store_time(closing.last_store_time_ms);
                 log.segments.push(closed);
@@ -216,10 +216,14 @@ impl<D: Disk> Recovery<'_, D> {
         Ok(())
     }
 
-    fn note_eviction(&self, closed: &mut Closed, record: &SegmentRecord) {
+    fn note_tier(&self, log: &Log<Admitted>, closed: &mut Closed, record: &SegmentRecord) {
+        let Some(objects) = record.objects() else { return };
+        let copy = Evicted { cache: self.siblings.remote.clone(), term: objects.term };
         if record.is_remote() {
-            let evicted = Evicted { cache: self.siblings.remote.clone(), term: record.tier.term };
-            closed.evict(evicted, record.tier.client_time_max_ms);
+            closed.evict(copy, record.tier.client_time_max_ms);
+            log.shared.eviction.note_evicted(closed.end);
+        } else {
+            closed.uploaded = Some(copy);
         }
     }
 

@@ -15,6 +15,7 @@ use std::sync::{Arc, Mutex, PoisonError};
 use std::thread::available_parallelism;
 use strandline::layout::directory_name;
 use strandline::remote::{Bucket, Location};
+use strandline::segment::remote::is_missing;
 use strandline::view::{ListedSegment, View};
 
 /// Upper limit for `--jobs`; fewer are enough to saturate a drive.
@@ -39,11 +40,17 @@ pub(super) struct Looked {
     pub(super) journal: Vec<String>,
     /// Topic keys that are damaged, or missing although records need them.
     pub(super) keys: Vec<String>,
+    /// Damage to the catalog, and to the objects of segments that are also local.
+    pub(super) bucket: Vec<String>,
 }
 
 impl Looked {
     pub(super) fn is_well(&self) -> bool {
-        self.damage.is_empty() && self.manifest.is_empty() && self.journal.is_empty() && self.keys.is_empty()
+        self.damage.is_empty()
+            && self.manifest.is_empty()
+            && self.journal.is_empty()
+            && self.keys.is_empty()
+            && self.bucket.is_empty()
     }
 }
 
@@ -71,7 +78,9 @@ pub(super) fn look(
     let keys = key_usage::problems(cli, root, &topics)?;
     let others = picture.damage.into_iter().filter(|line| !keys.contains(line));
     let (journal, manifest) = others.partition(|line| crate::metadata::is_about_journal(line));
-    Ok(Looked { manifest, journal, keys, remote_skipped: skipped.len() as u64, ..found })
+    let bucket =
+        bucket.map(|bucket| super::bucket::problems(&**bucket, root, &topics)).transpose()?.unwrap_or_default();
+    Ok(Looked { manifest, journal, keys, bucket, remote_skipped: skipped.len() as u64, ..found })
 }
 
 fn default_jobs(cores: usize) -> usize {
@@ -135,8 +144,8 @@ fn read_one(view: &View, segment: &ListedSegment, bar: &ProgressBar) -> Result<L
     let found = match of_one(view.verify(segment, |bytes| bar.inc(bytes)))? {
         Ok(Some(found)) => found,
         Ok(None) => return Ok(Looked { gone: 1, ..Looked::default() }),
-        // An outage is no damage.
-        Err(error) if segment.location == Location::Remote && error.is_passing() => {
+        // An outage, an expired token or an archived object is no damage.
+        Err(error) if segment.location == Location::Remote && !is_missing(&error) => {
             return Err(OpsError::new(Exit::Failed, "remote", error.to_string()));
         }
         Err(error) => {

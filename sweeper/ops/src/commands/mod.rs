@@ -1,6 +1,7 @@
 //! CLI subcommands and their dispatch.
 
 mod audit;
+mod bucket;
 pub mod clock;
 pub mod completions;
 pub mod config;
@@ -55,6 +56,9 @@ enum Added {
     /// Generate or rotate the master key for encryption.
     #[command(subcommand, after_help = "Example:\n  strandline key generate master.key")]
     Key(key::KeyCommand),
+    /// Move a stopped store to the empty prefix at remote.url. Copy the objects of evicted segments there first.
+    #[command(after_help = "Example:\n  strandline --config new-bucket.toml move-bucket")]
+    MoveBucket,
 }
 
 /// The whole command line: [`Cli`], whose enums cannot grow, and the subcommands added since.
@@ -92,6 +96,7 @@ pub fn run_matches(matches: &clap::ArgMatches) -> Result<Exit, OpsError> {
                 Added::Seal(seal) => seal.run(&cli),
                 Added::Group(group) => group.run(&cli),
                 Added::Key(key) => key.run(&cli),
+                Added::MoveBucket => bucket::move_bucket(&cli),
             }
         }
         _ => run(&Cli::from_arg_matches(matches).map_err(usage)?),

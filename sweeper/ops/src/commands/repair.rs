@@ -4,6 +4,7 @@ use super::key_usage;
 use super::look::{Looked, look};
 use crate::ask::Ask;
 use crate::cli::Cli;
+use crate::desk::Operation;
 use crate::error::{Exit, OpsError};
 use crate::metadata::is_about_journal;
 use crate::print::print;
@@ -12,8 +13,11 @@ use crate::text::count;
 use crate::wire::{Damage, DamageKind, Refusal, Repaired};
 use clap::Args;
 use serde::Serialize;
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
+use strandline::layout::directory_name;
+use strandline::manifest::state::State;
+use strandline::remote::Location;
 
 /// Arguments of `repair`.
 #[derive(Clone, Debug, Args)]
@@ -44,6 +48,8 @@ struct How {
 enum Step {
     /// What verifies takes its place, and its file goes aside.
     Replace,
+    /// Its copy in the bucket supplies what is damaged.
+    Download,
     /// Nothing of its file can be read.
     Nothing,
 }
@@ -72,13 +78,21 @@ struct Plan {
     journal_replayed: bool,
     /// Problems with topic keys that remain. Opening the store repairs only a file with one good copy.
     keys: Vec<String>,
+    /// Topics whose key `--apply` took from the bucket.
+    keys_restored: Vec<String>,
 }
 
 impl Repair {
     pub(super) fn run(&self, cli: &Cli) -> Result<Exit, OpsError> {
-        let mut plan = plan(look(cli, cli.root()?, &self.topics, self.jobs, None)?);
+        let found = look(cli, cli.root()?, &self.topics, self.jobs, None)?;
+        let mut plan = plan(found, &crate::metadata::read(cli.root()?)?.state);
+        let bucket = cli.settings().ok().and_then(|settings| settings.bucket().cloned());
+        let lost_keys = bucket.map(|bucket| super::bucket::lost_keys(&*bucket, cli.root()?));
+        // Local repairs go on without the bucket.
+        let lost_keys = lost_keys.and_then(|keys| keys.inspect_err(|error| eprintln!("warning: {error}")).ok());
+        plan.keys.extend(lost_keys.iter().flatten().cloned());
         if self.how.apply && !plan.is_empty() {
-            plan.apply(cli)?;
+            plan.apply(cli, lost_keys.is_some())?;
             plan.keys = key_usage::problems(cli, cli.root()?, &self.topics)?;
         }
         print(cli, &plan)?;
@@ -86,10 +100,16 @@ impl Repair {
     }
 }
 
-fn plan(found: Looked) -> Plan {
+fn plan(found: Looked, state: &State) -> Plan {
+    let uploaded = state.records().filter(|(_, record)| record.tier.location == Location::Both);
+    let uploaded = BTreeSet::from_iter(uploaded.map(|(segment, _)| directory_name(&segment).to_string()));
     let mut plan = Plan { manifest: found.manifest, journal: found.journal, keys: found.keys, ..Plan::default() };
     for damage in found.damage {
-        let step = if damage.kind == DamageKind::File { Step::Nothing } else { Step::Replace };
+        let step = match damage.kind {
+            _ if uploaded.contains(&damage.segment) => Step::Download,
+            DamageKind::File => Step::Nothing,
+            _ => Step::Replace,
+        };
         let new = || Planned { step, damage: Vec::new(), repaired: None, refused: None };
         plan.segments.entry(damage.segment.clone()).or_insert_with(new).damage.push(damage);
     }
@@ -110,13 +130,18 @@ impl Plan {
     }
 
     /// Has the store repair one after the other. It looks through each once more, since it alone knows what is being changed.
-    fn apply(&mut self, cli: &Cli) -> Result<(), OpsError> {
+    fn apply(&mut self, cli: &Cli, has_bucket: bool) -> Result<(), OpsError> {
         let reach = Reach::open(cli)?;
-        for (name, planned) in self.segments.iter_mut().filter(|(_, planned)| planned.step == Step::Replace) {
+        if has_bucket && !self.keys.is_empty() {
+            self.keys_restored = reach.perform(Operation::RestoreKeys {})?;
+        }
+        for (name, planned) in self.segments.iter_mut().filter(|(_, planned)| planned.step != Step::Nothing) {
             match reach.ask::<Repaired>(Ask::Repair { segment: name.clone() }) {
                 Ok(repaired) => planned.repaired = Some(repaired),
                 // One that is refused says nothing of the others.
-                Err(error) if error.exit == Exit::Refused => planned.refused = Some(error.refusal()),
+                Err(error) if error.exit == Exit::Refused || planned.step == Step::Download => {
+                    planned.refused = Some(error.refusal())
+                }
                 Err(error) => return Err(error),
             }
         }
@@ -143,6 +168,7 @@ impl fmt::Display for Plan {
                         "{name}: would be rebuilt from its valid batches, keeping the original in aside/{name}/"
                     )?;
                 }
+                (None, None, Step::Download) => writeln!(f, "{name}: would be rebuilt with its copy in the bucket")?,
                 (None, None, Step::Nothing) => writeln!(
                     f,
                     "{name}: cannot be repaired; copy it from a replica or snapshot, or trim the log past it"
@@ -167,6 +193,9 @@ impl fmt::Display for Plan {
             };
             writeln!(f, "{damage}; {outcome}")?;
         }
+        self.keys_restored
+            .iter()
+            .try_for_each(|topic| writeln!(f, "restored a key of topic {topic} from the bucket"))?;
         self.keys.iter().try_for_each(|problem| writeln!(f, "{problem}"))?;
         let segments = self.segments.len() as u64;
         match self.segments.values().filter(|planned| planned.repaired.is_some()).count() as u64 {

@@ -30,9 +30,26 @@ pub struct Restore {
     /// Become the bucket's owner. The previous owner can no longer write to it.
     #[arg(long)]
     take_over: bool,
+    /// Take over from a snapshot even if that drops segments that were uploaded after it.
+    #[arg(long, requires = "take_over")]
+    discard_newer: bool,
     /// Leave the bucket to its owner (default). A store restored from a bucket then rejects appends.
     #[arg(long, conflicts_with = "take_over")]
     read_only: bool,
+}
+
+#[derive(serde::Serialize)]
+struct Report {
+    #[serde(flatten)]
+    restored: WithRemote<Restored, Needed>,
+    not_restored: Vec<String>,
+}
+
+impl std::fmt::Display for Report {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        self.restored.fmt(f)?;
+        self.not_restored.iter().try_for_each(|line| writeln!(f, "not restored: {line}"))
+    }
 }
 
 impl From<TierError> for OpsError {
@@ -64,23 +81,42 @@ impl Restore {
             view.decrypting(Some(&file))?;
         }
         if !is_url && self.take_over {
-            tiering::check(&*bucket_of(&settings, "--take-over")?, None).map_err(TierError::from)?;
+            let bucket = bucket_of(&settings, "--take-over")?;
+            tiering::check(&*bucket, None).map_err(TierError::from)?;
+            // Copying reports a snapshot that cannot be read.
+            if !self.discard_newer
+                && let Ok(snapshot) = crate::metadata::read(&from)
+            {
+                let checked = tiering::check_take_over(&*bucket, snapshot.store, &snapshot.state);
+                checked.map_err(|error| OpsError::new(Exit::Refused, "remote", error.message))?;
+            }
         }
         let report = if is_url { self.restore_catalog(&settings)? } else { self.restore_snapshot(cli, &from)? };
         // Opening proves that the store works, and rewrites a damaged manifest copy.
-        let reach = Reach::open_files(&self.to, &sized_for(cli, settings, &self.to))?;
+        let reach = Reach::open_files(&self.to, &sized_for(cli, settings.clone(), &self.to))?;
         if let Reach::Own(desk) = &reach
             && self.take_over
             && !is_url
         {
-            tiering::take_over(&desk.store)?;
+            if self.discard_newer {
+                tiering::take_over_discarding(&desk.store)
+            } else {
+                tiering::take_over(&desk.store)
+            }?;
         }
         reach.note_restored(&from)?;
         reach.close()?;
         let picture = View::open(&self.to)?.read()?;
         let report = Restored { segments: picture.logs.iter().map(|log| log.segments.len() as u64).sum(), ..report };
-        let exit = if report.damage.is_empty() && report.manifest.is_empty() { Exit::Well } else { Exit::Found };
-        print(cli, &WithRemote { report, remote: Needed::of(&picture) })?;
+        let remote = Needed::of(&picture);
+        let bucket = settings.bucket().filter(|_| remote.is_some());
+        let mut not_restored =
+            bucket.map(|bucket| super::bucket::missing(&**bucket, &picture.state)).unwrap_or_default();
+        let is_whole = report.damage.is_empty() && report.manifest.is_empty() && not_restored.is_empty();
+        if is_url {
+            not_restored.extend(super::bucket::omitted(&picture.state, settings.retention()));
+        }
+        print(cli, &Report { restored: WithRemote { report, remote }, not_restored })?;
         match picture.state.remote.claim.filter(|_| !cli.json) {
             Some(claim) if claim.is_read_only => {
                 eprintln!("The store only reads the bucket. To replace a lost store, restore with --take-over.")
@@ -90,7 +126,7 @@ impl Restore {
             ),
             _ => {}
         }
-        Ok(exit)
+        Ok(if is_whole { Exit::Well } else { Exit::Found })
     }
 
     fn restore_catalog(&self, settings: &Settings) -> Result<Restored, OpsError> {

@@ -21,7 +21,7 @@ pub struct Verify {
     /// Segments to read in parallel, 1 to 64 (default: 4 per core).
     #[arg(long, value_name = "N")]
     jobs: Option<usize>,
-    /// Also download and check the segments that are only in the bucket.
+    /// Also download and check the catalog and the segments in the bucket.
     #[arg(long)]
     remote: bool,
 }
@@ -54,6 +54,7 @@ impl fmt::Display for Verified {
             .iter()
             .chain(&found.journal)
             .chain(&found.keys)
+            .chain(&found.bucket)
             .try_for_each(|damage| writeln!(f, "{damage}"))?;
         let (segments, batches) = (count(found.segments, "segment"), count(found.batches, "batch"));
         write!(f, "{segments}, {batches}, {}", bytes(found.bytes))?;

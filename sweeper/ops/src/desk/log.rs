@@ -8,9 +8,6 @@ use strandline::id::{RangeNumber, SegmentId};
 use strandline::layout::candidate_ids;
 use strandline::{Audited, Deed, Gate, LogId, Offset};
 
-/// The policy that `strandline-openraft` binds its topic to.
-pub(super) const RAFT_POLICY: &str = "openraft";
-
 impl Desk {
     /// The log that these name.
     pub(super) fn log_id(name: &str, range: u32) -> Result<LogId, OpsError> {
@@ -27,10 +24,10 @@ impl Desk {
         let id = Desk::log_id(topic, range)?;
         let log = self.store.find(&id.topic, id.range)?.ok_or_else(|| Desk::no_such_log(&id))?;
         let deed = |_: Option<&Offset>| Deed::LogTrimmed { log: id.clone(), before: Offset(before) };
-        if self.store.policies().stored().bindings.get(&id.topic).is_some_and(|name| name.as_str() == RAFT_POLICY) {
+        if self.store.policies().stored().is_raft(&id.topic) {
             let message = format!(
-                "topic {topic} holds Raft logs (policy `{RAFT_POLICY}`); trimming it would lose votes and entries. \
-                 Purge through openraft, or unbind the policy first to override"
+                "topic {topic} holds Raft logs (policy `openraft` or `openraft:TOPIC`); trimming it would lose votes and entries. \
+                 Purge through openraft, or unbind or delete the policy first to override"
             );
             self.store.audited(actor, || Err(OpsError::new(Exit::Refused, "raft_topic", message)), deed)?;
         }

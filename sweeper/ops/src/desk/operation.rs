@@ -28,6 +28,8 @@ pub(crate) enum Operation {
     },
     ResetOffsets(Reset),
     RotateKeys {},
+    /// Takes lost topic keys from the bucket, and responds with their topics.
+    RestoreKeys {},
     /// How long the oldest file has been pending removal, in ms.
     PendingRemovalAge {},
     /// With the locations of the segments of `topic`.
@@ -39,6 +41,14 @@ pub(crate) enum Operation {
 }
 
 impl Desk {
+    /// A sentence about the copies of topic keys that a change could not reach, if there are any.
+    pub(super) fn linked_keys_note(&self) -> String {
+        match crate::text::escaped(&self.store.take_linked_key_files().join(", ")).to_string() {
+            files if files.is_empty() => files,
+            files => format!(". Other hard links to these files keep the old key: {files}"),
+        }
+    }
+
     pub(crate) fn perform(&self, operation: Operation, actor: &str) -> Result<Value, OpsError> {
         match operation {
             Operation::CreateTopic { topic, partitions, policy } => {
@@ -53,7 +63,11 @@ impl Desk {
                 let done = format!(
                     "master key {master} is in use; rewrapped {keys}. Keep the earlier keys for as long as backups need them"
                 );
-                json(&(master.to_string(), super::done(done, unaudited)))
+                json(&(master.to_string(), super::done(done + &self.linked_keys_note(), unaudited)))
+            }
+            Operation::RestoreKeys {} => {
+                let topics = strandline_sweeper::tiering::restore_keys(&self.store)?;
+                json(&Vec::from_iter(topics.iter().map(crate::topic_text::show)))
             }
             Operation::PendingRemovalAge {} => json(&self.store.reclaim_status().pending_age_ms),
             Operation::Tiers { topic } => json(&self.tiers(topic.as_deref(), None)?),

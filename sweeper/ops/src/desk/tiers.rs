@@ -70,6 +70,10 @@ impl Desk {
                 "{size} is waiting for upload, the oldest for {age}. It stays on the local disk until then."
             ));
         }
+        if status.missing > 0 {
+            let segments = count(status.missing, "evicted segment");
+            all.push(format!("The bucket lacks objects of {segments}. Run `strandline verify --remote`, and check its lifecycle rules."));
+        }
         if status.leftovers > 0 {
             let segments = count(status.leftovers, "segment");
             all.push(format!(

@@ -1,6 +1,5 @@
 //! Creates and deletes topics, and seals logs.
 
-use super::log::RAFT_POLICY;
 use super::{Desk, done, no_such_topic, topic};
 use crate::error::{Exit, OpsError};
 use crate::text::{bytes, count};
@@ -83,7 +82,15 @@ impl Desk {
             AuditRecord { logs, bytes, ..event("topic_deleted", &topic, base) }
         };
         let Audited { done: (logs, size), unaudited } = self.store.audited_as(actor, delete, record)?;
-        Ok(done(format!("topic {name} is deleted: {}, {}", count(logs, "partition"), bytes(size)), unaudited))
+        Ok(done(
+            format!(
+                "topic {name} is deleted: {}, {}{}",
+                count(logs, "partition"),
+                bytes(size),
+                self.linked_keys_note()
+            ),
+            unaudited,
+        ))
     }
 
     fn check_deletable(&self, topic: &Topic) -> Result<(), OpsError> {
@@ -91,10 +98,12 @@ impl Desk {
         let refused = |code, message: String| Err(OpsError::new(Exit::Refused, code, message));
         if policies.is_internal(topic) {
             refused("internal_topic", format!("topic {name} is internal to the broker, which would lose its state"))
-        } else if policies.bindings.get(topic).is_some_and(|policy| policy.as_str() == RAFT_POLICY) {
+        } else if policies.is_raft(topic) {
             refused(
                 "raft_topic",
-                format!("topic {name} holds Raft votes and entries: unbind its policy first to override"),
+                format!(
+                    "topic {name} holds Raft votes and entries: unbind its policy, and delete any policy `openraft:{name}`, first to override"
+                ),
             )
         } else if self.application.is_none() && policies.bindings.keys().any(|other| policies.is_internal(other)) {
             let why = "the Kafka broker must also delete the topic's committed offsets and producer state";

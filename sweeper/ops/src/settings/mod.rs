@@ -304,7 +304,7 @@ impl Settings {
 }
 
 fn refused(message: String) -> OpsError {
-    OpsError::new(Exit::Usage, "bad_config", message)
+    OpsError::new(Exit::Usage, "bad_config", strandline::encryption::redact_keys(&message))
 }
 
 /// `spell` gives a setting's name as the file or the environment has it.

@@ -75,7 +75,7 @@ pub struct Repaired {
     pub damage: Vec<Damage>,
     /// Why the index or footer was unusable, if it was.
     pub index: Option<String>,
-    /// Path of the original file relative to the store directory; `None` if no repair was needed.
+    /// Path of the original file relative to the store directory; `None` if none was kept.
     pub aside: Option<String>,
     /// The error from writing the audit log, if any. The operation still took effect.
     pub unaudited: Option<String>,
@@ -98,8 +98,12 @@ impl Repaired {
 
 impl fmt::Display for Repaired {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let Repaired { segment, aside, unaudited, .. } = self;
+        let Repaired { segment, damage, aside, unaudited, .. } = self;
+        if !damage.is_empty() && damage.iter().all(|damage| damage.from_offset == damage.to_offset) {
+            writeln!(f, "{segment} has lost no records")?;
+        }
         match aside {
+            None if !damage.is_empty() => writeln!(f, "{segment} is restored from the bucket")?,
             Some(aside) => writeln!(f, "{segment} is repaired; the original file is {aside}")?,
             None => writeln!(f, "{segment} needs no repair")?,
         }

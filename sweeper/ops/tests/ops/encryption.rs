@@ -120,7 +120,7 @@ fn records_appear_in_no_file_and_no_object() {
         let mut bytes = fs::read(&segment).expect("a segment");
         bytes[5_000] ^= 1;
         fs::write(segment, bytes).expect("a write");
-        store.place.run(&["repair", "--apply"]);
+        run(&["--root", store.root.to_str().expect("text"), "repair", "--apply"], &[("STRANDLINE_REMOTE_URL", &url)]);
         assert!(store.root.join("aside").exists());
         let found = holders(&store.path(""));
         assert!(
@@ -342,4 +342,119 @@ fn a_time_lookup_skips_an_encrypted_batch_whose_match_is_trimmed() {
     append(&log, 5..6, Codec::None);
     log.trim(Offset(1)).wait().expect("a trim");
     assert_eq!(log.offset_at(Time::Client(4)).wait(), Ok(Offset(2)));
+}
+
+#[test]
+fn repair_takes_a_lost_key_from_the_bucket() {
+    let store = Encrypted::new();
+    fs::create_dir(store.path("bucket")).expect("a directory");
+    let url = format!("file://{}", store.path("bucket").display());
+    let engine = open(
+        &store.root,
+        &[("encryption.key_file", &store.key), ("remote.url", &url), ("remote.local_max_bytes", "0")],
+    );
+    append(&log(&engine, "t"), 0..3, Codec::None);
+    log(&engine, "t").seal().wait().expect("a seal");
+    TierSweep::new(SharedClock::of(&engine)).pass(&engine, read_of(&engine), &TierLimits::default()).expect("a pass");
+    drop(engine);
+    fs::remove_dir_all(store.root.join("strandline.keys")).expect("a removal");
+    let variables = [
+        ("STRANDLINE_ROOT", store.root.to_str().expect("text")),
+        ("STRANDLINE_REMOTE_URL", &url),
+        ("STRANDLINE_ENCRYPTION_KEY_FILE", &store.key),
+    ];
+    assert_says(run(&["verify", "--remote"], &variables), 1, "only in the bucket");
+    assert_says(run(&["repair", "--apply"], &variables), 0, "restored a key of topic t");
+    assert_says(run(&["dump", "t"], &variables), 0, "attack at dawn");
+}
+
+#[test]
+fn a_topic_that_a_producer_recreates_during_its_deletion_has_a_new_key() {
+    let store = Encrypted::new();
+    let engine = store.open();
+    let topic = Topic::new("t").expect("a name");
+    let keys = || View::open(&store.root).and_then(|view| view.keys()).expect("keys").keys;
+    for _ in 0..5 {
+        engine.create_topic(&topic, 3).expect("a topic");
+        let old = keys().remove(0);
+        std::thread::scope(|scope| {
+            let deletion = scope.spawn(|| engine.delete_topic(&topic).expect("a deletion"));
+            while !deletion.is_finished() {
+                drop(
+                    engine
+                        .log(&topic, Default::default())
+                        .map(|log| log.append_blocking(batch(&log, 0..1, Codec::None))),
+                );
+            }
+        });
+        assert!(!keys().contains(&old));
+        offsets(&log(&engine, "t")).expect("the new log is readable");
+    }
+}
+
+#[test]
+fn hard_linked_snapshots_keep_their_keys_and_are_named() {
+    let store = Encrypted::new();
+    append(&log(&store.open(), "t"), 0..3, Codec::None);
+    store.place.json(&["snapshot", "take", "monday"]);
+    for (backup, command) in [("first", &["key", "rotate"][..]), ("second", &["topic", "delete", "t", "--yes"])] {
+        let copy = std::process::Command::new("cp")
+            .arg("-al")
+            .args([store.root.join("snapshots/monday"), store.path(backup)])
+            .status();
+        assert!(copy.expect("cp").success());
+        assert_says(store.run(&store.root, command), 0, "keep the old key: snapshots/monday/strandline.keys/");
+        assert_says(store.run(&store.path(backup), &["dump", "t"]), 0, "attack at dawn");
+    }
+    assert!(files(&store.root.join("snapshots/monday/strandline.keys")).is_empty());
+}
+
+#[test]
+fn a_follower_becomes_a_replica_unless_its_records_differ() {
+    for keys in [[true, true], [true, false], [false, true]] {
+        let stores = keys.map(|has_key| (Encrypted::new(), has_key));
+        let engines =
+            stores.each_ref().map(|(store, has_key)| if *has_key { store.open() } else { open(&store.root, &[]) });
+        for (topic, times) in [("same", 0..3), ("other", 1..4)] {
+            let [leader, replica] = engines.each_ref().map(|engine| log(engine, topic));
+            append(&leader, 0..3, Codec::None);
+            replica.follow(Offset(0), batch(&replica, times, Codec::None)).expect("queued").wait().expect("a copy");
+            for _ in 0..2 {
+                append(&leader, 3..4, Codec::None);
+                let update =
+                    block_on(leader.fetch_for_replica(replica.replica_position(), 1 << 20)).expect("an update");
+                let result = block_on(replica.replicate(&ReplicaUpdate::from_bytes(update.to_bytes()).expect("valid")));
+                assert_eq!(result.is_ok(), topic == "same", "{keys:?}: {result:?}");
+            }
+        }
+    }
+}
+
+#[test]
+fn the_key_file_takes_any_text_encoding_and_never_outgrows_its_limit() {
+    use strandline::encryption::{KeyFile, KeyProvider};
+    let store = Encrypted::new();
+    let file = KeyFile::new(&store.key);
+    let line = fs::read_to_string(&store.key).expect("a key");
+    let text = format!("\u{feff}# keys\r{line}");
+    let utf16 = Vec::from_iter(text.encode_utf16().flat_map(u16::to_le_bytes));
+    let most = (1 << 20) / line.len();
+    for (bytes, keys) in [(text.into_bytes(), 2), (utf16, 2), (line.repeat(most - 1).into_bytes(), most)] {
+        fs::write(&store.key, bytes).expect("a write");
+        file.add_key().expect("a rotation");
+        assert_eq!(file.master_keys().expect("keys").len(), keys);
+    }
+    assert!(file.add_key().is_err() && file.master_keys().is_ok());
+}
+
+#[test]
+fn a_key_that_is_pasted_as_the_key_file_is_not_echoed() {
+    let store = Encrypted::new();
+    let key = "ab".repeat(32);
+    let config = store.path("store.toml");
+    for value in [key.clone(), format!("\"{key}\"")] {
+        fs::write(&config, format!("encryption.key_file = {value}")).expect("a write");
+        let said = run(&["--config", config.to_str().expect("text"), "config", "show"], &[]);
+        assert!(said.code == 2 && !said.err.contains(&key) && said.err.contains("looks like a key"), "{}", said.err);
+    }
 }

@@ -186,3 +186,129 @@ fn a_served_store_reports_a_failing_bucket_and_its_backlog() {
         "{overview}"
     );
 }
+
+impl Tiered {
+    /// Topic `u` also has a segment with two copies, whose file and object are returned, and an active one.
+    fn with_two_copies() -> (Tiered, std::path::PathBuf, std::path::PathBuf) {
+        let tiered = Tiered::new();
+        let others = tiered.objects();
+        fill(&log(&tiered.open(), "u"), 2);
+        assert_eq!(tiered.pass(&tiered.place.root()), None);
+        let object = tiered.objects().into_iter().find(|object| !others.contains(object)).expect("an object");
+        let file = tiered.place.root().join("u-r0-s0/data.0");
+        (tiered, file, object)
+    }
+
+    fn open(&self) -> Store {
+        let settings = Settings::new(&self.place.root()).with("remote.url", &self.url).expect("settings");
+        Store::open_with(settings.options().journal_bytes(4 << 20)).expect("a store")
+    }
+
+    fn restore(&self, name: &str) -> Said {
+        run(&["restore", &self.url, "--to", self.place.root().with_file_name(name).to_str().expect("text")], &[])
+    }
+}
+
+fn corrupt(path: &Path) {
+    let mut bytes = std::fs::read(path).expect("a file");
+    bytes[4096 + 70] ^= 1;
+    std::fs::write(path, bytes).expect("a write");
+}
+
+#[test]
+fn repair_takes_records_from_the_bucket_and_drops_none_without_it() {
+    let (tiered, file, _) = Tiered::with_two_copies();
+    let root = tiered.place.root();
+    corrupt(&file);
+    assert_says(tiered.place.run(&["repair", "--apply"]), 1, "set remote.url");
+    assert_says(tiered.run(&root, &["repair", "--apply"]), 0, "has lost no records");
+    assert_eq!(tiered.place.json(&["verify", "u"])["batches"], 20);
+}
+
+#[test]
+fn a_scrub_heals_either_copy() {
+    for is_local in [false, true] {
+        let (tiered, file, object) = Tiered::with_two_copies();
+        corrupt(if is_local { &file } else { &object });
+        assert_says(tiered.run(&tiered.place.root(), &["verify", "--remote"]), 1, "u-r0-s0");
+        let store = tiered.open();
+        store
+            .scrub(&strandline::id::SegmentId { log: log(&store, "u").id().clone(), seq: Default::default() })
+            .expect("a scrub");
+        TierSweep::new(SharedClock::of(&store)).pass(&store, read_of(&store), &TierLimits::default()).expect("a pass");
+        drop(store);
+        assert_says(tiered.run(&tiered.place.root(), &["verify", "--remote", "u"]), 0, "20 batches");
+    }
+}
+
+#[test]
+fn verify_and_restore_name_what_the_bucket_lacks() {
+    let (tiered, _, object) = Tiered::with_two_copies();
+    let root = tiered.place.root();
+    std::fs::remove_file(object).expect("a removal");
+    assert_says(tiered.restore("first"), 1, "not restored: u-r0-s0: offsets 0 to 10");
+    std::fs::remove_dir_all(tiered.bucket.path().join("catalog")).expect("a removal");
+    assert_says(tiered.run(&root, &["verify", "--remote"]), 1, "a restore would fail");
+    fill(&log(&tiered.open(), "new"), 1);
+    assert_eq!([(); 2].map(|()| tiered.pass(&root).is_some()), [true, false]);
+    assert_says(tiered.restore("second"), 0, "not restored: topic new");
+}
+
+#[test]
+fn an_old_snapshot_takes_over_only_if_told_to_discard_later_uploads() {
+    let tiered = Tiered::new();
+    let root = tiered.place.root();
+    let to = root.with_file_name("restored");
+    tiered.place.json(&["snapshot", "take", "monday"]);
+    fill(&log(&tiered.open(), "t"), 3);
+    assert_eq!(tiered.pass(&root), None);
+    let restore = ["restore", "monday", "--take-over", "--to", to.to_str().expect("text"), "--discard-newer"];
+    assert_says(tiered.run(&root, &restore[..5]), 3, "would drop 20 records in 2 uploaded segments");
+    assert!(!to.exists() && tiered.pass(&root).is_none());
+    assert_says(tiered.run(&root, &restore), 0, "4 segments");
+}
+
+#[test]
+fn a_store_moves_to_an_empty_bucket_unless_that_loses_evicted_segments() {
+    let (mut tiered, ..) = Tiered::with_two_copies();
+    let root = tiered.place.root();
+    assert_says(tiered.run(&root, &["move-bucket"]), 5, "already");
+    tiered.bucket = tempfile::tempdir().expect("a directory");
+    tiered.url = format!("file://{}", tiered.bucket.path().display());
+    assert!(tiered.pass(&root).is_some_and(|error| error.contains("move-bucket")));
+    assert_says(tiered.run(&root, &["move-bucket"]), 5, "lacks evicted segment");
+    tiered.place.json(&["topic", "delete", "t", "--yes"]);
+    assert_says(tiered.run(&root, &["move-bucket"]), 0, "uploads 1 segment");
+    assert_eq!(tiered.pass(&root), None);
+    assert_says(tiered.restore("copy"), 0, "needs 1 segment");
+}
+
+#[test]
+fn an_undefined_policy_uploads_nothing() {
+    let tiered = Tiered::new();
+    tiered.place.json(&["policy", "delete", "cold", "--force"]);
+    tiered.place.json(&["seal", "t"]);
+    assert_eq!((tiered.pass(&tiered.place.root()), tiered.objects().len()), (None, 3));
+}
+
+#[test]
+fn a_sweeper_that_stops_publishes_the_catalog() {
+    let tiered = Tiered::new();
+    let store = Arc::new(tiered.open());
+    let sweeper = Sweeper::start(store.clone(), Default::default()).expect("a sweeper");
+    while sweeper.tiering().is_some_and(|worker| worker.health().passes == 0) {
+        std::thread::sleep(std::time::Duration::from_millis(5));
+    }
+    log(&store, "t").trim(strandline::Offset(20)).wait().expect("a trim");
+    drop(sweeper);
+    assert_says(tiered.restore("copy"), 0, "needs 1 segment");
+}
+
+#[test]
+fn repair_takes_the_records_of_a_rewrite_from_the_objects_that_it_replaces() {
+    let (tiered, file, _) = Tiered::with_two_copies();
+    log(&tiered.open(), "u").truncate_to(strandline::Offset(8)).wait().expect("a truncation");
+    corrupt(&file.with_extension("1"));
+    assert_says(tiered.run(&tiered.place.root(), &["repair", "--apply"]), 0, "has lost no records");
+    assert_eq!(tiered.place.json(&["verify", "u"])["batches"], 8);
+}

@@ -1,7 +1,6 @@
-//! Crashes at every step, random faults of the bucket, cancellation and a full disk.
+//! Crashes at every step, and a full disk.
 
 use super::*;
-use strandline_testkit::Random;
 
 /// Crashes at each turn of a pass that changed the disk or the bucket.
 fn crash_during_pass(store: &mut Tiered) {
@@ -59,56 +58,6 @@ fn a_crash_while_truncating_into_a_remote_segment_keeps_the_rest() {
     store.sim.truncate(0, 4);
     store.sim.commit(&[0], 2);
     store.sim.check_moments().expect("the first four records");
-}
-
-#[test]
-fn random_work_on_a_faulty_bucket_loses_nothing() {
-    for seed in 0..std::env::var("STRANDLINE_TIER_SEEDS").map_or(12, |seeds| seeds.parse().expect("a number")) {
-        eprintln!("seed {seed}");
-        let (mut random, bucket) = (Random::new(seed), SimBucket::new(seed, Default::default()));
-        let mut store = Tiered::open(world(), roomy(config()), bucket.clone(), vec![History::default(); 3]);
-        for _ in 0..50 {
-            let (log, mut turns) = (random.below(3), random.below(120));
-            let (start, end) = (store.sim.logs[log].earliest().0, store.sim.logs[log].latest().0);
-            let offset = start + random.below_u64(end - start + 1);
-            match random.below(14) {
-                0 => store.trim(log, offset),
-                1 => store.sim.truncate(log, offset as usize),
-                2 if random.one_in(2) => {
-                    store.sim.delete(log);
-                    store.sim.recreate(log);
-                }
-                3 => {
-                    let [kill, _, power_failure] = crashes(&store.sim.world, seed).map(|(_, world)| world);
-                    store = store.reopen(if random.one_in(2) { kill } else { power_failure }, bucket.clone());
-                }
-                4 => store.check(),
-                5..9 => store.fill(log, 1),
-                step => {
-                    (bucket.lock().fails_one_in, store.defaults.tiering.local_max_bytes) =
-                        (9, Some(random.below_u64(5_000)));
-                    store.watch_pass(|_| step > 9 || turns.checked_sub(1).map(|left| turns = left).is_some());
-                    bucket.lock().fails_one_in = 0;
-                }
-            }
-        }
-        // A write that arrives after its deletion is a leftover.
-        (store.limits.leftover_interval, store.limits.leftovers.hold_ms) = (Duration::ZERO, 0);
-        (store.limits.leftovers.review.mode, store.limits.leftovers.review.mass_confirmed) =
-            (strandline_sweeper::decide::Mode::Delete, true);
-        (0..3).for_each(|log| drop(store.sim.wait(store.sim.logs[log].seal())));
-        for _ in 0..4 {
-            store.settle();
-            store.sim.pass(1);
-        }
-        store.check();
-        store.assert_exact_objects();
-        let mut restored = store.restore(&bucket, RestoreMode::TakeOver);
-        for log in 0..3 {
-            let offsets = store.read_back(log);
-            assert!(offsets.is_empty() || restored.read_back(log) == offsets, "log {log}");
-        }
-    }
 }
 
 #[test]

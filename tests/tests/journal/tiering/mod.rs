@@ -1,23 +1,33 @@
 //! Tiered storage on a simulated disk and a simulated bucket.
 
-mod bucket;
+mod catalog;
+mod copies;
 mod crashes;
+mod independence;
 mod known_faults;
+mod mixed;
 mod reads;
 
 use crate::fixture::*;
-use bucket::{Failure, SimBucket};
 use std::sync::Arc;
 use std::time::Duration;
+use strandline::encryption::MasterKey;
+use strandline::id::Seq;
 use strandline::manifest::identity;
 use strandline::manifest::state::State;
 use strandline::policy::DefaultRetention;
 use strandline::remote::Location;
-use strandline::{Offset, Options, layout};
+use strandline::shard::protocol::Operation;
+use strandline::{Offset, Options, Repaired, VerbError, layout};
 use strandline_disk::sim::SimWorld;
 use strandline_disk::{Disk, Wait};
 use strandline_sweeper::decide::{ClockGuard, Now};
 use strandline_sweeper::tiering::{PassInput, RestoreMode, TierLimits, TierReport, TierSweep, restored_state};
+use strandline_tests::bucket::{Failure, SimBucket};
+
+fn encrypted(options: Options) -> Options {
+    options.encryption(Arc::new(MasterKey::new([1; 32])))
+}
 
 pub struct Tiered {
     pub sim: Sim,
@@ -44,12 +54,12 @@ impl Tiered {
 
     /// Each log has `segments` sealed segments of three records, and an active one.
     pub fn filled(logs: usize, segments: usize) -> Tiered {
-        let mut store = Tiered::open(
-            world(),
-            roomy(config()),
-            SimBucket::new(1, Default::default()),
-            vec![History::default(); logs],
-        );
+        Tiered::filled_with(roomy(config()), logs, segments)
+    }
+
+    pub fn filled_with(options: Options, logs: usize, segments: usize) -> Tiered {
+        let mut store =
+            Tiered::open(world(), options, SimBucket::new(1, Default::default()), vec![History::default(); logs]);
         (0..logs).for_each(|log| store.fill(log, segments));
         store.sim.commit(&Vec::from_iter(0..logs), 1);
         store
@@ -118,6 +128,40 @@ impl Tiered {
 
     pub fn trim(&mut self, log: usize, start: u64) {
         self.sim.wait(self.sim.logs[log].trim(Offset(start))).expect("a trim");
+    }
+
+    pub fn repair(&mut self, log: usize, seq: Seq) -> Result<Repaired, VerbError> {
+        let (answer, repaired) = strandline::pending::pair();
+        assert!(self.sim.machine.running().verb(log, Operation::Repair { seq, answer }));
+        self.sim.wait(repaired)
+    }
+
+    /// Deletes a log's topic with its keys, and creates it again.
+    pub fn recreate(&mut self, log: usize) {
+        let first = self.sim.machine.running().queues[0].clone();
+        self.sim.wait(self.sim.logs[log].clone().delete_with_keys(&first)).expect("a deletion");
+        self.sim.histories[log] = History::default();
+        self.sim.recreate(log);
+    }
+
+    pub fn corrupt_object(&self, key: &str, position: usize) {
+        let mut contents = self.bucket.lock();
+        let (bytes, _) = contents.objects.get_mut(key).expect("an object");
+        Arc::make_mut(bytes)[position] ^= 1;
+    }
+
+    /// The offsets of a log that a restore would have now.
+    #[track_caller]
+    pub fn restorable(&self, log: usize) -> std::ops::Range<usize> {
+        self.restore(&self.bucket.fork(), RestoreMode::ReadOnly).read_back(log)
+    }
+
+    /// Applies one update from `leader`, and returns whether `replica` had all records before.
+    pub fn replicate(&mut self, leader: usize, replica: usize) -> Result<bool, strandline::ReplicationError> {
+        let [leader, replica] = [leader, replica].map(|log| self.sim.logs[log].clone());
+        let update = self.sim.wait(leader.fetch_for_replica(replica.replica_position(), 8_000))?;
+        let update = strandline::ReplicaUpdate::from_bytes(update.to_bytes())?;
+        self.sim.wait(replica.replicate(&update)).map(|()| update.is_caught_up())
     }
 
     /// Checks what a log holds against what was sent, and returns its offsets.

@@ -12,6 +12,8 @@ use strandline_testkit::Random;
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Failure {
     Refused,
+    /// It is refused with this kind of error.
+    Rejected(RemoteErrorKind),
     /// It takes effect, and reports an error.
     ResponseLost,
     /// It reports an error, and takes effect during a later request.
@@ -23,6 +25,7 @@ pub enum Failure {
 }
 
 type Effect = Box<dyn FnOnce(&mut Objects) + Send>;
+type Observer = Box<dyn FnMut(&Objects) + Send>;
 /// The bytes and the version of each key.
 pub type Objects = BTreeMap<String, (Arc<[u8]>, u64)>;
 
@@ -32,6 +35,15 @@ pub struct Contents {
     pub requests: Vec<String>,
     /// One request in so many fails at random; none if 0.
     pub fails_one_in: u64,
+    /// Exempts reads of segments from that.
+    pub has_reliable_reads: bool,
+    pub ignores_conditions: bool,
+    /// Writes and deletions fail if they include a key that contains this.
+    pub locked: Option<String>,
+    /// The sum of the ranges that were asked for.
+    pub bytes_read: u64,
+    /// Sees the objects after each request, before its response.
+    pub observer: Option<Observer>,
     /// Applies to requests that start with the text.
     rule: Option<(&'static str, Failure)>,
     random: Random,
@@ -56,7 +68,20 @@ impl SimBucket {
     pub fn new(seed: u64, objects: Objects) -> SimBucket {
         let (requests, late, hung) = Default::default();
         let random = Random::new(seed);
-        SimBucket(Arc::new(Mutex::new(Contents { objects, requests, fails_one_in: 0, rule: None, random, late, hung })))
+        SimBucket(Arc::new(Mutex::new(Contents {
+            objects,
+            requests,
+            fails_one_in: 0,
+            has_reliable_reads: false,
+            ignores_conditions: false,
+            locked: None,
+            bytes_read: 0,
+            observer: None,
+            rule: None,
+            random,
+            late,
+            hung,
+        })))
     }
 
     pub fn lock(&self) -> MutexGuard<'_, Contents> {
@@ -90,8 +115,13 @@ impl SimBucket {
         let (bucket, mut contents) = (self.clone(), self.lock());
         contents.requests.push(name.clone());
         let mut polls = contents.random.below(4);
-        let attempt = move |context: &mut std::task::Context<'_>| {
-            let Contents { objects, fails_one_in, rule, random, late, hung, .. } = &mut *bucket.lock();
+        let is_reliable = contents.has_reliable_reads && name.starts_with("GET segments");
+        let is_write = name.starts_with("PUT") || name.starts_with("DELETE");
+        if is_write && contents.locked.as_ref().is_some_and(|locked| name.contains(locked)) {
+            return std::future::ready(Err(error(RemoteErrorKind::Invalid))).boxed();
+        }
+        let mut attempt = move |contents: &mut Contents, context: &mut std::task::Context<'_>| {
+            let Contents { objects, fails_one_in, rule, random, late, hung, .. } = contents;
             if polls > 0 {
                 polls -= 1;
                 context.waker().wake_by_ref();
@@ -101,7 +131,8 @@ impl SimBucket {
                 late.swap_remove(random.below(late.len()))(objects);
             }
             let any = [Failure::Refused, Failure::ResponseLost, Failure::Late, Failure::Repeated];
-            let by_chance = (*fails_one_in > 0 && random.one_in(*fails_one_in)).then(|| random.pick(&any));
+            let by_chance =
+                (*fails_one_in > 0 && !is_reliable && random.one_in(*fails_one_in)).then(|| random.pick(&any));
             match rule.filter(|(prefix, _)| name.starts_with(prefix)).map(|(_, failure)| failure).or(by_chance) {
                 None => return Poll::Ready(effect(objects)),
                 Some(Failure::Hangs) => {
@@ -110,6 +141,7 @@ impl SimBucket {
                 }
                 Some(Failure::Repeated) => return Poll::Ready(effect(objects).and_then(|_| effect(objects))),
                 Some(Failure::Refused) => {}
+                Some(Failure::Rejected(kind)) => return Poll::Ready(Err(error(kind))),
                 Some(Failure::ResponseLost) => drop(effect(objects)),
                 Some(Failure::Late) => {
                     let effect = effect.clone();
@@ -118,7 +150,13 @@ impl SimBucket {
             }
             Poll::Ready(Err(error(RemoteErrorKind::Unavailable)))
         };
-        std::future::poll_fn(attempt).boxed()
+        std::future::poll_fn(move |context| {
+            let contents = &mut *bucket.lock();
+            let response = attempt(contents, context);
+            contents.observer.iter_mut().for_each(|observer| observer(&contents.objects));
+            response
+        })
+        .boxed()
     }
 }
 
@@ -129,6 +167,7 @@ impl Bucket for SimBucket {
 
     fn get(&self, key: &str, range: Option<Range<u64>>) -> Request<Object> {
         let key = key.to_owned();
+        self.lock().bytes_read += range.as_ref().map_or(0, |range| range.end - range.start);
         self.request(format!("GET {key}"), move |objects| {
             let (bytes, version) = objects.get(&key).ok_or(error(RemoteErrorKind::NotFound))?;
             let range =
@@ -139,6 +178,7 @@ impl Bucket for SimBucket {
 
     fn put(&self, key: &str, bytes: Bytes, condition: Condition) -> Request<()> {
         let (key, bytes) = (key.to_owned(), Arc::<[u8]>::from(&*bytes));
+        let condition = if self.lock().ignores_conditions { Condition::Always } else { condition };
         self.request(format!("PUT {key}"), move |objects| {
             let version = objects.get(&key).map(|(_, version)| *version);
             let found = version.map_or(Condition::Absent, |version| Condition::Version(version.to_string()));

@@ -1,0 +1,26 @@
+//! Segments of which one copy should be checked against the other, by the next tiering pass.
+
+use crate::id::SegmentId;
+use std::collections::BTreeSet;
+use std::sync::{Mutex, MutexGuard, PoisonError};
+
+#[derive(Debug, Default)]
+pub struct Suspects(Mutex<BTreeSet<SegmentId>>);
+
+impl Suspects {
+    pub fn add(&self, segment: &SegmentId) {
+        self.lock().insert(segment.clone());
+    }
+
+    pub fn pop(&self) -> Option<SegmentId> {
+        self.lock().pop_first()
+    }
+
+    pub fn is_empty(&self) -> bool {
+        self.lock().is_empty()
+    }
+
+    fn lock(&self) -> MutexGuard<'_, BTreeSet<SegmentId>> {
+        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}

@@ -1,0 +1,197 @@
+//! Publishes catalogs, and knows what the bucket's catalog needs.
+
+use super::input::PassInput;
+use super::owner::{CATALOG_DIRECTORY, Owner, PAGES_AT_ONCE, invalid, is_page_key, page_prefix, random};
+use super::report::{TierError, TierReport};
+use futures_util::{StreamExt, TryStreamExt, stream};
+use std::collections::{BTreeMap, BTreeSet};
+use strandline::Tiers;
+use strandline::format::remote_entry::{Claim, RemoteEntry};
+use strandline::id::{StoreId, Uid};
+use strandline::manifest::catalog;
+use strandline::manifest::state::State;
+use strandline::policy::Policies;
+use strandline::remote::{Bucket, Condition, RemoteError, RemoteErrorKind};
+
+#[derive(Debug, Default)]
+pub(super) struct Publisher {
+    /// The catalog that was last seen or written, and the keys of its pages.
+    catalog: State,
+    keys: Vec<String>,
+    /// Those that are missing or corrupt.
+    damaged: BTreeSet<String>,
+    /// All pages as of the last check, and its boot time in ms.
+    pages: BTreeSet<String>,
+    checked_ms: u64,
+    rereads: bool,
+    /// This process has written the owner object, which fences copies of the store's directory.
+    is_owner: bool,
+    /// A later write may have taken effect, or may yet.
+    is_uncertain: bool,
+    /// The segments of the catalog and of such writes. `None` before the first write.
+    needed: Option<BTreeSet<Uid>>,
+    /// Pages that no catalog can name any more.
+    pub superseded: BTreeSet<String>,
+}
+
+impl Publisher {
+    pub fn is_owner(&self) -> bool {
+        self.is_owner
+    }
+
+    pub fn catalog(&self) -> &State {
+        &self.catalog
+    }
+
+    /// The catalog, if a restore can read it.
+    pub fn restorable(&self) -> Option<&State> {
+        (self.needed.is_some() && self.damaged.is_empty()).then_some(&self.catalog)
+    }
+
+    pub fn can_delete(&self, uid: &Uid) -> bool {
+        self.needed.as_ref().is_some_and(|needed| !needed.contains(uid))
+    }
+
+    /// Turns the manifest's state into the next catalog.
+    pub fn draft(&self, mut state: State, policies: &Policies) -> State {
+        for (id, log) in &mut state.logs {
+            // The rewrites of a compacted topic are never uploaded.
+            if let Some(published) = self.catalog.logs.get(id).filter(|_| !policies.cleanup(&id.topic).compacts()) {
+                log.keep_published(published);
+            }
+            *log = log.for_catalog();
+        }
+        state
+    }
+
+    pub fn is_current(&self, store: StoreId, draft: &State) -> bool {
+        let mut pages = catalog::pages(store, draft);
+        let is_next = |key: &String| pages.next().is_some_and(|page| key.starts_with(&page_prefix(&page)));
+        self.is_owner
+            && self.damaged.is_empty()
+            && !self.is_uncertain
+            && self.keys.iter().all(is_next)
+            && pages.next().is_none()
+    }
+
+    pub fn is_check_due(&self, input: PassInput<'_>) -> bool {
+        (input.boot_ms)() >= self.checked_ms.saturating_add(input.limits.delete_delay.as_millis() as u64)
+    }
+
+    /// Makes the next check download the pages instead of only listing them.
+    pub fn reread_pages(&mut self) {
+        self.rereads = true;
+    }
+
+    /// Learns the catalog that `owner` names, and which of its pages are damaged.
+    pub async fn check(
+        &mut self,
+        input: PassInput<'_>,
+        owner: Option<&Owner>,
+        report: &mut TierReport,
+    ) -> Result<(), RemoteError> {
+        self.pages = input.bucket.list(CATALOG_DIRECTORY).map_ok(|object| object.key).try_collect().await?;
+        self.pages.retain(|key| is_page_key(key));
+        self.checked_ms = (input.boot_ms)();
+        let Some(owner) = owner else {
+            self.is_uncertain = true;
+            return Ok(());
+        };
+        if owner.catalog != self.keys || self.rereads {
+            let (catalog, damaged) = owner.salvage_catalog(input.bucket).await?;
+            if owner.catalog != self.keys && (damaged.is_empty() || !self.is_owner) {
+                self.catalog = catalog;
+            }
+            self.keys = owner.catalog.clone();
+            self.damaged = damaged;
+            self.rereads = false;
+        }
+        self.damaged.extend(self.keys.iter().filter(|key| !self.pages.contains(*key)).cloned());
+        if let Some(key) = self.damaged.first() {
+            report.fail(invalid(input.bucket, format_args!("{key} is missing or corrupt, and is uploaded again")));
+        }
+        Ok(())
+    }
+
+    /// Replaces the catalog of `previous`, which was [checked](Publisher::check).
+    pub async fn publish(
+        &mut self,
+        tiers: &Tiers,
+        bucket: &dyn Bucket,
+        store: StoreId,
+        draft: State,
+        previous: Option<&Owner>,
+    ) -> Result<(), TierError> {
+        let uids = BTreeSet::from_iter(draft.uids());
+        self.is_uncertain = true;
+        self.needed.iter_mut().for_each(|needed| needed.extend(&uids));
+        let mut keys = Vec::new();
+        let write = async {
+            self.write_pages(bucket, store, &draft, previous, &mut keys).await?;
+            write_owner(tiers, bucket, store, &draft, previous, keys.clone()).await
+        };
+        let owner = match write.await {
+            Err(TierError::Remote(error)) if error.kind == RemoteErrorKind::Full => {
+                // Only deleting can make space for the catalog that would permit it. Live records keep their objects.
+                let live = self
+                    .catalog
+                    .records()
+                    .filter(|(segment, old)| draft.record(segment).is_some_and(|new| new.opening() == old.opening()));
+                self.needed = Some(live.map(|(_, old)| old.uid).chain(uids).collect());
+                self.superseded.extend(keys.into_iter().filter(|key| !self.keys.contains(key)));
+                return Err(error.into());
+            }
+            owner => owner?,
+        };
+        if !self.is_owner {
+            owner.probe(bucket).await?;
+        }
+        self.superseded = &self.pages - &BTreeSet::from_iter(owner.catalog.iter().cloned());
+        self.catalog = draft;
+        self.keys = owner.catalog;
+        self.damaged.clear();
+        self.needed = Some(uids);
+        self.is_owner = true;
+        self.is_uncertain = false;
+        Ok(())
+    }
+
+    /// Adds to `keys` those of the pages that it has tried to write or can reuse.
+    async fn write_pages(
+        &self,
+        bucket: &dyn Bucket,
+        store: StoreId,
+        draft: &State,
+        previous: Option<&Owner>,
+        keys: &mut Vec<String>,
+    ) -> Result<(), RemoteError> {
+        let intact = previous.iter().flat_map(|owner| &owner.catalog).filter(|key| !self.damaged.contains(*key));
+        let reusable = BTreeMap::from_iter(intact.filter_map(|key| Some((key.split_inclusive('.').next()?, key))));
+        let writes = catalog::pages(store, draft).filter_map(|page| {
+            let prefix = page_prefix(&page);
+            let old = reusable.get(prefix.as_str()).map(|key| (*key).clone());
+            let key = old.clone().unwrap_or_else(|| format!("{prefix}{:032x}", random()));
+            keys.push(key.clone());
+            old.is_none().then(|| bucket.put(&key, page.into(), Condition::Always))
+        });
+        stream::iter(writes).buffer_unordered(PAGES_AT_ONCE).try_collect().await
+    }
+}
+
+async fn write_owner(
+    tiers: &Tiers,
+    bucket: &dyn Bucket,
+    store: StoreId,
+    draft: &State,
+    previous: Option<&Owner>,
+    keys: Vec<String>,
+) -> Result<Owner, TierError> {
+    // A write that timed out may still arrive, so its token is used again until one is seen to have done so.
+    let Claim { tokens: [_, pending], term, .. } = draft.remote.claim.clone().unwrap_or_default();
+    let (seen, term) = previous.map_or((0, term), |owner| (owner.token, owner.term));
+    let token = if pending == seen || pending == 0 { random() } else { pending };
+    let owner = Owner::new(store, token, term, keys);
+    tiers.commit([RemoteEntry::Claim(Claim { tokens: [seen, token], ..owner.claim(bucket) })]).await?;
+    owner.write(bucket, previous).await?;
+    Ok(owner)
+}

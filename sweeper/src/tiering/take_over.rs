@@ -1,0 +1,122 @@
+//! Makes an existing store the owner of a prefix: its own after a restore from a snapshot, or an empty one.
+
+use super::objects::Listing;
+use super::owner::{Owner, invalid};
+use super::publisher::Publisher;
+use super::report::TierError;
+use super::restore::{read_owner, retry};
+use super::upload::restart;
+use crate::count::count;
+use strandline::Store;
+use strandline::format::remote_entry::RemoteEntry;
+use strandline::id::{SegmentId, StoreId};
+use strandline::manifest::state::{SegmentRecord, State};
+use strandline::pending::block_on;
+use strandline::policy::FORMAT_3_LEVEL;
+use strandline::remote::{Bucket, RemoteError};
+
+/// Makes a store that was restored from a snapshot the owner of its prefix. No sweeper may be running on it.
+///
+/// # Errors
+/// The bucket is unavailable, belongs to another store, or has records that this one lacks.
+pub fn take_over(store: &Store) -> Result<(), TierError> {
+    seize(store, true)
+}
+
+/// Like [`take_over`], but segments that were uploaded after the snapshot become leftovers.
+///
+/// # Errors
+/// The bucket is unavailable or belongs to another store.
+pub fn take_over_discarding(store: &Store) -> Result<(), TierError> {
+    seize(store, false)
+}
+
+/// Whether [`take_over`] would succeed for a store with this manifest.
+///
+/// # Errors
+/// As [`take_over`].
+pub fn check_take_over(bucket: &dyn Bucket, store: StoreId, state: &State) -> Result<(), RemoteError> {
+    block_on(retry(async || replaceable_owner(bucket, store, Some(state)).await)).map(drop)
+}
+
+fn seize(store: &Store, keeps_all: bool) -> Result<(), TierError> {
+    let bucket = &**store.config().bucket().ok_or(TierError::NoBucket)?;
+    let (id, state) = store.tiers().state().wait()?;
+    let claim = block_on(retry(async || {
+        replaceable_owner(bucket, id, keeps_all.then_some(&state)).await?.seize(bucket).await
+    }))?;
+    Ok(store.tiers().commit([RemoteEntry::Claim(claim)]).wait()?)
+}
+
+/// Reads the owner object. Fails if `successor` lacks records of its catalog.
+async fn replaceable_owner(
+    bucket: &dyn Bucket,
+    store: StoreId,
+    successor: Option<&State>,
+) -> Result<Owner, RemoteError> {
+    let owner = read_owner(bucket).await?;
+    if owner.store != store.0 {
+        return Err(invalid(bucket, format_args!("it belongs to store {}, not {store}", StoreId(owner.store))));
+    }
+    let Some(state) = successor else { return Ok(owner) };
+    let catalog = owner.read_catalog(bucket).await?;
+    let lacking = catalog.records().filter(|(segment, record)| !covers(state, segment, record));
+    let lost = Vec::from_iter(lacking.filter_map(|(segment, record)| Some((segment.log, record.offsets()?))));
+    let Some((log, first)) = lost.first() else { return Ok(owner) };
+    let why = format!(
+        "taking over would drop {} in {} that the snapshot lacks, the first in {log} at offset {}: restore from the \
+         bucket's URL instead, or add --discard-newer",
+        count(lost.iter().map(|(_, offsets)| offsets.end.since(offsets.start)).sum(), "record"),
+        count(lost.len() as u64, "uploaded segment"),
+        first.start
+    );
+    Err(invalid(bucket, why))
+}
+
+/// Whether `state` has a published segment's records, or had deleted them.
+fn covers(state: &State, segment: &SegmentId, published: &SegmentRecord) -> bool {
+    let end = |record: &SegmentRecord| record.offsets().map(|offsets| offsets.end);
+    let opened_ms = |record: &SegmentRecord| record.opening().map(|opening| opening.opened_at_ms);
+    match (state.logs.get(&segment.log), state.record(segment)) {
+        // The objects of an evicted segment are deleted once it has been rewritten.
+        (_, Some(own)) if own.is_remote() => own.objects() == published.objects(),
+        (_, Some(own)) => own.opening() == published.opening() && end(own) >= end(published),
+        (Some(log), None) => {
+            end(published) <= Some(log.start)
+                && opened_ms(published) <= log.segments.values().next().and_then(opened_ms)
+        }
+        (None, None) => false,
+    }
+}
+
+/// Makes a store the owner of its configured prefix, which has no owner object, and returns how many segments it will
+/// upload there again. The objects of evicted segments must have been copied. No sweeper may be running on it.
+///
+/// # Errors
+/// The bucket is unavailable, has an owner, or lacks evicted segments.
+pub fn move_to_bucket(store: &Store) -> Result<u64, TierError> {
+    let bucket = &**store.config().bucket().ok_or(TierError::NoBucket)?;
+    let tiers = store.tiers();
+    block_on(async {
+        let (id, state) = tiers.state().await?;
+        if state.policies.levels.fields < FORMAT_3_LEVEL {
+            return Err(TierError::NotFinalized);
+        }
+        if let Some(owner) = Owner::read(bucket).await? {
+            let whose = if owner.store == id.0 { "this store or a copy of it" } else { "another store" };
+            return Err(invalid(bucket, format_args!("it belongs to {whose} already; nothing was changed")).into());
+        }
+        let missing = Vec::from_iter(Listing::of(bucket, &state, &state).await?.missing(&state));
+        if let Some((segment, _)) = missing.iter().find(|(_, record)| record.is_remote()) {
+            let why = format!(
+                "it lacks evicted segment {segment}: copy segments/ from the old prefix first, or trim the log"
+            );
+            return Err(invalid(bucket, why).into());
+        }
+        restart(&tiers, &missing).await?;
+        let mut publisher = Publisher::default();
+        let draft = publisher.draft(tiers.state().await?.1, &state.policies);
+        publisher.publish(&tiers, bucket, id, draft, None).await?;
+        Ok(missing.len() as u64)
+    })
+}

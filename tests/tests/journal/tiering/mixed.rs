@@ -1,0 +1,331 @@
+//! Random work with features chosen per seed. Two invariants hold throughout:
+//!
+//! - A record that had an intact copy anywhere can still be read.
+//! - A restore has every record that was reported as uploaded, and not deleted since.
+
+use super::*;
+use strandline::Time;
+use strandline_sweeper::decide::Mode;
+use strandline_testkit::Random;
+use strandline_tests::harness::seeds::for_each_seed;
+
+const LOGS: usize = 3;
+/// With replication, this log copies log 0.
+const REPLICA: usize = 2;
+/// Inside the first batch's payload, and inside its header.
+const POSITIONS: [usize; 2] = [4096 + 300, 4096 + 20];
+
+#[derive(Clone, Copy, Debug, PartialEq)]
+enum Feature {
+    Key,
+    FaultyBucket,
+    Retention,
+    Spilling,
+    Snapshots,
+    Replica,
+    Erasure,
+    Recreation,
+    ChangingSettings,
+    CorruptFiles,
+    CorruptObjects,
+    LostKeys,
+}
+use Feature::*;
+
+struct Run {
+    store: Tiered,
+    random: Random,
+    features: Vec<Feature>,
+    /// The offset up to which each log was reported as uploaded.
+    uploaded: [u64; LOGS],
+}
+
+fn options(features: &[Feature], random: &mut Random) -> Options {
+    let config = strandline::Config {
+        shards: random.pick(&[1, 2]),
+        segment_bytes: random.pick(&[64 << 10, 256 << 10]),
+        ..config()
+    };
+    let mut options = if features.contains(&Spilling) {
+        tight(config).write_back_bytes(16 << 10).spill_from(Some(1))
+    } else {
+        tight(config)
+    };
+    if features.contains(&Erasure) {
+        options = options.erase_within(Duration::from_secs(4));
+    }
+    if features.contains(&Key) { encrypted(options) } else { options }
+}
+
+impl Run {
+    fn new(seed: u64) -> Run {
+        let mut random = Random::new(seed);
+        let mut features = vec![
+            Key,
+            FaultyBucket,
+            Retention,
+            Spilling,
+            Snapshots,
+            Replica,
+            Erasure,
+            Recreation,
+            ChangingSettings,
+            CorruptFiles,
+            CorruptObjects,
+            LostKeys,
+        ];
+        features.retain(|_| seed.is_multiple_of(8) || random.one_in(2));
+        let world = world();
+        world.reseed(seed);
+        let bucket = SimBucket::new(seed, Default::default());
+        let store = Tiered::open(world, options(&features, &mut random), bucket, vec![History::default(); LOGS]);
+        Run { store, random, features, uploaded: [0; LOGS] }
+    }
+
+    fn has(&self, feature: Feature) -> bool {
+        self.features.contains(&feature)
+    }
+
+    fn step(&mut self) {
+        let log = self.random.below(if self.has(Replica) { REPLICA } else { LOGS });
+        let bounds = self.store.sim.logs[log].bounds();
+        let offset = bounds.start.0 + self.random.below_u64(bounds.end.since(bounds.start) + 1);
+        let step = self.random.below(28);
+        if std::env::var_os("STRANDLINE_STEPS").is_some() {
+            eprintln!("step {step} on log {log} at {offset} of {bounds:?} with {:?}", self.features);
+        }
+        match step {
+            0 | 1 => self.store.trim(log, offset),
+            2 => {
+                self.store.sim.truncate(log, offset as usize);
+                self.forget_from(log, offset);
+            }
+            3 if self.has(Recreation) => self.recreate(log),
+            4 => self.crash(),
+            5 => self.store.check(),
+            6 => self.check_restore(),
+            7 if self.has(Retention) => self.expire(log),
+            8 if self.has(Snapshots) => {
+                let name = format!("s{}", self.random.bits());
+                self.store.sim.machine.snapshot(&name, &[log]).expect("responses").expect("a snapshot");
+            }
+            9 | 10 if self.has(Replica) => self.replicate(),
+            11 if self.has(CorruptFiles) => self.corrupt_file(log),
+            12 if self.has(CorruptObjects) => self.corrupt_bucket(log),
+            13 | 14 => {
+                // Leaves background work half done.
+                self.store.sim.world.let_pass(1_500);
+                (0..self.random.below(80)).for_each(|_| self.store.sim.turn());
+            }
+            15 => (0..4).for_each(|_| {
+                self.store.sim.append(log, self.random.pick(&[900, 7_000, BYPASS_BYTES])).expect("an append")
+            }),
+            16..22 => self.store.fill(log, 1),
+            _ => self.pass(log, offset),
+        }
+    }
+
+    fn forget_from(&mut self, log: usize, end: u64) {
+        self.uploaded[log] = self.uploaded[log].min(end);
+        // A leader that drops records without a new epoch has to tell its replica.
+        if log == 0 && self.has(Replica) && self.store.sim.logs[REPLICA].latest().0 > end {
+            self.recreate(REPLICA);
+        }
+    }
+
+    fn recreate(&mut self, log: usize) {
+        let topic = self.store.sim.logs[log].id().topic.clone();
+        let keys = |store: &mut Tiered| {
+            Vec::from_iter(store.state().keys.iter().filter(|key| key.topic == topic).map(|key| key.wrapped.id))
+        };
+        let old = keys(&mut self.store);
+        self.store.recreate(log);
+        self.forget_from(log, 0);
+        if self.random.one_in(2) {
+            self.store.fill(log, usize::from(log != REPLICA));
+            self.crash();
+            self.pass(log, 0);
+        }
+        assert!(keys(&mut self.store).iter().all(|key| !old.contains(key)), "a deleted topic's key is back");
+    }
+
+    fn expire(&mut self, log: usize) {
+        let log = self.store.sim.logs[log].clone();
+        let info = self.store.sim.wait(log.stats()).expect("statistics");
+        if let Some(oldest) = info.segments.first().filter(|oldest| oldest.sealed_at_ms.is_some()) {
+            self.store.sim.wait(log.delete_segment(oldest.seq)).expect("an expiry");
+        }
+    }
+
+    fn replicate(&mut self) {
+        self.store.replicate(0, REPLICA).expect("an update");
+        let acknowledged = self.store.sim.logs[REPLICA].latest().0 as usize;
+        let sent = self.store.sim.histories[0].sent[..acknowledged].to_vec();
+        self.store.sim.histories[REPLICA] = History { sent, acknowledged };
+    }
+
+    /// Runs a pass that may fail or be cancelled, and looks a record up meanwhile.
+    fn pass(&mut self, log: usize, offset: u64) {
+        let mut turns = 0..self.random.pick(&[20, 60, 120, u32::MAX, u32::MAX, u32::MAX]);
+        if self.has(FaultyBucket) {
+            let rule = (self.random.pick(&["PUT segments", "PUT catalog", "PUT owner", "DELETE"]), Failure::Refused);
+            self.store.bucket.fail(self.random.one_in(3).then_some(rule));
+            self.store.bucket.lock().fails_one_in = self.random.pick(&[0, 9, 30]);
+        }
+        self.store.defaults.tiering.local_max_bytes =
+            self.random.pick(&[None, None, Some(0), Some(4_000), Some(8_000)]);
+        let time = self.store.sim.histories[log].sent.get(offset as usize).copied().map(Time::Client);
+        let mut lookup = None;
+        self.store.watch_pass(|sim| {
+            if let Some(time) = time
+                && let Some(found) = poll(lookup.get_or_insert_with(|| sim.logs[log].offset_at(time)))
+            {
+                assert!(
+                    found.as_ref().map_or_else(|error| error.is_retryable(), |found| found.0 == offset),
+                    "{found:?}, not {offset}"
+                );
+                lookup = None;
+            }
+            turns.next().is_some()
+        });
+        self.store.bucket.fail(None);
+        self.store.bucket.lock().fails_one_in = 0;
+        lookup.map(|lookup| self.store.sim.wait(lookup));
+        self.note_uploads();
+    }
+
+    fn note_uploads(&mut self) {
+        for (log, uploaded) in self.store.state().logs.values().zip(&mut self.uploaded) {
+            for segment in log.segments.values().filter(|segment| segment.tier.location.is_uploaded()) {
+                let strandline::manifest::state::Stage::Sealed { closing, .. } = segment.stage else { continue };
+                *uploaded = closing.end.0.max(*uploaded);
+            }
+        }
+    }
+
+    fn crash(&mut self) {
+        let [kill, _, power_failure] = crashes(&self.store.sim.world, self.random.bits()).map(|(_, world)| world);
+        let mut world = if self.random.one_in(2) { kill } else { power_failure };
+        let catalog = strandline::pending::block_on(restored_state(&self.store.bucket.fork(), RestoreMode::ReadOnly));
+        let keys = self.store.state().keys;
+        let loses_keys =
+            self.has(LostKeys) && catalog.is_ok_and(|(_, catalog)| keys.iter().all(|key| catalog.keys.contains(key)));
+        if loses_keys {
+            world.land_strays();
+            world = without(world, "strandline.keys/");
+        }
+        let mut next = self.store.sim.options();
+        if self.has(ChangingSettings) {
+            self.features.retain(|feature| *feature != Spilling && *feature != Erasure);
+            self.features.extend([Key, Spilling, Erasure].into_iter().filter(|_| self.random.one_in(2)));
+            next = options(&self.features, &mut self.random);
+        }
+        self.store = Tiered::open(world, next, self.store.bucket.clone(), self.store.sim.histories.clone());
+        if loses_keys {
+            self.recover(None);
+            self.store.check();
+        }
+    }
+
+    /// Runs passes, of which the first report what they heal.
+    fn recover(&mut self, local_max_bytes: Option<u64>) {
+        self.store.defaults.tiering.local_max_bytes = local_max_bytes;
+        let errors = Vec::from_iter((0..8).map_while(|_| self.store.pass().error));
+        assert!(errors.len() < 8, "{errors:?}");
+        self.note_uploads();
+    }
+
+    /// A whole segment with two copies: its number, file and object.
+    fn pick_uploaded(&mut self, log: usize) -> Option<(Seq, String, String)> {
+        let state = self.store.state();
+        let record = &state.logs[self.store.sim.logs[log].id()];
+        let mut whole = record
+            .segments
+            .iter()
+            .filter(|(_, segment)| segment.opening().is_some_and(|opening| opening.base >= record.start));
+        let (seq, segment) = whole.find(|(_, segment)| segment.tier.location == Location::Both)?;
+        Some((*seq, format!("t{log}-r0-s{}/data.{}", seq.get(), segment.generation.0), segment.objects()?.key(0)))
+    }
+
+    fn corrupt_file(&mut self, log: usize) {
+        let Some((seq, file, _)) = self.pick_uploaded(log) else { return };
+        self.store.sim.world.rot(&file, self.random.pick(&POSITIONS) as u64, 1);
+        if self.random.one_in(2) {
+            self.store.check();
+        }
+        self.store.repair(log, seq).expect("a repair");
+        self.store.check();
+    }
+
+    fn corrupt_bucket(&mut self, log: usize) {
+        // Nothing may be waiting to replace the catalog's entries, and no upload is recent.
+        self.store.sim.pass(3_700);
+        self.recover(None);
+        let Some((_, _, key)) = self.pick_uploaded(log) else { return };
+        self.store.sim.pass(3_700);
+        let damage = self.random.below(3);
+        match damage {
+            0 => self.store.corrupt_object(&key, self.random.pick(&POSITIONS)),
+            1 => drop(self.store.bucket.lock().objects.remove(&key)),
+            _ => self.store.bucket.lock().objects.retain(|key, _| !key.starts_with("catalog/")),
+        }
+        self.recover((damage == 0).then_some(0));
+        self.check_restore();
+    }
+
+    fn check_restore(&mut self) {
+        self.note_uploads();
+        if self.uploaded == [0; LOGS] {
+            return;
+        }
+        let mut restored = self.store.restore(&self.store.bucket.fork(), RestoreMode::ReadOnly);
+        for (log, end) in self.uploaded.into_iter().enumerate() {
+            let start = self.store.sim.logs[log].earliest();
+            if start.0 < end {
+                let found = serials(&restored.sim.read(log, start, 64 << 10).expect("restored records"));
+                let uploaded = &self.store.sim.histories[log].sent[start.0 as usize..end as usize];
+                assert!(
+                    found.starts_with(uploaded),
+                    "a restore has {} of {} uploaded records, with {:?}",
+                    found.len(),
+                    uploaded.len(),
+                    self.store.locations()
+                );
+            }
+        }
+    }
+
+    /// With time, the bucket holds exactly the records of the logs.
+    fn finish(&mut self) {
+        self.check_restore();
+        // A write that arrives after its deletion is a leftover.
+        let limits = &mut self.store.limits;
+        limits.leftover_interval = Duration::ZERO;
+        limits.leftovers.hold_ms = 0;
+        limits.leftovers.review.mode = Mode::Delete;
+        limits.leftovers.review.mass_confirmed = true;
+        (0..LOGS).for_each(|log| drop(self.store.sim.wait(self.store.sim.logs[log].seal())));
+        for _ in 0..3 {
+            self.store.sim.pass(61);
+            self.recover(Some(0));
+        }
+        (0..8).for_each(|_| self.recover(Some(0)));
+        self.store.check();
+        self.store.assert_exact_objects();
+        let mut restored = self.store.restore(&self.store.bucket, RestoreMode::TakeOver);
+        for log in 0..LOGS {
+            let offsets = self.store.read_back(log);
+            assert!(offsets.is_empty() || restored.read_back(log) == offsets, "log {log}");
+        }
+    }
+}
+
+#[test]
+fn mixed_features_keep_every_last_copy() {
+    for_each_seed(24, |seed| {
+        let mut run = Run::new(seed);
+        (0..60).for_each(|_| run.step());
+        run.finish();
+        Ok(())
+    });
+}
