@@ -75,6 +75,7 @@ impl<C: RaftTypeConfig> Groups<C> {
         let shared = Shared::open(log, Tidiness::default(), options.begins_at, Some(pin)).await?;
         // After the replay, so that a topic opened by mistake keeps its policy.
         retention::ensure_policy(store, topic).await?;
+        retention::mark_as_raft(store, topic).await;
         Ok(Groups(Arc::new(shared)))
     }
 

@@ -117,3 +117,25 @@ pub(crate) fn records_lost(log: &strandline::LogId, before: Offset) -> io::Error
          it under a new node ID"
     ))
 }
+
+/// Makes a topic with a policy of its own known to tiered storage as a Raft log.
+pub(crate) async fn mark_as_raft(store: &Store, topic: &Topic) {
+    if store.config().bucket().is_none() || store.policies().stored().is_raft(topic) {
+        return;
+    }
+    let marker =
+        PolicyChange::Define { name: format!("{POLICY}:{topic}"), fields: keep_all(&Policy::default()).into() };
+    if let Err(error) = store.policies().change(marker, POLICY).await {
+        tracing::warn!(%topic, %error, "cannot mark the topic as a Raft log; never restore it from the bucket");
+    }
+}
+
+/// A restore from a bucket fences Raft logs, since it lacks their latest votes and entries.
+pub(crate) fn check_not_restored(log: &LogInfo) -> io::Result<()> {
+    let Some(_) = log.fence else { return Ok(()) };
+    Err(io::Error::other(format!(
+        "Raft log {} is fenced, as after a restore from a bucket, so votes or entries may be lost: remove this node from \
+         its groups, delete the topic and add the node under a new ID",
+        log.id
+    )))
+}

@@ -3,7 +3,7 @@
 
 use crate::book::{Book, Tidiness};
 use crate::note::{Note, Said};
-use crate::retention::{LogPin, TrimMarker, check_start, records_lost};
+use crate::retention::{LogPin, TrimMarker, check_not_restored, check_start, records_lost};
 use crate::state::{Run, State};
 use crate::telling::Telling;
 use openraft::storage::LogFlushed;
@@ -94,6 +94,7 @@ impl<C: RaftTypeConfig> Shared<C> {
     ) -> io::Result<Shared<C>> {
         // What an earlier opening in this process has written without waiting is durable then.
         let info = log.stats().await.map_err(other)?;
+        check_not_restored(&info)?;
         let start = info.bounds.start;
         let (mut book, mut marker) = (Book::new(start, tidiness), None);
         while book.next < log.latest() {

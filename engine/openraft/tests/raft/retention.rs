@@ -223,3 +223,30 @@ fn opening_groups_does_not_block_the_thread_that_drives_the_shard() {
     }
     assert_eq!(bindings, Ok(1));
 }
+
+#[tokio::test]
+async fn a_raft_log_is_not_tiered_by_default_and_refuses_to_open_after_a_restore() {
+    use strandline_sweeper::tiering::{RestoreMode, TierSweep, restore};
+    let own =
+        Policy { max_age_ms: Bound::Off, max_bytes: Bound::Off, cleanup: Some(Cleanup::Delete), ..Policy::default() };
+    for (policy, uploads) in [(None, 0), (Some(own.clone()), 0), (Some(own.with_remote(true)), 1)] {
+        let [archive, old, new] = [(); 3].map(|()| tempfile::tempdir().expect("a directory"));
+        let bucket =
+            strandline_remote::Remote::new(format!("file://{}", archive.path().display())).connect().expect("a bucket");
+        let options = |root: &TempDir| {
+            strandline::Options::new(Config::new(root.path())).journal_bytes(4 << 20).remote(bucket.clone())
+        };
+        let store = Store::open_with(options(&old)).expect("a store");
+        if let Some(policy) = policy {
+            store.policies().define("own", &policy, "test").expect("a policy");
+            store.policies().bind(&log(&store).id().topic, "own", "test").expect("a binding");
+        }
+        drop(populate(&store).await);
+        let report = TierSweep::new(SharedClock::of(&store)).pass(&store, clock::read(), &Default::default());
+        assert_eq!(report.expect("a pass").uploaded, uploads);
+        restore(options(&new), RestoreMode::TakeOver).expect("a restore");
+        let restored = Store::open_with(options(&new)).expect("a store");
+        let opened = Groups::<Types>::open(&restored, &topic(), LogOptions::default()).await;
+        assert!(opened.is_err_and(|error| error.to_string().contains("new ID")));
+    }
+}
