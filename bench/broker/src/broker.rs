@@ -151,7 +151,7 @@ impl Broker {
             .filter(|(name, _)| !internal::is_internal(name))
             .flat_map(|(_, partitions)| partitions.values().cloned().collect::<Vec<_>>())
             .collect();
-        kept::restore(&producers, topics.partition(kept::TOPIC, 0).as_ref(), &logs, store.tiers().is_used())
+        kept::restore(&producers, topics.partition(kept::TOPIC, 0).as_ref(), &logs)
             .map_err(|error| NoTopics(error.to_string()))?;
         if let Some(log) = topics.partition(offsets::TOPIC, 0) {
             groups.open(log).map_err(|error| NoTopics(error.to_string()))?;

@@ -26,7 +26,7 @@ const WAIT_MAX: Duration = Duration::from_secs(60);
 /// How long memory for a large answer is waited for.
 const CROWDED_WAIT: Duration = Duration::from_millis(100);
 
-/// How long a fetch waits for the bucket, and after that for each further partition. The download continues, and a later
+/// How long a fetch waits for the bucket, and after that for each further local partition. The download continues, and a later
 /// fetch finds it in the cache.
 const REMOTE_WAIT: [Duration; 2] = [Duration::from_secs(2), Duration::from_millis(100)];
 
@@ -108,6 +108,8 @@ struct Fetched {
     watched: Vec<Watched>,
     /// A read has timed out.
     is_late: bool,
+    /// An evicted batch did not fit. Those of further partitions would be downloaded in vain too.
+    has_wasted_download: bool,
 }
 
 async fn read(broker: &Broker, (request, version): (&FetchRequest, i16), room: usize) -> Fetched {
@@ -154,7 +156,9 @@ async fn read_log(
     // Before the read: what comes meanwhile may be waited for with the rest.
     let end = if from > log.latest() { super::acknowledged_end(log).await } else { log.latest() };
     let is_unflushed = from > end && from <= log.bounds().written_end;
-    let reading = ((left > 0 || is_first) && !is_unflushed).then(|| read_batches(broker, log, from, left));
+    let is_evicted = (log.earliest()..log.eviction().evicted_end()).contains(&from);
+    let is_skipped = is_unflushed || (is_evicted && (fetched.is_late || fetched.has_wasted_download));
+    let reading = ((left > 0 || is_first) && !is_skipped).then(|| read_batches(broker, log, from, left));
     let read = match reading {
         Some(reading) if broker.store.config().bucket().is_some() => {
             let read = tokio::time::timeout(REMOTE_WAIT[usize::from(fetched.is_late)], reading).await.ok();
@@ -193,6 +197,7 @@ async fn read_log(
             let batches: Vec<_> = read.batches.iter().take_while(fits).collect();
             // Where more was there than one read gives, nothing that comes makes the answer longer.
             fetched.is_over |= batches.len() < read.batches.len() || read.next < end;
+            fetched.has_wasted_download |= is_evicted && batches.len() < read.batches.len();
             fetched.watched.push((log.clone(), read.next));
             let records = if read.batches.is_empty() && read.next > from {
                 gap(from, read.next, version)

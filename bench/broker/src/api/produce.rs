@@ -222,7 +222,10 @@ fn append_time_ms(batch: &Batch) -> i64 {
 /// A log's end and its count of refusals. The count is read first: a batch that a later search misses may be there.
 fn position(log: &Log) -> (Offset, u64) {
     let refusals = log.refusals();
-    (log.bounds().end, refusals)
+    let end = log.bounds().end;
+    // A restart reads the batches that saved producer state does not cover, and must not need the bucket for that.
+    log.eviction().hold_from(end);
+    (end, refusals)
 }
 
 /// Follows a submitted batch, or returns one for which the store had no capacity.

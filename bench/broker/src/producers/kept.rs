@@ -18,6 +18,9 @@ pub(crate) const TOPIC: &str = "__producer_state";
 /// How often what is new is kept: a start reads what came since.
 const KEPT_EVERY: Duration = Duration::from_secs(10);
 
+/// How soon it is saved if an eviction waits for that.
+const POLL: Duration = Duration::from_millis(500);
+
 /// How much is read at once, in bytes.
 const READ_BYTES: usize = 1 << 20;
 
@@ -32,18 +35,15 @@ struct Snapshot {
 ///
 /// # Errors
 /// What the store answers.
-pub(crate) fn restore(
-    producers: &Producers,
-    log: Option<&Log>,
-    logs: &[Log],
-    is_tiered: bool,
-) -> Result<(), ReadError> {
+pub(crate) fn restore(producers: &Producers, log: Option<&Log>, logs: &[Log]) -> Result<(), ReadError> {
     let mut rows: BTreeMap<Vec<u8>, Vec<u8>> = BTreeMap::new();
     if let Some(log) = log {
         log.table().catch_up(&mut rows)?;
     }
+    let mut has_bucket = true;
     for log in logs {
         let snapshot = rows.get(&key(log)).and_then(|row| serde_json::from_slice::<Snapshot>(row).ok());
+        let has_producers = snapshot.as_ref().is_some_and(|snapshot| !snapshot.producers.is_empty());
         let from = match snapshot {
             // Of another log that had its name.
             Some(Snapshot { until, .. }) if until > log.latest().0 => log.earliest(),
@@ -53,11 +53,18 @@ pub(crate) fn restore(
             }
             None => log.earliest(),
         };
-        // Starting must not wait for the bucket. No client retries a batch that old.
-        let info = is_tiered.then(|| log.stats().wait().ok()).flatten();
-        let evicted = info.and_then(|info| info.segments.into_iter().rfind(|segment| segment.is_remote()));
-        let from = evicted.map_or(from, |segment| from.max(segment.end));
-        if let Err(error) = each_numbered(log, from, |batch, at| producers.learn(log.id(), batch, at)) {
+        let learn = |batch, at| {
+            log.eviction().hold_from(at);
+            producers.learn(log.id(), batch, at);
+        };
+        // Only a full disk or another program evicts numbered batches that no snapshot covers.
+        let local = from.max(log.eviction().evicted_end());
+        if has_producers && has_bucket && from < local {
+            let Err(error) = each_numbered(log, from, learn) else { continue };
+            tracing::warn!(log = %log.id(), %error, "cannot read evicted batches; their retries may be stored twice");
+            has_bucket = false;
+        }
+        if let Err(error) = each_numbered(log, local, learn) {
             // A batch that comes again from there may be stored twice; nobody is kept from producing for that.
             tracing::warn!(log = %log.id(), %error, "cannot restore producer state; retries may be stored twice");
         }
@@ -111,7 +118,11 @@ fn key(log: &Log) -> Vec<u8> {
 /// Keeps what is new, now and then, until it is dropped.
 pub(crate) async fn keep_on(broker: &Arc<Broker>) {
     loop {
-        tokio::time::sleep(KEPT_EVERY).await;
+        let started = tokio::time::Instant::now();
+        tokio::time::sleep(if broker.store.config().bucket().is_some() { POLL } else { KEPT_EVERY }).await;
+        while started.elapsed() < KEPT_EVERY && !broker.store.tiers().take_awaits_hold() {
+            tokio::time::sleep(POLL).await;
+        }
         broker.aside_alone(keep).await;
     }
 }
@@ -133,6 +144,8 @@ pub(crate) fn keep(broker: &Broker) {
         if let Err(error) = append(broker, &key(&log), Some(&snapshot)) {
             broker.producers.not_kept(&id);
             tracing::warn!(log = %id, error, "cannot save producer state");
+        } else {
+            log.eviction().release_below(until);
         }
     }
 }

@@ -142,7 +142,7 @@ struct OfLog {
     known: HashMap<i64, Known>,
     /// Counts batches.
     heard: u64,
-    /// What `heard` was when it was kept last, and where the log ended.
+    /// What `heard` was when it was kept last, and the offset that this covered.
     kept: (u64, Offset),
 }
 
@@ -354,14 +354,14 @@ impl Producers {
     fn to_keep(&self, log: &LogId, end: Offset) -> Option<(Offset, Vec<Kept>)> {
         let mut logs = self.logs();
         let of_log = logs.entry(log.clone()).or_default();
-        let known = (of_log.heard, end);
-        if std::mem::replace(&mut of_log.kept, known) == known {
-            return None;
-        }
         let batches = of_log.known.values_mut().flat_map(|known| &mut known.batches);
         // One whose answer nobody has heard yet may be stored already, behind this.
         let from = batches.filter_map(|(_, fate)| fate.may_be_behind().copied()).min();
         let until = from.map_or(end, |from| from.min(end));
+        let known = (of_log.heard, until);
+        if std::mem::replace(&mut of_log.kept, known) == known {
+            return None;
+        }
         let kept = of_log.known.iter().map(|(id, known)| {
             // One that was answered before it was durable may be lost yet.
             let stored = known.batches.iter().map_while(|(range, fate)| match fate {

@@ -1,14 +1,17 @@
 //! Tiered storage with kcat and MinIO.
 
-use crate::common::{config, create, fetch, start, start_configured};
+use crate::common::{config, create, fetch, produce, start, start_configured};
 use crate::kcat::{SHORT_POLL, kcat};
+use crate::producers::{numbered, producer};
 use kafka_protocol::ResponseError;
 use std::time::{Duration, Instant};
+use strandline::layout::{FORMAT_FILE, SNAPSHOT_FILE};
 use strandline::{Options, Topic};
 use strandline_broker::limits::Limits;
 use strandline_remote::Remote;
+use strandline_sweeper::clock::{SharedClock, read_of};
 use strandline_sweeper::schedule::{Schedule, Sweeper};
-use strandline_sweeper::tiering::{RestoreMode, restore};
+use strandline_sweeper::tiering::{RestoreMode, TierSweep, restore};
 use strandline_testkit::minio::{BUCKET, KEY_ID, Minio, SECRET};
 
 const LOCAL_BYTES: u64 = 4 << 20;
@@ -74,4 +77,30 @@ fn without_a_bucket_only_turning_it_on_is_refused() {
     let codes =
         ["true", "false"].map(|value| create(&mut broker.client(), value, 1, &[("remote.storage.enable", value)]));
     assert_eq!(codes, [ResponseError::InvalidConfig.code(), 0]);
+}
+
+#[test]
+fn a_retry_of_an_evicted_batch_is_stored_once_after_a_kill() {
+    let place = tempfile::tempdir().expect("a directory");
+    let bucket = tempfile::tempdir().expect("a directory");
+    let remote = Remote::new(format!("file://{}", bucket.path().display())).connect().expect("a bucket");
+    let [root, copy] = ["store", "copy"].map(|name| place.path().join(name));
+    let broker = start_configured(Options::new(config(&root)).remote(remote), Limits::default(), None, None);
+    let client = &mut broker.client();
+    assert_eq!(create(client, "t", 1, &[("local.retention.bytes", "0")]), 0);
+    let batch = numbered(producer(client), 0, "v");
+    produce(client, "t", batch.clone());
+    let store = &broker.store;
+    store.log(&Topic::new("t").expect("a name"), Default::default()).expect("a log").seal().wait().expect("a seal");
+    let mut sweep = TierSweep::new(SharedClock::of(store));
+    assert!((0..600).any(|_| {
+        std::thread::sleep(Duration::from_millis(50));
+        sweep.pass(store, read_of(store), &Default::default()).expect("a pass").evicted == 1
+    }));
+    // Like a kill, this saves no producer state. The copy has no bucket either.
+    store.snapshot("killed", "test").expect("a snapshot");
+    let copied = std::process::Command::new("cp").arg("-a").args([&root.join("snapshots/killed"), &copy]).status();
+    assert!(copied.expect("cp").success());
+    std::fs::rename(copy.join(SNAPSHOT_FILE), copy.join(FORMAT_FILE)).expect("a store");
+    assert_eq!(produce(&mut start(&copy).client(), "t", batch).base_offset, 0);
 }
