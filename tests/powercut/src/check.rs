@@ -1,5 +1,6 @@
 //! Check: opens a store after a cut and compares all that is there with what may be.
 
+use crate::archive;
 use crate::clock::Clock;
 use crate::content::{self, AFTER_RECOVERY, ALL, is_table};
 use crate::history::{Found, Way, after_recovery};
@@ -19,12 +20,15 @@ const READ_BYTES: usize = 256 << 10;
 /// # Errors
 /// The clock cannot be read. What is wrong with the store is no error.
 pub fn check(job: &Job) -> Result<Checked, String> {
-    let Task::Check { ways, again } = &job.task else { return Err("this job is no check".to_owned()) };
+    let Task::Check { ways, position, again } = &job.task else { return Err("this job is no check".to_owned()) };
     let clock = Clock::open(&job.clock).map_err(|error| format!("the clock: {error}"))?;
     let expected = Expected { ways, again: again.as_ref(), clock };
     let mut checked = Checked::default();
-    match open(job) {
+    match open(job, archive::bucket_at(job, *position).map_err(|error| format!("the bucket: {error}"))?) {
         Ok(store) => {
+            if let Err(error) = archive::check(job, &store) {
+                checked.broke(Promise::Kept, error.to_string());
+            }
             check_store(&store, &expected, &mut checked);
             // This process ends now: closing in order would show nothing, and take its time.
             std::mem::forget(store);
@@ -83,6 +87,11 @@ fn check_store(store: &Store, expected: &Expected, checked: &mut Checked) {
             Ok(found) => check_log(found.as_ref(), expected, log, checked),
             Err(error) => checked.broke(Promise::GoesOn, format!("log {log}: {error}")),
         }
+    }
+    if let Ok(Some(replica)) = store.find(&content::replica_topic(), RangeNumber::default())
+        && let Err(error) = read_all(&replica, 0)
+    {
+        checked.violations.push(error.broken().of(format_args!("the replica")));
     }
     for wrong in misplaced(store).unwrap_or_else(|error| vec![error]) {
         checked.broke(Promise::Placed, wrong);

@@ -28,6 +28,11 @@ pub fn topic(log: usize) -> Topic {
     Topic::new(name).expect("short names are topics")
 }
 
+/// The topic that copies log 0.
+pub fn replica_topic() -> Topic {
+    Topic::new("replica").expect("short names are topics")
+}
+
 /// Whether a log is a table.
 pub fn is_table(log: usize) -> bool {
     (LOGS..ALL).contains(&log)

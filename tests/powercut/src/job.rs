@@ -37,6 +37,8 @@ pub enum Task {
     Check {
         /// For each log, the states that the history up to the cut allows.
         ways: Vec<Vec<Way>>,
+        /// The event before which the workload was cut.
+        position: u64,
         /// Where the power went away a second time, during an earlier check.
         again: Option<Again>,
     },

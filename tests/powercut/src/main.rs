@@ -4,6 +4,7 @@
 //! and makes its operations fail; `soak` runs a store for long, and looks whether anything grows.
 #![forbid(unsafe_code)]
 
+mod archive;
 mod check;
 mod child;
 mod clock;
@@ -14,6 +15,7 @@ mod cut;
 mod disk;
 mod error;
 mod faults;
+mod features;
 mod fuse;
 mod history;
 mod hostile;

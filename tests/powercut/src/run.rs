@@ -83,6 +83,9 @@ impl<'a> Run<'a> {
         if matches!(options.sync, Some(Sync::Dsync | Sync::File)) {
             report.verbs.remove(&Verb::Checkpoint); // These use no journal.
         }
+        if options.sabotage.is_some() {
+            report.verbs.retain(|verb, _| ![Verb::Tier, Verb::Repair].contains(verb));
+        }
         Ok(Run { options, interrupt, report, server, place })
     }
 
@@ -261,7 +264,8 @@ impl<'a> Run<'a> {
         let ways = (0..ALL).map(|log| ways(&work.worked.steps, log, wanted.position as u64)).collect();
         // What recovers is whole, except where the defect is one of recovery.
         let defect = work.shape.defect.filter(|defect| defect.affects_recovery());
-        let job = self.job(Shape { defect, ..work.shape }, Task::Check { ways, again });
+        let job =
+            self.job(Shape { defect, ..work.shape }, Task::Check { ways, position: wanted.position as u64, again });
         let outcome = self.send::<Result<Checked, String>>(&job)?;
         drop(mounted);
         match outcome {
@@ -314,7 +318,7 @@ fn shape(options: &Options, number: u64) -> Shape {
     // By seed, so that runs with adjacent seed ranges add up to one long run.
     let seed = options.seed.unwrap_or(1) + number;
     let (io, sync) = turns.get(seed.wrapping_sub(1) as usize % turns.len().max(1)).map_or(wanted, |turn| **turn);
-    Shape { io, sync, defect: options.sabotage, seed }
+    Shape { io, sync, defect: options.sabotage, mixes_features: options.sabotage.is_none(), seed }
 }
 
 /// Where a workload is cut, in order: anywhere; right behind an answer, where what was just acknowledged is youngest; right before a flush, where

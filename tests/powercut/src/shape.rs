@@ -99,6 +99,8 @@ pub struct Shape {
     pub sync: Sync,
     /// The deliberate defect, if any.
     pub defect: Option<Defect>,
+    /// Whether the seed also chooses [features](crate::features).
+    pub mixes_features: bool,
     /// Decides the rest.
     pub seed: u64,
 }
@@ -164,7 +166,7 @@ mod tests {
     #[test]
     fn every_seed_gives_a_configuration_that_can_work() {
         for seed in 0..50 {
-            let shape = Shape { io: Io::Direct, sync: Sync::Auto, defect: None, seed };
+            let shape = Shape { io: Io::Direct, sync: Sync::Auto, defect: None, mixes_features: false, seed };
             shape.options(shape.config(Path::new("x"))).check().expect("it can work");
         }
     }

@@ -24,10 +24,14 @@ pub enum Verb {
     Compact,
     /// A journal's tail advances, after write-back.
     Checkpoint,
+    /// A tiering pass uploads, evicts or deletes segments.
+    Tier,
+    /// A corrupt file is rebuilt from the bucket.
+    Repair,
 }
 
 /// All of them.
-pub const VERBS: [Verb; 9] = [
+pub const VERBS: [Verb; 11] = [
     Verb::Roll,
     Verb::Seal,
     Verb::Trim,
@@ -37,6 +41,8 @@ pub const VERBS: [Verb; 9] = [
     Verb::Snapshot,
     Verb::Compact,
     Verb::Checkpoint,
+    Verb::Tier,
+    Verb::Repair,
 ];
 
 /// When one was done, by the events of the disk.

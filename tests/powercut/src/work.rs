@@ -1,13 +1,15 @@
 //! Work: a store under a seeded load, one thread for each log. Each step is noted with how far the disk had come before it and when it was
 //! answered.
 
+use crate::archive::Archive;
 use crate::clock::Clock;
 use crate::compactor::{self, Compactor};
 use crate::content::{self, ALL, is_table};
+use crate::features::Feature;
 use crate::history::{Held, Step, What};
 use crate::job::{Job, Task, Worked};
 use crate::server::lock;
-use crate::shape::{HOST_FIELDS, Io, Sync};
+use crate::shape::{HOST_FIELDS, Io, Shape, Sync};
 use crate::verb::{Span, VERBS, Verb};
 use crate::watch::Watch;
 use std::fmt::Display;
@@ -15,9 +17,11 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::mpsc::{Receiver, Sender, channel};
 use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
+use strandline::pending::block_on;
 use strandline::policy::Policy;
-use strandline::{AppendError, Level, Log, Offset, RangeNumber, Receipt, Store};
+use strandline::{AppendError, Level, Log, Offset, RangeNumber, Receipt, ReplicationError, Store};
 use strandline_testkit::Random;
+use strandline_tests::bucket::SimBucket;
 
 /// Appends of a log that are outstanding at most.
 const OUTSTANDING_MAX: usize = 12;
@@ -37,9 +41,15 @@ const LOOKS_EVERY: Duration = Duration::from_millis(1);
 /// How long tables are left alone between two passes of compaction.
 const PASSES_EVERY: Duration = Duration::from_millis(10);
 
+/// The threads after those of the logs and of compaction.
+const TIERING: usize = ALL + 1;
+const COPYING: usize = ALL + 2;
+
 /// What all threads of a workload share.
 struct Shared {
     store: Store,
+    shape: Shape,
+    archive: Archive,
     clock: Clock,
     steps: Mutex<Vec<Step>>,
     spans: Mutex<Vec<Span>>,
@@ -59,16 +69,30 @@ pub fn work(job: &Job) -> Result<Worked, String> {
     let until = Instant::now() + Duration::from_millis(time_ms);
     let clock = Clock::open(&job.clock).map_err(told("the clock"))?;
     let (steps, spans, over) = (Mutex::default(), Mutex::default(), AtomicBool::new(false));
-    let store = open(job)?;
+    let archive = Archive::new(job).map_err(told("the bucket"))?;
+    let store = open(job, archive.bucket.clone())?;
     let mut watch = Watch::new(&job.root).map_err(told("the manifest and the journals"))?;
     let in_force = in_force(&store, job, &watch);
-    let shared = Arc::new(Shared { store, clock, steps, spans, solo: Mutex::default(), over, bytes_max, until });
-    let ends: Vec<_> = (0..=ALL)
+    let shared = Arc::new(Shared {
+        store,
+        shape: job.shape,
+        archive,
+        clock,
+        steps,
+        spans,
+        solo: Mutex::default(),
+        over,
+        bytes_max,
+        until,
+    });
+    let ends: Vec<_> = (0..ALL + 3)
         .map(|log| {
             let (shared, random) = (shared.clone(), Random::salted(job.shape.seed, log as u64));
             std::thread::spawn(move || {
                 let end = match log {
                     ALL => compact(&shared, random),
+                    TIERING => tier(&shared, random),
+                    COPYING => copy(&shared, random),
                     log => Writer::new(&shared, log, random).and_then(Writer::run),
                 };
                 shared.over.store(true, Ordering::Relaxed);
@@ -85,6 +109,7 @@ pub fn work(job: &Job) -> Result<Worked, String> {
         end.join().map_err(|_| "a thread of the workload panicked")??;
     }
     let shared = alone(shared)?;
+    shared.archive.save(job).map_err(told("the bucket"))?;
     let counters = shared.store.counters();
     watch.look(shared.now()?, &counters, shared.now()?);
     if Random::salted(job.shape.seed, 99).one_in(2) {
@@ -100,10 +125,41 @@ pub fn work(job: &Job) -> Result<Worked, String> {
 fn compact(shared: &Shared, random: Random) -> Result<(), String> {
     let mut compactor = Compactor::new(random);
     while !shared.is_over()? {
-        let begun = shared.now()?;
-        if compactor.pass(&shared.store)? {
-            let answered = shared.now()?;
-            lock(&shared.spans).push(Span { verb: Verb::Compact, begun, answered });
+        shared.span_if(Verb::Compact, || compactor.pass(&shared.store))?;
+        std::thread::sleep(PASSES_EVERY);
+    }
+    Ok(())
+}
+
+fn tier(shared: &Shared, mut random: Random) -> Result<(), String> {
+    while !shared.is_over()? {
+        if shared.shape.has(Feature::Bucket) {
+            let limit = random.pick(&[None, Some(0), Some(64 << 10)]);
+            shared.span_if(Verb::Tier, || shared.archive.pass(&shared.store, limit).map_err(told("tiering")))?;
+        }
+        std::thread::sleep(PASSES_EVERY);
+    }
+    Ok(())
+}
+
+/// Takes snapshots, and replicates log 0.
+fn copy(shared: &Shared, mut random: Random) -> Result<(), String> {
+    let store = &shared.store;
+    while !shared.is_over()? {
+        if shared.shape.has(Feature::Snapshots) && random.one_in(16) {
+            store.snapshot(&random.bits().to_string(), "test").map_err(told("a snapshot"))?;
+        }
+        let leader = store.find(&content::topic(0), RangeNumber::default()).map_err(told("the leader"))?;
+        if let Some(leader) = leader.filter(|_| shared.shape.has(Feature::Replica)) {
+            let replica = store.log(&content::replica_topic(), RangeNumber::default()).map_err(told("the replica"))?;
+            // The leader may be deleted meanwhile, and is truncated without a new epoch.
+            let Ok(update) = block_on(leader.fetch_for_replica(replica.replica_position(), 32 << 10)) else { continue };
+            match block_on(replica.replicate(&update)) {
+                Err(ReplicationError::Diverged { .. }) => {
+                    replica.reset(Offset(0)).wait().map(drop).map_err(told("a reset"))?
+                }
+                result => result.map_err(told("replication"))?,
+            }
         }
         std::thread::sleep(PASSES_EVERY);
     }
@@ -138,13 +194,15 @@ fn alone(mut shared: Arc<Shared>) -> Result<Shared, String> {
 }
 
 /// Opens the store of a workload or a check.
-pub fn open(job: &Job) -> Result<Store, String> {
+pub fn open(job: &Job, bucket: SimBucket) -> Result<Store, String> {
     let mut config = job.shape.config(&job.root);
     if job.shape.seed.is_multiple_of(2) {
         // This also delays write-back by age, so that more is only in the journal.
         config.idle_clean_after = Duration::from_secs(1);
     }
-    Store::open_with(job.shape.options(config)).map_err(told("opening"))
+    let options = job.shape.with_features(job.shape.options(config), matches!(job.task, Task::Check { .. }));
+    Store::open_with(if job.shape.has(Feature::Bucket) { options.remote(Arc::new(bucket)) } else { options })
+        .map_err(told("opening"))
 }
 
 /// What the store does, whatever it was asked for.
@@ -189,6 +247,16 @@ impl Shared {
         let answered = self.now()?;
         lock(&self.spans).push(Span { verb, begun, answered });
         Ok(done)
+    }
+
+    /// The same for something that returns whether it had anything to do.
+    fn span_if(&self, verb: Verb, does: impl FnOnce() -> Result<bool, String>) -> Result<(), String> {
+        let begun = self.now()?;
+        if does()? {
+            let answered = self.now()?;
+            lock(&self.spans).push(Span { verb, begun, answered });
+        }
+        Ok(())
     }
 
     fn is_over(&self) -> Result<bool, String> {
@@ -251,6 +319,10 @@ impl Writer {
                 10 => self.delete()?,
                 11..=12 => self.define()?,
                 15 if self.random.one_in(4) => self.append_alone()?,
+                16..=17 if self.shared.shape.has(Feature::Bucket) && self.shared.shape.has(Feature::Repair) => {
+                    let repair = || self.shared.archive.corrupt_and_repair(&self.shared.store, &self.log);
+                    self.shared.span_if(Verb::Repair, || repair().map_err(told("a repair")))?;
+                }
                 13..=14 => {
                     self.drain()?;
                     std::thread::sleep(Duration::from_millis(self.random.below_u64(25)));

@@ -134,7 +134,7 @@ impl<'a> Run<'a> {
 
     fn make(&self, turn: usize) -> Result<Base, Trouble> {
         let ((io, sync), seed) = (TURNS[turn], self.seed() * TURNS.len() as u64 + turn as u64);
-        let shape = Shape { io, sync, defect: None, seed };
+        let shape = Shape { io, sync, defect: None, mixes_features: false, seed };
         let Left { answer, tree, .. } = self.send(shape, Tree::default(), None, Task::Make)?;
         honest(&answer, shape)?;
         Ok(Base { shape: Shape { defect: self.options.sabotage, ..shape }, tree, models: answer.models })

@@ -73,7 +73,7 @@ impl Part {
             course: Course { on: ground.name(), ..Course::default() },
             plan: Plan::new(seed, takes, ground.fails()),
             random: Random::salted(seed, 400),
-            shape: Shape { io: Io::Direct, sync: Sync::Auto, defect: None, seed },
+            shape: Shape { io: Io::Direct, sync: Sync::Auto, defect: None, mixes_features: false, seed },
             leak: options.sabotage,
             calm: options.calm,
             interrupt,

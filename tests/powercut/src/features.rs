@@ -1,0 +1,44 @@
+//! The features that a power-cut workload has on, chosen by its seed.
+
+use crate::shape::Shape;
+use std::sync::Arc;
+use std::time::Duration;
+use strandline::Options;
+use strandline::encryption::MasterKey;
+use strandline_testkit::Random;
+
+#[derive(Clone, Copy, Debug)]
+pub enum Feature {
+    Key,
+    Bucket,
+    BucketFaults,
+    Erasure,
+    Snapshots,
+    Replica,
+    /// Of uploaded segments that the workload corrupts.
+    Repair,
+    /// Recovery runs with other settings than the workload.
+    ChangedSettings,
+}
+
+impl Shape {
+    /// Every fourth seed has all features. A run with an injected defect has none, so that nothing hides it.
+    pub fn has(&self, feature: Feature) -> bool {
+        self.mixes_features && (self.seed.is_multiple_of(4) || Random::salted(self.seed, 20 + feature as u64).one_in(2))
+    }
+
+    /// Adds all but the bucket.
+    pub fn with_features(&self, mut options: Options, is_recovery: bool) -> Options {
+        let has_changed = is_recovery && self.has(Feature::ChangedSettings);
+        if has_changed {
+            options = options.configure(|config| config.shards = 3 - config.shards);
+        }
+        if self.has(Feature::Erasure) != has_changed {
+            options = options.erase_within(Duration::from_secs(1));
+        }
+        if self.has(Feature::Key) || has_changed {
+            options = options.encryption(Arc::new(MasterKey::new([7; 32])));
+        }
+        options
+    }
+}
