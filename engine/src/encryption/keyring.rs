@@ -191,7 +191,8 @@ impl Keyring {
         let stored = keys.topics.get(topic).into_iter().flatten().find(|stored| stored.record.wrapped.id == id);
         let Some(StoredKey { key, record, .. }) = stored else {
             return Err(KeyError::new(format!(
-                "topic {topic} is encrypted with key {id}, which was destroyed or is missing from strandline.keys"
+                "topic {topic} is encrypted with key {id}, which was destroyed or is missing from strandline.keys; \
+                 `strandline repair --apply` restores it if a bucket has it"
             )));
         };
         let master = record.wrapped.master();

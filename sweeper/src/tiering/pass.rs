@@ -109,10 +109,11 @@ impl TierSweep {
         let quiet = input.logs(&state, &state).filter(|listed| listed.log.needs_seal(&input.now));
         let seals = stream::iter(quiet).take(input.limits.segments_per_pass).map(|listed| input.tiers.seal(listed.id));
         seals.buffer_unordered(AT_ONCE).count().await;
-        if !self.publisher.is_owner() {
+        // Uploads must not take the space that deletion has freed for the catalog.
+        if !self.publisher.is_owner() || self.publisher.is_full() {
             self.publish(input, store, &mut state, report).await?;
         }
-        if self.publisher.is_owner() {
+        if self.publisher.is_owner() && !self.publisher.is_full() {
             self.heal(input, store, &mut state, report).await?;
             self.upload(input, store, &mut state, report).await?;
             if self.publisher.is_check_due(input) || !self.is_published(input, store, &state) {

@@ -28,6 +28,8 @@ pub(super) struct Publisher {
     is_owner: bool,
     /// A later write may have taken effect, or may yet.
     is_uncertain: bool,
+    /// The bucket had no space for the last catalog.
+    is_full: bool,
     /// The segments of the catalog and of such writes. `None` before the first write.
     needed: Option<BTreeSet<Uid>>,
     /// Pages that no catalog can name any more.
@@ -37,6 +39,10 @@ pub(super) struct Publisher {
 impl Publisher {
     pub fn is_owner(&self) -> bool {
         self.is_owner
+    }
+
+    pub fn is_full(&self) -> bool {
+        self.is_full
     }
 
     pub fn catalog(&self) -> &State {
@@ -139,6 +145,7 @@ impl Publisher {
                     .filter(|(segment, old)| draft.record(segment).is_some_and(|new| new.opening() == old.opening()));
                 self.needed = Some(live.map(|(_, old)| old.uid).chain(uids).collect());
                 self.superseded.extend(keys.into_iter().filter(|key| !self.keys.contains(key)));
+                self.is_full = true;
                 return Err(error.into());
             }
             owner => owner?,
@@ -152,6 +159,7 @@ impl Publisher {
         self.damaged.clear();
         self.needed = Some(uids);
         self.is_owner = true;
+        self.is_full = false;
         self.is_uncertain = false;
         Ok(())
     }

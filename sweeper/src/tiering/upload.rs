@@ -51,7 +51,7 @@ struct Upload {
     read: Option<(Objects, RemoteEntry)>,
     /// Why it could not be read, and when to try again.
     unreadable: Option<(VerbError, u64)>,
-    /// The number of its latest failure, which puts it behind the others.
+    /// The number of its latest failure, which puts its log behind the others.
     failure: u64,
 }
 
@@ -111,6 +111,8 @@ impl Uploader {
         for Listed { id, record, log, segments } in input.logs(state, catalog) {
             let is_replicated = record.replica.high_watermark.is_some() && log.backlog().next().is_some();
             let watermark = if is_replicated { input.tiers.high_watermark(id).await? } else { None };
+            // Neither falls within a log, since the catalog cannot list what follows a hole.
+            let mut failure = 0;
             let mut since_ms = 0;
             for index in
                 log.backlog().filter(|index| self.can_upload(&segments[*index].1.uid)).take(most.saturating_add(1))
@@ -123,7 +125,7 @@ impl Uploader {
                     break;
                 }
                 since_ms = tiered.sealed_at_ms.max(since_ms);
-                let failure = self.uploads.get(&segment.uid).map_or(0, |upload| upload.failure);
+                failure = self.uploads.get(&segment.uid).map_or(0, |upload| upload.failure).max(failure);
                 wanted.push((failure, since_ms, SegmentId { log: id.clone(), seq }, segment.uid, tiered.bytes));
             }
         }

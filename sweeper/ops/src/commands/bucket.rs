@@ -13,9 +13,19 @@ use std::path::Path;
 use strandline::layout::directory_name;
 use strandline::manifest::state::State;
 use strandline::policy::DefaultRetention;
-use strandline::remote::{Bucket, Location};
+use strandline::remote::{Bucket, Location, RemoteErrorKind};
 use strandline::view::View;
 use strandline_sweeper::tiering::{self, CatalogProblems, TierError};
+
+/// Tells a prefix that does not allow a change from one that cannot be reached.
+pub(super) fn refusal(error: impl Into<TierError>) -> OpsError {
+    match error.into() {
+        TierError::Remote(error) if error.kind == RemoteErrorKind::Invalid => {
+            OpsError::new(Exit::Refused, "remote", error.message)
+        }
+        error => error.into(),
+    }
+}
 
 pub(super) fn move_bucket(cli: &Cli) -> Result<Exit, OpsError> {
     let bucket = bucket_of(&cli.settings()?, "move-bucket")?;
@@ -23,7 +33,7 @@ pub(super) fn move_bucket(cli: &Cli) -> Result<Exit, OpsError> {
     let Reach::Own(desk) = &reach else {
         return Err(OpsError::new(Exit::Refused, "running", "the store is running: stop it first"));
     };
-    let segments = count(tiering::move_to_bucket(&desk.store)?, "segment");
+    let segments = count(tiering::move_to_bucket(&desk.store).map_err(refusal)?, "segment");
     let url = escaped(bucket.url());
     let done =
         format!("the store now owns {url}, and uploads {segments} again when it runs. The old prefix is unchanged");

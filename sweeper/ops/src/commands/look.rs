@@ -154,7 +154,12 @@ fn read_one(view: &View, segment: &ListedSegment, bar: &ProgressBar) -> Result<L
         }
     };
     let index = found.index.map(|why| whole(DamageKind::Index, from_offset, why.to_owned()));
-    let damage = found.damage.into_iter().map(|damage| Damage::of(&name, damage)).chain(index).collect();
+    let mut damage = Vec::from_iter(found.damage.into_iter().map(|damage| Damage::of(&name, damage)).chain(index));
+    if segment.location == Location::Both {
+        damage
+            .iter_mut()
+            .for_each(|damage| damage.reason += " (in the local file; reads and repair use the bucket's copy)");
+    }
     Ok(Looked { segments: 1, batches: found.batches, bytes: found.bytes, damage, ..Looked::default() })
 }
 

@@ -87,8 +87,7 @@ impl Restore {
             if !self.discard_newer
                 && let Ok(snapshot) = crate::metadata::read(&from)
             {
-                let checked = tiering::check_take_over(&*bucket, snapshot.store, &snapshot.state);
-                checked.map_err(|error| OpsError::new(Exit::Refused, "remote", error.message))?;
+                tiering::check_take_over(&*bucket, snapshot.store, &snapshot.state).map_err(super::bucket::refusal)?;
             }
         }
         let report = if is_url { self.restore_catalog(&settings)? } else { self.restore_snapshot(cli, &from)? };

@@ -35,6 +35,9 @@ impl Desk {
             let (next, running, mut current) = (load()?, self.running_settings(), self.settings());
             let credentials = self.store.config().bucket().map_or(Ok(()), |bucket| bucket.reload());
             credentials.map_err(|error| OpsError::new(Exit::Usage, BAD_REMOTE, error.message))?;
+            if next.origin_of("remote.credentials_file").is_some() {
+                tracing::info!("read remote.credentials_file again");
+            }
             let current = current.get_or_insert(running);
             let changes = current.turned(&next);
             self.store.policies().set_default_retention(next.retention());

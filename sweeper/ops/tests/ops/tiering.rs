@@ -272,11 +272,11 @@ fn an_old_snapshot_takes_over_only_if_told_to_discard_later_uploads() {
 fn a_store_moves_to_an_empty_bucket_unless_that_loses_evicted_segments() {
     let (mut tiered, ..) = Tiered::with_two_copies();
     let root = tiered.place.root();
-    assert_says(tiered.run(&root, &["move-bucket"]), 5, "already");
+    assert_says(tiered.run(&root, &["move-bucket"]), 3, "already");
     tiered.bucket = tempfile::tempdir().expect("a directory");
     tiered.url = format!("file://{}", tiered.bucket.path().display());
     assert!(tiered.pass(&root).is_some_and(|error| error.contains("move-bucket")));
-    assert_says(tiered.run(&root, &["move-bucket"]), 5, "lacks evicted segment");
+    assert_says(tiered.run(&root, &["move-bucket"]), 3, "lacks evicted segment");
     tiered.place.json(&["topic", "delete", "t", "--yes"]);
     assert_says(tiered.run(&root, &["move-bucket"]), 0, "uploads 1 segment");
     assert_eq!(tiered.pass(&root), None);

@@ -79,3 +79,20 @@ fn many_readers_download_little_more_than_they_read() {
     let ratio = store.bucket.lock().bytes_read as f64 / store.sweep.status().total.remote_only_bytes as f64;
     assert!((1.0..1.3).contains(&ratio), "{ratio}");
 }
+
+#[test]
+fn space_in_a_full_bucket_goes_to_the_catalog_and_then_to_the_oldest_segment() {
+    let full = Failure::Rejected(RemoteErrorKind::Full);
+    let mut store = Tiered::filled(1, 1);
+    store.settle();
+    store.fill(0, 3);
+    store.trim(0, 3);
+    store.limits.segments_per_pass = 1;
+    for rule in [("PUT", full), ("PUT catalog", full)] {
+        store.bucket.fail(rule);
+        assert_eq!(store.pass().uploaded, 0);
+    }
+    store.bucket.fail(None);
+    store.pass();
+    assert_eq!(store.restorable(0), 3..7);
+}
