@@ -6,7 +6,7 @@ use std::os::unix::fs::{DirBuilderExt, OpenOptionsExt};
 use std::path::{Path, PathBuf};
 use std::sync::Once;
 use std::time::UNIX_EPOCH;
-use strandline::format::object::SEGMENTS_DIRECTORY;
+use strandline::format::object::{OWNER_KEY, SEGMENTS_DIRECTORY};
 use strandline::remote::Condition;
 
 pub struct Directory {
@@ -64,7 +64,8 @@ impl Directory {
     /// Removes what killed writers have left. A live one that loses its file fails and retries.
     fn remove_staging_files(&self) {
         let list = |directory: &Path| fs::read_dir(directory).into_iter().flatten().flatten().map(|entry| entry.path());
-        let is_ours = |name: &str| name == "owner" || name.bytes().all(|byte| byte.is_ascii_hexdigit() || byte == b'.');
+        let is_ours =
+            |name: &str| name == OWNER_KEY || name.bytes().all(|byte| byte.is_ascii_hexdigit() || byte == b'.');
         let is_staging = |path: &PathBuf| {
             let parts = path.file_name().and_then(|name| name.to_str()?.split_once('#'));
             parts.is_some_and(|(name, number)| is_ours(name) && number.parse::<u128>().is_ok())

@@ -1,6 +1,6 @@
 //! Rebuilds a store from its bucket.
 
-use super::owner::{Owner, invalid};
+use super::owner::{CATALOG_DIRECTORY, Owner, invalid};
 use super::report::TierError;
 use futures_util::TryStreamExt;
 use strandline::format::remote_entry::Claim;
@@ -39,7 +39,7 @@ pub fn restore(options: Options, mode: RestoreMode) -> Result<(), TierError> {
 
 pub(super) async fn read_owner(bucket: &dyn Bucket) -> Result<Owner, RemoteError> {
     let Some(owner) = Owner::read(bucket).await? else {
-        bucket.list("catalog").try_next().await?; // Tells a missing bucket from an empty prefix.
+        bucket.list(CATALOG_DIRECTORY).try_next().await?; // Tells a missing bucket from an empty prefix.
         return Err(invalid(bucket, "there is no store at this prefix; use the lost store's remote.url"));
     };
     Ok(owner)
