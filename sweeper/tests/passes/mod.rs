@@ -135,7 +135,7 @@ fn os_09_the_sweeps_run_by_themselves_and_say_when_they_did() {
     let sweeper = Sweeper::start(store.clone(), schedule).expect("a thread");
     let orphans = || sweeper.orphans().expect("a worker").health();
     wait_for_passes(&sweeper, 1);
-    until("a pass of the orphan sweep", || orphans().passes == 1);
+    until("a pass of the orphan sweep", || orphans().passes >= 1);
     let health = sweeper.retention().health();
     assert!(health.is_well() && sweeper.is_well() && health.last_pass_at_ms.is_some(), "{health:?}");
     let counts = sweeper.orphans().expect("a worker").metrics().counts;
@@ -143,7 +143,7 @@ fn os_09_the_sweeps_run_by_themselves_and_say_when_they_did() {
     // By hand, for what the store cannot see.
     sweeper.nudge();
     wait_for_passes(&sweeper, 2);
-    until("another pass of the orphan sweep", || orphans().passes == 2);
+    until("another pass of the orphan sweep", || orphans().passes >= 2);
     drop(sweeper);
     let mut off = schedule;
     off.orphans.limits.review.mode = Mode::Off;

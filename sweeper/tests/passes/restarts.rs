@@ -32,7 +32,9 @@ fn close(store: Arc<Store>) {
 
 /// What a pass says that is made from now on.
 fn next_report(sweeper: &Sweeper) -> Report {
-    let before = sweeper.retention().health().passes;
+    let health = sweeper.retention().health();
+    // A running pass has read its inputs already.
+    let before = health.passes + u64::from(health.under_way_since_ms.is_some());
     sweeper.nudge();
     wait_for_passes(sweeper, before + 1);
     sweeper.retention().health().last_report.expect("it did its work")
