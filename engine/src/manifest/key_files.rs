@@ -130,7 +130,9 @@ impl<'a, D: Disk, W: FlushWatch> KeyFiles<'a, D, W> {
         let failures = self.watch.failures();
         let file = self.open_file(&name(number, NEW), OpenFile::New).await?;
         self.write(&file, &record.encode(self.store)).await?;
+        // The new file must be durable before it takes the place of a live key.
         transfer::sync(self.disk, &file).await?;
+        self.watch.failure_since(failures).await.map_or(Ok(()), Err)?;
         transfer::rename(self.disk, &self.directory, &name(number, NEW), target).await?;
         self.sync().await?;
         self.watch.failure_since(failures).await.map_or(Ok(()), Err)
@@ -260,5 +262,45 @@ impl<'a, D: Disk, W: FlushWatch> KeyFiles<'a, D, W> {
             count += written.map(|()| 1)?;
         }
         Ok(count)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::format::key::{KeyId, WrappedKey};
+    use std::cell::Cell;
+    use strandline_disk::Verb;
+    use strandline_disk::sim::{SimWorld, drive};
+
+    /// Reports a failed flush after this many checks.
+    struct FailsAfter(Cell<u32>);
+
+    impl FlushWatch for FailsAfter {
+        fn failures(&self) -> u64 {
+            0
+        }
+
+        async fn failure_since(&self, _: u64) -> Option<DiskError> {
+            let left = self.0.replace(self.0.get().saturating_sub(1));
+            (left == 0).then(|| DiskError::new(Verb::DurableWrite, "other", Errno::IO))
+        }
+    }
+
+    #[test]
+    fn a_file_that_a_failed_flush_may_have_lost_does_not_replace_a_key() {
+        let world = SimWorld::new(1);
+        let disk = world.open();
+        let watch = FailsAfter(Cell::new(u32::MAX));
+        let wrapped = WrappedKey { id: KeyId(1), sealed: [1; _] };
+        let mut record = KeyRecord { topic: crate::Topic::new("t").expect("a name"), is_own: true, wrapped };
+        let files = drive(&disk, KeyFiles::open(&disk, &watch, StoreId(1), &disk.root())).expect("a directory");
+        drive(&disk, files.create(7, &record)).expect("a file");
+        let contents = || world.read_file(&format!("{KEYS_DIRECTORY}/{}", name(7, ""))).expect("a file");
+        let before = contents();
+        record.wrapped.sealed[0] = 2;
+        watch.0.set(2); // Both copies are written, and the sync is in doubt.
+        drive(&disk, files.replace(7, &name(7, ""), &record)).expect_err("a failed flush");
+        assert!(contents() == before);
     }
 }
