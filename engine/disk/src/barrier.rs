@@ -1,6 +1,5 @@
 //! Decides from the capability report whether one barrier can safely replace per-file syncs.
 //!
-//! `docs/internals/durability.md` explains the conditions.
 
 use crate::capabilities::{Barrier, Direct, Drive, Filesystem, Journal};
 

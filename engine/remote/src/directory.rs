@@ -6,7 +6,7 @@ use std::os::unix::fs::{DirBuilderExt, OpenOptionsExt};
 use std::path::{Path, PathBuf};
 use std::sync::Once;
 use std::time::UNIX_EPOCH;
-use strandline::format::object::{OWNER_KEY, SEGMENTS_DIRECTORY};
+use strandline::format::object::{CATALOG_DIRECTORY, OWNER_KEY, SEGMENTS_DIRECTORY};
 use strandline::remote::Condition;
 
 pub struct Directory {
@@ -72,7 +72,7 @@ impl Directory {
         };
         let clean = |directory: &Path| list(directory).filter(is_staging).for_each(|path| drop(fs::remove_file(path)));
         clean(&self.root);
-        clean(&self.root.join("catalog"));
+        clean(&self.root.join(CATALOG_DIRECTORY));
         for segment in list(&self.root.join(SEGMENTS_DIRECTORY)).filter(|path| !path.is_symlink()) {
             clean(&segment);
             let _not_empty = fs::remove_dir(segment);

@@ -7,6 +7,7 @@ use std::ops::Range;
 use strandline_disk::{BLOCK, Position};
 
 pub const OWNER_KEY: &str = "owner";
+pub const CATALOG_DIRECTORY: &str = "catalog";
 pub const SEGMENTS_DIRECTORY: &str = "segments";
 /// Each object has this much of the header and the data. The last also has the index and the footer.
 pub const PART_BYTES: u64 = 8 << 20;

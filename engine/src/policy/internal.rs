@@ -3,6 +3,7 @@
 
 use super::{Cleanup, Policies};
 use crate::id::Topic;
+use std::ops::Bound::{Excluded, Included};
 
 const TOPICS: [&str; 2] = ["__consumer_offsets", "__producer_state"];
 
@@ -24,8 +25,9 @@ impl Policies {
     /// `openraft:TOPIC` is defined.
     #[must_use]
     pub fn is_raft(&self, topic: &Topic) -> bool {
+        let mut named = self.definitions.range::<str, _>((Included("openraft:"), Excluded("openraft;")));
         self.bindings.get(topic).is_some_and(|name| name.as_str() == "openraft")
-            || self.definitions.contains_key(format!("openraft:{topic}").as_str())
+            || (named.next().is_some() && self.definitions.contains_key(format!("openraft:{topic}").as_str()))
     }
 
     /// The internal topic whose policy this is.

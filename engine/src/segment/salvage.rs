@@ -8,7 +8,7 @@ use super::scrub::check_metadata;
 use super::source::{Backing, SegmentSource};
 use super::writer::SegmentWriter;
 use crate::format::batch::ALIGN;
-use crate::format::object::Objects;
+use crate::format::object::{Objects, PART_BYTES};
 use crate::format::segment::DATA_START;
 use crate::id::Offset;
 use std::ops::Range;
@@ -104,16 +104,34 @@ impl Diagnosis {
     }
 }
 
-/// The first of `candidates` that holds an earlier generation of a segment.
+/// Objects that may hold the records of a rewritten segment that is not uploaded yet.
+#[derive(Clone, Debug, Default)]
+pub struct Predecessors {
+    /// What the catalog lists for the segment. It is usable without its header block.
+    pub published: Option<Objects>,
+    /// Objects of any segment.
+    pub candidates: Vec<Objects>,
+}
+
+impl Predecessors {
+    pub fn iter(&self) -> impl Iterator<Item = &Objects> {
+        self.published.iter().chain(&self.candidates)
+    }
+}
+
+/// The first of `predecessors` that holds an earlier generation of a segment.
 pub async fn find_predecessor<D: Disk>(
     disk: &D,
     cache: &Arc<RemoteCache>,
     closed: &Closed,
-    candidates: &[Objects],
+    predecessors: &Predecessors,
 ) -> Result<Option<Closed>, DiskError> {
-    for &Objects { uid, generation, term, logical_bytes } in candidates {
+    for &Objects { uid, generation, term, logical_bytes } in predecessors.iter() {
         let mut copy = Closed { uid, generation, logical_bytes, ..closed.unopened() };
         copy.evict(Evicted { cache: cache.clone(), term }, i64::MIN);
+        if predecessors.published.is_some() {
+            return Ok(Some(copy));
+        }
         match copy.source(disk).await?.read_header().await {
             Ok(Ok(header)) if header.segment == closed.id && header.opened_at_ms == closed.opened_at_ms => {
                 return Ok(Some(copy));
@@ -123,6 +141,10 @@ pub async fn find_predecessor<D: Disk>(
         }
     }
     Ok(None)
+}
+
+fn next_part(position: Position) -> Position {
+    position.plus(1).block_ceiling(PART_BYTES as usize)
 }
 
 /// Copies what the bucket has of a damaged range.
@@ -141,7 +163,8 @@ async fn download<D: Disk>(
     let mut next = damage.from;
     let mut lost = Vec::new();
     while next < damage.to {
-        let resumed = match reader.next().await {
+        let position = reader.position();
+        let resume_at = match reader.next().await {
             Ok(Some((batch, _))) if batch.end <= next => continue,
             Ok(Some((batch, payload))) if batch.first < damage.to => {
                 lost.extend((batch.first > next).then_some(next..batch.first));
@@ -152,19 +175,13 @@ async fn download<D: Disk>(
                 continue;
             }
             Ok(_) => break,
-            Err(SegmentError::Corrupt(position)) => {
-                reader.seek(position.plus(ALIGN));
-                reader.find_header(end).await
-            }
-            Err(SegmentError::Disk(error)) => Err(error),
+            Err(SegmentError::Corrupt(position)) => position.plus(ALIGN),
+            Err(SegmentError::Disk(error)) => file.cache.confirm_missing(error).await.map(|()| next_part(position))?,
         };
-        match resumed {
-            Ok(Some(_)) => {}
-            Ok(None) => break,
-            Err(error) => {
-                file.cache.confirm_missing(error).await?;
-                break;
-            }
+        reader.seek(resume_at);
+        while let Err(error) = reader.find_header(end).await {
+            file.cache.confirm_missing(error).await?;
+            reader.seek(next_part(reader.position()));
         }
     }
     lost.extend((next < damage.to).then_some(next..damage.to));

@@ -6,6 +6,7 @@ use crate::error::VerbError;
 use crate::format::object::Objects;
 use crate::id::SegmentId;
 use crate::policy::COMPACTION_LEVEL;
+use crate::segment::salvage::Predecessors;
 use crate::shard::protocol::{Loss, Operation, Repaired, Verdict};
 
 impl Store {
@@ -18,9 +19,20 @@ impl Store {
     /// [`VerbError::NoSuchLog`], [`VerbError::NoSuchSegment`], [`VerbError::NotFinalized`], [`VerbError::Latched`],
     /// [`VerbError::Host`], or a disk or manifest error. The segment is either unchanged or fully repaired.
     pub fn repair_segment(&self, segment: &SegmentId, actor: &str) -> Result<Audited<Repaired>, VerbError> {
+        self.repair_segment_from(segment, None, actor)
+    }
+
+    /// Like [`Store::repair_segment`], given the predecessor that the bucket's catalog lists for it.
+    #[doc(hidden)]
+    pub fn repair_segment_from(
+        &self,
+        segment: &SegmentId,
+        published: Option<Objects>,
+        actor: &str,
+    ) -> Result<Audited<Repaired>, VerbError> {
         let aside = |done: Option<&Repaired>| done.and_then(|repaired| repaired.aside.clone());
         let deed = |done: Option<&Repaired>| Deed::SegmentRepaired { segment: segment.clone(), aside: aside(done) };
-        self.audited(actor, || self.repaired(segment), deed)
+        self.audited(actor, || self.repaired(segment, published), deed)
     }
 
     /// The objects pending deletion that may hold the records of a rewritten segment that is not uploaded yet.
@@ -36,14 +48,14 @@ impl Store {
         Ok(all)
     }
 
-    fn repaired(&self, segment: &SegmentId) -> Verdict<Repaired> {
+    fn repaired(&self, segment: &SegmentId, published: Option<Objects>) -> Verdict<Repaired> {
         if !self.is_at(COMPACTION_LEVEL) {
             return Err(VerbError::NotFinalized { log: segment.log.clone(), what: "repaired segments" });
         }
         let (log, seq) = (self.log_of(segment)?, segment.seq);
-        let predecessors = self.predecessors(segment)?;
+        let predecessors = Box::new(Predecessors { published, candidates: self.predecessors(segment)? });
         let ask = || {
-            log.ask(|answer| Operation::Rebuild {
+            log.ask(|answer| Operation::Repair {
                 seq,
                 loss: Loss::Accepted,
                 predecessors: predecessors.clone(),

@@ -20,6 +20,7 @@ use crate::manifest::{identity, page};
 use crate::pending::{Answer, Pending, pair};
 use crate::removal::workers::exporter::ExportRequest;
 use crate::segment::export::Export;
+use crate::segment::salvage::Predecessors;
 use crate::shard::Siblings;
 use crate::shard::Suspects;
 use crate::shard::protocol::{
@@ -181,8 +182,8 @@ impl Tiers {
 
     /// Rebuilds a damaged file with the help of its copy, or else of the `published` one that it replaces, if that loses no record.
     pub fn heal(&self, segment: &SegmentId, published: Option<Objects>) -> Pending<Verdict<Repaired>> {
-        let predecessors = Vec::from_iter(published);
-        self.run(&segment.log, |answer| Operation::Rebuild {
+        let predecessors = Box::new(Predecessors { published, candidates: Vec::new() });
+        self.run(&segment.log, |answer| Operation::Repair {
             seq: segment.seq,
             loss: Loss::Refused,
             predecessors,

@@ -4,7 +4,7 @@ use super::objects::{self, Listing};
 use super::owner::{CATALOG_DIRECTORY, Owner};
 use super::report::TierError;
 use futures_util::TryStreamExt;
-use strandline::format::object::OWNER_KEY;
+use strandline::format::object::{OWNER_KEY, Objects};
 use strandline::id::{SegmentId, StoreId};
 use strandline::manifest::state::{SegmentRecord, State};
 use strandline::pending::block_on;
@@ -97,4 +97,14 @@ pub fn restore_keys(store: &Store) -> Result<Vec<Topic>, TierError> {
     let (id, _) = store.tiers().state().wait()?;
     let (catalog, _) = block_on(read_catalog(bucket, id))?.unwrap_or_default();
     Ok(block_on(store.tiers().restore_keys(&catalog))?)
+}
+
+/// The cataloged objects that a rewritten segment is about to replace, if the catalog can be read.
+#[must_use]
+pub fn published_predecessor(store: &Store, segment: &SegmentId) -> Option<Objects> {
+    let bucket = &**store.config().bucket()?;
+    let (id, state) = store.tiers().state().wait().ok()?;
+    state.record(segment).filter(|record| record.generation.0 > 0)?;
+    let (catalog, _) = block_on(read_catalog(bucket, id)).ok()??;
+    super::heal::predecessor(segment, &state, &catalog)
 }

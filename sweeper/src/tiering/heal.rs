@@ -6,6 +6,7 @@ use super::report::TierReport;
 use super::upload::upload_again;
 use std::collections::BTreeMap;
 use strandline::VerbError;
+use strandline::format::object::Objects;
 use strandline::id::SegmentId;
 use strandline::manifest::state::State;
 use strandline::remote::Location;
@@ -29,10 +30,7 @@ impl Healer {
     pub async fn heal_files(&mut self, input: PassInput<'_>, state: &State, catalog: &State, report: &mut TierReport) {
         let boot_ms = (input.boot_ms)();
         for (segment, _) in Vec::from_iter(self.waiting.extract_if(.., |_, due_ms| *due_ms <= boot_ms).take(AT_ONCE)) {
-            let own = state.record(&segment).and_then(|record| record.objects());
-            let published =
-                catalog.record(&segment).and_then(|record| record.objects()).filter(|objects| own != Some(*objects));
-            match input.tiers.heal(&segment, published).await {
+            match input.tiers.heal(&segment, predecessor(&segment, state, catalog)).await {
                 Ok(healed) if healed.rot.is_empty() => {}
                 Ok(_) => tracing::warn!(%segment, "rebuilt a corrupt segment from its copy in the bucket"),
                 Err(error @ VerbError::Damaged { .. }) => report.fail(error),
@@ -44,6 +42,14 @@ impl Healer {
             }
         }
     }
+}
+
+/// The cataloged objects that a rewritten segment is about to replace.
+pub(super) fn predecessor(segment: &SegmentId, state: &State, catalog: &State) -> Option<Objects> {
+    let own = state.record(segment).filter(|own| !own.tier.location.is_uploaded())?;
+    let listed = catalog.record(segment).filter(|listed| listed.opening() == own.opening())?;
+    // They would bring back what compaction has removed.
+    listed.objects().filter(|_| !state.policies.cleanup(&segment.log.topic).compacts())
 }
 
 /// Checks the objects of files that were scrubbed, and so at the scrub's rate.

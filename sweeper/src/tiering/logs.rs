@@ -98,7 +98,10 @@ impl TierStatus {
         let mut status =
             TierStatus { url: claim.url, is_read_only: claim.is_read_only, pending_deletions, ..TierStatus::default() };
         for listed in list(state, state, policies, defaults) {
-            let usage = listed.usage();
+            let mut usage = listed.usage();
+            if claim.is_read_only {
+                usage = TierUsage { backlog_bytes: 0, backlog_since_ms: None, ..usage };
+            }
             if usage != TierUsage::default() {
                 status.total.add(&usage);
                 status.topics.entry(listed.id.topic.clone()).or_default().add(&usage);

@@ -20,7 +20,7 @@ mod upload;
 mod worker;
 
 #[doc(hidden)]
-pub use audit::{CatalogProblems, check_catalog, is_copy_intact, missing_segments};
+pub use audit::{CatalogProblems, check_catalog, is_copy_intact, missing_segments, published_predecessor};
 pub use audit::{check, restore_keys};
 #[doc(hidden)]
 pub use input::PassInput;

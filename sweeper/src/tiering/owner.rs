@@ -14,7 +14,7 @@ use strandline::manifest::catalog;
 use strandline::manifest::state::State;
 use strandline::remote::{Bucket, Condition, RemoteError, RemoteErrorKind};
 
-pub(super) const CATALOG_DIRECTORY: &str = "catalog";
+pub(super) use strandline::format::object::CATALOG_DIRECTORY;
 const FORMAT: u32 = 3;
 pub(super) const PAGES_AT_ONCE: usize = 8;
 

@@ -48,17 +48,22 @@ impl Trigger {
     }
 }
 
-struct Unpark(std::thread::Thread);
+struct Unpark(std::thread::Thread, Stopping);
 
 impl Wake for Unpark {
     fn wake(self: Arc<Self>) {
+        self.1.note_progress();
         self.0.unpark();
     }
 }
 
-/// Returns the result unless it was stopped, and how long this thread worked.
-fn block_on<T>(future: impl Future<Output = T>, goes_on: impl Fn() -> bool) -> (Option<T>, Duration) {
-    let waker = Waker::from(Arc::new(Unpark(std::thread::current())));
+/// Returns the result unless it was stopped, and how long this thread worked. Each wake-up counts as `progress`.
+fn block_on<T>(
+    future: impl Future<Output = T>,
+    progress: Stopping,
+    goes_on: impl Fn() -> bool,
+) -> (Option<T>, Duration) {
+    let waker = Waker::from(Arc::new(Unpark(std::thread::current(), progress)));
     let (mut future, mut busy) = (std::pin::pin!(future), Duration::ZERO);
     while goes_on() {
         let started = Instant::now();
@@ -101,14 +106,9 @@ impl TierSweep {
         let boot_ms = || store.now().boot_ns / 1_000_000;
         let stopping = self.stopping.clone();
         let before = self.status.lock().error.clone();
-        // Every request has a deadline, so a pass that waits for the bucket is not stuck.
-        let goes_on = || {
-            stopping.note_progress();
-            !stopping.is_asked()
-        };
         let (report, busy) = with_input(store, self.clock.observe(at), limits, |input| {
             self.trigger.lock().seen = None;
-            block_on(self.run(input), goes_on)
+            block_on(self.run(input), stopping.clone(), || !stopping.is_asked())
         })?;
         let (report, mut wait) = (report.unwrap_or_default(), self.trigger.lock());
         match (&report.error, before) {
@@ -150,7 +150,7 @@ impl Pass for TierSweep {
     fn finish(&mut self, store: &Store, at: Reading, limits: &TierLimits) {
         let started = Instant::now();
         let report = with_input(store, self.clock.observe(at), limits, |input| {
-            block_on(self.run_last(input), || started.elapsed() < LAST_PUBLISH).0
+            block_on(self.run_last(input), Stopping::default(), || started.elapsed() < LAST_PUBLISH).0
         });
         match report {
             Ok(Some(TierReport { error: None, .. })) => {}
@@ -178,5 +178,24 @@ impl Pass for TierSweep {
         counts.evicted += report.evicted;
         counts.deleted += report.deleted;
         counts.failed += u64::from(report.error.is_some());
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_pass_makes_progress_only_when_something_completes() {
+        let progress = Stopping::default();
+        let polls = std::cell::Cell::new(0);
+        let woken_once = std::future::poll_fn(|context| {
+            if polls.replace(polls.get() + 1) == 0 {
+                context.waker().wake_by_ref();
+            }
+            Poll::<()>::Pending
+        });
+        block_on(woken_once, progress.clone(), || polls.get() < 4);
+        assert_eq!(progress.progress(), 1);
     }
 }

@@ -130,7 +130,18 @@ fn no_footer_is_written_into_a_segment_while_it_is_repaired() {
     let when = When::VerbOnPath(Verb::Allocate, "t0-r0-s3".to_owned());
     machine.world.inject(Fault { when, what: What::Delay(5_000), times: Times::Once });
     let (answer, mut pending) = pair::<Verdict<Repaired>>();
-    assert!(machine.running().verb(0, Operation::Repair { seq: seq(3), answer }), "there is room");
+    assert!(
+        machine.running().verb(
+            0,
+            Operation::Repair {
+                seq: seq(3),
+                loss: strandline::shard::protocol::Loss::Accepted,
+                predecessors: Box::default(),
+                answer
+            }
+        ),
+        "there is room"
+    );
     let much = Step::Append { log: 0, batches: 40, records: 2, bytes: 5_500 };
     // Not longer: where nothing else is in flight, time jumps to the end of what is delayed.
     machine.run(&[much, Step::Turn(50)]).expect("appends go on");

@@ -155,10 +155,7 @@ fn make_ready<D: Disk>(
     next: &Operation,
 ) -> bool {
     let log = &core.logs[number];
-    let takes_files = matches!(
-        next,
-        Operation::Swap { .. } | Operation::Repair { .. } | Operation::Rebuild { .. } | Operation::Link { .. }
-    );
+    let takes_files = matches!(next, Operation::Swap { .. } | Operation::Repair { .. } | Operation::Link { .. });
     if log.gate.has_background_tasks() || log.appends.has_io() || (takes_files && segments.shrinking(number).is_some())
     {
         return false;

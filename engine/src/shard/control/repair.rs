@@ -6,7 +6,6 @@ use super::compact::{first_gap, replaced};
 use super::runner::{Blocks, Outcome, Reply, Runner};
 use crate::error::VerbError;
 use crate::format::manifest::{Edit, ReleaseReason};
-use crate::format::object::Objects;
 use crate::format::segment::{SegmentFooter, SegmentHeader, SegmentState};
 use crate::host::Refusal;
 use crate::id::{Epoch, Offset, Seq};
@@ -14,7 +13,7 @@ use crate::manifest::ManifestError;
 use crate::removal::workers::successor::Successor;
 use crate::segment::aside;
 use crate::segment::closed::Closed;
-use crate::segment::salvage::{Diagnosis, find_predecessor};
+use crate::segment::salvage::{Diagnosis, Predecessors, find_predecessor};
 use crate::segment::time::Latest;
 use crate::segment::writer::SegmentWriter;
 use crate::shard::context::Env;
@@ -38,7 +37,7 @@ pub struct RepairDone {
 }
 
 impl<D: Disk> Runner<'_, D> {
-    pub fn repair(&mut self, seq: Seq, loss: Loss, predecessors: Vec<Objects>, answer: Reply<Repaired>) {
+    pub fn repair(&mut self, seq: Seq, loss: Loss, predecessors: Predecessors, answer: Reply<Repaired>) {
         let (log, cx) = (self.log(), &self.core.cx);
         if log.segments.is_active(seq) || log.segments.is_idle(seq) {
             return answer.give(Err(VerbError::NotSealed { segment: log.segment_id(seq) }));
@@ -51,7 +50,7 @@ impl<D: Disk> Runner<'_, D> {
         if let Some(Err(error)) = old.evicted.as_ref().map(|_| log.local_segment(seq)) {
             return answer.give(Err(error));
         }
-        if loss == Loss::Refused && old.uploaded.is_none() && predecessors.is_empty() {
+        if loss == Loss::Refused && old.uploaded.is_none() && predecessors.iter().next().is_none() {
             return answer.give(Ok(Repaired { rot: Vec::new(), index: None, aside: None }));
         }
         let (epoch, first_gap) = (log.meta.epoch(), first_gap(&log.id, log.meta.cleaned()));
@@ -94,7 +93,7 @@ impl<D: Disk> Runner<'_, D> {
 struct RepairTask<D> {
     env: Rc<Env<D>>,
     loss: Loss,
-    predecessors: Vec<Objects>,
+    predecessors: Predecessors,
     start: Offset,
     epoch: Epoch,
     now_ms: u64,

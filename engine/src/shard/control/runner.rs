@@ -14,7 +14,7 @@ use crate::log::Log;
 use crate::manifest::ManifestError;
 use crate::pending::Answer;
 use crate::shard::core::Core;
-use crate::shard::protocol::{Admitted, Linked, LogNumber, Loss, Operation, Uploaded, Verdict, Verified};
+use crate::shard::protocol::{Admitted, Linked, LogNumber, Operation, Uploaded, Verdict, Verified};
 use crate::shard::reader::Reader;
 use crate::shard::segments::Segments;
 use std::future::Future;
@@ -136,8 +136,7 @@ impl<'a, D: Disk> Runner<'a, D> {
             Operation::Target { seq, answer } => answer.give(scrub_target(log, seq)),
             Operation::Verify { seq, answer } => self.verify(seq, answer),
             Operation::RebuildIndex { seq, answer } => self.rebuild_index(seq, answer),
-            Operation::Repair { seq, answer } => self.repair(seq, Loss::Accepted, Vec::new(), answer),
-            Operation::Rebuild { seq, loss, predecessors, answer } => self.repair(seq, loss, predecessors, answer),
+            Operation::Repair { seq, loss, predecessors, answer } => self.repair(seq, loss, *predecessors, answer),
             Operation::Link { snapshot, answer } => self.link(snapshot, answer),
             Operation::Evict { segments, answer } => self.evict(segments, answer),
         }

@@ -230,13 +230,6 @@ pub struct Uploaded {
 
 /// An operation on a log, run in request order. Most mirror a method of [`crate::Log`] or [`crate::Store`].
 pub enum Operation {
-    /// Like `Repair`. If the segment is a rewrite that is not uploaded, one of `predecessors` may hold its records.
-    Rebuild {
-        seq: Seq,
-        loss: Loss,
-        predecessors: Vec<crate::format::object::Objects>,
-        answer: Answer<Verdict<Repaired>>,
-    },
     Fence {
         until: Option<Offset>,
         answer: Answer<Verdict<Offset>>,
@@ -325,6 +318,8 @@ pub enum Operation {
     },
     Repair {
         seq: Seq,
+        loss: Loss,
+        predecessors: Box<crate::segment::salvage::Predecessors>,
         answer: Answer<Verdict<Repaired>>,
     },
     /// Hard-links the closed segments into a snapshot.
@@ -366,7 +361,7 @@ impl Operation {
             Operation::Target { answer, .. } => answer.give(Err(error)),
             Operation::Group { answer, .. } => answer.give(Err(error)),
             Operation::Swap { answer, .. } => answer.give(Err(error)),
-            Operation::Repair { answer, .. } | Operation::Rebuild { answer, .. } => answer.give(Err(error)),
+            Operation::Repair { answer, .. } => answer.give(Err(error)),
             Operation::Link { answer, .. } => answer.give(Err(error)),
             Operation::Evict { answer, .. } => answer.give(Err(error)),
         }

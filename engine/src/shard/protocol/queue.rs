@@ -106,11 +106,11 @@ impl Admitted {
     ///
     /// # Errors
     /// That class has none.
-    pub fn exchange(self, class: Class) -> Result<Admitted, crate::error::ReadError> {
+    pub fn exchange(&mut self, class: Class) -> Result<(), crate::error::ReadError> {
         if self.class == class {
-            return Ok(self);
+            return Ok(());
         }
-        self.queue.admit(class).map_err(|refused| match refused {
+        self.queue.admit(class).map(|other| *self = other).map_err(|refused| match refused {
             Refused::Closed => crate::error::ReadError::Closed,
             Refused::Overloaded(outstanding) => {
                 crate::error::ReadError::Overloaded { outstanding, limit: self.queue.limit }

@@ -17,7 +17,7 @@ use crate::segment::source::SegmentSource;
 use crate::shard::context::Env;
 use crate::shard::core::Core;
 use crate::shard::file_cache;
-use crate::shard::protocol::{Admitted, LogNumber, RawAnswer, Unverified};
+use crate::shard::protocol::{Admitted, Class, LogNumber, RawAnswer, Unverified};
 use std::rc::Rc;
 use std::sync::atomic::Ordering;
 use strandline_disk::{BLOCK, Disk, DiskError, Position};
@@ -124,8 +124,8 @@ impl Reader {
             true => Err(ReadError::Deleted { log: log.id.clone() }),
             false => locate(log, range.offset, range.past_durable),
         };
-        let Some(caller) = remote::admit(log, &place, caller) else { return };
-        let done = move |file, segment, result| {
+        let Some(mut caller) = remote::admit(log, &place, caller) else { return };
+        let done = move |caller, file, segment, result| {
             ReaderCompletion::Read(Box::new(ReadDone { number, range, caller, file, epoch, backlog, segment, result }))
         };
         match place {
@@ -134,17 +134,21 @@ impl Reader {
                 if let Some(batches) = log.backlog.read(range.offset..end, range.bytes) {
                     let next = batches.last().map_or(end, |last| last.end()); // Without batches the rest is a gap.
                     let result = Ok(Unverified::good(batches, range.offset).up_to(next));
-                    return self.begin_task(cx, number, std::future::ready(done(None, None, result)));
+                    return self.begin_task(cx, number, std::future::ready(done(caller, None, None, result)));
                 }
                 if let Some(read) = SpilledRead::plan(log, range.offset, range.bytes) {
-                    return self.begin_task(cx, number, async move { done(None, None, read.run(&env.disk).await) });
+                    return self.begin_task(
+                        cx,
+                        number,
+                        async move { done(caller, None, None, read.run(&env.disk).await) },
+                    );
                 }
                 let (key, plan) = (file_key(log, active.uid), plan_active(&env, log, active, range));
                 let cursor = self.history.position(number, range.offset, key);
                 self.begin_task(cx, number, async move {
                     let read =
                         async |plan: Plan| Plan { from: cursor.unwrap_or(plan.from), ..plan }.run(&env.disk).await;
-                    done(Some(key), None, async { read(plan.await?).await }.await)
+                    done(caller, Some(key), None, async { read(plan.await?).await }.await)
                 });
             }
             Ok(Place::Closed(index)) => {
@@ -156,15 +160,15 @@ impl Reader {
                 let cursor = self.history.position(number, range.offset, key);
                 self.begin_task(cx, number, async move {
                     let (loaded, result) = match remote::turn(&closed).await {
-                        Ok(_turn) => read_closed(&env, (&closed, key), cursor, range).await,
+                        Ok(_turn) => read_closed(&env, (&closed, key), cursor, range, &mut caller.1).await,
                         Err(error) => (None, Err(error)),
                     };
-                    done(Some(key), Some((version, loaded)), result)
+                    done(caller, Some(key), Some((version, loaded)), result)
                 });
             }
             end_or_error => {
                 let result = end_or_error.map(|_| Unverified::good(Vec::new(), range.offset));
-                return self.begin_task(cx, number, std::future::ready(done(None, None, result)));
+                return self.begin_task(cx, number, std::future::ready(done(caller, None, None, result)));
             }
         }
         cx.queue.counters.reads.fetch_add(1, Ordering::Relaxed);
@@ -254,6 +258,7 @@ pub async fn read_closed<D: Disk>(
     (closed, key): (&Closed, FileKey),
     cursor: Option<Position>,
     range: ReadRange,
+    admitted: &mut Admitted,
 ) -> (Option<Rc<Loaded>>, RawAnswer) {
     let (loaded, local) = read_copy(env, (closed, key), cursor, range).await;
     let Some(copy) = (closed.uploaded.is_some() && remote::is_damaged(&local)).then(|| closed.remote_copy()).flatten()
@@ -261,6 +266,7 @@ pub async fn read_closed<D: Disk>(
         return (loaded, local);
     };
     let download = async {
+        admitted.exchange(Class::Remote)?;
         let _turn = remote::turn(&copy).await?;
         read_copy(env, (&copy, key), None, range).await.1
     };

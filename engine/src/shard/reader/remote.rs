@@ -20,13 +20,13 @@ type Caller<T> = (Answer<Result<T, ReadError>>, Admitted);
 pub fn admit<T>(
     log: &Log<Admitted>,
     place: &Result<Place<'_>, ReadError>,
-    (answer, admitted): Caller<T>,
+    (answer, mut admitted): Caller<T>,
 ) -> Option<Caller<T>> {
     if !matches!(place, Ok(Place::Closed(index)) if log.segments.closed()[*index].evicted.is_some()) {
         return Some((answer, admitted));
     }
     match admitted.exchange(Class::Remote) {
-        Ok(admitted) => Some((answer, admitted)),
+        Ok(()) => Some((answer, admitted)),
         Err(error) => {
             answer.give(Err(error));
             None

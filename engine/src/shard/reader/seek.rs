@@ -16,7 +16,7 @@ use crate::segment::time::{Latest, Time};
 use crate::shard::context::Env;
 use crate::shard::core::Core;
 use crate::shard::file_cache;
-use crate::shard::protocol::{Admitted, LogNumber, SeekAnswer, Sought, Unverified};
+use crate::shard::protocol::{Admitted, Class, LogNumber, SeekAnswer, Sought, Unverified};
 use std::rc::Rc;
 use std::sync::atomic::Ordering;
 use strandline_disk::{BLOCK, Disk, Position};
@@ -91,14 +91,14 @@ impl Reader {
             Target { time, from, keys: (Decryptor::new(&env.siblings.removal.keyring, &log.id.topic), log.id.clone()) };
         let place = locate_time(log, time, from, seek.until);
         let Some((answer, admitted)) = remote::admit(log, &place, (seek.answer, seek.admitted)) else { return };
-        let seek = Seek { answer, admitted, ..seek };
+        let mut seek = Seek { answer, admitted, ..seek };
         match place {
             Ok(Place::Closed(index)) => {
                 let closed = log.segments.closed()[index].clone();
                 let (version, key, mut learned) =
                     (SegmentVersion::of(log, &closed), file_key(log, closed.uid), Learned::default());
                 self.begin_task(&core.cx, seek.number, async move {
-                    let result = search_copies(&env, (closed, key), &target, &mut learned).await;
+                    let result = search_copies(&env, (closed, key), &target, &mut learned, &mut seek.admitted).await;
                     ReaderCompletion::Seek(Box::new(SeekDone {
                         seek,
                         learned: Some((version, learned)),
@@ -206,10 +206,11 @@ async fn search_copies<D: Disk>(
     (closed, key): (Closed, FileKey),
     target: &Target,
     learned: &mut Learned,
+    admitted: &mut Admitted,
 ) -> Result<Searched, ReadError> {
     let copy = closed.remote_copy();
     let was_damaged = closed.is_damaged();
-    let local = search_closed(env, (closed, key), target, learned).await;
+    let local = search_closed(env, (closed, key), target, learned, admitted).await;
     let Some(copy) = copy else { return local };
     let is_valid = match &local {
         Ok(Searched::Found(Sought::Within { read, .. })) => read.batches().iter().all(StoredBatch::verifies),
@@ -218,7 +219,8 @@ async fn search_copies<D: Disk>(
     if is_valid && !was_damaged && learned.loaded.as_ref().is_none_or(|loaded| loaded.damage.is_empty()) {
         return local;
     }
-    Box::pin(search_closed(env, (copy, key), target, &mut Learned::default())).await
+    admitted.exchange(Class::Remote)?;
+    Box::pin(search_closed(env, (copy, key), target, &mut Learned::default(), admitted)).await
 }
 
 async fn search_closed<D: Disk>(
@@ -226,6 +228,7 @@ async fn search_closed<D: Disk>(
     (mut closed, key): (Closed, FileKey),
     target @ &Target { time, from, .. }: &Target,
     learned: &mut Learned,
+    admitted: &mut Admitted,
 ) -> Result<Searched, ReadError> {
     let evicted = closed.unopened();
     let (_turn, failed) = (remote::turn(&evicted).await?, |source| cannot_open(&closed, source));
@@ -246,7 +249,8 @@ async fn search_closed<D: Disk>(
     let mut next = time.start(&loaded.index, closed.base).1.max(from);
     closed.loaded = Some(loaded);
     while next < closed.end {
-        let (loaded, result) = read_closed(env, (&closed, key), None, ReadRange::durable(next, SEEK_BYTES)).await;
+        let (loaded, result) =
+            read_closed(env, (&closed, key), None, ReadRange::durable(next, SEEK_BYTES), admitted).await;
         if loaded.is_some() {
             (closed.loaded, learned.loaded) = (loaded.clone(), loaded);
         }

@@ -52,7 +52,9 @@ impl Desk {
     }
 
     pub(super) fn repair(&self, name: &str, actor: &str) -> Result<Repaired, OpsError> {
-        let Audited { done, unaudited } = self.store.repair_segment(&segment(name)?, actor)?;
+        let segment = segment(name)?;
+        let published = strandline_sweeper::tiering::published_predecessor(&self.store, &segment);
+        let Audited { done, unaudited } = self.store.repair_segment_from(&segment, published, actor)?;
         Ok(Repaired::new(name, done, unaudited.map(|error| error.to_string())))
     }
 

@@ -361,7 +361,17 @@ impl Machine {
             done.give(ended);
         });
         let asked = VerbAnswer::RebuildIndex(waiting);
-        self.ask_and_wait(log, Operation::Repair { seq, answer }, Vec::new(), asked)?;
+        self.ask_and_wait(
+            log,
+            Operation::Repair {
+                seq,
+                loss: strandline::shard::protocol::Loss::Accepted,
+                predecessors: Box::default(),
+                answer,
+            },
+            Vec::new(),
+            asked,
+        )?;
         Ok(told.lock().expect("nobody panicked with it").take())
     }
 

@@ -104,11 +104,53 @@ fn a_lookup_whose_file_is_evicted_and_cleared_under_it_is_repeated() {
 
 #[test]
 fn a_rewrite_that_is_corrupt_before_its_upload_is_healed_from_its_predecessor() {
-    let mut store = Tiered::filled(1, 1);
+    for in_object in [LAST, 100] {
+        let mut store = Tiered::filled(1, 1);
+        store.settle();
+        store.sim.truncate(0, 2);
+        store.sim.world.rot("t0-r0-s0/data.1", FIRST as u64, 1);
+        store.corrupt_object(&store.bucket.keys("segments/")[0], in_object);
+        let mut store = store.reopen(store.sim.power_cut(), store.bucket.fork());
+        assert!(store.pass().error.is_some());
+        store.settle();
+        assert_eq!([store.read_back(0), store.restorable(0)], [0..2, 0..2]);
+    }
+}
+
+#[test]
+fn a_repair_uses_the_parts_after_a_missing_one() {
+    let mut store = Tiered::filled_with(roomy(strandline::Config { segment_bytes: 16 << 20, ..config() }), 1, 0);
+    (0..600).for_each(|_| store.sim.append(0, 15_000).expect("an append"));
+    store.fill(0, 1);
+    store.defaults.tiering.local_max_bytes = None;
     store.settle();
-    store.sim.truncate(0, 2);
-    store.sim.world.rot("t0-r0-s0/data.1", FIRST as u64, 1);
-    assert!(store.pass().error.is_some());
+    let first_part = store.bucket.keys("segments/").remove(0);
+    store.bucket.lock().objects.remove(&first_part);
+    store.sim.world.truncate_file(SEGMENT, (8 << 20) - 4096);
+    let repaired = store.repair(0, Seq::default()).expect("a repair");
+    let lost: u64 = repaired.rot.iter().map(|rot| rot.to.since(rot.from)).sum();
+    assert!((1..=2).contains(&lost), "{repaired:?}");
+    assert_eq!(store.sim.read(0, Offset(0), 1).expect("a read").len() as u64, 604 - lost);
+}
+
+#[test]
+fn reads_that_fall_back_to_a_hung_bucket_leave_local_reads_their_capacity() {
+    let mut store = Tiered::filled(2, 1);
+    store.defaults.tiering.local_max_bytes = None;
     store.settle();
-    assert_eq!([store.read_back(0), store.restorable(0)], [0..2, 0..2]);
+    store.sim.world.rot(SEGMENT, FIRST as u64, 1);
+    let mut store = store.reopen(store.sim.power_cut(), store.bucket.fork());
+    store.bucket.fail(("GET", Failure::Hangs));
+    let _hung = Vec::from_iter((0..config().outstanding_max).map(|_| store.sim.logs[0].read(Offset(0), 1)));
+    (0..10).for_each(|_| store.sim.pass(0));
+    assert_eq!(store.read_back(1), 0..4);
+}
+
+#[test]
+fn a_read_only_restore_has_no_upload_backlog() {
+    let store = with_two_copies();
+    let mut restored = store.restore(&store.bucket, RestoreMode::ReadOnly);
+    restored.sim.truncate(0, 2);
+    restored.pass();
+    assert_eq!(restored.sweep.status().total.backlog_bytes, 0);
 }

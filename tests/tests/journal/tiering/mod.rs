@@ -132,7 +132,15 @@ impl Tiered {
 
     pub fn repair(&mut self, log: usize, seq: Seq) -> Result<Repaired, VerbError> {
         let (answer, repaired) = strandline::pending::pair();
-        assert!(self.sim.machine.running().verb(log, Operation::Repair { seq, answer }));
+        assert!(self.sim.machine.running().verb(
+            log,
+            Operation::Repair {
+                seq,
+                loss: strandline::shard::protocol::Loss::Accepted,
+                predecessors: Box::default(),
+                answer
+            }
+        ));
         self.sim.wait(repaired)
     }
 
