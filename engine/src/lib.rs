@@ -42,7 +42,9 @@ mod sync;
 pub mod text;
 pub mod view;
 
-pub use batch::{Batch, BatchBuilder, BatchError, Codec, ForeignBatch, Header, Record, StoredBatch, StoredRecord};
+pub use batch::{
+    Batch, BatchBuilder, BatchError, Codec, ForeignBatch, Header, Record, SharedSlice, StoredBatch, StoredRecord,
+};
 pub use config::{Config, DirectIo, LogOptions, Options, Preallocate, Removal, SmallCommits, SyncMode};
 pub use error::{
     AppendError, CloseError, Latch, LogError, OpenError, OrphanError, Overloaded, PolicyError, ReadError,
@@ -78,7 +80,7 @@ pub use store::{
     Appending, Applied, Asked, Audited, AuditedRefusal, Compacting, Counters, Deed, Follower, Inventory,
     ListedSegments, Log, MemoryBounds, MultiAppend, Pin, PolicyDesk, ReadOptions, Reading, ReclaimStatus,
     ReplicaPosition, ReplicaUpdate, RootEntry, Rotated, Rows, Seeking, ShardDriver, ShardStarter, Snapshot, Store,
-    Table, WaitingOrphan,
+    Subscription, Table, WaitingOrphan,
 };
 #[doc(hidden)]
 pub use store::{Tiers, check_master_keys, create_from_state};

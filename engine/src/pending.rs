@@ -8,6 +8,7 @@ use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::pin::Pin;
 use std::sync::Arc;
 use std::task::{Context, Poll, Wake, Waker};
+use std::time::Instant;
 
 mod bell;
 #[cfg(all(test, loom))]
@@ -75,6 +76,11 @@ impl<T> Source<T> {
 
 /// Runs a future of this crate on the calling thread, for programs without an async runtime.
 pub fn block_on<F: Future>(future: F) -> F::Output {
+    block_until(future, None).expect("there is no deadline")
+}
+
+/// Like [`block_on`], or `None` once `deadline` has passed.
+pub(crate) fn block_until<F: Future>(future: F, deadline: Option<Instant>) -> Option<F::Output> {
     struct Thread(std::thread::Thread);
     impl Wake for Thread {
         fn wake(self: std::sync::Arc<Self>) {
@@ -84,11 +90,14 @@ pub fn block_on<F: Future>(future: F) -> F::Output {
     let (mut future, mut waker) = (std::pin::pin!(future), None);
     loop {
         match future.as_mut().poll(&mut Context::from_waker(waker.as_ref().unwrap_or(Waker::noop()))) {
-            Poll::Ready(output) => return output,
+            Poll::Ready(output) => return Some(output),
             Poll::Pending if waker.is_none() => {
                 waker = Some(Waker::from(std::sync::Arc::new(Thread(std::thread::current()))))
             }
-            Poll::Pending => std::thread::park(),
+            Poll::Pending => match deadline {
+                Some(deadline) => std::thread::park_timeout(deadline.checked_duration_since(Instant::now())?),
+                None => std::thread::park(),
+            },
         }
     }
 }

@@ -1,5 +1,4 @@
 //! Decides from the capability report whether one barrier can safely replace per-file syncs.
-//!
 
 use crate::capabilities::{Barrier, Direct, Drive, Filesystem, Journal};
 

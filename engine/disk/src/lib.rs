@@ -49,6 +49,8 @@ pub use shared_buffer::SharedBuffer;
 pub use slot::{InFlight, Slots, Token};
 
 #[doc(hidden)]
+pub mod append_only;
+#[doc(hidden)]
 pub mod cooperate;
 #[doc(hidden)]
 pub mod crc;

@@ -18,6 +18,21 @@ pub fn prefetch_bytes(address: *const u8, bytes: usize) {
     }
 }
 
+/// Like [`prefetch_bytes`], and takes the lines away from other cores.
+#[inline]
+pub fn prefetch_for_write<T>(address: *const T, bytes: usize) {
+    for offset in (0..address.addr() % LINE_BYTES + bytes).step_by(LINE_BYTES) {
+        let line = address.cast::<i8>().wrapping_add(offset);
+        #[cfg(all(target_arch = "x86_64", not(miri)))]
+        // SAFETY: it never faults or changes memory, and CPUs without it ignore it.
+        unsafe {
+            std::arch::asm!("prefetchw [{}]", in(reg) line, options(nostack, preserves_flags, readonly));
+        }
+        #[cfg(not(all(target_arch = "x86_64", not(miri))))]
+        load_line(line);
+    }
+}
+
 #[cfg(target_arch = "x86_64")]
 #[inline]
 fn load_line(address: *const i8) {

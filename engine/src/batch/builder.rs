@@ -38,6 +38,7 @@ impl BatchBuilder {
     ///
     /// # Errors
     /// [`BatchError`]. The batch is unchanged.
+    #[inline]
     pub fn push(&mut self, record: &Record<'_>) -> Result<(), BatchError> {
         let BatchLimits { records_max, bytes_max } = self.limits;
         if self.record_count >= records_max {

@@ -1,7 +1,7 @@
 //! Memory for reads: the bytes of one read, shared by its batches and used again by later ones.
 
 use crossbeam_queue::ArrayQueue;
-use std::ops::Deref;
+use std::ops::{Deref, Range};
 use std::sync::Arc;
 use strandline_disk::SharedBuffer;
 
@@ -48,6 +48,45 @@ pub trait SharedBytes: Send + Sync {
 impl SharedBytes for ReadBytes {
     fn bytes(&self) -> &[u8] {
         self
+    }
+}
+
+/// Bytes of a read that are cheap to clone, and keep the buffer around them alive. `bytes::Bytes::from_owner` takes them.
+#[derive(Clone)]
+pub struct SharedSlice {
+    pub(super) owner: Arc<dyn SharedBytes>,
+    pub(super) range: Range<usize>,
+}
+
+impl SharedSlice {
+    /// A part of these bytes, or `None` if it is out of bounds.
+    #[must_use]
+    #[inline]
+    pub fn slice(&self, Range { start, end }: Range<usize>) -> Option<SharedSlice> {
+        let base = self.range.start;
+        (start <= end && end <= self.range.len())
+            .then(|| SharedSlice { owner: self.owner.clone(), range: base + start..base + end })
+    }
+}
+
+impl Deref for SharedSlice {
+    type Target = [u8];
+
+    #[inline]
+    fn deref(&self) -> &[u8] {
+        self.owner.bytes().get(self.range.clone()).unwrap_or_default()
+    }
+}
+
+impl AsRef<[u8]> for SharedSlice {
+    fn as_ref(&self) -> &[u8] {
+        self
+    }
+}
+
+impl std::fmt::Debug for SharedSlice {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        write!(f, "SharedSlice({} bytes)", self.range.len())
     }
 }
 

@@ -16,7 +16,7 @@ pub use crate::format::batch::{Codec, Flags};
 pub use crate::format::record::{DecodeError, Header, Headers, Record, StoredRecord};
 pub use builder::BatchBuilder;
 pub use foreign::ForeignBatch;
-pub use memory::{ReadBytes, ReadMemory, SharedBytes};
+pub use memory::{ReadBytes, ReadMemory, SharedBytes, SharedSlice};
 pub use stored::StoredBatch;
 
 /// Size limits for a batch.

@@ -1,7 +1,7 @@
 //! A stored batch: one that was read, its payload verified, its records given out one by one.
 
 use super::Batch;
-use super::memory::{ReadBytes, SharedBytes};
+use super::memory::{ReadBytes, SharedBytes, SharedSlice};
 use crate::format::batch::{BatchHeader, Codec, ENCRYPTED, HOST_BYTES, verify_payload};
 use crate::format::codec::unpack;
 use crate::format::key::{KeyId, Trailer};
@@ -11,6 +11,9 @@ use std::fmt;
 use std::ops::Range;
 use std::sync::{Arc, OnceLock};
 use strandline_disk::Position;
+use strandline_disk::prefetch::prefetch;
+
+const PREFETCHED_RECORDS: usize = 256;
 
 /// A checksum-verified batch returned by a read. It keeps the whole read buffer alive, so use [`StoredBatch::detached`]
 /// to retain it for long.
@@ -27,6 +30,12 @@ pub struct StoredBatch {
 /// What unpacking gave: the same for everybody who asks.
 type Unpacked = Result<Vec<u8>, DecodeError>;
 
+impl SharedBytes for OnceLock<Unpacked> {
+    fn bytes(&self) -> &[u8] {
+        self.get().and_then(|unpacked| unpacked.as_deref().ok()).unwrap_or_default()
+    }
+}
+
 impl StoredBatch {
     /// Wraps the batch at `position` whose payload is `bytes[payload]`. Returns `None` if that does not match `header`.
     #[must_use]
@@ -41,6 +50,7 @@ impl StoredBatch {
     }
 
     /// As `new`, for a payload that was verified already, never left memory, or is verified before the batch is handed out.
+    #[inline]
     pub(crate) fn kept(
         position: Position,
         header: BatchHeader,
@@ -128,6 +138,26 @@ impl StoredBatch {
         self.bytes.bytes().get(self.payload.clone()).unwrap_or_default()
     }
 
+    /// Like [`StoredBatch::payload`], to keep or send without a copy.
+    #[must_use]
+    pub fn shared_payload(&self) -> SharedSlice {
+        SharedSlice { owner: self.bytes.clone(), range: self.payload.clone() }
+    }
+
+    /// Like [`StoredBatch::unpacked`], to keep or send without a copy.
+    ///
+    /// # Errors
+    /// As [`StoredBatch::unpacked`].
+    pub fn shared_unpacked(&self) -> Result<SharedSlice, DecodeError> {
+        let range = 0..self.unpacked()?.len();
+        Ok(self.unpacked.clone().map_or_else(|| self.shared_payload(), |owner| SharedSlice { owner, range }))
+    }
+
+    /// The addresses of its buffer's reference count and of the byte after it, for prefetching the next batch.
+    pub(crate) fn addresses(&self) -> [usize; 2] {
+        [Arc::as_ptr(&self.bytes).addr() - 2 * size_of::<usize>(), self.payload().as_ptr_range().end.addr()]
+    }
+
     /// How the payload is compressed.
     #[must_use]
     pub fn codec(&self) -> Codec {
@@ -175,7 +205,12 @@ impl StoredBatch {
     #[must_use]
     pub fn records(&self) -> Records<'_> {
         match self.unpacked() {
-            Ok(payload) => Records::new(payload, self.header.first, self.header.end, self.header.records),
+            Ok(payload) => {
+                // Each record says where the next starts, so their cache misses would not overlap.
+                let stride = (payload.len() / self.header.records.max(1) as usize).max(64);
+                payload.iter().step_by(stride).take(PREFETCHED_RECORDS).for_each(|start| prefetch(start));
+                Records::new(payload, self.header.first, self.header.end, self.header.records)
+            }
             Err(error) => Records::refused(error),
         }
     }

@@ -202,6 +202,11 @@ impl CheckedConfig {
         self.1.write_back_bytes.unwrap_or((2 * self.arena_bytes).min(64 << 20))
     }
 
+    /// The free pages that a shard keeps for reuse.
+    pub(crate) fn page_pool_bytes(&self) -> usize {
+        self.write_back_bytes() / 16
+    }
+
     /// The size of all shards' block caches together. Opening a store decides the default.
     #[must_use]
     pub fn block_cache_bytes(&self) -> usize {

@@ -230,6 +230,12 @@ impl BatchHeader {
         Ok(header)
     }
 
+    /// Decodes a header that never left memory.
+    #[inline]
+    pub(crate) fn decode_trusted(bytes: &[u8]) -> Option<BatchHeader> {
+        BatchHeader::read(Reader::new(bytes.get(8..HEADER_BYTES)?)).ok()
+    }
+
     /// Reads the header at the front of `bytes` when there is one: the same as [`BatchHeader::decode`], for places where mostly there
     /// is none and nobody asks why.
     pub(super) fn decode_if_magic(bytes: &[u8], uid: Uid, at: Position, payload_max: u32) -> Option<BatchHeader> {
@@ -237,6 +243,7 @@ impl BatchHeader {
     }
 
     /// Reads the fields behind the checksum.
+    #[inline(always)]
     fn read(mut reader: Reader<'_>) -> Result<BatchHeader, NotABatch> {
         let short = NotABatch::Short;
         let header = BatchHeader {
@@ -259,7 +266,7 @@ impl BatchHeader {
             },
             uncompressed_bytes: reader.u32().ok_or(short)?,
         };
-        if reader.is_zero() { Ok(header) } else { Err(NotABatch::Field("reserved")) }
+        if reader.u32() == Some(0) { Ok(header) } else { Err(NotABatch::Field("reserved")) }
     }
 
     /// Checks the fields against each other.

@@ -12,64 +12,77 @@ pub(super) struct Reader<'a> {
 }
 
 impl<'a> Reader<'a> {
+    #[inline]
     pub(super) fn new(bytes: &'a [u8]) -> Reader<'a> {
         Reader { rest: bytes }
     }
 
     /// What has not been read yet.
+    #[inline]
     pub(super) fn rest(self) -> &'a [u8] {
         self.rest
     }
 
+    #[inline]
     pub(super) fn bytes(&mut self, length: usize) -> Option<&'a [u8]> {
         let (field, rest) = self.rest.split_at_checked(length)?;
         self.rest = rest;
         Some(field)
     }
 
+    #[inline]
     pub(super) fn array<const N: usize>(&mut self) -> Option<[u8; N]> {
         let (field, rest) = self.rest.split_first_chunk::<N>()?;
         self.rest = rest;
         Some(*field)
     }
 
+    #[inline]
     pub(super) fn u8(&mut self) -> Option<u8> {
         self.array().map(u8::from_le_bytes)
     }
 
+    #[inline]
     pub(super) fn u16(&mut self) -> Option<u16> {
         self.array().map(u16::from_le_bytes)
     }
 
+    #[inline]
     pub(super) fn u32(&mut self) -> Option<u32> {
         self.array().map(u32::from_le_bytes)
     }
 
+    #[inline]
     pub(super) fn u64(&mut self) -> Option<u64> {
         self.array().map(u64::from_le_bytes)
     }
 
+    #[inline]
     pub(super) fn u128(&mut self) -> Option<u128> {
         self.array().map(u128::from_le_bytes)
     }
 
     /// A client timestamp: the smallest number says that there is none.
+    #[inline]
     pub(super) fn time(&mut self) -> Option<Option<i64>> {
         self.array().map(i64::from_le_bytes).map(|time| (time != i64::MIN).then_some(time))
     }
 
     /// A length in 32 bits, as a length.
+    #[inline]
     pub(super) fn length(&mut self) -> Option<usize> {
         usize::try_from(self.u32()?).ok()
     }
 
     /// A length in 16 bits, then that many bytes.
+    #[inline]
     pub(super) fn short_bytes(&mut self) -> Option<&'a [u8]> {
         let length = usize::from(self.u16()?);
         self.bytes(length)
     }
 
     /// True when nothing but zeros is left.
+    #[inline]
     pub(super) fn is_zero(self) -> bool {
         super::scan::is_zero(self.rest)
     }
@@ -93,36 +106,44 @@ pub(super) struct Writer<'a> {
 }
 
 impl<'a> Writer<'a> {
+    #[inline]
     pub(super) fn new(bytes: &'a mut [u8]) -> Writer<'a> {
         Writer { rest: bytes }
     }
 
+    #[inline]
     pub(super) fn bytes(&mut self, field: &[u8]) {
         let (room, rest) = mem::take(&mut self.rest).split_at_mut(field.len());
         room.copy_from_slice(field);
         self.rest = rest;
     }
 
+    #[inline]
     pub(super) fn u8(&mut self, field: u8) {
         self.bytes(&field.to_le_bytes());
     }
 
+    #[inline]
     pub(super) fn u16(&mut self, field: u16) {
         self.bytes(&field.to_le_bytes());
     }
 
+    #[inline]
     pub(super) fn u32(&mut self, field: u32) {
         self.bytes(&field.to_le_bytes());
     }
 
+    #[inline]
     pub(super) fn u64(&mut self, field: u64) {
         self.bytes(&field.to_le_bytes());
     }
 
+    #[inline]
     pub(super) fn u128(&mut self, field: u128) {
         self.bytes(&field.to_le_bytes());
     }
 
+    #[inline]
     pub(super) fn time(&mut self, field: Option<i64>) {
         self.bytes(&field.unwrap_or(i64::MIN).to_le_bytes());
     }

@@ -2,7 +2,7 @@
 //!
 //! Each record is fully validated before it is returned. Null and empty keys and values are distinct.
 
-use super::field::Reader;
+use super::field::{Reader, Writer};
 use crate::id::Offset;
 
 /// The size of a record's fixed header.
@@ -105,6 +105,7 @@ pub enum DecodeError {
 /// The length of `record` in a payload.
 #[must_use]
 #[expect(clippy::arithmetic_side_effects, reason = "lengths of what lies in memory")]
+#[inline]
 pub fn encoded_bytes(record: &Record<'_>) -> u64 {
     let length = |bytes: Option<&[u8]>| bytes.map_or(0, |bytes| bytes.len() as u64);
     let headers = record.headers.iter().map(|header| 8 + header.name.len() as u64 + length(header.value));
@@ -114,18 +115,22 @@ pub fn encoded_bytes(record: &Record<'_>) -> u64 {
 /// Appends `record` to `payload`. `delta` is its offset relative to the batch's first.
 ///
 /// The caller must ensure that [`encoded_bytes`] is below 4 GiB, so that no length collides with the null marker.
+#[inline]
 pub fn encode(payload: &mut Vec<u8>, delta: u32, record: &Record<'_>) {
     let bytes = encoded_bytes(record);
     debug_assert!(bytes < u64::from(ABSENT), "a record of {bytes} bytes");
     payload.reserve(bytes as usize);
-    payload.extend_from_slice(&(bytes as u32).to_le_bytes());
-    payload.extend_from_slice(&delta.to_le_bytes());
-    payload.extend_from_slice(&record.timestamp_ms.unwrap_or(i64::MIN).to_le_bytes());
-    payload.extend_from_slice(&length_or_absent(record.key).to_le_bytes());
-    payload.extend_from_slice(&length_or_absent(record.value).to_le_bytes());
-    payload.extend_from_slice(&(record.headers.len() as u32).to_le_bytes());
-    payload.extend_from_slice(record.key.unwrap_or_default());
-    payload.extend_from_slice(record.value.unwrap_or_default());
+    let mut fixed = [0; RECORD_HEADER_BYTES];
+    let mut writer = Writer::new(&mut fixed);
+    writer.u32(bytes as u32);
+    writer.u32(delta);
+    writer.time(record.timestamp_ms);
+    writer.u32(length_or_absent(record.key));
+    writer.u32(length_or_absent(record.value));
+    writer.u32(record.headers.len() as u32);
+    payload.extend_from_slice(&fixed);
+    record.key.inspect(|key| payload.extend_from_slice(key));
+    record.value.inspect(|value| payload.extend_from_slice(value));
     for header in record.headers {
         payload.extend_from_slice(&(header.name.len() as u32).to_le_bytes());
         payload.extend_from_slice(&length_or_absent(header.value).to_le_bytes());
@@ -180,6 +185,7 @@ impl<'a> Records<'a> {
         self.rest.rest().len()
     }
 
+    #[inline]
     fn read(&mut self) -> Result<StoredRecord<'a>, &'static str> {
         let length = self.rest.length().ok_or("length")?;
         let body = length.checked_sub(4).and_then(|body| self.rest.bytes(body)).ok_or("length")?;
@@ -204,6 +210,7 @@ impl<'a> Records<'a> {
 impl<'a> Iterator for Records<'a> {
     type Item = Result<StoredRecord<'a>, DecodeError>;
 
+    #[inline]
     fn next(&mut self) -> Option<Self::Item> {
         if self.is_over {
             return None;
@@ -237,6 +244,7 @@ pub struct Headers<'a> {
 
 impl<'a> Headers<'a> {
     /// Walks over all headers once, so that handing them out later cannot fail.
+    #[inline]
     fn check(mut self) -> Result<(), &'static str> {
         while let Some(left) = self.left.checked_sub(1) {
             self.read().ok_or("headers")?;
@@ -269,6 +277,7 @@ impl<'a> Iterator for Headers<'a> {
 impl ExactSizeIterator for Headers<'_> {}
 
 /// Bytes of this length, or nothing when they run out; an absent field takes none.
+#[inline]
 fn read_optional<'a>(reader: &mut Reader<'a>, length: u32) -> Option<Option<&'a [u8]>> {
     if length == ABSENT { Some(None) } else { reader.bytes(usize::try_from(length).ok()?).map(Some) }
 }

@@ -31,6 +31,11 @@ pub async fn read_all<D: Disk>(
     }
     let reads = runs.into_iter().map(|(span, members)| async move {
         let (bytes, mut parts) = (source.read(span.clone()).await.unwrap_or_default(), Vec::new());
+        if let [(index, range)] = &members[..]
+            && range.start.plus(bytes.len()) == range.end
+        {
+            return vec![(*index, Ok(bytes))];
+        }
         for (index, range) in members {
             let part = bytes.get(range.start.since(span.start) as usize..range.end.since(span.start) as usize);
             parts.push((

@@ -289,7 +289,7 @@ impl Ledger {
             self.first += 1;
         }
         self.wakers.dedup_by(|next, last| next.will_wake(last));
-        self.wakers.drain(..).for_each(Waker::wake);
+        super::waiters::wake_all(&mut self.wakers);
     }
 }
 

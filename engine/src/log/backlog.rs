@@ -1,23 +1,22 @@
 //! A log's share of the write-back buffer: the bytes that went to the journal and are not yet synced to the active
 //! segment, exactly as they belong there. Its oldest part may be spilled.
 
+use super::page::{Page, PagePool, PageRead, PageWriter};
 use super::spilled::{Extent, Spilled};
-use crate::batch::{SharedBytes, StoredBatch};
-use crate::format::batch::{BatchHeader, HEADER_BYTES, PAYLOAD_BYTES_MAX};
+use super::tail_cache::TailCache;
+use crate::batch::StoredBatch;
+use crate::format::batch::{BatchHeader, HEADER_BYTES};
 use crate::format::scan::last_nonzero;
 use crate::id::{Offset, Uid};
+use smallvec::SmallVec;
 use std::collections::VecDeque;
 use std::ops::Range;
-use std::sync::Arc;
-use strandline_disk::prefetch::prefetch_bytes;
 use strandline_disk::{BLOCK, File, Position};
 
-/// A new page holds this fraction (1/n) of the backlog so far, which bounds the unused memory of each log.
-const PAGE_FRACTION: usize = 4;
+/// A new page holds up to this fraction (1/n) of the backlog so far, which bounds the unused memory of each log.
+const PAGE_FRACTION: usize = 3;
 const PAGE_BYTES_MAX: usize = 64 << 10;
-const FIRST_PAGE_BYTES_MAX: usize = 8 << 10;
-/// The memory of a page beside its bytes.
-const PAGE_OVERHEAD_BYTES: usize = 112;
+const SMALL_PAGE_BYTES_MAX: usize = 8 << 10;
 
 /// The LSN of a backlog that is spilled entirely, and so needs no frame of the journal.
 pub const NO_LSN: u64 = u64::MAX;
@@ -30,47 +29,6 @@ pub struct Cursor {
     pub offset: Offset,
 }
 
-/// Whole entries.
-#[derive(Clone)]
-struct Page {
-    start: Cursor,
-    bytes: Arc<PageBytes>,
-}
-
-/// Reads share them.
-pub struct PageBytes(pub Vec<u8>);
-
-impl SharedBytes for PageBytes {
-    fn bytes(&self) -> &[u8] {
-        &self.0
-    }
-}
-
-impl Page {
-    fn end(&self) -> Position {
-        self.start.position.plus(self.bytes.0.len())
-    }
-
-    fn memory(&self) -> usize {
-        self.bytes.0.capacity() + PAGE_OVERHEAD_BYTES
-    }
-
-    /// Each batch and mark, with its position and payload.
-    fn batches(&self, uid: Uid) -> impl Iterator<Item = (Position, BatchHeader, &[u8])> {
-        batches(&self.bytes.0, uid, self.start.position)
-    }
-}
-
-fn batches(bytes: &[u8], uid: Uid, start: Position) -> impl Iterator<Item = (Position, BatchHeader, &[u8])> {
-    let mut at = 0;
-    std::iter::from_fn(move || {
-        let (position, bytes) = (start.plus(at), bytes.get(at..).filter(|rest| !rest.is_empty())?);
-        let header = BatchHeader::decode(bytes, uid, position, PAYLOAD_BYTES_MAX).expect("the writer encoded it");
-        at += header.total_length();
-        Some((position, header, &bytes[HEADER_BYTES..][..header.payload_bytes as usize]))
-    })
-}
-
 #[derive(Default)]
 pub struct Backlog {
     uid: Uid,
@@ -81,16 +39,17 @@ pub struct Backlog {
     /// Of the part in memory. The first page may begin before this.
     start: Cursor,
     pages: VecDeque<Page>,
-    /// The page that takes entries, and where it starts.
-    open: Vec<u8>,
-    open_start: Cursor,
+    /// Appends to the last page, unless that is closed.
+    writer: Option<PageWriter>,
+    /// Whether the last page is in the tail cache.
+    is_listed: bool,
     /// The lengths of both parts, and of that in memory.
     bytes: usize,
     resident: usize,
     memory: usize,
     was_used: bool,
-    /// The size of its next page after a write, so that a small backlog does not allocate for every entry.
-    first_page_bytes: u16,
+    /// The least size of its pages after a write, so that a small backlog does not allocate for every entry.
+    page_bytes_min: u16,
     /// Whether it is queued for write-back because of its size.
     pub is_large: bool,
 }
@@ -157,36 +116,41 @@ impl Backlog {
     /// Prefetches the memory for `bytes` that will follow `skipped` others.
     #[inline]
     pub fn prefetch(&self, skipped: usize, bytes: usize) {
-        let at = self.open.len() + skipped;
-        prefetch_bytes(self.open.as_ptr().wrapping_add(at), bytes.min(self.open.capacity().saturating_sub(at)));
+        self.writer.as_ref().inspect(|writer| writer.prefetch(skipped, bytes));
     }
 
-    /// Adds an entry, and returns how much more memory the backlog takes.
+    /// Adds an entry, also for the readers of `tail`. Returns how much more memory the backlog takes.
     #[inline]
-    pub fn push(&mut self, start: Cursor, entry: &[u8]) -> usize {
+    pub fn push(&mut self, start: Cursor, entry: &[u8], pool: &mut PagePool, tail: Option<&TailCache>) -> usize {
         assert_eq!(start.position, self.start.position.plus(self.resident), "a backlog has no gaps");
         if self.resident == 0 {
             self.start = start;
         }
         (self.bytes, self.resident) = (self.bytes + entry.len(), self.resident + entry.len());
         let before = self.memory;
-        if self.open.capacity() - self.open.len() < entry.len() {
-            self.close_page();
+        self.writer.take_if(|writer| writer.remaining() < entry.len());
+        let writer = self.writer.get_or_insert_with(|| {
             let is_mark = entry.len() == HEADER_BYTES;
-            let least = if is_mark { 0 } else { std::mem::take(&mut self.first_page_bytes).into() };
+            let least = if is_mark { 0 } else { self.page_bytes_min.into() };
             let entries = (self.resident / PAGE_FRACTION).clamp(least, PAGE_BYTES_MAX) / entry.len();
-            (self.open, self.open_start) = (Vec::with_capacity(entry.len() * entries.max(1)), start);
-            self.memory += self.open.capacity() + PAGE_OVERHEAD_BYTES;
+            // Few sizes, so that freed pages are wanted again.
+            let (page, writer) = pool.take(start, entry.len() << entries.max(1).ilog2());
+            self.memory += page.memory();
+            self.is_listed = false;
+            self.pages.back_mut().into_iter().for_each(|last| last.closed_at = pool.clock);
+            self.pages.push_back(page);
+            writer
+        });
+        writer.append(entry);
+        if let Some(tail) = tail.filter(|_| !self.is_listed) {
+            self.pages.back().inspect(|&page| tail.push(page.clone()));
+            self.is_listed = true;
         }
-        self.open.extend_from_slice(entry);
         self.memory - before
     }
 
-    fn close_page(&mut self) {
-        if !self.open.is_empty() {
-            self.pages
-                .push_back(Page { start: self.open_start, bytes: Arc::new(PageBytes(std::mem::take(&mut self.open))) });
-        }
+    pub fn into_pages(self) -> VecDeque<Page> {
+        self.pages
     }
 
     /// Its contents before the entry at `until`, or all of them. If it is spilled, its [extents](Image::prepend)
@@ -200,7 +164,7 @@ impl Backlog {
 
     /// The same for the batches in memory only.
     pub fn resident_image(&mut self, until: Option<Cursor>) -> Image {
-        self.close_page();
+        self.writer = None;
         let end = until.map_or(self.start.position.plus(self.resident), |until| until.position);
         let pages = self.pages.iter().take_while(|page| page.start.position < end).cloned().collect();
         Image {
@@ -214,14 +178,14 @@ impl Backlog {
     }
 
     /// Removes an image that is durable. If nothing is left, returns the segment's partly filled last block.
-    pub fn release(&mut self, image: &Image) -> Option<Vec<u8>> {
+    pub fn release(&mut self, image: &Image, free: impl FnMut(Page)) -> Option<Vec<u8>> {
         let end = image.span.end;
-        self.free_pages(image);
+        self.free_pages(image, free);
         (self.spilled, self.bytes) = (None, self.resident);
         let mut prefix = vec![0; end.since(end.block_floor(BLOCK)) as usize];
         image.copy_to(end.block_floor(BLOCK), &mut prefix);
         if self.is_empty() {
-            *self = Backlog { was_used: true, first_page_bytes: self.first_page_bytes, ..Backlog::default() };
+            *self = Backlog { was_used: true, page_bytes_min: self.page_bytes_min, ..Backlog::default() };
             return Some(prefix);
         }
         self.set_prefix(prefix);
@@ -229,63 +193,52 @@ impl Backlog {
     }
 
     /// Frees a resident image that is durable at `at`, in the frame of the spill file with this LSN. It ends at `end`.
-    pub fn spill(&mut self, image: &Image, end: Offset, (file, lsn, at): (&File, u64, Position)) {
+    pub fn spill(
+        &mut self,
+        image: &Image,
+        end: Offset,
+        (file, lsn, at): (&File, u64, Position),
+        free: impl FnMut(Page),
+    ) {
         let extent = Extent { start: Cursor { lsn, ..self.start }, end, at, length: image.bytes() };
         let extents =
             &mut self.spilled.get_or_insert_with(|| Spilled { file: file.clone(), extents: Vec::new() }).extents;
-        extents.reserve_exact(1);
+        extents.reserve_exact(4 - extents.len() % 4);
         extents.push(extent);
         // Unlike a header, a partly filled block is durable in the segment already.
         self.prefix.take_if(|_| (1..BLOCK).contains(&self.prefix_bytes.into()));
-        self.free_pages(image);
+        self.free_pages(image, free);
         if self.resident == 0 {
-            (self.start, self.pages) = (Cursor { lsn: NO_LSN, position: image.span.end, offset: end }, VecDeque::new());
+            self.start = Cursor { lsn: NO_LSN, position: image.span.end, offset: end };
+            self.pages.shrink_to(4);
         }
     }
 
-    fn free_pages(&mut self, image: &Image) {
+    fn free_pages(&mut self, image: &Image, mut free: impl FnMut(Page)) {
         let end = image.span.end;
         let bytes = end.since(self.start.position) as usize;
         self.resident -= bytes;
-        self.first_page_bytes = (bytes / 2).min(FIRST_PAGE_BYTES_MAX) as u16;
+        self.page_bytes_min = (bytes / 2).min(SMALL_PAGE_BYTES_MAX) as u16;
         while let Some(page) = self.pages.pop_front_if(|page| page.end() <= end) {
             self.memory -= page.memory();
+            free(page);
         }
         if self.resident > 0 {
             // An entry that came after the image was taken has started a page.
-            self.start = image.until.unwrap_or(self.pages.front().map_or(self.open_start, |first| first.start));
+            self.start = image.until.unwrap_or(self.pages[0].start);
             assert_eq!(self.start.position, end, "the rest of a backlog follows what was written");
         }
     }
 
-    /// About `bytes` of batches, if `offsets` starts in memory. Only those of the open page are copied.
+    /// About `bytes` of batches, if `offsets` starts in memory.
     pub fn read(&self, offsets: Range<Offset>, bytes: usize) -> Option<Vec<StoredBatch>> {
         if self.is_empty() || offsets.start < self.start.offset {
             return None;
         }
-        let is_in_open_page = !self.open.is_empty() && self.open_start.offset <= offsets.start;
-        let from = self
-            .pages
-            .partition_point(|page| page.start.offset <= offsets.start)
-            .saturating_sub(usize::from(!is_in_open_page));
-        let closed =
-            self.pages.range(from..).flat_map(|page| page.batches(self.uid).map(move |batch| (batch, Some(page))));
-        let open = batches(&self.open, self.uid, self.open_start.position).map(|batch| (batch, None));
-        let (mut found, mut taken) = (Vec::new(), 0);
-        for ((position, header, payload), page) in
-            closed.chain(open).filter(|((_, header, _), _)| header.end > offsets.start && !header.is_mark())
-        {
-            taken += payload.len();
-            if (!found.is_empty() && taken > bytes) || header.end > offsets.end {
-                break;
-            }
-            let (shared, at) = match page {
-                Some(page) => (page.bytes.clone(), position.since(page.start.position) as usize + HEADER_BYTES),
-                None => (Arc::new(PageBytes(payload.to_vec())), 0),
-            };
-            found.push(StoredBatch::kept(position, header, shared, at..at + payload.len()));
-        }
-        Some(found)
+        let from = self.pages.partition_point(|page| page.start.offset <= offsets.start).saturating_sub(1);
+        let mut read = PageRead::new(offsets, bytes);
+        self.pages.range(from..).all(|page| read.extend(page));
+        Some(read.batches)
     }
 }
 
@@ -296,7 +249,7 @@ pub struct Image {
     /// Where its batches start, and the bytes before that unless they are still to be read.
     data: Position,
     prefix: Option<Vec<u8>>,
-    pages: Vec<Page>,
+    pages: SmallVec<[Page; 2]>,
     until: Option<Cursor>,
 }
 
@@ -316,17 +269,17 @@ impl Image {
 
     /// Adds the bytes of the spilled extents.
     pub fn prepend(&mut self, extents: impl Iterator<Item = (Extent, Vec<u8>)>) {
-        self.pages.splice(
-            ..0,
-            extents.map(|(extent, bytes)| Page { start: extent.start, bytes: Arc::new(PageBytes(bytes)) }),
-        );
+        self.pages.insert_many(0, extents.map(|(extent, bytes)| Page::new(extent.start, bytes)));
     }
 
     /// The position and header of each batch and mark of a resident image.
     pub fn batches(&self) -> impl Iterator<Item = (Position, BatchHeader)> {
         let data = self.span.clone();
-        let all = self.pages.iter().flat_map(|page| page.batches(self.uid));
-        all.filter(move |(position, ..)| data.contains(position)).map(|(position, header, _)| (position, header))
+        let all = self
+            .pages
+            .iter()
+            .flat_map(|page| page.headers(0).map(|(at, header)| (page.start.position.plus(at), header)));
+        all.filter(move |(position, ..)| data.contains(position))
     }
 
     /// Fills `buffer` with the bytes from `from` on, and with zeros past the end.
@@ -345,7 +298,7 @@ impl Image {
         pages
             .iter()
             .take_while(|page| page.start.position < to)
-            .for_each(|page| put(page.start.position, &page.bytes.0));
+            .for_each(|page| put(page.start.position, page.bytes.as_slice()));
     }
 }
 
@@ -382,13 +335,13 @@ mod tests {
                 ..BatchHeader::default()
             };
             let entry = [&header.encode(uid, start.position)[..], &payload].concat();
-            backlog.push(start, &entry);
+            backlog.push(start, &entry, &mut PagePool::default(), None);
             file.extend(entry);
             starts.push(start);
 
             match running.take_if(|_| below(4) == 0) {
                 Some((image, end)) => {
-                    assert_eq!(backlog.release(&image).is_some(), end == starts.len());
+                    assert_eq!(backlog.release(&image, drop).is_some(), end == starts.len());
                     released = end;
                 }
                 None if running.is_none() && below(30) == 0 => {

@@ -2,13 +2,11 @@
 
 use super::acks::Ticket;
 use super::backlog::Cursor;
-use super::tail_cache::Chunk;
 use crate::batch::Batch;
 use crate::error::AppendError;
 use crate::id::Offset;
 use crate::pending::Answer;
 use serde::Serialize;
-use std::sync::Arc;
 use strandline_disk::Position;
 
 /// The durability level at which an append is acknowledged.
@@ -97,8 +95,6 @@ pub struct Staged {
 /// An in-flight write of batches or a mark.
 pub struct Flight {
     pub staged: Vec<Staged>,
-    /// The batches, if the log uses the tail cache.
-    pub chunk: Option<Arc<Chunk>>,
     /// Where it starts, if it is an entry of a journal frame.
     pub entry: Option<Cursor>,
     pub end_offset: Offset,

@@ -8,6 +8,7 @@ pub struct OperationGate {
     waiting: VecDeque<(u64, bool)>,
     waiting_truncations: usize,
     exclusive: bool,
+    admits_appends: bool,
     truncating: bool,
     linking: bool,
     background_tasks: usize,
@@ -22,7 +23,7 @@ impl OperationGate {
         self.waiting.is_empty() && !self.exclusive
     }
 
-    /// Whether an operation is running that appends and other operations must wait for.
+    /// Whether an operation is running that other operations, and by default appends, must wait for.
     pub fn is_exclusive(&self) -> bool {
         self.exclusive
     }
@@ -48,6 +49,16 @@ impl OperationGate {
 
     pub fn set_exclusive(&mut self, running: bool) {
         self.exclusive = running;
+        self.admits_appends = false;
+    }
+
+    /// Lets appends run beside this exclusive operation, which changes only closed segments.
+    pub fn admit_appends(&mut self) {
+        self.admits_appends = true;
+    }
+
+    pub fn admits_appends(&self) -> bool {
+        self.admits_appends
     }
 
     pub fn set_truncating(&mut self, running: bool) {

@@ -9,6 +9,7 @@ mod health;
 mod idle;
 pub mod locate;
 mod meta;
+pub mod page;
 pub mod payloads;
 pub mod pins;
 mod pipeline;
@@ -20,6 +21,7 @@ pub mod spilled;
 mod state;
 mod successor;
 pub mod tail_cache;
+pub mod waiters;
 
 pub use flight::{Flight, Level, Place, Queued, Receipt, Staged, Waiting};
 pub use meta::Meta;

@@ -2,11 +2,21 @@
 
 use std::cell::RefCell;
 use std::sync::{Mutex, MutexGuard, PoisonError};
+use strandline_disk::prefetch::prefetch_for_write;
 
 /// Larger buffers are not kept.
-pub const BUFFER_BYTES_MAX: usize = 64 << 10;
-/// A thread takes this many buffers at once, and stops early at `BUFFER_BYTES_MAX` in all.
+const BUFFER_BYTES_MAX: usize = 2 << 20;
+/// A thread takes `TAKEN_AT_ONCE` buffers at once, and stops early at this size in all.
+pub const TAKEN_BYTES: usize = 64 << 10;
+/// Beyond this, the CPU follows a copy by itself.
+pub const PREFETCH_BYTES: usize = 1280;
 const TAKEN_AT_ONCE: usize = 32;
+
+/// Frees most of a large buffer that holds a small payload. Otherwise every pooled buffer would grow to the largest batch.
+#[inline]
+pub fn trimmed(payload: Vec<u8>) -> Vec<u8> {
+    if payload.capacity() > TAKEN_BYTES.max(4 * payload.len()) { payload.as_slice().to_vec() } else { payload }
+}
 
 thread_local! {
 static TAKEN: RefCell<Vec<Vec<u8>>> = const { RefCell::new(Vec::new()) };
@@ -41,7 +51,10 @@ impl PayloadPool {
     pub fn take(&self) -> Vec<u8> {
         let take = |taken: &RefCell<Vec<Vec<u8>>>| {
             let mut taken = taken.borrow_mut();
-            taken.pop().or_else(|| self.refill(&mut taken))
+            let buffer = taken.pop().or_else(|| self.refill(&mut taken));
+            // The shard's core has read the next one last.
+            taken.last().inspect(|next| prefetch_for_write(next.as_ptr(), next.len().min(PREFETCH_BYTES)));
+            buffer
         };
         TAKEN.try_with(take).ok().flatten().unwrap_or_default()
     }
@@ -51,7 +64,7 @@ impl PayloadPool {
         // Leaves most of a small pool to other threads.
         let count = TAKEN_AT_ONCE.min(free.buffers.len().div_ceil(2));
         while taken.len() < count
-            && bytes < BUFFER_BYTES_MAX
+            && bytes < TAKEN_BYTES
             && let Some(buffer) = free.buffers.pop()
         {
             bytes += buffer.capacity();
@@ -74,10 +87,5 @@ impl PayloadPool {
                 free.buffers.push(buffer);
             }
         }
-    }
-
-    #[cfg(test)]
-    pub fn len(&self) -> usize {
-        self.free().buffers.len()
     }
 }

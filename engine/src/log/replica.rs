@@ -6,11 +6,12 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Mutex, PoisonError};
 
 #[derive(Debug, Default)]
+#[repr(C)]
 pub struct Replica {
-    record: Mutex<ReplicaRecord>,
-    epoch: AtomicU64,
-    /// The high watermark plus one; 0 without one.
+    /// The high watermark plus one; 0 without one. First, since reads prefetch it.
     watermark: AtomicU64,
+    epoch: AtomicU64,
+    record: Mutex<ReplicaRecord>,
 }
 
 impl Replica {

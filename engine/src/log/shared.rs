@@ -2,10 +2,11 @@
 
 use super::pins::Pins;
 use super::tail_cache::TailCache;
+use super::waiters::{Waiters, wake_all};
 use crate::batch::StoredBatch;
 use crate::id::{LogId, Offset};
-use event_listener::{Event, EventListener};
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use strandline_disk::prefetch::prefetch_for_write;
 
 /// A log's start and end offsets.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -18,26 +19,29 @@ pub struct Bounds {
     pub written_end: Offset,
 }
 
-/// Written by the shard and read by any thread.
+/// Written by the shard and read by any thread. What a commit writes comes first, then what each read needs.
 #[derive(Debug)]
+#[repr(C)]
 pub struct Shared {
-    pub id: LogId,
     start: AtomicU64,
     durable_end: AtomicU64,
     written_end: AtomicU64,
+    pub waiters: Waiters,
     /// Truncations so far.
     cuts: AtomicU64,
+    open: AtomicBool,
+    /// False if recovery could not read the log to its end.
+    is_end_known: AtomicBool,
+    /// The first read goes to the shard, which then starts to fill the tail cache.
+    pub was_read: AtomicBool,
+    pub tail: TailCache,
+    pub replica: super::replica::Replica,
+    pub id: LogId,
     /// Number and offset of each truncation that no later one went below. Both ascend.
     cut_offsets: std::sync::Mutex<Vec<(u64, Offset)>>,
     refusals: AtomicU64,
-    open: AtomicBool,
-    moved: Event,
-    /// Whether `moved` may have listeners. Notifying takes a lock in memory of its own, even without any.
-    has_listeners: AtomicBool,
-    pub tail: TailCache,
     pub pins: Pins,
     pub eviction: super::eviction::Eviction,
-    pub replica: super::replica::Replica,
     /// The topic's key for appends, which outlives the log.
     pub(crate) key: std::sync::OnceLock<std::sync::Arc<crate::encryption::Key>>,
 }
@@ -54,8 +58,9 @@ impl Shared {
             cut_offsets: Default::default(),
             refusals: AtomicU64::new(0),
             open: AtomicBool::new(true),
-            moved: Event::new(),
-            has_listeners: AtomicBool::new(false),
+            waiters: Waiters::default(),
+            is_end_known: AtomicBool::new(true),
+            was_read: AtomicBool::new(false),
             tail: TailCache::default(),
             pins: Pins::default(),
             eviction: Default::default(),
@@ -64,19 +69,28 @@ impl Shared {
         }
     }
 
-    /// Publishes new bounds and wakes followers.
+    #[inline]
+    pub fn prefetch_for_commit(&self) {
+        prefetch_for_write(self, std::mem::offset_of!(Shared, cuts));
+    }
+
+    #[inline]
+    pub fn prefetch_for_read(&self) {
+        prefetch_for_write(self, std::mem::offset_of!(Shared, replica) + size_of::<u64>());
+    }
+
+    /// Publishes new bounds. Wake the followers afterwards.
+    #[inline]
     pub fn show(&self, start: Offset, durable_end: Offset, written_end: Offset) {
         self.start.store(start.0, Ordering::Release);
         self.written_end.store(written_end.0, Ordering::Release);
         self.durable_end.store(durable_end.0, Ordering::Release);
-        self.wake_followers();
     }
 
     pub fn wake_followers(&self) {
-        // Pairs with the swap in `listen`: either this sees the listener, or the listener sees the change.
-        if self.has_listeners.swap(false, Ordering::AcqRel) {
-            self.moved.notify(usize::MAX);
-        }
+        let mut wakers = Vec::new();
+        self.waiters.take(&mut wakers);
+        wake_all(&mut wakers);
     }
 
     /// Records a truncation. Call it after publishing the new bounds and before the next append, or a reader with the
@@ -118,18 +132,20 @@ impl Shared {
     }
 
     #[must_use]
+    #[inline]
     pub fn bounds(&self) -> Bounds {
         let end = Offset(self.durable_end.load(Ordering::Acquire));
         let written_end = Offset(self.written_end.load(Ordering::Acquire)).max(end);
         Bounds { start: Offset(self.start.load(Ordering::Acquire)), end, written_end }
     }
 
-    /// Listens for new bounds. Check [`Shared::bounds`] after this and before waiting.
-    #[must_use]
-    pub fn listen(&self) -> EventListener {
-        let listener = self.moved.listen();
-        self.has_listeners.swap(true, Ordering::AcqRel);
-        listener
+    /// Routes reads at the end to the shard, which reports why it is unknown.
+    pub fn forget_end(&self) {
+        self.is_end_known.store(false, Ordering::Relaxed);
+    }
+
+    pub fn is_end_known(&self) -> bool {
+        self.is_end_known.load(Ordering::Relaxed)
     }
 
     /// Whether reads may bypass the shard.
@@ -140,6 +156,7 @@ impl Shared {
 
     /// Reads about `bytes` from the tail cache. Returns no batches at the end of the log, and `None` on a miss.
     #[must_use]
+    #[inline]
     pub fn read(&self, offset: Offset, bytes: usize, past_durable: bool) -> Option<Vec<StoredBatch>> {
         if !self.is_open() {
             return None;
@@ -148,13 +165,13 @@ impl Shared {
         let cuts = self.cuts.load(Ordering::Acquire);
         let Bounds { start, end, written_end } = self.bounds();
         let end = if past_durable { written_end } else { end };
-        if offset < start || offset > end || self.tail.is_empty() {
+        if offset < start || offset > end {
             return None;
         }
         if offset == end {
-            return Some(Vec::new());
+            return (self.is_end_known() && self.was_read.load(Ordering::Relaxed)).then(Vec::new);
         }
-        let read = self.tail.read(offset, end, bytes);
+        let read = self.tail.read(offset..end, bytes);
         read.filter(|_| self.cuts.load(Ordering::Acquire) == cuts)
     }
 }

@@ -32,7 +32,7 @@ pub struct Log<A> {
     pub backlog: Backlog,
     pub health: Health,
     pub gate: OperationGate,
-    /// Whether its commits enter the tail cache. This never ends, since the cache cannot have gaps.
+    /// Whether its pages are listed in the tail cache. Until a log is first read, its backlog is enough.
     pub is_cached: Cell<bool>,
     /// What other threads see.
     pub shared: Arc<Shared>,
@@ -63,7 +63,6 @@ impl<A> Log<A> {
 
     /// Prefetches the memory outside this struct that an append touches.
     pub fn prefetch_for_append(&self) {
-        prefetch(Arc::as_ptr(&self.shared));
         self.appends.prefetch();
 
         if let Some(active) = self.segments.active() {
@@ -147,6 +146,13 @@ impl<A> Log<A> {
     }
 
     pub fn publish_bounds(&self) {
+        self.show_bounds();
+        self.shared.wake_followers();
+    }
+
+    /// Like [`Log::publish_bounds`], for a caller that wakes the followers later.
+    #[inline]
+    pub fn show_bounds(&self) {
         self.shared.show(self.meta.start(), self.appends.durable_end(), self.appends.written_end());
     }
 
@@ -209,6 +215,8 @@ impl<A> Log<A> {
             replica.begin_epoch(latest, cut.end);
             replica.trim(self.meta.start());
         });
+        // One at the old high watermark has seen no change so far.
+        self.shared.wake_followers();
     }
 
     /// Clears a transient failure. `end` is where the active segment was found to end.
@@ -222,6 +230,7 @@ impl<A> Log<A> {
 
     /// Moves the end to `end`. Later offsets will be assigned again, so their receipts are void.
     fn rewind(&mut self, end: Offset) {
+        self.shared.tail.invalidate(None);
         self.appends.void_receipts(end);
         self.appends.reset_to(end);
         // A dropped timestamp far ahead of the clock must not let the next one fall below those that remain.

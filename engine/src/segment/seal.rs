@@ -9,6 +9,8 @@ use std::ops::Range;
 use strandline_disk::{BLOCK, Disk, DiskError, File, Position, transfer};
 
 const PIECE_BYTES: usize = 256 << 10;
+/// Writing up to this much after the data costs less than a second durable write.
+const JOINED_BYTES_MAX: u64 = 64 << 10;
 
 /// A footer without the fields that describe the stored index.
 pub(super) fn footer(
@@ -33,18 +35,45 @@ pub(super) fn footer(
     }
 }
 
+/// The index, and the footer that refers to it.
+fn encode(index: &SegmentIndex, mut footer: SegmentFooter) -> (Vec<u8>, SegmentFooter) {
+    let bytes = index.encode();
+    footer.index_at = footer.data_end.block_ceiling(BLOCK);
+    footer.index_entries = index.entries().len() as u32;
+    footer.index_crc = crc32c(&bytes);
+    (bytes, footer)
+}
+
+/// Whether so little of a file follows its data that [`write_joined`] is cheaper.
+#[must_use]
+pub fn is_nearly_full(size: u64, data_end: Position) -> bool {
+    size.saturating_sub(data_end.0) <= JOINED_BYTES_MAX.min(size / 2)
+}
+
+/// Like [`write()`], with one durable write. It fills the gap before the footer, which recycling would have to do anyway.
+pub async fn write_joined<D: Disk>(
+    disk: &D,
+    file: &File,
+    size: u64,
+    index: &SegmentIndex,
+    footer: SegmentFooter,
+) -> Result<(), DiskError> {
+    let (mut bytes, footer) = encode(index, footer);
+    bytes.resize(Position(size - BLOCK as u64).since(footer.index_at) as usize, 0);
+    bytes.extend_from_slice(&footer.encode());
+    // Durable before the manifest records the seal. Until then, a torn write is only repeated.
+    transfer::write(disk, file, transfer::buffer_of(disk, &bytes).await, footer.index_at, true).await.1
+}
+
 /// Writes the index and the footer of a file of `size` bytes. Idempotent, and never touches the data.
 pub async fn write<D: Disk>(
     disk: &D,
     (file, size): (&File, u64),
     index: &SegmentIndex,
-    mut footer: SegmentFooter,
+    footer: SegmentFooter,
     durable: bool,
 ) -> Result<(), DiskError> {
-    let bytes = index.encode();
-    footer.index_at = footer.data_end.block_ceiling(BLOCK);
-    footer.index_entries = index.entries().len() as u32;
-    footer.index_crc = crc32c(&bytes);
+    let (bytes, footer) = encode(index, footer);
     for (number, piece) in bytes.chunks(PIECE_BYTES).enumerate() {
         let buffer = transfer::buffer_of(disk, piece).await;
         // Durable before the footer. A footer without its index would only cost a rebuild.

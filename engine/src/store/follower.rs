@@ -3,13 +3,19 @@
 use super::log::{Log, ReadOptions};
 use crate::error::ReadError;
 use crate::id::Offset;
+use crate::log::Shared;
+use crate::log::waiters::WaiterKey;
+use crate::pending::{block_on, block_until};
 use crate::shard::protocol::{ReadAnswer, ReadBatches};
-use event_listener::{EventListener, Listener};
 use futures_util::Stream;
 use futures_util::future::BoxFuture;
-use std::sync::{Mutex, PoisonError};
+use std::future::poll_fn;
+use std::sync::{Arc, Mutex, PoisonError};
 use std::task::{Context, Poll, ready};
 use std::time::{Duration, Instant};
+use strandline_disk::prefetch::{prefetch_bytes, prefetch_for_write};
+
+const STREAM_READ_BYTES: usize = 1 << 20;
 
 /// A cursor that reads a log in order and waits at its end. Works on any thread and async runtime, and is cancel-safe.
 ///
@@ -39,18 +45,38 @@ pub struct Follower {
     past_durable: bool,
     /// How many truncations `position` has been checked against.
     cuts: u64,
+    /// The readable end at its last read, if that found nothing. A high watermark may be inside the next batch.
+    exhausted_at: Option<Offset>,
+    /// Where the next batch probably is in memory.
+    addresses: [usize; 2],
+    registration: Registration,
     stream: StreamState,
 }
 
 impl Follower {
     pub(super) fn new(log: Log, position: Offset) -> Follower {
-        Follower { cuts: log.shared().cuts(), log, position, past_durable: false, stream: StreamState::default() }
+        Follower {
+            cuts: log.shared().cuts(),
+            log,
+            position,
+            past_durable: false,
+            exhausted_at: None,
+            addresses: [0; 2],
+            registration: Registration(None),
+            stream: StreamState::default(),
+        }
     }
 
     /// Sets whether to read written records that are not yet durable, which a power failure may lose.
     #[must_use]
     pub fn past_durable(self, past_durable: bool) -> Follower {
-        Follower { past_durable, stream: StreamState::default(), ..self }
+        Follower { past_durable, exhausted_at: None, stream: StreamState::default(), ..self }
+    }
+
+    /// The log that it reads.
+    #[must_use]
+    pub fn log(&self) -> &Log {
+        &self.log
     }
 
     /// The next offset to read.
@@ -62,6 +88,7 @@ impl Follower {
     /// Moves to `offset`, accepting any truncation so far.
     pub fn seek(&mut self, offset: Offset) {
         (self.position, self.cuts) = (offset, self.log.shared().cuts());
+        self.exhausted_at = None;
         self.stream = StreamState::default();
     }
 
@@ -73,15 +100,10 @@ impl Follower {
     /// truncation point as its `end`.
     pub async fn next(&mut self, bytes: usize) -> ReadAnswer {
         loop {
-            let end = self.readable_end();
-            let read = self.log.read_when_room(self.position, self.options(bytes)).await;
-            let Some(read) = self.validate(read)? else { continue };
+            poll_fn(|context| self.poll_ready(context)).await;
+            let read = self.next_available(bytes).await?;
             if !read.batches.is_empty() {
-                return Ok(self.moved_on(read));
-            }
-            self.position = read.next; // Behind offsets of which nothing is left.
-            while let Some(moved) = self.listen_if_nothing_new(end) {
-                moved.await;
+                return Ok(read);
             }
         }
     }
@@ -92,9 +114,11 @@ impl Follower {
     /// As [`Follower::next`].
     pub async fn next_available(&mut self, bytes: usize) -> ReadAnswer {
         loop {
+            let end = self.readable_end();
             let read = self.log.read_when_room(self.position, self.options(bytes)).await;
-            if let Some(read) = self.validate(read)? {
-                return Ok(self.moved_on(read));
+            if let Some(read) = self.advance(end, read)? {
+                self.stream = StreamState::default();
+                return Ok(read);
             }
         }
     }
@@ -107,19 +131,10 @@ impl Follower {
         // A time that is too far away to be told is none.
         let deadline = timeout.and_then(|timeout| Instant::now().checked_add(timeout));
         loop {
-            let end = self.readable_end();
-            let read = crate::pending::block_on(self.log.read_when_room(self.position, self.options(bytes)));
-            let Some(read) = self.validate(read)? else { continue };
-            if !read.batches.is_empty() {
-                return Ok(self.moved_on(read));
-            }
-            self.position = read.next;
-            while let Some(moved) = self.listen_if_nothing_new(end) {
-                match deadline {
-                    None => moved.wait(),
-                    Some(deadline) if moved.wait_deadline(deadline).is_none() => return Ok(read),
-                    Some(_) => {}
-                }
+            let read = block_on(self.next_available(bytes))?;
+            if !read.batches.is_empty() || block_until(poll_fn(|context| self.poll_ready(context)), deadline).is_none()
+            {
+                return Ok(read);
             }
         }
     }
@@ -139,33 +154,107 @@ impl Follower {
         Ok(true)
     }
 
-    /// `None` if the read may have raced with a truncation and must be repeated.
-    fn validate(&mut self, read: ReadAnswer) -> Result<Option<ReadBatches>, ReadError> {
-        if self.check_truncation()? { Ok(None) } else { read.map(Some) }
+    /// Moves past a read that started when the log was readable up to `end`. `None` if it may have raced with a
+    /// truncation and must be repeated.
+    #[inline]
+    fn advance(&mut self, end: Offset, read: ReadAnswer) -> Result<Option<ReadBatches>, ReadError> {
+        self.exhausted_at = None;
+        if self.check_truncation()? {
+            return Ok(None);
+        }
+        let read = read?;
+        self.position = read.next;
+        match read.batches.last() {
+            Some(last) => self.addresses = last.addresses(),
+            None => self.exhausted_at = Some(end),
+        }
+        Ok(Some(read))
     }
 
     fn options(&self, bytes: usize) -> ReadOptions {
         ReadOptions { bytes, past_durable: self.past_durable }
     }
 
-    fn moved_on(&mut self, read: ReadBatches) -> ReadBatches {
-        self.position = read.next;
-        self.stream = StreamState::default();
-        read
+    #[inline]
+    fn high_watermark(&self) -> Option<Offset> {
+        self.log.shared.replica.high_watermark().filter(|_| !self.past_durable)
     }
 
-    pub(super) fn readable_end(&self) -> Offset {
-        let bounds = self.log.bounds();
-        if self.past_durable { bounds.written_end } else { self.log.high_watermark().unwrap_or(bounds.end) }
+    #[inline]
+    fn readable_end(&self) -> Offset {
+        let bounds = self.log.shared.bounds();
+        self.high_watermark().unwrap_or(if self.past_durable { bounds.written_end } else { bounds.end })
     }
 
-    /// The next change, unless there was one since an empty read that started when the log was readable up to `end`.
-    fn listen_if_nothing_new(&self, end: Offset) -> Option<EventListener> {
-        let (shared, moved) = (self.log.shared(), self.log.shared().listen()); // First, so that no change is missed.
-        // A high watermark may be inside the next batch, or below the position.
-        let is_at_end = end == self.position || (!self.past_durable && self.log.high_watermark().is_some());
-        let is_in_range = shared.is_open() && shared.cuts() == self.cuts && self.log.earliest() <= self.position;
-        (is_in_range && is_at_end && self.readable_end() == end).then_some(moved)
+    /// Whether a read would return neither batches nor an error.
+    #[inline]
+    fn is_idle(&self) -> bool {
+        let shared = self.log.shared();
+        let end = self.readable_end();
+        let is_at_end = (end == self.position && shared.is_end_known())
+            || (self.exhausted_at == Some(end) && self.high_watermark().is_some());
+        is_at_end && shared.is_open() && shared.cuts() == self.cuts && shared.bounds().start <= self.position
+    }
+
+    /// Ready once a read may return batches or an error.
+    #[inline]
+    pub(super) fn poll_ready(&mut self, context: &Context<'_>) -> Poll<()> {
+        let shared = &self.log.shared;
+        shared.prefetch_for_read();
+        if !self.is_idle() {
+            let [page, batch] = self.addresses.map(std::ptr::without_provenance::<u8>);
+            prefetch_for_write(page, 64);
+            prefetch_bytes(batch, 192);
+            return Poll::Ready(());
+        }
+        let key = shared.waiters.register(self.registration.0.as_ref().map(|(_, key)| *key), context.waker().clone());
+        self.registration.0.get_or_insert_with(|| (shared.clone(), key)).1 = key;
+        if self.is_idle() { Poll::Pending } else { Poll::Ready(()) }
+    }
+
+    fn poll_read(&mut self, context: &mut Context<'_>) -> Poll<ReadAnswer> {
+        loop {
+            let read = if let Some(reading) = self.stream.reading.get_mut().unwrap_or_else(PoisonError::into_inner) {
+                let (advanced, read) = ready!(reading.as_mut().poll(context));
+                *self = advanced;
+                Some(read?)
+            } else {
+                ready!(self.poll_ready(context));
+                let end = self.readable_end();
+                let Some(read) = self.log.read_cached(self.position, self.options(STREAM_READ_BYTES)) else {
+                    self.start_reading();
+                    continue;
+                };
+                self.advance(end, read)?
+            };
+            if let Some(read) = read.filter(|read| !read.batches.is_empty()) {
+                return Poll::Ready(Ok(read));
+            }
+        }
+    }
+
+    fn start_reading(&mut self) {
+        let mut copy = self.clone();
+        self.stream.reading = Mutex::new(Some(Box::pin(async move {
+            let read = copy.next_available(STREAM_READ_BYTES).await;
+            (copy, read)
+        })));
+    }
+}
+
+/// Removes its follower's waker, which an idle log would otherwise keep.
+#[derive(Debug)]
+struct Registration(Option<(Arc<Shared>, WaiterKey)>);
+
+impl Clone for Registration {
+    fn clone(&self) -> Registration {
+        Registration(None)
+    }
+}
+
+impl Drop for Registration {
+    fn drop(&mut self) {
+        drop(self.0.take().and_then(|(shared, key)| shared.waiters.remove(key)));
     }
 }
 
@@ -195,15 +284,7 @@ impl Stream for Follower {
         if self.stream.has_failed {
             return Poll::Ready(None);
         }
-        let mut copy = self.clone();
-        let reading = self.stream.reading.get_mut().unwrap_or_else(PoisonError::into_inner).get_or_insert_with(|| {
-            Box::pin(async move {
-                let read = copy.next(1 << 20).await;
-                (copy, read)
-            })
-        });
-        let (advanced, read) = ready!(reading.as_mut().poll(context));
-        *self = advanced;
+        let read = ready!(self.poll_read(context));
         self.stream.has_failed = read.is_err();
         Poll::Ready(Some(read))
     }

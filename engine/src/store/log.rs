@@ -14,8 +14,8 @@ use crate::log::{Level, Place, Receipt, Shared};
 use crate::pending::{Answer, Pending, Unfinished, pair};
 use crate::segment::time::Time;
 use crate::shard::protocol::{
-    Admitted, Class, Command, LogNumber, OpenedLog, Queue, RawAnswer, ReadAnswer, Refused, SeekAnswer, Unverified,
-    decrypted, failed_append, offset_of, verified,
+    Admitted, Class, Command, LogNumber, OpenedLog, Queue, RawAnswer, ReadAnswer, ReadBatches, Refused, SeekAnswer,
+    Unverified, decrypted, failed_append, offset_of, verified,
 };
 use std::sync::Arc;
 
@@ -322,7 +322,10 @@ impl Log {
     /// # Errors
     /// As [`Log::read`].
     pub async fn read_when_room(&self, offset: Offset, options: ReadOptions) -> ReadAnswer {
-        self.read_as(offset, options, decrypted).await
+        match self.read_cached(offset, options) {
+            Some(read) => read,
+            None => Box::pin(self.read_as(offset, options, decrypted)).await,
+        }
     }
 
     /// Like [`Log::read_when_room`], but leaves batches encrypted.
@@ -338,6 +341,20 @@ impl Log {
             }
             read => read,
         }
+    }
+
+    /// A read that needs neither the shard nor a channel, if the tail cache has it.
+    #[inline]
+    pub(super) fn read_cached(&self, offset: Offset, options: ReadOptions) -> Option<ReadAnswer> {
+        let limit = self.shared.replica.high_watermark().filter(|_| !options.past_durable);
+        let batches = self.shared.read(offset, options.bytes.clamp(1, self.read_bytes_max), options.past_durable)?;
+        let mut read = ReadBatches { next: batches.last().map_or(offset, |last| last.end()), batches };
+        limit.inspect(|limit| read.cut(offset, *limit));
+        if !read.batches.iter().any(|batch| batch.header().is_encrypted()) {
+            return Some(Ok(read));
+        }
+        let keys = Decryptor::new(self.keyring()?, &self.id.topic);
+        Some(decrypted(Ok(Unverified::good(read.batches, offset).up_to(read.next).with_keys(keys, self.id.clone()))))
     }
 
     fn start_read(

@@ -40,7 +40,8 @@ impl MemoryBounds {
         MemoryBounds {
             arenas: shards * config.arena_bytes as u64 + removing::ARENA_BYTES as u64,
             waiting: shards * config.outstanding_bytes_max as u64,
-            caches: shards * ((config.tail_cache_bytes + config.write_back_bytes()) as u64 + payloads)
+            caches: shards
+                * ((config.tail_cache_bytes + config.write_back_bytes() + config.page_pool_bytes()) as u64 + payloads)
                 + blocks
                 + transfers,
             logs: config.logs_max as u64 * (LOG_BYTES + index) + shards * 3 * INDEX_BUDGET_BYTES as u64,

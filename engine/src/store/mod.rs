@@ -25,6 +25,7 @@ mod serve;
 mod snapshot;
 #[expect(clippy::module_inception, reason = "the noun of this file is the store")]
 mod store;
+mod subscription;
 mod table;
 mod tiers;
 mod topic;
@@ -45,6 +46,7 @@ pub use reclaim::ReclaimStatus;
 pub use replica_update::{ReplicaPosition, ReplicaUpdate};
 pub use snapshot::Snapshot;
 pub use store::{Counters, Store};
+pub use subscription::Subscription;
 pub use table::{Applied, Rows, Table};
 pub use tiers::{Tiers, check_master_keys, create_from_state};
 pub use topic::Inventory;

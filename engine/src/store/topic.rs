@@ -5,10 +5,11 @@ use super::store::Store;
 use super::verbs::Asked;
 use crate::error::{LogError, VerbError};
 use crate::id::{LogId, RangeNumber, SegmentId, Topic};
-use crate::pending::block_on;
+use crate::pending::{Answer, block_on};
 
-use crate::shard::protocol::{Class, Command, LogInfo};
+use crate::shard::protocol::{Admitted, Class, Command, LogInfo};
 use std::collections::BTreeMap;
+use std::sync::Arc;
 use std::time::Duration;
 
 /// The logs of each topic, ordered by range.
@@ -60,11 +61,25 @@ impl Store {
     pub async fn inventory_async(&self) -> Result<Inventory, VerbError> {
         // Passes and scrapes come here, so even an idle store notices when other programs fill the disk.
         self.siblings().removal.note_use(false);
+        self.collect_inventory(|answer, admitted| Command::Inventory { answer, admitted }).await
+    }
+
+    /// Like [`Store::inventory`], for those of `logs` that exist.
+    #[doc(hidden)]
+    pub fn inventory_of(&self, logs: Arc<[LogId]>) -> Result<Inventory, VerbError> {
+        block_on(self.collect_inventory(|answer, admitted| Command::InventoryOf {
+            logs: logs.clone(),
+            answer,
+            admitted,
+        }))
+    }
+
+    async fn collect_inventory(
+        &self,
+        command: impl Fn(Answer<Result<Vec<LogInfo>, VerbError>>, Admitted) -> Command,
+    ) -> Result<Inventory, VerbError> {
         let mut inventory = Inventory::new();
-        let asked: Vec<_> = self
-            .queues()
-            .map(|queue| queue.request(Class::Maintenance, |answer, admitted| Command::Inventory { answer, admitted }))
-            .collect();
+        let asked: Vec<_> = self.queues().map(|queue| queue.request(Class::Maintenance, &command)).collect();
         for pending in asked {
             for log in pending.await? {
                 inventory.entry(log.id.topic.clone()).or_default().push(log);

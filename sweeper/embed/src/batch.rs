@@ -23,6 +23,7 @@ impl Batch {
     }
 
     /// Copies a record into the batch. If it does not fit, the batch is unchanged.
+    #[inline]
     pub fn push(&mut self, record: &Record<'_>) -> Result<()> {
         Ok(self.records.push(record)?)
     }

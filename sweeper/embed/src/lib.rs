@@ -23,6 +23,7 @@
 //! | create, open and list topics | [`Strandline::create_topic`], [`existing_log`](Strandline::existing_log), [`topics`](Strandline::topics) |
 //! | append | [`Log::append_record`], [`Batch`], [`Strandline::append_many`] |
 //! | read, seek and trim | [`Log::records`], [`follow`](Log::follow), [`offset_at`](Log::offset_at), [`trim`](Log::trim) |
+//! | read many partitions from one task | [`Subscription`] |
 //! | set retention and compaction | [`Policy`], [`Strandline::set_policy`] |
 //! | monitor | [`Strandline::publish_metrics`], [`consumer_lag`](Strandline::consumer_lag) |
 //! | replicate, repair and take snapshots | the crates underneath, through [`Log::engine`] and [`Strandline::with`] |
@@ -35,6 +36,7 @@ mod batch;
 mod builder;
 mod calls;
 mod consumers;
+mod entry;
 mod error;
 mod handle;
 mod log;
@@ -43,18 +45,20 @@ mod multi;
 mod policies;
 mod records;
 mod root;
+mod subscription;
 mod topics;
 
 pub use batch::Batch;
 pub use builder::Builder;
 pub use consumers::Lag;
+pub use entry::{Entries, Entry};
 pub use error::{Error, Result};
 pub use handle::Strandline;
 pub use log::Log;
-pub use records::{Entry, Follow, Records};
+pub use records::{Follow, Records};
 pub use strandline as engine;
 pub use strandline::encryption;
-pub use strandline::{Appending, Bound, Cleanup, Codec, Config, Header, Options, Policy, Record};
+pub use strandline::{Appending, Bound, Cleanup, Codec, Config, Header, Options, Policy, Record, SharedSlice};
 #[cfg(feature = "ops")]
 pub use strandline_ops as ops;
 #[cfg(feature = "ops")]
@@ -62,3 +66,4 @@ pub use strandline_ops::settings::Reloaded;
 #[cfg(feature = "remote")]
 pub use strandline_remote::Remote;
 pub use strandline_sweeper as sweeper;
+pub use subscription::Subscription;

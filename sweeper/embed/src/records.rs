@@ -1,136 +1,104 @@
 //! Reads records one at a time, without copying them.
 
-use crate::{Log, Result};
+use crate::{Entries, Entry, Log, Result, Strandline};
 use futures_util::stream::{self, BoxStream, Stream, StreamExt};
-use std::collections::VecDeque;
+use std::future::poll_fn;
 use std::ops::Range;
 use std::pin::Pin;
-use std::task::{Context, Poll};
-use strandline::format::record;
-use strandline::{Follower, Header, Offset, ReadError, StoredBatch};
+use std::task::{Context, Poll, ready};
+use strandline::{Follower, Offset, ReadAnswer, ReadError, StoredBatch};
 
-const READ_BYTES: usize = 1 << 20;
+pub(crate) const READ_BYTES: usize = 1 << 20;
 
-/// A record that was read. It keeps its read's buffer alive, so copy what you keep for long.
-#[derive(Clone, Debug)]
-pub struct Entry {
-    batch: StoredBatch,
-    offset: u64,
-    timestamp_ms: Option<i64>,
-    key: Option<Range<usize>>,
-    value: Option<Range<usize>>,
-    /// Where the record starts in the unpacked payload.
-    start: usize,
+enum Source {
+    Tail(Follower),
+    Scan(BoxStream<'static, ReadAnswer>),
+    Ended,
 }
 
-impl Entry {
-    /// Its offset in the log.
-    #[must_use]
-    pub fn offset(&self) -> u64 {
-        self.offset
-    }
-
-    /// Its key, if it has one.
-    #[must_use]
-    pub fn key(&self) -> Option<&[u8]> {
-        self.batch.unpacked().ok()?.get(self.key.clone()?)
-    }
-
-    /// Its value, or `None` for a tombstone.
-    #[must_use]
-    pub fn value(&self) -> Option<&[u8]> {
-        self.batch.unpacked().ok()?.get(self.value.clone()?)
-    }
-
-    /// The producer's timestamp, or else the append time, in Unix milliseconds.
-    #[must_use]
-    pub fn timestamp_ms(&self) -> i64 {
-        self.timestamp_ms.unwrap_or(self.batch.store_time_ms() as i64)
-    }
-
-    /// Its headers, in order.
-    pub fn headers(&self) -> impl Iterator<Item = Header<'_>> {
-        let from_here = self.batch.unpacked().map(|payload| &payload[self.start..]);
-        let record = from_here
-            .and_then(|bytes| record::Records::new(bytes, self.batch.first(), self.batch.end(), 1).next().transpose());
-        record.ok().flatten().expect("the record was decoded before").headers()
-    }
-}
-
-struct Cursor {
-    _log: Log,
-    follower: Follower,
-    from: u64,
-    end: Option<u64>,
-    batches: std::vec::IntoIter<StoredBatch>,
-    entries: VecDeque<Entry>,
-}
-
-impl Cursor {
-    async fn next(&mut self) -> Result<Option<Entry>> {
-        loop {
-            if let Some(entry) = self.entries.pop_front() {
-                return Ok(Some(entry).filter(|entry| self.end.is_none_or(|end| entry.offset < end)));
-            }
-            if let Some(batch) = self.batches.next() {
-                self.decode(&batch)?;
-                continue;
-            }
-            let position = self.follower.position();
-            let read = match self.end {
-                Some(end) if position.0 == end => return Ok(None),
-                Some(_) => self.follower.next_available(READ_BYTES).await,
-                None => Follower::next(&mut self.follower, READ_BYTES).await,
-            };
-            let read = match read {
-                Err(ReadError::Closed) if self.end.is_none() => return Ok(None),
-                read => read?,
-            };
-            if read.next == position {
-                return Ok(None);
-            }
-            self.batches = read.batches.into_iter();
+/// Reads up to `end` without waiting for records.
+fn scan(follower: Follower, end: u64) -> Source {
+    let from = follower.position();
+    let step = move |mut follower: Follower| async move {
+        let position = follower.position();
+        // A start past the end is an error, which the first read reports.
+        if position.0 == end || (position.0 > end && position > from) {
+            return Ok(None);
         }
-    }
-
-    fn decode(&mut self, batch: &StoredBatch) -> Result<()> {
-        let payload = batch.unpacked()?;
-        let (base, mut records) = (payload.as_ptr().addr(), batch.records());
-        let range = |part: &[u8]| part.as_ptr().addr() - base..part.as_ptr_range().end.addr() - base;
-        loop {
-            let start = payload.len() - records.left();
-            let Some(record) = records.next().transpose()? else { return Ok(()) };
-            let (offset, timestamp_ms, key, value) =
-                (record.offset.0, record.timestamp_ms, record.key.map(range), record.value.map(range));
-            self.entries.extend((offset >= self.from).then(|| Entry {
-                batch: batch.clone(),
-                offset,
-                timestamp_ms,
-                key,
-                value,
-                start,
-            }));
-        }
-    }
+        let read = follower.next_available(READ_BYTES).await?;
+        Ok((read.next != position).then_some((read, follower)))
+    };
+    Source::Scan(stream::try_unfold(follower, step).boxed())
 }
 
 /// A [`Stream`] of records. It waits out overload, and ends after any other error, such as when retention overtakes it.
 #[must_use]
-pub struct Follow(BoxStream<'static, Result<Entry>>);
+pub struct Follow {
+    source: Source,
+    offsets: Range<u64>,
+    batches: std::vec::IntoIter<StoredBatch>,
+    entries: Option<Entries>,
+    store: Option<Strandline>,
+}
 
 impl Follow {
     pub(crate) fn new(log: &Log, from: u64, end: Option<u64>) -> Follow {
-        let (follower, batches, entries) = (log.inner.follower(Offset(from)), Vec::new().into_iter(), VecDeque::new());
-        let cursor = Box::new(Cursor { _log: log.clone(), follower, from, end, batches, entries });
-        Follow(
-            stream::try_unfold(cursor, |mut cursor| async { Ok(cursor.next().await?.map(|entry| (entry, cursor))) })
-                .boxed(),
-        )
+        let follower = log.inner.follower(Offset(from));
+        let source = match end {
+            Some(end) => scan(follower, end),
+            None => Source::Tail(follower),
+        };
+        let offsets = from..end.unwrap_or(u64::MAX);
+        Follow { source, offsets, batches: Default::default(), entries: None, store: log._store.clone() }
     }
 
     /// The next record, without importing a `StreamExt`. Cancel-safe.
+    #[inline]
     pub async fn next(&mut self) -> Option<Result<Entry>> {
-        self.0.next().await
+        poll_fn(
+            #[inline]
+            |context| self.poll_next_unpin(context),
+        )
+        .await
+    }
+
+    /// The rest of the current batch, or the next one. It is never empty. Cancel-safe.
+    pub async fn next_batch(&mut self) -> Option<Result<Entries>> {
+        poll_fn(|context| self.poll_fill(context)).await.map(|()| self.entries.take()).transpose()
+    }
+
+    /// Leaves at least one record in `entries`, unless the stream ends.
+    fn poll_fill(&mut self, context: &mut Context<'_>) -> Poll<Result<()>> {
+        let result = ready!(self.poll_decode(context));
+        if self.entries.is_none() {
+            self.source = Source::Ended;
+            self.batches = Default::default();
+            self.store = None;
+        }
+        Poll::Ready(result)
+    }
+
+    #[inline]
+    fn poll_decode(&mut self, context: &mut Context<'_>) -> Poll<Result<()>> {
+        while self.entries.as_ref().is_none_or(|entries| entries.len() == 0) {
+            // A stream that waits holds no buffer.
+            self.entries = None;
+            if let Some(batch) = self.batches.next().filter(|batch| batch.first().0 < self.offsets.end) {
+                self.entries = Some(Entries::decode(&batch, &self.offsets)?);
+                continue;
+            }
+            self.batches = Default::default();
+            let read = match &mut self.source {
+                Source::Tail(follower) => {
+                    ready!(follower.poll_next_unpin(context)).filter(|read| !matches!(read, Err(ReadError::Closed)))
+                }
+                Source::Scan(reads) => ready!(reads.poll_next_unpin(context)),
+                Source::Ended => None,
+            };
+            let Some(read) = read else { break };
+            self.batches = read?.batches.into_iter();
+        }
+        Poll::Ready(Ok(()))
     }
 
     /// The same records as a blocking iterator.
@@ -142,8 +110,12 @@ impl Follow {
 impl Stream for Follow {
     type Item = Result<Entry>;
 
+    #[inline]
     fn poll_next(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<Option<Result<Entry>>> {
-        self.0.poll_next_unpin(context)
+        if self.entries.as_ref().is_none_or(|entries| entries.len() == 0) {
+            ready!(self.poll_fill(context))?;
+        }
+        Poll::Ready(self.entries.as_mut().and_then(Entries::next).map(Ok))
     }
 }
 

@@ -169,3 +169,35 @@ fn one_call_appends_to_many_logs_in_order_beyond_the_queues_capacity() -> Test {
     );
     Ok(())
 }
+
+#[test]
+fn batches_and_subscriptions_start_at_the_exact_offset_and_share_their_bytes() -> Test {
+    let directory = tempfile::tempdir()?;
+    let logs = builder(directory.path()).open()?.create_topic("t", 3, &Policy::default())?;
+    let mut subscription = strandline_embed::Subscription::new();
+    subscription.insert(0, &logs[0], 0);
+    assert_eq!(subscription.ready(Some(Duration::ZERO)), [0; 0]);
+    for codec in [Codec::None, Codec::Lz4] {
+        let mut batch = logs[1].batch().compressed(codec);
+        (0..3).try_for_each(|byte| {
+            batch.push(&Record { key: Some(b"k"), value: Some(&[byte; 99]), ..Record::default() })
+        })?;
+        logs[1].append_batch(batch)?;
+    }
+    subscription.insert(1, &logs[1], 1);
+    let mut follow = logs[1].follow(1);
+    drop(logs);
+    assert_eq!(subscription.ready(None), [1]);
+    let followed = [(); 2].map(|()| block_on(follow.next_batch()).expect("a batch").expect("a read"));
+    for batches in [subscription.read(&1)?, followed.into()] {
+        assert_eq!(Vec::from_iter(batches.iter().map(ExactSizeIterator::len)), [2, 3]);
+        for entry in batches.into_iter().flatten() {
+            let value = entry.shared_value().expect("a value");
+            assert_eq!(*value, [entry.offset() as u8 % 3; 99]);
+            assert_eq!(entry.value().map(<[u8]>::as_ptr), Some(value.as_ptr()));
+            assert_eq!(entry.shared_key().as_deref(), Some(&b"k"[..]));
+        }
+    }
+    assert_eq!(subscription.remove(&1), Some(6));
+    Ok(())
+}

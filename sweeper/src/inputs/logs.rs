@@ -6,7 +6,7 @@ use crate::decide::{self, KeptLog, Pin, State};
 use std::sync::Arc;
 use strandline::cooperate::yield_every;
 use strandline::id::SegmentId;
-use strandline::{Inventory, LogInfo, Policies, PolicyError, PolicyName, Stage, Store, Topic, VerbError};
+use strandline::{Inventory, LogId, LogInfo, Policies, PolicyError, PolicyName, Stage, Store, Topic, VerbError};
 
 /// The holder that reports name for the engine's pins.
 const ENGINE_PIN: &str = "Log::pin";
@@ -90,6 +90,12 @@ impl Source<'_> {
     pub(crate) fn read(&self) -> Result<Snapshot, Skip> {
         let policies = self.store.policies().list()?;
         Ok(self.resolve(&policies, self.store.inventory()?))
+    }
+
+    /// Reads those of `logs` that still exist.
+    pub(crate) fn read_logs(&self, logs: impl IntoIterator<Item = LogId>) -> Result<Snapshot, Skip> {
+        let policies = self.store.policies().list()?;
+        Ok(self.resolve(&policies, self.store.inventory_of(logs.into_iter().collect())?))
     }
 
     /// Reads one topic as if it were bound to `policy`.

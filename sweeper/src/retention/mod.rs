@@ -1,5 +1,6 @@
 //! Expires and rolls segments according to their policy.
 
+mod deferred;
 pub mod pass;
 pub mod report;
 mod shorten;

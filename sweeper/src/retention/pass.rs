@@ -2,9 +2,10 @@
 //!
 //! The store durably records each expiry before it deletes any data.
 
+use super::deferred::{Deferred, is_capped};
 use super::report::{Doing, Failure, Report, RetentionCounts, RollTimer};
 use super::shorten;
-use crate::decide::{self, Caps, HeldBy, Planned, Reading, State, Turn};
+use crate::decide::{self, Caps, Planned, Reading, State, Turn};
 use crate::inputs::approval::Approval;
 use crate::inputs::clock::SharedClock;
 pub use crate::inputs::logs::Skip;
@@ -25,6 +26,11 @@ const SEAL_RETRY_WAIT: Duration = Duration::from_secs(5);
 
 /// The logs whose segments expire concurrently, and so share manifest commits.
 const LOGS_AT_ONCE: usize = 256;
+
+/// While caps defer work, all logs are listed this often.
+const LISTING_INTERVAL: Duration = Duration::from_secs(1);
+/// Appends ask for the next listing after this many times its duration.
+const LISTING_PAUSES: u32 = 8;
 
 /// Settings of a retention pass.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -81,12 +87,22 @@ pub struct Sweep {
     turn: Turn,
     /// The logs that failed in the last pass.
     failing: BTreeSet<LogId>,
+    deferred: Option<Deferred>,
+    /// When all logs were last listed and how long that took, if they were more than a pass can serve.
+    listing: Option<(Instant, Duration)>,
 }
 
 impl Sweep {
     /// Creates a sweep with an empty pin board. Pass the store's clock guard, [`SharedClock::of`].
     pub fn new(clock: impl Into<SharedClock>) -> Sweep {
-        Sweep { clock: clock.into(), pins: PinBoard::default(), turn: Turn::default(), failing: BTreeSet::new() }
+        Sweep {
+            clock: clock.into(),
+            pins: PinBoard::default(),
+            turn: Turn::default(),
+            failing: BTreeSet::new(),
+            deferred: None,
+            listing: None,
+        }
     }
 
     /// Sets the pin board to respect, in addition to [`Log::pin`].
@@ -106,21 +122,42 @@ impl Sweep {
     /// # Errors
     /// [`Skip`] if the policies or logs cannot be read. Nothing was changed.
     pub fn pass(&mut self, store: &Store, at: Reading, limits: &Limits) -> Result<Report, Skip> {
-        let report = self.run(store, at, limits);
+        let report = self.run(store, at, limits, None);
+        self.conclude(store, limits, report)
+    }
+
+    fn conclude(&mut self, store: &Store, limits: &Limits, report: Result<Report, Skip>) -> Result<Report, Skip> {
+        let unfinished = report.as_ref().ok().filter(|report| Sweep::is_due_again(report));
         // Only what the next pass takes up at once can hold appends back.
-        if !limits.dry_run && !report.as_ref().is_ok_and(Sweep::is_due_again) {
+        if !limits.dry_run && unfinished.is_none() {
             store.scheduler().backlog(Work::Expiry, |backlog| backlog.cancel(u64::MAX));
         }
+        self.deferred =
+            unfinished.filter(|report| self.listing.is_some() && report.failures.is_empty()).map(Deferred::of);
         report
     }
 
-    fn run(&mut self, store: &Store, at: Reading, limits: &Limits) -> Result<Report, Skip> {
+    fn run(
+        &mut self,
+        store: &Store,
+        at: Reading,
+        limits: &Limits,
+        mut deferred: Option<Deferred>,
+    ) -> Result<Report, Skip> {
         let now = self.clock.observe(at);
         self.clock.keep(store, &now);
         let source = limits.source(store, &self.pins);
-        let mut kept = source.read()?;
+        let started = Instant::now();
+        let cap = limits.caps.segments_per_pass;
+        let mut kept = match &mut deferred {
+            Some(deferred) => source.read_logs(deferred.take_logs(cap))?,
+            None => source
+                .read()
+                .inspect(|all| self.listing = (all.logs.len() > cap).then(|| (Instant::now(), started.elapsed())))?,
+        };
         let (mut rolled, mut failures) = (kept.mark_oversized(store), Vec::new());
         if !limits.dry_run && !rolled.is_empty() {
+            deferred = None; // All logs are read again.
             (kept, failures) = seal_for_space(&source, &rolled)?;
             rolled.retain(|segment| failures.iter().all(|failure| failure.segment != *segment));
         }
@@ -135,6 +172,7 @@ impl Sweep {
             failures,
             ..Report::new(now, &plan)
         };
+        deferred.unwrap_or_default().add_to(&mut report);
         let deadline = Instant::now() + limits.deadline;
         let due: Vec<SegmentId> = expire.iter().map(|planned| planned.segment.clone()).collect();
         let approval = Approval::ask(store, &due, deadline);
@@ -179,7 +217,7 @@ fn failing_logs(report: &Report) -> BTreeSet<LogId> {
 
 /// What the caps have left for the next pass, in the logs that do not fail.
 fn deferred_bytes(report: &Report, failing: &BTreeSet<LogId>) -> u64 {
-    let capped = report.held.iter().filter(|held| matches!(held.by, HeldBy::LogCap(_) | HeldBy::PassCap(_)));
+    let capped = report.held.iter().filter(|held| is_capped(held));
     capped.filter(|held| !failing.contains(&held.segment.log)).map(|held| held.byte_size).sum()
 }
 
@@ -195,6 +233,24 @@ impl Pass for Sweep {
         let report = Sweep::pass(self, store, at, limits);
         store.scheduler().sweeps.note_retention_pass(started_ns, store.now().boot_ns);
         report
+    }
+
+    fn resume(&mut self, store: &Store, at: Reading, limits: &Limits) -> Result<Report, Skip> {
+        let is_current = self.listing.is_some_and(|(listed, _)| listed.elapsed() < LISTING_INTERVAL);
+        let Some(deferred) = self.deferred.take().filter(|_| is_current) else {
+            return Pass::pass(self, store, at, limits);
+        };
+        match self.run(store, at, limits, Some(deferred)) {
+            // These logs were deleted or pinned meanwhile, or fail. Others may still have work.
+            Ok(report) if report.expired.is_empty() => Pass::pass(self, store, at, limits),
+            report => self.conclude(store, limits, report),
+        }
+    }
+
+    fn pause(&self) -> Duration {
+        self.listing.map_or(Duration::ZERO, |(listed, took)| {
+            (took * LISTING_PAUSES).min(LISTING_INTERVAL).saturating_sub(listed.elapsed())
+        })
     }
 
     fn found_work(report: &Report) -> bool {
@@ -393,8 +449,12 @@ mod tests {
         assert_eq!(counts.expired[&whole.topic].segments, 2);
         assert_eq!(counts.expired[&whole.topic].bytes, 14);
         for (of, expected) in [(&plan[6], true), (&plan[3], false)] {
-            let held =
-                decide::Held { segment: of.segment.clone(), byte_size: 7, reasons: of.reasons, by: HeldBy::PassCap(1) };
+            let held = decide::Held {
+                segment: of.segment.clone(),
+                byte_size: 7,
+                reasons: of.reasons,
+                by: decide::HeldBy::PassCap(1),
+            };
             assert_eq!(
                 Sweep::is_due_again(&Report { budget_spent: true, held: vec![held], ..report.clone() }),
                 expected

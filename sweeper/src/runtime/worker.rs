@@ -48,6 +48,19 @@ pub trait Pass: Send + 'static {
     /// The reason if the pass was skipped.
     fn pass(&mut self, store: &Store, at: Reading, limits: &Self::Limits) -> Result<Self::Report, Self::Skip>;
 
+    /// Runs a pass that only the last one has asked for, by [`Pass::is_due_again`].
+    ///
+    /// # Errors
+    /// As [`Pass::pass`].
+    fn resume(&mut self, store: &Store, at: Reading, limits: &Self::Limits) -> Result<Self::Report, Self::Skip> {
+        self.pass(store, at, limits)
+    }
+
+    /// The least pause before a pass that appends ask for.
+    fn pause(&self) -> Duration {
+        Duration::ZERO
+    }
+
     /// Receives the cancellation token before the first pass. Long passes should poll it.
     fn heed(&mut self, _stopping: Stopping) {}
 
@@ -336,37 +349,40 @@ impl<P: Pass> Shared<P> {
 
     fn work(&self) {
         let _ending = Ending(self);
-        while self.begins() {
+        let mut again = false;
+        while let Some(resumes) = self.begin(again) {
+            let mut pause = Duration::ZERO;
             let began = Instant::now();
             // A panic must not stop later passes.
             let Every { interval, limits } = self.every();
             let passed = catch_unwind(AssertUnwindSafe(|| {
                 let mut pass = self.pass.lock().unwrap_or_else(PoisonError::into_inner);
                 pass.set_interval(interval);
-                pass.pass(&self.store, clock::read_of(&self.store), &limits)
+                let run = if resumes { P::resume } else { P::pass };
+                run(&mut pass, &self.store, clock::read_of(&self.store), &limits).inspect(|_| pause = pass.pause())
             }));
             let (passed, took) = (passed.ok(), began.elapsed());
-            let again = matches!(&passed, Some(Ok(report)) if P::is_due_again(report));
+            again = matches!(&passed, Some(Ok(report)) if P::is_due_again(report));
             self.state().note_pass(passed, took);
-            self.rest(again, took);
+            self.rest(again, took, pause);
         }
         let mut pass = self.pass.lock().unwrap_or_else(PoisonError::into_inner);
         pass.finish(&self.store, clock::read_of(&self.store), &self.every().limits);
     }
 
-    /// Starts a pass and consumes pending nudges. Returns false once stopped.
-    fn begins(&self) -> bool {
+    /// Starts a pass and consumes pending nudges. Returns whether it only resumes the last, or `None` once stopped.
+    fn begin(&self, again: bool) -> Option<bool> {
         let mut state = self.state();
-        state.nudged = false;
-        state.hinted = false;
+        let resumes = !std::mem::take(&mut state.nudged) && again;
+        state.hinted &= resumes;
         if !state.stop {
             (state.health.under_way_since_ms, state.heard_of) = (Some(clock::read().wall_ms), Some(Instant::now()));
         }
-        !state.stop
+        (!state.stop).then_some(resumes)
     }
 
     /// Waits until the next pass is due.
-    fn rest(&self, again: bool, took: Duration) {
+    fn rest(&self, again: bool, took: Duration, pause: Duration) {
         let mut state = self.state();
         state.deaths_in_a_row = 0;
         if again {
@@ -375,7 +391,7 @@ impl<P: Pass> Shared<P> {
         let interval = self.every().interval;
         let extra = if P::INTERVAL_IS_MINIMUM { interval / 10 } else { Duration::ZERO };
         let interval = jittered(interval).saturating_add(extra);
-        let pause = took.saturating_mul((1 << state.idle_passes) - 1).min(interval);
+        let pause = took.saturating_mul((1 << state.idle_passes) - 1).max(pause).min(interval);
         let paused = self.changed.wait_timeout_while(state, pause, |state| !state.stop && !state.nudged);
         let (state, _) = paused.unwrap_or_else(PoisonError::into_inner);
         drop(

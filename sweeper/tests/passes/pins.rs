@@ -140,3 +140,28 @@ fn a_pin_holds_when_the_disk_is_full() {
     let report = pass(&mut sweep(), &store, clock::read());
     assert!(report.expired.len() == 1 && is_readable(&log, Offset(1)), "{report}");
 }
+
+#[test]
+fn resumed_passes_serve_the_deferred_logs_in_turn_and_respect_a_new_pin() {
+    use strandline_sweeper::worker::Pass;
+    let root = tempfile::tempdir().expect("a directory");
+    let store = Store::open(config(root.path())).expect("a store");
+    let names = ["a", "b", "c", "d", "e"];
+    for name in names {
+        append(&store, name);
+        log(&store, name).seal().wait().expect("a seal");
+        append(&store, name);
+        keep_bytes(&store, name, 0);
+    }
+    let mut limits = strandline_sweeper::pass::Limits::default();
+    limits.caps.segments_per_pass = 2;
+    let mut sweep = sweep();
+    let now = strandline_sweeper::clock::read();
+    let mut report = sweep.pass(&store, now, &limits).expect("a pass");
+    let _pin = log(&store, "c").pin(Offset(0));
+    while report.budget_spent {
+        report = sweep.resume(&store, now, &limits).expect("a pass");
+        assert!((1..=2).contains(&report.expired.len()) && report.held_counts().pinned == 1, "{report}");
+    }
+    assert_eq!(names.map(|name| log(&store, name).earliest().0), [1, 1, 0, 1, 1]);
+}

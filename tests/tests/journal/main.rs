@@ -20,6 +20,7 @@ mod restart;
 mod rolls;
 mod scheduler;
 mod spill;
+mod tail;
 mod tiering;
 mod upgrade;
 mod view;

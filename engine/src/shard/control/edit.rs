@@ -46,7 +46,12 @@ impl<D: Disk> Runner<'_, D> {
         });
         let blocks =
             if matches!(change, Change::Cleaned(..)) { Blocks::Operations } else { Blocks::AppendsAndOperations };
+        let base = self.log().announced_segment().map(|active| active.base);
+        let trims_closed = matches!(change, Change::Trim(start, _) if Some(start) <= base);
         self.spawn(blocks, async move { Outcome::Edited(change, durable.await.map_err(VerbError::from)) });
+        if trims_closed {
+            self.log_mut().gate.admit_appends();
+        }
     }
 
     pub fn apply(&mut self, change: Change) {

@@ -2,6 +2,7 @@
 
 use super::inspect::log_info;
 use super::runner::Reply;
+use crate::id::LogId;
 use crate::shard::core::Core;
 use crate::shard::protocol::{Admitted, LogInfo, LogNumber};
 use std::collections::VecDeque;
@@ -11,6 +12,12 @@ use strandline_disk::Disk;
 const STEP_SEGMENTS: usize = 2_048;
 /// The time between steps that no commit prompts.
 const PAUSE_NS: u64 = 1_000_000;
+
+/// Lists those of `logs` that this shard has, at once.
+pub fn list_some<D>(core: &Core<D>, logs: &[LogId]) -> Vec<LogInfo> {
+    let found = logs.iter().filter_map(|id| core.logs.find(id).ok());
+    found.map(|number| log_info(&core.logs[number], &core.cx.config)).collect()
+}
 
 struct Request {
     next: usize,

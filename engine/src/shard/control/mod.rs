@@ -110,13 +110,14 @@ impl Control {
                 return true;
             }
             if !self.peek(number).is_some_and(|next| make_ready(&mut parts, number, next)) {
-                break;
+                return false;
             }
             if let Some(operation) = self.dequeue(&mut parts.core.logs, number) {
                 Runner::new(self, &mut parts, number).start(operation);
             }
         }
-        false
+        let log = &parts.core.logs[number];
+        log.gate.admits_appends() && log.batches_before_operation() > 0 && log.announced_segment().is_some()
     }
 
     /// Fails the operation for which an idle log could not be reopened, so that it does not retry forever.

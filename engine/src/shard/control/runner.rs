@@ -77,7 +77,7 @@ impl<'a, D: Disk> Runner<'a, D> {
     }
 
     pub fn invalidate_caches(&mut self, end: Option<Offset>) {
-        self.reader.invalidate(&self.core.logs, self.number, end);
+        self.log().shared.tail.invalidate(end);
     }
 
     pub fn spawn(&mut self, blocked: Blocks, task: impl Future<Output = Outcome> + 'static) {

@@ -9,6 +9,7 @@ use crate::shard::context::timers::Timer;
 use crate::shard::control::Parts;
 use crate::shard::control::evict::note_upload;
 use crate::shard::control::inspect::scrub_target;
+use crate::shard::control::inventory::list_some;
 use crate::shard::control::replica::checkpoint_watermarks;
 use crate::shard::core::Core;
 use crate::shard::file_cache;
@@ -101,6 +102,7 @@ impl<D: Disk> Shard<D> {
                 parts.segments.release_unused(core);
                 self.inventories.start(&self.core, answer, admitted);
             }
+            Command::InventoryOf { logs, answer, admitted } => admitted.answer(answer, Ok(list_some(core, &logs))),
             Command::ListLogs { answer, admitted } => admitted.answer(answer, Ok(core.logs.ids())),
             Command::FindLog { log, answer, admitted } => {
                 let found = core
@@ -186,7 +188,7 @@ impl<D: Disk> Shard<D> {
     fn complete(&mut self) {
         let Shard { core, segments, writer, reader, control, catalog, .. } = self;
         if let Some(done) = writer.completion() {
-            writer.complete(core, segments, reader, done);
+            writer.complete(core, segments, done);
         } else if let Some(done) = reader.completion() {
             reader.complete(core, done);
         } else if let Some((number, done)) = segments.completion() {
@@ -202,7 +204,6 @@ impl<D: Disk> Shard<D> {
         } else if let Some(created) = core.logs.completion() {
             core.observe(&created.1);
             if let Some(number) = core.logs.complete(&core.cx, created) {
-                reader.set_log_count(core.logs.numbers().len());
                 limit_indexes(core);
                 // Segments share syncs only if they are created together, as they are by the first appends.
                 if core.logs.extends_burst(core.cx.now().boot_ns) {

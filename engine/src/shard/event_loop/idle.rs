@@ -20,7 +20,7 @@ pub struct IdlePolicy {
     /// A recent append needed a prompt turn, and the next probably will too.
     stay_responsive: bool,
     background_deferred: bool,
-
+    followers_deferred: bool,
     spin_ns: u64,
     pub(super) resumes_gathering: bool,
     /// Set when an application that shares this thread has work.
@@ -77,8 +77,14 @@ impl<D: Disk> Shard<D> {
 
     /// Submits I/O and waits for a completion, a caller or a timer.
     pub(super) fn wait(&mut self) -> Result<(), DiskError> {
-        if self.is_woken() || !self.commands.is_empty() {
-            return self.core.cx.disk.turn(Wait::No);
+        if self.is_woken() || !self.commands.is_empty() || !self.writer.followers.is_empty() {
+            let submitted = self.core.cx.disk.turn(Wait::No);
+            // They wait for the next commit to be submitted, but for one turn at most.
+            self.idle.followers_deferred = self.idle.resumes_gathering && !self.idle.followers_deferred;
+            if !self.idle.followers_deferred {
+                self.writer.followers.wake();
+            }
+            return submitted;
         }
         let is_busy = self.is_busy();
         let (deadline, demand, cx) = (self.deadline_ns(is_busy), self.writer.take_demand(), &self.core.cx);
@@ -109,6 +115,7 @@ impl<D: Disk> Shard<D> {
         let (deadline, disk) = (self.deadline_ns(self.is_busy()), &self.core.cx.disk);
         let in_flight = disk.in_flight();
         disk.turn(Wait::No)?;
+        self.writer.followers.wake();
         disk.doorbell().about_to_sleep();
         let is_due = self.has_work() || disk.in_flight() != in_flight;
         Ok(Duration::from_nanos(if is_due { 0 } else { deadline.saturating_sub(disk.now().boot_ns) }))

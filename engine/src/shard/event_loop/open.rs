@@ -83,8 +83,7 @@ pub async fn open_logs<D: Disk>(
     siblings.found_logs(recovered.len());
     let mut report = OpenReport { took: took(&disk, started_ns), ..OpenReport::default() };
     let cx = context(disk, config, queue, (store, life, edits, siblings), entries_max);
-    let (mut reader, mut writer, mut segments) = (Reader::new(&cx), Writer::default(), Segments::default());
-    reader.set_log_count(recovered.len());
+    let (reader, mut writer, mut segments) = (Reader::default(), Writer::new(&cx.config), Segments::default());
     let mut core = Core { logs: LogTable::new(), failures: Failures::default(), files: FileCache::default(), cx };
     let mut to_seal = Vec::new();
     for Recovered { log, unsealed, report: part, .. } in recovered {

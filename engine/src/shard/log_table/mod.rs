@@ -92,6 +92,9 @@ impl LogTable {
     }
 
     pub fn insert(&mut self, log: Box<Log<Admitted>>) -> LogNumber {
+        if log.health.unreadable().is_some() {
+            log.shared.forget_end();
+        }
         let number = LogNumber(self.slots.len());
         self.numbers.insert(log.id.clone(), number);
         self.slots.push(Slot { log: Some(log), scheduled: false });

@@ -84,6 +84,12 @@ pub enum Command {
         answer: Answer<Verdict<Vec<LogInfo>>>,
         admitted: Admitted,
     },
+    /// Lists those of `logs` that this shard has.
+    InventoryOf {
+        logs: Arc<[LogId]>,
+        answer: Answer<Verdict<Vec<LogInfo>>>,
+        admitted: Admitted,
+    },
     ListLogs {
         answer: Answer<Verdict<Vec<LogId>>>,
         admitted: Admitted,

@@ -7,7 +7,7 @@ use crate::batch::Batch;
 use crate::config::CheckedConfig;
 use crate::error::{AppendError, Overloaded, VerbError};
 use crate::log::acks::{Issuer, Ledger, Waiters};
-use crate::log::payloads::{BUFFER_BYTES_MAX, PayloadPool};
+use crate::log::payloads::{PayloadPool, TAKEN_BYTES};
 use crate::log::{Level, Place};
 use crate::pending::{Answer, Pending, Unanswered, pair};
 use crate::sync::{self, AtomicBool, Mutex};
@@ -17,6 +17,7 @@ use std::ops::DerefMut;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, PoisonError};
 use strandline_disk::Doorbell;
+use strandline_disk::prefetch::prefetch_for_write;
 
 /// One shard's part of [`crate::Counters`].
 #[derive(Debug, Default)]
@@ -145,7 +146,7 @@ pub enum Refused {
 
 /// The memory of pooled payload buffers. It is no more than can be queued.
 pub(crate) fn payload_pool_bytes(config: &CheckedConfig) -> usize {
-    (config.outstanding_max.min(1_024) * BUFFER_BYTES_MAX).min(config.outstanding_bytes_max).max(BUFFER_BYTES_MAX)
+    (config.outstanding_max.min(1_024) * TAKEN_BYTES).min(config.outstanding_bytes_max).max(TAKEN_BYTES)
 }
 
 /// An append that has failed already.
@@ -196,6 +197,11 @@ impl Submission<'_> {
         (inbox.appends, inbox.bytes) = (inbox.appends + 1, bytes);
         let (ticket, pending) = inbox.tickets.issue();
         inbox.commands.push_back(Command::Append { log, batch, level, place, ticket });
+        // The shard's core has read the next slots last, and unlocking waits for the write to them.
+        inbox
+            .commands
+            .back()
+            .inspect(|&last| prefetch_for_write(std::ptr::from_ref(last).wrapping_add(1), size_of::<Command>()));
         Ok(pending)
     }
 }

@@ -109,7 +109,8 @@ impl Reader {
         (answer, admitted): Caller,
     ) {
         let (log, bytes) = (&core.logs[number], bytes.clamp(1, core.cx.config.read_bytes_max as usize));
-        log.is_cached.set(true); // Until a log is first read, its backlog is enough.
+        log.is_cached.set(core.cx.config.tail_cache_bytes > 0);
+        log.shared.was_read.store(true, Ordering::Relaxed);
         // The caller may have checked the tail cache before the last commit reached it.
         if let Some(batches) = log.shared.read(offset, bytes, past_durable).filter(|batches| !batches.is_empty()) {
             return admitted.answer(answer, Ok(Unverified::good(batches, offset)));

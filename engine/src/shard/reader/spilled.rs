@@ -1,6 +1,7 @@
 //! Reads batches from the spill file. Write-back may free their space meanwhile, so a failed read is repeated if they
 //! have left it.
 
+use crate::batch::ReadBytes;
 use crate::batch::StoredBatch;
 use crate::error::ReadError;
 use crate::format::batch::{HEADER_BYTES, PAYLOAD_BYTES_MAX};
@@ -8,7 +9,6 @@ use crate::format::scan::find_batches;
 use crate::id::{Offset, SegmentId, Uid};
 use crate::journal::extents;
 use crate::log::Log;
-use crate::log::backlog::PageBytes;
 use crate::log::spilled::{Extent, Spilled};
 use crate::segment::source::SegmentSource;
 use crate::shard::protocol::{Admitted, RawAnswer, Unverified};
@@ -39,11 +39,11 @@ impl SpilledRead {
         let (mut batches, mut next, mut taken, mut resumes) = (Vec::new(), offset, 0, extents[0].end);
         'extents: for (Extent { start, .. }, part) in extents.iter().zip(parts) {
             let page = match part {
-                Ok(part) => Arc::new(PageBytes(part)),
+                Ok(part) => Arc::new(ReadBytes::from(part)),
                 Err(_) if next > offset => break,
                 Err(source) => return Err(ReadError::Disk { segment, position: start.position, source }),
             };
-            for found in find_batches(&page.0, start.position, uid, PAYLOAD_BYTES_MAX) {
+            for found in find_batches(&page, start.position, uid, PAYLOAD_BYTES_MAX) {
                 let (header, at) = (found.header, found.position.since(start.position) as usize + HEADER_BYTES);
                 if !found.payload_ok || header.end <= next {
                     continue;

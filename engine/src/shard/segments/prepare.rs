@@ -95,7 +95,9 @@ impl Segments {
             }
             log.next.set_state(Successor::Failed(cause, core.cx.now().boot_ns));
         }
-        if core.cx.config.idle_close_after.is_some() && log.is_idle() {
+        // Otherwise the file cache would have to search for it.
+        let is_early = core.cx.descriptors.are_scarce() && log.backlog.was_used() && !log.appends.has_queued();
+        if is_early || (core.cx.config.idle_close_after.is_some() && log.is_idle()) {
             log.next.park();
         }
         core.logs.schedule(number);

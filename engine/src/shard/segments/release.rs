@@ -164,6 +164,7 @@ impl Segments {
             .scheduler
             .backlog(Work::Removal, |backlog| backlog.note_progress(core.cx.now().boot_ns));
         self.release(core, number, files, edits);
+        core.logs[number].gate.admit_appends();
     }
 
     /// Releases the parked next segment of an idle log whose active segment is mostly empty.

@@ -59,6 +59,8 @@ pub struct SealedAs {
     at_ms: u64,
     logical_bytes: u64,
     shrink_to: Option<u64>,
+    /// Whether the seal has written all blocks after the data.
+    is_filled: bool,
 }
 
 impl Segments {
@@ -116,7 +118,8 @@ impl Segments {
         let Some(closed) = core.logs[number].segments.get_mut(seq) else { return };
         let waiters = self.seal_waiters.remove(&(number, seq)).into_iter().flatten();
         match result {
-            Ok(SealedAs { at_ms, logical_bytes, shrink_to }) => {
+            Ok(SealedAs { at_ms, logical_bytes, shrink_to, is_filled }) => {
+                closed.prewritten |= is_filled;
                 (closed.sealed, closed.sealed_at_ms, closed.logical_bytes, closed.loaded) =
                     (true, at_ms, logical_bytes, None);
                 closed.known = None;
@@ -201,7 +204,14 @@ async fn write_seal<D: Disk>(
         open_file(&env.disk, &closed.id, closed.generation, OpenFile::Existing).await.map_err(SealError::Read)?
     };
     let footer = closed.footer(&loaded, at_ms);
-    let shrink_to = match seal::write(&env.disk, (&file, closed.size), &loaded.index, footer, true).await {
+    let joins = closed.allocated >= closed.size && seal::is_nearly_full(closed.size, loaded.data_end);
+    let written = if joins {
+        seal::write_joined(&env.disk, &file, closed.size, &loaded.index, footer).await
+    } else {
+        seal::write(&env.disk, (&file, closed.size), &loaded.index, footer, true).await
+    };
+    let is_filled = joins && written.is_ok();
+    let shrink_to = match written {
         Ok(()) => seal::shrunk_size(closed.size, loaded.data_end, loaded.index.rebuilt_entries_max()),
         Err(error) if footer_optional && error.is_full() => {
             tracing::warn!(segment = %closed.id, %error, "sealing without an index so that the segment can expire");
@@ -210,5 +220,5 @@ async fn write_seal<D: Disk>(
         Err(error) => return Err(SealError::Write(error)),
     };
     env.edits.submit(vec![closed.sealed_edit(&footer)]).await.map_err(SealError::Manifest)?;
-    Ok(SealedAs { at_ms, logical_bytes: footer.logical_bytes(), shrink_to })
+    Ok(SealedAs { at_ms, logical_bytes: footer.logical_bytes(), shrink_to, is_filled })
 }

@@ -10,13 +10,15 @@ use crate::shard::context::timers::Timer;
 use crate::shard::core::Core;
 use crate::shard::failures;
 use crate::shard::protocol::LogNumber;
-use crate::shard::reader::Reader;
 use crate::shard::segments::Segments;
 use crate::shard::segments::idle::schedule_mark;
 use std::ops::Range;
 use std::sync::atomic::{AtomicU64, Ordering};
 use strandline_disk::Disk;
 use strandline_disk::prefetch::prefetch;
+
+/// So many logs of a large frame are acknowledged first, so that their callers wake up while the others are handled.
+const FIRST_ACKNOWLEDGED: usize = 24;
 
 fn note_latency<D: Disk>(core: &Core<D>, started_ns: u64) {
     core.cx.siblings.removal.scheduler.note_commit(started_ns, core.cx.now().boot_ns);
@@ -58,13 +60,7 @@ impl Acknowledged {
 }
 
 impl Writer {
-    pub(super) fn complete_write<D: Disk>(
-        &mut self,
-        core: &mut Core<D>,
-        segments: &Segments,
-        reader: &mut Reader,
-        done: WriteDone,
-    ) {
+    pub(super) fn complete_write<D: Disk>(&mut self, core: &mut Core<D>, segments: &Segments, done: WriteDone) {
         self.direct.note_written();
         note_latency(core, done.started_ns);
         let log = &mut core.logs[done.number];
@@ -72,11 +68,11 @@ impl Writer {
         if carried_backlog && done.result.is_ok() && !log.health.is_failed() {
             self.write_back.discard(log, done.number);
         }
-        self.complete_flight(core, segments, reader, done);
+        self.complete_flight(core, segments, done);
     }
 
     /// Acknowledges the journal frames that have completed, in order.
-    pub(super) fn complete_frames<D: Disk>(&mut self, core: &mut Core<D>, segments: &Segments, reader: &mut Reader) {
+    pub(super) fn complete_frames<D: Disk>(&mut self, core: &mut Core<D>, segments: &Segments) {
         while let Some((frame, result)) = self.journal.pop_completed() {
             let started_ns = frame.started_ns;
             core.observe(&result);
@@ -84,18 +80,16 @@ impl Writer {
                 note_latency(core, started_ns);
             }
             for (index, &(number, Range { start: at, end })) in frame.members.iter().enumerate() {
+                if index == FIRST_ACKNOWLEDGED && frame.members.len() >= 4 * FIRST_ACKNOWLEDGED {
+                    core.cx.publish();
+                }
                 let ahead = |count: usize| frame.members.get(index + count).map(|(number, _)| &core.logs[*number]);
                 ahead(4).inspect(|log| prefetch(*log));
-                ahead(2).inspect(|log| log.prefetch_for_append());
+                ahead(2).inspect(|log| log.prefetch_for_append()).inspect(|log| log.shared.prefetch_for_commit());
                 ahead(1)
                     .and_then(|log| log.appends.flights().front())
                     .inspect(|flight| prefetch(flight.staged.as_ptr()));
-                self.complete_flight(
-                    core,
-                    segments,
-                    reader,
-                    WriteDone { number, at, end, result: result.clone(), started_ns },
-                );
+                self.complete_flight(core, segments, WriteDone { number, at, end, result: result.clone(), started_ns });
             }
         }
         while let Some(frame) = self.journal.next_written() {
@@ -105,19 +99,13 @@ impl Writer {
                     log.appends
                         .take_written(*end)
                         .for_each(|staged| self.acknowledged.respond(&core.cx, &staged, Level::Written));
-                    log.publish_bounds();
+                    self.followers.publish(log);
                 }
             }
         }
     }
 
-    fn complete_flight<D: Disk>(
-        &mut self,
-        core: &mut Core<D>,
-        segments: &Segments,
-        reader: &mut Reader,
-        done: WriteDone,
-    ) {
+    fn complete_flight<D: Disk>(&mut self, core: &mut Core<D>, segments: &Segments, done: WriteDone) {
         self.last_commit_ns = core.cx.now().boot_ns;
         count(&core.cx.queue.counters.commits, 1);
         let WriteDone { number, at, end, result, .. } = done;
@@ -139,19 +127,16 @@ impl Writer {
         if core.logs[number].health.is_failed() {
             failures::fail_appends(&core.cx, &mut core.logs, number);
         } else {
-            self.advance_written(core, reader, number);
+            self.advance_written(core, number);
             self.resume_waiters(core, segments, number);
         }
     }
 
     /// Takes a log's completed writes in offset order, and arranges the flush that they need.
-    fn advance_written<D: Disk>(&mut self, core: &mut Core<D>, reader: &mut Reader, number: LogNumber) {
+    fn advance_written<D: Disk>(&mut self, core: &mut Core<D>, number: LogNumber) {
         let mut needs_flush = false;
         while let Some((mut flight, durable)) = core.logs[number].pop_completed_write() {
             needs_flush |= flight.durable && !durable;
-            if let Some(chunk) = flight.chunk {
-                reader.cache(&core.logs, number, chunk);
-            }
             for staged in flight.staged.drain(..) {
                 if staged.receipt.level == Level::Durable && !durable {
                     needs_flush = true;
@@ -194,7 +179,7 @@ impl Writer {
     /// Publishes a log's new ends, and resumes whatever waited for it to advance.
     fn resume_waiters<D: Disk>(&mut self, core: &mut Core<D>, segments: &Segments, number: LogNumber) {
         let log = &mut core.logs[number];
-        log.publish_bounds(); // Before the ledger is published, so that a producer can read what was acknowledged.
+        self.followers.publish(log); // Before the ledger is published, so that a producer can read what was acknowledged.
         self.journal.note_durable(number, core.cx.now().boot_ns);
         log.notify_waiters();
         if !log.has_unflushed() {

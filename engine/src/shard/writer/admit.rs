@@ -6,6 +6,7 @@ use crate::config::OFFSET_MAX;
 use crate::error::AppendError;
 use crate::format::batch::HEADER_BYTES;
 use crate::log::acks::Ticket;
+use crate::log::payloads::PREFETCH_BYTES;
 use crate::log::{Level, Log, Place, Queued, Waiting};
 use crate::removal::space::pressure::Stage;
 use crate::shard::context::Context;
@@ -14,9 +15,6 @@ use crate::shard::log_table::LogTable;
 use crate::shard::protocol::{Admitted, LogNumber};
 use strandline_disk::Disk;
 use strandline_disk::prefetch::prefetch_bytes;
-
-/// Beyond this, the CPU follows a copy by itself.
-const PREFETCH_BYTES: usize = 1280;
 
 impl Writer {
     pub fn append<D: Disk>(

@@ -5,18 +5,21 @@ use crate::config::{SmallCommits, sabotaged};
 use crate::format::batch::{BatchHeader, HEADER_BYTES, total_length};
 use crate::format::journal::Entry;
 use crate::log::backlog::{Cursor, Image};
-use crate::log::tail_cache::{Batches, Chunk, Kept};
-use crate::log::{Flight, Level, Log, Queued, SegmentList, Staged};
+use crate::log::page::Page;
+use crate::log::{Flight, Level, Log, Queued, SegmentList, Staged, payloads};
 use crate::segment::active::Active;
 use crate::segment::tail::WriteBuffer;
 use crate::shard::context::Context;
 use crate::shard::protocol::{Admitted, LogNumber};
-use strandline_disk::{BLOCK, Disk};
+use smallvec::SmallVec;
+use strandline_disk::{BLOCK, Disk, Position};
 
 /// A frame or a direct write starts beside those in flight once it has this many bytes. Fewer would only split the next one.
 pub const PIPELINE_BYTES: usize = 128 << 10;
 /// A write of this size is padded to a block so that another can start beside it. That wastes at most a sixteenth.
 const PAD_FROM_BYTES: usize = 16 * BLOCK;
+/// From this size on, the batches of a direct write are cached in their producers' buffers instead of a copy.
+const ADOPT_FROM_BYTES: usize = 16 << 10;
 
 impl Writer {
     /// Adds the log's queued batches to the open frame and to its backlog, or a mark if it has none.
@@ -30,7 +33,9 @@ impl Writer {
         let (count, length) = select_batches(log, space.len());
         self.demand.pipelining |= are_large(count, length);
         let mut flight =
-            encode_batches(cx, log, count, space, self.spare_lists.pop().unwrap_or_default(), &mut self.spent);
+            encode_batches(cx, log, count, space, self.spare_lists.pop().unwrap_or_default(), |_, _, payload| {
+                self.spent.push(payload)
+            });
         if count == 0 {
             encode_mark(cx, log, &mut space[..HEADER_BYTES], &mut flight);
         }
@@ -54,14 +59,16 @@ impl Writer {
     ) -> Option<()> {
         let active = log.segments.active().expect("space was reserved in an active segment");
         let file = active.file.clone().expect("a direct write reopens the file first");
-        log.is_cached.set(true); // No backlog serves reads of these batches.
+        let start = Cursor { lsn: 0, position: active.staged_end(), offset: log.appends.staged_end() };
         let carried = (!log.backlog.is_empty() && !log.has_direct_writes()).then(|| log.backlog.image(None));
         let prefix = carried.as_ref().map_or(active.prefix_bytes(), Image::bytes);
         let bytes_max = (cx.config.commit_bytes_max as usize / BLOCK * BLOCK - prefix).min(pipeline_share(log, active));
         let (count, length) = select_batches(log, bytes_max);
         self.demand.pipelining |= are_large(count, length);
-        let pads =
-            cx.config.small_commits == SmallCommits::Pad || (cx.config.commit_depth > 1 && length >= PAD_FROM_BYTES);
+        // Among other logs, it is unlikely to fill a second write meanwhile.
+        let is_alone = self.router.is_sole(number) || self.entry_bytes_max() == 0;
+        let pad_from = if is_alone { PAD_FROM_BYTES } else { PIPELINE_BYTES };
+        let pads = cx.config.small_commits == SmallCommits::Pad || (cx.config.commit_depth > 1 && length >= pad_from);
         let mark_bytes = match count {
             // If the file is likely to be evicted, the mark fills its block so that reopening has nothing to read.
             0 if cx.descriptors.are_scarce() => HEADER_BYTES + active.pad_bytes(HEADER_BYTES),
@@ -77,14 +84,27 @@ impl Writer {
             }
             None => active_of(&mut log.segments).begin_write(cx.disk.pool(), length + mark_bytes)?,
         };
-        let mut flight = encode_batches(
-            cx,
-            log,
-            count,
-            &mut buffer[kept..],
-            self.spare_lists.pop().unwrap_or_default(),
-            &mut self.spent,
-        );
+        // No backlog serves reads of these batches.
+        let is_cached = count > 0 && cx.config.tail_cache_bytes > 0;
+        let adopts = is_cached && length >= count * ADOPT_FROM_BYTES;
+        let mut pages = SmallVec::<[Page; 4]>::new();
+        let staged = self.spare_lists.pop().unwrap_or_default();
+        let mut flight =
+            encode_batches(cx, log, count, &mut buffer[kept..], staged, |position, header, payload| match adopts {
+                true => pages.push(Page::of_payload(position, *header, payload)),
+                false => self.spent.push(payload),
+            });
+        if is_cached && !adopts {
+            let (page, mut writer) = self.write_back.pages.pool.take(start, length);
+            writer.append(&buffer[kept..][..length]);
+            pages.push(page);
+        }
+        for page in pages {
+            self.write_back.pages.pool.clock += page.bytes.as_slice().len() as u64;
+            log.is_cached.set(true);
+            log.shared.tail.push(page.clone());
+            self.write_back.pages.retire(number, true, page);
+        }
         if mark_bytes > 0 {
             encode_mark(cx, log, &mut buffer[kept + length..][..mark_bytes], &mut flight);
         }
@@ -114,7 +134,7 @@ fn active_of(segments: &mut SegmentList) -> &mut Active {
     segments.active_mut().expect("space was reserved in an active segment")
 }
 
-/// Encodes the next `count` batches at the start of `buffer`. Their payload buffers go to the tail cache or to `spent`.
+/// Encodes the next `count` batches at the start of `buffer`, and passes their payload buffers to `spend`.
 #[inline]
 fn encode_batches<D>(
     cx: &Context<D>,
@@ -122,11 +142,9 @@ fn encode_batches<D>(
     count: usize,
     buffer: &mut [u8],
     mut staged: Vec<Staged>,
-    spent: &mut Vec<Vec<u8>>,
+    mut spend: impl FnMut(Position, &BatchHeader, Vec<u8>),
 ) -> Flight {
     let (durable_to, epoch, life) = (log.appends.durable_end(), log.meta.epoch(), cx.life);
-    let mut cached =
-        (count > 0 && log.is_cached.get() && cx.config.tail_cache_bytes > 0).then(|| Batches::with_capacity(count));
     let (active, mut used) = (active_of(&mut log.segments), 0);
     for _ in 0..count {
         let Queued { batch, receipt, mut ticket, .. } = log.appends.stage_next().expect("a selected batch is queued");
@@ -137,14 +155,10 @@ fn encode_batches<D>(
         let header = BatchHeader { store_time_ms, durable_to, epoch, life, ..batch.header(receipt.first) };
         used += active.encode_batch(&header, batch.payload(), &mut buffer[used..]);
         staged.push(Staged { receipt, payload_bytes: header.payload_bytes, ticket });
-        match &mut cached {
-            Some(cached) => cached.push(Kept { position, header, payload: batch.into_payload() }),
-            None => spent.push(batch.into_payload()),
-        }
+        spend(position, &header, payloads::trimmed(batch.into_payload()));
     }
-    let chunk = cached.map(|batches| Chunk::new(batches, cx.queue.payloads()));
     let (end_offset, end) = (log.appends.staged_end(), active.staged_end());
-    Flight { staged, chunk, end_offset, end, durable_to, entry: None, durable: false, completed: false }
+    Flight { staged, end_offset, end, durable_to, entry: None, durable: false, completed: false }
 }
 
 /// Ends a write with a mark that fills `buffer`.

@@ -5,6 +5,7 @@ mod acknowledge;
 mod admit;
 mod direct;
 mod encode;
+mod followers;
 mod journal;
 mod mark;
 mod resume;
@@ -15,20 +16,20 @@ mod write_back;
 
 pub use acknowledge::Acknowledged;
 
+use crate::config::CheckedConfig;
 use crate::log::{Log, Staged};
 
 use crate::shard::context::Mailbox;
 use crate::shard::core::Core;
 use crate::shard::log_table::LogTable;
 use crate::shard::protocol::{Admitted, LogNumber};
-use crate::shard::reader::Reader;
 use crate::shard::segments::Segments;
 use direct::{DirectPath, FlushDone, WriteDone};
 use journal::{Journal, JournalCompletion};
 use resume::Rescanned;
 use route::Router;
 use strandline_disk::{Disk, DiskError};
-use write_back::{JobDone, SpillDone, WriteBack};
+use write_back::{JobDone, Pages, SpillDone, WriteBack};
 
 /// Appends that are spread over this many logs go to the journal, however many more arrive.
 const SHARED_FRAME_LOGS: usize = 16;
@@ -53,6 +54,7 @@ pub struct Demand {
 
 #[derive(Default)]
 pub struct Writer {
+    pub followers: followers::Followers,
     throttle: throttle::Throttle,
     router: Router,
     direct: DirectPath,
@@ -78,6 +80,12 @@ pub struct Writer {
 }
 
 impl Writer {
+    pub fn new(config: &CheckedConfig) -> Writer {
+        let mut writer = Writer::default();
+        writer.write_back.pages = Pages::new(config);
+        writer
+    }
+
     /// Sets up the journal of a shard that is opening.
     pub async fn start_journal<D: Disk>(&mut self, core: &mut Core<D>) {
         if let Some(start) = self.journal.start(&core.cx, false) {
@@ -107,6 +115,7 @@ impl Writer {
 
     /// Records the payload bytes that callers have in flight.
     pub fn note_outstanding(&mut self, bytes: usize) {
+        self.router.note_outstanding(bytes);
         self.journal.note_outstanding(bytes);
     }
 
@@ -114,6 +123,7 @@ impl Writer {
     pub fn end_round<D>(&mut self, Core { logs, cx, .. }: &Core<D>) {
         self.appended_bytes += self.admitted_bytes as u64;
         (self.admitted_bytes, self.is_backed_up) = (0, logs.scheduled() >= SHARED_FRAME_LOGS);
+        self.write_back.pages.evict(logs, &mut self.spent);
         if !self.spent.is_empty() {
             cx.queue.payloads().give_back(self.spent.drain(..));
         }
@@ -186,19 +196,13 @@ impl Writer {
         self.mailbox.take()
     }
 
-    pub fn complete<D: Disk>(
-        &mut self,
-        core: &mut Core<D>,
-        segments: &mut Segments,
-        reader: &mut Reader,
-        completion: WriterCompletion,
-    ) {
+    pub fn complete<D: Disk>(&mut self, core: &mut Core<D>, segments: &mut Segments, completion: WriterCompletion) {
         match completion {
-            WriterCompletion::Written(done) => self.complete_write(core, segments, reader, done),
+            WriterCompletion::Written(done) => self.complete_write(core, segments, done),
             WriterCompletion::Flushed(done) => self.complete_flush(core, segments, done),
             WriterCompletion::Journal(done) => {
                 self.journal.complete(core, done);
-                self.complete_frames(core, segments, reader);
+                self.complete_frames(core, segments);
                 self.journal.sync(&core.cx, &self.mailbox);
                 self.released |= self.write_back.hold(false);
             }
@@ -211,7 +215,7 @@ impl Writer {
                 }
             }
             WriterCompletion::Spilled(done) => self.write_back.complete_spill(core, done),
-            WriterCompletion::Rescanned(number, result) => resume::complete(core, segments, reader, number, result),
+            WriterCompletion::Rescanned(number, result) => resume::complete(core, segments, number, result),
         }
     }
 

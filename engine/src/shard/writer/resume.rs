@@ -14,7 +14,6 @@ use crate::segment::unopened::Unopened;
 use crate::shard::core::Core;
 use crate::shard::file_cache;
 use crate::shard::protocol::LogNumber;
-use crate::shard::reader::Reader;
 use crate::shard::segments::idle::schedule_mark;
 use crate::shard::segments::roll::schedule_age_check;
 use crate::shard::segments::{RETRY_NS, Segments};
@@ -78,7 +77,6 @@ impl Writer {
 pub fn complete<D: Disk>(
     core: &mut Core<D>,
     segments: &mut Segments,
-    reader: &mut Reader,
     number: LogNumber,
     result: Result<Rescanned, DiskError>,
 ) {
@@ -109,7 +107,6 @@ pub fn complete<D: Disk>(
     };
     tracing::info!(log = %log.id, %end, "appends resumed");
     log.resume(end);
-    reader.invalidate(&core.logs, number, None);
     core.logs[number].notify_waiters();
     segments.announce(core, number);
     schedule_age_check(core, number);

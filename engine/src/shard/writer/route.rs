@@ -4,8 +4,13 @@ use crate::format::batch::total_length;
 use crate::log::{Level, Log};
 use crate::shard::protocol::{Admitted, LogNumber};
 
-/// From this size on, writing a log's share twice costs more than a durable write of its own.
-const BYPASS_BYTES: usize = 192 << 10;
+// What a direct write costs, as the bytes that the journal would write a second time for as much.
+/// The request and its flush.
+const WRITE_COST: usize = 40 << 10;
+/// Converting unwritten extents. Concurrent writes share the file system's commit.
+const METADATA_COST: usize = 152 << 10;
+/// Reopening the file and reading its last block.
+const REOPEN_COST: usize = 152 << 10;
 /// A log is the only one after this many writes in a row.
 const SOLE_WRITES: u32 = 32;
 /// The backlog that a direct write of any size may take along.
@@ -27,6 +32,8 @@ pub struct Router {
     last: Option<LogNumber>,
     writes_until_sole: u32,
     detours: u32,
+    /// The most payload bytes that callers lately had in flight.
+    outstanding: usize,
 }
 
 impl Router {
@@ -36,6 +43,24 @@ impl Router {
 
     pub fn is_sole(&self, number: LogNumber) -> bool {
         self.has_sole_log() && self.last.is_none_or(|last| last == number)
+    }
+
+    pub fn note_outstanding(&mut self, bytes: usize) {
+        self.outstanding = bytes.max(self.outstanding - self.outstanding / 32);
+    }
+
+    /// Whether a write of its own costs less than writing the log's queued batches twice.
+    fn is_direct_cheaper(&self, log: &Log<Admitted>) -> bool {
+        let queued = log.appends.queued_bytes();
+        let active = log.segments.active();
+        let extra = || {
+            let writes = (self.outstanding / queued).max(1);
+            let metadata = if active.is_some_and(|active| active.prewritten) { 0 } else { METADATA_COST / writes };
+            let reopen = if active.is_some_and(|active| active.file.is_none()) { REOPEN_COST } else { 0 };
+            // A backlog has to be written first. This also keeps a log near the threshold from changing sides.
+            metadata.max(reopen).max(log.backlog.bytes().min(CARRY_BYTES))
+        };
+        queued >= WRITE_COST && queued >= WRITE_COST + extra()
     }
 
     pub fn note_write(&mut self, number: LogNumber) {
@@ -60,7 +85,7 @@ impl Router {
         // An overwrite of a recycled file is as fast as the journal, and a write without a flush is faster.
         let is_cheap =
             || first.receipt.level < Level::Durable || log.segments.active().is_some_and(|active| active.prewritten);
-        let bypasses = queued >= BYPASS_BYTES || (self.is_sole(number) && is_cheap());
+        let bypasses = self.is_direct_cheaper(log) || (self.is_sole(number) && is_cheap());
         if length <= entry_max && !bypasses {
             return Route::Journal;
         }

@@ -15,6 +15,14 @@ use futures_channel::oneshot;
 use strandline_disk::{BLOCK, Disk, DiskError, File, Name, Position, transfer};
 
 const PIECE_BYTES_MAX: usize = 1 << 20;
+const SMALL_BYTES: usize = 128 << 10;
+
+/// Waits for the commit in flight. A small write does not delay it on a drive that has no cache to flush.
+async fn yield_to_commit<D: Disk>(env: &Env<D>, ticket: &Ticket, image: &Image) {
+    if env.has_volatile_cache() || image.bytes() > SMALL_BYTES {
+        ticket.after_commit().await;
+    }
+}
 
 /// Returns false if the flush of another file failed meanwhile, which may have dropped these writes.
 pub async fn write_back<D: Disk>(env: &Env<D>, file: &File, image: &Image, ticket: &Ticket) -> Result<bool, DiskError> {
@@ -28,13 +36,13 @@ pub async fn write_back<D: Disk>(env: &Env<D>, file: &File, image: &Image, ticke
             .await;
         let mut buffer = transfer::take_buffer(disk, length).await;
         image.copy_to(at, &mut buffer);
-        ticket.after_commit().await;
+        yield_to_commit(env, ticket, image).await;
         transfer::write(disk, file, buffer, at, false).await.1?;
         at = at.plus(length);
     }
     // After this the journal's tail may pass these batches.
     if !sabotaged!(env.config, TailBeforeSync) {
-        ticket.after_commit().await;
+        yield_to_commit(env, ticket, image).await;
         transfer::sync(disk, file).await?;
     }
     Ok(env.confirm_flushes_since(seen).await.is_ok())

@@ -4,6 +4,7 @@
 
 mod failure;
 mod job;
+mod pages;
 mod schedule;
 mod spill;
 
@@ -22,6 +23,7 @@ use crate::shard::protocol::{Admitted, LogNumber};
 use crate::shard::segments::idle::{schedule_clean, schedule_mark};
 use failure::Stranded;
 use futures_channel::oneshot;
+pub use pages::Pages;
 use spill::Spill;
 pub use spill::SpillDone;
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
@@ -49,6 +51,7 @@ type Key = (u64, LogNumber);
 
 #[derive(Default)]
 pub struct WriteBack {
+    pub pages: Pages,
     /// Backlogs without a job, with the time since when they wait.
     waiting: BTreeMap<Key, u64>,
     /// The other backlogs that need the journal.
@@ -57,6 +60,8 @@ pub struct WriteBack {
     stranded: BTreeMap<LogNumber, Stranded>,
     /// Logs whose appends or operations wait for their write-back.
     awaited: BTreeSet<LogNumber>,
+    /// They are served in turns from this one, so that none starves.
+    next_awaited: usize,
     large: VecDeque<LogNumber>,
     /// For this many more bytes of appends, some log is about to roll.
     before_roll: usize,
@@ -147,7 +152,9 @@ impl WriteBack {
                 self.waiting.insert(key, if is_due { 0 } else { cx.now().boot_ns });
             }
         }
-        self.memory += log.backlog.push(start, entry);
+        let tail = log.is_cached.get().then_some(&log.shared.tail);
+        self.pages.pool.clock += tail.map_or(0, |_| entry.len() as u64);
+        self.memory += log.backlog.push(start, entry, &mut self.pages.pool, tail);
         let bytes = log.backlog.bytes();
         if bytes >= BEFORE_ROLL_BYTES && !log.backlog.is_large && bytes >= large_bytes(log) && !self.is_writing(number)
         {
@@ -166,7 +173,10 @@ impl WriteBack {
         self.held.remove(&(lsn, number));
         self.awaited.remove(&number);
         self.spill.forget(log, number);
-        self.memory -= std::mem::take(&mut log.backlog).memory();
+        self.memory -= log.backlog.memory();
+        for page in std::mem::take(&mut log.backlog).into_pages() {
+            self.pages.retire(number, log.is_cached.get(), page);
+        }
     }
 
     /// Returns whether the log has a job to wait for.
@@ -214,7 +224,10 @@ impl WriteBack {
         }
         let is_ready = |number: &&LogNumber| !self.is_writing(**number) && !core.logs[**number].appends.has_io();
         let slots = JOBS_MAX.saturating_sub(self.running.len()).max(1);
-        for number in Vec::from_iter(self.awaited.iter().filter(is_ready).take(slots).copied()) {
+        let next = LogNumber(self.next_awaited);
+        let in_turn = self.awaited.range(next..).chain(self.awaited.range(..next));
+        for number in Vec::from_iter(in_turn.filter(is_ready).take(slots).copied()) {
+            self.next_awaited = number.0 + 1;
             self.start(core, mailbox, journal, number).hurry();
         }
         let due_ns = self.start_due(core, mailbox, journal, last_commit_ns);
@@ -290,14 +303,15 @@ impl WriteBack {
     fn release<D: Disk>(&mut self, core: &mut Core<D>, number: LogNumber, image: &Image, file: File) {
         self.forget_stranded(&core.cx, number);
         self.spill.forget(&core.logs[number], number);
-        let (cx, Log { backlog, segments, .. }) = (&mut core.cx, &mut core.logs[number]);
+        let (cx, Log { backlog, segments, is_cached, .. }) = (&mut core.cx, &mut core.logs[number]);
         let before = backlog.memory();
-        let last_block = backlog.release(image);
+        let last_block = backlog.release(image, |page| self.pages.retire(number, is_cached.get(), page));
         self.memory -= before - backlog.memory();
         self.waiting.extend(backlog.lsn().map(|lsn| ((lsn, number), cx.now().boot_ns)));
         backlog.is_large = false;
         let Some(active) = segments.active_mut() else { return };
-        if !cx.descriptors.are_scarce() {
+        // A roll that waits for this seals the file next.
+        if !cx.descriptors.are_scarce() || (self.awaited.contains(&number) && !cx.descriptors.has_waiters()) {
             active.file.get_or_insert(file);
         }
         // After a failed direct write more is staged, and resuming the log reads the block.

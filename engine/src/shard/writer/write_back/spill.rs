@@ -242,12 +242,14 @@ impl WriteBack {
         (ring.header, self.spill.head) = (header, lsn + length as u64);
         let mut at = header.position(lsn).plus(FRAME_HEADER_BYTES);
         for &Member { number, entry, ref image } in members {
-            let backlog = &mut core.logs[number].backlog;
+            let Log { backlog, is_cached, .. } = &mut core.logs[number];
             let before = (backlog.lsn().expect("a backlog outlives its spill"), backlog.memory());
             if backlog.spilled().is_none() {
                 self.spill.logs.insert((lsn, number), now_ns);
             }
-            backlog.spill(image, entry.end, (&ring.file, lsn, at));
+            backlog.spill(image, entry.end, (&ring.file, lsn, at), |page| {
+                self.pages.retire(number, is_cached.get(), page)
+            });
             self.memory -= before.1 - backlog.memory();
             self.waiting.remove(&(before.0, number));
             self.waiting.extend(backlog.lsn().map(|lsn| ((lsn, number), now_ns)));

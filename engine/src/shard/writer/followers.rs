@@ -1,0 +1,32 @@
+//! Wakes the followers of committed logs once the shard has nothing more urgent to do, so that they run while the next
+//! commit is on the disk and not ahead of its producers.
+
+use crate::log::Log;
+use crate::log::waiters::wake_all;
+use std::task::Waker;
+
+#[derive(Default)]
+pub struct Followers(Vec<Waker>);
+
+impl Followers {
+    /// Publishes a log's bounds now, and keeps its followers to be woken.
+    #[inline]
+    pub fn publish<A>(&mut self, log: &Log<A>) {
+        log.show_bounds();
+        log.shared.waiters.take(&mut self.0);
+    }
+
+    pub fn is_empty(&self) -> bool {
+        self.0.is_empty()
+    }
+
+    pub fn wake(&mut self) {
+        wake_all(&mut self.0);
+    }
+}
+
+impl Drop for Followers {
+    fn drop(&mut self) {
+        self.wake();
+    }
+}

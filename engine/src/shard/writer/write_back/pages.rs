@@ -1,0 +1,76 @@
+//! The pages that write-back no longer needs. They stay readable while they hold some of the last `tail_cache_bytes`
+//! of appends, and are then reused.
+
+use crate::config::CheckedConfig;
+use crate::id::Offset;
+use crate::log::page::{Page, PagePool};
+use crate::shard::log_table::LogTable;
+use crate::shard::protocol::LogNumber;
+use std::cmp::Reverse;
+use std::collections::BinaryHeap;
+use std::sync::Arc;
+
+/// The approximate memory of one log, which counts against the budget down to a quarter of it.
+const LOG_BYTES: usize = 4 << 10;
+
+/// It does not own the page, so deleting a log frees its pages at once.
+#[derive(PartialEq, Eq, PartialOrd, Ord)]
+struct Cached {
+    closed_at: u64,
+    number: LogNumber,
+    first: Offset,
+    address: usize,
+    memory: usize,
+}
+
+#[derive(Default)]
+pub struct Pages {
+    pub pool: PagePool,
+    cached: BinaryHeap<Reverse<Cached>>,
+    cached_bytes: usize,
+    budget: usize,
+    /// Of logs without readers. The image that was written may still hold them.
+    unlisted: Vec<Page>,
+}
+
+impl Pages {
+    pub fn new(config: &CheckedConfig) -> Pages {
+        Pages { pool: PagePool::new(config.page_pool_bytes()), budget: config.tail_cache_bytes, ..Pages::default() }
+    }
+
+    /// Takes a page that only the readers of a log may need, if it `is_cached`.
+    pub fn retire(&mut self, number: LogNumber, is_cached: bool, page: Page) {
+        if !is_cached {
+            return self.unlisted.push(page);
+        }
+        let memory = page.memory();
+        self.cached_bytes += memory;
+        let closed_at = page.closed_at.min(self.pool.clock);
+        self.cached.push(Reverse(Cached {
+            closed_at,
+            number,
+            first: page.start.offset,
+            address: page.address(),
+            memory,
+        }));
+    }
+
+    /// Frees what is over the budget. Buffers of producers go to `payloads`.
+    pub fn evict(&mut self, logs: &LogTable, payloads: &mut Vec<Vec<u8>>) {
+        self.unlisted.drain(..).for_each(|page| self.pool.put(page));
+        let limit = self.budget.saturating_sub(logs.len() * LOG_BYTES).max(self.budget / 4);
+        while let Some(Reverse(oldest)) = self.cached.peek()
+            && (self.cached_bytes > limit || oldest.closed_at + (limit as u64) < self.pool.clock)
+        {
+            self.cached_bytes -= oldest.memory;
+            logs[oldest.number].shared.tail.evict_through(oldest.first, oldest.address, |page| {
+                if page.is_payload() {
+                    payloads.extend(Arc::into_inner(page.bytes).map(|bytes| bytes.into_buffer()));
+                } else {
+                    self.pool.put(page);
+                }
+            });
+            self.cached.pop();
+        }
+    }
+}

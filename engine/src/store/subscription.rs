@@ -1,0 +1,160 @@
+//! One wait over many logs.
+
+use super::Follower;
+use crate::pending::block_until;
+use std::collections::HashMap;
+use std::hash::Hash;
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::task::{Context, Poll, Wake, Waker};
+use std::time::{Duration, Instant};
+
+/// A set of [`Follower`]s, of any stores, that waits until some have records. Idle ones cost a wait nothing.
+///
+/// ```
+/// # use strandline::{Config, Offset, RangeNumber, Record, Store, Subscription, Topic};
+/// # let directory = tempfile::tempdir()?;
+/// # let config = Config { segment_bytes: 4 << 20, spare_files_min: 0, ..Config::new(directory.path().join("store")) };
+/// # let store = Store::open(config)?;
+/// # let orders = store.log(&Topic::new("orders")?, RangeNumber::default())?;
+/// # let refunds = store.log(&Topic::new("refunds")?, RangeNumber::default())?;
+/// # let mut batch = orders.batch();
+/// # batch.push(&Record { value: Some(b"tide"), ..Record::default() })?;
+/// let mut subscription = Subscription::new();
+/// subscription.insert("orders", orders.follower(Offset(0)));
+/// subscription.insert("refunds", refunds.follower(Offset(0)));
+/// orders.append_blocking(batch.build()?)?;
+/// # strandline::pending::block_on(async {
+/// for name in subscription.ready().await {
+///     let read = subscription.get_mut(&name).expect("a member").next_available(64 << 10).await?;
+///     assert_eq!((name, read.next), ("orders", Offset(1)));
+/// }
+/// # Ok::<(), Box<dyn std::error::Error>>(()) })
+/// ```
+#[derive(Debug)]
+pub struct Subscription<K> {
+    indexes: HashMap<K, usize>,
+    slots: Vec<Slot<K>>,
+    vacant: Vec<usize>,
+    /// The slots that the next wait checks. All others have their waker registered, or are in `signals`.
+    candidates: Vec<usize>,
+    signals: Arc<Mutex<Signals>>,
+}
+
+#[derive(Debug)]
+struct Slot<K> {
+    member: Option<(K, Follower)>,
+    waker: Waker,
+    is_candidate: bool,
+}
+
+#[derive(Debug, Default)]
+struct Signals {
+    moved: Vec<usize>,
+    /// Only the first log that moves wakes the task.
+    task: Option<Waker>,
+}
+
+fn lock(signals: &Mutex<Signals>) -> MutexGuard<'_, Signals> {
+    signals.lock().unwrap_or_else(PoisonError::into_inner)
+}
+
+struct Signal {
+    index: usize,
+    signals: Arc<Mutex<Signals>>,
+}
+
+impl Wake for Signal {
+    fn wake(self: Arc<Self>) {
+        let mut signals = lock(&self.signals);
+        signals.moved.push(self.index);
+        let task = signals.task.take();
+        drop(signals);
+        task.into_iter().for_each(Waker::wake);
+    }
+}
+
+impl<K> Default for Subscription<K> {
+    fn default() -> Self {
+        Subscription {
+            indexes: HashMap::new(),
+            slots: Vec::new(),
+            vacant: Vec::new(),
+            candidates: Vec::new(),
+            signals: Arc::default(),
+        }
+    }
+}
+
+impl<K: Clone + Eq + Hash> Subscription<K> {
+    /// Creates an empty set.
+    #[must_use]
+    pub fn new() -> Self {
+        Self::default()
+    }
+
+    /// Adds a follower, and returns the one that had this key.
+    pub fn insert(&mut self, key: K, follower: Follower) -> Option<Follower> {
+        let replaced = self.remove(&key);
+        let index = self.vacant.pop().unwrap_or(self.slots.len());
+        if index == self.slots.len() {
+            let waker = Arc::new(Signal { index, signals: self.signals.clone() }).into();
+            self.slots.push(Slot { member: None, waker, is_candidate: false });
+        }
+        self.indexes.insert(key.clone(), index);
+        self.mark(index).member = Some((key, follower));
+        replaced
+    }
+
+    /// Takes a follower out of the set.
+    pub fn remove(&mut self, key: &K) -> Option<Follower> {
+        let index = self.indexes.remove(key)?;
+        self.vacant.push(index);
+        self.slots[index].member.take().map(|(_, follower)| follower)
+    }
+
+    /// A follower, to read or seek.
+    pub fn get_mut(&mut self, key: &K) -> Option<&mut Follower> {
+        self.mark(*self.indexes.get(key)?).member.as_mut().map(|(_, follower)| follower)
+    }
+
+    /// Waits for the keys of the followers that have records or an error to read. Cancel-safe.
+    ///
+    /// A key is returned until its follower has reached the end, so seek or remove one that fails. Its read can still
+    /// be empty, as after a truncation: use [`Follower::next_available`]. An empty set waits forever.
+    pub async fn ready(&mut self) -> Vec<K> {
+        std::future::poll_fn(|context| self.poll_ready(context)).await
+    }
+
+    /// The blocking form of [`Subscription::ready`]. Returns no keys if `timeout` passes first.
+    pub fn ready_blocking(&mut self, timeout: Option<Duration>) -> Vec<K> {
+        block_until(self.ready(), timeout.and_then(|timeout| Instant::now().checked_add(timeout))).unwrap_or_default()
+    }
+
+    fn poll_ready(&mut self, context: &Context<'_>) -> Poll<Vec<K>> {
+        let waiting = Signals { moved: Vec::new(), task: Some(context.waker().clone()) };
+        let signals = std::mem::replace(&mut *lock(&self.signals), waiting);
+        for index in signals.moved {
+            self.mark(index);
+        }
+        let mut ready = Vec::new();
+        self.candidates.retain(|index| {
+            let Slot { member, waker, is_candidate } = &mut self.slots[*index];
+            let context = Context::from_waker(waker);
+            let key = member
+                .as_mut()
+                .and_then(|(key, follower)| follower.poll_ready(&context).is_ready().then(|| key.clone()));
+            *is_candidate = key.is_some();
+            ready.extend(key);
+            *is_candidate
+        });
+        if ready.is_empty() { Poll::Pending } else { Poll::Ready(ready) }
+    }
+
+    fn mark(&mut self, index: usize) -> &mut Slot<K> {
+        let slot = &mut self.slots[index];
+        if !std::mem::replace(&mut slot.is_candidate, true) {
+            self.candidates.push(index);
+        }
+        slot
+    }
+}

@@ -1,0 +1,131 @@
+//! Records and batches that were read. They share the store's buffers.
+
+use crate::Result;
+use std::ops::Range;
+use strandline::format::record::{RECORD_HEADER_BYTES, Records};
+use strandline::{Header, Offset, SharedSlice, StoredBatch};
+
+/// A decoded record, without its bytes.
+#[derive(Clone, Copy, Debug)]
+struct Fields {
+    offset: u64,
+    timestamp_ms: i64,
+    /// Where the record starts in the payload. Its key and value follow its fixed fields.
+    start: usize,
+    key_bytes: Option<u32>,
+    value_bytes: Option<u32>,
+}
+
+impl Fields {
+    #[inline]
+    fn key(&self) -> Option<Range<usize>> {
+        let start = self.start + RECORD_HEADER_BYTES;
+        Some(start..start + self.key_bytes? as usize)
+    }
+
+    #[inline]
+    fn value(&self) -> Option<Range<usize>> {
+        let start = self.start + RECORD_HEADER_BYTES + self.key_bytes.unwrap_or(0) as usize;
+        Some(start..start + self.value_bytes? as usize)
+    }
+}
+
+/// A record that was read. It keeps its read's buffer alive, so copy what you keep for long.
+#[derive(Clone, Debug)]
+pub struct Entry {
+    payload: SharedSlice,
+    fields: Fields,
+}
+
+impl Entry {
+    /// Its offset in the log.
+    #[must_use]
+    pub fn offset(&self) -> u64 {
+        self.fields.offset
+    }
+
+    /// Its key, if it has one.
+    #[must_use]
+    #[inline]
+    pub fn key(&self) -> Option<&[u8]> {
+        self.payload.get(self.fields.key()?)
+    }
+
+    /// Its value, or `None` for a tombstone.
+    #[must_use]
+    #[inline]
+    pub fn value(&self) -> Option<&[u8]> {
+        self.payload.get(self.fields.value()?)
+    }
+
+    /// Like [`Entry::key`], to keep or send without a copy.
+    #[must_use]
+    pub fn shared_key(&self) -> Option<SharedSlice> {
+        self.payload.slice(self.fields.key()?)
+    }
+
+    /// Like [`Entry::value`], to keep or send without a copy.
+    #[must_use]
+    pub fn shared_value(&self) -> Option<SharedSlice> {
+        self.payload.slice(self.fields.value()?)
+    }
+
+    /// The producer's timestamp, or else the append time, in Unix milliseconds.
+    #[must_use]
+    pub fn timestamp_ms(&self) -> i64 {
+        self.fields.timestamp_ms
+    }
+
+    /// Its headers, in order.
+    pub fn headers(&self) -> impl Iterator<Item = Header<'_>> {
+        let mut records = Records::new(&self.payload[self.fields.start..], Offset(0), Offset(u64::MAX), 1);
+        records.next().and_then(|record| record.ok()).expect("the record was decoded before").headers()
+    }
+}
+
+/// The records of one batch, as an iterator. Those outside the range that was read are left out.
+#[derive(Clone, Debug)]
+pub struct Entries {
+    payload: SharedSlice,
+    fields: std::vec::IntoIter<Fields>,
+}
+
+impl Entries {
+    pub(crate) fn decode(batch: &StoredBatch, offsets: &Range<u64>) -> Result<Entries> {
+        let payload = batch.shared_unpacked()?;
+        let mut records = batch.records();
+        let length = records.left();
+        let mut fields = Vec::with_capacity((batch.record_count() as usize).min(length / RECORD_HEADER_BYTES));
+        loop {
+            let start = length - records.left();
+            let Some(record) = records.next().transpose()? else {
+                return Ok(Entries { payload, fields: fields.into_iter() });
+            };
+            if offsets.contains(&record.offset.0) {
+                fields.push(Fields {
+                    offset: record.offset.0,
+                    timestamp_ms: record.timestamp_ms.unwrap_or(batch.store_time_ms() as i64),
+                    start,
+                    key_bytes: record.key.map(|key| key.len() as u32),
+                    value_bytes: record.value.map(|value| value.len() as u32),
+                });
+            }
+        }
+    }
+}
+
+impl Iterator for Entries {
+    type Item = Entry;
+
+    #[inline]
+    fn next(&mut self) -> Option<Entry> {
+        self.fields.next().map(|fields| Entry { payload: self.payload.clone(), fields })
+    }
+
+    #[inline]
+    fn size_hint(&self) -> (usize, Option<usize>) {
+        self.fields.size_hint()
+    }
+}
+
+impl ExactSizeIterator for Entries {}

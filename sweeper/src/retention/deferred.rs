@@ -1,0 +1,45 @@
+//! What the caps have left for the next passes. Those read only the logs whose turn it is: listing thousands for each
+//! few expiries would limit the rate of retention. They still decide from current state.
+
+use super::report::Report;
+use crate::decide::{Held, HeldBy, StampAhead};
+use std::collections::BTreeSet;
+use strandline::LogId;
+use strandline::id::SegmentId;
+
+pub(super) fn is_capped(held: &Held) -> bool {
+    matches!(held.by, HeldBy::LogCap(_) | HeldBy::PassCap(_))
+}
+
+/// The last report's findings about the logs that a pass does not read.
+#[derive(Debug, Default)]
+pub(super) struct Deferred {
+    held: Vec<Held>,
+    stamps_ahead: Vec<(SegmentId, StampAhead)>,
+}
+
+impl Deferred {
+    pub fn of(report: &Report) -> Deferred {
+        Deferred { held: report.held.clone(), stamps_ahead: report.stamps_ahead.clone() }
+    }
+
+    /// Removes and returns the next `count` logs with deferred segments.
+    pub fn take_logs(&mut self, count: usize) -> BTreeSet<LogId> {
+        let by_log = self.held.chunk_by(|one, next| one.segment.log == next.segment.log);
+        let capped = by_log.filter(|of_log| of_log.iter().any(is_capped));
+        let logs = BTreeSet::from_iter(capped.take(count).map(|of_log| of_log[0].segment.log.clone()));
+        self.held.retain(|held| !logs.contains(&held.segment.log));
+        self.stamps_ahead.retain(|(segment, _)| !logs.contains(&segment.log));
+        logs
+    }
+
+    /// Completes a report of the logs that were taken, which go to the back of the line.
+    pub fn add_to(self, report: &mut Report) {
+        for held in self.held.iter().filter(|held| is_capped(held)) {
+            report.budget_spent = true;
+            report.backlog_bytes += u128::from(held.byte_size);
+        }
+        report.held.splice(..0, self.held);
+        report.stamps_ahead.extend(self.stamps_ahead);
+    }
+}
