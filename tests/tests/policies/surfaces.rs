@@ -109,8 +109,11 @@ fn a_store_with_too_much_in_hand_and_one_that_is_closed_refuse_changes() {
     let store = open(Config { sabotage: Some(Sabotage::PanicOnRead), ..small(other.path()) });
     let log = log_of(&store, "t");
     drop(log.read(Offset(0), 1).wait());
-    let refused = (0..100).find_map(|_| match store.policies().change(change(), "ops").wait() {
-        Err(PolicyError::ShardGone) => None, // It is just going.
+    let refused = (0..1_000).find_map(|_| match store.policies().change(change(), "ops").wait() {
+        Err(PolicyError::ShardGone) => {
+            std::thread::sleep(std::time::Duration::from_millis(10)); // The thread is still exiting.
+            None
+        }
         other => Some(other),
     });
     assert_eq!(refused, Some(Err(PolicyError::Closed)));
