@@ -28,7 +28,8 @@ use std::time::{Duration, Instant};
 ///     let read = subscription.get_mut(&name).expect("a member").next_available(64 << 10).await?;
 ///     assert_eq!((name, read.next), ("orders", Offset(1)));
 /// }
-/// # Ok::<(), Box<dyn std::error::Error>>(()) })
+/// # Ok::<(), strandline::ReadError>(()) })?;
+/// # Ok::<(), Box<dyn std::error::Error>>(())
 /// ```
 #[derive(Debug)]
 pub struct Subscription<K> {
