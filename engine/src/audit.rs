@@ -14,6 +14,9 @@ use strandline_disk::{Access, BLOCK, Directory, Disk, DiskError, File, Name, Ope
 /// The files, in the order in which they are used.
 pub const FILES: [&str; 4] = ["0.jsonl", "1.jsonl", "2.jsonl", "3.jsonl"];
 
+/// The files of [routine](AuditRecord::is_routine) records, which have their own sequence numbers.
+pub const ROUTINE_FILES: [&str; 4] = ["routine-0.jsonl", "routine-1.jsonl", "routine-2.jsonl", "routine-3.jsonl"];
+
 /// The most bytes of a line. It fits a file of the smallest size.
 const LINE_BYTES_MAX: usize = 8 << 10;
 
@@ -42,6 +45,9 @@ pub struct AuditRecord {
     pub time_ms: u64,
     /// The attempted action, such as `policy_defined`, even if rejected.
     pub event: &'static str,
+    /// Clients do this all the time, so it must not displace administrative records.
+    #[serde(skip)]
+    pub is_routine: bool,
     /// Who requested it.
     pub actor: String,
     /// The policy.
@@ -169,7 +175,7 @@ fn line(seq: u64, dropped: u64, record: &AuditRecord) -> Vec<u8> {
     if whole.len() <= LINE_BYTES_MAX { whole } else { bytes(&record.cut()) }
 }
 
-/// A store's audit log, opened on first use.
+/// The routine or the other records of a store. Opened on first use.
 #[derive(Debug, Default)]
 pub struct AuditLog {
     open: Option<OpenLog>,
@@ -187,11 +193,12 @@ impl AuditLog {
             self.waiting.pop_front();
             self.dropped += 1;
         }
+        let names = if record.is_routine { ROUTINE_FILES } else { FILES };
         self.waiting.push_back(record);
         // One that failed is not gone on with: what its files hold is looked at afresh, and the lines are written again.
         let mut open = match self.open.take() {
             Some(open) => open,
-            None => OpenLog::open(disk, bytes).await?,
+            None => OpenLog::open(disk, names, bytes).await?,
         };
         while let Some(record) = self.waiting.front() {
             open.append(disk, &line(open.seq + 1, self.dropped, record)).await?;
@@ -225,10 +232,10 @@ struct Kept {
 }
 
 impl OpenLog {
-    async fn open<D: Disk>(disk: &D, bytes: u64) -> Result<OpenLog, DiskError> {
+    async fn open<D: Disk>(disk: &D, names: [&str; 4], bytes: u64) -> Result<OpenLog, DiskError> {
         let directory = directory(disk).await?;
         let mut log = OpenLog { files: Vec::new(), current: 0, end: 0, tail: Vec::new(), seq: 0 };
-        for (number, name) in FILES.into_iter().enumerate() {
+        for (number, name) in names.into_iter().enumerate() {
             let (kept, content) = keep(disk, &directory, name, bytes as usize / FILES.len()).await?;
             let seq = last_seq(&content);
             log.files.push(kept);

@@ -80,7 +80,8 @@ pub fn block_on<F: Future>(future: F) -> F::Output {
 }
 
 /// Like [`block_on`], or `None` once `deadline` has passed.
-pub(crate) fn block_until<F: Future>(future: F, deadline: Option<Instant>) -> Option<F::Output> {
+#[doc(hidden)]
+pub fn block_until<F: Future>(future: F, deadline: Option<Instant>) -> Option<F::Output> {
     struct Thread(std::thread::Thread);
     impl Wake for Thread {
         fn wake(self: std::sync::Arc<Self>) {
@@ -169,6 +170,13 @@ impl<T> Pending<T> {
         Pending(Source::Slot(slots, slot))
     }
 
+    /// A second handle on a submitted append, for [`Pending::try_take`] only. `None` if it was rejected at once.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn duplicate(&self) -> Option<Pending<T>> {
+        matches!(self.0, Source::Slot(..)).then(|| Pending(self.0.clone()))
+    }
+
     /// Takes the result if it is ready. Always returns `None` once it has been taken.
     pub fn try_take(&mut self) -> Option<T> {
         let value = match &self.0 {
@@ -242,23 +250,46 @@ impl<T> std::fmt::Debug for Pending<T> {
 #[must_use = "dropping this discards the result but does not cancel the request"]
 pub struct Unfinished<A, B> {
     pending: Pending<A>,
-    finish: fn(A) -> B,
+    finish: Finish<A, B>,
+}
+
+/// Sees results on the thread that takes them.
+pub(crate) trait Observer<T>: Send + Sync {
+    fn observe(&self, tag: u64, result: &T);
+}
+
+struct Finish<A, B> {
+    convert: fn(A) -> B,
+    observer: Option<(Arc<dyn Observer<B>>, u64)>,
+}
+
+impl<A, B> Finish<A, B> {
+    fn apply(&self, answer: A) -> B {
+        let result = (self.convert)(answer);
+        self.observer.iter().for_each(|(observer, tag)| observer.observe(*tag, &result));
+        result
+    }
 }
 
 impl<A, B> Unfinished<A, B> {
     /// Wraps `pending`, applying `finish` when the result is taken.
     pub fn new(pending: Pending<A>, finish: fn(A) -> B) -> Unfinished<A, B> {
-        Unfinished { pending, finish }
+        Unfinished { pending, finish: Finish { convert: finish, observer: None } }
+    }
+
+    pub(crate) fn observed(mut self, observer: Arc<dyn Observer<B>>, tag: u64) -> Self {
+        self.finish.observer = Some((observer, tag));
+        self
     }
 
     /// Takes the result if it is ready. Always returns `None` once it has been taken.
     pub fn try_take(&mut self) -> Option<B> {
-        self.pending.try_take().map(self.finish)
+        self.pending.try_take().map(|answer| self.finish.apply(answer))
     }
 
     /// Blocks until the result is ready. Do not call this on an async executor thread.
     pub fn wait(self) -> B {
-        (self.finish)(self.pending.wait())
+        self.finish.apply(self.pending.wait())
     }
 
     /// Like [`Pending::on_ready`]. The final step runs on the same thread as `f`.
@@ -268,7 +299,7 @@ impl<A, B> Unfinished<A, B> {
         B: 'static,
     {
         let finish = self.finish;
-        self.pending.on_ready(move |answer| f(finish(answer)));
+        self.pending.on_ready(move |answer| f(finish.apply(answer)));
     }
 }
 
@@ -276,8 +307,7 @@ impl<A, B> Future for Unfinished<A, B> {
     type Output = B;
 
     fn poll(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<B> {
-        let finish = self.finish;
-        Pin::new(&mut self.pending).poll(context).map(finish)
+        Pin::new(&mut self.pending).poll(context).map(|answer| self.finish.apply(answer))
     }
 }
 

@@ -6,6 +6,7 @@ mod fields;
 mod internal;
 mod named;
 mod ratio;
+mod rules;
 mod setters;
 mod tiering;
 
@@ -16,12 +17,15 @@ pub use fields::{
     FieldError, FieldValue, Fields, HOST_FIELD_BYTES_MAX, HOST_FIELDS_MAX, HOST_VALUE_BYTES_MAX,
     SEGMENT_MAX_AGE_MS_MIN, Vocabulary, is_own_field,
 };
+#[doc(hidden)]
+pub use internal::DELETION_MARKER;
 pub(crate) use internal::has_internal_name;
 pub use named::{
     BINDING_LEVEL, COMPACTION_LEVEL, DEFINITION_LEVEL, FIELD_LEVEL, FORMAT_3_LEVEL, Gate, JOURNAL_LEVEL, Levels,
     POLICIES_MAX, POLICY_NAME_BYTES_MAX, Policies, PolicyName, PolicyNameError, TopicPolicy,
 };
 pub use ratio::{RATIO_MAX, Ratio};
+pub use rules::{RULES_FIELD, RetentionRules};
 pub use tiering::{TIERING_FIELDS, Tiering};
 
 use serde::{Deserialize, Serialize};

@@ -25,10 +25,16 @@ pub(crate) struct Explainer<'a> {
 impl Explainer<'_> {
     pub(crate) fn log(&self, log: &LogId, at: Reading) -> Result<Option<LogExplained>, Skip> {
         let now = self.clock.look(at);
-        let kept = self.limits.source(self.store, self.pins).read()?.with_oversized_sealed(self.store);
-        let found = kept.logs.iter().zip(&kept.infos).find(|(kept, _)| kept.id == *log);
+        let snapshot = self.limits.source(self.store, self.pins).read()?.with_oversized_sealed(self.store);
+        let found = snapshot.logs.iter().zip(&snapshot.infos).find(|(kept, _)| kept.id == *log);
         Ok(found.map(|(kept, info)| {
-            let explained = decide::explain_log(kept, &now, &self.schedule, rhythm(self.store, kept, info, &now));
+            let explained = decide::explain_under(
+                snapshot.rules.of(&kept.id),
+                kept,
+                &now,
+                &self.schedule,
+                rhythm(self.store, kept, info, &now),
+            );
             let respite = self.backoff.lock().of(log).copied();
             LogExplained { compaction: decide::explain_compaction(kept, &now, at.boot_ms, respite), ..explained }
         }))
@@ -36,11 +42,17 @@ impl Explainer<'_> {
 
     pub(crate) fn all(&self, at: Reading) -> Result<Vec<(LogInfo, LogExplained)>, Skip> {
         let now = self.clock.look(at);
-        let kept = self.limits.source(self.store, self.pins).read()?.with_oversized_sealed(self.store);
+        let snapshot = self.limits.source(self.store, self.pins).read()?.with_oversized_sealed(self.store);
         let mut pause = yield_every(1024);
-        let explained = kept.logs.into_iter().zip(kept.infos).map(|(ref kept, info)| {
+        let explained = snapshot.logs.into_iter().zip(snapshot.infos).map(|(ref kept, info)| {
             kept.segments.iter().for_each(|_| pause(&()));
-            let explained = decide::explain_log(kept, &now, &self.schedule, rhythm(self.store, kept, &info, &now));
+            let explained = decide::explain_under(
+                snapshot.rules.of(&kept.id),
+                kept,
+                &now,
+                &self.schedule,
+                rhythm(self.store, kept, &info, &now),
+            );
             (info, explained)
         });
         Ok(explained.collect())

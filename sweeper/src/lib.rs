@@ -1,6 +1,7 @@
 //! Background maintenance for a Strandline store: retention, compaction, orphan removal, scrubbing and tiered storage.
 //!
-//! Most applications only need [`Sweeper::start`](schedule::Sweeper::start), which runs all jobs.
+//! Most applications only need a [`Node`](node::Node), which owns a store and its topics and consumer offsets, or
+//! [`Sweeper::start`](schedule::Sweeper::start), which runs all jobs on an open store.
 //!
 //! | To | Use |
 //! |---|---|
@@ -17,7 +18,9 @@ mod count;
 pub mod decide;
 mod explain;
 mod inputs;
+mod internal;
 pub mod metrics;
+pub mod node;
 pub mod orphans;
 pub mod preview;
 mod retention;
@@ -28,6 +31,7 @@ pub mod series;
 pub mod tiering;
 pub mod topic_text;
 mod triggers;
+pub mod units;
 
 pub use compaction::{cleaner as cleaning, pass as compact};
 pub use count::count;

@@ -35,9 +35,9 @@ impl Preview {
     ) -> Result<Preview, Skip> {
         let (at, limits) = (clock::read_of(store), CompactLimits { dry_run: true, ..*limits });
         let now = clock.look(at);
-        let logs = limits.source(store, pins).read_as(topic, policy)?.with_oversized_sealed(store).logs;
+        let kept = limits.source(store, pins).read_as(topic, policy)?.with_oversized_sealed(store);
         let all = Caps { segments_per_pass: usize::MAX, segments_per_log: usize::MAX };
-        let expires = decide::plan(&logs, &now, &all, Turn::default()).expire;
+        let expires = kept.plan(&now, &all, Turn::default()).expire;
         let stopping = Stopping::default();
         let context = PassContext::begin((store, pins), (at, now), &limits, &stopping);
         let compact = |log: &KeptLog| {
@@ -45,7 +45,7 @@ impl Preview {
             let outcome = outcome.map_or_else(Into::into, |(outcome, _)| outcome);
             Some(LogCompacted { log: log.id.clone(), due: None, outcome })
         };
-        let compacts = logs.iter().filter(|log| log.effective.cleanup.value.compacts());
+        let compacts = kept.logs.iter().filter(|log| log.effective.cleanup.value.compacts());
         Ok(Preview { expires, compacted: compacts.filter_map(compact).collect() })
     }
 
@@ -63,7 +63,7 @@ impl Preview {
         let kept = limits.source(store, pins).read_as(topic, policy)?.with_oversized_sealed(store);
         let mut later = Vec::new();
         for log in kept.logs.iter().filter(|log| log.effective.max_age_ms.value.is_some()) {
-            let explained = decide::explain_log(log, &now, schedule, None).segments;
+            let explained = decide::explain_under(kept.rules.of(&log.id), log, &now, schedule, None).segments;
             for (explained, segment) in explained.into_iter().zip(&log.segments) {
                 let stays = explained.window.earliest_ms.is_none() || matches!(explained.roll, Roll::Off | Roll::Empty);
                 if !stays && !matches!(explained.fate, Fate::Expire(_)) {

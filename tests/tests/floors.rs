@@ -20,7 +20,35 @@ const ENGINE: [&[&str]; 10] = [
 type Names = &'static [&'static str];
 
 /// Components, lowest layer first. Those in the same layer may not import each other.
-const COMPONENTS: [(&str, Names, &[Names]); 3] = [
+const COMPONENTS: [(&str, Names, &[Names]); 4] = [
+    (
+        "bench/broker/src",
+        &[],
+        &[
+            &[
+                "client",
+                "errors",
+                "inert_configs",
+                "internal",
+                "limits",
+                "old_data",
+                "output",
+                "produce_rules",
+                "producers",
+                "record",
+                "secrets",
+                "shape",
+                "users",
+            ],
+            &["frame", "groups", "memory", "partition", "settings"],
+            &["producer_state", "topics"],
+            &["broker"],
+            &["api"],
+            &["net"],
+            &["admin"],
+            &["fuzzing", "main"],
+        ],
+    ),
     (
         "engine/src",
         &["shard"],
@@ -41,14 +69,14 @@ const COMPONENTS: [(&str, Names, &[Names]); 3] = [
         "sweeper/src",
         &[],
         &[
-            &["count", "topic_text"],
+            &["count", "internal", "topic_text", "units"],
             &["decide"],
             &["inputs"],
             &["runtime"],
             &["compaction", "orphans", "retention", "scrub"],
             &["explain", "metrics", "preview", "tiering", "triggers"],
             &["schedule"],
-            &["series"],
+            &["node", "series"],
         ],
     ),
 ];

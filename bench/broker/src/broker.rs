@@ -1,22 +1,23 @@
 //! Broker state and configuration.
 
-use crate::groups::{Groups, offsets};
-use crate::internal;
+use crate::groups::Groups;
 use crate::limits::Limits;
 use crate::memory::Memory;
 use crate::old_data::OldData;
-use crate::producers::{Producers, kept};
+use crate::producers::ProducerIds;
 use crate::record::layout::KafkaLayout;
 use crate::settings;
-use crate::topics::{Topics, TopicsError};
+use crate::topics::Topics;
 use crate::users::Users;
+use crate::{produce_rules, producer_state};
 use std::net::{IpAddr, Ipv6Addr, SocketAddr};
 use std::str::FromStr;
 use std::sync::Arc;
 use std::sync::atomic::AtomicU64;
 use std::sync::{Mutex, PoisonError};
-use strandline::{Config, Log, SharedFieldRule, SharedLayout, Store};
+use strandline::{Config, SharedFieldRule, SharedLayout, Store};
 use strandline_ops::desk::ConsumerLag;
+use strandline_sweeper::node::{Node, NodeError, Rolling, TopicLimits};
 use strandline_sweeper::schedule::Sweeper;
 use tokio::sync::Semaphore;
 
@@ -80,21 +81,28 @@ pub struct Manners {
 /// Thread-safe state shared by all request handlers.
 #[derive(Debug)]
 pub struct Broker {
-    pub(crate) store: Arc<Store>,
+    pub(crate) node: Node,
     pub(crate) topics: Topics,
-    pub(crate) producers: Producers,
+    pub(crate) producer_ids: ProducerIds,
     pub(crate) groups: Groups,
     /// For requests, for answers to fetches and for all others: whoever does not read his keeps nobody from sending, and no reader keeps anybody from asking.
     pub(crate) memory: Memory,
     pub(crate) fetch_memory: Memory,
     pub(crate) answer_memory: Memory,
+    pub(crate) session_memory: Memory,
+    /// For one oversized request at a time, so that such requests hold up only each other.
+    pub(crate) oversized_memory: Memory,
+    /// Fetches that read from the bucket.
+    pub(crate) downloads: Semaphore,
     pub(crate) old_data: OldData,
     /// Bytes of records in Fetch responses.
     pub(crate) bytes_out: AtomicU64,
     unpacking: Arc<Semaphore>,
     pub(crate) limits: Limits,
     pub(crate) manners: Manners,
-    pub(crate) sweeper: Option<Arc<Sweeper>>,
+    pub(crate) network_threads: usize,
+    /// Makes reading and changing a policy one step, and keeps waiting changes off the blocking threads.
+    changing: Arc<tokio::sync::Mutex<()>>,
     /// Starts as that of `manners`.
     users: Mutex<Option<Arc<Users>>>,
 }
@@ -117,14 +125,14 @@ pub struct NoTopics(String);
 #[must_use]
 pub fn configured(mut config: Config) -> Config {
     config.layout = Some(SharedLayout(Arc::new(KafkaLayout)));
-    for field in settings::HOST_FIELDS.map(str::to_owned) {
+    for field in settings::HOST_FIELDS.into_iter().chain(crate::inert_configs::FIELDS).map(str::to_owned) {
         if !config.host_fields.contains(&field) && config.host_fields.len() < strandline::policy::HOST_FIELDS_MAX {
             config.host_fields.push(field);
         }
     }
     let raised = Config { batch_bytes_max: crate::produce_rules::KAFKA_MESSAGE_BYTES, ..config.clone() };
     if config.batch_bytes_max == Config::new("").batch_bytes_max && raised.clone().check().is_ok() {
-        config = raised;
+        config = produce_rules::with_large_commits(raised);
     }
     let by = config.clone();
     let rule = move |field: &str, value: &str| settings::check_field(&by, field, value);
@@ -138,55 +146,90 @@ impl Broker {
     /// # Errors
     /// [`NoTopics`].
     pub fn new(store: Arc<Store>, limits: Limits, manners: Manners) -> Result<Broker, NoTopics> {
-        // The broker's timers roll that early, however the store was opened.
-        let mut retention = store.policies().default_retention();
-        (retention.rolls_at_max_age, retention.rolls_within_a_minute, retention.follows_max_bytes) = (true, true, true);
-        store.policies().set_default_retention(retention);
-        let topics = Topics::new(store.clone(), manners.segment_bytes);
-        topics.look().map_err(|error: TopicsError| NoTopics(error.to_string()))?;
-        let (producers, groups) = (Producers::default(), Groups::default());
-        let logs: Vec<Log> = topics
-            .all()
-            .iter()
-            .filter(|(name, _)| !internal::is_internal(name))
-            .flat_map(|(_, partitions)| partitions.values().cloned().collect::<Vec<_>>())
-            .collect();
-        kept::restore(&producers, topics.partition(kept::TOPIC, 0).as_ref(), &logs)
-            .map_err(|error| NoTopics(error.to_string()))?;
-        if let Some(log) = topics.partition(offsets::TOPIC, 0) {
-            groups.open(log).map_err(|error| NoTopics(error.to_string()))?;
-        }
-        let [memory, fetch_memory, answer_memory] =
-            [4, 3, 1].map(|part| Memory::new(limits.memory_bytes_max / 8 * part));
-        let old_data = OldData::new(limits.old_bytes_per_second);
-        let unpacking = Arc::new(Semaphore::new(UNPACKING_MAX));
-        let broker = Broker {
-            sweeper: None,
-            users: Mutex::new(manners.users.clone()),
-            store,
+        store.policies().set_default_retention(Rolling::Kafka.apply(store.policies().default_retention()));
+        let node = Node::attach(store, None);
+
+        Broker::on_node(node, limits, manners, Node::with_maintenance).map_err(|error| NoTopics(error.to_string()))
+    }
+
+    /// Serves a node that was opened with [`configured`] and [`Rolling::Kafka`]. `start` starts its background work, once
+    /// the producer state is restored and nothing that it needs can be evicted.
+    ///
+    /// # Errors
+    /// The topics cannot be opened, or `start` fails.
+    pub fn on_node(
+        node: Node,
+        limits: Limits,
+        manners: Manners,
+        start: impl FnOnce(Node) -> Result<Node, NodeError>,
+    ) -> Result<Broker, NodeError> {
+        let mut topic_limits = TopicLimits::default();
+        topic_limits.topics = Some(limits.topics_max);
+        topic_limits.partitions = Some(limits.partitions_max.max(0).unsigned_abs());
+        topic_limits.kafka_names = true;
+        node.set_limits(topic_limits);
+        node.protect_internal_topics()?;
+        node.recover();
+        let topics = Topics::default();
+        topics.refresh(&node)?;
+        producer_state::restore(&node, &topics.writable())?;
+        let eighths = |count: usize| Memory::new(limits.memory_bytes_max / 8 * count);
+        let cores = std::thread::available_parallelism().map_or(1, usize::from);
+        Ok(Broker {
+            network_threads: cores.saturating_sub(node.store().config().shards).max(1),
+            node: start(node)?,
             topics,
-            producers,
-            groups,
-            memory,
-            fetch_memory,
-            answer_memory,
-            old_data,
+            producer_ids: ProducerIds::default(),
+            groups: Groups::default(),
+            memory: eighths(4),
+            fetch_memory: eighths(3),
+            answer_memory: eighths(1),
+            session_memory: eighths(2),
+            oversized_memory: Memory::new(1),
+            downloads: Semaphore::new((limits.memory_bytes_max / 4 / limits.fetch_bytes_max.max(1)).clamp(1, 1_024)),
+            old_data: OldData::new(limits.old_bytes_per_second),
             bytes_out: AtomicU64::new(0),
-            unpacking,
+            unpacking: Arc::new(Semaphore::new(UNPACKING_MAX)),
+            changing: Arc::default(),
+            users: Mutex::new(manners.users.clone()),
             limits,
             manners,
-        };
-        // Whoever made one of the broker's own topics may have died before it had its policy: what it keeps would expire.
-        for name in internal::TOPICS.into_iter().filter(|name| broker.topics.get(name).is_some()) {
-            internal::log(&broker, name).map_err(NoTopics)?;
-        }
-        Ok(broker)
+        })
     }
 
     /// Lets the broker start passes early for topics with short retention or compaction times.
     #[must_use]
     pub fn with_sweeper(self, sweeper: Arc<Sweeper>) -> Broker {
-        Broker { sweeper: Some(sweeper), ..self }
+        let node = Node::attach(self.store().clone(), Some(sweeper)).with_maintenance();
+        Broker {
+            node: node.inspect_err(|error| tracing::warn!(%error, "passes will not start early")).unwrap_or(self.node),
+            ..self
+        }
+    }
+
+    /// Sets how many threads serve connections. By default there is one for each core that has no shard.
+    #[must_use]
+    pub fn with_network_threads(self, threads: usize) -> Broker {
+        Broker { network_threads: threads.max(1), ..self }
+    }
+
+    /// The node that it serves.
+    #[must_use]
+    pub fn node(&self) -> &Node {
+        &self.node
+    }
+
+    pub(crate) fn store(&self) -> &Arc<Store> {
+        self.node.store()
+    }
+
+    /// Takes over the changes to topics that any front end has made.
+    pub(crate) async fn refresh(self: &Arc<Self>) {
+        if !self.topics.is_current(&self.node)
+            && let Some(Err(error)) = self.aside(|broker| broker.topics.refresh(&broker.node)).await
+        {
+            tracing::debug!(%error, "cannot list the topics");
+        }
     }
 
     /// Replaces the users for new connections, if the broker was started with any.
@@ -203,14 +246,7 @@ impl Broker {
     /// The lag of every committed offset.
     #[must_use]
     pub fn consumer_lags(&self) -> Vec<ConsumerLag> {
-        let table = self.groups.committed();
-        let commits =
-            table.groups().flat_map(|group| table.of(group).map(move |(place, commit)| (group, place, commit.offset)));
-        commits
-            .filter_map(|(group, (topic, partition), offset)| {
-                Some(ConsumerLag::new(group, &self.topics.partition(topic, *partition)?, offset.try_into().ok()?))
-            })
-            .collect()
+        self.node.group_offsets().iter().map(ConsumerLag::from).collect()
     }
 
     /// Does what may block, on a thread for that.
@@ -227,7 +263,7 @@ impl Broker {
         self: &Arc<Self>,
         work: impl FnOnce(&Broker) -> T + Send + 'static,
     ) -> Option<T> {
-        let turn = self.topics.turn().await;
+        let turn = self.changing.clone().lock_owned().await;
         self.aside_with(turn, work).await
     }
 

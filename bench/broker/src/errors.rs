@@ -1,12 +1,8 @@
 //! Errors: what of the store's answers a Kafka client is told, so that it does what is right: tries again, looks again who leads, or gives up.
 
-use crate::topics::TopicsError;
 use kafka_protocol::ResponseError;
-use std::sync::Mutex;
-use std::time::{Duration, Instant};
 use strandline::{AppendError, LogError, PolicyError, ReadError, VerbError};
-
-const LOG_INTERVAL: Duration = Duration::from_secs(10);
+use strandline_sweeper::node::{NodeError, Reason};
 
 pub(crate) fn of_append(error: &AppendError) -> ResponseError {
     match error {
@@ -28,22 +24,7 @@ pub(crate) fn of_read(error: &ReadError) -> ResponseError {
         ReadError::OutOfRange { .. } => ResponseError::OffsetOutOfRange,
         ReadError::Corrupt { .. } => ResponseError::CorruptMessage,
         ReadError::Deleted { .. } => ResponseError::UnknownTopicOrPartition,
-        ReadError::Disk { .. } => {
-            log_failed_read(error);
-            ResponseError::KafkaStorageError
-        }
         _ => ResponseError::KafkaStorageError,
-    }
-}
-
-/// Clients retry such reads silently and without end, so only the log can name the cause.
-fn log_failed_read(error: &ReadError) {
-    static LOGGED: Mutex<Option<Instant>> = Mutex::new(None);
-    if let Ok(mut logged) = LOGGED.try_lock()
-        && logged.is_none_or(|at| at.elapsed() >= LOG_INTERVAL)
-    {
-        *logged = Some(Instant::now());
-        tracing::warn!(%error, "a read failed; consumers will retry it");
     }
 }
 
@@ -56,10 +37,32 @@ pub(crate) fn of_log(error: &LogError) -> ResponseError {
     }
 }
 
-pub(crate) fn of_topics(error: &TopicsError) -> ResponseError {
+/// An error code with its message.
+pub(crate) type Refused = (ResponseError, String);
+
+pub(crate) fn of_node(error: NodeError) -> Refused {
+    let code = match &error {
+        NodeError::Refused(Reason::NoSuchTopic, _) => ResponseError::UnknownTopicOrPartition,
+        NodeError::Refused(Reason::BadTopic, _) => ResponseError::InvalidTopicException,
+        NodeError::Refused(Reason::BadPartitions, _) => ResponseError::InvalidPartitions,
+        NodeError::Refused(Reason::TopicExists, _) => ResponseError::TopicAlreadyExists,
+        NodeError::Refused(..) => ResponseError::PolicyViolation,
+        NodeError::Log(error) => of_log(error),
+        NodeError::Operation(error) => of_verb(error),
+        NodeError::Policy(error) => of_policy(error),
+        _ => ResponseError::KafkaStorageError,
+    };
+    (code, error.to_string())
+}
+
+pub(crate) fn of_commit(error: NodeError) -> ResponseError {
     match error {
-        TopicsError::Log(error) => of_log(error),
-        TopicsError::Verb(error) => of_verb(error),
+        NodeError::Refused(..) => of_node(error).0,
+        NodeError::Record(_) => ResponseError::InvalidCommitOffsetSize,
+        _ => {
+            tracing::warn!(%error, "offset commit failed");
+            ResponseError::CoordinatorNotAvailable
+        }
     }
 }
 

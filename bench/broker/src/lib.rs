@@ -12,17 +12,20 @@ pub mod frame;
 #[doc(hidden)]
 pub mod fuzzing;
 mod groups;
+mod inert_configs;
 mod internal;
 pub mod limits;
 mod memory;
 pub mod net;
 mod old_data;
+mod output;
+mod partition;
 mod produce_rules;
+mod producer_state;
 mod producers;
 pub mod secrets;
 pub mod settings;
 pub mod shape;
-mod timers;
 mod topics;
 pub mod users;
 

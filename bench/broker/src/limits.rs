@@ -40,7 +40,7 @@ impl Default for Limits {
     fn default() -> Limits {
         Limits {
             connections_max: 6_000,
-            frame_bytes_max: 8 << 20,
+            frame_bytes_max: 100 << 20,
             waiting_bytes_max: 256 << 10,
             requests_max: 128,
             memory_bytes_max: 256 << 20,

@@ -25,7 +25,7 @@ use strandline_ops::print::{log_to_stderr, print_text};
 use strandline_ops::settings::Settings;
 use strandline_ops::startup;
 use strandline_ops::text::{any_count, read_bytes};
-use strandline_sweeper::schedule::Sweeper;
+use strandline_sweeper::node::{Node, Rolling};
 use tokio::signal::unix::{SignalKind, signal};
 use tokio::sync::watch;
 
@@ -80,6 +80,9 @@ struct Options {
     /// leaves it to the store.
     #[arg(long, default_value = "0", value_name = "MIB", value_parser = bytes_per_second)]
     old_data_rate: u64,
+    /// Threads that serve connections. By default, one for each core that has no shard.
+    #[arg(long, value_name = "COUNT", value_parser = clap::value_parser!(u16).range(1..=1024))]
+    network_threads: Option<u16>,
     /// Disable automatic topic creation.
     #[arg(long)]
     no_auto_create: bool,
@@ -168,8 +171,7 @@ impl Options {
     fn settings(&self) -> Result<Settings, OpsError> {
         let mut settings = Settings::load(&self.data, self.config.as_deref(), std::env::vars_os())?;
         settings.config = broker::configured(settings.config);
-        let mut retention = settings.retention();
-        (retention.rolls_at_max_age, retention.rolls_within_a_minute, retention.follows_max_bytes) = (true, true, true);
+        let retention = Rolling::Kafka.apply(settings.retention());
         Ok(settings.or_retention(retention))
     }
 
@@ -199,12 +201,9 @@ fn main() -> ExitCode {
 fn run(options: &Options) -> Outcome<()> {
     log_to_stderr(options.log);
     let (settings, token) = (options.settings()?, Token::random()?);
-    let ring = tokio_uring::Runtime::new(&tokio_uring::builder()).map_err(|error| {
-        let advice = "networking needs it even with the POSIX backend; run `strandline doctor` to see what blocks it";
-        format!("cannot set up io_uring: {error}; {advice}")
-    })?;
+    let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
     // A reload during recovery must not kill the process.
-    let hangup = ring.block_on(async { signal(SignalKind::hangup()) })?;
+    let hangup = runtime.block_on(async { signal(SignalKind::hangup()) })?;
     if settings.key_file().is_none()
         && let Ok(listed) = strandline::view::View::open(&settings.config.root).and_then(|view| view.keys())
         && let Some(key) = listed.keys.first()
@@ -227,18 +226,23 @@ fn run(options: &Options) -> Outcome<()> {
     #[cfg(feature = "chaos")]
     let store_options =
         store_options.configure(|config| config.clock = wrong(options.wrong_clock.clone().unwrap_or_default()));
-    let store = Arc::new(Store::open_with(store_options)?);
-    let broker = Broker::new(store.clone(), limits, manners)?;
-    let sweeper = Arc::new(Sweeper::start(store.clone(), settings.schedule())?);
-    let broker = Arc::new(broker.with_sweeper(sweeper.clone()));
-    let desk = Desk::new(store.clone(), Some(sweeper), settings.schedule()).with_settings(settings);
-    ring.block_on(serve(options, broker, desk, (access, token), doors, hangup))?;
-    drop(ring);
-    // A request that is still running keeps the store open until the process exits.
-    Ok(Arc::into_inner(store).map_or(Ok(()), Store::close)?)
+    let mut broker = Broker::on_node(Node::open(store_options)?, limits, manners, |node| {
+        node.start(settings.schedule(), Default::default())
+    })?;
+    if let Some(threads) = options.network_threads {
+        broker = broker.with_network_threads(threads.into());
+    }
+    let node = broker.node().clone();
+    let desk = Desk::for_node(&node).with_settings(settings);
+    let options = options.clone();
+    let serving = async move { serve(&options, Arc::new(broker), desk, (access, token), doors, hangup).await };
+    // As a task, it is not polled at every wake-up of a connection.
+    tokio::task::LocalSet::new().block_on(&runtime, async { tokio::task::spawn_local(serving).await })??;
+    drop(runtime);
+    Ok(node.close()?)
 }
 
-/// Retries for a while, because the kernel frees a killed broker's io_uring sockets only after the process is gone.
+/// Retries for a while, because a broker that was just killed may still have the port.
 fn bind(option: &str, address: SocketAddr) -> Result<TcpListener, String> {
     let started = std::time::Instant::now();
     loop {
@@ -313,14 +317,11 @@ async fn serve(
     if let Some(http) = &doors.http {
         addresses += &format!("http://{}/{fragment}{secret}\n", http.local_addr()?);
     }
-    let lagging = broker.clone();
+
     let application = Arc::new(admin::BrokerAdmin::new(broker.clone(), tokio::runtime::Handle::current()));
-    let server = AdminServer::start(
-        desk.clone().with_consumers(move || lagging.consumer_lags()).with_application(application),
-        doors.http.zip(Some(access.clone())),
-    )?;
+    let server = AdminServer::start(desk.clone().with_application(application), doors.http.zip(Some(access.clone())))?;
     let (tokens, current) = watch::channel(Arc::new(access));
-    let administrators = tokio_uring::spawn(admin::serve_reloading(desk.clone(), current, doors.administrators));
+    let administrators = tokio::task::spawn_local(admin::serve_reloading(desk.clone(), current, doors.administrators));
     print_text(&addresses)?;
     let reload = async {
         while hangup.recv().await.is_some() {

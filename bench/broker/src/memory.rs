@@ -31,6 +31,11 @@ impl Memory {
         Memory { left: Arc::new(Semaphore::new(units as usize)), units }
     }
 
+    /// Takes so many bytes, however few, if they are free now.
+    pub(crate) fn try_take(&self, bytes: usize) -> Held {
+        self.left.clone().try_acquire_many_owned(bytes.div_ceil(UNIT).try_into().ok()?).ok()
+    }
+
     /// Waits until there are so many bytes. Nothing is taken for what every connection may hold.
     pub(crate) async fn take(&self, bytes: usize) -> Held {
         if bytes <= SMALL_BYTES {

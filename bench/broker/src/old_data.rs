@@ -58,6 +58,9 @@ impl OldData {
 
     /// A batch of so many bytes has come.
     pub(crate) fn note_produced(&self, bytes: usize) {
+        if self.bytes_per_second == 0 {
+            return;
+        }
         let now_us = self.now_us().max(1);
         self.produced_us.store(now_us, Ordering::Relaxed);
         self.produced(now_us, bytes as u64);

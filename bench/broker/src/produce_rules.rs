@@ -6,6 +6,13 @@ pub(crate) const COMPRESSION: &str = "compression.type";
 pub(crate) const MESSAGE_BYTES: &str = "max.message.bytes";
 pub(crate) const TIMESTAMP_TYPE: &str = "message.timestamp.type";
 pub(crate) const IN_SYNC: &str = "min.insync.replicas";
+pub(crate) const BEFORE_MS: &str = "message.timestamp.before.max.ms";
+pub(crate) const AFTER_MS: &str = "message.timestamp.after.max.ms";
+
+/// The highest `max.message.bytes` with the default settings, and the commit size that fits it.
+const LARGE_MESSAGE_BYTES: u32 = (8 << 20) + 12;
+const LARGE_COMMIT_BYTES: u32 = (8 << 20) + (16 << 10);
+
 /// Kafka's default for `max.message.bytes`.
 pub(crate) const KAFKA_MESSAGE_BYTES: u32 = 1_048_588;
 
@@ -22,21 +29,50 @@ pub(crate) struct ProduceRules {
     /// `None` keeps the producer's.
     pub codec: Option<Codec>,
     pub append_time_ms: Option<i64>,
-    pub bytes_max: usize,
+    /// `None` leaves it to the store's limit.
+    pub bytes_max: Option<usize>,
+    /// The earliest and latest record timestamp that is accepted, if they are limited.
+    pub timestamps: Option<(i64, i64)>,
+    pub needs_keys: bool,
 }
 
 impl ProduceRules {
     pub fn of(store: &Store, topic: &Topic) -> ProduceRules {
         let policies = store.policies().stored();
         let field = |name| host_field(&policies, topic, name);
+        let now_ms = || store.now().wall_ms as i64;
+        let append_time_ms =
+            field(TIMESTAMP_TYPE).filter(|kind| kind.eq_ignore_ascii_case("LogAppendTime")).map(|_| now_ms());
+        let [before_ms, after_ms] =
+            [BEFORE_MS, AFTER_MS].map(|name| field(name).and_then(|ms| ms.parse().ok()).unwrap_or(i64::MAX));
+        let is_limited = append_time_ms.is_none() && before_ms.min(after_ms) < i64::MAX;
         ProduceRules {
             codec: field(COMPRESSION).and_then(codec),
-            append_time_ms: field(TIMESTAMP_TYPE)
-                .filter(|kind| kind.eq_ignore_ascii_case("LogAppendTime"))
-                .map(|_| store.now().wall_ms as i64),
-            bytes_max: field(MESSAGE_BYTES).and_then(|bytes| bytes.parse().ok()).unwrap_or(usize::MAX),
+            append_time_ms,
+            bytes_max: field(MESSAGE_BYTES)
+                .and_then(|bytes| Some(message_bytes_max(store.config()).min(bytes.parse().ok()?) as usize)),
+            timestamps: is_limited.then(|| (now_ms().saturating_sub(before_ms), now_ms().saturating_add(after_ms))),
+            needs_keys: policies.cleanup(topic).compacts(),
         }
     }
+}
+
+/// Lets topics raise `max.message.bytes`, unless the sizes are configured or memory is too tight for the buffers.
+pub(crate) fn with_large_commits(config: Config) -> Config {
+    let raised = Config { commit_bytes_max: LARGE_COMMIT_BYTES, ..config.clone() };
+    let has_memory = strandline_disk::host::memory_limit()
+        .is_none_or(|bytes| bytes / 8 >= (config.shards as u64).saturating_mul(config.arena_bytes as u64));
+    if config.commit_bytes_max == Config::new("").commit_bytes_max && has_memory && raised.clone().check().is_ok() {
+        raised
+    } else {
+        config
+    }
+}
+
+fn message_bytes_max(config: &Config) -> u32 {
+    let fits =
+        config.commit_bytes_max >= LARGE_COMMIT_BYTES && config.outstanding_bytes_max >= LARGE_COMMIT_BYTES as usize;
+    if fits && config.batch_bytes_max == KAFKA_MESSAGE_BYTES { LARGE_MESSAGE_BYTES } else { config.batch_bytes_max }
 }
 
 /// A field of the topic's policy, or else the global one.
@@ -55,17 +91,21 @@ pub(crate) fn default_value(config: &Config, field: &str) -> Option<String> {
         MESSAGE_BYTES => config.batch_bytes_max.to_string(),
         TIMESTAMP_TYPE => "CreateTime".to_owned(),
         IN_SYNC => "1".to_owned(),
+        BEFORE_MS | AFTER_MS => i64::MAX.to_string(),
         _ => return None,
     })
 }
 
 pub(crate) fn check(config: &Config, field: &str, value: &str) -> Result<(), String> {
-    let (is, limit) = (|word: &str| word.eq_ignore_ascii_case(value), config.batch_bytes_max);
+    let (is, limit) = (|word: &str| word.eq_ignore_ascii_case(value), message_bytes_max(config));
     Err(match field {
         COMPRESSION if !is("producer") && codec(value).is_none() => {
             "use producer, uncompressed, gzip, snappy, lz4 or zstd".to_owned()
         }
         TIMESTAMP_TYPE if !is("CreateTime") && !is("LogAppendTime") => "use CreateTime or LogAppendTime".to_owned(),
+        BEFORE_MS | AFTER_MS if !value.parse().is_ok_and(|ms: i64| ms >= 0) => {
+            "use a whole number of milliseconds".to_owned()
+        }
         IN_SYNC if !is("1") => "a single broker has only 1 replica".to_owned(),
         MESSAGE_BYTES if !value.parse().is_ok_and(|bytes: u32| bytes <= limit) => {
             format!("use at most {limit}, or restart the broker with a larger batch_bytes_max")

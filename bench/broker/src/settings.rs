@@ -1,7 +1,9 @@
 //! Maps Kafka topic configs to policy fields.
 
-use crate::produce_rules::{self, COMPRESSION, IN_SYNC, MESSAGE_BYTES, TIMESTAMP_TYPE};
+use crate::inert_configs::{self, Kind};
+use crate::produce_rules::{self, AFTER_MS, BEFORE_MS, COMPRESSION, IN_SYNC, MESSAGE_BYTES, TIMESTAMP_TYPE};
 use std::fmt;
+use strandline::policy::RULES_FIELD;
 use strandline::policy::SEGMENT_MAX_AGE_MS_MIN;
 use strandline::policy::{FieldValue, Ratio};
 use strandline::{Config, Fields, Policy, Store, TopicPolicy};
@@ -13,29 +15,27 @@ pub const SEGMENT_BYTES: &str = "segment.bytes";
 /// The policy field for a roll age below the store's minimum.
 pub(crate) const SEGMENT_MS: &str = "segment.ms";
 /// The policy fields that the broker defines.
-pub(crate) const HOST_FIELDS: [&str; 6] =
-    [SEGMENT_BYTES, SEGMENT_MS, COMPRESSION, MESSAGE_BYTES, TIMESTAMP_TYPE, IN_SYNC];
-const UNLIMITED: &str = "9223372036854775807";
-/// Configs that are accepted and not stored: with any value if it means nothing here, or else at Kafka's default.
-const IGNORED: [(&str, Option<&str>); 18] = [
-    ("file.delete.delay.ms", None),
-    ("follower.replication.throttled.replicas", None),
-    ("index.interval.bytes", None),
-    ("leader.replication.throttled.replicas", None),
-    ("message.downconversion.enable", None),
-    ("preallocate", None),
-    ("segment.index.bytes", None),
-    ("segment.jitter.ms", None),
-    ("unclean.leader.election.enable", None),
-    ("compression.gzip.level", Some("-1")),
-    ("compression.lz4.level", Some("9")),
-    ("compression.zstd.level", Some("3")),
-    ("message.format.version", Some("3.0-IV1")),
-    ("flush.messages", Some(UNLIMITED)),
-    ("flush.ms", Some(UNLIMITED)),
-    ("message.timestamp.after.max.ms", Some(UNLIMITED)),
-    ("message.timestamp.before.max.ms", Some(UNLIMITED)),
-    ("message.timestamp.difference.max.ms", Some(UNLIMITED)),
+pub(crate) const HOST_FIELDS: [&str; 8] =
+    [SEGMENT_BYTES, SEGMENT_MS, COMPRESSION, MESSAGE_BYTES, TIMESTAMP_TYPE, IN_SYNC, BEFORE_MS, AFTER_MS];
+
+/// The broker configs that are global policy values, with the topic config that each is the default of.
+pub(crate) const BROKER_SETTINGS: [(&str, &str); 16] = [
+    ("log.retention.ms", "retention.ms"),
+    ("log.retention.bytes", "retention.bytes"),
+    ("log.retention.rules", RULES_FIELD),
+    ("log.roll.ms", SEGMENT_MS),
+    ("log.cleanup.policy", CLEANUP),
+    ("log.cleaner.delete.retention.ms", "delete.retention.ms"),
+    ("log.cleaner.min.cleanable.ratio", "min.cleanable.dirty.ratio"),
+    ("log.cleaner.min.compaction.lag.ms", "min.compaction.lag.ms"),
+    ("log.cleaner.max.compaction.lag.ms", "max.compaction.lag.ms"),
+    ("log.local.retention.ms", "local.retention.ms"),
+    ("log.local.retention.bytes", "local.retention.bytes"),
+    ("log.message.timestamp.type", TIMESTAMP_TYPE),
+    ("log.message.timestamp.before.max.ms", BEFORE_MS),
+    ("log.message.timestamp.after.max.ms", AFTER_MS),
+    ("message.max.bytes", MESSAGE_BYTES),
+    (COMPRESSION, COMPRESSION),
 ];
 
 /// The switch of tiered storage.
@@ -46,23 +46,15 @@ const UNSET: &str = "-2";
 /// The setting that says how a topic is cleaned.
 const CLEANUP: &str = "cleanup.policy";
 
-/// What a value of a setting is, by the numbers of the protocol.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Kind {
-    Boolean = 1,
-    Text = 2,
-    Int = 3,
-    Long = 5,
-    Double = 6,
-    List = 7,
-}
-
 /// The settings: Kafka's name, the field of a policy, what its values are.
-pub(crate) const SETTINGS: [(&str, &str, Kind); 16] = [
+pub(crate) const SETTINGS: [(&str, &str, Kind); 19] = [
     (COMPRESSION, COMPRESSION, Kind::Text),
     (MESSAGE_BYTES, MESSAGE_BYTES, Kind::Int),
     (TIMESTAMP_TYPE, TIMESTAMP_TYPE, Kind::Text),
     (IN_SYNC, IN_SYNC, Kind::Int),
+    (BEFORE_MS, BEFORE_MS, Kind::Long),
+    (AFTER_MS, AFTER_MS, Kind::Long),
+    (RULES_FIELD, RULES_FIELD, Kind::Text),
     (CLEANUP, "cleanup", Kind::List),
     ("delete.retention.ms", "delete_retention_ms", Kind::Long),
     ("local.retention.bytes", "remote.local_max_bytes", Kind::Long),
@@ -76,12 +68,6 @@ pub(crate) const SETTINGS: [(&str, &str, Kind); 16] = [
     (SEGMENT_BYTES, SEGMENT_BYTES, Kind::Int),
     (SEGMENT_MS, "retention.segment_max_age_ms", Kind::Long),
 ];
-
-/// The size of segments that a policy asks for.
-pub(crate) fn segment_bytes(fields: &Fields) -> Option<u64> {
-    let value = fields.iter().find(|(name, _)| *name == SEGMENT_BYTES)?.1;
-    if let FieldValue::Text(text) = value { text.parse().ok() } else { None }
-}
 
 /// The topic's or the global [`SEGMENT_MS`], unless the native roll age was set to something else since.
 pub(crate) fn short_segment_ms(said: &TopicPolicy) -> Option<(u64, Source)> {
@@ -155,12 +141,17 @@ pub(crate) fn check_field(config: &Config, field: &str, value: &str) -> Result<(
 
 /// The fields of a policy with one setting changed. `now` is how the topic is cleaned, for what is added to that.
 pub(crate) fn changed(fields: Fields, name: &str, change: &Change, now: &str) -> Result<Fields, SettingError> {
-    let is_default = |default: &str| *change == Change::Delete || *change == Change::Set(default.to_owned());
-    if IGNORED.iter().any(|(ignored, default)| *ignored == name && default.is_none_or(is_default)) {
-        return Ok(fields);
-    }
-    let unknown = || SettingError::Unknown { name: name.to_owned() };
-    let (_, field, kind) = SETTINGS.iter().find(|(kafka, ..)| *kafka == name).ok_or_else(unknown)?;
+    let Some((_, field, kind)) = SETTINGS.iter().find(|(kafka, ..)| *kafka == name) else {
+        return match change {
+            // MirrorMaker deletes every config that its source does not set, including those of newer releases.
+            Change::Delete => Ok(inert_configs::changed(&fields, name, None)),
+            Change::Set(value) if inert_configs::accepts(name, value.trim()) => {
+                Ok(inert_configs::changed(&fields, name, Some(value.trim())))
+            }
+            Change::Append(_) | Change::Subtract(_) if inert_configs::accepts(name, "") => Ok(fields),
+            _ => Err(SettingError::Unknown { name: name.to_owned() }),
+        };
+    };
     let others = fields.iter().filter(|(other, _)| other != field && *other != name);
     let others = others.fold(Fields::new(), |fields, (name, value)| fields.with(name, value.clone()));
     let parts = |list: &str| list.split(',').map(|part| part.trim().to_owned()).collect::<Vec<_>>();
@@ -194,6 +185,7 @@ fn read(name: &str, kind: Kind, value: &str) -> Result<FieldValue, SettingError>
         Kind::Text => FieldValue::Text(value.to_owned()),
         Kind::Boolean => FieldValue::Text(value.to_ascii_lowercase()),
         Kind::Int => FieldValue::Text(number()?.to_string()),
+        Kind::Long if matches!(name, BEFORE_MS | AFTER_MS) => FieldValue::Text(number()?.to_string()),
         _ if value == "-1" => FieldValue::Off,
         // The store counts thousandths.
         Kind::Double => FieldValue::Text(
@@ -259,10 +251,10 @@ pub(crate) fn told(said: &TopicPolicy, effective: &Effective, segment_bytes: u64
                 Some((value, Origin::Global)) => (value, Source::Default),
                 None if own.is_some() => (own.clone().unwrap_or_default(), Source::Topic),
                 None => match (
-                    produce_rules::default_value(config, field).or_else(|| tiering_default(store, field)),
+                    produce_rules::default_value(config, field).or_else(|| configured_default(store, field)),
                     &global,
                 ) {
-                    (None, _) => (segment_bytes.to_string(), Source::Process),
+                    (None, None) => (segment_bytes.to_string(), Source::Process),
                     (_, Some(global)) => (global.clone(), Source::Store),
                     (Some(default), None) => (default, Source::Default),
                 },
@@ -278,13 +270,18 @@ pub(crate) fn told(said: &TopicPolicy, effective: &Effective, segment_bytes: u64
             }
             Told { name, kind: *kind, value, source, synonyms }
         })
+        .chain(inert_configs::described(&Fields::from(&said.fields)).map(|(name, kind, value, is_set)| {
+            let source = if is_set { Source::Topic } else { Source::Default };
+            Told { name, kind, synonyms: vec![(name.to_owned(), value.clone(), source)], value, source }
+        }))
         .collect()
 }
 
-fn tiering_default(store: &Store, field: &str) -> Option<String> {
+fn configured_default(store: &Store, field: &str) -> Option<String> {
     let tiering = store.policies().default_retention().tiering;
     let limit = |limit: Option<u64>| Some(limit.map_or(UNSET.to_owned(), |limit| limit.to_string()));
     match field {
+        RULES_FIELD => Some(store.policies().default_retention().rules.name().to_owned()),
         "remote.enabled" => Some(tiering.is_enabled.to_string()),
         "remote.local_max_age_ms" => limit(tiering.local_max_age_ms),
         "remote.local_max_bytes" => limit(tiering.local_max_bytes),

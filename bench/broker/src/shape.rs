@@ -6,7 +6,7 @@ use kafka_protocol::messages::ApiKey;
 
 /// The requests that are read, in the versions that are, and their fields: `b` one byte, `h` two, `i` four, `l` eight, `u` sixteen, `s` a text, `B`
 /// bytes, `[...]` a list of structures, `(.)` a list of plain values.
-const SHAPES: [(ApiKey, i16, i16, &str); 63] = [
+const SHAPES: [(ApiKey, i16, i16, &str); 65] = [
     (ApiKey::Produce, 3, 12, "shi[s[iB]]"),
     (ApiKey::Fetch, 4, 4, "iiiib[s[ili]]"),
     (ApiKey::Fetch, 5, 6, "iiiib[s[illi]]"),
@@ -16,7 +16,9 @@ const SHAPES: [(ApiKey, i16, i16, &str); 63] = [
     (ApiKey::Fetch, 12, 12, "iiiibii[s[iilili]][s(i)]s"),
     (ApiKey::ListOffsets, 1, 1, "i[s[il]]"),
     (ApiKey::ListOffsets, 2, 3, "ib[s[il]]"),
-    (ApiKey::ListOffsets, 4, 7, "ib[s[iil]]"),
+    (ApiKey::ListOffsets, 4, 9, "ib[s[iil]]"),
+    (ApiKey::OffsetForLeaderEpoch, 2, 2, "[s[iii]]"),
+    (ApiKey::OffsetForLeaderEpoch, 3, 4, "i[s[iii]]"),
     (ApiKey::Metadata, 0, 3, "[s]"),
     (ApiKey::Metadata, 4, 7, "[s]b"),
     (ApiKey::Metadata, 8, 9, "[s]bbb"),

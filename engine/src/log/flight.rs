@@ -36,6 +36,8 @@ pub enum Place {
     AtBehind(Offset, u64),
     /// Like `Next`, in this leader epoch.
     Epoch(u64),
+    /// Like `Next`, but only if that is this offset.
+    Expected(Offset),
 }
 
 impl Place {

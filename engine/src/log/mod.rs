@@ -3,6 +3,7 @@
 pub mod acks;
 pub mod backlog;
 pub mod eviction;
+pub mod faults;
 pub mod flight;
 mod gate;
 mod health;

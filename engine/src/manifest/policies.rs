@@ -3,7 +3,7 @@
 use super::state::{LogRecord, State};
 use crate::format::manifest::{Edit, PolicyEdit};
 use crate::id::{LogId, RangeNumber, Topic};
-use crate::policy::{Levels, Policies, Policy};
+use crate::policy::{FieldError, Levels, Policies, Policy};
 use arc_swap::ArcSwap;
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -92,6 +92,23 @@ impl State {
         if self.policies.bindings.contains_key(topic) && !has_a_log(&self.logs, topic) {
             Arc::make_mut(&mut self.policies).bindings.remove(topic);
         }
+    }
+
+    /// Refuses an edit that would start compacting more than `free` evicted bytes.
+    ///
+    /// # Errors
+    /// The refusal, as an error of the field `cleanup`.
+    pub fn check_evicted(mut self, edit: &PolicyEdit, free: u64) -> Result<(), FieldError> {
+        let before = self.policies.clone();
+        let _invalid = self.apply_policy(edit);
+        let starts = |topic: &Topic| self.policies.cleanup(topic).compacts() && !before.cleanup(topic).compacts();
+        let evicted = || self.records().filter(|(id, record)| record.is_remote() && starts(&id.log.topic));
+        let bytes: u64 = evicted().map(|(_, record)| record.size).sum();
+        let Some(topic) = evicted().next().filter(|_| bytes > free).map(|(id, _)| id.log.topic) else { return Ok(()) };
+        let reason = format!(
+            "compaction would download {bytes} evicted bytes, starting with topic {topic}, and the disk has {free} to spare: trim first"
+        );
+        Err(FieldError::Host { field: "cleanup".to_owned(), value: self.policies.cleanup(&topic).to_string(), reason })
     }
 
     /// Whether the topic has a log.

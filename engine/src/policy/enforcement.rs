@@ -30,6 +30,8 @@ pub struct DefaultRetention {
     pub follows_max_bytes: bool,
     /// How topics use the bucket, if the store has one.
     pub tiering: super::Tiering,
+    /// How the age and size limits are applied.
+    pub rules: super::RetentionRules,
 }
 
 impl DefaultRetention {

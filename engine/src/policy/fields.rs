@@ -1,7 +1,7 @@
 //! Fields: a policy as it comes over a wire or in a request, a map from names to numbers, texts and null. One set of checks for every
 //! surface. Nothing is guessed: what is not exactly right is refused, and the refusal names the field, its value and what to change.
 
-use super::{Bound, Cleanup, FORMAT_3_LEVEL, Policy, RATIO_MAX, Ratio, TIERING_FIELDS, tiering};
+use super::{Bound, Cleanup, FORMAT_3_LEVEL, Policy, RATIO_MAX, RULES_FIELD, Ratio, TIERING_FIELDS, rules, tiering};
 use serde::de::{Deserialize, Deserializer, IgnoredAny, MapAccess, SeqAccess, Visitor};
 use serde::ser::{Serialize, SerializeMap, Serializer};
 use std::fmt;
@@ -40,7 +40,7 @@ const OWN: [(&str, u32); 8] = [
 ];
 
 fn own_fields<'a>() -> impl Iterator<Item = (&'a str, u32)> {
-    OWN.into_iter().chain(TIERING_FIELDS.map(|name| (name, FORMAT_3_LEVEL)))
+    OWN.into_iter().chain(TIERING_FIELDS.map(|name| (name, FORMAT_3_LEVEL))).chain([(RULES_FIELD, FORMAT_3_LEVEL)])
 }
 
 /// Whether `name` is a built-in policy field other than the [`TIERING_FIELDS`].
@@ -257,6 +257,7 @@ impl Fields {
                 }
                 Some((CLEANUP, _)) => policy.cleanup = Some(cleanup(name, value)?),
                 Some((DIRTY_RATIO, _)) => policy.min_cleanable_dirty_ratio = ratio(name, value)?,
+                Some((RULES_FIELD, _)) => drop(policy.host.insert(name.clone(), rules::parse(value)?)),
                 Some((_, FORMAT_3_LEVEL)) => drop(policy.host.insert(name.clone(), tiering::parse(name, value)?)),
                 Some((own, _)) => *bound_of(&mut policy, own) = bound(name, value)?,
             }
@@ -268,6 +269,10 @@ impl Fields {
 /// A policy whose fields are each right, unless they cannot be followed.
 fn possible(policy: Policy) -> Result<Policy, FieldError> {
     policy.check_tiering(None)?;
+    if let Some(rules) = policy.rules().filter(|_| policy.host.len() > HOST_FIELDS_MAX + TIERING_FIELDS.len()) {
+        let reason = "the policy has too many fields to be stored: remove one".to_owned();
+        return Err(FieldError::Host { field: RULES_FIELD.to_owned(), value: rules.name().to_owned(), reason });
+    }
     if let Bound::Is(value) = policy.segment_max_age_ms
         && value < SEGMENT_MAX_AGE_MS_MIN
     {

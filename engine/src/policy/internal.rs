@@ -11,7 +11,17 @@ pub(crate) fn has_internal_name(topic: &Topic) -> bool {
     TOPICS.iter().any(|name| name.as_bytes() == topic.as_bytes())
 }
 
+/// Starts the name of the policy that marks a topic as deleted. See `Node` in the sweeper.
+#[doc(hidden)]
+pub const DELETION_MARKER: &str = "strandline:deleted:";
+
 impl Policies {
+    /// When the deletion of a topic that still has logs was recorded, in Unix milliseconds.
+    pub(crate) fn deleted_at_ms(&self, topic: &Topic) -> Option<u64> {
+        let name = self.bindings.get(topic).filter(|name| name.as_str().starts_with(DELETION_MARKER))?;
+        self.definitions.get(name)?.host.get("at_ms")?.as_ref()?.parse().ok()
+    }
+
     /// Whether the Kafka broker keeps its own state in this topic: it is `__consumer_offsets` or `__producer_state`, and
     /// its policy `topic:NAME` compacts it. Changes that would let such a topic expire are refused.
     #[must_use]

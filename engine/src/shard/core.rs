@@ -35,6 +35,9 @@ impl<D: Disk> Core<D> {
     }
 
     pub fn reject_queued(&mut self, number: LogNumber, error: &AppendError) {
+        if !self.logs[number].appends.queued().is_empty() {
+            self.cx.queue.faults.note_append(&self.logs[number].shared, error);
+        }
         self.logs.reject_queued(&self.cx, number, 0, error);
     }
 

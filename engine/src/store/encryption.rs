@@ -92,7 +92,9 @@ impl Log {
                 admitted: Some(admitted),
             });
         }
-        AppendError::Prepare { log, source: error.into_disk_error() }
+        let error = AppendError::Prepare { log, source: error.into_disk_error() };
+        self.queue.faults.note_append(&self.shared, &error);
+        error
     }
 
     /// The caller gets back the batch that it gave.

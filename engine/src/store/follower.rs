@@ -92,6 +92,13 @@ impl Follower {
         self.stream = StreamState::default();
     }
 
+    /// Moves back over records that were read but not used. Unlike a seek, it hides no truncation.
+    #[doc(hidden)]
+    pub fn rewind(&mut self, offset: Offset) {
+        self.position = self.position.min(offset);
+        self.exhausted_at = None;
+    }
+
     /// Waits for the next batches and returns about `bytes` of them, at least one.
     ///
     /// # Errors

@@ -11,7 +11,7 @@ use crate::error::{AppendError, Overloaded, ReadError};
 use crate::id::{LogId, Offset};
 use crate::log::shared::Bounds;
 use crate::log::{Level, Place, Receipt, Shared};
-use crate::pending::{Answer, Pending, Unfinished, pair};
+use crate::pending::{Answer, Observer, Pending, Unfinished, pair};
 use crate::segment::time::Time;
 use crate::shard::protocol::{
     Admitted, Class, Command, LogNumber, OpenedLog, Queue, RawAnswer, ReadAnswer, ReadBatches, Refused, SeekAnswer,
@@ -237,6 +237,34 @@ impl Log {
         self.submit_when_room(batch, Place::Next).await.await
     }
 
+    /// Like [`Log::append_when_room`], but only if the batch gets the offset `expected`: optimistic concurrency control.
+    ///
+    /// # Errors
+    /// [`AppendError::OutOfSync`] with the log's end, which includes appends in flight, or another [`AppendError`].
+    pub async fn append_at(&self, expected: Offset, batch: Batch) -> Result<Receipt, AppendError> {
+        self.submit_when_room(batch, Place::Expected(expected)).await.await
+    }
+
+    /// Resolves when the log's shard next releases capacity for appends. After [`Overloaded`], call this, try once more, and
+    /// only then await it.
+    pub fn capacity_released(&self) -> impl Future<Output = ()> + Send + use<> {
+        self.queue.listen_for_room()
+    }
+
+    /// An empty buffer for the payload of a [`ForeignBatch`](crate::ForeignBatch), pooled if one is available.
+    #[must_use]
+    pub fn buffer(&self) -> Vec<u8> {
+        let mut buffer = self.queue.payload();
+        buffer.clear();
+        buffer
+    }
+
+    /// False once the log is deleted or its store is closed. A new log of the same name needs a new handle.
+    #[must_use]
+    pub fn is_open(&self) -> bool {
+        self.shared.is_open()
+    }
+
     pub(super) async fn submit_when_room(&self, mut batch: Batch, place: Place) -> Appending {
         if let Some(error) = self.prepare(&mut batch, place) {
             return failed_append(error);
@@ -345,7 +373,9 @@ impl Log {
 
     /// A read that needs neither the shard nor a channel, if the tail cache has it.
     #[inline]
-    pub(super) fn read_cached(&self, offset: Offset, options: ReadOptions) -> Option<ReadAnswer> {
+    #[doc(hidden)]
+    #[must_use]
+    pub fn read_cached(&self, offset: Offset, options: ReadOptions) -> Option<ReadAnswer> {
         let limit = self.shared.replica.high_watermark().filter(|_| !options.past_durable);
         let batches = self.shared.read(offset, options.bytes.clamp(1, self.read_bytes_max), options.past_durable)?;
         let mut read = ReadBatches { next: batches.last().map_or(offset, |last| last.end()), batches };
@@ -354,7 +384,10 @@ impl Log {
             return Some(Ok(read));
         }
         let keys = Decryptor::new(self.keyring()?, &self.id.topic);
-        Some(decrypted(Ok(Unverified::good(read.batches, offset).up_to(read.next).with_keys(keys, self.id.clone()))))
+        let read =
+            decrypted(Ok(Unverified::good(read.batches, offset).up_to(read.next).with_keys(keys, self.id.clone())));
+        self.queue.faults.observe(offset.0, &read);
+        Some(read)
     }
 
     fn start_read(
@@ -390,7 +423,7 @@ impl Log {
             answer,
             admitted,
         });
-        Unfinished::new(pending, finish)
+        Unfinished::new(pending, finish).observed(self.queue.faults.clone(), offset.0)
     }
 
     /// Finds the first batch (by store time) or record (by client timestamp) at or after `time` and returns its offset,

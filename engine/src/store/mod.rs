@@ -13,6 +13,7 @@ mod keyed;
 mod log;
 mod memory;
 mod multi;
+mod node;
 mod orphans;
 mod policies;
 mod reclaim;

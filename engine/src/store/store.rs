@@ -39,6 +39,7 @@ pub struct Store {
     key_rules: Arc<KeyRules>,
     /// That of the control group, when it was opened.
     memory_limit: Option<u64>,
+    pub(super) node_state: std::sync::OnceLock<Arc<dyn std::any::Any + Send + Sync>>,
 }
 
 /// Gauges, and counters since the store was opened.
@@ -170,7 +171,20 @@ impl Store {
         let policies = shards.iter().find_map(|shard| shard.policies.clone());
         *siblings.enforcement.defaults() = config.default_retention();
         let (key_rules, removing) = (KeyRules::new(policies, config.host.is_some()), Some(removing));
-        Ok(Store { config, shards, capabilities, report, siblings, removing, lock, key_rules, memory_limit })
+        let store = Store {
+            config,
+            shards,
+            capabilities,
+            report,
+            siblings,
+            removing,
+            lock,
+            key_rules,
+            memory_limit,
+            node_state: Default::default(),
+        };
+        store.finish_deletions();
+        Ok(store)
     }
 
     /// Upper bounds on this store's memory use.

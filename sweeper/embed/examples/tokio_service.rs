@@ -1,11 +1,10 @@
-//! A tokio service: keyed records in 200 partitions, tailing consumers that commit to a compacted topic, a policy
+//! A tokio service: keyed records in 200 partitions, tailing consumers that commit their offsets, a policy
 //! change and a Prometheus exporter. It runs twice on one store, to show that the consumers resume.
 
-use std::collections::BTreeMap;
 use std::error::Error;
 use std::path::Path;
 use std::time::Duration;
-use strandline_embed::{Cleanup, Header, Log, Policy, Record, Strandline};
+use strandline_embed::{Header, Log, Policy, Record, Strandline};
 use tokio::io::{AsyncBufReadExt, AsyncReadExt, AsyncWriteExt, BufReader};
 use tokio::net::{TcpListener, TcpStream};
 use tokio::task::JoinSet;
@@ -29,20 +28,13 @@ async fn main() -> Result<()> {
 async fn run(directory: &Path) -> Result<()> {
     let store = Strandline::builder(directory).open_async().await?;
     let orders = store.create_topic_async("orders", PARTITIONS, &Policy::default().with_max_age(DAY)).await?;
-    let compacted = Policy::default().with_cleanup(Cleanup::Compact);
-    let commits = store.create_topic_async("commits", 1, &compacted).await?.remove(0);
     println!("orders has {} partitions", store.topics_async().await?["orders"].len());
 
     let listener = TcpListener::bind("127.0.0.1:0").await?;
     let address = listener.local_addr()?;
     let exporter = tokio::spawn(export(store.clone(), listener));
 
-    let (committed, mut consumers) = (committed_offsets(&commits).await?, JoinSet::new());
-    for log in &orders {
-        let from = committed.get(&log.partition()).copied().unwrap_or(0);
-        store.report_consumer_offset(GROUP, log, from)?;
-        consumers.spawn(consume(store.clone(), log.clone(), from, commits.clone()));
-    }
+    let mut consumers: JoinSet<_> = orders.iter().map(|log| consume(store.clone(), log.clone())).collect();
     // Concurrent appends share their disk writes.
     let producers: JoinSet<_> =
         (0..CUSTOMERS).map(|customer| produce(orders[(customer % PARTITIONS) as usize].clone(), customer)).collect();
@@ -51,7 +43,7 @@ async fn run(directory: &Path) -> Result<()> {
     let policy = store.policy_async("orders").await?.with_max_age(7 * DAY).with_max_bytes(1 << 30);
     store.set_policy_async("orders", &policy).await?;
 
-    while store.consumer_lag()?.iter().any(|partition| partition.lag > 0) {
+    while store.consumer_lag()?.iter().filter(|partition| partition.lag == 0).count() < orders.len() {
         if let Some(ended) = consumers.try_join_next() {
             return Err(format!("a consumer ended early: {ended:?}").into());
         }
@@ -83,8 +75,9 @@ async fn produce(log: Log, customer: u32) -> Result<()> {
 }
 
 /// Tails a partition until the store closes, and returns how many records it has processed.
-async fn consume(store: Strandline, log: Log, from: u64, commits: Log) -> Result<u32> {
-    let (mut records, mut processed) = (log.follow(from), 0);
+async fn consume(store: Strandline, log: Log) -> Result<u32> {
+    let mut records = log.follow(store.committed(GROUP, &log)?.unwrap_or(0));
+    let mut processed = 0;
     while let Some(record) = records.next().await {
         let next = match record {
             Ok(record) => {
@@ -99,24 +92,12 @@ async fn consume(store: Strandline, log: Log, from: u64, commits: Log) -> Result
             }
             Err(error) => return Err(error.into()),
         };
-        let (key, value) = (log.partition().to_be_bytes(), next.to_be_bytes());
-        let commit = Record { key: Some(&key), value: Some(&value), ..Record::default() };
-        match commits.append_record_async(&commit).await.and_then(|_| store.report_consumer_offset(GROUP, &log, next)) {
+        match store.commit_async(GROUP, &log, next).await {
             Err(error) if error.is_closed() => break,
             result => result?,
         }
     }
     Ok(processed)
-}
-
-/// The latest commit of each partition. Compaction removes the earlier ones in the background.
-async fn committed_offsets(commits: &Log) -> Result<BTreeMap<u32, u64>> {
-    let (mut records, mut offsets) = (commits.records_async(commits.offsets().start), BTreeMap::new());
-    while let Some(record) = records.next().await.transpose()? {
-        let (key, value) = (record.key().unwrap_or_default(), record.value().unwrap_or_default());
-        offsets.insert(u32::from_be_bytes(key.try_into()?), u64::from_be_bytes(value.try_into()?));
-    }
-    Ok(offsets)
 }
 
 /// Responds to any request with the metrics. A real service would add a route to its HTTP server.

@@ -30,6 +30,7 @@ impl Sources {
         let text = |limit: Option<u64>| limit.map_or_else(|| "off".to_owned(), |limit| limit.to_string());
         settings
             .or_retention(fixed)
+            .with("retention.rules", fixed.rules.name())?
             .with("retention.max_age_ms", &text(fixed.max_age_ms))?
             .with("retention.max_bytes", &text(fixed.max_bytes))
     }

@@ -3,7 +3,8 @@
 use crate::Result;
 #[cfg(feature = "ops")]
 use crate::admin::{Admin, Sources};
-use crate::consumers::Consumers;
+use strandline_sweeper::node::{Node, Rolling};
+
 use crate::handle::{Services, Strandline};
 use crate::root::Root;
 use std::path::PathBuf;
@@ -11,16 +12,16 @@ use std::sync::Arc;
 use std::time::Duration;
 use strandline::encryption::{KeyFile, KeyProvider};
 use strandline::pending::unblock;
-use strandline::policy::{DefaultRetention, SEGMENT_MAX_AGE_MS_MIN};
-use strandline::{Config, OpenError, Options, Store};
+use strandline::policy::DefaultRetention;
+use strandline::{Config, OpenError, Options};
 #[cfg(feature = "ops")]
 use strandline_ops::{
-    desk::{ConsumerLag, Desk},
+    desk::Desk,
     http::{Access, AdminServer},
     settings::Settings,
 };
 use strandline_sweeper::pins::PinBoard;
-use strandline_sweeper::schedule::{Schedule, Sweeper};
+use strandline_sweeper::schedule::Schedule;
 
 /// Settings for [`Strandline::builder`].
 #[must_use]
@@ -46,8 +47,7 @@ struct OpsSettings {
 impl Strandline {
     /// Starts to configure the store in `directory`, which is created with its parents if it is missing.
     pub fn builder(directory: impl Into<PathBuf>) -> Builder {
-        let mut retention = DefaultRetention::default();
-        (retention.rolls_at_max_age, retention.follows_max_bytes) = (true, true);
+        let retention = Rolling::Embedded.apply(DefaultRetention::default());
         Builder {
             directory: directory.into(),
             retention,
@@ -144,14 +144,8 @@ impl Builder {
         let (options, schedule, retention) =
             (Options::new(Config::new(&self.directory)), Schedule::default(), self.retention);
 
-        let options = options.default_retention(retention).configure(|config| {
-            if let Some(age_ms) =
-                retention.max_age_ms.filter(|_| config.segment_max_age == Config::new("").segment_max_age)
-            {
-                config.segment_max_age =
-                    config.segment_max_age.min(Some(Duration::from_millis((age_ms / 4).max(SEGMENT_MAX_AGE_MS_MIN))));
-            }
-        });
+        let options =
+            options.default_retention(retention).configure(|config| Rolling::Embedded.configure(retention, config));
         #[cfg(feature = "remote")]
         let options = match self.remote {
             Some(remote) if options.clone().check().is_ok_and(|config| config.bucket().is_none()) => {
@@ -183,25 +177,20 @@ struct Plan {
 
 impl Plan {
     fn start(self) -> Result<Services> {
-        let (store, consumers) = (Arc::new(Store::open_with(self.options)?), Consumers::default());
-        let sweeper = Arc::new(Sweeper::start_with_pins(store.clone(), self.schedule, self.pins)?);
+        let node = Node::open(self.options)?.start(self.schedule, self.pins)?;
         #[cfg(feature = "ops")]
         let admin = {
-            let ((OpsSettings { mut sources, has_socket, http }, settings), reported) = (self.ops, consumers.clone());
+            let (OpsSettings { mut sources, has_socket, http }, settings) = self.ops;
             sources.fixed_retention =
-                Some(store.policies().default_retention()).filter(|applied| *applied != settings.retention());
-            let desk = Desk::new(store.clone(), Some(sweeper.clone()), self.schedule)
-                .with_settings(settings)
-                .with_consumers(move || reported.map(ConsumerLag::new));
+                Some(node.store().policies().default_retention()).filter(|applied| *applied != settings.retention());
+            let desk = Desk::for_node(&node).with_settings(settings);
             Admin { _server: has_socket.then(|| AdminServer::start(desk.clone(), http)).transpose()?, desk, sources }
         };
         Ok(Services {
             #[cfg(feature = "ops")]
             admin,
             exporters: Default::default(),
-            consumers,
-            sweeper,
-            store,
+            node,
         })
     }
 }

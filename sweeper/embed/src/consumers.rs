@@ -1,9 +1,9 @@
-//! Consumer lag, from the offsets that the application reports.
+//! Consumer offsets and lag.
 
+use crate::Error;
 use crate::{Log, Result, Strandline};
-use std::collections::BTreeMap;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
-use strandline::{LogId, Topic};
+use strandline::pending::block_on;
+use strandline_sweeper::node::{Committed, GroupOffset};
 
 /// How far a consumer group is behind in one partition.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -21,52 +21,58 @@ pub struct Lag {
     pub lag: u64,
 }
 
-pub(crate) fn lag(log: &strandline::Log, offset: u64) -> u64 {
-    let readable = Log::from(log.clone()).offsets();
-    readable.end.saturating_sub(offset.max(readable.start))
-}
-
-type Offsets = BTreeMap<(String, LogId), (strandline::Log, u64)>;
-
-/// Each group's next offset in each log. It holds the engine's logs, which do not keep the store open.
-#[derive(Clone, Debug, Default)]
-pub(crate) struct Consumers(Arc<Mutex<Offsets>>);
-
-impl Consumers {
-    fn offsets(&self) -> MutexGuard<'_, Offsets> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
-    /// Calls `convert` with each group, log and offset.
-    pub fn map<T>(&self, convert: impl Fn(&str, &strandline::Log, u64) -> T) -> Vec<T> {
-        self.offsets().iter().map(|((group, _), (log, offset))| convert(group, log, *offset)).collect()
-    }
-
-    pub fn remove_topic(&self, topic: &Topic) {
-        self.offsets().retain(|(_, log), _| log.topic != *topic);
-    }
-}
-
 impl Strandline {
+    /// Durably stores the next offset that a consumer group will read. It is deleted with its topic, and does not hold back
+    /// retention. The first commit creates the topic `__consumer_offsets`.
+    pub fn commit(&self, group: &str, log: &Log, offset: u64) -> Result<()> {
+        block_on(self.commit_async(group, log, offset))
+    }
+
+    /// The non-blocking form of [`Strandline::commit`]. Concurrent commits share their disk writes.
+    pub async fn commit_async(&self, group: &str, log: &Log, offset: u64) -> Result<()> {
+        let offset = offset.try_into().map_err(|_| Error::Invalid(format!("offset {offset} is too large")))?;
+        let change = (log.inner.clone(), Some(Committed::new(offset)));
+        let group = group.to_owned();
+        self.call(|node| async move { Ok(node.commit(&group, &[change]).await?) }).await
+    }
+
+    /// The offset that a group last committed. Does not block, unless the offsets were unreadable when the store opened.
+    pub fn committed(&self, group: &str, log: &Log) -> Result<Option<u64>> {
+        let node = self.node()?;
+        node.require_offsets()?;
+        Ok(node.committed(group, log.inner.id()).and_then(|committed| committed.offset.try_into().ok()))
+    }
+
+    /// Durably deletes the offsets that a group has committed.
+    pub fn delete_consumer_group(&self, group: &str) -> Result<()> {
+        block_on(self.delete_consumer_group_async(group))
+    }
+
+    /// The non-blocking form of [`Strandline::delete_consumer_group`].
+    pub async fn delete_consumer_group_async(&self, group: &str) -> Result<()> {
+        let group = group.to_owned();
+        self.call(|node| async move { Ok(node.delete_group(&group).await?) }).await
+    }
+
     /// Reports the next offset that a consumer group will read, for [`Strandline::consumer_lag`], the metrics and the
     /// dashboard. Does not block. **The offset is not stored**, and does not hold back retention.
     pub fn report_consumer_offset(&self, group: &str, log: &Log, offset: u64) -> Result<()> {
-        let key = (group.to_owned(), log.inner.id().clone());
-        self.services()?.consumers.offsets().insert(key, (log.inner.clone(), offset));
+        self.node()?.report_offset(group, &log.inner, offset);
         Ok(())
     }
 
     /// Forgets the offsets that a consumer group has reported.
     pub fn forget_consumer_group(&self, group: &str) -> Result<()> {
-        self.services()?.consumers.offsets().retain(|(other, _), _| other != group);
+        self.node()?.forget_reported(group);
         Ok(())
     }
 
-    /// The current lag behind each reported offset, ordered by group, topic and partition. Does not block.
+    /// The current lag behind each committed or reported offset, ordered by group, topic and partition. Does not block.
     pub fn consumer_lag(&self) -> Result<Vec<Lag>> {
-        Ok(self.services()?.consumers.map(|group, log, offset| {
-            let (lag, log) = (lag(log, offset), Log::from(log.clone()));
-            Lag { group: group.to_owned(), topic: log.topic(), partition: log.partition(), offset, lag }
-        }))
+        let lag = |of: GroupOffset| {
+            let log = Log::from(of.log.clone());
+            Lag { lag: of.lag(), group: of.group, topic: log.topic(), partition: log.partition(), offset: of.offset }
+        };
+        Ok(self.node()?.group_offsets().into_iter().map(lag).collect())
     }
 }

@@ -1,6 +1,7 @@
 //! One error type for all calls.
 
 use strandline::{AppendError, LogError, PolicyError, ReadError, VerbError};
+use strandline_sweeper::node::NodeError;
 
 /// A result with [`Error`].
 pub type Result<T> = std::result::Result<T, Error>;
@@ -66,7 +67,30 @@ pub enum Error {
     Io(#[from] std::io::Error),
 }
 
+impl From<NodeError> for Error {
+    fn from(error: NodeError) -> Error {
+        match error {
+            NodeError::Open(error) => error.into(),
+            NodeError::Close(error) => error.into(),
+            NodeError::Log(error) => error.into(),
+            NodeError::Operation(error) => error.into(),
+            NodeError::Policy(error) => error.into(),
+            NodeError::Record(error) => error.into(),
+            NodeError::Append(error) => error.into(),
+            NodeError::Read(error) => error.into(),
+            NodeError::Io(error) => error.into(),
+            refused => Error::Invalid(refused.to_string()),
+        }
+    }
+}
+
 impl Error {
+    /// Whether [`Log::append_at`](crate::Log::append_at) found the log at another offset.
+    #[must_use]
+    pub fn is_conflict(&self) -> bool {
+        matches!(self, Error::Append(AppendError::OutOfSync { .. }))
+    }
+
     /// Whether the call failed because the store was closed, whichever call it was.
     #[must_use]
     pub fn is_closed(&self) -> bool {

@@ -1,7 +1,8 @@
 //! The open store and its shutdown.
 
 use crate::calls::Calls;
-use crate::consumers::Consumers;
+use strandline_sweeper::node::Node;
+
 use crate::monitoring::Exporters;
 use crate::root::Claim;
 use crate::{Error, Result};
@@ -17,14 +18,12 @@ pub(crate) struct Services {
     #[cfg(feature = "ops")]
     pub admin: crate::admin::Admin,
     pub exporters: Exporters,
-    pub consumers: Consumers,
-    pub sweeper: Arc<Sweeper>,
-    pub store: Arc<Store>,
+    pub node: Node,
 }
 
 impl Services {
     fn close(self: Arc<Self>, calls: &Calls) -> Result<()> {
-        let store = self.store.clone();
+        let store = self.node.store().clone();
         drop(wait_for_sole_owner(self, calls));
         Ok(wait_for_sole_owner(store, calls).close()?)
     }
@@ -54,7 +53,7 @@ impl Drop for State {
     fn drop(&mut self) {
         let open = self.open.get_mut().unwrap_or_else(PoisonError::into_inner);
         // Stopping them waits for the shards.
-        if let Some((_, services)) = open.take_if(|(_, services)| services.store.is_on_shard_thread()) {
+        if let Some((_, services)) = open.take_if(|(_, services)| services.node.store().is_on_shard_thread()) {
             std::thread::spawn(|| drop(services));
         }
     }
@@ -73,7 +72,7 @@ impl Strandline {
     /// Calls the engine or the sweeper directly. Closing waits for the call, so do not close inside it.
     pub fn with<T>(&self, call: impl FnOnce(&Store, &Sweeper) -> T) -> Result<T> {
         let services = self.services()?;
-        Ok(call(&services.store, &services.sweeper))
+        Ok(call(services.node.store(), services.node.sweeper().expect("the builder starts it")))
     }
 
     /// Like [`Strandline::with`], on a thread of its own.
@@ -81,8 +80,7 @@ impl Strandline {
         &self,
         call: impl FnOnce(&Store, &Sweeper) -> T + Send + 'static,
     ) -> Result<T> {
-        let handle = self.clone();
-        unblock(move || handle.with(call)).await
+        self.unblock(|handle| handle.with(call)).await
     }
 
     /// Stops the admin server and maintenance, and closes the store for all clones. It waits for [`Strandline::with`].
@@ -90,7 +88,7 @@ impl Strandline {
     /// [`Error::is_closed`]. In an `on_ready` callback it returns at once, and the store closes in the background.
     pub fn close(self) -> Result<()> {
         let services = self.take()?;
-        if services.store.is_on_shard_thread() {
+        if services.node.store().is_on_shard_thread() {
             std::thread::spawn(move || services.close(&self.0.calls));
             return Ok(());
         }
@@ -104,11 +102,11 @@ impl Strandline {
     }
 
     /// Runs a call that holds the store across an await, so that a close can cancel it.
-    pub(crate) async fn call<T, F>(&self, call: impl FnOnce(Arc<Store>) -> F) -> Result<T>
+    pub(crate) async fn call<T, F>(&self, call: impl FnOnce(Node) -> F) -> Result<T>
     where
         F: Future<Output = Result<T>> + Send + 'static,
     {
-        let future = call(self.store()?);
+        let future = call(self.node()?);
         self.0.calls.run(future).await
     }
 
@@ -116,8 +114,18 @@ impl Strandline {
         self.state().as_ref().map(|(_, services)| services.clone()).ok_or(Error::Closed)
     }
 
-    pub(crate) fn store(&self) -> Result<Arc<Store>> {
-        Ok(self.services()?.store.clone())
+    /// Runs a blocking call on a thread of its own. Once polled, it finishes even if the future is dropped.
+    pub(crate) async fn unblock<T: Send + 'static>(
+        &self,
+        call: impl FnOnce(&Strandline) -> Result<T> + Send + 'static,
+    ) -> Result<T> {
+        let handle = self.clone();
+        unblock(move || call(&handle)).await
+    }
+
+    /// A handle without the workers, so that dropping it never waits for them.
+    pub(crate) fn node(&self) -> Result<Node> {
+        Ok(Node::attach(self.services()?.node.store().clone(), None))
     }
 
     fn take(&self) -> Result<Arc<Services>> {

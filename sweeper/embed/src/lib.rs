@@ -24,6 +24,9 @@
 //! | append | [`Log::append_record`], [`Batch`], [`Strandline::append_many`] |
 //! | read, seek and trim | [`Log::records`], [`follow`](Log::follow), [`offset_at`](Log::offset_at), [`trim`](Log::trim) |
 //! | read many partitions from one task | [`Subscription`] |
+//! | store consumer offsets | [`Strandline::commit`], [`committed`](Strandline::committed) |
+//! | keep a small map, or append conditionally | [`Strandline::table`], [`Log::append_at`] |
+//! | store the batches of Kafka clients | [`kafka`] |
 //! | set retention and compaction | [`Policy`], [`Strandline::set_policy`] |
 //! | monitor | [`Strandline::publish_metrics`], [`consumer_lag`](Strandline::consumer_lag) |
 //! | replicate, repair and take snapshots | the crates underneath, through [`Log::engine`] and [`Strandline::with`] |
@@ -46,6 +49,7 @@ mod policies;
 mod records;
 mod root;
 mod subscription;
+mod table;
 mod topics;
 
 pub use batch::Batch;
@@ -58,7 +62,9 @@ pub use log::Log;
 pub use records::{Follow, Records};
 pub use strandline as engine;
 pub use strandline::encryption;
+pub use strandline::policy::RetentionRules;
 pub use strandline::{Appending, Bound, Cleanup, Codec, Config, Header, Options, Policy, Record, SharedSlice};
+pub use strandline_kafka as kafka;
 #[cfg(feature = "ops")]
 pub use strandline_ops as ops;
 #[cfg(feature = "ops")]
@@ -67,3 +73,4 @@ pub use strandline_ops::settings::Reloaded;
 pub use strandline_remote::Remote;
 pub use strandline_sweeper as sweeper;
 pub use subscription::Subscription;
+pub use table::Table;

@@ -77,6 +77,18 @@ impl Log {
         Ok(receipt.first.0..receipt.end.0)
     }
 
+    /// Like [`Log::append_batch`], but only if the batch gets the offset `expected`. Otherwise the error
+    /// [`is_conflict`](crate::Error::is_conflict).
+    pub fn append_at(&self, expected: u64, batch: Batch) -> Result<Range<u64>> {
+        block_on(self.append_at_async(expected, batch))
+    }
+
+    /// The non-blocking form of [`Log::append_at`].
+    pub async fn append_at_async(&self, expected: u64, batch: Batch) -> Result<Range<u64>> {
+        let receipt = self.inner.append_at(Offset(expected), batch.build()?).await?;
+        Ok(receipt.first.0..receipt.end.0)
+    }
+
     /// Like [`Log::submit`], for a batch. Clone the batch first to be able to retry.
     pub fn submit_batch(&self, batch: Batch) -> Result<Appending> {
         self.start(batch.build()?)

@@ -1,9 +1,9 @@
 //! Exports metrics.
 
-use crate::consumers::lag;
 use crate::{Result, Strandline};
 use std::sync::{Arc, Mutex, PoisonError};
 use strandline::Store;
+use strandline_sweeper::node::Problem;
 use strandline_sweeper::series::{EVERY, Publisher, Pulse, publish_consumer_lag};
 
 /// Each exporter starts on first use, since it needs a thread that samples commit latency.
@@ -31,13 +31,28 @@ impl Strandline {
     /// it about every 10 s. Commit latency is sampled from the first call on.
     pub fn publish_metrics(&self) -> Result<()> {
         let services = self.services()?;
-        with_exporter(&services.exporters.publisher, &services.store, Publisher::new, |publisher| {
-            publisher.publish(&services.store, Some(&services.sweeper));
+        with_exporter(&services.exporters.publisher, services.node.store(), Publisher::new, |publisher| {
+            publisher.publish(services.node.store(), services.node.sweeper().map(|sweeper| &**sweeper));
         })?;
-        publish_consumer_lag(services.consumers.map(|group, log, offset| {
-            (group.to_owned(), log.id().topic.as_bytes().to_vec(), log.id().range.get(), lag(log, offset))
-        }));
+        publish_consumer_lag(
+            services
+                .node
+                .group_offsets()
+                .iter()
+                .map(|of| (of.group.clone(), of.log.id().topic.as_bytes().to_vec(), of.log.id().range.get(), of.lag()))
+                .collect(),
+        );
         Ok(())
+    }
+
+    /// Everything that an operator must act on, as `strandline doctor` and the dashboard list it.
+    pub fn problems(&self) -> Result<Vec<Problem>> {
+        Ok(self.services()?.node.problems())
+    }
+
+    /// The non-blocking form of [`Strandline::problems`].
+    pub async fn problems_async(&self) -> Result<Vec<Problem>> {
+        self.unblock(Strandline::problems).await
     }
 
     /// The non-blocking form of [`Strandline::publish_metrics`], for a global recorder.
@@ -53,7 +68,7 @@ impl Strandline {
     /// Commit latency is sampled from the first call on.
     pub fn metrics(&self) -> Result<String> {
         let services = self.services()?;
-        with_exporter(&services.exporters.scrape, &services.store, strandline_ops::http::Scrape::new, |scrape| {
+        with_exporter(&services.exporters.scrape, services.node.store(), strandline_ops::http::Scrape::new, |scrape| {
             String::from_utf8_lossy(&scrape.read(&services.admin.desk)).into_owned()
         })
     }

@@ -82,7 +82,7 @@ impl<K: Clone + Eq + Hash> Subscription<K> {
             match Entries::decode(&batch, &(from.0..u64::MAX)) {
                 Ok(entries) => batches.extend((entries.len() > 0).then_some(entries)),
                 Err(error) => {
-                    follower.seek(batch.first().max(from));
+                    follower.rewind(batch.first().max(from));
                     return if batches.is_empty() { Err(error) } else { Ok(batches) };
                 }
             }

@@ -1,9 +1,12 @@
 //! Creates, opens, lists and deletes topics.
 
+use crate::policies::ACTOR;
 use crate::{Error, Log, Result, Strandline};
 use std::collections::BTreeMap;
+use strandline::Fields;
 use strandline::pending::block_on;
-use strandline::{LogError, Policy, RangeNumber, Topic};
+use strandline::{Policy, RangeNumber, Topic};
+use strandline_sweeper::node::{NodeError, Reason};
 
 pub(crate) fn topic_of(name: &str) -> Result<Topic> {
     Topic::new(name).map_err(|error| Error::Invalid(error.to_string()))
@@ -22,7 +25,7 @@ impl Strandline {
     /// The non-blocking form of [`Strandline::log`].
     pub async fn log_async(&self, topic: &str, partition: u32) -> Result<Log> {
         let (range, id) = (range_of(partition)?, topic_of(topic)?);
-        Ok(self.wrap(self.call(|store| async move { Ok(store.log_async(&id, range).await?) }).await?))
+        Ok(self.wrap(self.call(|node| async move { Ok(node.log(&id, range).await?) }).await?))
     }
 
     /// Opens one partition of a topic, or fails with [`Error::NotFound`].
@@ -33,7 +36,7 @@ impl Strandline {
     /// The non-blocking form of [`Strandline::existing_log`].
     pub async fn existing_log_async(&self, topic: &str, partition: u32) -> Result<Log> {
         let (range, id) = (range_of(partition)?, topic_of(topic)?);
-        let found = self.call(|store| async move { Ok(store.find_async(&id, range).await?) }).await?;
+        let found = self.call(|node| async move { Ok(node.find(&id, range).await?) }).await?;
         Ok(self.wrap(found.ok_or_else(|| Error::NotFound { topic: topic.to_owned(), partition })?))
     }
 
@@ -41,30 +44,15 @@ impl Strandline {
     /// first record on. A topic that has a policy already keeps it, so a program can call this at every start; use
     /// [`Strandline::set_policy`] to change it.
     ///
-    /// If the call fails or is cancelled, repeat it to finish the topic.
+    /// After an error, a cancellation or a crash, a new topic is whole or absent.
     pub fn create_topic(&self, topic: &str, partitions: u32, policy: &Policy) -> Result<Vec<Log>> {
-        block_on(self.create_topic_async(topic, partitions, policy))
+        Ok(self.ensure_topic(topic, partitions, policy)?.into_iter().map(|log| self.wrap(log)).collect())
     }
 
     /// The non-blocking form of [`Strandline::create_topic`].
     pub async fn create_topic_async(&self, topic: &str, partitions: u32, policy: &Policy) -> Result<Vec<Log>> {
-        let (limit, id) = (self.store()?.config().logs_max, topic_of(topic)?);
-        if partitions == 0 {
-            return Err(Error::Invalid(format!("topic {topic:?} needs at least one partition")));
-        }
-        if partitions as usize > limit {
-            return Err(LogError::TooManyLogs { limit }.into());
-        }
-        if *policy != Policy::default() {
-            self.store()?.policies().check(&policy.into())?;
-            crate::policies::own_name(topic)?;
-            // Only an existing topic can be bound.
-            self.log_async(topic, 0).await?;
-            if !self.store()?.policies().stored().bindings.contains_key(&id) {
-                self.set_policy_async(topic, policy).await?;
-            }
-        }
-        let logs = self.call(|store| async move { Ok(store.create_topic_async(&id, partitions).await?) }).await?;
+        let (topic, policy) = (topic.to_owned(), policy.clone());
+        let logs = self.unblock(move |handle| handle.ensure_topic(&topic, partitions, &policy)).await?;
         Ok(logs.into_iter().map(|log| self.wrap(log)).collect())
     }
 
@@ -76,27 +64,30 @@ impl Strandline {
 
     /// The non-blocking form of [`Strandline::topics`].
     pub async fn topics_async(&self) -> Result<BTreeMap<String, Vec<u32>>> {
-        let topics = self.call(|store| async move { Ok(store.topics_async().await?) }).await?;
+        let topics = self.call(|node| async move { Ok(node.topics().await?) }).await?;
         let topics = topics.into_iter().filter_map(|(topic, ranges)| {
             Some((str::from_utf8(topic.as_bytes()).ok()?.to_owned(), ranges.iter().map(|range| range.get()).collect()))
         });
         Ok(topics.collect())
     }
 
-    /// Durably deletes all partitions of a topic and its own policy, if they exist.
+    /// Durably deletes a topic, if it exists, with its own policy, keys and committed offsets. Once started, that
+    /// completes after a cancellation or a crash too. Internal topics and Raft's are refused.
     pub fn delete_topic(&self, topic: &str) -> Result<()> {
-        block_on(self.delete_topic_async(topic))
+        match self.node()?.delete_topic(&topic_of(topic)?, ACTOR) {
+            Ok(_) | Err(NodeError::Refused(Reason::NoSuchTopic, _)) => Ok(()),
+            Err(error) => Err(error.into()),
+        }
     }
 
     /// The non-blocking form of [`Strandline::delete_topic`].
     pub async fn delete_topic_async(&self, topic: &str) -> Result<()> {
-        let (services, id, topic) = (self.services()?, topic_of(topic)?, topic.to_owned());
-        self.call(|store| async move {
-            store.delete_topic_async(&id).await?;
-            services.consumers.remove_topic(&id);
-            crate::policies::delete_own(&store, &topic).await
-        })
-        .await
+        let topic = topic.to_owned();
+        self.unblock(move |handle| handle.delete_topic(&topic)).await
+    }
+
+    fn ensure_topic(&self, topic: &str, partitions: u32, policy: &Policy) -> Result<Vec<strandline::Log>> {
+        Ok(self.node()?.ensure_topic(&topic_of(topic)?, partitions, &Fields::from(policy).into(), ACTOR)?)
     }
 
     fn wrap(&self, inner: strandline::Log) -> Log {

@@ -55,7 +55,7 @@ const time2 = (ms) => (ms < 1000 ? `${ms < 10 ? ms.toFixed(1) : Math.round(ms)} 
 const clock = (ms, second) => new Date(ms).toLocaleTimeString([], { hour: "2-digit", minute: "2-digit", second });
 const count = (number, what) => `${number.toLocaleString()} ${what}${number === 1 ? "" : "s"}`;
 /// What reports say in milliseconds since 1970, as a time of the day.
-const readable = (text) => text.replace(/\b1\d{12}\b/g, (ms) => new Date(Number(ms)).toLocaleString([], { dateStyle: "medium", timeStyle: "short" }));
+const readable = (text) => text.replace(/(?<=(?:^|\s)(?:at |projection |timestamp |time \())1\d{12}(?=[,;:.)]?(?:\s|$))/g, (ms) => new Date(Number(ms)).toLocaleString([], { dateStyle: "medium", timeStyle: "short" }));
 /// Writes what a browser would hide or collapse as \xHH, as the CLI does.
 const visible = (name) => name.replace(/^ +| +$| {2,}|[^\S ]|[\p{Cc}\p{Cf}]/gu, (hidden) => encodeURIComponent(hidden).toLowerCase().replaceAll("%", "\\x"));
 /// Topic names arrive with their backslashes escaped; other names do not.
@@ -388,7 +388,7 @@ function edit(policy) {
 
 function warn() {
   if (!changed("warnings", store.warnings)) return;
-  const items = store.warnings.map((warning) => make("li", {}, readable(warning)));
+  const items = store.warnings.map((warning) => make("li", {}, warning.startsWith("Clock hold") ? readable(warning) : warning));
   const rest = items.splice(WARNINGS);
   $("warnings").replaceChildren(...items);
   $("more-warnings").hidden = !rest.length;

@@ -33,6 +33,7 @@ use serde::Serialize;
 use serde_json::Value;
 use std::sync::{Arc, Mutex, MutexGuard, TryLockError};
 use strandline::{DiskError, Store, Topic};
+use strandline_sweeper::node::Node;
 use strandline_sweeper::schedule::{Schedule, Sweeper};
 
 /// The admin service for an open store.
@@ -48,10 +49,7 @@ pub struct Desk {
     settings: Arc<Mutex<Option<crate::settings::Settings>>>,
     consumers: Option<consumers::LagSource>,
     pub(crate) application: Option<Arc<dyn Application>>,
-    /// Makes checking for a topic and creating or deleting it one step.
     changing_topics: Arc<Mutex<()>>,
-    /// The configured `logs_max`, if the store was opened with a higher one.
-    pub(crate) logs_max: Option<usize>,
 }
 
 impl Desk {
@@ -67,8 +65,17 @@ impl Desk {
             consumers: None,
             application: None,
             changing_topics: Arc::default(),
-            logs_max: None,
         }
+    }
+
+    /// Creates the service for a node.
+    #[must_use]
+    pub fn for_node(node: &Node) -> Desk {
+        Desk::new(node.store().clone(), node.sweeper().cloned(), Schedule::default())
+    }
+
+    pub(crate) fn node(&self) -> Node {
+        Node::attach(self.store.clone(), self.sweeper.clone())
     }
 
     /// The schedule whose limits apply to manual passes: the sweeper's current one, if there is a sweeper.

@@ -4,6 +4,7 @@ use crate::wire::Refusal;
 use std::process::ExitCode;
 use strandline::policy::FieldError;
 use strandline::{AuditedRefusal, LogError, OpenError, OrphanError, PolicyError, SnapshotError, VerbError};
+use strandline_sweeper::node::NodeError;
 use strandline_sweeper::pass::Skip;
 
 /// Stable process exit codes, documented in docs/reference/cli.md.
@@ -144,5 +145,16 @@ impl From<OpenError> for OpsError {
 impl From<LogError> for OpsError {
     fn from(error: LogError) -> OpsError {
         OpsError::new(Exit::Refused, "no_log", error.to_string())
+    }
+}
+
+impl From<NodeError> for OpsError {
+    fn from(error: NodeError) -> OpsError {
+        match error {
+            NodeError::Open(error) => error.into(),
+            NodeError::Operation(error) => error.into(),
+            NodeError::Policy(error) => error.into(),
+            error => OpsError::new(exit_of(error.code()), error.code(), error.to_string()),
+        }
     }
 }

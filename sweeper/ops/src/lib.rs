@@ -12,7 +12,7 @@ pub mod dashboard;
 pub mod desk;
 pub mod error;
 pub mod http;
-pub mod kafka;
+
 #[cfg(doctest)]
 mod manual;
 mod metadata;
@@ -27,4 +27,6 @@ pub mod startup;
 pub mod text;
 pub mod wire;
 
+#[doc(inline)]
+pub use strandline_kafka as kafka;
 pub use strandline_sweeper::topic_text;

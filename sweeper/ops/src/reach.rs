@@ -16,6 +16,7 @@ use strandline::{Audited, Config, Deed, OpenError, Store, VerbError};
 use strandline_disk::DiskError;
 use strandline_disk::host::SetupError;
 use strandline_sweeper::last_run::LastRun;
+use strandline_sweeper::node::TopicLimits;
 
 /// How long a lock is waited for: that of a process which has just ended is let go of within this.
 const LOCK_WAIT: Duration = Duration::from_secs(1);
@@ -76,8 +77,11 @@ impl Reach {
         );
         let store = Store::open_with(with_kafka_layout(&settings)).map_err(|error| open_error(root, error, &advice))?;
         store.policies().note_enforced(); // By the application, when it runs.
-        let mut desk = Desk::new(Arc::new(store), None, settings.schedule()).with_settings(settings);
-        desk.logs_max = Some(logs_max);
+        let desk = Desk::new(Arc::new(store), None, settings.schedule()).with_settings(settings);
+        let mut limits = TopicLimits::default();
+        limits.logs = Some(logs_max);
+        desk.node().set_limits(limits);
+        desk.node().recover();
         Ok(Reach::Own(Box::new(desk)))
     }
 
@@ -113,6 +117,9 @@ impl Reach {
     /// The store has closed, or its audit log cannot be written.
     pub fn note_restored(&self, from: &Path) -> Result<(), OpsError> {
         let Reach::Own(desk) = self else { return Ok(()) };
+        if let Err(error) = desk.node().rewind_offsets() {
+            eprintln!("warning: consumer offsets are not restored yet: {}", crate::text::escaped(&error.to_string()));
+        }
         let deed = |_: Option<&()>| Deed::StoreRestored { from: from.to_string_lossy().into_owned() };
         let Audited { unaudited, .. } = desk.store.audited(&actor("cli"), || Ok::<(), VerbError>(()), deed)?;
         let failed = |error: DiskError| {
@@ -167,7 +174,7 @@ pub(crate) fn offline_settings(cli: &Cli) -> Result<Settings, OpsError> {
     };
     // A file replaces the recorded limits, which may have come from an older version of it.
     if cli.config.is_some() {
-        (retention.max_age_ms, retention.max_bytes, retention.tiering) = Default::default();
+        (retention.max_age_ms, retention.max_bytes, retention.tiering, retention.rules) = Default::default();
     }
     let mut settings = settings.or_retention(retention);
     if cli.config.is_none() && settings.origin_of("segment_max_age").is_none() {

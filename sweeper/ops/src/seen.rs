@@ -11,6 +11,7 @@ use strandline::layout::directory_name;
 use strandline::view::{ListedLog, ListedSegment, Picture, View, ViewError};
 use strandline_disk::DiskError;
 use strandline_sweeper::last_run::LastRun;
+use strandline_sweeper::node::is_unfinished;
 use strandline_sweeper::tiering::TierStatus;
 
 impl From<ViewError> for OpsError {
@@ -37,7 +38,7 @@ pub(crate) fn of_one<T>(looked: Result<T, ViewError>) -> Result<Result<T, DiskEr
 /// [`OpsError`].
 pub fn topics(view: &View, picture: &Picture) -> Result<wire::Topics, OpsError> {
     let mut topics: Vec<wire::Topic> = Vec::new();
-    for log in &picture.logs {
+    for log in picture.logs.iter().filter(|log| !is_unfinished(&picture.state.policies, &log.id.topic)) {
         let topic = show(&log.id.topic);
         let range = seen(view, log)?;
         match topics.last_mut().filter(|last| last.topic == topic) {

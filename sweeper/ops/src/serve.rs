@@ -13,9 +13,7 @@ use clap::Args;
 use serde_json::json;
 use std::net::{SocketAddr, TcpListener};
 use std::path::{Path, PathBuf};
-use std::sync::Arc;
-use strandline::Store;
-use strandline_sweeper::schedule::Sweeper;
+use strandline_sweeper::node::Node;
 use tokio::runtime::Runtime;
 use tokio::signal::unix::{Signal, SignalKind, signal};
 
@@ -83,14 +81,14 @@ impl Serve {
         let http = TcpListener::bind(self.listen).map_err(|error| {
             failed("listen", format!("--listen {}: {error}; choose another address or port", self.listen))
         })?;
-        let store = Arc::new(Store::open_with(crate::reach::with_kafka_layout(&settings))?);
+        let node = Node::open(crate::reach::with_kafka_layout(&settings))?;
         let (address, no_thread) =
             (http.local_addr().unwrap_or(self.listen), |error: std::io::Error| failed("thread", error.to_string()));
         let runtime = tokio::runtime::Builder::new_current_thread().enable_io().build().map_err(no_thread)?;
         // Before the address is printed: whoever reads it may send a signal at once.
         let mut signals = Signals::watch(&runtime).map_err(|error| failed("signals", error.to_string()))?;
-        let sweeper = Arc::new(Sweeper::start(store.clone(), settings.schedule()).map_err(no_thread)?);
-        let desk = Desk::new(store.clone(), Some(sweeper), settings.schedule()).with_settings(settings);
+        let node = node.start(settings.schedule(), Default::default())?;
+        let desk = Desk::for_node(&node).with_settings(settings);
         let server = AdminServer::start(desk.clone(), Some((http, access))).map_err(no_thread)?;
         tell(root, address, token.as_ref(), cli.json)?;
         while runtime.block_on(signals.next_is_hangup()) {
@@ -102,11 +100,7 @@ impl Serve {
             [tokens, reloaded].into_iter().filter_map(Result::err).for_each(|error| _ = error.tell(cli.json));
         }
         drop((server, desk));
-        match Arc::into_inner(store).map(Store::close) {
-            Some(Err(error)) => Err(failed("close", error.to_string())),
-            // Somebody who still asks keeps it: it closes with the process, and everything that was acknowledged is safe.
-            Some(Ok(())) | None => Ok(Exit::Well),
-        }
+        node.close().map(|()| Exit::Well).map_err(|error| failed("close", error.to_string()))
     }
 
     /// Who may ask; and where nobody was named, the token of whoever started this.

@@ -44,8 +44,14 @@ pub fn read_tokens(file: &Path) -> Result<Access, OpsError> {
     if is_writable_by_others(file) {
         tracing::warn!("--tokens {}: {WRITABLE}", file.display());
     }
-    Access::parse(&read_text(file).map_err(|error| bad_tokens(file, error))?, Budget::default())
-        .map_err(|error| bad_tokens(file, error))
+    let text = read_text(file).map_err(|error| bad_tokens(file, error))?;
+    if text.lines().map(str::trim).all(|line| line.is_empty() || line.starts_with('#')) {
+        tracing::warn!(
+            "--tokens {}: the file has no tokens, so every login is refused: add one with `strandline serve --new-token NAME`",
+            file.display()
+        );
+    }
+    Access::parse(&text, Budget::default()).map_err(|error| bad_tokens(file, error))
 }
 
 pub(crate) fn read_protected_tokens(file: &Path) -> Result<Access, OpsError> {

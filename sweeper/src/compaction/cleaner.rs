@@ -90,15 +90,27 @@ pub struct Outcome {
 
 /// Compacts as much of a log as fits the key map. Polls `stopping` and reports progress to it.
 pub fn clean(ground: &mut impl Ground, task: &Task, stopping: &Stopping) -> Outcome {
+    clean_keeping(ground, task, stopping, None)
+}
+
+/// Like [`clean`], but keeps the record just before `kept_end`, even if it is an expired tombstone.
+pub(crate) fn clean_keeping(
+    ground: &mut impl Ground,
+    task: &Task,
+    stopping: &Stopping,
+    kept_end: Option<Offset>,
+) -> Outcome {
     let damaged = task.segments.iter().filter(|segment| segment.state == State::Damaged).map(|segment| segment.seq);
     let outcome = Outcome { damaged: damaged.collect(), ..Outcome::default() };
-    let mut cleaning = Cleaner { ground, task, stopping, begun: Instant::now(), groups: task.groups, outcome };
+    let mut cleaning =
+        Cleaner { ground, kept_end, task, stopping, begun: Instant::now(), groups: task.groups, outcome };
     let ended = cleaning.map().and_then(|survivors| cleaning.write(survivors));
     Outcome { ended: ended.unwrap_or_else(|ended| ended), ..cleaning.outcome }
 }
 
 struct Cleaner<'a, G> {
     ground: &'a mut G,
+    kept_end: Option<Offset>,
     task: &'a Task,
     stopping: &'a Stopping,
     begun: Instant,
@@ -163,7 +175,7 @@ impl<G: Ground> Cleaner<'_, G> {
     /// Rewrites the segments group by group. Each replacement is durable before the next starts.
     fn write(&mut self, survivors: Survivors) -> Result<Ended, Ended> {
         let end = survivors.end();
-        let sieve = Arc::new(Mutex::new(RetainFilter::new(survivors, self.stopping.clone())));
+        let sieve = Arc::new(Mutex::new(RetainFilter::new(survivors, self.kept_end, self.stopping.clone())));
         let segments = &self.task.segments[..];
         let mut left = &segments[..segments.partition_point(|segment| segment.base < end || segment.end <= end)];
         while let Some(first) = left.first() {

@@ -1,6 +1,6 @@
 //! The limits and state of one compaction pass, from which each log's task is built.
 
-use super::cleaner::{Ended, Outcome, Task, clean};
+use super::cleaner::{Ended, Outcome, Task, clean_keeping};
 use super::storage::LogStorage;
 use crate::decide::{self, Effective, GROUP_SEGMENTS_MAX, GroupLimits, KeptLog, Now, Reach, Reading, Terms};
 use crate::inputs::authority;
@@ -9,6 +9,7 @@ use crate::inputs::pins::{PIN_BYTES_MAX, PinBoard};
 use crate::runtime::stopping::Stopping;
 use std::hash::{BuildHasher, Hasher, RandomState};
 use std::time::{Duration, Instant};
+use strandline::policy::RetentionRules;
 use strandline::{Store, VerbError};
 
 /// Settings of a compaction pass.
@@ -90,7 +91,15 @@ impl<'a> PassContext<'a> {
         // Include pins set since the pass started.
         let pins = self.pins.of(&kept.id, self.limits.pin_bytes_max);
         let log = KeptLog { pins, needs_room: kept.needs_room, ..KeptLog::new(&info, kept.effective) };
-        let Some(reach) = reach(&log) else { return Ok(None) };
+        let policies = self.store.policies();
+        let defaults = policies.default_retention();
+        let mut dated = log.clone();
+        if policies.list().is_ok_and(|all| all.rules(&log.id.topic, defaults) == RetentionRules::Kafka) {
+            crate::inputs::timestamps::apply(self.store, [&mut dated])?;
+        }
+        let Some(mut reach) = reach(&dated) else { return Ok(None) };
+        // Merging goes by the real seal times.
+        reach.segments = log.segments[..reach.segments.len()].to_vec();
         let compacting = compacting.up_to(reach.end());
         let (dirty_bytes, dry) = (reach.dirty_bytes, self.limits.dry_run);
         let Some(handle) = self.store.find(&kept.id.topic, kept.id.range)? else { return Ok(None) };
@@ -103,7 +112,9 @@ impl<'a> PassContext<'a> {
             dry,
             host: self.host,
         };
-        let mut outcome = clean(&mut ground, &task, self.stopping);
+        // Some Kafka clients never reach the end of a log whose last offset has no record.
+        let keeps_last = defaults.rolls_within_a_minute && self.store.config().erase_within().is_none();
+        let mut outcome = clean_keeping(&mut ground, &task, self.stopping, keeps_last.then_some(info.bounds.end));
         // What could not be read stays dirty. A full key map first has to get past it.
         if let Ended::Through(cleaned) = &mut outcome.ended
             && outcome.tally.opaque > 0

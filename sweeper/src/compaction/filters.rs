@@ -3,7 +3,7 @@
 use crate::decide::{BatchSpan, Mapping, Survivors, Verdict};
 use crate::runtime::stopping::Stopping;
 use strandline::format::batch::BatchHeader;
-use strandline::{Sieve, StoredRecord};
+use strandline::{Offset, Sieve, StoredRecord};
 
 /// Record counts of a compaction.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -73,6 +73,8 @@ impl Sieve for MapFilter {
 /// Selects the records to keep.
 pub(crate) struct RetainFilter {
     pub(crate) survivors: Survivors,
+    /// The record just before it is never removed.
+    kept_end: Option<Offset>,
     progress: Stopping,
     batch: BatchSpan,
     /// Whether this batch keeps a tombstone. A record without a key never counts as one.
@@ -82,9 +84,10 @@ pub(crate) struct RetainFilter {
 }
 
 impl RetainFilter {
-    pub(crate) fn new(survivors: Survivors, progress: Stopping) -> RetainFilter {
+    pub(crate) fn new(survivors: Survivors, kept_end: Option<Offset>, progress: Stopping) -> RetainFilter {
         RetainFilter {
             survivors,
+            kept_end,
             progress,
             batch: BatchSpan::default(),
             has_tombstones: false,
@@ -120,6 +123,11 @@ impl Sieve for RetainFilter {
     fn keeps(&mut self, record: &StoredRecord<'_>) -> bool {
         let StoredRecord { offset, key, value, .. } = *record;
         let verdict = self.survivors.verdict(&self.batch, offset, key, value.is_none());
+        if verdict == Verdict::TombstoneExpired && self.kept_end == Some(offset.plus(1)) {
+            // It does not count as waiting, or its log would be due in every pass.
+            self.tally.kept += 1;
+            return true;
+        }
         match verdict {
             Verdict::Stays => self.tally.kept += 1,
             Verdict::Superseded => self.tally.superseded += 1,

@@ -5,6 +5,7 @@ use super::effective::{Effective, Origin, Setting};
 use super::segment::{Segment, State};
 use std::fmt;
 use strandline::id::Seq;
+use strandline::policy::RetentionRules;
 
 /// A segment is too old.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
@@ -38,6 +39,9 @@ impl fmt::Display for SizeReason {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self.max_bytes {
             0 => write!(f, "max_bytes 0 ({}) keeps no sealed segment", self.origin),
+            max_bytes if self.sealed_bytes <= max_bytes.into() => {
+                write!(f, "later segments hold at least max_bytes {max_bytes} ({})", self.origin)
+            }
             max_bytes => write!(
                 f,
                 "{} bytes in this and later sealed segments, more than max_bytes {max_bytes} ({})",
@@ -84,6 +88,15 @@ pub struct Expiry {
 /// nothing more. Only the size rule applies while the clock is untrusted.
 #[must_use]
 pub fn expired(segments: &[Segment], now: &Now, effective: &Effective) -> Vec<Expiry> {
+    expired_under(RetentionRules::default(), segments, now, effective)
+}
+
+pub(super) fn expired_under(
+    rules: RetentionRules,
+    segments: &[Segment],
+    now: &Now,
+    effective: &Effective,
+) -> Vec<Expiry> {
     if !effective.cleanup.value.deletes() {
         return Vec::new();
     }
@@ -91,11 +104,20 @@ pub fn expired(segments: &[Segment], now: &Now, effective: &Effective) -> Vec<Ex
     sealed.sort_by_key(|segment| segment.seq);
     // The sum of any number of 64-bit sizes that fits into memory fits into 128 bits.
     let mut left: u128 = sealed.iter().fold(0, |sum: u128, segment| sum.saturating_add(segment.byte_size.into()));
+    let unsealed: u128 = segments
+        .iter()
+        .filter(|segment| segment.state != State::Sealed)
+        .map(|segment| u128::from(segment.byte_size))
+        .sum();
     let mut found = Vec::new();
     for segment in sealed {
         let age = too_old(segment, now, effective.max_age_ms);
-        let size = too_big(left, effective.max_bytes);
-        left = left.saturating_sub(segment.byte_size.into());
+        let later = left.saturating_sub(segment.byte_size.into());
+        let size = match rules {
+            RetentionRules::Kafka => above_floor(left, later.saturating_add(unsealed), effective.max_bytes),
+            _ => too_big(left, effective.max_bytes),
+        };
+        left = later;
         if age.is_some() || size.is_some() {
             found.push(Expiry { seq: segment.seq, byte_size: segment.byte_size, reasons: Reasons { age, size } });
         }
@@ -115,4 +137,10 @@ fn too_big(left: u128, max_bytes: Setting) -> Option<SizeReason> {
     let bound = max_bytes.value?;
     let is_over = bound == 0 || left > u128::from(bound);
     is_over.then_some(SizeReason { sealed_bytes: left, max_bytes: bound, origin: max_bytes.origin })
+}
+
+/// Whether the log keeps at least its limit with only the `remaining` bytes.
+fn above_floor(sealed_bytes: u128, remaining: u128, limit: Setting) -> Option<SizeReason> {
+    let max_bytes = limit.value.filter(|floor| remaining >= u128::from(*floor))?;
+    Some(SizeReason { sealed_bytes, max_bytes, origin: limit.origin })
 }

@@ -2,11 +2,12 @@
 
 use super::clock::{Hold, Now};
 use super::effective::Resolution;
-use super::expired::{Expiry, Reasons, expired};
+use super::expired::{Expiry, Reasons, expired_under};
 use super::segment::{KeptLog, Pin, Segment, State};
 use std::fmt;
 use strandline::cooperate::yield_every;
 use strandline::id::Seq;
+use strandline::policy::RetentionRules;
 
 /// The retention decision for a segment.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -84,9 +85,13 @@ impl fmt::Display for Stay {
 /// The decision for each segment of a log, oldest first, before caps.
 #[must_use]
 pub fn fates<'a>(log: &'a KeptLog, now: &Now) -> Vec<(&'a Segment, Fate)> {
+    fates_under(RetentionRules::default(), log, now)
+}
+
+pub(super) fn fates_under<'a>(rules: RetentionRules, log: &'a KeptLog, now: &Now) -> Vec<(&'a Segment, Fate)> {
     let mut segments: Vec<&Segment> = log.segments.iter().collect();
     segments.sort_by_key(|segment| segment.seq);
-    let due = expired(&log.segments, now, &log.effective);
+    let due = expired_under(rules, &log.segments, now, &log.effective);
 
     let matches = |pair: &(&&Segment, &Expiry)| pair.0.seq == pair.1.seq;
     let prefix = segments.iter().zip(&due).take_while(matches).count();

@@ -3,7 +3,7 @@
 use super::clock::Now;
 use super::compaction::{Due, NotDue, judge};
 use super::effective::Effective;
-use super::fate::{Fate, fates};
+use super::fate::{Fate, fates_under};
 use super::respite::Respite;
 use super::roll::{Roll, roll_age_ms, rolls_at};
 use super::segment::{KeptLog, Segment, State};
@@ -12,6 +12,7 @@ use std::fmt;
 use strandline::LogId;
 use strandline::cooperate::yield_every;
 use strandline::id::{SegmentId, Seq};
+use strandline::policy::RetentionRules;
 
 /// How often the sweep runs and how long a seal takes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -138,9 +139,19 @@ pub fn record_lives_at_most_ms(effective: &Effective, schedule: &Schedule) -> Op
 /// Explains each segment of a log and checks its policy for likely mistakes.
 #[must_use]
 pub fn explain_log(log: &KeptLog, now: &Now, schedule: &Schedule, rhythm: Option<Rhythm>) -> LogExplained {
+    explain_under(RetentionRules::default(), log, now, schedule, rhythm)
+}
+
+pub(crate) fn explain_under(
+    rules: RetentionRules,
+    log: &KeptLog,
+    now: &Now,
+    schedule: &Schedule,
+    rhythm: Option<Rhythm>,
+) -> LogExplained {
     let mut before = Window { earliest_ms: Some(0), latest_ms: Some(0) };
     let mut segments = Vec::with_capacity(log.segments.len());
-    for (segment, fate) in fates(log, now).into_iter().inspect(yield_every(512)) {
+    for (segment, fate) in fates_under(rules, log, now).into_iter().inspect(yield_every(512)) {
         let pinning = log.pins.iter().filter(|pin| segment.end > pin.from);
         let pins: Vec<_> = pinning.map(|pin| (pin.holder.clone(), pin.bytes_max)).collect();
         let mut own = alone(segment, &fate, log, now, schedule);

@@ -49,12 +49,14 @@ pub use fate::{Fate, Stay, fates};
 pub use grouping::{GROUP_SEGMENTS_MAX, Group, GroupLimits, first_group};
 pub use guard::{LiveSet, Skipped, check_authority};
 pub use key_map::{HashedKey, KeyMap, MapIsFull};
+pub(crate) use lifetime::explain_under;
 pub use lifetime::{
     LogExplained, Schedule, SegmentExplained, Window, explain_compaction, explain_log, explain_segment,
     record_lives_at_most_ms,
 };
 pub use mapping::Mapping;
 pub use mode::{Mode, ModeError};
+pub(crate) use plan::plan_under;
 pub use plan::{Caps, Held, HeldBy, Plan, Planned, Turn, plan};
 pub use reach::{Bar, Reach};
 pub use respite::{Gain, Respite, Respites};

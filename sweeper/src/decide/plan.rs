@@ -2,12 +2,13 @@
 
 use super::clock::{Hold, Now};
 use super::expired::Reasons;
-use super::fate::{Fate, fates};
+use super::fate::{Fate, fates_under};
 use super::roll::{Roll, StampAhead, roll_age_ms, rolls_at, stamp_ahead};
 use super::segment::{KeptLog, Segment, State};
 use std::fmt;
 use strandline::cooperate::yield_every;
 use strandline::id::{SegmentId, Seq};
+use strandline::policy::RetentionRules;
 use strandline::{LogId, Offset};
 
 /// How much one pass may expire.
@@ -135,12 +136,22 @@ struct Queue<'a> {
 /// Logs are served round-robin, one segment at a time, so one log's backlog cannot starve another.
 #[must_use]
 pub fn plan(logs: &[KeptLog], now: &Now, caps: &Caps, turn: Turn) -> Plan {
+    plan_under(|_| RetentionRules::default(), logs, now, caps, turn)
+}
+
+pub(crate) fn plan_under(
+    rules: impl Fn(&LogId) -> RetentionRules,
+    logs: &[KeptLog],
+    now: &Now,
+    caps: &Caps,
+    turn: Turn,
+) -> Plan {
     let mut plan = Plan { clock_held: now.held, turn, ..Plan::default() };
     let mut queues: Vec<Queue<'_>> = Vec::new();
     let mut pause = yield_every(1024);
     for log in logs {
         log.segments.iter().for_each(|_| pause(&()));
-        let due = judge(log, now, &mut plan);
+        let due = judge(rules(&log.id), log, now, &mut plan);
         if !due.is_empty() {
             queues.push(Queue { log, due, granted: 0 });
         }
@@ -159,10 +170,10 @@ pub fn plan(logs: &[KeptLog], now: &Now, caps: &Caps, turn: Turn) -> Plan {
 }
 
 /// What of a log goes, caps apart; what else there is to say of its segments is said in the plan.
-fn judge<'a>(log: &'a KeptLog, now: &Now, plan: &mut Plan) -> Vec<(&'a Segment, Reasons)> {
+fn judge<'a>(rules: RetentionRules, log: &'a KeptLog, now: &Now, plan: &mut Plan) -> Vec<(&'a Segment, Reasons)> {
     let id = |segment: &Segment| SegmentId { log: log.id.clone(), seq: segment.seq };
     let mut due = Vec::new();
-    for (segment, fate) in fates(log, now) {
+    for (segment, fate) in fates_under(rules, log, now) {
         let mut hold = |reasons, by| {
             plan.held.push(Held { segment: id(segment), byte_size: segment.byte_size, reasons, by });
         };
@@ -175,6 +186,7 @@ fn judge<'a>(log: &'a KeptLog, now: &Now, plan: &mut Plan) -> Vec<(&'a Segment, 
             Fate::Stays(_) => {}
         }
         if segment.state == State::Sealed
+            && rules != RetentionRules::Kafka
             && let Some(ahead) = segment.known_sealed_at_ms().and_then(|ms| stamp_ahead(ms, now))
         {
             plan.stamps_ahead.push((id(segment), ahead));

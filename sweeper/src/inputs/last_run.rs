@@ -6,6 +6,7 @@
 use rustix::fs::{XattrFlags, getxattr, removexattr, setxattr};
 use std::path::Path;
 use strandline::policy::DefaultRetention;
+use strandline::policy::RetentionRules;
 use strandline::{Config, Store};
 
 const ATTRIBUTE: &str = "user.strandline.retention";
@@ -40,6 +41,7 @@ impl LastRun {
             (tiering.is_enabled, tiering.local_max_age_ms, tiering.local_max_bytes) =
                 (is_enabled.parse().ok()?, limit(words.next())?, limit(words.next())?);
         }
+        retention.rules = words.next().map_or(Some(RetentionRules::default()), RetentionRules::from_name)?;
         Some(LastRun { retention, segment_max_age_ms })
     }
 
@@ -63,6 +65,7 @@ impl LastRun {
                 retention.tiering.is_enabled.to_string(),
                 word(retention.tiering.local_max_age_ms),
                 word(retention.tiering.local_max_bytes),
+                retention.rules.name().to_owned(),
             ]
             .join(" ");
             let Err(error) = setxattr(root, ATTRIBUTE, text.as_bytes(), XattrFlags::empty()) else { return };

@@ -3,9 +3,11 @@
 use super::pins::PinBoard;
 use super::policy::in_force;
 use crate::decide::{self, KeptLog, Pin, State};
+use std::collections::BTreeSet;
 use std::sync::Arc;
 use strandline::cooperate::yield_every;
 use strandline::id::SegmentId;
+use strandline::policy::RetentionRules;
 use strandline::{Inventory, LogId, LogInfo, Policies, PolicyError, PolicyName, Stage, Store, Topic, VerbError};
 
 /// The holder that reports name for the engine's pins.
@@ -43,15 +45,48 @@ pub(crate) struct Snapshot {
     pub(crate) infos: Vec<LogInfo>,
     /// Topics bound to an undefined policy.
     pub(crate) unresolved: Vec<Topic>,
+    pub(crate) rules: TopicRules,
+}
+
+/// The topics under Kafka's rules.
+#[derive(Debug)]
+pub(crate) struct TopicRules(BTreeSet<Topic>);
+
+impl TopicRules {
+    pub(crate) fn of(&self, log: &LogId) -> RetentionRules {
+        if self.0.contains(&log.topic) { RetentionRules::Kafka } else { RetentionRules::Strandline }
+    }
+}
+
+/// Under Kafka's rules the active segment expires too, once all records of its log are too old or its floor is 0.
+fn mark_expired(log: &mut KeptLog, now_ms: u64) -> Option<SegmentId> {
+    let decide::Effective { max_age_ms, max_bytes, cleanup, .. } = log.effective;
+    let is_old = |segment: &decide::Segment| {
+        segment
+            .sealed_at_ms
+            .zip(max_age_ms.value)
+            .is_some_and(|(time_ms, max_ms)| now_ms.saturating_sub(time_ms) > max_ms)
+    };
+    let is_due = cleanup.value.deletes() && (max_bytes.value == Some(0) || log.segments.iter().all(is_old));
+    let active = log.segments.last_mut().filter(|last| is_due && last.state == State::Active && last.holds_data())?;
+    active.state = State::Sealed;
+    Some(SegmentId { log: log.id.clone(), seq: active.seq })
 }
 
 impl Snapshot {
+    pub(crate) fn plan(&self, now: &decide::Now, caps: &decide::Caps, turn: decide::Turn) -> decide::Plan {
+        decide::plan_under(|log| self.rules.of(log), &self.logs, now, caps, turn)
+    }
+
     /// A pass seals an active segment that alone exceeds its log's `max_bytes`, so that it expires, if the disk is short
     /// of space or the limit was lowered. Returns those segments, and marks them as sealed in this snapshot only.
     pub(crate) fn mark_oversized(&mut self, store: &Store) -> Vec<SegmentId> {
         let is_short = store.pressure().stage != Stage::Calm;
         let follows_limits = store.policies().default_retention().follows_max_bytes;
         let mark = |log: &mut KeptLog| {
+            if self.rules.of(&log.id) == RetentionRules::Kafka {
+                return mark_expired(log, store.now().wall_ms);
+            }
             let max = log.effective.max_bytes.value.filter(|_| log.effective.cleanup.value.deletes())?;
             let active = log.segments.last_mut().filter(|last| last.state == State::Active && last.byte_size > max)?;
             let would_have_rolled = active.byte_size > SMALL_SEGMENT_BYTES && active.end.since(active.base) > 1;
@@ -89,13 +124,13 @@ impl Source<'_> {
     /// Reads the policies and the inventory once each.
     pub(crate) fn read(&self) -> Result<Snapshot, Skip> {
         let policies = self.store.policies().list()?;
-        Ok(self.resolve(&policies, self.store.inventory()?))
+        self.resolve(&policies, self.store.inventory()?)
     }
 
     /// Reads those of `logs` that still exist.
     pub(crate) fn read_logs(&self, logs: impl IntoIterator<Item = LogId>) -> Result<Snapshot, Skip> {
         let policies = self.store.policies().list()?;
-        Ok(self.resolve(&policies, self.store.inventory_of(logs.into_iter().collect())?))
+        self.resolve(&policies, self.store.inventory_of(logs.into_iter().collect())?)
     }
 
     /// Reads one topic as if it were bound to `policy`.
@@ -103,10 +138,10 @@ impl Source<'_> {
         let (mut policies, mut inventory) = (self.store.policies().list()?, self.store.inventory()?);
         Arc::make_mut(&mut policies).bindings.insert(topic.clone(), policy.clone());
         inventory.retain(|other, _| other == topic);
-        Ok(self.resolve(&policies, inventory))
+        self.resolve(&policies, inventory)
     }
 
-    fn resolve(&self, policies: &Policies, inventory: Inventory) -> Snapshot {
+    fn resolve(&self, policies: &Policies, inventory: Inventory) -> Result<Snapshot, Skip> {
         let Policies { definitions, bindings, .. } = policies;
         self.store.policies().note_enforced();
         let defaults = (self.store.policies().default_retention(), self.store.segment_max_age_ms());
@@ -114,6 +149,8 @@ impl Source<'_> {
         let bound = bindings.iter().map(|(topic, name)| (topic, name.as_str()));
         let unresolved = decide::unresolved_policies(bound, definitions).into_iter().cloned().collect();
         let engine_pin = |from| Pin { holder: ENGINE_PIN.to_owned(), from, bytes_max: self.store.pin_bytes_max() };
+        let is_kafka = |topic: &&Topic| policies.rules(topic, defaults.0) == RetentionRules::Kafka;
+        let rules = TopicRules(inventory.keys().filter(is_kafka).cloned().collect());
         let infos: Vec<LogInfo> = inventory.into_values().flatten().collect();
         let mut pause = yield_every(1024);
         let logs = infos.iter().map(|info| {
@@ -130,6 +167,8 @@ impl Source<'_> {
             pins.extend(info.pinned.filter(|from| Some(*from) != watermark).map(engine_pin));
             KeptLog { pins, needs_room, ..KeptLog::new(info, effective) }
         });
-        Snapshot { logs: logs.collect(), infos, unresolved }
+        let mut logs: Vec<KeptLog> = logs.collect();
+        super::timestamps::apply(self.store, logs.iter_mut().filter(|log| rules.0.contains(&log.id.topic)))?;
+        Ok(Snapshot { logs, infos, unresolved, rules })
     }
 }

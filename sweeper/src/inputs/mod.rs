@@ -9,3 +9,5 @@ pub(crate) mod logs;
 pub mod pins;
 pub(crate) mod policy;
 pub mod reply;
+
+pub(crate) mod timestamps;

@@ -70,9 +70,15 @@ impl Effective {
     pub fn with_default_roll(mut self, defaults: DefaultRetention) -> Effective {
         let floor_ms = if defaults.rolls_within_a_minute { 0 } else { decide::SEGMENT_MAX_AGE_FLOOR_MS };
         let cleanup = self.cleanup.value;
+        // A segment must roll early enough to wait out the minimum lag within the maximum.
+        let min_lag_ms = self.min_compaction_lag_ms.value.unwrap_or(0);
+        let lag_ms = self.max_compaction_lag_ms.value.map(|max_ms| max_ms.saturating_sub(min_lag_ms).max(max_ms / 8));
         let limits = [
             (self.max_age_ms, cleanup.deletes()),
-            (self.max_compaction_lag_ms, cleanup.compacts() && defaults.rolls_within_a_minute),
+            (
+                Setting { value: lag_ms, ..self.max_compaction_lag_ms },
+                cleanup.compacts() && defaults.rolls_within_a_minute,
+            ),
         ];
         for (limit, applies) in limits {
             if let Some(ms) = limit.value.filter(|_| defaults.rolls_at_max_age && applies).map(|ms| ms.max(floor_ms))

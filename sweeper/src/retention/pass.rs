@@ -163,7 +163,7 @@ impl Sweep {
         }
         let cuts = if limits.dry_run { Vec::new() } else { shorten::choose(store, &mut kept) };
         let timers = changed_timers(&kept);
-        let mut plan = decide::plan(&kept.logs, &now, &limits.caps, self.turn.clone());
+        let mut plan = kept.plan(&now, &limits.caps, self.turn.clone());
         let (expire, roll) = (std::mem::take(&mut plan.expire), std::mem::take(&mut plan.roll));
         let mut report = Report {
             unresolved: kept.unresolved,

@@ -9,6 +9,7 @@ use std::time::Instant;
 use strandline::format::segment::DATA_START;
 use strandline::id::SegmentId;
 use strandline::pending::block_on;
+use strandline::policy::RetentionRules;
 use strandline::{Log, LogInfo, Offset, ReadError, Stage, Store};
 
 const LOGS_AT_ONCE: usize = 16;
@@ -25,7 +26,11 @@ pub(super) fn choose(store: &Store, snapshot: &mut Snapshot) -> Vec<Cut> {
     if !store.policies().default_retention().follows_max_bytes || store.pressure().stage != Stage::Calm {
         return Vec::new();
     }
-    let logs = snapshot.logs.iter_mut().zip(&snapshot.infos).filter(|(log, _)| oversized(log).is_some());
+    let logs = snapshot
+        .logs
+        .iter_mut()
+        .zip(&snapshot.infos)
+        .filter(|(log, _)| snapshot.rules.of(&log.id) != RetentionRules::Kafka && oversized(log).is_some());
     let cuts = stream::iter(logs).map(|(log, info)| choose_in(store, log, info)).buffered(LOGS_AT_ONCE);
     block_on(cuts.filter_map(std::future::ready).collect())
 }

@@ -60,7 +60,10 @@ async fn replaceable_owner(
     }
     let Some(state) = successor else { return Ok(owner) };
     let catalog = owner.read_catalog(bucket).await?;
-    let lacking = catalog.records().filter(|(segment, record)| !covers(state, segment, record));
+    // The snapshot has its own consumer offsets.
+    let backup = crate::internal::topic(crate::internal::BACKUP_TOPIC);
+    let lacking =
+        catalog.records().filter(|(segment, record)| segment.log.topic != backup && !covers(state, segment, record));
     let lost = Vec::from_iter(lacking.filter_map(|(segment, record)| Some((segment.log, record.offsets()?))));
     let Some((log, first)) = lost.first() else { return Ok(owner) };
     let why = format!(

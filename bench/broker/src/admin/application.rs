@@ -1,19 +1,16 @@
-//! Lets the CLI and the HTTP API manage topics and groups through the code that serves Kafka's admin requests.
+//! Gives the admin service the broker's consumer groups.
 
-use crate::api;
 use crate::broker::Broker;
-use crate::groups::offsets::Committed;
+use strandline::{Log, RangeNumber};
+use strandline_sweeper::node::{Committed, NewPolicy};
+
 use kafka_protocol::ResponseError;
-use kafka_protocol::messages::create_topics_request::CreatableTopic;
-use kafka_protocol::messages::{CreateTopicsRequest, DeleteTopicsRequest, TopicName};
-use kafka_protocol::protocol::StrBytes;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use strandline::Topic;
 use strandline_ops::desk::Application;
 use strandline_ops::error::{Exit, OpsError};
-use strandline_ops::topic_text::show;
 use tokio::runtime::Handle;
 
 /// A broker as the [`Application`] of an admin service.
@@ -32,23 +29,16 @@ impl BrokerAdmin {
 }
 
 impl Application for BrokerAdmin {
+    fn uses_node(&self) -> bool {
+        true
+    }
+
     fn create_topic(&self, topic: &Topic, partitions: u32, actor: &str) -> Result<(), OpsError> {
-        let wanted = CreatableTopic::default()
-            .with_name(name(topic))
-            .with_num_partitions(partitions.try_into().unwrap_or(i32::MAX))
-            .with_replication_factor(1);
-        let request = CreateTopicsRequest::default().with_topics(vec![wanted]);
-        let result = self.runtime.block_on(api::create_topics::answer(&self.broker, request, actor)).topics.pop();
-        outcome(result.map(|result| (result.error_code, result.error_message)))
+        Ok(self.broker.node.create_topic(topic, partitions, &NewPolicy::Inherited, actor).map(drop)?)
     }
 
     fn delete_topic(&self, topic: &Topic, actor: &str) -> Result<(), OpsError> {
-        if topic.as_readable().is_none() {
-            return Ok(self.broker.store.delete_topic(topic)?); // Clients never saw it.
-        }
-        let request = DeleteTopicsRequest::default().with_topic_names(vec![name(topic)]);
-        let result = self.runtime.block_on(api::delete_topics::answer(&self.broker, request, actor)).responses.pop();
-        outcome(result.map(|result| (result.error_code, result.error_message)))
+        Ok(self.broker.node.delete_topic(topic, actor).map(drop)?)
     }
 
     fn bytes_out(&self) -> Option<u64> {
@@ -56,44 +46,30 @@ impl Application for BrokerAdmin {
     }
 
     fn groups(&self) -> BTreeMap<String, usize> {
-        let mut groups: BTreeMap<_, _> =
-            self.broker.groups.committed().groups().map(|name| (name.clone(), 0)).collect();
+        let mut groups: BTreeMap<_, _> = self.broker.node.groups().into_iter().map(|name| (name, 0)).collect();
         groups.extend(self.broker.groups.look(|name, group| (name.clone(), group.members.len())));
         groups
     }
 
     fn commit_offsets(&self, group: &str, topic: &Topic, offsets: &BTreeMap<u32, u64>) -> Result<(), OpsError> {
-        let at_ms = self.broker.store.now().wall_ms;
-        let change = |(partition, offset): (&u32, &u64)| {
-            let committed = Committed { offset: *offset as i64, leader_epoch: -1, metadata: String::new(), at_ms };
-            ((show(topic), *partition as i32), Some(committed))
-        };
+        let node = &self.broker.node;
+        let logs = node.find_all(topic, offsets.keys().copied().filter_map(RangeNumber::new))?;
+        let change = |log: &Log| (log.clone(), Some(Committed::new(offsets[&log.id().range.get()] as i64)));
         // Without a generation, the coordinator accepts a commit only for a group without members.
-        let commit = self.broker.groups.commit(group, ("", None, -1), offsets.iter().map(change).collect());
-        self.runtime.block_on(commit).or_else(|error| outcome(Some((error.code(), None))))
+        let result = self.runtime.block_on(self.broker.groups.commit(
+            node,
+            group,
+            ("", None, -1),
+            &Vec::from_iter(logs.iter().map(change)),
+        ));
+        result.map_err(|error| {
+            let (exit, code) = match error {
+                ResponseError::UnknownMemberId | ResponseError::IllegalGeneration => (Exit::Refused, "group_active"),
+                ResponseError::CoordinatorLoadInProgress => (Exit::Refused, "overloaded"),
+                ResponseError::CoordinatorNotAvailable => (Exit::Failed, "disk"),
+                _ => (Exit::Refused, "broker_refused"),
+            };
+            OpsError::new(exit, code, format!("the broker refused: {error}"))
+        })
     }
-}
-
-fn name(topic: &Topic) -> TopicName {
-    StrBytes::from_string(show(topic)).into()
-}
-
-fn outcome(result: Option<(i16, Option<StrBytes>)>) -> Result<(), OpsError> {
-    let (code, message) = result.ok_or_else(|| OpsError::new(Exit::Failed, "closed", "the broker is shutting down"))?;
-    let Some(error) = ResponseError::try_from_code(code) else { return Ok(()) };
-    let (exit, code) = match error {
-        ResponseError::InvalidTopicException => (Exit::Usage, "bad_topic"),
-        ResponseError::InvalidPartitions => (Exit::Usage, "bad_partitions"),
-        ResponseError::TopicAlreadyExists => (Exit::Refused, "topic_exists"),
-        ResponseError::UnknownTopicOrPartition => (Exit::Refused, "no_such_topic"),
-        ResponseError::UnknownMemberId | ResponseError::IllegalGeneration => (Exit::Refused, "group_active"),
-        ResponseError::RequestTimedOut | ResponseError::CoordinatorLoadInProgress => (Exit::Refused, "overloaded"),
-        ResponseError::KafkaStorageError | ResponseError::CoordinatorNotAvailable => (Exit::Failed, "disk"),
-        _ => (Exit::Refused, "broker_refused"),
-    };
-    Err(OpsError::new(
-        exit,
-        code,
-        message.map_or_else(|| format!("the broker refused: {error}"), |text| text.to_string()),
-    ))
 }

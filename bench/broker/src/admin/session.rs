@@ -31,21 +31,21 @@ const LOGIN_PATIENCE: Duration = Duration::from_secs(10);
 /// How long a frame may take from its first byte on, and an answer until it is read.
 const FRAME_PATIENCE: Duration = Duration::from_secs(5);
 
-/// Serves admin connections until the future is dropped. Requires a `tokio-uring` runtime.
+/// Serves admin connections until the future is dropped. Requires a tokio `LocalSet`, such as that of `tokio-uring`.
 pub async fn serve(desk: Desk, access: Access, door: Door) {
     serve_reloading(desk, watch::channel(Arc::new(access)).1, door).await;
 }
 
 /// Like [`serve`], with tokens that can be replaced. That ends the open sessions.
 pub async fn serve_reloading(desk: Desk, access: watch::Receiver<Arc<Access>>, door: Door) {
-    let listener = tokio_uring::net::TcpListener::from_std(door.listener);
+    let Some(listener) = crate::net::socket::listen(door.listener) else { return };
     let places = Arc::new(Semaphore::new(SESSIONS_MAX));
     loop {
         let Ok(place) = places.clone().acquire_owned().await else { return };
         match listener.accept().await {
             Ok((stream, peer)) => {
                 let (desk, access, tls) = (desk.clone(), access.clone(), door.tls.clone());
-                tokio_uring::spawn(async move {
+                tokio::task::spawn_local(async move {
                     let _place = place;
                     let Ok(line) = Line::new(stream, tls.as_ref()) else { return };
                     let end = converse(&desk, &access, &line).await;

@@ -1,10 +1,11 @@
 //! AlterConfigs and IncrementalAlterConfigs: settings of a topic are a policy of its own, `topic:NAME`. A topic that shares a policy with others is
 //! changed by changing that.
 
-use super::create_topics::Refused;
-use super::describe_configs::TOPIC;
+use super::describe_configs::{BROKER, TOPIC};
 use crate::broker::Broker;
 use crate::errors;
+use crate::errors::Refused;
+use crate::inert_configs;
 use crate::internal;
 use crate::settings::{self, Change};
 use crate::topics::checked_name;
@@ -16,8 +17,9 @@ use kafka_protocol::messages::{
 use kafka_protocol::protocol::StrBytes;
 use std::collections::BTreeSet;
 use std::sync::Arc;
+use strandline::Fields;
 use strandline::policy::FieldValue;
-use strandline::{Fields, Topic};
+use strandline_sweeper::node::{NewPolicy, own_policy};
 
 /// What is to be changed of one resource.
 struct Wanted {
@@ -124,37 +126,28 @@ pub(super) fn check_distinct<'a>(configs: impl Iterator<Item = &'a str>) -> Resu
     duplicates(configs).first().map_or(Ok(()), repeated)
 }
 
-/// Fails if redefining the topic's own policy would also change another topic.
-pub(super) fn check_unshared(broker: &Broker, topic: &Topic, own: &str) -> Result<(), Refused> {
-    let policies = broker.store.policies().list().map_err(|error| (errors::of_policy(&error), error.to_string()))?;
-    if let Some((other, _)) = policies.bindings.iter().find(|(other, name)| *other != topic && name.as_str() == own) {
-        let text = format!("policy {own} also applies to topic {other}: edit the policy, or unbind that topic first");
-        return Err((ResponseError::PolicyViolation, text));
-    }
-    Ok(())
-}
-
 fn alter_one(broker: &Broker, wanted: &Wanted, only_checks: bool, actor: &str) -> Result<(), Refused> {
     let name = &*wanted.name;
+    if wanted.kind == BROKER {
+        return alter_global(broker, wanted, only_checks, actor);
+    }
     if wanted.kind != TOPIC {
-        let text = "only topic configs can be altered; broker configs are set at startup";
-        return Err((ResponseError::InvalidRequest, text.to_owned()));
+        return Err((ResponseError::InvalidRequest, "only topic and broker configs can be altered".to_owned()));
     }
     internal::refuse(name)?;
     let changes = wanted.changes.as_ref().map_err(Clone::clone)?;
     check_distinct(changes.iter().map(|(name, _)| &**name))?;
     let unknown = || (ResponseError::UnknownTopicOrPartition, format!("topic {name} does not exist"));
     let topic = checked_name(name).map_err(|_| unknown())?;
-    let found = broker.topics.find(&topic, name).map_err(|error| (errors::of_topics(&error), error.to_string()))?;
-    found.ok_or_else(unknown)?;
+    broker.topics.get(name).ok_or_else(unknown)?;
     let refused = |error: strandline::PolicyError| (errors::of_policy(&error), error.to_string());
-    let all = broker.store.policies().list().map_err(refused)?;
-    let (said, own) = (all.get(&topic), own_policy(name));
+    let all = broker.store().policies().list().map_err(refused)?;
+    let (said, own) = (all.get(&topic), own_policy(&topic));
     if let Some(shared) = said.policy.filter(|policy| policy.as_str() != own) {
         let text = format!("topic {name} uses shared policy {shared}: edit the policy, or unbind the topic first");
         return Err((ResponseError::PolicyViolation, text));
     }
-    check_unshared(broker, &topic, &own)?;
+    broker.node.check_policy(&topic, &NewPolicy::Own(Fields::new())).map_err(errors::of_node)?;
     let now = all.cleanup(&topic).to_string();
     let before = if wanted.is_all { Fields::new() } else { Fields::from(&said.fields) };
     let changes = changes.iter().map(|(name, change)| (&**name, change.clone()));
@@ -162,9 +155,32 @@ fn alter_one(broker: &Broker, wanted: &Wanted, only_checks: bool, actor: &str) -
     if only_checks {
         return Ok(());
     }
-    set(broker, &topic, &own, fields, actor)?;
-    broker.topics.follow_policy(name);
-    Ok(())
+    broker.node.set_policy(&topic, fields, actor).map_err(errors::of_node)
+}
+
+/// Changes the global policy values that the request names. Even AlterConfigs leaves the others, since they may keep
+/// data from expiring.
+fn alter_global(broker: &Broker, wanted: &Wanted, only_checks: bool, actor: &str) -> Result<(), Refused> {
+    super::describe_configs::check_broker(&wanted.name)?;
+    let changes = wanted.changes.clone()?;
+    check_distinct(changes.iter().map(|(name, _)| &**name))?;
+    let policies = broker.store().policies();
+    let global = &policies.stored().global;
+    let cleanup = global.cleanup.unwrap_or_default().to_string();
+    let mut fields = Fields::from(global);
+    for (name, change) in changes {
+        let Some((_, config)) = settings::BROKER_SETTINGS.iter().find(|(known, _)| *known == name) else {
+            let known = settings::BROKER_SETTINGS.map(|(name, _)| name).join(", ");
+            return Err((
+                ResponseError::InvalidRequest,
+                format!("broker config {name} cannot be altered: use one of {known}"),
+            ));
+        };
+        fields = settings::changed(fields, config, &change, &cleanup)
+            .map_err(|error| (ResponseError::InvalidConfig, error.to_string()))?;
+    }
+    if only_checks { policies.check(&fields).map_err(Into::into) } else { broker.node.set_global_policy(fields, actor) }
+        .map_err(errors::of_node)
 }
 
 /// The fields of a topic's own policy with these settings changed, if the store would take them. `now` is how the topic is cleaned. Whoever earnestly wants others is in
@@ -176,7 +192,7 @@ pub(super) fn read<'a>(
     (own, actor): (&str, &str),
     only_checks: bool,
 ) -> Result<Fields, Refused> {
-    let desk = broker.store.policies();
+    let desk = broker.store().policies();
     let refused = |fields: Fields, text: String| {
         if !only_checks {
             let _ = desk.define(own, fields, actor);
@@ -189,11 +205,16 @@ pub(super) fn read<'a>(
         let sets_remote = |to: &str| {
             name == settings::REMOTE && matches!(&change, Change::Set(value) if value.trim().eq_ignore_ascii_case(to))
         };
-        if sets_remote("true") && broker.store.config().bucket().is_none() {
+        if sets_remote("true") && broker.store().config().bucket().is_none() {
             return Err(refused(said(), format!("{name} needs a bucket: start the broker with remote.url")));
         }
         // A store that older releases can open has no such field, and uploads nothing.
         if sets_remote("false") && desk.stored().levels != strandline::policy::Levels::CURRENT {
+            continue;
+        }
+        // A configuration with many fields of its own leaves none to store these in.
+        let can_store = broker.store().config().host_fields.iter().any(|field| field == inert_configs::FIELDS[3]);
+        if !can_store && matches!(&change, Change::Set(value) if inert_configs::accepts(name, value.trim())) {
             continue;
         }
         fields = settings::changed(fields, name, &change, now).map_err(|error| refused(said(), error.to_string()))?;
@@ -202,16 +223,4 @@ pub(super) fn read<'a>(
         Ok(()) => Ok(fields),
         Err(error) => Err(refused(fields, error.to_string())),
     }
-}
-
-/// What the policy is called that is a topic's own.
-pub(crate) fn own_policy(topic: &str) -> String {
-    format!("topic:{topic}")
-}
-
-/// Gives a topic settings of its own. It has to be there.
-pub(crate) fn set(broker: &Broker, topic: &Topic, own: &str, fields: Fields, actor: &str) -> Result<(), Refused> {
-    let desk = broker.store.policies();
-    let done = desk.define(own, fields, actor).and_then(|_| desk.bind(topic, own, actor));
-    done.map(drop).map_err(|error| (errors::of_policy(&error), error.to_string()))
 }

@@ -1,8 +1,8 @@
 //! CreatePartitions: a topic gets more of them.
 
-use super::create_topics::Refused;
 use crate::broker::{Broker, NODE};
 use crate::errors;
+use crate::errors::Refused;
 use crate::internal;
 use crate::topics::checked_name;
 use kafka_protocol::ResponseError;
@@ -12,8 +12,13 @@ use kafka_protocol::messages::{CreatePartitionsRequest, CreatePartitionsResponse
 use kafka_protocol::protocol::StrBytes;
 use std::sync::Arc;
 
-pub(super) async fn answer(broker: &Arc<Broker>, request: CreatePartitionsRequest) -> CreatePartitionsResponse {
+pub(super) async fn answer(
+    broker: &Arc<Broker>,
+    request: CreatePartitionsRequest,
+    actor: &str,
+) -> CreatePartitionsResponse {
     let only_checks = request.validate_only;
+    let actor = actor.to_owned();
     let results = broker.aside_alone(move |broker| {
         let repeated = super::alter_configs::duplicates(request.topics.iter().map(|topic| topic.name.clone()));
         let create = |topic: CreatePartitionsTopic| {
@@ -21,7 +26,7 @@ pub(super) async fn answer(broker: &Arc<Broker>, request: CreatePartitionsReques
             let created = if repeated.contains(&topic.name) {
                 Err((ResponseError::InvalidRequest, "the topic is listed more than once".to_owned()))
             } else {
-                create(broker, &topic, only_checks)
+                create(broker, &topic, only_checks, &actor)
             };
             match created {
                 Ok(()) => result,
@@ -35,18 +40,12 @@ pub(super) async fn answer(broker: &Arc<Broker>, request: CreatePartitionsReques
     CreatePartitionsResponse::default().with_results(results.await.unwrap_or_default())
 }
 
-fn create(broker: &Broker, wanted: &CreatePartitionsTopic, only_checks: bool) -> Result<(), Refused> {
-    let (name, count) = (&*wanted.name, wanted.count);
+fn create(broker: &Broker, wanted: &CreatePartitionsTopic, only_checks: bool, actor: &str) -> Result<(), Refused> {
+    let (name, count) = (&*wanted.name, wanted.count.max(0).unsigned_abs());
     internal::refuse(name)?;
     let unknown = || (ResponseError::UnknownTopicOrPartition, format!("topic {name} does not exist"));
     let topic = checked_name(name).map_err(|_| unknown())?;
-    let found = broker.topics.find(&topic, name).map_err(|error| (errors::of_topics(&error), error.to_string()))?;
-    let partitions = found.ok_or_else(unknown)?;
-    let (there, most) = (partitions.len(), broker.limits.partitions_max);
-    if usize::try_from(count).map_or(true, |count| count <= there) || count > most {
-        let text = format!("topic {name} has {there} partitions: the new count must be higher, and at most {most}");
-        return Err((ResponseError::InvalidPartitions, text));
-    }
+    let there = broker.node.check_growth(&topic, count).map_err(errors::of_node)?.len();
     // Some clients send an empty list in place of null.
     if let Some(assignments) = wanted.assignments.as_ref().filter(|assignments| !assignments.is_empty())
         && (there + assignments.len() != count as usize || assignments.iter().any(|new| new.broker_ids != [NODE]))
@@ -55,8 +54,7 @@ fn create(broker: &Broker, wanted: &CreatePartitionsTopic, only_checks: bool) ->
         return Err((ResponseError::InvalidReplicaAssignment, text));
     }
     if !only_checks {
-        let size = broker.topics.wanted_size(&topic);
-        broker.topics.make(&topic, name, count, size).map_err(|error| (errors::of_log(&error), error.to_string()))?;
+        broker.node.add_partitions(&topic, count, actor).map_err(errors::of_node)?;
     }
     Ok(())
 }

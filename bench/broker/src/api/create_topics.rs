@@ -3,9 +3,10 @@
 use super::alter_configs;
 use crate::broker::{Broker, NODE};
 use crate::errors;
+use crate::errors::Refused;
 use crate::internal;
 use crate::settings::{self, Change};
-use crate::topics::{Partitions, checked_name};
+use crate::topics::checked_name;
 use kafka_protocol::ResponseError;
 use kafka_protocol::messages::create_topics_request::CreatableTopic;
 use kafka_protocol::messages::create_topics_response::CreatableTopicConfigs;
@@ -15,9 +16,7 @@ use kafka_protocol::protocol::StrBytes;
 use std::sync::Arc;
 use strandline::policy::{Policies, PolicyName, Vocabulary};
 use strandline::{Fields, Topic};
-
-/// Why a topic is not made, with a sentence for whoever wants it.
-pub(super) type Refused = (ResponseError, String);
+use strandline_sweeper::node::own_policy;
 
 pub(crate) async fn answer(broker: &Arc<Broker>, request: CreateTopicsRequest, actor: &str) -> CreateTopicsResponse {
     let (wanted, only_checks, actor) = (request.topics, request.validate_only, actor.to_owned());
@@ -57,29 +56,20 @@ fn create(
         let change = config.value.as_ref().map_or(Change::Delete, |value| Change::Set(value.to_string()));
         (&*config.name, change)
     });
-    let own = alter_configs::own_policy(&wanted.name);
+    let own = own_policy(&topic);
     let fields = alter_configs::read(broker, changes, (Fields::new(), "delete"), (&own, actor), only_checks)?;
-    if fields != Fields::new() {
-        alter_configs::check_unshared(broker, &topic, &own)?;
-    }
     let created = (count, configs(broker, &topic, &fields));
-    if only_checks {
-        return check_topic_limit(broker).map(|()| created);
-    }
-    make(broker, &topic, &wanted.name, count, settings::segment_bytes(&fields))?;
-    if fields != Fields::new()
-        && let Err(refused) = alter_configs::set(broker, &topic, &own, fields, actor)
-    {
-        // Without its settings it is not the topic that is wanted.
-        unmake(broker, &topic, &wanted.name);
-        return Err(refused);
-    }
-    Ok(created)
+    let partitions = count.max(0).unsigned_abs();
+    let result = match only_checks {
+        true => broker.node.check_new_topic(&topic, partitions, &fields.into()),
+        false => broker.node.create_topic(&topic, partitions, &fields.into(), actor).map(drop),
+    };
+    result.map(|()| created).map_err(errors::of_node)
 }
 
 /// The configs that a topic with these fields will have.
 fn configs(broker: &Broker, topic: &Topic, fields: &Fields) -> Option<Vec<CreatableTopicConfigs>> {
-    let (store, name, stored) = (&broker.store, PolicyName::new("new").ok()?, broker.store.policies().stored());
+    let (store, name, stored) = (broker.store(), PolicyName::new("new").ok()?, broker.store().policies().stored());
     let policy =
         fields.policy(Vocabulary { host_fields: &store.config().host_fields, level: stored.levels.fields }).ok()?;
     let policies = Policies {
@@ -102,9 +92,8 @@ fn configs(broker: &Broker, topic: &Topic, fields: &Fields) -> Option<Vec<Creata
 fn check(broker: &Broker, wanted: &CreatableTopic) -> Result<(Topic, i32), Refused> {
     let topic = checked_name(&wanted.name).map_err(|text| (ResponseError::InvalidTopicException, text))?;
     let refused = |error, text: String| Err((error, text));
-    internal::refuse(&wanted.name)?;
-    let there = broker.topics.find(&topic, &wanted.name);
-    if there.map_err(|error| (errors::of_topics(&error), error.to_string()))?.is_some() {
+    // Clients do this at every start, so it is not audited.
+    if broker.topics.get(&wanted.name).is_some() && !internal::is_internal(&wanted.name) {
         return refused(ResponseError::TopicAlreadyExists, format!("topic {topic} already exists"));
     }
     let count = match wanted.num_partitions {
@@ -112,10 +101,6 @@ fn check(broker: &Broker, wanted: &CreatableTopic) -> Result<(Topic, i32), Refus
         -1 => broker.manners.partitions,
         count => count,
     };
-    let most = broker.limits.partitions_max;
-    if !(1..=most).contains(&count) {
-        return refused(ResponseError::InvalidPartitions, format!("invalid partition count {count}: use 1 to {most}"));
-    }
     if !matches!(wanted.replication_factor, -1 | 1) {
         let text = format!("invalid replication factor {}: a single broker supports only 1", wanted.replication_factor);
         return refused(ResponseError::InvalidReplicationFactor, text);
@@ -136,38 +121,4 @@ fn check(broker: &Broker, wanted: &CreatableTopic) -> Result<(Topic, i32), Refus
         );
     }
     Ok((topic, count))
-}
-
-/// Makes a topic that the store does not have, unless there are as many as there may be. It blocks.
-pub(super) fn make(
-    broker: &Broker,
-    topic: &Topic,
-    name: &str,
-    count: i32,
-    segment_bytes: Option<u64>,
-) -> Result<Arc<Partitions>, Refused> {
-    check_topic_limit(broker)?;
-    // A topic of this name may have been deleted through the store, bypassing the broker.
-    broker.producers.retain(|log| log.topic != *topic);
-    broker.topics.make(topic, name, count, segment_bytes).map_err(|error| {
-        // Half of it would be there already when it is asked for again.
-        unmake(broker, topic, name);
-        (errors::of_log(&error), error.to_string())
-    })
-}
-
-fn check_topic_limit(broker: &Broker) -> Result<(), Refused> {
-    let limit = broker.limits.topics_max;
-    if broker.topics.count() >= limit {
-        return Err((ResponseError::PolicyViolation, format!("the limit of {limit} topics is reached: delete one")));
-    }
-    Ok(())
-}
-
-/// Takes back a topic that was just made.
-fn unmake(broker: &Broker, topic: &Topic, name: &str) {
-    if let Err(error) = broker.store.delete_topic(topic) {
-        tracing::warn!(%error, %topic, "cannot remove a partially created topic");
-    }
-    broker.topics.forget(name);
 }

@@ -7,7 +7,7 @@ use kafka_protocol::ResponseError;
 use kafka_protocol::messages::delete_records_response::{DeleteRecordsPartitionResult, DeleteRecordsTopicResult};
 use kafka_protocol::messages::{DeleteRecordsRequest, DeleteRecordsResponse};
 use std::sync::Arc;
-use strandline::{Cleanup, Deed, Log, Offset};
+use strandline::{Cleanup, Log, Offset};
 
 /// All that there is.
 const TO_THE_END: i64 = -1;
@@ -18,7 +18,7 @@ pub(super) async fn answer(broker: &Arc<Broker>, request: DeleteRecordsRequest, 
         let mut partitions = Vec::with_capacity(topic.partitions.len());
         for wanted in topic.partitions {
             let result = DeleteRecordsPartitionResult::default().with_partition_index(wanted.partition_index);
-            let trimmed = match broker.topics.partition(&topic.name, wanted.partition_index) {
+            let trimmed = match broker.topics.log(&topic.name, wanted.partition_index) {
                 Some(_) if internal::is_internal(&topic.name) => Err(ResponseError::InvalidTopicException),
                 Some(log) => trim(broker, log, wanted.offset, actor).await,
                 None => Err(ResponseError::UnknownTopicOrPartition),
@@ -34,7 +34,7 @@ pub(super) async fn answer(broker: &Arc<Broker>, request: DeleteRecordsRequest, 
 }
 
 async fn trim(broker: &Arc<Broker>, log: Log, before: i64, actor: &str) -> Result<Offset, ResponseError> {
-    let policies = broker.aside(|broker| broker.store.policies().list()).await;
+    let policies = broker.aside(|broker| broker.store().policies().list()).await;
     let policies = policies.ok_or(ResponseError::UnknownServerError)?.map_err(|error| errors::of_policy(&error))?;
     // The oldest record of a compact-only topic may be the live value of its key. An undefined policy may be one.
     if policies.cleanup(&log.id().topic) == Cleanup::Compact || policies.get(&log.id().topic).undefined {
@@ -50,10 +50,7 @@ async fn trim(broker: &Arc<Broker>, log: Log, before: i64, actor: &str) -> Resul
     }
     // Records that are gone already are no error.
     let (start, actor) = (start.max(log.earliest()), actor.to_owned());
-    let trimmed = broker.aside(move |broker| {
-        let deed = |_: Option<&Offset>| Deed::LogTrimmed { log: log.id().clone(), before: start };
-        broker.store.audited(&actor, || log.trim(start).wait(), deed)
-    });
+    let trimmed = broker.aside(move |broker| broker.node.trim(&log, start, true, &actor));
     let trimmed = trimmed.await.ok_or(ResponseError::UnknownServerError)?;
-    trimmed.map(|trimmed| trimmed.done).map_err(|error| errors::of_verb(&error))
+    trimmed.map(|trimmed| trimmed.done).map_err(|error| errors::of_node(error).0)
 }

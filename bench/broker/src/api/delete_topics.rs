@@ -1,10 +1,9 @@
 //! DeleteTopics.
 
-use super::alter_configs::own_policy;
 use crate::broker::Broker;
 use crate::errors;
 use crate::internal;
-use crate::producers::kept;
+
 use crate::topics::checked_name;
 use kafka_protocol::ResponseError;
 use kafka_protocol::messages::delete_topics_request::DeleteTopicState;
@@ -24,9 +23,6 @@ pub(crate) async fn answer(broker: &Arc<Broker>, request: DeleteTopicsRequest, a
     let actor = actor.to_owned();
     let delete_all = move |broker: &Broker| topics.map(|topic| delete(broker, topic, &actor)).collect::<Vec<_>>();
     let results = broker.aside_alone(delete_all).await.unwrap_or_default();
-    for name in results.iter().filter(|result| result.error_code == 0).filter_map(|result| result.name.as_ref()) {
-        broker.groups.forget_topic(name).await;
-    }
     DeleteTopicsResponse::default().with_responses(results)
 }
 
@@ -49,27 +45,9 @@ fn delete(broker: &Broker, (count, wanted): (usize, DeleteTopicState), actor: &s
     }
     let unknown = || refused(ResponseError::UnknownTopicOrPartition, "the topic does not exist");
     let Ok(topic) = checked_name(&name) else { return unknown() };
-    let deleted = match broker.store.topics() {
-        Ok(topics) if !topics.contains_key(&topic) => {
-            broker.topics.forget(&name);
-            return unknown();
-        }
-        Ok(_) => broker.store.delete_topic(&topic),
-        Err(error) => Err(error),
-    };
-    if let Err(error) = deleted {
-        return refused(errors::of_verb(&error), &error.to_string());
+    match broker.node.delete_topic(&topic, actor).map_err(errors::of_node) {
+        Ok(_) => result,
+        Err((ResponseError::UnknownTopicOrPartition, _)) => unknown(),
+        Err((error, text)) => refused(error, &text),
     }
-    for log in broker.topics.get(&name).iter().flat_map(|partitions| partitions.values()) {
-        kept::forget(broker, log);
-    }
-    broker.topics.forget(&name);
-    // Settings of its own are of no use to anybody. That there are none is as well.
-    let own = own_policy(&name);
-    if broker.store.policies().list().is_ok_and(|all| all.definitions.contains_key(own.as_str()))
-        && let Err(error) = broker.store.policies().delete(&own, false, actor)
-    {
-        tracing::warn!(%error, %topic, "cannot delete the policy of a deleted topic");
-    }
-    result
 }

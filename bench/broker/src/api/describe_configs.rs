@@ -17,7 +17,7 @@ use strandline_sweeper::applied_of;
 
 /// What settings belong to, by the numbers of the protocol.
 pub(super) const TOPIC: i8 = 2;
-const BROKER: i8 = 4;
+pub(super) const BROKER: i8 = 4;
 
 /// A text that is true or false, by the numbers of the protocol.
 const BOOLEAN: i8 = 1;
@@ -58,8 +58,9 @@ fn of(broker: &Broker, resource: &DescribeConfigsResource, with_synonyms: bool) 
         TOPIC => {
             let unknown = || (ResponseError::UnknownTopicOrPartition, format!("topic {name} does not exist"));
             let partitions = broker.topics.get(name).ok_or_else(unknown)?;
-            let topic = partitions.values().next().map(|log| log.id().topic.clone()).ok_or_else(unknown)?;
-            let store = &broker.store;
+            let topic =
+                partitions.values().next().map(|partition| partition.log.id().topic.clone()).ok_or_else(unknown)?;
+            let store = broker.store();
             let all = store.policies().list().map_err(|error| (errors::of_policy(&error), error.to_string()))?;
             // Kafka's `segment.ms` is the configured value, without the roll that `retention.ms` adds.
             let global = store.policies().default_retention().under(&all.global);
@@ -77,13 +78,46 @@ fn of(broker: &Broker, resource: &DescribeConfigsResource, with_synonyms: bool) 
             };
             let (_, effective) =
                 applied_of(&own, &topic, store.segment_max_age_ms(), broker.manners.backstop_max_age_ms);
-            let told = settings::told(&said, &effective, broker.manners.segment_bytes, &broker.store);
+            let told = settings::told(&said, &effective, broker.manners.segment_bytes, broker.store());
             Ok(told.into_iter().map(|setting| config(setting, with_synonyms)).collect())
         }
-        BROKER if name.is_empty() || name == NODE.to_string() => Ok(of_the_broker(broker)),
-        BROKER => Err((ResponseError::InvalidRequest, format!("unknown broker {name}: the only broker ID is {NODE}"))),
+        BROKER => {
+            check_broker(name)?;
+            Ok(of_the_broker(broker)
+                .into_iter()
+                .chain(global_values(broker).map(|setting| config(setting, with_synonyms)))
+                .collect())
+        }
         other => Err((ResponseError::InvalidRequest, format!("unsupported resource type {other}"))),
     }
+}
+
+pub(super) fn check_broker(name: &str) -> Result<(), errors::Refused> {
+    if name.is_empty() || name == NODE.to_string() {
+        return Ok(());
+    }
+    Err((ResponseError::InvalidRequest, format!("unknown broker {name}: the only broker ID is {NODE}")))
+}
+
+/// What a topic without a policy gets, under the names of broker configs.
+fn global_values(broker: &Broker) -> impl Iterator<Item = Told> {
+    let store = broker.store();
+    let stored = store.policies().stored();
+    let defaults =
+        Policies { global: store.policies().default_retention().under(&stored.global), ..Policies::default() };
+    let (mut said, effective) =
+        applied_of(&defaults, &strandline::Topic::new("any").expect("a short name"), store.segment_max_age_ms(), None);
+    said.global = stored.global.clone();
+    let renamed =
+        settings::told(&said, &effective, broker.manners.segment_bytes, store).into_iter().filter_map(|told| {
+            let (name, _) = settings::BROKER_SETTINGS.into_iter().find(|(_, config)| *config == told.name)?;
+            Some(Told { name, ..told })
+        });
+    let rounded = [("log.retention.minutes", 60_000), ("log.retention.hours", 3_600_000)].map(|(name, unit_ms)| {
+        let value = effective.max_age_ms.value.map_or("-1".to_owned(), |ms| ms.div_ceil(unit_ms).to_string());
+        Told { name, kind: crate::inert_configs::Kind::Int, value, source: Source::Default, synonyms: Vec::new() }
+    });
+    renamed.chain(rounded)
 }
 
 fn config(setting: Told, with_synonyms: bool) -> DescribeConfigsResourceResult {

@@ -12,8 +12,11 @@ pub(super) fn answer(broker: &Broker, request: DescribeGroupsRequest) -> Describ
         let described = broker.groups.look_at(&name, |group| group.map(told));
         let described = described.unwrap_or_else(|| {
             // As Kafka has it: nobody tells a group without members from one that never was.
-            let (state, protocol_type) =
-                if broker.groups.committed().has(&name) { (Phase::Empty.name(), "consumer") } else { ("Dead", "") };
+            let (state, protocol_type) = if broker.groups.is_known(&broker.node, &name) {
+                (Phase::Empty.name(), "consumer")
+            } else {
+                ("Dead", "")
+            };
             DescribedGroup::default()
                 .with_group_state(StrBytes::from_static_str(state))
                 .with_protocol_type(StrBytes::from_static_str(protocol_type))

@@ -15,7 +15,7 @@ pub(super) async fn answer(
     request: DescribeLogDirsRequest,
     version: i16,
 ) -> DescribeLogDirsResponse {
-    let inventory = broker.aside(|broker| broker.store.inventory()).await;
+    let inventory = broker.aside(|broker| broker.store().inventory()).await;
     let directory = StrBytes::from_string(broker.manners.directory.clone());
     let mut result = DescribeLogDirsResult::default().with_log_dir(directory);
     match inventory {
@@ -23,7 +23,7 @@ pub(super) async fn answer(
         Some(Err(error)) => result.error_code = errors::of_verb(&error).code(),
         None => result.error_code = kafka_protocol::ResponseError::UnknownServerError.code(),
     }
-    let pressure = broker.store.pressure();
+    let pressure = broker.store().pressure();
     // It is looked at while segments are made; before that nobody knows.
     if version >= 4 && pressure.total > 0 {
         (result.total_bytes, result.usable_bytes) = (pressure.total as i64, pressure.free as i64);
@@ -33,9 +33,9 @@ pub(super) async fn answer(
 
 fn told(inventory: &Inventory, request: &DescribeLogDirsRequest) -> Vec<DescribeLogDirsTopic> {
     let partition = |log: &LogInfo| {
-        DescribeLogDirsPartition::default()
-            .with_partition_index(log.id.range.get() as i32)
-            .with_partition_size(log.byte_size() as i64)
+        DescribeLogDirsPartition::default().with_partition_index(log.id.range.get() as i32).with_partition_size(
+            log.segments.iter().filter(|segment| !segment.is_remote()).map(|segment| segment.byte_size as i64).sum(),
+        )
     };
     let topics = inventory.iter().filter_map(|(topic, logs)| {
         let name = topic.as_readable()?;

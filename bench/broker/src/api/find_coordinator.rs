@@ -1,13 +1,12 @@
 //! FindCoordinator: the only node, which keeps all groups. Transactions have none.
 
 use crate::broker::{Broker, NODE};
-use crate::groups::offsets;
-use crate::internal;
 use kafka_protocol::ResponseError;
 use kafka_protocol::messages::find_coordinator_response::Coordinator;
 use kafka_protocol::messages::{FindCoordinatorRequest, FindCoordinatorResponse};
 use kafka_protocol::protocol::StrBytes;
 use std::sync::Arc;
+use strandline_sweeper::node::OFFSETS_TOPIC;
 
 /// What a key of this type names: a group.
 const GROUP: i8 = 0;
@@ -54,14 +53,10 @@ pub(super) async fn answer(
 
 /// Makes the topic that keeps offsets, where the store does not have it yet.
 async fn open(broker: &Arc<Broker>) -> Result<(), (ResponseError, String)> {
-    if broker.groups.is_open() {
+    if broker.node.has_offsets() && broker.topics.get(OFFSETS_TOPIC).is_some() {
         return Ok(());
     }
-    let open = |broker: &Broker| {
-        let log = internal::log(broker, offsets::TOPIC)?;
-        broker.groups.open(log).map_err(|error| error.to_string())
-    };
-    let made = broker.aside_alone(open).await;
+    let made = broker.aside_alone(|broker| broker.node.prepare_offsets().map_err(|error| error.to_string())).await;
     made.unwrap_or_else(|| Err("the broker is shutting down".to_owned())).map_err(|error| {
         tracing::error!(error, "cannot open the consumer offsets topic");
         (ResponseError::CoordinatorNotAvailable, format!("cannot open the consumer offsets topic: {error}"))

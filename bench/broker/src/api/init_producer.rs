@@ -11,5 +11,5 @@ pub(super) fn answer(broker: &Broker, request: &InitProducerIdRequest) -> InitPr
         return answer.with_error_code(refused).with_producer_id((-1).into()).with_producer_epoch(-1);
     }
     // A producer that lost track of its numbers gets another name.
-    answer.with_producer_id(broker.producers.begin().into())
+    answer.with_producer_id(broker.producer_ids.next().into())
 }

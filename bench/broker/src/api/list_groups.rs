@@ -12,8 +12,8 @@ const CLASSIC: &str = "classic";
 
 pub(super) fn answer(broker: &Broker, request: &ListGroupsRequest) -> ListGroupsResponse {
     let mut groups: BTreeMap<String, (&str, String)> = BTreeMap::new();
-    for name in broker.groups.committed().groups() {
-        groups.insert(name.clone(), (Phase::Empty.name(), "consumer".to_owned()));
+    for name in broker.node.groups() {
+        groups.insert(name, (Phase::Empty.name(), "consumer".to_owned()));
     }
     let live = broker.groups.look(|name, group| (name.clone(), (group.phase.name(), group.protocol_type.clone())));
     groups.extend(live);

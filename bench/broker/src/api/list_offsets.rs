@@ -15,6 +15,9 @@ const LATEST: i64 = -1;
 const EARLIEST: i64 = -2;
 /// The first record with the largest timestamp.
 const MAX_TIMESTAMP: i64 = -3;
+const EARLIEST_LOCAL: i64 = -4;
+/// The last record in the bucket.
+const LATEST_TIERED: i64 = -5;
 
 /// How much is read at once of what stands behind a batch that has nothing of a time, in bytes.
 const READ_BYTES: usize = 1 << 20;
@@ -22,6 +25,12 @@ const READ_BYTES: usize = 1 << 20;
 pub(super) async fn answer(broker: &Arc<Broker>, request: ListOffsetsRequest, version: i16) -> ListOffsetsResponse {
     // Older answers have no word for it.
     let epoch = if version >= 4 { 0 } else { -1 };
+    let lowest = match version {
+        ..7 => EARLIEST,
+        7 => MAX_TIMESTAMP,
+        8 => EARLIEST_LOCAL,
+        _ => LATEST_TIERED,
+    };
     let mut topics = Vec::with_capacity(request.topics.len());
     for topic in request.topics {
         let mut partitions = Vec::with_capacity(topic.partitions.len());
@@ -31,9 +40,7 @@ pub(super) async fn answer(broker: &Arc<Broker>, request: ListOffsetsRequest, ve
             let found =
                 match super::led_partition(broker, &topic.name, wanted.partition_index, wanted.current_leader_epoch) {
                     _ if repeated.contains(&wanted.partition_index) => Err(ResponseError::InvalidRequest),
-                    _ if wanted.timestamp < if version >= 7 { MAX_TIMESTAMP } else { EARLIEST } => {
-                        Err(ResponseError::UnsupportedVersion)
-                    }
+                    _ if wanted.timestamp < lowest => Err(ResponseError::UnsupportedVersion),
                     Ok(log) => find(broker, log, wanted.timestamp).await,
                     Err(error) => Err(error),
                 };
@@ -57,6 +64,20 @@ async fn find(broker: &Arc<Broker>, log: Log, time_ms: i64) -> Result<(i64, i64)
         LATEST => return Ok((end.0 as i64, -1)),
         EARLIEST => return Ok((log.earliest().0 as i64, -1)),
 
+        EARLIEST_LOCAL => return Ok((log.earliest().max(log.eviction().evicted_end()).0 as i64, -1)),
+        LATEST_TIERED => {
+            let (_, state) = broker
+                .store()
+                .tiers()
+                .state_of(Some(log.id().clone()))
+                .await
+                .map_err(|error| errors::of_verb(&error))?;
+            let uploaded = state.records().filter(|(_, record)| record.tier.location.is_uploaded());
+            return Ok((
+                uploaded.filter_map(|(_, record)| Some(record.offsets()?.end.0 as i64 - 1)).max().unwrap_or(-1),
+                -1,
+            ));
+        }
         _ => {}
     }
     // The store leaves it to whoever takes its answer to unpack the batch.

@@ -1,6 +1,5 @@
 //! Metadata: the only node, and the topics with their partitions.
 
-use super::create_topics;
 use super::each_once;
 use crate::broker::{Broker, CLUSTER, NODE};
 use crate::errors;
@@ -13,8 +12,14 @@ use kafka_protocol::messages::metadata_response::{
 use kafka_protocol::messages::{MetadataRequest, MetadataResponse, TopicName};
 use kafka_protocol::protocol::StrBytes;
 use std::sync::Arc;
+use strandline_sweeper::node::NewPolicy;
 
-pub(super) async fn answer(broker: &Arc<Broker>, request: MetadataRequest, version: i16) -> MetadataResponse {
+pub(super) async fn answer(
+    broker: &Arc<Broker>,
+    request: MetadataRequest,
+    version: i16,
+    actor: &str,
+) -> MetadataResponse {
     let advertised = &broker.manners.advertised;
     let node = MetadataResponseBroker::default()
         .with_node_id(NODE.into())
@@ -22,12 +27,12 @@ pub(super) async fn answer(broker: &Arc<Broker>, request: MetadataRequest, versi
         .with_port(advertised.port.into());
     let mut topics = Vec::new();
     match request.topics.filter(|topics| version > 0 || !topics.is_empty()) {
-        None => topics.extend(broker.topics.all().iter().map(|(name, partitions)| told(name, partitions))),
+        None => topics.extend(broker.topics.listing().topics.iter().map(|(name, partitions)| told(name, partitions))),
         Some(wanted) => {
             let may_make = broker.manners.makes_topics && (version < 4 || request.allow_auto_topic_creation);
             for topic in each_once(wanted, |topic| (topic.name.clone(), topic.topic_id)) {
                 topics.push(match topic.topic_id.is_nil() {
-                    true => find(broker, topic.name.unwrap_or_default(), may_make).await,
+                    true => find(broker, topic.name.unwrap_or_default(), may_make, actor).await,
                     // Topics have no IDs here.
                     false => MetadataResponseTopic::default()
                         .with_name(topic.name.or((version < 12).then(Default::default)))
@@ -53,33 +58,29 @@ pub(super) async fn answer(broker: &Arc<Broker>, request: MetadataRequest, versi
 }
 
 /// One topic, which is made where it may be.
-async fn find(broker: &Arc<Broker>, name: TopicName, may_make: bool) -> MetadataResponseTopic {
+async fn find(broker: &Arc<Broker>, name: TopicName, may_make: bool, actor: &str) -> MetadataResponseTopic {
     if let Some(partitions) = broker.topics.get(&name) {
         return told(&name, &partitions);
     }
-    let wanted = name.to_string();
-    let made = broker
-        .aside_alone(move |broker| {
-            let topic = checked_name(&wanted).map_err(|_| ResponseError::InvalidTopicException)?;
-            // Somebody else may have made it.
-            broker.topics.look_again().map_err(|_| ResponseError::KafkaStorageError)?;
-            if let Some(partitions) = broker.topics.get(&wanted) {
-                return Ok(partitions);
-            }
-            if !may_make || internal::is_internal(&wanted) {
-                return Err(ResponseError::UnknownTopicOrPartition);
-            }
-            // Since then too.
-            match broker.topics.find(&topic, &wanted).map_err(|error| errors::of_topics(&error))? {
-                Some(partitions) => Ok(partitions),
-                None => create_topics::make(broker, &topic, &wanted, broker.manners.partitions, None)
-                    .map_err(|(error, _)| error),
-            }
-        })
-        .await;
-    match made.unwrap_or(Err(ResponseError::UnknownServerError)) {
-        Ok(partitions) => told(&name, &partitions),
-        Err(error) => MetadataResponseTopic::default().with_name(Some(name)).with_error_code(error.code()),
+    let error = match checked_name(&name) {
+        Err(_) => ResponseError::InvalidTopicException,
+        Ok(_) if !may_make || internal::is_internal(&name) => ResponseError::UnknownTopicOrPartition,
+        Ok(topic) => {
+            let actor = actor.to_owned();
+            let create = move |broker: &Broker| {
+                let partitions = broker.manners.partitions.max(0).unsigned_abs();
+                // Clients retry without end, so refusals are not audited.
+                broker.node.check_new_topic(&topic, partitions, &NewPolicy::Inherited)?;
+                broker.node.create_topic(&topic, partitions, &NewPolicy::Inherited, &actor)
+            };
+            let error = broker.aside_alone(create).await.and_then(Result::err);
+            broker.refresh().await;
+            error.map_or(ResponseError::UnknownTopicOrPartition, |error| errors::of_node(error).0)
+        }
+    };
+    match broker.topics.get(&name) {
+        Some(partitions) => told(&name, &partitions),
+        None => MetadataResponseTopic::default().with_name(Some(name)).with_error_code(error.code()),
     }
 }
 

@@ -2,10 +2,10 @@
 
 mod alter_configs;
 mod create_partitions;
-pub(crate) mod create_topics;
+mod create_topics;
 mod delete_groups;
 mod delete_records;
-pub(crate) mod delete_topics;
+mod delete_topics;
 mod describe_cluster;
 mod describe_configs;
 mod describe_groups;
@@ -15,6 +15,7 @@ mod find_coordinator;
 mod heartbeat;
 mod init_producer;
 mod join_group;
+mod leader_epoch;
 mod leave_group;
 mod list_groups;
 mod list_offsets;
@@ -23,29 +24,30 @@ mod offset_commit;
 mod offset_delete;
 mod offset_fetch;
 mod produce;
-mod record_errors;
 mod sync_group;
 mod unsupported;
 pub(crate) mod versions;
 
-pub(crate) use alter_configs::{own_policy, set as set_policy};
+pub(crate) use produce::take as take_produces;
 
 use crate::broker::Broker;
 use crate::frame::Frame;
 use crate::limits::SMALL_BYTES;
 use crate::memory::{self, Held};
+use crate::output::Output;
 use bytes::{Bytes, BytesMut};
 use futures_util::FutureExt;
 use kafka_protocol::ResponseError;
 use kafka_protocol::messages::ApiKey;
 use std::collections::BTreeSet;
 use std::pin::Pin;
+use std::rc::Rc;
 use std::sync::Arc;
 
 /// An answer as a frame, and the memory that it was allowed. Where none is sent it is empty.
 #[derive(Debug, Default)]
 pub(crate) struct Answer {
-    pub(crate) frame: BytesMut,
+    pub(crate) frame: Output,
     pub(crate) held: Held,
     /// It holds old data, and goes no faster than that may.
     pub(crate) is_old: bool,
@@ -53,7 +55,7 @@ pub(crate) struct Answer {
 
 impl From<BytesMut> for Answer {
     fn from(frame: BytesMut) -> Answer {
-        Answer { frame, held: None, is_old: false }
+        Answer { frame: frame.into(), held: None, is_old: false }
     }
 }
 
@@ -77,26 +79,48 @@ impl From<crate::shape::Malformed> for Unreadable {
     }
 }
 
-/// Takes a request. What is to be stored has been handed over when this returns; everything else is done when the answer's turn comes.
-pub(crate) async fn take(broker: &Arc<Broker>, frame: Frame, actor: &Arc<str>) -> Waiting {
-    let is_taken = versions::is_taken(&frame);
-    if is_taken && frame.api().is_some_and(|key| matches!(key, ApiKey::Produce)) {
-        return produce::take(broker, frame).await;
+/// What the requests of one connection share.
+#[derive(Default)]
+pub(crate) struct Client {
+    /// Its name in the audit log.
+    actor: Arc<str>,
+    fetcher: fetch::Fetcher,
+}
+
+impl Client {
+    pub(crate) fn new(actor: Arc<str>) -> Client {
+        Client { actor, ..Client::default() }
     }
+}
+
+/// Whether a request is for [`take_produces`].
+pub(crate) fn is_produce(frame: &Frame) -> bool {
+    frame.key == ApiKey::Produce as i16 && versions::is_taken(frame)
+}
+
+/// Takes any other request. It runs when its response's turn comes.
+pub(crate) fn take(broker: &Arc<Broker>, frame: Frame, client: &Rc<Client>) -> Waiting {
+    let is_taken = versions::is_taken(&frame);
     // A copy: a part of what was read would keep all of it.
     let body = if is_taken { Bytes::copy_from_slice(&frame.body) } else { Bytes::new() };
     let (bytes, frame) = (body.len(), Frame { body, ..frame });
-    let (broker, actor) = (broker.clone(), actor.clone());
-    Waiting { answering: Box::pin(async move { answer_held(&broker, &frame, &actor).await }), bytes }
+    let (broker, client) = (broker.clone(), client.clone());
+    if is_taken && frame.key == ApiKey::Fetch as i16 {
+        return Waiting {
+            answering: Box::pin(async move { Ok(client.fetcher.answer(&broker, &frame).await?) }),
+            bytes,
+        };
+    }
+    Waiting { answering: Box::pin(async move { answer_held(&broker, &frame, &client).await }), bytes }
 }
 
 /// Answers, with memory for what is larger than every connection may hold. While there is none, what can be asked again holds nothing.
-async fn answer_held(broker: &Arc<Broker>, frame: &Frame, actor: &str) -> Result<Answer, Unreadable> {
-    let first = answer(broker, frame, actor).await?;
+async fn answer_held(broker: &Arc<Broker>, frame: &Frame, client: &Client) -> Result<Answer, Unreadable> {
+    let first = answer(broker, frame, client).await?;
     let length = first.frame.len();
     let key = frame.api();
-    // A fetch has taken its own.
-    if length <= SMALL_BYTES || matches!(key, Some(ApiKey::Fetch)) {
+
+    if length <= SMALL_BYTES {
         return Ok(first);
     }
     if let Some(held) = broker.answer_memory.take(length).now_or_never() {
@@ -107,7 +131,7 @@ async fn answer_held(broker: &Arc<Broker>, frame: &Frame, actor: &str) -> Result
     }
     drop(first);
     let held = broker.answer_memory.take(length).await;
-    let again = answer(broker, frame, actor).await?;
+    let again = answer(broker, frame, client).await?;
     Ok(Answer { held: memory::keep(held, again.frame.len()), ..again })
 }
 
@@ -120,21 +144,28 @@ fn only_reads(key: ApiKey) -> bool {
     )
 }
 
-async fn answer(broker: &Arc<Broker>, frame: &Frame, actor: &str) -> Result<Answer, Unreadable> {
+async fn answer(broker: &Arc<Broker>, frame: &Frame, client: &Client) -> Result<Answer, Unreadable> {
     if frame.api().is_some_and(|key| matches!(key, ApiKey::ApiVersions)) {
         return Ok(versions::answer(frame, broker.manners.users.is_some()).unwrap_or_default().into());
     }
     let Some(key) = frame.api().filter(|_| versions::is_taken(frame)) else {
         return Ok(unsupported::answer(frame).into());
     };
+    let actor = &*client.actor;
+    if !matches!(
+        key,
+        ApiKey::Heartbeat | ApiKey::JoinGroup | ApiKey::SyncGroup | ApiKey::LeaveGroup | ApiKey::InitProducerId
+    ) {
+        broker.refresh().await;
+    }
     let answer = match key {
-        ApiKey::Metadata => frame.answer(&metadata::answer(broker, frame.decode()?, frame.version).await),
+        ApiKey::Metadata => frame.answer(&metadata::answer(broker, frame.decode()?, frame.version, actor).await),
         ApiKey::CreateTopics => frame.answer(&create_topics::answer(broker, frame.decode()?, actor).await),
-        ApiKey::Fetch => return Ok(fetch::answer(broker, frame).await?),
+        ApiKey::OffsetForLeaderEpoch => frame.answer(&leader_epoch::answer(broker, frame.decode()?).await),
         ApiKey::ListOffsets => frame.answer(&list_offsets::answer(broker, frame.decode()?, frame.version).await),
         ApiKey::InitProducerId => frame.answer(&init_producer::answer(broker, &frame.decode()?)),
         ApiKey::DeleteTopics => frame.answer(&delete_topics::answer(broker, frame.decode()?, actor).await),
-        ApiKey::CreatePartitions => frame.answer(&create_partitions::answer(broker, frame.decode()?).await),
+        ApiKey::CreatePartitions => frame.answer(&create_partitions::answer(broker, frame.decode()?, actor).await),
         ApiKey::DeleteRecords => frame.answer(&delete_records::answer(broker, frame.decode()?, actor).await),
         ApiKey::DescribeConfigs => frame.answer(&describe_configs::answer(broker, frame.decode()?).await),
         ApiKey::AlterConfigs => frame.answer(&alter_configs::answer(broker, frame.decode()?, actor).await),
@@ -174,7 +205,7 @@ fn operations(is_requested: bool, allowed: i32) -> i32 {
 
 /// A partition, for a request that names its leader epoch. That is always 0 here, and -1 skips the check.
 fn led_partition(broker: &Broker, topic: &str, partition: i32, epoch: i32) -> Result<strandline::Log, ResponseError> {
-    let log = broker.topics.partition(topic, partition).ok_or(ResponseError::UnknownTopicOrPartition)?;
+    let log = broker.topics.log(topic, partition).ok_or(ResponseError::UnknownTopicOrPartition)?;
     match epoch {
         1.. => Err(ResponseError::UnknownLeaderEpoch),
         -1 | 0 => Ok(log),
@@ -227,7 +258,7 @@ mod tests {
     fn a_produce_that_waits_for_its_answer_has_let_go_of_its_batches() {
         let place = tempfile::tempdir().expect("a directory");
         let broker = broker(place.path());
-        broker.topics.make(&Topic::new("t").expect("short"), "t", 1, None).expect("made");
+        broker.store().create_topic(&Topic::new("t").expect("short"), 1).expect("made");
         let batch = own::batch(0, [(None, None, Some(&b"value"[..]), &[][..])]);
         let data = PartitionProduceData::default().with_records(Some(batch.into()));
         let name = StrBytes::from_static_str("t").into();
@@ -244,7 +275,7 @@ mod tests {
                 client: String::new(),
                 body: sent.clone(),
             };
-            let waiting = take(&broker, frame, &Arc::from("test")).await;
+            let waiting = take_produces(&broker, vec![frame]).await;
             assert!(sent.is_unique(), "something of the frame is held");
             drop(waiting);
         });
@@ -262,7 +293,7 @@ mod tests {
         let frame = Frame { key, version: 5, correlation: 1, client: String::new(), body };
         tokio_uring::start(async {
             let all = broker.answer_memory.take(usize::MAX).await;
-            let mut waiting = take(&broker, frame, &Arc::from("test")).await;
+            let mut waiting = take(&broker, frame, &Rc::default());
             assert!((&mut waiting.answering).now_or_never().is_none(), "all memory is held by others");
             drop(all);
             let answer = waiting.answering.await.expect("an answer");

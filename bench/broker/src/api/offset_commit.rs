@@ -1,42 +1,36 @@
 //! OffsetCommit: how far a group has come. Durable before it is answered.
 
 use crate::broker::Broker;
-use crate::groups::offsets::Committed;
 use kafka_protocol::ResponseError;
 use kafka_protocol::messages::offset_commit_response::{OffsetCommitResponsePartition, OffsetCommitResponseTopic};
 use kafka_protocol::messages::{OffsetCommitRequest, OffsetCommitResponse};
-use strandline_sweeper::clock;
+use strandline_sweeper::node::Committed;
 
 /// The longest note that a client may keep with an offset, in bytes.
 const METADATA_BYTES_MAX: usize = 4 << 10;
 
 pub(super) async fn answer(broker: &Broker, request: OffsetCommitRequest) -> OffsetCommitResponse {
     let asker = (&*request.member_id, request.group_instance_id.as_deref(), request.generation_id_or_member_epoch);
-    let at_ms = clock::read().wall_ms;
+
     let (mut changes, mut errors) = (Vec::new(), Vec::new());
     for topic in &request.topics {
         for partition in &topic.partitions {
             let metadata = partition.committed_metadata.as_deref().unwrap_or_default();
-            let error = if broker.topics.partition(&topic.name, partition.partition_index).is_none() {
-                Some(ResponseError::UnknownTopicOrPartition)
-            } else if metadata.len() > METADATA_BYTES_MAX {
-                Some(ResponseError::OffsetMetadataTooLarge)
-            } else {
-                None
+            let error = match broker.topics.log(&topic.name, partition.partition_index) {
+                None => Some(ResponseError::UnknownTopicOrPartition),
+                Some(_) if metadata.len() > METADATA_BYTES_MAX => Some(ResponseError::OffsetMetadataTooLarge),
+                Some(log) => {
+                    let mut committed = Committed::new(partition.committed_offset);
+                    committed.leader_epoch = partition.committed_leader_epoch;
+                    committed.metadata = metadata.to_owned();
+                    changes.push((log, Some(committed)));
+                    None
+                }
             };
-            if error.is_none() {
-                let committed = Committed {
-                    offset: partition.committed_offset,
-                    leader_epoch: partition.committed_leader_epoch,
-                    metadata: metadata.to_owned(),
-                    at_ms,
-                };
-                changes.push(((topic.name.to_string(), partition.partition_index), Some(committed)));
-            }
             errors.push(error);
         }
     }
-    let committed = broker.groups.commit(&request.group_id, asker, changes).await;
+    let committed = broker.groups.commit(&broker.node, &request.group_id, asker, &changes).await;
     let mut errors = errors.into_iter();
     let topics = request.topics.iter().map(|topic| {
         let partitions = topic.partitions.iter().map(|partition| {

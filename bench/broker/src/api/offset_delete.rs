@@ -1,7 +1,7 @@
 //! OffsetDelete: what a group has committed of some partitions is taken back.
 
 use crate::broker::Broker;
-use crate::groups::offsets::Place;
+use crate::errors;
 use kafka_protocol::ResponseError;
 use kafka_protocol::messages::offset_delete_response::{OffsetDeleteResponsePartition, OffsetDeleteResponseTopic};
 use kafka_protocol::messages::{OffsetDeleteRequest, OffsetDeleteResponse};
@@ -9,7 +9,7 @@ use kafka_protocol::messages::{OffsetDeleteRequest, OffsetDeleteResponse};
 pub(super) async fn answer(broker: &Broker, request: OffsetDeleteRequest) -> OffsetDeleteResponse {
     let answer = OffsetDeleteResponse::default();
     let group = &*request.group_id;
-    if !broker.groups.is_known(group) {
+    if !broker.groups.is_known(&broker.node, group) {
         return answer.with_error_code(ResponseError::GroupIdNotFound.code());
     }
     let mut topics = Vec::new();
@@ -17,23 +17,17 @@ pub(super) async fn answer(broker: &Broker, request: OffsetDeleteRequest) -> Off
         let is_subscribed = broker.groups.look_at(group, |group| {
             group.is_some_and(|group| group.members.values().any(|member| member.subscribes_to(&topic.name)))
         });
-        let (known, unknown): (Vec<Place>, Vec<Place>) = topic
-            .partitions
-            .iter()
-            .map(|of| (topic.name.to_string(), of.partition_index))
-            .partition(|(name, index)| broker.topics.partition(name, *index).is_some());
+        let logs = Vec::from_iter(topic.partitions.iter().map(|of| broker.topics.log(&topic.name, of.partition_index)));
+        let changes = Vec::from_iter(logs.iter().flatten().map(|log| (log.clone(), None)));
         let error = if is_subscribed {
             Some(ResponseError::GroupSubscribedToTopic)
         } else {
-            broker.groups.forget(group, Some(&known)).await.err()
+            broker.node.commit(group, &changes).await.err().map(errors::of_commit)
         };
-        let results = known
-            .iter()
-            .map(|place| (place.1, error))
-            .chain(unknown.iter().map(|place| (place.1, Some(ResponseError::UnknownTopicOrPartition))));
-        let partitions = results.map(|(index, error)| {
+        let partitions = topic.partitions.iter().zip(logs).map(|(of, log)| {
+            let error = if log.is_some() { error } else { Some(ResponseError::UnknownTopicOrPartition) };
             OffsetDeleteResponsePartition::default()
-                .with_partition_index(index)
+                .with_partition_index(of.partition_index)
                 .with_error_code(error.map_or(0, |error| error.code()))
         });
         topics.push(

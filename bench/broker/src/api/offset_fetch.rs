@@ -2,7 +2,6 @@
 
 use super::each_once;
 use crate::broker::Broker;
-use crate::groups::offsets::{Committed, Place};
 use kafka_protocol::ResponseError;
 use kafka_protocol::messages::offset_fetch_response::{
     OffsetFetchResponseGroup, OffsetFetchResponsePartition, OffsetFetchResponsePartitions, OffsetFetchResponseTopic,
@@ -11,14 +10,13 @@ use kafka_protocol::messages::offset_fetch_response::{
 use kafka_protocol::messages::{OffsetFetchRequest, OffsetFetchResponse, TopicName};
 use kafka_protocol::protocol::StrBytes;
 use std::collections::BTreeMap;
+use strandline_sweeper::node::Committed;
 
 /// Offsets by topic, and by partition within it: each once, however often it is asked for.
 type Found = BTreeMap<String, BTreeMap<i32, Option<Committed>>>;
 
 pub(super) fn answer(broker: &Broker, request: OffsetFetchRequest, version: i16) -> OffsetFetchResponse {
-    let is_open = broker.groups.is_open();
-    // Nothing was ever committed where there is no place for it; a client that asks finds its coordinator first.
-    let error = if is_open { 0 } else { ResponseError::NotCoordinator.code() };
+    let error = if broker.node.has_offsets() { 0 } else { ResponseError::NotCoordinator.code() };
     if version < 8 {
         let wanted = request
             .topics
@@ -52,18 +50,18 @@ fn topic_name(name: String) -> TopicName {
 
 /// What a group has committed of these partitions, or of all.
 fn find(broker: &Broker, group: &str, wanted: Option<Vec<(String, Vec<i32>)>>) -> Found {
-    let (committed, mut found) = (broker.groups.committed(), Found::new());
-    let mut add = |(topic, partition): Place, of: Option<Committed>| {
-        found.entry(topic).or_default().insert(partition, of);
-    };
-    match wanted {
-        None => committed.of(group).for_each(|(place, of)| add(place.clone(), Some(of.clone()))),
-        Some(wanted) => {
-            for place in wanted.into_iter().flat_map(|(topic, of)| of.into_iter().map(move |at| (topic.clone(), at))) {
-                let of = committed.get(group, &place).cloned();
-                add(place, of);
-            }
+    let mut found = Found::new();
+    let Some(wanted) = wanted else {
+        for (log, committed) in broker.node.committed_by(group) {
+            let Some(topic) = log.id().topic.as_readable() else { continue };
+            found.entry(topic.to_owned()).or_default().insert(log.id().range.get() as i32, Some(committed));
         }
+        return found;
+    };
+    for (topic, partitions) in wanted {
+        let committed =
+            |index| (index, broker.topics.log(&topic, index).and_then(|log| broker.node.committed(group, log.id())));
+        found.entry(topic.clone()).or_default().extend(partitions.into_iter().map(committed));
     }
     found
 }

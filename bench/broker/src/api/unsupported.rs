@@ -3,6 +3,7 @@
 use crate::frame::Frame;
 use bytes::BytesMut;
 use kafka_protocol::ResponseError;
+use kafka_protocol::messages;
 use kafka_protocol::messages::{
     AddOffsetsToTxnResponse, AlterPartitionReassignmentsResponse, ApiKey, ConsumerGroupHeartbeatResponse,
     CreateDelegationTokenResponse, DescribeAclsResponse, DescribeClientQuotasResponse, DescribeDelegationTokenResponse,
@@ -16,7 +17,7 @@ use kafka_protocol::protocol::StrBytes;
 pub(super) fn answer(frame: &Frame) -> BytesMut {
     let is_known = frame.api().is_some_and(|key| {
         let versions = key.valid_versions();
-        (versions.min..=versions.max).contains(&frame.version)
+        (0..=versions.max).contains(&frame.version)
     });
     // SASL is handled before the session starts.
     let is_sasl = is_known && matches!(frame.api(), Some(ApiKey::SaslHandshake | ApiKey::SaslAuthenticate));
@@ -27,11 +28,14 @@ pub(super) fn answer(frame: &Frame) -> BytesMut {
             _ => "this connection is already authenticated, or the broker has no users".to_owned(),
         }))
     };
+    // A client that ignores ApiVersions sends version 0. Where Kafka has dropped that, the response did not change.
+    let version = frame.api().map_or(0, |key| frame.version.max(key.valid_versions().min));
     // Each request with its answer, where that has a place for an error of the whole, and for a message.
     macro_rules! said {
         ($($request:ident: $answer:ident $(. $with_message:ident)?),* $(,)?) => {
             match frame.api().filter(|_| is_known) {
-                $(Some(ApiKey::$request) => frame.answer(&$answer::default().with_error_code(error)$(.$with_message(text()))?),)*
+                $(Some(ApiKey::$request) => frame.answer_in(&$answer::default().with_error_code(error)$(.$with_message(text()))?, version),)*
+                Some(key) => itemized(frame, key, version, text()),
                 _ => None,
             }
         };
@@ -45,7 +49,7 @@ pub(super) fn answer(frame: &Frame) -> BytesMut {
         DescribeClientQuotas: DescribeClientQuotasResponse.with_error_message,
         DescribeDelegationToken: DescribeDelegationTokenResponse,
         DescribeUserScramCredentials: DescribeUserScramCredentialsResponse.with_error_message,
-        ElectLeaders: ElectLeadersResponse,
+
         EndTxn: EndTxnResponse,
         ExpireDelegationToken: ExpireDelegationTokenResponse,
         ListPartitionReassignments: ListPartitionReassignmentsResponse.with_error_message,
@@ -55,4 +59,62 @@ pub(super) fn answer(frame: &Frame) -> BytesMut {
         SaslHandshake: SaslHandshakeResponse,
     );
     said.unwrap_or_else(|| frame.error(error))
+}
+
+/// For responses that have an error only for each item. The request is not read, so they get one item.
+fn itemized(frame: &Frame, key: ApiKey, version: i16, text: Option<StrBytes>) -> Option<BytesMut> {
+    let error = ResponseError::UnsupportedVersion.code();
+    macro_rules! refused {
+        ($item:ty) => {
+            vec![<$item>::default().with_error_code(error).with_error_message(text)]
+        };
+    }
+    match key {
+        ApiKey::CreateAcls => {
+            let results = refused!(messages::create_acls_response::AclCreationResult);
+            frame.answer_in(&messages::CreateAclsResponse::default().with_results(results), version)
+        }
+        ApiKey::DeleteAcls => {
+            let results = refused!(messages::delete_acls_response::DeleteAclsFilterResult);
+            frame.answer_in(&messages::DeleteAclsResponse::default().with_filter_results(results), version)
+        }
+        ApiKey::AlterClientQuotas => {
+            let results = refused!(messages::alter_client_quotas_response::EntryData);
+            frame.answer(&messages::AlterClientQuotasResponse::default().with_entries(results))
+        }
+        ApiKey::AlterUserScramCredentials => {
+            let results = refused!(messages::alter_user_scram_credentials_response::AlterUserScramCredentialsResult);
+            frame.answer(&messages::AlterUserScramCredentialsResponse::default().with_results(results))
+        }
+        ApiKey::ElectLeaders => {
+            let results = refused!(messages::elect_leaders_response::PartitionResult);
+            let topic =
+                messages::elect_leaders_response::ReplicaElectionResult::default().with_partition_result(results);
+            frame.answer(
+                &ElectLeadersResponse::default()
+                    .with_error_code(if version > 0 { error } else { 0 })
+                    .with_replica_election_results(vec![topic]),
+            )
+        }
+        ApiKey::AddPartitionsToTxn if version < 4 => {
+            use messages::add_partitions_to_txn_response::{
+                AddPartitionsToTxnPartitionResult, AddPartitionsToTxnTopicResult,
+            };
+            let topic = AddPartitionsToTxnTopicResult::default().with_results_by_partition(vec![
+                AddPartitionsToTxnPartitionResult::default().with_partition_error_code(error),
+            ]);
+            frame.answer(
+                &messages::AddPartitionsToTxnResponse::default().with_results_by_topic_v3_and_below(vec![topic]),
+            )
+        }
+        ApiKey::TxnOffsetCommit => {
+            use messages::txn_offset_commit_response::{
+                TxnOffsetCommitResponsePartition, TxnOffsetCommitResponseTopic,
+            };
+            let topic = TxnOffsetCommitResponseTopic::default()
+                .with_partitions(vec![TxnOffsetCommitResponsePartition::default().with_error_code(error)]);
+            frame.answer(&messages::TxnOffsetCommitResponse::default().with_topics(vec![topic]))
+        }
+        _ => None,
+    }
 }

@@ -2,15 +2,16 @@
 
 use super::group::Group;
 use super::member::{Entering, Joined, Synced};
-use super::offsets::{self, Committed, Place, Table};
+use crate::errors;
 use bytes::Bytes;
 use kafka_protocol::ResponseError;
 use std::collections::{BTreeMap, HashMap, HashSet};
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Mutex, MutexGuard, OnceLock, PoisonError};
+use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
-use strandline::{Log, Offset, ReadError};
+use strandline::Log;
 use strandline_sweeper::clock;
+use strandline_sweeper::node::{Committed, Node};
 use tokio::sync::Notify;
 use tokio::sync::oneshot::Receiver;
 
@@ -22,9 +23,6 @@ const MEMBERS_BYTES_MAX: usize = 64 << 20;
 
 /// The longest name of a group, in bytes: it is kept for as long as the group.
 const NAME_BYTES_MAX: usize = 1 << 10;
-
-/// How many offsets are taken back by one append.
-const FORGOTTEN_AT_ONCE: usize = 1_000;
 
 /// The shortest and the longest time for which a member may be silent.
 const SESSIONS: std::ops::RangeInclusive<Duration> = Duration::from_millis(100)..=Duration::from_secs(1_800);
@@ -42,9 +40,9 @@ pub(crate) type Asker<'a> = (&'a str, Option<&'a str>, i32);
 #[derive(Debug, Default)]
 pub(crate) struct Groups {
     all: Mutex<All>,
-    committed: Mutex<Table>,
+
     usage: Mutex<Usage>,
-    log: OnceLock<Log>,
+
     changed: Notify,
     named: AtomicU64,
 }
@@ -88,23 +86,6 @@ fn locked<T>(of: &Mutex<T>) -> MutexGuard<'_, T> {
 }
 
 impl Groups {
-    /// Takes over what was committed before. It blocks.
-    ///
-    /// # Errors
-    /// What the log answers.
-    pub(crate) fn open(&self, log: Log) -> Result<(), ReadError> {
-        if self.log.get().is_none() {
-            *locked(&self.committed) = Table::replay(&log)?;
-            let _ = self.log.set(log);
-        }
-        Ok(())
-    }
-
-    /// Whether commits have somewhere to go.
-    pub(crate) fn is_open(&self) -> bool {
-        self.log.get().is_some()
-    }
-
     /// Does something with a group that is there, or may come into being, and that takes so many bytes more.
     fn with<T>(
         &self,
@@ -117,6 +98,9 @@ impl Groups {
         }
         let mut all = locked(&self.all);
         let All { groups, bytes } = &mut *all;
+        if groups.len() >= GROUPS_MAX {
+            groups.retain(|_, group| !group.is_forgotten());
+        }
         if !groups.contains_key(name) && groups.len() >= GROUPS_MAX {
             return Err(ResponseError::PolicyViolation);
         }
@@ -128,7 +112,8 @@ impl Groups {
         group.go_on(now);
         let done = work(group, now);
         *bytes = *bytes - before + group.bytes();
-        if group.is_forgotten() {
+        // One that had members stays listed as empty, until it is deleted or the hourly expiry.
+        if group.is_forgotten() && group.protocol_type.is_empty() {
             groups.remove(name);
         }
         drop(all);
@@ -188,21 +173,17 @@ impl Groups {
     }
 
     /// Whether a group has members or offsets.
-    pub(crate) fn is_known(&self, name: &str) -> bool {
-        self.look_at(name, |group| group.is_some()) || self.committed().has(name)
-    }
-
-    /// What was committed.
-    pub(crate) fn committed(&self) -> MutexGuard<'_, Table> {
-        locked(&self.committed)
+    pub(crate) fn is_known(&self, node: &Node, name: &str) -> bool {
+        self.look_at(name, |group| group.is_some()) || !node.committed_by(name).is_empty()
     }
 
     /// Commits offsets, or takes them back; durable when this is done.
     pub(crate) async fn commit(
         &self,
+        node: &Node,
         name: &str,
         asker: Asker<'_>,
-        changes: Vec<(Place, Option<Committed>)>,
+        changes: &[(Log, Option<Committed>)],
     ) -> Result<(), ResponseError> {
         self.with(name, 0, |group, now| group.may_commit(asker, now))??;
         {
@@ -212,82 +193,31 @@ impl Groups {
             }
             usage.used.insert(name.to_owned(), Instant::now());
         }
-        let is_new = !self.committed().has(name);
-        if is_new && self.committed().groups().count() >= GROUPS_MAX {
-            return Err(ResponseError::PolicyViolation);
-        }
-        self.store(name, changes).await
+        node.commit(name, changes).await.map_err(errors::of_commit)
     }
 
-    async fn store(&self, name: &str, changes: Vec<(Place, Option<Committed>)>) -> Result<(), ResponseError> {
-        let log = self.log.get().ok_or(ResponseError::CoordinatorNotAvailable)?;
-        if changes.is_empty() {
-            return Ok(());
-        }
-        let batch = offsets::batch(log, name, &changes).map_err(|why| {
-            tracing::warn!(group = name, why, "cannot encode committed offsets");
-            ResponseError::InvalidCommitOffsetSize
-        })?;
-        // A store that has too much in hand is asked again by the client.
-        let appending = log.append(batch).map_err(|_| ResponseError::CoordinatorLoadInProgress)?;
-        let receipt = appending.await.map_err(|error| {
-            tracing::warn!(group = name, %error, "offset commit failed");
-            ResponseError::CoordinatorNotAvailable
-        })?;
-        let mut committed = self.committed();
-        for (number, (place, of)) in (0..).zip(changes) {
-            committed.note(name, &place, of, Offset(receipt.first.0 + number));
-        }
+    /// Deletes a group without members, and its offsets.
+    pub(crate) async fn delete(&self, node: &Node, name: &str) -> Result<(), ResponseError> {
+        node.delete_group(name).await.map_err(errors::of_commit)?;
+        locked(&self.all).groups.retain(|other, group| other != name || !group.is_forgotten());
         Ok(())
-    }
-
-    /// Takes back what a group without members has committed: all of it, or of these partitions.
-    pub(crate) async fn forget(&self, name: &str, only: Option<&[Place]>) -> Result<(), ResponseError> {
-        let places: Vec<Place> = match only {
-            Some(only) => only.to_vec(),
-            None => self.committed().of(name).map(|(place, _)| place.clone()).collect(),
-        };
-        for places in places.chunks(FORGOTTEN_AT_ONCE) {
-            self.store(name, places.iter().map(|place| (place.clone(), None)).collect()).await?;
-        }
-        Ok(())
-    }
-
-    /// Takes back what was committed of a topic that is gone: another one of its name begins anew.
-    pub(crate) async fn forget_topic(&self, topic: &str) {
-        let places = self.committed().of_topic(topic);
-        for of_group in places.chunk_by(|(one, _), (other, _)| one == other) {
-            let Some((group, _)) = of_group.first() else { continue };
-            let places: Vec<_> = of_group.iter().map(|(_, place)| place.clone()).collect();
-            if let Err(error) = self.forget(group, Some(&places)).await {
-                tracing::warn!(group, topic, ?error, "cannot delete a deleted topic's offsets until the next start");
-            }
-        }
-    }
-
-    /// The same for all topics that are not there: the broker may have died before it had taken them back.
-    pub(crate) async fn forget_others(&self, is_there: impl Fn(&str) -> bool) {
-        let gone = self.committed().topics().into_iter().filter(|topic| !is_there(topic)).collect::<Vec<_>>();
-        for topic in gone {
-            self.forget_topic(&topic).await;
-        }
     }
 
     /// Has time pass for the groups, until it is dropped.
-    pub(crate) async fn keep_time(&self) {
+    pub(crate) async fn keep_time(&self, node: &Node) {
         let mut swept = Instant::now();
         loop {
             let now = Instant::now();
             let due = {
                 let All { groups, bytes } = &mut *locked(&self.all);
                 groups.values_mut().for_each(|group| group.go_on(now));
-                groups.retain(|_, group| !group.is_forgotten());
+                groups.retain(|_, group| !group.is_forgotten() || !group.protocol_type.is_empty());
                 *bytes = groups.values().map(Group::bytes).sum();
                 groups.values().filter_map(Group::due).min()
             };
             if now.duration_since(swept) > Duration::from_secs(3_600) {
                 swept = now;
-                self.expire(now).await;
+                self.expire(node, now).await;
             }
             let next = due.map_or(Duration::from_secs(3_600), |due| due.saturating_duration_since(now));
             tokio::select! {
@@ -299,11 +229,12 @@ impl Groups {
     }
 
     /// Takes back the offsets of groups that nobody has used for long.
-    async fn expire(&self, now: Instant) {
-        let all: Vec<String> = self.committed().groups().cloned().collect();
+    async fn expire(&self, node: &Node, now: Instant) {
+        locked(&self.all).groups.retain(|_, group| !group.is_forgotten());
+        let all = node.groups();
         let old = locked(&self.usage).look(&all, now, |group| self.has_members(group));
         for group in old {
-            if let Err(error) = self.forget(&group, None).await {
+            if let Err(error) = self.delete(node, &group).await {
                 tracing::warn!(group, ?error, "cannot delete expired offsets");
             }
             locked(&self.usage).going.remove(&group);

@@ -209,6 +209,8 @@ impl Group {
         self.generation = self.generation.wrapping_add(1).max(1);
         if self.members.is_empty() {
             self.phase = Phase::Empty;
+            // Nothing counts it against the memory limit any more.
+            self.protocol_type = self.protocol_type.chars().take(64).collect();
             (self.protocol, self.leader) = (String::new(), String::new());
             return;
         }

@@ -1,12 +1,10 @@
 //! Consumer groups: who is in one, what each member reads, and how far the group has come.
 //!
-//! `group` is one group as a machine of states, without a clock or a runtime of its own; `coordinator` keeps all of them and has time pass; `offsets` keeps what was
-//! committed, in a compacted topic of the store.
+//! `group` is one group as a machine of states, without a clock or a runtime of its own; `coordinator` keeps all of them and has time pass. The node has their offsets.
 
 mod coordinator;
 mod group;
 mod member;
-pub(crate) mod offsets;
 
 pub(crate) use coordinator::Groups;
 pub(crate) use group::{Group, Phase};

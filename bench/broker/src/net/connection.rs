@@ -1,4 +1,4 @@
-//! A connection: requests are read and answered in their order. It holds a small buffer while it rests, what it was allowed for a large request or
+//! A connection: requests are read and answered in their order. It holds no buffer while it rests, what it was allowed for a large request or
 //! answer, and no more requests than its limit; a client that does not go on is let go.
 
 use super::greeting::greet;
@@ -10,17 +10,22 @@ use crate::frame::Frame;
 use crate::limits::{Limits, SMALL_BYTES};
 use crate::memory::Held;
 use crate::old_data;
+use crate::output::Output;
 use bytes::BytesMut;
 use kafka_protocol::messages::ApiKey;
 use std::net::SocketAddr;
+use std::rc::Rc;
 use std::sync::Arc;
 use std::task::{Context, Poll};
 use std::time::Duration;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, mpsc, watch};
 use tokio::time::Instant;
 
-/// The buffer of a connection that rests, in bytes.
+/// The largest request before authentication, in bytes.
 const BUFFER_BYTES: usize = 4 << 10;
+
+/// A larger request is most likely read only to be refused.
+const OVERSIZED_BYTES: usize = 16 << 20;
 
 /// A request that waits for its answer, and its part of what the connection may hold.
 type Queued = (Waiting, OwnedSemaphorePermit);
@@ -33,6 +38,8 @@ pub(super) async fn serve(broker: Arc<Broker>, line: Line, peer: SocketAddr, mut
     let (queue, queued) = mpsc::channel(broker.limits.requests_max);
     let mut writing = std::pin::pin!(write(&line, queued, &broker));
     let end = tokio::select! {
+        // Reading first lets a request that it queues be served in the same poll.
+        biased;
         end = read(&broker, (&line, peer), queue, &mut stop) => end,
         end = &mut writing => end.err(),
     };
@@ -54,32 +61,45 @@ async fn read(
     queue: mpsc::Sender<Queued>,
     stop: &mut watch::Receiver<bool>,
 ) -> Option<End> {
-    let mut buffer = BytesMut::with_capacity(BUFFER_BYTES);
+    let mut buffer = BytesMut::new();
     let greeted = tokio::select! {
         greeted = greet(broker, (line, peer), &mut buffer) => greeted,
         _ = stop.wait_for(|stops| *stops) => return Some(End::Stopped),
     };
-    let actor = match greeted {
-        Ok(actor) => actor,
+    let client = match greeted {
+        Ok(actor) => Rc::new(api::Client::new(actor)),
         Err(end) => return Some(end),
     };
     let most = broker.limits.waiting_bytes_max;
     let room = Arc::new(Semaphore::new(most));
+    let mut stopped = std::pin::pin!(stop.wait_for(|stops| *stops));
     loop {
         let next = tokio::select! {
             next = read_frame(broker, line, &mut buffer, Allowed::All) => next,
-            _ = stop.wait_for(|stops| *stops) => return Some(End::Stopped),
+            _ = &mut stopped => return Some(End::Stopped),
         };
         let (frame, held) = match next {
             Ok(frame) => frame,
             Err(end) => return Some(end),
         };
         // What is stored is copied out of the frame, which is gone when this has returned.
-        let waiting = api::take(broker, frame, &actor).await;
+        let taken = if api::is_produce(&frame) {
+            let buffered = std::iter::from_fn(|| buffered_produce(&mut buffer, &broker.limits)).take(queue.capacity());
+            match std::iter::once(Ok(frame)).chain(buffered).collect() {
+                Ok(frames) => api::take_produces(broker, frames).await,
+                Err(end) => return Some(end),
+            }
+        } else {
+            vec![api::take(broker, frame, &client)]
+        };
+        if held.is_some() {
+            // The rest of the buffer would keep all of its memory.
+            buffer = BytesMut::from(&buffer[..]);
+        }
         drop(held);
-        let part = room.clone().acquire_many_owned(waiting.bytes.min(most) as u32).await.ok()?;
-        if queue.send((waiting, part)).await.is_err() {
-            return None;
+        for waiting in taken {
+            let part = room.clone().acquire_many_owned(waiting.bytes.min(most) as u32).await.ok()?;
+            queue.send((waiting, part)).await.ok()?;
         }
     }
 }
@@ -132,15 +152,24 @@ pub(super) async fn read_frame(
         // Who only says that much will come holds nothing for it.
         if held.is_none() && length.is_some() && buffer.len() >= whole.min(SMALL_BYTES) {
             let asked = Instant::now();
-            held = broker.memory.take(whole).await;
+            let is_oversized = whole > OVERSIZED_BYTES.max(2 * broker.store().config().batch_bytes_max as usize);
+            held = if is_oversized { &broker.oversized_memory } else { &broker.memory }.take(whole).await;
             deadline += asked.elapsed();
         }
         if length.is_some() && buffer.len() >= whole {
             let frame = buffer.split_to(whole).split_off(4).freeze();
             return Ok((Frame::read(frame).map_err(|_| End::Unreadable)?, held));
         }
-        make_room(buffer, if held.is_some() { whole } else { whole.min(SMALL_BYTES) });
         let has_rested = buffer.is_empty();
+        if has_rested {
+            *buffer = BytesMut::new();
+            line.readable(deadline).await?;
+        }
+        // The extra space shows whether a read has emptied the socket.
+        let wanted = if held.is_some() { whole + BUFFER_BYTES } else { SMALL_BYTES };
+        if buffer.capacity() < whole.min(wanted) {
+            buffer.reserve(wanted - buffer.len());
+        }
         line.read(buffer, deadline).await?;
         if has_rested {
             deadline = allowed.until(limits.stall_max);
@@ -148,18 +177,14 @@ pub(super) async fn read_frame(
     }
 }
 
-/// Room for the rest of a request. A buffer that was large and is empty begins small again.
-fn make_room(buffer: &mut BytesMut, whole: usize) {
-    // What is left behind a large request has no room, and holds all of its memory.
-    let is_rest = buffer.capacity() > BUFFER_BYTES || buffer.capacity() == 0;
-    if buffer.is_empty() && whole <= BUFFER_BYTES && is_rest {
-        *buffer = BytesMut::new();
-    }
-    // A read that filled the buffer shows a client that sends much at once.
-    let piece = if buffer.len() >= BUFFER_BYTES.min(buffer.capacity()) { SMALL_BYTES } else { BUFFER_BYTES };
-    if buffer.capacity() == buffer.len() || buffer.capacity() < whole {
-        buffer.reserve(whole.saturating_sub(buffer.len()).max(piece));
-    }
+/// Takes the next request if it is a Produce that has fully arrived.
+fn buffered_produce(buffer: &mut BytesMut, limits: &Limits) -> Option<Result<Frame, End>> {
+    let &[a, b, c, d, 0, 0, 0, version] = buffer.first_chunk()? else { return None };
+    let length = u32::from_be_bytes([a, b, c, d]) as usize;
+    let (first, last) = crate::shape::versions(ApiKey::Produce)?;
+    let is_ready =
+        length + 4 <= buffer.len() && length <= limits.frame_bytes_max && (first..=last).contains(&version.into());
+    is_ready.then(|| Frame::read(buffer.split_to(length + 4).split_off(4).freeze()).map_err(|_| End::Unreadable))
 }
 
 fn poll((waiting, _): &mut Queued, context: &mut Context<'_>) -> Poll<Result<Answer, Unreadable>> {
@@ -169,7 +194,7 @@ fn poll((waiting, _): &mut Queued, context: &mut Context<'_>) -> Poll<Result<Ans
 /// Writes answers in the order of their requests; small ones that are ready go together.
 async fn write(line: &Line, mut queue: mpsc::Receiver<Queued>, broker: &Broker) -> Result<(), End> {
     let patience = broker.limits.stall_max;
-    let (mut out, mut held, mut waiting) = (BytesMut::new(), None, None);
+    let (mut out, mut held, mut waiting) = (Output::default(), None, None);
     loop {
         let next = match waiting.take() {
             Some(next) => Some(next),
@@ -195,12 +220,10 @@ async fn write(line: &Line, mut queue: mpsc::Receiver<Queued>, broker: &Broker) 
             let answer = answer.map_err(|_: Unreadable| End::Unreadable)?;
             if answer.is_old {
                 line.send(std::mem::take(&mut out), Instant::now() + patience).await?;
-                send_old(line, broker, answer.frame).await?;
+                send_old(line, broker, answer.frame.flatten()).await?;
                 held = None;
-            } else if out.is_empty() {
-                (out, held) = (answer.frame, answer.held);
             } else {
-                out.extend_from_slice(&answer.frame);
+                out.append(answer.frame);
                 held = held.or(answer.held);
             }
         }

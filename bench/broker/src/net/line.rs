@@ -1,15 +1,15 @@
 //! A line to a client: its socket, or TLS over it. What is read and sent is plain on this side of it.
 
 use super::socket::{self, End};
+use crate::output::Output;
 use bytes::{BufMut, BytesMut};
 use rustls::{ServerConfig, ServerConnection};
 use std::cell::RefCell;
 use std::io::{BufRead, ErrorKind, Write};
-use std::net::Shutdown;
 use std::sync::Arc;
 use std::time::Duration;
+use tokio::net::TcpStream;
 use tokio::time::Instant;
-use tokio_uring::net::TcpStream;
 
 /// What is read of the socket at once below TLS, in bytes: little from a client that rests, more from one that sends much.
 const PIECE_BYTES: std::ops::RangeInclusive<usize> = 4 << 10..=64 << 10;
@@ -47,6 +47,15 @@ impl Line {
         }
     }
 
+    /// Waits for the client without a buffer.
+    pub(crate) async fn readable(&self, deadline: Instant) -> Result<(), End> {
+        // TLS wants no more input while it has plain text to give.
+        if self.tls.as_ref().is_some_and(|tls| !tls.borrow().wants_read()) {
+            return Ok(());
+        }
+        socket::readable(&self.stream, deadline).await
+    }
+
     /// Adds what comes next to a buffer that has room.
     pub(crate) async fn read(&self, buffer: &mut BytesMut, deadline: Instant) -> Result<(), End> {
         let Some(tls) = &self.tls else { return socket::read(&self.stream, buffer, deadline).await };
@@ -62,8 +71,9 @@ impl Line {
     }
 
     /// Sends all of it. However little the client takes at a time, it has one time for all.
-    pub(crate) async fn send(&self, bytes: BytesMut, deadline: Instant) -> Result<(), End> {
+    pub(crate) async fn send(&self, bytes: impl Into<Output>, deadline: Instant) -> Result<(), End> {
         let Some(tls) = &self.tls else { return socket::send(&self.stream, bytes, deadline).await };
+        let bytes = bytes.into().flatten();
         let mut left = &bytes[..];
         while !left.is_empty() {
             let taken = tls.borrow_mut().writer().write(left)?;
@@ -82,14 +92,13 @@ impl Line {
         socket::send(&self.stream, sealed.into_inner(), deadline).await
     }
 
-    /// Ends it, with the reason where TLS has one. An operation on the socket that is still under way ends by this, and lets go of it.
+    /// Ends it, with the reason where TLS has one.
     pub(crate) async fn close(&self) {
         if let Some(tls) = &self.tls {
             tls.borrow_mut().send_close_notify();
             // Who does not listen any more misses nothing.
             let _ = self.flush(tls, Instant::now() + FAREWELL_MAX).await;
         }
-        let _ = self.stream.shutdown(Shutdown::Both);
     }
 }
 

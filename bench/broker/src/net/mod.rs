@@ -1,4 +1,4 @@
-//! The Kafka listener and its connections, on `tokio-uring`.
+//! The Kafka listener and its connections.
 
 mod connection;
 mod greeting;

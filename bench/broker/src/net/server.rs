@@ -1,15 +1,17 @@
-//! The server: takes connections, as many as there may be, until it is told to stop.
+//! Accepts connections and deals them out to the network threads.
 
-use super::connection;
 use super::line::Line;
+use super::{connection, socket};
 use crate::broker::Broker;
-use crate::producers::kept;
-use crate::topics;
+use crate::producer_state;
 use rustls::ServerConfig;
 use std::net::TcpListener;
+use std::net::{SocketAddr, TcpStream};
 use std::sync::Arc;
 use std::time::Duration;
+use tokio::sync::{OwnedSemaphorePermit, mpsc};
 use tokio::sync::{Semaphore, watch};
+use tokio::task::{JoinSet, LocalSet, spawn_local};
 
 /// How long connections are waited for when the broker stops.
 const END_WAIT: Duration = Duration::from_secs(6);
@@ -32,52 +34,108 @@ impl From<TcpListener> for Door {
     }
 }
 
-/// Serves Kafka clients until `stop` completes, then drains pending responses. Requires a `tokio-uring` runtime.
+/// A new connection, with its place under the limit.
+type Accepted = (TcpStream, SocketAddr, OwnedSemaphorePermit);
+
+/// Serves Kafka clients until `stop` completes, then drains pending responses. Requires a `LocalSet` on a current-thread
+/// tokio runtime, such as that of `tokio-uring`. Its thread is the first of the network threads.
 pub async fn serve(broker: Arc<Broker>, door: Door, stop: impl Future<Output = ()>) {
-    let listener = tokio_uring::net::TcpListener::from_std(door.listener);
-    let most = broker.limits.connections_max;
-    let places = Arc::new(Semaphore::new(most));
+    let Some(listener) = socket::listen(door.listener) else { return };
     let (stopping, stops) = watch::channel(false);
-    let mut stop = std::pin::pin!(stop);
-    // Before anybody asks: a new topic of an old name begins anew.
-    broker.groups.forget_others(|topic| broker.topics.get(topic).is_some()).await;
+    let mut local = None;
+    let mut threads = Vec::new();
+    let mut senders = Vec::new();
+    for index in 0..broker.network_threads {
+        let (sender, connections) = mpsc::unbounded_channel();
+        let worker = Worker { broker: broker.clone(), tls: door.tls.clone(), stops: stops.clone(), connections };
+        if index == 0 {
+            local = Some(spawn_local(worker.run()));
+        } else {
+            match worker.spawn() {
+                Ok(thread) => threads.push(thread),
+                Err(error) => {
+                    tracing::warn!(%error, "cannot start more than {index} network threads");
+                    break;
+                }
+            }
+        }
+        senders.push(sender);
+    }
     let keeper = broker.clone();
-    let keeping = tokio_uring::spawn(async move {
-        tokio::join!(
-            keeper.groups.keep_time(),
-            kept::keep_on(&keeper),
-            topics::follow_on(&keeper),
-            crate::timers::run(&keeper)
-        )
-    });
+    let background =
+        spawn_local(async move { tokio::join!(keeper.groups.keep_time(&keeper.node), save_periodically(&keeper)) });
+    // A task of its own, since the local set polls its main future at every wake-up.
+    let accepting = spawn_local(accept(listener, broker.limits.connections_max, senders));
+    stop.await;
+    accepting.abort();
+    background.abort();
+    let _ = stopping.send(true);
+    futures_util::future::OptionFuture::from(local).await;
+    broker.aside(|_| threads.into_iter().for_each(|thread| drop(thread.join()))).await;
+    broker.aside_alone(save).await;
+}
+
+fn save(broker: &Broker) {
+    producer_state::save(&broker.node, &broker.topics.writable());
+}
+
+async fn save_periodically(broker: &Arc<Broker>) {
     loop {
-        let accepted = tokio::select! {
-            accepted = listener.accept() => accepted,
-            () = &mut stop => break,
-        };
-        let (stream, peer) = match accepted {
-            Ok(accepted) => accepted,
+        producer_state::due(&broker.node).await;
+        broker.aside_alone(save).await;
+    }
+}
+
+async fn accept(listener: tokio::net::TcpListener, most: usize, workers: Vec<mpsc::UnboundedSender<Accepted>>) {
+    let places = Arc::new(Semaphore::new(most));
+    for worker in workers.iter().cycle() {
+        match listener.accept().await.and_then(|(stream, peer)| Ok((stream.into_std()?, peer))) {
+            Ok((stream, peer)) => match places.clone().try_acquire_owned() {
+                Ok(place) => drop(worker.send((stream, peer, place))),
+                Err(_) => tracing::warn!(%peer, most, "connection rejected: the --connections limit is reached"),
+            },
             Err(error) => {
                 tracing::warn!(%error, "cannot accept connection");
                 tokio::time::sleep(REFUSED_WAIT).await;
-                continue;
             }
-        };
-        let Ok(place) = places.clone().try_acquire_owned() else {
-            tracing::warn!(%peer, most, "connection rejected: the --connections limit is reached");
-            continue;
-        };
-        let (broker, tls, stops) = (broker.clone(), door.tls.clone(), stops.clone());
-        tokio_uring::spawn(async move {
-            match Line::new(stream, tls.as_ref()) {
-                Ok(line) => connection::serve(broker, line, peer, stops).await,
+        }
+    }
+}
+
+/// One network thread.
+struct Worker {
+    broker: Arc<Broker>,
+    tls: Option<Arc<ServerConfig>>,
+    stops: watch::Receiver<bool>,
+    connections: mpsc::UnboundedReceiver<Accepted>,
+}
+
+impl Worker {
+    fn spawn(self) -> std::io::Result<std::thread::JoinHandle<()>> {
+        let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
+        std::thread::Builder::new()
+            .name("strandline-net".to_owned())
+            .spawn(move || LocalSet::new().block_on(&runtime, self.run()))
+    }
+
+    async fn run(mut self) {
+        let mut tasks = JoinSet::new();
+        while let Some((stream, peer, place)) = self.connections.recv().await {
+            while tasks.try_join_next().is_some() {}
+            match tokio::net::TcpStream::from_std(stream)
+                .map_err(Into::into)
+                .and_then(|stream| Line::new(stream, self.tls.as_ref()))
+            {
+                Ok(line) => {
+                    let serving = Box::pin(connection::serve(self.broker.clone(), line, peer, self.stops.clone()));
+                    tasks.spawn_local(async move {
+                        serving.await;
+                        drop(place);
+                    });
+                }
                 Err(end) => tracing::warn!(%peer, %end, "cannot set up connection"),
             }
-            drop(place);
-        });
+        }
+        let _ = tokio::time::timeout(END_WAIT, async { while tasks.join_next().await.is_some() {} }).await;
     }
-    keeping.abort();
-    let _ = stopping.send(true);
-    let _ = tokio::time::timeout(END_WAIT, places.acquire_many(most as u32)).await;
-    broker.aside_alone(kept::keep).await;
 }

@@ -1,9 +1,15 @@
-//! A socket on the ring: reads into a buffer that grows, and writes to its end. A client that is not done in time is let go.
+//! Reads and writes a socket within a deadline.
 
+use crate::output::Output;
 use bytes::BytesMut;
+use std::io::{ErrorKind, IoSlice};
+use std::time::Duration;
+use tokio::io::Interest;
+use tokio::net::{TcpListener, TcpStream};
 use tokio::time::{Instant, timeout_at};
-use tokio_uring::buf::BoundedBuf;
-use tokio_uring::net::TcpStream;
+
+/// A slower client gets a copy, so that it holds none of the store's buffers.
+const SHARED_WAIT: Duration = Duration::from_millis(100);
 
 /// Why a connection ends.
 #[derive(Debug, thiserror::Error)]
@@ -28,28 +34,75 @@ pub(crate) enum End {
     Io(#[from] std::io::Error),
 }
 
-/// Adds what comes next to a buffer that has room.
-pub(crate) async fn read(stream: &TcpStream, buffer: &mut BytesMut, deadline: Instant) -> Result<(), End> {
-    let begin = buffer.len();
-    let reading = stream.read(std::mem::take(buffer).slice(begin..));
-    let (read, slice) = timeout_at(deadline, reading).await.map_err(|_| End::Stalled)?;
-    *buffer = slice.into_inner();
-    if read? == 0 { Err(End::Left) } else { Ok(()) }
+/// Registers a listener with the current runtime, or logs why not.
+pub(crate) fn listen(listener: std::net::TcpListener) -> Option<TcpListener> {
+    listener
+        .set_nonblocking(true)
+        .and_then(|()| TcpListener::from_std(listener))
+        .inspect_err(|error| tracing::error!(%error, "cannot listen"))
+        .ok()
 }
 
-/// Writes all of it. However little the client takes at a time, it has one time for all.
-pub(crate) async fn send(stream: &TcpStream, bytes: BytesMut, deadline: Instant) -> Result<(), End> {
-    let mut left = bytes.slice_full();
-    while left.bytes_init() > 0 {
-        let writing = stream.write(left).submit();
-        let (written, slice) = timeout_at(deadline, writing).await.map_err(|_| End::Stalled)?;
-        match written? {
-            0 => return Err(End::Left),
-            written if written == slice.bytes_init() => return Ok(()),
-            written => left = slice.slice(written..),
+pub(crate) async fn readable(stream: &TcpStream, deadline: Instant) -> Result<(), End> {
+    Ok(timeout_at(deadline, std::future::poll_fn(|context| stream.poll_read_ready(context)))
+        .await
+        .map_err(|_| End::Stalled)??)
+}
+
+/// Adds what comes next to a buffer that has space.
+pub(crate) async fn read(stream: &TcpStream, buffer: &mut BytesMut, deadline: Instant) -> Result<(), End> {
+    loop {
+        readable(stream, deadline).await?;
+        match stream.try_read_buf(buffer) {
+            Ok(0) => return Err(End::Left),
+            Ok(_) => break,
+            Err(error) if error.kind() == ErrorKind::WouldBlock => {}
+            Err(error) => return Err(error.into()),
         }
     }
+    // A short read has emptied the socket. This thread polls it, so no event can have come since.
+    if buffer.len() < buffer.capacity() {
+        let _ = stream.try_io(Interest::READABLE, || Err::<(), _>(ErrorKind::WouldBlock.into()));
+    }
     Ok(())
+}
+
+/// Writes all of it. The deadline is for the whole, however little the client takes at a time.
+pub(crate) async fn send(stream: &TcpStream, output: impl Into<Output>, deadline: Instant) -> Result<(), End> {
+    let output: Output = output.into();
+    let sent = write_until(stream, &mut output.slices(), deadline.min(Instant::now() + SHARED_WAIT)).await?;
+    if sent == output.len() {
+        return Ok(());
+    }
+    let rest = output.flatten().split_off(sent);
+    if write_until(stream, &mut [IoSlice::new(&rest)], deadline).await? < rest.len() {
+        Err(End::Stalled)
+    } else {
+        Ok(())
+    }
+}
+
+/// Returns how much was written.
+async fn write_until(stream: &TcpStream, mut slices: &mut [IoSlice<'_>], deadline: Instant) -> Result<usize, End> {
+    let mut sent = 0;
+    IoSlice::advance_slices(&mut slices, 0);
+    while !slices.is_empty() {
+        match stream.try_write_vectored(slices) {
+            Ok(0) => return Err(End::Left),
+            Ok(bytes) => {
+                sent += bytes;
+                IoSlice::advance_slices(&mut slices, bytes);
+            }
+            Err(error) if error.kind() == ErrorKind::WouldBlock => {
+                match timeout_at(deadline, stream.writable()).await {
+                    Ok(writable) => writable?,
+                    Err(_) => break,
+                }
+            }
+            Err(error) => return Err(error.into()),
+        }
+    }
+    Ok(sent)
 }
 
 #[cfg(test)]
@@ -69,10 +122,9 @@ mod tests {
             }
         });
         tokio_uring::start(async {
-            let stream = TcpStream::from_std(listener.accept().expect("a connection").0);
+            let stream = listen(listener).expect("a listener").accept().await.expect("a connection").0;
             let sent = send(&stream, BytesMut::zeroed(64 << 20), Instant::now() + Duration::from_millis(400)).await;
             assert!(matches!(sent, Err(End::Stalled)), "{sent:?}");
-            stream.shutdown(std::net::Shutdown::Both).expect("shut down");
         });
         slow.join().expect("read");
     }

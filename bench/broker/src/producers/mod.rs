@@ -1,15 +1,12 @@
-//! Producers that number their batches, so that one that is sent again is stored once, also by a broker that was started again in between: what is known of them is
-//! [kept](kept), and read again from the logs behind that.
+//! The idempotent producers of one partition: decides whether a batch is new, a duplicate or out of order.
 
-pub(crate) mod kept;
 #[cfg(test)]
 mod tests;
 
 use serde::{Deserialize, Serialize};
 use std::collections::{HashMap, VecDeque};
 use std::sync::atomic::{AtomicI64, Ordering};
-use std::sync::{Mutex, MutexGuard, PoisonError};
-use strandline::{LogId, Offset};
+use strandline::Offset;
 use strandline_sweeper::clock;
 
 /// Stored batches per producer that are recognised as duplicates, as in Kafka.
@@ -36,7 +33,7 @@ pub(crate) enum Verdict {
     Stored(Offset),
     /// It is on its way into the store.
     Underway,
-    /// Its write failed, and it may be in the log: [`kept::look`] and then [`Producers::looked`] say more.
+    /// Its write failed, and it may be in the log: a search and then [`Producers::looked`] say more.
     InDoubt,
     /// One before it was refused, and comes first.
     TooEarly,
@@ -138,7 +135,7 @@ impl Known {
 
 /// The producers of one log.
 #[derive(Clone, Debug, Default)]
-struct OfLog {
+pub(crate) struct Producers {
     known: HashMap<i64, Known>,
     /// Counts batches.
     heard: u64,
@@ -146,7 +143,7 @@ struct OfLog {
     kept: (u64, Offset),
 }
 
-impl OfLog {
+impl Producers {
     /// The producer of a batch, by this life of it; none where a newer one is known.
     fn producer(&mut self, Numbered { producer, epoch, sequence, .. }: Numbered) -> Option<&mut Known> {
         if self.known.len() >= PRODUCERS_MAX
@@ -182,18 +179,20 @@ pub(crate) struct Kept {
     counts: Vec<i32>,
 }
 
-/// The producers of all logs.
+/// Assigns producer IDs.
 #[derive(Debug)]
-pub(crate) struct Producers {
-    next: AtomicI64,
-    logs: Mutex<HashMap<LogId, OfLog>>,
+pub(crate) struct ProducerIds(AtomicI64);
+
+impl Default for ProducerIds {
+    fn default() -> ProducerIds {
+        // A million for each millisecond, so that no start repeats those of an earlier one.
+        ProducerIds(AtomicI64::new((clock::read().wall_ms as i64 & ((1 << 42) - 1)) << 20))
+    }
 }
 
-impl Default for Producers {
-    fn default() -> Producers {
-        // Milliseconds with room for a million producers in each, so that no start gives out what an earlier one did.
-        let now_ms = clock::read().wall_ms as i64;
-        Producers { next: AtomicI64::new((now_ms & ((1 << 42) - 1)) << 20), logs: Mutex::default() }
+impl ProducerIds {
+    pub(crate) fn next(&self) -> i64 {
+        self.0.fetch_add(1, Ordering::Relaxed)
     }
 }
 
@@ -207,30 +206,19 @@ fn distance(from: i32, to: i32) -> i32 {
     to.wrapping_sub(from) & i32::MAX
 }
 
-/// What is known of the producer of a batch, unless that is of an old life: a newer one numbers its batches anew.
-fn life_of<'a>(logs: &'a mut HashMap<LogId, OfLog>, log: &LogId, batch: Numbered) -> Option<&'a mut Known> {
-    logs.get_mut(log)?.known.get_mut(&batch.producer).filter(|known| known.epoch == batch.epoch)
-}
-
 impl Producers {
-    /// A number for a new producer.
-    pub(crate) fn begin(&self) -> i64 {
-        self.next.fetch_add(1, Ordering::Relaxed)
-    }
-
-    fn logs(&self) -> MutexGuard<'_, HashMap<LogId, OfLog>> {
-        self.logs.lock().unwrap_or_else(PoisonError::into_inner)
+    /// The producer of a batch, unless it has a newer epoch.
+    fn current(&mut self, batch: Numbered) -> Option<&mut Known> {
+        self.known.get_mut(&batch.producer).filter(|known| known.epoch == batch.epoch)
     }
 
     /// Whether a batch comes next in a log that ends at `end` and has refused so many. One that does is remembered until [`Producers::end`].
-    pub(crate) fn judge(&self, log: &LogId, (end, refusals): (Offset, u64), batch: Numbered) -> Verdict {
-        let mut logs = self.logs();
-        let of_log = logs.entry(log.clone()).or_default();
+    pub(crate) fn judge(&mut self, (end, refusals): (Offset, u64), batch: Numbered) -> Verdict {
         // A new epoch starts at 0. Checked first, so that an invalid batch does not fence the current epoch.
-        if batch.sequence != 0 && of_log.known.get(&batch.producer).is_some_and(|known| batch.epoch > known.epoch) {
+        if batch.sequence != 0 && self.known.get(&batch.producer).is_some_and(|known| batch.epoch > known.epoch) {
             return Verdict::OutOfOrder;
         }
-        let Some(known) = of_log.producer(batch) else { return Verdict::OldEpoch };
+        let Some(known) = self.producer(batch) else { return Verdict::OldEpoch };
         if !known.batches.iter().any(|(_, fate)| fate.is_underway()) {
             known.refusals = refusals;
         }
@@ -266,10 +254,9 @@ impl Producers {
     }
 
     /// What is to be done with a batch that was in doubt, after a look into its log. That had refused so many before the look.
-    pub(crate) fn looked(&self, log: &LogId, refusals: u64, batch: Numbered) -> Verdict {
-        let mut logs = self.logs();
+    pub(crate) fn looked(&mut self, refusals: u64, batch: Numbered) -> Verdict {
         // Where it was forgotten meanwhile, it is judged anew when it comes again.
-        let Some(known) = life_of(&mut logs, log, batch) else { return Verdict::Underway };
+        let Some(known) = self.current(batch) else { return Verdict::Underway };
         let Some(fate) = known.fate(batch.sequence) else { return Verdict::Underway };
         match *fate {
             Fate::Stored(offset) => Verdict::Stored(offset),
@@ -284,35 +271,31 @@ impl Producers {
     }
 
     /// From where on a log has to be looked into for what is in doubt; `None` where nothing is.
-    fn doubts_begin(&self, log: &LogId) -> Option<Offset> {
-        let mut logs = self.logs();
-        let batches = logs.get_mut(log)?.known.values_mut().flat_map(|known| &mut known.batches);
+    pub(crate) fn doubts_begin(&mut self) -> Option<Offset> {
+        let batches = self.known.values_mut().flat_map(|known| &mut known.batches);
         let in_doubt = batches.filter(|(_, fate)| fate.is_in_doubt());
         in_doubt.filter_map(|(_, fate)| fate.may_be_behind().copied()).min()
     }
 
     /// A batch stands in its log, whatever was answered or will be.
-    fn find(&self, log: &LogId, batch: Numbered, at: Offset) {
-        let mut logs = self.logs();
-        let fate = life_of(&mut logs, log, batch).and_then(|known| known.fate(batch.sequence));
+    pub(crate) fn find(&mut self, batch: Numbered, at: Offset) {
+        let fate = self.current(batch).and_then(|known| known.fate(batch.sequence));
         if let Some(fate) = fate.filter(|fate| fate.is_underway() || fate.is_in_doubt()) {
             *fate = Fate::Stored(at);
         }
     }
 
     /// A log was looked into up to here. What is durable never becomes less: what was not found stands behind it, if at all.
-    fn looked_up_to(&self, log: &LogId, end: Offset) {
-        let mut logs = self.logs();
-        let batches = logs.get_mut(log).into_iter().flat_map(|of_log| of_log.known.values_mut());
+    pub(crate) fn looked_up_to(&mut self, end: Offset) {
+        let batches = self.known.values_mut();
         for from in batches.flat_map(|known| &mut known.batches).filter_map(|(_, fate)| fate.may_be_behind()) {
             *from = end.max(*from);
         }
     }
 
     /// What became of a batch that was taken: where it is stored, or that it may come again.
-    pub(crate) fn end(&self, log: &LogId, batch: Numbered, end: End) {
-        let mut logs = self.logs();
-        let Some(known) = life_of(&mut logs, log, batch) else { return };
+    pub(crate) fn end(&mut self, batch: Numbered, end: End) {
+        let Some(known) = self.current(batch) else { return };
         if let Some(fate) = known.fate(batch.sequence) {
             *fate = match (end, *fate) {
                 (End::Stored(offset), _) | (_, Fate::Stored(offset)) => Fate::Stored(offset),
@@ -329,9 +312,8 @@ impl Producers {
     }
 
     /// A batch that is found in a log when the broker starts.
-    fn learn(&self, log: &LogId, batch: Numbered, at: Offset) {
-        let mut logs = self.logs();
-        let Some(known) = logs.entry(log.clone()).or_default().producer(batch) else { return };
+    pub(crate) fn learn(&mut self, batch: Numbered, at: Offset) {
+        let Some(known) = self.producer(batch) else { return };
         let is_known = known.batches.back().is_some_and(|(_, fate)| matches!(fate, Fate::Stored(last) if *last >= at));
         if !is_known {
             known.remember(batch.sequence, batch.records, Fate::Stored(at));
@@ -339,30 +321,18 @@ impl Producers {
         }
     }
 
-    /// Forgets the producers of a log that is gone.
-    pub(crate) fn forget(&self, log: &LogId) {
-        self.logs().remove(log);
-    }
-
-    /// Forgets the producers of logs that are gone.
-    pub(crate) fn retain(&self, is_there: impl Fn(&LogId) -> bool) {
-        self.logs().retain(|log, _| is_there(log));
-    }
-
     /// What is known of a log that ends at `end`, and up to where that holds for all of its batches; `None` where that was kept. A log without such producers counts too:
     /// who starts reads none of it then.
-    fn to_keep(&self, log: &LogId, end: Offset) -> Option<(Offset, Vec<Kept>)> {
-        let mut logs = self.logs();
-        let of_log = logs.entry(log.clone()).or_default();
-        let batches = of_log.known.values_mut().flat_map(|known| &mut known.batches);
+    pub(crate) fn changed_state(&mut self, end: Offset) -> Option<(Offset, Vec<Kept>)> {
+        let batches = self.known.values_mut().flat_map(|known| &mut known.batches);
         // One whose answer nobody has heard yet may be stored already, behind this.
         let from = batches.filter_map(|(_, fate)| fate.may_be_behind().copied()).min();
         let until = from.map_or(end, |from| from.min(end));
-        let known = (of_log.heard, until);
-        if std::mem::replace(&mut of_log.kept, known) == known {
+        let known = (self.heard, until);
+        if std::mem::replace(&mut self.kept, known) == known {
             return None;
         }
-        let kept = of_log.known.iter().map(|(id, known)| {
+        let kept = self.known.iter().map(|(id, known)| {
             // One that was answered before it was durable may be lost yet.
             let stored = known.batches.iter().map_while(|(range, fate)| match fate {
                 Fate::Stored(offset) if *offset < end => Some(((range.first, offset.0), range.count)),
@@ -376,25 +346,21 @@ impl Producers {
         Some((until, kept.collect()))
     }
 
-    /// What was to be kept was not: it is tried again, also where nothing new comes.
-    fn not_kept(&self, log: &LogId) {
-        if let Some(of_log) = self.logs().get_mut(log) {
-            of_log.kept = (u64::MAX, Offset::default());
-        }
+    /// Has the state saved again, even if nothing changes.
+    pub(crate) fn not_kept(&mut self) {
+        self.kept = (u64::MAX, Offset::default());
     }
 
     /// Takes over what was kept.
-    fn take_over(&self, log: &LogId, until: Offset, kept: Vec<Kept>) {
-        let mut logs = self.logs();
-        let of_log = logs.entry(log.clone()).or_default();
-        of_log.kept = (of_log.heard, until);
+    pub(crate) fn take_over(&mut self, until: Offset, kept: Vec<Kept>) {
+        self.kept = (self.heard, until);
         for Kept { id, epoch, next, batches, counts } in kept.into_iter().take(PRODUCERS_MAX) {
             let batches = batches.iter().enumerate().map(|(index, &(first, offset))| {
                 let end = batches.get(index + 1).map_or(next, |(first, _)| *first);
                 let count = counts.get(index).copied().unwrap_or(distance(first, end));
                 (Sequences { first, count }, Fate::Stored(Offset(offset)))
             });
-            of_log.known.insert(id, Known { batches: batches.collect(), ..Known::new(epoch, next) });
+            self.known.insert(id, Known { batches: batches.collect(), ..Known::new(epoch, next) });
         }
     }
 }

@@ -33,7 +33,7 @@ pub fn describe_request(topic: &str) -> DescribeConfigsRequest {
     DescribeConfigsRequest::default().with_resources(vec![resource]).with_include_synonyms(true)
 }
 
-fn describe(client: &mut Client, topic: &str) -> Settings {
+pub fn describe(client: &mut Client, topic: &str) -> Settings {
     let answer = client.ask(4, &describe_request(topic)).expect("an answer");
     let configs = answer.results[0].configs.iter().map(|config| {
         let value = config.value.as_ref().expect("a value").to_string();
@@ -57,7 +57,7 @@ pub fn change_request(topic: &str, operation: i8, setting: &str, value: &str) ->
 }
 
 /// The code and the sentence of the answer to it.
-fn change(client: &mut Client, topic: &str, operation: i8, setting: &str, value: &str) -> (i16, String) {
+pub fn change(client: &mut Client, topic: &str, operation: i8, setting: &str, value: &str) -> (i16, String) {
     let answer = client.ask(1, &change_request(topic, operation, setting, value));
     let answer = &answer.expect("an answer").responses[0];
     (answer.error_code, answer.error_message.as_ref().map(ToString::to_string).unwrap_or_default())
@@ -97,7 +97,7 @@ fn settings_are_a_policy_of_the_topic_and_read_back_with_their_source() {
         (settings["remote.storage.enable"].0.as_str(), settings["local.retention.ms"].0.as_str()),
         ("false", "-2")
     );
-    assert_eq!(settings.len(), 16);
+    assert_eq!(settings.len(), 38);
 
     // Off, a number and nothing are three things.
     assert_eq!(change(client, "t", 0, "retention.ms", "-1").0, 0);
@@ -220,7 +220,7 @@ fn a_topic_grows_is_cut_and_goes_with_its_settings() {
         [(0, 2), (0, 2), (ResponseError::OffsetOutOfRange.code(), -1), (0, 5)]
     );
     assert_eq!(fetch(client, "t", 4).error_code, ResponseError::OffsetOutOfRange.code());
-    let said = std::fs::read_to_string(place.path().join("audit/0.jsonl")).expect("an audit log");
+    let said = std::fs::read_to_string(place.path().join("audit/routine-0.jsonl")).expect("an audit log");
     assert_eq!(
         said.lines().filter(|line| line.contains("log_trimmed") && line.contains("kafka@")).count(),
         3,

@@ -80,7 +80,7 @@ pub fn start_configured(
         directory: "here".to_owned(),
         users: users.map(|users| Arc::new(Users::parse(users.as_bytes()).expect("users"))),
     };
-    let broker = Arc::new(Broker::new(store.clone(), limits, manners).expect("a broker"));
+    let broker = Arc::new(Broker::new(store.clone(), limits, manners).expect("a broker").with_network_threads(2));
     let (stop, stopped) = tokio::sync::oneshot::channel();
     let thread = std::thread::spawn(move || {
         tokio_uring::start(net::serve(broker, Door { listener, tls }, async { drop(stopped.await) }));

@@ -29,7 +29,7 @@ pub fn group(name: &str) -> GroupId {
 }
 
 /// A client of the coordinator, which it has found.
-fn coordinated(broker: &Running) -> Client {
+pub fn coordinated(broker: &Running) -> Client {
     let mut client = broker.client();
     let answer = client.ask(3, &FindCoordinatorRequest::default().with_key(text("g"))).expect("an answer");
     assert_eq!((answer.error_code, answer.port), (0, i32::from(broker.address.port())));
@@ -62,7 +62,7 @@ pub fn sync_request(id: &str, generation: i32) -> SyncGroupRequest {
 }
 
 /// Joins alone, as clients do: newer ones come back with the name that they are given.
-fn join(client: &mut Client, version: i16) -> JoinGroupResponse {
+pub fn join(client: &mut Client, version: i16) -> JoinGroupResponse {
     let first = client.ask(version, &join_request("")).expect("an answer");
     if version < 4 {
         return first;

@@ -1,14 +1,17 @@
 //! Integration tests of the reference broker. `crowd.rs` is a separate binary.
 
 mod admin;
+mod answers;
 mod certificate;
 mod common;
+mod data_path;
 mod destructive;
 mod error_details;
 mod frames;
 mod fuzzing;
 mod groups;
 mod kcat;
+mod lifecycle;
 mod no_room;
 mod operating;
 mod options;

@@ -15,13 +15,13 @@ use strandline_broker::record::{Entries, decompress, own};
 use strandline_ops::commands;
 use strandline_ops::error::{Exit, OpsError};
 
-struct Process {
-    child: Child,
-    addresses: Vec<String>,
+pub struct Process {
+    pub child: Child,
+    pub addresses: Vec<String>,
 }
 
 impl Process {
-    fn start(place: &Path, listen: &str) -> Process {
+    pub fn start(place: &Path, listen: &str) -> Process {
         std::fs::write(place.join("store.toml"), "").expect("written");
         let mut command = Command::new(env!("CARGO_BIN_EXE_strandline-broker"));
         command.env_clear().current_dir(place).args(["--config", "store.toml", "--listen", listen]);
@@ -34,16 +34,25 @@ impl Process {
         Process { child, addresses }
     }
 
-    fn client(&self) -> Client {
+    pub fn client(&self) -> Client {
         Client::connect(self.addresses[0].parse().expect("an address")).expect("connected")
     }
 
-    fn get(&self, path: &str) -> String {
-        let (address, token) = self.addresses[2].trim_start_matches("http://").split_once("/#token=").expect("a URL");
-        let (mut stream, mut response) = (std::net::TcpStream::connect(address).expect("connected"), String::new());
-        write!(stream, "GET {path} HTTP/1.0\r\nauthorization: Bearer {token}\r\n\r\n").expect("sent");
-        stream.read_to_string(&mut response).expect("a response");
+    pub fn get(&self, path: &str) -> String {
+        self.request("GET", path)
+    }
+
+    pub fn request(&self, method: &str, path: &str) -> String {
+        let mut response = String::new();
+        self.send(method, path).read_to_string(&mut response).expect("a response");
         response
+    }
+
+    pub fn send(&self, method: &str, path: &str) -> std::net::TcpStream {
+        let (address, token) = self.addresses[2].trim_start_matches("http://").split_once("/#token=").expect("a URL");
+        let mut stream = std::net::TcpStream::connect(address).expect("connected");
+        write!(stream, "{method} {path} HTTP/1.0\r\nauthorization: Bearer {token}\r\n\r\n").expect("sent");
+        stream
     }
 }
 
@@ -55,7 +64,7 @@ impl Drop for Process {
 
 /// Gives up before the sweeper's regular pass.
 #[track_caller]
-fn until(mut is_done: impl FnMut() -> bool) {
+pub fn until(mut is_done: impl FnMut() -> bool) {
     let started = Instant::now();
     while !is_done() {
         assert!(started.elapsed() < Duration::from_secs(45), "timed out");
@@ -63,7 +72,7 @@ fn until(mut is_done: impl FnMut() -> bool) {
     }
 }
 
-fn a1_b1_a2_b_null() -> Vec<u8> {
+pub fn a1_b1_a2_b_null() -> Vec<u8> {
     let records = [(b"a", Some(&b"1"[..])), (b"b", Some(b"1")), (b"a", Some(b"2")), (b"b", None)];
     own::batch(0, records.into_iter().zip(0..).map(|((key, value), ms)| (Some(ms), Some(&key[..]), value, &[][..])))
 }
@@ -89,15 +98,16 @@ fn topic_configs_alone_make_quiet_topics_expire_and_compact() {
         until(|| {
             let batch = fetch(client, topic, 0).records.expect("records");
             let (header, records) = decompress(&batch).expect("one batch");
-            header.time_max_ms == 2
-                && Entries::new(&records, header.records, 0).flatten().map(|(entry, _)| entry.delta).eq([2])
+            // The last record of a log stays, so that every client reaches its end.
+            header.time_max_ms == 3
+                && Entries::new(&records, header.records, 0).flatten().map(|(entry, _)| entry.delta).eq([2, 3])
         });
     }
     assert_eq!(fetch(client, "kept", 0).records.expect("records"), a1_b1_a2_b_null());
 }
 
 /// Runs the CLI in this process, on the store of a running or stopped broker.
-fn cli(place: &Path, words: &[&str]) -> Result<Exit, OpsError> {
+pub fn cli(place: &Path, words: &[&str]) -> Result<Exit, OpsError> {
     let root = place.join("strandline-data");
     let words = [&["strandline", "--root", root.to_str().expect("text")], words].concat();
     commands::run_matches(&commands::syntax().try_get_matches_from(words).expect("valid syntax"))
@@ -205,7 +215,7 @@ fn the_cli_manages_the_topics_and_groups_of_a_running_broker() {
     assert_eq!(run("group reset g --topic t --to latest --dry-run"), Ok(Exit::Well));
     assert_eq!(run("group reset g --topic t --to 3 --yes"), refused("out_of_range"), "partition 1 is empty");
     assert_eq!(run("group reset g --topic t --to soon --yes"), refused("bad_position"));
-    assert_eq!(run("group reset h --topic t --to latest --yes"), refused("no_such_group"));
+    assert_eq!(run("group reset h --topic t --to latest --dry-run"), Ok(Exit::Well), "a new group");
     assert!(has_lag(1, 3), "nothing has changed");
     for (to, lag) in
         [("LATEST", 0), ("earliest", 4), ("3 --partition 0", 1), ("1970-01-01", 4), ("2026-01-31T12:00:00Z", 0)]
@@ -232,7 +242,7 @@ fn the_cli_manages_the_topics_and_groups_of_a_running_broker() {
     // The kernel releases a killed store's lock only once its ring is torn down.
     until(|| run("topic delete t --yes") != refused("in_use"));
 
-    assert_eq!([run("topic delete t --yes"), run("group list")], [refused("not_running"), refused("not_running")]);
+    assert_eq!([run("topic delete t --yes"), run("group list")], [refused("no_such_topic"), refused("not_running")]);
 }
 
 #[test]

@@ -55,20 +55,21 @@ fn who_stops_listening_to_where_it_is_reached_does_not_end_it() {
     assert!(ended.success() && running.wait().expect("an end").success());
 }
 
-/// The store does without a ring; connections do not.
 #[test]
-fn ur_02_where_the_host_refuses_a_ring_it_says_what_it_needs_one_for() {
+fn ur_02_where_the_host_refuses_a_ring_it_serves_without_one() {
     let place = tempfile::tempdir().expect("a directory");
     let mut command = broker(place.path(), &["--listen", "127.0.0.1:0"]);
     // A filter binds the thread that sets it, and what that starts.
     let filtered = std::thread::spawn(move || {
         seccomp::refuse(libc::SYS_io_uring_setup as u32, libc::EPERM);
-        command.output()
+        command.stdout(std::process::Stdio::piped()).spawn()
     });
-    let ended = filtered.join().expect("no panic").expect("run");
-    let said = String::from_utf8_lossy(&ended.stderr);
-    assert!(ended.status.code() == Some(1) && said.contains("cannot set up io_uring"), "{}: {said}", ended.status);
-    assert!(said.contains("strandline doctor") && !said.contains("panicked"), "{said}");
+    let mut child = filtered.join().expect("no panic").expect("run");
+    let address = std::io::BufRead::lines(std::io::BufReader::new(child.stdout.as_mut().expect("a pipe"))).next();
+    let client = address.and_then(|line| strandline_broker::client::Client::connect(line.ok()?.parse().ok()?).ok());
+    let created = client.map(|mut client| crate::common::create(&mut client, "t", 1, &[]));
+    child.kill().and_then(|()| child.wait()).expect("ended");
+    assert_eq!(created, Some(0));
 }
 
 #[test]

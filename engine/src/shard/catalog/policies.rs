@@ -33,6 +33,7 @@ pub struct PolicyQueue {
     tasks: RefCell<VecDeque<PolicyTask>>,
     running: Cell<bool>,
     audit: RefCell<AuditLog>,
+    routine_audit: RefCell<AuditLog>,
 }
 
 impl PolicyQueue {
@@ -192,19 +193,10 @@ impl<D: Disk> PolicyWorker<D> {
         let (answer, state) = pair();
         self.env.queue.push(Command::State { only: None, answer, admitted });
         // Submitting the edit reports what is wrong with the manifest, or with the edit.
-        let Ok((_, mut state)) = state.await else { return Ok(()) };
-        let _invalid = state.apply(&Edit::Policy(edit.clone()));
-        let starts = |topic: &Topic| state.policies.cleanup(topic).compacts() && !before.cleanup(topic).compacts();
-        let evicted = || state.records().filter(|(id, record)| record.is_remote() && starts(&id.log.topic));
-        let bytes: u64 = evicted().map(|(_, record)| record.size).sum();
+        let Ok((_, state)) = state.await else { return Ok(()) };
         let pressure = self.env.siblings.removal.gauge.read();
-        let free = self.env.disk.space().map_or(pressure.free, |space| space.free).saturating_sub(pressure.marks.soft);
-        let Some((first, _)) = evicted().next().filter(|_| bytes > free) else { return Ok(()) };
-        let reason = format!(
-            "compaction would download {bytes} evicted bytes, starting with topic {}, and the disk has {free} to spare: trim first",
-            first.log.topic
-        );
-        Err(FieldError::Host { field: "cleanup".to_owned(), value: cleanup.to_string(), reason }.into())
+        let free = self.env.disk.space().map_or(pressure.free, |space| space.free);
+        Ok(state.check_evicted(edit, free.saturating_sub(pressure.marks.soft))?)
     }
 
     async fn submit(&self, edit: PolicyEdit) -> Result<(), PolicyError> {
@@ -228,10 +220,11 @@ impl<D: Disk> PolicyWorker<D> {
 
     /// Writes an audit record. A failure is reported but does not undo the change.
     async fn note(&self, record: AuditRecord) -> Option<DiskError> {
-        let mut audit = self.waiting.audit.take();
+        let log = if record.is_routine { &self.waiting.routine_audit } else { &self.waiting.audit };
+        let mut audit = log.take();
         let record = AuditRecord { time_ms: self.env.disk.now().wall_ms, ..record };
         let result = audit.note(&self.env.disk, self.env.config.audit_bytes, record).await;
-        self.waiting.audit.replace(audit);
+        log.replace(audit);
         let error = result.err()?;
         if error.is_failed_flush() {
             self.env.siblings.note_failed_flush(&error);
@@ -253,10 +246,18 @@ pub(crate) fn policy_of(config: &CheckedConfig, now: &Policies, fields: &Fields)
     Ok(policy)
 }
 
-/// Refuses a change after which an internal topic could expire.
+/// Refuses a change after which an internal topic could expire, or that would interfere with a deletion.
 fn check_internal(config: &CheckedConfig, now: &Policies, change: &PolicyChange) -> Result<(), PolicyError> {
     let expires = |fields| policy_of(config, now, fields).is_ok_and(|policy| policy.cleanup != Some(Cleanup::Compact));
     let topic = match change {
+        PolicyChange::Bind { topic, .. } | PolicyChange::Unbind { topic } if now.deleted_at_ms(topic).is_some() => {
+            return Err(PolicyError::NoSuchTopic { topic: topic.clone() });
+        }
+        PolicyChange::Bind { name, .. } | PolicyChange::Delete { name, .. }
+            if name.starts_with(crate::policy::DELETION_MARKER) =>
+        {
+            return Err(PolicyError::NoSuchPolicy { name: PolicyName::new(name)? });
+        }
         PolicyChange::Define { name, fields } => now.internal_topic_of(name).filter(|_| expires(fields)),
         PolicyChange::Delete { name, .. } => now.internal_topic_of(name),
         PolicyChange::Bind { topic, name } if now.internal_topic_of(name).as_ref() == Some(topic) => None,

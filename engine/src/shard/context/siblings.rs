@@ -43,6 +43,8 @@ pub struct Siblings {
     /// A log's hold has delayed an eviction.
     pub awaits_hold: AtomicBool,
     pub manifest_commits: AtomicU64,
+    /// Counts created and deleted logs.
+    pub log_changes: std::sync::atomic::AtomicU64,
     logs: AtomicUsize,
 }
 
@@ -155,6 +157,7 @@ impl Siblings {
 
     pub fn give_log_back(&self) {
         self.logs.fetch_sub(1, Ordering::Relaxed);
+        self.log_changes.fetch_add(1, Ordering::Release);
     }
 
     pub fn found_logs(&self, count: usize) {

@@ -2,7 +2,7 @@
 
 use super::inspect::log_info;
 use super::runner::Reply;
-use crate::id::LogId;
+use crate::id::{LogId, SegmentId};
 use crate::shard::core::Core;
 use crate::shard::protocol::{Admitted, LogInfo, LogNumber};
 use std::collections::VecDeque;
@@ -17,6 +17,18 @@ const PAUSE_NS: u64 = 1_000_000;
 pub fn list_some<D>(core: &Core<D>, logs: &[LogId]) -> Vec<LogInfo> {
     let found = logs.iter().filter_map(|id| core.logs.find(id).ok());
     found.map(|number| log_info(&core.logs[number], &core.cx.config)).collect()
+}
+
+/// The largest record timestamp of those segments of `logs` for which it is known.
+pub fn timestamps<D>(core: &Core<D>, logs: &[LogId]) -> Vec<(SegmentId, Option<i64>)> {
+    let mut all = Vec::new();
+    for log in logs.iter().filter_map(|id| core.logs.find(id).ok()).map(|number| &core.logs[number]) {
+        all.extend(
+            log.segments.closed().iter().filter_map(|closed| Some((closed.id.clone(), closed.latest.client_ms?))),
+        );
+        all.extend(log.segments.active().map(|active| (active.id.clone(), active.index.client_time_max_ms())));
+    }
+    all
 }
 
 struct Request {

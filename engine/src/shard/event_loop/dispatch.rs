@@ -9,7 +9,7 @@ use crate::shard::context::timers::Timer;
 use crate::shard::control::Parts;
 use crate::shard::control::evict::note_upload;
 use crate::shard::control::inspect::scrub_target;
-use crate::shard::control::inventory::list_some;
+use crate::shard::control::inventory::{list_some, timestamps};
 use crate::shard::control::replica::checkpoint_watermarks;
 use crate::shard::core::Core;
 use crate::shard::file_cache;
@@ -103,6 +103,7 @@ impl<D: Disk> Shard<D> {
                 self.inventories.start(&self.core, answer, admitted);
             }
             Command::InventoryOf { logs, answer, admitted } => admitted.answer(answer, Ok(list_some(core, &logs))),
+            Command::Timestamps { logs, answer, admitted } => admitted.answer(answer, Ok(timestamps(core, &logs))),
             Command::ListLogs { answer, admitted } => admitted.answer(answer, Ok(core.logs.ids())),
             Command::FindLog { log, answer, admitted } => {
                 let found = core

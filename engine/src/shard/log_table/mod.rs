@@ -173,6 +173,7 @@ impl LogTable {
             Ok(()) => {
                 let options = self.creating.get(&id).map(|(options, _)| *options).unwrap_or_default();
                 let log = Log::new(id, Meta::new(options.begins_at, Epoch(0), None, None), Seq::new(0));
+                cx.siblings.log_changes.fetch_add(1, std::sync::atomic::Ordering::Release);
                 return Some(self.insert(Box::new(Log { options, ..log })));
             }
             Err(ManifestError::Disk(source) | ManifestError::Latched(source)) => LogError::Manifest(source),

@@ -9,7 +9,7 @@ use crate::config::LogOptions;
 use crate::error::{AppendError, CloseError, LogError};
 use crate::format::entry::Entry;
 use crate::format::manifest::ScrubCursor;
-use crate::id::{LogId, Offset, StoreId};
+use crate::id::{LogId, Offset, SegmentId, StoreId};
 use crate::log::acks::Ticket;
 use crate::log::{Level, Place, Receipt, Shared};
 use crate::manifest::state::State;
@@ -88,6 +88,12 @@ pub enum Command {
     InventoryOf {
         logs: Arc<[LogId]>,
         answer: Answer<Verdict<Vec<LogInfo>>>,
+        admitted: Admitted,
+    },
+    /// The largest record timestamps that are known without I/O.
+    Timestamps {
+        logs: Arc<[LogId]>,
+        answer: Answer<Verdict<Timestamps>>,
         admitted: Admitted,
     },
     ListLogs {
@@ -198,3 +204,6 @@ pub enum KeyChange {
     /// Wraps all keys with the current master key.
     Rewrap,
 }
+
+/// The largest record timestamp of each segment.
+type Timestamps = Vec<(SegmentId, Option<i64>)>;

@@ -87,6 +87,8 @@ pub struct Queue {
     /// Set when the shard starts.
     pub(crate) keyring: std::sync::OnceLock<Arc<crate::encryption::Keyring>>,
     pub counters: ShardCounters,
+    /// Reads and appends that have failed.
+    pub(crate) faults: Arc<crate::log::faults::Faults>,
 }
 
 impl std::fmt::Debug for Queue {
@@ -229,6 +231,7 @@ impl Queue {
             waiters,
             payloads: Arc::new(PayloadPool::new(config.outstanding_max, payload_pool_bytes(config))),
             keyring: Default::default(),
+            faults: Default::default(),
             counters: ShardCounters::default(),
         })
     }

@@ -33,6 +33,7 @@ impl Writer {
         if let Some(error) = rejection(&core.cx, log, place, batch.span, awaits_space) {
             if !matches!(error, AppendError::Overtaking { .. }) {
                 log.shared.note_refusal();
+                core.cx.queue.faults.note_append(&log.shared, &error);
             }
             return core.cx.ledger().reject(Some(ticket), batch.payload().len(), &error);
         }
@@ -100,7 +101,7 @@ fn rejection<D: Disk>(
         _ if log.health.is_failed() => return log.failure_error(),
         _ if log.gate.has_truncation() => AppendError::Truncating { log: id() },
         (_, Some(until)) if !passes_fence(until) => AppendError::Fenced { log: id(), until },
-        (Place::At(expected) | Place::AtBehind(expected, _), _) if expected != end => {
+        (Place::At(expected) | Place::Expected(expected) | Place::AtBehind(expected, _), _) if expected != end => {
             AppendError::OutOfSync { log: id(), expected, end }
         }
         (Place::Behind(refusals) | Place::AtBehind(_, refusals), _) if refusals != log.shared.refusals() => {

@@ -15,6 +15,7 @@ use strandline::manifest::state::State;
 use strandline::policy::DefaultRetention;
 use strandline::remote::{Bucket, Location, RemoteErrorKind};
 use strandline::view::View;
+use strandline_sweeper::node::{BACKUP_TOPIC, OFFSETS_TOPIC, STATE_TOPIC};
 use strandline_sweeper::tiering::{self, CatalogProblems, TierError};
 
 /// Tells a prefix that does not allow a change from one that cannot be reached.
@@ -100,7 +101,15 @@ pub(super) fn omitted(state: &State, defaults: DefaultRetention) -> Vec<String> 
     let uploaded =
         BTreeSet::from_iter(state.logs.iter().filter(|(_, log)| !log.segments.is_empty()).map(|(id, _)| &id.topic));
     let lines = BTreeSet::from_iter(state.logs.keys().map(|id| &id.topic)).into_iter().filter_map(|topic| {
-        let why = if state.policies.is_raft(topic) {
+        let is_backup = |topic: &&strandline::Topic| show(topic) == BACKUP_TOPIC;
+        let why = if is_backup(&topic)
+            || show(topic) == STATE_TOPIC
+            || (show(topic) == OFFSETS_TOPIC
+                && uploaded.iter().any(is_backup)
+                && state.remote.claim.as_ref().is_none_or(|claim| !claim.is_read_only))
+        {
+            return None;
+        } else if state.policies.is_raft(topic) {
             "it is a Raft log, which will refuse to open; add the node under a new ID"
         } else if state.policies.cleanup(topic).compacts() {
             "compacted topics are not uploaded"

@@ -134,6 +134,8 @@ fn usage(root: &Path, view: &View, picture: &Picture) -> Result<Usage, OpsError>
         OpsError::new(Exit::Failed, "unreadable", format!("cannot list {}: {error}", root.display()))
     };
     let mut entries = fs::read_dir(root).and_then(Iterator::collect::<io::Result<Vec<_>>>).map_err(failed)?;
+    // It belongs to the file system, and only root can read it.
+    entries.retain(|entry| entry.file_name() != "lost+found");
     // Last, since a file that the store has as well is counted where it is in use.
     entries.sort_by_key(|entry| [SNAPSHOTS_DIRECTORY, ASIDE_DIRECTORY].iter().any(|name| entry.file_name() == *name));
     let mut counted = HashSet::new();

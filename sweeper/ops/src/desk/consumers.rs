@@ -1,8 +1,9 @@
-//! Consumer lag, which the application reports.
+//! Consumer lag, from the node or the application.
 
 use super::Desk;
 use serde::{Deserialize, Serialize};
 use std::sync::{Arc, Mutex, PoisonError};
+use strandline_sweeper::node::GroupOffset;
 
 /// How far a consumer group is behind in one partition.
 #[derive(Clone, Debug, Serialize, Deserialize)]
@@ -29,6 +30,12 @@ impl ConsumerLag {
     }
 }
 
+impl From<&GroupOffset> for ConsumerLag {
+    fn from(of: &GroupOffset) -> ConsumerLag {
+        ConsumerLag::new(&of.group, &of.log, of.offset)
+    }
+}
+
 #[derive(Clone)]
 pub(super) struct LagSource(Arc<Mutex<dyn FnMut() -> Vec<ConsumerLag> + Send>>);
 
@@ -39,7 +46,7 @@ impl std::fmt::Debug for LagSource {
 }
 
 impl Desk {
-    /// Sets where the dashboard, the metrics and `GET /consumers` get consumer lag from.
+    /// Sets where the dashboard, the metrics and `GET /consumers` get consumer lag from, instead of the node's offsets.
     #[must_use]
     pub fn with_consumers(self, source: impl FnMut() -> Vec<ConsumerLag> + Send + 'static) -> Desk {
         Desk { consumers: Some(LagSource(Arc::new(Mutex::new(source)))), ..self }
@@ -47,11 +54,10 @@ impl Desk {
 
     /// The largest lag first.
     pub(crate) fn consumers(&self) -> Vec<ConsumerLag> {
-        let mut lags = self
-            .consumers
-            .as_ref()
-            .map(|source| source.0.lock().unwrap_or_else(PoisonError::into_inner)())
-            .unwrap_or_default();
+        let mut lags = match &self.consumers {
+            Some(source) => source.0.lock().unwrap_or_else(PoisonError::into_inner)(),
+            None => self.node().group_offsets().iter().map(ConsumerLag::from).collect(),
+        };
         lags.sort_by(|one, other| other.lag.cmp(&one.lag).then_with(|| one.group.cmp(&other.group)));
         lags
     }

@@ -1,14 +1,16 @@
 //! Lists consumer groups and resets their offsets.
 
-use super::topics::event;
 use super::{Application, ConsumerLag, Desk, no_such_topic, topic};
 use crate::error::{Exit, OpsError};
 use crate::topic_text::show;
+use chrono::DateTime;
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
-use std::time::UNIX_EPOCH;
+use strandline::RangeNumber;
 use strandline::audit::{self, AuditRecord};
+use strandline::pending::block_on;
 use strandline::{Audited, Log, Time, Topic};
+use strandline_sweeper::node::{Committed, audit_event};
 
 /// A consumer group.
 #[derive(Debug, Default, Serialize, Deserialize)]
@@ -30,7 +32,7 @@ pub(crate) struct Reset {
     pub topic: String,
     /// All partitions if absent.
     pub range: Option<u32>,
-    /// `earliest`, `latest`, an offset or a UTC time.
+    /// `earliest`, `latest`, an offset or an RFC 3339 time.
     pub to: String,
     #[serde(default)]
     pub dry_run: bool,
@@ -73,34 +75,50 @@ impl Desk {
         let apply = || {
             let plan = self.plan_reset(reset, &topic)?;
             let offsets = plan.iter().map(|moved| (moved.partition, moved.to)).collect();
-            self.coordinator()?.commit_offsets(&reset.group, &topic, &offsets).map(|()| plan)
+            self.commit(&reset.group, &topic, &offsets).map(|()| plan)
         };
         let record = |_: Option<&Vec<Moved>>, base| AuditRecord {
             group: Some(audit::text(&reset.group)),
             range: reset.range,
             to: Some(audit::text(&reset.to)),
-            ..event("group_offsets_reset", &topic, base)
+            ..audit_event("group_offsets_reset", &topic, base)
         };
         let Audited { done: partitions, unaudited } = self.store.audited_as(actor, apply, record)?;
         Ok(OffsetsReset { dry_run: false, partitions, unaudited: unaudited.map(|error| error.to_string()) })
     }
 
-    fn coordinator(&self) -> Result<&dyn Application, OpsError> {
-        let message = "the process that has this store open does not manage consumer groups";
-        self.application.as_deref().ok_or_else(|| OpsError::new(Exit::Refused, "no_groups", message))
+    fn commit(&self, group: &str, topic: &Topic, offsets: &BTreeMap<u32, u64>) -> Result<(), OpsError> {
+        if let Some(application) = &self.application {
+            return application.commit_offsets(group, topic, offsets);
+        }
+        let node = self.node();
+        let logs = node.find_all(topic, offsets.keys().copied().filter_map(RangeNumber::new))?;
+        let change = |log: &Log| (log.clone(), Some(Committed::new(offsets[&log.id().range.get()] as i64)));
+        Ok(block_on(node.commit(group, &Vec::from_iter(logs.iter().map(change))))?)
+    }
+
+    fn check_resettable(&self, group: &str) -> Result<(), OpsError> {
+        let node = self.node();
+        let is_reported =
+            || node.committed_by(group).is_empty() && node.group_offsets().iter().any(|offset| offset.group == group);
+        match &self.application {
+            Some(application) if application.groups().get(group) > Some(&0) => {
+                let message =
+                    format!("group {group:?} has members, which would overwrite the offsets: stop them first");
+                Err(OpsError::new(Exit::Refused, "group_active", message))
+            }
+            None if self.consumers.is_some() || is_reported() => Err(OpsError::new(
+                Exit::Refused,
+                "no_groups",
+                "the process that has this store open keeps these offsets itself",
+            )),
+            _ => Ok(()),
+        }
     }
 
     fn plan_reset(&self, reset: &Reset, topic: &Topic) -> Result<Vec<Moved>, OpsError> {
         let group = &reset.group;
-        match self.coordinator()?.groups().get(group) {
-            None => return Err(no_such_group(group)),
-            Some(0) => {}
-            Some(_) => {
-                let message =
-                    format!("group {group:?} has members, which would overwrite the offsets: stop them first");
-                return Err(OpsError::new(Exit::Refused, "group_active", message));
-            }
-        }
+        self.check_resettable(group)?;
         let all = self.store.topics()?.remove(topic).ok_or_else(|| no_such_topic(&reset.topic))?;
         let ranges = reset.range.map_or_else(|| all.iter().map(|range| range.get()).collect(), |range| vec![range]);
         let (lags, name) = (self.consumers(), show(topic));
@@ -121,10 +139,8 @@ pub(crate) fn no_such_group(group: &str) -> OpsError {
 
 fn resolve(log: &Log, to: &str) -> Result<u64, OpsError> {
     let (first, end, word) = (log.earliest().0, log.latest().0, to.trim().to_uppercase());
-    let time =
-        humantime::parse_rfc3339_weak(&word).or_else(|_| humantime::parse_rfc3339_weak(&format!("{word}T00:00:00")));
-    if let Some(since) = time.ok().and_then(|time| time.duration_since(UNIX_EPOCH).ok()) {
-        let found = log.offset_at(Time::Client(since.as_millis().try_into().unwrap_or(i64::MAX))).wait();
+    if let Some(time_ms) = read_instant(&word) {
+        let found = log.offset_at(Time::Client(time_ms)).wait();
         return found.map(|offset| offset.0).map_err(|error| OpsError::new(Exit::Failed, "disk", error.to_string()));
     }
     match (word.as_str(), crate::text::read_count(to)) {
@@ -137,9 +153,31 @@ fn resolve(log: &Log, to: &str) -> Result<u64, OpsError> {
         }
         _ => {
             let message = format!(
-                "cannot reset to {to:?}: use earliest, latest, an offset, or a UTC time such as 2026-01-31T12:00:00Z"
+                "cannot reset to {to:?}: use earliest, latest, an offset, or a time such as 2026-01-31T12:00:00Z or 2026-01-31T14:00:00+02:00"
             );
             Err(OpsError::new(Exit::Usage, "bad_position", message))
         }
+    }
+}
+
+/// An RFC 3339 time in Unix milliseconds. The zone defaults to UTC, and the time of day to midnight.
+fn read_instant(text: &str) -> Option<i64> {
+    let time = ["", "Z", "T00:00:00Z"]
+        .iter()
+        .find_map(|suffix| DateTime::parse_from_rfc3339(&format!("{text}{suffix}")).ok())?;
+    Some(time.timestamp_millis()).filter(|ms| *ms >= 0)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::read_instant;
+
+    #[test]
+    fn a_zone_is_applied_or_refused() {
+        for text in ["2026-01-01T09:00:00.000+02:00", "2026-01-01T01:30:00-05:30", "2026-01-01 07:00:00"] {
+            assert_eq!(read_instant(text), Some(1_767_250_800_000), "{text}");
+        }
+        assert_eq!(read_instant("2026-01-01"), Some(1_767_225_600_000));
+        assert_eq!(read_instant("2026-01-01T09:00:00.000+2"), None);
     }
 }

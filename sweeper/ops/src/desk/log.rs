@@ -23,20 +23,7 @@ impl Desk {
     pub(super) fn trim(&self, topic: &str, range: u32, before: u64, actor: &str) -> Result<Done, OpsError> {
         let id = Desk::log_id(topic, range)?;
         let log = self.store.find(&id.topic, id.range)?.ok_or_else(|| Desk::no_such_log(&id))?;
-        let deed = |_: Option<&Offset>| Deed::LogTrimmed { log: id.clone(), before: Offset(before) };
-        if self.store.policies().stored().is_raft(&id.topic) {
-            let message = format!(
-                "topic {topic} holds Raft logs (policy `openraft` or `openraft:TOPIC`); trimming it would lose votes and entries. \
-                 Purge through openraft, or unbind or delete the policy first to override"
-            );
-            self.store.audited(actor, || Err(OpsError::new(Exit::Refused, "raft_topic", message)), deed)?;
-        }
-        if self.store.policies().stored().is_internal(&id.topic) {
-            let message =
-                format!("topic {topic} is internal to the broker, which would lose its state: compact it instead");
-            self.store.audited(actor, || Err(OpsError::new(Exit::Refused, "internal_topic", message)), deed)?;
-        }
-        let Audited { done: start, unaudited } = self.store.audited(actor, || log.trim(Offset(before)).wait(), deed)?;
+        let Audited { done: start, unaudited } = self.node().trim(&log, Offset(before), false, actor)?;
         Ok(done(format!("log {id} now starts at offset {start}"), unaudited))
     }
 
@@ -59,7 +46,7 @@ impl Desk {
     }
 
     pub(super) fn take_snapshot(&self, name: &str, actor: &str) -> Result<SnapshotTaken, OpsError> {
-        let Audited { done, unaudited } = self.store.snapshot(name, actor)?;
+        let Audited { done, unaudited } = self.node().snapshot(name, actor)?;
         Ok(SnapshotTaken::new(done, unaudited.map(|error| error.to_string())))
     }
 

@@ -8,9 +8,11 @@ use crate::topic_text::show;
 use crate::wire::{
     Compacted, CompactedLog, Explained, ExplainedSegment, Left, PolicyPreview, Previewed, Swept, SweptSegment,
 };
+use strandline::format::manifest::PolicyEdit;
 use strandline::id::SegmentId;
 use strandline::layout::directory_name;
 use strandline::policy::PolicyName;
+use strandline::policy::RetentionRules;
 use strandline::{Audited, Deed, LogInfo, PolicyError};
 use strandline_sweeper::cleaning::Ended;
 use strandline_sweeper::clock::{SharedClock, read_of};
@@ -77,18 +79,30 @@ impl Desk {
         if !self.store.inventory()?.contains_key(&topic) {
             return Err(PolicyError::NoSuchTopic { topic }.into());
         }
+        let pressure = self.store.pressure();
+        if self.store.tiers().is_used() && pressure.total > 0 {
+            let (_, state) = self.store.tiers().state().wait()?;
+            let edit = PolicyEdit::Bound { topic: topic.clone(), name: name.clone() };
+            state.check_evicted(&edit, pressure.free.saturating_sub(pressure.marks.soft)).map_err(PolicyError::from)?;
+        }
         let limits = self.schedule().compaction.map(|every| every.limits).unwrap_or_default();
         let (clock, _alone) = (SharedClock::of(&self.store), self.look_alone()?);
         let preview = Preview::of((&self.store, &clock, &self.pins()), (&topic, &name), &limits)?;
         let schedule = self.schedule();
         let retention = (&schedule.retention.limits, &schedule.decided());
         let later = Preview::later((&self.store, &clock, &self.pins()), (&topic, &name), retention)?;
-        let now = Previewed {
+        let mut now = Previewed {
             topic: text.to_owned(),
             policy: policy.to_owned(),
             expires: preview.expires.iter().map(planned).collect(),
             compacted: preview.compacted.iter().map(compacted).collect(),
         };
+        let mut bound = (*self.store.policies().list()?).clone();
+        bound.bindings.insert(topic.clone(), name);
+        reword(
+            bound.rules(&topic, self.store.policies().default_retention()),
+            now.expires.iter_mut().map(|segment| &mut segment.why),
+        );
         let later_bytes = later.iter().map(|(_, bytes)| bytes).sum();
         Ok(PolicyPreview { now, later: later.iter().map(|(segment, _)| explained(segment)).collect(), later_bytes })
     }
@@ -116,7 +130,15 @@ impl Desk {
                 sweep.explain_log((&self.store, &id), read_of(&self.store), &limits, schedule)?
             }
         };
-        self.explain_tiers(&id, said(&explained.ok_or_else(|| Desk::no_such_log(&id))?))
+        let mut log = said(&explained.ok_or_else(|| Desk::no_such_log(&id))?);
+        let policies = self.store.policies().list()?;
+        let defaults = self.store.policies().default_retention();
+        log.fields.extend(super::policies::rules_field(&policies, &id.topic, defaults));
+        reword(
+            policies.rules(&id.topic, defaults),
+            log.segments.iter_mut().map(|segment| &mut segment.says).chain(&mut log.compaction),
+        );
+        self.explain_tiers(&id, log)
     }
 
     /// Explains every log.
@@ -134,6 +156,16 @@ impl Desk {
     fn alone(&self) -> (Sweep, Limits, decide::Schedule) {
         let schedule = self.schedule();
         (Sweep::new(SharedClock::of(&self.store)), schedule.retention.limits, schedule.decided())
+    }
+}
+
+/// Under Kafka's rules, the age in a reason is that of the segment's newest record.
+fn reword<'a>(rules: RetentionRules, reasons: impl Iterator<Item = &'a mut String>) {
+    for reason in reasons.filter(|_| rules == RetentionRules::Kafka) {
+        *reason = reason
+            .replace(": sealed ", ": last timestamped ")
+            .replace("was sealed ", "was last timestamped ")
+            .replace("seal time", "last timestamp");
     }
 }
 

@@ -5,9 +5,11 @@ use crate::error::OpsError;
 use crate::topic_text::show;
 use crate::wire::{self, Applied, Done, Field, field_text};
 use strandline::policy::Ratio;
+use strandline::policy::{DefaultRetention, RULES_FIELD};
 use strandline::{Changed, Fields, Policies, PolicyError, Topic, TopicPolicy};
 use strandline_sweeper::decide::{Effective, Setting};
 use strandline_sweeper::in_force;
+use strandline_sweeper::node::is_marker;
 use strandline_sweeper::schedule::Schedule;
 
 fn replaced_fields(before: Fields, after: Fields) -> String {
@@ -117,6 +119,10 @@ pub(crate) fn told(all: &Policies) -> wire::Policies {
         let undefined = wire::Policy { undefined: true, ..wire::Policy::default() };
         policies.policies.entry(name.to_string()).or_insert(undefined).topics.push(show(topic));
     }
+    all.definitions
+        .keys()
+        .filter(|name| is_marker(name))
+        .for_each(|name| drop(policies.policies.remove(name.as_str())));
     policies
 }
 
@@ -145,6 +151,17 @@ pub(crate) fn of_topic(
     if others.iter().any(is_tiering) || settings.is_some_and(|settings| settings.bucket().is_some()) {
         others.retain(|field| !is_tiering(field));
         fields.extend(super::tiers::fields(all, topic, defaults));
+    }
+    others.retain(|field| field.field != RULES_FIELD);
+    fields.extend(rules_field(all, topic, defaults));
+    if let Some(value) = settings.and_then(|settings| settings.spread_by())
+        && others.iter().all(|field| field.field != "spread_by")
+    {
+        others.push(Field {
+            field: "spread_by".to_owned(),
+            value: Some(Applied::Text(value.to_owned())),
+            origin: "global".to_owned(),
+        });
     }
     fields.extend(others);
     let policy = said.policy.map(|name| name.to_string());
@@ -190,4 +207,20 @@ fn host_fields(said: &TopicPolicy) -> Vec<Field> {
     fields.extend(global.collect::<Vec<_>>());
     fields.sort_by(|one, other| one.field.cmp(&other.field));
     fields
+}
+
+/// A topic's `retention.rules`, unless nothing sets them.
+pub(super) fn rules_field(all: &Policies, topic: &Topic, defaults: DefaultRetention) -> Option<Field> {
+    let rules = all.rules(topic, defaults);
+    let origin = match all.get(topic) {
+        own if own.fields.rules().is_some() => "policy",
+        own if own.global.rules().is_some() && !own.undefined => "global",
+        _ if rules != Default::default() => "configuration",
+        _ => return None,
+    };
+    Some(Field {
+        field: RULES_FIELD.to_owned(),
+        value: Some(Applied::Text(rules.name().to_owned())),
+        origin: origin.to_owned(),
+    })
 }

@@ -2,15 +2,10 @@
 
 use super::Desk;
 use crate::error::OpsError;
-use crate::text::{bytes, count, duration};
 use crate::wire::{Applied, Explained, Field, Tiers};
 use strandline::policy::{DefaultRetention, Policies, TIERING_FIELDS};
-use strandline::{LogId, LogInfo, Topic};
-use strandline_sweeper::decide::LogExplained;
+use strandline::{LogId, Topic};
 use strandline_sweeper::tiering::TierStatus;
-
-/// The age of the upload backlog that is worth a warning. The alert uses the same.
-const BACKLOG_WARNING_MS: u64 = 15 * 60_000;
 
 impl Desk {
     /// Of all logs or `only` one. `None` if the store neither has a bucket nor has had one.
@@ -51,36 +46,6 @@ impl Desk {
         let backlog = tiers.topics.get(&log.topic).filter(|usage| usage.backlog_bytes > 0 && tiers.error.is_some());
         log.warnings.extend(backlog.map(|usage| format!("uploads are failing: the log has {usage}")));
         Ok(log)
-    }
-
-    pub(super) fn tier_warnings(&self, logs: &[(LogInfo, LogExplained)]) -> Vec<String> {
-        if self.store.config().bucket().is_none() {
-            let remote = logs.iter().flat_map(|(info, _)| &info.segments).filter(|segment| segment.is_remote());
-            let size = Some(remote.map(|segment| segment.byte_size).sum()).filter(|size| *size > 0).map(bytes);
-            return Vec::from_iter(size.map(|size| {
-                format!("{size} is only in a bucket and cannot be read: set remote.url to what `strandline du` shows.")
-            }));
-        }
-        let Some(status) = self.last_tier_status() else { return Vec::new() };
-        let mut all = Vec::from_iter(status.error.map(|error| format!("Tiered storage is failing: {error}")));
-        let age_ms = status.total.backlog_age_ms(self.store.now().wall_ms);
-        if age_ms >= BACKLOG_WARNING_MS {
-            let (size, age) = (bytes(status.total.backlog_bytes), duration(age_ms / 60_000 * 60_000));
-            all.push(format!(
-                "{size} is waiting for upload, the oldest for {age}. It stays on the local disk until then."
-            ));
-        }
-        if status.missing > 0 {
-            let segments = count(status.missing, "evicted segment");
-            all.push(format!("The bucket lacks objects of {segments}. Run `strandline verify --remote`, and check its lifecycle rules."));
-        }
-        if status.leftovers > 0 {
-            let segments = count(status.leftovers, "segment");
-            all.push(format!(
-                "orphans: the bucket holds {segments} that the manifest does not list; orphans.mode applies"
-            ));
-        }
-        all
     }
 }
 

@@ -16,7 +16,7 @@ use axum::response::Response;
 use axum::routing::get;
 use std::sync::Arc;
 use std::time::Duration;
-use strandline::Stage;
+use strandline_sweeper::node::Problem;
 use strandline_sweeper::series::{EVERY, Pulse};
 use tokio::sync::Semaphore;
 
@@ -152,15 +152,9 @@ impl Office {
         self.at_work(move || behind.scrape.read(&behind.desk)).await
     }
 
-    /// The codes of what makes the store unhealthy.
-    pub(super) fn faults(&self) -> Vec<&'static str> {
-        let Desk { store, sweeper, .. } = &self.0.desk;
-        let faults = [
-            ("disk_full", store.pressure().stage == Stage::Hard),
-            ("shard_gone", store.counters().shards_gone > 0),
-            ("worker_unhealthy", sweeper.as_ref().is_some_and(|sweeper| !sweeper.is_well())),
-        ];
-        faults.into_iter().filter_map(|(code, applies)| applies.then_some(code)).collect()
+    /// Does not block, so that a health check gets its response when the store gives none.
+    pub(super) fn failures(&self) -> Vec<Problem> {
+        self.0.desk.node().failures()
     }
 
     /// Does something that blocks, on a thread for that, and no more of it at once than is good for the store. What has begun is finished, whether

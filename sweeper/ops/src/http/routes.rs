@@ -173,10 +173,19 @@ async fn metrics(State(office): State<Office>) -> Answer {
 
 /// Needs no token, so it reveals only codes and no names.
 pub(super) async fn health(State(office): State<Office>) -> Response {
-    match office.faults() {
-        reasons if reasons.is_empty() => json(StatusCode::OK, &json!({ "is_well": true })),
-        reasons => json(StatusCode::SERVICE_UNAVAILABLE, &json!({ "is_well": false, "reasons": reasons })),
+    let mut failures = office.failures();
+    failures.dedup_by_key(|problem| problem.code);
+    let reasons = Vec::from_iter(failures.iter().filter(|problem| problem.is_critical()).map(|problem| problem.code));
+    let others = Vec::from_iter(failures.iter().filter(|problem| !problem.is_critical()).map(|problem| problem.code));
+    let status = if reasons.is_empty() { StatusCode::OK } else { StatusCode::SERVICE_UNAVAILABLE };
+    let mut body = json!({ "is_well": reasons.is_empty() });
+    // This route needs no token, so it gives only codes.
+    for (field, codes) in
+        [("reasons", reasons), ("problems", others)].into_iter().filter(|(_, codes)| !codes.is_empty())
+    {
+        body[field] = json!(codes);
     }
+    json(status, &body)
 }
 
 async fn segments(State(office): State<Office>, Extension(caller): Extension<Caller>, Named(topic): Named) -> Answer {

@@ -4,7 +4,7 @@ use super::Settings;
 use super::knob::Knob;
 use super::value::AgeOrOff;
 use super::value::{
-    Absent, Bytes, BytesOrAuto, BytesOrOff, Count, CountOrAuto, File, Millis, MillisOrOff, Names, Switch, Time,
+    Absent, Bytes, BytesOrAuto, BytesOrOff, Count, CountOrAuto, File, Millis, MillisOrOff, Names, Switch, Text, Time,
     TimeOrOff, Url, Word,
 };
 
@@ -84,9 +84,11 @@ pub const KNOBS: &[Knob] = &[
     knob!("pin_bytes_max", Bytes, config.pin_bytes_max, "maximum bytes retained by a log pin"),
     knob!("audit_bytes", Bytes, config.audit_bytes, "audit log size"),
     knob!("host_fields", Names, config.host_fields, "policy fields defined by the application"),
+    knob!("spread_by", Text, spread_by, "global value of the policy field spread_by"),
     knob!("adopt_unknown", Switch, config.adopt_unknown, "open even if the manifest knows none of the data"),
     knob!("retention.max_age_ms", AgeOrOff, retention.max_age_ms, "default retention time"),
     knob!("retention.max_bytes", BytesOrOff, retention.max_bytes, "default retention size per log"),
+    knob!("retention.rules", Word, retention.rules, "how age and size limits are applied by default"),
     knob!("retention.interval", Time, passes.schedule.retention.interval, "time between retention passes"),
     knob!(
         "retention.segments_per_pass",

@@ -82,6 +82,7 @@ pub struct Settings {
     remote: remote::RemoteSettings,
     bucket: Option<Arc<dyn Bucket>>,
     key_file: Option<PathBuf>,
+    spread_by: Option<String>,
     /// When passes are made, and what each may do. Scrubbing and compaction are here even where they are off: see [`Settings::schedule`].
     pub(crate) passes: Passes,
     origins: BTreeMap<&'static str, Origin>,
@@ -122,6 +123,7 @@ impl Settings {
             remote: remote::RemoteSettings::default(),
             bucket: None,
             key_file: None,
+            spread_by: None,
             passes,
             origins: BTreeMap::new(),
         }
@@ -243,6 +245,9 @@ impl Settings {
         if self.origins.contains_key("retention.max_bytes") {
             self.retention.max_bytes = configured.max_bytes;
         }
+        if self.origins.contains_key("retention.rules") {
+            self.retention.rules = configured.rules;
+        }
         let (tiering, configured) = (&mut self.retention.tiering, configured.tiering);
         if self.origins.contains_key("remote.enabled") {
             tiering.is_enabled = configured.is_enabled;
@@ -260,6 +265,12 @@ impl Settings {
     #[must_use]
     pub fn key_file(&self) -> Option<KeyFile> {
         self.key_file.as_ref().map(KeyFile::new)
+    }
+
+    /// The value of the policy field `spread_by` where no stored policy sets it.
+    #[must_use]
+    pub fn spread_by(&self) -> Option<&str> {
+        self.spread_by.as_deref()
     }
 
     fn check_key_file(&self) -> Result<(), OpsError> {
@@ -309,8 +320,13 @@ fn refused(message: String) -> OpsError {
 
 /// `spell` gives a setting's name as the file or the environment has it.
 fn unknown(name: &str, spell: fn(&Knob) -> String) -> OpsError {
+    let name = &name[..name.floor_char_boundary(suggest::NAME_BYTES_MAX)];
+    let misplaced = name.split_once('.').filter(|(_, key)| KNOBS.iter().any(|knob| knob.name == *key));
     let setting = suggest::setting(name).and_then(|meant| KNOBS.iter().find(|knob| knob.name == meant));
     let hint = match (setting, suggest::policy_field(name)) {
+        _ if let Some((table, key)) = misplaced => {
+            format!("; `{key}` does not belong under [{table}]: move it to the top level, above all tables.")
+        }
         (Some(knob), _) => format!("; did you mean `{}`?", spell(knob)),
         (None, Some(field)) => format!("; `{field}` is a policy field, set with `strandline policy global`."),
         (None, None) => ".".to_owned(),

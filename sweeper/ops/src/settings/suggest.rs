@@ -24,6 +24,9 @@ const KAFKA: [(&str, Option<&str>, &str); 16] = [
 /// The least similarity, from 0 to 1, of a suggestion.
 const SIMILARITY_MIN: f64 = 0.7;
 
+/// No longer name is close to a known one.
+pub(super) const NAME_BYTES_MAX: usize = 100;
+
 /// Lower case with dots, as a variable, a key or a Kafka property would be spelled alike.
 fn plain(name: &str) -> String {
     let name = name.to_lowercase().replace(['_', '-'], ".");
@@ -45,6 +48,10 @@ pub(crate) fn policy_field(name: &str) -> Option<&'static str> {
 }
 
 fn nearest(name: &str, known: impl Iterator<Item = &'static str>) -> Option<&'static str> {
+    // Comparing takes time in proportion to the length.
+    if name.len() > NAME_BYTES_MAX {
+        return None;
+    }
     let name = plain(name);
     let has = |name: &str, words: &[&str]| name.split('.').any(|word| words.contains(&word));
     let (time, size) = (["ms", "age", "time", "seconds", "minutes", "hours", "days"], ["bytes", "size", "mb", "gb"]);

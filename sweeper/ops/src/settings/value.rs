@@ -2,6 +2,7 @@
 
 use crate::text;
 use std::time::Duration;
+use strandline::policy::{HOST_VALUE_BYTES_MAX, RetentionRules};
 use strandline::{Backend, DirectIo, Preallocate, Removal, SmallCommits, SyncMode};
 use strandline_sweeper::decide::Mode;
 
@@ -232,4 +233,26 @@ impl Worded for Removal {
 impl Worded for Mode {
     const WORDS: &'static [(&'static str, Self)] =
         &[("delete", Mode::Delete), ("report", Mode::Report), ("off", Mode::Off)];
+}
+
+impl Worded for RetentionRules {
+    const WORDS: &'static [(&'static str, Self)] =
+        &[("strandline", RetentionRules::Strandline), ("kafka", RetentionRules::Kafka)];
+}
+
+/// The value of an application's policy field, or `off`.
+pub(super) struct Text;
+
+impl Text {
+    pub(super) fn read(text: &str) -> Result<Option<String>, String> {
+        if text.len() > HOST_VALUE_BYTES_MAX {
+            Err(format!("use at most {HOST_VALUE_BYTES_MAX} bytes"))
+        } else {
+            Url::read(text)
+        }
+    }
+
+    pub(super) fn show(value: &Option<String>) -> String {
+        value.as_deref().unwrap_or("off").to_owned()
+    }
 }

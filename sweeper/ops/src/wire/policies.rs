@@ -33,7 +33,11 @@ impl fmt::Display for Policies {
             writeln!(f, "no policies")?;
         }
         for (name, policy) in &self.policies {
-            let undefined = if policy.undefined { "\t(undefined: its topics' data will not expire)" } else { "" };
+            let undefined = if policy.undefined {
+                "\t(undefined: its topics' data will not expire without a backstop)"
+            } else {
+                ""
+            };
             writeln!(f, "{}{undefined}", policy_name(name))?;
             fields(f, &policy.fields)?;
             policy.topics.iter().try_for_each(|topic| writeln!(f, "  topic {}", visible(topic)))?;
@@ -108,6 +112,15 @@ impl fmt::Display for TopicPolicy {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         writeln!(f, "topic\t{}", visible(&self.topic))?;
         match self.policy.as_deref().map(policy_name) {
+            Some(name)
+                if self.undefined
+                    && self
+                        .fields
+                        .iter()
+                        .any(|field| field.field == "retention.max_age_ms" && field.value.is_some()) =>
+            {
+                writeln!(f, "policy\t{name}\t(undefined: this topic's data expires by retention.backstop_max_age)")?
+            }
             Some(name) if self.undefined => {
                 writeln!(f, "policy\t{name}\t(undefined: this topic's data will not expire)")?
             }

@@ -18,6 +18,7 @@ mod journal;
 mod kafka;
 mod live;
 mod metrics;
+mod node;
 mod operations;
 mod parameters;
 mod policies;

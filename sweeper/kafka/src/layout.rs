@@ -56,12 +56,12 @@ mod tests {
     fn what_stays_of_a_batch_is_a_batch_with_the_same_offsets() {
         for packed in [Codec::None, Codec::Gzip, Codec::Snappy, Codec::Lz4, Codec::Zstd] {
             let left = KafkaLayout.sift(&batch(packed), packed, &mut |record| record.offset.0 >= 2).expect("read");
-            let header = crate::kafka::BatchHeader::read(&left).expect("a batch");
+            let header = crate::BatchHeader::read(&left).expect("a batch");
             assert_eq!((header.base, header.last, header.records, header.codec), (40, 3, 2, packed));
             let records = codec::unpack(packed, &left[HEADER_BYTES..], 1_000).expect("unpacked");
             let deltas: Vec<_> = Entries::new(&records, 2, 0).flatten().map(|(entry, _)| entry.delta).collect();
             assert_eq!(deltas, [2, 3], "{packed}");
-            assert_eq!(crc32c::crc32c(&left[21..]).to_be_bytes(), left[17..21], "{packed}");
+            assert_eq!(strandline::format::checksum::crc32c(&left[21..]).to_be_bytes(), left[17..21], "{packed}");
         }
     }
 

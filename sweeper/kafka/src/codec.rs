@@ -5,13 +5,16 @@ use std::io::{Read, Write};
 use strandline::{Codec, unpack_up_to};
 
 /// What Java's snappy streams begin with, and how long that beginning is.
-const JAVA_SNAPPY: &[u8] = b"\x82SNAPPY\0";
-const JAVA_SNAPPY_BYTES: usize = 16;
+pub(crate) const JAVA_SNAPPY: &[u8] = b"\x82SNAPPY\0";
+pub(crate) const JAVA_SNAPPY_BYTES: usize = 16;
 
 /// Decompresses records. Returns `None` if they are corrupt or exceed `limit` bytes.
 #[must_use]
 pub fn unpack(codec: Codec, packed: &[u8], limit: u32) -> Option<Vec<u8>> {
     match codec {
+        Codec::Lz4 if let Some(bytes) = crate::scratch::with_unpacked(codec, packed, <[u8]>::to_vec) => {
+            (bytes.len() <= limit as usize).then_some(bytes)
+        }
         Codec::Lz4 => {
             let mut bytes = Vec::new();
             let frames = FrameDecoder::new(packed);

@@ -23,6 +23,30 @@ pub fn normalize(
     } else {
         [front, &codec::pack(codec, records.into_owned()).ok_or(RecordError::Records)?].concat()
     };
+    rewrite_header(&mut stored, front, codec, append_time_ms, time_max_ms);
+    Ok((stored, seen))
+}
+
+/// Like [`normalize`] without a change of codec, into an empty `buffer`, and quick enough for a network thread. `inspect`
+/// sees the decompressed records. Returns `None` for an invalid batch and for one that decompresses to more than 1 MiB,
+/// which [`normalize`] tells apart.
+pub fn normalize_small(
+    batch: &[u8],
+    header: &BatchHeader,
+    append_time_ms: Option<i64>,
+    mut buffer: Vec<u8>,
+    inspect: impl FnOnce(&[u8]),
+) -> Option<(Vec<u8>, Seen)> {
+    let (front, packed) = batch.split_at_checked(HEADER_BYTES)?;
+    let scan = |records: &[u8]| seen::scan(records, header).inspect(|_| inspect(records));
+    let (seen, time_max_ms) = crate::scratch::with_unpacked(header.codec, packed, scan)?.ok()?;
+    buffer.extend_from_slice(batch);
+    rewrite_header(&mut buffer, front, header.codec, append_time_ms, time_max_ms);
+    Some((buffer, seen))
+}
+
+/// `front` is the header that was sent.
+fn rewrite_header(stored: &mut [u8], front: &[u8], codec: Codec, append_time_ms: Option<i64>, time_max_ms: i64) {
     let codec_bits = match codec {
         Codec::None => 0,
         Codec::Gzip => 1,
@@ -34,18 +58,17 @@ pub fn normalize(
         .copy_from_slice(&(codec_bits | append_time_ms.map_or(0, |_| LOG_APPEND_TIME)).to_be_bytes());
     stored[35..43].copy_from_slice(&append_time_ms.unwrap_or(time_max_ms).to_be_bytes());
     if !stored.starts_with(front) {
-        sum_up(&mut stored);
+        sum_up(stored);
     }
-    place(&mut stored, 0);
-    Ok((stored, seen))
+    place(stored, 0);
 }
 
 /// The header and decompressed records of a payload, if it is a well-formed Kafka batch with a valid checksum.
 #[must_use]
 pub fn decompress(payload: &[u8]) -> Option<(BatchHeader, Cow<'_, [u8]>)> {
-    let header = BatchHeader::read(payload)
-        .ok()
-        .filter(|_| u32::from_be_bytes(at(payload, 17)) == crc32c::crc32c(&payload[CHECKED_FROM..]))?;
+    let header = BatchHeader::read(payload).ok().filter(|_| {
+        u32::from_be_bytes(at(payload, 17)) == strandline::format::checksum::crc32c(&payload[CHECKED_FROM..])
+    })?;
     let records = seen::records(payload, &header).ok()?;
     Entries::new(&records, header.records, header.base_time_ms)
         .all(|entry| entry.is_some())

@@ -140,7 +140,7 @@ impl BatchHeader {
     pub fn check(bytes: &[u8]) -> Result<BatchHeader, RecordError> {
         let header = BatchHeader::read(bytes)?;
         let checked = bytes.get(CHECKED_FROM..).unwrap_or_default();
-        if u32::from_be_bytes(at(bytes, 17)) != crc32c::crc32c(checked) {
+        if u32::from_be_bytes(at(bytes, 17)) != strandline::format::checksum::crc32c(checked) {
             return Err(RecordError::Checksum);
         }
         if header.transactional || header.control {
@@ -174,7 +174,7 @@ pub fn place(batch: &mut [u8], base: u64) {
 /// Writes the length and the checksum of a batch whose other bytes are as they are to be.
 pub(super) fn sum_up(batch: &mut [u8]) {
     let length = (batch.len().saturating_sub(LENGTH_BYTES)) as u32;
-    let crc = crc32c::crc32c(batch.get(CHECKED_FROM..).unwrap_or_default());
+    let crc = strandline::format::checksum::crc32c(batch.get(CHECKED_FROM..).unwrap_or_default());
     for (place, number) in [(8, length), (17, crc)] {
         if let Some(field) = batch.get_mut(place..place + 4) {
             field.copy_from_slice(&number.to_be_bytes());
@@ -195,7 +195,7 @@ mod tests {
     fn changed(place: usize, to: &[u8]) -> Result<BatchHeader, RecordError> {
         let mut batch = batch();
         batch[place..place + to.len()].copy_from_slice(to);
-        let crc = crc32c::crc32c(&batch[CHECKED_FROM..]);
+        let crc = strandline::format::checksum::crc32c(&batch[CHECKED_FROM..]);
         batch[17..21].copy_from_slice(&crc.to_be_bytes());
         BatchHeader::check(&batch)
     }

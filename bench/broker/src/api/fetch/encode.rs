@@ -1,0 +1,137 @@
+//! Writes a Fetch response around the store's own buffers.
+
+use super::read::Part;
+use super::session::{Entry, Session};
+use crate::frame::Frame;
+use crate::output::Output;
+use crate::record::{batch, own};
+use bytes::BufMut;
+use strandline::{Offset, StoredBatch};
+
+/// A smaller payload is cheaper to copy than to send from its own buffer.
+const SHARED_BYTES_MIN: usize = 2 << 10;
+/// The start of a batch, with the base offset and leader epoch that are set here.
+const PATCHED_BYTES: usize = 16;
+/// The first version with varint lengths and tagged fields.
+const FLEXIBLE: i16 = 12;
+
+struct Encoder {
+    out: Output,
+    version: i16,
+}
+
+pub(super) fn response(frame: &Frame, session: &Session, parts: &[Part]) -> Output {
+    let mut encoder = Encoder { out: Output::default(), version: frame.version };
+    let lengths = parts.iter().flat_map(|part| &part.batches).map(|batch| batch.payload().len());
+    let copied: usize = lengths.map(|bytes| if bytes < SHARED_BYTES_MIN { bytes } else { PATCHED_BYTES }).sum();
+    encoder.out.buffer.reserve(512 + 48 * parts.len() + copied);
+    encoder.out.buffer.put_i32(0);
+    encoder.out.buffer.put_i32(frame.correlation);
+    encoder.tags();
+    encoder.out.buffer.put_i32(0); // Throttle time.
+    if frame.version >= 7 {
+        encoder.out.buffer.put_i16(0);
+        encoder.out.buffer.put_i32(session.id);
+    }
+    let topic = |part: &Part| &session.entries[part.key].topic;
+    let topics = || parts.chunk_by(|one, next| topic(one) == topic(next));
+    encoder.length(topics().count(), 4);
+    for parts in topics() {
+        let name = topic(&parts[0]).as_bytes();
+        encoder.length(name.len(), 2);
+        encoder.out.buffer.put_slice(name);
+        encoder.length(parts.len(), 4);
+        parts.iter().for_each(|part| encoder.partition(&session.entries[part.key], part));
+        encoder.tags();
+    }
+    encoder.tags();
+    let length = (encoder.out.len() - 4) as u32;
+    encoder.out.buffer[..4].copy_from_slice(&length.to_be_bytes());
+    encoder.out
+}
+
+impl Encoder {
+    fn tags(&mut self) {
+        if self.version >= FLEXIBLE {
+            self.out.buffer.put_u8(0);
+        }
+    }
+
+    /// `width` is its size in older versions.
+    fn length(&mut self, length: usize, width: usize) {
+        if self.version < FLEXIBLE {
+            return self.out.buffer.put_uint(length as u64, width);
+        }
+        let mut rest = length + 1;
+        while rest >= 0x80 {
+            self.out.buffer.put_u8(rest as u8 | 0x80);
+            rest >>= 7;
+        }
+        self.out.buffer.put_u8(rest as u8);
+    }
+
+    fn partition(&mut self, entry: &Entry, part: &Part) {
+        let (start, end) = entry.log.as_ref().map_or((-1, -1), |log| (log.earliest().0 as i64, log.latest().0 as i64));
+        self.out.buffer.put_i32(entry.partition);
+        self.out.buffer.put_i16(part.error.map_or(0, |error| error.code()));
+        self.out.buffer.put_i64(end); // High watermark.
+        self.out.buffer.put_i64(end); // Last stable offset.
+        if self.version >= 5 {
+            self.out.buffer.put_i64(start);
+        }
+        self.length(0, 4); // Aborted transactions.
+        if self.version >= 11 {
+            self.out.buffer.put_i32(-1); // Preferred replica.
+        }
+        if part.batches.is_empty() && part.next > entry.offset {
+            let filler = gap(entry.offset, part.next, self.version);
+            self.length(filler.len(), 4);
+            self.out.buffer.put_slice(&filler);
+        } else {
+            self.records(&part.batches);
+        }
+        self.tags();
+    }
+
+    fn records(&mut self, batches: &[StoredBatch]) {
+        let native = Vec::from_iter(batches.iter().filter(|batch| !batch.is_foreign()).map(translated));
+        let foreign = batches.iter().filter(|batch| batch.is_foreign()).map(|batch| batch.payload().len());
+        self.length(foreign.chain(native.iter().map(Vec::len)).sum(), 4);
+        let mut native = native.into_iter();
+        for stored in batches {
+            let start = self.out.buffer.len();
+            let payload = stored.payload();
+            if !stored.is_foreign() {
+                self.out.buffer.put_slice(&native.next().unwrap_or_default());
+            } else if payload.len() >= SHARED_BYTES_MIN
+                && let Some(rest) = stored.shared_payload().slice(PATCHED_BYTES..payload.len())
+            {
+                self.out.buffer.put_slice(&payload[..PATCHED_BYTES]);
+                self.out.share(rest);
+            } else {
+                self.out.buffer.put_slice(payload);
+            }
+            batch::place(&mut self.out.buffer[start..], stored.first().0);
+        }
+    }
+}
+
+/// Moves a client over compacted offsets at the end of a log, which `erase_within` or an earlier release can leave.
+/// Several clients fail on a batch without records, so this is a control batch. Clients of older versions may deliver
+/// its record, but they skip one below their offset.
+fn gap(from: Offset, next: Offset, version: i16) -> Vec<u8> {
+    let base = if version > 10 { next } else { from };
+    own::filler(base.0 as i64 - 1, next.since(base).min(i32::MAX as u64) as u32)
+}
+
+/// A batch that was written by another host of the store than this one, in Kafka's words. Records that do not read are left out.
+fn translated(stored: &StoredBatch) -> Vec<u8> {
+    let first = stored.first();
+    let records: Vec<_> = stored.records().filter_map(Result::ok).collect();
+    let headers: Vec<Vec<_>> = records.iter().map(|record| record.headers().collect()).collect();
+    let written = records.iter().zip(&headers).map(|(record, headers)| {
+        let delta = record.offset.since(first) as u32;
+        (delta, (record.timestamp_ms, record.key, record.value, &headers[..]))
+    });
+    own::with_gaps(first.0, written, Some(stored.end().since(first).saturating_sub(1) as u32))
+}

@@ -1,0 +1,139 @@
+//! Fetch: whole durable batches, as soon as there are enough or the client's wait is over.
+
+mod encode;
+mod read;
+mod session;
+
+use super::Answer;
+use crate::broker::Broker;
+use crate::frame::Frame;
+use crate::limits::SMALL_BYTES;
+use crate::memory::{self, Held};
+use crate::shape::Malformed;
+use kafka_protocol::ResponseError;
+use kafka_protocol::messages::{FetchRequest, FetchResponse};
+use read::{Fetched, Part, Reader};
+use session::Session;
+use std::cell::Cell;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU32, Ordering};
+use std::time::Duration;
+use tokio::time::{Instant, sleep_until, timeout, timeout_at};
+
+/// The longest that a client may wait for records.
+const WAIT_MAX: Duration = Duration::from_secs(60);
+/// How long memory for a large response is waited for.
+const MEMORY_WAIT: Duration = Duration::from_millis(100);
+/// The shortest pause between two reads that find too little.
+const PAUSE_MIN: Duration = Duration::from_millis(1);
+
+/// The fetch state of one connection. Its session ends with it, and the client then starts another.
+#[derive(Default)]
+pub(super) struct Fetcher {
+    session: Cell<Option<Box<Session>>>,
+    batch_bytes: Cell<usize>,
+}
+
+impl Fetcher {
+    pub async fn answer(&self, broker: &Arc<Broker>, frame: &Frame) -> Result<Answer, Malformed> {
+        let request: FetchRequest = frame.decode()?;
+        let refuse = |error: ResponseError| {
+            Ok(frame.answer(&FetchResponse::default().with_error_code(error.code())).unwrap_or_default().into())
+        };
+        let mut session = match self.session_of(&request) {
+            Ok(session) => session,
+            Err(error) => return refuse(error),
+        };
+        let added = session.update(broker, &request);
+        if session.id != 0 && !session.reserve(broker) {
+            if request.session_epoch != 0 {
+                return refuse(ResponseError::FetchSessionIdNotFound);
+            }
+            session.id = 0;
+        }
+        if session.has_failed() {
+            broker.refresh().await;
+            session.resolve(broker);
+        }
+
+        let deadline = Instant::now() + Duration::from_millis(request.max_wait_ms.max(0) as u64).min(WAIT_MAX);
+        let reader = Reader { broker, version: frame.version, deadline, batch_bytes: &self.batch_bytes };
+        let (held, Fetched { mut parts, bytes, is_old, .. }) = collect(&reader, &mut session, &request).await;
+        parts.iter().for_each(|part| session.note_served(part.key, part.error.is_some()));
+        // A new partition is listed even without records.
+        parts.extend(added.into_iter().map(|key| Part { key, ..Part::default() }));
+        parts.sort_by_key(|part| part.key);
+        parts.dedup_by_key(|part| part.key);
+        let frame = encode::response(frame, &session, &parts);
+        broker.bytes_out.fetch_add(bytes as u64, Ordering::Relaxed);
+        if session.id != 0 {
+            self.session.set(Some(session));
+        }
+        Ok(Answer { held: memory::keep(held, frame.len()), frame, is_old })
+    }
+
+    /// Epoch 0 starts a session, and -1 fetches without one. Both end the session that they name.
+    fn session_of(&self, request: &FetchRequest) -> Result<Box<Session>, ResponseError> {
+        static SESSIONS: AtomicU32 = AtomicU32::new(0);
+        let mut kept = self.session.take();
+        let named = kept.take_if(|session| session.id == request.session_id);
+        self.session.set(kept);
+        let mut session = match (request.session_epoch, named) {
+            (-1 | 0, _) => Box::default(),
+            (epoch, Some(session)) if session.epoch == epoch => session,
+            (_, Some(session)) => {
+                self.session.set(Some(session));
+                return Err(ResponseError::InvalidFetchSessionEpoch);
+            }
+            (_, None) => return Err(ResponseError::FetchSessionIdNotFound),
+        };
+        if request.session_epoch == 0 {
+            session.id = (SESSIONS.fetch_add(1, Ordering::Relaxed) % i32::MAX as u32) as i32 + 1;
+        }
+        session.epoch = session.epoch.wrapping_add(1).max(1);
+        Ok(session)
+    }
+}
+
+/// Reads until there is enough or the time is up. Nothing is held while it waits.
+async fn collect(reader: &Reader<'_>, session: &mut Session, request: &FetchRequest) -> (Held, Fetched) {
+    let limit = (request.max_bytes.max(0) as usize).min(reader.broker.limits.fetch_bytes_max);
+    let deadline = reader.deadline;
+    if request.min_bytes > 0 && request.max_wait_ms > 0 && !session.has_failed() {
+        let _ = timeout_at(deadline, session.wait()).await;
+    }
+    let first_read = Instant::now();
+    loop {
+        let (held, fetched) = read_within(reader, session, limit).await;
+        if fetched.is_final || fetched.bytes >= request.min_bytes.max(0) as usize || Instant::now() >= deadline {
+            return (held, fetched);
+        }
+        drop(held);
+        let seen = Vec::from_iter(fetched.parts.into_iter().map(|part| (part.key, part.next)));
+        seen.iter().for_each(|(key, next)| session.watch_from(*key, Some(*next)));
+        let _ = timeout_at(deadline, session.wait()).await;
+        seen.iter().for_each(|(key, _)| session.watch_from(*key, None));
+        // Each round reads everything again, so they get rarer.
+        sleep_until(deadline.min(Instant::now() + (first_read.elapsed() / 4).max(PAUSE_MIN))).await;
+    }
+}
+
+/// Reads with the memory that the response may need. If stalled clients hold that, the response is small and needs none.
+async fn read_within(reader: &Reader<'_>, session: &mut Session, limit: usize) -> (Held, Fetched) {
+    let turn = reader.download_turn(session).await;
+    // Without a bucket the read fails, and says why.
+    let may_download = turn.is_some() || reader.broker.store().config().bucket().is_none();
+    let memory = &reader.broker.fetch_memory;
+    if let Ok(held) = timeout(MEMORY_WAIT, memory.take(limit)).await {
+        return (held, reader.read(session, limit, may_download).await);
+    }
+    let mut fetched = reader.read(session, SMALL_BYTES, may_download).await;
+    if fetched.bytes <= SMALL_BYTES {
+        fetched.is_final |= fetched.bytes > 0;
+        return (None, fetched);
+    }
+    // The first batch alone is larger, and goes whole or not at all.
+    let needed = fetched.bytes;
+    drop(fetched);
+    (memory.take(needed).await, reader.read(session, SMALL_BYTES, may_download).await)
+}

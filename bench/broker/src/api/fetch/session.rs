@@ -1,0 +1,160 @@
+//! The partitions that a consumer fetches, with one wait over all of them. Idle partitions cost an incremental fetch nothing.
+
+use crate::api::led_partition;
+use crate::broker::Broker;
+use crate::memory::Held;
+use futures_util::FutureExt;
+use kafka_protocol::ResponseError;
+use kafka_protocol::messages::FetchRequest;
+use std::collections::{BTreeSet, HashMap};
+use std::rc::Rc;
+use strandline::{Log, Offset, Subscription};
+
+/// About the memory of one entry, without its topic's name.
+const ENTRY_BYTES: usize = 640;
+
+pub(super) struct Entry {
+    pub topic: Rc<str>,
+    pub partition: i32,
+    pub log: Result<Log, ResponseError>,
+    pub offset: Offset,
+    pub bytes_max: usize,
+    leader_epoch: i32,
+    /// The fetch that last returned its records. Those that have waited longest go first.
+    served: u64,
+}
+
+/// Entries are keyed by their index.
+#[derive(Default)]
+pub(super) struct Session {
+    /// 0 if it ends with its fetch.
+    pub id: i32,
+    /// The epoch of the next fetch.
+    pub epoch: i32,
+    pub entries: Vec<Entry>,
+    keys: HashMap<Rc<str>, HashMap<i32, usize>>,
+    vacant: Vec<usize>,
+    /// The entries without a log.
+    failed: BTreeSet<usize>,
+    followers: Subscription<usize>,
+    fetches: u64,
+    bytes: usize,
+    reserved: (usize, Held),
+}
+
+impl Session {
+    /// Applies a request, and returns the entries that it has added.
+    pub fn update(&mut self, broker: &Broker, request: &FetchRequest) -> Vec<usize> {
+        let mut added = Vec::new();
+        self.fetches += 1;
+        for topic in request.forgotten_topics_data.iter().filter(|_| request.session_epoch > 0) {
+            let Some(keys) = self.keys.get_mut(&**topic.topic) else { continue };
+            for key in topic.partitions.iter().filter_map(|partition| keys.remove(partition)) {
+                self.followers.remove(&key);
+                self.failed.remove(&key);
+                self.vacant.push(key);
+            }
+        }
+        for topic in &request.topics {
+            let name = self.keys.get_key_value(&**topic.topic).map(|(name, _)| name.clone()).unwrap_or_else(|| {
+                self.bytes += ENTRY_BYTES + topic.topic.len();
+                Rc::from(&**topic.topic)
+            });
+            let keys = self.keys.entry(name.clone()).or_default();
+            for wanted in &topic.partitions {
+                let key = *keys.entry(wanted.partition).or_insert_with(|| {
+                    let log = Err(ResponseError::UnknownTopicOrPartition);
+                    let entry = Entry {
+                        topic: name.clone(),
+                        partition: wanted.partition,
+                        log,
+                        offset: Offset(0),
+                        bytes_max: 0,
+                        leader_epoch: -1,
+                        served: self.fetches - 1,
+                    };
+                    let key = self.vacant.pop().unwrap_or(self.entries.len());
+                    match self.entries.get_mut(key) {
+                        Some(vacant) => *vacant = entry,
+                        None => {
+                            self.entries.push(entry);
+                            self.bytes += ENTRY_BYTES;
+                        }
+                    }
+                    added.push(key);
+                    key
+                });
+                let entry = &mut self.entries[key];
+                entry.offset = Offset(wanted.fetch_offset.try_into().unwrap_or(u64::MAX));
+                entry.bytes_max = wanted.partition_max_bytes.max(0) as usize;
+                let is_same_epoch =
+                    std::mem::replace(&mut entry.leader_epoch, wanted.current_leader_epoch) == entry.leader_epoch;
+                match self.followers.get_mut(&key).filter(|_| is_same_epoch) {
+                    Some(follower) => follower.seek(entry.offset),
+                    None => _ = self.failed.insert(key),
+                }
+            }
+        }
+        self.resolve(broker);
+        added
+    }
+
+    /// Looks up the logs of the entries that have none.
+    pub fn resolve(&mut self, broker: &Broker) {
+        self.failed.retain(|key| {
+            let entry = &mut self.entries[*key];
+            entry.log = led_partition(broker, &entry.topic, entry.partition, entry.leader_epoch)
+                .and_then(|log| if log.is_open() { Ok(log) } else { Err(ResponseError::UnknownTopicOrPartition) });
+            match &entry.log {
+                Ok(log) => self.followers.insert(*key, log.follower(entry.offset)),
+                Err(_) => self.followers.remove(key),
+            };
+            entry.log.is_err()
+        });
+    }
+
+    pub fn has_failed(&self) -> bool {
+        !self.failed.is_empty()
+    }
+
+    pub fn len(&self) -> usize {
+        self.entries.len() - self.vacant.len()
+    }
+
+    /// Takes the memory to outlive its fetch, if there is enough.
+    pub fn reserve(&mut self, broker: &Broker) -> bool {
+        if self.reserved.0 < self.bytes {
+            self.reserved.1 = None;
+            self.reserved = (self.bytes, broker.session_memory.try_take(self.bytes));
+        }
+        self.reserved.1.is_some()
+    }
+
+    /// Waits until a log has records or an error.
+    pub async fn wait(&mut self) {
+        self.followers.ready().await;
+    }
+
+    /// The entries that have records or an error now, in the order in which to serve them.
+    pub fn ready(&mut self) -> Vec<usize> {
+        let mut keys = self.followers.ready().now_or_never().unwrap_or_default();
+        keys.extend(&self.failed);
+        keys.sort_unstable_by_key(|key| (self.entries[*key].served, *key));
+        keys
+    }
+
+    /// Waits for records from `offset` on, or else from the entry's own.
+    pub fn watch_from(&mut self, key: usize, offset: Option<Offset>) {
+        if let Some(follower) = self.followers.get_mut(&key) {
+            follower.seek(offset.unwrap_or(self.entries[key].offset));
+        }
+    }
+
+    /// After an error the next fetch looks the log up again, since the topic may have been recreated.
+    pub fn note_served(&mut self, key: usize, has_failed: bool) {
+        self.entries[key].served = self.fetches;
+        if has_failed {
+            self.failed.insert(key);
+        }
+    }
+}

@@ -1,0 +1,27 @@
+//! OffsetForLeaderEpoch: every record is of epoch 0, which ends where the log does.
+
+use crate::broker::Broker;
+use kafka_protocol::messages::offset_for_leader_epoch_response::{EpochEndOffset, OffsetForLeaderTopicResult};
+use kafka_protocol::messages::{OffsetForLeaderEpochRequest, OffsetForLeaderEpochResponse};
+
+pub(super) async fn answer(broker: &Broker, request: OffsetForLeaderEpochRequest) -> OffsetForLeaderEpochResponse {
+    let mut topics = Vec::new();
+    for topic in request.topics {
+        let mut partitions = Vec::new();
+        for wanted in topic.partitions {
+            let result = EpochEndOffset::default().with_partition(wanted.partition);
+            partitions.push(
+                match super::led_partition(broker, &topic.topic, wanted.partition, wanted.current_leader_epoch) {
+                    Ok(_) if wanted.leader_epoch < 0 => result,
+                    // A higher epoch comes with an offset from another cluster. Not knowing it would reset the consumer.
+                    Ok(log) => {
+                        result.with_leader_epoch(0).with_end_offset(super::acknowledged_end(&log).await.0 as i64)
+                    }
+                    Err(error) => result.with_error_code(error.code()),
+                },
+            );
+        }
+        topics.push(OffsetForLeaderTopicResult::default().with_topic(topic.topic).with_partitions(partitions));
+    }
+    OffsetForLeaderEpochResponse::default().with_topics(topics)
+}

@@ -1,0 +1,172 @@
+//! Produce: the requests that a connection has buffered are validated, submitted together, and answered in order.
+
+mod outcome;
+mod record_errors;
+mod submit;
+mod validate;
+
+use super::{Answer, Unreadable, Waiting};
+use crate::broker::Broker;
+use crate::errors::Refused;
+use crate::frame::Frame;
+use crate::internal;
+use crate::partition::Partition;
+use crate::produce_rules::ProduceRules;
+use crate::producers::Numbered;
+use crate::record::BatchHeader;
+use bytes::Bytes;
+use kafka_protocol::ResponseError;
+use kafka_protocol::messages::produce_request::TopicProduceData;
+use kafka_protocol::messages::produce_response::TopicProduceResponse;
+use kafka_protocol::messages::{ProduceRequest, ProduceResponse};
+use kafka_protocol::protocol::StrBytes;
+use outcome::Outcome;
+use std::collections::VecDeque;
+use std::sync::Arc;
+use strandline::{Batch, Level};
+use submit::{Target, submit_all};
+use validate::{Validated, validate};
+
+/// About what one partition's response holds until it is sent.
+const WAITING_BYTES: usize = 128;
+
+/// After this much, batches are submitted and other connections get a turn. They can be larger than their request.
+const TURN_BYTES: usize = 1 << 20;
+
+/// The outcomes of one request, by topic and partition.
+type Outcomes = Vec<(String, Vec<(i32, Outcome)>)>;
+
+/// Hands all batches to the store, and returns the responses to come. They hold nothing of the frames.
+pub(crate) async fn take(broker: &Arc<Broker>, frames: Vec<Frame>) -> Vec<Waiting> {
+    let requests = Vec::from_iter(frames.iter().map_while(|frame| frame.decode::<ProduceRequest>().ok()));
+    let count = requests.iter().flat_map(|request| &request.topic_data).map(|topic| topic.partition_data.len()).sum();
+    let mut turn = Turn { broker, queue: VecDeque::with_capacity(count), outcomes: Vec::with_capacity(count), cost: 0 };
+    for (request, frame) in requests.iter().zip(&frames) {
+        broker.old_data.note_produced(frame.body.len());
+        for topic in &request.topic_data {
+            turn.add_topic(topic, request.acks, frame.version).await;
+        }
+    }
+    submit_all(broker, &mut turn.queue, &mut turn.outcomes).await;
+
+    let is_malformed = requests.len() < frames.len();
+    let mut outcomes = turn.outcomes.into_iter();
+    let mut responses = Vec::with_capacity(frames.len());
+    for (request, frame) in requests.into_iter().zip(frames) {
+        let mut topics = Outcomes::with_capacity(request.topic_data.len());
+        for topic in request.topic_data {
+            let mut partitions = Vec::with_capacity(topic.partition_data.len());
+            for (data, mut outcome) in topic.partition_data.into_iter().zip(&mut outcomes) {
+                if let Outcome::Known(response) = &mut outcome {
+                    record_errors::add(broker, &topic.name, data.records.unwrap_or_default(), response).await;
+                }
+                partitions.push((data.index, outcome));
+            }
+            topics.push((topic.name.to_string(), partitions));
+        }
+        let bytes = topics.iter().map(|(name, partitions)| name.len() + partitions.len() * WAITING_BYTES).sum();
+        responses.push(Waiting {
+            answering: Box::pin(respond(Frame { body: Bytes::new(), ..frame }, request.acks, topics)),
+            bytes,
+        });
+    }
+    if is_malformed {
+        responses.push(Waiting { answering: Box::pin(async { Err(Unreadable) }), bytes: 0 });
+    }
+    responses
+}
+
+struct Turn<'a> {
+    broker: &'a Arc<Broker>,
+    queue: VecDeque<(Target, Batch)>,
+    /// One for each batch so far.
+    outcomes: Vec<Outcome>,
+    /// Of the queued batches.
+    cost: usize,
+}
+
+impl Turn<'_> {
+    async fn add_topic(&mut self, topic: &TopicProduceData, acks: i16, version: i16) {
+        let broker = self.broker;
+        let mut partitions = broker.topics.get(&topic.name).unwrap_or_default();
+        let is_known = |index| partitions.get(&index).is_some_and(|partition| partition.log.is_open());
+        if !broker.topics.is_current(&broker.node) && !topic.partition_data.iter().all(|data| is_known(data.index)) {
+            broker.refresh().await;
+            partitions = broker.topics.get(&topic.name).unwrap_or_default();
+        }
+        let level = level(acks).and_then(|level| internal::refuse(&topic.name).map(|()| level));
+        let rules = partitions.values().next().map(|first| ProduceRules::of(broker.store(), &first.log.id().topic));
+        for data in &topic.partition_data {
+            let queued = async {
+                let level = level.clone()?;
+                let unknown =
+                    || (ResponseError::UnknownTopicOrPartition, format!("the topic has no partition {}", data.index));
+                let (partition, rules) = partitions.get(&data.index).zip(rules).ok_or_else(unknown)?;
+                let validated =
+                    validate(broker, &partition.log, data.records.as_ref().unwrap_or(&Bytes::new()), rules, version)
+                        .await?;
+                self.enqueue(partition, validated, level, rules);
+                Ok(Outcome::Queued)
+            };
+            let outcome = queued.await.unwrap_or_else(Outcome::refused);
+            self.outcomes.push(outcome);
+            if self.cost >= TURN_BYTES {
+                self.cost = 0;
+                submit_all(broker, &mut self.queue, &mut self.outcomes).await;
+                tokio::task::yield_now().await;
+            }
+        }
+    }
+
+    fn enqueue(&mut self, partition: &Arc<Partition>, validated: Validated, level: Level, rules: ProduceRules) {
+        let Validated { batch, header: BatchHeader { producer, epoch, sequence, records, .. }, has_keyless, cost } =
+            validated;
+        let config = self.broker.store().config();
+        let exceeds_limit = batch.payload().len() > config.batch_bytes_max as usize;
+        let is_irregular =
+            exceeds_limit || batch.record_count() > config.batch_records_max || (has_keyless && rules.needs_keys);
+        let target = Target {
+            slot: self.outcomes.len(),
+            partition: partition.clone(),
+            level,
+            numbered: (producer >= 0).then_some(Numbered { producer, epoch, sequence, records }),
+            append_time_ms: rules.append_time_ms.unwrap_or(-1),
+            is_large: exceeds_limit && rules.bytes_max.is_some(),
+            may_be_rejected: producer >= 0 && is_irregular,
+            searched: None,
+        };
+        // Each rejection ends a submission, so many of them end the turn.
+        self.cost += if target.may_be_rejected { cost.max(TURN_BYTES / 64) } else { cost };
+        self.queue.push_back((target, batch));
+    }
+}
+
+fn level(acks: i16) -> Result<Level, Refused> {
+    match acks {
+        0 => Ok(Level::Accepted),
+        1 => Ok(Level::Written),
+        -1 => Ok(Level::Durable),
+        _ => Err((ResponseError::InvalidRequiredAcks, format!("acks = {acks}: set 0, 1 or all"))),
+    }
+}
+
+async fn respond(frame: Frame, acks: i16, topics: Outcomes) -> Result<Answer, Unreadable> {
+    let mut response = ProduceResponse::default();
+    for (name, outcomes) in topics {
+        let mut partitions = Vec::with_capacity(outcomes.len());
+        for (index, outcome) in outcomes {
+            partitions.push(outcome.response().await.with_index(index));
+        }
+        response.responses.push(
+            TopicProduceResponse::default()
+                .with_name(StrBytes::from_string(name).into())
+                .with_partition_responses(partitions),
+        );
+    }
+    if acks != 0 {
+        return Ok(frame.answer(&response).unwrap_or_default().into());
+    }
+    // Closing the connection is the only way to tell such a producer of an error.
+    let mut partitions = response.responses.iter().flat_map(|topic| &topic.partition_responses);
+    if partitions.any(|partition| partition.error_code != 0) { Err(Unreadable) } else { Ok(Answer::default()) }
+}

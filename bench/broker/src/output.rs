@@ -1,0 +1,66 @@
+//! Bytes to send, of which some stay in the store's buffers.
+
+use bytes::BytesMut;
+use std::io::IoSlice;
+use strandline::SharedSlice;
+
+#[derive(Debug, Default)]
+pub(crate) struct Output {
+    pub buffer: BytesMut,
+    /// Each with the position in `buffer` at which it is inserted.
+    shared: Vec<(usize, SharedSlice)>,
+    shared_bytes: usize,
+}
+
+impl From<BytesMut> for Output {
+    fn from(buffer: BytesMut) -> Output {
+        Output { buffer, ..Output::default() }
+    }
+}
+
+impl Output {
+    pub fn len(&self) -> usize {
+        self.buffer.len() + self.shared_bytes
+    }
+
+    pub fn is_empty(&self) -> bool {
+        self.len() == 0
+    }
+
+    /// Appends bytes without copying them.
+    pub fn share(&mut self, bytes: SharedSlice) {
+        self.shared_bytes += bytes.len();
+        self.shared.push((self.buffer.len(), bytes));
+    }
+
+    pub fn append(&mut self, other: Output) {
+        if self.is_empty() {
+            *self = other;
+            return;
+        }
+        self.shared.extend(other.shared.into_iter().map(|(position, bytes)| (self.buffer.len() + position, bytes)));
+        self.shared_bytes += other.shared_bytes;
+        self.buffer.extend_from_slice(&other.buffer);
+    }
+
+    pub fn slices(&self) -> Vec<IoSlice<'_>> {
+        let mut slices = Vec::with_capacity(2 * self.shared.len() + 1);
+        let mut start = 0;
+        for (position, bytes) in &self.shared {
+            slices.extend([IoSlice::new(&self.buffer[start..*position]), IoSlice::new(bytes)]);
+            start = *position;
+        }
+        slices.push(IoSlice::new(&self.buffer[start..]));
+        slices
+    }
+
+    /// Copies the shared bytes, which releases the store's buffers.
+    pub fn flatten(self) -> BytesMut {
+        if self.shared.is_empty() {
+            return self.buffer;
+        }
+        let mut flat = BytesMut::with_capacity(self.len());
+        self.slices().iter().for_each(|slice| flat.extend_from_slice(slice));
+        flat
+    }
+}

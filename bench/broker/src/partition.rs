@@ -1,0 +1,97 @@
+//! A partition: its log and its idempotent producers.
+
+use crate::producers::{End, Numbered, Producers};
+use crate::record::BatchHeader;
+use std::collections::VecDeque;
+use std::sync::{Mutex, MutexGuard, PoisonError};
+use strandline::{AppendError, Appending, Log, Offset, ReadError, Receipt};
+
+const READ_BYTES: usize = 1 << 20;
+
+#[derive(Debug)]
+pub(crate) struct Partition {
+    pub log: Log,
+    /// The same log without the store's batch limit, for a topic whose `max.message.bytes` is higher.
+    pub unlimited: Log,
+    sequencer: Mutex<Sequencer>,
+}
+
+/// Locked from a batch's sequence check to its submission, which keeps a producer in order across connections.
+#[derive(Debug, Default)]
+pub(crate) struct Sequencer {
+    pub producers: Producers,
+    /// Their outcomes are recorded here, even if their connection is gone.
+    in_flight: VecDeque<(Numbered, Appending)>,
+}
+
+impl Sequencer {
+    pub fn track(&mut self, batch: Numbered, appending: &Appending) {
+        match appending.duplicate() {
+            Some(appending) => self.in_flight.push_back((batch, appending)),
+            None => self.producers.end(batch, End::Refused),
+        }
+    }
+
+    fn settle(&mut self) {
+        while let Some((batch, appending)) = self.in_flight.front_mut()
+            && let Some(result) = appending.try_take()
+        {
+            let end = match result {
+                Ok(Receipt { first, .. }) => End::Stored(first),
+                Err(AppendError::Failed { .. }) => End::Failed,
+                Err(_) => End::Refused,
+            };
+            self.producers.end(*batch, end);
+            self.in_flight.pop_front();
+        }
+    }
+}
+
+impl Partition {
+    pub fn new(log: Log) -> Partition {
+        Partition { unlimited: log.for_stored_records(), log, sequencer: Mutex::default() }
+    }
+
+    /// The producer state, with the outcomes that have arrived.
+    pub fn sequencer(&self) -> MutexGuard<'_, Sequencer> {
+        let mut sequencer = self.sequencer.lock().unwrap_or_else(PoisonError::into_inner);
+        sequencer.settle();
+        sequencer
+    }
+
+    /// Searches the log for batches whose write failed, if there are any. Blocks.
+    pub fn resolve_doubts(&self) -> Result<(), ReadError> {
+        let Some(from) = self.sequencer().producers.doubts_begin() else { return Ok(()) };
+        let end = each_numbered(&self.log, from, |batch, at| self.sequencer().producers.find(batch, at))?;
+        self.sequencer().producers.looked_up_to(end);
+        Ok(())
+    }
+}
+
+/// Reads the headers of all numbered batches from an offset on, and says how far it came.
+pub(crate) fn each_numbered(log: &Log, from: Offset, take: impl Fn(Numbered, Offset)) -> Result<Offset, ReadError> {
+    let (mut from, end) = (from.max(log.earliest()), log.latest());
+    while from < end {
+        let read = match log.read(from, READ_BYTES).wait() {
+            Err(ReadError::Corrupt { to, .. }) => {
+                from = to;
+                continue;
+            }
+            read => read?,
+        };
+        for stored in read.batches.iter().filter(|stored| stored.is_foreign()) {
+            let Ok(header) = BatchHeader::read(stored.payload()) else { continue };
+            if header.producer >= 0 {
+                let BatchHeader { producer, epoch, sequence, last, .. } = header;
+                // As many as were sent, whatever compaction has left of them.
+                let records = last.saturating_add(1);
+                take(Numbered { producer, epoch, sequence, records }, stored.first());
+            }
+        }
+        if read.next <= from {
+            break;
+        }
+        from = read.next;
+    }
+    Ok(from)
+}

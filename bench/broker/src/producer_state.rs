@@ -1,0 +1,101 @@
+//! Saves each partition's producer state in the node, and at a start reads the batches that came after it.
+
+use crate::partition::{Partition, each_numbered};
+use crate::producers::Kept;
+use serde::{Deserialize, Serialize};
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+use strandline::Offset;
+use strandline_sweeper::node::{Node, NodeError};
+
+const INTERVAL: Duration = Duration::from_secs(10);
+
+/// How soon the state is saved if an eviction waits for that.
+const POLL: Duration = Duration::from_millis(500);
+
+/// The producers of a log, as of all batches before an offset.
+#[derive(Serialize, Deserialize)]
+struct Snapshot {
+    until: u64,
+    producers: Vec<Kept>,
+}
+
+/// Blocks.
+pub(crate) fn restore(node: &Node, partitions: &[Arc<Partition>]) -> Result<(), NodeError> {
+    let mut saved = node.partition_states()?;
+    let mut has_bucket = true;
+    for partition in partitions {
+        let log = &partition.log;
+        let snapshot = saved(log.id()).and_then(|row| serde_json::from_slice::<Snapshot>(&row).ok());
+        // One that reaches past the end is from before a restore.
+        let is_outdated = snapshot.as_ref().is_some_and(|snapshot| snapshot.until > log.latest().0);
+        let snapshot = snapshot.filter(|_| !is_outdated);
+        let from = snapshot.as_ref().map_or(log.earliest(), |snapshot| Offset(snapshot.until));
+        let has_producers = snapshot.as_ref().is_some_and(|snapshot| !snapshot.producers.is_empty());
+        snapshot.into_iter().for_each(|snapshot| partition.sequencer().producers.take_over(from, snapshot.producers));
+        let learn = |batch, at| {
+            log.eviction().hold_from(at);
+            partition.sequencer().producers.learn(batch, at);
+        };
+        // Only a full disk or another program evicts numbered batches that no snapshot covers.
+        let local = from.max(log.eviction().evicted_end());
+        if has_producers && has_bucket && from < local {
+            let Err(error) = each_numbered(log, from, learn) else { continue };
+            tracing::warn!(log = %log.id(), %error, "cannot read evicted batches; their retries may be stored twice");
+            has_bucket = false;
+        }
+        if let Err(error) = each_numbered(log, local, learn) {
+            // A batch that comes again from there may be stored twice; nobody is kept from producing for that.
+            tracing::warn!(log = %log.id(), %error, "cannot restore producer state; retries may be stored twice");
+        }
+
+        if is_outdated {
+            partition.sequencer().producers.not_kept();
+            save(node, std::slice::from_ref(partition));
+        }
+    }
+    Ok(())
+}
+
+/// Waits until the next save is due.
+pub(crate) async fn due(node: &Node) {
+    let started = Instant::now();
+    tokio::time::sleep(if node.store().config().bucket().is_some() { POLL } else { INTERVAL }).await;
+    while started.elapsed() < INTERVAL && !node.store().tiers().take_awaits_hold() {
+        tokio::time::sleep(POLL).await;
+    }
+}
+
+/// Saves what has changed. Blocks.
+pub(crate) fn save(node: &Node, partitions: &[Arc<Partition>]) {
+    let mut changed = Vec::new();
+    for partition in partitions {
+        if let Err(error) = partition.resolve_doubts() {
+            tracing::warn!(log = %partition.log.id(), %error, "cannot check the log for batches of failed writes");
+        }
+        // Read first: a restart reads again what comes later.
+        let end = partition.log.latest();
+        changed.extend(
+            partition
+                .sequencer()
+                .producers
+                .changed_state(end)
+                .map(|(until, producers)| (partition, Snapshot { until: until.0, producers })),
+        );
+    }
+    if changed.is_empty() {
+        return;
+    }
+    let rows = changed
+        .iter()
+        .map(|(partition, snapshot)| (partition.log.clone(), serde_json::to_vec(snapshot).expect("plain data")));
+    match node.save_partition_states(rows.collect()) {
+        Ok(()) => changed
+            .iter()
+            .for_each(|(partition, snapshot)| partition.log.eviction().release_below(Offset(snapshot.until))),
+        Err(error) => {
+            tracing::warn!(%error, "cannot save producer state");
+            changed.iter().for_each(|(partition, _)| partition.sequencer().producers.not_kept());
+        }
+    }
+}

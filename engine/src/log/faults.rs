@@ -1,0 +1,78 @@
+//! The reads and appends that have failed for a lasting reason, for health reports.
+
+use super::Shared;
+use crate::error::{AppendError, ReadError};
+use crate::id::{LogId, Offset, SegmentId};
+use crate::pending::Observer;
+use std::collections::BTreeMap;
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+
+/// The most failed reads that a shard remembers.
+const READS_MAX: usize = 256;
+
+#[derive(Debug)]
+struct FailedAppend {
+    log: Arc<Shared>,
+    end: Offset,
+    error: AppendError,
+}
+
+/// Those of one shard.
+#[derive(Debug, Default)]
+pub struct Faults {
+    reads: Mutex<BTreeMap<SegmentId, (Offset, ReadError)>>,
+    appends: Mutex<BTreeMap<LogId, FailedAppend>>,
+}
+
+fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
+    mutex.lock().unwrap_or_else(PoisonError::into_inner)
+}
+
+impl Faults {
+    /// Remembers the error, unless it is the caller's fault or disk pressure already reports it.
+    #[cold]
+    pub fn note_append(&self, log: &Arc<Shared>, error: &AppendError) {
+        use AppendError::*;
+        if matches!(
+            error,
+            Failed { .. }
+                | Latched { .. }
+                | DiskFull { .. }
+                | Prepare { .. }
+                | Host { .. }
+                | Rouse { .. }
+                | TooManyOpen { .. }
+                | Exhausted { .. }
+        ) {
+            let failed = FailedAppend { log: log.clone(), end: log.bounds().written_end, error: error.clone() };
+            lock(&self.appends).insert(log.id.clone(), failed);
+        }
+    }
+
+    /// The last error of each log that has stored nothing since.
+    pub fn appends(&self) -> Vec<AppendError> {
+        let mut appends = lock(&self.appends);
+        appends.retain(|_, failed| failed.log.is_open() && failed.log.bounds().written_end <= failed.end);
+        appends.values().map(|failed| failed.error.clone()).collect()
+    }
+
+    /// The last failed read of each segment.
+    pub fn reads(&self) -> BTreeMap<SegmentId, (Offset, ReadError)> {
+        lock(&self.reads).clone()
+    }
+
+    pub fn forget_read(&self, segment: &SegmentId) {
+        lock(&self.reads).remove(segment);
+    }
+}
+
+impl<T> Observer<Result<T, ReadError>> for Faults {
+    fn observe(&self, offset: u64, result: &Result<T, ReadError>) {
+        if let Err(error @ (ReadError::Corrupt { segment, .. } | ReadError::Disk { segment, .. })) = result {
+            let mut reads = lock(&self.reads);
+            if reads.len() < READS_MAX || reads.contains_key(segment) {
+                reads.insert(segment.clone(), (Offset(offset), error.clone()));
+            }
+        }
+    }
+}

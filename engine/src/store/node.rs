@@ -1,0 +1,106 @@
+//! What the sweeper's `Node` needs from a store beyond its public API.
+
+use super::{Log, Store};
+use crate::audit::{self, AuditRecord};
+use crate::error::{AppendError, ReadError, VerbError};
+use crate::format::entry::Entry;
+use crate::format::manifest::{Edit, PolicyEdit};
+use crate::id::Topic;
+use crate::id::{LogId, Offset, SegmentId};
+use crate::segment::time::Time;
+use crate::shard::protocol::{Class, Command};
+use std::any::Any;
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
+
+#[doc(hidden)]
+impl Store {
+    /// The state that all `Node` handles of this store share.
+    pub fn node_state<T: Any + Default + Send + Sync>(&self) -> Arc<T> {
+        self.node_state.get_or_init(|| Arc::new(T::default())).clone().downcast().expect("only Node has such state")
+    }
+
+    /// Durably applies all edits or none, without validating or auditing them.
+    pub fn edit_policies(&self, edits: impl IntoIterator<Item = PolicyEdit>) -> Result<(), VerbError> {
+        let entries = edits.into_iter().map(|edit| Entry::Edit(Edit::Policy(edit))).collect();
+        self.manifest_queue()
+            .request(Class::Control, |answer, admitted| Command::Commit { entries, answer, admitted })
+            .wait()
+    }
+
+    /// Rises whenever a log is created or deleted.
+    pub fn log_changes(&self) -> u64 {
+        self.siblings().log_changes.load(Ordering::Acquire)
+    }
+
+    pub fn owns(&self, log: &Log) -> bool {
+        self.queues().any(|queue| Arc::ptr_eq(queue, &log.queue))
+    }
+
+    pub fn failed_appends(&self) -> Vec<AppendError> {
+        self.queues().flat_map(|queue| queue.faults.appends()).collect()
+    }
+
+    pub fn failed_reads(&self) -> BTreeMap<SegmentId, (Offset, ReadError)> {
+        self.queues().flat_map(|queue| queue.faults.reads()).collect()
+    }
+
+    pub fn forget_failed_read(&self, segment: &SegmentId) {
+        self.queue_of(&segment.log).faults.forget_read(segment);
+    }
+
+    /// The largest record timestamp of each segment of `logs`, or `None` if its records have none. A segment is left
+    /// out until its footer has been read, as a search by time does.
+    pub fn newest_timestamps(&self, logs: Arc<[LogId]>) -> Result<BTreeMap<SegmentId, Option<i64>>, VerbError> {
+        let mut all = BTreeMap::new();
+        for queue in self.queues() {
+            let command = |answer, admitted| Command::Timestamps { logs: logs.clone(), answer, admitted };
+            all.extend(queue.request(Class::Maintenance, command).wait()?);
+        }
+        Ok(all)
+    }
+}
+
+/// No deletion takes this long. Later records come from a release that ignores the marker.
+const DELETION_MS_MAX: u64 = 600_000;
+
+impl Store {
+    /// Completes the deletions that a crash has interrupted, before anything can append to what is left.
+    pub(super) fn finish_deletions(&self) {
+        let policies = self.policies().stored();
+        for topic in policies.bindings.keys() {
+            if let Some(at_ms) = policies.deleted_at_ms(topic)
+                && let Err(error) = self.finish_deletion(topic, at_ms)
+            {
+                tracing::warn!(%error, %topic, "cannot complete the deletion of a topic");
+            }
+        }
+    }
+
+    fn finish_deletion(&self, topic: &Topic, at_ms: u64) -> Result<(), VerbError> {
+        for range in self.topics()?.remove(topic).unwrap_or_default() {
+            if let Some(log) = self.find(topic, range)?
+                && log
+                    .offset_at(Time::Store(at_ms.saturating_add(DELETION_MS_MAX)))
+                    .wait()
+                    .is_ok_and(|offset| offset < log.latest())
+            {
+                tracing::warn!(%topic, "the topic was used after an interrupted deletion, so it stays: bind it to a policy again");
+                // Under an undefined policy nothing expires.
+                let name = crate::PolicyName::new("deletion-cancelled").expect("a valid name");
+                let marker =
+                    self.policies().stored().bindings.get(topic).cloned().map(|name| PolicyEdit::Deleted { name });
+                return self
+                    .edit_policies(marker.into_iter().chain([PolicyEdit::Bound { topic: topic.clone(), name }]));
+            }
+        }
+        let name = Some(audit::text(&crate::shard::topic_text(topic)));
+        self.audited_as(
+            "node",
+            || self.delete_topic(topic),
+            |_, base| AuditRecord { event: "topic_deleted", topic: name, ..base },
+        )
+        .map(drop)
+    }
+}

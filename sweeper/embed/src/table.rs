@@ -1,0 +1,90 @@
+//! A small durable map.
+
+use crate::policies::ACTOR;
+use crate::topics::topic_of;
+use crate::{Result, Strandline};
+use std::collections::BTreeMap;
+use strandline::pending::block_on;
+
+/// A map over a compacted topic, for metadata that fits in memory. Cheap to clone. Reads see every acknowledged write,
+/// and a cancelled write happens whole or not at all.
+#[derive(Clone, Debug)]
+pub struct Table {
+    inner: strandline_sweeper::node::Table,
+    _store: Strandline,
+}
+
+impl Strandline {
+    /// Opens a topic as a table, and reads all its rows. A missing topic is created; an existing one must be compacted.
+    pub fn table(&self, topic: &str) -> Result<Table> {
+        Ok(Table { inner: self.node()?.table(&topic_of(topic)?, ACTOR)?, _store: self.clone() })
+    }
+
+    /// The non-blocking form of [`Strandline::table`].
+    pub async fn table_async(&self, topic: &str) -> Result<Table> {
+        let topic = topic.to_owned();
+        self.unblock(move |handle| handle.table(&topic)).await
+    }
+}
+
+impl Table {
+    /// The value of a key.
+    pub fn get(&self, key: impl AsRef<[u8]>) -> Result<Option<Vec<u8>>> {
+        block_on(self.get_async(key))
+    }
+
+    /// The non-blocking form of [`Table::get`].
+    pub async fn get_async(&self, key: impl AsRef<[u8]>) -> Result<Option<Vec<u8>>> {
+        Ok(self.inner.get(key.as_ref()).await?)
+    }
+
+    /// A copy of all rows.
+    pub fn rows(&self) -> Result<BTreeMap<Vec<u8>, Vec<u8>>> {
+        block_on(self.rows_async())
+    }
+
+    /// The non-blocking form of [`Table::rows`].
+    pub async fn rows_async(&self) -> Result<BTreeMap<Vec<u8>, Vec<u8>>> {
+        Ok(self.inner.rows().await?)
+    }
+
+    /// Durably sets a key.
+    pub fn put(&self, key: impl AsRef<[u8]>, value: impl AsRef<[u8]>) -> Result<()> {
+        block_on(self.put_async(key, value))
+    }
+
+    /// The non-blocking form of [`Table::put`].
+    pub async fn put_async(&self, key: impl AsRef<[u8]>, value: impl AsRef<[u8]>) -> Result<()> {
+        Ok(self.inner.set(key.as_ref(), Some(value.as_ref())).await?)
+    }
+
+    /// Durably deletes a key.
+    pub fn delete(&self, key: impl AsRef<[u8]>) -> Result<()> {
+        block_on(self.delete_async(key))
+    }
+
+    /// The non-blocking form of [`Table::delete`].
+    pub async fn delete_async(&self, key: impl AsRef<[u8]>) -> Result<()> {
+        Ok(self.inner.set(key.as_ref(), None).await?)
+    }
+
+    /// Durably replaces the value of a key if it is `expected`, and returns whether it was. `None` means absent.
+    pub fn compare_and_set(
+        &self,
+        key: impl AsRef<[u8]>,
+        expected: Option<&[u8]>,
+        value: Option<&[u8]>,
+    ) -> Result<bool> {
+        block_on(self.compare_and_set_async(key, expected, value))
+    }
+
+    /// The non-blocking form of [`Table::compare_and_set`].
+    pub async fn compare_and_set_async(
+        &self,
+        key: impl AsRef<[u8]>,
+        expected: Option<&[u8]>,
+        value: Option<&[u8]>,
+    ) -> Result<bool> {
+        Ok(self.inner.compare_and_set(key.as_ref(), expected, value).await?)
+    }
+}

@@ -1,0 +1,132 @@
+//! Gets the consumer offsets into the bucket. Compacted topics are not uploaded, so full copies go into a topic that is,
+//! where they are encrypted, fenced and deleted like other records.
+
+use super::lifecycle::Exclusive;
+use super::table::{RawRows, Row, append_rows};
+use super::{ACTOR, BACKUP_TOPIC, NewPolicy, Node, Result};
+use crate::internal;
+use std::time::{Duration, Instant};
+use strandline::policy::FORMAT_3_LEVEL;
+use strandline::{Bound, Cleanup, Log, Offset, Policy, Rows, StoredRecord};
+
+const INTERVAL: Duration = Duration::from_secs(10);
+/// How long closing waits for the last upload.
+const LAST_UPLOAD: Duration = Duration::from_secs(3);
+
+/// The key that is set before a copy and deleted after it.
+const COPYING: &[u8] = b"copying";
+
+fn append_copy(log: &Log, rows: impl IntoIterator<Item = Row>) -> Result<()> {
+    let start = (COPYING.to_vec(), Some(Vec::new()));
+    append_rows(log, &Vec::from_iter([start].into_iter().chain(rows).chain([(COPYING.to_vec(), None)])))
+}
+
+#[derive(Default)]
+struct Copies {
+    partial: Option<RawRows>,
+    last_complete: RawRows,
+}
+
+impl Rows for Copies {
+    fn put(&mut self, key: &[u8], record: &StoredRecord<'_>) {
+        match &mut self.partial {
+            partial if key == COPYING => *partial = Some(RawRows::new()),
+            Some(rows) => rows.put(key, record),
+            None => {}
+        }
+    }
+
+    fn remove(&mut self, key: &[u8]) {
+        if let Some(rows) = self.partial.take_if(|_| key == COPYING) {
+            self.last_complete = rows;
+        }
+    }
+}
+
+fn read_copies(log: &Log) -> Result<Copies> {
+    let mut copies = Copies::default();
+    log.table().catch_up(&mut copies)?;
+    Ok(copies)
+}
+
+impl Exclusive<'_> {
+    /// Fills the offsets' log from the backup if it is empty, as after a restore, or if that was interrupted.
+    pub fn import_backup(&self, offsets: &Log) -> Result<()> {
+        let Some(backup) = self.find_internal(BACKUP_TOPIC)? else { return Ok(()) };
+        let is_missing = offsets.earliest() == offsets.latest() || read_copies(offsets)?.partial.is_some();
+        // A read-only restore is fenced.
+        if !is_missing || offsets.stats().wait()?.fence.is_some() {
+            return Ok(());
+        }
+        append_copy(offsets, read_copies(&backup)?.last_complete.into_iter().map(|(key, value)| (key, Some(value))))
+    }
+}
+
+/// The state of the last copy.
+#[derive(Default)]
+pub(super) struct Backup {
+    written: Option<Instant>,
+    /// The position of the offsets' log and the store's count of log changes.
+    version: (Offset, u64),
+    /// Its log and first offset, until it is uploaded.
+    uploading: Option<(Log, Offset)>,
+}
+
+impl Backup {
+    /// Writes a copy if one is due, and drops the earlier ones once it is uploaded.
+    pub fn step(&mut self, node: &Node, is_last: bool) -> Result<()> {
+        let position = node.offsets_position()?;
+
+        if position == Offset(0)
+            || node.store.counters().shards_gone > 0
+            || node.store.config().bucket().is_none()
+            || node.store.policies().stored().levels.fields < FORMAT_3_LEVEL
+        {
+            return Ok(());
+        }
+        self.trim_uploaded(node)?;
+        let version = (position, node.store.log_changes());
+        // The offsets of a deleted topic must not wait, or a restore could apply them to its successor.
+        let is_due = is_last
+            || version.1 != self.version.1
+            || (self.uploading.is_none() && self.written.is_none_or(|at| at.elapsed() >= INTERVAL));
+        if is_due && version != self.version {
+            let policy = Policy { max_age_ms: Bound::Off, max_bytes: Bound::Off, ..Policy::default() };
+            let policy = NewPolicy::Own(policy.with_cleanup(Cleanup::Delete).with_remote(true).into());
+            let topic = internal::topic(BACKUP_TOPIC);
+            // Checked first, since every attempt to create it is audited.
+            if node.find_internal(BACKUP_TOPIC)?.is_none() {
+                node.check_partitions(&strandline::pending::block_on(node.topics())?, 0, 1)?;
+            }
+            for log in node.ensure_topic(&topic, 1, &policy, ACTOR)? {
+                let version = (position, node.store.log_changes());
+                let first = log.latest();
+                append_copy(&log, node.offset_rows())?;
+                log.seal().wait()?;
+                *self = Backup { written: Some(Instant::now()), version, uploading: Some((log, first)) };
+            }
+        }
+        let started = Instant::now();
+        while let Some(worker) = node.sweeper().and_then(|sweeper| sweeper.tiering())
+            && is_last
+            && self.uploading.is_some()
+            && started.elapsed() < LAST_UPLOAD
+        {
+            worker.nudge();
+            std::thread::sleep(LAST_UPLOAD / 60);
+            self.trim_uploaded(node)?;
+        }
+        Ok(())
+    }
+
+    fn trim_uploaded(&mut self, node: &Node) -> Result<()> {
+        let Some((log, first)) = &self.uploading else { return Ok(()) };
+        let (_, state) = node.store.tiers().state_of(Some(log.id().clone())).wait()?;
+        if state.records().all(|(_, record)| record.offsets().is_none() || record.tier.location.is_uploaded()) {
+            let trimmed = log.trim(*first).wait();
+            self.uploading = None;
+            trimmed?;
+        }
+        Ok(())
+    }
+}

@@ -1,0 +1,197 @@
+//! The problems that make appends or reads fail. Listing them needs no request to the store.
+
+use super::{Node, lock};
+use crate::count::count;
+use crate::runtime::worker::{Pass, Worker};
+use crate::topic_text::show;
+use crate::units::bytes;
+use std::collections::BTreeMap;
+use std::sync::Mutex;
+use std::time::{Duration, Instant};
+use strandline::id::SegmentId;
+use strandline::pending::block_until;
+use strandline::policy::FORMAT_3_LEVEL;
+use strandline::{AppendError, Offset, Pressure, ReadError, Reading, Stage};
+
+/// The most names or errors that one kind of problem lists.
+const NAMES_MAX: usize = 5;
+
+/// How long repeated reads are waited for. Slower ones count the next time.
+const PROBE_WAIT: Duration = Duration::from_millis(200);
+
+/// Something that an operator must act on.
+#[derive(Clone, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct Problem {
+    /// Its kind, as a stable word that names no topic.
+    pub code: &'static str,
+    /// What is wrong, and what helps.
+    pub message: String,
+}
+
+impl Problem {
+    /// Whether the node as a whole is unhealthy, rather than some of its data.
+    #[must_use]
+    pub fn is_critical(&self) -> bool {
+        matches!(self.code, "disk_full" | "shard_gone" | "worker_unhealthy" | "encryption_unavailable")
+    }
+}
+
+#[derive(Default)]
+pub(super) struct Problems(pub Vec<Problem>);
+
+impl Problems {
+    pub fn add(&mut self, code: &'static str, messages: impl IntoIterator<Item = impl Into<String>>) {
+        self.0.extend(messages.into_iter().map(|message| Problem { code, message: message.into() }));
+    }
+}
+
+/// Failed reads that are being repeated.
+#[derive(Debug, Default)]
+pub(super) struct Probes(Mutex<BTreeMap<SegmentId, Reading>>);
+
+impl Node {
+    /// The [problems](Node::problems) that make appends, reads or background work fail. Does not block.
+    #[must_use]
+    pub fn failures(&self) -> Vec<Problem> {
+        let store = &self.store;
+        let counters = store.counters();
+        let mut all = Problems::default();
+        let Pressure { stage, free, marks, .. } = store.pressure();
+        let low = |what: &str, mark: u64| {
+            let needed = bytes(mark.saturating_add(mark / 4));
+            [format!(
+                "{what}: {} free, {needed} needed. Free space or tighten retention; `strandline du` shows usage.",
+                bytes(free)
+            )]
+        };
+        match stage {
+            Stage::Hard => {
+                all.add("disk_full", low("Appends are rejected because the disk is almost full", marks.hard))
+            }
+            Stage::Soft => all.add("disk_filling", low("The disk is filling up", marks.soft)),
+            Stage::Calm => {}
+        }
+        if counters.shards_gone > 0 {
+            all.add("shard_gone", ["A shard thread has died and its logs reject requests: check the log and restart."]);
+        }
+        if store.config().key_provider().is_some() && store.policies().stored().levels.fields < FORMAT_3_LEVEL {
+            all.add(
+                "encryption_unavailable",
+                ["Encryption needs format 3, so appends are rejected: run `strandline upgrade --finalize`."],
+            );
+        }
+        if store.lacks_master_key() {
+            all.add(
+                "master_key_missing",
+                ["Encrypted topics cannot be read or compacted without their master key: set encryption.key_file."],
+            );
+        }
+        let appends = store.failed_appends();
+        all.add(
+            "append_failed",
+            listed(appends.iter().map(AppendError::to_string))
+                .map(|errors| format!("The last append failed: {errors}")),
+        );
+        all.add(
+            "read_failed",
+            store
+                .failed_reads()
+                .iter()
+                .take(NAMES_MAX)
+                .map(|(segment, (offset, error))| self.describe_read(segment, *offset, error)),
+        );
+        let what = if self.has_offsets() {
+            "A change to topics or offsets is incomplete"
+        } else {
+            "Consumer offsets are unavailable"
+        };
+        all.add(
+            "recovery_incomplete",
+            lock(&self.shared.lifecycle.error).iter().map(|error| format!("{what}; retrying: {error}")),
+        );
+        all.add(
+            "offsets_backup",
+            lock(&self.shared.backup_error)
+                .iter()
+                .map(|error| format!("Consumer offsets are not reaching the bucket: {error}")),
+        );
+        if counters.descriptors_refused > 0 {
+            let requests = count(counters.descriptors_refused, "request");
+            all.add(
+                "descriptors",
+                [format!("File descriptors ran out for {requests}: raise the open file limit (LimitNOFILE=).")],
+            );
+        }
+        if let Some(sweeper) = &self.sweeper {
+            let workers = [
+                unhealthy(sweeper.retention()),
+                sweeper.orphans().and_then(unhealthy),
+                sweeper.compaction().and_then(unhealthy),
+                sweeper.scrub().and_then(unhealthy),
+                sweeper.tiering().and_then(unhealthy),
+            ];
+            all.add("worker_unhealthy", workers.into_iter().flatten());
+        }
+        all.0
+    }
+
+    fn describe_read(&self, segment: &SegmentId, offset: Offset, error: &ReadError) -> String {
+        let advice = match error {
+            ReadError::Disk { source, .. } if source.is_about_key() => {
+                "Run `strandline verify`. Restore the key from a backup, or from the bucket with `strandline repair --apply`"
+            }
+            ReadError::Disk { .. } if self.store.tiers().is_used() => {
+                "Run `strandline verify --remote`; `strandline trim` skips what is lost"
+            }
+            _ => "Run `strandline verify`, then `strandline repair`",
+        };
+        format!("Consumers of {} are stuck at offset {offset}: {error}. {advice}.", name(&segment.log))
+    }
+
+    /// Repeats the failed reads that are listed, and forgets those that are cured.
+    pub(super) fn probe_reads(&self) {
+        let mut probes = lock(&self.shared.probes.0);
+        let deadline = Instant::now() + PROBE_WAIT;
+        let is_uncured = |(segment, (offset, _)): &(SegmentId, (Offset, ReadError))| {
+            let Ok(log) = self.store.find(&segment.log.topic, segment.log.range) else { return true };
+            if let Some(log) = log {
+                let reading = probes.entry(segment.clone()).or_insert_with(|| log.read(*offset, 1));
+                let Some(result) = block_until(reading, Some(deadline)) else { return true };
+                if result.is_err_and(|error| !matches!(error, ReadError::OutOfRange { .. } | ReadError::Deleted { .. }))
+                {
+                    probes.remove(segment);
+                    return true;
+                }
+            }
+            probes.remove(segment);
+            self.store.forget_failed_read(segment);
+            false
+        };
+        self.store.failed_reads().into_iter().filter(is_uncured).take(NAMES_MAX).for_each(drop);
+    }
+}
+
+fn unhealthy<P: Pass>(worker: &Worker<P>) -> Option<String> {
+    let health = (!worker.is_well()).then(|| worker.health())?;
+    let cause = match health.last_skip {
+        _ if !health.is_alive || health.last_panicked => "it crashed: check the log".to_owned(),
+        _ if health.is_overdue => "its pass is stuck: check the disk".to_owned(),
+        skip => skip.map_or("check the log".to_owned(), |skip| skip.to_string()),
+    };
+    Some(format!("The {} worker is unhealthy: {cause}", P::NAME))
+}
+
+pub(super) fn name(log: &strandline::LogId) -> String {
+    format!("{}-r{}", show(&log.topic), log.range.get())
+}
+
+/// The first few names and a count of the rest, or `None` if there are none.
+pub(super) fn listed(mut names: impl Iterator<Item = String>) -> Option<String> {
+    let first: Vec<String> = names.by_ref().take(NAMES_MAX).collect();
+    let more = match names.count() {
+        0 => String::new(),
+        more => format!(" and {more} more"),
+    };
+    (!first.is_empty()).then(|| first.join(", ") + &more)
+}

@@ -1,0 +1,115 @@
+//! The node's background thread: retries recovery, rolls short-lived segments, backs up offsets and logs problems.
+
+use super::backup::Backup;
+use super::{Node, Problem, Result, intent, lock};
+use std::collections::BTreeSet;
+use std::sync::{Arc, mpsc};
+use std::thread::JoinHandle;
+use std::time::Duration;
+use strandline::LogId;
+
+const TICK: Duration = Duration::from_secs(1);
+/// Recovery and failed reads are retried every so many ticks.
+const RETRY_TICKS: u64 = 5;
+/// The problems that need a listing of all segments are logged every so many ticks.
+const LISTING_TICKS: u64 = 300;
+
+/// Stops the thread when it is dropped.
+#[derive(Debug)]
+pub(super) struct Maintenance {
+    stop: mpsc::Sender<()>,
+    thread: Option<JoinHandle<()>>,
+    process: u32,
+}
+
+impl Drop for Maintenance {
+    fn drop(&mut self) {
+        match self.thread.take() {
+            Some(thread) if self.process == std::process::id() => drop((self.stop.send(()), thread.join())),
+            // A forked child has no such thread.
+            thread => std::mem::forget(thread),
+        }
+    }
+}
+
+impl Node {
+    /// Starts the node's background work unless it runs already, for a node that was [attached](Node::attach).
+    pub fn with_maintenance(self) -> Result<Node> {
+        if self.maintenance.is_some() {
+            return Ok(self);
+        }
+        let (stop, stopped) = mpsc::channel();
+        let node = self.clone();
+        let mut work = Work::default();
+        work.follow_policies(&node)?;
+        let thread = std::thread::Builder::new().name("strandline-node".to_owned()).spawn(move || {
+            for tick in (1..).take_while(|_| stopped.recv_timeout(TICK) == Err(mpsc::RecvTimeoutError::Timeout)) {
+                work.tick(&node, tick);
+            }
+            if let Err(error) = work.backup.step(&node, true) {
+                tracing::warn!(%error, "the bucket may lack the latest consumer offsets");
+            }
+        })?;
+        Ok(Node {
+            maintenance: Some(Arc::new(Maintenance { stop, thread: Some(thread), process: std::process::id() })),
+            ..self
+        })
+    }
+}
+
+#[derive(Default)]
+struct Work {
+    /// The node's version and default age limit when `short` was listed.
+    listed: Option<(u64, Option<u64>)>,
+    short: Vec<LogId>,
+    backup: Backup,
+    /// The codes of the problems that have been logged and persist.
+    failures: BTreeSet<&'static str>,
+    others: BTreeSet<&'static str>,
+}
+
+impl Work {
+    fn follow_policies(&mut self, node: &Node) -> Result<()> {
+        let version = Some((node.version(), node.store.policies().default_retention().max_age_ms));
+        if node.rolls_like_kafka() && self.listed != version {
+            self.short = node.follow_policies()?;
+            self.listed = version;
+        }
+        Ok(())
+    }
+
+    fn tick(&mut self, node: &Node, tick: u64) {
+        if tick.is_multiple_of(RETRY_TICKS) {
+            node.probe_reads();
+            if lock(&node.shared.lifecycle.error).is_some()
+                || node.has_void_offsets()
+                || intent::all(&node.store.policies().stored()).next().is_some()
+            {
+                node.recover();
+            }
+        }
+        if let Err(error) = self.follow_policies(node) {
+            tracing::debug!(%error, "cannot apply segment sizes; retrying");
+        }
+        if tick.is_multiple_of(RETRY_TICKS) || lock(&node.shared.backup_error).is_none() {
+            let error = self.backup.step(node, false).err().filter(|_| node.store.config().bucket().is_some());
+            *lock(&node.shared.backup_error) = error.map(|error| error.to_string());
+        }
+        node.roll_early(&self.short);
+        log_changes(&mut self.failures, node.failures());
+        if tick.is_multiple_of(LISTING_TICKS) {
+            let others = node.problems().into_iter().filter(|problem| !self.failures.contains(problem.code));
+            log_changes(&mut self.others, others.collect());
+        }
+    }
+}
+
+fn log_changes(logged: &mut BTreeSet<&'static str>, problems: Vec<Problem>) {
+    let mut current = BTreeSet::new();
+    for Problem { code, message } in problems {
+        if current.insert(code) && !logged.remove(code) {
+            tracing::warn!(problem = code, "{message}");
+        }
+    }
+    std::mem::replace(logged, current).into_iter().for_each(|code| tracing::info!(problem = code, "resolved"));
+}

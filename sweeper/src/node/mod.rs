@@ -1,0 +1,115 @@
+//! [`Node`]: the one owner of a store's topics, consumer offsets and health.
+
+mod backup;
+mod error;
+mod failures;
+mod intent;
+mod lifecycle;
+mod maintenance;
+mod offsets;
+mod problems;
+mod rolling;
+mod root;
+mod state;
+mod table;
+mod topics;
+
+pub use crate::internal::{BACKUP_TOPIC, OFFSETS_TOPIC, STATE_TOPIC};
+pub use error::{NodeError, Reason, Result};
+pub use failures::Problem;
+#[doc(hidden)]
+pub use intent::{is_marker, is_unfinished};
+pub use offsets::{Committed, GroupOffset};
+pub use rolling::Rolling;
+#[doc(hidden)]
+pub use root::create_directories;
+pub use table::Table;
+#[doc(hidden)]
+pub use topics::audit_event;
+pub use topics::{Deleted, NewPolicy, TopicLimits, own_policy};
+
+use crate::inputs::pins::PinBoard;
+use crate::schedule::{Schedule, Sweeper};
+use std::collections::BTreeMap;
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use strandline::policy::FORMAT_3_LEVEL;
+use strandline::{OpenError, Options, Store, Topic};
+
+/// Names the node in the audit log, for what it does by itself.
+const ACTOR: &str = "node";
+
+/// A store with its sweeper, topics, consumer offsets and health. Clones share it. The facade, the admin service and the
+/// Kafka broker are its front ends. Methods block unless they are `async` or say otherwise.
+#[derive(Clone, Debug)]
+pub struct Node {
+    // Dropped in this order.
+    maintenance: Option<Arc<maintenance::Maintenance>>,
+    sweeper: Option<Arc<Sweeper>>,
+    shared: Arc<Shared>,
+    store: Arc<Store>,
+}
+
+/// What all nodes on one store share. The store holds it.
+#[derive(Debug, Default)]
+struct Shared {
+    lifecycle: lifecycle::Lifecycle,
+    limits: Mutex<TopicLimits>,
+    offsets: offsets::Offsets,
+    probes: failures::Probes,
+    /// Why the last backup of the offsets failed.
+    backup_error: Mutex<Option<String>>,
+    /// The segment sizes that policies have set.
+    segment_bytes: Mutex<BTreeMap<Topic, u64>>,
+}
+
+fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
+    mutex.lock().unwrap_or_else(PoisonError::into_inner)
+}
+
+impl Node {
+    /// Opens or creates a store, with its parent directories, and [recovers](Node::recover) it. Follow with
+    /// [`Node::start`].
+    pub fn open(options: Options) -> Result<Node> {
+        create_directories(&options.clone().check().map_err(OpenError::from)?.root)?;
+        let store = Arc::new(Store::open_with(options)?);
+        if store.config().key_provider().is_some() && store.policies().stored().levels.fields < FORMAT_3_LEVEL {
+            return Err(Reason::NotFinalized.because(
+                "encryption needs format 3: run `strandline upgrade --finalize` first, or unset encryption.key_file",
+            ));
+        }
+        let node = Node::attach(store, None);
+        node.recover();
+        Ok(node)
+    }
+
+    /// The node of a store that is already open. Does not block.
+    #[must_use]
+    pub fn attach(store: Arc<Store>, sweeper: Option<Arc<Sweeper>>) -> Node {
+        Node { maintenance: None, sweeper, shared: store.node_state(), store }
+    }
+
+    /// Starts the sweeper and the node's own background work.
+    pub fn start(self, schedule: Schedule, pins: PinBoard) -> Result<Node> {
+        let sweeper = Sweeper::start_with_pins(self.store.clone(), schedule, pins)?;
+        Node::attach(self.store, Some(Arc::new(sweeper))).with_maintenance()
+    }
+
+    /// The store, for what the node does not manage.
+    #[must_use]
+    pub fn store(&self) -> &Arc<Store> {
+        &self.store
+    }
+
+    /// The sweeper, if one runs.
+    #[must_use]
+    pub fn sweeper(&self) -> Option<&Arc<Sweeper>> {
+        self.sweeper.as_ref()
+    }
+
+    /// Stops the background work and closes the store. If either is still shared, that happens with its last handle.
+    pub fn close(self) -> Result<()> {
+        let store = self.store.clone();
+        drop(self);
+        Ok(Arc::into_inner(store).map_or(Ok(()), Store::close)?)
+    }
+}

@@ -1,0 +1,106 @@
+//! The internal topics, the state that a front end derives from each partition, and the removal of a deleted topic's rows.
+
+use super::intent::{self, Intent};
+use super::lifecycle::Exclusive;
+use super::table::{RawRows, append_rows, compacted};
+use super::{ACTOR, NewPolicy, Node, NodeError, OFFSETS_TOPIC, Result, STATE_TOPIC};
+use crate::internal;
+use strandline::{Log, LogId, RangeNumber, ReadError};
+
+fn key(log: &LogId) -> Vec<u8> {
+    format!("{} {}", log.topic, log.range.get()).into_bytes()
+}
+
+impl Node {
+    pub(super) fn find_internal(&self, name: &'static str) -> Result<Option<Log>> {
+        Ok(self.store.find(&internal::topic(name), RangeNumber::default())?)
+    }
+
+    /// Gives existing topics with internal names their policy, which an earlier release may have left out.
+    pub fn protect_internal_topics(&self) -> Result<()> {
+        for name in [OFFSETS_TOPIC, STATE_TOPIC] {
+            if self.find_internal(name)?.is_some() {
+                self.exclusive().internal_log(name)?;
+            }
+        }
+        Ok(())
+    }
+
+    /// Loads the saved states, and returns a lookup. They must be derivable from the records: if they are corrupt or their
+    /// key is lost, they are discarded.
+    pub fn partition_states(&self) -> Result<impl FnMut(&LogId) -> Option<Vec<u8>> + use<>> {
+        let node = self.exclusive();
+        let mut rows = match node.state_rows() {
+            Err(NodeError::Read(error @ (ReadError::Corrupt { .. } | ReadError::Disk { .. })))
+                if !self.store.lacks_master_key() && !error.is_retryable() =>
+            {
+                tracing::warn!(%error, "cannot read {STATE_TOPIC}; rebuilding it from the logs");
+                let topic = internal::topic(STATE_TOPIC);
+                self.store.audited_as(
+                    ACTOR,
+                    || node.remove(&topic, ACTOR),
+                    |_, base| super::audit_event("topic_deleted", &topic, base),
+                )?;
+                RawRows::new()
+            }
+            rows => rows?,
+        };
+        let policies = self.store.policies().stored();
+        Ok(move |log: &LogId| rows.remove(&key(log)).filter(|_| !intent::was_deleted(&policies, &log.topic)))
+    }
+
+    /// Durably saves the states of some partitions. They are deleted with their topic.
+    pub fn save_partition_states(&self, states: Vec<(Log, Vec<u8>)>) -> Result<()> {
+        let node = self.exclusive();
+        let policies = self.store.policies().stored();
+        if states.iter().any(|(log, _)| intent::was_deleted(&policies, &log.id().topic)) {
+            node.load_offsets()?;
+            node.purge()?;
+        }
+        let rows = states.into_iter().filter(|(log, _)| log.is_open()).map(|(log, state)| (key(log.id()), Some(state)));
+        append_rows(&node.internal_log(STATE_TOPIC)?, &Vec::from_iter(rows))
+    }
+}
+
+impl Exclusive<'_> {
+    /// Opens or creates a compacted internal topic.
+    pub fn internal_log(&self, name: &'static str) -> Result<Log> {
+        let topic = internal::topic(name);
+        self.settle(&topic)?;
+        let log = self.ensure(&topic, 1, &NewPolicy::Own(compacted().into()), ACTOR)?.pop();
+        if !self.store.policies().stored().is_internal(&topic) {
+            self.bind_own(&topic, compacted().into(), ACTOR)?;
+        }
+        log.ok_or_else(|| super::topics::no_such_topic(&topic))
+    }
+
+    fn state_rows(&self) -> Result<RawRows> {
+        let mut rows = RawRows::new();
+        self.find_internal(STATE_TOPIC)?.map(|log| log.table().catch_up(&mut rows)).transpose()?;
+        Ok(rows)
+    }
+
+    /// Removes the rows of deleted topics, and then their intents. The offsets must be loaded.
+    pub fn purge(&self) -> Result<()> {
+        let policies = self.store.policies().stored();
+        self.purge_offsets()?;
+        for (topic, intent) in intent::all(&policies) {
+            if intent != Intent::Delete || intent::is_deleting(&policies, &topic) {
+                continue;
+            }
+            if let Some(log) = self.find_internal(STATE_TOPIC)? {
+                let prefix = format!("{topic} ");
+                let is_own = |key: &Vec<u8>| {
+                    key.strip_prefix(prefix.as_bytes()).is_some_and(|rest| rest.iter().all(u8::is_ascii_digit))
+                };
+                append_rows(
+                    &log,
+                    &Vec::from_iter(self.state_rows()?.into_keys().filter(is_own).map(|key| (key, None))),
+                )?;
+            }
+            self.delete_own_policy(&topic, ACTOR)?;
+            intent.clear(&self.store, &topic)?;
+        }
+        Ok(())
+    }
+}

@@ -1,0 +1,382 @@
+//! Requests about topics, with the checks and audit events that every front end shares.
+
+use super::intent::Intent;
+use super::lifecycle::Exclusive;
+use super::{BACKUP_TOPIC, Node, NodeError, Reason, Result, intent, lock};
+use crate::topic_text::show;
+use futures_util::{StreamExt, TryStreamExt, stream};
+use std::collections::BTreeMap;
+use strandline::audit::{self, AuditRecord};
+use strandline::pending::{block_on, unblock};
+use strandline::{
+    Audited, Fields, Log, LogError, LogInfo, Offset, PolicyError, PolicyName, RangeNumber, Snapshot, SnapshotError,
+    Topic,
+};
+
+/// The policy of a new topic.
+#[derive(Clone, Debug)]
+#[non_exhaustive]
+pub enum NewPolicy {
+    /// The global values.
+    Inherited,
+    /// A policy that is defined already.
+    Named(String),
+    /// A policy of its own, which is deleted with it.
+    Own(Fields),
+}
+
+impl From<Fields> for NewPolicy {
+    fn from(fields: Fields) -> NewPolicy {
+        if fields == Fields::new() { NewPolicy::Inherited } else { NewPolicy::Own(fields) }
+    }
+}
+
+/// Limits on new topics, besides the store's `logs_max`.
+#[derive(Clone, Copy, Debug, Default)]
+#[non_exhaustive]
+pub struct TopicLimits {
+    /// The most topics, without internal ones.
+    pub topics: Option<usize>,
+    /// The most partitions of a topic.
+    pub partitions: Option<u32>,
+    /// The most partitions of all topics.
+    pub logs: Option<usize>,
+    /// Allows only the names that Kafka does, and reserves those of internal topics.
+    pub kafka_names: bool,
+}
+
+/// What a deleted topic held.
+#[derive(Clone, Copy, Debug)]
+#[non_exhaustive]
+pub struct Deleted {
+    /// Its partition count.
+    pub partitions: u64,
+    /// Its logical bytes.
+    pub bytes: u64,
+}
+
+/// The name of a topic's own policy.
+#[must_use]
+pub fn own_policy(topic: &Topic) -> String {
+    str::from_utf8(topic.as_bytes()).map_or_else(|_| format!("topic:{}", show(topic)), |name| format!("topic:{name}"))
+}
+
+/// Completes the audit record of an event about a topic.
+#[must_use]
+pub fn audit_event(event: &'static str, topic: &Topic, base: AuditRecord) -> AuditRecord {
+    AuditRecord { event, topic: Some(audit::text(&strandline::shard::topic_text(topic))), ..base }
+}
+
+pub(super) fn no_such_topic(topic: &Topic) -> NodeError {
+    Reason::NoSuchTopic.because(format!("no topic \"{}\": run `strandline ls` to list topics", show(topic)))
+}
+
+fn has_internal_name(topic: &Topic) -> bool {
+    [super::OFFSETS_TOPIC, super::STATE_TOPIC, BACKUP_TOPIC].iter().any(|name| name.as_bytes() == topic.as_bytes())
+}
+
+impl Node {
+    /// Sets the limits for every front end of this store.
+    pub fn set_limits(&self, limits: TopicLimits) {
+        *lock(&self.shared.limits) = limits;
+    }
+
+    /// Rises whenever a topic or a policy changes. Cheap, and does not block.
+    #[must_use]
+    pub fn version(&self) -> u64 {
+        self.store.log_changes() + self.store.policies().changes()
+    }
+
+    /// The topics, each with its partitions.
+    pub async fn topics(&self) -> Result<BTreeMap<Topic, Vec<RangeNumber>>> {
+        let before = self.store.policies().stored();
+        let mut topics = self.store.topics_async().await?;
+        // A change may start or end during the listing.
+        for policies in [before, self.store.policies().stored()] {
+            for (topic, intent) in intent::all(&policies) {
+                if intent::is_unfinished(&policies, &topic) {
+                    topics.remove(&topic);
+                } else if let (Intent::Create(creation), Some(partitions)) = (intent, topics.get_mut(&topic)) {
+                    partitions.retain(|partition| partition.get() < creation.existing);
+                }
+            }
+        }
+        Ok(topics)
+    }
+
+    /// Opens a partition if it exists. While its topic is being changed, this waits for the outcome.
+    pub async fn find(&self, topic: &Topic, partition: RangeNumber) -> Result<Option<Log>> {
+        let found = self.store.find_async(topic, partition).await?;
+        if !self.is_changing(topic) {
+            return Ok(found);
+        }
+        let (node, topic) = (self.clone(), topic.clone());
+        unblock(move || Ok(node.change(&topic)?.store.find(&topic, partition)?)).await
+    }
+
+    /// Like [`Node::find`], but creates a missing partition.
+    pub async fn log(&self, topic: &Topic, partition: RangeNumber) -> Result<Log> {
+        if !self.is_changing(topic) {
+            let log = self.store.log_async(topic, partition).await?;
+            if !self.is_changing(topic) {
+                return Ok(log);
+            }
+        }
+        let (node, topic) = (self.clone(), topic.clone());
+        unblock(move || Ok(node.change(&topic)?.store.log(&topic, partition)?)).await
+    }
+
+    /// Opens those partitions from [`Node::topics`] that still exist.
+    pub fn find_all(&self, topic: &Topic, partitions: impl IntoIterator<Item = RangeNumber>) -> Result<Vec<Log>> {
+        let found = stream::iter(partitions)
+            .map(|partition| self.store.find_async(topic, partition))
+            .buffered(self.requests_at_once());
+        Ok(block_on(found.try_collect::<Vec<_>>())?.into_iter().flatten().collect())
+    }
+
+    /// Leaves capacity in the store's queues for others.
+    pub(super) fn requests_at_once(&self) -> usize {
+        (self.store.config().outstanding_max / 4).clamp(1, 512)
+    }
+
+    /// Makes the checks of [`Node::create_topic`], and changes nothing.
+    pub fn check_new_topic(&self, topic: &Topic, partitions: u32, policy: &NewPolicy) -> Result<()> {
+        let limits = *lock(&self.shared.limits);
+        let topics = block_on(self.topics())?;
+        let name = show(topic);
+        if topic.as_bytes().is_empty() {
+            return Err(Reason::BadTopic.because("the topic name is empty"));
+        }
+        if limits.kafka_names && topic.as_readable().is_none() {
+            return Err(Reason::BadTopic.because(format!(
+                "invalid topic name \"{name}\": use letters, digits, '.', '_' and '-', but not '.' or '..'"
+            )));
+        }
+        if limits.kafka_names && has_internal_name(topic) {
+            return Err(Reason::BadTopic.because(format!("topic {name} is internal and read-only")));
+        }
+        if topics.contains_key(topic) {
+            return Err(Reason::TopicExists.because(format!("topic {name} already exists")));
+        }
+        self.check_partitions(&topics, 0, partitions)?;
+        if let Some(limit) =
+            limits.topics.filter(|limit| topics.keys().filter(|topic| !has_internal_name(topic)).count() >= *limit)
+        {
+            return Err(Reason::Limit.because(format!("the limit of {limit} topics is reached: delete one")));
+        }
+        self.check_policy(topic, policy)
+    }
+
+    /// Makes the checks of [`Node::add_partitions`], and returns the partitions so far.
+    pub fn check_growth(&self, topic: &Topic, partitions: u32) -> Result<Vec<RangeNumber>> {
+        let topics = block_on(self.topics())?;
+        let existing = topics.get(topic).ok_or_else(|| no_such_topic(topic))?;
+        self.check_partitions(&topics, existing.len(), partitions).map(|()| existing.clone())
+    }
+
+    pub(super) fn check_partitions(
+        &self,
+        topics: &BTreeMap<Topic, Vec<RangeNumber>>,
+        existing: usize,
+        wanted: u32,
+    ) -> Result<()> {
+        let limits = *lock(&self.shared.limits);
+        let left =
+            limits.logs.unwrap_or(self.store.config().logs_max).saturating_sub(topics.values().map(Vec::len).sum());
+        let advice = match limits.partitions {
+            _ if wanted as usize <= existing => format!("use at least {}", existing + 1),
+            Some(most) if wanted > most => format!("use at most {most}"),
+            _ if wanted as usize - existing > left => {
+                format!("use at most the {} that logs_max leaves", existing + left)
+            }
+            _ => return Ok(()),
+        };
+        Err(Reason::BadPartitions.because(format!("cannot create {wanted} partitions: {advice}")))
+    }
+
+    /// Checks that a topic can have this policy.
+    pub fn check_policy(&self, topic: &Topic, policy: &NewPolicy) -> Result<()> {
+        let policies = self.store.policies().stored();
+        match policy {
+            NewPolicy::Inherited => Ok(()),
+            NewPolicy::Named(name) if policies.definitions.contains_key(name.as_str()) => Ok(()),
+            NewPolicy::Named(name) => {
+                Err(PolicyError::NoSuchPolicy { name: PolicyName::new(name).map_err(PolicyError::from)? }.into())
+            }
+            NewPolicy::Own(fields) => {
+                self.store.policies().check(fields)?;
+                let name = PolicyName::new(&own_policy(topic)).map_err(PolicyError::from)?;
+                let Some(other) = policies.bound_to(&name).into_iter().find(|other| other != topic) else {
+                    return Ok(());
+                };
+                Err(Reason::SharedPolicy.because(format!(
+                    "policy {name} also applies to topic {other}: edit the policy, or unbind that topic first"
+                )))
+            }
+        }
+    }
+
+    /// Creates a topic with partitions `0..partitions`. After an error or a crash it is whole or absent.
+    pub fn create_topic(&self, topic: &Topic, partitions: u32, policy: &NewPolicy, actor: &str) -> Result<Audited<()>> {
+        self.audit_creation("topic_created", topic, partitions, actor, || {
+            let node = self.change(topic)?;
+            node.check_new_topic(topic, partitions, policy)?;
+            node.create(topic, partitions, &[], policy, actor)
+        })
+    }
+
+    /// Raises a topic's partition count to `partitions`.
+    pub fn add_partitions(&self, topic: &Topic, partitions: u32, actor: &str) -> Result<Audited<()>> {
+        self.audit_creation("partitions_created", topic, partitions, actor, || {
+            let node = self.change(topic)?;
+            node.create(topic, partitions, &node.check_growth(topic, partitions)?, &NewPolicy::Inherited, actor)
+        })
+    }
+
+    /// Opens partitions `0..partitions`, and creates what is missing. A topic that has a policy keeps it.
+    pub fn ensure_topic(&self, topic: &Topic, partitions: u32, policy: &NewPolicy, actor: &str) -> Result<Vec<Log>> {
+        let limit = self.store.config().logs_max;
+        if partitions == 0 {
+            return Err(
+                Reason::BadPartitions.because(format!("topic \"{}\" needs at least one partition", show(topic)))
+            );
+        }
+        if partitions as usize > limit {
+            return Err(LogError::TooManyLogs { limit }.into());
+        }
+        self.change(topic)?.ensure(topic, partitions, policy, actor)
+    }
+
+    fn audit_creation(
+        &self,
+        event: &'static str,
+        topic: &Topic,
+        partitions: u32,
+        actor: &str,
+        create: impl FnOnce() -> Result<()>,
+    ) -> Result<Audited<()>> {
+        self.store.audited_as(actor, create, |_, base| AuditRecord {
+            logs: Some(partitions.into()),
+            ..audit_event(event, topic, base)
+        })
+    }
+
+    /// Replaces the own policy of an existing topic, and binds the topic to it.
+    pub fn set_policy(&self, topic: &Topic, fields: Fields, actor: &str) -> Result<()> {
+        self.change(topic)?.bind_own(topic, fields, actor)
+    }
+
+    /// Replaces the global policy values, and applies the segment sizes that follow from them.
+    pub fn set_global_policy(&self, fields: Fields, actor: &str) -> Result<()> {
+        self.store.policies().set_global(fields, actor)?;
+        self.follow_policies().map(drop)
+    }
+
+    /// Makes the checks of [`Node::delete_topic`], and changes nothing.
+    pub fn check_deletion(&self, topic: &Topic) -> Result<Deleted> {
+        let logs = self.store.inventory()?.remove(topic).ok_or_else(|| no_such_topic(topic))?;
+        // Deleting it is the last resort for an internal topic that cannot be read.
+        if !(has_internal_name(topic)
+            && self
+                .store
+                .failed_reads()
+                .iter()
+                .any(|(segment, (_, error))| segment.log.topic == *topic && !error.is_retryable()))
+        {
+            self.check_unprotected(topic)?;
+        }
+        Ok(Deleted { partitions: logs.len() as u64, bytes: logs.iter().map(LogInfo::byte_size).sum() })
+    }
+
+    fn check_unprotected(&self, topic: &Topic) -> Result<()> {
+        let policies = self.store.policies().stored();
+        let name = show(topic);
+        if policies.is_internal(topic) || name == BACKUP_TOPIC {
+            return Err(Reason::InternalTopic
+                .because(format!("topic {name} is internal to the broker, which would lose its state")));
+        }
+        if policies.is_raft(topic) {
+            return Err(Reason::RaftTopic.because(format!(
+                "topic {name} holds Raft logs, with votes and entries: purge through openraft, or unbind its policy and delete any policy `openraft:{name}` first to override"
+            )));
+        }
+        Ok(())
+    }
+
+    /// Deletes a topic with its keys, own policy and committed offsets. Once started, that completes after a crash too.
+    pub fn delete_topic(&self, topic: &Topic, actor: &str) -> Result<Audited<Deleted>> {
+        let delete = || {
+            let node = self.change(topic)?;
+            let checked = node.check_deletion(topic);
+            match &checked {
+                Ok(_) => node.delete(topic, actor)?,
+                // An earlier attempt may have left its keys.
+                Err(NodeError::Refused(Reason::NoSuchTopic, _)) => node.store.delete_topic(topic)?,
+                Err(_) => {}
+            }
+            checked
+        };
+        self.store.audited_as(actor, delete, |deleted, base| {
+            let (logs, bytes) = deleted.map(|deleted| (deleted.partitions, deleted.bytes)).unzip();
+            AuditRecord { logs, bytes, ..audit_event("topic_deleted", topic, base) }
+        })
+    }
+
+    /// Deletes the records before an offset, and returns the log's start. Routine trims have an audit log of their own.
+    pub fn trim(&self, log: &Log, before: Offset, is_routine: bool, actor: &str) -> Result<Audited<Offset>> {
+        let topic = &log.id().topic;
+        let trim = || {
+            self.check_unprotected(topic)?;
+            Ok(log.trim(before).wait()?)
+        };
+        self.store.audited_as(actor, trim, |_, base| AuditRecord {
+            is_routine,
+            range: Some(log.id().range.get()),
+            before: Some(before.0),
+            ..audit_event("log_trimmed", topic, base)
+        })
+    }
+
+    /// Takes a [snapshot](strandline::Store::snapshot) in which every topic is whole.
+    pub fn snapshot(&self, name: &str, actor: &str) -> std::result::Result<Audited<Snapshot>, SnapshotError> {
+        self.exclusive().store.snapshot(name, actor)
+    }
+}
+
+impl Exclusive<'_> {
+    pub fn ensure(&self, topic: &Topic, partitions: u32, mut policy: &NewPolicy, actor: &str) -> Result<Vec<Log>> {
+        if let NewPolicy::Own(fields) = policy {
+            self.store.policies().check(fields)?;
+        }
+        if self.store.policies().stored().bindings.contains_key(topic) {
+            policy = &NewPolicy::Inherited;
+        }
+        let wanted = || (0..partitions).filter_map(RangeNumber::new);
+        let found = self.find_all(topic, wanted())?;
+        if found.len() == partitions as usize && matches!(policy, NewPolicy::Inherited) {
+            return Ok(found);
+        }
+        let existing = self.partitions(topic)?;
+        let event = if existing.is_empty() { "topic_created" } else { "partitions_created" };
+        self.audit_creation(event, topic, partitions, actor, || {
+            if existing.is_empty() && actor != super::ACTOR && lock(&self.shared.limits).topics.is_some() {
+                self.check_new_topic(topic, partitions, policy)?;
+            }
+            self.check_policy(topic, policy)?;
+            self.create(topic, partitions, &existing, policy, actor)
+        })?;
+        self.find_all(topic, wanted())
+    }
+
+    pub fn bind_own(&self, topic: &Topic, fields: Fields, actor: &str) -> Result<()> {
+        let partitions = self.partitions(topic)?;
+        if partitions.is_empty() {
+            return Err(PolicyError::NoSuchTopic { topic: topic.clone() }.into());
+        }
+        // Defining checks the fields, and audits a refusal.
+        self.check_policy(topic, &NewPolicy::Own(Fields::new()))?;
+        self.store.policies().define(&own_policy(topic), fields, actor)?;
+        self.store.policies().bind(topic, &own_policy(topic), actor)?;
+        self.resize(topic, partitions)
+    }
+}
