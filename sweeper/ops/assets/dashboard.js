@@ -244,7 +244,8 @@ function consumers() {
   $("consumers").parentElement.hidden = !store.consumers.length;
   if (!changed("consumers", store.consumers)) return;
   $("consumers").tBodies[0].replaceChildren(...store.consumers.map((row) => make("tr", {}, make("td", {}, named(row.group)),
-    make("td", { data: "Topic" }, visible(row.topic)), numberCell("Partition", row.partition), numberCell("Committed", row.committed), numberCell("Lag", row.lag))));
+    make("td", { data: "Topic" }, make("span", {}, visible(row.topic))),
+    numberCell("Partition", row.partition), numberCell("Committed", row.committed), numberCell("Lag", row.lag))));
 }
 
 function facts(pairs) {
