@@ -52,12 +52,17 @@ const FIXED: &[(&str, &str, Kind)] = &[
 const REMOVED: [&str; 3] =
     ["message.downconversion.enable", "message.format.version", "message.timestamp.difference.max.ms"];
 
-pub(crate) fn accepts(name: &str, value: &str) -> bool {
-    MEANINGLESS.iter().any(|config| config.0 == name)
-        || FIXED.iter().any(|config| config.0 == name && config.1.eq_ignore_ascii_case(value))
+/// The only value that a config accepts, if it is of that kind.
+pub(crate) fn fixed_value(name: &str) -> Option<&'static str> {
+FIXED.iter().find(|config| config.0 == name).map(|config| config.1)
 }
 
-fn stored(fields: &Fields) -> BTreeMap<String, String> {
+pub(crate) fn accepts(name: &str, value: &str) -> bool {
+    MEANINGLESS.iter().any(|config| config.0 == name)
+        || fixed_value(name).is_some_and(|fixed| fixed.eq_ignore_ascii_case(value))
+}
+
+pub(crate) fn stored(fields: &Fields) -> BTreeMap<String, String> {
     let part = |name: &&str| match fields.iter().find(|(field, _)| field == name)?.1 {
         FieldValue::Text(text) => Some(text.as_str()),
         _ => None,

@@ -60,9 +60,9 @@ pub fn read(path: &Path) -> Result<Vec<u8>, SecretError> {
         return Err(SecretError::Foreign { file: file(), owner, user });
     }
     let mode = metadata.mode() & 0o7777;
-    // systemd grants access through an ACL, whose mask shows as the group bits.
+    // systemd grants access through an ACL, whose mask shows as the group bits. Kubernetes uses its `fsGroup`.
     let is_credential = mode == 0o440
-        && (metadata.gid() == 0
+        && (owner == 0 || metadata.gid() == 0
             || std::env::var_os("CREDENTIALS_DIRECTORY")
                 .is_some_and(|directory| path.parent() == Some(directory.as_ref())));
     if mode & 0o077 != 0 && !is_credential {
@@ -94,7 +94,10 @@ mod tests {
         write(&path, vec![0; SECRET_BYTES_MAX as usize + 1]).expect("written");
         assert!(matches!(read(&path), Err(SecretError::TooLong { .. })));
         if rustix::process::geteuid().is_root() {
-            chown(&path, Some(65_534), None).expect("given away");
+            write(&path, "s").and_then(|()| set_permissions(&path, Permissions::from_mode(0o440))).expect("set");
+chown(&path, None, Some(2_000)).expect("given to a group");
+assert_eq!(read(&path).expect("a mounted secret"), b"s");
+chown(&path, Some(65_534), None).expect("given away");
             assert!(matches!(read(&path), Err(SecretError::Foreign { owner: 65_534, .. })));
         }
     }

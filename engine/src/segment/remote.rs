@@ -24,7 +24,7 @@ const CHUNK_BYTES_MIN: usize = 32 << 10;
 const CACHE_BYTES: usize = 48 << 20;
 /// For all readers together.
 pub const AHEAD_BYTES: usize = 40 << 20;
-/// Fetches that run at once. Each holds two chunks, or those of one large batch.
+/// Fetches that run at once. Each holds two chunks, or those of one large batch. A small one counts half.
 const READERS_MAX: usize = 8;
 pub const MEMORY_BYTES_MAX: usize = CACHE_BYTES + READERS_MAX * 2 * CHUNK_BYTES;
 /// Small chunks reserve this much, which bounds the requests in flight.
@@ -52,7 +52,8 @@ struct Chunk {
 #[derive(Default)]
 struct Chunks {
     map: BTreeMap<(Uid, Position), Chunk>,
-    readers: usize,
+    /// In halves.
+readers: usize,
     /// How many requests have found the bucket unavailable, and the last error.
     outages: (u64, Option<DiskError>),
     /// Dropping it ends all downloads.
@@ -107,11 +108,11 @@ impl Default for RemoteCache {
 }
 
 /// The right to run a fetch.
-pub struct Turn<'a>(&'a RemoteCache);
+pub struct Turn<'a>(&'a RemoteCache, usize);
 
 impl Drop for Turn<'_> {
     fn drop(&mut self) {
-        lock(&self.0.chunks).readers -= 1;
+        lock(&self.0.chunks).readers -= self.1;
         self.0.reader_left.notify(1);
     }
 }
@@ -153,7 +154,8 @@ impl RemoteCache {
 
     /// Waits until few enough fetches run. If the bucket fails meanwhile, so does this: the queue would otherwise take
     /// a timeout for every few reads.
-    pub async fn turn(&self) -> Result<Turn<'_>, DiskError> {
+    pub async fn turn(&self, bytes: usize) -> Result<Turn<'_>, DiskError> {
+let halves = if bytes <= CHUNK_BYTES / 4 { 1 } else { 2 };
         let seen = lock(&self.chunks).outages.0;
         loop {
             let left = self.reader_left.listen();
@@ -164,12 +166,12 @@ impl RemoteCache {
                     self.reader_left.notify(usize::MAX);
                     return Err(error);
                 }
-                if chunks.readers < READERS_MAX {
-                    chunks.readers += 1;
-                    let is_free = chunks.readers < READERS_MAX;
+                if chunks.readers < 2 * READERS_MAX {
+                    chunks.readers += halves;
+                    let is_free = chunks.readers < 2 * READERS_MAX;
                     drop((chunks, left));
                     self.reader_left.notify(usize::from(is_free)); // Notifications do not add up.
-                    return Ok(Turn(self));
+                    return Ok(Turn(self, halves));
                 }
             }
             left.await;

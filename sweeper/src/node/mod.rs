@@ -73,7 +73,8 @@ impl Node {
         create_directories(&options.clone().check().map_err(OpenError::from)?.root)?;
         let store = Arc::new(Store::open_with(options)?);
         if store.config().key_provider().is_some() && store.policies().stored().levels.fields < FORMAT_3_LEVEL {
-            return Err(Reason::NotFinalized.because(
+            store.policies().note_enforced(); // Or closing would warn of a missing sweeper.
+return Err(Reason::NotFinalized.because(
                 "encryption needs format 3: run `strandline upgrade --finalize` first, or unset encryption.key_file",
             ));
         }

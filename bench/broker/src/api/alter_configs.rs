@@ -176,7 +176,8 @@ fn alter_global(broker: &Broker, wanted: &Wanted, only_checks: bool, actor: &str
                 format!("broker config {name} cannot be altered: use one of {known}"),
             ));
         };
-        fields = settings::changed(fields, config, &change, &cleanup)
+        let change = if settings::is_unset(config, &change) { Change::Delete } else { change };
+fields = settings::changed(fields, config, &change, &cleanup)
             .map_err(|error| (ResponseError::InvalidConfig, error.to_string()))?;
     }
     if only_checks { policies.check(&fields).map_err(Into::into) } else { broker.node.set_global_policy(fields, actor) }
@@ -217,7 +218,12 @@ pub(super) fn read<'a>(
         if !can_store && matches!(&change, Change::Set(value) if inert_configs::accepts(name, value.trim())) {
             continue;
         }
-        fields = settings::changed(fields, name, &change, now).map_err(|error| refused(said(), error.to_string()))?;
+        let can_store = can_store && desk.stored().levels == strandline::policy::Levels::CURRENT;
+let change = if !can_store && settings::is_unset(name, &change) { Change::Delete } else { change };
+fields = settings::changed(fields, name, &change, now).map_err(|error| {
+let fixed = inert_configs::fixed_value(name).map(|value| format!("unsupported topic config {name}: only its default, {value}, is accepted"));
+refused(said(), fixed.unwrap_or_else(|| error.to_string()))
+})?;
     }
     match desk.check(&fields) {
         Ok(()) => Ok(fields),

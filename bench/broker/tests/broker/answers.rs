@@ -30,7 +30,7 @@ fn described_configs_can_be_set_and_read_back() {
         0
     );
     for (config, (value, source, _)) in describe(client, "t") {
-        assert!(value == configs[&config].0 && (source == 1 || value == "-2"), "{config}");
+        assert!(value == configs[&config].0 && source == 1, "{config}");
     }
     let ahead = |ms| own::batch(0, [(Some(broker.store.now().wall_ms as i64 + ms), None, Some(&b"v"[..]), &[][..])]);
     assert_eq!(

@@ -78,7 +78,7 @@ pub enum SetupError {
         path: PathBuf,
     },
     /// Another user owns the root or lock file.
-    #[error("{} belongs to user {owner}, this process runs as {us}: run as its owner, or `chown` it", path.display())]
+    #[error("{} belongs to user {owner}, this process runs as {us}: run as its owner, or `chown` it; for a new store on a shared volume, use a subdirectory", path.display())]
     NotOurs {
         /// The root, or the lock file in it.
         path: PathBuf,

@@ -160,7 +160,7 @@ impl Reader {
                 let (version, key) = (SegmentVersion::of(log, &closed), file_key(log, closed.uid));
                 let cursor = self.history.position(number, range.offset, key);
                 self.begin_task(cx, number, async move {
-                    let (loaded, result) = match remote::turn(&closed).await {
+                    let (loaded, result) = match remote::turn(&closed, range.bytes).await {
                         Ok(_turn) => read_closed(&env, (&closed, key), cursor, range, &mut caller.1).await,
                         Err(error) => (None, Err(error)),
                     };
@@ -268,7 +268,7 @@ pub async fn read_closed<D: Disk>(
     };
     let download = async {
         admitted.exchange(Class::Remote)?;
-        let _turn = remote::turn(&copy).await?;
+        let _turn = remote::turn(&copy, range.bytes).await?;
         read_copy(env, (&copy, key), None, range).await.1
     };
     let result = match Box::pin(download).await {

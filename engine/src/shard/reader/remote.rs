@@ -34,10 +34,10 @@ pub fn admit<T>(
     }
 }
 
-/// Waits until the segment may be read.
-pub async fn turn(closed: &Closed) -> Result<Option<Turn<'_>>, ReadError> {
+/// Waits until so many bytes of the segment may be read.
+pub async fn turn(closed: &Closed, bytes: usize) -> Result<Option<Turn<'_>>, ReadError> {
     let Some(evicted) = &closed.evicted else { return Ok(None) };
-    evicted.cache.turn().await.map(Some).map_err(|source| cannot_open(closed, source))
+    evicted.cache.turn(bytes).await.map(Some).map_err(|source| cannot_open(closed, source))
 }
 
 /// Whether a read failed because of its copy. A later batch that is corrupt only shortens the response.

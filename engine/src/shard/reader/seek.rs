@@ -231,7 +231,7 @@ async fn search_closed<D: Disk>(
     admitted: &mut Admitted,
 ) -> Result<Searched, ReadError> {
     let evicted = closed.unopened();
-    let (_turn, failed) = (remote::turn(&evicted).await?, |source| cannot_open(&closed, source));
+    let (_turn, failed) = (remote::turn(&evicted, usize::MAX).await?, |source| cannot_open(&closed, source));
     if closed.latest.reaches(time).is_none() && closed.loaded.is_none() {
         // The footer is enough to rule out most segments.
         let _permit = env.descriptors.reserve(2).await.map_err(failed)?;

@@ -116,7 +116,7 @@ pub(super) fn omitted(state: &State, defaults: DefaultRetention) -> Vec<String> 
         } else if !state.policies.tiering(topic, defaults).is_enabled {
             "its uploads were turned off"
         } else if !uploaded.contains(topic) {
-            "none of its segments had been uploaded"
+            "none of its segments had been uploaded, or all had expired"
         } else {
             return None;
         };

@@ -30,7 +30,7 @@ pub(super) enum GroupCommand {
         /// Only this range (partition). Default: all.
         #[arg(long, visible_alias = "partition")]
         range: Option<u32>,
-        /// `earliest`, `latest`, an offset, or a UTC time such as 2026-01-31T12:00:00Z.
+        /// `earliest`, `latest`, an offset, or a time such as 2026-01-31T12:00:00Z.
         #[arg(long, value_name = "POSITION")]
         to: String,
         /// Print the new offsets without changing anything.
