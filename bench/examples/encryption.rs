@@ -6,9 +6,10 @@ use anyhow::{Context, Result};
 use std::collections::VecDeque;
 use std::path::Path;
 use std::sync::Arc;
-use std::time::Instant;
+use std::time::{Duration, Instant};
 use strandline::encryption::MasterKey;
 use strandline::{Config, Options, RangeNumber, Record, Store, Topic};
+use strandline_measure::runner::{Runner, summary};
 
 /// The size of a batch of one record, how many are in flight, and the bytes in all.
 const WORKLOADS: [(usize, usize, usize); 2] = [(1 << 10, 256, 256 << 20), (256 << 10, 16, 1 << 30)];
@@ -46,30 +47,18 @@ fn measure(directory: &Path, (bytes, in_flight, total): (usize, usize, usize), i
     Ok([appended, rate(started)])
 }
 
-fn summary(values: impl Iterator<Item = f64>) -> String {
-    let mut values = Vec::from_iter(values);
-    values.sort_by(f64::total_cmp);
-    format!("{:.2} ({:.2} to {:.2})", values[values.len() / 2], values[0], values[values.len() - 1])
-}
-
 fn main() -> Result<()> {
     let mut arguments = std::env::args().skip(1);
     let directory = arguments.next().unwrap_or(".".to_owned());
-    let rounds = arguments.next().map_or(Ok(5), |rounds| rounds.parse::<usize>()).context("ROUNDS")?.max(1);
+    let rounds = arguments.next().map_or(Ok(5), |rounds| rounds.parse::<u32>()).context("ROUNDS")?.max(1);
+    let interrupt = strandline_measure::Interrupt::listen()?;
+    let runner = Runner::new(rounds, Duration::ZERO, &interrupt);
     for workload in WORKLOADS {
-        let mut all = vec![[[0.0; 2]; 2]; rounds];
-        for (round, sides) in all.iter_mut().enumerate() {
-            for side in [round % 2, 1 - round % 2] {
-                sides[side] = measure(Path::new(&directory), workload, side == 1)?;
-            }
-        }
+        let sides = runner.run(2, |side| measure(directory.as_ref(), workload, side == 1))?;
         for (index, name) in ["append", "cold read"].into_iter().enumerate() {
-            let ratio = summary(all.iter().map(|[plain, encrypted]| encrypted[index] / plain[index]));
-            println!(
-                "{name}, {} KiB: {ratio} of {} MiB/s",
-                workload.0 >> 10,
-                summary(all.iter().map(|[plain, _]| plain[index]))
-            );
+            let [plain, encrypted] = [0, 1].map(|side| sides[side].iter().map(|rates| rates[index]));
+            let ratio = summary(encrypted.zip(plain.clone()).map(|(encrypted, plain)| encrypted / plain));
+            println!("{name}, {} KiB: {ratio} of {} MiB/s", workload.0 >> 10, summary(plain));
         }
     }
     Ok(())

@@ -43,7 +43,7 @@ const EXIT_FAILED: u8 = 2;
 fn main() -> ExitCode {
     let options = Options::parse();
     let done = match &options.part {
-        Some(part) => scenario::run_part(part).map(|()| ExitCode::SUCCESS),
+        Some(part) => scenario::Part::run(part).map(|()| ExitCode::SUCCESS),
         None if options.list => {
             print!("{}", list());
             Ok(ExitCode::SUCCESS)
@@ -122,9 +122,9 @@ fn probe(directory: &Path) -> Result<serde_json::Value> {
 fn measure(options: &Options, directory: &Path, interrupt: &Interrupt) -> Result<Vec<Outcome>> {
     let (plan, scenarios) = (options.plan(), options.scenarios());
     let progress = Progress::over(scenarios.iter().map(|scenario| scenario.steps(plan)).sum());
-    let context = Context { directory, plan, progress: &progress, interrupt };
     let mut measured = Vec::new();
     for scenario in scenarios {
+        let context = Context { scenario, directory, plan, progress: &progress, interrupt };
         measured.extend(scenario.run(&context).context(scenario.name())?);
     }
     progress.end();

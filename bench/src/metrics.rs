@@ -41,6 +41,9 @@ metrics! {
     PeakP99 "peak_p99_us" "99th percentile latency at that rate",
     Offered "offered_per_second" "Scheduled records per second",
     Sustained "sustained_records_per_second" "The highest rate tried at which nothing was rejected or expired unread",
+    Traffic "disk_mib_per_second" "Bytes read from and written to the disk",
+    Throttled "throttled_percent" "Share of all trials in which appends were delayed until space was reclaimed",
+    ShardCpu "shard_cpu_percent" "CPU use of the shard's thread",
     Turnovers "turnovers" "How often the appends replaced the data that the size limits retain",
     DiskPeak "disk_peak_factor" "Peak size of the segment files, including spare ones, divided by the size limits",
     ConsumerLag "consumer_lag_ms" "Largest lag of the tail consumers, as time of appends",
@@ -103,32 +106,13 @@ pub fn figures(window: &Window) -> Figures {
     all.into_iter().filter_map(|(metric, applies, value)| applies.then_some((metric, value))).collect()
 }
 
-/// How the rounds of one case become one figure.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Summary {
-    /// The median of the rounds.
-    Median,
-    /// The largest of the rounds.
-    Largest,
-}
-
 impl Metric {
-    /// How rounds are combined. A worst case is never smoothed.
-    pub fn summary(self) -> Summary {
+    /// The median of the rounds, or the largest for a worst case.
+    pub fn combine(self, rounds: impl Iterator<Item = f64>) -> Option<f64> {
+        use Metric::*;
         match self {
-            Metric::Max | Metric::Unserved | Metric::DiskRead | Metric::Backlog => Summary::Largest,
-            Metric::Unlinks | Metric::Rmdirs | Metric::Fallocates => Summary::Largest,
-            _ => Summary::Median,
-        }
-    }
-}
-
-impl Summary {
-    /// The figure of these rounds; `None` when there were none.
-    pub fn of(self, rounds: impl Iterator<Item = f64>) -> Option<f64> {
-        match self {
-            Summary::Largest => rounds.max_by(f64::total_cmp),
-            Summary::Median => median(rounds),
+            Max | Unserved | DiskRead | Backlog | Unlinks | Rmdirs | Fallocates => rounds.max_by(f64::total_cmp),
+            _ => median(rounds),
         }
     }
 }
@@ -189,12 +173,12 @@ mod tests {
 
     #[test]
     fn rounds_become_their_median_and_a_worst_case_stays_the_worst() {
-        let of = |summary: Summary, rounds: &[f64]| summary.of(rounds.iter().copied());
-        assert_eq!(of(Metric::P99.summary(), &[9.0, 1.0, 5.0]), Some(5.0));
-        assert_eq!(of(Metric::P99.summary(), &[9.0, 1.0, 5.0, 6.0]), Some(5.5));
-        assert_eq!(of(Metric::P99.summary(), &[7.0]), Some(7.0));
-        assert_eq!(of(Metric::Max.summary(), &[9.0, 1.0, 5.0]), Some(9.0));
-        assert_eq!(of(Summary::Median, &[]), None);
+        let of = |metric: Metric, rounds: &[f64]| metric.combine(rounds.iter().copied());
+        assert_eq!(of(Metric::P99, &[9.0, 1.0, 5.0]), Some(5.0));
+        assert_eq!(of(Metric::P99, &[9.0, 1.0, 5.0, 6.0]), Some(5.5));
+        assert_eq!(of(Metric::P99, &[7.0]), Some(7.0));
+        assert_eq!(of(Metric::Max, &[9.0, 1.0, 5.0]), Some(9.0));
+        assert_eq!(of(Metric::P99, &[]), None);
     }
 
     #[test]

@@ -10,6 +10,7 @@ pub const TITLE: &str = "What this disk sustains";
 pub fn lines(report: &Report) -> Vec<(&'static str, String)> {
     let lines = [
         ("Sustained", sustained(report)),
+        ("Limited by", limit(report)),
         ("That rate alone", steady(report)),
         ("Short burst", peak(report)),
         ("One append at a time", lone(report)),
@@ -55,6 +56,25 @@ fn sustained(report: &Report) -> Option<String> {
     Some(format!("{rate} records/s at p99 {}, none rejected{misses} ({work})", ms(p99.value)))
 }
 
+/// The resource that was nearest to saturation. The sustained rate is up to a quarter below the limit. Group commit
+/// always keeps a flush in flight, so flushes are the limit if nothing else is.
+fn limit(report: &Report) -> Option<String> {
+    let value = |metric| Some(day(report, metric)?.value);
+    let (shard, throttled) = (value(Metric::ShardCpu)?, value(Metric::Throttled)?);
+    let cpu = value(Metric::CpuPercent)? / report.host.cores.max(1) as f64;
+    let large = find(report, "append-throughput", "256 KiB", Metric::MibPerSecond)?;
+    let disk = 100.0 * value(Metric::Traffic)? / large.value.max(large.raw?);
+    let candidates = [
+        (10.0 * throttled, "removal: raise spare_bytes_max, or mount without discard"),
+        (shard, "CPU: raise shards if there are idle cores"),
+        (cpu, "CPU: set spin = \"0s\", or use larger batches"),
+        (disk, "bandwidth: raise commit_depth, or use larger batches, which are written once"),
+        (70.0, "flushes: raise outstanding_max and gather"),
+    ];
+    let (_, advice) = candidates.into_iter().max_by(|one, other| one.0.total_cmp(&other.0))?;
+    Some(format!("{advice} (CPU {cpu:.0}%, shard {shard:.0}%, disk bandwidth {disk:.0}%, throttled {throttled:.0}%)"))
+}
+
 fn dropped(percent: f64) -> String {
     if percent > 0.0 { format!(", {}% rejected", figure(percent.max(0.01))) } else { String::new() }
 }
@@ -81,13 +101,34 @@ mod tests {
         let mut rounds = Rounds::default();
         let load = [(Metric::PeakRate, 2e5), (Metric::PeakP99, 900.0), (Metric::Offered, 1e5)];
         let busy = [(Metric::P99, p99_us), (Metric::Unserved, unserved)];
-        rounds.store(&Window::new(), load.into_iter().chain(busy).collect());
-        if unserved == 0.0 {
-            rounds.overall(Metric::Sustained, 1e5);
-        }
+        let sustained = (unserved == 0.0).then_some((Metric::Sustained, 1e5));
+        rounds.store(&Window::new(), load.into_iter().chain(busy).chain(sustained).collect());
         rounds.ceiling(&Window::new(), Figures::from([(Metric::P99, 1_000.0), (Metric::Unserved, 0.0)]));
         let targets = Targets::load(&Scenario::ALL.map(Scenario::name)).expect("bench/targets.toml");
         lines(&Report::new(Host::default(), String::new(), vec![rounds.outcome("broker-day", "100 logs")], &targets))
+    }
+
+    #[test]
+    fn the_limit_is_the_busiest_resource() {
+        use Metric::*;
+        for (busy, expected) in [(Throttled, "removal"), (CpuPercent, "CPU"), (Traffic, "bandwidth"), (P50, "flushes")]
+        {
+            let mut report = crate::report::tests::example();
+            let template = Row { raw: Some(100.0), ..report.results[0].clone() };
+            let value = |metric| if metric == busy { 1e4 } else { 5.0 };
+            let row = |scenario, case: &str, metric| Row {
+                scenario,
+                case: case.into(),
+                metric,
+                value: value(metric),
+                ..template
+            };
+            report
+                .results
+                .extend([Throttled, CpuPercent, ShardCpu, Traffic].map(|it| row("broker-day", "100 logs", it)));
+            report.results.push(row("append-throughput", "256 KiB", MibPerSecond));
+            assert!(limit(&report).is_some_and(|text| text.starts_with(expected)), "{expected}");
+        }
     }
 
     #[test]

@@ -17,6 +17,15 @@ pub struct Outcome {
     pub skipped: Option<Skipped>,
 }
 
+impl Outcome {
+    /// Adds a value that covers all rounds.
+    pub fn add(&mut self, metric: Metric, value: f64) {
+        let (scenario, case) = (self.chart.scenario, self.chart.case.clone());
+        self.measurements.push(Measurement { scenario, case, metric, value, ceiling: None, raw: None });
+        self.measurements.sort_by_key(|measurement| measurement.metric);
+    }
+}
+
 /// The rounds of one case: store and ceiling in turn.
 #[derive(Debug, Default)]
 pub struct Rounds {
@@ -55,11 +64,6 @@ impl Rounds {
         self.raw.add(window, further);
     }
 
-    /// Adds a value of the store that covers all rounds.
-    pub fn overall(&mut self, metric: Metric, value: f64) {
-        self.store.figures.push(Figures::from([(metric, value)]));
-    }
-
     /// A measurement for each metric that the store has a figure for, in the order of [`Metric::ALL`], and the chart.
     pub fn outcome(self, scenario: &'static str, case: &str) -> Outcome {
         let measurement = |metric| {
@@ -87,7 +91,7 @@ impl Side {
     }
 
     fn figure(&self, metric: Metric) -> Option<f64> {
-        metric.summary().of(self.figures.iter().filter_map(|figures| figures.get(&metric).copied()))
+        metric.combine(self.figures.iter().filter_map(|figures| figures.get(&metric).copied()))
     }
 
     fn traced(self) -> Trace {

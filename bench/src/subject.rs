@@ -91,9 +91,6 @@ impl Retention {
 /// An append that has been asked for.
 pub struct Appending(Pending<Result<Receipt, AppendError>>);
 
-/// A seal that has been asked for.
-pub struct Sealing(Asked<Sealed>);
-
 /// What a read gave.
 #[derive(Clone, Copy, Debug)]
 pub struct ReadBack {
@@ -122,13 +119,6 @@ pub fn config_of_many(root: &Path, logs: usize) -> Config {
 /// The same with segments of another size.
 pub fn with_segments_of(mut config: Config, bytes: u64) -> Config {
     config.segment_bytes = bytes;
-    config
-}
-
-/// The defaults with so many shards.
-pub fn config_of_shards(root: &Path, shards: usize) -> Config {
-    let mut config = config(root);
-    config.shards = shards;
     config
 }
 
@@ -250,6 +240,11 @@ impl Subject {
         Ok(())
     }
 
+    /// For how long appends have been delayed until space was reclaimed.
+    pub fn throttled(&self) -> Duration {
+        Duration::from_millis(self.store.reclaim_status().append_delay_ms)
+    }
+
     /// Registered memory of its shard, in bytes.
     pub fn arena_bytes(&self) -> u64 {
         self.store.capabilities().ring.arena_bytes
@@ -297,13 +292,8 @@ impl Lane {
     }
 
     /// Asks for the write head to be sealed: the next append begins another segment.
-    pub fn seal(&self) -> Sealing {
-        Sealing(self.0.seal())
-    }
-
-    /// Waits until it is.
-    pub fn sealed(sealing: Sealing) -> Result<()> {
-        sealing.0.wait().map(drop).context("cannot seal")
+    pub fn seal(&self) -> Asked<Sealed> {
+        self.0.seal()
     }
 
     /// Appends one record in a batch of its own and waits until it is durable.

@@ -54,7 +54,7 @@ const REMOVED: [&str; 3] =
 
 /// The only value that a config accepts, if it is of that kind.
 pub(crate) fn fixed_value(name: &str) -> Option<&'static str> {
-FIXED.iter().find(|config| config.0 == name).map(|config| config.1)
+    FIXED.iter().find(|config| config.0 == name).map(|config| config.1)
 }
 
 pub(crate) fn accepts(name: &str, value: &str) -> bool {

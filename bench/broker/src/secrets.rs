@@ -62,7 +62,8 @@ pub fn read(path: &Path) -> Result<Vec<u8>, SecretError> {
     let mode = metadata.mode() & 0o7777;
     // systemd grants access through an ACL, whose mask shows as the group bits. Kubernetes uses its `fsGroup`.
     let is_credential = mode == 0o440
-        && (owner == 0 || metadata.gid() == 0
+        && (owner == 0
+            || metadata.gid() == 0
             || std::env::var_os("CREDENTIALS_DIRECTORY")
                 .is_some_and(|directory| path.parent() == Some(directory.as_ref())));
     if mode & 0o077 != 0 && !is_credential {
@@ -95,9 +96,9 @@ mod tests {
         assert!(matches!(read(&path), Err(SecretError::TooLong { .. })));
         if rustix::process::geteuid().is_root() {
             write(&path, "s").and_then(|()| set_permissions(&path, Permissions::from_mode(0o440))).expect("set");
-chown(&path, None, Some(2_000)).expect("given to a group");
-assert_eq!(read(&path).expect("a mounted secret"), b"s");
-chown(&path, Some(65_534), None).expect("given away");
+            chown(&path, None, Some(2_000)).expect("given to a group");
+            assert_eq!(read(&path).expect("a mounted secret"), b"s");
+            chown(&path, Some(65_534), None).expect("given away");
             assert!(matches!(read(&path), Err(SecretError::Foreign { owner: 65_534, .. })));
         }
     }

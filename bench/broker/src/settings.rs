@@ -141,7 +141,7 @@ pub(crate) fn check_field(config: &Config, field: &str, value: &str) -> Result<(
 
 /// Whether it sets a local limit to follow retention. That is stored as no limit, with its spelling beside it.
 pub(crate) fn is_unset(name: &str, change: &Change) -> bool {
-name.starts_with("local.retention.") && matches!(change, Change::Set(value) if value.trim() == UNSET)
+    name.starts_with("local.retention.") && matches!(change, Change::Set(value) if value.trim() == UNSET)
 }
 
 /// The fields of a policy with one setting changed. `now` is how the topic is cleaned, for what is added to that.
@@ -158,8 +158,8 @@ pub(crate) fn changed(fields: Fields, name: &str, change: &Change, now: &str) ->
         };
     };
     let follows_retention = is_unset(name, change);
-let fields = inert_configs::changed(&fields, name, follows_retention.then_some(UNSET));
-let others = fields.iter().filter(|(other, _)| other != field && *other != name);
+    let fields = inert_configs::changed(&fields, name, follows_retention.then_some(UNSET));
+    let others = fields.iter().filter(|(other, _)| other != field && *other != name);
     let others = others.fold(Fields::new(), |fields, (name, value)| fields.with(name, value.clone()));
     let parts = |list: &str| list.split(',').map(|part| part.trim().to_owned()).collect::<Vec<_>>();
     let value = match change {
@@ -268,13 +268,13 @@ pub(crate) fn told(said: &TopicPolicy, effective: &Effective, segment_bytes: u64
             };
             let is_tiered = config.bucket().is_some() && !effective.cleanup.value.compacts();
             let is_unset = |policy| inert_configs::stored(&Fields::from(policy)).contains_key(*name);
-let value = match (*name, value.as_str()) {
-(REMOTE, value) => (is_tiered && value == "true").to_string(),
-("max.compaction.lag.ms", "-1") if source == Source::Default => i64::MAX.to_string(),
-(_, "-1") if is_unset(&said.fields) => UNSET.to_owned(),
-_ => value,
-};
-let policy = said.policy.as_ref().map(ToString::to_string).unwrap_or_default();
+            let value = match (*name, value.as_str()) {
+                (REMOTE, value) => (is_tiered && value == "true").to_string(),
+                ("max.compaction.lag.ms", "-1") if source == Source::Default => i64::MAX.to_string(),
+                (_, "-1") if is_unset(&said.fields) => UNSET.to_owned(),
+                _ => value,
+            };
+            let policy = said.policy.as_ref().map(ToString::to_string).unwrap_or_default();
             let own = own.map(|value| (format!("{policy}: {field}"), value, Source::Topic));
             let global = global.map(|value| (format!("global: {field}"), value, Source::Store));
             let mut synonyms: Vec<_> = own.into_iter().chain(global).collect();

@@ -137,7 +137,7 @@ fn y(place: f64) -> f64 {
 }
 
 /// A tenth of a pixel is enough, and keeps the page small.
-fn rounded(pixels: f64) -> f64 {
+pub(crate) fn rounded(pixels: f64) -> f64 {
     (pixels * 10.0).round() / 10.0
 }
 

@@ -1,8 +1,10 @@
-//! Charts as SVG: lines over two axes. The page that holds them says which colours they have.
+//! Line and bar charts as SVG, for a page that styles them or as standalone images.
 #![forbid(unsafe_code)]
 
 mod drawing;
+mod image;
 mod scale;
 
 pub use drawing::{Drawing, HEIGHT, Line, WIDTH};
+pub use image::{bars, image};
 pub use scale::{Mark, Scale};

@@ -1,6 +1,7 @@
 //! Measurement support shared by the benchmarks and the power-cut harness. It does not depend on the store.
 #![forbid(unsafe_code)]
 
+pub mod child;
 pub mod closed_loop;
 pub mod host;
 mod interrupt;
@@ -8,6 +9,7 @@ mod load;
 pub mod partitions;
 pub mod process;
 mod random;
+pub mod runner;
 pub mod series;
 mod stats;
 pub mod strace;

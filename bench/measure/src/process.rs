@@ -35,3 +35,12 @@ pub fn raise_descriptor_limit() {
     let limit = getrlimit(Resource::Nofile);
     let _ = setrlimit(Resource::Nofile, Rlimit { current: limit.maximum, ..limit });
 }
+
+/// CPU time of the threads with this name, or 0 if unknown.
+pub fn thread_seconds(name: &str) -> f64 {
+    let nanoseconds = |task: std::fs::DirEntry| {
+        let read = |file| std::fs::read_to_string(task.path().join(file)).ok();
+        read("comm").filter(|comm| comm.trim() == name).and(read("schedstat"))?.split(' ').next()?.parse::<f64>().ok()
+    };
+    std::fs::read_dir("/proc/self/task").into_iter().flatten().flatten().filter_map(nanoseconds).sum::<f64>() / 1e9
+}

@@ -2,18 +2,18 @@
 
 use crate::consumer::Consumer;
 use crate::paced::{self, Pace};
-use crate::server::{Kind, Programs, Server};
+use crate::server::{Kind, Server};
 use crate::workload::BATCHES;
-use crate::{Options, kafka, report, turn};
+use crate::{Run, kafka, report};
 use anyhow::Result;
 use bytes::Bytes;
 use std::net::SocketAddr;
-use std::path::Path;
+
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::{Duration, Instant};
 use strandline_client::Client;
 use strandline_measure::table::{header, verdict};
-use strandline_measure::{Interrupt, Load, Stats, Window, median, noise};
+use strandline_measure::{Load, Stats, Window, median, noise};
 
 /// Consumers at once.
 const READERS: [usize; 3] = [0, 1, 4];
@@ -25,34 +25,22 @@ const OLD: &str = "old";
 const NEW: &str = "new";
 
 /// Measures it, and prints what came of it.
-pub fn run(
-    options: &Options,
-    (rate, old_mib): (u64, u64),
-    programs: &Programs,
-    interrupt: &Interrupt,
-    place: &Path,
-) -> Result<()> {
+pub fn run(&Run { options, programs, runner, place, .. }: &Run<'_>, rate: u64, old_mib: u64) -> Result<()> {
     let server = Server::start(Kind::Strandline, programs, &place.join("catch-up"))?;
     let mut client = Client::connect(server.address)?;
     kafka::make_topic(&mut client, OLD, 1, None)?;
     kafka::make_topic(&mut client, NEW, 1, None)?;
     let end = fill(&mut client, old_mib << 20)?;
     let (load, time) = (Load::watch(), Duration::from_secs(options.seconds));
-    let mut figures = vec![(Vec::new(), Vec::new()); READERS.len()];
-    for _ in 0..options.rounds {
-        for (readers, (produced, read)) in READERS.iter().zip(&mut figures) {
-            let measure = || window(server.address, (*readers, end), Pace::of(rate, time));
-            let (one, bytes_per_second) = turn::take(interrupt, measure)?;
-            produced.push(one);
-            read.push(bytes_per_second);
-        }
-    }
+    let rounds =
+        runner.run(READERS.len(), |side| window(server.address, (READERS[side], end), Pace::of(rate, time)))?;
+    let figures: Vec<(Vec<_>, Vec<_>)> = rounds.into_iter().map(|rounds| rounds.into_iter().unzip()).collect();
     println!("{}", report::host(place, load));
     println!("{rate} records/s of 1 KiB, medians of {} rounds of {} s.\n", options.rounds, options.seconds);
     let columns = ">consumers | >read MiB/s | >produce p50 ms | >p99 ms | >p99 / idle p99";
     print!("{}", header(&format!("{columns} | at most {RATIO_MAX}")));
     let idle = figures.first().and_then(|(produced, _)| Stats::medians(produced));
-    for (readers, (produced, read)) in READERS.iter().zip(&mut figures) {
+    for (readers, (produced, read)) in READERS.iter().zip(&figures) {
         if let (Some(idle), Some(produced), Some(read)) = (idle, Stats::medians(produced), median(read.iter().copied()))
         {
             let (p50, p99, ratio) = (produced.p50_us / 1e3, produced.p99_us / 1e3, produced.p99_us / idle.p99_us);

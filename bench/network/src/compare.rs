@@ -1,29 +1,22 @@
 //! The comparison: the reference broker and NATS JetStream take the same records in turn.
 
-use crate::Options;
 use crate::producer::Producer;
 use crate::report::{self, Row};
 use crate::server::{Kind, Programs, Server};
 use crate::workload::{BATCHES, SINGLE, Workload};
-use crate::{syncs, turn};
+use crate::{Run, syncs};
 use anyhow::{Context as _, Result, bail, ensure};
 use std::path::Path;
 use std::time::{Duration, Instant};
 use strandline_measure::strace::Syncs;
-use strandline_measure::{Interrupt, Load, Stats};
+use strandline_measure::{Load, Stats};
 use tokio::runtime::Runtime;
 
 /// Who is compared, each with one connection.
 const COMPARED: [Kind; 2] = [Kind::Strandline, Kind::Jetstream];
 
 /// Compares them, and prints what came of it.
-pub fn run(
-    options: &Options,
-    programs: &Programs,
-    runtime: &Runtime,
-    interrupt: &Interrupt,
-    place: &Path,
-) -> Result<()> {
+pub fn run(run @ &Run { options, programs, place, .. }: &Run<'_>, runtime: &Runtime) -> Result<()> {
     let kinds = match (options.only, options.only.is_none().then(|| programs.nats_problem()).flatten()) {
         (Some(only), _) => vec![only],
         (None, None) => COMPARED.to_vec(),
@@ -34,7 +27,7 @@ pub fn run(
     };
     let syncs = if options.only.is_none() { count_syncs(&kinds, programs, place)? } else { Vec::new() };
     let load = Load::watch();
-    let rows = measure(options, &kinds, programs, runtime, interrupt, place)?;
+    let rows = measure(run, &kinds, runtime)?;
     println!("{}", report::host(place, load));
     println!("Medians of {} rounds of {} s.", options.rounds, options.seconds);
     print!("{}", report::markdown(&rows, &syncs));
@@ -58,40 +51,26 @@ fn count_syncs(kinds: &[Kind], programs: &Programs, place: &Path) -> Result<Vec<
 }
 
 /// Each round has every server do one window of each workload, and begins with another server each time.
-fn measure(
-    options: &Options,
-    kinds: &[Kind],
-    programs: &Programs,
-    runtime: &Runtime,
-    interrupt: &Interrupt,
-    place: &Path,
-) -> Result<Vec<Row>> {
+fn measure(run: &Run<'_>, kinds: &[Kind], runtime: &Runtime) -> Result<Vec<Row>> {
     let workloads = [SINGLE, BATCHES];
     let start = |kind: &Kind| {
-        let server = Server::start(*kind, programs, &place.join(kind.name()))?;
+        let server = Server::start(*kind, run.programs, &run.place.join(kind.name()))?;
         let producer = Producer::connect(runtime, &server, &workloads).context(kind.name())?;
         Ok((producer, server))
     };
     let mut contestants = kinds.iter().map(start).collect::<Result<Vec<_>>>()?;
     let turns: Vec<(usize, Workload)> =
         workloads.iter().flat_map(|workload| (0..kinds.len()).map(|at| (at, *workload))).collect();
-    let mut figures = vec![Vec::new(); turns.len()];
-    for round in 0..options.rounds as usize {
-        eprintln!("round {} of {}", round + 1, options.rounds);
-        for turn in 0..turns.len() {
-            // Side by side in the order of the turns, from another one on each time.
-            let place = (turn + round) % turns.len();
-            let (at, workload) = turns[place];
-            let mut window = |time: Duration| {
-                let begun = Instant::now();
-                let is_over = || begun.elapsed() >= time || interrupt.is_set();
-                contestants[at].0.produce(workload, is_over).context(kinds[at].name())
-            };
-            let time = Duration::from_secs(options.seconds);
-            let measured = turn::take(interrupt, || window(time / 5).and_then(|_| window(time)))?;
-            figures[place].push(measured.stats());
-        }
-    }
+    let time = Duration::from_secs(run.options.seconds);
+    let figures = run.runner.run(turns.len(), |turn| {
+        let (at, workload) = turns[turn];
+        let mut window = |time: Duration| {
+            let begun = Instant::now();
+            let is_over = || begun.elapsed() >= time || run.interrupt.is_set();
+            contestants[at].0.produce(workload, is_over).context(kinds[at].name())
+        };
+        Ok(window(time / 5).and_then(|_| window(time))?.stats())
+    })?;
     let row = |((at, workload), rounds): (&(usize, Workload), Vec<Stats>)| {
         Some(Row { kind: kinds[*at], workload: *workload, median: Stats::medians(&rounds)? })
     };

@@ -2,16 +2,16 @@
 
 use crate::consumer::Consumer;
 use crate::paced::{self, Pace};
-use crate::server::{Kind, Programs, Server};
-use crate::{Options, kafka, report, turn};
+use crate::server::{Kind, Server};
+use crate::{Run, kafka, report};
 use anyhow::Result;
 use kafka_protocol::records::RecordBatchDecoder;
 use std::net::SocketAddr;
-use std::path::Path;
+
 use std::time::Duration;
 use strandline_client::Client;
 use strandline_measure::table::{header, verdict};
-use strandline_measure::{Interrupt, Load, Stats, Window};
+use strandline_measure::{Load, Stats, Window};
 
 const PARTITIONS: [usize; 3] = [1, 10, 100];
 
@@ -19,7 +19,7 @@ const PARTITIONS: [usize; 3] = [1, 10, 100];
 const RATIO_MAX: f64 = 3.0;
 
 /// Measures it, and prints what came of it.
-pub fn run(options: &Options, rate: u64, programs: &Programs, interrupt: &Interrupt, place: &Path) -> Result<()> {
+pub fn run(&Run { options, programs, runner, place, .. }: &Run<'_>, rate: u64) -> Result<()> {
     let server = Server::start(Kind::Strandline, programs, &place.join("end-to-end"))?;
     let mut client = Client::connect(server.address)?;
     let topic = |partitions: usize| format!("of-{partitions}");
@@ -29,15 +29,10 @@ pub fn run(options: &Options, rate: u64, programs: &Programs, interrupt: &Interr
         consumers.push(Consumer::connect(server.address, &topic(partitions), partitions)?);
     }
     let (load, time) = (Load::watch(), Duration::from_secs(options.seconds));
-    let mut figures = vec![(Vec::new(), Vec::new()); PARTITIONS.len()];
-    for _ in 0..options.rounds {
-        for ((partitions, consumer), (produced, consumed)) in PARTITIONS.iter().zip(&mut consumers).zip(&mut figures) {
-            let measure = || window(server.address, &topic(*partitions), *partitions, Pace::of(rate, time), consumer);
-            let (one, other) = turn::take(interrupt, measure)?;
-            produced.push(one);
-            consumed.push(other);
-        }
-    }
+    let rounds = runner.run(PARTITIONS.len(), |side| {
+        window(server.address, &topic(PARTITIONS[side]), PARTITIONS[side], Pace::of(rate, time), &mut consumers[side])
+    })?;
+    let figures: Vec<(Vec<_>, Vec<_>)> = rounds.into_iter().map(|rounds| rounds.into_iter().unzip()).collect();
     println!("{}", report::host(place, load));
     println!("{rate} records/s of 1 KiB, medians of {} rounds of {} s.\n", options.rounds, options.seconds);
     let columns = ">partitions | >produce p50 ms | >p99 ms | >end-to-end p50 ms | >p99 ms | >p99 ratio";
@@ -45,14 +40,9 @@ pub fn run(options: &Options, rate: u64, programs: &Programs, interrupt: &Interr
     for (partitions, (produced, consumed)) in PARTITIONS.iter().zip(&figures) {
         if let (Some(produced), Some(consumed)) = (Stats::medians(produced), Stats::medians(consumed)) {
             let ratio = consumed.p99_us / produced.p99_us;
-            println!(
-                "| {partitions} | {:.2} | {:.2} | {:.2} | {:.2} | {ratio:.2} | {} |",
-                produced.p50_us / 1e3,
-                produced.p99_us / 1e3,
-                consumed.p50_us / 1e3,
-                consumed.p99_us / 1e3,
-                verdict(ratio <= RATIO_MAX)
-            );
+            let cells = |stats: Stats| format!("{:.2} | {:.2}", stats.p50_us / 1e3, stats.p99_us / 1e3);
+            let verdict = verdict(ratio <= RATIO_MAX);
+            println!("| {partitions} | {} | {} | {ratio:.2} | {verdict} |", cells(produced), cells(consumed));
         }
     }
     Ok(())

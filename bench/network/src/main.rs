@@ -12,7 +12,7 @@ mod producer;
 mod report;
 mod server;
 mod syncs;
-mod turn;
+
 mod workload;
 
 use anyhow::{Context as _, Result};
@@ -21,7 +21,7 @@ use server::{Kind, Programs};
 use std::path::PathBuf;
 use std::process::ExitCode;
 use strandline_count::count_within;
-use strandline_measure::{Interrupt, workdir};
+use strandline_measure::{Interrupt, runner, workdir};
 use strandline_produce::kafka;
 use tokio::runtime::Runtime;
 
@@ -89,9 +89,16 @@ fn main() -> ExitCode {
         // Ctrl-C stops the servers too: report the interruption, not the errors that follow from it.
         run(&options, &Runtime::new()?, &interrupt).or_else(|error| interrupt.check().and(Err(error)))
     });
-    let Err(error) = done else { return ExitCode::SUCCESS };
-    eprintln!("strandline-network: {}", strandline_measure::describe(&error));
-    ExitCode::FAILURE
+    runner::exit("strandline-network", done)
+}
+
+/// What a measurement runs with.
+struct Run<'a> {
+    options: &'a Options,
+    programs: &'a Programs,
+    interrupt: &'a Interrupt,
+    runner: runner::Runner<'a>,
+    place: &'a std::path::Path,
 }
 
 fn run(options: &Options, runtime: &Runtime, interrupt: &Interrupt) -> Result<()> {
@@ -100,11 +107,11 @@ fn run(options: &Options, runtime: &Runtime, interrupt: &Interrupt) -> Result<()
         return syncs::marked(runtime, *kind, &programs, directory, *records);
     }
     let place = workdir::create(Some(&options.dir), "strandline-network-", None)?;
-    match &options.instead {
-        None | Some(Instead::Marked { .. }) => compare::run(options, &programs, runtime, interrupt, place.path()),
-        Some(Instead::EndToEnd { rate }) => end_to_end::run(options, *rate, &programs, interrupt, place.path()),
-        Some(Instead::CatchUp { rate, old_mib }) => {
-            catch_up::run(options, (*rate, *old_mib), &programs, interrupt, place.path())
-        }
+    let runner = runner::Runner::new(options.rounds, std::time::Duration::from_millis(300), interrupt);
+    let run = Run { options, programs: &programs, interrupt, runner, place: place.path() };
+    match options.instead {
+        None | Some(Instead::Marked { .. }) => compare::run(&run, runtime),
+        Some(Instead::EndToEnd { rate }) => end_to_end::run(&run, rate),
+        Some(Instead::CatchUp { rate, old_mib }) => catch_up::run(&run, rate, old_mib),
     }
 }

@@ -6,7 +6,7 @@ use std::fmt::Write;
 use std::path::Path;
 use strandline_measure::Host;
 use strandline_measure::strace::Syncs;
-use strandline_measure::table::{header, verdict};
+use strandline_measure::table::{figure, header, verdict};
 use strandline_measure::{Load, Stats};
 
 /// How many times JetStream's records per second are wanted, and which part of its p99, with single records.
@@ -52,6 +52,7 @@ pub fn markdown(rows: &[Row], syncs: &[(Kind, Syncs)]) -> String {
     }
     let _ = write!(text, "\n{}", header("metric | >target | >measured | result"));
     for (name, wanted, measured, is_met) in targets(rows) {
+        let measured = figure(measured);
         let _ = writeln!(text, "| {name} | {wanted} | {measured} | {} |", verdict(is_met));
     }
     let _ = write!(text, "\n{}", header("server | >acknowledged | >durable when acknowledged | evidence"));
@@ -63,27 +64,16 @@ pub fn markdown(rows: &[Row], syncs: &[(Kind, Syncs)]) -> String {
 }
 
 /// Each target: its name, what is wanted, what was measured, and whether it is met.
-fn targets(rows: &[Row]) -> Vec<(&'static str, String, String, bool)> {
+fn targets(rows: &[Row]) -> Vec<(&'static str, f64, f64, bool)> {
     let find = |kind: Kind, workload: Workload| rows.iter().find(|row| row.kind == kind && row.workload == workload);
     let mut targets = Vec::new();
     if let (Some(ours), Some(theirs)) = (find(Kind::Strandline, SINGLE), find(Kind::Jetstream, SINGLE)) {
         let (rate, p99) = (ours.rate() / theirs.rate(), ours.median.p99_us / theirs.median.p99_us);
-        targets.push((
-            "records/s relative to JetStream",
-            format!("{RATE_RATIO:.0}"),
-            format!("{rate:.1}"),
-            rate >= RATE_RATIO,
-        ));
-        targets.push(("p99 relative to JetStream", format!("{P99_RATIO}"), format!("{p99:.3}"), p99 <= P99_RATIO));
+        targets.push(("records/s relative to JetStream", RATE_RATIO, rate, rate >= RATE_RATIO));
+        targets.push(("p99 relative to JetStream", P99_RATIO, p99, p99 <= P99_RATIO));
     }
-    if let Some(ours) = find(Kind::Strandline, BATCHES) {
-        let rate = ours.rate();
-        targets.push((
-            "records/s in batches",
-            format!("{BATCHED_RATE:.0}"),
-            format!("{rate:.0}"),
-            rate >= BATCHED_RATE,
-        ));
+    if let Some(rate) = find(Kind::Strandline, BATCHES).map(Row::rate) {
+        targets.push(("records/s in batches", BATCHED_RATE, rate, rate >= BATCHED_RATE));
     }
     targets
 }

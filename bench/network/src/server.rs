@@ -1,16 +1,14 @@
 //! Servers: each a process of its own over a directory of its own, on a port that the system chose. Whatever becomes of this process, it ends.
 
 use anyhow::{Context as _, Result, bail};
-use rustix::process::{Pid, Signal, kill_process};
-use std::io::{BufRead, BufReader};
 use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
-use std::process::{Child, ChildStdout, Command, Stdio};
+use std::process::{Command, Stdio};
 use std::time::{Duration, Instant};
+use strandline_measure::child::Child;
 
-/// How long a server may take until it says where it listens, and how long to end in order.
+/// How long a server may take until it says where it listens.
 const START_MAX: Duration = Duration::from_secs(30);
-const END_MAX: Duration = Duration::from_secs(20);
 
 /// How often the reference broker looks for what has expired. A run has minutes for what takes a broker days: coming to use its old files again.
 const RETENTION_INTERVAL: &str = "2s";
@@ -83,9 +81,7 @@ pub struct Server {
     pub kind: Kind,
     /// Where it listens.
     pub address: SocketAddr,
-    child: Child,
-    /// What it says is not read any more, and it may still say it.
-    _said: Option<BufReader<ChildStdout>>,
+    _child: Child,
 }
 
 impl Server {
@@ -100,33 +96,14 @@ impl Server {
     }
 }
 
-fn spawn(kind: Kind, command: &mut Command) -> Result<Child> {
-    let program = command.get_program().to_string_lossy().into_owned();
-    command.stdin(Stdio::null()).spawn().with_context(|| format!("cannot start {} ({program})", kind.name()))
-}
-
 fn ours(kind: Kind, program: &Path, directory: &Path) -> Result<Server> {
     let mut command = Command::new(program);
-    command.args(["--listen", "127.0.0.1:0", "--admin-listen", "127.0.0.1:0", "--data"]).arg(directory.join("store"));
     command.env("STRANDLINE_RETENTION_INTERVAL", RETENTION_INTERVAL);
     if kind == Kind::StrandlinePosix {
         command.env("STRANDLINE_BACKEND", "posix");
     }
-    let mut child = spawn(kind, command.stdout(Stdio::piped()))?;
-    let mut said = child.stdout.take().map(BufReader::new);
-    let mut line = String::new();
-    if let Some(said) = &mut said {
-        // It says it at once, or ends.
-        said.read_line(&mut line).context("cannot read from strandline-broker")?;
-    }
-    match line.trim().parse() {
-        Ok(address) => Ok(Server { kind, address, child, _said: said }),
-        Err(_) => {
-            let _ = child.kill();
-            let _ = child.wait();
-            bail!("{} did not start; see its error above", kind.name())
-        }
-    }
+    let (child, address) = strandline_produce::start_broker(&mut command, &directory.join("store"))?;
+    Ok(Server { kind, address, _child: child })
 }
 
 fn jetstream(kind: Kind, program: &Path, directory: &Path) -> Result<Server> {
@@ -140,14 +117,12 @@ fn jetstream(kind: Kind, program: &Path, directory: &Path) -> Result<Server> {
         store.display()
     );
     std::fs::write(&configuration, text).context("cannot write the configuration of nats-server")?;
-    let child = spawn(kind, Command::new(program).arg("-c").arg(&configuration))?;
-    let ports = directory.join(format!("nats-server_{}.ports", child.id()));
-    let mut server = Server { kind, address: ([0, 0, 0, 0], 0).into(), child, _said: None };
+    let mut child = Child::spawn(kind.name(), Command::new(program).arg("-c").arg(&configuration))?;
+    let ports = directory.join(format!("nats-server_{}.ports", child.process().id()));
     let begin = Instant::now();
-    while begin.elapsed() < START_MAX && matches!(server.child.try_wait(), Ok(None)) {
+    while begin.elapsed() < START_MAX && matches!(child.process().try_wait(), Ok(None)) {
         if let Some(address) = std::fs::read_to_string(&ports).ok().and_then(|ports| client_port(&ports)) {
-            server.address = address;
-            return Ok(server);
+            return Ok(Server { kind, address, _child: child });
         }
         std::thread::sleep(Duration::from_millis(20));
     }
@@ -159,21 +134,6 @@ fn jetstream(kind: Kind, program: &Path, directory: &Path) -> Result<Server> {
 fn client_port(ports: &str) -> Option<SocketAddr> {
     let ports: serde_json::Value = serde_json::from_str(ports).ok()?;
     ports.get("nats")?.get(0)?.as_str()?.strip_prefix("nats://")?.parse().ok()
-}
-
-impl Drop for Server {
-    fn drop(&mut self) {
-        if let Some(pid) = i32::try_from(self.child.id()).ok().and_then(Pid::from_raw) {
-            // It may have ended by itself.
-            let _ = kill_process(pid, Signal::TERM);
-        }
-        let begin = Instant::now();
-        while begin.elapsed() < END_MAX && matches!(self.child.try_wait(), Ok(None)) {
-            std::thread::sleep(Duration::from_millis(20));
-        }
-        let _ = self.child.kill();
-        let _ = self.child.wait();
-    }
 }
 
 #[cfg(test)]

@@ -1,13 +1,11 @@
 //! Compares durable appends on Strandline and other embeddable engines. See docs/benchmarks.md.
 #![forbid(unsafe_code)]
 
-mod child;
 mod engine;
 mod fast_drive;
 mod host;
 mod options;
 mod part;
-mod plot;
 mod producing;
 mod report;
 mod rounds;
@@ -34,13 +32,7 @@ fn main() -> ExitCode {
         Some(Instead::Syncs { appends, unsynced }) => count_syncs(&options, *appends, *unsynced),
         None => run(&options),
     };
-    match done {
-        Ok(()) => ExitCode::SUCCESS,
-        Err(error) => {
-            eprintln!("strandline-peers: {}", strandline_measure::describe(&error));
-            ExitCode::FAILURE
-        }
-    }
+    strandline_measure::runner::exit("strandline-peers", done)
 }
 
 fn count_syncs(options: &Options, appends: u64, unsynced: bool) -> Result<()> {
@@ -79,16 +71,13 @@ fn run(options: &Options) -> Result<()> {
     let plan = options.plan();
     let report = Report::new(host, command(), (plan.window.as_secs_f64(), plan.rounds), syncs, rows);
     let mut report = Report { skipped, ..report };
-    report.verdicts.extend(verdict::judge_appends(
-        &report.rows,
-        &Report::struck(report.syncs.as_deref()),
-        options.fast,
-    ));
+    let struck = Report::struck(report.syncs.as_deref());
+    report.verdicts.extend(verdict::judge_appends(&report.rows, &struck, options.fast));
     let markdown = report.markdown();
     print!("{markdown}");
     write(options.markdown.as_deref(), &markdown)?;
     write(options.json.as_deref(), &serde_json::to_string_pretty(&report)?)?;
-    write(options.svg.as_deref(), &plot::draw(&report))
+    write(options.svg.as_deref(), &report.chart())
 }
 
 type Measured = (Option<Vec<syncs::Found>>, Vec<rounds::Row>, Vec<Skipped>);

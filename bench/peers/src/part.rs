@@ -10,11 +10,13 @@ use crate::workload::Layout;
 use anyhow::{Context as _, Result};
 use rustix::process::{Signal, set_parent_process_death_signal};
 use serde::{Deserialize, Serialize};
-use std::io::{BufRead, Write};
+use std::io::{BufRead, stdout};
 use std::path::PathBuf;
+use std::process::Command;
 use std::time::Duration;
+use strandline_measure::child::send;
 use strandline_measure::strace::mark;
-use strandline_measure::{Interrupt, Producers, Stats, Until, Window, median, mib, noise, process};
+use strandline_measure::{Interrupt, Producers, Stats, Until, Window, describe, median, mib, noise, process};
 
 /// Of the time of a window, the part for which the engine is loaded before it.
 const WARM_PART: u32 = 5;
@@ -32,6 +34,14 @@ pub struct Part {
     pub record_bytes: usize,
     /// What it does.
     pub work: Work,
+}
+
+impl Part {
+    /// Adds the arguments and environment with which this executable runs it.
+    pub fn command(&self, mut command: Command) -> Result<Command> {
+        command.arg("part").arg(serde_json::to_string(self)?).envs(self.kind.environment(&self.directory));
+        Ok(command)
+    }
 }
 
 /// What is done with it.
@@ -52,26 +62,14 @@ pub struct Volume {
     pub write_amplification: Option<f64>,
 }
 
-/// A response to the parent, one per line.
-#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
-pub enum Said {
-    /// The engine is open.
-    Ready,
-    /// A window is over.
-    Measured(Stats),
-    /// The engine was closed after the last window.
-    Closed(Volume),
-    /// The engine returned this error.
-    Failed(String),
-    /// All marked appends are done; the commits that the engine counted for them, where it counts.
-    Appended(Option<u64>),
-}
+/// A response to the parent: `()` once the engine is open, `Stats` for each window, and finally a [`Volume`].
+pub type Response<T> = Result<T, String>;
 
 /// Does it.
 pub fn run(part: &str) -> Result<()> {
     let part: Part = serde_json::from_str(part)?;
     match (serve(&part).context(part.kind.name()), part.work) {
-        (Err(error), Work::Windows { .. }) => say(Said::Failed(strandline_measure::describe(&error))),
+        (Err(error), Work::Windows { .. }) => send(stdout(), &Response::<()>::Err(describe(&error))),
         (result, _) => result,
     }
 }
@@ -85,7 +83,7 @@ fn serve(part: &Part) -> Result<()> {
         Work::Windows { time, bytes_min, bytes_max } => {
             let (value, written_before) = (noise(part.record_bytes), process::disk_written_bytes());
             let (mut payload_bytes, mut rounds_mib) = (0, Vec::new());
-            say(Said::Ready)?;
+            respond(())?;
             for line in std::io::stdin().lock().lines() {
                 let producers: Producers = match part.setting.layout {
                     Layout::Partitions(case) => case.producers,
@@ -97,12 +95,16 @@ fn serve(part: &Part) -> Result<()> {
                 produce(&*engine, producers, &value, until(time).at_least(bytes_min), &mut window)?;
                 payload_bytes += warm_up.bytes + window.bytes;
                 rounds_mib.push(mib(window.bytes));
-                say(Said::Measured(window.stats()))?;
+                let mut stats = window.stats();
+                let batch_records = window.records as f64 / window.latency().len() as f64;
+                stats.records_per_second *= batch_records;
+                stats.cpu_us_per_record /= batch_records;
+                respond(stats)?;
             }
             engine.close()?;
             let ratio = (process::disk_written_bytes() - written_before) / payload_bytes as f64;
             let payload_mib = median(rounds_mib.into_iter()).unwrap_or(0.0);
-            say(Said::Closed(Volume { payload_mib, write_amplification: ratio.is_finite().then_some(ratio) }))
+            respond(Volume { payload_mib, write_amplification: ratio.is_finite().then_some(ratio) })
         }
         Work::Marked(appends) => {
             let (value, before) = (noise(part.record_bytes), engine.commits());
@@ -116,15 +118,12 @@ fn serve(part: &Part) -> Result<()> {
             }
             mark(appends);
             let commits = engine.commits().zip(before).map(|(after, before)| after.saturating_sub(before));
-            say(Said::Appended(commits))?;
+            send(stdout(), &commits)?;
             engine.close()
         }
     }
 }
 
-fn say(said: Said) -> Result<()> {
-    let mut out = std::io::stdout().lock();
-    writeln!(out, "{}", serde_json::to_string(&said)?)
-        .and_then(|()| out.flush())
-        .context("cannot write to the parent process")
+fn respond(value: impl Serialize) -> Result<()> {
+    send(stdout(), &Response::Ok(value))
 }

@@ -9,6 +9,7 @@ use crate::workload::WORKLOADS;
 use serde::Serialize;
 use std::fmt::Write;
 use strandline_measure::partitions::Skipped;
+use strandline_measure::runner::summary;
 use strandline_measure::table::{self, header, thousands};
 
 /// A whole run.
@@ -66,6 +67,23 @@ impl Report {
         [heading, method, skipped, self.table(), self.judged(), self.won(), self.seen()].concat()
     }
 
+    /// A bar chart of each workload, as SVG.
+    pub fn chart(&self) -> String {
+        let struck = Report::struck(self.syncs.as_deref());
+        let bar = |Row { engine, producers, median, is_ours, .. }: &Row| {
+            let class = if *is_ours { "store" } else { "ceiling" };
+            let label = format!("{}, p99 {:.2} ms", thousands(median.records_per_second), median.p99_us / 1e3);
+            let name = format!("{engine}, {producers}");
+            (if struck.contains(engine) { "excluded" } else { class }, name, median.records_per_second, label)
+        };
+        let charts = self.rows.chunk_by(|one, next| one.workload == next.workload).map(|rows| {
+            let (height, content) = strandline_chart::bars(&Vec::from_iter(rows.iter().map(bar)));
+            (rows[0].workload, height, content)
+        });
+        let title = format!("Records per second, {} cores, medians of {} rounds", self.host.machine.cores, self.rounds);
+        strandline_chart::image(&title, 760.0, &Vec::from_iter(charts))
+    }
+
     fn table(&self) -> String {
         let mut text = String::new();
         let struck = Report::struck(self.syncs.as_deref());
@@ -92,7 +110,7 @@ impl Report {
                     text,
                     "| {engine} | {} | {} | {:.3} | {:.3} | {:.1} | {:.1} |{volume}",
                     row.producers,
-                    thousands(median.records_per_second),
+                    summary(row.rounds.iter().map(|round| round.records_per_second)),
                     median.p50_us / 1e3,
                     median.p99_us / 1e3,
                     median.max_us / 1e3,
@@ -188,5 +206,7 @@ pub mod tests {
         assert!(text.contains("| okaywal | 1.25 | &le; 0.50 | **missed** |"), "{text}");
         assert!(text.contains("- 64 producers, 1 KiB: okaywal, p99 (strandline / okaywal = 1.25)"), "{text}");
         assert!(!text.contains("walrus, p99"), "{text}");
+        let bars = |class| example().chart().matches(&format!("<rect class=\"{class}\"")).count();
+        assert_eq!(["store", "ceiling", "excluded"].map(bars), [1; 3]);
     }
 }

@@ -1,14 +1,16 @@
 //! Rounds: each round has every engine do one window, one after the other, and begins with another one each time.
 
-use crate::child::Contestant;
 use crate::engine::{Kind, Setting};
-use crate::part::{Part, Volume, Work};
-use crate::workload::{Layout, Workload};
+use crate::part::{Part, Response, Volume, Work};
+use crate::workload::{Layout, Mode, Workload};
 use anyhow::{Context as _, Result};
 use serde::Serialize;
 use std::path::Path;
+use std::process::Command;
 use std::time::Duration;
+use strandline_measure::child::{Child, send};
 use strandline_measure::partitions::{ROUND_BYTES_MAX, ensure_fits};
+use strandline_measure::runner::Runner;
 use strandline_measure::{Interrupt, Producers, Stats, workdir};
 
 /// Between two windows: what one engine has left to the device is not to be paid for by the next.
@@ -66,47 +68,42 @@ pub fn run(
         eprintln!("{}: opening {}", workload.name, kind.name());
         start(*kind, workload, plan, made.path())
     });
-    let mut contestants: Vec<Contestant> = contestants.collect::<Result<_, _>>()?;
+    let mut contestants: Vec<Child> = contestants.collect::<Result<_, _>>()?;
     let turns = turns(workload, kinds);
-    let mut figures: Vec<Vec<Stats>> = vec![Vec::new(); turns.len()];
-    for round in 0..plan.rounds as usize {
-        eprintln!("{}: round {} of {}", workload.name, round + 1, plan.rounds);
-        for place in rotated(turns.len(), round) {
-            let (at, producers) = turns[place];
-            workdir::sync(made.path())?;
-            interrupt.sleep(SETTLE[usize::from(plan.small)])?;
-            let window = contestants[at].window(producers);
-            // A process that heard ctrl-C as well ends without an answer.
-            interrupt.check()?;
-            figures[place].push(window?);
-        }
-    }
-    let volumes: Vec<Volume> = contestants.into_iter().map(Contestant::close).collect::<Result<_>>()?;
+    let figures = Runner::new(plan.rounds, SETTLE[usize::from(plan.small)], interrupt).run(turns.len(), |turn| {
+        let (at, producers) = turns[turn];
+        eprintln!("{}: measuring {}", workload.name, kinds[at].name());
+        send(contestants[at].process().stdin.as_mut().expect("a pipe"), &producers)?;
+        let stats = receive(&mut contestants[at])?;
+        workdir::sync(made.path()).map(|()| stats)
+    })?;
+    let volumes = contestants.into_iter().map(|mut child| {
+        child.process().stdin = None;
+        receive(&mut child)
+    });
+    let volumes: Vec<Volume> = volumes.collect::<Result<_>>()?;
     made.close().context("cannot remove a directory")?;
-    Ok(turns.iter().zip(figures).filter_map(|(turn, rounds)| row(workload, kinds, &volumes, *turn, rounds)).collect())
+    let row = |((at, producers), rounds): ((usize, Producers), Vec<Stats>)| {
+        let kind = kinds[at];
+        Some(Row {
+            workload: &workload.name,
+            engine: kind.name(),
+            is_ours: kind.is_ours(),
+            producers: producers.name(),
+            is_outstanding: matches!(producers, Producers::Outstanding(_)),
+            median: Stats::medians(&rounds)?,
+            volume: matches!(workload.layout, Layout::Partitions(_)).then_some(volumes[at]),
+            rounds,
+        })
+    };
+    Ok(turns.into_iter().zip(figures).filter_map(row).collect())
 }
 
-fn row(
-    workload: &'static Workload,
-    kinds: &[Kind],
-    volumes: &[Volume],
-    (at, producers): (usize, Producers),
-    rounds: Vec<Stats>,
-) -> Option<Row> {
-    let kind = kinds[at];
-    Some(Row {
-        workload: &workload.name,
-        engine: kind.name(),
-        is_ours: kind.is_ours(),
-        producers: producers.name(),
-        is_outstanding: matches!(producers, Producers::Outstanding(_)),
-        median: Stats::medians(&rounds)?,
-        volume: matches!(workload.layout, Layout::Partitions(_)).then_some(volumes[at]),
-        rounds,
-    })
+fn receive<T: serde::de::DeserializeOwned>(child: &mut Child) -> Result<T> {
+    child.receive::<Response<T>>()?.map_err(anyhow::Error::msg)
 }
 
-fn start(kind: Kind, workload: &Workload, plan: Plan, place: &Path) -> Result<Contestant> {
+fn start(kind: Kind, workload: &Workload, plan: Plan, place: &Path) -> Result<Child> {
     let directory = place.join(kind.name());
     std::fs::create_dir(&directory).with_context(|| format!("cannot create {}", directory.display()))?;
     let (layout, bytes_min, bytes_max) = match workload.layout {
@@ -117,8 +114,11 @@ fn start(kind: Kind, workload: &Workload, plan: Plan, place: &Path) -> Result<Co
     };
     ensure_fits(place, bytes_min * u64::from(plan.rounds))?;
     let setting = Setting { producers: workload.threads, layout, mode: workload.mode, small: plan.small, synced: true };
+    let bytes_max = if matches!(workload.mode, Mode::Service(_)) { u64::MAX } else { bytes_max };
     let work = Work::Windows { time: plan.window, bytes_min, bytes_max };
-    Contestant::start(&Part { kind, directory, setting, record_bytes: workload.record_bytes, work })
+    let part = Part { kind, directory, setting, record_bytes: workload.record_bytes, work };
+    let mut child = Child::spawn(kind.name(), &mut part.command(Command::new(std::env::current_exe()?))?)?;
+    receive(&mut child).map(|()| child)
 }
 
 /// Who does a window in each round, by its place among `kinds`: threads on every engine, and many in flight where there is a verb for it.
@@ -134,22 +134,10 @@ fn turns(workload: &Workload, kinds: &[Kind]) -> Vec<(usize, Producers)> {
     kinds.iter().enumerate().flat_map(of_kind).collect()
 }
 
-/// The order of a round: the same ring each time, entered one place further on.
-fn rotated(length: usize, round: usize) -> impl Iterator<Item = usize> {
-    (0..length).map(move |place| (place + round) % length)
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
     use crate::workload::WORKLOADS;
-
-    #[test]
-    fn every_engine_has_its_turn_in_each_round_and_another_begins() {
-        assert_eq!(rotated(3, 0).collect::<Vec<_>>(), [0, 1, 2]);
-        assert_eq!(rotated(3, 1).collect::<Vec<_>>(), [1, 2, 0]);
-        assert_eq!(rotated(3, 5).collect::<Vec<_>>(), [2, 0, 1]);
-    }
 
     #[test]
     fn only_an_engine_with_a_verb_for_it_has_many_in_flight() {

@@ -3,9 +3,8 @@
 //! Ring operations are not seen by strace. For ours the store's own count of commits stands for them, and the same store over plain system
 //! calls is looked at as well. An engine that was told not to sync runs beside them: were it found durable, the check would be blind.
 
-use crate::child::command;
 use crate::engine::{Kind, Setting};
-use crate::part::{Part, Said, Work};
+use crate::part::{Part, Work};
 use crate::workload::Layout;
 use anyhow::{Context as _, Result, bail, ensure};
 use serde::Serialize;
@@ -61,10 +60,11 @@ pub fn look(place: &Path, kind: Kind, appends: u64, synced: bool) -> Result<Foun
     let setting = Setting { producers: 1, layout: Layout::Native, mode: Default::default(), small: true, synced };
     let work = Work::Marked(appends);
     let part = Part { kind, directory: directory.clone(), setting, record_bytes: RECORD_BYTES, work };
-    let output = command(strace::trace_self(&written)?, &part)?.stderr(Stdio::inherit()).output();
+    let output = part.command(strace::trace_self(&written)?)?.stderr(Stdio::inherit()).output();
     let output = output.context("cannot run strace (install it, or pass --unchecked)")?;
-    let last = String::from_utf8_lossy(&output.stdout).lines().last().map(serde_json::from_str::<Said>).transpose();
-    let (true, Ok(Some(Said::Appended(commits)))) = (output.status.success(), last) else {
+    let last =
+        String::from_utf8_lossy(&output.stdout).lines().last().map(serde_json::from_str::<Option<u64>>).transpose();
+    let (true, Ok(Some(commits))) = (output.status.success(), last) else {
         bail!("{} failed under strace: {}", kind.name(), output.status);
     };
     let syncs = strace::read(&written, &directory, RECORD_BYTES)?;

@@ -29,6 +29,8 @@ pub enum Mode {
     Multi,
     /// One append per record at `Level::Written`, against a buffered file per log.
     Written,
+    /// Durable batches of so many records from async tasks, with a consumer per log and size retention.
+    Service(usize),
 }
 
 impl Workload {
@@ -43,8 +45,13 @@ impl Workload {
 /// Logs, appends in flight, record size, mode and targets.
 type AppendRow = (usize, usize, usize, Mode, [Option<(f64, f64)>; 2]);
 
-/// The cases that show the cost of the append path.
-const APPEND_ROWS: [AppendRow; 10] = [
+/// The whole job, then the cases that show the cost of the append path.
+const APPEND_ROWS: [AppendRow; 15] = [
+    (100, 64, 1_024, Mode::Service(1), [None; 2]),
+    (100, 64, 1_024, Mode::Service(16), [None; 2]),
+    (16, 16, 1_024, Mode::Service(128), [None; 2]),
+    (1_000, 256, 256, Mode::Service(1), [None; 2]),
+    (10_000, 256, 1_024, Mode::Service(1), [None; 2]),
     (100, 1_024, 128, Mode::Each, [None, Some((0.8, 1.5))]),
     (100, 1_024, 128, Mode::Multi, [None, Some((1.2, 1.5))]),
     (100, 1_024, 1_024, Mode::Each, [None, Some((1.8, 0.7))]),
@@ -107,12 +114,13 @@ pub static WORKLOADS: LazyLock<Vec<Workload>> = LazyLock::new(|| {
     }
     for (logs, depth, record_bytes, mode, targets) in APPEND_ROWS {
         let case = Case { logs, producers: Producers::Outstanding(depth), record_bytes, skew: Skew::Uniform };
-        let suffix = match mode {
-            Mode::Each => "",
-            Mode::Multi => ", multi-log calls",
-            Mode::Written => ", written",
+        let shape = format!("append, logs {logs}, {depth} x {record_bytes} B");
+        let name = match mode {
+            Mode::Each => shape,
+            Mode::Multi => shape + ", multi-log calls",
+            Mode::Written => shape + ", written",
+            Mode::Service(records) => format!("service, {logs} logs, batches of {records} x {record_bytes} B"),
         };
-        let name = format!("append, logs {logs}, {depth} x {record_bytes} B{suffix}");
         all.push(Workload { record_bytes, mode, targets, ..workload(&name, 0, 1, None, Layout::Partitions(case)) });
     }
     for (name, logs) in SCALE {

@@ -4,16 +4,14 @@
 use anyhow::{Context as _, Result};
 use clap::Parser;
 use kafka_protocol::messages::ProduceRequest;
-use std::io::{BufRead, BufReader};
-use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
-use std::process::{Child, Command, ExitCode, Stdio};
+use std::process::{Command, ExitCode};
 use std::time::Duration;
 use strandline_client::Client;
 use strandline_count::count_within;
 use strandline_measure::partitions::{ensure_fits, wait_for_writes_of};
 use strandline_measure::table::{header, thousands};
-use strandline_measure::{Host, Interrupt, Load, Skew, Stats, Until, Window, noise, workdir};
+use strandline_measure::{Host, Interrupt, Load, Skew, Stats, Until, Window, noise, runner, workdir};
 use strandline_produce::kafka::{self, PRODUCE};
 
 const TOPIC: &str = "bench";
@@ -41,32 +39,8 @@ struct Options {
     dir: Option<PathBuf>,
 }
 
-/// A broker process, killed on drop.
-struct Broker(Child);
-
-impl Broker {
-    fn start(program: &Path, store: &Path) -> Result<(Broker, SocketAddr)> {
-        let mut command = Command::new(program);
-        command.args(["--listen", "127.0.0.1:0", "--admin-listen", "127.0.0.1:0", "--data"]).arg(store);
-        let child = command.stdin(Stdio::null()).stdout(Stdio::piped()).spawn();
-        let failed = || format!("cannot start {} (build strandline-broker, or pass --broker)", program.display());
-        let (mut broker, mut line) = (Broker(child.with_context(failed)?), String::new());
-        BufReader::new(broker.0.stdout.as_mut().expect("stdout is piped")).read_line(&mut line)?;
-        Ok((broker, line.trim().parse().ok().context("the broker did not start; see its error above")?))
-    }
-}
-
-impl Drop for Broker {
-    fn drop(&mut self) {
-        let _ = self.0.kill();
-        let _ = self.0.wait();
-    }
-}
-
 fn main() -> ExitCode {
-    let Err(error) = run(&Options::parse()) else { return ExitCode::SUCCESS };
-    eprintln!("strandline-produce: {}", strandline_measure::describe(&error));
-    ExitCode::FAILURE
+    runner::exit("strandline-produce", run(&Options::parse()))
 }
 
 fn run(options: &Options) -> Result<()> {
@@ -90,7 +64,7 @@ fn run(options: &Options) -> Result<()> {
 }
 
 fn measure(program: &Path, store: &Path, partitions: usize, bytes: u64, interrupt: &Interrupt) -> Result<Stats> {
-    let (broker, address) = Broker::start(program, store)?;
+    let (mut broker, address) = strandline_produce::start_broker(&mut Command::new(program), store)?;
     let mut sender = Client::connect(address)?;
     let mut receiver = Client::over(sender.stream.try_clone()?);
     kafka::make_topic(&mut sender, TOPIC, partitions, None)?;
@@ -99,7 +73,7 @@ fn measure(program: &Path, store: &Path, partitions: usize, bytes: u64, interrup
     for request in &requests {
         kafka::taken(&sender.ask(PRODUCE, request)?)?;
     }
-    wait_for_writes_of(broker.0.id(), interrupt)?;
+    wait_for_writes_of(broker.process().id(), interrupt)?;
 
     let (mut pick, mut window) = (Skew::Uniform.picker(partitions, 0), Window::without_series());
     let submit = || sender.send(PRODUCE, &requests[pick()]).context("cannot send a request");

@@ -15,6 +15,7 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 use strandline::remote::Bucket;
 use strandline::{Config, Log, Options, Policy, RangeNumber, Record, Store, Topic};
+use strandline_measure::runner::{Runner, summary};
 use strandline_remote::Remote;
 use strandline_sweeper::clock::{SharedClock, read_of};
 use strandline_sweeper::schedule::{Schedule, Sweeper};
@@ -35,11 +36,9 @@ fn main() -> Result<()> {
     let mut arguments = std::env::args().skip(1);
     let directory = arguments.next().unwrap_or(".".to_owned());
     let rounds = arguments.next().map_or(Ok(3), |rounds| rounds.parse()).context("ROUNDS")?;
-    let all = (0..rounds).map(|_| round(Path::new(&directory))).collect::<Result<Vec<_>>>()?;
+    let all = Runner::new(rounds, Duration::ZERO, &Default::default()).run(1, |_| round(directory.as_ref()))?.remove(0);
     for (index, (name, _)) in all.first().context("ROUNDS must not be 0")?.iter().enumerate() {
-        let mut values = Vec::from_iter(all.iter().map(|figures| figures[index].1));
-        values.sort_by(f64::total_cmp);
-        println!("{name:48} {:9.2} ({:.2} to {:.2})", values[rounds / 2], values[0], values[rounds - 1]);
+        println!("{name:48} {}", summary(all.iter().map(|figures| figures[index].1)));
     }
     println!("{:48} {:9}", "bytes per remote segment", bytes_per_segment()?);
     Ok(())

@@ -2,7 +2,7 @@
 
 pub mod load_test;
 
-use crate::scenario::{Part, Plan, RemovalPlan, Scale, Scenario};
+use crate::scenario::{Plan, RemovalPlan, Scale, Scenario};
 use clap::Parser;
 use std::path::PathBuf;
 use std::time::Duration;
@@ -66,8 +66,8 @@ pub struct Options {
     #[command(flatten)]
     pub load_test: Option<load_test::LoadTest>,
     /// Internal: run as a child process
-    #[command(subcommand)]
-    pub part: Option<Part>,
+    #[arg(long, hide = true)]
+    pub part: Option<String>,
 }
 
 impl Options {

@@ -4,11 +4,11 @@
 //! until its receipt. The baseline is the [reference log](crate::reference), and raw I/O is one durable io_uring write
 //! of the same size in whole blocks. The last case compares the POSIX backend with a store on io_uring.
 
+use super::Context;
 use super::produce::keep_in_flight;
-use super::{Context, Scenario};
 use crate::metrics::Figures;
 use crate::reference;
-use crate::rounds::{Outcome, Rounds};
+use crate::rounds::Outcome;
 use crate::subject::DrivenShard;
 use crate::subject::{Retention, Subject, config};
 use anyhow::Result;
@@ -16,40 +16,27 @@ use std::time::Duration;
 use strandline::{Backend, Config};
 use strandline_measure::{Producers, Until, Window, noise};
 
-/// A size of record.
-pub struct Case {
-    pub name: &'static str,
-    pub record_bytes: usize,
-    /// Whether the producer drives the shard on its own thread.
-    is_driven: bool,
+/// Where the I/O happens.
+#[derive(Clone, Copy, PartialEq)]
+pub enum Mode {
+    ShardThread,
+    /// The producer drives the shard on its own thread.
+    Driven,
+    Posix,
 }
 
-pub const CASES: [Case; 5] = [
-    Case { name: "1 KiB, driven", record_bytes: 1_024, is_driven: true },
-    Case { name: "1 KiB", record_bytes: 1 << 10, is_driven: false },
-    Case { name: "4 KiB", record_bytes: 4 << 10, is_driven: false },
-    Case { name: "16 KiB", record_bytes: 16 << 10, is_driven: false },
-    Case { name: "64 KiB", record_bytes: 64 << 10, is_driven: false },
+pub const CASES: [(&str, (usize, Mode)); 6] = [
+    ("1 KiB, driven", (1 << 10, Mode::Driven)),
+    ("1 KiB", (1 << 10, Mode::ShardThread)),
+    ("4 KiB", (4 << 10, Mode::ShardThread)),
+    ("16 KiB", (16 << 10, Mode::ShardThread)),
+    ("64 KiB", (64 << 10, Mode::ShardThread)),
+    ("1 KiB, plain calls and a ring", (1 << 10, Mode::Posix)),
 ];
 
-/// What a store without a ring has to be compared with: one that has a ring.
-pub const CASE_WITHOUT_RING: &str = "1 KiB, plain calls and a ring";
-
-/// Bytes of its records.
-const WITHOUT_RING_BYTES: usize = 1 << 10;
-
-pub fn run(context: &Context<'_>) -> Result<Vec<Outcome>> {
-    let mut outcomes: Vec<_> = CASES.iter().map(|case| run_case(context, case)).collect::<Result<_, _>>()?;
-    outcomes.push(run_without_ring(context)?);
-    Ok(outcomes)
-}
-
-/// Two stores in turn, one of them without a ring.
-fn run_without_ring(context: &Context<'_>) -> Result<Outcome> {
-    let scenario = Scenario::AppendLatency;
-    context.preparing(scenario, CASE_WITHOUT_RING);
-    let directory = context.subdirectory("append-latency-without-ring".to_owned())?;
-    let (value, window) = (noise(WITHOUT_RING_BYTES), context.plan.window());
+fn compare_backends(context: &Context<'_>, name: &str, record_bytes: usize) -> Result<Outcome> {
+    let directory = context.new_directory()?;
+    let (value, window) = (noise(record_bytes), context.plan.window());
     let opened = |backend: Backend| {
         let config = Config { backend, ..config(&directory.join(backend.to_string())) };
         let subject = Subject::open(context.config(config))?;
@@ -57,33 +44,30 @@ fn run_without_ring(context: &Context<'_>) -> Result<Outcome> {
         append_for(context, &subject, &value, window / 10).map(|_| subject)
     };
     let (ring, posix) = (opened(Backend::Uring)?, opened(Backend::Posix)?);
-    let mut rounds = Rounds::default();
-    for round in 0..context.plan.rounds {
-        context.next_round(scenario, CASE_WITHOUT_RING, round);
-        context.settle()?;
+    let outcome = context.rounds(name, |rounds| {
         let without = append_for(context, &posix, &value, window)?;
         context.settle()?;
         let with = append_for(context, &ring, &value, window)?;
         rounds.pair(&without, &with);
-    }
+        Ok(())
+    })?;
     ring.close()?;
-    posix.close()?;
-    context.progress.step();
-    Ok(rounds.outcome(scenario.name(), CASE_WITHOUT_RING))
+    posix.close().map(|()| outcome)
 }
 
-fn run_case(context: &Context<'_>, case: &Case) -> Result<Outcome> {
-    let scenario = Scenario::AppendLatency;
-    context.preparing(scenario, case.name);
-    let directory = context.subdirectory(format!("append-latency-{}", case.name))?;
+pub fn run(context: &Context<'_>, name: &str, (record_bytes, mode): (usize, Mode)) -> Result<Outcome> {
+    if mode == Mode::Posix {
+        return compare_backends(context, name, record_bytes);
+    }
+    let directory = context.new_directory()?;
     // The ceiling first: were memory to lock scarce, the store could do with less of it, and the ceiling could not.
-    let mut ceiling = context.append_ceiling(&directory, case.record_bytes)?;
-    let (subject, driven) = match case.is_driven {
+    let mut ceiling = context.append_ceiling(&directory, record_bytes)?;
+    let (subject, driven) = match mode == Mode::Driven {
         true => DrivenShard::open(context.config(config(&directory.join("store"))))
             .map(|(subject, shard)| (subject, Some(shard)))?,
         false => (context.open(&directory)?, None),
     };
-    let (value, window) = (noise(case.record_bytes), context.plan.window());
+    let (value, window) = (noise(record_bytes), context.plan.window());
     let append = |time| match &driven {
         Some(shard) => shard.append_for(&subject, &value, time),
         None => append_for(context, &subject, &value, time),
@@ -92,23 +76,19 @@ fn run_case(context: &Context<'_>, case: &Case) -> Result<Outcome> {
     subject.warm(context.plan.spare_segments(), context.interrupt)?;
     append(window / 10)?;
     ceiling.window(window / 10, context.interrupt)?;
-    let mut rounds = Rounds::default();
-    for round in 0..context.plan.rounds {
-        context.next_round(scenario, case.name, round);
-        context.settle()?;
+    let outcome = context.rounds(name, |rounds| {
         let store = append(window)?;
         context.settle()?;
         let until = Until::new(window, u64::MAX, context.interrupt);
-        let baseline = match case.is_driven {
+        let baseline = match mode == Mode::Driven {
             true => reference::append_inline(&ceiling, &value, until)?,
             false => reference::append(&ceiling, Producers::Outstanding(1), &value, until)?,
         };
         rounds.pair(&store, &baseline);
         rounds.raw(&ceiling.window(window / 2, context.interrupt)?, Figures::new());
-    }
-    subject.close()?;
-    context.progress.step();
-    Ok(rounds.outcome(scenario.name(), case.name))
+        Ok(())
+    })?;
+    subject.close().map(|()| outcome)
 }
 
 /// Appends for so long.

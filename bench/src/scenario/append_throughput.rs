@@ -5,74 +5,66 @@
 //! same producers. Raw I/O is a bare ring whose writes are as large as the store's mean commit of the same round.
 
 use super::produce::{keep_in_flight, side_by_side};
-use super::{Context, Plan, Scale, Scenario};
+use super::{Context, Plan};
 use crate::ceiling::{AppendCeiling, Payload};
 use crate::metrics::Figures;
 use crate::reference;
-use crate::rounds::{Outcome, Rounds};
-use crate::subject::{Retention, Subject};
+use crate::rounds::Outcome;
+use crate::subject::{Config, Retention, Subject, config};
 use anyhow::Result;
 use std::time::Duration;
 use strandline_measure::{Producers, Until, Window, noise};
 
 /// A size of record, how many are asked for at once, and how many writes the ceiling has in flight.
+#[derive(Clone, Copy)]
 pub struct Case {
-    pub name: &'static str,
     pub record_bytes: usize,
     pub producers: Producers,
     pub ceiling_depth: usize,
 }
 
 /// The case that other scenarios load a store with as well.
-pub const BUSY: Case =
-    Case { name: "64 outstanding", record_bytes: 1 << 10, producers: Producers::Outstanding(64), ceiling_depth: 1 };
+pub const BUSY: Case = Case { record_bytes: 1 << 10, producers: Producers::Outstanding(64), ceiling_depth: 1 };
 
-pub const CASES: [Case; 5] = [
-    BUSY,
-    Case { name: "64 threads", record_bytes: 1 << 10, producers: Producers::Threads(64), ceiling_depth: 1 },
-    Case { name: "1024 outstanding", record_bytes: 1 << 10, producers: Producers::Outstanding(1024), ceiling_depth: 1 },
-    Case { name: "16 x 16 KiB", record_bytes: 16 << 10, producers: Producers::Outstanding(16), ceiling_depth: 1 },
-    // Commits as large as these are to be pipelined, so the ceiling is too.
-    Case { name: "256 KiB", record_bytes: 256 << 10, producers: Producers::Outstanding(16), ceiling_depth: 4 },
+pub const CASES: [(&str, Case); 5] = [
+    ("64 outstanding", BUSY),
+    ("64 threads", Case { producers: Producers::Threads(64), ..BUSY }),
+    ("1024 outstanding", Case { producers: Producers::Outstanding(1024), ..BUSY }),
+    ("16 x 16 KiB", Case { record_bytes: 16 << 10, producers: Producers::Outstanding(16), ..BUSY }),
+    // Commits this large are pipelined, so raw writes are too.
+    ("256 KiB", Case { record_bytes: 256 << 10, producers: Producers::Outstanding(16), ceiling_depth: 4 }),
 ];
 
-pub fn run(context: &Context<'_>) -> Result<Vec<Outcome>> {
-    CASES.iter().map(|case| run_case(context, case)).collect()
-}
-
-fn run_case(context: &Context<'_>, case: &Case) -> Result<Outcome> {
-    let scenario = Scenario::AppendThroughput;
-    context.preparing(scenario, case.name);
-    let directory = context.subdirectory(format!("append-throughput-{}", case.name.replace(' ', "-")))?;
+pub fn run(context: &Context<'_>, name: &str, case: Case) -> Result<Outcome> {
+    let directory = context.new_directory()?;
     let ceiling = context.append_ceiling(&directory, case.record_bytes)?;
     let subject = context.open(&directory)?;
     subject.warm(context.plan.spare_segments(), context.interrupt)?;
-    let outcome = compare(context, scenario, case, &subject, ceiling)?;
-    context.finish(subject, &directory)?;
-    Ok(outcome)
+    compare(context, name, &case, subject, ceiling)
+}
+
+/// The `shards` scenario: [`BUSY`] over 16 logs.
+pub fn run_on_shards(context: &Context<'_>, name: &str, shards: usize) -> Result<Outcome> {
+    let directory = context.new_directory()?;
+    let ceiling = context.append_ceiling(&directory, BUSY.record_bytes)?;
+    let subject = Subject::open_many(context.config(Config { shards, ..config(&directory.join("store")) }), 16)?;
+    compare(context, name, &Case { ceiling_depth: shards, ..BUSY }, subject, ceiling)
 }
 
 /// Warms up, then alternates between the store, the reference log and raw writes as large as the store's commits.
-pub fn compare(
-    context: &Context<'_>,
-    scenario: Scenario,
-    case: &Case,
-    subject: &Subject,
-    mut raw: AppendCeiling,
-) -> Result<Outcome> {
-    let (time, mut rounds) = (context.plan.window(), Rounds::default());
-    append(context, subject, case, time / 10)?;
-    for round in 0..context.plan.rounds {
-        context.next_round(scenario, case.name, round);
-        context.settle()?;
-        let store = append(context, subject, case, time)?;
+fn compare(context: &Context<'_>, name: &str, case: &Case, store: Subject, mut raw: AppendCeiling) -> Result<Outcome> {
+    let time = context.plan.window();
+    append(context, &store, case, time / 10)?;
+    let outcome = context.rounds(name, |rounds| {
+        let store = append(context, &store, case, time)?;
         raw.reshape(per_commit(&store, case.record_bytes), case.ceiling_depth)?;
         context.settle()?;
         let until = Until::new(time, bytes_max(context.plan), context.interrupt);
         rounds.pair(&store, &reference::append(&raw, case.producers, &noise(case.record_bytes), until)?);
         rounds.raw(&raw.window(time / 2, context.interrupt)?, Figures::new());
-    }
-    Ok(rounds.outcome(scenario.name(), case.name))
+        Ok(())
+    })?;
+    store.close().map(|()| outcome)
 }
 
 /// Appends for so long.
@@ -98,11 +90,7 @@ pub fn per_commit(window: &Window, record_bytes: usize) -> Payload {
 
 /// Payload bytes that a window may append: not every scenario gives anything up, and disks are finite.
 pub fn bytes_max(plan: Plan) -> u64 {
-    let of_case: u64 = match plan.scale {
-        Scale::Smoke => 256 << 20,
-        Scale::Normal => 10 << 30,
-        Scale::Full => 16 << 30,
-    };
+    let of_case: u64 = plan.scale.pick(256 << 20, 10 << 30, 16 << 30);
     of_case / u64::from(plan.rounds)
 }
 

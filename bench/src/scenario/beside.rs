@@ -1,6 +1,8 @@
 //! Beside: one producer whose every record is durable before the next, alone or while something else goes on.
 
 use super::{Context, Scale};
+use crate::metrics::Figures;
+use crate::rounds::Outcome;
 use crate::subject::Subject;
 use anyhow::Result;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -54,4 +56,23 @@ fn append(context: &Context<'_>, subject: &Subject, window: &mut Window, wanted:
         started = window.completed(started, 1, RECORD_BYTES as u64);
     }
     Ok(())
+}
+
+/// Rounds of the producer alone as the baseline, and then beside `job`. Each begins with `prepare`.
+pub fn compare(
+    context: &Context<'_>,
+    name: &str,
+    subject: Subject,
+    prepare: impl Fn(&Subject) -> Result<()>,
+    job: impl Fn(&Subject) -> Result<Figures> + Sync,
+) -> Result<Outcome> {
+    let outcome = context.rounds(name, |rounds| {
+        prepare(&subject)?;
+        append_alone(context, &subject, Duration::ZERO)?; // Warms up.
+        context.settle()?;
+        rounds.ceiling(&append_alone(context, &subject, context.plan.window())?, Figures::new());
+        context.settle()?;
+        append_beside(context, &subject, || job(&subject)).map(|(window, figures)| rounds.store(&window, figures))
+    })?;
+    subject.close().map(|()| outcome)
 }

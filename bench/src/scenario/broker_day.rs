@@ -15,7 +15,7 @@ use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 use std::time::{Duration, Instant};
 use strandline::policy::DefaultRetention;
 use strandline_measure::partitions::allocated_bytes;
-use strandline_measure::{mib, noise};
+use strandline_measure::{mib, noise, process};
 use strandline_sweeper::schedule::Schedule;
 
 pub const CASE: &str = "100 logs";
@@ -53,10 +53,9 @@ struct Measured {
     samples: Vec<Sample>,
 }
 
-pub fn run(context: &Context<'_>) -> Result<Vec<Outcome>> {
-    context.preparing(Scenario::BrokerDay, CASE);
+pub fn run(context: &Context<'_>) -> Result<Outcome> {
     let interrupt = context.interrupt;
-    let directory = context.subdirectory("broker-day".to_owned())?;
+    let directory = context.new_directory()?;
     let root = directory.join("store");
     let is_smoke = context.plan.scale == Scale::Smoke;
     let (logs, limit) = if is_smoke { (4, 1 << 20) } else { (100, 4 << 20) };
@@ -69,7 +68,7 @@ pub fn run(context: &Context<'_>) -> Result<Vec<Outcome>> {
     let history = subject.logs_of("history", 1, subject.segment_bytes())?.remove(0);
     // Several times the block cache, so that the reader stays cold.
     fill(&history, if is_smoke { 4 } else { 16 } * subject.segment_bytes())?;
-    Lane::sealed(history.seal())?;
+    history.seal().wait()?;
     subject.logs_of("table", 1, subject.segment_bytes())?;
     subject.bind_compaction("table")?;
 
@@ -82,19 +81,22 @@ pub fn run(context: &Context<'_>) -> Result<Vec<Outcome>> {
     subject.lanes().iter().try_for_each(|log| fill(log, limit))?;
     let turnovers = context.plan.rounds.max(TURNOVERS_MIN);
     let day = Day { subject: &subject, root: &root, load, history, retained_bytes: logs as u64 * limit, turnovers };
-    context.progress.step();
+    let (started, throttled) = (Instant::now(), subject.throttled());
     let Measured { rate, trial, figures, samples } = day.search(context, peak.records_per_second)?;
+    let throttled = (subject.throttled() - throttled).div_duration_f64(started.elapsed());
     drop(sweeper);
     context.settle()?;
     let alone = day.load.run(rate, 0, time)?;
-    context.finish(subject, &directory)?;
+    subject.close()?;
 
     let mut rounds = Rounds::default();
-    rounds.overall(Metric::PeakRate, peak.records_per_second);
-    rounds.overall(Metric::PeakP99, peak.p99_us);
     rounds.store(&trial.window, figures);
     rounds.ceiling(&alone.window, Figures::from([(Metric::Unserved, alone.unserved_percent)]));
     let mut outcome = rounds.outcome(Scenario::BrokerDay.name(), CASE);
+    outcome.add(Metric::PeakRate, peak.records_per_second);
+    outcome.add(Metric::PeakP99, peak.p99_us);
+    outcome.add(Metric::Throttled, 100.0 * throttled);
+    context.progress.step();
     let gauge = |caption, value: fn(&Sample) -> f64| Gauge {
         caption,
         samples: samples.iter().map(|sample| (sample.seconds, value(sample))).collect(),
@@ -103,7 +105,7 @@ pub fn run(context: &Context<'_>) -> Result<Vec<Outcome>> {
         gauge("consumer lag in records over time", |sample| sample.lag),
         gauge("MiB of the logs' segments and spare files over time", |sample| mib(sample.disk_bytes)),
     ];
-    Ok(vec![outcome])
+    Ok(outcome)
 }
 
 impl Day<'_> {
@@ -132,6 +134,9 @@ impl Day<'_> {
         let time = Duration::from_secs_f64(records as f64 / rate);
         let is_over = AtomicBool::new(false);
         let before = self.appended();
+        let usage =
+            || [process::disk_read_bytes() + process::disk_written_bytes(), process::thread_seconds("strandline-0")];
+        let usage_before = usage();
         let (trial, backlog, read_bytes, samples) = std::thread::scope(|scope| {
             let table = scope.spawn(|| self.update_table(rate, &is_over));
             let orphans = scope.spawn(|| self.subject.empty_orphans(ORPHANS).map(drop));
@@ -146,9 +151,13 @@ impl Day<'_> {
             let read_bytes = reader.join().expect("the reader panicked")?;
             anyhow::Ok((trial?, backlog, read_bytes, sampler.join().expect("the sampler panicked")?))
         })?;
+        let [traffic, shard] = [0, 1].map(|index| (usage()[index] - usage_before[index]) / trial.window.seconds());
         let largest = |value: fn(&Sample) -> f64| samples.iter().map(value).fold(0.0, f64::max);
         let mut figures = Figures::from([
             (Metric::Offered, rate),
+            (Metric::Traffic, mib(traffic as u64)),
+            (Metric::ShardCpu, 100.0 * shard),
+            (Metric::CpuPercent, 100.0 * trial.window.cpu_seconds() / trial.window.seconds()),
             (Metric::Unserved, trial.unserved_percent),
             (Metric::Backlog, (backlog + trial.consumer_lag).as_secs_f64() * 1e3),
             (Metric::CatchUp, mib(read_bytes) / mib(trial.window.bytes)),

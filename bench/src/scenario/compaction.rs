@@ -3,10 +3,10 @@
 //! Store: without a limit on its rate. `copy`: every record stays, so that bytes are only moved; the ceiling is a bare ring that reads a file while
 //! another one writes one. `half of it old`: each key stands twice in the log, and a sweeper's pass takes the older half away.
 
-use super::{Context, Scale, Scenario};
+use super::Context;
 use crate::ceiling::CopyCeiling;
 use crate::metrics::{Figures, Metric};
-use crate::rounds::{Outcome, Rounds};
+use crate::rounds::Outcome;
 use crate::subject::{Subject, config};
 use anyhow::Result;
 use strandline_measure::Window;
@@ -15,31 +15,24 @@ pub const COPY: &str = "copy";
 pub const HALF: &str = "half of it old";
 
 pub fn run(context: &Context<'_>) -> Result<Vec<Outcome>> {
-    let directory = context.subdirectory("compaction".to_owned())?;
-    let bytes = bytes(context.plan.scale);
-    context.preparing(Scenario::Compaction, COPY);
+    let directory = context.new_directory()?;
+    let bytes = context.plan.scale.pick(8 << 20, 256 << 20, 1 << 30);
     let mut config = context.config(config(&directory.join("store")));
     config.compaction_bytes_per_second = None;
     let subject = Subject::open(config)?;
     subject.fill_keyed(("copied", None), bytes, 1, context.interrupt)?;
     let mut ceiling = CopyCeiling::create(&directory, bytes)?;
-    let (mut copy, mut half) = (Rounds::default(), Rounds::default());
-    for round in 0..context.plan.rounds {
-        context.next_round(Scenario::Compaction, COPY, round);
-        context.settle()?;
+    let copy = context.rounds(COPY, |copy| {
         let mut window = Window::new();
-        subject.timed(&mut window, |window| {
-            window.bytes = subject.copy_segments("copied", None)?;
-            Ok(())
-        })?;
+        subject.timed(&mut window, |window| subject.copy_segments("copied", None).map(|bytes| window.bytes = bytes))?;
         copy.store(&window, Figures::new());
         context.settle()?;
         copy.ceiling(&ceiling.window()?, Figures::new());
-    }
-    context.progress.step();
-    context.preparing(Scenario::Compaction, HALF);
-    for round in 0..context.plan.rounds {
-        context.next_round(Scenario::Compaction, HALF, round);
+        Ok(())
+    })?;
+    let mut round = 0;
+    let half = context.rounds(HALF, |half| {
+        round += 1;
         let topic = format!("half-{round}");
         subject.fill_keyed((&topic, None), bytes, 2, context.interrupt)?;
         context.settle()?;
@@ -53,17 +46,7 @@ pub fn run(context: &Context<'_>) -> Result<Vec<Outcome>> {
             Ok(())
         })?;
         half.store(&window, figures);
-        subject.delete(&topic)?;
-    }
-    context.finish(subject, &directory)?;
-    let name = Scenario::Compaction.name();
-    Ok(vec![copy.outcome(name, COPY), half.outcome(name, HALF)])
-}
-
-fn bytes(scale: Scale) -> u64 {
-    match scale {
-        Scale::Smoke => 8 << 20,
-        Scale::Normal => 256 << 20,
-        Scale::Full => 1 << 30,
-    }
+        subject.delete(&topic)
+    })?;
+    subject.close().map(|()| vec![copy, half])
 }

@@ -1,8 +1,8 @@
 //! create-logs: the time and disk space for new logs with one record each, in a new store with default settings.
 
-use super::{Context, Scale, Scenario};
+use super::{Context, Scale};
 use crate::metrics::{Figures, Metric};
-use crate::rounds::{Outcome, Rounds};
+use crate::rounds::Outcome;
 use crate::subject::{Subject, config};
 use anyhow::Result;
 use std::time::Instant;
@@ -14,26 +14,14 @@ use strandline_measure::{Window, noise};
 pub const CASES: [(&str, Option<usize>); 3] =
     [("1000 logs", Some(1)), ("1000 logs, 16 threads", Some(16)), ("10000 logs, one call", None)];
 
-pub fn run(context: &Context<'_>) -> Result<Vec<Outcome>> {
-    let mut outcomes = Vec::new();
-    for (name, threads) in CASES {
-        let mut rounds = Rounds::default();
-        for round in 0..context.plan.setup_rounds() {
-            context.next_round(Scenario::CreateLogs, name, round);
-            rounds.store(
-                &Window::new(),
-                threads.map_or_else(|| measure_bulk(context), |threads| measure(context, threads))?,
-            );
-        }
-        context.progress.step();
-        outcomes.push(rounds.outcome(Scenario::CreateLogs.name(), name));
-    }
-    Ok(outcomes)
+pub fn run(context: &Context<'_>, name: &str, threads: Option<usize>) -> Result<Outcome> {
+    let round = || threads.map_or_else(|| measure_bulk(context), |threads| measure(context, threads));
+    context.rounds(name, |rounds| round().map(|figures| rounds.store(&Window::new(), figures)))
 }
 
 fn measure(context: &Context<'_>, threads: usize) -> Result<Figures> {
     let logs = if context.plan.scale == Scale::Smoke { 20 } else { 1_000 };
-    let (directory, value) = (context.subdirectory("create-logs".to_owned())?, noise(1 << 10));
+    let (directory, value) = (context.new_directory()?, noise(1 << 10));
     let (subject, interrupt) = (Subject::open_many(config(&directory.join("store")), 0)?, context.interrupt);
     let create = &|thread: usize| -> Result<()> {
         let open = |index| interrupt.check().and_then(|()| subject.default_log(index));
@@ -50,18 +38,16 @@ fn measure(context: &Context<'_>, threads: usize) -> Result<Figures> {
     let create_ms = started.elapsed().as_secs_f64() * 1e3;
     let added_kib = allocated_bytes(&directory).saturating_sub(empty_bytes) as f64 / 1024.0;
     subject.close()?;
-    context.clear(&directory)?;
     Ok(Figures::from([(Metric::Create, create_ms), (Metric::DiskPerLog, added_kib / logs as f64)]))
 }
 
 fn measure_bulk(context: &Context<'_>) -> Result<Figures> {
-    let directory = context.subdirectory("create-logs".to_owned())?;
+    let directory = context.new_directory()?;
     let subject = Subject::open_many(config(&directory.join("store")), 0)?;
     context.settle()?;
     let started = Instant::now();
     subject.create_topic(if context.plan.scale == Scale::Smoke { 200 } else { 10_000 })?;
     let create_ms = started.elapsed().as_secs_f64() * 1e3;
     subject.close()?;
-    context.clear(&directory)?;
     Ok(Figures::from([(Metric::Create, create_ms)]))
 }

@@ -3,14 +3,13 @@
 //! Store: passes with the caps that they have by default, each made at once when the one before left something, while one producer
 //! appends to a log of its own. Ceiling: the same producer while nothing is due, in the same round. Limits: two intervals of the sweeper.
 
-use super::beside::{append_alone, append_beside};
-use super::{Context, Plan, Scale, Scenario};
+use super::beside;
+use super::{Context, Scale};
 use crate::metrics::{Figures, Metric};
-use crate::rounds::{Outcome, Rounds};
+use crate::rounds::Outcome;
 use crate::subject::{Config, Expiry, Lane, Subject, config};
 use anyhow::{Result, bail};
-use std::path::Path;
-use std::time::{Duration, Instant};
+use std::time::Instant;
 use strandline_measure::noise;
 
 pub const CASE: &str = "10000 segments";
@@ -21,8 +20,6 @@ const SEGMENT_BYTES: u64 = 64 << 10;
 const RECORD_BYTES: u64 = 12 << 10;
 const RECORDS_A_SEGMENT: u64 = 4;
 const BATCH_BYTES_MAX: u32 = 20 << 10;
-/// The segments of a round are written one by one, and that takes longer than letting them go.
-const ROUNDS_MAX: u32 = 3;
 
 /// How many logs, and how many segments of each become due.
 #[derive(Clone, Copy)]
@@ -31,43 +28,16 @@ struct Size {
     segments_of_log: u64,
 }
 
-/// How many rounds are made.
-pub fn rounds(plan: Plan) -> u32 {
-    plan.rounds.min(ROUNDS_MAX)
-}
-
-pub fn run(context: &Context<'_>) -> Result<Vec<Outcome>> {
-    let scenario = Scenario::ExpireMany;
-    context.preparing(scenario, CASE);
-    let directory = context.subdirectory("expire-many".to_owned())?;
-    let subject = Subject::open(context.config(config_of(&directory.join("store"))))?;
+pub fn run(context: &Context<'_>) -> Result<Outcome> {
+    let config = Config { batch_bytes_max: BATCH_BYTES_MAX, ..config(&context.new_directory()?.join("store")) };
+    let subject = Subject::open(context.config(config))?;
     let size = match context.plan.scale {
         Scale::Smoke => Size { logs: 10, segments_of_log: 30 },
         _ => Size { logs: 100, segments_of_log: 100 },
     };
     let lanes = subject.logs_of(TOPIC, size.logs, SEGMENT_BYTES)?;
-    let mut rounds = Rounds::default();
-    for round in 0..self::rounds(context.plan) {
-        context.next_round(scenario, CASE, round);
-        subject.keep_bytes(TOPIC, u64::MAX)?;
-        fill(context, &lanes, size)?;
-        append_alone(context, &subject, Duration::ZERO)?;
-        context.settle()?;
-        let idle = append_alone(context, &subject, context.plan.window())?;
-        context.settle()?;
-        let (window, figures) = append_beside(context, &subject, || expire(&subject, size))?;
-        rounds.store(&window, figures);
-        rounds.ceiling(&idle, Figures::new());
-    }
-    context.finish(subject, &directory)?;
-    Ok(vec![rounds.outcome(scenario.name(), CASE)])
-}
-
-/// Batches are small enough for small segments.
-fn config_of(root: &Path) -> Config {
-    let mut config = config(root);
-    config.batch_bytes_max = BATCH_BYTES_MAX;
-    config
+    let prepare = |subject: &Subject| subject.keep_bytes(TOPIC, u64::MAX).and_then(|()| fill(context, &lanes, size));
+    beside::compare(context, CASE, subject, prepare, |subject| expire(subject, size))
 }
 
 /// Writes as many segments as are to be due, and has the last one of each log begun: the one that is written never goes.

@@ -3,9 +3,9 @@
 //! Store: CPU time of the whole process, kernel threads of its rings included, as a part of one core. A bare ring that has
 //! nothing to do does nothing, so there is no ceiling.
 
-use super::{Context, Scenario};
+use super::Context;
 use crate::metrics::{Figures, Metric};
-use crate::rounds::{Outcome, Rounds};
+use crate::rounds::Outcome;
 use crate::subject::{Subject, config_of_many};
 use anyhow::Result;
 use strandline_measure::{Window, mib, noise, process};
@@ -14,17 +14,13 @@ pub const CASE: &str = "100 logs";
 
 const LOGS: usize = 100;
 
-pub fn run(context: &Context<'_>) -> Result<Vec<Outcome>> {
-    let scenario = Scenario::Idle;
-    context.preparing(scenario, CASE);
-    let directory = context.subdirectory("idle".to_owned())?;
+pub fn run(context: &Context<'_>) -> Result<Outcome> {
+    let directory = context.new_directory()?;
     let subject = Subject::open_many(config_of_many(&directory.join("store"), LOGS), LOGS)?;
     let value = noise(1 << 10);
     // Each log has been used, and has something that it might look after.
     subject.lanes().iter().try_for_each(|lane| lane.append(&value).map(drop))?;
-    let mut rounds = Rounds::default();
-    for round in 0..context.plan.rounds {
-        context.next_round(scenario, CASE, round);
+    let outcome = context.rounds(CASE, |rounds| {
         // Marks of resting logs and successors in the making are no idleness yet.
         context.settle()?;
         context.settle()?;
@@ -39,7 +35,7 @@ pub fn run(context: &Context<'_>) -> Result<Vec<Outcome>> {
                 (Metric::Rss, resident),
             ]),
         );
-    }
-    context.finish(subject, &directory)?;
-    Ok(vec![rounds.outcome(scenario.name(), CASE)])
+        Ok(())
+    })?;
+    subject.close().map(|()| outcome)
 }

@@ -3,54 +3,31 @@
 //! Store: one producer that appends to every log and then awaits all. Baseline: a bare ring that durably writes 4 KiB to
 //! each of as many files at once. Raw I/O: the same without any sync.
 
-use super::{Context, Scale, Scenario};
+use super::{Context, Scale};
 use crate::ceiling::ManyFilesCeiling;
 use crate::metrics::{self, Figures, Metric};
-use crate::rounds::{Outcome, Rounds};
+use crate::rounds::Outcome;
 use crate::subject::{Appending, Subject, config_of_many};
 use anyhow::Result;
 use std::time::{Duration, Instant};
 use strandline_measure::{Window, noise};
 
-/// So many logs.
-pub struct Case {
-    pub name: &'static str,
-    pub logs: usize,
-    /// Whether a run without arguments has it.
-    pub core: bool,
-}
-
-pub const CASES: [Case; 4] = [
-    Case { name: "1 log", logs: 1, core: false },
-    Case { name: "16 logs", logs: 16, core: false },
-    Case { name: "128 logs", logs: 128, core: false },
-    Case { name: "1000 logs", logs: 1_000, core: true },
-];
+pub const CASES: [(&str, usize); 4] = [("1 log", 1), ("16 logs", 16), ("128 logs", 128), ("1000 logs", 1_000)];
 
 const VALUE_BYTES: usize = 4 << 10;
 /// Where only the way is tried, so many logs stand for more.
 const LOGS_MAX_OF_SMOKE: usize = 24;
 
-pub fn run(context: &Context<'_>) -> Result<Vec<Outcome>> {
-    let cases = CASES.iter().filter(|case| case.core || !context.plan.core);
-    cases.map(|case| run_case(context, case)).collect()
-}
-
-fn run_case(context: &Context<'_>, case: &Case) -> Result<Outcome> {
-    let scenario = Scenario::ManyLogs;
-    context.preparing(scenario, case.name);
-    let directory = context.subdirectory(format!("many-logs-{}", case.logs))?;
-    let logs = if context.plan.scale == Scale::Smoke { case.logs.min(LOGS_MAX_OF_SMOKE) } else { case.logs };
+pub fn run(context: &Context<'_>, name: &str, logs: usize) -> Result<Outcome> {
+    let directory = context.new_directory()?;
+    let logs = if context.plan.scale == Scale::Smoke { logs.min(LOGS_MAX_OF_SMOKE) } else { logs };
     let mut ceiling = ManyFilesCeiling::create(&directory, logs)?;
     let subject = Subject::open_many(config_of_many(&directory.join("store"), logs), logs)?;
     let value = noise(VALUE_BYTES);
     // Three sides share the time of two, so that a case takes no longer than another's.
     let window = context.plan.window() * 2 / 3;
     append_rounds(context, &subject, &value, window / 10)?;
-    let mut rounds = Rounds::default();
-    for round in 0..context.plan.rounds {
-        context.next_round(scenario, case.name, round);
-        context.settle()?;
+    let outcome = context.rounds(name, |rounds| {
         let store = append_rounds(context, &subject, &value, window)?;
         context.settle()?;
         let bare = ceiling.window(window, false, context.interrupt)?;
@@ -59,9 +36,9 @@ fn run_case(context: &Context<'_>, case: &Case) -> Result<Outcome> {
         rounds.store(&store, per_write(&store));
         rounds.ceiling(&per_file, per_write(&per_file));
         rounds.raw(&bare, per_write(&bare));
-    }
-    context.finish(subject, &directory)?;
-    Ok(rounds.outcome(scenario.name(), case.name))
+        Ok(())
+    })?;
+    subject.close().map(|()| outcome)
 }
 
 /// Appends rounds for so long. A round is one operation.

@@ -3,11 +3,11 @@
 //! Store: appends with both readers. Ceiling: the same appends without any reader, in turn; the ratio is what readers cost. What the
 //! readers get is told beside it.
 
+use super::Context;
 use super::append_throughput::{BUSY, bytes_max};
 use super::produce::keep_in_flight;
-use super::{Context, Scale, Scenario};
 use crate::metrics::Figures;
-use crate::rounds::{Outcome, Rounds};
+use crate::rounds::Outcome;
 use crate::subject::{Lane, Subject, config};
 use anyhow::Result;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
@@ -30,10 +30,8 @@ struct Shared {
 }
 
 pub fn run(context: &Context<'_>) -> Result<Vec<Outcome>> {
-    let scenario = Scenario::Mixed;
-    context.preparing(scenario, CASES[0]);
-    let directory = context.subdirectory("mixed".to_owned())?;
-    let cold_bytes = cold_bytes(context.plan.scale);
+    let directory = context.new_directory()?;
+    let cold_bytes: u64 = context.plan.scale.pick(8 << 20, 256 << 20, 1 << 30);
     // The scan repeats, and must not find its log in the block cache.
     let options =
         Options::new(context.config(config(&directory.join("store")))).block_cache_bytes(cold_bytes as usize / 4);
@@ -42,10 +40,7 @@ pub fn run(context: &Context<'_>) -> Result<Vec<Outcome>> {
     subject.warm(context.plan.spare_segments(), context.interrupt)?;
     let window = context.plan.window();
     let mut end = append(context, &subject, window / 10, |_| {})?.1;
-    let mut outcomes = [Rounds::default(), Rounds::default(), Rounds::default()];
-    for round in 0..context.plan.rounds {
-        context.next_round(scenario, CASES[0], round);
-        context.settle()?;
+    let outcomes = context.joint_rounds(CASES, |outcomes| {
         let (alone, alone_end) = append(context, &subject, window, |_| {})?;
         context.settle()?;
         let (with_readers, with_end) =
@@ -55,17 +50,9 @@ pub fn run(context: &Context<'_>) -> Result<Vec<Outcome>> {
         for (rounds, window) in outcomes.iter_mut().zip(&with_readers) {
             rounds.store(window, Figures::new());
         }
-    }
-    context.finish(subject, &directory)?;
-    Ok(outcomes.into_iter().zip(CASES).map(|(rounds, case)| rounds.outcome(scenario.name(), case)).collect())
-}
-
-fn cold_bytes(scale: Scale) -> u64 {
-    match scale {
-        Scale::Smoke => 8 << 20,
-        Scale::Normal => 256 << 20,
-        Scale::Full => 1 << 30,
-    }
+        Ok(())
+    })?;
+    subject.close().map(|()| outcomes)
 }
 
 /// Appends for so long; says where the log ended.

@@ -1,76 +1,59 @@
-//! open-loop: records come by a schedule, whether the store has answered the ones before or not.
+//! open-loop and levels: records arrive on a schedule, and latency counts from when each was due.
 //!
-//! Store: the schedule is a part of the peak that the same store reached just before; latency counts from when a record
-//! was due. Baseline: direct durable writes on the same schedule.
+//! Baseline: direct durable writes on the same schedule, or for `accepted` a round trip between two threads.
 
 use super::append_throughput::{BUSY, append, bytes_max};
-use super::{Context, Scenario};
-use crate::metrics::{self, Figures, Metric};
+use super::{Context, round_trip};
+use crate::metrics::{Figures, Metric};
 use crate::paced::Schedule;
-use crate::rounds::{Outcome, Rounds};
-use crate::subject::{Level, Retention, Subject};
+use crate::rounds::Outcome;
+use crate::subject::{Level, Retention};
 use anyhow::Result;
-use std::time::Duration;
 use strandline_measure::{Window, noise};
 
-/// A part of the peak.
-pub struct Case {
-    pub name: &'static str,
-    pub part: f64,
-}
+/// The acknowledgement level, and the rate as a share of the peak just before, or else [`FIXED_RATE`].
+type Case = (Level, Option<f64>);
 
-pub const CASES: [Case; 2] = [Case { name: "50 % of peak", part: 0.5 }, Case { name: "80 % of peak", part: 0.8 }];
+pub const SHARES: [(&str, Case); 2] =
+    [("50 % of peak", (Level::Durable, Some(0.5))), ("80 % of peak", (Level::Durable, Some(0.8)))];
+pub const LEVELS: [(&str, Case); 3] =
+    [("accepted", (Level::Accepted, None)), ("written", (Level::Written, None)), ("durable", (Level::Durable, None))];
 
-pub fn run(context: &Context<'_>) -> Result<Vec<Outcome>> {
-    CASES.iter().map(|case| run_case(context, case)).collect()
-}
+const FIXED_RATE: f64 = 100_000.0;
 
-fn run_case(context: &Context<'_>, case: &Case) -> Result<Outcome> {
-    let scenario = Scenario::OpenLoop;
-    context.preparing(scenario, case.name);
-    let directory = context.subdirectory(format!("open-loop-{:.0}", case.part * 100.0))?;
+pub fn run(context: &Context<'_>, name: &str, (level, share): Case) -> Result<Outcome> {
+    let directory = context.new_directory()?;
     let ceiling = context.append_ceiling(&directory, BUSY.record_bytes)?;
     let subject = context.open(&directory)?;
     subject.warm(context.plan.spare_segments(), context.interrupt)?;
-    let window = context.plan.window();
-    append(context, &subject, &BUSY, window / 10)?;
-    let mut rounds = Rounds::default();
-    for round in 0..context.plan.rounds {
-        context.next_round(scenario, case.name, round);
-        context.settle()?;
-        let peak = metrics::figures(&append(context, &subject, &BUSY, window / 2)?);
-        let rate = peak.get(&Metric::RecordsPerSecond).copied().unwrap_or(1.0) * case.part;
-        context.settle()?;
-        let (store, given_up) = follow(context, &subject, rate, window)?;
-
-        context.settle()?;
-        let bare = ceiling.open_loop(Schedule {
-            rate,
-            count: store.records + given_up,
-            bytes: BUSY.record_bytes,
-            interrupt: context.interrupt,
-        })?;
-        let due = (store.records + given_up).max(1) as f64;
-        let of_schedule = [(Metric::Offered, rate), (Metric::Unserved, 100.0 * given_up as f64 / due)];
-        rounds.store(&store, Figures::from(of_schedule));
-        rounds.ceiling(&bare, Figures::new());
-    }
-    context.finish(subject, &directory)?;
-    Ok(rounds.outcome(scenario.name(), case.name))
-}
-
-/// Appends `rate` records a second for so long, and says how many it gave up.
-fn follow(context: &Context<'_>, subject: &Subject, rate: f64, time: Duration) -> Result<(Window, u64)> {
-    let value = noise(BUSY.record_bytes);
-    let count = ((rate * time.as_secs_f64()) as u64).clamp(1, bytes_max(context.plan) / value.len() as u64);
-    let schedule = Schedule { rate, count, bytes: value.len(), interrupt: context.interrupt };
-    let (mut window, mut given_up, mut retention) = (Window::new(), 0, Retention::new(subject, value.len()));
-    subject.timed(&mut window, |window| {
-        given_up = schedule.follow(window, || {
+    let (time, value) = (context.plan.window(), noise(BUSY.record_bytes));
+    append(context, &subject, &BUSY, time / 10)?;
+    let outcome = context.rounds(name, |rounds| {
+        let rate = match share {
+            Some(share) => append(context, &subject, &BUSY, time / 2)?.stats().records_per_second * share,
+            None => FIXED_RATE,
+        };
+        let count = ((rate * time.as_secs_f64()) as u64).clamp(1, bytes_max(context.plan) / value.len() as u64);
+        let schedule = || Schedule { rate, count, bytes: value.len(), interrupt: context.interrupt };
+        let mut retention = Retention::new(&subject, value.len());
+        let submit = || {
             retention.asked();
-            subject.lane().try_start(&value, Level::Durable)
-        })?;
+            subject.lane().try_start(&value, level)
+        };
+        context.settle()?;
+        let (mut window, mut dropped) = (Window::new(), 0);
+        subject.timed(&mut window, |window| schedule().follow(window, submit).map(|count| dropped = count))?;
+        let unserved = 100.0 * dropped as f64 / count as f64;
+        rounds.store(&window, Figures::from([(Metric::Offered, rate), (Metric::Unserved, unserved)]));
+        context.settle()?;
+        let mut baseline = Window::new();
+        match level {
+            Level::Accepted => _ = round_trip::follow(schedule(), &mut baseline)?,
+            Level::Durable => baseline = ceiling.open_loop(schedule())?,
+            _ => return Ok(()),
+        }
+        rounds.ceiling(&baseline, Figures::new());
         Ok(())
     })?;
-    Ok((window, given_up))
+    subject.close().map(|()| outcome)
 }

@@ -5,10 +5,10 @@
 //! these syncs anything; the store does. Under load removal keeps its pace, and a producer appends; its ceiling is the producer alone, in the
 //! same round.
 
-use super::beside::{append_alone, append_beside};
-use super::{Context, Plan, Scale, Scenario};
+use super::beside;
+use super::{Context, Plan, Scale};
 use crate::metrics::{Figures, Metric};
-use crate::rounds::{Outcome, Rounds};
+use crate::rounds::Outcome;
 use crate::subject::{Removal, Subject, config};
 use anyhow::{Context as _, Result, ensure};
 use std::path::Path;
@@ -24,30 +24,27 @@ pub const CASE_UNDER_LOAD: &str = "10000 directories under load";
 const FILES: [&str; 3] = ["data.0", "data.1", "torn.1"];
 
 pub fn run(context: &Context<'_>) -> Result<Vec<Outcome>> {
-    let alone = emptied(context)?.outcome(Scenario::Orphans.name(), CASE);
-    Ok(vec![alone, emptied_under_load(context)?.outcome(Scenario::Orphans.name(), CASE_UNDER_LOAD)])
+    Ok(vec![emptied(context)?, emptied_under_load(context)?])
 }
 
 /// As fast as it goes, beside what others do.
-fn emptied(context: &Context<'_>) -> Result<Rounds> {
-    let (scenario, count) = (Scenario::Orphans, directories(context.plan));
-    context.preparing(scenario, CASE);
-    let directory = context.subdirectory("orphans".to_owned())?;
+fn emptied(context: &Context<'_>) -> Result<Outcome> {
+    let count = directories(context.plan);
+    let directory = context.new_directory()?;
     let root = directory.join("store");
     let mut config = context.config(config(&root));
     config.removal = Removal::Unpaced;
     let subject = Subject::open(config)?;
     // A store that lists no segment at all takes nothing for an orphan.
     subject.lane().append(&[7])?;
-    let mut rounds = Rounds::default();
-    for round in 0..context.plan.rounds {
-        context.next_round(scenario, CASE, round);
+    let outcome = context.rounds(CASE, |rounds| {
         let mut of_trash = Duration::ZERO;
         let of_store = per_second(context, &root, count, || {
             of_trash = subject.empty_orphans(count)?;
             Ok(())
         })?;
-        let lot = context.subdirectory("orphans-of-others".to_owned())?;
+        let lot = directory.join("baseline");
+        std::fs::create_dir(&lot)?;
         let of_std = per_second(context, &lot, count, || remove_each(&lot))?;
         let of_rm = per_second(context, &lot, count, || rm(&lot))?;
         let figures = |each, of_trash, whole| {
@@ -60,38 +57,23 @@ fn emptied(context: &Context<'_>) -> Result<Rounds> {
         // One emptying a round is no distribution: there are figures, and nothing to draw.
         rounds.store(&Window::new(), figures(of_store, count as f64 / of_trash.as_secs_f64(), of_store));
         rounds.ceiling(&Window::new(), figures(of_std, of_std, of_rm));
-    }
-    context.finish(subject, &directory)?;
-    Ok(rounds)
+        Ok(())
+    })?;
+    subject.close().map(|()| outcome)
 }
 
 /// As a store does that sets nothing, beside a producer.
-fn emptied_under_load(context: &Context<'_>) -> Result<Rounds> {
-    let (scenario, count) = (Scenario::Orphans, directories(context.plan));
-    context.preparing(scenario, CASE_UNDER_LOAD);
-    let directory = context.subdirectory("orphans-under-load".to_owned())?;
+fn emptied_under_load(context: &Context<'_>) -> Result<Outcome> {
+    let count = directories(context.plan);
+    let directory = context.new_directory()?;
     let root = directory.join("store");
     let subject = Subject::open(context.config(config(&root)))?;
-    // Unmeasured: the first segment is made, buffers are touched for the first time.
-    append_alone(context, &subject, Duration::ZERO)?;
-    let mut rounds = Rounds::default();
-    for round in 0..context.plan.rounds {
-        context.next_round(scenario, CASE_UNDER_LOAD, round);
-        context.settle()?;
-        let idle = append_alone(context, &subject, context.plan.window())?;
-        make_orphans(&root, count)?;
-        context.settle()?;
-        let (window, time) = append_beside(context, &subject, || {
-            let started = Instant::now();
-            subject.empty_orphans(count)?;
-            Ok(started.elapsed())
-        })?;
-        let emptied = count as f64 / time.as_secs_f64();
-        rounds.store(&window, Figures::from([(Metric::DirectoriesPerSecond, emptied)]));
-        rounds.ceiling(&idle, Figures::new());
-    }
-    context.finish(subject, &directory)?;
-    Ok(rounds)
+    let job = |subject: &Subject| {
+        let started = Instant::now();
+        subject.empty_orphans(count)?;
+        Ok(Figures::from([(Metric::DirectoriesPerSecond, count as f64 / started.elapsed().as_secs_f64())]))
+    };
+    beside::compare(context, CASE_UNDER_LOAD, subject, |_| make_orphans(&root, count), job)
 }
 
 fn directories(plan: Plan) -> u64 {

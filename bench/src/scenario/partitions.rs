@@ -25,8 +25,7 @@ pub fn cases(core: bool) -> impl Iterator<Item = (&'static str, Case)> {
 pub fn run(context: &Context<'_>) -> Result<Vec<Outcome>> {
     let mut outcomes = Vec::new();
     for (name, case) in cases(context.plan.core) {
-        context.preparing(Scenario::Partitions, name);
-        let directory = context.subdirectory("partitions".to_owned())?;
+        let directory = context.new_directory()?;
         let measured = run_case(context, name, case, &directory);
         context.interrupt.check()?;
         outcomes.push(match measured {
@@ -37,8 +36,6 @@ pub fn run(context: &Context<'_>) -> Result<Vec<Outcome>> {
             },
             measured => measured?,
         });
-        context.clear(&directory)?;
-        context.progress.step();
     }
     Ok(outcomes)
 }
@@ -57,14 +54,12 @@ fn run_case(context: &Context<'_>, name: &str, case: Case, directory: &Path) -> 
         smaller.append(warm_up)?;
     }
 
-    let (mut rounds, written_before, mut baseline_bytes) = (Rounds::default(), process::disk_written_bytes(), 0);
+    let (written_before, mut baseline_bytes) = (process::disk_written_bytes(), 0);
     let mut payload_bytes = store.append(warm_up)?.bytes;
-    for round in 0..context.plan.rounds {
-        context.next_round(Scenario::Partitions, name, round);
-        context.settle()?;
+    let mut outcome = context.rounds(name, |rounds| {
         let window = store.append(until)?;
         if case.record_bytes >= BULK_RECORD_BYTES {
-            raw.use_new_file(directory.join(format!("new-{round}")), window.bytes.next_multiple_of(4 << 20))?;
+            raw.use_new_file(directory.join(format!("new-{payload_bytes}")), window.bytes.next_multiple_of(4 << 20))?;
         }
         context.settle()?;
         let baseline = match &smaller {
@@ -75,17 +70,18 @@ fn run_case(context: &Context<'_>, name: &str, case: Case, directory: &Path) -> 
         rounds.ceiling(&baseline, Figures::from([(Metric::Payload, mib(baseline.bytes))]));
         payload_bytes += window.bytes;
         baseline_bytes += baseline.bytes;
-    }
+        Ok(())
+    })?;
     store.subject.close()?;
     match smaller {
         // The kernel counts writes per process, so those of two stores cannot be told apart.
         Some(smaller) => smaller.subject.close()?,
         None => {
             let written = process::disk_written_bytes() - written_before - baseline_bytes as f64;
-            rounds.overall(Metric::WriteAmplification, written / payload_bytes as f64);
+            outcome.add(Metric::WriteAmplification, written / payload_bytes as f64);
         }
     }
-    Ok(rounds.outcome(Scenario::Partitions.name(), name))
+    Ok(outcome)
 }
 
 /// Keeps as many bytes in flight as the store's producers do, in writes of at most 1 MiB.

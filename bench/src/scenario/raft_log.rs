@@ -4,42 +4,26 @@
 
 use super::append_throughput::bytes_max;
 use super::produce::keep_in_flight;
-use super::{Context, Scale, Scenario};
-use crate::rounds::{Outcome, Rounds};
+use super::{Context, Scale};
+use crate::rounds::Outcome;
 use crate::subject::Retention;
 use anyhow::Result;
 use std::time::Duration;
 use strandline_measure::{Until, Window, noise};
 
-/// So many groups.
-pub struct Case {
-    pub name: &'static str,
-    pub groups: usize,
-}
-
-pub const CASES: [Case; 3] = [
-    Case { name: "1 group", groups: 1 },
-    Case { name: "100 groups", groups: 100 },
-    Case { name: "1000 groups", groups: 1_000 },
-];
+pub const CASES: [(&str, usize); 3] = [("1 group", 1), ("100 groups", 100), ("1000 groups", 1_000)];
 
 const ENTRY_BYTES: usize = 1 << 10;
 
-pub fn run(context: &Context<'_>) -> Result<Vec<Outcome>> {
-    CASES.iter().map(|case| run_case(context, case)).collect()
-}
-
-fn run_case(context: &Context<'_>, case: &Case) -> Result<Outcome> {
-    let scenario = Scenario::RaftLog;
-    context.preparing(scenario, case.name);
-    let directory = context.subdirectory(format!("raft-log-{}", case.groups))?;
+pub fn run(context: &Context<'_>, name: &str, count: usize) -> Result<Outcome> {
+    let directory = context.new_directory()?;
     let subject = context.open(&directory)?;
     subject.warm(context.plan.spare_segments(), context.interrupt)?;
-    let mut groups = subject.raft_groups(case.groups)?;
+    let mut groups = subject.raft_groups(count)?;
     let value = noise(ENTRY_BYTES);
     let entry: String = value.iter().map(|byte| char::from(b' ' + byte % 95)).collect();
     // Takes the groups' log past its first file, which is not a recycled one.
-    let (large, mut filled) = (entry.repeat(64_usize.div_ceil(case.groups)), Window::without_series());
+    let (large, mut filled) = (entry.repeat(64_usize.div_ceil(count)), Window::without_series());
     while filled.bytes < subject.segment_bytes() {
         context.interrupt.check()?;
         groups.append(&large, Duration::from_millis(20), &mut filled)?;
@@ -47,20 +31,17 @@ fn run_case(context: &Context<'_>, case: &Case) -> Result<Outcome> {
     let window = context.plan.window();
     let warm = if context.plan.scale == Scale::Smoke { window } else { window / 5 };
     subject.timed(&mut Window::new(), |unmeasured| groups.append(&entry, warm, unmeasured))?;
-    let mut rounds = Rounds::default();
-    for round in 0..context.plan.rounds {
-        context.next_round(scenario, case.name, round);
-        context.settle()?;
+    let outcome = context.rounds(name, |rounds| {
         let (mut grouped, mut plain) = (Window::new(), Window::new());
         subject.timed(&mut grouped, |grouped| groups.append(&entry, window, grouped))?;
         context.settle()?;
         let until = Until::new(window, bytes_max(context.plan), context.interrupt);
         let mut retention = Retention::new(&subject, ENTRY_BYTES);
         let grown = |end| retention.grown_to(end);
-        subject.timed(&mut plain, |plain| keep_in_flight(subject.lanes(), &value, case.groups, until, plain, grown))?;
+        subject.timed(&mut plain, |plain| keep_in_flight(subject.lanes(), &value, count, until, plain, grown))?;
         rounds.pair(&grouped, &plain);
-    }
+        Ok(())
+    })?;
     drop(groups);
-    context.finish(subject, &directory)?;
-    Ok(rounds.outcome(scenario.name(), case.name))
+    subject.close().map(|()| outcome)
 }

@@ -3,10 +3,10 @@
 //! Store: whole batches, their checksums verified. Baseline: a bare ring that checksums what it reads, with the same
 //! bytes per read and one read in flight per reader. Raw I/O: the same without checksums.
 
-use super::{Context, Scale, Scenario};
+use super::Context;
 use crate::ceiling::ReadCeiling;
 use crate::metrics::{Figures, Metric};
-use crate::rounds::{Outcome, Rounds};
+use crate::rounds::Outcome;
 use crate::subject::{Subject, config};
 use anyhow::Result;
 use std::ops::Range;
@@ -15,13 +15,7 @@ use std::time::Instant;
 use strandline_disk::bare::Shape;
 use strandline_measure::{Window, noise, process, workdir};
 
-/// So many readers.
-pub struct Case {
-    pub name: &'static str,
-    pub readers: u64,
-}
-
-pub const CASES: [Case; 2] = [Case { name: "1 reader", readers: 1 }, Case { name: "4 readers", readers: 4 }];
+pub const CASES: [(&str, u64); 2] = [("1 reader", 1), ("4 readers", 4)];
 
 const RECORD_BYTES: u64 = 16 << 10;
 const READ_BYTES: u64 = 1 << 20;
@@ -30,30 +24,20 @@ const READ_BYTES: u64 = 1 << 20;
 const STRETCHES: u64 = 2;
 
 pub fn run(context: &Context<'_>) -> Result<Vec<Outcome>> {
-    let directory = context.subdirectory("read-cold".to_owned())?;
+    let directory = context.new_directory()?;
     let store = directory.join("store");
-    let bytes: u64 = match context.plan.scale {
-        Scale::Smoke => 32 << 20,
-        Scale::Normal if context.plan.core => 256 << 20,
-        Scale::Normal => 512 << 20,
-        Scale::Full => 2 << 30,
-    };
-    context.preparing(Scenario::ReadCold, CASES[0].name);
+    let bytes: u64 = context.plan.scale.pick(32, if context.plan.core { 256 } else { 512 }, 2_048) << 20;
     let subject = Subject::open(context.config(config(&store)))?;
     subject.lane().fill(&noise(RECORD_BYTES as usize), bytes / RECORD_BYTES, context.interrupt)?;
     subject.close()?;
     CASES.iter().map(|case| run_case(context, case, &directory, bytes)).collect()
 }
 
-fn run_case(context: &Context<'_>, case: &Case, directory: &Path, bytes: u64) -> Result<Outcome> {
-    let scenario = Scenario::ReadCold;
-    context.preparing(scenario, case.name);
-    let shape = Shape { block: READ_BYTES as usize, depth: case.readers as usize };
-    let bare_file = directory.join(format!("ceiling-{}", case.readers));
+fn run_case(context: &Context<'_>, &(name, readers): &(&str, u64), directory: &Path, bytes: u64) -> Result<Outcome> {
+    let shape = Shape { block: READ_BYTES as usize, depth: readers as usize };
+    let bare_file = directory.join(format!("ceiling-{}", readers));
     let mut ceiling = ReadCeiling::create(&bare_file, bytes, shape, RECORD_BYTES)?;
-    let mut rounds = Rounds::default();
-    for round in 0..context.plan.rounds {
-        context.next_round(scenario, case.name, round);
+    context.rounds(name, |rounds| {
         // Reopened, since its block cache would serve a later round.
         let subject = context.open(directory)?;
         workdir::drop_cached(directory)?;
@@ -62,9 +46,9 @@ fn run_case(context: &Context<'_>, case: &Case, directory: &Path, bytes: u64) ->
         let read_before = process::disk_read_bytes();
         for stretch in 0..STRETCHES {
             context.interrupt.check()?;
-            let records: Vec<_> = parts(case.readers, stretch, bytes / RECORD_BYTES).collect();
+            let records: Vec<_> = parts(readers, stretch, bytes / RECORD_BYTES).collect();
             read_side_by_side(&subject, &mut store, &records)?;
-            let blocks: Vec<_> = parts(case.readers, stretch, bytes / READ_BYTES).collect();
+            let blocks: Vec<_> = parts(readers, stretch, bytes / READ_BYTES).collect();
             ceiling.verify(&mut bare, in_turn(&blocks).map(|block| block * READ_BYTES))?;
         }
         let read = process::disk_read_bytes() - read_before - bare.bytes as f64;
@@ -73,13 +57,12 @@ fn run_case(context: &Context<'_>, case: &Case, directory: &Path, bytes: u64) ->
         subject.close()?;
         workdir::drop_cached(directory)?;
         for stretch in 0..STRETCHES {
-            let blocks: Vec<_> = parts(case.readers, stretch, bytes / READ_BYTES).collect();
+            let blocks: Vec<_> = parts(readers, stretch, bytes / READ_BYTES).collect();
             ceiling.stretch(&mut raw, in_turn(&blocks).map(|block| block * READ_BYTES))?;
         }
         rounds.raw(&raw, Figures::new());
-    }
-    context.progress.step();
-    Ok(rounds.outcome(scenario.name(), case.name))
+        Ok(())
+    })
 }
 
 /// What each reader reads in this stretch: every reader has a region of its own, and goes through it stretch by stretch.

@@ -3,9 +3,9 @@
 //! Store: the time of each read; it always finds its record, for it is asked when the append has been answered. What the
 //! process reads from the disk meanwhile is counted by the kernel, and is to be nothing. There is no ceiling: a bare ring has no cache.
 
-use super::{Context, Scenario};
+use super::Context;
 use crate::metrics::{Figures, Metric};
-use crate::rounds::{Outcome, Rounds};
+use crate::rounds::Outcome;
 use crate::subject::{Lane, Subject};
 use anyhow::Result;
 use std::sync::mpsc::{Receiver, Sender, channel};
@@ -18,27 +18,22 @@ const RECORD_BYTES: usize = 1 << 10;
 /// Slow enough that each append is answered before the next is due, so that appends do not wait for each other.
 const RECORDS_PER_SECOND: u32 = 2_000;
 
-pub fn run(context: &Context<'_>) -> Result<Vec<Outcome>> {
-    let scenario = Scenario::ReadTail;
-    context.preparing(scenario, CASE);
-    let directory = context.subdirectory("read-tail".to_owned())?;
+pub fn run(context: &Context<'_>) -> Result<Outcome> {
+    let directory = context.new_directory()?;
     let subject = context.open(&directory)?;
     subject.warm(context.plan.spare_segments(), context.interrupt)?;
     // No ceiling takes its half of the time.
     let window = context.plan.window() * 2;
     follow(context, &subject, window / 10, 0)?;
-    let mut rounds = Rounds::default();
-    for round in 0..context.plan.rounds {
-        context.next_round(scenario, CASE, round);
-        context.settle()?;
+    let outcome = context.rounds(CASE, |rounds| {
         let end = subject.lane().append(&noise(RECORD_BYTES))?;
         let before = process::disk_read_bytes();
         let read = follow(context, &subject, window, end)?;
         let kib = (process::disk_read_bytes() - before) / 1024.0;
         rounds.store(&read, Figures::from([(Metric::DiskRead, kib)]));
-    }
-    context.finish(subject, &directory)?;
-    Ok(vec![rounds.outcome(scenario.name(), CASE)])
+        Ok(())
+    })?;
+    subject.close().map(|()| outcome)
 }
 
 /// Appends at the fixed rate for so long, with a reader at the end, which starts at offset `next`.

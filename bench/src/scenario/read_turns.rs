@@ -2,9 +2,9 @@
 //!
 //! Baseline: the same reads of the same store, one log after another. The store is reopened before each side.
 
-use super::{Context, Scale, Scenario};
+use super::Context;
 use crate::metrics::{Figures, Metric};
-use crate::rounds::{Outcome, Rounds};
+use crate::rounds::Outcome;
 use crate::subject::{Lane, Subject, config};
 use anyhow::Result;
 use std::collections::VecDeque;
@@ -17,29 +17,19 @@ pub const CASE: &str = "200 logs";
 const RECORD_BYTES: u64 = 16 << 10;
 const READ_BYTES: usize = 256 << 10;
 
-pub fn run(context: &Context<'_>) -> Result<Vec<Outcome>> {
-    let scenario = Scenario::ReadTurns;
-    let directory = context.subdirectory("read-turns".to_owned())?;
-    let (logs, log_bytes): (usize, u64) = match context.plan.scale {
-        Scale::Smoke => (8, 1 << 20),
-        Scale::Normal => (200, 4 << 20),
-        Scale::Full => (200, 16 << 20),
-    };
-    context.preparing(scenario, CASE);
+pub fn run(context: &Context<'_>) -> Result<Outcome> {
+    let directory = context.new_directory()?;
+    let (logs, log_bytes): (usize, u64) = context.plan.scale.pick((8, 1 << 20), (200, 4 << 20), (200, 16 << 20));
     let (subject, value) = (open(context, &directory, logs)?, noise(RECORD_BYTES as usize));
     subject.lanes().iter().try_for_each(|log| log.fill(&value, log_bytes / RECORD_BYTES, context.interrupt))?;
     subject.close()?;
-    let mut rounds = Rounds::default();
-    for round in 0..context.plan.rounds {
-        context.next_round(scenario, CASE, round);
+    context.rounds(CASE, |rounds| {
         let (window, figures) = read_cold(context, &directory, logs, logs)?;
         rounds.store(&window, figures);
         let (window, figures) = read_cold(context, &directory, logs, 1)?;
         rounds.ceiling(&window, figures);
-    }
-    context.progress.step();
-    context.clear(&directory)?;
-    Ok(vec![rounds.outcome(scenario.name(), CASE)])
+        Ok(())
+    })
 }
 
 fn open(context: &Context<'_>, directory: &Path, logs: usize) -> Result<Subject> {

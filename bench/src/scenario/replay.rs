@@ -3,13 +3,12 @@
 //! Write-back normally keeps a journal from filling. For the worst case, the writer gets a larger journal and buffer,
 //! and stops after one default journal's worth of entries. The opener has the default buffer.
 
-use super::child::{Child, tell_and_wait};
-use super::{Context, Scale, Scenario};
+use super::part::{Part, report};
+use super::{Context, Scale};
 use crate::metrics::{Figures, Metric};
-use crate::rounds::{Outcome, Rounds};
+use crate::rounds::Outcome;
 use crate::subject::{Options, Subject, config};
 use anyhow::{Result, ensure};
-use std::ffi::OsString;
 use std::path::PathBuf;
 use std::time::Instant;
 use strandline::format::journal::ENTRY_BYTES;
@@ -24,7 +23,7 @@ const JOURNALLED_BYTES: usize = RECORD_BYTES + 160 + ENTRY_BYTES;
 const HEADROOM: usize = 3;
 
 /// The arguments of both child processes.
-#[derive(Clone, Debug, clap::Args)]
+#[derive(Clone, Debug, serde::Serialize, serde::Deserialize)]
 pub struct KilledStore {
     root: PathBuf,
     logs: usize,
@@ -41,24 +40,17 @@ impl KilledStore {
     }
 }
 
-pub fn run(context: &Context<'_>) -> Result<Vec<Outcome>> {
+pub fn run(context: &Context<'_>) -> Result<Outcome> {
     let (logs, bytes) = if context.plan.scale == Scale::Smoke { (20, 4 << 20) } else { (1_000, 256 << 20) };
-    let mut rounds = Rounds::default();
-    for round in 0..context.plan.setup_rounds() {
-        context.next_round(Scenario::Replay, CASE, round);
-        let directory = context.subdirectory("replay".to_owned())?;
-        let arguments: [OsString; 3] =
-            [directory.join("store").into(), logs.to_string().into(), bytes.to_string().into()];
-        Child::<()>::start("replay-writer", &arguments)?.kill()?;
+    context.rounds(CASE, |rounds| {
+        let directory = context.new_directory()?;
+        let store = KilledStore { root: directory.join("store"), logs, replayed_bytes: bytes };
+        Part::ReplayWriter(store.clone()).run_in_child()?;
         workdir::drop_cached(&directory)?;
         context.settle()?;
-        let mut opener = Child::<Figures>::start("replay-opener", &arguments)?;
-        opener.kill()?;
-        rounds.store(&Window::new(), opener.said);
-        context.clear(&directory)?;
-    }
-    context.progress.step();
-    Ok(vec![rounds.outcome(Scenario::Replay.name(), CASE)])
+        rounds.store(&Window::new(), Part::ReplayOpener(store).run_in_child()?);
+        Ok(())
+    })
 }
 
 /// Appends to all logs in turn, then waits to be killed.
@@ -69,7 +61,7 @@ pub fn write(store: &KilledStore) -> Result<()> {
         let appends = subject.lanes().iter().map(|log| log.start(&value)).collect::<Result<Vec<_>>>()?;
         appends.into_iter().try_for_each(|append| append.wait().map(drop))?;
     }
-    tell_and_wait(&())
+    report(&Figures::new())
 }
 
 /// Times the open, then checks that every log has its last record.
@@ -87,5 +79,5 @@ pub fn reopen(store: &KilledStore) -> Result<()> {
     for log in subject.lanes() {
         ensure!(log.read(end - 1, RECORD_BYTES)?.next == end, "a replayed log does not end at offset {end}");
     }
-    tell_and_wait(&figures)
+    report(&figures)
 }

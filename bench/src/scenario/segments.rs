@@ -1,10 +1,10 @@
 //! segments: open time, memory and append latency with up to 500,000 sealed segments in 100 logs.
 
 use super::beside::{append_alone, append_beside};
-use super::child::{Child, tell};
-use super::{Context, Scale, Scenario};
+use super::part::{Part, report};
+use super::{Context, Scale};
 use crate::metrics::{Figures, Metric};
-use crate::rounds::{Outcome, Rounds};
+use crate::rounds::Outcome;
 use crate::subject::{Subject, config, large};
 use anyhow::Result;
 use std::path::Path;
@@ -33,9 +33,8 @@ const PAUSE: Duration = Duration::from_millis(100);
 pub fn run(context: &Context<'_>) -> Result<Vec<Outcome>> {
     let mut outcomes = Vec::new();
     for (segments, [open, cases @ ..]) in SIZES {
-        context.preparing(Scenario::Segments, open);
         let segments = if context.plan.scale == Scale::Smoke { 200 } else { segments };
-        let directory = context.subdirectory("segments".to_owned())?;
+        let directory = context.new_directory()?;
         let (full, empty) = (directory.join("full"), directory.join("empty"));
         ensure_fits(&directory, u64::from(segments) * (8 << 10))?;
         large::generate(&full, segments)?;
@@ -46,20 +45,17 @@ pub fn run(context: &Context<'_>) -> Result<Vec<Outcome>> {
         full.keep_bytes(large::TOPIC, 1 << 50)?;
         [&full, &empty].into_iter().try_for_each(|store| append_alone(context, store, Duration::ZERO).map(drop))?;
         for (case, job) in cases.into_iter().zip(JOBS) {
-            let mut rounds = Rounds::default();
-            for round in 0..context.plan.rounds {
-                context.next_round(Scenario::Segments, case, round);
-                context.settle()?;
+            let outcome = context.rounds(case, |rounds| {
                 rounds.ceiling(&append_alone(context, &empty, context.plan.window())?, Figures::new());
                 context.settle()?;
                 let (window, job_ms) = append_beside(context, &full, || repeat(context, || job(&full)))?;
                 rounds.store(&window, Figures::from([(Metric::Job, job_ms)]));
-            }
-            context.progress.step();
-            outcomes.push(rounds.outcome(Scenario::Segments.name(), case));
+                Ok(())
+            })?;
+            outcomes.push(outcome);
         }
         empty.close()?;
-        context.finish(full, &directory)?;
+        full.close()?;
     }
     Ok(outcomes)
 }
@@ -77,19 +73,17 @@ fn repeat(context: &Context<'_>, job: impl Fn() -> Result<()>) -> Result<f64> {
 }
 
 fn measure_open(context: &Context<'_>, case: &str, segments: u32, roots: [&Path; 2]) -> Result<Outcome> {
-    let mut rounds = Rounds::default();
-    for round in 0..context.plan.rounds {
-        context.next_round(Scenario::Segments, case, round);
-        let [full, empty] = roots.map(|root| Child::<Figures>::start("segments-opener", &[root.into()]));
-        let (mut full, empty) = (full?.said, empty?.said);
+    context.rounds(case, |rounds| {
+        let [full, empty] = roots.map(|root| Part::SegmentsOpener(root.into()).run_in_child());
+        let (mut full, empty) = (full?, empty?);
         full.insert(
             Metric::BytesPerSegment,
             (full[&Metric::Rss] - empty[&Metric::Rss]) * f64::from(1 << 20) / f64::from(segments),
         );
         rounds.store(&Window::new(), full);
         rounds.ceiling(&Window::new(), empty);
-    }
-    Ok(rounds.outcome(Scenario::Segments.name(), case))
+        Ok(())
+    })
 }
 
 /// In a child process, so that its memory is the store's.
@@ -99,5 +93,5 @@ pub fn open(root: &Path) -> Result<()> {
     let figures =
         [(Metric::OpenClean, started.elapsed().as_secs_f64() * 1e3), (Metric::Rss, mib(process::resident_bytes()))];
     subject.close()?;
-    tell(&Figures::from(figures))
+    report(&Figures::from(figures))
 }

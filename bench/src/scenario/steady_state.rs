@@ -3,11 +3,11 @@
 //! Store: one producer with many in flight, while the sweeper keeps the log at a few segments. Files that are made or unlinked are
 //! counted by the file system's account. Ceiling: a bare ring that writes as many bytes at once as the store's commits had.
 
+use super::Context;
 use super::append_throughput::{bytes_max, per_commit};
 use super::produce::keep_in_flight;
-use super::{Context, Scenario};
 use crate::metrics::{Figures, Metric};
-use crate::rounds::{Outcome, Rounds};
+use crate::rounds::Outcome;
 use crate::subject::{Expiry, Subject, config, with_segments_of};
 use crate::turnover::{Turned, Turnover};
 use anyhow::Result;
@@ -17,12 +17,7 @@ use std::time::Duration;
 use strandline_measure::{Until, Window, noise};
 
 /// Whether files may be kept for new segments.
-pub struct Case {
-    pub name: &'static str,
-    pool: bool,
-}
-
-pub const CASES: [Case; 2] = [Case { name: "pool", pool: true }, Case { name: "no pool", pool: false }];
+pub const CASES: [(&str, bool); 2] = [("pool", true), ("no pool", false)];
 
 const SEGMENT_BYTES: u64 = 4 << 20;
 /// The policy of the log.
@@ -38,39 +33,32 @@ const PASS_EVERY: Duration = Duration::from_millis(10);
 /// Long enough for anything that is bounded by bytes.
 const UNBOUNDED: Duration = Duration::from_secs(600);
 
-pub fn run(context: &Context<'_>) -> Result<Vec<Outcome>> {
-    CASES.iter().map(|case| run_case(context, case)).collect()
-}
-
-fn run_case(context: &Context<'_>, case: &Case) -> Result<Outcome> {
-    let scenario = Scenario::SteadyState;
-    context.preparing(scenario, case.name);
-    let directory = context.subdirectory(format!("steady-state-{}", case.name.replace(' ', "-")))?;
+pub fn run(context: &Context<'_>, name: &str, has_pool: bool) -> Result<Outcome> {
+    let directory = context.new_directory()?;
     let mut ceiling = context.append_ceiling(&directory, RECORD_BYTES)?;
     let root = directory.join("store");
-    let subject = open(context, case, &root)?;
-    let (window, mut rounds) = (context.plan.window(), Rounds::default());
-    for round in 0..context.plan.rounds {
-        context.next_round(scenario, case.name, round);
+    let subject = open(context, has_pool, &root)?;
+    let window = context.plan.window();
+    let outcome = context.rounds(name, |rounds| {
         let until = Until::new(window, bytes_max(context.plan), context.interrupt);
         let (store, figures) = turn_over(context, &subject, &root, until)?;
         ceiling.reshape(per_commit(&store, RECORD_BYTES), 1)?;
         context.settle()?;
         rounds.store(&store, figures);
         rounds.ceiling(&ceiling.window(window, context.interrupt)?, Figures::new());
-    }
-    context.finish(subject, &directory)?;
-    Ok(rounds.outcome(scenario.name(), case.name))
+        Ok(())
+    })?;
+    subject.close().map(|()| outcome)
 }
 
 /// A store whose log is at its size.
-fn open(context: &Context<'_>, case: &Case, root: &Path) -> Result<Subject> {
+fn open(context: &Context<'_>, has_pool: bool, root: &Path) -> Result<Subject> {
     let mut config = with_segments_of(config(root), SEGMENT_BYTES);
-    if !case.pool {
+    if !has_pool {
         config.spare_bytes_max = 0;
     }
     let subject = Subject::open(config)?;
-    if case.pool {
+    if has_pool {
         subject.warm(SEGMENTS_SPARE, context.interrupt)?;
     }
     subject.keep_bytes("bench", SEGMENTS_KEPT * SEGMENT_BYTES)?;
@@ -122,32 +110,25 @@ fn per_thousand(turned: Turned, expired: u64) -> Figures {
 mod tests {
     use super::*;
     use crate::progress::Progress;
-    use crate::scenario::{Plan, RemovalPlan, Scale};
+    use crate::scenario::Scenario;
     use strandline_measure::Interrupt;
 
     #[test]
     fn a_store_with_a_pool_makes_and_unlinks_nothing_and_one_without_unlinks_what_expires() {
         let directory = tempfile::tempdir().expect("a directory");
-        let plan = Plan {
-            scale: Scale::Smoke,
-            time: Duration::ZERO,
-            rounds: 1,
-            core: false,
-            removal: RemovalPlan::default(),
-            payload_bytes_min: 0,
-            directories: None,
-        };
-        let (progress, interrupt) = (Progress::over(0), Interrupt::default());
-        let context = Context { directory: directory.path(), plan, progress: &progress, interrupt: &interrupt };
-        let figures = |case: &Case| {
-            let root = directory.path().join(case.name);
-            let subject = open(&context, case, &root).expect("a store");
-            let until = Until::new(UNBOUNDED, 60 * SEGMENT_BYTES, &interrupt);
+        let plan = <crate::Options as clap::Parser>::parse_from(["bench", "--smoke"]).plan();
+        let (progress, interrupt) = (&Progress::over(0), &Interrupt::default());
+        let context =
+            Context { scenario: Scenario::SteadyState, directory: directory.path(), plan, progress, interrupt };
+        let figures = |(name, has_pool)| {
+            let root = directory.path().join(name);
+            let subject = open(&context, has_pool, &root).expect("a store");
+            let until = Until::new(UNBOUNDED, 60 * SEGMENT_BYTES, interrupt);
             let (_, figures) = turn_over(&context, &subject, &root, until).expect("turned over");
             subject.close().expect("closed");
             figures
         };
-        let [pool, no_pool] = CASES.each_ref().map(figures);
+        let [pool, no_pool] = CASES.map(figures);
         assert!(pool.values().all(|figure| *figure == 0.0), "{pool:?}");
         // What expired last may still be there: removal begins with a look at the appends, for which 20 segments were over too soon.
         assert!((100.0..1_500.0).contains(&no_pool[&Metric::Unlinks]), "{no_pool:?}");

@@ -5,9 +5,9 @@
 //! `idle with pool` for the one with. A figure beside it says how fast the bytes went.
 
 use super::beside::{append_alone, append_beside};
-use super::{Context, Plan, Scale, Scenario};
+use super::{Context, Plan};
 use crate::metrics::{Figures, Metric};
-use crate::rounds::{Outcome, Rounds};
+use crate::rounds::Outcome;
 use crate::subject::{Config, Removal, Subject, Victim, config};
 use anyhow::Result;
 use std::time::Duration;
@@ -46,12 +46,9 @@ pub const CASES: [Case; 6] = [
 const PATIENCE: Duration = Duration::from_secs(120);
 
 pub fn run(context: &Context<'_>) -> Result<Vec<Outcome>> {
-    let scenario = Scenario::SweepUnderLoad;
-    let mut measured = CASES.each_ref().map(|_| Rounds::default());
-    for round in 0..context.plan.rounds {
+    context.joint_rounds(CASES.map(|case| case.name), |measured| {
         let (mut idle, mut unpaced) = (Window::new(), Figures::new());
-        for (case, rounds) in CASES.iter().zip(&mut measured) {
-            context.next_round(scenario, case.name, round);
+        for (case, rounds) in CASES.iter().zip(measured) {
             let (window, figures) = run_case(context, case)?;
             if case.way == Way::Unpaced(None) {
                 unpaced = figures.clone();
@@ -62,14 +59,13 @@ pub fn run(context: &Context<'_>) -> Result<Vec<Outcome>> {
                 _ => rounds.ceiling(&idle, unpaced.clone()),
             }
         }
-    }
-    CASES.iter().for_each(|_| context.progress.step());
-    Ok(measured.into_iter().zip(&CASES).map(|(rounds, case)| rounds.outcome(scenario.name(), case.name)).collect())
+        Ok(())
+    })
 }
 
 /// A store of its own: none begins with what another left.
 fn run_case(context: &Context<'_>, case: &Case) -> Result<(Window, Figures)> {
-    let directory = context.subdirectory("sweep-under-load".to_owned())?;
+    let directory = context.new_directory()?;
     let config = context.config(config(&directory.join("store")));
     let subject = Subject::open(config_of(context.plan, case, config))?;
     let victim = match case.way {
@@ -91,7 +87,6 @@ fn run_case(context: &Context<'_>, case: &Case) -> Result<(Window, Figures)> {
         }
     };
     subject.close()?;
-    context.clear(&directory)?;
     Ok((window, figures))
 }
 
@@ -110,9 +105,5 @@ fn config_of(plan: Plan, case: &Case, mut config: Config) -> Config {
 }
 
 fn victim_bytes(plan: Plan) -> u64 {
-    match plan.scale {
-        Scale::Smoke => 32 << 20,
-        Scale::Normal => 2 << 30,
-        Scale::Full => 8 << 30,
-    }
+    plan.scale.pick(32 << 20, 2 << 30, 8 << 30)
 }

@@ -4,15 +4,13 @@
 //! All but the last segment of a log were sealed after one record: their number counts here, not their bytes. Each step is a process of its own, so
 //! that memory is that of a store and nothing else. The ceiling of an append is the same one in the store of one log.
 
-use super::child::{Child, tell, tell_and_wait};
-use super::{Context, Plan, Scale, Scenario};
+use super::part::{Part, report};
+use super::{Context, Plan, Scale};
 use crate::metrics::{self, Figures, Metric};
-use crate::rounds::{Outcome, Rounds};
+use crate::rounds::Outcome;
 use crate::subject::{Appending, Config, Lane, Preallocate, Subject, config_of_many, with_segments_of};
 use anyhow::Result;
-use clap::Args;
 use std::collections::VecDeque;
-use std::ffi::OsString;
 use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 use strandline_measure::{Interrupt, Skew, Until, Window, mib, noise, process, workdir};
@@ -46,10 +44,9 @@ const DESCRIPTORS: usize = 640;
 /// Operations in flight where logs are filled or touched one after the other.
 const DEPTH: usize = 64;
 const LOGS_MAX_OF_SMOKE: usize = 50;
-const ROUNDS_MAX: u32 = 3;
 
 /// What a child is told of the store.
-#[derive(Clone, Debug, Args)]
+#[derive(Clone, Debug, serde::Serialize, serde::Deserialize)]
 pub struct Many {
     /// Its directory.
     root: PathBuf,
@@ -63,42 +60,24 @@ pub struct Many {
     window_ms: u64,
 }
 
-/// How often each store is used, killed and opened.
-pub fn rounds(plan: Plan) -> u32 {
-    plan.rounds.min(ROUNDS_MAX)
-}
-
 pub fn run(context: &Context<'_>) -> Result<Vec<Outcome>> {
     let mut outcomes = Vec::new();
     let mut of_one = Vec::new();
-    let mut directory: Option<PathBuf> = None;
+    let mut root = PathBuf::new();
     for case in &CASES {
-        context.preparing(Scenario::TenThousand, case.name);
-        let many = case.store(context.plan, &context.directory.join(format!("many-{}", case.logs)).join("store"));
         if !case.again {
-            if let Some(last) = directory.take() {
-                context.clear(&last)?;
-            }
-            directory = Some(context.subdirectory(format!("many-{}", case.logs))?);
-            many.ask("many-filler")?;
+            root = context.new_directory()?.join("store");
+            Part::ManyFiller(case.store(context.plan, &root)).run_in_child()?;
         }
-        let mut measured = Rounds::default();
-        for round in 0..rounds(context.plan) {
-            context.next_round(Scenario::TenThousand, case.name, round);
-            context.settle()?;
+        let (many, mut round) = (case.store(context.plan, &root), 0);
+        outcomes.push(context.rounds(case.name, |rounds| {
             let figures = many.round(case.again)?;
-            if case.logs == 1 {
-                of_one.push(figures.clone());
-            }
-            let beside = of_one.get(round as usize).cloned().unwrap_or_default();
-            measured.store(&Window::new(), with_bytes_per_log(figures, &beside, many.logs));
-            measured.ceiling(&Window::new(), latencies_of(&beside));
-        }
-        context.progress.step();
-        outcomes.push(measured.outcome(Scenario::TenThousand.name(), case.name));
-    }
-    if let Some(last) = directory {
-        context.clear(&last)?;
+            of_one.extend((case.logs == 1).then(|| figures.clone()));
+            rounds.store(&Window::new(), with_bytes_per_log(figures, &of_one[round], many.logs));
+            rounds.ceiling(&Window::new(), latencies_of(&of_one[round]));
+            round += 1;
+            Ok(())
+        })?);
     }
     Ok(outcomes)
 }
@@ -132,24 +111,11 @@ fn with_bytes_per_log(mut figures: Figures, of_one: &Figures, logs: usize) -> Fi
 impl Many {
     /// Uses the store and closes it, then makes some logs dirty, kills it, and opens it. Only the latter where it is opened `again`.
     fn round(&self, again: bool) -> Result<Figures> {
-        let mut figures = Figures::new();
-        if !again {
-            figures = self.ask("many-user")?;
-        }
-        self.ask("many-soiler")?;
+        let mut figures = if again { Figures::new() } else { Part::ManyUser(self.clone()).run_in_child()? };
+        Part::ManySoiler(self.clone()).run_in_child()?;
         workdir::drop_cached(&self.root)?;
-        figures.extend(self.ask("many-opener")?);
+        figures.extend(Part::ManyOpener(self.clone()).run_in_child()?);
         Ok(figures)
-    }
-
-    /// Has a child do its part. It is killed behind that unless it has ended.
-    fn ask(&self, part: &str) -> Result<Figures> {
-        let numbers = [self.logs as u64, self.segments as u64, self.dirty as u64, self.window_ms];
-        let numbers = numbers.into_iter().map(|number| OsString::from(number.to_string()));
-        let arguments: Vec<OsString> = [self.root.clone().into_os_string()].into_iter().chain(numbers).collect();
-        let mut child = Child::<Figures>::start(part, &arguments)?;
-        child.kill()?;
-        Ok(child.said)
     }
 
     fn config(&self) -> Config {
@@ -177,12 +143,12 @@ pub fn fill(many: &Many) -> Result<()> {
     for segment in 1..=many.segments {
         append_to_each(&lanes, &value)?;
         if segment < many.segments {
-            for_each_log(&lanes, |lane| Ok(lane.seal()), Lane::sealed)?;
+            for_each_log(&lanes, |lane| Ok(lane.seal()), |seal| Ok(seal.wait().map(drop)?))?;
         }
     }
     drop(lanes);
     subject.close()?;
-    tell(&Figures::new())
+    report(&Figures::new())
 }
 
 /// Opens a store that was closed in order, appends to its logs, and closes it.
@@ -206,14 +172,14 @@ pub fn put_to_use(many: &Many) -> Result<()> {
     let closing = Instant::now();
     subject.close()?;
     figures.insert(Metric::Close, closing.elapsed().as_secs_f64() * 1e3);
-    tell(&figures)
+    report(&figures)
 }
 
 /// Makes some logs dirty and has the store killed.
 pub fn soil(many: &Many) -> Result<()> {
     let (_subject, lanes, _) = many.open()?;
     append_to_each(&lanes[..many.dirty.min(lanes.len())], &noise(VALUE_BYTES))?;
-    tell_and_wait(&Figures::new())
+    report(&Figures::new())
 }
 
 /// Opens a store that was killed. It is open when every log has been asked for and the last one that was dirty reads back.
@@ -223,7 +189,7 @@ pub fn open_again(many: &Many) -> Result<()> {
     let took = started.elapsed();
     // What was acknowledged before the kill must be there, or the time means nothing.
     lanes[many.dirty - 1].read(many.segments as u64, VALUE_BYTES)?;
-    tell_and_wait(&Figures::from([(Metric::Open, took.as_secs_f64() * 1e3)]))
+    report(&Figures::from([(Metric::Open, took.as_secs_f64() * 1e3)]))
 }
 
 fn append_to_each(lanes: &[Lane], value: &[u8]) -> Result<()> {

@@ -3,10 +3,10 @@
 //! Store: several segments at once, every header, checksum and index. Baseline: a bare ring that reads and checksums
 //! as many bytes, with as many 1 MiB reads in flight. Raw I/O: the same without checksums.
 
-use super::{Context, Scale, Scenario};
+use super::{Context, Scale};
 use crate::ceiling::ReadCeiling;
 use crate::metrics::Figures;
-use crate::rounds::{Outcome, Rounds};
+use crate::rounds::Outcome;
 use crate::subject::{Subject, config, verify, with_segments_of};
 use anyhow::Result;
 use strandline_disk::bare::Shape;
@@ -20,10 +20,8 @@ const READ_BYTES: u64 = 1 << 20;
 /// As many as the command reads at once on two cores.
 const JOBS: usize = 8;
 
-pub fn run(context: &Context<'_>) -> Result<Vec<Outcome>> {
-    let scenario = Scenario::Verify;
-    context.preparing(scenario, CASE);
-    let directory = context.subdirectory("verify".to_owned())?;
+pub fn run(context: &Context<'_>) -> Result<Outcome> {
+    let directory = context.new_directory()?;
     let root = directory.join("store");
     // Many for each job, so that all of them end together.
     let (bytes, segments) = if context.plan.scale == Scale::Smoke { (32 << 20, 8) } else { (2 << 30, 128) };
@@ -32,9 +30,7 @@ pub fn run(context: &Context<'_>) -> Result<Vec<Outcome>> {
     subject.close()?;
     let shape = Shape { block: READ_BYTES as usize, depth: JOBS };
     let mut ceiling = ReadCeiling::create(&directory.join("ceiling"), bytes, shape, RECORD_BYTES)?;
-    let mut rounds = Rounds::default();
-    for round in 0..context.plan.rounds {
-        context.next_round(scenario, CASE, round);
+    context.rounds(CASE, |rounds| {
         workdir::drop_cached(&directory)?;
         context.settle()?;
         let (mut store, mut bare, mut raw) = (Window::new(), Window::new(), Window::new());
@@ -45,8 +41,6 @@ pub fn run(context: &Context<'_>) -> Result<Vec<Outcome>> {
         workdir::drop_cached(&directory)?;
         ceiling.stretch(&mut raw, (0..bytes).step_by(shape.block))?;
         rounds.raw(&raw, Figures::new());
-    }
-    context.clear(&directory)?;
-    context.progress.step();
-    Ok(vec![rounds.outcome(scenario.name(), CASE)])
+        Ok(())
+    })
 }

@@ -53,7 +53,7 @@ struct Chunk {
 struct Chunks {
     map: BTreeMap<(Uid, Position), Chunk>,
     /// In halves.
-readers: usize,
+    readers: usize,
     /// How many requests have found the bucket unavailable, and the last error.
     outages: (u64, Option<DiskError>),
     /// Dropping it ends all downloads.
@@ -155,7 +155,7 @@ impl RemoteCache {
     /// Waits until few enough fetches run. If the bucket fails meanwhile, so does this: the queue would otherwise take
     /// a timeout for every few reads.
     pub async fn turn(&self, bytes: usize) -> Result<Turn<'_>, DiskError> {
-let halves = if bytes <= CHUNK_BYTES / 4 { 1 } else { 2 };
+        let halves = if bytes <= CHUNK_BYTES / 4 { 1 } else { 2 };
         let seen = lock(&self.chunks).outages.0;
         loop {
             let left = self.reader_left.listen();

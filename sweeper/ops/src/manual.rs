@@ -9,7 +9,7 @@ macro_rules! pages {
 
 pages! {
     readme: "README.md",
-    
+
     embedding: "docs/guides/embedding.md",
     replication: "docs/guides/replication.md",
 }

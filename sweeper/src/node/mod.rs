@@ -74,7 +74,7 @@ impl Node {
         let store = Arc::new(Store::open_with(options)?);
         if store.config().key_provider().is_some() && store.policies().stored().levels.fields < FORMAT_3_LEVEL {
             store.policies().note_enforced(); // Or closing would warn of a missing sweeper.
-return Err(Reason::NotFinalized.because(
+            return Err(Reason::NotFinalized.because(
                 "encryption needs format 3: run `strandline upgrade --finalize` first, or unset encryption.key_file",
             ));
         }

@@ -177,7 +177,7 @@ fn alter_global(broker: &Broker, wanted: &Wanted, only_checks: bool, actor: &str
             ));
         };
         let change = if settings::is_unset(config, &change) { Change::Delete } else { change };
-fields = settings::changed(fields, config, &change, &cleanup)
+        fields = settings::changed(fields, config, &change, &cleanup)
             .map_err(|error| (ResponseError::InvalidConfig, error.to_string()))?;
     }
     if only_checks { policies.check(&fields).map_err(Into::into) } else { broker.node.set_global_policy(fields, actor) }
@@ -219,11 +219,12 @@ pub(super) fn read<'a>(
             continue;
         }
         let can_store = can_store && desk.stored().levels == strandline::policy::Levels::CURRENT;
-let change = if !can_store && settings::is_unset(name, &change) { Change::Delete } else { change };
-fields = settings::changed(fields, name, &change, now).map_err(|error| {
-let fixed = inert_configs::fixed_value(name).map(|value| format!("unsupported topic config {name}: only its default, {value}, is accepted"));
-refused(said(), fixed.unwrap_or_else(|| error.to_string()))
-})?;
+        let change = if !can_store && settings::is_unset(name, &change) { &Change::Delete } else { &change };
+        fields = settings::changed(fields, name, change, now).map_err(|error| {
+            let fixed = inert_configs::fixed_value(name)
+                .map(|value| format!("unsupported topic config {name}: only its default, {value}, is accepted"));
+            refused(said(), fixed.unwrap_or_else(|| error.to_string()))
+        })?;
     }
     match desk.check(&fields) {
         Ok(()) => Ok(fields),

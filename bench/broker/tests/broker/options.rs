@@ -69,7 +69,7 @@ fn ur_02_where_the_host_refuses_a_ring_it_serves_without_one() {
     let client = address.and_then(|line| strandline_broker::client::Client::connect(line.ok()?.parse().ok()?).ok());
     let created = client.map(|mut client| crate::common::create(&mut client, "t", 1, &[]));
     Command::new("kill").arg(child.id().to_string()).status().and_then(|_| child.wait()).expect("ended");
-assert_eq!(created, Some(0));
+    assert_eq!(created, Some(0));
 }
 
 #[test]

@@ -24,7 +24,7 @@ const KEPT: u64 = 64;
 
 /// An entry whose first bytes are its index.
 #[derive(Clone)]
-struct Indexed;
+pub(super) struct Indexed;
 
 impl MessageExt for Indexed {
     type Entry = BytesValue;
@@ -36,7 +36,7 @@ impl MessageExt for Indexed {
 
 /// The log, and the last index of each group.
 pub struct Raft {
-    engine: raft_engine::Engine<DefaultFileSystem>,
+    pub(super) engine: raft_engine::Engine<DefaultFileSystem>,
     last: Vec<AtomicU64>,
     synced: bool,
 }
@@ -100,6 +100,6 @@ impl Engine for Raft {
     }
 }
 
-fn group(number: usize) -> u64 {
+pub(super) fn group(number: usize) -> u64 {
     number as u64 + 1
 }

@@ -1,6 +1,6 @@
 //! Lists consumer groups and resets their offsets.
 
-use super::{ ConsumerLag, Desk, no_such_topic, topic};
+use super::{ConsumerLag, Desk, no_such_topic, topic};
 use crate::error::{Exit, OpsError};
 use crate::topic_text::show;
 use chrono::DateTime;

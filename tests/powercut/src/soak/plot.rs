@@ -3,44 +3,13 @@
 use super::course::Kept;
 use super::sample::Sample;
 use super::slope::{Measure, bins};
-use maud::{Markup, PreEscaped, html};
+use maud::Markup;
 use strandline_chart::{Drawing, HEIGHT, Line, Mark, Scale, WIDTH};
-
-/// Above each chart stands its caption.
-const CAPTION: f64 = 26.0;
-
-/// Around all of it.
-const MARGIN: f64 = 12.0;
 
 /// Seconds without a sample behind which a line begins anew.
 const GAP_S: f64 = 15.0;
 
 const MIB: f64 = 1024.0;
-
-/// Plain colours: not every viewer of images knows variables, or that a page may be dark.
-const STYLE: &str = "
-.paper { fill: #fdfdfb; }
-text { fill: #68737d; font: 11px system-ui, sans-serif; }
-text.caption { fill: #1d2329; font-size: 12.5px; }
-.grid { stroke: #d9dee2; stroke-width: 1; }
-.turn { stroke: #98a3ad; stroke-width: 1; stroke-dasharray: 2 3; }
-path { fill: none; stroke-width: 1.4; stroke-linejoin: round; }
-.store { stroke: #0b63b5; }
-.ceiling { stroke: #b8600b; }
-text.store { fill: #0b63b5; stroke: none; }
-text.ceiling { fill: #b8600b; stroke: none; }
-@media (prefers-color-scheme: dark) {
-  .paper { fill: #14181c; }
-  text { fill: #98a3ad; }
-  text.caption { fill: #e3e7ea; }
-  .grid { stroke: #333b42; }
-  .turn { stroke: #5b6670; }
-  .store { stroke: #6cb2f5; }
-  .ceiling { stroke: #f0a04b; }
-  text.store { fill: #6cb2f5; }
-  text.ceiling { fill: #f0a04b; }
-}
-";
 
 /// A line: its colour, its name, what it measures, and by what that is divided.
 type Curve = (&'static str, &'static str, Measure, f64);
@@ -62,22 +31,11 @@ pub fn draw(kept: &Kept) -> String {
     let parts: Vec<String> =
         kept.courses.iter().map(|course| format!("{:.0} min on {}", course.took_s / 60.0, course.on)).collect();
     let title = format!("Soak, seed {}, commit {}: {}", kept.seed, kept.commit, parts.join(", then "));
-    let (width, each) = (WIDTH + 2.0 * MARGIN, HEIGHT + CAPTION);
-    let height = CAPTION + each * CHARTS.len() as f64 + 2.0 * MARGIN;
-    let markup = html! {
-        svg xmlns="http://www.w3.org/2000/svg" viewBox=(format!("0 0 {width} {height}")) width=(width) height=(height)
-            role="img" aria-label=(title) {
-            style { (PreEscaped(STYLE)) }
-            rect.paper width=(width) height=(height) {}
-            text.caption x=(MARGIN) y=(MARGIN + 10.0) { (title) }
-            @for (place, (caption, curves)) in CHARTS.iter().enumerate() {
-                @let top = MARGIN + CAPTION + each * place as f64;
-                text.caption x=(MARGIN) y=(top + 12.0) { (caption) }
-                g transform=(format!("translate({MARGIN} {})", top + CAPTION - 6.0)) { (chart(kept, caption, curves)) }
-            }
-        }
-    };
-    markup.into_string()
+    strandline_chart::image(
+        &title,
+        WIDTH,
+        &CHARTS.map(|(caption, curves)| (caption, HEIGHT, chart(kept, caption, curves))),
+    )
 }
 
 fn chart(kept: &Kept, caption: &str, curves: &[Curve]) -> Markup {

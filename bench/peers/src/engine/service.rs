@@ -1,0 +1,161 @@
+//! The whole job: tasks on one thread append durable batches, a task tails every log, and size retention runs.
+
+use super::raft::{Indexed, Raft, group};
+use super::{Engine, Kind};
+use anyhow::{Context as _, Result, bail, ensure};
+use futures_util::future::{select, try_join_all};
+use futures_util::{StreamExt, stream::FuturesUnordered};
+use protobuf::well_known_types::BytesValue;
+use raft_engine::{Command, Config, LogBatch, ReadableSize};
+use std::sync::{Arc, mpsc};
+use std::time::{Duration, Instant};
+use std::{cell::RefCell, path::Path, pin::pin};
+use strandline_embed::{Log, Policy, Record, Strandline};
+use strandline_measure::{Until, Window, partitions::Case};
+use tokio::sync::{oneshot, watch};
+
+const RETAINED_BYTES: usize = 1_000 << 20;
+const INDEX_BYTES: usize = 8;
+
+/// A log, its entry with space for the index, and who waits for that index.
+type Request = (usize, BytesValue, oneshot::Sender<u64>);
+
+enum Logs {
+    Strandline { logs: Vec<Log>, _store: Strandline },
+    Raft { raft: Arc<Raft>, requests: mpsc::Sender<Request>, last: Vec<watch::Sender<u64>> },
+}
+
+struct Service {
+    logs: Logs,
+    case: Case,
+    records: usize,
+}
+
+pub fn open(kind: Kind, directory: &Path, case: Case, records: usize) -> Result<Box<dyn Engine>> {
+    ensure!(kind != Kind::StrandlinePosix, "service runs with default settings only");
+    let limit = (RETAINED_BYTES / case.logs) as u64;
+    let logs = if kind.is_ours() {
+        let store = Strandline::builder(directory.join("store")).retention_bytes(limit).open()?;
+        Logs::Strandline { logs: store.create_topic("events", case.logs as u32, &Policy::default())?, _store: store }
+    } else {
+        // It purges and recycles files only above this size.
+        let config = Config { purge_threshold: ReadableSize::gb(3), ..Config::default() };
+        let raft = Arc::new(Raft::with_config(directory, config, case.logs, true)?);
+        let (requests, queue) = mpsc::channel();
+        let [writer, purger] = [raft.clone(), raft.clone()];
+        let kept = limit / (records * case.record_bytes) as u64;
+        std::thread::spawn(move || group_commit(&writer, &queue, case.logs).expect("cannot write"));
+        std::thread::spawn(move || retain(&purger, kept).expect("cannot purge"));
+        Logs::Raft { raft, requests, last: (0..case.logs).map(|_| watch::Sender::new(0)).collect() }
+    };
+    Ok(Box::new(Service { logs, case, records }))
+}
+
+/// raft-engine blocks, so a thread writes everything that is queued with one sync.
+fn group_commit(raft: &Raft, queue: &mpsc::Receiver<Request>, logs: usize) -> Result<()> {
+    let mut indexes = vec![0_u64; logs];
+    let mut batch = LogBatch::default();
+    for first in queue {
+        let added = [first].into_iter().chain(queue.try_iter()).map(|(log, mut entry, waiter)| {
+            indexes[log] += 1;
+            entry.value[..INDEX_BYTES].copy_from_slice(&indexes[log].to_le_bytes());
+            batch.add_entries::<Indexed>(group(log), &[entry]).map(|()| (waiter, indexes[log]))
+        });
+        let waiters = added.collect::<Result<Vec<_>, _>>()?;
+        raft.engine.write(&mut batch, true)?;
+        waiters.into_iter().for_each(|(waiter, index)| _ = waiter.send(index));
+    }
+    Ok(())
+}
+
+fn retain(Raft { engine, .. }: &Raft, kept: u64) -> Result<()> {
+    let mut batch = LogBatch::default();
+    loop {
+        for group in engine.raft_groups() {
+            let index = engine.last_index(group).unwrap_or(0).saturating_sub(kept);
+            batch.add_command(group, Command::Compact { index });
+        }
+        engine.write(&mut batch, false).and_then(|_| engine.purge_expired_files())?;
+        std::thread::sleep(Duration::from_secs(2));
+    }
+}
+
+impl Logs {
+    async fn append(&self, log: usize, value: &[u8], records: usize) -> Result<()> {
+        match self {
+            Logs::Strandline { logs, .. } => {
+                let mut batch = logs[log].batch();
+                let record = Record { value: Some(value), ..Record::default() };
+                (0..records).try_for_each(|_| batch.push(&record).map(drop))?;
+                logs[log].append_batch_async(batch).await?;
+            }
+            Logs::Raft { requests, last, .. } => {
+                let (waiter, written) = oneshot::channel();
+                requests.send((log, BytesValue { value: value.repeat(records), ..BytesValue::default() }, waiter))?;
+                let index = written.await?;
+                last[log].send_modify(|last| *last = index.max(*last));
+            }
+        }
+        Ok(())
+    }
+
+    fn end(&self, log: usize) -> u64 {
+        match self {
+            Logs::Strandline { logs, .. } => logs[log].offsets().end,
+            Logs::Raft { last, .. } => *last[log].borrow() + 1,
+        }
+    }
+
+    /// Reports the payload bytes that it reads. Returns only with an error.
+    async fn tail(&self, log: usize, mut next: u64, consumed: impl Fn(usize)) -> Result<()> {
+        match self {
+            Logs::Strandline { logs, .. } => {
+                let mut follow = logs[log].follow(next);
+                loop {
+                    consumed(follow.next().await.context("the log is closed")??.value().map_or(0, <[u8]>::len));
+                }
+            }
+            Logs::Raft { raft, last, .. } => {
+                let (mut last, mut entries) = (last[log].subscribe(), Vec::new());
+
+                loop {
+                    let end = *last.wait_for(|last| *last >= next).await? + 1;
+                    next += raft.engine.fetch_entries_to::<Indexed>(group(log), next, end, None, &mut entries)? as u64;
+                    entries.drain(..).for_each(|entry| consumed(entry.value.len()));
+                }
+            }
+        }
+    }
+}
+
+impl Engine for Service {
+    fn append(&self, _: usize, _: &[u8]) -> Result<()> {
+        bail!("this workload has no blocking producers")
+    }
+
+    /// Returns once the consumers have read everything.
+    fn outstanding(&self, depth: usize, value: &[u8], until: Until<'_>, window: &mut Window) -> Result<()> {
+        let bytes = self.records * value.len();
+        let (load, started) = (until.appending(bytes), Instant::now());
+        let (window, consumed) = (RefCell::new(window), RefCell::new(0));
+        let producer = async |task: usize| {
+            let (mut pick, mut now) = (self.case.picker(task), Instant::now());
+            while load.claim(now - started) {
+                self.logs.append(pick(), value, self.records).await?;
+                now = window.borrow_mut().completed(now, self.records as u64, bytes as u64);
+            }
+            anyhow::Ok(())
+        };
+        let producers = pin!(async {
+            try_join_all((0..depth).map(&producer)).await?;
+            while *consumed.borrow() < window.borrow().bytes {
+                futures_util::pending!(); // The consumers wake this task.
+            }
+            Ok(())
+        });
+        let count = |bytes| *consumed.borrow_mut() += bytes as u64;
+        let consumers = (0..self.case.logs).map(|log| self.logs.tail(log, self.logs.end(log), count));
+        let mut consumers = FuturesUnordered::from_iter(consumers);
+        strandline::pending::block_on(select(consumers.select_next_some(), producers)).factor_first().0
+    }
+}

@@ -1,0 +1,82 @@
+//! What a scenario runs with: its directory, its rounds and its stores.
+
+use super::{Plan, RemovalPlan, Scale, Scenario};
+use crate::ceiling::{APPEND_FILE_BYTES, AppendCeiling};
+use crate::progress::Progress;
+use crate::rounds::{Outcome, Rounds};
+use crate::subject::{Config, Subject, config};
+use anyhow::{Context as _, Result};
+use std::path::{Path, PathBuf};
+use std::time::Duration;
+use strandline_measure::{Interrupt, runner::Runner};
+
+/// The pause before each window, longer than `idle_mark_after`.
+const SETTLE: Duration = Duration::from_millis(150);
+const SMOKE_FILE_BYTES: u64 = 8 << 20;
+
+pub struct Context<'a> {
+    pub scenario: Scenario,
+    pub directory: &'a Path,
+    pub plan: Plan,
+    pub progress: &'a Progress,
+    pub interrupt: &'a Interrupt,
+}
+
+impl Context<'_> {
+    /// An empty directory in place of the previous one.
+    pub fn new_directory(&self) -> Result<PathBuf> {
+        self.progress.say(format!("{}: preparing", self.scenario.name()));
+        let path = self.directory.join("case");
+        let removed = if path.exists() { std::fs::remove_dir_all(&path) } else { Ok(()) };
+        removed.and_then(|()| std::fs::create_dir(&path)).with_context(|| format!("cannot create {path:?}"))?;
+        Ok(path)
+    }
+
+    /// Runs the rounds of a case.
+    pub fn rounds(&self, case: &str, mut round: impl FnMut(&mut Rounds) -> Result<()>) -> Result<Outcome> {
+        Ok(self.joint_rounds([case], |[rounds]| round(rounds))?.remove(0))
+    }
+
+    /// Runs rounds that each measure several cases.
+    pub fn joint_rounds<const N: usize>(
+        &self,
+        cases: [&str; N],
+        mut round: impl FnMut(&mut [Rounds; N]) -> Result<()>,
+    ) -> Result<Vec<Outcome>> {
+        let mut measured = cases.map(|_| Rounds::default());
+        Runner::new(self.scenario.rounds(self.plan), Duration::ZERO, self.interrupt).run(1, |_| {
+            self.progress.say(format!("{}, {}", self.scenario.name(), cases.join("; ")));
+            self.settle()?;
+            round(&mut measured).map(|()| cases.map(|_| self.progress.step()))
+        })?;
+        Ok(measured.into_iter().zip(cases).map(|(rounds, case)| rounds.outcome(self.scenario.name(), case)).collect())
+    }
+
+    pub fn append_ceiling(&self, directory: &Path, record_bytes: usize) -> Result<AppendCeiling> {
+        let length = if self.plan.scale == Scale::Smoke { SMOKE_FILE_BYTES } else { APPEND_FILE_BYTES };
+        AppendCeiling::create(&directory.join("ceiling"), length, record_bytes)
+            .context("cannot set up the raw io_uring baseline")
+    }
+
+    /// Applies the command line's removal settings, and small segments in a smoke run.
+    pub fn config(&self, mut config: Config) -> Config {
+        let RemovalPlan { batch, workers } = self.plan.removal;
+        config.removal_batch = batch.unwrap_or(config.removal_batch);
+        config.removal_workers = workers.unwrap_or(config.removal_workers);
+        if self.plan.scale == Scale::Smoke { Config { segment_bytes: SMOKE_FILE_BYTES, ..config } } else { config }
+    }
+
+    /// Opens a store with one log.
+    pub fn open(&self, directory: &Path) -> Result<Subject> {
+        Subject::open(self.config(config(&directory.join("store"))))
+    }
+
+    /// Waits until background writes, such as a new journal's fill, cannot slow down the next window.
+    pub fn settle(&self) -> Result<()> {
+        if self.plan.scale == Scale::Smoke {
+            return self.interrupt.sleep(SETTLE / 8);
+        }
+        self.interrupt.sleep(SETTLE)?;
+        strandline_measure::partitions::wait_for_writes(self.interrupt)
+    }
+}
