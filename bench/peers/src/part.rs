@@ -16,7 +16,7 @@ use std::process::Command;
 use std::time::Duration;
 use strandline_measure::child::send;
 use strandline_measure::strace::mark;
-use strandline_measure::{Interrupt, Producers, Stats, Until, Window, describe, median, mib, noise, process};
+use strandline_measure::{Interrupt, Producers, Until, Window, describe, median, mib, noise, process};
 
 /// Of the time of a window, the part for which the engine is loaded before it.
 const WARM_PART: u32 = 5;

@@ -109,3 +109,16 @@ fn the_journal_size_is_configurable() {
     let journals = std::fs::read_dir(place.path().join("store/journal")).expect("a directory").flatten();
     assert_eq!(Vec::from_iter(journals.map(|file| file.metadata().expect("a file").len())), [3 << 20]);
 }
+
+#[test]
+fn missing_parents_are_created_and_an_empty_tokens_file_is_reported() {
+    let place = tempfile::tempdir().expect("a directory");
+    let tokens = tempfile::NamedTempFile::new_in(&place).expect("a file");
+    let options = ["--listen", "127.0.0.1:0", "--tokens", tokens.path().to_str().expect("text")];
+    let mut command = broker(&place.path().join("a/b"), &options);
+    let mut running = command.stdout(Stdio::piped()).stderr(Stdio::piped()).spawn().expect("run");
+    BufReader::new(running.stdout.take().expect("a pipe")).read_line(&mut String::new()).expect("an address");
+    Command::new("kill").arg(running.id().to_string()).status().expect("kill");
+    let log = String::from_utf8(running.wait_with_output().expect("an end").stderr).expect("text");
+    assert!(place.path().join("a/b/store/manifest").exists() && log.contains("the file has no tokens"), "{log}");
+}

@@ -61,6 +61,26 @@ fn fast_commit_is_detected_without_access_to_the_device() {
 }
 
 #[test]
+fn du_works_beside_an_unreadable_directory() {
+    let place = crate::common::Place::filled("t", 1);
+    let owned = std::process::Command::new("chown")
+        .args(["-R", &NOBODY.to_string()])
+        .arg(place.root().parent().expect("a parent"))
+        .output();
+    if !owned.expect("chown").status.success() {
+        return; // Needs root.
+    }
+    std::os::unix::fs::DirBuilderExt::mode(&mut std::fs::DirBuilder::new(), 0o700)
+        .create(place.root().join("lost+found"))
+        .expect("created");
+    let program = std::fs::File::open(strandline().get_program()).expect("the CLI");
+    let mut du = std::process::Command::new("/proc/self/fd/0");
+    let output =
+        du.stdin(program).uid(NOBODY).gid(NOBODY).arg("--root").arg(place.root()).arg("du").output().expect("run");
+    assert!(output.status.success(), "{output:?}");
+}
+
+#[test]
 fn a_clock_hold_after_two_days_of_downtime_is_a_warning_and_not_a_failure() {
     let root = tempfile::tempdir().expect("a directory");
     let clock = strandline::HostClock::ahead_by(-2 * 86_400_000);
