@@ -32,6 +32,7 @@ const COMPONENTS: [(&str, Names, &[Names]); 4] = [
                 "internal",
                 "limits",
                 "old_data",
+                "fairness",
                 "output",
                 "produce_rules",
                 "producers",

@@ -95,6 +95,7 @@ pub struct Broker {
     /// Fetches that read from the bucket.
     pub(crate) downloads: Semaphore,
     pub(crate) old_data: OldData,
+    pub(crate) fairness: crate::fairness::Fairness,
     /// Bytes of records in Fetch responses.
     pub(crate) bytes_out: AtomicU64,
     unpacking: Arc<Semaphore>,
@@ -187,6 +188,7 @@ impl Broker {
             session_memory: eighths(2),
             oversized_memory: Memory::new(1),
             downloads: Semaphore::new((limits.memory_bytes_max / 4 / limits.fetch_bytes_max.max(1)).clamp(1, 1_024)),
+            fairness: Default::default(),
             old_data: OldData::new(limits.old_bytes_per_second),
             bytes_out: AtomicU64::new(0),
             unpacking: Arc::new(Semaphore::new(UNPACKING_MAX)),

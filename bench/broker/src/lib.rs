@@ -8,6 +8,7 @@ pub mod admin;
 mod api;
 pub mod broker;
 mod errors;
+mod fairness;
 pub mod frame;
 #[doc(hidden)]
 pub mod fuzzing;

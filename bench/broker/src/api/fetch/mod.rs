@@ -32,6 +32,8 @@ const PAUSE_MIN: Duration = Duration::from_millis(1);
 pub(super) struct Fetcher {
     session: Cell<Option<Box<Session>>>,
     batch_bytes: Cell<usize>,
+    /// The last response was cut short, and had only recent records.
+    is_lagging: Cell<bool>,
 }
 
 impl Fetcher {
@@ -57,8 +59,17 @@ impl Fetcher {
         }
 
         let deadline = Instant::now() + Duration::from_millis(request.max_wait_ms.max(0) as u64).min(WAIT_MAX);
-        let reader = Reader { broker, version: frame.version, deadline, batch_bytes: &self.batch_bytes };
-        let (held, Fetched { mut parts, bytes, is_old, .. }) = collect(&reader, &mut session, &request).await;
+        let reader = Reader {
+            broker,
+            version: frame.version,
+            deadline,
+            batch_bytes: &self.batch_bytes,
+            is_lagging: self.is_lagging.get(),
+        };
+        let (held, Fetched { mut parts, bytes, is_old, is_final, .. }) = collect(&reader, &mut session, &request).await;
+        self.is_lagging.set(
+            is_final && bytes > 0 && !parts.iter().filter_map(|part| part.batches.first()).any(crate::old_data::is_old),
+        );
         parts.iter().for_each(|part| session.note_served(part.key, part.error.is_some()));
         // A new partition is listed even without records.
         parts.extend(added.into_iter().map(|key| Part { key, ..Part::default() }));

@@ -50,6 +50,7 @@ pub(super) struct Reader<'a> {
     pub deadline: Instant,
     /// The size of the last batch that was not in memory. A read returns at least one, whatever its share.
     pub batch_bytes: &'a Cell<usize>,
+    pub is_lagging: bool,
 }
 
 fn is_evicted(entry: &Entry) -> bool {
@@ -89,6 +90,7 @@ impl Reader<'_> {
         if fetched.bytes == 0 {
             fetched.first = keys.first().copied();
         }
+        let _priority = self.is_lagging.then(|| self.broker.fairness.prioritize());
         // A damaged local file is read from the bucket too.
         self.read_some(session, &keys, limit, remote_deadline(), &mut fetched).await;
         fetched

@@ -38,6 +38,7 @@ type Outcomes = Vec<(String, Vec<(i32, Outcome)>)>;
 
 /// Hands all batches to the store, and returns the responses to come. They hold nothing of the frames.
 pub(crate) async fn take(broker: &Arc<Broker>, frames: Vec<Frame>) -> Vec<Waiting> {
+    broker.fairness.admit(frames.iter().map(|frame| frame.body.len()).sum()).await;
     let requests = Vec::from_iter(frames.iter().map_while(|frame| frame.decode::<ProduceRequest>().ok()));
     let count = requests.iter().flat_map(|request| &request.topic_data).map(|topic| topic.partition_data.len()).sum();
     let mut turn = Turn { broker, queue: VecDeque::with_capacity(count), outcomes: Vec::with_capacity(count), cost: 0 };

@@ -1,0 +1,76 @@
+//! Keeps bulk producers from outrunning a consumer that has just fallen behind. Its reads from the disk cost more than
+//! those at the tail, so with an equal share of a saturated machine it would never catch up.
+
+use std::time::Duration;
+use tokio::sync::watch;
+use tokio::time::{Instant, sleep_until, timeout};
+
+/// Smaller Produce requests never wait.
+const BULK_BYTES: usize = 256 << 10;
+/// The longest that one waits.
+const WAIT_MAX: Duration = Duration::from_millis(10);
+
+/// The timer's resolution. Reads from memory take less.
+const READ_TIME_MIN: Duration = Duration::from_millis(1);
+
+#[derive(Debug, Default)]
+struct State {
+    reads: usize,
+    /// A response gets as long to reach its consumer as it took to read.
+    sending_until: Option<Instant>,
+}
+
+#[derive(Debug, Default)]
+pub(crate) struct Fairness(watch::Sender<State>);
+
+pub(crate) struct Priority<'a> {
+    state: &'a watch::Sender<State>,
+    started: Instant,
+}
+
+impl Fairness {
+    /// Bulk producers wait while this is held.
+    pub fn prioritize(&self) -> Priority<'_> {
+        self.0.send_modify(|state| state.reads += 1);
+        Priority { state: &self.0, started: Instant::now() }
+    }
+
+    /// Waits until a request of this size may be stored.
+    pub async fn admit(&self, bytes: usize) {
+        let turn = async {
+            let until = self.0.subscribe().wait_for(|state| state.reads == 0).await.ok()?.sending_until?;
+            if until > Instant::now() {
+                sleep_until(until).await;
+            }
+            Some(())
+        };
+        if bytes >= BULK_BYTES {
+            let _ = timeout(WAIT_MAX, turn).await;
+        }
+    }
+}
+
+impl Drop for Priority<'_> {
+    fn drop(&mut self) {
+        let took = self.started.elapsed().min(WAIT_MAX);
+        self.state.send_modify(|state| {
+            state.reads -= 1;
+            state.sending_until = state.sending_until.max((took >= READ_TIME_MIN).then(|| Instant::now() + took));
+        });
+    }
+}
+
+#[test]
+fn only_bulk_requests_wait_and_not_for_ever() {
+    use futures_util::FutureExt;
+    tokio_uring::start(async {
+        let fairness = Fairness::default();
+        let admitted = || [1_000, BULK_BYTES].map(|bytes| fairness.admit(bytes).now_or_never().is_some());
+        let priority = fairness.prioritize();
+        assert_eq!(admitted(), [true, false]);
+        fairness.admit(BULK_BYTES).await;
+        drop(priority);
+        tokio::time::sleep(WAIT_MAX).await;
+        assert_eq!(admitted(), [true, true]);
+    });
+}
