@@ -279,7 +279,7 @@ fn components_import_only_from_lower_layers() {
     }
     let text = "use crate::shard::{Shard, core::Core, segments::Segments};\nuse super::super::writer::Writer;".into();
     let cyclic = Source { path: "engine/src/shard/reader/x.rs".into(), text };
-    assert_eq!(upward_imports(&cyclic, COMPONENTS[0]), ["Shard", "segments", "writer"]);
+    assert_eq!(upward_imports(&cyclic, COMPONENTS[1]), ["Shard", "segments", "writer"]);
 }
 
 #[test]

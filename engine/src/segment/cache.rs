@@ -131,6 +131,7 @@ struct Entries {
     map: BTreeMap<Key, Entry>,
     /// For each `Queue`: its entries, oldest first, and their memory.
     queues: [(BTreeMap<u64, Key>, usize); 3],
+    /// Rises with each insertion, and by the bytes of each allocation.
     ticks: u64,
     /// How many readers a new extent waits for.
     readers: u32,
@@ -217,6 +218,12 @@ impl Entries {
         let consumed = capacity / if self.readers > 1 { CONSUMED_FRACTION } else { UNSHARED_FRACTION };
         for (queue, most) in [(Queue::Consumed, consumed), (Queue::New, capacity / 8 * 3)] {
             while self.queue(queue).1 > most && self.evict(queue, capacity).is_some() {}
+        }
+        // A reader that reaches the tail cache abandons its read-ahead, which would otherwise pile up.
+        self.ticks += length as u64;
+        let abandoned = self.ticks.saturating_sub(capacity as u64);
+        while self.queue(Queue::New).0.range(..abandoned).next().is_some() && self.evict(Queue::New, capacity).is_some()
+        {
         }
         let pool = self.pool.clone()?;
         loop {

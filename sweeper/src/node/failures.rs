@@ -57,21 +57,7 @@ impl Node {
         let store = &self.store;
         let counters = store.counters();
         let mut all = Problems::default();
-        let Pressure { stage, free, marks, .. } = store.pressure();
-        let low = |what: &str, mark: u64| {
-            let needed = bytes(mark.saturating_add(mark / 4));
-            [format!(
-                "{what}: {} free, {needed} needed. Free space or tighten retention; `strandline du` shows usage.",
-                bytes(free)
-            )]
-        };
-        match stage {
-            Stage::Hard => {
-                all.add("disk_full", low("Appends are rejected because the disk is almost full", marks.hard))
-            }
-            Stage::Soft => all.add("disk_filling", low("The disk is filling up", marks.soft)),
-            Stage::Calm => {}
-        }
+        add_pressure(&mut all, store.pressure());
         if counters.shards_gone > 0 {
             all.add("shard_gone", ["A shard thread has died and its logs reject requests: check the log and restart."]);
         }
@@ -139,7 +125,7 @@ impl Node {
     fn describe_read(&self, segment: &SegmentId, offset: Offset, error: &ReadError) -> String {
         let advice = match error {
             ReadError::Disk { source, .. } if source.is_about_key() => {
-                "Run `strandline verify`. Restore the key from a backup, or from the bucket with `strandline repair --apply`"
+                "Run `strandline verify`, and look for the key in a backup"
             }
             ReadError::Disk { .. } if self.store.tiers().is_used() => {
                 "Run `strandline verify --remote`; `strandline trim` skips what is lost"
@@ -169,6 +155,21 @@ impl Node {
             false
         };
         self.store.failed_reads().into_iter().filter(is_uncured).take(NAMES_MAX).for_each(drop);
+    }
+}
+
+fn add_pressure(all: &mut Problems, Pressure { stage, free, marks, .. }: Pressure) {
+    let low = |what: &str, mark: u64| {
+        let needed = bytes(mark.saturating_add(mark / 4));
+        [format!(
+            "{what}: {} free, {needed} needed. Free space or tighten retention; `strandline du` shows usage.",
+            bytes(free)
+        )]
+    };
+    match stage {
+        Stage::Hard => all.add("disk_full", low("Appends are rejected because the disk is almost full", marks.hard)),
+        Stage::Soft => all.add("disk_filling", low("The disk is filling up", marks.soft)),
+        Stage::Calm => {}
     }
 }
 

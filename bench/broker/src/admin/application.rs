@@ -69,7 +69,8 @@ impl Application for BrokerAdmin {
                 ResponseError::CoordinatorNotAvailable => (Exit::Failed, "disk"),
                 _ => (Exit::Refused, "broker_refused"),
             };
-            OpsError::new(exit, code, format!("the broker refused: {error}"))
+            let hint = if code == "disk" { "; the disk may be full or failing: run `strandline doctor`" } else { "" };
+            OpsError::new(exit, code, format!("the broker refused: {error}{hint}"))
         })
     }
 }

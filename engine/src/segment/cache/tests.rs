@@ -106,3 +106,14 @@ fn one_repeated_read_does_not_make_a_scan_wait_for_another_reader() {
     let cached: usize = fixture.cached.cache.entries.borrow().queues.iter().map(|(_, bytes)| bytes).sum();
     assert!(cached <= FILE_BYTES / 2, "{cached} bytes");
 }
+
+#[test]
+fn an_abandoned_extent_goes_once_the_cache_has_turned_over() {
+    let fixture = Fixture::new(CAPACITY);
+    let is_cached = || fixture.cached.cache.entries.borrow_mut().find(fixture.cached.key, Position(0)).is_some();
+    drive(&fixture.disk, fixture.read(0, 100));
+    fixture.scan(STEP..CAPACITY / 2);
+    assert!(is_cached());
+    fixture.scan(CAPACITY..2 * CAPACITY);
+    assert!(!is_cached());
+}

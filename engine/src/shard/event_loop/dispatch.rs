@@ -106,12 +106,8 @@ impl<D: Disk> Shard<D> {
             Command::Timestamps { logs, answer, admitted } => admitted.answer(answer, Ok(timestamps(core, &logs))),
             Command::ListLogs { answer, admitted } => admitted.answer(answer, Ok(core.logs.ids())),
             Command::FindLog { log, answer, admitted } => {
-                let found = core
-                    .logs
-                    .find(&log)
-                    .ok()
-                    .map(|number| OpenedLog { number, shared: core.logs[number].shared.clone() });
-                admitted.answer(answer, Ok(found));
+                let opened = |number| OpenedLog { number, shared: core.logs[number].shared.clone() };
+                admitted.answer(answer, Ok(core.logs.find(&log).ok().map(opened)));
             }
             Command::Keys { change, answer, admitted } => keys::start(&core.cx, change, answer, admitted),
             Command::Uploading { log, segment } => note_upload(core, &log, segment),

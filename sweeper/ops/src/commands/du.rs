@@ -74,7 +74,7 @@ impl Du {
         let bucket = cli.settings().ok().and_then(|settings| settings.bucket().cloned());
         let view = bucket.into_iter().fold(View::open(root)?, View::with_bucket);
         let picture = view.read()?;
-        let mut usage = Usage { keys: key_usage::measure(&view, &picture)?, ..usage(root, &view, &picture)? };
+        let mut usage = Usage { keys: key_usage::measure(root, &view, &picture)?, ..usage(root, &view, &picture)? };
         if usage.pending_removal_bytes > 0 {
             usage.pending_removal_age_ms = pending_age_ms(root);
         }

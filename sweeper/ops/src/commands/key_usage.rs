@@ -34,10 +34,9 @@ pub(super) struct KeyUsage {
     logical_bytes: u64,
 }
 
-/// Empty if the store has no keys.
-pub(super) fn measure(view: &View, picture: &Picture) -> Result<Vec<KeyUsage>, ViewError> {
-    let keys = view.keys()?.keys;
-    Ok(if keys.is_empty() { Vec::new() } else { measure_logs(view, &picture.logs, &keys) })
+/// Empty if the store has never had keys.
+pub(super) fn measure(root: &Path, view: &View, picture: &Picture) -> Result<Vec<KeyUsage>, ViewError> {
+    Ok(if has_keys(root) { measure_logs(view, &picture.logs, &view.keys()?.keys) } else { Vec::new() })
 }
 
 /// Describes damaged key files, and the keys without a file that `topics` need, or all topics if there are none.
