@@ -38,8 +38,8 @@ pub fn open(kind: Kind, directory: &Path, case: Case, records: usize) -> Result<
         let store = Strandline::builder(directory.join("store")).retention_bytes(limit).open()?;
         Logs::Strandline { logs: store.create_topic("events", case.logs as u32, &Policy::default())?, _store: store }
     } else {
-        // It purges and recycles files only above this size.
-        let config = Config { purge_threshold: ReadableSize::gb(3), ..Config::default() };
+        // It purges and recycles files only above this size. With prefilled ones, it starts in that steady state.
+        let config = Config { purge_threshold: ReadableSize::gb(3), prefill_for_recycle: true, ..Config::default() };
         let raft = Arc::new(Raft::with_config(directory, config, case.logs, true)?);
         let (requests, queue) = mpsc::channel();
         let [writer, purger] = [raft.clone(), raft.clone()];
@@ -56,7 +56,9 @@ fn group_commit(raft: &Raft, queue: &mpsc::Receiver<Request>, logs: usize) -> Re
     let mut indexes = vec![0_u64; logs];
     let mut batch = LogBatch::default();
     for first in queue {
-        let added = [first].into_iter().chain(queue.try_iter()).map(|(log, mut entry, waiter)| {
+        // Later requests wait for the next commit, so that the tasks and this thread overlap.
+        let requests = Vec::from_iter([first].into_iter().chain(queue.try_iter()));
+        let added = requests.into_iter().map(|(log, mut entry, waiter)| {
             indexes[log] += 1;
             entry.value[..INDEX_BYTES].copy_from_slice(&indexes[log].to_le_bytes());
             batch.add_entries::<Indexed>(group(log), &[entry]).map(|()| (waiter, indexes[log]))
