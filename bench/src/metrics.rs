@@ -41,7 +41,7 @@ metrics! {
     PeakP99 "peak_p99_us" "99th percentile latency at that rate",
     Offered "offered_per_second" "Scheduled records per second",
     Sustained "sustained_records_per_second" "The highest rate tried at which nothing was rejected or expired unread",
-    Traffic "disk_mib_per_second" "Bytes read from and written to the disk",
+    Traffic "written_mib_per_second" "Bytes written to the disk",
     Throttled "throttled_percent" "Share of all trials in which appends were delayed until space was reclaimed",
     ShardCpu "shard_cpu_percent" "CPU use of the shard's thread",
     Turnovers "turnovers" "How often the appends replaced the data that the size limits retain",

@@ -134,8 +134,8 @@ impl Day<'_> {
         let time = Duration::from_secs_f64(records as f64 / rate);
         let is_over = AtomicBool::new(false);
         let before = self.appended();
-        let usage =
-            || [process::disk_read_bytes() + process::disk_written_bytes(), process::thread_seconds("strandline-0")];
+        // Reads do not count: the catch-up reader takes whatever bandwidth is left.
+        let usage = || [process::disk_written_bytes(), process::thread_seconds("strandline-0")];
         let usage_before = usage();
         let (trial, backlog, read_bytes, samples) = std::thread::scope(|scope| {
             let table = scope.spawn(|| self.update_table(rate, &is_over));
