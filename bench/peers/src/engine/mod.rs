@@ -139,10 +139,10 @@ impl Kind {
 
     /// Opens it in an empty directory, with files ready to be used again where it uses files again.
     pub fn open(self, directory: &Path, setting: Setting, interrupt: &Interrupt) -> Result<Box<dyn Engine>> {
-        if let (Layout::Partitions(case), Mode::Service(records)) = (setting.layout, setting.mode) {
-            return service::open(self, directory, case, records);
-        }
         let backend = if self.has_ring() { strandline::Backend::Uring } else { strandline::Backend::Posix };
+        if let (Layout::Partitions(case), Mode::Service(records)) = (setting.layout, setting.mode) {
+            return service::open(self, directory, case, records, backend);
+        }
         Ok(match self {
             Kind::Strandline | Kind::StrandlinePosix => match setting.layout {
                 Layout::Native => Box::new(ours::Ours::open(directory, setting, backend)?),

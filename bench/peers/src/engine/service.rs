@@ -2,7 +2,7 @@
 
 use super::raft::{Indexed, Raft, group};
 use super::{Engine, Kind};
-use anyhow::{Context as _, Result, bail, ensure};
+use anyhow::{Context as _, Result, bail};
 use futures_util::future::{select, try_join_all};
 use futures_util::{StreamExt, stream::FuturesUnordered};
 use protobuf::well_known_types::BytesValue;
@@ -10,6 +10,7 @@ use raft_engine::{Command, Config, LogBatch, ReadableSize};
 use std::sync::{Arc, mpsc};
 use std::time::{Duration, Instant};
 use std::{cell::RefCell, path::Path, pin::pin};
+use strandline::Backend;
 use strandline_embed::{Log, Policy, Record, Strandline};
 use strandline_measure::{Until, Window, partitions::Case};
 use tokio::sync::{oneshot, watch};
@@ -31,11 +32,11 @@ struct Service {
     records: usize,
 }
 
-pub fn open(kind: Kind, directory: &Path, case: Case, records: usize) -> Result<Box<dyn Engine>> {
-    ensure!(kind != Kind::StrandlinePosix, "service runs with default settings only");
+pub fn open(kind: Kind, directory: &Path, case: Case, records: usize, backend: Backend) -> Result<Box<dyn Engine>> {
     let limit = (RETAINED_BYTES / case.logs) as u64;
     let logs = if kind.is_ours() {
-        let store = Strandline::builder(directory.join("store")).retention_bytes(limit).open()?;
+        let builder = Strandline::builder(directory.join("store")).retention_bytes(limit);
+        let store = builder.configure(move |config| config.backend = backend).open()?;
         Logs::Strandline { logs: store.create_topic("events", case.logs as u32, &Policy::default())?, _store: store }
     } else {
         // It purges and recycles files only above this size. With prefilled ones, it starts in that steady state.
@@ -140,10 +141,12 @@ impl Engine for Service {
         let bytes = self.records * value.len();
         let (load, started) = (until.appending(bytes), Instant::now());
         let (window, consumed) = (RefCell::new(window), RefCell::new(0));
-        let producer = async |task: usize| {
-            let (mut pick, mut now) = (self.case.picker(task), Instant::now());
+        let pick = RefCell::new(self.case.picker(0)); // All tasks run on this thread.
+        let producer = async |_| {
+            let mut now = Instant::now();
             while load.claim(now - started) {
-                self.logs.append(pick(), value, self.records).await?;
+                let log = pick.borrow_mut()();
+                self.logs.append(log, value, self.records).await?;
                 now = window.borrow_mut().completed(now, self.records as u64, bytes as u64);
             }
             anyhow::Ok(())
