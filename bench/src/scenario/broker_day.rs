@@ -151,7 +151,8 @@ impl Day<'_> {
             let read_bytes = reader.join().expect("the reader panicked")?;
             anyhow::Ok((trial?, backlog, read_bytes, sampler.join().expect("the sampler panicked")?))
         })?;
-        let [traffic, shard] = [0, 1].map(|index| (usage()[index] - usage_before[index]) / trial.window.seconds());
+        let usage_after = usage();
+        let [traffic, shard] = [0, 1].map(|index| (usage_after[index] - usage_before[index]) / trial.window.seconds());
         let largest = |value: fn(&Sample) -> f64| samples.iter().map(value).fold(0.0, f64::max);
         let mut figures = Figures::from([
             (Metric::Offered, rate),

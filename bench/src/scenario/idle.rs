@@ -23,7 +23,6 @@ pub fn run(context: &Context<'_>) -> Result<Outcome> {
     let outcome = context.rounds(CASE, |rounds| {
         // Marks of resting logs and successors in the making are no idleness yet.
         context.settle()?;
-        context.settle()?;
         let mut window = Window::new();
         // No ceiling takes its half of the time.
         window.timed(|_| context.interrupt.sleep(context.plan.window() * 2))?;

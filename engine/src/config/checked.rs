@@ -139,9 +139,7 @@ impl CheckedConfig {
     }
 
     /// The largest payload that fits a commit and the queue. It is at least `batch_bytes_max`.
-    #[doc(hidden)]
-    #[must_use]
-    pub fn stored_batch_bytes_max(&self) -> u32 {
+    pub(crate) fn stored_batch_bytes_max(&self) -> u32 {
         let commit = self.commit_bytes_max as usize / BLOCK * BLOCK - 2 * BLOCK - HEADER_BYTES;
         commit.min(self.outstanding_bytes_max).min(crate::format::batch::PAYLOAD_BYTES_MAX as usize) as u32
     }

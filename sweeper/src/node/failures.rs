@@ -10,7 +10,6 @@ use std::sync::Mutex;
 use std::time::{Duration, Instant};
 use strandline::id::SegmentId;
 use strandline::pending::block_until;
-use strandline::policy::FORMAT_3_LEVEL;
 use strandline::{AppendError, Offset, Pressure, ReadError, Reading, Stage};
 
 /// The most names or errors that one kind of problem lists.
@@ -61,7 +60,7 @@ impl Node {
         if counters.shards_gone > 0 {
             all.add("shard_gone", ["A shard thread has died and its logs reject requests: check the log and restart."]);
         }
-        if store.config().key_provider().is_some() && store.policies().stored().levels.fields < FORMAT_3_LEVEL {
+        if super::has_unusable_key(store) {
             all.add(
                 "encryption_unavailable",
                 ["Encryption needs format 3, so appends are rejected: run `strandline upgrade --finalize`."],

@@ -158,8 +158,14 @@ impl Exclusive<'_> {
         Ok(())
     }
 
+    /// Removes a topic on the node's own account, and audits that.
+    pub fn discard(&self, topic: &Topic) -> Result<()> {
+        let remove = || self.remove(topic, ACTOR);
+        self.store.audited_as(ACTOR, remove, |_, base| super::audit_event("topic_deleted", topic, base)).map(drop)
+    }
+
     /// Deletes a topic's logs, keys and own policy.
-    pub fn remove(&self, topic: &Topic, actor: &str) -> Result<()> {
+    fn remove(&self, topic: &Topic, actor: &str) -> Result<()> {
         self.store.delete_topic(topic)?;
         lock(&self.shared.segment_bytes).remove(topic);
         // A log that was created meanwhile belongs to a new topic.
@@ -185,11 +191,7 @@ impl Exclusive<'_> {
     pub fn settle(&self, topic: &Topic) -> Result<()> {
         let policies = self.store.policies().stored();
         if intent::is_deleting(&policies, topic) {
-            self.store.audited_as(
-                ACTOR,
-                || self.remove(topic, ACTOR),
-                |_, base| super::audit_event("topic_deleted", topic, base),
-            )?;
+            self.discard(topic)?;
         }
         let Some(mut creation) = intent::creation(&policies, topic) else { return Ok(()) };
         let logs = self.logs(topic)?;

@@ -66,13 +66,18 @@ fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
     mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
+/// Whether a key is set although the store's format has no encryption.
+fn has_unusable_key(store: &Store) -> bool {
+    store.config().key_provider().is_some() && store.policies().stored().levels.fields < FORMAT_3_LEVEL
+}
+
 impl Node {
     /// Opens or creates a store, with its parent directories, and [recovers](Node::recover) it. Follow with
     /// [`Node::start`].
     pub fn open(options: Options) -> Result<Node> {
         create_directories(&options.clone().check().map_err(OpenError::from)?.root)?;
         let store = Arc::new(Store::open_with(options)?);
-        if store.config().key_provider().is_some() && store.policies().stored().levels.fields < FORMAT_3_LEVEL {
+        if has_unusable_key(&store) {
             store.policies().note_enforced(); // Or closing would warn of a missing sweeper.
             return Err(Reason::NotFinalized.because(
                 "encryption needs format 3: run `strandline upgrade --finalize` first, or unset encryption.key_file",

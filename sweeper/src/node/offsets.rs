@@ -13,7 +13,7 @@ use serde::{Deserialize, Serialize};
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::sync::{Arc, Mutex};
 use strandline::pending::{block_on, unblock};
-use strandline::{Log, LogId, Offset, RangeNumber, Rows, StoredRecord};
+use strandline::{Log, LogId, Offset, RangeNumber, Rows, StoredRecord, Topic};
 
 const GROUPS_MAX: usize = 10_000;
 const GROUP_BYTES_MAX: usize = 1 << 10;
@@ -168,6 +168,14 @@ impl Node {
 
     fn offsets_table(&self) -> Option<Arc<Materialized<Groups>>> {
         lock(&self.shared.offsets.state).table.clone()
+    }
+
+    /// The changes for [`Node::commit`] that move a group to these offsets, by partition.
+    #[doc(hidden)]
+    pub fn offset_changes(&self, topic: &Topic, offsets: &BTreeMap<u32, u64>) -> Result<Vec<(Log, Option<Committed>)>> {
+        let logs = self.find_all(topic, offsets.keys().copied().filter_map(RangeNumber::new))?;
+        let change = |log: &Log| (log.clone(), Some(Committed::new(offsets[&log.id().range.get()] as i64)));
+        Ok(logs.iter().map(change).collect())
     }
 
     /// Durably commits all of a group's positions or none. `None` deletes one.

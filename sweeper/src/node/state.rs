@@ -35,12 +35,7 @@ impl Node {
                 if !self.store.lacks_master_key() && !error.is_retryable() =>
             {
                 tracing::warn!(%error, "cannot read {STATE_TOPIC}; rebuilding it from the logs");
-                let topic = internal::topic(STATE_TOPIC);
-                self.store.audited_as(
-                    ACTOR,
-                    || node.remove(&topic, ACTOR),
-                    |_, base| super::audit_event("topic_deleted", &topic, base),
-                )?;
+                node.discard(&internal::topic(STATE_TOPIC))?;
                 RawRows::new()
             }
             rows => rows?,

@@ -1,8 +1,7 @@
 //! Gives the admin service the broker's consumer groups.
 
 use crate::broker::Broker;
-use strandline::{Log, RangeNumber};
-use strandline_sweeper::node::{Committed, NewPolicy};
+use strandline_sweeper::node::NewPolicy;
 
 use kafka_protocol::ResponseError;
 use std::collections::BTreeMap;
@@ -53,15 +52,9 @@ impl Application for BrokerAdmin {
 
     fn commit_offsets(&self, group: &str, topic: &Topic, offsets: &BTreeMap<u32, u64>) -> Result<(), OpsError> {
         let node = &self.broker.node;
-        let logs = node.find_all(topic, offsets.keys().copied().filter_map(RangeNumber::new))?;
-        let change = |log: &Log| (log.clone(), Some(Committed::new(offsets[&log.id().range.get()] as i64)));
+        let changes = node.offset_changes(topic, offsets)?;
         // Without a generation, the coordinator accepts a commit only for a group without members.
-        let result = self.runtime.block_on(self.broker.groups.commit(
-            node,
-            group,
-            ("", None, -1),
-            &Vec::from_iter(logs.iter().map(change)),
-        ));
+        let result = self.runtime.block_on(self.broker.groups.commit(node, group, ("", None, -1), &changes));
         result.map_err(|error| {
             let (exit, code) = match error {
                 ResponseError::UnknownMemberId | ResponseError::IllegalGeneration => (Exit::Refused, "group_active"),

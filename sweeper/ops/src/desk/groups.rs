@@ -6,11 +6,10 @@ use crate::topic_text::show;
 use chrono::DateTime;
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
-use strandline::RangeNumber;
 use strandline::audit::{self, AuditRecord};
 use strandline::pending::block_on;
 use strandline::{Audited, Log, Time, Topic};
-use strandline_sweeper::node::{Committed, audit_event};
+use strandline_sweeper::node::audit_event;
 
 /// A consumer group.
 #[derive(Debug, Default, Serialize, Deserialize)]
@@ -92,9 +91,7 @@ impl Desk {
             return application.commit_offsets(group, topic, offsets);
         }
         let node = self.node();
-        let logs = node.find_all(topic, offsets.keys().copied().filter_map(RangeNumber::new))?;
-        let change = |log: &Log| (log.clone(), Some(Committed::new(offsets[&log.id().range.get()] as i64)));
-        Ok(block_on(node.commit(group, &Vec::from_iter(logs.iter().map(change))))?)
+        Ok(block_on(node.commit(group, &node.offset_changes(topic, offsets)?))?)
     }
 
     fn check_resettable(&self, group: &str) -> Result<(), OpsError> {
