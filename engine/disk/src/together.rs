@@ -5,18 +5,21 @@ use crate::error::DiskError;
 use crate::handle::Directory;
 use crate::transfer;
 use futures_channel::oneshot;
+use futures_util::future::{Either, select};
+use futures_util::lock::Mutex;
 use std::cell::RefCell;
 use std::rc::Rc;
 
 /// Syncs of one directory, shared by the tasks of one thread. Clones share it.
 #[derive(Clone, Debug, Default)]
-pub struct Together(Rc<RefCell<Shared>>);
+pub struct Together(Rc<Shared>);
 
 #[derive(Debug, Default)]
 struct Shared {
-    /// Somebody syncs for all: since when, those who come wait here for the next one.
-    is_syncing: bool,
-    waiting: Vec<oneshot::Sender<Result<(), DiskError>>>,
+    /// Held by the caller that syncs for all.
+    leader: Mutex<()>,
+    /// The callers that the next sync serves.
+    waiting: RefCell<Vec<oneshot::Sender<Result<(), DiskError>>>>,
 }
 
 impl Together {
@@ -25,41 +28,19 @@ impl Together {
     /// # Errors
     /// A failed sync is reported to all its waiters and is not retried.
     pub async fn sync<D: Disk>(&self, disk: &D, directory: &Directory) -> Result<(), DiskError> {
-        let (tell, told) = oneshot::channel();
-        let begins = {
-            let mut shared = self.0.borrow_mut();
-            shared.waiting.push(tell);
-            !std::mem::replace(&mut shared.is_syncing, true)
-        };
-        if begins {
-            let _ends = Ends(self);
-            loop {
-                let waiting = std::mem::take(&mut self.0.borrow_mut().waiting);
-                if waiting.is_empty() {
-                    break;
-                }
-                let result = transfer::sync_directory(disk, directory).await;
-                for tell in waiting {
-                    // Who does not wait any more needs no answer.
-                    let _ = tell.send(result.clone());
-                }
+        // A caller leads only the sync that it needs, or a steady stream of others would keep it forever.
+        let _leader = loop {
+            let (sender, response) = oneshot::channel();
+            self.0.waiting.borrow_mut().push(sender);
+            match select(response, self.0.leader.lock()).await {
+                Either::Left((Ok(result), _)) => return result,
+                Either::Left((Err(oneshot::Canceled), _)) => {} // Its leader was dropped.
+                Either::Right((leader, _)) => break leader,
             }
-        }
-        match told.await {
-            Ok(result) => result,
-            // Whoever synced for all was dropped on the way: this one syncs for itself.
-            Err(_) => transfer::sync_directory(disk, directory).await,
-        }
-    }
-}
-
-/// Lets somebody else begin, also when the one who synced is dropped on the way.
-struct Ends<'a>(&'a Together);
-
-impl Drop for Ends<'_> {
-    fn drop(&mut self) {
-        let mut shared = self.0.0.borrow_mut();
-        shared.is_syncing = false;
-        shared.waiting.clear();
+        };
+        let waiting = self.0.waiting.take();
+        let result = transfer::sync_directory(disk, directory).await;
+        waiting.into_iter().for_each(|sender| drop(sender.send(result.clone())));
+        result
     }
 }

@@ -76,3 +76,36 @@ fn whoever_is_dropped_while_it_syncs_for_all_leaves_nobody_waiting() {
     drop(first);
     assert_eq!(drive(&disk, second), Ok(()));
 }
+
+#[test]
+fn later_callers_do_not_hold_up_the_first() {
+    let world = SimWorld::new(1);
+    world.keep_trace(true);
+    let disk = world.open();
+    let together = Together::default();
+    let caller = async |count: usize| {
+        for _ in 0..count {
+            together.sync(&disk, &disk.root()).await.expect("a sync");
+        }
+        syncs(&world)
+    };
+    assert_eq!(drive(&disk, join_all([caller(1), caller(10)])), [1, 11]);
+}
+
+#[test]
+fn the_callers_of_a_dropped_leader_share_the_next_syncs() {
+    let world = SimWorld::new(1);
+    world.keep_trace(true);
+    let disk = world.open();
+    let together = Together::default();
+    let root = disk.root();
+    let mut context = std::task::Context::from_waker(std::task::Waker::noop());
+    let mut callers = Vec::from_iter((0..10).map(|_| Box::pin(together.sync(&disk, &root))));
+    // The second leader has taken all the others on.
+    for _ in 0..2 {
+        assert!(callers.iter_mut().all(|caller| caller.as_mut().poll(&mut context).is_pending()));
+        drop(callers.remove(0));
+    }
+    assert_eq!(drive(&disk, join_all(callers)), vec![Ok(()); 8]);
+    assert_eq!(syncs(&world), 4);
+}
