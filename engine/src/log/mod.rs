@@ -5,6 +5,7 @@ pub mod backlog;
 pub mod eviction;
 pub mod faults;
 pub mod flight;
+pub mod footprint;
 mod gate;
 mod health;
 mod idle;

@@ -89,3 +89,19 @@ impl PayloadPool {
         }
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_a_large_buffer_that_is_mostly_empty_is_trimmed() {
+        for (capacity, length, kept) in [(1 << 20, 100, 100), (1 << 20, 1 << 18, 1 << 20), (4096, 100, 4096)] {
+            let mut payload = Vec::with_capacity(capacity);
+            payload.resize(length, 7);
+            let payload = trimmed(payload);
+            assert_eq!(payload.capacity(), kept);
+            assert_eq!(payload, vec![7; length]);
+        }
+    }
+}

@@ -2,7 +2,7 @@
 
 use super::pins::Pins;
 use super::tail_cache::TailCache;
-use super::waiters::{Waiters, wake_all};
+use super::waiters::{Waiters, WakeList};
 use crate::batch::StoredBatch;
 use crate::id::{LogId, Offset};
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
@@ -88,9 +88,9 @@ impl Shared {
     }
 
     pub fn wake_followers(&self) {
-        let mut wakers = Vec::new();
-        self.waiters.take(&mut wakers);
-        wake_all(&mut wakers);
+        let mut list = WakeList::default();
+        self.waiters.take(&mut list);
+        list.wake();
     }
 
     /// Records a truncation. Call it after publishing the new bounds and before the next append, or a reader with the

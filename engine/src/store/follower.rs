@@ -4,6 +4,7 @@ use super::log::{Log, ReadOptions};
 use crate::error::ReadError;
 use crate::id::Offset;
 use crate::log::Shared;
+use crate::log::footprint::Footprint;
 use crate::log::waiters::WaiterKey;
 use crate::pending::{block_on, block_until};
 use crate::shard::protocol::{ReadAnswer, ReadBatches};
@@ -13,7 +14,6 @@ use std::future::poll_fn;
 use std::sync::{Arc, Mutex, PoisonError};
 use std::task::{Context, Poll, ready};
 use std::time::{Duration, Instant};
-use strandline_disk::prefetch::{prefetch_bytes, prefetch_for_write};
 
 const STREAM_READ_BYTES: usize = 1 << 20;
 
@@ -95,8 +95,10 @@ impl Follower {
     /// Moves back over records that were read but not used. Unlike a seek, it hides no truncation.
     #[doc(hidden)]
     pub fn rewind(&mut self, offset: Offset) {
-        self.position = self.position.min(offset);
-        self.exhausted_at = None;
+        if offset < self.position {
+            self.position = offset;
+            self.exhausted_at = None;
+        }
     }
 
     /// Waits for the next batches and returns about `bytes` of them, at least one.
@@ -208,13 +210,14 @@ impl Follower {
     pub(super) fn poll_ready(&mut self, context: &Context<'_>) -> Poll<()> {
         let shared = &self.log.shared;
         shared.prefetch_for_read();
+        let [page, batch] = self.addresses;
+        let footprint = Footprint { task: context.waker().data().addr(), log: Arc::as_ptr(shared).addr(), page, batch };
         if !self.is_idle() {
-            let [page, batch] = self.addresses.map(std::ptr::without_provenance::<u8>);
-            prefetch_for_write(page, 64);
-            prefetch_bytes(batch, 192);
+            footprint.prefetch_batch();
             return Poll::Ready(());
         }
-        let key = shared.waiters.register(self.registration.0.as_ref().map(|(_, key)| *key), context.waker().clone());
+        let previous = self.registration.0.as_ref().map(|(_, key)| *key);
+        let key = shared.waiters.register(previous, context.waker().clone(), footprint);
         self.registration.0.get_or_insert_with(|| (shared.clone(), key)).1 = key;
         if self.is_idle() { Poll::Pending } else { Poll::Ready(()) }
     }

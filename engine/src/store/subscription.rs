@@ -133,7 +133,8 @@ impl<K: Clone + Eq + Hash> Subscription<K> {
 
     fn poll_ready(&mut self, context: &Context<'_>) -> Poll<Vec<K>> {
         let waiting = Signals { moved: Vec::new(), task: Some(context.waker().clone()) };
-        let signals = std::mem::replace(&mut *lock(&self.signals), waiting);
+        let mut signals = std::mem::replace(&mut *lock(&self.signals), waiting);
+        signals.moved.sort_unstable(); // Logs are woken in no useful order.
         for index in signals.moved {
             self.mark(index);
         }

@@ -1,8 +1,8 @@
 //! Readers at the end of a log, and what appends cost beside them.
 
 use crate::fixture::*;
-use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering::Relaxed};
+use std::sync::{Arc, Mutex};
 use std::task::{Context, Wake, Waker};
 use strandline::{Config, Offset, ReadError, Subscription};
 use strandline_disk::sim::{Times, What};
@@ -47,6 +47,26 @@ fn recent_batches_need_no_shard_and_held_ones_neither_change_nor_stall_appends()
 }
 
 #[test]
+fn held_batches_of_direct_writes_outlive_their_eviction() {
+    let config = Config {
+        sync: strandline::SyncMode::Dsync,
+        tail_cache_bytes: 128 << 10,
+        batch_bytes_max: 32 << 10,
+        commit_bytes_max: 256 << 10,
+        segment_bytes: 1 << 20,
+        ..config()
+    };
+    let mut sim = Sim::new(roomy(config), 1);
+    let mut held = Vec::new();
+    for offset in 0..40 {
+        sim.append(0, 20_000).expect("an append");
+        held.extend(sim.logs[0].read(Offset(offset), 1).try_take().expect("a cache hit").expect("a read").batches);
+    }
+    assert!(sim.logs[0].read(Offset(0), 1).try_take().is_none(), "the cache is bounded");
+    assert_eq!(serials(&held), sim.histories[0].sent);
+}
+
+#[test]
 fn the_batches_of_a_failed_write_are_never_read() {
     let mut sim = read_once(2);
     let full = What::Errno(strandline_disk::Errno::NOSPC);
@@ -87,6 +107,32 @@ fn a_subscription_is_woken_once_and_returns_only_the_logs_that_moved() {
     assert_eq!(sim.wait(subscription.ready()), [3, 0, 1]);
     let reads = [0, 1].map(|log| sim.wait(subscription.get_mut(&log).expect("a member").next_available(1)));
     assert!(matches!(reads, [Err(ReadError::OutOfRange { .. }), Err(ReadError::Deleted { .. })]), "{reads:?}");
+}
+
+/// Polls as soon as it is woken, as a task on another core may. It drops its subscription once that is ready.
+struct EagerTask(Mutex<Option<Subscription<()>>>);
+
+impl Wake for EagerTask {
+    fn wake(self: Arc<Self>) {
+        let waker = Waker::from(self.clone());
+        self.0.lock().expect("no panic").take_if(|subscription| {
+            std::pin::pin!(subscription.ready()).poll(&mut Context::from_waker(&waker)).is_ready()
+        });
+    }
+}
+
+#[test]
+fn a_follower_at_the_high_watermark_is_woken_once_a_truncation_below_it_is_visible() {
+    let mut sim = read_once(1);
+    sim.commit(&[0], 2);
+    sim.wait(sim.logs[0].set_high_watermark(Some(Offset(2)))).expect("a watermark");
+    let mut subscription = Subscription::new();
+    subscription.insert((), sim.logs[0].follower(Offset(2)));
+    let task = Arc::new(EagerTask(Mutex::new(Some(subscription))));
+    task.wake_by_ref();
+    assert!(task.0.lock().expect("no panic").is_some());
+    sim.truncate(0, 1);
+    assert!(task.0.lock().expect("no panic").is_none());
 }
 
 #[test]

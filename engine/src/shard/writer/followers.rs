@@ -2,11 +2,10 @@
 //! commit is on the disk and not ahead of its producers.
 
 use crate::log::Log;
-use crate::log::waiters::wake_all;
-use std::task::Waker;
+use crate::log::waiters::WakeList;
 
 #[derive(Default)]
-pub struct Followers(Vec<Waker>);
+pub struct Followers(WakeList);
 
 impl Followers {
     /// Publishes a log's bounds now, and keeps its followers to be woken.
@@ -21,7 +20,7 @@ impl Followers {
     }
 
     pub fn wake(&mut self) {
-        wake_all(&mut self.0);
+        self.0.wake();
     }
 }
 
