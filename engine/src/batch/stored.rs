@@ -170,6 +170,12 @@ impl StoredBatch {
         Some(self.header.uncompressed_bytes & !ENCRYPTED).filter(|bytes| *bytes != 0)
     }
 
+    /// The size of the payload once the store has decompressed it. A foreign batch stays as it is.
+    #[must_use]
+    pub fn decoded_bytes(&self) -> usize {
+        self.uncompressed_bytes().filter(|_| self.unpacked.is_some()).map_or(self.payload.len(), |bytes| bytes as usize)
+    }
+
     /// The key that the payload is encrypted with. Only a [`View`](crate::view::View) without it returns such a batch.
     #[must_use]
     pub fn key(&self) -> Option<KeyId> {

@@ -96,7 +96,7 @@ impl Table {
             if read.next == from {
                 break; // At the high watermark.
             }
-            read.batches.iter().for_each(|batch| apply(batch, from, rows, &mut applied));
+            read.batches.into_iter().for_each(|batch| apply(&batch, from, rows, &mut applied));
         }
         self.follower.check_truncation()?;
         Ok(applied)
@@ -109,7 +109,7 @@ impl Table {
     pub async fn next(&mut self, rows: &mut impl Rows) -> Result<Applied, ReadError> {
         let (from, mut applied) = (self.position(), Applied::default());
         let read = self.follower.next(READ_BYTES).await?;
-        read.batches.iter().for_each(|batch| apply(batch, from, rows, &mut applied));
+        read.batches.into_iter().for_each(|batch| apply(&batch, from, rows, &mut applied));
         Ok(applied)
     }
 

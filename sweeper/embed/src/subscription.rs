@@ -7,6 +7,9 @@ use std::hash::Hash;
 use std::time::Duration;
 use strandline::Offset;
 
+/// Well above `READ_BYTES`, since what exceeds it is read again.
+const DECODED_BYTES_MAX: usize = 16 << 20;
+
 /// Positions in many logs, under keys of your choice. One wait returns those with new records, and idle logs cost it nothing.
 ///
 /// ```
@@ -67,8 +70,8 @@ impl<K: Clone + Eq + Hash> Subscription<K> {
         self.followers.ready().await
     }
 
-    /// The next batches of a log, up to 1 MiB. There are none at its end, or for an unknown key. An error does not move
-    /// the position.
+    /// The next batches of a log, up to 1 MiB as stored and 16 MiB decompressed. There are none at its end, or for an
+    /// unknown key. An error does not move the position.
     pub fn read(&mut self, key: &K) -> Result<Vec<Entries>> {
         strandline::pending::block_on(self.read_async(key))
     }
@@ -78,7 +81,10 @@ impl<K: Clone + Eq + Hash> Subscription<K> {
         let Some(follower) = self.followers.get_mut(key) else { return Ok(Vec::new()) };
         let from = follower.position();
         let mut batches = Vec::new();
-        for batch in follower.next_available(READ_BYTES).await?.batches {
+        let mut read = follower.next_available(READ_BYTES).await?;
+        read.limit_decoded(DECODED_BYTES_MAX);
+        follower.rewind(read.next);
+        for batch in read.batches {
             match Entries::decode(&batch, &(from.0..u64::MAX)) {
                 Ok(entries) => batches.extend((entries.len() > 0).then_some(entries)),
                 Err(error) => {

@@ -201,3 +201,23 @@ fn batches_and_subscriptions_start_at_the_exact_offset_and_share_their_bytes() -
     assert_eq!(subscription.remove(&1), Some(6));
     Ok(())
 }
+
+#[test]
+fn a_subscription_decompresses_a_bounded_amount_per_read() -> Test {
+    let directory = tempfile::tempdir()?;
+    let log = builder(directory.path()).open()?.log("t", 0)?;
+    let value = vec![0; 512 << 10];
+    for _ in 0..40 {
+        let mut batch = log.batch().compressed(Codec::Lz4);
+        batch.push(&Record { value: Some(&value), ..Record::default() })?;
+        log.append_batch(batch)?;
+    }
+    let mut subscription = strandline_embed::Subscription::new();
+    subscription.insert((), &log, 0);
+    for offsets in [0..31, 31..40] {
+        assert_eq!(subscription.ready(Some(Duration::ZERO)).len(), 1);
+        let entries = subscription.read(&())?.into_iter().flatten();
+        assert_eq!(Vec::from_iter(entries.map(|entry| entry.offset())), Vec::from_iter(offsets));
+    }
+    Ok(())
+}

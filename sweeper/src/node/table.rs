@@ -91,14 +91,16 @@ impl<R: Rows + Default> Materialized<R> {
             };
             let position = {
                 let mut view = lock(&self.view);
-                for record in read.batches.iter().flat_map(|batch| batch.records().map_while(|record| record.ok())) {
-                    match (record.key, record.value) {
-                        _ if record.offset != view.position => continue,
-                        (Some(key), Some(_)) => view.rows.put(key, &record),
-                        (Some(key), None) => view.rows.remove(key),
-                        (None, _) => {}
+                for batch in read.batches {
+                    for record in batch.records().map_while(|record| record.ok()) {
+                        match (record.key, record.value) {
+                            _ if record.offset != view.position => continue,
+                            (Some(key), Some(_)) => view.rows.put(key, &record),
+                            (Some(key), None) => view.rows.remove(key),
+                            (None, _) => {}
+                        }
+                        view.position = record.offset.plus(1);
                     }
-                    view.position = record.offset.plus(1);
                 }
                 view.position
             };

@@ -92,7 +92,7 @@ fn first_at(log: &Log, time_ms: i64) -> Result<Option<(Offset, i64)>, ReadError>
     let (mut from, mut bytes) = (log.offset_at(Time::Client(time_ms)).wait()?, 1);
     loop {
         let read = log.read(from, bytes).wait()?;
-        let found = read.batches.iter().find_map(|batch| first_of(batch, from, time_ms));
+        let found = read.batches.into_iter().find_map(|batch| first_of(&batch, from, time_ms));
         if found.is_some() || read.next <= from {
             return Ok(found);
         }

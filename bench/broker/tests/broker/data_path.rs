@@ -205,3 +205,20 @@ fn a_large_batch_on_disk_is_not_starved_by_a_busy_partition() {
     produce_to(client, 1);
     assert_eq!(listed(&client.ask(12, &request).expect("a response")), [(0, true), (1, true)]);
 }
+
+#[test]
+fn a_fetch_counts_the_compressed_batches_of_an_application_at_the_size_that_it_sends() {
+    use strandline::{Codec, RangeNumber, Record, Store, Topic};
+    let directory = tempfile::tempdir().expect("a directory");
+    let store = Store::open(config(directory.path())).expect("a store");
+    let log = store.log(&Topic::new("t").expect("a name"), RangeNumber::default()).expect("a log");
+    for _ in 0..5 {
+        let mut batch = log.batch();
+        batch.push(&Record { value: Some(&vec![0; 300_000]), ..Record::default() }).expect("a record");
+        log.append_blocking(batch.build_compressed(Codec::Lz4).expect("a batch")).expect("an append");
+    }
+    store.close().expect("a clean close");
+    let broker = start(directory.path());
+    let batches = [0, 3].map(|from| fetch(&mut broker.client(), "t", from).records.expect("records").len() / 300_000);
+    assert_eq!(batches, [3, 2]);
+}

@@ -17,6 +17,21 @@ pub struct ReadBatches {
 }
 
 impl ReadBatches {
+    /// Drops the batches beyond `bytes` of [decoded size](StoredBatch::decoded_bytes), but never the first, and moves `next`
+    /// back to them. A read limits only stored bytes, so call this before decompressing all of it at once.
+    pub fn limit_decoded(&mut self, bytes: usize) {
+        let mut total = 0;
+        let fitting = self.batches.iter().take_while(|batch| {
+            total += batch.decoded_bytes();
+            total <= bytes
+        });
+        let count = fitting.count().max(1);
+        if count < self.batches.len() {
+            self.next = self.batches[count - 1].end();
+            self.batches.truncate(count);
+        }
+    }
+
     pub(crate) fn cut(&mut self, offset: Offset, limit: Offset) {
         let count = self.batches.partition_point(|batch| batch.end() <= limit);
         self.next = self.batches.get(count).map_or(self.next, StoredBatch::first).min(limit).max(offset);

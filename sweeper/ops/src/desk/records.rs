@@ -44,7 +44,8 @@ impl Desk {
             let mut next = from.max(log.earliest());
             if next < log.latest() {
                 match log.read(next, RESPONSE_BYTES / ranges.len()).wait() {
-                    Ok(read) => {
+                    Ok(mut read) => {
+                        read.limit_decoded(RESPONSE_BYTES / ranges.len());
                         let segments = log.stats().wait()?.segments;
                         for batch in &read.batches {
                             let holder = segments.iter().rfind(|segment| segment.base <= batch.first());

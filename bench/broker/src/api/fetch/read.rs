@@ -174,7 +174,7 @@ impl Reader<'_> {
     }
 
     fn add(&self, fetched: &mut Fetched, key: usize, entry: &Entry, read: ReadAnswer, bytes_max: usize) {
-        let read = match read {
+        let mut read = match read {
             Ok(read) => read,
             Err(ReadError::Overloaded { .. }) => return,
             Err(error) => return fetched.fail(key, errors::of_read(&error)),
@@ -182,7 +182,9 @@ impl Reader<'_> {
         if self.version < 10 && read.batches.iter().any(|batch| batch.is_foreign() && batch.codec() == Codec::Zstd) {
             return fetched.fail(key, ResponseError::UnsupportedCompressionType);
         }
-        let bytes: usize = read.batches.iter().map(|batch| batch.payload().len()).sum();
+        // Batches that an application compressed are sent uncompressed.
+        read.limit_decoded(bytes_max);
+        let bytes: usize = read.batches.iter().map(StoredBatch::decoded_bytes).sum();
 
         if bytes > bytes_max && fetched.first != Some(key) && fetched.bytes > 0 {
             fetched.is_final = true;
