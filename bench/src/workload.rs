@@ -101,8 +101,9 @@ impl Workload<'_> {
         std::thread::scope(|scope| {
             let consumers: Vec<_> =
                 (0..consumers).map(|_| scope.spawn(|| self.consume(ends.clone(), &is_over, watch))).collect();
-            let appended = window.timed(|window| schedule.follow(window, start).map(|count| unserved = count));
-            is_over.store(true, Relaxed);
+            let appended = strandline_measure::set_after(&is_over, || {
+                window.timed(|window| schedule.follow(window, start).map(|count| unserved = count))
+            });
             let ended = Instant::now();
             consumers
                 .into_iter()

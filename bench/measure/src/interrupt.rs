@@ -53,3 +53,10 @@ impl Interrupt {
         self.check()
     }
 }
+
+/// Runs `work` and then sets `flag`, even after a panic. A thread scope would otherwise wait forever for those that poll it.
+pub fn set_after<T>(flag: &AtomicBool, work: impl FnOnce() -> T) -> T {
+    let result = std::panic::catch_unwind(std::panic::AssertUnwindSafe(work));
+    flag.store(true, Ordering::Release);
+    result.unwrap_or_else(|panic| std::panic::resume_unwind(panic))
+}

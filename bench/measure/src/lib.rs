@@ -19,7 +19,7 @@ pub mod workdir;
 
 pub use closed_loop::{Producers, Until};
 pub use host::Host;
-pub use interrupt::Interrupt;
+pub use interrupt::{Interrupt, set_after};
 pub use load::Load;
 pub use random::{Skew, noise};
 pub use stats::{Stats, median, mib};

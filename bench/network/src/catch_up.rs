@@ -79,8 +79,7 @@ fn window(address: SocketAddr, (readers, end): (usize, i64), pace: Pace) -> Resu
             Ok(())
         };
         let threads: Vec<_> = (0..readers).map(|_| scope.spawn(reading)).collect();
-        let done = paced::produce(address, NEW, 1, pace, &mut produced);
-        is_over.store(true, Ordering::Relaxed);
+        let done = strandline_measure::set_after(&is_over, || paced::produce(address, NEW, 1, pace, &mut produced));
         let joined =
             threads.into_iter().map(|thread| thread.join().unwrap_or_else(|panic| std::panic::resume_unwind(panic)));
         joined.fold(done, Result::and)

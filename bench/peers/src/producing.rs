@@ -4,7 +4,7 @@ use crate::engine::Engine;
 use anyhow::Result;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
-use strandline_measure::{Producers, Until, Window};
+use strandline_measure::{Producers, Until, Window, set_after};
 
 /// Between two times at which an engine gives up what is old.
 const TIDY_EVERY: Duration = Duration::from_millis(100);
@@ -20,13 +20,14 @@ pub fn produce(
     let over = AtomicBool::new(false);
     std::thread::scope(|scope| {
         let tidying = scope.spawn(|| tidy_until(engine, &over));
-        let produced = window.timed(|window| match producers {
-            Producers::Threads(threads) => {
-                until.appending(value.len()).threads(threads, window, |thread| move || engine.append(thread, value))
-            }
-            Producers::Outstanding(depth) => engine.outstanding(depth, value, until, window),
+        let produced = set_after(&over, || {
+            window.timed(|window| match producers {
+                Producers::Threads(threads) => {
+                    until.appending(value.len()).threads(threads, window, |thread| move || engine.append(thread, value))
+                }
+                Producers::Outstanding(depth) => engine.outstanding(depth, value, until, window),
+            })
         });
-        over.store(true, Ordering::Relaxed);
         tidying.thread().unpark();
         produced.and(tidying.join().expect("housekeeping does not panic"))
     })

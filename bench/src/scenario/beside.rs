@@ -31,11 +31,7 @@ pub fn append_beside<T: Send>(
     let (mut window, mut done, over) = (Window::new(), None, AtomicBool::new(false));
     subject.timed(&mut window, |window| {
         std::thread::scope(|scope| {
-            let worker = scope.spawn(|| {
-                let done = work();
-                over.store(true, Ordering::Release);
-                done
-            });
+            let worker = scope.spawn(|| strandline_measure::set_after(&over, work));
             append(context, subject, window, || !over.load(Ordering::Acquire))?;
             done = Some(worker.join().expect("the work does not panic")?);
             Ok(())

@@ -142,8 +142,7 @@ impl Day<'_> {
             let orphans = scope.spawn(|| self.subject.empty_orphans(ORPHANS).map(drop));
             let reader = scope.spawn(|| catch_up(&self.history, &is_over));
             let sampler = scope.spawn(|| self.sample(before, watch, &is_over));
-            let trial = self.load.run_watched(rate, CONSUMERS, time, watch);
-            is_over.store(true, Relaxed);
+            let trial = strandline_measure::set_after(&is_over, || self.load.run_watched(rate, CONSUMERS, time, watch));
             let ended = Instant::now();
             self.subject.wait_for_removal(self.load.interrupt)?;
             let backlog = ended.elapsed();

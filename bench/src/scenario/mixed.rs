@@ -83,8 +83,9 @@ fn append_beside_readers(
     let appended = std::thread::scope(|scope| {
         let tail = scope.spawn(|| tail.timed(|window| follow(&subject.lanes()[0], end, &shared, window)));
         let cold = scope.spawn(|| cold.timed(|window| scan(&subject.lanes()[1], cold_records, &shared, window)));
-        let appended = append(context, subject, time, |end| shared.durable.store(end, Ordering::Release));
-        shared.over.store(true, Ordering::Release);
+        let appended = strandline_measure::set_after(&shared.over, || {
+            append(context, subject, time, |end| shared.durable.store(end, Ordering::Release))
+        });
         for reader in [tail, cold] {
             reader.join().expect("a reader does not panic")?;
         }

@@ -84,8 +84,9 @@ fn turn_over(context: &Context<'_>, subject: &Subject, root: &Path, until: Until
                 }
                 Ok(())
             });
-            let appended = keep_in_flight(subject.lanes(), &value, IN_FLIGHT, until, window, |_| {});
-            over.store(true, Ordering::Release);
+            let appended = strandline_measure::set_after(&over, || {
+                keep_in_flight(subject.lanes(), &value, IN_FLIGHT, until, window, |_| {})
+            });
             sweeper.join().expect("a sweeper does not panic").and(appended)
         })
     })?;
