@@ -24,6 +24,7 @@ mod parameters;
 mod policies;
 mod policy_changes;
 mod reattach;
+mod reexports;
 mod repair;
 mod serve;
 mod snapshots;

@@ -1,0 +1,13 @@
+//! Released paths whose items have moved to other crates. This file must keep compiling.
+
+#![expect(unused_imports, reason = "the imports are the check")]
+
+use strandline_ops::kafka::batch::{BatchHeader, HEADER_BYTES, RecordError, append_time_ms, place};
+use strandline_ops::kafka::codec::{pack, unpack};
+use strandline_ops::kafka::entry::{Entries, Entry, headers};
+use strandline_ops::kafka::layout::{KafkaLayout, UNPACKED_BYTES_MAX};
+use strandline_ops::kafka::own::{batch, filler, with_gaps};
+use strandline_ops::kafka::{BatchHeader as _, Entries as _, Entry as _, HEADER_BYTES as _, RecordError as _};
+use strandline_ops::kafka::{Seen, decompress, look, normalize};
+
+const _: [fn(u64) -> String; 2] = [strandline_ops::text::bytes, strandline_ops::text::duration];
