@@ -20,6 +20,8 @@ pub const PIPELINE_BYTES: usize = 128 << 10;
 const PAD_FROM_BYTES: usize = 16 * BLOCK;
 /// From this size on, the batches of a direct write are cached in their producers' buffers instead of a copy.
 const ADOPT_FROM_BYTES: usize = 16 << 10;
+/// Batches of this size wake the shard during a commit, if enough are in flight for another frame.
+const WAKE_FROM_BYTES: usize = 4 << 10;
 
 impl Writer {
     /// Adds the log's queued batches to the open frame and to its backlog, or a mark if it has none.
@@ -31,7 +33,8 @@ impl Writer {
         }
         let space = self.journal.space();
         let (count, length) = select_batches(log, space.len());
-        self.demand.pipelining |= are_large(count, length);
+        let fills_another = self.router.outstanding() >= 2 * PIPELINE_BYTES && length >= count * WAKE_FROM_BYTES;
+        self.demand.pipelining |= are_large(count, length) || fills_another;
         let mut flight =
             encode_batches(cx, log, count, space, self.spare_lists.pop().unwrap_or_default(), |_, _, payload| {
                 self.spent.push(payload)

@@ -49,6 +49,10 @@ impl Router {
         self.outstanding = bytes.max(self.outstanding - self.outstanding / 32);
     }
 
+    pub fn outstanding(&self) -> usize {
+        self.outstanding
+    }
+
     /// Whether a write of its own costs less than writing the log's queued batches twice.
     fn is_direct_cheaper(&self, log: &Log<Admitted>) -> bool {
         let queued = log.appends.queued_bytes();
