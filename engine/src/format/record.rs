@@ -139,6 +139,7 @@ pub fn encode(payload: &mut Vec<u8>, delta: u32, record: &Record<'_>) {
     }
 }
 
+#[inline]
 fn length_or_absent(bytes: Option<&[u8]>) -> u32 {
     bytes.map_or(ABSENT, |bytes| bytes.len() as u32)
 }
@@ -185,7 +186,7 @@ impl<'a> Records<'a> {
         self.rest.rest().len()
     }
 
-    #[inline]
+    #[inline(always)]
     fn read(&mut self) -> Result<StoredRecord<'a>, &'static str> {
         let length = self.rest.length().ok_or("length")?;
         let body = length.checked_sub(4).and_then(|body| self.rest.bytes(body)).ok_or("length")?;
@@ -201,7 +202,9 @@ impl<'a> Records<'a> {
         let key = read_optional(&mut body, key_length).ok_or("key length")?;
         let value = read_optional(&mut body, value_length).ok_or("value length")?;
         let headers = Headers { rest: body, left: count };
-        headers.check()?;
+        if count > 0 || !body.rest().is_empty() {
+            headers.check()?;
+        }
         self.delta_min = delta.saturating_add(1);
         Ok(StoredRecord { offset: self.first.plus(delta), timestamp_ms, key, value, headers })
     }
@@ -210,7 +213,7 @@ impl<'a> Records<'a> {
 impl<'a> Iterator for Records<'a> {
     type Item = Result<StoredRecord<'a>, DecodeError>;
 
-    #[inline]
+    #[inline(always)]
     fn next(&mut self) -> Option<Self::Item> {
         if self.is_over {
             return None;
@@ -244,7 +247,7 @@ pub struct Headers<'a> {
 
 impl<'a> Headers<'a> {
     /// Walks over all headers once, so that handing them out later cannot fail.
-    #[inline]
+    #[inline(never)]
     fn check(mut self) -> Result<(), &'static str> {
         while let Some(left) = self.left.checked_sub(1) {
             self.read().ok_or("headers")?;

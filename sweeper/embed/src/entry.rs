@@ -12,21 +12,22 @@ struct Fields {
     timestamp_ms: i64,
     /// Where the record starts in the payload. Its key and value follow its fixed fields.
     start: usize,
-    key_bytes: Option<u32>,
-    value_bytes: Option<u32>,
+    /// Lengths, or -1 for none. With `Option`s, an entry is moved in pieces, which stalls the loads that follow.
+    key_bytes: isize,
+    value_bytes: isize,
 }
 
 impl Fields {
     #[inline]
     fn key(&self) -> Option<Range<usize>> {
         let start = self.start + RECORD_HEADER_BYTES;
-        Some(start..start + self.key_bytes? as usize)
+        Some(start..start + usize::try_from(self.key_bytes).ok()?)
     }
 
     #[inline]
     fn value(&self) -> Option<Range<usize>> {
-        let start = self.start + RECORD_HEADER_BYTES + self.key_bytes.unwrap_or(0) as usize;
-        Some(start..start + self.value_bytes? as usize)
+        let start = self.start + RECORD_HEADER_BYTES + self.key_bytes.max(0) as usize;
+        Some(start..start + usize::try_from(self.value_bytes).ok()?)
     }
 }
 
@@ -106,8 +107,8 @@ impl Entries {
                     offset: record.offset.0,
                     timestamp_ms: record.timestamp_ms.unwrap_or(batch.store_time_ms() as i64),
                     start,
-                    key_bytes: record.key.map(|key| key.len() as u32),
-                    value_bytes: record.value.map(|value| value.len() as u32),
+                    key_bytes: record.key.map_or(-1, |key| key.len() as isize),
+                    value_bytes: record.value.map_or(-1, |value| value.len() as isize),
                 });
             }
         }

@@ -55,16 +55,22 @@ impl Follow {
     /// The next record, without importing a `StreamExt`. Cancel-safe.
     #[inline]
     pub async fn next(&mut self) -> Option<Result<Entry>> {
-        poll_fn(
-            #[inline]
-            |context| self.poll_next_unpin(context),
-        )
-        .await
+        if self.is_drained()
+            && let Err(error) = poll_fn(|context| self.poll_fill(context)).await
+        {
+            return Some(Err(error));
+        }
+        self.entries.as_mut()?.next().map(Ok)
     }
 
     /// The rest of the current batch, or the next one. It is never empty. Cancel-safe.
     pub async fn next_batch(&mut self) -> Option<Result<Entries>> {
         poll_fn(|context| self.poll_fill(context)).await.map(|()| self.entries.take()).transpose()
+    }
+
+    #[inline]
+    fn is_drained(&self) -> bool {
+        self.entries.as_ref().is_none_or(|entries| entries.len() == 0)
     }
 
     /// Leaves at least one record in `entries`, unless the stream ends.
@@ -80,7 +86,7 @@ impl Follow {
 
     #[inline]
     fn poll_decode(&mut self, context: &mut Context<'_>) -> Poll<Result<()>> {
-        while self.entries.as_ref().is_none_or(|entries| entries.len() == 0) {
+        while self.is_drained() {
             // A stream that waits holds no buffer.
             self.entries = None;
             if let Some(batch) = self.batches.next().filter(|batch| batch.first().0 < self.offsets.end) {
@@ -112,7 +118,7 @@ impl Stream for Follow {
 
     #[inline]
     fn poll_next(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<Option<Result<Entry>>> {
-        if self.entries.as_ref().is_none_or(|entries| entries.len() == 0) {
+        if self.is_drained() {
             ready!(self.poll_fill(context))?;
         }
         Poll::Ready(self.entries.as_mut().and_then(Entries::next).map(Ok))
