@@ -34,13 +34,13 @@ type Queued = (Waiting, OwnedSemaphorePermit);
 const END_WAIT: Duration = Duration::from_secs(5);
 
 /// Serves a client until it leaves, breaks the rules, or the broker stops.
-pub(super) async fn serve(broker: Arc<Broker>, line: Line, peer: SocketAddr, mut stop: watch::Receiver<bool>) {
+pub(super) async fn serve(broker: Arc<Broker>, line: &Line, peer: SocketAddr, mut stop: watch::Receiver<bool>) {
     let (queue, queued) = mpsc::channel(broker.limits.requests_max);
-    let mut writing = std::pin::pin!(write(&line, queued, &broker));
+    let mut writing = std::pin::pin!(write(line, queued, &broker));
     let end = tokio::select! {
         // Reading first lets a request that it queues be served in the same poll.
         biased;
-        end = read(&broker, (&line, peer), queue, &mut stop) => end,
+        end = read(&broker, (line, peer), queue, &mut stop) => end,
         end = &mut writing => end.err(),
     };
     let end = match end {

@@ -127,10 +127,13 @@ impl Worker {
                 .and_then(|stream| Line::new(stream, self.tls.as_ref()))
             {
                 Ok(line) => {
-                    let serving = Box::pin(connection::serve(self.broker.clone(), line, peer, self.stops.clone()));
+                    let broker = self.broker.clone();
+                    let stops = self.stops.clone();
                     tasks.spawn_local(async move {
-                        serving.await;
+                        Box::pin(connection::serve(broker, &line, peer, stops)).await;
+                        // In this order, since the client may reconnect as soon as the socket closes.
                         drop(place);
+                        drop(line);
                     });
                 }
                 Err(end) => tracing::warn!(%peer, %end, "cannot set up connection"),

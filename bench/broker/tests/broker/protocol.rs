@@ -545,3 +545,15 @@ fn whoever_breaks_a_limit_loses_his_connection_and_nobody_elses() {
     assert!(!answers(&mut broker.client()), "one too many");
     assert!(answers(&mut good));
 }
+
+#[test]
+fn a_closed_connection_no_longer_counts_against_the_limit() {
+    let place = tempfile::tempdir().expect("a directory");
+    let broker = start_with(place.path(), Limits { connections_max: 1, ..Limits::default() });
+    for round in 0..2_000 {
+        let mut client = broker.client();
+        assert!(answers(&mut client), "refused in round {round}");
+        client.stream.shutdown(std::net::Shutdown::Write).expect("shut down");
+        assert_eq!(client.stream.read(&mut [0]).expect("closed by the broker"), 0);
+    }
+}
