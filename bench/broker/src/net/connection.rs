@@ -51,7 +51,6 @@ pub(super) async fn serve(broker: Arc<Broker>, line: &Line, peer: SocketAddr, mu
     if let Some(end) = end.filter(|end| !matches!(end, End::Left)) {
         tracing::debug!(%peer, %end, "connection closed");
     }
-    line.close().await;
 }
 
 /// Reads requests and takes them. It always ends with a reason.

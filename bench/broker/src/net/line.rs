@@ -94,10 +94,22 @@ impl Line {
 
     /// Ends it, with the reason where TLS has one.
     pub(crate) async fn close(&self) {
+        self.close_by(Instant::now() + FAREWELL_MAX).await;
+    }
+
+    /// Waits briefly for the socket to have space for TLS's `close_notify`.
+    pub(crate) async fn wait_until_closable(&self) {
+        if self.tls.is_some() {
+            let _ = tokio::time::timeout(FAREWELL_MAX, self.stream.writable()).await;
+        }
+    }
+
+    /// As [`Line::close`]. It tries one write even if the deadline has passed.
+    pub(crate) async fn close_by(&self, deadline: Instant) {
         if let Some(tls) = &self.tls {
             tls.borrow_mut().send_close_notify();
             // Who does not listen any more misses nothing.
-            let _ = self.flush(tls, Instant::now() + FAREWELL_MAX).await;
+            let _ = self.flush(tls, deadline).await;
         }
     }
 }

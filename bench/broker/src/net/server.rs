@@ -12,6 +12,7 @@ use std::time::Duration;
 use tokio::sync::{OwnedSemaphorePermit, mpsc};
 use tokio::sync::{Semaphore, watch};
 use tokio::task::{JoinSet, LocalSet, spawn_local};
+use tokio::time::Instant;
 
 /// How long connections are waited for when the broker stops.
 const END_WAIT: Duration = Duration::from_secs(6);
@@ -131,9 +132,10 @@ impl Worker {
                     let stops = self.stops.clone();
                     tasks.spawn_local(async move {
                         Box::pin(connection::serve(broker, &line, peer, stops)).await;
-                        // In this order, since the client may reconnect as soon as the socket closes.
+                        line.wait_until_closable().await;
+                        // In this order, since the client may reconnect as soon as it sees the close.
                         drop(place);
-                        drop(line);
+                        line.close_by(Instant::now()).await;
                     });
                 }
                 Err(end) => tracing::warn!(%peer, %end, "cannot set up connection"),

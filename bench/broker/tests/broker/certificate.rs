@@ -34,6 +34,13 @@ impl Certificate {
 
     /// A connection that is encrypted, to whoever has this certificate.
     pub fn connect(&self, address: SocketAddr) -> StreamOwned<ClientConnection, TcpStream> {
+        let name = ServerName::try_from("127.0.0.1").expect("a name");
+        let session = ClientConnection::new(self.client(), name).expect("a session");
+        StreamOwned::new(session, TcpStream::connect(address).expect("a connection"))
+    }
+
+    /// The settings of a client that trusts it.
+    pub fn client(&self) -> Arc<ClientConfig> {
         let mut roots = RootCertStore::empty();
         let pem = std::fs::read(&self.certificate).expect("a file");
         roots.add(rustls::pki_types::CertificateDer::from_pem_slice(&pem).expect("a certificate")).expect("a root");
@@ -42,8 +49,6 @@ impl Certificate {
             .expect("versions")
             .with_root_certificates(roots)
             .with_no_client_auth();
-        let name = ServerName::try_from("127.0.0.1").expect("a name");
-        let session = ClientConnection::new(Arc::new(config), name).expect("a session");
-        StreamOwned::new(session, TcpStream::connect(address).expect("a connection"))
+        Arc::new(config)
     }
 }

@@ -172,3 +172,24 @@ fn pem_files_may_have_a_byte_order_mark_but_not_be_huge() {
     let error = strandline_broker::net::tls::load(&made.certificate, &made.key).expect_err("too large").to_string();
     assert!(error.contains("exceeds the limit"), "{error}");
 }
+
+#[test]
+fn a_tls_connection_no_longer_counts_against_the_limit_after_its_close_notify() {
+    let place = tempfile::tempdir().expect("a directory");
+    let certificate = certificate::make(place.path());
+    let limits = Limits { connections_max: 1, ..Limits::default() };
+    let broker = start_guarded(&place.path().join("store"), limits, None, Some(certificate.server()));
+    let mut client = Client::over(certificate.connect(broker.address));
+    let config = certificate.client();
+    for round in 0..500 {
+        client.stream.sock.set_nodelay(true).expect("set");
+        assert!(client.ask(0, &ApiVersionsRequest::default()).is_ok(), "refused in round {round}");
+        // Prepared first, so that the reconnect follows the close at once.
+        let name = "127.0.0.1".try_into().expect("a name");
+        let session = rustls::ClientConnection::new(config.clone(), name).expect("a session");
+        client.stream.sock.shutdown(std::net::Shutdown::Write).expect("shut down");
+        assert_eq!(client.stream.read(&mut [0]).expect("a close_notify"), 0);
+        let socket = TcpStream::connect(broker.address).expect("a connection");
+        client = Client::over(rustls::StreamOwned::new(session, socket));
+    }
+}
