@@ -32,7 +32,7 @@ pub struct Log<A> {
     pub backlog: Backlog,
     pub health: Health,
     pub gate: OperationGate,
-    /// Whether its pages are listed in the tail cache. Until a log is first read, its backlog is enough.
+    /// Whether all its pages are listed in the tail cache. Until a log is first read, its backlog is enough.
     pub is_cached: Cell<bool>,
     /// What other threads see.
     pub shared: Arc<Shared>,

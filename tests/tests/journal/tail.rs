@@ -200,3 +200,23 @@ fn a_full_segment_is_sealed_with_one_write_that_may_fail_or_be_torn() {
     sim.commit(&[0], 2);
     sim.check_moments().expect("all records");
 }
+
+#[test]
+fn small_direct_writes_among_other_logs_are_cached_only_once_the_log_was_read() {
+    let config = Config {
+        tail_cache_bytes: 4 << 20,
+        batch_bytes_max: 128 << 10,
+        commit_bytes_max: 256 << 10,
+        segment_bytes: 1 << 20,
+        ..config()
+    };
+    let mut sim = Sim::new(roomy(config).journal_bytes(8 << 20), 8);
+    for (offset, is_cached) in [(0, false), (1, true)] {
+        for append in Vec::from_iter((0..8).map(|log| sim.send(log, 80_000))) {
+            sim.finish(append).expect("an append");
+        }
+        assert_eq!(sim.logs[4].read(Offset(offset), 1).try_take().is_some(), is_cached, "offset {offset}");
+        sim.check().expect("the records");
+    }
+    sim.assert_durable();
+}

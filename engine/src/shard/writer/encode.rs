@@ -20,6 +20,8 @@ pub const PIPELINE_BYTES: usize = 128 << 10;
 const PAD_FROM_BYTES: usize = 16 * BLOCK;
 /// From this size on, the batches of a direct write are cached in their producers' buffers instead of a copy.
 const ADOPT_FROM_BYTES: usize = 16 << 10;
+/// A smaller direct write among other logs is cached only if its log was read. Caching it slows the journalled ones.
+const CACHE_UNREAD_FROM_BYTES: usize = 192 << 10;
 /// Batches of this size wake the shard during a commit, if enough are in flight for another frame.
 const WAKE_FROM_BYTES: usize = 4 << 10;
 
@@ -88,7 +90,8 @@ impl Writer {
             None => active_of(&mut log.segments).begin_write(cx.disk.pool(), length + mark_bytes)?,
         };
         // No backlog serves reads of these batches.
-        let is_cached = count > 0 && cx.config.tail_cache_bytes > 0;
+        let is_worth_caching = log.is_cached.get() || is_alone || length >= CACHE_UNREAD_FROM_BYTES;
+        let is_cached = is_worth_caching && count > 0 && cx.config.tail_cache_bytes > 0;
         let adopts = is_cached && length >= count * ADOPT_FROM_BYTES;
         let mut pages = SmallVec::<[Page; 4]>::new();
         let staged = self.spare_lists.pop().unwrap_or_default();
@@ -104,7 +107,6 @@ impl Writer {
         }
         for page in pages {
             self.write_back.pages.pool.clock += page.bytes.as_slice().len() as u64;
-            log.is_cached.set(true);
             log.shared.tail.push(page.clone());
             self.write_back.pages.retire(number, true, page);
         }
