@@ -34,13 +34,11 @@ impl Certificate {
 
     /// A connection that is encrypted, to whoever has this certificate.
     pub fn connect(&self, address: SocketAddr) -> StreamOwned<ClientConnection, TcpStream> {
-        let name = ServerName::try_from("127.0.0.1").expect("a name");
-        let session = ClientConnection::new(self.client(), name).expect("a session");
-        StreamOwned::new(session, TcpStream::connect(address).expect("a connection"))
+        StreamOwned::new(self.session(), TcpStream::connect(address).expect("a connection"))
     }
 
-    /// The settings of a client that trusts it.
-    pub fn client(&self) -> Arc<ClientConfig> {
+    /// A client session that trusts it.
+    pub fn session(&self) -> ClientConnection {
         let mut roots = RootCertStore::empty();
         let pem = std::fs::read(&self.certificate).expect("a file");
         roots.add(rustls::pki_types::CertificateDer::from_pem_slice(&pem).expect("a certificate")).expect("a root");
@@ -49,6 +47,7 @@ impl Certificate {
             .expect("versions")
             .with_root_certificates(roots)
             .with_no_client_auth();
-        Arc::new(config)
+        let name = ServerName::try_from("127.0.0.1").expect("a name");
+        ClientConnection::new(Arc::new(config), name).expect("a session")
     }
 }

@@ -180,13 +180,11 @@ fn a_tls_connection_no_longer_counts_against_the_limit_after_its_close_notify() 
     let limits = Limits { connections_max: 1, ..Limits::default() };
     let broker = start_guarded(&place.path().join("store"), limits, None, Some(certificate.server()));
     let mut client = Client::over(certificate.connect(broker.address));
-    let config = certificate.client();
     for round in 0..500 {
         client.stream.sock.set_nodelay(true).expect("set");
         assert!(client.ask(0, &ApiVersionsRequest::default()).is_ok(), "refused in round {round}");
         // Prepared first, so that the reconnect follows the close at once.
-        let name = "127.0.0.1".try_into().expect("a name");
-        let session = rustls::ClientConnection::new(config.clone(), name).expect("a session");
+        let session = certificate.session();
         client.stream.sock.shutdown(std::net::Shutdown::Write).expect("shut down");
         assert_eq!(client.stream.read(&mut [0]).expect("a close_notify"), 0);
         let socket = TcpStream::connect(broker.address).expect("a connection");
