@@ -20,7 +20,7 @@ pub const PIPELINE_BYTES: usize = 128 << 10;
 const PAD_FROM_BYTES: usize = 16 * BLOCK;
 /// From this size on, the batches of a direct write are cached in their producers' buffers instead of a copy.
 const ADOPT_FROM_BYTES: usize = 16 << 10;
-/// A smaller direct write among other logs is cached only if its log was read. Caching it slows the journalled ones.
+/// A smaller direct write among other logs is cached only if its log was read. That saves memory.
 const CACHE_UNREAD_FROM_BYTES: usize = 192 << 10;
 /// Batches of this size wake the shard during a commit, if enough are in flight for another frame.
 const WAKE_FROM_BYTES: usize = 4 << 10;
