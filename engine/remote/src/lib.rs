@@ -17,6 +17,7 @@
 mod bucket;
 mod directory;
 mod errors;
+mod retry;
 mod settings;
 
 pub use settings::Remote;

@@ -2,6 +2,7 @@
 
 use crate::bucket::{ObjectBucket, Target};
 use crate::directory::Directory;
+use crate::retry::RetryingConnector;
 use object_store::aws::{AmazonS3Builder, AmazonS3ConfigKey, Checksum};
 use object_store::local::LocalFileSystem;
 use object_store::path::Path;
@@ -187,7 +188,7 @@ impl Remote {
             reason = "ring has no post-quantum key exchange, but the alternative takes minutes to build"
         )]
         let _ = rustls::crypto::ring::default_provider().install_default();
-        let builder = builder.with_bucket_name(name).with_retry(RetryConfig {
+        let builder = builder.with_bucket_name(name).with_http_connector(RetryingConnector).with_retry(RetryConfig {
             max_retries: 3,
             retry_timeout: self.timeout,
             ..RetryConfig::default()

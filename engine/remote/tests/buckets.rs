@@ -1,6 +1,7 @@
 //! The `Bucket` contract and the error messages, for a directory and for MinIO.
 
 use futures_util::TryStreamExt;
+use std::sync::atomic::{AtomicU32, Ordering::Relaxed};
 use std::time::Duration;
 use strandline::pending::block_on;
 use strandline::remote::{Bucket, Condition, RemoteErrorKind as Kind};
@@ -104,6 +105,9 @@ fn blocking_on_many_requests_inside_tokio_completes() {
     assert_eq!(receiver.recv_timeout(Duration::from_secs(60)), Ok(true));
 }
 
+/// A status that makes [`mock`] reset the connection.
+const RESET: u16 = 0;
+
 /// Answers each request on loopback with the status and error code that `respond` returns for its headers.
 fn mock(respond: fn(&str) -> (u16, &'static str)) -> Remote {
     use std::io::{BufRead, BufReader, Read, Write};
@@ -116,6 +120,9 @@ fn mock(respond: fn(&str) -> (u16, &'static str)) -> Remote {
         let length = headers.lines().find_map(|line| line.strip_prefix("content-length: ")?.parse().ok());
         std::io::copy(&mut reader.take(length.unwrap_or(0)), &mut std::io::sink())?;
         let (status, code) = respond(&headers);
+        if status == RESET {
+            return Ok(rustix::net::sockopt::set_socket_linger(&stream, Some(Duration::ZERO))?);
+        }
         write!(
             &stream,
             "HTTP/1.1 {status} X\r\nETag: \"1\"\r\nConnection: close\r\n\r\n<Error><Code>{code}</Code></Error>"
@@ -160,4 +167,29 @@ fn refusals_are_named_and_a_reload_reads_new_credentials() {
         block_on(bucket.put("part", "x".into(), Condition::Always)).map_err(|error| error.kind),
         Err(Kind::Full)
     );
+}
+
+#[test]
+fn conditional_writes_and_deletions_are_retried_after_a_reset_or_a_timeout() {
+    static REQUESTS: AtomicU32 = AtomicU32::new(0);
+    let remote = mock(|_| match REQUESTS.fetch_add(1, Relaxed) {
+        0 | 2 | 4 => (RESET, ""),
+        6 => {
+            std::thread::sleep(Duration::from_secs(6));
+            (RESET, "")
+        }
+        _ => (403, "AccessDenied"),
+    });
+    let bucket = remote.timeout(Duration::from_secs(6)).connect().expect("a bucket");
+    let results = [
+        block_on(bucket.put("owner", "x".into(), Condition::Absent)),
+        block_on(bucket.put("owner", "x".into(), Condition::Version("1".to_owned()))),
+        block_on(bucket.delete(vec!["part".to_owned()])),
+        block_on(bucket.put("owner", "x".into(), Condition::Absent)),
+    ];
+    assert!(results.iter().all(|result| format!("{result:?}").contains("AccessDenied")), "{results:?}");
+
+    let bucket = mock(|_| (RESET, "")).connect().expect("a bucket");
+    let error = block_on(bucket.put("owner", "x".into(), Condition::Absent)).expect_err("retries are limited");
+    assert!(error.kind == Kind::Unavailable && error.message.contains("reset"), "{error}");
 }
