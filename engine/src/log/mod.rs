@@ -16,6 +16,7 @@ pub mod payloads;
 pub mod pins;
 mod pipeline;
 pub mod preallocation;
+pub mod ready_set;
 mod replica;
 mod segments;
 pub mod shared;

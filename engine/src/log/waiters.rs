@@ -1,10 +1,30 @@
 //! The tasks that wait for a log to change. Waiting does not allocate.
 
 use super::footprint::Footprint;
+use super::ready_set::Member;
+use crate::sync::{AtomicBool, Mutex};
 use smallvec::SmallVec;
-use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Mutex, MutexGuard, PoisonError};
+use std::ops::DerefMut;
+use std::sync::atomic::Ordering;
+use std::sync::{Arc, PoisonError};
 use std::task::Waker;
+
+#[derive(Debug)]
+pub enum Waiter {
+    Task(Waker),
+    /// Its task does not check the log, so it is marked ready at once even if the wake-up is deferred.
+    Member(Arc<Member>),
+}
+
+impl Waiter {
+    /// For prefetching.
+    pub fn address(&self) -> usize {
+        match self {
+            Waiter::Task(waker) => waker.data().addr(),
+            Waiter::Member(member) => Arc::as_ptr(member).addr(),
+        }
+    }
+}
 
 /// A waiter's slot, until all are woken.
 #[derive(Clone, Copy, Debug)]
@@ -17,7 +37,7 @@ pub struct WaiterKey {
 struct Slots {
     round: u64,
     vacant: usize,
-    wakers: SmallVec<[Option<Waker>; 1]>,
+    waiters: SmallVec<[Option<Waiter>; 1]>,
     /// That of the first waiter. Once it is woken, the one to prefetch when it waits again.
     footprint: Footprint,
 }
@@ -30,28 +50,28 @@ pub struct Waiters {
 }
 
 impl Waiters {
-    fn lock(&self) -> MutexGuard<'_, Slots> {
+    fn lock(&self) -> impl DerefMut<Target = Slots> {
         self.slots.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Adds a waker or replaces a `previous` one. Check the log again before waiting.
-    pub fn register(&self, previous: Option<WaiterKey>, waker: Waker, footprint: Footprint) -> WaiterKey {
+    /// Adds a waiter or replaces a `previous` one. Check the log again before waiting.
+    pub fn register(&self, previous: Option<WaiterKey>, waiter: Waiter, footprint: Footprint) -> WaiterKey {
         let _replaced;
         let mut slots = self.lock();
-        let next = slots.wakers.is_empty().then(|| std::mem::replace(&mut slots.footprint, footprint));
+        let next = slots.waiters.is_empty().then(|| std::mem::replace(&mut slots.footprint, footprint));
         let index = match previous.filter(|key| key.round == slots.round) {
             Some(key) => key.index,
             None if slots.vacant > 0 => {
                 slots.vacant -= 1;
-                slots.wakers.iter().rposition(Option::is_none).expect("a slot is vacant")
+                slots.waiters.iter().rposition(Option::is_none).expect("a slot is vacant")
             }
             None => {
-                slots.wakers.push(None);
-                slots.wakers.len() - 1
+                slots.waiters.push(None);
+                slots.waiters.len() - 1
             }
         };
-        _replaced = slots.wakers[index].replace(waker);
-        // Pairs with the swap in `take`: either that sees this waiter, or this waiter sees the change.
+        _replaced = slots.waiters[index].replace(waiter);
+        // Pairs with the exchange in `take`: either that sees this waiter, or this waiter sees the change.
         self.has_any.swap(true, Ordering::AcqRel);
         let key = WaiterKey { round: slots.round, index };
         drop(slots);
@@ -59,21 +79,33 @@ impl Waiters {
         key
     }
 
-    pub fn remove(&self, key: WaiterKey) -> Option<Waker> {
+    pub fn remove(&self, key: WaiterKey) -> Option<Waiter> {
         let mut slots = Some(self.lock()).filter(|slots| slots.round == key.round)?;
         slots.vacant += 1;
-        slots.wakers[key.index].take()
+        slots.waiters[key.index].take()
     }
 
     /// Moves all wakers to `list`, after a change to the log.
     #[inline]
     pub fn take(&self, list: &mut WakeList) {
-        if self.has_any.swap(false, Ordering::AcqRel) {
+        if self.has_any.compare_exchange(false, false, Ordering::AcqRel, Ordering::Relaxed).is_err() {
             let mut slots = self.lock();
             slots.round += 1;
             slots.vacant = 0;
             list.recent = [list.recent[1], std::mem::replace(&mut slots.footprint, list.recent[0])];
-            list.wakers.extend(slots.wakers.drain(..).flatten());
+            for waiter in slots.waiters.drain(..).flatten() {
+                match waiter {
+                    Waiter::Task(waker) => list.wakers.push(waker),
+                    Waiter::Member(member) => {
+                        list.wakers.extend(member.mark_ready());
+                        list.members.push(member);
+                    }
+                }
+            }
+            // Last, so that a concurrent call does not return before the members are marked.
+            self.has_any.store(false, Ordering::Release);
+            drop(slots);
+            list.members.clear();
         }
     }
 }
@@ -82,6 +114,8 @@ impl Waiters {
 #[derive(Default)]
 pub struct WakeList {
     wakers: Vec<Waker>,
+    /// Holds them until the lock is released, since their set may own a waker.
+    members: Vec<Arc<Member>>,
     /// Of the last two logs. A prefetch needs about one follower's turn to complete.
     recent: [Footprint; 2],
 }
@@ -108,5 +142,46 @@ pub fn wake_all(wakers: &mut Vec<Waker>) {
     while let Some(waker) = rest.next() {
         rest.as_slice().get(AHEAD - 1).map(prefetch);
         waker.wake();
+    }
+}
+
+#[cfg(all(test, loom))]
+mod loom_models {
+    use super::*;
+    use crate::log::ready_set::ReadySet;
+
+    fn register(waiters: &Waiters) -> Arc<ReadySet> {
+        let set = Arc::<ReadySet>::default();
+        waiters.register(None, Waiter::Member(Arc::new(Member { index: 7, set: set.clone() })), Footprint::default());
+        set
+    }
+
+    #[test]
+    fn loom_a_waiter_sees_a_change_or_is_marked() {
+        loom::model(|| {
+            let log = Arc::<(Waiters, AtomicBool)>::default();
+            let shared = log.clone();
+            let shard = loom::thread::spawn(move || {
+                shared.1.store(true, Ordering::Release);
+                shared.0.take(&mut WakeList::default());
+            });
+            let set = register(&log.0);
+            let is_seen = log.1.load(Ordering::Acquire);
+            shard.join().expect("no panic");
+            assert!(is_seen || set.take(Waker::noop().clone()) == [7]);
+        });
+    }
+
+    #[test]
+    fn loom_a_member_is_marked_when_either_of_two_changes_returns() {
+        loom::model(|| {
+            let waiters = Arc::<Waiters>::default();
+            let set = register(&waiters);
+            let shared = waiters.clone();
+            let shard = loom::thread::spawn(move || shared.take(&mut WakeList::default()));
+            waiters.take(&mut WakeList::default());
+            assert_eq!(set.take(Waker::noop().clone()), [7]);
+            shard.join().expect("no panic");
+        });
     }
 }

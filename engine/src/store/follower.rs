@@ -5,7 +5,7 @@ use crate::error::ReadError;
 use crate::id::Offset;
 use crate::log::Shared;
 use crate::log::footprint::Footprint;
-use crate::log::waiters::WaiterKey;
+use crate::log::waiters::{Waiter, WaiterKey};
 use crate::pending::{block_on, block_until};
 use crate::shard::protocol::{ReadAnswer, ReadBatches};
 use futures_util::Stream;
@@ -207,17 +207,24 @@ impl Follower {
 
     /// Ready once a read may return batches or an error.
     #[inline]
-    pub(super) fn poll_ready(&mut self, context: &Context<'_>) -> Poll<()> {
+    fn poll_ready(&mut self, context: &Context<'_>) -> Poll<()> {
+        self.ready_or_register(|| Waiter::Task(context.waker().clone()))
+    }
+
+    #[inline]
+    pub(super) fn ready_or_register(&mut self, waiter: impl FnOnce() -> Waiter) -> Poll<()> {
         let shared = &self.log.shared;
         shared.prefetch_for_read();
         let [page, batch] = self.addresses;
-        let footprint = Footprint { task: context.waker().data().addr(), log: Arc::as_ptr(shared).addr(), page, batch };
+        let footprint = Footprint { task: 0, log: Arc::as_ptr(shared).addr(), page, batch };
         if !self.is_idle() {
             footprint.prefetch_batch();
             return Poll::Ready(());
         }
         let previous = self.registration.0.as_ref().map(|(_, key)| *key);
-        let key = shared.waiters.register(previous, context.waker().clone(), footprint);
+        let waiter = waiter();
+        let footprint = Footprint { task: waiter.address(), ..footprint };
+        let key = shared.waiters.register(previous, waiter, footprint);
         self.registration.0.get_or_insert_with(|| (shared.clone(), key)).1 = key;
         if self.is_idle() { Poll::Pending } else { Poll::Ready(()) }
     }

@@ -1,11 +1,13 @@
 //! One wait over many logs.
 
 use super::Follower;
+use crate::log::ready_set::{Member, ReadySet};
+use crate::log::waiters::Waiter;
 use crate::pending::block_until;
 use std::collections::HashMap;
 use std::hash::Hash;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
-use std::task::{Context, Poll, Wake, Waker};
+use std::sync::Arc;
+use std::task::{Context, Poll};
 use std::time::{Duration, Instant};
 
 /// A set of [`Follower`]s, of any stores, that waits until some have records. Idle ones cost a wait nothing.
@@ -36,42 +38,16 @@ pub struct Subscription<K> {
     indexes: HashMap<K, usize>,
     slots: Vec<Slot<K>>,
     vacant: Vec<usize>,
-    /// The slots that the next wait checks. All others have their waker registered, or are in `signals`.
+    /// The slots that the next wait checks. All others are registered with their log, or are in `ready_set`.
     candidates: Vec<usize>,
-    signals: Arc<Mutex<Signals>>,
+    ready_set: Arc<ReadySet>,
 }
 
 #[derive(Debug)]
 struct Slot<K> {
     member: Option<(K, Follower)>,
-    waker: Waker,
+    waiter: Arc<Member>,
     is_candidate: bool,
-}
-
-#[derive(Debug, Default)]
-struct Signals {
-    moved: Vec<usize>,
-    /// Only the first log that moves wakes the task.
-    task: Option<Waker>,
-}
-
-fn lock(signals: &Mutex<Signals>) -> MutexGuard<'_, Signals> {
-    signals.lock().unwrap_or_else(PoisonError::into_inner)
-}
-
-struct Signal {
-    index: usize,
-    signals: Arc<Mutex<Signals>>,
-}
-
-impl Wake for Signal {
-    fn wake(self: Arc<Self>) {
-        let mut signals = lock(&self.signals);
-        signals.moved.push(self.index);
-        let task = signals.task.take();
-        drop(signals);
-        task.into_iter().for_each(Waker::wake);
-    }
 }
 
 impl<K> Default for Subscription<K> {
@@ -81,7 +57,7 @@ impl<K> Default for Subscription<K> {
             slots: Vec::new(),
             vacant: Vec::new(),
             candidates: Vec::new(),
-            signals: Arc::default(),
+            ready_set: Arc::default(),
         }
     }
 }
@@ -98,8 +74,8 @@ impl<K: Clone + Eq + Hash> Subscription<K> {
         let replaced = self.remove(&key);
         let index = self.vacant.pop().unwrap_or(self.slots.len());
         if index == self.slots.len() {
-            let waker = Arc::new(Signal { index, signals: self.signals.clone() }).into();
-            self.slots.push(Slot { member: None, waker, is_candidate: false });
+            let waiter = Arc::new(Member { index, set: self.ready_set.clone() });
+            self.slots.push(Slot { member: None, waiter, is_candidate: false });
         }
         self.indexes.insert(key.clone(), index);
         self.mark(index).member = Some((key, follower));
@@ -132,19 +108,18 @@ impl<K: Clone + Eq + Hash> Subscription<K> {
     }
 
     fn poll_ready(&mut self, context: &Context<'_>) -> Poll<Vec<K>> {
-        let waiting = Signals { moved: Vec::new(), task: Some(context.waker().clone()) };
-        let mut signals = std::mem::replace(&mut *lock(&self.signals), waiting);
-        signals.moved.sort_unstable(); // Logs are woken in no useful order.
-        for index in signals.moved {
+        let mut changed = self.ready_set.take(context.waker().clone());
+        changed.sort_unstable(); // Logs change in no useful order.
+        for index in changed {
             self.mark(index);
         }
         let mut ready = Vec::new();
         self.candidates.retain(|index| {
-            let Slot { member, waker, is_candidate } = &mut self.slots[*index];
-            let context = Context::from_waker(waker);
+            let Slot { member, waiter, is_candidate } = &mut self.slots[*index];
+            let waiter = || Waiter::Member(waiter.clone());
             let key = member
                 .as_mut()
-                .and_then(|(key, follower)| follower.poll_ready(&context).is_ready().then(|| key.clone()));
+                .and_then(|(key, follower)| follower.ready_or_register(waiter).is_ready().then(|| key.clone()));
             *is_candidate = key.is_some();
             ready.extend(key);
             *is_candidate

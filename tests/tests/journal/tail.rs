@@ -109,6 +109,19 @@ fn a_subscription_is_woken_once_and_returns_only_the_logs_that_moved() {
     assert!(matches!(reads, [Err(ReadError::OutOfRange { .. }), Err(ReadError::Deleted { .. })]), "{reads:?}");
 }
 
+#[test]
+fn a_subscription_is_ready_as_soon_as_an_append_is_acknowledged() {
+    let mut sim = read_once(2);
+    let mut subscription = Subscription::new();
+    subscription.insert(0, sim.logs[0].follower(Offset(1)));
+    assert_eq!(poll(&mut Box::pin(subscription.ready())), None);
+    let (sender, receiver) = std::sync::mpsc::channel();
+    let (_, append) = sim.send(0, 900);
+    append.on_ready(move |_| sender.send(poll(&mut Box::pin(subscription.ready()))).expect("a receiver"));
+    sim.commit(&[1], 2);
+    assert_eq!(receiver.try_recv(), Ok(Some(vec![0])));
+}
+
 /// Polls as soon as it is woken, as a task on another core may. It drops its subscription once that is ready.
 struct EagerTask(Mutex<Option<Subscription<()>>>);
 
