@@ -81,7 +81,13 @@ impl Device {
     pub fn attach(file: &Path) -> Result<Device, Trouble> {
         let file = file.to_string_lossy().into_owned();
         let name = run("losetup", &["--find", "--show", "--direct-io=on", &file])?;
-        Ok(Device { name: name.trim().to_owned(), file, goes: false })
+        let device = Device { name: name.trim().to_owned(), file, goes: false };
+        // "write through" outlives an earlier user of the device, and the kernel then drops every flush.
+        let cache = Path::new("/sys/block").join(device.name.trim_start_matches("/dev/")).join("queue/write_cache");
+        if std::fs::read_to_string(&cache).is_ok_and(|mode| mode.trim() != "write back") {
+            std::fs::write(cache, "write back").map_err(system("enabling flushes"))?;
+        }
+        Ok(device)
     }
 
     /// Makes a file system on it.
