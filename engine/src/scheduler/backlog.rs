@@ -56,6 +56,13 @@ impl Backlog {
         self.growth = self.growth.saturating_add(bytes).min(self.lead);
     }
 
+    pub(super) fn note_appends(&mut self, bytes: u64) {
+        if self.bytes > 0 {
+            self.lead += bytes;
+            self.lag = self.growth.min(self.lag + bytes);
+        }
+    }
+
     pub fn complete(&mut self, bytes: u64, now_ns: u64) {
         // An eighth counts towards older work, which would otherwise never shrink.
         let recent = bytes - bytes / 8;
@@ -124,10 +131,7 @@ impl Backlogs {
     }
 
     pub fn note_appends(&mut self, bytes: u64) {
-        for backlog in self.0.iter_mut().filter(|backlog| backlog.bytes > 0) {
-            backlog.lead += bytes;
-            backlog.lag = backlog.growth.min(backlog.lag + bytes);
-        }
+        self.0.iter_mut().for_each(|backlog| backlog.note_appends(bytes));
     }
 
     /// The limit on appends in bytes per second, if there is one.

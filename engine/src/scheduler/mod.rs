@@ -131,6 +131,14 @@ impl Scheduler {
         self.sweeps.note_seal(bytes.max(bytes_min), now_ns);
     }
 
+    /// Counts file space that appends take beyond their own bytes. Its removal would otherwise pass for a one-off
+    /// deletion, and could fall behind without bound.
+    pub fn note_overhead(&self, bytes: u64) {
+        for work in [Work::Expiry, Work::Removal] {
+            self.backlog(work, |backlog| backlog.note_appends(bytes));
+        }
+    }
+
     /// The limit on appends in bytes per second, if there is one.
     #[must_use]
     pub fn append_limit(&self, now_ns: u64) -> Option<u64> {

@@ -92,3 +92,40 @@ fn an_append_to_a_full_disk_waits_only_while_space_is_being_freed() {
     sim.pass(20);
     assert!(matches!(sim.wait(append), Err(AppendError::DiskAlmostFull { .. })));
 }
+
+/// How many bytes of new `work` the scheduler would attribute to the writes of `action`.
+fn attributed(sim: &mut Sim, work: Work, action: impl FnOnce(&mut Sim)) -> u64 {
+    let deficit = |sim: &mut Sim| {
+        let mut backlog = sim.machine.running().scheduler().backlog(work, |backlog| *backlog);
+        backlog.add(1 << 40, 0);
+        backlog.deficit()
+    };
+    sim.machine.running().scheduler().backlog(work, |backlog| backlog.add(1, 0));
+    sim.machine.running().scheduler().admit_appends(1 << 30, 0);
+    let before = deficit(sim);
+    action(sim);
+    deficit(sim) - before
+}
+
+#[test]
+fn unused_space_in_segments_counts_towards_the_lag_of_reclaiming() {
+    for work in [Work::Expiry, Work::Removal] {
+        let config =
+            Config { batch_bytes_max: 96 << 10, commit_bytes_max: 128 << 10, arena_bytes: 16 << 20, ..config() };
+        let world = SimWorld::new(1);
+        world.set_pool_bytes(config.arena_bytes);
+        let mut sim = Sim::open(world, roomy(config), vec![History::default()]);
+        // Two batches fill 70 % of a segment.
+        let bytes = attributed(&mut sim, work, |sim| (0..42).for_each(|_| sim.append(0, 90_000).expect("an append")));
+        assert!((19..=22).contains(&(bytes / (256 << 10))), "{work:?}: {bytes}");
+    }
+}
+
+#[test]
+fn the_output_of_compaction_counts_towards_the_lag_of_reclaiming() {
+    let mut sim = Sim::new(roomy(config()), 1);
+    sim.commit(&[0], 30);
+    sim.wait(sim.logs[0].seal()).expect("sealed");
+    let bytes = attributed(&mut sim, Work::Expiry, crate::replication::compact);
+    assert_eq!(bytes, sim.wait(sim.logs[0].stats()).expect("stats").segments[0].file_bytes);
+}

@@ -72,6 +72,7 @@ impl<D: Disk> Runner<'_, D> {
         edits.extend(first_gap(&log.id, log.meta.cleaned()));
         edits.extend(old.iter().map(|old| Edit::released(&old.id, old.uid, old.generation, ReleaseReason::Superseded)));
         self.segments.cancel_shrinks(self.number, |seq| seqs.contains(&seq));
+        env.siblings.removal.scheduler.note_overhead(next.size);
         let releases_early = sabotaged!(env.config, ReleaseBeforeSwap);
         if releases_early {
             remove_files(

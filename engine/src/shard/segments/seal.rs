@@ -124,7 +124,9 @@ impl Segments {
                     (true, at_ms, logical_bytes, None);
                 closed.known = None;
                 waiters.for_each(|(dropped, answer)| answer.give(Ok(sealed(closed, dropped))));
-                super::size_limit::note_seal(&core.cx, &core.logs[number], logical_bytes);
+                // It may expire before it is shrunk.
+                let file_bytes = shrink_to.map_or(closed.size, |size| size.max(closed.allocated));
+                super::size_limit::note_seal(&core.cx, &core.logs[number], logical_bytes, file_bytes);
                 self.release_trimmed(core, number);
                 self.shrink_queue.extend(shrink_to.map(|size| Shrink { number, seq, size }));
                 self.retry(core, number);

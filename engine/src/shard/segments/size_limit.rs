@@ -103,7 +103,7 @@ pub fn exceeds_segment_size<D>(cx: &Context<D>, log: &Log<Admitted>) -> bool {
 }
 
 /// Tells the sweeper and the scheduler of the work that a sealed segment makes.
-pub fn note_seal<D: Disk>(cx: &Context<D>, log: &Log<Admitted>, sealed_bytes: u64) {
+pub fn note_seal<D: Disk>(cx: &Context<D>, log: &Log<Admitted>, sealed_bytes: u64, file_bytes: u64) {
     let closed = log.segments.closed().iter().map(|closed| closed.logical_bytes);
     let bytes = closed.chain(log.segments.active().map(|active| active.logical_bytes()));
     if max_bytes(cx, log).is_some_and(|most| bytes.sum::<u64>() > most) {
@@ -112,4 +112,5 @@ pub fn note_seal<D: Disk>(cx: &Context<D>, log: &Log<Admitted>, sealed_bytes: u6
     let policies = cx.siblings.policies.as_ref();
     let is_compacted = policies.is_some_and(|policies| policies.read().cleanup(&log.id.topic).compacts());
     cx.siblings.removal.scheduler.note_seal(sealed_bytes, NAME_BYTES, is_compacted, cx.now().boot_ns);
+    cx.siblings.removal.scheduler.note_overhead(file_bytes.saturating_sub(sealed_bytes.max(NAME_BYTES)));
 }
