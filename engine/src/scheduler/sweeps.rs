@@ -48,6 +48,11 @@ impl Sweeps {
         }
     }
 
+    #[must_use]
+    pub fn has_sealed_since(&self, since_ns: u64) -> bool {
+        self.state().last_seal_ns > since_ns
+    }
+
     pub(crate) fn note_seal(&self, bytes: u64, now_ns: u64) {
         let mut state = self.state();
         state.last_seal_ns = now_ns;

@@ -27,7 +27,7 @@ const SEAL_RETRY_WAIT: Duration = Duration::from_secs(5);
 /// The logs whose segments expire concurrently, and so share manifest commits.
 const LOGS_AT_ONCE: usize = 256;
 
-/// While caps defer work, all logs are listed this often.
+/// While caps defer work, all logs are listed at least this often.
 const LISTING_INTERVAL: Duration = Duration::from_secs(1);
 /// Appends ask for the next listing after this many times its duration.
 const LISTING_PAUSES: u32 = 8;
@@ -88,8 +88,28 @@ pub struct Sweep {
     /// The logs that failed in the last pass.
     failing: BTreeSet<LogId>,
     deferred: Option<Deferred>,
-    /// When all logs were last listed and how long that took, if they were more than a pass can serve.
-    listing: Option<(Instant, Duration)>,
+    /// The last listing of all logs, if they were more than a pass can serve.
+    listing: Option<Listing>,
+}
+
+#[derive(Clone, Copy, Debug)]
+struct Listing {
+    /// The store's boot time.
+    started_ns: u64,
+    finished: Instant,
+    took: Duration,
+}
+
+impl Listing {
+    fn pause(self) -> Duration {
+        (self.took * LISTING_PAUSES).min(LISTING_INTERVAL).saturating_sub(self.finished.elapsed())
+    }
+
+    /// Back-pressure counts only listed segments, so a seal outdates the listing as soon as its pause ends.
+    fn is_current(self, store: &Store) -> bool {
+        let is_outdated = self.pause().is_zero() && store.scheduler().sweeps.has_sealed_since(self.started_ns);
+        !is_outdated && self.finished.elapsed() < LISTING_INTERVAL
+    }
 }
 
 impl Sweep {
@@ -147,13 +167,14 @@ impl Sweep {
         let now = self.clock.observe(at);
         self.clock.keep(store, &now);
         let source = limits.source(store, &self.pins);
-        let started = Instant::now();
+        let (started, started_ns) = (Instant::now(), store.now().boot_ns);
         let cap = limits.caps.segments_per_pass;
         let mut kept = match &mut deferred {
             Some(deferred) => source.read_logs(deferred.take_logs(cap))?,
-            None => source
-                .read()
-                .inspect(|all| self.listing = (all.logs.len() > cap).then(|| (Instant::now(), started.elapsed())))?,
+            None => source.read().inspect(|all| {
+                let listing = Listing { started_ns, finished: Instant::now(), took: started.elapsed() };
+                self.listing = (all.logs.len() > cap).then_some(listing);
+            })?,
         };
         let (mut rolled, mut failures) = (kept.mark_oversized(store), Vec::new());
         if !limits.dry_run && !rolled.is_empty() {
@@ -236,7 +257,7 @@ impl Pass for Sweep {
     }
 
     fn resume(&mut self, store: &Store, at: Reading, limits: &Limits) -> Result<Report, Skip> {
-        let is_current = self.listing.is_some_and(|(listed, _)| listed.elapsed() < LISTING_INTERVAL);
+        let is_current = self.listing.is_some_and(|listing| listing.is_current(store));
         let Some(deferred) = self.deferred.take().filter(|_| is_current) else {
             return Pass::pass(self, store, at, limits);
         };
@@ -248,9 +269,7 @@ impl Pass for Sweep {
     }
 
     fn pause(&self) -> Duration {
-        self.listing.map_or(Duration::ZERO, |(listed, took)| {
-            (took * LISTING_PAUSES).min(LISTING_INTERVAL).saturating_sub(listed.elapsed())
-        })
+        self.listing.map_or(Duration::ZERO, Listing::pause)
     }
 
     fn found_work(report: &Report) -> bool {

@@ -165,3 +165,24 @@ fn resumed_passes_serve_the_deferred_logs_in_turn_and_respect_a_new_pin() {
     }
     assert_eq!(names.map(|name| log(&store, name).earliest().0), [1, 1, 0, 1, 1]);
 }
+
+#[test]
+fn a_resumed_pass_counts_segments_sealed_in_other_logs_since_the_listing() {
+    use strandline_sweeper::worker::Pass;
+    let root = tempfile::tempdir().expect("a directory");
+    let store = Store::open(config(root.path())).expect("a store");
+    let add_due_segment = |name| {
+        append(&store, name);
+        log(&store, name).seal().wait().expect("a seal");
+        keep_bytes(&store, name, 0);
+    };
+    ["a", "b", "c"].into_iter().for_each(add_due_segment);
+    let mut limits = strandline_sweeper::pass::Limits::default();
+    limits.caps.segments_per_pass = 1;
+    let mut sweep = sweep();
+    assert_eq!(sweep.pass(&store, clock::read(), &limits).expect("a pass").held.len(), 2);
+    add_due_segment("d");
+    std::thread::sleep(sweep.pause());
+    let report = sweep.resume(&store, clock::read(), &limits).expect("a pass");
+    assert_eq!((report.expired.len(), report.held.len()), (1, 2), "{report}");
+}
