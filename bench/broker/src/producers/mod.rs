@@ -1,6 +1,8 @@
 //! The idempotent producers of one partition: decides whether a batch is new, a duplicate or out of order.
 
 #[cfg(test)]
+mod retry_tests;
+#[cfg(test)]
 mod tests;
 
 use serde::{Deserialize, Serialize};
@@ -98,7 +100,7 @@ struct Known {
     next: i32,
     /// The last [`REMEMBERED`] stored batches and all unresolved ones, oldest first.
     batches: VecDeque<(Sequences, Fate)>,
-    /// The next one was here before, and refused: those behind it came too early, and nothing is missing.
+    /// The next batch was rejected or deferred and will be retried, so a later one is early and not a gap.
     is_awaited: bool,
     /// How often its log had refused something when none of its batches was on its way last.
     refusals: u64,
@@ -242,6 +244,8 @@ impl Producers {
                 }
             };
         }
+        // A client answers a gap with a new epoch, under which it would store the batches in doubt again.
+        known.is_awaited |= is_early;
         if batch.sequence != known.next {
             let is_ahead = distance(known.next, batch.sequence) <= i32::MAX / 2;
             return if known.is_awaited && is_ahead { Verdict::TooEarly } else { Verdict::OutOfOrder };
