@@ -64,6 +64,7 @@ impl Timers {
     }
 
     /// Takes the next expired timer.
+    #[inline]
     pub fn pop(&mut self, now_ns: u64) -> Option<(Timer, LogNumber)> {
         let (due, timer, log) = *self.due.first().filter(|(due, ..)| *due <= now_ns)?;
         self.due.remove(&(due, timer, log));

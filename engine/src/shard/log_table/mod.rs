@@ -217,6 +217,7 @@ impl LogTable {
     }
 
     /// Frees a few deleted logs that have no handles and no work left, and returns their numbers.
+    #[inline]
     pub fn reap(&mut self, is_in_use: impl Fn(LogNumber) -> bool) -> Vec<LogNumber> {
         let mut freed = Vec::new();
         for _ in 0..self.deleted.len().min(REAPED_PER_TURN) {

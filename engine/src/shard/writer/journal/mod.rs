@@ -215,6 +215,7 @@ impl Journal {
         }
     }
 
+    #[inline]
     pub fn submit_if_due<D: Disk>(&mut self, core: &Core<D>, mailbox: &Mailbox<WriterCompletion>) -> bool {
         if self.open.members.is_empty() {
             self.open.buffer = None;

@@ -56,11 +56,25 @@ impl Pages {
     }
 
     /// Frees what is over the budget. Buffers of producers go to `payloads`.
+    #[inline]
     pub fn evict(&mut self, logs: &LogTable, payloads: &mut Vec<Vec<u8>>) {
+        if !self.unlisted.is_empty() || self.is_over_budget(logs) {
+            self.free(logs, payloads);
+        }
+    }
+
+    #[inline]
+    fn is_over_budget(&self, logs: &LogTable) -> bool {
+        self.cached.peek().is_some_and(|Reverse(oldest)| {
+            let limit = self.budget.saturating_sub(logs.len() * LOG_BYTES).max(self.budget / 4);
+            self.cached_bytes > limit || oldest.closed_at + (limit as u64) < self.pool.clock
+        })
+    }
+
+    fn free(&mut self, logs: &LogTable, payloads: &mut Vec<Vec<u8>>) {
         self.unlisted.drain(..).for_each(|page| self.pool.put(page));
-        let limit = self.budget.saturating_sub(logs.len() * LOG_BYTES).max(self.budget / 4);
-        while let Some(Reverse(oldest)) = self.cached.peek()
-            && (self.cached_bytes > limit || oldest.closed_at + (limit as u64) < self.pool.clock)
+        while self.is_over_budget(logs)
+            && let Some(Reverse(oldest)) = self.cached.pop()
         {
             self.cached_bytes -= oldest.memory;
             logs[oldest.number].shared.tail.evict_through(oldest.first, oldest.address, |page| {
@@ -70,7 +84,6 @@ impl Pages {
                     self.pool.put(page);
                 }
             });
-            self.cached.pop();
         }
     }
 }
