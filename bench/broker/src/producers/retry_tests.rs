@@ -1,5 +1,6 @@
 //! A pipelining client retries against a log whose writes fail.
 
+use super::tests::batch;
 use super::*;
 use proptest::prelude::*;
 use proptest::test_runner::RngSeed;
@@ -30,10 +31,6 @@ struct Model {
     sent: i32,
 }
 
-fn batch(sequence: i32) -> Numbered {
-    Numbered { producer: 1, epoch: 0, sequence, records: 1 }
-}
-
 impl Model {
     fn run(&mut self, step: Step) {
         match step {
@@ -51,10 +48,10 @@ impl Model {
     fn send(&mut self) {
         let sequence = self.sent.max(self.acknowledged);
         self.sent = sequence + 1;
-        let mut verdict = self.producers.judge((Offset(self.log.len() as u64), self.refusals), batch(sequence));
+        let mut verdict = self.producers.judge((Offset(self.log.len() as u64), self.refusals), batch(sequence, 1));
         if verdict == Verdict::InDoubt {
-            self.log.iter().zip(0..).for_each(|(stored, at)| self.producers.find(batch(*stored), Offset(at)));
-            verdict = self.producers.looked(self.refusals, batch(sequence));
+            self.log.iter().zip(0..).for_each(|(stored, at)| self.producers.find(batch(*stored, 1), Offset(at)));
+            verdict = self.producers.looked(self.refusals, batch(sequence, 1));
         }
         match verdict {
             Verdict::Take(refusals) => self.in_flight.push_back((sequence, refusals)),
@@ -83,7 +80,7 @@ impl Model {
                 End::Refused
             }
         };
-        self.producers.end(batch(sequence), end);
+        self.producers.end(batch(sequence, 1), end);
     }
 }
 

@@ -2,7 +2,7 @@
 
 use super::*;
 
-fn batch(sequence: i32, records: i32) -> Numbered {
+pub(super) fn batch(sequence: i32, records: i32) -> Numbered {
     Numbered { producer: 1, epoch: 0, sequence, records }
 }
 
