@@ -1,7 +1,7 @@
 //! A test in a process of its own, since limits are a process's: as nobody where they do not bind root, and never for longer than it may take.
 
 use crate::skipped;
-use std::io::Read;
+use std::io::{Read, Write};
 use std::os::unix::fs::{PermissionsExt, chown};
 use std::os::unix::process::CommandExt;
 use std::path::{Path, PathBuf};
@@ -76,7 +76,12 @@ pub fn child_at(
     std::thread::scope(|scope| {
         let told = [scope.spawn(|| read(out)), scope.spawn(|| read(err))];
         let status = wait(&mut child);
-        told.into_iter().for_each(|told| print!("{}", told.join().expect("read")));
+        for told in told.map(|told| told.join().expect("read")) {
+            print!("{told}");
+            // The test harness hides the line above if the test passes.
+            let skips = told.lines().filter(|line| line.starts_with("skipped "));
+            skips.for_each(|line| _ = writeln!(std::io::stderr(), "{line}"));
+        }
         Some(status)
     })
 }

@@ -8,15 +8,7 @@ pub mod mounted;
 pub mod mutation;
 mod random;
 pub mod seccomp;
+mod skip;
 
 pub use random::Random;
-
-/// Reports that a test is skipped because a privilege, a program or a file system is missing.
-///
-/// # Panics
-/// If `STRANDLINE_SKIP=deny` is set.
-pub fn skipped(why: impl std::fmt::Display) {
-    let denied = std::env::var_os("STRANDLINE_SKIP").is_some_and(|value| value == "deny");
-    assert!(!denied, "STRANDLINE_SKIP=deny, but this test cannot run here: {why}");
-    eprintln!("skipped: {why}");
-}
+pub use skip::{has_io_uring, is_root, skipped};

@@ -9,6 +9,13 @@ pub fn refuse(number: u32, errno: i32) {
     set(&refusal(number, errno), 0);
 }
 
+/// Denies io_uring to this thread and whatever it starts, as Docker's default profile does.
+pub fn deny_io_uring() {
+    for call in [libc::SYS_io_uring_setup, libc::SYS_io_uring_enter, libc::SYS_io_uring_register] {
+        refuse(call as u32, libc::EPERM);
+    }
+}
+
 /// Makes it answer so in this thread where bit `flag` of its sixth argument is set.
 pub fn refuse_flagged(number: u32, flag: u32, errno: i32) {
     // What a filter sees begins with the number of the call; this is the low half of the sixth argument, at 16 + 5 * 8.
