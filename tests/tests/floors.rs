@@ -25,6 +25,7 @@ const COMPONENTS: [(&str, Names, &[Names]); 4] = [
         "bench/broker/src",
         &[],
         &[
+            &["runtime"],
             &[
                 "client",
                 "errors",

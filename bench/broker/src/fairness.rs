@@ -63,7 +63,7 @@ impl Drop for Priority<'_> {
 #[test]
 fn only_bulk_requests_wait_and_not_for_ever() {
     use futures_util::FutureExt;
-    tokio_uring::start(async {
+    crate::runtime::LocalRuntime::new().expect("a runtime").block_on(async {
         let fairness = Fairness::default();
         let admitted = || [1_000, BULK_BYTES].map(|bytes| fairness.admit(bytes).now_or_never().is_some());
         let priority = fairness.prioritize();

@@ -24,6 +24,8 @@ mod partition;
 mod produce_rules;
 mod producer_state;
 mod producers;
+#[doc(hidden)]
+pub mod runtime;
 pub mod secrets;
 pub mod settings;
 pub mod shape;

@@ -14,6 +14,7 @@ use strandline::Store;
 use strandline_broker::broker::{self, Advertised, Broker, Manners};
 use strandline_broker::limits::Limits;
 use strandline_broker::net::{self, Door, tls};
+use strandline_broker::runtime::LocalRuntime;
 use strandline_broker::users::Users;
 use strandline_broker::{admin, secrets};
 use strandline_ops::ask::Role;
@@ -201,7 +202,7 @@ fn main() -> ExitCode {
 fn run(options: &Options) -> Outcome<()> {
     log_to_stderr(options.log);
     let (settings, token) = (options.settings()?, Token::random()?);
-    let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
+    let runtime = LocalRuntime::new()?;
     // A reload during recovery must not kill the process.
     let hangup = runtime.block_on(async { signal(SignalKind::hangup()) })?;
     if settings.key_file().is_none()
@@ -237,7 +238,7 @@ fn run(options: &Options) -> Outcome<()> {
     let options = options.clone();
     let serving = async move { serve(&options, Arc::new(broker), desk, (access, token), doors, hangup).await };
     // As a task, it is not polled at every wake-up of a connection.
-    tokio::task::LocalSet::new().block_on(&runtime, async { tokio::task::spawn_local(serving).await })??;
+    runtime.block_on(async { tokio::task::spawn_local(serving).await })??;
     drop(runtime);
     Ok(node.close()?)
 }

@@ -267,7 +267,7 @@ mod tests {
         let mut body = BytesMut::new();
         request.encode(&mut body, 9).expect("a request");
         let sent = body.freeze();
-        tokio_uring::start(async {
+        crate::runtime::LocalRuntime::new().expect("a runtime").block_on(async {
             let frame = Frame {
                 key: ApiKey::Produce as i16,
                 version: 9,
@@ -291,7 +291,7 @@ mod tests {
         DescribeGroupsRequest::default().with_groups(groups).encode(&mut body, 5).expect("a request");
         let (key, body) = (ApiKey::DescribeGroups as i16, body.freeze());
         let frame = Frame { key, version: 5, correlation: 1, client: String::new(), body };
-        tokio_uring::start(async {
+        crate::runtime::LocalRuntime::new().expect("a runtime").block_on(async {
             let all = broker.answer_memory.take(usize::MAX).await;
             let mut waiting = take(&broker, frame, &Rc::default());
             assert!((&mut waiting.answering).now_or_never().is_none(), "all memory is held by others");

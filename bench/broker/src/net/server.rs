@@ -4,6 +4,7 @@ use super::line::Line;
 use super::{connection, socket};
 use crate::broker::Broker;
 use crate::producer_state;
+use crate::runtime::LocalRuntime;
 use rustls::ServerConfig;
 use std::net::TcpListener;
 use std::net::{SocketAddr, TcpStream};
@@ -11,7 +12,7 @@ use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::{OwnedSemaphorePermit, mpsc};
 use tokio::sync::{Semaphore, watch};
-use tokio::task::{JoinSet, LocalSet, spawn_local};
+use tokio::task::{JoinSet, spawn_local};
 use tokio::time::Instant;
 
 /// How long connections are waited for when the broker stops.
@@ -113,10 +114,8 @@ struct Worker {
 
 impl Worker {
     fn spawn(self) -> std::io::Result<std::thread::JoinHandle<()>> {
-        let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
-        std::thread::Builder::new()
-            .name("strandline-net".to_owned())
-            .spawn(move || LocalSet::new().block_on(&runtime, self.run()))
+        let runtime = LocalRuntime::new()?;
+        std::thread::Builder::new().name("strandline-net".to_owned()).spawn(move || runtime.block_on(self.run()))
     }
 
     async fn run(mut self) {

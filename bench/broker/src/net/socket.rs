@@ -121,7 +121,7 @@ mod tests {
                 std::thread::sleep(Duration::from_millis(20));
             }
         });
-        tokio_uring::start(async {
+        crate::runtime::LocalRuntime::new().expect("a runtime").block_on(async {
             let stream = listen(listener).expect("a listener").accept().await.expect("a connection").0;
             let sent = send(&stream, BytesMut::zeroed(64 << 20), Instant::now() + Duration::from_millis(400)).await;
             assert!(matches!(sent, Err(End::Stalled)), "{sent:?}");

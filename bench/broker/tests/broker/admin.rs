@@ -228,7 +228,9 @@ fn a_topic_grows_is_cut_and_goes_with_its_settings() {
     );
 
     let dirs = client.ask(4, &DescribeLogDirsRequest::default().with_topics(None)).expect("an answer");
-    assert_eq!((&*dirs.results[0].log_dir, dirs.results[0].topics[0].partitions.len()), ("here", 3));
+    // The broker's own topics appear there sooner or later.
+    let listed = dirs.results[0].topics.iter().find(|topic| topic.name == name("t")).expect("the topic");
+    assert_eq!((&*dirs.results[0].log_dir, listed.partitions.len()), ("here", 3));
 
     let request = DeleteTopicsRequest::default().with_topic_names(vec![name("t"), name("none")]);
     let answer = client.ask(5, &request).expect("an answer");

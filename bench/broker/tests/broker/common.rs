@@ -21,6 +21,7 @@ use strandline_broker::broker::{self, Broker, Manners};
 use strandline_broker::client::Client;
 use strandline_broker::limits::Limits;
 use strandline_broker::net::{self, Door};
+use strandline_broker::runtime::LocalRuntime;
 use strandline_broker::users::Users;
 
 /// A broker that runs until it is dropped.
@@ -83,7 +84,9 @@ pub fn start_configured(
     let broker = Arc::new(Broker::new(store.clone(), limits, manners).expect("a broker").with_network_threads(2));
     let (stop, stopped) = tokio::sync::oneshot::channel();
     let thread = std::thread::spawn(move || {
-        tokio_uring::start(net::serve(broker, Door { listener, tls }, async { drop(stopped.await) }));
+        LocalRuntime::new()
+            .expect("a runtime")
+            .block_on(net::serve(broker, Door { listener, tls }, async { drop(stopped.await) }));
     });
     Running { address, store, stop: Some(stop), thread: Some(thread) }
 }

@@ -9,6 +9,7 @@ use strandline::{Config, Fields, RangeNumber, Store, Topic};
 use strandline_broker::admin;
 use strandline_broker::admin::wire::{Reader, Writer};
 use strandline_broker::net::Door;
+use strandline_broker::runtime::LocalRuntime;
 use strandline_ops::ask::Role;
 use strandline_ops::desk::Desk;
 use strandline_ops::http::{Access, Budget, Token};
@@ -40,7 +41,9 @@ fn open_with(budget: Budget, tls: Option<Arc<rustls::ServerConfig>>) -> Office {
     let address = listener.local_addr().expect("an address");
     let desk = Desk::new(store.clone(), None, Schedule::default());
     // It ends with the process: nothing here waits for it.
-    std::thread::spawn(move || tokio_uring::start(admin::serve(desk, access, Door { listener, tls })));
+    std::thread::spawn(move || {
+        LocalRuntime::new().expect("a runtime").block_on(admin::serve(desk, access, Door { listener, tls }))
+    });
     Office { address, store, administrator, reader, _place: place }
 }
 
