@@ -1,23 +1,32 @@
-//! A minimal io_uring block I/O loop, used by the benchmark as the raw baseline on the same file system.
+//! A minimal block I/O loop, used by the benchmark as the raw baseline on the same file system.
 //!
-//! It has one ring, one buffer, and a fixed block size and queue depth. It is not a [`crate::Disk`] and the engine does
+//! It has one buffer, and a fixed block size and queue depth. It falls back as the store does: from a registered buffer
+//! to an unregistered one, and from io_uring to blocking system calls. It is not a [`crate::Disk`] and the engine does
 //! not use it. Short transfers are errors.
 //!
 //! Invariants cited by the unsafe code:
-//! 1. **Outlived.** The ring's owner also owns the buffer and files, and a loop returns only with nothing in flight. If
-//!    the ring fails, the kernel keeps the registered pages and files until the last transfer ends.
+//! 1. **Outlived.** The queue's owner also owns the buffer and files, and a loop returns only with nothing in flight. If
+//!    the ring fails with transfers in flight, the buffer is never unmapped.
 //! 2. **One operation per slot.** A slot's part of the buffer is reused only after its previous completion is reaped.
+
+mod ring;
+mod threads;
+mod transfer;
 
 use crate::buffer::{BLOCK, Buffer, Pool};
 use crate::error::{DiskError, Verb};
-use io_uring::{IoUring, cqueue, opcode, squeue, types};
+use crate::host::Backend;
 use rand_xoshiro::SplitMix64;
 use rand_xoshiro::rand_core::{Rng, SeedableRng};
-use rustix::fd::{AsFd, AsRawFd, OwnedFd};
+use ring::{Ring, errno_of};
+use rustix::fd::OwnedFd;
 use rustix::fs::{FallocateFlags, Mode, OFlags};
-use rustix::io::{Errno, ReadWriteFlags};
+use rustix::io::Errno;
 use std::path::{Path, PathBuf};
+use std::sync::Arc;
 use std::time::{Duration, Instant};
+use threads::Threads;
+use transfer::{Completion, Kind, Transfer};
 
 /// How a file is written whole before it is measured: in large pieces, two at a time.
 const FILL: Shape = Shape { block: 1 << 20, depth: 2 };
@@ -40,7 +49,7 @@ pub struct Shape {
 pub struct Tally {
     /// Transfers that completed.
     pub transfers: u64,
-    /// Calls of `io_uring_enter`.
+    /// Calls of `io_uring_enter`; 0 on the POSIX backend.
     pub enters: u64,
 }
 
@@ -60,17 +69,33 @@ enum Wake {
     All,
 }
 
-/// A ring with registered files and buffer. Only the creating thread may drive it.
+enum Queue {
+    Ring(Box<Ring>),
+    Threads(Threads),
+}
+
+/// Files, a buffer and a queue of transfers between them. Only the creating thread may drive it.
 pub struct BareRing {
     // Dropped first, so that nothing is in flight when files and buffer go.
-    ring: IoUring,
-    files: Vec<OwnedFd>,
-    buffer: Buffer,
+    queue: Queue,
+    files: Arc<[OwnedFd]>,
+    pool: Pool,
+    _buffer: Buffer,
+    /// The buffer's start. Transfers in flight own parts of the buffer, so no slice may cover all of it.
+    memory: *mut u8,
     shape: Shape,
     path: String,
     direct: bool,
     flying: usize,
     started: Vec<Instant>,
+}
+
+impl Drop for BareRing {
+    fn drop(&mut self) {
+        if self.flying > 0 {
+            std::mem::forget(self.pool.clone()); // Invariant 1.
+        }
+    }
 }
 
 impl BareRing {
@@ -94,8 +119,10 @@ impl BareRing {
         let mut fill = BareRing::over(paths, access, Shape { block: piece as usize, ..FILL })?;
         let at = |file: usize, verb| move |errno| DiskError::new(verb, paths[file].display().to_string(), errno);
         for file in 0..paths.len() {
-            let allocated = rustix::fs::fallocate(&fill.files[file], FallocateFlags::empty(), 0, length);
-            allocated.map_err(at(file, Verb::Allocate))?;
+            match rustix::fs::fallocate(&fill.files[file], FallocateFlags::empty(), 0, length) {
+                Err(Errno::OPNOTSUPP) => {} // The writes allocate it.
+                allocated => allocated.map_err(at(file, Verb::Allocate))?,
+            }
             let spots = (0..length).step_by(piece as usize).map(|position| Spot { file: file as u32, position });
             fill.turn(Kind::Write { durable: false }, Wake::First, spots, |_| {})?;
         }
@@ -127,6 +154,21 @@ impl BareRing {
     #[must_use]
     pub fn direct(&self) -> bool {
         self.direct
+    }
+
+    /// The backend in use: [`Backend::Uring`] or [`Backend::Posix`].
+    #[must_use]
+    pub fn backend(&self) -> Backend {
+        match self.queue {
+            Queue::Ring(_) => Backend::Uring,
+            Queue::Threads(_) => Backend::Posix,
+        }
+    }
+
+    /// Whether the buffer is registered with io_uring, which the limit on locked memory can prevent.
+    #[must_use]
+    pub fn has_registered_buffer(&self) -> bool {
+        matches!(&self.queue, Queue::Ring(ring) if ring.has_registered_buffer())
     }
 
     /// Writes a block with `RWF_DSYNC` at each of `positions` and passes each latency to `seen`. Takes the next
@@ -192,17 +234,21 @@ impl BareRing {
         let pool = Pool::new(bytes.next_power_of_two().max(ARENA_BYTES_MIN)).map_err(setup)?;
         let mut buffer = pool.take(bytes).expect("a new pool has room for all of it");
         fill_with_noise(&mut buffer);
-        let ring = ring(shape.depth.next_power_of_two() as u32).map_err(setup)?;
-        let whole = libc::iovec { iov_base: buffer.as_mut_ptr().cast(), iov_len: buffer.len() };
-        // SAFETY: invariant 1: the memory is mapped, stays mapped while the ring lives, and nobody but the kernel's
-        // operations and this owner reaches it.
-        unsafe { ring.submitter().register_buffers(&[whole]) }.map_err(setup)?;
-        let descriptors: Vec<_> = files.iter().map(|file| file.as_fd().as_raw_fd()).collect();
-        ring.submitter().register_files(&descriptors).map_err(setup)?;
-        // A saving of one lookup per call; kernels before 5.18 lack it.
-        let _ = ring.submitter().register_ring_fd();
+        let files: Arc<[OwnedFd]> = files.into();
+        let refused = |errno| DiskError::new(Verb::Setup, name.clone(), errno);
+        let backend = Backend::Auto.unless_overruled().map_err(|_| refused(Errno::INVAL))?;
+        // SAFETY: invariant 1.
+        let ring = (backend != Backend::Posix).then(|| unsafe { Ring::new(shape.depth, &files, &mut buffer) });
+        let queue = match ring {
+            Some(Ok(ring)) => Queue::Ring(Box::new(ring)),
+            Some(Err(error)) if backend == Backend::Uring || !allows_fallback(errno_of(&error)) => {
+                return Err(setup(error));
+            }
+            _ => Queue::Threads(Threads::new(shape.depth, files.clone()).map_err(setup)?),
+        };
+        let memory = buffer.as_mut_ptr();
         let started = vec![Instant::now(); shape.depth];
-        Ok(BareRing { ring, files, buffer, shape, path: name, direct, flying: 0, started })
+        Ok(BareRing { queue, files, pool, _buffer: buffer, memory, shape, path: name, direct, flying: 0, started })
     }
 
     fn turn(
@@ -231,24 +277,25 @@ impl BareRing {
             self.start(kind, slot, spot);
         }
         while self.flying > 0 {
-            tally.enters += 1;
             let awaited = match wake {
                 Wake::First => 1,
                 Wake::All => self.flying,
             };
-            match self.ring.submit_and_wait(awaited) {
-                Ok(_) => {}
-                Err(error) if error.raw_os_error() == Some(Errno::INTR.raw_os_error()) => continue,
-                Err(error) => return Err(DiskError::new(Verb::Turn, self.path.as_str(), errno_of(&error))),
+            match &mut self.queue {
+                Queue::Ring(ring) => {
+                    tally.enters += 1;
+                    ring.wait(awaited).map_err(|errno| DiskError::new(Verb::Turn, self.path.as_str(), errno))?;
+                }
+                Queue::Threads(threads) => threads.wait(awaited),
             }
-            while let Some(entry) = self.completed() {
-                let slot = entry.user_data() as usize;
+            while let Some(Completion { slot, result }) = self.completed() {
                 self.flying -= 1;
                 tally.transfers += 1;
-                inspect(&self.buffer[slot * self.shape.block..][..self.shape.block]);
+                // SAFETY: invariant 2: the slot's transfer is complete, and the next has not started.
+                inspect(unsafe { std::slice::from_raw_parts(self.memory_of(slot), self.shape.block) });
                 seen(self.started[slot].elapsed());
-                if entry.result() != self.shape.block as i32 {
-                    failed.get_or_insert(DiskError::new(kind.verb(), self.path.as_str(), errno_in(entry.result())));
+                if result != self.shape.block as i32 {
+                    failed.get_or_insert(DiskError::new(kind.verb(), self.path.as_str(), errno_in(result)));
                 }
                 if failed.is_none()
                     && let Some(spot) = spots.next()
@@ -260,54 +307,38 @@ impl BareRing {
         failed.map_or(Ok(tally), Err)
     }
 
-    fn completed(&mut self) -> Option<cqueue::Entry> {
-        self.ring.completion().next()
-    }
-
-    fn start(&mut self, kind: Kind, slot: usize, spot: Spot) {
-        let entry = self.entry(kind, slot, spot).user_data(slot as u64);
-        self.started[slot] = Instant::now();
-        // SAFETY: invariants 1 and 2: what the entry points to outlives it, and no other operation has this slot.
-        unsafe { self.ring.submission().push(&entry) }.expect("the ring holds an entry per slot");
-        self.flying += 1;
-    }
-
-    fn entry(&mut self, kind: Kind, slot: usize, spot: Spot) -> squeue::Entry {
-        let part = self.buffer[slot * self.shape.block..].as_mut_ptr();
-        let (file, position, length) = (types::Fixed(spot.file), spot.position, self.shape.block as u32);
-        match kind {
-            Kind::Read => opcode::ReadFixed::new(file, part, length, 0).offset(position).build(),
-            Kind::Write { durable } => {
-                let flags = if durable { ReadWriteFlags::DSYNC } else { ReadWriteFlags::empty() };
-                opcode::WriteFixed::new(file, part, length, 0).offset(position).rw_flags(flags.bits() as i32).build()
-            }
+    fn completed(&mut self) -> Option<Completion> {
+        match &mut self.queue {
+            Queue::Ring(ring) => ring.completed(),
+            Queue::Threads(threads) => threads.completed(),
         }
     }
+
+    fn memory_of(&self, slot: usize) -> *mut u8 {
+        self.memory.wrapping_add(slot * self.shape.block)
+    }
+
+    fn start(&mut self, kind: Kind, slot: usize, Spot { file, position }: Spot) {
+        let transfer = Transfer { kind, slot, file, position, memory: self.memory_of(slot), length: self.shape.block };
+        self.started[slot] = Instant::now();
+        // SAFETY: invariants 1 and 2: the slot's memory outlives the transfer, and no other operation has it.
+        unsafe {
+            match &mut self.queue {
+                Queue::Ring(ring) => ring.start(&transfer),
+                Queue::Threads(threads) => threads.start(transfer),
+            }
+        }
+        self.flying += 1;
+    }
+}
+
+/// Whether io_uring is denied, missing or out of locked memory, which is when the store falls back too.
+fn allows_fallback(errno: Errno) -> bool {
+    matches!(errno, Errno::PERM | Errno::ACCESS | Errno::NOSYS | Errno::NOMEM)
 }
 
 fn of_one_file(positions: impl Iterator<Item = u64>) -> impl Iterator<Item = Spot> {
     positions.map(|position| Spot { file: 0, position })
-}
-
-#[derive(Clone, Copy)]
-enum Kind {
-    Read,
-    Write { durable: bool },
-}
-
-impl Kind {
-    fn verb(self) -> Verb {
-        match self {
-            Kind::Read => Verb::Read,
-            Kind::Write { durable } => Verb::of_write(durable),
-        }
-    }
-}
-
-/// The best ring that this kernel gives.
-fn ring(entries: u32) -> std::io::Result<IoUring> {
-    let best = IoUring::builder().setup_single_issuer().setup_defer_taskrun().build(entries);
-    best.or_else(|_| IoUring::builder().setup_coop_taskrun().build(entries)).or_else(|_| IoUring::new(entries))
 }
 
 /// Opens past the page cache; through it where the file system refuses that.
@@ -331,10 +362,6 @@ fn fill_with_noise(bytes: &mut [u8]) {
 /// What a completion says that did not move a whole block: an errno, or, when it was short, that this file is no ceiling.
 fn errno_in(result: i32) -> Errno {
     if result < 0 { Errno::from_raw_os_error(-result) } else { Errno::IO }
-}
-
-fn errno_of(error: &std::io::Error) -> Errno {
-    Errno::from_io_error(error).unwrap_or(Errno::IO)
 }
 
 #[cfg(test)]
@@ -392,6 +419,34 @@ mod tests {
         let error = ring.read_loop([0, 1 << 20, 8192].into_iter(), |_| {}).expect_err("a read past the end");
         assert_eq!((error.verb, error.errno), (Verb::Read, Errno::IO));
         assert_eq!(ring.read_loop([0, 8192].into_iter(), |_| {}).expect("reads").transfers, 2);
+    }
+
+    #[test]
+    fn without_io_uring_blocking_calls_move_the_same_blocks() {
+        strandline_testkit::seccomp::deny_io_uring();
+        let directory = tempfile::tempdir().expect("a directory");
+        for depth in [1, 2] {
+            let path = directory.path().join(depth.to_string());
+            let ring = BareRing::create(&path, 1 << 20, Shape { depth, ..SHAPE }).expect("a baseline");
+            assert_eq!((ring.backend(), ring.has_registered_buffer()), (Backend::Posix, false));
+        }
+        every_position_is_moved_once_and_seen_once();
+        inspection_sees_the_bytes_that_were_read();
+        a_round_writes_the_same_block_of_every_file();
+        a_short_transfer_is_an_error_and_the_ring_serves_on();
+    }
+
+    #[test]
+    fn a_ring_works_without_registering_anything() {
+        if !strandline_testkit::has_io_uring() {
+            return;
+        }
+        strandline_testkit::seccomp::refuse(libc::SYS_io_uring_register as u32, libc::ENOMEM);
+        let directory = tempfile::tempdir().expect("a directory");
+        let ring = BareRing::create(&directory.path().join("file"), 1 << 20, SHAPE).expect("a baseline");
+        assert!(!ring.has_registered_buffer());
+        inspection_sees_the_bytes_that_were_read();
+        a_round_writes_the_same_block_of_every_file();
     }
 
     #[test]
