@@ -24,6 +24,11 @@ const COPY_SHAPE: Shape = Shape { block: 1 << 20, depth: 2 };
 /// Each of many files that are written in rounds: small, for there are many, and gone round in.
 const ROUND_FILE_BYTES: u64 = 256 << 10;
 
+fn noted(ring: BareRing) -> BareRing {
+    crate::limits::note_baseline(&ring);
+    ring
+}
+
 /// Durable sequential writes, by default around a prewritten file.
 pub struct AppendCeiling {
     ring: BareRing,
@@ -48,7 +53,7 @@ impl AppendCeiling {
     /// Writes the file whole, all `length` bytes, for one record per write, one write at a time. A record takes whole blocks.
     pub fn create(path: &Path, length: u64, record_bytes: usize) -> Result<AppendCeiling, DiskError> {
         let shape = Shape { block: record_bytes.next_multiple_of(BLOCK), depth: 1 };
-        let ring = BareRing::create(path, length, shape)?;
+        let ring = noted(BareRing::create(path, length, shape)?);
         let payload = Payload { bytes: record_bytes as f64, records: 1.0 };
         Ok(AppendCeiling { ring, path: path.to_owned(), length, shape, payload, next: 0, wraps: true })
     }
@@ -58,7 +63,7 @@ impl AppendCeiling {
         let bytes = (payload.bytes.max(1.0).ceil() as usize).next_multiple_of(BLOCK);
         let shape = Shape { block: bytes.min(APPEND_BLOCK_BYTES_MAX), depth };
         if shape != self.shape {
-            self.ring = BareRing::reopen(&self.path, shape)?;
+            self.ring = noted(BareRing::reopen(&self.path, shape)?);
         }
         (self.shape, self.payload, self.next) = (shape, payload, 0);
         Ok(())
@@ -67,7 +72,7 @@ impl AppendCeiling {
     /// Switches to a new fallocated file. It is written only once, so a window ends when it is full.
     pub fn use_new_file(&mut self, path: PathBuf, length: u64) -> Result<()> {
         workdir::allocate(&path, length)?;
-        self.ring = BareRing::reopen(&path, self.shape)?;
+        self.ring = noted(BareRing::reopen(&path, self.shape)?);
         (self.path, self.length, self.next, self.wraps) = (path, length, 0, false);
         Ok(())
     }
@@ -135,7 +140,7 @@ impl ManyFilesCeiling {
     /// Makes the files in `directory` and writes them whole.
     pub fn create(directory: &Path, files: usize) -> Result<ManyFilesCeiling, DiskError> {
         let paths: Vec<PathBuf> = (0..files).map(|file| directory.join(format!("ceiling-{file}"))).collect();
-        let ring = BareRing::create_many(&paths, ROUND_FILE_BYTES, Shape { block: BLOCK, depth: files })?;
+        let ring = noted(BareRing::create_many(&paths, ROUND_FILE_BYTES, Shape { block: BLOCK, depth: files })?);
         Ok(ManyFilesCeiling { ring, files: files as u64, next: 0 })
     }
 
@@ -177,7 +182,7 @@ impl ReadCeiling {
 
     /// Reads a file that is there. `record_bytes` is what counts as one record.
     pub fn open(path: &Path, shape: Shape, record_bytes: u64) -> Result<ReadCeiling, DiskError> {
-        Ok(ReadCeiling { ring: BareRing::open(path, shape)?, shape, record_bytes })
+        Ok(ReadCeiling { ring: noted(BareRing::open(path, shape)?), shape, record_bytes })
     }
 
     /// Reads a block at each of `positions` and adds them to `window`.
@@ -222,7 +227,7 @@ impl CopyCeiling {
     pub fn create(directory: &Path, length: u64) -> Result<CopyCeiling, DiskError> {
         let from = directory.join("ceiling-from");
         drop(BareRing::create(&from, length, COPY_SHAPE)?);
-        let to = BareRing::create(&directory.join("ceiling-to"), length, COPY_SHAPE)?;
+        let to = noted(BareRing::create(&directory.join("ceiling-to"), length, COPY_SHAPE)?);
         Ok(CopyCeiling { from, to, length })
     }
 
@@ -261,7 +266,8 @@ mod tests {
         let window = ceiling.window(Duration::from_millis(20), &Interrupt::default()).expect("writes");
         assert!(window.records > 0);
         assert_eq!(window.bytes, window.records << 10);
-        assert_eq!(metrics::figures(&window)[&Metric::SyscallsPerCommit], 1.0);
+        let calls = (ceiling.ring.backend() == strandline::Backend::Uring).then_some(&1.0);
+        assert_eq!(metrics::figures(&window).get(&Metric::SyscallsPerCommit), calls);
     }
 
     #[test]

@@ -3,41 +3,44 @@
 #![forbid(unsafe_code)]
 
 mod ceiling;
+mod events;
 mod html;
+mod limits;
 mod load_test;
 mod metrics;
 mod options;
+mod output;
 mod overview;
 mod paced;
+mod probe;
 mod progress;
 mod reference;
 mod report;
+mod resources;
 mod rounds;
 mod scenario;
 mod subject;
+mod supervisor;
 mod table;
 mod targets;
 mod trace;
 mod turnover;
 mod workload;
 
-use anyhow::{Context as _, Result};
+use anyhow::Result;
 use clap::Parser;
 use options::Options;
-use progress::Progress;
+use output::say;
 use report::Report;
-use rounds::Outcome;
-use scenario::{Context, Scenario};
-use std::path::Path;
+use scenario::Scenario;
 use std::process::ExitCode;
-use strandline_measure::host::{self, Host};
-use strandline_measure::{Interrupt, Load, process, workdir};
-use subject::Subject;
+use strandline_measure::{Interrupt, Load, host, process, workdir};
+use supervisor::Supervisor;
 use targets::Targets;
 
 /// A target was missed and `--enforce` was given.
 const EXIT_MISSED: u8 = 1;
-/// There is no report.
+/// A case failed, a signal cut the run short, or nothing could be measured.
 const EXIT_FAILED: u8 = 2;
 
 fn main() -> ExitCode {
@@ -45,13 +48,13 @@ fn main() -> ExitCode {
     let done = match &options.part {
         Some(part) => scenario::Part::run(part).map(|()| ExitCode::SUCCESS),
         None if options.list => {
-            print!("{}", list());
+            say(list().trim_end());
             Ok(ExitCode::SUCCESS)
         }
         None => run(&options),
     };
     done.unwrap_or_else(|error| {
-        eprintln!("strandline-bench: {}", strandline_measure::describe(&error));
+        output::error(&error);
         ExitCode::from(EXIT_FAILED)
     })
 }
@@ -72,77 +75,55 @@ fn list() -> String {
 fn run(options: &Options) -> Result<ExitCode> {
     process::raise_descriptor_limit();
     options.json.iter().chain([&options.html]).try_for_each(|file| workdir::check_report(file))?;
+    let interrupt = Interrupt::listen_without_exit()?;
     if let Some(test) = &options.load_test {
-        return Ok(if load_test::run(options, test)? { ExitCode::SUCCESS } else { ExitCode::from(EXIT_MISSED) });
+        let passed = load_test::run(options, test, &interrupt)?;
+        return Ok(if passed { ExitCode::SUCCESS } else { ExitCode::from(EXIT_MISSED) });
     }
-    let mut targets = Targets::load(&Scenario::ALL.map(Scenario::name))?;
-    let interrupt = Interrupt::listen()?;
+    let targets = Targets::load(&Scenario::ALL.map(Scenario::name))?;
     let place = workdir::create(options.dir.as_deref(), "strandline-bench-", Some(options.allow_tmpfs))?;
-    let mut host = Host { capabilities: probe(place.path())?, ..Host::probe(place.path()) };
-    println!("{}", host.summary());
+    let (mut host, resources) = probe::probe(place.path())?;
+    let announced_limits = limits::met().len();
+    let plan = options.plan();
+    let jobs = Vec::from_iter(options.scenarios().into_iter().flat_map(|scenario| scenario.jobs(plan)));
+    let supervisor = Supervisor { directory: place.path(), plan, resources, interrupt: &interrupt };
+    for case in supervisor.shortages(&jobs) {
+        say(format_args!("{}: will not run: {}", case.name, case.reason));
+    }
     let load = Load::watch();
-    let measured = measure(options, place.path(), &interrupt);
+    let mut results = supervisor.run(&jobs);
     host.cores_of_others = load.cores_of_others();
-    let removed = place.close().context("cannot remove the working directory");
-    let measured = measured?;
-    for scenario in options.scenarios() {
-        let skipped =
-            measured.iter().filter(|outcome| outcome.skipped.is_some() && outcome.chart.scenario == scenario.name());
-        let planned = scenario.cases(options.plan().core);
-        let unplanned = scenario.cases(false).into_iter().filter(|case| !planned.contains(case));
-        skipped.for_each(|outcome| targets.remove(scenario.name(), &outcome.chart.case));
-        unplanned.for_each(|case| targets.remove(scenario.name(), case));
-    }
-    let ran: Vec<_> = options.scenarios().into_iter().map(Scenario::name).collect();
-    targets.all_produced(&ran, measured.iter().flat_map(|outcome| &outcome.measurements))?;
-    let report = Report::new(host, host::commit(false), measured, &targets);
-    print!("{}", table::overview(&report));
-    if options.shows_details() {
-        print!("{}", table::render(&report));
-    }
-    print!("{}{}", table::summary(&report), table::raw_limits(&report));
-    if let Some(file) = &options.json {
-        workdir::write_report(file, &report.to_json()?)?;
-    }
-    workdir::write_report(&options.html, &html::page(&report))?;
-    removed?;
-    let verdict = verdict(&report, options.enforce);
-    println!("{}", options.html.display());
-    Ok(verdict)
+    // First, since the report may need the space.
+    let removed = workdir::remove(place.path());
+    results.check(&targets);
+    let report = Report { limits: limits::met(), ..Report::new(host, host::commit(false), results, &targets) };
+    let written = output::write_reports(options, &report.to_json()?, &html::page(&report));
+    print(&report, options, announced_limits);
+    written.and(removed)?;
+    say(options.html.display());
+    Ok(verdict(&report, options.enforce))
 }
 
-/// Opens a store only to hear what it found out about the host.
-fn probe(directory: &Path) -> Result<serde_json::Value> {
-    let subject = Subject::open(subject::config(&directory.join("probe")))?;
-    let capabilities = subject.capabilities();
-    subject.close()?;
-    Ok(capabilities)
+fn print(report: &Report, options: &Options, announced_limits: usize) {
+    let details = if options.shows_details() { table::render(report) } else { String::new() };
+    say(table::overview(report) + &details + &table::summary(report) + &table::raw_limits(report));
+    report.limits[announced_limits..].iter().for_each(say);
+    report.gaps().iter().for_each(say);
+    // The warning of a debug build came before the run.
+    let warnings = report.host.warnings().into_iter().filter(|_| report.host.optimised);
+    warnings.for_each(|warning| say(format_args!("warning: {warning}")));
+    say(format_args!("{} of {} targets met", report.aimed() - report.missed().count(), report.aimed()));
 }
 
-fn measure(options: &Options, directory: &Path, interrupt: &Interrupt) -> Result<Vec<Outcome>> {
-    let (plan, scenarios) = (options.plan(), options.scenarios());
-    let progress = Progress::over(scenarios.iter().map(|scenario| scenario.steps(plan)).sum());
-    let mut measured = Vec::new();
-    for scenario in scenarios {
-        let context = Context { scenario, directory, plan, progress: &progress, interrupt };
-        measured.extend(scenario.run(&context).context(scenario.name())?);
-    }
-    progress.end();
-    Ok(measured)
-}
-
-/// Says how many targets were met; the exit code tells it too when that is asked for.
 fn verdict(report: &Report, enforce: bool) -> ExitCode {
-    let (aimed, missed) = (report.aimed(), report.missed().count());
-    // The rest was said before the run.
-    report
-        .host
-        .warnings()
-        .iter()
-        .filter(|_| report.host.optimised)
-        .for_each(|warning| println!("\nwarning: {warning}"));
-    println!("\n{} of {aimed} targets met", aimed - missed);
-    if enforce && (missed > 0 || !report.skipped.is_empty()) { ExitCode::from(EXIT_MISSED) } else { ExitCode::SUCCESS }
+    let is_complete = report.failed.is_empty() && report.interrupted.is_empty();
+    if is_complete && enforce && (report.missed().count() > 0 || !report.skipped.is_empty()) {
+        ExitCode::from(EXIT_MISSED)
+    } else if is_complete && !report.results.is_empty() {
+        ExitCode::SUCCESS
+    } else {
+        ExitCode::from(EXIT_FAILED)
+    }
 }
 
 #[cfg(test)]
@@ -173,20 +154,5 @@ mod tests {
         let error = Options::try_parse_from(["bench", "--no-such-thing"]).expect_err("an unknown flag");
         assert_eq!(error.exit_code(), 2);
         assert!(error.use_stderr() && error.to_string().contains("--no-such-thing"));
-    }
-
-    #[test]
-    fn a_case_that_does_not_fit_is_reported_and_fails_enforcement() {
-        let directory = tempfile::tempdir().expect("a directory");
-        let (json, html) = (directory.path().join("json"), directory.path().join("html"));
-        let mut options = Options::parse_from(
-            "bench --scenario partitions --min-payload-mib 4000000000 --enforce --allow-tmpfs".split(' '),
-        );
-        (options.dir, options.json, options.html) = (Some(directory.path().into()), Some(json.clone()), html.clone());
-        assert_eq!(run(&options).expect("a report"), ExitCode::from(EXIT_MISSED));
-        for report in [json, html] {
-            let text = std::fs::read_to_string(report).expect("a report");
-            assert_eq!(text.matches("of the free space").count(), Scenario::Partitions.cases(false).len(), "{text}");
-        }
     }
 }

@@ -142,12 +142,8 @@ impl TryFrom<String> for Metric {
 }
 
 /// One figure and its ceiling, as a scenario measured them.
-#[derive(Clone, Debug, PartialEq)]
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct Measurement {
-    /// The scenario.
-    pub scenario: &'static str,
-    /// The case.
-    pub case: String,
     /// What was measured.
     pub metric: Metric,
     /// What the store did.

@@ -92,6 +92,7 @@ fn rate(report: &Report, scenario: &str, case: &str, what: &str) -> Option<Strin
 mod tests {
     use super::*;
     use crate::metrics::Figures;
+    use crate::report::Results;
     use crate::rounds::Rounds;
     use crate::scenario::Scenario;
     use crate::targets::Targets;
@@ -105,7 +106,8 @@ mod tests {
         rounds.store(&Window::new(), load.into_iter().chain(busy).chain(sustained).collect());
         rounds.ceiling(&Window::new(), Figures::from([(Metric::P99, 1_000.0), (Metric::Unserved, 0.0)]));
         let targets = Targets::load(&Scenario::ALL.map(Scenario::name)).expect("bench/targets.toml");
-        lines(&Report::new(Host::default(), String::new(), vec![rounds.outcome("broker-day", "100 logs")], &targets))
+        let results = Results { outcomes: vec![rounds.outcome("broker-day", "100 logs")], ..Results::default() };
+        lines(&Report::new(Host::default(), String::new(), results, &targets))
     }
 
     #[test]

@@ -1,5 +1,6 @@
 //! The report: what was measured, beside its ceiling and its target.
 
+use crate::limits::Limit;
 use crate::metrics::{Measurement, Metric};
 use crate::rounds::Outcome;
 use crate::scenario::Scenario;
@@ -39,12 +40,39 @@ impl Row {
         Scenario::ALL.into_iter().find(|scenario| scenario.name() == self.scenario).map_or("", Scenario::about)
     }
 
-    fn judge(measurement: Measurement, targets: &Targets) -> Row {
-        let Measurement { scenario, case, metric, value, ceiling, raw } = measurement;
+    fn judge(chart: &Chart, measurement: Measurement, targets: &Targets) -> Row {
+        let Measurement { metric, value, ceiling, raw } = measurement;
+        let mut names = Scenario::ALL.map(Scenario::name).into_iter();
+        let scenario = names.find(|name| *name == chart.scenario).expect("a job ran it");
+        let case = chart.case.clone();
         let ratio = ceiling.filter(|&ceiling| ceiling != 0.0).map(|ceiling| value / ceiling);
         let target = targets.of(scenario, &case, metric);
         let met = target.map(|target| target.met(value, ratio));
         Row { scenario, case, metric, value, ceiling, ratio, raw, target, met }
+    }
+}
+
+/// What became of the planned cases. One that stopped after some rounds also has an outcome.
+#[derive(Debug, Default)]
+pub struct Results {
+    pub outcomes: Vec<Outcome>,
+    pub skipped: Vec<Skipped>,
+    pub failed: Vec<Skipped>,
+    pub interrupted: Vec<Skipped>,
+}
+
+impl Results {
+    /// Fails finished cases that did not measure what they have a target for.
+    pub fn check(&mut self, targets: &Targets) {
+        for Outcome { chart, measurements } in &self.outcomes {
+            let name = format!("{}, {}", chart.scenario, chart.case);
+            let mut unfinished = self.skipped.iter().chain(&self.failed).chain(&self.interrupted);
+            if let Some(metric) = targets.unmeasured(&chart.scenario, &chart.case, measurements).first()
+                && unfinished.all(|case| case.name != name)
+            {
+                self.failed.push(Skipped { name, reason: format!("{metric} has a target but was not measured") });
+            }
+        }
     }
 }
 
@@ -57,9 +85,18 @@ pub struct Report {
     pub commit: String,
     /// A row a metric.
     pub results: Vec<Row>,
-    /// Cases that could not be measured.
+    /// The limits of the host that the run met.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub limits: Vec<Limit>,
+    /// Cases that this host cannot run.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub skipped: Vec<Skipped>,
+    /// Cases that went wrong.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub failed: Vec<Skipped>,
+    /// Cases that a signal cut short or kept from starting.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub interrupted: Vec<Skipped>,
     /// What the page draws. Scripts read figures.
     #[serde(skip)]
     pub charts: Vec<Chart>,
@@ -67,14 +104,29 @@ pub struct Report {
 
 impl Report {
     /// Holds what was measured against the targets.
-    pub fn new(host: Host, commit: String, outcomes: Vec<Outcome>, targets: &Targets) -> Report {
-        let (mut results, mut charts, mut skipped) = (Vec::new(), Vec::new(), Vec::new());
-        for outcome in outcomes {
-            results.extend(outcome.measurements.into_iter().map(|measurement| Row::judge(measurement, targets)));
-            charts.push(outcome.chart);
-            skipped.extend(outcome.skipped);
+    pub fn new(host: Host, commit: String, measured: Results, targets: &Targets) -> Report {
+        let Results { outcomes, skipped, failed, interrupted } = measured;
+        let (mut results, mut charts) = (Vec::new(), Vec::new());
+        for Outcome { measurements, chart } in outcomes {
+            results.extend(measurements.into_iter().map(|measurement| Row::judge(&chart, measurement, targets)));
+            charts.push(chart);
         }
-        Report { host, commit, results, skipped, charts }
+        Report { host, commit, results, limits: Vec::new(), skipped, failed, interrupted, charts }
+    }
+
+    /// The line that names the store's backend, unless no store could be opened.
+    pub fn backend(&self) -> Option<String> {
+        self.host.capabilities["backend"].as_str().map(crate::limits::backend_line)
+    }
+
+    /// A line for each case that has no complete result.
+    pub fn gaps(&self) -> Vec<String> {
+        let failed = self.failed.iter().map(|case| format!("{}: FAILED: {}", case.name, case.reason));
+        let cut_short = self.interrupted.iter().filter(|case| case.reason != "interrupted");
+        let cut_short = cut_short.map(|case| format!("{}: {}", case.name, case.reason));
+        let count = self.interrupted.len();
+        let partial = (count > 0).then(|| format!("This report is partial: a signal left {count} cases unfinished."));
+        self.skipped.iter().map(ToString::to_string).chain(failed).chain(cut_short).chain(partial).collect()
     }
 
     /// The rows of each case together.
@@ -111,14 +163,7 @@ pub(crate) mod tests {
 
     /// One row met, one missed, one without ceiling and target; a chart.
     pub(crate) fn example() -> Report {
-        let measured = |metric, value, ceiling, raw| Measurement {
-            scenario: "append-latency",
-            case: "1 KiB".into(),
-            metric,
-            value,
-            ceiling,
-            raw,
-        };
+        let measured = |metric, value, ceiling, raw| Measurement { metric, value, ceiling, raw };
         let targets = Targets::load(&Scenario::ALL.map(Scenario::name)).expect("bench/targets.toml");
         let measurements = vec![
             measured(Metric::P50, 120.04, Some(104.0), Some(80.0)),
@@ -130,13 +175,14 @@ pub(crate) mod tests {
             rounds: vec![vec![Slice { per_second: 1e6 / us, p99_us: Some(3.0 * us) }; 4]; 2],
         };
         let chart = Chart {
-            scenario: "append-latency",
+            scenario: "append-latency".into(),
             case: "1 KiB".into(),
             store: side(120.0),
             ceiling: side(104.0),
             gauges: Vec::new(),
         };
-        Report::new(Host::default(), "abc".into(), vec![Outcome { measurements, chart, skipped: None }], &targets)
+        let results = Results { outcomes: vec![Outcome { measurements, chart }], ..Results::default() };
+        Report::new(Host::default(), "abc".into(), results, &targets)
     }
 
     #[test]

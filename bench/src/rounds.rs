@@ -4,24 +4,20 @@ use crate::metrics::{self, Figures, Measurement, Metric};
 use crate::trace::{self, Chart, Trace};
 use hdrhistogram::Histogram;
 use strandline_measure::Window;
-use strandline_measure::partitions::Skipped;
 
 /// What a case came to.
-#[derive(Clone, Debug, PartialEq)]
+#[derive(Clone, Debug, PartialEq, serde::Serialize, serde::Deserialize)]
 pub struct Outcome {
     /// A figure a metric.
     pub measurements: Vec<Measurement>,
     /// What is drawn of it.
     pub chart: Chart,
-    /// Set if the case could not be measured.
-    pub skipped: Option<Skipped>,
 }
 
 impl Outcome {
     /// Adds a value that covers all rounds.
     pub fn add(&mut self, metric: Metric, value: f64) {
-        let (scenario, case) = (self.chart.scenario, self.chart.case.clone());
-        self.measurements.push(Measurement { scenario, case, metric, value, ceiling: None, raw: None });
+        self.measurements.push(Measurement { metric, value, ceiling: None, raw: None });
         self.measurements.sort_by_key(|measurement| measurement.metric);
     }
 }
@@ -65,17 +61,16 @@ impl Rounds {
     }
 
     /// A measurement for each metric that the store has a figure for, in the order of [`Metric::ALL`], and the chart.
-    pub fn outcome(self, scenario: &'static str, case: &str) -> Outcome {
+    pub fn outcome(&self, scenario: &str, case: &str) -> Outcome {
         let measurement = |metric| {
             let (value, ceiling) = (self.store.figure(metric)?, self.ceiling.figure(metric));
-            Some(Measurement { scenario, case: case.to_owned(), metric, value, ceiling, raw: self.raw.figure(metric) })
+            Some(Measurement { metric, value, ceiling, raw: self.raw.figure(metric) })
         };
         let measurements = Metric::ALL.into_iter().filter_map(measurement).collect();
         let (store, ceiling) = (self.store.traced(), self.ceiling.traced());
         Outcome {
             measurements,
-            skipped: None,
-            chart: Chart { scenario, case: case.to_owned(), store, ceiling, gauges: Vec::new() },
+            chart: Chart { scenario: scenario.to_owned(), case: case.to_owned(), store, ceiling, gauges: Vec::new() },
         }
     }
 }
@@ -94,8 +89,8 @@ impl Side {
         metric.combine(self.figures.iter().filter_map(|figures| figures.get(&metric).copied()))
     }
 
-    fn traced(self) -> Trace {
-        Trace { curve: self.latency.as_ref().map(trace::curve).unwrap_or_default(), ..self.trace }
+    fn traced(&self) -> Trace {
+        Trace { curve: self.latency.as_ref().map(trace::curve).unwrap_or_default(), rounds: self.trace.rounds.clone() }
     }
 }
 

@@ -131,13 +131,9 @@ impl Subject {
     /// Opens the store and so many logs.
     pub fn open_many(options: impl Into<Options>, logs: usize) -> Result<Subject> {
         let config = options.into().check().context("cannot open the store")?;
-        let (root, segment_bytes) = (config.root.clone(), config.segment_bytes);
+        let (root, segment_bytes, arena_bytes) = (config.root.clone(), config.segment_bytes, config.arena_bytes);
         let opened = Store::open_with(config.into()).context("cannot open the store")?;
-        let direct = &opened.capabilities().direct;
-        if !direct.effective {
-            // Said of each store: one that is buffered and one that is not cannot be compared.
-            eprintln!("warning: direct I/O is unavailable, using the page cache: {}", direct.reason);
-        }
+        crate::limits::note_store(opened.capabilities(), arena_bytes);
         let mut subject = Subject { store: Arc::new(opened), root, segment_bytes, lanes: Vec::new() };
         subject.lanes = subject.logs_of("bench", logs, segment_bytes)?;
         Ok(subject)

@@ -63,8 +63,7 @@ pub fn summary(report: &Report) -> String {
             format!("{}: {metric}", shown.case)
         );
     }
-    text.extend(report.skipped.iter().map(|skipped| format!("\n{skipped}\n")));
-    text
+    if report.aimed() == 0 { String::new() } else { text }
 }
 
 fn cells(row: &Row) -> [String; 7] {

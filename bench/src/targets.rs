@@ -75,16 +75,6 @@ pub enum TargetsError {
     /// No scenario has this name.
     #[error("bench/targets.toml: unknown scenario {0:?}; see --list")]
     UnknownScenario(String),
-    /// A scenario ran and did not produce what a target is about.
-    #[error("bench/targets.toml: {metric} of {scenario}, {case} was not measured; check the case and metric names")]
-    NotProduced {
-        /// The scenario.
-        scenario: String,
-        /// The case.
-        case: String,
-        /// The metric.
-        metric: Metric,
-    },
 }
 
 impl Targets {
@@ -101,37 +91,15 @@ impl Targets {
         }
     }
 
-    /// Drops the targets of a case that was not run.
-    pub fn remove(&mut self, scenario: &str, case: &str) {
-        if let Some(cases) = self.0.get_mut(scenario) {
-            cases.remove(case);
-        }
-    }
-
     /// The target of one figure.
     pub fn of(&self, scenario: &str, case: &str, metric: Metric) -> Option<Target> {
         self.0.get(scenario)?.get(case)?.get(&metric).copied()
     }
 
-    /// Refuses targets of a scenario that ran which no measurement answers: a target that nothing measures would
-    /// always look met.
-    pub fn all_produced<'a>(
-        &self,
-        ran: &[&str],
-        measured: impl Iterator<Item = &'a Measurement>,
-    ) -> Result<(), TargetsError> {
-        let measured: Vec<_> = measured.collect();
-        for (scenario, cases) in self.0.iter().filter(|(name, _)| ran.contains(&name.as_str())) {
-            for (case, metrics) in cases {
-                for &metric in metrics.keys() {
-                    if !measured.iter().any(|m| m.scenario == scenario && m.case == *case && m.metric == metric) {
-                        let (scenario, case) = (scenario.clone(), case.clone());
-                        return Err(TargetsError::NotProduced { scenario, case, metric });
-                    }
-                }
-            }
-        }
-        Ok(())
+    /// The metrics of a case that have a target but no measurement, and so could never be missed.
+    pub fn unmeasured(&self, scenario: &str, case: &str, measured: &[Measurement]) -> Vec<Metric> {
+        let aimed = self.0.get(scenario).and_then(|cases| cases.get(case)).into_iter().flat_map(BTreeMap::keys);
+        aimed.copied().filter(|&metric| measured.iter().all(|measurement| measurement.metric != metric)).collect()
     }
 }
 
@@ -146,7 +114,7 @@ mod tests {
     }
 
     fn measured(metric: Metric) -> Measurement {
-        Measurement { scenario: "read-cold", case: "1 reader".into(), metric, value: 1.0, ceiling: None, raw: None }
+        Measurement { metric, value: 1.0, ceiling: None, raw: None }
     }
 
     #[test]
@@ -192,11 +160,21 @@ mod tests {
     }
 
     #[test]
-    fn a_target_that_nothing_measured_is_an_error_if_its_scenario_ran() {
+    fn a_target_that_nothing_measured_is_found() {
         let targets = parse("[read-cold.'1 reader']\nmib_per_second = { ratio_min = 0.85 }").expect("targets");
-        targets.all_produced(&["read-cold"], [measured(Metric::MibPerSecond)].iter()).expect("produced");
-        targets.all_produced(&["append-latency"], [].iter()).expect("its scenario did not run");
-        let error = targets.all_produced(&["read-cold"], [measured(Metric::P50)].iter()).expect_err("not produced");
-        assert!(error.to_string().contains("mib_per_second of read-cold, 1 reader"));
+        assert_eq!(targets.unmeasured("read-cold", "1 reader", &[measured(Metric::MibPerSecond)]), []);
+        assert_eq!(targets.unmeasured("read-cold", "4 readers", &[]), []);
+        assert_eq!(targets.unmeasured("read-cold", "1 reader", &[measured(Metric::P50)]), [Metric::MibPerSecond]);
+    }
+
+    #[test]
+    fn every_target_is_for_a_case_that_exists() {
+        use crate::scenario::Scenario;
+        let targets = Targets::load(&Scenario::ALL.map(Scenario::name)).expect("bench/targets.toml");
+        for scenario in Scenario::ALL {
+            for case in targets.0.get(scenario.name()).into_iter().flat_map(BTreeMap::keys) {
+                assert!(scenario.cases(false).contains(&case.as_str()), "{}, {case}", scenario.name());
+            }
+        }
     }
 }

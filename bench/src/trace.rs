@@ -1,13 +1,14 @@
 //! A trace: what of a case is drawn. The curve of one side's latencies, and its course over the rounds.
 
 use hdrhistogram::Histogram;
+use serde::{Deserialize, Serialize};
 use strandline_measure::series::Slice;
 
 /// Points of a curve per power of ten: enough for a smooth line.
 const POINTS_PER_NINE: u32 = 16;
 
 /// A point of a percentile curve.
-#[derive(Clone, Copy, Debug, PartialEq)]
+#[derive(Clone, Copy, Debug, PartialEq, Serialize, Deserialize)]
 pub struct Point {
     /// How many nines: 1 is the 90th percentile, 2 the 99th. Infinite for the slowest of all.
     pub nines: f64,
@@ -16,7 +17,7 @@ pub struct Point {
 }
 
 /// What one side of a case is drawn from.
-#[derive(Clone, Debug, Default, PartialEq)]
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 pub struct Trace {
     /// Latencies by percentile, as far as there were operations to tell them; the slowest last. Empty without latencies.
     pub curve: Vec<Point>,
@@ -25,10 +26,10 @@ pub struct Trace {
 }
 
 /// What a case is drawn from.
-#[derive(Clone, Debug, PartialEq)]
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct Chart {
     /// The scenario.
-    pub scenario: &'static str,
+    pub scenario: String,
     /// The case.
     pub case: String,
     /// The store.
@@ -39,9 +40,9 @@ pub struct Chart {
 }
 
 /// A level that was sampled while a case ran.
-#[derive(Clone, Debug, PartialEq)]
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct Gauge {
-    pub caption: &'static str,
+    pub caption: String,
     /// Seconds since the start, and the value then.
     pub samples: Vec<(f64, f64)>,
 }

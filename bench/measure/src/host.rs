@@ -87,7 +87,7 @@ fn unknown() -> String {
     "unknown".to_owned()
 }
 
-fn proc_field(file: impl AsRef<Path>, name: &str) -> Option<String> {
+pub(crate) fn proc_field(file: impl AsRef<Path>, name: &str) -> Option<String> {
     let text = std::fs::read_to_string(file).ok()?;
     let mut fields = text.lines().filter_map(|line| line.split_once(':'));
     fields.find(|(key, _)| key.trim() == name).map(|(_, value)| value.trim().to_owned())

@@ -23,10 +23,11 @@ impl Interrupt {
         Ok(interrupt)
     }
 
-    /// Handles SIGINT, SIGTERM and SIGHUP and never exits: for runs that must always clean up, such as mounts.
+    /// Handles SIGINT, SIGTERM and SIGHUP and never exits: for runs that must always clean up. Under `nohup`, SIGHUP
+    /// stays ignored.
     pub fn listen_without_exit() -> std::io::Result<Interrupt> {
         let interrupt = Interrupt::default();
-        for signal in [SIGINT, SIGTERM, SIGHUP] {
+        for signal in [SIGINT, SIGTERM].into_iter().chain((!is_ignored(SIGHUP)).then_some(SIGHUP)) {
             flag::register(signal, interrupt.0.clone())?;
         }
         Ok(interrupt)
@@ -40,7 +41,7 @@ impl Interrupt {
 
     /// Fails once a signal has arrived.
     pub fn check(&self) -> Result<()> {
-        ensure!(!self.is_set(), "interrupted; no report was written");
+        ensure!(!self.is_set(), "interrupted");
         Ok(())
     }
 
@@ -52,6 +53,12 @@ impl Interrupt {
         }
         self.check()
     }
+}
+
+fn is_ignored(signal: i32) -> bool {
+    let mask =
+        crate::host::proc_field("/proc/self/status", "SigIgn").and_then(|hex| u64::from_str_radix(&hex, 16).ok());
+    mask.is_some_and(|mask| mask >> (signal - 1) & 1 == 1)
 }
 
 /// Runs `work` and then sets `flag`, even after a panic. A thread scope would otherwise wait forever for those that poll it.

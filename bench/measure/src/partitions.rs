@@ -4,7 +4,7 @@
 use crate::Producers::{self, Outstanding, Threads};
 use crate::Skew::{self, Uniform, Zipf};
 use crate::{Interrupt, mib};
-use anyhow::{Context, Result, ensure};
+use anyhow::{Result, ensure};
 use std::os::unix::fs::MetadataExt;
 use std::path::Path;
 use std::time::Duration;
@@ -130,11 +130,23 @@ impl Case {
     }
 }
 
+/// The error of [`ensure_fits`].
+#[derive(Debug)]
+pub struct DoesNotFit(String);
+
+impl std::fmt::Display for DoesNotFit {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.write_str(&self.0)
+    }
+}
+
+impl std::error::Error for DoesNotFit {}
+
 /// Fails if `bytes` is more than half of the free space of `directory`.
 pub fn ensure_fits(directory: &Path, bytes: u64) -> Result<()> {
-    let disk = rustix::fs::statvfs(directory).context("cannot query the free space")?;
-    let (needed, free) = (mib(bytes) / 1024.0, mib(disk.f_bavail * disk.f_frsize) / 1024.0);
-    ensure!(needed <= free / 2.0, "needs about {needed:.1} GiB, more than half of the free space ({free:.1} GiB)");
+    let (needed, free) = (mib(bytes) / 1024.0, mib(crate::workdir::free_bytes(directory)?) / 1024.0);
+    let reason = format!("needs about {needed:.1} GiB, more than half of the free space ({free:.1} GiB)");
+    ensure!(needed <= free / 2.0, DoesNotFit(reason));
     Ok(())
 }
 

@@ -13,7 +13,7 @@ const SLICES_MAX: usize = 4_800;
 const DIGITS: u8 = 1;
 
 /// A slice of a window.
-#[derive(Clone, Copy, Debug, PartialEq)]
+#[derive(Clone, Copy, Debug, PartialEq, serde::Serialize, serde::Deserialize)]
 pub struct Slice {
     /// Operations completed per second.
     pub per_second: f64,

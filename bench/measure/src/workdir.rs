@@ -3,6 +3,7 @@
 use anyhow::{Context, Result, ensure};
 use rustix::fs::Advice;
 use std::fs::File;
+use std::io::ErrorKind;
 use std::path::Path;
 use tempfile::TempDir;
 
@@ -24,14 +25,38 @@ pub fn create(parent: Option<&Path>, prefix: &str, allow_tmpfs: Option<bool>) ->
     TempDir::with_prefix_in(prefix, parent).with_context(failed)
 }
 
-fn is_in_memory(path: &Path) -> Result<bool> {
+/// Whether `path` is on tmpfs or ramfs.
+pub fn is_in_memory(path: &Path) -> Result<bool> {
     Ok(IN_MEMORY.contains(&(rustix::fs::statfs(path)?.f_type as u64)))
 }
 
-/// Creates a file of `bytes` that are allocated but unwritten.
+/// The space that this user can still fill.
+pub fn free_bytes(path: &Path) -> Result<u64> {
+    let disk = rustix::fs::statvfs(path).context("cannot query the free space")?;
+    Ok(disk.f_bavail * disk.f_frsize)
+}
+
+/// Removes a directory tree if it exists. Retries, since a process that was just killed can still add files.
+pub fn remove(path: &Path) -> Result<()> {
+    for attempts_left in (0..100).rev() {
+        match std::fs::remove_dir_all(path) {
+            Err(error) if error.kind() == ErrorKind::DirectoryNotEmpty && attempts_left > 0 => {
+                std::thread::sleep(std::time::Duration::from_millis(20));
+            }
+            Err(error) if error.kind() == ErrorKind::NotFound => break,
+            removed => return removed.with_context(|| format!("cannot remove {}", path.display())),
+        }
+    }
+    Ok(())
+}
+
+/// Creates a file of `bytes` that are allocated but unwritten, or sparse where the file system cannot allocate.
 pub fn allocate(path: &Path, bytes: u64) -> Result<()> {
     let created = File::create_new(path).and_then(|file| {
-        rustix::fs::fallocate(&file, rustix::fs::FallocateFlags::empty(), 0, bytes)?;
+        match rustix::fs::fallocate(&file, rustix::fs::FallocateFlags::empty(), 0, bytes) {
+            Err(rustix::io::Errno::OPNOTSUPP) => file.set_len(bytes)?,
+            allocated => allocated?,
+        }
         file.sync_all()
     });
     created.with_context(|| format!("cannot allocate {}", path.display()))
@@ -90,8 +115,7 @@ mod tests {
     fn a_directory_in_memory_is_refused_unless_told() {
         let memory = Path::new("/dev/shm");
         if !memory.is_dir() || !is_in_memory(memory).expect("statfs") {
-            eprintln!("skipped: no tmpfs at /dev/shm");
-            return;
+            return strandline_testkit::skipped("there is no tmpfs at /dev/shm");
         }
         let error = create(Some(memory), "run-", Some(false)).expect_err("a refusal");
         assert!(error.to_string().contains("is on tmpfs"), "{error}");

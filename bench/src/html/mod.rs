@@ -40,7 +40,10 @@ pub fn page(report: &Report) -> String {
 fn overview(report: &Report) -> Markup {
     let lines = overview::lines(report);
     html! {
+        @if let Some(backend) = report.backend() { p.facts { (backend) } }
         @for warning in report.host.warnings() { p.warning { (warning) } }
+        @for limit in &report.limits { p.warning { (limit) } }
+        @for gap in report.gaps() { p.warning { (gap) } }
         @if !lines.is_empty() {
             section id="overview" {
                 h2 { (overview::TITLE) }
@@ -56,7 +59,6 @@ fn summary(report: &Report) -> Markup {
         section id="summary" {
             h2 { "Targets" }
             p.verdict { (aimed - missed.len()) " of " (aimed) " targets met" }
-            @for skipped in &report.skipped { p.warning { (skipped) } }
             @if !missed.is_empty() {
                 h3 { "Missed targets" }
                 ul { @for row in missed { li {

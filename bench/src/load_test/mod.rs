@@ -3,54 +3,74 @@
 mod report;
 
 use crate::ceiling::{APPEND_FILE_BYTES, AppendCeiling};
+use crate::limits;
 use crate::options::Options;
 use crate::options::load_test::LoadTest;
+use crate::output::{say, write_reports};
 use crate::paced::Schedule;
+use crate::probe::probe;
+use crate::resources::Needs;
 use crate::subject::Subject;
 use crate::workload::Workload;
-use anyhow::Result;
+use anyhow::{Result, bail};
 use report::{Point, RawDisk, Report, Variant};
 use std::path::Path;
 use std::time::Duration;
 use strandline_disk::BLOCK;
 use strandline_measure::partitions::{ensure_fits, wait_for_writes};
-use strandline_measure::{Host, Interrupt, noise, workdir};
+use strandline_measure::{Interrupt, describe, noise, workdir};
 use strandline_ops::settings::Settings;
 
 const SEARCH_STEPS: usize = 6;
+/// Before the trials, which check the space for their own payload.
+const NEEDS: Needs = Needs::mib(512, 200);
 
-/// Returns whether the test passed for every variant.
-pub fn run(options: &Options, test: &LoadTest) -> Result<bool> {
-    let (time, interrupt) = (options.plan().time, Interrupt::listen()?);
+/// Returns whether the test passed for every variant. After an error or a signal, the report has the finished trials.
+pub fn run(options: &Options, test: &LoadTest, interrupt: &Interrupt) -> Result<bool> {
+    let time = options.plan().time;
     let place = workdir::create(options.dir.as_deref(), "strandline-bench-", Some(options.allow_tmpfs))?;
-    let (root, host) = (place.path().join("store"), Host::probe(place.path()));
+    let root = place.path().join("store");
     let variants = test.variants(&root, time, &Vec::from_iter(std::env::vars_os()))?;
     ensure_fits(place.path(), u64::from(test.rate.unwrap_or(0)).saturating_mul(test.record_bytes * time.as_secs()))?;
-    println!("{}", host.summary());
+    let (host, resources) = probe(place.path())?;
+    let announced_limits = limits::met().len();
+    if let Some(shortage) = resources.shortage(NEEDS) {
+        bail!("the load test {shortage}");
+    }
     let mut report = Report::new(host, test);
+    let mut errors = Vec::new();
     for (name, settings) in variants {
-        report.variants.push(measure(test, name, &settings, time, &interrupt)?);
-        std::fs::remove_dir_all(&root)?;
+        let mut variant = Variant { name, ..Variant::default() };
+        let measured = interrupt.check().and_then(|()| measure(test, &mut variant, &settings, time, interrupt));
+        variant.points.sort_by(|one, other| one.rate.total_cmp(&other.rate));
+        variant.error = measured.as_ref().err().map(describe);
+        report.variants.push(variant);
+        errors.extend(measured.and(workdir::remove(&root)).err());
     }
     if let Some(rate) = report.failed_rate() {
-        report.raw_disk = Some(measure_raw_disk(test, &place.path().join("raw"), rate, time, &interrupt)?);
+        match measure_raw_disk(test, &place.path().join("raw"), rate, time, interrupt) {
+            Ok(raw_disk) => report.raw_disk = Some(raw_disk),
+            Err(error) => errors.push(error),
+        }
     }
-    print!("\n{report}");
-    if let Some(file) = &options.json {
-        workdir::write_report(file, &serde_json::to_string_pretty(&report)?)?;
-    }
-    workdir::write_report(&options.html, &report.page())?;
-    println!("{}", options.html.display());
-    Ok(report.variants.iter().all(|variant| variant.passed))
+    errors.extend(workdir::remove(place.path()).err());
+    report.limits = limits::met();
+    let written = write_reports(options, &serde_json::to_string_pretty(&report)?, &report.page());
+    report.limits[announced_limits..].iter().for_each(say);
+    say(format_args!("\n{}", report.to_string().trim_end()));
+    written?;
+    say(options.html.display());
+    errors.into_iter().next().map_or(Ok(report.variants.iter().all(|variant| variant.passed)), Err)
 }
 
+/// Adds each trial to `variant` as it ends.
 fn measure(
     test: &LoadTest,
-    name: String,
+    variant: &mut Variant,
     settings: &Settings,
     time: Duration,
     interrupt: &Interrupt,
-) -> Result<Variant> {
+) -> Result<()> {
     let (subject, config) = (Subject::open_many(settings.options(), test.logs as usize)?, &settings.config);
     test.retention.iter().try_for_each(|policy| subject.bind("bench", policy))?;
     // Every trial has to include retention passes.
@@ -66,13 +86,19 @@ fn measure(
     let depth = (config.outstanding_max.min(config.outstanding_bytes_max / test.batch_bytes() as usize) / 4).max(1);
     load.peak(depth, time / 6)?;
     wait_for_writes(interrupt)?;
-    let (peak, mut points) = (load.peak(depth, time / 3)?, Vec::new());
+    let peak = load.peak(depth, time / 3)?;
     let mut holds = |rate: f64| {
         ensure_fits(&config.root, (rate * time.as_secs_f64()) as u64 * test.record_bytes)?;
         wait_for_writes(interrupt)?;
         let point = Point::new(rate, &load.run(rate, test.consumers.into(), time)?, test.p99, time);
-        println!("{name}: {point}");
-        points.push(point);
+        say(format_args!("{}: {point}", variant.name));
+        if variant.points.is_empty() && test.rate.is_some() {
+            variant.at_rate = Some(point);
+        }
+        if point.failure.is_none() {
+            variant.highest_rate = Some(rate); // The search only goes up from a rate that holds.
+        }
+        variant.points.push(point);
         Ok(point.failure.is_none())
     };
     let given = test.rate.map(|rate| holds(rate.into()).map(|holds| (rate.into(), holds))).transpose()?;
@@ -81,16 +107,9 @@ fn measure(
     let expired_segments = sweeper.retention().metrics().counts.expired.values().map(|expired| expired.segments).sum();
     drop(sweeper);
     subject.close()?;
-    let (at_rate, passed) = (given.map(|_| points[0]), given.map_or(highest_rate.is_some(), |(_, holds)| holds));
-    points.sort_by(|one, other| one.rate.total_cmp(&other.rate));
-    Ok(Variant {
-        name,
-        passed,
-        at_rate,
-        highest_rate,
-        expired_segments: test.retention.as_ref().map(|_| expired_segments),
-        points,
-    })
+    variant.passed = given.map_or(highest_rate.is_some(), |(_, holds)| holds);
+    variant.expired_segments = test.retention.as_ref().map(|_| expired_segments);
+    Ok(())
 }
 
 /// Offers the same batches to one prewritten file, to show whether the disk itself can meet the target.

@@ -1,6 +1,7 @@
 //! The load test's results as text, JSON and a page with p99 against rate.
 
 use super::LoadTest;
+use crate::limits::{Limit, backend_line};
 use crate::workload::Trial;
 use maud::{DOCTYPE, PreEscaped, html};
 use serde::Serialize;
@@ -45,7 +46,7 @@ impl fmt::Display for Point {
     }
 }
 
-#[derive(Serialize)]
+#[derive(Default, Serialize)]
 pub struct Variant {
     pub name: String,
     pub passed: bool,
@@ -54,6 +55,9 @@ pub struct Variant {
     pub highest_rate: Option<f64>,
     pub expired_segments: Option<u64>,
     pub points: Vec<Point>,
+    /// What ended its trials early.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub error: Option<String>,
 }
 
 /// Durable writes to one file with group commit, at a rate that the store did not sustain.
@@ -67,6 +71,8 @@ pub struct RawDisk {
 #[derive(Serialize)]
 pub struct Report {
     host: Host,
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub limits: Vec<Limit>,
     workload: String,
     target_p99_ms: f64,
     pub variants: Vec<Variant>,
@@ -79,12 +85,19 @@ impl Report {
         let workload = format!(
             "logs: {logs}, batch: {batch_records} x {record_bytes} bytes, consumers: {consumers}, p99 target: {p99:?}"
         );
-        Report { host, workload, target_p99_ms: p99.as_secs_f64() * 1e3, variants: Vec::new(), raw_disk: None }
+        Report {
+            host,
+            limits: Vec::new(),
+            workload,
+            target_p99_ms: p99.as_secs_f64() * 1e3,
+            variants: Vec::new(),
+            raw_disk: None,
+        }
     }
 
     /// If a variant failed: `--rate`, or else the lowest rate that it tried.
     pub fn failed_rate(&self) -> Option<f64> {
-        let mut failed = self.variants.iter().filter(|variant| !variant.passed);
+        let mut failed = self.variants.iter().filter(|variant| !variant.passed && variant.error.is_none());
         failed.find_map(|variant| Some(variant.at_rate.as_ref().or(variant.points.first())?.rate))
     }
 
@@ -111,6 +124,8 @@ impl Report {
                 body {
                     h1 { "Strandline load test" }
                     p.facts { (self.host.summary()) }
+                    @if let Some(backend) = self.host.capabilities["backend"].as_str() { p.facts { (backend_line(backend)) } }
+                    @for limit in &self.limits { p.warning { (limit) } }
                     pre { (self) }
                     (chart.draw())
                     @for variant in &self.variants {
@@ -137,7 +152,13 @@ impl fmt::Display for Report {
         row("p99 at --rate, ms", |variant| Some(figure(variant.at_rate?.p99_ms)))?;
         row("highest records/s within target", |variant| Some(variant.highest_rate.map_or("none".into(), thousands)))?;
         row("segments expired", |variant| Some(variant.expired_segments?.to_string()))?;
-        row("result", |variant| Some(if variant.passed { "PASS" } else { "FAIL" }.into()))?;
+        row("result", |variant| match (&variant.error, variant.passed) {
+            (Some(_), _) => Some("UNFINISHED".into()),
+            (None, passed) => Some(if passed { "PASS" } else { "FAIL" }.into()),
+        })?;
+        for variant in &self.variants {
+            variant.error.iter().try_for_each(|error| writeln!(f, "{}: unfinished: {error}", variant.name))?;
+        }
         if let Some(RawDisk { rate, p50_ms, p99_ms }) = self.raw_disk {
             let verdict = if p99_ms > self.target_p99_ms { "misses the target too" } else { "meets the target" };
             let (rate, p50, p99) = (thousands(rate), figure(p50_ms), figure(p99_ms));
@@ -158,10 +179,11 @@ mod tests {
     fn a_failure_shows_the_raw_disk_and_the_plot_names_the_compared_values() {
         let variant = |name: &str, passed| {
             let points = vec![Point { rate: 500.0, p50_ms: 1.0, p99_ms: 9.0, unserved_percent: 0.0, failure: None }];
-            Variant { name: name.into(), passed, at_rate: None, highest_rate: None, expired_segments: None, points }
+            Variant { name: name.into(), passed, points, ..Variant::default() }
         };
         let (host, variants) = (Host::default(), vec![variant("sync=auto", true)]);
-        let mut report = Report { host, workload: String::new(), target_p99_ms: 5.0, variants, raw_disk: None };
+        let mut report =
+            Report { host, limits: Vec::new(), workload: String::new(), target_p99_ms: 5.0, variants, raw_disk: None };
         assert_eq!(report.failed_rate(), None);
         report.variants.push(variant("sync=dsync", false));
         report.raw_disk = report.failed_rate().map(|rate| RawDisk { rate, p50_ms: 1.0, p99_ms: 6.0 });

@@ -98,6 +98,7 @@ impl Options {
             removal: RemovalPlan { batch: self.removal_batch, workers: self.removal_workers },
             directories: self.directories,
             payload_bytes_min: u64::from(self.min_payload_mib) << 20,
+            spare_bytes: u64::MAX,
         }
     }
 
@@ -131,6 +132,7 @@ mod tests {
             core: true,
             removal: RemovalPlan::default(),
             payload_bytes_min: 0,
+            spare_bytes: u64::MAX,
             directories: None,
         };
         assert_eq!(options.plan(), plan);
@@ -161,6 +163,7 @@ mod tests {
                 core: false,
                 removal: RemovalPlan::default(),
                 payload_bytes_min: 0,
+                spare_bytes: u64::MAX,
                 directories: None
             }
         );

@@ -25,13 +25,15 @@ pub enum Mode {
     Posix,
 }
 
+pub const COMPARE_BACKENDS: &str = "1 KiB, plain calls and a ring";
+
 pub const CASES: [(&str, (usize, Mode)); 6] = [
     ("1 KiB, driven", (1 << 10, Mode::Driven)),
     ("1 KiB", (1 << 10, Mode::ShardThread)),
     ("4 KiB", (4 << 10, Mode::ShardThread)),
     ("16 KiB", (16 << 10, Mode::ShardThread)),
     ("64 KiB", (64 << 10, Mode::ShardThread)),
-    ("1 KiB, plain calls and a ring", (1 << 10, Mode::Posix)),
+    (COMPARE_BACKENDS, (1 << 10, Mode::Posix)),
 ];
 
 fn compare_backends(context: &Context<'_>, name: &str, record_bytes: usize) -> Result<Outcome> {
@@ -60,7 +62,7 @@ pub fn run(context: &Context<'_>, name: &str, (record_bytes, mode): (usize, Mode
         return compare_backends(context, name, record_bytes);
     }
     let directory = context.new_directory()?;
-    // The ceiling first: were memory to lock scarce, the store could do with less of it, and the ceiling could not.
+    // The baseline first: it registers all of its buffer or none, while the store adapts to the locked memory left.
     let mut ceiling = context.append_ceiling(&directory, record_bytes)?;
     let (subject, driven) = match mode == Mode::Driven {
         true => DrivenShard::open(context.config(config(&directory.join("store"))))

@@ -91,7 +91,7 @@ pub fn per_commit(window: &Window, record_bytes: usize) -> Payload {
 /// Payload bytes that a window may append: not every scenario gives anything up, and disks are finite.
 pub fn bytes_max(plan: Plan) -> u64 {
     let of_case: u64 = plan.scale.pick(256 << 20, 10 << 30, 16 << 30);
-    of_case / u64::from(plan.rounds)
+    plan.round_bytes_max(of_case / u64::from(plan.rounds))
 }
 
 #[cfg(test)]

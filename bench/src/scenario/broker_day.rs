@@ -4,6 +4,7 @@
 //! over three times. Trials start below the peak rate and step down until nothing is rejected or expires unread.
 
 use super::{Context, Scale, Scenario};
+use crate::events::Event;
 use crate::metrics::{Figures, Metric};
 use crate::rounds::{Outcome, Rounds};
 use crate::subject::{Lane, Options, Subject, config};
@@ -96,15 +97,15 @@ pub fn run(context: &Context<'_>) -> Result<Outcome> {
     outcome.add(Metric::PeakRate, peak.records_per_second);
     outcome.add(Metric::PeakP99, peak.p99_us);
     outcome.add(Metric::Throttled, 100.0 * throttled);
-    context.progress.step();
-    let gauge = |caption, value: fn(&Sample) -> f64| Gauge {
-        caption,
+    let gauge = |caption: &str, value: fn(&Sample) -> f64| Gauge {
+        caption: caption.to_owned(),
         samples: samples.iter().map(|sample| (sample.seconds, value(sample))).collect(),
     };
     outcome.chart.gauges = vec![
         gauge("consumer lag in records over time", |sample| sample.lag),
         gauge("MiB of the logs' segments and spare files over time", |sample| mib(sample.disk_bytes)),
     ];
+    (context.send)(Event::Round(outcome.clone()));
     Ok(outcome)
 }
 
@@ -113,7 +114,7 @@ impl Day<'_> {
     fn search(&self, context: &Context<'_>, peak: f64) -> Result<Measured> {
         let trial = |step| {
             let rate = peak * STEP.powi(step);
-            context.progress.say(format!("broker-day, {CASE}: trying {rate:.0} records/s"));
+            context.status(&format!("{CASE}: trying {rate:.0} records/s"));
             super::orphans::make_orphans(self.root, ORPHANS)?;
             self.subject.wait_for_removal(context.interrupt)?;
             context.settle()?;

@@ -2,7 +2,7 @@
 
 use super::{Plan, RemovalPlan, Scale, Scenario};
 use crate::ceiling::{APPEND_FILE_BYTES, AppendCeiling};
-use crate::progress::Progress;
+use crate::events::Event;
 use crate::rounds::{Outcome, Rounds};
 use crate::subject::{Config, Subject, config};
 use anyhow::{Context as _, Result};
@@ -18,14 +18,19 @@ pub struct Context<'a> {
     pub scenario: Scenario,
     pub directory: &'a Path,
     pub plan: Plan,
-    pub progress: &'a Progress,
+    pub send: fn(Event),
     pub interrupt: &'a Interrupt,
 }
 
 impl Context<'_> {
+    /// Shows what is running now.
+    pub fn status(&self, what: &str) {
+        (self.send)(Event::Status(format!("{}, {what}", self.scenario.name())));
+    }
+
     /// An empty directory in place of the previous one.
     pub fn new_directory(&self) -> Result<PathBuf> {
-        self.progress.say(format!("{}: preparing", self.scenario.name()));
+        self.status("preparing");
         let path = self.directory.join("case");
         let removed = if path.exists() { std::fs::remove_dir_all(&path) } else { Ok(()) };
         removed.and_then(|()| std::fs::create_dir(&path)).with_context(|| format!("cannot create {path:?}"))?;
@@ -44,18 +49,24 @@ impl Context<'_> {
         mut round: impl FnMut(&mut [Rounds; N]) -> Result<()>,
     ) -> Result<Vec<Outcome>> {
         let mut measured = cases.map(|_| Rounds::default());
+        let mut outcomes = Vec::new();
+        let name = self.scenario.name();
         Runner::new(self.scenario.rounds(self.plan), Duration::ZERO, self.interrupt).run(1, |_| {
-            self.progress.say(format!("{}, {}", self.scenario.name(), cases.join("; ")));
+            self.status(&cases.join("; "));
             self.settle()?;
-            round(&mut measured).map(|()| cases.map(|_| self.progress.step()))
+            round(&mut measured)?;
+            self.interrupt.check()?; // The round may have been cut short.
+            outcomes = Vec::from_iter(measured.iter().zip(cases).map(|(rounds, case)| rounds.outcome(name, case)));
+            outcomes.iter().for_each(|outcome| (self.send)(Event::Round(outcome.clone())));
+            Ok(())
         })?;
-        Ok(measured.into_iter().zip(cases).map(|(rounds, case)| rounds.outcome(self.scenario.name(), case)).collect())
+        Ok(outcomes)
     }
 
     pub fn append_ceiling(&self, directory: &Path, record_bytes: usize) -> Result<AppendCeiling> {
         let length = if self.plan.scale == Scale::Smoke { SMOKE_FILE_BYTES } else { APPEND_FILE_BYTES };
         AppendCeiling::create(&directory.join("ceiling"), length, record_bytes)
-            .context("cannot set up the raw io_uring baseline")
+            .context("cannot set up the raw baseline")
     }
 
     /// Applies the command line's removal settings, and small segments in a smoke run.

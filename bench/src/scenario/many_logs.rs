@@ -49,7 +49,7 @@ fn append_rounds(context: &Context<'_>, subject: &Subject, value: &[u8], time: D
         let mut flying: Vec<Appending> = Vec::with_capacity(subject.lanes().len());
         loop {
             let started = Instant::now();
-            if started >= end {
+            if started >= end || window.bytes >= context.plan.round_bytes_max(u64::MAX) {
                 return Ok(());
             }
             context.interrupt.check()?;

@@ -10,8 +10,10 @@ mod create_logs;
 mod expire_many;
 mod fallback;
 mod idle;
+mod job;
 mod many_logs;
 mod mixed;
+mod needs;
 mod open_loop;
 mod orphans;
 mod part;
@@ -32,18 +34,18 @@ mod sweep_under_load;
 pub mod ten_thousand;
 mod verify;
 
-use crate::rounds::Outcome;
-use anyhow::Result;
 use clap::ValueEnum;
 pub use context::Context;
+pub use job::Job;
 pub use part::Part;
+use serde::{Deserialize, Serialize};
 use std::time::Duration;
 
 /// Each entry has the variant, the name, a description and the baseline.
 macro_rules! scenarios {
     ($($variant:ident  $name:literal $about:literal $baseline:literal,)*) => {
         /// A benchmark scenario.
-        #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
+        #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum, Serialize, Deserialize)]
         pub enum Scenario { $(#[value(help = $about)] $variant,)* }
 
         impl Scenario {
@@ -107,8 +109,11 @@ scenarios! {
     Verify "verify" "Verification of all segments of a closed, uncached store" "io_uring reads with checksums",
 }
 
+/// The needs of each job allow for rounds of this size.
+const ROUND_BYTES_MIN: u64 = 16 << 20;
+
 /// How large.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Scale {
     /// To see that it works.
     Smoke,
@@ -125,7 +130,7 @@ impl Scale {
 }
 
 /// How much of everything.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Plan {
     /// How large.
     pub scale: Scale,
@@ -141,10 +146,12 @@ pub struct Plan {
     pub directories: Option<u64>,
     /// Minimum payload per round of `partitions`.
     pub payload_bytes_min: u64,
+    /// Free disk space beyond what the job needs in any case.
+    pub spare_bytes: u64,
 }
 
 /// How files are removed; what is not set is as by default.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct RemovalPlan {
     /// So many files are unlinked at once.
     pub batch: Option<usize>,
@@ -158,22 +165,16 @@ impl Plan {
         if self.scale == Scale::Smoke { 3 } else { 8 }
     }
 
+    /// Caps the payload of one round, so that a fast but small disk does not fill up. All rounds, a warm-up and the
+    /// baseline's files take up to two thirds of the spare space.
+    fn round_bytes_max(&self, wanted: u64) -> u64 {
+        wanted.min((self.spare_bytes / (3 * (u64::from(self.rounds) + 1))).max(ROUND_BYTES_MIN))
+    }
+
     /// How long one side is measured at a stretch.
     fn window(&self) -> Duration {
         self.time / (2 * self.rounds)
     }
-}
-
-/// The names of a scenario's cases, and the function that measures them.
-type Cases = (Vec<&'static str>, Box<dyn Fn(&Context<'_>) -> Result<Vec<Outcome>>>);
-
-fn one(name: &'static str, run: fn(&Context<'_>) -> Result<Outcome>) -> Cases {
-    (vec![name], Box::new(move |context| Ok(vec![run(context)?])))
-}
-
-fn each<T: Copy>(cases: &'static [(&str, T)], run: fn(&Context<'_>, &str, T) -> Result<Outcome>) -> Cases {
-    let names = cases.iter().map(|case| case.0).collect();
-    (names, Box::new(move |context| cases.iter().map(|&(name, case)| run(context, name, case)).collect()))
 }
 
 impl Scenario {
@@ -184,49 +185,6 @@ impl Scenario {
             || matches!(self, BrokerDay | CreateLogs | Replay)
     }
 
-    /// Its cases; with `core`, those of the default run.
-    pub fn cases(self, core: bool) -> Vec<&'static str> {
-        self.definition(core).0
-    }
-
-    pub fn run(self, context: &Context<'_>) -> Result<Vec<Outcome>> {
-        self.definition(context.plan.core).1(context)
-    }
-
-    fn definition(self, core: bool) -> Cases {
-        use Scenario::*;
-        match self {
-            AppendLatency => each(&append_latency::CASES, append_latency::run),
-            AppendThroughput => each(&append_throughput::CASES, append_throughput::run),
-            OpenLoop => each(&open_loop::SHARES, open_loop::run),
-            Levels => each(&open_loop::LEVELS, open_loop::run),
-            Shards => each(&[("1 shard", 1), ("2 shards", 2)], append_throughput::run_on_shards),
-            ManyLogs => each(&many_logs::CASES[if core { 3 } else { 0 }..], many_logs::run),
-            Partitions => (partitions::cases(core).map(|(name, _)| name).collect(), Box::new(partitions::run)),
-            ReadCold => (read_cold::CASES.map(|case| case.0).into(), Box::new(read_cold::run)),
-            ReadTurns => one(read_turns::CASE, read_turns::run),
-            ReadTail => one(read_tail::CASE, read_tail::run),
-            Mixed => (mixed::CASES.into(), Box::new(mixed::run)),
-            Recovery => one(recovery::CASE, recovery::run),
-            Replay => one(replay::CASE, replay::run),
-            CreateLogs => each(&create_logs::CASES, create_logs::run),
-            Idle => one(idle::CASE, idle::run),
-            SweepUnderLoad => (sweep_under_load::CASES.map(|case| case.name).into(), Box::new(sweep_under_load::run)),
-            ExpireMany => one(expire_many::CASE, expire_many::run),
-            SteadyState => each(&steady_state::CASES, steady_state::run),
-            Orphans => (vec![orphans::CASE, orphans::CASE_UNDER_LOAD], Box::new(orphans::run)),
-            Fallback => each(&fallback::CASES, fallback::run),
-            ScrubUnderLoad => one(under_load::SCRUB, under_load::scrub),
-            Compaction => (vec![compaction::COPY, compaction::HALF], Box::new(compaction::run)),
-            CompactionUnderLoad => each(&[("capped", true), ("uncapped", false)], under_load::compaction),
-            TenThousand => (ten_thousand::CASES.map(|case| case.name).into(), Box::new(ten_thousand::run)),
-            RaftLog => each(&raft_log::CASES, raft_log::run),
-            BrokerDay => one(broker_day::CASE, broker_day::run),
-            Segments => (segments::SIZES.map(|(_, cases)| cases).concat(), Box::new(segments::run)),
-            Verify => one(verify::CASE, verify::run),
-        }
-    }
-
     /// Scenarios that build a large store for each round have fewer.
     fn rounds(self, plan: Plan) -> u32 {
         match self {
@@ -235,11 +193,6 @@ impl Scenario {
             Scenario::ExpireMany | Scenario::TenThousand => plan.rounds.min(3),
             _ => plan.rounds,
         }
-    }
-
-    /// Steps of progress: one per case and round.
-    pub fn steps(self, plan: Plan) -> u64 {
-        self.cases(plan.core).len() as u64 * u64::from(self.rounds(plan))
     }
 }
 
@@ -261,8 +214,9 @@ mod tests {
     fn store_and_ceiling_share_the_time_of_a_case() {
         let plan = <crate::Options as clap::Parser>::parse_from(["bench", "--scenario", "idle"]).plan();
         assert_eq!(plan.window(), Duration::from_secs(2));
-        assert_eq!(Scenario::AppendLatency.steps(plan), 30);
-        assert_eq!(Scenario::ManyLogs.steps(plan), 20);
-        assert_eq!(Scenario::ManyLogs.steps(Plan { core: true, ..plan }), 5);
+        let steps = |scenario: Scenario, plan| scenario.jobs(plan).iter().map(|job| job.steps(plan)).sum::<u64>();
+        assert_eq!(steps(Scenario::AppendLatency, plan), 30);
+        assert_eq!(steps(Scenario::ManyLogs, plan), 20);
+        assert_eq!(steps(Scenario::ManyLogs, Plan { core: true, ..plan }), 5);
     }
 }

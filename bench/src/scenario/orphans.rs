@@ -23,12 +23,8 @@ pub const CASE_UNDER_LOAD: &str = "10000 directories under load";
 /// What a directory may hold beside its data: another generation, and what recovery had set aside.
 const FILES: [&str; 3] = ["data.0", "data.1", "torn.1"];
 
-pub fn run(context: &Context<'_>) -> Result<Vec<Outcome>> {
-    Ok(vec![emptied(context)?, emptied_under_load(context)?])
-}
-
 /// As fast as it goes, beside what others do.
-fn emptied(context: &Context<'_>) -> Result<Outcome> {
+pub fn emptied(context: &Context<'_>) -> Result<Outcome> {
     let count = directories(context.plan);
     let directory = context.new_directory()?;
     let root = directory.join("store");
@@ -63,7 +59,7 @@ fn emptied(context: &Context<'_>) -> Result<Outcome> {
 }
 
 /// As a store does that sets nothing, beside a producer.
-fn emptied_under_load(context: &Context<'_>) -> Result<Outcome> {
+pub fn emptied_under_load(context: &Context<'_>) -> Result<Outcome> {
     let count = directories(context.plan);
     let directory = context.new_directory()?;
     let root = directory.join("store");

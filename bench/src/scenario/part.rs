@@ -1,17 +1,26 @@
-//! The parts of scenarios that run in a child process. It reports its figures and is then killed.
+//! What runs in a child process: a whole job, or a part of one that reports its figures and is then killed.
 
 use super::replay::{self, KilledStore};
 use super::ten_thousand::{self, Many};
-use super::{recovery, segments};
+use super::{Context, Plan, Scenario, recovery, segments};
+use crate::events::{self, Event};
 use crate::metrics::Figures;
 use anyhow::Result;
+use rustix::process::{Signal, set_parent_process_death_signal};
 use std::io::Read;
+use std::os::unix::process::CommandExt;
 use std::path::PathBuf;
 use std::process::Command;
+use strandline::OpenError;
+use strandline_disk::host::SetupError;
 use strandline_measure::child::{Child, send};
+use strandline_measure::partitions::DoesNotFit;
+use strandline_measure::{Interrupt, describe};
 
 #[derive(serde::Serialize, serde::Deserialize)]
 pub enum Part {
+    /// The scenario's job with this index, in a directory.
+    Job(Scenario, usize, Plan, PathBuf),
     RecoveryWriter(PathBuf, u64),
     RecoveryOpener(PathBuf, u64),
     ManyFiller(Many),
@@ -24,13 +33,31 @@ pub enum Part {
 }
 
 impl Part {
+    pub fn command(&self) -> Result<Command> {
+        // Unlike its path, this stays valid if the program is rebuilt during the run.
+        let mut command = Command::new("/proc/self/exe");
+        command.arg0("strandline-bench").arg("--part").arg(serde_json::to_string(self)?);
+        Ok(command)
+    }
+
     pub fn run_in_child(&self) -> Result<Figures> {
-        let part = serde_json::to_string(self)?;
-        Child::spawn("a child process", Command::new(std::env::current_exe()?).args(["--part", &part]))?.receive()
+        Child::spawn("a child process", &mut self.command()?)?.receive()
     }
 
     pub fn run(json: &str) -> Result<()> {
+        set_parent_process_death_signal(Some(Signal::KILL))?;
+        let _ = rustix::thread::set_name(c"strandline-part");
         match serde_json::from_str(json)? {
+            Part::Job(scenario, index, plan, directory) => {
+                let interrupt = &Interrupt::listen_without_exit()?;
+                let context = Context { scenario, directory: &directory, plan, send: events::send, interrupt };
+                events::send(match scenario.jobs(plan)[index].run(&context) {
+                    Ok(outcomes) => Event::Finished(outcomes),
+                    Err(error) if is_shortage(&error) => Event::CannotRun(describe(&error)),
+                    Err(error) => Event::Failed(describe(&error)),
+                });
+                Ok(())
+            }
             Part::RecoveryWriter(root, bytes) => recovery::write(&root, bytes),
             Part::RecoveryOpener(root, bytes) => recovery::reopen(&root, bytes),
             Part::ManyFiller(store) => ten_thousand::fill(&store),
@@ -42,6 +69,13 @@ impl Part {
             Part::SegmentsOpener(root) => segments::open(&root),
         }
     }
+}
+
+/// Whether the host refused something before it was tried.
+fn is_shortage(error: &anyhow::Error) -> bool {
+    error.is::<DoesNotFit>()
+        || matches!(error.downcast_ref(), Some(OpenError::Setup(cause))
+            if cause.is_of_the_ring() || matches!(**cause, SetupError::FileSizeLimit { .. }))
 }
 
 /// Reports to the parent, and waits to be killed. No store is closed, even if the parent is gone.

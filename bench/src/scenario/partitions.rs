@@ -4,14 +4,14 @@
 //! that bypass the journal. Write amplification covers everything from the warm-up to the end of `close`, so deferred
 //! writes count and the creation of the store and its logs does not.
 
-use super::{Context, Scale, Scenario};
+use super::{Context, Scale};
 use crate::ceiling::{AppendCeiling, Payload};
 use crate::metrics::{Figures, Metric};
-use crate::rounds::{Outcome, Rounds};
+use crate::rounds::Outcome;
 use crate::subject::{Appending, Lane, Subject, config};
 use anyhow::Result;
 use std::path::Path;
-use strandline_measure::partitions::{CASES, Case, ROUND_BYTES_MAX, Skipped, ensure_fits};
+use strandline_measure::partitions::{CASES, Case, ROUND_BYTES_MAX};
 use strandline_measure::{Producers, Until, Window, mib, noise, process};
 
 /// Records of this size go straight to their segment.
@@ -22,30 +22,12 @@ pub fn cases(core: bool) -> impl Iterator<Item = (&'static str, Case)> {
     CASES.into_iter().filter(move |(_, case)| !core || matches!((case.logs, case.record_bytes), (1, _) | (100, 1_024)))
 }
 
-pub fn run(context: &Context<'_>) -> Result<Vec<Outcome>> {
-    let mut outcomes = Vec::new();
-    for (name, case) in cases(context.plan.core) {
-        let directory = context.new_directory()?;
-        let measured = run_case(context, name, case, &directory);
-        context.interrupt.check()?;
-        outcomes.push(match measured {
-            // A smoke run is a functional check, so there an error is fatal.
-            Err(error) if context.plan.scale != Scale::Smoke => Outcome {
-                skipped: Some(Skipped::new(format!("partitions, {name}"), &error)),
-                ..Rounds::default().outcome(Scenario::Partitions.name(), name)
-            },
-            measured => measured?,
-        });
-    }
-    Ok(outcomes)
-}
-
-fn run_case(context: &Context<'_>, name: &str, case: Case, directory: &Path) -> Result<Outcome> {
+pub fn run(context: &Context<'_>, name: &str, case: Case) -> Result<Outcome> {
+    let directory = &context.new_directory()?;
+    let bytes_max = context.plan.round_bytes_max(ROUND_BYTES_MAX);
     let (time, interrupt) = (context.plan.window(), context.interrupt);
-    let until = Until::new(time, ROUND_BYTES_MAX, interrupt).at_least(context.plan.payload_bytes_min);
-    let warm_up = Until::new(time / 5, ROUND_BYTES_MAX, interrupt);
-    let payload_min = context.plan.payload_bytes_min * u64::from(context.plan.rounds);
-    ensure_fits(directory, payload_min)?;
+    let until = Until::new(time, bytes_max, interrupt).at_least(context.plan.payload_bytes_min);
+    let warm_up = Until::new(time / 5, bytes_max, interrupt);
     let mut raw = raw_baseline(context, case, directory)?;
     let store = NewStore::create(context, case, &directory.join("store"))?;
     let smaller = case.scaling_baseline().map(|case| NewStore::create(context, case, &directory.join("baseline")));

@@ -9,7 +9,6 @@ use crate::subject::{Subject, config, large};
 use anyhow::Result;
 use std::path::Path;
 use std::time::{Duration, Instant};
-use strandline_measure::partitions::ensure_fits;
 use strandline_measure::{Window, mib, process, workdir};
 
 macro_rules! sizes {
@@ -30,33 +29,30 @@ const JOBS: [fn(&Subject) -> Result<()>; 5] =
 /// Between repetitions of a job. By default they are many seconds apart.
 const PAUSE: Duration = Duration::from_millis(100);
 
-pub fn run(context: &Context<'_>) -> Result<Vec<Outcome>> {
+pub fn run(context: &Context<'_>, (segments, [open, cases @ ..]): (u32, [&str; 6])) -> Result<Vec<Outcome>> {
     let mut outcomes = Vec::new();
-    for (segments, [open, cases @ ..]) in SIZES {
-        let segments = if context.plan.scale == Scale::Smoke { 200 } else { segments };
-        let directory = context.new_directory()?;
-        let (full, empty) = (directory.join("full"), directory.join("empty"));
-        ensure_fits(&directory, u64::from(segments) * (8 << 10))?;
-        large::generate(&full, segments)?;
-        large::generate(&empty, 0)?;
-        workdir::sync(&directory)?;
-        outcomes.push(measure_open(context, open, segments, [&full, &empty])?);
-        let (full, empty) = (Subject::open(config(&full))?, Subject::open(config(&empty))?);
-        full.keep_bytes(large::TOPIC, 1 << 50)?;
-        [&full, &empty].into_iter().try_for_each(|store| append_alone(context, store, Duration::ZERO).map(drop))?;
-        for (case, job) in cases.into_iter().zip(JOBS) {
-            let outcome = context.rounds(case, |rounds| {
-                rounds.ceiling(&append_alone(context, &empty, context.plan.window())?, Figures::new());
-                context.settle()?;
-                let (window, job_ms) = append_beside(context, &full, || repeat(context, || job(&full)))?;
-                rounds.store(&window, Figures::from([(Metric::Job, job_ms)]));
-                Ok(())
-            })?;
-            outcomes.push(outcome);
-        }
-        empty.close()?;
-        full.close()?;
+    let segments = if context.plan.scale == Scale::Smoke { 200 } else { segments };
+    let directory = context.new_directory()?;
+    let (full, empty) = (directory.join("full"), directory.join("empty"));
+    large::generate(&full, segments)?;
+    large::generate(&empty, 0)?;
+    workdir::sync(&directory)?;
+    outcomes.push(measure_open(context, open, segments, [&full, &empty])?);
+    let (full, empty) = (Subject::open(config(&full))?, Subject::open(config(&empty))?);
+    full.keep_bytes(large::TOPIC, 1 << 50)?;
+    [&full, &empty].into_iter().try_for_each(|store| append_alone(context, store, Duration::ZERO).map(drop))?;
+    for (case, job) in cases.into_iter().zip(JOBS) {
+        let outcome = context.rounds(case, |rounds| {
+            rounds.ceiling(&append_alone(context, &empty, context.plan.window())?, Figures::new());
+            context.settle()?;
+            let (window, job_ms) = append_beside(context, &full, || repeat(context, || job(&full)))?;
+            rounds.store(&window, Figures::from([(Metric::Job, job_ms)]));
+            Ok(())
+        })?;
+        outcomes.push(outcome);
     }
+    empty.close()?;
+    full.close()?;
     Ok(outcomes)
 }
 

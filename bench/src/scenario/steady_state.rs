@@ -110,7 +110,6 @@ fn per_thousand(turned: Turned, expired: u64) -> Figures {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::progress::Progress;
     use crate::scenario::Scenario;
     use strandline_measure::Interrupt;
 
@@ -118,9 +117,9 @@ mod tests {
     fn a_store_with_a_pool_makes_and_unlinks_nothing_and_one_without_unlinks_what_expires() {
         let directory = tempfile::tempdir().expect("a directory");
         let plan = <crate::Options as clap::Parser>::parse_from(["bench", "--smoke"]).plan();
-        let (progress, interrupt) = (&Progress::over(0), &Interrupt::default());
+        let interrupt = &Interrupt::default();
         let context =
-            Context { scenario: Scenario::SteadyState, directory: directory.path(), plan, progress, interrupt };
+            Context { scenario: Scenario::SteadyState, directory: directory.path(), plan, send: drop, interrupt };
         let figures = |(name, has_pool)| {
             let root = directory.path().join(name);
             let subject = open(&context, has_pool, &root).expect("a store");

@@ -1,0 +1,29 @@
+//! What a job's process tells the supervisor, as MessagePack on its standard output. JSON has no NaN or infinity.
+
+use crate::limits::{self, Limit};
+use crate::rounds::Outcome;
+use serde::{Deserialize, Serialize};
+use std::io::Write;
+
+#[derive(Debug, Serialize, Deserialize)]
+pub enum Event {
+    /// What is running now.
+    Status(String),
+    /// A case's results after one more round.
+    Round(Outcome),
+    Limits(Vec<Limit>),
+    /// The final results of all its cases.
+    Finished(Vec<Outcome>),
+    /// The host lacks something.
+    CannotRun(String),
+    Failed(String),
+}
+
+/// Sends an event to the supervisor, after the limits met so far. If the supervisor is gone, this process is killed.
+pub fn send(event: Event) {
+    let mut output = std::io::stdout().lock();
+    for event in [Event::Limits(limits::met()), event] {
+        let _ = output.write_all(&rmp_serde::to_vec(&event).expect("plain data"));
+    }
+    let _ = output.flush();
+}

@@ -1,0 +1,21 @@
+//! Output to the terminal and to the report files. A closed pipe or terminal must not cost the report.
+
+use crate::options::Options;
+use anyhow::Result;
+use std::io::Write;
+use strandline_measure::{describe, workdir};
+
+/// Prints a line.
+pub fn say(line: impl std::fmt::Display) {
+    let _ = writeln!(std::io::stdout(), "{line}");
+}
+
+pub fn error(error: &anyhow::Error) {
+    let _ = writeln!(std::io::stderr(), "strandline-bench: {}", describe(error));
+}
+
+/// Tries both files, even if one fails.
+pub fn write_reports(options: &Options, json: &str, html: &str) -> Result<()> {
+    let json = options.json.iter().try_for_each(|file| workdir::write_report(file, json));
+    json.and(workdir::write_report(&options.html, html))
+}

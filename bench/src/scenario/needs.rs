@@ -1,0 +1,50 @@
+//! The disk space and memory that each job needs: its measured peaks, plus about a fifth.
+
+use super::{Plan, ROUND_BYTES_MIN, Scale, Scenario, append_latency};
+use crate::resources::Needs;
+
+/// `case` is the job's first.
+pub fn of(scenario: Scenario, case: &str, plan: Plan) -> Needs {
+    let is_smoke = plan.scale == Scale::Smoke;
+    let mut needs = if is_smoke { Needs::mib(220, 170) } else { at_full_size(scenario, case, plan) };
+    if scenario == Scenario::Partitions {
+        // The baseline writes as much as the store.
+        let round_mib = plan.payload_bytes_min.max(ROUND_BYTES_MIN) >> 20;
+        needs.disk_mib += 2 * round_mib * u64::from(plan.rounds);
+    }
+    if (scenario, case, is_smoke) == (Scenario::ManyLogs, "1000 logs", false) {
+        needs.open_files = 2_048; // The baseline keeps all its files open.
+    }
+    needs.io_uring = case == append_latency::COMPARE_BACKENDS;
+    needs
+}
+
+fn at_full_size(scenario: Scenario, case: &str, plan: Plan) -> Needs {
+    use Scenario::*;
+    let by_scale = |normal, full| if plan.scale == Scale::Full { full } else { normal };
+    let (disk_mib, memory_mib) = match scenario {
+        BrokerDay => (2_600, 230),
+        AppendLatency if case == append_latency::COMPARE_BACKENDS => (1_500, 200),
+        AppendLatency | AppendThroughput | OpenLoop | Levels | ManyLogs | ReadTail | RaftLog => (850, 200),
+        Partitions if case.starts_with("10000 logs") => (3_600, 300),
+        Partitions => (700, 200),
+        CreateLogs | Idle => (220, 100),
+        Shards | SteadyState | Fallback => (700, 200),
+        ReadCold if plan.core => (1_000, 150),
+        ReadCold => (by_scale(1_950, 7_400), 150),
+        ReadTurns => (by_scale(1_350, 4_200), 290),
+        Mixed => (by_scale(1_100, 2_100), by_scale(200, 430)),
+        Recovery => (by_scale(1_800, 3_000), 110),
+        Replay => (1_400, 390),
+        SweepUnderLoad => (by_scale(3_300, 11_000), 140),
+        ExpireMany | CompactionUnderLoad => (1_300, 110),
+        Orphans => (1_900, 110),
+        ScrubUnderLoad => (by_scale(750, 1_700), 130),
+        Compaction => (by_scale(1_400, 5_600), 120),
+        TenThousand => (19_000, 230),
+        Segments if case.starts_with("500000,") => (4_900, 710),
+        Segments => (1_150, 200),
+        Verify => (5_000, 100),
+    };
+    Needs::mib(disk_mib, memory_mib)
+}

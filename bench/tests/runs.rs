@@ -1,0 +1,139 @@
+//! Whole runs of the benchmark on hosts that lack something, and runs that end badly.
+
+use rustix::process::{Pid, Signal, kill_process};
+use serde_json::Value;
+use std::io::{BufRead, BufReader};
+use std::process::{Child, Command, Stdio};
+use std::time::{Duration, Instant};
+use strandline_testkit::seccomp;
+use tempfile::TempDir;
+
+struct Run {
+    child: Child,
+    directory: TempDir,
+}
+
+struct Ended {
+    code: Option<i32>,
+    output: String,
+    report: Value,
+    page: String,
+}
+
+impl Run {
+    fn start(arguments: &str) -> Run {
+        let directory = tempfile::tempdir().expect("a directory");
+        let mut command = Command::new(env!("CARGO_BIN_EXE_strandline-bench"));
+        command.args("--allow-tmpfs --dir scratch --json report.json --html report.html".split(' '));
+        command.args(arguments.split(' ')).current_dir(&directory).env_remove("STRANDLINE_BACKEND");
+        Run { child: command.stdout(Stdio::piped()).spawn().expect("it starts"), directory }
+    }
+
+    /// Waits for the process that runs `scenario`.
+    fn job(&self, scenario: &str) -> Pid {
+        let read = |path: String| std::fs::read_to_string(path).unwrap_or_default();
+        let deadline = Instant::now() + Duration::from_secs(300);
+        loop {
+            let children = read(format!("/proc/{0}/task/{0}/children", self.child.id()));
+            let is_job = |pid: &&str| read(format!("/proc/{pid}/cmdline")).contains(scenario);
+            if let Some(pid) = children.split_whitespace().find(is_job) {
+                return pid.parse().ok().and_then(Pid::from_raw).expect("a process ID");
+            }
+            assert!(Instant::now() < deadline, "{scenario} never started");
+            std::thread::sleep(Duration::from_millis(5));
+        }
+    }
+
+    fn signal(&self, signal: Signal) {
+        kill_process(Pid::from_child(&self.child), signal).expect("it is running");
+    }
+
+    /// Also checks that no scratch directory is left.
+    fn wait(mut self) -> Ended {
+        let output = self.child.stdout.take().map(|pipe| std::io::read_to_string(pipe).expect("text"));
+        let code = self.child.wait().expect("it ends").code();
+        let path = |name| self.directory.path().join(name);
+        assert_eq!(std::fs::read_dir(path("scratch")).expect("a directory").count(), 0, "{output:?}");
+        let [json, page] = ["report.json", "report.html"].map(|name| std::fs::read_to_string(path(name)).expect(name));
+        Ended { code, output: output.unwrap_or_default(), report: serde_json::from_str(&json).expect("JSON"), page }
+    }
+}
+
+impl Drop for Run {
+    fn drop(&mut self) {
+        let _ = self.child.kill().and_then(|()| self.child.wait());
+    }
+}
+
+impl Ended {
+    /// The distinct values of `field` in one of the report's lists.
+    fn listed(&self, list: &str, field: &str) -> Vec<&str> {
+        let entries = self.report[list].as_array().into_iter().flatten();
+        let mut values = Vec::from_iter(entries.filter_map(|entry| entry[field].as_str()));
+        values.dedup();
+        values
+    }
+
+    fn shows(&self, text: &str) -> bool {
+        self.output.contains(text) && self.page.contains(text)
+    }
+}
+
+#[test]
+fn without_io_uring_only_the_comparison_with_it_is_left_out() {
+    seccomp::deny_io_uring();
+    let ended = Run::start("--smoke --scenario append-latency --scenario read-cold").wait();
+    assert_eq!(ended.code, Some(0), "{}", ended.output);
+    assert_eq!(ended.listed("results", "scenario"), ["append-latency", "read-cold"]);
+    assert_eq!(ended.listed("skipped", "name"), ["append-latency, 1 KiB, plain calls and a ring"]);
+    for text in ["backend: POSIX", "limit: io_uring", "seccomp profile", "not measured: needs io_uring"] {
+        assert!(ended.shows(text), "{text}: {}", ended.output);
+    }
+}
+
+#[test]
+fn a_case_that_does_not_fit_is_announced_before_the_run_and_fails_only_enforcement() {
+    let arguments = "--smoke --scenario partitions --scenario idle --min-payload-mib 4000000000";
+    for (flag, code) in [("", 0), (" --enforce", 1)] {
+        let ended = Run::start(&format!("{arguments}{flag}")).wait();
+        assert_eq!((ended.code, ended.listed("results", "scenario")), (Some(code), vec!["idle"]));
+        let (before, after) = ended.output.split_once("\nidle, 100 logs").expect("the results");
+        assert_eq!([before, after, &ended.page].map(|text| text.matches("the free space is").count()), [14; 3]);
+    }
+}
+
+#[test]
+fn a_job_that_dies_fails_the_run_and_the_others_go_on() {
+    let run = Run::start("--smoke --scenario read-tail --scenario idle --rounds 10");
+    kill_process(run.job("ReadTail"), Signal::KILL).expect("it is running");
+    let ended = run.wait();
+    assert_eq!((ended.code, ended.listed("failed", "name")), (Some(2), vec!["read-tail, 1 KiB"]));
+    assert!(ended.listed("results", "scenario").contains(&"idle"));
+    assert!(ended.shows("read-tail, 1 KiB: FAILED: its process was killed"), "{}", ended.output);
+}
+
+#[test]
+fn signals_leave_a_partial_report_even_if_a_job_hangs_and_nobody_reads_the_output() {
+    for signal in [Signal::INT, Signal::TERM] {
+        let mut run = Run::start("--smoke --scenario read-tail --scenario idle --rounds 10");
+        kill_process(run.job("Idle"), Signal::STOP).expect("it is running");
+        drop(run.child.stdout.take());
+        run.signal(signal);
+        std::thread::sleep(Duration::from_millis(5));
+        run.signal(signal); // `timeout` sends two.
+        let ended = run.wait();
+        assert_eq!((ended.code, ended.listed("interrupted", "name")), (Some(2), vec!["idle, 100 logs"]));
+        assert!(ended.listed("results", "scenario").contains(&"read-tail") && ended.page.contains("is partial"));
+    }
+}
+
+#[test]
+fn an_interrupted_load_test_keeps_its_finished_trials() {
+    let mut run = Run::start("--rate 200 --logs 2 --seconds 1 --p99 10s");
+    let lines = BufReader::new(run.child.stdout.take().expect("a pipe")).lines();
+    lines.map_while(Result::ok).find(|line| line.contains("200 records/s")).expect("the first trial");
+    run.signal(Signal::TERM);
+    let ended = run.wait();
+    assert_eq!((ended.code, ended.listed("variants", "error")), (Some(2), vec!["interrupted"]));
+    assert_eq!(ended.report["variants"][0]["at_rate"]["rate"], 200.0);
+}
