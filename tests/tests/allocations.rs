@@ -12,6 +12,7 @@ use std::sync::{Mutex, PoisonError};
 use std::time::{Duration, Instant};
 use strandline::layout::candidate_ids;
 use strandline::{Config, Counters, Log, Record, Store, SyncMode};
+use strandline_testkit::skipped;
 use strandline_tests::real::{append, eventually, log_of, open, place, small};
 
 /// Counts allocations, those of each thread for itself too, and the bytes that are allocated. What it does is done by [`System`].
@@ -176,9 +177,13 @@ impl Cost {
     }
 }
 
-/// Appends with 1 and with 64 outstanding, and checks what they cost.
-fn check(place: &str, root: &std::path::Path, sync: SyncMode) -> [Cost; 3] {
+/// Appends with 1 and with 64 outstanding, and checks what they cost. Returns the costs if it ran on io_uring.
+fn check(place: &str, root: &std::path::Path, sync: SyncMode) -> Option<[Cost; 3]> {
     let (store, log) = warm(root, sync);
+    let has_ring = store.counters().without_ring == 0;
+    if !has_ring {
+        skipped(format_args!("counting io_uring calls ({place}), since the store got no ring"));
+    }
     let mut waiting = VecDeque::with_capacity(256);
     let alone = appends(&store, &log, 500, 1, &mut waiting);
     let crowd = appends(&store, &log, 10_000, 64, &mut waiting);
@@ -200,7 +205,8 @@ fn check(place: &str, root: &std::path::Path, sync: SyncMode) -> [Cost; 3] {
         // The write-back buffer holds more payloads than the pool does, and write-back can take a turn of its own.
         let (payloads, turns) = if sync == SyncMode::Auto { (cost.records, cost.commits) } else { (0, 0) };
         assert!(cost.of_caller <= payloads + cost.records / 500, "the caller allocates for a record: {cost:?}");
-        assert!(cost.enters as f64 <= cost.enters_allowed() + turns as f64, "too many system calls: {cost:?}");
+        let calls_max = if has_ring { cost.enters_allowed() + turns as f64 } else { f64::INFINITY };
+        assert!(cost.enters as f64 <= calls_max, "too many system calls: {cost:?}");
     }
     // Without the journal, commits go to unwritten extents.
     if store.capabilities().direct.effective && sync == SyncMode::Auto {
@@ -210,7 +216,7 @@ fn check(place: &str, root: &std::path::Path, sync: SyncMode) -> [Cost; 3] {
         }
     }
     store.close().expect("a clean close");
-    [alone, crowd, after]
+    has_ring.then_some([alone, crowd, after])
 }
 
 #[test]
@@ -220,7 +226,7 @@ fn df_10_ur_10_an_append_allocates_nothing_makes_two_system_calls_a_commit_and_w
     check("drive", place().path(), SyncMode::Dsync);
     // Where a write takes no time, nothing but the two calls is left.
     let memory = tempfile::tempdir_in("/dev/shm").expect("a tmpfs at /dev/shm");
-    for cost in check("memory", memory.path(), SyncMode::Dsync) {
+    for cost in check("memory", memory.path(), SyncMode::Dsync).into_iter().flatten() {
         assert!(cost.enters_per_commit() <= 2.1, "more than 2 system calls a commit: {cost:?}");
     }
 }
@@ -277,12 +283,13 @@ fn df_13_sc_03_a_log_that_does_nothing_takes_a_few_kibibytes_of_memory() {
     }
     let few = || store.counters().descriptors <= 16;
     eventually("logs that are idle let go of their files", few);
+    // Logs whose records are still in the write-back buffer have no file open either.
+    eventually("idle logs take little memory", || of_each(before) <= ASLEEP_BYTES_MAX);
     let asleep = of_each(before);
     println!(
         "{written} bytes for a log that was written, {opened} for one that was only opened, {asleep} for one that was let go of; {:?}",
         started.elapsed()
     );
-    assert!(asleep <= ASLEEP_BYTES_MAX, "{asleep} bytes");
     assert!(written <= IDLE_BYTES_MAX && opened <= OPENED_BYTES_MAX, "{written} and {opened} bytes");
     store.close().expect("a clean close");
 }

@@ -377,6 +377,7 @@ fn rt_15_a_topic_changes_from_delete_to_compact_and_back_and_somebody_who_asks_i
         [(0, 9), (4, 0), (4, 9), (0, 0)]
     );
     assert_eq!((preview("nobody", "both"), records(&store, "t", 0)), ((0, 0), 12), "and nothing went");
+    drop(sweeper); // Its own passes would race with the ones below.
     give(&store, "t", Policy { cleanup: Some(Cleanup::Compact), ..bounds.clone() });
     let now = later(clock::read(), HOUR);
     pass(&mut sweep(), &store, now);

@@ -13,7 +13,6 @@ use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::{Duration, Instant};
 use strandline::RangeNumber;
-use strandline_testkit::skipped;
 
 /// The fewest orphans that are given up meanwhile.
 const GIVEN_UP: usize = 30;
@@ -299,11 +298,7 @@ fn swapped_on_its_way_out(way: Way, wanted: u64) {
 }
 
 fn may_mount() -> bool {
-    let is_root = rustix::process::geteuid().is_root();
-    if !is_root {
-        skipped("only root may mount");
-    }
-    is_root
+    strandline_testkit::is_root("mount")
 }
 
 #[test]

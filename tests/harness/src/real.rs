@@ -8,7 +8,10 @@ use std::pin::pin;
 use std::sync::Arc;
 use std::task::{Context, Poll, Wake, Waker};
 use std::time::{Duration, Instant};
-use strandline::{Batch, Config, Log, Offset, RangeNumber, ReadError, Receipt, Record, Store, StoredBatch, Topic};
+use strandline::{
+    Batch, Config, Log, Offset, OpenError, RangeNumber, ReadError, Receipt, Record, Store, StoredBatch, Topic,
+};
+use strandline_disk::host::SetupError;
 use strandline_testkit::Random;
 use tempfile::TempDir;
 
@@ -31,9 +34,17 @@ pub fn small(root: &Path) -> Config {
     }
 }
 
-/// A store that opens.
+/// A store that opens. One that requires io_uring waits for locked memory, which all of a user's tests share.
 pub fn open(config: Config) -> Store {
-    Store::open(config).expect("an open store")
+    let deadline = Instant::now() + Duration::from_secs(300);
+    loop {
+        match Store::open(config.clone()) {
+            Err(OpenError::Setup(why)) if matches!(*why, SetupError::NoMemory { .. }) && Instant::now() < deadline => {
+                std::thread::sleep(Duration::from_millis(100));
+            }
+            opened => return opened.expect("an open store"),
+        }
+    }
 }
 
 /// A topic of this name.

@@ -66,12 +66,13 @@ fn the_capability_report_says_what_was_obtained() {
     let capabilities = store.capabilities();
     assert_eq!(capabilities.ring.arena_bytes, 1 << 20);
     assert!(!capabilities.kernel.is_empty() && !capabilities.filesystem.kind.is_empty(), "{capabilities:?}");
-    if store.counters().without_ring == 0 {
-        assert_eq!(capabilities.backend, "uring");
+    // The background thread has a ring of its own, for which the locked memory may run out.
+    if capabilities.backend == "uring" {
+        assert!(store.counters().without_ring <= 1);
         assert!(capabilities.ring.restricted && capabilities.ring.files_registered, "{capabilities:?}");
         assert!(capabilities.ring.buffers_registered || !capabilities.ring.reasons.is_empty(), "{capabilities:?}");
     } else {
-        assert_eq!((capabilities.backend.as_str(), store.counters().without_ring), ("posix", 2));
+        assert!(capabilities.backend == "posix" && store.counters().without_ring >= 1, "{capabilities:?}");
     }
     assert!(capabilities.direct.alignment >= 4096 && !capabilities.direct.reason.is_empty(), "{capabilities:?}");
     store.close().expect("a clean close");

@@ -84,6 +84,9 @@ fn append_and_exit(root: &Path, environment: &[(&str, &str)]) {
 #[test]
 fn either_backend_replays_the_journal_of_either() {
     for (writer, reader) in [("posix", "posix"), ("posix", "uring"), ("uring", "posix")] {
+        if writer != reader && !strandline_testkit::has_io_uring() {
+            return;
+        }
         let place = place();
         append_and_exit(place.path(), &[(LOGS, "3"), (BACKEND_VARIABLE, writer)]);
         let status = child_at("journal::child_replays", place.path(), false, |child| {

@@ -103,7 +103,7 @@ fn a_limit_that_is_lowered_under_an_open_segment_refuses_and_the_log_goes_on_whe
             append(&log, value);
         }
         limit_files(Some(64 << 10));
-        let refused = attempt(&log, &bytes_of(8, 10_000)).expect_err("past the limit");
+        let refused = first_refusal(&log);
         println!("{refused}");
         let AppendError::Failed { latch, .. } = &refused else { panic!("{refused}") };
         assert_eq!(latch.source.errno, Errno::FBIG, "{refused}");
@@ -121,6 +121,11 @@ fn a_limit_that_is_lowered_under_an_open_segment_refuses_and_the_log_goes_on_whe
     });
 }
 
+/// Appends until one is refused. A few can still go to a file that is written below the limit.
+fn first_refusal(log: &Log) -> AppendError {
+    (8..24).find_map(|number| attempt(log, &bytes_of(number, 10_000)).err()).expect("past the limit")
+}
+
 /// Lowers the limit under an open segment, and does nothing about the signal.
 #[test]
 fn child_that_dies_of_the_limit() {
@@ -132,7 +137,7 @@ fn child_that_dies_of_the_limit() {
         append(&log, &bytes_of(number, 10_000));
     }
     limit_files(Some(64 << 10));
-    let refused = attempt(&log, &bytes_of(8, 10_000)).expect_err("past the limit");
+    let refused = first_refusal(&log);
     // A kernel that writes in a worker has nobody to send the signal to.
     println!("it lives: {refused}");
     std::process::exit(7);
@@ -157,6 +162,7 @@ fn ur_01_a_store_opens_and_serves_with_whatever_memory_it_may_lock_and_says_what
     let test = "limits::ur_01_a_store_opens_and_serves_with_whatever_memory_it_may_lock_and_says_what_it_did_not_get";
     let Some(root) = child_with(test, true, |child| child) else { return };
     for (life, limit_bytes) in [8 << 20, 64 << 10, 4096].into_iter().enumerate() {
+        let limit_bytes = rustix::process::getrlimit(Resource::Memlock).maximum.unwrap_or(u64::MAX).min(limit_bytes);
         setrlimit(Resource::Memlock, Rlimit { current: Some(limit_bytes), maximum: Some(limit_bytes) }).expect("set");
         let config = Config { arena_bytes: 16 << 20, ..small(&root) };
         bounded(move || {

@@ -10,7 +10,7 @@ use strandline_disk::host::{Backend, DiskOptions, LOCK_NAME, Look, RootLock};
 use strandline_disk::real::RealDisk;
 use strandline_disk::{Access, BLOCK, Disk, EntryKind, OpenFile, Operation, Position, Wait, transfer};
 use strandline_testkit::child::NOBODY;
-use strandline_testkit::skipped;
+use strandline_testkit::{is_root, skipped};
 
 #[test]
 fn links_and_other_kinds_are_not_opened() {
@@ -79,7 +79,7 @@ fn a_directory_that_everybody_can_write_to_or_that_is_somebody_elses_is_not_ente
     assert!(error.errno == Errno::PERM && error.remedy().contains("chmod o-w"), "{error}");
     fs::set_permissions(&path, fs::Permissions::from_mode(0o770)).expect("set");
     enter().expect("its group is trusted");
-    if rustix::process::geteuid().is_root() {
+    if is_root("give a directory away") {
         std::os::unix::fs::chown(&path, Some(NOBODY), None).expect("given away");
         assert_eq!(enter().expect_err("refused").errno, Errno::PERM);
     }
@@ -87,8 +87,8 @@ fn a_directory_that_everybody_can_write_to_or_that_is_somebody_elses_is_not_ente
 
 #[test]
 fn a_file_of_somebody_else_is_not_opened() {
-    if !rustix::process::geteuid().is_root() {
-        return skipped("only root can give a file away");
+    if !is_root("give a file away") {
+        return;
     }
     let place = place();
     let disk = open_at(place.path(), &options());

@@ -7,17 +7,18 @@ use std::os::unix::fs::{PermissionsExt, symlink};
 use std::path::Path;
 use std::time::{Duration, Instant};
 use strandline_disk::Disk;
-use strandline_disk::host::{DiskOptions, LOCK_NAME, RootLock, SetupError};
+use strandline_disk::host::{Backend, DiskOptions, LOCK_NAME, RootLock, SetupError};
 use strandline_disk::real::RealDisk;
 use strandline_testkit::child::{NOBODY, end_fork, fork};
-use strandline_testkit::skipped;
+use strandline_testkit::is_root;
 
 #[test]
 fn the_report_says_what_was_obtained() {
     let place = place();
     let disk = open_at(place.path(), &options());
     let capabilities = disk.capabilities();
-    assert_eq!((capabilities.backend.as_str(), &capabilities.fallback), (&*disk.backend().to_string(), &None));
+    let is_fallback = !on_ring(&disk) && Backend::Auto.unless_overruled() == Ok(Backend::Auto);
+    assert_eq!((&capabilities.backend, capabilities.fallback.is_some()), (&disk.backend().to_string(), is_fallback));
     assert!(!capabilities.kernel.is_empty() && !capabilities.filesystem.kind.is_empty());
     assert_eq!(fs::read_dir(place.path()).expect("listed").count(), 1, "only the lock is left by the probe");
     let ring = &capabilities.ring;
@@ -115,10 +116,8 @@ fn a_root_that_is_not_safe_is_refused() {
     drop(open_at(&new, &options()));
     assert_eq!(fs::metadata(&new).expect("made").permissions().mode() & 0o7777, 0o700);
     assert_eq!(fs::metadata(new.join(LOCK_NAME)).expect("made").permissions().mode() & 0o7777, 0o600);
-    if rustix::process::geteuid().is_root() {
+    if is_root("give a directory away") {
         std::os::unix::fs::chown(&new, Some(NOBODY), None).expect("given away");
         assert!(matches!(refused(&new), SetupError::NotOurs { owner: 65534, .. }));
-    } else {
-        skipped("only root can give a directory away");
     }
 }

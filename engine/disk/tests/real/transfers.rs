@@ -4,7 +4,7 @@ use crate::support::{filled, make_file, name, on_ring, open_at, open_file, optio
 use futures_util::future::join_all;
 use rustix::io::Errno;
 use std::fs;
-use strandline_disk::host::{DirectMode, DiskOptions};
+use strandline_disk::host::{Backend, DirectMode, DiskOptions};
 use strandline_disk::real::RealDisk;
 use strandline_disk::{BLOCK, Disk, Operation, Pool, Position, transfer};
 use strandline_testkit::skipped;
@@ -89,7 +89,7 @@ fn durable_writes_into_written_extents_start_no_kernel_worker() {
     let place = place();
     let disk = open_at(place.path(), &options());
     if !on_ring(&disk) {
-        return;
+        return without_ring();
     }
     let lock = disk.lock();
     let file = make_file(&disk, &disk.root(), "x").expect("made");
@@ -100,8 +100,8 @@ fn durable_writes_into_written_extents_start_no_kernel_worker() {
     let measure = move || {
         let disk = RealDisk::open_locked(lock, &options()).expect("a disk");
         let file = open_file(&disk, &disk.root(), "x").expect("opened");
-        if !file.is_direct() {
-            return skipped("a buffered durable write waits for the drive in a worker");
+        if !file.is_direct() || !on_ring(&disk) {
+            return skipped("this tests io_uring with direct I/O, and the disk did not get both");
         }
         assert_eq!(kernel_workers(), 0, "opening a known file needs none");
         for round in 0..64_u64 {
@@ -118,7 +118,8 @@ fn durable_writes_into_written_extents_start_no_kernel_worker() {
         run(&disk, transfer::sync(&disk, &file)).expect("synced");
         assert!(kernel_workers() > 0, "a sync needs one, so they are seen");
     };
-    std::thread::spawn(measure).join().expect("no panic");
+    let named = std::thread::Builder::new().name(std::thread::current().name().unwrap_or_default().to_owned());
+    named.spawn(measure).expect("a thread").join().expect("no panic");
 }
 
 #[test]
@@ -126,7 +127,7 @@ fn dl_01_ur_06_unlinks_start_no_more_kernel_workers_than_their_ring_was_given() 
     let place = place();
     let disk = open_at(place.path(), &options());
     if !on_ring(&disk) {
-        return;
+        return without_ring();
     }
     let mut most = Vec::new();
     for workers in [1, 2, 8] {
@@ -153,4 +154,11 @@ fn kernel_workers() -> usize {
     let mine = format!("iou-wrk-{}", rustix::thread::gettid().as_raw_nonzero());
     let tasks = fs::read_dir("/proc/self/task").expect("listed").filter_map(Result::ok);
     tasks.filter(|task| fs::read_to_string(task.path().join("comm")).is_ok_and(|comm| comm.trim() == mine)).count()
+}
+
+/// Reports a test of io_uring as skipped, unless the environment chose the other backend.
+fn without_ring() {
+    if Backend::Auto.unless_overruled() != Ok(Backend::Posix) {
+        skipped("this tests io_uring, and the disk got no ring");
+    }
 }

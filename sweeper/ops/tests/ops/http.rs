@@ -93,14 +93,18 @@ fn no_spelling_of_a_path_leads_out_of_the_routes() {
 #[test]
 fn a_token_that_has_spent_its_budget_waits_and_another_does_not() {
     let open = Open::new();
-    let answers: Vec<Answer> = (0..130).map(|_| get(open.address, "/nothing-that-is-there", &open.reader)).collect();
+    // It refills so slowly that even a busy machine spends it.
+    let [spender, other] = [(); 2].map(|()| Token::random().expect("random bytes"));
+    let lines = [spender.line("ann", Role::Reader), other.line("bo", Role::Administrator)].join("\n");
+    open.office.take_tokens(Access::parse(&lines, Budget { per_second: 1.0, burst: 5.0 }).expect("two tokens"));
+    let answers: Vec<Answer> = (0..10).map(|_| get(open.address, "/nothing-that-is-there", spender.reveal())).collect();
     assert!(answers.iter().all(|answer| answer.status == 404), "what is not there costs nothing");
-    let answers: Vec<Answer> = (0..400).map(|_| get(open.address, "/overview", &open.reader)).collect();
-    let refused = answers.iter().find(|answer| answer.status == 429).expect("400 at once are more than the budget");
+    let answers: Vec<Answer> = (0..30).map(|_| get(open.address, "/overview", spender.reveal())).collect();
+    let refused = answers.iter().find(|answer| answer.status == 429).expect("30 at once are more than the budget");
     assert!(refused.head.contains("retry-after: 1"), "{}", refused.head);
-    assert_eq!(get(open.address, "/overview", &open.administrator).status, 200);
-    std::thread::sleep(Duration::from_millis(300));
-    assert_eq!(get(open.address, "/overview", &open.reader).status, 200);
+    assert_eq!(get(open.address, "/overview", other.reveal()).status, 200);
+    std::thread::sleep(Duration::from_millis(1_100));
+    assert_eq!(get(open.address, "/overview", spender.reveal()).status, 200);
 }
 
 #[test]
@@ -196,6 +200,9 @@ fn a_host_mounts_the_routes_below_a_path_of_its_own() {
 /// Whoever watches a process hears of it at once, and not with the next pass.
 #[test]
 fn ur_12_a_store_whose_shard_is_gone_is_not_well() {
+    if !strandline_testkit::has_io_uring() {
+        return;
+    }
     let test = "http::ur_12_a_store_whose_shard_is_gone_is_not_well";
     if child::child_with(test, false, |child| child).is_none() {
         return;
@@ -203,7 +210,7 @@ fn ur_12_a_store_whose_shard_is_gone_is_not_well() {
     let open = Open::new();
     assert_eq!(get(open.address, "/health", "").status, 200);
     if open.store.counters().without_ring > 0 {
-        return println!("there is no ring that could be taken away");
+        return strandline_testkit::skipped("this tests io_uring, and the store got no ring");
     }
     // The shard may meet that before anybody asks it for something.
     let log = log_of(&open.store, "orders");

@@ -90,7 +90,8 @@ fn a_changed_configuration_applies_as_far_as_it_can_and_a_bad_one_changes_nothin
     assert_eq!(turned["after_a_restart"], serde_json::json!([{ "name": "shards", "from": "1", "to": "2" }]));
     write("shards = 2\n[retention]\nintervall = \"5s\"\n");
     tell("-HUP");
-    let refused = complaints.next().expect("a line").expect("text");
+    let refused =
+        complaints.by_ref().map_while(Result::ok).find(|line| !line.contains("POSIX backend")).expect("a line");
     assert!(refused.contains("unknown_key") && refused.contains("did you mean `retention.interval`?"), "{refused}");
     write("shards = 1\n[retention]\ninterval = \"30s\"\n");
     tell("-HUP");

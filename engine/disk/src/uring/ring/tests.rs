@@ -5,11 +5,21 @@ use super::*;
 use rustix::fd::{AsFd, OwnedFd};
 use rustix::fs::{FlockOperation, Mode, OFlags};
 
-fn ring(lock: &OwnedFd, entries: u32) -> (Ring, Pool) {
-    let options = DiskOptions { entries, ..DiskOptions::default() };
-    let (ring, pool, report) = Ring::open(&options, 1 << 20, lock.as_fd()).expect("a ring");
+/// `None` if the test has to be skipped.
+fn open_from(first: usize, lock: &OwnedFd, entries: u32) -> Option<(Ring, Pool, capabilities::Ring)> {
+    match Ring::open_from(first, &DiskOptions { entries, ..DiskOptions::default() }, 1 << 20, lock.as_fd()) {
+        Err(error) if error.is_of_the_ring() => {
+            strandline_testkit::skipped(format_args!("this tests io_uring: {error}"));
+            None
+        }
+        opened => Some(opened.expect("a ring")),
+    }
+}
+
+fn ring(lock: &OwnedFd, entries: u32) -> Option<(Ring, Pool)> {
+    let (ring, pool, report) = open_from(0, lock, entries)?;
     assert!(report.restricted && report.files_registered, "{report:?}");
-    (ring, pool)
+    Some((ring, pool))
 }
 
 fn lock_file(place: &tempfile::TempDir) -> OwnedFd {
@@ -39,7 +49,7 @@ fn take(ring: &mut Ring, count: usize, waits: bool) -> Vec<Landed> {
 #[test]
 fn an_opcode_that_is_not_ours_is_refused() {
     let place = tempfile::tempdir().expect("a temporary directory");
-    let (mut ring, _pool) = ring(&lock_file(&place), 8);
+    let Some((mut ring, _pool)) = ring(&lock_file(&place), 8) else { return };
     let path = c"/etc/hostname".as_ptr();
     push(&mut ring, opcode::Nop::new().build().user_data(7));
     push(&mut ring, opcode::OpenAt::new(io_uring::types::Fd(libc::AT_FDCWD), path).build().user_data(8));
@@ -57,7 +67,7 @@ static TIME: Timespec = Timespec::new();
 #[test]
 fn completions_beyond_the_queue_are_not_lost() {
     let place = tempfile::tempdir().expect("a temporary directory");
-    let (mut ring, _pool) = ring(&lock_file(&place), 4);
+    let Some((mut ring, _pool)) = ring(&lock_file(&place), 4) else { return };
     assert_eq!(ring.io.params().cq_entries(), 16);
     for round in 0..10_u64 {
         for index in 0..4 {
@@ -78,7 +88,7 @@ fn the_ring_keeps_the_lock_when_its_descriptor_is_gone() {
     let place = tempfile::tempdir().expect("a temporary directory");
     let lock = lock_file(&place);
     rustix::fs::flock(&lock, FlockOperation::NonBlockingLockExclusive).expect("free");
-    let (ring, _pool) = ring(&lock, 8);
+    let Some((ring, _pool)) = ring(&lock, 8) else { return };
     drop(lock);
     let other = lock_file(&place);
     let taken = rustix::fs::flock(&other, FlockOperation::NonBlockingLockExclusive);
@@ -90,7 +100,7 @@ fn the_ring_keeps_the_lock_when_its_descriptor_is_gone() {
 #[test]
 fn a_closed_file_is_held_by_nobody_the_rings_table_included() {
     let place = tempfile::tempdir().expect("a temporary directory");
-    let (ring, _pool) = ring(&lock_file(&place), 8);
+    let Some((ring, _pool)) = ring(&lock_file(&place), 8) else { return };
     let mut descriptors = Descriptors::new(ring.files());
     for round in 0..3 {
         let (reader, writer) = rustix::pipe::pipe_with(rustix::pipe::PipeFlags::NONBLOCK).expect("a pipe");
@@ -108,9 +118,7 @@ fn a_closed_file_is_held_by_nobody_the_rings_table_included() {
 fn rings_of_older_kernels_wait_and_poll_alike() {
     let place = tempfile::tempdir().expect("a temporary directory");
     for first in 0..3 {
-        let options = DiskOptions { entries: 4, ..DiskOptions::default() };
-        let (mut ring, _pool, report) =
-            Ring::open_from(first, &options, 1 << 20, lock_file(&place).as_fd()).expect("a ring");
+        let Some((mut ring, _pool, report)) = open_from(first, &lock_file(&place), 4) else { return };
         println!("{:?}", report.flags);
         assert_eq!(report.flags.contains(&"DEFER_TASKRUN".to_owned()), first == 0);
         assert_eq!(report.flags.contains(&"COOP_TASKRUN".to_owned()), first == 1);
