@@ -25,7 +25,11 @@ impl Run {
         let directory = tempfile::tempdir().expect("a directory");
         let mut command = Command::new(env!("CARGO_BIN_EXE_strandline-bench"));
         command.args("--allow-tmpfs --dir scratch --json report.json --html report.html".split(' '));
-        command.args(arguments.split(' ')).current_dir(&directory).env_remove("STRANDLINE_BACKEND");
+        command.args(arguments.split(' ')).current_dir(&directory);
+        // The load test reads its settings from these, and rejects those that only tests know.
+        for (name, _) in std::env::vars_os().filter(|(name, _)| name.as_encoded_bytes().starts_with(b"STRANDLINE_")) {
+            command.env_remove(name);
+        }
         Run { child: command.stdout(Stdio::piped()).spawn().expect("it starts"), directory }
     }
 
