@@ -82,6 +82,11 @@ impl Pool {
         Ok(Pool(Rc::new(Inner { start, length, largest: length, free, lent, memory })))
     }
 
+    /// Advises whether memory that is used for the first time from now on should get huge pages.
+    pub fn use_huge_pages(&self, is_wanted: bool) {
+        self.0.memory.use_huge_pages(is_wanted);
+    }
+
     /// Allocates `length` bytes without zeroing them, or returns `None` if the arena has no space.
     #[must_use]
     pub fn take(&self, length: usize) -> Option<Buffer> {

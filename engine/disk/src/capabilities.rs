@@ -132,6 +132,14 @@ pub struct Drive {
     pub logical_block: Option<u32>,
 }
 
+impl Drive {
+    /// Whether it may hold completed writes in a cache that a failed flush or a power cut empties.
+    #[must_use]
+    pub fn has_volatile_cache(&self) -> bool {
+        self.write_cache.as_deref() != Some("write through")
+    }
+}
+
 /// Direct I/O, as probed by a real write and read.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 pub struct Direct {

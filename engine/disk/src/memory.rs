@@ -9,8 +9,8 @@ pub(crate) struct Memory {
     start: NonNull<u8>,
     length: usize,
     returns: Returns,
-    /// Kept so that the memory outlives every buffer; never touched through this field.
-    _map: MmapMut,
+    /// Kept so that the memory outlives every buffer; its bytes are never touched through this field.
+    map: MmapMut,
 }
 
 // SAFETY: the address by itself gives access to nothing. The bytes behind it are reached through a `Buffer`, which stays on the
@@ -28,7 +28,11 @@ impl Memory {
         let _ = map.advise(Advice::HugePage);
         let _ = map.advise(Advice::DontFork);
         let start = NonNull::new(map.as_mut_ptr()).expect("a mapping is never at address 0");
-        Ok(Memory { start, length, returns: Returns::new(length), _map: map })
+        Ok(Memory { start, length, returns: Returns::new(length), map })
+    }
+
+    pub(crate) fn use_huge_pages(&self, is_wanted: bool) {
+        let _ = self.map.advise(if is_wanted { Advice::HugePage } else { Advice::NoHugePage });
     }
 
     pub(crate) fn start(&self) -> NonNull<u8> {

@@ -12,7 +12,7 @@ pub(super) fn fsync_skips_flush(kernel: &str, filesystem: &Filesystem, drive: &D
     (version.next(), version.next()) < (Some(6), Some(5))
         && matches!(filesystem.kind.as_str(), "ext4" | "ext2" | "")
         && matches!(filesystem.journal, None | Some(Journal::Absent))
-        && drive.write_cache.as_deref() != Some("write through")
+        && drive.has_volatile_cache()
 }
 
 /// Makes existing contents of the root durable: a store that was just copied may be in the page cache only.

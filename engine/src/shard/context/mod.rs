@@ -74,7 +74,7 @@ impl<D> Env<D> {
 impl<D: Disk> Env<D> {
     /// Whether one failed flush can drop the data of another.
     pub fn has_volatile_cache(&self) -> bool {
-        self.disk.capabilities().drive.write_cache.as_deref() != Some("write through")
+        self.disk.capabilities().drive.has_volatile_cache()
     }
 
     /// After a successful flush: waits until any failed flush that overlapped it is known.
