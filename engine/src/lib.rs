@@ -77,7 +77,7 @@ pub use shard::protocol::{
     SegmentInfo, SegmentState, Sighted, Truncated, Verified,
 };
 pub use store::{
-    Appending, Applied, Asked, Audited, AuditedRefusal, Compacting, Counters, Deed, Follower, Inventory,
+    Appending, Applied, Asked, Audited, AuditedRefusal, BudgetStatus, Compacting, Counters, Deed, Follower, Inventory,
     ListedSegments, Log, MemoryBounds, MultiAppend, Pin, PolicyDesk, ReadOptions, Reading, ReclaimStatus,
     ReplicaPosition, ReplicaUpdate, RootEntry, Rotated, Rows, Seeking, ShardDriver, ShardStarter, Snapshot, Store,
     Subscription, Table, WaitingOrphan,

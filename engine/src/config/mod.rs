@@ -172,8 +172,8 @@ pub struct Config {
     pub removal_batch: usize,
     /// Maximum kernel worker threads for removal, 1 to 8. Default 2.
     pub removal_workers: u32,
-    /// The latency budget of all background I/O. A piece of it may delay a commit by a quarter of this, or by the
-    /// usual commit latency if that is more. Default 1 ms.
+    /// The latency budget of all background I/O. Beyond what it needs to keep up, that runs only so fast that at most
+    /// 1 % of appends take this much longer than usual, or twice as long if that is more. Default 1 ms.
     pub removal_budget: Duration,
     /// Minimum removal rate, even if commits then exceed `removal_budget`. It rises while removal falls behind
     /// appends. Default 32 MiB/s.

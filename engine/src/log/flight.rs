@@ -6,6 +6,7 @@ use crate::batch::Batch;
 use crate::error::AppendError;
 use crate::id::Offset;
 use crate::pending::Answer;
+use crate::scheduler::observer::Arrival;
 use serde::Serialize;
 use strandline_disk::Position;
 
@@ -66,6 +67,7 @@ pub struct Receipt {
 pub struct Queued {
     pub batch: Batch,
     pub receipt: Receipt,
+    pub arrival: Arrival,
     /// The boot time at acceptance, or a later one under back-pressure.
     pub start_ns: u64,
     /// It arrived while the disk was almost full, or its segment could not be allocated.
@@ -90,6 +92,7 @@ impl Queued {
 pub struct Staged {
     /// Its level is the one requested.
     pub receipt: Receipt,
+    pub arrival: Arrival,
     pub payload_bytes: u32,
     pub ticket: Option<Ticket>,
 }

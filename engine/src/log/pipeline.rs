@@ -3,6 +3,7 @@
 use super::acks::Ledger;
 use super::{Flight, Level, Queued, Receipt, Staged, Waiting};
 use crate::error::{AppendError, Latch};
+use crate::format::batch::HEADER_BYTES;
 use crate::id::{LogId, Offset};
 use std::collections::VecDeque;
 use strandline_disk::Position;
@@ -59,6 +60,8 @@ pub struct Pipeline<A> {
     last_store_time_ms: u64,
     last_commit_ns: u64,
     accepted_batches: u64,
+    /// With their headers, since the log was opened.
+    accepted_bytes: u64,
     queued: VecDeque<Queued>,
     queued_bytes: usize,
     /// Submitted writes, in offset order.
@@ -79,6 +82,7 @@ impl<A> Pipeline<A> {
             last_store_time_ms,
             last_commit_ns,
             accepted_batches,
+            accepted_bytes: 0,
             queued,
             queued_bytes,
             flights,
@@ -120,6 +124,10 @@ impl<A> Pipeline<A> {
 
     pub fn accepted_batches(&self) -> u64 {
         self.accepted_batches
+    }
+
+    pub fn accepted_bytes(&self) -> u64 {
+        self.accepted_bytes
     }
 
     pub fn queued(&self) -> &VecDeque<Queued> {
@@ -206,6 +214,7 @@ impl<A> Pipeline<A> {
         (self.ends.accepted, self.last_store_time_ms) = (queued.receipt.end, queued.receipt.store_time_ms);
         self.queued_bytes += queued.batch.payload().len();
         self.accepted_batches += 1;
+        self.accepted_bytes += (HEADER_BYTES + queued.batch.payload().len()) as u64;
         push_sparingly(&mut self.queued, queued);
     }
 

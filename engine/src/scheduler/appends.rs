@@ -1,6 +1,6 @@
 //! Measures the append rate, and spaces appends out while it is limited. No clock and no I/O.
 
-use super::timeline::{bytes_per_second, duration_ns};
+use super::need::{bytes_per_second, duration_ns};
 
 const WINDOW_NS: u64 = 100_000_000;
 

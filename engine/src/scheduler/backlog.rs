@@ -156,7 +156,7 @@ fn limit(lag: u64, bound: u64) -> Option<u64> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::scheduler::timeline::Lane;
+    use crate::scheduler::lane::Lane;
 
     const GIB: u64 = 1 << 30;
     const MS: u64 = 1_000_000;
@@ -195,7 +195,7 @@ mod tests {
             backlogs.note_appends(appended);
             let backlog = backlogs.of(model.work);
             backlog.add(sealed * model.segment + if now_ns == 1_000 * MS { model.one_off } else { 0 }, now_ns);
-            lane.deficit = backlog.deficit();
+            lane.set_demand(backlog.deficit(), 0);
             let done = (lane.guaranteed_rate().min(model.capacity) / 1_000).min(backlog.bytes());
             backlog.complete(done, now_ns);
             outcome.appended += appended;

@@ -1,12 +1,17 @@
 //! Shares the disk between a store's commits and its background I/O.
 //!
-//! While commits are running, all classes share one `timeline` of small pieces, with time for a commit between any
-//! two. A class whose `backlog` grows gets larger pieces sooner, and if that is not enough, `appends` are delayed.
-//! Each commit earns write-back a piece instead. Without commits, only the configured caps apply.
+//! While commits are running, background I/O goes in small pieces, by one rule: each class gets the rate that it
+//! `need`s to keep up, and beyond that only the surplus that the latency `budget` allows. If a `backlog` grows even so,
+//! `appends` are delayed. Each commit earns write-back a piece instead. Without commits, only the configured caps apply.
 
 mod appends;
 pub mod backlog;
+mod budget;
+pub mod gap;
+mod lane;
 pub mod latencies;
+pub mod need;
+pub mod observer;
 pub mod sweeps;
 mod timeline;
 pub mod write_back;
@@ -14,12 +19,18 @@ pub mod write_back;
 use crate::config::{COMPACTION_RATE_DEFAULT, CheckedConfig, Removal};
 use appends::Appends;
 use backlog::{Backlog, Backlogs, Work};
+use budget::Budget;
+use gap::Gaps;
+use lane::Lane;
 use latencies::Latencies;
+use need::{CATCH_UP_FACTOR, Need};
+use observer::{Arrival, Observer};
+use std::cell::Cell;
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 use strandline_disk::{Disk, transfer};
-use timeline::{Commits, Lane, Timeline};
+use timeline::Timeline;
 
 /// Background I/O runs at full speed from this long after the last commit.
 const IDLE_NS: u64 = 250_000_000;
@@ -27,17 +38,49 @@ const IDLE_NS: u64 = 250_000_000;
 const POLL_NS: u64 = 20_000_000;
 const KIB: u64 = 1 << 10;
 const MIB: u64 = 1 << 20;
+/// What reads and uploads get even if they follow no appends.
+pub const READ_RATE_MIN: u64 = 32 * MIB;
 
 /// A kind of background I/O.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Class {
-    /// Recycling too.
+    /// Recycling and erasure too.
     Removal,
+    Orphans,
     Compaction,
     Scrub,
     ColdRead,
-    /// Manifest checkpoints and quarantining.
+    Upload,
+    /// Checkpoints of the manifest and of indexes.
     Metadata,
+}
+
+const CLASSES: usize = Class::ALL.len();
+
+impl Class {
+    pub const ALL: [Class; 7] = [
+        Class::Removal,
+        Class::Orphans,
+        Class::Compaction,
+        Class::Scrub,
+        Class::ColdRead,
+        Class::Upload,
+        Class::Metadata,
+    ];
+
+    /// The name in metrics.
+    #[must_use]
+    pub fn name(self) -> &'static str {
+        ["removal", "orphans", "compaction", "scrub", "reads", "uploads", "checkpoints"][self as usize]
+    }
+}
+
+/// Who reads.
+#[derive(Clone, Copy)]
+pub struct Reader<'a> {
+    pub need: &'a Cell<Need>,
+    /// Of its shard.
+    pub gaps: &'a Gaps,
 }
 
 /// Shared by all threads of a store.
@@ -46,13 +89,8 @@ pub struct Scheduler {
     pub latencies: Latencies,
     pub sweeps: sweeps::Sweeps,
     busy_until_ns: AtomicU64,
-    /// Moving averages of all commits, of those that met no piece, and of the others.
-    recent_ns: AtomicU64,
-    undisturbed_ns: AtomicU64,
-    disturbed_ns: AtomicU64,
-    /// The pieces that are running, and when the last one ended.
-    running: AtomicU64,
-    quiet_since_ns: AtomicU64,
+    /// A copy of [`Timeline::quiet_from_ns`] that needs no lock.
+    quiet_from_ns: AtomicU64,
     state: Mutex<State>,
 }
 
@@ -71,32 +109,39 @@ impl State {
 
     /// A class's lane, updated with the demand on it.
     fn lane(&mut self, class: Class, now_ns: u64) -> &mut Lane {
+        let (deficit, rate) = match class {
+            Class::Removal | Class::Orphans => (self.backlogs.of(Work::Removal).deficit(), 0),
+            Class::Compaction => (self.backlogs.of(Work::Compaction).deficit(), 0),
+            Class::Upload => (self.backlogs.of(Work::Upload).deficit(), CATCH_UP_FACTOR * self.appends.rate(now_ns)),
+            // Each reader brings its own need.
+            Class::ColdRead | Class::Scrub | Class::Metadata => (0, 0),
+        };
         let lane = self.timeline.lane(class);
-        match class {
-            Class::Removal => lane.deficit = self.backlogs.of(Work::Removal).deficit(),
-            Class::Compaction => lane.deficit = self.backlogs.of(Work::Compaction).deficit(),
-            Class::ColdRead => lane.chased_rate = self.appends.rate(now_ns),
-            Class::Scrub | Class::Metadata => {}
-        }
+        lane.set_demand(deficit, rate);
         lane
+    }
+}
+
+fn lane_for(class: Class, config: &CheckedConfig) -> Lane {
+    let (governed, compaction) = (config.removal == Removal::Governed, config.compaction_bytes_per_second);
+    match class {
+        Class::Removal | Class::Orphans => {
+            // Much of a discard's time is fixed, so smaller pieces cost rate and gain little.
+            let smallest = (config.removal_budget.as_micros() as u64 * 512 * KIB / 1_000).clamp(128 * KIB, 512 * KIB);
+            Lane::new(smallest..=4 * MIB, governed.then_some(config.removal_bytes_per_second_min), None)
+        }
+        Class::Compaction => Lane::new(0..=0, compaction.map(|_| 16 * MIB), compaction)
+            .with_soft_cap(compaction == Some(COMPACTION_RATE_DEFAULT)),
+        Class::Scrub => Lane::new(128 * KIB..=MIB, governed.then_some(MIB), Some(config.scrub_bytes_per_second)),
+        Class::ColdRead | Class::Upload => Lane::new(128 * KIB..=MIB, Some(READ_RATE_MIN), None),
+        Class::Metadata => Lane::new(0..=0, Some(16 * MIB), None),
     }
 }
 
 impl Scheduler {
     #[must_use]
     pub fn new(config: &CheckedConfig) -> Scheduler {
-        let (governed, compaction) = (config.removal == Removal::Governed, config.compaction_bytes_per_second);
-        // Much of a discard's time is fixed, so smaller pieces cost rate and gain little.
-        let removal_bytes_min =
-            (config.removal_budget.as_micros() as u64 * 512 * KIB / 1_000).clamp(128 * KIB, 512 * KIB);
-        let lanes = [
-            Lane::new(removal_bytes_min..=4 * MIB, governed.then_some(config.removal_bytes_per_second_min), None),
-            Lane::new(0..=0, compaction.map(|_| 16 * MIB), compaction)
-                .with_soft_cap(compaction == Some(COMPACTION_RATE_DEFAULT)),
-            Lane::new(256 * KIB..=MIB, governed.then_some(MIB), Some(config.scrub_bytes_per_second)),
-            Lane::new(256 * KIB..=MIB, Some(128 * MIB), None).with_long_gaps(),
-            Lane::new(0..=0, Some(16 * MIB), None),
-        ];
+        let lanes = Class::ALL.map(|class| lane_for(class, config));
         let timeline = Timeline::new(config.removal_budget.as_nanos() as u64, lanes);
         Scheduler { state: Mutex::new(State { timeline, ..State::default() }), ..Scheduler::default() }
     }
@@ -151,15 +196,22 @@ impl Scheduler {
         Duration::from_nanos(self.state().appends.delayed_ns())
     }
 
-    /// Records a commit. Shards may overwrite each other's samples, which does no harm.
-    pub fn note_commit(&self, started_ns: u64, now_ns: u64) {
-        let took_ns = now_ns.saturating_sub(started_ns);
-        let add = |average: &AtomicU64| average.store(timeline::average(average.load(Relaxed), took_ns), Relaxed);
-        self.latencies.note(took_ns);
+    /// Records a commit, and takes the latencies that its shard has observed.
+    #[inline]
+    pub fn note_commit(&self, observer: &mut Observer, started_ns: u64, now_ns: u64) {
+        self.latencies.note(now_ns.saturating_sub(started_ns));
         self.busy_until_ns.store(now_ns + IDLE_NS, Relaxed);
-        add(&self.recent_ns);
-        let is_undisturbed = self.running.load(Relaxed) == 0 && started_ns >= self.quiet_since_ns.load(Relaxed);
-        add(if is_undisturbed { &self.undisturbed_ns } else { &self.disturbed_ns });
+        observer.report(now_ns, |latency| self.state().timeline.budget.observe(latency, now_ns));
+    }
+
+    /// Stamps appends that were submitted at `at_ns`.
+    #[must_use]
+    pub fn arrival(&self, at_ns: u64) -> Arrival {
+        Arrival::new(at_ns, at_ns >= self.quiet_from_ns.load(Relaxed))
+    }
+
+    pub(crate) fn budget<T>(&self, read: impl FnOnce(&Budget) -> T) -> T {
+        read(&self.state().timeline.budget)
     }
 
     /// Whether there was a commit recently.
@@ -183,7 +235,16 @@ impl Scheduler {
     /// The size for the next piece of a class that can choose it.
     #[must_use]
     pub fn piece_bytes(&self, class: Class, now_ns: u64) -> u64 {
-        self.state().lane(class, now_ns).piece_bytes(self.is_busy(now_ns))
+        let mut state = self.state();
+        let lane = state.lane(class, now_ns);
+        // Only uploads follow a rate without a backlog that would enlarge their pieces.
+        lane.piece_bytes(self.is_busy(now_ns), if class == Class::Upload { lane.need.owed_bytes(now_ns) } else { 0 })
+    }
+
+    /// The size for the next piece of a reader with this need.
+    #[must_use]
+    pub fn read_bytes(&self, need: Need, now_ns: u64) -> u64 {
+        self.state().timeline.lane(Class::ColdRead).piece_bytes(self.is_busy(now_ns), need.owed_bytes(now_ns))
     }
 
     /// Changes a class's guaranteed rate. `None` stops pacing it.
@@ -191,10 +252,15 @@ impl Scheduler {
         self.state().timeline.lane(class).rate_min = rate;
     }
 
-    /// A class's latest rate, and the number of 50 ms windows in which it waited for commits.
+    /// The latest rate of removing segments or orphans, and the number of 50 ms windows in which either had to wait.
     #[must_use]
-    pub fn progress(&self, class: Class) -> (u64, u64) {
-        self.state().timeline.lane(class).progress()
+    pub fn removal_progress(&self) -> (u64, u64) {
+        let timeline = &mut self.state().timeline;
+        let [segments, orphans] = [Class::Removal, Class::Orphans].map(|class| {
+            let lane = timeline.lane(class);
+            (lane.rested_ns, lane.rate, lane.delayed_windows)
+        });
+        (segments.max(orphans).1, segments.2 + orphans.2)
     }
 
     /// Waits until a piece of `bytes` may start or `is_urgent`. The piece ends when the permit is dropped.
@@ -205,22 +271,49 @@ impl Scheduler {
         bytes: u64,
         is_urgent: impl Fn() -> bool,
     ) -> Permit<D> {
-        let now_ns = disk.now().boot_ns;
-        let capped_ns = self.state().lane(class, now_ns).charge_cap(bytes, now_ns);
-        let now_ns = sleep_until(disk, capped_ns, |_| is_urgent()).await;
-        let is_paced = self.is_paced(class, now_ns) && !is_urgent();
-        let slot = if is_paced { self.state().timeline.reserve(class, bytes, now_ns, self.commits()) } else { 0..0 };
-        let started_ns = sleep_until(disk, slot.start, |now_ns| is_urgent() || !self.is_busy(now_ns)).await;
-        self.running.fetch_add(1, Relaxed);
-        Permit { scheduler: self.clone(), disk: disk.clone(), class, bytes, started_ns, slot_end_ns: slot.end }
+        self.wait(disk, class, bytes, None, is_urgent).await
     }
 
-    fn commits(&self) -> Commits {
-        Commits {
-            recent_ns: self.recent_ns.load(Relaxed),
-            undisturbed_ns: self.undisturbed_ns.load(Relaxed),
-            disturbed_ns: self.disturbed_ns.load(Relaxed),
+    /// Waits until a piece of a shard's read may start.
+    pub async fn admit_read<D: Disk>(self: &Arc<Self>, disk: &D, bytes: u64, reader: Reader<'_>) -> Permit<D> {
+        self.wait(disk, Class::ColdRead, bytes, Some(reader), || false).await
+    }
+
+    async fn wait<D: Disk>(
+        self: &Arc<Self>,
+        disk: &D,
+        class: Class,
+        bytes: u64,
+        reader: Option<Reader<'_>>,
+        is_urgent: impl Fn() -> bool,
+    ) -> Permit<D> {
+        let now_ns = disk.now().boot_ns;
+        let capped_ns = self.state().lane(class, now_ns).charge_cap(bytes, now_ns);
+        let mut now_ns = sleep_until(disk, now_ns, capped_ns, |_| is_urgent()).await;
+        let is_paced = self.is_paced(class, now_ns) && !is_urgent();
+        if is_paced {
+            let mut own = reader.map(|reader| reader.need.get()).unwrap_or_default();
+            let mut ticket = self.state().timeline.request(class, bytes, &mut own, now_ns);
+            reader.inspect(|reader| reader.need.set(own));
+            loop {
+                now_ns =
+                    sleep_until(disk, now_ns, ticket.wake_ns(), |now_ns| is_urgent() || !self.is_busy(now_ns)).await;
+                if now_ns < ticket.wake_ns() {
+                    break;
+                }
+                if let Some(reader) = reader.filter(|_| self.state().timeline.can_wait(&ticket, now_ns)) {
+                    reader.gaps.next(disk, now_ns).await;
+                    now_ns = disk.now().boot_ns;
+                }
+                if self.state().timeline.may_start(&mut ticket, now_ns) {
+                    break;
+                }
+            }
         }
+        let mut state = self.state();
+        state.timeline.start(class, now_ns);
+        self.quiet_from_ns.store(u64::MAX, Relaxed);
+        Permit { scheduler: self.clone(), disk: disk.clone(), class, bytes, started_ns: now_ns, is_paced }
     }
 
     fn state(&self) -> MutexGuard<'_, State> {
@@ -229,13 +322,13 @@ impl Scheduler {
 }
 
 /// Returns the time afterwards.
-async fn sleep_until(disk: &impl Disk, due_ns: u64, ends_early: impl Fn(u64) -> bool) -> u64 {
+async fn sleep_until(disk: &impl Disk, mut now_ns: u64, due_ns: u64, ends_early: impl Fn(u64) -> bool) -> u64 {
     loop {
-        let now_ns = disk.now().boot_ns;
         let pause = Duration::from_nanos(due_ns.saturating_sub(now_ns).min(POLL_NS));
         if pause.is_zero() || ends_early(now_ns) || transfer::sleep(disk, pause).await.is_err() {
             return now_ns;
         }
+        now_ns = disk.now().boot_ns;
     }
 }
 
@@ -247,20 +340,14 @@ pub struct Permit<D: Disk> {
     class: Class,
     bytes: u64,
     started_ns: u64,
-    slot_end_ns: u64,
+    is_paced: bool,
 }
 
 impl<D: Disk> Drop for Permit<D> {
     fn drop(&mut self) {
-        let (scheduler, now_ns) = (&self.scheduler, self.disk.now().boot_ns);
-        scheduler.quiet_since_ns.store(now_ns, Relaxed);
-        scheduler.running.fetch_sub(1, Relaxed);
-        scheduler.state().timeline.finish(
-            self.class,
-            self.bytes,
-            self.started_ns..now_ns,
-            self.slot_end_ns,
-            scheduler.commits(),
-        );
+        let now_ns = self.disk.now().boot_ns;
+        let timeline = &mut self.scheduler.state().timeline;
+        timeline.finish(self.class, self.bytes, self.started_ns..now_ns, self.is_paced);
+        self.scheduler.quiet_from_ns.store(timeline.quiet_from_ns(), Relaxed);
     }
 }

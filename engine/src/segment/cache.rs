@@ -7,10 +7,12 @@
 
 use crate::batch::{ReadBytes, SharedBytes};
 use crate::id::Uid;
-use crate::scheduler::{Class, Scheduler};
+use crate::scheduler::gap::Gaps;
+use crate::scheduler::need::Need;
+use crate::scheduler::{Reader, Scheduler};
 use futures_util::FutureExt;
 use futures_util::future::{LocalBoxFuture, Shared, join_all};
-use std::cell::RefCell;
+use std::cell::{Cell, RefCell};
 use std::collections::{BTreeMap, VecDeque};
 use std::ops::Range;
 use std::rc::Rc;
@@ -211,7 +213,7 @@ impl Entries {
     }
 
     /// Takes up to `length` bytes, evicting as needed. `None` if callers hold all of the memory.
-    fn allocate(&mut self, capacity: usize, mut length: usize) -> Option<Buffer> {
+    fn allocate(&mut self, capacity: usize, mut length: usize, is_busy: impl Fn() -> bool) -> Option<Buffer> {
         if self.pool.is_none() && capacity > 0 {
             self.pool = Pool::new(capacity).ok();
         }
@@ -228,9 +230,10 @@ impl Entries {
         let pool = self.pool.clone()?;
         loop {
             if let Some(mut buffer) = pool.take(length) {
-                // The first use of a huge page takes milliseconds on a virtual machine, which commits must not wait for.
+                // The first use of a huge page can stop a core of a virtual machine for milliseconds.
                 if buffer.as_ptr_range().end.addr() > self.touched {
                     self.touched = buffer.as_ptr_range().end.addr();
+                    pool.use_huge_pages(!is_busy());
                     buffer.offload_reads();
                 }
                 return Some(buffer);
@@ -249,6 +252,7 @@ impl Entries {
 pub struct BlockCache {
     capacity: usize,
     scheduler: Arc<Scheduler>,
+    pub gaps: Rc<Gaps>,
     entries: RefCell<Entries>,
 }
 
@@ -256,7 +260,7 @@ impl BlockCache {
     /// `bytes` is rounded down to a power of two. With 0, every read goes to the disk.
     pub fn new(bytes: usize, scheduler: Arc<Scheduler>) -> Rc<BlockCache> {
         let capacity = bytes.checked_ilog2().map_or(0, |bits| 1 << bits);
-        Rc::new(BlockCache { capacity, scheduler, entries: RefCell::default() })
+        Rc::new(BlockCache { capacity, scheduler, gaps: Rc::default(), entries: RefCell::default() })
     }
 
     /// How much all readers together may read ahead without evicting each other's extents.
@@ -264,8 +268,9 @@ impl BlockCache {
         self.capacity / 4
     }
 
-    pub fn file(self: &Rc<Self>, key: FileKey) -> CachedFile {
-        CachedFile { cache: self.clone(), key }
+    /// A file, for a reader with this `need`.
+    pub fn file(self: &Rc<Self>, key: FileKey, need: SharedNeed) -> CachedFile {
+        CachedFile { cache: self.clone(), key, need }
     }
 }
 
@@ -274,9 +279,17 @@ impl BlockCache {
 pub struct CachedFile {
     cache: Rc<BlockCache>,
     key: FileKey,
+    need: SharedNeed,
 }
 
+/// The need of one reader, which all of its reads draw on.
+pub type SharedNeed = Rc<Cell<Need>>;
+
 impl CachedFile {
+    fn pacing(&self) -> Pacing {
+        Pacing { scheduler: self.cache.scheduler.clone(), gaps: self.cache.gaps.clone(), need: self.need.clone() }
+    }
+
     /// The first position from `at` on that is neither cached nor being read, looking up to `to`.
     fn first_missing(&self, mut at: Position, to: Position) -> Option<Position> {
         let mut entries = self.cache.entries.borrow_mut();
@@ -321,13 +334,13 @@ impl CachedFile {
         if let Some(started) = self.insert(disk, file, wanted.clone(), limit) {
             return started;
         }
-        let (disk, file, scheduler) = (disk.clone(), file.clone(), self.cache.scheduler.clone());
+        let (disk, file, pacing) = (disk.clone(), file.clone(), self.pacing());
         let start = wanted.start.block_floor(BLOCK);
         let length = (wanted.end.since(start) as usize).min(disk.pool().largest() / 16).next_multiple_of(BLOCK);
         let end = start.plus(length).min(limit);
         let read = async move {
             let buffer = transfer::take_buffer(&disk, length).await;
-            let extent = fill(&disk, &file, &scheduler, buffer, start..end).await?;
+            let extent = fill(&disk, &file, &pacing, buffer, start..end).await?;
             // The caller may keep it, and commits need the arena.
             Ok(Arc::new(Extent { bytes: extent.bytes.to_vec().into(), ..extent }))
         };
@@ -362,14 +375,15 @@ impl CachedFile {
         wanted: Range<Position>,
         limit: Position,
     ) -> Option<(Position, ExtentRead)> {
-        let (BlockCache { capacity, scheduler, entries }, key) = (&*self.cache, self.key);
+        let (BlockCache { capacity, scheduler, entries, .. }, key) = (&*self.cache, self.key);
         let (mut entries, start) = (entries.borrow_mut(), wanted.start.block_floor(BLOCK));
         let next = entries.map.range((key, start.plus(1))..(key, wanted.end)).next().map(|((_, next), _)| *next);
         let length = next.unwrap_or(wanted.end.block_ceiling(BLOCK)).since(start) as usize;
-        let buffer = entries.allocate(*capacity, length.min(EXTENT_BYTES_MAX).min(BLOCK.max(capacity / 16)))?;
+        let length = length.min(EXTENT_BYTES_MAX).min(BLOCK.max(capacity / 16));
+        let buffer = entries.allocate(*capacity, length, || scheduler.is_busy(disk.now().boot_ns))?;
         let (end, memory) = (start.plus(buffer.len()).min(limit), buffer.capacity());
-        let (disk, file, scheduler) = (disk.clone(), file.clone(), scheduler.clone());
-        let read = async move { fill(&disk, &file, &scheduler, buffer, start..end).await.map(Arc::new) };
+        let (disk, file, pacing) = (disk.clone(), file.clone(), self.pacing());
+        let read = async move { fill(&disk, &file, &pacing, buffer, start..end).await.map(Arc::new) };
         let read = read.boxed_local().shared();
         let is_reused = entries.was_evicted(key, start.plus(end.since(start) as usize / 2));
         let queue = if is_reused { Queue::Reused } else { Queue::New };
@@ -381,14 +395,21 @@ impl CachedFile {
     }
 }
 
+/// What a read needs of its cache, which must not own itself through the read.
+struct Pacing {
+    scheduler: Arc<Scheduler>,
+    gaps: Rc<Gaps>,
+    need: SharedNeed,
+}
+
 async fn fill<D: Disk>(
     disk: &D,
     file: &File,
-    scheduler: &Arc<Scheduler>,
+    pacing: &Pacing,
     buffer: Buffer,
     span: Range<Position>,
 ) -> Result<Extent, DiskError> {
-    let extent = Extent::of(span.clone(), read_paced(disk, file, scheduler, buffer, span.start).await)?;
+    let extent = Extent::of(span.clone(), read_paced(disk, file, pacing, buffer, span.start).await)?;
     match extent.unread.first() {
         // The device may be temporarily down. Fail, so that readers do not skip intact data.
         Some((_, error)) if extent.unread.len() * BLOCK >= extent.bytes.len() => Err(error.clone()),
@@ -400,16 +421,16 @@ async fn fill<D: Disk>(
 async fn read_paced<D: Disk>(
     disk: &D,
     file: &File,
-    scheduler: &Arc<Scheduler>,
+    Pacing { scheduler, gaps, need }: &Pacing,
     mut buffer: Buffer,
     at: Position,
 ) -> ReadAround {
     let mut done = 0;
     while buffer.len() >= PACED_BYTES_MIN && (done > 0 || scheduler.had_commit_within(PACED_FOR_NS, disk.now().boot_ns))
     {
-        let (left, piece) = (buffer.len() - done, scheduler.piece_bytes(Class::ColdRead, disk.now().boot_ns));
+        let (left, piece) = (buffer.len() - done, scheduler.read_bytes(need.get(), disk.now().boot_ns));
         let length = (left / left.div_ceil(piece as usize)).next_multiple_of(BLOCK);
-        let _permit = scheduler.admit(disk, Class::ColdRead, length as u64, || false).await;
+        let _permit = scheduler.admit_read(disk, length as u64, Reader { need, gaps }).await;
         let result;
         (buffer, result) = transfer::read_part(disk, file, (buffer, done..done + length), at).await;
         match result {

@@ -1,6 +1,7 @@
 //! The store: what an embedder holds. It starts the shard's thread and hands commands to it.
 
 mod audited;
+mod budget;
 mod clock;
 mod compacting;
 mod descriptors;
@@ -34,6 +35,7 @@ mod verbs;
 mod wait;
 
 pub use audited::{Audited, Deed, Refusal as AuditedRefusal};
+pub use budget::BudgetStatus;
 pub use compacting::Compacting;
 pub use driver::{ShardDriver, ShardStarter};
 pub use encryption::Rotated;

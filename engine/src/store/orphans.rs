@@ -22,6 +22,8 @@ use strandline_disk::{DiskError, EntryKind, Name, Stat};
 /// How many directories are given up in one turn of the shard, and how many such parts are under way: those share commits and syncs.
 const GIVEN_UP_TOGETHER: usize = 128;
 const PARTS_GIVEN_UP: usize = 8;
+/// Beside appends. The renames of a part share kernel workers with commits.
+const PACED_TOGETHER: usize = 8;
 
 /// How many orphans are let go together, and how many such parts wait for their removal.
 const LET_GO_TOGETHER: usize = 1_024;
@@ -139,11 +141,13 @@ impl Store {
             each.unwrap_or_else(|error| vec![Err(error); count])
         };
         loop {
-            let directories: Vec<_> = directories.by_ref().take(GIVEN_UP_TOGETHER).collect();
+            let (together, parts) =
+                if self.paces_orphans() { (PACED_TOGETHER, 1) } else { (GIVEN_UP_TOGETHER, PARTS_GIVEN_UP) };
+            let directories: Vec<_> = directories.by_ref().take(together).collect();
             if directories.is_empty() {
                 break;
             }
-            if waiting.len() == PARTS_GIVEN_UP {
+            while waiting.len() >= parts {
                 answers.extend(waiting.pop_front().into_iter().flat_map(answer_of));
             }
             let count = directories.len();
@@ -231,7 +235,7 @@ impl Store {
         // Neighbours were made one after the other: what is freed together lies together, and goes in few discards.
         due.sort_by(|one, other| one.segment.cmp(&other.segment));
         let (mut waiting, mut ended) = (VecDeque::new(), Ok(()));
-        let mut parts = due.chunks(LET_GO_TOGETHER);
+        let mut parts = due.chunks(if self.paces_orphans() { 8 * PACED_TOGETHER } else { LET_GO_TOGETHER });
         while goes_on() {
             // Behind an error no more is begun; what was begun is waited for.
             while ended.is_ok()
@@ -276,6 +280,10 @@ impl Store {
     #[must_use]
     pub fn have_host_forget(&self, segments: &[SegmentId]) -> Option<Pending<HostForgotten>> {
         self.ask_of_host(|host, answer| host.forget(segments, answer))
+    }
+
+    fn paces_orphans(&self) -> bool {
+        self.scheduler().is_paced(crate::scheduler::Class::Orphans, self.now().boot_ns)
     }
 
     fn ask_of_host<T: Unanswered>(&self, ask: impl FnOnce(&dyn Host, Answer<T>)) -> Option<Pending<T>> {

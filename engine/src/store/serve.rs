@@ -263,6 +263,7 @@ fn recover(
     report.took += part.took;
     report.absorb(part);
     shard.gather_for(config.gather);
+    queue.time_appends();
     let cores = std::thread::available_parallelism().map_or(1, usize::from);
     if cores > config.shards {
         shard.poll_lone_appends(config.spin * LONE_POLL_SPINS);

@@ -269,6 +269,7 @@ impl<D: Disk> Compactor<D> {
             let path = format!("a local copy of evicted segment {}", first.segment);
             return Err(DiskError::new(Verb::Allocate, path, Errno::NOSPC).into());
         }
+        self.permit = None;
         // Two that want the same segments get files of their own, and one of them finds that they have changed.
         let begun = Successor::begin(&self.disk, &self.edits, &self.exchange, &first.clone().closed()).await;
         let (successor, file, directory) = begun.map_err(Ended::Failed)?;

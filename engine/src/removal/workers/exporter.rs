@@ -1,11 +1,11 @@
-//! Reads the parts of uploads, taking turns with commits like any other cold read.
+//! Reads the parts of uploads, within the latency budget.
 
 use super::exchange::Exchange;
 use crate::error::VerbError;
 use crate::pending::Answer;
-use crate::removal::space::pressure::Stage;
-use crate::scheduler::Class;
+use crate::removal::space::pressure;
 use crate::scheduler::backlog::Work;
+use crate::scheduler::{Class, READ_RATE_MIN};
 use crate::segment::export::Export;
 use crate::segment::stream::IoSize;
 use bytes::Bytes;
@@ -27,19 +27,19 @@ pub(super) async fn run<D: Disk>(disk: D, exchange: Arc<Exchange>) {
     while !exports.is_closed() {
         std::future::poll_fn(|context| exports.poll_ready(context)).await;
         while let Some(ExportRequest(mut export, answer)) = exports.take() {
-            let is_behind = scheduler.backlog(Work::Upload, |backlog| {
-                backlog.note_progress(disk.now().boot_ns);
-                backlog.deficit() > 0
-            });
+            scheduler.backlog(Work::Upload, |backlog| backlog.note_progress(disk.now().boot_ns));
             let mut permit = None;
             let pace = async |bytes: u64| {
                 permit = None;
                 // Only uploads can free a disk that is filling up.
-                if is_behind || !scheduler.is_busy(disk.now().boot_ns) || gauge.stage() != Stage::Calm {
+                scheduler.set_rate_min(Class::Upload, pressure::rate_min(gauge.stage(), READ_RATE_MIN));
+                if !scheduler.is_paced(Class::Upload, disk.now().boot_ns) {
                     return IoSize::FAST;
                 }
-                permit = Some(scheduler.admit(&disk, Class::ColdRead, bytes, || exports.is_closed()).await);
-                IoSize::single(scheduler.piece_bytes(Class::ColdRead, disk.now().boot_ns) as usize)
+                permit = Some(scheduler.admit(&disk, Class::Upload, bytes, || exports.is_closed()).await);
+                // Uploads that are behind get the largest pieces, and need several reads in flight to catch up.
+                let piece = scheduler.piece_bytes(Class::Upload, disk.now().boot_ns) as usize;
+                if piece >= IoSize::FAST.bytes { IoSize::FAST } else { IoSize::single(piece) }
             };
             match export.read_part(&disk, pace).await {
                 Ok(bytes) => answer.give(Ok((export, bytes))),

@@ -77,7 +77,7 @@ impl Progress {
     }
 
     pub fn removed(&self) -> Removed {
-        let (rate, held_back) = self.scheduler.progress(crate::scheduler::Class::Removal);
+        let (rate, held_back) = self.scheduler.removal_progress();
         let totals = self.totals();
         Removed { waiting: totals.queued.len() as u64, rate, held_back, ..totals.removed }
     }

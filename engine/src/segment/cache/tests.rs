@@ -26,7 +26,7 @@ impl Fixture {
         let file = drive(&disk, transfer::open(&disk, &disk.root(), &name, OpenFile::ToRead, Access::Auto));
         let scheduler = Arc::new(Scheduler::new(&Config::new("x").check().expect("defaults")));
         Fixture {
-            cached: BlockCache::new(capacity, scheduler).file((Uid(1), 0)),
+            cached: BlockCache::new(capacity, scheduler).file((Uid(1), 0), SharedNeed::default()),
             file: file.expect("open"),
             disk,
             bytes,

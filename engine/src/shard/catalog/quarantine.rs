@@ -34,8 +34,8 @@ const INSPECTED_AT_ONCE: usize = 16;
 
 /// Segments compared with them in one step.
 const STEP_SEGMENTS: usize = 2_048;
-/// What the scheduler charges for that, or for one inspection.
-const STEP_BYTES: u64 = 8 << 10;
+/// What the scheduler charges for that, for one inspection, or for one move.
+const STEP_BYTES: u64 = 16 << 10;
 
 /// A directory claimed for quarantine.
 pub struct Claimed {
@@ -106,7 +106,7 @@ impl<D: Disk> Catalog<D> {
             let inspections = claims.into_iter().map(|claim| async {
                 let (claimed, seen) = claim?;
                 let _permit =
-                    env.siblings.removal.scheduler.admit(&env.disk, Class::Metadata, STEP_BYTES, || false).await;
+                    env.siblings.removal.scheduler.admit(&env.disk, Class::Orphans, STEP_BYTES, || false).await;
                 let contents = inspect(&env.disk, &claimed.name, &seen, env.store).await?;
                 Ok(contents.map(|contents| Inspected { claimed, contents, ctime_ms: seen.ctime_ms, live: None }))
             });
@@ -131,10 +131,14 @@ impl<D: Disk> Catalog<D> {
             check_orphan(state, &inspected)?;
             depart(cx, state, inspected, hold_until_ms).map(Some)
         });
-        let (directories, moves_first) = (directories.collect(), sabotaged!(cx.config, MoveBeforeEdit));
+        let (directories, moves_first): (Each<_>, _) = (directories.collect(), sabotaged!(cx.config, MoveBeforeEdit));
         let durable = if moves_first { Vec::new() } else { submit_edits(&env.edits, &directories) };
         cx.spawn(&self.mailbox, async move {
-            let moved = move_all(&env.disk, &env.edits, &env.syncs, &directories, join_all(durable).await).await;
+            let durable = join_all(durable).await;
+            let bytes = STEP_BYTES * durable.len() as u64;
+            let permit = env.siblings.removal.scheduler.admit(&env.disk, Class::Orphans, bytes, || false).await;
+            let moved = move_all(&env.disk, &env.edits, &env.syncs, &directories, durable).await;
+            drop(permit);
             if moves_first {
                 join_all(submit_edits(&env.edits, &directories)).await;
             }
@@ -300,7 +304,7 @@ async fn find_live_files<D: Disk>(env: &Env<D>, listed: &ListedFiles, directorie
     let mut live = HashMap::new();
     for (count, (log, seq, uid)) in (1..).zip(listed.iter()).take_while(|_| !uids.is_empty()) {
         if count % STEP_SEGMENTS == 0 {
-            drop(env.siblings.removal.scheduler.admit(&env.disk, Class::Metadata, STEP_BYTES, || false).await);
+            drop(env.siblings.removal.scheduler.admit(&env.disk, Class::Orphans, STEP_BYTES, || false).await);
         }
         live.extend(uids.contains(&uid).then(|| (uid, SegmentId { log: log.clone(), seq })));
     }

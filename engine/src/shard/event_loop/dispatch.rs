@@ -35,9 +35,10 @@ impl<D: Disk> Shard<D> {
     pub(super) fn receive(&mut self) -> usize {
         let (has_many_logs, mut count) = (self.core.logs.numbers().len() >= PREFETCH_FROM_LOGS, 0);
         if self.commands.is_empty()
-            && let Some(bytes) = self.core.cx.queue.take(&mut self.commands, &mut self.core.cx.ledger())
+            && let Some((bytes, since)) = self.core.cx.queue.take(&mut self.commands, &mut self.core.cx.ledger())
         {
             self.writer.note_outstanding(bytes);
+            self.writer.note_arrival(&self.core.cx, since.map_or(0, |since| since.elapsed().as_nanos() as u64));
         }
         while !self.commands.is_empty() {
             if has_many_logs {

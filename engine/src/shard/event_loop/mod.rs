@@ -138,6 +138,7 @@ impl<D: Disk> Shard<D> {
         {
             core.cx.timers().forget(number);
             core.files.forget(number);
+            self.reader.forget(number);
             self.segments.forget(core, number);
         }
     }

@@ -16,6 +16,7 @@ use std::collections::VecDeque;
 use std::ops::DerefMut;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, PoisonError};
+use std::time::Instant;
 use strandline_disk::Doorbell;
 use strandline_disk::prefetch::prefetch_for_write;
 
@@ -63,6 +64,9 @@ struct Inbox {
     /// Outstanding appends and their payload bytes.
     appends: usize,
     bytes: usize,
+    /// When the first append in `commands` was submitted.
+    first_append: Option<Instant>,
+    is_timed: bool,
     /// Whether the shard has exited.
     is_gone: bool,
 }
@@ -197,6 +201,9 @@ impl Submission<'_> {
             });
         }
         (inbox.appends, inbox.bytes) = (inbox.appends + 1, bytes);
+        if inbox.is_timed {
+            inbox.first_append.get_or_insert_with(Instant::now);
+        }
         let (ticket, pending) = inbox.tickets.issue();
         inbox.commands.push_back(Command::Append { log, batch, level, place, ticket });
         // The shard's core has read the next slots last, and unlocking waits for the write to them.
@@ -219,6 +226,8 @@ impl Queue {
                 tickets,
                 appends: 0,
                 bytes: 0,
+                first_append: None,
+                is_timed: false,
                 is_gone: false,
             })),
             has_commands: Padded(AtomicBool::new(false)),
@@ -274,6 +283,11 @@ impl Queue {
         place: Place,
     ) -> Result<Pending<AppendAnswer>, Overloaded> {
         self.submit(|submission| submission.append(log, batch, level, place))
+    }
+
+    /// Makes [`Queue::take`] say since when appends have waited. Needs a real clock.
+    pub(crate) fn time_appends(&self) {
+        self.inbox().is_timed = true;
     }
 
     /// Listens for released append capacity.
@@ -358,14 +372,18 @@ impl Queue {
     }
 
     /// Moves all commands to `commands`, which must be empty, and the blocks of their tickets to `ledger`. If there
-    /// were any, returns the payload bytes of all outstanding appends.
-    pub(crate) fn take(&self, commands: &mut VecDeque<Command>, ledger: &mut Ledger) -> Option<usize> {
+    /// were any, returns the payload bytes of all outstanding appends, and when the first of these was submitted.
+    pub(crate) fn take(
+        &self,
+        commands: &mut VecDeque<Command>,
+        ledger: &mut Ledger,
+    ) -> Option<(usize, Option<Instant>)> {
         (!self.is_empty()).then(|| {
             let mut inbox = self.inbox();
             std::mem::swap(&mut inbox.commands, commands);
             ledger.adopt(inbox.tickets.unseen.drain(..));
             self.has_commands.0.store(false, Ordering::Relaxed);
-            inbox.bytes
+            (inbox.bytes, inbox.first_append.take())
         })
     }
 

@@ -7,7 +7,8 @@ use super::{Reader, ReaderCompletion, remote};
 use crate::format::segment::DATA_START;
 use crate::id::Offset;
 use crate::log::locate::{Place, locate};
-use crate::segment::cache::FileKey;
+use crate::scheduler::need::{AppendRate, Need};
+use crate::segment::cache::{FileKey, SharedNeed};
 use crate::segment::closed::Loaded;
 use crate::segment::remote::AHEAD_BYTES;
 use crate::shard::core::Core;
@@ -25,7 +26,6 @@ const HISTORY: usize = 4_096;
 const AHEAD_BYTES_MAX: u64 = 4 << 20;
 
 /// Where a read ended.
-#[derive(Clone, Copy)]
 struct Cursor {
     file: FileKey,
     position: Position,
@@ -33,6 +33,14 @@ struct Cursor {
     run: u64,
     /// The bytes of all reads until then.
     total: u64,
+    need: SharedNeed,
+}
+
+/// A log that has been read from the disk.
+struct Followed {
+    rate: AppendRate,
+    /// Shared by its readers that are not sequential.
+    need: SharedNeed,
 }
 
 #[derive(Default)]
@@ -41,9 +49,27 @@ pub struct History {
     /// Oldest first, with each cursor's `total`.
     order: VecDeque<((LogNumber, Offset), u64)>,
     total: u64,
+    logs: BTreeMap<LogNumber, Followed>,
 }
 
 impl History {
+    /// The need of the reader at `offset`, in a log to which `appended` bytes have been appended.
+    pub fn need(&mut self, log: LogNumber, offset: Offset, appended: u64, now_ns: u64) -> SharedNeed {
+        let followed = self.logs.entry(log).or_insert_with(|| Followed {
+            rate: AppendRate::new(appended, now_ns),
+            need: Rc::new(Need::starting_at(now_ns).into()),
+        });
+        let shared = self.cursors.get(&(log, offset)).map_or(&followed.need, |cursor| &cursor.need);
+        let mut need = shared.get();
+        need.follow(followed.rate.sample(appended, now_ns));
+        shared.set(need);
+        shared.clone()
+    }
+
+    pub fn forget(&mut self, log: LogNumber) {
+        self.logs.remove(&log);
+    }
+
     /// The position of `offset` in a file, if a read ended there. It saves the search from an index entry.
     pub fn position(&self, log: LogNumber, offset: Offset, file: FileKey) -> Option<Position> {
         self.cursors.get(&(log, offset)).filter(|cursor| cursor.file == file).map(|cursor| cursor.position)
@@ -57,10 +83,20 @@ impl History {
         (file, span): (FileKey, Range<Position>),
         (budget, most): (u64, u64),
     ) -> u64 {
-        let (previous, bytes) = (self.cursors.get(&(log, offsets.start)).copied(), span.end.since(span.start));
+        let (previous, bytes) = (self.cursors.get_mut(&(log, offsets.start)), span.end.since(span.start));
         self.total += bytes;
-        let (key, total, run) = ((log, offsets.end), self.total, previous.map_or(0, |cursor| cursor.run) + bytes);
-        self.cursors.insert(key, Cursor { file, position: span.end, run, total });
+        let (key, total, run) =
+            ((log, offsets.end), self.total, previous.as_ref().map_or(0, |cursor| cursor.run) + bytes);
+        let previous_total = previous.as_ref().map(|cursor| cursor.total);
+        let need = match previous {
+            // Another reader that passes the same offset gets a need of its own.
+            Some(cursor) => {
+                let copy = Rc::new(cursor.need.get().into());
+                std::mem::replace(&mut cursor.need, copy)
+            }
+            None => Rc::new(self.logs.get(&log).map(|log| log.need.get()).unwrap_or_default().into()),
+        };
+        self.cursors.insert(key, Cursor { file, position: span.end, run, total, need });
         self.order.push_back((key, total));
         if self.order.len() > HISTORY
             && let Some((key, total)) = self.order.pop_front()
@@ -68,10 +104,10 @@ impl History {
         {
             self.cursors.remove(&key);
         }
-        let share = match previous {
+        let share = match previous_total {
             // Its part of the reads since its last one. Among many, a single read has a whole round to complete.
-            Some(previous) => {
-                let part = |all: u64| all.saturating_mul(bytes) / (total - previous.total).max(1);
+            Some(previous_total) => {
+                let part = |all: u64| all.saturating_mul(bytes) / (total - previous_total).max(1);
                 part(budget).min(part(most).max(bytes))
             }
             None if is_log_start => (budget / 64).min(bytes),
@@ -99,9 +135,14 @@ pub struct Opened {
     loaded: Option<Rc<Loaded>>,
     offset: Offset,
     bytes: u64,
+    need: SharedNeed,
 }
 
 impl Reader {
+    pub(super) fn need<D: Disk>(&mut self, core: &Core<D>, number: LogNumber, offset: Offset) -> SharedNeed {
+        self.history.need(number, offset, core.logs[number].appends.accepted_bytes(), core.cx.now().boot_ns)
+    }
+
     /// Starts caching `bytes` from `offset` on. Errors are left for the reader to meet.
     pub(super) fn read_ahead<D: Disk>(
         &mut self,
@@ -109,6 +150,7 @@ impl Reader {
         number: LogNumber,
         mut offset: Offset,
         mut bytes: u64,
+        need: SharedNeed,
     ) {
         let (cx, log) = (&core.cx, &core.logs[number]);
         // One segment more at most, so that a reader keeps two files open.
@@ -129,7 +171,14 @@ impl Reader {
                             let (env, version, closed) = (cx.env(), SegmentVersion::of(log, closed), closed.clone());
                             self.begin_task(cx, number, async move {
                                 let loaded = file_cache::load(&env, &closed).await.ok();
-                                ReaderCompletion::Opened(Box::new(Opened { number, version, loaded, offset, bytes }))
+                                ReaderCompletion::Opened(Box::new(Opened {
+                                    number,
+                                    version,
+                                    loaded,
+                                    offset,
+                                    bytes,
+                                    need,
+                                }))
                             });
                         }
                         return;
@@ -145,7 +194,8 @@ impl Reader {
             };
             let (key, Some(file)) = (file_key(log, uid), file) else { return };
             let from = self.history.position(number, offset, key).unwrap_or_else(|| index.locate(offset));
-            if let Some(reads) = cx.cache.file(key).prefetch((&cx.disk, file), from..from.plus(bytes as usize), limit) {
+            let cached = cx.cache.file(key, need.clone());
+            if let Some(reads) = cached.prefetch((&cx.disk, file), from..from.plus(bytes as usize), limit) {
                 self.begin_task(cx, number, reads.map(move |()| ReaderCompletion::Prefetched(number)));
             }
             let Some(next) = next else { return };
@@ -154,11 +204,11 @@ impl Reader {
     }
 
     pub(super) fn complete_open<D: Disk>(&mut self, core: &mut Core<D>, opened: Opened) {
-        let Opened { number, version, loaded, offset, bytes } = opened;
+        let Opened { number, version, loaded, offset, bytes, need } = opened;
         self.end_task(number);
         version.keep_open(core, number, loaded);
         if version.resolve(&mut core.logs[number]).is_some_and(|closed| closed.loaded.is_some()) {
-            self.read_ahead(core, number, offset, bytes);
+            self.read_ahead(core, number, offset, bytes, need);
         }
         self.opening.remove(&number); // Last, so that each read opens one segment at most.
     }
@@ -187,6 +237,42 @@ mod tests {
         assert_eq!([5, 6, 7, 20, 3].map(|step| read(&mut history, 0, step, 1 << 30) / BYTES), [0, 8, 12, 0, 0]);
         assert_eq!(history.position(LogNumber(0), Offset(8), (Uid(1), 0)), Some(Position(8 * BYTES)));
         assert_eq!(history.position(LogNumber(0), Offset(8), (Uid(1), 1)), None, "it was truncated since");
+    }
+
+    #[test]
+    fn each_sequential_reader_has_a_need_that_follows_only_its_own_log() {
+        const SECOND: u64 = 1_000_000_000;
+        let mut history = History::default();
+        let mut needs = Vec::new();
+        for second in 0..10 {
+            needs.clear();
+            for (log, step, appended) in [(0, second, second << 20), (0, 100 + second, second << 20), (1, second, 0)] {
+                needs.push(history.need(LogNumber(log), Offset(step), appended, second * SECOND));
+                read(&mut history, log, step, 0);
+            }
+        }
+        assert!(!Rc::ptr_eq(&needs[0], &needs[1]));
+        let kib = Vec::from_iter(needs.iter().map(|need| (need.get().rate() + 512) >> 10));
+        assert!(kib[..2].iter().all(|kib| (2_040..=2_048).contains(kib)) && kib[2] == 0, "{kib:?}");
+    }
+
+    #[test]
+    fn readers_that_pass_the_same_offsets_do_not_share_a_need() {
+        let mut history = History::default();
+        for step in [0, 1, 2, 3, 1] {
+            read(&mut history, 0, step, 0);
+        }
+        let [ahead, behind] = [4, 2].map(|offset| history.need(LogNumber(0), Offset(offset), 0, 0));
+        assert!(!Rc::ptr_eq(&ahead, &behind));
+    }
+
+    #[test]
+    fn a_need_follows_a_burst_at_once_after_a_quiet_hour() {
+        const MS: u64 = 1_000_000;
+        let mut history = History::default();
+        let mut rate = |mib: u64, ms| history.need(LogNumber(0), Offset(0), mib << 20, ms * MS).get().rate() >> 20;
+        assert_eq!([rate(0, 0), rate(10, 3_600_000)], [0, 0]);
+        assert!(rate(60, 3_600_500) > 100, "appends run at 100 MiB/s");
     }
 
     #[test]

@@ -10,7 +10,7 @@ use crate::log::Log;
 use crate::log::locate::{Place, locate};
 use crate::pending::Answer;
 use crate::segment::active::Active;
-use crate::segment::cache::FileKey;
+use crate::segment::cache::{CachedFile, FileKey, SharedNeed};
 use crate::segment::closed::{Closed, Loaded};
 use crate::segment::remote::{CHUNK_BYTES, is_missing};
 use crate::segment::source::SegmentSource;
@@ -144,7 +144,8 @@ impl Reader {
                         async move { done(caller, None, None, read.run(&env.disk).await) },
                     );
                 }
-                let (key, plan) = (file_key(log, active.uid), plan_active(&env, log, active, range));
+                let need = self.need(core, number, range.offset);
+                let (key, plan) = (file_key(log, active.uid), plan_active(&env, log, active, range, need));
                 let cursor = self.history.position(number, range.offset, key);
                 self.begin_task(cx, number, async move {
                     let read =
@@ -159,9 +160,10 @@ impl Reader {
                 }
                 let (version, key) = (SegmentVersion::of(log, &closed), file_key(log, closed.uid));
                 let cursor = self.history.position(number, range.offset, key);
+                let cached = cx.cache.file(key, self.need(core, number, range.offset));
                 self.begin_task(cx, number, async move {
                     let (loaded, result) = match remote::turn(&closed, range.bytes).await {
-                        Ok(_turn) => read_closed(&env, (&closed, key), cursor, range, &mut caller.1).await,
+                        Ok(_turn) => read_closed(&env, (&closed, &cached), cursor, range, &mut caller.1).await,
                         Err(error) => (None, Err(error)),
                     };
                     done(caller, Some(key), Some((version, loaded)), result)
@@ -218,7 +220,8 @@ impl Reader {
                 let (offsets, limits) =
                     ((range.offset..next, range.offset == log.meta.start()), limits(core, number, next));
                 let bytes = self.history.note(number, offsets, (file, span), limits);
-                self.read_ahead(core, number, next, bytes);
+                let need = self.need(core, number, next);
+                self.read_ahead(core, number, next, bytes, need);
             }
         }
         let (answer, admitted) = caller;
@@ -237,6 +240,7 @@ pub fn plan_active<D: Disk>(
     log: &Log<Admitted>,
     active: &Active,
     range: ReadRange,
+    need: SharedNeed,
 ) -> impl Future<Output = Result<Plan, ReadError>> + use<D> {
     let ReadRange { offset, bytes, past_durable } = range;
     let (to, end) = log.backlog.start().unwrap_or(match past_durable {
@@ -244,7 +248,7 @@ pub fn plan_active<D: Disk>(
         false => (active.durable_end(), log.appends.durable_end()),
     });
     let (segment, uid, from) = (active.id.clone(), active.uid, active.index.locate(offset));
-    let (file, cache) = (file_cache::open_active(env, active), env.cache.file(file_key(log, uid)));
+    let (file, cache) = (file_cache::open_active(env, active), env.cache.file(file_key(log, uid), need));
     async move {
         match file.await {
             Ok(file) => Ok(Plan { segment, uid, file: file.into(), cache, from, to, end, offset, bytes }),
@@ -256,12 +260,12 @@ pub fn plan_active<D: Disk>(
 /// Reads a closed segment, and returns it if this opened or scanned it. If its file is damaged, the bucket's copy is read.
 pub async fn read_closed<D: Disk>(
     env: &Env<D>,
-    (closed, key): (&Closed, FileKey),
+    (closed, cached): (&Closed, &CachedFile),
     cursor: Option<Position>,
     range: ReadRange,
     admitted: &mut Admitted,
 ) -> (Option<Rc<Loaded>>, RawAnswer) {
-    let (loaded, local) = read_copy(env, (closed, key), cursor, range).await;
+    let (loaded, local) = read_copy(env, (closed, cached), cursor, range).await;
     let Some(copy) = (closed.uploaded.is_some() && remote::is_damaged(&local)).then(|| closed.remote_copy()).flatten()
     else {
         return (loaded, local);
@@ -269,7 +273,7 @@ pub async fn read_closed<D: Disk>(
     let download = async {
         admitted.exchange(Class::Remote)?;
         let _turn = remote::turn(&copy, range.bytes).await?;
-        read_copy(env, (&copy, key), None, range).await.1
+        read_copy(env, (&copy, cached), None, range).await.1
     };
     let result = match Box::pin(download).await {
         // Not as corruption, which a consumer may skip.
@@ -287,7 +291,7 @@ pub async fn read_closed<D: Disk>(
 /// locates the damage.
 async fn read_copy<D: Disk>(
     env: &Env<D>,
-    (closed, key): (&Closed, FileKey),
+    (closed, cached): (&Closed, &CachedFile),
     cursor: Option<Position>,
     range: ReadRange,
 ) -> (Option<Rc<Loaded>>, RawAnswer) {
@@ -296,13 +300,13 @@ async fn read_copy<D: Disk>(
         Err(source) => return (None, Err(cannot_open(closed, source))),
     };
     let opened = closed.loaded.is_none().then(|| loaded.clone());
-    let read = read_loaded(env, (closed, key), &loaded, cursor, range).await;
+    let read = read_loaded(env, (closed, cached), &loaded, cursor, range).await;
     if loaded.is_scanned || !matches!(read, Err(ReadError::Corrupt { .. })) {
         return (opened, read);
     }
     match closed.scan_from(SegmentSource::new(&env.disk, &loaded.file), env.new_index()).await {
         Ok(scanned) => {
-            let read = read_loaded(env, (closed, key), &scanned, None, range).await;
+            let read = read_loaded(env, (closed, cached), &scanned, None, range).await;
             (Some(Rc::new(scanned)), read)
         }
         Err(source) => (opened, Err(cannot_open(closed, source))),
@@ -315,7 +319,7 @@ pub fn cannot_open(closed: &Closed, source: DiskError) -> ReadError {
 
 async fn read_loaded<D: Disk>(
     env: &Env<D>,
-    (closed, key): (&Closed, FileKey),
+    (closed, cached): (&Closed, &CachedFile),
     loaded: &Loaded,
     cursor: Option<Position>,
     range: ReadRange,
@@ -327,7 +331,7 @@ async fn read_loaded<D: Disk>(
     }
     let bytes = if closed.evicted.is_some() { bytes.min(CHUNK_BYTES - 2 * BLOCK) } else { bytes };
     let (file, cache, from) =
-        (loaded.file.clone(), env.cache.file(key), cursor.unwrap_or_else(|| loaded.index.locate(offset)));
+        (loaded.file.clone(), cached.clone(), cursor.unwrap_or_else(|| loaded.index.locate(offset)));
     let mut plan =
         Plan { segment, uid: closed.uid, file, cache, from, to: loaded.data_end, end: closed.end, offset, bytes };
     if closed.evicted.is_some() {

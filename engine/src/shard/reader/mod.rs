@@ -49,6 +49,11 @@ impl Reader {
         self.in_flight.contains_key(&number)
     }
 
+    /// Drops what is known of a log that was deleted.
+    pub fn forget(&mut self, number: LogNumber) {
+        self.history.forget(number);
+    }
+
     pub fn completion(&self) -> Option<ReaderCompletion> {
         self.mailbox.take()
     }

@@ -124,7 +124,8 @@ impl Reader {
                         ReaderCompletion::Seek(Box::new(SeekDone { seek, learned: None, spilled, result }))
                     });
                 }
-                let plan = plan_active(&env, log, active, ReadRange::durable(first.max(from), SEEK_BYTES));
+                let plan =
+                    plan_active(&env, log, active, ReadRange::durable(first.max(from), SEEK_BYTES), Rc::default());
                 self.begin_task(&core.cx, seek.number, async move {
                     let result =
                         async { search_active(&env.disk, Plan { from: position, ..plan.await? }, &target).await }.await;
@@ -249,8 +250,14 @@ async fn search_closed<D: Disk>(
     let mut next = time.start(&loaded.index, closed.base).1.max(from);
     closed.loaded = Some(loaded);
     while next < closed.end {
-        let (loaded, result) =
-            read_closed(env, (&closed, key), None, ReadRange::durable(next, SEEK_BYTES), admitted).await;
+        let (loaded, result) = read_closed(
+            env,
+            (&closed, &env.cache.file(key, Rc::default())),
+            None,
+            ReadRange::durable(next, SEEK_BYTES),
+            admitted,
+        )
+        .await;
         if loaded.is_some() {
             (closed.loaded, learned.loaded) = (loaded.clone(), loaded);
         }

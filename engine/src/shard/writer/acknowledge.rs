@@ -5,6 +5,7 @@ use super::direct::{FlushDone, WriteDone};
 use super::encode::PIPELINE_BYTES;
 use crate::error::Latch;
 use crate::log::{Level, Receipt, Staged};
+use crate::scheduler::observer::Observer;
 use crate::shard::context::Context;
 use crate::shard::context::timers::Timer;
 use crate::shard::core::Core;
@@ -19,10 +20,6 @@ use strandline_disk::prefetch::prefetch;
 
 /// So many logs of a large frame are acknowledged first, so that their callers wake up while the others are handled.
 const FIRST_ACKNOWLEDGED: usize = 24;
-
-fn note_latency<D: Disk>(core: &Core<D>, started_ns: u64) {
-    core.cx.siblings.removal.scheduler.note_commit(started_ns, core.cx.now().boot_ns);
-}
 
 /// Adds to a counter that only this thread writes.
 #[inline]
@@ -44,7 +41,9 @@ impl Acknowledged {
     }
 
     #[inline]
-    fn respond<D>(&mut self, cx: &Context<D>, &Staged { receipt, payload_bytes, ticket }: &Staged, level: Level) {
+    fn respond<D: Disk>(&mut self, cx: &Context<D>, observer: &mut Observer, staged: &Staged, level: Level) {
+        let &Staged { receipt, arrival, payload_bytes, ticket } = staged;
+        observer.note(arrival, cx.now().boot_ns);
         let mut ledger = cx.ledger();
         ledger.release(payload_bytes as usize);
         if let Some(ticket) = ticket {
@@ -60,9 +59,14 @@ impl Acknowledged {
 }
 
 impl Writer {
+    fn note_commit<D: Disk>(&mut self, core: &Core<D>, started_ns: u64) {
+        core.cx.siblings.removal.scheduler.note_commit(&mut self.observer, started_ns, core.cx.now().boot_ns);
+        self.released |= core.cx.cache.gaps.begin(core.cx.now().boot_ns);
+    }
+
     pub(super) fn complete_write<D: Disk>(&mut self, core: &mut Core<D>, segments: &Segments, done: WriteDone) {
         self.direct.note_written();
-        note_latency(core, done.started_ns);
+        self.note_commit(core, done.started_ns);
         let log = &mut core.logs[done.number];
         let carried_backlog = log.appends.flights().front().is_some_and(|first| first.end == done.end);
         if carried_backlog && done.result.is_ok() && !log.health.is_failed() {
@@ -77,7 +81,7 @@ impl Writer {
             let started_ns = frame.started_ns;
             core.observe(&result);
             if !frame.members.is_empty() {
-                note_latency(core, started_ns);
+                self.note_commit(core, started_ns);
             }
             for (index, &(number, Range { start: at, end })) in frame.members.iter().enumerate() {
                 if index == FIRST_ACKNOWLEDGED && frame.members.len() >= 4 * FIRST_ACKNOWLEDGED {
@@ -96,9 +100,9 @@ impl Writer {
             for (number, Range { end, .. }) in &frame.members {
                 let log = &mut core.logs[*number];
                 if !log.health.is_failed() {
-                    log.appends
-                        .take_written(*end)
-                        .for_each(|staged| self.acknowledged.respond(&core.cx, &staged, Level::Written));
+                    log.appends.take_written(*end).for_each(|staged| {
+                        self.acknowledged.respond(&core.cx, &mut self.observer, &staged, Level::Written)
+                    });
                     self.followers.publish(log);
                 }
             }
@@ -142,7 +146,12 @@ impl Writer {
                     needs_flush = true;
                     core.logs[number].appends.hold_until_flushed(staged);
                 } else {
-                    self.acknowledged.respond(&core.cx, &staged, if durable { Level::Durable } else { Level::Written });
+                    self.acknowledged.respond(
+                        &core.cx,
+                        &mut self.observer,
+                        &staged,
+                        if durable { Level::Durable } else { Level::Written },
+                    );
                 }
             }
             self.spare_lists.push(flight.staged);
@@ -158,7 +167,7 @@ impl Writer {
 
     pub(super) fn complete_flush<D: Disk>(&mut self, core: &mut Core<D>, segments: &Segments, done: FlushDone) {
         let FlushDone { number, covered: (end, position), result, started_ns } = done;
-        note_latency(core, started_ns);
+        self.note_commit(core, started_ns);
         core.logs[number].appends.end_flush();
         if let Err(source) = &result {
             failures::fail_unflushed(&core.cx, &mut core.logs, number, source);
@@ -171,7 +180,7 @@ impl Writer {
         log.advance_durable(end, position);
         log.appends.touch(core.cx.now().boot_ns);
         while let Some(staged) = log.appends.pop_flushed() {
-            self.acknowledged.respond(&core.cx, &staged, Level::Durable);
+            self.acknowledged.respond(&core.cx, &mut self.observer, &staged, Level::Durable);
         }
         self.resume_waiters(core, segments, number);
     }

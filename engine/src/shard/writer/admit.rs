@@ -9,6 +9,7 @@ use crate::log::acks::Ticket;
 use crate::log::payloads::PREFETCH_BYTES;
 use crate::log::{Level, Log, Place, Queued, Waiting};
 use crate::removal::space::pressure::Stage;
+use crate::scheduler::observer::Arrival;
 use crate::shard::context::Context;
 use crate::shard::core::Core;
 use crate::shard::log_table::LogTable;
@@ -52,7 +53,9 @@ impl Writer {
         self.admitted_bytes += HEADER_BYTES + batch.payload().len();
         prefetch_for_staging(log, batch.payload());
         let start_ns = self.throttle.admit(&core.cx, HEADER_BYTES + batch.payload().len(), now.boot_ns);
-        log.appends.enqueue(Queued { batch, receipt, start_ns, awaits_space, after_ms, repairs, ticket });
+        // The time that back-pressure takes is not that of background I/O.
+        let arrival = if start_ns > now.boot_ns { Arrival::new(start_ns, false) } else { self.arrival };
+        log.appends.enqueue(Queued { batch, receipt, arrival, start_ns, awaits_space, after_ms, repairs, ticket });
         core.logs.schedule(number);
     }
 

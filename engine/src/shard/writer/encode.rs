@@ -152,14 +152,15 @@ fn encode_batches<D>(
     let (durable_to, epoch, life) = (log.appends.durable_end(), log.meta.epoch(), cx.life);
     let (active, mut used) = (active_of(&mut log.segments), 0);
     for _ in 0..count {
-        let Queued { batch, receipt, mut ticket, .. } = log.appends.stage_next().expect("a selected batch is queued");
+        let Queued { batch, receipt, arrival, mut ticket, .. } =
+            log.appends.stage_next().expect("a selected batch is queued");
         if let Some(ticket) = ticket.take_if(|_| sabotaged!(cx.config, AnswerBeforeCompletion)) {
             cx.ledger().acknowledge(ticket);
         }
         let (store_time_ms, position) = (receipt.store_time_ms, active.staged_end());
         let header = BatchHeader { store_time_ms, durable_to, epoch, life, ..batch.header(receipt.first) };
         used += active.encode_batch(&header, batch.payload(), &mut buffer[used..]);
-        staged.push(Staged { receipt, payload_bytes: header.payload_bytes, ticket });
+        staged.push(Staged { receipt, arrival, payload_bytes: header.payload_bytes, ticket });
         spend(position, &header, payloads::trimmed(batch.into_payload()));
     }
     let (end_offset, end) = (log.appends.staged_end(), active.staged_end());

@@ -18,8 +18,8 @@ pub use acknowledge::Acknowledged;
 
 use crate::config::CheckedConfig;
 use crate::log::{Log, Staged};
-
-use crate::shard::context::Mailbox;
+use crate::scheduler::observer::{Arrival, Observer};
+use crate::shard::context::{Context, Mailbox};
 use crate::shard::core::Core;
 use crate::shard::log_table::LogTable;
 use crate::shard::protocol::{Admitted, LogNumber};
@@ -72,6 +72,9 @@ pub struct Writer {
     /// Whether that round left many logs waiting.
     is_backed_up: bool,
     acknowledged: Acknowledged,
+    /// Of the commands that are being dispatched.
+    arrival: Arrival,
+    observer: Observer,
     // Reused, so that a commit does not allocate.
     spare_lists: Vec<Vec<Staged>>,
     /// Payload buffers that were copied and go back to the pool.
@@ -119,6 +122,11 @@ impl Writer {
         self.journal.note_outstanding(bytes);
     }
 
+    /// Records how long the commands that were just taken have waited in the queue.
+    pub fn note_arrival<D: Disk>(&mut self, cx: &Context<D>, waited_ns: u64) {
+        self.arrival = cx.siblings.removal.scheduler.arrival(cx.now().boot_ns.saturating_sub(waited_ns));
+    }
+
     /// Follows each round of staging. Returns the payload buffers of staged batches to their producers.
     pub fn end_round<D>(&mut self, Core { logs, cx, .. }: &Core<D>) {
         self.appended_bytes += self.admitted_bytes as u64;
@@ -129,7 +137,7 @@ impl Writer {
         }
     }
 
-    /// Whether the end of a commit has let write-back go on, since the last call.
+    /// Whether the end of a commit has let write-back or a read go on, since the last call.
     pub fn take_released(&mut self) -> bool {
         std::mem::take(&mut self.released)
     }

@@ -49,6 +49,10 @@ struct Job {
 }
 
 impl Job {
+    fn class(&self) -> Class {
+        if self.file.orphan.is_some() { Class::Orphans } else { Class::Removal }
+    }
+
     /// Leaves the file, and its name, to the next open.
     fn abandon(self) {
         self.tracked.abandon();
@@ -155,20 +159,20 @@ impl<D: Disk> Remover<D> {
     }
 
     /// The bytes that the next piece of work may free.
-    fn piece_bytes(&self) -> u64 {
+    fn piece_bytes(&self, class: Class) -> u64 {
         match self.settings.governed {
-            true => self.exchange.scheduler.piece_bytes(Class::Removal, self.now_ns()),
+            true => self.exchange.scheduler.piece_bytes(class, self.now_ns()),
             false => u64::MAX,
         }
     }
 
     /// The files that the next batch may have.
-    fn batch_files(&self) -> usize {
-        self.settings.batch.min((self.piece_bytes() / NAME_BYTES) as usize)
+    fn batch_files(&self, class: Class) -> usize {
+        self.settings.batch.min((self.piece_bytes(class) / NAME_BYTES) as usize)
     }
 
-    async fn admit(&self, bytes: u64, is_urgent: impl Fn() -> bool) -> Permit<D> {
-        self.exchange.scheduler.admit(&self.disk, Class::Removal, bytes, || self.is_closed() || is_urgent()).await
+    async fn admit(&self, class: Class, bytes: u64, is_urgent: impl Fn() -> bool) -> Permit<D> {
+        self.exchange.scheduler.admit(&self.disk, class, bytes, || self.is_closed() || is_urgent()).await
     }
 
     fn is_closed(&self) -> bool {

@@ -4,6 +4,7 @@ use super::{Finished, Job, NAME_BYTES, Remover, ToCommit};
 use crate::removal::pool::recycle;
 use crate::removal::pool::spares::Spare;
 use crate::removal::reclaim::release::{self, Found};
+use crate::scheduler::Class;
 use futures_util::future::join_all;
 use strandline_disk::{Directory, Disk, DiskError};
 
@@ -16,7 +17,7 @@ impl<D: Disk> Remover<D> {
         while self.to_recycle.wait().await {
             let (jobs, cost) = self.next_to_recycle();
             let stocked = spares.count().0.max(STOCKED_FILES);
-            let _permit = self.admit(cost, || spares.count().0 < stocked).await;
+            let _permit = self.admit(Class::Removal, cost, || spares.count().0 < stocked).await;
             let results = match recycle::pool(&self.disk).await {
                 Ok(pool) => join_all(jobs.iter().map(|job| self.recycle(job, &pool))).await,
                 Err(error) => vec![Err(error); jobs.len()],
@@ -33,7 +34,7 @@ impl<D: Disk> Remover<D> {
 
     /// The next batch, and what the scheduler charges for it: a rename per file, and its unwritten blocks.
     fn next_to_recycle(&self) -> (Vec<Job>, u64) {
-        let budget = self.piece_bytes();
+        let budget = self.piece_bytes(Class::Removal);
         let mut jobs = Vec::new();
         let mut cost = 0;
         while cost < budget

@@ -43,6 +43,7 @@ impl Output {
 impl<D: Disk> Remover<D> {
     pub(super) async fn run_unlinking(&self, to_commit: ToCommit) {
         let mut output = Output { to_commit, orphans: Vec::new() };
+        let mut class = Class::Removal;
         while self.to_unlink.wait().await {
             if let Err(error) = self.unlink_spare().await {
                 self.monitor.warn(&error); // The next open finds the file again.
@@ -50,13 +51,14 @@ impl<D: Disk> Remover<D> {
             }
             let mut batch = Vec::new();
             let mut batch_cost = 0;
-            for (mut job, mut removable) in self.open(self.to_unlink.take_up_to(self.batch_files()), &mut output).await
-            {
+            let jobs = self.to_unlink.take_up_to(self.batch_files(class));
+            for (mut job, mut removable) in self.open(jobs, &mut output).await {
+                class = job.class();
                 let note_freed = |bytes| {
                     job.tracked.advance(bytes, self.now_ns());
                     self.exchange.progress.note_freed(0, bytes);
                 };
-                match self.shrink(&mut removable, note_freed).await {
+                match self.shrink(class, &mut removable, note_freed).await {
                     Ok(()) if self.is_closed() => return,
                     Ok(()) => {
                         batch_cost += cost(&removable);
@@ -64,7 +66,7 @@ impl<D: Disk> Remover<D> {
                     }
                     Err(error) => self.retry(job, &error),
                 }
-                if batch_cost >= self.piece_bytes() {
+                if batch_cost >= self.piece_bytes(class) {
                     batch_cost = 0;
                     self.unlink(std::mem::take(&mut batch), &mut output).await;
                 }
@@ -104,14 +106,19 @@ impl<D: Disk> Remover<D> {
     }
 
     /// Truncates a file until one piece is left, or the store closes.
-    async fn shrink(&self, removable: &mut Removable, mut note_freed: impl FnMut(u64)) -> Result<(), DiskError> {
+    async fn shrink(
+        &self,
+        class: Class,
+        removable: &mut Removable,
+        mut note_freed: impl FnMut(u64),
+    ) -> Result<(), DiskError> {
         let mut unsynced = 0;
         loop {
-            let step = self.piece_bytes();
+            let step = self.piece_bytes(class);
             if removable.file.is_none() || removable.bytes <= step || self.is_closed() {
                 return Ok(());
             }
-            let _permit = self.admit_freeing(step).await;
+            let _permit = self.admit_freeing(class, step).await;
             note_freed(removable.shrink(&self.disk, step).await?);
             unsynced += step;
             if let Some(file) = removable.file.as_ref().filter(|_| unsynced >= SYNC_EVERY_BYTES) {
@@ -122,10 +129,8 @@ impl<D: Disk> Remover<D> {
     }
 
     async fn unlink(&self, mut batch: Vec<(Job, Removable)>, output: &mut Output) {
-        if batch.is_empty() {
-            return;
-        }
-        let _permit = self.admit_freeing(batch.iter().map(|(_, removable)| cost(removable)).sum()).await;
+        let Some(class) = batch.first().map(|(job, _)| job.class()) else { return };
+        let _permit = self.admit_freeing(class, batch.iter().map(|(_, removable)| cost(removable)).sum()).await;
         let unlink = async |removable: &mut Removable| match removable.unlink(&self.disk).await? {
             // Or the name could come back after the manifest has dropped it.
             Unlinked::File(directory) => transfer::sync_directory(&self.disk, &directory).await,
@@ -155,8 +160,8 @@ impl<D: Disk> Remover<D> {
         let Some(mut removable) = release::examine_spare(&self.disk, self.store, &pool, uid).await? else {
             return Ok(());
         };
-        self.shrink(&mut removable, note_progress).await?;
-        let _permit = self.admit_freeing(cost(&removable)).await;
+        self.shrink(Class::Removal, &mut removable, note_progress).await?;
+        let _permit = self.admit_freeing(Class::Removal, cost(&removable)).await;
         removable.unlink(&self.disk).await?;
         // Its blocks are available only after this.
         transfer::sync_directory(&self.disk, &pool).await?;
@@ -165,11 +170,14 @@ impl<D: Disk> Remover<D> {
     }
 
     /// Waits for the scheduler: less if the disk is filling up, and not at all if erasure is late.
-    async fn admit_freeing(&self, bytes: u64) -> Permit<D> {
+    async fn admit_freeing(&self, class: Class, bytes: u64) -> Permit<D> {
         let waited_ns = self.exchange.scheduler.backlog(Work::Removal, |backlog| backlog.busy_ns(self.now_ns()));
         let is_late = self.settings.erase_step.is_some_and(|step| u128::from(waited_ns) >= step.as_nanos());
         let rate_min = pressure::rate_min(self.exchange.gauge.stage(), self.settings.rate_min);
-        self.exchange.scheduler.set_rate_min(Class::Removal, rate_min.filter(|_| self.settings.governed && !is_late));
-        self.admit(bytes, || false).await
+        self.exchange.scheduler.set_rate_min(class, rate_min.filter(|_| self.settings.governed && !is_late));
+        let permit = self.admit(class, bytes, || false).await;
+        // Quarantining shares that class, and frees nothing.
+        self.exchange.scheduler.set_rate_min(Class::Orphans, self.settings.governed.then_some(self.settings.rate_min));
+        permit
     }
 }

@@ -1,0 +1,213 @@
+//! Compares append latency with the budget, and derives the surplus from that. No clock and no I/O.
+
+use super::observer::{Latency, Limits, Tally};
+use super::{CLASSES, Class};
+use std::collections::VecDeque;
+
+const WINDOW_NS: u64 = 20_000_000;
+/// The budget is judged as kept or exceeded second by second.
+const PERIOD_NS: u64 = 1_000_000_000;
+/// The usual latency is the median of this many windows' means.
+const USUAL_WINDOWS: usize = 7;
+/// The share of appends that background work may make late, and the share from which it exceeds the budget.
+const LATE_SHARE: f64 = 0.005;
+const LATE_SHARE_MAX: f64 = 0.02;
+const NOISE_MARGIN_MAX: f64 = 0.03;
+/// A window with fewer appends moves the surplus less.
+const FULL_WINDOW_APPENDS: f64 = 8.0;
+/// The logarithm of the surplus rises by this in a window without added delay, which is sevenfold in a second.
+const RISE: f64 = 0.04;
+/// It falls by at most this.
+const FALL: f64 = 0.5;
+const SURPLUS_MIN: f64 = 1.0 / 128.0;
+const SURPLUS_FIRST: f64 = 0.25;
+/// Enough pieces in flight for an NVMe drive, and few enough to leave most of its queue to commits.
+const SURPLUS_MAX: f64 = 8.0;
+/// All paced work pauses this often, so that appends show their usual latency.
+const PAUSE_INTERVAL_NS: u64 = 400_000_000;
+
+/// Appends, and the time for which each class had pieces running meanwhile.
+#[derive(Debug, Default)]
+struct Window {
+    start_ns: u64,
+    latency: Latency,
+    work_ns: [u64; CLASSES],
+    has_waited: bool,
+}
+
+#[derive(Debug, Default)]
+struct Period {
+    start_ns: u64,
+    appends: u64,
+    /// Late appends, divided among the classes by their time in each window.
+    late: [f64; CLASSES],
+}
+
+#[derive(Debug)]
+pub struct Budget {
+    budget_ns: u64,
+    /// Of appends that met no background work.
+    quiet_means_ns: VecDeque<u64>,
+    usual_ns: u64,
+    usual_late_share: f64,
+    /// What the typical latency allows, and what the tail does.
+    surplus_limits: [f64; 2],
+    /// Over the last few seconds of work.
+    mean_surplus: f64,
+    window: Window,
+    period: Period,
+    exceeded_seconds: [u64; CLASSES],
+    exceeded_by: Option<Class>,
+}
+
+impl Budget {
+    pub fn new(budget_ns: u64) -> Budget {
+        Budget {
+            budget_ns,
+            quiet_means_ns: VecDeque::new(),
+            usual_ns: 0,
+            usual_late_share: 0.0,
+            surplus_limits: [SURPLUS_FIRST; 2],
+            mean_surplus: SURPLUS_FIRST,
+            window: Window::default(),
+            period: Period::default(),
+            exceeded_seconds: [0; CLASSES],
+            exceeded_by: None,
+        }
+    }
+
+    /// How many pieces each class may have running on average, whether it needs them or not.
+    pub fn surplus(&self) -> f64 {
+        self.surplus_limits[0].min(self.surplus_limits[1])
+    }
+
+    pub fn usual_ns(&self) -> u64 {
+        self.usual_ns
+    }
+
+    /// By how much an append may be slower than usual before it is late. A quarter of the budget is left for waking
+    /// the caller, which a shard cannot measure.
+    fn allowance_ns(&self) -> u64 {
+        (self.budget_ns * 3 / 4).max(self.usual_ns)
+    }
+
+    /// By how much the typical append may be slower than usual.
+    fn typical_allowance_ns(&self) -> u64 {
+        (self.budget_ns / 16).max(self.usual_ns * 2 / 5).max(1)
+    }
+
+    /// The share of late appends for which background work is not blamed. It is measured on few, and varies.
+    fn blameless_share(&self) -> f64 {
+        self.usual_late_share + self.usual_late_share.min(NOISE_MARGIN_MAX)
+    }
+
+    /// How long a piece should take. An append can meet several.
+    pub fn piece_ns(&self) -> u64 {
+        (self.budget_ns / 4).max(self.usual_ns)
+    }
+
+    /// How long after a piece appends may still feel it.
+    pub fn settle_ns(&self) -> u64 {
+        (4 * self.usual_ns).clamp(2_000_000, 8_000_000)
+    }
+
+    /// The first time from `at_ns` on that is in no pause.
+    pub fn after_pause(&self, at_ns: u64) -> u64 {
+        at_ns.max(at_ns - at_ns % PAUSE_INTERVAL_NS + 3 * self.settle_ns())
+    }
+
+    /// For how long each class has been the main cause of an exceeded budget.
+    pub fn exceeded_seconds(&self) -> [u64; CLASSES] {
+        self.exceeded_seconds
+    }
+
+    /// The class that exceeded the budget in the last period.
+    pub fn exceeded_by(&self, now_ns: u64) -> Option<Class> {
+        self.exceeded_by.filter(|_| now_ns < self.period.start_ns + 2 * PERIOD_NS)
+    }
+
+    pub fn note_work(&mut self, class: Class, took_ns: u64) {
+        self.window.work_ns[class as usize] += took_ns;
+    }
+
+    /// A piece could have used more surplus.
+    pub fn note_wait(&mut self) {
+        self.window.has_waited = true;
+    }
+
+    pub fn observe(&mut self, latency: Latency, now_ns: u64) -> Limits {
+        let seen = &mut self.window.latency;
+        *seen = Latency { disturbed: seen.disturbed + latency.disturbed, quiet: seen.quiet + latency.quiet };
+        if now_ns >= self.window.start_ns + WINDOW_NS {
+            let window = std::mem::replace(&mut self.window, Window { start_ns: now_ns, ..Window::default() });
+            let all = window.latency.disturbed + window.latency.quiet;
+            let has_work = window.latency.disturbed.appends > 0 || window.work_ns != [0; CLASSES];
+            if has_work && all.appends > 0 && self.usual_ns > 0 {
+                self.adjust_surplus(all, window.has_waited);
+            }
+            self.attribute(all, window.work_ns, now_ns);
+            self.learn(window.latency.quiet);
+        }
+        if self.usual_ns == 0 {
+            return Limits::default();
+        }
+        Limits { late_ns: self.usual_ns + self.allowance_ns(), cap_ns: self.usual_ns + 4 * self.typical_allowance_ns() }
+    }
+
+    /// Integrates the unused part of each allowance, so that on average it is just used.
+    fn adjust_surplus(&mut self, all: Tally, may_rise: bool) {
+        let appends = all.appends as f64;
+        let used = [
+            // Late appends count towards the tail alone.
+            (all.capped_ns.checked_div(all.appends - all.late).unwrap_or(u64::MAX) as f64 - self.usual_ns as f64)
+                / self.typical_allowance_ns() as f64,
+            all.late as f64 / appends / (self.blameless_share() + LATE_SHARE),
+        ];
+        let weight = (appends / FULL_WINDOW_APPENDS).min(1.0);
+        for (limit, used) in self.surplus_limits.iter_mut().zip(used) {
+            let step = (RISE * (1.0 - used) * weight).clamp(-FALL, if may_rise { 2.0 * RISE } else { 0.0 });
+            // A pause of the host also makes appends late. What it took is given back sooner.
+            let step = if step > 0.0 && *limit < self.mean_surplus * 0.75 { 4.0 * step } else { step };
+            *limit = (*limit * step.exp()).clamp(SURPLUS_MIN, SURPLUS_MAX);
+        }
+        // The limit that does not bind stays near enough to take over quickly.
+        let ceiling = 2.0 * self.surplus();
+        self.surplus_limits = self.surplus_limits.map(|limit| limit.min(ceiling));
+        self.mean_surplus += (self.surplus() - self.mean_surplus) * weight / 128.0;
+    }
+
+    fn attribute(&mut self, all: Tally, work_ns: [u64; CLASSES], now_ns: u64) {
+        let total_ns = work_ns.iter().sum::<u64>().max(1) as f64;
+        self.period.appends += all.appends;
+        for (late, work_ns) in self.period.late.iter_mut().zip(work_ns) {
+            *late += all.late as f64 * work_ns as f64 / total_ns;
+        }
+        if now_ns < self.period.start_ns + PERIOD_NS {
+            return;
+        }
+        let Period { appends, late, .. } = std::mem::take(&mut self.period);
+        self.period.start_ns = now_ns;
+        // A single late append says little, however few there were.
+        let tolerated = (appends as f64 * (self.blameless_share() + LATE_SHARE_MAX)).max(1.5);
+        let worst = Class::ALL.into_iter().max_by(|one, other| late[*one as usize].total_cmp(&late[*other as usize]));
+        self.exceeded_by = worst.filter(|_| late.iter().sum::<f64>() > tolerated);
+        if let Some(class) = self.exceeded_by {
+            self.exceeded_seconds[class as usize] += 1;
+        }
+    }
+
+    fn learn(&mut self, quiet: Tally) {
+        let Some(mean_ns) = quiet.total_ns.checked_div(quiet.appends) else { return };
+        if self.quiet_means_ns.len() == USUAL_WINDOWS {
+            self.quiet_means_ns.pop_front();
+        }
+        self.quiet_means_ns.push_back(mean_ns);
+        let mut means_ns = [u64::MAX; USUAL_WINDOWS];
+        means_ns.iter_mut().zip(&self.quiet_means_ns).for_each(|(slot, mean_ns)| *slot = *mean_ns);
+        means_ns.sort_unstable();
+        self.usual_ns = means_ns[self.quiet_means_ns.len() / 2].max(1);
+        // If most were late, the usual latency itself has risen.
+        let late_share = (quiet.late as f64 / quiet.appends as f64).min(0.5);
+        self.usual_late_share += (late_share - self.usual_late_share) / 32.0;
+    }
+}

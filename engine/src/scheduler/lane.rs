@@ -1,0 +1,102 @@
+//! The limits and state of one class of work. No clock and no I/O.
+
+use super::need::{Need, duration_ns};
+use std::ops::RangeInclusive;
+
+const PIECE_ALIGNMENT: u64 = 64 << 10;
+/// A class that is behind runs fast enough to make up its deficit this many times a second.
+const CATCH_UPS_PER_SECOND: u64 = 64;
+/// Its pieces grow to an eighth of the deficit, up to this.
+const CATCH_UP_PIECE_MAX: u64 = 64 << 20;
+/// Enough to make up for a pause.
+const SAVINGS_NS: u64 = 40_000_000;
+const DELAY_WINDOW_NS: u64 = 50_000_000;
+
+/// Rates are in bytes per second.
+#[derive(Debug, Default)]
+pub struct Lane {
+    /// The rate that it gets whatever appends suffer; `None` if it is not paced.
+    pub rate_min: Option<u64>,
+    rate_max: Option<u64>,
+    /// Whether `rate_max` applies only without a deficit.
+    has_soft_cap: bool,
+    /// See [`Backlog::deficit`](super::backlog::Backlog::deficit).
+    deficit: u64,
+    pub(super) need: Need,
+    /// What the need has saved up is spent at twice its rate, not at once.
+    pub(super) next_due_ns: u64,
+    piece_limits: (u64, u64),
+    piece_bytes: u64,
+    /// The average duration of a piece.
+    pub(super) piece_ns: u64,
+    /// Pieces since the last paced one. Each doubles the size, so a short lull causes no long piece.
+    pub(super) idle_pieces: u32,
+    pub(super) running: u32,
+    pub(super) starts: u64,
+    /// The next free slot in the surplus, and the earliest start in any slot.
+    pub(super) free_ns: u64,
+    pub(super) rested_ns: u64,
+    /// When the last of the pieces that are due and wait for others tries again.
+    pub(super) last_retry_ns: u64,
+    capped_until_ns: u64,
+    pub(super) rate: u64,
+    pub(super) delayed_windows: u64,
+    delayed_window: u64,
+}
+
+impl Lane {
+    pub fn new(piece: RangeInclusive<u64>, rate_min: Option<u64>, rate_max: Option<u64>) -> Lane {
+        Lane { rate_min, rate_max, piece_bytes: *piece.start(), piece_limits: piece.into_inner(), ..Lane::default() }
+    }
+
+    pub fn with_soft_cap(self, has_soft_cap: bool) -> Lane {
+        Lane { has_soft_cap, ..self }
+    }
+
+    /// Sets the need from the deficit, and from the rate at which new work is known to arrive.
+    pub fn set_demand(&mut self, deficit: u64, rate: u64) {
+        self.deficit = deficit;
+        self.need.set_rate(self.guaranteed_rate().max(rate), SAVINGS_NS);
+    }
+
+    pub fn guaranteed_rate(&self) -> u64 {
+        self.rate_min.unwrap_or(u64::MAX).saturating_add(self.deficit.saturating_mul(CATCH_UPS_PER_SECOND))
+    }
+
+    /// Work that is `owed_bytes` behind its need takes larger pieces, or it might never reach that one at a time.
+    pub fn piece_bytes(&self, is_busy: bool, owed_bytes: u64) -> u64 {
+        let aligned = |bytes| bytes - bytes % PIECE_ALIGNMENT;
+        let paced = aligned(self.piece_bytes.max(owed_bytes / 4));
+        let usual = match self.rate_min {
+            Some(_) if is_busy => paced,
+            Some(_) => paced << self.idle_pieces,
+            None => u64::MAX,
+        };
+        usual.min(self.piece_limits.1).max(aligned(self.deficit / 8).min(CATCH_UP_PIECE_MAX))
+    }
+
+    /// Moves the size of pieces towards one that takes `target_ns`.
+    pub(super) fn adapt(&mut self, bytes: u64, took_ns: u64, target_ns: u64) {
+        // A moving average that one stall hardly moves.
+        let average_ns = self.piece_ns;
+        self.piece_ns =
+            if average_ns == 0 { took_ns } else { (7 * average_ns + took_ns.min(3 * average_ns)).div_ceil(8) };
+        if (self.piece_bytes / 2..2 * self.piece_bytes).contains(&bytes) {
+            let sixteenths = if took_ns > target_ns { 14 } else { 17 };
+            self.piece_bytes = (self.piece_bytes / 16 * sixteenths).clamp(self.piece_limits.0, self.piece_limits.1);
+        }
+    }
+
+    /// Returns when the cap lets this piece start.
+    pub fn charge_cap(&mut self, bytes: u64, now_ns: u64) -> u64 {
+        let Some(rate) = self.rate_max.filter(|_| !self.has_soft_cap || self.deficit == 0) else { return now_ns };
+        let start_ns = self.capped_until_ns.max(now_ns);
+        self.capped_until_ns = start_ns + duration_ns(bytes, rate);
+        start_ns
+    }
+
+    pub(super) fn note_delay(&mut self, now_ns: u64) {
+        let window = now_ns / DELAY_WINDOW_NS;
+        self.delayed_windows += u64::from(std::mem::replace(&mut self.delayed_window, window) != window);
+    }
+}

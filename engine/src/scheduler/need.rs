@@ -1,0 +1,94 @@
+//! The rate that work needs to keep up, and when that makes its next piece due. No clock and no I/O.
+
+/// Consumers and uploads need this many times the rate of the appends that they follow.
+pub const CATCH_UP_FACTOR: u64 = 2;
+/// Older appends count for less and less in a log's rate.
+const RATE_MEMORY_NS: f64 = 2e9;
+
+pub fn duration_ns(bytes: u64, rate: u64) -> u64 {
+    (u128::from(bytes) * 1_000_000_000 / u128::from(rate.max(1))) as u64
+}
+
+pub fn bytes_per_second(bytes: u64, elapsed_ns: u64) -> u64 {
+    duration_ns(bytes, elapsed_ns) // The same quotient.
+}
+
+/// A guaranteed rate. Work that does not use it saves up a little.
+#[derive(Clone, Copy, Debug, Default)]
+pub struct Need {
+    /// In bytes per second.
+    rate: u64,
+    savings_ns: u64,
+    /// When the bytes done so far are paid for.
+    paid_ns: u64,
+}
+
+impl Need {
+    /// A need that has saved nothing yet.
+    #[must_use]
+    pub fn starting_at(now_ns: u64) -> Need {
+        Need { paid_ns: now_ns, ..Need::default() }
+    }
+
+    pub(crate) fn rate(&self) -> u64 {
+        self.rate
+    }
+
+    /// Up to `savings_ns` of the rate can be used later.
+    pub fn set_rate(&mut self, rate: u64, savings_ns: u64) {
+        (self.rate, self.savings_ns) = (rate, savings_ns);
+    }
+
+    /// Sets the need of a consumer whose log grows at `append_rate`. One that reads many logs in turns takes a whole
+    /// response from each, however slowly that log grows.
+    pub fn follow(&mut self, append_rate: u64) {
+        let rate = CATCH_UP_FACTOR * append_rate;
+        self.set_rate(rate, duration_ns(2 << 20, rate).max(250_000_000));
+    }
+
+    /// When the next piece is due, which may be in the past.
+    pub(super) fn due_ns(&self, now_ns: u64) -> u64 {
+        if self.rate == 0 { u64::MAX } else { self.paid_ns.max(now_ns.saturating_sub(self.savings_ns)) }
+    }
+
+    /// The bytes by which the work is behind this rate.
+    pub(super) fn owed_bytes(&self, now_ns: u64) -> u64 {
+        (u128::from(now_ns.saturating_sub(self.due_ns(now_ns))) * u128::from(self.rate) / 1_000_000_000) as u64
+    }
+
+    /// Counts a piece that starts at `start_ns`. One that starts before it is due leaves no debt beyond its own size.
+    pub(super) fn charge(&mut self, bytes: u64, start_ns: u64, now_ns: u64) {
+        if self.rate > 0 {
+            self.paid_ns = self.due_ns(now_ns).min(start_ns).saturating_add(duration_ns(bytes, self.rate));
+        }
+    }
+}
+
+/// A log's append rate, from irregular samples of its total.
+#[derive(Clone, Copy, Debug)]
+pub struct AppendRate {
+    total: u64,
+    sampled_ns: u64,
+    recent_bytes: f64,
+    recent_ns: f64,
+}
+
+impl AppendRate {
+    #[must_use]
+    pub fn new(total: u64, now_ns: u64) -> AppendRate {
+        // One append in the first microseconds is no rate yet.
+        AppendRate { total, sampled_ns: now_ns, recent_bytes: 0.0, recent_ns: RATE_MEMORY_NS / 64.0 }
+    }
+
+    /// Returns bytes per second.
+    pub fn sample(&mut self, total: u64, now_ns: u64) -> u64 {
+        let elapsed_ns = now_ns.saturating_sub(self.sampled_ns) as f64;
+        let kept = RATE_MEMORY_NS / (RATE_MEMORY_NS + elapsed_ns);
+        // The mean of a long interval must not outweigh what follows it.
+        let weight = (RATE_MEMORY_NS / 8.0 / elapsed_ns).min(1.0);
+        self.recent_bytes = self.recent_bytes * kept + weight * total.saturating_sub(self.total) as f64;
+        self.recent_ns = self.recent_ns * kept + weight * elapsed_ns;
+        (self.total, self.sampled_ns) = (total, now_ns);
+        (self.recent_bytes * 1e9 / self.recent_ns) as u64
+    }
+}
