@@ -3,6 +3,7 @@
 pub mod compactor;
 pub mod exchange;
 pub mod exporter;
+mod flush_gate;
 pub mod inbox;
 pub mod progress;
 pub mod relist;

@@ -2,6 +2,7 @@
 
 use super::compactor::Compactor;
 use super::exchange::Exchange;
+use super::flush_gate::FlushGate;
 use super::remover::{Alarm, Remover};
 use super::settings::Settings;
 use crate::error::ManifestError;
@@ -22,14 +23,15 @@ pub async fn upkeep<D: Disk>(
     settings: Settings,
     alarm: Alarm,
 ) -> Result<(), ManifestError> {
+    let gate = FlushGate::new(disk.clone(), exchange.scheduler.clone());
     let [compactor, eraser] = [&exchange.compactions, &exchange.erasures]
-        .map(|inbox| Compactor::new(disk.clone(), (store, edits.clone()), exchange.clone()).run(inbox));
+        .map(|inbox| gate.computing(Compactor::new(disk.clone(), (store, edits.clone()), exchange.clone()).run(inbox)));
     let reads = join(
-        super::scrubber::run(disk.clone(), exchange.clone()),
-        super::exporter::run(disk.clone(), exchange.clone()),
+        gate.computing(super::scrubber::run(disk.clone(), exchange.clone())),
+        gate.computing(super::exporter::run(disk.clone(), exchange.clone())),
     );
 
     let remover = Remover::new(disk, store, edits, exchange.clone(), settings, alarm);
     // The one ends what the other waits for.
-    join(remover.run(), join(join(compactor, eraser), reads)).await.0
+    join(join(join(compactor, eraser), reads), gate.flushing(remover.run())).await.1
 }
