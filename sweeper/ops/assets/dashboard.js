@@ -252,9 +252,16 @@ function facts(pairs) {
   return make("dl", { className: "facts" }, ...pairs.flatMap(([name, value]) => [make("dt", {}, name), make("dd", {}, value)]));
 }
 
+function budgetText({ exceeded_by, exceeded_seconds }) {
+  const totals = Object.entries(exceeded_seconds).filter(([, seconds]) => seconds).map(([work, seconds]) => `${work} ${seconds} s`);
+  const now = exceeded_by ? `exceeded by ${exceeded_by}` : "kept";
+  return totals.length ? `${now} (exceeded since the start: ${totals.join(", ")})` : now;
+}
+
 function room() {
-  const { room: { free, total, marks, stage }, governor, reclaim } = store;
-  if (!changed("room", free, total, stage, governor, reclaim)) return;
+  const { room: { free, total, marks, stage }, governor, reclaim, budget } = store;
+  const latency = budgetText(budget);
+  if (!changed("room", free, total, stage, governor, reclaim, latency)) return;
   const bar = make("div", { className: "strip" }, ...[["used", total - free], ["free", free]].map(([className, size]) => {
     const part = make("i", { className });
     part.style.flexGrow = size;
@@ -266,6 +273,7 @@ function room() {
     ["Pressure", { calm: "none", soft: "soft: spare files are released", hard: "hard: appends are rejected" }[stage]],
     ["Soft threshold", marks.soft ? bytes(marks.soft) : "off"],
     ["Hard threshold", marks.hard ? bytes(marks.hard) : "off"],
+    ["Latency budget", latency],
     ["Deletion", governor.why],
     ["Deletion rate", rate],
     ["Not yet freed", reclaim.pending_bytes ? `${bytes(reclaim.pending_bytes)}, the oldest for ${time(reclaim.pending_age_ms)}` : "nothing"],

@@ -38,6 +38,7 @@ impl Publisher {
         s::BUFFERED.is(u64::from(!store.capabilities().direct.effective), &[]);
         files(&counters);
         reclaiming(&store.reclaim_status());
+        budget(&store.budget_status());
         room(&store.pressure());
         match store.inventory() {
             Ok(inventory) => self.topics(&inventory),
@@ -103,6 +104,12 @@ fn reclaiming(status: &strandline::ReclaimStatus) {
     s::PENDING_AGE.measures(status.pending_age_ms as f64 / 1e3, &[]);
     s::APPEND_LIMIT.is(status.append_limit.unwrap_or(0), &[]);
     s::APPEND_DELAY.is(status.append_delay_ms / 1_000, &[]);
+}
+
+fn budget(status: &strandline::BudgetStatus) {
+    s::USUAL_LATENCY.measures(status.usual_latency_us as f64 / 1e6, &[]);
+    s::SURPLUS.measures(status.surplus, &[]);
+    status.exceeded_seconds.iter().for_each(|(work, seconds)| s::BUDGET_EXCEEDED.is(*seconds, &[work]));
 }
 
 fn files(counters: &Counters) {

@@ -128,6 +128,9 @@ series! {
     PENDING_AGE: Gauge "strandline_removal_pending_age_seconds" [] "How long the oldest of it has waited.";
     APPEND_LIMIT: Gauge "strandline_append_limit_bytes_per_second" [] "The rate to which appends are slowed while reclaiming is behind, or 0.";
     APPEND_DELAY: Counter "strandline_append_delay_seconds_total" [] "Time for which that limit has kept appends waiting.";
+    BUDGET_EXCEEDED: Counter "strandline_budget_exceeded_seconds_total" ["work"] "Time in which background work delayed appends by more than removal_budget, by the work most to blame.";
+    SURPLUS: Gauge "strandline_budget_surplus_ratio" [] "Share of the time for which each kind of background work may use the disk beyond its need.";
+    USUAL_LATENCY: Gauge "strandline_budget_usual_latency_seconds" [] "Latency of appends that meet no background work.";
     REMOVAL_RATE: Gauge "strandline_removal_bytes_per_second" [] "Current or most recent deletion rate.";
     HELD_BACK: Counter "strandline_removal_held_back_total" [] "Times deletion was throttled because of commit latency.";
     PASS: Histogram "strandline_pass_duration_seconds" ["worker"] "Duration of completed passes.";

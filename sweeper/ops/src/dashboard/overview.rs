@@ -44,6 +44,7 @@ struct Told<'a> {
     spare_bytes: u64,
     governor: Governor,
     reclaim: strandline::ReclaimStatus,
+    budget: strandline::BudgetStatus,
     /// Segments in which scrubbing has found something that does not verify since the store was opened, each time.
     damaged: u64,
     beats: &'a [Beat],
@@ -145,6 +146,7 @@ impl Overview {
             spare_bytes: counters.spare_bytes,
             governor: Governor::of(&counters.removal, &room, held_back),
             reclaim: store.reclaim_status(),
+            budget: store.budget_status(),
             damaged: counters.scrub.damaged,
             beats: &beats,
             passes: passes::of(desk),
