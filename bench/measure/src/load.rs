@@ -21,7 +21,7 @@ impl Load {
     /// The average number of cores that other processes have used since the start, including steal time.
     pub fn cores_of_others(self) -> f64 {
         let ticks = others().saturating_sub(self.others) as f64;
-        ticks / TICKS_PER_SECOND / self.started.elapsed().as_secs_f64().max(0.01)
+        ticks / TICKS_PER_SECOND / self.started.elapsed().as_secs_f64().max(1.0)
     }
 }
 

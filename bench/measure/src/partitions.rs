@@ -145,7 +145,9 @@ impl std::error::Error for DoesNotFit {}
 /// Fails if `bytes` is more than half of the free space of `directory`.
 pub fn ensure_fits(directory: &Path, bytes: u64) -> Result<()> {
     let (needed, free) = (mib(bytes) / 1024.0, mib(crate::workdir::free_bytes(directory)?) / 1024.0);
-    let reason = format!("needs about {needed:.1} GiB, more than half of the free space ({free:.1} GiB)");
+    let reason = format!(
+        "needs about {needed:.1} GiB, more than half of the free space that is left ({free:.1} GiB); use --dir"
+    );
     ensure!(needed <= free / 2.0, DoesNotFit(reason));
     Ok(())
 }

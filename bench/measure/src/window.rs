@@ -1,12 +1,15 @@
 //! A measurement window: the latencies, counts and clocks of one side of a comparison in one round.
 
-use crate::Stats;
 use crate::process::cpu_time;
 use crate::series::{Series, Slice};
+use crate::{Pauses, Stats};
 use hdrhistogram::Histogram;
+use std::collections::VecDeque;
 use std::time::{Duration, Instant};
 
 const LATENCY_NS_MAX: u64 = 60_000_000_000;
+/// A pause is known only once it is over, so latencies are held for this long.
+const PAUSE_KNOWN_AFTER: Duration = Duration::from_millis(250);
 
 /// An empty histogram of nanoseconds, up to 60 s, with three significant digits.
 pub fn latencies() -> Histogram<u64> {
@@ -21,6 +24,11 @@ pub struct Window {
     resumed: Instant,
     elapsed: Duration,
     cpu: Duration,
+    pauses: Option<Pauses>,
+    /// The ends and latencies of operations that are not yet checked against them.
+    held: VecDeque<(Instant, Duration)>,
+    /// Operations whose latency is left out because they met a pause.
+    pub left_out: u64,
     /// Records transferred.
     pub records: u64,
     /// Payload bytes transferred.
@@ -46,7 +54,13 @@ impl Window {
     /// An empty window whose memory does not grow with time.
     pub fn without_series() -> Window {
         let (latency, resumed, elapsed, cpu) = (latencies(), Instant::now(), Duration::ZERO, Duration::ZERO);
-        Window { latency, series: None, resumed, elapsed, cpu, records: 0, bytes: 0, commits: 0, enters: 0 }
+        let (series, pauses, held, [left_out, records, bytes, commits, enters]) = Default::default();
+        Window { latency, series, resumed, elapsed, cpu, pauses, held, left_out, records, bytes, commits, enters }
+    }
+
+    /// Leaves out the latency of operations that meet one of `pauses` during [`Window::timed`].
+    pub fn leave_out(&mut self, pauses: &Pauses) {
+        self.pauses = Some(pauses.clone());
     }
 
     /// An empty window on the same timeline, for another thread. Merge it back with [`Window::absorb`].
@@ -60,7 +74,9 @@ impl Window {
         let (started, cpu) = (Instant::now(), cpu_time());
         self.resumed = started;
         let result = work(self);
-        self.elapsed += started.elapsed();
+        let ended = Instant::now();
+        self.release_held(usize::MAX);
+        self.elapsed += ended - started;
         self.cpu += cpu_time().saturating_sub(cpu);
         result
     }
@@ -81,6 +97,37 @@ impl Window {
 
     /// Records the latency of an operation that ended at `end`.
     pub fn took_until(&mut self, end: Instant, latency: Duration) {
+        if self.pauses.is_none() {
+            return self.record(end, latency);
+        }
+        self.held.push_back((end, latency));
+        // A few at a time, since the caller keeps a schedule.
+        if self.held.get(16).is_some_and(|(held_end, _)| end > *held_end + PAUSE_KNOWN_AFTER) {
+            self.release_held(16);
+        }
+    }
+
+    fn release_held(&mut self, count: usize) {
+        let starts = self.held.iter().take(count).map(|(end, latency)| *end - *latency);
+        let Some(pauses) = starts.min().zip(self.pauses.as_ref()).map(|(first, pauses)| pauses.since(first)) else {
+            return;
+        };
+        for _ in 0..count {
+            let Some((end, latency)) = self.held.pop_front() else { break };
+            if pauses.iter().any(|pause| pause.start < end && end - latency < pause.end) {
+                self.left_out += 1;
+            } else {
+                self.record(end, latency);
+            }
+        }
+    }
+
+    /// The share of operations that were left out, in percent.
+    pub fn left_out_percent(&self) -> f64 {
+        100.0 * self.left_out as f64 / (self.left_out + self.latency.len()).max(1) as f64
+    }
+
+    fn record(&mut self, end: Instant, latency: Duration) {
         let latency_ns = u64::try_from(latency.as_nanos()).unwrap_or(u64::MAX);
         self.latency.saturating_record(latency_ns);
         if let Some(series) = &mut self.series {
@@ -115,7 +162,7 @@ impl Window {
 
     /// The time series, in records rather than operations so that both sides compare.
     pub fn slices(&self) -> Vec<Slice> {
-        let records_per_operation = self.records as f64 / self.latency.len().max(1) as f64;
+        let records_per_operation = self.records as f64 / (self.latency.len() + self.left_out).max(1) as f64;
         let in_records = |slice: Slice| Slice { per_second: slice.per_second * records_per_operation, ..slice };
         self.series.iter().flat_map(|series| series.slices(self.elapsed)).map(in_records).collect()
     }
@@ -155,6 +202,23 @@ mod tests {
         (window.records, window.elapsed) = (20, Duration::from_millis(50));
         let slices = window.slices();
         assert_eq!((slices.len(), slices[0].per_second.round()), (1, 400.0));
+    }
+
+    #[test]
+    fn only_operations_that_overlap_a_pause_are_left_out_even_if_it_is_found_later() {
+        let (pauses, mut window, start) = (Pauses::default(), Window::new(), Instant::now());
+        let at = |ms| start + Duration::from_millis(ms);
+        window.leave_out(&pauses);
+        let timed: Result<(), ()> = window.timed(|window| {
+            for ms in 0..1_000 {
+                window.took_until(at(ms + 5), Duration::from_millis(5));
+                if ms == 200 {
+                    pauses.add(at(100)..at(120));
+                }
+            }
+            Ok(())
+        });
+        assert_eq!((timed, window.left_out, window.latency().len()), (Ok(()), 24, 976));
     }
 
     #[test]

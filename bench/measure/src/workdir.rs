@@ -4,7 +4,7 @@ use anyhow::{Context, Result, ensure};
 use rustix::fs::Advice;
 use std::fs::File;
 use std::io::ErrorKind;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use tempfile::TempDir;
 
 /// `f_type` of tmpfs and ramfs, from `linux/magic.h`.
@@ -23,6 +23,13 @@ pub fn create(parent: Option<&Path>, prefix: &str, allow_tmpfs: Option<bool>) ->
         allow_tmpfs.map_or("", |_| ", or pass --allow-tmpfs")
     );
     TempDir::with_prefix_in(prefix, parent).with_context(failed)
+}
+
+/// The directories that [`create`] made for other runs: one that is still running, or was killed.
+pub fn leftovers(parent: Option<&Path>, prefix: &str) -> Vec<PathBuf> {
+    let entries = std::fs::read_dir(parent.unwrap_or(Path::new("target"))).into_iter().flatten().flatten();
+    let paths = entries.filter(|entry| entry.file_name().as_encoded_bytes().starts_with(prefix.as_bytes()));
+    paths.map(|entry| entry.path()).filter(|path| path.is_dir()).collect()
 }
 
 /// Whether `path` is on tmpfs or ramfs.
@@ -130,6 +137,7 @@ mod tests {
             let place = create(Some(parent.path()), "run-", Some(true)).expect("a place");
             std::fs::create_dir(place.path().join("deep")).expect("a directory");
             std::fs::write(place.path().join("deep/file"), "x").expect("a file");
+            assert_eq!(leftovers(Some(parent.path()), "run-").len(), 1);
             drop_cached(place.path()).expect("advice");
             if orderly {
                 place.close().expect("removed")
