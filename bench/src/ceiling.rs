@@ -85,9 +85,14 @@ impl AppendCeiling {
     }
 
     /// Group commit on a schedule: each durable write takes all records that are due, and each counts from then.
-    pub fn open_loop(&self, Schedule { rate, count, bytes, interrupt }: Schedule<'_>) -> Result<Window> {
+    pub fn open_loop(&self, schedule: Schedule<'_>) -> Result<Window> {
+        self.open_loop_in(Window::new(), schedule)
+    }
+
+    pub fn open_loop_in(&self, mut window: Window, schedule: Schedule<'_>) -> Result<Window> {
+        let Schedule { rate, count, bytes, interrupt } = schedule;
         let ((file, _), write_bytes_max) = (self.durable_file()?, bytes.max(APPEND_BLOCK_BYTES_MAX));
-        let (memory, mut window) = (strandline_measure::noise(write_bytes_max + 2 * BLOCK), Window::new());
+        let memory = strandline_measure::noise(write_bytes_max + 2 * BLOCK);
         let aligned = &memory[memory.as_ptr().align_offset(BLOCK)..];
         window.timed(|window| {
             let (started, mut position) = (Instant::now(), 0);

@@ -11,6 +11,8 @@ pub enum Event {
     Status(String),
     /// A case's results after one more round.
     Round(Outcome),
+    /// What a case has measured so far, within a round.
+    Partial(Outcome),
     Limits(Vec<Limit>),
     /// The final results of all its cases.
     Finished(Vec<Outcome>),

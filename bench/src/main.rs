@@ -19,6 +19,7 @@ mod report;
 mod resources;
 mod rounds;
 mod scenario;
+mod search;
 mod subject;
 mod supervisor;
 mod table;
@@ -27,8 +28,7 @@ mod trace;
 mod turnover;
 mod workload;
 
-use anyhow::Result;
-use clap::Parser;
+use anyhow::{Result, ensure};
 use options::Options;
 use output::say;
 use report::Report;
@@ -42,9 +42,10 @@ use targets::Targets;
 const EXIT_MISSED: u8 = 1;
 /// A case failed, a signal cut the run short, or nothing could be measured.
 const EXIT_FAILED: u8 = 2;
+const DIRECTORY_PREFIX: &str = "strandline-bench-";
 
 fn main() -> ExitCode {
-    let options = Options::parse();
+    let options = Options::of(std::env::args_os());
     let done = match &options.part {
         Some(part) => scenario::Part::run(part).map(|()| ExitCode::SUCCESS),
         None if options.list => {
@@ -74,14 +75,18 @@ fn list() -> String {
 
 fn run(options: &Options) -> Result<ExitCode> {
     process::raise_descriptor_limit();
+    ensure!(options.json.as_ref() != Some(&options.html), "--json and --html name the same file");
     options.json.iter().chain([&options.html]).try_for_each(|file| workdir::check_report(file))?;
+    workdir::leftovers(options.dir.as_deref(), DIRECTORY_PREFIX).iter().for_each(|path| {
+        say(format_args!("warning: {} belongs to another run; if that was killed, remove it", path.display()));
+    });
     let interrupt = Interrupt::listen_without_exit()?;
     if let Some(test) = &options.load_test {
         let passed = load_test::run(options, test, &interrupt)?;
         return Ok(if passed { ExitCode::SUCCESS } else { ExitCode::from(EXIT_MISSED) });
     }
     let targets = Targets::load(&Scenario::ALL.map(Scenario::name))?;
-    let place = workdir::create(options.dir.as_deref(), "strandline-bench-", Some(options.allow_tmpfs))?;
+    let place = workdir::create(options.dir.as_deref(), DIRECTORY_PREFIX, Some(options.allow_tmpfs))?;
     let (mut host, resources) = probe::probe(place.path())?;
     let announced_limits = limits::met().len();
     let plan = options.plan();
@@ -96,7 +101,8 @@ fn run(options: &Options) -> Result<ExitCode> {
     // First, since the report may need the space.
     let removed = workdir::remove(place.path());
     results.check(&targets);
-    let report = Report { limits: limits::met(), ..Report::new(host, host::commit(false), results, &targets) };
+    let mut report = Report { limits: limits::met(), ..Report::new(host, host::commit(false), results, &targets) };
+    report.load_test = options.p99.and_then(|_| report.as_load_test());
     let written = output::write_reports(options, &report.to_json()?, &html::page(&report));
     print(&report, options, announced_limits);
     written.and(removed)?;
@@ -106,18 +112,24 @@ fn run(options: &Options) -> Result<ExitCode> {
 
 fn print(report: &Report, options: &Options, announced_limits: usize) {
     let details = if options.shows_details() { table::render(report) } else { String::new() };
+    let curves = report.charts.iter().filter_map(|chart| chart.load.as_ref());
+    curves.flat_map(|curve| &curve.points).for_each(say);
     say(table::overview(report) + &details + &table::summary(report) + &table::raw_limits(report));
     report.limits[announced_limits..].iter().for_each(say);
     report.gaps().iter().for_each(say);
     // The warning of a debug build came before the run.
     let warnings = report.host.warnings().into_iter().filter(|_| report.host.optimised);
     warnings.for_each(|warning| say(format_args!("warning: {warning}")));
-    say(format_args!("{} of {} targets met", report.aimed() - report.missed().count(), report.aimed()));
+    match report.results.is_empty() {
+        true => say("nothing was measured"),
+        false => say(format_args!("{} of {} targets met", report.aimed() - report.missed().count(), report.aimed())),
+    }
 }
 
 fn verdict(report: &Report, enforce: bool) -> ExitCode {
     let is_complete = report.failed.is_empty() && report.interrupted.is_empty();
-    if is_complete && enforce && (report.missed().count() > 0 || !report.skipped.is_empty()) {
+    let is_missed = enforce && (report.missed().count() > 0 || !report.skipped.is_empty());
+    if is_complete && (is_missed || report.load_test.as_ref().is_some_and(|test| !test.passed())) {
         ExitCode::from(EXIT_MISSED)
     } else if is_complete && !report.results.is_empty() {
         ExitCode::SUCCESS
@@ -129,6 +141,7 @@ fn verdict(report: &Report, enforce: bool) -> ExitCode {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use clap::Parser;
 
     #[test]
     fn a_missed_target_ends_with_1_only_when_enforced() {

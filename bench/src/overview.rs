@@ -2,6 +2,7 @@
 
 use crate::metrics::Metric;
 use crate::report::{Report, Row};
+use crate::scenario::removal;
 use strandline_measure::table::{figure, thousands};
 
 pub const TITLE: &str = "What this disk sustains";
@@ -10,9 +11,12 @@ pub const TITLE: &str = "What this disk sustains";
 pub fn lines(report: &Report) -> Vec<(&'static str, String)> {
     let lines = [
         ("Sustained", sustained(report)),
+        ("Left out", left_out(report)),
         ("Limited by", limit(report)),
         ("That rate alone", steady(report)),
         ("Short burst", peak(report)),
+        ("Removing segments", removal(report, &removal::CASES[..2], Metric::RemovedMibPerSecond, "MiB/s")),
+        ("Removing orphans", removal(report, &removal::CASES[2..], Metric::DirectoriesPerSecond, "directories/s")),
         ("One append at a time", lone(report)),
         ("Large records", rate(report, "append-throughput", "256 KiB", "durable 256 KiB appends")),
         ("Cold reads", rate(report, "read-cold", "4 readers", "verified reads by 4 readers")),
@@ -52,12 +56,37 @@ fn sustained(report: &Report) -> Option<String> {
     let missed =
         Vec::from_iter(report.missed().filter(|row| row.scenario == p99.scenario).map(|row| row.metric.name()));
     let misses = if missed.is_empty() { String::new() } else { format!("; MISSES {}", missed.join(", ")) };
-    let work = "durable 1 KiB appends to 100 logs, with consumers, retention and compaction";
-    Some(format!("{rate} records/s at p99 {}, none rejected{misses} ({work})", ms(p99.value)))
+    let work =
+        "durable 1 KiB appends to 100 logs, with consumers, a catch-up reader, retention, compaction and orphans";
+    let (held, target) =
+        (format!("{rate} records/s at p99 {}", ms(p99.value)), ms(day(report, Metric::TargetP99)?.value));
+    let Some(disk) = day(report, Metric::DiskP99) else {
+        let percent = 100.0 * day(report, Metric::Offered)?.value / day(report, Metric::PeakRate)?.value;
+        return Some(format!("{held}, the most within {target} and {percent:.0}% of the short burst{misses} ({work})"));
+    };
+    let is_disk = disk.value > day(report, Metric::TargetP99)?.value;
+    let cause = if is_disk { "the disk alone cannot hold it" } else { "though the disk alone holds it" };
+    Some(format!("{held}; NO RATE HOLDS {target}: {cause}, at p99 {}{misses} ({work})", ms(disk.value)))
 }
 
-/// The resource that was nearest to saturation. The sustained rate is up to a quarter below the limit. Group commit
-/// always keeps a flush in flight, so flushes are the limit if nothing else is.
+fn left_out(report: &Report) -> Option<String> {
+    Some(format!(
+        "{}% of those appends, which met a pause of the whole machine",
+        figure(day(report, Metric::LeftOut)?.value)
+    ))
+}
+
+/// `cases` are the governed and the naive one.
+fn removal(report: &Report, cases: &[&str], rate: Metric, unit: &str) -> Option<String> {
+    let row = |case, metric| find(report, "removal", case, metric);
+    let side =
+        |case| Some(format!("{} at {} {unit}", ms(row(case, Metric::P99)?.value), thousands(row(case, rate)?.value)));
+    let alone = ms(row(cases[0], Metric::P99)?.ceiling?);
+    Some(format!("append p99 {} governed, {} naive, {alone} without removal", side(cases[0])?, side(cases[1])?))
+}
+
+/// The resource that was nearest to saturation. Group commit always
+/// keeps a flush in flight, so flushes are the limit if nothing else is.
 fn limit(report: &Report) -> Option<String> {
     let value = |metric| Some(day(report, metric)?.value);
     let (shard, throttled) = (value(Metric::ShardCpu)?, value(Metric::Throttled)?);
@@ -98,12 +127,16 @@ mod tests {
     use crate::targets::Targets;
     use strandline_measure::{Host, Window};
 
-    fn day_with(p99_us: f64, unserved: f64) -> Vec<(&'static str, String)> {
+    fn day_with(p99_us: f64, unserved: f64, disk_us: Option<f64>) -> Vec<(&'static str, String)> {
         let mut rounds = Rounds::default();
-        let load = [(Metric::PeakRate, 2e5), (Metric::PeakP99, 900.0), (Metric::Offered, 1e5)];
+        let load =
+            [(Metric::PeakRate, 2e5), (Metric::PeakP99, 900.0), (Metric::Offered, 1e5), (Metric::TargetP99, 1e4)];
         let busy = [(Metric::P99, p99_us), (Metric::Unserved, unserved)];
         let sustained = (unserved == 0.0).then_some((Metric::Sustained, 1e5));
-        rounds.store(&Window::new(), load.into_iter().chain(busy).chain(sustained).collect());
+        rounds.store(
+            &Window::new(),
+            load.into_iter().chain(busy).chain(sustained).chain(disk_us.map(|us| (Metric::DiskP99, us))).collect(),
+        );
         rounds.ceiling(&Window::new(), Figures::from([(Metric::P99, 1_000.0), (Metric::Unserved, 0.0)]));
         let targets = Targets::load(&Scenario::ALL.map(Scenario::name)).expect("bench/targets.toml");
         let results = Results { outcomes: vec![rounds.outcome("broker-day", "100 logs")], ..Results::default() };
@@ -135,11 +168,20 @@ mod tests {
 
     #[test]
     fn it_states_the_rate_its_p99_and_whether_that_holds() {
-        let [(_, busy), (_, steady), (_, peak)] = &day_with(2_500.0, 0.0)[..] else { panic!("three lines") };
+        let [(_, busy), (_, steady), (_, peak)] = &day_with(2_500.0, 0.0, None)[..] else { panic!("three lines") };
         assert!(peak.starts_with("200,000 records/s at p99 0.90 ms"), "{peak}");
         assert!(steady.starts_with("100,000 records/s at p99 1.00 ms ("), "{steady}");
-        assert!(busy.starts_with("100,000 records/s at p99 2.50 ms, none rejected ("), "{busy}");
-        assert!(day_with(3_500.0, 0.0)[0].1.contains("; MISSES p99_us ("));
-        assert_eq!(day_with(3_500.0, 2.0)[0].1, "NOT EVEN 100,000 records/s, 2.00% rejected");
+        assert!(busy.starts_with("100,000 records/s at p99 2.50 ms, the most within 10.0 ms and 50% of"), "{busy}");
+        for (disk_us, cause) in
+            [(2e4, "the disk alone cannot hold it, at p99 20.0 ms"), (1e3, "though the disk alone holds it")]
+        {
+            let line = &day_with(3e4, 0.0, Some(disk_us))[0].1;
+            assert!(
+                line.starts_with("100,000 records/s at p99 30.0 ms; NO RATE HOLDS") && line.contains(cause),
+                "{line}"
+            );
+        }
+        assert!(day_with(3_500.0, 0.0, None)[0].1.contains("; MISSES p99_us ("));
+        assert_eq!(day_with(3_500.0, 2.0, None)[0].1, "NOT EVEN 100,000 records/s, 2.00% rejected");
     }
 }

@@ -4,6 +4,7 @@ use crate::limits::Limit;
 use crate::metrics::{Measurement, Metric};
 use crate::rounds::Outcome;
 use crate::scenario::Scenario;
+use crate::search::Summary;
 use crate::targets::{Target, Targets};
 use crate::trace::Chart;
 use serde::Serialize;
@@ -97,6 +98,8 @@ pub struct Report {
     /// Cases that a signal cut short or kept from starting.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub interrupted: Vec<Skipped>,
+    #[serde(flatten)]
+    pub load_test: Option<Summary>,
     /// What the page draws. Scripts read figures.
     #[serde(skip)]
     pub charts: Vec<Chart>,
@@ -111,7 +114,13 @@ impl Report {
             results.extend(measurements.into_iter().map(|measurement| Row::judge(&chart, measurement, targets)));
             charts.push(chart);
         }
-        Report { host, commit, results, limits: Vec::new(), skipped, failed, interrupted, charts }
+        Report { host, commit, results, limits: Vec::new(), skipped, failed, interrupted, load_test: None, charts }
+    }
+
+    /// The result of `broker-day` in the form of a load test's.
+    pub fn as_load_test(&self) -> Option<Summary> {
+        let rate = self.results.iter().find(|row| row.metric == Metric::WithinTarget).map(|row| row.value);
+        Some(Summary::new(self.charts.iter().find_map(|chart| chart.load.as_ref())?, rate))
     }
 
     /// The line that names the store's backend, unless no store could be opened.
@@ -179,6 +188,7 @@ pub(crate) mod tests {
             case: "1 KiB".into(),
             store: side(120.0),
             ceiling: side(104.0),
+            load: None,
             gauges: Vec::new(),
         };
         let results = Results { outcomes: vec![Outcome { measurements, chart }], ..Results::default() };

@@ -70,7 +70,14 @@ impl Rounds {
         let (store, ceiling) = (self.store.traced(), self.ceiling.traced());
         Outcome {
             measurements,
-            chart: Chart { scenario: scenario.to_owned(), case: case.to_owned(), store, ceiling, gauges: Vec::new() },
+            chart: Chart {
+                scenario: scenario.to_owned(),
+                case: case.to_owned(),
+                store,
+                ceiling,
+                gauges: Vec::new(),
+                load: None,
+            },
         }
     }
 }

@@ -105,16 +105,21 @@ impl Supervisor<'_> {
                 Ok(Event::Limits(met)) => met.into_iter().for_each(limits::note),
                 Ok(Event::Round(outcome)) => {
                     progress.step();
-                    match outcomes.iter_mut().find(|known| known.chart.case == outcome.chart.case) {
-                        Some(known) => *known = outcome,
-                        None => outcomes.push(outcome),
-                    }
+                    keep(outcomes, outcome);
                 }
+                Ok(Event::Partial(outcome)) => keep(outcomes, outcome),
                 Ok(last) => return Some(last),
                 Err(RecvTimeoutError::Timeout) if !self.interrupt.is_set() => {}
                 Err(_) => return None,
             }
         }
+    }
+}
+
+fn keep(outcomes: &mut Vec<Outcome>, latest: Outcome) {
+    match outcomes.iter_mut().find(|known| known.chart.case == latest.chart.case) {
+        Some(known) => *known = latest,
+        None => outcomes.push(latest),
     }
 }
 

@@ -37,6 +37,7 @@ pub struct Chart {
     /// The bare ring, in the same run.
     pub ceiling: Trace,
     pub gauges: Vec<Gauge>,
+    pub load: Option<crate::search::LoadCurve>,
 }
 
 /// A level that was sampled while a case ran.

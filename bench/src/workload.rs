@@ -7,7 +7,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering::Relaxed};
 use std::task::{Wake, Waker};
 use std::time::{Duration, Instant};
-use strandline_measure::{Interrupt, Skew, Until, Window};
+use strandline_measure::{Interrupt, Pauses, Skew, Until, Window};
 
 /// A consumer fetches from all its logs this often.
 const FETCH_INTERVAL: Duration = Duration::from_millis(10);
@@ -31,16 +31,12 @@ pub struct Trial {
 /// Lets another thread follow a run.
 #[derive(Default)]
 pub struct Watch {
-    /// Ends the run with [`Rejected`] at the first append that the store rejects.
-    pub is_strict: bool,
+    /// Appends that meet one of these are left out of the latencies.
+    pub pauses: Option<Pauses>,
     /// Records that the consumers have passed, in total, and how many of those had expired unread.
     pub consumed: AtomicU64,
     pub missed: AtomicU64,
 }
-
-#[derive(Debug, thiserror::Error)]
-#[error("the store rejected an append")]
-pub struct Rejected;
 
 struct Unpark(std::thread::Thread);
 
@@ -83,6 +79,13 @@ impl Workload<'_> {
         self.run_watched(rate, consumers, time, &Watch::default())
     }
 
+    /// Like [`Workload::run`] without consumers, leaving out appends that meet a pause of the whole machine.
+    pub fn run_unpaused(&self, rate: f64, time: Duration) -> Result<Trial> {
+        Pauses::watch(|pauses| {
+            self.run_watched(rate, 0, time, &Watch { pauses: Some(pauses.clone()), ..Watch::default() })
+        })
+    }
+
     pub fn run_watched(&self, rate: f64, consumers: usize, time: Duration, watch: &Watch) -> Result<Trial> {
         let rate = rate / f64::from(self.batch_records);
         let schedule = Schedule {
@@ -93,9 +96,10 @@ impl Workload<'_> {
         };
         let (waker, is_over) = (Waker::from(Arc::new(Unpark(std::thread::current()))), AtomicBool::new(false));
         let (mut window, mut pick, mut unserved) = (Window::new(), Skew::Uniform.picker(self.logs.len(), 0), 0);
-        let start = || match self.logs[pick()].try_start_batch(&self.value, self.batch_records)? {
-            None if watch.is_strict => Err(Rejected.into()),
-            append => Ok(append.map(|append| (append, &waker))),
+        watch.pauses.iter().for_each(|pauses| window.leave_out(pauses));
+        let start = || {
+            let append = self.logs[pick()].try_start_batch(&self.value, self.batch_records)?;
+            Ok(append.map(|append| (append, &waker)))
         };
         let ends = Vec::from_iter(self.logs.iter().map(|log| log.offsets().end));
         std::thread::scope(|scope| {

@@ -141,3 +141,21 @@ fn an_interrupted_load_test_keeps_its_finished_trials() {
     assert_eq!((ended.code, ended.listed("variants", "error")), (Some(2), vec!["interrupted"]));
     assert_eq!(ended.report["variants"][0]["at_rate"]["rate"], 200.0);
 }
+
+#[test]
+fn an_interrupted_search_keeps_the_peak_rate() {
+    let run = Run::start("--smoke --scenario broker-day --rounds 1000");
+    let job = run.job("BrokerDay");
+    let scratch = std::fs::read_dir(run.directory.path().join("scratch")).expect("a directory").flatten().next();
+    // Each trial starts with it.
+    let orphan = scratch.expect("the run's directory").path().join("job/case/store").join("orphan-r0-s0");
+    let deadline = Instant::now() + Duration::from_secs(300);
+    while !orphan.exists() {
+        assert!(Instant::now() < deadline, "no trial started");
+        std::thread::sleep(Duration::from_millis(2));
+    }
+    kill_process(job, Signal::STOP).expect("it is running");
+    run.signal(Signal::TERM);
+    let ended = run.wait();
+    assert!(ended.code == Some(2) && ended.shows("Short burst"), "{}", ended.output);
+}

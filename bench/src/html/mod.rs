@@ -2,6 +2,7 @@
 
 mod growth;
 mod latency;
+mod load;
 mod series;
 
 use crate::overview;
@@ -48,6 +49,7 @@ fn overview(report: &Report) -> Markup {
             section id="overview" {
                 h2 { (overview::TITLE) }
                 dl { @for (label, text) in lines { dt { (label) } dd { (text) } } }
+                @for curve in report.charts.iter().filter_map(|chart| chart.load.as_ref()) { div.charts { (load::curve(curve)) } }
             }
         }
     }

@@ -10,10 +10,11 @@ use crate::output::{say, write_reports};
 use crate::paced::Schedule;
 use crate::probe::probe;
 use crate::resources::Needs;
+use crate::search::{Point, Variant, bisect};
 use crate::subject::Subject;
 use crate::workload::Workload;
 use anyhow::{Result, bail};
-use report::{Point, RawDisk, Report, Variant};
+use report::{RawDisk, Report};
 use std::path::Path;
 use std::time::Duration;
 use strandline_disk::BLOCK;
@@ -21,14 +22,13 @@ use strandline_measure::partitions::{ensure_fits, wait_for_writes};
 use strandline_measure::{Interrupt, describe, noise, workdir};
 use strandline_ops::settings::Settings;
 
-const SEARCH_STEPS: usize = 6;
 /// Before the trials, which check the space for their own payload.
 const NEEDS: Needs = Needs::mib(512, 200);
 
 /// Returns whether the test passed for every variant. After an error or a signal, the report has the finished trials.
 pub fn run(options: &Options, test: &LoadTest, interrupt: &Interrupt) -> Result<bool> {
     let time = options.plan().time;
-    let place = workdir::create(options.dir.as_deref(), "strandline-bench-", Some(options.allow_tmpfs))?;
+    let place = workdir::create(options.dir.as_deref(), crate::DIRECTORY_PREFIX, Some(options.allow_tmpfs))?;
     let root = place.path().join("store");
     let variants = test.variants(&root, time, &Vec::from_iter(std::env::vars_os()))?;
     ensure_fits(place.path(), u64::from(test.rate.unwrap_or(0)).saturating_mul(test.record_bytes * time.as_secs()))?;
@@ -103,7 +103,7 @@ fn measure(
     };
     let given = test.rate.map(|rate| holds(rate.into()).map(|holds| (rate.into(), holds))).transpose()?;
     let lowest = crate::options::load_test::BATCHES_MIN * f64::from(test.batch_records) / time.as_secs_f64();
-    let highest_rate = search(given, lowest..peak, holds)?;
+    let highest_rate = bisect(given, lowest..peak, holds)?;
     let expired_segments = sweeper.retention().metrics().counts.expired.values().map(|expired| expired.segments).sum();
     drop(sweeper);
     subject.close()?;
@@ -120,35 +120,4 @@ fn measure_raw_disk(test: &LoadTest, file: &Path, rate: f64, time: Duration, int
     let count = (batches * time.as_secs_f64()).ceil() as u64;
     let window = disk.open_loop(Schedule { rate: batches, count, bytes, interrupt })?;
     Ok(RawDisk { rate, p50_ms: window.quantile_us(0.5) / 1e3, p99_ms: window.quantile_us(0.99) / 1e3 })
-}
-
-/// Bisects `rates` for the highest that holds, starting from the result at a given rate.
-fn search(
-    given: Option<(f64, bool)>,
-    rates: std::ops::Range<f64>,
-    mut holds: impl FnMut(f64) -> Result<bool>,
-) -> Result<Option<f64>> {
-    let mut best = given.filter(|(_, holds)| *holds).map(|(rate, _)| rate);
-    let mut high =
-        given.map_or(rates.end, |(rate, holds)| if holds { rates.end.max(1.25 * rate) } else { rates.end.min(rate) });
-    for _ in 0..SEARCH_STEPS {
-        match best.unwrap_or(0.0).midpoint(high).round() {
-            rate if rate < rates.start => break,
-            rate if holds(rate)? => best = Some(rate),
-            rate => high = rate,
-        }
-    }
-    Ok(best)
-}
-
-#[cfg(test)]
-mod tests {
-    #[test]
-    fn the_search_ends_just_below_the_limit() {
-        for given in [None, Some((100.0, true)), Some((5_000.0, false))] {
-            let best = super::search(given, 10.0..6_400.0, |rate| Ok(rate <= 4_321.0)).expect("trials");
-            assert!(best.is_some_and(|rate| (4_221.0..=4_321.0).contains(&rate)), "{best:?}");
-        }
-        assert_eq!(super::search(None, 1_000.0..6_400.0, |rate| Ok(rate < 900.0)).expect("trials"), None);
-    }
 }

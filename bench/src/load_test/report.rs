@@ -2,63 +2,16 @@
 
 use super::LoadTest;
 use crate::limits::{Limit, backend_line};
-use crate::workload::Trial;
+use crate::search::Variant;
 use maud::{DOCTYPE, PreEscaped, html};
 use serde::Serialize;
 use std::fmt;
-use std::time::Duration;
 use strandline_chart::{Drawing, Line, Scale};
 use strandline_measure::Host;
 use strandline_measure::table::{figure, thousands};
 
 /// The style of each variant's line.
 const CLASSES: [&str; 4] = ["store", "store b", "store c", "store d"];
-
-/// One trial.
-#[derive(Clone, Copy, Serialize)]
-pub struct Point {
-    pub rate: f64,
-    p50_ms: f64,
-    p99_ms: f64,
-    unserved_percent: f64,
-    pub failure: Option<&'static str>,
-}
-
-impl Point {
-    pub fn new(rate: f64, trial: &Trial, target: Duration, time: Duration) -> Point {
-        let [p50_ms, p99_ms] = [0.5, 0.99].map(|quantile| trial.window.quantile_us(quantile) / 1e3);
-        // An unserved batch is slower than any other.
-        let quantile = 0.99 / (1.0 - trial.unserved_percent / 100.0);
-        let failures = [
-            (quantile > 1.0, "the store fell behind"),
-            (trial.window.quantile_us(quantile.min(1.0)) > target.as_secs_f64() * 1e6, "p99 above the target"),
-            (trial.consumer_lag > time / 10, "consumers fell behind"),
-        ];
-        let failure = failures.into_iter().find_map(|(applies, failure)| applies.then_some(failure));
-        Point { rate, p50_ms, p99_ms, unserved_percent: trial.unserved_percent, failure }
-    }
-}
-
-impl fmt::Display for Point {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let (rate, p50, p99) = (thousands(self.rate), figure(self.p50_ms), figure(self.p99_ms));
-        write!(f, "{rate:>10} records/s, p50 {p50} ms, p99 {p99} ms: {}", self.failure.unwrap_or("ok"))
-    }
-}
-
-#[derive(Default, Serialize)]
-pub struct Variant {
-    pub name: String,
-    pub passed: bool,
-    /// The trial at `--rate`.
-    pub at_rate: Option<Point>,
-    pub highest_rate: Option<f64>,
-    pub expired_segments: Option<u64>,
-    pub points: Vec<Point>,
-    /// What ended its trials early.
-    #[serde(skip_serializing_if = "Option::is_none")]
-    pub error: Option<String>,
-}
 
 /// Durable writes to one file with group commit, at a rate that the store did not sustain.
 #[derive(Serialize)]
@@ -174,6 +127,7 @@ impl fmt::Display for Report {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::search::Point;
 
     #[test]
     fn a_failure_shows_the_raw_disk_and_the_plot_names_the_compared_values() {

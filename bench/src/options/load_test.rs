@@ -38,16 +38,27 @@ pub struct LoadTest {
     /// Retention per log, as an age (30s) or a size (256MiB). Only sealed segments expire
     #[arg(long, value_name = "LIMIT", value_parser = retention)]
     pub retention: Option<Policy>,
-    /// Target for the p99 of durable appends, counted from their scheduled time
-    #[arg(long, value_name = "TIME", default_value = "10ms", value_parser = humantime::parse_duration)]
+    /// Target for the p99 of durable appends, counted from their scheduled time. On its own, this runs the
+    /// broker-day scenario with that target. If no rate holds it, the exit status is 1
+    #[arg(long, value_name = "TIME", default_value = "10ms", value_parser = target)]
     pub p99: Duration,
     /// Repeat the test for 2 to 4 values of one store setting, such as shards=1,2
     #[arg(long, value_name = "SETTING=A,B")]
     compare: Option<String>,
 }
 
+/// The flags that describe a workload, which is all of them but `--p99`.
+pub const WORKLOAD_FLAGS: [&str; 8] =
+    ["config", "logs", "record_bytes", "batch_records", "rate", "consumers", "retention", "compare"];
+
 fn size(text: &str) -> Result<u64> {
     parse_size::parse_size(text).ok().filter(|bytes| *bytes > 0).context("expected a size such as 512 or 16KiB")
+}
+
+fn target(text: &str) -> Result<Duration> {
+    let target = humantime::parse_duration(text)?;
+    ensure!(!target.is_zero(), "it must be more than 0");
+    Ok(target)
 }
 
 fn retention(text: &str) -> Result<Policy> {
@@ -73,7 +84,6 @@ impl LoadTest {
         time: Duration,
         environment: &[(OsString, OsString)],
     ) -> Result<Vec<(String, Settings)>> {
-        ensure!(!self.p99.is_zero(), "--p99 must be more than 0");
         let batches =
             self.rate.map_or(BATCHES_MIN, |rate| f64::from(rate) / f64::from(self.batch_records) * time.as_secs_f64());
         ensure!(

@@ -3,10 +3,13 @@
 pub mod load_test;
 
 use crate::scenario::{Plan, RemovalPlan, Scale, Scenario};
-use clap::Parser;
+use clap::parser::ValueSource;
+use clap::{CommandFactory, FromArgMatches, Parser};
 use std::path::PathBuf;
 use std::time::Duration;
 use strandline_ops::text::count_within;
+
+const P99_DEFAULT: Duration = Duration::from_millis(10);
 
 /// Benchmarks Strandline against baselines measured on the same disk in the same run.
 ///
@@ -65,16 +68,30 @@ pub struct Options {
     pub html: PathBuf,
     #[command(flatten)]
     pub load_test: Option<load_test::LoadTest>,
+    /// `--p99`, if it was given without a workload.
+    #[arg(skip)]
+    pub p99: Option<Duration>,
     /// Internal: run as a child process
     #[arg(long, hide = true)]
     pub part: Option<String>,
 }
 
 impl Options {
+    /// Parses a command line, or exits.
+    pub fn of(arguments: impl IntoIterator<Item = impl Into<std::ffi::OsString> + Clone>) -> Options {
+        let matches = Options::command().get_matches_from(arguments);
+        let mut options = Options::from_arg_matches(&matches).unwrap_or_else(|error| error.exit());
+        if load_test::WORKLOAD_FLAGS.iter().all(|flag| matches.value_source(flag) != Some(ValueSource::CommandLine)) {
+            options.p99 = options.load_test.take().map(|test| test.p99);
+        }
+        options
+    }
+
     /// The scenarios to run, each once, in their own order.
     pub fn scenarios(&self) -> Vec<Scenario> {
         let core = self.is_core();
         let wanted = |scenario: &Scenario| match self.scenarios.as_slice() {
+            [] if self.p99.is_some() => *scenario == Scenario::BrokerDay,
             [] => scenario.is_core() || !core,
             named => named.contains(scenario),
         };
@@ -98,6 +115,7 @@ impl Options {
             removal: RemovalPlan { batch: self.removal_batch, workers: self.removal_workers },
             directories: self.directories,
             payload_bytes_min: u64::from(self.min_payload_mib) << 20,
+            p99: self.p99.unwrap_or(P99_DEFAULT),
             spare_bytes: u64::MAX,
         }
     }
@@ -132,11 +150,20 @@ mod tests {
             core: true,
             removal: RemovalPlan::default(),
             payload_bytes_min: 0,
+            p99: P99_DEFAULT,
             spare_bytes: u64::MAX,
             directories: None,
         };
         assert_eq!(options.plan(), plan);
         assert_eq!(options.html, PathBuf::from("target/strandline-bench/report.html"));
+    }
+
+    #[test]
+    fn a_target_alone_applies_to_broker_day_and_with_a_workload_to_that() {
+        let alone = Options::of(["bench", "--dir", "x", "--p99", "5ms"]);
+        assert_eq!((alone.scenarios(), alone.plan().p99), (vec![Scenario::BrokerDay], Duration::from_millis(5)));
+        assert!(alone.load_test.is_none());
+        assert!(Options::of(["bench", "--logs", "100", "--p99", "5ms"]).load_test.is_some());
     }
 
     #[test]
@@ -163,6 +190,7 @@ mod tests {
                 core: false,
                 removal: RemovalPlan::default(),
                 payload_bytes_min: 0,
+                p99: P99_DEFAULT,
                 spare_bytes: u64::MAX,
                 directories: None
             }

@@ -1,22 +1,25 @@
-//! broker-day: the open-loop rate that 100 logs sustain while everything else that a broker does is running.
+//! broker-day: the highest open-loop rate at which 100 logs hold a p99 target while everything else that a broker does
+//! is running.
 //!
-//! The logs are at their size limit, under a sweeper with default settings. A trial lasts until their data has turned
-//! over three times. Trials start below the peak rate and step down until nothing is rejected or expires unread.
+//! The logs are at their size limit, under a sweeper with default settings. Short trials bisect the rates below the
+//! peak. The result then has to hold until the data has turned over three times, and steps down if it does not.
 
 use super::{Context, Scale, Scenario};
 use crate::events::Event;
 use crate::metrics::{Figures, Metric};
+use crate::paced;
 use crate::rounds::{Outcome, Rounds};
+use crate::search::{Failure, LoadCurve, Point, bisect};
 use crate::subject::{Lane, Options, Subject, config};
 use crate::trace::Gauge;
-use crate::workload::{Rejected, Trial, Watch, Workload};
+use crate::workload::{Trial, Watch, Workload};
 use anyhow::Result;
 use std::path::Path;
 use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 use std::time::{Duration, Instant};
 use strandline::policy::DefaultRetention;
 use strandline_measure::partitions::allocated_bytes;
-use strandline_measure::{mib, noise, process};
+use strandline_measure::{Pauses, Stats, Window, mib, noise, process};
 use strandline_sweeper::schedule::Schedule;
 
 pub const CASE: &str = "100 logs";
@@ -25,19 +28,22 @@ const FILL_RECORD_BYTES: u64 = 64 << 10;
 const CONSUMERS: usize = 2;
 const ORPHANS: u64 = 16;
 const TURNOVERS_MIN: u32 = 3;
-/// Each trial offers this share of the rate before it.
-const STEP: f64 = 0.75;
-const TRIALS_MAX: i32 = 8;
+/// A long trial that fails is followed by one at this share of its rate.
+const STEP: f64 = 0.8;
+const LONG_TRIALS_MAX: i32 = 4;
+const LONG_TRIAL_TIME_MAX: Duration = Duration::from_secs(30);
 const SAMPLE_INTERVAL: Duration = Duration::from_millis(250);
 
 struct Day<'a> {
+    context: &'a Context<'a>,
     subject: &'a Subject,
     root: &'a Path,
     load: Workload<'a>,
     history: Lane,
     /// The sum of the logs' size limits.
     retained_bytes: u64,
-    turnovers: u32,
+    peak: Stats,
+    points: Vec<Point>,
 }
 
 struct Sample {
@@ -48,7 +54,7 @@ struct Sample {
 }
 
 struct Measured {
-    rate: f64,
+    point: Point,
     trial: Trial,
     figures: Figures,
     samples: Vec<Sample>,
@@ -80,23 +86,25 @@ pub fn run(context: &Context<'_>) -> Result<Outcome> {
     let peak = load.saturate(64, time)?.stats();
     let sweeper = subject.sweeper(Schedule::default())?;
     subject.lanes().iter().try_for_each(|log| fill(log, limit))?;
-    let turnovers = context.plan.rounds.max(TURNOVERS_MIN);
-    let day = Day { subject: &subject, root: &root, load, history, retained_bytes: logs as u64 * limit, turnovers };
-    let (started, throttled) = (Instant::now(), subject.throttled());
-    let Measured { rate, trial, figures, samples } = day.search(context, peak.records_per_second)?;
-    let throttled = (subject.throttled() - throttled).div_duration_f64(started.elapsed());
+    let retained_bytes = logs as u64 * limit;
+    let mut day =
+        Day { context, subject: &subject, root: &root, load, history, retained_bytes, peak, points: Vec::new() };
+    (context.send)(Event::Partial(day.outcome(&Rounds::default())));
+    let Measured { point, trial, figures, samples } = day.search(time)?;
     drop(sweeper);
     context.settle()?;
-    let alone = day.load.run(rate, 0, time)?;
-    subject.close()?;
+    let alone = day.load.run_unpaused(point.rate, time)?;
 
     let mut rounds = Rounds::default();
     rounds.store(&trial.window, figures);
     rounds.ceiling(&alone.window, Figures::from([(Metric::Unserved, alone.unserved_percent)]));
-    let mut outcome = rounds.outcome(Scenario::BrokerDay.name(), CASE);
-    outcome.add(Metric::PeakRate, peak.records_per_second);
-    outcome.add(Metric::PeakP99, peak.p99_us);
-    outcome.add(Metric::Throttled, 100.0 * throttled);
+    let mut outcome = day.outcome(&rounds);
+    let lowest_rate = day.points[0].rate;
+    drop(day);
+    subject.close()?;
+    if point.failure.is_some() {
+        outcome.add(Metric::DiskP99, disk_p99_us(context, lowest_rate, time)?);
+    }
     let gauge = |caption: &str, value: fn(&Sample) -> f64| Gauge {
         caption: caption.to_owned(),
         samples: samples.iter().map(|sample| (sample.seconds, value(sample))).collect(),
@@ -109,34 +117,86 @@ pub fn run(context: &Context<'_>) -> Result<Outcome> {
     Ok(outcome)
 }
 
+/// The p99 of the same records written to one file, without a store.
+fn disk_p99_us(context: &Context<'_>, rate: f64, time: Duration) -> Result<f64> {
+    let disk = context.append_ceiling(&context.new_directory()?, strandline_disk::BLOCK)?;
+    context.settle()?;
+    let count = (rate * time.as_secs_f64()).ceil() as u64;
+    let schedule = paced::Schedule { rate, count, bytes: RECORD_BYTES, interrupt: context.interrupt };
+    Pauses::watch(|pauses| {
+        let mut window = Window::new();
+        window.leave_out(pauses);
+        Ok(disk.open_loop_in(window, schedule)?.quantile_us(0.99))
+    })
+}
+
+/// If no rate held the target: the highest that kept up with a p99 near the best that any had.
+fn highest_near_best(points: &[Point]) -> Option<f64> {
+    let kept_up = || points.iter().filter(|point| point.failure == Some(Failure::Slow));
+    let best_ms = kept_up().map(|point| point.p99_ms).reduce(f64::min)?;
+    kept_up().filter(|point| point.p99_ms <= 2.0 * best_ms).map(|point| point.rate).reduce(f64::max)
+}
+
 impl Day<'_> {
-    /// The first trial that holds, or else the last.
-    fn search(&self, context: &Context<'_>, peak: f64) -> Result<Measured> {
-        let trial = |step| {
-            let rate = peak * STEP.powi(step);
-            context.status(&format!("{CASE}: trying {rate:.0} records/s"));
-            super::orphans::make_orphans(self.root, ORPHANS)?;
-            self.subject.wait_for_removal(context.interrupt)?;
-            context.settle()?;
-            self.trial(rate, &Watch { is_strict: step < TRIALS_MAX, ..Watch::default() })
-        };
-        for step in 1..TRIALS_MAX {
-            match trial(step) {
-                Ok(measured) if !measured.figures.contains_key(&Metric::Sustained) => {}
-                Err(error) if error.is::<Rejected>() => {}
-                result => return result,
-            }
-        }
-        trial(TRIALS_MAX)
+    fn outcome(&self, rounds: &Rounds) -> Outcome {
+        let mut outcome = rounds.outcome(Scenario::BrokerDay.name(), CASE);
+        let target_ms = self.context.plan.p99.as_secs_f64() * 1e3;
+        outcome.add(Metric::PeakRate, self.peak.records_per_second);
+        outcome.add(Metric::PeakP99, self.peak.p99_us);
+        outcome.add(Metric::TargetP99, target_ms * 1e3);
+        outcome.chart.load = Some(LoadCurve { target_ms, points: self.points.clone() });
+        outcome
     }
 
-    fn trial(&self, rate: f64, watch: &Watch) -> Result<Measured> {
-        let records = u64::from(self.turnovers) * self.retained_bytes / RECORD_BYTES as u64;
-        let time = Duration::from_secs_f64(records as f64 / rate);
+    /// The first long trial that holds, or else the last.
+    fn search(&mut self, time: Duration) -> Result<Measured> {
+        let peak = self.peak.records_per_second;
+        let found = bisect(None, 0.0..peak, |rate| Ok(self.trial(rate.max(1.0), time)?.point.failure.is_none()))?;
+        let mut rate = found.or_else(|| highest_near_best(&self.points)).unwrap_or(self.points[0].rate);
+        let turnovers = self.context.plan.rounds.max(TURNOVERS_MIN);
+        let records = u64::from(turnovers) * self.retained_bytes / RECORD_BYTES as u64;
+        for _ in 1..LONG_TRIALS_MAX {
+            let measured = self.long_trial(rate, records)?;
+            match measured.point.failure {
+                None => return Ok(measured),
+                Some(Failure::Slow) if found.is_none() => return Ok(measured),
+                Some(_) => rate *= STEP,
+            }
+        }
+        self.long_trial(rate, records)
+    }
+
+    fn long_trial(&mut self, rate: f64, records: u64) -> Result<Measured> {
+        let longest = self.context.plan.scale.pick(Duration::from_secs(1), LONG_TRIAL_TIME_MAX, Duration::MAX);
+        self.trial(rate, Duration::from_secs_f64(records as f64 / rate).min(longest))
+    }
+
+    /// Measures a rate, and adds it to the curve.
+    fn trial(&mut self, rate: f64, time: Duration) -> Result<Measured> {
+        self.context.status(&format!("{CASE}: trying {rate:.0} records/s"));
+        super::orphans::make_orphans(self.root, ORPHANS)?;
+        self.subject.wait_for_removal(self.context.interrupt)?;
+        self.context.settle()?;
+        let measured = Pauses::watch(|pauses| {
+            self.measure(rate, time, &Watch { pauses: Some(pauses.clone()), ..Watch::default() })
+        })?;
+        self.points.retain(|point| point.rate != rate);
+        self.points.insert(self.points.partition_point(|point| point.rate < rate), measured.point);
+        (self.context.send)(Event::Partial(self.outcome(&Rounds::default())));
+        Ok(measured)
+    }
+
+    fn measure(&self, rate: f64, time: Duration, watch: &Watch) -> Result<Measured> {
         let is_over = AtomicBool::new(false);
         let before = self.appended();
         // Reads do not count: the catch-up reader takes whatever bandwidth is left.
-        let usage = || [process::disk_written_bytes(), process::thread_seconds("strandline-0")];
+        let usage = || {
+            [
+                process::disk_written_bytes(),
+                process::thread_seconds("strandline-0"),
+                self.subject.throttled().as_secs_f64(),
+            ]
+        };
         let usage_before = usage();
         let (trial, backlog, read_bytes, samples) = std::thread::scope(|scope| {
             let table = scope.spawn(|| self.update_table(rate, &is_over));
@@ -152,11 +212,14 @@ impl Day<'_> {
             anyhow::Ok((trial?, backlog, read_bytes, sampler.join().expect("the sampler panicked")?))
         })?;
         let usage_after = usage();
-        let [traffic, shard] = [0, 1].map(|index| (usage_after[index] - usage_before[index]) / trial.window.seconds());
+        let [traffic, shard, throttled] =
+            [0, 1, 2].map(|index| (usage_after[index] - usage_before[index]) / trial.window.seconds());
         let largest = |value: fn(&Sample) -> f64| samples.iter().map(value).fold(0.0, f64::max);
         let mut figures = Figures::from([
             (Metric::Offered, rate),
+            (Metric::LeftOut, trial.window.left_out_percent()),
             (Metric::Traffic, mib(traffic as u64)),
+            (Metric::Throttled, 100.0 * throttled),
             (Metric::ShardCpu, 100.0 * shard),
             (Metric::CpuPercent, 100.0 * trial.window.cpu_seconds() / trial.window.seconds()),
             (Metric::Unserved, trial.unserved_percent),
@@ -166,12 +229,17 @@ impl Day<'_> {
             (Metric::DiskPeak, largest(|sample| mib(sample.disk_bytes)) / mib(self.retained_bytes)),
             (Metric::ConsumerLag, largest(|sample| sample.lag) / rate * 1e3),
         ]);
+        let mut point = Point::new(rate, &trial, self.context.plan.p99, time);
         // A producer that falls behind its own schedule has not offered the rate.
-        let is_on_time = trial.window.seconds() + trial.consumer_lag.as_secs_f64() < 1.02 * time.as_secs_f64() + 0.1;
-        if trial.unserved_percent == 0.0 && watch.missed.load(Relaxed) == 0 && is_on_time {
+        if trial.unserved_percent > 0.0 || trial.window.seconds() > 1.02 * time.as_secs_f64() + 0.1 {
+            point.failure = Some(Failure::StoreBehind);
+        } else if watch.missed.load(Relaxed) > 0 || point.failure == Some(Failure::ConsumersBehind) {
+            point.failure = Some(Failure::ConsumersBehind);
+        } else {
             figures.insert(Metric::Sustained, rate);
+            figures.extend(point.failure.is_none().then_some((Metric::WithinTarget, rate)));
         }
-        Ok(Measured { rate, trial, figures, samples })
+        Ok(Measured { point, trial, figures, samples })
     }
 
     fn appended(&self) -> u64 {
@@ -213,4 +281,19 @@ fn catch_up(log: &Lane, is_over: &AtomicBool) -> Result<u64> {
         (next, bytes) = (read.next % log.offsets().end, bytes + read.bytes);
     }
     Ok(bytes)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn without_a_rate_that_holds_the_answer_is_the_highest_near_the_best_p99() {
+        let point =
+            |rate, p99_ms, failure| Point { rate, p50_ms: 1.0, p99_ms, unserved_percent: 0.0, failure: Some(failure) };
+        let behind = point(8_000.0, 11.0, Failure::StoreBehind);
+        let slow = [(1_000.0, 20.0), (2_000.0, 35.0), (4_000.0, 90.0)].map(|(rate, ms)| point(rate, ms, Failure::Slow));
+        assert_eq!(highest_near_best(&[slow.as_slice(), &[behind]].concat()), Some(2_000.0));
+        assert_eq!(highest_near_best(&[behind]), None);
+    }
 }

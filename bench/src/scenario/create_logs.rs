@@ -1,13 +1,16 @@
 //! create-logs: the time and disk space for new logs with one record each, in a new store with default settings.
 
-use super::{Context, Scale};
+use super::Context;
 use crate::metrics::{Figures, Metric};
 use crate::rounds::Outcome;
 use crate::subject::{Subject, config};
 use anyhow::Result;
+use std::fs::File;
+use std::io::Write;
+use std::path::Path;
 use std::time::Instant;
 use strandline_measure::partitions::allocated_bytes;
-use strandline_measure::{Window, noise};
+use strandline_measure::{Window, noise, workdir};
 
 /// Each with its number of threads. `Store::log` blocks, so one thread creates one log at a time. Without threads, one
 /// `create_topic` call creates them all, and nothing is appended.
@@ -16,11 +19,40 @@ pub const CASES: [(&str, Option<usize>); 3] =
 
 pub fn run(context: &Context<'_>, name: &str, threads: Option<usize>) -> Result<Outcome> {
     let round = || threads.map_or_else(|| measure_bulk(context), |threads| measure(context, threads));
-    context.rounds(name, |rounds| round().map(|figures| rounds.store(&Window::new(), figures)))
+    context.rounds(name, |rounds| {
+        rounds.store(&Window::new(), round()?);
+        let record = noise(if threads.is_some() { 1 << 10 } else { 0 });
+        let directory = context.new_directory()?;
+        context.settle()?;
+        let create_ms = plain_logs(&directory, logs(context, threads.is_none()), &record, threads.is_some())?;
+        rounds.ceiling(&Window::new(), Figures::from([(Metric::Create, create_ms)]));
+        Ok(())
+    })
+}
+
+fn logs(context: &Context<'_>, is_bulk: bool) -> usize {
+    context.plan.scale.pick(20, 1_000, 1_000) * if is_bulk { 10 } else { 1 }
+}
+
+/// The milliseconds that it takes to make a directory with a file of `content` for each log, durably.
+pub fn plain_logs(parent: &Path, logs: usize, content: &[u8], syncs_each: bool) -> Result<f64> {
+    let started = Instant::now();
+    for log in 0..logs {
+        let directory = parent.join(format!("plain-{log}"));
+        std::fs::create_dir(&directory)?;
+        let mut file = File::create(directory.join("data"))?;
+        file.write_all(content)?;
+        if syncs_each {
+            file.sync_data()?;
+            File::open(&directory)?.sync_all()?;
+        }
+    }
+    workdir::sync(parent)?;
+    Ok(started.elapsed().as_secs_f64() * 1e3)
 }
 
 fn measure(context: &Context<'_>, threads: usize) -> Result<Figures> {
-    let logs = if context.plan.scale == Scale::Smoke { 20 } else { 1_000 };
+    let logs = logs(context, false);
     let (directory, value) = (context.new_directory()?, noise(1 << 10));
     let (subject, interrupt) = (Subject::open_many(config(&directory.join("store")), 0)?, context.interrupt);
     let create = &|thread: usize| -> Result<()> {
@@ -46,7 +78,7 @@ fn measure_bulk(context: &Context<'_>) -> Result<Figures> {
     let subject = Subject::open_many(config(&directory.join("store")), 0)?;
     context.settle()?;
     let started = Instant::now();
-    subject.create_topic(if context.plan.scale == Scale::Smoke { 200 } else { 10_000 })?;
+    subject.create_topic(logs(context, true) as u32)?;
     let create_ms = started.elapsed().as_secs_f64() * 1e3;
     subject.close()?;
     Ok(Figures::from([(Metric::Create, create_ms)]))

@@ -97,6 +97,7 @@ impl Scenario {
             CompactionUnderLoad => each(&[("capped", true), ("uncapped", false)], under_load::compaction),
             TenThousand => joint(ten_thousand::CASES.map(|case| case.name), ten_thousand::run),
             RaftLog => each(&raft_log::CASES, raft_log::run),
+            Removal => joint(removal::CASES, removal::run),
             BrokerDay => one(broker_day::CASE, broker_day::run),
             Segments => {
                 let of_size = |size: (u32, _)| joint(size.1, move |context| segments::run(context, size));

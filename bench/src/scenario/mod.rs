@@ -24,6 +24,7 @@ mod read_cold;
 mod read_tail;
 mod read_turns;
 mod recovery;
+pub mod removal;
 mod replay;
 mod round_trip;
 mod segments;
@@ -63,7 +64,9 @@ macro_rules! scenarios {
 
 scenarios! {
     BrokerDay "broker-day"
-        "The rate that 100 logs sustain with consumers, a catch-up reader, retention, compaction and orphans"
+        "The highest rate at which 100 logs hold a p99 target, with consumers, a catch-up reader, retention, compaction and orphans"
+        "the same appends alone",
+    Removal "removal" "Append latency while expired segments or orphan directories are removed, governed or not"
         "the same appends alone",
     AppendLatency "append-latency" "Latency of durable appends, one at a time"
         "a minimal log with checksums and a writer thread (none if driven); for the POSIX backend, the store on io_uring",
@@ -76,17 +79,19 @@ scenarios! {
     ManyLogs "many-logs" "One durable 4 KiB append to every log, repeated" "io_uring with a durable write per file",
     Partitions "partitions" "Durable appends to randomly chosen logs of a new store with default settings"
         "raw io_uring on one file (prewritten, or new for 256 KiB); for 10,000 logs, a store with 100",
-    CreateLogs "create-logs" "Creating 1,000 logs with one record each, or 10,000 empty ones" "none",
+    CreateLogs "create-logs" "Creating 1,000 logs with one record each, or 10,000 empty ones"
+        "a directory and a synced file for each log (empty ones share one sync)",
     Shards "shards" "64 durable appends in flight over 16 logs, on one and two shards"
         "one minimal log with checksums and group commit",
     ReadCold "read-cold" "Sequential 1 MiB reads of an uncached log" "io_uring reads with checksums",
     ReadTurns "read-turns" "One reader that takes turns over 200 uncached logs, 256 KiB from each"
         "the same reads, one log after another",
-    ReadTail "read-tail" "Single-record reads at the tail of a growing log" "none",
+    ReadTail "read-tail" "Single-record reads at the tail of a growing log" "reading as much from the page cache",
     Mixed "mixed" "Appends at full rate with a tail reader and a cold scan" "the same appends without readers",
     Recovery "recovery" "Reopening a store with a large unsealed segment after SIGKILL"
         "io_uring reads of the same file, with checksums",
-    Replay "replay" "Reopening a store with 1,000 logs and a full journal after SIGKILL" "none",
+    Replay "replay" "Reopening a store with 1,000 logs and a full journal after SIGKILL"
+        "writing as much to a synced file for each log",
     Idle "idle" "CPU and memory use of an idle store with 100 logs" "none",
     SweepUnderLoad "sweep-under-load" "Append latency while segments are deleted" "the producer alone",
     ExpireMany "expire-many" "Expiry of 10,000 small segments at once, with one producer"
@@ -146,6 +151,8 @@ pub struct Plan {
     pub directories: Option<u64>,
     /// Minimum payload per round of `partitions`.
     pub payload_bytes_min: u64,
+    /// The target of `broker-day`.
+    pub p99: Duration,
     /// Free disk space beyond what the job needs in any case.
     pub spare_bytes: u64,
 }
@@ -182,7 +189,7 @@ impl Scenario {
     pub fn is_core(self) -> bool {
         use Scenario::*;
         matches!(self, AppendLatency | AppendThroughput | ManyLogs | Partitions | ReadCold | ReadTail | Recovery | Idle)
-            || matches!(self, BrokerDay | CreateLogs | Replay)
+            || matches!(self, BrokerDay | Removal | CreateLogs | Replay)
     }
 
     /// Scenarios that build a large store for each round have fewer.

@@ -1,13 +1,16 @@
 //! read-tail: a reader at the end of a log that is being appended to, one record a read, as each becomes durable.
 //!
 //! Store: the time of each read; it always finds its record, for it is asked when the append has been answered. What the
-//! process reads from the disk meanwhile is counted by the kernel, and is to be nothing. There is no ceiling: a bare ring has no cache.
+//! process reads from the disk meanwhile is counted by the kernel, and is to be nothing. Baseline: a `pread` of as
+//! many bytes from the page cache at the same moments, which is how a log without a cache of its own serves its tail.
 
 use super::Context;
 use crate::metrics::{Figures, Metric};
 use crate::rounds::Outcome;
-use crate::subject::{Lane, Subject};
+use crate::subject::{Lane, ReadBack, Subject};
 use anyhow::Result;
+use std::fs::File;
+use std::os::unix::fs::FileExt;
 use std::sync::mpsc::{Receiver, Sender, channel};
 use std::time::{Duration, Instant};
 use strandline_measure::{Window, noise, process};
@@ -17,33 +20,46 @@ pub const CASE: &str = "1 KiB";
 const RECORD_BYTES: usize = 1 << 10;
 /// Slow enough that each append is answered before the next is due, so that appends do not wait for each other.
 const RECORDS_PER_SECOND: u32 = 2_000;
+const CACHED_RECORDS: u64 = 64;
+
+/// Reads the record at an offset.
+type Source<'a> = &'a (dyn Fn(u64) -> Result<ReadBack> + Sync);
 
 pub fn run(context: &Context<'_>) -> Result<Outcome> {
     let directory = context.new_directory()?;
     let subject = context.open(&directory)?;
     subject.warm(context.plan.spare_segments(), context.interrupt)?;
-    // No ceiling takes its half of the time.
-    let window = context.plan.window() * 2;
-    follow(context, &subject, window / 10, 0)?;
+    let window = context.plan.window();
+    let cached = directory.join("cached");
+    std::fs::write(&cached, noise(CACHED_RECORDS as usize * RECORD_BYTES))?;
+    let cached = File::open(cached)?;
+    let from_store = |next| subject.lane().read(next, RECORD_BYTES);
+    let from_page_cache = |next: u64| {
+        let mut record = vec![0; RECORD_BYTES];
+        cached.read_exact_at(&mut record, next % CACHED_RECORDS * RECORD_BYTES as u64)?;
+        Ok(ReadBack { bytes: RECORD_BYTES as u64, records: 1, next: next + 1 })
+    };
+    follow(context, &subject, window / 5, &from_store)?;
     let outcome = context.rounds(CASE, |rounds| {
-        let end = subject.lane().append(&noise(RECORD_BYTES))?;
         let before = process::disk_read_bytes();
-        let read = follow(context, &subject, window, end)?;
+        let read = follow(context, &subject, window, &from_store)?;
         let kib = (process::disk_read_bytes() - before) / 1024.0;
         rounds.store(&read, Figures::from([(Metric::DiskRead, kib)]));
+        rounds.ceiling(&follow(context, &subject, window, &from_page_cache)?, Figures::new());
         Ok(())
     })?;
     subject.close().map(|()| outcome)
 }
 
-/// Appends at the fixed rate for so long, with a reader at the end, which starts at offset `next`.
-fn follow(context: &Context<'_>, subject: &Subject, time: Duration, next: u64) -> Result<Window> {
+/// Appends at the fixed rate for so long, with a reader at the end.
+fn follow(context: &Context<'_>, subject: &Subject, time: Duration, source: Source<'_>) -> Result<Window> {
+    let next = subject.lane().append(&noise(RECORD_BYTES))?;
     let mut window = Window::new();
     let mut reads = window.helper();
     subject.timed(&mut window, |_| {
         let (tell, told) = channel();
         std::thread::scope(|scope| {
-            let reader = scope.spawn(|| read(subject.lane(), next, told, &mut reads));
+            let reader = scope.spawn(|| read(source, next, told, &mut reads));
             let appended = append(context, subject.lane(), time, &tell);
             // The reader ends when nobody can tell it of more.
             drop(tell);
@@ -73,11 +89,11 @@ fn append(context: &Context<'_>, lane: &Lane, time: Duration, tell: &Sender<u64>
 }
 
 /// Reads record by record up to each end that is told.
-fn read(lane: &Lane, mut next: u64, told: Receiver<u64>, window: &mut Window) -> Result<()> {
+fn read(source: Source<'_>, mut next: u64, told: Receiver<u64>, window: &mut Window) -> Result<()> {
     for end in told {
         while next < end {
             let started = Instant::now();
-            let read = lane.read(next, RECORD_BYTES)?;
+            let read = source(next)?;
             window.completed(started, read.records, read.bytes);
             next = read.next;
         }

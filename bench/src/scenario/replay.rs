@@ -49,6 +49,10 @@ pub fn run(context: &Context<'_>) -> Result<Outcome> {
         workdir::drop_cached(&directory)?;
         context.settle()?;
         rounds.store(&Window::new(), Part::ReplayOpener(store).run_in_child()?);
+        let (directory, content) = (context.new_directory()?, noise(bytes / logs));
+        context.settle()?;
+        let open_ms = super::create_logs::plain_logs(&directory, logs, &content, true)?;
+        rounds.ceiling(&Window::new(), Figures::from([(Metric::Open, open_ms)]));
         Ok(())
     })
 }
