@@ -185,12 +185,14 @@ impl Budget {
         if now_ns < self.period.start_ns + PERIOD_NS {
             return;
         }
-        let Period { appends, late, .. } = std::mem::take(&mut self.period);
+        let Period { start_ns, appends, late } = std::mem::take(&mut self.period);
         self.period.start_ns = now_ns;
         // A single late append says little, however few there were.
         let tolerated = (appends as f64 * (self.blameless_share() + LATE_SHARE_MAX)).max(1.5);
         let worst = Class::ALL.into_iter().max_by(|one, other| late[*one as usize].total_cmp(&late[*other as usize]));
-        self.exceeded_by = worst.filter(|_| late.iter().sum::<f64>() > tolerated);
+        // If appends stopped in the middle of the period, it is over and no news.
+        let is_current = now_ns < start_ns + 2 * PERIOD_NS;
+        self.exceeded_by = worst.filter(|_| is_current && late.iter().sum::<f64>() > tolerated);
         if let Some(class) = self.exceeded_by {
             self.exceeded_seconds[class as usize] += 1;
         }

@@ -2,7 +2,7 @@
 
 use super::*;
 use crate::config::Config;
-use crate::scheduler::observer::{Arrival, Observer};
+use crate::scheduler::observer::{Arrival, Latency, Observer, Tally};
 use crate::scheduler::{READ_RATE_MIN, lane_for};
 
 const MIB: u64 = 1 << 20;
@@ -223,6 +223,11 @@ fn stalling_discards_get_only_their_need_and_are_blamed() {
         let beside = store.settle(&mut [workers(class, 1), workers(Class::Scrub, 1)].concat());
         assert!((30..=36).contains(&beside.mib_per_second[0]), "{beside:?}");
         assert_eq!(store.exceeded_by(), Some(class));
+        // Appends stop, and only the next one reports their latency.
+        let (budget, late) = (&mut store.timeline.budget, Tally { appends: 9_999, late: 9_999, ..Tally::default() });
+        budget.note_work(class, MS);
+        budget.observe(Latency { disturbed: late, ..Latency::default() }, store.now_ns + 9 * SECOND);
+        assert_eq!(budget.exceeded_by(store.now_ns + 9 * SECOND), None);
     }
 }
 
