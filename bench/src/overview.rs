@@ -62,7 +62,7 @@ fn sustained(report: &Report) -> Option<String> {
         (format!("{rate} records/s at p99 {}", ms(p99.value)), ms(day(report, Metric::TargetP99)?.value));
     let Some(disk) = day(report, Metric::DiskP99) else {
         let percent = 100.0 * day(report, Metric::Offered)?.value / day(report, Metric::PeakRate)?.value;
-        return Some(format!("{held}, the most within {target} and {percent:.0}% of the short burst{misses} ({work})"));
+        return Some(format!("{held} (target {target}), which is {percent:.0}% of the short burst{misses} ({work})"));
     };
     let is_disk = disk.value > day(report, Metric::TargetP99)?.value;
     let cause = if is_disk { "the disk alone cannot hold it" } else { "though the disk alone holds it" };
@@ -79,14 +79,16 @@ fn left_out(report: &Report) -> Option<String> {
 /// `cases` are the governed and the naive one.
 fn removal(report: &Report, cases: &[&str], rate: Metric, unit: &str) -> Option<String> {
     let row = |case, metric| find(report, "removal", case, metric);
-    let side =
-        |case| Some(format!("{} at {} {unit}", ms(row(case, Metric::P99)?.value), thousands(row(case, rate)?.value)));
-    let alone = ms(row(cases[0], Metric::P99)?.ceiling?);
-    Some(format!("append p99 {} governed, {} naive, {alone} without removal", side(cases[0])?, side(cases[1])?))
+    let side = |case| {
+        let (p99, left_out) = (row(case, Metric::P99)?, figure(row(case, Metric::LeftOut)?.value));
+        let (ratio, rate) = (p99.ratio?, thousands(row(case, rate)?.value));
+        Some(format!("{} ({ratio:.1} x alone; {rate} {unit}; {left_out}% left out)", ms(p99.value)))
+    };
+    Some(format!("append p99 governed {}, naive {}", side(cases[0])?, side(cases[1])?))
 }
 
-/// The resource that was nearest to saturation. Group commit always
-/// keeps a flush in flight, so flushes are the limit if nothing else is.
+/// The resource that was nearest to saturation. Group commit always keeps a flush in flight, so flushes are the limit
+/// if nothing else is.
 fn limit(report: &Report) -> Option<String> {
     let value = |metric| Some(day(report, metric)?.value);
     let (shard, throttled) = (value(Metric::ShardCpu)?, value(Metric::Throttled)?);
@@ -171,7 +173,7 @@ mod tests {
         let [(_, busy), (_, steady), (_, peak)] = &day_with(2_500.0, 0.0, None)[..] else { panic!("three lines") };
         assert!(peak.starts_with("200,000 records/s at p99 0.90 ms"), "{peak}");
         assert!(steady.starts_with("100,000 records/s at p99 1.00 ms ("), "{steady}");
-        assert!(busy.starts_with("100,000 records/s at p99 2.50 ms, the most within 10.0 ms and 50% of"), "{busy}");
+        assert!(busy.starts_with("100,000 records/s at p99 2.50 ms (target 10.0 ms), which is 50% of"), "{busy}");
         for (disk_us, cause) in
             [(2e4, "the disk alone cannot hold it, at p99 20.0 ms"), (1e3, "though the disk alone holds it")]
         {

@@ -27,8 +27,8 @@ pub struct Window {
     pauses: Option<Pauses>,
     /// The ends and latencies of operations that are not yet checked against them.
     held: VecDeque<(Instant, Duration)>,
-    /// Operations whose latency is left out because they met a pause.
-    pub left_out: u64,
+    /// The latencies of operations that met one.
+    paused: Option<Histogram<u64>>,
     /// Records transferred.
     pub records: u64,
     /// Payload bytes transferred.
@@ -54,11 +54,12 @@ impl Window {
     /// An empty window whose memory does not grow with time.
     pub fn without_series() -> Window {
         let (latency, resumed, elapsed, cpu) = (latencies(), Instant::now(), Duration::ZERO, Duration::ZERO);
-        let (series, pauses, held, [left_out, records, bytes, commits, enters]) = Default::default();
-        Window { latency, series, resumed, elapsed, cpu, pauses, held, left_out, records, bytes, commits, enters }
+        let (series, pauses, held, paused, [records, bytes, commits, enters]) = Default::default();
+        Window { latency, series, resumed, elapsed, cpu, pauses, held, paused, records, bytes, commits, enters }
     }
 
-    /// Leaves out the latency of operations that meet one of `pauses` during [`Window::timed`].
+    /// Leaves out the latency of operations that meet one of `pauses` during [`Window::timed`]. If most do, the rest
+    /// say little, and none is left out.
     pub fn leave_out(&mut self, pauses: &Pauses) {
         self.pauses = Some(pauses.clone());
     }
@@ -76,6 +77,9 @@ impl Window {
         let result = work(self);
         let ended = Instant::now();
         self.release_held(usize::MAX);
+        if let Some(paused) = self.paused.take_if(|paused| paused.len() > self.latency.len()) {
+            self.latency.add(paused).expect("all windows have the same bounds");
+        }
         self.elapsed += ended - started;
         self.cpu += cpu_time().saturating_sub(cpu);
         result
@@ -115,16 +119,20 @@ impl Window {
         for _ in 0..count {
             let Some((end, latency)) = self.held.pop_front() else { break };
             if pauses.iter().any(|pause| pause.start < end && end - latency < pause.end) {
-                self.left_out += 1;
+                self.paused.get_or_insert_with(latencies).saturating_record(latency.as_nanos() as u64);
             } else {
                 self.record(end, latency);
             }
         }
     }
 
+    fn left_out(&self) -> u64 {
+        self.paused.as_ref().map_or(0, Histogram::len)
+    }
+
     /// The share of operations that were left out, in percent.
     pub fn left_out_percent(&self) -> f64 {
-        100.0 * self.left_out as f64 / (self.left_out + self.latency.len()).max(1) as f64
+        100.0 * self.left_out() as f64 / (self.left_out() + self.latency.len()).max(1) as f64
     }
 
     fn record(&mut self, end: Instant, latency: Duration) {
@@ -162,7 +170,7 @@ impl Window {
 
     /// The time series, in records rather than operations so that both sides compare.
     pub fn slices(&self) -> Vec<Slice> {
-        let records_per_operation = self.records as f64 / (self.latency.len() + self.left_out).max(1) as f64;
+        let records_per_operation = self.records as f64 / (self.latency.len() + self.left_out()).max(1) as f64;
         let in_records = |slice: Slice| Slice { per_second: slice.per_second * records_per_operation, ..slice };
         self.series.iter().flat_map(|series| series.slices(self.elapsed)).map(in_records).collect()
     }
@@ -218,7 +226,19 @@ mod tests {
             }
             Ok(())
         });
-        assert_eq!((timed, window.left_out, window.latency().len()), (Ok(()), 24, 976));
+        assert_eq!((timed, window.left_out(), window.latency().len()), (Ok(()), 24, 976));
+    }
+
+    #[test]
+    fn a_window_that_is_mostly_paused_keeps_all_its_latencies() {
+        let (pauses, mut window, start) = (Pauses::default(), Window::new(), Instant::now());
+        pauses.add(start..start + Duration::from_secs(9));
+        window.leave_out(&pauses);
+        let timed: Result<(), ()> = window.timed(|window| {
+            window.took_until(start + Duration::from_secs(2), Duration::from_secs(1));
+            Ok(())
+        });
+        assert_eq!((timed, window.left_out(), window.latency().len()), (Ok(()), 0, 1));
     }
 
     #[test]
