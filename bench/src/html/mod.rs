@@ -2,7 +2,7 @@
 
 mod growth;
 mod latency;
-mod load;
+pub mod load;
 mod series;
 
 use crate::overview;

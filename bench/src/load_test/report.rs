@@ -1,17 +1,14 @@
 //! The load test's results as text, JSON and a page with p99 against rate.
 
 use super::LoadTest;
+use crate::html::load::{self, Series};
 use crate::limits::{Limit, backend_line};
 use crate::search::Variant;
 use maud::{DOCTYPE, PreEscaped, html};
 use serde::Serialize;
 use std::fmt;
-use strandline_chart::{Drawing, Line, Scale};
 use strandline_measure::Host;
 use strandline_measure::table::{figure, thousands};
-
-/// The style of each variant's line.
-const CLASSES: [&str; 4] = ["store", "store b", "store c", "store d"];
 
 /// Durable writes to one file with group commit, at a rate that the store did not sustain.
 #[derive(Serialize)]
@@ -55,21 +52,14 @@ impl Report {
     }
 
     pub fn page(&self) -> String {
-        let points = || self.variants.iter().flat_map(|variant| &variant.points);
-        let across = Scale::from_zero(points().map(|point| point.rate));
-        let up = Scale::logarithmic(points().map(|point| point.p99_ms).chain([self.target_p99_ms]));
-        let lines = self.variants.iter().zip(CLASSES).map(|(variant, class)| {
+        let series = Vec::from_iter(self.variants.iter().map(|variant| {
             // The legend has space for the value only, and takes static text.
             let name = variant.name.split_once('=').map_or(&*variant.name, |(_, value)| value).to_owned().leak();
-            let points = variant.points.iter().map(|point| Some((across.place(point.rate), up.place(point.p99_ms))));
-            Line { class, name, points: points.collect(), marked: true }
-        });
-        let target = [0.0, 1.0].map(|edge| Some((edge, up.place(self.target_p99_ms)))).to_vec();
-        let lines = lines.chain([Line { class: "ceiling", name: "target", points: target, marked: false }]).collect();
+            Series { name, points: &variant.points, ms: |point| point.p99_ms }
+        }));
         let compared = self.variants.first().and_then(|variant| variant.name.split_once('='));
         let by_setting = compared.map(|(setting, _)| format!(", by {setting}")).unwrap_or_default();
         let caption = format!("Append p99 in ms against records per second{by_setting}");
-        let chart = Drawing { class: "load", caption: &caption, across: across.marks(), up, turns: Vec::new(), lines };
         html! {
             (DOCTYPE)
             html lang="en" {
@@ -80,7 +70,7 @@ impl Report {
                     @if let Some(backend) = self.host.capabilities["backend"].as_str() { p.facts { (backend_line(backend)) } }
                     @for limit in &self.limits { p.warning { (limit) } }
                     pre { (self) }
-                    (chart.draw())
+                    (load::chart(&caption, self.target_p99_ms, &series))
                     @for variant in &self.variants {
                         h2 { (variant.name) }
                         pre { @for point in &variant.points { (point) "\n" } }
