@@ -96,6 +96,9 @@ impl Verb {
     }
 }
 
+/// Ends the path of an error for which `ENOSPC` means this.
+pub(crate) const NO_INODES: &str = " (the file system has no free inodes)";
+
 /// A failed disk operation.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("{}", self.message())]
@@ -137,6 +140,7 @@ impl DiskError {
     pub fn remedy(&self) -> &'static str {
         match self.errno {
             Errno::NOKEY | Errno::KEYREJECTED => "check encryption.key_file",
+            Errno::NOSPC if self.path.ends_with(NO_INODES) => "delete files to free inodes (`df -i`)",
             Errno::NOSPC => "free space",
             Errno::DQUOT => "free space or raise the quota",
             Errno::FBIG => "raise the limit on the size of files (RLIMIT_FSIZE: `ulimit -f`, LimitFSIZE=)",

@@ -74,19 +74,32 @@ pub struct File {
     length: u64,
     direct: bool,
     read_only: bool,
+    allocated: u64,
 }
 
 impl File {
     /// Creates a handle. The backend assigns `number` and gets it back through `handles` after the last drop.
     #[must_use]
     pub fn new(number: u32, path: Arc<str>, length: u64, direct: bool, handles: &Handles) -> File {
-        File { held: Held::new(number, path, handles), length, direct, read_only: false }
+        File { held: Held::new(number, path, handles), length, direct, read_only: false, allocated: 0 }
     }
 
     /// Marks the handle read-only.
     #[must_use]
     pub fn only_to_read(self) -> File {
         File { read_only: true, ..self }
+    }
+
+    /// A handle through which [`Operation::Allocate`](crate::Operation::Allocate) skips the first `bytes`, which are
+    /// allocated already. XFS needs free space for the whole range of a request.
+    #[must_use]
+    pub fn allocated_up_to(&self, bytes: u64) -> File {
+        File { allocated: bytes, ..self.clone() }
+    }
+
+    /// Where an allocation up to `length` starts. The range is never empty.
+    pub(crate) fn allocation_start(&self, length: u64) -> u64 {
+        self.allocated.min(length.saturating_sub(1))
     }
 
     /// The handle number assigned by the backend.

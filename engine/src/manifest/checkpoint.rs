@@ -46,7 +46,7 @@ impl<D: Disk> CheckpointWriter<D> {
     async fn extend(&self, copies: &Copies, bytes: u64) -> Result<(), DiskError> {
         for file in copies.files() {
             // One copy at a time, so that a power cut cannot empty both.
-            files::grow_durably(&self.disk, file, 2 * bytes).await?;
+            files::grow_durably(&self.disk, &file.allocated_up_to(bytes), 2 * bytes).await?;
         }
         let mut at = Position(bytes);
         while at.0 < 2 * bytes {

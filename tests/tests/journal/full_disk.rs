@@ -93,3 +93,21 @@ fn a_footer_that_does_not_fit_does_not_fail_a_close() {
     sim.machine.close().expect("a clean close");
     sim.reopen(sim.power_cut()).check().expect("all records");
 }
+
+#[test]
+fn a_large_segment_grows_until_the_disk_is_at_its_threshold() {
+    let world = world();
+    world.reserve_whole_ranges();
+    world.set_capacity(8 << 20);
+    let hard = 512 << 10;
+    let config = strandline::Config {
+        segment_bytes: 64 << 20,
+        free_soft_bytes: Some(hard),
+        free_hard_bytes: Some(hard),
+        ..config()
+    };
+    let mut sim = Sim::open(world, tight(config), vec![History::default()]);
+    while sim.append(0, 15_000).is_ok() {}
+    assert!(sim.world.free_bytes() < hard + hard / 4, "{} bytes are free", sim.world.free_bytes());
+    sim.assert_durable();
+}

@@ -171,6 +171,15 @@ impl Base {
                 .slots
                 .with(token, |operation| (operation.verb(), operation.path(), self.file_size.meant(operation, errno)));
             let (verb, path, errno) = about.unwrap_or_else(|| (Verb::Turn, self.root.path().clone(), errno));
+            let lacks_inodes = || {
+                rustix::fs::fstatvfs(self.lock.directory()).is_ok_and(|found| found.f_files > 0 && found.f_favail == 0)
+            };
+            if errno == Errno::NOSPC
+                && matches!(verb, Verb::Open | Verb::CreateDirectory | Verb::Link)
+                && lacks_inodes()
+            {
+                return DiskError::new(verb, format!("{path}{}", crate::error::NO_INODES), errno);
+            }
             DiskError::new(verb, path, errno)
         });
         self.slots.finish(token, result);

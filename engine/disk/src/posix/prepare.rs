@@ -34,7 +34,8 @@ pub(super) fn prepare(operation: &mut Operation, held: &Numbers<Held>, direct: b
         // What else a barrier covers is the file system's doing; where it does none of it, the report forbids barriers.
         Operation::Sync { file } | Operation::Barrier { file } => Call::SyncData { file: of_file(file)? },
         Operation::Allocate { file, length } => {
-            Call::Allocate { file: of_file(file)?, mode: FallocateFlags::empty(), from: 0, length: *length }
+            let from = file.allocation_start(*length);
+            Call::Allocate { file: of_file(file)?, mode: FallocateFlags::empty(), from, length: *length - from }
         }
         Operation::WriteZeroes { file, from, length } => {
             let mode = FallocateFlags::from_bits_retain(WRITE_ZEROES);

@@ -16,7 +16,7 @@ pub(super) enum Effect {
     Read { file: Inode, position: u64, length: usize, direct: bool },
     Sync { file: Inode, direct: bool },
     Barrier { file: Inode, direct: bool },
-    Allocate { file: Inode, length: u64 },
+    Allocate { file: Inode, from: u64, length: u64 },
     WriteZeroes { file: Inode, from: u64, length: u64 },
     Truncate { file: Inode, length: u64 },
     Open { at: Place, how: OpenFile, access: Access },

@@ -141,9 +141,9 @@ impl File {
         pieces(position, length).filter(|piece| !self.blocks.get(piece.block).is_some_and(Block::is_allocated)).count()
     }
 
-    /// Preallocates `0..length` and makes the file at least so long.
-    pub(super) fn allocate(&mut self, sequence: u64, length: u64) {
-        for block in 0..length.div_ceil(BLOCK as u64) as usize {
+    /// Preallocates `from..length` and makes the file at least so long.
+    pub(super) fn allocate(&mut self, sequence: u64, from: u64, length: u64) {
+        for block in from as usize / BLOCK..length.div_ceil(BLOCK as u64) as usize {
             self.block(block).allocate(sequence);
             self.note(block);
         }

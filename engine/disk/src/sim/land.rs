@@ -74,7 +74,7 @@ impl World {
                 }
                 Ok(answer)
             }
-            Effect::Allocate { file, length } => self.land_allocate(*file, *length),
+            Effect::Allocate { file, from, length } => self.land_allocate(*file, *from, *length),
             Effect::WriteZeroes { file, from, length } => self.land_write_zeroes(*file, *from, *length),
             Effect::Truncate { length, .. } if *length > FILE_BYTES_MAX => Err(Errno::FBIG),
             Effect::Truncate { file, length } => {
@@ -263,16 +263,18 @@ impl World {
         files.into_iter().for_each(|file| self.file(file).drop_dirty(!direct));
     }
 
-    fn land_allocate(&mut self, file: Inode, length: u64) -> Result<Answer, Errno> {
+    fn land_allocate(&mut self, file: Inode, from: u64, length: u64) -> Result<Answer, Errno> {
         if length > FILE_BYTES_MAX {
             return Err(Errno::FBIG);
         }
-        let needed = self.file(file).holes(0, length as usize) * BLOCK;
+        let bytes = (length - from) as usize;
+        let needed = self.file(file).holes(from, bytes) * BLOCK;
+        let needed = if self.options.reserves_whole_ranges { needed.max(bytes) } else { needed };
         if needed as u64 > self.free_bytes() {
             return Err(Errno::NOSPC);
         }
         let sequence = self.tick();
-        self.file(file).allocate(sequence, length);
+        self.file(file).allocate(sequence, from, length);
         Ok(Answer::Done)
     }
 

@@ -349,7 +349,9 @@ fn effect_of(operation: &Operation, world: &World, disk: u32) -> Effect {
         }
         Operation::Sync { file: handle } => Effect::Sync { file: file(handle), direct: handle.is_direct() },
         Operation::Barrier { file: handle } => Effect::Barrier { file: file(handle), direct: handle.is_direct() },
-        Operation::Allocate { file: handle, length } => Effect::Allocate { file: file(handle), length: *length },
+        Operation::Allocate { file: handle, length } => {
+            Effect::Allocate { file: file(handle), from: handle.allocation_start(*length), length: *length }
+        }
         Operation::WriteZeroes { file: handle, from, length } => {
             Effect::WriteZeroes { file: file(handle), from: from.0, length: *length }
         }

@@ -34,6 +34,7 @@ pub(super) struct Handle {
 pub(super) struct Options {
     pub(super) capacity: u64,
     pub(super) copy_on_write: bool,
+    pub(super) reserves_whole_ranges: bool,
     pub(super) direct: bool,
     pub(super) barrier_works: bool,
     pub(super) write_through: bool,
@@ -80,6 +81,7 @@ impl SimWorld {
         let options = Options {
             capacity: u64::MAX,
             copy_on_write: false,
+            reserves_whole_ranges: false,
             write_zeroes: false,
             direct: true,
             barrier_works: true,
@@ -240,6 +242,11 @@ impl SimWorld {
     /// Makes disks opened from now on report a drive without a volatile cache. Crashes lose as much as before.
     pub fn report_write_through(&self) {
         self.0.borrow_mut().options.write_through = true;
+    }
+
+    /// Makes an allocation need free space even for the blocks of its range that the file has, as on XFS.
+    pub fn reserve_whole_ranges(&self) {
+        self.0.borrow_mut().options.reserves_whole_ranges = true;
     }
 
     /// Allows concurrent writes to the same block, which otherwise panic as a contract violation.

@@ -85,7 +85,10 @@ fn entry(operation: &mut Operation, token: Token, parts: Parts<'_>) -> Result<En
         Operation::Sync { file } | Operation::Barrier { file } => {
             on_file(at, file, |fd| opcode::Fsync::new(fd).flags(FsyncFlags::DATASYNC).build())?
         }
-        Operation::Allocate { file, length } => on_file(at, file, |fd| opcode::Fallocate::new(fd, *length).build())?,
+        Operation::Allocate { file, length } => {
+            let from = file.allocation_start(*length);
+            on_file(at, file, |fd| opcode::Fallocate::new(fd, *length - from).offset(from).build())?
+        }
         Operation::WriteZeroes { file, from, length } => on_file(at, file, |fd| {
             opcode::Fallocate::new(fd, *length).offset(from.0).mode(WRITE_ZEROES as i32).build()
         })?,

@@ -71,6 +71,7 @@ impl Segments {
             (active.uid, active.size, active.allocated(), active.staged_end().plus(length).0);
         // A sparse copy can hold more than it has allocated, and a mark may follow.
         let kept = allocated.max(active.staged_end().block_ceiling(BLOCK).plus(BLOCK).0).min(size);
+        let from = allocated.min(active.staged_end().block_floor(BLOCK).0);
         let file = file_cache::open_active(&env, active);
         segments.set_growth(Growth::Running);
         let grow = async move {
@@ -83,7 +84,7 @@ impl Segments {
             }
             let wanted = (end + step.min(share_of(free - hard, logs))) / BLOCK as u64 * BLOCK as u64;
             let bytes = wanted.max(least_for(end)).max(allocated + BLOCK as u64).min(size);
-            files::grow_or_undo(&env.disk, &file, kept, bytes).await.map(|()| bytes)
+            files::grow_or_undo(&env.disk, &file.allocated_up_to(from), kept, bytes).await.map(|()| bytes)
         };
         self.spawn(core, number, async move { SegmentCompletion::Grown(uid, grow.await) });
     }
