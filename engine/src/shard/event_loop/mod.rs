@@ -61,6 +61,13 @@ impl<D: Disk> Shard<D> {
         }
     }
 
+    /// Panics if state that is kept consistent by hand is not.
+    #[cfg(feature = "simulation")]
+    pub fn check_invariants(&self) {
+        self.core.logs.check_invariants();
+        self.writer.check_invariants(&self.core.logs);
+    }
+
     /// A turn without its wait.
     pub(crate) fn advance(&mut self) -> Turned {
         self.core.cx.tick();

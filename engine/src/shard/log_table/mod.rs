@@ -235,6 +235,22 @@ impl LogTable {
         freed
     }
 
+    #[cfg(feature = "simulation")]
+    pub fn check_invariants(&self) {
+        for (number, Slot { log, scheduled }) in self.numbers().zip(&self.slots) {
+            let queued = self.ready.iter().filter(|ready| **ready == number).count();
+            assert_eq!(queued, usize::from(*scheduled), "log {} is not queued as marked", number.0);
+            let Some(log) = log else { continue };
+            let is_named = self.numbers.get(&log.id) == Some(&number);
+            let is_deleted = self.deleted.iter().any(|(deleted, _)| *deleted == number);
+            assert!(is_named != is_deleted, "{} must be either named or awaiting its release", log.id);
+            assert!(is_named || log.meta.is_deleted(), "{} has lost its name", log.id);
+            let bounds = log.shared.bounds();
+            assert!(bounds.end <= log.appends.durable_end(), "{} shows records that are not durable", log.id);
+        }
+        assert!(self.numbers.values().all(|number| self.slots[number.0].log.is_some()), "a named log was freed");
+    }
+
     fn has_work(&self, number: LogNumber) -> bool {
         let Log { appends, gate, .. } = &self[number];
         let writes = appends.has_queued() || appends.has_waiters() || appends.has_io() || appends.expects_flush();

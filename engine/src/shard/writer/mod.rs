@@ -150,6 +150,12 @@ impl Writer {
             write_back_ns.min(self.journal.maintain(core, &self.mailbox, self.write_back.backlogs(), last_commit_ns));
     }
 
+    #[cfg(feature = "simulation")]
+    pub fn check_invariants(&self, logs: &LogTable) {
+        self.journal.check_invariants();
+        self.write_back.check_invariants(logs, self.journal.header().map(|header| header.tail));
+    }
+
     pub fn has_background_work(&self) -> bool {
         self.write_back.has_work()
     }

@@ -354,7 +354,7 @@ impl Running {
     /// What its ring answered.
     pub fn turn_shard(&mut self, place: usize) -> Result<Turned, DiskError> {
         match self.shards.get_mut(place) {
-            Some(Some(shard)) => shard.turn(),
+            Some(Some(shard)) => shard.turn().inspect(|_| shard.check_invariants()),
             Some(None) => Ok(Turned::Closed),
             None => self.turn_remover(),
         }

@@ -338,6 +338,20 @@ impl Journal {
         Some((frame, self.failure.clone().map_or(Ok(()), Err)))
     }
 
+    #[cfg(feature = "simulation")]
+    pub fn check_invariants(&self) {
+        let ends = self.in_flight.iter().map(|frame| frame.end);
+        assert!([self.completed].into_iter().chain(ends).chain([self.head]).is_sorted(), "frames are out of order");
+        let unanswered = self.in_flight.iter().filter(|frame| !frame.is_written && frame.result.is_none());
+        assert_eq!(self.writing, unanswered.count(), "the frames being written are miscounted");
+        assert!(self.open.members.is_empty() || self.open.buffer.is_some(), "the open frame has no buffer");
+        let queued = self.ends.is_queued.iter().filter(|is_queued| **is_queued);
+        assert_eq!(self.ends.queue.len(), queued.count(), "the pending durable ends are miscounted");
+        if let Some(header) = self.header().filter(|_| self.failure.is_none()) {
+            assert!(self.head <= header.tail + header.capacity, "the head has overwritten the tail");
+        }
+    }
+
     fn fail(&mut self, error: DiskError) {
         tracing::error!(%error, "cannot write the journal; appends go straight to their segments");
         self.failure = self.failure.take().filter(|first| !first.is_without_room()).or(Some(error));

@@ -3,6 +3,8 @@
 //! A backlog stays in memory or in the spill file until its segment is synced, so a failure loses nothing and needs no second sync.
 
 mod failure;
+#[cfg(feature = "simulation")]
+mod invariants;
 mod job;
 mod pages;
 mod schedule;
