@@ -1,7 +1,10 @@
 //! Fields: a policy as it comes over a wire or in a request, a map from names to numbers, texts and null. One set of checks for every
 //! surface. Nothing is guessed: what is not exactly right is refused, and the refusal names the field, its value and what to change.
 
-use super::{Bound, Cleanup, FORMAT_3_LEVEL, Policy, RATIO_MAX, RULES_FIELD, Ratio, TIERING_FIELDS, rules, tiering};
+use super::{
+    Bound, Cleanup, FORMAT_3_LEVEL, FORMAT_4_LEVEL, Policy, RATIO_MAX, RULES_FIELD, Ratio, TIERING_FIELDS, rules,
+    tiering,
+};
 use serde::de::{Deserialize, Deserializer, IgnoredAny, MapAccess, SeqAccess, Visitor};
 use serde::ser::{Serialize, SerializeMap, Serializer};
 use std::fmt;
@@ -40,7 +43,7 @@ const OWN: [(&str, u32); 8] = [
 ];
 
 fn own_fields<'a>() -> impl Iterator<Item = (&'a str, u32)> {
-    OWN.into_iter().chain(TIERING_FIELDS.map(|name| (name, FORMAT_3_LEVEL))).chain([(RULES_FIELD, FORMAT_3_LEVEL)])
+    OWN.into_iter().chain(TIERING_FIELDS.map(|name| (name, FORMAT_3_LEVEL))).chain([(RULES_FIELD, FORMAT_4_LEVEL)])
 }
 
 /// Whether `name` is a built-in policy field other than the [`TIERING_FIELDS`].
@@ -240,7 +243,7 @@ impl Fields {
         for (place, (name, value)) in self.0.iter().enumerate() {
             let is_host = vocabulary.host_fields.contains(name);
             // Applications could declare the names of the tiering fields before those existed.
-            let own = own_fields().find(|(own, level)| own == name && !(is_host && *level == FORMAT_3_LEVEL));
+            let own = own_fields().find(|(own, level)| own == name && !(is_host && *level >= FORMAT_3_LEVEL));
             let field = || shown(name);
             if own.is_none() && !is_host {
                 let known = known(vocabulary);

@@ -23,8 +23,10 @@ pub const COMPACTION_LEVEL: u32 = 2;
 pub const JOURNAL_LEVEL: u32 = 3;
 /// The lowest field level of format 3, which has tiered storage.
 pub const FORMAT_3_LEVEL: u32 = 4;
+/// The lowest field level of format 4, which has the policy field `retention.rules`.
+pub const FORMAT_4_LEVEL: u32 = 5;
 /// This release's field level.
-pub const FIELD_LEVEL: u32 = 4;
+pub const FIELD_LEVEL: u32 = 5;
 
 /// This release's binding level.
 pub const BINDING_LEVEL: u32 = 1;

@@ -55,3 +55,31 @@ fn a_crash_at_any_turn_of_an_upgrade_under_load_loses_nothing() {
         }
     }
 }
+
+#[test]
+fn kafkas_rules_wait_for_format_4_unless_the_store_has_them() {
+    use strandline::format::manifest::{Edit, PolicyEdit};
+    use strandline::policy::{FORMAT_3_LEVEL, Policy, RetentionRules};
+    let policy = Policy::default().with_rules(RetentionRules::Kafka);
+    let change = |sim: &mut Sim, change| {
+        let (queue, (answer, changed)) = (sim.machine.running().queues[0].clone(), strandline::pending::pair());
+        let admitted = queue.admit(Class::Control).expect("admitted");
+        queue.push(Command::Policy(PolicyAsked { change, actor: "test".into(), answer, admitted }));
+        sim.wait(changed).map(drop).map_err(|error| error.code())
+    };
+    let define = || PolicyChange::Define { name: "p".into(), fields: policy.clone().into() };
+    let open = || Sim::open(store_at(FORMAT_3_LEVEL), tight(Config { audit_bytes: 64 << 10, ..config() }), Vec::new());
+
+    let mut sim = open();
+    assert_eq!(change(&mut sim, define()), Err("unsupported_policy_field"));
+    change(&mut sim, PolicyChange::Finalize { gate: Gate::Definitions }).expect("finalized");
+    assert_eq!(change(&mut sim, define()), Ok(()));
+
+    let mut sim = open();
+    let entries =
+        vec![strandline::format::entry::Entry::Edit(Edit::Policy(PolicyEdit::Global { policy: policy.clone() }))];
+    let (queue, (answer, committed)) = (sim.machine.running().queues[0].clone(), strandline::pending::pair());
+    queue.push(Command::Commit { entries, answer, admitted: queue.admit(Class::Control).expect("admitted") });
+    sim.wait(committed).expect("as the previous release stored it");
+    assert_eq!(change(&mut sim, define()), Ok(()));
+}

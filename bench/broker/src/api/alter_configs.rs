@@ -210,7 +210,7 @@ pub(super) fn read<'a>(
             return Err(refused(said(), format!("{name} needs a bucket: start the broker with remote.url")));
         }
         // A store that older releases can open has no such field, and uploads nothing.
-        if sets_remote("false") && desk.stored().levels != strandline::policy::Levels::CURRENT {
+        if sets_remote("false") && desk.stored().levels.fields < strandline::policy::FORMAT_3_LEVEL {
             continue;
         }
         // A configuration with many fields of its own leaves none to store these in.
@@ -218,7 +218,7 @@ pub(super) fn read<'a>(
         if !can_store && matches!(&change, Change::Set(value) if inert_configs::accepts(name, value.trim())) {
             continue;
         }
-        let can_store = can_store && desk.stored().levels == strandline::policy::Levels::CURRENT;
+        let can_store = can_store && desk.stored().levels.fields >= strandline::policy::FORMAT_3_LEVEL;
         let change = if !can_store && settings::is_unset(name, &change) { &Change::Delete } else { &change };
         fields = settings::changed(fields, name, change, now).map_err(|error| {
             let fixed = inert_configs::fixed_value(name)

@@ -11,8 +11,8 @@ use crate::id::Topic;
 use crate::manifest::PublishedPolicies;
 use crate::pending::pair;
 use crate::policy::{
-    BINDING_LEVEL, Cleanup, DEFINITION_LEVEL, FieldError, Fields, POLICIES_MAX, Policies, Policy, PolicyName,
-    Vocabulary,
+    BINDING_LEVEL, Cleanup, DEFINITION_LEVEL, FORMAT_4_LEVEL, FieldError, Fields, POLICIES_MAX, Policies, Policy,
+    PolicyName, RULES_FIELD, Vocabulary,
 };
 use crate::shard::context::{Context, Env};
 use crate::shard::protocol::{Changed, Class, Command, Noted, PolicyAsked, PolicyChange};
@@ -236,7 +236,13 @@ impl<D: Disk> PolicyWorker<D> {
 
 /// Validates fields against the store's and the application's rules.
 pub(crate) fn policy_of(config: &CheckedConfig, now: &Policies, fields: &Fields) -> Result<Policy, PolicyError> {
-    let policy = fields.policy(Vocabulary { host_fields: &config.host_fields, level: now.levels.fields })?;
+    let parse = |level| fields.policy(Vocabulary { host_fields: &config.host_fields, level });
+    let policy = match parse(now.levels.fields) {
+        Err(FieldError::Unsupported { field, .. }) if field == RULES_FIELD && now.has_unprotected_rules() => {
+            parse(FORMAT_4_LEVEL)
+        }
+        parsed => parsed,
+    }?;
     for (field, value) in policy.host.iter().filter_map(|(field, value)| Some((field, value.as_ref()?))) {
         if let Some(rule) = config.field_rule.as_ref().filter(|_| config.host_fields.contains(field)) {
             let refused = |reason| FieldError::Host { field: field.clone(), value: value.clone(), reason };

@@ -66,7 +66,7 @@ impl Desk {
 
     pub(super) fn finalize(&self, actor: &str) -> Result<Done, OpsError> {
         let changed = self.store.policies().finalize(Gate::Bindings, actor)?;
-        let message = "upgrade finalized: older releases can no longer open this store, which now uses format 3";
+        let message = "upgrade finalized: older releases can no longer open this store, which now uses format 4";
         Ok(done(message.to_owned(), changed.unaudited))
     }
 }

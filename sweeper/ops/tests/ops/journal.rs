@@ -179,7 +179,7 @@ fn a_released_store_is_maintained_at_format_1_until_it_is_finalized() {
     assert!(is_advised());
     for words in [["upgrade", "--help"], ["upgrade", "--finalize"]] {
         let output = place.run(&words);
-        assert!(output.code == 0 && output.out.contains("format 3"), "{}{}", output.out, output.err);
+        assert!(output.code == 0 && output.out.contains("format 4"), "{}{}", output.out, output.err);
     }
     assert!(!is_advised());
     for place in [&place, &restored(&root, "after")] {
