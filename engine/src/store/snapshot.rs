@@ -43,7 +43,8 @@ impl Store {
     /// The store never changes or deletes a snapshot. Audited under `actor`.
     ///
     /// A log that cannot be linked is listed in [`Snapshot::left_out`]. One that has failed, or has a segment that is
-    /// unreadable or lacks a footer, is included up to that point and listed in [`Snapshot::cut_short`].
+    /// unreadable or lacks a footer, is included up to that point and listed in [`Snapshot::cut_short`]. If its oldest
+    /// segments are unreadable, the copy starts after them.
     ///
     /// # Errors
     /// [`SnapshotError`]. A partial snapshot may remain, without its marker file.

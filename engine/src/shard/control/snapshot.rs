@@ -4,7 +4,7 @@ use super::runner::{Blocks, Outcome, Reply, Runner};
 use crate::error::VerbError;
 use crate::format::remote_entry::Tier;
 use crate::format::segment::DATA_START;
-use crate::id::Seq;
+use crate::id::{Offset, Seq};
 use crate::layout;
 use crate::log::Log;
 use crate::manifest::segment_map::SegmentMap;
@@ -14,6 +14,7 @@ use crate::segment::closed::Closed;
 use crate::shard::catalog::snapshot::open_snapshot;
 use crate::shard::context::descriptors::Descriptors;
 use crate::shard::protocol::{Linked, Verdict};
+use std::ops::Range;
 use strandline_disk::{Directory, Disk, DiskError, Name, transfer};
 
 impl<D: Disk> Runner<'_, D> {
@@ -22,17 +23,19 @@ impl<D: Disk> Runner<'_, D> {
         let ((closed, stopped_by), env) = (self.linkable(), self.core.cx.env());
         let Log { meta, shared, appends, next, gate, .. } = self.log_mut();
         gate.set_linking(true);
-        let end = closed.last().map_or(meta.start(), |last| last.end);
-        let (has_more, cleaned) = (end < appends.written_end(), meta.cleaned().map(|cleaned| cleaned.below(end)));
+        let written_end = appends.written_end();
         let last_seq = next.seq().and_then(|next| next.get().checked_sub(1)).and_then(Seq::new);
-        let mut replica = shared.replica.with(|replica| replica.clone());
-        replica.truncate(end);
-        let (start, epoch, fence) = (meta.start(), meta.epoch(), meta.fence());
+        let replica = shared.replica.with(|replica| replica.clone());
+        let (start, epoch, fence, cleaned) = (meta.start(), meta.epoch(), meta.fence(), meta.cleaned());
+        let mut record = LogRecord { start, epoch, fence, last_seq, replica, ..LogRecord::default() };
         self.spawn(Blocks::Operations, async move {
-            let linked = link_all(&env.disk, &env.descriptors, &snapshot, &closed).await.map(|segments| {
-                let record =
-                    LogRecord { segments, start, epoch, fence, cleaned, last_seq, replica, ..LogRecord::default() };
-                Linked { record, end, stopped_by, has_more }
+            let linked = link_all(&env.disk, &env.descriptors, &snapshot, &closed).await.map(|run| {
+                let Range { start: base, end } = run.offsets.unwrap_or(start..start);
+                record.segments = run.segments;
+                record.start = start.max(base);
+                record.cleaned = cleaned.map(|cleaned| cleaned.below(end));
+                record.replica.truncate(end);
+                Linked { record, end, stopped_by: run.unreadable.or(stopped_by), has_more: end < written_end }
             });
             Outcome::Linked(linked, answer)
         });
@@ -66,23 +69,49 @@ impl<D: Disk> Runner<'_, D> {
     }
 }
 
-async fn link_all<D: Disk>(
-    disk: &D,
-    descriptors: &Descriptors,
-    snapshot: &Name,
-    closed: &[Closed],
-) -> Verdict<SegmentMap> {
-    // The snapshot directory and its parent, both segment directories, and the file.
-    let _permit = descriptors.reserve(5).await?;
-    let (place, mut segments) = (open_snapshot(disk, snapshot).await?, SegmentMap::default());
-    for closed in closed {
-        segments.insert(closed.id.seq, link_one(disk, &place, closed).await?);
-    }
-    Ok(segments)
+/// The segments that were linked.
+#[derive(Default)]
+struct Run {
+    segments: SegmentMap,
+    offsets: Option<Range<Offset>>,
+    /// Why others were not.
+    unreadable: Option<VerbError>,
 }
 
-async fn link_one<D: Disk>(disk: &D, place: &Directory, closed: &Closed) -> Result<SegmentRecord, DiskError> {
-    let (Closed { uid, generation, size, look_ahead, .. }, stage) = (closed.unopened(), stage(disk, closed).await?);
+/// Links the oldest run of readable segments. A log cannot have a hole.
+async fn link_all<D: Disk>(disk: &D, descriptors: &Descriptors, snapshot: &Name, closed: &[Closed]) -> Verdict<Run> {
+    // The snapshot directory and its parent, both segment directories, and the file.
+    let _permit = descriptors.reserve(5).await?;
+    let place = open_snapshot(disk, snapshot).await?;
+    let mut run = Run::default();
+    for closed in closed {
+        match stage(disk, closed).await {
+            Ok(stage) => {
+                run.segments.insert(closed.id.seq, link_one(disk, &place, closed, stage).await?);
+                run.offsets = Some(run.offsets.map_or(closed.base, |offsets| offsets.start)..closed.end);
+            }
+            Err(error) if error.is_out_of_descriptors() => return Err(error.into()),
+            Err(error) => {
+                run.unreadable = Some(error.into());
+                if run.offsets.is_some() {
+                    break;
+                }
+            }
+        }
+    }
+    match run.unreadable {
+        Some(error) if run.offsets.is_none() => Err(error),
+        _ => Ok(run),
+    }
+}
+
+async fn link_one<D: Disk>(
+    disk: &D,
+    place: &Directory,
+    closed: &Closed,
+    stage: Stage,
+) -> Result<SegmentRecord, DiskError> {
+    let Closed { uid, generation, size, look_ahead, .. } = *closed;
     // A restored copy may have different extents.
     let record = SegmentRecord { uid, generation, size, look_ahead, written: false, stage, tier: Tier::default() };
     if let Some(evicted) = &closed.evicted {
