@@ -233,7 +233,7 @@ impl Day<'_> {
         // A producer that falls behind its own schedule has not offered the rate.
         if trial.unserved_percent > 0.0 || trial.window.seconds() > 1.02 * time.as_secs_f64() + 0.1 {
             point.failure = Some(Failure::StoreBehind);
-        } else if watch.missed.load(Relaxed) > 0 || point.failure == Some(Failure::ConsumersBehind) {
+        } else if watch.missed.load(Relaxed) > 0 || trial.consumer_lag > time / 10 {
             point.failure = Some(Failure::ConsumersBehind);
         } else {
             figures.insert(Metric::Sustained, rate);
