@@ -145,6 +145,12 @@ impl Batch {
         Some(self.client_time_max_ms).filter(|ms| *ms != i64::MIN)
     }
 
+    /// The payload's length without what encryption adds. Limits apply to this.
+    pub(crate) fn plaintext_bytes(&self) -> usize {
+        let is_encrypted = self.uncompressed_bytes & crate::format::batch::ENCRYPTED != 0;
+        self.payload.len().saturating_sub(if is_encrypted { crate::format::key::OVERHEAD_BYTES } else { 0 })
+    }
+
     /// The opaque application metadata.
     #[must_use]
     pub fn host_bytes(&self) -> &[u8; HOST_BYTES] {

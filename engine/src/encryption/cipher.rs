@@ -4,7 +4,7 @@
 use crate::batch::Batch;
 use crate::format::batch::{BatchHeader, ENCRYPTED};
 use crate::format::checksum::crc32c;
-use crate::format::key::{KEY_BYTES, KeyId, OVERHEAD_BYTES, Trailer, WrappedKey};
+use crate::format::key::{KEY_BYTES, KeyId, OVERHEAD_BYTES, Trailer, WRAP_COUNTER_MIN, WrappedKey};
 use crate::id::Offset;
 use arc_swap::ArcSwapOption;
 use ring::aead::{AES_256_GCM, Aad, LessSafeKey, Nonce};
@@ -42,12 +42,20 @@ pub(super) struct Subkey {
     counter: AtomicU64,
 }
 
-struct IdLength;
+struct Length(usize);
 
-impl KeyType for IdLength {
+impl KeyType for Length {
     fn len(&self) -> usize {
-        8
+        self.0
     }
+}
+
+/// Derives bytes that reveal nothing of `secret`.
+fn expand<const N: usize>(secret: &[u8], info: &[&[u8]]) -> [u8; N] {
+    let mut bytes = [0; N];
+    let extracted = Salt::new(HKDF_SHA256, &[]).extract(secret);
+    extracted.expand(info, Length(N)).and_then(|output| output.fill(&mut bytes)).expect("a short output");
+    bytes
 }
 
 fn nonce(counter: u32) -> Nonce {
@@ -57,11 +65,7 @@ fn nonce(counter: u32) -> Nonce {
 
 impl Key {
     pub fn new(secret: Zeroizing<[u8; KEY_BYTES]>) -> Key {
-        let (mut id, extracted) = ([0; 8], Salt::new(HKDF_SHA256, &[]).extract(&*secret));
-        extracted
-            .expand(&[b"strandline key id"], IdLength)
-            .and_then(|output| output.fill(&mut id))
-            .expect("a short output");
+        let id = expand(&*secret, &[b"strandline key id"]);
         Key { id: KeyId(u64::from_le_bytes(id)), secret, sealing: ArcSwapOption::empty() }
     }
 
@@ -110,10 +114,21 @@ impl Key {
         length.is_ok()
     }
 
-    pub fn wrap(&self, key: &Key) -> WrappedKey {
+    /// A tag that only holders of this key can compute.
+    pub fn authenticate(&self, message: &[u8]) -> [u8; 16] {
+        expand(&*self.secret, &[b"strandline fingerprint", message])
+    }
+
+    /// `salt` must never be used for another key.
+    pub fn wrap(&self, key: &Key, generation: u32, salt: [u8; 16]) -> WrappedKey {
+        let counter = WRAP_COUNTER_MIN.saturating_add(generation);
         let mut bytes = Vec::with_capacity(KEY_BYTES + OVERHEAD_BYTES);
         bytes.extend(key.secret.iter());
-        self.seal(&key.id.0.to_le_bytes(), &mut bytes);
+        self.derive(salt)
+            .cipher
+            .seal_in_place_append_tag(nonce(counter), Aad::from(key.id.0.to_le_bytes()), &mut bytes)
+            .expect("a short message");
+        bytes.extend(Trailer { key: self.id, salt, counter }.encode());
         WrappedKey { id: key.id, sealed: bytes.try_into().expect("a fixed overhead") }
     }
 

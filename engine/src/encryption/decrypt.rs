@@ -38,6 +38,11 @@ impl Decryptor {
         Decryptor { keyring: keyring.clone(), topic: topic.clone(), last: None }
     }
 
+    /// Whether the store has destroyed any topic's keys since it was opened.
+    pub fn has_destroyed_keys(&self) -> bool {
+        self.keyring.destructions() > 0
+    }
+
     /// Appends the plaintext to `output`. Returns its header, and the key.
     pub fn open(
         &mut self,

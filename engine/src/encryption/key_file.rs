@@ -78,6 +78,10 @@ impl KeyProvider for KeyFile {
     fn master_keys(&self) -> Result<Vec<MasterKey>, KeyError> {
         read(&self.0).and_then(|(text, _)| parse(&text)).map_err(|error| self.error(error))
     }
+
+    fn may_be_polled(&self) -> bool {
+        true
+    }
 }
 
 fn read(path: &Path) -> io::Result<(Zeroizing<String>, Metadata)> {

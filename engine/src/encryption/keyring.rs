@@ -23,6 +23,14 @@ pub struct StoredKey {
     pub key: Option<Arc<Key>>,
 }
 
+impl StoredKey {
+    /// Whether a peer's wrapping of this key should replace the stored one.
+    pub fn is_superseded_by(&self, other: &WrappedKey) -> bool {
+        let stored = &self.record.wrapped;
+        self.key.is_none() && other.master() != stored.master() && other.generation() >= stored.generation()
+    }
+}
+
 #[derive(Debug, Default)]
 pub struct Keyring {
     /// Whether there is any key. Appends and reads of other stores look no further.
@@ -100,6 +108,23 @@ impl Keyring {
 
     pub fn master(&self) -> Option<Arc<Key>> {
         self.read().masters.first().cloned()
+    }
+
+    /// Wraps a key with the current master key, in succession to `previous`. `None` without a master key.
+    pub fn rewrap(&self, key: &Key, previous: &WrappedKey, salt: [u8; 16]) -> Option<WrappedKey> {
+        let masters = &self.read().masters;
+        // A store that was down for several rotations catches up on all of them.
+        let rotations = masters.iter().position(|master| master.id == previous.master()).unwrap_or(1);
+        Some(masters.first()?.wrap(key, previous.generation().saturating_add(rotations as u32), salt))
+    }
+
+    /// A master key that is in use and not among `masters`.
+    pub fn master_missing_from(&self, masters: &[MasterKey]) -> Option<KeyId> {
+        let offered = Vec::from_iter(masters.iter().map(MasterKey::id));
+        let keys = self.read();
+        let usable = keys.topics.values().flatten().filter(|stored| stored.key.is_some());
+        let current = keys.masters.first().map(|master| master.id);
+        usable.map(|stored| stored.record.wrapped.master()).chain(current).find(|id| !offered.contains(id))
     }
 
     pub fn unwrap(&self, wrapped: &WrappedKey) -> Option<Arc<Key>> {

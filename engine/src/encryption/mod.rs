@@ -39,6 +39,11 @@ pub trait KeyProvider: std::fmt::Debug + Send + Sync + 'static {
     /// # Errors
     /// The keys are unavailable. The store then changes nothing.
     fn master_keys(&self) -> Result<Vec<MasterKey>, KeyError>;
+
+    /// Whether health checks may call [`KeyProvider::master_keys`] too, to notice that the next open would fail.
+    fn may_be_polled(&self) -> bool {
+        false
+    }
 }
 
 /// A random 256-bit key.

@@ -128,6 +128,11 @@ impl BatchHeader {
         self.uncompressed_bytes & ENCRYPTED != 0
     }
 
+    /// What encryption has added to the payload. It counts towards no limit.
+    fn overhead_bytes(&self) -> u32 {
+        if self.is_encrypted() { super::key::OVERHEAD_BYTES as u32 } else { 0 }
+    }
+
     /// What the tag of an encrypted payload covers besides it: the fields that are known before the append.
     pub(crate) fn authenticated(&self) -> [u8; 26 + HOST_BYTES] {
         let mut bytes = [0; 26 + HOST_BYTES];
@@ -277,7 +282,7 @@ impl BatchHeader {
         if self.end < self.first {
             return Err("end offset");
         }
-        if self.payload_bytes > payload_max {
+        if self.payload_bytes.saturating_sub(self.overhead_bytes()) > payload_max {
             return Err("payload length");
         }
         let span = self.end.since(self.first);
@@ -299,7 +304,7 @@ impl BatchHeader {
         if !self.codec.is_ours() && !is_foreign {
             return Err("codec");
         }
-        let overhead = if self.is_encrypted() { super::key::OVERHEAD_BYTES as u32 } else { 0 };
+        let overhead = self.overhead_bytes();
         let stated = self.uncompressed_bytes & !ENCRYPTED;
         let is_unknown = stated == 0;
         let may_be = match self.codec {

@@ -14,6 +14,8 @@ pub const WRAPPED_BYTES: usize = 8 + KEY_BYTES + OVERHEAD_BYTES;
 
 /// AES-256-GCM, under a subkey from HKDF-SHA256.
 const ALGORITHM: u8 = 1;
+/// The nonce of a wrapped key is this plus its generation. Releases before format 4 used lower ones.
+pub const WRAP_COUNTER_MIN: u32 = 1 << 24;
 const MAGIC: [u8; 8] = *b"SLKEY001";
 
 /// Names a master key or a topic key. It is derived from the key, and is no secret.
@@ -68,6 +70,17 @@ impl WrappedKey {
     #[must_use]
     pub fn master(&self) -> KeyId {
         Trailer::split(&self.sealed).map_or(KeyId(0), |(_, trailer)| trailer.key)
+    }
+
+    /// How many rotations of the master key lie behind this wrapping. It orders wrappings without any master key.
+    #[must_use]
+    pub fn generation(&self) -> u32 {
+        Trailer::split(&self.sealed).map_or(0, |(_, trailer)| trailer.counter.saturating_sub(WRAP_COUNTER_MIN))
+    }
+
+    #[must_use]
+    pub fn salt(&self) -> [u8; 16] {
+        Trailer::split(&self.sealed).map_or([0; 16], |(_, trailer)| trailer.salt)
     }
 
     #[must_use]

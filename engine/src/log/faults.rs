@@ -5,7 +5,8 @@ use crate::error::{AppendError, ReadError};
 use crate::id::{LogId, Offset, SegmentId};
 use crate::pending::Observer;
 use std::collections::BTreeMap;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
+use strandline_disk::DiskError;
 
 /// The most failed reads that a shard remembers.
 const READS_MAX: usize = 256;
@@ -22,6 +23,7 @@ struct FailedAppend {
 pub struct Faults {
     reads: Mutex<BTreeMap<SegmentId, (Offset, ReadError)>>,
     appends: Mutex<BTreeMap<LogId, FailedAppend>>,
+    logs: Mutex<BTreeMap<LogId, (Weak<Shared>, DiskError)>>,
 }
 
 fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
@@ -54,6 +56,22 @@ impl Faults {
         let mut appends = lock(&self.appends);
         appends.retain(|_, failed| failed.log.is_open() && failed.log.bounds().written_end <= failed.end);
         appends.values().map(|failed| failed.error.clone()).collect()
+    }
+
+    /// Records why a log rejects appends, or that it has recovered.
+    #[cold]
+    pub fn set_failure(&self, log: &Arc<Shared>, cause: Option<&DiskError>) {
+        match cause {
+            Some(cause) => lock(&self.logs).insert(log.id.clone(), (Arc::downgrade(log), cause.clone())),
+            None => lock(&self.logs).remove(&log.id),
+        };
+    }
+
+    /// The logs that reject appends, whether or not one was tried.
+    pub fn logs(&self) -> Vec<(LogId, DiskError)> {
+        let mut logs = lock(&self.logs);
+        logs.retain(|_, (log, _)| log.upgrade().is_some_and(|log| log.is_open()));
+        logs.iter().map(|(id, (_, cause))| (id.clone(), cause.clone())).collect()
     }
 
     /// The last failed read of each segment.

@@ -24,6 +24,7 @@ pub mod spilled;
 mod state;
 mod successor;
 pub mod tail_cache;
+pub mod unstamped;
 pub mod waiters;
 
 pub use flight::{Flight, Level, Place, Queued, Receipt, Staged, Waiting};

@@ -249,7 +249,9 @@ impl<'a, D: Disk, W: FlushWatch> KeyFiles<'a, D, W> {
         for mut stored in keyring.all() {
             match master.as_ref().zip(stored.key.as_ref()) {
                 Some((master, key)) if stored.record.wrapped.master() != master.id => {
-                    stored.record.wrapped = master.wrap(key)
+                    let previous = stored.record.wrapped;
+                    stored.record.wrapped =
+                        keyring.rewrap(key, &previous, crate::encryption::random()).unwrap_or(previous);
                 }
                 _ if stored.needs_repair => {}
                 _ => continue,

@@ -11,6 +11,8 @@ const RECLAIM_LAG: u64 = 256 * MIB;
 /// Scales the curve of the append limit: halfway along it, the limit is half of this.
 const LIMIT_SCALE: f64 = (1_024 * MIB) as f64;
 const LIMIT_MIN: u64 = 8 * MIB;
+/// An uplink can be far slower than any disk.
+const UPLOAD_LIMIT_MIN: u64 = MIB / 4;
 /// Work that makes no progress for this long is stuck, and slower appends would not help it.
 const STUCK_NS: u64 = 10_000_000_000;
 
@@ -141,16 +143,20 @@ impl Backlogs {
             self.0.map(|backlog| if backlog.is_active(now_ns) { backlog.lag } else { 0 });
         // These complete in long passes, so a lag matters only in proportion to the disk.
         let slow = compaction + upload;
-        let limits = [limit(expiry + removal, RECLAIM_LAG), limit(slow, free_bytes.saturating_add(slow) / 8)];
+        let slow_min = if upload > compaction { UPLOAD_LIMIT_MIN } else { LIMIT_MIN };
+        let limits = [
+            limit(expiry + removal, RECLAIM_LAG, LIMIT_MIN),
+            limit(slow, free_bytes.saturating_add(slow) / 8, slow_min),
+        ];
         limits.into_iter().flatten().min()
     }
 }
 
-/// Falls continuously from no limit at `bound` to the minimum at twice that.
-fn limit(lag: u64, bound: u64) -> Option<u64> {
+/// Falls continuously from no limit at `bound` to `least` at twice that.
+fn limit(lag: u64, bound: u64, least: u64) -> Option<u64> {
     let excess = lag.checked_sub(bound).filter(|excess| *excess > 0)?;
     let used = (excess as f64 / bound as f64).min(1.0);
-    Some(((LIMIT_SCALE * (1.0 - used).powi(2) / used) as u64).max(LIMIT_MIN))
+    Some(((LIMIT_SCALE * (1.0 - used).powi(2) / used) as u64).max(least))
 }
 
 #[cfg(test)]
@@ -224,6 +230,16 @@ mod tests {
             assert!(outcome.peak < bound && outcome.done > 59 * 200 * MIB, "{work:?}: {outcome:?}");
             assert!(outcome.lowest_limit > Some(180 * MIB), "{work:?}: {outcome:?}");
         }
+    }
+
+    #[test]
+    fn appends_slow_down_to_a_slow_uplink() {
+        let mut backlogs = Backlogs::default();
+        for _ in 0..20 {
+            backlogs.note_appends(16 * MIB);
+            backlogs.of(Work::Upload).add(16 * MIB, 0);
+        }
+        assert!(backlogs.append_limit(700 * MIB, MS).is_some_and(|limit| limit < MIB));
     }
 
     #[test]

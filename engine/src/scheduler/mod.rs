@@ -100,6 +100,8 @@ struct State {
     backlogs: Backlogs,
     appends: Appends,
     free_bytes: Option<u64>,
+    /// Whether something uploads segments, and the bucket takes them.
+    is_uploading: bool,
 }
 
 impl State {
@@ -174,6 +176,22 @@ impl Scheduler {
             }
         });
         self.sweeps.note_seal(bytes.max(bytes_min), now_ns);
+    }
+
+    /// Takes a new measurement of the bytes that wait for their upload. `None` while none can be uploaded, since an outage
+    /// must not slow producers.
+    pub fn set_upload_backlog(&self, bytes: Option<u64>, now_ns: u64) {
+        let mut state = self.state();
+        state.is_uploading = bytes.is_some();
+        state.backlogs.of(Work::Upload).set(bytes.unwrap_or(0), now_ns);
+    }
+
+    /// Counts a sealed segment that stays on the disk until it is uploaded.
+    pub fn note_awaited_upload(&self, bytes: u64, now_ns: u64) {
+        let mut state = self.state();
+        if state.is_uploading {
+            state.backlogs.of(Work::Upload).add(bytes, now_ns);
+        }
     }
 
     /// Counts file space that appends take beyond their own bytes. Its removal would otherwise pass for a one-off

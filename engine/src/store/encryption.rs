@@ -5,11 +5,12 @@ use crate::audit::AuditRecord;
 use crate::batch::{Batch, StoredBatch};
 use crate::encryption::{KeyError, KeyId, Keyring};
 use crate::error::{AppendError, Overloaded, VerbError};
-use crate::format::batch::ENCRYPTED;
+use crate::format::batch::{ENCRYPTED, PAYLOAD_BYTES_MAX};
 use crate::format::key::{OVERHEAD_BYTES, WrappedKey};
 use crate::id::Topic;
 use crate::log::Place;
 use crate::pending::{Pending, pair};
+use crate::policy::FORMAT_4_LEVEL;
 use crate::shard::protocol::{Class, Command, KeyChange, Queue, Verdict};
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -53,8 +54,9 @@ impl Log {
     #[inline]
     pub(super) fn prepare(&self, batch: &mut Batch, place: Place) -> Option<AppendError> {
         self.check(batch, place).or_else(|| match self.keyring() {
-            Some(keyring) if !matches!(place, Place::AtBehind(..)) => self.encrypt(keyring, batch).err(),
-            _ => None,
+            Some(_) if matches!(place, Place::AtBehind(..)) => self.exceeds_format(batch.payload.len()),
+            Some(keyring) => self.encrypt(keyring, batch).err(),
+            None => None,
         })
     }
 
@@ -66,12 +68,17 @@ impl Log {
                 None => return Ok(()),
             },
         };
-        let (bytes, limit) = (batch.payload.len(), self.stored_bytes_max.saturating_sub(OVERHEAD_BYTES as u32));
-        if bytes > limit as usize {
-            return Err(AppendError::BatchTooLarge { bytes, limit });
-        }
+        self.exceeds_format(batch.payload.len() + OVERHEAD_BYTES).map_or(Ok(()), Err)?;
         key.encrypt_batch(batch);
         Ok(())
+    }
+
+    /// Releases before format 4 take a payload for corrupt if encryption lengthens it past the format's limit.
+    fn exceeds_format(&self, stored_bytes: usize) -> Option<AppendError> {
+        (stored_bytes > PAYLOAD_BYTES_MAX as usize && self.key_rule.field_level() < FORMAT_4_LEVEL).then(|| {
+            let message = "an encrypted batch of 64 MiB needs format 4: run `strandline upgrade --finalize`";
+            AppendError::Prepare { log: self.id().clone(), source: KeyError::new(message).into_disk_error() }
+        })
     }
 
     #[cold]
@@ -106,12 +113,14 @@ impl Log {
         overloaded
     }
 
-    /// On a leader: the keys of these batches.
-    pub(super) fn wrapped_keys(&self, batches: &[StoredBatch]) -> Vec<WrappedKey> {
+    /// On a leader: `first`, and the other keys of these batches.
+    pub(super) fn wrapped_keys(&self, first: Option<WrappedKey>, batches: &[StoredBatch]) -> Vec<WrappedKey> {
         let Some(keyring) = self.keyring() else { return Vec::new() };
         let used = BTreeSet::from_iter(batches.iter().filter_map(StoredBatch::key));
         let all = keyring.of_topic(&self.id().topic).into_iter().map(|stored| stored.record.wrapped);
-        all.filter(|wrapped| used.contains(&wrapped.id)).collect()
+        let is_other =
+            |wrapped: &WrappedKey| used.contains(&wrapped.id) && first.is_none_or(|first| first.id != wrapped.id);
+        first.into_iter().chain(all.filter(is_other)).collect()
     }
 
     /// On a replica: makes a leader's keys durable, before their batches.
@@ -122,10 +131,7 @@ impl Log {
             .map(|keyring| keyring.of_topic(&self.id().topic))
             .unwrap_or_default();
         let is_known = |wrapped: &WrappedKey| {
-            known.iter().any(|stored| {
-                stored.record.wrapped.id == wrapped.id
-                    && (stored.key.is_some() || stored.record.wrapped.master() == wrapped.master())
-            })
+            known.iter().any(|stored| stored.record.wrapped.id == wrapped.id && !stored.is_superseded_by(wrapped))
         };
         let new = Vec::from_iter(keys.iter().copied().filter(|wrapped| !is_known(wrapped)));
         if new.is_empty() {
@@ -192,6 +198,20 @@ impl Store {
     #[must_use]
     pub fn lacks_master_key(&self) -> bool {
         self.siblings().removal.keyring.lacks_master()
+    }
+
+    /// Why the next open would fail for its master keys, if the provider can be polled.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn master_key_error(&self) -> Option<KeyError> {
+        let provider = self.config().key_provider().filter(|provider| provider.may_be_polled())?;
+        match provider.master_keys() {
+            Ok(masters) => {
+                let missing = self.siblings().removal.keyring.master_missing_from(&masters)?;
+                Some(KeyError::new(format!("master key {missing} is in use, but no longer in the key file")))
+            }
+            Err(error) => Some(error),
+        }
     }
 
     /// The key files, relative to the root, that had another hard link when a rotation or a topic's deletion changed them.

@@ -6,7 +6,7 @@ use crate::batch::StoredBatch;
 use crate::encryption::Decryptor;
 use crate::error::ReadError;
 use crate::format::checksum::Checksum;
-use crate::format::key::OVERHEAD_BYTES;
+use crate::format::key::{OVERHEAD_BYTES, WrappedKey};
 use crate::id::Offset;
 use crate::pending::pair;
 use crate::shard::protocol::Command;
@@ -26,6 +26,9 @@ pub(super) struct Fingerprint {
     pub checksum: u32,
     /// If some are encrypted: a checksum of what encryption leaves visible.
     pub outline: Option<u16>,
+    /// The key of the last encrypted batch. Its salt is a MAC of the plaintext's checksum under that key, so only a
+    /// replica with the master key learns anything. Earlier releases take it for an ordinary wrapping.
+    pub proof: Option<WrappedKey>,
 }
 
 impl Log {
@@ -39,7 +42,8 @@ impl Log {
         let offsets = similar.min(OFFSETS_MAX).min(end.0.saturating_sub(local_start.0));
         let of = |offsets, batches: &[StoredBatch]| {
             let is_encrypted = batches.iter().any(|batch| batch.key().is_some());
-            Fingerprint { offsets, checksum: checksum(batches), outline: is_encrypted.then(|| outline(batches)) }
+            let outline = is_encrypted.then(|| outline(batches));
+            Fingerprint { offsets, checksum: checksum(batches), outline, proof: self.proof(batches) }
         };
         if offsets > u64::from(last.record_count())
             && let Some(batches) = self.batches_below(end, offsets as u8).await?
@@ -52,23 +56,43 @@ impl Log {
     /// On a replica: whether its records below `end` are known to differ from the leader's.
     pub(super) async fn contradicts(&self, end: Offset, leader: Fingerprint) -> Result<bool, ReadError> {
         let batches = self.batches_below(end, leader.offsets).await?;
-        let Some(mut batches) = batches.filter(|batches| checksum(batches) != leader.checksum) else {
+        let Some(batches) = batches.filter(|batches| checksum(batches) != leader.checksum) else {
             return Ok(false);
         };
         // `follow` stores the same records under another key, or none.
-        let topic = &self.id().topic;
-        let keys = self.keyring().map(|keyring| keyring.of_topic(topic)).unwrap_or_default();
+        let keys = self.keyring().map(|keyring| keyring.of_topic(&self.id().topic)).unwrap_or_default();
         let is_copy = |batch: &StoredBatch| {
             keys.iter().any(|key| !key.record.is_own && batch.key() == Some(key.record.wrapped.id))
         };
-        Ok(match (leader.outline, self.keyring()) {
-            _ if batches.iter().all(is_copy) => true,
-            (Some(theirs), _) => outline(&batches) != theirs,
-            (None, Some(keyring)) => {
-                Decryptor::new(keyring, topic).open_all(&mut batches).is_ok() && checksum(&batches) != leader.checksum
-            }
-            (None, None) => true,
-        })
+        if batches.iter().all(is_copy) {
+            return Ok(true);
+        }
+        let plaintext = self.plaintext_checksum(&batches);
+        let Some(theirs) = leader.outline else { return Ok(plaintext.is_some_and(|ours| ours != leader.checksum)) };
+        let key = leader.proof.and_then(|proof| self.keyring()?.unwrap(&proof));
+        if let (Some(proof), Some(key), Some(plaintext)) = (leader.proof, key, plaintext) {
+            return Ok(key.authenticate(&plaintext.to_le_bytes()) != proof.salt());
+        }
+        tracing::warn!(log = %self.id(), %end, "without the leader's master key, only sizes and timestamps are compared");
+        Ok(outline(&batches) != theirs)
+    }
+
+    /// `None` if a key is missing.
+    fn plaintext_checksum(&self, batches: &[StoredBatch]) -> Option<u32> {
+        let mut batches = batches.to_vec();
+        if let Some(keyring) = self.keyring() {
+            Decryptor::new(keyring, &self.id().topic).open_all(&mut batches).ok()?;
+        }
+        Some(checksum(&batches))
+    }
+
+    fn proof(&self, batches: &[StoredBatch]) -> Option<WrappedKey> {
+        let id = batches.iter().rev().find_map(StoredBatch::key)?;
+        let keyring = self.keyring()?;
+        let stored = keyring.of_topic(&self.id().topic).into_iter().find(|stored| stored.record.wrapped.id == id)?;
+        let key = stored.key?;
+        let mac = key.authenticate(&self.plaintext_checksum(batches)?.to_le_bytes());
+        keyring.rewrap(&key, &stored.record.wrapped, mac)
     }
 
     /// `None` if some of the offsets are trimmed, compacted, corrupt or out of reach.

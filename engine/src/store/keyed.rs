@@ -76,6 +76,10 @@ impl KeyRule {
         Arc::new(KeyRule { rules, known: AtomicU64::new(u64::MAX) })
     }
 
+    pub(super) fn field_level(&self) -> u32 {
+        self.rules.policies.as_ref().map_or(crate::policy::FIELD_LEVEL, |policies| policies.read().levels.fields)
+    }
+
     /// How the topic is compacted, when it is.
     pub(super) fn compaction(&self, topic: &Topic) -> Option<Cleanup> {
         // Before the policies: what changes in between is looked at again the next time.

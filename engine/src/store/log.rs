@@ -44,12 +44,12 @@ pub struct Log {
     id: LogId,
     pub(super) number: LogNumber,
     limits: BatchLimits,
-    pub(super) stored_bytes_max: u32,
+    stored_bytes_max: u32,
     read_bytes_max: usize,
     pub(super) pin_bytes_max: u64,
     pub(super) queue: Arc<Queue>,
     pub(super) shared: Arc<Shared>,
-    key_rule: Arc<KeyRule>,
+    pub(super) key_rule: Arc<KeyRule>,
 }
 
 // Released programs may rely on it, and a private field can take it away.
@@ -208,7 +208,13 @@ impl Log {
     /// # Errors
     /// As [`Log::append`]. Resolves to [`AppendError::OutOfSync`] if the log does not end at `expected`.
     pub fn follow(&self, expected: Offset, batch: Batch) -> Result<Appending, Overloaded> {
-        self.hand_over(batch, Level::Durable, Place::At(expected))
+        self.follow_with(expected, batch, Level::Durable)
+    }
+
+    /// Like [`Log::follow`], but acknowledges at `level`.
+    #[doc(hidden)]
+    pub fn follow_with(&self, expected: Offset, batch: Batch, level: Level) -> Result<Appending, Overloaded> {
+        self.hand_over(batch, level, Place::At(expected))
     }
 
     #[inline]
@@ -385,7 +391,7 @@ impl Log {
         }
         let keys = Decryptor::new(self.keyring()?, &self.id.topic);
         let read =
-            decrypted(Ok(Unverified::good(read.batches, offset).up_to(read.next).with_keys(keys, self.id.clone())));
+            decrypted(Ok(Unverified::good(read.batches, offset).up_to(read.next).with_keys(keys, self.shared.clone())));
         self.queue.faults.observe(offset.0, &read);
         Some(read)
     }
@@ -401,7 +407,8 @@ impl Log {
         let bytes = bytes.clamp(1, self.read_bytes_max);
         let (mut answer, pending) = pair::<RawAnswer>();
         if let Some(keyring) = self.keyring() {
-            let ((inner, encrypted), keys, log) = (pair(), Decryptor::new(keyring, &self.id.topic), self.id.clone());
+            let ((inner, encrypted), keys, log) =
+                (pair(), Decryptor::new(keyring, &self.id.topic), self.shared.clone());
             let outer = std::mem::replace(&mut answer, inner);
             encrypted.on_ready(move |read: RawAnswer| outer.give(read.map(|read| read.with_keys(keys, log))));
         }
@@ -430,9 +437,15 @@ impl Log {
     /// or the durable end if there is none. A match in a foreign batch returns the batch's first offset. Fails if
     /// corrupt data could contain the match.
     pub fn offset_at(&self, time: Time) -> Seeking {
+        self.offset_at_from(time, Offset(0))
+    }
+
+    /// Like [`Log::offset_at`], ignoring the records before `from`.
+    #[doc(hidden)]
+    pub fn offset_at_from(&self, time: Time, from: Offset) -> Seeking {
         let (answer, pending) = pair();
         let log = self.number;
-        self.ask_to_read(answer, None, |answer, admitted| Command::Seek { log, time, answer, admitted });
+        self.ask_to_read(answer, None, |answer, admitted| Command::Seek { log, time, from, answer, admitted });
         Unfinished::new(pending, offset_of)
     }
 
@@ -481,7 +494,7 @@ impl Log {
     }
 
     pub(super) fn too_large(&self, batch: &Batch) -> Option<AppendError> {
-        let (bytes, records) = (batch.payload().len(), batch.record_count());
+        let (bytes, records) = (batch.plaintext_bytes(), batch.record_count());
         if bytes > self.limits.bytes_max as usize {
             return Some(AppendError::BatchTooLarge { bytes, limit: self.limits.bytes_max });
         }

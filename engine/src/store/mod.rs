@@ -31,6 +31,7 @@ mod subscription;
 mod table;
 mod tiers;
 mod topic;
+mod unstamped;
 mod verbs;
 mod wait;
 

@@ -7,7 +7,7 @@ use crate::format::entry::Entry;
 use crate::format::manifest::{Edit, PolicyEdit};
 use crate::id::Topic;
 use crate::id::{LogId, Offset, SegmentId};
-use crate::segment::time::Time;
+use crate::segment::time::{Latest, Time};
 use crate::shard::protocol::{Class, Command};
 use std::any::Any;
 use std::collections::BTreeMap;
@@ -42,6 +42,10 @@ impl Store {
         self.queues().flat_map(|queue| queue.faults.appends()).collect()
     }
 
+    pub fn failed_logs(&self) -> Vec<(LogId, strandline_disk::DiskError)> {
+        self.queues().flat_map(|queue| queue.faults.logs()).collect()
+    }
+
     pub fn failed_reads(&self) -> BTreeMap<SegmentId, (Offset, ReadError)> {
         self.queues().flat_map(|queue| queue.faults.reads()).collect()
     }
@@ -50,9 +54,9 @@ impl Store {
         self.queue_of(&segment.log).faults.forget_read(segment);
     }
 
-    /// The largest record timestamp of each segment of `logs`, or `None` if its records have none. A segment is left
-    /// out until its footer has been read, as a search by time does.
-    pub fn newest_timestamps(&self, logs: Arc<[LogId]>) -> Result<BTreeMap<SegmentId, Option<i64>>, VerbError> {
+    /// The latest times of each segment of `logs`. Record timestamps are unknown until the segment's footer has been
+    /// read, as a search by time does.
+    pub fn newest_timestamps(&self, logs: Arc<[LogId]>) -> Result<BTreeMap<SegmentId, Latest>, VerbError> {
         let mut all = BTreeMap::new();
         for queue in self.queues() {
             let command = |answer, admitted| Command::Timestamps { logs: logs.clone(), answer, admitted };

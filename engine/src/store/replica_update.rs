@@ -18,6 +18,8 @@ const HAS_DIVERGED: u64 = 4;
 const HAS_KEYS: u64 = 8;
 // The fingerprint is in bits of the flags that earlier releases ignore. Without one, its offset count is 0.
 const HAS_OUTLINE: u64 = 16;
+/// The first key is the fingerprint's proof.
+const HAS_PROOF: u64 = 32;
 const OUTLINE_SHIFT: u32 = 8;
 const OFFSETS_SHIFT: u32 = 24;
 const CHECKSUM_SHIFT: u32 = 32;
@@ -69,8 +71,9 @@ impl ReplicaUpdate {
         let ReplicaUpdate { position, has_diverged, epoch, end, leader_start, high_watermark, .. } = *self;
         let flags = position.last_epoch.map_or(0, |_| HAS_EPOCH)
             | high_watermark.map_or(0, |_| HAS_WATERMARK)
-            | self.fingerprint.map_or(0, |Fingerprint { offsets, checksum, outline }| {
+            | self.fingerprint.map_or(0, |Fingerprint { offsets, checksum, outline, proof }| {
                 outline.map_or(0, |outline| HAS_OUTLINE | u64::from(outline) << OUTLINE_SHIFT)
+                    | proof.map_or(0, |_| HAS_PROOF)
                     | u64::from(offsets) << OFFSETS_SHIFT
                     | u64::from(checksum) << CHECKSUM_SHIFT
             })
@@ -131,7 +134,7 @@ fn decode(bytes: &Arc<ReadBytes>) -> Option<ReplicaUpdate> {
         (at, next) = (payload.end, header.end);
         batches.push(StoredBatch::new(Position(0), header, bytes.clone(), payload)?);
     }
-    let keys = match bytes.get(at..)? {
+    let keys: Vec<WrappedKey> = match bytes.get(at..)? {
         [] if flags & HAS_KEYS == 0 => Vec::new(),
         rest => {
             let (checksum, keys) = rest.split_first_chunk()?;
@@ -143,6 +146,7 @@ fn decode(bytes: &Arc<ReadBytes>) -> Option<ReplicaUpdate> {
                 .filter(|_| *checksum == crc32c(keys).to_le_bytes())?
         }
     };
+    let proof = keys.first().copied().filter(|_| flags & HAS_PROOF != 0);
     Some(ReplicaUpdate {
         keys,
         position: ReplicaPosition { end: Offset(position), last_epoch: (flags & HAS_EPOCH != 0).then_some(last_epoch) },
@@ -156,6 +160,7 @@ fn decode(bytes: &Arc<ReadBytes>) -> Option<ReplicaUpdate> {
             offsets: (flags >> OFFSETS_SHIFT) as u8,
             checksum: (flags >> CHECKSUM_SHIFT) as u32,
             outline: (flags & HAS_OUTLINE != 0).then_some((flags >> OUTLINE_SHIFT) as u16),
+            proof,
         })
         .filter(|fingerprint| fingerprint.offsets > 0),
         batches,

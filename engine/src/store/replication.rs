@@ -116,7 +116,7 @@ impl Log {
             epoch,
             end: read.next,
             fingerprint,
-            keys: self.wrapped_keys(&read.batches),
+            keys: self.wrapped_keys(fingerprint.and_then(|fingerprint| fingerprint.proof), &read.batches),
             batches: read.batches,
             ..update
         })

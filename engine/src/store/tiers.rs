@@ -63,6 +63,12 @@ impl Tiers {
         Tiers { queues, siblings }
     }
 
+    /// For reporting the upload backlog.
+    #[must_use]
+    pub fn scheduler(&self) -> &crate::scheduler::Scheduler {
+        &self.siblings.removal.scheduler
+    }
+
     /// Changes whenever the state may have.
     #[must_use]
     pub fn changes(&self) -> u64 {

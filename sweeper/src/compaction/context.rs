@@ -39,7 +39,7 @@ impl Default for CompactLimits {
 
 impl CompactLimits {
     pub(crate) fn source<'a>(&self, store: &'a Store, pins: &'a PinBoard) -> Source<'a> {
-        Source { store, pins, pin_bytes_max: self.pin_bytes_max, backstop_max_age_ms: None }
+        Source { store, pins, pin_bytes_max: self.pin_bytes_max, backstop_max_age_ms: None, pass_ms: 0 }
     }
 }
 
@@ -95,7 +95,7 @@ impl<'a> PassContext<'a> {
         let defaults = policies.default_retention();
         let mut dated = log.clone();
         if policies.list().is_ok_and(|all| all.rules(&log.id.topic, defaults) == RetentionRules::Kafka) {
-            crate::inputs::timestamps::apply(self.store, [&mut dated])?;
+            crate::inputs::timestamps::apply(self.store, self.now().0.ms, [&mut dated])?;
         }
         let Some(mut reach) = reach(&dated) else { return Ok(None) };
         // Merging goes by the real seal times.

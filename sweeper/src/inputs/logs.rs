@@ -118,6 +118,8 @@ pub(crate) struct Source<'a> {
     /// Limits the pins on the board. The engine's pins have the store's limit.
     pub(crate) pin_bytes_max: u64,
     pub(crate) backstop_max_age_ms: Option<u64>,
+    /// The time that a pass was given, or 0.
+    pub(crate) pass_ms: u64,
 }
 
 impl Source<'_> {
@@ -168,7 +170,11 @@ impl Source<'_> {
             KeptLog { pins, needs_room, ..KeptLog::new(info, effective) }
         });
         let mut logs: Vec<KeptLog> = logs.collect();
-        super::timestamps::apply(self.store, logs.iter_mut().filter(|log| rules.0.contains(&log.id.topic)))?;
+        super::timestamps::apply(
+            self.store,
+            self.pass_ms,
+            logs.iter_mut().filter(|log| rules.0.contains(&log.id.topic)),
+        )?;
         Ok(Snapshot { logs, infos, unresolved, rules })
     }
 }

@@ -1,56 +1,154 @@
-//! Dates segments by their largest record timestamp, for logs under Kafka's rules.
+//! Dates segments by their newest record, for logs under Kafka's rules. A record counts from its timestamp, or from its
+//! store time if it has none.
 
 use crate::decide::{KeptLog, Segment, State};
 use futures_util::{StreamExt, stream};
+use std::collections::BTreeMap;
+use std::ops::Range;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 use strandline::id::SegmentId;
 use strandline::pending::block_until;
-use strandline::{LogId, Store, Time, VerbError};
+use strandline::segment::time::Latest;
+use strandline::{Log, LogId, ReadError, Store, Time, VerbError};
 
-/// How long footers are waited for, since they may be in a bucket. A later pass gets the rest.
-const FOOTER_WAIT: Duration = Duration::from_secs(2);
+/// How long reads are waited for, since they may go to a bucket. A later pass gets the rest.
+const READ_WAIT: Duration = Duration::from_secs(2);
 const LOGS_AT_ONCE: usize = 16;
+/// A segment whose timestamps trail its store time by less counts from the latter, which saves reading it.
+const TRAILING_MS_MAX: u64 = 1_000;
+/// The longest time from dating a segment to deciding on it.
+const DECISION_MS_MAX: u64 = 60_000;
 
-/// Puts each segment's timestamp in place of its seal time. One whose timestamp is unknown has no age.
-pub(crate) fn apply<'a>(store: &Store, logs: impl IntoIterator<Item = &'a mut KeptLog>) -> Result<(), VerbError> {
-    let logs = Vec::from_iter(logs);
+type Known = BTreeMap<SegmentId, Latest>;
+
+/// Puts each segment's date in place of its seal time. One whose date is not known yet has no age. The dates are
+/// safe for decisions up to `pass_ms`, or a little after the present if that is later.
+pub(crate) fn apply<'a>(
+    store: &Store,
+    pass_ms: u64,
+    logs: impl IntoIterator<Item = &'a mut KeptLog>,
+) -> Result<(), VerbError> {
+    let mut logs = Vec::from_iter(logs);
     if logs.is_empty() {
         return Ok(());
     }
     let ids: Arc<[LogId]> = logs.iter().map(|log| log.id.clone()).collect();
-    let id = |log: &LogId, segment: &Segment| SegmentId { log: log.clone(), seq: segment.seq };
     let mut known = store.newest_timestamps(ids.clone())?;
-    let unknown = Vec::from_iter(logs.iter().filter(|log| {
-        log.segments.iter().any(|segment| {
-            segment.state == State::Sealed && segment.holds_data() && !known.contains_key(&id(&log.id, segment))
-        })
-    }));
-    if !unknown.is_empty() {
-        let searches = stream::iter(unknown).map(|log| read_footers(store, &log.id)).buffer_unordered(LOGS_AT_ONCE);
-        block_until(searches.count(), Some(Instant::now() + FOOTER_WAIT));
+    let mut unreadable = Vec::new();
+    let mut footers = Vec::new();
+    for log in &logs {
+        let is_unknown =
+            |segment: &&Segment| segment.holds_data() && latest(&known, &log.id, segment).client_ms.is_none();
+        let unknown = Vec::from_iter(log.segments.iter().filter(is_unknown).cloned());
+        if unknown.iter().any(|segment| segment.state == State::Sealed) {
+            footers.push(read_footers(store, log.id.clone(), unknown));
+        }
+    }
+    if !footers.is_empty() {
+        run(footers, |segments| unreadable.extend(segments));
         known = store.newest_timestamps(ids)?;
     }
-    for log in logs {
-        for segment in log.segments.iter_mut().filter(|segment| segment.holds_data()) {
-            match known.get(&id(&log.id, segment)) {
-                Some(Some(time_ms @ 1..)) => segment.sealed_at_ms = Some(time_ms.unsigned_abs()),
-                Some(_) => {}
-                None => segment.sealed_at_ms = None,
-            }
-            if segment.state == State::Sealed && segment.sealed_at_ms.is_some() {
-                segment.opened_at_ms = segment.opened_at_ms.min(segment.sealed_at_ms);
-            }
+    for id in unreadable {
+        known.entry(id).or_default().client_ms.get_or_insert(None);
+    }
+    let now_ms = store.now().wall_ms;
+    let times_ms = now_ms..now_ms.max(pass_ms).saturating_add(DECISION_MS_MAX);
+    let searches = logs.iter_mut().filter_map(|log| {
+        let doubtful = date(log, &known, &times_ms);
+        (!doubtful.is_empty()).then(|| search_unstamped(store, log, doubtful))
+    });
+    run(Vec::from_iter(searches), drop);
+    for segment in logs.iter_mut().flat_map(|log| &mut log.segments) {
+        if segment.state == State::Sealed && segment.holds_data() && segment.sealed_at_ms.is_some() {
+            segment.opened_at_ms = segment.opened_at_ms.min(segment.sealed_at_ms);
         }
     }
     Ok(())
 }
 
-/// A search for the end of time passes every segment.
-async fn read_footers(store: &Store, id: &LogId) {
-    if let Ok(Some(log)) = store.find_async(&id.topic, id.range).await
-        && let Err(error) = log.offset_at(Time::Client(i64::MAX)).await
-    {
-        tracing::debug!(log = %id, %error, "cannot read the timestamps of all segments");
+fn latest(known: &Known, log: &LogId, segment: &Segment) -> Latest {
+    known.get(&SegmentId { log: log.clone(), seq: segment.seq }).copied().unwrap_or_default()
+}
+
+/// Passes on the results of the jobs that end in time.
+fn run<T>(jobs: Vec<impl Future<Output = T>>, mut take: impl FnMut(T)) {
+    let results = stream::iter(jobs).buffer_unordered(LOGS_AT_ONCE).map(&mut take);
+    block_until(results.count(), Some(Instant::now() + READ_WAIT));
+}
+
+/// Dates the segments from their indexes. Where a record without a timestamp would decide what happens to a segment,
+/// assumes that its last record is one, and returns the segment's index with its largest timestamp.
+fn date(log: &mut KeptLog, known: &Known, times_ms: &Range<u64>) -> Vec<(usize, u64)> {
+    let effective = log.effective;
+    let limits_ms = [
+        effective.max_age_ms.value.filter(|_| effective.cleanup.value.deletes()),
+        effective.min_compaction_lag_ms.value.filter(|_| effective.cleanup.value.compacts()),
+    ];
+    let mut doubtful = Vec::new();
+    for (index, segment) in log.segments.iter_mut().enumerate().filter(|(_, segment)| segment.holds_data()) {
+        let Latest { store_ms, client_ms } = latest(known, &log.id, segment);
+        let stamped_ms = match client_ms {
+            Some(Some(time_ms @ 1..)) => time_ms.unsigned_abs(),
+            Some(_) => continue,
+            None => {
+                segment.sealed_at_ms = None;
+                continue;
+            }
+        };
+        // An operator can correct a seal time that lies in the future, but not a store time.
+        let stored_ms = store_ms.into_iter().chain(segment.known_sealed_at_ms()).min().unwrap_or(times_ms.end);
+        let is_between = |limit_ms: u64| {
+            stamped_ms < stored_ms
+                && stamped_ms.saturating_add(limit_ms) < times_ms.end
+                && stored_ms.saturating_add(limit_ms) >= times_ms.start
+        };
+        let is_decisive = limits_ms.into_iter().flatten().any(is_between);
+        segment.sealed_at_ms = Some(if is_decisive { stored_ms } else { stamped_ms });
+        if is_decisive && stored_ms > stamped_ms.saturating_add(TRAILING_MS_MAX) {
+            doubtful.push((index, stamped_ms));
+        }
     }
+    doubtful
+}
+
+async fn find(store: &Store, id: &LogId) -> Option<Log> {
+    store.find_async(&id.topic, id.range).await.ok()?
+}
+
+/// Corrects the dates that [`date`] had to assume. A segment that cannot be read keeps its store time.
+async fn search_unstamped(store: &Store, log: &mut KeptLog, doubtful: Vec<(usize, u64)>) {
+    let Some(handle) = find(store, &log.id).await else { return };
+    for (index, stamped_ms) in doubtful {
+        let segment = &mut log.segments[index];
+        if let Ok(unstamped_ms) = handle.last_unstamped_ms(segment.base..segment.end).await {
+            segment.sealed_at_ms = segment.sealed_at_ms.min(unstamped_ms.max(Some(stamped_ms)));
+        }
+    }
+}
+
+/// Makes the store read the footers of these segments. Returns those that need no further try: if their timestamps are
+/// still unknown, they are lost or corrupt, and count from their seal.
+async fn read_footers(store: &Store, id: LogId, segments: Vec<Segment>) -> Vec<SegmentId> {
+    let mut settled = Vec::new();
+    let Some(log) = find(store, &id).await else { return settled };
+    let mut rest = &segments[..];
+    while let Some(first) = rest.first() {
+        // A search for the end of time passes every segment, up to one that fails.
+        let (reached, is_final) = match log.offset_at_from(Time::Client(i64::MAX), first.base).await {
+            Ok(offset) => (rest.partition_point(|segment| segment.base <= offset), true),
+            Err(ReadError::Corrupt { segment: failed, .. }) => {
+                (rest.partition_point(|segment| segment.seq <= failed.seq), true)
+            }
+            Err(ReadError::Disk { segment: failed, source, .. }) => {
+                (rest.partition_point(|segment| segment.seq <= failed.seq), source.is_absent() || source.is_foreign())
+            }
+            Err(_) => break,
+        };
+        let (passed, later) = rest.split_at(reached.max(1));
+        let passed = passed.iter().filter(|segment| is_final && segment.state == State::Sealed);
+        settled.extend(passed.map(|segment| SegmentId { log: id.clone(), seq: segment.seq }));
+        rest = later;
+    }
+    settled
 }

@@ -62,7 +62,13 @@ impl Default for Limits {
 
 impl Limits {
     pub(crate) fn source<'a>(&self, store: &'a Store, pins: &'a PinBoard) -> Source<'a> {
-        Source { store, pins, pin_bytes_max: self.pin_bytes_max, backstop_max_age_ms: self.backstop_max_age_ms }
+        Source {
+            store,
+            pins,
+            pin_bytes_max: self.pin_bytes_max,
+            backstop_max_age_ms: self.backstop_max_age_ms,
+            pass_ms: 0,
+        }
     }
 }
 
@@ -166,7 +172,7 @@ impl Sweep {
     ) -> Result<Report, Skip> {
         let now = self.clock.observe(at);
         self.clock.keep(store, &now);
-        let source = limits.source(store, &self.pins);
+        let source = Source { pass_ms: now.ms, ..limits.source(store, &self.pins) };
         let (started, started_ns) = (Instant::now(), store.now().boot_ns);
         let cap = limits.caps.segments_per_pass;
         let mut kept = match &mut deferred {

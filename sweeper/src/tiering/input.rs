@@ -56,6 +56,10 @@ pub struct PassInput<'a> {
 }
 
 impl PassInput<'_> {
+    pub(super) fn boot_ns(&self) -> u64 {
+        (self.boot_ms)() * 1_000_000
+    }
+
     pub(super) fn logs<'a>(&'a self, state: &'a State, catalog: &'a State) -> impl Iterator<Item = Listed<'a>> {
         logs::list(state, catalog, self.policies, self.defaults)
     }

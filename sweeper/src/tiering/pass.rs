@@ -28,8 +28,6 @@ pub struct TierSweep {
     pub(super) stopping: Stopping,
     pub(crate) status: SharedStatus,
     pub(crate) trigger: super::Trigger,
-    /// What local limits cannot evict until it is uploaded, without segments that cannot be.
-    pub(super) awaited_bytes: u64,
     healer: Healer,
     uploader: Uploader,
     publisher: Publisher,
@@ -49,7 +47,6 @@ impl TierSweep {
             stopping: Stopping::default(),
             status: SharedStatus::default(),
             trigger: super::Trigger::default(),
-            awaited_bytes: 0,
             healer: Healer::default(),
             uploader: Uploader::default(),
             publisher: Publisher::default(),
@@ -120,8 +117,7 @@ impl TierSweep {
                 self.publish(input, store, &mut state, report).await?;
             }
         }
-        self.awaited_bytes =
-            input.logs(&state, &state).map(|listed| listed.awaited_bytes(|uid| !self.uploader.can_upload(uid))).sum();
+        self.measure_backlog(input, &state);
         if let Some(catalog) = self.publisher.restorable() {
             let due = self.evictor.choose(input, &state, catalog, &self.uploader, report).await?;
             if !due.is_empty() {
@@ -180,6 +176,10 @@ impl TierSweep {
         state: &mut State,
         report: &mut TierReport,
     ) -> Result<(), TierError> {
+        // The first pass after an outage shows whether it is over.
+        if self.status.lock().error.is_none() {
+            self.measure_backlog(input, state);
+        }
         let wanted = self.uploader.choose(input, state, self.publisher.catalog(), report).await?;
         if !wanted.is_empty() {
             let term = Owner::verify(input.bucket, store, state).await?.map_or(0, |owner| owner.term);
@@ -188,6 +188,12 @@ impl TierSweep {
             *state = self.read_state(input).await?.1;
         }
         Ok(())
+    }
+
+    /// Tells the scheduler what local limits cannot evict until it is uploaded. Seals and uploads update that figure.
+    fn measure_backlog(&self, input: PassInput<'_>, state: &State) {
+        let bytes = input.logs(state, state).map(|listed| listed.awaited_bytes(|uid| !self.uploader.can_upload(uid)));
+        input.tiers.scheduler().set_upload_backlog(Some(bytes.sum()), input.boot_ns());
     }
 
     fn draft(&self, input: PassInput<'_>, state: &State) -> State {

@@ -14,6 +14,7 @@ use strandline::format::remote_entry::{RemoteEntry, Tier};
 use strandline::id::{SegmentId, Uid};
 use strandline::manifest::state::{SegmentRecord, State};
 use strandline::remote::{Condition, Location};
+use strandline::scheduler::backlog::Work;
 use strandline::segment::export::Export;
 use strandline::{Tiers, VerbError};
 
@@ -197,10 +198,14 @@ impl Uploader {
                 Either::Right((uid, key, Ok((export, bytes)))) => {
                     let upload = self.uploads.entry(uid).or_default();
                     if !upload.written.contains(&key) {
+                        let tiering = input.policies.tiering(&export.segment.log.topic, input.defaults);
+                        let awaited =
+                            tiering.local_max_bytes.or(tiering.local_max_age_ms).map_or(0, |_| bytes.len() as u64);
                         writes.push(
                             input
                                 .bucket
                                 .put(&key, bytes, Condition::Always)
+                                .inspect(move |result| _ = result.as_ref().map(|_| note_uploaded(input, awaited)))
                                 .map(move |result| (uid, key, boot_ms, result)),
                         );
                     }
@@ -234,6 +239,13 @@ impl Uploader {
         }
         report.has_more |= exports.len() > 0;
     }
+}
+
+fn note_uploaded(input: PassInput<'_>, awaited_bytes: u64) {
+    input.tiers.scheduler().backlog(Work::Upload, |backlog| {
+        backlog.complete(awaited_bytes, input.boot_ns());
+        backlog.note_progress(input.boot_ns());
+    });
 }
 
 /// Returns local segments whose objects are missing or corrupt to the backlog.

@@ -9,7 +9,6 @@ use crate::runtime::worker::Pass;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::task::{Context, Poll, Wake, Waker};
 use std::time::{Duration, Instant};
-use strandline::scheduler::backlog::Work;
 use strandline::{Stage, Store};
 
 /// How often a waiting pass checks whether it should stop.
@@ -119,14 +118,9 @@ impl TierSweep {
             _ => {}
         }
         let is_stuck = report.error.is_some() && !report.has_progressed();
-        // An outage must not slow producers.
-        let backlog_bytes = if report.error.is_some() && report.uploaded == 0 { 0 } else { self.awaited_bytes };
-        store.scheduler().backlog(Work::Upload, |backlog| {
-            let now_ns = store.now().boot_ns;
-            // What was sealed meanwhile counts first, or the backlog would seem to have emptied.
-            backlog.set(backlog_bytes + report.uploaded_bytes, now_ns);
-            backlog.complete(report.uploaded_bytes, now_ns);
-        });
+        if report.error.is_some() && report.uploaded == 0 {
+            store.scheduler().set_upload_backlog(None, store.now().boot_ns);
+        }
         let failures = if is_stuck { wait.failures.saturating_add(1) } else { 0 };
         // Copying the state of very many logs stalls a shard, so passes take a tenth of the time at most.
         let pause_ms = if is_stuck { BACKOFF_MAX_MS.min(250 << failures.min(8)) } else { 10 * busy.as_millis() as u64 };
@@ -149,6 +143,7 @@ impl Pass for TierSweep {
 
     fn finish(&mut self, store: &Store, at: Reading, limits: &TierLimits) {
         let started = Instant::now();
+        store.scheduler().set_upload_backlog(None, store.now().boot_ns);
         let report = with_input(store, self.clock.observe(at), limits, |input| {
             block_on(self.run_last(input), Stopping::default(), || started.elapsed() < LAST_PUBLISH).0
         });

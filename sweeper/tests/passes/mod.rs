@@ -5,6 +5,7 @@ mod common;
 mod compaction;
 mod explained;
 mod hosts;
+mod kafka_rules;
 mod orphan_pacing;
 mod orphans;
 mod pins;

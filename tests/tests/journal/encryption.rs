@@ -23,7 +23,7 @@ impl KeyProvider for Masters {
     }
 }
 
-fn with(masters: &'static [u8]) -> Options {
+pub fn with(masters: &'static [u8]) -> Options {
     roomy(config()).encryption(Arc::new(Masters(masters)))
 }
 
@@ -231,4 +231,17 @@ fn a_rotation_replaces_a_hard_linked_key_file_and_survives_a_crash_at_any_step()
     sim.check_moments().expect("a key at every step");
     assert!(sim.world.read_file("backup") == old);
     Sim::open(sim.power_cut(), with(&[2]), sim.histories.clone()).check().expect("the new key is enough");
+}
+
+#[test]
+fn a_read_that_its_topics_deletion_overtakes_says_so() {
+    let mut sim = Sim::new(with(&[1]), 1);
+    sim.commit(&[0], 2);
+    let log = sim.logs[0].clone();
+    let read = log.read(strandline::Offset(0), 1 << 10);
+    sim.pass(0); // The batches are read, and decrypted only when the result is taken.
+    let first = sim.machine.running().queues[0].clone();
+    sim.wait(log.delete_with_keys(&first)).expect("a deletion");
+    let result = sim.wait(read);
+    assert!(matches!(result, Err(strandline::ReadError::Deleted { .. })), "{result:?}");
 }

@@ -3,6 +3,7 @@
 mod block_cache;
 mod corruption;
 mod creation;
+mod encrypted_replicas;
 mod encryption;
 mod erasure;
 mod errors;

@@ -20,6 +20,7 @@ mod heard;
 mod hosts;
 mod identity;
 mod journal;
+mod key_limits;
 mod kill9;
 mod lent;
 mod limits;

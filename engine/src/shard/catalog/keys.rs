@@ -1,7 +1,7 @@
 //! Creates, imports, rewraps and destroys topic keys. The keyring's lock orders the changes of all shards.
 
 use super::Catalog;
-use crate::encryption::{Key, KeyError, Keyring, StoredKey};
+use crate::encryption::{Key, KeyError, Keyring, StoredKey, random};
 use crate::format::key::{KeyRecord, WrappedKey};
 use crate::id::Topic;
 use crate::manifest::key_files::KeyFiles;
@@ -53,7 +53,7 @@ async fn apply<D: Disk>(env: &Rc<Env<D>>, change: KeyChange) -> Verdict<u64> {
         KeyChange::Create(topic) => {
             let Some(master) = keyring.master().filter(|_| keyring.lacks_key(&topic)) else { return Ok(0) };
             let key = Arc::new(Key::generate());
-            add(files, keyring, KeyRecord { topic, is_own: true, wrapped: master.wrap(&key) }, Some(key))
+            add(files, keyring, KeyRecord { topic, is_own: true, wrapped: master.wrap(&key, 0, random()) }, Some(key))
                 .await
                 .map(|()| 1)
         }
@@ -82,7 +82,7 @@ async fn add<D: Disk>(
     record: KeyRecord,
     key: Option<Arc<Key>>,
 ) -> Result<(), DiskError> {
-    let file = files.create(u128::from_le_bytes(crate::encryption::random()), &record).await?;
+    let file = files.create(u128::from_le_bytes(random()), &record).await?;
     keyring.insert(StoredKey { record, file, is_marked: false, needs_repair: false, key });
     Ok(())
 }
@@ -98,7 +98,7 @@ async fn restore<D: Disk>(
     }
     // As an own key whose master key is gone, it would keep the store from opening.
     let record = KeyRecord { is_own: false, ..record };
-    let number = files.number_in_snapshots(&record).await?.unwrap_or(u128::from_le_bytes(crate::encryption::random()));
+    let number = files.number_in_snapshots(&record).await?.unwrap_or(u128::from_le_bytes(random()));
     let file = files.create(number, &record).await?;
     let stored =
         StoredKey { key: keyring.unwrap(&record.wrapped), record, file, is_marked: false, needs_repair: false };
@@ -117,10 +117,11 @@ async fn import<D: Disk>(
     wrapped: &WrappedKey,
 ) -> Result<(), DiskError> {
     let key = keyring.unwrap(wrapped);
-    let wrapped = keyring.master().zip(key.as_ref()).map_or(*wrapped, |(master, key)| master.wrap(key));
+    let offered = wrapped;
+    let wrapped = key.as_ref().and_then(|key| keyring.rewrap(key, offered, random())).unwrap_or(*offered);
     match keyring.of_topic(topic).into_iter().find(|stored| stored.record.wrapped.id == wrapped.id) {
         None => add(files, keyring, KeyRecord { topic: topic.clone(), is_own: false, wrapped }, key).await,
-        Some(stored) if stored.key.is_some() => Ok(()),
+        Some(stored) if !stored.is_superseded_by(offered) => Ok(()),
         Some(stored) => {
             let stored =
                 StoredKey { record: KeyRecord { wrapped, ..stored.record }, key, needs_repair: true, ..stored };

@@ -3,6 +3,7 @@
 use super::inspect::log_info;
 use super::runner::Reply;
 use crate::id::{LogId, SegmentId};
+use crate::segment::time::Latest;
 use crate::shard::core::Core;
 use crate::shard::protocol::{Admitted, LogInfo, LogNumber};
 use std::collections::VecDeque;
@@ -19,14 +20,12 @@ pub fn list_some<D>(core: &Core<D>, logs: &[LogId]) -> Vec<LogInfo> {
     found.map(|number| log_info(&core.logs[number], &core.cx.config)).collect()
 }
 
-/// The largest record timestamp of those segments of `logs` for which it is known.
-pub fn timestamps<D>(core: &Core<D>, logs: &[LogId]) -> Vec<(SegmentId, Option<i64>)> {
+/// The latest times of each segment of `logs`, as far as they are known.
+pub fn timestamps<D>(core: &Core<D>, logs: &[LogId]) -> Vec<(SegmentId, Latest)> {
     let mut all = Vec::new();
     for log in logs.iter().filter_map(|id| core.logs.find(id).ok()).map(|number| &core.logs[number]) {
-        all.extend(
-            log.segments.closed().iter().filter_map(|closed| Some((closed.id.clone(), closed.latest.client_ms?))),
-        );
-        all.extend(log.segments.active().map(|active| (active.id.clone(), active.index.client_time_max_ms())));
+        all.extend(log.segments.closed().iter().map(|closed| (closed.id.clone(), closed.latest)));
+        all.extend(log.segments.active().map(|active| (active.id.clone(), Latest::of_index(&active.index))));
     }
     all
 }

@@ -84,7 +84,9 @@ impl<D: Disk> Shard<D> {
                 assert!(!sabotaged!(core.cx.config, PanicOnRead), "a deliberate panic");
                 parts.reader.read(core, log, (offset, bytes, past_durable), (answer, admitted));
             }
-            Command::Seek { log, time, answer, admitted } => parts.reader.seek(core, log, time, answer, admitted),
+            Command::Seek { log, time, from, answer, admitted } => {
+                parts.reader.seek(core, log, time, from, answer, admitted)
+            }
             // Only reads memory, so it need not wait its turn.
             Command::Operation { log, operation: Operation::Target { seq, answer }, admitted } => {
                 admitted.answer(answer, scrub_target(&core.logs[log], seq))

@@ -87,6 +87,7 @@ pub async fn open_logs<D: Disk>(
     let mut core = Core { logs: LogTable::new(), failures: Failures::default(), files: FileCache::default(), cx };
     let mut to_seal = Vec::new();
     for Recovered { log, unsealed, report: part, .. } in recovered {
+        core.cx.queue.faults.set_failure(&log.shared, log.health.failure().map(|latch| &latch.source));
         let number = core.logs.insert(log);
         segments.adopt(&mut core, number);
         to_seal.extend(unsealed.into_iter().map(|seq| (number, seq)));

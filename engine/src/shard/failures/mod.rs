@@ -116,6 +116,7 @@ pub fn fail_log<D>(cx: &Context<D>, logs: &mut LogTable, number: LogNumber, sour
 pub fn fail_appends<D>(cx: &Context<D>, logs: &mut LogTable, number: LogNumber) {
     let log = &mut logs[number];
     let Some(latch) = log.health.failure().cloned().map(Box::new) else { return };
+    cx.queue.faults.set_failure(&log.shared, Some(&latch.source));
     log.shared.note_refusal();
     log.appends.fail_written(&AppendError::Failed { log: log.id.clone(), latch: latch.clone() }, &mut cx.ledger());
     let error = AppendError::Latched { log: log.id.clone(), latch };

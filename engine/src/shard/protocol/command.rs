@@ -182,6 +182,7 @@ pub enum Command {
     Seek {
         log: LogNumber,
         time: Time,
+        from: Offset,
         answer: Answer<SeekAnswer>,
         admitted: Admitted,
     },
@@ -206,4 +207,4 @@ pub enum KeyChange {
 }
 
 /// The largest record timestamp of each segment.
-type Timestamps = Vec<(SegmentId, Option<i64>)>;
+type Timestamps = Vec<(SegmentId, crate::segment::time::Latest)>;

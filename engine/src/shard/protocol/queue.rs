@@ -190,7 +190,8 @@ impl Submission<'_> {
             return Ok(failed_append(AppendError::ShardGone));
         }
         let bytes = inbox.bytes + batch.payload().len();
-        self.is_full |= inbox.appends >= *limit || bytes > *bytes_limit;
+        self.is_full |=
+            inbox.appends >= *limit || (bytes > *bytes_limit && inbox.bytes + batch.plaintext_bytes() > *bytes_limit);
         if self.is_full {
             return Err(Overloaded {
                 batch,

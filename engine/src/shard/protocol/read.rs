@@ -3,7 +3,8 @@
 use crate::batch::StoredBatch;
 use crate::encryption::{Decryptor, NotDecrypted};
 use crate::error::ReadError;
-use crate::id::{LogId, Offset, SegmentId, Seq};
+use crate::id::{Offset, SegmentId, Seq};
+use crate::log::Shared;
 use crate::segment::cache::Extent;
 use std::sync::Arc;
 
@@ -51,7 +52,7 @@ pub struct Unverified {
     /// The cached bytes that they came from.
     extents: Vec<Arc<Extent>>,
     /// Only in a store that has keys.
-    keys: Option<Box<(Decryptor, LogId)>>,
+    keys: Option<Box<(Decryptor, Arc<Shared>)>>,
 }
 
 pub type RawAnswer = Result<Unverified, ReadError>;
@@ -94,7 +95,7 @@ impl Unverified {
     }
 
     #[must_use]
-    pub(crate) fn with_keys(self, keys: Decryptor, log: LogId) -> Unverified {
+    pub(crate) fn with_keys(self, keys: Decryptor, log: Arc<Shared>) -> Unverified {
         Unverified { keys: Some(Box::new((keys, log))), ..self }
     }
 
@@ -156,8 +157,9 @@ pub fn decrypted(answer: RawAnswer) -> ReadAnswer {
         return verified(Ok(unverified));
     }
     let (keys, source) = (unverified.keys.take(), unverified.from.clone().map(|(segment, _)| segment));
+    let log = keys.as_ref().map(|keys| keys.1.clone());
     let (mut keys, segment) = match (keys.map(|keys| *keys), source) {
-        (Some((keys, log)), source) => (keys, source.unwrap_or(SegmentId { log, seq: Seq::default() })),
+        (Some((keys, log)), source) => (keys, source.unwrap_or(SegmentId { log: log.id.clone(), seq: Seq::default() })),
         (None, Some(segment)) => (Decryptor::new(&Arc::default(), &segment.log.topic), segment),
         // A replica got its first key during the read.
         (None, None) => return Err(ReadError::Overloaded { outstanding: 0, limit: 0 }),
@@ -172,6 +174,10 @@ pub fn decrypted(answer: RawAnswer) -> ReadAnswer {
     let bad = read.batches.split_off(index).swap_remove(0);
     match (read.batches.last(), why) {
         (Some(last), _) => Ok(ReadBatches { next: last.end(), ..read }),
+        // The key went with the topic, after the batches were read.
+        (None, NotDecrypted::NoKey(_)) if log.is_some_and(|log| !log.is_open()) && keys.has_destroyed_keys() => {
+            Err(ReadError::Deleted { log: segment.log })
+        }
         (None, NotDecrypted::NoKey(error)) => {
             Err(ReadError::Disk { segment, position: bad.position(), source: error.into_disk_error() })
         }

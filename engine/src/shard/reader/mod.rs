@@ -29,7 +29,7 @@ pub enum ReaderCompletion {
 /// A request whose result a change to the log has made stale.
 enum Retry {
     Read(ReadRange, Caller),
-    Seek(Time, Answer<SeekAnswer>, Admitted),
+    Seek(Time, crate::id::Offset, Answer<SeekAnswer>, Admitted),
 }
 
 #[derive(Default)]
@@ -72,7 +72,7 @@ impl Reader {
         match retry {
             _ if core.logs[number].gate.is_truncating() => self.parked.push((number, retry)),
             Retry::Read(range, caller) => self.fetch(core, number, range, caller),
-            Retry::Seek(time, answer, admitted) => self.seek(core, number, time, answer, admitted),
+            Retry::Seek(time, from, answer, admitted) => self.seek(core, number, time, from, answer, admitted),
         }
     }
 

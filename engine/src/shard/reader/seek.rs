@@ -27,6 +27,8 @@ const SEEK_BYTES: usize = 4 * BLOCK;
 struct Seek {
     number: LogNumber,
     time: Time,
+    /// Where the caller wants the search to start.
+    first: Offset,
     /// No record before this matches.
     from: Offset,
     /// The log's durable end when the lookup began.
@@ -64,7 +66,7 @@ struct Learned {
 struct Target {
     time: Time,
     from: Offset,
-    keys: (Decryptor, crate::id::LogId),
+    keys: (Decryptor, std::sync::Arc<crate::log::Shared>),
 }
 
 impl Reader {
@@ -73,12 +75,17 @@ impl Reader {
         core: &Core<D>,
         number: LogNumber,
         time: Time,
+        from: Offset,
         answer: Answer<SeekAnswer>,
         admitted: Admitted,
     ) {
         let log = &core.logs[number];
-        let (from, until) = (log.meta.start(), log.appends.durable_end());
-        self.search_next(core, Seek { number, time, from, until, bounds: (from, log.meta.epoch()), answer, admitted });
+        let first = from;
+        let (from, until) = (from.max(log.meta.start()), log.appends.durable_end());
+        self.search_next(
+            core,
+            Seek { number, time, first, from, until, bounds: (log.meta.start(), log.meta.epoch()), answer, admitted },
+        );
     }
 
     fn search_next<D: Disk>(&mut self, core: &Core<D>, seek: Seek) {
@@ -87,8 +94,11 @@ impl Reader {
             return seek.admitted.answer(seek.answer, Err(ReadError::Deleted { log: log.id.clone() }));
         }
         let (time, from) = (seek.time, seek.from.max(log.meta.start()));
-        let target =
-            Target { time, from, keys: (Decryptor::new(&env.siblings.removal.keyring, &log.id.topic), log.id.clone()) };
+        let target = Target {
+            time,
+            from,
+            keys: (Decryptor::new(&env.siblings.removal.keyring, &log.id.topic), log.shared.clone()),
+        };
         let place = locate_time(log, time, from, seek.until);
         let Some((answer, admitted)) = remote::admit(log, &place, (seek.answer, seek.admitted)) else { return };
         let mut seek = Seek { answer, admitted, ..seek };
@@ -162,7 +172,7 @@ impl Reader {
         // An error during a truncation may come from bytes that are being cleared.
         let truncated = seek.bounds.1 != log.meta.epoch() || (log.gate.is_truncating() && result.is_err());
         if truncated || is_trimmed(&seek, &result, log.meta.start()) {
-            return self.retry(core, seek.number, Retry::Seek(seek.time, seek.answer, seek.admitted));
+            return self.retry(core, seek.number, Retry::Seek(seek.time, seek.first, seek.answer, seek.admitted));
         }
         match result {
             // A file that was being removed may have looked empty.

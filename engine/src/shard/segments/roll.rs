@@ -101,7 +101,7 @@ impl Segments {
     /// Replaces a prepared file that is too small for the next batch.
     fn replace_next<D: Disk>(&self, core: &mut Core<D>, number: LogNumber, length: usize) -> NoSpace {
         let log = &mut core.logs[number];
-        if batch_limit(log.next_segment_bytes(&core.cx.config)) < DATA_START.plus(length) {
+        if batch_limit(size_limit::largest_segment_bytes(&core.cx, log)) < DATA_START.plus(length) {
             // Only a batch that was stored under a higher limit can be this large.
             let bytes = log.appends.queued().front().map_or(0, |first| first.batch.payload().len());
             return NoSpace::Rejected(AppendError::BatchTooLarge { bytes, limit: core.cx.config.batch_bytes_max });

@@ -53,10 +53,20 @@ fn size_bytes<D>(cx: &Context<D>, log: &Log<Admitted>) -> u64 {
     if cx.siblings.enforcement.defaults().follows_max_bytes { log.next_segment_bytes(&cx.config) } else { u64::MAX }
 }
 
+/// The log's segment size, or twice that if only encryption keeps its next batch from fitting.
+pub fn largest_segment_bytes<D>(cx: &Context<D>, log: &Log<Admitted>) -> u64 {
+    let size = log.next_segment_bytes(&cx.config);
+    let fits = |payload_bytes| DATA_START.plus(total_length(payload_bytes)) <= batch_limit(size);
+    match log.appends.queued().front() {
+        Some(first) if !fits(first.batch.payload().len()) && fits(first.batch.plaintext_bytes()) => 2 * size,
+        _ => size,
+    }
+}
+
 /// The file size of a log's next segment. It matches the roll size, so that the file fills up and can be recycled, but
 /// fits the batch that waits for it.
 pub fn next_segment_bytes<D>(cx: &Context<D>, log: &Log<Admitted>) -> u64 {
-    let most = log.next_segment_bytes(&cx.config);
+    let most = largest_segment_bytes(cx, log);
     let waiting = log.appends.queued().front().map_or(0, |first| total_length(first.batch.payload().len()));
     // A batch that exceeded the roll size by itself is likely to be followed by another.
     let oversized = log.segments.active().filter(|active| active.staged_end().0 > active.roll_bytes);
@@ -112,5 +122,12 @@ pub fn note_seal<D: Disk>(cx: &Context<D>, log: &Log<Admitted>, sealed_bytes: u6
     let policies = cx.siblings.policies.as_ref();
     let is_compacted = policies.is_some_and(|policies| policies.read().cleanup(&log.id.topic).compacts());
     cx.siblings.removal.scheduler.note_seal(sealed_bytes, NAME_BYTES, is_compacted, cx.now().boot_ns);
+    let defaults = *cx.siblings.enforcement.defaults();
+    let tiering = policies.map(|policies| policies.read().tiering(&log.id.topic, defaults));
+    if tiering
+        .is_some_and(|tiering| tiering.is_enabled && tiering.local_max_bytes.or(tiering.local_max_age_ms).is_some())
+    {
+        cx.siblings.removal.scheduler.note_awaited_upload(sealed_bytes, cx.now().boot_ns);
+    }
     cx.siblings.removal.scheduler.note_overhead(file_bytes.saturating_sub(sealed_bytes.max(NAME_BYTES)));
 }

@@ -107,6 +107,7 @@ pub fn complete<D: Disk>(
     };
     tracing::info!(log = %log.id, %end, "appends resumed");
     log.resume(end);
+    core.cx.queue.faults.set_failure(&log.shared, None);
     core.logs[number].notify_waiters();
     segments.announce(core, number);
     schedule_age_check(core, number);

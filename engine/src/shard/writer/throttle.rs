@@ -78,6 +78,7 @@ pub fn expects_space<D: Disk>(cx: &Context<D>) -> bool {
     }
     removal.scheduler.sweeps.request_space(now_ns)
         || removal.is_freeing_space(Work::Expiry, now_ns)
+        || removal.is_freeing_space(Work::Upload, now_ns)
         || removal.spares.count_to_remove() > 0
         || removal.is_freeing_space(Work::Removal, now_ns)
         || removal.release_spares()

@@ -96,3 +96,18 @@ fn space_in_a_full_bucket_goes_to_the_catalog_and_then_to_the_oldest_segment() {
     store.pass();
     assert_eq!(store.restorable(0), 3..7);
 }
+
+#[test]
+fn the_upload_backlog_is_known_during_a_pass() {
+    use strandline::scheduler::backlog::{Backlog, Work};
+    let backlog = |sim: &mut Sim| {
+        sim.machine.running().tiers().scheduler().backlog(Work::Upload, |backlog: &mut Backlog| backlog.bytes())
+    };
+    let mut store = Tiered::filled(1, 4);
+    let mut seen = std::collections::BTreeSet::new();
+    store.watch_pass(|sim| {
+        seen.insert(backlog(sim));
+        true
+    });
+    assert!(seen.len() > 2 && backlog(&mut store.sim) == 0, "{seen:?}");
+}

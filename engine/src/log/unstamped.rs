@@ -1,0 +1,35 @@
+//! How far each segment has been searched for records without a timestamp, which no index describes.
+
+use crate::id::Offset;
+use std::collections::BTreeMap;
+use std::sync::{Mutex, PoisonError};
+
+#[derive(Clone, Copy, Debug, Default)]
+pub struct Search {
+    /// The log's count of truncations when the search began.
+    pub cuts: u64,
+    pub next: Offset,
+    /// The store time of the last such record below `next`.
+    pub found_ms: Option<u64>,
+}
+
+/// By the segment's base offset.
+#[derive(Debug, Default)]
+pub struct Searches(Mutex<BTreeMap<Offset, Search>>);
+
+impl Searches {
+    pub fn resume(&self, base: Offset, cuts: u64) -> Search {
+        let searches = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let saved = searches.get(&base).copied().filter(|search| search.cuts == cuts);
+        saved.unwrap_or(Search { cuts, next: base, found_ms: None })
+    }
+
+    /// Also forgets what lies below the log's `start`.
+    pub fn save(&self, base: Offset, search: Search, start: Offset) {
+        let mut searches = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        while searches.first_key_value().is_some_and(|(_, oldest)| oldest.next <= start) {
+            searches.pop_first();
+        }
+        searches.insert(base, search);
+    }
+}
