@@ -164,6 +164,7 @@ impl<C: RaftTypeConfig> RaftLogStorage<C> for Group<C> {
     type LogReader = Group<C>;
 
     async fn get_log_state(&mut self) -> Stored<C, LogState<C>> {
+        self.shared.forget_unstored().await.map_err(unread)?;
         let known = self.shared.inner().book.look(self.number, |state| (state.purged.clone(), state.last()));
         let (last_purged_log_id, last_log_id) = known.unwrap_or_default();
         Ok(LogState { last_purged_log_id, last_log_id })
@@ -178,17 +179,20 @@ impl<C: RaftTypeConfig> RaftLogStorage<C> for Group<C> {
     }
 
     async fn read_vote(&mut self) -> Stored<C, Option<Vote<C::NodeId>>> {
+        self.shared.forget_unstored().await.map_err(unread)?;
         Ok(self.shared.inner().book.look(self.number, |state| state.vote.clone()).flatten())
     }
 
     /// Does not wait for a flush: the value becomes durable with the next write or after `flush_interval`.
     async fn save_committed(&mut self, committed: Option<LogId<C::NodeId>>) -> Stored<C, ()> {
-        let laid = self.shared.lay_note(self.number, Note::Committed(committed)).map_err(unwritten)?;
-        drop(self.shared.write(self.number, laid, Level::Accepted, |_| true, |appending, _, _| appending).await);
-        Ok(())
+        self.shared
+            .submit_note(self.number, Note::Committed(committed), Level::Accepted, |_| true)
+            .await
+            .map_err(unwritten)
     }
 
     async fn read_committed(&mut self) -> Stored<C, Option<LogId<C::NodeId>>> {
+        self.shared.forget_unstored().await.map_err(unread)?;
         Ok(self.shared.inner().book.look(self.number, |state| state.committed.clone()).flatten())
     }
 
@@ -206,7 +210,7 @@ impl<C: RaftTypeConfig> RaftLogStorage<C> for Group<C> {
         while let Some(next) = laid.next() {
             // The last one is durable when all are.
             let callback = if laid.peek().is_none() { callback.take() } else { None };
-            self.shared.write_entries(self.number, next, |_| true, callback).await;
+            self.shared.write_entries(self.number, next, |_| true, callback).await.map_err(unwritten)?;
         }
         if let Some(callback) = callback {
             callback.log_io_completed(Ok(()));

@@ -6,6 +6,7 @@ use crate::note::{Note, Said};
 use crate::retention::{LogPin, TrimMarker, check_not_restored, check_start, records_lost};
 use crate::state::{Run, State};
 use crate::telling::Telling;
+use openraft::async_runtime::AsyncOneshotSendExt;
 use openraft::storage::LogFlushed;
 use openraft::{AsyncRuntime, LogId, NodeId, RaftTypeConfig};
 use serde::Serialize;
@@ -51,6 +52,8 @@ pub(crate) struct Inner<N: NodeId> {
     is_tidying: bool,
     /// Where the log starts unless something else has trimmed it.
     expected_start: Offset,
+    /// After a failed append: whether the book was read from the log again.
+    is_reloaded: bool,
 }
 
 /// A batch that goes into the log, and what its records say.
@@ -84,6 +87,35 @@ fn said<N: NodeId>(record: &StoredRecord<'_>) -> io::Result<(u64, Said<N>)> {
     Ok((u64::from_be_bytes(*group), said))
 }
 
+/// Reads a log from `start` to its durable end. Also returns its last trim marker.
+async fn replay<C: RaftTypeConfig>(
+    log: &Log,
+    start: Offset,
+    tidiness: Tidiness,
+) -> io::Result<(Book<C::NodeId>, Option<TrimMarker>)> {
+    let (mut book, mut marker) = (Book::new(start, tidiness), None);
+    while book.next < log.latest() {
+        let read = read_when_room::<C>(log, book.next, READ_BYTES).await.map_err(other)?;
+        for record in read.batches.iter().flat_map(|batch| batch.records()) {
+            let record = record.map_err(other)?;
+            if record.offset >= book.next {
+                let (group, said) = said(&record).map_err(|error| {
+                    other(format!("{} has an invalid Raft record at offset {}: {error}", log.id(), record.offset))
+                })?;
+                if said == Said::Note(Note::Witness) {
+                    marker = Some(TrimMarker(group));
+                }
+                book.sizes.add(book.next, record.value.map_or(0, <[u8]>::len));
+                book.hear(group, said);
+            }
+        }
+        if book.next != read.next {
+            return Err(records_lost(log.id(), read.next));
+        }
+    }
+    Ok((book, marker))
+}
+
 impl<C: RaftTypeConfig> Shared<C> {
     /// Reads what a log says of its groups.
     pub(crate) async fn open(
@@ -96,28 +128,15 @@ impl<C: RaftTypeConfig> Shared<C> {
         let info = log.stats().await.map_err(other)?;
         check_not_restored(&info)?;
         let start = info.bounds.start;
-        let (mut book, mut marker) = (Book::new(start, tidiness), None);
-        while book.next < log.latest() {
-            let read = read_when_room::<C>(&log, book.next, READ_BYTES).await.map_err(other)?;
-            for record in read.batches.iter().flat_map(|batch| batch.records()) {
-                let record = record.map_err(other)?;
-                if record.offset >= book.next {
-                    let (group, said) = said(&record).map_err(|error| {
-                        other(format!("{} has an invalid Raft record at offset {}: {error}", log.id(), record.offset))
-                    })?;
-                    if said == Said::Note(Note::Witness) {
-                        marker = Some(TrimMarker(group));
-                    }
-                    book.sizes.add(book.next, record.value.map_or(0, <[u8]>::len));
-                    book.hear(group, said);
-                }
-            }
-            if book.next != read.next {
-                return Err(records_lost(log.id(), read.next));
-            }
-        }
+        let (book, marker) = replay::<C>(&log, start, tidiness).await?;
         check_start(&info, marker, begins_at)?;
-        let inner = Mutex::new(Inner { tidied: book.start(), book, is_tidying: false, expected_start: start });
+        let inner = Mutex::new(Inner {
+            tidied: book.start(),
+            book,
+            is_tidying: false,
+            expected_start: start,
+            is_reloaded: false,
+        });
         let shared = Shared { stored: log.for_stored_records(), log, pin, inner, telling: Telling::new() };
         // Lets the next open check the start exactly.
         if marker.map_or(start > Offset(0), |marker| marker == TrimMarker::LEGACY)
@@ -130,6 +149,21 @@ impl<C: RaftTypeConfig> Shared<C> {
 
     pub(crate) fn inner(&self) -> MutexGuard<'_, Inner<C::NodeId>> {
         self.inner.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// After a failed append, forgets what was handed over and not stored. Call it before telling openraft anything.
+    pub(crate) async fn forget_unstored(&self) -> io::Result<()> {
+        if !self.telling.has_failed() || self.inner().is_reloaded {
+            return Ok(());
+        }
+        // Nothing new is handed over, so the log's end is final once the appends in flight have ended.
+        let _failed = self.log.flush().await;
+        let tidiness = self.inner().book.tidiness;
+        let (book, _) = replay::<C>(&self.log, self.log.earliest(), tidiness).await?;
+        let mut inner = self.inner();
+        inner.book = book;
+        inner.is_reloaded = true;
+        Ok(())
     }
 
     /// Lays a note into a batch.
@@ -210,33 +244,36 @@ impl<C: RaftTypeConfig> Shared<C> {
     ///
     /// Whoever else writes to the log is noticed by its place, as is a batch before it that failed. `then` takes what was handed over, with the place of the first of its
     /// entries, before anybody hands over more.
-    pub(crate) async fn write<T>(
+    async fn write<T>(
         &self,
         group: u64,
         Laid { mut batch, said, entries }: Laid<C::NodeId>,
         level: Level,
         is_wanted: impl Fn(&Book<C::NodeId>) -> bool,
         then: impl FnOnce(Appending, Offset, Vec<Encoded>) -> T,
-    ) -> Option<T> {
+    ) -> io::Result<Option<T>> {
         loop {
             {
                 let mut inner = self.inner();
+                // What follows may depend on what was lost, as a commit does on its entries.
+                if self.telling.has_failed() {
+                    let log = self.log.id();
+                    return Err(other(format!(
+                        "an earlier append to Raft log {log} failed: fix its cause and open the log again"
+                    )));
+                }
                 let book = &mut inner.book;
                 if !is_wanted(book) {
-                    return None;
+                    return Ok(None);
                 }
-                let handed = match level {
-                    Level::Durable => self.stored.follow(book.next, batch),
-                    weaker => self.log.append_with(batch, weaker),
-                };
-                match handed {
+                match self.stored.follow_with(book.next, batch, level) {
                     Ok(appending) => {
                         let first = book.next;
                         for (at, said) in said.into_iter().enumerate() {
                             book.sizes.add(book.next, entries.get(at).map_or(0, |entry| entry.len()));
                             book.hear(group, said);
                         }
-                        return Some(then(appending, first, entries));
+                        return Ok(Some(then(appending, first, entries)));
                     }
                     Err(overloaded) => batch = overloaded.batch,
                 }
@@ -252,20 +289,39 @@ impl<C: RaftTypeConfig> Shared<C> {
         laid: Laid<C::NodeId>,
         is_wanted: impl Fn(&Book<C::NodeId>) -> bool,
         waits: Option<LogFlushed<C>>,
-    ) {
+    ) -> io::Result<()> {
         let add = |appending, first, entries| self.telling.add(appending, first, entries, waits);
-        if self.write(group, laid, Level::Durable, is_wanted, add).await == Some(true) {
+        if self.write(group, laid, Level::Durable, is_wanted, add).await? == Some(true) {
             self.telling.listen();
         }
+        Ok(())
     }
 
     /// Writes a note, and waits until it is durable: with it is all that was written before.
     pub(crate) async fn note(&self, group: u64, note: Note<C::NodeId>) -> io::Result<()> {
         let laid = self.lay_note(group, note)?;
-        match self.write(group, laid, Level::Durable, |_| true, |appending, _, _| appending).await {
-            Some(appending) => appending.await.map(drop).map_err(other),
-            None => Ok(()),
+        let Some(appending) = self.write(group, laid, Level::Durable, |_| true, |appending, _, _| appending).await?
+        else {
+            return Ok(());
+        };
+        let (sender, receiver) = C::AsyncRuntime::oneshot();
+        self.telling.watch(appending, |result| drop(sender.send(result)));
+        receiver.await.map_err(|error| other(error.to_string()))?
+    }
+
+    /// Writes a note without waiting for it.
+    pub(crate) async fn submit_note(
+        &self,
+        group: u64,
+        note: Note<C::NodeId>,
+        level: Level,
+        is_wanted: impl Fn(&Book<C::NodeId>) -> bool,
+    ) -> io::Result<()> {
+        let laid = self.lay_note(group, note)?;
+        if let Some(appending) = self.write(group, laid, level, is_wanted, |appending, _, _| appending).await? {
+            self.telling.watch(appending, drop);
         }
+        Ok(())
     }
 
     /// Entries of a group from one index to another, as far as there are any and, but for the first, as about so many bytes hold.
@@ -276,6 +332,7 @@ impl<C: RaftTypeConfig> Shared<C> {
         most: usize,
     ) -> io::Result<Vec<(LogId<C::NodeId>, Encoded)>> {
         'again: loop {
+            self.forget_unstored().await?;
             let (places, flying) = {
                 let inner = self.inner();
                 let places = inner.book.look(group, |state| state.places(from, to)).unwrap_or_default();
@@ -397,19 +454,17 @@ impl<C: RaftTypeConfig> Shared<C> {
                 let places = was.places(first, end);
                 let is_there =
                     |book: &Book<C::NodeId>| book.look(group, |now| now.places(first, end) == places).unwrap_or(false);
-                self.write_entries(group, laid, is_there, None).await;
+                self.write_entries(group, laid, is_there, None).await?;
             }
         }
         let state = self.inner().book.of(group);
-        let laid = self.lay_note(group, state.summary(state.purged.clone()))?;
         let is_same = |book: &Book<C::NodeId>| {
             let noted = |now: &State<C::NodeId>| {
                 (&now.vote, &now.committed, &now.purged) == (&state.vote, &state.committed, &state.purged)
             };
             book.look(group, noted).unwrap_or(false)
         };
-        drop(self.write(group, laid, Level::Durable, is_same, |appending, _, _| appending).await);
-        Ok(())
+        self.submit_note(group, state.summary(state.purged.clone()), Level::Durable, is_same).await
     }
 }
 

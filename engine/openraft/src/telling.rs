@@ -9,7 +9,7 @@ use std::collections::{BTreeMap, VecDeque};
 use std::fmt::{self, Debug, Formatter};
 use std::io;
 use std::pin::Pin;
-use std::sync::atomic::{AtomicUsize, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::task::{Context, Poll, Wake, Waker};
 use strandline::{Appending, Offset};
@@ -21,6 +21,8 @@ pub(crate) struct Telling<C: RaftTypeConfig> {
     flying: Mutex<Flying<C>>,
     /// How often it was woken and has not looked since. Whoever wakes it first looks for all.
     woken: AtomicUsize,
+    /// An append has failed, so the book may know records that the log lacks.
+    has_failed: AtomicBool,
 }
 
 struct Flying<C: RaftTypeConfig> {
@@ -39,7 +41,22 @@ impl<C: RaftTypeConfig> Debug for Flying<C> {
 impl<C: RaftTypeConfig> Telling<C> {
     pub(crate) fn new() -> Arc<Telling<C>> {
         let flying = Flying { entries: VecDeque::new(), appends: VecDeque::new() };
-        Arc::new(Telling { flying: Mutex::new(flying), woken: AtomicUsize::new(0) })
+        Arc::new(Telling { flying: Mutex::new(flying), woken: AtomicUsize::new(0), has_failed: AtomicBool::new(false) })
+    }
+
+    pub(crate) fn has_failed(&self) -> bool {
+        self.has_failed.load(Ordering::Acquire)
+    }
+
+    /// Watches the append of a note for a failure, whether or not anything awaits the result.
+    pub(crate) fn watch(self: &Arc<Self>, appending: Appending, then: impl FnOnce(io::Result<()>) + Send + 'static) {
+        let telling = self.clone();
+        appending.on_ready(move |result| {
+            if result.is_err() {
+                telling.has_failed.store(true, Ordering::Release);
+            }
+            then(result.map(drop).map_err(other));
+        });
     }
 
     fn flying(&self) -> MutexGuard<'_, Flying<C>> {
@@ -98,6 +115,8 @@ impl<C: RaftTypeConfig> Telling<C> {
             if let Ok(receipt) = &answer {
                 let durable = flying.entries.partition_point(|(offset, _)| *offset < receipt.end);
                 flying.entries.drain(..durable);
+            } else {
+                self.has_failed.store(true, Ordering::Release);
             }
             let waits = flying.appends.pop_front().and_then(|(_, waits)| waits);
             answered.extend(waits.map(|waits| (waits, answer.map(drop).map_err(other))));

@@ -259,3 +259,36 @@ fn a_store_that_does_not_flush_is_found_out() {
     let found = (0..2_000).step_by(7).find_map(|after| cut(after, Loss::DropAll, misfortune).err());
     assert!(found.is_some(), "a power cut takes what was never flushed");
 }
+
+#[test]
+fn after_a_refused_append_raft_is_told_only_what_is_stored() {
+    let runtime = tokio::runtime::Builder::new_current_thread().enable_time().build().expect("a runtime");
+    for (verb, errno) in [(Verb::Allocate, Errno::NOSPC), (Verb::Write, Errno::IO)] {
+        let world = SimWorld::new(1);
+        let life = Life::begin(&world, None);
+        let work = async {
+            let mut group = life.groups().await.group(0);
+            take(&mut group, &Step::Append(0..2), 1).await.expect("stored");
+            world.inject(Fault { when: When::Verb(verb), what: What::Errno(errno), times: Times::Forever });
+            let mut end = 2;
+            while take(&mut group, &Step::Append(end..end + 8), 1).await.is_ok() {
+                end += 8;
+            }
+            world.clear_faults();
+            let _refused = group.save_committed(Some(id(1, end + 7))).await;
+            let _refused = group.save_vote(&Vote::new(9, 1)).await;
+            assert_eq!(group.get_log_state().await.expect("a state").last_log_id, Some(id(1, end - 1)), "{verb:?}");
+            assert_eq!(group.read_committed().await.expect("a commit"), None);
+            held(group).await
+        };
+        let told = runtime.block_on(life.drive(work, usize::MAX)).expect("no power cut");
+        drop(life);
+        world.power_failure(Loss::KeepAll);
+        let life = Life::begin(&world, None);
+        let look = async {
+            let mut group = life.groups().await.group(0);
+            (group.read_committed().await.expect("a commit"), held(group).await)
+        };
+        assert!(runtime.block_on(life.drive(look, usize::MAX)) == Some((None, told)), "{verb:?}");
+    }
+}
