@@ -10,10 +10,13 @@ use std::sync::Mutex;
 use std::time::{Duration, Instant};
 use strandline::id::SegmentId;
 use strandline::pending::block_until;
-use strandline::{AppendError, Offset, Pressure, ReadError, Reading, Stage};
+use strandline::{AppendError, Offset, Pressure, ReadError, Reading, Stage, Store};
 
 /// The most names or errors that one kind of problem lists.
 const NAMES_MAX: usize = 5;
+
+/// A segment takes a directory and a file.
+const SEGMENT_INODES: u64 = 2;
 
 /// How long repeated reads are waited for. Slower ones count the next time.
 const PROBE_WAIT: Duration = Duration::from_millis(200);
@@ -56,7 +59,8 @@ impl Node {
         let store = &self.store;
         let counters = store.counters();
         let mut all = Problems::default();
-        add_pressure(&mut all, store.pressure());
+        let appends = store.failed_appends();
+        add_space(&mut all, store, &appends);
         if counters.shards_gone > 0 {
             all.add("shard_gone", ["A shard thread has died and its logs reject requests: check the log and restart."]);
         }
@@ -72,7 +76,19 @@ impl Node {
                 ["Encrypted topics cannot be read or compacted without their master key: set encryption.key_file."],
             );
         }
-        let appends = store.failed_appends();
+        all.add(
+            "master_key_changed",
+            lock(&self.shared.key_error).iter().map(|error| {
+                format!(
+                    "The next start will fail: {error}. Put the key back into its file; do not restart before that."
+                )
+            }),
+        );
+        let failed = store.failed_logs().into_iter().map(|(log, cause)| format!("{} ({cause})", name(&log)));
+        all.add(
+            "log_failed",
+            listed(failed).map(|logs| format!("Failed logs reject appends: {logs}. Fix the cause and restart.")),
+        );
         all.add(
             "append_failed",
             listed(appends.iter().map(AppendError::to_string))
@@ -108,17 +124,26 @@ impl Node {
                 [format!("File descriptors ran out for {requests}: raise the open file limit (LimitNOFILE=).")],
             );
         }
-        if let Some(sweeper) = &self.sweeper {
-            let workers = [
-                unhealthy(sweeper.retention()),
-                sweeper.orphans().and_then(unhealthy),
-                sweeper.compaction().and_then(unhealthy),
-                sweeper.scrub().and_then(unhealthy),
-                sweeper.tiering().and_then(unhealthy),
-            ];
-            all.add("worker_unhealthy", workers.into_iter().flatten());
-        }
+        all.add("worker_unhealthy", self.unhealthy_workers());
         all.0
+    }
+
+    fn unhealthy_workers(&self) -> Vec<String> {
+        let Some(sweeper) = &self.sweeper else { return Vec::new() };
+        let workers = [
+            unhealthy(sweeper.retention()),
+            sweeper.orphans().and_then(unhealthy),
+            sweeper.compaction().and_then(unhealthy),
+            sweeper.scrub().and_then(unhealthy),
+            sweeper.tiering().and_then(unhealthy),
+        ];
+        workers.into_iter().flatten().collect()
+    }
+
+    /// Reads the key file, for [`Node::failures`] to report.
+    pub(super) fn check_master_keys(&self) {
+        let error = self.store.master_key_error().map(|error| error.to_string());
+        *lock(&self.shared.key_error) = error;
     }
 
     fn describe_read(&self, segment: &SegmentId, offset: Offset, error: &ReadError) -> String {
@@ -157,7 +182,19 @@ impl Node {
     }
 }
 
-fn add_pressure(all: &mut Problems, Pressure { stage, free, marks, .. }: Pressure) {
+fn add_space(all: &mut Problems, store: &Store, appends: &[AppendError]) {
+    let Pressure { stage, free, marks, .. } = store.pressure();
+    // Only a failed allocation is a reason to ask the file system, which could block.
+    let is_refused = stage != Stage::Calm || appends.iter().any(|error| matches!(error, AppendError::DiskFull { .. }));
+    let lacks_inodes = || {
+        rustix::fs::statvfs(&store.config().root)
+            .is_ok_and(|found| found.f_files > 0 && found.f_favail < SEGMENT_INODES)
+    };
+    if is_refused && lacks_inodes() {
+        let message = "New segments cannot be created because the file system has no free inodes (`df -i`). Delete other files, \
+             tighten retention or raise the segment size.";
+        return all.add("disk_full", [message]);
+    }
     let low = |what: &str, mark: u64| {
         let needed = bytes(mark.saturating_add(mark / 4));
         [format!(

@@ -6,11 +6,13 @@ mod failures;
 mod intent;
 mod lifecycle;
 mod maintenance;
+mod missing;
 mod offsets;
 mod problems;
 mod rolling;
 mod root;
 mod state;
+mod stuck;
 mod table;
 mod topics;
 
@@ -56,6 +58,9 @@ struct Shared {
     limits: Mutex<TopicLimits>,
     offsets: offsets::Offsets,
     probes: failures::Probes,
+    checked: missing::Cursor,
+    /// Why the master keys would not open the store, when they were last read.
+    key_error: Mutex<Option<String>>,
     /// Why the last backup of the offsets failed.
     backup_error: Mutex<Option<String>>,
     /// The segment sizes that policies have set.
@@ -85,6 +90,9 @@ impl Node {
         }
         let node = Node::attach(store, None);
         node.recover();
+        if let Ok(inventory) = node.store.inventory() {
+            node.check_files(&Vec::from_iter(inventory.values().flatten()));
+        }
         Ok(node)
     }
 

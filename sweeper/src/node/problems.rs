@@ -37,15 +37,11 @@ impl Node {
         logs: &[(LogInfo, LogExplained)],
         quarantined: usize,
     ) -> Vec<Problem> {
+        self.check_files(&Vec::from_iter(logs.iter().map(|(info, _)| info)));
         self.probe_reads();
+        self.check_master_keys();
         let store = &self.store;
         let mut all = Problems(self.failures());
-        let failed =
-            logs.iter().filter_map(|(info, _)| Some(format!("{} ({})", name(&info.id), info.failed.as_ref()?.source)));
-        all.add(
-            "log_failed",
-            listed(failed).map(|logs| format!("Failed logs reject appends: {logs}. Fix the cause and restart.")),
-        );
         all.add("corruption", store.report().damaged.iter().map(|found| format!("{found}: run `strandline verify`")));
         if store.counters().scrub.damaged > 0 {
             all.add(
@@ -61,6 +57,11 @@ impl Node {
         if store.policies().stored().levels != Levels::CURRENT {
             let message = "The store still has an older format, which lacks features and may be slower. When you no longer need to \
                  roll back, run `strandline upgrade --finalize`.";
+            all.add("old_format", [message]);
+        }
+        if store.policies().stored().has_unprotected_rules() {
+            let message = "A policy sets retention.rules, which releases before 0.1.2 ignore: after a rollback they would delete \
+                 records that those rules keep. Run `strandline upgrade --finalize` to lock them out.";
             all.add("old_format", [message]);
         }
         all.add("open", &store.report().warnings);
@@ -91,6 +92,10 @@ impl Node {
         all.extend(listed(ahead).map(|segments| {
             format!("Seal times in the future delay expiry: {segments}. Run `strandline restamp SEGMENT`.")
         }));
+        let stuck = logs.iter().filter_map(|(info, log)| {
+            Some(format!("{} ({})", name(&info.id), super::stuck::cause(info, log, now.ms)?))
+        });
+        all.extend(listed(stuck).map(|logs| format!("Data is kept past its retention limit: {logs}.")));
         if self.store.policies().are_unenforced() {
             all.push("No sweeper is running, so data will not expire.".to_owned());
         }

@@ -13,6 +13,7 @@ mod dashboard;
 mod derived_roll;
 mod encryption;
 mod full_disk;
+mod health;
 mod http;
 mod journal;
 mod kafka;

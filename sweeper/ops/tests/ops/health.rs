@@ -1,0 +1,109 @@
+//! Whatever fails appends, reads, expiry or the next start is listed before it does.
+
+use crate::common::{Place, fill, log};
+use std::path::Path;
+use strandline::encryption::KeyFile;
+use strandline::{Config, Options, Store};
+use strandline_embed::Strandline;
+use strandline_sweeper::node::{Node, Problem};
+use strandline_testkit::mounted::Mounted;
+
+fn codes(problems: &[Problem]) -> Vec<&'static str> {
+    problems.iter().map(|problem| problem.code).collect()
+}
+
+fn segment_file(root: &Path, seq: u32) -> std::path::PathBuf {
+    root.join(format!("t-r0-s{seq}/data.0"))
+}
+
+#[test]
+fn a_missing_segment_is_a_failure_from_the_start_until_it_is_back() {
+    for seq in 0..3 {
+        let place = Place::filled("t", 3);
+        let file = segment_file(&place.root(), seq);
+        let aside = place.root().with_file_name("aside");
+        std::fs::rename(&file, &aside).expect("moved");
+        let node = Node::open(Options::new(Config::new(place.root()))).expect("a node");
+        assert_eq!(codes(&node.failures()), ["read_failed"], "segment {seq}");
+        std::fs::rename(&aside, &file).expect("moved back");
+        assert!(!codes(&node.problems()).contains(&"read_failed"), "segment {seq}");
+    }
+}
+
+#[test]
+fn a_log_that_fails_at_open_is_a_failure_until_it_is_deleted() {
+    let place = Place::new();
+    let store = place.open();
+    fill(&log(&store, "t"), 1);
+    // A copy of an open store has no clean logs.
+    let copy = place.root().with_file_name("copy");
+    assert!(std::process::Command::new("cp").arg("-a").args([&place.root(), &copy]).status().expect("cp").success());
+    std::fs::remove_file(segment_file(&copy, 0)).expect("removed");
+    let node = Node::open(Options::new(Config::new(&copy))).expect("a node");
+    assert!(codes(&node.failures()).contains(&"log_failed"), "{:?}", node.failures());
+    node.store().delete_topic(&crate::server::topic("t")).expect("deleted");
+    assert!(!codes(&node.failures()).contains(&"log_failed"));
+}
+
+#[test]
+fn a_replaced_master_key_is_named_and_an_added_one_is_not() {
+    let place = Place::new();
+    let path = place.root().with_file_name("master.key");
+    let file = KeyFile::new(&path);
+    let first = file.generate().expect("a key");
+    let store = Strandline::builder(place.root()).key_file(&path).open().expect("a store");
+    store.log("t", 0).expect("a log").append("v").expect("stored");
+    let message = || {
+        let problems = store.problems().expect("open");
+        problems.into_iter().find(|problem| problem.code == "master_key_changed").map(|problem| problem.message)
+    };
+    file.add_key().expect("another key");
+    assert_eq!(message(), None);
+    std::fs::remove_file(&path).expect("removed");
+    assert!(message().is_some_and(|message| message.contains("master.key")));
+    file.generate().expect("a key");
+    assert!(message().is_some_and(|message| message.contains(&first.to_string())));
+}
+
+#[test]
+fn a_snapshot_keeps_the_oldest_readable_run_of_segments() {
+    for (lost, offsets) in [(0, 10..40), (1, 0..10), (2, 0..20)] {
+        let place = Place::filled("t", 4);
+        std::fs::remove_file(segment_file(&place.root(), lost)).expect("removed");
+        let snapshot = place.open().snapshot("s", "test").expect("a snapshot").done;
+        assert_eq!((snapshot.left_out.len(), snapshot.cut_short.len()), (0, 1), "{snapshot:?}");
+        let restored = place.root().with_file_name("restored");
+        let source = place.root().join(&snapshot.path);
+        let said = place.run(&["restore", source.to_str().expect("text"), "--to", restored.to_str().expect("text")]);
+        assert_eq!(said.code, 0, "{}{}", said.out, said.err);
+        let store = Store::open(Config::new(&restored)).expect("a store");
+        let bounds = log(&store, "t").bounds();
+        assert_eq!(bounds.start.0..bounds.end.0, offsets);
+    }
+}
+
+#[test]
+fn a_lack_of_inodes_is_named() {
+    let Some(disk) = Mounted::new(512, &["mkfs.ext4", "-q", "-N", "256"], &[], "rw") else { return };
+    let store = Strandline::builder(disk.root()).open().expect("a store");
+    let log = store.log("t", 0).expect("a log");
+    log.append("v").expect("stored");
+    (0..).take_while(|number| std::fs::File::create(disk.at(&format!("other{number}"))).is_ok()).for_each(drop);
+    let roll = |_| log.engine().seal().wait().map(|_| log.append("v").err()).expect("sealed");
+    let error = (0..3).find_map(roll).expect("no segment can be created").to_string();
+    assert!(error.contains("no free inodes") && !error.contains("free space"), "{error}");
+    let problems = store.problems().expect("open");
+    assert!(problems[0].is_critical() && problems[0].message.contains("inodes"), "{problems:?}");
+}
+
+#[test]
+fn a_damaged_segment_that_holds_up_retention_is_named() {
+    use std::os::unix::fs::FileExt;
+    let place = Place::filled("t", 1);
+    let file = std::fs::File::options().write(true).open(segment_file(&place.root(), 0)).expect("a file");
+    file.write_all_at(&[0xff; 8], 4_096 + 130).expect("corrupted");
+    let store = Strandline::builder(place.root()).retention_bytes(1).open().expect("a store");
+    fill(store.log("t", 0).expect("a log").engine(), 3);
+    let problems = store.problems().expect("open");
+    assert!(problems.iter().any(|problem| problem.message.contains("t-r0 (segment 0 is damaged")), "{problems:?}");
+}
