@@ -7,6 +7,7 @@
 mod batches;
 mod blocks;
 mod format_3;
+mod format_4;
 mod manifest;
 mod released;
 mod store;

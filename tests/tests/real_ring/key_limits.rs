@@ -1,8 +1,9 @@
 //! A key changes no limit: the largest batch is stored and copied under the tightest configuration that allows it.
 
 use std::sync::Arc;
+use strandline::batch::BatchLimits;
 use strandline::encryption::MasterKey;
-use strandline::{Batch, BatchLimits, Config, ForeignBatch, Offset, Options, Store};
+use strandline::{Batch, Config, ForeignBatch, Offset, Options, Store};
 use strandline_tests::real::{block_on, log_of, place, read_from, small};
 
 fn check(config: &Config) {

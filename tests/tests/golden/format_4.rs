@@ -1,0 +1,49 @@
+//! A store of format 4 as a kill leaves it: Kafka's retention rules, and a topic key after one rotation.
+
+use super::store::tar;
+use std::path::Path;
+use std::sync::Arc;
+use strandline::encryption::{KeyError, KeyProvider, MasterKey};
+use strandline::policy::{FORMAT_4_LEVEL, RetentionRules};
+use strandline::{Config, Options, Policy, Store};
+use strandline_tests::real::{append, log_of, place, small, values};
+
+const ARCHIVE: &str = "golden/store-4-rules.tar.gz";
+
+#[derive(Debug)]
+struct Masters(&'static [u8]);
+
+impl KeyProvider for Masters {
+    fn master_keys(&self) -> Result<Vec<MasterKey>, KeyError> {
+        Ok(self.0.iter().map(|byte| MasterKey::new([*byte; 32])).collect())
+    }
+}
+
+fn open(place: &Path, masters: &'static [u8]) -> Store {
+    let options = Options::new(Config { reserve_bytes: 0, ..small(&place.join("store")) }).journal_bytes(1 << 20);
+    Store::open_with(options.encryption(Arc::new(Masters(masters)))).expect("a store")
+}
+
+#[test]
+fn a_store_of_format_4_opens_whole() {
+    let place = place();
+    tar(&["-xzf"], Path::new(ARCHIVE), place.path());
+    let store = open(place.path(), &[2]);
+    let policies = store.policies().stored();
+    assert_eq!((policies.levels.fields, policies.global.rules()), (FORMAT_4_LEVEL, Some(RetentionRules::Kafka)));
+    assert_eq!(values(&log_of(&store, "events")), [b"before", b"behind"]);
+}
+
+#[test]
+#[ignore = "writes into the source tree"]
+fn write_golden_store() {
+    if Path::new(ARCHIVE).exists() {
+        return;
+    }
+    let place = place();
+    append(&log_of(&open(place.path(), &[1]), "events"), b"before");
+    let store = open(place.path(), &[2, 1]);
+    store.policies().set_global(Policy::default().with_rules(RetentionRules::Kafka), "golden").expect("a policy");
+    append(&log_of(&store, "events"), b"behind");
+    tar(&["--sparse", "--owner=0", "--group=0", "--sort=name", "-czf"], Path::new(ARCHIVE), place.path());
+}
