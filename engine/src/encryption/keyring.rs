@@ -27,7 +27,9 @@ impl StoredKey {
     /// Whether a peer's wrapping of this key should replace the stored one.
     pub fn is_superseded_by(&self, other: &WrappedKey) -> bool {
         let stored = &self.record.wrapped;
-        self.key.is_none() && other.master() != stored.master() && other.generation() >= stored.generation()
+        // All wrappings of earlier releases have generation 0.
+        let is_newer = other.generation() > stored.generation() || stored.generation() == 0;
+        self.key.is_none() && other.master() != stored.master() && is_newer
     }
 }
 

@@ -124,16 +124,19 @@ impl Log {
     }
 
     /// On a replica: makes a leader's keys durable, before their batches.
-    pub(super) async fn import_keys(&self, keys: &[WrappedKey]) -> Verdict<()> {
+    pub(super) async fn import_keys(&self, keys: &[WrappedKey], batches: &[StoredBatch]) -> Verdict<()> {
         let known = self
             .keyring()
             .filter(|_| !keys.is_empty())
             .map(|keyring| keyring.of_topic(&self.id().topic))
             .unwrap_or_default();
-        let is_known = |wrapped: &WrappedKey| {
-            known.iter().any(|stored| stored.record.wrapped.id == wrapped.id && !stored.is_superseded_by(wrapped))
+        let is_wanted = |wrapped: &WrappedKey| match known.iter().find(|stored| stored.record.wrapped.id == wrapped.id)
+        {
+            Some(stored) => stored.is_superseded_by(wrapped),
+            // Otherwise it came only with the fingerprint.
+            None => batches.iter().any(|batch| batch.key() == Some(wrapped.id)),
         };
-        let new = Vec::from_iter(keys.iter().copied().filter(|wrapped| !is_known(wrapped)));
+        let new = Vec::from_iter(keys.iter().copied().filter(is_wanted));
         if new.is_empty() {
             return Ok(());
         }

@@ -64,15 +64,14 @@ impl Log {
         let is_copy = |batch: &StoredBatch| {
             keys.iter().any(|key| !key.record.is_own && batch.key() == Some(key.record.wrapped.id))
         };
-        if batches.iter().all(is_copy) {
-            return Ok(true);
-        }
-        let plaintext = self.plaintext_checksum(&batches);
-        let Some(theirs) = leader.outline else { return Ok(plaintext.is_some_and(|ours| ours != leader.checksum)) };
         let key = leader.proof.and_then(|proof| self.keyring()?.unwrap(&proof));
-        if let (Some(proof), Some(key), Some(plaintext)) = (leader.proof, key, plaintext) {
-            return Ok(key.authenticate(&plaintext.to_le_bytes()) != proof.salt());
-        }
+        let theirs = match (self.plaintext_checksum(&batches), leader.outline, leader.proof.zip(key)) {
+            (Some(ours), None, _) => return Ok(ours != leader.checksum),
+            (Some(ours), _, Some((proof, key))) => return Ok(key.authenticate(&ours.to_le_bytes()) != proof.salt()),
+            _ if batches.iter().all(is_copy) => return Ok(true),
+            (_, Some(theirs), _) => theirs,
+            (None, None, _) => return Ok(false),
+        };
         tracing::warn!(log = %self.id(), %end, "without the leader's master key, only sizes and timestamps are compared");
         Ok(outline(&batches) != theirs)
     }

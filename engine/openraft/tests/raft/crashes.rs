@@ -289,6 +289,9 @@ fn after_a_refused_append_raft_is_told_only_what_is_stored() {
             let mut group = life.groups().await.group(0);
             (group.read_committed().await.expect("a commit"), held(group).await)
         };
-        assert!(runtime.block_on(life.drive(look, usize::MAX)) == Some((None, told)), "{verb:?}");
+        let (committed, found) = runtime.block_on(life.drive(look, usize::MAX)).expect("no power cut");
+        // A write that failed may have reached the disk even so.
+        assert!(told.entries.iter().all(|(index, text)| found.entries.get(index) == Some(text)), "{verb:?}");
+        assert_eq!((committed, found.vote, told.vote), (None, None, None), "{verb:?}");
     }
 }

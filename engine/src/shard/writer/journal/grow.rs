@@ -21,7 +21,7 @@ pub struct Growth {
     pub retry_at_ns: u64,
     /// It takes over once no frame is in flight.
     pub next: Option<JournalFile>,
-    previous: Option<JournalFile>,
+    pub previous: Option<JournalFile>,
     /// The LSN at which the current ring began.
     pub base: u64,
 }

@@ -338,6 +338,12 @@ impl Journal {
         Some((frame, self.failure.clone().map_or(Ok(()), Err)))
     }
 
+    /// The oldest frame that replay would read.
+    #[cfg(feature = "simulation")]
+    pub fn tail(&self) -> Option<u64> {
+        self.growth.previous.as_ref().or(self.ring.as_ref()).map(|ring| ring.header.tail)
+    }
+
     #[cfg(feature = "simulation")]
     pub fn check_invariants(&self) {
         let ends = self.in_flight.iter().map(|frame| frame.end);
