@@ -76,6 +76,8 @@ pub use shard::protocol::{
     Changed, GivenUp, LetGo, LogInfo, PolicyChange, ReadAnswer, Repaired, Restamped, Rot, Scrubbed, Sealed,
     SegmentInfo, SegmentState, Sighted, Truncated, Verified,
 };
+#[doc(hidden)]
+pub use store::Stamp;
 pub use store::{
     Appending, Applied, Asked, Audited, AuditedRefusal, BudgetStatus, Compacting, Counters, Deed, Follower, Inventory,
     ListedSegments, Log, MemoryBounds, MultiAppend, Pin, PolicyDesk, ReadOptions, Reading, ReclaimStatus,

@@ -14,6 +14,10 @@ mod bell;
 #[cfg(all(test, loom))]
 mod loom_models;
 mod poller;
+mod pool;
+
+#[doc(hidden)]
+pub use pool::Pool;
 
 pub(crate) use bell::Bells;
 pub(crate) use poller::Poller;

@@ -6,10 +6,12 @@ use super::field::{Reader, Writer};
 use super::key::KeyRecord;
 use super::remote_entry::RemoteEntry;
 use crate::id::{LogId, Offset};
+use std::num::NonZeroU64;
 
 const LEADER_EPOCH: u8 = 30;
 const HIGH_WATERMARK: u8 = 31;
 const KEY: u8 = 36;
+const INCARNATION: u8 = 37;
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Entry {
@@ -26,6 +28,11 @@ pub enum Entry {
     Remote(RemoteEntry),
     /// Only in the catalog of a bucket.
     Key(Box<KeyRecord>),
+    /// Tells a log from all others that had or will have its name.
+    Incarnation {
+        log: LogId,
+        id: NonZeroU64,
+    },
 }
 
 impl From<Edit> for Entry {
@@ -46,6 +53,7 @@ impl Entry {
             Entry::Edit(edit) => edit.encoded_bytes(),
             Entry::LeaderEpoch { log, .. } => log.topic.as_bytes().len().saturating_add(EDIT_HEADER_BYTES + 6 + 16),
             Entry::HighWatermark { log, .. } => log.topic.as_bytes().len().saturating_add(EDIT_HEADER_BYTES + 6 + 9),
+            Entry::Incarnation { log, .. } => log.topic.as_bytes().len().saturating_add(EDIT_HEADER_BYTES + 6 + 8),
             Entry::Key(record) => record.fields_bytes().saturating_add(EDIT_HEADER_BYTES),
             Entry::Remote(entry) => entry.fields_bytes().saturating_add(EDIT_HEADER_BYTES),
         }
@@ -70,6 +78,11 @@ impl Entry {
                 writer.u8(u8::from(offset.is_some()));
                 writer.u64(offset.unwrap_or_default().0);
             }
+            Entry::Incarnation { log, id } => {
+                begin(INCARNATION);
+                write_log(writer, log);
+                writer.u64(id.get());
+            }
             Entry::Key(record) => {
                 begin(KEY);
                 record.write_fields(writer);
@@ -82,7 +95,7 @@ impl Entry {
     }
 
     pub(super) fn read(reader: &mut Reader<'_>) -> Result<Entry, EditError> {
-        if reader.rest().first().is_none_or(|kind| !(LEADER_EPOCH..=KEY).contains(kind)) {
+        if reader.rest().first().is_none_or(|kind| !(LEADER_EPOCH..=INCARNATION).contains(kind)) {
             return Edit::read(reader).map(Entry::Edit);
         }
         let (kind, length) = reader.u8().zip(reader.length()).ok_or(EditError::Short)?;
@@ -95,6 +108,10 @@ impl Entry {
                 start: read_offset(fields)?,
             },
             HIGH_WATERMARK => Entry::HighWatermark { log: read_log(fields)?, offset: read_until(fields)? },
+            INCARNATION => Entry::Incarnation {
+                log: read_log(fields)?,
+                id: NonZeroU64::new(fields.u64().ok_or(EditError::Short)?).ok_or(EditError::Field("incarnation"))?,
+            },
             KEY => Entry::Key(Box::new(KeyRecord::read_fields(fields).ok_or(EditError::Field("key"))?)),
             _ => Entry::Remote(RemoteEntry::read_fields(kind, fields)?),
         };

@@ -39,6 +39,8 @@ pub enum Place {
     Epoch(u64),
     /// Like `Next`, but only if that is this offset.
     Expected(Offset),
+    /// Both `Expected` and `Behind`.
+    ExpectedBehind(Offset, u64),
 }
 
 impl Place {

@@ -9,6 +9,7 @@ pub mod footprint;
 mod gate;
 mod health;
 mod idle;
+pub mod lineage;
 pub mod locate;
 mod meta;
 pub mod page;

@@ -42,6 +42,7 @@ pub struct Shared {
     refusals: AtomicU64,
     pub pins: Pins,
     pub eviction: super::eviction::Eviction,
+    pub(crate) lineage: super::lineage::Lineage,
     pub(crate) unstamped: super::unstamped::Searches,
     /// The topic's key for appends, which outlives the log.
     pub(crate) key: std::sync::OnceLock<std::sync::Arc<crate::encryption::Key>>,
@@ -66,6 +67,7 @@ impl Shared {
             pins: Pins::default(),
             eviction: Default::default(),
             replica: Default::default(),
+            lineage: Default::default(),
             unstamped: Default::default(),
             key: Default::default(),
         }

@@ -208,6 +208,7 @@ impl<A> Log<A> {
         self.shared.eviction.truncate(cut.end);
         self.appends.set_marked_end(Offset(0));
         self.rewind(cut.end);
+        self.shared.lineage.set_epoch(cut.epoch);
         // After the bounds, which limit a concurrent advance of the high watermark.
         self.shared.replica.with(|replica| {
             let latest = replica.latest_epoch();

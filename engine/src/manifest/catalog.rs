@@ -13,6 +13,9 @@ use strandline_disk::Position;
 /// A page ends at one in so many uids, so a change moves no other page's boundaries.
 const UIDS_PER_PAGE: u128 = 1_024;
 
+/// More truncations than the original of a log can have had while it was copied.
+pub const RESTORED_EPOCH_STEP: u64 = 1 << 16;
+
 impl LogRecord {
     /// The segments that the catalog lists: consecutive uploaded ones, from the log's start unless an evicted one
     /// follows a local one.
@@ -72,6 +75,21 @@ impl LogRecord {
         }
     }
 
+    /// The end of its sealed segments, or its start.
+    #[must_use]
+    pub fn sealed_end(&self) -> crate::id::Offset {
+        let ends = self.segments.values().rev().filter_map(|record| match record.stage {
+            Stage::Sealed { closing, .. } => Some(closing.end),
+            _ => None,
+        });
+        ends.take(1).fold(self.start, std::cmp::max)
+    }
+
+    /// Marks it as restored, so that what is appended from now on differs from anything that the original had.
+    pub fn begin_restored_epoch(&mut self) {
+        self.epoch.0 += RESTORED_EPOCH_STEP;
+    }
+
     /// The log as a restore would create it.
     #[must_use]
     pub fn for_catalog(&self) -> LogRecord {
@@ -99,6 +117,7 @@ impl LogRecord {
             last_seq: listed.map(|listed| *listed.end()),
             segments,
             replica,
+            incarnation: self.incarnation,
             ..LogRecord::default()
         }
     }
@@ -111,7 +130,7 @@ fn place(store: StoreId) -> FramePlace {
 /// Encodes one page at a time. The logs come from [`LogRecord::for_catalog`].
 pub fn pages(store: StoreId, state: &State) -> impl Iterator<Item = Vec<u8>> {
     let logs = state.logs.iter().flat_map(|(id, log)| {
-        let entries = log.snapshot(id).map(Entry::Edit).chain(log.replica.entries(id));
+        let entries = log.snapshot(id).map(Entry::Edit).chain(log.later_entries(id));
         Vec::from_iter(entries.chain(log.tier_entries(id, |_| false)))
     });
     let opened = std::iter::once(Entry::Edit(Edit::Opened { life: state.life }));

@@ -1,6 +1,6 @@
 //! A log's leader epochs and high watermark.
 
-use super::state::State;
+use super::state::{LogRecord, State};
 use crate::format::entry::Entry;
 use crate::id::{LogId, Offset};
 
@@ -49,9 +49,17 @@ impl ReplicaRecord {
         self.high_watermark = self.high_watermark.map(|offset| offset.max(start));
     }
 
-    pub(super) fn entries(&self, id: &LogId) -> impl Iterator<Item = Entry> {
+    fn entries(&self, id: &LogId) -> impl Iterator<Item = Entry> {
         let epochs = self.epochs.iter().map(|&(epoch, start)| Entry::LeaderEpoch { log: id.clone(), epoch, start });
         epochs.chain(self.high_watermark.map(|offset| Entry::HighWatermark { log: id.clone(), offset: Some(offset) }))
+    }
+}
+
+impl LogRecord {
+    /// What a checkpoint has of this log beyond format 1, without its tiers.
+    pub(super) fn later_entries(&self, id: &LogId) -> impl Iterator<Item = Entry> {
+        let incarnation = self.incarnation.map(|incarnation| Entry::Incarnation { log: id.clone(), id: incarnation });
+        self.replica.entries(id).chain(incarnation)
     }
 }
 
@@ -62,6 +70,7 @@ impl State {
             Entry::Edit(edit) => self.apply(edit)?,
             Entry::LeaderEpoch { log, epoch, start } => self.log(log)?.replica.begin_epoch(*epoch, *start),
             Entry::HighWatermark { log, offset } => self.log(log)?.replica.high_watermark = *offset,
+            Entry::Incarnation { log, id } => self.log(log)?.incarnation = Some(*id),
             Entry::Remote(entry) => self.apply_remote(entry),
             Entry::Key(record) => self.keys.push((**record).clone()),
         }
@@ -88,6 +97,6 @@ impl State {
 
     /// The part of a checkpoint that is not of format 1.
     pub(super) fn later_entries(&self) -> impl Iterator<Item = Entry> {
-        self.logs.iter().flat_map(|(id, log)| log.replica.entries(id)).chain(self.remote_entries())
+        self.logs.iter().flat_map(|(id, log)| log.later_entries(id)).chain(self.remote_entries())
     }
 }

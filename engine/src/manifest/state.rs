@@ -49,6 +49,8 @@ pub struct LogRecord {
     /// Its segments.
     pub segments: SegmentMap,
     pub replica: super::replica::ReplicaRecord,
+    /// `None` if it was created before format 4.
+    pub incarnation: Option<std::num::NonZeroU64>,
 }
 
 /// Where a log that rests ends.

@@ -15,7 +15,7 @@ pub const TIERING_FIELDS: [&str; 3] = [ENABLED, LOCAL_MAX_AGE_MS, LOCAL_MAX_BYTE
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct Tiering {
-    /// Whether sealed segments are uploaded. Default true. Those of compacted topics never are.
+    /// Whether sealed segments are uploaded. Default true. Compacted topics are only [copied](Policies::is_copied).
     pub is_enabled: bool,
     /// How long an uploaded segment stays on the local disk after it was sealed.
     pub local_max_age_ms: Option<u64>,
@@ -135,14 +135,32 @@ impl Policies {
                 Some(_) => None,
                 None => default,
             };
-        let inherited = || self.global.remote().unwrap_or(defaults.is_enabled) && !self.is_raft(topic);
         Tiering {
-            is_enabled: own.and_then(Policy::remote).unwrap_or_else(inherited)
-                && !self.cleanup(topic).compacts()
-                && !self.is_undefined(topic),
+            is_enabled: self.uploads(topic, defaults) && !self.cleanup(topic).compacts(),
             local_max_age_ms: limit(LOCAL_MAX_AGE_MS, defaults.local_max_age_ms),
             local_max_bytes: limit(LOCAL_MAX_BYTES, defaults.local_max_bytes),
         }
+    }
+
+    /// Whether the topic is compacted and has a copy in the bucket, from format 4 on. Its segments are never evicted.
+    #[must_use]
+    pub fn is_copied(&self, topic: &Topic, defaults: DefaultRetention) -> bool {
+        let is_wanted = match topic.as_bytes() {
+            // A copy that is newer than its logs' would make the broker drop retries as duplicates.
+            b"__producer_state" if self.is_internal(topic) => false,
+            // Any topic that is uploaded may have consumers.
+            b"__consumer_offsets" if self.is_internal(topic) => {
+                self.bindings.get(topic).and_then(|name| self.definitions.get(name)?.remote()).unwrap_or(true)
+            }
+            _ => self.uploads(topic, defaults.tiering),
+        };
+        is_wanted && self.levels.fields >= super::FORMAT_4_LEVEL && self.cleanup(topic).compacts()
+    }
+
+    fn uploads(&self, topic: &Topic, defaults: Tiering) -> bool {
+        let own = self.bindings.get(topic).and_then(|name| self.definitions.get(name));
+        let inherited = || self.global.remote().unwrap_or(defaults.is_enabled) && !self.is_raft(topic);
+        own.and_then(Policy::remote).unwrap_or_else(inherited) && !self.is_undefined(topic)
     }
 }
 

@@ -251,6 +251,12 @@ impl Log {
         self.submit_when_room(batch, Place::Expected(expected)).await.await
     }
 
+    /// Starts an append with the conditions of both [`Log::append_at`] and [`Log::append_in_order`].
+    #[doc(hidden)]
+    pub fn submit_at(&self, expected: Offset, refusals: u64, batch: Batch) -> Result<Appending, Overloaded> {
+        self.hand_over(batch, Level::Durable, Place::ExpectedBehind(expected, refusals))
+    }
+
     /// Resolves when the log's shard next releases capacity for appends. After [`Overloaded`], call this, try once more, and
     /// only then await it.
     pub fn capacity_released(&self) -> impl Future<Output = ()> + Send + use<> {

@@ -25,6 +25,7 @@ mod replication;
 mod scrub;
 mod serve;
 mod snapshot;
+mod stamp;
 #[expect(clippy::module_inception, reason = "the noun of this file is the store")]
 mod store;
 mod subscription;
@@ -49,6 +50,8 @@ pub use policies::PolicyDesk;
 pub use reclaim::ReclaimStatus;
 pub use replica_update::{ReplicaPosition, ReplicaUpdate};
 pub use snapshot::Snapshot;
+#[doc(hidden)]
+pub use stamp::Stamp;
 pub use store::{Counters, Store};
 pub use subscription::Subscription;
 pub use table::{Applied, Rows, Table};

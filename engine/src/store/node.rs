@@ -34,6 +34,11 @@ impl Store {
         self.siblings().log_changes.load(Ordering::Acquire)
     }
 
+    /// Includes the logs that are being created.
+    pub fn log_count(&self) -> usize {
+        self.siblings().log_count()
+    }
+
     pub fn owns(&self, log: &Log) -> bool {
         self.queues().any(|queue| Arc::ptr_eq(queue, &log.queue))
     }

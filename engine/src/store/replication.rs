@@ -169,7 +169,7 @@ impl Log {
             // The error names the configured limit, which is the one to raise.
             self.too_large(copy).map_or(Ok(()), Err)?;
         }
-        self.import_keys(&update.keys).await?;
+        self.import_keys(&update.keys, &update.batches).await?;
         if update.high_watermark.is_some() != self.high_watermark().is_some() {
             self.set_high_watermark(update.high_watermark.map(|_| Offset(0))).await?;
         }

@@ -102,10 +102,25 @@ impl Store {
     /// # Errors
     /// As [`Store::topics`].
     pub async fn topics_async(&self) -> Result<BTreeMap<Topic, Vec<RangeNumber>>, VerbError> {
+        self.list(None).await
+    }
+
+    /// The ranges of one topic, in a time that does not depend on the others.
+    #[doc(hidden)]
+    pub async fn ranges(&self, topic: &Topic) -> Result<Vec<RangeNumber>, VerbError> {
+        Ok(self.list(Some(topic)).await?.remove(topic).unwrap_or_default())
+    }
+
+    async fn list(&self, only: Option<&Topic>) -> Result<BTreeMap<Topic, Vec<RangeNumber>>, VerbError> {
         let mut topics = BTreeMap::<Topic, Vec<RangeNumber>>::new();
         for queue in self.queues() {
-            for LogId { topic, range } in
-                queue.request(Class::Control, |answer, admitted| Command::ListLogs { answer, admitted }).await?
+            for LogId { topic, range } in queue
+                .request(Class::Control, |answer, admitted| Command::ListLogs {
+                    topic: only.cloned(),
+                    answer,
+                    admitted,
+                })
+                .await?
             {
                 topics.entry(topic).or_default().push(range);
             }
@@ -148,7 +163,7 @@ impl Store {
     /// As [`Store::delete_topic`].
     pub async fn delete_topic_async(&self, topic: &Topic) -> Result<(), VerbError> {
         let _deleting = self.siblings().removal.keyring.topics.delete(topic).await;
-        for range in self.topics_async().await?.remove(topic).unwrap_or_default() {
+        for range in self.ranges(topic).await? {
             self.delete_log_async(topic, range).await?;
         }
         self.destroy_keys(topic).await

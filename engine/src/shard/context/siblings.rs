@@ -155,6 +155,10 @@ impl Siblings {
         taken.is_ok()
     }
 
+    pub fn log_count(&self) -> usize {
+        self.logs.load(Ordering::Relaxed)
+    }
+
     pub fn give_log_back(&self) {
         self.logs.fetch_sub(1, Ordering::Relaxed);
         self.log_changes.fetch_add(1, Ordering::Release);

@@ -27,7 +27,9 @@ impl<D: Disk> Runner<'_, D> {
         let last_seq = next.seq().and_then(|next| next.get().checked_sub(1)).and_then(Seq::new);
         let replica = shared.replica.with(|replica| replica.clone());
         let (start, epoch, fence, cleaned) = (meta.start(), meta.epoch(), meta.fence(), meta.cleaned());
-        let mut record = LogRecord { start, epoch, fence, last_seq, replica, ..LogRecord::default() };
+        let incarnation = shared.lineage.incarnation();
+        let mut record = LogRecord { start, epoch, fence, last_seq, replica, incarnation, ..LogRecord::default() };
+        record.begin_restored_epoch();
         self.spawn(Blocks::Operations, async move {
             let linked = link_all(&env.disk, &env.descriptors, &snapshot, &closed).await.map(|run| {
                 let Range { start: base, end } = run.offsets.unwrap_or(start..start);
@@ -35,7 +37,19 @@ impl<D: Disk> Runner<'_, D> {
                 record.start = start.max(base);
                 record.cleaned = cleaned.map(|cleaned| cleaned.below(end));
                 record.replica.truncate(end);
-                Linked { record, end, stopped_by: run.unreadable.or(stopped_by), has_more: end < written_end }
+                let unreadable = run.unreadable.map(|error| match base > start {
+                    true => DiskError {
+                        path: format!("{} (so the copy starts only at offset {base})", error.path).into(),
+                        ..error
+                    },
+                    false => error,
+                });
+                Linked {
+                    record,
+                    end,
+                    stopped_by: unreadable.map(VerbError::from).or(stopped_by),
+                    has_more: end < written_end,
+                }
             });
             Outcome::Linked(linked, answer)
         });
@@ -75,7 +89,7 @@ struct Run {
     segments: SegmentMap,
     offsets: Option<Range<Offset>>,
     /// Why others were not.
-    unreadable: Option<VerbError>,
+    unreadable: Option<DiskError>,
 }
 
 /// Links the oldest run of readable segments. A log cannot have a hole.
@@ -92,7 +106,7 @@ async fn link_all<D: Disk>(disk: &D, descriptors: &Descriptors, snapshot: &Name,
             }
             Err(error) if error.is_out_of_descriptors() => return Err(error.into()),
             Err(error) => {
-                run.unreadable = Some(error.into());
+                run.unreadable.get_or_insert(error);
                 if run.offsets.is_some() {
                     break;
                 }
@@ -100,7 +114,7 @@ async fn link_all<D: Disk>(disk: &D, descriptors: &Descriptors, snapshot: &Name,
         }
     }
     match run.unreadable {
-        Some(error) if run.offsets.is_none() => Err(error),
+        Some(error) if run.offsets.is_none() => Err(error.into()),
         _ => Ok(run),
     }
 }

@@ -107,7 +107,7 @@ impl<D: Disk> Shard<D> {
             }
             Command::InventoryOf { logs, answer, admitted } => admitted.answer(answer, Ok(list_some(core, &logs))),
             Command::Timestamps { logs, answer, admitted } => admitted.answer(answer, Ok(timestamps(core, &logs))),
-            Command::ListLogs { answer, admitted } => admitted.answer(answer, Ok(core.logs.ids())),
+            Command::ListLogs { topic, answer, admitted } => admitted.answer(answer, Ok(core.logs.ids(topic))),
             Command::FindLog { log, answer, admitted } => {
                 let opened = |number| OpenedLog { number, shared: core.logs[number].shared.clone() };
                 admitted.answer(answer, Ok(core.logs.find(&log).ok().map(opened)));

@@ -2,14 +2,18 @@
 
 use crate::config::LogOptions;
 use crate::error::{AppendError, LogError, VerbError};
+use crate::format::entry::Entry;
 use crate::format::manifest::Edit;
 use crate::id::{Epoch, LogId, Offset, RangeNumber, Seq, Topic};
+use crate::log::lineage::Origin;
 use crate::log::{Log, Meta, Shared};
 use crate::manifest::ManifestError;
 use crate::pending::Answer;
+use crate::policy::FORMAT_4_LEVEL;
 use crate::shard::context::{Context, Mailbox};
 use crate::shard::protocol::{Admitted, LogAnswer, LogNumber, OpenedLog};
 use std::collections::{BTreeMap, VecDeque};
+use std::num::NonZeroU64;
 use std::sync::atomic::Ordering;
 use std::sync::{Arc, Weak};
 use strandline_disk::Disk;
@@ -22,8 +26,8 @@ const BURST_LOGS: u32 = 16;
 const BULK_LOGS: usize = 64;
 const BURST_GAP_NS: u64 = 20_000_000;
 
-/// The outcome of recording a new log in the manifest.
-pub type Created = (LogId, Result<(), ManifestError>);
+/// The outcome of recording a new log in the manifest, with its incarnation.
+pub type Created = (LogId, Result<Option<NonZeroU64>, ManifestError>);
 
 struct Slot {
     log: Option<Box<Log<Admitted>>>,
@@ -83,8 +87,11 @@ impl LogTable {
         self.slots.iter().filter_map(|slot| slot.log.as_deref())
     }
 
-    pub fn ids(&self) -> Vec<LogId> {
-        self.numbers.keys().cloned().collect()
+    /// The logs of one topic, or all.
+    pub fn ids(&self, topic: Option<Topic>) -> Vec<LogId> {
+        let Some(topic) = topic else { return self.numbers.keys().cloned().collect() };
+        let from = self.numbers.range(LogId { topic: topic.clone(), range: RangeNumber::default() }..);
+        from.map(|(id, _)| id).take_while(|id| id.topic == topic).cloned().collect()
     }
 
     pub fn find(&self, id: &LogId) -> Result<LogNumber, VerbError> {
@@ -154,9 +161,12 @@ impl LogTable {
             if options.begins_at > Offset(0) {
                 edits.push(Edit::StartOffset { log: id.clone(), start: options.begins_at, epoch: Epoch(0) });
             }
+            let level = cx.siblings.policies.as_ref().map_or(0, |policies| policies.read().levels.fields);
+            let incarnation = (level >= FORMAT_4_LEVEL).then(|| NonZeroU64::MIN | cx.disk.random() as u64);
+            let last = incarnation.map(|incarnation| Entry::Incarnation { log: id.clone(), id: incarnation });
             // Must be durable first: the edit of the log's first segment refers to it.
-            let durable = cx.edits.submit(edits);
-            cx.spawn(&self.mailbox, async move { (id, durable.await) });
+            let durable = cx.edits.submit_entries(edits.into_iter().map(Entry::Edit).chain(last).collect());
+            cx.spawn(&self.mailbox, async move { (id, durable.await.map(|()| incarnation)) });
         } else {
             answer.give(Err(LogError::TooManyLogs { limit: cx.config.logs_max }));
         }
@@ -170,9 +180,10 @@ impl LogTable {
     /// Adds a log that the manifest has recorded. Its callers wait on until [`LogTable::finish_creation`].
     pub fn complete<D>(&mut self, cx: &Context<D>, (id, result): Created) -> Option<LogNumber> {
         let error = match result {
-            Ok(()) => {
+            Ok(incarnation) => {
                 let options = self.creating.get(&id).map(|(options, _)| *options).unwrap_or_default();
                 let log = Log::new(id, Meta::new(options.begins_at, Epoch(0), None, None), Seq::new(0));
+                log.shared.lineage.begin(Origin { store: cx.store, life: cx.life, incarnation }, Epoch(0));
                 cx.siblings.log_changes.fetch_add(1, std::sync::atomic::Ordering::Release);
                 return Some(self.insert(Box::new(Log { options, ..log })));
             }

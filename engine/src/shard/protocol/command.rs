@@ -97,6 +97,7 @@ pub enum Command {
         admitted: Admitted,
     },
     ListLogs {
+        topic: Option<crate::id::Topic>,
         answer: Answer<Verdict<Vec<LogId>>>,
         admitted: Admitted,
     },

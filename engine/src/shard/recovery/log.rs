@@ -10,6 +10,7 @@ use crate::format::manifest::Edit;
 use crate::format::segment::{DATA_START, SegmentHeader};
 use crate::id::Cut;
 use crate::id::{Life, LogId, SegmentId, Seq, StoreId};
+use crate::log::lineage::Origin;
 use crate::log::preallocation::BYTES_MIN;
 use crate::log::{IdleSegment, Log, Meta};
 use crate::manifest::state::{Clean, LogRecord, Opening, ReleasedRecord, SegmentRecord, Stage};
@@ -63,6 +64,8 @@ impl<D: Disk> Recovery<'_, D> {
             next_seq,
         ));
         log.shared.replica.with(|replica| replica.clone_from(&record.replica));
+        let origin = Origin { store: self.store, life: self.life, incarnation: record.incarnation };
+        log.shared.lineage.begin(origin, record.epoch);
         log.meta.saved_watermark = record.replica.high_watermark;
         let report = OpenReport { logs: 1, ..OpenReport::default() };
         let mut recovered = Recovered { log, edits: Vec::new(), released: Vec::new(), unsealed: Vec::new(), report };

@@ -104,10 +104,16 @@ fn rejection<D: Disk>(
         _ if log.health.is_failed() => return log.failure_error(),
         _ if log.gate.has_truncation() => AppendError::Truncating { log: id() },
         (_, Some(until)) if !passes_fence(until) => AppendError::Fenced { log: id(), until },
-        (Place::At(expected) | Place::Expected(expected) | Place::AtBehind(expected, _), _) if expected != end => {
-            AppendError::OutOfSync { log: id(), expected, end }
-        }
-        (Place::Behind(refusals) | Place::AtBehind(_, refusals), _) if refusals != log.shared.refusals() => {
+        (
+            Place::At(expected)
+            | Place::Expected(expected)
+            | Place::AtBehind(expected, _)
+            | Place::ExpectedBehind(expected, _),
+            _,
+        ) if expected != end => AppendError::OutOfSync { log: id(), expected, end },
+        (Place::Behind(refusals) | Place::AtBehind(_, refusals) | Place::ExpectedBehind(_, refusals), _)
+            if refusals != log.shared.refusals() =>
+        {
             AppendError::Overtaking { log: id() }
         }
         _ if lacks_space && !throttle::expects_space(cx) => throttle::almost_full(cx, log),

@@ -153,7 +153,7 @@ impl Writer {
     #[cfg(feature = "simulation")]
     pub fn check_invariants(&self, logs: &LogTable) {
         self.journal.check_invariants();
-        self.write_back.check_invariants(logs, self.journal.header().map(|header| header.tail));
+        self.write_back.check_invariants(logs, self.journal.tail());
     }
 
     pub fn has_background_work(&self) -> bool {

@@ -1,0 +1,75 @@
+//! Runs blocking calls on a bounded number of threads, which end when nothing is queued.
+
+use std::collections::VecDeque;
+use std::panic::{AssertUnwindSafe, catch_unwind};
+use std::sync::{Arc, Mutex, PoisonError};
+
+type Call = Box<dyn FnOnce() + Send>;
+
+#[derive(Default)]
+struct State {
+    threads: usize,
+    queue: VecDeque<Call>,
+}
+
+/// A pool of up to `THREADS` threads.
+#[derive(Default)]
+pub struct Pool<const THREADS: usize>(Arc<Mutex<State>>);
+
+impl<const THREADS: usize> std::fmt::Debug for Pool<THREADS> {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        write!(f, "Pool({THREADS} threads)")
+    }
+}
+
+impl<const THREADS: usize> Pool<THREADS> {
+    /// As [`unblock`](super::unblock).
+    pub fn run<T: Send + 'static, F: FnOnce() -> T + Send + 'static>(
+        &self,
+        call: F,
+    ) -> impl Future<Output = T> + Send + 'static + use<THREADS, T, F> {
+        let (sender, receiver) = futures_channel::oneshot::channel();
+        let mut state = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        state.queue.push_back(Box::new(move || drop(sender.send(call()))));
+        if state.threads < THREADS {
+            let shared = self.0.clone();
+            std::thread::spawn(move || {
+                while let Some(call) = next(&shared) {
+                    // The caller learns of a panic from the dropped sender.
+                    drop(catch_unwind(AssertUnwindSafe(call)));
+                }
+            });
+            state.threads += 1;
+        }
+        async { receiver.await.expect("the call panicked") }
+    }
+}
+
+/// Takes the next call, or counts the thread as ended.
+fn next(state: &Mutex<State>) -> Option<Call> {
+    let mut state = state.lock().unwrap_or_else(PoisonError::into_inner);
+    let call = state.queue.pop_front();
+    state.threads -= usize::from(call.is_none());
+    call
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::pending::block_on;
+
+    #[test]
+    fn waiting_calls_take_no_thread_and_a_panic_costs_none() {
+        let pool = Pool::<2>::default();
+        (0..2).for_each(|_| drop(pool.run(|| panic!("on purpose"))));
+        let gate = Arc::new(Mutex::new(()));
+        let closed = gate.lock().expect("unlocked");
+        let calls = Vec::from_iter((0..100).map(|_| {
+            let gate = gate.clone();
+            pool.run(move || gate.lock().map(|_| std::thread::current().id()).expect("unlocked"))
+        }));
+        drop(closed);
+        let threads: std::collections::HashSet<_> = calls.into_iter().map(block_on).collect();
+        assert!(threads.len() <= 2, "{threads:?}");
+    }
+}

@@ -1,0 +1,112 @@
+//! Tells whether the records below an offset are still those that a consumer has read.
+
+use super::{Log, ReadOptions};
+use crate::error::ReadError;
+use crate::id::Offset;
+use serde::{Deserialize, Serialize};
+use std::num::NonZeroU64;
+
+/// The history of a log as of one moment. It is stored with committed offsets, so its fields are part of the format.
+#[doc(hidden)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
+pub struct Stamp {
+    /// The lower half of the store's ID.
+    store: u64,
+    /// The log's incarnation, or 0.
+    log: u64,
+    life: u64,
+    epoch: u64,
+    /// Truncations within this life.
+    cuts: u64,
+    leader_epoch: u64,
+}
+
+impl Stamp {
+    /// Whether both are of one store. Of a replica's stamp, only the leader epoch means anything here.
+    #[must_use]
+    pub fn has_store_of(&self, other: &Stamp) -> bool {
+        self.store == other.store
+    }
+
+    /// Stands in for a stamp that was never made: it precedes the log's first restore, if there was one.
+    #[must_use]
+    pub fn before_restore(self) -> Option<Stamp> {
+        let epoch = crate::manifest::catalog::RESTORED_EPOCH_STEP - 1;
+        (self.epoch > epoch).then_some(Stamp { life: u64::MAX, epoch, ..self })
+    }
+}
+
+#[doc(hidden)]
+impl Log {
+    /// Its store's ID, and its incarnation or 0.
+    pub fn identity(&self) -> (u128, u64) {
+        (self.shared.lineage.origin().map_or(0, |origin| origin.store.0), self.stamp().log)
+    }
+
+    pub fn stamp(&self) -> Stamp {
+        let lineage = &self.shared.lineage;
+        let origin = lineage.origin();
+        Stamp {
+            store: origin.map_or(0, |origin| origin.store.0 as u64),
+            log: lineage.incarnation().map_or(0, NonZeroU64::get),
+            life: origin.map_or(0, |origin| origin.life.0),
+            // First, since a truncation sets it last.
+            epoch: lineage.epoch().0,
+            cuts: self.shared.cuts(),
+            leader_epoch: self.leader_epoch(),
+        }
+    }
+
+    /// Where a consumer that had reached `offset` at `stamp` continues, as far as that is known without I/O. `None` if the
+    /// stamp is of an earlier log of this name.
+    pub fn resume_from(&self, offset: Offset, stamp: &Stamp) -> Option<Offset> {
+        let now = self.stamp();
+        if stamp.store != now.store {
+            // A later leader may have replaced what this copy lacked.
+            let is_superseded = now.leader_epoch > stamp.leader_epoch;
+            let end = is_superseded.then(|| self.epoch_end(stamp.leader_epoch).1.max(self.earliest()));
+            return Some(end.map_or(offset, |end| end.min(offset)));
+        }
+        let cuts = if stamp.life == now.life { stamp.cuts } else { 0 };
+        let cut = (cuts < now.cuts).then(|| self.shared.lowest_cut_since(cuts)).flatten();
+        (stamp.log == now.log).then(|| cut.map_or(offset, |cut| cut.min(offset)))
+    }
+
+    /// Whether the log was truncated or restored since `stamp`, or was restarted since and `may_have_lost` records.
+    pub fn has_changed_since(&self, stamp: &Stamp, may_have_lost: bool) -> bool {
+        let now = self.stamp();
+        (stamp.store, stamp.log) == (now.store, now.log)
+            && (stamp.epoch != now.epoch || (may_have_lost && stamp.life != now.life))
+    }
+
+    /// The end of the records that the log had at `stamp` and still has. Every batch names the life and the epoch that
+    /// wrote it, and both only rise along a log.
+    pub async fn common_end(&self, stamp: &Stamp) -> Result<Offset, ReadError> {
+        let (mut low, mut high) = (self.earliest(), self.latest());
+        // Mostly nothing was appended since.
+        let mut probe = Offset(high.0.saturating_sub(1));
+        while low < high {
+            let batch = match self.read_stored(probe, ReadOptions { bytes: 1, past_durable: true }).await {
+                Ok(read) => read.batches.into_iter().next().filter(|batch| batch.first() < high),
+                Err(error) if error.is_retryable() => return Err(error),
+                Err(_) => None, // What cannot be read counts as new, which skips nothing.
+            };
+            match batch.filter(|batch| batch.header().life.0 <= stamp.life && batch.header().epoch.0 <= stamp.epoch) {
+                Some(old) => low = old.end(),
+                None => high = probe,
+            }
+            probe = Offset(low.0.midpoint(high.0));
+        }
+        Ok(low)
+    }
+
+    /// Where the log was last truncated since the store was opened.
+    pub fn last_cut(&self) -> Option<Offset> {
+        self.shared.lowest_cut_since(self.shared.cuts().checked_sub(1)?)
+    }
+
+    /// Whether the log was truncated below `offset` since `stamp`, which this handle has made.
+    pub fn is_cut_below(&self, offset: Offset, stamp: &Stamp) -> bool {
+        stamp.cuts < self.shared.cuts() && self.shared.lowest_cut_since(stamp.cuts).is_some_and(|cut| cut < offset)
+    }
+}
