@@ -54,7 +54,6 @@ impl Strandline {
 
     /// The non-blocking form of [`Strandline::reload`].
     pub async fn reload_async(&self) -> Result<Reloaded> {
-        let handle = self.clone();
-        strandline::pending::unblock(move || handle.reload()).await
+        self.unblock(Strandline::reload).await
     }
 }

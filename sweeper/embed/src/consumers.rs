@@ -36,7 +36,8 @@ impl Strandline {
         self.call(|node| async move { Ok(node.commit(&group, &[change]).await?) }).await
     }
 
-    /// The offset that a group last committed. Does not block, unless the offsets were unreadable when the store opened.
+    /// The offset that a group last committed. It is moved back if the records below it were truncated or lost in a
+    /// restore. Blocks only briefly, unless the offsets were unreadable when the store opened.
     pub fn committed(&self, group: &str, log: &Log) -> Result<Option<u64>> {
         let node = self.node()?;
         node.require_offsets()?;

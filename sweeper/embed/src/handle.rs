@@ -80,7 +80,8 @@ impl Strandline {
         &self,
         call: impl FnOnce(&Store, &Sweeper) -> T + Send + 'static,
     ) -> Result<T> {
-        self.unblock(|handle| handle.with(call)).await
+        let handle = self.clone();
+        unblock(move || handle.with(call)).await
     }
 
     /// Stops the admin server and maintenance, and closes the store for all clones. It waits for [`Strandline::with`].
@@ -120,7 +121,8 @@ impl Strandline {
         call: impl FnOnce(&Strandline) -> Result<T> + Send + 'static,
     ) -> Result<T> {
         let handle = self.clone();
-        unblock(move || call(&handle)).await
+        let running = self.node()?.unblock(move || call(&handle));
+        running.await
     }
 
     /// A handle without the workers, so that dropping it never waits for them.

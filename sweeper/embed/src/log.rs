@@ -137,13 +137,17 @@ impl Log {
         Ok(self.inner.offset_at(Time::Client(timestamp_ms)).await?.0)
     }
 
-    /// Durably deletes the records before an offset, and returns the log's new start.
+    /// Durably deletes the records before an offset, and returns the log's new start. Internal topics and Raft's are
+    /// refused.
     pub fn trim(&self, before: u64) -> Result<u64> {
         block_on(self.trim_async(before))
     }
 
     /// The non-blocking form of [`Log::trim`].
     pub async fn trim_async(&self, before: u64) -> Result<u64> {
+        if let Some(store) = &self._store {
+            store.node()?.check_unprotected(&self.inner.id().topic)?;
+        }
         Ok(self.inner.trim(Offset(before)).await?.0)
     }
 

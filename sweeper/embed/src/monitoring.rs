@@ -57,8 +57,7 @@ impl Strandline {
 
     /// The non-blocking form of [`Strandline::publish_metrics`], for a global recorder.
     pub async fn publish_metrics_async(&self) -> Result<()> {
-        let handle = self.clone();
-        strandline::pending::unblock(move || handle.publish_metrics()).await
+        self.unblock(Strandline::publish_metrics).await
     }
 }
 
@@ -75,7 +74,6 @@ impl Strandline {
 
     /// The non-blocking form of [`Strandline::metrics`].
     pub async fn metrics_async(&self) -> Result<String> {
-        let handle = self.clone();
-        strandline::pending::unblock(move || handle.metrics()).await
+        self.unblock(Strandline::metrics).await
     }
 }

@@ -111,8 +111,14 @@ impl Desk {
             Ask::DefinePolicy { name, fields } => json(&self.define(&name, fields, actor)?),
             Ask::SetGlobal { fields } => json(&self.set_global(fields, actor)?),
             Ask::DeletePolicy { name, force } => json(&self.delete_policy(&name, force, actor)?),
-            Ask::BindPolicy { topic, policy } => json(&self.bind(&topic, &policy, actor)?),
-            Ask::UnbindPolicy { topic } => json(&self.unbind(&topic, actor)?),
+            Ask::BindPolicy { topic, policy } => {
+                self.check_binding(&topic, Some(&policy))?;
+                json(&self.bind(&topic, &policy, actor)?)
+            }
+            Ask::UnbindPolicy { topic } => {
+                self.check_binding(&topic, None)?;
+                json(&self.unbind(&topic, actor)?)
+            }
             Ask::PreviewPolicy { topic, policy } => json(&self.preview(&topic, &policy)?),
             Ask::Sweep { dry_run } => json(&self.sweep(dry_run, actor)?),
             Ask::Compact { dry_run } => json(&self.compact(dry_run, actor)?),

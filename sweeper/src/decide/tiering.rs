@@ -20,6 +20,11 @@ pub(crate) struct TieredSegment {
     pub is_cataloged: bool,
 }
 
+/// The age at which a copied log's active segment is sealed: a step for each sealed segment, within these bounds.
+const COPY_AGE_STEP_MS: u64 = 1_000;
+const COPY_AGE_MIN_MS: u64 = 10_000;
+const COPY_AGE_MAX_MS: u64 = 600_000;
+
 #[derive(Clone, Debug)]
 pub(crate) struct TieredLog {
     /// Oldest first, up to the first that is not sealed.
@@ -29,6 +34,8 @@ pub(crate) struct TieredLog {
     pub tiering: Tiering,
     /// It is compacted, or its policy is undefined.
     pub never_uploads: bool,
+    /// It is compacted, and uploaded without being evicted.
+    pub is_copied: bool,
 }
 
 impl TieredLog {
@@ -36,7 +43,7 @@ impl TieredLog {
     pub fn backlog(&self) -> impl Iterator<Item = usize> {
         // With tiering off, a rewritten segment still goes up to replace the one in the catalog.
         let is_needed = |segment: &TieredSegment| segment.location == Location::Remote || segment.is_cataloged;
-        let count = if self.tiering.is_enabled {
+        let count = if self.tiering.is_enabled || self.is_copied {
             self.segments.len()
         } else {
             self.segments
@@ -69,11 +76,20 @@ impl TieredLog {
         due
     }
 
-    /// Whether the active segment is older than the local age limit. A quiet log would otherwise never be uploaded.
+    /// Whether the active segment is too old. A quiet log would otherwise never be uploaded.
     pub fn needs_seal(&self, now: &Now) -> bool {
-        let age_ms = self.active_since_ms.and_then(|since_ms| now.age_ms(since_ms));
-        let most_ms = self.tiering.local_max_age_ms.filter(|_| self.tiering.is_enabled);
-        most_ms.is_some_and(|most_ms| age_ms > Some(most_ms.max(SEGMENT_MAX_AGE_FLOOR_MS)))
+        self.seal_in_ms(now) == Some(0)
+    }
+
+    /// The time until it is.
+    pub fn seal_in_ms(&self, now: &Now) -> Option<u64> {
+        let most_ms = if self.is_copied {
+            // Small segments pile up until the log is next compacted, so each makes the next one wait longer.
+            (self.segments.len() as u64).saturating_mul(COPY_AGE_STEP_MS).clamp(COPY_AGE_MIN_MS, COPY_AGE_MAX_MS)
+        } else {
+            self.tiering.local_max_age_ms.filter(|_| self.tiering.is_enabled)?.max(SEGMENT_MAX_AGE_FLOOR_MS)
+        };
+        Some(most_ms.saturating_add(1).saturating_sub(now.age_ms(self.active_since_ms?)?))
     }
 }
 
@@ -146,7 +162,7 @@ mod tests {
         };
         let (segments, mut tiering) = ((0..).zip(locations).map(segment).collect(), Tiering::default());
         change(&mut tiering);
-        TieredLog { segments, active_since_ms: Some(5_000), tiering, never_uploads: false }
+        TieredLog { segments, active_since_ms: Some(5_000), tiering, never_uploads: false, is_copied: false }
     }
 
     #[test]

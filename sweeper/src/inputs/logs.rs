@@ -118,7 +118,7 @@ pub(crate) struct Source<'a> {
     /// Limits the pins on the board. The engine's pins have the store's limit.
     pub(crate) pin_bytes_max: u64,
     pub(crate) backstop_max_age_ms: Option<u64>,
-    /// The time that a pass was given, or 0.
+    /// The time of a pass that deletes, or 0 for a report.
     pub(crate) pass_ms: u64,
 }
 

@@ -22,8 +22,16 @@ const DECISION_MS_MAX: u64 = 60_000;
 
 type Known = BTreeMap<SegmentId, Latest>;
 
+/// A segment whose date lies between its largest timestamp and its last store time.
+struct Doubtful {
+    index: usize,
+    stamped_ms: u64,
+    stored_ms: u64,
+}
+
 /// Puts each segment's date in place of its seal time. One whose date is not known yet has no age. The dates are
-/// safe for decisions up to `pass_ms`, or a little after the present if that is later.
+/// safe for decisions up to `pass_ms`, or a little after the present if that is later. With 0 they are for a report,
+/// where a segment that is not searched yet must appear as early as it can expire.
 pub(crate) fn apply<'a>(
     store: &Store,
     pass_ms: u64,
@@ -56,6 +64,9 @@ pub(crate) fn apply<'a>(
     let times_ms = now_ms..now_ms.max(pass_ms).saturating_add(DECISION_MS_MAX);
     let searches = logs.iter_mut().filter_map(|log| {
         let doubtful = date(log, &known, &times_ms);
+        for Doubtful { index, stamped_ms, .. } in doubtful.iter().filter(|_| pass_ms == 0) {
+            log.segments[*index].sealed_at_ms = Some(*stamped_ms);
+        }
         (!doubtful.is_empty()).then(|| search_unstamped(store, log, doubtful))
     });
     run(Vec::from_iter(searches), drop);
@@ -78,8 +89,8 @@ fn run<T>(jobs: Vec<impl Future<Output = T>>, mut take: impl FnMut(T)) {
 }
 
 /// Dates the segments from their indexes. Where a record without a timestamp would decide what happens to a segment,
-/// assumes that its last record is one, and returns the segment's index with its largest timestamp.
-fn date(log: &mut KeptLog, known: &Known, times_ms: &Range<u64>) -> Vec<(usize, u64)> {
+/// assumes that its last record is one, and returns it.
+fn date(log: &mut KeptLog, known: &Known, times_ms: &Range<u64>) -> Vec<Doubtful> {
     let effective = log.effective;
     let limits_ms = [
         effective.max_age_ms.value.filter(|_| effective.cleanup.value.deletes()),
@@ -106,7 +117,7 @@ fn date(log: &mut KeptLog, known: &Known, times_ms: &Range<u64>) -> Vec<(usize, 
         let is_decisive = limits_ms.into_iter().flatten().any(is_between);
         segment.sealed_at_ms = Some(if is_decisive { stored_ms } else { stamped_ms });
         if is_decisive && stored_ms > stamped_ms.saturating_add(TRAILING_MS_MAX) {
-            doubtful.push((index, stamped_ms));
+            doubtful.push(Doubtful { index, stamped_ms, stored_ms });
         }
     }
     doubtful
@@ -117,13 +128,12 @@ async fn find(store: &Store, id: &LogId) -> Option<Log> {
 }
 
 /// Corrects the dates that [`date`] had to assume. A segment that cannot be read keeps its store time.
-async fn search_unstamped(store: &Store, log: &mut KeptLog, doubtful: Vec<(usize, u64)>) {
+async fn search_unstamped(store: &Store, log: &mut KeptLog, doubtful: Vec<Doubtful>) {
     let Some(handle) = find(store, &log.id).await else { return };
-    for (index, stamped_ms) in doubtful {
+    for Doubtful { index, stamped_ms, stored_ms } in doubtful {
         let segment = &mut log.segments[index];
-        if let Ok(unstamped_ms) = handle.last_unstamped_ms(segment.base..segment.end).await {
-            segment.sealed_at_ms = segment.sealed_at_ms.min(unstamped_ms.max(Some(stamped_ms)));
-        }
+        let unstamped_ms = handle.last_unstamped_ms(segment.base..segment.end).await.unwrap_or(Some(stored_ms));
+        segment.sealed_at_ms = Some(unstamped_ms.unwrap_or(0).clamp(stamped_ms, stored_ms));
     }
 }
 

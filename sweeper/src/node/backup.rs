@@ -1,12 +1,12 @@
-//! Gets the consumer offsets into the bucket. Compacted topics are not uploaded, so full copies go into a topic that is,
-//! where they are encrypted, fenced and deleted like other records.
+//! Gets the consumer offsets into the bucket. From format 4 on, their topic is uploaded like any compacted one. Before
+//! that, full copies go into an ordinary topic, where earlier releases look for them.
 
 use super::lifecycle::Exclusive;
 use super::table::{RawRows, Row, append_rows};
-use super::{ACTOR, BACKUP_TOPIC, NewPolicy, Node, Result};
+use super::{ACTOR, BACKUP_TOPIC, NewPolicy, Node, OFFSETS_TOPIC, Result};
 use crate::internal;
 use std::time::{Duration, Instant};
-use strandline::policy::FORMAT_3_LEVEL;
+use strandline::policy::{FORMAT_3_LEVEL, FORMAT_4_LEVEL};
 use strandline::{Bound, Cleanup, Log, Offset, Policy, Rows, StoredRecord};
 
 const INTERVAL: Duration = Duration::from_secs(10);
@@ -62,6 +62,40 @@ impl Exclusive<'_> {
     }
 }
 
+/// Whether the bucket has all sealed segments of a log, and there are some.
+fn is_uploaded(node: &Node, log: &Log) -> Result<bool> {
+    let (_, state) = node.store.tiers().state_of(Some(log.id().clone())).wait()?;
+    let mut sealed = state.records().filter(|(_, record)| record.offsets().is_some()).peekable();
+    Ok(sealed.peek().is_some() && sealed.all(|(_, record)| record.tier.location.is_uploaded()))
+}
+
+/// Deletes the copies of format 3, once the bucket has the offsets' own topic.
+fn discard_copies(node: &Node) -> Result<()> {
+    let topic = internal::topic(BACKUP_TOPIC);
+    if node.store.policies().stored().bindings.contains_key(&topic)
+        && let Some(offsets) = node.find_internal(OFFSETS_TOPIC)?
+        && is_uploaded(node, &offsets)?
+    {
+        node.exclusive().discard(&topic)?;
+    }
+    Ok(())
+}
+
+/// Gives the latest offsets a little time to reach the bucket before the store closes.
+fn upload_last(node: &Node) -> Result<()> {
+    let policies = node.store.policies();
+    let is_copied = |log: &Log| policies.stored().is_copied(&log.id().topic, policies.default_retention());
+    let Some(log) = node.find_internal(OFFSETS_TOPIC)?.filter(is_copied) else { return Ok(()) };
+    let Some(worker) = node.sweeper().and_then(|sweeper| sweeper.tiering()) else { return Ok(()) };
+    log.seal().wait()?;
+    let started = Instant::now();
+    while !is_uploaded(node, &log)? && started.elapsed() < LAST_UPLOAD {
+        worker.nudge();
+        std::thread::sleep(LAST_UPLOAD / 60);
+    }
+    Ok(())
+}
+
 /// The state of the last copy.
 #[derive(Default)]
 pub(super) struct Backup {
@@ -84,6 +118,9 @@ impl Backup {
         {
             return Ok(());
         }
+        if node.store.policies().stored().levels.fields >= FORMAT_4_LEVEL {
+            return if is_last { upload_last(node) } else { discard_copies(node) };
+        }
         self.trim_uploaded(node)?;
         let version = (position, node.store.log_changes());
         // The offsets of a deleted topic must not wait, or a restore could apply them to its successor.
@@ -96,7 +133,7 @@ impl Backup {
             let topic = internal::topic(BACKUP_TOPIC);
             // Checked first, since every attempt to create it is audited.
             if node.find_internal(BACKUP_TOPIC)?.is_none() {
-                node.check_partitions(&strandline::pending::block_on(node.topics())?, 0, 1)?;
+                node.check_partitions(0, 1)?;
             }
             for log in node.ensure_topic(&topic, 1, &policy, ACTOR)? {
                 let version = (position, node.store.log_changes());
@@ -121,8 +158,7 @@ impl Backup {
 
     fn trim_uploaded(&mut self, node: &Node) -> Result<()> {
         let Some((log, first)) = &self.uploading else { return Ok(()) };
-        let (_, state) = node.store.tiers().state_of(Some(log.id().clone())).wait()?;
-        if state.records().all(|(_, record)| record.offsets().is_none() || record.tier.location.is_uploaded()) {
+        if is_uploaded(node, log)? {
             let trimmed = log.trim(*first).wait();
             self.uploading = None;
             trimmed?;

@@ -64,26 +64,7 @@ impl Node {
         if counters.shards_gone > 0 {
             all.add("shard_gone", ["A shard thread has died and its logs reject requests: check the log and restart."]);
         }
-        if super::has_unusable_key(store) {
-            all.add(
-                "encryption_unavailable",
-                ["Encryption needs format 3, so appends are rejected: run `strandline upgrade --finalize`."],
-            );
-        }
-        if store.lacks_master_key() {
-            all.add(
-                "master_key_missing",
-                ["Encrypted topics cannot be read or compacted without their master key: set encryption.key_file."],
-            );
-        }
-        all.add(
-            "master_key_changed",
-            lock(&self.shared.key_error).iter().map(|error| {
-                format!(
-                    "The next start will fail: {error}. Put the key back into its file; do not restart before that."
-                )
-            }),
-        );
+        self.add_keys(&mut all);
         let failed = store.failed_logs().into_iter().map(|(log, cause)| format!("{} ({cause})", name(&log)));
         all.add(
             "log_failed",
@@ -102,6 +83,11 @@ impl Node {
                 .take(NAMES_MAX)
                 .map(|(segment, (offset, error))| self.describe_read(segment, *offset, error)),
         );
+        let unlinked = listed(lock(&self.shared.files.unlinked).values().map(|file| file.display().to_string()));
+        all.add("file_missing", unlinked.map(|files| {
+            format!("Segment files were deleted while in use: {files}. Their records are lost at the next restart: read them now, or put the files back.")
+        }));
+        all.add("corruption", store.report().damaged.iter().map(|found| format!("{found}: run `strandline verify`")));
         let what = if self.has_offsets() {
             "A change to topics or offsets is incomplete"
         } else {
@@ -126,6 +112,30 @@ impl Node {
         }
         all.add("worker_unhealthy", self.unhealthy_workers());
         all.0
+    }
+
+    fn add_keys(&self, all: &mut Problems) {
+        let store = &self.store;
+        if super::has_unusable_key(store) {
+            all.add(
+                "encryption_unavailable",
+                ["Encryption needs format 3, so appends are rejected: run `strandline upgrade --finalize`."],
+            );
+        }
+        if store.lacks_master_key() {
+            all.add(
+                "master_key_missing",
+                ["Encrypted topics cannot be read or compacted without their master key: set encryption.key_file."],
+            );
+        }
+        all.add(
+            "master_key_changed",
+            lock(&self.shared.key_error).iter().map(|error| {
+                format!(
+                    "The next start will fail: {error}. Put the key back into its file; do not restart before that."
+                )
+            }),
+        );
     }
 
     fn unhealthy_workers(&self) -> Vec<String> {

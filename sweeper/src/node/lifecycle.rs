@@ -72,7 +72,7 @@ impl Node {
 
 impl Exclusive<'_> {
     pub fn partitions(&self, topic: &Topic) -> Result<Vec<RangeNumber>> {
-        Ok(self.store.topics()?.remove(topic).unwrap_or_default())
+        Ok(strandline::pending::block_on(self.store.ranges(topic))?)
     }
 
     /// Creates those of the partitions that are not `existing`: all or none.

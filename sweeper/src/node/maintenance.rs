@@ -89,6 +89,11 @@ impl Work {
                 node.recover();
             }
         }
+        if node.has_offsets()
+            && let Err(error) = node.require_offsets()
+        {
+            tracing::debug!(%error, "cannot read the latest consumer offsets; retrying");
+        }
         if let Err(error) = self.follow_policies(node) {
             tracing::debug!(%error, "cannot apply segment sizes; retrying");
         }

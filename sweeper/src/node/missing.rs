@@ -1,28 +1,41 @@
-//! Finds segment files that are gone, before a consumer or producer does.
+//! Finds segment files that are gone or cut short, before a consumer or producer does.
 
 use super::{Node, lock};
-use std::io::ErrorKind;
+use std::collections::BTreeMap;
+use std::path::{Path, PathBuf};
 use std::sync::Mutex;
 use std::time::{Duration, Instant};
 use strandline::id::SegmentId;
 use strandline::pending::block_until;
-use strandline::{LogInfo, ReadOptions, SegmentInfo, layout};
+use strandline::{LogInfo, Offset, ReadOptions, SegmentInfo, SegmentState, layout};
 
 /// How long one check goes on with sealed segments. The next continues from there.
 const CHECK_TIME: Duration = Duration::from_millis(250);
 
-/// The index of the log whose sealed segments are checked next.
 #[derive(Debug, Default)]
-pub(super) struct Cursor(Mutex<usize>);
+pub(super) struct Files {
+    /// The index of the log whose sealed segments are checked next.
+    next: Mutex<usize>,
+    /// Files that are gone although they can still be read, through an open descriptor or a cache.
+    pub unlinked: Mutex<BTreeMap<SegmentId, PathBuf>>,
+}
+
+fn is_absent(file: &Path) -> bool {
+    file.symlink_metadata().is_err_and(|error| error.kind() == std::io::ErrorKind::NotFound)
+}
 
 impl Node {
-    /// Reads from each segment whose file is missing, so that it is listed with the failed reads until it is cured.
+    /// Reads from each segment whose file is suspect, so that it is listed with the failed reads until it is cured.
     pub(super) fn check_files(&self, logs: &[&LogInfo]) {
+        let unlinked = lock(&self.shared.files.unlinked).clone();
+        for (id, _) in unlinked.iter().filter(|(id, file)| !self.has_lost(id, file)) {
+            lock(&self.shared.files.unlinked).remove(id);
+        }
         for log in logs {
             log.segments.last().into_iter().for_each(|segment| self.check_file(log, segment));
         }
         let deadline = Instant::now() + CHECK_TIME;
-        let mut next = lock(&self.shared.checked.0);
+        let mut next = lock(&self.shared.files.next);
         for _ in logs.iter().take_while(|_| Instant::now() < deadline) {
             *next = (*next + 1) % logs.len();
             let log = logs[*next];
@@ -30,21 +43,47 @@ impl Node {
         }
     }
 
+    fn file_of(&self, id: &SegmentId, segment: &SegmentInfo) -> PathBuf {
+        let directory = self.store.config().root.join(layout::directory_name(id).as_str());
+        directory.join(layout::data_file_name(segment.generation).as_str())
+    }
+
     fn check_file(&self, log: &LogInfo, segment: &SegmentInfo) {
-        let from = segment.base.max(log.bounds.start);
-        if segment.is_remote() || from >= segment.end {
+        if segment.is_remote() || segment.base.max(log.bounds.start) >= segment.end {
             return;
         }
         let id = SegmentId { log: log.id.clone(), seq: segment.seq };
-        let directory = self.store.config().root.join(layout::directory_name(&id).as_str());
-        let file = directory.join(layout::data_file_name(segment.generation).as_str());
-        // The read decides: the segment may have expired or been rewritten since it was listed.
-        if file.symlink_metadata().is_err_and(|error| error.kind() == ErrorKind::NotFound)
-            && !self.store.failed_reads().contains_key(&id)
-            && let Ok(Some(handle)) = self.store.find(&log.id.topic, log.id.range)
+        let file = self.file_of(&id, segment);
+        // The end of an active segment may still be in the journal.
+        let bytes_min = if segment.state == SegmentState::Sealed { segment.byte_size } else { 0 };
+        if file.symlink_metadata().is_ok_and(|found| found.len() >= bytes_min)
+            || self.store.failed_reads().contains_key(&id)
         {
-            let read = handle.read_with(from, ReadOptions { bytes: 1, past_durable: true });
-            block_until(read, Some(Instant::now() + CHECK_TIME));
+            return;
         }
+        let Ok(Some(handle)) = self.store.find(&log.id.topic, log.id.range) else { return };
+        let read = handle.read_with(Offset(segment.end.0 - 1), ReadOptions { bytes: 1, past_durable: true });
+        if block_until(read, Some(Instant::now() + CHECK_TIME)).is_some_and(|read| read.is_ok())
+            && self.has_lost(&id, &file)
+        {
+            lock(&self.shared.files.unlinked).insert(id, file);
+            // Further appends must go to a file that has a name.
+            if segment.state == SegmentState::Active {
+                drop(handle.seal());
+            }
+        }
+    }
+
+    /// Whether `file` is absent, and its segment has not expired or moved since it was listed.
+    fn has_lost(&self, id: &SegmentId, file: &Path) -> bool {
+        let is_listed = |log: &LogInfo| {
+            let is_same = |segment: &&SegmentInfo| segment.seq == id.seq && segment.end > log.bounds.start;
+            log.segments
+                .iter()
+                .find(is_same)
+                .is_some_and(|segment| !segment.is_remote() && self.file_of(id, segment) == file)
+        };
+        is_absent(file)
+            && self.store.inventory_of([id.log.clone()].into()).is_ok_and(|logs| logs.values().flatten().any(is_listed))
     }
 }

@@ -6,7 +6,9 @@ mod failures;
 mod intent;
 mod lifecycle;
 mod maintenance;
+mod materialized;
 mod missing;
+mod offset_rows;
 mod offsets;
 mod problems;
 mod rolling;
@@ -21,7 +23,8 @@ pub use error::{NodeError, Reason, Result};
 pub use failures::Problem;
 #[doc(hidden)]
 pub use intent::{is_marker, is_unfinished};
-pub use offsets::{Committed, GroupOffset};
+pub use offset_rows::Committed;
+pub use offsets::GroupOffset;
 pub use rolling::Rolling;
 #[doc(hidden)]
 pub use root::create_directories;
@@ -57,8 +60,11 @@ struct Shared {
     lifecycle: lifecycle::Lifecycle,
     limits: Mutex<TopicLimits>,
     offsets: offsets::Offsets,
+    tables: table::Tables,
+    /// For calls that wait for a change of topics.
+    pool: strandline::pending::Pool<4>,
     probes: failures::Probes,
-    checked: missing::Cursor,
+    files: missing::Files,
     /// Why the master keys would not open the store, when they were last read.
     key_error: Mutex<Option<String>>,
     /// Why the last backup of the offsets failed.
@@ -112,6 +118,15 @@ impl Node {
     #[must_use]
     pub fn store(&self) -> &Arc<Store> {
         &self.store
+    }
+
+    /// Runs a blocking call on one of the node's few threads.
+    #[doc(hidden)]
+    pub fn unblock<T: Send + 'static, F: FnOnce() -> T + Send + 'static>(
+        &self,
+        call: F,
+    ) -> impl Future<Output = T> + Send + use<T, F> {
+        self.shared.pool.run(call)
     }
 
     /// The sweeper, if one runs.

@@ -1,51 +1,24 @@
 //! Durable consumer offsets: one JSON row per group and partition in a compacted topic.
 //!
 //! A row counts only while the log that it was committed for is open, so deleting a topic voids its rows without a
-//! write. They get their tombstones before anything is committed for a new topic of that name.
+//! write. They get their tombstones before anything is committed for a new topic of that name. A row also has the log's
+//! stamp, so that a truncation, a restore or a new leader moves it back to what the group has really read.
 
 use super::BACKUP_TOPIC;
 use super::lifecycle::Exclusive;
-use super::table::{Materialized, Row, append_rows, batch_of};
+use super::materialized::Materialized;
+use super::offset_rows::{Committed, Groups, encode, holds_offsets};
+use super::table::{Row, append_rows, batch_of};
 use super::topics::no_such_topic;
-use super::{Node, OFFSETS_TOPIC, Reason, Result, intent, lock};
-use crate::topic_text;
-use serde::{Deserialize, Serialize};
+use super::{Node, NodeError, OFFSETS_TOPIC, Reason, Result, intent, lock};
+use std::collections::hash_map::Entry;
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::sync::{Arc, Mutex};
-use strandline::pending::{block_on, unblock};
-use strandline::{Log, LogId, Offset, RangeNumber, Rows, StoredRecord, Topic};
+use strandline::pending::block_on;
+use strandline::{Log, LogId, Offset, RangeNumber, Stamp, Topic};
 
 const GROUPS_MAX: usize = 10_000;
 const GROUP_BYTES_MAX: usize = 1 << 10;
-
-/// A group's position in one partition.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Committed {
-    /// The next offset that the group will read.
-    pub offset: i64,
-    /// Kafka's leader epoch, or -1.
-    #[serde(default = "no_epoch")]
-    pub leader_epoch: i32,
-    /// The consumer's own note.
-    #[serde(default, skip_serializing_if = "String::is_empty")]
-    pub metadata: String,
-    at_ms: u64,
-    /// The log had reached the offset. If it no longer does, it was restored or truncated.
-    #[serde(default)]
-    reached: bool,
-}
-
-fn no_epoch() -> i32 {
-    -1
-}
-
-impl Committed {
-    /// A position without epoch or note.
-    #[must_use]
-    pub fn new(offset: i64) -> Committed {
-        Committed { offset, leader_epoch: no_epoch(), metadata: String::new(), at_ms: 0, reached: false }
-    }
-}
 
 /// A committed or reported offset.
 #[derive(Clone, Debug)]
@@ -68,46 +41,6 @@ impl GroupOffset {
 }
 
 #[derive(Debug, Default)]
-struct Groups(BTreeMap<String, BTreeMap<LogId, Committed>>);
-
-fn encode(group: &str, log: &LogId, committed: Option<&Committed>) -> Row {
-    let key = serde_json::to_vec(&(group, topic_text::show(&log.topic), log.range.get())).expect("plain data");
-    (key, committed.map(|committed| serde_json::to_vec(committed).expect("plain data")))
-}
-
-fn decode_key(key: &[u8]) -> Option<(String, LogId)> {
-    let (group, topic, partition): (String, String, u32) = serde_json::from_slice(key).ok()?;
-    Some((group, LogId { topic: topic_text::read(&topic).ok()?, range: RangeNumber::new(partition)? }))
-}
-
-impl Rows for Groups {
-    fn put(&mut self, key: &[u8], record: &StoredRecord<'_>) {
-        if let Some((group, log)) = decode_key(key)
-            && let Ok(committed) = serde_json::from_slice(record.value.unwrap_or_default())
-        {
-            self.0.entry(group).or_default().insert(log, committed);
-        }
-    }
-
-    fn remove(&mut self, key: &[u8]) {
-        if let Some((group, log)) = decode_key(key)
-            && let Some(rows) = self.0.get_mut(&group)
-        {
-            rows.remove(&log);
-            if rows.is_empty() {
-                self.0.remove(&group);
-            }
-        }
-    }
-}
-
-impl Groups {
-    fn iter(&self) -> impl Iterator<Item = (&String, &LogId, &Committed)> {
-        self.0.iter().flat_map(|(group, rows)| rows.iter().map(move |(log, committed)| (group, log, committed)))
-    }
-}
-
-#[derive(Debug, Default)]
 pub(super) struct Offsets {
     state: Mutex<State>,
     /// The ends of the logs when loading first failed. Later records were never consumed.
@@ -124,6 +57,10 @@ struct State {
     logs: HashMap<LogId, Option<Log>>,
     /// Corrections that are applied in memory and have to be written before any commit.
     unwritten: Vec<Row>,
+    /// The store's count of log changes and the count of logs with rows, when all of those were last looked up.
+    resolved: Option<(u64, usize)>,
+    /// The rows before this that another store had committed were made this store's own.
+    adopted: Offset,
 }
 
 impl State {
@@ -143,9 +80,43 @@ impl Node {
         lock(&self.shared.offsets.state).is_loaded
     }
 
-    /// Loads the committed offsets unless they are known.
+    /// Loads the committed offsets unless they are known, and takes in those that were replicated since.
     pub fn require_offsets(&self) -> Result<()> {
-        if self.has_offsets() { Ok(()) } else { self.exclusive().load_offsets() }
+        if !self.has_offsets() {
+            return self.exclusive().load_offsets();
+        }
+        let Some(table) = self.offsets_table().filter(|table| table.log.is_open()) else {
+            let is_empty = |log: Log| log.latest() == Offset(0);
+            return if self.find_internal(OFFSETS_TOPIC)?.is_none_or(is_empty) {
+                Ok(())
+            } else {
+                self.exclusive().load_offsets()
+            };
+        };
+        self.refresh_offsets(&table)
+    }
+
+    fn refresh_offsets(&self, table: &Arc<Materialized<Groups>>) -> Result<()> {
+        let changes = self.store.log_changes();
+        if !table.is_current() {
+            block_on(table.catch_up())?;
+        }
+        let (version, unknown) = {
+            let state = lock(&self.shared.offsets.state);
+            let logs = &lock(&table.view).rows.logs;
+            let version = Some((changes, logs.len()));
+            if state.resolved == version {
+                return Ok(());
+            }
+            (version, Vec::from_iter(logs.iter().filter(|id| !state.logs.contains_key(id)).cloned()))
+        };
+        for id in unknown {
+            if let Some(log) = self.store.find(&id.topic, id.range)? {
+                lock(&self.shared.offsets.state).logs.entry(id).or_insert(Some(log));
+            }
+        }
+        lock(&self.shared.offsets.state).resolved = version;
+        Ok(())
     }
 
     /// Creates the topic of the offsets, as the first commit does, and writes what has to precede a commit.
@@ -161,8 +132,9 @@ impl Node {
         let log = node.internal_log(OFFSETS_TOPIC)?;
         if self.offsets_table().is_none() {
             let table = block_on(Materialized::load(log))?;
-            lock(&self.shared.offsets.state).table = Some(Arc::new(table));
+            lock(&self.shared.offsets.state).table = Some(table);
         }
+        node.adopt_copies()?;
         node.purge()
     }
 
@@ -187,14 +159,10 @@ impl Node {
             return Ok(());
         }
         let at_ms = self.store.now().wall_ms;
-        let rows = Vec::from_iter(changes.iter().map(|(log, committed)| {
-            let end = log.bounds().written_end.0 as i64;
-            encode(
-                group,
-                log.id(),
-                committed.clone().map(|new| Committed { at_ms, reached: new.offset <= end, ..new }).as_ref(),
-            )
-        }));
+        let row = |(log, committed): &(Log, Option<Committed>)| {
+            encode(group, log.id(), committed.clone().map(|new| new.stamped(log, at_ms)).as_ref())
+        };
+        let rows = Vec::from_iter(changes.iter().map(row));
         loop {
             // Submitted under the lock, so that the tombstones of a deletion come after it.
             let submitted = {
@@ -214,7 +182,7 @@ impl Node {
                 Some((released, Err(_), _)) => released.await,
                 None => {
                     let node = self.clone();
-                    unblock(move || node.prepare_offsets()).await?;
+                    self.unblock(move || node.prepare_offsets()).await?;
                 }
             }
         }
@@ -245,25 +213,32 @@ impl Node {
                 None => drop(state.logs.insert(log.id().clone(), Some(log.clone()))),
             }
         }
-        if state.with_groups(|groups| groups.0.len() >= GROUPS_MAX && !groups.0.contains_key(group)) {
+        if state.with_groups(|groups| groups.rows.len() >= GROUPS_MAX && !groups.rows.contains_key(group)) {
             return Err(
                 Reason::Limit.because(format!("the limit of {GROUPS_MAX} consumer groups is reached: delete one"))
             );
         }
+        let has_copies =
+            |table: &Arc<Materialized<Groups>>| lock(&table.view).rows.has_copies(&table.log, state.adopted);
         let is_protected =
             |table: &Arc<Materialized<Groups>>| table.log.is_open() && policies.is_internal(&table.log.id().topic);
-        Ok(state.table.clone().filter(|table| is_protected(table) && state.unwritten.is_empty()))
+        Ok(state.table.clone().filter(|table| is_protected(table) && state.unwritten.is_empty() && !has_copies(table)))
     }
 
     /// Durably deletes all committed offsets of a group.
     pub async fn delete_group(&self, group: &str) -> Result<()> {
         if !self.has_offsets() {
             let node = self.clone();
-            unblock(move || node.require_offsets()).await?;
+            self.unblock(move || node.require_offsets()).await?;
         }
         let changes = Vec::from_iter(self.committed_by(group).into_iter().map(|(log, _)| (log, None)));
-        for chunk in changes.chunks(256) {
-            self.commit(group, chunk).await?;
+        let (mut rest, mut count) = (&changes[..], 256);
+        while !rest.is_empty() {
+            let (chunk, later) = rest.split_at(count.min(rest.len()));
+            match self.commit(group, chunk).await {
+                Err(NodeError::Record(_)) if chunk.len() > 1 => count = chunk.len() / 2,
+                result => rest = result.map(|()| later)?,
+            }
         }
         Ok(())
     }
@@ -272,7 +247,8 @@ impl Node {
     #[must_use]
     pub fn committed(&self, group: &str, log: &LogId) -> Option<Committed> {
         let state = lock(&self.shared.offsets.state);
-        state.log(log).and_then(|_| state.with_groups(|groups| groups.0.get(group)?.get(log).cloned()))
+        let open = state.log(log)?;
+        state.with_groups(|groups| groups.rows.get(group)?.get(log)?.in_log(open))
     }
 
     /// All positions of a group. Does not block.
@@ -281,11 +257,11 @@ impl Node {
         let state = lock(&self.shared.offsets.state);
         state.with_groups(|groups| {
             groups
-                .0
+                .rows
                 .get(group)
                 .into_iter()
                 .flatten()
-                .filter_map(|(id, committed)| Some((state.log(id)?.clone(), committed.clone())))
+                .filter_map(|(id, committed)| Some((state.log(id)?.clone(), committed.in_log(state.log(id)?)?)))
                 .collect()
         })
     }
@@ -296,9 +272,11 @@ impl Node {
         let state = lock(&self.shared.offsets.state);
         state.with_groups(|groups| {
             groups
-                .0
+                .rows
                 .iter()
-                .filter(|(_, rows)| rows.keys().any(|id| state.log(id).is_some()))
+                .filter(|(_, rows)| {
+                    rows.iter().any(|(id, row)| state.log(id).and_then(|log| row.in_log(log)).is_some())
+                })
                 .map(|(group, _)| group.clone())
                 .collect()
         })
@@ -362,8 +340,8 @@ impl Node {
 
 fn rewind(state: &mut State, ends: &HashMap<LogId, Offset>, applies: impl Fn(&Committed) -> bool) {
     let Some(table) = state.table.clone() else { return };
-    for (group, rows) in &mut lock(&table.view).rows.0 {
-        for (id, committed) in rows.iter_mut().filter(|(_, committed)| applies(committed)) {
+    for (group, rows) in &mut lock(&table.view).rows.rows {
+        for (id, committed) in rows.iter_mut().filter(|(_, row)| applies(row) && !row.is_copy(&table.log)) {
             let end = |log: &Log| ends.get(id).unwrap_or(&log.latest()).0 as i64;
             // The end of a log that failed to recover is unknown.
             if let Some(log) = state.log(id).filter(|log| committed.offset > end(log))
@@ -376,7 +354,63 @@ fn rewind(state: &mut State, ends: &HashMap<LogId, Offset>, applies: impl Fn(&Co
     }
 }
 
+/// Moves back the offsets whose records were replaced before this open, and drops those of earlier logs of a name. Rows
+/// that it had to check, or that had no stamp, get a new one.
+fn correct_by_stamps(state: &mut State) -> Result<()> {
+    let Some(table) = state.table.clone() else { return Ok(()) };
+    // A read-only restore is fenced.
+    let can_write = table.log.stats().wait()?.fence.is_none();
+    let mut ends = HashMap::new();
+    let mut unwritten = Vec::new();
+    for (group, rows) in &mut lock(&table.view).rows.rows {
+        for (id, row) in rows {
+            let Some(log) = state.log(id) else { continue };
+            let Some(current) = row.in_log(log) else {
+                unwritten.push(encode(group, id, None));
+                continue;
+            };
+            let is_changed = |stamp: &Stamp| row.reached && log.has_changed_since(stamp, row.volatile);
+            let stamp = row.stamp.or(log.stamp().before_restore()).filter(is_changed);
+            if (stamp.is_none() && row.stamp.is_some()) || log.stats().wait()?.failed.is_some() {
+                continue;
+            }
+            let end = match stamp.map(|stamp| ends.entry((id, stamp))) {
+                Some(Entry::Occupied(known)) => *known.get(),
+                Some(Entry::Vacant(new)) => {
+                    let end = block_on(log.common_end(&new.key().1))?;
+                    *new.insert(end.0 as i64)
+                }
+                None => i64::MAX,
+            };
+            *row = Committed { offset: current.offset.min(end), ..current }.stamped(log, row.at_ms);
+            unwritten.push(encode(group, id, Some(row)));
+        }
+    }
+    state.unwritten.extend(unwritten);
+    state.unwritten.retain(|_| can_write);
+    Ok(())
+}
+
 impl Exclusive<'_> {
+    /// Before a former replica commits: makes the leader's rows its own, as far as it has their records.
+    fn adopt_copies(&self) -> Result<()> {
+        let Some(table) = self.offsets_table() else { return Ok(()) };
+        self.refresh_offsets(&table)?;
+        let mut state = lock(&self.shared.offsets.state);
+        let view = lock(&table.view);
+        let copies = view.rows.iter().filter(|(_, _, row)| row.is_copy(&table.log));
+        let rows = Vec::from_iter(copies.map(|(group, id, row)| {
+            let own = state.log(id).and_then(|log| {
+                let current = row.in_log(log)?;
+                Some(Committed { offset: current.offset.min(log.latest().0 as i64), ..current }.stamped(log, row.at_ms))
+            });
+            encode(group, id, own.as_ref())
+        }));
+        state.unwritten.extend(rows);
+        state.adopted = view.position;
+        Ok(())
+    }
+
     pub fn load_offsets(&self) -> Result<()> {
         if self.has_offsets() && self.offsets_table().is_some_and(|table| table.log.is_open()) {
             return Ok(());
@@ -393,19 +427,31 @@ impl Exclusive<'_> {
         let mut state = State { is_loaded: true, ..State::default() };
         let log = match self.find_internal(OFFSETS_TOPIC)? {
             None if self.find_internal(BACKUP_TOPIC)?.is_some() => Some(self.internal_log(OFFSETS_TOPIC)?),
-            // An application may have a topic of that name.
-            log => log.filter(|log| self.store.policies().stored().is_internal(&log.id().topic)),
+            // An application may have a topic of that name. A replica's copy has no policy.
+            log => log.filter(|log| self.store.policies().stored().is_internal(&log.id().topic) || holds_offsets(log)),
         };
         if let Some(log) = log {
             self.import_backup(&log)?;
-            state.table = Some(Arc::new(block_on(Materialized::load(log))?));
+            state.table = Some(block_on(Materialized::load(log))?);
         }
         let policies = self.store.policies().stored();
-        for id in state.with_groups(|groups| BTreeSet::from_iter(groups.iter().map(|(_, id, _)| id.clone()))) {
+        let is_replica = !policies.is_internal(&crate::internal::topic(OFFSETS_TOPIC));
+        let is_own =
+            |row: &Committed| !is_replica && state.table.as_ref().is_some_and(|table| !row.is_copy(&table.log));
+        for (id, is_own) in
+            state.with_groups(|groups| BTreeMap::from_iter(groups.iter().map(|(_, id, row)| (id.clone(), is_own(row)))))
+        {
             let log = self.store.find(&id.topic, id.range)?.filter(|_| !intent::was_deleted(&policies, &id.topic));
-            state.logs.insert(id, log);
+            // A replica may not have the log yet.
+            if log.is_some() || is_own {
+                state.logs.insert(id, log);
+            }
         }
-        rewind(&mut state, &std::mem::take(&mut *lock(&self.shared.offsets.ends)), |committed| committed.reached);
+        rewind(&mut state, &lock(&self.shared.offsets.ends), |committed| committed.reached && !is_replica);
+        if !is_replica {
+            correct_by_stamps(&mut state)?;
+        }
+        lock(&self.shared.offsets.ends).clear();
         *lock(&self.shared.offsets.state) = state;
         Ok(())
     }
@@ -420,7 +466,12 @@ impl Exclusive<'_> {
                 state.unwritten.clone(),
             )
         };
-        if let Some(table) = self.offsets_table().filter(|_| !gone.is_empty() || !rows.is_empty()) {
+        // Only its leader writes to a replica's copy.
+        let is_own =
+            |table: &Arc<Materialized<Groups>>| self.store.policies().stored().is_internal(&table.log.id().topic);
+        if let Some(table) =
+            self.offsets_table().filter(|table| (!gone.is_empty() || !rows.is_empty()) && is_own(table))
+        {
             // The logs of a shard that died are closed too, but not deleted.
             gone.iter().try_for_each(|id| self.store.find(&id.topic, id.range).map(drop))?;
             // Commits that were submitted before the deletion need tombstones too.

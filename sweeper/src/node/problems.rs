@@ -42,7 +42,6 @@ impl Node {
         self.check_master_keys();
         let store = &self.store;
         let mut all = Problems(self.failures());
-        all.add("corruption", store.report().damaged.iter().map(|found| format!("{found}: run `strandline verify`")));
         if store.counters().scrub.damaged > 0 {
             all.add(
                 "corruption",

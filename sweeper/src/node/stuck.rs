@@ -31,7 +31,7 @@ pub(super) fn cause(info: &LogInfo, log: &LogExplained, now_ms: u64) -> Option<S
         {
             Some(format!("segment {seq} has a timestamp in the future: set a size limit, or run `strandline trim`"))
         }
-        Fate::Pinned { holder, .. } if horizon_ms.is_some_and(is_older_than) => {
+        Fate::Pinned { holder, .. } if is_older_than(horizon_ms.unwrap_or(GRACE_MS)) => {
             Some(format!("segment {seq} is pinned by {holder}"))
         }
         _ => None,

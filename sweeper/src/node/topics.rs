@@ -7,10 +7,10 @@ use crate::topic_text::show;
 use futures_util::{StreamExt, TryStreamExt, stream};
 use std::collections::BTreeMap;
 use strandline::audit::{self, AuditRecord};
-use strandline::pending::{block_on, unblock};
+use strandline::pending::block_on;
 use strandline::{
-    Audited, Fields, Log, LogError, LogInfo, Offset, PolicyError, PolicyName, RangeNumber, Snapshot, SnapshotError,
-    Topic,
+    Audited, Fields, Log, LogError, LogId, LogInfo, Offset, PolicyError, PolicyName, RangeNumber, Snapshot,
+    SnapshotError, Topic,
 };
 
 /// The policy of a new topic.
@@ -111,7 +111,7 @@ impl Node {
             return Ok(found);
         }
         let (node, topic) = (self.clone(), topic.clone());
-        unblock(move || Ok(node.change(&topic)?.store.find(&topic, partition)?)).await
+        self.unblock(move || Ok(node.change(&topic)?.store.find(&topic, partition)?)).await
     }
 
     /// Like [`Node::find`], but creates a missing partition.
@@ -123,7 +123,7 @@ impl Node {
             }
         }
         let (node, topic) = (self.clone(), topic.clone());
-        unblock(move || Ok(node.change(&topic)?.store.log(&topic, partition)?)).await
+        self.unblock(move || Ok(node.change(&topic)?.store.log(&topic, partition)?)).await
     }
 
     /// Opens those partitions from [`Node::topics`] that still exist.
@@ -142,7 +142,6 @@ impl Node {
     /// Makes the checks of [`Node::create_topic`], and changes nothing.
     pub fn check_new_topic(&self, topic: &Topic, partitions: u32, policy: &NewPolicy) -> Result<()> {
         let limits = *lock(&self.shared.limits);
-        let topics = block_on(self.topics())?;
         let name = show(topic);
         if topic.as_bytes().is_empty() {
             return Err(Reason::BadTopic.because("the topic name is empty"));
@@ -155,12 +154,13 @@ impl Node {
         if limits.kafka_names && has_internal_name(topic) {
             return Err(Reason::BadTopic.because(format!("topic {name} is internal and read-only")));
         }
-        if topics.contains_key(topic) {
+        if !self.whole_partitions(topic)?.is_empty() {
             return Err(Reason::TopicExists.because(format!("topic {name} already exists")));
         }
-        self.check_partitions(&topics, 0, partitions)?;
-        if let Some(limit) =
-            limits.topics.filter(|limit| topics.keys().filter(|topic| !has_internal_name(topic)).count() >= *limit)
+        self.check_partitions(0, partitions)?;
+        // There are at least as many logs as topics.
+        if let Some(limit) = limits.topics.filter(|limit| self.store.log_count() >= *limit)
+            && block_on(self.topics())?.keys().filter(|topic| !has_internal_name(topic)).count() >= limit
         {
             return Err(Reason::Limit.because(format!("the limit of {limit} topics is reached: delete one")));
         }
@@ -169,20 +169,25 @@ impl Node {
 
     /// Makes the checks of [`Node::add_partitions`], and returns the partitions so far.
     pub fn check_growth(&self, topic: &Topic, partitions: u32) -> Result<Vec<RangeNumber>> {
-        let topics = block_on(self.topics())?;
-        let existing = topics.get(topic).ok_or_else(|| no_such_topic(topic))?;
-        self.check_partitions(&topics, existing.len(), partitions).map(|()| existing.clone())
+        let existing = Some(self.whole_partitions(topic)?).filter(|existing| !existing.is_empty());
+        let existing = existing.ok_or_else(|| no_such_topic(topic))?;
+        self.check_partitions(existing.len(), partitions).map(|()| existing)
     }
 
-    pub(super) fn check_partitions(
-        &self,
-        topics: &BTreeMap<Topic, Vec<RangeNumber>>,
-        existing: usize,
-        wanted: u32,
-    ) -> Result<()> {
+    /// What [`Node::topics`] lists of one topic.
+    fn whole_partitions(&self, topic: &Topic) -> Result<Vec<RangeNumber>> {
+        let before = self.store.policies().stored();
+        let mut partitions = block_on(self.store.ranges(topic))?;
+        for policies in [before, self.store.policies().stored()] {
+            let existing = intent::creation(&policies, topic).map_or(u32::MAX, |creation| creation.existing);
+            partitions.retain(|partition| partition.get() < existing && !intent::is_deleting(&policies, topic));
+        }
+        Ok(partitions)
+    }
+
+    pub(super) fn check_partitions(&self, existing: usize, wanted: u32) -> Result<()> {
         let limits = *lock(&self.shared.limits);
-        let left =
-            limits.logs.unwrap_or(self.store.config().logs_max).saturating_sub(topics.values().map(Vec::len).sum());
+        let left = limits.logs.unwrap_or(self.store.config().logs_max).saturating_sub(self.store.log_count());
         let advice = match limits.partitions {
             _ if wanted as usize <= existing => format!("use at least {}", existing + 1),
             Some(most) if wanted > most => format!("use at most {most}"),
@@ -274,7 +279,8 @@ impl Node {
 
     /// Makes the checks of [`Node::delete_topic`], and changes nothing.
     pub fn check_deletion(&self, topic: &Topic) -> Result<Deleted> {
-        let logs = self.store.inventory()?.remove(topic).ok_or_else(|| no_such_topic(topic))?;
+        let ids = block_on(self.store.ranges(topic))?.into_iter().map(|range| LogId { topic: topic.clone(), range });
+        let logs = self.store.inventory_of(ids.collect())?.remove(topic).ok_or_else(|| no_such_topic(topic))?;
         // Deleting it is the last resort for an internal topic that cannot be read.
         if !(has_internal_name(topic)
             && self
@@ -288,7 +294,9 @@ impl Node {
         Ok(Deleted { partitions: logs.len() as u64, bytes: logs.iter().map(LogInfo::byte_size).sum() })
     }
 
-    fn check_unprotected(&self, topic: &Topic) -> Result<()> {
+    /// Refuses a topic whose records the node or Raft needs. Does not block.
+    #[doc(hidden)]
+    pub fn check_unprotected(&self, topic: &Topic) -> Result<()> {
         let policies = self.store.policies().stored();
         let name = show(topic);
         if policies.is_internal(topic) || name == BACKUP_TOPIC {

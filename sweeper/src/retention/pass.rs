@@ -172,7 +172,7 @@ impl Sweep {
     ) -> Result<Report, Skip> {
         let now = self.clock.observe(at);
         self.clock.keep(store, &now);
-        let source = Source { pass_ms: now.ms, ..limits.source(store, &self.pins) };
+        let source = Source { pass_ms: if limits.dry_run { 0 } else { now.ms }, ..limits.source(store, &self.pins) };
         let (started, started_ns) = (Instant::now(), store.now().boot_ns);
         let cap = limits.caps.segments_per_pass;
         let mut kept = match &mut deferred {

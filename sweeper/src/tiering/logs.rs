@@ -3,7 +3,7 @@
 use super::report::{TierStatus, TierUsage};
 use crate::decide::{TieredLog, TieredSegment};
 use strandline::LogId;
-use strandline::id::{Seq, Uid};
+use strandline::id::{Generation, Seq, Uid};
 use strandline::manifest::state::{LogRecord, SegmentRecord, Stage, State};
 use strandline::policy::{DefaultRetention, Policies};
 use strandline::remote::Location;
@@ -46,7 +46,9 @@ pub(super) fn list<'a>(
         let (tiered, segments) = sealed.unzip();
         let tiering = policies.tiering(&id.topic, defaults);
         let never_uploads = policies.cleanup(&id.topic).compacts() || policies.is_undefined(&id.topic);
-        Listed { id, record, log: TieredLog { segments: tiered, active_since_ms, tiering, never_uploads }, segments }
+        let is_copied = policies.is_copied(&id.topic, defaults);
+        let log = TieredLog { segments: tiered, active_since_ms, tiering, never_uploads, is_copied };
+        Listed { id, record, log, segments }
     })
 }
 
@@ -54,7 +56,7 @@ impl Listed<'_> {
     /// The bytes that can be uploaded and that a local limit waits for.
     pub fn awaited_bytes(&self, is_stalled: impl Fn(&Uid) -> bool) -> u64 {
         let TieredLog { segments, tiering, .. } = &self.log;
-        let has_limit = tiering.local_max_bytes.is_some() || tiering.local_max_age_ms.is_some();
+        let has_limit = !self.log.is_copied && tiering.local_max_bytes.or(tiering.local_max_age_ms).is_some();
         let committed = self.record.replica.high_watermark;
         let backlog = self.log.backlog().filter(|index| has_limit && !is_stalled(&self.segments[*index].1.uid));
         let backlog =
@@ -71,19 +73,23 @@ impl Listed<'_> {
             self.record.segments.values().filter(|segment| self.record.is_readable(segment)).skip(segments.len());
         let held_up = later.filter_map(|segment| match segment.stage {
             Stage::Sealed { closing, .. } if self.log.tiering.is_enabled => {
-                Some((closing.logical_bytes, closing.sealed_at_ms))
+                Some((closing.logical_bytes, Some(closing.sealed_at_ms)))
             }
             _ => None,
         });
-        let backlog =
-            self.log.backlog().map(|index| (segments[index].bytes, segments[index].sealed_at_ms)).chain(held_up);
+        // A compacted segment keeps its seal time, which says nothing of how long it has waited.
+        let since_ms = |index: usize| {
+            let is_compacted = self.log.is_copied && self.segments[index].1.generation > Generation(0);
+            (!is_compacted).then_some(segments[index].sealed_at_ms)
+        };
+        let backlog = self.log.backlog().map(|index| (segments[index].bytes, since_ms(index))).chain(held_up);
         let mut usage = TierUsage {
             uploaded_bytes: bytes(Location::Both),
             remote_only_bytes: bytes(Location::Remote),
             ..TierUsage::default()
         };
         for (backlog_bytes, since_ms) in backlog {
-            usage.add(&TierUsage { backlog_bytes, backlog_since_ms: Some(since_ms), ..TierUsage::default() });
+            usage.add(&TierUsage { backlog_bytes, backlog_since_ms: since_ms, ..TierUsage::default() });
         }
         usage
     }

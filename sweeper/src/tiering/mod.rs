@@ -4,6 +4,7 @@
 //! manifest records each step before its effect, and a write with an unknown outcome is only ever repeated.
 
 mod audit;
+mod copies;
 mod delete;
 mod evict;
 mod heal;

@@ -106,6 +106,11 @@ impl TierSweep {
         let quiet = input.logs(&state, &state).filter(|listed| listed.log.needs_seal(&input.now));
         let seals = stream::iter(quiet).take(input.limits.segments_per_pass).map(|listed| input.tiers.seal(listed.id));
         seals.buffer_unordered(AT_ONCE).count().await;
+        let copied = input.logs(&state, &state).filter(|listed| listed.log.is_copied);
+        if let Some(wait_ms) = copied.filter_map(|listed| listed.log.seal_in_ms(&input.now)).filter(|ms| *ms > 0).min()
+        {
+            report.note_due((input.boot_ms)() + wait_ms);
+        }
         // Uploads must not take the space that deletion has freed for the catalog.
         if !self.publisher.is_owner() || self.publisher.is_full() {
             self.publish(input, store, &mut state, report).await?;
@@ -177,7 +182,8 @@ impl TierSweep {
         report: &mut TierReport,
     ) -> Result<(), TierError> {
         // The first pass after an outage shows whether it is over.
-        if self.status.lock().error.is_none() {
+        if self.status.lock().error.is_none() || super::upload::is_progressing(input.tiers.scheduler(), input.boot_ns())
+        {
             self.measure_backlog(input, state);
         }
         let wanted = self.uploader.choose(input, state, self.publisher.catalog(), report).await?;
@@ -199,7 +205,7 @@ impl TierSweep {
     fn draft(&self, input: PassInput<'_>, state: &State) -> State {
         let mut state = state.clone();
         self.uploader.unpublished().for_each(|entry| state.apply_remote(entry));
-        self.publisher.draft(state, input.policies)
+        self.publisher.draft(state, input.policies, input.defaults, &self.uploader.copies)
     }
 
     fn is_published(&self, input: PassInput<'_>, store: StoreId, state: &State) -> bool {

@@ -1,15 +1,18 @@
 //! Publishes catalogs, and knows what the bucket's catalog needs.
 
+use super::copies::Copies;
 use super::input::PassInput;
 use super::owner::{CATALOG_DIRECTORY, Owner, PAGES_AT_ONCE, invalid, is_page_key, page_prefix, random};
 use super::report::{TierError, TierReport};
 use futures_util::{StreamExt, TryStreamExt, stream};
 use std::collections::{BTreeMap, BTreeSet};
+use strandline::LogId;
 use strandline::Tiers;
 use strandline::format::remote_entry::{Claim, RemoteEntry};
 use strandline::id::{StoreId, Uid};
 use strandline::manifest::catalog;
 use strandline::manifest::state::State;
+use strandline::policy::DefaultRetention;
 use strandline::policy::Policies;
 use strandline::remote::{Bucket, Condition, RemoteError, RemoteErrorKind};
 
@@ -59,9 +62,13 @@ impl Publisher {
     }
 
     /// Turns the manifest's state into the next catalog.
-    pub fn draft(&self, mut state: State, policies: &Policies) -> State {
+    pub fn draft(&self, mut state: State, policies: &Policies, defaults: DefaultRetention, copies: &Copies) -> State {
         for (id, log) in &mut state.logs {
-            // The rewrites of a compacted topic are never uploaded.
+            if policies.is_copied(&id.topic, defaults) {
+                *log = copies.entry(id, log, self.catalog.logs.get(id));
+                continue;
+            }
+            // The rewrites of other compacted topics are never uploaded.
             if let Some(published) = self.catalog.logs.get(id).filter(|_| !policies.cleanup(&id.topic).compacts()) {
                 log.keep_published(published);
             }
@@ -139,10 +146,11 @@ impl Publisher {
         let owner = match write.await {
             Err(TierError::Remote(error)) if error.kind == RemoteErrorKind::Full => {
                 // Only deleting can make space for the catalog that would permit it. Live records keep their objects.
-                let live = self
-                    .catalog
-                    .records()
-                    .filter(|(segment, old)| draft.record(segment).is_some_and(|new| new.opening() == old.opening()));
+                let is_merged =
+                    |log: &LogId| draft.policies.cleanup(&log.topic).compacts() && draft.logs.contains_key(log);
+                let live = self.catalog.records().filter(|(segment, old)| {
+                    is_merged(&segment.log) || draft.record(segment).is_some_and(|new| new.opening() == old.opening())
+                });
                 self.needed = Some(live.map(|(_, old)| old.uid).chain(uids).collect());
                 self.superseded.extend(keys.into_iter().filter(|key| !self.keys.contains(key)));
                 self.is_full = true;

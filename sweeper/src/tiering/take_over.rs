@@ -61,9 +61,10 @@ async fn replaceable_owner(
     let Some(state) = successor else { return Ok(owner) };
     let catalog = owner.read_catalog(bucket).await?;
     // The snapshot has its own consumer offsets.
-    let backup = crate::internal::topic(crate::internal::BACKUP_TOPIC);
-    let lacking =
-        catalog.records().filter(|(segment, record)| segment.log.topic != backup && !covers(state, segment, record));
+    let own = [crate::internal::BACKUP_TOPIC, crate::internal::OFFSETS_TOPIC].map(crate::internal::topic);
+    let lacking = catalog
+        .records()
+        .filter(|(segment, record)| !own.contains(&segment.log.topic) && !covers(state, segment, record));
     let lost = Vec::from_iter(lacking.filter_map(|(segment, record)| Some((segment.log, record.offsets()?))));
     let Some((log, first)) = lost.first() else { return Ok(owner) };
     let why = format!(
@@ -83,6 +84,10 @@ fn covers(state: &State, segment: &SegmentId, published: &SegmentRecord) -> bool
     match (state.logs.get(&segment.log), state.record(segment)) {
         // The objects of an evicted segment are deleted once it has been rewritten.
         (_, Some(own)) if own.is_remote() => own.objects() == published.objects(),
+        // Compaction merges segments, so theirs need not match.
+        (Some(log), _) if state.policies.cleanup(&segment.log.topic).compacts() => {
+            end(published) <= Some(log.sealed_end())
+        }
         (_, Some(own)) => own.opening() == published.opening() && end(own) >= end(published),
         (Some(log), None) => {
             end(published) <= Some(log.start)
@@ -118,7 +123,12 @@ pub fn move_to_bucket(store: &Store) -> Result<u64, TierError> {
         }
         restart(&tiers, &missing).await?;
         let mut publisher = Publisher::default();
-        let draft = publisher.draft(tiers.state().await?.1, &state.policies);
+        let draft = publisher.draft(
+            tiers.state().await?.1,
+            &state.policies,
+            store.policies().default_retention(),
+            &Default::default(),
+        );
         publisher.publish(&tiers, bucket, id, draft, None).await?;
         Ok(missing.len() as u64)
     })

@@ -42,6 +42,7 @@ pub(super) struct Uploader {
     /// Parts in flight besides the first.
     window: usize,
     failures: u64,
+    pub copies: super::copies::Copies,
 }
 
 #[derive(Debug, Default)]
@@ -92,6 +93,7 @@ impl Uploader {
             state.logs.values().flat_map(|log| log.segments.values().filter(|record| log.is_readable(record)));
         let started = records.filter(|record| record.tier.location == Location::Uploading);
         self.uploads = started.filter_map(|record| self.uploads.remove_entry(&record.uid)).collect();
+        self.copies.retain(state);
         self.completed_ms.retain(|_, at_ms| boot_ms < *at_ms + FRESH_MS);
     }
 
@@ -109,7 +111,14 @@ impl Uploader {
             .values_mut()
             .for_each(|upload| _ = upload.unreadable.take_if(|(_, retry_ms)| *retry_ms <= boot_ms));
         let mut wanted = Vec::new();
-        for Listed { id, record, log, segments } in input.logs(state, catalog) {
+        for listed in input.logs(state, catalog) {
+            if listed.log.is_copied
+                && let Err(due_ms) = self.copies.admit(&listed, boot_ms)
+            {
+                report.note_due(due_ms);
+                continue;
+            }
+            let Listed { id, record, log, segments } = listed;
             let is_replicated = record.replica.high_watermark.is_some() && log.backlog().next().is_some();
             let watermark = if is_replicated { input.tiers.high_watermark(id).await? } else { None };
             // Neither falls within a log, since the catalog cannot list what follows a hole.
@@ -199,8 +208,11 @@ impl Uploader {
                     let upload = self.uploads.entry(uid).or_default();
                     if !upload.written.contains(&key) {
                         let tiering = input.policies.tiering(&export.segment.log.topic, input.defaults);
-                        let awaited =
-                            tiering.local_max_bytes.or(tiering.local_max_age_ms).map_or(0, |_| bytes.len() as u64);
+                        let awaited = tiering
+                            .local_max_bytes
+                            .or(tiering.local_max_age_ms)
+                            .filter(|_| tiering.is_enabled)
+                            .map_or(0, |_| bytes.len() as u64);
                         writes.push(
                             input
                                 .bucket
@@ -239,6 +251,11 @@ impl Uploader {
         }
         report.has_more |= exports.len() > 0;
     }
+}
+
+/// Whether a part was uploaded lately. Errors then mean a flaky uplink, not an outage.
+pub(super) fn is_progressing(scheduler: &strandline::scheduler::Scheduler, now_ns: u64) -> bool {
+    scheduler.backlog(Work::Upload, |backlog| backlog.has_progressed_within(PASS_MS * 1_000_000, now_ns))
 }
 
 fn note_uploaded(input: PassInput<'_>, awaited_bytes: u64) {

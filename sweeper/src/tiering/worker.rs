@@ -118,7 +118,10 @@ impl TierSweep {
             _ => {}
         }
         let is_stuck = report.error.is_some() && !report.has_progressed();
-        if report.error.is_some() && report.uploaded == 0 {
+        if report.error.is_some()
+            && report.uploaded == 0
+            && !super::upload::is_progressing(store.scheduler(), store.now().boot_ns)
+        {
             store.scheduler().set_upload_backlog(None, store.now().boot_ns);
         }
         let failures = if is_stuck { wait.failures.saturating_add(1) } else { 0 };

@@ -111,9 +111,11 @@ pub(super) fn omitted(state: &State, defaults: DefaultRetention) -> Vec<String> 
             return None;
         } else if state.policies.is_raft(topic) {
             "it is a Raft log, which will refuse to open; add the node under a new ID"
-        } else if state.policies.cleanup(topic).compacts() {
-            "compacted topics are not uploaded"
-        } else if !state.policies.tiering(topic, defaults).is_enabled {
+        } else if state.policies.cleanup(topic).compacts()
+            && state.policies.levels.fields < strandline::policy::FORMAT_4_LEVEL
+        {
+            "compacted topics are not uploaded before format 4"
+        } else if !state.policies.tiering(topic, defaults).is_enabled && !state.policies.is_copied(topic, defaults) {
             "its uploads were turned off"
         } else if !uploaded.contains(topic) {
             "none of its segments had been uploaded, or all had expired"

@@ -69,6 +69,10 @@ pub fn syntax() -> clap::Command {
         .subcommands(added.get_subcommands().cloned())
         .subcommand(audit::Audit::augment_args(clap::Command::new("audit")))
         .subcommand(reattach::Reattach::augment_args(clap::Command::new("reattach")))
+        .mut_subcommand("policy", |policy| {
+            let force = clap::arg!(--force "Do it even if the topic is compacted and would no longer be");
+            policy.mut_subcommand("bind", |bind| bind.arg(&force)).mut_subcommand("unbind", |unbind| unbind.arg(&force))
+        })
         .mut_subcommand("orphans", |orphans| {
             orphans.subcommand(confirm::Confirm::augment_args(clap::Command::new("confirm")))
         })
@@ -86,6 +90,14 @@ pub fn run_matches(matches: &clap::ArgMatches) -> Result<Exit, OpsError> {
         Some(("reattach", args, _)) => reattach::Reattach::from_arg_matches(args).map_err(usage)?.run(root?, as_json),
         Some(("orphans", _, Some(("confirm", args)))) => {
             confirm::Confirm::from_arg_matches(args).map_err(usage)?.run(root?, as_json)
+        }
+        Some(("policy", _, Some(("bind" | "unbind", args)))) if args.get_flag("force") => {
+            let text = |name| args.try_get_one::<String>(name).ok().flatten().cloned();
+            let binding = crate::desk::Operation::ForceBinding {
+                topic: text("topic").unwrap_or_default(),
+                policy: text("policy"),
+            };
+            topic::perform(&Cli::from_arg_matches(matches).map_err(usage)?, binding)
         }
         Some((name, ..)) if Added::has_subcommand(name) => {
             // These read only the global options of `Cli`, so any `command` will do.

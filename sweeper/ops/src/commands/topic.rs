@@ -80,7 +80,7 @@ fn describe_loss(cli: &Cli, name: &str) -> Result<String, OpsError> {
     Ok(format!("This permanently deletes topic {shown}: {partitions}, {size}.{key}"))
 }
 
-fn perform(cli: &Cli, operation: Operation) -> Result<Exit, OpsError> {
+pub(super) fn perform(cli: &Cli, operation: Operation) -> Result<Exit, OpsError> {
     let reach = Reach::open(cli)?;
     print(cli, &reach.perform::<Done>(operation)?)?;
     reach.wait_for_removal();

@@ -26,6 +26,11 @@ pub(crate) enum Operation {
         topic: String,
         range: u32,
     },
+    /// Binds or unbinds a topic even if that ends its compaction.
+    ForceBinding {
+        topic: String,
+        policy: Option<String>,
+    },
     ResetOffsets(Reset),
     RotateKeys {},
     /// Takes lost topic keys from the bucket, and responds with their topics.
@@ -56,6 +61,8 @@ impl Desk {
             }
             Operation::DeleteTopic { topic } => json(&self.delete_topic(&topic, actor)?),
             Operation::Seal { topic, range } => json(&self.seal(&topic, range, actor)?),
+            Operation::ForceBinding { topic, policy: Some(policy) } => json(&self.bind(&topic, &policy, actor)?),
+            Operation::ForceBinding { topic, policy: None } => json(&self.unbind(&topic, actor)?),
             Operation::ResetOffsets(reset) => json(&self.reset_offsets(&reset, actor)?),
             Operation::RotateKeys {} => {
                 let Audited { done: Rotated { master, keys, .. }, unaudited } = self.store.rotate_keys(actor)?;

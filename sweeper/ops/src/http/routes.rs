@@ -77,10 +77,7 @@ pub(super) fn all() -> Router<Office> {
         .route("/topics/{topic}/segments", get(segments))
         .route("/topics/{topic}/explain", get(explain))
         .route("/topics/{topic}/trim", post(trim))
-        .route(
-            "/topics/{topic}/policy",
-            get(topic_policy).put(bind).delete(change_named(|topic| Ask::UnbindPolicy { topic })),
-        )
+        .route("/topics/{topic}/policy", get(topic_policy).put(bind).delete(unbind))
         .route("/topics/{topic}/policy/preview", get(preview))
         .route("/policies", read(Ask::Policies {}))
         .route("/policies/{name}", put(define).delete(delete_policy))
@@ -212,8 +209,19 @@ async fn preview(session: Session, Named(topic): Named, uri: Uri) -> Answer {
 }
 
 async fn bind(session: Session, Named(topic): Named, request: Request) -> Answer {
+    let Force { force } = query(request.uri())?;
     let By { policy } = session.body(request, "`{\"policy\": \"NAME\"}`").await?;
+    if force {
+        return session.perform(Operation::ForceBinding { topic, policy: Some(policy) }).await;
+    }
     session.ask(Ask::BindPolicy { topic, policy }).await
+}
+
+async fn unbind(session: Session, Named(topic): Named, Params(Force { force }): Params<Force>) -> Answer {
+    if force {
+        return session.perform(Operation::ForceBinding { topic, policy: None }).await;
+    }
+    session.ask(Ask::UnbindPolicy { topic }).await
 }
 
 async fn define(session: Session, Named(name): Named, request: Request) -> Answer {

@@ -107,3 +107,17 @@ fn a_damaged_segment_that_holds_up_retention_is_named() {
     let problems = store.problems().expect("open");
     assert!(problems.iter().any(|problem| problem.message.contains("t-r0 (segment 0 is damaged")), "{problems:?}");
 }
+
+#[test]
+fn a_file_that_is_deleted_while_in_use_is_named_and_takes_no_more_appends() {
+    let place = Place::new();
+    let store = Strandline::builder(place.root()).open().expect("a store");
+    let log = store.log("t", 0).expect("a log");
+    log.append("lost").expect("stored");
+    std::fs::remove_file(segment_file(&place.root(), 0)).expect("removed");
+    assert!(codes(&store.problems().expect("open")).contains(&"file_missing"));
+    log.append("kept").expect("stored");
+    assert_eq!(log.engine().stats().wait().expect("stats").segments.len(), 2);
+    log.trim(1).expect("trimmed");
+    assert!(!codes(&store.problems().expect("open")).contains(&"file_missing"));
+}

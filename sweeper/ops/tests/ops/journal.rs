@@ -184,7 +184,7 @@ fn a_released_store_is_maintained_at_format_1_until_it_is_finalized() {
     assert!(!is_advised());
     for place in [&place, &restored(&root, "after")] {
         place.open().close().expect("closed"); // The application creates the journal, in its own size.
-        assert_eq!((field_level(place), journals(&place.root()).len()), (4, 1));
+        assert_eq!((field_level(place), journals(&place.root()).len()), (5, 1));
         assert_eq!(offsets(place, "rolled"), Vec::from_iter(20..600));
     }
 }

@@ -20,6 +20,8 @@ mod kafka;
 mod live;
 mod metrics;
 mod node;
+mod node_model;
+mod offsets_and_tables;
 mod operations;
 mod parameters;
 mod policies;

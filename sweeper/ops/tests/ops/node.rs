@@ -92,8 +92,11 @@ fn offsets_come_back_from_the_bucket_but_not_ahead_of_the_data() {
     let [lost, restored] = [Place::new(), Place::new()];
     let objects = tempfile::tempdir().expect("a directory");
     let url = format!("file://{}", objects.path().display());
-    let bucket = strandline_remote::Remote::new(&url).connect().expect("a bucket");
-    let store = Strandline::builder(lost.root()).options(|options| options.remote(bucket)).open().expect("a store");
+    let open = |root: &Path| {
+        let bucket = strandline_remote::Remote::new(&url).connect().expect("a bucket");
+        Strandline::builder(root).options(|options| options.remote(bucket)).open().expect("a store")
+    };
+    let store = open(&lost.root());
     append(&store, 3);
     log(&store).engine().seal().wait().expect("sealed");
     append(&store, 3);

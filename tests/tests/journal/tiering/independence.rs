@@ -109,5 +109,5 @@ fn the_upload_backlog_is_known_during_a_pass() {
         seen.insert(backlog(sim));
         true
     });
-    assert!(seen.len() > 2 && backlog(&mut store.sim) == 0, "{seen:?}");
+    assert!(seen.last() > Some(&10_000) && backlog(&mut store.sim) == 0, "{seen:?}");
 }

@@ -1,6 +1,7 @@
 //! Tiered storage on a simulated disk and a simulated bucket.
 
 mod catalog;
+mod compacted;
 mod copies;
 mod crashes;
 mod independence;

@@ -1,0 +1,151 @@
+//! Offsets and tables under truncation, replication, restores and contention.
+
+use crate::common::Place;
+use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
+use strandline::Offset;
+use strandline::pending::block_on;
+use strandline_embed::{Log, Policy, Strandline};
+
+const OFFSETS: &str = "__consumer_offsets";
+
+fn open(place: &Place) -> Strandline {
+    Strandline::builder(place.root()).admin_socket().open().expect("a store")
+}
+
+fn log(store: &Strandline, topic: &str) -> Log {
+    store.log(topic, 0).expect("a log")
+}
+
+fn append(store: &Strandline, count: usize) {
+    (0..count).for_each(|_| _ = log(store, "t").append("v").expect("stored"));
+}
+
+fn committed(store: &Strandline) -> Option<u64> {
+    store.committed("g", &log(store, "t")).expect("offsets")
+}
+
+fn replicate(leader: &Strandline, replica: &Strandline, topic: &str) {
+    let (leader, replica) = (log(leader, topic), log(replica, topic));
+    loop {
+        let update = block_on(leader.engine().fetch_for_replica(replica.engine().replica_position(), 1 << 20));
+        let update = update.expect("an update");
+        block_on(replica.engine().replicate(&update)).expect("copied");
+        if update.is_caught_up() {
+            return;
+        }
+    }
+}
+
+#[test]
+fn an_offset_moves_back_to_the_lowest_truncation_and_no_further() {
+    let place = Place::new();
+    let store = open(&place);
+    append(&store, 10);
+    store.commit("g", &log(&store, "t"), 10).expect("committed");
+    for end in [6, 9] {
+        log(&store, "t").engine().truncate_to(Offset(end)).wait().expect("truncated");
+        append(&store, 5);
+        assert_eq!(committed(&store), Some(6));
+    }
+    drop(store);
+    for _ in 0..2 {
+        assert_eq!(committed(&open(&place)), Some(6));
+    }
+}
+
+#[test]
+fn a_replica_has_the_leaders_offsets_until_it_replaces_their_records() {
+    let places = [Place::new(), Place::new()];
+    let [leader, replica] = places.each_ref().map(open);
+    append(&leader, 4);
+    replicate(&leader, &replica, "t");
+    for offset in [3, 8] {
+        append(&leader, 2);
+        leader.commit("g", &log(&leader, "t"), offset).expect("committed");
+        replicate(&leader, &replica, OFFSETS);
+        assert_eq!(committed(&replica), Some(offset));
+    }
+    drop(replica);
+    let replica = open(&places[1]);
+    replicate(&leader, &replica, OFFSETS);
+    assert_eq!(committed(&replica), Some(8));
+    log(&replica, "t").engine().begin_epoch(1).wait().expect("promoted");
+    append(&replica, 9);
+    assert_eq!(committed(&replica), Some(4));
+    replica.commit("g", &log(&replica, "t"), 12).expect("committed");
+    assert_eq!(committed(&replica), Some(12));
+}
+
+#[test]
+fn a_table_follows_a_replaced_tail() {
+    let place = Place::new();
+    let store = open(&place);
+    let table = store.table("table").expect("a table");
+    table.put("k", "old").expect("stored");
+    assert!(table.get("k").expect("a row").is_some());
+    let log = log(&store, "table");
+    log.engine().truncate_to(Offset(0)).wait().expect("truncated");
+    let record = strandline::Record { key: Some(b"k"), value: Some(b"new"), ..Default::default() };
+    log.append_record(&record).expect("stored");
+    assert!(!table.compare_and_set("k", Some(b"old"), None).expect("a swap"));
+    assert_eq!(table.get("k").expect("a row").as_deref(), Some(&b"new"[..]));
+}
+
+#[test]
+fn a_swap_conflicts_only_on_its_key() {
+    let place = Place::new();
+    let store = open(&place);
+    let is_done = AtomicBool::new(false);
+    let increment = || {
+        let table = store.table("table").expect("a table");
+        let swap = || {
+            let old = table.get("counter").expect("a row");
+            let new = [old.as_ref().map_or(0, |old| old[0]) + 1];
+            table.compare_and_set("counter", old.as_deref(), Some(&new)).expect("a swap")
+        };
+        std::iter::repeat_with(swap).filter(|is_swapped| *is_swapped).take(50).count()
+    };
+    std::thread::scope(|scope| {
+        for key in 0..4 {
+            let (table, is_done) = (store.table("table").expect("a table"), &is_done);
+            scope.spawn(move || {
+                (0..50_000).take_while(|_| !is_done.load(Relaxed)).for_each(|_| table.put([key], "v").expect("stored"))
+            });
+        }
+        for swapper in [scope.spawn(increment), scope.spawn(increment)] {
+            swapper.join().expect("swapped");
+        }
+        is_done.store(true, Relaxed);
+    });
+    assert_eq!(store.table("table").expect("a table").get("counter").expect("a row"), Some(vec![100]));
+    assert!(log(&store, "table").offsets().end < 50_000, "the swaps waited for the puts to end");
+}
+
+#[test]
+fn offsets_cannot_be_trimmed_and_any_group_can_be_deleted() {
+    let place = Place::new();
+    let store =
+        Strandline::builder(place.root()).configure(|config| config.batch_records_max = 4).open().expect("a store");
+    for log in store.create_topic("t", 9, &Policy::default()).expect("a topic") {
+        store.commit("g", &log, 0).expect("committed");
+    }
+    assert!(log(&store, OFFSETS).trim(9).is_err());
+    assert_eq!(store.consumer_lag().expect("lag").len(), 9);
+    store.delete_consumer_group("g").expect("deleted");
+    assert_eq!(store.consumer_lag().expect("lag"), []);
+}
+
+#[test]
+fn a_binding_ends_compaction_only_on_request() {
+    let place = Place::new();
+    let store = open(&place);
+    store.table("table").expect("a table");
+    place.json(&["policy", "define", "short", "--set", "retention.max_age_ms=1h"]);
+    for words in [&["policy", "bind", "table", "short"][..], &["policy", "unbind", "table"]] {
+        let said = place.run(words);
+        assert!(said.code != 0 && said.err.contains("--force"), "{}", said.err);
+        store.table("table").expect("still a table");
+    }
+    place.json(&["policy", "bind", "table", "short", "--force"]);
+    assert!(store.table("table").is_err());
+}

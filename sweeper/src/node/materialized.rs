@@ -1,0 +1,141 @@
+//! The latest value of each key of a log, in memory. It follows appends, truncations and compaction.
+
+use super::lock;
+use futures_util::FutureExt;
+use futures_util::future::{BoxFuture, WeakShared};
+use std::sync::{Arc, Mutex};
+use strandline::shard::protocol::ReadBatches;
+use strandline::{Log, Offset, ReadError, ReadOptions, Rows, Stamp};
+
+const READ: ReadOptions = ReadOptions { bytes: 1 << 20, past_durable: false };
+
+#[derive(Debug, Default)]
+pub(super) struct View<R> {
+    pub rows: R,
+    /// The next offset to apply.
+    pub position: Offset,
+    /// The log's history when the rows were read. `None` before they are loaded.
+    stamp: Option<Stamp>,
+    start: Offset,
+}
+
+type Step = WeakShared<BoxFuture<'static, Result<(), ReadError>>>;
+
+#[derive(Debug)]
+pub(super) struct Materialized<R> {
+    pub log: Log,
+    pub view: Mutex<View<R>>,
+    /// The read that is running. Any of its waiters drives it, so a suspended one holds up nobody.
+    step: Mutex<Option<Step>>,
+}
+
+impl<R: Rows + Default + Send + 'static> Materialized<R> {
+    /// Reads nothing yet.
+    pub fn new(log: Log) -> Arc<Materialized<R>> {
+        Arc::new(Materialized { log, view: Mutex::default(), step: Mutex::default() })
+    }
+
+    pub async fn load(log: Log) -> super::Result<Arc<Materialized<R>>> {
+        let table = Materialized::new(log);
+        table.catch_up().await.map(|()| table)
+    }
+
+    fn readable_end(&self) -> Offset {
+        self.log.high_watermark().unwrap_or(self.log.latest())
+    }
+
+    fn is_valid(&self, view: &View<R>) -> bool {
+        view.start == self.log.earliest()
+            && view.stamp.is_some_and(|stamp| !self.log.is_cut_below(view.position, &stamp))
+    }
+
+    /// Whether everything that is readable now was applied.
+    pub fn is_current(&self) -> bool {
+        self.has_reached(self.readable_end())
+    }
+
+    fn has_reached(&self, end: Offset) -> bool {
+        let view = lock(&self.view);
+        self.log.is_open() && self.is_valid(&view) && view.position >= end.min(self.readable_end())
+    }
+
+    /// Applies everything that is durable now.
+    pub async fn catch_up(self: &Arc<Self>) -> super::Result<()> {
+        let end = self.readable_end();
+        while !self.has_reached(end) {
+            let before = lock(&self.view).position;
+            let (step, is_own) = {
+                let mut running = lock(&self.step);
+                match running.as_ref().and_then(WeakShared::upgrade) {
+                    Some(step) => (step, false),
+                    None => {
+                        let step = self.clone().advance().boxed().shared();
+                        *running = step.downgrade();
+                        (step, true)
+                    }
+                }
+            };
+            step.await?;
+            // The high watermark can lie inside a batch.
+            if is_own && self.has_reached(before) && lock(&self.view).position == before {
+                break;
+            }
+        }
+        Ok(())
+    }
+
+    async fn advance(self: Arc<Self>) -> Result<(), ReadError> {
+        let result = self.read().await;
+        *lock(&self.step) = None;
+        result
+    }
+
+    async fn read(&self) -> Result<(), ReadError> {
+        let stamp = self.log.stamp();
+        let from = Some(lock(&self.view)).filter(|view| self.is_valid(view)).map(|view| view.position);
+        let Some(from) = from else { return self.reload().await };
+        match self.log.read_when_room(from, READ).await {
+            Ok(read) if self.apply(&read, stamp) => Ok(()),
+            Ok(_) | Err(ReadError::OutOfRange { .. }) => self.reload().await,
+            Err(error) => Err(error),
+        }
+    }
+
+    /// False if compaction has left a gap, which may have held a tombstone.
+    fn apply(&self, read: &ReadBatches, stamp: Stamp) -> bool {
+        let mut view = lock(&self.view);
+        view.stamp = Some(stamp);
+        for record in read.batches.iter().flat_map(|batch| batch.records().map_while(Result::ok)) {
+            match (record.key, record.value) {
+                _ if record.offset != view.position => continue,
+                (Some(key), Some(_)) => view.rows.put(key, &record),
+                (Some(key), None) => view.rows.remove(key),
+                (None, _) => {}
+            }
+            view.position = record.offset.plus(1);
+        }
+        view.position >= read.next
+    }
+
+    async fn reload(&self) -> Result<(), ReadError> {
+        loop {
+            let stamp = self.log.stamp();
+            let start = self.log.earliest();
+            let mut reader = self.log.table();
+            let mut rows = R::default();
+            // The second read fails if recovery could not find the log's end.
+            let read = async {
+                reader.catch_up_async(&mut rows).await?;
+                self.log.read_when_room(reader.position(), READ).await
+            };
+            match read.await {
+                Err(ReadError::OutOfRange { .. }) if stamp != self.log.stamp() || start != self.log.earliest() => {
+                    continue;
+                }
+                read => read?,
+            };
+            *lock(&self.view) = View { rows, position: reader.position(), stamp: Some(stamp), start };
+            return Ok(());
+        }
+    }
+}
