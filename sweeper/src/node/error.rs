@@ -69,6 +69,8 @@ pub enum Reason {
     Limit,
     /// The store needs a newer format.
     NotFinalized,
+    /// The change would end a topic's compaction.
+    EndsCompaction,
 }
 
 impl Reason {
@@ -91,7 +93,7 @@ impl AuditedRefusal for NodeError {
             NodeError::Refused(Reason::BadGroup, _) => "bad_group",
             NodeError::Refused(Reason::Limit, _) => "limit_reached",
             NodeError::Refused(Reason::NotFinalized, _) => "not_finalized",
-
+            NodeError::Refused(Reason::EndsCompaction, _) => "ends_compaction",
             NodeError::Operation(error) => error.code(),
             NodeError::Policy(error) => error.code(),
             NodeError::Log(_) => "no_log",

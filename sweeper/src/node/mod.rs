@@ -1,6 +1,7 @@
 //! [`Node`]: the one owner of a store's topics, consumer offsets and health.
 
 mod backup;
+mod catalog;
 mod error;
 mod failures;
 mod intent;
@@ -19,6 +20,7 @@ mod table;
 mod topics;
 
 pub use crate::internal::{BACKUP_TOPIC, OFFSETS_TOPIC, STATE_TOPIC};
+pub use catalog::{Catalog, TopicEntry, TopicId, TopicSettings, TopicState};
 pub use error::{NodeError, Reason, Result};
 pub use failures::Problem;
 #[doc(hidden)]
@@ -57,6 +59,7 @@ pub struct Node {
 /// What all nodes on one store share. The store holds it.
 #[derive(Debug, Default)]
 struct Shared {
+    catalog: catalog::Published,
     lifecycle: lifecycle::Lifecycle,
     limits: Mutex<TopicLimits>,
     offsets: offsets::Offsets,

@@ -175,7 +175,7 @@ impl Node {
     }
 
     /// What [`Node::topics`] lists of one topic.
-    fn whole_partitions(&self, topic: &Topic) -> Result<Vec<RangeNumber>> {
+    pub(super) fn whole_partitions(&self, topic: &Topic) -> Result<Vec<RangeNumber>> {
         let before = self.store.policies().stored();
         let mut partitions = block_on(self.store.ranges(topic))?;
         for policies in [before, self.store.policies().stored()] {
@@ -269,6 +269,24 @@ impl Node {
     /// Replaces the own policy of an existing topic, and binds the topic to it.
     pub fn set_policy(&self, topic: &Topic, fields: Fields, actor: &str) -> Result<()> {
         self.change(topic)?.bind_own(topic, fields, actor)
+    }
+
+    /// Refuses a binding, or with `None` an unbinding, after which a compacted topic would inherit `cleanup = delete`
+    /// and let its keys expire. Does not block.
+    pub fn check_binding(&self, topic: &Topic, policy: Option<&str>) -> Result<()> {
+        let all = self.store.policies().stored();
+        let cleanup = match policy.map(|name| all.definitions.get(name)) {
+            Some(None) => return Ok(()), // Binding reports that.
+            own => own.flatten().and_then(|policy| policy.cleanup),
+        };
+        let stays = all.global.cleanup.is_some_and(strandline::Cleanup::compacts);
+        if !all.cleanup(topic).compacts() || cleanup.is_some() || stays || all.is_internal(topic) {
+            return Ok(());
+        }
+        Err(Reason::EndsCompaction.because(format!(
+            "topic {} is compacted, and would no longer be, so its keys could expire: use a policy that sets cleanup, or add --force",
+            show(topic)
+        )))
     }
 
     /// Replaces the global policy values, and applies the segment sizes that follow from them.

@@ -149,3 +149,36 @@ fn a_binding_ends_compaction_only_on_request() {
     place.json(&["policy", "bind", "table", "short", "--force"]);
     assert!(store.table("table").is_err());
 }
+
+#[test]
+fn the_catalog_follows_every_change_and_a_topic_keeps_its_id_until_it_is_recreated() {
+    use strandline::{Bound, Config, Topic};
+    use strandline_sweeper::node::{NewPolicy, Node};
+    let place = Place::new();
+    let open = || Node::open(Config { reserve_bytes: 0, ..Config::new(place.root()) }.into()).expect("a node");
+    let [a, b] = ["a", "b"].map(|name| Topic::new(name).expect("a name"));
+    let create =
+        |node: &Node, topic| drop(node.create_topic(topic, 2, &NewPolicy::Inherited, "test").expect("created"));
+    let node = open();
+    [&a, &b].into_iter().for_each(|topic| create(&node, topic));
+    let first = node.catalog().expect("a catalog");
+    let id = first.topics()[&a].id;
+    assert_ne!(id, first.topics()[&b].id);
+
+    node.add_partitions(&a, 3, "test").expect("added");
+    node.set_policy(&a, (&Policy { max_age_ms: Bound::Is(120_000), ..Policy::default() }).into(), "test").expect("set");
+    assert!(!first.is_current(&node));
+    let second = node.catalog().expect("a catalog");
+    let entry = &second.topics()[&a];
+    assert_eq!((entry.id, entry.partitions.len(), entry.settings.effective.max_age_ms.value), (id, 3, Some(120_000)));
+    assert!(std::sync::Arc::ptr_eq(&first.topics()[&b], &second.topics()[&b]), "an unchanged entry is shared");
+
+    node.close().expect("closed");
+    let node = open();
+    let id_now = || node.catalog().expect("a catalog").topics().get(&a).map(|entry| entry.id);
+    assert_eq!(id_now(), Some(id));
+    node.delete_topic(&a, "test").expect("deleted");
+    assert_eq!(id_now(), None);
+    create(&node, &a);
+    assert!(id_now().is_some_and(|new| new != id));
+}

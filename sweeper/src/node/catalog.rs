@@ -1,0 +1,197 @@
+//! The node's topics as typed entries. They are derived from the store's logs, policies and intents.
+
+use super::{Node, Result, intent, lock};
+use crate::decide::Effective;
+use crate::inputs::policy::in_force;
+use siphasher::sip128::SipHasher24;
+use std::collections::BTreeMap;
+use std::sync::{Arc, Mutex};
+use strandline::pending::block_on;
+use strandline::policy::DefaultRetention;
+use strandline::{Log, Policies, Policy, PolicyName, RangeNumber, Topic, TopicPolicy};
+
+/// Identifies a topic across restarts, snapshots and restores. From format 4 on, a recreated topic has a new one.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
+pub struct TopicId(u128);
+
+impl TopicId {
+    fn of(first: &Log) -> TopicId {
+        let (store, incarnation) = first.identity();
+        let name = [&store.to_le_bytes()[..], &incarnation.to_le_bytes(), first.id().topic.as_bytes()].concat();
+        // The bits of a version 4 UUID, so that it is never one that Kafka reserves.
+        let hash = SipHasher24::new().hash(&name).as_u128();
+        TopicId(hash & !(0xf << 76 | 0x3 << 62 | 1 << 127) | 0x4 << 76 | 0x2 << 62)
+    }
+
+    /// Its value as a UUID.
+    #[must_use]
+    pub fn as_u128(self) -> u128 {
+        self.0
+    }
+}
+
+/// What is happening to a topic. One that is half created or half deleted is not in the catalog.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub enum TopicState {
+    /// Nothing.
+    Ready,
+    /// It is getting more partitions, which are not listed yet.
+    Growing,
+}
+
+/// A topic's settings.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct TopicSettings {
+    /// Its own and the global values, as they are stored.
+    pub policy: TopicPolicy,
+    /// What the passes enforce, apart from the backstop for an undefined policy.
+    pub effective: Effective,
+    defaults: Defaults,
+}
+
+/// The configured retention and roll age.
+type Defaults = (DefaultRetention, Option<u64>);
+
+impl TopicSettings {
+    fn resolve(policies: &Policies, topic: &Topic, defaults: Defaults) -> TopicSettings {
+        TopicSettings { policy: policies.get(topic), effective: in_force(policies, topic, defaults, None), defaults }
+    }
+
+    /// A field that the application defines: the topic's value, or else the global one.
+    #[must_use]
+    pub fn host_field(&self, name: &str) -> Option<&str> {
+        self.policy.fields.host.get(name).or(self.policy.global.host.get(name))?.as_deref()
+    }
+
+    /// The effective values without the earlier rolls that follow from the limits.
+    #[must_use]
+    pub fn configured(&self, backstop_max_age_ms: Option<u64>) -> Effective {
+        let (mut retention, roll_ms) = self.defaults;
+        (retention.rolls_at_max_age, retention.rolls_within_a_minute) = (false, false);
+        in_force(&only(&self.policy), &self.policy.topic, (retention, roll_ms), backstop_max_age_ms)
+    }
+}
+
+/// The policies of a store with just this topic.
+fn only(policy: &TopicPolicy) -> Policies {
+    let defined = policy.policy.iter().filter(|_| !policy.undefined);
+    Policies {
+        global: policy.global.clone(),
+        definitions: defined.map(|name| (name.clone(), policy.fields.clone())).collect(),
+        bindings: policy.policy.iter().map(|name| (policy.topic.clone(), name.clone())).collect(),
+        ..Policies::default()
+    }
+}
+
+/// One topic.
+#[derive(Clone, Debug)]
+#[non_exhaustive]
+pub struct TopicEntry {
+    /// Its ID.
+    pub id: TopicId,
+    /// Its state.
+    pub state: TopicState,
+    /// Its partitions. There is at least one.
+    pub partitions: BTreeMap<RangeNumber, Log>,
+    /// Its settings by the store's own bindings; see [`Node::settings`].
+    pub settings: TopicSettings,
+}
+
+/// An immutable snapshot of all topics. An entry that has not changed is shared with the previous snapshot.
+#[derive(Debug, Default)]
+pub struct Catalog {
+    version: Option<u64>,
+    defaults: Defaults,
+    topics: BTreeMap<Topic, Arc<TopicEntry>>,
+}
+
+impl Catalog {
+    /// The topics by name.
+    #[must_use]
+    pub fn topics(&self) -> &BTreeMap<Topic, Arc<TopicEntry>> {
+        &self.topics
+    }
+
+    /// Whether no log or policy has changed since. Cheap, and does not block.
+    #[must_use]
+    pub fn is_current(&self, node: &Node) -> bool {
+        self.version == Some(node.version())
+    }
+}
+
+/// The latest snapshot. It is locked while the next one is built.
+pub(super) type Published = Mutex<Arc<Catalog>>;
+
+impl Node {
+    /// The catalog, with every change that was complete before this call.
+    pub fn catalog(&self) -> Result<Arc<Catalog>> {
+        let (wanted, defaults) = (Some(self.version()), self.defaults());
+        let mut published = lock(&self.shared.catalog);
+        if published.version >= wanted && published.defaults == defaults {
+            return Ok(published.clone());
+        }
+        let mut next = Catalog { version: Some(self.version()), defaults, topics: BTreeMap::new() };
+        for (topic, partitions) in block_on(self.topics())? {
+            if let Some(entry) = self.entry(&topic, partitions, published.topics.get(&topic))? {
+                next.topics.insert(topic, entry);
+            }
+        }
+        *published = Arc::new(next);
+        Ok(published.clone())
+    }
+
+    /// The catalog's entry for one topic, at a cost that does not grow with the others.
+    pub fn topic(&self, topic: &Topic) -> Result<Option<Arc<TopicEntry>>> {
+        self.entry(topic, self.whole_partitions(topic)?, None)
+    }
+
+    /// A topic's settings. One that does not exist has the global values. If the application manages the bindings, this
+    /// asks it.
+    pub fn settings(&self, topic: &Topic) -> Result<TopicSettings> {
+        Ok(TopicSettings::resolve(&*self.store.policies().list()?, topic, self.defaults()))
+    }
+
+    /// Like [`Node::settings`], by the store's own bindings. Does not block.
+    #[must_use]
+    pub fn stored_settings(&self, topic: &Topic) -> TopicSettings {
+        TopicSettings::resolve(&self.store.policies().stored(), topic, self.defaults())
+    }
+
+    /// The settings that a new topic would have with this policy of its own. Does not block.
+    #[must_use]
+    pub fn settings_with(&self, topic: &Topic, fields: Policy) -> TopicSettings {
+        let global = self.store.policies().stored().global.clone();
+        let policy = PolicyName::new("new").ok();
+        let own = TopicPolicy { topic: topic.clone(), policy, undefined: false, fields, global };
+        TopicSettings::resolve(&only(&own), topic, self.defaults())
+    }
+
+    fn defaults(&self) -> Defaults {
+        (self.store.policies().default_retention(), self.store.segment_max_age_ms())
+    }
+
+    /// `None` if the topic has no partition left.
+    fn entry(
+        &self,
+        topic: &Topic,
+        numbers: Vec<RangeNumber>,
+        old: Option<&Arc<TopicEntry>>,
+    ) -> Result<Option<Arc<TopicEntry>>> {
+        let settings = self.stored_settings(topic);
+        let is_growing = intent::creation(&self.store.policies().stored(), topic).is_some();
+        let state = if is_growing { TopicState::Growing } else { TopicState::Ready };
+        let known = |number: &RangeNumber| old?.partitions.get(number).filter(|log| log.is_open());
+        let missing = Vec::from_iter(numbers.iter().copied().filter(|number| known(number).is_none()));
+        if let Some(old) = old
+            && missing.is_empty()
+            && (old.partitions.len(), old.state, &old.settings) == (numbers.len(), state, &settings)
+        {
+            return Ok(Some(old.clone()));
+        }
+        let logs = numbers.iter().filter_map(known).cloned().chain(self.find_all(topic, missing)?);
+        let partitions = BTreeMap::from_iter(logs.map(|log| (log.id().range, log)));
+        let id = partitions.values().next().map(TopicId::of);
+        Ok(id.map(|id| Arc::new(TopicEntry { id, state, partitions, settings })))
+    }
+}
