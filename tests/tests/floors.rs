@@ -17,6 +17,15 @@ const ENGINE: [&[&str]; 10] = [
     &["store", "view"],
 ];
 
+/// The layers of the admin crate, lowest first.
+const OPS: [&[&str]; 5] = [
+    &["admin", "advice", "ask", "error", "files", "metadata", "render", "restoring", "settings", "text", "wire"],
+    &["desk"],
+    &["dashboard", "http"],
+    &["startup"],
+    &["cli", "client", "commands", "print", "reach", "seen", "serve"],
+];
+
 type Names = &'static [&'static str];
 
 /// Components, lowest layer first. Those in the same layer may not import each other.
@@ -243,8 +252,29 @@ fn circle<'a>(edges: impl Iterator<Item = &'a (String, String)>) -> Option<Vec<S
 
 #[test]
 fn the_engine_imports_downward_only() {
-    let floor = |module: &str| ENGINE.iter().position(|floor| floor.contains(&module));
-    let edges = imports("engine/src");
+    check_floors("engine/src", &ENGINE);
+    assert_eq!(circle(imports("engine/src").keys()), None);
+}
+
+#[test]
+fn the_admin_crate_imports_downward_only() {
+    check_floors("sweeper/ops/src", &OPS);
+}
+
+#[test]
+fn front_ends_get_logs_and_settings_from_the_node() {
+    let bypasses = ["store.find", "store.log(", "store.log_", "store.topics", "applied_of", "sweeper::in_force"];
+    for source in ["bench/broker/src", "sweeper/embed/src", "sweeper/ops/src"].into_iter().flat_map(sources) {
+        let code = source.code().replace("store()", "store");
+        // `policy show` also reads the files of a stopped store, which has no node.
+        let is_exempt = |call: &str| call == "sweeper::in_force" && source.path.ends_with("desk/policies.rs");
+        assert_eq!(bypasses.iter().find(|call| code.contains(**call) && !is_exempt(call)), None, "{}", source.path);
+    }
+}
+
+fn check_floors(src: &str, floors: &[&[&str]]) {
+    let floor = |module: &str| floors.iter().position(|floor| floor.contains(&module));
+    let edges = imports(src);
     assert!(edges.len() > 20, "the imports were found: {edges:?}");
     let mut wrong = Vec::new();
     for ((from, to), files) in &edges {
@@ -258,7 +288,6 @@ fn the_engine_imports_downward_only() {
         }
     }
     assert!(wrong.is_empty(), "{}", wrong.join("\n"));
-    assert_eq!(circle(edges.keys()), None);
 }
 
 /// The imports of `source` from components that are not below its own. A path through a re-export of the parent module

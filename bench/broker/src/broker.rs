@@ -227,7 +227,7 @@ impl Broker {
 
     /// Takes over the changes to topics that any front end has made.
     pub(crate) async fn refresh(self: &Arc<Self>) {
-        if !self.topics.is_current(&self.node)
+        if !self.topics.listing().catalog.is_current(&self.node)
             && let Some(Err(error)) = self.aside(|broker| broker.topics.refresh(&broker.node)).await
         {
             tracing::debug!(%error, "cannot list the topics");

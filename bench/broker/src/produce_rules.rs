@@ -1,6 +1,7 @@
 //! The topic configs that the broker applies to each Produce request. The store keeps them as policy fields.
 
-use strandline::{Codec, Config, Policies, Store, Topic};
+use strandline::{Codec, Config};
+use strandline_sweeper::node::TopicSettings;
 
 pub(crate) const COMPRESSION: &str = "compression.type";
 pub(crate) const MESSAGE_BYTES: &str = "max.message.bytes";
@@ -24,7 +25,7 @@ const CODECS: [(&str, Codec); 5] = [
     ("zstd", Codec::Zstd),
 ];
 
-#[derive(Clone, Copy)]
+#[derive(Clone, Copy, Debug)]
 pub(crate) struct ProduceRules {
     /// `None` keeps the producer's.
     pub codec: Option<Codec>,
@@ -37,12 +38,10 @@ pub(crate) struct ProduceRules {
 }
 
 impl ProduceRules {
-    pub fn of(store: &Store, topic: &Topic) -> ProduceRules {
-        let policies = store.policies().stored();
-        let field = |name| host_field(&policies, topic, name);
-        let now_ms = || store.now().wall_ms as i64;
-        let append_time_ms =
-            field(TIMESTAMP_TYPE).filter(|kind| kind.eq_ignore_ascii_case("LogAppendTime")).map(|_| now_ms());
+    /// The rules at time 0.
+    pub fn of(settings: &TopicSettings, config: &Config) -> ProduceRules {
+        let field = |name| settings.host_field(name);
+        let append_time_ms = field(TIMESTAMP_TYPE).filter(|kind| kind.eq_ignore_ascii_case("LogAppendTime")).map(|_| 0);
         let [before_ms, after_ms] =
             [BEFORE_MS, AFTER_MS].map(|name| field(name).and_then(|ms| ms.parse().ok()).unwrap_or(i64::MAX));
         let is_limited = append_time_ms.is_none() && before_ms.min(after_ms) < i64::MAX;
@@ -50,10 +49,16 @@ impl ProduceRules {
             codec: field(COMPRESSION).and_then(codec),
             append_time_ms,
             bytes_max: field(MESSAGE_BYTES)
-                .and_then(|bytes| Some(message_bytes_max(store.config()).min(bytes.parse().ok()?) as usize)),
-            timestamps: is_limited.then(|| (now_ms().saturating_sub(before_ms), now_ms().saturating_add(after_ms))),
-            needs_keys: policies.cleanup(topic).compacts(),
+                .and_then(|bytes| Some(message_bytes_max(config).min(bytes.parse().ok()?) as usize)),
+            timestamps: is_limited.then_some((before_ms.saturating_neg(), after_ms)),
+            needs_keys: settings.effective.cleanup.value.compacts(),
         }
+    }
+
+    pub fn at(self, now_ms: impl Fn() -> i64) -> ProduceRules {
+        let shifted = |ms: i64| ms.saturating_add(now_ms());
+        let timestamps = self.timestamps.map(|(earliest, latest)| (shifted(earliest), shifted(latest)));
+        ProduceRules { append_time_ms: self.append_time_ms.map(shifted), timestamps, ..self }
     }
 }
 
@@ -73,12 +78,6 @@ fn message_bytes_max(config: &Config) -> u32 {
     let fits =
         config.commit_bytes_max >= LARGE_COMMIT_BYTES && config.outstanding_bytes_max >= LARGE_COMMIT_BYTES as usize;
     if fits && config.batch_bytes_max == KAFKA_MESSAGE_BYTES { LARGE_MESSAGE_BYTES } else { config.batch_bytes_max }
-}
-
-/// A field of the topic's policy, or else the global one.
-fn host_field<'a>(policies: &'a Policies, topic: &Topic, name: &str) -> Option<&'a str> {
-    let own = policies.bindings.get(topic).and_then(|policy| policies.definitions.get(policy)?.host.get(name));
-    own.or(policies.global.host.get(name))?.as_deref()
 }
 
 fn codec(name: &str) -> Option<Codec> {

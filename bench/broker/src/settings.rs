@@ -8,6 +8,7 @@ use strandline::policy::SEGMENT_MAX_AGE_MS_MIN;
 use strandline::policy::{FieldValue, Ratio};
 use strandline::{Config, Fields, Policy, Store, TopicPolicy};
 use strandline_sweeper::decide::{Effective, Origin, Setting};
+use strandline_sweeper::node::TopicSettings;
 
 /// The policy field for a topic's segment size. The store persists it; the broker applies it when opening a log.
 pub const SEGMENT_BYTES: &str = "segment.bytes";
@@ -237,8 +238,9 @@ pub(crate) struct Told {
 }
 
 /// All settings of a topic. `segment_bytes` is what the store has where the topic says nothing.
-pub(crate) fn told(said: &TopicPolicy, effective: &Effective, segment_bytes: u64, store: &Store) -> Vec<Told> {
-    let config = store.config();
+pub(crate) fn told(settings: &TopicSettings, backstop_ms: Option<u64>, segment_bytes: u64, store: &Store) -> Vec<Told> {
+    // Kafka's `segment.ms` is the configured value, without the roll that `retention.ms` adds.
+    let (said, effective, config) = (&settings.policy, &settings.configured(backstop_ms), store.config());
     SETTINGS
         .iter()
         .map(|(name, field, kind)| {

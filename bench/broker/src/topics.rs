@@ -1,21 +1,40 @@
-//! The node's topics whose names Kafka allows, with their open partitions.
+//! The topics of the node's catalog whose names Kafka allows, with the broker's state of each partition.
 
 use crate::internal;
 use crate::partition::Partition;
+use crate::produce_rules::ProduceRules;
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, PoisonError, RwLock};
-use strandline::pending::block_on;
 use strandline::{Log, Topic};
-use strandline_sweeper::node::{Node, NodeError};
+use strandline_sweeper::node::{Catalog, Node, NodeError, TopicEntry};
 
-/// The partitions of a topic, by number.
-pub(crate) type Partitions = BTreeMap<i32, Arc<Partition>>;
+#[derive(Debug)]
+pub(crate) struct Served {
+    pub entry: Arc<TopicEntry>,
+    pub rules: ProduceRules,
+    pub partitions: BTreeMap<i32, Arc<Partition>>,
+}
 
-/// The topics as of one version of the node.
+impl Served {
+    /// A partition keeps its state while its log exists.
+    fn new(node: &Node, entry: &Arc<TopicEntry>, old: Option<&Arc<Served>>) -> Arc<Served> {
+        if let Some(old) = old.filter(|old| Arc::ptr_eq(&old.entry, entry)) {
+            return old.clone();
+        }
+        let partitions = entry.partitions.iter().map(|(number, log)| {
+            let number = number.get() as i32;
+            let known = old.and_then(|old| old.partitions.get(&number)).filter(|known| known.log.is_open());
+            (number, known.cloned().unwrap_or_else(|| Arc::new(Partition::new(log.clone()))))
+        });
+        let rules = ProduceRules::of(&entry.settings, node.store().config());
+        Arc::new(Served { entry: entry.clone(), rules, partitions: partitions.collect() })
+    }
+}
+
 #[derive(Debug, Default)]
 pub(crate) struct Listing {
-    version: Option<u64>,
-    pub topics: BTreeMap<String, Arc<Partitions>>,
+    pub catalog: Arc<Catalog>,
+    pub topics: BTreeMap<String, Arc<Served>>,
 }
 
 #[derive(Debug, Default)]
@@ -29,49 +48,31 @@ impl Topics {
         self.listing.read().unwrap_or_else(PoisonError::into_inner).clone()
     }
 
-    pub fn get(&self, name: &str) -> Option<Arc<Partitions>> {
+    pub fn get(&self, name: &str) -> Option<Arc<Served>> {
         self.listing().topics.get(name).cloned()
     }
 
     pub fn log(&self, name: &str, partition: i32) -> Option<Log> {
-        self.get(name)?.get(&partition).map(|partition| partition.log.clone())
+        self.get(name)?.partitions.get(&partition).map(|partition| partition.log.clone())
     }
 
     /// The partitions that clients can write to.
     pub fn writable(&self) -> Vec<Arc<Partition>> {
         let listing = self.listing();
-        listing
-            .topics
-            .iter()
-            .filter(|(name, _)| !internal::is_internal(name))
-            .flat_map(|(_, partitions)| partitions.values().cloned())
-            .collect()
+        let writable = listing.topics.iter().filter(|(name, _)| !internal::is_internal(name));
+        writable.flat_map(|(_, topic)| topic.partitions.values().cloned()).collect()
     }
 
-    pub fn is_current(&self, node: &Node) -> bool {
-        self.listing().version == Some(node.version())
-    }
-
-    /// Lists the node's topics again if they have changed. A partition keeps its state while its log exists. Blocks.
+    /// Takes over the latest catalog. Blocks.
     pub fn refresh(&self, node: &Node) -> Result<(), NodeError> {
-        let wanted = node.version();
         let _exclusive = self.refreshing.lock();
-        let old = self.listing();
-        let mut new = Listing { version: Some(node.version()), topics: BTreeMap::new() };
-        if old.version >= Some(wanted) {
-            return Ok(());
+        let (old, catalog) = (self.listing(), node.catalog()?);
+        if !Arc::ptr_eq(&old.catalog, &catalog) {
+            let named = catalog.topics().iter().filter_map(|(topic, entry)| Some((topic.as_readable()?, entry)));
+            let topics =
+                named.map(|(name, entry)| (name.to_owned(), Served::new(node, entry, old.topics.get(name)))).collect();
+            *self.listing.write().unwrap_or_else(PoisonError::into_inner) = Arc::new(Listing { catalog, topics });
         }
-        for (topic, ranges) in block_on(node.topics())? {
-            let Some(name) = topic.as_readable() else { continue };
-            let mut partitions = old.topics.get(name).map(|known| Partitions::clone(known)).unwrap_or_default();
-            partitions.retain(|_, partition| partition.log.is_open());
-            let added = node
-                .find_all(&topic, ranges.into_iter().filter(|range| !partitions.contains_key(&(range.get() as i32))))?;
-            partitions
-                .extend(added.into_iter().map(|log| (log.id().range.get() as i32, Arc::new(Partition::new(log)))));
-            new.topics.insert(name.to_owned(), Arc::new(partitions));
-        }
-        *self.listing.write().unwrap_or_else(PoisonError::into_inner) = Arc::new(new);
         Ok(())
     }
 }

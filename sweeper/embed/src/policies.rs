@@ -2,8 +2,7 @@
 
 use crate::topics::topic_of;
 use crate::{Result, Strandline};
-use strandline::pending::block_on;
-use strandline::{Policy, PolicyError, RangeNumber, Store, Topic};
+use strandline::{Policy, PolicyError};
 
 /// Names this library in the audit log.
 pub(crate) const ACTOR: &str = "application";
@@ -23,8 +22,9 @@ impl Strandline {
 
     /// The policy of an existing topic. Fields that it inherits from the store's defaults are unset.
     pub fn policy(&self, topic: &str) -> Result<Policy> {
-        let store = self.node()?.store().clone();
-        let found = store.policies().get(&block_on(existing(&store, topic))?)?;
+        let (node, topic) = (self.node()?, topic_of(topic)?);
+        node.topic(&topic)?.ok_or_else(|| PolicyError::NoSuchTopic { topic: topic.clone() })?;
+        let found = node.settings(&topic)?.policy;
         match found.policy {
             Some(name) if found.undefined => Err(PolicyError::NoSuchPolicy { name }.into()),
             _ => Ok(found.fields),
@@ -36,15 +36,4 @@ impl Strandline {
         let topic = topic.to_owned();
         self.unblock(move |handle| handle.policy(&topic)).await
     }
-}
-
-async fn existing(store: &Store, topic: &str) -> Result<Topic> {
-    let topic = topic_of(topic)?;
-    // Nearly every topic has partition 0, and finding that is much cheaper than listing all logs.
-    if store.find_async(&topic, RangeNumber::default()).await?.is_some()
-        || store.topics_async().await?.contains_key(&topic)
-    {
-        return Ok(topic);
-    }
-    Err(PolicyError::NoSuchTopic { topic }.into())
 }

@@ -49,7 +49,7 @@ impl Client {
 
     /// Calls a route, given as `METHOD /path`.
     pub fn call<T: DeserializeOwned>(&self, route: &str, body: &impl Serialize) -> Result<T, OpsError> {
-        self.request(route, body, &crate::reach::actor("cli"))
+        self.request(route, body, &crate::desk::actor("cli"))
     }
 
     fn request<T: DeserializeOwned>(&self, route: &str, body: &impl Serialize, actor: &str) -> Result<T, OpsError> {

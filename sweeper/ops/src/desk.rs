@@ -33,7 +33,7 @@ use serde::Serialize;
 use serde_json::Value;
 use std::sync::{Arc, Mutex, MutexGuard, TryLockError};
 use strandline::{DiskError, Store, Topic};
-use strandline_sweeper::node::Node;
+use strandline_sweeper::node::{Node, TopicEntry};
 use strandline_sweeper::schedule::{Schedule, Sweeper};
 
 /// The admin service for an open store.
@@ -78,6 +78,10 @@ impl Desk {
         Node::attach(self.store.clone(), self.sweeper.clone())
     }
 
+    fn entry(&self, name: &str) -> Result<Arc<TopicEntry>, OpsError> {
+        self.node().topic(&topic(name)?)?.ok_or_else(|| no_such_topic(name))
+    }
+
     /// The schedule whose limits apply to manual passes: the sweeper's current one, if there is a sweeper.
     #[must_use]
     pub fn schedule(&self) -> Schedule {
@@ -112,11 +116,11 @@ impl Desk {
             Ask::SetGlobal { fields } => json(&self.set_global(fields, actor)?),
             Ask::DeletePolicy { name, force } => json(&self.delete_policy(&name, force, actor)?),
             Ask::BindPolicy { topic, policy } => {
-                self.check_binding(&topic, Some(&policy))?;
+                self.node().check_binding(&self::topic(&topic)?, Some(&policy))?;
                 json(&self.bind(&topic, &policy, actor)?)
             }
             Ask::UnbindPolicy { topic } => {
-                self.check_binding(&topic, None)?;
+                self.node().check_binding(&self::topic(&topic)?, None)?;
                 json(&self.unbind(&topic, actor)?)
             }
             Ask::PreviewPolicy { topic, policy } => json(&self.preview(&topic, &policy)?),
@@ -159,4 +163,10 @@ pub(crate) fn topic(text: &str) -> Result<Topic, OpsError> {
 /// A topic's name as responses spell it, however it was escaped in the request.
 pub(crate) fn canonical(text: &str) -> String {
     topic(text).map_or_else(|_| text.to_owned(), |topic| crate::topic_text::show(&topic))
+}
+
+/// Who asks, for the audit log: by what, and on which host.
+pub(crate) fn actor(by: &str) -> String {
+    let node = rustix::system::uname().nodename().to_string_lossy().into_owned();
+    format!("{by}@{node}")
 }

@@ -4,6 +4,7 @@
 #![forbid(unsafe_code)]
 
 pub mod admin;
+mod advice;
 pub mod ask;
 pub mod cli;
 mod client;
@@ -11,8 +12,8 @@ pub mod commands;
 pub mod dashboard;
 pub mod desk;
 pub mod error;
+mod files;
 pub mod http;
-
 #[cfg(doctest)]
 mod manual;
 mod metadata;

@@ -4,7 +4,7 @@ use crate::admin::SOCKET;
 use crate::ask::Ask;
 use crate::cli::Cli;
 use crate::client::Client;
-use crate::desk::{Desk, OPERATION_ROUTE, Operation};
+use crate::desk::{Desk, OPERATION_ROUTE, Operation, actor};
 use crate::error::{Exit, OpsError};
 use crate::settings::Settings;
 use serde::de::DeserializeOwned;
@@ -216,10 +216,4 @@ pub(crate) fn open_error(root: &Path, error: OpenError, advice: &str) -> OpsErro
         }
         _ => error.into(),
     }
-}
-
-/// Who asks, for the audit log: by what, and on which host.
-pub(crate) fn actor(by: &str) -> String {
-    let node = rustix::system::uname().nodename().to_string_lossy().into_owned();
-    format!("{by}@{node}")
 }

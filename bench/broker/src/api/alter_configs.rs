@@ -140,15 +140,14 @@ fn alter_one(broker: &Broker, wanted: &Wanted, only_checks: bool, actor: &str) -
     let unknown = || (ResponseError::UnknownTopicOrPartition, format!("topic {name} does not exist"));
     let topic = checked_name(name).map_err(|_| unknown())?;
     broker.topics.get(name).ok_or_else(unknown)?;
-    let refused = |error: strandline::PolicyError| (errors::of_policy(&error), error.to_string());
-    let all = broker.store().policies().list().map_err(refused)?;
-    let (said, own) = (all.get(&topic), own_policy(&topic));
+    let current = broker.node.settings(&topic).map_err(errors::of_node)?;
+    let (said, own) = (current.policy, own_policy(&topic));
     if let Some(shared) = said.policy.filter(|policy| policy.as_str() != own) {
         let text = format!("topic {name} uses shared policy {shared}: edit the policy, or unbind the topic first");
         return Err((ResponseError::PolicyViolation, text));
     }
     broker.node.check_policy(&topic, &NewPolicy::Own(Fields::new())).map_err(errors::of_node)?;
-    let now = all.cleanup(&topic).to_string();
+    let now = current.effective.cleanup.value.to_string();
     let before = if wanted.is_all { Fields::new() } else { Fields::from(&said.fields) };
     let changes = changes.iter().map(|(name, change)| (&**name, change.clone()));
     let fields = read(broker, changes, (before, &now), (&own, actor), only_checks)?;

@@ -14,7 +14,7 @@ use kafka_protocol::messages::create_topics_response::CreatableTopicResult;
 use kafka_protocol::messages::{CreateTopicsRequest, CreateTopicsResponse};
 use kafka_protocol::protocol::StrBytes;
 use std::sync::Arc;
-use strandline::policy::{Policies, PolicyName, Vocabulary};
+use strandline::policy::Vocabulary;
 use strandline::{Fields, Topic};
 use strandline_sweeper::node::own_policy;
 
@@ -69,23 +69,16 @@ fn create(
 
 /// The configs that a topic with these fields will have.
 fn configs(broker: &Broker, topic: &Topic, fields: &Fields) -> Option<Vec<CreatableTopicConfigs>> {
-    let (store, name, stored) = (broker.store(), PolicyName::new("new").ok()?, broker.store().policies().stored());
-    let policy =
-        fields.policy(Vocabulary { host_fields: &store.config().host_fields, level: stored.levels.fields }).ok()?;
-    let policies = Policies {
-        levels: stored.levels,
-        global: store.policies().default_retention().under(&stored.global),
-        definitions: [(name.clone(), policy)].into(),
-        bindings: [(topic.clone(), name)].into(),
-    };
-    let (said, effective) = strandline_sweeper::applied_of(&policies, topic, store.segment_max_age_ms(), None);
+    let (store, level) = (broker.store(), broker.store().policies().stored().levels.fields);
+    let policy = fields.policy(Vocabulary { host_fields: &store.config().host_fields, level }).ok()?;
+    let own = broker.node.settings_with(topic, policy);
     let config = |told: settings::Told| {
         CreatableTopicConfigs::default()
             .with_name(told.name.into())
             .with_value(Some(told.value.into()))
             .with_config_source(told.source as i8)
     };
-    Some(settings::told(&said, &effective, broker.manners.segment_bytes, store).into_iter().map(config).collect())
+    Some(settings::told(&own, None, broker.manners.segment_bytes, store).into_iter().map(config).collect())
 }
 
 /// The topic that is wanted, and how many partitions it gets.

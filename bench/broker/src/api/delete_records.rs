@@ -34,10 +34,11 @@ pub(super) async fn answer(broker: &Arc<Broker>, request: DeleteRecordsRequest, 
 }
 
 async fn trim(broker: &Arc<Broker>, log: Log, before: i64, actor: &str) -> Result<Offset, ResponseError> {
-    let policies = broker.aside(|broker| broker.store().policies().list()).await;
-    let policies = policies.ok_or(ResponseError::UnknownServerError)?.map_err(|error| errors::of_policy(&error))?;
+    let topic = log.id().topic.clone();
+    let settings = broker.aside(move |broker| broker.node.settings(&topic)).await;
+    let settings = settings.ok_or(ResponseError::UnknownServerError)?.map_err(|error| errors::of_node(error).0)?;
     // The oldest record of a compact-only topic may be the live value of its key. An undefined policy may be one.
-    if policies.cleanup(&log.id().topic) == Cleanup::Compact || policies.get(&log.id().topic).undefined {
+    if settings.effective.cleanup.value == Cleanup::Compact || settings.policy.undefined {
         return Err(ResponseError::PolicyViolation);
     }
     let end = super::acknowledged_end(&log).await;

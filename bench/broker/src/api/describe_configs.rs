@@ -12,8 +12,6 @@ use kafka_protocol::messages::describe_configs_response::{
 use kafka_protocol::messages::{DescribeConfigsRequest, DescribeConfigsResponse};
 use kafka_protocol::protocol::StrBytes;
 use std::sync::Arc;
-use strandline::Policies;
-use strandline_sweeper::applied_of;
 
 /// What settings belong to, by the numbers of the protocol.
 pub(super) const TOPIC: i8 = 2;
@@ -57,28 +55,10 @@ fn of(broker: &Broker, resource: &DescribeConfigsResource, with_synonyms: bool) 
     match resource.resource_type {
         TOPIC => {
             let unknown = || (ResponseError::UnknownTopicOrPartition, format!("topic {name} does not exist"));
-            let partitions = broker.topics.get(name).ok_or_else(unknown)?;
-            let topic =
-                partitions.values().next().map(|partition| partition.log.id().topic.clone()).ok_or_else(unknown)?;
-            let store = broker.store();
-            let all = store.policies().list().map_err(|error| (errors::of_policy(&error), error.to_string()))?;
-            // Kafka's `segment.ms` is the configured value, without the roll that `retention.ms` adds.
-            let global = store.policies().default_retention().under(&all.global);
-            let said = all.get(&topic);
-            let own = Policies {
-                levels: all.levels,
-                global,
-                definitions: said
-                    .policy
-                    .iter()
-                    .filter(|_| !said.undefined)
-                    .map(|name| (name.clone(), said.fields.clone()))
-                    .collect(),
-                bindings: said.policy.iter().map(|name| (topic.clone(), name.clone())).collect(),
-            };
-            let (_, effective) =
-                applied_of(&own, &topic, store.segment_max_age_ms(), broker.manners.backstop_max_age_ms);
-            let told = settings::told(&said, &effective, broker.manners.segment_bytes, broker.store());
+            let served = broker.topics.get(name).ok_or_else(unknown)?;
+            let own = broker.node.settings(&served.entry.settings.policy.topic).map_err(errors::of_node)?;
+            let told =
+                settings::told(&own, broker.manners.backstop_max_age_ms, broker.manners.segment_bytes, broker.store());
             Ok(told.into_iter().map(|setting| config(setting, with_synonyms)).collect())
         }
         BROKER => {
@@ -101,20 +81,14 @@ pub(super) fn check_broker(name: &str) -> Result<(), errors::Refused> {
 
 /// What a topic without a policy gets, under the names of broker configs.
 fn global_values(broker: &Broker) -> impl Iterator<Item = Told> {
-    let store = broker.store();
-    let stored = store.policies().stored();
-    let defaults =
-        Policies { global: store.policies().default_retention().under(&stored.global), ..Policies::default() };
-    let (mut said, effective) =
-        applied_of(&defaults, &strandline::Topic::new("any").expect("a short name"), store.segment_max_age_ms(), None);
-    said.global = stored.global.clone();
+    let global = broker.node.settings_with(&strandline::Topic::new("any").expect("a short name"), Default::default());
     let renamed =
-        settings::told(&said, &effective, broker.manners.segment_bytes, store).into_iter().filter_map(|told| {
+        settings::told(&global, None, broker.manners.segment_bytes, broker.store()).into_iter().filter_map(|told| {
             let (name, _) = settings::BROKER_SETTINGS.into_iter().find(|(_, config)| *config == told.name)?;
             Some(Told { name, ..told })
         });
     let rounded = [("log.retention.minutes", 60_000), ("log.retention.hours", 3_600_000)].map(|(name, unit_ms)| {
-        let value = effective.max_age_ms.value.map_or("-1".to_owned(), |ms| ms.div_ceil(unit_ms).to_string());
+        let value = global.effective.max_age_ms.value.map_or("-1".to_owned(), |ms| ms.div_ceil(unit_ms).to_string());
         Told { name, kind: crate::inert_configs::Kind::Int, value, source: Source::Default, synonyms: Vec::new() }
     });
     renamed.chain(rounded)

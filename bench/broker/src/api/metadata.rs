@@ -4,7 +4,7 @@ use super::each_once;
 use crate::broker::{Broker, CLUSTER, NODE};
 use crate::errors;
 use crate::internal;
-use crate::topics::{Partitions, checked_name};
+use crate::topics::{Served, checked_name};
 use kafka_protocol::ResponseError;
 use kafka_protocol::messages::metadata_response::{
     MetadataResponseBroker, MetadataResponsePartition, MetadataResponseTopic,
@@ -84,7 +84,7 @@ async fn find(broker: &Arc<Broker>, name: TopicName, may_make: bool, actor: &str
     }
 }
 
-fn told(name: &str, partitions: &Partitions) -> MetadataResponseTopic {
+fn told(name: &str, topic: &Served) -> MetadataResponseTopic {
     let of = |number: &i32| {
         MetadataResponsePartition::default()
             .with_partition_index(*number)
@@ -96,5 +96,5 @@ fn told(name: &str, partitions: &Partitions) -> MetadataResponseTopic {
     MetadataResponseTopic::default()
         .with_name(Some(StrBytes::from_string(name.to_owned()).into()))
         .with_is_internal(internal::is_internal(name))
-        .with_partitions(partitions.keys().map(of).collect())
+        .with_partitions(topic.partitions.keys().map(of).collect())
 }

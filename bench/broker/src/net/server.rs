@@ -84,6 +84,7 @@ fn save(broker: &Broker) {
 async fn save_periodically(broker: &Arc<Broker>) {
     loop {
         producer_state::due(&broker.node).await;
+        broker.refresh().await;
         broker.aside_alone(save).await;
     }
 }

@@ -1,6 +1,6 @@
 //! Lists consumer groups and resets their offsets.
 
-use super::{ConsumerLag, Desk, no_such_topic, topic};
+use super::{ConsumerLag, Desk, topic};
 use crate::error::{Exit, OpsError};
 use crate::topic_text::show;
 use chrono::DateTime;
@@ -116,14 +116,14 @@ impl Desk {
     fn plan_reset(&self, reset: &Reset, topic: &Topic) -> Result<Vec<Moved>, OpsError> {
         let group = &reset.group;
         self.check_resettable(group)?;
-        let all = self.store.topics()?.remove(topic).ok_or_else(|| no_such_topic(&reset.topic))?;
-        let ranges = reset.range.map_or_else(|| all.iter().map(|range| range.get()).collect(), |range| vec![range]);
+        let entry = self.entry(&reset.topic)?;
+        let ranges =
+            reset.range.map_or_else(|| entry.partitions.keys().map(|range| range.get()).collect(), |range| vec![range]);
         let (lags, name) = (self.consumers(), show(topic));
         let own = lags.iter().filter(|lag| lag.group == *group && lag.topic == name);
         let committed: BTreeMap<_, _> = own.map(|lag| (lag.partition, lag.committed)).collect();
         let moved = |partition| {
-            let id = Desk::log_id(&reset.topic, partition)?;
-            let log = self.store.find(topic, id.range)?.ok_or_else(|| Desk::no_such_log(&id))?;
+            let log = self.log(&reset.topic, partition)?;
             Ok(Moved { partition, from: committed.get(&partition).copied(), to: resolve(&log, &reset.to)? })
         };
         ranges.into_iter().map(moved).collect()

@@ -20,11 +20,15 @@ impl Desk {
         OpsError::new(Exit::Refused, "no_such_log", format!("no log {id}: run `strandline ls` to list topics"))
     }
 
-    pub(super) fn trim(&self, topic: &str, range: u32, before: u64, actor: &str) -> Result<Done, OpsError> {
+    pub(super) fn log(&self, topic: &str, range: u32) -> Result<strandline::Log, OpsError> {
         let id = Desk::log_id(topic, range)?;
-        let log = self.store.find(&id.topic, id.range)?.ok_or_else(|| Desk::no_such_log(&id))?;
+        strandline::pending::block_on(self.node().find(&id.topic, id.range))?.ok_or_else(|| Desk::no_such_log(&id))
+    }
+
+    pub(super) fn trim(&self, topic: &str, range: u32, before: u64, actor: &str) -> Result<Done, OpsError> {
+        let log = self.log(topic, range)?;
         let Audited { done: start, unaudited } = self.node().trim(&log, Offset(before), false, actor)?;
-        Ok(done(format!("log {id} now starts at offset {start}"), unaudited))
+        Ok(done(format!("log {} now starts at offset {start}", log.id()), unaudited))
     }
 
     pub(super) fn restamp(&self, name: &str, actor: &str) -> Result<Done, OpsError> {

@@ -1,8 +1,9 @@
-//! Admin requests added after [`Ask`](crate::ask::Ask), whose variants are fixed.
+//! Every admin request: the released [`Ask`], whose variants are fixed, and those that were added since.
 
 use super::groups::Reset;
 use super::records::ReadRecords;
 use super::{Desk, json};
+use crate::ask::{Ask, Role};
 use crate::error::OpsError;
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
@@ -14,6 +15,8 @@ pub(crate) const OPERATION_ROUTE: &str = "/operation";
 #[derive(Clone, Debug, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case", deny_unknown_fields)]
 pub(crate) enum Operation {
+    #[serde(skip)] // It has a route of its own.
+    Ask(Ask),
     CreateTopic {
         topic: String,
         partitions: u32,
@@ -45,6 +48,17 @@ pub(crate) enum Operation {
     ReadRecords(ReadRecords),
 }
 
+impl Operation {
+    /// The minimum role.
+    pub(crate) fn needs(&self) -> Role {
+        match self {
+            Operation::Ask(ask) => ask.needs(),
+            Operation::ResetOffsets(Reset { dry_run: true, .. }) => Role::Reader,
+            _ => Role::Administrator,
+        }
+    }
+}
+
 impl Desk {
     /// A sentence about the copies of topic keys that a change could not reach, if there are any.
     pub(super) fn linked_keys_note(&self) -> String {
@@ -56,6 +70,7 @@ impl Desk {
 
     pub(crate) fn perform(&self, operation: Operation, actor: &str) -> Result<Value, OpsError> {
         match operation {
+            Operation::Ask(ask) => self.answer(ask, actor),
             Operation::CreateTopic { topic, partitions, policy } => {
                 json(&self.create_topic(&topic, partitions, policy.as_deref(), actor)?)
             }

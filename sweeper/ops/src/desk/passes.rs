@@ -76,7 +76,7 @@ impl Desk {
         if !self.store.policies().list()?.definitions.contains_key(&name) {
             return Err(PolicyError::NoSuchPolicy { name }.into());
         }
-        if !self.store.inventory()?.contains_key(&topic) {
+        if self.node().topic(&topic)?.is_none() {
             return Err(PolicyError::NoSuchTopic { topic }.into());
         }
         let pressure = self.store.pressure();

@@ -74,24 +74,6 @@ impl Desk {
         self.change(Target::Policy(name), summary, || self.store.policies().delete(name, force, actor))
     }
 
-    /// Refuses a binding under which a compacted topic would inherit `cleanup = delete`, and so let keys expire.
-    pub(super) fn check_binding(&self, text: &str, policy: Option<&str>) -> Result<(), OpsError> {
-        let (topic, all) = (topic(text)?, self.store.policies().stored());
-        let cleanup = match policy.map(|name| all.definitions.get(name)) {
-            Some(None) => return Ok(()), // Binding reports that.
-            own => own.flatten().and_then(|policy| policy.cleanup),
-        };
-        let stays = all.global.cleanup.is_some_and(strandline::Cleanup::compacts);
-        if !all.cleanup(&topic).compacts() || cleanup.is_some() || stays || all.is_internal(&topic) {
-            return Ok(());
-        }
-        let message = format!(
-            "topic {} is compacted, and would no longer be, so its keys could expire: use a policy that sets cleanup, or add --force",
-            show(&topic)
-        );
-        Err(OpsError::new(crate::error::Exit::Refused, "ends_compaction", message))
-    }
-
     pub(super) fn bind(&self, text: &str, policy: &str, actor: &str) -> Result<Done, OpsError> {
         let (topic, summary) = (topic(text)?, format!("topic {text} is bound to policy {policy}"));
         self.change(Target::Binding(&topic), summary, || self.store.policies().bind(&topic, policy, actor))
@@ -109,7 +91,7 @@ impl Desk {
 
     /// Refuses a topic that does not exist and is bound to nothing: what would be said of it would be taken for what applies to another.
     fn check_topic(&self, topic: &Topic, all: &Policies) -> Result<(), OpsError> {
-        let is_there = all.bindings.contains_key(topic) || self.store.topics()?.contains_key(topic);
+        let is_there = all.bindings.contains_key(topic) || self.node().topic(topic)?.is_some();
         if is_there { Ok(()) } else { Err(no_such_topic(&show(topic))) }
     }
 

@@ -1,6 +1,6 @@
 //! Reads records for `dump --follow`. Recent ones come from the tail cache, so following costs no disk reads.
 
-use super::{Desk, no_such_topic, topic};
+use super::Desk;
 use crate::error::{Exit, OpsError};
 use crate::render::Forms;
 use serde::{Deserialize, Serialize};
@@ -34,12 +34,10 @@ pub(crate) struct RecordsRead {
 
 impl Desk {
     pub(super) fn read_records(&self, request: &ReadRecords) -> Result<RecordsRead, OpsError> {
-        let topic = topic(&request.topic)?;
-        let mut ranges = self.store.topics()?.remove(&topic).ok_or_else(|| no_such_topic(&request.topic))?;
-        ranges.retain(|range| request.range.is_none_or(|wanted| wanted == range.get()));
+        let mut ranges = self.entry(&request.topic)?.partitions.clone();
+        ranges.retain(|range, _| request.range.is_none_or(|wanted| wanted == range.get()));
         let mut response = RecordsRead::default();
-        for range in &ranges {
-            let Some(log) = self.store.find(&topic, *range)? else { continue };
+        for (range, log) in &ranges {
             let from = request.next.get(&range.get()).copied().or(request.from).map_or(log.latest(), Offset);
             let mut next = from.max(log.earliest());
             if next < log.latest() {

@@ -49,7 +49,7 @@ impl Desk {
         let deed = |reloaded: Option<&Reloaded>| Deed::ConfigurationReloaded {
             settings: reloaded.iter().flat_map(|reloaded| &reloaded.applied).map(entry).collect(),
         };
-        let Audited { done, unaudited } = self.store.audited(&crate::reach::actor("sighup"), apply, deed)?;
+        let Audited { done, unaudited } = self.store.audited(&crate::desk::actor("sighup"), apply, deed)?;
         if let Some(error) = unaudited {
             tracing::warn!(%error, "cannot record the configuration reload in the audit log");
         }

@@ -71,10 +71,7 @@ impl Desk {
 
     pub(super) fn seal(&self, name: &str, range: u32, actor: &str) -> Result<Done, OpsError> {
         let id = Desk::log_id(name, range)?;
-        let seal = || {
-            let log = self.store.find(&id.topic, id.range)?.ok_or_else(|| Desk::no_such_log(&id))?;
-            Ok::<_, OpsError>(log.seal().wait()?)
-        };
+        let seal = || Ok::<_, OpsError>(self.log(name, range)?.seal().wait()?);
         let segment = |sealed: &Sealed| sealed.segment.as_ref().map(|segment| directory_name(segment).to_string());
         let record = |sealed: Option<&Sealed>, base| AuditRecord {
             range: Some(range),

@@ -1,7 +1,7 @@
 //! The node's problems and advice about the machine, as `doctor`, `GET /warnings` and the dashboard show them.
 
 use super::Desk;
-use crate::commands::doctor::advice;
+use crate::advice;
 use crate::error::OpsError;
 use strandline::LogInfo;
 use strandline_sweeper::decide::LogExplained;

@@ -7,7 +7,7 @@ use super::routes;
 use super::scrape::Scrape;
 use crate::ask::{Ask, Role};
 use crate::dashboard::{Overview, PassTold, page, passes};
-use crate::desk::{Desk, Operation, Reset};
+use crate::desk::{Desk, Operation};
 use axum::Router;
 use axum::body::Bytes;
 use axum::http::StatusCode;
@@ -81,23 +81,7 @@ impl Office {
         all.route("/health", get(routes::health)).fallback(routes::nothing_here).with_state(self.clone())
     }
 
-    /// Has the desk do it, when it is its turn.
-    pub(super) async fn ask(&self, caller: &Caller, ask: Ask) -> Result<Response, Refused> {
-        caller.check(ask.needs())?;
-        let (behind, actor) = (self.0.clone(), caller.actor.clone());
-        let answer = self.at_work(move || {
-            let changes = ask.needs() > Role::Reader;
-            let answer = behind.desk.answer(ask, &actor);
-            if changes {
-                behind.overview.forget();
-            }
-            answer
-        });
-        let answer = answer.await??;
-        Ok(json(StatusCode::OK, &answer))
-    }
-
-    /// Runs a request that [`Ask`], whose variants are fixed, cannot express.
+    /// Runs `work` when it is its turn, and responds with its result.
     pub(super) async fn call<T: serde::Serialize + Send + 'static>(
         &self,
         work: impl FnOnce(&Desk) -> Result<T, crate::error::OpsError> + Send + 'static,
@@ -108,9 +92,8 @@ impl Office {
 
     /// Executes an operation if the caller's role allows it.
     pub(super) async fn perform(&self, caller: Caller, operation: Operation) -> Result<Response, Refused> {
-        let only_reads = matches!(operation, Operation::ResetOffsets(Reset { dry_run: true, .. }));
-        caller.check(if only_reads { Role::Reader } else { Role::Administrator })?;
-        let changes = !only_reads && !matches!(operation, Operation::ReadRecords(_));
+        caller.check(operation.needs())?;
+        let changes = operation.needs() > Role::Reader && !matches!(operation, Operation::ReadRecords(_));
         let response = self.call(move |desk| desk.perform(operation, &caller.actor)).await;
         if changes {
             self.0.overview.forget();

@@ -45,7 +45,7 @@ impl FromRequestParts<Office> for Session {
 
 impl Session {
     async fn ask(self, ask: Ask) -> Answer {
-        self.0.ask(&self.1, ask).await
+        self.perform(Operation::Ask(ask)).await
     }
 
     async fn perform(self, operation: Operation) -> Answer {

@@ -338,7 +338,7 @@ fn unknown(name: &str, spell: fn(&Knob) -> String) -> OpsError {
 /// The names and values of a file. Those of a table stand behind its name and a point.
 fn read_file(path: &Path) -> Result<Vec<(String, String)>, OpsError> {
     let failed = |why: String| refused(format!("{} cannot be read: {why}", path.display()));
-    let text = crate::startup::read_text(path).map_err(|error| failed(error.to_string()))?;
+    let text = crate::files::read_text(path).map_err(|error| failed(error.to_string()))?;
     let table: toml::Table = text.parse().map_err(|error: toml::de::Error| {
         failed(format!("{error}Settings are written NAME = VALUE. Put a value with a unit or a word in quotes, as in segment_bytes = \"16MiB\""))
     })?;

@@ -14,6 +14,7 @@ use crate::partition::Partition;
 use crate::produce_rules::ProduceRules;
 use crate::producers::Numbered;
 use crate::record::BatchHeader;
+use crate::topics::Served;
 use bytes::Bytes;
 use kafka_protocol::ResponseError;
 use kafka_protocol::messages::produce_request::TopicProduceData;
@@ -89,20 +90,36 @@ struct Turn<'a> {
 impl Turn<'_> {
     async fn add_topic(&mut self, topic: &TopicProduceData, acks: i16, version: i16) {
         let broker = self.broker;
-        let mut partitions = broker.topics.get(&topic.name).unwrap_or_default();
-        let is_known = |index| partitions.get(&index).is_some_and(|partition| partition.log.is_open());
-        if !broker.topics.is_current(&broker.node) && !topic.partition_data.iter().all(|data| is_known(data.index)) {
+        let listing = broker.topics.listing();
+        let (mut served, is_current) =
+            (listing.topics.get(&**topic.name).cloned(), listing.catalog.is_current(&broker.node));
+        let is_known = |index| {
+            served
+                .as_ref()
+                .and_then(|served| served.partitions.get(&index))
+                .is_some_and(|partition| partition.log.is_open())
+        };
+        if !is_current && !topic.partition_data.iter().all(|data| is_known(data.index)) {
             broker.refresh().await;
-            partitions = broker.topics.get(&topic.name).unwrap_or_default();
+            served = broker.topics.get(&topic.name);
         }
         let level = level(acks).and_then(|level| internal::refuse(&topic.name).map(|()| level));
-        let rules = partitions.values().next().map(|first| ProduceRules::of(broker.store(), &first.log.id().topic));
+        // A change to another topic must not hold this one up until the next catalog is built.
+        let latest = |served: &Served| {
+            ProduceRules::of(&broker.node.stored_settings(&served.entry.settings.policy.topic), broker.store().config())
+        };
+        let rules = served.as_ref().map(|served| if is_current { served.rules } else { latest(served) });
+        let rules = rules.map(|rules| rules.at(|| broker.store().now().wall_ms as i64));
         for data in &topic.partition_data {
             let queued = async {
                 let level = level.clone()?;
                 let unknown =
                     || (ResponseError::UnknownTopicOrPartition, format!("the topic has no partition {}", data.index));
-                let (partition, rules) = partitions.get(&data.index).zip(rules).ok_or_else(unknown)?;
+                let (partition, rules) = served
+                    .as_ref()
+                    .and_then(|served| served.partitions.get(&data.index))
+                    .zip(rules)
+                    .ok_or_else(unknown)?;
                 let validated =
                     validate(broker, &partition.log, data.records.as_ref().unwrap_or(&Bytes::new()), rules, version)
                         .await?;

@@ -17,7 +17,7 @@ const RECORD_ERRORS_MAX: usize = 100;
 pub(super) async fn add(broker: &Arc<Broker>, topic: &str, batch: Bytes, response: &mut PartitionProduceResponse) {
     if response.error_code == ResponseError::InvalidRecord.code() {
         let needs_keys =
-            Topic::new(topic).is_ok_and(|topic| broker.store().policies().stored().cleanup(&topic).compacts());
+            Topic::new(topic).is_ok_and(|topic| broker.node.stored_settings(&topic).effective.cleanup.value.compacts());
         response.record_errors =
             broker.aside_unpacking(move |_| find(&batch, needs_keys)).await.flatten().unwrap_or_default();
     }

@@ -1,18 +1,15 @@
 //! `doctor`: checks the machine, and prints the warnings of the store.
 
-pub(crate) mod advice;
-mod flushes;
-
 use super::key_usage;
+use crate::advice::flushes::Flushes;
+use crate::advice::{self, Advice};
 use crate::ask::Ask;
 use crate::cli::Cli;
 use crate::client::Client;
 use crate::error::{Exit, OpsError};
 use crate::print::print;
 use crate::reach::{Reach, check_store};
-use advice::Advice;
 use clap::Args;
-use flushes::Flushes;
 use serde::Serialize;
 use std::fmt;
 use std::fs;

@@ -22,26 +22,26 @@ const SLOW_US: u64 = 10_000;
 
 /// What a write of 4 KiB and its fdatasync took.
 #[derive(Clone, Copy, Debug, Serialize)]
-pub(super) struct Flushes {
-    pub(super) writes: usize,
-    pub(super) p50_us: u64,
-    pub(super) p99_us: u64,
+pub(crate) struct Flushes {
+    pub(crate) writes: usize,
+    pub(crate) p50_us: u64,
+    pub(crate) p99_us: u64,
 }
 
 impl Flushes {
     /// Writes blocks of one file over and over, each durable before the next.
-    pub(super) fn measure(place: &Path) -> Result<Flushes, OpsError> {
+    pub(crate) fn measure(place: &Path) -> Result<Flushes, OpsError> {
         let failed = |error: io::Error| OpsError::new(Exit::Failed, "disk", format!("a durable write failed: {error}"));
         let times = write(&place.join("flushes")).map_err(failed)?;
         let at = |share: usize| times.get(times.len() * share / 100).copied().unwrap_or_default();
         Ok(Flushes { writes: times.len(), p50_us: at(50), p99_us: at(99) })
     }
 
-    pub(super) fn is_too_good(&self) -> bool {
+    pub(crate) fn is_too_good(&self) -> bool {
         self.p50_us < TOO_GOOD_US
     }
 
-    pub(super) fn is_slow(&self) -> bool {
+    pub(crate) fn is_slow(&self) -> bool {
         self.p50_us > SLOW_US
     }
 }

@@ -1,6 +1,8 @@
 //! Advice: what was found, and what to change about it. Plain decisions over the capability report.
 
-use super::flushes::Flushes;
+pub(crate) mod flushes;
+
+use flushes::Flushes;
 use serde::Serialize;
 use std::fmt;
 use strandline::{Capabilities, Limits};
@@ -53,7 +55,7 @@ pub(crate) fn of_the_host(capabilities: &Capabilities) -> Vec<Advice> {
     advice
 }
 
-pub(super) fn of_flushes(capabilities: &Capabilities, flushes: &Flushes) -> Vec<Advice> {
+pub(crate) fn of_flushes(capabilities: &Capabilities, flushes: &Flushes) -> Vec<Advice> {
     let mut advice = Vec::new();
     let mut say = |found: String, change: &str| advice.push(Advice { found, change: Some(change.to_owned()) });
     if flushes.is_too_good() && capabilities.filesystem.kind != "tmpfs" {
