@@ -135,7 +135,8 @@ pub fn check(job: &Job, store: &Store) -> Fallible<()> {
     let options = strandline::Options::from(store.config().clone())
         .configure(|config| config.root = place.path().join("restored"));
     restore(options.clone(), RestoreMode::ReadOnly)?;
-    let restored = Store::open_with(options)?;
+    let restored = Arc::new(Store::open_with(options)?);
+    crate::consumer::check_restored(&restored)?;
     for which in 0..LOGS {
         let topic = content::topic(which);
         let ends = uploaded

@@ -2,7 +2,9 @@
 
 use crate::archive;
 use crate::clock::Clock;
+use crate::consumer;
 use crate::content::{self, AFTER_RECOVERY, ALL, is_table};
+use crate::features::Feature;
 use crate::history::{Found, Way, after_recovery};
 use crate::job::{Again, Checked, Job, Seen, Task};
 use crate::table;
@@ -26,10 +28,16 @@ pub fn check(job: &Job) -> Result<Checked, String> {
     let mut checked = Checked::default();
     match open(job, archive::bucket_at(job, *position).map_err(|error| format!("the bucket: {error}"))?) {
         Ok(store) => {
+            let store = std::sync::Arc::new(store);
             if let Err(error) = archive::check(job, &store) {
                 checked.broke(Promise::Kept, error.to_string());
             }
             check_store(&store, &expected, &mut checked);
+            if job.shape.has(Feature::Node)
+                && let Err(error) = consumer::check(job, &store, *position)
+            {
+                checked.broke(Promise::Kept, format!("the node: {error}"));
+            }
             // This process ends now: closing in order would show nothing, and take its time.
             std::mem::forget(store);
         }

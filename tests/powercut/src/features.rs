@@ -19,6 +19,8 @@ pub enum Feature {
     Repair,
     /// Recovery runs with other settings than the workload.
     ChangedSettings,
+    /// A [consumer group and a table](crate::consumer).
+    Node,
 }
 
 impl Shape {

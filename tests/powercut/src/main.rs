@@ -9,6 +9,7 @@ mod check;
 mod child;
 mod clock;
 mod compactor;
+mod consumer;
 mod content;
 mod controls;
 mod cut;

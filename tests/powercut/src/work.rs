@@ -4,6 +4,7 @@
 use crate::archive::Archive;
 use crate::clock::Clock;
 use crate::compactor::{self, Compactor};
+use crate::consumer::Consumer;
 use crate::content::{self, ALL, is_table};
 use crate::features::Feature;
 use crate::history::{Held, Step, What};
@@ -44,10 +45,11 @@ const PASSES_EVERY: Duration = Duration::from_millis(10);
 /// The threads after those of the logs and of compaction.
 const TIERING: usize = ALL + 1;
 const COPYING: usize = ALL + 2;
+const CONSUMING: usize = ALL + 3;
 
 /// What all threads of a workload share.
 struct Shared {
-    store: Store,
+    store: Arc<Store>,
     shape: Shape,
     archive: Archive,
     clock: Clock,
@@ -70,7 +72,7 @@ pub fn work(job: &Job) -> Result<Worked, String> {
     let clock = Clock::open(&job.clock).map_err(told("the clock"))?;
     let (steps, spans, over) = (Mutex::default(), Mutex::default(), AtomicBool::new(false));
     let archive = Archive::new(job).map_err(told("the bucket"))?;
-    let store = open(job, archive.bucket.clone())?;
+    let store = Arc::new(open(job, archive.bucket.clone())?);
     let mut watch = Watch::new(&job.root).map_err(told("the manifest and the journals"))?;
     let in_force = in_force(&store, job, &watch);
     let shared = Arc::new(Shared {
@@ -85,14 +87,15 @@ pub fn work(job: &Job) -> Result<Worked, String> {
         bytes_max,
         until,
     });
-    let ends: Vec<_> = (0..ALL + 3)
+    let ends: Vec<_> = (0..=CONSUMING)
         .map(|log| {
-            let (shared, random) = (shared.clone(), Random::salted(job.shape.seed, log as u64));
+            let (shared, job, random) = (shared.clone(), job.clone(), Random::salted(job.shape.seed, log as u64));
             std::thread::spawn(move || {
                 let end = match log {
                     ALL => compact(&shared, random),
                     TIERING => tier(&shared, random),
                     COPYING => copy(&shared, random),
+                    CONSUMING => consume(&shared, &job, random),
                     log => Writer::new(&shared, log, random).and_then(Writer::run),
                 };
                 shared.over.store(true, Ordering::Relaxed);
@@ -113,7 +116,7 @@ pub fn work(job: &Job) -> Result<Worked, String> {
     let counters = shared.store.counters();
     watch.look(shared.now()?, &counters, shared.now()?);
     if Random::salted(job.shape.seed, 99).one_in(2) {
-        shared.store.close().map_err(told("closing"))?;
+        Arc::into_inner(shared.store).ok_or("the store is still in use")?.close().map_err(told("closing"))?;
     }
     let steps = shared.steps.into_inner().map_err(told("the steps"))?;
     let laps = watch.laps();
@@ -140,6 +143,18 @@ fn tier(shared: &Shared, mut random: Random) -> Result<(), String> {
         std::thread::sleep(PASSES_EVERY);
     }
     Ok(())
+}
+
+fn consume(shared: &Shared, job: &Job, mut random: Random) -> Result<(), String> {
+    let wanted = shared.shape.has(Feature::Node).then(|| Consumer::new(&shared.store));
+    let mut consumer = wanted.transpose().map_err(told("a node"))?;
+    while !shared.is_over()? {
+        match &mut consumer {
+            Some(consumer) => consumer.step(&mut random, || shared.now()).map_err(told("the node"))?,
+            None => std::thread::sleep(PASSES_EVERY),
+        }
+    }
+    consumer.map_or(Ok(()), |consumer| consumer.save(job)).map_err(told("the commits"))
 }
 
 /// Takes snapshots, and replicates log 0.
