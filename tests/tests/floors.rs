@@ -34,13 +34,12 @@ const COMPONENTS: [(&str, Names, &[Names]); 4] = [
         "bench/broker/src",
         &[],
         &[
-            &["runtime"],
+            &["limits", "runtime"],
             &[
                 "client",
                 "errors",
                 "inert_configs",
                 "internal",
-                "limits",
                 "old_data",
                 "fairness",
                 "output",

@@ -1,7 +1,7 @@
 //! Broker state and configuration.
 
 use crate::groups::Groups;
-use crate::limits::Limits;
+use crate::limits::{GroupLimits, Limits};
 use crate::memory::Memory;
 use crate::old_data::OldData;
 use crate::producers::ProducerIds;
@@ -92,6 +92,8 @@ pub struct Broker {
     pub(crate) session_memory: Memory,
     /// For one oversized request at a time, so that such requests hold up only each other.
     pub(crate) oversized_memory: Memory,
+    /// For large requests other than Produce, which hold it until they are answered.
+    pub(crate) waiting_memory: Memory,
     /// Fetches that read from the bucket.
     pub(crate) downloads: Semaphore,
     pub(crate) old_data: OldData,
@@ -135,10 +137,22 @@ pub fn configured(mut config: Config) -> Config {
     if config.batch_bytes_max == Config::new("").batch_bytes_max && raised.clone().check().is_ok() {
         config = produce_rules::with_large_commits(raised);
     }
+    if config.batch_records_max == Config::new("").batch_records_max {
+        config.batch_records_max = 1 << 24; // Kafka limits only the bytes.
+    }
     let by = config.clone();
     let rule = move |field: &str, value: &str| settings::check_field(&by, field, value);
     config.field_rule = Some(SharedFieldRule(Arc::new(rule)));
     config
+}
+
+fn topic_limits(limits: &Limits, groups: GroupLimits) -> TopicLimits {
+    let mut topics = TopicLimits::default();
+    topics.topics = Some(limits.topics_max);
+    topics.partitions = Some(limits.partitions_max.max(0).unsigned_abs());
+    topics.groups = Some(groups.groups_max);
+    topics.kafka_names = true;
+    topics
 }
 
 impl Broker {
@@ -164,16 +178,14 @@ impl Broker {
         manners: Manners,
         start: impl FnOnce(Node) -> Result<Node, NodeError>,
     ) -> Result<Broker, NodeError> {
-        let mut topic_limits = TopicLimits::default();
-        topic_limits.topics = Some(limits.topics_max);
-        topic_limits.partitions = Some(limits.partitions_max.max(0).unsigned_abs());
-        topic_limits.kafka_names = true;
-        node.set_limits(topic_limits);
+        node.set_limits(topic_limits(&limits, GroupLimits::default()));
         node.protect_internal_topics()?;
         node.recover();
         let topics = Topics::default();
         topics.refresh(&node)?;
         producer_state::restore(&node, &topics.writable())?;
+        let groups = Groups::new(limits.memory_bytes_max / 4);
+        groups.restore(&node);
         let eighths = |count: usize| Memory::new(limits.memory_bytes_max / 8 * count);
         let cores = std::thread::available_parallelism().map_or(1, usize::from);
         Ok(Broker {
@@ -181,12 +193,13 @@ impl Broker {
             node: start(node)?,
             topics,
             producer_ids: ProducerIds::default(),
-            groups: Groups::default(),
+            groups,
             memory: eighths(4),
             fetch_memory: eighths(3),
             answer_memory: eighths(1),
             session_memory: eighths(2),
             oversized_memory: Memory::new(1),
+            waiting_memory: eighths(2),
             downloads: Semaphore::new((limits.memory_bytes_max / 4 / limits.fetch_bytes_max.max(1)).clamp(1, 1_024)),
             fairness: Default::default(),
             old_data: OldData::new(limits.old_bytes_per_second),
@@ -215,6 +228,14 @@ impl Broker {
         Broker { network_threads: threads.max(1), ..self }
     }
 
+    /// Replaces the default limits on consumer groups.
+    #[must_use]
+    pub fn with_group_limits(mut self, limits: GroupLimits) -> Broker {
+        self.node.set_limits(topic_limits(&self.limits, limits));
+        self.groups.limits = limits;
+        self
+    }
+
     /// The node that it serves.
     #[must_use]
     pub fn node(&self) -> &Node {
@@ -231,6 +252,14 @@ impl Broker {
             && let Some(Err(error)) = self.aside(|broker| broker.topics.refresh(&broker.node)).await
         {
             tracing::debug!(%error, "cannot list the topics");
+        }
+    }
+
+    /// Saves the groups that have changed. A failure costs them a rebalance after the next restart.
+    pub(crate) async fn save_groups(self: &Arc<Self>) {
+        let mut turn = self.groups.saved.clone().lock_owned().await;
+        if self.groups.has_unsaved() {
+            self.aside(move |broker| broker.groups.save(&broker.node, &mut turn)).await;
         }
     }
 

@@ -1,13 +1,20 @@
 //! Errors: what of the store's answers a Kafka client is told, so that it does what is right: tries again, looks again who leads, or gives up.
 
+use crate::limits;
 use kafka_protocol::ResponseError;
 use strandline::{AppendError, LogError, PolicyError, ReadError, VerbError};
 use strandline_sweeper::node::{NodeError, Reason};
 
 pub(crate) fn of_append(error: &AppendError) -> ResponseError {
     match error {
-        AppendError::BatchTooLarge { .. } => ResponseError::MessageTooLarge,
-        AppendError::TooManyRecords { .. } => ResponseError::RecordListTooLarge,
+        AppendError::BatchTooLarge { .. } => {
+            limits::report("max.message.bytes", error);
+            ResponseError::MessageTooLarge
+        }
+        AppendError::TooManyRecords { .. } => {
+            limits::report("batch_records_max", error);
+            ResponseError::RecordListTooLarge
+        }
         AppendError::Keyless { .. } => ResponseError::InvalidRecord,
         AppendError::Deleted { .. } => ResponseError::UnknownTopicOrPartition,
         AppendError::Fenced { .. } | AppendError::OutOfSync { .. } => ResponseError::NotLeaderOrFollower,
@@ -44,7 +51,12 @@ pub(crate) fn of_node(error: NodeError) -> Refused {
     let code = match &error {
         NodeError::Refused(Reason::NoSuchTopic, _) => ResponseError::UnknownTopicOrPartition,
         NodeError::Refused(Reason::BadTopic, _) => ResponseError::InvalidTopicException,
-        NodeError::Refused(Reason::BadPartitions, _) => ResponseError::InvalidPartitions,
+        NodeError::Refused(Reason::BadPartitions, text) => {
+            if text.contains("logs_max") {
+                limits::report("logs_max", text);
+            }
+            ResponseError::InvalidPartitions
+        }
         NodeError::Refused(Reason::TopicExists, _) => ResponseError::TopicAlreadyExists,
         NodeError::Refused(..) => ResponseError::PolicyViolation,
         NodeError::Log(error) => of_log(error),
@@ -57,8 +69,15 @@ pub(crate) fn of_node(error: NodeError) -> Refused {
 
 pub(crate) fn of_commit(error: NodeError) -> ResponseError {
     match error {
+        NodeError::Refused(Reason::Limit, _) => {
+            limits::report("--groups", error);
+            ResponseError::PolicyViolation
+        }
         NodeError::Refused(..) => of_node(error).0,
-        NodeError::Record(_) => ResponseError::InvalidCommitOffsetSize,
+        NodeError::Record(_) => {
+            limits::report("batch_bytes_max", format_args!("an offset commit is too large: {error}"));
+            ResponseError::InvalidCommitOffsetSize
+        }
         _ => {
             tracing::warn!(%error, "offset commit failed");
             ResponseError::CoordinatorNotAvailable

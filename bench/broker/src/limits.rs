@@ -1,6 +1,8 @@
 //! Resource limits for clients.
 
-use std::time::Duration;
+use std::collections::BTreeMap;
+use std::sync::{Mutex, PoisonError};
+use std::time::{Duration, Instant};
 
 /// Limits on connections, memory, time and topics.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -9,13 +11,13 @@ pub struct Limits {
     pub connections_max: usize,
     /// Maximum request size in bytes. A larger request closes its connection.
     pub frame_bytes_max: usize,
-    /// Bytes of pending requests per connection before reading pauses. Also the maximum size of any request but
-    /// Produce, whose batches go to the store and do not count.
+    /// Bytes of pending requests per connection before reading pauses. The batches of a Produce do not count.
     pub waiting_bytes_max: usize,
     /// Pending requests per connection before reading pauses.
     pub requests_max: usize,
     /// Total memory for messages larger than [`SMALL_BYTES`]: 1/2 for requests, 3/8 for Fetch responses and 1/8 for
-    /// other responses. When it runs out, clients wait or get a smaller response.
+    /// other responses. When it runs out, clients wait or get a smaller response. Another quarter each is allowed for
+    /// fetch sessions, for group members, and for requests above `waiting_bytes_max` other than Produce.
     pub memory_bytes_max: usize,
     /// Maximum Fetch response size in bytes. The first batch is returned even if it is larger.
     pub fetch_bytes_max: usize,
@@ -27,7 +29,7 @@ pub struct Limits {
     pub greeting_max: Duration,
     /// Idle connection timeout.
     pub idle_max: Duration,
-    /// Maximum number of topics.
+    /// Maximum number of topics. By default only the store's `logs_max` limits them.
     pub topics_max: usize,
     /// Maximum partitions per topic.
     pub partitions_max: i32,
@@ -49,8 +51,42 @@ impl Default for Limits {
             stall_max: Duration::from_secs(30),
             greeting_max: Duration::from_secs(10),
             idle_max: Duration::from_secs(600),
-            topics_max: 1_000,
-            partitions_max: 1_000,
+            topics_max: usize::MAX,
+            partitions_max: i32::MAX,
         }
+    }
+}
+
+impl Limits {
+    /// The maximum size of any request but Produce.
+    pub(crate) fn request_bytes_max(&self) -> usize {
+        self.frame_bytes_max.min(self.waiting_bytes_max.max(self.memory_bytes_max / 16))
+    }
+}
+
+/// Limits on consumer groups.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct GroupLimits {
+    /// Maximum groups with members, and maximum groups with offsets.
+    pub groups_max: usize,
+    /// Maximum members per group.
+    pub members_max: usize,
+}
+
+impl Default for GroupLimits {
+    fn default() -> GroupLimits {
+        GroupLimits { groups_max: 10_000, members_max: 1_000 }
+    }
+}
+
+/// Logs that a client has met the limit that `setting` raises, at most every ten seconds for each.
+pub(crate) fn report(setting: &'static str, what: impl std::fmt::Display) {
+    static REPORTED: Mutex<BTreeMap<&str, Instant>> = Mutex::new(BTreeMap::new());
+    let mut reported = REPORTED.lock().unwrap_or_else(PoisonError::into_inner);
+    if reported.get(setting).is_none_or(|last| last.elapsed() >= Duration::from_secs(10)) {
+        reported.insert(setting, Instant::now());
+        drop(reported);
+        tracing::warn!(limit = setting, "a client was refused: {what}");
     }
 }

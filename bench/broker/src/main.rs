@@ -12,7 +12,7 @@ use std::sync::Arc;
 use std::time::Duration;
 use strandline::Store;
 use strandline_broker::broker::{self, Advertised, Broker, Manners};
-use strandline_broker::limits::Limits;
+use strandline_broker::limits::{GroupLimits, Limits};
 use strandline_broker::net::{self, Door, tls};
 use strandline_broker::runtime::LocalRuntime;
 use strandline_broker::users::Users;
@@ -77,6 +77,16 @@ struct Options {
     /// Maximum client connections. The soft limit on open files is raised to fit, up to the hard limit.
     #[arg(long, default_value_t = Limits::default().connections_max, value_name = "COUNT", value_parser = any_count::<usize>)]
     connections: usize,
+    /// Memory that connections share for large requests and responses. A request other than Produce may be a sixteenth
+    /// of it, and group members may take a quarter.
+    #[arg(long, default_value = "256MiB", value_name = "SIZE", value_parser = memory_bytes)]
+    memory: usize,
+    /// Maximum consumer groups.
+    #[arg(long, default_value_t = GroupLimits::default().groups_max, value_name = "COUNT", value_parser = any_count::<usize>)]
+    groups: usize,
+    /// Maximum members per consumer group.
+    #[arg(long, default_value_t = GroupLimits::default().members_max, value_name = "COUNT", value_parser = any_count::<usize>)]
+    group_members: usize,
     /// Cap on reads of data older than ten seconds while producers are active, in MiB/s or as a size such as 1GiB/s; 0
     /// leaves it to the store.
     #[arg(long, default_value = "0", value_name = "MIB", value_parser = bytes_per_second)]
@@ -102,6 +112,11 @@ fn bytes_per_second(text: &str) -> Result<u64, String> {
             read_bytes(size).map_err(|_| "expected a whole number of MiB/s, or a size such as 500KiB/s".to_owned())
         }
     }
+}
+
+fn memory_bytes(text: &str) -> Result<usize, String> {
+    let bytes = read_bytes(text).ok().filter(|bytes| *bytes >= 16 << 20).and_then(|bytes| bytes.try_into().ok());
+    bytes.ok_or_else(|| "expected a size of at least 16MiB".to_owned())
 }
 
 type Outcome<T> = Result<T, Box<dyn Error>>;
@@ -219,6 +234,7 @@ fn run(options: &Options) -> Outcome<()> {
     let manners = options.manners(doors.clients.listener.local_addr()?, &settings)?;
     let limits = Limits {
         connections_max: options.connections,
+        memory_bytes_max: options.memory,
         old_bytes_per_second: options.old_data_rate,
         frame_bytes_max: Limits::default().frame_bytes_max.max(settings.config.batch_bytes_max as usize + (64 << 10)),
         ..Limits::default()
@@ -230,6 +246,9 @@ fn run(options: &Options) -> Outcome<()> {
     let mut broker = Broker::on_node(Node::open(store_options)?, limits, manners, |node| {
         node.start(settings.schedule(), Default::default())
     })?;
+    let mut groups = GroupLimits::default();
+    (groups.groups_max, groups.members_max) = (options.groups, options.group_members);
+    broker = broker.with_group_limits(groups);
     if let Some(threads) = options.network_threads {
         broker = broker.with_network_threads(threads.into());
     }

@@ -31,6 +31,15 @@ impl Memory {
         Memory { left: Arc::new(Semaphore::new(units as usize)), units }
     }
 
+    pub(crate) fn free_bytes(&self) -> usize {
+        self.left.available_permits() * UNIT
+    }
+
+    /// Whether more than half is taken.
+    pub(crate) fn is_scarce(&self) -> bool {
+        self.left.available_permits() < self.units.div_ceil(2) as usize
+    }
+
     /// Takes so many bytes, however few, if they are free now.
     pub(crate) fn try_take(&self, bytes: usize) -> Held {
         self.left.clone().try_acquire_many_owned(bytes.div_ceil(UNIT).try_into().ok()?).ok()

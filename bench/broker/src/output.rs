@@ -2,7 +2,16 @@
 
 use bytes::BytesMut;
 use std::io::IoSlice;
-use strandline::SharedSlice;
+use std::ops::Range;
+use strandline::{Log, Offset, SharedSlice};
+
+/// Consecutive batches in an output, which can be read again.
+#[derive(Debug)]
+pub(crate) struct Run {
+    pub log: Log,
+    pub from: Offset,
+    pub span: Range<usize>,
+}
 
 #[derive(Debug, Default)]
 pub(crate) struct Output {
@@ -10,6 +19,8 @@ pub(crate) struct Output {
     /// Each with the position in `buffer` at which it is inserted.
     shared: Vec<(usize, SharedSlice)>,
     shared_bytes: usize,
+    /// In order. Only large outputs have them.
+    pub runs: Vec<Run>,
 }
 
 impl From<BytesMut> for Output {
@@ -38,6 +49,10 @@ impl Output {
             *self = other;
             return;
         }
+        let shift = self.len();
+        self.runs.extend(
+            other.runs.into_iter().map(|run| Run { span: run.span.start + shift..run.span.end + shift, ..run }),
+        );
         self.shared.extend(other.shared.into_iter().map(|(position, bytes)| (self.buffer.len() + position, bytes)));
         self.shared_bytes += other.shared_bytes;
         self.buffer.extend_from_slice(&other.buffer);

@@ -47,6 +47,9 @@ const UNSET: &str = "-2";
 /// The setting that says how a topic is cleaned.
 const CLEANUP: &str = "cleanup.policy";
 
+/// The store lists the two in the other order.
+const DELETE_FIRST: &str = "delete,compact";
+
 /// The settings: Kafka's name, the field of a policy, what its values are.
 pub(crate) const SETTINGS: [(&str, &str, Kind); 19] = [
     (COMPRESSION, COMPRESSION, Kind::Text),
@@ -158,14 +161,25 @@ pub(crate) fn changed(fields: Fields, name: &str, change: &Change, now: &str) ->
             _ => Err(SettingError::Unknown { name: name.to_owned() }),
         };
     };
-    let follows_retention = is_unset(name, change);
-    let fields = inert_configs::changed(&fields, name, follows_retention.then_some(UNSET));
+    let parts = |list: &str| list.split(',').map(|part| part.trim().to_ascii_lowercase()).collect::<Vec<_>>();
+    // How the value is to read back, if the store would spell it differently.
+    let spelling = match change {
+        _ if is_unset(name, change) => Some(UNSET),
+        Change::Set(value) if name == "retention.bytes" => {
+            Some(value.trim()).filter(|value| value.parse().is_ok_and(|bytes: i64| bytes < -1))
+        }
+        Change::Set(value) if name == CLEANUP => Some(DELETE_FIRST).filter(|list| parts(value) == parts(list)),
+        Change::Append(more) if name == CLEANUP => {
+            Some(DELETE_FIRST).filter(|_| now == "delete" && parts(more).contains(&"compact".to_owned()))
+        }
+        _ => None,
+    };
+    let fields = inert_configs::changed(&fields, name, spelling);
     let others = fields.iter().filter(|(other, _)| other != field && *other != name);
     let others = others.fold(Fields::new(), |fields, (name, value)| fields.with(name, value.clone()));
-    let parts = |list: &str| list.split(',').map(|part| part.trim().to_owned()).collect::<Vec<_>>();
     let value = match change {
         Change::Delete => return Ok(others),
-        _ if follows_retention => FieldValue::Off,
+        _ if spelling.is_some() && name != CLEANUP => FieldValue::Off,
         Change::Set(value) => read(name, *kind, value)?,
         _ if *kind != Kind::List => return Err(SettingError::NotAList { name: name.to_owned() }),
         Change::Append(more) => cleanup([parts(now), parts(more)].concat()),
@@ -269,11 +283,11 @@ pub(crate) fn told(settings: &TopicSettings, backstop_ms: Option<u64>, segment_b
                 },
             };
             let is_tiered = config.bucket().is_some() && !effective.cleanup.value.compacts();
-            let is_unset = |policy| inert_configs::stored(&Fields::from(policy)).contains_key(*name);
+            let spelling = || inert_configs::stored(&Fields::from(&said.fields)).remove(*name);
             let value = match (*name, value.as_str()) {
                 (REMOTE, value) => (is_tiered && value == "true").to_string(),
                 ("max.compaction.lag.ms", "-1") if source == Source::Default => i64::MAX.to_string(),
-                (_, "-1") if is_unset(&said.fields) => UNSET.to_owned(),
+                (_, "-1" | "compact,delete") => spelling().unwrap_or(value),
                 _ => value,
             };
             let policy = said.policy.as_ref().map(ToString::to_string).unwrap_or_default();
@@ -361,7 +375,7 @@ mod tests {
             unknown.starts_with("unsupported topic config flush.ms") && unknown.contains("retention.ms"),
             "{unknown}"
         );
-        for value in ["", "1h", "-2", "1.5", "18446744073709551616"] {
+        for value in ["", "1h", "--2", "1.5", "18446744073709551616"] {
             assert!(matches!(set("retention.bytes", value), Err(SettingError::NotANumber { .. })), "{value}");
         }
         let list = changed(Fields::new(), "retention.ms", &Change::Append("1".to_owned()), "delete");
@@ -371,9 +385,12 @@ mod tests {
     #[test]
     fn ways_to_clean_are_a_list_in_any_order() {
         let cleaned = |ways: &str| Ok(Fields::new().with("cleanup", FieldValue::Text(ways.to_owned())));
-        assert_eq!(set(CLEANUP, "delete, compact"), cleaned("compact,delete"));
+        let spelled =
+            cleaned("compact,delete").map(|fields| inert_configs::changed(&fields, CLEANUP, Some(DELETE_FIRST)));
+        assert_eq!(set(CLEANUP, "compact, delete"), cleaned("compact,delete"));
+        assert_eq!(set(CLEANUP, "delete, compact"), spelled);
         let change = |change: Change, now: &str| changed(Fields::new(), CLEANUP, &change, now);
-        assert_eq!(change(Change::Append("compact".to_owned()), "delete"), cleaned("compact,delete"));
+        assert_eq!(change(Change::Append("compact".to_owned()), "delete"), spelled);
         assert_eq!(change(Change::Subtract("delete".to_owned()), "compact,delete"), cleaned("compact"));
     }
 }

@@ -6,14 +6,16 @@ use kafka_protocol::messages::ApiKey;
 
 /// The requests that are read, in the versions that are, and their fields: `b` one byte, `h` two, `i` four, `l` eight, `u` sixteen, `s` a text, `B`
 /// bytes, `[...]` a list of structures, `(.)` a list of plain values.
-const SHAPES: [(ApiKey, i16, i16, &str); 65] = [
+const SHAPES: [(ApiKey, i16, i16, &str); 67] = [
     (ApiKey::Produce, 3, 12, "shi[s[iB]]"),
+    (ApiKey::Produce, 13, 13, "shi[u[iB]]"),
     (ApiKey::Fetch, 4, 4, "iiiib[s[ili]]"),
     (ApiKey::Fetch, 5, 6, "iiiib[s[illi]]"),
     (ApiKey::Fetch, 7, 8, "iiiibii[s[illi]][s(i)]"),
     (ApiKey::Fetch, 9, 10, "iiiibii[s[iilli]][s(i)]"),
     (ApiKey::Fetch, 11, 11, "iiiibii[s[iilli]][s(i)]s"),
     (ApiKey::Fetch, 12, 12, "iiiibii[s[iilili]][s(i)]s"),
+    (ApiKey::Fetch, 13, 13, "iiiibii[u[iilili]][u(i)]s"),
     (ApiKey::ListOffsets, 1, 1, "i[s[il]]"),
     (ApiKey::ListOffsets, 2, 3, "ib[s[il]]"),
     (ApiKey::ListOffsets, 4, 9, "ib[s[iil]]"),
@@ -243,6 +245,6 @@ mod tests {
     fn what_nobody_reads_has_no_shape() {
         assert_eq!(versions(ApiKey::EndTxn), None);
         assert_eq!(check(ApiKey::Metadata, 13, &[0; 10]), Err(Malformed));
-        assert_eq!(versions(ApiKey::Fetch), Some((4, 12)));
+        assert_eq!(versions(ApiKey::Fetch), Some((4, 13)));
     }
 }

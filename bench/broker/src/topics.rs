@@ -3,10 +3,11 @@
 use crate::internal;
 use crate::partition::Partition;
 use crate::produce_rules::ProduceRules;
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, HashMap};
 use std::sync::{Arc, Mutex, PoisonError, RwLock};
 use strandline::{Log, Topic};
 use strandline_sweeper::node::{Catalog, Node, NodeError, TopicEntry};
+use uuid::Uuid;
 
 #[derive(Debug)]
 pub(crate) struct Served {
@@ -16,6 +17,10 @@ pub(crate) struct Served {
 }
 
 impl Served {
+    pub fn id(&self) -> Uuid {
+        Uuid::from_u128(self.entry.id.as_u128())
+    }
+
     /// A partition keeps its state while its log exists.
     fn new(node: &Node, entry: &Arc<TopicEntry>, old: Option<&Arc<Served>>) -> Arc<Served> {
         if let Some(old) = old.filter(|old| Arc::ptr_eq(&old.entry, entry)) {
@@ -35,6 +40,7 @@ impl Served {
 pub(crate) struct Listing {
     pub catalog: Arc<Catalog>,
     pub topics: BTreeMap<String, Arc<Served>>,
+    names: HashMap<Uuid, String>,
 }
 
 #[derive(Debug, Default)]
@@ -50,6 +56,10 @@ impl Topics {
 
     pub fn get(&self, name: &str) -> Option<Arc<Served>> {
         self.listing().topics.get(name).cloned()
+    }
+
+    pub fn name_of(&self, id: Uuid) -> Option<String> {
+        self.listing().names.get(&id).cloned()
     }
 
     pub fn log(&self, name: &str, partition: i32) -> Option<Log> {
@@ -69,9 +79,11 @@ impl Topics {
         let (old, catalog) = (self.listing(), node.catalog()?);
         if !Arc::ptr_eq(&old.catalog, &catalog) {
             let named = catalog.topics().iter().filter_map(|(topic, entry)| Some((topic.as_readable()?, entry)));
-            let topics =
+            let topics: BTreeMap<_, _> =
                 named.map(|(name, entry)| (name.to_owned(), Served::new(node, entry, old.topics.get(name)))).collect();
-            *self.listing.write().unwrap_or_else(PoisonError::into_inner) = Arc::new(Listing { catalog, topics });
+            let names = topics.iter().map(|(name, served)| (served.id(), name.clone())).collect();
+            *self.listing.write().unwrap_or_else(PoisonError::into_inner) =
+                Arc::new(Listing { catalog, topics, names });
         }
         Ok(())
     }

@@ -48,6 +48,12 @@ impl Committed {
         }
     }
 
+    /// When it was committed, in Unix milliseconds.
+    #[must_use]
+    pub fn committed_at_ms(&self) -> u64 {
+        self.at_ms
+    }
+
     /// This position as it is stored for `log` now.
     pub(super) fn stamped(self, log: &Log, at_ms: u64) -> Committed {
         let stamp = Some(log.stamp());

@@ -213,10 +213,9 @@ impl Node {
                 None => drop(state.logs.insert(log.id().clone(), Some(log.clone()))),
             }
         }
-        if state.with_groups(|groups| groups.rows.len() >= GROUPS_MAX && !groups.rows.contains_key(group)) {
-            return Err(
-                Reason::Limit.because(format!("the limit of {GROUPS_MAX} consumer groups is reached: delete one"))
-            );
+        let limit = lock(&self.shared.limits).groups.unwrap_or(GROUPS_MAX);
+        if state.with_groups(|groups| groups.rows.len() >= limit && !groups.rows.contains_key(group)) {
+            return Err(Reason::Limit.because(format!("the limit of {limit} consumer groups is reached: delete one")));
         }
         let has_copies =
             |table: &Arc<Materialized<Groups>>| lock(&table.view).rows.has_copies(&table.log, state.adopted);

@@ -2,7 +2,7 @@
 
 use super::intent::{self, Intent};
 use super::lifecycle::Exclusive;
-use super::table::{RawRows, append_rows, compacted};
+use super::table::{RawRows, Row, append_rows, compacted};
 use super::{ACTOR, NewPolicy, Node, NodeError, OFFSETS_TOPIC, Result, STATE_TOPIC};
 use crate::internal;
 use strandline::{Log, LogId, RangeNumber, ReadError};
@@ -54,6 +54,24 @@ impl Node {
         }
         let rows = states.into_iter().filter(|(log, _)| log.is_open()).map(|(log, state)| (key(log.id()), Some(state)));
         append_rows(&node.internal_log(STATE_TOPIC)?, &Vec::from_iter(rows))
+    }
+
+    /// The rows of [`Node::save_state_rows`] whose keys start with `prefix`.
+    #[doc(hidden)]
+    pub fn state_rows_under(&self, prefix: &[u8]) -> Result<RawRows> {
+        let mut rows = self.exclusive().state_rows()?;
+        rows.retain(|key, _| key.starts_with(prefix));
+        Ok(rows)
+    }
+
+    /// Durably sets or deletes state that belongs to no topic, and whose loss does no harm. Keys must start with a NUL.
+    #[doc(hidden)]
+    pub fn save_state_rows(&self, rows: &[Row]) -> Result<()> {
+        let is_protected = |log: &Log| self.store.policies().stored().is_internal(&log.id().topic);
+        match self.find_internal(STATE_TOPIC)?.filter(is_protected) {
+            Some(log) => append_rows(&log, rows),
+            None => append_rows(&self.exclusive().internal_log(STATE_TOPIC)?, rows),
+        }
     }
 }
 

@@ -41,6 +41,8 @@ pub struct TopicLimits {
     pub partitions: Option<u32>,
     /// The most partitions of all topics.
     pub logs: Option<usize>,
+    /// The most groups with committed offsets, if not 10,000.
+    pub groups: Option<usize>,
     /// Allows only the names that Kafka does, and reserves those of internal topics.
     pub kafka_names: bool,
 }

@@ -178,6 +178,7 @@ fn alter_global(broker: &Broker, wanted: &Wanted, only_checks: bool, actor: &str
         let change = if settings::is_unset(config, &change) { Change::Delete } else { change };
         fields = settings::changed(fields, config, &change, &cleanup)
             .map_err(|error| (ResponseError::InvalidConfig, error.to_string()))?;
+        fields = inert_configs::changed(&fields, config, None);
     }
     if only_checks { policies.check(&fields).map_err(Into::into) } else { broker.node.set_global_policy(fields, actor) }
         .map_err(errors::of_node)
@@ -224,6 +225,9 @@ pub(super) fn read<'a>(
                 .map(|value| format!("unsupported topic config {name}: only its default, {value}, is accepted"));
             refused(said(), fixed.unwrap_or_else(|| error.to_string()))
         })?;
+        if !can_store && settings::SETTINGS.iter().any(|(known, ..)| *known == name) {
+            fields = inert_configs::changed(&fields, name, None);
+        }
     }
     match desk.check(&fields) {
         Ok(()) => Ok(fields),

@@ -31,7 +31,9 @@ pub(crate) async fn answer(broker: &Arc<Broker>, request: CreateTopicsRequest, a
             };
             match created {
                 Ok((count, configs)) => {
-                    result.with_configs(configs).with_num_partitions(count).with_replication_factor(1)
+                    let entry = checked_name(&topic.name).ok().and_then(|topic| broker.node.topic(&topic).ok()?);
+                    let id = uuid::Uuid::from_u128(entry.map_or(0, |entry| entry.id.as_u128()));
+                    result.with_topic_id(id).with_configs(configs).with_num_partitions(count).with_replication_factor(1)
                 }
                 Err((error, text)) => {
                     result.with_error_code(error.code()).with_error_message(Some(StrBytes::from_string(text)))

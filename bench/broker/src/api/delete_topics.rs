@@ -34,19 +34,24 @@ fn delete(broker: &Broker, (count, wanted): (usize, DeleteTopicState), actor: &s
     if count > 1 {
         return refused(ResponseError::InvalidRequest, "the request names this topic more than once");
     }
-    let Some(name) = wanted.name else {
-        return refused(ResponseError::UnknownTopicId, "topics have no IDs on this broker: delete by name");
+    let name = match wanted.name {
+        Some(_) if !wanted.topic_id.is_nil() => {
+            return refused(ResponseError::InvalidRequest, "specify a topic name or a topic ID, not both");
+        }
+        Some(name) => name.to_string(),
+        // The listing may predate a deletion and a new topic of that name.
+        None => match broker.topics.refresh(&broker.node).ok().and_then(|()| broker.topics.name_of(wanted.topic_id)) {
+            Some(name) => name,
+            None => return refused(ResponseError::UnknownTopicId, "no topic has this ID"),
+        },
     };
-    if !wanted.topic_id.is_nil() {
-        return refused(ResponseError::InvalidRequest, "specify a topic name or a topic ID, not both");
-    }
     if internal::is_internal(&name) {
         return refused(ResponseError::PolicyViolation, "internal topics cannot be deleted");
     }
     let unknown = || refused(ResponseError::UnknownTopicOrPartition, "the topic does not exist");
     let Ok(topic) = checked_name(&name) else { return unknown() };
     match broker.node.delete_topic(&topic, actor).map_err(errors::of_node) {
-        Ok(_) => result,
+        Ok(_) => result.with_name(Some(StrBytes::from_string(name).into())),
         Err((ResponseError::UnknownTopicOrPartition, _)) => unknown(),
         Err((error, text)) => refused(error, &text),
     }

@@ -115,10 +115,16 @@ fn of_the_broker(broker: &Broker) -> Vec<DescribeConfigsResourceResult> {
     let Limits { connections_max, fetch_bytes_max, .. } = broker.limits;
     let settings = [
         ("auto.create.topics.enable", broker.manners.makes_topics.to_string(), BOOLEAN),
+        ("broker.id", NODE.to_string(), INT),
+        ("default.replication.factor", "1".to_owned(), INT),
         ("fetch.max.bytes", fetch_bytes_max.to_string(), INT),
         ("log.segment.bytes", broker.manners.segment_bytes.to_string(), INT),
         ("max.connections", connections_max.to_string(), INT),
+        ("min.insync.replicas", "1".to_owned(), INT),
+        ("node.id", NODE.to_string(), INT),
         ("num.partitions", broker.manners.partitions.to_string(), INT),
+        ("offsets.retention.minutes", "10080".to_owned(), INT),
+        ("offsets.topic.replication.factor", "1".to_owned(), INT),
     ];
     let config = |(name, value, kind)| {
         DescribeConfigsResourceResult::default()

@@ -9,9 +9,6 @@ use kafka_protocol::messages::{JoinGroupRequest, JoinGroupResponse};
 use kafka_protocol::protocol::StrBytes;
 use std::time::Duration;
 
-/// The longest that a member may say of itself, for all protocols together, in bytes.
-const METADATA_BYTES_MAX: usize = 64 << 10;
-
 pub(super) async fn answer(
     broker: &Broker,
     request: JoinGroupRequest,
@@ -22,9 +19,6 @@ pub(super) async fn answer(
     let said = said(&request, frame, actor);
     if group.is_empty() {
         return refused(ResponseError::InvalidGroupId, said.id);
-    }
-    if said.protocols.iter().map(|(name, metadata)| name.len() + metadata.len()).sum::<usize>() > METADATA_BYTES_MAX {
-        return refused(ResponseError::InvalidRequest, said.id);
     }
     let (id, protocol_type) = (said.id.clone(), said.protocol_type.clone());
     let joined = match broker.groups.join(&group, said, version >= 4) {

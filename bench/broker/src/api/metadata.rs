@@ -31,10 +31,10 @@ pub(super) async fn answer(
         Some(wanted) => {
             let may_make = broker.manners.makes_topics && (version < 4 || request.allow_auto_topic_creation);
             for topic in each_once(wanted, |topic| (topic.name.clone(), topic.topic_id)) {
-                topics.push(match topic.topic_id.is_nil() {
-                    true => find(broker, topic.name.unwrap_or_default(), may_make, actor).await,
-                    // Topics have no IDs here.
-                    false => MetadataResponseTopic::default()
+                topics.push(match (topic.topic_id.is_nil(), broker.topics.name_of(topic.topic_id)) {
+                    (true, _) => find(broker, topic.name.unwrap_or_default(), may_make, actor).await,
+                    (false, Some(name)) => find(broker, StrBytes::from_string(name).into(), false, actor).await,
+                    (false, None) => MetadataResponseTopic::default()
                         .with_name(topic.name.or((version < 12).then(Default::default)))
                         .with_topic_id(topic.topic_id)
                         .with_error_code(ResponseError::UnknownTopicId.code()),
@@ -95,6 +95,7 @@ fn told(name: &str, topic: &Served) -> MetadataResponseTopic {
     };
     MetadataResponseTopic::default()
         .with_name(Some(StrBytes::from_string(name.to_owned()).into()))
+        .with_topic_id(topic.id())
         .with_is_internal(internal::is_internal(name))
         .with_partitions(topic.partitions.keys().map(of).collect())
 }

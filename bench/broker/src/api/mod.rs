@@ -28,6 +28,7 @@ mod sync_group;
 mod unsupported;
 pub(crate) mod versions;
 
+pub(crate) use fetch::read_again;
 pub(crate) use produce::take as take_produces;
 
 use crate::broker::Broker;
@@ -36,13 +37,15 @@ use crate::limits::SMALL_BYTES;
 use crate::memory::{self, Held};
 use crate::output::Output;
 use bytes::{Bytes, BytesMut};
-use futures_util::FutureExt;
+use futures_util::{FutureExt, TryFutureExt};
 use kafka_protocol::ResponseError;
 use kafka_protocol::messages::ApiKey;
+use std::cell::Cell;
 use std::collections::BTreeSet;
 use std::pin::Pin;
 use std::rc::Rc;
 use std::sync::Arc;
+use std::task::Poll;
 
 /// An answer as a frame, and the memory that it was allowed. Where none is sent it is empty.
 #[derive(Debug, Default)]
@@ -85,11 +88,26 @@ pub(crate) struct Client {
     /// Its name in the audit log.
     actor: Arc<str>,
     fetcher: fetch::Fetcher,
+    /// Whoever sets it polls the pending answer again.
+    has_left: Rc<Cell<bool>>,
 }
 
 impl Client {
-    pub(crate) fn new(actor: Arc<str>) -> Client {
-        Client { actor, ..Client::default() }
+    pub(crate) fn new(actor: Arc<str>, has_left: Rc<Cell<bool>>) -> Client {
+        Client { actor, has_left, ..Client::default() }
+    }
+
+    /// Gives up a wait for others once the client has left. What the request does before it waits still counts.
+    async fn unless_left(
+        &self,
+        answering: impl Future<Output = Result<Answer, Unreadable>>,
+    ) -> Result<Answer, Unreadable> {
+        let mut answering = std::pin::pin!(answering);
+        std::future::poll_fn(|context| match answering.as_mut().poll(context) {
+            Poll::Pending if self.has_left.get() => Poll::Ready(Err(Unreadable)),
+            poll => poll,
+        })
+        .await
     }
 }
 
@@ -106,10 +124,12 @@ pub(crate) fn take(broker: &Arc<Broker>, frame: Frame, client: &Rc<Client>) -> W
     let (bytes, frame) = (body.len(), Frame { body, ..frame });
     let (broker, client) = (broker.clone(), client.clone());
     if is_taken && frame.key == ApiKey::Fetch as i16 {
-        return Waiting {
-            answering: Box::pin(async move { Ok(client.fetcher.answer(&broker, &frame).await?) }),
-            bytes,
-        };
+        let fetch = async move { client.unless_left(client.fetcher.answer(&broker, &frame).err_into()).await };
+        return Waiting { answering: Box::pin(fetch), bytes };
+    }
+    if matches!(frame.api(), Some(ApiKey::JoinGroup | ApiKey::SyncGroup)) {
+        let wait = async move { client.unless_left(answer_held(&broker, &frame, &client)).await };
+        return Waiting { answering: Box::pin(wait), bytes };
     }
     Waiting { answering: Box::pin(async move { answer_held(&broker, &frame, &client).await }), bytes }
 }

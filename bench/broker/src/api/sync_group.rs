@@ -5,8 +5,13 @@ use bytes::Bytes;
 use kafka_protocol::ResponseError;
 use kafka_protocol::messages::{SyncGroupRequest, SyncGroupResponse};
 use kafka_protocol::protocol::StrBytes;
+use std::sync::Arc;
+use std::time::Duration;
 
-pub(super) async fn answer(broker: &Broker, request: SyncGroupRequest, version: i16) -> SyncGroupResponse {
+/// A slow disk delays an assignment no longer than this.
+const SAVE_WAIT: Duration = Duration::from_secs(2);
+
+pub(super) async fn answer(broker: &Arc<Broker>, request: SyncGroupRequest, version: i16) -> SyncGroupResponse {
     let asker = (&*request.member_id, request.group_instance_id.as_deref(), request.generation_id);
     let differs = |sent: &Option<StrBytes>, actual: &str| sent.as_deref().is_some_and(|sent| sent != actual);
     let lacks_protocol = version >= 5 && (request.protocol_type.is_none() || request.protocol_name.is_none());
@@ -28,6 +33,9 @@ pub(super) async fn answer(broker: &Broker, request: SyncGroupRequest, version: 
         Ok(syncs) => syncs.await.unwrap_or(Err(ResponseError::CoordinatorNotAvailable)),
         Err(error) => Err(error),
     };
+    if synced.is_ok() {
+        let _ = tokio::time::timeout(SAVE_WAIT, broker.save_groups()).await;
+    }
     match synced {
         Ok(synced) => SyncGroupResponse::default()
             .with_assignment(synced.assignment)

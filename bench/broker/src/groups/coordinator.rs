@@ -1,25 +1,22 @@
 //! Coordinator: all groups, and the time that passes for them.
 
-use super::group::Group;
+use super::expiry::Expiry;
+use super::group::{Group, Phase};
 use super::member::{Entering, Joined, Synced};
+use super::saved::{self, Saved};
 use crate::errors;
+use crate::limits::{self, GroupLimits};
 use bytes::Bytes;
 use kafka_protocol::ResponseError;
-use std::collections::{BTreeMap, HashMap, HashSet};
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
 use strandline::Log;
 use strandline_sweeper::clock;
 use strandline_sweeper::node::{Committed, Node};
 use tokio::sync::Notify;
 use tokio::sync::oneshot::Receiver;
-
-/// How many groups may have members, or offsets.
-const GROUPS_MAX: usize = 10_000;
-
-/// What members of all groups may say of themselves and be told, in bytes. Whoever would be one too many is refused.
-const MEMBERS_BYTES_MAX: usize = 64 << 20;
 
 /// The longest name of a group, in bytes: it is kept for as long as the group.
 const NAME_BYTES_MAX: usize = 1 << 10;
@@ -30,8 +27,8 @@ const SESSIONS: std::ops::RangeInclusive<Duration> = Duration::from_millis(100).
 /// Time is looked at no more often than this.
 const LOOK_EVERY: Duration = Duration::from_millis(20);
 
-/// Offsets of a group are kept for so long after it had members or committed last, as far as this process saw, whatever the clock says.
-const OFFSETS_KEPT: Duration = Duration::from_secs(7 * 24 * 3_600);
+/// How often unused groups are looked for.
+const EXPIRY_INTERVAL: Duration = Duration::from_secs(600);
 
 /// Who asks: its name in the group, that of its instance, and the generation that it knows.
 pub(crate) type Asker<'a> = (&'a str, Option<&'a str>, i32);
@@ -39,10 +36,15 @@ pub(crate) type Asker<'a> = (&'a str, Option<&'a str>, i32);
 /// The groups of the broker.
 #[derive(Debug, Default)]
 pub(crate) struct Groups {
+    pub limits: GroupLimits,
+    /// What the members of all groups may take. A join or an assignment beyond it is refused.
+    bytes_max: usize,
     all: Mutex<All>,
-
-    usage: Mutex<Usage>,
-
+    expiry: Mutex<Expiry>,
+    /// Locked while groups are being saved.
+    pub saved: Arc<tokio::sync::Mutex<Saved>>,
+    /// Notified when a group needs saving.
+    pub unsaved: Notify,
     changed: Notify,
     named: AtomicU64,
 }
@@ -53,32 +55,9 @@ struct All {
     groups: BTreeMap<String, Group>,
     /// What their members take.
     bytes: usize,
-}
-
-/// When a group that has offsets was used last.
-#[derive(Debug, Default)]
-struct Usage {
-    used: HashMap<String, Instant>,
-    /// Those whose offsets are being taken back: what they commit meanwhile would go too.
-    going: HashSet<String>,
-}
-
-impl Usage {
-    /// Notes those that are used now, of `all` that have offsets, and gives those that nobody has used for long. They are going from then on.
-    fn look(&mut self, all: &[String], now: Instant, is_used: impl Fn(&String) -> bool) -> Vec<String> {
-        self.used = all
-            .iter()
-            .map(|group| {
-                let since = self.used.get(group).copied().filter(|_| !is_used(group)).unwrap_or(now);
-                (group.clone(), since)
-            })
-            .collect();
-        let is_old = |since: &Instant| now.duration_since(*since) >= OFFSETS_KEPT;
-        let old: Vec<String> =
-            self.used.iter().filter(|(_, since)| is_old(since)).map(|(group, _)| group.clone()).collect();
-        self.going.extend(old.iter().cloned());
-        old
-    }
+    unsaved: BTreeSet<String>,
+    /// The saved states of groups that no longer exist should be deleted.
+    needs_cleanup: bool,
 }
 
 fn locked<T>(of: &Mutex<T>) -> MutexGuard<'_, T> {
@@ -86,6 +65,65 @@ fn locked<T>(of: &Mutex<T>) -> MutexGuard<'_, T> {
 }
 
 impl Groups {
+    pub(crate) fn new(bytes_max: usize) -> Groups {
+        Groups { bytes_max, ..Groups::default() }
+    }
+
+    /// Loads the saved groups, and when each group was last used. Blocks.
+    pub(crate) fn restore(&self, node: &Node) {
+        let mut loaded = self.saved.try_lock().expect("not shared yet").load(node).unwrap_or_else(|error| {
+            tracing::warn!(%error, "cannot load the consumer groups; their members will join again");
+            BTreeMap::new()
+        });
+        let now = clock::SharedClock::of(node.store()).look(clock::read_of(node.store()));
+        for name in node.groups().into_iter().filter(|_| now.held.is_none()) {
+            let commits = node.committed_by(&name).into_iter().map(|(_, committed)| committed.committed_at_ms());
+            let saved = loaded.get(&name).map(|saved| if saved.group.is_some() { now.ms } else { saved.at_ms });
+            let ago = now.ms.saturating_sub(commits.chain(saved).max().unwrap_or(now.ms));
+            locked(&self.expiry).note_use(&name, Instant::now(), Duration::from_millis(ago));
+        }
+        let all = &mut *locked(&self.all);
+        all.groups.extend(loaded.iter_mut().filter_map(|(name, saved)| Some((name.clone(), saved.group.take()?))));
+        all.bytes = all.groups.values().map(Group::bytes).sum();
+    }
+
+    pub(crate) fn has_unsaved(&self) -> bool {
+        let all = locked(&self.all);
+        all.needs_cleanup || !all.unsaved.is_empty()
+    }
+
+    /// Blocks.
+    pub(crate) fn save(&self, node: &Node, saved: &mut Saved) {
+        let mut changes = Vec::new();
+        if std::mem::take(&mut locked(&self.all).needs_cleanup) && node.has_offsets() {
+            changes.extend(saved.names().filter(|name| !self.is_known(node, name)).map(|name| (name.clone(), None)));
+        }
+        let at_ms = node.store().now().wall_ms;
+        let mut all = locked(&self.all);
+        for name in std::mem::take(&mut all.unsaved) {
+            // One that rebalances again is saved when that ends.
+            let group = all.groups.get(&name).filter(|group| !group.members.is_empty());
+            if group.is_none_or(|group| group.phase == Phase::Stable) {
+                changes.retain(|(other, _)| *other != name);
+                changes.push((name, Some(saved::encode(group, at_ms))));
+            }
+        }
+        drop(all);
+        if !changes.is_empty()
+            && let Err(error) = saved.save(node, &changes)
+        {
+            tracing::warn!(%error, "cannot save the consumer groups; a restart may rebalance them");
+            locked(&self.all).unsaved.extend(changes.into_iter().filter_map(|(name, state)| state.and(Some(name))));
+        }
+    }
+
+    fn note_change(&self, name: &str, group: &mut Group, unsaved: &mut BTreeSet<String>) {
+        if std::mem::take(&mut group.needs_saving) {
+            unsaved.insert(name.to_owned());
+            self.unsaved.notify_one();
+        }
+    }
+
     /// Does something with a group that is there, or may come into being, and that takes so many bytes more.
     fn with<T>(
         &self,
@@ -97,22 +135,26 @@ impl Groups {
             return Err(ResponseError::InvalidGroupId);
         }
         let mut all = locked(&self.all);
-        let All { groups, bytes } = &mut *all;
-        if groups.len() >= GROUPS_MAX {
+        let All { groups, bytes, unsaved, .. } = &mut *all;
+        if groups.len() >= self.limits.groups_max {
             groups.retain(|_, group| !group.is_forgotten());
         }
-        if !groups.contains_key(name) && groups.len() >= GROUPS_MAX {
+        if !groups.contains_key(name) && groups.len() >= self.limits.groups_max {
+            limits::report("--groups", format_args!("{} groups have members", groups.len()));
             return Err(ResponseError::PolicyViolation);
         }
-        if bytes.saturating_add(more) > MEMBERS_BYTES_MAX {
+        if more > 0 && bytes.saturating_add(more) > self.bytes_max {
+            limits::report("--memory", format_args!("group members may take {} bytes", self.bytes_max));
             return Err(ResponseError::GroupMaxSizeReached);
         }
         let group = groups.entry(name.to_owned()).or_default();
         let (now, before) = (Instant::now(), group.bytes());
+        group.members_max = self.limits.members_max;
         group.go_on(now);
         let done = work(group, now);
+        self.note_change(name, group, unsaved);
         *bytes = *bytes - before + group.bytes();
-        // One that had members stays listed as empty, until it is deleted or the hourly expiry.
+        // One that had members stays listed as empty, until it is deleted or the next expiry.
         if group.is_forgotten() && group.protocol_type.is_empty() {
             groups.remove(name);
         }
@@ -187,11 +229,11 @@ impl Groups {
     ) -> Result<(), ResponseError> {
         self.with(name, 0, |group, now| group.may_commit(asker, now))??;
         {
-            let mut usage = locked(&self.usage);
-            if usage.going.contains(name) {
+            let mut expiry = locked(&self.expiry);
+            if expiry.expiring.contains(name) {
                 return Err(ResponseError::CoordinatorLoadInProgress);
             }
-            usage.used.insert(name.to_owned(), Instant::now());
+            expiry.note_use(name, Instant::now(), Duration::ZERO);
         }
         node.commit(name, changes).await.map_err(errors::of_commit)
     }
@@ -209,17 +251,20 @@ impl Groups {
         loop {
             let now = Instant::now();
             let due = {
-                let All { groups, bytes } = &mut *locked(&self.all);
-                groups.values_mut().for_each(|group| group.go_on(now));
+                let All { groups, bytes, unsaved, .. } = &mut *locked(&self.all);
+                for (name, group) in groups.iter_mut() {
+                    group.go_on(now);
+                    self.note_change(name, group, unsaved);
+                }
                 groups.retain(|_, group| !group.is_forgotten() || !group.protocol_type.is_empty());
                 *bytes = groups.values().map(Group::bytes).sum();
                 groups.values().filter_map(Group::due).min()
             };
-            if now.duration_since(swept) > Duration::from_secs(3_600) {
+            if now.duration_since(swept) >= EXPIRY_INTERVAL {
                 swept = now;
                 self.expire(node, now).await;
             }
-            let next = due.map_or(Duration::from_secs(3_600), |due| due.saturating_duration_since(now));
+            let next = due.map_or(EXPIRY_INTERVAL, |due| due.saturating_duration_since(now).min(EXPIRY_INTERVAL));
             tokio::select! {
                 () = tokio::time::sleep(next.max(LOOK_EVERY)) => {}
                 // Members that say that they are there change little: all groups are looked at for many of them together.
@@ -230,15 +275,19 @@ impl Groups {
 
     /// Takes back the offsets of groups that nobody has used for long.
     async fn expire(&self, node: &Node, now: Instant) {
+        // One that has lost its members since the last time was in use.
+        let used = BTreeSet::from_iter(locked(&self.all).groups.keys().cloned());
         locked(&self.all).groups.retain(|_, group| !group.is_forgotten());
         let all = node.groups();
-        let old = locked(&self.usage).look(&all, now, |group| self.has_members(group));
+        let old = locked(&self.expiry).take_due(&all, now, |group| used.contains(group) || self.has_members(group));
         for group in old {
             if let Err(error) = self.delete(node, &group).await {
                 tracing::warn!(group, ?error, "cannot delete expired offsets");
             }
-            locked(&self.usage).going.remove(&group);
+            locked(&self.expiry).expiring.remove(&group);
         }
+        locked(&self.all).needs_cleanup = true;
+        self.unsaved.notify_one();
     }
 }
 
@@ -250,21 +299,6 @@ fn non_empty(name: &str) -> Result<&str, ResponseError> {
 #[cfg(test)]
 mod tests {
     use super::*;
-
-    /// They went seven days after the last commit, also those of a group that read all the time and found nothing new, and all when the clock jumped.
-    #[test]
-    fn offsets_go_when_nobody_has_used_their_group_for_long() {
-        let (mut usage, start) = (Usage::default(), Instant::now());
-        let all = ["reads", "rests"].map(str::to_owned);
-        let reads = |group: &String| group == "reads";
-        assert!(usage.look(&all, start, reads).is_empty(), "nobody knows for how long it has rested");
-        assert!(usage.look(&all, start + OFFSETS_KEPT / 2, reads).is_empty());
-        assert_eq!(usage.look(&all, start + OFFSETS_KEPT, reads), ["rests"]);
-        assert!(usage.going.contains("rests"), "what it commits now is refused until that is done");
-        let stops = start + OFFSETS_KEPT * 2;
-        assert!(!usage.look(&all, stops - Duration::from_secs(1), |_| false).contains(&all[0]));
-        assert!(usage.look(&all, stops, |_| false).contains(&all[0]));
-    }
 
     /// Only what members say of their work was counted, and the names of groups were as long as a request.
     #[test]
@@ -281,12 +315,12 @@ mod tests {
             Entering { protocols: vec![(long.clone(), Bytes::new())], ..plain.clone() },
         ];
         for said in shapes {
-            let groups = Groups::default();
+            let groups = Groups::new(64 << 20);
             let joins = |number: usize| groups.join(&format!("g{number}"), said.clone(), false).err();
             let refused = (0..=64).find_map(joins).map(|(error, _)| error);
             assert_eq!(refused, Some(ResponseError::GroupMaxSizeReached), "{} bytes a member", said.bytes());
         }
-        let refused = Groups::default().join(&long, plain, false).err();
+        let refused = Groups::new(64 << 20).join(&long, plain, false).err();
         assert_eq!(refused.map(|(error, _)| error), Some(ResponseError::InvalidGroupId));
     }
 }

@@ -16,9 +16,6 @@ use tokio::sync::oneshot::{self, Receiver};
 /// How long the first member of a group waits for others, so that work is not shared anew for each that is started together with it.
 const FIRST_WAIT: Duration = Duration::from_millis(300);
 
-/// How many may be in a group.
-const MEMBERS_MAX: usize = 1_000;
-
 /// Where a group is on its way.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Phase {
@@ -52,10 +49,13 @@ pub(crate) struct Group {
     pub(crate) generation: i32,
     pub(crate) protocol_type: String,
     pub(crate) protocol: String,
-    leader: String,
+    pub(super) leader: String,
     pub(crate) members: BTreeMap<String, Member>,
     /// Names that were given to who is to come back with them, and until when.
     promised: BTreeMap<String, Instant>,
+    pub(super) members_max: usize,
+    /// It has become stable or empty, or a static member was replaced, since this was last reset.
+    pub(super) needs_saving: bool,
 }
 
 impl Default for Group {
@@ -68,6 +68,8 @@ impl Default for Group {
             leader: String::new(),
             members: BTreeMap::new(),
             promised: BTreeMap::new(),
+            members_max: usize::MAX,
+            needs_saving: false,
         }
     }
 }
@@ -97,7 +99,8 @@ impl Group {
                 }
                 said.id = name;
             }
-            (true, None) if self.members.len() + self.promised.len() >= MEMBERS_MAX => {
+            (true, None) if self.members.len() + self.promised.len() >= self.members_max => {
+                crate::limits::report("--group-members", format_args!("its group has {} members", self.members_max));
                 return Err(refused(ResponseError::GroupMaxSizeReached));
             }
             (true, None) if asks_back && said.instance.is_none() => {
@@ -114,6 +117,12 @@ impl Group {
         Ok(self.take(said, now))
     }
 
+    /// Adds a member of a saved, stable group. Its session starts now.
+    pub(super) fn restore_member(&mut self, said: Entering, assignment: Bytes, now: Instant) {
+        self.phase = Phase::Stable;
+        self.members.insert(said.id.clone(), Member { assignment, ..Member::new(said, now) });
+    }
+
     /// Whether a member that was started again shares the work as it did, of the same topics.
     fn wants_the_same(&self, before: &str, said: &Entering) -> bool {
         fn topics(of: &Entering) -> Vec<(&String, Vec<&[u8]>)> {
@@ -127,6 +136,7 @@ impl Group {
     fn succeed(&mut self, before: &str, said: Entering, now: Instant) -> Joined {
         let (id, skips_assignment) = (said.id.clone(), said.can_skip_assignment && self.leader == before);
         let old = self.members.remove(before);
+        self.needs_saving = true;
         let assignment = old.map(|old| old.assignment).unwrap_or_default();
         self.members.insert(id.clone(), Member { assignment, ..Member::new(said, now) });
         // An older client is given its former ID as the leader, so that it does not assign again.
@@ -208,7 +218,7 @@ impl Group {
         self.members.retain(|_, member| member.has_joined() || (any_joined && member.said.instance.is_some()));
         self.generation = self.generation.wrapping_add(1).max(1);
         if self.members.is_empty() {
-            self.phase = Phase::Empty;
+            (self.phase, self.needs_saving) = (Phase::Empty, true);
             // Nothing counts it against the memory limit any more.
             self.protocol_type = self.protocol_type.chars().take(64).collect();
             (self.protocol, self.leader) = (String::new(), String::new());
@@ -309,7 +319,7 @@ impl Group {
                     member.assignment = assignment;
                 }
             }
-            self.phase = Phase::Stable;
+            (self.phase, self.needs_saving) = (Phase::Stable, true);
             for member in self.members.values_mut() {
                 let assignment = member.assignment.clone();
                 member.answer_sync(Ok(Synced { assignment, protocol: protocol.clone() }));

@@ -3,8 +3,10 @@
 //! `group` is one group as a machine of states, without a clock or a runtime of its own; `coordinator` keeps all of them and has time pass. The node has their offsets.
 
 mod coordinator;
+mod expiry;
 mod group;
 mod member;
+mod saved;
 
 pub(crate) use coordinator::Groups;
 pub(crate) use group::{Group, Phase};

@@ -3,16 +3,18 @@
 
 use super::greeting::greet;
 use super::line::Line;
+use super::sending;
 use super::socket::End;
 use crate::api::{self, Answer, Unreadable, Waiting};
 use crate::broker::Broker;
 use crate::frame::Frame;
-use crate::limits::{Limits, SMALL_BYTES};
+use crate::limits::{self, Limits, SMALL_BYTES};
 use crate::memory::Held;
 use crate::old_data;
 use crate::output::Output;
 use bytes::BytesMut;
 use kafka_protocol::messages::ApiKey;
+use std::cell::Cell;
 use std::net::SocketAddr;
 use std::rc::Rc;
 use std::sync::Arc;
@@ -28,7 +30,7 @@ const BUFFER_BYTES: usize = 4 << 10;
 const OVERSIZED_BYTES: usize = 16 << 20;
 
 /// A request that waits for its answer, and its part of what the connection may hold.
-type Queued = (Waiting, OwnedSemaphorePermit);
+type Queued = (Waiting, OwnedSemaphorePermit, Held);
 
 /// How long answers that are under way are waited for when the broker stops.
 const END_WAIT: Duration = Duration::from_secs(5);
@@ -36,18 +38,28 @@ const END_WAIT: Duration = Duration::from_secs(5);
 /// Serves a client until it leaves, breaks the rules, or the broker stops.
 pub(super) async fn serve(broker: Arc<Broker>, line: &Line, peer: SocketAddr, mut stop: watch::Receiver<bool>) {
     let (queue, queued) = mpsc::channel(broker.limits.requests_max);
-    let mut writing = std::pin::pin!(write(line, queued, &broker));
+    let has_left = Rc::<Cell<bool>>::default();
+    let mut writing = std::pin::pin!(write(line, queued, &broker, &has_left));
     let end = tokio::select! {
         // Reading first lets a request that it queues be served in the same poll.
         biased;
-        end = read(&broker, (line, peer), queue, &mut stop) => end,
-        end = &mut writing => end.err(),
+        end = read(&broker, (line, peer), queue, &mut stop, &has_left) => end,
+        end = &mut writing => return note_end(peer, end.err()),
     };
     let end = match end {
         // Nobody hands anything over any more: it ends with the last answer.
         Some(End::Stopped) => tokio::time::timeout(END_WAIT, writing).await.map_or(Some(End::Stalled), Result::err),
-        end => end,
+        // The requests that have arrived still count.
+        end => {
+            has_left.set(true);
+            let _ = tokio::time::timeout(broker.limits.stall_max, writing).await;
+            end
+        }
     };
+    note_end(peer, end);
+}
+
+fn note_end(peer: SocketAddr, end: Option<End>) {
     if let Some(end) = end.filter(|end| !matches!(end, End::Left)) {
         tracing::debug!(%peer, %end, "connection closed");
     }
@@ -59,6 +71,7 @@ async fn read(
     (line, peer): (&Line, SocketAddr),
     queue: mpsc::Sender<Queued>,
     stop: &mut watch::Receiver<bool>,
+    has_left: &Rc<Cell<bool>>,
 ) -> Option<End> {
     let mut buffer = BytesMut::new();
     let greeted = tokio::select! {
@@ -66,7 +79,7 @@ async fn read(
         _ = stop.wait_for(|stops| *stops) => return Some(End::Stopped),
     };
     let client = match greeted {
-        Ok(actor) => Rc::new(api::Client::new(actor)),
+        Ok(actor) => Rc::new(api::Client::new(actor, has_left.clone())),
         Err(end) => return Some(end),
     };
     let most = broker.limits.waiting_bytes_max;
@@ -81,6 +94,7 @@ async fn read(
             Ok(frame) => frame,
             Err(end) => return Some(end),
         };
+        let keeps_memory = waits_with_memory(frame.key, frame.body.len(), &broker.limits);
         // What is stored is copied out of the frame, which is gone when this has returned.
         let taken = if api::is_produce(&frame) {
             let buffered = std::iter::from_fn(|| buffered_produce(&mut buffer, &broker.limits)).take(queue.capacity());
@@ -95,12 +109,17 @@ async fn read(
             // The rest of the buffer would keep all of its memory.
             buffer = BytesMut::from(&buffer[..]);
         }
-        drop(held);
+        let mut held = held.filter(|_| keeps_memory);
         for waiting in taken {
             let part = room.clone().acquire_many_owned(waiting.bytes.min(most) as u32).await.ok()?;
-            queue.send((waiting, part)).await.ok()?;
+            queue.send((waiting, part, held.take())).await.ok()?;
         }
     }
+}
+
+/// Whether a request is too large for its connection's own allowance while it waits for its answer.
+fn waits_with_memory(key: i16, bytes: usize, limits: &Limits) -> bool {
+    key != ApiKey::Produce as i16 && bytes > limits.waiting_bytes_max
 }
 
 /// What a client may take by a request.
@@ -118,7 +137,7 @@ impl Allowed {
         let is_held = frame.get(4..6).is_some_and(|key| key != (ApiKey::Produce as i16).to_be_bytes());
         match self {
             Allowed::Stranger(_) => BUFFER_BYTES,
-            Allowed::All if is_held => limits.frame_bytes_max.min(limits.waiting_bytes_max),
+            Allowed::All if is_held => limits.request_bytes_max(),
             Allowed::All => limits.frame_bytes_max,
         }
     }
@@ -145,6 +164,10 @@ pub(super) async fn read_frame(
     loop {
         let length = buffer.first_chunk::<4>().map(|length| u32::from_be_bytes(*length) as usize);
         if let Some(length) = length.filter(|length| *length > allowed.longest(buffer, limits)) {
+            if allowed == Allowed::All {
+                let setting = if length > limits.frame_bytes_max { "batch_bytes_max" } else { "--memory" };
+                limits::report(setting, End::TooLong(length));
+            }
             return Err(End::TooLong(length));
         }
         let whole = length.map_or(4, |length| length + 4);
@@ -152,7 +175,13 @@ pub(super) async fn read_frame(
         if held.is_none() && length.is_some() && buffer.len() >= whole.min(SMALL_BYTES) {
             let asked = Instant::now();
             let is_oversized = whole > OVERSIZED_BYTES.max(2 * broker.store().config().batch_bytes_max as usize);
-            held = if is_oversized { &broker.oversized_memory } else { &broker.memory }.take(whole).await;
+            let key = buffer.get(4..6).map_or(0, |key| i16::from_be_bytes([key[0], key[1]]));
+            let memory = match is_oversized {
+                _ if waits_with_memory(key, whole, limits) => &broker.waiting_memory,
+                true => &broker.oversized_memory,
+                false => &broker.memory,
+            };
+            held = memory.take(whole).await;
             deadline += asked.elapsed();
         }
         if length.is_some() && buffer.len() >= whole {
@@ -186,14 +215,40 @@ fn buffered_produce(buffer: &mut BytesMut, limits: &Limits) -> Option<Result<Fra
     is_ready.then(|| Frame::read(buffer.split_to(length + 4).split_off(4).freeze()).map_err(|_| End::Unreadable))
 }
 
-fn poll((waiting, _): &mut Queued, context: &mut Context<'_>) -> Poll<Result<Answer, Unreadable>> {
+fn poll((waiting, ..): &mut Queued, context: &mut Context<'_>) -> Poll<Result<Answer, Unreadable>> {
     waiting.answering.as_mut().poll(context)
 }
 
-/// Writes answers in the order of their requests; small ones that are ready go together.
-async fn write(line: &Line, mut queue: mpsc::Receiver<Queued>, broker: &Broker) -> Result<(), End> {
+/// Answers requests in their order. Once the client has left, they are still carried out.
+async fn write(
+    line: &Line,
+    mut queue: mpsc::Receiver<Queued>,
+    broker: &Broker,
+    has_left: &Cell<bool>,
+) -> Result<(), End> {
+    let mut waiting = None;
+    match respond(line, (&mut queue, &mut waiting), broker).await {
+        Err(End::Left | End::Io(_)) => has_left.set(true),
+        Err(End::Unreadable) if has_left.get() => {}
+        result => return result,
+    }
+    while let Some(next) = match waiting.take() {
+        None => queue.recv().await,
+        next => next,
+    } {
+        let _unsent = next.0.answering.await;
+    }
+    Ok(())
+}
+
+/// Writes answers until one fails; small ones that are ready go together. `waiting` is the next, if it was not ready.
+async fn respond(
+    line: &Line,
+    (queue, waiting): (&mut mpsc::Receiver<Queued>, &mut Option<Queued>),
+    broker: &Broker,
+) -> Result<(), End> {
     let patience = broker.limits.stall_max;
-    let (mut out, mut held, mut waiting) = (Output::default(), None, None);
+    let (mut out, mut held) = (Output::default(), None);
     loop {
         let next = match waiting.take() {
             Some(next) => Some(next),
@@ -209,7 +264,7 @@ async fn write(line: &Line, mut queue: mpsc::Receiver<Queued>, broker: &Broker) 
                 Poll::Ready(answer) => Some(answer),
                 Poll::Pending if out.is_empty() => Some(next.0.answering.await),
                 Poll::Pending => {
-                    waiting = Some(next);
+                    *waiting = Some(next);
                     None
                 }
             },
@@ -227,8 +282,7 @@ async fn write(line: &Line, mut queue: mpsc::Receiver<Queued>, broker: &Broker) 
             }
         }
         if !out.is_empty() && (is_last || out.len() >= SMALL_BYTES) {
-            line.send(std::mem::take(&mut out), Instant::now() + patience).await?;
-            held = None;
+            sending::send(line, broker, std::mem::take(&mut out), held.take()).await?;
         }
     }
 }

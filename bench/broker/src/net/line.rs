@@ -5,7 +5,7 @@ use crate::output::Output;
 use bytes::{BufMut, BytesMut};
 use rustls::{ServerConfig, ServerConnection};
 use std::cell::RefCell;
-use std::io::{BufRead, ErrorKind, Write};
+use std::io::{BufRead, ErrorKind, IoSlice, Write};
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::net::TcpStream;
@@ -83,6 +83,43 @@ impl Line {
         Ok(())
     }
 
+    /// Writes until `until` at most, and returns how much it has taken. TLS may hold some back until [`Line::drain`].
+    pub(crate) async fn write_until(&self, mut slices: &mut [IoSlice<'_>], until: Instant) -> Result<usize, End> {
+        let Some(tls) = &self.tls else { return socket::write_until(&self.stream, slices, until).await };
+        let mut sent = 0;
+        IoSlice::advance_slices(&mut slices, 0);
+        while !slices.is_empty() {
+            let taken = tls.borrow_mut().writer().write_vectored(slices)?;
+            IoSlice::advance_slices(&mut slices, taken);
+            sent += taken;
+            while tls.borrow().wants_write() {
+                let Ok(writable) = tokio::time::timeout_at(until, self.stream.writable()).await else {
+                    return Ok(sent);
+                };
+                writable?;
+                match tls.borrow_mut().write_tls(&mut NonBlocking(&self.stream)) {
+                    Err(error) if error.kind() != ErrorKind::WouldBlock => return Err(error.into()),
+                    _ => {}
+                }
+            }
+        }
+        Ok(sent)
+    }
+
+    /// Sends what [`Line::write_until`] has held back.
+    pub(crate) async fn drain(&self, deadline: Instant) -> Result<(), End> {
+        match &self.tls {
+            Some(tls) => self.flush(tls, deadline).await,
+            None => Ok(()),
+        }
+    }
+
+    /// Waits until the socket can take more.
+    pub(crate) async fn wait_for_space(&self, deadline: Instant) -> Result<(), End> {
+        self.drain(deadline).await?;
+        Ok(tokio::time::timeout_at(deadline, self.stream.writable()).await.map_err(|_| End::Stalled)??)
+    }
+
     /// Sends what TLS has to say.
     async fn flush(&self, tls: &RefCell<ServerConnection>, deadline: Instant) -> Result<(), End> {
         let mut sealed = BytesMut::new().writer();
@@ -111,6 +148,22 @@ impl Line {
             // Who does not listen any more misses nothing.
             let _ = self.flush(tls, deadline).await;
         }
+    }
+}
+
+struct NonBlocking<'a>(&'a TcpStream);
+
+impl Write for NonBlocking<'_> {
+    fn write(&mut self, bytes: &[u8]) -> std::io::Result<usize> {
+        self.0.try_write(bytes)
+    }
+
+    fn write_vectored(&mut self, slices: &[IoSlice<'_>]) -> std::io::Result<usize> {
+        self.0.try_write_vectored(slices)
+    }
+
+    fn flush(&mut self) -> std::io::Result<()> {
+        Ok(())
     }
 }
 

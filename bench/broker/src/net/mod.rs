@@ -3,6 +3,7 @@
 mod connection;
 mod greeting;
 pub(crate) mod line;
+mod sending;
 mod server;
 pub(crate) mod socket;
 pub mod tls;

@@ -64,8 +64,9 @@ pub async fn serve(broker: Arc<Broker>, door: Door, stop: impl Future<Output = (
         senders.push(sender);
     }
     let keeper = broker.clone();
-    let background =
-        spawn_local(async move { tokio::join!(keeper.groups.keep_time(&keeper.node), save_periodically(&keeper)) });
+    let background = spawn_local(async move {
+        tokio::join!(keeper.groups.keep_time(&keeper.node), save_periodically(&keeper), save_groups(&keeper))
+    });
     // A task of its own, since the local set polls its main future at every wake-up.
     let accepting = spawn_local(accept(listener, broker.limits.connections_max, senders));
     stop.await;
@@ -74,7 +75,15 @@ pub async fn serve(broker: Arc<Broker>, door: Door, stop: impl Future<Output = (
     let _ = stopping.send(true);
     futures_util::future::OptionFuture::from(local).await;
     broker.aside(|_| threads.into_iter().for_each(|thread| drop(thread.join()))).await;
+    broker.save_groups().await;
     broker.aside_alone(save).await;
+}
+
+async fn save_groups(broker: &Arc<Broker>) {
+    loop {
+        broker.groups.unsaved.notified().await;
+        broker.save_groups().await;
+    }
 }
 
 fn save(broker: &Broker) {

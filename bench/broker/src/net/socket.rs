@@ -9,7 +9,7 @@ use tokio::net::{TcpListener, TcpStream};
 use tokio::time::{Instant, timeout_at};
 
 /// A slower client gets a copy, so that it holds none of the store's buffers.
-const SHARED_WAIT: Duration = Duration::from_millis(100);
+pub(crate) const SHARED_WAIT: Duration = Duration::from_millis(100);
 
 /// Why a connection ends.
 #[derive(Debug, thiserror::Error)]
@@ -22,6 +22,8 @@ pub(crate) enum End {
     Stalled,
     #[error("a request of {0} bytes exceeds the size limit")]
     TooLong(usize),
+    #[error("the records of an unsent response were deleted or rewritten")]
+    Outdated,
     #[error("malformed request")]
     Unreadable,
     #[error("the client sent a request before authenticating")]
@@ -83,7 +85,11 @@ pub(crate) async fn send(stream: &TcpStream, output: impl Into<Output>, deadline
 }
 
 /// Returns how much was written.
-async fn write_until(stream: &TcpStream, mut slices: &mut [IoSlice<'_>], deadline: Instant) -> Result<usize, End> {
+pub(crate) async fn write_until(
+    stream: &TcpStream,
+    mut slices: &mut [IoSlice<'_>],
+    deadline: Instant,
+) -> Result<usize, End> {
     let mut sent = 0;
     IoSlice::advance_slices(&mut slices, 0);
     while !slices.is_empty() {

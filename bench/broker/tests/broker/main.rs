@@ -10,6 +10,7 @@ mod error_details;
 mod frames;
 mod fuzzing;
 mod groups;
+mod isolation;
 mod kcat;
 mod lifecycle;
 mod no_room;

@@ -367,12 +367,13 @@ fn every_version_that_is_taken_is_answered() {
     let mut answered = 0;
     for topic in ["t", "none"] {
         let error = if topic == "t" { 0 } else { ResponseError::UnknownTopicOrPartition.code() };
-        for version in versions(ApiKey::Produce) {
+        // `isolation.rs` has the versions that need a topic ID.
+        for version in versions(ApiKey::Produce).filter(|version| *version < 13) {
             let answer = client.ask(version, &produce_request(topic, -1, batch(&["v"]))).expect("an answer");
             assert_eq!(answer.responses[0].partition_responses[0].error_code, error, "Produce {version}");
             answered += 1;
         }
-        for version in versions(ApiKey::Fetch) {
+        for version in versions(ApiKey::Fetch).filter(|version| *version < 13) {
             let request = fetch_request(topic, 0, 0, 0).with_session_epoch(if version < 7 { 0 } else { -1 });
             let answer = client.ask(version, &request).expect("an answer");
             assert_eq!(answer.responses[0].partitions[0].error_code, error, "Fetch {version}");
@@ -461,10 +462,10 @@ fn a_connection_is_not_read_on_while_too_much_of_it_waits() {
     let stored = waiting.receive::<ProduceRequest>(9).expect("an answer");
     assert_eq!(stored.responses[0].partition_responses[0].base_offset, 0);
 
-    // One that is too much alone ends its connection; a Produce may be as long.
+    // One of more than 16 MiB ends its connection; a Produce may be as long.
     let is_closed = |key: u8, wait: Duration| {
         let mut client = broker.client();
-        client.stream.write_all(&[0, 5, 0, 0, 0, key, 0, 9]).expect("sent");
+        client.stream.write_all(&[1, 5, 0, 0, 0, key, 0, 9]).expect("sent");
         client.stream.set_read_timeout(Some(wait)).expect("a limit");
         matches!(client.stream.read(&mut [0; 10]), Ok(0))
     };

@@ -1,12 +1,12 @@
 //! Writes a Fetch response around the store's own buffers.
 
 use super::read::Part;
-use super::session::{Entry, Session};
+use super::session::{Entry, Session, TopicKey};
 use crate::frame::Frame;
-use crate::output::Output;
+use crate::output::{Output, Run};
 use crate::record::{batch, own};
-use bytes::BufMut;
-use strandline::{Offset, StoredBatch};
+use bytes::{BufMut, BytesMut};
+use strandline::{Offset, ReadError, StoredBatch};
 
 /// A smaller payload is cheaper to copy than to send from its own buffer.
 const SHARED_BYTES_MIN: usize = 2 << 10;
@@ -14,14 +14,17 @@ const SHARED_BYTES_MIN: usize = 2 << 10;
 const PATCHED_BYTES: usize = 16;
 /// The first version with varint lengths and tagged fields.
 const FLEXIBLE: i16 = 12;
+/// A run ends with the batch that makes it this long. Fewer bytes than the first are not worth reading again.
+const RUN_BYTES: std::ops::Range<usize> = 256..256 << 10;
 
 struct Encoder {
     out: Output,
+    marks_runs: bool,
     version: i16,
 }
 
-pub(super) fn response(frame: &Frame, session: &Session, parts: &[Part]) -> Output {
-    let mut encoder = Encoder { out: Output::default(), version: frame.version };
+pub(super) fn response(frame: &Frame, session: &Session, parts: &[Part], marks_runs: bool) -> Output {
+    let mut encoder = Encoder { out: Output::default(), marks_runs, version: frame.version };
     let lengths = parts.iter().flat_map(|part| &part.batches).map(|batch| batch.payload().len());
     let copied: usize = lengths.map(|bytes| if bytes < SHARED_BYTES_MIN { bytes } else { PATCHED_BYTES }).sum();
     encoder.out.buffer.reserve(512 + 48 * parts.len() + copied);
@@ -37,9 +40,13 @@ pub(super) fn response(frame: &Frame, session: &Session, parts: &[Part]) -> Outp
     let topics = || parts.chunk_by(|one, next| topic(one) == topic(next));
     encoder.length(topics().count(), 4);
     for parts in topics() {
-        let name = topic(&parts[0]).as_bytes();
-        encoder.length(name.len(), 2);
-        encoder.out.buffer.put_slice(name);
+        match topic(&parts[0]) {
+            TopicKey::Id(id) => encoder.out.buffer.put_slice(id.as_bytes()),
+            TopicKey::Name(name) => {
+                encoder.length(name.len(), 2);
+                encoder.out.buffer.put_slice(name.as_bytes());
+            }
+        }
         encoder.length(parts.len(), 4);
         parts.iter().for_each(|part| encoder.partition(&session.entries[part.key], part));
         encoder.tags();
@@ -71,7 +78,7 @@ impl Encoder {
     }
 
     fn partition(&mut self, entry: &Entry, part: &Part) {
-        let (start, end) = entry.log.as_ref().map_or((-1, -1), |log| (log.earliest().0 as i64, log.latest().0 as i64));
+        let (start, end) = entry.bounds;
         self.out.buffer.put_i32(entry.partition);
         self.out.buffer.put_i16(part.error.map_or(0, |error| error.code()));
         self.out.buffer.put_i64(end); // High watermark.
@@ -88,17 +95,18 @@ impl Encoder {
             self.length(filler.len(), 4);
             self.out.buffer.put_slice(&filler);
         } else {
-            self.records(&part.batches);
+            self.records(entry, &part.batches);
         }
         self.tags();
     }
 
-    fn records(&mut self, batches: &[StoredBatch]) {
+    fn records(&mut self, entry: &Entry, batches: &[StoredBatch]) {
         let native = Vec::from_iter(batches.iter().filter(|batch| !batch.is_foreign()).map(translated));
         let foreign = batches.iter().filter(|batch| batch.is_foreign()).map(|batch| batch.payload().len());
         self.length(foreign.chain(native.iter().map(Vec::len)).sum(), 4);
         let mut native = native.into_iter();
-        for stored in batches {
+        let mut run = (entry.offset, self.out.len());
+        for (index, stored) in batches.iter().enumerate() {
             let start = self.out.buffer.len();
             let payload = stored.payload();
             if !stored.is_foreign() {
@@ -112,8 +120,38 @@ impl Encoder {
                 self.out.buffer.put_slice(payload);
             }
             batch::place(&mut self.out.buffer[start..], stored.first().0);
+            let span = run.1..self.out.len();
+            if span.len() >= if index + 1 == batches.len() { RUN_BYTES.start } else { RUN_BYTES.end }
+                && self.marks_runs
+                && let Ok(log) = &entry.log
+            {
+                let from = std::mem::replace(&mut run, (stored.end(), span.end)).0;
+                self.out.runs.push(Run { log: log.clone(), from, span });
+            }
         }
     }
+}
+
+/// Encodes a run again. The bytes differ if its records were compacted or truncated since.
+pub(crate) async fn read_again(run: &Run) -> Result<BytesMut, ReadError> {
+    let (mut out, mut next) = (BytesMut::with_capacity(run.span.len()), run.from);
+    while out.len() < run.span.len() {
+        let read = run.log.read(next, run.span.len() - out.len()).await?;
+        for stored in &read.batches {
+            let start = out.len();
+            match stored.is_foreign() {
+                _ if start >= run.span.len() => break,
+                true => out.put_slice(stored.payload()),
+                false => out.put_slice(&translated(stored)),
+            }
+            batch::place(&mut out[start..], stored.first().0);
+        }
+        if read.next <= next {
+            break;
+        }
+        next = read.next;
+    }
+    Ok(out)
 }
 
 /// Moves a client over compacted offsets at the end of a log, which `erase_within` or an earlier release can leave.

@@ -4,6 +4,8 @@ mod encode;
 mod read;
 mod session;
 
+pub(crate) use encode::read_again;
+
 use super::Answer;
 use crate::broker::Broker;
 use crate::frame::Frame;
@@ -24,6 +26,10 @@ use tokio::time::{Instant, sleep_until, timeout, timeout_at};
 const WAIT_MAX: Duration = Duration::from_secs(60);
 /// How long memory for a large response is waited for.
 const MEMORY_WAIT: Duration = Duration::from_millis(100);
+/// While memory is scarce, a response gets a quarter of what is free, but may have this much.
+const SHARE_BYTES_MIN: usize = 1 << 20;
+/// The first version that names topics by ID.
+const BY_ID: i16 = 13;
 /// The shortest pause between two reads that find too little.
 const PAUSE_MIN: Duration = Duration::from_millis(1);
 
@@ -46,6 +52,10 @@ impl Fetcher {
             Ok(session) => session,
             Err(error) => return refuse(error),
         };
+        if request.session_epoch > 0 && session.uses_ids != (frame.version >= BY_ID) {
+            return refuse(ResponseError::FetchSessionTopicIdError);
+        }
+        session.uses_ids = frame.version >= BY_ID;
         let added = session.update(broker, &request);
         if session.id != 0 && !session.reserve(broker) {
             if request.session_epoch != 0 {
@@ -58,7 +68,8 @@ impl Fetcher {
             session.resolve(broker);
         }
 
-        let deadline = Instant::now() + Duration::from_millis(request.max_wait_ms.max(0) as u64).min(WAIT_MAX);
+        let wait_ms = if session.len() == 0 { 0 } else { request.max_wait_ms.max(0) };
+        let deadline = Instant::now() + Duration::from_millis(wait_ms as u64).min(WAIT_MAX);
         let reader = Reader {
             broker,
             version: frame.version,
@@ -71,11 +82,12 @@ impl Fetcher {
             is_final && bytes > 0 && !parts.iter().filter_map(|part| part.batches.first()).any(crate::old_data::is_old),
         );
         parts.iter().for_each(|part| session.note_served(part.key, part.error.is_some()));
-        // A new partition is listed even without records.
-        parts.extend(added.into_iter().map(|key| Part { key, ..Part::default() }));
+        // A partition that is new, or whose bounds have moved, is listed even without records.
+        let moved = session.update_bounds(parts.iter().map(|part| part.key).chain(added.iter().copied()));
+        parts.extend(added.into_iter().chain(moved).map(|key| Part { key, ..Part::default() }));
         parts.sort_by_key(|part| part.key);
         parts.dedup_by_key(|part| part.key);
-        let frame = encode::response(frame, &session, &parts);
+        let frame = encode::response(frame, &session, &parts, bytes > SMALL_BYTES);
         broker.bytes_out.fetch_add(bytes as u64, Ordering::Relaxed);
         if session.id != 0 {
             self.session.set(Some(session));
@@ -110,7 +122,7 @@ impl Fetcher {
 async fn collect(reader: &Reader<'_>, session: &mut Session, request: &FetchRequest) -> (Held, Fetched) {
     let limit = (request.max_bytes.max(0) as usize).min(reader.broker.limits.fetch_bytes_max);
     let deadline = reader.deadline;
-    if request.min_bytes > 0 && request.max_wait_ms > 0 && !session.has_failed() {
+    if request.min_bytes > 0 && request.max_wait_ms > 0 && session.len() > 0 && !session.has_failed() {
         let _ = timeout_at(deadline, session.wait()).await;
     }
     let first_read = Instant::now();
@@ -135,6 +147,7 @@ async fn read_within(reader: &Reader<'_>, session: &mut Session, limit: usize) -
     // Without a bucket the read fails, and says why.
     let may_download = turn.is_some() || reader.broker.store().config().bucket().is_none();
     let memory = &reader.broker.fetch_memory;
+    let limit = limit.min((memory.free_bytes() / 4).max(SHARE_BYTES_MIN));
     if let Ok(held) = timeout(MEMORY_WAIT, memory.take(limit)).await {
         return (held, reader.read(session, limit, may_download).await);
     }

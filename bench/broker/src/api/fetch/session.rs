@@ -8,13 +8,33 @@ use kafka_protocol::ResponseError;
 use kafka_protocol::messages::FetchRequest;
 use std::collections::{BTreeSet, HashMap};
 use std::rc::Rc;
+use std::time::{Duration, Instant};
 use strandline::{Log, Offset, Subscription};
+use uuid::Uuid;
 
 /// About the memory of one entry, without its topic's name.
 const ENTRY_BYTES: usize = 640;
 
+/// A larger session looks for idle partitions whose start has moved only this often.
+const SCAN: (usize, Duration) = (256, Duration::from_millis(100));
+
+/// A topic as a request names it.
+#[derive(Clone, PartialEq, Eq, Hash)]
+pub(super) enum TopicKey {
+    Name(Rc<str>),
+    Id(Uuid),
+}
+
+impl TopicKey {
+    fn new(name: &str, id: Uuid, by_id: bool) -> TopicKey {
+        if by_id { TopicKey::Id(id) } else { TopicKey::Name(name.into()) }
+    }
+}
+
 pub(super) struct Entry {
-    pub topic: Rc<str>,
+    pub topic: TopicKey,
+    /// The start and end of the log as the client was last told, or -1.
+    pub bounds: (i64, i64),
     pub partition: i32,
     pub log: Result<Log, ResponseError>,
     pub offset: Offset,
@@ -32,7 +52,9 @@ pub(super) struct Session {
     /// The epoch of the next fetch.
     pub epoch: i32,
     pub entries: Vec<Entry>,
-    keys: HashMap<Rc<str>, HashMap<i32, usize>>,
+    pub uses_ids: bool,
+    keys: HashMap<TopicKey, HashMap<i32, usize>>,
+    scanned: Option<Instant>,
     vacant: Vec<usize>,
     /// The entries without a log.
     failed: BTreeSet<usize>,
@@ -48,17 +70,22 @@ impl Session {
         let mut added = Vec::new();
         self.fetches += 1;
         for topic in request.forgotten_topics_data.iter().filter(|_| request.session_epoch > 0) {
-            let Some(keys) = self.keys.get_mut(&**topic.topic) else { continue };
+            let Some(keys) = self.keys.get_mut(&TopicKey::new(&topic.topic, topic.topic_id, self.uses_ids)) else {
+                continue;
+            };
             for key in topic.partitions.iter().filter_map(|partition| keys.remove(partition)) {
                 self.followers.remove(&key);
                 self.failed.remove(&key);
+                self.entries[key].log = Err(ResponseError::UnknownTopicOrPartition);
+                self.entries[key].bounds = (-1, -1);
                 self.vacant.push(key);
             }
         }
         for topic in &request.topics {
-            let name = self.keys.get_key_value(&**topic.topic).map(|(name, _)| name.clone()).unwrap_or_else(|| {
+            let name = TopicKey::new(&topic.topic, topic.topic_id, self.uses_ids);
+            let name = self.keys.get_key_value(&name).map(|(name, _)| name.clone()).unwrap_or_else(|| {
                 self.bytes += ENTRY_BYTES + topic.topic.len();
-                Rc::from(&**topic.topic)
+                name
             });
             let keys = self.keys.entry(name.clone()).or_default();
             for wanted in &topic.partitions {
@@ -66,6 +93,7 @@ impl Session {
                     let log = Err(ResponseError::UnknownTopicOrPartition);
                     let entry = Entry {
                         topic: name.clone(),
+                        bounds: (-1, -1),
                         partition: wanted.partition,
                         log,
                         offset: Offset(0),
@@ -103,14 +131,38 @@ impl Session {
     pub fn resolve(&mut self, broker: &Broker) {
         self.failed.retain(|key| {
             let entry = &mut self.entries[*key];
-            entry.log = led_partition(broker, &entry.topic, entry.partition, entry.leader_epoch)
-                .and_then(|log| if log.is_open() { Ok(log) } else { Err(ResponseError::UnknownTopicOrPartition) });
+            let log = |name: &str| led_partition(broker, name, entry.partition, entry.leader_epoch);
+            let found = match &entry.topic {
+                TopicKey::Name(name) => log(name),
+                // The second lookup shows that no new topic has taken the name meanwhile.
+                TopicKey::Id(id) => (broker.topics.name_of(*id).map(|name| log(&name)))
+                    .filter(|_| broker.topics.name_of(*id).is_some())
+                    .unwrap_or(Err(ResponseError::UnknownTopicId)),
+            };
+            entry.log =
+                found.and_then(|log| if log.is_open() { Ok(log) } else { Err(ResponseError::UnknownTopicOrPartition) });
             match &entry.log {
                 Ok(log) => self.followers.insert(*key, log.follower(entry.offset)),
                 Err(_) => self.followers.remove(key),
             };
             entry.log.is_err()
         });
+    }
+
+    /// Updates the bounds of `listed` entries and of those that may have moved. Returns those that have.
+    pub fn update_bounds(&mut self, listed: impl Iterator<Item = usize>) -> Vec<usize> {
+        let mut keys = if self.entries.len() <= SCAN.0 || self.scanned.is_none_or(|last| last.elapsed() >= SCAN.1) {
+            self.scanned = Some(Instant::now());
+            Vec::from_iter(0..self.entries.len())
+        } else {
+            Vec::from_iter(listed.chain(self.followers.ready().now_or_never().unwrap_or_default()))
+        };
+        keys.retain(|key| {
+            let entry = &mut self.entries[*key];
+            let bounds = entry.log.as_ref().map_or((-1, -1), |log| (log.earliest().0 as i64, log.latest().0 as i64));
+            std::mem::replace(&mut entry.bounds, bounds) != bounds
+        });
+        keys
     }
 
     pub fn has_failed(&self) -> bool {

@@ -26,6 +26,7 @@ use std::collections::VecDeque;
 use std::sync::Arc;
 use strandline::{Batch, Level};
 use submit::{Target, submit_all};
+use uuid::Uuid;
 use validate::{Validated, validate};
 
 /// About what one partition's response holds until it is sent.
@@ -35,12 +36,25 @@ const WAITING_BYTES: usize = 128;
 const TURN_BYTES: usize = 1 << 20;
 
 /// The outcomes of one request, by topic and partition.
-type Outcomes = Vec<(String, Vec<(i32, Outcome)>)>;
+type Outcomes = Vec<(String, Uuid, Vec<(i32, Outcome)>)>;
+
+/// The first version that names topics by ID.
+const BY_ID: i16 = 13;
 
 /// Hands all batches to the store, and returns the responses to come. They hold nothing of the frames.
 pub(crate) async fn take(broker: &Arc<Broker>, frames: Vec<Frame>) -> Vec<Waiting> {
     broker.fairness.admit(frames.iter().map(|frame| frame.body.len()).sum()).await;
-    let requests = Vec::from_iter(frames.iter().map_while(|frame| frame.decode::<ProduceRequest>().ok()));
+    let mut requests = Vec::from_iter(frames.iter().map_while(|frame| frame.decode::<ProduceRequest>().ok()));
+    for topic in
+        requests.iter_mut().flat_map(|request| &mut request.topic_data).filter(|topic| !topic.topic_id.is_nil())
+    {
+        let mut name = broker.topics.name_of(topic.topic_id);
+        if name.is_none() {
+            broker.refresh().await;
+            name = broker.topics.name_of(topic.topic_id);
+        }
+        topic.name = StrBytes::from_string(name.unwrap_or_default()).into();
+    }
     let count = requests.iter().flat_map(|request| &request.topic_data).map(|topic| topic.partition_data.len()).sum();
     let mut turn = Turn { broker, queue: VecDeque::with_capacity(count), outcomes: Vec::with_capacity(count), cost: 0 };
     for (request, frame) in requests.iter().zip(&frames) {
@@ -64,9 +78,9 @@ pub(crate) async fn take(broker: &Arc<Broker>, frames: Vec<Frame>) -> Vec<Waitin
                 }
                 partitions.push((data.index, outcome));
             }
-            topics.push((topic.name.to_string(), partitions));
+            topics.push((topic.name.to_string(), topic.topic_id, partitions));
         }
-        let bytes = topics.iter().map(|(name, partitions)| name.len() + partitions.len() * WAITING_BYTES).sum();
+        let bytes = topics.iter().map(|(name, _, partitions)| name.len() + partitions.len() * WAITING_BYTES).sum();
         responses.push(Waiting {
             answering: Box::pin(respond(Frame { body: Bytes::new(), ..frame }, request.acks, topics)),
             bytes,
@@ -103,7 +117,12 @@ impl Turn<'_> {
             broker.refresh().await;
             served = broker.topics.get(&topic.name);
         }
-        let level = level(acks).and_then(|level| internal::refuse(&topic.name).map(|()| level));
+        let level = match &served {
+            _ if version < BY_ID => level(acks),
+            Some(served) if served.id() == topic.topic_id => level(acks),
+            _ => Err((ResponseError::UnknownTopicId, "no topic has this ID".to_owned())),
+        };
+        let level = level.and_then(|level| internal::refuse(&topic.name).map(|()| level));
         // A change to another topic must not hold this one up until the next catalog is built.
         let latest = |served: &Served| {
             ProduceRules::of(&broker.node.stored_settings(&served.entry.settings.policy.topic), broker.store().config())
@@ -170,7 +189,7 @@ fn level(acks: i16) -> Result<Level, Refused> {
 
 async fn respond(frame: Frame, acks: i16, topics: Outcomes) -> Result<Answer, Unreadable> {
     let mut response = ProduceResponse::default();
-    for (name, outcomes) in topics {
+    for (name, id, outcomes) in topics {
         let mut partitions = Vec::with_capacity(outcomes.len());
         for (index, outcome) in outcomes {
             partitions.push(outcome.response().await.with_index(index));
@@ -178,6 +197,7 @@ async fn respond(frame: Frame, acks: i16, topics: Outcomes) -> Result<Answer, Un
         response.responses.push(
             TopicProduceResponse::default()
                 .with_name(StrBytes::from_string(name).into())
+                .with_topic_id(id)
                 .with_partition_responses(partitions),
         );
     }

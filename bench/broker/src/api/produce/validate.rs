@@ -79,7 +79,9 @@ pub(super) async fn validate(
 
 fn check_size(bytes: usize, limit: Option<usize>) -> Result<(), Refused> {
     let Some(limit) = limit.filter(|limit| bytes > *limit) else { return Ok(()) };
-    Err((ResponseError::MessageTooLarge, format!("a batch of {bytes} bytes exceeds max.message.bytes = {limit}")))
+    let text = format!("a batch of {bytes} bytes exceeds max.message.bytes = {limit}");
+    crate::limits::report("max.message.bytes", &text);
+    Err((ResponseError::MessageTooLarge, text))
 }
 
 fn check_timestamps(records: &[u8], header: &BatchHeader, rules: ProduceRules) -> Result<(), Refused> {

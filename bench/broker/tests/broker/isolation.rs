@@ -1,0 +1,187 @@
+//! Slow, vanishing and large clients, restarts under a running group, and topic IDs.
+
+use crate::common::*;
+use crate::groups::{commit_request, coordinated, group, join, join_request, sync_request};
+use crate::protocol::batch;
+use bytes::Bytes;
+use kafka_protocol::ResponseError;
+use kafka_protocol::messages::delete_records_request::{DeleteRecordsPartition, DeleteRecordsTopic};
+use kafka_protocol::messages::delete_topics_request::DeleteTopicState;
+use kafka_protocol::messages::describe_configs_request::DescribeConfigsResource;
+use kafka_protocol::messages::metadata_request::MetadataRequestTopic;
+use kafka_protocol::messages::*;
+use std::time::{Duration, Instant};
+use strandline_broker::client::Client;
+use strandline_broker::limits::Limits;
+
+fn records(response: &FetchResponse) -> Bytes {
+    response.responses[0].partitions[0].records.clone().unwrap_or_default()
+}
+
+#[test]
+fn stalled_consumers_hold_up_nobody_and_get_their_records_when_they_go_on() {
+    let place = tempfile::tempdir().expect("a directory");
+    let broker = start_with(place.path(), Limits { memory_bytes_max: 24 << 20, stall_max: NEVER, ..Limits::default() });
+    let client = &mut broker.client();
+    create(client, "t", 1, &[]);
+    for letter in 'a'..='l' {
+        produce(client, "t", batch(&[&letter.to_string().repeat(900_000)]));
+        produce(client, "t", batch(&["small"]));
+    }
+    let mut large = fetch_request("t", 0, 0, 1).with_max_bytes(8 << 20);
+    large.topics[0].partitions[0].partition_max_bytes = 8 << 20;
+    let mut all = Vec::new();
+    (0..24).step_by(2).for_each(|offset| all.extend_from_slice(&fetch(client, "t", offset).records.expect("records")));
+
+    let mut stalled = Vec::from_iter((0..16).map(|_| broker.client()));
+    stalled.iter_mut().for_each(|client| (0..8).for_each(|_| client.send(11, &large).expect("sent")));
+    std::thread::sleep(Duration::from_secs(1));
+    assert!(fetch(client, "t", 2).records.expect("records").len() > 900_000);
+    for client in &mut stalled {
+        for _ in 0..8 {
+            let got = records(&client.receive::<FetchRequest>(11).expect("a response"));
+            assert!(got.len() > 900_000 && all.starts_with(&got), "{} bytes", got.len());
+        }
+    }
+}
+
+fn committed(client: &mut Client) -> i64 {
+    client.ask(8, &crate::groups::fetch_request()).expect("a response").groups[0].topics[0].partitions[0]
+        .committed_offset
+}
+
+#[test]
+fn commits_count_although_their_client_closes_at_once() {
+    let place = tempfile::tempdir().expect("a directory");
+    let broker = start(place.path());
+    let client = &mut coordinated(&broker);
+    create(client, "t", 1, &[]);
+    for round in 1..=20 {
+        let mut leaving = broker.client();
+        if round % 2 == 0 {
+            leaving.send(11, &fetch_request("t", 0, 60_000, 1)).expect("sent");
+        }
+        (1..=5).for_each(|step| leaving.send(7, &commit_request(("", -1), 10 * round + step)).expect("sent"));
+        drop(leaving);
+        let started = Instant::now();
+        while committed(client) != 10 * round + 5 {
+            assert!(started.elapsed() < TIMEOUT, "round {round}: {}", committed(client));
+            std::thread::sleep(Duration::from_millis(2));
+        }
+    }
+}
+
+#[test]
+fn a_large_group_survives_a_restart_until_its_members_leave() {
+    let place = tempfile::tempdir().expect("a directory");
+    let assignment = Bytes::from(vec![7; 600_000]);
+    let (id, generation) = {
+        let broker = start(place.path());
+        let client = &mut coordinated(&broker);
+        create(client, "t", 1, &[]);
+        let mut request = join_request("").with_session_timeout_ms(600_000);
+        request.protocols[0].metadata = vec![1; 300_000].into();
+        let joined = client.ask(3, &request).expect("a response");
+        let mut sync = sync_request(&joined.member_id, joined.generation_id);
+        sync.assignments[0].assignment = assignment.clone();
+        assert_eq!(client.ask(5, &sync).expect("a response").error_code, 0);
+        (joined.member_id, joined.generation_id)
+    };
+    let beat =
+        HeartbeatRequest::default().with_group_id(group("g")).with_generation_id(generation).with_member_id(id.clone());
+    {
+        let broker = start(place.path());
+        let client = &mut coordinated(&broker);
+        assert_eq!(client.ask(3, &beat).expect("a response").error_code, 0);
+        assert_eq!(
+            client.ask(7, &commit_request((&id, generation), 0)).expect("a response").topics[0].partitions[0]
+                .error_code,
+            0
+        );
+        assert_eq!(client.ask(5, &sync_request(&id, generation)).expect("a response").assignment, assignment);
+        let leave = LeaveGroupRequest::default().with_group_id(group("g")).with_member_id(id.clone());
+        assert_eq!(client.ask(2, &leave).expect("a response").error_code, 0);
+    }
+    let broker = start(place.path());
+    let client = &mut coordinated(&broker);
+    assert_eq!(client.ask(3, &beat).expect("a response").error_code, ResponseError::UnknownMemberId.code());
+    assert_eq!(join(client, 5).members.len(), 1);
+}
+
+#[test]
+fn a_batch_may_have_any_number_of_records() {
+    let place = tempfile::tempdir().expect("a directory");
+    let broker = start(place.path());
+    let client = &mut broker.client();
+    create(client, "t", 1, &[]);
+    assert_eq!(produce(client, "t", batch(&vec![""; 90_000])).error_code, 0);
+    assert_eq!(fetch(client, "t", 0).high_watermark, 90_000);
+}
+
+#[test]
+fn an_empty_fetch_does_not_wait_and_a_session_reports_a_new_start() {
+    let place = tempfile::tempdir().expect("a directory");
+    let broker = start(place.path());
+    let client = &mut broker.client();
+    create(client, "t", 1, &[]);
+    produce(client, "t", batch(&["a", "b"]));
+    let id = client.ask(12, &fetch_request("t", 2, 0, 1).with_session_epoch(0)).expect("a response").session_id;
+    let next = |epoch, wait_ms| {
+        fetch_request("t", 0, wait_ms, 1).with_topics(Vec::new()).with_session_id(id).with_session_epoch(epoch)
+    };
+    let partitions = vec![DeleteRecordsPartition::default().with_offset(1)];
+    let topics = vec![DeleteRecordsTopic::default().with_name(name("t")).with_partitions(partitions)];
+    client.ask(1, &DeleteRecordsRequest::default().with_topics(topics)).expect("a response");
+    assert_eq!(client.ask(12, &next(1, 0)).expect("a response").responses[0].partitions[0].log_start_offset, 1);
+    assert!(client.ask(12, &next(2, 0)).expect("a response").responses.is_empty());
+    assert_eq!(client.ask(12, &next(-1, 60_000)).expect("a response before the timeout").error_code, 0);
+}
+
+#[test]
+fn a_topic_is_used_by_its_id_and_a_recreated_one_has_another() {
+    let place = tempfile::tempdir().expect("a directory");
+    let broker = start(place.path());
+    let client = &mut broker.client();
+    let create =
+        |client: &mut Client| client.ask(7, &create_request("t", 1, &[])).expect("a response").topics[0].topic_id;
+    let id = create(client);
+    let metadata = MetadataRequest::default()
+        .with_topics(Some(vec![MetadataRequestTopic::default().with_name(None).with_topic_id(id)]));
+    let mut produce = produce_request("", -1, batch(&["v"]));
+    produce.topic_data[0].topic_id = id;
+    let mut fetch = fetch_request("", 0, 0, 1);
+    fetch.topics[0].topic_id = id;
+    let delete =
+        DeleteTopicsRequest::default().with_topics(vec![DeleteTopicState::default().with_name(None).with_topic_id(id)]);
+    for error in [0, ResponseError::UnknownTopicId.code()] {
+        let topic = client.ask(12, &metadata).expect("a response").topics.remove(0);
+        assert_eq!((topic.error_code, topic.topic_id, topic.name), (error, id, (error == 0).then(|| name("t"))));
+        let produced = client.ask(13, &produce).expect("a response").responses.remove(0);
+        assert_eq!((produced.partition_responses[0].error_code, produced.topic_id), (error, id));
+        let fetched = client.ask(13, &fetch).expect("a response");
+        assert_eq!((fetched.responses[0].partitions[0].error_code, fetched.responses[0].topic_id), (error, id));
+        assert_eq!(records(&fetched).is_empty(), error != 0);
+        assert_eq!(client.ask(6, &delete).expect("a response").responses[0].error_code, error);
+        assert_ne!(create(client), id);
+    }
+}
+
+#[test]
+fn configs_read_back_as_in_kafka() {
+    let place = tempfile::tempdir().expect("a directory");
+    let broker = start(place.path());
+    let client = &mut broker.client();
+    let own = [("cleanup.policy", "delete,compact"), ("retention.bytes", "-2")];
+    assert_eq!(create(client, "t", 1, &own), 0);
+    for (kind, resource, wanted) in
+        [(2, "t", own), (4, "0", [("min.insync.replicas", "1"), ("offsets.topic.replication.factor", "1")])]
+    {
+        let resource = DescribeConfigsResource::default().with_resource_type(kind).with_resource_name(text(resource));
+        let response =
+            client.ask(4, &DescribeConfigsRequest::default().with_resources(vec![resource])).expect("a response");
+        for (name, value) in wanted {
+            let config = response.results[0].configs.iter().find(|config| *config.name == *name);
+            assert_eq!(config.and_then(|config| config.value.as_deref()), Some(value), "{name}");
+        }
+    }
+}
