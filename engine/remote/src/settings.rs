@@ -181,6 +181,10 @@ impl Remote {
             builder = builder
                 .with_config(AmazonS3ConfigKey::S3Endpoint, endpoint)
                 .with_allow_http(endpoint.starts_with("http:"));
+            // Loading them fails on a host that has none. A role's credentials may come over TLS.
+            if endpoint.starts_with("http:") && !self.instance_role {
+                builder = builder.with_config(AmazonS3ConfigKey::Client(ClientConfigKey::NoSystemCertificates), "true");
+            }
         }
         // Fails only if the application has chosen a provider.
         #[expect(
@@ -196,7 +200,9 @@ impl Remote {
         let build = |attempt: Duration| {
             let timeout = AmazonS3ConfigKey::Client(ClientConfigKey::Timeout);
             let store = builder.clone().with_config(timeout, format!("{}ms", attempt.as_millis())).build();
-            store.map(|store| Arc::new(PrefixStore::new(store, prefix.clone()))).map_err(|error| error.to_string())
+            store
+                .map(|store| Arc::new(PrefixStore::new(store, prefix.clone())))
+                .map_err(|error| with_root_cause(&error))
         };
         let secrets = keys.into_iter().skip(1).flatten().collect();
         let patient_store = build(Duration::from_secs(86_400))?;
@@ -242,4 +248,11 @@ fn directory(path: &str) -> Result<Target, String> {
         endpoint: None,
         secrets: Vec::new(),
     })
+}
+
+/// The HTTP client only says "builder error" if the host has no CA certificates.
+fn with_root_cause(error: &dyn std::error::Error) -> String {
+    let cause = std::iter::successors(error.source(), |error| error.source()).last().map(ToString::to_string);
+    let cause = cause.filter(|cause| !error.to_string().contains(cause));
+    cause.map_or(error.to_string(), |cause| format!("{error}: {cause}"))
 }
