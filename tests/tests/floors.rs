@@ -19,7 +19,20 @@ const ENGINE: [&[&str]; 10] = [
 
 /// The layers of the admin crate, lowest first.
 const OPS: [&[&str]; 5] = [
-    &["admin", "advice", "ask", "error", "files", "metadata", "render", "restoring", "settings", "text", "wire"],
+    &[
+        "admin",
+        "advice",
+        "ask",
+        "copying",
+        "error",
+        "files",
+        "metadata",
+        "render",
+        "restoring",
+        "settings",
+        "text",
+        "wire",
+    ],
     &["desk"],
     &["dashboard", "http"],
     &["startup"],

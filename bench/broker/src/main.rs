@@ -5,6 +5,7 @@
 use clap::Parser;
 use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 use std::error::Error;
+use std::io::Write;
 use std::net::{SocketAddr, TcpListener};
 use std::path::PathBuf;
 use std::process::ExitCode;
@@ -208,7 +209,11 @@ fn main() -> ExitCode {
     match run(&Options::parse()) {
         Ok(()) => ExitCode::SUCCESS,
         Err(error) => {
-            eprintln!("strandline-broker: {}", strandline_ops::text::escaped_lines(&error.to_string()));
+            let _ = writeln!(
+                std::io::stderr(),
+                "strandline-broker: {}",
+                strandline_ops::text::escaped_lines(&error.to_string())
+            );
             ExitCode::FAILURE
         }
     }
@@ -342,7 +347,10 @@ async fn serve(
     let server = AdminServer::start(desk.clone().with_application(application), doors.http.zip(Some(access.clone())))?;
     let (tokens, current) = watch::channel(Arc::new(access));
     let administrators = tokio::task::spawn_local(admin::serve_reloading(desk.clone(), current, doors.administrators));
-    print_text(&addresses)?;
+    // Its output may be on the full disk that it has to make space on.
+    if let Err(error) = print_text(&addresses) {
+        tracing::warn!("{error}");
+    }
     let reload = async {
         while hangup.recv().await.is_some() {
             let (options, desk, broker) = (options.clone(), desk.clone(), broker.clone());

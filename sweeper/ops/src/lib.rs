@@ -9,6 +9,7 @@ pub mod ask;
 pub mod cli;
 mod client;
 pub mod commands;
+mod copying;
 pub mod dashboard;
 pub mod desk;
 pub mod error;

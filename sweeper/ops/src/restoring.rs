@@ -135,13 +135,18 @@ fn make_root(to: &Path) -> Result<(), OpsError> {
         OpsError::new(Exit::Refused, "taken", format!("--to {}: {why}; use a new or empty directory", to.display()))
     };
     match make_directory(to) {
-        Err(error) if error.kind() == ErrorKind::AlreadyExists => match fs::read_dir(to).map(|mut all| all.next()) {
-            Ok(None) => Ok(()),
-            Ok(Some(_)) => Err(taken(&"directory is not empty")),
+        Err(error) if error.kind() == ErrorKind::AlreadyExists => match is_unused(to) {
+            Ok(true) => Ok(()),
+            Ok(false) => Err(taken(&"directory is not empty")),
             Err(error) => Err(taken(&error)),
         },
         made => made.map_err(|error| taken(&error)),
     }
+}
+
+/// Whether a directory is empty, as the root of a new file system is too.
+pub(crate) fn is_unused(directory: &Path) -> io::Result<bool> {
+    Ok(fs::read_dir(directory)?.all(|entry| entry.is_ok_and(|entry| entry.file_name() == "lost+found")))
 }
 
 /// The directory that a path is in.

@@ -138,6 +138,10 @@ impl Node {
         node.purge()
     }
 
+    pub(super) fn groups_max(&self) -> usize {
+        lock(&self.shared.limits).groups.unwrap_or(GROUPS_MAX)
+    }
+
     fn offsets_table(&self) -> Option<Arc<Materialized<Groups>>> {
         lock(&self.shared.offsets.state).table.clone()
     }
@@ -213,7 +217,7 @@ impl Node {
                 None => drop(state.logs.insert(log.id().clone(), Some(log.clone()))),
             }
         }
-        let limit = lock(&self.shared.limits).groups.unwrap_or(GROUPS_MAX);
+        let limit = self.groups_max();
         if state.with_groups(|groups| groups.rows.len() >= limit && !groups.rows.contains_key(group)) {
             return Err(Reason::Limit.because(format!("the limit of {limit} consumer groups is reached: delete one")));
         }

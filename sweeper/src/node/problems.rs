@@ -52,6 +52,7 @@ impl Node {
         all.add("reclaim", reclaim_warnings(&store.reclaim_status(), store.counters().removal.resting));
         all.add("tiering", self.tier_warnings(logs));
         all.add("retention", self.retention_warnings(schedule, logs));
+        all.add("consumers", self.consumer_warnings());
         all.add("orphans", self.orphan_warnings(quarantined));
         if store.policies().stored().levels != Levels::CURRENT {
             let message = "The store still has an older format, which lacks features and may be slower. When you no longer need to \
@@ -68,6 +69,21 @@ impl Node {
             all.add("policy", log.warnings.iter().map(|warning| format!("{}: {warning}", name(&log.log))));
         }
         all.0
+    }
+
+    fn consumer_warnings(&self) -> Vec<String> {
+        let overtaken = self.group_offsets().into_iter().filter_map(|offset| {
+            let lost = offset.log.earliest().0.checked_sub(offset.offset).filter(|lost| *lost > 0)?;
+            Some(format!("{:?} ({} of {})", offset.group, count(lost, "offset"), name(offset.log.id())))
+        });
+        let overtaken = listed(overtaken).map(|groups| {
+            format!("Records were deleted before these groups read them: {groups}. Lengthen the retention, or delete an unused group with `strandline group delete`.")
+        });
+        let limit = self.groups_max();
+        let full = (self.groups().len() >= limit).then(|| {
+            format!("The limit of {limit} consumer groups is reached, so new ones cannot commit: run `strandline group delete`, or raise the broker's --groups.")
+        });
+        overtaken.into_iter().chain(full).collect()
     }
 
     /// What keeps data from expiring.

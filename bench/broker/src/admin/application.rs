@@ -55,15 +55,21 @@ impl Application for BrokerAdmin {
         let changes = node.offset_changes(topic, offsets)?;
         // Without a generation, the coordinator accepts a commit only for a group without members.
         let result = self.runtime.block_on(self.broker.groups.commit(node, group, ("", None, -1), &changes));
-        result.map_err(|error| {
-            let (exit, code) = match error {
-                ResponseError::UnknownMemberId | ResponseError::IllegalGeneration => (Exit::Refused, "group_active"),
-                ResponseError::CoordinatorLoadInProgress => (Exit::Refused, "overloaded"),
-                ResponseError::CoordinatorNotAvailable => (Exit::Failed, "disk"),
-                _ => (Exit::Refused, "broker_refused"),
-            };
-            let hint = if code == "disk" { "; the disk may be full or failing: run `strandline doctor`" } else { "" };
-            OpsError::new(exit, code, format!("the broker refused: {error}{hint}"))
-        })
+        result.map_err(refusal)
     }
+
+    fn delete_group(&self, group: &str) -> Result<(), OpsError> {
+        self.runtime.block_on(self.broker.groups.delete(&self.broker.node, group)).map_err(refusal)
+    }
+}
+
+fn refusal(error: ResponseError) -> OpsError {
+    let (exit, code) = match error {
+        ResponseError::UnknownMemberId | ResponseError::IllegalGeneration => (Exit::Refused, "group_active"),
+        ResponseError::CoordinatorLoadInProgress => (Exit::Refused, "overloaded"),
+        ResponseError::CoordinatorNotAvailable => (Exit::Failed, "disk"),
+        _ => (Exit::Refused, "broker_refused"),
+    };
+    let hint = if code == "disk" { "; the disk may be full or failing: run `strandline doctor`" } else { "" };
+    OpsError::new(exit, code, format!("the broker refused: {error}{hint}"))
 }

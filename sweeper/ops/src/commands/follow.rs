@@ -20,12 +20,20 @@ const FILES_INTERVAL: Duration = Duration::from_secs(1);
 pub(super) fn run(dump: &Dump, root: &Path, view: &View, output: &mut Output) -> Result<(), OpsError> {
     logs(dump, view)?;
     let (mut next, mut from) = (BTreeMap::new(), (!dump.from_end).then_some(dump.from));
+    let mut followed = None;
     while output.left > 0 {
         let request =
             ReadRecords { topic: dump.what.clone(), range: dump.range, next: next.clone(), from, forms: dump.forms };
         let live =
             Client::find(root).and_then(|client| Reach::Live(client).perform(Operation::ReadRecords(request)).ok());
-        let pause = if let Some(RecordsRead { batches, next: reached }) = live {
+        let pause = if let Some(RecordsRead { batches, topic_id, next: reached }) = live {
+            if topic_id.is_some()
+                && std::mem::replace(&mut followed, topic_id.clone()).is_some_and(|old| Some(old) != topic_id)
+            {
+                eprintln!("The topic was recreated; following it from its start.");
+                next.clear();
+                continue;
+            }
             let pause = if batches.is_empty() { SOCKET_INTERVAL } else { Duration::ZERO };
             for batch in batches {
                 if output.left > 0 {

@@ -19,6 +19,15 @@ pub(super) enum GroupCommand {
         /// Group name.
         group: Option<String>,
     },
+    /// Delete a group that has no members, with its committed offsets.
+    #[command(after_help = "Example:\n  strandline group delete billing")]
+    Delete {
+        /// Group name.
+        group: String,
+        /// Do not ask. Required without a terminal.
+        #[arg(long, short)]
+        yes: bool,
+    },
     /// Move the committed offsets of a group that has no members.
     #[command(after_help = "Example:\n  strandline group reset billing --topic clicks --to earliest")]
     Reset {
@@ -50,6 +59,10 @@ impl GroupCommand {
         match self {
             GroupCommand::List { group: None } => list(cli, &client),
             GroupCommand::List { group: Some(group) } => list_one(cli, &client, &name(&group)?),
+            GroupCommand::Delete { group, yes } => {
+                prompt::require(yes, &format!("This permanently deletes the committed offsets of group {group}."))?;
+                super::topic::perform(cli, Operation::DeleteGroup { group: name(&group)? }).map(drop)
+            }
             GroupCommand::Reset { group, topic, range, to, dry_run, yes } => {
                 let (reach, reset) = (Reach::Live(client), Reset { group: name(&group)?, topic, range, to, dry_run });
                 let send = |dry_run| {
@@ -96,7 +109,12 @@ fn list_one(cli: &Cli, client: &Client, group: &str) -> Result<(), OpsError> {
     lags.retain(|lag| lag.group == group);
     lags.sort_by(|one, other| (&one.topic, one.partition).cmp(&(&other.topic, other.partition)));
     let row = |lag: &ConsumerLag| {
-        [lag.topic.clone(), lag.partition.to_string(), lag.committed.to_string(), lag.lag.to_string()]
+        [
+            lag.topic.clone(),
+            lag.partition.to_string(),
+            or_dash((!lag.is_assumed).then_some(lag.committed)),
+            lag.lag.to_string(),
+        ]
     };
     output(cli, &lags, &titled(["TOPIC", "PARTITION", "COMMITTED", "LAG"], lags.iter().map(row)))
 }

@@ -1,6 +1,7 @@
 //! CLI subcommands and their dispatch.
 
 mod audit;
+mod backup;
 mod bucket;
 pub mod clock;
 pub mod completions;
@@ -44,13 +45,16 @@ use std::fmt::Display;
 /// The subcommands that [`Command`] cannot hold.
 #[derive(Subcommand)]
 enum Added {
-    /// Create or delete a topic.
+    /// Copy a verified snapshot to another directory, sharing what is unchanged with the previous backup.
+    #[command(after_help = "Example:\n  strandline backup /backup/broker-1")]
+    Backup(backup::Backup),
+    /// Create or delete a topic, or add partitions.
     #[command(subcommand, after_help = "Example:\n  strandline topic create clicks --partitions 12")]
     Topic(topic::TopicCommand),
-    /// Seal a log's active segment, so that retention and compaction apply to it.
+    /// Seal a topic's active segments, so that retention, compaction and uploads apply to them.
     #[command(after_help = "Example:\n  strandline seal clicks --range 3")]
     Seal(topic::Seal),
-    /// List the consumer groups of a running broker, or reset their offsets.
+    /// List the consumer groups of a running broker, reset their offsets or delete one.
     #[command(subcommand, after_help = "Example:\n  strandline group list")]
     Group(group::GroupCommand),
     /// Generate or rotate the master key for encryption.
@@ -104,6 +108,7 @@ pub fn run_matches(matches: &clap::ArgMatches) -> Result<Exit, OpsError> {
             let (root, config) = (root.ok().map(ToOwned::to_owned), matches.get_one("config").cloned());
             let cli = Cli { root, config, json: as_json, command: Command::Doctor(doctor::Doctor {}) };
             match Added::from_arg_matches(matches).map_err(usage)? {
+                Added::Backup(backup) => backup.run(&cli),
                 Added::Topic(topic) => topic.run(&cli),
                 Added::Seal(seal) => seal.run(&cli),
                 Added::Group(group) => group.run(&cli),

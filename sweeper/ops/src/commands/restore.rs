@@ -129,7 +129,7 @@ impl Restore {
     }
 
     fn restore_catalog(&self, settings: &Settings) -> Result<Restored, OpsError> {
-        if std::fs::read_dir(&self.to).is_ok_and(|mut entries| entries.next().is_some()) {
+        if crate::restoring::is_unused(&self.to).is_ok_and(|is_unused| !is_unused) {
             let message = format!("--to {}: directory is not empty; use a new or empty directory", self.to.display());
             return Err(OpsError::new(Exit::Refused, "taken", message));
         }

@@ -26,6 +26,15 @@ pub(super) enum TopicCommand {
         #[arg(long, value_name = "NAME")]
         policy: Option<String>,
     },
+    /// Raise a topic's partition count. Producers may then map keys to other partitions.
+    #[command(after_help = "Example:\n  strandline topic add-partitions clicks --to 24")]
+    AddPartitions {
+        /// Topic name.
+        topic: String,
+        /// The new number of partitions in all.
+        #[arg(long, value_name = "N", value_parser = any_count::<u32>)]
+        to: u32,
+    },
     /// Permanently delete a topic and its records.
     #[command(after_help = "Example:\n  strandline topic delete clicks")]
     Delete {
@@ -41,9 +50,9 @@ pub(super) enum TopicCommand {
 pub(super) struct Seal {
     /// Topic name.
     topic: String,
-    /// Range (partition) number.
-    #[arg(long, visible_alias = "partition", default_value_t = 0)]
-    range: u32,
+    /// Range (partition) number. Default: all.
+    #[arg(long, visible_alias = "partition")]
+    range: Option<u32>,
 }
 
 impl TopicCommand {
@@ -51,6 +60,9 @@ impl TopicCommand {
         match self {
             TopicCommand::Create { topic, partitions, policy } => {
                 perform(cli, Operation::CreateTopic { topic, partitions, policy })
+            }
+            TopicCommand::AddPartitions { topic, to } => {
+                perform(cli, Operation::AddPartitions { topic, partitions: to })
             }
             TopicCommand::Delete { topic, yes } => {
                 if !yes {
@@ -64,7 +76,14 @@ impl TopicCommand {
 
 impl Seal {
     pub(super) fn run(self, cli: &Cli) -> Result<Exit, OpsError> {
-        perform(cli, Operation::Seal { topic: self.topic, range: self.range })
+        let Seal { topic, range } = self;
+        perform(
+            cli,
+            match range {
+                Some(range) => Operation::Seal { topic, range },
+                None => Operation::SealTopic { topic },
+            },
+        )
     }
 }
 

@@ -37,6 +37,16 @@ pub trait Application: Debug + Send + Sync {
     /// The group has members, or the store fails.
     fn commit_offsets(&self, group: &str, topic: &Topic, offsets: &BTreeMap<u32, u64>) -> Result<(), OpsError>;
 
+    /// Durably deletes a group without members, and its offsets.
+    ///
+    /// # Errors
+    /// The broker does not support it, the group has members, or the store fails.
+    fn delete_group(&self, group: &str) -> Result<(), OpsError> {
+        let message =
+            format!("cannot delete group {group:?}: the process that has this store open does not support it");
+        Err(OpsError::new(crate::error::Exit::Refused, "broker_refused", message))
+    }
+
     /// The total bytes of records sent to consumers, for the dashboard. Must not block.
     fn bytes_out(&self) -> Option<u64> {
         None

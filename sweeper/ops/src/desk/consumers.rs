@@ -13,6 +13,16 @@ pub struct ConsumerLag {
     pub(crate) partition: u32,
     pub(crate) committed: u64,
     pub(crate) lag: u64,
+    /// Offsets that were deleted before the group read them.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub(crate) expired: u64,
+    /// The group has not committed here, and `committed` is the log's start.
+    #[serde(default, rename = "uncommitted", skip_serializing_if = "is_default")]
+    pub(crate) is_assumed: bool,
+}
+
+fn is_default<T: Default + PartialEq>(value: &T) -> bool {
+    *value == T::default()
 }
 
 impl ConsumerLag {
@@ -26,6 +36,8 @@ impl ConsumerLag {
             partition: log.id().range.get(),
             committed,
             lag,
+            expired: log.earliest().0.saturating_sub(committed),
+            is_assumed: false,
         }
     }
 }
@@ -52,11 +64,27 @@ impl Desk {
         Desk { consumers: Some(LagSource(Arc::new(Mutex::new(source)))), ..self }
     }
 
+    /// Includes the partitions with records in which a group has not committed, if it has in another of that topic.
+    fn lags_of_node(&self) -> Vec<ConsumerLag> {
+        let (offsets, catalog) = (self.node().group_offsets(), self.node().catalog().unwrap_or_default());
+        let mut lags = Vec::from_iter(offsets.iter().map(ConsumerLag::from));
+        for own in offsets.chunk_by(|one, next| one.group == next.group && one.log.id().topic == next.log.id().topic) {
+            let logs =
+                catalog.topics().get(&own[0].log.id().topic).into_iter().flat_map(|entry| entry.partitions.values());
+            let others =
+                logs.filter(|log| own.binary_search_by_key(&log.id().range, |offset| offset.log.id().range).is_err());
+            let assumed = others
+                .map(|log| ConsumerLag { is_assumed: true, ..ConsumerLag::new(&own[0].group, log, log.earliest().0) });
+            lags.extend(assumed.filter(|lag| lag.lag > 0));
+        }
+        lags
+    }
+
     /// The largest lag first.
     pub(crate) fn consumers(&self) -> Vec<ConsumerLag> {
         let mut lags = match &self.consumers {
             Some(source) => source.0.lock().unwrap_or_else(PoisonError::into_inner)(),
-            None => self.node().group_offsets().iter().map(ConsumerLag::from).collect(),
+            None => self.lags_of_node(),
         };
         lags.sort_by(|one, other| other.lag.cmp(&one.lag).then_with(|| one.group.cmp(&other.group)));
         lags

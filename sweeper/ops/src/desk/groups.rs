@@ -3,6 +3,7 @@
 use super::{ConsumerLag, Desk, topic};
 use crate::error::{Exit, OpsError};
 use crate::topic_text::show;
+use crate::wire::Done;
 use chrono::DateTime;
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
@@ -19,7 +20,7 @@ pub(crate) struct Group {
     pub members: Option<usize>,
     /// Partitions with a committed offset.
     pub partitions: usize,
-    /// Total lag in those.
+    /// Total lag in the topics of those.
     pub lag: u64,
 }
 
@@ -57,9 +58,9 @@ impl Desk {
         let members = self.application.iter().flat_map(|application| application.groups());
         let mut groups: BTreeMap<_, _> =
             members.map(|(name, members)| (name, Group { members: Some(members), ..Group::default() })).collect();
-        for ConsumerLag { group, lag, .. } in lags {
+        for ConsumerLag { group, lag, is_assumed, .. } in lags {
             let sum = groups.entry(group.clone()).or_default();
-            (sum.partitions, sum.lag) = (sum.partitions + 1, sum.lag.saturating_add(*lag));
+            (sum.partitions, sum.lag) = (sum.partitions + usize::from(!is_assumed), sum.lag.saturating_add(*lag));
         }
         let mut groups: Vec<_> = groups.into_iter().map(|(group, sum)| Group { group, ..sum }).collect();
         groups.sort_by_key(|group| std::cmp::Reverse(group.lag));
@@ -84,6 +85,21 @@ impl Desk {
         };
         let Audited { done: partitions, unaudited } = self.store.audited_as(actor, apply, record)?;
         Ok(OffsetsReset { dry_run: false, partitions, unaudited: unaudited.map(|error| error.to_string()) })
+    }
+
+    pub(super) fn delete_group(&self, group: &str, actor: &str) -> Result<Done, OpsError> {
+        let delete = || {
+            self.check_resettable(group)?;
+            match &self.application {
+                Some(application) if application.groups().contains_key(group) => application.delete_group(group),
+                None if !self.node().committed_by(group).is_empty() => Ok(block_on(self.node().delete_group(group))?),
+                _ => Err(no_such_group(group)),
+            }
+        };
+        let record =
+            |_: Option<&()>, base| AuditRecord { event: "group_deleted", group: Some(audit::text(group)), ..base };
+        let Audited { unaudited, .. } = self.store.audited_as(actor, delete, record)?;
+        Ok(super::done(format!("group {group:?} is deleted"), unaudited))
     }
 
     fn commit(&self, group: &str, topic: &Topic, offsets: &BTreeMap<u32, u64>) -> Result<(), OpsError> {
@@ -120,7 +136,7 @@ impl Desk {
         let ranges =
             reset.range.map_or_else(|| entry.partitions.keys().map(|range| range.get()).collect(), |range| vec![range]);
         let (lags, name) = (self.consumers(), show(topic));
-        let own = lags.iter().filter(|lag| lag.group == *group && lag.topic == name);
+        let own = lags.iter().filter(|lag| lag.group == *group && lag.topic == name && !lag.is_assumed);
         let committed: BTreeMap<_, _> = own.map(|lag| (lag.partition, lag.committed)).collect();
         let moved = |partition| {
             let log = self.log(&reset.topic, partition)?;

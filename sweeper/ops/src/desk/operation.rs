@@ -29,6 +29,16 @@ pub(crate) enum Operation {
         topic: String,
         range: u32,
     },
+    SealTopic {
+        topic: String,
+    },
+    AddPartitions {
+        topic: String,
+        partitions: u32,
+    },
+    DeleteGroup {
+        group: String,
+    },
     /// Binds or unbinds a topic even if that ends its compaction.
     ForceBinding {
         topic: String,
@@ -76,6 +86,9 @@ impl Desk {
             }
             Operation::DeleteTopic { topic } => json(&self.delete_topic(&topic, actor)?),
             Operation::Seal { topic, range } => json(&self.seal(&topic, range, actor)?),
+            Operation::SealTopic { topic } => json(&self.seal_topic(&topic, actor)?),
+            Operation::AddPartitions { topic, partitions } => json(&self.add_partitions(&topic, partitions, actor)?),
+            Operation::DeleteGroup { group } => json(&self.delete_group(&group, actor)?),
             Operation::ForceBinding { topic, policy: Some(policy) } => json(&self.bind(&topic, &policy, actor)?),
             Operation::ForceBinding { topic, policy: None } => json(&self.unbind(&topic, actor)?),
             Operation::ResetOffsets(reset) => json(&self.reset_offsets(&reset, actor)?),

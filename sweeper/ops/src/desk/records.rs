@@ -29,14 +29,18 @@ pub(crate) struct ReadRecords {
 #[derive(Debug, Default, Serialize, Deserialize)]
 pub(crate) struct RecordsRead {
     pub batches: Vec<Value>,
+    /// Earlier releases send none.
+    #[serde(default)]
+    pub topic_id: Option<String>,
     pub next: BTreeMap<u32, u64>,
 }
 
 impl Desk {
     pub(super) fn read_records(&self, request: &ReadRecords) -> Result<RecordsRead, OpsError> {
-        let mut ranges = self.entry(&request.topic)?.partitions.clone();
+        let entry = self.entry(&request.topic)?;
+        let mut ranges = entry.partitions.clone();
         ranges.retain(|range, _| request.range.is_none_or(|wanted| wanted == range.get()));
-        let mut response = RecordsRead::default();
+        let mut response = RecordsRead { topic_id: Some(entry.id.as_u128().to_string()), ..RecordsRead::default() };
         for (range, log) in &ranges {
             let from = request.next.get(&range.get()).copied().or(request.from).map_or(log.latest(), Offset);
             let mut next = from.max(log.earliest());

@@ -69,6 +69,25 @@ impl Desk {
             .map(|application| (application, self.changing_topics.lock()))
     }
 
+    pub(super) fn add_partitions(&self, name: &str, partitions: u32, actor: &str) -> Result<Done, OpsError> {
+        if self.topic_owner().is_some() {
+            let message = "the process that has this store open manages its partitions itself";
+            return Err(OpsError::new(crate::error::Exit::Refused, "broker_refused", message));
+        }
+        self.node().check_unprotected(&topic(name)?)?;
+        let Audited { unaudited, .. } = self.node().add_partitions(&topic(name)?, partitions, actor)?;
+        Ok(done(format!("topic {name} has {}", count(partitions.into(), "partition")), unaudited))
+    }
+
+    /// Seals all partitions, even after one has failed.
+    pub(super) fn seal_topic(&self, name: &str, actor: &str) -> Result<Done, OpsError> {
+        let Some(entry) = self.node().topic(&topic(name)?)? else { return self.seal(name, 0, actor) };
+        let results = Vec::from_iter(entry.partitions.keys().map(|range| self.seal(name, range.get(), actor)));
+        let all = results.into_iter().collect::<Result<Vec<_>, _>>()?;
+        let unaudited = all.iter().find_map(|one| one.unaudited.clone());
+        Ok(Done { done: Vec::from_iter(all.into_iter().map(|one| one.done)).join("\n"), unaudited })
+    }
+
     pub(super) fn seal(&self, name: &str, range: u32, actor: &str) -> Result<Done, OpsError> {
         let id = Desk::log_id(name, range)?;
         let seal = || Ok::<_, OpsError>(self.log(name, range)?.seal().wait()?);

@@ -9,6 +9,7 @@ mod cli_read;
 mod cli_usage;
 mod cli_write;
 mod corruption;
+mod daily_tasks;
 mod dashboard;
 mod derived_roll;
 mod encryption;

@@ -1,0 +1,155 @@
+//! `backup`: takes a snapshot, copies it to a new directory, verifies the copy and deletes the snapshot.
+
+use super::key_usage;
+use super::look::{Looked, look};
+use crate::ask::Ask;
+use crate::cli::Cli;
+use crate::copying::Copier;
+use crate::error::{Exit, OpsError};
+use crate::print::print;
+use crate::reach::{Reach, check_store};
+use crate::restoring::sync;
+use crate::text::{bytes, count, instant, read_bytes};
+use crate::wire::{Needed, SnapshotTaken, WithRemote};
+use clap::Args;
+use serde::Serialize;
+use sha2::{Digest, Sha256};
+use std::fmt;
+use std::fs::{self, DirBuilder, File};
+use std::io::{self, ErrorKind};
+use std::os::unix::ffi::OsStrExt;
+use std::os::unix::fs::DirBuilderExt;
+use std::path::{Path, PathBuf};
+use strandline::layout::{SNAPSHOT_FILE, SNAPSHOTS_DIRECTORY};
+
+/// The directory of the copy that is being made. The next run continues an interrupted one.
+const PARTIAL: &str = ".partial";
+const INCOMPLETE: &str = ".incomplete";
+
+#[derive(Args)]
+pub(super) struct Backup {
+    /// The directory that holds this store's backups. Each run adds one, named by its time.
+    #[arg(value_name = "DEST")]
+    destination: PathBuf,
+    /// The most to copy per second, or 0 for no limit.
+    #[arg(long, default_value = "200MiB", value_name = "SIZE", value_parser = read_bytes)]
+    rate: u64,
+}
+
+#[derive(Serialize)]
+struct Report {
+    path: PathBuf,
+    is_complete: bool,
+    segments: u64,
+    copied_bytes: u64,
+    /// In files that an earlier backup has too.
+    shared_bytes: u64,
+    problems: Vec<String>,
+}
+
+impl fmt::Display for Report {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        self.problems.iter().try_for_each(|problem| writeln!(f, "{problem}"))?;
+        let (segments, copied, shared) =
+            (count(self.segments, "segment"), bytes(self.copied_bytes), bytes(self.shared_bytes));
+        writeln!(f, "backed up to {}: {segments}, {copied} copied, {shared} unchanged", self.path.display())?;
+        if !self.is_complete {
+            writeln!(f, "the backup is incomplete: run `strandline repair --plan` on the store, and back it up again")?;
+        }
+        Ok(())
+    }
+}
+
+fn remove(directory: &Path) -> io::Result<()> {
+    fs::remove_dir_all(directory).or_else(|error| if error.kind() == ErrorKind::NotFound { Ok(()) } else { Err(error) })
+}
+
+impl Backup {
+    fn failed(&self, error: io::Error) -> OpsError {
+        let message = format!("cannot back up to {}: {error}; earlier backups are intact", self.destination.display());
+        OpsError::new(Exit::Failed, "not_backed_up", message)
+    }
+
+    pub(super) fn run(&self, cli: &Cli) -> Result<Exit, OpsError> {
+        check_store(cli.root()?)?;
+        let (destination, _lock) = self.lock(cli.root()?)?;
+        // One name for each destination, so that a run deletes the snapshot that an interrupted one has left.
+        let hash = Sha256::digest(destination.as_os_str().as_bytes());
+        let name = format!("backup-{}", String::from_iter(hash[..6].iter().map(|byte| format!("{byte:02x}"))));
+        let snapshot = cli.root()?.join(SNAPSHOTS_DIRECTORY).join(&name);
+        remove(&snapshot).map_err(|error| self.failed(error))?;
+        let reach = Reach::open(cli)?;
+        let taken: SnapshotTaken = reach.ask(Ask::TakeSnapshot { name })?;
+        let report = reach.close().and_then(|()| self.copy(cli, &snapshot, &destination, &taken));
+        let removed = remove(&snapshot);
+        let report = report?;
+        let remote = crate::metadata::read(&report.path).ok().as_ref().and_then(Needed::of);
+        print(cli, &WithRemote { report: &report, remote })?;
+        removed.map_err(|error| OpsError::new(Exit::Failed, "disk", format!("{}: {error}", snapshot.display())))?;
+        Ok(if report.is_complete { Exit::Well } else { Exit::Found })
+    }
+
+    /// Creates the destination, but not its parents, which may be a missing mount.
+    fn lock(&self, root: &Path) -> Result<(PathBuf, File), OpsError> {
+        let failed = |error| self.failed(error);
+        let refused = |code, why| OpsError::new(Exit::Refused, code, format!("{}: {why}", self.destination.display()));
+        let absolute = std::path::absolute(&self.destination).map_err(failed)?;
+        let existing = absolute.ancestors().find_map(|path| path.canonicalize().ok()).unwrap_or_default();
+        if existing.starts_with(root.canonicalize().map_err(failed)?) || existing.join(SNAPSHOT_FILE).exists() {
+            return Err(refused("taken", "it is inside the store or a backup: choose a directory for all backups"));
+        }
+        if !absolute.is_dir() {
+            DirBuilder::new().mode(0o700).create(&absolute).and_then(|()| sync(&existing)).map_err(failed)?;
+        }
+        let lock = File::open(&absolute).map_err(failed)?;
+        match lock.try_lock() {
+            Err(fs::TryLockError::WouldBlock) => Err(refused("busy", "another backup is writing to it")),
+            Err(fs::TryLockError::Error(error)) => Err(failed(error)),
+            Ok(()) => Ok((absolute.canonicalize().map_err(failed)?, lock)),
+        }
+    }
+
+    fn copy(&self, cli: &Cli, snapshot: &Path, destination: &Path, taken: &SnapshotTaken) -> Result<Report, OpsError> {
+        let failed = |error| self.failed(error);
+        let partial = destination.join(PARTIAL);
+        let mut earlier = latest(destination).map_err(failed)?;
+        let (copier, found) = loop {
+            let mut copier = Copier::new(self.rate, !cli.json);
+            copier.mirror(snapshot, &partial, earlier.as_deref()).map_err(failed)?;
+            let found = look(cli, &partial, &[], None, None)?;
+            if found.is_well() || copier.shared_bytes == 0 {
+                break (copier, found);
+            }
+            // The damage may be in a file of an earlier run.
+            earlier = None;
+            remove(&partial).map_err(failed)?;
+        };
+        let mut problems = key_usage::problems(cli, &partial, &[]).unwrap_or_default();
+        problems.retain(|problem| !found.keys.contains(problem));
+        let Looked { segments, damage, manifest, keys, .. } = &found;
+        problems.extend(damage.iter().map(ToString::to_string).chain(manifest.iter().chain(keys).cloned()));
+        problems.extend((!taken.is_complete()).then(|| taken.to_string().trim_end().to_owned()));
+        let is_complete = problems.is_empty();
+        let path = unused_name(destination, if is_complete { "" } else { INCOMPLETE });
+        fs::rename(&partial, &path).and_then(|()| sync(destination)).map_err(failed)?;
+        let Copier { copied_bytes, shared_bytes, .. } = copier;
+        Ok(Report { path, is_complete, segments: *segments, copied_bytes, shared_bytes, problems })
+    }
+}
+
+/// The last complete backup.
+fn latest(destination: &Path) -> io::Result<Option<PathBuf>> {
+    let paths = fs::read_dir(destination)?.map(|entry| Ok(entry?.path())).collect::<io::Result<Vec<_>>>()?;
+    let is_ours = |path: &PathBuf| path.as_os_str().as_bytes().ends_with(b"Z") && path.join(SNAPSHOT_FILE).is_file();
+    Ok(paths.into_iter().filter(is_ours).max())
+}
+
+/// A name such as `20260131T020000Z`.
+fn unused_name(destination: &Path, suffix: &str) -> PathBuf {
+    let now_ms = strandline_sweeper::clock::read().wall_ms;
+    let name = |seconds: u64| {
+        let digits = String::from_iter(instant(now_ms + 1_000 * seconds).chars().filter(char::is_ascii_digit).take(14));
+        destination.join(format!("{}T{}Z{suffix}", &digits[..8], &digits[8..]))
+    };
+    (0..).map(name).find(|path| path.symlink_metadata().is_err()).expect("names do not run out")
+}

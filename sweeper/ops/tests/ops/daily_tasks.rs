@@ -1,0 +1,102 @@
+//! Backups, and the commands that act on a whole topic or group.
+
+use crate::common::{Place, assert_says, cli, fill, log, run, strandline};
+use std::io::{BufRead, BufReader};
+use std::os::unix::fs::FileExt;
+use std::path::{Path, PathBuf};
+use std::process::Stdio;
+use strandline_embed::Strandline;
+
+fn text(path: &Path) -> &str {
+    path.to_str().expect("text")
+}
+
+fn names(directory: &Path) -> Vec<PathBuf> {
+    std::fs::read_dir(directory).expect("listed").map(|entry| entry.expect("an entry").path()).collect()
+}
+
+#[test]
+fn each_backup_restores_whole_and_copies_only_what_is_new_or_damaged() {
+    let place = Place::filled("clicks", 2);
+    let destination = place.root().with_file_name("backups");
+    let backup = || {
+        let report = place.json(&["backup", text(&destination)]);
+        (PathBuf::from(report["path"].as_str().expect("a path")), report["shared_bytes"].as_u64().expect("bytes"))
+    };
+    let (first, shared) = backup();
+    assert_eq!(shared, 0);
+    fill(&log(&place.open(), "clicks"), 2);
+
+    // An interrupted run leaves a snapshot and a part of its copy.
+    let mut slow = strandline()
+        .args(["--root", text(&place.root()), "backup", text(&destination), "--rate", "1"])
+        .spawn()
+        .expect("started");
+    while !destination.join(".partial").exists() {
+        assert!(slow.try_wait().expect("a status").is_none());
+        std::thread::sleep(std::time::Duration::from_millis(5));
+    }
+    assert_says(place.run(&["backup", text(&destination)]), 3, "another backup");
+    slow.kill().and_then(|()| slow.wait()).expect("ended");
+    let (second, shared) = backup();
+    assert!(shared > 0);
+    assert_eq!((names(&destination).len(), names(&place.root().join("snapshots")).len()), (2, 0));
+
+    let file = std::fs::File::options().write(true).open(first.join("clicks-r0-s0/data.0")).expect("a file");
+    let modified = file.metadata().and_then(|file| file.modified()).expect("a time");
+    file.write_all_at(b"rot", 4096 + 70).and_then(|()| file.set_modified(modified)).expect("written");
+    assert_eq!(cli(&second, &["verify"]).code, 1, "it shares the file");
+    let (third, _) = backup();
+    [first, second].iter().for_each(|old| std::fs::remove_dir_all(old).expect("removed"));
+
+    let volume = place.root().with_file_name("volume");
+    std::fs::create_dir_all(volume.join("lost+found")).expect("a directory");
+    assert_says(run(&["restore", text(&third), "--to", text(&volume)], &[]), 0, "restored");
+    assert_eq!(cli(&volume, &["dump", "clicks"]).out, place.run(&["dump", "clicks"]).out);
+    for inside in [place.root().join("backups"), third] {
+        assert_says(place.run(&["backup", text(&inside)]), 3, "inside");
+    }
+}
+
+#[test]
+fn commands_and_lag_cover_every_partition_of_a_topic() {
+    let place = Place::new();
+    let store = Strandline::builder(place.root()).admin_socket().open().expect("a store");
+    assert_says(place.run(&["topic", "create", "t"]), 0, "created");
+    assert_says(place.run(&["topic", "add-partitions", "t", "--to", "3"]), 0, "3 partitions");
+    assert_says(place.run(&["topic", "add-partitions", "t", "--to", "2"]), 2, "at least 4");
+    let logs = [0, 1, 2].map(|partition| store.existing_log("t", partition).expect("a log"));
+    logs.iter().for_each(|log| (0..4).for_each(|_| _ = log.append("v").expect("stored")));
+    assert_eq!(place.run(&["seal", "t"]).out.matches("is sealed").count(), 3);
+    assert_says(place.run(&["seal", "none"]), 3, "no log");
+
+    store.commit("g", &logs[0], 1).expect("committed");
+    assert_eq!(place.json(&["group", "list"])[0]["lag"], 3 + 4 + 4);
+    logs[0].trim(3).expect("trimmed");
+    assert_eq!(place.json(&["group", "list", "g"])[0]["expired"], 2);
+    assert_says(place.run(&["doctor"]), 1, "deleted before");
+
+    assert_says(place.run(&["group", "delete", "g"]), 3, "--yes");
+    assert_says(place.run(&["group", "delete", "g", "--yes"]), 0, "deleted");
+    assert_eq!(place.audit().pop().expect("a record")["event"], "group_deleted");
+    assert_eq!(store.committed("g", &logs[0]).expect("offsets"), None);
+    assert_says(place.run(&["group", "delete", "g", "--yes"]), 3, "no group");
+}
+
+#[test]
+fn follow_ends_or_goes_on_with_a_recreated_topic() {
+    let place = Place::new();
+    let store = Strandline::builder(place.root()).admin_socket().open().expect("a store");
+    let append = |value| (0..2).for_each(|_| _ = store.log("t", 0).and_then(|log| log.append(value)).expect("stored"));
+    append("old");
+    let mut command = strandline();
+    command.args(["--root", text(&place.root()), "dump", "t", "--follow", "--limit", "4"]);
+    let mut child = command.stdout(Stdio::piped()).stderr(Stdio::null()).spawn().expect("started");
+    let lines = BufReader::new(child.stdout.take().expect("a pipe")).lines().map_while(Result::ok);
+    let mut records = lines.filter(|line| line.starts_with("  "));
+    assert_eq!(records.by_ref().take(2).filter(|line| line.ends_with("old")).count(), 2);
+    store.delete_topic("t").expect("deleted");
+    append("new");
+    let new = records.filter(|line| line.ends_with("new")).count();
+    assert!(matches!((new, child.wait().expect("ended").code()), (2, Some(0)) | (0, Some(3))), "{new}");
+}
