@@ -12,6 +12,7 @@ use strandline_disk::{BLOCK, Errno, Name, Verb};
 use strandline_tests::harness::files::Disk;
 use strandline_tests::harness::images::{check_killed, crash_at_every_turn};
 use strandline_tests::harness::machine::small;
+use strandline_tests::harness::model::Model;
 use strandline_tests::harness::snapshot::{give_another_name, restored};
 use strandline_tests::harness::{Ask, At, Machine, Step};
 
@@ -53,6 +54,13 @@ fn open_again(machine: &mut Machine) {
     machine.open().expect("it holds what it held");
 }
 
+/// A restore raises the epoch of each log.
+fn after_restore(model: &Model) -> Model {
+    let mut model = model.clone();
+    model.logs.iter_mut().for_each(|log| log.epoch += 65_536);
+    model
+}
+
 /// The snapshot has all that log 0 held before this offset, nothing behind it, and all of the other log.
 fn has_only_the_beginning(machine: &Machine, end: Offset) {
     let mut then = machine.model.clone();
@@ -60,7 +68,7 @@ fn has_only_the_beginning(machine: &Machine, end: Offset) {
     then.logs[0].held.retain(|held| held.end() <= end);
     assert_eq!((then.logs[0].end(), end < machine.model.logs[0].end()), (end, true), "whole segments, and not all");
     let own = restored(&machine.world, "monday").expect("it is whole");
-    check_killed(&own, &then, &machine.config, 1).expect("it holds what it says");
+    check_killed(&own, &after_restore(&then), &machine.config, 1).expect("it holds what it says");
 }
 
 #[test]
@@ -73,7 +81,7 @@ fn a_crash_at_any_turn_leaves_a_whole_snapshot_or_none_and_the_store_as_it_was()
         for (seed, loss) in [(1, Loss::DropAll), (2, Loss::Random), (3, Loss::Prefix)] {
             if let Some(own) = restored(&world.crash_image(seed, loss), "monday") {
                 found.set(found.get() + 1);
-                check_killed(&own, model, &config, seed)?;
+                check_killed(&own, &after_restore(model), &config, seed)?;
             }
         }
         check(world, model)
@@ -116,7 +124,7 @@ fn nothing_that_a_snapshot_has_changes_whatever_becomes_of_the_store() {
     machine.run(&changes).expect("a store goes on");
     assert!(files(&machine.world) == before, "a file of the snapshot changed");
     let own = restored(&machine.world, "monday").expect("it is whole");
-    check_killed(&own, &then, &machine.config, 1).expect("it holds what the store held");
+    check_killed(&own, &after_restore(&then), &machine.config, 1).expect("it holds what the store held");
 }
 
 #[test]
