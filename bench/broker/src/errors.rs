@@ -8,7 +8,7 @@ use strandline_sweeper::node::{NodeError, Reason};
 pub(crate) fn of_append(error: &AppendError) -> ResponseError {
     match error {
         AppendError::BatchTooLarge { .. } => {
-            limits::report("max.message.bytes", error);
+            limits::report("max.message.bytes", "its batch is larger than the topic allows");
             ResponseError::MessageTooLarge
         }
         AppendError::TooManyRecords { .. } => {

@@ -385,8 +385,8 @@ mod tests {
     #[test]
     fn ways_to_clean_are_a_list_in_any_order() {
         let cleaned = |ways: &str| Ok(Fields::new().with("cleanup", FieldValue::Text(ways.to_owned())));
-        let spelled =
-            cleaned("compact,delete").map(|fields| inert_configs::changed(&fields, CLEANUP, Some(DELETE_FIRST)));
+        let spelling = inert_configs::changed(&Fields::new(), CLEANUP, Some(DELETE_FIRST));
+        let spelled = Ok(spelling.with("cleanup", FieldValue::Text("compact,delete".to_owned())));
         assert_eq!(set(CLEANUP, "compact, delete"), cleaned("compact,delete"));
         assert_eq!(set(CLEANUP, "delete, compact"), spelled);
         let change = |change: Change, now: &str| changed(Fields::new(), CLEANUP, &change, now);

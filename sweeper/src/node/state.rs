@@ -11,6 +11,12 @@ fn key(log: &LogId) -> Vec<u8> {
     format!("{} {}", log.topic, log.range.get()).into_bytes()
 }
 
+/// Changes when the log is restored.
+fn history(log: &Log) -> [u8; 8] {
+    let stamp = serde_json::to_value(log.stamp()).expect("plain data");
+    stamp["epoch"].as_u64().expect("a stored field").to_be_bytes()
+}
+
 impl Node {
     pub(super) fn find_internal(&self, name: &'static str) -> Result<Option<Log>> {
         Ok(self.store.find(&internal::topic(name), RangeNumber::default())?)
@@ -56,11 +62,15 @@ impl Node {
         append_rows(&node.internal_log(STATE_TOPIC)?, &Vec::from_iter(rows))
     }
 
-    /// The rows of [`Node::save_state_rows`] whose keys start with `prefix`.
+    /// The rows of [`Node::save_state_rows`] whose keys start with `prefix`. Those from before a restore are empty.
     #[doc(hidden)]
     pub fn state_rows_under(&self, prefix: &[u8]) -> Result<RawRows> {
         let mut rows = self.exclusive().state_rows()?;
-        rows.retain(|key, _| key.starts_with(prefix));
+        let history = self.find_internal(STATE_TOPIC)?.map(|log| history(&log)).unwrap_or_default();
+        rows.retain(|key, value| {
+            *value = value.strip_prefix(&history[..]).unwrap_or_default().to_vec();
+            key.starts_with(prefix)
+        });
         Ok(rows)
     }
 
@@ -68,10 +78,13 @@ impl Node {
     #[doc(hidden)]
     pub fn save_state_rows(&self, rows: &[Row]) -> Result<()> {
         let is_protected = |log: &Log| self.store.policies().stored().is_internal(&log.id().topic);
-        match self.find_internal(STATE_TOPIC)?.filter(is_protected) {
-            Some(log) => append_rows(&log, rows),
-            None => append_rows(&self.exclusive().internal_log(STATE_TOPIC)?, rows),
-        }
+        let log = match self.find_internal(STATE_TOPIC)?.filter(is_protected) {
+            Some(log) => log,
+            None => self.exclusive().internal_log(STATE_TOPIC)?,
+        };
+        let history = history(&log);
+        let marked = |(key, value): &Row| (key.clone(), value.as_ref().map(|value| [&history[..], value].concat()));
+        append_rows(&log, &Vec::from_iter(rows.iter().map(marked)))
     }
 }
 

@@ -106,7 +106,7 @@ fn settings_are_a_policy_of_the_topic_and_read_back_with_their_source() {
     broker.store.policies().set_global(&global, "test").expect("set");
     let settings = describe(client, "t");
     assert_eq!((settings["retention.ms"].0.as_str(), settings["retention.ms"].2.len()), ("-1", 2));
-    assert_eq!(settings["cleanup.policy"].0, "compact,delete");
+    assert_eq!(settings["cleanup.policy"].0, "delete,compact");
     assert_eq!(change(client, "t", 1, "retention.ms", "").0, 0);
     assert_eq!((describe(client, "t")["retention.ms"].0.as_str(), describe(client, "t")["retention.ms"].1), ("5", 3));
 

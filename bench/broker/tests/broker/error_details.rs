@@ -53,7 +53,9 @@ fn errors_have_a_message_where_the_response_has_room_for_one() {
     let says = |message: Option<StrBytes>, what: &str| {
         assert!(message.as_ref().is_some_and(|text| text.contains(what)), "{message:?}")
     };
-    for (topic, what) in [(Some("absent"), "does not exist"), (Some("a/b"), "does not exist"), (None, "by name")] {
+    for (topic, what) in
+        [(Some("absent"), "does not exist"), (Some("a/b"), "does not exist"), (None, "no topic has this ID")]
+    {
         let request =
             DeleteTopicsRequest::default().with_topics(vec![DeleteTopicState::default().with_name(topic.map(name))]);
         says(client.ask(6, &request).expect("a response").responses.remove(0).error_message, what);

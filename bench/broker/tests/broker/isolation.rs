@@ -185,3 +185,33 @@ fn configs_read_back_as_in_kafka() {
         }
     }
 }
+
+/// Its members would keep positions that the restored logs have not reached.
+#[test]
+fn a_restore_makes_every_group_join_again() {
+    let place = tempfile::tempdir().expect("a directory");
+    let (root, restored) = (place.path().join("store"), place.path().join("restored"));
+    let broker = start(&root);
+    let client = &mut coordinated(&broker);
+    let joined = join(client, 5);
+    client.ask(5, &sync_request(&joined.member_id, joined.generation_id)).expect("a response");
+    assert!(
+        broker.store.topics().expect("topics").keys().any(|topic| topic.as_bytes() == b"__producer_state"),
+        "saved first"
+    );
+    broker.store.snapshot("monday", "test").expect("a snapshot");
+    let snapshot = root.join("snapshots/monday");
+    let words = ["strandline", "restore", snapshot.to_str().expect("text"), "--to", restored.to_str().expect("text")];
+    let matches = strandline_ops::commands::syntax().try_get_matches_from(words).expect("valid syntax");
+    strandline_ops::commands::run_matches(&matches).expect("restored");
+
+    let beat = HeartbeatRequest::default()
+        .with_group_id(group("g"))
+        .with_generation_id(joined.generation_id)
+        .with_member_id(joined.member_id);
+    let restored = start(&restored);
+    assert_eq!(
+        coordinated(&restored).ask(3, &beat).expect("a response").error_code,
+        ResponseError::UnknownMemberId.code()
+    );
+}
