@@ -60,7 +60,7 @@ impl Node {
         let counters = store.counters();
         let mut all = Problems::default();
         let appends = store.failed_appends();
-        add_space(&mut all, store, &appends);
+        add_space(&mut all, store, &appends, *lock(&self.shared.lacked_inodes));
         if counters.shards_gone > 0 {
             all.add("shard_gone", ["A shard thread has died and its logs reject requests: check the log and restart."]);
         }
@@ -150,8 +150,10 @@ impl Node {
         workers.into_iter().flatten().collect()
     }
 
-    /// Reads the key file, for [`Node::failures`] to report.
-    pub(super) fn check_master_keys(&self) {
+    /// Reads the key file and counts the free inodes, for [`Node::failures`] to report.
+    pub(super) fn check_host(&self) {
+        let lacks = lacks_inodes(&self.store);
+        *lock(&self.shared.lacked_inodes) = lacks;
         let error = self.store.master_key_error().map(|error| error.to_string());
         *lock(&self.shared.key_error) = error;
     }
@@ -192,18 +194,18 @@ impl Node {
     }
 }
 
-fn add_space(all: &mut Problems, store: &Store, appends: &[AppendError]) {
+fn lacks_inodes(store: &Store) -> bool {
+    rustix::fs::statvfs(&store.config().root).is_ok_and(|found| found.f_files > 0 && found.f_favail < SEGMENT_INODES)
+}
+
+fn add_space(all: &mut Problems, store: &Store, appends: &[AppendError], lacked_inodes: bool) {
     let Pressure { stage, free, marks, .. } = store.pressure();
-    // Only a failed allocation is a reason to ask the file system, which could block.
     let is_refused = stage != Stage::Calm || appends.iter().any(|error| matches!(error, AppendError::DiskFull { .. }));
-    let lacks_inodes = || {
-        rustix::fs::statvfs(&store.config().root)
-            .is_ok_and(|found| found.f_files > 0 && found.f_favail < SEGMENT_INODES)
-    };
-    if is_refused && lacks_inodes() {
+    // Only a reason to suspect it lets this ask the file system, which could block.
+    if (is_refused || lacked_inodes) && lacks_inodes(store) {
         let message = "New segments cannot be created because the file system has no free inodes (`df -i`). Delete other files, \
              tighten retention or raise the segment size.";
-        return all.add("disk_full", [message]);
+        return all.add(if is_refused { "disk_full" } else { "disk_filling" }, [message]);
     }
     let low = |what: &str, mark: u64| {
         let needed = bytes(mark.saturating_add(mark / 4));

@@ -62,7 +62,8 @@ impl Node {
             return;
         }
         let Ok(Some(handle)) = self.store.find(&log.id.topic, log.id.range) else { return };
-        let read = handle.read_with(Offset(segment.end.0 - 1), ReadOptions { bytes: 1, past_durable: true });
+        let lost = if is_absent(&file) { segment.base.max(log.bounds.start) } else { Offset(segment.end.0 - 1) };
+        let read = handle.read_with(lost, ReadOptions { bytes: 1, past_durable: true });
         if block_until(read, Some(Instant::now() + CHECK_TIME)).is_some_and(|read| read.is_ok())
             && self.has_lost(&id, &file)
         {

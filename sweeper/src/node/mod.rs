@@ -70,6 +70,8 @@ struct Shared {
     files: missing::Files,
     /// Why the master keys would not open the store, when they were last read.
     key_error: Mutex<Option<String>>,
+    /// At the last check.
+    lacked_inodes: Mutex<bool>,
     /// Why the last backup of the offsets failed.
     backup_error: Mutex<Option<String>>,
     /// The segment sizes that policies have set.
@@ -99,6 +101,7 @@ impl Node {
         }
         let node = Node::attach(store, None);
         node.recover();
+        node.check_host();
         if let Ok(inventory) = node.store.inventory() {
             node.check_files(&Vec::from_iter(inventory.values().flatten()));
         }

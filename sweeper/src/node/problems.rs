@@ -39,7 +39,7 @@ impl Node {
     ) -> Vec<Problem> {
         self.check_files(&Vec::from_iter(logs.iter().map(|(info, _)| info)));
         self.probe_reads();
-        self.check_master_keys();
+        self.check_host();
         let store = &self.store;
         let mut all = Problems(self.failures());
         if store.counters().scrub.damaged > 0 {

@@ -118,7 +118,7 @@ pub(super) fn omitted(state: &State, defaults: DefaultRetention) -> Vec<String> 
         } else if !state.policies.tiering(topic, defaults).is_enabled && !state.policies.is_copied(topic, defaults) {
             "its uploads were turned off"
         } else if !uploaded.contains(topic) {
-            "none of its segments had been uploaded, or all had expired"
+            "it exists but is empty: none of its segments had been uploaded, or all had expired"
         } else {
             return None;
         };

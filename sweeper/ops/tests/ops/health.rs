@@ -89,6 +89,10 @@ fn a_lack_of_inodes_is_named() {
     let log = store.log("t", 0).expect("a log");
     log.append("v").expect("stored");
     (0..).take_while(|number| std::fs::File::create(disk.at(&format!("other{number}"))).is_ok()).for_each(drop);
+    assert!(
+        store.problems().expect("open").iter().any(|problem| problem.message.contains("inodes")),
+        "before any failure"
+    );
     let roll = |_| log.engine().seal().wait().map(|_| log.append("v").err()).expect("sealed");
     let error = (0..3).find_map(roll).expect("no segment can be created").to_string();
     assert!(error.contains("no free inodes") && !error.contains("free space"), "{error}");

@@ -141,7 +141,9 @@ impl Place {
             Err(error) if error.kind() != ErrorKind::AlreadyExists => {
                 let advice = match error.kind() {
                     ErrorKind::ReadOnlyFilesystem => "the file system is read-only: remount it (mount -o remount,rw)",
-                    ErrorKind::StorageFull | ErrorKind::QuotaExceeded => "free some space",
+                    ErrorKind::StorageFull | ErrorKind::QuotaExceeded => {
+                        "free some space or inodes (see `df` and `df -i`)"
+                    }
                     _ => "run this command as the store's owner",
                 };
                 let message = format!("cannot create {}: {error}; {advice}", path.display());
