@@ -9,6 +9,7 @@ import (
 	"slices"
 	"strings"
 	"sync"
+	"syscall"
 	"testing"
 )
 
@@ -32,6 +33,10 @@ var phases = []map[string]func(*session){
 		"age": retentionByAge, "size": retentionBySize, "tombstone": lastTombstone, "lag": compactionLag,
 		"offsets": listOffsets, "commits": commits, "group": groupLifecycle, "unsupported": unsupportedFeatures,
 	},
+	{"stalled": stalledConsumers, "slow": slowConsumers, "senders": stalledProducers, "closing": closingClients},
+	{"tiny": hugeBatch, "wide": hugeSubscription},
+	{"term": restartUnderGroup(syscall.SIGTERM)},
+	{"kill": restartUnderGroup(syscall.SIGKILL)},
 	{"broker": brokerRetention}, // Changes every topic's defaults.
 }
 
@@ -40,24 +45,25 @@ type results map[string]string
 
 func TestDifferential(t *testing.T) {
 	allowed := allowedDifferences(t)
-	addresses := map[string]string{}
+	servers := map[string]*process{}
 	for kind, settings := range serverSettings {
-		address, stop, err := start(kind, t.TempDir(), settings...)
+		server, err := start(kind, t.TempDir(), settings...)
 		if err != nil {
 			t.Fatal(err)
 		}
-		t.Cleanup(stop)
-		addresses[kind] = address
+		t.Cleanup(server.stop)
+		servers[kind] = server
 	}
-	defaults := topicDefaults(addresses["kafka"])
+	defaults := topicDefaults(servers["kafka"].address)
 	seen := map[string]results{"kafka": {}, "strandline": {}}
 	var lock sync.Mutex
 	for _, phase := range phases {
 		var running sync.WaitGroup
 		for name, scenario := range phase {
-			for kind, address := range addresses {
+			for kind, server := range servers {
 				running.Go(func() {
-					s := connect(address, name)
+					s := connect(server.address, name)
+					s.server = server
 					defer s.close()
 					s.kafkaDefaults = defaults
 					if err := s.run(scenario); err != nil {

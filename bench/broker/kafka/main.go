@@ -79,13 +79,13 @@ func benchmark(ctx context.Context) error {
 		{name: "Kafka, syncing", kind: "kafka", settings: append(prompt, "log.flush.interval.messages=1")},
 	}
 	for index, server := range servers {
-		address, stop, err := start(server.kind, filepath.Join(directory, fmt.Sprint(index)), server.settings...)
+		running, err := start(server.kind, filepath.Join(directory, fmt.Sprint(index)), server.settings...)
 		if err != nil {
 			return err
 		}
-		defer stop()
-		server.address = address
-		if server.admin, err = kadm.NewOptClient(kgo.SeedBrokers(address)); err != nil {
+		defer running.stop()
+		server.address = running.address
+		if server.admin, err = kadm.NewOptClient(kgo.SeedBrokers(server.address)); err != nil {
 			return err
 		}
 		defer server.admin.Close()

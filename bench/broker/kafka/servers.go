@@ -14,14 +14,13 @@ import (
 
 // start runs a server of kind "strandline" or "kafka" on loopback, with its data and server.log in directory.
 // Each extra setting is a line of its configuration file: TOML for Strandline, a property for Kafka.
-// The stop function kills the server and waits for it to exit.
-func start(kind, directory string, extra ...string) (address string, stop func(), err error) {
+func start(kind, directory string, extra ...string) (*process, error) {
 	if err := os.MkdirAll(directory, 0o700); err != nil {
-		return "", nil, err
+		return nil, err
 	}
 	ports, err := unusedPorts()
 	if err != nil {
-		return "", nil, err
+		return nil, err
 	}
 	var server *exec.Cmd
 	switch kind {
@@ -33,10 +32,28 @@ func start(kind, directory string, extra ...string) (address string, stop func()
 		err = fmt.Errorf("unknown server %q: use strandline or kafka", kind)
 	}
 	if err != nil {
-		return "", nil, err
+		return nil, err
 	}
-	stop, err = launch(server, ports.client, filepath.Join(directory, "server.log"))
-	return ports.client, stop, err
+	running := &process{address: ports.client, command: server.Args, logPath: filepath.Join(directory, "server.log")}
+	return running, running.launch()
+}
+
+// process is a running server.
+type process struct {
+	address string
+	command []string
+	logPath string
+	signal  func(syscall.Signal) // Also waits for the exit.
+}
+
+func (p *process) stop() {
+	p.signal(syscall.SIGKILL)
+}
+
+// restart ends the server with a signal, and starts it again on the same ports and data.
+func (p *process) restart(signal syscall.Signal) error {
+	p.signal(signal)
+	return p.launch()
 }
 
 type listeners struct {
@@ -103,39 +120,40 @@ func writeLines(path string, lines []string) error {
 }
 
 // launch starts the server and waits until it accepts connections.
-func launch(server *exec.Cmd, address, logPath string) (stop func(), err error) {
-	log, err := os.Create(logPath)
+func (p *process) launch() error {
+	log, err := os.Create(p.logPath)
 	if err != nil {
-		return nil, err
+		return err
 	}
 	defer log.Close()
+	server := exec.Command(p.command[0], p.command[1:]...)
 	server.Stdout = log
 	server.Stderr = log
 	// A panic or a test timeout must not leave the server running.
 	server.SysProcAttr = &syscall.SysProcAttr{Pdeathsig: syscall.SIGKILL}
 	if err := server.Start(); err != nil {
-		return nil, err
+		return err
 	}
 	exited := make(chan struct{})
 	go func() {
 		server.Wait()
 		close(exited)
 	}()
-	stop = func() {
-		server.Process.Kill()
+	p.signal = func(signal syscall.Signal) {
+		server.Process.Signal(signal)
 		<-exited
 	}
-	timeout := time.AfterFunc(2*time.Minute, stop)
+	timeout := time.AfterFunc(2*time.Minute, p.stop)
 	defer timeout.Stop()
 	for {
 		select {
 		case <-exited:
-			output, _ := os.ReadFile(logPath)
-			return nil, fmt.Errorf("%s never listened on %s (%s)\n%s", server.Path, address, server.ProcessState, output)
+			output, _ := os.ReadFile(p.logPath)
+			return fmt.Errorf("%s never listened on %s (%s)\n%s", server.Path, p.address, server.ProcessState, output)
 		case <-time.After(50 * time.Millisecond):
-			if socket, err := net.Dial("tcp", address); err == nil {
+			if socket, err := net.Dial("tcp", p.address); err == nil {
 				socket.Close()
-				return stop, nil
+				return nil
 			}
 		}
 	}

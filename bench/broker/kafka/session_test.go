@@ -18,6 +18,7 @@ type session struct {
 	ctx           context.Context
 	cancel        func()
 	address       string
+	server        *process
 	name          string // Of its topic and its group.
 	client        *kgo.Client
 	admin         *kadm.Client
