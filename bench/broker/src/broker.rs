@@ -179,6 +179,7 @@ impl Broker {
         start: impl FnOnce(Node) -> Result<Node, NodeError>,
     ) -> Result<Broker, NodeError> {
         node.set_limits(topic_limits(&limits, GroupLimits::default()));
+        crate::shape::allow_partitions(node.store().config().logs_max);
         node.protect_internal_topics()?;
         node.recover();
         let topics = Topics::default();
@@ -244,6 +245,11 @@ impl Broker {
 
     pub(crate) fn store(&self) -> &Arc<Store> {
         self.node.store()
+    }
+
+    /// The pool that a response's memory came from.
+    pub(crate) fn memory_of(&self, held: &tokio::sync::OwnedSemaphorePermit) -> &Memory {
+        if self.fetch_memory.has_given(held) { &self.fetch_memory } else { &self.answer_memory }
     }
 
     /// Takes over the changes to topics that any front end has made.

@@ -72,11 +72,20 @@ pub struct GroupLimits {
     pub groups_max: usize,
     /// Maximum members per group.
     pub members_max: usize,
+    /// Maximum bytes of metadata with a committed offset.
+    pub metadata_bytes_max: usize,
+    /// The longest session timeout that a member may have.
+    pub session_max: Duration,
 }
 
 impl Default for GroupLimits {
     fn default() -> GroupLimits {
-        GroupLimits { groups_max: 10_000, members_max: 1_000 }
+        GroupLimits {
+            groups_max: 10_000,
+            members_max: 1_000,
+            metadata_bytes_max: 4 << 10,
+            session_max: Duration::from_secs(1_800),
+        }
     }
 }
 

@@ -26,10 +26,13 @@ use strandline_ops::http::{Access, Budget, Token};
 use strandline_ops::print::{log_to_stderr, print_text};
 use strandline_ops::settings::Settings;
 use strandline_ops::startup;
-use strandline_ops::text::{any_count, read_bytes};
+use strandline_ops::text::{any_count, bytes, read_bytes, read_duration};
 use strandline_sweeper::node::{Node, Rolling};
 use tokio::signal::unix::{SignalKind, signal};
 use tokio::sync::watch;
+
+/// The smallest memory limit of a control group that the broker fits into under load.
+const MEMORY_LIMIT_MIN: u64 = 256 << 20;
 
 /// A single-node Kafka-compatible reference broker on a Strandline store.
 #[derive(Clone, Debug, Parser)]
@@ -79,9 +82,24 @@ struct Options {
     #[arg(long, default_value_t = Limits::default().connections_max, value_name = "COUNT", value_parser = any_count::<usize>)]
     connections: usize,
     /// Memory that connections share for large requests and responses. A request other than Produce may be a sixteenth
-    /// of it, and group members may take a quarter.
-    #[arg(long, default_value = "256MiB", value_name = "SIZE", value_parser = memory_bytes)]
-    memory: usize,
+    /// of it, and group members may take a quarter. Default: 256MiB, or an eighth of the control group's limit if that is less.
+    #[arg(long, value_name = "SIZE", value_parser = memory_bytes)]
+    memory: Option<usize>,
+    /// Maximum size of a Fetch response, unless its first batch is larger.
+    #[arg(long, default_value = "8MiB", value_name = "SIZE", value_parser = size)]
+    fetch_bytes: usize,
+    /// Maximum time for receiving one request or sending one response.
+    #[arg(long, default_value = "30s", value_name = "TIME", value_parser = timeout)]
+    transfer_timeout: Duration,
+    /// Time after which an idle connection is closed.
+    #[arg(long, default_value = "10min", value_name = "TIME", value_parser = timeout)]
+    idle_timeout: Duration,
+    /// Maximum session timeout of a group member.
+    #[arg(long, default_value = "30min", value_name = "TIME", value_parser = timeout)]
+    session_timeout: Duration,
+    /// Maximum size of the metadata of a committed offset.
+    #[arg(long, default_value = "4KiB", value_name = "SIZE", value_parser = size)]
+    offset_metadata: usize,
     /// Maximum consumer groups.
     #[arg(long, default_value_t = GroupLimits::default().groups_max, value_name = "COUNT", value_parser = any_count::<usize>)]
     groups: usize,
@@ -118,6 +136,16 @@ fn bytes_per_second(text: &str) -> Result<u64, String> {
 fn memory_bytes(text: &str) -> Result<usize, String> {
     let bytes = read_bytes(text).ok().filter(|bytes| *bytes >= 16 << 20).and_then(|bytes| bytes.try_into().ok());
     bytes.ok_or_else(|| "expected a size of at least 16MiB".to_owned())
+}
+
+fn size(text: &str) -> Result<usize, String> {
+    let bytes = read_bytes(text).ok().filter(|bytes| (1..=1 << 30).contains(bytes));
+    bytes.map(|bytes| bytes as usize).ok_or_else(|| "expected a size from 1B to 1GiB".to_owned())
+}
+
+fn timeout(text: &str) -> Result<Duration, String> {
+    let ms = read_duration(text).ok().filter(|ms| (1_000..=365 * 86_400_000).contains(ms));
+    ms.map(Duration::from_millis).ok_or_else(|| "expected a time with its unit, from 1s to 365d".to_owned())
 }
 
 type Outcome<T> = Result<T, Box<dyn Error>>;
@@ -187,9 +215,47 @@ impl Options {
 
     fn settings(&self) -> Result<Settings, OpsError> {
         let mut settings = Settings::load(&self.data, self.config.as_deref(), std::env::vars_os())?;
+        let records_max = settings.origin_of("batch_records_max").map(|_| settings.config.batch_records_max);
         settings.config = broker::configured(settings.config);
+        settings.config.batch_records_max = records_max.unwrap_or(settings.config.batch_records_max);
         let retention = Rolling::Kafka.apply(settings.retention());
         Ok(settings.or_retention(retention))
+    }
+
+    /// Under a memory limit, the store takes most of it.
+    fn limits(&self, settings: &Settings) -> Outcome<Limits> {
+        let defaults = Limits::default();
+        let available = strandline_disk::host::memory_limit().unwrap_or(u64::MAX);
+        let share = (available / 8) as usize;
+        let memory = self.memory.unwrap_or(defaults.memory_bytes_max.min(share));
+        let needed = MEMORY_LIMIT_MIN.max((memory as u64).saturating_mul(4));
+        if available < needed {
+            let advice = if needed > MEMORY_LIMIT_MIN { ", or lower --memory" } else { "" };
+            let [available, needed] = [available, needed].map(bytes);
+            return Err(
+                format!("the memory limit is {available}, and the broker needs {needed}: raise it{advice}").into()
+            );
+        }
+        let batch_bytes = settings.config.batch_bytes_max as usize + (64 << 10);
+        Ok(Limits {
+            connections_max: self.connections,
+            memory_bytes_max: memory,
+            fetch_bytes_max: self.fetch_bytes,
+            old_bytes_per_second: self.old_data_rate,
+            frame_bytes_max: defaults.frame_bytes_max.min(share).max(batch_bytes),
+            stall_max: self.transfer_timeout,
+            idle_max: self.idle_timeout,
+            ..defaults
+        })
+    }
+
+    fn group_limits(&self) -> GroupLimits {
+        let mut limits = GroupLimits::default();
+        limits.groups_max = self.groups;
+        limits.members_max = self.group_members;
+        limits.metadata_bytes_max = self.offset_metadata;
+        limits.session_max = self.session_timeout;
+        limits
     }
 
     fn manners(&self, address: SocketAddr, settings: &Settings) -> Outcome<Manners> {
@@ -237,13 +303,7 @@ fn run(options: &Options) -> Outcome<()> {
     let (doors, access) = (options.doors()?, options.access(&token)?);
     raise_descriptors(options.connections)?;
     let manners = options.manners(doors.clients.listener.local_addr()?, &settings)?;
-    let limits = Limits {
-        connections_max: options.connections,
-        memory_bytes_max: options.memory,
-        old_bytes_per_second: options.old_data_rate,
-        frame_bytes_max: Limits::default().frame_bytes_max.max(settings.config.batch_bytes_max as usize + (64 << 10)),
-        ..Limits::default()
-    };
+    let limits = options.limits(&settings)?;
     let store_options = settings.options();
     #[cfg(feature = "chaos")]
     let store_options =
@@ -251,9 +311,7 @@ fn run(options: &Options) -> Outcome<()> {
     let mut broker = Broker::on_node(Node::open(store_options)?, limits, manners, |node| {
         node.start(settings.schedule(), Default::default())
     })?;
-    let mut groups = GroupLimits::default();
-    (groups.groups_max, groups.members_max) = (options.groups, options.group_members);
-    broker = broker.with_group_limits(groups);
+    broker = broker.with_group_limits(options.group_limits());
     if let Some(threads) = options.network_threads {
         broker = broker.with_network_threads(threads.into());
     }

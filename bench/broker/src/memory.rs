@@ -2,13 +2,18 @@
 
 use crate::limits::SMALL_BYTES;
 use std::sync::Arc;
+use std::time::Duration;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
+use tokio::time::Instant;
 
 /// Memory that was taken, until it is dropped.
 pub(crate) type Held = Option<OwnedSemaphorePermit>;
 
 /// What one permit stands for, in bytes.
 const UNIT: usize = 4 << 10;
+
+/// A transfer is slow if it moves fewer than [`SMALL_BYTES`] in this time.
+const SLOW_INTERVAL: Duration = Duration::from_millis(200);
 
 /// Gives back what so many bytes do not need.
 pub(crate) fn keep(held: Held, bytes: usize) -> Held {
@@ -23,12 +28,25 @@ pub(crate) fn keep(held: Held, bytes: usize) -> Held {
 pub(crate) struct Memory {
     left: Arc<Semaphore>,
     units: u32,
+    /// The half that slow transfers may keep when the rest has run out.
+    slow: Arc<Semaphore>,
 }
 
 impl Memory {
     pub(crate) fn new(bytes: usize) -> Memory {
         let units = (bytes / UNIT).clamp(1, u32::MAX as usize >> 4) as u32;
-        Memory { left: Arc::new(Semaphore::new(units as usize)), units }
+        let semaphore = |units: u32| Arc::new(Semaphore::new(units as usize));
+        Memory { left: semaphore(units), units, slow: semaphore(units.div_ceil(2)) }
+    }
+
+    /// Starts to watch a transfer that holds some of this memory, and has moved `bytes` so far.
+    pub(crate) fn watch(&self, held: &OwnedSemaphorePermit, bytes: usize) -> Transfer<'_> {
+        let units = held.num_permits() as u32;
+        Transfer { memory: self, units, bytes, next_check: Instant::now() + SLOW_INTERVAL, slow_share: None }
+    }
+
+    pub(crate) fn has_given(&self, held: &OwnedSemaphorePermit) -> bool {
+        Arc::ptr_eq(held.semaphore(), &self.left)
     }
 
     pub(crate) fn free_bytes(&self) -> usize {
@@ -53,6 +71,30 @@ impl Memory {
         // More than there is at all would never come.
         let units = bytes.div_ceil(UNIT).min(self.units as usize) as u32;
         self.left.clone().acquire_many_owned(units).await.ok()
+    }
+}
+
+/// A request or response that cannot release its memory before the client has transferred all of it.
+pub(crate) struct Transfer<'a> {
+    memory: &'a Memory,
+    units: u32,
+    /// At the last check.
+    bytes: usize,
+    pub next_check: Instant,
+    slow_share: Held,
+}
+
+impl Transfer<'_> {
+    /// Whether it must end, because it is slow, the memory has run out and slow transfers have their half. Call it at
+    /// `next_check`, while waiting for the client.
+    pub(crate) fn blocks_others(&mut self, bytes: usize) -> bool {
+        self.next_check = Instant::now() + SLOW_INTERVAL;
+        if bytes - std::mem::replace(&mut self.bytes, bytes) >= SMALL_BYTES || self.slow_share.is_some() {
+            return false;
+        }
+        self.slow_share = self.memory.slow.clone().try_acquire_many_owned(self.units).ok();
+        // A waiter takes the permits that are left.
+        self.slow_share.is_none() && self.memory.free_bytes() == 0
     }
 }
 

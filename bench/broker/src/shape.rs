@@ -3,6 +3,7 @@
 //! `kafka-protocol` allocates for as many elements as a request claims, and five bytes can claim two billion.
 
 use kafka_protocol::messages::ApiKey;
+use std::sync::atomic::{AtomicU32, Ordering::Relaxed};
 
 /// The requests that are read, in the versions that are, and their fields: `b` one byte, `h` two, `i` four, `l` eight, `u` sixteen, `s` a text, `B`
 /// bytes, `[...]` a list of structures, `(.)` a list of plain values.
@@ -91,6 +92,14 @@ pub fn versions(key: ApiKey) -> Option<(i16, i16)> {
     Some((of_key().map(|shape| shape.1).min()?, of_key().map(|shape| shape.2).max()?))
 }
 
+/// The limit on list elements in this process.
+static ELEMENTS_LIMIT: AtomicU32 = AtomicU32::new(ELEMENTS_MAX);
+
+/// Raises that limit, so that a request can name every topic and partition of a store.
+pub(crate) fn allow_partitions(logs_max: usize) {
+    ELEMENTS_LIMIT.fetch_max(logs_max.saturating_mul(4).try_into().unwrap_or(u32::MAX), Relaxed);
+}
+
 /// Validates a request body.
 ///
 /// # Errors
@@ -154,8 +163,12 @@ impl Walk<'_> {
     }
 
     fn count(&mut self, more: u32) -> Option<()> {
-        self.elements = self.elements.checked_add(more).filter(|elements| *elements <= ELEMENTS_MAX)?;
-        Some(())
+        self.elements = self.elements.checked_add(more)?;
+        let limit = ELEMENTS_LIMIT.load(Relaxed);
+        if self.elements > limit && more as usize <= self.rest.len() {
+            crate::limits::report("logs_max", format_args!("its request has more than {limit} list elements"));
+        }
+        (self.elements <= limit).then_some(())
     }
 
     fn structure(&mut self, shape: &[u8]) -> Option<()> {

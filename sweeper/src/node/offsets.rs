@@ -173,7 +173,9 @@ impl Node {
                 let mut state = lock(&self.shared.offsets.state);
                 match self.admit(&mut state, group, changes)? {
                     Some(table) => {
-                        Some((table.log.capacity_released(), table.log.append(batch_of(&table.log, &rows)?), table))
+                        // A commit is one batch, whatever the limits for producers are.
+                        let log = table.log.for_stored_records();
+                        Some((log.capacity_released(), log.append(batch_of(&log, &rows)?), table))
                     }
                     None => None,
                 }

@@ -189,7 +189,13 @@ impl Node {
 
     pub(super) fn check_partitions(&self, existing: usize, wanted: u32) -> Result<()> {
         let limits = *lock(&self.shared.limits);
-        let left = limits.logs.unwrap_or(self.store.config().logs_max).saturating_sub(self.store.log_count());
+        // A broker creates these with its first group.
+        let is_missing = |name: &&'static str| {
+            limits.kafka_names && !self.store.policies().stored().is_internal(&crate::internal::topic(name))
+        };
+        let taken =
+            self.store.log_count() + [super::OFFSETS_TOPIC, super::STATE_TOPIC].into_iter().filter(is_missing).count();
+        let left = limits.logs.unwrap_or(self.store.config().logs_max).saturating_sub(taken);
         let advice = match limits.partitions {
             _ if wanted as usize <= existing => format!("use at least {}", existing + 1),
             Some(most) if wanted > most => format!("use at most {most}"),

@@ -116,6 +116,15 @@ pub(crate) fn is_produce(frame: &Frame) -> bool {
     frame.key == ApiKey::Produce as i16 && versions::is_taken(frame)
 }
 
+/// Whether a request changes what a Produce behind it does.
+pub(crate) fn changes_topics(frame: &Frame) -> bool {
+    use ApiKey::{AlterConfigs, CreatePartitions, CreateTopics, DeleteRecords, DeleteTopics, IncrementalAlterConfigs};
+    matches!(
+        frame.api(),
+        Some(CreateTopics | CreatePartitions | DeleteTopics | DeleteRecords | AlterConfigs | IncrementalAlterConfigs)
+    )
+}
+
 /// Takes any other request. It runs when its response's turn comes.
 pub(crate) fn take(broker: &Arc<Broker>, frame: Frame, client: &Rc<Client>) -> Waiting {
     let is_taken = versions::is_taken(&frame);

@@ -6,9 +6,6 @@ use kafka_protocol::messages::offset_commit_response::{OffsetCommitResponseParti
 use kafka_protocol::messages::{OffsetCommitRequest, OffsetCommitResponse};
 use strandline_sweeper::node::Committed;
 
-/// The longest note that a client may keep with an offset, in bytes.
-const METADATA_BYTES_MAX: usize = 4 << 10;
-
 pub(super) async fn answer(broker: &Broker, request: OffsetCommitRequest) -> OffsetCommitResponse {
     let asker = (&*request.member_id, request.group_instance_id.as_deref(), request.generation_id_or_member_epoch);
 
@@ -18,7 +15,10 @@ pub(super) async fn answer(broker: &Broker, request: OffsetCommitRequest) -> Off
             let metadata = partition.committed_metadata.as_deref().unwrap_or_default();
             let error = match broker.topics.log(&topic.name, partition.partition_index) {
                 None => Some(ResponseError::UnknownTopicOrPartition),
-                Some(_) if metadata.len() > METADATA_BYTES_MAX => Some(ResponseError::OffsetMetadataTooLarge),
+                Some(_) if metadata.len() > broker.groups.limits.metadata_bytes_max => {
+                    crate::limits::report("--offset-metadata", format_args!("its commit has {} bytes", metadata.len()));
+                    Some(ResponseError::OffsetMetadataTooLarge)
+                }
                 Some(log) => {
                     let mut committed = Committed::new(partition.committed_offset);
                     committed.leader_epoch = partition.committed_leader_epoch;

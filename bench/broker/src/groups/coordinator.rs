@@ -21,8 +21,8 @@ use tokio::sync::oneshot::Receiver;
 /// The longest name of a group, in bytes: it is kept for as long as the group.
 const NAME_BYTES_MAX: usize = 1 << 10;
 
-/// The shortest and the longest time for which a member may be silent.
-const SESSIONS: std::ops::RangeInclusive<Duration> = Duration::from_millis(100)..=Duration::from_secs(1_800);
+/// The shortest session timeout.
+const SESSION_MIN: Duration = Duration::from_millis(100);
 
 /// Time is looked at no more often than this.
 const LOOK_EVERY: Duration = Duration::from_millis(20);
@@ -79,7 +79,12 @@ impl Groups {
         for name in node.groups().into_iter().filter(|_| now.held.is_none()) {
             let commits = node.committed_by(&name).into_iter().map(|(_, committed)| committed.committed_at_ms());
             let saved = loaded.get(&name).map(|saved| if saved.group.is_some() { now.ms } else { saved.at_ms });
-            let ago = now.ms.saturating_sub(commits.chain(saved).max().unwrap_or(now.ms));
+            // An earlier release or a restore leaves no row, although the group may have had members until now.
+            if saved.is_none() {
+                locked(&self.all).unsaved.insert(name.clone());
+                self.unsaved.notify_one();
+            }
+            let ago = now.ms.saturating_sub(commits.fold(saved.unwrap_or(now.ms), u64::max));
             locked(&self.expiry).note_use(&name, Instant::now(), Duration::from_millis(ago));
         }
         let all = &mut *locked(&self.all);
@@ -170,7 +175,10 @@ impl Groups {
         said: Entering,
         asks_back: bool,
     ) -> Result<Receiver<Result<Joined, ResponseError>>, (ResponseError, String)> {
-        if !SESSIONS.contains(&said.session) {
+        if said.session > self.limits.session_max {
+            limits::report("--session-timeout", format_args!("it asks for a session of {:?}", said.session));
+        }
+        if !(SESSION_MIN..=self.limits.session_max).contains(&said.session) {
             return Err((ResponseError::InvalidSessionTimeout, said.id));
         }
         // No two members ever have the same name, also not of two lives of the broker.

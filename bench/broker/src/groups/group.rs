@@ -108,7 +108,9 @@ impl Group {
                 return Err((ResponseError::MemberIdRequired, name));
             }
             (true, None) => said.id = name,
-            (false, Some(known)) if known != said.id => return Err(refused(ResponseError::FencedInstanceId)),
+            (false, Some(known)) if known != said.id => {
+                return Err(refused(self.members[&known].refusal_of_namesake()));
+            }
             (false, _) if self.promised.remove(&said.id).is_none() && !self.members.contains_key(&said.id) => {
                 return Err(refused(ResponseError::UnknownMemberId));
             }
@@ -120,7 +122,7 @@ impl Group {
     /// Adds a member of a saved, stable group. Its session starts now.
     pub(super) fn restore_member(&mut self, said: Entering, assignment: Bytes, now: Instant) {
         self.phase = Phase::Stable;
-        self.members.insert(said.id.clone(), Member { assignment, ..Member::new(said, now) });
+        self.members.insert(said.id.clone(), Member { assignment, restored: Some(now), ..Member::new(said, now) });
     }
 
     /// Whether a member that was started again shares the work as it did, of the same topics.
@@ -397,8 +399,8 @@ impl Group {
     }
 
     fn check(&self, id: &str, instance: Option<&str>, generation: i32) -> Result<(), ResponseError> {
-        if self.instance(instance).is_some_and(|known| known != id) {
-            return Err(ResponseError::FencedInstanceId);
+        if let Some(known) = self.instance(instance).filter(|known| known != id) {
+            return Err(self.members[&known].refusal_of_namesake());
         }
         if !self.members.contains_key(id) || (instance.is_some() && self.instance(instance).is_none()) {
             return Err(ResponseError::UnknownMemberId);
@@ -439,6 +441,16 @@ mod tests {
     const SECOND: Duration = Duration::from_secs(1);
 
     type Joins = Receiver<Result<Joined, ResponseError>>;
+
+    #[test]
+    fn a_saved_static_member_fences_others_only_once_it_was_heard() {
+        let now = Instant::now();
+        let mut group = Group::default();
+        group.restore_member(Entering { instance: Some("i".to_owned()), ..said("a", &["range"]) }, Bytes::new(), now);
+        assert_eq!(group.heartbeat(("b", Some("i"), 0), now + SECOND), Err(ResponseError::UnknownMemberId));
+        assert_eq!(group.heartbeat(("a", Some("i"), 0), now + SECOND), Ok(()));
+        assert_eq!(group.heartbeat(("b", Some("i"), 0), now + SECOND), Err(ResponseError::FencedInstanceId));
+    }
 
     fn said(id: &str, protocols: &[&str]) -> Entering {
         let protocols = protocols.iter().map(|name| ((*name).to_owned(), Bytes::from_static(b"topics"))).collect();

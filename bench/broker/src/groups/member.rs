@@ -77,13 +77,21 @@ pub(crate) struct Member {
     pub(crate) said: Entering,
     pub(crate) assignment: Bytes,
     pub(super) heard: Instant,
+    /// When it was loaded from the store, if it was.
+    pub(super) restored: Option<Instant>,
     pub(super) joins: Option<Waits<Joined>>,
     pub(super) syncs: Option<Waits<Synced>>,
 }
 
 impl Member {
     pub(super) fn new(said: Entering, now: Instant) -> Member {
-        Member { said, assignment: Bytes::new(), heard: now, joins: None, syncs: None }
+        Member { said, assignment: Bytes::new(), heard: now, restored: None, joins: None, syncs: None }
+    }
+
+    /// The error for another member ID with its instance ID. Fencing is fatal for a client, and a saved ID that has not
+    /// been heard since may be the outdated one.
+    pub(super) fn refusal_of_namesake(&self) -> ResponseError {
+        if self.restored == Some(self.heard) { ResponseError::UnknownMemberId } else { ResponseError::FencedInstanceId }
     }
 
     /// Whether it waits for an answer to its joining. One whose connection has broken does not.

@@ -9,8 +9,7 @@ use crate::api::{self, Answer, Unreadable, Waiting};
 use crate::broker::Broker;
 use crate::frame::Frame;
 use crate::limits::{self, Limits, SMALL_BYTES};
-use crate::memory::Held;
-use crate::old_data;
+use crate::memory::{Held, Transfer};
 use crate::output::Output;
 use bytes::BytesMut;
 use kafka_protocol::messages::ApiKey;
@@ -34,6 +33,8 @@ type Queued = (Waiting, OwnedSemaphorePermit, Held);
 
 /// How long answers that are under way are waited for when the broker stops.
 const END_WAIT: Duration = Duration::from_secs(5);
+/// How long a long poll or a join may delay the requests behind it then.
+const POLL_END_WAIT: Duration = Duration::from_millis(500);
 
 /// Serves a client until it leaves, breaks the rules, or the broker stops.
 pub(super) async fn serve(broker: Arc<Broker>, line: &Line, peer: SocketAddr, mut stop: watch::Receiver<bool>) {
@@ -48,20 +49,29 @@ pub(super) async fn serve(broker: Arc<Broker>, line: &Line, peer: SocketAddr, mu
     };
     let end = match end {
         // Nobody hands anything over any more: it ends with the last answer.
-        Some(End::Stopped) => tokio::time::timeout(END_WAIT, writing).await.map_or(Some(End::Stalled), Result::err),
+        Some(End::Stopped) => match tokio::time::timeout(POLL_END_WAIT, &mut writing).await {
+            Ok(result) => result.err(),
+            Err(_) => {
+                has_left.set(true);
+                tokio::time::timeout(END_WAIT, writing).await.map_or(end, Result::err)
+            }
+        },
         // The requests that have arrived still count.
         end => {
             has_left.set(true);
-            let _ = tokio::time::timeout(broker.limits.stall_max, writing).await;
-            end
+            let written = tokio::time::timeout(broker.limits.stall_max, writing).await;
+            end.or(written.ok().and_then(Result::err))
         }
     };
     note_end(peer, end);
 }
 
 fn note_end(peer: SocketAddr, end: Option<End>) {
-    if let Some(end) = end.filter(|end| !matches!(end, End::Left)) {
-        tracing::debug!(%peer, %end, "connection closed");
+    match end {
+        None | Some(End::Left) => {}
+        Some(end @ End::Stalled) => limits::report("--transfer-timeout", format_args!("{peer}: {end}")),
+        Some(end @ End::Slow) => limits::report("--memory", format_args!("{peer}: {end}")),
+        Some(end) => tracing::debug!(%peer, %end, "connection closed"),
     }
 }
 
@@ -80,6 +90,7 @@ async fn read(
     };
     let client = match greeted {
         Ok(actor) => Rc::new(api::Client::new(actor, has_left.clone())),
+        Err(End::Stalled) => return Some(End::Idle),
         Err(end) => return Some(end),
     };
     let most = broker.limits.waiting_bytes_max;
@@ -94,6 +105,7 @@ async fn read(
             Ok(frame) => frame,
             Err(end) => return Some(end),
         };
+        let changes_topics = api::changes_topics(&frame);
         let keeps_memory = waits_with_memory(frame.key, frame.body.len(), &broker.limits);
         // What is stored is copied out of the frame, which is gone when this has returned.
         let taken = if api::is_produce(&frame) {
@@ -113,6 +125,13 @@ async fn read(
         for waiting in taken {
             let part = room.clone().acquire_many_owned(waiting.bytes.min(most) as u32).await.ok()?;
             queue.send((waiting, part, held.take())).await.ok()?;
+        }
+        // A Produce runs as soon as it is read, and must not overtake such a request.
+        if changes_topics {
+            tokio::select! {
+                _answered = room.acquire_many(most as u32) => {}
+                _ = &mut stopped => return Some(End::Stopped),
+            }
         }
     }
 }
@@ -159,6 +178,7 @@ pub(super) async fn read_frame(
     allowed: Allowed,
 ) -> Result<(Frame, Held), End> {
     let (limits, mut held) = (&broker.limits, None);
+    let mut transfer: Option<Transfer<'_>> = None;
     // Between two requests a client may rest. From the first byte on it has one time for all of a request.
     let mut deadline = allowed.until(if buffer.is_empty() { limits.idle_max } else { limits.stall_max });
     loop {
@@ -182,6 +202,7 @@ pub(super) async fn read_frame(
                 false => &broker.memory,
             };
             held = memory.take(whole).await;
+            transfer = held.as_ref().map(|held| memory.watch(held, buffer.len()));
             deadline += asked.elapsed();
         }
         if length.is_some() && buffer.len() >= whole {
@@ -191,14 +212,24 @@ pub(super) async fn read_frame(
         let has_rested = buffer.is_empty();
         if has_rested {
             *buffer = BytesMut::new();
-            line.readable(deadline).await?;
+            line.readable(deadline).await.map_err(|end| if matches!(end, End::Stalled) { End::Idle } else { end })?;
         }
         // The extra space shows whether a read has emptied the socket.
         let wanted = if held.is_some() { whole + BUFFER_BYTES } else { SMALL_BYTES };
         if buffer.capacity() < whole.min(wanted) {
             buffer.reserve(wanted - buffer.len());
         }
-        line.read(buffer, deadline).await?;
+        let until = transfer.as_ref().map_or(deadline, |transfer| transfer.next_check.min(deadline));
+        match (line.read(buffer, until).await, &mut transfer) {
+            (Err(End::Stalled), Some(transfer)) if until < deadline => {
+                if transfer.blocks_others(buffer.len()) {
+                    return Err(End::Slow);
+                }
+            }
+            // The socket had seemed readable.
+            (Err(End::Stalled), _) if has_rested => return Err(End::Idle),
+            (result, _) => result?,
+        }
         if has_rested {
             deadline = allowed.until(limits.stall_max);
         }
@@ -227,18 +258,24 @@ async fn write(
     has_left: &Cell<bool>,
 ) -> Result<(), End> {
     let mut waiting = None;
-    match respond(line, (&mut queue, &mut waiting), broker).await {
-        Err(End::Left | End::Io(_)) => has_left.set(true),
-        Err(End::Unreadable) if has_left.get() => {}
-        result => return result,
-    }
+    let result = match respond(line, (&mut queue, &mut waiting), broker).await {
+        Err(End::Left | End::Io(_)) => Ok(()),
+        Err(End::Unreadable) if has_left.get() => Ok(()),
+        result @ (Ok(()) | Err(End::Unreadable)) => return result,
+        // The client may still be sending, so only what is queued is carried out.
+        result => {
+            queue.close();
+            result
+        }
+    };
+    has_left.set(true);
     while let Some(next) = match waiting.take() {
         None => queue.recv().await,
         next => next,
     } {
         let _unsent = next.0.answering.await;
     }
-    Ok(())
+    result
 }
 
 /// Writes answers until one fails; small ones that are ready go together. `waiting` is the next, if it was not ready.
@@ -274,7 +311,7 @@ async fn respond(
             let answer = answer.map_err(|_: Unreadable| End::Unreadable)?;
             if answer.is_old {
                 line.send(std::mem::take(&mut out), Instant::now() + patience).await?;
-                send_old(line, broker, answer.frame.flatten()).await?;
+                sending::send(line, broker, answer).await?;
                 held = None;
             } else {
                 out.append(answer.frame);
@@ -282,19 +319,8 @@ async fn respond(
             }
         }
         if !out.is_empty() && (is_last || out.len() >= SMALL_BYTES) {
-            sending::send(line, broker, std::mem::take(&mut out), held.take()).await?;
+            let answers = Answer { frame: std::mem::take(&mut out), held: held.take(), is_old: false };
+            sending::send(line, broker, answers).await?;
         }
     }
-}
-
-/// Sends old data, a piece when it may go. The client has as long for all of it as for any answer, without the time that it is kept waiting.
-async fn send_old(line: &Line, broker: &Broker, mut bytes: BytesMut) -> Result<(), End> {
-    let mut deadline = Instant::now() + broker.limits.stall_max;
-    while !bytes.is_empty() {
-        let (piece, asked) = (bytes.split_to(bytes.len().min(old_data::PIECE_BYTES)), Instant::now());
-        broker.old_data.pass(piece.len()).await;
-        deadline += asked.elapsed();
-        line.send(piece, deadline).await?;
-    }
-    Ok(())
 }

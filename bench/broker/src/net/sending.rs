@@ -3,112 +3,149 @@
 
 use super::line::Line;
 use super::socket::{End, SHARED_WAIT};
-use crate::api;
+use crate::api::{self, Answer};
 use crate::broker::Broker;
-use crate::memory::Held;
+use crate::memory::Transfer;
+use crate::old_data::PIECE_BYTES;
 use crate::output::{Output, Run};
 use bytes::BytesMut;
 use std::io::IoSlice;
 use std::time::Duration;
 use strandline::ReadError;
-use tokio::time::Instant;
+use tokio::time::{Instant, timeout_at};
 
-/// A client is slow if it takes fewer bytes than this in this time.
-const SLOW: (usize, Duration) = (256 << 10, Duration::from_millis(15));
+/// A client is slow if it takes fewer bytes than this in [`SLOW_INTERVAL`].
+const SLOW_BYTES: usize = 256 << 10;
+const SLOW_INTERVAL: Duration = Duration::from_millis(15);
 
 /// A piece of a response that waits without its records.
 enum Piece {
     Bytes(BytesMut),
-    /// With the checksum of its bytes, and how many of them were sent.
-    Records(Run, u32, usize),
+    Records { run: Run, checksum: u32, sent: usize },
 }
 
-pub(super) async fn send(line: &Line, broker: &Broker, mut out: Output, held: Held) -> Result<(), End> {
-    let deadline = Instant::now() + broker.limits.stall_max;
+/// Sends one response.
+struct Sender<'a> {
+    line: &'a Line,
+    broker: &'a Broker,
+    deadline: Instant,
+    /// Whether `--old-data-rate` applies.
+    is_paced: bool,
+}
+
+pub(super) async fn send(line: &Line, broker: &Broker, answer: Answer) -> Result<(), End> {
+    let Answer { frame: mut out, held, is_old } = answer;
+    let mut sender = Sender { line, broker, deadline: Instant::now() + broker.limits.stall_max, is_paced: is_old };
     let runs = std::mem::take(&mut out.runs);
-    if runs.is_empty() {
-        return line.send(out, deadline).await;
+    if runs.is_empty() && !is_old {
+        return match &held {
+            Some(held) => sender.send_watched(&out.flatten(), broker.memory_of(held).watch(held, 0)).await,
+            None => line.send(out, sender.deadline).await,
+        };
     }
-    let pieces = offer(line, broker, out, 0, deadline).await?.map(|(bytes, sent)| without_records(&bytes, runs, sent));
+    let pieces = sender.offer(out, 0).await?.map(|(bytes, sent)| without_records(&bytes, runs, sent));
     drop(held);
     for piece in pieces.unwrap_or_default() {
         match piece {
-            Piece::Bytes(bytes) => line.send(bytes, deadline).await?,
-            Piece::Records(run, checksum, sent) => {
-                Box::pin(resend(line, broker, &run, (checksum, sent), deadline)).await?
+            Piece::Bytes(bytes) => line.send(bytes, sender.deadline).await?,
+            Piece::Records { run, checksum, sent } => Box::pin(sender.resend(&run, checksum, sent)).await?,
+        }
+    }
+    line.drain(sender.deadline).await
+}
+
+impl Sender<'_> {
+    /// Sends bytes that cannot be read again.
+    async fn send_watched(&self, bytes: &[u8], mut transfer: Transfer<'_>) -> Result<(), End> {
+        let mut sent = 0;
+        loop {
+            let until = self.deadline.min(transfer.next_check);
+            sent += self.line.write_until(&mut [IoSlice::new(&bytes[sent..])], until).await?;
+            if sent == bytes.len() {
+                return self.line.drain(self.deadline).await;
+            }
+            if until == self.deadline {
+                return Err(End::Stalled);
+            }
+            if transfer.blocks_others(sent) {
+                return Err(End::Slow);
             }
         }
     }
-    line.drain(deadline).await
-}
 
-/// Writes `out` from `sent` on. If the client is slow while memory is scarce, returns its bytes and how far it came.
-async fn offer(
-    line: &Line,
-    broker: &Broker,
-    mut out: Output,
-    mut sent: usize,
-    deadline: Instant,
-) -> Result<Option<(BytesMut, usize)>, End> {
-    let started = Instant::now();
-    loop {
-        let mut slices = out.slices();
-        let mut rest = &mut slices[..];
-        IoSlice::advance_slices(&mut rest, sent);
-        let written = line.write_until(rest, deadline.min(Instant::now() + SLOW.1)).await?;
-        sent += written;
-        if sent == out.len() {
-            return Ok(None);
+    /// Writes `out` from `sent` on. If the client is slow while memory is scarce, returns its bytes and how far it came.
+    async fn offer(&mut self, mut out: Output, mut sent: usize) -> Result<Option<(BytesMut, usize)>, End> {
+        let started = Instant::now();
+        // How far the pace allows.
+        let mut allowed = sent;
+        loop {
+            if self.is_paced || started.elapsed() >= SHARED_WAIT {
+                out = out.flatten().into();
+            }
+            if self.is_paced && sent == allowed {
+                allowed = out.len().min(sent + PIECE_BYTES);
+                let asked = Instant::now();
+                self.broker.old_data.pass(allowed - sent).await;
+                self.deadline += asked.elapsed();
+            }
+            let mut slices = if self.is_paced { vec![IoSlice::new(&out.buffer[..allowed])] } else { out.slices() };
+            let mut rest = &mut slices[..];
+            IoSlice::advance_slices(&mut rest, sent);
+            let written = self.line.write_until(rest, self.deadline.min(Instant::now() + SLOW_INTERVAL)).await?;
+            sent += written;
+            if sent == out.len() {
+                return Ok(None);
+            }
+            if Instant::now() >= self.deadline {
+                return Err(End::Stalled);
+            }
+            if written < SLOW_BYTES && self.broker.fetch_memory.is_scarce() {
+                return Ok(Some((out.flatten(), sent)));
+            }
         }
-        if Instant::now() >= deadline {
-            return Err(End::Stalled);
-        }
-        if written < SLOW.0 && broker.fetch_memory.is_scarce() {
-            return Ok(Some((out.flatten(), sent)));
-        }
-        if started.elapsed() >= SHARED_WAIT {
-            out = out.flatten().into();
+    }
+
+    async fn resend(&mut self, run: &Run, checksum: u32, mut sent: usize) -> Result<(), End> {
+        let broker = self.broker;
+        loop {
+            self.line.wait_for_space(self.deadline).await?;
+            let read = async {
+                // Or a hung bucket would pin the memory of any number of clients.
+                let _turn = if run.from < run.log.eviction().evicted_end() {
+                    broker.downloads.acquire().await.ok()
+                } else {
+                    None
+                };
+                (broker.fetch_memory.take(run.span.len()).await, api::read_again(run).await)
+            };
+            let (held, read) = timeout_at(self.deadline, read).await.map_err(|_| End::Stalled)?;
+            match read {
+                Ok(bytes) if crc32c::crc32c(&bytes) == checksum => match self.offer(bytes.into(), sent).await? {
+                    Some((_, further)) => sent = further,
+                    None => return Ok(()),
+                },
+                Err(ReadError::Overloaded { .. }) if Instant::now() < self.deadline => {
+                    drop(held);
+                    tokio::time::sleep(SLOW_INTERVAL).await;
+                }
+                _ => return Err(End::Outdated),
+            }
         }
     }
 }
 
 /// What is left of a response after `sent` bytes.
 fn without_records(bytes: &[u8], runs: Vec<Run>, sent: usize) -> Vec<Piece> {
-    let (mut pieces, mut next) = (Vec::new(), sent);
+    let mut pieces = Vec::new();
+    let mut next = sent;
     for run in runs.into_iter().filter(|run| run.span.end > sent) {
         if next < run.span.start {
             pieces.push(Piece::Bytes(bytes[next..run.span.start].into()));
         }
         next = run.span.end;
-        let (checksum, done) = (crc32c::crc32c(&bytes[run.span.clone()]), sent.saturating_sub(run.span.start));
-        pieces.push(Piece::Records(run, checksum, done));
+        let checksum = crc32c::crc32c(&bytes[run.span.clone()]);
+        pieces.push(Piece::Records { sent: sent.saturating_sub(run.span.start), run, checksum });
     }
     pieces.push(Piece::Bytes(bytes[next..].into()));
     pieces
-}
-
-async fn resend(
-    line: &Line,
-    broker: &Broker,
-    run: &Run,
-    (checksum, mut sent): (u32, usize),
-    deadline: Instant,
-) -> Result<(), End> {
-    loop {
-        line.wait_for_space(deadline).await?;
-        let held = broker.fetch_memory.take(run.span.len()).await;
-        match api::read_again(run).await {
-            Ok(bytes) if crc32c::crc32c(&bytes) == checksum => {
-                match offer(line, broker, bytes.into(), sent, deadline).await? {
-                    Some((_, further)) => sent = further,
-                    None => return Ok(()),
-                }
-            }
-            Err(ReadError::Overloaded { .. }) if Instant::now() < deadline => {
-                drop(held);
-                tokio::time::sleep(SLOW.1).await;
-            }
-            _ => return Err(End::Outdated),
-        }
-    }
 }

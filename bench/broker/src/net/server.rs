@@ -81,7 +81,8 @@ pub async fn serve(broker: Arc<Broker>, door: Door, stop: impl Future<Output = (
 
 async fn save_groups(broker: &Arc<Broker>) {
     loop {
-        broker.groups.unsaved.notified().await;
+        // A save that has failed is repeated.
+        let _ = tokio::time::timeout(Duration::from_secs(5), broker.groups.unsaved.notified()).await;
         broker.save_groups().await;
     }
 }

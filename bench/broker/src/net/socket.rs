@@ -20,6 +20,10 @@ pub(crate) enum End {
     Stopped,
     #[error("the client timed out")]
     Stalled,
+    #[error("the client was idle")]
+    Idle,
+    #[error("its transfer was slow and held memory that others need")]
+    Slow,
     #[error("a request of {0} bytes exceeds the size limit")]
     TooLong(usize),
     #[error("the records of an unsent response were deleted or rewritten")]

@@ -215,3 +215,71 @@ fn a_restore_makes_every_group_join_again() {
         ResponseError::UnknownMemberId.code()
     );
 }
+
+#[test]
+fn stalled_senders_hold_up_no_producer() {
+    let place = tempfile::tempdir().expect("a directory");
+    let broker = start_with(place.path(), Limits { memory_bytes_max: 16 << 20, stall_max: NEVER, ..Limits::default() });
+    let client = &mut broker.client();
+    create(client, "t", 1, &[]);
+    let mut stalled = Vec::from_iter((0..20).map(|_| broker.client()));
+    let start_of_produce = [&1_000_000_u32.to_be_bytes()[..], &[0; 70_000]].concat();
+    for client in &mut stalled {
+        std::io::Write::write_all(&mut client.stream, &start_of_produce).expect("sent");
+    }
+    for _ in 0..5 {
+        assert_eq!(produce(client, "t", batch(&[&"x".repeat(900_000)])).error_code, 0);
+    }
+}
+
+#[test]
+fn unread_descriptions_hold_up_no_other() {
+    let place = tempfile::tempdir().expect("a directory");
+    let broker = start_with(place.path(), Limits { memory_bytes_max: 16 << 20, stall_max: NEVER, ..Limits::default() });
+    let client = &mut broker.client();
+    let topics = Vec::from_iter((0..200).map(|number| format!("t{number}")));
+    topics.iter().for_each(|topic| assert_eq!(create(client, topic, 1, &[]), 0));
+    let resource = |topic: &String| {
+        let all = DescribeConfigsResource::default().with_configuration_keys(None);
+        all.with_resource_type(2).with_resource_name(text(topic))
+    };
+    let request = DescribeConfigsRequest::default()
+        .with_resources(topics.iter().map(resource).collect())
+        .with_include_synonyms(true);
+    let mut stalled = Vec::from_iter((0..6).map(|_| broker.client()));
+    for _ in 0..16 {
+        // Those that the broker has disconnected cannot send.
+        stalled.iter_mut().for_each(|client| drop(client.send(4, &request)));
+        assert_eq!(client.ask(4, &request).expect("a response").results.len(), topics.len());
+    }
+}
+
+#[test]
+fn a_produce_does_not_overtake_a_change_of_its_topic() {
+    let place = tempfile::tempdir().expect("a directory");
+    let broker = start(place.path());
+    let client = &mut broker.client();
+    let partitions = vec![DeleteRecordsPartition::default().with_offset(-1)];
+    let topics = vec![DeleteRecordsTopic::default().with_name(name("t")).with_partitions(partitions)];
+    client.send(5, &create_request("t", 1, &[])).expect("sent");
+    client.send(9, &produce_request("t", -1, batch(&["deleted"]))).expect("sent");
+    client.send(1, &DeleteRecordsRequest::default().with_topics(topics)).expect("sent");
+    client.send(9, &produce_request("t", -1, batch(&["kept"]))).expect("sent");
+    client.receive::<CreateTopicsRequest>(5).expect("a response");
+    client.receive::<ProduceRequest>(9).expect("a response");
+    client.receive::<DeleteRecordsRequest>(1).expect("a response");
+    client.receive::<ProduceRequest>(9).expect("a response");
+    let partition = fetch(client, "t", 1);
+    assert_eq!((partition.log_start_offset, partition.high_watermark), (1, 2));
+}
+
+#[test]
+fn groups_work_when_topics_have_taken_every_log_that_they_may() {
+    let place = tempfile::tempdir().expect("a directory");
+    let config = strandline::Config { logs_max: 8, ..config(place.path()) };
+    let broker = start_configured(config, Limits::default(), None, None);
+    let client = &mut broker.client();
+    assert!((1..=8).rev().any(|partitions| create(client, "t", partitions, &[]) == 0));
+    client.ask(7, &commit_request(("", -1), 0)).expect("a response");
+    assert_eq!(committed(client), 0);
+}

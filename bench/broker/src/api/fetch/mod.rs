@@ -58,6 +58,7 @@ impl Fetcher {
         session.uses_ids = frame.version >= BY_ID;
         let added = session.update(broker, &request);
         if session.id != 0 && !session.reserve(broker) {
+            crate::limits::report("--memory", "there is no memory for its fetch session");
             if request.session_epoch != 0 {
                 return refuse(ResponseError::FetchSessionIdNotFound);
             }
@@ -148,16 +149,19 @@ async fn read_within(reader: &Reader<'_>, session: &mut Session, limit: usize) -
     let may_download = turn.is_some() || reader.broker.store().config().bucket().is_none();
     let memory = &reader.broker.fetch_memory;
     let limit = limit.min((memory.free_bytes() / 4).max(SHARE_BYTES_MIN));
-    if let Ok(held) = timeout(MEMORY_WAIT, memory.take(limit)).await {
-        return (held, reader.read(session, limit, may_download).await);
-    }
-    let mut fetched = reader.read(session, SMALL_BYTES, may_download).await;
-    if fetched.bytes <= SMALL_BYTES {
-        fetched.is_final |= fetched.bytes > 0;
-        return (None, fetched);
+    let granted = timeout(MEMORY_WAIT, memory.take(limit)).await.ok();
+    let limit = if granted.is_some() { limit } else { SMALL_BYTES };
+    let mut fetched = reader.read(session, limit, may_download).await;
+    fetched.is_final |= granted.is_none() && fetched.bytes > 0;
+    if fetched.bytes <= limit.max(SMALL_BYTES) {
+        return (granted.flatten(), fetched);
     }
     // The first batch alone is larger, and goes whole or not at all.
     let needed = fetched.bytes;
+    drop(granted);
+    if let Some(held) = memory.try_take(needed) {
+        return (Some(held), fetched);
+    }
     drop(fetched);
-    (memory.take(needed).await, reader.read(session, SMALL_BYTES, may_download).await)
+    (memory.take(needed).await, reader.read(session, limit, may_download).await)
 }
