@@ -24,6 +24,8 @@ pub struct Faults {
     reads: Mutex<BTreeMap<SegmentId, (Offset, ReadError)>>,
     appends: Mutex<BTreeMap<LogId, FailedAppend>>,
     logs: Mutex<BTreeMap<LogId, (Weak<Shared>, DiskError)>>,
+    /// Replicas that were accepted without comparing their contents, and up to which offset.
+    unverified: Mutex<BTreeMap<LogId, (Weak<Shared>, Offset)>>,
 }
 
 fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
@@ -72,6 +74,21 @@ impl Faults {
         let mut logs = lock(&self.logs);
         logs.retain(|_, (log, _)| log.upgrade().is_some_and(|log| log.is_open()));
         logs.iter().map(|(id, (_, cause))| (id.clone(), cause.clone())).collect()
+    }
+
+    pub fn note_unverified(&self, log: &Arc<Shared>, end: Offset) {
+        lock(&self.unverified).insert(log.id.clone(), (Arc::downgrade(log), end));
+    }
+
+    /// The replicas that still have records which could not be compared with their leader's.
+    pub fn unverified(&self) -> Vec<LogId> {
+        let mut logs = lock(&self.unverified);
+        logs.retain(|_, (log, end)| log.upgrade().is_some_and(|log| log.is_open() && log.bounds().start < *end));
+        logs.keys().cloned().collect()
+    }
+
+    pub fn forget_unverified(&self, log: &LogId) {
+        lock(&self.unverified).remove(log);
     }
 
     /// The last failed read of each segment.

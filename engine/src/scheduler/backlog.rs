@@ -15,6 +15,8 @@ const LIMIT_MIN: u64 = 8 * MIB;
 const UPLOAD_LIMIT_MIN: u64 = MIB / 4;
 /// Work that makes no progress for this long is stuck, and slower appends would not help it.
 const STUCK_NS: u64 = 10_000_000_000;
+/// Uploads progress by whole parts, of which several share the slowest uplink. An error ends their backlog sooner.
+const UPLOAD_STUCK_NS: u64 = 200_000_000_000;
 
 /// Work that appends create, and that frees disk space.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -107,7 +109,11 @@ impl Backlog {
     /// Whether there is work, and it is being done.
     #[must_use]
     pub fn is_active(&self, now_ns: u64) -> bool {
-        self.bytes > 0 && (now_ns < self.started_ns + STUCK_NS || self.has_progressed_within(STUCK_NS, now_ns))
+        self.is_active_within(STUCK_NS, now_ns)
+    }
+
+    fn is_active_within(&self, stuck_ns: u64, now_ns: u64) -> bool {
+        self.bytes > 0 && (now_ns < self.started_ns + stuck_ns || self.has_progressed_within(stuck_ns, now_ns))
     }
 
     /// For how long it has not been empty.
@@ -139,8 +145,10 @@ impl Backlogs {
     /// The limit on appends in bytes per second, if there is one.
     #[must_use]
     pub fn append_limit(&self, free_bytes: u64, now_ns: u64) -> Option<u64> {
-        let [expiry, removal, compaction, upload] =
-            self.0.map(|backlog| if backlog.is_active(now_ns) { backlog.lag } else { 0 });
+        let [expiry, removal, compaction, upload] = std::array::from_fn(|work| {
+            let stuck_ns = if work == Work::Upload as usize { UPLOAD_STUCK_NS } else { STUCK_NS };
+            if self.0[work].is_active_within(stuck_ns, now_ns) { self.0[work].lag } else { 0 }
+        });
         // These complete in long passes, so a lag matters only in proportion to the disk.
         let slow = compaction + upload;
         let slow_min = if upload > compaction { UPLOAD_LIMIT_MIN } else { LIMIT_MIN };
@@ -233,13 +241,23 @@ mod tests {
     }
 
     #[test]
-    fn appends_slow_down_to_a_slow_uplink() {
-        let mut backlogs = Backlogs::default();
-        for _ in 0..20 {
-            backlogs.note_appends(16 * MIB);
-            backlogs.of(Work::Upload).add(16 * MIB, 0);
+    fn a_slow_uplink_never_fills_the_disk() {
+        // Five parts share it, and so complete together.
+        const PARTS: u64 = 40 * MIB;
+        for uplink in [300_000, 1_000_000, 12_000_000] {
+            let mut backlogs = Backlogs::default();
+            let mut sent = 0;
+            for now_ns in (0..100_000).map(|tick| tick * 10 * MS) {
+                let free = GIB - backlogs.of(Work::Upload).bytes();
+                assert!(free > GIB / 2, "{uplink} bytes/s, after {now_ns} ns");
+                let appended = backlogs.append_limit(free, now_ns).unwrap_or(u64::MAX).min(200 * MIB) / 100;
+                backlogs.note_appends(appended);
+                backlogs.of(Work::Upload).add(appended, now_ns);
+                sent += uplink / 100;
+                backlogs.of(Work::Upload).complete(sent - sent % PARTS, now_ns);
+                sent %= PARTS;
+            }
         }
-        assert!(backlogs.append_limit(700 * MIB, MS).is_some_and(|limit| limit < MIB));
     }
 
     #[test]

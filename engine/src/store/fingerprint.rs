@@ -69,11 +69,14 @@ impl Log {
             (Some(ours), None, _) => return Ok(ours != leader.checksum),
             (Some(ours), _, Some((proof, key))) => return Ok(key.authenticate(&ours.to_le_bytes()) != proof.salt()),
             _ if batches.iter().all(is_copy) => return Ok(true),
-            (_, Some(theirs), _) => theirs,
-            (None, None, _) => return Ok(false),
+            (_, theirs, _) => theirs,
         };
-        tracing::warn!(log = %self.id(), %end, "without the leader's master key, only sizes and timestamps are compared");
-        Ok(outline(&batches) != theirs)
+        if theirs.is_some_and(|theirs| theirs != outline(&batches)) {
+            return Ok(true);
+        }
+        tracing::warn!(log = %self.id(), %end, "a master key is missing, so the replica's records cannot be compared");
+        self.queue.faults.note_unverified(&self.shared, end);
+        Ok(false)
     }
 
     /// `None` if a key is missing.

@@ -51,6 +51,10 @@ impl Store {
         self.queues().flat_map(|queue| queue.faults.logs()).collect()
     }
 
+    pub fn unverified_replicas(&self) -> Vec<LogId> {
+        self.queues().flat_map(|queue| queue.faults.unverified()).collect()
+    }
+
     pub fn failed_reads(&self) -> BTreeMap<SegmentId, (Offset, ReadError)> {
         self.queues().flat_map(|queue| queue.faults.reads()).collect()
     }

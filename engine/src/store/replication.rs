@@ -64,6 +64,7 @@ impl Log {
 
     /// Atomically drops all records and leader epochs, and makes the log start and end at `start`.
     pub fn reset(&self, start: Offset) -> Asked<Truncated> {
+        self.queue.faults.forget_unverified(self.id());
         self.ask(|answer| Operation::Reset { start, answer })
     }
 

@@ -87,7 +87,7 @@ impl Node {
         all.add("file_missing", unlinked.map(|files| {
             format!("Segment files were deleted while in use: {files}. Their records are lost at the next restart: read them now, or put the files back.")
         }));
-        all.add("corruption", store.report().damaged.iter().map(|found| format!("{found}: run `strandline verify`")));
+        all.add("corruption", self.damage().iter().map(|found| format!("{found}: run `strandline verify`")));
         let what = if self.has_offsets() {
             "A change to topics or offsets is incomplete"
         } else {

@@ -81,6 +81,7 @@ impl Work {
     fn tick(&mut self, node: &Node, tick: u64) {
         if tick.is_multiple_of(RETRY_TICKS) {
             node.probe_reads();
+            node.forget_cured_damage();
             node.check_host();
             if lock(&node.shared.lifecycle.error).is_some()
                 || node.has_void_offsets()

@@ -1,16 +1,19 @@
-//! Finds segment files that are gone or cut short, before a consumer or producer does.
+//! Finds segment files and topic keys that are gone or cut short, before a consumer or producer does.
 
 use super::{Node, lock};
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
 use std::sync::Mutex;
 use std::time::{Duration, Instant};
 use strandline::id::SegmentId;
 use strandline::pending::block_until;
-use strandline::{LogInfo, Offset, ReadOptions, SegmentInfo, SegmentState, layout};
+use strandline::{LogInfo, Offset, ReadOptions, SegmentInfo, SegmentState, Topic, layout};
 
 /// How long one check goes on with sealed segments. The next continues from there.
 const CHECK_TIME: Duration = Duration::from_millis(250);
+
+/// How long the read of a suspect segment is waited for.
+const READ_WAIT: Duration = Duration::from_secs(3);
 
 #[derive(Debug, Default)]
 pub(super) struct Files {
@@ -18,6 +21,10 @@ pub(super) struct Files {
     next: Mutex<usize>,
     /// Files that are gone although they can still be read, through an open descriptor or a cache.
     pub unlinked: Mutex<BTreeMap<SegmentId, PathBuf>>,
+    /// The topics whose keys were tried. Keys are loaded when the store opens, so once is enough.
+    decrypted: Mutex<BTreeSet<Topic>>,
+    /// The findings of recovery whose segments were repaired or deleted since.
+    cured: Mutex<BTreeSet<String>>,
 }
 
 fn is_absent(file: &Path) -> bool {
@@ -34,6 +41,8 @@ impl Node {
         for log in logs {
             log.segments.last().into_iter().for_each(|segment| self.check_file(log, segment));
         }
+        self.check_keys(logs);
+        self.forget_cured_damage();
         let deadline = Instant::now() + CHECK_TIME;
         let mut next = lock(&self.shared.files.next);
         for _ in logs.iter().take_while(|_| Instant::now() < deadline) {
@@ -41,6 +50,45 @@ impl Node {
             let log = logs[*next];
             log.segments.iter().rev().skip(1).for_each(|segment| self.check_file(log, segment));
         }
+    }
+
+    /// Reads the oldest and the newest local batch of one log of each encrypted topic.
+    fn check_keys(&self, logs: &[&LogInfo]) {
+        let deadline = Instant::now() + CHECK_TIME;
+        let is_encrypted = self.store.config().key_provider().is_some();
+        for log in logs.iter().take_while(|_| is_encrypted && Instant::now() < deadline) {
+            if let Some(oldest) = log.segments.iter().find(|segment| !segment.is_remote())
+                && let start = oldest.base.max(log.bounds.start)
+                && start < log.bounds.end
+                && lock(&self.shared.files.decrypted).insert(log.id.topic.clone())
+                && let Ok(Some(handle)) = self.store.find(&log.id.topic, log.id.range)
+            {
+                for offset in [Offset(log.bounds.end.0 - 1), start] {
+                    let read = handle.read_with(offset, ReadOptions { bytes: 1, past_durable: true });
+                    block_until(read, Some(Instant::now() + READ_WAIT));
+                }
+            }
+        }
+    }
+
+    /// The damage that recovery has found, and that is still there.
+    pub(super) fn damage(&self) -> Vec<&String> {
+        let cured = lock(&self.shared.files.cured);
+        self.store.report().damaged.iter().filter(|finding| !cured.contains(*finding)).collect()
+    }
+
+    pub(super) fn forget_cured_damage(&self) {
+        let mut findings = self.damage();
+        findings.retain(|finding| finding.starts_with("segment "));
+        let Some(Ok(inventory)) = (!findings.is_empty()).then(|| self.store.inventory()) else { return };
+        // A failed log is a problem of its own.
+        for log in inventory.values().flatten() {
+            for segment in log.segments.iter().filter(|segment| segment.state == SegmentState::Damaged) {
+                let subject = format!("segment {} ", SegmentId { log: log.id.clone(), seq: segment.seq });
+                findings.retain(|finding| !finding.starts_with(&subject));
+            }
+        }
+        lock(&self.shared.files.cured).extend(findings.into_iter().cloned());
     }
 
     fn file_of(&self, id: &SegmentId, segment: &SegmentInfo) -> PathBuf {
@@ -64,7 +112,7 @@ impl Node {
         let Ok(Some(handle)) = self.store.find(&log.id.topic, log.id.range) else { return };
         let lost = if is_absent(&file) { segment.base.max(log.bounds.start) } else { Offset(segment.end.0 - 1) };
         let read = handle.read_with(lost, ReadOptions { bytes: 1, past_durable: true });
-        if block_until(read, Some(Instant::now() + CHECK_TIME)).is_some_and(|read| read.is_ok())
+        if block_until(read, Some(Instant::now() + READ_WAIT)).is_some_and(|read| read.is_ok())
             && self.has_lost(&id, &file)
         {
             lock(&self.shared.files.unlinked).insert(id, file);

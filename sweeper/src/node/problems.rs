@@ -52,6 +52,9 @@ impl Node {
         all.add("reclaim", reclaim_warnings(&store.reclaim_status(), store.counters().removal.resting));
         all.add("tiering", self.tier_warnings(logs));
         all.add("retention", self.retention_warnings(schedule, logs));
+        all.add("replica_unverified", listed(store.unverified_replicas().iter().map(name)).map(|logs| {
+            format!("These replicas may differ from their leader, because comparing them needs its master key: {logs}. Reset them, so that they are copied again.")
+        }));
         all.add("consumers", self.consumer_warnings());
         all.add("orphans", self.orphan_warnings(quarantined));
         if store.policies().stored().levels != Levels::CURRENT {

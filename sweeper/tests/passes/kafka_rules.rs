@@ -35,7 +35,7 @@ fn a_record_without_a_timestamp_counts_from_its_store_time() {
     let mut random = Random::new(86);
     // The end and the least age of each log's segments.
     let mut models = Vec::new();
-    for name in (0..12).map(|number| format!("t{number}")) {
+    for name in (0..24).map(|number| format!("t{number}")) {
         let mut segments = Vec::new();
         for is_sealed in [true, true, random.one_in(2)] {
             let ages = [(); 4].map(|()| random.pick(&[None, Some(3), Some(8), Some(8), Some(9), Some(9), Some(20)]));
@@ -46,6 +46,14 @@ fn a_record_without_a_timestamp_counts_from_its_store_time() {
         keep_a_week(&store, &name);
         models.push((name, segments));
     }
+    // A segment that is lost counts from its seal.
+    store.close().expect("closed");
+    for (name, segments) in models.iter_mut().step_by(3) {
+        let lost = random.below(2);
+        std::fs::remove_file(place.path().join(format!("store/{name}-r0-s{lost}/data.0"))).expect("removed");
+        segments[lost].1 = 0;
+    }
+    store = open(place.path());
     for days in [0, 5, 8] {
         let mut sweep = sweep();
         (0..3).for_each(|_| _ = pass(&mut sweep, &store, later(clock::read(), days * DAY)));

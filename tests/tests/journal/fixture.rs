@@ -174,6 +174,11 @@ impl Sim {
         (0..150).for_each(|_| self.turn());
     }
 
+    /// The timestamp of the next batch.
+    pub fn next_serial(&self) -> i64 {
+        self.serial + 1
+    }
+
     pub fn batch(&mut self, log: usize, bytes: usize) -> Batch {
         self.serial += 1;
         self.histories[log].sent.push(self.serial);

@@ -95,19 +95,24 @@ fn a_footer_that_does_not_fit_does_not_fail_a_close() {
 }
 
 #[test]
-fn a_large_segment_grows_until_the_disk_is_at_its_threshold() {
-    let world = world();
-    world.reserve_whole_ranges();
-    world.set_capacity(8 << 20);
-    let hard = 512 << 10;
-    let config = strandline::Config {
-        segment_bytes: 64 << 20,
-        free_soft_bytes: Some(hard),
-        free_hard_bytes: Some(hard),
-        ..config()
-    };
-    let mut sim = Sim::open(world, tight(config), vec![History::default()]);
-    while sim.append(0, 15_000).is_ok() {}
-    assert!(sim.world.free_bytes() < hard + hard / 4, "{} bytes are free", sim.world.free_bytes());
-    sim.assert_durable();
+fn large_segments_grow_until_the_disk_is_at_its_threshold() {
+    strandline_tests::harness::seeds::for_each_seed(3, |seed| {
+        let mut random = strandline_testkit::Random::new(seed);
+        let world = world();
+        world.reserve_whole_ranges();
+        world.set_capacity((6 << 20) + (random.below_u64(1_000) << 12));
+        let hard = 512 << 10;
+        let config = strandline::Config {
+            segment_bytes: random.pick(&[4 << 20, 64 << 20, 1 << 30]),
+            free_soft_bytes: Some(hard),
+            free_hard_bytes: Some(hard),
+            ..config()
+        };
+        let logs = 1 + random.below(3);
+        let mut sim = Sim::open(world, tight(config), vec![History::default(); logs]);
+        while sim.append(random.below(logs), random.pick(&[7_000, 15_000])).is_ok() {}
+        assert!(sim.world.free_bytes() < hard + hard / 4, "{} bytes are free", sim.world.free_bytes());
+        sim.assert_durable();
+        Ok(())
+    });
 }

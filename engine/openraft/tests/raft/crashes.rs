@@ -121,6 +121,7 @@ impl Life {
         let turning = async {
             while self.turns.get() < turns {
                 self.shard.borrow_mut().turn().expect("the ring works");
+                self.shard.borrow().check_invariants();
                 self.turns.set(self.turns.get() + 1);
                 tokio::task::yield_now().await;
             }
@@ -165,6 +166,11 @@ async fn follow(mut group: Group<Types>, script: Vec<(u64, Step)>, known: &Known
         let after = known.borrow().0.after(&step, term);
         known.borrow_mut().1 = after.clone();
         if take(&mut group, &step, term).await.is_err() {
+            // What it is told from now on must be stored too.
+            let told = held(group).await;
+            let (durable, asked) = &mut *known.borrow_mut();
+            assert!(told == *durable || told == *asked, "after {step:?}: {told:?}");
+            *durable = told;
             return;
         }
         known.borrow_mut().0 = after;

@@ -37,6 +37,7 @@ impl<D: Disk> Runner<'_, D> {
                 record.start = start.max(base);
                 record.cleaned = cleaned.map(|cleaned| cleaned.below(end));
                 record.replica.truncate(end);
+                record.replica.trim(record.start);
                 let unreadable = run.unreadable.map(|error| match base > start {
                     true => DiskError {
                         path: format!("{} (so the copy starts only at offset {base})", error.path).into(),
@@ -99,7 +100,16 @@ async fn link_all<D: Disk>(disk: &D, descriptors: &Descriptors, snapshot: &Name,
     let place = open_snapshot(disk, snapshot).await?;
     let mut run = Run::default();
     for closed in closed {
-        match stage(disk, closed).await {
+        let mut staged = stage(disk, closed).await;
+        let copy = match &staged {
+            Err(error) if !error.is_out_of_descriptors() => readable_copy(disk, closed).await,
+            _ => None,
+        };
+        if let Some(copy) = &copy {
+            staged = stage(disk, copy).await;
+        }
+        let closed = copy.as_ref().unwrap_or(closed);
+        match staged {
             Ok(stage) => {
                 run.segments.insert(closed.id.seq, link_one(disk, &place, closed, stage).await?);
                 run.offsets = Some(run.offsets.map_or(closed.base, |offsets| offsets.start)..closed.end);
@@ -117,6 +127,13 @@ async fn link_all<D: Disk>(disk: &D, descriptors: &Descriptors, snapshot: &Name,
         Some(error) if run.offsets.is_none() => Err(error.into()),
         _ => Ok(run),
     }
+}
+
+/// The segment as it is in the bucket, to which reads fall back too.
+async fn readable_copy<D: Disk>(disk: &D, closed: &Closed) -> Option<Closed> {
+    let mut copy = closed.remote_copy()?;
+    copy.latest.client_ms = Some(copy.load(disk).await.ok()?.index.client_time_max_ms());
+    Some(copy)
 }
 
 async fn link_one<D: Disk>(

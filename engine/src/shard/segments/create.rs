@@ -67,7 +67,8 @@ impl<D: Disk> Creator<D> {
                 Ok(prepared) => {
                     let allocated = prepared.allocated.max(self.allocation.min(prepared.size));
                     if allocated > prepared.allocated && self.env.config.preallocate != Preallocate::Off {
-                        files::grow_or_undo(&self.env.disk, &prepared.file, prepared.allocated, allocated).await?;
+                        let file = prepared.file.allocated_up_to(prepared.allocated);
+                        files::grow_or_undo(&self.env.disk, &file, prepared.allocated, allocated).await?;
                     }
                     return Ok(PreparedFile { allocated, ..prepared });
                 }

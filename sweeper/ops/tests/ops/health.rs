@@ -2,8 +2,10 @@
 
 use crate::common::{Place, fill, log};
 use std::path::Path;
-use strandline::encryption::KeyFile;
-use strandline::{Config, Options, Store};
+use std::sync::Arc;
+use strandline::encryption::{KeyFile, MasterKey};
+use strandline::pending::block_on;
+use strandline::{Config, Offset, Options, Store};
 use strandline_embed::Strandline;
 use strandline_sweeper::node::{Node, Problem};
 use strandline_testkit::mounted::Mounted;
@@ -124,4 +126,63 @@ fn a_file_that_is_deleted_while_in_use_is_named_and_takes_no_more_appends() {
     assert_eq!(log.engine().stats().wait().expect("stats").segments.len(), 2);
     log.trim(1).expect("trimmed");
     assert!(!codes(&store.problems().expect("open")).contains(&"file_missing"));
+}
+
+/// Whichever file a store has lost, a read or an append fails only if a failure was listed before it.
+#[test]
+fn no_lost_file_is_first_noticed_by_a_client() {
+    let place = Place::new();
+    let options = |root: &Path| {
+        let config = Config { reserve_bytes: 0, manifest_bytes: 256 << 10, ..Config::new(root) };
+        Options::new(config).journal_bytes(1 << 20).encryption(Arc::new(MasterKey::new([1; 32])))
+    };
+    let copy = |from: &Path, to: &Path| {
+        assert!(std::process::Command::new("cp").arg("-a").args([from, to]).status().expect("cp").success());
+    };
+    let store = Store::open_with(options(&place.root())).expect("a store");
+    fill(&log(&store, "a"), 1);
+    fill(&log(&store, "b"), 3);
+    store.close().expect("closed");
+    let entries =
+        |directory: &Path| std::fs::read_dir(directory).into_iter().flatten().flatten().map(|entry| entry.path());
+    let mut harmful = 0;
+    for file in entries(&place.root()).flat_map(|directory| entries(&directory)).filter(|file| file.is_file()) {
+        let damaged = Place::new();
+        copy(&place.root(), &damaged.root());
+        std::fs::remove_file(damaged.root().join(file.strip_prefix(place.root()).expect("below"))).expect("removed");
+        let Ok(node) = Node::open(options(&damaged.root())) else { continue };
+        let listed = node.failures();
+        let fails = |topic| {
+            let log = log(node.store(), topic);
+            let mut batch = log.batch();
+            batch.push(&strandline::Record::default()).expect("space");
+            (0..log.latest().0).any(|offset| log.read(Offset(offset), 1).wait().is_err())
+                || log.append_blocking(batch.build().expect("a batch")).is_err()
+        };
+        if fails("a") || fails("b") {
+            assert_ne!(listed, [], "{}", file.display());
+            harmful += 1;
+        }
+    }
+    assert!(harmful >= 6, "four segments and two keys, not {harmful}");
+}
+
+#[test]
+fn a_replica_that_cannot_be_compared_is_a_problem_until_it_is_reset() {
+    let places = [Place::new(), Place::new()];
+    let [leader, replica] = [0, 1].map(|number| {
+        let key = Arc::new(MasterKey::new([number as u8; 32]));
+        let store = Strandline::builder(places[number].root())
+            .options(|options| options.encryption(key))
+            .open()
+            .expect("a store");
+        store.log("t", 0).expect("a log").append(["pay 100", "pay 999"][number]).expect("stored");
+        store
+    });
+    let [from, to] = [&leader, &replica].map(|store| store.log("t", 0).expect("a log").engine().clone());
+    let update = block_on(from.fetch_for_replica(to.replica_position(), 1)).expect("an update");
+    block_on(to.replicate(&update)).expect("sizes and timestamps are equal");
+    assert!(codes(&replica.problems().expect("open")).contains(&"replica_unverified"));
+    to.reset(Offset(0)).wait().expect("reset");
+    assert!(!codes(&replica.problems().expect("open")).contains(&"replica_unverified"));
 }

@@ -1,10 +1,14 @@
-//! Random work with features chosen per seed. Two invariants hold throughout:
+//! Random work with features chosen per seed. These invariants hold throughout:
 //!
 //! - A record that had an intact copy anywhere can still be read.
 //! - A restore has every record that was reported as uploaded, and not deleted since.
+//! - A snapshot has every readable record before the first unreadable one.
+//! - A replica with other records than its leader says so.
+//! - A read that a deletion overtakes succeeds or names the deletion.
+//! - The largest batch is accepted, with or without a key.
 
 use super::*;
-use strandline::Time;
+use strandline::{ReadError, Record, ReplicationError, Time};
 use strandline_sweeper::decide::Mode;
 use strandline_testkit::Random;
 use strandline_tests::harness::seeds::for_each_seed;
@@ -108,7 +112,9 @@ impl Run {
             8 if self.has(Snapshots) => {
                 let name = format!("s{}", self.random.bits());
                 self.store.sim.machine.snapshot(&name, &[log]).expect("responses").expect("a snapshot");
+                self.check_snapshot(log);
             }
+            10 if self.has(Replica) && self.random.one_in(3) => self.check_divergence(),
             9 | 10 if self.has(Replica) => self.replicate(),
             11 if self.has(CorruptFiles) => self.corrupt_file(log),
             12 if self.has(CorruptObjects) => self.corrupt_bucket(log),
@@ -120,7 +126,8 @@ impl Run {
             15 => (0..4).for_each(|_| {
                 self.store.sim.append(log, self.random.pick(&[900, 7_000, BYPASS_BYTES])).expect("an append")
             }),
-            16..22 => self.store.fill(log, 1),
+            16 => self.append_largest(log),
+            17..22 => self.store.fill(log, 1),
             _ => self.pass(log, offset),
         }
     }
@@ -139,7 +146,12 @@ impl Run {
             Vec::from_iter(store.state().keys.iter().filter(|key| key.topic == topic).map(|key| key.wrapped.id))
         };
         let old = keys(&mut self.store);
+        let handle = self.store.sim.logs[log].clone();
+        let read = handle.read(handle.earliest(), 4_000);
+        (0..self.random.below(20)).for_each(|_| self.store.sim.turn());
         self.store.recreate(log);
+        let result = self.store.sim.wait(read);
+        assert!(matches!(result, Ok(_) | Err(ReadError::Deleted { .. })), "{result:?}");
         self.forget_from(log, 0);
         if self.random.one_in(2) {
             self.store.fill(log, usize::from(log != REPLICA));
@@ -147,6 +159,64 @@ impl Run {
             self.pass(log, 0);
         }
         assert!(keys(&mut self.store).iter().all(|key| !old.contains(key)), "a deleted topic's key is back");
+    }
+
+    fn append_largest(&mut self, log: usize) {
+        let sim = &mut self.store.sim;
+        let value = vec![0; config().batch_bytes_max as usize];
+        let timestamp_ms = Some(sim.next_serial());
+        let fits = |bytes: &usize| {
+            sim.logs[log]
+                .batch()
+                .push(&Record { value: Some(&value[..*bytes]), timestamp_ms, ..Record::default() })
+                .is_ok()
+        };
+        let bytes = (value.len() - 24..value.len()).rfind(fits).expect("only the record's framing counts");
+        sim.append(log, bytes).expect("the largest batch");
+    }
+
+    /// In a copy of the store, leader and replica get records that differ only in their values.
+    fn check_divergence(&mut self) {
+        let mut copy = self.store.reopen(self.store.sim.killed(), self.store.bucket.fork());
+        while !copy.replicate(0, REPLICA).expect("an update") {}
+        for log in [0, REPLICA].map(|log| copy.sim.logs[log].clone()) {
+            let mut batch = log.batch();
+            batch.push(&Record { value: Some(log.id().topic.as_bytes()), ..Record::default() }).expect("space");
+            copy.sim.wait(log.append(batch.build().expect("a batch")).expect("admitted")).expect("durable");
+        }
+        let result = copy.replicate(0, REPLICA);
+        assert!(matches!(result, Err(ReplicationError::Diverged { .. })), "{result:?}");
+    }
+
+    /// Takes a snapshot of a copy of the store that has lost a sealed segment's file.
+    fn check_snapshot(&mut self, log: usize) {
+        let state = self.store.state();
+        let record = &state.logs[self.store.sim.logs[log].id()];
+        let is_inner = |offsets: std::ops::Range<Offset>| offsets.start > record.start;
+        let local = Vec::from_iter(
+            record
+                .segments
+                .iter()
+                .filter(|(_, segment)| !segment.is_remote() && segment.offsets().is_some_and(is_inner)),
+        );
+        if local.is_empty() {
+            return;
+        }
+        let (seq, lost) = self.random.pick(&local);
+        let readable_end = match lost.tier.location {
+            Location::Both => record.sealed_end(),
+            _ => lost.offsets().expect("sealed").start,
+        };
+        let world = without(self.store.sim.killed(), &format!("t{log}-r0-s{}/", seq.get()));
+        let mut copy = self.store.reopen(world, self.store.bucket.fork());
+        copy.sim.machine.snapshot("lost", &[log]).expect("responses").expect("a snapshot");
+        let world = strandline_tests::harness::snapshot::restored(&copy.sim.world, "lost").expect("a whole snapshot");
+        world.set_pool_bytes(config().arena_bytes);
+        let offsets = copy.reopen(world, copy.bucket.fork()).read_back(log);
+        assert!(
+            offsets.start == record.start.0 as usize && offsets.end >= readable_end.0 as usize,
+            "{offsets:?} without {lost:?}"
+        );
     }
 
     fn expire(&mut self, log: usize) {
