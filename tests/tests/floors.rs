@@ -99,7 +99,8 @@ const COMPONENTS: [(&str, Names, &[Names]); 4] = [
             &["compaction", "orphans", "retention", "scrub"],
             &["explain", "metrics", "preview", "tiering", "triggers"],
             &["schedule"],
-            &["node", "series"],
+            &["series"],
+            &["node"],
         ],
     ),
 ];
@@ -275,7 +276,15 @@ fn the_admin_crate_imports_downward_only() {
 
 #[test]
 fn front_ends_get_logs_and_settings_from_the_node() {
-    let bypasses = ["store.find", "store.log(", "store.log_", "store.topics", "applied_of", "sweeper::in_force"];
+    let bypasses = [
+        "store.find",
+        "store.log(",
+        "store.log_",
+        "store.topics",
+        "store.inventory",
+        "applied_of",
+        "sweeper::in_force",
+    ];
     for source in ["bench/broker/src", "sweeper/embed/src", "sweeper/ops/src"].into_iter().flat_map(sources) {
         let code = source.code().replace("store()", "store");
         // `policy show` also reads the files of a stopped store, which has no node.

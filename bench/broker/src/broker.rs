@@ -106,6 +106,7 @@ pub struct Broker {
     pub(crate) network_threads: usize,
     /// Makes reading and changing a policy one step, and keeps waiting changes off the blocking threads.
     changing: Arc<tokio::sync::Mutex<()>>,
+    refreshing: Arc<tokio::sync::Mutex<()>>,
     /// Starts as that of `manners`.
     users: Mutex<Option<Arc<Users>>>,
 }
@@ -207,6 +208,7 @@ impl Broker {
             bytes_out: AtomicU64::new(0),
             unpacking: Arc::new(Semaphore::new(UNPACKING_MAX)),
             changing: Arc::default(),
+            refreshing: Arc::default(),
             users: Mutex::new(manners.users.clone()),
             limits,
             manners,
@@ -255,7 +257,8 @@ impl Broker {
     /// Takes over the changes to topics that any front end has made.
     pub(crate) async fn refresh(self: &Arc<Self>) {
         if !self.topics.listing().catalog.is_current(&self.node)
-            && let Some(Err(error)) = self.aside(|broker| broker.topics.refresh(&broker.node)).await
+            && let turn = self.refreshing.clone().lock_owned().await
+            && let Some(Err(error)) = self.aside_with(turn, |broker| broker.topics.refresh(&broker.node)).await
         {
             tracing::debug!(%error, "cannot list the topics");
         }

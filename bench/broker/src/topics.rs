@@ -3,7 +3,8 @@
 use crate::internal;
 use crate::partition::Partition;
 use crate::produce_rules::ProduceRules;
-use std::collections::{BTreeMap, HashMap};
+use rpds::RedBlackTreeMapSync;
+use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, PoisonError, RwLock};
 use strandline::{Log, Topic};
 use strandline_sweeper::node::{Catalog, Node, NodeError, TopicEntry};
@@ -23,9 +24,6 @@ impl Served {
 
     /// A partition keeps its state while its log exists.
     fn new(node: &Node, entry: &Arc<TopicEntry>, old: Option<&Arc<Served>>) -> Arc<Served> {
-        if let Some(old) = old.filter(|old| Arc::ptr_eq(&old.entry, entry)) {
-            return old.clone();
-        }
         let partitions = entry.partitions.iter().map(|(number, log)| {
             let number = number.get() as i32;
             let known = old.and_then(|old| old.partitions.get(&number)).filter(|known| known.log.is_open());
@@ -39,8 +37,7 @@ impl Served {
 #[derive(Debug, Default)]
 pub(crate) struct Listing {
     pub catalog: Arc<Catalog>,
-    pub topics: BTreeMap<String, Arc<Served>>,
-    names: HashMap<Uuid, String>,
+    pub topics: RedBlackTreeMapSync<String, Arc<Served>>,
 }
 
 #[derive(Debug, Default)]
@@ -59,7 +56,7 @@ impl Topics {
     }
 
     pub fn name_of(&self, id: Uuid) -> Option<String> {
-        self.listing().names.get(&id).cloned()
+        self.listing().catalog.name_of(id.as_u128())?.as_readable().map(str::to_owned)
     }
 
     pub fn log(&self, name: &str, partition: i32) -> Option<Log> {
@@ -76,15 +73,16 @@ impl Topics {
     /// Takes over the latest catalog. Blocks.
     pub fn refresh(&self, node: &Node) -> Result<(), NodeError> {
         let _exclusive = self.refreshing.lock();
-        let (old, catalog) = (self.listing(), node.catalog()?);
-        if !Arc::ptr_eq(&old.catalog, &catalog) {
-            let named = catalog.topics().iter().filter_map(|(topic, entry)| Some((topic.as_readable()?, entry)));
-            let topics: BTreeMap<_, _> =
-                named.map(|(name, entry)| (name.to_owned(), Served::new(node, entry, old.topics.get(name)))).collect();
-            let names = topics.iter().map(|(name, served)| (served.id(), name.clone())).collect();
-            *self.listing.write().unwrap_or_else(PoisonError::into_inner) =
-                Arc::new(Listing { catalog, topics, names });
+        let old = self.listing();
+        let mut next = Listing { catalog: node.catalog()?, topics: old.topics.clone() };
+        for topic in node.changed_between(&old.catalog, &next.catalog) {
+            let Some(name) = topic.as_readable() else { continue };
+            match next.catalog.get(&topic) {
+                Some(entry) => next.topics.insert_mut(name.to_owned(), Served::new(node, entry, old.topics.get(name))),
+                None => _ = next.topics.remove_mut(name),
+            }
         }
+        *self.listing.write().unwrap_or_else(PoisonError::into_inner) = Arc::new(next);
         Ok(())
     }
 }

@@ -3,7 +3,7 @@
 use crate::id::{Epoch, Life, StoreId};
 use std::num::NonZeroU64;
 use std::sync::OnceLock;
-use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 
 #[derive(Clone, Copy, Debug)]
 pub struct Origin {
@@ -16,6 +16,8 @@ pub struct Origin {
 pub struct Lineage {
     origin: OnceLock<Origin>,
     epoch: AtomicU64,
+    /// Whether it has copied from a leader since it last began an epoch, or since the store was opened.
+    pub is_replica: AtomicBool,
 }
 
 impl Lineage {

@@ -4,6 +4,7 @@
 #[cfg(test)]
 mod any;
 pub mod catalog;
+pub mod changes;
 mod checkpoint;
 pub mod copies;
 mod edits;
@@ -13,6 +14,7 @@ pub(crate) mod key_files;
 pub mod load;
 pub mod page;
 pub mod policies;
+mod published;
 pub mod remote;
 pub mod replica;
 mod runtime;
@@ -23,5 +25,5 @@ mod times;
 
 pub use crate::error::ManifestError;
 pub use edits::Edits;
-pub use policies::PublishedPolicies;
+pub use published::PublishedPolicies;
 pub use runtime::{Manifest, ManifestCommit};

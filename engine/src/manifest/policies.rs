@@ -1,50 +1,11 @@
-//! What the manifest says of policies: how edits change it, which edits build it again, and what readers see of it.
+//! What the manifest says of policies: how edits change it, and which edits build it again.
 
 use super::state::{LogRecord, State};
 use crate::format::manifest::{Edit, PolicyEdit};
 use crate::id::{LogId, RangeNumber, Topic};
 use crate::policy::{FieldError, Levels, Policies, Policy};
-use arc_swap::ArcSwap;
 use std::collections::BTreeMap;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicU64, Ordering};
-
-/// The policies as they are durable, for readers on any thread. A reader takes one picture and decides everything by it.
-#[derive(Clone, Debug)]
-pub struct PublishedPolicies(Arc<Published>);
-
-#[derive(Debug)]
-struct Published {
-    policies: ArcSwap<Policies>,
-    /// How often they changed since the store was opened.
-    changes: AtomicU64,
-}
-
-impl PublishedPolicies {
-    pub(super) fn new(policies: Arc<Policies>) -> PublishedPolicies {
-        PublishedPolicies(Arc::new(Published { policies: ArcSwap::new(policies), changes: AtomicU64::new(0) }))
-    }
-
-    pub(super) fn publish(&self, policies: &Arc<Policies>) {
-        if !Arc::ptr_eq(&self.0.policies.load(), policies) {
-            self.0.policies.store(policies.clone());
-            // Behind the change: whoever sees the count reads what it counts.
-            self.0.changes.fetch_add(1, Ordering::Release);
-        }
-    }
-
-    /// All policies at one moment.
-    #[must_use]
-    pub fn read(&self) -> Arc<Policies> {
-        self.0.policies.load_full()
-    }
-
-    /// How often they changed since the store was opened.
-    #[must_use]
-    pub fn changes(&self) -> u64 {
-        self.0.changes.load(Ordering::Acquire)
-    }
-}
 
 impl State {
     /// What a store of this release begins with: nothing but its levels, for no older release has ever read it.
@@ -234,11 +195,15 @@ mod tests {
     #[test]
     fn readers_see_nothing_but_what_was_published_and_keep_their_picture() {
         let mut state = state();
-        let published = PublishedPolicies::new(state.policies.clone());
+        let mut publisher = crate::manifest::published::Publisher::new(state.policies.clone());
+        let published = publisher.published.clone();
         let before = published.read();
+        publisher.prepare(&mut state.policies, &[bind().into()]);
         state.apply(&bind()).expect("bound");
         assert!(published.read().bindings.is_empty(), "not durable yet");
-        published.publish(&state.policies);
+        publisher.publish(&state.policies);
+        assert_eq!(published.bound_to(&name()), [topic()]);
+        assert_eq!(published.topics().since(0), Some([topic()].into()));
         assert!(before.bindings.is_empty() && !published.read().bindings.is_empty());
     }
 

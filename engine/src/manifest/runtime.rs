@@ -12,7 +12,7 @@ use super::copies::{Copies, REGION_BYTES_MAX};
 use super::edits::{EditAnswer, Edits, Inbox};
 use super::flush_watch::FlushWatch;
 use super::page::{self, Page};
-use super::policies::PublishedPolicies;
+use super::published::{PublishedPolicies, Publisher};
 use super::state::State;
 use crate::error::ManifestError;
 use crate::format::entry::Entry;
@@ -38,7 +38,7 @@ pub struct Manifest<D> {
     page: Page,
     state: State,
     /// What readers see of the policies: what is durable.
-    policies: PublishedPolicies,
+    policies: Publisher,
     /// At least what the state reserves, in bytes of edits.
     reserved: usize,
     inbox: Inbox,
@@ -101,7 +101,7 @@ impl<D: Disk> Manifest<D> {
     #[must_use]
     pub fn new(disk: D, copies: Copies, store: StoreId, sequence: u64, state: State) -> Manifest<D> {
         let (inbox, in_commit, reserved) = (Inbox::new(disk.doorbell()), Vec::new(), state.reserved_bytes());
-        let (page, policies) = (Page::new(store, sequence), PublishedPolicies::new(state.policies.clone()));
+        let (page, policies) = (Page::new(store, sequence), Publisher::new(state.policies.clone()));
         Manifest {
             disk,
             copies,
@@ -153,7 +153,7 @@ impl<D: Disk> Manifest<D> {
     /// The policies as they are durable, for readers on any thread.
     #[must_use]
     pub fn policies(&self) -> PublishedPolicies {
-        self.policies.clone()
+        self.policies.published.clone()
     }
 
     /// Where edits are handed in, from any thread.
@@ -313,6 +313,7 @@ impl<D: Disk> Manifest<D> {
         if batch.is_empty() {
             return None;
         }
+        self.policies.prepare(&mut self.state.policies, &batch);
         if bytes <= free {
             apply(&mut self.state, &batch);
             self.page.push(&batch);

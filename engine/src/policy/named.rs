@@ -31,6 +31,9 @@ pub const FIELD_LEVEL: u32 = 5;
 /// This release's binding level.
 pub const BINDING_LEVEL: u32 = 1;
 
+/// While a policy of this name is defined, nothing expires by age or size. It needs format 4.
+pub const RETENTION_HOLD: &str = "strandline:hold";
+
 /// A validated policy name.
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct PolicyName(Arc<str>);

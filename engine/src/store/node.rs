@@ -31,7 +31,23 @@ impl Store {
 
     /// Rises whenever a log is created or deleted.
     pub fn log_changes(&self) -> u64 {
-        self.siblings().log_changes.load(Ordering::Acquire)
+        self.siblings().log_changes.count()
+    }
+
+    /// The topics whose logs have changed, and those whose policies have.
+    pub fn topic_changes(&self) -> [&crate::manifest::changes::TopicChanges; 2] {
+        let logs = &self.siblings().log_changes;
+        [logs, self.published_policies().map_or(logs, |policies| policies.topics())]
+    }
+
+    /// The topics that the store itself has bound to a policy.
+    pub fn bound_to(&self, name: &crate::PolicyName) -> Vec<Topic> {
+        self.published_policies().map(|policies| policies.bound_to(name)).unwrap_or_default()
+    }
+
+    /// Whether any log has copied from a leader since the store was opened.
+    pub fn has_replicas(&self) -> bool {
+        self.queues().any(|queue| queue.has_replicas.load(Ordering::Acquire))
     }
 
     /// Includes the logs that are being created.

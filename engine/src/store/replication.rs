@@ -23,6 +23,7 @@ impl Log {
     ///
     /// A new leader awaits this before it serves replicas, which reject updates from an earlier epoch than theirs.
     pub fn begin_epoch(&self, epoch: u64) -> Pending<Result<Offset, ReplicationError>> {
+        self.set_replica(false);
         self.change_replica(ReplicaChange::Lead(epoch))
     }
 
@@ -151,6 +152,7 @@ impl Log {
         if update.leader_epoch < self.leader_epoch() {
             return Err(ReplicationError::StaleEpoch { epoch: update.leader_epoch, current: self.leader_epoch() });
         }
+        self.set_replica(true);
         if update.has_diverged {
             let end = update.end.min(self.epoch_end(update.position.last_epoch.map_or(u64::MAX, |_| update.epoch)).1);
             let keeps_nothing = end < self.earliest().max(update.leader_start);

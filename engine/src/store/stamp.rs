@@ -5,6 +5,7 @@ use crate::error::ReadError;
 use crate::id::Offset;
 use serde::{Deserialize, Serialize};
 use std::num::NonZeroU64;
+use std::sync::atomic::Ordering;
 
 /// The history of a log as of one moment. It is stored with committed offsets, so its fields are part of the format.
 #[doc(hidden)]
@@ -100,9 +101,27 @@ impl Log {
         Ok(low)
     }
 
-    /// Where the log was last truncated since the store was opened.
-    pub fn last_cut(&self) -> Option<Offset> {
-        self.shared.lowest_cut_since(self.shared.cuts().checked_sub(1)?)
+    /// The lowest offset that the log was truncated to since `stamp`, or else since the store was opened.
+    pub fn lowest_cut(&self, since: Option<&Stamp>) -> Option<Offset> {
+        let now = self.stamp();
+        let is_own = |stamp: &&Stamp| (stamp.store, stamp.log, stamp.life) == (now.store, now.log, now.life);
+        self.shared.lowest_cut_since(since.filter(is_own).map_or(0, |stamp| stamp.cuts))
+    }
+
+    /// How often it was truncated since the store was opened.
+    pub fn cuts(&self) -> u64 {
+        self.shared.cuts()
+    }
+
+    /// Whether it copies from a leader, as far as this process has seen.
+    pub fn is_replica(&self) -> bool {
+        self.shared.lineage.is_replica.load(Ordering::Acquire)
+    }
+
+    pub fn set_replica(&self, is_replica: bool) {
+        if !self.shared.lineage.is_replica.swap(is_replica, Ordering::AcqRel) && is_replica {
+            self.queue.has_replicas.store(true, Ordering::Release);
+        }
     }
 
     /// Whether the log was truncated below `offset` since `stamp`, which this handle has made.

@@ -39,6 +39,8 @@ pub struct Store {
     key_rules: Arc<KeyRules>,
     /// That of the control group, when it was opened.
     memory_limit: Option<u64>,
+    /// For [`Store::unblock`].
+    calls: crate::pending::Pool<32>,
     pub(super) node_state: std::sync::OnceLock<Arc<dyn std::any::Any + Send + Sync>>,
 }
 
@@ -181,6 +183,7 @@ impl Store {
             lock,
             key_rules,
             memory_limit,
+            calls: Default::default(),
             node_state: Default::default(),
         };
         store.finish_deletions();
@@ -226,13 +229,14 @@ impl Store {
         unblock(|| self.close())
     }
 
-    /// The non-blocking form of every other call, such as those for snapshots, repairs and orphans. See [`unblock`].
+    /// The non-blocking form of every other call, such as those for snapshots, repairs and orphans. It is like
+    /// [`unblock`], but up to 32 calls run at once, and further ones wait without a thread.
     pub fn unblock<T: Send + 'static, F: FnOnce(&Store) -> T + Send + 'static>(
         self: &Arc<Self>,
         call: F,
     ) -> impl Future<Output = T> + use<T, F> {
         let store = self.clone();
-        unblock(move || call(&store))
+        self.calls.run(move || call(&store))
     }
 
     /// Like [`Store::log`], with per-log options.

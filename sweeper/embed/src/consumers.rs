@@ -37,7 +37,7 @@ impl Strandline {
     }
 
     /// The offset that a group last committed. It is moved back if the records below it were truncated or lost in a
-    /// restore. Blocks only briefly, unless the offsets were unreadable when the store opened.
+    /// restore. Blocks only on a replica, or if the offsets were unreadable when the store opened.
     pub fn committed(&self, group: &str, log: &Log) -> Result<Option<u64>> {
         let node = self.node()?;
         node.require_offsets()?;

@@ -75,13 +75,14 @@ impl Strandline {
         Ok(call(services.node.store(), services.node.sweeper().expect("the builder starts it")))
     }
 
-    /// Like [`Strandline::with`], on a thread of its own.
+    /// Like [`Strandline::with`], on another thread. Up to 32 such calls run at once.
     pub async fn with_async<T: Send + 'static>(
         &self,
         call: impl FnOnce(&Store, &Sweeper) -> T + Send + 'static,
     ) -> Result<T> {
         let handle = self.clone();
-        unblock(move || handle.with(call)).await
+        let running = self.node()?.unblock_application(move || handle.with(call));
+        running.await
     }
 
     /// Stops the admin server and maintenance, and closes the store for all clones. It waits for [`Strandline::with`].
@@ -115,7 +116,7 @@ impl Strandline {
         self.state().as_ref().map(|(_, services)| services.clone()).ok_or(Error::Closed)
     }
 
-    /// Runs a blocking call on a thread of its own. Once polled, it finishes even if the future is dropped.
+    /// Runs a blocking call on another thread. Once polled, it finishes even if the future is dropped.
     pub(crate) async fn unblock<T: Send + 'static>(
         &self,
         call: impl FnOnce(&Strandline) -> Result<T> + Send + 'static,

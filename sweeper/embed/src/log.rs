@@ -146,7 +146,7 @@ impl Log {
     /// The non-blocking form of [`Log::trim`].
     pub async fn trim_async(&self, before: u64) -> Result<u64> {
         if let Some(store) = &self._store {
-            store.node()?.check_unprotected(&self.inner.id().topic)?;
+            store.node()?.check_trim(&self.inner)?;
         }
         Ok(self.inner.trim(Offset(before)).await?.0)
     }

@@ -4,7 +4,7 @@ use crate::{Result, Strandline};
 use std::sync::{Arc, Mutex, PoisonError};
 use strandline::Store;
 use strandline_sweeper::node::Problem;
-use strandline_sweeper::series::{EVERY, Publisher, Pulse, publish_consumer_lag};
+use strandline_sweeper::series::{EVERY, Publisher, Pulse};
 
 /// Each exporter starts on first use, since it needs a thread that samples commit latency.
 #[derive(Debug, Default)]
@@ -34,14 +34,8 @@ impl Strandline {
         with_exporter(&services.exporters.publisher, services.node.store(), Publisher::new, |publisher| {
             publisher.publish(services.node.store(), services.node.sweeper().map(|sweeper| &**sweeper));
         })?;
-        publish_consumer_lag(
-            services
-                .node
-                .group_offsets()
-                .iter()
-                .map(|of| (of.group.clone(), of.log.id().topic.as_bytes().to_vec(), of.log.id().range.get(), of.lag()))
-                .collect(),
-        );
+        services.node.publish_lag();
+        services.node.publish_metrics();
         Ok(())
     }
 

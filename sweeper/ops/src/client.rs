@@ -2,13 +2,11 @@
 //!
 //! It speaks HTTP/1.0, in which an answer ends where its connection does and is never sent in chunks: what is left to parse is a status and a body.
 
-use crate::admin::{ACTOR_HEADER, ASK_ROUTE, socket_path};
-use crate::ask::Ask;
+use crate::admin::{ACTOR_HEADER, socket_path};
 use crate::error::{Exit, OpsError, exit_of};
 use crate::wire::Refusal;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
-use serde_json::Value;
 use std::fs::File;
 use std::io::{self, Read, Write};
 use std::os::unix::net::UnixStream;
@@ -39,25 +37,13 @@ impl Client {
         UnixStream::connect(socket_path(&self.root))
     }
 
-    /// Asks, in the name of `actor`.
-    ///
-    /// # Errors
-    /// What was refused there, or that there was no answer.
-    pub fn ask(&self, ask: &Ask, actor: &str) -> Result<Value, OpsError> {
-        self.request(&format!("POST {ASK_ROUTE}"), ask, actor)
-    }
-
     /// Calls a route, given as `METHOD /path`.
     pub fn call<T: DeserializeOwned>(&self, route: &str, body: &impl Serialize) -> Result<T, OpsError> {
-        self.request(route, body, &crate::desk::actor("cli"))
-    }
-
-    fn request<T: DeserializeOwned>(&self, route: &str, body: &impl Serialize, actor: &str) -> Result<T, OpsError> {
         let failed = |error: io::Error| {
             let message = format!("no response from the server ({error}): check its log, or stop it and retry");
             OpsError::new(Exit::Failed, "no_answer", message)
         };
-        let answer = self.exchange(route, body, actor).map_err(failed)?;
+        let answer = self.exchange(route, body, &crate::desk::actor("cli")).map_err(failed)?;
         let (status, body) = split(&answer).ok_or_else(|| failed(io::Error::other("invalid HTTP response")))?;
         if status == 200 {
             return serde_json::from_slice(body).map_err(|error| failed(error.into()));

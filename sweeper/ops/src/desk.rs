@@ -106,37 +106,7 @@ impl Desk {
     /// # Errors
     /// The request was rejected or failed. Send [`OpsError::refusal`] to the client.
     pub fn answer(&self, ask: Ask, actor: &str) -> Result<Value, OpsError> {
-        match ask {
-            Ask::Topics {} => json(&self.topics()?),
-            Ask::Explain { topic, range } => json(&self.explain(&topic, range)?),
-            Ask::Warnings {} => json(&self.warnings()?),
-            Ask::Policies {} => json(&self.policies()?),
-            Ask::TopicPolicy { topic } => json(&self.topic_policy(&topic)?),
-            Ask::DefinePolicy { name, fields } => json(&self.define(&name, fields, actor)?),
-            Ask::SetGlobal { fields } => json(&self.set_global(fields, actor)?),
-            Ask::DeletePolicy { name, force } => json(&self.delete_policy(&name, force, actor)?),
-            Ask::BindPolicy { topic, policy } => {
-                self.node().check_binding(&self::topic(&topic)?, Some(&policy))?;
-                json(&self.bind(&topic, &policy, actor)?)
-            }
-            Ask::UnbindPolicy { topic } => {
-                self.node().check_binding(&self::topic(&topic)?, None)?;
-                json(&self.unbind(&topic, actor)?)
-            }
-            Ask::PreviewPolicy { topic, policy } => json(&self.preview(&topic, &policy)?),
-            Ask::Sweep { dry_run } => json(&self.sweep(dry_run, actor)?),
-            Ask::Compact { dry_run } => json(&self.compact(dry_run, actor)?),
-            Ask::Orphans {} => json(&self.orphans()?),
-            Ask::RestoreOrphan { uid } => json(&self.restore_orphan(&uid, actor)?),
-            Ask::DropOrphan { uid } => json(&self.drop_orphan(&uid, actor)?),
-            Ask::Trim { topic, range, before } => json(&self.trim(&topic, range, before, actor)?),
-            Ask::Restamp { segment } => json(&self.restamp(&segment, actor)?),
-            Ask::Repair { segment } => json(&self.repair(&segment, actor)?),
-            Ask::TakeSnapshot { name } => json(&self.take_snapshot(&name, actor)?),
-            Ask::ConfirmClock {} => json(&self.confirm_clock(actor)?),
-            Ask::Finalize {} => json(&self.finalize(actor)?),
-            Ask::Capabilities {} => json(self.store.capabilities()),
-        }
+        json(&self.execute(ask, actor)?)
     }
 }
 
@@ -145,7 +115,7 @@ fn done(done: String, unaudited: Option<DiskError>) -> Done {
     Done { done, unaudited: unaudited.map(|error| error.to_string()) }
 }
 
-fn json<T: Serialize>(answer: &T) -> Result<Value, OpsError> {
+pub(crate) fn json<T: Serialize>(answer: &T) -> Result<Value, OpsError> {
     serde_json::to_value(answer).map_err(|error| OpsError::new(Exit::Failed, "unspeakable", error.to_string()))
 }
 

@@ -1,6 +1,6 @@
 //! How a command reaches a store: through the process that has it open, or by opening it for a moment.
 
-use crate::admin::SOCKET;
+use crate::admin::{ASK_ROUTE, SOCKET};
 use crate::ask::Ask;
 use crate::cli::Cli;
 use crate::client::Client;
@@ -90,24 +90,19 @@ impl Reach {
     /// # Errors
     /// [`OpsError`].
     pub fn ask<T: DeserializeOwned>(&self, ask: Ask) -> Result<T, OpsError> {
-        let actor = actor("cli");
-        let answer = match self {
-            Reach::Live(client) => client.ask(&ask, &actor)?,
-            Reach::Own(desk) => desk.answer(ask, &actor)?,
-        };
-        serde_json::from_value(answer).map_err(another_release)
+        self.perform(Operation::Ask(ask))
     }
 
-    /// Like [`Reach::ask`], for newer requests.
+    /// Like [`Reach::ask`], for any request.
     pub(crate) fn perform<T: DeserializeOwned>(&self, operation: Operation) -> Result<T, OpsError> {
-        match self {
-            Reach::Live(client) => match client.call(&format!("POST {OPERATION_ROUTE}"), &operation) {
-                Err(error) if error.code == "no_such_route" => Err(another_release("it lacks this operation")),
-                response => response,
-            },
-            Reach::Own(desk) => {
-                serde_json::from_value(desk.perform(operation, &actor("cli"))?).map_err(another_release)
-            }
+        let response = match (self, operation) {
+            (Reach::Own(desk), operation) => crate::desk::json(&desk.perform(operation, &actor("cli"))?),
+            (Reach::Live(client), Operation::Ask(ask)) => client.call(&format!("POST {ASK_ROUTE}"), &ask),
+            (Reach::Live(client), operation) => client.call(&format!("POST {OPERATION_ROUTE}"), &operation),
+        };
+        match response {
+            Err(error) if error.code == "no_such_route" => Err(another_release("it lacks this operation")),
+            response => serde_json::from_value(response?).map_err(another_release),
         }
     }
 

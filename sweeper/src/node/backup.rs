@@ -64,7 +64,7 @@ impl Exclusive<'_> {
 
 /// Whether the bucket has all sealed segments of a log, and there are some.
 fn is_uploaded(node: &Node, log: &Log) -> Result<bool> {
-    let (_, state) = node.store.tiers().state_of(Some(log.id().clone())).wait()?;
+    let (_, state) = node.drive.store.tiers().state_of(Some(log.id().clone())).wait()?;
     let mut sealed = state.records().filter(|(_, record)| record.offsets().is_some()).peekable();
     Ok(sealed.peek().is_some() && sealed.all(|(_, record)| record.tier.location.is_uploaded()))
 }
@@ -72,7 +72,7 @@ fn is_uploaded(node: &Node, log: &Log) -> Result<bool> {
 /// Deletes the copies of format 3, once the bucket has the offsets' own topic.
 fn discard_copies(node: &Node) -> Result<()> {
     let topic = internal::topic(BACKUP_TOPIC);
-    if node.store.policies().stored().bindings.contains_key(&topic)
+    if node.drive.store.policies().stored().bindings.contains_key(&topic)
         && let Some(offsets) = node.find_internal(OFFSETS_TOPIC)?
         && is_uploaded(node, &offsets)?
     {
@@ -83,13 +83,16 @@ fn discard_copies(node: &Node) -> Result<()> {
 
 /// Gives the latest offsets a little time to reach the bucket before the store closes.
 fn upload_last(node: &Node) -> Result<()> {
-    let policies = node.store.policies();
+    let policies = node.drive.store.policies();
     let is_copied = |log: &Log| policies.stored().is_copied(&log.id().topic, policies.default_retention());
     let Some(log) = node.find_internal(OFFSETS_TOPIC)?.filter(is_copied) else { return Ok(()) };
     let Some(worker) = node.sweeper().and_then(|sweeper| sweeper.tiering()) else { return Ok(()) };
     log.seal().wait()?;
     let started = Instant::now();
-    while !is_uploaded(node, &log)? && started.elapsed() < LAST_UPLOAD {
+    while !is_uploaded(node, &log)? {
+        if started.elapsed() >= LAST_UPLOAD {
+            return Err(std::io::Error::new(std::io::ErrorKind::TimedOut, "their upload has not finished").into());
+        }
         worker.nudge();
         std::thread::sleep(LAST_UPLOAD / 60);
     }
@@ -112,17 +115,17 @@ impl Backup {
         let position = node.offsets_position()?;
 
         if position == Offset(0)
-            || node.store.counters().shards_gone > 0
-            || node.store.config().bucket().is_none()
-            || node.store.policies().stored().levels.fields < FORMAT_3_LEVEL
+            || node.drive.store.counters().shards_gone > 0
+            || node.drive.store.config().bucket().is_none()
+            || node.drive.store.policies().stored().levels.fields < FORMAT_3_LEVEL
         {
             return Ok(());
         }
-        if node.store.policies().stored().levels.fields >= FORMAT_4_LEVEL {
+        if node.drive.store.policies().stored().levels.fields >= FORMAT_4_LEVEL {
             return if is_last { upload_last(node) } else { discard_copies(node) };
         }
         self.trim_uploaded(node)?;
-        let version = (position, node.store.log_changes());
+        let version = (position, node.drive.store.log_changes());
         // The offsets of a deleted topic must not wait, or a restore could apply them to its successor.
         let is_due = is_last
             || version.1 != self.version.1
@@ -136,7 +139,7 @@ impl Backup {
                 node.check_partitions(0, 1)?;
             }
             for log in node.ensure_topic(&topic, 1, &policy, ACTOR)? {
-                let version = (position, node.store.log_changes());
+                let version = (position, node.drive.store.log_changes());
                 let first = log.latest();
                 append_copy(&log, node.offset_rows())?;
                 log.seal().wait()?;

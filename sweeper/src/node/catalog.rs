@@ -3,8 +3,9 @@
 use super::{Node, Result, intent, lock};
 use crate::decide::Effective;
 use crate::inputs::policy::in_force;
+use rpds::RedBlackTreeMapSync;
 use siphasher::sip128::SipHasher24;
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, Mutex};
 use strandline::pending::block_on;
 use strandline::policy::DefaultRetention;
@@ -54,7 +55,7 @@ pub struct TopicSettings {
 type Defaults = (DefaultRetention, Option<u64>);
 
 impl TopicSettings {
-    fn resolve(policies: &Policies, topic: &Topic, defaults: Defaults) -> TopicSettings {
+    pub(super) fn resolve(policies: &Policies, topic: &Topic, defaults: Defaults) -> TopicSettings {
         TopicSettings { policy: policies.get(topic), effective: in_force(policies, topic, defaults, None), defaults }
     }
 
@@ -99,24 +100,50 @@ pub struct TopicEntry {
 }
 
 /// An immutable snapshot of all topics. An entry that has not changed is shared with the previous snapshot.
-#[derive(Debug, Default)]
+#[derive(Clone, Debug, Default)]
 pub struct Catalog {
-    version: Option<u64>,
+    /// The store's counts of changes to logs and to policies, before it was built.
+    version: Option<[u64; 2]>,
     defaults: Defaults,
-    topics: BTreeMap<Topic, Arc<TopicEntry>>,
+    topics: RedBlackTreeMapSync<Topic, Arc<TopicEntry>>,
+    names: RedBlackTreeMapSync<TopicId, Topic>,
 }
 
 impl Catalog {
-    /// The topics by name.
+    /// The topics, ordered by name.
+    pub fn topics(&self) -> impl Iterator<Item = (&Topic, &Arc<TopicEntry>)> {
+        self.topics.iter()
+    }
+
+    /// One topic.
     #[must_use]
-    pub fn topics(&self) -> &BTreeMap<Topic, Arc<TopicEntry>> {
-        &self.topics
+    pub fn get(&self, topic: &Topic) -> Option<&Arc<TopicEntry>> {
+        self.topics.get(topic)
+    }
+
+    /// The topic whose [ID](TopicId::as_u128) this is.
+    #[must_use]
+    pub fn name_of(&self, id: u128) -> Option<&Topic> {
+        self.names.get(&TopicId(id))
+    }
+
+    fn set(&mut self, topic: Topic, entry: Option<Arc<TopicEntry>>) {
+        if let Some(old) = self.topics.get(&topic) {
+            self.names.remove_mut(&old.id);
+        }
+        match entry {
+            Some(entry) => {
+                self.names.insert_mut(entry.id, topic.clone());
+                self.topics.insert_mut(topic, entry);
+            }
+            None => _ = self.topics.remove_mut(&topic),
+        }
     }
 
     /// Whether no log or policy has changed since. Cheap, and does not block.
     #[must_use]
     pub fn is_current(&self, node: &Node) -> bool {
-        self.version == Some(node.version())
+        self.version == Some(node.change_counts())
     }
 }
 
@@ -126,19 +153,47 @@ pub(super) type Published = Mutex<Arc<Catalog>>;
 impl Node {
     /// The catalog, with every change that was complete before this call.
     pub fn catalog(&self) -> Result<Arc<Catalog>> {
-        let (wanted, defaults) = (Some(self.version()), self.defaults());
         let mut published = lock(&self.shared.catalog);
-        if published.version >= wanted && published.defaults == defaults {
+        let version = Some(self.change_counts());
+        let defaults = self.defaults();
+        if (published.version, published.defaults) == (version, defaults) {
             return Ok(published.clone());
         }
-        let mut next = Catalog { version: Some(self.version()), defaults, topics: BTreeMap::new() };
-        for (topic, partitions) in block_on(self.topics())? {
-            if let Some(entry) = self.entry(&topic, partitions, published.topics.get(&topic))? {
-                next.topics.insert(topic, entry);
+        let mut next = Catalog { version, defaults, ..Catalog::default() };
+        let listed = match self.changed_since(&published).filter(|_| published.defaults == defaults) {
+            Some(changed) => {
+                next = Catalog { version, ..(**published).clone() };
+                let partitions = |topic| self.whole_partitions(&topic).map(|partitions| (topic, partitions));
+                changed.into_iter().map(partitions).collect::<Result<_>>()?
             }
+            None => block_on(self.topics())?,
+        };
+        for (topic, partitions) in listed {
+            let entry = self.entry(&topic, partitions, published.get(&topic))?;
+            next.set(topic, entry);
         }
         *published = Arc::new(next);
         Ok(published.clone())
+    }
+
+    /// The topics whose entries differ between a catalog and a later one. Does not block.
+    #[doc(hidden)]
+    pub fn changed_between(&self, old: &Catalog, new: &Catalog) -> BTreeSet<Topic> {
+        let all = || old.topics.keys().chain(new.topics.keys()).cloned().collect();
+        let mut topics = self.changed_since(old).filter(|_| old.defaults == new.defaults).unwrap_or_else(all);
+        topics.retain(|topic| old.get(topic).map(Arc::as_ptr) != new.get(topic).map(Arc::as_ptr));
+        topics
+    }
+
+    fn change_counts(&self) -> [u64; 2] {
+        self.drive.store.topic_changes().map(|changes| changes.count())
+    }
+
+    /// `None` if any topic may have changed.
+    fn changed_since(&self, catalog: &Catalog) -> Option<BTreeSet<Topic>> {
+        let [logs, policies] = self.drive.store.topic_changes();
+        let [seen_logs, seen_policies] = catalog.version?;
+        Some(&logs.since(seen_logs)? | &policies.since(seen_policies)?)
     }
 
     /// The catalog's entry for one topic, at a cost that does not grow with the others.
@@ -149,26 +204,26 @@ impl Node {
     /// A topic's settings. One that does not exist has the global values. If the application manages the bindings, this
     /// asks it.
     pub fn settings(&self, topic: &Topic) -> Result<TopicSettings> {
-        Ok(TopicSettings::resolve(&*self.store.policies().list()?, topic, self.defaults()))
+        Ok(TopicSettings::resolve(&*self.drive.store.policies().list()?, topic, self.defaults()))
     }
 
     /// Like [`Node::settings`], by the store's own bindings. Does not block.
     #[must_use]
     pub fn stored_settings(&self, topic: &Topic) -> TopicSettings {
-        TopicSettings::resolve(&self.store.policies().stored(), topic, self.defaults())
+        TopicSettings::resolve(&self.drive.store.policies().stored(), topic, self.defaults())
     }
 
     /// The settings that a new topic would have with this policy of its own. Does not block.
     #[must_use]
     pub fn settings_with(&self, topic: &Topic, fields: Policy) -> TopicSettings {
-        let global = self.store.policies().stored().global.clone();
+        let global = self.drive.store.policies().stored().global.clone();
         let policy = PolicyName::new("new").ok();
         let own = TopicPolicy { topic: topic.clone(), policy, undefined: false, fields, global };
         TopicSettings::resolve(&only(&own), topic, self.defaults())
     }
 
-    fn defaults(&self) -> Defaults {
-        (self.store.policies().default_retention(), self.store.segment_max_age_ms())
+    pub(super) fn defaults(&self) -> Defaults {
+        (self.drive.store.policies().default_retention(), self.drive.store.segment_max_age_ms())
     }
 
     /// `None` if the topic has no partition left.
@@ -179,7 +234,7 @@ impl Node {
         old: Option<&Arc<TopicEntry>>,
     ) -> Result<Option<Arc<TopicEntry>>> {
         let settings = self.stored_settings(topic);
-        let is_growing = intent::creation(&self.store.policies().stored(), topic).is_some();
+        let is_growing = intent::creation(&self.drive.store.policies().stored(), topic).is_some();
         let state = if is_growing { TopicState::Growing } else { TopicState::Ready };
         let known = |number: &RangeNumber| old?.partitions.get(number).filter(|log| log.is_open());
         let missing = Vec::from_iter(numbers.iter().copied().filter(|number| known(number).is_none()));

@@ -56,11 +56,11 @@ impl Node {
     /// The [problems](Node::problems) that make appends, reads or background work fail. Does not block.
     #[must_use]
     pub fn failures(&self) -> Vec<Problem> {
-        let store = &self.store;
+        let store = &self.drive.store;
         let counters = store.counters();
         let mut all = Problems::default();
         let appends = store.failed_appends();
-        add_space(&mut all, store, &appends, *lock(&self.shared.lacked_inodes));
+        add_space(&mut all, store, &appends, *lock(&self.drive.state.lacked_inodes));
         if counters.shards_gone > 0 {
             all.add("shard_gone", ["A shard thread has died and its logs reject requests: check the log and restart."]);
         }
@@ -83,11 +83,11 @@ impl Node {
                 .take(NAMES_MAX)
                 .map(|(segment, (offset, error))| self.describe_read(segment, *offset, error)),
         );
-        let unlinked = listed(lock(&self.shared.files.unlinked).values().map(|file| file.display().to_string()));
+        let unlinked = listed(lock(&self.drive.state.files.unlinked).values().map(|file| file.display().to_string()));
         all.add("file_missing", unlinked.map(|files| {
             format!("Segment files were deleted while in use: {files}. Their records are lost at the next restart: read them now, or put the files back.")
         }));
-        all.add("corruption", self.damage().iter().map(|found| format!("{found}: run `strandline verify`")));
+        all.add("corruption", self.drive.damage().iter().map(|found| format!("{found}: run `strandline verify`")));
         let what = if self.has_offsets() {
             "A change to topics or offsets is incomplete"
         } else {
@@ -99,7 +99,7 @@ impl Node {
         );
         all.add(
             "offsets_backup",
-            lock(&self.shared.backup_error)
+            lock(&self.drive.state.backup_error)
                 .iter()
                 .map(|error| format!("Consumer offsets are not reaching the bucket: {error}")),
         );
@@ -115,7 +115,7 @@ impl Node {
     }
 
     fn add_keys(&self, all: &mut Problems) {
-        let store = &self.store;
+        let store = &self.drive.store;
         if super::has_unusable_key(store) {
             all.add(
                 "encryption_unavailable",
@@ -130,7 +130,7 @@ impl Node {
         }
         all.add(
             "master_key_changed",
-            lock(&self.shared.key_error).iter().map(|error| {
+            lock(&self.drive.state.key_error).iter().map(|error| {
                 format!(
                     "The next start will fail: {error}. Put the key back into its file; do not restart before that."
                 )
@@ -139,7 +139,7 @@ impl Node {
     }
 
     fn unhealthy_workers(&self) -> Vec<String> {
-        let Some(sweeper) = &self.sweeper else { return Vec::new() };
+        let Some(sweeper) = &self.drive.sweeper else { return Vec::new() };
         let workers = [
             unhealthy(sweeper.retention()),
             sweeper.orphans().and_then(unhealthy),
@@ -152,10 +152,10 @@ impl Node {
 
     /// Reads the key file and counts the free inodes, for [`Node::failures`] to report.
     pub(super) fn check_host(&self) {
-        let lacks = lacks_inodes(&self.store);
-        *lock(&self.shared.lacked_inodes) = lacks;
-        let error = self.store.master_key_error().map(|error| error.to_string());
-        *lock(&self.shared.key_error) = error;
+        let lacks = lacks_inodes(&self.drive.store);
+        *lock(&self.drive.state.lacked_inodes) = lacks;
+        let error = self.drive.store.master_key_error().map(|error| error.to_string());
+        *lock(&self.drive.state.key_error) = error;
     }
 
     fn describe_read(&self, segment: &SegmentId, offset: Offset, error: &ReadError) -> String {
@@ -163,7 +163,7 @@ impl Node {
             ReadError::Disk { source, .. } if source.is_about_key() => {
                 "Run `strandline verify`, and look for the key in a backup"
             }
-            ReadError::Disk { .. } if self.store.tiers().is_used() => {
+            ReadError::Disk { .. } if self.drive.store.tiers().is_used() => {
                 "Run `strandline verify --remote`; `strandline trim` skips what is lost"
             }
             _ => "Run `strandline verify`, then `strandline repair`",
@@ -173,10 +173,10 @@ impl Node {
 
     /// Repeats the failed reads that are listed, and forgets those that are cured.
     pub(super) fn probe_reads(&self) {
-        let mut probes = lock(&self.shared.probes.0);
+        let mut probes = lock(&self.drive.state.probes.0);
         let deadline = Instant::now() + PROBE_WAIT;
         let is_uncured = |(segment, (offset, _)): &(SegmentId, (Offset, ReadError))| {
-            let Ok(log) = self.store.find(&segment.log.topic, segment.log.range) else { return true };
+            let Ok(log) = self.drive.store.find(&segment.log.topic, segment.log.range) else { return true };
             if let Some(log) = log {
                 let reading = probes.entry(segment.clone()).or_insert_with(|| log.read(*offset, 1));
                 let Some(result) = block_until(reading, Some(deadline)) else { return true };
@@ -187,10 +187,10 @@ impl Node {
                 }
             }
             probes.remove(segment);
-            self.store.forget_failed_read(segment);
+            self.drive.store.forget_failed_read(segment);
             false
         };
-        self.store.failed_reads().into_iter().filter(is_uncured).take(NAMES_MAX).for_each(drop);
+        self.drive.store.failed_reads().into_iter().filter(is_uncured).take(NAMES_MAX).for_each(drop);
     }
 }
 

@@ -9,7 +9,7 @@ use siphasher::sip128::SipHasher24;
 use std::ops::Bound::{Excluded, Included};
 use strandline::format::manifest::PolicyEdit;
 use strandline::policy::{BINDING_LEVEL, HOST_VALUE_BYTES_MAX};
-use strandline::{Bound, Policies, Policy, PolicyName, Store, Topic, VerbError};
+use strandline::{Bound, Policies, Policy, PolicyName, RangeNumber, Store, Topic, VerbError};
 
 const CREATING: &str = "strandline:creating:";
 const DELETED: &str = strandline::policy::DELETION_MARKER;
@@ -87,7 +87,11 @@ impl Intent {
         }
         let mut policy = self.encode(topic);
         policy.host.insert("at_ms".to_owned(), Some(store.now().wall_ms.to_string()));
-        store.edit_policies([PolicyEdit::Defined { name: self.name(topic), policy }].into_iter().chain(then))
+        store.edit_policies([PolicyEdit::Defined { name: self.name(topic), policy }].into_iter().chain(then))?;
+        // An intent hides logs from the catalog.
+        let [logs, _] = store.topic_changes();
+        logs.note(Some(topic));
+        Ok(())
     }
 }
 
@@ -100,6 +104,18 @@ pub(super) fn all(policies: &Policies) -> impl Iterator<Item = (Topic, Intent)> 
 /// Whether a topic of this name was deleted and may have left rows.
 pub(super) fn was_deleted(policies: &Policies, topic: &Topic) -> bool {
     policies.definitions.contains_key(&marker(DELETED, topic))
+}
+
+/// When that was.
+pub(super) fn deleted_at_ms(policies: &Policies, topic: &Topic) -> Option<u64> {
+    policies.definitions.get(&marker(DELETED, topic))?.host.get("at_ms")?.as_ref()?.parse().ok()
+}
+
+/// Whether a partition is in the catalog, if it exists.
+pub(super) fn is_whole(policies: &Policies, topic: &Topic) -> impl Fn(&RangeNumber) -> bool + use<> {
+    let existing = creation(policies, topic).map_or(u32::MAX, |creation| creation.existing);
+    let end = if is_deleting(policies, topic) { 0 } else { existing };
+    move |partition| partition.get() < end
 }
 
 /// Whether the topic is deleted but still has logs.

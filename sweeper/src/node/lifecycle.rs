@@ -55,7 +55,7 @@ impl Node {
         if lock(&self.shared.lifecycle.changing).as_ref() == Some(topic) {
             return true;
         }
-        let policies = self.store.policies().stored();
+        let policies = self.drive.store.policies().stored();
         intent::is_deleting(&policies, topic) || intent::creation(&policies, topic).is_some()
     }
 
@@ -64,7 +64,7 @@ impl Node {
     pub fn recover(&self) {
         let node = self.exclusive();
         let mut results =
-            Vec::from_iter(intent::all(&self.store.policies().stored()).map(|(topic, _)| node.settle(&topic)));
+            Vec::from_iter(intent::all(&self.drive.store.policies().stored()).map(|(topic, _)| node.settle(&topic)));
         results.push(node.load_offsets().and_then(|()| node.purge()));
         *lock(&self.shared.lifecycle.error) = results.into_iter().find_map(|result| Some(result.err()?.to_string()));
     }
@@ -72,7 +72,7 @@ impl Node {
 
 impl Exclusive<'_> {
     pub fn partitions(&self, topic: &Topic) -> Result<Vec<RangeNumber>> {
-        Ok(strandline::pending::block_on(self.store.ranges(topic))?)
+        Ok(strandline::pending::block_on(self.drive.store.ranges(topic))?)
     }
 
     /// Creates those of the partitions that are not `existing`: all or none.
@@ -94,10 +94,10 @@ impl Exclusive<'_> {
         // A topic of this name may have been deleted past the node. The background work retries a failure.
         let _ = self.purge_offsets();
         let intent = Intent::Create(creation.clone());
-        intent.record(&self.store, topic)?;
+        intent.record(&self.drive.store, topic)?;
         let steps = || {
             if let NewPolicy::Own(fields) = policy {
-                self.store.policies().define(&own_policy(topic), fields.clone(), actor)?;
+                self.drive.store.policies().define(&own_policy(topic), fields.clone(), actor)?;
             }
             self.complete(topic, &creation, actor)
         };
@@ -108,20 +108,20 @@ impl Exclusive<'_> {
             tracing::warn!(%error, %topic, "cannot remove a partly created topic yet");
             return result;
         }
-        result.and(intent.clear(&self.store, topic).map_err(Into::into))
+        result.and(intent.clear(&self.drive.store, topic).map_err(Into::into))
     }
 
     fn complete(&self, topic: &Topic, creation: &Creation, actor: &str) -> Result<()> {
-        let policies = self.store.policies().stored();
+        let policies = self.drive.store.policies().stored();
         if let Some(name) = creation.policy.as_ref().filter(|_| !policies.bindings.contains_key(topic)) {
             // Only an existing topic can be bound, and the policy sizes the first segments.
             let segment_bytes = policies.definitions.get(name.as_str()).and_then(|policy| self.segment_bytes(policy));
-            self.store.log_with(
+            self.drive.store.log_with(
                 topic,
                 RangeNumber::default(),
                 LogOptions { segment_bytes, ..LogOptions::default() },
             )?;
-            self.store.policies().bind(topic, name, actor)?;
+            self.drive.store.policies().bind(topic, name, actor)?;
         }
         self.open_sized(topic, (0..creation.partitions).filter_map(RangeNumber::new))
     }
@@ -130,7 +130,7 @@ impl Exclusive<'_> {
     fn undo(&self, topic: &Topic, existing: &[RangeNumber], creation: &Creation, actor: &str) -> Result<()> {
         for log in self.logs(topic)?.iter().rev().filter(|log| existing.binary_search(&log.id().range).is_err()) {
             if is_unused(log)? {
-                self.store.delete_log(topic, log.id().range)?;
+                self.drive.store.delete_log(topic, log.id().range)?;
             }
         }
         if creation.policy == Some(own_policy(topic)) {
@@ -144,7 +144,7 @@ impl Exclusive<'_> {
     }
 
     pub fn delete(&self, topic: &Topic, actor: &str) -> Result<()> {
-        match Intent::Delete.record(&self.store, topic) {
+        match Intent::Delete.record(&self.drive.store, topic) {
             // Deleting is what makes space in a full manifest.
             Err(error @ VerbError::Manifest(ManifestError::Full { .. })) => {
                 tracing::warn!(%error, %topic, "a crash would interrupt this deletion")
@@ -161,35 +161,42 @@ impl Exclusive<'_> {
     /// Removes a topic on the node's own account, and audits that.
     pub fn discard(&self, topic: &Topic) -> Result<()> {
         let remove = || self.remove(topic, ACTOR);
-        self.store.audited_as(ACTOR, remove, |_, base| super::audit_event("topic_deleted", topic, base)).map(drop)
+        self.drive.store.audited_as(ACTOR, remove, |_, base| super::audit_event("topic_deleted", topic, base)).map(drop)
     }
 
     /// Deletes a topic's logs, keys and own policy.
     fn remove(&self, topic: &Topic, actor: &str) -> Result<()> {
-        self.store.delete_topic(topic)?;
-        lock(&self.shared.segment_bytes).remove(topic);
+        self.drive.store.delete_topic(topic)?;
+        lock(&self.drive.state.segment_bytes).remove(topic);
         // A log that was created meanwhile belongs to a new topic.
-        if intent::is_deleting(&self.store.policies().stored(), topic) {
-            self.store.edit_policies([PolicyEdit::Unbound { topic: topic.clone() }])?;
+        if intent::is_deleting(&self.drive.store.policies().stored(), topic) {
+            self.drive.store.edit_policies([PolicyEdit::Unbound { topic: topic.clone() }])?;
         }
         self.delete_own_policy(topic, actor)
     }
 
     pub fn delete_own_policy(&self, topic: &Topic, actor: &str) -> Result<()> {
-        if !self.store.policies().stored().definitions.contains_key(own_policy(topic).as_str()) {
+        if !self.drive.store.policies().stored().definitions.contains_key(own_policy(topic).as_str()) {
             return Ok(());
         }
-        let policies = self.store.policies().list()?;
+        let policies = self.drive.store.policies().list()?;
         let own = policies.definitions.get_key_value(own_policy(topic).as_str());
-        if let Some((name, _)) = own.filter(|(name, _)| policies.bound_to(name).is_empty()) {
-            self.store.policies().delete(name.as_str(), false, actor)?;
+        let bound = |name| {
+            if self.drive.store.config().host.is_some() {
+                policies.bound_to(name)
+            } else {
+                self.drive.store.bound_to(name)
+            }
+        };
+        if let Some((name, _)) = own.filter(|(name, _)| bound(*name).is_empty()) {
+            self.drive.store.policies().delete(name.as_str(), false, actor)?;
         }
         Ok(())
     }
 
     /// Completes a deletion. Takes a creation back, unless the topic existed before or has records.
     pub fn settle(&self, topic: &Topic) -> Result<()> {
-        let policies = self.store.policies().stored();
+        let policies = self.drive.store.policies().stored();
         if intent::is_deleting(&policies, topic) {
             self.discard(topic)?;
         }
@@ -213,7 +220,7 @@ impl Exclusive<'_> {
                 result => result?,
             }
         }
-        Ok(Intent::Create(creation).clear(&self.store, topic)?)
+        Ok(Intent::Create(creation).clear(&self.drive.store, topic)?)
     }
 }
 

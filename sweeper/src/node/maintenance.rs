@@ -1,12 +1,12 @@
 //! The node's background thread: retries recovery, rolls short-lived segments, backs up offsets and logs problems.
 
 use super::backup::Backup;
+use super::rolling::Followed;
 use super::{Node, Problem, Result, intent, lock};
 use std::collections::BTreeSet;
 use std::sync::{Arc, mpsc};
 use std::thread::JoinHandle;
 use std::time::Duration;
-use strandline::LogId;
 
 const TICK: Duration = Duration::from_secs(1);
 /// Recovery and failed reads are retried every so many ticks.
@@ -41,7 +41,7 @@ impl Node {
         let (stop, stopped) = mpsc::channel();
         let node = self.clone();
         let mut work = Work::default();
-        work.follow_policies(&node)?;
+        node.follow_policies(&mut work.followed)?;
         let thread = std::thread::Builder::new().name("strandline-node".to_owned()).spawn(move || {
             for tick in (1..).take_while(|_| stopped.recv_timeout(TICK) == Err(mpsc::RecvTimeoutError::Timeout)) {
                 work.tick(&node, tick);
@@ -59,9 +59,7 @@ impl Node {
 
 #[derive(Default)]
 struct Work {
-    /// The node's version and default age limit when `short` was listed.
-    listed: Option<(u64, Option<u64>)>,
-    short: Vec<LogId>,
+    followed: Followed,
     backup: Backup,
     /// The codes of the problems that have been logged and persist.
     failures: BTreeSet<&'static str>,
@@ -69,40 +67,31 @@ struct Work {
 }
 
 impl Work {
-    fn follow_policies(&mut self, node: &Node) -> Result<()> {
-        let version = Some((node.version(), node.store.policies().default_retention().max_age_ms));
-        if node.rolls_like_kafka() && self.listed != version {
-            self.short = node.follow_policies()?;
-            self.listed = version;
-        }
-        Ok(())
-    }
-
     fn tick(&mut self, node: &Node, tick: u64) {
         if tick.is_multiple_of(RETRY_TICKS) {
             node.probe_reads();
-            node.forget_cured_damage();
+            node.drive.forget_cured_damage();
             node.check_host();
             if lock(&node.shared.lifecycle.error).is_some()
                 || node.has_void_offsets()
-                || intent::all(&node.store.policies().stored()).next().is_some()
+                || intent::all(&node.drive.store.policies().stored()).next().is_some()
             {
                 node.recover();
             }
         }
         if node.has_offsets()
-            && let Err(error) = node.require_offsets()
+            && let Err(error) = node.follow_offsets().and_then(|()| node.store_truncations())
         {
             tracing::debug!(%error, "cannot read the latest consumer offsets; retrying");
         }
-        if let Err(error) = self.follow_policies(node) {
+        if let Err(error) = node.follow_policies(&mut self.followed) {
             tracing::debug!(%error, "cannot apply segment sizes; retrying");
         }
-        if tick.is_multiple_of(RETRY_TICKS) || lock(&node.shared.backup_error).is_none() {
-            let error = self.backup.step(node, false).err().filter(|_| node.store.config().bucket().is_some());
-            *lock(&node.shared.backup_error) = error.map(|error| error.to_string());
+        if tick.is_multiple_of(RETRY_TICKS) || lock(&node.drive.state.backup_error).is_none() {
+            let error = self.backup.step(node, false).err().filter(|_| node.drive.store.config().bucket().is_some());
+            *lock(&node.drive.state.backup_error) = error.map(|error| error.to_string());
         }
-        node.roll_early(&self.short);
+        node.roll_early(&Vec::from_iter(self.followed.short.values().flatten().cloned()));
         log_changes(&mut self.failures, node.failures());
         if tick.is_multiple_of(LISTING_TICKS) {
             let others = node.problems().into_iter().filter(|problem| !self.failures.contains(problem.code));

@@ -84,6 +84,12 @@ impl<R: Rows + Default + Send + 'static> Materialized<R> {
         Ok(())
     }
 
+    /// Applies everything that was submitted so far. Blocks.
+    pub fn apply_submitted(self: &Arc<Self>) -> super::Result<()> {
+        self.log.flush().wait()?;
+        strandline::pending::block_on(self.catch_up())
+    }
+
     async fn advance(self: Arc<Self>) -> Result<(), ReadError> {
         let result = self.read().await;
         *lock(&self.step) = None;

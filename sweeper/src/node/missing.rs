@@ -1,6 +1,6 @@
 //! Finds segment files and topic keys that are gone or cut short, before a consumer or producer does.
 
-use super::{Node, lock};
+use super::{Drive, lock};
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
 use std::sync::Mutex;
@@ -31,12 +31,12 @@ fn is_absent(file: &Path) -> bool {
     file.symlink_metadata().is_err_and(|error| error.kind() == std::io::ErrorKind::NotFound)
 }
 
-impl Node {
+impl Drive {
     /// Reads from each segment whose file is suspect, so that it is listed with the failed reads until it is cured.
     pub(super) fn check_files(&self, logs: &[&LogInfo]) {
-        let unlinked = lock(&self.shared.files.unlinked).clone();
+        let unlinked = lock(&self.state.files.unlinked).clone();
         for (id, _) in unlinked.iter().filter(|(id, file)| !self.has_lost(id, file)) {
-            lock(&self.shared.files.unlinked).remove(id);
+            lock(&self.state.files.unlinked).remove(id);
         }
         for log in logs {
             log.segments.last().into_iter().for_each(|segment| self.check_file(log, segment));
@@ -44,7 +44,7 @@ impl Node {
         self.check_keys(logs);
         self.forget_cured_damage();
         let deadline = Instant::now() + CHECK_TIME;
-        let mut next = lock(&self.shared.files.next);
+        let mut next = lock(&self.state.files.next);
         for _ in logs.iter().take_while(|_| Instant::now() < deadline) {
             *next = (*next + 1) % logs.len();
             let log = logs[*next];
@@ -60,7 +60,7 @@ impl Node {
             if let Some(oldest) = log.segments.iter().find(|segment| !segment.is_remote())
                 && let start = oldest.base.max(log.bounds.start)
                 && start < log.bounds.end
-                && lock(&self.shared.files.decrypted).insert(log.id.topic.clone())
+                && lock(&self.state.files.decrypted).insert(log.id.topic.clone())
                 && let Ok(Some(handle)) = self.store.find(&log.id.topic, log.id.range)
             {
                 for offset in [Offset(log.bounds.end.0 - 1), start] {
@@ -73,7 +73,7 @@ impl Node {
 
     /// The damage that recovery has found, and that is still there.
     pub(super) fn damage(&self) -> Vec<&String> {
-        let cured = lock(&self.shared.files.cured);
+        let cured = lock(&self.state.files.cured);
         self.store.report().damaged.iter().filter(|finding| !cured.contains(*finding)).collect()
     }
 
@@ -88,7 +88,7 @@ impl Node {
                 findings.retain(|finding| !finding.starts_with(&subject));
             }
         }
-        lock(&self.shared.files.cured).extend(findings.into_iter().cloned());
+        lock(&self.state.files.cured).extend(findings.into_iter().cloned());
     }
 
     fn file_of(&self, id: &SegmentId, segment: &SegmentInfo) -> PathBuf {
@@ -115,7 +115,7 @@ impl Node {
         if block_until(read, Some(Instant::now() + READ_WAIT)).is_some_and(|read| read.is_ok())
             && self.has_lost(&id, &file)
         {
-            lock(&self.shared.files.unlinked).insert(id, file);
+            lock(&self.state.files.unlinked).insert(id, file);
             // Further appends must go to a file that has a name.
             if segment.state == SegmentState::Active {
                 drop(handle.seal());

@@ -2,9 +2,11 @@
 
 mod backup;
 mod catalog;
+mod drive;
 mod error;
 mod failures;
 mod intent;
+mod lag;
 mod lifecycle;
 mod maintenance;
 mod materialized;
@@ -37,10 +39,11 @@ pub use topics::{Deleted, NewPolicy, TopicLimits, own_policy};
 
 use crate::inputs::pins::PinBoard;
 use crate::schedule::{Schedule, Sweeper};
-use std::collections::BTreeMap;
+use drive::{Drive, DriveState};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use strandline::pending::Pool;
 use strandline::policy::FORMAT_3_LEVEL;
-use strandline::{OpenError, Options, Store, Topic};
+use strandline::{OpenError, Options, Store};
 
 /// Names the node in the audit log, for what it does by itself.
 const ACTOR: &str = "node";
@@ -51,9 +54,8 @@ const ACTOR: &str = "node";
 pub struct Node {
     // Dropped in this order.
     maintenance: Option<Arc<maintenance::Maintenance>>,
-    sweeper: Option<Arc<Sweeper>>,
     shared: Arc<Shared>,
-    store: Arc<Store>,
+    drive: Drive,
 }
 
 /// What all nodes on one store share. The store holds it.
@@ -62,20 +64,13 @@ struct Shared {
     catalog: catalog::Published,
     lifecycle: lifecycle::Lifecycle,
     limits: Mutex<TopicLimits>,
-    offsets: offsets::Offsets,
-    tables: table::Tables,
-    /// For calls that wait for a change of topics.
-    pool: strandline::pending::Pool<4>,
-    probes: failures::Probes,
-    files: missing::Files,
-    /// Why the master keys would not open the store, when they were last read.
-    key_error: Mutex<Option<String>>,
-    /// At the last check.
-    lacked_inodes: Mutex<bool>,
-    /// Why the last backup of the offsets failed.
-    backup_error: Mutex<Option<String>>,
-    /// The segment sizes that policies have set.
-    segment_bytes: Mutex<BTreeMap<Topic, u64>>,
+    drive: Arc<DriveState>,
+    /// For the front ends' blocking calls.
+    pool: Pool<4>,
+    /// For lookups that wait for a change of their topic.
+    lookups: Pool<1>,
+    /// For the application's own code, which may block for long.
+    application: Pool<32>,
 }
 
 fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
@@ -102,8 +97,8 @@ impl Node {
         let node = Node::attach(store, None);
         node.recover();
         node.check_host();
-        if let Ok(inventory) = node.store.inventory() {
-            node.check_files(&Vec::from_iter(inventory.values().flatten()));
+        if let Ok(inventory) = node.drive.store.inventory() {
+            node.drive.check_files(&Vec::from_iter(inventory.values().flatten()));
         }
         Ok(node)
     }
@@ -111,19 +106,20 @@ impl Node {
     /// The node of a store that is already open. Does not block.
     #[must_use]
     pub fn attach(store: Arc<Store>, sweeper: Option<Arc<Sweeper>>) -> Node {
-        Node { maintenance: None, sweeper, shared: store.node_state(), store }
+        let shared: Arc<Shared> = store.node_state();
+        Node { maintenance: None, drive: Drive { sweeper, state: shared.drive.clone(), store }, shared }
     }
 
     /// Starts the sweeper and the node's own background work.
     pub fn start(self, schedule: Schedule, pins: PinBoard) -> Result<Node> {
-        let sweeper = Sweeper::start_with_pins(self.store.clone(), schedule, pins)?;
-        Node::attach(self.store, Some(Arc::new(sweeper))).with_maintenance()
+        let sweeper = Sweeper::start_with_pins(self.drive.store.clone(), schedule, pins)?;
+        Node::attach(self.drive.store, Some(Arc::new(sweeper))).with_maintenance()
     }
 
     /// The store, for what the node does not manage.
     #[must_use]
     pub fn store(&self) -> &Arc<Store> {
-        &self.store
+        &self.drive.store
     }
 
     /// Runs a blocking call on one of the node's few threads.
@@ -135,15 +131,24 @@ impl Node {
         self.shared.pool.run(call)
     }
 
+    /// The same for a call of the application.
+    #[doc(hidden)]
+    pub fn unblock_application<T: Send + 'static, F: FnOnce() -> T + Send + 'static>(
+        &self,
+        call: F,
+    ) -> impl Future<Output = T> + Send + use<T, F> {
+        self.shared.application.run(call)
+    }
+
     /// The sweeper, if one runs.
     #[must_use]
     pub fn sweeper(&self) -> Option<&Arc<Sweeper>> {
-        self.sweeper.as_ref()
+        self.drive.sweeper.as_ref()
     }
 
     /// Stops the background work and closes the store. If either is still shared, that happens with its last handle.
     pub fn close(self) -> Result<()> {
-        let store = self.store.clone();
+        let store = self.drive.store.clone();
         drop(self);
         Ok(Arc::into_inner(store).map_or(Ok(()), Store::close)?)
     }

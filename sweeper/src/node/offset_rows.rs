@@ -58,11 +58,19 @@ impl Committed {
     pub(super) fn stamped(self, log: &Log, at_ms: u64) -> Committed {
         let stamp = Some(log.stamp());
         let bounds = log.bounds();
-        // The consumer has read records that were truncated since.
-        let cut = log.last_cut().filter(|_| self.offset > bounds.written_end.0 as i64);
-        let offset = cut.map_or(self.offset, |cut| cut.0 as i64);
+        let offset = self.offset;
         let reached = offset <= bounds.written_end.0 as i64;
         Committed { offset, at_ms, reached, volatile: reached && offset > bounds.end.0 as i64, stamp, ..self }
+    }
+
+    /// A position past the end of a truncated log is that of a consumer which has read records that are gone. It moves
+    /// back to the lowest truncation since the group's `previous` commit.
+    pub(super) fn below_truncations(self, log: &Log, previous: Option<&Committed>) -> Committed {
+        if self.offset <= log.bounds().written_end.0 as i64 || log.cuts() == 0 {
+            return self;
+        }
+        let cut = log.lowest_cut(previous.and_then(|previous| previous.stamp.as_ref())).map(|cut| cut.0 as i64);
+        Committed { offset: cut.or(previous.map(|previous| previous.offset)).unwrap_or(self.offset), ..self }
     }
 
     /// Where the group continues in `log`, or `None` if the row is about an earlier log of its name.
@@ -141,6 +149,11 @@ impl Groups {
     /// Whether another store has committed rows of `own` from `from` on.
     pub(super) fn has_copies(&self, own: &Log, from: Offset) -> bool {
         self.authors.iter().any(|(stamp, last)| *last >= from && !stamp.has_store_of(&own.stamp()))
+    }
+
+    /// Whether another store has committed the last row.
+    pub(super) fn ends_with_copy(&self, own: &Log) -> bool {
+        self.authors.last().is_some_and(|(stamp, _)| !stamp.has_store_of(&own.stamp()))
     }
 
     pub(super) fn iter(&self) -> impl Iterator<Item = (&String, &LogId, &Committed)> {

@@ -20,9 +20,9 @@ impl Node {
     /// Everything that an operator must act on, the most urgent first. Each stays listed until it is cured.
     #[must_use]
     pub fn problems(&self) -> Vec<Problem> {
-        let logs = self.sweeper.as_ref().map_or(Ok(Vec::new()), |sweeper| sweeper.explain_all());
-        let schedule = self.sweeper.as_ref().map(|sweeper| sweeper.schedule()).unwrap_or_default();
-        let quarantined = self.store.held_orphans().map_or(0, |orphans| orphans.len());
+        let logs = self.drive.sweeper.as_ref().map_or(Ok(Vec::new()), |sweeper| sweeper.explain_all());
+        let schedule = self.drive.sweeper.as_ref().map(|sweeper| sweeper.schedule()).unwrap_or_default();
+        let quarantined = self.drive.store.held_orphans().map_or(0, |orphans| orphans.len());
         let mut all = Problems(self.problems_of(&schedule, logs.as_deref().unwrap_or_default(), quarantined));
         all.add("pass_failed", logs.err().map(|skip| skip.to_string()));
         all.0
@@ -37,10 +37,10 @@ impl Node {
         logs: &[(LogInfo, LogExplained)],
         quarantined: usize,
     ) -> Vec<Problem> {
-        self.check_files(&Vec::from_iter(logs.iter().map(|(info, _)| info)));
+        self.drive.check_files(&Vec::from_iter(logs.iter().map(|(info, _)| info)));
         self.probe_reads();
         self.check_host();
-        let store = &self.store;
+        let store = &self.drive.store;
         let mut all = Problems(self.failures());
         if store.counters().scrub.damaged > 0 {
             all.add(
@@ -48,7 +48,7 @@ impl Node {
                 ["Scrubbing has found corruption since the store was opened: run `strandline verify`."],
             );
         }
-        all.add("pass_failed", self.sweeper.iter().flat_map(|sweeper| worker_warnings(sweeper)));
+        all.add("pass_failed", self.drive.sweeper.iter().flat_map(|sweeper| worker_warnings(sweeper)));
         all.add("reclaim", reclaim_warnings(&store.reclaim_status(), store.counters().removal.resting));
         all.add("tiering", self.tier_warnings(logs));
         all.add("retention", self.retention_warnings(schedule, logs));
@@ -74,24 +74,9 @@ impl Node {
         all.0
     }
 
-    fn consumer_warnings(&self) -> Vec<String> {
-        let overtaken = self.group_offsets().into_iter().filter_map(|offset| {
-            let lost = offset.log.earliest().0.checked_sub(offset.offset).filter(|lost| *lost > 0)?;
-            Some(format!("{:?} ({} of {})", offset.group, count(lost, "offset"), name(offset.log.id())))
-        });
-        let overtaken = listed(overtaken).map(|groups| {
-            format!("Records were deleted before these groups read them: {groups}. Lengthen the retention, or delete an unused group with `strandline group delete`.")
-        });
-        let limit = self.groups_max();
-        let full = (self.groups().len() >= limit).then(|| {
-            format!("The limit of {limit} consumer groups is reached, so new ones cannot commit: run `strandline group delete`, or raise the broker's --groups.")
-        });
-        overtaken.into_iter().chain(full).collect()
-    }
-
     /// What keeps data from expiring.
     fn retention_warnings(&self, schedule: &Schedule, logs: &[(LogInfo, LogExplained)]) -> Vec<String> {
-        let now = SharedClock::of(&self.store).look(read_of(&self.store));
+        let now = SharedClock::of(&self.drive.store).look(read_of(&self.drive.store));
         let mut all = Vec::from_iter(
             now.held.map(|hold| format!("Clock hold: {hold}. If the time is right, run `strandline clock confirm`.")),
         );
@@ -114,7 +99,7 @@ impl Node {
             Some(format!("{} ({})", name(&info.id), super::stuck::cause(info, log, now.ms)?))
         });
         all.extend(listed(stuck).map(|logs| format!("Data is kept past its retention limit: {logs}.")));
-        if self.store.policies().are_unenforced() {
+        if self.drive.store.policies().are_unenforced() {
             all.push("No sweeper is running, so data will not expire.".to_owned());
         }
 
@@ -129,7 +114,7 @@ impl Node {
 
     fn orphan_warnings(&self, quarantined: usize) -> Vec<String> {
         let mut all = Vec::new();
-        if let Some(report) = self.sweeper.as_ref().and_then(|sweeper| sweeper.orphans()?.health().last_report) {
+        if let Some(report) = self.drive.sweeper.as_ref().and_then(|sweeper| sweeper.orphans()?.health().last_report) {
             all.extend(
                 report.brake.as_ref().map(|brake| format!("orphans: {brake} with `strandline orphans confirm`")),
             );
@@ -143,8 +128,8 @@ impl Node {
             let kept = report.let_go.kept.iter().map(|(uid, why)| format!("trash/{uid} ({why})"));
             all.extend(listed(failed.chain(kept)).map(|names| format!("orphans: cannot remove {names}")));
         } else {
-            let root = &self.store.config().root;
-            let strays = self.store.report().strays.iter().filter(|name| root.join(name).exists()).cloned();
+            let root = &self.drive.store.config().root;
+            let strays = self.drive.store.report().strays.iter().filter(|name| root.join(name).exists()).cloned();
             all.extend(listed(strays).map(|names| format!("orphans: the manifest does not list {names}: check them")));
         }
         if quarantined > 0 {
@@ -155,16 +140,18 @@ impl Node {
     }
 
     fn tier_warnings(&self, logs: &[(LogInfo, LogExplained)]) -> Vec<String> {
-        if self.store.config().bucket().is_none() {
+        if self.drive.store.config().bucket().is_none() {
             let remote = logs.iter().flat_map(|(info, _)| &info.segments).filter(|segment| segment.is_remote());
             let size = Some(remote.map(|segment| segment.byte_size).sum()).filter(|size| *size > 0).map(bytes);
             return Vec::from_iter(size.map(|size| {
                 format!("{size} is only in a bucket and cannot be read: set remote.url to what `strandline du` shows.")
             }));
         }
-        let Some(status) = self.sweeper.as_ref().and_then(|sweeper| sweeper.tier_status()) else { return Vec::new() };
+        let Some(status) = self.drive.sweeper.as_ref().and_then(|sweeper| sweeper.tier_status()) else {
+            return Vec::new();
+        };
         let mut all = Vec::from_iter(status.error.map(|error| format!("Tiered storage is failing: {error}")));
-        let age_ms = status.total.backlog_age_ms(self.store.now().wall_ms);
+        let age_ms = status.total.backlog_age_ms(self.drive.store.now().wall_ms);
         if age_ms >= BACKLOG_WARNING_MS {
             let (size, age) = (bytes(status.total.backlog_bytes), duration(age_ms / 60_000 * 60_000));
             all.push(format!(

@@ -1,11 +1,12 @@
 //! Decides when the segments of each kind of node roll, and applies what the engine's own timers and settings cannot.
 
 use super::lifecycle::Exclusive;
-use super::{Node, Result, lock};
+use super::{Catalog, Node, Result, TopicSettings, lock};
 use crate::decide::{self, Turn};
 use crate::inputs::clock::{SharedClock, read_of};
-use crate::inputs::policy::in_force;
 use futures_util::future::join_all;
+use std::collections::BTreeMap;
+use std::sync::Arc;
 use std::time::Duration;
 use strandline::pending::block_on;
 use strandline::policy::{DefaultRetention, SEGMENT_MAX_AGE_MS_MIN};
@@ -47,15 +48,23 @@ impl Rolling {
     }
 }
 
+/// What [`Node::follow_policies`] has seen.
+#[derive(Default)]
+pub(super) struct Followed {
+    catalog: Arc<Catalog>,
+    /// The logs of the topics with short times.
+    pub short: BTreeMap<Topic, Vec<LogId>>,
+}
+
 impl Node {
     pub(super) fn rolls_like_kafka(&self) -> bool {
-        self.store.policies().default_retention().rolls_within_a_minute
+        self.drive.store.policies().default_retention().rolls_within_a_minute
     }
 
     /// The segment size that a policy asks for, raised to fit its largest batch.
     pub(super) fn segment_bytes(&self, policy: &Policy) -> Option<u64> {
-        let config = self.store.config();
-        let policies = self.store.policies().stored();
+        let config = self.drive.store.config();
+        let policies = self.drive.store.policies().stored();
         let field =
             |name: &str| policy.host.get(name).or(policies.global.host.get(name))?.as_ref()?.parse::<u64>().ok();
         let large_batch = field("max.message.bytes").filter(|bytes| *bytes > config.batch_bytes_max.into());
@@ -67,14 +76,22 @@ impl Node {
         })
     }
 
-    /// Applies each topic's segment size, and returns the logs of those with short times.
-    pub(super) fn follow_policies(&self) -> Result<Vec<LogId>> {
+    /// Applies the segment size of each topic that has changed, and notes whether it has short times.
+    pub(super) fn follow_policies(&self, followed: &mut Followed) -> Result<()> {
+        if !self.rolls_like_kafka() || Arc::ptr_eq(&followed.catalog, &self.catalog()?) {
+            return Ok(());
+        }
         let node = self.exclusive();
-        let policies = self.store.policies().list()?;
-        let defaults = (self.store.policies().default_retention(), self.store.segment_max_age_ms());
-        let mut short = Vec::new();
-        for (topic, partitions) in block_on(self.topics())? {
-            let effective = in_force(&policies, &topic, defaults, None);
+        let catalog = self.catalog()?;
+        let policies = self.drive.store.policies().list()?;
+        // The catalog does not see the bindings that an application keeps.
+        if self.drive.store.config().host.is_some() {
+            *followed = Followed::default();
+        }
+        for topic in self.changed_between(&followed.catalog, &catalog) {
+            followed.short.remove(&topic);
+            let Some(entry) = catalog.get(&topic) else { continue };
+            let effective = TopicSettings::resolve(&policies, &topic, self.defaults()).effective;
             let cleanup = effective.cleanup.value;
             let times = [
                 effective.segment_max_age_ms.value,
@@ -82,29 +99,30 @@ impl Node {
                 effective.delete_retention_ms.value.filter(|_| cleanup.compacts()),
             ];
             if times.into_iter().flatten().any(|ms| ms < SHORT_MS) {
-                short.extend(partitions.iter().map(|range| LogId { topic: topic.clone(), range: *range }));
+                followed.short.insert(topic.clone(), entry.partitions.values().map(|log| log.id().clone()).collect());
             }
-            node.resize(&topic, partitions)?;
+            node.resize(&topic, entry.partitions.keys().copied().collect())?;
         }
-        Ok(short)
+        followed.catalog = catalog;
+        Ok(())
     }
 
     /// Rolls those of `logs` that are due, and starts a pass if one has work.
     pub(super) fn roll_early(&self, logs: &[LogId]) {
-        let limits = self.sweeper.as_ref().map(|sweeper| sweeper.schedule()).unwrap_or_default().retention.limits;
+        let limits = self.drive.sweeper.as_ref().map(|sweeper| sweeper.schedule()).unwrap_or_default().retention.limits;
         if logs.is_empty() || limits.dry_run {
             return;
         }
-        let pins = self.sweeper.as_ref().map(|sweeper| sweeper.pins().clone()).unwrap_or_default();
-        let Ok(snapshot) = limits.source(&self.store, &pins).read_logs(logs.iter().cloned()) else { return };
-        let snapshot = snapshot.with_oversized_sealed(&self.store);
-        let now = SharedClock::of(&self.store).look(read_of(&self.store));
+        let pins = self.drive.sweeper.as_ref().map(|sweeper| sweeper.pins().clone()).unwrap_or_default();
+        let Ok(snapshot) = limits.source(&self.drive.store, &pins).read_logs(logs.iter().cloned()) else { return };
+        let snapshot = snapshot.with_oversized_sealed(&self.drive.store);
+        let now = SharedClock::of(&self.drive.store).look(read_of(&self.drive.store));
         let plan = snapshot.plan(&now, &limits.caps, Turn::default());
         for segments in plan.roll.chunks(self.requests_at_once().min(16)) {
             // The next pass reports what fails.
-            block_on(join_all(segments.iter().map(|(segment, _)| self.store.tiers().seal(&segment.log))));
+            block_on(join_all(segments.iter().map(|(segment, _)| self.drive.store.tiers().seal(&segment.log))));
         }
-        let Some(sweeper) = &self.sweeper else { return };
+        let Some(sweeper) = &self.drive.sweeper else { return };
         if !plan.expire.is_empty() {
             sweeper.retention().nudge();
         }
@@ -118,12 +136,12 @@ impl Node {
 
 impl Exclusive<'_> {
     fn wanted_bytes(&self, topic: &Topic) -> Option<u64> {
-        self.segment_bytes(&self.store.policies().stored().get(topic).fields)
+        self.segment_bytes(&self.drive.store.policies().stored().get(topic).fields)
     }
 
     /// Applies the topic's segment size if it has changed.
     pub fn resize(&self, topic: &Topic, partitions: Vec<RangeNumber>) -> Result<()> {
-        if lock(&self.shared.segment_bytes).get(topic).copied() == self.wanted_bytes(topic) {
+        if lock(&self.drive.state.segment_bytes).get(topic).copied() == self.wanted_bytes(topic) {
             return Ok(());
         }
         self.open_sized(topic, partitions)
@@ -132,18 +150,19 @@ impl Exclusive<'_> {
     /// Opens or creates partitions with the topic's segment size.
     pub fn open_sized(&self, topic: &Topic, partitions: impl IntoIterator<Item = RangeNumber>) -> Result<()> {
         let wanted = self.wanted_bytes(topic);
-        let was_set = lock(&self.shared.segment_bytes).remove(topic).is_some();
+        let was_set = lock(&self.drive.state.segment_bytes).remove(topic).is_some();
         let options = LogOptions {
-            segment_bytes: wanted.or(was_set.then_some(self.store.config().segment_bytes)),
+            segment_bytes: wanted.or(was_set.then_some(self.drive.store.config().segment_bytes)),
             ..LogOptions::default()
         };
         // Logs that are created together share a manifest commit.
         for chunk in Vec::from_iter(partitions).chunks(self.requests_at_once()) {
-            let opened =
-                block_on(join_all(chunk.iter().map(|partition| self.store.log_with_async(topic, *partition, options))));
+            let opened = block_on(join_all(
+                chunk.iter().map(|partition| self.drive.store.log_with_async(topic, *partition, options)),
+            ));
             opened.into_iter().try_for_each(|log| log.map(drop))?;
         }
-        lock(&self.shared.segment_bytes).extend(wanted.map(|bytes| (topic.clone(), bytes)));
+        lock(&self.drive.state.segment_bytes).extend(wanted.map(|bytes| (topic.clone(), bytes)));
         Ok(())
     }
 }

@@ -19,7 +19,7 @@ fn history(log: &Log) -> [u8; 8] {
 
 impl Node {
     pub(super) fn find_internal(&self, name: &'static str) -> Result<Option<Log>> {
-        Ok(self.store.find(&internal::topic(name), RangeNumber::default())?)
+        Ok(self.drive.store.find(&internal::topic(name), RangeNumber::default())?)
     }
 
     /// Gives existing topics with internal names their policy, which an earlier release may have left out.
@@ -38,7 +38,7 @@ impl Node {
         let node = self.exclusive();
         let mut rows = match node.state_rows() {
             Err(NodeError::Read(error @ (ReadError::Corrupt { .. } | ReadError::Disk { .. })))
-                if !self.store.lacks_master_key() && !error.is_retryable() =>
+                if !self.drive.store.lacks_master_key() && !error.is_retryable() =>
             {
                 tracing::warn!(%error, "cannot read {STATE_TOPIC}; rebuilding it from the logs");
                 node.discard(&internal::topic(STATE_TOPIC))?;
@@ -46,14 +46,14 @@ impl Node {
             }
             rows => rows?,
         };
-        let policies = self.store.policies().stored();
+        let policies = self.drive.store.policies().stored();
         Ok(move |log: &LogId| rows.remove(&key(log)).filter(|_| !intent::was_deleted(&policies, &log.topic)))
     }
 
     /// Durably saves the states of some partitions. They are deleted with their topic.
     pub fn save_partition_states(&self, states: Vec<(Log, Vec<u8>)>) -> Result<()> {
         let node = self.exclusive();
-        let policies = self.store.policies().stored();
+        let policies = self.drive.store.policies().stored();
         if states.iter().any(|(log, _)| intent::was_deleted(&policies, &log.id().topic)) {
             node.load_offsets()?;
             node.purge()?;
@@ -77,7 +77,7 @@ impl Node {
     /// Durably sets or deletes state that belongs to no topic, and whose loss does no harm. Keys must start with a NUL.
     #[doc(hidden)]
     pub fn save_state_rows(&self, rows: &[Row]) -> Result<()> {
-        let is_protected = |log: &Log| self.store.policies().stored().is_internal(&log.id().topic);
+        let is_protected = |log: &Log| self.drive.store.policies().stored().is_internal(&log.id().topic);
         let log = match self.find_internal(STATE_TOPIC)?.filter(is_protected) {
             Some(log) => log,
             None => self.exclusive().internal_log(STATE_TOPIC)?,
@@ -94,7 +94,7 @@ impl Exclusive<'_> {
         let topic = internal::topic(name);
         self.settle(&topic)?;
         let log = self.ensure(&topic, 1, &NewPolicy::Own(compacted().into()), ACTOR)?.pop();
-        if !self.store.policies().stored().is_internal(&topic) {
+        if !self.drive.store.policies().stored().is_internal(&topic) {
             self.bind_own(&topic, compacted().into(), ACTOR)?;
         }
         log.ok_or_else(|| super::topics::no_such_topic(&topic))
@@ -108,10 +108,10 @@ impl Exclusive<'_> {
 
     /// Removes the rows of deleted topics, and then their intents. The offsets must be loaded.
     pub fn purge(&self) -> Result<()> {
-        let policies = self.store.policies().stored();
+        let policies = self.drive.store.policies().stored();
         self.purge_offsets()?;
         for (topic, intent) in intent::all(&policies) {
-            if intent != Intent::Delete || intent::is_deleting(&policies, &topic) {
+            if intent != Intent::Delete || intent::is_deleting(&policies, &topic) || self.awaits_tombstones(&topic)? {
                 continue;
             }
             if let Some(log) = self.find_internal(STATE_TOPIC)? {
@@ -125,7 +125,7 @@ impl Exclusive<'_> {
                 )?;
             }
             self.delete_own_policy(&topic, ACTOR)?;
-            intent.clear(&self.store, &topic)?;
+            intent.clear(&self.drive.store, &topic)?;
         }
         Ok(())
     }

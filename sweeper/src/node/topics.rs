@@ -1,6 +1,5 @@
 //! Requests about topics, with the checks and audit events that every front end shares.
 
-use super::intent::Intent;
 use super::lifecycle::Exclusive;
 use super::{BACKUP_TOPIC, Node, NodeError, Reason, Result, intent, lock};
 use crate::topic_text::show;
@@ -86,59 +85,74 @@ impl Node {
     /// Rises whenever a topic or a policy changes. Cheap, and does not block.
     #[must_use]
     pub fn version(&self) -> u64 {
-        self.store.log_changes() + self.store.policies().changes()
+        self.drive.store.log_changes() + self.drive.store.policies().changes()
     }
 
     /// The topics, each with its partitions.
     pub async fn topics(&self) -> Result<BTreeMap<Topic, Vec<RangeNumber>>> {
-        let before = self.store.policies().stored();
-        let mut topics = self.store.topics_async().await?;
-        // A change may start or end during the listing.
-        for policies in [before, self.store.policies().stored()] {
-            for (topic, intent) in intent::all(&policies) {
-                if intent::is_unfinished(&policies, &topic) {
-                    topics.remove(&topic);
-                } else if let (Intent::Create(creation), Some(partitions)) = (intent, topics.get_mut(&topic)) {
-                    partitions.retain(|partition| partition.get() < creation.existing);
-                }
+        let before = self.drive.store.policies().stored();
+        Ok(self.only_whole(&before, self.drive.store.topics_async().await?, |partition| *partition))
+    }
+
+    /// The segments of the partitions that [`Node::topics`] lists.
+    #[doc(hidden)]
+    pub fn inventory(&self) -> std::result::Result<strandline::Inventory, strandline::VerbError> {
+        let before = self.drive.store.policies().stored();
+        Ok(self.only_whole(&before, self.drive.store.inventory()?, |log| log.id.range))
+    }
+
+    /// Drops what is half created or half deleted from a listing, during which a change may have started or ended.
+    fn only_whole<T>(
+        &self,
+        before: &strandline::Policies,
+        mut topics: BTreeMap<Topic, Vec<T>>,
+        number: fn(&T) -> RangeNumber,
+    ) -> BTreeMap<Topic, Vec<T>> {
+        for policies in [before, &self.drive.store.policies().stored()] {
+            for (topic, _) in intent::all(policies) {
+                let is_whole = intent::is_whole(policies, &topic);
+                topics
+                    .entry(topic)
+                    .and_modify(|partitions| partitions.retain(|partition| is_whole(&number(partition))));
             }
         }
-        Ok(topics)
+        topics.retain(|_, partitions| !partitions.is_empty());
+        topics
     }
 
     /// Opens a partition if it exists. While its topic is being changed, this waits for the outcome.
     pub async fn find(&self, topic: &Topic, partition: RangeNumber) -> Result<Option<Log>> {
-        let found = self.store.find_async(topic, partition).await?;
+        let found = self.drive.store.find_async(topic, partition).await?;
         if !self.is_changing(topic) {
             return Ok(found);
         }
         let (node, topic) = (self.clone(), topic.clone());
-        self.unblock(move || Ok(node.change(&topic)?.store.find(&topic, partition)?)).await
+        self.shared.lookups.run(move || Ok(node.change(&topic)?.drive.store.find(&topic, partition)?)).await
     }
 
     /// Like [`Node::find`], but creates a missing partition.
     pub async fn log(&self, topic: &Topic, partition: RangeNumber) -> Result<Log> {
         if !self.is_changing(topic) {
-            let log = self.store.log_async(topic, partition).await?;
+            let log = self.drive.store.log_async(topic, partition).await?;
             if !self.is_changing(topic) {
                 return Ok(log);
             }
         }
         let (node, topic) = (self.clone(), topic.clone());
-        self.unblock(move || Ok(node.change(&topic)?.store.log(&topic, partition)?)).await
+        self.shared.lookups.run(move || Ok(node.change(&topic)?.drive.store.log(&topic, partition)?)).await
     }
 
     /// Opens those partitions from [`Node::topics`] that still exist.
     pub fn find_all(&self, topic: &Topic, partitions: impl IntoIterator<Item = RangeNumber>) -> Result<Vec<Log>> {
         let found = stream::iter(partitions)
-            .map(|partition| self.store.find_async(topic, partition))
+            .map(|partition| self.drive.store.find_async(topic, partition))
             .buffered(self.requests_at_once());
         Ok(block_on(found.try_collect::<Vec<_>>())?.into_iter().flatten().collect())
     }
 
     /// Leaves capacity in the store's queues for others.
     pub(super) fn requests_at_once(&self) -> usize {
-        (self.store.config().outstanding_max / 4).clamp(1, 512)
+        (self.drive.store.config().outstanding_max / 4).clamp(1, 512)
     }
 
     /// Makes the checks of [`Node::create_topic`], and changes nothing.
@@ -161,7 +175,7 @@ impl Node {
         }
         self.check_partitions(0, partitions)?;
         // There are at least as many logs as topics.
-        if let Some(limit) = limits.topics.filter(|limit| self.store.log_count() >= *limit)
+        if let Some(limit) = limits.topics.filter(|limit| self.drive.store.log_count() >= *limit)
             && block_on(self.topics())?.keys().filter(|topic| !has_internal_name(topic)).count() >= limit
         {
             return Err(Reason::Limit.because(format!("the limit of {limit} topics is reached: delete one")));
@@ -178,11 +192,10 @@ impl Node {
 
     /// What [`Node::topics`] lists of one topic.
     pub(super) fn whole_partitions(&self, topic: &Topic) -> Result<Vec<RangeNumber>> {
-        let before = self.store.policies().stored();
-        let mut partitions = block_on(self.store.ranges(topic))?;
-        for policies in [before, self.store.policies().stored()] {
-            let existing = intent::creation(&policies, topic).map_or(u32::MAX, |creation| creation.existing);
-            partitions.retain(|partition| partition.get() < existing && !intent::is_deleting(&policies, topic));
+        let before = self.drive.store.policies().stored();
+        let mut partitions = block_on(self.drive.store.ranges(topic))?;
+        for policies in [before, self.drive.store.policies().stored()] {
+            partitions.retain(intent::is_whole(&policies, topic));
         }
         Ok(partitions)
     }
@@ -191,11 +204,11 @@ impl Node {
         let limits = *lock(&self.shared.limits);
         // A broker creates these with its first group.
         let is_missing = |name: &&'static str| {
-            limits.kafka_names && !self.store.policies().stored().is_internal(&crate::internal::topic(name))
+            limits.kafka_names && !self.drive.store.policies().stored().is_internal(&crate::internal::topic(name))
         };
-        let taken =
-            self.store.log_count() + [super::OFFSETS_TOPIC, super::STATE_TOPIC].into_iter().filter(is_missing).count();
-        let left = limits.logs.unwrap_or(self.store.config().logs_max).saturating_sub(taken);
+        let taken = self.drive.store.log_count()
+            + [super::OFFSETS_TOPIC, super::STATE_TOPIC].into_iter().filter(is_missing).count();
+        let left = limits.logs.unwrap_or(self.drive.store.config().logs_max).saturating_sub(taken);
         let advice = match limits.partitions {
             _ if wanted as usize <= existing => format!("use at least {}", existing + 1),
             Some(most) if wanted > most => format!("use at most {most}"),
@@ -209,7 +222,7 @@ impl Node {
 
     /// Checks that a topic can have this policy.
     pub fn check_policy(&self, topic: &Topic, policy: &NewPolicy) -> Result<()> {
-        let policies = self.store.policies().stored();
+        let policies = self.drive.store.policies().stored();
         match policy {
             NewPolicy::Inherited => Ok(()),
             NewPolicy::Named(name) if policies.definitions.contains_key(name.as_str()) => Ok(()),
@@ -217,9 +230,9 @@ impl Node {
                 Err(PolicyError::NoSuchPolicy { name: PolicyName::new(name).map_err(PolicyError::from)? }.into())
             }
             NewPolicy::Own(fields) => {
-                self.store.policies().check(fields)?;
+                self.drive.store.policies().check(fields)?;
                 let name = PolicyName::new(&own_policy(topic)).map_err(PolicyError::from)?;
-                let Some(other) = policies.bound_to(&name).into_iter().find(|other| other != topic) else {
+                let Some(other) = self.drive.store.bound_to(&name).into_iter().find(|other| other != topic) else {
                     return Ok(());
                 };
                 Err(Reason::SharedPolicy.because(format!(
@@ -248,7 +261,7 @@ impl Node {
 
     /// Opens partitions `0..partitions`, and creates what is missing. A topic that has a policy keeps it.
     pub fn ensure_topic(&self, topic: &Topic, partitions: u32, policy: &NewPolicy, actor: &str) -> Result<Vec<Log>> {
-        let limit = self.store.config().logs_max;
+        let limit = self.drive.store.config().logs_max;
         if partitions == 0 {
             return Err(
                 Reason::BadPartitions.because(format!("topic \"{}\" needs at least one partition", show(topic)))
@@ -268,7 +281,7 @@ impl Node {
         actor: &str,
         create: impl FnOnce() -> Result<()>,
     ) -> Result<Audited<()>> {
-        self.store.audited_as(actor, create, |_, base| AuditRecord {
+        self.drive.store.audited_as(actor, create, |_, base| AuditRecord {
             logs: Some(partitions.into()),
             ..audit_event(event, topic, base)
         })
@@ -282,7 +295,7 @@ impl Node {
     /// Refuses a binding, or with `None` an unbinding, after which a compacted topic would inherit `cleanup = delete`
     /// and let its keys expire. Does not block.
     pub fn check_binding(&self, topic: &Topic, policy: Option<&str>) -> Result<()> {
-        let all = self.store.policies().stored();
+        let all = self.drive.store.policies().stored();
         let cleanup = match policy.map(|name| all.definitions.get(name)) {
             Some(None) => return Ok(()), // Binding reports that.
             own => own.flatten().and_then(|policy| policy.cleanup),
@@ -299,17 +312,19 @@ impl Node {
 
     /// Replaces the global policy values, and applies the segment sizes that follow from them.
     pub fn set_global_policy(&self, fields: Fields, actor: &str) -> Result<()> {
-        self.store.policies().set_global(fields, actor)?;
-        self.follow_policies().map(drop)
+        self.drive.store.policies().set_global(fields, actor)?;
+        self.follow_policies(&mut Default::default())
     }
 
     /// Makes the checks of [`Node::delete_topic`], and changes nothing.
     pub fn check_deletion(&self, topic: &Topic) -> Result<Deleted> {
-        let ids = block_on(self.store.ranges(topic))?.into_iter().map(|range| LogId { topic: topic.clone(), range });
-        let logs = self.store.inventory_of(ids.collect())?.remove(topic).ok_or_else(|| no_such_topic(topic))?;
+        let ids =
+            block_on(self.drive.store.ranges(topic))?.into_iter().map(|range| LogId { topic: topic.clone(), range });
+        let logs = self.drive.store.inventory_of(ids.collect())?.remove(topic).ok_or_else(|| no_such_topic(topic))?;
         // Deleting it is the last resort for an internal topic that cannot be read.
         if !(has_internal_name(topic)
             && self
+                .drive
                 .store
                 .failed_reads()
                 .iter()
@@ -323,7 +338,7 @@ impl Node {
     /// Refuses a topic whose records the node or Raft needs. Does not block.
     #[doc(hidden)]
     pub fn check_unprotected(&self, topic: &Topic) -> Result<()> {
-        let policies = self.store.policies().stored();
+        let policies = self.drive.store.policies().stored();
         let name = show(topic);
         if policies.is_internal(topic) || name == BACKUP_TOPIC {
             return Err(Reason::InternalTopic
@@ -337,6 +352,15 @@ impl Node {
         Ok(())
     }
 
+    /// The same for one log. A replica's copy of the offsets has no policy until it is first read. Does not block.
+    #[doc(hidden)]
+    pub fn check_trim(&self, log: &Log) -> Result<()> {
+        if log.is_replica() && log.id().topic.as_bytes() == super::OFFSETS_TOPIC.as_bytes() {
+            return Err(Reason::InternalTopic.because(format!("{} holds the leader's consumer offsets", log.id())));
+        }
+        self.check_unprotected(&log.id().topic)
+    }
+
     /// Deletes a topic with its keys, own policy and committed offsets. Once started, that completes after a crash too.
     pub fn delete_topic(&self, topic: &Topic, actor: &str) -> Result<Audited<Deleted>> {
         let delete = || {
@@ -345,12 +369,12 @@ impl Node {
             match &checked {
                 Ok(_) => node.delete(topic, actor)?,
                 // An earlier attempt may have left its keys.
-                Err(NodeError::Refused(Reason::NoSuchTopic, _)) => node.store.delete_topic(topic)?,
+                Err(NodeError::Refused(Reason::NoSuchTopic, _)) => node.drive.store.delete_topic(topic)?,
                 Err(_) => {}
             }
             checked
         };
-        self.store.audited_as(actor, delete, |deleted, base| {
+        self.drive.store.audited_as(actor, delete, |deleted, base| {
             let (logs, bytes) = deleted.map(|deleted| (deleted.partitions, deleted.bytes)).unzip();
             AuditRecord { logs, bytes, ..audit_event("topic_deleted", topic, base) }
         })
@@ -360,10 +384,10 @@ impl Node {
     pub fn trim(&self, log: &Log, before: Offset, is_routine: bool, actor: &str) -> Result<Audited<Offset>> {
         let topic = &log.id().topic;
         let trim = || {
-            self.check_unprotected(topic)?;
+            self.check_trim(log)?;
             Ok(log.trim(before).wait()?)
         };
-        self.store.audited_as(actor, trim, |_, base| AuditRecord {
+        self.drive.store.audited_as(actor, trim, |_, base| AuditRecord {
             is_routine,
             range: Some(log.id().range.get()),
             before: Some(before.0),
@@ -373,16 +397,16 @@ impl Node {
 
     /// Takes a [snapshot](strandline::Store::snapshot) in which every topic is whole.
     pub fn snapshot(&self, name: &str, actor: &str) -> std::result::Result<Audited<Snapshot>, SnapshotError> {
-        self.exclusive().store.snapshot(name, actor)
+        self.exclusive().drive.store.snapshot(name, actor)
     }
 }
 
 impl Exclusive<'_> {
     pub fn ensure(&self, topic: &Topic, partitions: u32, mut policy: &NewPolicy, actor: &str) -> Result<Vec<Log>> {
         if let NewPolicy::Own(fields) = policy {
-            self.store.policies().check(fields)?;
+            self.drive.store.policies().check(fields)?;
         }
-        if self.store.policies().stored().bindings.contains_key(topic) {
+        if self.drive.store.policies().stored().bindings.contains_key(topic) {
             policy = &NewPolicy::Inherited;
         }
         let wanted = || (0..partitions).filter_map(RangeNumber::new);
@@ -409,8 +433,8 @@ impl Exclusive<'_> {
         }
         // Defining checks the fields, and audits a refusal.
         self.check_policy(topic, &NewPolicy::Own(Fields::new()))?;
-        self.store.policies().define(&own_policy(topic), fields, actor)?;
-        self.store.policies().bind(topic, &own_policy(topic), actor)?;
+        self.drive.store.policies().define(&own_policy(topic), fields, actor)?;
+        self.drive.store.policies().bind(topic, &own_policy(topic), actor)?;
         self.resize(topic, partitions)
     }
 }

@@ -30,5 +30,6 @@ pub use durations::bounds;
 pub use lag::publish_consumer_lag;
 pub use publisher::Publisher;
 pub use pulse::{Beat, EVERY, Pulse, Throughput};
+pub(crate) use table::{EXPIRED_UNREAD, GROUPS, GROUPS_MAX};
 pub use table::{Kind, SERIES, Series};
 pub use topics::{OTHERS, TOPICS_MAX};

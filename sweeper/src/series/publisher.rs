@@ -36,6 +36,7 @@ impl Publisher {
         appends(&counters, &self.pulse);
         s::MEMORY_MAX.is(store.memory_bounds().total(), &[]);
         s::BUFFERED.is(u64::from(!store.capabilities().direct.effective), &[]);
+        s::READS_FAILING.is(store.failed_reads().len() as u64, &[]);
         files(&counters);
         reclaiming(&store.reclaim_status());
         budget(&store.budget_status());

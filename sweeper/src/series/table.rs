@@ -48,7 +48,7 @@ impl Series {
     }
 
     /// What it stands at, with a value for each label.
-    pub(super) fn is(&self, value: u64, labels: &[&str]) {
+    pub(crate) fn is(&self, value: u64, labels: &[&str]) {
         match self.kind {
             Kind::Counter => metrics::counter!(self.name, self.with(labels)).absolute(value),
             Kind::Gauge => metrics::gauge!(self.name, self.with(labels)).set(value as f64),
@@ -74,7 +74,7 @@ impl Series {
 
 macro_rules! series {
     ($($constant:ident: $kind:ident $name:literal [$($label:literal),*] $about:literal;)*) => {
-        $(pub(super) const $constant: Series =
+        $(pub(crate) const $constant: Series =
             Series { name: $name, kind: Kind::$kind, labels: &[$($label),*], about: $about };)*
 
         /// All metrics, in the order of `docs/reference/metrics.md`.
@@ -92,6 +92,11 @@ series! {
     FLUSHES: Counter "strandline_flushes_total" [] "Syncs of direct writes, and journal writes shared by several commits.";
     BARRIERS: Counter "strandline_barriers_total" [] "Journal writes shared by several commits.";
     READS: Counter "strandline_disk_reads_total" [] "Reads served from disk.";
+    READS_FAILING: Gauge "strandline_segments_unreadable" [] "Segments at which a read has failed and still does.";
+    LAG: Gauge "strandline_consumer_lag" ["group", "topic", "partition"] "Offsets that a consumer group has yet to commit in a partition.";
+    EXPIRED_UNREAD: Counter "strandline_consumer_expired_offsets_total" [] "Offsets that were deleted before a group had committed them.";
+    GROUPS: Gauge "strandline_consumer_groups" [] "Groups with committed offsets.";
+    GROUPS_MAX: Gauge "strandline_consumer_groups_max" [] "The limit from which new groups cannot commit.";
     ROLLS: Counter "strandline_rolls_total" [] "Segment rolls.";
     ROLLS_WAITED: Counter "strandline_rolls_waited_total" [] "Rolls that waited for the next segment to be prepared.";
     ENTERS: Counter "strandline_ring_enters_total" [] "System calls that submitted or waited for I/O.";

@@ -20,6 +20,17 @@ const ACTOR: &str = "test";
 /// From this event of the disk on, the group's note is at least this serial number. A deletion sets it back to 0.
 type Floor = (u64, u64);
 
+#[derive(Default, serde::Serialize, serde::Deserialize)]
+struct Floors {
+    group: Vec<Floor>,
+    /// The same for the highest value in the table, which a truncation sets back.
+    table: Vec<Floor>,
+}
+
+fn floor_at(floors: &[Floor], position: u64) -> u64 {
+    floors.iter().rfind(|(events, _)| *events <= position).map_or(0, |(_, serial)| *serial)
+}
+
 fn stream() -> Topic {
     Topic::new("stream").expect("a short name")
 }
@@ -78,14 +89,14 @@ pub struct Consumer {
     node: Node,
     table: Table,
     serial: u64,
-    floors: Vec<Floor>,
+    floors: Floors,
 }
 
 impl Consumer {
     pub fn new(store: &Arc<Store>) -> Fallible<Consumer> {
         let node = Node::attach(store.clone(), None);
         node.recover();
-        Ok(Consumer { table: node.table(&table(), ACTOR)?, node, serial: 0, floors: Vec::new() })
+        Ok(Consumer { table: node.table(&table(), ACTOR)?, node, serial: 0, floors: Floors::default() })
     }
 
     /// `now` reads the disk's clock.
@@ -98,19 +109,27 @@ impl Consumer {
                 let mut committed = Committed::new(log.bounds().written_end.0 as i64);
                 committed.metadata = self.serial.to_string();
                 block_on(self.node.commit(GROUP, &[(log, Some(committed))]))?;
-                self.floors.push((now()?, self.serial));
+                self.floors.group.push((now()?, self.serial));
             }
-            10..=11 => block_on(self.table.set(&[random.below(3) as u8], Some(&self.serial.to_be_bytes())))?,
+            10..=11 => {
+                block_on(self.table.set(&[random.below(3) as u8], Some(&self.serial.to_be_bytes())))?;
+                self.floors.table.push((now()?, self.serial));
+            }
             12..=13 => {
                 let of_table = block_on(self.node.log(&table(), RangeNumber::default()))?;
-                let log = if random.one_in(3) { of_table } else { log };
+                let log = if random.one_in(3) {
+                    self.floors.table.push((now()?, 0));
+                    of_table
+                } else {
+                    log
+                };
                 let end = block_on(log.flush())?.0.saturating_sub(1 + random.below_u64(3)).max(log.earliest().0);
                 // Evicted and compacted records cannot be truncated.
                 let _refused = log.truncate_to(Offset(end)).wait();
             }
             14 => _ = log.seal().wait()?,
             _ => {
-                self.floors.push((now()?, 0));
+                self.floors.group.push((now()?, 0));
                 self.node.delete_topic(&stream(), ACTOR)?;
             }
         }
@@ -127,8 +146,8 @@ impl Consumer {
 pub fn check(job: &Job, store: &Arc<Store>, position: u64) -> Fallible<()> {
     let node = Node::attach(store.clone(), None);
     node.recover();
-    let floors: Vec<Floor> = load(&job.answer.with_file_name("commits"))?;
-    let floor = floors.iter().rfind(|(events, _)| *events <= position).map_or(0, |(_, serial)| *serial);
+    let floors: Floors = load(&job.answer.with_file_name("commits"))?;
+    let floor = floor_at(&floors.group, position);
     let note = check_group(&node)?;
     if note < floor {
         return Err(format!("the commit at record {floor} was acknowledged, and the group is at {note}").into());
@@ -140,7 +159,12 @@ pub fn check(job: &Job, store: &Arc<Store>, position: u64) -> Fallible<()> {
         (0..4).try_for_each(|_| append(&entry.partitions[&RangeNumber::default()], u64::MAX, Level::Durable))?;
     }
     check_group(&node)?;
-    check_table(&node, &node.table(&table(), ACTOR)?)
+    let open = node.table(&table(), ACTOR)?;
+    let put = floor_at(&floors.table, position);
+    if put > 0 && block_on(open.rows())?.into_values().max() < Some(put.to_be_bytes().into()) {
+        return Err(format!("the table lacks its acknowledged value {put}").into());
+    }
+    check_table(&node, &open)
 }
 
 /// Checks a store that was restored from the bucket. It may lack the latest commits.

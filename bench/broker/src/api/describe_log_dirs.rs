@@ -15,7 +15,7 @@ pub(super) async fn answer(
     request: DescribeLogDirsRequest,
     version: i16,
 ) -> DescribeLogDirsResponse {
-    let inventory = broker.aside(|broker| broker.store().inventory()).await;
+    let inventory = broker.aside(|broker| broker.node.inventory()).await;
     let directory = StrBytes::from_string(broker.manners.directory.clone());
     let mut result = DescribeLogDirsResult::default().with_log_dir(directory);
     match inventory {

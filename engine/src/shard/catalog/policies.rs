@@ -119,6 +119,9 @@ impl<D: Disk> PolicyWorker<D> {
     fn define(&self, now: &Policies, name: &str, fields: &Fields) -> Result<PolicyEdit, PolicyError> {
         let name = PolicyName::new(name)?;
         is_open("defining policies", DEFINITION_LEVEL, now.levels.fields)?;
+        if name.as_str() == crate::policy::RETENTION_HOLD {
+            is_open("holding retention", FORMAT_4_LEVEL, now.levels.fields)?;
+        }
         let policy = policy_of(&self.env.config, now, fields)?;
         policy.check_tiering(now.global.cleanup)?;
         let limit = POLICIES_MAX + now.bindings.len();
@@ -139,7 +142,7 @@ impl<D: Disk> PolicyWorker<D> {
                     let bound = bindings.into_iter().filter(|(_, bound)| *bound == name);
                     bound.map(|(topic, _)| topic).collect()
                 }
-                None => now.bound_to(&name),
+                None => self.policies.bound_to(&name),
             };
             if !topics.is_empty() {
                 return Err(PolicyError::InUse { name, topics });

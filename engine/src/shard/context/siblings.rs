@@ -43,8 +43,8 @@ pub struct Siblings {
     /// A log's hold has delayed an eviction.
     pub awaits_hold: AtomicBool,
     pub manifest_commits: AtomicU64,
-    /// Counts created and deleted logs.
-    pub log_changes: std::sync::atomic::AtomicU64,
+    /// The topics of created and deleted logs.
+    pub log_changes: crate::manifest::changes::TopicChanges,
     logs: AtomicUsize,
 }
 
@@ -159,9 +159,9 @@ impl Siblings {
         self.logs.load(Ordering::Relaxed)
     }
 
-    pub fn give_log_back(&self) {
+    pub fn give_log_back(&self, topic: &crate::id::Topic) {
         self.logs.fetch_sub(1, Ordering::Relaxed);
-        self.log_changes.fetch_add(1, Ordering::Release);
+        self.log_changes.note(Some(topic));
     }
 
     pub fn found_logs(&self, count: usize) {

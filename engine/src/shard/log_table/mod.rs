@@ -184,14 +184,14 @@ impl LogTable {
                 let options = self.creating.get(&id).map(|(options, _)| *options).unwrap_or_default();
                 let log = Log::new(id, Meta::new(options.begins_at, Epoch(0), None, None), Seq::new(0));
                 log.shared.lineage.begin(Origin { store: cx.store, life: cx.life, incarnation }, Epoch(0));
-                cx.siblings.log_changes.fetch_add(1, std::sync::atomic::Ordering::Release);
+                cx.siblings.log_changes.note(Some(&log.id.topic));
                 return Some(self.insert(Box::new(Log { options, ..log })));
             }
             Err(ManifestError::Disk(source) | ManifestError::Latched(source)) => LogError::Manifest(source),
             Err(ManifestError::Full { needed, room }) => LogError::ManifestFull { needed, room },
             Err(ManifestError::Gone) => LogError::ShardGone,
         };
-        cx.siblings.give_log_back();
+        cx.siblings.give_log_back(&id.topic);
         self.respond(&id, &Err(error));
         None
     }

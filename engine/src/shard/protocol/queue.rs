@@ -93,6 +93,8 @@ pub struct Queue {
     pub counters: ShardCounters,
     /// Reads and appends that have failed.
     pub(crate) faults: Arc<crate::log::faults::Faults>,
+    /// Whether a log of this shard has copied from a leader.
+    pub(crate) has_replicas: std::sync::atomic::AtomicBool,
 }
 
 impl std::fmt::Debug for Queue {
@@ -242,6 +244,7 @@ impl Queue {
             payloads: Arc::new(PayloadPool::new(config.outstanding_max, payload_pool_bytes(config))),
             keyring: Default::default(),
             faults: Default::default(),
+            has_replicas: Default::default(),
             counters: ShardCounters::default(),
         })
     }

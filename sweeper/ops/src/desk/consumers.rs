@@ -64,20 +64,11 @@ impl Desk {
         Desk { consumers: Some(LagSource(Arc::new(Mutex::new(source)))), ..self }
     }
 
-    /// Includes the partitions with records in which a group has not committed, if it has in another of that topic.
     fn lags_of_node(&self) -> Vec<ConsumerLag> {
-        let (offsets, catalog) = (self.node().group_offsets(), self.node().catalog().unwrap_or_default());
-        let mut lags = Vec::from_iter(offsets.iter().map(ConsumerLag::from));
-        for own in offsets.chunk_by(|one, next| one.group == next.group && one.log.id().topic == next.log.id().topic) {
-            let logs =
-                catalog.topics().get(&own[0].log.id().topic).into_iter().flat_map(|entry| entry.partitions.values());
-            let others =
-                logs.filter(|log| own.binary_search_by_key(&log.id().range, |offset| offset.log.id().range).is_err());
-            let assumed = others
-                .map(|log| ConsumerLag { is_assumed: true, ..ConsumerLag::new(&own[0].group, log, log.earliest().0) });
-            lags.extend(assumed.filter(|lag| lag.lag > 0));
-        }
-        lags
+        let offsets = self.node().group_offsets();
+        let assumed =
+            self.node().uncommitted(&offsets).into_iter().map(|of| ConsumerLag { is_assumed: true, ..(&of).into() });
+        offsets.iter().map(ConsumerLag::from).chain(assumed).collect()
     }
 
     /// The largest lag first.

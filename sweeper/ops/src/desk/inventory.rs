@@ -6,19 +6,20 @@ use crate::{topic_text, wire};
 use strandline::id::SegmentId;
 use strandline::layout::directory_name;
 use strandline::{LogInfo, PolicyName, SegmentInfo, SegmentState};
-use strandline_sweeper::node::is_unfinished;
 
 impl Desk {
+    pub(crate) fn topic(&self, name: &str) -> Result<wire::Topic, OpsError> {
+        let shown = super::canonical(name);
+        self.topics()?.topics.into_iter().find(|topic| topic.topic == shown).ok_or_else(|| super::no_such_topic(name))
+    }
+
     pub(super) fn topics(&self) -> Result<wire::Topics, OpsError> {
-        let (policies, inventory) = (self.store.policies().list()?, self.store.inventory()?);
-        let topics =
-            inventory.into_iter().filter(|(topic, _)| !is_unfinished(&policies, topic)).map(|(topic, logs)| {
-                wire::Topic {
-                    topic: topic_text::show(&topic),
-                    policy: policies.bindings.get(&topic).map(PolicyName::to_string),
-                    ranges: logs.iter().map(log).collect(),
-                }
-            });
+        let (policies, inventory) = (self.store.policies().list()?, self.node().inventory()?);
+        let topics = inventory.into_iter().map(|(topic, logs)| wire::Topic {
+            topic: topic_text::show(&topic),
+            policy: policies.bindings.get(&topic).map(PolicyName::to_string),
+            ranges: logs.iter().map(log).collect(),
+        });
         Ok(wire::Topics { topics: topics.collect() })
     }
 }

@@ -2,11 +2,11 @@
 
 use super::groups::Reset;
 use super::records::ReadRecords;
-use super::{Desk, json};
+use super::{Desk, OffsetsReset, RecordsRead};
 use crate::ask::{Ask, Role};
 use crate::error::OpsError;
+use crate::wire;
 use serde::{Deserialize, Serialize};
-use serde_json::Value;
 use strandline::{Audited, Rotated};
 
 /// The admin socket's route for these requests.
@@ -58,6 +58,30 @@ pub(crate) enum Operation {
     ReadRecords(ReadRecords),
 }
 
+/// The response to an [`Operation`]. It becomes JSON only on its way out of the service.
+#[derive(Serialize)]
+#[serde(untagged)]
+pub(crate) enum Response {
+    Done(wire::Done),
+    Topics(wire::Topics),
+    Explained(wire::Explained),
+    Policies(wire::Policies),
+    TopicPolicy(wire::TopicPolicy),
+    Preview(wire::PolicyPreview),
+    Swept(wire::Swept),
+    Compacted(wire::Compacted),
+    Orphans(wire::Orphans),
+    Repaired(wire::Repaired),
+    Snapshot(wire::SnapshotTaken),
+    Tiers(Option<wire::Tiers>),
+    Capabilities(Box<strandline::Capabilities>),
+    Reset(OffsetsReset),
+    Records(RecordsRead),
+    Rotated(String, wire::Done),
+    Lines(Vec<String>),
+    Milliseconds(u64),
+}
+
 impl Operation {
     /// The minimum role.
     pub(crate) fn needs(&self) -> Role {
@@ -78,35 +102,64 @@ impl Desk {
         }
     }
 
-    pub(crate) fn perform(&self, operation: Operation, actor: &str) -> Result<Value, OpsError> {
-        match operation {
-            Operation::Ask(ask) => self.answer(ask, actor),
+    pub(super) fn execute(&self, ask: Ask, actor: &str) -> Result<Response, OpsError> {
+        use Response::*;
+        Ok(match ask {
+            Ask::Topics {} => Topics(self.topics()?),
+            Ask::Explain { topic, range } => Explained(self.explain(&topic, range)?),
+            Ask::Warnings {} => Lines(self.warnings()?),
+            Ask::Policies {} => Policies(self.policies()?),
+            Ask::TopicPolicy { topic } => TopicPolicy(self.topic_policy(&topic)?),
+            Ask::DefinePolicy { name, fields } => Done(self.define(&name, fields, actor)?),
+            Ask::SetGlobal { fields } => Done(self.set_global(fields, actor)?),
+            Ask::DeletePolicy { name, force } => Done(self.delete_policy(&name, force, actor)?),
+            Ask::BindPolicy { topic, policy } => Done(self.bind(&topic, Some(&policy), false, actor)?),
+            Ask::UnbindPolicy { topic } => Done(self.bind(&topic, None, false, actor)?),
+            Ask::PreviewPolicy { topic, policy } => Preview(self.preview(&topic, &policy)?),
+            Ask::Sweep { dry_run } => Swept(self.sweep(dry_run, actor)?),
+            Ask::Compact { dry_run } => Compacted(self.compact(dry_run, actor)?),
+            Ask::Orphans {} => Orphans(self.orphans()?),
+            Ask::RestoreOrphan { uid } => Done(self.restore_orphan(&uid, actor)?),
+            Ask::DropOrphan { uid } => Done(self.drop_orphan(&uid, actor)?),
+            Ask::Trim { topic, range, before } => Done(self.trim(&topic, range, before, actor)?),
+            Ask::Restamp { segment } => Done(self.restamp(&segment, actor)?),
+            Ask::Repair { segment } => Repaired(self.repair(&segment, actor)?),
+            Ask::TakeSnapshot { name } => Snapshot(self.take_snapshot(&name, actor)?),
+            Ask::ConfirmClock {} => Done(self.confirm_clock(actor)?),
+            Ask::Finalize {} => Done(self.finalize(actor)?),
+            Ask::Capabilities {} => Capabilities(self.store.capabilities().clone().into()),
+        })
+    }
+
+    pub(crate) fn perform(&self, operation: Operation, actor: &str) -> Result<Response, OpsError> {
+        use Response::Done;
+        Ok(match operation {
+            Operation::Ask(ask) => self.execute(ask, actor)?,
             Operation::CreateTopic { topic, partitions, policy } => {
-                json(&self.create_topic(&topic, partitions, policy.as_deref(), actor)?)
+                Done(self.create_topic(&topic, partitions, policy.as_deref(), actor)?)
             }
-            Operation::DeleteTopic { topic } => json(&self.delete_topic(&topic, actor)?),
-            Operation::Seal { topic, range } => json(&self.seal(&topic, range, actor)?),
-            Operation::SealTopic { topic } => json(&self.seal_topic(&topic, actor)?),
-            Operation::AddPartitions { topic, partitions } => json(&self.add_partitions(&topic, partitions, actor)?),
-            Operation::DeleteGroup { group } => json(&self.delete_group(&group, actor)?),
-            Operation::ForceBinding { topic, policy: Some(policy) } => json(&self.bind(&topic, &policy, actor)?),
-            Operation::ForceBinding { topic, policy: None } => json(&self.unbind(&topic, actor)?),
-            Operation::ResetOffsets(reset) => json(&self.reset_offsets(&reset, actor)?),
+            Operation::DeleteTopic { topic } => Done(self.delete_topic(&topic, actor)?),
+            Operation::Seal { topic, range } => Done(self.seal(&topic, range, actor)?),
+            Operation::SealTopic { topic } => Done(self.seal_topic(&topic, actor)?),
+            Operation::AddPartitions { topic, partitions } => Done(self.add_partitions(&topic, partitions, actor)?),
+            Operation::DeleteGroup { group } => Done(self.delete_group(&group, actor)?),
+            Operation::ForceBinding { topic, policy } => Done(self.bind(&topic, policy.as_deref(), true, actor)?),
+            Operation::ResetOffsets(reset) => Response::Reset(self.reset_offsets(&reset, actor)?),
             Operation::RotateKeys {} => {
                 let Audited { done: Rotated { master, keys, .. }, unaudited } = self.store.rotate_keys(actor)?;
                 let keys = crate::text::count(keys, "topic key");
                 let done = format!(
                     "master key {master} is in use; rewrapped {keys}. Keep the earlier keys for as long as backups need them"
                 );
-                json(&(master.to_string(), super::done(done + &self.linked_keys_note(), unaudited)))
+                Response::Rotated(master.to_string(), super::done(done + &self.linked_keys_note(), unaudited))
             }
             Operation::RestoreKeys {} => {
                 let topics = strandline_sweeper::tiering::restore_keys(&self.store)?;
-                json(&Vec::from_iter(topics.iter().map(crate::topic_text::show)))
+                Response::Lines(topics.iter().map(crate::topic_text::show).collect())
             }
-            Operation::PendingRemovalAge {} => json(&self.store.reclaim_status().pending_age_ms),
-            Operation::Tiers { topic } => json(&self.tiers(topic.as_deref(), None)?),
-            Operation::ReadRecords(read) => json(&self.read_records(&read)?),
-        }
+            Operation::PendingRemovalAge {} => Response::Milliseconds(self.store.reclaim_status().pending_age_ms),
+            Operation::Tiers { topic } => Response::Tiers(self.tiers(topic.as_deref(), None)?),
+            Operation::ReadRecords(read) => Response::Records(self.read_records(&read)?),
+        })
     }
 }

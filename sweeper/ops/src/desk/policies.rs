@@ -74,14 +74,18 @@ impl Desk {
         self.change(Target::Policy(name), summary, || self.store.policies().delete(name, force, actor))
     }
 
-    pub(super) fn bind(&self, text: &str, policy: &str, actor: &str) -> Result<Done, OpsError> {
-        let (topic, summary) = (topic(text)?, format!("topic {text} is bound to policy {policy}"));
-        self.change(Target::Binding(&topic), summary, || self.store.policies().bind(&topic, policy, actor))
-    }
-
-    pub(super) fn unbind(&self, text: &str, actor: &str) -> Result<Done, OpsError> {
-        let (topic, summary) = (topic(text)?, format!("topic {text} is unbound: the global values apply"));
+    /// Unbinds with `None`.
+    pub(super) fn bind(&self, text: &str, policy: Option<&str>, force: bool, actor: &str) -> Result<Done, OpsError> {
+        let topic = topic(text)?;
+        if !force {
+            self.node().check_binding(&topic, policy)?;
+        }
+        if let Some(policy) = policy {
+            let summary = format!("topic {text} is bound to policy {policy}");
+            return self.change(Target::Binding(&topic), summary, || self.store.policies().bind(&topic, policy, actor));
+        }
         self.check_topic(&topic, &*self.store.policies().list()?)?;
+        let summary = format!("topic {text} is unbound: the global values apply");
         self.change(Target::Binding(&topic), summary, || self.store.policies().unbind(&topic, actor))
     }
 

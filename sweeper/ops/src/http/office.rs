@@ -5,8 +5,8 @@ use super::guard::{self, Caller};
 use super::refusal::{Refused, json};
 use super::routes;
 use super::scrape::Scrape;
-use crate::ask::{Ask, Role};
-use crate::dashboard::{Overview, PassTold, page, passes};
+use crate::ask::Role;
+use crate::dashboard::{Overview, page};
 use crate::desk::{Desk, Operation};
 use axum::Router;
 use axum::body::Bytes;
@@ -105,28 +105,6 @@ impl Office {
     pub(super) async fn overview(&self) -> Result<Bytes, Refused> {
         let behind = self.0.clone();
         Ok(self.at_work(move || behind.overview.read(&behind.desk)).await??)
-    }
-
-    /// How each worker of the sweeper is, and what its last pass did.
-    pub(super) async fn passes(&self) -> Result<Vec<PassTold>, Refused> {
-        let behind = self.0.clone();
-        self.at_work(move || passes::of(&behind.desk)).await
-    }
-
-    /// One topic with its segments.
-    pub(super) async fn topic(&self, name: String) -> Result<Response, Refused> {
-        let behind = self.0.clone();
-        let mut all = self.at_work(move || behind.desk.answer(Ask::Topics {}, "")).await??;
-        let topics = all["topics"].as_array_mut().map(std::mem::take).unwrap_or_default();
-        let found = topics.into_iter().find(|topic| topic["topic"] == crate::desk::canonical(&name));
-        let missing = || {
-            Refused::new(
-                StatusCode::NOT_FOUND,
-                "no_such_topic",
-                format!("no topic {name}: GET /topics lists all topics"),
-            )
-        };
-        Ok(json(StatusCode::OK, &found.ok_or_else(missing)?))
     }
 
     /// What a Prometheus reads.

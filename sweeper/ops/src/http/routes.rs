@@ -185,9 +185,8 @@ pub(super) async fn health(State(office): State<Office>) -> Response {
     json(status, &body)
 }
 
-async fn segments(State(office): State<Office>, Extension(caller): Extension<Caller>, Named(topic): Named) -> Answer {
-    caller.check(Role::Reader)?;
-    office.topic(topic).await
+async fn segments(State(office): State<Office>, Named(topic): Named) -> Answer {
+    office.call(move |desk| desk.topic(&topic)).await
 }
 
 async fn explain(session: Session, Named(topic): Named, uri: Uri) -> Answer {
@@ -208,8 +207,8 @@ async fn preview(session: Session, Named(topic): Named, uri: Uri) -> Answer {
     session.ask(Ask::PreviewPolicy { topic, policy }).await
 }
 
-async fn bind(session: Session, Named(topic): Named, request: Request) -> Answer {
-    let Force { force } = query(request.uri())?;
+async fn bind(session: Session, Named(topic): Named, mut request: Request) -> Answer {
+    let Force { force } = query(&std::mem::take(request.uri_mut()))?;
     let By { policy } = session.body(request, "`{\"policy\": \"NAME\"}`").await?;
     if force {
         return session.perform(Operation::ForceBinding { topic, policy: Some(policy) }).await;
@@ -239,7 +238,7 @@ async fn delete_policy(session: Session, Named(name): Named, Params(Force { forc
 }
 
 async fn passes(State(office): State<Office>) -> Answer {
-    Ok(json(StatusCode::OK, &office.passes().await?))
+    office.call(|desk| Ok(crate::dashboard::passes::of(desk))).await
 }
 
 pub(super) async fn nothing_here(uri: Uri) -> Refused {

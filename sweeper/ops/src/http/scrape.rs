@@ -60,6 +60,7 @@ impl Scrape {
                     (group, read_bytes(&topic).unwrap_or_default(), partition, lag)
                 });
                 publish_consumer_lag(lags.collect());
+                desk.node().publish_metrics();
             });
             self.handle.run_upkeep();
             Ok::<_, Infallible>(Bytes::from(self.handle.render()))

@@ -36,6 +36,12 @@ fn values(log: &Log, offsets: std::ops::Range<u64>) -> Vec<Vec<u8>> {
 }
 
 impl Model {
+    fn new() -> Model {
+        let place = Place::new();
+        let mut model = Model { root: place.root(), place, store: None, table: None, serial: 0, read: BTreeSet::new() };
+        model.open();
+        model
+    }
     fn store(&self) -> &Strandline {
         self.store.as_ref().expect("open")
     }
@@ -60,12 +66,11 @@ impl Model {
         self.place.root().with_file_name(format!("store{}", self.serial))
     }
 
-    fn step(&mut self, random: &mut Random) {
+    fn apply(&mut self, kind: usize, topic: &str, random: &mut Random) {
         let store = self.store().clone();
-        let topic = random.pick(&TOPICS);
         let log = store.log(topic, 0).expect("a log");
         let of_table = store.log("table", 0).expect("a log");
-        match random.below(16) {
+        match kind {
             0..=3 => (0..1 + random.below(4)).for_each(|_| _ = log.append(self.value()).expect("stored")),
             4..=6 => {
                 let from = store.committed("g", &log).expect("offsets").unwrap_or(0).max(log.offsets().start);
@@ -120,6 +125,10 @@ impl Model {
                 return Err(format!("{}: offset {committed} of {:?} skips {skipped:?}", log.topic(), log.offsets()));
             }
         }
+        self.check_table()
+    }
+
+    fn check_table(&self) -> Result<(), String> {
         let mut rows = BTreeMap::<Vec<u8>, Vec<u8>>::new();
         self.store().log("table", 0).expect("a log").engine().table().catch_up(&mut rows).expect("rows");
         let table = self.table.as_ref().expect("open").rows().expect("rows");
@@ -127,16 +136,57 @@ impl Model {
     }
 }
 
+/// Two nodes take turns at leading. The other copies some of the logs now and then, and is promoted as it is.
+#[test]
+fn both_hold_on_replicas_and_across_changes_of_the_leader() {
+    const LOGS: [&str; 3] = ["a", "table", "__consumer_offsets"];
+    for seed in seeds() {
+        let mut random = Random::new(seed);
+        let mut nodes = [Model::new(), Model::new()];
+        // The values of one node must not pass for the other's.
+        nodes[1].serial = 1 << 32;
+        for step in 1..80 {
+            let [leader, replica] = &mut nodes;
+            match random.below(16) {
+                kind @ 0..=8 => leader.apply(kind, "a", &mut random),
+                9..=12 => crate::offsets_and_tables::replicate(leader.store(), replica.store(), random.pick(&LOGS)),
+                13 => nodes[random.below(2)].open(),
+                _ => {
+                    for topic in LOGS {
+                        replica
+                            .store()
+                            .log(topic, 0)
+                            .expect("a log")
+                            .engine()
+                            .begin_epoch(step)
+                            .wait()
+                            .expect("promoted");
+                    }
+                    nodes.swap(0, 1);
+                }
+            }
+            nodes[1].read = nodes[0].read.clone();
+            if random.one_in(2) {
+                nodes[0]
+                    .check()
+                    .and(nodes[1].check_table())
+                    .unwrap_or_else(|error| panic!("seed {seed}, step {step}: {error}"));
+            }
+        }
+    }
+}
+
+fn seeds() -> std::ops::Range<u64> {
+    0..std::env::var("STRANDLINE_SEEDS").map_or(3, |count| count.parse().expect("a count"))
+}
+
 #[test]
 fn a_group_skips_nothing_and_a_table_equals_its_log() {
-    let seeds = std::env::var("STRANDLINE_SEEDS").map_or(3, |count| count.parse().expect("a count"));
-    for seed in 0..seeds {
-        let place = Place::new();
-        let mut model = Model { root: place.root(), place, store: None, table: None, serial: 0, read: BTreeSet::new() };
+    for seed in seeds() {
+        let mut model = Model::new();
         let mut random = Random::new(seed);
-        model.open();
         for step in 0..80 {
-            model.step(&mut random);
+            model.apply(random.below(16), random.pick(&TOPICS), &mut random);
             // A check corrects offsets in memory, which must not be what saves them.
             if random.one_in(3) {
                 model.check().unwrap_or_else(|error| panic!("seed {seed}, step {step}: {error}"));

@@ -24,7 +24,7 @@ fn committed(store: &Strandline) -> Option<u64> {
     store.committed("g", &log(store, "t")).expect("offsets")
 }
 
-fn replicate(leader: &Strandline, replica: &Strandline, topic: &str) {
+pub fn replicate(leader: &Strandline, replica: &Strandline, topic: &str) {
     let (leader, replica) = (log(leader, topic), log(replica, topic));
     loop {
         let update = block_on(leader.engine().fetch_for_replica(replica.engine().replica_position(), 1 << 20));
@@ -162,23 +162,115 @@ fn the_catalog_follows_every_change_and_a_topic_keeps_its_id_until_it_is_recreat
     let node = open();
     [&a, &b].into_iter().for_each(|topic| create(&node, topic));
     let first = node.catalog().expect("a catalog");
-    let id = first.topics()[&a].id;
-    assert_ne!(id, first.topics()[&b].id);
+    let id = first.get(&a).expect("an entry").id;
+    assert_ne!(id, first.get(&b).expect("an entry").id);
 
     node.add_partitions(&a, 3, "test").expect("added");
     node.set_policy(&a, (&Policy { max_age_ms: Bound::Is(120_000), ..Policy::default() }).into(), "test").expect("set");
     assert!(!first.is_current(&node));
     let second = node.catalog().expect("a catalog");
-    let entry = &second.topics()[&a];
+    let entry = second.get(&a).expect("an entry");
     assert_eq!((entry.id, entry.partitions.len(), entry.settings.effective.max_age_ms.value), (id, 3, Some(120_000)));
-    assert!(std::sync::Arc::ptr_eq(&first.topics()[&b], &second.topics()[&b]), "an unchanged entry is shared");
+    assert!(
+        std::sync::Arc::ptr_eq(first.get(&b).expect("an entry"), second.get(&b).expect("an entry")),
+        "an unchanged entry is shared"
+    );
 
     node.close().expect("closed");
     let node = open();
-    let id_now = || node.catalog().expect("a catalog").topics().get(&a).map(|entry| entry.id);
+    let id_now = || node.catalog().expect("a catalog").get(&a).map(|entry| entry.id);
     assert_eq!(id_now(), Some(id));
     node.delete_topic(&a, "test").expect("deleted");
     assert_eq!(id_now(), None);
     create(&node, &a);
     assert!(id_now().is_some_and(|new| new != id));
+}
+
+#[test]
+fn a_late_commit_moves_back_to_the_lowest_truncation_since_the_last() {
+    let place = Place::new();
+    let store = open(&place);
+    append(&store, 10);
+    store.commit("g", &log(&store, "t"), 2).expect("committed");
+    for end in [4, 6] {
+        log(&store, "t").engine().truncate_to(Offset(end)).wait().expect("truncated");
+        append(&store, 3);
+    }
+    for _ in 0..2 {
+        store.commit("g", &log(&store, "t"), 10).expect("committed");
+        assert_eq!(committed(&store), Some(4));
+    }
+}
+
+#[test]
+fn a_replica_learns_of_the_leaders_truncation() {
+    let places = [Place::new(), Place::new()];
+    let [leader, replica] = places.each_ref().map(open);
+    append(&leader, 10);
+    leader.commit("g", &log(&leader, "t"), 10).expect("committed");
+    log(&leader, "t").engine().truncate_to(Offset(6)).wait().expect("truncated");
+    append(&leader, 5);
+    replicate(&leader, &replica, "t");
+    assert!((0..600).any(|_| {
+        std::thread::sleep(std::time::Duration::from_millis(100));
+        replicate(&leader, &replica, OFFSETS);
+        committed(&replica) == Some(6)
+    }));
+}
+
+#[test]
+fn a_topic_that_a_replica_recreates_has_only_the_offsets_that_were_committed_since() {
+    for is_promoted in [false, true] {
+        let places = [Place::new(), Place::new()];
+        let [leader, replica] = places.each_ref().map(open);
+        append(&leader, 4);
+        leader.commit("g", &log(&leader, "t"), 4).expect("committed");
+        ["t", OFFSETS].into_iter().for_each(|topic| replicate(&leader, &replica, topic));
+        assert!(log(&replica, OFFSETS).trim(1).is_err());
+        replica.delete_topic("t").expect("deleted");
+        append(&replica, 5);
+        assert_eq!(committed(&replica), None);
+        drop(replica);
+        let replica = open(&places[1]);
+        assert_eq!(committed(&replica), None);
+        if is_promoted {
+            replica.commit("other", &log(&replica, "t"), 1).expect("committed");
+        } else {
+            leader.delete_topic("t").expect("deleted");
+            append(&leader, 5);
+            leader.commit("g", &log(&leader, "t"), 2).expect("committed");
+            replicate(&leader, &replica, OFFSETS);
+        }
+        assert_eq!(committed(&replica), (!is_promoted).then_some(2));
+    }
+}
+
+#[test]
+fn the_catalog_equals_a_fresh_listing_after_any_changes() {
+    use strandline::{Config, Topic};
+    use strandline_sweeper::node::{NewPolicy, Node};
+    let place = Place::new();
+    let node = Node::open(Config { reserve_bytes: 0, ..Config::new(place.root()) }.into()).expect("a node");
+    let mut random = strandline_testkit::Random::new(87);
+    let policies = node.store().policies();
+    for step in 1..200 {
+        let topic = Topic::new(random.pick(&["a", "b", "c"])).expect("a name");
+        let policy = Policy::default().with_max_bytes(step << 20);
+        // Some are refused.
+        match random.below(9) {
+            0 | 1 => drop(node.create_topic(&topic, 1, &NewPolicy::Own(policy.into()), "test")),
+            2 => drop(node.add_partitions(&topic, 2, "test")),
+            3 => drop(node.delete_topic(&topic, "test")),
+            4 => drop(node.store().delete_topic(&topic)),
+            5 => drop(policies.define("shared", policy, "test")),
+            6 => drop(policies.bind(&topic, "shared", "test")),
+            7 => drop(policies.delete("shared", true, "test")),
+            _ => drop(policies.set_global(policy, "test")),
+        }
+        let listed = block_on(node.topics()).expect("topics");
+        let expected = listed.iter().map(|(topic, partitions)| (topic, partitions.len(), node.stored_settings(topic)));
+        let catalog = node.catalog().expect("a catalog");
+        let found = catalog.topics().map(|(topic, entry)| (topic, entry.partitions.len(), entry.settings.clone()));
+        assert_eq!(Vec::from_iter(found), Vec::from_iter(expected), "step {step}");
+    }
 }

@@ -4,18 +4,18 @@
 //! write. They get their tombstones before anything is committed for a new topic of that name. A row also has the log's
 //! stamp, so that a truncation, a restore or a new leader moves it back to what the group has really read.
 
-use super::BACKUP_TOPIC;
-use super::lifecycle::Exclusive;
+mod repair;
+
 use super::materialized::Materialized;
-use super::offset_rows::{Committed, Groups, encode, holds_offsets};
-use super::table::{Row, append_rows, batch_of};
+use super::offset_rows::{Committed, Groups, encode};
+use super::table::{Row, batch_of};
 use super::topics::no_such_topic;
 use super::{Node, NodeError, OFFSETS_TOPIC, Reason, Result, intent, lock};
-use std::collections::hash_map::Entry;
-use std::collections::{BTreeMap, BTreeSet, HashMap};
+use repair::rewind;
+use std::collections::{BTreeMap, HashMap};
 use std::sync::{Arc, Mutex};
 use strandline::pending::block_on;
-use strandline::{Log, LogId, Offset, RangeNumber, Stamp, Topic};
+use strandline::{Log, LogId, Offset, RangeNumber, Topic};
 
 const GROUPS_MAX: usize = 10_000;
 const GROUP_BYTES_MAX: usize = 1 << 10;
@@ -61,11 +61,31 @@ struct State {
     resolved: Option<(u64, usize)>,
     /// The rows before this that another store had committed were made this store's own.
     adopted: Offset,
+    /// Whether this process has prepared a commit, and so leads unless it has copied rows since.
+    has_led: bool,
+    /// The sum of the logs' truncations when the rows were last corrected for them.
+    cuts: u64,
+    /// Commits wait while corrections are computed, which must not overwrite them.
+    is_correcting: bool,
 }
 
 impl State {
     fn log(&self, id: &LogId) -> Option<&Log> {
         self.logs.get(id)?.as_ref().filter(|log| log.is_open())
+    }
+
+    /// Whether the offsets' log may be a replica, to which only its leader writes. Corrections then stay in memory until
+    /// the first commit.
+    fn may_follow(&self) -> bool {
+        self.table.as_ref().is_some_and(|table| {
+            let is_replicated = || table.log.leader_epoch() > 0 || lock(&table.view).rows.ends_with_copy(&table.log);
+            table.log.is_replica() || (!self.has_led && is_replicated())
+        })
+    }
+
+    /// The partitions that are deleted and may still have rows.
+    fn gone(&self) -> impl Iterator<Item = &LogId> {
+        self.logs.iter().filter(|(_, log)| !log.as_ref().is_some_and(Log::is_open)).map(|(id, _)| id)
     }
 
     fn with_groups<T: Default>(&self, read: impl FnOnce(&Groups) -> T) -> T {
@@ -77,7 +97,7 @@ impl Node {
     /// Whether the committed offsets are known. If not, the calls that list them return nothing. Does not block.
     #[must_use]
     pub fn has_offsets(&self) -> bool {
-        lock(&self.shared.offsets.state).is_loaded
+        lock(&self.drive.state.offsets.state).is_loaded
     }
 
     /// Loads the committed offsets unless they are known, and takes in those that were replicated since.
@@ -85,6 +105,11 @@ impl Node {
         if !self.has_offsets() {
             return self.exclusive().load_offsets();
         }
+        if self.drive.store.has_replicas() { self.follow_offsets() } else { Ok(()) }
+    }
+
+    /// Takes in the rows that were appended past the node.
+    pub(super) fn follow_offsets(&self) -> Result<()> {
         let Some(table) = self.offsets_table().filter(|table| table.log.is_open()) else {
             let is_empty = |log: Log| log.latest() == Offset(0);
             return if self.find_internal(OFFSETS_TOPIC)?.is_none_or(is_empty) {
@@ -93,16 +118,20 @@ impl Node {
                 self.exclusive().load_offsets()
             };
         };
+        let is_deletion = |(_, intent)| intent == intent::Intent::Delete;
+        if table.log.is_replica() && intent::all(&self.drive.store.policies().stored()).any(is_deletion) {
+            self.exclusive().purge()?;
+        }
         self.refresh_offsets(&table)
     }
 
     fn refresh_offsets(&self, table: &Arc<Materialized<Groups>>) -> Result<()> {
-        let changes = self.store.log_changes();
+        let changes = self.drive.store.log_changes();
         if !table.is_current() {
             block_on(table.catch_up())?;
         }
         let (version, unknown) = {
-            let state = lock(&self.shared.offsets.state);
+            let state = lock(&self.drive.state.offsets.state);
             let logs = &lock(&table.view).rows.logs;
             let version = Some((changes, logs.len()));
             if state.resolved == version {
@@ -110,12 +139,13 @@ impl Node {
             }
             (version, Vec::from_iter(logs.iter().filter(|id| !state.logs.contains_key(id)).cloned()))
         };
-        for id in unknown {
-            if let Some(log) = self.store.find(&id.topic, id.range)? {
-                lock(&self.shared.offsets.state).logs.entry(id).or_insert(Some(log));
+        let policies = self.drive.store.policies().stored();
+        for id in unknown.into_iter().filter(|id| !intent::was_deleted(&policies, &id.topic)) {
+            if let Some(log) = self.drive.store.find(&id.topic, id.range)? {
+                lock(&self.drive.state.offsets.state).logs.entry(id).or_insert(Some(log));
             }
         }
-        lock(&self.shared.offsets.state).resolved = version;
+        lock(&self.drive.state.offsets.state).resolved = version;
         Ok(())
     }
 
@@ -130,9 +160,11 @@ impl Node {
                 .because(format!("committed offsets need the topic {OFFSETS_TOPIC}, which holds other records")));
         }
         let log = node.internal_log(OFFSETS_TOPIC)?;
+        log.set_replica(false);
+        lock(&self.drive.state.offsets.state).has_led = true;
         if self.offsets_table().is_none() {
             let table = block_on(Materialized::load(log))?;
-            lock(&self.shared.offsets.state).table = Some(table);
+            lock(&self.drive.state.offsets.state).table = Some(table);
         }
         node.adopt_copies()?;
         node.purge()
@@ -143,7 +175,7 @@ impl Node {
     }
 
     fn offsets_table(&self) -> Option<Arc<Materialized<Groups>>> {
-        lock(&self.shared.offsets.state).table.clone()
+        lock(&self.drive.state.offsets.state).table.clone()
     }
 
     /// The changes for [`Node::commit`] that move a group to these offsets, by partition.
@@ -162,15 +194,18 @@ impl Node {
         if changes.is_empty() {
             return Ok(());
         }
-        let at_ms = self.store.now().wall_ms;
+        let at_ms = self.drive.store.now().wall_ms;
         let row = |(log, committed): &(Log, Option<Committed>)| {
-            encode(group, log.id(), committed.clone().map(|new| new.stamped(log, at_ms)).as_ref())
+            let previous = committed.as_ref().and_then(|_| self.committed(group, log.id()));
+            previous.iter().for_each(|previous| self.count_expired(group, log, previous.offset));
+            let new = committed.clone().map(|new| new.below_truncations(log, previous.as_ref()).stamped(log, at_ms));
+            encode(group, log.id(), new.as_ref())
         };
         let rows = Vec::from_iter(changes.iter().map(row));
         loop {
             // Submitted under the lock, so that the tombstones of a deletion come after it.
             let submitted = {
-                let mut state = lock(&self.shared.offsets.state);
+                let mut state = lock(&self.drive.state.offsets.state);
                 match self.admit(&mut state, group, changes)? {
                     Some(table) => {
                         // A commit is one batch, whatever the limits for producers are.
@@ -201,10 +236,10 @@ impl Node {
         group: &str,
         changes: &[(Log, Option<Committed>)],
     ) -> Result<Option<Arc<Materialized<Groups>>>> {
-        let policies = self.store.policies().stored();
+        let policies = self.drive.store.policies().stored();
         for (log, _) in changes {
             let topic = &log.id().topic;
-            if !self.store.owns(log) || !log.is_open() {
+            if !self.drive.store.owns(log) || !log.is_open() {
                 return Err(no_such_topic(topic));
             }
             match state.log(log.id()) {
@@ -227,7 +262,8 @@ impl Node {
             |table: &Arc<Materialized<Groups>>| lock(&table.view).rows.has_copies(&table.log, state.adopted);
         let is_protected =
             |table: &Arc<Materialized<Groups>>| table.log.is_open() && policies.is_internal(&table.log.id().topic);
-        Ok(state.table.clone().filter(|table| is_protected(table) && state.unwritten.is_empty() && !has_copies(table)))
+        let is_ready = state.unwritten.is_empty() && !state.is_correcting && !state.may_follow();
+        Ok(state.table.clone().filter(|table| is_protected(table) && is_ready && !has_copies(table)))
     }
 
     /// Durably deletes all committed offsets of a group.
@@ -251,7 +287,7 @@ impl Node {
     /// A group's position in a partition. Does not block.
     #[must_use]
     pub fn committed(&self, group: &str, log: &LogId) -> Option<Committed> {
-        let state = lock(&self.shared.offsets.state);
+        let state = lock(&self.drive.state.offsets.state);
         let open = state.log(log)?;
         state.with_groups(|groups| groups.rows.get(group)?.get(log)?.in_log(open))
     }
@@ -259,7 +295,7 @@ impl Node {
     /// All positions of a group. Does not block.
     #[must_use]
     pub fn committed_by(&self, group: &str) -> Vec<(Log, Committed)> {
-        let state = lock(&self.shared.offsets.state);
+        let state = lock(&self.drive.state.offsets.state);
         state.with_groups(|groups| {
             groups
                 .rows
@@ -274,7 +310,7 @@ impl Node {
     /// The groups that have committed offsets. Does not block.
     #[must_use]
     pub fn groups(&self) -> Vec<String> {
-        let state = lock(&self.shared.offsets.state);
+        let state = lock(&self.drive.state.offsets.state);
         state.with_groups(|groups| {
             groups
                 .rows
@@ -290,18 +326,18 @@ impl Node {
     /// Reports an offset that the application stores itself, for [`Node::group_offsets`]. Does not block.
     pub fn report_offset(&self, group: &str, log: &Log, offset: u64) {
         let reported = GroupOffset { group: group.to_owned(), log: log.clone(), offset };
-        lock(&self.shared.offsets.reported).insert((group.to_owned(), log.id().clone()), reported);
+        lock(&self.drive.state.offsets.reported).insert((group.to_owned(), log.id().clone()), reported);
     }
 
     /// Forgets the offsets that were reported for a group. Does not block.
     pub fn forget_reported(&self, group: &str) {
-        lock(&self.shared.offsets.reported).retain(|(other, _), _| other != group);
+        lock(&self.drive.state.offsets.reported).retain(|(other, _), _| other != group);
     }
 
     /// All committed and reported offsets, ordered by group and log. Does not block.
     #[must_use]
     pub fn group_offsets(&self) -> Vec<GroupOffset> {
-        let mut all = lock(&self.shared.offsets.reported).clone();
+        let mut all = lock(&self.drive.state.offsets.reported).clone();
         for group in self.groups() {
             for (log, committed) in self.committed_by(&group) {
                 let Ok(offset) = committed.offset.try_into() else { continue };
@@ -316,7 +352,7 @@ impl Node {
     pub fn rewind_offsets(&self) -> Result<()> {
         let node = self.exclusive();
         node.load_offsets()?;
-        rewind(&mut lock(&self.shared.offsets.state), &HashMap::new(), |_| true);
+        rewind(&mut lock(&self.drive.state.offsets.state), &HashMap::new(), |_| true);
         node.purge()
     }
 
@@ -328,8 +364,7 @@ impl Node {
 
     /// Whether a deleted log still has rows.
     pub(super) fn has_void_offsets(&self) -> bool {
-        let state = lock(&self.shared.offsets.state);
-        state.logs.keys().any(|id| state.log(id).is_none())
+        lock(&self.drive.state.offsets.state).gone().next().is_some()
     }
 
     /// The rows that count, for a backup.
@@ -340,161 +375,5 @@ impl Node {
                 .map(move |(log, old)| encode(&group, log.id(), Some(&Committed { reached: true, ..old })))
         };
         self.groups().into_iter().flat_map(rows).collect()
-    }
-}
-
-fn rewind(state: &mut State, ends: &HashMap<LogId, Offset>, applies: impl Fn(&Committed) -> bool) {
-    let Some(table) = state.table.clone() else { return };
-    for (group, rows) in &mut lock(&table.view).rows.rows {
-        for (id, committed) in rows.iter_mut().filter(|(_, row)| applies(row) && !row.is_copy(&table.log)) {
-            let end = |log: &Log| ends.get(id).unwrap_or(&log.latest()).0 as i64;
-            // The end of a log that failed to recover is unknown.
-            if let Some(log) = state.log(id).filter(|log| committed.offset > end(log))
-                && log.stats().wait().is_ok_and(|info| info.failed.is_none())
-            {
-                committed.offset = committed.offset.min(end(log));
-                state.unwritten.push(encode(group, id, Some(committed)));
-            }
-        }
-    }
-}
-
-/// Moves back the offsets whose records were replaced before this open, and drops those of earlier logs of a name. Rows
-/// that it had to check, or that had no stamp, get a new one.
-fn correct_by_stamps(state: &mut State) -> Result<()> {
-    let Some(table) = state.table.clone() else { return Ok(()) };
-    // A read-only restore is fenced.
-    let can_write = table.log.stats().wait()?.fence.is_none();
-    let mut ends = HashMap::new();
-    let mut unwritten = Vec::new();
-    for (group, rows) in &mut lock(&table.view).rows.rows {
-        for (id, row) in rows {
-            let Some(log) = state.log(id) else { continue };
-            let Some(current) = row.in_log(log) else {
-                unwritten.push(encode(group, id, None));
-                continue;
-            };
-            let is_changed = |stamp: &Stamp| row.reached && log.has_changed_since(stamp, row.volatile);
-            let stamp = row.stamp.or(log.stamp().before_restore()).filter(is_changed);
-            if (stamp.is_none() && row.stamp.is_some()) || log.stats().wait()?.failed.is_some() {
-                continue;
-            }
-            let end = match stamp.map(|stamp| ends.entry((id, stamp))) {
-                Some(Entry::Occupied(known)) => *known.get(),
-                Some(Entry::Vacant(new)) => {
-                    let end = block_on(log.common_end(&new.key().1))?;
-                    *new.insert(end.0 as i64)
-                }
-                None => i64::MAX,
-            };
-            *row = Committed { offset: current.offset.min(end), ..current }.stamped(log, row.at_ms);
-            unwritten.push(encode(group, id, Some(row)));
-        }
-    }
-    state.unwritten.extend(unwritten);
-    state.unwritten.retain(|_| can_write);
-    Ok(())
-}
-
-impl Exclusive<'_> {
-    /// Before a former replica commits: makes the leader's rows its own, as far as it has their records.
-    fn adopt_copies(&self) -> Result<()> {
-        let Some(table) = self.offsets_table() else { return Ok(()) };
-        self.refresh_offsets(&table)?;
-        let mut state = lock(&self.shared.offsets.state);
-        let view = lock(&table.view);
-        let copies = view.rows.iter().filter(|(_, _, row)| row.is_copy(&table.log));
-        let rows = Vec::from_iter(copies.map(|(group, id, row)| {
-            let own = state.log(id).and_then(|log| {
-                let current = row.in_log(log)?;
-                Some(Committed { offset: current.offset.min(log.latest().0 as i64), ..current }.stamped(log, row.at_ms))
-            });
-            encode(group, id, own.as_ref())
-        }));
-        state.unwritten.extend(rows);
-        state.adopted = view.position;
-        Ok(())
-    }
-
-    pub fn load_offsets(&self) -> Result<()> {
-        if self.has_offsets() && self.offsets_table().is_some_and(|table| table.log.is_open()) {
-            return Ok(());
-        }
-        let result = self.read_offsets();
-        if result.is_err() && lock(&self.shared.offsets.ends).is_empty() {
-            let logs = self.store.inventory()?.into_values().flatten().filter(|log| log.failed.is_none());
-            *lock(&self.shared.offsets.ends) = logs.map(|log| (log.id, log.bounds.end)).collect();
-        }
-        result
-    }
-
-    fn read_offsets(&self) -> Result<()> {
-        let mut state = State { is_loaded: true, ..State::default() };
-        let log = match self.find_internal(OFFSETS_TOPIC)? {
-            None if self.find_internal(BACKUP_TOPIC)?.is_some() => Some(self.internal_log(OFFSETS_TOPIC)?),
-            // An application may have a topic of that name. A replica's copy has no policy.
-            log => log.filter(|log| self.store.policies().stored().is_internal(&log.id().topic) || holds_offsets(log)),
-        };
-        if let Some(log) = log {
-            self.import_backup(&log)?;
-            state.table = Some(block_on(Materialized::load(log))?);
-        }
-        let policies = self.store.policies().stored();
-        let is_replica = !policies.is_internal(&crate::internal::topic(OFFSETS_TOPIC));
-        let is_own =
-            |row: &Committed| !is_replica && state.table.as_ref().is_some_and(|table| !row.is_copy(&table.log));
-        for (id, is_own) in
-            state.with_groups(|groups| BTreeMap::from_iter(groups.iter().map(|(_, id, row)| (id.clone(), is_own(row)))))
-        {
-            let log = self.store.find(&id.topic, id.range)?.filter(|_| !intent::was_deleted(&policies, &id.topic));
-            // A replica may not have the log yet.
-            if log.is_some() || is_own {
-                state.logs.insert(id, log);
-            }
-        }
-        rewind(&mut state, &lock(&self.shared.offsets.ends), |committed| committed.reached && !is_replica);
-        if !is_replica {
-            correct_by_stamps(&mut state)?;
-        }
-        lock(&self.shared.offsets.ends).clear();
-        *lock(&self.shared.offsets.state) = state;
-        Ok(())
-    }
-
-    /// Writes the corrections, and tombstones for the rows of deleted logs.
-    pub fn purge_offsets(&self) -> Result<()> {
-        lock(&self.shared.offsets.reported).retain(|_, offset| offset.log.is_open());
-        let (gone, mut rows) = {
-            let state = lock(&self.shared.offsets.state);
-            (
-                BTreeSet::from_iter(state.logs.keys().filter(|id| state.log(id).is_none()).cloned()),
-                state.unwritten.clone(),
-            )
-        };
-        // Only its leader writes to a replica's copy.
-        let is_own =
-            |table: &Arc<Materialized<Groups>>| self.store.policies().stored().is_internal(&table.log.id().topic);
-        if let Some(table) =
-            self.offsets_table().filter(|table| (!gone.is_empty() || !rows.is_empty()) && is_own(table))
-        {
-            // The logs of a shard that died are closed too, but not deleted.
-            gone.iter().try_for_each(|id| self.store.find(&id.topic, id.range).map(drop))?;
-            // Commits that were submitted before the deletion need tombstones too.
-            block_on(table.log.flush())?;
-            block_on(table.catch_up())?;
-            rows.extend(
-                lock(&table.view)
-                    .rows
-                    .iter()
-                    .filter(|(_, id, _)| gone.contains(id))
-                    .map(|(group, id, _)| encode(group, id, None)),
-            );
-            append_rows(&table.log, &rows)?;
-            block_on(table.catch_up())?;
-        }
-        let mut state = lock(&self.shared.offsets.state);
-        state.unwritten.clear();
-        state.logs.retain(|id, _| !gone.contains(id));
-        Ok(())
     }
 }

@@ -1,0 +1,186 @@
+//! Publishes immutable snapshots of the policies. An edit reuses a snapshot that its readers have dropped, so that its
+//! cost does not grow with the number of policies.
+
+use super::changes::TopicChanges;
+use crate::format::entry::Entry;
+use crate::format::manifest::{Edit, PolicyEdit};
+use crate::id::Topic;
+use crate::policy::{Policies, PolicyName, RETENTION_HOLD};
+use arc_swap::ArcSwap;
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+
+/// A caller may hold a snapshot across several edits.
+const RETIRED_MAX: usize = 3;
+/// A snapshot that is further behind is dropped.
+const BEHIND_MAX: usize = 1_024;
+
+type Index = BTreeMap<PolicyName, BTreeSet<Topic>>;
+
+/// The durable policies, for readers on any thread.
+#[derive(Clone, Debug)]
+pub struct PublishedPolicies(Arc<Published>);
+
+#[derive(Debug, Default)]
+struct Published {
+    policies: ArcSwap<Policies>,
+    changes: AtomicU64,
+    topics: TopicChanges,
+    /// The topics that are bound to each policy.
+    index: Mutex<Index>,
+}
+
+impl PublishedPolicies {
+    /// All policies at one moment.
+    #[must_use]
+    pub fn read(&self) -> Arc<Policies> {
+        self.0.policies.load_full()
+    }
+
+    /// How often they changed since the store was opened.
+    #[must_use]
+    pub fn changes(&self) -> u64 {
+        self.0.changes.load(Ordering::Acquire)
+    }
+
+    /// The topics whose settings have changed.
+    pub fn topics(&self) -> &TopicChanges {
+        &self.0.topics
+    }
+
+    /// As [`Policies::bound_to`], without visiting other bindings.
+    pub fn bound_to(&self, name: &PolicyName) -> Vec<Topic> {
+        self.index().get(name).into_iter().flatten().cloned().collect()
+    }
+
+    fn index(&self) -> MutexGuard<'_, Index> {
+        self.0.index.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+/// What an edit may change.
+#[derive(Clone, Debug)]
+enum Key {
+    Definition(PolicyName),
+    Binding(Topic),
+    Global,
+}
+
+impl Key {
+    fn of(entry: &Entry, policies: &Policies) -> Option<Key> {
+        let Entry::Edit(edit) = entry else { return None };
+        Some(match edit {
+            Edit::Policy(PolicyEdit::Defined { name, .. } | PolicyEdit::Deleted { name }) => {
+                Key::Definition(name.clone())
+            }
+            Edit::Policy(PolicyEdit::Bound { topic, .. } | PolicyEdit::Unbound { topic }) => {
+                Key::Binding(topic.clone())
+            }
+            Edit::Policy(PolicyEdit::Global { .. } | PolicyEdit::Finalized { .. }) => Key::Global,
+            Edit::LogDeleted { log } if policies.bindings.contains_key(&log.topic) => Key::Binding(log.topic.clone()),
+            _ => return None,
+        })
+    }
+
+    fn copy(self, from: &Policies, to: &mut Policies) {
+        fn entry<K: Ord, V: Clone>(key: K, from: &BTreeMap<K, V>, to: &mut BTreeMap<K, V>) {
+            match from.get(&key) {
+                Some(value) => to.insert(key, value.clone()),
+                None => to.remove(&key),
+            };
+        }
+        match self {
+            Key::Definition(name) => entry(name, &from.definitions, &mut to.definitions),
+            Key::Binding(topic) => entry(topic, &from.bindings, &mut to.bindings),
+            Key::Global => {
+                to.global = from.global.clone();
+                to.levels = from.levels;
+            }
+        }
+    }
+}
+
+/// The manifest's side of [`PublishedPolicies`].
+#[derive(Debug)]
+pub(super) struct Publisher {
+    pub published: PublishedPolicies,
+    /// Since the last snapshot.
+    edited: Vec<Key>,
+    /// Earlier snapshots, oldest first, with what was edited since each.
+    retired: Vec<(Arc<Policies>, Vec<Key>)>,
+}
+
+impl Publisher {
+    pub fn new(policies: Arc<Policies>) -> Publisher {
+        let mut index = Index::new();
+        for (topic, name) in &policies.bindings {
+            index.entry(name.clone()).or_default().insert(topic.clone());
+        }
+        let published =
+            Published { policies: ArcSwap::new(policies), index: Mutex::new(index), ..Published::default() };
+        Publisher { published: PublishedPolicies(Arc::new(published)), edited: Vec::new(), retired: Vec::new() }
+    }
+
+    /// Call this before applying `entries` to `policies`. It replaces them with an equal value that is not shared.
+    pub fn prepare(&mut self, policies: &mut Arc<Policies>, entries: &[Entry]) {
+        let is_published = self.edited.is_empty();
+        self.edited.extend(entries.iter().filter_map(|entry| Key::of(entry, policies)));
+        if is_published
+            && !self.edited.is_empty()
+            && let Some(unused) = self.retired.iter().position(|(old, _)| Arc::strong_count(old) == 1)
+        {
+            let (mut old, behind) = self.retired.remove(unused);
+            behind.into_iter().for_each(|key| key.copy(policies, Arc::make_mut(&mut old)));
+            debug_assert!(old.bindings.len() > 64 || old == *policies, "an edit was not announced");
+            *policies = old;
+        }
+    }
+
+    /// Call this once the edits are durable.
+    pub fn publish(&mut self, policies: &Arc<Policies>) {
+        let shared = &self.published.0;
+        let mut edited = std::mem::take(&mut self.edited);
+        if Arc::ptr_eq(&shared.policies.load(), policies) {
+            return;
+        }
+        let old = shared.policies.swap(policies.clone());
+        edited.retain(
+            |key| !matches!(key, Key::Binding(topic) if old.bindings.get(topic) == policies.bindings.get(topic)),
+        );
+        let mut index = self.published.index();
+        for key in &edited {
+            match key {
+                Key::Binding(topic) => {
+                    rebind(&mut index, topic, old.bindings.get(topic), policies.bindings.get(topic));
+                    shared.topics.note(Some(topic));
+                }
+                Key::Definition(name) if name.as_str() != RETENTION_HOLD => {
+                    index.get(name).into_iter().flatten().for_each(|topic| shared.topics.note(Some(topic)));
+                }
+                _ => shared.topics.note(None),
+            }
+        }
+        // Last, so that whoever sees the count reads what it counts.
+        shared.changes.fetch_add(u64::from(!edited.is_empty()), Ordering::Release);
+        if self.retired.len() == RETIRED_MAX {
+            self.retired.remove(0);
+        }
+        self.retired.push((old, Vec::new()));
+        self.retired.retain_mut(|(_, behind)| {
+            behind.extend_from_slice(&edited);
+            behind.len() <= BEHIND_MAX
+        });
+    }
+}
+
+fn rebind(index: &mut Index, topic: &Topic, from: Option<&PolicyName>, to: Option<&PolicyName>) {
+    if let Some(from) = from
+        && index.get_mut(from).is_some_and(|topics| topics.remove(topic) && topics.is_empty())
+    {
+        index.remove(from);
+    }
+    if let Some(to) = to {
+        index.entry(to.clone()).or_default().insert(topic.clone());
+    }
+}
