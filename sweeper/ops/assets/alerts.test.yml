@@ -47,3 +47,85 @@ tests:
             exp_annotations:
               summary: 'No retention pass has completed in 15 minutes'
               description: 'Data is not expiring. See GET /sweep for the cause.'
+  - interval: 1m
+    input_series:
+      - series: 'up{instance="a"}'
+        values: '1x5 0x40'
+      - series: 'strandline_logs{instance="a"}'
+        values: '1x5'
+    alert_rule_test:
+      - { eval_time: 4m, alertname: StrandlineDown, exp_alerts: [] }
+      - eval_time: 30m
+        alertname: StrandlineDown
+        exp_alerts:
+          - exp_labels: { instance: a, severity: critical }
+            exp_annotations:
+              summary: 'The store does not respond to scrapes'
+              description: 'Check that its process runs, and read its log.'
+  - interval: 1m
+    input_series:
+      - series: 'strandline_segments_unreadable{instance="a"}'
+        values: '0x5 1x40'
+    alert_rule_test:
+      - { eval_time: 4m, alertname: StrandlineReadsFail, exp_alerts: [] }
+      - eval_time: 30m
+        alertname: StrandlineReadsFail
+        exp_alerts:
+          - exp_labels: { instance: a, severity: critical }
+            exp_annotations:
+              summary: 'Consumers are stuck at unreadable segments'
+              description: 'Run `strandline doctor` for the segments and the cause.'
+  - interval: 1m
+    input_series:
+      - series: 'strandline_consumer_expired_offsets_total{instance="a"}'
+        values: '0x5 9x40'
+    alert_rule_test:
+      - { eval_time: 4m, alertname: StrandlineExpiredUnread, exp_alerts: [] }
+      - eval_time: 30m
+        alertname: StrandlineExpiredUnread
+        exp_alerts:
+          - exp_labels: { instance: a, severity: critical }
+            exp_annotations:
+              summary: 'Records were deleted before a group read them'
+              description: 'Run `strandline doctor` for the groups. Lengthen the retention, or delete unused groups.'
+  - interval: 1m
+    input_series:
+      - series: 'strandline_consumer_lag{instance="a"}'
+        values: '0+500x45'
+    alert_rule_test:
+      - { eval_time: 4m, alertname: StrandlineConsumerLag, exp_alerts: [] }
+      - eval_time: 30m
+        alertname: StrandlineConsumerLag
+        exp_alerts:
+          - exp_labels: { instance: a, severity: warning }
+            exp_annotations:
+              summary: 'A consumer group is behind and is not catching up'
+              description: 'Run `strandline group list` and check its consumers.'
+  - interval: 1m
+    input_series:
+      - series: 'strandline_consumer_groups{instance="a"}'
+        values: '1x5 10x40'
+      - series: 'strandline_consumer_groups_max{instance="a"}'
+        values: '10x45'
+    alert_rule_test:
+      - { eval_time: 4m, alertname: StrandlineGroupLimit, exp_alerts: [] }
+      - eval_time: 30m
+        alertname: StrandlineGroupLimit
+        exp_alerts:
+          - exp_labels: { instance: a, severity: warning }
+            exp_annotations:
+              summary: 'The limit on consumer groups is near or reached'
+              description: 'Run `strandline group delete`, or raise --groups.'
+  - interval: 1m
+    input_series:
+      - series: 'strandline_append_delay_seconds_total{instance="a"}'
+        values: '0x5 0+30x40'
+    alert_rule_test:
+      - { eval_time: 4m, alertname: StrandlineAppendsSlowed, exp_alerts: [] }
+      - eval_time: 30m
+        alertname: StrandlineAppendsSlowed
+        exp_alerts:
+          - exp_labels: { instance: a, severity: warning }
+            exp_annotations:
+              summary: 'Appends are slowed because deletion, compaction or uploads cannot keep up'
+              description: 'Run `strandline du` to see what is waiting.'

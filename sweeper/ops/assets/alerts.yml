@@ -118,3 +118,50 @@ groups:
         annotations:
           summary: 'Sealed data has waited more than 15 minutes for its upload'
           description: 'It would be lost with this disk. Check the bucket and the network.'
+      - alert: StrandlineDown
+        expr: up == 0 and on (job, instance) (last_over_time(strandline_logs[1d]) or up{job="strandline"})
+        for: 1m
+        labels:
+          severity: critical
+        annotations:
+          summary: 'The store does not respond to scrapes'
+          description: 'Check that its process runs, and read its log.'
+      - alert: StrandlineReadsFail
+        expr: strandline_segments_unreadable > 0
+        for: 1m
+        labels:
+          severity: critical
+        annotations:
+          summary: 'Consumers are stuck at unreadable segments'
+          description: 'Run `strandline doctor` for the segments and the cause.'
+      - alert: StrandlineExpiredUnread
+        expr: increase(strandline_consumer_expired_offsets_total[1h]) > 0 or (strandline_consumer_expired_offsets_total > 0 unless strandline_consumer_expired_offsets_total offset 1h)
+        labels:
+          severity: critical
+        annotations:
+          summary: 'Records were deleted before a group read them'
+          description: 'Run `strandline doctor` for the groups. Lengthen the retention, or delete unused groups.'
+      - alert: StrandlineConsumerLag
+        expr: sum without (partition) (strandline_consumer_lag) > 1000 and sum without (partition) (delta(strandline_consumer_lag[10m])) >= 0
+        for: 15m
+        labels:
+          severity: warning
+        annotations:
+          summary: 'A consumer group is behind and is not catching up'
+          description: 'Run `strandline group list` and check its consumers.'
+      - alert: StrandlineGroupLimit
+        expr: strandline_consumer_groups >= 0.9 * strandline_consumer_groups_max
+        for: 5m
+        labels:
+          severity: warning
+        annotations:
+          summary: 'The limit on consumer groups is near or reached'
+          description: 'Run `strandline group delete`, or raise --groups.'
+      - alert: StrandlineAppendsSlowed
+        expr: rate(strandline_append_delay_seconds_total[5m]) > 0.05
+        for: 5m
+        labels:
+          severity: warning
+        annotations:
+          summary: 'Appends are slowed because deletion, compaction or uploads cannot keep up'
+          description: 'Run `strandline du` to see what is waiting.'

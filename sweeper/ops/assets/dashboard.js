@@ -1,8 +1,9 @@
 "use strict";
-// One answer, `overview`, holds everything that is shown. Whatever comes from the store is put in as text and never as markup.
+// Draws the parts of the pages from the response to `overview`; pages.js chooses among them.
+// Whatever comes from the store is put in as text and never as markup.
 
 const EVERY_MS = 5000;
-const ROWS = 20, WARNINGS = 5;
+const ROWS = 20, OVERVIEW_ROWS = 5, WARNINGS = 3;
 const HORIZON = [
   ["due", "now"], ["hour", "within an hour"], ["day", "within a day"], ["week", "within a week"], ["later", "later"],
   ["by_size", "at size limit"], ["held", "held back"], ["stays", "never"],
@@ -25,7 +26,9 @@ const SPELLINGS = {
 const $ = (id) => document.getElementById(id);
 const base = location.pathname.replace(/\/?$/, "/");
 const shown = new Map();
-let store = null, mayChange = false, all = false, timer = 0;
+/// The first row that each table shows.
+const firstRows = new Map();
+let store = null, mayChange = false, page = "overview";
 
 function make(tag, about = {}, ...inside) {
   const element = document.createElement(tag);
@@ -214,39 +217,49 @@ const numberCell = (data, value) => make("td", { className: "number", data }, va
 
 const remoteOnly = ({ topic }) => store.remote?.topics[topic]?.remote_only_bytes;
 
+const link = (kind, name, text) => make("a", { href: `#${new URLSearchParams({ [kind]: name })}`, title: text }, text || make("i", {}, "(no name)"));
+const topicLink = (name) => link("topic", name, visible(name));
+const groupLink = (name) => link("group", name, named(name));
+const matching = (id, rows, text) => rows.filter((row) => text(row).toLowerCase().includes($(id).value.trim().toLowerCase()));
+
+/// A title that starts with # is that of a column of numbers.
+function tableOf(titles, rows, cells) {
+  const head = titles.map((title) => make("th", { className: title[0] === "#" ? "number" : "" }, title.replace("#", "")));
+  return make("table", {}, make("thead", {}, make("tr", {}, ...head)), make("tbody", {}, ...rows.map((row) => make("tr", {}, ...cells(row)))));
+}
+
+/// Shows some of the rows, with buttons for the others. The overview links to the page of that ID instead.
+function table(id, titles, rows, cells, total = rows.length) {
+  const size = page === "overview" ? OVERVIEW_ROWS : ROWS;
+  const first = Math.max(0, Math.min(firstRows.get(id) ?? 0, (Math.ceil(rows.length / size) - 1) * size));
+  const some = rows.slice(first, first + size);
+  if (!changed(id, some, first, total, titles, mayChange, Math.floor(store.at_ms / 60000))) return;
+  const turn = (text, to) => make("button", { type: "button", disabled: to < 0 || to >= total, onclick: () => { firstRows.set(id, to); show(); } }, text);
+  const pager = page === "overview" ? [make("a", { href: `#${id}` }, `Show all ${total.toLocaleString()}`)]
+    : [turn("Previous", first - size), turn("Next", first + size), `${first + 1} to ${first + some.length} of ${total.toLocaleString()}`];
+  $(id).replaceChildren(total ? tableOf(titles, some, cells) : make("p", { className: "dim" }, "None."), total > size ? make("div", { className: "pager" }, ...pager) : "");
+}
+
 function topics() {
-  const wanted = $("filter").value.toLowerCase();
-  const found = store.topics.filter(({ topic, policy }) => `${topic} ${policy ?? ""}`.toLowerCase().includes(wanted));
-  const rows = all ? found : found.slice(0, ROWS);
-  $("more").hidden = rows.length === found.length;
-  $("more").textContent = `Show all ${found.length.toLocaleString()}`;
-  if (!changed("topics", rows, rows.map(remoteOnly), Math.floor(store.at_ms / 60000))) return;
-  $("topics").tBodies[0].replaceChildren(...rows.map((topic) => make("tr", {},
-    make("td", {}, visible(topic.topic) || make("i", { className: "dim" }, "(no name)"), topic.failed ? make("span", { className: "bad" }, ` rejects appends in ${topic.failed} of ${topic.ranges} ranges`) : null),
-    make("td", { className: topic.is_undefined ? "bad" : topic.policy ? "" : "dim" }, topic.is_undefined ? `${named(topic.policy)}: undefined` : named(topic.policy ?? "global values")),
+  const found = matching("filter", store.topics, ({ topic, policy }) => `${topic} ${policy ?? ""}`);
+  table("topics", ["Topic", "Policy", "#Partitions", "#Size", "Retention", "Expiry", "#Next expiry"], found, (topic) => [
+    make("td", {}, topicLink(topic.topic), topic.failed ? make("span", { className: "bad" }, ` rejects appends in ${topic.failed} of ${topic.ranges} partitions`) : null),
+    make("td", { className: topic.is_undefined ? "bad" : topic.policy ? "" : "dim" }, make("span", {}, topic.is_undefined ? `${named(topic.policy)}: undefined` : named(topic.policy ?? "global values"))),
     numberCell("Partitions", topic.ranges),
     make("td", { className: "number" }, bytes(topic.bytes), remoteOnly(topic) ? make("div", { className: "dim" }, `${bytes(remoteOnly(topic))} remote`) : null),
-    make("td", { data: "Retention" }, bounds(topic)),
+    make("td", { data: "Retention" }, make("span", { title: bounds(topic) }, bounds(topic))),
     make("td", { className: "whole" }, topic.horizon ? strip(topic.horizon) : "no sweeper"),
-    make("td", { className: "number", data: "Next expiry" }, topic.horizon?.next_ms ? ahead(topic.horizon.next_ms) : "—"))));
+    make("td", { className: "number", data: "Next expiry" }, topic.horizon?.next_ms ? ahead(topic.horizon.next_ms) : "—")]);
 }
 
-function groups() {
-  $("groups").parentElement.hidden = !store.groups.length;
-  if (!changed("groups", store.groups, store.groups_in_all)) return;
-  $("groups").tBodies[0].replaceChildren(...store.groups.map((row) => make("tr", {}, make("td", {}, named(row.group)),
-    numberCell("Members", row.members), numberCell("Partitions", row.partitions), numberCell("Total lag", row.lag))));
-  const more = store.groups_in_all - store.groups.length;
-  $("more-groups").textContent = more ? `and ${more.toLocaleString()} more: see \`strandline group list\`` : "";
+function groupTable(id, rows, total) {
+  table(id, ["Group", "#Members", "#Partitions", "#Total lag"], rows, (row) => [make("td", {}, groupLink(row.group)),
+    numberCell("Members", row.members), numberCell("Partitions", row.partitions), numberCell("Total lag", row.lag)], total);
 }
 
-function consumers() {
-  $("consumers").parentElement.hidden = !store.consumers.length;
-  if (!changed("consumers", store.consumers)) return;
-  $("consumers").tBodies[0].replaceChildren(...store.consumers.map((row) => make("tr", {}, make("td", {}, named(row.group)),
-    make("td", { data: "Topic" }, make("span", {}, visible(row.topic))),
-    numberCell("Partition", row.partition), numberCell("Committed", row.committed), numberCell("Lag", row.lag))));
-}
+const LAG_TITLES = ["Topic", "#Partition", "#Committed", "#Lag", "#Expired unread"];
+const lagCells = (row) => [make("td", { data: "Topic" }, make("span", {}, topicLink(row.topic))), numberCell("Partition", row.partition),
+  numberCell("Committed", row.uncommitted ? null : row.committed), numberCell("Lag", row.lag), numberCell("Expired unread", row.expired)];
 
 function facts(pairs) {
   return make("dl", { className: "facts" }, ...pairs.flatMap(([name, value]) => [make("dt", {}, name), make("dd", {}, value)]));
@@ -307,17 +320,11 @@ async function restore(orphan, button) {
 }
 
 function orphans() {
-  if (!changed("orphans", store.orphans, mayChange, Math.floor(store.at_ms / 60000))) return;
-  if (!store.orphans.length) return $("orphans").replaceChildren(make("p", { className: "dim" }, "None. Directories that belong to no segment are quarantined here before deletion."));
-  const head = make("thead", {}, make("tr", {}, ...["Directory", "Size", "Quarantined", "Deletion", ""].map((name) => make("th", { className: name === "Size" ? "number" : "" }, name))));
-  const rows = store.orphans.map((orphan) => {
-    const button = make("button", { type: "button" }, "Restore");
-    button.onclick = () => restore(orphan, button);
-    return make("tr", {}, make("td", {}, orphan.name), make("td", { className: "number" }, orphan.bytes === null ? "unknown" : bytes(orphan.bytes)),
-      make("td", { data: "Quarantined" }, ago(orphan.since_ms)), make("td", { data: "Deletion" }, ahead(orphan.until_ms)), make("td", {}, mayChange ? button : ""));
+  table("orphans", ["Directory", "#Size", "Quarantined", "Deletion", ""], store.orphans, (orphan) => {
+    const button = make("button", { type: "button", onclick: () => restore(orphan, button) }, "Restore");
+    return [make("td", {}, orphan.name), numberCell("Size", orphan.bytes === null ? "unknown" : bytes(orphan.bytes)),
+      make("td", { data: "Quarantined" }, ago(orphan.since_ms)), make("td", { data: "Deletion" }, ahead(orphan.until_ms)), make("td", {}, mayChange ? button : "")];
   });
-  const more = store.orphans_in_all - store.orphans.length;
-  $("orphans").replaceChildren(make("table", {}, head, make("tbody", {}, ...rows)), more > 0 ? `and ${more} more` : "");
 }
 
 function value(kind, of, absent) {
@@ -327,16 +334,13 @@ function value(kind, of, absent) {
 }
 
 function policies() {
-  if (!changed("policies", store.policies, store.global, mayChange)) return;
   const used = FIELDS.filter(([field], at) => at < 4 || [store.global, ...store.policies.map((policy) => policy.fields)].some((fields) => field in fields));
-  const row = (name, topics, fields, absent, button) => make("tr", {}, make("td", {}, make("b", {}, name)), make("td", { className: "number" }, topics),
-    ...used.map(([field, title, kind]) => make("td", { data: title, className: "whole" }, value(kind, fields[field], absent))), make("td", {}, button));
-  const head = make("thead", {}, make("tr", {}, make("th", {}, "Policy"), make("th", { className: "number" }, "Topics"), ...used.map(([, title]) => make("th", {}, title)), make("th")));
-  const rows = store.policies.map((policy) => {
-    const button = make("button", { type: "button", onclick: () => edit(policy) }, "Edit");
-    return row(named(policy.name), count(policy.topics, "topic"), policy.fields, "inherits", mayChange ? button : "");
-  });
-  $("policies").replaceChildren(make("table", {}, head, make("tbody", {}, row("global values", "", store.global, "default", ""), ...rows)));
+  const global = { name: "global values", fields: store.global };
+  const rows = [global, ...matching("policy-filter", store.policies, (policy) => policy.name)];
+  table("policies", ["Policy", "#Topics", ...used.map(([, title]) => title), ""], rows, (policy) => [
+    make("td", {}, make("b", {}, named(policy.name))), numberCell("Topics", policy.topics),
+    ...used.map(([field, title, kind]) => make("td", { data: title, className: "whole" }, value(kind, policy.fields[field], policy === global ? "default" : "inherits"))),
+    make("td", {}, mayChange && policy !== global ? make("button", { type: "button", onclick: () => edit(policy) }, "Edit") : "")]);
 }
 
 /// The number that a person meant: `7 d`, `10 GiB`. Only 0 needs no unit: of 7 nobody knows whether days or milliseconds are meant.
@@ -397,21 +401,20 @@ function edit(policy) {
 
 function warn() {
   if (!changed("warnings", store.warnings)) return;
-  const items = store.warnings.map((warning) => make("li", {}, warning.startsWith("Clock hold") ? readable(warning) : warning));
+  const items = store.warnings.map((warning) => make("li", { tabIndex: 0 }, make("span", {}, warning.startsWith("Clock hold") ? readable(warning) : warning)));
   const rest = items.splice(WARNINGS);
   $("warnings").replaceChildren(...items);
   $("more-warnings").hidden = !rest.length;
   $("more-warnings").replaceChildren(make("summary", {}, count(rest.length, "more warning")), make("ul", {}, ...rest));
 }
 
-function show() {
-  $("entry").hidden = true;
-  $("all").hidden = false;
+function health() {
   const ill = store.passes.filter((pass) => !pass.is_well).map((pass) => pass.worker);
   const failed = store.topics.filter((topic) => topic.failed).length;
   const trouble = [
     store.room.stage === "hard" ? "appends are rejected" : null,
     store.damaged ? "corruption detected: run `strandline verify`" : null,
+    store.budget.exceeded_by ? `latency budget exceeded by ${store.budget.exceeded_by}` : null,
     failed ? `${count(failed, "topic")} with failed logs` : null,
     ill.length ? `unhealthy: ${ill.join(", ")}` : null,
   ].filter(Boolean);
@@ -420,51 +423,4 @@ function show() {
   if (warnings.length) trouble.push(count(warnings.length, "warning"));
   $("state").className = trouble.length ? "bad" : "good";
   $("state").textContent = `${trouble.join("; ") || "Healthy"} at ${clock(store.at_ms)}`;
-  [warn, figures, throughput, chart, topics, groups, consumers, room, passes, orphans, policies].forEach((part) => part());
-  if (shown.size && !shown.has("marked")) requestAnimationFrame(() => performance.mark("shown"));
-  shown.set("marked", "");
-}
-
-async function look() {
-  clearTimeout(timer);
-  try {
-    const answer = await ask("overview");
-    mayChange = answer.headers.get("strandline-role") === "administrator";
-    store = await answer.json();
-    show();
-  } catch (error) {
-    $("state").className = "bad";
-    $("state").textContent = store ? `No response since ${clock(store.at_ms)}: ${error.message}` : error.message;
-    if (error.status === 401) {
-      const wrong = sessionStorage.getItem("strandline");
-      $("state").textContent = wrong ? "Unknown token." : "Enter a token to sign in.";
-      $("all").hidden = true;
-      $("entry").hidden = false;
-      $("token").focus();
-      return;
-    }
-  }
-  timer = setTimeout(look, EVERY_MS);
-}
-
-$("entry").onsubmit = (event) => {
-  event.preventDefault();
-  sessionStorage.setItem("strandline", $("token").value.trim());
-  look();
-};
-$("filter").oninput = () => store && topics();
-$("more").onclick = () => { all = true; topics(); };
-$("legend").append(...HORIZON.map(([name, when]) => make("li", {}, make("i", { className: name }), when)));
-document.addEventListener("visibilitychange", () => (document.hidden ? clearTimeout(timer) : look()));
-addEventListener("resize", () => store && [throughput, chart].forEach((part) => part()));
-
-const given = new URLSearchParams(location.hash.slice(1)).get("token");
-if (given) {
-  sessionStorage.setItem("strandline", given);
-  history.replaceState(null, "", location.pathname);
-}
-if (sessionStorage.getItem("strandline")) look();
-else {
-  $("state").textContent = "Enter a token to sign in.";
-  $("entry").hidden = false;
 }

@@ -39,14 +39,15 @@ impl Client {
 
     /// Calls a route, given as `METHOD /path`.
     pub fn call<T: DeserializeOwned>(&self, route: &str, body: &impl Serialize) -> Result<T, OpsError> {
-        let failed = |error: io::Error| {
-            let message = format!("no response from the server ({error}): check its log, or stop it and retry");
-            OpsError::new(Exit::Failed, "no_answer", message)
-        };
+        serde_json::from_str(&self.text(route, body)?).map_err(|error| failed(error.into()))
+    }
+
+    /// The same, for a response that need not be JSON.
+    pub fn text(&self, route: &str, body: &impl Serialize) -> Result<String, OpsError> {
         let answer = self.exchange(route, body, &crate::desk::actor("cli")).map_err(failed)?;
         let (status, body) = split(&answer).ok_or_else(|| failed(io::Error::other("invalid HTTP response")))?;
         if status == 200 {
-            return serde_json::from_slice(body).map_err(|error| failed(error.into()));
+            return Ok(String::from_utf8_lossy(body).into_owned());
         }
         match serde_json::from_slice(body) {
             Ok(Refusal { error, message }) => Err(OpsError::new(exit_of(&error), &error, message)),
@@ -70,6 +71,11 @@ impl Client {
         stream.take(ANSWER_BYTES_MAX).read_to_end(&mut answer)?;
         Ok(answer)
     }
+}
+
+fn failed(error: io::Error) -> OpsError {
+    let message = format!("no response from the server ({error}): check its log, or stop it and retry");
+    OpsError::new(Exit::Failed, "no_answer", message)
 }
 
 /// The status and the body of an answer.

@@ -16,7 +16,7 @@ mod tiers;
 mod topics;
 mod warnings;
 
-pub use application::Application;
+pub use application::{Application, GroupMember};
 pub(crate) use brake::Braked;
 pub use consumers::ConsumerLag;
 pub(crate) use groups::{Group, OffsetsReset, Reset, no_such_group};
@@ -24,7 +24,7 @@ pub(crate) use inventory::state;
 pub(crate) use log::segment;
 pub(crate) use operation::{OPERATION_ROUTE, Operation};
 pub(crate) use policies::{of_topic, told};
-pub(crate) use records::{ReadRecords, RecordsRead};
+pub(crate) use records::{Browse, ReadRecords, RecordsRead};
 
 use crate::ask::Ask;
 use crate::error::{Exit, OpsError};

@@ -163,9 +163,12 @@ fn another_release(why: impl std::fmt::Display) -> OpsError {
 
 /// The settings for a stopped store, completed from those that its application last ran with.
 pub(crate) fn offline_settings(cli: &Cli) -> Result<Settings, OpsError> {
-    let settings = cli.settings()?;
-    let Some(LastRun { mut retention, segment_max_age_ms, .. }) = LastRun::read(cli.root()?) else {
-        return Ok(settings);
+    Ok(with_last_run(cli, cli.settings()?, cli.root()?))
+}
+
+pub(crate) fn with_last_run(cli: &Cli, settings: Settings, root: &Path) -> Settings {
+    let Some(LastRun { mut retention, segment_max_age_ms, .. }) = LastRun::read(root) else {
+        return settings;
     };
     // A file replaces the recorded limits, which may have come from an older version of it.
     if cli.config.is_some() {
@@ -175,7 +178,7 @@ pub(crate) fn offline_settings(cli: &Cli) -> Result<Settings, OpsError> {
     if cli.config.is_none() && settings.origin_of("segment_max_age").is_none() {
         settings.config.segment_max_age = segment_max_age_ms.map(Duration::from_millis);
     }
-    Ok(settings)
+    settings
 }
 
 /// Without `--config`, the sizes that the application uses are unknown, so those of the files are kept.

@@ -41,10 +41,11 @@ pub(crate) struct Forms {
 }
 
 impl Forms {
+    pub(crate) const TEXT: Forms = Forms { keys: Form::Text, values: Form::Text };
+
     /// A batch with its records from offset `from` on.
     pub(crate) fn batch(&self, segment: &str, batch: &StoredBatch, from: u64) -> Value {
-        let mut records = self.records(batch);
-        records.retain(|record| record["offset"].as_u64().is_none_or(|offset| offset >= from));
+        let records = self.records(batch, from, usize::MAX);
         json!({
             "segment": segment,
             "position": batch.position().0,
@@ -57,17 +58,22 @@ impl Forms {
         })
     }
 
-    /// Native or Kafka records. A batch in any other layout counts as one unreadable record.
-    fn records(&self, batch: &StoredBatch) -> Vec<Value> {
+    /// Up to `count` native or Kafka records from offset `from` on.
+    /// A batch in any other layout counts as one unreadable record.
+    pub(crate) fn records(&self, batch: &StoredBatch, from: u64, count: usize) -> Vec<Value> {
         let Some((header, bytes)) = batch.is_foreign().then(|| kafka::decompress(batch.payload())).flatten() else {
             let native = |record: StoredRecord<'_>| self.record(record.offset, &record, record.headers());
             return batch
                 .records()
+                .filter(|record| !record.as_ref().is_ok_and(|record| record.offset.0 < from))
+                .take(count)
                 .map(|record| record.map_or_else(|error| json!({ "unreadable": error.to_string() }), native))
                 .collect();
         };
         let entries = kafka::Entries::new(&bytes, header.records, header.base_time_ms).flatten();
         entries
+            .filter(|(entry, _)| batch.first().plus(entry.delta.into()).0 >= from)
+            .take(count)
             .map(|(entry, span)| {
                 let time_ms =
                     kafka::batch::append_time_ms(batch.payload()).or(Some(entry.time_ms)).filter(|ms| *ms >= 0);

@@ -45,6 +45,15 @@ impl LastRun {
         Some(LastRun { retention, segment_max_age_ms })
     }
 
+    /// Copies the record to a backup or a restored store, if its file system can hold it.
+    #[doc(hidden)]
+    pub fn copy(from: &Path, to: &Path) {
+        let mut bytes = [0; 256];
+        if let Ok(length) = getxattr(from, ATTRIBUTE, &mut bytes) {
+            let _unsupported = setxattr(to, ATTRIBUTE, &bytes[..length], XattrFlags::empty());
+        }
+    }
+
     pub(crate) fn of(store: &Store) -> LastRun {
         LastRun { retention: store.policies().default_retention(), segment_max_age_ms: store.segment_max_age_ms() }
     }

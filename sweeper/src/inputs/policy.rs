@@ -36,6 +36,10 @@ pub fn in_force(
     {
         effective.segment_max_age_ms = short;
     }
+    if policies.definitions.contains_key(strandline::policy::RETENTION_HOLD) {
+        effective.max_age_ms.value = None;
+        effective.max_bytes.value = None;
+    }
     effective.with_default_roll(defaults)
 }
 

@@ -7,7 +7,7 @@ use crate::decide::{LogExplained, WhyHeld, stamp_ahead};
 use crate::inputs::clock::{SharedClock, read_of};
 use crate::schedule::{Schedule, Sweeper};
 use crate::units::{bytes, duration};
-use strandline::policy::Levels;
+use strandline::policy::{Levels, RETENTION_HOLD};
 use strandline::{LogInfo, ReclaimStatus};
 
 /// A file that is pending removal for this long is reported.
@@ -99,6 +99,9 @@ impl Node {
             Some(format!("{} ({})", name(&info.id), super::stuck::cause(info, log, now.ms)?))
         });
         all.extend(listed(stuck).map(|logs| format!("Data is kept past its retention limit: {logs}.")));
+        if self.drive.store.policies().stored().definitions.contains_key(RETENTION_HOLD) {
+            all.push(format!("Retention is on hold, so nothing expires. To end that, run `strandline policy delete {RETENTION_HOLD}`."));
+        }
         if self.drive.store.policies().are_unenforced() {
             all.push("No sweeper is running, so data will not expire.".to_owned());
         }

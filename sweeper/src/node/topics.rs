@@ -292,6 +292,18 @@ impl Node {
         self.change(topic)?.bind_own(topic, fields, actor)
     }
 
+    /// Like [`Node::set_policy`], starting from the fields of the policy that the topic has now.
+    #[doc(hidden)]
+    pub fn update_policy(&self, topic: &Topic, update: impl FnOnce(Fields) -> Fields, actor: &str) -> Result<()> {
+        let node = self.change(topic)?;
+        node.check_unprotected(topic)?;
+        let current = node.settings(topic)?.policy;
+        if let Some(name) = current.policy.filter(|_| current.undefined) {
+            return Err(PolicyError::NoSuchPolicy { name }.into());
+        }
+        node.bind_own(topic, update(current.fields.into()), actor)
+    }
+
     /// Refuses a binding, or with `None` an unbinding, after which a compacted topic would inherit `cleanup = delete`
     /// and let its keys expire. Does not block.
     pub fn check_binding(&self, topic: &Topic, policy: Option<&str>) -> Result<()> {

@@ -8,7 +8,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use strandline::Topic;
-use strandline_ops::desk::Application;
+use strandline_ops::desk::{Application, GroupMember};
 use strandline_ops::error::{Exit, OpsError};
 use tokio::runtime::Handle;
 
@@ -48,6 +48,19 @@ impl Application for BrokerAdmin {
         let mut groups: BTreeMap<_, _> = self.broker.node.groups().into_iter().map(|name| (name, 0)).collect();
         groups.extend(self.broker.groups.look(|name, group| (name.clone(), group.members.len())));
         groups
+    }
+
+    fn members(&self, group: &str) -> Vec<GroupMember> {
+        self.broker.groups.look_at(group, |group| {
+            let members = group.into_iter().flat_map(|group| &group.members).map(|(id, member)| {
+                let mut shown = GroupMember::default();
+                shown.id.clone_from(id);
+                shown.client.clone_from(&member.said.client);
+                shown.host.clone_from(&member.said.host);
+                shown
+            });
+            members.collect()
+        })
     }
 
     fn commit_offsets(&self, group: &str, topic: &Topic, offsets: &BTreeMap<u32, u64>) -> Result<(), OpsError> {

@@ -131,6 +131,7 @@ impl Backup {
         problems.extend((!taken.is_complete()).then(|| taken.to_string().trim_end().to_owned()));
         let is_complete = problems.is_empty();
         let path = unused_name(destination, if is_complete { "" } else { INCOMPLETE });
+        strandline_sweeper::last_run::LastRun::copy(cli.root()?, &partial);
         fs::rename(&partial, &path).and_then(|()| sync(destination)).map_err(failed)?;
         let Copier { copied_bytes, shared_bytes, .. } = copier;
         Ok(Report { path, is_complete, segments: *segments, copied_bytes, shared_bytes, problems })

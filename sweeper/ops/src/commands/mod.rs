@@ -7,9 +7,11 @@ pub mod clock;
 pub mod completions;
 pub mod config;
 mod confirm;
+mod debug_bundle;
 pub mod doctor;
 pub mod du;
 pub mod dump;
+mod expiring;
 pub mod explain;
 mod follow;
 mod group;
@@ -48,7 +50,10 @@ enum Added {
     /// Copy a verified snapshot to another directory, sharing what is unchanged with the previous backup.
     #[command(after_help = "Example:\n  strandline backup /backup/broker-1")]
     Backup(backup::Backup),
-    /// Create or delete a topic, or add partitions.
+    /// Write the store's state and settings to a file for a bug report, without records or secrets.
+    #[command(after_help = "Example:\n  strandline debug-bundle bundle.json")]
+    DebugBundle(debug_bundle::DebugBundle),
+    /// Create, change or delete a topic.
     #[command(subcommand, after_help = "Example:\n  strandline topic create clicks --partitions 12")]
     Topic(topic::TopicCommand),
     /// Seal a topic's active segments, so that retention, compaction and uploads apply to them.
@@ -109,6 +114,7 @@ pub fn run_matches(matches: &clap::ArgMatches) -> Result<Exit, OpsError> {
             let cli = Cli { root, config, json: as_json, command: Command::Doctor(doctor::Doctor {}) };
             match Added::from_arg_matches(matches).map_err(usage)? {
                 Added::Backup(backup) => backup.run(&cli),
+                Added::DebugBundle(bundle) => bundle.run(&cli),
                 Added::Topic(topic) => topic.run(&cli),
                 Added::Seal(seal) => seal.run(&cli),
                 Added::Group(group) => group.run(&cli),

@@ -182,16 +182,21 @@ fn get(cli: &Cli, text: String) -> Result<(), OpsError> {
 }
 
 fn fields(args: &FieldArgs) -> Result<Fields, OpsError> {
+    Ok(args.off.iter().fold(assignments(&args.set)?, |fields, name| fields.with(name, FieldValue::Off)))
+}
+
+/// Parses `FIELD=VALUE` arguments.
+pub(super) fn assignments(arguments: &[String]) -> Result<Fields, OpsError> {
     let mut fields = Fields::new();
-    for set in &args.set {
+    for set in arguments {
         let (name, text) = set
             .split_once('=')
-            .ok_or_else(|| refused(format!("--set {set}: expected FIELD=VALUE, such as retention.max_age_ms=7d")))?;
+            .ok_or_else(|| refused(format!("{set}: expected FIELD=VALUE, such as retention.max_age_ms=7d")))?;
         let name = name.trim();
         fields =
             fields.with(name, value(name, text).map_err(|wanted| refused(format!("policy field {name}: {wanted}")))?);
     }
-    Ok(args.off.iter().fold(fields, |fields, name| fields.with(name, FieldValue::Off)))
+    Ok(fields)
 }
 
 fn refused(message: String) -> OpsError {

@@ -1,10 +1,11 @@
 //! `restore`: creates a store from a snapshot or a bucket.
 
+use super::expiring::Expiring;
 use super::look::{Looked, look};
 use crate::cli::Cli;
 use crate::error::{Exit, OpsError};
 use crate::print::print;
-use crate::reach::{Reach, sized_for};
+use crate::reach::{Reach, sized_for, with_last_run};
 use crate::restoring::{Restored, restore};
 use crate::settings::{BAD_REMOTE, Settings};
 use crate::wire::{Damage, DamageKind, Needed, WithRemote};
@@ -16,6 +17,7 @@ use strandline::Offset;
 use strandline::layout::{SNAPSHOTS_DIRECTORY, directory_name};
 use strandline::remote::{Bucket, Location};
 use strandline::view::{Stretch, View};
+use strandline_sweeper::last_run::LastRun;
 use strandline_sweeper::tiering::{self, RestoreMode, TierError};
 
 /// Arguments of `restore`.
@@ -36,6 +38,9 @@ pub struct Restore {
     /// Leave the bucket to its owner (default). A store restored from a bucket then rejects appends.
     #[arg(long, conflicts_with = "take_over")]
     read_only: bool,
+    /// Let nothing expire until `strandline policy delete strandline:hold`.
+    #[arg(long)]
+    hold_retention: bool,
 }
 
 #[derive(serde::Serialize)]
@@ -43,12 +48,15 @@ struct Report {
     #[serde(flatten)]
     restored: WithRemote<Restored, Needed>,
     not_restored: Vec<String>,
+    #[serde(flatten)]
+    expiring: Expiring,
 }
 
 impl std::fmt::Display for Report {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         self.restored.fmt(f)?;
-        self.not_restored.iter().try_for_each(|line| writeln!(f, "not restored: {line}"))
+        self.not_restored.iter().try_for_each(|line| writeln!(f, "not restored: {line}"))?;
+        self.expiring.fmt(f)
     }
 }
 
@@ -91,31 +99,19 @@ impl Restore {
             }
         }
         let report = if is_url { self.restore_catalog(&settings)? } else { self.restore_snapshot(cli, &from)? };
-        // Opening proves that the store works, and rewrites a damaged manifest copy.
-        let reach = Reach::open_files(&self.to, &sized_for(cli, settings.clone(), &self.to))?;
-        if let Reach::Own(desk) = &reach
-            && self.take_over
-            && !is_url
-        {
-            if self.discard_newer {
-                tiering::take_over_discarding(&desk.store)
-            } else {
-                tiering::take_over(&desk.store)
-            }?;
-        }
-        reach.note_restored(&from)?;
-        reach.close()?;
+        let expiring = self.open_once(cli, &settings, &from)?;
         let picture = View::open(&self.to)?.read()?;
         let report = Restored { segments: picture.logs.iter().map(|log| log.segments.len() as u64).sum(), ..report };
         let remote = Needed::of(&picture);
         let bucket = settings.bucket().filter(|_| remote.is_some());
         let mut not_restored =
             bucket.map(|bucket| super::bucket::missing(&**bucket, &picture.state)).unwrap_or_default();
-        let is_whole = report.damage.is_empty() && report.manifest.is_empty() && not_restored.is_empty();
+        let is_whole =
+            report.damage.is_empty() && report.manifest.is_empty() && not_restored.is_empty() && !expiring.lacks_hold();
         if is_url {
             not_restored.extend(super::bucket::omitted(&picture.state, settings.retention()));
         }
-        print(cli, &Report { restored: WithRemote { report, remote }, not_restored })?;
+        print(cli, &Report { restored: WithRemote { report, remote }, not_restored, expiring })?;
         match picture.state.remote.claim.filter(|_| !cli.json) {
             Some(claim) if claim.is_read_only => {
                 eprintln!("The store only reads the bucket. To replace a lost store, restore with --take-over.")
@@ -126,6 +122,26 @@ impl Restore {
             _ => {}
         }
         Ok(if is_whole { Exit::Well } else { Exit::Found })
+    }
+
+    /// Opening proves that the store works, and rewrites a damaged manifest copy.
+    fn open_once(&self, cli: &Cli, settings: &Settings, from: &Path) -> Result<Expiring, OpsError> {
+        let store = from.parent().filter(|parent| parent.ends_with(SNAPSHOTS_DIRECTORY)).and_then(Path::parent);
+        LastRun::copy(store.unwrap_or(from), &self.to);
+        let knows_defaults = cli.config.is_some() || LastRun::read(&self.to).is_some();
+        let settings = with_last_run(cli, settings.clone(), &self.to);
+        let reach = Reach::open_files(&self.to, &sized_for(cli, settings, &self.to))?;
+        let Reach::Own(desk) = &reach else { unreachable!("it was opened here") };
+        if self.take_over && !self.snapshot.contains("://") {
+            if self.discard_newer {
+                tiering::take_over_discarding(&desk.store)
+            } else {
+                tiering::take_over(&desk.store)
+            }?;
+        }
+        reach.note_restored(from)?;
+        let expiring = Expiring::check(desk, self.hold_retention, knows_defaults)?;
+        reach.close().map(|()| expiring)
     }
 
     fn restore_catalog(&self, settings: &Settings) -> Result<Restored, OpsError> {

@@ -35,6 +35,18 @@ pub(super) enum TopicCommand {
         #[arg(long, value_name = "N", value_parser = any_count::<u32>)]
         to: u32,
     },
+    /// Change some settings of a topic, and keep the others. A topic that shares a policy gets its own copy of it.
+    #[command(after_help = "Example:\n  strandline topic set clicks retention.max_age_ms=3d")]
+    Set {
+        /// Topic name.
+        topic: String,
+        /// The fields to set. Numbers accept units, such as 7d or 10GiB, or "off".
+        #[arg(value_name = "FIELD=VALUE", required_unless_present = "inherit")]
+        set: Vec<String>,
+        /// Let a field follow the global value again.
+        #[arg(long, value_name = "FIELD")]
+        inherit: Vec<String>,
+    },
     /// Permanently delete a topic and its records.
     #[command(after_help = "Example:\n  strandline topic delete clicks")]
     Delete {
@@ -63,6 +75,9 @@ impl TopicCommand {
             }
             TopicCommand::AddPartitions { topic, to } => {
                 perform(cli, Operation::AddPartitions { topic, partitions: to })
+            }
+            TopicCommand::Set { topic, set, inherit } => {
+                perform(cli, Operation::SetTopic { topic, set: super::policy::assignments(&set)?, inherit })
             }
             TopicCommand::Delete { topic, yes } => {
                 if !yes {

@@ -16,9 +16,9 @@ use strandline::view::View;
 pub struct Trim {
     /// Topic name.
     topic: String,
-    /// Range (partition) number.
-    #[arg(long, visible_alias = "partition", default_value_t = 0)]
-    range: u32,
+    /// Range (partition) number. Required if the topic has several.
+    #[arg(long, visible_alias = "partition")]
+    range: Option<u32>,
     /// First offset to keep.
     #[arg(long, value_name = "OFFSET", value_parser = crate::text::any_count::<u64>)]
     before: u64,
@@ -30,11 +30,23 @@ pub struct Trim {
 impl Trim {
     pub(super) fn run(&self, cli: &Cli) -> Result<Exit, OpsError> {
         let Trim { topic, range, before, yes } = self.clone();
+        let range = range.map_or_else(|| check_single_partition(cli, &topic).map(|()| 0), Ok)?;
         if !yes && stdin().is_terminal() && is_compact_only(cli, &topic)? {
             prompt::confirm("This topic is compacted, so its oldest records may hold the latest value of their keys.")?;
         }
         ask::<Done>(cli, Ask::Trim { topic, range, before }).map(|_| Exit::Well)
     }
+}
+
+/// An offset means something in one partition only.
+fn check_single_partition(cli: &Cli, name: &str) -> Result<(), OpsError> {
+    let topic = desk::topic(name)?;
+    let partitions = View::open(cli.root()?)?.read()?.logs.iter().filter(|log| log.id.topic == topic).count();
+    if partitions > 1 {
+        let message = format!("topic {name} has {partitions} partitions: choose one with --partition");
+        return Err(OpsError::new(Exit::Usage, "bad_range", message));
+    }
+    Ok(())
 }
 
 fn is_compact_only(cli: &Cli, topic: &str) -> Result<bool, OpsError> {

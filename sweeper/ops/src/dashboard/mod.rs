@@ -1,5 +1,6 @@
 //! The dashboard: a self-contained page that polls the JSON produced by [`Overview`].
 
+pub(crate) mod details;
 mod governor;
 mod horizon;
 mod overview;

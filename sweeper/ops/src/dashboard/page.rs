@@ -10,7 +10,7 @@ use std::sync::LazyLock;
 
 const FRAME: &str = include_str!("../../assets/dashboard.html");
 const STYLE: &str = include_str!("../../assets/dashboard.css");
-const SCRIPT: &str = include_str!("../../assets/dashboard.js");
+const SCRIPT: &str = concat!(include_str!("../../assets/dashboard.js"), include_str!("../../assets/pages.js"));
 
 struct Page {
     text: String,

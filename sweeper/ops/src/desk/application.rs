@@ -7,6 +7,18 @@ use std::fmt::Debug;
 use std::sync::Arc;
 use strandline::Topic;
 
+/// A member of a consumer group.
+#[derive(Clone, Debug, Default, serde::Serialize)]
+#[non_exhaustive]
+pub struct GroupMember {
+    /// Its ID in the group.
+    pub id: String,
+    /// The name that its client gives itself.
+    pub client: String,
+    /// Where it connects from.
+    pub host: String,
+}
+
 /// A broker that keeps state of its own about topics and consumer groups. The admin service validates and audits each
 /// request, and calls these methods on a thread that may block.
 pub trait Application: Debug + Send + Sync {
@@ -30,6 +42,11 @@ pub trait Application: Debug + Send + Sync {
 
     /// The number of members of each consumer group that has members or offsets.
     fn groups(&self) -> BTreeMap<String, usize>;
+
+    /// The members of one group, for the dashboard.
+    fn members(&self, _group: &str) -> Vec<GroupMember> {
+        Vec::new()
+    }
 
     /// Durably commits the offsets of some partitions for a group.
     ///

@@ -150,7 +150,7 @@ pub(crate) fn no_such_group(group: &str) -> OpsError {
     OpsError::new(Exit::Refused, "no_such_group", format!("no group {group:?}: run `strandline group list`"))
 }
 
-fn resolve(log: &Log, to: &str) -> Result<u64, OpsError> {
+pub(super) fn resolve(log: &Log, to: &str) -> Result<u64, OpsError> {
     let (first, end, word) = (log.earliest().0, log.latest().0, to.trim().to_uppercase());
     if let Some(time_ms) = read_instant(&word) {
         let found = log.offset_at(Time::Client(time_ms)).wait();
@@ -166,7 +166,7 @@ fn resolve(log: &Log, to: &str) -> Result<u64, OpsError> {
         }
         _ => {
             let message = format!(
-                "cannot reset to {to:?}: use earliest, latest, an offset, or a time such as 2026-01-31T12:00:00Z or 2026-01-31T14:00:00+02:00"
+                "invalid position {to:?}: use earliest, latest, an offset, or a time such as 2026-01-31T12:00:00Z or 2026-01-31T14:00:00+02:00"
             );
             Err(OpsError::new(Exit::Usage, "bad_position", message))
         }

@@ -36,6 +36,11 @@ pub(crate) enum Operation {
         topic: String,
         partitions: u32,
     },
+    SetTopic {
+        topic: String,
+        set: strandline::Fields,
+        inherit: Vec<String>,
+    },
     DeleteGroup {
         group: String,
     },
@@ -54,7 +59,7 @@ pub(crate) enum Operation {
     Tiers {
         topic: Option<String>,
     },
-    /// Only the admin socket offers this: HTTP tokens give no access to records.
+    /// For `dump --follow`.
     ReadRecords(ReadRecords),
 }
 
@@ -142,6 +147,7 @@ impl Desk {
             Operation::Seal { topic, range } => Done(self.seal(&topic, range, actor)?),
             Operation::SealTopic { topic } => Done(self.seal_topic(&topic, actor)?),
             Operation::AddPartitions { topic, partitions } => Done(self.add_partitions(&topic, partitions, actor)?),
+            Operation::SetTopic { topic, set, inherit } => Done(self.set_topic(&topic, set, &inherit, actor)?),
             Operation::DeleteGroup { group } => Done(self.delete_group(&group, actor)?),
             Operation::ForceBinding { topic, policy } => Done(self.bind(&topic, policy.as_deref(), true, actor)?),
             Operation::ResetOffsets(reset) => Response::Reset(self.reset_offsets(&reset, actor)?),

@@ -89,6 +89,30 @@ impl Desk {
         self.change(Target::Binding(&topic), summary, || self.store.policies().unbind(&topic, actor))
     }
 
+    /// Changes some of a topic's settings, and keeps the others.
+    pub(super) fn set_topic(&self, text: &str, set: Fields, inherit: &[String], actor: &str) -> Result<Done, OpsError> {
+        let topic = topic(text)?;
+        let before = self.store.policies().stored();
+        let old = Fields::from(&self.entry(text)?.settings.policy.fields);
+        let has = |fields: &Fields, name: &str| fields.iter().any(|(other, _)| other == name);
+        if let Some(name) =
+            inherit.iter().find(|name| has(&set, name) || !(has(&old, name) || strandline::policy::is_own_field(name)))
+        {
+            let message =
+                format!("cannot inherit {name:?}: name a field from `strandline policy get`, and do not also set it");
+            return Err(OpsError::new(crate::error::Exit::Usage, "bad_policy_field", message));
+        }
+        let update = |old: Fields| {
+            let kept = old.iter().filter(|(name, _)| !has(&set, name) && inherit.iter().all(|other| other != name));
+            kept.fold(set.clone(), |fields, (name, value)| fields.with(name, value.clone()))
+        };
+        self.node().update_policy(&topic, update, actor)?;
+        let after = self.store.policies().stored();
+        let changes =
+            replaced_fields(old, after.get(&topic).fields.into()) + &replaced(&before, &after, Target::Binding(&topic));
+        Ok(super::done(format!("topic {text} has its own policy, which applies from the next pass{changes}"), None))
+    }
+
     pub(super) fn policies(&self) -> Result<wire::Policies, OpsError> {
         Ok(told(&*self.store.policies().list()?))
     }
@@ -99,7 +123,7 @@ impl Desk {
         if is_there { Ok(()) } else { Err(no_such_topic(&show(topic))) }
     }
 
-    pub(super) fn topic_policy(&self, text: &str) -> Result<wire::TopicPolicy, OpsError> {
+    pub(crate) fn topic_policy(&self, text: &str) -> Result<wire::TopicPolicy, OpsError> {
         let (topic, all) = (topic(text)?, self.store.policies().list()?);
         self.check_topic(&topic, &all)?;
         Ok(of_topic(

@@ -1,4 +1,4 @@
-//! Reads records for `dump --follow`. Recent ones come from the tail cache, so following costs no disk reads.
+//! Reads records for `dump --follow` and the dashboard. Recent ones come from the tail cache.
 
 use super::Desk;
 use crate::error::{Exit, OpsError};
@@ -35,7 +35,61 @@ pub(crate) struct RecordsRead {
     pub next: BTreeMap<u32, u64>,
 }
 
+const PAGE_RECORDS: usize = 20;
+/// A page shows this much of a key, value or header.
+const SHOWN_BYTES: usize = 4 << 10;
+
+/// A request for one page of records.
+#[derive(Deserialize)]
+#[serde(deny_unknown_fields)]
+pub(crate) struct Browse {
+    topic: String,
+    partition: u32,
+    /// `earliest`, `latest`, an offset or an RFC 3339 time. The last page if absent.
+    from: Option<String>,
+}
+
+#[derive(Serialize)]
+pub(crate) struct Page {
+    records: Vec<Value>,
+    next: u64,
+}
+
+fn shorten(value: &mut Value) {
+    match value {
+        Value::String(text) if text.len() > SHOWN_BYTES => {
+            text.replace_range(text.floor_char_boundary(SHOWN_BYTES).., "… (shortened)")
+        }
+        Value::Array(values) => values.iter_mut().for_each(shorten),
+        Value::Object(fields) => fields.values_mut().for_each(shorten),
+        _ => {}
+    }
+}
+
 impl Desk {
+    pub(crate) fn browse(&self, request: &Browse) -> Result<Page, OpsError> {
+        let log = self.log(&request.topic, request.partition)?;
+        let last_page = log.latest().0.saturating_sub(PAGE_RECORDS as u64).max(log.earliest().0);
+        let from = request.from.as_ref().map_or(Ok(last_page), |from| super::groups::resolve(&log, from))?;
+        let mut page = Page { records: Vec::new(), next: from };
+        while page.records.len() < PAGE_RECORDS {
+            let read = match log.read(Offset(page.next), 1).wait() {
+                Ok(read) if read.next.0 > page.next => read,
+                Err(error) if page.records.is_empty() => {
+                    return Err(OpsError::new(Exit::Failed, "disk", error.to_string()));
+                }
+                _ => break,
+            };
+            for batch in &read.batches {
+                let mut records = Forms::TEXT.records(batch, from, PAGE_RECORDS - page.records.len());
+                records.iter_mut().for_each(shorten);
+                page.records.extend(records);
+            }
+            let last = page.records.get(PAGE_RECORDS - 1).and_then(|record| record["offset"].as_u64());
+            page.next = last.map_or(read.next.0, |offset| offset + 1);
+        }
+        Ok(page)
+    }
     pub(super) fn read_records(&self, request: &ReadRecords) -> Result<RecordsRead, OpsError> {
         let entry = self.entry(&request.topic)?;
         let mut ranges = entry.partitions.clone();

@@ -129,8 +129,7 @@ pub(super) struct By {
 #[derive(Deserialize)]
 #[serde(deny_unknown_fields)]
 pub(super) struct Range {
-    #[serde(default)]
-    pub(super) range: u32,
+    pub(super) range: Option<u32>,
 }
 
 /// Up to where a log is given up.

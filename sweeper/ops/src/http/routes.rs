@@ -5,7 +5,8 @@ use super::office::Office;
 use super::parts::{Before, By, DryRun, Empty, Force, Named, Params, Range, json_body, query};
 use super::refusal::{Refused, json, typed};
 use crate::ask::{Ask, Role};
-use crate::desk::{OPERATION_ROUTE, Operation};
+use crate::dashboard::details;
+use crate::desk::{Browse, OPERATION_ROUTE, Operation};
 use axum::Router;
 use axum::extract::{Extension, FromRequestParts, Request, State};
 use axum::http::request::Parts;
@@ -68,6 +69,9 @@ pub(super) fn all() -> Router<Office> {
     let pass = |ask: fn(bool) -> Ask| move |session: Session, Params(DryRun { dry_run })| session.ask(ask(dry_run));
     Router::new()
         .route("/overview", get(overview))
+        .route("/overview/topic", get(topic_page))
+        .route("/overview/group", get(group_page))
+        .route("/records", get(records))
         .route("/metrics", get(metrics))
         .route("/capabilities", read(Ask::Capabilities {}))
         .route("/warnings", read(Ask::Warnings {}))
@@ -132,6 +136,7 @@ async fn delete_topic(session: Session, Named(topic): Named, _: Params<Empty>) -
 }
 
 async fn seal(session: Session, Named(topic): Named, Params(Range { range }): Params<Range>) -> Answer {
+    let Some(range) = range else { return session.perform(Operation::SealTopic { topic }).await };
     session.perform(Operation::Seal { topic, range }).await
 }
 
@@ -164,6 +169,29 @@ async fn overview(State(office): State<Office>, Extension(caller): Extension<Cal
     Ok(response)
 }
 
+/// In the query, since a path cannot hold names such as `..`.
+#[derive(Deserialize)]
+#[serde(deny_unknown_fields)]
+struct Subject {
+    name: String,
+}
+
+async fn topic_page(State(office): State<Office>, uri: Uri) -> Answer {
+    let Subject { name } = query(&uri)?;
+    office.call(move |desk| details::topic(desk, &name)).await
+}
+
+async fn group_page(State(office): State<Office>, uri: Uri) -> Answer {
+    let Subject { name } = query(&uri)?;
+    office.call(move |desk| details::group(desk, &name)).await
+}
+
+async fn records(Session(office, caller): Session, uri: Uri) -> Answer {
+    caller.check(Role::Administrator)?;
+    let request: Browse = query(&uri)?;
+    office.call(move |desk| desk.browse(&request)).await
+}
+
 async fn metrics(State(office): State<Office>) -> Answer {
     Ok(typed(StatusCode::OK, "text/plain; version=0.0.4", office.scrape().await?))
 }
@@ -191,7 +219,7 @@ async fn segments(State(office): State<Office>, Named(topic): Named) -> Answer {
 
 async fn explain(session: Session, Named(topic): Named, uri: Uri) -> Answer {
     let Range { range } = query(&uri)?;
-    session.ask(Ask::Explain { topic, range }).await
+    session.ask(Ask::Explain { topic, range: range.unwrap_or(0) }).await
 }
 
 async fn trim(session: Session, Named(topic): Named, Params(Before { range, before }): Params<Before>) -> Answer {

@@ -74,7 +74,10 @@ fn commands_and_lag_cover_every_partition_of_a_topic() {
     assert_eq!(place.json(&["group", "list"])[0]["lag"], 3 + 4 + 4);
     logs[0].trim(3).expect("trimmed");
     assert_eq!(place.json(&["group", "list", "g"])[0]["expired"], 2);
+    assert_says(place.run(&["trim", "t", "--before", "4"]), 2, "--partition");
+    store.commit("g", &logs[0], 4).expect("committed");
     assert_says(place.run(&["doctor"]), 1, "deleted before");
+    assert!(store.metrics().expect("metrics").contains("\nstrandline_consumer_expired_offsets_total 2\n"));
 
     assert_says(place.run(&["group", "delete", "g"]), 3, "--yes");
     assert_says(place.run(&["group", "delete", "g", "--yes"]), 0, "deleted");
@@ -99,4 +102,68 @@ fn follow_ends_or_goes_on_with_a_recreated_topic() {
     append("new");
     let new = records.filter(|line| line.ends_with("new")).count();
     assert!(matches!((new, child.wait().expect("ended").code()), (2, Some(0)) | (0, Some(3))), "{new}");
+}
+
+#[test]
+fn a_restore_says_what_will_expire_and_can_hold_it() {
+    let place = Place::filled("clicks", 2);
+    assert_says(place.run(&["topic", "set", "clicks", "retention.max_age_ms=1ms"]), 0, "own policy");
+    let backup = place.json(&["backup", text(&place.root().with_file_name("backups"))]);
+    let restore = |to: &Place, flags: &[&str]| {
+        run(&[&["restore", backup["path"].as_str().expect("a path"), "--to", text(&to.root())], flags].concat(), &[])
+    };
+    assert_says(restore(&Place::new(), &[]), 0, "within an hour: 20 offsets");
+    let held = Place::new();
+    assert_says(restore(&held, &["--hold-retention"]), 0, "once the hold ends: 20 offsets");
+    let start_after_sweep = || {
+        held.json(&["sweep", "--once"]);
+        log(&held.open(), "clicks").earliest().0
+    };
+    assert_eq!(start_after_sweep(), 0);
+    assert_says(held.run(&["doctor"]), 1, "on hold");
+    held.json(&["policy", "delete", "strandline:hold"]);
+    assert_eq!(start_after_sweep(), 20);
+}
+
+#[test]
+fn one_setting_of_one_topic_changes_and_nothing_else() {
+    let place = Place::filled("other", 1);
+    place.json(&["policy", "define", "shared", "--set", "cleanup=compact", "--set", "delete_retention_ms=1h"]);
+    place.json(&["topic", "create", "t", "--policy", "shared"]);
+    let fields = |name: &str| place.json(&["policy", "list"])["policies"][name]["fields"].clone();
+    let shared = fields("shared");
+    assert_says(
+        place.run(&["topic", "set", "t", "min_compaction_lag_ms=1s", "--inherit", "delete_retention_ms"]),
+        0,
+        "cleared delete_retention_ms",
+    );
+    for wrong in
+        [&["nonsense=1"][..], &["cleanup"], &["--inherit", "nonsense"], &["cleanup=delete", "--inherit", "cleanup"]]
+    {
+        assert_ne!(place.run(&[&["topic", "set", "t"], wrong].concat()).code, 0, "{wrong:?}");
+    }
+    assert_eq!(fields("topic:t"), serde_json::json!({ "cleanup": "compact", "min_compaction_lag_ms": 1_000 }));
+    assert_eq!(fields("shared"), shared);
+}
+
+#[test]
+fn a_debug_bundle_has_the_state_and_no_record_or_key() {
+    let place = Place::new();
+    let key = place.root().with_file_name("master.key");
+    strandline::encryption::KeyFile::new(&key).generate().expect("a key");
+    let store = Strandline::builder(place.root()).key_file(&key).admin_socket().open().expect("a store");
+    store.log("clicks", 0).expect("a log").append("confidential").expect("stored");
+    let bundle = |name: &str| {
+        let file = key.with_file_name(name);
+        assert_says(place.run(&["debug-bundle", text(&file)]), 0, "wrote");
+        assert_says(place.run(&["debug-bundle", text(&file)]), 3, "exists");
+        let bundle = std::fs::read_to_string(file).expect("a file");
+        let secret = std::fs::read_to_string(&key).expect("a key");
+        assert!(!bundle.contains(secret.lines().last().expect("a line")) && !bundle.contains("confidential"));
+        assert!(bundle.contains("clicks-r0-s0") && bundle.contains("segment_bytes"), "{bundle}");
+        bundle
+    };
+    assert!(bundle("running").contains("strandline_commits_total"));
+    store.close().expect("closed");
+    bundle("stopped");
 }

@@ -9,7 +9,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::{Duration, Instant};
 use strandline::{Evidence, Fields, PolicyName, Record, Sighted, Store, Topic};
 use strandline_ops::ask::Role;
-use strandline_ops::desk::{Application, ConsumerLag, Desk};
+use strandline_ops::desk::{Application, ConsumerLag, Desk, GroupMember};
 use strandline_ops::error::OpsError;
 use strandline_ops::http::{Access, Budget, Office, Token};
 use strandline_sweeper::schedule::Schedule;
@@ -98,6 +98,8 @@ fn a_thousand_topics_are_shown_without_a_complaint() {
     open.append(300);
     load(&mut browser, &open);
     assert_eq!(browser.find("location.hash"), "", "the token does not stay in the address");
+    let height = browser.find("document.documentElement.scrollHeight");
+    assert!(height.as_u64() <= Some(2 * 768), "{height} px are more than two screens");
     browser.picture("wide-dark");
     browser.look_like(1_400, 900, "light");
     browser.picture("wide-light");
@@ -109,10 +111,12 @@ fn a_thousand_topics_are_shown_without_a_complaint() {
         "nothing sticks out on a phone"
     );
     browser.picture("phone-dark");
-    browser.find("document.querySelector('#more').click()");
-    browser.wait_for("document.querySelectorAll('#topics tbody tr').length === 1001");
+    browser.find("document.querySelector('#topics .pager a').click()");
+    browser.wait_for("document.querySelectorAll('#topics tbody tr').length === 20");
+    browser.find("document.querySelectorAll('#topics .pager button')[1].click()");
+    browser.wait_for("/21 to 40 of 1.?001/.test(document.querySelector('#topics .pager').innerText)");
     browser.find("document.querySelector('#filter').value = 'onerror'; document.querySelector('#filter').oninput()");
-    browser.wait_for("document.querySelectorAll('#topics tbody tr').length === 143");
+    browser.wait_for("document.querySelector('#topics .pager').innerText.includes('1 to 20 of 143')");
     assert_eq!(browser.find("document.querySelectorAll('#topics img').length"), 0, "a name is text, whatever it says");
     assert_eq!(browser.complaints, Vec::<String>::new());
 }
@@ -133,6 +137,10 @@ fn an_orphan_is_restored_and_a_policy_changed_by_hand() {
         )
     };
     browser.find(&enter(&open.reader));
+    browser.wait_for("document.querySelector('#alerts li')");
+    browser.find("location.hash = 'policies'");
+    browser.wait_for("document.querySelector('#policies td')");
+    browser.find("location.hash = 'storage'");
     browser.wait_for("document.querySelectorAll('#orphans tbody tr').length === 1");
     let state = browser.find("document.querySelector('#state').innerText");
     let warnings = browser.find("document.querySelectorAll('#alerts li').length");
@@ -148,6 +156,8 @@ fn an_orphan_is_restored_and_a_policy_changed_by_hand() {
     browser.wait_for("document.querySelector('#orphans').innerText.includes('restored')");
     assert!(open.root.path().join("ghost-r0-s7").is_dir());
     let change = "[...document.querySelectorAll('#policies tr')].find((row) => row.innerText.includes('week')).querySelector('button').click()";
+    browser.find("location.hash = 'policies'");
+    browser.wait_for("document.querySelector('#policies button')");
     browser.find(change);
     browser.wait_for("document.querySelector('#editor').open");
     browser.picture("editor");
@@ -197,6 +207,12 @@ impl Application for Broker {
 
     fn commit_offsets(&self, _: &str, _: &Topic, _: &BTreeMap<u32, u64>) -> Result<(), OpsError> {
         unreachable!("the dashboard commits nothing")
+    }
+
+    fn members(&self, _: &str) -> Vec<GroupMember> {
+        let mut member = GroupMember::default();
+        member.client = "<b>till</b>".to_owned();
+        vec![member]
     }
 
     fn bytes_out(&self) -> Option<u64> {
@@ -257,5 +273,41 @@ fn throughput_partitions_and_the_total_lag_of_a_group_are_shown() {
             .iter()
             .all(|rate| rate.as_str().is_some_and(|rate| rate.ends_with("B/s")))
     );
+    browser.find("document.querySelector('#groups a').click()");
+    browser.wait_for("document.querySelector('#members').innerText.includes('<b>till</b>')");
+    browser.wait_for("document.querySelector('#lags .pager').innerText.includes('of 30')");
+    browser.picture("group");
+    browser.find("document.querySelector('#lags a').click()");
+    browser.wait_for("document.querySelector('#readers').innerText.includes('120')");
+    assert_eq!(browser.find("document.querySelector('#browse').hidden"), true, "a reader gets no records");
+    assert_eq!(browser.complaints, Vec::<String>::new());
+}
+
+#[test]
+fn an_administrator_reads_records_by_offset_or_time_as_text() {
+    let Some(mut browser) = Browser::start() else { return };
+    let open = Open::new();
+    let log = log_of(&open.store, "..");
+    let mut batch = log.batch();
+    for day in 0..50 {
+        let value = Some(&b"<img src=x onerror=alert(1)>\x1b"[..]);
+        batch.push(&Record { value, timestamp_ms: Some(day * 86_400_000), ..Record::default() }).expect("space");
+    }
+    log.append_blocking(batch.build().expect("a batch")).expect("durable");
+    assert_eq!(get(open.address, "/records?topic=..&partition=0", &open.reader).status, 403);
+    browser.look_like(1_400, 900, "light");
+    browser.go(&format!("http://{}/#token={}&topic=..", open.address, open.administrator));
+    browser.wait_for("document.querySelector('#settings').innerText.includes('retention.max_age_ms')");
+    let starts_at = |offset: u64| format!("document.querySelector('#records td').innerText === '{offset}'");
+    for (from, first) in [("", 30), ("1970-01-11", 10), ("7", 7)] {
+        browser.find(&format!(
+            "document.querySelector('#from').value = '{from}'; document.querySelector('#browse').requestSubmit()"
+        ));
+        browser.wait_for(&starts_at(first));
+    }
+    browser.find("document.querySelector('#records button').click()");
+    browser.wait_for(&starts_at(27));
+    browser.picture("topic");
+    assert_eq!(browser.find("document.querySelector('#records pre').innerText"), "<img src=x onerror=alert(1)>\\x1b");
     assert_eq!(browser.complaints, Vec::<String>::new());
 }

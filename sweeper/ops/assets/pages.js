@@ -1,0 +1,145 @@
+// Chooses the page that the address names, loads its data and keeps it current.
+
+/// The topic or group of this page, and the page's own response.
+let subject = "", detail = null;
+/// A response to any but the latest request is dropped.
+let latestLook = 0, latestRead = 0, timer = 0;
+
+const PAGES = new Map(Object.entries({
+  overview: { parts: [warn, figures, throughput, chart, topics, () => groupTable("groups", store.groups, store.groups_in_all)] },
+  topics: { parts: [topics] },
+  groups: { parts: [allGroups], path: () => "groups" },
+  policies: { parts: [policies] },
+  storage: { parts: [room, passes, orphans] },
+  topic: { parts: [topicPage], path: () => `overview/topic?name=${encodeURIComponent(subject)}` },
+  group: { parts: [groupPage], path: () => `overview/group?name=${encodeURIComponent(subject)}` },
+}));
+
+function allGroups() {
+  groupTable("groups", matching("group-filter", detail, (row) => row.group));
+  table("consumers", ["Group", ...LAG_TITLES], store.consumers, (row) => [make("td", {}, groupLink(row.group)), ...lagCells(row)]);
+}
+
+function topicPage() {
+  table("partitions", ["Partition", "#Start", "#End", "#Segments", "#Size"], detail.partitions, (row) => [
+    make("td", {}, row.partition, row.failed && make("div", { className: "bad" }, row.failed)), numberCell("Start", row.start),
+    numberCell("End", row.end), numberCell("Segments", row.segments), numberCell("Size", bytes(row.bytes))]);
+  const { fields, policy } = detail.settings;
+  table("settings", ["Setting", "Value", "From"], fields, (row) => {
+    const kind = FIELDS.find(([field]) => field === row.field)?.[2];
+    return [make("td", {}, row.field), make("td", {}, typeof row.value === "number" && kind in SPELLINGS ? spelled(row.value, kind) : row.value ?? "off"),
+      make("td", { className: "dim" }, row.origin === "policy" ? `policy ${named(policy)}` : row.origin)];
+  });
+  groupTable("readers", detail.groups);
+  $("browse").hidden = !mayChange;
+  $("no-records").hidden = mayChange;
+}
+
+function groupPage() {
+  table("members", ["Member", "Client", "Host"], detail.members, (member) => [member.id, member.client, member.host].map((text) => make("td", {}, named(text))));
+  table("lags", LAG_TITLES, detail.partitions, lagCells);
+}
+
+function recordCells(record) {
+  if (record.unreadable) return [make("td", { colSpan: 5, className: "bad" }, record.unreadable)];
+  const text = (data, content) => make("td", { data }, content === null ? make("i", { className: "dim" }, "absent") : make("pre", {}, content));
+  return [numberCell("Offset", String(record.offset)), numberCell("Time", record.timestamp_ms === null ? null : new Date(record.timestamp_ms).toJSON() ?? record.timestamp_ms),
+    text("Key", record.key), text("Value", record.value), text("Headers", record.headers.map(([name, content]) => `${name}=${content ?? "(absent)"}`).join("\n"))];
+}
+
+async function readRecords(partition, from) {
+  const number = ++latestRead;
+  let parts;
+  try {
+    const { records, next } = await (await ask(`records?${new URLSearchParams({ topic: subject, partition, ...(from && { from }) })}`)).json();
+    parts = [records.length ? tableOf(["#Offset", "#Time", "Key", "Value", "Headers"], records, recordCells) : `There are no records from offset ${next} on.`,
+      make("div", { className: "pager" }, make("button", { type: "button", onclick: () => readRecords(partition, String(next)) }, "Next"))];
+  } catch (error) {
+    parts = [make("p", { className: "bad", role: "alert" }, error.message)];
+  }
+  if (number === latestRead) $("records").replaceChildren(...parts);
+}
+
+function clearDetails() {
+  detail = null;
+  shown.clear();
+  document.querySelectorAll(".detail").forEach((part) => part.replaceChildren());
+}
+
+function show() {
+  if (!store) return;
+  const { parts, path } = PAGES.get(page);
+  health();
+  if (!path || detail) parts.forEach((part) => part());
+}
+
+function signIn(message) {
+  $("state").textContent = message;
+  $("all").hidden = true;
+  $("entry").hidden = false;
+  $("token").focus();
+}
+
+async function look() {
+  clearTimeout(timer);
+  if (!sessionStorage.getItem("strandline")) return signIn("Enter a token to sign in.");
+  const number = ++latestLook, path = PAGES.get(page).path?.();
+  const json = (answer) => answer.json();
+  try {
+    const answer = await ask("overview");
+    const [overview, own] = await Promise.all([json(answer), path && ask(path).then(json).catch((error) => error)]);
+    if (number !== latestLook) return;
+    if (!store) requestAnimationFrame(() => performance.mark("shown"));
+    mayChange = answer.headers.get("strandline-role") === "administrator";
+    store = overview;
+    detail = own;
+    if (own instanceof Error) clearDetails();
+    Object.assign($("unavailable"), { hidden: !(own instanceof Error), textContent: own?.message });
+    $("entry").hidden = true;
+    $("all").hidden = false;
+    show();
+  } catch (error) {
+    if (number !== latestLook) return;
+    $("state").className = "bad";
+    if (error.status === 401) return signIn("Unknown token.");
+    $("state").textContent = store ? `No response since ${clock(store.at_ms)}: ${error.message}` : error.message;
+  }
+  timer = setTimeout(look, EVERY_MS);
+}
+
+function navigate() {
+  const address = new URLSearchParams(location.hash.slice(1));
+  if (address.get("token")) {
+    sessionStorage.setItem("strandline", address.get("token"));
+    address.delete("token");
+    history.replaceState(null, "", location.pathname + (address.size ? `#${address}` : ""));
+  }
+  [page, subject] = [...address].find(([name]) => PAGES.has(name)) ?? ["overview", ""];
+  latestRead++;
+  firstRows.clear();
+  clearDetails();
+  $("browse").reset();
+  $("all").className = page;
+  $("subject").textContent = page === "topic" ? `Topic ${visible(subject)}` : `Group ${named(subject)}`;
+  document.querySelectorAll("[data-page]").forEach((part) => { part.hidden = !part.dataset.page.split(" ").includes(page); });
+  document.querySelectorAll("nav a").forEach((tab) => { tab.ariaCurrent = (tab.hash || "#overview").startsWith(`#${page}`) ? "page" : null; });
+  show();
+  scrollTo(0, 0);
+  look();
+}
+
+$("entry").onsubmit = (event) => {
+  event.preventDefault();
+  sessionStorage.setItem("strandline", $("token").value.trim());
+  look();
+};
+$("browse").onsubmit = (event) => {
+  event.preventDefault();
+  readRecords($("partition").value, $("from").value.trim());
+};
+document.querySelectorAll("[type=search]").forEach((filter) => { filter.oninput = () => { firstRows.clear(); show(); }; });
+$("legend").append(...HORIZON.map(([name, when]) => make("li", {}, make("i", { className: name }), when)));
+document.addEventListener("visibilitychange", () => (document.hidden ? clearTimeout(timer) : look()));
+addEventListener("resize", show);
+addEventListener("hashchange", navigate);
+navigate();

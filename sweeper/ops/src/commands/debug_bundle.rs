@@ -1,0 +1,74 @@
+//! `debug-bundle`: writes what a bug report needs to one file. It never reads records, keys, tokens or credentials.
+
+use crate::ask::Ask;
+use crate::cli::Cli;
+use crate::error::{Exit, OpsError};
+use crate::print::print;
+use crate::reach::{Reach, check_store, offline_settings};
+use crate::wire::Done;
+use clap::Args;
+use serde_json::{Value, json};
+use std::fs::OpenOptions;
+use std::io::Write;
+use std::os::unix::fs::OpenOptionsExt;
+use std::path::PathBuf;
+use strandline::view::View;
+
+#[derive(Args)]
+pub(super) struct DebugBundle {
+    /// The JSON file to create.
+    file: PathBuf,
+}
+
+/// A store that needs a bundle may fail any request, so an error takes the place of its section.
+fn section(result: Result<Value, OpsError>) -> Value {
+    result.unwrap_or_else(|error| json!(error.refusal()))
+}
+
+fn collect(cli: &Cli) -> Value {
+    let listing = || {
+        let view = View::open(cli.root()?)?;
+        Ok(json!(crate::seen::topics(&view, &view.read()?)?))
+    };
+    let reach = Reach::open(cli);
+    let ask = |ask| reach.as_ref().map_err(OpsError::clone)?.ask(ask);
+    let mut bundle = json!({
+        "version": env!("CARGO_PKG_VERSION"),
+        "at_ms": strandline_sweeper::clock::read().wall_ms,
+        "is_running": matches!(reach, Ok(Reach::Live(_))),
+        "capabilities": section(ask(Ask::Capabilities {})),
+        "warnings": section(ask(Ask::Warnings {})),
+        "policies": section(ask(Ask::Policies {})),
+        "orphans": section(ask(Ask::Orphans {})),
+        "topics": section(ask(Ask::Topics {}).or_else(|_| listing())),
+    });
+    if let Ok(Reach::Live(client)) = &reach {
+        for route in ["config", "consumers", "overview"] {
+            bundle[route] = section(client.call(&format!("GET /{route}"), &()));
+        }
+        bundle["metrics"] = section(client.text("GET /metrics", &()).map(|text| text.lines().collect()));
+    } else {
+        bundle["config"] = section(offline_settings(cli).map(|settings| json!(settings.shown())));
+    }
+    bundle
+}
+
+impl DebugBundle {
+    pub(super) fn run(&self, cli: &Cli) -> Result<Exit, OpsError> {
+        check_store(cli.root()?)?;
+        // Its error may quote a line of the settings file, which must not go into the bundle.
+        if crate::client::Client::find(cli.root()?).is_none() {
+            cli.settings()?;
+        }
+        let path = self.file.display();
+        let failed = |exit, error| OpsError::new(exit, "not_written", format!("cannot write {path}: {error}"));
+        let text = format!("{:#}\n", collect(cli));
+        let file = OpenOptions::new().write(true).create_new(true).mode(0o600).open(&self.file);
+        if let Err(error) = file.map_err(|error| failed(Exit::Refused, error))?.write_all(text.as_bytes()) {
+            let _ = std::fs::remove_file(&self.file);
+            return Err(failed(Exit::Failed, error));
+        }
+        let done = format!("wrote {path}: it has the names of topics, groups and paths, but no records or secrets");
+        print(cli, &Done { done, unaudited: None }).map(|()| Exit::Well)
+    }
+}

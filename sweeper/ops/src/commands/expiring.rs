@@ -1,0 +1,102 @@
+//! What a restored store's retention will delete as soon as it starts, and the hold that prevents that.
+
+use crate::desk::{Desk, actor};
+use crate::error::OpsError;
+use crate::text::{bytes, count, duration};
+use crate::topic_text::show;
+use serde::Serialize;
+use std::collections::BTreeMap;
+use std::fmt;
+use strandline::Fields;
+use strandline::policy::{FORMAT_4_LEVEL, RETENTION_HOLD};
+use strandline_sweeper::decide::Fate;
+
+/// Data that expires within this time of the restore counts too.
+const HORIZON_MS: u64 = 3_600_000;
+const LISTED_MAX: usize = 20;
+
+#[derive(Default, Serialize)]
+struct Due {
+    offsets: u64,
+    bytes: u64,
+}
+
+#[derive(Default, Serialize)]
+pub(super) struct Expiring {
+    /// By topic, if retention is not held.
+    expiring: BTreeMap<String, Due>,
+    retention_held: bool,
+    #[serde(skip)]
+    wants_hold: bool,
+    #[serde(skip)]
+    needs_finalizing: bool,
+    /// The age of the oldest segment, if the application may have limits that are unknown here.
+    #[serde(skip)]
+    unchecked_age_ms: Option<u64>,
+}
+
+impl Expiring {
+    /// Lists what is due, and then holds retention if that is wanted.
+    pub fn check(desk: &Desk, wants_hold: bool, knows_defaults: bool) -> Result<Expiring, OpsError> {
+        let now_ms = desk.store.now().wall_ms;
+        let policies = desk.store.policies();
+        let needs_finalizing = policies.stored().levels.fields < FORMAT_4_LEVEL;
+        let mut found = Expiring { wants_hold, needs_finalizing, ..Expiring::default() };
+        for (info, log) in desk.explain_all()? {
+            let is_soon = |at_ms: u64| at_ms <= now_ms + HORIZON_MS;
+            let due = log.segments.iter().take_while(|segment| {
+                matches!(segment.fate, Fate::Expire(_)) || segment.window.latest_ms.is_some_and(is_soon)
+            });
+            let last = due.last().map(|segment| segment.segment.seq);
+            for segment in info.segments.iter().filter(|segment| Some(segment.seq) <= last) {
+                let sum = found.expiring.entry(show(&info.id.topic)).or_default();
+                sum.offsets += segment.end.0.saturating_sub(segment.base.max(info.bounds.start).0);
+                sum.bytes += segment.byte_size;
+            }
+            let age_ms = info.segments.first().and_then(|oldest| now_ms.checked_sub(oldest.sealed_at_ms?));
+            found.unchecked_age_ms = found.unchecked_age_ms.max(age_ms.filter(|_| !knows_defaults));
+        }
+        found.expiring.retain(|_, due| due.offsets > 0);
+        if wants_hold && !needs_finalizing {
+            policies.define(RETENTION_HOLD, Fields::new(), &actor("cli"))?;
+        }
+        found.retention_held = policies.stored().definitions.contains_key(RETENTION_HOLD);
+        Ok(found)
+    }
+
+    pub fn lacks_hold(&self) -> bool {
+        self.wants_hold && !self.retention_held
+    }
+}
+
+impl fmt::Display for Expiring {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let when = if self.retention_held { "once the hold ends" } else { "at the start or within an hour" };
+        for (topic, due) in self.expiring.iter().take(LISTED_MAX) {
+            writeln!(
+                f,
+                "will expire {when}: {} ({}) of topic {topic}",
+                count(due.offsets, "offset"),
+                bytes(due.bytes)
+            )?;
+        }
+        if self.expiring.len() > LISTED_MAX {
+            writeln!(f, "and data of {}", count((self.expiring.len() - LISTED_MAX) as u64, "more topic"))?;
+        }
+        if self.retention_held {
+            return writeln!(f, "retention is on hold until you run `strandline policy delete {RETENTION_HOLD}`");
+        }
+        if let Some(age_ms) = self.unchecked_age_ms {
+            let age = duration(age_ms / 1_000 * 1_000);
+            writeln!(f, "the oldest segment is {age} old; limits in a settings file are checked only with --config")?;
+        }
+        if self.wants_hold || self.unchecked_age_ms.is_some() || !self.expiring.is_empty() {
+            let first = if self.needs_finalizing { "`strandline upgrade --finalize` and " } else { "" };
+            writeln!(
+                f,
+                "retention is not on hold: to keep all data, run {first}`strandline policy define {RETENTION_HOLD}` on the new store before it starts"
+            )?;
+        }
+        Ok(())
+    }
+}

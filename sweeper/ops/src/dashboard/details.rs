@@ -1,0 +1,56 @@
+//! The data of the pages of one topic and of one group.
+
+use crate::desk::{ConsumerLag, Desk, Group, GroupMember, no_such_group};
+use crate::error::OpsError;
+use crate::wire;
+use serde::Serialize;
+
+#[derive(Serialize)]
+pub(crate) struct TopicPage {
+    partitions: Vec<Partition>,
+    settings: wire::TopicPolicy,
+    /// With their lag in this topic.
+    groups: Vec<Group>,
+}
+
+#[derive(Serialize)]
+struct Partition {
+    partition: u32,
+    start: u64,
+    end: u64,
+    segments: usize,
+    bytes: u64,
+    failed: Option<String>,
+}
+
+#[derive(Serialize)]
+pub(crate) struct GroupPage {
+    members: Vec<GroupMember>,
+    partitions: Vec<ConsumerLag>,
+}
+
+pub(crate) fn topic(desk: &Desk, name: &str) -> Result<TopicPage, OpsError> {
+    let topic = desk.topic(name)?;
+    let mut lags = desk.consumers();
+    lags.retain(|lag| lag.topic == topic.topic);
+    let mut groups = desk.groups(&lags);
+    groups.retain(|group| group.partitions > 0);
+    let partitions = topic.ranges.into_iter().map(|log| Partition {
+        partition: log.range,
+        start: log.start,
+        end: log.end,
+        segments: log.segments.len(),
+        bytes: log.segments.iter().map(|segment| segment.logical_bytes).sum(),
+        failed: log.failed,
+    });
+    Ok(TopicPage { partitions: partitions.collect(), settings: desk.topic_policy(name)?, groups })
+}
+
+pub(crate) fn group(desk: &Desk, name: &str) -> Result<GroupPage, OpsError> {
+    let mut partitions = desk.consumers();
+    partitions.retain(|lag| lag.group == name);
+    if desk.groups(&partitions).iter().all(|group| group.group != name) {
+        return Err(no_such_group(name));
+    }
+    Ok(GroupPage { members: desk.application.iter().flat_map(|broker| broker.members(name)).collect(), partitions })
+}
