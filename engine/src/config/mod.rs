@@ -173,7 +173,8 @@ pub struct Config {
     /// Maximum kernel worker threads for removal, 1 to 8. Default 2.
     pub removal_workers: u32,
     /// The latency budget of all background I/O. Beyond what it needs to keep up, that runs only so fast that at most
-    /// 1 % of appends take this much longer than usual, or twice as long if that is more. Default 1 ms.
+    /// 1 % of appends are late. With the default of 1 ms, that means twice as slow as usual. A smaller budget shrinks the
+    /// allowed delay in proportion, and a larger one adds its excess.
     pub removal_budget: Duration,
     /// Minimum removal rate, even if commits then exceed `removal_budget`. It rises while removal falls behind
     /// appends. Default 32 MiB/s.

@@ -9,6 +9,11 @@ const WINDOW_NS: u64 = 20_000_000;
 const PERIOD_NS: u64 = 1_000_000_000;
 /// The usual latency is the median of this many windows' means.
 const USUAL_WINDOWS: usize = 7;
+/// Up to this, the budget counts in proportion to the usual latency. On a fast drive, the time itself would multiply
+/// the p99.
+const PROPORTIONAL_BUDGET_NS: u64 = 1_000_000;
+/// Smaller delays than this are lost in the noise of thread scheduling.
+const USUAL_NS_MIN: u64 = 150_000;
 /// The share of appends that background work may make late, and the share from which it exceeds the budget.
 const LATE_SHARE: f64 = 0.005;
 const LATE_SHARE_MAX: f64 = 0.02;
@@ -25,6 +30,7 @@ const SURPLUS_FIRST: f64 = 0.25;
 const SURPLUS_MAX: f64 = 8.0;
 /// All paced work pauses this often, so that appends show their usual latency.
 const PAUSE_INTERVAL_NS: u64 = 400_000_000;
+const PAUSE_NS_MAX: u64 = 24_000_000;
 
 /// Appends, and the time for which each class had pieces running meanwhile.
 #[derive(Debug, Default)]
@@ -50,6 +56,8 @@ pub struct Budget {
     quiet_means_ns: VecDeque<u64>,
     usual_ns: u64,
     usual_late_share: f64,
+    /// The mean latency of all appends in the last window.
+    recent_ns: u64,
     /// What the typical latency allows, and what the tail does.
     surplus_limits: [f64; 2],
     /// Over the last few seconds of work.
@@ -67,6 +75,7 @@ impl Budget {
             quiet_means_ns: VecDeque::new(),
             usual_ns: 0,
             usual_late_share: 0.0,
+            recent_ns: 0,
             surplus_limits: [SURPLUS_FIRST; 2],
             mean_surplus: SURPLUS_FIRST,
             window: Window::default(),
@@ -85,15 +94,25 @@ impl Budget {
         self.usual_ns
     }
 
-    /// By how much an append may be slower than usual before it is late. A quarter of the budget is left for waking
-    /// the caller, which a shard cannot measure.
+    /// The delay that the first part of the budget allows. By default, it is the usual latency.
+    fn proportional_ns(&self) -> u64 {
+        self.usual_ns.max(USUAL_NS_MIN) * self.budget_ns.min(PROPORTIONAL_BUDGET_NS) / PROPORTIONAL_BUDGET_NS
+    }
+
+    /// The rest of the budget.
+    fn extra_ns(&self) -> u64 {
+        self.budget_ns.saturating_sub(PROPORTIONAL_BUDGET_NS)
+    }
+
+    /// By how much an append may be slower than usual before it is late. A quarter of the extra is left for waking the
+    /// caller, which a shard cannot measure.
     fn allowance_ns(&self) -> u64 {
-        (self.budget_ns * 3 / 4).max(self.usual_ns)
+        self.proportional_ns() + self.extra_ns() * 3 / 4
     }
 
     /// By how much the typical append may be slower than usual.
     fn typical_allowance_ns(&self) -> u64 {
-        (self.budget_ns / 16).max(self.usual_ns * 2 / 5).max(1)
+        (self.proportional_ns() / 3 + self.extra_ns() / 16).max(1)
     }
 
     /// The share of late appends for which background work is not blamed. It is measured on few, and varies.
@@ -103,7 +122,7 @@ impl Budget {
 
     /// How long a piece should take. An append can meet several.
     pub fn piece_ns(&self) -> u64 {
-        (self.budget_ns / 4).max(self.usual_ns)
+        self.proportional_ns() + self.extra_ns() / 4
     }
 
     /// How long after a piece appends may still feel it.
@@ -113,7 +132,9 @@ impl Budget {
 
     /// The first time from `at_ns` on that is in no pause.
     pub fn after_pause(&self, at_ns: u64) -> u64 {
-        at_ns.max(at_ns - at_ns % PAUSE_INTERVAL_NS + 3 * self.settle_ns())
+        // On a drive that has just become slower, the last piece could outlast a pause that suits the usual latency.
+        let pause_ns = (3 * self.settle_ns()).max((2 * self.recent_ns).min(PAUSE_NS_MAX));
+        at_ns.max(at_ns - at_ns % PAUSE_INTERVAL_NS + pause_ns)
     }
 
     /// For how long each class has been the main cause of an exceeded budget.
@@ -147,6 +168,7 @@ impl Budget {
             }
             self.attribute(all, window.work_ns, now_ns);
             self.learn(window.latency.quiet);
+            self.recent_ns = all.total_ns.checked_div(all.appends).unwrap_or(0);
         }
         if self.usual_ns == 0 {
             return Limits::default();

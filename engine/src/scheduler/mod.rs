@@ -135,7 +135,7 @@ fn lane_for(class: Class, config: &CheckedConfig) -> Lane {
         Class::Compaction => Lane::new(0..=0, compaction.map(|_| 16 * MIB), compaction)
             .with_soft_cap(compaction == Some(COMPACTION_RATE_DEFAULT)),
         Class::Scrub => Lane::new(128 * KIB..=MIB, governed.then_some(MIB), Some(config.scrub_bytes_per_second)),
-        Class::ColdRead | Class::Upload => Lane::new(128 * KIB..=MIB, Some(READ_RATE_MIN), None),
+        Class::ColdRead | Class::Upload => Lane::new(64 * KIB..=MIB, Some(READ_RATE_MIN), None),
         Class::Metadata => Lane::new(0..=0, Some(16 * MIB), None),
     }
 }

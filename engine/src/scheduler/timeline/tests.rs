@@ -121,7 +121,7 @@ impl Store {
             Step::Ready => {
                 let lane = self.timeline.lane(class);
                 lane.set_demand(0, 0);
-                let bytes = lane.piece_bytes(true, worker.need.owed_bytes(now_ns)).max(MIB / 8);
+                let bytes = lane.piece_bytes(true, worker.need.owed_bytes(now_ns)).max(MIB / 16);
                 worker.step = Step::Waiting(bytes, self.timeline.request(class, bytes, &mut worker.need, now_ns));
             }
             Step::Waiting(bytes, ticket) => {
@@ -170,7 +170,7 @@ impl Outcome {
     }
 
     fn keeps_budget(&self, alone: &Outcome) -> bool {
-        self.p99_ns <= alone.p99_ns + MS.max(alone.p50_ns) && self.p50_ns <= alone.p50_ns * 3 / 2 + MS / 16
+        self.p99_ns <= alone.p99_ns + alone.p50_ns.max(MS / 5) && self.p50_ns <= alone.p50_ns * 3 / 2 + MS / 16
     }
 }
 
