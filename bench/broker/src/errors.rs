@@ -75,7 +75,7 @@ pub(crate) fn of_commit(error: NodeError) -> ResponseError {
         }
         NodeError::Refused(..) => of_node(error).0,
         NodeError::Record(_) => {
-            limits::report("batch_bytes_max", format_args!("an offset commit is too large: {error}"));
+            limits::report("commit_bytes_max", format_args!("an offset commit is too large: {error}"));
             ResponseError::InvalidCommitOffsetSize
         }
         _ => {

@@ -198,7 +198,7 @@ pub enum FieldError {
     },
     /// The field needs a higher feature level than the store has.
     #[error(
-        "policy field {field} = {value} needs field level {needed} and the store is at {level} (unsupported_policy_field): finish the upgrade to a release that supports it, then finalize"
+        "policy field {field} = {value} needs field level {needed} and the store is at {level} (unsupported_policy_field): finish the upgrade to a release that supports it, then finalize with `strandline upgrade --finalize`"
     )]
     Unsupported {
         /// The field.

@@ -86,7 +86,7 @@ impl<R: Rows + Default + Send + 'static> Materialized<R> {
 
     /// Applies everything that was submitted so far. Blocks.
     pub fn apply_submitted(self: &Arc<Self>) -> super::Result<()> {
-        self.log.flush().wait()?;
+        strandline::pending::block_on(self.log.flush())?;
         strandline::pending::block_on(self.catch_up())
     }
 

@@ -27,11 +27,7 @@ impl Ls {
         let mut picture = None;
         let mut all: Topics = match Client::find(root) {
             // It knows also what stands in no file: which logs have failed.
-            Some(client) => {
-                let answer = client.ask(&Ask::Topics {}, "ls")?;
-                serde_json::from_value(answer)
-                    .map_err(|error| OpsError::new(Exit::Failed, "another_release", error.to_string()))?
-            }
+            Some(client) => crate::reach::Reach::Live(client).ask(Ask::Topics {})?,
             None => {
                 let view = View::open(root)?;
                 seen::topics(&view, picture.insert(view.read()?))?

@@ -225,7 +225,9 @@ impl Settings {
         self.origins.get(knob.name).unwrap_or(&Origin::Default)
     }
 
-    pub(crate) fn origin_of(&self, name: &str) -> Option<&Origin> {
+    /// Where a setting was given; `None` if it has its default.
+    #[must_use]
+    pub fn origin_of(&self, name: &str) -> Option<&Origin> {
         self.origins.get(name)
     }
 

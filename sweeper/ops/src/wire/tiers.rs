@@ -130,7 +130,11 @@ impl Needed {
 impl fmt::Display for Needed {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let (segments, size) = (count(self.segments, "segment"), bytes(self.logical_bytes));
-        writeln!(f, "needs {segments}, {size}, from {}, where its owner's retention still applies", escaped(&self.url))
+        writeln!(
+            f,
+            "needs {segments}, {size}, from {}, where the retention of whichever store owns it applies",
+            escaped(&self.url)
+        )
     }
 }
 

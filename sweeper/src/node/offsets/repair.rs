@@ -107,7 +107,6 @@ impl Exclusive<'_> {
         Ok(lock(&table.view).rows.iter().any(|(_, id, row)| id.topic == *topic && row.at_ms <= at_ms))
     }
     /// Before a former replica commits: makes the leader's rows its own, as far as it has their records.
-
     pub(super) fn adopt_copies(&self) -> Result<()> {
         let Some(table) = self.offsets_table() else { return Ok(()) };
         self.refresh_offsets(&table)?;
