@@ -192,18 +192,15 @@ def backup(sh: Terminal) -> None:
     produce(sh, "clicks", range(200, 300))
 
     assert latest in sh.block("systemctl stop")
-    sh.block("strandline restore", **{"20260131T020000Z": latest})
     # Every restored record is past this limit.
-    limit = "retention.max_age_ms = 1\n"
-    SETTINGS.write_text(limit)
-    assert "clicks" in sh.inline("sweep --dry-run")
-    SETTINGS.write_text(sh.text("retention.dry_run", inline=True) + "\n" + limit)
+    SETTINGS.write_text('retention.max_age_ms = 1\nretention.interval = "1s"\n')
+    assert "200 offsets" in sh.block("strandline restore", **{"20260131T020000Z": latest})
     sh.inline("systemctl start")
     sh.inline("ROOT.old")
-    sh.until('curl -sf -H "Authorization: Bearer $TOKEN" http://127.0.0.1:9470/sweep | grep clicks')
+    await_broker(sh)
+    sh.run("strandline sweep --once")
     assert_records(sh, "clicks", range(200))
-    SETTINGS.write_text(limit)
-    restart(sh)
+    sh.inline("policy delete")
     sh.until(f"{consume('clicks')} | wc -l | grep -x 0")
 
 
@@ -301,6 +298,8 @@ def monitor(sh: Terminal) -> None:
     assert "42" in sh.inline("strandline group list").split()
     assert "42" in sh.inline("list GROUP", GROUP="billing").split()
     sh.inline("strandline audit")
+    sh.inline("topic set")
+    sh.inline("debug-bundle")
 
     sh.run("sudo useradd --system prometheus; sudo mkdir /etc/prometheus")
     sh.block("--new-token")
