@@ -20,6 +20,9 @@ pub struct Stamp {
     /// Truncations within this life.
     cuts: u64,
     leader_epoch: u64,
+    /// The leader epoch before that one, and the offset at which it ended.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    previous: Option<(u64, u64)>,
 }
 
 impl Stamp {
@@ -47,6 +50,8 @@ impl Log {
     pub fn stamp(&self) -> Stamp {
         let lineage = &self.shared.lineage;
         let origin = lineage.origin();
+        let leader_epoch = self.leader_epoch();
+        let previous = leader_epoch.checked_sub(1).map(|epoch| self.epoch_end(epoch));
         Stamp {
             store: origin.map_or(0, |origin| origin.store.0 as u64),
             log: lineage.incarnation().map_or(0, NonZeroU64::get),
@@ -54,19 +59,29 @@ impl Log {
             // First, since a truncation sets it last.
             epoch: lineage.epoch().0,
             cuts: self.shared.cuts(),
-            leader_epoch: self.leader_epoch(),
+            leader_epoch,
+            previous: previous.map(|(epoch, end)| (epoch, end.0)),
         }
+    }
+
+    /// The end of the records that this log is known to share with the leader of `stamp`. Two logs agree as far as both
+    /// have one leader epoch.
+    fn shared_end(&self, stamp: &Stamp) -> Offset {
+        let end = std::iter::once((stamp.leader_epoch, u64::MAX)).chain(stamp.previous).find_map(|(epoch, theirs)| {
+            let (found, end) = self.epoch_end(epoch);
+            (found == epoch).then(|| end.min(Offset(theirs)))
+        });
+        end.unwrap_or_default().max(self.earliest())
     }
 
     /// Where a consumer that had reached `offset` at `stamp` continues, as far as that is known without I/O. `None` if the
     /// stamp is of an earlier log of this name.
     pub fn resume_from(&self, offset: Offset, stamp: &Stamp) -> Option<Offset> {
         let now = self.stamp();
+        // A later leader may have replaced records.
+        let offset = if now.leader_epoch > stamp.leader_epoch { offset.min(self.shared_end(stamp)) } else { offset };
         if stamp.store != now.store {
-            // A later leader may have replaced what this copy lacked.
-            let is_superseded = now.leader_epoch > stamp.leader_epoch;
-            let end = is_superseded.then(|| self.epoch_end(stamp.leader_epoch).1.max(self.earliest()));
-            return Some(end.map_or(offset, |end| end.min(offset)));
+            return Some(offset);
         }
         let cuts = if stamp.life == now.life { stamp.cuts } else { 0 };
         let cut = (cuts < now.cuts).then(|| self.shared.lowest_cut_since(cuts)).flatten();
@@ -106,6 +121,11 @@ impl Log {
         let now = self.stamp();
         let is_own = |stamp: &&Stamp| (stamp.store, stamp.log, stamp.life) == (now.store, now.log, now.life);
         self.shared.lowest_cut_since(since.filter(is_own).map_or(0, |stamp| stamp.cuts))
+    }
+
+    /// Whether it was ever truncated or restored.
+    pub fn was_rewound(&self) -> bool {
+        self.cuts() > 0 || self.shared.lineage.epoch().0 > 0
     }
 
     /// How often it was truncated since the store was opened.

@@ -10,6 +10,9 @@ pub(crate) const ACTOR: &str = "application";
 impl Strandline {
     /// Durably replaces the retention and compaction of an existing topic, as the policy `topic:NAME`. A new topic gets
     /// its policy from [`Strandline::create_topic`].
+    ///
+    /// A policy without `cleanup` ends the topic's compaction, unless it is open as a table. To change one field, start
+    /// from [`Strandline::policy`].
     pub fn set_policy(&self, topic: &str, policy: &Policy) -> Result<()> {
         Ok(self.node()?.set_policy(&topic_of(topic)?, policy.into(), ACTOR)?)
     }

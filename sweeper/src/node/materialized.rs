@@ -17,6 +17,8 @@ pub(super) struct View<R> {
     /// The log's history when the rows were read. `None` before they are loaded.
     stamp: Option<Stamp>,
     start: Offset,
+    /// The highest readable end that it has seen.
+    end: Offset,
 }
 
 type Step = WeakShared<BoxFuture<'static, Result<(), ReadError>>>;
@@ -46,6 +48,7 @@ impl<R: Rows + Default + Send + 'static> Materialized<R> {
 
     fn is_valid(&self, view: &View<R>) -> bool {
         view.start == self.log.earliest()
+            && self.log.high_watermark().is_none_or(|end| end >= view.position.min(view.end))
             && view.stamp.is_some_and(|stamp| !self.log.is_cut_below(view.position, &stamp))
     }
 
@@ -111,6 +114,7 @@ impl<R: Rows + Default + Send + 'static> Materialized<R> {
     fn apply(&self, read: &ReadBatches, stamp: Stamp) -> bool {
         let mut view = lock(&self.view);
         view.stamp = Some(stamp);
+        view.end = view.end.max(read.batches.last().map_or(Offset(0), |batch| batch.end()));
         for record in read.batches.iter().flat_map(|batch| batch.records().map_while(Result::ok)) {
             match (record.key, record.value) {
                 _ if record.offset != view.position => continue,
@@ -126,7 +130,7 @@ impl<R: Rows + Default + Send + 'static> Materialized<R> {
     async fn reload(&self) -> Result<(), ReadError> {
         loop {
             let stamp = self.log.stamp();
-            let start = self.log.earliest();
+            let (start, end) = (self.log.earliest(), self.readable_end());
             let mut reader = self.log.table();
             let mut rows = R::default();
             // The second read fails if recovery could not find the log's end.
@@ -140,7 +144,8 @@ impl<R: Rows + Default + Send + 'static> Materialized<R> {
                 }
                 read => read?,
             };
-            *lock(&self.view) = View { rows, position: reader.position(), stamp: Some(stamp), start };
+            let end = end.max(self.readable_end());
+            *lock(&self.view) = View { rows, position: reader.position(), stamp: Some(stamp), start, end };
             return Ok(());
         }
     }

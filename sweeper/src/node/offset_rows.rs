@@ -64,13 +64,16 @@ impl Committed {
     }
 
     /// A position past the end of a truncated log is that of a consumer which has read records that are gone. It moves
-    /// back to the lowest truncation since the group's `previous` commit.
+    /// back to the lowest truncation since the group's `previous` commit or, if that is unknown, to the commit itself.
     pub(super) fn below_truncations(self, log: &Log, previous: Option<&Committed>) -> Committed {
-        if self.offset <= log.bounds().written_end.0 as i64 || log.cuts() == 0 {
+        if self.offset <= log.bounds().written_end.0 as i64 || !log.was_rewound() {
             return self;
         }
         let cut = log.lowest_cut(previous.and_then(|previous| previous.stamp.as_ref())).map(|cut| cut.0 as i64);
-        Committed { offset: cut.or(previous.map(|previous| previous.offset)).unwrap_or(self.offset), ..self }
+        Committed {
+            offset: cut.or(previous.map(|previous| previous.offset)).unwrap_or(log.earliest().0 as i64),
+            ..self
+        }
     }
 
     /// Where the group continues in `log`, or `None` if the row is about an earlier log of its name.

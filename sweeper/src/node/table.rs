@@ -132,6 +132,11 @@ impl Node {
         strandline::pending::block_on(table.catch_up())?;
         Ok(Table(table))
     }
+
+    /// Whether a [`Table`] of this topic is in use.
+    pub(super) fn has_table(&self, topic: &Topic) -> bool {
+        lock(&self.drive.state.tables.0).get(topic).and_then(Weak::upgrade).is_some_and(|table| table.log.is_open())
+    }
 }
 
 /// What became of an attempt to write.

@@ -287,8 +287,12 @@ impl Node {
         })
     }
 
-    /// Replaces the own policy of an existing topic, and binds the topic to it.
-    pub fn set_policy(&self, topic: &Topic, fields: Fields, actor: &str) -> Result<()> {
+    /// Replaces the own policy of an existing topic, and binds the topic to it. An open table stays compacted unless
+    /// `fields` set `cleanup`.
+    pub fn set_policy(&self, topic: &Topic, mut fields: Fields, actor: &str) -> Result<()> {
+        if self.has_table(topic) && fields.iter().all(|(name, _)| name != "cleanup") {
+            fields = fields.with("cleanup", strandline::policy::FieldValue::Text("compact".to_owned()));
+        }
         self.change(topic)?.bind_own(topic, fields, actor)
     }
 

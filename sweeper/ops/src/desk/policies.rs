@@ -102,6 +102,11 @@ impl Desk {
                 format!("cannot inherit {name:?}: name a field from `strandline policy get`, and do not also set it");
             return Err(OpsError::new(crate::error::Exit::Usage, "bad_policy_field", message));
         }
+        if inherit.iter().any(|name| name == "cleanup") && self.node().check_binding(&topic, None).is_err() {
+            let message =
+                format!("topic {text} is compacted, and its keys could expire: set cleanup=delete if you mean that");
+            return Err(OpsError::new(crate::error::Exit::Refused, "ends_compaction", message));
+        }
         let update = |old: Fields| {
             let kept = old.iter().filter(|(name, _)| !has(&set, name) && inherit.iter().all(|other| other != name));
             kept.fold(set.clone(), |fields, (name, value)| fields.with(name, value.clone()))

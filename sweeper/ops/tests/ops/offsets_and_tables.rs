@@ -146,6 +146,10 @@ fn a_binding_ends_compaction_only_on_request() {
         assert!(said.code != 0 && said.err.contains("--force"), "{}", said.err);
         store.table("table").expect("still a table");
     }
+    assert_eq!(place.run(&["topic", "set", "table", "--inherit", "cleanup"]).code, 3);
+    let _open = store.table("table").expect("a table");
+    store.set_policy("table", &Policy::default().with_max_bytes(1)).expect("set");
+    store.table("table").expect("still a table");
     place.json(&["policy", "bind", "table", "short", "--force"]);
     assert!(store.table("table").is_err());
 }
@@ -272,5 +276,65 @@ fn the_catalog_equals_a_fresh_listing_after_any_changes() {
         let catalog = node.catalog().expect("a catalog");
         let found = catalog.topics().map(|(topic, entry)| (topic, entry.partitions.len(), entry.settings.clone()));
         assert_eq!(Vec::from_iter(found), Vec::from_iter(expected), "step {step}");
+    }
+}
+
+fn promote(store: &Strandline, topic: &str, epoch: u64) {
+    log(store, topic).engine().begin_epoch(epoch).wait().expect("promoted");
+}
+
+#[test]
+fn a_commit_does_not_cover_the_tail_of_another_leader() {
+    let places = [Place::new(), Place::new()];
+    let [old, new] = places.each_ref().map(open);
+    promote(&old, "t", 1);
+    append(&old, 6);
+    replicate(&old, &new, "t");
+    append(&old, 6);
+    promote(&new, "t", 2);
+    append(&new, 4);
+    new.commit("g", &log(&new, "t"), 10).expect("committed");
+    replicate(&new, &old, OFFSETS);
+    promote(&old, "t", 3);
+    assert_eq!(committed(&old), Some(6));
+}
+
+#[test]
+fn a_commit_past_the_end_skips_nothing_after_a_restart_or_a_promotion() {
+    let place = Place::new();
+    let store = open(&place);
+    append(&store, 5);
+    store.commit("g", &log(&store, "t"), 10).expect("committed");
+    promote(&store, "t", 1);
+    append(&store, 8);
+    assert_eq!(committed(&store), Some(5));
+    log(&store, "t").engine().truncate_to(Offset(6)).wait().expect("truncated");
+    drop(store);
+    let store = open(&place);
+    store.commit("g", &log(&store, "t"), 13).expect("committed");
+    append(&store, 8);
+    assert_eq!(committed(&store), Some(5));
+}
+
+#[test]
+fn a_group_that_was_only_copied_can_be_deleted() {
+    let places = [Place::new(), Place::new()];
+    let [leader, replica] = places.each_ref().map(open);
+    append(&leader, 5);
+    leader.commit("g", &log(&leader, "t"), 5).expect("committed");
+    ["t", OFFSETS].into_iter().for_each(|topic| replicate(&leader, &replica, topic));
+    replica.delete_consumer_group("g").expect("deleted");
+    assert_eq!(committed(&replica), None);
+}
+
+#[test]
+fn a_table_follows_a_lowered_high_watermark() {
+    let place = Place::new();
+    let store = open(&place);
+    let table = store.table("table").expect("a table");
+    [1, 2].into_iter().for_each(|value| table.put("k", [value]).expect("stored"));
+    for end in [2, 1, 2] {
+        log(&store, "table").engine().set_high_watermark(Some(Offset(end))).wait().expect("set");
+        assert_eq!(table.get("k").expect("a row"), Some(vec![end as u8]));
     }
 }

@@ -160,6 +160,11 @@ impl Node {
                 .because(format!("committed offsets need the topic {OFFSETS_TOPIC}, which holds other records")));
         }
         let log = node.internal_log(OFFSETS_TOPIC)?;
+        // Rows that were copied since may have outdated the corrections that a replica holds back.
+        let has_corrections = |state: &State| state.may_follow() && !state.unwritten.is_empty();
+        if self.drive.store.has_replicas() && has_corrections(&lock(&self.drive.state.offsets.state)) {
+            node.read_offsets()?;
+        }
         log.set_replica(false);
         lock(&self.drive.state.offsets.state).has_led = true;
         if self.offsets_table().is_none() {
@@ -268,7 +273,7 @@ impl Node {
 
     /// Durably deletes all committed offsets of a group.
     pub async fn delete_group(&self, group: &str) -> Result<()> {
-        if !self.has_offsets() {
+        if !self.has_offsets() || self.drive.store.has_replicas() {
             let node = self.clone();
             self.unblock(move || node.require_offsets()).await?;
         }

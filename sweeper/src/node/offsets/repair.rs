@@ -137,7 +137,7 @@ impl Exclusive<'_> {
         result
     }
 
-    fn read_offsets(&self) -> Result<()> {
+    pub(super) fn read_offsets(&self) -> Result<()> {
         let mut state = State { is_loaded: true, ..State::default() };
         let log = match self.find_internal(OFFSETS_TOPIC)? {
             None if self.find_internal(BACKUP_TOPIC)?.is_some() => Some(self.internal_log(OFFSETS_TOPIC)?),
