@@ -22,7 +22,7 @@ fn name(file: u128, suffix: &str) -> Name {
     plain(&format!("{file:032x}{suffix}"))
 }
 
-fn name_of(stored: &StoredKey) -> Name {
+pub fn name_of(stored: &StoredKey) -> Name {
     name(stored.file, if stored.is_marked { MARKED } else { "" })
 }
 

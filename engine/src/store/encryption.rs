@@ -217,6 +217,24 @@ impl Store {
         }
     }
 
+    /// The topics with a key that is only in memory, because its file was removed or emptied. Blocks.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn topics_without_key_file(&self) -> Vec<crate::Topic> {
+        let keyring = &self.siblings().removal.keyring;
+        let directory = self.config().root.join(crate::layout::KEYS_DIRECTORY);
+        let is_lost = |stored: &crate::encryption::StoredKey| {
+            let file = directory.join(crate::manifest::key_files::name_of(stored).as_str()).metadata();
+            file.map_or_else(|error| error.kind() == std::io::ErrorKind::NotFound, |file| file.len() == 0)
+        };
+        let mut topics = Vec::from_iter(keyring.all().into_iter().filter(is_lost).map(|stored| stored.record.topic));
+        // A file that is being renamed or destroyed is not lost.
+        topics
+            .retain(|topic| keyring.files.try_lock().is_some_and(|_lock| keyring.of_topic(topic).iter().any(is_lost)));
+        topics.dedup();
+        topics
+    }
+
     /// The key files, relative to the root, that had another hard link when a rotation or a topic's deletion changed them.
     /// That link, as from `cp -al`, keeps the old key. Returns the latest 100 since the last call; all are logged.
     #[must_use]

@@ -258,13 +258,19 @@ impl Store {
     /// # Errors
     /// As [`Store::find`].
     pub async fn find_async(&self, topic: &Topic, range: RangeNumber) -> Result<Option<Log>, VerbError> {
+        let Some(log) = self.find_for_reading(topic, range).await? else { return Ok(None) };
+        Ok(Some(log.with_key().await))
+    }
+
+    /// Like [`Store::find_async`], but creates no topic key.
+    #[doc(hidden)]
+    pub async fn find_for_reading(&self, topic: &Topic, range: RangeNumber) -> Result<Option<Log>, VerbError> {
         let id = LogId { topic: topic.clone(), range };
         let found = self.queue_of(&id).request(Class::Maintenance, |answer, admitted| Command::FindLog {
             log: id.clone(),
             answer,
             admitted,
         });
-        let Some(opened) = found.await? else { return Ok(None) };
-        Ok(Some(self.handle(id, opened).with_key().await))
+        Ok(found.await?.map(|opened| self.handle(id, opened)))
     }
 }

@@ -87,6 +87,10 @@ impl Node {
         all.add("file_missing", unlinked.map(|files| {
             format!("Segment files were deleted while in use: {files}. Their records are lost at the next restart: read them now, or put the files back.")
         }));
+        let keyless = listed(lock(&self.drive.state.files.keyless).iter().map(crate::topic_text::show));
+        all.add("file_missing", keyless.map(|topics| {
+            format!("The key files of these topics are gone: {topics}. Before a restart, run `strandline snapshot take keys`, and copy the missing files from snapshots/keys/strandline.keys to strandline.keys.")
+        }));
         all.add("corruption", self.drive.damage().iter().map(|found| format!("{found}: run `strandline verify`")));
         let what = if self.has_offsets() {
             "A change to topics or offsets is incomplete"
@@ -176,7 +180,8 @@ impl Node {
         let mut probes = lock(&self.drive.state.probes.0);
         let deadline = Instant::now() + PROBE_WAIT;
         let is_uncured = |(segment, (offset, _)): &(SegmentId, (Offset, ReadError))| {
-            let Ok(log) = self.drive.store.find(&segment.log.topic, segment.log.range) else { return true };
+            let found = self.drive.store.find_for_reading(&segment.log.topic, segment.log.range);
+            let Ok(log) = strandline::pending::block_on(found) else { return true };
             if let Some(log) = log {
                 let reading = probes.entry(segment.clone()).or_insert_with(|| log.read(*offset, 1));
                 let Some(result) = block_until(reading, Some(deadline)) else { return true };

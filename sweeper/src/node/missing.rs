@@ -6,7 +6,7 @@ use std::path::{Path, PathBuf};
 use std::sync::Mutex;
 use std::time::{Duration, Instant};
 use strandline::id::SegmentId;
-use strandline::pending::block_until;
+use strandline::pending::{block_on, block_until};
 use strandline::{LogInfo, Offset, ReadOptions, SegmentInfo, SegmentState, Topic, layout};
 
 /// How long one check goes on with sealed segments. The next continues from there.
@@ -23,6 +23,8 @@ pub(super) struct Files {
     pub unlinked: Mutex<BTreeMap<SegmentId, PathBuf>>,
     /// The topics whose keys were tried. Keys are loaded when the store opens, so once is enough.
     decrypted: Mutex<BTreeSet<Topic>>,
+    /// The topics whose keys are only in memory.
+    pub keyless: Mutex<Vec<Topic>>,
     /// The findings of recovery whose segments were repaired or deleted since.
     cured: Mutex<BTreeSet<String>>,
 }
@@ -42,6 +44,8 @@ impl Drive {
             log.segments.last().into_iter().for_each(|segment| self.check_file(log, segment));
         }
         self.check_keys(logs);
+        let keyless = self.store.topics_without_key_file();
+        *lock(&self.state.files.keyless) = keyless;
         self.forget_cured_damage();
         let deadline = Instant::now() + CHECK_TIME;
         let mut next = lock(&self.state.files.next);
@@ -61,7 +65,7 @@ impl Drive {
                 && let start = oldest.base.max(log.bounds.start)
                 && start < log.bounds.end
                 && lock(&self.state.files.decrypted).insert(log.id.topic.clone())
-                && let Ok(Some(handle)) = self.store.find(&log.id.topic, log.id.range)
+                && let Ok(Some(handle)) = block_on(self.store.find_for_reading(&log.id.topic, log.id.range))
             {
                 for offset in [Offset(log.bounds.end.0 - 1), start] {
                     let read = handle.read_with(offset, ReadOptions { bytes: 1, past_durable: true });
@@ -102,15 +106,13 @@ impl Drive {
         }
         let id = SegmentId { log: log.id.clone(), seq: segment.seq };
         let file = self.file_of(&id, segment);
-        // The end of an active segment may still be in the journal.
-        let bytes_min = if segment.state == SegmentState::Sealed { segment.byte_size } else { 0 };
-        if file.symlink_metadata().is_ok_and(|found| found.len() >= bytes_min)
-            || self.store.failed_reads().contains_key(&id)
-        {
+        // The end of an active segment may still be in the journal. The read then succeeds.
+        let bytes = file.symlink_metadata().map_or(0, |found| found.len());
+        if bytes >= segment.byte_size.max(1) || self.store.failed_reads().contains_key(&id) {
             return;
         }
         let Ok(Some(handle)) = self.store.find(&log.id.topic, log.id.range) else { return };
-        let lost = if is_absent(&file) { segment.base.max(log.bounds.start) } else { Offset(segment.end.0 - 1) };
+        let lost = if bytes == 0 { segment.base.max(log.bounds.start) } else { Offset(segment.end.0 - 1) };
         let read = handle.read_with(lost, ReadOptions { bytes: 1, past_durable: true });
         if block_until(read, Some(Instant::now() + READ_WAIT)).is_some_and(|read| read.is_ok())
             && self.has_lost(&id, &file)

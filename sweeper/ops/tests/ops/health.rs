@@ -186,3 +186,23 @@ fn a_replica_that_cannot_be_compared_is_a_problem_until_it_is_reset() {
     to.reset(Offset(0)).wait().expect("reset");
     assert!(!codes(&replica.problems().expect("open")).contains(&"replica_unverified"));
 }
+
+#[test]
+fn a_topic_key_that_is_lost_while_in_use_is_named_and_can_be_put_back() {
+    let place = Place::new();
+    let path = place.root().with_file_name("master.key");
+    KeyFile::new(&path).generate().expect("a key");
+    let open = || Strandline::builder(place.root()).key_file(&path).admin_socket().open().expect("a store");
+    let store = open();
+    store.log("t", 0).expect("a log").append("v").expect("stored");
+    let is_named = || store.problems().expect("open").iter().any(|problem| problem.code == "file_missing");
+    let key = std::fs::read_dir(place.root().join("strandline.keys")).expect("keys").flatten().next().expect("a key");
+    std::fs::remove_file(key.path()).expect("removed");
+    assert!(is_named());
+    place.json(&["snapshot", "take", "keys"]);
+    std::fs::copy(place.root().join("snapshots/keys/strandline.keys").join(key.file_name()), key.path())
+        .expect("copied");
+    assert!(!is_named());
+    drop(store);
+    assert!(open().log("t", 0).expect("a log").records(0).next().is_some_and(|record| record.is_ok()));
+}

@@ -171,7 +171,7 @@ impl Run {
                 .push(&Record { value: Some(&value[..*bytes]), timestamp_ms, ..Record::default() })
                 .is_ok()
         };
-        let bytes = (value.len() - 24..value.len()).rfind(fits).expect("only the record's framing counts");
+        let bytes = (value.len() - 64..value.len()).rfind(fits).expect("only the record's framing counts");
         sim.append(log, bytes).expect("the largest batch");
     }
 
