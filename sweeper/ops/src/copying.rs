@@ -60,6 +60,15 @@ impl Copier {
         sync(to)
     }
 
+    /// Replaces the copy of a segment's directory with one that shares nothing.
+    pub fn copy_again(&mut self, from: &Path, to: &Path) -> io::Result<()> {
+        if !from.try_exists()? {
+            return Ok(());
+        }
+        self.shared_bytes = self.shared_bytes.saturating_sub(size(from)?);
+        self.directory(from, to, None, false)
+    }
+
     fn directory(&mut self, from: &Path, to: &Path, earlier: Option<&Path>, is_segment: bool) -> io::Result<()> {
         DirBuilder::new().mode(0o700).recursive(true).create(to)?;
         for entry in fs::read_dir(to)? {

@@ -71,7 +71,7 @@ fn restore_with(from: &Path, to: &Path, sync: Sync<'_>) -> Result<Restored, OpsE
     };
     if !from.join(SNAPSHOT_FILE).is_file() {
         let message = format!(
-            "{} is not a complete snapshot ({SNAPSHOT_FILE} is missing): see `strandline snapshot list`, or write a directory as ./DIR",
+            "{} is not a complete snapshot ({SNAPSHOT_FILE} is missing): name one backup inside a backup destination, see `strandline snapshot list`, or write a directory as ./DIR",
             from.display()
         );
         return Err(OpsError::new(Exit::Refused, "no_snapshot", message));

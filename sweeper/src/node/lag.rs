@@ -4,9 +4,9 @@ use super::failures::{listed, name};
 use super::{GroupOffset, Node, lock};
 use crate::count::count;
 use crate::series;
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::{Duration, Instant};
-use strandline::{Log, LogId};
+use strandline::{Log, LogId, Topic};
 
 /// How long a loss stays a problem after its group has moved on.
 const WARNING_TIME: Duration = Duration::from_secs(3_600);
@@ -16,6 +16,10 @@ const WARNING_TIME: Duration = Duration::from_secs(3_600);
 pub(super) struct Expired {
     total: u64,
     recent: BTreeMap<(String, LogId), Loss>,
+    /// The partitions without a commit, each at its start when it was last listed.
+    uncommitted: Vec<GroupOffset>,
+    /// The topics that are assigned to each group's members.
+    assigned: BTreeMap<String, BTreeSet<Topic>>,
 }
 
 #[derive(Debug)]
@@ -46,26 +50,46 @@ impl Node {
     fn count_all_expired(&self) {
         let offsets = self.group_offsets();
         offsets.iter().for_each(|of| self.count_expired(&of.group, &of.log, of.offset as i64));
-        let exists = |group: &String| offsets.binary_search_by(|of| of.group.cmp(group)).is_ok();
-        lock(&self.drive.state.expired)
-            .recent
-            .retain(|(group, _), loss| loss.log.is_open() && loss.seen.elapsed() < WARNING_TIME && exists(group));
+        self.uncommitted(&offsets);
+        let Expired { recent, assigned, .. } = &mut *lock(&self.drive.state.expired);
+        let exists =
+            |group: &String| assigned.contains_key(group) || offsets.binary_search_by(|of| of.group.cmp(group)).is_ok();
+        recent.retain(|(group, _), loss| loss.log.is_open() && loss.seen.elapsed() < WARNING_TIME && exists(group));
     }
 
-    /// The partitions with records in which a group has not committed, if it has in another of their topic. Each is at
-    /// the start of its log. `offsets` are from [`Node::group_offsets`].
+    /// Sets the topics that a group's members read, so that it has a lag before its first commit.
+    #[doc(hidden)]
+    pub fn set_assigned(&self, group: &str, topics: BTreeSet<Topic>) {
+        let assigned = &mut lock(&self.drive.state.expired).assigned;
+        if topics.is_empty() {
+            assigned.remove(group)
+        } else {
+            assigned.insert(group.to_owned(), topics)
+        };
+    }
+
+    /// The partitions with records in which a group has not committed, of the topics that it reads. Each is at the start
+    /// of its log, and what it has lost since the last call is counted. `offsets` are from [`Node::group_offsets`].
     #[doc(hidden)]
     pub fn uncommitted(&self, offsets: &[GroupOffset]) -> Vec<GroupOffset> {
-        let catalog = offsets.first().and_then(|_| self.catalog().ok()).unwrap_or_default();
+        let has = |sorted: &[GroupOffset], group: &String, log: &Log| {
+            sorted.binary_search_by(|of| (&of.group, of.log.id()).cmp(&(group, log.id()))).is_ok()
+        };
+        let assigned = lock(&self.drive.state.expired).assigned.clone();
+        let mut topics = BTreeSet::from_iter(offsets.iter().map(|of| (&of.group, &of.log.id().topic)));
+        topics.extend(assigned.iter().flat_map(|(group, own)| own.iter().map(move |topic| (group, topic))));
+        let catalog = topics.first().and_then(|_| self.catalog().ok()).unwrap_or_default();
         let mut all = Vec::new();
-        for own in offsets.chunk_by(|one, next| one.group == next.group && one.log.id().topic == next.log.id().topic) {
-            let logs = catalog.get(&own[0].log.id().topic).into_iter().flat_map(|entry| entry.partitions.values());
-            let others =
-                logs.filter(|log| own.binary_search_by_key(&log.id().range, |offset| offset.log.id().range).is_err());
-            let start =
-                |log: &Log| GroupOffset { group: own[0].group.clone(), log: log.clone(), offset: log.earliest().0 };
-            all.extend(others.map(start).filter(|offset| offset.lag() > 0));
+        for (group, topic) in topics {
+            let logs = catalog.get(topic).into_iter().flat_map(|entry| entry.partitions.values());
+            let start = |log: &Log| GroupOffset { group: group.clone(), log: log.clone(), offset: log.earliest().0 };
+            all.extend(logs.filter(|log| !has(offsets, group, log)).map(start));
         }
+        let before = std::mem::replace(&mut lock(&self.drive.state.expired).uncommitted, all.clone());
+        for of in before.iter().filter(|of| of.log.is_open() && has(&all, &of.group, &of.log)) {
+            self.count_expired(&of.group, &of.log, of.offset as i64);
+        }
+        all.retain(|offset| offset.lag() > 0);
         all
     }
 

@@ -10,7 +10,7 @@ use crate::print::print;
 use crate::reach::{Reach, check_store};
 use crate::restoring::sync;
 use crate::text::{bytes, count, instant, read_bytes};
-use crate::wire::{Needed, SnapshotTaken, WithRemote};
+use crate::wire::{DamageKind, Needed, SnapshotTaken, WithRemote};
 use clap::Args;
 use serde::Serialize;
 use sha2::{Digest, Sha256};
@@ -79,8 +79,9 @@ impl Backup {
         let snapshot = cli.root()?.join(SNAPSHOTS_DIRECTORY).join(&name);
         remove(&snapshot).map_err(|error| self.failed(error))?;
         let reach = Reach::open(cli)?;
-        let taken: SnapshotTaken = reach.ask(Ask::TakeSnapshot { name })?;
-        let report = reach.close().and_then(|()| self.copy(cli, &snapshot, &destination, &taken));
+        let taken = reach.ask(Ask::TakeSnapshot { name });
+        let closed = reach.close();
+        let report = taken.and_then(|taken| closed.and_then(|()| self.copy(cli, &snapshot, &destination, &taken)));
         let removed = remove(&snapshot);
         let report = report?;
         let remote = crate::metadata::read(&report.path).ok().as_ref().and_then(Needed::of);
@@ -112,24 +113,23 @@ impl Backup {
     fn copy(&self, cli: &Cli, snapshot: &Path, destination: &Path, taken: &SnapshotTaken) -> Result<Report, OpsError> {
         let failed = |error| self.failed(error);
         let partial = destination.join(PARTIAL);
-        let mut earlier = latest(destination).map_err(failed)?;
-        let (copier, found) = loop {
-            let mut copier = Copier::new(self.rate, !cli.json);
-            copier.mirror(snapshot, &partial, earlier.as_deref()).map_err(failed)?;
-            let found = look(cli, &partial, &[], None, None)?;
-            if found.is_well() || copier.shared_bytes == 0 {
-                break (copier, found);
+        let mut copier = Copier::new(self.rate, !cli.json);
+        copier.mirror(snapshot, &partial, latest(destination).map_err(failed)?.as_deref()).map_err(failed)?;
+        let mut found = look(cli, &partial, &[], None, None)?;
+        // The damage may be in a file of an earlier run.
+        if !found.damage.is_empty() && copier.shared_bytes > 0 {
+            for segment in std::collections::BTreeSet::from_iter(found.damage.iter().map(|damage| &damage.segment)) {
+                copier.copy_again(&snapshot.join(segment), &partial.join(segment)).map_err(failed)?;
             }
-            // The damage may be in a file of an earlier run.
-            earlier = None;
-            remove(&partial).map_err(failed)?;
-        };
+            found = look(cli, &partial, &[], None, None)?;
+        }
         let mut problems = key_usage::problems(cli, &partial, &[]).unwrap_or_default();
         problems.retain(|problem| !found.keys.contains(problem));
         let Looked { segments, damage, manifest, keys, .. } = &found;
         problems.extend(damage.iter().map(ToString::to_string).chain(manifest.iter().chain(keys).cloned()));
         problems.extend((!taken.is_complete()).then(|| taken.to_string().trim_end().to_owned()));
-        let is_complete = problems.is_empty();
+        // An index is rebuilt from the records.
+        let is_complete = problems.len() == damage.iter().filter(|damage| damage.kind == DamageKind::Index).count();
         let path = unused_name(destination, if is_complete { "" } else { INCOMPLETE });
         strandline_sweeper::last_run::LastRun::copy(cli.root()?, &partial);
         fs::rename(&partial, &path).and_then(|()| sync(destination)).map_err(failed)?;

@@ -35,6 +35,16 @@ pub(super) struct Expiring {
     unchecked_age_ms: Option<u64>,
 }
 
+/// A hold hides the limits that will apply after it, so commands that show limits say so.
+pub(super) fn note_hold(cli: &crate::cli::Cli) {
+    let picture = cli.root().ok().and_then(|root| crate::metadata::read(root).ok());
+    if picture.is_some_and(|picture| picture.state.policies.definitions.contains_key(RETENTION_HOLD)) {
+        eprintln!(
+            "note: retention is on hold. `strandline policy list` shows the limits that apply once the hold ends."
+        );
+    }
+}
+
 impl Expiring {
     /// Lists what is due, and then holds retention if that is wanted.
     pub fn check(desk: &Desk, wants_hold: bool, knows_defaults: bool) -> Result<Expiring, OpsError> {

@@ -24,6 +24,7 @@ impl Explain {
         let explained = self.explain(&reach)?;
         explained.iter().try_for_each(|log| print(cli, log))?;
         reach.close()?;
+        super::expiring::note_hold(cli);
         let is_well = explained.iter().all(|log| log.warnings.is_empty());
         Ok(if is_well { Exit::Well } else { Exit::Found })
     }

@@ -121,7 +121,7 @@ impl PolicyCommand {
             }
             PolicyCommand::Delete { name, force } => ask::<Done>(cli, Ask::DeletePolicy { name, force }).map(drop),
             PolicyCommand::List => print(cli, &list(cli)?),
-            PolicyCommand::Get { topic } => get(cli, topic),
+            PolicyCommand::Get { topic } => get(cli, topic).map(|()| super::expiring::note_hold(cli)),
             PolicyCommand::Preview { topic, policy } => {
                 ask::<PolicyPreview>(cli, Ask::PreviewPolicy { topic, policy }).map(drop)
             }

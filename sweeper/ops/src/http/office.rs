@@ -94,7 +94,7 @@ impl Office {
     pub(super) async fn perform(&self, caller: Caller, operation: Operation) -> Result<Response, Refused> {
         caller.check(operation.needs())?;
         let changes = operation.needs() > Role::Reader && !matches!(operation, Operation::ReadRecords(_));
-        let response = self.call(move |desk| desk.perform(operation, &caller.actor)).await;
+        let response = self.call(move |desk| crate::desk::json(&desk.perform(operation, &caller.actor)?)).await;
         if changes {
             self.0.overview.forget();
         }

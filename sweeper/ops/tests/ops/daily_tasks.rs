@@ -46,7 +46,8 @@ fn each_backup_restores_whole_and_copies_only_what_is_new_or_damaged() {
     let modified = file.metadata().and_then(|file| file.modified()).expect("a time");
     file.write_all_at(b"rot", 4096 + 70).and_then(|()| file.set_modified(modified)).expect("written");
     assert_eq!(cli(&second, &["verify"]).code, 1, "it shares the file");
-    let (third, _) = backup();
+    let (third, shared) = backup();
+    assert!(shared > 0, "the intact segments stay shared");
     [first, second].iter().for_each(|old| std::fs::remove_dir_all(old).expect("removed"));
 
     let volume = place.root().with_file_name("volume");
@@ -77,7 +78,8 @@ fn commands_and_lag_cover_every_partition_of_a_topic() {
     assert_says(place.run(&["trim", "t", "--before", "4"]), 2, "--partition");
     store.commit("g", &logs[0], 4).expect("committed");
     assert_says(place.run(&["doctor"]), 1, "deleted before");
-    assert!(store.metrics().expect("metrics").contains("\nstrandline_consumer_expired_offsets_total 2\n"));
+    logs[1].trim(4).expect("trimmed before any commit");
+    assert!(store.metrics().expect("metrics").contains("\nstrandline_consumer_expired_offsets_total 6\n"));
 
     assert_says(place.run(&["group", "delete", "g"]), 3, "--yes");
     assert_says(place.run(&["group", "delete", "g", "--yes"]), 0, "deleted");
@@ -121,6 +123,7 @@ fn a_restore_says_what_will_expire_and_can_hold_it() {
     };
     assert_eq!(start_after_sweep(), 0);
     assert_says(held.run(&["doctor"]), 1, "on hold");
+    assert!(held.run(&["policy", "get", "clicks"]).err.contains("on hold"));
     held.json(&["policy", "delete", "strandline:hold"]);
     assert_eq!(start_after_sweep(), 20);
 }

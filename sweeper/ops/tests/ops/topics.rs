@@ -148,7 +148,7 @@ fn similar_names_stay_distinct_in_every_output() {
     let labels: BTreeSet<_> = series.filter_map(|line| Some(line.rsplit_once(' ')?.0)).collect();
     assert!(labels.len() == names.len() + 1 && !metrics.contains("\"(others)\""), "{labels:?}");
     if let Some(mut browser) = crate::browser::Browser::start() {
-        browser.go(&format!("http://{}/#token={}", open.address, open.reader));
+        browser.go(&format!("http://{}/#topics&token={}", open.address, open.reader));
         browser.wait_for("document.querySelector('#topics td')");
         let shown = "new Set([...document.querySelectorAll('#topics td:first-child')].map((cell) => cell.innerText.replace('\\u200b', ''))).size";
         assert_eq!(browser.find(shown), names.len() + 1);
