@@ -87,6 +87,8 @@ pub struct Broker {
     pub(crate) groups: Groups,
     /// For requests, for answers to fetches and for all others: whoever does not read his keeps nobody from sending, and no reader keeps anybody from asking.
     pub(crate) memory: Memory,
+    /// For Produce requests above the usual size, so that slow uploads of them hold up no others.
+    pub(crate) large_memory: Memory,
     pub(crate) fetch_memory: Memory,
     pub(crate) answer_memory: Memory,
     pub(crate) session_memory: Memory,
@@ -197,6 +199,7 @@ impl Broker {
             producer_ids: ProducerIds::default(),
             groups,
             memory: eighths(4),
+            large_memory: eighths(2),
             fetch_memory: eighths(3),
             answer_memory: eighths(1),
             session_memory: eighths(2),

@@ -83,6 +83,10 @@ fn refusal(error: ResponseError) -> OpsError {
         ResponseError::CoordinatorNotAvailable => (Exit::Failed, "disk"),
         _ => (Exit::Refused, "broker_refused"),
     };
-    let hint = if code == "disk" { "; the disk may be full or failing: run `strandline doctor`" } else { "" };
+    let hint = match error {
+        ResponseError::CoordinatorNotAvailable => "; the disk may be full or failing: run `strandline doctor`",
+        ResponseError::PolicyViolation => "; delete an unused group, or raise --groups",
+        _ => "",
+    };
     OpsError::new(exit, code, format!("the broker refused: {error}{hint}"))
 }

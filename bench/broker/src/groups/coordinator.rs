@@ -90,6 +90,7 @@ impl Groups {
         let all = &mut *locked(&self.all);
         all.groups.extend(loaded.iter_mut().filter_map(|(name, saved)| Some((name.clone(), saved.group.take()?))));
         all.bytes = all.groups.values().map(Group::bytes).sum();
+        all.groups.iter().for_each(|(name, group)| node.set_assigned(name, super::assignment::topics(group)));
     }
 
     pub(crate) fn has_unsaved(&self) -> bool {
@@ -106,12 +107,12 @@ impl Groups {
         let at_ms = node.store().now().wall_ms;
         let mut all = locked(&self.all);
         for name in std::mem::take(&mut all.unsaved) {
-            // One that rebalances again is saved when that ends.
             let group = all.groups.get(&name).filter(|group| !group.members.is_empty());
             if group.is_none_or(|group| group.phase == Phase::Stable) {
-                changes.retain(|(other, _)| *other != name);
-                changes.push((name, Some(saved::encode(group, at_ms))));
+                node.set_assigned(&name, group.map(super::assignment::topics).unwrap_or_default());
             }
+            changes.retain(|(other, _)| *other != name);
+            changes.push((name, Some(saved::encode(group, at_ms))));
         }
         drop(all);
         if !changes.is_empty()
@@ -148,8 +149,13 @@ impl Groups {
             limits::report("--groups", format_args!("{} groups have members", groups.len()));
             return Err(ResponseError::PolicyViolation);
         }
-        if more > 0 && bytes.saturating_add(more) > self.bytes_max {
-            limits::report("--memory", format_args!("group members may take {} bytes", self.bytes_max));
+        // One group leaves a quarter to the others. So do its waiting joins, whose memory has the same size.
+        let is_too_large = |group: &Group| group.bytes() + more > self.bytes_max / 4 * 3;
+        if more > 0 && (bytes.saturating_add(more) > self.bytes_max || groups.get(name).is_some_and(is_too_large)) {
+            limits::report(
+                "--memory",
+                format_args!("all groups may take {} bytes, and one 3/4 of that", self.bytes_max),
+            );
             return Err(ResponseError::GroupMaxSizeReached);
         }
         let group = groups.entry(name.to_owned()).or_default();

@@ -178,7 +178,7 @@ impl Group {
     }
 
     /// Has everybody join again.
-    fn begin(&mut self, now: Instant) {
+    pub(super) fn begin(&mut self, now: Instant) {
         if matches!(self.phase, Phase::Joining { .. }) {
             return;
         }
@@ -361,6 +361,7 @@ impl Group {
 
     fn remove(&mut self, id: &str, now: Instant) {
         let Some(mut member) = self.members.remove(id) else { return };
+        self.needs_saving = true;
         member.answer_join(Err(ResponseError::UnknownMemberId));
         member.answer_sync(Err(ResponseError::UnknownMemberId));
         if self.members.is_empty() && !matches!(self.phase, Phase::Joining { .. }) {

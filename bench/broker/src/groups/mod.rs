@@ -2,6 +2,7 @@
 //!
 //! `group` is one group as a machine of states, without a clock or a runtime of its own; `coordinator` keeps all of them and has time pass. The node has their offsets.
 
+mod assignment;
 mod coordinator;
 mod expiry;
 mod group;

@@ -2,7 +2,7 @@
 //!
 //! A group is split over several rows. If they are not all of one save, it is dropped, and its members join again.
 
-use super::group::Group;
+use super::group::{Group, Phase};
 use super::member::Entering;
 use bytes::{Buf, BufMut, Bytes};
 use std::collections::BTreeMap;
@@ -87,11 +87,11 @@ fn put(out: &mut Vec<u8>, bytes: impl AsRef<[u8]>) {
     out.put_slice(bytes.as_ref());
 }
 
-/// `group` is stable, or `None` if it has no members.
+/// `group` is `None` if it has no members. While it rebalances, its generation is stored inverted.
 pub(super) fn encode(group: Option<&Group>, at_ms: u64) -> Vec<u8> {
     let mut out = at_ms.to_be_bytes().to_vec();
     let Some(group) = group else { return out };
-    out.put_i32(group.generation);
+    out.put_i32(if group.phase == Phase::Stable { group.generation } else { !group.generation });
     [&group.protocol_type, &group.protocol, &group.leader].into_iter().for_each(|text| put(&mut out, text));
     for member in group.members.values() {
         let said = &member.said;
@@ -147,6 +147,10 @@ fn decode(mut state: &[u8]) -> Option<Loaded> {
             can_skip_assignment,
         };
         group.restore_member(said, assignment, Instant::now());
+    }
+    if group.generation < 0 {
+        group.generation = !group.generation;
+        group.begin(Instant::now());
     }
     Some(Loaded { at_ms, group: Some(group) })
 }

@@ -25,6 +25,9 @@ use tokio::time::Instant;
 /// The largest request before authentication, in bytes.
 const BUFFER_BYTES: usize = 4 << 10;
 
+/// Clients with default settings send no larger request.
+const USUAL_BYTES_MAX: usize = 2 << 20;
+
 /// A larger request is most likely read only to be refused.
 const OVERSIZED_BYTES: usize = 16 << 20;
 
@@ -199,6 +202,7 @@ pub(super) async fn read_frame(
             let memory = match is_oversized {
                 _ if waits_with_memory(key, whole, limits) => &broker.waiting_memory,
                 true => &broker.oversized_memory,
+                false if whole > USUAL_BYTES_MAX => &broker.large_memory,
                 false => &broker.memory,
             };
             held = memory.take(whole).await;

@@ -32,6 +32,11 @@ impl Line {
         Ok(Line { stream, tls })
     }
 
+    /// Limits the unsent bytes in the kernel; 0 lifts the limit.
+    pub(crate) fn limit_unsent(&self, bytes: u32) {
+        let _ = socket2::SockRef::from(&self.stream).set_tcp_notsent_lowat(bytes);
+    }
+
     /// The handshake of TLS, before anything is read or sent.
     pub(crate) async fn shake_hands(&self, deadline: Instant) -> Result<(), End> {
         let Some(tls) = &self.tls else { return Ok(()) };

@@ -57,11 +57,14 @@ pub(super) async fn send(line: &Line, broker: &Broker, answer: Answer) -> Result
 impl Sender<'_> {
     /// Sends bytes that cannot be read again.
     async fn send_watched(&self, bytes: &[u8], mut transfer: Transfer<'_>) -> Result<(), End> {
+        // A large send buffer would hide the client's progress for seconds.
+        self.line.limit_unsent(crate::limits::SMALL_BYTES as u32);
         let mut sent = 0;
         loop {
             let until = self.deadline.min(transfer.next_check);
             sent += self.line.write_until(&mut [IoSlice::new(&bytes[sent..])], until).await?;
             if sent == bytes.len() {
+                self.line.limit_unsent(0);
                 return self.line.drain(self.deadline).await;
             }
             if until == self.deadline {

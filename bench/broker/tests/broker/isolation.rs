@@ -189,6 +189,9 @@ fn configs_read_back_as_in_kafka() {
 /// Its members would keep positions that the restored logs have not reached.
 #[test]
 fn a_restore_makes_every_group_join_again() {
+    if crate::operating::ran_in_clean_environment("isolation::a_restore_makes_every_group_join_again") {
+        return;
+    }
     let place = tempfile::tempdir().expect("a directory");
     let (root, restored) = (place.path().join("store"), place.path().join("restored"));
     let broker = start(&root);
@@ -282,4 +285,44 @@ fn groups_work_when_topics_have_taken_every_log_that_they_may() {
     assert!((1..=8).rev().any(|partitions| create(client, "t", partitions, &[]) == 0));
     client.ask(7, &commit_request(("", -1), 0)).expect("a response");
     assert_eq!(committed(client), 0);
+}
+
+#[test]
+fn a_restart_does_not_bring_back_a_member_that_has_left() {
+    let place = tempfile::tempdir().expect("a directory");
+    let broker = start(place.path());
+    let [mut stays, mut leaves] = [coordinated(&broker), broker.client()];
+    let beat = |client: &mut Client, member: &JoinGroupResponse| {
+        let request = HeartbeatRequest::default().with_group_id(group("g")).with_generation_id(member.generation_id);
+        client.ask(3, &request.with_member_id(member.member_id.clone())).expect("a response").error_code
+    };
+    let request = |id: &str| join_request(id).with_session_timeout_ms(600_000);
+    let alone = stays.ask(3, &request("")).expect("a response");
+    leaves.send(3, &request("")).expect("sent");
+    while beat(&mut stays, &alone) == 0 {}
+    let first = stays.ask(3, &request(&alone.member_id)).expect("a response");
+    let second = leaves.receive::<JoinGroupRequest>(3).expect("a response");
+    assert_eq!(stays.ask(5, &sync_request(&first.member_id, first.generation_id)).expect("a response").error_code, 0);
+    let leave = LeaveGroupRequest::default().with_group_id(group("g")).with_member_id(second.member_id.clone());
+    assert_eq!(leaves.ask(2, &leave).expect("a response").error_code, 0);
+    drop(broker);
+    let broker = start(place.path());
+    let client = &mut coordinated(&broker);
+    assert_eq!(beat(client, &first), ResponseError::RebalanceInProgress.code());
+    assert_eq!(beat(client, &second), ResponseError::UnknownMemberId.code());
+}
+
+#[test]
+fn a_group_has_a_lag_before_its_first_commit() {
+    let place = tempfile::tempdir().expect("a directory");
+    let broker = crate::operating::Process::start(place.path(), "127.0.0.1:0");
+    let client = &mut broker.client();
+    create(client, "t", 1, &[]);
+    produce(client, "t", batch(&["a", "b", "c"]));
+    let joined = client.ask(3, &join_request("").with_session_timeout_ms(600_000)).expect("a response");
+    let mut sync = sync_request(&joined.member_id, joined.generation_id);
+    sync.assignments[0].assignment = Bytes::from_static(b"\0\0\0\0\0\x01\0\x01t\0\0\0\x01\0\0\0\0\0\0\0\0");
+    assert_eq!(client.ask(5, &sync).expect("a response").error_code, 0);
+    let lags = broker.get("/consumers");
+    assert!(lags.contains(r#""lag":3"#), "{lags}");
 }

@@ -115,7 +115,7 @@ pub fn cli(place: &Path, words: &[&str]) -> Result<Exit, OpsError> {
 
 /// On a stopped store, [`cli`] takes variables such as `STRANDLINE_SKIP` for settings. If any is set, this runs the test
 /// in a process without them and returns true.
-fn ran_in_clean_environment(test: &str) -> bool {
+pub fn ran_in_clean_environment(test: &str) -> bool {
     let mut command = Command::new(std::env::current_exe().expect("this program"));
     for (name, _) in std::env::vars().filter(|(name, _)| name.starts_with("STRANDLINE_")) {
         command.env_remove(name);
@@ -123,7 +123,7 @@ fn ran_in_clean_environment(test: &str) -> bool {
     if command.get_envs().len() == 0 {
         return false;
     }
-    let output = command.args(["--exact", &format!("operating::{test}")]).output().expect("started");
+    let output = command.args(["--exact", test]).output().expect("started");
     let report = String::from_utf8_lossy(&output.stdout);
     assert!(report.contains("ok. 1 passed"), "{report}");
     true
@@ -153,7 +153,7 @@ fn a_topic_whose_roll_age_is_off_does_not_roll() {
 
 #[test]
 fn internal_topics_keep_their_policy_and_records() {
-    if ran_in_clean_environment("internal_topics_keep_their_policy_and_records") {
+    if ran_in_clean_environment("operating::internal_topics_keep_their_policy_and_records") {
         return;
     }
     let place = tempfile::tempdir().expect("a directory");
@@ -193,7 +193,7 @@ fn commit(client: &mut Client, group: &str, topic: &str, offset: i64) {
 
 #[test]
 fn the_cli_manages_the_topics_and_groups_of_a_running_broker() {
-    if ran_in_clean_environment("the_cli_manages_the_topics_and_groups_of_a_running_broker") {
+    if ran_in_clean_environment("operating::the_cli_manages_the_topics_and_groups_of_a_running_broker") {
         return;
     }
     let place = tempfile::tempdir().expect("a directory");
