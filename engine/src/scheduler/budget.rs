@@ -13,7 +13,7 @@ const USUAL_WINDOWS: usize = 7;
 /// the p99.
 const PROPORTIONAL_BUDGET_NS: u64 = 1_000_000;
 /// Smaller delays than this are lost in the noise of thread scheduling.
-const USUAL_NS_MIN: u64 = 150_000;
+const USUAL_NS_MIN: u64 = 250_000;
 /// The share of appends that background work may make late, and the share from which it exceeds the budget.
 const LATE_SHARE: f64 = 0.005;
 const LATE_SHARE_MAX: f64 = 0.02;
@@ -122,7 +122,7 @@ impl Budget {
 
     /// How long a piece should take. An append can meet several.
     pub fn piece_ns(&self) -> u64 {
-        self.proportional_ns() + self.extra_ns() / 4
+        (self.proportional_ns() * 3 / 4).max(self.usual_ns) + self.extra_ns() / 4
     }
 
     /// How long after a piece appends may still feel it.

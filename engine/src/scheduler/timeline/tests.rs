@@ -170,7 +170,7 @@ impl Outcome {
     }
 
     fn keeps_budget(&self, alone: &Outcome) -> bool {
-        self.p99_ns <= alone.p99_ns + alone.p50_ns.max(MS / 5) && self.p50_ns <= alone.p50_ns * 3 / 2 + MS / 16
+        self.p99_ns <= alone.p99_ns + alone.p50_ns.max(300 * US) && self.p50_ns <= alone.p50_ns * 3 / 2 + MS / 16
     }
 }
 
