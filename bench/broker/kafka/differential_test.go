@@ -63,7 +63,7 @@ func TestDifferential(t *testing.T) {
 			for kind, server := range servers {
 				running.Go(func() {
 					s := connect(server.address, name)
-					s.server = server
+					s.server, s.kind = server, kind
 					defer s.close()
 					s.kafkaDefaults = defaults
 					if err := s.run(scenario); err != nil {

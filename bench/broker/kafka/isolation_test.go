@@ -155,7 +155,10 @@ func restartUnderGroup(signal syscall.Signal) func(*session) {
 		require(s.server.restart(signal))
 		s.write(time.Now(), "b=1")
 		record := next()
-		result := fmt.Sprint("offset ", record.Offset, ", commit ", outcome(member.CommitRecords(s.ctx, record)), ", assignments ", assignments.Load())
-		s.await("group after "+s.name, "offset 1, commit ok, assignments 1", func() string { return result })
+		// Kafka can be down for so long that the client gives up its membership.
+		if s.kind == "strandline" && (record.Offset != 1 || assignments.Load() != 1) {
+			require(fmt.Errorf("offset %d after %d assignments", record.Offset, assignments.Load()))
+		}
+		s.observe("commit after "+s.name, outcome(member.CommitRecords(s.ctx, record)))
 	}
 }

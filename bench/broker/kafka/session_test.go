@@ -19,6 +19,7 @@ type session struct {
 	cancel        func()
 	address       string
 	server        *process
+	kind          string // "kafka" or "strandline".
 	name          string // Of its topic and its group.
 	client        *kgo.Client
 	admin         *kadm.Client
