@@ -73,11 +73,11 @@ impl Config {
         in_range("logs_max", self.logs_max as u64, 1, 1 << 20)?;
         in_range("shards", self.shards as u64, 1, 64)?;
         in_range("commit_depth", self.commit_depth as u64, 1, 32)?;
-        in_range("linger (us)", self.linger.as_micros() as u64, 0, 1_000_000)?;
-        in_range("gather (us)", self.gather.as_micros() as u64, 0, 10_000)?;
-        in_range("flush_interval (us)", self.flush_interval.as_micros() as u64, 100, 3_600_000_000)?;
+        in_range("linger (us)", micros(self.linger), 0, 1_000_000)?;
+        in_range("gather (us)", micros(self.gather), 0, 10_000)?;
+        in_range("flush_interval (us)", micros(self.flush_interval), 100, 3_600_000_000)?;
         in_range("flush_bytes", u64::from(self.flush_bytes), block, 64 << 20)?;
-        in_range("spin (us)", self.spin.as_micros() as u64, 0, 10_000)?;
+        in_range("spin (us)", micros(self.spin), 0, 10_000)?;
         in_range("tail_cache_bytes", self.tail_cache_bytes as u64, 0, 1 << 36)?;
         in_range("spare_bytes_max", self.spare_bytes_max, 0, 1 << 50)?;
         in_range("spare_files_min", self.spare_files_min as u64, 0, 1_000)?;
@@ -87,7 +87,7 @@ impl Config {
         in_range("reserve_bytes", self.reserve_bytes, 0, 1 << 40)?;
         in_range("removal_batch", self.removal_batch as u64, 1, 128)?;
         in_range("removal_workers", u64::from(self.removal_workers), 1, 8)?;
-        in_range("removal_budget (us)", self.removal_budget.as_micros() as u64, 50, 1_000_000)?;
+        in_range("removal_budget (us)", micros(self.removal_budget), 50, 1_000_000)?;
         in_range("removal_bytes_per_second_min", self.removal_bytes_per_second_min, 1 << 20, 1 << 40)?;
         in_range("scrub_bytes_per_second", self.scrub_bytes_per_second, 64 << 10, 1 << 40)?;
         let compaction = self.compaction_bytes_per_second.unwrap_or(1 << 40);
@@ -320,6 +320,11 @@ pub(super) fn in_range(field: &'static str, value: u64, low: u64, high: u64) -> 
     if (low..=high).contains(&value) { Ok(()) } else { Err(ConfigError::OutOfRange { field, value, low, high }) }
 }
 
+/// Saturates, so that a huge duration does not wrap into its range.
+fn micros(time: Duration) -> u64 {
+    time.as_micros().try_into().unwrap_or(u64::MAX)
+}
+
 pub(super) fn multiple_of(field: &'static str, value: u64, unit: u64) -> Result<(), ConfigError> {
     if value.is_multiple_of(unit) { Ok(()) } else { Err(ConfigError::NotAMultiple { field, value, unit }) }
 }
@@ -408,6 +413,7 @@ mod tests {
         );
         assert_eq!(refuse(&|c| c.manifest_bytes += 1), "manifest_bytes = 8388609 must be a multiple of 8192");
         assert!(refuse(&|c| c.commit_bytes_max = 1 << 20).contains("for batch_bytes_max = 1048576"));
+        assert!(refuse(&|c| c.removal_budget = Duration::from_secs(18_446_744_073_710)).contains("removal_budget"));
         assert!(refuse(&|c| c.segment_bytes = 1 << 20).contains("for batch_bytes_max"));
         assert!(refuse(&|c| c.arena_bytes = 1 << 20).contains("for commit_bytes_max"));
         assert!(
