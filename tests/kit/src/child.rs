@@ -1,11 +1,12 @@
 //! A test in a process of its own, since limits are a process's: as nobody where they do not bind root, and never for longer than it may take.
 
+use crate::process::ChildGuard;
 use crate::skipped;
 use std::io::{Read, Write};
 use std::os::unix::fs::{PermissionsExt, chown};
 use std::os::unix::process::CommandExt;
 use std::path::{Path, PathBuf};
-use std::process::{Child, Command, ExitStatus, Stdio};
+use std::process::{Command, ExitStatus, Stdio};
 use std::time::{Duration, Instant};
 
 /// Tells the child where it is to work.
@@ -71,7 +72,7 @@ pub fn child_at(
     }
     // Through pipes: what it says must not itself meet a limit on files.
     command.stdout(Stdio::piped()).stderr(Stdio::piped());
-    let mut child = prepare(&mut command).spawn().expect("started");
+    let mut child = ChildGuard::spawn(prepare(&mut command)).expect("started");
     let (out, err) = (child.stdout.take(), child.stderr.take());
     std::thread::scope(|scope| {
         let told = [scope.spawn(|| read(out)), scope.spawn(|| read(err))];
@@ -111,18 +112,10 @@ pub fn root_of_child() -> Option<PathBuf> {
     std::env::var_os(ROOT).map(PathBuf::from)
 }
 
-fn wait(child: &mut Child) -> ExitStatus {
-    let until = Instant::now() + PATIENCE;
-    loop {
-        if let Some(status) = child.try_wait().expect("it is ours") {
-            return status;
-        }
-        if Instant::now() > until {
-            child.kill().expect("it is ours");
-            panic!("the child hung and was killed: {}", child.wait().expect("it is ours"));
-        }
-        std::thread::sleep(Duration::from_millis(5));
-    }
+fn wait(child: &mut ChildGuard) -> ExitStatus {
+    let deadline = Instant::now() + PATIENCE;
+    let status = child.poll_exit(Duration::from_millis(5), || Instant::now() > deadline).expect("polled");
+    status.unwrap_or_else(|| panic!("the child hung and was killed: {}", child.kill_and_wait().expect("killed")))
 }
 
 fn everybody_may_run(program: &Path) -> bool {

@@ -1,9 +1,11 @@
 //! A MinIO server of the caller's own, on loopback with dummy keys.
 
+use crate::process::ChildGuard;
+use rustix::process::Signal;
 use std::io::{Read, Write};
 use std::net::{TcpListener, TcpStream};
 use std::path::Path;
-use std::process::{Child, Command, Stdio};
+use std::process::{Command, Stdio};
 use std::time::{Duration, Instant};
 
 /// The access key.
@@ -18,7 +20,7 @@ pub const BUCKET: &str = "archive";
 pub struct Minio {
     /// `http://127.0.0.1:PORT`.
     pub endpoint: String,
-    process: Child,
+    process: ChildGuard,
     _directory: tempfile::TempDir,
 }
 
@@ -32,7 +34,8 @@ impl Minio {
         command.args(["server", "--quiet", "--address", &address.to_string(), "--certs-dir", "certs", "data"]);
         command.envs([("MINIO_ROOT_USER", KEY_ID), ("MINIO_ROOT_PASSWORD", SECRET)]);
         command.envs(["MINIO_UPDATE", "MINIO_CALLHOME_ENABLE", "MINIO_BROWSER"].map(|name| (name, "off")));
-        let Ok(process) = command.current_dir(&directory).stdout(Stdio::null()).stderr(Stdio::null()).spawn() else {
+        command.current_dir(&directory).stdout(Stdio::null()).stderr(Stdio::null());
+        let Ok(process) = ChildGuard::spawn(&mut command) else {
             crate::skipped("there is no minio: install minio-server from conda-forge");
             return None;
         };
@@ -52,15 +55,6 @@ impl Minio {
 
     /// Freezes the server, so that requests hang, or resumes it.
     pub fn freeze(&self, is_frozen: bool) {
-        use rustix::process::{Pid, Signal, kill_process};
-        kill_process(Pid::from_child(&self.process), if is_frozen { Signal::STOP } else { Signal::CONT })
-            .expect("a signal");
-    }
-}
-
-impl Drop for Minio {
-    fn drop(&mut self) {
-        let _ = self.process.kill();
-        let _ = self.process.wait();
+        self.process.signal(if is_frozen { Signal::STOP } else { Signal::CONT }).expect("a signal");
     }
 }

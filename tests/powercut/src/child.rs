@@ -4,10 +4,11 @@ use crate::error::{Trouble, system};
 use crate::job::{load, save};
 use serde::{Deserialize, Serialize};
 use std::fs::File;
-use std::path::Path;
-use std::process::{Child, Command, Stdio};
+use std::path::{Path, PathBuf};
+use std::process::{Command, Stdio};
 use std::time::{Duration, Instant};
 use strandline_measure::Interrupt;
+use strandline_testkit::process::ChildGuard;
 
 /// How a job came out.
 pub enum Outcome<T> {
@@ -31,17 +32,49 @@ pub struct Errand<'a> {
     pub release: &'a dyn Fn(),
 }
 
-/// A process that is killed and waited for, however its run ends.
-struct Guarded<'a>(Child, &'a dyn Fn());
+/// Unblocks a child that is still running, so that its guard can kill it.
+struct ReleaseOnDrop<'a> {
+    child: ChildGuard,
+    release: &'a dyn Fn(),
+}
 
-impl Drop for Guarded<'_> {
+impl Drop for ReleaseOnDrop<'_> {
     fn drop(&mut self) {
-        if !matches!(self.0.try_wait(), Ok(Some(_))) {
-            (self.1)();
+        if !matches!(self.child.try_wait(), Ok(Some(_))) {
+            (self.release)();
         }
-        let _ = self.0.kill();
-        let _ = self.0.wait();
     }
+}
+
+/// The file that captures a job's standard error.
+#[derive(Debug)]
+pub struct StderrFile(PathBuf);
+
+impl StderrFile {
+    /// Describes a job's exit: `status`, followed by what it printed.
+    pub fn describe_exit(&self, status: impl std::fmt::Display) -> String {
+        let output = std::fs::read_to_string(&self.0).unwrap_or_default();
+        format!("{status}: {}", output.trim())
+    }
+}
+
+/// Saves `job` in `directory` and builds the command that runs this program on it.
+///
+/// # Errors
+/// The files cannot be written, or this program's path is unknown.
+pub fn job_command(
+    job: &impl Serialize,
+    arguments: &[&str],
+    directory: &Path,
+) -> Result<(Command, StderrFile), Trouble> {
+    let job_path = directory.join("job");
+    save(&job_path, job).map_err(system("writing a job"))?;
+    let stderr_path = directory.join("stderr");
+    let stderr = File::create(&stderr_path).map_err(system("creating a job's stderr file"))?;
+    let program = std::env::current_exe().map_err(system("the path of this program"))?;
+    let mut command = Command::new(program);
+    command.args(arguments).arg("--job").arg(&job_path).stderr(stderr);
+    Ok((command, StderrFile(stderr_path)))
 }
 
 /// Does a job and waits for its answer.
@@ -53,29 +86,19 @@ pub fn run<T: for<'a> Deserialize<'a>>(
     errand: &Errand<'_>,
     interrupt: &Interrupt,
 ) -> Result<Outcome<T>, Trouble> {
-    let (told, file) = (errand.place.join("stderr"), errand.place.join("job"));
-    save(&file, job).map_err(system("writing a job"))?;
+    let (mut command, stderr) = job_command(job, errand.arguments, errand.place)?;
+    command.stdin(Stdio::null()).stdout(Stdio::null());
     // An answer of an earlier job would pass for this one's.
     let _ = std::fs::remove_file(errand.answer);
-    let stderr = File::create(&told).map_err(system("a file for what a job says"))?;
-    let program = std::env::current_exe().map_err(system("the path of this program"))?;
-    let mut command = Command::new(program);
-    command.args(errand.arguments).arg("--job").arg(&file).stdin(Stdio::null()).stdout(Stdio::null()).stderr(stderr);
-    let mut child = Guarded(command.spawn().map_err(system("starting a job"))?, errand.release);
+    let child = ChildGuard::spawn(&mut command).map_err(system("starting a job"))?;
+    let mut running = ReleaseOnDrop { child, release: errand.release };
     let since = Instant::now();
-    let ended = loop {
-        interrupt.check().or(Err(Trouble::Interrupted))?;
-        match child.0.try_wait().map_err(system("waiting for a job"))? {
-            Some(status) => break status.to_string(),
-            None if since.elapsed() > errand.limit => break format!("no answer within {:?}", errand.limit),
-            None => std::thread::sleep(Duration::from_micros(500)),
-        }
-    };
+    let cancelled = || interrupt.check().is_err() || since.elapsed() > errand.limit;
+    let status = running.child.poll_exit(Duration::from_micros(500), cancelled).map_err(system("waiting for a job"))?;
+    interrupt.check().or(Err(Trouble::Interrupted))?;
+    let ended = status.map_or_else(|| format!("no answer within {:?}", errand.limit), |status| status.to_string());
     match load(errand.answer) {
         Ok(answer) => Ok(Outcome::Answered(answer)),
-        Err(_) => {
-            let told = std::fs::read_to_string(&told).unwrap_or_default();
-            Ok(Outcome::Died(format!("{ended}: {}", told.trim())))
-        }
+        Err(_) => Ok(Outcome::Died(stderr.describe_exit(ended))),
     }
 }

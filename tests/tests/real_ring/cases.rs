@@ -5,10 +5,11 @@ use std::io::{BufRead, BufReader, Write};
 use std::os::unix::fs::MetadataExt;
 use std::os::unix::process::ExitStatusExt;
 use std::path::{Path, PathBuf};
-use std::process::{Child, Command, Stdio};
+use std::process::{Command, Stdio};
 use std::time::{Duration, Instant};
 use strandline::{Config, Level, Offset, OpenError, Preallocate, Store};
 use strandline_disk::host::SetupError;
+use strandline_testkit::process::ChildGuard;
 use strandline_testkit::seccomp;
 use strandline_testkit::skipped;
 use strandline_tests::real::{append, bytes_of, log_of, one, open, place, small, values};
@@ -90,16 +91,6 @@ fn child_that_holds_the_lock() {
     }
 }
 
-/// A child that is killed and waited for, however the test ends.
-struct Killed(Child);
-
-impl Drop for Killed {
-    fn drop(&mut self) {
-        let _ = self.0.kill();
-        let _ = self.0.wait();
-    }
-}
-
 fn is_held(opened: &Result<Store, OpenError>) -> bool {
     matches!(opened, Err(OpenError::Setup(why)) if matches!(&**why, SetupError::LockHeld { .. }))
 }
@@ -110,8 +101,8 @@ fn cr_29_a_store_whose_process_was_killed_opens_at_once_and_one_whose_process_li
     let (mut acknowledged, mut still_held) = (0, 0);
     for _ in 0..8 {
         let mut command = child("cases::child_that_holds_the_lock", place.path());
-        let mut child = Killed(command.stderr(Stdio::piped()).spawn().expect("a child"));
-        let mut told = BufReader::new(child.0.stderr.take().expect("piped"));
+        let mut child = ChildGuard::spawn(command.stderr(Stdio::piped())).expect("a child");
+        let mut told = BufReader::new(child.stderr.take().expect("piped"));
         let mut line = String::new();
         told.read_line(&mut line).expect("a line");
         assert_eq!(line, "32\n");
@@ -121,7 +112,7 @@ fn cr_29_a_store_whose_process_was_killed_opens_at_once_and_one_whose_process_li
         let refused = Store::open(Config { lock_wait: wait, ..config.clone() });
         assert!(is_held(&refused) && started.elapsed() >= wait, "{refused:?}");
         // Not waited for: what dies still has the lock when the next one wants it.
-        child.0.kill().expect("it runs");
+        child.kill().expect("it runs");
         let at_once = Store::open(Config { lock_wait: Duration::ZERO, ..config.clone() });
         still_held += usize::from(is_held(&at_once));
         drop(at_once);

@@ -5,16 +5,17 @@ use super::killed_table::{self, KnownTable};
 use super::tally::Tally;
 use crate::harness::violation::{Checked, broken, ensure};
 use crate::real::{self, bytes_of, log_of, open, place};
-use rustix::process::{Pid, Signal, kill_process};
+use rustix::process::Signal;
 use std::collections::BTreeMap;
 use std::io::{BufRead, BufReader, Write};
 use std::path::Path;
-use std::process::{Child, ChildStderr, Command, Stdio};
+use std::process::{ChildStderr, Command, Stdio};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 use strandline::config::Sabotage;
 use strandline::{Batch, Config, Log, Offset, Record, Store, StoredBatch};
 use strandline_testkit::Random;
+use strandline_testkit::process::ChildGuard;
 use tempfile::TempDir;
 
 /// Tells the child where the store is, which life it is, and whether it is to have a defect.
@@ -106,25 +107,16 @@ pub fn child() {
 
 /// A child that is killed and waited for, however the test ends.
 struct Victim {
-    child: Child,
+    child: ChildGuard,
     told: Option<BufReader<ChildStderr>>,
 }
 
 impl Victim {
     fn start(mut command: Command, root: &Path, life: u64) -> Victim {
-        let mut child = command
-            .env(ROOT, root)
-            .env(LIFE, life.to_string())
-            .stdout(Stdio::null())
-            .stderr(Stdio::piped())
-            .spawn()
-            .expect("a child");
+        command.env(ROOT, root).env(LIFE, life.to_string()).stdout(Stdio::null()).stderr(Stdio::piped());
+        let mut child = ChildGuard::spawn(&mut command).expect("a child");
         let told = child.stderr.take().map(BufReader::new);
         Victim { child, told }
-    }
-
-    fn pid(&self) -> Pid {
-        Pid::from_child(&self.child)
     }
 
     /// Kills it at a random moment after its first acknowledgement, and after its first compaction if that comes
@@ -150,25 +142,17 @@ impl Victim {
         std::thread::sleep(Duration::from_micros(random.below_u64(60_000)));
         let stopped = random.below_u64(5) == 0;
         if stopped {
-            kill_process(self.pid(), Signal::STOP).expect("it runs");
+            self.child.signal(Signal::STOP).expect("it runs");
             std::thread::sleep(Duration::from_millis(random.below_u64(20)));
         }
         if stopped && random.below_u64(2) == 0 {
-            kill_process(self.pid(), Signal::CONT).expect("it is stopped");
+            self.child.signal(Signal::CONT).expect("it is stopped");
             std::thread::sleep(Duration::from_millis(random.below_u64(10)));
         }
-        self.child.kill().expect("it runs");
-        let status = self.child.wait().expect("a status");
+        let status = self.child.kill_and_wait().expect("a status");
         lines.extend(rest.join().expect("no panic"));
         assert_eq!(std::os::unix::process::ExitStatusExt::signal(&status), Some(9), "it ended by itself: {lines:?}");
         lines
-    }
-}
-
-impl Drop for Victim {
-    fn drop(&mut self) {
-        let _ = self.child.kill();
-        let _ = self.child.wait();
     }
 }
 

@@ -2,26 +2,26 @@
 
 use super::books::Books;
 use super::told::{Asked, Job, Told};
+use crate::child::{StderrFile, job_command};
 use crate::error::{Trouble, system};
-use crate::job::save;
 use crate::server::lock;
-use rustix::process::{Pid, Signal, kill_process};
-use std::fs::File;
+use rustix::process::Signal;
 use std::io::{BufRead, BufReader, Write};
-use std::path::{Path, PathBuf};
-use std::process::{Child, ChildStdin, Command, Stdio};
+use std::path::Path;
+use std::process::{ChildStdin, Stdio};
 use std::sync::{Arc, Mutex};
 use std::thread::JoinHandle;
 use std::time::Instant;
+use strandline_testkit::process::ChildGuard;
 use strandline_tests::tiers::promise::{Broken, Promise};
 
 /// One process, and the thread that hears it.
 #[derive(Debug)]
 pub struct Life {
-    child: Child,
+    child: ChildGuard,
     asks: ChildStdin,
     hearing: Option<JoinHandle<()>>,
-    said: PathBuf,
+    stderr: StderrFile,
     /// When it was started.
     pub since: Instant,
 }
@@ -32,15 +32,11 @@ impl Life {
     /// # Errors
     /// It cannot be started.
     pub fn start(job: &Job, place: &Path, books: &Arc<Mutex<Books>>) -> Result<Life, Trouble> {
-        let (file, said) = (place.join("job"), place.join("stderr"));
-        save(&file, job).map_err(system("writing a job"))?;
-        let stderr = File::create(&said).map_err(system("a file for what a process says"))?;
-        let program = std::env::current_exe().map_err(system("the path of this program"))?;
-        let mut command = Command::new(program);
-        command.args(["soak", "--job"]).arg(&file).stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(stderr);
+        let (mut command, stderr) = job_command(job, &["soak"], place)?;
+        command.stdin(Stdio::piped()).stdout(Stdio::piped());
         // With an arena of the allocator for each thread, memory would say less of the store; and it is to give back what it can.
         command.env("MALLOC_ARENA_MAX", "2").env_remove("MALLOC_TRIM_THRESHOLD_").env_remove("MALLOC_MMAP_THRESHOLD_");
-        let mut child = command.spawn().map_err(system("starting a process"))?;
+        let mut child = ChildGuard::spawn(&mut command).map_err(system("starting a process"))?;
         let (Some(asks), Some(tells)) = (child.stdin.take(), child.stdout.take()) else {
             return Err(Trouble::Workload("a process without pipes".to_owned()));
         };
@@ -57,7 +53,7 @@ impl Life {
                 }
             }
         });
-        Ok(Life { child, asks, hearing: Some(hearing), said, since })
+        Ok(Life { child, asks, hearing: Some(hearing), stderr, since })
     }
 
     /// Its number.
@@ -74,30 +70,22 @@ impl Life {
 
     /// Stops it, or lets it go on.
     pub fn signal(&self, signal: Signal) {
-        if let Some(pid) = Pid::from_raw(self.child.id() as i32) {
-            let _ = kill_process(pid, signal);
-        }
+        let _ = self.child.signal(signal);
     }
 
     /// How it ended, and what it said, if it did.
     pub fn ended(&mut self) -> Option<String> {
         let status = self.child.try_wait().ok().flatten()?;
-        let said = std::fs::read_to_string(&self.said).unwrap_or_default();
-        Some(format!("{status}: {}", said.trim()))
-    }
-
-    fn end(&mut self) {
-        let _ = self.child.kill();
-        let _ = self.child.wait();
-        // What it had told before is in the pipe.
-        if let Some(hearing) = self.hearing.take() {
-            let _ = hearing.join();
-        }
+        Some(self.stderr.describe_exit(status))
     }
 }
 
 impl Drop for Life {
     fn drop(&mut self) {
-        self.end();
+        let _ = self.child.kill_and_wait();
+        // What it had told before is in the pipe.
+        if let Some(hearing) = self.hearing.take() {
+            let _ = hearing.join();
+        }
     }
 }
