@@ -4,7 +4,6 @@
 //! fail.
 
 mod books;
-mod child;
 mod course;
 mod ground;
 mod leak;
@@ -22,6 +21,7 @@ mod tables;
 mod teller;
 mod told;
 mod upkeep;
+mod workload;
 mod writer;
 
 pub use options::Options;
@@ -94,5 +94,5 @@ fn courses(options: &Options) -> Result<Kept, Trouble> {
 /// # Errors
 /// The job cannot be read.
 pub fn do_job(file: &Path) -> Result<(), Trouble> {
-    child::run(file)
+    workload::run(file)
 }

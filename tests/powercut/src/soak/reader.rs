@@ -1,8 +1,8 @@
 //! Reader: threads that read what was appended last, and what is old, while it is written and expires.
 
-use super::child::Shared;
 use super::role::{Keep, ROLES};
 use super::told::Told;
+use super::workload::Shared;
 use crate::content;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;

@@ -1,8 +1,8 @@
 //! Tables: two logs are given the same records, a ledger that keeps them all, and a table that is compacted. Whatever happens to the store, the table
 //! says what the ledger does.
 
-use super::child::Shared;
 use super::told::Told;
+use super::workload::Shared;
 use crate::check::{self, Read};
 use crate::content::{self, LOGS};
 use crate::history::{Held, Way};

@@ -1,9 +1,9 @@
 //! Upkeep: what operators, hosts and dashboards ask of a store beside its load: statistics, policies, scrubbing, verification, pins, orphans.
 
-use super::child::Shared;
 use super::reader::stays;
 use super::role::{AGES_KEPT_MS, BYTES_KEPT, Keep, ROLES, policy};
 use super::teller::now_ms;
+use super::workload::Shared;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::sync::atomic::Ordering;

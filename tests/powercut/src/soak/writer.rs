@@ -1,9 +1,9 @@
 //! Writer: the thread of a log. It alone changes the log, apart from retention, so that what it reads when nothing of it is in flight is all.
 
-use super::child::Shared;
 use super::role::{Keep, ROLES, Role, policy};
 use super::teller::now_ms;
 use super::told::{Told, Verb};
+use super::workload::Shared;
 use crate::check::{self, Unread};
 use crate::content;
 use std::collections::VecDeque;

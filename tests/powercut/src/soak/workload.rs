@@ -1,4 +1,4 @@
-//! Child: the process of the store. It opens the store, has threads load it until it is asked to close it, and does that again when it is told to.
+//! The soak's workload, run in a child process: opens the store, loads it, and closes or reopens it on request.
 
 use super::reader;
 use super::role::{Keep, ROLES, policy};
