@@ -5,7 +5,7 @@
 
 use super::common::{DAY, NOW, bounds, kept};
 use super::histories::seeds;
-use super::keyed::{KeyedBatch, KeyedLog, Said, bytes_of, head, table};
+use super::keyed::{KeyedBatch, KeyedLog, Said, bytes_of, head};
 use std::collections::BTreeMap;
 use strandline::format::batch::BatchHeader;
 use strandline::{Cleaned, Offset};
@@ -13,6 +13,7 @@ use strandline_sweeper::cleaning::{Ended, Outcome, Task, clean};
 use strandline_sweeper::decide::*;
 use strandline_sweeper::stopping::Stopping;
 use strandline_testkit::Random;
+use strandline_testkit::oracle::check_compaction;
 
 /// What happened in how many histories.
 #[derive(Debug, Default)]
@@ -170,17 +171,9 @@ impl History {
     /// What a reader finds, at any time.
     fn check(&self) -> Checked {
         let start = self.log.start;
-        let all = || self.said.iter().copied().filter(|said| said.offset >= start);
-        let (found, expected) = (table(self.log.said()), table(all()));
-        if found != expected {
-            return Err(format!("a replay gives {found:?} instead of {expected:?}\n{:#?}", self.log.segments));
-        }
-        // Offsets are a subset, in order, and say what they said.
-        let mut all = all();
-        if !self.log.said().all(|said| all.any(|one| one == said)) {
-            return Err("a record is not what it was, or not where it was".to_owned());
-        }
-        Ok(())
+        let appended: Vec<Said> = self.said.iter().copied().filter(|said| said.offset >= start).collect();
+        let found: Vec<Said> = self.log.said().collect();
+        check_compaction(&appended, &found).map_err(|error| format!("{error:?}\n{:#?}", self.log.segments))
     }
 
     /// When nothing happens any more, the log comes to have each key once, and no tombstone.

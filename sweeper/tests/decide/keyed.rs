@@ -2,7 +2,6 @@
 //! host's own layout.
 
 use super::common::{log_id, seq};
-use std::collections::BTreeMap;
 use strandline::format::batch::BatchHeader;
 use strandline::format::record::{Record, Records, encode};
 use strandline::id::{SegmentId, Seq};
@@ -11,14 +10,10 @@ use strandline_disk::{DiskError, Errno, Position, Verb};
 use strandline_sweeper::cleaning::Ground;
 use strandline_sweeper::decide::{Segment, State};
 use strandline_sweeper::stopping::Stopping;
+use strandline_testkit::oracle::KeyedRecord;
 
 /// What a log says of a key. No value deletes it.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Said {
-    pub offset: u64,
-    pub key: Option<u8>,
-    pub value: Option<u32>,
-}
+pub type Said = KeyedRecord<u8, u32>;
 
 #[derive(Clone, Debug, PartialEq)]
 pub struct KeyedBatch {
@@ -96,19 +91,6 @@ impl KeyedLog {
         let there = self.segments.get(at..at + seqs.len())?;
         there.iter().map(|one| one.segment.seq).eq(seqs.iter().copied()).then_some(at)
     }
-}
-
-/// What a map of the keys is once everything was said.
-pub fn table(said: impl Iterator<Item = Said>) -> BTreeMap<u8, u32> {
-    let mut table = BTreeMap::new();
-    for Said { key, value, .. } in said {
-        match (key, value) {
-            (Some(key), Some(value)) => drop(table.insert(key, value)),
-            (Some(key), None) => drop(table.remove(&key)),
-            (None, _) => {}
-        }
-    }
-    table
 }
 
 /// Shows a batch to a sieve, and says what it leaves: nothing, or the batch with its horizon.

@@ -6,6 +6,7 @@ pub mod memory;
 pub mod minio;
 pub mod mounted;
 pub mod mutation;
+pub mod oracle;
 pub mod process;
 mod random;
 pub mod seccomp;

@@ -2,7 +2,7 @@
 
 use crate::content::{self, Said};
 use crate::history::{Found, Held, Way, lost, wrong};
-use std::collections::BTreeMap;
+use strandline_testkit::oracle::{CompactionError, KeyedRecord, check_compaction, first_unmatched};
 use strandline_tests::tiers::promise::Broken;
 
 /// Whether what was found of a table is this way: every batch is where it was appended, in order, the newest value of each key is there, and none of a key
@@ -18,34 +18,34 @@ pub fn allows(way: &Way, which: usize, found: Option<&Found>, left: &[u64]) -> R
     if there.last().map_or(found.start, |last| last.end) != found.end {
         return wrong(format!("it ends at {}, where no batch that was appended does", found.end));
     }
-    let mut appended = there.iter();
-    if let Some(held) = found.batches.iter().find(|held| !appended.any(|appended| appended == *held)) {
+    if let Some(held) = first_unmatched(&found.batches, &there) {
         return wrong(format!("{held:?} was never appended there, was truncated, or is out of order"));
     }
-    let is_left = |offset: &u64| left.binary_search(offset).is_ok();
-    let (now, then) = (rows(which, found.start, &there, is_left), rows(which, found.start, &there, |_| true));
-    if now == then {
-        return Ok(());
-    }
-    lost(format!("its keys have their newest values at {now:?}, and not at {then:?}"))
+    let appended = records(which, found.start, &there);
+    let remaining: Vec<_> =
+        appended.iter().copied().filter(|record| left.binary_search(&record.offset).is_ok()).collect();
+    check_compaction(&appended, &remaining).or_else(|error| match error {
+        CompactionError::UnexpectedRecord(detail) => wrong(detail),
+        CompactionError::TableDiffers(detail) => lost(detail),
+    })
 }
 
-/// Where the newest value of each key stands, by the records at these offsets.
-fn rows(which: usize, start: u64, batches: &[Held], counts: impl Fn(&u64) -> bool) -> BTreeMap<u8, u64> {
-    let mut rows = BTreeMap::new();
-    let records = batches.iter().flat_map(|held| (held.first..held.end).map(move |offset| (held, offset)));
-    for (held, offset) in records.filter(|(_, offset)| *offset >= start && counts(offset)) {
-        match content::said(which, held.number, offset - held.first) {
-            Said { key, has_value: true } => drop(rows.insert(key, offset)),
-            Said { key, has_value: false } => drop(rows.remove(&key)),
+/// The records of `batches` from `start` on. Each value is represented by its offset.
+fn records(which: usize, start: u64, batches: &[Held]) -> Vec<KeyedRecord<u8, u64>> {
+    let mut records = Vec::new();
+    for held in batches {
+        for offset in held.first.max(start)..held.end {
+            let Said { key, has_value } = content::said(which, held.number, offset - held.first);
+            records.push(KeyedRecord { offset, key: Some(key), value: has_value.then_some(offset) });
         }
     }
-    rows
+    records
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
+    use strandline_testkit::oracle::replay;
 
     const TABLE: usize = content::LOGS;
 
@@ -57,7 +57,7 @@ mod tests {
             end += content::records(TABLE, number);
             batches.push(Held { first, end, number });
         }
-        let mut left: Vec<u64> = rows(TABLE, 0, &batches, |_| true).into_values().collect();
+        let mut left: Vec<u64> = replay(&records(TABLE, 0, &batches)).into_values().copied().collect();
         left.extend(batches[9].first..end);
         left.sort_unstable();
         left.dedup();

@@ -5,7 +5,6 @@ use super::tally::Tally;
 use crate::harness::machine::{Machine, small};
 use crate::harness::violation::{Checked, Violation, broken, ensure};
 use crate::harness::workload::loss;
-use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::sync::atomic::AtomicBool;
 use strandline::batch::{Batch, BatchBuilder, BatchLimits, Codec, Record};
@@ -20,6 +19,7 @@ use strandline_sweeper::cleaning::{Ended, Ground, Task, clean};
 use strandline_sweeper::decide::{GROUP_SEGMENTS_MAX, GroupLimits, Now, Segment, Terms};
 use strandline_sweeper::stopping::Stopping;
 use strandline_testkit::Random;
+use strandline_testkit::oracle::{CompactionError, KeyedRecord, check_compaction};
 
 /// How many steps a history has.
 pub const WHOLE: usize = 40;
@@ -27,19 +27,11 @@ pub const WHOLE: usize = 40;
 /// How long tombstones stay, in milliseconds.
 const DELETE_RETENTION_MS: u64 = 1_000;
 
-/// A record as it was appended.
-#[derive(Clone, Debug, PartialEq, Eq)]
-struct Kept {
-    offset: Offset,
-    key: Vec<u8>,
-    value: Option<Vec<u8>>,
-}
-
 /// A log, and what was appended to it.
 struct Keyed {
     machine: Machine,
     random: Random,
-    appended: Vec<Kept>,
+    appended: Vec<KeyedRecord<Vec<u8>, Vec<u8>>>,
     tally: Tally,
     /// The machine dies after so many turns of a pass.
     dies_in: Option<usize>,
@@ -101,12 +93,9 @@ impl Keyed {
         let batch: Batch = builder.build_compressed(codec).expect("at least one record");
         let pending = self.machine.running().append_apart(0, batch);
         let receipt = self.wait(pending)?.or_else(|error| broken("an append succeeds", error.to_string()))?;
-        let offsets = (receipt.first.0..).map(Offset);
-        self.appended.extend(records.into_iter().zip(offsets).map(|((key, value), offset)| Kept {
-            offset,
-            key,
-            value,
-        }));
+        for ((key, value), offset) in records.into_iter().zip(receipt.first.0..) {
+            self.appended.push(KeyedRecord { offset, key: Some(key), value });
+        }
         Ok(())
     }
 
@@ -164,16 +153,18 @@ impl Keyed {
         let mut found = Vec::new();
         for record in read.iter().flat_map(|batch| batch.records()) {
             let record = record.or_else(|error| broken("bytes read equal bytes appended", error.to_string()))?;
-            let (key, value) = (record.key.unwrap_or_default().to_vec(), record.value.map(<[u8]>::to_vec));
-            found.push(Kept { offset: record.offset, key, value });
+            let key = record.key.map(<[u8]>::to_vec);
+            let value = record.value.map(<[u8]>::to_vec);
+            found.push(KeyedRecord { offset: record.offset.0, key, value });
         }
-        let mut appended = self.appended.iter();
-        let is_part = found.iter().all(|found| appended.any(|appended| appended == found));
-        ensure(is_part, "what is left keeps its offsets and its order", || format!("{found:?}"))?;
-        let (now, then) = (table_of(&found), table_of(&self.appended));
-        ensure(now == then, "the newest value of every key survives, and a deleted key stays deleted", || {
-            format!("{now:?} and not {then:?}; left are {found:?} of {:?}", self.appended)
-        })
+        let (promise, detail) = match check_compaction(&self.appended, &found) {
+            Ok(()) => return Ok(()),
+            Err(CompactionError::UnexpectedRecord(detail)) => ("what is left keeps its offsets and its order", detail),
+            Err(CompactionError::TableDiffers(detail)) => {
+                ("the newest value of every key survives, and a deleted key stays deleted", detail)
+            }
+        };
+        broken(promise, format!("{detail}; found {found:?}, appended {:?}", self.appended))
     }
 
     fn open_log(&mut self) -> Checked {
@@ -196,17 +187,6 @@ impl Keyed {
         }
         broken("every command is answered", "a pass hangs")
     }
-}
-
-fn table_of(records: &[Kept]) -> BTreeMap<Vec<u8>, Vec<u8>> {
-    let mut table = BTreeMap::new();
-    for Kept { key, value, .. } in records {
-        match value {
-            Some(value) => drop(table.insert(key.clone(), value.clone())),
-            None => drop(table.remove(key)),
-        }
-    }
-    table
 }
 
 /// The log on the simulated machine, as a pass works on it. It ends where the machine is to die.
