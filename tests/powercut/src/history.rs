@@ -1,6 +1,7 @@
 //! History: what a workload asked of its logs, when, and what may be there after a cut at some moment. Pure.
 
 use serde::{Deserialize, Serialize};
+use std::ops::RangeInclusive;
 use strandline_tests::tiers::promise::{Broken, Promise};
 
 /// One thing that was asked of a log. Steps of a log stand in the order in which they were asked.
@@ -172,14 +173,33 @@ impl Found {
     /// # Errors
     /// It does not.
     pub fn reaches(&self, start: (u64, u64), sure_end: u64) -> Result<(), Broken> {
-        let starts = format!("it starts at {}, not at {}..={}", self.start, start.0, start.1);
-        match self {
-            _ if self.start < start.0 => wrong(starts),
-            _ if self.start > start.1 => lost(starts),
-            _ if self.end < sure_end => {
-                lost(format!("it ends at {}: what was acknowledged up to {sure_end} is lost", self.end))
-            }
-            _ => Ok(()),
+        self.check_start(start.0..=start.1)?;
+        if self.end < sure_end {
+            return lost(format!("it ends at {}: what was acknowledged up to {sure_end} is lost", self.end));
+        }
+        Ok(())
+    }
+
+    /// Checks the log's start offset.
+    ///
+    /// # Errors
+    /// Trimmed records have reappeared, or too many were trimmed.
+    pub fn check_start(&self, allowed: RangeInclusive<u64>) -> Result<(), Broken> {
+        if allowed.contains(&self.start) {
+            return Ok(());
+        }
+        let detail = format!("it starts at {}, not at {allowed:?}", self.start);
+        if self.start < *allowed.start() { wrong(detail) } else { lost(detail) }
+    }
+
+    /// Checks the log's end offset.
+    ///
+    /// # Errors
+    /// It is not where the last batch ends.
+    pub fn check_end(&self) -> Result<(), Broken> {
+        match self.batches.last().map_or(self.start, |held| held.end) {
+            end if end == self.end => Ok(()),
+            end => wrong(format!("its batches end at {end}, and it says {}", self.end)),
         }
     }
 }
@@ -187,18 +207,14 @@ impl Found {
 fn allows(start: (u64, u64), batches: &[Held], sure_end: u64, found: &Found) -> Result<(), Broken> {
     found.reaches(start, sure_end)?;
     let mut expected = batches.iter().filter(|held| held.end > found.start);
-    let mut end = found.start;
     for held in &found.batches {
         match expected.next() {
-            Some(wanted) if wanted == held => end = held.end,
+            Some(wanted) if wanted == held => {}
             Some(wanted) => return wrong(format!("{held:?} stands where {wanted:?} was appended")),
             None => return wrong(format!("{held:?} was never appended, or was truncated")),
         }
     }
-    if end != found.end {
-        return wrong(format!("its batches end at {end}, and it says {}", found.end));
-    }
-    Ok(())
+    found.check_end()
 }
 
 /// What else must hold when the power went away again, after a recovery had read up to `end` and appended another batch there. The batch is taken out

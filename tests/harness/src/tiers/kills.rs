@@ -15,6 +15,7 @@ use std::time::{Duration, Instant};
 use strandline::config::Sabotage;
 use strandline::{Batch, Config, Log, Offset, Record, Store, StoredBatch};
 use strandline_testkit::Random;
+use strandline_testkit::oracle::first_unmatched;
 use strandline_testkit::process::ChildGuard;
 use tempfile::TempDir;
 
@@ -180,8 +181,7 @@ impl Known {
         let batches = read.or_else(|error| broken("what is there can be read", format!("from {from}: {error}")))?;
         let mut end = from;
         let mut last: Option<(u64, u64)> = None;
-        let mut wanted = self.acknowledged.range(from..);
-        let mut next_wanted = wanted.next();
+        let mut found = Vec::new();
         let mut bytes = 0;
         for batch in &batches {
             let follows = batch.first().0 == end;
@@ -194,14 +194,14 @@ impl Known {
             };
             ensure(is_next, PREFIX, || format!("batch {number} of life {life} stands behind {last:?}"))?;
             last = Some((life, number));
-            if next_wanted.is_some_and(|(first, _)| *first == batch.first().0) {
-                let same = next_wanted.map(|(_, wanted)| *wanted) == Some((end, life, number));
-                ensure(same, KEPT, || format!("{next_wanted:?}, and there is {:?}", (end, life, number)))?;
-                next_wanted = wanted.next();
-            }
+            found.push((batch.first().0, (end, life, number)));
             bytes += batch.payload().len() as u64;
         }
-        ensure(next_wanted.is_none(), KEPT, || format!("{next_wanted:?}, and the log ends at {end}"))?;
+        let acknowledged = self.acknowledged.range(from..).map(|(first, batch)| (*first, *batch));
+        if let Some(missing) = first_unmatched(acknowledged, found.iter().copied()) {
+            let actual = found.iter().find(|(first, _)| *first == missing.0);
+            return broken(KEPT, format!("expected {missing:?}, found {actual:?}; the log ends at {end}"));
+        }
         (self.checked, self.end) = (self.end, end);
         Ok(bytes)
     }

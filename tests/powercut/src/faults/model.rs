@@ -5,6 +5,7 @@ use crate::history::{Found, Held, lost, wrong};
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 use strandline::Level;
+use strandline_testkit::oracle::first_unmatched;
 use strandline_tests::tiers::promise::Broken;
 
 /// What became of a batch.
@@ -264,26 +265,19 @@ impl Model {
     }
 
     fn allows_found(&self, found: &Found) -> Result<(), Broken> {
-        let (least, most) = self.start;
-        let starts = format!("it starts at {}, not at {least}..={most}", found.start);
-        if found.start < least {
-            return wrong(starts);
-        }
-        if found.start > most {
-            return lost(starts);
-        }
+        found.check_start(self.start.0..=self.start.1)?;
         if self.there == There::Yes && found.end < self.seen {
             return lost(format!("it ends at {}, and was read up to {}", found.end, self.seen));
         }
         self.in_order(found)?;
-        for (number, fate) in &self.batches {
-            let (Fate::Sure(first) | Fate::Kept(first)) = fate else { continue };
-            let held = Held { first: *first, end: self.end_of(*number, *first), number: *number };
-            if held.end > found.start && !found.batches.contains(&held) {
-                return lost(format!("{held:?} was acknowledged, and is not there: it ends at {}", found.end));
-            }
+        let acknowledged = self.batches.iter().filter_map(|(number, fate)| {
+            let (Fate::Sure(first) | Fate::Kept(first)) = fate else { return None };
+            Some(Held { first: *first, end: self.end_of(*number, *first), number: *number })
+        });
+        match first_unmatched(acknowledged.filter(|held| held.end > found.start), found.batches.iter().copied()) {
+            Some(held) => lost(format!("{held:?} was acknowledged, and is not there: it ends at {}", found.end)),
+            None => Ok(()),
         }
-        Ok(())
     }
 
     /// An unbroken run of batches that were appended, in the order in which they were.
@@ -308,10 +302,7 @@ impl Model {
                 _ => before = Some(held),
             }
         }
-        match before.map_or(found.start, |held| held.end) {
-            end if end == found.end => Ok(()),
-            end => wrong(format!("its batches end at {end}, and it says {}", found.end)),
-        }
+        found.check_end()
     }
 }
 
