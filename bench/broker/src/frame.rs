@@ -32,8 +32,7 @@ impl Frame {
         let (key, version, correlation) = (bytes.get_i16(), bytes.get_i16(), bytes.get_i32());
         let mut frame = Frame { key, version, correlation, client: String::new(), body: bytes };
         // Where the header of a request ends that is not taken nobody knows.
-        let is_taken = |key: &ApiKey| shape::versions(*key).is_some_and(|(from, to)| (from..=to).contains(&version));
-        let Some(known) = frame.api().filter(is_taken) else { return Ok(frame) };
+        let Some(known) = frame.api().filter(|key| shape::of(*key, version).is_some()) else { return Ok(frame) };
         let header_version = known.request_header_version(version);
         let mut rest = &frame.body[..];
         if header_version >= 1 {

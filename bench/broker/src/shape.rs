@@ -6,8 +6,8 @@ use kafka_protocol::messages::ApiKey;
 use std::sync::atomic::{AtomicU32, Ordering::Relaxed};
 
 /// The requests that are read, in the versions that are, and their fields: `b` one byte, `h` two, `i` four, `l` eight, `u` sixteen, `s` a text, `B`
-/// bytes, `[...]` a list of structures, `(.)` a list of plain values.
-const SHAPES: [(ApiKey, i16, i16, &str); 67] = [
+/// bytes, `[...]` a list of structures, `(.)` a list of plain values. ApiVersions lists them in this order.
+static SHAPES: [(ApiKey, i16, i16, &str); 67] = [
     (ApiKey::Produce, 3, 12, "shi[s[iB]]"),
     (ApiKey::Produce, 13, 13, "shi[u[iB]]"),
     (ApiKey::Fetch, 4, 4, "iiiib[s[ili]]"),
@@ -20,8 +20,6 @@ const SHAPES: [(ApiKey, i16, i16, &str); 67] = [
     (ApiKey::ListOffsets, 1, 1, "i[s[il]]"),
     (ApiKey::ListOffsets, 2, 3, "ib[s[il]]"),
     (ApiKey::ListOffsets, 4, 9, "ib[s[iil]]"),
-    (ApiKey::OffsetForLeaderEpoch, 2, 2, "[s[iii]]"),
-    (ApiKey::OffsetForLeaderEpoch, 3, 4, "i[s[iii]]"),
     (ApiKey::Metadata, 0, 3, "[s]"),
     (ApiKey::Metadata, 4, 7, "[s]b"),
     (ApiKey::Metadata, 8, 9, "[s]bbb"),
@@ -30,19 +28,17 @@ const SHAPES: [(ApiKey, i16, i16, &str); 67] = [
     (ApiKey::ApiVersions, 0, 2, ""),
     (ApiKey::ApiVersions, 3, 4, "ss"),
     (ApiKey::CreateTopics, 2, 7, "[sih[i(i)][ss]]ib"),
-    (ApiKey::DeleteTopics, 1, 5, "(s)i"),
-    (ApiKey::DeleteTopics, 6, 6, "[su]i"),
-    (ApiKey::DeleteRecords, 0, 2, "[s[il]]i"),
     (ApiKey::InitProducerId, 0, 2, "si"),
     (ApiKey::InitProducerId, 3, 5, "silh"),
+    (ApiKey::DeleteTopics, 1, 5, "(s)i"),
+    (ApiKey::DeleteTopics, 6, 6, "[su]i"),
+    (ApiKey::CreatePartitions, 0, 3, "[si[(i)]]ib"),
+    (ApiKey::DeleteRecords, 0, 2, "[s[il]]i"),
     (ApiKey::DescribeConfigs, 1, 2, "[bs(s)]b"),
     (ApiKey::DescribeConfigs, 3, 4, "[bs(s)]bb"),
     (ApiKey::AlterConfigs, 0, 2, "[bs[ss]]b"),
-    (ApiKey::DescribeLogDirs, 1, 4, "[s(i)]"),
-    (ApiKey::SaslHandshake, 0, 1, "s"),
-    (ApiKey::SaslAuthenticate, 0, 2, "B"),
-    (ApiKey::CreatePartitions, 0, 3, "[si[(i)]]ib"),
     (ApiKey::IncrementalAlterConfigs, 0, 1, "[bs[sbs]]b"),
+    (ApiKey::DescribeLogDirs, 1, 4, "[s(i)]"),
     (ApiKey::DescribeCluster, 0, 0, "b"),
     (ApiKey::DescribeCluster, 1, 1, "bb"),
     (ApiKey::FindCoordinator, 0, 0, "s"),
@@ -69,12 +65,16 @@ const SHAPES: [(ApiKey, i16, i16, &str); 67] = [
     (ApiKey::OffsetFetch, 8, 8, "[s[s(i)]]b"),
     (ApiKey::OffsetFetch, 9, 9, "[ssi[s(i)]]b"),
     (ApiKey::OffsetDelete, 0, 0, "s[s[i]]"),
+    (ApiKey::OffsetForLeaderEpoch, 2, 2, "[s[iii]]"),
+    (ApiKey::OffsetForLeaderEpoch, 3, 4, "i[s[iii]]"),
     (ApiKey::ListGroups, 0, 3, ""),
     (ApiKey::ListGroups, 4, 4, "(s)"),
     (ApiKey::ListGroups, 5, 5, "(s)(s)"),
     (ApiKey::DescribeGroups, 0, 2, "(s)"),
     (ApiKey::DescribeGroups, 3, 5, "(s)b"),
     (ApiKey::DeleteGroups, 0, 2, "(s)"),
+    (ApiKey::SaslHandshake, 0, 1, "s"),
+    (ApiKey::SaslAuthenticate, 0, 2, "B"),
 ];
 
 /// The most elements of all lists of one request together, tagged fields included.
@@ -88,8 +88,17 @@ pub struct Malformed;
 /// The lowest and highest supported version of an API, or `None` if it is unsupported.
 #[must_use]
 pub fn versions(key: ApiKey) -> Option<(i16, i16)> {
-    let of_key = || SHAPES.iter().filter(|(of, ..)| *of as i16 == key as i16);
-    Some((of_key().map(|shape| shape.1).min()?, of_key().map(|shape| shape.2).max()?))
+    apis().find(|(of, _)| *of == key).map(|(_, versions)| versions)
+}
+
+/// Each API with its lowest and highest version. Its rows are adjacent and ascending.
+pub(crate) fn apis() -> impl Iterator<Item = (ApiKey, (i16, i16))> {
+    SHAPES.chunk_by(|one, next| one.0 == next.0).map(|rows| (rows[0].0, (rows[0].1, rows[rows.len() - 1].2)))
+}
+
+/// The fields of a request, if its version is supported.
+pub(crate) fn of(key: ApiKey, version: i16) -> Option<&'static str> {
+    SHAPES.iter().find(|(of, from, to, _)| *of == key && (*from..=*to).contains(&version)).map(|row| row.3)
 }
 
 /// The limit on list elements in this process.
@@ -105,9 +114,7 @@ pub(crate) fn allow_partitions(logs_max: usize) {
 /// # Errors
 /// [`Malformed`] if it is truncated, has too many elements or has an unsupported version.
 pub fn check(key: ApiKey, version: i16, body: &[u8]) -> Result<(), Malformed> {
-    let is_it =
-        |(of, from, to, _): &&(ApiKey, i16, i16, &str)| *of as i16 == key as i16 && (*from..=*to).contains(&version);
-    let (.., shape) = SHAPES.iter().find(is_it).ok_or(Malformed)?;
+    let shape = of(key, version).ok_or(Malformed)?;
     let mut walk = Walk { rest: body, compact: key.request_header_version(version) >= 2, elements: 0 };
     // Bytes behind the end are passed over, as Kafka does: librdkafka writes some when it asks for all topics.
     walk.structure(shape.as_bytes()).ok_or(Malformed)

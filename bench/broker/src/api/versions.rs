@@ -7,53 +7,18 @@ use kafka_protocol::ResponseError;
 use kafka_protocol::messages::api_versions_response::ApiVersion;
 use kafka_protocol::messages::{ApiKey, ApiVersionsResponse};
 
-/// The requests that are answered.
-const TAKEN: [ApiKey; 27] = [
-    ApiKey::Produce,
-    ApiKey::Fetch,
-    ApiKey::ListOffsets,
-    ApiKey::Metadata,
-    ApiKey::ApiVersions,
-    ApiKey::CreateTopics,
-    ApiKey::InitProducerId,
-    ApiKey::DeleteTopics,
-    ApiKey::CreatePartitions,
-    ApiKey::DeleteRecords,
-    ApiKey::DescribeConfigs,
-    ApiKey::AlterConfigs,
-    ApiKey::IncrementalAlterConfigs,
-    ApiKey::DescribeLogDirs,
-    ApiKey::DescribeCluster,
-    ApiKey::FindCoordinator,
-    ApiKey::JoinGroup,
-    ApiKey::SyncGroup,
-    ApiKey::Heartbeat,
-    ApiKey::LeaveGroup,
-    ApiKey::OffsetCommit,
-    ApiKey::OffsetFetch,
-    ApiKey::OffsetDelete,
-    ApiKey::OffsetForLeaderEpoch,
-    ApiKey::ListGroups,
-    ApiKey::DescribeGroups,
-    ApiKey::DeleteGroups,
-];
-
 /// The requests by which a client says who it is. The first version of the handshake is refused, since no frame follows it; librdkafka does not try the
 /// second one where the first is not named.
-const GREETING: [(ApiKey, (i16, i16)); 2] = [(ApiKey::SaslHandshake, (0, 1)), (ApiKey::SaslAuthenticate, (0, 2))];
+const GREETING: [ApiKey; 2] = [ApiKey::SaslHandshake, ApiKey::SaslAuthenticate];
 
 /// Whether a request is taken in its version.
 pub(super) fn is_taken(frame: &Frame) -> bool {
-    let is_it = |key: &&ApiKey| **key as i16 == frame.key;
-    let versions = TAKEN.iter().find(is_it).and_then(|key| shape::versions(*key));
-    versions.is_some_and(|(from, to)| (from..=to).contains(&frame.version))
+    frame.api().is_some_and(|key| !GREETING.contains(&key) && shape::of(key, frame.version).is_some())
 }
 
 /// The answer; `asks_who` where a client says who it is before anything else.
 pub(crate) fn answer(frame: &Frame, asks_who: bool) -> Option<BytesMut> {
-    let greeting = if asks_who { &GREETING[..] } else { &[] };
-    let taken = TAKEN.iter().filter_map(|key| Some((*key, shape::versions(*key)?))).chain(greeting.iter().copied());
-    let taken = taken.map(|(key, (from, to))| {
+    let taken = shape::apis().filter(|(key, _)| asks_who || !GREETING.contains(key)).map(|(key, (from, to))| {
         // Like Kafka, which rejects these versions too: librdkafka compresses only if Produce starts at 0.
         let from = if matches!(key, ApiKey::Produce) { 0 } else { from };
         ApiVersion::default().with_api_key(key as i16).with_min_version(from).with_max_version(to)

@@ -244,9 +244,8 @@ pub(super) async fn read_frame(
 fn buffered_produce(buffer: &mut BytesMut, limits: &Limits) -> Option<Result<Frame, End>> {
     let &[a, b, c, d, 0, 0, 0, version] = buffer.first_chunk()? else { return None };
     let length = u32::from_be_bytes([a, b, c, d]) as usize;
-    let (first, last) = crate::shape::versions(ApiKey::Produce)?;
-    let is_ready =
-        length + 4 <= buffer.len() && length <= limits.frame_bytes_max && (first..=last).contains(&version.into());
+    crate::shape::of(ApiKey::Produce, version.into())?;
+    let is_ready = length + 4 <= buffer.len() && length <= limits.frame_bytes_max;
     is_ready.then(|| Frame::read(buffer.split_to(length + 4).split_off(4).freeze()).map_err(|_| End::Unreadable))
 }
 
