@@ -10,9 +10,10 @@ use crate::internal;
 use crate::settings::{self, Change};
 use crate::topics::checked_name;
 use kafka_protocol::ResponseError;
+use kafka_protocol::messages::alter_configs_response::AlterConfigsResourceResponse as Altered;
 use kafka_protocol::messages::{
     AlterConfigsRequest, AlterConfigsResponse, IncrementalAlterConfigsRequest, IncrementalAlterConfigsResponse,
-    alter_configs_response, incremental_alter_configs_response,
+    incremental_alter_configs_response,
 };
 use kafka_protocol::protocol::StrBytes;
 use std::collections::BTreeSet;
@@ -30,23 +31,6 @@ struct Wanted {
     is_all: bool,
 }
 
-/// What came of it.
-struct Altered {
-    kind: i8,
-    name: StrBytes,
-    refused: Option<Refused>,
-}
-
-impl Altered {
-    fn code(&self) -> i16 {
-        self.refused.as_ref().map_or(0, |(error, _)| error.code())
-    }
-
-    fn text(&self) -> Option<StrBytes> {
-        self.refused.as_ref().map(|(_, text)| StrBytes::from_string(text.clone()))
-    }
-}
-
 /// Sets all settings of a topic at once.
 pub(super) async fn answer(broker: &Arc<Broker>, request: AlterConfigsRequest, actor: &str) -> AlterConfigsResponse {
     let wanted = request.resources.into_iter().map(|resource| {
@@ -56,15 +40,7 @@ pub(super) async fn answer(broker: &Arc<Broker>, request: AlterConfigsRequest, a
         let (kind, name) = (resource.resource_type, resource.resource_name);
         Wanted { kind, name, changes: Ok(changes.collect()), is_all: true }
     });
-    let altered = alter(broker, wanted.collect(), request.validate_only, actor).await;
-    let responses = altered.into_iter().map(|altered| {
-        alter_configs_response::AlterConfigsResourceResponse::default()
-            .with_error_code(altered.code())
-            .with_error_message(altered.text())
-            .with_resource_type(altered.kind)
-            .with_resource_name(altered.name)
-    });
-    AlterConfigsResponse::default().with_responses(responses.collect())
+    AlterConfigsResponse::default().with_responses(alter(broker, wanted.collect(), request.validate_only, actor).await)
 }
 
 /// Changes single settings of a topic.
@@ -91,10 +67,10 @@ pub(super) async fn answer_incremental(
     let altered = alter(broker, wanted.collect(), request.validate_only, actor).await;
     let responses = altered.into_iter().map(|altered| {
         incremental_alter_configs_response::AlterConfigsResourceResponse::default()
-            .with_error_code(altered.code())
-            .with_error_message(altered.text())
-            .with_resource_type(altered.kind)
-            .with_resource_name(altered.name)
+            .with_error_code(altered.error_code)
+            .with_error_message(altered.error_message)
+            .with_resource_type(altered.resource_type)
+            .with_resource_name(altered.resource_name)
     });
     IncrementalAlterConfigsResponse::default().with_responses(responses.collect())
 }
@@ -109,7 +85,11 @@ async fn alter(broker: &Arc<Broker>, wanted: Vec<Wanted>, only_checks: bool, act
             } else {
                 alter_one(broker, &wanted, only_checks, &actor).err()
             };
-            Altered { kind: wanted.kind, name: wanted.name, refused }
+            Altered::default()
+                .with_error_code(refused.as_ref().map_or(0, |(error, _)| error.code()))
+                .with_error_message(refused.map(|(_, text)| StrBytes::from_string(text)))
+                .with_resource_type(wanted.kind)
+                .with_resource_name(wanted.name)
         };
         wanted.into_iter().map(alter).collect()
     });
