@@ -2,6 +2,7 @@
 
 use super::each_once;
 use crate::broker::{Broker, NODE};
+use crate::inert_configs::Kind;
 use crate::settings::{self, Source, Told};
 use crate::{errors, limits::Limits};
 use kafka_protocol::ResponseError;
@@ -16,10 +17,6 @@ use std::sync::Arc;
 /// What settings belong to, by the numbers of the protocol.
 pub(super) const TOPIC: i8 = 2;
 pub(super) const BROKER: i8 = 4;
-
-/// A text that is true or false, by the numbers of the protocol.
-const BOOLEAN: i8 = 1;
-const INT: i8 = 3;
 
 pub(super) async fn answer(broker: &Arc<Broker>, request: DescribeConfigsRequest) -> DescribeConfigsResponse {
     let with_synonyms = request.include_synonyms;
@@ -64,7 +61,6 @@ fn of(broker: &Broker, resource: &DescribeConfigsResource, with_synonyms: bool) 
         BROKER => {
             check_broker(name)?;
             Ok(of_the_broker(broker)
-                .into_iter()
                 .chain(global_values(broker).map(|setting| config(setting, with_synonyms)))
                 .collect())
         }
@@ -89,7 +85,7 @@ fn global_values(broker: &Broker) -> impl Iterator<Item = Told> {
         });
     let rounded = [("log.retention.minutes", 60_000), ("log.retention.hours", 3_600_000)].map(|(name, unit_ms)| {
         let value = global.effective.max_age_ms.value.map_or("-1".to_owned(), |ms| ms.div_ceil(unit_ms).to_string());
-        Told { name, kind: crate::inert_configs::Kind::Int, value, source: Source::Default, synonyms: Vec::new() }
+        Told { name, kind: Kind::Int, value, source: Source::Default, synonyms: Vec::new() }
     });
     renamed.chain(rounded)
 }
@@ -111,28 +107,21 @@ fn config(setting: Told, with_synonyms: bool) -> DescribeConfigsResourceResult {
 }
 
 /// How the process was started, in Kafka's words. It cannot be changed from outside.
-fn of_the_broker(broker: &Broker) -> Vec<DescribeConfigsResourceResult> {
+fn of_the_broker(broker: &Broker) -> impl Iterator<Item = DescribeConfigsResourceResult> {
     let Limits { connections_max, fetch_bytes_max, .. } = broker.limits;
     let settings = [
-        ("auto.create.topics.enable", broker.manners.makes_topics.to_string(), BOOLEAN),
-        ("broker.id", NODE.to_string(), INT),
-        ("default.replication.factor", "1".to_owned(), INT),
-        ("fetch.max.bytes", fetch_bytes_max.to_string(), INT),
-        ("log.segment.bytes", broker.manners.segment_bytes.to_string(), INT),
-        ("max.connections", connections_max.to_string(), INT),
-        ("min.insync.replicas", "1".to_owned(), INT),
-        ("node.id", NODE.to_string(), INT),
-        ("num.partitions", broker.manners.partitions.to_string(), INT),
-        ("offsets.retention.minutes", "10080".to_owned(), INT),
-        ("offsets.topic.replication.factor", "1".to_owned(), INT),
+        ("auto.create.topics.enable", broker.manners.makes_topics.to_string(), Kind::Boolean),
+        ("broker.id", NODE.to_string(), Kind::Int),
+        ("default.replication.factor", "1".to_owned(), Kind::Int),
+        ("fetch.max.bytes", fetch_bytes_max.to_string(), Kind::Int),
+        ("log.segment.bytes", broker.manners.segment_bytes.to_string(), Kind::Int),
+        ("max.connections", connections_max.to_string(), Kind::Int),
+        ("min.insync.replicas", "1".to_owned(), Kind::Int),
+        ("node.id", NODE.to_string(), Kind::Int),
+        ("num.partitions", broker.manners.partitions.to_string(), Kind::Int),
+        ("offsets.retention.minutes", "10080".to_owned(), Kind::Int),
+        ("offsets.topic.replication.factor", "1".to_owned(), Kind::Int),
     ];
-    let config = |(name, value, kind)| {
-        DescribeConfigsResourceResult::default()
-            .with_name(StrBytes::from_static_str(name))
-            .with_value(Some(StrBytes::from_string(value)))
-            .with_read_only(true)
-            .with_config_source(Source::Process as i8)
-            .with_config_type(kind)
-    };
-    settings.into_iter().map(config).collect()
+    let told = |(name, value, kind)| Told { name, kind, value, source: Source::Process, synonyms: Vec::new() };
+    settings.into_iter().map(told).map(|setting| config(setting, false).with_read_only(true))
 }
