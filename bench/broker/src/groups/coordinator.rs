@@ -160,7 +160,7 @@ impl Groups {
         }
         let group = groups.entry(name.to_owned()).or_default();
         let (now, before) = (Instant::now(), group.bytes());
-        group.members_max = self.limits.members_max;
+        group.members_max = Some(self.limits.members_max);
         group.go_on(now);
         let done = work(group, now);
         self.note_change(name, group, unsaved);

@@ -17,9 +17,10 @@ use tokio::sync::oneshot::{self, Receiver};
 const FIRST_WAIT: Duration = Duration::from_millis(300);
 
 /// Where a group is on its way.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) enum Phase {
     /// Nobody is in it.
+    #[default]
     Empty,
     /// Members join: not before the first time, unless everybody has, and no longer than until the second.
     Joining { from: Instant, until: Instant },
@@ -42,7 +43,7 @@ impl Phase {
 }
 
 /// A group.
-#[derive(Debug)]
+#[derive(Debug, Default)]
 pub(crate) struct Group {
     pub(crate) phase: Phase,
     /// Counts the rounds of joining that ended.
@@ -53,25 +54,9 @@ pub(crate) struct Group {
     pub(crate) members: BTreeMap<String, Member>,
     /// Names that were given to who is to come back with them, and until when.
     promised: BTreeMap<String, Instant>,
-    pub(super) members_max: usize,
+    pub(super) members_max: Option<usize>,
     /// It has become stable or empty, or a static member was replaced, since this was last reset.
     pub(super) needs_saving: bool,
-}
-
-impl Default for Group {
-    fn default() -> Group {
-        Group {
-            phase: Phase::Empty,
-            generation: 0,
-            protocol_type: String::new(),
-            protocol: String::new(),
-            leader: String::new(),
-            members: BTreeMap::new(),
-            promised: BTreeMap::new(),
-            members_max: usize::MAX,
-            needs_saving: false,
-        }
-    }
 }
 
 impl Group {
@@ -87,6 +72,7 @@ impl Group {
         if said.protocol_type.is_empty() || said.protocols.is_empty() || !self.suits(&said) {
             return Err(refused(ResponseError::InconsistentGroupProtocol));
         }
+        let members_max = self.members_max.unwrap_or(usize::MAX);
         match (said.id.is_empty(), namesake) {
             (true, Some(before)) if self.phase == Phase::Stable && self.wants_the_same(&before, &said) => {
                 return Ok(at_once(Ok(self.succeed(&before, Entering { id: name, ..said }, now))));
@@ -99,8 +85,8 @@ impl Group {
                 }
                 said.id = name;
             }
-            (true, None) if self.members.len() + self.promised.len() >= self.members_max => {
-                crate::limits::report("--group-members", format_args!("its group has {} members", self.members_max));
+            (true, None) if self.members.len() + self.promised.len() >= members_max => {
+                crate::limits::report("--group-members", format_args!("its group has {members_max} members"));
                 return Err(refused(ResponseError::GroupMaxSizeReached));
             }
             (true, None) if asks_back && said.instance.is_none() => {
