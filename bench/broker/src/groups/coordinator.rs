@@ -2,7 +2,7 @@
 
 use super::expiry::Expiry;
 use super::group::{Group, Phase};
-use super::member::{Entering, Joined, Synced};
+use super::member::{Asker, Entering, Joined, Synced};
 use super::saved::{self, Saved};
 use crate::errors;
 use crate::limits::{self, GroupLimits};
@@ -29,9 +29,6 @@ const LOOK_EVERY: Duration = Duration::from_millis(20);
 
 /// How often unused groups are looked for.
 const EXPIRY_INTERVAL: Duration = Duration::from_secs(600);
-
-/// Who asks: its name in the group, that of its instance, and the generation that it knows.
-pub(crate) type Asker<'a> = (&'a str, Option<&'a str>, i32);
 
 /// The groups of the broker.
 #[derive(Debug, Default)]

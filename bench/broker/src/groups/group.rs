@@ -6,7 +6,7 @@
 //!                      ^------------- somebody joins, leaves or falls silent ------------------------------'
 //! ```
 
-use super::member::{Entering, Joined, Member, Synced, at_once, topics_of};
+use super::member::{Asker, Entering, Joined, Member, Synced, at_once, topics_of};
 use bytes::Bytes;
 use kafka_protocol::ResponseError;
 use std::collections::BTreeMap;
@@ -283,20 +283,20 @@ impl Group {
     /// A member wants to know its part; the leader says everybody's.
     pub(crate) fn sync(
         &mut self,
-        (id, instance, generation): (&str, Option<&str>, i32),
+        asker @ (id, ..): Asker<'_>,
         shared: Vec<(String, Bytes)>,
         now: Instant,
     ) -> Result<Receiver<Result<Synced, ResponseError>>, ResponseError> {
-        self.check(id, instance, generation)?;
+        let phase = self.phase;
         let protocol = self.protocol.clone();
-        match self.phase {
+        let member = self.member(asker)?;
+        match phase {
             Phase::Empty => return Err(ResponseError::UnknownMemberId),
             Phase::Joining { .. } => return Err(ResponseError::RebalanceInProgress),
             Phase::Syncing { .. } | Phase::Stable => {}
         }
-        let member = self.members.get_mut(id).ok_or(ResponseError::UnknownMemberId)?;
         member.heard = now;
-        if self.phase == Phase::Stable {
+        if phase == Phase::Stable {
             return Ok(at_once(Ok(Synced { assignment: member.assignment.clone(), protocol })));
         }
         let (waits, receiver) = oneshot::channel();
@@ -318,8 +318,8 @@ impl Group {
     }
 
     /// A member is there. The error tells it what to do.
-    pub(crate) fn heartbeat(&mut self, asker: (&str, Option<&str>, i32), now: Instant) -> Result<(), ResponseError> {
-        self.hear(asker, now)?;
+    pub(crate) fn heartbeat(&mut self, asker: Asker<'_>, now: Instant) -> Result<(), ResponseError> {
+        self.member(asker)?.heard = now;
         match self.phase {
             Phase::Joining { .. } => Err(ResponseError::RebalanceInProgress),
             _ => Ok(()),
@@ -359,12 +359,12 @@ impl Group {
     }
 
     /// Whether offsets may be committed by this one. Who is in no group says a negative generation, and may while nobody is in it.
-    pub(crate) fn may_commit(&mut self, asker: (&str, Option<&str>, i32), now: Instant) -> Result<(), ResponseError> {
+    pub(crate) fn may_commit(&mut self, asker: Asker<'_>, now: Instant) -> Result<(), ResponseError> {
         let (_, _, generation) = asker;
         if generation < 0 && self.members.is_empty() {
             return Ok(());
         }
-        self.hear(asker, now)?;
+        self.member(asker)?.heard = now;
         // While others join, what was done before is still worth knowing; when work is being shared, it is too late.
         match self.phase {
             Phase::Syncing { .. } => Err(ResponseError::RebalanceInProgress),
@@ -372,27 +372,14 @@ impl Group {
         }
     }
 
-    /// Something is heard of a member, if it is one.
-    fn hear(
-        &mut self,
-        (id, instance, generation): (&str, Option<&str>, i32),
-        now: Instant,
-    ) -> Result<(), ResponseError> {
-        self.check(id, instance, generation)?;
-        if let Some(member) = self.members.get_mut(id) {
-            member.heard = now;
-        }
-        Ok(())
-    }
-
-    fn check(&self, id: &str, instance: Option<&str>, generation: i32) -> Result<(), ResponseError> {
+    /// The member that sent a request, if it is of this generation.
+    fn member(&mut self, (id, instance, generation): Asker<'_>) -> Result<&mut Member, ResponseError> {
         if let Some(known) = self.instance(instance).filter(|known| known != id) {
             return Err(self.members[&known].refusal_of_namesake());
         }
-        if !self.members.contains_key(id) || (instance.is_some() && self.instance(instance).is_none()) {
-            return Err(ResponseError::UnknownMemberId);
-        }
-        if generation != self.generation { Err(ResponseError::IllegalGeneration) } else { Ok(()) }
+        let is_known = instance.is_none() || self.instance(instance).is_some();
+        let member = self.members.get_mut(id).filter(|_| is_known).ok_or(ResponseError::UnknownMemberId)?;
+        if generation != self.generation { Err(ResponseError::IllegalGeneration) } else { Ok(member) }
     }
 
     /// What members have said and were told, in bytes.

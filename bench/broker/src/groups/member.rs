@@ -68,6 +68,9 @@ pub(crate) struct Synced {
     pub(crate) protocol: String,
 }
 
+/// Who asks: its name in the group, that of its instance, and the generation that it knows.
+pub(crate) type Asker<'a> = (&'a str, Option<&'a str>, i32);
+
 /// An answer to come. It is dropped with the connection of whoever waits for it.
 pub(super) type Waits<T> = Sender<Result<T, ResponseError>>;
 
