@@ -36,8 +36,9 @@ use crate::frame::Frame;
 use crate::limits::SMALL_BYTES;
 use crate::memory::{self, Held};
 use crate::output::Output;
+use crate::shape::Malformed;
 use bytes::{Bytes, BytesMut};
-use futures_util::{FutureExt, TryFutureExt};
+use futures_util::FutureExt;
 use kafka_protocol::ResponseError;
 use kafka_protocol::messages::ApiKey;
 use std::cell::Cell;
@@ -63,23 +64,13 @@ impl From<BytesMut> for Answer {
 }
 
 /// The answer to come; an error where the request does not read and its connection ends.
-pub(crate) type Answering = Pin<Box<dyn Future<Output = Result<Answer, Unreadable>>>>;
+pub(crate) type Answering = Pin<Box<dyn Future<Output = Result<Answer, Malformed>>>>;
 
 /// A request that was taken.
 pub(crate) struct Waiting {
     pub(crate) answering: Answering,
     /// What it holds until it is answered.
     pub(crate) bytes: usize,
-}
-
-/// The request does not read as what it says to be.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) struct Unreadable;
-
-impl From<crate::shape::Malformed> for Unreadable {
-    fn from(_: crate::shape::Malformed) -> Unreadable {
-        Unreadable
-    }
 }
 
 /// What the requests of one connection share.
@@ -100,11 +91,11 @@ impl Client {
     /// Gives up a wait for others once the client has left. What the request does before it waits still counts.
     async fn unless_left(
         &self,
-        answering: impl Future<Output = Result<Answer, Unreadable>>,
-    ) -> Result<Answer, Unreadable> {
+        answering: impl Future<Output = Result<Answer, Malformed>>,
+    ) -> Result<Answer, Malformed> {
         let mut answering = std::pin::pin!(answering);
         std::future::poll_fn(|context| match answering.as_mut().poll(context) {
-            Poll::Pending if self.has_left.get() => Poll::Ready(Err(Unreadable)),
+            Poll::Pending if self.has_left.get() => Poll::Ready(Err(Malformed)),
             poll => poll,
         })
         .await
@@ -133,7 +124,7 @@ pub(crate) fn take(broker: &Arc<Broker>, frame: Frame, client: &Rc<Client>) -> W
     let (bytes, frame) = (body.len(), Frame { body, ..frame });
     let (broker, client) = (broker.clone(), client.clone());
     if is_taken && frame.key == ApiKey::Fetch as i16 {
-        let fetch = async move { client.unless_left(client.fetcher.answer(&broker, &frame).err_into()).await };
+        let fetch = async move { client.unless_left(client.fetcher.answer(&broker, &frame)).await };
         return Waiting { answering: Box::pin(fetch), bytes };
     }
     if matches!(frame.api(), Some(ApiKey::JoinGroup | ApiKey::SyncGroup)) {
@@ -144,7 +135,7 @@ pub(crate) fn take(broker: &Arc<Broker>, frame: Frame, client: &Rc<Client>) -> W
 }
 
 /// Answers, with memory for what is larger than every connection may hold. While there is none, what can be asked again holds nothing.
-async fn answer_held(broker: &Arc<Broker>, frame: &Frame, client: &Client) -> Result<Answer, Unreadable> {
+async fn answer_held(broker: &Arc<Broker>, frame: &Frame, client: &Client) -> Result<Answer, Malformed> {
     let first = answer(broker, frame, client).await?;
     let length = first.frame.len();
     let key = frame.api();
@@ -173,7 +164,7 @@ fn only_reads(key: ApiKey) -> bool {
     )
 }
 
-async fn answer(broker: &Arc<Broker>, frame: &Frame, client: &Client) -> Result<Answer, Unreadable> {
+async fn answer(broker: &Arc<Broker>, frame: &Frame, client: &Client) -> Result<Answer, Malformed> {
     if frame.api().is_some_and(|key| matches!(key, ApiKey::ApiVersions)) {
         return Ok(versions::answer(frame, broker.manners.users.is_some()).unwrap_or_default().into());
     }

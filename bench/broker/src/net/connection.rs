@@ -5,7 +5,7 @@ use super::greeting::greet;
 use super::line::Line;
 use super::sending;
 use super::socket::End;
-use crate::api::{self, Answer, Unreadable, Waiting};
+use crate::api::{self, Answer, Waiting};
 use crate::broker::Broker;
 use crate::frame::Frame;
 use crate::limits::{self, Limits, SMALL_BYTES};
@@ -17,7 +17,7 @@ use std::cell::Cell;
 use std::net::SocketAddr;
 use std::rc::Rc;
 use std::sync::Arc;
-use std::task::{Context, Poll};
+use std::task::Poll;
 use std::time::Duration;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, mpsc, watch};
 use tokio::time::Instant;
@@ -249,10 +249,6 @@ fn buffered_produce(buffer: &mut BytesMut, limits: &Limits) -> Option<Result<Fra
     is_ready.then(|| Frame::read(buffer.split_to(length + 4).split_off(4).freeze()).map_err(|_| End::Unreadable))
 }
 
-fn poll((waiting, ..): &mut Queued, context: &mut Context<'_>) -> Poll<Result<Answer, Unreadable>> {
-    waiting.answering.as_mut().poll(context)
-}
-
 /// Answers requests in their order. Once the client has left, they are still carried out.
 async fn write(
     line: &Line,
@@ -300,18 +296,20 @@ async fn respond(
         };
         let answer = match next {
             None => None,
-            Some(mut next) => match std::future::poll_fn(|context| Poll::Ready(poll(&mut next, context))).await {
-                Poll::Ready(answer) => Some(answer),
-                Poll::Pending if out.is_empty() => Some(next.0.answering.await),
-                Poll::Pending => {
-                    *waiting = Some(next);
-                    None
+            Some(mut next) => {
+                match std::future::poll_fn(|context| Poll::Ready(next.0.answering.as_mut().poll(context))).await {
+                    Poll::Ready(answer) => Some(answer),
+                    Poll::Pending if out.is_empty() => Some(next.0.answering.await),
+                    Poll::Pending => {
+                        *waiting = Some(next);
+                        None
+                    }
                 }
-            },
+            }
         };
         let is_last = answer.is_none();
         if let Some(answer) = answer {
-            let answer = answer.map_err(|_: Unreadable| End::Unreadable)?;
+            let answer = answer.map_err(|_| End::Unreadable)?;
             if answer.is_old {
                 line.send(std::mem::take(&mut out), Instant::now() + patience).await?;
                 sending::send(line, broker, answer).await?;

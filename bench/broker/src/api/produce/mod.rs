@@ -5,7 +5,7 @@ mod record_errors;
 mod submit;
 mod validate;
 
-use super::{Answer, Unreadable, Waiting};
+use super::{Answer, Waiting};
 use crate::broker::Broker;
 use crate::errors::Refused;
 use crate::frame::Frame;
@@ -14,6 +14,7 @@ use crate::partition::Partition;
 use crate::produce_rules::ProduceRules;
 use crate::producers::Numbered;
 use crate::record::BatchHeader;
+use crate::shape::Malformed;
 use crate::topics::Served;
 use bytes::Bytes;
 use kafka_protocol::ResponseError;
@@ -87,7 +88,7 @@ pub(crate) async fn take(broker: &Arc<Broker>, frames: Vec<Frame>) -> Vec<Waitin
         });
     }
     if is_malformed {
-        responses.push(Waiting { answering: Box::pin(async { Err(Unreadable) }), bytes: 0 });
+        responses.push(Waiting { answering: Box::pin(async { Err(Malformed) }), bytes: 0 });
     }
     responses
 }
@@ -187,7 +188,7 @@ fn level(acks: i16) -> Result<Level, Refused> {
     }
 }
 
-async fn respond(frame: Frame, acks: i16, topics: Outcomes) -> Result<Answer, Unreadable> {
+async fn respond(frame: Frame, acks: i16, topics: Outcomes) -> Result<Answer, Malformed> {
     let mut response = ProduceResponse::default();
     for (name, id, outcomes) in topics {
         let mut partitions = Vec::with_capacity(outcomes.len());
@@ -206,5 +207,5 @@ async fn respond(frame: Frame, acks: i16, topics: Outcomes) -> Result<Answer, Un
     }
     // Closing the connection is the only way to tell such a producer of an error.
     let mut partitions = response.responses.iter().flat_map(|topic| &topic.partition_responses);
-    if partitions.any(|partition| partition.error_code != 0) { Err(Unreadable) } else { Ok(Answer::default()) }
+    if partitions.any(|partition| partition.error_code != 0) { Err(Malformed) } else { Ok(Answer::default()) }
 }
