@@ -47,7 +47,7 @@ pub(super) async fn serve(broker: Arc<Broker>, line: &Line, peer: SocketAddr, mu
     let end = tokio::select! {
         // Reading first lets a request that it queues be served in the same poll.
         biased;
-        end = read(&broker, (line, peer), queue, &mut stop, &has_left) => end,
+        end = read(&broker, (line, peer), queue, &mut stop, &has_left) => end.err(),
         end = &mut writing => return note_end(peer, end.err()),
     };
     let end = match end {
@@ -78,45 +78,39 @@ fn note_end(peer: SocketAddr, end: Option<End>) {
     }
 }
 
-/// Reads requests and takes them. It always ends with a reason.
+fn idle_if_stalled(end: End) -> End {
+    if matches!(end, End::Stalled) { End::Idle } else { end }
+}
+
+/// Reads requests and takes them, until the connection or its writer ends.
 async fn read(
     broker: &Arc<Broker>,
     (line, peer): (&Line, SocketAddr),
     queue: mpsc::Sender<Queued>,
     stop: &mut watch::Receiver<bool>,
     has_left: &Rc<Cell<bool>>,
-) -> Option<End> {
+) -> Result<(), End> {
     let mut buffer = BytesMut::new();
-    let greeted = tokio::select! {
-        greeted = greet(broker, (line, peer), &mut buffer) => greeted,
-        _ = stop.wait_for(|stops| *stops) => return Some(End::Stopped),
+    let actor = tokio::select! {
+        greeted = greet(broker, (line, peer), &mut buffer) => greeted.map_err(idle_if_stalled)?,
+        _ = stop.wait_for(|stops| *stops) => return Err(End::Stopped),
     };
-    let client = match greeted {
-        Ok(actor) => Rc::new(api::Client::new(actor, has_left.clone())),
-        Err(End::Stalled) => return Some(End::Idle),
-        Err(end) => return Some(end),
-    };
+    let client = Rc::new(api::Client::new(actor, has_left.clone()));
     let most = broker.limits.waiting_bytes_max;
     let room = Arc::new(Semaphore::new(most));
     let mut stopped = std::pin::pin!(stop.wait_for(|stops| *stops));
     loop {
-        let next = tokio::select! {
-            next = read_frame(broker, line, &mut buffer, Allowed::All) => next,
-            _ = &mut stopped => return Some(End::Stopped),
-        };
-        let (frame, held) = match next {
-            Ok(frame) => frame,
-            Err(end) => return Some(end),
+        let (frame, held) = tokio::select! {
+            next = read_frame(broker, line, &mut buffer, Allowed::All) => next?,
+            _ = &mut stopped => return Err(End::Stopped),
         };
         let changes_topics = api::changes_topics(&frame);
         let keeps_memory = waits_with_memory(frame.key, frame.body.len(), &broker.limits);
         // What is stored is copied out of the frame, which is gone when this has returned.
         let taken = if api::is_produce(&frame) {
             let buffered = std::iter::from_fn(|| buffered_produce(&mut buffer, &broker.limits)).take(queue.capacity());
-            match std::iter::once(Ok(frame)).chain(buffered).collect() {
-                Ok(frames) => api::take_produces(broker, frames).await,
-                Err(end) => return Some(end),
-            }
+            let frames = std::iter::once(Ok(frame)).chain(buffered).collect::<Result<_, End>>()?;
+            api::take_produces(broker, frames).await
         } else {
             vec![api::take(broker, frame, &client)]
         };
@@ -126,14 +120,14 @@ async fn read(
         }
         let mut held = held.filter(|_| keeps_memory);
         for waiting in taken {
-            let part = room.clone().acquire_many_owned(waiting.bytes.min(most) as u32).await.ok()?;
-            queue.send((waiting, part, held.take())).await.ok()?;
+            let Ok(part) = room.clone().acquire_many_owned(waiting.bytes.min(most) as u32).await else { return Ok(()) };
+            let Ok(()) = queue.send((waiting, part, held.take())).await else { return Ok(()) };
         }
         // A Produce runs as soon as it is read, and must not overtake such a request.
         if changes_topics {
             tokio::select! {
                 _answered = room.acquire_many(most as u32) => {}
-                _ = &mut stopped => return Some(End::Stopped),
+                _ = &mut stopped => return Err(End::Stopped),
             }
         }
     }
@@ -216,7 +210,7 @@ pub(super) async fn read_frame(
         let has_rested = buffer.is_empty();
         if has_rested {
             *buffer = BytesMut::new();
-            line.readable(deadline).await.map_err(|end| if matches!(end, End::Stalled) { End::Idle } else { end })?;
+            line.readable(deadline).await.map_err(idle_if_stalled)?;
         }
         // The extra space shows whether a read has emptied the socket.
         let wanted = if held.is_some() { whole + BUFFER_BYTES } else { SMALL_BYTES };
