@@ -41,7 +41,7 @@ impl Line {
     pub(crate) async fn shake_hands(&self, deadline: Instant) -> Result<(), End> {
         let Some(tls) = &self.tls else { return Ok(()) };
         loop {
-            self.flush(tls, deadline).await?;
+            self.drain(deadline).await?;
             if !tls.borrow().is_handshaking() {
                 return Ok(());
             }
@@ -83,7 +83,7 @@ impl Line {
         while !left.is_empty() {
             let taken = tls.borrow_mut().writer().write(left)?;
             left = left.get(taken..).unwrap_or_default();
-            self.flush(tls, deadline).await?;
+            self.drain(deadline).await?;
         }
         Ok(())
     }
@@ -111,22 +111,15 @@ impl Line {
         Ok(sent)
     }
 
-    /// Sends what [`Line::write_until`] has held back.
-    pub(crate) async fn drain(&self, deadline: Instant) -> Result<(), End> {
-        match &self.tls {
-            Some(tls) => self.flush(tls, deadline).await,
-            None => Ok(()),
-        }
-    }
-
     /// Waits until the socket can take more.
     pub(crate) async fn wait_for_space(&self, deadline: Instant) -> Result<(), End> {
         self.drain(deadline).await?;
         Ok(tokio::time::timeout_at(deadline, self.stream.writable()).await.map_err(|_| End::Stalled)??)
     }
 
-    /// Sends what TLS has to say.
-    async fn flush(&self, tls: &RefCell<ServerConnection>, deadline: Instant) -> Result<(), End> {
+    /// Sends what TLS has to say, including what [`Line::write_until`] has held back.
+    pub(crate) async fn drain(&self, deadline: Instant) -> Result<(), End> {
+        let Some(tls) = &self.tls else { return Ok(()) };
         let mut sealed = BytesMut::new().writer();
         while tls.borrow().wants_write() {
             tls.borrow_mut().write_tls(&mut sealed)?;
@@ -151,7 +144,7 @@ impl Line {
         if let Some(tls) = &self.tls {
             tls.borrow_mut().send_close_notify();
             // Who does not listen any more misses nothing.
-            let _ = self.flush(tls, deadline).await;
+            let _ = self.drain(deadline).await;
         }
     }
 }
