@@ -2,6 +2,7 @@
 //!
 //! `kafka-protocol` allocates for as many elements as a request claims, and five bytes can claim two billion.
 
+use bytes::Buf;
 use kafka_protocol::messages::ApiKey;
 use std::sync::atomic::{AtomicU32, Ordering::Relaxed};
 
@@ -145,8 +146,7 @@ impl Walk<'_> {
     fn varint(&mut self) -> Option<u32> {
         let mut number = 0_u64;
         for shift in (0..35).step_by(7) {
-            let (byte, rest) = self.rest.split_first()?;
-            self.rest = rest;
+            let byte = self.rest.try_get_u8().ok()?;
             number |= u64::from(byte & 0x7f) << shift;
             if byte & 0x80 == 0 {
                 return number.try_into().ok();
@@ -160,12 +160,7 @@ impl Walk<'_> {
         if self.compact {
             return Some(self.varint()?.saturating_sub(1));
         }
-        let length = if wide {
-            i32::from_be_bytes(*self.rest.first_chunk()?)
-        } else {
-            i16::from_be_bytes(*self.rest.first_chunk()?).into()
-        };
-        self.skip(if wide { 4 } else { 2 })?;
+        let length = if wide { self.rest.try_get_i32().ok()? } else { self.rest.try_get_i16().ok()?.into() };
         if length == -1 { Some(0) } else { length.try_into().ok() }
     }
 

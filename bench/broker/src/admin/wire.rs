@@ -1,5 +1,6 @@
 //! Admin protocol encoding. Integers are big-endian; a string is a presence byte, a `u32` length and UTF-8 bytes.
 
+use bytes::Buf;
 use strandline::Fields;
 use strandline::policy::FieldValue;
 
@@ -12,23 +13,13 @@ pub struct BadFrame;
 #[derive(Clone, Copy, Debug)]
 pub struct Reader<'a>(pub &'a [u8]);
 
-impl<'a> Reader<'a> {
-    fn take(&mut self, bytes: usize) -> Result<&'a [u8], BadFrame> {
-        let (taken, rest) = self.0.split_at_checked(bytes).ok_or(BadFrame)?;
-        self.0 = rest;
-        Ok(taken)
-    }
-
-    fn array<const N: usize>(&mut self) -> Result<[u8; N], BadFrame> {
-        self.take(N)?.try_into().map_err(|_| BadFrame)
-    }
-
+impl Reader<'_> {
     /// Reads a `u8`.
     ///
     /// # Errors
     /// [`BadFrame`].
     pub fn u8(&mut self) -> Result<u8, BadFrame> {
-        Ok(u8::from_be_bytes(self.array()?))
+        self.0.try_get_u8().map_err(|_| BadFrame)
     }
 
     /// Reads a `u16`.
@@ -36,7 +27,7 @@ impl<'a> Reader<'a> {
     /// # Errors
     /// [`BadFrame`].
     pub fn u16(&mut self) -> Result<u16, BadFrame> {
-        Ok(u16::from_be_bytes(self.array()?))
+        self.0.try_get_u16().map_err(|_| BadFrame)
     }
 
     /// Reads a `u32`.
@@ -44,12 +35,12 @@ impl<'a> Reader<'a> {
     /// # Errors
     /// [`BadFrame`].
     pub fn u32(&mut self) -> Result<u32, BadFrame> {
-        Ok(u32::from_be_bytes(self.array()?))
+        self.0.try_get_u32().map_err(|_| BadFrame)
     }
 
     fn utf8(&mut self) -> Result<String, BadFrame> {
         let length = self.u32()?;
-        let bytes = self.take(length as usize)?;
+        let bytes = self.0.split_off(..length as usize).ok_or(BadFrame)?;
         String::from_utf8(bytes.to_vec()).map_err(|_| BadFrame)
     }
 
@@ -83,7 +74,7 @@ impl<'a> Reader<'a> {
             let name = self.text()?;
             let value = match self.u8()? {
                 0 => FieldValue::Off,
-                1 => FieldValue::Number(u64::from_be_bytes(self.array()?)),
+                1 => FieldValue::Number(self.0.try_get_u64().map_err(|_| BadFrame)?),
                 2 => FieldValue::Text(self.utf8()?),
                 _ => return Err(BadFrame),
             };
