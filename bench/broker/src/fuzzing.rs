@@ -7,14 +7,7 @@ use crate::frame::Frame;
 use crate::record::{BatchHeader, HEADER_BYTES, look};
 use crate::shape;
 use bytes::{Bytes, BytesMut};
-use kafka_protocol::messages::{
-    AlterConfigsRequest, ApiVersionsRequest, CreatePartitionsRequest, CreateTopicsRequest, DeleteGroupsRequest,
-    DeleteRecordsRequest, DeleteTopicsRequest, DescribeClusterRequest, DescribeConfigsRequest, DescribeGroupsRequest,
-    DescribeLogDirsRequest, FetchRequest, FindCoordinatorRequest, HeartbeatRequest, IncrementalAlterConfigsRequest,
-    InitProducerIdRequest, JoinGroupRequest, LeaveGroupRequest, ListGroupsRequest, ListOffsetsRequest, MetadataRequest,
-    OffsetCommitRequest, OffsetDeleteRequest, OffsetFetchRequest, OffsetForLeaderEpochRequest, ProduceRequest,
-    SaslAuthenticateRequest, SaslHandshakeRequest, SyncGroupRequest,
-};
+use kafka_protocol::messages::{self, ProduceRequest};
 use kafka_protocol::protocol::Request;
 
 /// The longest input that is looked at, in bytes.
@@ -38,9 +31,9 @@ pub fn check(bytes: &[u8]) {
 #[inline]
 fn of_client(frame: &Frame) {
     macro_rules! read {
-        ($($request:ty),* $(,)?) => {
+        ($($request:ident),* $(,)?) => {
             match frame.key {
-                $(key if key == <$request>::KEY => same_again::<$request>(frame),)*
+                $(key if key == messages::$request::KEY => same_again::<messages::$request>(frame),)*
                 _ => assert!(frame.api().and_then(shape::versions).is_none(), "{} is taken and not tried", frame.key),
             }
         };

@@ -3,14 +3,7 @@
 use crate::frame::Frame;
 use bytes::BytesMut;
 use kafka_protocol::ResponseError;
-use kafka_protocol::messages;
-use kafka_protocol::messages::{
-    AddOffsetsToTxnResponse, AlterPartitionReassignmentsResponse, ApiKey, ConsumerGroupHeartbeatResponse,
-    CreateDelegationTokenResponse, DescribeAclsResponse, DescribeClientQuotasResponse, DescribeDelegationTokenResponse,
-    DescribeUserScramCredentialsResponse, ElectLeadersResponse, EndTxnResponse, ExpireDelegationTokenResponse,
-    ListPartitionReassignmentsResponse, ListTransactionsResponse, RenewDelegationTokenResponse,
-    SaslAuthenticateResponse, SaslHandshakeResponse,
-};
+use kafka_protocol::messages::{self, ApiKey, ElectLeadersResponse};
 use kafka_protocol::protocol::StrBytes;
 
 /// An answer that says that the request is not supported. Where its words are not known it is the error alone.
@@ -34,7 +27,7 @@ pub(super) fn answer(frame: &Frame) -> BytesMut {
     macro_rules! said {
         ($($request:ident: $answer:ident $(. $with_message:ident)?),* $(,)?) => {
             match frame.api().filter(|_| is_known) {
-                $(Some(ApiKey::$request) => frame.answer_in(&$answer::default().with_error_code(error)$(.$with_message(text()))?, version),)*
+                $(Some(ApiKey::$request) => frame.answer_in(&messages::$answer::default().with_error_code(error)$(.$with_message(text()))?, version),)*
                 Some(key) => itemized(frame, key, version, text()),
                 _ => None,
             }
