@@ -255,7 +255,7 @@ mod tests {
     use crate::record::own;
     use kafka_protocol::messages::produce_request::{PartitionProduceData, TopicProduceData};
     use kafka_protocol::messages::{DescribeGroupsRequest, ProduceRequest};
-    use kafka_protocol::protocol::{Encodable, StrBytes};
+    use kafka_protocol::protocol::{Request, StrBytes};
     use strandline::{Config, Store, Topic};
 
     fn broker(root: &std::path::Path) -> Arc<Broker> {
@@ -273,6 +273,12 @@ mod tests {
         Arc::new(Broker::new(store, Limits::default(), manners).expect("a broker"))
     }
 
+    fn frame<R: Request>(request: &R, version: i16) -> Frame {
+        let mut body = BytesMut::new();
+        request.encode(&mut body, version).expect("a request");
+        Frame { key: R::KEY, version, correlation: 1, client: String::new(), body: body.freeze() }
+    }
+
     /// It kept the names of the topics, which are parts of the frame, and so all of it.
     #[test]
     fn a_produce_that_waits_for_its_answer_has_let_go_of_its_batches() {
@@ -284,17 +290,9 @@ mod tests {
         let name = StrBytes::from_static_str("t").into();
         let topic = TopicProduceData::default().with_name(name).with_partition_data(vec![data]);
         let request = ProduceRequest::default().with_acks(-1).with_topic_data(vec![topic]);
-        let mut body = BytesMut::new();
-        request.encode(&mut body, 9).expect("a request");
-        let sent = body.freeze();
+        let frame = frame(&request, 9);
+        let sent = frame.body.clone();
         crate::runtime::LocalRuntime::new().expect("a runtime").block_on(async {
-            let frame = Frame {
-                key: ApiKey::Produce as i16,
-                version: 9,
-                correlation: 1,
-                client: String::new(),
-                body: sent.clone(),
-            };
             let waiting = take_produces(&broker, vec![frame]).await;
             assert!(sent.is_unique(), "something of the frame is held");
             drop(waiting);
@@ -307,10 +305,7 @@ mod tests {
         let place = tempfile::tempdir().expect("a directory");
         let broker = broker(place.path());
         let groups = (0..3_000).map(|number| StrBytes::from_string(format!("{number:040}")).into()).collect();
-        let mut body = BytesMut::new();
-        DescribeGroupsRequest::default().with_groups(groups).encode(&mut body, 5).expect("a request");
-        let (key, body) = (ApiKey::DescribeGroups as i16, body.freeze());
-        let frame = Frame { key, version: 5, correlation: 1, client: String::new(), body };
+        let frame = frame(&DescribeGroupsRequest::default().with_groups(groups), 5);
         crate::runtime::LocalRuntime::new().expect("a runtime").block_on(async {
             let all = broker.answer_memory.take(usize::MAX).await;
             let mut waiting = take(&broker, frame, &Rc::default());
