@@ -18,9 +18,7 @@ type Found = BTreeMap<String, BTreeMap<i32, Option<Committed>>>;
 pub(super) fn answer(broker: &Broker, request: OffsetFetchRequest, version: i16) -> OffsetFetchResponse {
     let error = if broker.node.has_offsets() { 0 } else { ResponseError::NotCoordinator.code() };
     if version < 8 {
-        let wanted = request
-            .topics
-            .map(|topics| topics.into_iter().map(|topic| (topic.name.to_string(), topic.partition_indexes)).collect());
+        let wanted = request.topics.map(|topics| topics.into_iter().map(|topic| (topic.name, topic.partition_indexes)));
         let topics = find(broker, &request.group_id, wanted).into_iter().map(|(name, partitions)| {
             OffsetFetchResponseTopic::default()
                 .with_name(topic_name(name))
@@ -29,9 +27,7 @@ pub(super) fn answer(broker: &Broker, request: OffsetFetchRequest, version: i16)
         return OffsetFetchResponse::default().with_error_code(error).with_topics(topics.collect());
     }
     let groups = each_once(request.groups, |group| group.group_id.clone()).into_iter().map(|group| {
-        let wanted = group
-            .topics
-            .map(|topics| topics.into_iter().map(|topic| (topic.name.to_string(), topic.partition_indexes)).collect());
+        let wanted = group.topics.map(|topics| topics.into_iter().map(|topic| (topic.name, topic.partition_indexes)));
         let topics = find(broker, &group.group_id, wanted).into_iter().map(|(name, partitions)| {
             let partitions = partitions.into_iter().map(|of| newer(told(of, error)));
             OffsetFetchResponseTopics::default().with_name(topic_name(name)).with_partitions(partitions.collect())
@@ -49,7 +45,7 @@ fn topic_name(name: String) -> TopicName {
 }
 
 /// What a group has committed of these partitions, or of all.
-fn find(broker: &Broker, group: &str, wanted: Option<Vec<(String, Vec<i32>)>>) -> Found {
+fn find(broker: &Broker, group: &str, wanted: Option<impl Iterator<Item = (TopicName, Vec<i32>)>>) -> Found {
     let mut found = Found::new();
     let Some(wanted) = wanted else {
         for (log, committed) in broker.node.committed_by(group) {
@@ -61,7 +57,7 @@ fn find(broker: &Broker, group: &str, wanted: Option<Vec<(String, Vec<i32>)>>) -
     for (topic, partitions) in wanted {
         let committed =
             |index| (index, broker.topics.log(&topic, index).and_then(|log| broker.node.committed(group, log.id())));
-        found.entry(topic.clone()).or_default().extend(partitions.into_iter().map(committed));
+        found.entry(topic.to_string()).or_default().extend(partitions.into_iter().map(committed));
     }
     found
 }
