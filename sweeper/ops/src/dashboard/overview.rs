@@ -7,13 +7,14 @@ use crate::desk::Desk;
 use crate::error::{Exit, OpsError};
 use crate::http::Fresh;
 use crate::topic_text;
+use crate::wire::Orphan;
 use axum::body::Bytes;
 use serde::Serialize;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 use strandline::policy::Policies;
-use strandline::{Fields, LogInfo, Pressure, Topic, WaitingOrphan};
+use strandline::{Fields, LogInfo, Pressure, Topic};
 use strandline_sweeper::decide::{LogExplained, Setting};
 use strandline_sweeper::series::{Beat, Pulse, Throughput};
 
@@ -50,7 +51,7 @@ struct Told<'a> {
     beats: &'a [Beat],
     throughput: Vec<Throughput>,
     passes: Vec<PassTold>,
-    orphans: Vec<OrphanTold>,
+    orphans: Vec<Orphan>,
     orphans_in_all: usize,
     trash_bytes: u64,
     topics: Vec<TopicTold>,
@@ -61,15 +62,6 @@ struct Told<'a> {
     global: Fields,
     #[serde(skip_serializing_if = "Option::is_none")]
     remote: Option<crate::wire::Tiers>,
-}
-
-#[derive(Serialize)]
-struct OrphanTold {
-    uid: String,
-    name: String,
-    bytes: Option<u64>,
-    since_ms: u64,
-    until_ms: u64,
 }
 
 #[derive(Default, Serialize)]
@@ -152,7 +144,7 @@ impl Overview {
             passes: passes::of(desk),
             orphans_in_all: waiting.len(),
             trash_bytes: waiting.iter().filter_map(|orphan| orphan.bytes).sum(),
-            orphans: waiting.into_iter().take(ORPHANS_MAX).map(orphan).collect(),
+            orphans: waiting.into_iter().take(ORPHANS_MAX).map(Orphan::of).collect(),
             topics: topics(desk, &logs, &policies, now_ms),
             policies: defined(&policies),
             global: Fields::from(&policies.global),
@@ -164,10 +156,6 @@ impl Overview {
 
 fn unsaid(code: &str, error: &dyn std::error::Error) -> OpsError {
     OpsError::new(Exit::Refused, code, format!("the store's inventory is temporarily unavailable: {error}"))
-}
-
-fn orphan(WaitingOrphan { uid, name, bytes, since_ms, until_ms }: WaitingOrphan) -> OrphanTold {
-    OrphanTold { uid: uid.to_string(), name, bytes, since_ms, until_ms }
 }
 
 /// The topics, the largest first: those are looked for when a disk is full.

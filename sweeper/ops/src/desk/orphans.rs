@@ -4,18 +4,11 @@ use super::{Desk, done};
 use crate::error::{Exit, OpsError};
 use crate::wire::{Done, Orphan, Orphans};
 use strandline::id::Uid;
-use strandline::{Audited, Deed, OrphanError, WaitingOrphan};
+use strandline::{Audited, Deed, OrphanError};
 
 impl Desk {
     pub(super) fn orphans(&self) -> Result<Orphans, OpsError> {
-        let orphan = |WaitingOrphan { uid, name, bytes, since_ms, until_ms }| Orphan {
-            uid: uid.to_string(),
-            name,
-            bytes,
-            since_ms,
-            until_ms,
-        };
-        Ok(Orphans { orphans: self.store.held_orphans()?.into_iter().map(orphan).collect() })
+        Ok(Orphans { orphans: self.store.held_orphans()?.into_iter().map(Orphan::of).collect() })
     }
 
     pub(super) fn restore_orphan(&self, text: &str, actor: &str) -> Result<Done, OpsError> {

@@ -3,6 +3,7 @@
 use crate::text::{bytes, instant};
 use serde::{Deserialize, Serialize};
 use std::fmt;
+use strandline::WaitingOrphan;
 
 /// The orphans quarantined in `trash/`.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -24,6 +25,12 @@ pub struct Orphan {
     pub since_ms: u64,
     /// Earliest deletion time, in Unix milliseconds.
     pub until_ms: u64,
+}
+
+impl Orphan {
+    pub(crate) fn of(WaitingOrphan { uid, name, bytes, since_ms, until_ms }: WaitingOrphan) -> Orphan {
+        Orphan { uid: uid.to_string(), name, bytes, since_ms, until_ms }
+    }
 }
 
 impl fmt::Display for Orphans {
