@@ -190,11 +190,7 @@ pub(crate) fn of_topic(
     if let Some(value) = settings.and_then(|settings| settings.spread_by())
         && others.iter().all(|field| field.field != "spread_by")
     {
-        others.push(Field {
-            field: "spread_by".to_owned(),
-            value: Some(Applied::Text(value.to_owned())),
-            origin: "global".to_owned(),
-        });
+        others.push(Field::text("spread_by", Some(value), "global"));
     }
     fields.extend(others);
     let policy = said.policy.map(|name| name.to_string());
@@ -213,16 +209,8 @@ pub(super) fn fields(effective: &Effective) -> Vec<Field> {
         number("retention.max_age_ms", effective.max_age_ms),
         number("retention.max_bytes", effective.max_bytes),
         number("retention.segment_max_age_ms", effective.segment_max_age_ms),
-        Field {
-            field: "cleanup".to_owned(),
-            value: Some(Applied::Text(effective.cleanup.value.to_string())),
-            origin: effective.cleanup.origin.to_string(),
-        },
-        Field {
-            field: "min_cleanable_dirty_ratio".to_owned(),
-            value: ratio.and_then(Ratio::new).map(|ratio| Applied::Text(ratio.to_string())),
-            origin: origin.to_string(),
-        },
+        Field::text("cleanup", Some(effective.cleanup.value), effective.cleanup.origin),
+        Field::text("min_cleanable_dirty_ratio", ratio.and_then(Ratio::new), origin),
         number("min_compaction_lag_ms", effective.min_compaction_lag_ms),
         number("max_compaction_lag_ms", effective.max_compaction_lag_ms),
         number("delete_retention_ms", effective.delete_retention_ms),
@@ -231,15 +219,11 @@ pub(super) fn fields(effective: &Effective) -> Vec<Field> {
 
 /// The host's own fields, which the store only keeps. What an undefined policy would have said of them nobody knows.
 fn host_fields(said: &TopicPolicy) -> Vec<Field> {
-    let of = |policy: &strandline::Policy, origin: &'static str| {
-        let fields = policy.host.clone().into_iter();
-        fields.map(move |(field, value)| Field { field, value: value.map(Applied::Text), origin: origin.to_owned() })
-    };
-    let mut fields: Vec<Field> = of(&said.fields, "policy").collect();
-    let global = of(&said.global, "global").filter(|field| !said.fields.host.contains_key(&field.field));
-    fields.extend(global.collect::<Vec<_>>());
-    fields.sort_by(|one, other| one.field.cmp(&other.field));
-    fields
+    let mut fields = std::collections::BTreeMap::new();
+    for (layer, origin) in [(&said.global, "global"), (&said.fields, "policy")] {
+        fields.extend(layer.host.iter().map(|(name, value)| (name, Field::text(name, value.as_ref(), origin))));
+    }
+    fields.into_values().collect()
 }
 
 /// A topic's `retention.rules`, unless nothing sets them.
@@ -251,9 +235,5 @@ pub(super) fn rules_field(all: &Policies, topic: &Topic, defaults: DefaultRetent
         _ if rules != Default::default() => "configuration",
         _ => return None,
     };
-    Some(Field {
-        field: RULES_FIELD.to_owned(),
-        value: Some(Applied::Text(rules.name().to_owned())),
-        origin: origin.to_owned(),
-    })
+    Some(Field::text(RULES_FIELD, Some(rules.name()), origin))
 }

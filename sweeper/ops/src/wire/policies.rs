@@ -97,6 +97,13 @@ pub enum Applied {
     Text(String),
 }
 
+impl Field {
+    pub(crate) fn text(name: &str, value: Option<impl ToString>, origin: impl ToString) -> Field {
+        let value = value.map(|value| Applied::Text(value.to_string()));
+        Field { field: name.to_owned(), value, origin: origin.to_string() }
+    }
+}
+
 impl fmt::Display for Field {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let Field { field, value, origin } = self;
