@@ -13,6 +13,8 @@ pub struct Knob {
     pub(super) set: fn(&mut Settings, &str) -> Result<(), String>,
     /// The value, as it would be written.
     pub(super) get: fn(&Settings) -> String,
+    /// Takes the value from other settings.
+    pub(super) copy: fn(&mut Settings, &Settings),
 }
 
 impl Knob {

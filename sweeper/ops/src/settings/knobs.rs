@@ -19,6 +19,7 @@ macro_rules! knob {
                 Ok(())
             },
             get: |settings: &Settings| $kind::show(&settings.$($place).+),
+            copy: |to: &mut Settings, from: &Settings| to.$($place).+.clone_from(&from.$($place).+),
         }
     };
 }

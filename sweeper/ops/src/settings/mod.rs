@@ -239,28 +239,12 @@ impl Settings {
 
     /// Takes from `fallback` what neither the file nor the environment has set.
     #[must_use]
-    pub fn or_retention(mut self, fallback: DefaultRetention) -> Settings {
-        let configured = std::mem::replace(&mut self.retention, fallback);
-        if self.origins.contains_key("retention.max_age_ms") {
-            self.retention.max_age_ms = configured.max_age_ms;
+    pub fn or_retention(self, fallback: DefaultRetention) -> Settings {
+        let mut merged = Settings { retention: fallback, ..self.clone() };
+        for knob in KNOBS.iter().filter(|knob| self.origins.contains_key(knob.name)) {
+            (knob.copy)(&mut merged, &self);
         }
-        if self.origins.contains_key("retention.max_bytes") {
-            self.retention.max_bytes = configured.max_bytes;
-        }
-        if self.origins.contains_key("retention.rules") {
-            self.retention.rules = configured.rules;
-        }
-        let (tiering, configured) = (&mut self.retention.tiering, configured.tiering);
-        if self.origins.contains_key("remote.enabled") {
-            tiering.is_enabled = configured.is_enabled;
-        }
-        if self.origins.contains_key("remote.local_max_age_ms") {
-            tiering.local_max_age_ms = configured.local_max_age_ms;
-        }
-        if self.origins.contains_key("remote.local_max_bytes") {
-            tiering.local_max_bytes = configured.local_max_bytes;
-        }
-        self
+        merged
     }
 
     /// The file at `encryption.key_file`.

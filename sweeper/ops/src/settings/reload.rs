@@ -90,11 +90,9 @@ impl Settings {
 
     /// Takes over what applies by now. What waits for a restart is told again the next time.
     pub(crate) fn take(&mut self, reloaded: &Reloaded, next: &Settings) {
-        for turned in &reloaded.applied {
-            let knob = KNOBS.iter().find(|knob| knob.name == turned.name);
-            // Every knob reads what it shows.
-            let taken = knob.map(|knob| self.set(knob.name, &turned.to, next.origin(knob).clone()));
-            debug_assert!(matches!(taken, Some(Ok(()))), "{turned:?}");
+        for knob in KNOBS.iter().filter(|knob| reloaded.applied.iter().any(|turned| turned.name == knob.name)) {
+            (knob.copy)(self, next);
+            self.origins.insert(knob.name, next.origin(knob).clone());
         }
     }
 }
