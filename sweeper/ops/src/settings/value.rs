@@ -199,46 +199,22 @@ impl Word {
     }
 }
 
-impl Worded for Preallocate {
-    const WORDS: &'static [(&'static str, Self)] =
-        &[("written", Preallocate::Written), ("allocated", Preallocate::Allocated), ("off", Preallocate::Off)];
+macro_rules! words {
+    ($type:ident, $($word:literal => $variant:ident),+) => {
+        impl Worded for $type {
+            const WORDS: &'static [(&'static str, Self)] = &[$(($word, $type::$variant)),+];
+        }
+    };
 }
 
-impl Worded for DirectIo {
-    const WORDS: &'static [(&'static str, Self)] = &[("auto", DirectIo::Auto), ("off", DirectIo::Off)];
-}
-
-impl Worded for Backend {
-    const WORDS: &'static [(&'static str, Self)] =
-        &[("auto", Backend::Auto), ("uring", Backend::Uring), ("posix", Backend::Posix)];
-}
-
-impl Worded for SyncMode {
-    const WORDS: &'static [(&'static str, Self)] = &[
-        ("auto", SyncMode::Auto),
-        ("dsync", SyncMode::Dsync),
-        ("barrier", SyncMode::Barrier),
-        ("per_file", SyncMode::PerFile),
-    ];
-}
-
-impl Worded for SmallCommits {
-    const WORDS: &'static [(&'static str, Self)] = &[("rewrite", SmallCommits::Rewrite), ("pad", SmallCommits::Pad)];
-}
-
-impl Worded for Removal {
-    const WORDS: &'static [(&'static str, Self)] = &[("governed", Removal::Governed), ("unpaced", Removal::Unpaced)];
-}
-
-impl Worded for Mode {
-    const WORDS: &'static [(&'static str, Self)] =
-        &[("delete", Mode::Delete), ("report", Mode::Report), ("off", Mode::Off)];
-}
-
-impl Worded for RetentionRules {
-    const WORDS: &'static [(&'static str, Self)] =
-        &[("strandline", RetentionRules::Strandline), ("kafka", RetentionRules::Kafka)];
-}
+words!(Preallocate, "written" => Written, "allocated" => Allocated, "off" => Off);
+words!(DirectIo, "auto" => Auto, "off" => Off);
+words!(Backend, "auto" => Auto, "uring" => Uring, "posix" => Posix);
+words!(SyncMode, "auto" => Auto, "dsync" => Dsync, "barrier" => Barrier, "per_file" => PerFile);
+words!(SmallCommits, "rewrite" => Rewrite, "pad" => Pad);
+words!(Removal, "governed" => Governed, "unpaced" => Unpaced);
+words!(Mode, "delete" => Delete, "report" => Report, "off" => Off);
+words!(RetentionRules, "strandline" => Strandline, "kafka" => Kafka);
 
 /// The value of an application's policy field, or `off`.
 pub(super) struct Text;
