@@ -2,6 +2,7 @@
 //!
 //! Ambiguous input such as `10G` (decimal or binary?) is rejected, because a wrong guess could delete data.
 
+use chrono::{DateTime, Datelike};
 pub use strandline_count::{any_count, count_within, read_count};
 pub use strandline_sweeper::count;
 pub use strandline_sweeper::units::{bytes, duration};
@@ -20,21 +21,11 @@ pub fn exact_duration(ms: u64) -> String {
 /// Formats Unix milliseconds as a UTC timestamp.
 #[must_use]
 pub fn instant(ms: u64) -> String {
-    let (days, seconds) = (ms / 86_400_000, ms / 1_000 % 86_400);
-    let (year, month, day) = civil(days);
-    format!("{year:04}-{month:02}-{day:02} {:02}:{:02}:{:02}Z", seconds / 3_600, seconds / 60 % 60, seconds % 60)
-}
-
-/// The date so many days after 1970-01-01, in years that begin in March, so that a leap day is the last of its year.
-fn civil(days: u64) -> (u64, u64, u64) {
-    let days = days + 719_468;
-    let (era, of_era) = (days / 146_097, days % 146_097);
-    let year = (of_era - of_era / 1_460 + of_era / 36_524 - of_era / 146_096) / 365;
-    let of_year = of_era - (365 * year + year / 4 - year / 100);
-    let month = (5 * of_year + 2) / 153;
-    let day = of_year - (153 * month + 2) / 5 + 1;
-    let (year, month) = (era * 400 + year, if month < 10 { month + 3 } else { month - 9 });
-    (year + u64::from(month <= 2), month, day)
+    // The calendar repeats every 400 years. A corrupt timestamp may be beyond chrono's last year.
+    const ERA_MS: u64 = 146_097 * 86_400_000;
+    let time = DateTime::from_timestamp((ms % ERA_MS / 1_000) as i64, 0).expect("before the year 2370");
+    let year = time.year() as u64 + ms / ERA_MS * 400;
+    format!("{year:04}-{:02}-{:02} {}Z", time.month(), time.day(), time.time())
 }
 
 /// Parses a size such as `4096`, `1.5GiB` or `64 mb` into bytes.
