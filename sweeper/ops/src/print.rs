@@ -61,3 +61,8 @@ pub fn table(rows: &[Vec<String>]) -> String {
     };
     rows.iter().map(line).collect()
 }
+
+/// A [`table`] with a row of titles.
+pub(crate) fn titled<const N: usize>(titles: [&str; N], rows: impl Iterator<Item = [String; N]>) -> String {
+    table(&std::iter::once(titles.map(str::to_owned)).chain(rows).map(Vec::from).collect::<Vec<_>>())
+}

@@ -5,7 +5,7 @@ use crate::cli::Cli;
 use crate::client::Client;
 use crate::desk::Operation;
 use crate::error::{Exit, OpsError};
-use crate::print::{print, table};
+use crate::print::{print, titled};
 use crate::reach::Reach;
 use crate::seen::of_one;
 use crate::text::{bytes, duration};
@@ -191,10 +191,8 @@ fn allocated(path: &Path, depth: u32, counted: &mut HashSet<u64>) -> io::Result<
 
 impl fmt::Display for Usage {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let row =
-            |name: &str, room: &Room| vec![bytes(room.logical_bytes), bytes(room.allocated_bytes), name.to_owned()];
-        let mut rows = vec![["LOGICAL", "ALLOCATED", ""].map(str::to_owned).to_vec()];
-        rows.extend(self.topics.iter().map(|(topic, room)| row(&format!("topic {topic}"), room)));
+        let row = |name: &str, room: &Room| [bytes(room.logical_bytes), bytes(room.allocated_bytes), name.to_owned()];
+        let topics = self.topics.iter().map(|(topic, room)| row(&format!("topic {topic}"), room));
         let rest = [("spare", &self.spare), ("trash", &self.trash), ("manifest", &self.manifest)];
         let journal = Room { allocated_bytes: self.journal_bytes, ..Room::default() };
         let pending = Room { allocated_bytes: self.pending_removal_bytes, ..Room::default() };
@@ -212,9 +210,9 @@ impl fmt::Display for Usage {
         ];
         // Not every store has these.
         let kept = kept.into_iter().filter(|(_, room)| room.allocated_bytes > 0);
-        let rest = rest.into_iter().chain(kept).chain([("other", &other)]);
-        rows.extend(rest.into_iter().chain([("total", &self.total)]).map(|(name, room)| row(name, room)));
-        f.write_str(&(table(&rows) + &key_usage::text(&self.keys)))?;
+        let rest = rest.into_iter().chain(kept).chain([("other", &other), ("total", &self.total)]);
+        let rows = topics.chain(rest.map(|(name, room)| row(name, room)));
+        f.write_str(&(titled(["LOGICAL", "ALLOCATED", ""], rows) + &key_usage::text(&self.keys)))?;
         self.unreadable.iter().try_for_each(|why| writeln!(f, "not counted: {why}"))
     }
 }

@@ -5,7 +5,7 @@ use crate::cli::Cli;
 use crate::client::Client;
 use crate::desk::{ConsumerLag, Group, OffsetsReset, Operation, Reset, no_such_group};
 use crate::error::{Exit, OpsError};
-use crate::print::{print_json, print_text, table};
+use crate::print::{print_json, print_text, titled};
 use crate::reach::{Reach, check_store};
 use crate::topic_text::{read_bytes, show_bytes};
 use clap::Subcommand;
@@ -127,10 +127,6 @@ fn moves(reset: &OffsetsReset) -> String {
 
 fn or_dash(number: Option<impl ToString>) -> String {
     number.map_or("-".to_owned(), |number| number.to_string())
-}
-
-fn titled<const N: usize>(titles: [&str; N], rows: impl Iterator<Item = [String; N]>) -> String {
-    table(&std::iter::once(titles.map(str::to_owned)).chain(rows).map(Vec::from).collect::<Vec<_>>())
 }
 
 fn output(cli: &Cli, json: &impl Serialize, text: &str) -> Result<(), OpsError> {

@@ -1,7 +1,7 @@
 //! How many bytes are under each key, for `du` and verification. It needs no master key, and reads only a few batches of each log.
 
 use crate::cli::Cli;
-use crate::print::table;
+use crate::print::titled;
 use crate::seen::has_keys;
 use crate::text::bytes;
 use crate::topic_text::show;
@@ -134,15 +134,9 @@ fn add(view: &View, segments: &[ListedSegment], sums: &mut BTreeMap<Class, u64>)
 
 pub(super) fn text(usage: &[KeyUsage]) -> String {
     let row = |usage: &KeyUsage| {
-        vec![
-            bytes(usage.logical_bytes),
-            usage.key.clone(),
-            usage.master_key.clone().unwrap_or("-".to_owned()),
-            usage.topic.clone(),
-        ]
+        let master_key = usage.master_key.clone().unwrap_or("-".to_owned());
+        [bytes(usage.logical_bytes), usage.key.clone(), master_key, usage.topic.clone()]
     };
-    let rows = [["LOGICAL", "KEY", "MASTER KEY", "TOPIC"].map(str::to_owned).to_vec()]
-        .into_iter()
-        .chain(usage.iter().map(row));
-    if usage.is_empty() { String::new() } else { format!("\n{}", table(&rows.collect::<Vec<_>>())) }
+    let table = titled(["LOGICAL", "KEY", "MASTER KEY", "TOPIC"], usage.iter().map(row));
+    if usage.is_empty() { String::new() } else { format!("\n{table}") }
 }

@@ -4,7 +4,7 @@ use super::key_usage;
 use crate::ask::Ask;
 use crate::cli::Cli;
 use crate::error::{Exit, OpsError};
-use crate::print::{print, table};
+use crate::print::{print, titled};
 use crate::reach::{Reach, check_store};
 use crate::text::{bytes, escaped, instant};
 use crate::wire::{Needed, SnapshotTaken, WithRemote};
@@ -145,17 +145,15 @@ impl fmt::Display for All {
         if self.0.is_empty() {
             return writeln!(f, "no snapshots");
         }
-        let mut rows = vec![["SNAPSHOT", "TAKEN", "SEGMENTS", "BYTES", "HELD ALONE"].map(str::to_owned).to_vec()];
-        rows.extend(self.0.iter().map(|one| {
+        let rows = self.0.iter().map(|one| {
             let taken = match one.taken_at_ms {
                 Some(at_ms) if one.is_whole => instant(at_ms),
                 Some(_) => "damaged".to_owned(),
                 None => "half made".to_owned(),
             };
-            let (logical, held) = (bytes(one.logical_bytes), bytes(one.held_bytes));
-            vec![one.name.clone(), taken, one.segments.to_string(), logical, held]
-        }));
-        f.write_str(&table(&rows))?;
+            [one.name.clone(), taken, one.segments.to_string(), bytes(one.logical_bytes), bytes(one.held_bytes)]
+        });
+        f.write_str(&titled(["SNAPSHOT", "TAKEN", "SEGMENTS", "BYTES", "HELD ALONE"], rows))?;
         for (one, needed) in self.0.iter().filter_map(|one| Some((one, one.remote.as_ref()?))) {
             write!(f, "{} {needed}", one.name)?;
         }
