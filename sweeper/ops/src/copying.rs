@@ -31,7 +31,7 @@ fn is_copy_of(original: &Metadata, path: &Path) -> bool {
     fs::symlink_metadata(path).is_ok_and(|copy| key(&copy) == key(original))
 }
 
-fn remove(path: &Path) -> io::Result<()> {
+pub(crate) fn remove(path: &Path) -> io::Result<()> {
     match fs::symlink_metadata(path) {
         Ok(metadata) if metadata.is_dir() => fs::remove_dir_all(path),
         Ok(_) => fs::remove_file(path),

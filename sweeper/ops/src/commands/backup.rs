@@ -4,7 +4,7 @@ use super::key_usage;
 use super::look::{Looked, look};
 use crate::ask::Ask;
 use crate::cli::Cli;
-use crate::copying::Copier;
+use crate::copying::{Copier, remove};
 use crate::error::{Exit, OpsError};
 use crate::print::print;
 use crate::reach::{Reach, check_store};
@@ -16,7 +16,7 @@ use serde::Serialize;
 use sha2::{Digest, Sha256};
 use std::fmt;
 use std::fs::{self, DirBuilder, File};
-use std::io::{self, ErrorKind};
+use std::io;
 use std::os::unix::ffi::OsStrExt;
 use std::os::unix::fs::DirBuilderExt;
 use std::path::{Path, PathBuf};
@@ -58,10 +58,6 @@ impl fmt::Display for Report {
         }
         Ok(())
     }
-}
-
-fn remove(directory: &Path) -> io::Result<()> {
-    fs::remove_dir_all(directory).or_else(|error| if error.kind() == ErrorKind::NotFound { Ok(()) } else { Err(error) })
 }
 
 impl Backup {
