@@ -69,36 +69,26 @@ pub(super) struct Seal {
 
 impl TopicCommand {
     pub(super) fn run(self, cli: &Cli) -> Result<Exit, OpsError> {
-        match self {
-            TopicCommand::Create { topic, partitions, policy } => {
-                perform(cli, Operation::CreateTopic { topic, partitions, policy })
-            }
-            TopicCommand::AddPartitions { topic, to } => {
-                perform(cli, Operation::AddPartitions { topic, partitions: to })
-            }
+        let operation = match self {
+            TopicCommand::Create { topic, partitions, policy } => Operation::CreateTopic { topic, partitions, policy },
+            TopicCommand::AddPartitions { topic, to } => Operation::AddPartitions { topic, partitions: to },
             TopicCommand::Set { topic, set, inherit } => {
-                perform(cli, Operation::SetTopic { topic, set: super::policy::assignments(&set)?, inherit })
+                Operation::SetTopic { topic, set: super::policy::assignments(&set)?, inherit }
             }
             TopicCommand::Delete { topic, yes } => {
                 if !yes {
                     prompt::require(false, &describe_loss(cli, &topic)?)?;
                 }
-                perform(cli, Operation::DeleteTopic { topic })
+                Operation::DeleteTopic { topic }
             }
-        }
+        };
+        perform(cli, operation)
     }
 }
 
 impl Seal {
     pub(super) fn run(self, cli: &Cli) -> Result<Exit, OpsError> {
-        let Seal { topic, range } = self;
-        perform(
-            cli,
-            match range {
-                Some(range) => Operation::Seal { topic, range },
-                None => Operation::SealTopic { topic },
-            },
-        )
+        perform(cli, Operation::seal(self.topic, self.range))
     }
 }
 

@@ -88,6 +88,14 @@ pub(crate) enum Response {
 }
 
 impl Operation {
+    /// Seals one partition, or all.
+    pub(crate) fn seal(topic: String, range: Option<u32>) -> Operation {
+        match range {
+            Some(range) => Operation::Seal { topic, range },
+            None => Operation::SealTopic { topic },
+        }
+    }
+
     /// The minimum role.
     pub(crate) fn needs(&self) -> Role {
         match self {

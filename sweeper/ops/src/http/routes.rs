@@ -136,8 +136,7 @@ async fn delete_topic(session: Session, Named(topic): Named, _: Params<Empty>) -
 }
 
 async fn seal(session: Session, Named(topic): Named, Params(Range { range }): Params<Range>) -> Answer {
-    let Some(range) = range else { return session.perform(Operation::SealTopic { topic }).await };
-    session.perform(Operation::Seal { topic, range }).await
+    session.perform(Operation::seal(topic, range)).await
 }
 
 async fn reset_offsets(session: Session, request: Request) -> Answer {
