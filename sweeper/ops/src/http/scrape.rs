@@ -5,7 +5,7 @@ use crate::desk::ConsumerLag;
 use crate::desk::Desk;
 use crate::topic_text::read_bytes;
 use axum::body::Bytes;
-use metrics_exporter_prometheus::{PrometheusBuilder, PrometheusHandle, PrometheusRecorder};
+use metrics_exporter_prometheus::{PrometheusBuilder, PrometheusRecorder};
 use metrics_util::MetricKindMask;
 use std::convert::Infallible;
 use std::fmt;
@@ -22,7 +22,6 @@ const IDLE: Duration = Duration::from_secs(60);
 /// Reads the series of one store.
 pub struct Scrape {
     recorder: PrometheusRecorder,
-    handle: PrometheusHandle,
     publisher: Mutex<Publisher>,
     last: Fresh,
 }
@@ -40,13 +39,8 @@ impl Scrape {
         let gauges = MetricKindMask::GAUGE;
         // Without bounds a histogram would come out as quantiles, which nobody can add up.
         let builder = PrometheusBuilder::new().idle_timeout(gauges, Some(IDLE));
-        let builder = match PrometheusBuilder::set_buckets(builder, &bounds()) {
-            Ok(builder) => builder,
-            Err(_) => unreachable!("there are bounds"),
-        };
-        let recorder = builder.build_recorder();
-        let handle = recorder.handle();
-        Scrape { recorder, handle, publisher: Mutex::new(Publisher::new(pulse)), last: Fresh::new(FRESH) }
+        let recorder = builder.set_buckets(&bounds()).expect("there are bounds").build_recorder();
+        Scrape { recorder, publisher: Mutex::new(Publisher::new(pulse)), last: Fresh::new(FRESH) }
     }
 
     /// The text. It blocks while the store says what it holds.
@@ -62,8 +56,8 @@ impl Scrape {
                 publish_consumer_lag(lags.collect());
                 desk.node().publish_metrics();
             });
-            self.handle.run_upkeep();
-            Ok::<_, Infallible>(Bytes::from(self.handle.render()))
+            self.recorder.handle().run_upkeep();
+            Ok::<_, Infallible>(Bytes::from(self.recorder.handle().render()))
         });
         text
     }
