@@ -101,6 +101,15 @@ impl Node {
         Ok(self.only_whole(&before, self.drive.store.inventory()?, |log| log.id.range))
     }
 
+    /// Like [`Node::inventory`], for one topic.
+    #[doc(hidden)]
+    pub fn inventory_of(&self, topic: &Topic) -> Result<strandline::Inventory> {
+        let ids =
+            self.whole_partitions(topic)?.into_iter().map(|range| strandline::LogId { topic: topic.clone(), range });
+        let before = self.drive.store.policies().stored();
+        Ok(self.only_whole(&before, self.drive.store.inventory_of(ids.collect())?, |log| log.id.range))
+    }
+
     /// Drops what is half created or half deleted from a listing, during which a change may have started or ended.
     fn only_whole<T>(
         &self,

@@ -9,12 +9,16 @@ use strandline::{LogInfo, PolicyName, SegmentInfo, SegmentState};
 
 impl Desk {
     pub(crate) fn topic(&self, name: &str) -> Result<wire::Topic, OpsError> {
-        let shown = super::canonical(name);
-        self.topics()?.topics.into_iter().find(|topic| topic.topic == shown).ok_or_else(|| super::no_such_topic(name))
+        let topic = super::topic(name).map_err(|_| super::no_such_topic(name))?;
+        self.describe(self.node().inventory_of(&topic)?)?.topics.pop().ok_or_else(|| super::no_such_topic(name))
     }
 
     pub(super) fn topics(&self) -> Result<wire::Topics, OpsError> {
-        let (policies, inventory) = (self.store.policies().list()?, self.node().inventory()?);
+        self.describe(self.node().inventory()?)
+    }
+
+    fn describe(&self, inventory: strandline::Inventory) -> Result<wire::Topics, OpsError> {
+        let policies = self.store.policies().list()?;
         let topics = inventory.into_iter().map(|(topic, logs)| wire::Topic {
             topic: topic_text::show(&topic),
             policy: policies.bindings.get(&topic).map(PolicyName::to_string),
