@@ -18,6 +18,9 @@ pub const DESCRIPTORS_OF_ITS_OWN: usize = 8;
 /// A smaller backlog is not worth a write and a sync of its own.
 pub(crate) const SPILL_BELOW_BYTES: usize = 32 << 10;
 const SPILL_FROM_MIN: usize = 256;
+const WRITE_BACK_BYTES_PER_LOG: usize = 18 << 10;
+
+pub(crate) const UPLOAD_PARTS_MIN: usize = 5;
 
 /// The smallest segment, in bytes.
 const SEGMENT_BYTES_MIN: u64 = 64 << 10;
@@ -200,6 +203,28 @@ impl CheckedConfig {
     #[must_use]
     pub fn write_back_bytes(&self) -> usize {
         self.1.write_back_bytes.unwrap_or((2 * self.arena_bytes).min(64 << 20))
+    }
+
+    /// Its size while so many logs use it. The default one grows, so that each still collects a worthwhile write.
+    pub(crate) fn write_back_bytes_for(&self, backlogs: usize) -> usize {
+        let least = self.write_back_bytes();
+        let most = self.1.write_back_bytes_max.or(self.1.write_back_bytes).unwrap_or(3 * least);
+        backlogs.saturating_mul(WRITE_BACK_BYTES_PER_LOG).min(most).max(least)
+    }
+
+    pub(crate) fn with_write_back_bytes_max(mut self, bytes: usize) -> CheckedConfig {
+        self.1.write_back_bytes_max = Some(bytes);
+        self
+    }
+
+    /// How many stores divide the process's resources.
+    pub(crate) fn drives(&self) -> usize {
+        self.1.drives.max(1)
+    }
+
+    /// The most parts of segments that are uploaded at once.
+    pub(crate) fn upload_parts_max(&self) -> usize {
+        (self.block_cache_bytes() >> 24).clamp(UPLOAD_PARTS_MIN, 128)
     }
 
     /// The free pages that a shard keeps for reuse.

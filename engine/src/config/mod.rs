@@ -6,7 +6,7 @@ mod options;
 mod sabotage;
 
 pub use checked::{CheckedConfig, ConfigError, DESCRIPTORS_MIN, DESCRIPTORS_OF_ITS_OWN, grade};
-pub(crate) use checked::{OFFSET_MAX, SPILL_BELOW_BYTES};
+pub(crate) use checked::{OFFSET_MAX, SPILL_BELOW_BYTES, UPLOAD_PARTS_MIN};
 pub use log_options::LogOptions;
 pub(crate) use options::JOURNAL_BYTES_MIN;
 pub use options::Options;

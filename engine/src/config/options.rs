@@ -32,10 +32,13 @@ pub struct Options {
 pub(super) struct Extras {
     pub journal_bytes: Option<u64>,
     pub write_back_bytes: Option<usize>,
+    /// How far the default buffer may grow under a memory limit.
+    pub write_back_bytes_max: Option<usize>,
     pub block_cache_bytes: Option<usize>,
     pub spare_max_age: Option<Duration>,
     pub erase_within: Option<Duration>,
     pub retention: DefaultRetention,
+    pub drives: usize,
     pub bucket: Option<ByAddress<dyn Bucket>>,
     pub keys: Option<ByAddress<dyn KeyProvider>>,
     #[cfg(feature = "simulation")]
@@ -93,7 +96,8 @@ impl Options {
     }
 
     /// Memory per shard for batches that are in the journal and not yet synced to their segments, 16 KiB to 64 GiB.
-    /// Appends wait when it is full. The default is twice `arena_bytes`, at most 64 MiB.
+    /// Appends wait when it is full. The default is twice `arena_bytes`, at most 64 MiB, and grows to three times that
+    /// with thousands of busy logs.
     pub fn write_back_bytes(mut self, bytes: usize) -> Options {
         self.extras.write_back_bytes = Some(bytes);
         self
@@ -134,6 +138,13 @@ impl Options {
     /// The bucket for tiered storage. The store reads evicted segments from it, and a sweeper uploads and evicts them.
     pub fn remote(mut self, bucket: Arc<dyn Bucket>) -> Options {
         self.extras.bucket = Some(ByAddress(bucket));
+        self
+    }
+
+    /// Makes this one of so many stores that divide the process's memory, descriptors and cores.
+    #[doc(hidden)]
+    pub fn one_of(mut self, drives: usize) -> Options {
+        self.extras.drives = drives;
         self
     }
 

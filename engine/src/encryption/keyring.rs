@@ -108,6 +108,21 @@ impl Keyring {
         Ok(current)
     }
 
+    /// Takes the keys that an open has loaded. One whose file was lost while in use stays, since it is the last copy.
+    pub fn adopt(&self, loaded: &Keyring) {
+        let mut keys = self.write();
+        let old = std::mem::replace(&mut *keys, std::mem::take(&mut loaded.write()));
+        keys.destructions = old.destructions;
+        keys.has_own |= old.has_own;
+        for stored in old.topics.into_values().flatten() {
+            let known = keys.topics.entry(stored.record.topic.clone()).or_default();
+            if known.iter().all(|other| other.record.wrapped.id != stored.record.wrapped.id) {
+                known.push(stored);
+            }
+        }
+        self.is_active.fetch_or(loaded.is_active(), Ordering::Release);
+    }
+
     pub fn master(&self) -> Option<Arc<Key>> {
         self.read().masters.first().cloned()
     }

@@ -444,7 +444,9 @@ impl ReadError {
     pub fn is_retryable(&self) -> bool {
         match self {
             ReadError::Disk { source, .. } => source.is_passing(),
-            other => matches!(other, ReadError::Overloaded { .. } | ReadError::TooManyOpen { .. }),
+            other => {
+                matches!(other, ReadError::Overloaded { .. } | ReadError::TooManyOpen { .. } | ReadError::ShardGone)
+            }
         }
     }
 }

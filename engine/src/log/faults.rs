@@ -33,6 +33,11 @@ fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
 }
 
 impl Faults {
+    /// Forgets the failures of writes, before a recovery.
+    pub fn clear(&self) {
+        lock(&self.appends).clear();
+        lock(&self.logs).clear();
+    }
     /// Remembers the error, unless it is the caller's fault or disk pressure already reports it.
     #[cold]
     pub fn note_append(&self, log: &Arc<Shared>, error: &AppendError) {

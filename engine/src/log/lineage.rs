@@ -15,16 +15,24 @@ pub struct Origin {
 #[derive(Debug, Default)]
 pub struct Lineage {
     origin: OnceLock<Origin>,
+    /// It passes that of `origin` when the store is reopened in place.
+    life: AtomicU64,
     epoch: AtomicU64,
     /// Whether it has copied from a leader since it last began an epoch, or since the store was opened.
     pub is_replica: AtomicBool,
 }
 
 impl Lineage {
-    /// Call it once, before the log is handed out.
+    /// Call it before the log is handed out, and after each recovery.
     pub fn begin(&self, origin: Origin, epoch: Epoch) {
         self.origin.get_or_init(|| origin);
+        self.life.store(origin.life.0, Ordering::Release);
         self.set_epoch(epoch);
+    }
+
+    /// The lives of the store in which callers have had this handle.
+    pub fn lives(&self) -> std::ops::RangeInclusive<u64> {
+        self.origin().map_or(0, |origin| origin.life.0)..=self.life.load(Ordering::Acquire)
     }
 
     pub fn origin(&self) -> Option<Origin> {

@@ -15,7 +15,7 @@ mod meta;
 pub mod page;
 pub mod payloads;
 pub mod pins;
-mod pipeline;
+pub mod pipeline;
 pub mod preallocation;
 pub mod ready_set;
 mod replica;

@@ -13,8 +13,8 @@ use strandline_disk::prefetch::prefetch;
 pub const STAMP_AHEAD_MAX_MS: u64 = 10 * 60 * 1000;
 
 /// The points at which accepted batches were dropped. Earlier receipts are void from there on.
-#[derive(Default)]
-struct Losses {
+#[derive(Clone, Default)]
+pub struct Losses {
     count: u32,
     /// Number and offset, both ascending.
     from: Vec<(u32, Offset)>,
@@ -56,7 +56,7 @@ struct FlushState {
 pub struct Pipeline<A> {
     ends: Ends,
     flush: FlushState,
-    losses: Losses,
+    pub losses: Losses,
     last_store_time_ms: u64,
     last_commit_ns: u64,
     accepted_batches: u64,

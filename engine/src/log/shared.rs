@@ -144,8 +144,19 @@ impl Shared {
     }
 
     /// Routes reads at the end to the shard, which reports why it is unknown.
-    pub fn forget_end(&self) {
-        self.is_end_known.store(false, Ordering::Relaxed);
+    pub fn set_end_known(&self, is_known: bool) {
+        self.is_end_known.store(is_known, Ordering::Relaxed);
+    }
+
+    /// Drops the pages of a shard that has stopped.
+    pub fn forget_cache(&self) {
+        self.was_read.store(false, Ordering::Relaxed);
+        self.tail.invalidate(None);
+    }
+
+    /// Whether a recovered log of this name is the same log.
+    pub fn is_continued_by(&self, recovered: &Shared) -> bool {
+        self.is_open() && self.lineage.origin().is_none_or(|old| old.incarnation == recovered.lineage.incarnation())
     }
 
     pub fn is_end_known(&self) -> bool {

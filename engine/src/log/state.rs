@@ -229,6 +229,32 @@ impl<A> Log<A> {
         self.shared.note_refusal();
     }
 
+    /// Moves a recovered log into the shared state that callers still hold from before the store was reopened.
+    pub fn continue_from(&mut self, shared: Arc<Shared>) {
+        let recovered = std::mem::replace(&mut self.shared, shared);
+        let shared = &*self.shared;
+        let end = self.appends.durable_end();
+        let is_end_known = self.health.unreadable().is_none();
+        let has_shrunk = !shared.is_end_known() || end < shared.bounds().written_end;
+        shared.set_end_known(is_end_known);
+        self.show_bounds();
+        if is_end_known {
+            self.appends.void_receipts(end);
+        }
+        if is_end_known && has_shrunk {
+            shared.note_cut(end);
+        }
+        recovered.lineage.origin().inspect(|origin| shared.lineage.begin(*origin, recovered.lineage.epoch()));
+        shared.eviction.truncate(end);
+        shared.eviction.note_evicted(recovered.eviction.evicted_end());
+        shared.replica.with(|replica| {
+            // The manifest's high watermark lags.
+            let known = replica.high_watermark.unwrap_or_default().min(end);
+            *replica = recovered.replica.with(|record| record.clone());
+            replica.high_watermark = replica.high_watermark.map(|saved| saved.max(known));
+        });
+    }
+
     /// Moves the end to `end`. Later offsets will be assigned again, so their receipts are void.
     fn rewind(&mut self, end: Offset) {
         self.shared.tail.invalidate(None);

@@ -26,6 +26,27 @@ pub async fn identify<D: Disk>(disk: &D, config: &CheckedConfig) -> Result<Store
     }
 }
 
+/// Like [`identify`], and records the result in `known`. If that is set, the directory must hold that store.
+pub(crate) async fn identify_as<D: Disk>(
+    disk: &D,
+    config: &CheckedConfig,
+    known: &std::sync::OnceLock<StoreId>,
+) -> Result<StoreId, OpenError> {
+    let Some(&expected) = known.get() else {
+        return identify(disk, config).await.map(|found| *known.get_or_init(|| found));
+    };
+    let found = read(disk, layout::FORMAT_FILE).await?;
+    found.filter(|found| *found == expected).ok_or_else(|| another_store(expected, found))
+}
+
+pub(crate) fn another_store(expected: StoreId, found: Option<StoreId>) -> OpenError {
+    let reason = match found {
+        Some(found) => format!("it names store {found} instead of {expected}"),
+        None => "it is missing: is the drive mounted?".to_owned(),
+    };
+    OpenError::Identity { file: layout::FORMAT_FILE, reason }
+}
+
 /// Reads which store this is, or which one it is a snapshot of. None where there is no such marker: the directory holds none that was made completely.
 ///
 /// # Errors

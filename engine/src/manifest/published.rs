@@ -19,7 +19,7 @@ const BEHIND_MAX: usize = 1_024;
 type Index = BTreeMap<PolicyName, BTreeSet<Topic>>;
 
 /// The durable policies, for readers on any thread.
-#[derive(Clone, Debug)]
+#[derive(Clone, Debug, Default)]
 pub struct PublishedPolicies(Arc<Published>);
 
 #[derive(Debug, Default)]
@@ -42,6 +42,12 @@ impl PublishedPolicies {
     #[must_use]
     pub fn changes(&self) -> u64 {
         self.0.changes.load(Ordering::Acquire)
+    }
+
+    /// Tells readers that a recovery may have changed anything.
+    pub(crate) fn note_recovery(&self) {
+        self.0.topics.note(None);
+        self.0.changes.fetch_add(1, Ordering::Release);
     }
 
     /// The topics whose settings have changed.
@@ -120,6 +126,12 @@ impl Publisher {
         let published =
             Published { policies: ArcSwap::new(policies), index: Mutex::new(index), ..Published::default() };
         Publisher { published: PublishedPolicies(Arc::new(published)), edited: Vec::new(), retired: Vec::new() }
+    }
+
+    pub fn move_to(&mut self, readers: PublishedPolicies) {
+        *readers.index() = std::mem::take(&mut self.published.index());
+        readers.0.policies.store(self.published.read());
+        self.published = readers;
     }
 
     /// Call this before applying `entries` to `policies`. It replaces them with an equal value that is not shared.

@@ -126,6 +126,11 @@ impl<D: Disk> Manifest<D> {
         self.scheduler = scheduler;
     }
 
+    /// Publishes the policies to readers that exist already.
+    pub(crate) fn publish_to(&mut self, readers: PublishedPolicies) {
+        self.policies.move_to(readers);
+    }
+
     /// Starts a background checkpoint soon, and reports its end.
     pub fn request_checkpoint(&mut self) -> oneshot::Receiver<EditAnswer> {
         let (sender, receiver) = oneshot::channel();

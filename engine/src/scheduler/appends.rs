@@ -9,6 +9,8 @@ pub struct Appends {
     window_start_ns: u64,
     window_bytes: u64,
     rate: u64,
+    /// Over some seconds, so that a limit which follows it does not feed on itself.
+    pub sustained_rate: u64,
     /// When the limit lets the next append start.
     next_ns: u64,
     /// The total by which it has put `next_ns` off.
@@ -23,6 +25,8 @@ impl Appends {
         if elapsed_ns >= WINDOW_NS {
             self.rate = bytes_per_second(std::mem::take(&mut self.window_bytes), elapsed_ns);
             self.window_start_ns = now_ns;
+            let weight = (elapsed_ns / WINDOW_NS).min(32);
+            self.sustained_rate = (self.sustained_rate * (32 - weight) + self.rate * weight) / 32;
         }
         let Some(limit) = limit else {
             self.next_ns = 0;

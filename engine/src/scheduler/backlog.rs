@@ -8,6 +8,8 @@ const MIB: u64 = 1 << 20;
 const GROWTH_TOLERATED: u64 = 64 * MIB;
 /// Appends slow down from this lag of expiry and removal, and are slowest at twice as much.
 const RECLAIM_LAG: u64 = 256 * MIB;
+/// If that is more, the lag may be the appends of half a second, up to this part of the free space.
+const RECLAIM_FREE_FRACTION: u64 = 32;
 /// Scales the curve of the append limit: halfway along it, the limit is half of this.
 const LIMIT_SCALE: f64 = (1_024 * MIB) as f64;
 const LIMIT_MIN: u64 = 8 * MIB;
@@ -144,7 +146,7 @@ impl Backlogs {
 
     /// The limit on appends in bytes per second, if there is one.
     #[must_use]
-    pub fn append_limit(&self, free_bytes: u64, now_ns: u64) -> Option<u64> {
+    pub fn append_limit(&self, free_bytes: u64, append_rate: u64, now_ns: u64) -> Option<u64> {
         let [expiry, removal, compaction, upload] = std::array::from_fn(|work| {
             let stuck_ns = if work == Work::Upload as usize { UPLOAD_STUCK_NS } else { STUCK_NS };
             if self.0[work].is_active_within(stuck_ns, now_ns) { self.0[work].lag } else { 0 }
@@ -152,8 +154,9 @@ impl Backlogs {
         // These complete in long passes, so a lag matters only in proportion to the disk.
         let slow = compaction + upload;
         let slow_min = if upload > compaction { UPLOAD_LIMIT_MIN } else { LIMIT_MIN };
+        let reclaim_lag = RECLAIM_LAG.max((append_rate / 2).min(free_bytes / RECLAIM_FREE_FRACTION));
         let limits = [
-            limit(expiry + removal, RECLAIM_LAG, LIMIT_MIN),
+            limit(expiry + removal, reclaim_lag, LIMIT_MIN),
             limit(slow, free_bytes.saturating_add(slow) / 8, slow_min),
         ];
         limits.into_iter().flatten().min()
@@ -203,7 +206,7 @@ mod tests {
         let mut lane = Lane::new(0..=0, Some(32 * MIB), None);
         let mut outcome = Outcome::default();
         for now_ns in (0..60_000).map(|ms| ms * MS) {
-            let limit = backlogs.append_limit(80 * GIB - outcome.left, now_ns);
+            let limit = backlogs.append_limit(80 * GIB - outcome.left, 0, now_ns);
             let appended = model.offered.min(limit.unwrap_or(u64::MAX)) / 1_000;
             let sealed = (outcome.appended + appended) / model.segment - outcome.appended / model.segment;
             backlogs.note_appends(appended);
@@ -250,7 +253,7 @@ mod tests {
             for now_ns in (0..100_000).map(|tick| tick * 10 * MS) {
                 let free = GIB - backlogs.of(Work::Upload).bytes();
                 assert!(free > GIB / 2, "{uplink} bytes/s, after {now_ns} ns");
-                let appended = backlogs.append_limit(free, now_ns).unwrap_or(u64::MAX).min(200 * MIB) / 100;
+                let appended = backlogs.append_limit(free, 0, now_ns).unwrap_or(u64::MAX).min(200 * MIB) / 100;
                 backlogs.note_appends(appended);
                 backlogs.of(Work::Upload).add(appended, now_ns);
                 sent += uplink / 100;

@@ -41,6 +41,9 @@ const MIB: u64 = 1 << 20;
 /// What reads and uploads get even if they follow no appends.
 pub const READ_RATE_MIN: u64 = 32 * MIB;
 
+/// About half of what one connection to S3 carries.
+const UPLOAD_RATE_PER_PART: u64 = 40 * MIB;
+
 /// A kind of background I/O.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Class {
@@ -91,6 +94,7 @@ pub struct Scheduler {
     busy_until_ns: AtomicU64,
     /// A copy of [`Timeline::quiet_from_ns`] that needs no lock.
     quiet_from_ns: AtomicU64,
+    upload_parts_max: usize,
     state: Mutex<State>,
 }
 
@@ -106,7 +110,7 @@ struct State {
 
 impl State {
     fn append_limit(&self, now_ns: u64) -> Option<u64> {
-        self.backlogs.append_limit(self.free_bytes.unwrap_or(u64::MAX), now_ns)
+        self.backlogs.append_limit(self.free_bytes.unwrap_or(u64::MAX), self.appends.sustained_rate, now_ns)
     }
 
     /// A class's lane, updated with the demand on it.
@@ -145,7 +149,24 @@ impl Scheduler {
     pub fn new(config: &CheckedConfig) -> Scheduler {
         let lanes = Class::ALL.map(|class| lane_for(class, config));
         let timeline = Timeline::new(config.removal_budget.as_nanos() as u64, lanes);
-        Scheduler { state: Mutex::new(State { timeline, ..State::default() }), ..Scheduler::default() }
+        Scheduler {
+            state: Mutex::new(State { timeline, ..State::default() }),
+            upload_parts_max: config.upload_parts_max(),
+            ..Scheduler::default()
+        }
+    }
+
+    /// How many parts have to be uploaded at once to keep up with the appends.
+    #[must_use]
+    pub fn upload_parts(&self) -> usize {
+        let needed = self.state().appends.sustained_rate / UPLOAD_RATE_PER_PART;
+        (needed as usize).min(self.upload_parts_max).max(crate::config::UPLOAD_PARTS_MIN)
+    }
+
+    /// How far a reader has to read ahead to outrun the appends: 8 ms of them.
+    #[must_use]
+    pub fn read_ahead_bytes(&self) -> u64 {
+        self.state().appends.sustained_rate / 128 / MIB * MIB
     }
 
     /// Reads or changes a backlog.

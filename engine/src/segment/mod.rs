@@ -14,6 +14,7 @@ pub mod export;
 pub mod filter;
 pub mod group;
 pub mod index;
+pub mod pacer;
 pub mod reader;
 pub mod remote;
 pub mod rewrite;

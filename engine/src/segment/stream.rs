@@ -2,12 +2,14 @@
 #![cfg_attr(not(test), deny(clippy::arithmetic_side_effects))]
 
 use super::cache::{Extent, ExtentRead};
+use super::pacer::Pace;
 use super::source::SegmentSource;
 use crate::batch::{ReadBytes, SharedBytes};
 use futures_util::FutureExt;
 use futures_util::future::{join_all, ready};
 use std::collections::VecDeque;
 use std::ops::Range;
+use std::rc::Rc;
 use std::sync::Arc;
 use strandline_disk::transfer::{self, Unread};
 use strandline_disk::{BLOCK, Disk, DiskError, Position};
@@ -55,6 +57,7 @@ pub struct ByteStream<D> {
     joined: Vec<u8>,
     bytes_read: u64,
     unread: Unread,
+    pub pacer: Option<Rc<dyn Pace>>,
 }
 
 impl<D: Disk> ByteStream<D> {
@@ -71,6 +74,7 @@ impl<D: Disk> ByteStream<D> {
             queue,
             joined,
             bytes_read: 0,
+            pacer: None,
             unread,
         }
     }
@@ -180,6 +184,9 @@ impl<D: Disk> ByteStream<D> {
     async fn load(&mut self, wanted: Range<Position>) -> Result<(), DiskError> {
         let (at, piece) = (wanted.start, self.size.bytes_on(&self.source.disk));
         self.current = None; // Before waiting for a buffer, or readers could wait for each other.
+        if let Some(pacer) = &self.pacer {
+            pacer.next(piece.min(self.end.since(at) as usize)).await;
+        }
         while self.queue.pop_front_if(|(span, _)| span.end <= at).is_some() {}
         let (end, read) = match self.queue.pop_front_if(|(span, _)| span.start <= at) {
             Some((span, read)) => (span.end, read),

@@ -2,6 +2,7 @@
 #![cfg_attr(not(test), deny(clippy::arithmetic_side_effects))]
 
 use super::index::SegmentIndex;
+use super::pacer::Pace;
 use super::seal;
 use super::stream::IoSize;
 use crate::format::batch::{ALIGN, BatchHeader};
@@ -9,6 +10,7 @@ use crate::format::segment::{DATA_START, SegmentFooter, SegmentHeader};
 use crate::id::{Offset, Uid};
 use futures_util::future::LocalBoxFuture;
 use futures_util::stream::{FuturesOrdered, StreamExt};
+use std::rc::Rc;
 use strandline_disk::{BLOCK, Disk, DiskError, File, Position, transfer};
 
 /// Nothing is durable before [`SegmentWriter::finish`].
@@ -26,6 +28,7 @@ pub struct SegmentWriter<D: Disk> {
     /// The last batch that was added or skipped.
     newest: BatchHeader,
     end_offset: Offset,
+    pub pacer: Option<Rc<dyn Pace>>,
 }
 
 impl<D: Disk> SegmentWriter<D> {
@@ -33,7 +36,7 @@ impl<D: Disk> SegmentWriter<D> {
     pub fn new(disk: D, file: File, uid: Uid, base: Offset) -> SegmentWriter<D> {
         let (index, pending, writes, newest) = Default::default();
         let (written, size, end_offset) = (DATA_START, IoSize::FAST, base);
-        SegmentWriter { disk, file, uid, base, index, pending, written, size, writes, newest, end_offset }
+        SegmentWriter { disk, file, uid, base, index, pending, written, size, writes, newest, end_offset, pacer: None }
     }
 
     pub fn set_io_size(&mut self, size: IoSize) {
@@ -109,13 +112,16 @@ impl<D: Disk> SegmentWriter<D> {
         let (piece, mut done) = (self.size.bytes_on(&self.disk), 0_usize);
         while let Some(bytes) = self.pending.get(done..).filter(|rest| rest.len() >= least) {
             let whole = bytes.len().saturating_sub(bytes.len() % BLOCK).min(piece);
-            while self.writes.len() >= self.size.depth {
-                self.writes.next().await.transpose()?;
+            if let Some(pacer) = &self.pacer {
+                pacer.next(whole).await;
             }
             let buffer = transfer::buffer_of(&self.disk, bytes.get(..whole).unwrap_or_default()).await;
             let (disk, file, at) = (self.disk.clone(), self.file.clone(), self.written.plus(done));
             let write = transfer::begin(async move { transfer::write(&disk, &file, buffer, at, false).await.1 });
             self.writes.push_back(Box::pin(write));
+            while self.writes.len() >= self.size.depth {
+                self.writes.next().await.transpose()?;
+            }
             done = done.saturating_add(whole);
         }
         self.pending.drain(..done.min(self.pending.len()));

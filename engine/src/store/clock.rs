@@ -21,7 +21,7 @@ impl Store {
     /// The state used to detect wall clock jumps since the store was opened.
     #[must_use]
     pub fn clock(&self) -> &StoreClock {
-        &self.siblings().clock
+        &self.lasting.clock
     }
 
     /// Confirms that the wall clock is correct, which resumes age-based segment rolling. If a sweeper is running,

@@ -20,7 +20,7 @@ const LOOKS: u64 = 6;
 /// What is opened beside the segments of a shard, one at a time: a directory that is deleted, an orphan that is moved.
 const SHORT_LIVED: u64 = 4;
 
-/// More are of no use by default: a ring's table has so many slots, and files beyond it are slower.
+/// More are of no use to a shard: a ring's table has so many slots, and files beyond it are slower.
 const DEFAULT_MAX: u64 = 4_096;
 
 /// What was decided.
@@ -36,7 +36,7 @@ pub(super) struct Decided {
 /// Decides by the limit of this process.
 pub(super) fn decide(config: &CheckedConfig) -> Result<Decided, OpenError> {
     let limit = open_files();
-    let share = share(limit, config.descriptors_max, config.shards)?;
+    let share = share(limit.map(|limit| limit / config.drives() as u64), config.descriptors_max, config.shards)?;
     let warning = config.descriptors_max.filter(|wanted| share < *wanted).map(|wanted| {
         format!("Using {share} file descriptors instead of descriptors_max = {wanted}: raise the limit on open files.")
     });
@@ -56,7 +56,7 @@ fn share(limit: Option<u64>, wanted: Option<usize>, shards: usize) -> Result<usi
         let least = (fixed + min).saturating_add(HOST_MIN).max(((fixed + min) * HOST_PART).div_ceil(HOST_PART - 1));
         return Err(OpenError::TooFewDescriptors { limit, least });
     }
-    let most = wanted.map_or(DEFAULT_MAX.max(min), |wanted| wanted as u64);
+    let most = wanted.map_or(DEFAULT_MAX * shards, |wanted| wanted as u64);
     Ok(usize::try_from(left.min(most)).unwrap_or(usize::MAX))
 }
 

@@ -22,7 +22,9 @@ pub(super) struct CloseOnDrop(pub Arc<Queue>);
 
 impl Drop for CloseOnDrop {
     fn drop(&mut self) {
-        self.0.close();
+        if !self.0.outlives_shard() {
+            self.0.close();
+        }
         self.0.abandon();
     }
 }

@@ -186,8 +186,7 @@ impl Store {
                 .config()
                 .key_provider()
                 .ok_or(KeyError::new("the store has no master key: set encryption.key_file"));
-            let master =
-                provider.and_then(|provider| self.siblings().removal.keyring.set_masters(provider.master_keys()?));
+            let master = provider.and_then(|provider| self.lasting.keyring.set_masters(provider.master_keys()?));
             let master = master.map_err(KeyError::into_disk_error)?;
             Ok(Rotated { master, keys: change_keys(self.manifest_queue(), KeyChange::Rewrap).wait()? })
         };
@@ -200,7 +199,7 @@ impl Store {
     /// Whether the store has topic keys that it cannot use, for lack of their master key.
     #[must_use]
     pub fn lacks_master_key(&self) -> bool {
-        self.siblings().removal.keyring.lacks_master()
+        self.lasting.keyring.lacks_master()
     }
 
     /// Why the next open would fail for its master keys, if the provider can be polled.
@@ -210,7 +209,7 @@ impl Store {
         let provider = self.config().key_provider().filter(|provider| provider.may_be_polled())?;
         match provider.master_keys() {
             Ok(masters) => {
-                let missing = self.siblings().removal.keyring.master_missing_from(&masters)?;
+                let missing = self.lasting.keyring.master_missing_from(&masters)?;
                 Some(KeyError::new(format!("master key {missing} is in use, but no longer in the key file")))
             }
             Err(error) => Some(error),
@@ -221,7 +220,7 @@ impl Store {
     #[doc(hidden)]
     #[must_use]
     pub fn topics_without_key_file(&self) -> Vec<crate::Topic> {
-        let keyring = &self.siblings().removal.keyring;
+        let keyring = &self.lasting.keyring;
         let directory = self.config().root.join(crate::layout::KEYS_DIRECTORY);
         let is_lost = |stored: &crate::encryption::StoredKey| {
             let file = directory.join(crate::manifest::key_files::name_of(stored).as_str()).metadata();
@@ -239,12 +238,12 @@ impl Store {
     /// That link, as from `cp -al`, keeps the old key. Returns the latest 100 since the last call; all are logged.
     #[must_use]
     pub fn take_linked_key_files(&self) -> Vec<String> {
-        self.siblings().removal.keyring.take_unreached()
+        self.lasting.keyring.take_unreached()
     }
 
     /// For a retry after the topic's logs are gone.
     pub(super) async fn destroy_keys(&self, topic: &Topic) -> Verdict<()> {
-        if self.siblings().removal.keyring.of_topic(topic).is_empty() {
+        if self.lasting.keyring.of_topic(topic).is_empty() {
             return Ok(());
         }
         let (answer, pending) = pair();

@@ -30,7 +30,7 @@ pub(super) fn largest_file(config: &CheckedConfig) -> (&'static str, u64) {
     largest
 }
 
-fn machine_memory_bytes() -> u64 {
+pub(super) fn machine_memory_bytes() -> u64 {
     let info = rustix::system::sysinfo();
     (info.totalram as u64).saturating_mul(info.mem_unit.into())
 }
@@ -42,7 +42,7 @@ pub(super) fn within_memory(
     config: CheckedConfig,
     limit_bytes: Option<u64>,
 ) -> Result<(CheckedConfig, Option<String>), OpenError> {
-    let (machine, cache) = (machine_memory_bytes(), config.chosen_block_cache_bytes());
+    let (machine, cache) = (machine_memory_bytes() / config.drives() as u64, config.chosen_block_cache_bytes());
     let config = config.with_block_cache_for(limit_bytes.unwrap_or(machine).min(machine), limit_bytes.is_some());
     let Some(limit_bytes) = limit_bytes else { return Ok((config, None)) };
     let (shards, removing) = (config.shards as u64, removing::ARENA_BYTES as u64);
@@ -79,7 +79,8 @@ pub(super) fn within_memory(
             told.join(", ")
         )
     });
-    Ok((config.with_memory(arena, tail, outstanding, write_back), told))
+    let grown = less(config.write_back_bytes_for(usize::MAX), eighth / 2 / shards);
+    Ok((config.with_memory(arena, tail, outstanding, write_back).with_write_back_bytes_max(grown), told))
 }
 
 #[cfg(test)]

@@ -110,7 +110,7 @@ impl Follower {
     pub async fn next(&mut self, bytes: usize) -> ReadAnswer {
         loop {
             poll_fn(|context| self.poll_ready(context)).await;
-            let read = self.next_available(bytes).await?;
+            let read = self.next_after_recovery(bytes).await?;
             if !read.batches.is_empty() {
                 return Ok(read);
             }
@@ -132,6 +132,18 @@ impl Follower {
         }
     }
 
+    /// Like [`Follower::next_available`], but waits while the store is reopened.
+    async fn next_after_recovery(&mut self, bytes: usize) -> ReadAnswer {
+        loop {
+            match self.next_available(bytes).await {
+                Err(ReadError::ShardGone) if self.log.queue.outlives_shard() => {
+                    Box::pin(self.log.queue.until_suspended(false)).await
+                }
+                read => return read,
+            }
+        }
+    }
+
     /// Blocking form of [`Follower::next`]. Returns no batches if `timeout` passes first.
     ///
     /// # Errors
@@ -140,7 +152,12 @@ impl Follower {
         // A time that is too far away to be told is none.
         let deadline = timeout.and_then(|timeout| Instant::now().checked_add(timeout));
         loop {
-            let read = block_on(self.next_available(bytes))?;
+            let read = match block_on(self.next_available(bytes)) {
+                Err(ReadError::ShardGone) => {
+                    block_until(self.next_after_recovery(bytes), deadline).unwrap_or(Err(ReadError::ShardGone))?
+                }
+                read => read?,
+            };
             if !read.batches.is_empty() || block_until(poll_fn(|context| self.poll_ready(context)), deadline).is_none()
             {
                 return Ok(read);
@@ -253,7 +270,7 @@ impl Follower {
     fn start_reading(&mut self) {
         let mut copy = self.clone();
         self.stream.reading = Mutex::new(Some(Box::pin(async move {
-            let read = copy.next_available(STREAM_READ_BYTES).await;
+            let read = copy.next_after_recovery(STREAM_READ_BYTES).await;
             (copy, read)
         })));
     }

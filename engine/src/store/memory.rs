@@ -35,13 +35,17 @@ impl MemoryBounds {
         let blocks = config.block_cache_bytes() as u64 / 8 * 9;
         let payloads = payload_pool_bytes(config) as u64;
         // With the parts that a sweeper uploads.
-        let transfers = config.bucket().map_or(0, |_| remote::MEMORY_BYTES_MAX as u64 + 6 * PART_BYTES);
+        let transfers = config
+            .bucket()
+            .map_or(0, |_| remote::MEMORY_BYTES_MAX as u64 + (config.upload_parts_max() as u64 + 1) * PART_BYTES);
         let index = (ENTRIES_MIN * INDEX_ENTRY_BYTES) as u64;
         MemoryBounds {
-            arenas: shards * config.arena_bytes as u64 + removing::ARENA_BYTES as u64,
+            arenas: shards * config.arena_bytes as u64 + 2 * removing::ARENA_BYTES as u64,
             waiting: shards * config.outstanding_bytes_max as u64,
             caches: shards
-                * ((config.tail_cache_bytes + config.write_back_bytes() + config.page_pool_bytes()) as u64 + payloads)
+                * ((config.tail_cache_bytes + config.write_back_bytes_for(config.logs_max) + config.page_pool_bytes())
+                    as u64
+                    + payloads)
                 + blocks
                 + transfers,
             logs: config.logs_max as u64 * (LOG_BYTES + index) + shards * 3 * INDEX_BUDGET_BYTES as u64,

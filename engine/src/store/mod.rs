@@ -19,11 +19,13 @@ mod orphans;
 mod policies;
 mod reclaim;
 mod removing;
+mod reopen;
 mod repair;
 mod replica_update;
 mod replication;
 mod scrub;
 mod serve;
+mod shard_count;
 mod snapshot;
 mod stamp;
 #[expect(clippy::module_inception, reason = "the noun of this file is the store")]

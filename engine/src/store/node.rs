@@ -31,12 +31,12 @@ impl Store {
 
     /// Rises whenever a log is created or deleted.
     pub fn log_changes(&self) -> u64 {
-        self.siblings().log_changes.count()
+        self.lasting.log_changes.count()
     }
 
     /// The topics whose logs have changed, and those whose policies have.
     pub fn topic_changes(&self) -> [&crate::manifest::changes::TopicChanges; 2] {
-        let logs = &self.siblings().log_changes;
+        let logs = &self.lasting.log_changes;
         [logs, self.published_policies().map_or(logs, |policies| policies.topics())]
     }
 

@@ -80,14 +80,14 @@ impl Store {
     /// Any file system error.
     pub fn survey_root(&self) -> Result<Vec<RootEntry>, DiskError> {
         let entry = |(name, Stat { kind, ctime_ms, .. })| RootEntry { name, kind, ctime_ms };
-        Ok(self.look().entries()?.into_iter().map(entry).collect())
+        Ok(self.look()?.entries()?.into_iter().map(entry).collect())
     }
 
     /// Identifies a directory under the root from up to 16 file headers, read on the calling thread. Returns `None` if
     /// it does not exist. Symlinks and mount points are not followed and yield [`Evidence::Unread`].
     #[must_use]
     pub fn evidence_in(&self, name: &OsStr) -> Option<Evidence> {
-        let look = self.look();
+        let Ok(look) = self.look() else { return Some(Evidence::Unread) };
         let first_block = |file: &Name| look.first_block(&[name, OsStr::new(file.as_str())]).ok();
         match look.list(&[name]) {
             Ok(entries) => Some(evidence::judge(entries, first_block).evidence),
@@ -186,7 +186,7 @@ impl Store {
     /// [`OrphanError::Verb`].
     pub fn held_orphans(&self) -> Result<Vec<WaitingOrphan>, OrphanError> {
         let held = self.ask_orphan(|answer| OrphanAsked::Held { answer })?;
-        let look = self.look();
+        let look = self.look()?;
         Ok(held.into_iter().map(|record| waiting(&look, record)).collect())
     }
 

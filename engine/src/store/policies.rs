@@ -155,28 +155,28 @@ impl PolicyDesk<'_> {
     /// The retention from the configuration.
     #[must_use]
     pub fn default_retention(&self) -> DefaultRetention {
-        *self.store.siblings().enforcement.defaults()
+        *self.store.lasting.enforcement.defaults()
     }
 
     /// Replaces it until the store is closed, from the next pass on.
     pub fn set_default_retention(&self, retention: DefaultRetention) {
-        *self.store.siblings().enforcement.defaults() = retention;
+        *self.store.lasting.enforcement.defaults() = retention;
     }
 
     /// Whether a policy expires or compacts data and no sweeper has run. The store logs a warning about that once.
     #[must_use]
     pub fn are_unenforced(&self) -> bool {
-        self.store.siblings().enforcement.is_missing(&self.stored())
+        self.store.lasting.enforcement.is_missing(&self.stored())
     }
 
     /// How many seals have left a log over its size limit, with [`DefaultRetention::follows_max_bytes`].
     #[must_use]
     pub fn size_overruns(&self) -> u64 {
-        self.store.siblings().enforcement.overruns.load(std::sync::atomic::Ordering::Relaxed)
+        self.store.lasting.enforcement.overruns.load(std::sync::atomic::Ordering::Relaxed)
     }
 
     /// Declares that something enforces the policies. The sweeper calls this.
     pub fn note_enforced(&self) {
-        self.store.siblings().enforcement.is_enforced.store(true, std::sync::atomic::Ordering::Relaxed);
+        self.store.lasting.enforcement.is_enforced.store(true, std::sync::atomic::Ordering::Relaxed);
     }
 }

@@ -40,6 +40,6 @@ impl Store {
     #[doc(hidden)]
     #[must_use]
     pub fn scheduler(&self) -> &Scheduler {
-        &self.siblings().removal.scheduler
+        &self.lasting.scheduler
     }
 }

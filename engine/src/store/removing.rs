@@ -1,12 +1,13 @@
-//! The removal thread. It has its own disk, so that its blocking work does not stall a shard.
+//! The background threads. Each has its own disk, so that its blocking work does not stall a shard.
 
 use super::serve::{drive_with, panic_text};
 use crate::config::CheckedConfig;
 use crate::error::OpenError;
 use crate::id::StoreId;
 use crate::manifest::{Edits, ManifestError};
+use crate::removal::workers::remover::Remover;
 use crate::removal::workers::settings::Settings;
-use crate::removal::workers::upkeep::upkeep;
+use crate::removal::workers::upkeep::{compute, upkeep};
 use crate::shard::Siblings;
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::{Arc, mpsc};
@@ -26,6 +27,15 @@ const TRANSFER_THREADS: u32 = 1;
 /// The delay before restarting after a failure.
 const REST: Duration = Duration::from_secs(1);
 
+/// What a thread does.
+#[derive(Clone, Copy, PartialEq)]
+pub(super) enum Job {
+    Remove,
+    Compute,
+    /// For a process that lacks the memory or the descriptors for two threads.
+    Both,
+}
+
 #[derive(Debug)]
 pub(super) struct Removing {
     siblings: Arc<Siblings>,
@@ -44,12 +54,13 @@ pub(super) struct Work {
 
 impl Removing {
     /// Starts the thread and waits until its disk is open.
-    pub(super) fn start(work: Work) -> Result<Removing, OpenError> {
+    pub(super) fn start(work: Work, job: Job) -> Result<Removing, OpenError> {
         let (siblings, asked) = (work.siblings.clone(), work.config.backend);
         let (tell, told) = mpsc::sync_channel(1);
-        let thread = std::thread::Builder::new().name("strandline-remove".to_owned());
+        let name = if job == Job::Compute { "strandline-rewrite" } else { "strandline-remove" };
+        let thread = std::thread::Builder::new().name(name.to_owned());
         let thread =
-            thread.spawn(move || work_on(&work, &tell)).map_err(|error| OpenError::Thread(error.to_string()))?;
+            thread.spawn(move || work_on(&work, job, &tell)).map_err(|error| OpenError::Thread(error.to_string()))?;
         // Dropping this on an error path joins the thread.
         let mut removing = Removing { siblings, backend: asked, thread: Some(thread) };
         match told.recv() {
@@ -58,7 +69,7 @@ impl Removing {
                 Ok(removing)
             }
             Ok(Err(error)) => Err(error),
-            Err(_) => Err(OpenError::ShardGone("the removal thread exited without reporting an error".to_owned())),
+            Err(_) => Err(OpenError::ShardGone("a background thread exited without reporting an error".to_owned())),
         }
     }
 
@@ -79,21 +90,21 @@ impl Drop for Removing {
 
 type Tell = mpsc::SyncSender<Result<Backend, OpenError>>;
 
-fn work_on(work: &Work, tell: &Tell) {
+fn work_on(work: &Work, job: Job, tell: &Tell) {
     let mut first = Some(tell);
     while !work.siblings.removal.inbox.is_closed() {
-        match catch_unwind(AssertUnwindSafe(|| remove(work, &mut first))) {
+        match catch_unwind(AssertUnwindSafe(|| run(work, job, &mut first))) {
             Ok(Ok(Ok(()))) => return,
             Ok(Ok(Err(error))) => {
                 return tracing::warn!(%error, "removal stopped; it resumes when the store is reopened");
             }
             Ok(Err(error)) => match first.take() {
                 Some(tell) => return drop(tell.send(Err(error))),
-                None => tracing::error!(%error, "the removal thread failed; restarting it"),
+                None => tracing::error!(%error, "a background thread failed; restarting it"),
             },
             Err(panic) => {
                 let panic = panic_text(&*panic);
-                tracing::error!(panic, "the removal thread panicked; restarting it");
+                tracing::error!(panic, "a background thread panicked; restarting it");
             }
         }
         std::thread::sleep(REST);
@@ -101,7 +112,7 @@ fn work_on(work: &Work, tell: &Tell) {
 }
 
 /// Runs until the store closes. Signals `first` once the disk is open.
-fn remove(work: &Work, first: &mut Option<&Tell>) -> Result<Result<(), ManifestError>, OpenError> {
+fn run(work: &Work, job: Job, first: &mut Option<&Tell>) -> Result<Result<(), ManifestError>, OpenError> {
     let Work { config, lock, store, edits, siblings } = work;
     let disk = RealDisk::open_locked(lock.clone(), &options(config));
     let disk = disk.map_err(|error| OpenError::Setup(Arc::new(error)))?;
@@ -113,13 +124,23 @@ fn remove(work: &Work, first: &mut Option<&Tell>) -> Result<Result<(), ManifestE
         Box::new(move |error: &DiskError| siblings.note_failed_flush(error))
     };
     let exchange = siblings.removal.clone();
-    let work = upkeep(disk.clone(), (*store, edits.clone()), exchange, Settings::of(config), alarm);
-    let flushes = siblings.flushes.join_as_remover();
+    let work = async {
+        let settings = Settings::of(config);
+        match job {
+            Job::Both => upkeep(disk.clone(), (*store, edits.clone()), exchange, settings, alarm).await?,
+            Job::Remove => Remover::new(disk.clone(), *store, edits.clone(), exchange, settings, alarm).run().await?,
+            Job::Compute => compute(&disk, *store, edits, &exchange).await,
+        }
+        Ok(())
+    };
+    let flushes =
+        if job == Job::Compute { siblings.flushes.join_as_rewriter() } else { siblings.flushes.join_as_remover() };
     let report_flushes = || {
         disk.take_failed_flush().inspect(|error| siblings.note_failed_flush(error));
         flushes.report(&disk);
     };
-    drive_with(&disk, work, report_flushes, || *siblings.removal.wake_ns()).map_err(OpenError::Disk)
+    drive_with(&disk, work, report_flushes, || siblings.removal.wake_ns().filter(|_| job != Job::Compute))
+        .map_err(OpenError::Disk)
 }
 
 fn options(config: &CheckedConfig) -> DiskOptions {

@@ -41,7 +41,8 @@ impl Store {
         }
         if self.config().bucket().is_some() {
             let is_intact = found.as_ref().is_ok_and(|found| found.damage.is_empty());
-            if is_intact { &self.siblings().unscrubbed_objects } else { &self.siblings().damaged_files }.add(segment);
+            let siblings = self.siblings();
+            if is_intact { &siblings.unscrubbed_objects } else { &siblings.damaged_files }.add(segment);
         }
         let found = found.inspect_err(|_| self.siblings().removal.scrubbed.note_failure())?;
         self.siblings().removal.scrubbed.note(&found);

@@ -3,14 +3,14 @@
 //! The first shard owns the manifest: it loads it, distributes the logs and commits all edits.
 
 use super::driver::{CloseOnDrop, Exit, Running, ShardStarter};
-use super::removing::{Removing, Work};
+use super::removing::{Job, Removing, Work};
 use crate::config::{CheckedConfig, DirectIo};
 use crate::error::OpenError;
 use crate::id::{LogId, StoreId};
-use crate::manifest::{Edits, Manifest, PublishedPolicies};
+use crate::manifest::Edits;
 use crate::shard::protocol::Queue;
 use crate::shard::protocol::shard_of;
-use crate::shard::{self, OpenReport, Opened, Share, Siblings, Woken};
+use crate::shard::{self, Lasting, OpenReport, Opened, Share, Siblings, Woken};
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::OnceLock;
 use std::sync::{Arc, mpsc};
@@ -28,9 +28,7 @@ pub(super) struct Served {
     pub(super) queue: Arc<Queue>,
     pub(super) disk: Arc<DiskCounters>,
     pub(super) backend: Backend,
-    /// Present on the shard that owns the manifest.
-    pub(super) policies: Option<PublishedPolicies>,
-    pub(super) thread: Option<ShardThread>,
+    pub(super) thread: ShardThread,
 }
 
 /// Sent by a shard thread once it is open.
@@ -40,7 +38,6 @@ struct Ready {
     report: OpenReport,
     disk: Arc<DiskCounters>,
     backend: Backend,
-    policies: Option<PublishedPolicies>,
     store: StoreId,
     edits: Edits,
     siblings: Arc<Siblings>,
@@ -51,9 +48,20 @@ type Tell = mpsc::SyncSender<Result<Ready, OpenError>>;
 type Part = Share<RealDisk>;
 
 #[derive(Clone)]
-struct Start {
-    config: CheckedConfig,
-    lock: Arc<RootLock>,
+pub(super) struct Start {
+    pub config: CheckedConfig,
+    pub lock: Arc<RootLock>,
+    pub queues: Arc<[Arc<Queue>]>,
+    pub lasting: Lasting,
+    pub jobs: &'static [Job],
+}
+
+/// What a store holds from an open to the next release of its directory.
+#[derive(Debug)]
+pub(super) struct Session {
+    pub background: Vec<Removing>,
+    pub edits: Edits,
+    pub lock: Arc<RootLock>,
 }
 
 #[derive(Debug)]
@@ -62,21 +70,18 @@ pub(super) struct Started {
     pub(super) capabilities: Capabilities,
     pub(super) report: OpenReport,
     pub(super) siblings: Arc<Siblings>,
-    pub(super) removing: Removing,
-    pub(super) lock: Arc<RootLock>,
+    pub(super) session: Session,
 }
 
 /// Starts all shards and waits until they are open. If one fails, stops the rest.
-pub(super) fn start(config: &CheckedConfig, mut assign: Assign<'_>) -> Result<Started, OpenError> {
-    let lock = RootLock::acquire(&config.root, config.lock_wait).map_err(|error| OpenError::Setup(Arc::new(error)))?;
-    let start = Start { config: config.clone(), lock };
+pub(super) fn start(start: Start, mut assign: Assign<'_>) -> Result<Started, OpenError> {
     let mut waiting = Vec::new();
     let mut others = Vec::new();
     let of_all = start.clone();
-    for number in 1..config.shards {
+    for number in 1..start.config.shards {
         let (give, given) = mpsc::sync_channel::<Handed>(1);
         let start = start.clone();
-        waiting.push(spawn(&mut assign, number, move |tell| serve_share(&start, &given, tell))?);
+        waiting.push(spawn(&mut assign, number, move |tell| serve_share(&start, number, &given, tell))?);
         others.push(give);
     }
     waiting.insert(0, spawn(&mut assign, 0, move |tell| serve_manifest(&start, others, tell))?);
@@ -100,7 +105,7 @@ pub(super) type Assign<'a> = Option<&'a mut dyn FnMut(ShardStarter)>;
 #[derive(Debug)]
 pub(super) struct ShardThread {
     exited: Arc<OnceLock<()>>,
-    own: Option<JoinHandle<()>>,
+    own: std::sync::Mutex<Option<JoinHandle<()>>>,
 }
 
 impl ShardThread {
@@ -112,9 +117,9 @@ impl ShardThread {
         super::driver::is_driven_here(&self.exited)
     }
 
-    fn join(self) {
+    fn join(&self) {
         self.exited.wait();
-        let _ = self.own.map(JoinHandle::join);
+        let _ = self.own.lock().ok().and_then(|mut own| own.take()).map(JoinHandle::join);
     }
 }
 
@@ -131,7 +136,7 @@ fn spawn(
     let (exited, starter) = (exit.0.clone(), ShardStarter { index, open, exit });
     if let Some(assign) = assign {
         assign(starter);
-        return Ok((told, ShardThread { exited, own: None }));
+        return Ok((told, ShardThread { exited, own: None.into() }));
     }
     let thread = std::thread::Builder::new().name(format!("strandline-{index}")).spawn(move || {
         if let Err(panic) = catch_unwind(AssertUnwindSafe(|| starter.run_alone())) {
@@ -139,7 +144,7 @@ fn spawn(
             tracing::error!(panic, "a shard thread panicked; its requests have failed and the store must be reopened");
         }
     });
-    Ok((told, ShardThread { exited, own: Some(thread.map_err(|error| OpenError::Thread(error.to_string()))?) }))
+    Ok((told, ShardThread { exited, own: Some(thread.map_err(|error| OpenError::Thread(error.to_string()))?).into() }))
 }
 
 fn fail(tell: &Tell, error: OpenError) -> Option<Running> {
@@ -148,16 +153,16 @@ fn fail(tell: &Tell, error: OpenError) -> Option<Running> {
 }
 
 /// Waits for every shard to open. On failure, closes the others and returns the first error.
-fn gather(Start { config, lock }: Start, waiting: Vec<Waiting>) -> Result<Started, OpenError> {
+fn gather(Start { config, lock, jobs, .. }: Start, waiting: Vec<Waiting>) -> Result<Started, OpenError> {
     let (mut served, mut failed, mut first, mut report) = (Vec::new(), None, None, OpenReport::default());
     for (told, thread) in waiting {
         match told.recv() {
             Ok(Ok(ready)) => {
                 report.absorb(ready.report);
-                let Ready { queue, disk, backend, policies, capabilities, store, edits, siblings, .. } = ready;
+                let Ready { queue, disk, backend, capabilities, store, edits, siblings, .. } = ready;
                 let (config, lock) = (config.clone(), lock.clone());
                 first.get_or_insert((capabilities, Work { config, lock, store, edits, siblings }));
-                served.push(Served { queue, disk, backend, policies, thread: Some(thread) });
+                served.push(Served { queue, disk, backend, thread });
             }
             Ok(Err(error)) => {
                 // The thread exits by itself; joining ensures that its lock is released.
@@ -173,31 +178,38 @@ fn gather(Start { config, lock }: Start, waiting: Vec<Waiting>) -> Result<Starte
     }
     let started = match (failed, first) {
         (None, Some((capabilities, work))) => {
-            let siblings = work.siblings.clone();
-            Removing::start(work).map(|removing| (capabilities, siblings, removing))
+            let threads = jobs.iter().map(|job| Removing::start(work.clone(), *job)).collect::<Result<_, _>>();
+            threads.map(|background| (capabilities, work.siblings, Session { background, edits: work.edits, lock }))
         }
         (failed, _) => Err(failed.unwrap_or_else(|| OpenError::ShardGone("there is no shard".to_owned()))),
     };
     match started {
-        Ok((capabilities, siblings, removing)) => {
-            Ok(Started { shards: served, capabilities, report, siblings, removing, lock })
+        Ok((capabilities, siblings, session)) => {
+            Ok(Started { shards: served, capabilities, report, siblings, session })
         }
         Err(error) => {
-            stop(&mut served);
+            stop(&served);
             Err(error)
         }
     }
 }
 
-/// Closes and joins the shards. The manifest's owner goes last, since the others still submit edits.
-pub(super) fn stop(served: &mut [Served]) -> Vec<Result<(), crate::error::CloseError>> {
+/// Ends the handles that stopped shards have left for a successor.
+pub(super) fn close_handles(queues: &[Arc<Queue>]) {
+    for queue in queues {
+        queue.close();
+        let logs = std::mem::take(&mut queue.handover().logs);
+        logs.values().for_each(|log| log.shared.close());
+    }
+}
+
+/// Stops shards whose queues are closed or suspended. The manifest's owner goes last, since the others submit edits.
+pub(super) fn stop(served: &[Served]) -> Vec<Result<(), crate::error::CloseError>> {
     let mut answers = Vec::new();
-    served.iter().for_each(|shard| shard.queue.close());
-    for shard in served.iter_mut().rev() {
-        let Some(thread) = shard.thread.take() else { continue };
+    for shard in served.iter().rev() {
         let (answer, pending) = crate::pending::pair();
         shard.queue.push(crate::shard::protocol::Command::Close { answer });
-        thread.join();
+        shard.thread.join();
         answers.push(pending.wait());
     }
     answers
@@ -207,9 +219,8 @@ pub(super) fn stop(served: &mut [Served]) -> Vec<Result<(), crate::error::CloseE
 fn serve_manifest(start: &Start, others: Vec<mpsc::SyncSender<Handed>>, tell: &Tell) -> Option<Running> {
     let disk = open_disk(start, tell)?;
     let config = &start.config;
-    let queue = Queue::new(config, disk.doorbell());
-    let closes = CloseOnDrop(queue);
-    let opened = match drive(&disk, shard::open_manifest(&disk, config)) {
+    let closes = attach(&start.queues[0], &disk);
+    let opened = match drive(&disk, shard::reopen_manifest(&disk, config, &start.lasting)) {
         Ok(Ok(opened)) => opened,
         Ok(Err(error)) => return fail(tell, error),
         Err(error) => return fail(tell, OpenError::Disk(error)),
@@ -231,11 +242,15 @@ fn serve_manifest(start: &Start, others: Vec<mpsc::SyncSender<Handed>>, tell: &T
     recover(&disk, config, closes, share, report, tell)
 }
 
+fn attach(queue: &Arc<Queue>, disk: &RealDisk) -> CloseOnDrop {
+    queue.attach(disk.doorbell());
+    CloseOnDrop(queue.clone())
+}
+
 /// Opens any other shard.
-fn serve_share(start: &Start, given: &mpsc::Receiver<Handed>, tell: &Tell) -> Option<Running> {
+fn serve_share(start: &Start, number: usize, given: &mpsc::Receiver<Handed>, tell: &Tell) -> Option<Running> {
     let disk = open_disk(start, tell)?;
-    let queue = Queue::new(&start.config, disk.doorbell());
-    let closes = CloseOnDrop(queue);
+    let closes = attach(&start.queues[number], &disk);
     let Ok(Handed { store, life, edits, siblings, logs }) = given.recv() else {
         let gone = OpenError::ShardGone("the shard that owns the manifest did not open".to_owned());
         return fail(tell, gone);
@@ -253,7 +268,6 @@ fn recover(
     tell: &Tell,
 ) -> Option<Running> {
     let queue = closes.0.clone();
-    let policies = share.manifest.as_ref().map(Manifest::policies);
     let (store, edits, siblings) = (share.store, share.edits.clone(), share.siblings.clone());
     let (mut shard, part) = match drive(disk, shard::open_logs(disk.clone(), config.clone(), queue.clone(), share)) {
         Ok(Ok(opened)) => opened,
@@ -264,7 +278,7 @@ fn recover(
     report.absorb(part);
     shard.gather_for(config.gather);
     queue.time_appends();
-    let cores = std::thread::available_parallelism().map_or(1, usize::from);
+    let cores = std::thread::available_parallelism().map_or(1, usize::from) / config.drives();
     if cores > config.shards {
         shard.poll_lone_appends(config.spin * LONE_POLL_SPINS);
     }
@@ -274,7 +288,7 @@ fn recover(
     let running = Running { shard, _closes: closes, disk: disk.clone() };
     let (capabilities, backend, disk) = ((*disk.capabilities()).clone(), disk.backend(), disk.counters());
     report.fallback.clone_from(&capabilities.fallback);
-    tell.send(Ok(Ready { queue, capabilities, report, disk, backend, policies, store, edits, siblings }))
+    tell.send(Ok(Ready { queue, capabilities, report, disk, backend, store, edits, siblings }))
         .is_ok()
         .then_some(running)
 }

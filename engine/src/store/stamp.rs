@@ -55,7 +55,7 @@ impl Log {
         Stamp {
             store: origin.map_or(0, |origin| origin.store.0 as u64),
             log: lineage.incarnation().map_or(0, NonZeroU64::get),
-            life: origin.map_or(0, |origin| origin.life.0),
+            life: *lineage.lives().end(),
             // First, since a truncation sets it last.
             epoch: lineage.epoch().0,
             cuts: self.shared.cuts(),
@@ -83,7 +83,7 @@ impl Log {
         if stamp.store != now.store {
             return Some(offset);
         }
-        let cuts = if stamp.life == now.life { stamp.cuts } else { 0 };
+        let cuts = if self.shared.lineage.lives().contains(&stamp.life) { stamp.cuts } else { 0 };
         let cut = (cuts < now.cuts).then(|| self.shared.lowest_cut_since(cuts)).flatten();
         (stamp.log == now.log).then(|| cut.map_or(offset, |cut| cut.min(offset)))
     }
@@ -119,7 +119,9 @@ impl Log {
     /// The lowest offset that the log was truncated to since `stamp`, or else since the store was opened.
     pub fn lowest_cut(&self, since: Option<&Stamp>) -> Option<Offset> {
         let now = self.stamp();
-        let is_own = |stamp: &&Stamp| (stamp.store, stamp.log, stamp.life) == (now.store, now.log, now.life);
+        let is_own = |stamp: &&Stamp| {
+            (stamp.store, stamp.log) == (now.store, now.log) && self.shared.lineage.lives().contains(&stamp.life)
+        };
         self.shared.lowest_cut_since(since.filter(is_own).map_or(0, |stamp| stamp.cuts))
     }
 

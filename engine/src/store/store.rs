@@ -5,8 +5,8 @@ use super::fit;
 use super::keyed::{KeyRule, KeyRules};
 use super::log::Log;
 use super::memory::MemoryBounds;
-use super::removing::Removing;
-use super::serve::{self, Served, Started};
+use super::removing::{Job, Removing};
+use super::serve::{self, Served, Session, Start, Started};
 use crate::config::{CheckedConfig, Config, LogOptions};
 use crate::error::{CloseError, LogError, OpenError};
 use crate::host::SharedHost;
@@ -20,24 +20,37 @@ use crate::removal::workers::scrubber::ScrubCounters;
 use crate::scheduler::latencies::Seen as CommitTimes;
 use crate::shard::protocol::shard_of;
 use crate::shard::protocol::{Class, Command, Queue, Refused};
-use crate::shard::{OpenReport, Siblings};
-use std::sync::Arc;
-use std::sync::atomic::Ordering;
-use strandline_disk::Capabilities;
+use crate::shard::{Lasting, OpenReport, Siblings};
+use arc_swap::ArcSwap;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Arc, LazyLock, Mutex, MutexGuard, OnceLock, PoisonError};
 use strandline_disk::host::{Backend, Look, RootLock, check_file_size, memory_limit};
+use strandline_disk::{Capabilities, DiskError, Doorbell, Errno, Verb};
+
+/// Below these limits, one background thread does the work of two.
+const TWO_THREADS_MEMORY_MIN: u64 = 256 << 20;
+const TWO_THREADS_FILES_MIN: u64 = 256;
 
 /// An open store. Dropping it closes it; call [`Store::close`] to see any error.
 #[derive(Debug)]
 pub struct Store {
     config: CheckedConfig,
-    shards: Vec<Served>,
-    capabilities: Capabilities,
-    report: OpenReport,
-    siblings: Arc<Siblings>,
-    removing: Option<Removing>,
-    lock: Arc<RootLock>,
-    key_rules: Arc<KeyRules>,
-    /// That of the control group, when it was opened.
+    pub(super) queues: Arc<[Arc<Queue>]>,
+    pub(super) lasting: Lasting,
+    /// Each open replaces these three.
+    pub(super) shards: ArcSwap<Vec<Served>>,
+    siblings: ArcSwap<Siblings>,
+    session: Mutex<Option<Session>>,
+    /// What the first open has found.
+    found: OnceLock<(Capabilities, OpenReport)>,
+    /// How the memory and the descriptors were lowered.
+    warnings: [Option<String>; 2],
+    open_files_limit: Option<u64>,
+    pub(super) is_driven: bool,
+    pub(super) holds_passes: AtomicBool,
+    process: u32,
+    pub(super) key_rules: Arc<KeyRules>,
+    /// Its share of that of the control group.
     memory_limit: Option<u64>,
     /// For [`Store::unblock`].
     calls: crate::pending::Pool<32>,
@@ -152,42 +165,85 @@ impl Store {
     /// The number of the shard that runs a log.
     #[must_use]
     pub fn shard_of(&self, log: &LogId) -> usize {
-        shard_of(log, self.shards.len())
+        shard_of(log, self.queues.len())
     }
 
     fn open_on(options: crate::Options, assign: serve::Assign<'_>) -> Result<Store, OpenError> {
+        let mut store = Store::new(options)?;
+        store.is_driven = assign.is_some();
+        store.start(assign).map(|()| store)
+    }
+
+    /// A store without shards.
+    pub(super) fn new(options: crate::Options) -> Result<Store, OpenError> {
         let config = options.check()?;
         let (what, bytes) = fit::largest_file(&config);
         check_file_size(what, bytes).map_err(|error| OpenError::Setup(Arc::new(error)))?;
-        let memory_limit = memory_limit();
+        let memory_limit = memory_limit().map(|limit| limit / config.drives() as u64);
         let (config, less_memory) = fit::within_memory(config, memory_limit)?;
         if let Some(told) = &less_memory {
             tracing::warn!("{told}");
         }
         let Decided { config, limit, warning } = descriptors::decide(&config)?;
-        let Started { shards, mut capabilities, mut report, siblings, removing, lock } = serve::start(&config, assign)?;
-        capabilities.warnings.extend(less_memory);
-        (report.open_files_limit, report.descriptors_max) = (limit, config.descriptors_max);
-        report.warnings.extend(warning);
         tracing::info!("store uses {}", MemoryBounds::of(&config));
-        let policies = shards.iter().find_map(|shard| shard.policies.clone());
-        *siblings.enforcement.defaults() = config.default_retention();
-        let (key_rules, removing) = (KeyRules::new(policies, config.host.is_some()), Some(removing));
-        let store = Store {
+        let lasting = Lasting::new(&config);
+        *lasting.enforcement.defaults() = config.default_retention();
+        let siblings = Siblings::new(Default::default(), &lasting);
+        siblings.removal.close();
+        let queues = (0..config.shards).map(|_| Queue::new(&config, Doorbell::silent()));
+        Ok(Store {
+            queues: queues.inspect(|queue| queue.suspend()).collect(),
+            key_rules: KeyRules::new(Some(lasting.policies.clone()), config.host.is_some()),
             config,
-            shards,
-            capabilities,
-            report,
-            siblings,
-            removing,
-            lock,
-            key_rules,
+            lasting,
+            shards: ArcSwap::default(),
+            siblings: ArcSwap::from_pointee(siblings),
+            session: Mutex::default(),
+            found: OnceLock::new(),
+            warnings: [less_memory, warning],
+            open_files_limit: limit,
+            is_driven: false,
+            holds_passes: false.into(),
+            process: std::process::id(),
             memory_limit,
             calls: Default::default(),
             node_state: Default::default(),
-        };
-        store.finish_deletions();
-        Ok(store)
+        })
+    }
+
+    /// Locks the directory, recovers the store and starts its threads.
+    pub(super) fn start(&self, assign: serve::Assign<'_>) -> Result<(), OpenError> {
+        let config = self.config.clone();
+        let lock =
+            RootLock::acquire(&config.root, config.lock_wait).map_err(|error| OpenError::Setup(Arc::new(error)))?;
+        let is_tight = self.memory_limit.is_some_and(|limit| limit < TWO_THREADS_MEMORY_MIN)
+            || self.open_files_limit.is_some_and(|limit| limit / (config.drives() as u64) < TWO_THREADS_FILES_MIN);
+        let jobs: &[Job] = if is_tight { &[Job::Both] } else { &[Job::Remove, Job::Compute] };
+        let start = Start { config, lock, queues: self.queues.clone(), lasting: self.lasting.clone(), jobs };
+        let Started { shards, mut capabilities, mut report, siblings, session } = serve::start(start, assign)?;
+        let [less_memory, fewer_descriptors] = self.warnings.clone();
+        capabilities.warnings.extend(less_memory);
+        report.warnings.extend(fewer_descriptors);
+        report.open_files_limit = self.open_files_limit;
+        report.descriptors_max = self.config.descriptors_max;
+        if let Err((_, report)) = self.found.set((capabilities, report)) {
+            report.damaged.iter().for_each(|damage| tracing::error!("{damage}: run `strandline verify`"));
+        }
+        self.shards.store(Arc::new(shards));
+        self.siblings.store(siblings);
+        *self.session() = Some(session);
+        self.queues().for_each(|queue| queue.resume());
+        self.finish_deletions();
+        Ok(())
+    }
+
+    pub(super) fn session(&self) -> MutexGuard<'_, Option<Session>> {
+        self.session.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    fn found(&self) -> &(Capabilities, OpenReport) {
+        static NOTHING: LazyLock<(Capabilities, OpenReport)> = LazyLock::new(Default::default);
+        self.found.get().unwrap_or_else(|| &NOTHING)
     }
 
     /// Upper bounds on this store's memory use.
@@ -259,7 +315,7 @@ impl Store {
     ) -> Result<Log, LogError> {
         let id = LogId { topic: topic.clone(), range };
         let (mut answer, pending) = pair();
-        let keyring = &self.siblings().removal.keyring;
+        let keyring = &self.lasting.keyring;
         if keyring.is_active() {
             answer = keyring.topics.open(topic).await.until(answer);
         }
@@ -280,17 +336,17 @@ impl Store {
     }
 
     pub(super) fn queues(&self) -> impl Iterator<Item = &Arc<Queue>> {
-        self.shards.iter().map(|shard| &shard.queue)
+        self.queues.iter()
     }
 
     /// The queue of the shard that keeps the manifest.
     pub(super) fn manifest_queue(&self) -> &Arc<Queue> {
-        &self.shards[0].queue
+        &self.queues[0]
     }
 
     /// Where the policies that are durable now are read.
     pub(super) fn published_policies(&self) -> Option<&PublishedPolicies> {
-        self.shards.iter().find_map(|shard| shard.policies.as_ref())
+        Some(&self.lasting.policies)
     }
 
     /// What decides whether a topic takes records without a key.
@@ -305,8 +361,8 @@ impl Store {
     }
 
     /// What the shards share.
-    pub(super) fn siblings(&self) -> &Arc<Siblings> {
-        &self.siblings
+    pub(super) fn siblings(&self) -> Arc<Siblings> {
+        self.siblings.load_full()
     }
 
     pub(super) fn host(&self) -> Option<&SharedHost> {
@@ -314,18 +370,19 @@ impl Store {
     }
 
     /// A way to look at the root past the shards.
-    pub(super) fn look(&self) -> Look {
-        Look::new(self.lock.clone())
+    pub(super) fn look(&self) -> Result<Look, DiskError> {
+        let look = self.session().as_ref().map(|session| Look::new(session.lock.clone()));
+        look.ok_or_else(|| DiskError::new(Verb::Setup, self.config.root.to_string_lossy(), Errno::NODEV))
     }
 
     pub(super) fn queue_of(&self, log: &LogId) -> &Arc<Queue> {
-        &self.shards[shard_of(log, self.shards.len())].queue
+        &self.queues[self.shard_of(log)]
     }
 
     /// The detected capabilities of the kernel, file system, drive and I/O backend.
     #[must_use]
     pub fn capabilities(&self) -> &Capabilities {
-        &self.capabilities
+        &self.found().0
     }
 
     /// The configured segment roll age in milliseconds, or `None` if disabled.
@@ -337,37 +394,38 @@ impl Store {
     /// The recovery report from opening the store.
     #[must_use]
     pub fn report(&self) -> &OpenReport {
-        &self.report
+        &self.found().1
     }
 
     /// The latest disk space pressure. It is sampled about once a second while segments are being created or space is
     /// low, and after each [`Store::inventory`].
     #[must_use]
     pub fn pressure(&self) -> Pressure {
-        self.siblings.removal.gauge.read()
+        self.siblings().removal.gauge.read()
     }
 
     /// Commit latencies since the store was opened. Use [`CommitTimes::since`] for an interval.
     #[must_use]
     pub fn commit_times(&self) -> CommitTimes {
-        self.siblings.removal.scheduler.latencies.seen()
+        self.siblings().removal.scheduler.latencies.seen()
     }
 
     /// The current counters, summed over all shards.
     #[must_use]
     pub fn counters(&self) -> Counters {
         let mut sum = Counters::default();
-        let removal = &self.siblings.removal;
+        let removal = &self.siblings().removal;
         (sum.spared, sum.reused) = removal.spares.turnover();
         let (files, bytes) = removal.spares.count();
         (sum.spare_files, sum.spare_bytes) = (files as u64, bytes);
         sum.removal = removal.removed();
         sum.scrub = removal.scrubbed.counters();
-        let removing = self.removing.iter().map(Removing::backend);
-        let backends = self.shards.iter().map(|shard| shard.backend).chain(removing);
+        let shards = self.shards.load();
+        let removing = self.session().as_ref().and_then(|session| session.background.first().map(Removing::backend));
+        let backends = shards.iter().map(|shard| shard.backend).chain(removing);
         sum.without_ring = backends.filter(|backend| *backend == Backend::Posix).count() as u64;
-        for Served { queue, disk, thread, .. } in &self.shards {
-            sum.shards_gone += u64::from(thread.as_ref().is_none_or(|thread| thread.is_finished()));
+        for Served { queue, disk, thread, .. } in shards.iter() {
+            sum.shards_gone += u64::from(thread.is_finished());
             let shard = &queue.counters;
             let get = |counter: &std::sync::atomic::AtomicU64| counter.load(Ordering::Relaxed);
             sum.commits += get(&shard.commits);
@@ -393,26 +451,40 @@ impl Store {
     /// no-op.
     #[must_use]
     pub fn is_forked(&self) -> bool {
-        self.lock.is_forked()
+        self.process != std::process::id()
     }
 
-    /// Removal first: what it has done in its last step is for the manifest to hear.
+    /// Returns the call that stops the threads, if they run. Unless the store is suspended, it closes the handles too.
+    pub(super) fn end_session(&self) -> Option<impl FnOnce() -> Result<(), CloseError> + use<>> {
+        let Session { background, lock, .. } = self.session().take()?;
+        let siblings = self.siblings();
+        siblings.has_ended.store(true, Ordering::SeqCst);
+        siblings.remote.close();
+        let shards = self.shards.load_full();
+        Some(move || {
+            // First, so that the manifest records their last steps.
+            drop(background);
+            shards.iter().filter(|shard| !shard.queue.is_suspended()).for_each(|shard| shard.queue.close());
+            let result = summed_up(serve::stop(&shards));
+            drop(lock);
+            result
+        })
+    }
+
     fn stop(&mut self) -> Result<(), CloseError> {
         if self.is_forked() {
             // The threads are the parent's. What they may have locked when the process forked stays so here.
-            std::mem::forget((self.removing.take(), std::mem::take(&mut self.shards)));
+            let session = std::mem::take(&mut self.session);
+            std::mem::forget((session, self.shards.load_full(), self.queues.clone()));
             return Err(CloseError::ShardGone);
         }
-        if self.shards.is_empty() {
-            return Ok(());
-        }
-        self.siblings.enforcement.warn(&self.policies().stored());
-        self.siblings.remote.close();
-        let is_on_shard_thread = self.is_on_shard_thread();
-        let (removing, mut shards) = (self.removing.take(), std::mem::take(&mut self.shards));
+        let stop_threads = self.end_session().inspect(|_| self.lasting.enforcement.warn(&self.policies().stored()));
+        let is_on_shard_thread = stop_threads.is_some() && self.is_on_shard_thread();
+        let queues = std::mem::take(&mut self.queues);
         let stop = move || {
-            drop(removing);
-            summed_up(serve::stop(&mut shards))
+            let result = stop_threads.map_or(Ok(()), |stop| stop());
+            serve::close_handles(&queues);
+            result
         };
         if !is_on_shard_thread {
             return stop();
@@ -427,7 +499,7 @@ impl Store {
     /// It must not wait for the store there.
     #[must_use]
     pub fn is_on_shard_thread(&self) -> bool {
-        self.shards.iter().flat_map(|shard| &shard.thread).any(serve::ShardThread::is_current)
+        self.shards.load().iter().any(|shard| shard.thread.is_current())
     }
 
     /// Completes all submitted operations, records each log's durable end and stops the store's threads. On a shard's

@@ -44,7 +44,7 @@ impl Store {
     #[doc(hidden)]
     #[must_use]
     pub fn tiers(&self) -> Tiers {
-        Tiers::new(self.queues().cloned().collect(), self.siblings().clone())
+        Tiers::new(self.queues().cloned().collect(), self.siblings())
     }
 }
 
@@ -99,6 +99,9 @@ impl Tiers {
 
     /// Commits entries atomically. Evictions must go through [`Tiers::evict`].
     pub fn commit(&self, entries: impl IntoIterator<Item = RemoteEntry>) -> Pending<Verdict<()>> {
+        if self.siblings.has_ended.load(Ordering::SeqCst) {
+            return pair().1;
+        }
         let entries = Vec::from_iter(entries.into_iter().map(Entry::Remote));
         for entry in &entries {
             if let Entry::Remote(RemoteEntry::Moved { segment: SegmentId { log, seq }, uid, tier, .. }) = entry {
@@ -257,6 +260,9 @@ impl Tiers {
     }
 
     fn run<T>(&self, log: &LogId, operation: impl FnOnce(Answer<Verdict<T>>) -> Operation) -> Pending<Verdict<T>> {
+        if self.siblings.has_ended.load(Ordering::SeqCst) {
+            return pair().1;
+        }
         let command = |answer, admitted| Command::OfLog { log: log.clone(), operation: operation(answer), admitted };
         self.queue_of(log).request(Class::Maintenance, command)
     }

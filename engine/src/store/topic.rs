@@ -162,7 +162,7 @@ impl Store {
     /// # Errors
     /// As [`Store::delete_topic`].
     pub async fn delete_topic_async(&self, topic: &Topic) -> Result<(), VerbError> {
-        let _deleting = self.siblings().removal.keyring.topics.delete(topic).await;
+        let _deleting = self.lasting.keyring.topics.delete(topic).await;
         for range in self.ranges(topic).await? {
             self.delete_log_async(topic, range).await?;
         }

@@ -367,12 +367,19 @@ impl<P: Pass> Shared<P> {
             self.rest(again, took, pause);
         }
         let mut pass = self.pass.lock().unwrap_or_else(PoisonError::into_inner);
-        pass.finish(&self.store, clock::read_of(&self.store), &self.every().limits);
+        if !self.store.holds_passes() {
+            pass.finish(&self.store, clock::read_of(&self.store), &self.every().limits);
+        }
     }
 
     /// Starts a pass and consumes pending nudges. Returns whether it only resumes the last, or `None` once stopped.
     fn begin(&self, again: bool) -> Option<bool> {
         let mut state = self.state();
+        while self.store.holds_passes() && !state.stop {
+            state.nudged = true;
+            state =
+                self.changed.wait_timeout(state, Duration::from_millis(100)).unwrap_or_else(PoisonError::into_inner).0;
+        }
         let resumes = !std::mem::take(&mut state.nudged) && again;
         state.hinted &= resumes;
         if !state.stop {

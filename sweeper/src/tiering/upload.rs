@@ -18,8 +18,6 @@ use strandline::scheduler::backlog::Work;
 use strandline::segment::export::Export;
 use strandline::{Tiers, VerbError};
 
-/// With the one being read, that is 48 MiB.
-const PARTS_IN_FLIGHT_MAX: usize = 5;
 /// After a part that took longer, fewer share the uplink.
 const SLOW_PART_MS: u64 = 5_000;
 /// A pass starts no segment after this time, so that its other steps get their turn.
@@ -162,7 +160,7 @@ impl Uploader {
         // Only this shows which of them were still there, and so have their objects deleted when they go.
         let (store, state) = input.tiers.state().await?;
         // Reusing buffers saves a page fault for every 4 KiB.
-        let memory = ReadMemory::new(PARTS_IN_FLIGHT_MAX, PART_BYTES as usize);
+        let memory = ReadMemory::new(input.tiers.scheduler().upload_parts(), PART_BYTES as usize);
         let exports = Vec::from_iter(wanted.iter().filter_map(|(segment, uid)| {
             Tiers::export((store, &state), segment, &memory).filter(|export| export.objects.uid == *uid)
         }));
@@ -236,8 +234,11 @@ impl Uploader {
                     self.uploads.entry(uid).or_default().written.insert(key);
                     report.has_more |= reading.take_if(|_| boot_ms > until_ms + OVERTIME_MS).is_some();
                     let is_slow = boot_ms > started_ms + SLOW_PART_MS;
-                    self.window =
-                        if is_slow { self.window / 2 } else { (self.window + 1).min(PARTS_IN_FLIGHT_MAX - 1) };
+                    self.window = if is_slow {
+                        self.window / 2
+                    } else {
+                        (self.window + 1).min(input.tiers.scheduler().upload_parts() - 1)
+                    };
                 }
                 Either::Left(Some((uid, _, _, Err(error)))) => {
                     self.failures += 1;

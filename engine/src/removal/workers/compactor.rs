@@ -1,5 +1,5 @@
-//! Compactor: reads sealed segments for a sieve, and writes what it keeps of a group of them into one file. It has the disk of the one that
-//! removes files, goes at a rate of its own that appends do not notice, and changes nothing that a log stands in.
+//! Reads sealed segments for a compaction filter, and writes what it keeps of a group into one new file. It changes no
+//! log.
 
 use super::exchange::Exchange;
 use super::inbox::Inbox;
@@ -13,12 +13,13 @@ use crate::id::{Offset, SegmentId, StoreId, Uid};
 use crate::manifest::Edits;
 use crate::pending::Answer;
 use crate::removal::space::pressure::Stage;
+use crate::scheduler::Class;
 use crate::scheduler::backlog::Work;
-use crate::scheduler::{Class, Permit};
 use crate::segment::closed::Loaded;
 use crate::segment::compact::{Filtered, filter_batch};
 use crate::segment::filter::{Merge, SharedSieve, Sieve, Sifted};
 use crate::segment::group::Group;
+use crate::segment::pacer::{Pace, Pacer};
 use crate::segment::reader::SegmentReader;
 use crate::segment::scrub::Target;
 use crate::segment::source::SegmentSource;
@@ -26,6 +27,7 @@ use crate::segment::stream::IoSize;
 use crate::segment::writer::SegmentWriter;
 use std::fmt;
 use std::panic::{AssertUnwindSafe, catch_unwind};
+use std::rc::Rc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, MutexGuard, PoisonError};
 use std::time::Duration;
@@ -115,17 +117,12 @@ pub(super) struct Compactor<D: Disk> {
     store: StoreId,
     edits: Edits,
     exchange: Arc<Exchange>,
-    permit: Option<Permit<D>>,
     layout: Option<SharedLayout>,
-    /// Short where it goes at a rate. It rests after each piece.
-    io_size: IoSize,
-    /// What was read and written since it rested last, in bytes.
-    owed: u64,
 }
 
 impl<D: Disk> Compactor<D> {
     pub(super) fn new(disk: D, (store, edits): (StoreId, Edits), exchange: Arc<Exchange>) -> Compactor<D> {
-        Compactor { disk, store, edits, exchange, permit: None, layout: None, io_size: IoSize::FAST, owed: 0 }
+        Compactor { disk, store, edits, exchange, layout: None }
     }
 
     /// Works until removal ends.
@@ -144,14 +141,12 @@ impl<D: Disk> Compactor<D> {
                     Err(Ended::Stopped) => Ok(Compacted::Stopped),
                     Err(Ended::Failed(error)) => Err(error),
                 });
-                self.permit = None;
             }
         }
     }
 
-    async fn work(&mut self, wanted: Wanted, sieve: &SharedSieve, stops: &AtomicBool) -> Result<Compacted, Ended> {
+    async fn work(&mut self, wanted: Wanted, sieve: &SharedSieve, stops: &Arc<AtomicBool>) -> Result<Compacted, Ended> {
         lock(sieve).restart();
-        self.choose_io_size();
         match wanted {
             Wanted::Sift(targets, from) => {
                 let reading = Reading { from, ..Reading::new(sieve, stops) };
@@ -210,13 +205,14 @@ impl<D: Disk> Compactor<D> {
     ) -> Result<bool, Ended> {
         let (span, mut counted) = (loaded.index.locate(reading.from)..loaded.data_end, 0);
         let mut reader = SegmentReader::new(SegmentSource::new(&self.disk, &loaded.file), target.uid, span);
-        reader.stream.set_io_size(self.io_size);
+        reader.stream.set_io_size(self.io_size());
+        reader.stream.pacer = Some(self.pacer(reading));
+        output.iter_mut().for_each(|output| output.pacer = reader.stream.pacer.clone());
         let (mut keys, mut plain) = (Decryptor::new(&self.exchange.keyring, &target.segment.log.topic), Vec::new());
         loop {
             let position = reader.position();
             let batch = reader.next().await.map_err(|error| Ended::Failed(error.in_segment(&target.segment)))?;
             let Some((header, payload)) = batch else { return Ok(false) };
-            let mut written = 0;
             if !header.is_mark() && header.end > reading.from {
                 let layout = self.layout.as_ref().map(|layout| &*layout.0);
                 let sifted = &mut reading.sifted;
@@ -243,7 +239,7 @@ impl<D: Disk> Compactor<D> {
                 }));
                 let stays = stays.map_err(|_| panicked(&target.segment, header.first))?;
                 match &mut output {
-                    Some(output) => written = write(output, &header, payload, stays).await?,
+                    Some(output) => write(output, &header, payload, stays).await?,
                     None if reading.ends_at_a_change && stays != Filtered::Whole(header) => return Ok(true),
                     None if reading.erase_below.is_some() => return Ok(false),
                     None if !reading.ends_at_a_change && lock(reading.sieve).is_full() => {
@@ -255,9 +251,11 @@ impl<D: Disk> Compactor<D> {
             }
             let read = reader.stream.bytes_read() - std::mem::replace(&mut counted, reader.stream.bytes_read());
             reading.sifted.bytes += read;
-            self.pace(read + written, reading).await?;
-            reader.stream.set_io_size(self.io_size);
-            output.iter_mut().for_each(|output| output.set_io_size(self.io_size));
+            if read > 0 {
+                let size = self.proceed(reading)?;
+                reader.stream.set_io_size(size);
+                output.iter_mut().for_each(|output| output.set_io_size(size));
+            }
         }
     }
 
@@ -269,7 +267,6 @@ impl<D: Disk> Compactor<D> {
             let path = format!("a local copy of evicted segment {}", first.segment);
             return Err(DiskError::new(Verb::Allocate, path, Errno::NOSPC).into());
         }
-        self.permit = None;
         // Two that want the same segments get files of their own, and one of them finds that they have changed.
         let begun = Successor::begin(&self.disk, &self.edits, &self.exchange, &first.clone().closed()).await;
         let (successor, file, directory) = begun.map_err(Ended::Failed)?;
@@ -299,6 +296,7 @@ impl<D: Disk> Compactor<D> {
                 break;
             }
             self.read(target, &loaded, &mut reading, Some(&mut output)).await?;
+            output.pacer = None;
             (inputs, end) = (inputs + 1, target.end);
         }
         let look_ahead = group.inputs.iter().map(|input| input.look_ahead).max().unwrap_or_default();
@@ -314,7 +312,6 @@ impl<D: Disk> Compactor<D> {
             size,
             look_ahead,
         };
-        self.permit = None;
         let (footer, size) = output.finish((end, group.sealed_at_ms), None, header).await?;
         // Without its name the file could be gone when the manifest knows it.
         transfer::sync_directory(&self.disk, &directory).await?;
@@ -344,35 +341,33 @@ impl<D: Disk> Compactor<D> {
         }
     }
 
-    fn choose_io_size(&mut self) {
+    fn io_size(&self) -> IoSize {
         let is_paced = self.exchange.scheduler.is_paced(Class::Compaction, self.disk.now().boot_ns);
         let is_behind = self.exchange.scheduler.backlog(Work::Compaction, |backlog| backlog.deficit() > 0);
-        self.io_size = if is_paced && !is_behind { IoSize::PACED } else { IoSize::FAST };
+        if is_paced && !is_behind { IoSize::PACED } else { IoSize::FAST }
     }
 
-    /// Counts transferred bytes, and waits for the scheduler after each piece.
-    async fn pace(&mut self, bytes: u64, reading: &Reading<'_>) -> Result<(), Ended> {
-        self.owed += bytes;
-        if self.owed < self.io_size.bytes as u64 {
-            return Ok(());
-        }
-        self.choose_io_size();
-        let is_stopped = || reading.stops.load(Ordering::Relaxed) || self.exchange.compactions.is_closed();
+    fn pacer(&self, reading: &Reading<'_>) -> Rc<dyn Pace> {
         // Erasure has a deadline, so compaction's cap does not apply.
         let class = if reading.erase_below.is_some() { Class::Removal } else { Class::Compaction };
+        let stops = reading.stops.clone();
+        let exchange = self.exchange.clone();
+        let is_stopped = move || stops.load(Ordering::Relaxed) || exchange.compactions.is_closed();
+        Rc::new(Pacer::new(self.disk.clone(), self.exchange.scheduler.clone(), class, is_stopped))
+    }
+
+    /// Notes progress, and returns the size of the next transfers unless the work was cancelled.
+    fn proceed(&self, reading: &Reading<'_>) -> Result<IoSize, Ended> {
         self.exchange.scheduler.backlog(Work::Compaction, |backlog| backlog.note_progress(self.disk.now().boot_ns));
-        self.permit = None;
-        transfer::submit().await;
-        self.permit =
-            Some(self.exchange.scheduler.admit(&self.disk, class, std::mem::take(&mut self.owed), is_stopped).await);
-        if is_stopped() { Err(Ended::Stopped) } else { Ok(()) }
+        let is_stopped = reading.stops.load(Ordering::Relaxed) || self.exchange.compactions.is_closed();
+        if is_stopped { Err(Ended::Stopped) } else { Ok(self.io_size()) }
     }
 }
 
 /// A walk over segments.
 struct Reading<'a> {
     sieve: &'a SharedSieve,
-    stops: &'a AtomicBool,
+    stops: &'a Arc<AtomicBool>,
     sifted: Sifted,
     /// Batches that end before it are left out.
     from: Offset,
@@ -383,25 +378,24 @@ struct Reading<'a> {
 }
 
 impl<'a> Reading<'a> {
-    fn new(sieve: &'a SharedSieve, stops: &'a AtomicBool) -> Reading<'a> {
+    fn new(sieve: &'a SharedSieve, stops: &'a Arc<AtomicBool>) -> Reading<'a> {
         Reading { sieve, stops, sifted: Sifted::default(), from: Offset(0), ends_at_a_change: false, erase_below: None }
     }
 }
 
-/// Writes what stays of a batch. Gives how many bytes that takes.
+/// Writes what stays of a batch.
 async fn write<D: Disk>(
     output: &mut SegmentWriter<D>,
     batch: &BatchHeader,
     payload: &[u8],
     stays: Filtered,
-) -> Result<u64, DiskError> {
-    let before = output.end();
+) -> Result<(), DiskError> {
     match stays {
         Filtered::Nothing => output.skip(batch),
         Filtered::Whole(header) => output.push(&header, payload).await?,
         Filtered::Part(header, payload) => output.push(&header, &payload).await?,
     }
-    Ok(output.end().since(before))
+    Ok(())
 }
 
 fn panicked(segment: &SegmentId, offset: Offset) -> Ended {

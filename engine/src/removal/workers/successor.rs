@@ -26,6 +26,10 @@ pub struct Successor {
 }
 
 impl Successor {
+    /// False if the store was reopened since, which removes the file.
+    pub(crate) fn belongs_to(&self, exchange: &Arc<Exchange>) -> bool {
+        Arc::ptr_eq(&self.exchange, exchange)
+    }
     /// Makes the next file of a segment, empty, beside the one that it has now. Gives also the file and its directory.
     ///
     /// # Errors

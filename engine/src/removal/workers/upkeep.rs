@@ -1,4 +1,4 @@
-//! Upkeep: what is done beside the shards, on a disk and a thread of its own: files are removed, and sealed segments written anew.
+//! The background work of a store: removal, and the CPU-bound rewriting and verifying of segments.
 
 use super::compactor::Compactor;
 use super::exchange::Exchange;
@@ -8,14 +8,14 @@ use super::settings::Settings;
 use crate::error::ManifestError;
 use crate::id::StoreId;
 use crate::manifest::Edits;
-use futures_util::future::join;
+use futures_util::future::{join, join4};
 use std::sync::Arc;
 use strandline_disk::Disk;
 
-/// Goes on until the store is closed. What is left then is done after the next open.
+/// Does all of it on one disk until the store is closed. The next open does what is left.
 ///
 /// # Errors
-/// The manifest takes no more edits: nothing can be forgotten any more.
+/// The manifest takes no more edits.
 pub async fn upkeep<D: Disk>(
     disk: D,
     (store, edits): (StoreId, Edits),
@@ -24,14 +24,26 @@ pub async fn upkeep<D: Disk>(
     alarm: Alarm,
 ) -> Result<(), ManifestError> {
     let gate = FlushGate::new(disk.clone(), exchange.scheduler.clone());
+    let remover = Remover::new(disk.clone(), store, edits.clone(), exchange.clone(), settings, alarm);
+    // The remover closes the inboxes of the others when it ends.
+    join(compute_behind(&gate, &disk, store, &edits, &exchange), gate.flushing(remover.run())).await.1
+}
+
+/// Compacts, erases, scrubs and verifies uploads, while a [`Remover`] runs on another thread.
+pub(crate) async fn compute<D: Disk>(disk: &D, store: StoreId, edits: &Edits, exchange: &Arc<Exchange>) {
+    compute_behind(&FlushGate::new(disk.clone(), exchange.scheduler.clone()), disk, store, edits, exchange).await;
+}
+
+async fn compute_behind<D: Disk>(
+    gate: &FlushGate<D>,
+    disk: &D,
+    store: StoreId,
+    edits: &Edits,
+    exchange: &Arc<Exchange>,
+) {
     let [compactor, eraser] = [&exchange.compactions, &exchange.erasures]
         .map(|inbox| gate.computing(Compactor::new(disk.clone(), (store, edits.clone()), exchange.clone()).run(inbox)));
-    let reads = join(
-        gate.computing(super::scrubber::run(disk.clone(), exchange.clone())),
-        gate.computing(super::exporter::run(disk.clone(), exchange.clone())),
-    );
-
-    let remover = Remover::new(disk, store, edits, exchange.clone(), settings, alarm);
-    // The one ends what the other waits for.
-    join(join(join(compactor, eraser), reads), gate.flushing(remover.run())).await.1
+    let scrubber = gate.computing(super::scrubber::run(disk.clone(), exchange.clone()));
+    let exporter = gate.computing(super::exporter::run(disk.clone(), exchange.clone()));
+    join4(compactor, eraser, scrubber, exporter).await;
 }

@@ -17,7 +17,7 @@ struct Progress {
     advanced: Event,
 }
 
-/// The progress of the removal thread, then of each shard.
+/// The progress of the removal thread, of each shard, and of the thread that rewrites segments.
 #[derive(Debug, Default)]
 pub struct Flushes {
     threads: Arc<[Progress]>,
@@ -26,7 +26,7 @@ pub struct Flushes {
 
 impl Flushes {
     pub fn new(shards: usize) -> Flushes {
-        Flushes { threads: (0..=shards).map(|_| Progress::default()).collect(), shards: AtomicUsize::new(0) }
+        Flushes { threads: (0..shards + 2).map(|_| Progress::default()).collect(), shards: AtomicUsize::new(0) }
     }
 
     pub fn join_as_shard(&self) -> FlushReporter {
@@ -35,6 +35,10 @@ impl Flushes {
 
     pub fn join_as_remover(&self) -> FlushReporter {
         self.join(0)
+    }
+
+    pub fn join_as_rewriter(&self) -> FlushReporter {
+        self.join(self.threads.len() - 1)
     }
 
     /// Blocks until the flushes now in flight have been reported. Only for threads that have not joined.

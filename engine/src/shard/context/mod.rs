@@ -3,6 +3,7 @@
 pub mod clock;
 pub mod descriptors;
 pub mod flushes;
+pub mod lasting;
 pub mod siblings;
 pub mod suspects;
 pub mod timers;

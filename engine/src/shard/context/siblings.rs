@@ -2,6 +2,7 @@
 
 use super::clock::StoreClock;
 use super::flushes::Flushes;
+use super::lasting::Lasting;
 use crate::format::manifest::ScrubCursor;
 use crate::id::{SegmentId, Uid};
 use crate::journal::replay::Replayed;
@@ -17,7 +18,7 @@ use strandline_disk::DiskError;
 
 #[derive(Debug, Default)]
 pub struct Siblings {
-    pub(crate) enforcement: crate::policy::Enforcement,
+    pub(crate) enforcement: Arc<crate::policy::Enforcement>,
     pub(crate) policies: Option<crate::manifest::PublishedPolicies>,
     pub failures: Failures,
     pub flushes: Flushes,
@@ -34,7 +35,7 @@ pub struct Siblings {
     pub arriving: Held,
     /// One manifest copy was damaged on open.
     pub degraded: bool,
-    pub clock: StoreClock,
+    pub clock: Arc<StoreClock>,
     pub scrub: ScrubRound,
     pub remote: Arc<crate::segment::remote::RemoteCache>,
     /// Segments whose file is damaged, and those whose objects are due for a scrub.
@@ -44,7 +45,9 @@ pub struct Siblings {
     pub awaits_hold: AtomicBool,
     pub manifest_commits: AtomicU64,
     /// The topics of created and deleted logs.
-    pub log_changes: crate::manifest::changes::TopicChanges,
+    pub log_changes: Arc<crate::manifest::changes::TopicChanges>,
+    /// Whether its shards have stopped. What was decided from their state must not reach their successors.
+    pub(crate) has_ended: AtomicBool,
     logs: AtomicUsize,
 }
 
@@ -90,25 +93,24 @@ impl Drop for Claim {
 
 impl Siblings {
     #[must_use]
-    pub(crate) fn new(
-        spares: Spares,
-        scheduler: Arc<crate::scheduler::Scheduler>,
-        keyring: Arc<crate::encryption::Keyring>,
-    ) -> Siblings {
+    pub(crate) fn new(spares: Spares, lasting: &Lasting) -> Siblings {
+        let Lasting { clock, scheduler, keyring, policies, enforcement, log_changes, .. } = lasting.clone();
         let mut removal = Exchange::new(spares, scheduler);
         removal.keyring = keyring;
-        Siblings { removal: Arc::new(removal), ..Siblings::default() }
+        Siblings {
+            removal: Arc::new(removal),
+            clock,
+            policies: Some(policies),
+            enforcement,
+            log_changes,
+            ..Siblings::default()
+        }
     }
 
     #[must_use]
     pub fn with_trash(self, held: BTreeSet<Uid>, degraded: bool) -> Siblings {
         let held = held.into_iter().map(|uid| (uid, None)).collect();
         Siblings { held: Held(Mutex::new(held)), degraded, ..self }
-    }
-
-    #[must_use]
-    pub fn with_clock(self, clock: StoreClock) -> Siblings {
-        Siblings { clock, ..self }
     }
 
     #[must_use]

@@ -63,6 +63,9 @@ impl<D: Disk> Runner<'_, D> {
             self.group(&seqs, group.basis).is_some_and(|now| now.inputs.iter().zip(&group.inputs).all(is_same));
         self.log_mut().segments.set_compacting(Vec::new());
         let (log, env) = (self.log(), self.core.cx.env());
+        if !written.successor.belongs_to(&env.siblings.removal) {
+            return answer.give(Ok(None));
+        }
         if let Err(error) = env.check_flushes_since(group.failures) {
             return answer.give(Err(error));
         }

@@ -182,7 +182,7 @@ impl<D: Disk> Shard<D> {
             .filter(|log| !only_lacks_space(log))
             .filter_map(|log| Some(log.health.failure()?.source.clone()));
         let errors: Vec<DiskError> = failed.chain(self.segments.errors(&core.logs)).collect();
-        core.logs.iter().for_each(|log| log.shared.close());
+        core.logs.hand_over(&core.cx.queue);
         if let Some(closer) = self.closer.take() {
             closer.give(
                 errors
@@ -208,6 +208,6 @@ impl<D: Disk> Shard<D> {
 
 impl<D: Disk> Drop for Shard<D> {
     fn drop(&mut self) {
-        self.core.logs.iter().for_each(|log| log.shared.close());
+        self.core.logs.hand_over(&self.core.cx.queue);
     }
 }

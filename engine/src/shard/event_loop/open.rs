@@ -86,9 +86,14 @@ pub async fn open_logs<D: Disk>(
     let (reader, mut writer, mut segments) = (Reader::default(), Writer::new(&cx.config), Segments::default());
     let mut core = Core { logs: LogTable::new(), failures: Failures::default(), files: FileCache::default(), cx };
     let mut to_seal = Vec::new();
-    for Recovered { log, unsealed, report: part, .. } in recovered {
+    let mut findings = Vec::new();
+    let logs = recovered.into_iter().map(|Recovered { log, unsealed, report, .. }| {
+        findings.push((unsealed, report));
+        log
+    });
+    for (number, (unsealed, part)) in core.logs.take_over(&core.cx.queue, logs).into_iter().zip(findings) {
+        let log = &core.logs[number];
         core.cx.queue.faults.set_failure(&log.shared, log.health.failure().map(|latch| &latch.source));
-        let number = core.logs.insert(log);
         segments.adopt(&mut core, number);
         to_seal.extend(unsealed.into_iter().map(|seq| (number, seq)));
         report.absorb(part);

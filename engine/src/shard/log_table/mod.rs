@@ -1,5 +1,7 @@
 //! The logs of a shard: lookup, creation, deletion, and the queue of logs that have work.
 
+mod handover;
+
 use crate::config::LogOptions;
 use crate::error::{AppendError, LogError, VerbError};
 use crate::format::entry::Entry;
@@ -99,9 +101,7 @@ impl LogTable {
     }
 
     pub fn insert(&mut self, log: Box<Log<Admitted>>) -> LogNumber {
-        if log.health.unreadable().is_some() {
-            log.shared.forget_end();
-        }
+        log.shared.set_end_known(log.health.unreadable().is_none());
         let number = LogNumber(self.slots.len());
         self.numbers.insert(log.id.clone(), number);
         self.slots.push(Slot { log: Some(log), scheduled: false });

@@ -2,6 +2,7 @@
 
 mod catalog;
 mod command;
+pub(crate) mod handover;
 #[cfg(all(test, loom))]
 mod loom_models;
 #[cfg(all(test, any(loom, shuttle)))]

@@ -2,6 +2,8 @@
 //!
 //! A caller takes one lock for any number of appends, and the shard takes all queued commands at once.
 
+mod suspension;
+
 use super::command::{AppendAnswer, Command, LogNumber};
 use crate::batch::Batch;
 use crate::config::CheckedConfig;
@@ -80,8 +82,9 @@ pub struct Queue {
     inbox: Padded<Mutex<Inbox>>,
     /// Whether the inbox has commands. It changes only under the lock.
     has_commands: Padded<AtomicBool>,
-    doorbell: Doorbell,
+    doorbell: std::sync::RwLock<Doorbell>,
     closed: AtomicBool,
+    suspension: suspension::Suspension,
     limit: usize,
     bytes_limit: usize,
     appends_released: Event,
@@ -188,7 +191,7 @@ impl Submission<'_> {
         if self.queue.is_closed() {
             return Ok(failed_append(AppendError::Closed));
         }
-        if inbox.is_gone && !sync::is_broken() {
+        if (inbox.is_gone && !sync::is_broken()) || self.queue.is_suspended() {
             return Ok(failed_append(AppendError::ShardGone));
         }
         let bytes = inbox.bytes + batch.payload().len();
@@ -234,7 +237,8 @@ impl Queue {
                 is_gone: false,
             })),
             has_commands: Padded(AtomicBool::new(false)),
-            doorbell,
+            doorbell: doorbell.into(),
+            suspension: Default::default(),
             closed: AtomicBool::new(false),
             limit: config.outstanding_max,
             bytes_limit: config.outstanding_bytes_max,
@@ -263,7 +267,7 @@ impl Queue {
         if was_empty && !inbox.commands.is_empty() {
             self.has_commands.0.store(true, Ordering::Release);
             drop(inbox);
-            self.doorbell.ring();
+            self.doorbell.read().unwrap_or_else(PoisonError::into_inner).ring();
         }
         result
     }
@@ -321,7 +325,8 @@ impl Queue {
         if self.is_closed() {
             return Err(Refused::Closed);
         }
-        let reserve = |taken| (taken < self.limit as u64).then_some(taken + 1);
+        // The requests of a hung shard keep their capacity. A suspended queue fails a new one at once.
+        let reserve = |taken| (taken < self.limit as u64 || self.is_suspended()).then_some(taken + 1);
         match self.capacities.0[class as usize].outstanding.fetch_update(Ordering::AcqRel, Ordering::Acquire, reserve) {
             Ok(_) => Ok(Admitted { queue: self.clone(), class }),
             Err(taken) => Err(Refused::Overloaded(taken as usize)),
@@ -367,7 +372,8 @@ impl Queue {
     /// Queues a command that was admitted. If the shard has exited, the command is dropped, which responds to it.
     pub fn push(&self, command: Command) {
         let _rejected = self.fill(|inbox| {
-            if inbox.is_gone && !sync::is_broken() {
+            let is_suspended = self.is_suspended() && !matches!(command, Command::Close { .. });
+            if (inbox.is_gone && !sync::is_broken()) || is_suspended {
                 return Some(command);
             }
             inbox.commands.push_back(command);
@@ -414,6 +420,11 @@ impl Queue {
     pub fn close(&self) {
         // Under the lock, so that every admitted append is queued before the command that closes the shard.
         self.fill(|_| self.closed.store(true, Ordering::Release));
+        self.wake_waiters();
+    }
+
+    fn wake_waiters(&self) {
+        self.suspension.changed.notify(usize::MAX);
         self.appends_released.notify(usize::MAX);
         self.capacities.0.iter().for_each(|capacity| _ = capacity.released.notify(usize::MAX));
     }

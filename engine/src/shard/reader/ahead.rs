@@ -124,7 +124,10 @@ pub fn limits<D>(core: &Core<D>, number: LogNumber, offset: Offset) -> (u64, u64
         Ok(Place::Closed(index)) if log.segments.closed()[index].evicted.is_some() => {
             (AHEAD_BYTES as u64, AHEAD_BYTES as u64)
         }
-        _ => (core.cx.cache.read_ahead_bytes() as u64, AHEAD_BYTES_MAX),
+        _ => (
+            core.cx.cache.read_ahead_bytes() as u64,
+            core.cx.siblings.removal.scheduler.read_ahead_bytes().max(AHEAD_BYTES_MAX),
+        ),
     }
 }
 

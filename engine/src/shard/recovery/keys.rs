@@ -5,18 +5,19 @@ use crate::encryption::{KeyError, Keyring, MasterKey};
 use crate::manifest::key_files::{self, KeyFiles, Others};
 use crate::manifest::state::State;
 use crate::policy::FORMAT_3_LEVEL;
-use std::sync::Arc;
 use strandline_disk::{Disk, DiskError};
 
 /// Changes nothing, so that a wrong key leaves the store as it was.
 pub(super) async fn load<D: Disk>(
     disk: &D,
     masters: Option<Vec<MasterKey>>,
-) -> Result<(Arc<Keyring>, Others), DiskError> {
+    into: &Keyring,
+) -> Result<Others, DiskError> {
     let keyring = Keyring::default();
     let others = key_files::load(disk, &keyring).await?;
     masters.map(|masters| keyring.set_masters(masters)).transpose().map_err(KeyError::into_disk_error)?;
-    Ok((Arc::new(keyring), others))
+    into.adopt(&keyring);
+    Ok(others)
 }
 
 /// Returns warnings. `state` must be durable.

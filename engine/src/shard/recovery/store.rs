@@ -22,12 +22,12 @@ use crate::removal::space::pressure::{MarksWanted, Stage};
 use crate::removal::space::reserve;
 use crate::removal::workers::exchange::Exchange;
 use crate::removal::workers::relist;
-use crate::scheduler::Scheduler;
 use crate::segment::checkpoint::{self, Saved};
 use crate::segment::index;
 use crate::segment::remote::RemoteCache;
 use crate::shard::context::clock::StoreClock;
 use crate::shard::context::flushes::Flushes;
+use crate::shard::context::lasting::Lasting;
 use crate::shard::context::siblings::Siblings;
 use crate::{layout, manifest};
 use futures_util::stream;
@@ -66,30 +66,46 @@ pub struct Opened<D> {
 /// # Errors
 /// [`OpenError`].
 pub async fn open_manifest<D: Disk>(disk: &D, config: &CheckedConfig) -> Result<Opened<D>, OpenError> {
+    reopen_manifest(disk, config, &Lasting::new(config)).await
+}
+
+/// Like [`open_manifest`], for a store that may have been open in this process.
+///
+/// # Errors
+/// [`OpenError`].
+pub async fn reopen_manifest<D: Disk>(
+    disk: &D,
+    config: &CheckedConfig,
+    lasting: &Lasting,
+) -> Result<Opened<D>, OpenError> {
     assert!(!sabotaged!(config, PanicOnOpen), "a deliberate panic");
-    match try_open_manifest(disk, config).await {
+    match try_open_manifest(disk, config, lasting).await {
         // Even an overwrite needs space if the file system copies on write.
         Err(OpenError::Disk(error)) if error.is_full() && reserve::release(disk).await == Ok(true) => {
             tracing::warn!(%error, "opening ran out of disk space; released the reserve");
-            try_open_manifest(disk, config).await
+            try_open_manifest(disk, config, lasting).await
         }
         opened => opened,
     }
 }
 
-async fn try_open_manifest<D: Disk>(disk: &D, config: &CheckedConfig) -> Result<Opened<D>, OpenError> {
+async fn try_open_manifest<D: Disk>(
+    disk: &D,
+    config: &CheckedConfig,
+    lasting: &Lasting,
+) -> Result<Opened<D>, OpenError> {
     // Anchor the clock first, since loading may take long.
     let opened_at = disk.now();
     let started_ns = opened_at.boot_ns;
     let masters =
         config.key_provider().map(|keys| keys.master_keys()).transpose().map_err(KeyError::into_disk_error)?;
-    let store = manifest::identity::identify(disk, config).await?;
-    let (keyring, key_files) = super::keys::load(disk, masters).await?;
+    let store = manifest::identity::identify_as(disk, config, &lasting.id).await?;
+    let key_files = super::keys::load(disk, masters, &lasting.keyring).await?;
     let name = Name::new(layout::MANIFEST_DIRECTORY).expect("a plain name");
     let directory = transfer::open_directory(disk, &disk.root(), &name).await?;
     let loaded = manifest::load::load(disk, &directory, store).await?;
     let mut manifest = loaded.manifest;
-    let clock = StoreClock::open(opened_at, manifest.state());
+    lasting.clock.adopt(&StoreClock::open(opened_at, manifest.state()));
     let life = Life(manifest.state().life.0 + 1);
     let (mut strays, known) = strays(disk, &manifest)?;
     if known == 0 && !config.adopt_unknown {
@@ -102,11 +118,9 @@ async fn try_open_manifest<D: Disk>(disk: &D, config: &CheckedConfig) -> Result<
     strays.extend(trash.foreign);
     let spares = Spares::new(config.spare_bytes_max, config.spare_max_age(), pooled.spares, disk.now().boot_ns)
         .with_half_removed(pooled.half_removed);
-    let scheduler = Arc::new(Scheduler::new(config));
-    manifest.set_scheduler(scheduler.clone());
-    let mut siblings =
-        Siblings::new(spares, scheduler, keyring.clone()).with_trash(trash.held, degraded).with_clock(clock);
-    siblings.policies = Some(manifest.policies());
+    manifest.set_scheduler(lasting.scheduler.clone());
+    manifest.publish_to(lasting.policies.clone());
+    let mut siblings = Siblings::new(spares, lasting).with_trash(trash.held, degraded);
     siblings.flushes = Flushes::new(config.shards);
     let url = manifest.state().remote.claim.as_ref().map_or("", |claim| &claim.url);
     siblings.remote = Arc::new(RemoteCache::new(config.bucket().cloned(), url));
@@ -123,7 +137,7 @@ async fn try_open_manifest<D: Disk>(disk: &D, config: &CheckedConfig) -> Result<
         replay(disk, config, store, manifest.state()).await.map_err(|source| open_error(disk, config, source))?;
     replayed
         .warnings
-        .extend(super::keys::recover(disk, config, (&keyring, key_files), (store, manifest.state())).await?);
+        .extend(super::keys::recover(disk, config, (&lasting.keyring, key_files), (store, manifest.state())).await?);
     replayed.indexes = load_indexes(disk, config, manifest.state()).await;
     let released = removable(disk, config, &siblings, manifest.state());
     let logs = manifest.state().logs.iter().map(|(id, record)| (id.clone(), record.clone())).collect();

@@ -100,7 +100,11 @@ impl WriteBack {
     }
 
     pub fn is_full(&self, config: &CheckedConfig) -> bool {
-        self.memory >= config.write_back_bytes()
+        self.memory >= self.capacity(config)
+    }
+
+    fn capacity(&self, config: &CheckedConfig) -> usize {
+        config.write_back_bytes_for(self.waiting.len() + self.held.len())
     }
 
     /// Whether failed logs hold the journal's tail or much of the buffer, so that waiting for space could last forever.

@@ -48,7 +48,7 @@ impl WriteBack {
         let age = AGE_MAX.min(config.idle_clean_after).min(config.idle_close_after.unwrap_or(AGE_MAX));
         let age_ns = config.erase_step().map_or(age, |step| age.min(step / 2)).as_nanos() as u64;
         let of_journal = self.oldest_lsn().map_or(0.0, |lsn| journal.usage(lsn));
-        let usage = of_journal.max(self.memory as f64 / config.write_back_bytes() as f64);
+        let usage = of_journal.max(self.memory as f64 / self.capacity(config) as f64);
         // A full spill file stalls nothing, since backlogs then go to their segments.
         let of_spill =
             self.oldest_spilled(core).next().map_or(0.0, |((lsn, _), _)| self.spill.usage(lsn).min(USAGE_HIGH));

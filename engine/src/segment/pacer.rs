@@ -1,0 +1,37 @@
+//! Makes each transfer of a sequential job wait for the scheduler, however large its batches are.
+
+use crate::scheduler::{Class, Permit, Scheduler};
+use futures_util::future::LocalBoxFuture;
+use std::cell::Cell;
+use std::sync::Arc;
+use strandline_disk::{Disk, transfer};
+
+pub trait Pace {
+    /// Ends the last piece, and waits until one of `bytes` may start.
+    fn next(&self, bytes: usize) -> LocalBoxFuture<'_, ()>;
+}
+
+/// A piece is a transfer and the computing that follows it. The last one ends when this is dropped.
+pub struct Pacer<D: Disk, F> {
+    disk: D,
+    scheduler: Arc<Scheduler>,
+    class: Class,
+    is_urgent: F,
+    permit: Cell<Option<Permit<D>>>,
+}
+
+impl<D: Disk, F> Pacer<D, F> {
+    pub fn new(disk: D, scheduler: Arc<Scheduler>, class: Class, is_urgent: F) -> Self {
+        Pacer { disk, scheduler, class, is_urgent, permit: Cell::new(None) }
+    }
+}
+
+impl<D: Disk, F: Fn() -> bool> Pace for Pacer<D, F> {
+    fn next(&self, bytes: usize) -> LocalBoxFuture<'_, ()> {
+        Box::pin(async move {
+            self.permit.set(None);
+            transfer::submit().await;
+            self.permit.set(Some(self.scheduler.admit(&self.disk, self.class, bytes as u64, &self.is_urgent).await));
+        })
+    }
+}

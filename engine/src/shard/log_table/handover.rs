@@ -1,0 +1,45 @@
+//! Passes the logs of a shard that stops to its successor.
+
+use super::{LogTable, Slot};
+use crate::log::Log;
+use crate::shard::protocol::handover::{Handover, Survivor};
+use crate::shard::protocol::{Admitted, LogNumber, Queue};
+use std::collections::BTreeMap;
+
+impl LogTable {
+    /// Leaves the logs with the queue, or closes them if no shard will follow.
+    pub fn hand_over(&self, queue: &Queue) {
+        if !queue.outlives_shard() {
+            return self.iter().for_each(|log| log.shared.close());
+        }
+        let logs = self.numbers.iter().map(|(id, &number)| {
+            let Log { shared, options, appends, .. } = &self[number];
+            shared.forget_cache();
+            (id.clone(), Survivor { number, shared: shared.clone(), options: *options, losses: appends.losses.clone() })
+        });
+        let handover = Handover { numbers: self.slots.len(), logs: logs.collect(), is_adopted: false };
+        *queue.handover() = handover;
+        queue.suspend();
+    }
+
+    /// Adds the recovered logs, and returns their numbers. Those that callers know keep theirs.
+    pub fn take_over(&mut self, queue: &Queue, logs: impl Iterator<Item = Box<Log<Admitted>>>) -> Vec<LogNumber> {
+        // A copy, since this shard may yet fail to start.
+        let mut survivors: BTreeMap<_, _> = queue.handover().logs.clone();
+        self.slots.resize_with(queue.handover().numbers, || Slot { log: None, scheduled: false });
+        let numbers = Vec::from_iter(logs.map(|mut log| {
+            let survivor = survivors.get(&log.id).filter(|old| old.shared.is_continued_by(&log.shared)).cloned();
+            let Some(Survivor { number, shared, options, losses }) = survivor else { return self.insert(log) };
+            survivors.remove(&log.id);
+            log.options = options;
+            log.appends.losses = losses;
+            log.continue_from(shared);
+            self.numbers.insert(log.id.clone(), number);
+            self.slots[number.0].log = Some(log);
+            number
+        }));
+        survivors.values().for_each(|deleted| deleted.shared.close());
+        queue.handover().is_adopted = true;
+        numbers
+    }
+}

@@ -1,0 +1,42 @@
+//! What a shard that stops leaves to its successor, so that callers' handles outlive a reopening of the store.
+
+use super::command::LogNumber;
+use crate::config::LogOptions;
+use crate::id::LogId;
+use crate::log::Shared;
+use crate::log::pipeline::Losses;
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+/// The state of a log that recovery cannot rebuild.
+#[derive(Clone)]
+pub struct Survivor {
+    pub number: LogNumber,
+    pub shared: Arc<Shared>,
+    pub options: LogOptions,
+    pub losses: Losses,
+}
+
+#[derive(Default)]
+pub struct Handover {
+    /// The count of log numbers that were ever assigned.
+    pub numbers: usize,
+    pub logs: BTreeMap<LogId, Survivor>,
+    /// Whether a running shard has taken the logs over.
+    pub is_adopted: bool,
+}
+
+impl Handover {
+    /// Registers a log before the store's first open.
+    pub fn expect(&mut self, id: &LogId) -> &Survivor {
+        self.logs.entry(id.clone()).or_insert_with(|| {
+            self.numbers += 1;
+            Survivor {
+                number: LogNumber(self.numbers - 1),
+                shared: Arc::new(Shared::new(id.clone())),
+                options: LogOptions::default(),
+                losses: Losses::default(),
+            }
+        })
+    }
+}

@@ -1,0 +1,161 @@
+//! Reopens a failed store in place, through the ordinary recovery. Its handles stay valid, and meanwhile fail with
+//! `ShardGone`. The sweeper's `Node` decides when.
+
+use super::keyed::KeyRule;
+use super::{Log, Store, serve};
+use crate::error::OpenError;
+use crate::format::block::StoreFormat;
+use crate::id::{LogId, StoreId};
+use crate::layout;
+use crate::manifest::ManifestError;
+use crate::manifest::identity::another_store;
+use crate::shard::protocol::{OpenedLog, Queue};
+use std::io::{self, Read};
+use std::path::Path;
+use std::sync::Arc;
+use std::sync::atomic::Ordering::SeqCst;
+use strandline_disk::{BLOCK, DiskError, Doorbell, Errno};
+
+#[doc(hidden)]
+impl Store {
+    /// The ID of the store in a directory, if it has one. Changes nothing.
+    pub fn id_at(root: &Path) -> io::Result<Option<StoreId>> {
+        let mut block = [0; BLOCK];
+        match std::fs::File::open(root.join(layout::FORMAT_FILE)) {
+            Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(None),
+            file => file?.read_exact(&mut block)?,
+        }
+        StoreFormat::decode(&block).map(|format| Some(format.store)).map_err(|why| io::Error::other(why.to_string()))
+    }
+
+    /// A store that waits for its first [`Store::reopen`], with handles for the logs that it should have. No I/O.
+    pub fn unopened(options: crate::Options, id: StoreId, logs: &[LogId]) -> Result<(Store, Vec<Log>), OpenError> {
+        let store = Store::new(options)?;
+        store.lasting.id.get_or_init(|| id);
+        store.supervise();
+        let logs = logs.iter().map(|log| store.handle(log.clone(), expect(store.queue_of(log), log))).collect();
+        Ok((store, logs))
+    }
+
+    /// A handle that is never available.
+    pub fn unavailable_log(&self, id: &LogId) -> Log {
+        let queue = Queue::new(self.config(), Doorbell::silent());
+        queue.suspend();
+        Log::new(id.clone(), expect(&queue, id), self.config(), queue, KeyRule::new(self.key_rules.clone()))
+    }
+
+    pub fn id(&self) -> StoreId {
+        *self.lasting.id.get().expect("it is known before a store is handed out")
+    }
+
+    /// Keeps handles valid when a shard dies. False if the application runs the shards, which cannot be restarted.
+    pub fn supervise(&self) -> bool {
+        self.queues().filter(|_| !self.is_driven).for_each(|queue| queue.set_supervised());
+        !self.is_driven
+    }
+
+    pub fn is_available(&self) -> bool {
+        self.queues().all(|queue| !queue.is_suspended() && !queue.is_closed())
+    }
+
+    /// Resolves once the store is suspended or closed.
+    pub fn until_unavailable(&self) -> impl Future<Output = ()> + Send + use<> {
+        let queue = self.manifest_queue().clone();
+        async move { queue.until_suspended(true).await }
+    }
+
+    /// Whether any request is waiting for its response.
+    pub fn has_requests(&self) -> bool {
+        self.queues().any(|queue| queue.outstanding().0 > 0)
+    }
+
+    /// A failure that lasts until the store is reopened, and that reopening may cure.
+    pub fn lasting_failure(&self) -> Option<String> {
+        if self.shards.load().iter().any(|shard| shard.thread.is_finished()) {
+            return Some("a shard has stopped".to_owned());
+        }
+        if let Some(ManifestError::Latched(error)) = self.session().as_ref().and_then(|open| open.edits.refusal()) {
+            return Some(error.to_string());
+        }
+        // Logs resume by themselves once there is space, and reopening brings no file back.
+        let is_curable = |error: &DiskError| {
+            !(error.is_without_room() || error.is_absent() || error.is_about_key() || error.errno == Errno::BADMSG)
+        };
+        let flush = self.siblings().failures.since(0).map(|(_, error)| error);
+        let mut errors = flush.into_iter().chain(self.failed_logs().into_iter().map(|(_, error)| error));
+        errors.find(is_curable).map(|error| error.to_string())
+    }
+
+    /// Rejects new requests until the store is reopened. Does not block.
+    pub fn suspend(&self) {
+        self.queues().for_each(|queue| queue.suspend());
+    }
+
+    /// Suspends the store, completes what is queued, and releases its directory.
+    pub fn release(&self) {
+        self.suspend();
+        if let Some(stop) = self.end_session()
+            && let Err(error) = stop()
+        {
+            tracing::debug!(%error, "the failed store did not close cleanly");
+        }
+    }
+
+    /// Releases the store and recovers it. One thread at a time may call this or [`Store::release`].
+    pub fn reopen(&self) -> Result<(), OpenError> {
+        self.release();
+        // Before the lock is taken, which would write into an empty mount point.
+        let found = Store::id_at(&self.config().root)
+            .map_err(|error| OpenError::Identity { file: layout::FORMAT_FILE, reason: error.to_string() })?;
+        if found != Some(self.id()) {
+            return Err(another_store(self.id(), found));
+        }
+        self.start(None)?;
+        self.lasting.log_changes.note(None);
+        self.lasting.policies.note_recovery();
+        Ok(())
+    }
+
+    /// Makes the handles of a released store fail as closed.
+    pub fn close_handles(&self) {
+        serve::close_handles(&self.queues);
+    }
+
+    /// While this is set, the sweeper starts no pass, because the store's policies may be outdated.
+    pub fn hold_passes(&self, is_held: bool) {
+        self.holds_passes.store(is_held, SeqCst);
+    }
+
+    pub fn holds_passes(&self) -> bool {
+        self.holds_passes.load(SeqCst) || self.queues().any(|queue| queue.is_suspended())
+    }
+}
+
+fn expect(queue: &Queue, log: &LogId) -> OpenedLog {
+    let mut handover = queue.handover();
+    let survivor = handover.expect(log);
+    OpenedLog { number: survivor.number, shared: survivor.shared.clone() }
+}
+
+impl Log {
+    /// False while the log's drive is offline or being recovered. Its requests then fail with `ShardGone`, and its
+    /// bounds may be outdated. The handle works again afterwards.
+    #[must_use]
+    #[inline]
+    pub fn is_available(&self) -> bool {
+        !self.queue.is_suspended()
+    }
+
+    /// Resolves once the log's store is suspended or closed.
+    #[doc(hidden)]
+    pub async fn until_unavailable(&self) {
+        self.queue.until_suspended(true).await;
+    }
+
+    /// Whether both are handles of one log.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn is_same(&self, other: &Log) -> bool {
+        Arc::ptr_eq(&self.shared, &other.shared)
+    }
+}
