@@ -150,7 +150,7 @@ impl Sweeper {
             uploader.iter().filter(|_| trigger.is_due(&watched)).for_each(Worker::nudge);
             triggers.poll(&watched);
             let running = LastRun::of(&watched);
-            if std::mem::replace(&mut recorded, running) != running {
+            if watched.is_available() && std::mem::replace(&mut recorded, running) != running {
                 running.record(&watched);
             }
         };

@@ -187,13 +187,17 @@ impl Broker {
         node.recover();
         let topics = Topics::default();
         topics.refresh(&node)?;
-        producer_state::restore(&node, &topics.writable())?;
+        // A drive that is offline restores its own with its first idempotent batch.
+        let restored = producer_state::restore(&node, topics.writable());
+        if !node.has_several_drives() {
+            restored?;
+        }
         let groups = Groups::new(limits.memory_bytes_max / 4);
         groups.restore(&node);
         let eighths = |count: usize| Memory::new(limits.memory_bytes_max / 8 * count);
         let cores = std::thread::available_parallelism().map_or(1, usize::from);
         Ok(Broker {
-            network_threads: cores.saturating_sub(node.store().config().shards).max(1),
+            network_threads: cores.saturating_sub(node.store().config().shards * node.parts().len()).max(1),
             node: start(node)?,
             topics,
             producer_ids: ProducerIds::default(),

@@ -20,7 +20,9 @@ pub(crate) fn of_append(error: &AppendError) -> ResponseError {
         AppendError::Fenced { .. } | AppendError::OutOfSync { .. } => ResponseError::NotLeaderOrFollower,
         AppendError::Overloaded { .. } | AppendError::Truncating { .. } => ResponseError::RequestTimedOut,
         // Whether it is there already is not known of a write that failed, nor of one that comes again behind it. Clients try again as what it was.
-        AppendError::Failed { .. } | AppendError::Latched { .. } => ResponseError::RequestTimedOut,
+        AppendError::Failed { .. } | AppendError::Latched { .. } | AppendError::ShardGone => {
+            ResponseError::RequestTimedOut
+        }
         // It is not there. Clients try again, later.
         _ => ResponseError::KafkaStorageError,
     }
@@ -58,6 +60,7 @@ pub(crate) fn of_node(error: NodeError) -> Refused {
             ResponseError::InvalidPartitions
         }
         NodeError::Refused(Reason::TopicExists, _) => ResponseError::TopicAlreadyExists,
+        NodeError::Refused(Reason::DriveOffline, _) => ResponseError::KafkaStorageError,
         NodeError::Refused(..) => ResponseError::PolicyViolation,
         NodeError::Log(error) => of_log(error),
         NodeError::Operation(error) => of_verb(error),
@@ -73,6 +76,7 @@ pub(crate) fn of_commit(error: NodeError) -> ResponseError {
             limits::report("--groups", error);
             ResponseError::PolicyViolation
         }
+        NodeError::Refused(Reason::DriveOffline, _) => ResponseError::CoordinatorLoadInProgress,
         NodeError::Refused(..) => of_node(error).0,
         NodeError::Record(_) => {
             limits::report("commit_bytes_max", format_args!("an offset commit is too large: {error}"));

@@ -11,7 +11,6 @@ use std::path::PathBuf;
 use std::process::ExitCode;
 use std::sync::Arc;
 use std::time::Duration;
-use strandline::Store;
 use strandline_broker::broker::{self, Advertised, Broker, Manners};
 use strandline_broker::limits::{GroupLimits, Limits};
 use strandline_broker::net::{self, Door, tls};
@@ -66,9 +65,10 @@ struct Options {
     /// Allow listening on a non-loopback address without authentication or TLS.
     #[arg(long)]
     insecure: bool,
-    /// Store directory, created if missing.
-    #[arg(long, default_value = "strandline-data", value_name = "DIRECTORY")]
-    data: PathBuf,
+    /// Store directory, created if missing. Repeat it for several drives. Default: the `drives` setting, or else
+    /// strandline-data.
+    #[arg(long, value_name = "DIRECTORY")]
+    data: Vec<PathBuf>,
     /// Store and sweeper configuration file, as for `strandline`. STRANDLINE_* environment variables also apply.
     #[arg(long, env = "STRANDLINE_CONFIG", value_name = "FILE")]
     config: Option<PathBuf>,
@@ -214,7 +214,9 @@ impl Options {
     }
 
     fn settings(&self) -> Result<Settings, OpsError> {
-        let mut settings = Settings::load(&self.data, self.config.as_deref(), std::env::vars_os())?;
+        let mut settings = Settings::load("strandline-data".as_ref(), self.config.as_deref(), std::env::vars_os())?;
+        settings.config.root = self.data.first().or(settings.drives().first()).unwrap_or(&settings.config.root).clone();
+        let mut settings = settings.with_drives(self.data.iter().skip(1).cloned());
         let records_max = settings.origin_of("batch_records_max").map(|_| settings.config.batch_records_max);
         settings.config = broker::configured(settings.config);
         settings.config.batch_records_max = records_max.unwrap_or(settings.config.batch_records_max);
@@ -265,7 +267,7 @@ impl Options {
             partitions: self.partitions,
             segment_bytes: settings.config.segment_bytes,
             backstop_max_age_ms: settings.schedule().retention.limits.backstop_max_age_ms,
-            directory: self.data.display().to_string(),
+            directory: settings.config.root.display().to_string(),
             users: self.users()?,
         })
     }
@@ -291,26 +293,25 @@ fn run(options: &Options) -> Outcome<()> {
     let runtime = LocalRuntime::new()?;
     // A reload during recovery must not kill the process.
     let hangup = runtime.block_on(async { signal(SignalKind::hangup()) })?;
-    if settings.key_file().is_none()
-        && let Ok(listed) = strandline::view::View::open(&settings.config.root).and_then(|view| view.keys())
-        && let Some(key) = listed.keys.first()
-    {
-        return Err(
-            format!("the store is encrypted and needs master key {}: set encryption.key_file", key.master).into()
-        );
+    // One of several may be hung.
+    if settings.drives().is_empty() {
+        check_key(&settings, &settings.config.root)?;
+        startup::report_lock(&settings.config);
     }
-    startup::report_lock(&settings.config);
     let (doors, access) = (options.doors()?, options.access(&token)?);
-    raise_descriptors(options.connections)?;
+    raise_descriptors(options.connections, settings.config.shards * (1 + settings.drives().len()))?;
     let manners = options.manners(doors.clients.listener.local_addr()?, &settings)?;
     let limits = options.limits(&settings)?;
     let store_options = settings.options();
     #[cfg(feature = "chaos")]
     let store_options =
         store_options.configure(|config| config.clock = wrong(options.wrong_clock.clone().unwrap_or_default()));
-    let mut broker = Broker::on_node(Node::open(store_options)?, limits, manners, |node| {
-        node.start(settings.schedule(), Default::default())
-    })?;
+    let node = Node::open_drives(store_options, settings.drives())?;
+    for part in node.parts().iter().filter(|part| part.store().lacks_master_key()) {
+        check_key(&settings, &part.store().config().root)?;
+    }
+    let mut broker =
+        Broker::on_node(node, limits, manners, |node| node.start(settings.schedule(), Default::default()))?;
     broker = broker.with_group_limits(options.group_limits());
     if let Some(threads) = options.network_threads {
         broker = broker.with_network_threads(threads.into());
@@ -323,6 +324,19 @@ fn run(options: &Options) -> Outcome<()> {
     runtime.block_on(async { tokio::task::spawn_local(serving).await })??;
     drop(runtime);
     Ok(node.close()?)
+}
+
+/// Refuses an encrypted store without its master key.
+fn check_key(settings: &Settings, root: &std::path::Path) -> Outcome<()> {
+    if settings.key_file().is_none()
+        && let Ok(listed) = strandline::view::View::open(root).and_then(|view| view.keys())
+        && let Some(key) = listed.keys.first()
+    {
+        return Err(
+            format!("the store is encrypted and needs master key {}: set encryption.key_file", key.master).into()
+        );
+    }
+    Ok(())
 }
 
 /// Retries for a while, because a broker that was just killed may still have the port.
@@ -340,10 +354,10 @@ fn bind(option: &str, address: SocketAddr) -> Result<TcpListener, String> {
     }
 }
 
-/// Sees to it that so many connections have descriptors, beside the store and its host. The store takes no more than 4,096 for segments and leaves a quarter of the limit.
-fn raise_descriptors(connections: usize) -> Outcome<()> {
+/// Raises the limit on open files for the connections, and for 4,096 segment files per shard.
+fn raise_descriptors(connections: usize, shards: usize) -> Outcome<()> {
     let Rlimit { current, maximum } = getrlimit(Resource::Nofile);
-    let wanted = (connections as u64).saturating_mul(2).saturating_add(8_192);
+    let wanted = (connections as u64).saturating_mul(2).saturating_add(8_192 * shards as u64);
     let raised = maximum.map_or(wanted, |most| most.min(wanted));
     if current.is_some_and(|current| current < raised) {
         setrlimit(Resource::Nofile, Rlimit { current: Some(raised), maximum })?;
@@ -371,16 +385,6 @@ fn wrong(file: PathBuf) -> strandline::HostClock {
         }
     });
     clock
-}
-
-/// How often is looked whether the store is still there.
-const LOOK_EVERY: Duration = Duration::from_secs(1);
-
-/// Waits until a thread of the store has ended, which only a defect brings about. Whoever started the broker starts it again; one that stayed would refuse all that comes.
-async fn gone(store: &Store) {
-    while store.counters().shards_gone == 0 {
-        tokio::time::sleep(LOOK_EVERY).await;
-    }
 }
 
 /// Serves clients and administrators until a signal stops it.
@@ -419,13 +423,10 @@ async fn serve(
         }
     };
     let stop = async {
-        tokio::select! { _ = interrupt.recv() => {}, _ = terminate.recv() => {}, () = gone(&desk.store) => {}, () = reload => {} }
+        tokio::select! { _ = interrupt.recv() => {}, _ = terminate.recv() => {}, () = reload => {} }
     };
     net::serve(broker.clone(), doors.clients, stop).await;
     administrators.abort();
-    if desk.store.counters().shards_gone > 0 {
-        return Err("a store thread died: check the log for a panic and restart the broker".into());
-    }
     Ok(())
 }
 

@@ -3,6 +3,7 @@
 use crate::producers::{End, Numbered, Producers};
 use crate::record::BatchHeader;
 use std::collections::VecDeque;
+use std::sync::atomic::AtomicBool;
 use std::sync::{Mutex, MutexGuard, PoisonError};
 use strandline::{AppendError, Appending, Log, Offset, ReadError, Receipt};
 
@@ -14,6 +15,8 @@ pub(crate) struct Partition {
     /// The same log without the store's batch limit, for a topic whose `max.message.bytes` is higher.
     pub unlimited: Log,
     sequencer: Mutex<Sequencer>,
+    /// Whether the producers of the batches in the log are known.
+    pub is_restored: AtomicBool,
 }
 
 /// Locked from a batch's sequence check to its submission, which keeps a producer in order across connections.
@@ -38,7 +41,7 @@ impl Sequencer {
         {
             let end = match result {
                 Ok(Receipt { first, .. }) => End::Stored(first),
-                Err(AppendError::Failed { .. }) => End::Failed,
+                Err(AppendError::Failed { .. } | AppendError::ShardGone) => End::Failed,
                 Err(_) => End::Refused,
             };
             self.producers.end(*batch, end);
@@ -49,7 +52,8 @@ impl Sequencer {
 
 impl Partition {
     pub fn new(log: Log) -> Partition {
-        Partition { unlimited: log.for_stored_records(), log, sequencer: Mutex::default() }
+        let is_new = log.is_available() && log.latest() == Offset(0) && !log.was_rewound();
+        Partition { is_restored: is_new.into(), unlimited: log.for_stored_records(), log, sequencer: Mutex::default() }
     }
 
     /// The producer state, with the outcomes that have arrived.

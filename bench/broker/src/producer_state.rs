@@ -4,6 +4,7 @@ use crate::partition::{Partition, each_numbered};
 use crate::producers::Kept;
 use serde::{Deserialize, Serialize};
 use std::sync::Arc;
+use std::sync::atomic::Ordering::{Acquire, Release};
 use std::time::{Duration, Instant};
 use strandline::Offset;
 use strandline_sweeper::node::{Node, NodeError};
@@ -20,8 +21,18 @@ struct Snapshot {
     producers: Vec<Kept>,
 }
 
-/// Blocks.
-pub(crate) fn restore(node: &Node, partitions: &[Arc<Partition>]) -> Result<(), NodeError> {
+/// Those of `partitions` that are on one drive, and in this state.
+fn on(drive: &Node, partitions: &[Arc<Partition>], is_restored: bool) -> Vec<Arc<Partition>> {
+    let is_wanted = |of: &&Arc<Partition>| of.is_restored.load(Acquire) == is_restored && drive.store().owns(&of.log);
+    partitions.iter().filter(is_wanted).cloned().collect()
+}
+
+/// Restores the partitions that need it. Blocks.
+pub(crate) fn restore(node: &Node, partitions: Vec<Arc<Partition>>) -> Result<(), NodeError> {
+    node.on_each_drive(move |drive| restore_on(drive, &on(drive, &partitions, false))).into_iter().collect()
+}
+
+fn restore_on(node: &Node, partitions: &[Arc<Partition>]) -> Result<(), NodeError> {
     let mut saved = node.partition_states()?;
     let mut has_bucket = true;
     for partition in partitions {
@@ -51,9 +62,10 @@ pub(crate) fn restore(node: &Node, partitions: &[Arc<Partition>]) -> Result<(), 
 
         if is_outdated {
             partition.sequencer().producers.not_kept();
-            save(node, std::slice::from_ref(partition));
+            save_on(node, std::slice::from_ref(partition));
         }
     }
+    partitions.iter().for_each(|partition| partition.is_restored.store(partition.log.is_available(), Release));
     Ok(())
 }
 
@@ -61,13 +73,20 @@ pub(crate) fn restore(node: &Node, partitions: &[Arc<Partition>]) -> Result<(), 
 pub(crate) async fn due(node: &Node) {
     let started = Instant::now();
     tokio::time::sleep(if node.store().config().bucket().is_some() { POLL } else { INTERVAL }).await;
-    while started.elapsed() < INTERVAL && !node.store().tiers().take_awaits_hold() {
+    while started.elapsed() < INTERVAL && !node.parts().iter().any(|part| part.store().tiers().take_awaits_hold()) {
         tokio::time::sleep(POLL).await;
     }
 }
 
 /// Saves what has changed. Blocks.
-pub(crate) fn save(node: &Node, partitions: &[Arc<Partition>]) {
+pub(crate) fn save(node: &Node, partitions: Vec<Arc<Partition>>) {
+    node.on_each_drive(move |drive| {
+        save_on(drive, &on(drive, &partitions, true));
+        Ok(())
+    });
+}
+
+fn save_on(node: &Node, partitions: &[Arc<Partition>]) {
     let mut changed = Vec::new();
     for partition in partitions {
         if let Err(error) = partition.resolve_doubts() {

@@ -26,7 +26,7 @@ impl Served {
     fn new(node: &Node, entry: &Arc<TopicEntry>, old: Option<&Arc<Served>>) -> Arc<Served> {
         let partitions = entry.partitions.iter().map(|(number, log)| {
             let number = number.get() as i32;
-            let known = old.and_then(|old| old.partitions.get(&number)).filter(|known| known.log.is_open());
+            let known = old.and_then(|old| old.partitions.get(&number)).filter(|known| known.log.is_same(log));
             (number, known.cloned().unwrap_or_else(|| Arc::new(Partition::new(log.clone()))))
         });
         let rules = ProduceRules::of(&entry.settings, node.store().config());

@@ -199,6 +199,13 @@ impl DiskError {
         self.errno == Errno::INTR || self.errno == Errno::AGAIN
     }
 
+    /// Whether the device or the file system has failed, rather than lacking space, a file or a key.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn is_of_device(&self) -> bool {
+        !(self.is_without_room() || self.is_absent() || self.is_about_key() || self.errno == Errno::BADMSG)
+    }
+
     /// Whether an encryption key is missing or wrong. `path` then says which and why.
     #[must_use]
     pub fn is_about_key(&self) -> bool {

@@ -34,6 +34,7 @@ pub mod manifest;
 #[doc(hidden)]
 pub mod object;
 mod policy_edit;
+mod policy_text;
 pub mod record;
 #[doc(hidden)]
 pub mod remote_entry;

@@ -187,7 +187,8 @@ impl Store {
             ask(queue, room, |answer, admitted| Command::Note(Noted { record, answer, admitted }));
         // Where nobody answers, nobody knows that it was written.
         let unanswered = |_| Some(DiskError::new(Verb::Write, "the audit log", Errno::CANCELED));
-        let unaudited = noted.wait().map_or_else(unanswered, |changed| changed.unaudited);
+        let noted = crate::pending::block_on(self.unless_offline(noted)).unwrap_or(Err(crate::PolicyError::ShardGone));
+        let unaudited = noted.map_or_else(unanswered, |changed| changed.unaudited);
         result.map(|done| Audited { done, unaudited })
     }
 }

@@ -56,7 +56,8 @@ fn share(limit: Option<u64>, wanted: Option<usize>, shards: usize) -> Result<usi
         let least = (fixed + min).saturating_add(HOST_MIN).max(((fixed + min) * HOST_PART).div_ceil(HOST_PART - 1));
         return Err(OpenError::TooFewDescriptors { limit, least });
     }
-    let most = wanted.map_or(DEFAULT_MAX * shards, |wanted| wanted as u64);
+    // Further shards leave half of the limit to the application.
+    let most = wanted.map_or((limit / 2).clamp(DEFAULT_MAX.max(min), DEFAULT_MAX * shards), |wanted| wanted as u64);
     Ok(usize::try_from(left.min(most)).unwrap_or(usize::MAX))
 }
 

@@ -34,6 +34,7 @@ mod subscription;
 mod table;
 mod tiers;
 mod topic;
+mod transfer;
 mod unstamped;
 mod verbs;
 mod wait;

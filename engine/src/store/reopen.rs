@@ -10,8 +10,10 @@ use crate::layout;
 use crate::manifest::ManifestError;
 use crate::manifest::identity::another_store;
 use crate::shard::protocol::{OpenedLog, Queue};
+use futures_util::future::{Either, select};
 use std::io::{self, Read};
 use std::path::Path;
+use std::pin::pin;
 use std::sync::Arc;
 use std::sync::atomic::Ordering::SeqCst;
 use strandline_disk::{BLOCK, DiskError, Doorbell, Errno};
@@ -58,10 +60,9 @@ impl Store {
         self.queues().all(|queue| !queue.is_suspended() && !queue.is_closed())
     }
 
-    /// Resolves once the store is suspended or closed.
-    pub fn until_unavailable(&self) -> impl Future<Output = ()> + Send + use<> {
-        let queue = self.manifest_queue().clone();
-        async move { queue.until_suspended(true).await }
+    /// Awaits `work`, unless the store is suspended first. A hung drive never completes it.
+    pub async fn unless_offline<F: Future>(&self, work: F) -> Option<F::Output> {
+        unless_suspended(self.manifest_queue(), work).await
     }
 
     /// Whether any request is waiting for its response.
@@ -78,12 +79,9 @@ impl Store {
             return Some(error.to_string());
         }
         // Logs resume by themselves once there is space, and reopening brings no file back.
-        let is_curable = |error: &DiskError| {
-            !(error.is_without_room() || error.is_absent() || error.is_about_key() || error.errno == Errno::BADMSG)
-        };
         let flush = self.siblings().failures.since(0).map(|(_, error)| error);
         let mut errors = flush.into_iter().chain(self.failed_logs().into_iter().map(|(_, error)| error));
-        errors.find(is_curable).map(|error| error.to_string())
+        errors.find(DiskError::is_of_device).map(|error| error.to_string())
     }
 
     /// Rejects new requests until the store is reopened. Does not block.
@@ -131,6 +129,14 @@ impl Store {
     }
 }
 
+async fn unless_suspended<F: Future>(queue: &Queue, work: F) -> Option<F::Output> {
+    match select(pin!(work), pin!(queue.until_suspended(true))).await {
+        Either::Left((output, _)) => Some(output),
+        Either::Right(_) if queue.is_suspended() => None,
+        Either::Right(((), work)) => Some(work.await),
+    }
+}
+
 fn expect(queue: &Queue, log: &LogId) -> OpenedLog {
     let mut handover = queue.handover();
     let survivor = handover.expect(log);
@@ -146,10 +152,29 @@ impl Log {
         !self.queue.is_suspended()
     }
 
-    /// Resolves once the log's store is suspended or closed.
+    /// As [`Store::unless_offline`].
     #[doc(hidden)]
-    pub async fn until_unavailable(&self) {
-        self.queue.until_suspended(true).await;
+    pub async fn unless_offline<F: Future>(&self, work: F) -> Option<F::Output> {
+        unless_suspended(&self.queue, work).await
+    }
+
+    /// What a listing shows of a log that is not available.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn offline_info(&self) -> crate::LogInfo {
+        let segment = crate::id::SegmentId { log: self.id().clone(), seq: Default::default() };
+        let source = DiskError::new(strandline_disk::Verb::Open, "its drive", Errno::NODEV);
+        crate::LogInfo {
+            id: self.id().clone(),
+            bounds: self.bounds(),
+            epoch: self.shared.lineage.epoch(),
+            fence: None,
+            pinned: None,
+            failed: Some(crate::error::Latch { segment, position: strandline_disk::Position(0), source }),
+            cleaned: None,
+            segment_max_age_ms: None,
+            segments: Vec::new(),
+        }
     }
 
     /// Whether both are handles of one log.
@@ -157,5 +182,13 @@ impl Log {
     #[must_use]
     pub fn is_same(&self, other: &Log) -> bool {
         Arc::ptr_eq(&self.shared, &other.shared)
+    }
+}
+
+impl OpenError {
+    #[doc(hidden)]
+    #[must_use]
+    pub fn is_lock_held(&self) -> bool {
+        matches!(self, OpenError::Setup(setup) if matches!(**setup, strandline_disk::host::SetupError::LockHeld { .. }))
     }
 }

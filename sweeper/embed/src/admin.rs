@@ -12,6 +12,7 @@ use strandline_ops::settings::{Reloaded, Settings};
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Sources {
     pub directory: PathBuf,
+    pub drives: Vec<PathBuf>,
     pub file: Option<PathBuf>,
     pub reads_environment: bool,
     /// The builder's retention, which the file and the environment override.
@@ -25,7 +26,7 @@ impl Sources {
         let named = std::env::var_os("STRANDLINE_CONFIG").filter(|path| self.reads_environment && !path.is_empty());
         let file = self.file.clone().or(named.map(PathBuf::from));
         let environment = std::env::vars_os().filter(|_| self.reads_environment);
-        let settings = Settings::load(&self.directory, file.as_deref(), environment)?;
+        let settings = Settings::load(&self.directory, file.as_deref(), environment)?.with_drives(self.drives.clone());
         let Some(fixed) = self.fixed_retention else { return Ok(settings.or_retention(self.retention)) };
         let text = |limit: Option<u64>| limit.map_or_else(|| "off".to_owned(), |limit| limit.to_string());
         settings

@@ -27,6 +27,7 @@ use strandline_sweeper::schedule::Schedule;
 #[must_use]
 pub struct Builder {
     directory: PathBuf,
+    drives: Vec<PathBuf>,
     retention: DefaultRetention,
     pins: PinBoard,
     tuning: Vec<Box<dyn FnOnce(Options) -> Options + Send>>,
@@ -50,6 +51,7 @@ impl Strandline {
         let retention = Rolling::Embedded.apply(DefaultRetention::default());
         Builder {
             directory: directory.into(),
+            drives: Vec::new(),
             retention,
             tuning: Vec::new(),
             #[cfg(feature = "remote")]
@@ -62,6 +64,13 @@ impl Strandline {
 }
 
 impl Builder {
+    /// Adds the data directory of a further drive. New partitions are spread over all, and each drive fails and recovers
+    /// by itself.
+    pub fn drive(mut self, directory: impl Into<PathBuf>) -> Builder {
+        self.drives.push(directory.into());
+        self
+    }
+
     /// Keeps records at least this long, in topics without a policy that says otherwise. By default nothing expires.
     ///
     /// Segments roll at a quarter of this age, but no sooner than after a minute, so that quiet logs expire too.
@@ -135,14 +144,20 @@ impl Builder {
     /// Combines and checks the settings, then creates the directory.
     fn resolve(self) -> Result<(Root, Plan)> {
         #[cfg(feature = "ops")]
-        let sources = Sources { directory: self.directory, retention: self.retention, ..self.ops.sources };
+        let sources =
+            Sources { directory: self.directory, drives: self.drives, retention: self.retention, ..self.ops.sources };
         #[cfg(feature = "ops")]
         let settings = sources.load().map_err(|error| crate::Error::Invalid(error.message))?;
         #[cfg(feature = "ops")]
         let (options, schedule, retention) = (settings.options(), settings.schedule(), settings.retention());
+        #[cfg(feature = "ops")]
+        let drives = settings.drives().to_vec();
         #[cfg(not(feature = "ops"))]
-        let (options, schedule, retention) =
-            (Options::new(Config::new(&self.directory)), Schedule::default(), self.retention);
+        let (options, schedule, retention, drives) = {
+            let mut config = Config::new(&self.directory);
+            config.shards = config.shards_for_host(1 + self.drives.len());
+            (Options::new(config), Schedule::default(), self.retention, self.drives)
+        };
 
         let options =
             options.default_retention(retention).configure(|config| Rolling::Embedded.configure(retention, config));
@@ -154,8 +169,10 @@ impl Builder {
             _ => options,
         };
         let options = self.tuning.into_iter().fold(options, |options, change| change(options));
-        let root = Root::create(options.clone().check().map_err(OpenError::from)?.root.clone())?;
+        let root = options.clone().check().map_err(OpenError::from)?.root.clone();
+        let root = if drives.is_empty() { Root::create(root)? } else { Root::untouched(root) };
         let plan = Plan {
+            drives,
             options,
             schedule,
             pins: self.pins,
@@ -168,6 +185,7 @@ impl Builder {
 
 /// A builder's final settings.
 struct Plan {
+    drives: Vec<PathBuf>,
     options: Options,
     schedule: Schedule,
     pins: PinBoard,
@@ -177,7 +195,7 @@ struct Plan {
 
 impl Plan {
     fn start(self) -> Result<Services> {
-        let node = Node::open(self.options)?.start(self.schedule, self.pins)?;
+        let node = Node::open_drives(self.options, &self.drives)?.start(self.schedule, self.pins)?;
         #[cfg(feature = "ops")]
         let admin = {
             let (OpsSettings { mut sources, has_socket, http }, settings) = self.ops;

@@ -40,7 +40,7 @@ impl Strandline {
     /// restore. Blocks only on a replica, or if the offsets were unreadable when the store opened.
     pub fn committed(&self, group: &str, log: &Log) -> Result<Option<u64>> {
         let node = self.node()?;
-        node.require_offsets()?;
+        node.require_offsets_of(log.inner.id())?;
         Ok(node.committed(group, log.inner.id()).and_then(|committed| committed.offset.try_into().ok()))
     }
 

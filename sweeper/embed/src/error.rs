@@ -1,5 +1,6 @@
 //! One error type for all calls.
 
+use strandline::error::ManifestError;
 use strandline::{AppendError, LogError, PolicyError, ReadError, VerbError};
 use strandline_sweeper::node::NodeError;
 
@@ -59,6 +60,9 @@ pub enum Error {
     /// The store did not close cleanly. Acknowledged records are safe.
     #[error(transparent)]
     Close(#[from] strandline::CloseError),
+    /// A drive that the call needs is offline. The call can be repeated.
+    #[error("{0}")]
+    DriveOffline(String),
     /// The settings of the bucket are invalid.
     #[error(transparent)]
     Remote(#[from] strandline::remote::RemoteError),
@@ -79,6 +83,7 @@ impl From<NodeError> for Error {
             NodeError::Append(error) => error.into(),
             NodeError::Read(error) => error.into(),
             NodeError::Io(error) => error.into(),
+            NodeError::Refused(strandline_sweeper::node::Reason::DriveOffline, why) => Error::DriveOffline(why),
             refused => Error::Invalid(refused.to_string()),
         }
     }
@@ -118,10 +123,29 @@ impl Error {
         )
     }
 
-    /// Whether the same call may succeed later: the store is overloaded, or a read needs a bucket that is unavailable.
+    /// Whether the same call may succeed later: the store is overloaded, a drive is being recovered, or a read needs a
+    /// bucket that is unavailable. An append that was in flight when its drive failed may have been stored even so.
     #[must_use]
     pub fn is_retryable(&self) -> bool {
-        self.is_overloaded() || matches!(self, Error::Read(error) if error.is_retryable())
+        let is_device = |error: &strandline::DiskError| error.is_of_device();
+        match self {
+            Error::Read(error) => error.is_retryable(),
+            Error::Append(AppendError::Failed { latch, .. } | AppendError::Latched { latch, .. }) => {
+                is_device(&latch.source)
+            }
+            Error::Append(AppendError::Prepare { source, .. } | AppendError::Rouse { source, .. })
+            | Error::Log(LogError::Manifest(source))
+            | Error::Policy(PolicyError::Manifest(ManifestError::Disk(source) | ManifestError::Latched(source)))
+            | Error::Operation(VerbError::Manifest(ManifestError::Disk(source) | ManifestError::Latched(source))) => {
+                is_device(source)
+            }
+            Error::DriveOffline(_)
+            | Error::Append(AppendError::ShardGone)
+            | Error::Log(LogError::ShardGone)
+            | Error::Policy(PolicyError::ShardGone)
+            | Error::Operation(VerbError::ShardGone) => true,
+            other => other.is_overloaded(),
+        }
     }
 
     /// Whether an offset is outside [`Log::offsets`](crate::Log::offsets), as when retention overtakes a consumer.

@@ -22,9 +22,20 @@ pub(crate) struct Services {
 }
 
 impl Services {
+    fn is_on_shard_thread(&self) -> bool {
+        self.node.parts().iter().any(|part| part.store().is_on_shard_thread())
+    }
     fn close(self: Arc<Self>, calls: &Calls) -> Result<()> {
         let store = self.node.store().clone();
+        let drives = self.node.drive_set().filter(|_| self.node.has_several_drives());
         drop(wait_for_sole_owner(self, calls));
+        // Closing them has a deadline, since one may be hung.
+        if let Some(drives) = drives {
+            drop(wait_for_sole_owner(drives, calls));
+            if !store.is_available() {
+                return Ok(());
+            }
+        }
         Ok(wait_for_sole_owner(store, calls).close()?)
     }
 }
@@ -53,7 +64,7 @@ impl Drop for State {
     fn drop(&mut self) {
         let open = self.open.get_mut().unwrap_or_else(PoisonError::into_inner);
         // Stopping them waits for the shards.
-        if let Some((_, services)) = open.take_if(|(_, services)| services.node.store().is_on_shard_thread()) {
+        if let Some((_, services)) = open.take_if(|(_, services)| services.is_on_shard_thread()) {
             std::thread::spawn(|| drop(services));
         }
     }
@@ -69,7 +80,8 @@ impl Strandline {
         Strandline(Arc::new(State { open: Mutex::new(Some((claim, Arc::new(services)))), calls: Calls::default() }))
     }
 
-    /// Calls the engine or the sweeper directly. Closing waits for the call, so do not close inside it.
+    /// Calls the engine or the sweeper directly. Closing waits for the call, so do not close inside it. Of several
+    /// drives, it gets the first that opened.
     pub fn with<T>(&self, call: impl FnOnce(&Store, &Sweeper) -> T) -> Result<T> {
         let services = self.services()?;
         Ok(call(services.node.store(), services.node.sweeper().expect("the builder starts it")))
@@ -90,7 +102,7 @@ impl Strandline {
     /// [`Error::is_closed`]. In an `on_ready` callback it returns at once, and the store closes in the background.
     pub fn close(self) -> Result<()> {
         let services = self.take()?;
-        if services.node.store().is_on_shard_thread() {
+        if services.is_on_shard_thread() {
             std::thread::spawn(move || services.close(&self.0.calls));
             return Ok(());
         }

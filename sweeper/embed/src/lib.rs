@@ -39,6 +39,7 @@ mod batch;
 mod builder;
 mod calls;
 mod consumers;
+mod drives;
 mod entry;
 mod error;
 mod handle;
@@ -72,5 +73,6 @@ pub use strandline_ops::settings::Reloaded;
 #[cfg(feature = "remote")]
 pub use strandline_remote::Remote;
 pub use strandline_sweeper as sweeper;
+pub use strandline_sweeper::node::{DriveInfo, DriveStatus};
 pub use subscription::Subscription;
 pub use table::Table;

@@ -2,7 +2,6 @@
 
 use crate::{Result, Strandline};
 use std::sync::{Arc, Mutex, PoisonError};
-use strandline::Store;
 use strandline_sweeper::node::Problem;
 use strandline_sweeper::series::{EVERY, Publisher, Pulse};
 
@@ -16,13 +15,13 @@ pub(crate) struct Exporters {
 
 fn with_exporter<E, T>(
     slot: &Mutex<Option<E>>,
-    store: &Arc<Store>,
+    node: &strandline_sweeper::node::Node,
     start: fn(Arc<Pulse>) -> E,
     call: impl FnOnce(&mut E) -> T,
 ) -> Result<T> {
     Ok(call(match &mut *slot.lock().unwrap_or_else(PoisonError::into_inner) {
         Some(exporter) => exporter,
-        empty => empty.insert(start(Arc::new(Pulse::start(store, EVERY)?))),
+        empty => empty.insert(start(Arc::new(node.pulse(EVERY, || None)?))),
     }))
 }
 
@@ -31,8 +30,8 @@ impl Strandline {
     /// it about every 10 s. Commit latency is sampled from the first call on.
     pub fn publish_metrics(&self) -> Result<()> {
         let services = self.services()?;
-        with_exporter(&services.exporters.publisher, services.node.store(), Publisher::new, |publisher| {
-            publisher.publish(services.node.store(), services.node.sweeper().map(|sweeper| &**sweeper));
+        with_exporter(&services.exporters.publisher, &services.node, Publisher::new, |publisher| {
+            services.node.publish_drives(publisher);
         })?;
         services.node.publish_lag();
         services.node.publish_metrics();
@@ -61,7 +60,7 @@ impl Strandline {
     /// Commit latency is sampled from the first call on.
     pub fn metrics(&self) -> Result<String> {
         let services = self.services()?;
-        with_exporter(&services.exporters.scrape, services.node.store(), strandline_ops::http::Scrape::new, |scrape| {
+        with_exporter(&services.exporters.scrape, &services.node, strandline_ops::http::Scrape::new, |scrape| {
             String::from_utf8_lossy(&scrape.read(&services.admin.desk)).into_owned()
         })
     }

@@ -24,6 +24,11 @@ impl Root {
         Ok(Root { path, identity })
     }
 
+    /// One of several drives, which may be unmounted or hung. Only its file lock guards it.
+    pub fn untouched(path: PathBuf) -> Root {
+        Root { path, identity: None }
+    }
+
     /// Fails if this process has claimed the directory already.
     pub fn claim(self) -> Result<Claim> {
         match self.identity {

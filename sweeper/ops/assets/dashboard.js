@@ -83,7 +83,9 @@ function changed(id, ...data) {
 }
 
 function figures() {
-  const last = store.beats.at(-1), { room, remote } = store;
+  const last = store.beats.at(-1), { remote } = store, online = store.drives.filter((drive) => drive.status !== "offline");
+  const ofDrives = (field) => online.reduce((all, drive) => all + drive[field], 0);
+  const room = store.drives.length > 1 ? { ...store.room, free: ofDrives("free_bytes"), total: ofDrives("total_bytes") } : store.room;
   const figure = (name, value, more, bad) => make("div", { className: "figure" }, make("small", {}, name),
     make("strong", { className: bad ? "bad" : "" }, value), make("small", {}, more));
   const sum = (what) => store.topics.reduce((total, topic) => total + topic[what], 0);
@@ -317,6 +319,16 @@ async function restore(orphan, button) {
     button.after(make("div", { className: "bad", role: "alert" }, error.message));
     button.disabled = false;
   }
+}
+
+/// A node with one drive shows no table.
+function drives() {
+  if (!changed("drives", store.drives)) return;
+  const cells = (drive) => [make("td", {}, `${drive.number}: ${visible(drive.path)}`), make("td", { data: "Status" }, drive.status),
+    numberCell("Partitions", drive.partitions), numberCell("Free", drive.total_bytes ? `${bytes(drive.free_bytes)} of ${bytes(drive.total_bytes)}` : "unknown"),
+    numberCell("Appended", bytes(drive.appended_bytes)), numberCell("Recoveries", drive.recoveries)];
+  const titles = ["Drive", "Status", "#Partitions", "#Free", "#Appended", "#Recoveries"];
+  $("drives").replaceChildren(...(store.drives.length > 1 ? [make("h2", {}, "Drives"), tableOf(titles, store.drives, cells)] : []));
 }
 
 function orphans() {

@@ -6,7 +6,7 @@ let subject = "", detail = null;
 let latestLook = 0, latestRead = 0, timer = 0;
 
 const PAGES = new Map(Object.entries({
-  overview: { parts: [warn, figures, throughput, chart, topics, () => groupTable("groups", store.groups, store.groups_in_all)] },
+  overview: { parts: [warn, figures, drives, throughput, chart, topics, () => groupTable("groups", store.groups, store.groups_in_all)] },
   topics: { parts: [topics] },
   groups: { parts: [allGroups], path: () => "groups" },
   policies: { parts: [policies] },

@@ -3,6 +3,7 @@
 mod application;
 mod brake;
 mod consumers;
+mod drives;
 mod groups;
 mod inventory;
 mod log;
@@ -19,6 +20,7 @@ mod warnings;
 pub use application::{Application, GroupMember};
 pub(crate) use brake::Braked;
 pub use consumers::ConsumerLag;
+pub(crate) use drives::DriveChange;
 pub(crate) use groups::{Group, OffsetsReset, Reset, no_such_group};
 pub(crate) use inventory::state;
 pub(crate) use log::segment;
@@ -50,6 +52,9 @@ pub struct Desk {
     consumers: Option<consumers::LagSource>,
     pub(crate) application: Option<Arc<dyn Application>>,
     changing_topics: Arc<Mutex<()>>,
+    /// Whether the caller has chosen this drive, as the CLI does with `--root`.
+    is_of_one_drive: bool,
+    _drives: Option<Arc<strandline_sweeper::node::DriveSet>>,
 }
 
 impl Desk {
@@ -57,6 +62,8 @@ impl Desk {
     #[must_use]
     pub fn new(store: Arc<Store>, sweeper: Option<Arc<Sweeper>>, schedule: Schedule) -> Desk {
         Desk {
+            is_of_one_drive: false,
+            _drives: Node::attach(store.clone(), None).drive_set(),
             store,
             sweeper,
             schedule,
@@ -106,7 +113,7 @@ impl Desk {
     /// # Errors
     /// The request was rejected or failed. Send [`OpsError::refusal`] to the client.
     pub fn answer(&self, ask: Ask, actor: &str) -> Result<Value, OpsError> {
-        json(&self.execute(ask, actor)?)
+        json(&self.serving().execute(ask, actor)?)
     }
 }
 

@@ -69,7 +69,7 @@ impl OpsError {
 pub(crate) fn exit_of(code: &str) -> Exit {
     match code {
         _ if code.starts_with("bad_") => Exit::Usage,
-        "disk" | "manifest" | "closed" | "shard_gone" | "latched" => Exit::Failed,
+        "disk" | "manifest" | "closed" | "shard_gone" | "latched" | "drive_offline" => Exit::Failed,
         _ => Exit::Refused,
     }
 }

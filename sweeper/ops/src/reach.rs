@@ -16,7 +16,7 @@ use strandline::{Audited, Config, Deed, OpenError, Store, VerbError};
 use strandline_disk::DiskError;
 use strandline_disk::host::SetupError;
 use strandline_sweeper::last_run::LastRun;
-use strandline_sweeper::node::TopicLimits;
+use strandline_sweeper::node::{Discovery, Node, NodeError, TopicLimits};
 
 /// How long a lock is waited for: that of a process which has just ended is let go of within this.
 const LOCK_WAIT: Duration = Duration::from_secs(1);
@@ -52,8 +52,20 @@ impl Reach {
         if let Some(client) = Client::find(root) {
             return Ok(Reach::Live(client));
         }
+        if other_drive(root).is_some() {
+            let message = format!("the drive at {} is offline: use the --root of another drive", root.display());
+            return Err(OpsError::new(Exit::Failed, "drive_offline", message));
+        }
         check_store(root)?;
         Reach::open_files(root, &sized_for(cli, offline_settings(cli)?, root))
+    }
+
+    /// Like [`Reach::open`], for a request that any drive of the node can serve.
+    pub(crate) fn open_any_drive(cli: &Cli) -> Result<Reach, OpsError> {
+        let root = cli.root()?;
+        Client::find(root)
+            .or_else(|| other_drive(root))
+            .map_or_else(|| Reach::open(cli), |client| Ok(Reach::Live(client)))
     }
 
     /// Opens a store that no process has open, for a moment.
@@ -66,6 +78,7 @@ impl Reach {
             root: root.to_owned(),
             lock_wait: settings.config.lock_wait.min(LOCK_WAIT),
             tail_cache_bytes: 0,
+            shards: settings.origin_of("shards").map_or(1, |_| settings.config.shards),
             logs_max: LOGS_MAX,
             batch_bytes_max: 1,
             commit_bytes_max: COMMIT_BYTES,
@@ -75,9 +88,16 @@ impl Reach {
         let advice = format!(
             " that does not listen on {SOCKET}: stop it, or enable its admin socket (docs/guides/embedding.md). `ls`, `du`, `dump` and `verify` still work"
         );
-        let store = Store::open_with(with_kafka_layout(&settings)).map_err(|error| open_error(root, error, &advice))?;
-        store.policies().note_enforced(); // By the application, when it runs.
-        let desk = Desk::new(Arc::new(store), None, settings.schedule()).with_settings(settings);
+        let node = open_node(root, &settings).map_err(|error| match error {
+            NodeError::Open(error) => open_error(root, error, &advice),
+            error => error.into(),
+        })?;
+        // By the application, when it runs.
+        node.parts().iter().for_each(|part| part.store().policies().note_enforced());
+        let own =
+            node.parts().into_iter().find(|part| Store::id_at(root).is_ok_and(|id| id == Some(part.store().id())));
+        let desk = Desk::new(node.store().clone(), None, settings.schedule()).with_settings(settings);
+        let desk = own.map_or(desk.clone(), |part| desk.on(&part));
         let mut limits = TopicLimits::default();
         limits.logs = Some(logs_max);
         desk.node().set_limits(limits);
@@ -128,10 +148,14 @@ impl Reach {
     /// next open.
     pub fn wait_for_removal(&self) {
         let Reach::Own(desk) = self else { return };
+        desk.node().parts().iter().for_each(|part| Reach::wait_for_removal_in(part.store()));
+    }
+
+    fn wait_for_removal_in(store: &Store) {
         let (mut seen, mut since) = (None, Instant::now());
         loop {
-            let removed = desk.store.counters().removal;
-            let leaving = desk.store.listed_segments().map_or(0, |listed| listed.leaving.len());
+            let removed = store.counters().removal;
+            let leaving = store.listed_segments().map_or(0, |listed| listed.leaving.len());
             let now = (removed.files, removed.bytes, removed.waiting, leaving);
             if seen != Some(now) {
                 (seen, since) = (Some(now), Instant::now());
@@ -154,6 +178,26 @@ impl Reach {
         let Some(store) = Arc::into_inner(desk.store) else { return Ok(()) };
         store.close().map_err(|error| OpsError::new(Exit::Failed, "unclean", error.to_string()))
     }
+}
+
+/// The server of another drive of the same node.
+fn other_drive(root: &Path) -> Option<Client> {
+    Discovery::of(root)
+        .ok()??
+        .drives()
+        .filter(|(.., is_present)| *is_present)
+        .find_map(|(_, path, _)| Client::find(path))
+}
+
+/// Opens the other drives too, and adds none.
+fn open_node(root: &Path, settings: &Settings) -> Result<Node, NodeError> {
+    let options = with_kafka_layout(settings);
+    if matches!(Discovery::of(root), Ok(None)) {
+        return Ok(Node::attach(Arc::new(Store::open_with(options)?), None));
+    }
+    let mut drives = settings.drives().to_vec();
+    drives.retain(|path| !matches!(Discovery::of(path), Ok(None)));
+    Node::open_drives(options, &drives)
 }
 
 fn another_release(why: impl std::fmt::Display) -> OpsError {

@@ -60,6 +60,10 @@ impl LastRun {
 
     /// Records the values. On failure, an older record is removed so that it cannot mislead.
     pub(crate) fn record(self, store: &Store) {
+        // Its directory may be an empty mount point.
+        if !store.is_available() {
+            return;
+        }
         let (root, retention) = (&store.config().root, self.retention);
         let is_default = retention == DefaultRetention::default()
             && store.config().segment_max_age == Config::new("").segment_max_age;

@@ -13,14 +13,18 @@ use strandline::{Log, Policies, Policy, PolicyName, RangeNumber, Topic, TopicPol
 
 /// Identifies a topic across restarts, snapshots and restores. From format 4 on, a recreated topic has a new one.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
-pub struct TopicId(u128);
+pub struct TopicId(pub(super) u128);
 
 impl TopicId {
-    fn of(first: &Log) -> TopicId {
+    pub(super) fn of(first: &Log) -> TopicId {
         let (store, incarnation) = first.identity();
         let name = [&store.to_le_bytes()[..], &incarnation.to_le_bytes(), first.id().topic.as_bytes()].concat();
+        TopicId::from_seed(&name)
+    }
+
+    pub(super) fn from_seed(seed: &[u8]) -> TopicId {
         // The bits of a version 4 UUID, so that it is never one that Kafka reserves.
-        let hash = SipHasher24::new().hash(&name).as_u128();
+        let hash = SipHasher24::new().hash(seed).as_u128();
         TopicId(hash & !(0xf << 76 | 0x3 << 62 | 1 << 127) | 0x4 << 76 | 0x2 << 62)
     }
 
@@ -104,7 +108,7 @@ pub struct TopicEntry {
 pub struct Catalog {
     /// The store's counts of changes to logs and to policies, before it was built.
     version: Option<[u64; 2]>,
-    defaults: Defaults,
+    pub(super) defaults: Defaults,
     topics: RedBlackTreeMapSync<Topic, Arc<TopicEntry>>,
     names: RedBlackTreeMapSync<TopicId, Topic>,
 }
@@ -140,6 +144,25 @@ impl Catalog {
         }
     }
 
+    /// The catalog of several drives that has these entries.
+    pub(super) fn succeeded_by(
+        &self,
+        entries: impl Iterator<Item = (Topic, TopicEntry)>,
+        version: u64,
+        defaults: Defaults,
+    ) -> Catalog {
+        let mut next = Catalog { version: Some([version, OF_SEVERAL_DRIVES]), defaults, ..Catalog::default() };
+        for (topic, new) in entries {
+            let is_same = |old: &&Arc<TopicEntry>| {
+                (old.id, &old.settings, old.partitions.len()) == (new.id, &new.settings, new.partitions.len())
+                    && old.partitions.values().zip(new.partitions.values()).all(|(old, new)| old.is_same(new))
+            };
+            let entry = self.get(&topic).filter(is_same).cloned().unwrap_or_else(|| Arc::new(new));
+            next.set(topic, Some(entry));
+        }
+        next
+    }
+
     /// Whether no log or policy has changed since. Cheap, and does not block.
     #[must_use]
     pub fn is_current(&self, node: &Node) -> bool {
@@ -147,12 +170,22 @@ impl Catalog {
     }
 }
 
+/// In place of a count of policy changes. No store reaches it.
+const OF_SEVERAL_DRIVES: u64 = u64::MAX;
+
 /// The latest snapshot. It is locked while the next one is built.
 pub(super) type Published = Mutex<Arc<Catalog>>;
 
 impl Node {
     /// The catalog, with every change that was complete before this call.
     pub fn catalog(&self) -> Result<Arc<Catalog>> {
+        if let Some(drives) = self.several() {
+            return Ok(drives.snapshot().catalog.clone());
+        }
+        self.local().catalog_of_store()
+    }
+
+    fn catalog_of_store(&self) -> Result<Arc<Catalog>> {
         let mut published = lock(&self.shared.catalog);
         let version = Some(self.change_counts());
         let defaults = self.defaults();
@@ -186,37 +219,54 @@ impl Node {
     }
 
     fn change_counts(&self) -> [u64; 2] {
-        self.drive.store.topic_changes().map(|changes| changes.count())
+        match self.several() {
+            Some(drives) => [drives.version(), OF_SEVERAL_DRIVES],
+            None => self.drive.store.topic_changes().map(|changes| changes.count()),
+        }
     }
 
     /// `None` if any topic may have changed.
     fn changed_since(&self, catalog: &Catalog) -> Option<BTreeSet<Topic>> {
         let [logs, policies] = self.drive.store.topic_changes();
-        let [seen_logs, seen_policies] = catalog.version?;
+        let [seen_logs, seen_policies] = catalog.version.filter(|_| !self.has_several_drives())?;
         Some(&logs.since(seen_logs)? | &policies.since(seen_policies)?)
     }
 
     /// The catalog's entry for one topic, at a cost that does not grow with the others.
     pub fn topic(&self, topic: &Topic) -> Result<Option<Arc<TopicEntry>>> {
-        self.entry(topic, self.whole_partitions(topic)?, None)
+        match self.several() {
+            Some(drives) => Ok(drives.snapshot().catalog.get(topic).cloned()),
+            None => self.entry(topic, self.whole_partitions(topic)?, None),
+        }
+    }
+
+    /// All policies and bindings. If the application manages the bindings, this asks it.
+    pub fn policies(&self) -> Result<Arc<Policies>> {
+        Ok(if self.has_several_drives() { self.stored_policies() } else { self.drive.store.policies().list()? })
+    }
+
+    /// Like [`Node::policies`], with the store's own bindings. Does not block.
+    #[must_use]
+    pub fn stored_policies(&self) -> Arc<Policies> {
+        self.several().map_or_else(|| self.store().policies().stored(), |drives| drives.snapshot().policies.clone())
     }
 
     /// A topic's settings. One that does not exist has the global values. If the application manages the bindings, this
     /// asks it.
     pub fn settings(&self, topic: &Topic) -> Result<TopicSettings> {
-        Ok(TopicSettings::resolve(&*self.drive.store.policies().list()?, topic, self.defaults()))
+        Ok(TopicSettings::resolve(&*self.policies()?, topic, self.defaults()))
     }
 
     /// Like [`Node::settings`], by the store's own bindings. Does not block.
     #[must_use]
     pub fn stored_settings(&self, topic: &Topic) -> TopicSettings {
-        TopicSettings::resolve(&self.drive.store.policies().stored(), topic, self.defaults())
+        TopicSettings::resolve(&self.stored_policies(), topic, self.defaults())
     }
 
     /// The settings that a new topic would have with this policy of its own. Does not block.
     #[must_use]
     pub fn settings_with(&self, topic: &Topic, fields: Policy) -> TopicSettings {
-        let global = self.drive.store.policies().stored().global.clone();
+        let global = self.stored_policies().global.clone();
         let policy = PolicyName::new("new").ok();
         let own = TopicPolicy { topic: topic.clone(), policy, undefined: false, fields, global };
         TopicSettings::resolve(&only(&own), topic, self.defaults())
@@ -234,7 +284,7 @@ impl Node {
         old: Option<&Arc<TopicEntry>>,
     ) -> Result<Option<Arc<TopicEntry>>> {
         let settings = self.stored_settings(topic);
-        let is_growing = intent::creation(&self.drive.store.policies().stored(), topic).is_some();
+        let is_growing = intent::creation(&self.stored_policies(), topic).is_some();
         let state = if is_growing { TopicState::Growing } else { TopicState::Ready };
         let known = |number: &RangeNumber| old?.partitions.get(number).filter(|log| log.is_open());
         let missing = Vec::from_iter(numbers.iter().copied().filter(|number| known(number).is_none()));

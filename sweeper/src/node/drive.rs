@@ -1,6 +1,6 @@
 //! One store of a node, with its sweeper and all state that is derived from it.
 
-use super::{failures, lag, missing, offsets, table};
+use super::{failures, missing, offsets, watch};
 use crate::schedule::Sweeper;
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex};
@@ -18,8 +18,7 @@ pub(super) struct Drive {
 #[derive(Debug, Default)]
 pub(super) struct DriveState {
     pub offsets: offsets::Offsets,
-    pub expired: Mutex<lag::Expired>,
-    pub tables: table::Tables,
+    pub watched: watch::Watched,
     pub probes: failures::Probes,
     pub files: missing::Files,
     /// Why the master keys would not open the store, when they were last read.

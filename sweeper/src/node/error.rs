@@ -71,6 +71,11 @@ pub enum Reason {
     NotFinalized,
     /// The change would end a topic's compaction.
     EndsCompaction,
+    /// A drive that the request needs is offline. It can be repeated. A change that the failure has interrupted may
+    /// still take effect.
+    DriveOffline,
+    /// A drive or its directory does not allow the request.
+    BadDrive,
 }
 
 impl Reason {
@@ -94,6 +99,8 @@ impl AuditedRefusal for NodeError {
             NodeError::Refused(Reason::Limit, _) => "limit_reached",
             NodeError::Refused(Reason::NotFinalized, _) => "not_finalized",
             NodeError::Refused(Reason::EndsCompaction, _) => "ends_compaction",
+            NodeError::Refused(Reason::DriveOffline, _) => "drive_offline",
+            NodeError::Refused(Reason::BadDrive, _) => "drive_refused",
             NodeError::Operation(error) => error.code(),
             NodeError::Policy(error) => error.code(),
             NodeError::Log(_) => "no_log",

@@ -35,7 +35,7 @@ impl Problem {
     /// Whether the node as a whole is unhealthy, rather than some of its data.
     #[must_use]
     pub fn is_critical(&self) -> bool {
-        matches!(self.code, "disk_full" | "shard_gone" | "worker_unhealthy" | "encryption_unavailable")
+        matches!(self.code, "drive_failed" | "disk_full" | "shard_gone" | "worker_unhealthy" | "encryption_unavailable")
     }
 }
 
@@ -56,19 +56,37 @@ impl Node {
     /// The [problems](Node::problems) that make appends, reads or background work fail. Does not block.
     #[must_use]
     pub fn failures(&self) -> Vec<Problem> {
+        if let Some(drives) = self.several() {
+            return drives.problems(|member| member.node().failures());
+        }
+        let cause = self.drive.failure().filter(|_| self.drive.is_watched());
+        let mut all = Problems::default();
+        all.add(
+            "drive_failed",
+            cause.map(|cause| format!("The drive has failed, and is reopened as soon as it works: {cause}")),
+        );
+        if all.0.is_empty() || !self.drive.is_member() {
+            all.0.extend(self.store_failures());
+        }
+        all.0
+    }
+
+    fn store_failures(&self) -> Vec<Problem> {
         let store = &self.drive.store;
         let counters = store.counters();
         let mut all = Problems::default();
         let appends = store.failed_appends();
         add_space(&mut all, store, &appends, *lock(&self.drive.state.lacked_inodes));
-        if counters.shards_gone > 0 {
+        if counters.shards_gone > 0 && !self.drive.is_watched() {
             all.add("shard_gone", ["A shard thread has died and its logs reject requests: check the log and restart."]);
         }
         self.add_keys(&mut all);
         let failed = store.failed_logs().into_iter().map(|(log, cause)| format!("{} ({cause})", name(&log)));
         all.add(
             "log_failed",
-            listed(failed).map(|logs| format!("Failed logs reject appends: {logs}. Fix the cause and restart.")),
+            listed(failed).map(|logs| {
+                format!("Failed logs reject appends: {logs}. Fix the cause, and restart if they stay failed.")
+            }),
         );
         all.add(
             "append_failed",

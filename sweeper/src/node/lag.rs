@@ -37,7 +37,7 @@ impl Node {
         let start = log.earliest().0;
         let Some(offset) = u64::try_from(offset).ok().filter(|offset| *offset < start) else { return };
         let key = (group.to_owned(), log.id().clone());
-        let mut expired = lock(&self.drive.state.expired);
+        let mut expired = lock(&self.common().expired);
         let known = expired.recent.remove(&key).filter(|loss| loss.log.is_open());
         let (before, counted_to) = known.map_or((0, 0), |loss| (loss.offsets, loss.counted_to));
         let more = start.saturating_sub(offset.max(counted_to));
@@ -51,7 +51,7 @@ impl Node {
         let offsets = self.group_offsets();
         offsets.iter().for_each(|of| self.count_expired(&of.group, &of.log, of.offset as i64));
         self.uncommitted(&offsets);
-        let Expired { recent, assigned, .. } = &mut *lock(&self.drive.state.expired);
+        let Expired { recent, assigned, .. } = &mut *lock(&self.common().expired);
         let exists =
             |group: &String| assigned.contains_key(group) || offsets.binary_search_by(|of| of.group.cmp(group)).is_ok();
         recent.retain(|(group, _), loss| loss.log.is_open() && loss.seen.elapsed() < WARNING_TIME && exists(group));
@@ -60,7 +60,7 @@ impl Node {
     /// Sets the topics that a group's members read, so that it has a lag before its first commit.
     #[doc(hidden)]
     pub fn set_assigned(&self, group: &str, topics: BTreeSet<Topic>) {
-        let assigned = &mut lock(&self.drive.state.expired).assigned;
+        let assigned = &mut lock(&self.common().expired).assigned;
         if topics.is_empty() {
             assigned.remove(group)
         } else {
@@ -75,7 +75,7 @@ impl Node {
         let has = |sorted: &[GroupOffset], group: &String, log: &Log| {
             sorted.binary_search_by(|of| (&of.group, of.log.id()).cmp(&(group, log.id()))).is_ok()
         };
-        let assigned = lock(&self.drive.state.expired).assigned.clone();
+        let assigned = lock(&self.common().expired).assigned.clone();
         let mut topics = BTreeSet::from_iter(offsets.iter().map(|of| (&of.group, &of.log.id().topic)));
         topics.extend(assigned.iter().flat_map(|(group, own)| own.iter().map(move |topic| (group, topic))));
         let catalog = topics.first().and_then(|_| self.catalog().ok()).unwrap_or_default();
@@ -85,7 +85,7 @@ impl Node {
             let start = |log: &Log| GroupOffset { group: group.clone(), log: log.clone(), offset: log.earliest().0 };
             all.extend(logs.filter(|log| !has(offsets, group, log)).map(start));
         }
-        let before = std::mem::replace(&mut lock(&self.drive.state.expired).uncommitted, all.clone());
+        let before = std::mem::replace(&mut lock(&self.common().expired).uncommitted, all.clone());
         for of in before.iter().filter(|of| of.log.is_open() && has(&all, &of.group, &of.log)) {
             self.count_expired(&of.group, &of.log, of.offset as i64);
         }
@@ -108,7 +108,7 @@ impl Node {
     #[doc(hidden)]
     pub fn publish_metrics(&self) {
         self.count_all_expired();
-        series::EXPIRED_UNREAD.is(lock(&self.drive.state.expired).total, &[]);
+        series::EXPIRED_UNREAD.is(lock(&self.common().expired).total, &[]);
         series::GROUPS.is(self.groups().len() as u64, &[]);
         series::GROUPS_MAX.is(self.groups_max() as u64, &[]);
     }
@@ -118,7 +118,7 @@ impl Node {
         let describe = |((group, log), loss): (&(String, LogId), &Loss)| {
             format!("{group:?} ({} of {})", count(loss.offsets, "offset"), name(log))
         };
-        let overtaken = listed(lock(&self.drive.state.expired).recent.iter().map(describe)).map(|groups| {
+        let overtaken = listed(lock(&self.common().expired).recent.iter().map(describe)).map(|groups| {
             format!("Records were deleted before these groups read them: {groups}. Lengthen the retention, or delete an unused group with `strandline group delete`.")
         });
         let limit = self.groups_max();

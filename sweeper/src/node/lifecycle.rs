@@ -21,7 +21,9 @@ pub(super) struct Lifecycle {
 /// A node on which no other change runs.
 pub(super) struct Exclusive<'a> {
     node: &'a Node,
-    _guard: MutexGuard<'a, ()>,
+    /// That of its store, unless it has several.
+    own: Option<MutexGuard<'a, ()>>,
+    _drives: Option<MutexGuard<'a, ()>>,
 }
 
 impl Deref for Exclusive<'_> {
@@ -34,20 +36,26 @@ impl Deref for Exclusive<'_> {
 
 impl Drop for Exclusive<'_> {
     fn drop(&mut self) {
-        *lock(&self.shared.lifecycle.changing) = None;
+        if self.own.is_some() {
+            *lock(&self.shared.lifecycle.changing) = None;
+        }
     }
 }
 
 impl Node {
     pub(super) fn exclusive(&self) -> Exclusive<'_> {
-        Exclusive { node: self, _guard: lock(&self.shared.lifecycle.exclusive) }
+        let _drives = self.set.as_ref().map(|set| lock(&set.drives.changing));
+        let own = (!self.has_several_drives()).then(|| lock(&self.shared.lifecycle.exclusive));
+        Exclusive { node: self, own, _drives }
     }
 
     /// Starts a change to a topic, after settling the previous one.
     pub(super) fn change(&self, topic: &Topic) -> Result<Exclusive<'_>> {
         let node = self.exclusive();
-        *lock(&self.shared.lifecycle.changing) = Some(topic.clone());
-        node.settle(topic)?;
+        if node.own.is_some() {
+            *lock(&self.shared.lifecycle.changing) = Some(topic.clone());
+            node.settle(topic)?;
+        }
         Ok(node)
     }
 
@@ -63,6 +71,9 @@ impl Node {
     /// [problem](Node::problems), and the background work retries it.
     pub fn recover(&self) {
         let node = self.exclusive();
+        if let Some(drives) = self.several() {
+            return drives.sync();
+        }
         let mut results =
             Vec::from_iter(intent::all(&self.drive.store.policies().stored()).map(|(topic, _)| node.settle(&topic)));
         results.push(node.load_offsets().and_then(|()| node.purge()));
@@ -72,6 +83,9 @@ impl Node {
 
 impl Exclusive<'_> {
     pub fn partitions(&self, topic: &Topic) -> Result<Vec<RangeNumber>> {
+        if self.has_several_drives() {
+            return self.whole_partitions(topic);
+        }
         Ok(strandline::pending::block_on(self.drive.store.ranges(topic))?)
     }
 
@@ -84,6 +98,10 @@ impl Exclusive<'_> {
         policy: &NewPolicy,
         actor: &str,
     ) -> Result<()> {
+        if let Some(drives) = self.several() {
+            self.check_log_limit((partitions as usize).saturating_sub(existing.len()))?;
+            return drives.create(topic, (0..partitions).filter_map(RangeNumber::new), policy);
+        }
         let name = match policy {
             NewPolicy::Inherited => None,
             NewPolicy::Named(name) => Some(name.clone()),
@@ -144,6 +162,9 @@ impl Exclusive<'_> {
     }
 
     pub fn delete(&self, topic: &Topic, actor: &str) -> Result<()> {
+        if let Some(drives) = self.several() {
+            return drives.delete(topic);
+        }
         match Intent::Delete.record(&self.drive.store, topic) {
             // Deleting is what makes space in a full manifest.
             Err(error @ VerbError::Manifest(ManifestError::Full { .. })) => {

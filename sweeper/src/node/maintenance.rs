@@ -2,10 +2,10 @@
 
 use super::backup::Backup;
 use super::rolling::Followed;
+use super::ticker::Ticker;
 use super::{Node, Problem, Result, intent, lock};
 use std::collections::BTreeSet;
-use std::sync::{Arc, mpsc};
-use std::thread::JoinHandle;
+use std::sync::Arc;
 use std::time::Duration;
 
 const TICK: Duration = Duration::from_secs(1);
@@ -14,46 +14,29 @@ const RETRY_TICKS: u64 = 5;
 /// The problems that need a listing of all segments are logged every so many ticks.
 const LISTING_TICKS: u64 = 300;
 
-/// Stops the thread when it is dropped.
+/// Stops the threads when it is dropped.
 #[derive(Debug)]
 pub(super) struct Maintenance {
-    stop: mpsc::Sender<()>,
-    thread: Option<JoinHandle<()>>,
-    process: u32,
-}
-
-impl Drop for Maintenance {
-    fn drop(&mut self) {
-        match self.thread.take() {
-            Some(thread) if self.process == std::process::id() => drop((self.stop.send(()), thread.join())),
-            // A forked child has no such thread.
-            thread => std::mem::forget(thread),
-        }
-    }
+    _work: Ticker,
+    _watch: Option<Arc<Ticker>>,
 }
 
 impl Node {
     /// Starts the node's background work unless it runs already, for a node that was [attached](Node::attach).
     pub fn with_maintenance(self) -> Result<Node> {
-        if self.maintenance.is_some() {
+        if self.maintenance.is_some() || self.has_several_drives() {
             return Ok(self);
         }
-        let (stop, stopped) = mpsc::channel();
-        let node = self.clone();
+        let node = self.local();
         let mut work = Work::default();
         node.follow_policies(&mut work.followed)?;
-        let thread = std::thread::Builder::new().name("strandline-node".to_owned()).spawn(move || {
-            for tick in (1..).take_while(|_| stopped.recv_timeout(TICK) == Err(mpsc::RecvTimeoutError::Timeout)) {
-                work.tick(&node, tick);
-            }
+        let thread = Ticker::start("strandline-node", TICK, move |ticks| {
+            ticks.filter(|_| node.store().is_available()).for_each(|tick| work.tick(&node, tick));
             if let Err(error) = work.backup.step(&node, true) {
                 tracing::warn!(%error, "the bucket may lack the latest consumer offsets");
             }
         })?;
-        Ok(Node {
-            maintenance: Some(Arc::new(Maintenance { stop, thread: Some(thread), process: std::process::id() })),
-            ..self
-        })
+        Ok(Node { maintenance: Some(Arc::new(Maintenance { _work: thread, _watch: self.drive.watch()? })), ..self })
     }
 }
 

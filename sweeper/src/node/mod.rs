@@ -3,6 +3,7 @@
 mod backup;
 mod catalog;
 mod drive;
+mod drives;
 mod error;
 mod failures;
 mod intent;
@@ -19,10 +20,15 @@ mod root;
 mod state;
 mod stuck;
 mod table;
+mod ticker;
 mod topics;
+mod watch;
 
 pub use crate::internal::{BACKUP_TOPIC, OFFSETS_TOPIC, STATE_TOPIC};
 pub use catalog::{Catalog, TopicEntry, TopicId, TopicSettings, TopicState};
+#[doc(hidden)]
+pub use drives::{Discovery, DriveSet};
+pub use drives::{DriveInfo, DriveStatus};
 pub use error::{NodeError, Reason, Result};
 pub use failures::Problem;
 #[doc(hidden)]
@@ -40,7 +46,7 @@ pub use topics::{Deleted, NewPolicy, TopicLimits, own_policy};
 use crate::inputs::pins::PinBoard;
 use crate::schedule::{Schedule, Sweeper};
 use drive::{Drive, DriveState};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError, Weak};
 use strandline::pending::Pool;
 use strandline::policy::FORMAT_3_LEVEL;
 use strandline::{OpenError, Options, Store};
@@ -54,8 +60,19 @@ const ACTOR: &str = "node";
 pub struct Node {
     // Dropped in this order.
     maintenance: Option<Arc<maintenance::Maintenance>>,
+    /// `None` in the handle of one drive.
+    set: Option<Arc<DriveSet>>,
     shared: Arc<Shared>,
     drive: Drive,
+}
+
+/// What all drives of a node share.
+#[derive(Debug, Default)]
+struct Common {
+    limits: Mutex<TopicLimits>,
+    expired: Mutex<lag::Expired>,
+    tables: table::Tables,
+    reported: Mutex<std::collections::BTreeMap<(String, strandline::LogId), GroupOffset>>,
 }
 
 /// What all nodes on one store share. The store holds it.
@@ -63,7 +80,8 @@ pub struct Node {
 struct Shared {
     catalog: catalog::Published,
     lifecycle: lifecycle::Lifecycle,
-    limits: Mutex<TopicLimits>,
+    common: OnceLock<Arc<Common>>,
+    set: Mutex<Weak<DriveSet>>,
     drive: Arc<DriveState>,
     /// For the front ends' blocking calls.
     pool: Pool<4>,
@@ -84,10 +102,14 @@ fn has_unusable_key(store: &Store) -> bool {
 
 impl Node {
     /// Opens or creates a store, with its parent directories, and [recovers](Node::recover) it. Follow with
-    /// [`Node::start`].
+    /// [`Node::start`]. If the store is one of [several drives](Node::open_drives), this opens them all.
     pub fn open(options: Options) -> Result<Node> {
+        Node::open_drives(options, &[])
+    }
+
+    fn open_one(options: Options) -> Result<Node> {
         create_directories(&options.clone().check().map_err(OpenError::from)?.root)?;
-        let store = Arc::new(Store::open_with(options)?);
+        let store = Arc::new(Store::open_with(options.clone())?);
         if has_unusable_key(&store) {
             store.policies().note_enforced(); // Or closing would warn of a missing sweeper.
             return Err(Reason::NotFinalized.because(
@@ -95,6 +117,7 @@ impl Node {
             ));
         }
         let node = Node::attach(store, None);
+        node.set.iter().for_each(|set| *lock(&set.drives.options) = Some(options.clone()));
         node.recover();
         node.check_host();
         if let Ok(inventory) = node.drive.store.inventory() {
@@ -107,16 +130,28 @@ impl Node {
     #[must_use]
     pub fn attach(store: Arc<Store>, sweeper: Option<Arc<Sweeper>>) -> Node {
         let shared: Arc<Shared> = store.node_state();
-        Node { maintenance: None, drive: Drive { sweeper, state: shared.drive.clone(), store }, shared }
+        let mut known = lock(&shared.set);
+        let set = known.upgrade().unwrap_or_else(|| DriveSet::new(shared.common.get_or_init(Arc::default).clone()));
+        *known = Arc::downgrade(&set);
+        drop(known);
+        Node { maintenance: None, set: Some(set), drive: Drive { sweeper, state: shared.drive.clone(), store }, shared }
+    }
+
+    fn common(&self) -> &Common {
+        self.shared.common.get_or_init(Arc::default)
     }
 
     /// Starts the sweeper and the node's own background work.
     pub fn start(self, schedule: Schedule, pins: PinBoard) -> Result<Node> {
+        if let Some(drives) = self.several() {
+            return drives.start(schedule, pins);
+        }
         let sweeper = Sweeper::start_with_pins(self.drive.store.clone(), schedule, pins)?;
-        Node::attach(self.drive.store, Some(Arc::new(sweeper))).with_maintenance()
+        let drive = Drive { sweeper: Some(Arc::new(sweeper)), ..self.drive };
+        Node { maintenance: None, drive, ..self }.with_maintenance()
     }
 
-    /// The store, for what the node does not manage.
+    /// The store, for what the node does not manage. Of several drives, it is that of the first which opened.
     #[must_use]
     pub fn store(&self) -> &Arc<Store> {
         &self.drive.store

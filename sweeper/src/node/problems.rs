@@ -20,6 +20,14 @@ impl Node {
     /// Everything that an operator must act on, the most urgent first. Each stays listed until it is cured.
     #[must_use]
     pub fn problems(&self) -> Vec<Problem> {
+        if let Some(drives) = self.several() {
+            let own = drives.problems(|member| {
+                member.call(|node| Ok(node.problems())).unwrap_or_else(|_| member.node().failures())
+            });
+            let mut all = Problems(own);
+            all.add("consumers", self.consumer_warnings());
+            return all.0;
+        }
         let logs = self.drive.sweeper.as_ref().map_or(Ok(Vec::new()), |sweeper| sweeper.explain_all());
         let schedule = self.drive.sweeper.as_ref().map(|sweeper| sweeper.schedule()).unwrap_or_default();
         let quarantined = self.drive.store.held_orphans().map_or(0, |orphans| orphans.len());
@@ -37,6 +45,9 @@ impl Node {
         logs: &[(LogInfo, LogExplained)],
         quarantined: usize,
     ) -> Vec<Problem> {
+        if self.has_several_drives() && self.drive.sweeper.is_some() {
+            return self.problems();
+        }
         self.drive.check_files(&Vec::from_iter(logs.iter().map(|(info, _)| info)));
         self.probe_reads();
         self.check_host();
@@ -55,7 +66,9 @@ impl Node {
         all.add("replica_unverified", listed(store.unverified_replicas().iter().map(name)).map(|logs| {
             format!("These replicas may differ from their leader, because comparing them needs its master key: {logs}. Reset them, so that they are copied again.")
         }));
-        all.add("consumers", self.consumer_warnings());
+        if self.has_several_drives() || !self.drive.is_member() {
+            all.add("consumers", self.consumer_warnings());
+        }
         all.add("orphans", self.orphan_warnings(quarantined));
         if store.policies().stored().levels != Levels::CURRENT {
             let message = "The store still has an older format, which lacks features and may be slower. When you no longer need to \

@@ -110,7 +110,7 @@ impl Node {
     /// Rolls those of `logs` that are due, and starts a pass if one has work.
     pub(super) fn roll_early(&self, logs: &[LogId]) {
         let limits = self.drive.sweeper.as_ref().map(|sweeper| sweeper.schedule()).unwrap_or_default().retention.limits;
-        if logs.is_empty() || limits.dry_run {
+        if logs.is_empty() || limits.dry_run || self.drive.store.holds_passes() {
             return;
         }
         let pins = self.drive.sweeper.as_ref().map(|sweeper| sweeper.pins().clone()).unwrap_or_default();

@@ -24,6 +24,9 @@ impl Node {
 
     /// Gives existing topics with internal names their policy, which an earlier release may have left out.
     pub fn protect_internal_topics(&self) -> Result<()> {
+        if let Some(drives) = self.several() {
+            return drives.try_each(Node::protect_internal_topics);
+        }
         for name in [OFFSETS_TOPIC, STATE_TOPIC] {
             if self.find_internal(name)?.is_some() {
                 self.exclusive().internal_log(name)?;
@@ -35,6 +38,19 @@ impl Node {
     /// Loads the saved states, and returns a lookup. They must be derivable from the records: if they are corrupt or their
     /// key is lost, they are discarded.
     pub fn partition_states(&self) -> Result<impl FnMut(&LogId) -> Option<Vec<u8>> + use<>> {
+        let mut drives = self
+            .on_each_drive(|node| Ok((node.store().id(), node.local().own_partition_states()?)))
+            .into_iter()
+            .collect::<Result<Vec<_>>>()?;
+        let catalog = self.several().map(|drives| drives.snapshot());
+        Ok(move |log: &LogId| {
+            let owner =
+                catalog.as_ref().and_then(|catalog| catalog.log(&log.topic, log.range)).map(|log| log.identity().0);
+            drives.iter_mut().find(|(store, _)| owner.is_none_or(|owner| owner == store.0))?.1(log)
+        })
+    }
+
+    fn own_partition_states(&self) -> Result<impl FnMut(&LogId) -> Option<Vec<u8>> + use<>> {
         let node = self.exclusive();
         let mut rows = match node.state_rows() {
             Err(NodeError::Read(error @ (ReadError::Corrupt { .. } | ReadError::Disk { .. })))
@@ -52,6 +68,15 @@ impl Node {
 
     /// Durably saves the states of some partitions. They are deleted with their topic.
     pub fn save_partition_states(&self, states: Vec<(Log, Vec<u8>)>) -> Result<()> {
+        let Some(drives) = self.several() else { return self.local().save_own_states(states) };
+        let results = drives.members().into_iter().map(|member| {
+            let own = Vec::from_iter(states.iter().filter(|(log, _)| member.drive.store.owns(log)).cloned());
+            if own.is_empty() { Ok(()) } else { member.call(|node| node.save_own_states(own)) }
+        });
+        Vec::from_iter(results).into_iter().collect()
+    }
+
+    fn save_own_states(&self, states: Vec<(Log, Vec<u8>)>) -> Result<()> {
         let node = self.exclusive();
         let policies = self.drive.store.policies().stored();
         if states.iter().any(|(log, _)| intent::was_deleted(&policies, &log.id().topic)) {
@@ -65,6 +90,10 @@ impl Node {
     /// The rows of [`Node::save_state_rows`] whose keys start with `prefix`. Those from before a restore are empty.
     #[doc(hidden)]
     pub fn state_rows_under(&self, prefix: &[u8]) -> Result<RawRows> {
+        if let Some(drives) = self.several() {
+            let prefix = prefix.to_vec();
+            return drives.members()[0].call(move |node| node.state_rows_under(&prefix));
+        }
         let mut rows = self.exclusive().state_rows()?;
         let history = self.find_internal(STATE_TOPIC)?.map(|log| history(&log)).unwrap_or_default();
         rows.retain(|key, value| {
@@ -77,10 +106,14 @@ impl Node {
     /// Durably sets or deletes state that belongs to no topic, and whose loss does no harm. Keys must start with a NUL.
     #[doc(hidden)]
     pub fn save_state_rows(&self, rows: &[Row]) -> Result<()> {
+        if let Some(drives) = self.several() {
+            let rows = rows.to_vec();
+            return drives.members()[0].call(move |node| node.save_state_rows(&rows));
+        }
         let is_protected = |log: &Log| self.drive.store.policies().stored().is_internal(&log.id().topic);
         let log = match self.find_internal(STATE_TOPIC)?.filter(is_protected) {
             Some(log) => log,
-            None => self.exclusive().internal_log(STATE_TOPIC)?,
+            None => self.local().exclusive().internal_log(STATE_TOPIC)?,
         };
         let history = history(&log);
         let marked = |(key, value): &Row| (key.clone(), value.as_ref().map(|value| [&history[..], value].concat()));

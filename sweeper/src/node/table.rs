@@ -111,7 +111,7 @@ impl Node {
     /// Opens a topic as a table, creating it if it is missing. An existing topic must be compacted and must not expire.
     pub fn table(&self, topic: &Topic, actor: &str) -> Result<Table> {
         let node = self.change(topic)?;
-        let policy = match self.drive.store.policies().list()?.cleanup(topic) {
+        let policy = match self.policies()?.cleanup(topic) {
             _ if node.partitions(topic)?.is_empty() => NewPolicy::Own(compacted().into()),
             Cleanup::Compact => NewPolicy::Inherited,
             cleanup => {
@@ -121,9 +121,9 @@ impl Node {
         };
         let log = node.ensure(topic, 1, &policy, actor)?.pop().ok_or_else(|| super::topics::no_such_topic(topic))?;
         let table = {
-            let mut tables = lock(&self.drive.state.tables.0);
+            let mut tables = lock(&self.common().tables.0);
             tables.retain(|_, table| table.strong_count() > 0);
-            let open = tables.get(topic).and_then(Weak::upgrade).filter(|table| table.log.is_open());
+            let open = tables.get(topic).and_then(Weak::upgrade).filter(|table| table.log.is_same(&log));
             let table = open.unwrap_or_else(|| Materialized::new(log));
             tables.insert(topic.clone(), Arc::downgrade(&table));
             table
@@ -135,7 +135,7 @@ impl Node {
 
     /// Whether a [`Table`] of this topic is in use.
     pub(super) fn has_table(&self, topic: &Topic) -> bool {
-        lock(&self.drive.state.tables.0).get(topic).and_then(Weak::upgrade).is_some_and(|table| table.log.is_open())
+        lock(&self.common().tables.0).get(topic).and_then(Weak::upgrade).is_some_and(|table| table.log.is_open())
     }
 }
 

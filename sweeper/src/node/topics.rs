@@ -8,8 +8,8 @@ use std::collections::BTreeMap;
 use strandline::audit::{self, AuditRecord};
 use strandline::pending::block_on;
 use strandline::{
-    Audited, Fields, Log, LogError, LogId, LogInfo, Offset, PolicyError, PolicyName, RangeNumber, Snapshot,
-    SnapshotError, Topic,
+    Audited, Changed, Fields, Log, LogError, LogId, LogInfo, Offset, PolicyChange, PolicyError, PolicyName,
+    RangeNumber, Snapshot, SnapshotError, Topic,
 };
 
 /// The policy of a new topic.
@@ -72,41 +72,57 @@ pub(super) fn no_such_topic(topic: &Topic) -> NodeError {
     Reason::NoSuchTopic.because(format!("no topic \"{}\": run `strandline ls` to list topics", show(topic)))
 }
 
-fn has_internal_name(topic: &Topic) -> bool {
+pub(super) fn has_internal_name(topic: &Topic) -> bool {
     [super::OFFSETS_TOPIC, super::STATE_TOPIC, BACKUP_TOPIC].iter().any(|name| name.as_bytes() == topic.as_bytes())
 }
 
 impl Node {
     /// Sets the limits for every front end of this store.
     pub fn set_limits(&self, limits: TopicLimits) {
-        *lock(&self.shared.limits) = limits;
+        *lock(&self.common().limits) = limits;
     }
 
     /// Rises whenever a topic or a policy changes. Cheap, and does not block.
     #[must_use]
     pub fn version(&self) -> u64 {
-        self.drive.store.log_changes() + self.drive.store.policies().changes()
+        match self.several() {
+            Some(drives) => drives.version(),
+            None => self.drive.store.log_changes() + self.drive.store.policies().changes(),
+        }
     }
 
     /// The topics, each with its partitions.
     pub async fn topics(&self) -> Result<BTreeMap<Topic, Vec<RangeNumber>>> {
-        let before = self.drive.store.policies().stored();
+        if let Some(drives) = self.several() {
+            let catalog = &drives.snapshot().catalog;
+            return Ok(catalog
+                .topics()
+                .map(|(topic, entry)| (topic.clone(), entry.partitions.keys().copied().collect()))
+                .collect());
+        }
+        let before = self.stored_policies();
         Ok(self.only_whole(&before, self.drive.store.topics_async().await?, |partition| *partition))
     }
 
     /// The segments of the partitions that [`Node::topics`] lists.
     #[doc(hidden)]
     pub fn inventory(&self) -> std::result::Result<strandline::Inventory, strandline::VerbError> {
-        let before = self.drive.store.policies().stored();
+        if let Some(drives) = self.several() {
+            return Ok(drives.inventory(None));
+        }
+        let before = self.stored_policies();
         Ok(self.only_whole(&before, self.drive.store.inventory()?, |log| log.id.range))
     }
 
     /// Like [`Node::inventory`], for one topic.
     #[doc(hidden)]
     pub fn inventory_of(&self, topic: &Topic) -> Result<strandline::Inventory> {
+        if let Some(drives) = self.several() {
+            return Ok(drives.inventory(Some(topic)));
+        }
         let ids =
             self.whole_partitions(topic)?.into_iter().map(|range| strandline::LogId { topic: topic.clone(), range });
-        let before = self.drive.store.policies().stored();
+        let before = self.stored_policies();
         Ok(self.only_whole(&before, self.drive.store.inventory_of(ids.collect())?, |log| log.id.range))
     }
 
@@ -117,7 +133,7 @@ impl Node {
         mut topics: BTreeMap<Topic, Vec<T>>,
         number: fn(&T) -> RangeNumber,
     ) -> BTreeMap<Topic, Vec<T>> {
-        for policies in [before, &self.drive.store.policies().stored()] {
+        for policies in [before, &self.stored_policies()] {
             for (topic, _) in intent::all(policies) {
                 let is_whole = intent::is_whole(policies, &topic);
                 topics
@@ -131,6 +147,9 @@ impl Node {
 
     /// Opens a partition if it exists. While its topic is being changed, this waits for the outcome.
     pub async fn find(&self, topic: &Topic, partition: RangeNumber) -> Result<Option<Log>> {
+        if let Some(drives) = self.several() {
+            return Ok(drives.snapshot().log(topic, partition));
+        }
         let found = self.drive.store.find_async(topic, partition).await?;
         if !self.is_changing(topic) {
             return Ok(found);
@@ -141,22 +160,41 @@ impl Node {
 
     /// Like [`Node::find`], but creates a missing partition.
     pub async fn log(&self, topic: &Topic, partition: RangeNumber) -> Result<Log> {
-        if !self.is_changing(topic) {
+        if let Some(log) = self.several().and_then(|drives| drives.snapshot().log(topic, partition)) {
+            return Ok(log);
+        }
+        if !self.has_several_drives() && !self.is_changing(topic) {
             let log = self.drive.store.log_async(topic, partition).await?;
             if !self.is_changing(topic) {
                 return Ok(log);
             }
         }
         let (node, topic) = (self.clone(), topic.clone());
-        self.shared.lookups.run(move || Ok(node.change(&topic)?.drive.store.log(&topic, partition)?)).await
+        self.shared.lookups.run(move || node.change(&topic)?.open_partition(&topic, partition)).await
     }
 
     /// Opens those partitions from [`Node::topics`] that still exist.
     pub fn find_all(&self, topic: &Topic, partitions: impl IntoIterator<Item = RangeNumber>) -> Result<Vec<Log>> {
+        if let Some(snapshot) = self.several().map(|drives| drives.snapshot()) {
+            return Ok(partitions.into_iter().filter_map(|partition| snapshot.log(topic, partition)).collect());
+        }
         let found = stream::iter(partitions)
             .map(|partition| self.drive.store.find_async(topic, partition))
             .buffered(self.requests_at_once());
         Ok(block_on(found.try_collect::<Vec<_>>())?.into_iter().flatten().collect())
+    }
+
+    fn log_count(&self) -> usize {
+        match self.several() {
+            Some(drives) => drives.snapshot().catalog.topics().map(|(_, entry)| entry.partitions.len()).sum(),
+            None => self.drive.store.log_count(),
+        }
+    }
+
+    /// The limit is that of all drives together, so that any one can take the partitions of the others.
+    pub(super) fn check_log_limit(&self, more: usize) -> Result<()> {
+        let limit = self.drive.store.config().logs_max;
+        if more > 0 && self.log_count() + more > limit { Err(LogError::TooManyLogs { limit }.into()) } else { Ok(()) }
     }
 
     /// Leaves capacity in the store's queues for others.
@@ -166,7 +204,7 @@ impl Node {
 
     /// Makes the checks of [`Node::create_topic`], and changes nothing.
     pub fn check_new_topic(&self, topic: &Topic, partitions: u32, policy: &NewPolicy) -> Result<()> {
-        let limits = *lock(&self.shared.limits);
+        let limits = *lock(&self.common().limits);
         let name = show(topic);
         if topic.as_bytes().is_empty() {
             return Err(Reason::BadTopic.because("the topic name is empty"));
@@ -184,7 +222,7 @@ impl Node {
         }
         self.check_partitions(0, partitions)?;
         // There are at least as many logs as topics.
-        if let Some(limit) = limits.topics.filter(|limit| self.drive.store.log_count() >= *limit)
+        if let Some(limit) = limits.topics.filter(|limit| self.log_count() >= *limit)
             && block_on(self.topics())?.keys().filter(|topic| !has_internal_name(topic)).count() >= limit
         {
             return Err(Reason::Limit.because(format!("the limit of {limit} topics is reached: delete one")));
@@ -201,22 +239,25 @@ impl Node {
 
     /// What [`Node::topics`] lists of one topic.
     pub(super) fn whole_partitions(&self, topic: &Topic) -> Result<Vec<RangeNumber>> {
-        let before = self.drive.store.policies().stored();
+        if self.has_several_drives() {
+            return Ok(self.topic(topic)?.iter().flat_map(|entry| entry.partitions.keys().copied()).collect());
+        }
+        let before = self.stored_policies();
         let mut partitions = block_on(self.drive.store.ranges(topic))?;
-        for policies in [before, self.drive.store.policies().stored()] {
+        for policies in [before, self.stored_policies()] {
             partitions.retain(intent::is_whole(&policies, topic));
         }
         Ok(partitions)
     }
 
     pub(super) fn check_partitions(&self, existing: usize, wanted: u32) -> Result<()> {
-        let limits = *lock(&self.shared.limits);
+        let limits = *lock(&self.common().limits);
         // A broker creates these with its first group.
         let is_missing = |name: &&'static str| {
-            limits.kafka_names && !self.drive.store.policies().stored().is_internal(&crate::internal::topic(name))
+            limits.kafka_names && !self.stored_policies().is_internal(&crate::internal::topic(name))
         };
-        let taken = self.drive.store.log_count()
-            + [super::OFFSETS_TOPIC, super::STATE_TOPIC].into_iter().filter(is_missing).count();
+        let taken =
+            self.log_count() + [super::OFFSETS_TOPIC, super::STATE_TOPIC].into_iter().filter(is_missing).count();
         let left = limits.logs.unwrap_or(self.drive.store.config().logs_max).saturating_sub(taken);
         let advice = match limits.partitions {
             _ if wanted as usize <= existing => format!("use at least {}", existing + 1),
@@ -231,7 +272,7 @@ impl Node {
 
     /// Checks that a topic can have this policy.
     pub fn check_policy(&self, topic: &Topic, policy: &NewPolicy) -> Result<()> {
-        let policies = self.drive.store.policies().stored();
+        let policies = self.stored_policies();
         match policy {
             NewPolicy::Inherited => Ok(()),
             NewPolicy::Named(name) if policies.definitions.contains_key(name.as_str()) => Ok(()),
@@ -241,7 +282,9 @@ impl Node {
             NewPolicy::Own(fields) => {
                 self.drive.store.policies().check(fields)?;
                 let name = PolicyName::new(&own_policy(topic)).map_err(PolicyError::from)?;
-                let Some(other) = self.drive.store.bound_to(&name).into_iter().find(|other| other != topic) else {
+                let bound =
+                    if self.has_several_drives() { policies.bound_to(&name) } else { self.drive.store.bound_to(&name) };
+                let Some(other) = bound.into_iter().find(|other| other != topic) else {
                     return Ok(());
                 };
                 Err(Reason::SharedPolicy.because(format!(
@@ -290,7 +333,7 @@ impl Node {
         actor: &str,
         create: impl FnOnce() -> Result<()>,
     ) -> Result<Audited<()>> {
-        self.drive.store.audited_as(actor, create, |_, base| AuditRecord {
+        self.lead().store().audited_as(actor, create, |_, base| AuditRecord {
             logs: Some(partitions.into()),
             ..audit_event(event, topic, base)
         })
@@ -320,7 +363,7 @@ impl Node {
     /// Refuses a binding, or with `None` an unbinding, after which a compacted topic would inherit `cleanup = delete`
     /// and let its keys expire. Does not block.
     pub fn check_binding(&self, topic: &Topic, policy: Option<&str>) -> Result<()> {
-        let all = self.drive.store.policies().stored();
+        let all = self.stored_policies();
         let cleanup = match policy.map(|name| all.definitions.get(name)) {
             Some(None) => return Ok(()), // Binding reports that.
             own => own.flatten().and_then(|policy| policy.cleanup),
@@ -337,33 +380,48 @@ impl Node {
 
     /// Replaces the global policy values, and applies the segment sizes that follow from them.
     pub fn set_global_policy(&self, fields: Fields, actor: &str) -> Result<()> {
-        self.drive.store.policies().set_global(fields, actor)?;
-        self.follow_policies(&mut Default::default())
+        self.change_policy(PolicyChange::SetGlobal { fields }, actor)?;
+        self.follow_policies_now()
+    }
+
+    fn follow_policies_now(&self) -> Result<()> {
+        let follow = |node: &Node| node.follow_policies(&mut Default::default());
+        self.several().map_or_else(|| follow(self), |drives| drives.try_each(follow))
+    }
+
+    /// Makes a change to the policies, on every drive.
+    pub fn change_policy(&self, change: PolicyChange, actor: &str) -> Result<Changed> {
+        let Some(drives) = self.several() else { return Ok(self.drive.store.policies().change(change, actor).wait()?) };
+        let _exclusive = self.exclusive();
+        drives.change_policy(change, actor)
     }
 
     /// Makes the checks of [`Node::delete_topic`], and changes nothing.
     pub fn check_deletion(&self, topic: &Topic) -> Result<Deleted> {
-        let ids =
-            block_on(self.drive.store.ranges(topic))?.into_iter().map(|range| LogId { topic: topic.clone(), range });
-        let logs = self.drive.store.inventory_of(ids.collect())?.remove(topic).ok_or_else(|| no_such_topic(topic))?;
+        let mut inventory = match self.several() {
+            Some(drives) => drives.inventory(Some(topic)),
+            None => {
+                let ranges = block_on(self.drive.store.ranges(topic))?.into_iter();
+                self.drive.store.inventory_of(ranges.map(|range| LogId { topic: topic.clone(), range }).collect())?
+            }
+        };
+        let logs = inventory.remove(topic).ok_or_else(|| no_such_topic(topic))?;
         // Deleting it is the last resort for an internal topic that cannot be read.
-        if !(has_internal_name(topic)
-            && self
-                .drive
-                .store
-                .failed_reads()
-                .iter()
-                .any(|(segment, (_, error))| segment.log.topic == *topic && !error.is_retryable()))
-        {
+        if !(has_internal_name(topic) && self.parts().iter().any(|part| part.is_unreadable(topic))) {
             self.check_unprotected(topic)?;
         }
         Ok(Deleted { partitions: logs.len() as u64, bytes: logs.iter().map(LogInfo::byte_size).sum() })
     }
 
+    pub(super) fn is_unreadable(&self, topic: &Topic) -> bool {
+        let failed = self.drive.store.failed_reads();
+        failed.iter().any(|(segment, (_, error))| segment.log.topic == *topic && !error.is_retryable())
+    }
+
     /// Refuses a topic whose records the node or Raft needs. Does not block.
     #[doc(hidden)]
     pub fn check_unprotected(&self, topic: &Topic) -> Result<()> {
-        let policies = self.drive.store.policies().stored();
+        let policies = self.stored_policies();
         let name = show(topic);
         if policies.is_internal(topic) || name == BACKUP_TOPIC {
             return Err(Reason::InternalTopic
@@ -394,12 +452,14 @@ impl Node {
             match &checked {
                 Ok(_) => node.delete(topic, actor)?,
                 // An earlier attempt may have left its keys.
-                Err(NodeError::Refused(Reason::NoSuchTopic, _)) => node.drive.store.delete_topic(topic)?,
+                Err(NodeError::Refused(Reason::NoSuchTopic, _)) if !self.has_several_drives() => {
+                    node.drive.store.delete_topic(topic)?
+                }
                 Err(_) => {}
             }
             checked
         };
-        self.drive.store.audited_as(actor, delete, |deleted, base| {
+        self.lead().store().audited_as(actor, delete, |deleted, base| {
             let (logs, bytes) = deleted.map(|deleted| (deleted.partitions, deleted.bytes)).unzip();
             AuditRecord { logs, bytes, ..audit_event("topic_deleted", topic, base) }
         })
@@ -410,9 +470,9 @@ impl Node {
         let topic = &log.id().topic;
         let trim = || {
             self.check_trim(log)?;
-            Ok(log.trim(before).wait()?)
+            Ok(block_on(log.unless_offline(log.trim(before))).unwrap_or(Err(strandline::VerbError::ShardGone))?)
         };
-        self.drive.store.audited_as(actor, trim, |_, base| AuditRecord {
+        self.lead().store().audited_as(actor, trim, |_, base| AuditRecord {
             is_routine,
             range: Some(log.id().range.get()),
             before: Some(before.0),
@@ -420,18 +480,31 @@ impl Node {
         })
     }
 
-    /// Takes a [snapshot](strandline::Store::snapshot) in which every topic is whole.
+    /// Takes a [snapshot](strandline::Store::snapshot) in which every topic is whole. Several drives take one each,
+    /// and this returns that of the first, or the first error.
     pub fn snapshot(&self, name: &str, actor: &str) -> std::result::Result<Audited<Snapshot>, SnapshotError> {
-        self.exclusive().drive.store.snapshot(name, actor)
+        let _exclusive = self.exclusive();
+        let (name, actor) = (name.to_owned(), actor.to_owned());
+        let results = self.on_each_drive(move |node| Ok(node.store().snapshot(&name, &actor)));
+        let results = results.into_iter().map(|result| result.unwrap_or(Err(strandline::VerbError::ShardGone.into())));
+        results.collect::<std::result::Result<Vec<_>, _>>().map(|mut all| all.swap_remove(0))
     }
 }
 
 impl Exclusive<'_> {
+    fn open_partition(&self, topic: &Topic, partition: RangeNumber) -> Result<Log> {
+        let Some(drives) = self.several() else { return Ok(self.drive.store.log(topic, partition)?) };
+        if drives.snapshot().log(topic, partition).is_none() {
+            self.check_log_limit(1)?;
+            drives.create(topic, [partition].into_iter(), &NewPolicy::Inherited)?;
+        }
+        drives.snapshot().log(topic, partition).ok_or_else(|| no_such_topic(topic))
+    }
     pub fn ensure(&self, topic: &Topic, partitions: u32, mut policy: &NewPolicy, actor: &str) -> Result<Vec<Log>> {
         if let NewPolicy::Own(fields) = policy {
             self.drive.store.policies().check(fields)?;
         }
-        if self.drive.store.policies().stored().bindings.contains_key(topic) {
+        if self.stored_policies().bindings.contains_key(topic) {
             policy = &NewPolicy::Inherited;
         }
         let wanted = || (0..partitions).filter_map(RangeNumber::new);
@@ -442,7 +515,7 @@ impl Exclusive<'_> {
         let existing = self.partitions(topic)?;
         let event = if existing.is_empty() { "topic_created" } else { "partitions_created" };
         self.audit_creation(event, topic, partitions, actor, || {
-            if existing.is_empty() && actor != super::ACTOR && lock(&self.shared.limits).topics.is_some() {
+            if existing.is_empty() && actor != super::ACTOR && lock(&self.common().limits).topics.is_some() {
                 self.check_new_topic(topic, partitions, policy)?;
             }
             self.check_policy(topic, policy)?;
@@ -458,6 +531,13 @@ impl Exclusive<'_> {
         }
         // Defining checks the fields, and audits a refusal.
         self.check_policy(topic, &NewPolicy::Own(Fields::new()))?;
+        if let Some(drives) = self.several() {
+            drives.change_policy(PolicyChange::Define { name: own_policy(topic), fields }, actor)?;
+            if self.stored_policies().bindings.get(topic).is_none_or(|name| name.as_str() != own_policy(topic)) {
+                drives.change_policy(PolicyChange::Bind { topic: topic.clone(), name: own_policy(topic) }, actor)?;
+            }
+            return self.follow_policies_now();
+        }
         self.drive.store.policies().define(&own_policy(topic), fields, actor)?;
         self.drive.store.policies().bind(topic, &own_policy(topic), actor)?;
         self.resize(topic, partitions)

@@ -24,12 +24,16 @@ mod publisher;
 mod pulse;
 mod table;
 mod topics;
+mod totals;
 mod workers;
 
 pub use durations::bounds;
 pub use lag::publish_consumer_lag;
 pub use publisher::Publisher;
 pub use pulse::{Beat, EVERY, Pulse, Throughput};
-pub(crate) use table::{EXPIRED_UNREAD, GROUPS, GROUPS_MAX};
+pub(crate) use table::{
+    DRIVE_APPENDED, DRIVE_FREE, DRIVE_ONLINE, DRIVE_PARTITIONS, DRIVE_RECOVERIES, DRIVE_SIZE, EXPIRED_UNREAD, GROUPS,
+    GROUPS_MAX,
+};
 pub use table::{Kind, SERIES, Series};
 pub use topics::{OTHERS, TOPICS_MAX};

@@ -15,7 +15,8 @@ use strandline::{Counters, Inventory, LogInfo, Pressure, Store, Topic};
 pub struct Publisher {
     pulse: Arc<Pulse>,
     labels: TopicLabels,
-    workers: Workers,
+    /// By the ID of their store.
+    workers: std::collections::BTreeMap<u128, Workers>,
     described: bool,
 }
 
@@ -23,15 +24,32 @@ impl Publisher {
     /// Creates a publisher that takes commit latency from `pulse`.
     #[must_use]
     pub fn new(pulse: Arc<Pulse>) -> Publisher {
-        Publisher { pulse, labels: TopicLabels::default(), workers: Workers::default(), described: false }
+        Publisher { pulse, labels: TopicLabels::default(), workers: Default::default(), described: false }
     }
 
     /// Publishes all current values, including the workers' if `sweeper` is given. Blocks while listing the logs.
     pub fn publish(&mut self, store: &Store, sweeper: Option<&Sweeper>) {
+        self.publish_all([(store, sweeper)].into_iter(), store.inventory());
+    }
+
+    /// Publishes the totals of several stores.
+    pub(crate) fn publish_all<'a>(
+        &mut self,
+        stores: impl Iterator<Item = (&'a Store, Option<&'a Sweeper>)>,
+        inventory: Result<Inventory, strandline::VerbError>,
+    ) {
         if !self.described {
             SERIES.iter().for_each(s::Series::describe);
             self.described = true;
         }
+        match inventory {
+            Ok(inventory) => self.topics(&inventory),
+            Err(error) => tracing::warn!(%error, "cannot list logs; topic metrics were not updated"),
+        }
+        super::totals::combine(|| stores.for_each(|(store, sweeper)| self.publish_store(store, sweeper)));
+    }
+
+    fn publish_store(&mut self, store: &Store, sweeper: Option<&Sweeper>) {
         let counters = store.counters();
         appends(&counters, &self.pulse);
         s::MEMORY_MAX.is(store.memory_bounds().total(), &[]);
@@ -41,12 +59,8 @@ impl Publisher {
         reclaiming(&store.reclaim_status());
         budget(&store.budget_status());
         room(&store.pressure());
-        match store.inventory() {
-            Ok(inventory) => self.topics(&inventory),
-            Err(error) => tracing::warn!(%error, "cannot list logs; topic metrics were not updated"),
-        }
         if let Some(sweeper) = sweeper {
-            self.workers.publish(sweeper, &mut self.labels, store.now().wall_ms);
+            self.workers.entry(store.id().0).or_default().publish(sweeper, &mut self.labels, store.now().wall_ms);
         }
     }
 

@@ -75,14 +75,24 @@ impl Pulse {
         every: Duration,
         bytes_out: impl Fn() -> Option<u64> + Send + 'static,
     ) -> io::Result<Pulse> {
+        Pulse::start_summing(store, |store| vec![store.clone()], every, bytes_out)
+    }
+
+    /// Samples the totals of the stores that `drives` finds from one of them.
+    pub(crate) fn start_summing(
+        store: &Arc<Store>,
+        drives: fn(&Arc<Store>) -> Vec<Arc<Store>>,
+        every: Duration,
+        bytes_out: impl Fn() -> Option<u64> + Send + 'static,
+    ) -> io::Result<Pulse> {
         let beats = Arc::new(Mutex::new(VecDeque::new()));
         let (stop, stopped) = channel::<()>();
-        let mut before = Before::of(store, bytes_out());
+        let mut before = Before::of(&drives(store), bytes_out());
         let (store, noted) = (Arc::downgrade(store), beats.clone());
         let thread = Thread::start("strandline-pulse", move || {
             while stopped.recv_timeout(every) == Err(RecvTimeoutError::Timeout) {
                 let Some(store) = store.upgrade() else { return };
-                let now = Before::of(&store, bytes_out());
+                let now = Before::of(&drives(&store), bytes_out());
                 let beat = before.sample(&now, store.now().wall_ms);
                 before = now;
                 let mut beats = lock(&noted);
@@ -127,8 +137,15 @@ struct Before {
 }
 
 impl Before {
-    fn of(store: &Store, bytes_out: Option<u64>) -> Before {
-        Before { times: store.commit_times(), counters: store.counters(), bytes_out, at: Instant::now() }
+    fn of(stores: &[Arc<Store>], bytes_out: Option<u64>) -> Before {
+        let times = stores.iter().fold(CommitTimes::default(), |times, store| times.and(&store.commit_times()));
+        let mut counters = Counters::default();
+        for own in stores.iter().map(|store| store.counters()) {
+            counters.records += own.records;
+            counters.bytes += own.bytes;
+            counters.removal.held_back += own.removal.held_back;
+        }
+        Before { times, counters, bytes_out, at: Instant::now() }
     }
 
     fn sample(&self, now: &Before, at_ms: u64) -> (Beat, Throughput) {
@@ -138,13 +155,13 @@ impl Before {
             commits: times.count(),
             p50_us: times.percentile_ns(50) / 1_000,
             p99_us: times.percentile_ns(99) / 1_000,
-            appended_bytes: now.counters.bytes - self.counters.bytes,
-            held_back: now.counters.removal.held_back - self.counters.removal.held_back,
+            appended_bytes: now.counters.bytes.saturating_sub(self.counters.bytes),
+            held_back: now.counters.removal.held_back.saturating_sub(self.counters.removal.held_back),
         };
         let rate = |count: u64| (count as f64 / (now.at - self.at).as_secs_f64()).ceil() as u64;
         let throughput = Throughput {
             at_ms,
-            records_in: rate(now.counters.records - self.counters.records),
+            records_in: rate(now.counters.records.saturating_sub(self.counters.records)),
             bytes_in: rate(beat.appended_bytes),
             bytes_out: now.bytes_out.zip(self.bytes_out).map(|(now, before)| rate(now.saturating_sub(before))),
         };

@@ -49,16 +49,20 @@ impl Series {
 
     /// What it stands at, with a value for each label.
     pub(crate) fn is(&self, value: u64, labels: &[&str]) {
+        self.measures(value as f64, labels);
+    }
+
+    pub(super) fn send(&self, value: f64, labels: Vec<Label>) {
         match self.kind {
-            Kind::Counter => metrics::counter!(self.name, self.with(labels)).absolute(value),
-            Kind::Gauge => metrics::gauge!(self.name, self.with(labels)).set(value as f64),
+            Kind::Counter => metrics::counter!(self.name, labels).absolute(value as u64),
+            Kind::Gauge => metrics::gauge!(self.name, labels).set(value),
             Kind::Histogram => {}
         }
     }
 
     /// A gauge that is no whole number.
     pub(super) fn measures(&self, value: f64, labels: &[&str]) {
-        metrics::gauge!(self.name, self.with(labels)).set(value);
+        super::totals::set(self, value, self.with(labels));
     }
 
     /// One more value of a histogram.
@@ -120,6 +124,12 @@ series! {
     FREE_SOFT: Gauge "strandline_disk_free_soft_bytes" [] "Free space below which spare files are deleted and deletion speeds up; 0 if disabled.";
     FREE_HARD: Gauge "strandline_disk_free_hard_bytes" [] "Free space below which appends are rejected; 0 if disabled.";
     STAGE: Gauge "strandline_disk_stage" [] "Disk pressure: 0 none, 1 soft, 2 hard.";
+    DRIVE_ONLINE: Gauge "strandline_drive_online" ["drive"] "1 while the drive serves its partitions.";
+    DRIVE_RECOVERIES: Counter "strandline_drive_recoveries_total" ["drive"] "Times the drive was reopened after a failure.";
+    DRIVE_PARTITIONS: Gauge "strandline_drive_partitions" ["drive"] "Partitions on the drive.";
+    DRIVE_FREE: Gauge "strandline_drive_free_bytes" ["drive"] "Free space of the drive's file system.";
+    DRIVE_SIZE: Gauge "strandline_drive_size_bytes" ["drive"] "Size of the drive's file system.";
+    DRIVE_APPENDED: Counter "strandline_drive_appended_bytes_total" ["drive"] "Payload acknowledged by the drive.";
     SPARE_FILES: Gauge "strandline_spare_files" [] "Files in the spare pool.";
     SPARE_BYTES: Gauge "strandline_spare_bytes" [] "Size of the spare pool.";
     SPARED: Counter "strandline_spare_returned_total" [] "Expired segment files returned to the spare pool.";

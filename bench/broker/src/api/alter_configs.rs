@@ -144,7 +144,7 @@ fn alter_global(broker: &Broker, wanted: &Wanted, only_checks: bool, actor: &str
     let changes = wanted.changes.clone()?;
     check_distinct(changes.iter().map(|(name, _)| &**name))?;
     let policies = broker.store().policies();
-    let global = &policies.stored().global;
+    let global = &broker.node.stored_policies().global;
     let cleanup = global.cleanup.unwrap_or_default().to_string();
     let mut fields = Fields::from(global);
     for (name, change) in changes {

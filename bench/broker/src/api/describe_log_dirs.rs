@@ -1,4 +1,4 @@
-//! DescribeLogDirs: how much there is of each partition, in the only directory.
+//! DescribeLogDirs: how much there is of each partition, on each drive.
 
 use crate::broker::Broker;
 use crate::errors;
@@ -15,20 +15,25 @@ pub(super) async fn answer(
     request: DescribeLogDirsRequest,
     version: i16,
 ) -> DescribeLogDirsResponse {
-    let inventory = broker.aside(|broker| broker.node.inventory()).await;
-    let directory = StrBytes::from_string(broker.manners.directory.clone());
-    let mut result = DescribeLogDirsResult::default().with_log_dir(directory);
-    match inventory {
-        Some(Ok(inventory)) => result.topics = told(&inventory, &request),
-        Some(Err(error)) => result.error_code = errors::of_verb(&error).code(),
-        None => result.error_code = kafka_protocol::ResponseError::UnknownServerError.code(),
-    }
-    let pressure = broker.store().pressure();
-    // It is looked at while segments are made; before that nobody knows.
-    if version >= 4 && pressure.total > 0 {
-        (result.total_bytes, result.usable_bytes) = (pressure.total as i64, pressure.free as i64);
-    }
-    DescribeLogDirsResponse::default().with_results(vec![result])
+    let inventories = broker.aside(|broker| broker.node.on_each_drive(|drive| Ok(drive.inventory()?))).await;
+    let results = broker.node.drives().into_iter().zip(inventories.into_iter().flatten()).map(|(drive, inventory)| {
+        let path = if broker.node.has_several_drives() {
+            drive.path.display().to_string()
+        } else {
+            broker.manners.directory.clone()
+        };
+        let mut result = DescribeLogDirsResult::default().with_log_dir(StrBytes::from_string(path));
+        match inventory {
+            Ok(inventory) => result.topics = told(&inventory, &request),
+            Err(error) => result.error_code = errors::of_node(error).0.code(),
+        }
+        if version >= 4 && drive.total_bytes > 0 {
+            result.total_bytes = drive.total_bytes as i64;
+            result.usable_bytes = drive.free_bytes as i64;
+        }
+        result
+    });
+    DescribeLogDirsResponse::default().with_results(results.collect())
 }
 
 fn told(inventory: &Inventory, request: &DescribeLogDirsRequest) -> Vec<DescribeLogDirsTopic> {

@@ -41,7 +41,10 @@ pub(super) async fn answer(broker: &Arc<Broker>, request: ListOffsetsRequest, ve
                 match super::led_partition(broker, &topic.name, wanted.partition_index, wanted.current_leader_epoch) {
                     _ if repeated.contains(&wanted.partition_index) => Err(ResponseError::InvalidRequest),
                     _ if wanted.timestamp < lowest => Err(ResponseError::UnsupportedVersion),
-                    Ok(log) => find(broker, log, wanted.timestamp).await,
+                    Ok(log) => log
+                        .unless_offline(find(broker, log.clone(), wanted.timestamp))
+                        .await
+                        .unwrap_or(Err(ResponseError::KafkaStorageError)),
                     Err(error) => Err(error),
                 };
             partitions.push(match found {
@@ -66,7 +69,8 @@ async fn find(broker: &Arc<Broker>, log: Log, time_ms: i64) -> Result<(i64, i64)
 
         EARLIEST_LOCAL => return Ok((log.earliest().max(log.eviction().evicted_end()).0 as i64, -1)),
         LATEST_TIERED => {
-            let (_, state) = broker
+            let drive = broker.node.part_of(log.id()).map_err(|error| errors::of_node(error).0)?;
+            let (_, state) = drive
                 .store()
                 .tiers()
                 .state_of(Some(log.id().clone()))

@@ -228,7 +228,8 @@ fn led_partition(broker: &Broker, topic: &str, partition: i32, epoch: i32) -> Re
     let log = broker.topics.log(topic, partition).ok_or(ResponseError::UnknownTopicOrPartition)?;
     match epoch {
         1.. => Err(ResponseError::UnknownLeaderEpoch),
-        -1 | 0 => Ok(log),
+        -1 | 0 if log.is_available() => Ok(log),
+        -1 | 0 => Err(ResponseError::KafkaStorageError),
         _ => Err(ResponseError::FencedLeaderEpoch),
     }
 }
@@ -236,7 +237,7 @@ fn led_partition(broker: &Broker, topic: &str, partition: i32, epoch: i32) -> Re
 /// The log's end, after flushing what `acks=1` has acknowledged: clients may already know those offsets.
 async fn acknowledged_end(log: &strandline::Log) -> strandline::Offset {
     if log.bounds().written_end > log.latest() {
-        let _ = log.flush().await;
+        log.unless_offline(log.flush()).await;
     }
     log.latest()
 }

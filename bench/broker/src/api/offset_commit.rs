@@ -19,6 +19,8 @@ pub(super) async fn answer(broker: &Broker, request: OffsetCommitRequest) -> Off
                     crate::limits::report("--offset-metadata", format_args!("its commit has {} bytes", metadata.len()));
                     Some(ResponseError::OffsetMetadataTooLarge)
                 }
+                // Clients take a storage error here as fatal, and retry after this one.
+                Some(log) if !log.is_available() => Some(ResponseError::CoordinatorLoadInProgress),
                 Some(log) => {
                     let mut committed = Committed::new(partition.committed_offset);
                     committed.leader_epoch = partition.committed_leader_epoch;

@@ -13,7 +13,9 @@ use std::collections::BTreeMap;
 use strandline_sweeper::node::Committed;
 
 /// Offsets by topic, and by partition within it: each once, however often it is asked for.
-type Found = BTreeMap<String, BTreeMap<i32, Option<Committed>>>;
+type Found = BTreeMap<String, BTreeMap<i32, Lookup>>;
+
+type Lookup = Result<Option<Committed>, ResponseError>;
 
 pub(super) fn answer(broker: &Broker, request: OffsetFetchRequest, version: i16) -> OffsetFetchResponse {
     let error = if broker.node.has_offsets() { 0 } else { ResponseError::NotCoordinator.code() };
@@ -50,21 +52,25 @@ fn find(broker: &Broker, group: &str, wanted: Option<impl Iterator<Item = (Topic
     let Some(wanted) = wanted else {
         for (log, committed) in broker.node.committed_by(group) {
             let Some(topic) = log.id().topic.as_readable() else { continue };
-            found.entry(topic.to_owned()).or_default().insert(log.id().range.get() as i32, Some(committed));
+            found.entry(topic.to_owned()).or_default().insert(log.id().range.get() as i32, Ok(Some(committed)));
         }
         return found;
     };
     for (topic, partitions) in wanted {
-        let committed =
-            |index| (index, broker.topics.log(&topic, index).and_then(|log| broker.node.committed(group, log.id())));
+        let committed = |index| match broker.topics.log(&topic, index) {
+            // Without an offset, the consumer would start over or skip to the end.
+            Some(log) if !broker.node.has_offsets_of(log.id()) => (index, Err(ResponseError::UnstableOffsetCommit)),
+            log => (index, Ok(log.and_then(|log| broker.node.committed(group, log.id())))),
+        };
         found.entry(topic.to_string()).or_default().extend(partitions.into_iter().map(committed));
     }
     found
 }
 
-fn told((partition, committed): (i32, Option<Committed>), error: i16) -> OffsetFetchResponsePartition {
+fn told((partition, committed): (i32, Lookup), error: i16) -> OffsetFetchResponsePartition {
+    let error = committed.as_ref().err().filter(|_| error == 0).map_or(error, ResponseError::code);
     let (offset, epoch, metadata) =
-        committed.map_or((-1, -1, String::new()), |of| (of.offset, of.leader_epoch, of.metadata));
+        committed.unwrap_or(None).map_or((-1, -1, String::new()), |of| (of.offset, of.leader_epoch, of.metadata));
     OffsetFetchResponsePartition::default()
         .with_partition_index(partition)
         .with_committed_offset(offset)

@@ -88,7 +88,7 @@ async fn save_groups(broker: &Arc<Broker>) {
 }
 
 fn save(broker: &Broker) {
-    producer_state::save(&broker.node, &broker.topics.writable());
+    producer_state::save(&broker.node, broker.topics.writable());
 }
 
 async fn save_periodically(broker: &Arc<Broker>) {

@@ -28,6 +28,9 @@ impl Ls {
         let mut all: Topics = match Client::find(root) {
             // It knows also what stands in no file: which logs have failed.
             Some(client) => crate::reach::Reach::Live(client).ask(Ask::Topics {})?,
+            None if super::drive::several(cli).is_some() => {
+                crate::reach::Reach::open_any_drive(cli)?.ask(Ask::Topics {})?
+            }
             None => {
                 let view = View::open(root)?;
                 seen::topics(&view, picture.insert(view.read()?))?

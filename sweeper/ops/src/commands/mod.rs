@@ -9,6 +9,7 @@ pub mod config;
 mod confirm;
 mod debug_bundle;
 pub mod doctor;
+mod drive;
 pub mod du;
 pub mod dump;
 mod expiring;
@@ -53,6 +54,9 @@ enum Added {
     /// Write the store's state and settings to a file for a bug report, without records or secrets.
     #[command(after_help = "Example:\n  strandline debug-bundle bundle.json")]
     DebugBundle(debug_bundle::DebugBundle),
+    /// List, add, cordon, drain or retire drives.
+    #[command(subcommand, after_help = "Example:\n  strandline drive list")]
+    Drive(drive::DriveCommand),
     /// Create, change or delete a topic.
     #[command(subcommand, after_help = "Example:\n  strandline topic create clicks --partitions 12")]
     Topic(topic::TopicCommand),
@@ -113,13 +117,14 @@ pub fn run_matches(matches: &clap::ArgMatches) -> Result<Exit, OpsError> {
             let (root, config) = (root.ok().map(ToOwned::to_owned), matches.get_one("config").cloned());
             let cli = Cli { root, config, json: as_json, command: Command::Doctor(doctor::Doctor {}) };
             match Added::from_arg_matches(matches).map_err(usage)? {
-                Added::Backup(backup) => backup.run(&cli),
+                Added::Backup(backup) => backup.run(&cli).inspect(|_| drive::note_one_drive(&cli)),
+                Added::Drive(drive) => drive.run(&cli),
                 Added::DebugBundle(bundle) => bundle.run(&cli),
                 Added::Topic(topic) => topic.run(&cli),
                 Added::Seal(seal) => seal.run(&cli),
                 Added::Group(group) => group.run(&cli),
                 Added::Key(key) => key.run(&cli),
-                Added::MoveBucket => bucket::move_bucket(&cli),
+                Added::MoveBucket => bucket::move_bucket(&cli).inspect(|_| drive::note_one_drive(&cli)),
             }
         }
         _ => run(&Cli::from_arg_matches(matches).map_err(usage)?),
@@ -131,6 +136,10 @@ pub fn run_matches(matches: &clap::ArgMatches) -> Result<Exit, OpsError> {
 /// # Errors
 /// The command was rejected or failed; the [`OpsError`] carries the exit code.
 pub fn run(cli: &Cli) -> Result<Exit, OpsError> {
+    drive::dispatch(cli, run_at_root)
+}
+
+fn run_at_root(cli: &Cli) -> Result<Exit, OpsError> {
     match &cli.command {
         Command::Ls(ls) => ls.run(cli),
         Command::Du(du) => du.run(cli),

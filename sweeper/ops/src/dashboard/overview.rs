@@ -58,6 +58,7 @@ struct Told<'a> {
     consumers: Vec<crate::desk::ConsumerLag>,
     groups: Vec<crate::desk::Group>,
     groups_in_all: usize,
+    drives: Vec<strandline_sweeper::node::DriveInfo>,
     policies: Vec<PolicyTold<'a>>,
     global: Fields,
     #[serde(skip_serializing_if = "Option::is_none")]
@@ -117,12 +118,18 @@ impl Overview {
     fn read_now(&self, desk: &Desk) -> Result<Vec<u8>, OpsError> {
         let store = &desk.store;
         let (now_ms, counters, room) = (store.now().wall_ms, store.counters(), store.pressure());
-        let policies = store.policies().list().map_err(|error| unsaid(error.code(), &error))?;
+        let policies =
+            desk.node().policies().map_err(|error| unsaid(strandline::AuditedRefusal::code(&error), &error))?;
         let waiting = store.held_orphans().map_err(|error| unsaid("overloaded", &error))?;
         let beats = self.pulse.beats();
         let held_back = beats.iter().rev().take(BEATS_OF_A_MINUTE).map(|beat| beat.held_back).sum();
         let capabilities = store.capabilities();
-        let logs = desk.explain_all().map_err(|skip| unsaid("overloaded", &skip))?;
+        let shared = desk.clone();
+        let mut logs = Vec::new();
+        // An offline drive shows among the warnings.
+        for own in desk.node().on_each_drive(move |part| Ok(shared.on(part).explain_all())).into_iter().flatten() {
+            logs.extend(own.map_err(|skip| unsaid("overloaded", &skip))?);
+        }
         let lags = desk.consumers();
         let groups = desk.groups(&lags);
         let told = Told {
@@ -131,6 +138,7 @@ impl Overview {
             groups: groups.into_iter().take(CONSUMERS_MAX).collect(),
             consumers: lags.into_iter().take(CONSUMERS_MAX).collect(),
             at_ms: now_ms,
+            drives: desk.node().drives(),
             backend: &capabilities.backend,
             warnings: desk.warnings_of(&logs, waiting.len()),
             room,

@@ -18,7 +18,7 @@ impl Desk {
     }
 
     fn describe(&self, inventory: strandline::Inventory) -> Result<wire::Topics, OpsError> {
-        let policies = self.store.policies().list()?;
+        let policies = self.node().policies()?;
         let topics = inventory.into_iter().map(|(topic, logs)| wire::Topic {
             topic: topic_text::show(&topic),
             policy: policies.bindings.get(&topic).map(PolicyName::to_string),

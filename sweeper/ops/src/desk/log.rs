@@ -44,26 +44,29 @@ impl Desk {
 
     pub(super) fn repair(&self, name: &str, actor: &str) -> Result<Repaired, OpsError> {
         let segment = segment(name)?;
-        let published = strandline_sweeper::tiering::published_predecessor(&self.store, &segment);
-        let Audited { done, unaudited } = self.store.repair_segment_from(&segment, published, actor)?;
+        let store = if self.is_of_one_drive { self.store.clone() } else { self.on_drive_of(&segment.log)?.store };
+        let published = strandline_sweeper::tiering::published_predecessor(&store, &segment);
+        let Audited { done, unaudited } = store.repair_segment_from(&segment, published, actor)?;
         Ok(Repaired::new(name, done, unaudited.map(|error| error.to_string())))
     }
 
     pub(super) fn take_snapshot(&self, name: &str, actor: &str) -> Result<SnapshotTaken, OpsError> {
-        let Audited { done, unaudited } = self.node().snapshot(name, actor)?;
+        let node = if self.is_of_one_drive { self.node().local() } else { self.node() };
+        let Audited { done, unaudited } = node.snapshot(name, actor)?;
         Ok(SnapshotTaken::new(done, unaudited.map(|error| error.to_string())))
     }
 
     pub(super) fn confirm_clock(&self, actor: &str) -> Result<Done, OpsError> {
         let now_ms = self.store.now().wall_ms;
-        let confirm = || {
-            match &self.sweeper {
+        let confirm_one = move |part: &strandline_sweeper::node::Node| {
+            match part.sweeper() {
                 Some(sweeper) => sweeper.confirm_time(),
-                None => self.store.confirm_time(),
+                None => part.store().confirm_time(),
             }
-            // What is asked of bare files is for the next open, which reads this.
-            self.store.keep_sure_time(now_ms)
+            // For the next open.
+            Ok(part.store().keep_sure_time(now_ms)?)
         };
+        let confirm = || self.node().on_each_drive(confirm_one).into_iter().collect::<Result<(), _>>();
         let Audited { unaudited, .. } = self.store.audited(actor, confirm, |_| Deed::ClockConfirmed)?;
         Ok(done(format!("clock confirmed at {}: age-based expiry resumes", instant(now_ms)), unaudited))
     }

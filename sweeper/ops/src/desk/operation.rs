@@ -50,6 +50,8 @@ pub(crate) enum Operation {
         policy: Option<String>,
     },
     ResetOffsets(Reset),
+    Drives {},
+    ChangeDrive(super::DriveChange),
     RotateKeys {},
     /// Takes lost topic keys from the bucket, and responds with their topics.
     RestoreKeys {},
@@ -83,6 +85,7 @@ pub(crate) enum Response {
     Reset(OffsetsReset),
     Records(RecordsRead),
     Rotated(String, wire::Done),
+    Drives(Vec<strandline_sweeper::node::DriveInfo>),
     Lines(Vec<String>),
     Milliseconds(u64),
 }
@@ -100,7 +103,7 @@ impl Operation {
     pub(crate) fn needs(&self) -> Role {
         match self {
             Operation::Ask(ask) => ask.needs(),
-            Operation::ResetOffsets(Reset { dry_run: true, .. }) => Role::Reader,
+            Operation::ResetOffsets(Reset { dry_run: true, .. }) | Operation::Drives {} => Role::Reader,
             _ => Role::Administrator,
         }
     }
@@ -109,7 +112,8 @@ impl Operation {
 impl Desk {
     /// A sentence about the copies of topic keys that a change could not reach, if there are any.
     pub(super) fn linked_keys_note(&self) -> String {
-        match crate::text::escaped(&self.store.take_linked_key_files().join(", ")).to_string() {
+        let files = Vec::from_iter(self.node().parts().iter().flat_map(|part| part.store().take_linked_key_files()));
+        match crate::text::escaped(&files.join(", ")).to_string() {
             files if files.is_empty() => files,
             files => format!(". Other hard links to these files keep the old key: {files}"),
         }
@@ -119,7 +123,9 @@ impl Desk {
         use Response::*;
         Ok(match ask {
             Ask::Topics {} => Topics(self.topics()?),
-            Ask::Explain { topic, range } => Explained(self.explain(&topic, range)?),
+            Ask::Explain { topic, range } => {
+                Explained(self.on_drive_of(&Desk::log_id(&topic, range)?)?.explain(&topic, range)?)
+            }
             Ask::Warnings {} => Lines(self.warnings()?),
             Ask::Policies {} => Policies(self.policies()?),
             Ask::TopicPolicy { topic } => TopicPolicy(self.topic_policy(&topic)?),
@@ -135,7 +141,9 @@ impl Desk {
             Ask::RestoreOrphan { uid } => Done(self.restore_orphan(&uid, actor)?),
             Ask::DropOrphan { uid } => Done(self.drop_orphan(&uid, actor)?),
             Ask::Trim { topic, range, before } => Done(self.trim(&topic, range, before, actor)?),
-            Ask::Restamp { segment } => Done(self.restamp(&segment, actor)?),
+            Ask::Restamp { segment } => {
+                Done(self.on_drive_of(&super::segment(&segment)?.log)?.restamp(&segment, actor)?)
+            }
             Ask::Repair { segment } => Repaired(self.repair(&segment, actor)?),
             Ask::TakeSnapshot { name } => Snapshot(self.take_snapshot(&name, actor)?),
             Ask::ConfirmClock {} => Done(self.confirm_clock(actor)?),
@@ -159,8 +167,10 @@ impl Desk {
             Operation::DeleteGroup { group } => Done(self.delete_group(&group, actor)?),
             Operation::ForceBinding { topic, policy } => Done(self.bind(&topic, policy.as_deref(), true, actor)?),
             Operation::ResetOffsets(reset) => Response::Reset(self.reset_offsets(&reset, actor)?),
+            Operation::Drives {} => Response::Drives(self.node().drives()),
+            Operation::ChangeDrive(change) => Done(self.change_drive(change, actor)?),
             Operation::RotateKeys {} => {
-                let Audited { done: Rotated { master, keys, .. }, unaudited } = self.store.rotate_keys(actor)?;
+                let Audited { done: Rotated { master, keys, .. }, unaudited } = self.node().rotate_keys(actor)?;
                 let keys = crate::text::count(keys, "topic key");
                 let done = format!(
                     "master key {master} is in use; rewrapped {keys}. Keep the earlier keys for as long as backups need them"

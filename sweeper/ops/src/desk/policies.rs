@@ -6,7 +6,7 @@ use crate::topic_text::show;
 use crate::wire::{self, Applied, Done, Field, field_text};
 use strandline::policy::Ratio;
 use strandline::policy::{DefaultRetention, RULES_FIELD};
-use strandline::{Changed, Fields, Policies, PolicyError, Topic, TopicPolicy};
+use strandline::{Changed, Fields, Policies, PolicyChange, Topic, TopicPolicy};
 use strandline_sweeper::decide::{Effective, Setting};
 use strandline_sweeper::in_force;
 use strandline_sweeper::node::is_marker;
@@ -48,30 +48,25 @@ enum Target<'a> {
 
 impl Desk {
     /// Applies a change and appends what it discarded to `summary`.
-    fn change(
-        &self,
-        target: Target<'_>,
-        summary: String,
-        apply: impl FnOnce() -> Result<Changed, PolicyError>,
-    ) -> Result<Done, OpsError> {
-        let before = self.store.policies().stored();
-        let Changed { unaudited } = apply()?;
-        Ok(super::done(summary + &replaced(&before, &self.store.policies().stored(), target), unaudited))
+    fn change(&self, target: Target<'_>, summary: String, change: PolicyChange, actor: &str) -> Result<Done, OpsError> {
+        let before = self.node().stored_policies();
+        let Changed { unaudited } = self.node().change_policy(change, actor)?;
+        Ok(super::done(summary + &replaced(&before, &self.node().stored_policies(), target), unaudited))
     }
 
     pub(super) fn define(&self, name: &str, fields: Fields, actor: &str) -> Result<Done, OpsError> {
         let summary = format!("policy {name} is defined: it applies from the next pass");
-        self.change(Target::Policy(name), summary, || self.store.policies().define(name, fields, actor))
+        self.change(Target::Policy(name), summary, PolicyChange::Define { name: name.to_owned(), fields }, actor)
     }
 
     pub(super) fn set_global(&self, fields: Fields, actor: &str) -> Result<Done, OpsError> {
         let summary = "global values replaced: they apply from the next pass".to_owned();
-        self.change(Target::Global, summary, || self.store.policies().set_global(fields, actor))
+        self.change(Target::Global, summary, PolicyChange::SetGlobal { fields }, actor)
     }
 
     pub(super) fn delete_policy(&self, name: &str, force: bool, actor: &str) -> Result<Done, OpsError> {
         let summary = format!("policy {name} is deleted");
-        self.change(Target::Policy(name), summary, || self.store.policies().delete(name, force, actor))
+        self.change(Target::Policy(name), summary, PolicyChange::Delete { name: name.to_owned(), forced: force }, actor)
     }
 
     /// Unbinds with `None`.
@@ -82,17 +77,18 @@ impl Desk {
         }
         if let Some(policy) = policy {
             let summary = format!("topic {text} is bound to policy {policy}");
-            return self.change(Target::Binding(&topic), summary, || self.store.policies().bind(&topic, policy, actor));
+            let change = PolicyChange::Bind { topic: topic.clone(), name: policy.to_owned() };
+            return self.change(Target::Binding(&topic), summary, change, actor);
         }
-        self.check_topic(&topic, &*self.store.policies().list()?)?;
+        self.check_topic(&topic, &*self.node().policies()?)?;
         let summary = format!("topic {text} is unbound: the global values apply");
-        self.change(Target::Binding(&topic), summary, || self.store.policies().unbind(&topic, actor))
+        self.change(Target::Binding(&topic), summary, PolicyChange::Unbind { topic: topic.clone() }, actor)
     }
 
     /// Changes some of a topic's settings, and keeps the others.
     pub(super) fn set_topic(&self, text: &str, set: Fields, inherit: &[String], actor: &str) -> Result<Done, OpsError> {
         let topic = topic(text)?;
-        let before = self.store.policies().stored();
+        let before = self.node().stored_policies();
         let old = Fields::from(&self.entry(text)?.settings.policy.fields);
         let has = |fields: &Fields, name: &str| fields.iter().any(|(other, _)| other == name);
         if let Some(name) =
@@ -112,14 +108,14 @@ impl Desk {
             kept.fold(set.clone(), |fields, (name, value)| fields.with(name, value.clone()))
         };
         self.node().update_policy(&topic, update, actor)?;
-        let after = self.store.policies().stored();
+        let after = self.node().stored_policies();
         let changes =
             replaced_fields(old, after.get(&topic).fields.into()) + &replaced(&before, &after, Target::Binding(&topic));
         Ok(super::done(format!("topic {text} has its own policy, which applies from the next pass{changes}"), None))
     }
 
     pub(super) fn policies(&self) -> Result<wire::Policies, OpsError> {
-        Ok(told(&*self.store.policies().list()?))
+        Ok(told(&*self.node().policies()?))
     }
 
     /// Refuses a topic that does not exist and is bound to nothing: what would be said of it would be taken for what applies to another.
@@ -129,7 +125,7 @@ impl Desk {
     }
 
     pub(crate) fn topic_policy(&self, text: &str) -> Result<wire::TopicPolicy, OpsError> {
-        let (topic, all) = (topic(text)?, self.store.policies().list()?);
+        let (topic, all) = (topic(text)?, self.node().policies()?);
         self.check_topic(&topic, &all)?;
         Ok(of_topic(
             &all,

@@ -40,8 +40,7 @@ impl Desk {
             }
             let current = current.get_or_insert(running);
             let changes = current.turned(&next);
-            self.store.policies().set_default_retention(next.retention());
-            self.sweeper.iter().for_each(|sweeper| sweeper.reschedule(next.schedule()));
+            self.node().reconfigure(next.retention(), next.schedule());
             current.take(&changes, &next);
             Ok::<_, OpsError>(changes)
         };
@@ -49,7 +48,7 @@ impl Desk {
         let deed = |reloaded: Option<&Reloaded>| Deed::ConfigurationReloaded {
             settings: reloaded.iter().flat_map(|reloaded| &reloaded.applied).map(entry).collect(),
         };
-        let Audited { done, unaudited } = self.store.audited(&crate::desk::actor("sighup"), apply, deed)?;
+        let Audited { done, unaudited } = self.serving().store.audited(&crate::desk::actor("sighup"), apply, deed)?;
         if let Some(error) = unaudited {
             tracing::warn!(%error, "cannot record the configuration reload in the audit log");
         }

@@ -16,8 +16,8 @@ use axum::response::Response;
 use axum::routing::get;
 use std::sync::Arc;
 use std::time::Duration;
-use strandline_sweeper::node::Problem;
-use strandline_sweeper::series::{EVERY, Pulse};
+use strandline_sweeper::node::{Node, Problem};
+use strandline_sweeper::series::EVERY;
 use tokio::sync::Semaphore;
 
 /// How many questions are at work at once: each takes a thread, and some of them the store's attention.
@@ -28,11 +28,10 @@ const TURN_WAIT: Duration = Duration::from_secs(10);
 
 /// The HTTP service for one store. Cheap to clone.
 #[derive(Clone, Debug)]
-pub struct Office(Arc<Behind>);
+pub struct Office(Arc<Behind>, Arc<Desk>);
 
 #[derive(Debug)]
 struct Behind {
-    desk: Desk,
     access: Arc<Tokens>,
     turns: Arc<Semaphore>,
     overview: Overview,
@@ -54,11 +53,15 @@ impl Office {
     /// See [`Office::open`].
     pub fn open_with_pulse(desk: Desk, access: Access, every: Duration) -> std::io::Result<Office> {
         let application = desk.application.clone();
-        let pulse =
-            Arc::new(Pulse::start_with_bytes_out(&desk.store, every, move || application.as_ref()?.bytes_out())?);
+        let pulse = Arc::new(desk.node().pulse(every, move || application.as_ref()?.bytes_out())?);
         let (overview, scrape) = (Overview::new(pulse.clone()), Scrape::new(pulse));
         let turns = Arc::new(Semaphore::new(AT_WORK_MAX));
-        Ok(Office(Arc::new(Behind { desk, access: Arc::new(Tokens::new(access)), turns, overview, scrape })))
+        Ok(Office(Arc::new(Behind { access: Arc::new(Tokens::new(access)), turns, overview, scrape }), Arc::new(desk)))
+    }
+
+    /// The same for the socket of one drive.
+    pub(super) fn on(&self, part: &Node) -> Office {
+        Office(self.0.clone(), Arc::new(self.1.on(part)))
     }
 
     /// Replaces the set of accepted tokens.
@@ -86,8 +89,7 @@ impl Office {
         &self,
         work: impl FnOnce(&Desk) -> Result<T, crate::error::OpsError> + Send + 'static,
     ) -> Result<Response, Refused> {
-        let behind = self.0.clone();
-        Ok(json(StatusCode::OK, &self.at_work(move || work(&behind.desk)).await??))
+        Ok(json(StatusCode::OK, &self.at_work(work).await??))
     }
 
     /// Executes an operation if the caller's role allows it.
@@ -104,23 +106,23 @@ impl Office {
     /// What the page shows, as JSON.
     pub(super) async fn overview(&self) -> Result<Bytes, Refused> {
         let behind = self.0.clone();
-        Ok(self.at_work(move || behind.overview.read(&behind.desk)).await??)
+        Ok(self.at_work(move |desk| behind.overview.read(desk)).await??)
     }
 
     /// What a Prometheus reads.
     pub(super) async fn scrape(&self) -> Result<Bytes, Refused> {
         let behind = self.0.clone();
-        self.at_work(move || behind.scrape.read(&behind.desk)).await
+        self.at_work(move |desk| behind.scrape.read(desk)).await
     }
 
     /// Does not block, so that a health check gets its response when the store gives none.
     pub(super) fn failures(&self) -> Vec<Problem> {
-        self.0.desk.node().failures()
+        self.1.node().failures()
     }
 
     /// Does something that blocks, on a thread for that, and no more of it at once than is good for the store. What has begun is finished, whether
     /// or not anybody waits for it.
-    async fn at_work<T: Send + 'static>(&self, work: impl FnOnce() -> T + Send + 'static) -> Result<T, Refused> {
+    async fn at_work<T: Send + 'static>(&self, work: impl FnOnce(&Desk) -> T + Send + 'static) -> Result<T, Refused> {
         let busy = || {
             let message =
                 format!("{AT_WORK_MAX} requests are in progress and none finished within {TURN_WAIT:?}: retry later");
@@ -128,9 +130,10 @@ impl Office {
         };
         let turn = tokio::time::timeout(TURN_WAIT, self.0.turns.clone().acquire_owned()).await;
         let turn = turn.map_err(|_| busy())?.map_err(|_| busy())?;
+        let desk = self.1.serving();
         let worked = tokio::task::spawn_blocking(move || {
             let _turn = turn;
-            work()
+            work(&desk)
         });
         worked.await.map_err(|error| {
             tracing::error!(%error, "admin request handler failed");

@@ -68,6 +68,7 @@ pub(super) fn all() -> Router<Office> {
         |ask: fn(String) -> Ask| move |session: Session, Named(name), _: Params<Empty>| session.ask(ask(name));
     let pass = |ask: fn(bool) -> Ask| move |session: Session, Params(DryRun { dry_run })| session.ask(ask(dry_run));
     Router::new()
+        .route("/drives", get(drives))
         .route("/overview", get(overview))
         .route("/overview/topic", get(topic_page))
         .route("/overview/group", get(group_page))
@@ -161,6 +162,10 @@ async fn confirm_orphans(session: Session, request: Request) -> Answer {
     office.call(move |desk| desk.confirm_orphans(&digest, &caller.actor)).await
 }
 
+async fn drives(State(office): State<Office>) -> Answer {
+    office.call(|desk| Ok(json!({ "drives": desk.node().drives() }))).await
+}
+
 async fn overview(State(office): State<Office>, Extension(caller): Extension<Caller>) -> Answer {
     let mut response = typed(StatusCode::OK, "application/json", office.overview().await?);
     let role = HeaderValue::from_static(super::access::word_of(caller.role));
@@ -198,7 +203,8 @@ async fn metrics(State(office): State<Office>) -> Answer {
 /// Needs no token, so it reveals only codes and no names.
 pub(super) async fn health(State(office): State<Office>) -> Response {
     let mut failures = office.failures();
-    failures.dedup_by_key(|problem| problem.code);
+    let mut seen = std::collections::BTreeSet::new();
+    failures.retain(|problem| seen.insert(problem.code));
     let reasons = Vec::from_iter(failures.iter().filter(|problem| problem.is_critical()).map(|problem| problem.code));
     let others = Vec::from_iter(failures.iter().filter(|problem| !problem.is_critical()).map(|problem| problem.code));
     let status = if reasons.is_empty() { StatusCode::OK } else { StatusCode::SERVICE_UNAVAILABLE };

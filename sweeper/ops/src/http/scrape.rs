@@ -49,7 +49,7 @@ impl Scrape {
         let Ok(text) = self.last.read(|| {
             let mut publisher = self.publisher.lock().unwrap_or_else(PoisonError::into_inner);
             metrics::with_local_recorder(&self.recorder, || {
-                publisher.publish(&desk.store, desk.sweeper.as_deref());
+                desk.node().publish_drives(&mut publisher);
                 let lags = desk.consumers().into_iter().map(|ConsumerLag { group, topic, partition, lag, .. }| {
                     (group, read_bytes(&topic).unwrap_or_default(), partition, lag)
                 });

@@ -3,10 +3,16 @@
 use super::{Access, Office, bind_socket, listen};
 use crate::admin::SOCKET;
 use crate::desk::Desk;
+use std::collections::HashMap;
 use std::net::TcpListener;
+use std::os::unix::net::UnixListener;
 use std::thread::JoinHandle;
 use std::time::Duration;
+use strandline::pending::unblock;
+use strandline_sweeper::node::Node;
 use tokio::sync::watch;
+
+const DRIVES_POLL: Duration = Duration::from_millis(100);
 
 /// How long a shutdown waits for running requests.
 const END_WAIT: Duration = Duration::from_secs(30);
@@ -27,7 +33,8 @@ impl AdminServer {
     /// # Errors
     /// A thread could not be started, or the listener is unusable.
     pub fn start(desk: Desk, http: Option<(TcpListener, Access)>) -> std::io::Result<AdminServer> {
-        let (root, (http, access)) = (desk.store.config().root.clone(), http.unzip());
+        let node = desk.node();
+        let (http, access) = http.unzip();
         let (office, (stop, stopped)) = (Office::open(desk, access.unwrap_or_default())?, watch::channel(false));
         let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
         let (_context, mut servers) = (runtime.enter(), tokio::task::JoinSet::new());
@@ -35,15 +42,9 @@ impl AdminServer {
             http.set_nonblocking(true)?;
             servers.spawn(listen::serve(tokio::net::TcpListener::from_std(http)?, office.router(), stopped.clone()));
         }
-        match bind_socket(&root).and_then(tokio::net::UnixListener::from_std) {
-            Ok(socket) => _ = servers.spawn(listen::serve(socket, office.socket_router(), stopped)),
-            Err(error) => {
-                tracing::warn!(%error, "cannot create the admin socket; the `strandline` CLI cannot reach this process")
-            }
-        }
+        servers.spawn(serve_sockets(node, office.clone(), stopped));
         let thread = std::thread::Builder::new().name("strandline-admin".to_owned()).spawn(move || {
             runtime.block_on(servers.join_all());
-            let _ = std::fs::remove_file(root.join(SOCKET));
             runtime.shutdown_timeout(END_WAIT);
         })?;
         Ok(AdminServer { office, stop, thread: Some(thread) })
@@ -53,6 +54,57 @@ impl AdminServer {
     pub fn set_tokens(&self, access: Access) {
         self.office.take_tokens(access);
     }
+}
+
+/// Keeps a socket on each drive that is online. The first ones are bound before this returns.
+fn serve_sockets(node: Node, office: Office, mut stopped: watch::Receiver<bool>) -> impl Future<Output = ()> {
+    let online = move || node.parts().into_iter().filter(|part| part.store().is_available());
+    let bind = |part: &Node| bind_socket(&part.store().config().root);
+    let mut bound = HashMap::<_, _>::from_iter(online().map(|part| (part.store().id(), bind(&part))));
+    async move {
+        let mut tasks = HashMap::<_, tokio::task::JoinHandle<()>>::new();
+        loop {
+            tasks.retain(|_, task| !task.is_finished());
+            for part in online() {
+                let socket = bound.remove(&part.store().id());
+                tasks
+                    .entry(part.store().id())
+                    .or_insert_with(|| tokio::spawn(serve_socket(office.on(&part), part, socket, stopped.clone())));
+            }
+            bound.clear();
+            if tokio::time::timeout(DRIVES_POLL, stopped.wait_for(|stop| *stop)).await.is_ok() {
+                break;
+            }
+        }
+        for task in tasks.into_values() {
+            let _ = task.await;
+        }
+    }
+}
+
+/// Ends when the drive goes offline, since a socket would keep it from being unmounted.
+async fn serve_socket(
+    office: Office,
+    part: Node,
+    bound: Option<std::io::Result<UnixListener>>,
+    mut stopped: watch::Receiver<bool>,
+) {
+    let root = part.store().config().root.clone();
+    let path = root.join(SOCKET);
+    let serving = async {
+        match unblock(move || bound.unwrap_or_else(|| bind_socket(&root)))
+            .await
+            .and_then(tokio::net::UnixListener::from_std)
+        {
+            Ok(socket) => listen::serve(socket, office.socket_router(), stopped).await,
+            Err(error) => {
+                tracing::warn!(%error, "cannot create the admin socket; the `strandline` CLI cannot reach this process");
+                let _ = stopped.wait_for(|stop| *stop).await;
+            }
+        }
+        let _ = tokio::time::timeout(END_WAIT, unblock(|| std::fs::remove_file(path))).await;
+    };
+    part.store().unless_offline(serving).await;
 }
 
 impl Drop for AdminServer {

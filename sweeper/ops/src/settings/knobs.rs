@@ -4,8 +4,8 @@ use super::Settings;
 use super::knob::Knob;
 use super::value::AgeOrOff;
 use super::value::{
-    Absent, Bytes, BytesOrAuto, BytesOrOff, Count, CountOrAuto, File, Millis, MillisOrOff, Names, Switch, Text, Time,
-    TimeOrOff, Url, Word,
+    Absent, Bytes, BytesOrAuto, BytesOrOff, Count, CountOrAuto, File, Millis, MillisOrOff, Names, Paths, Switch, Text,
+    Time, TimeOrOff, Url, Word,
 };
 
 /// A knob: its name, how its value is written, where it is kept, and what it is.
@@ -46,6 +46,7 @@ pub const KNOBS: &[Knob] = &[
     knob!("arena_bytes", Bytes, config.arena_bytes, "registered I/O memory per shard"),
     knob!("manifest_bytes", Bytes, config.manifest_bytes, "initial size of each manifest copy"),
     knob!("logs_max", Count, config.logs_max, "maximum number of logs"),
+    knob!("drives", Paths, drives, "data directories, one for each drive"),
     knob!("shards", Count, config.shards, "number of I/O threads"),
     knob!("sync", Word, config.sync, "how writes are made durable"),
     knob!("journal_bytes", BytesOrAuto, journal_bytes, "journal size per shard"),

@@ -81,6 +81,9 @@ pub struct Settings {
     retention: DefaultRetention,
     remote: remote::RemoteSettings,
     bucket: Option<Arc<dyn Bucket>>,
+    /// The part of it that belongs to the drive at the root.
+    own_bucket: std::sync::OnceLock<Option<Arc<dyn Bucket>>>,
+    drives: Vec<PathBuf>,
     key_file: Option<PathBuf>,
     spread_by: Option<String>,
     /// When passes are made, and what each may do. Scrubbing and compaction are here even where they are off: see [`Settings::schedule`].
@@ -122,6 +125,8 @@ impl Settings {
             retention: DefaultRetention::default(),
             remote: remote::RemoteSettings::default(),
             bucket: None,
+            own_bucket: Default::default(),
+            drives: Vec::new(),
             key_file: None,
             spread_by: None,
             passes,
@@ -161,7 +166,24 @@ impl Settings {
         settings.check_floors()?;
         settings.bucket = settings.remote.connect()?;
         settings.check_key_file()?;
-        Ok(settings)
+        Ok(settings.with_drives([]))
+    }
+
+    /// Adds data directories to those of `drives`. Unless `shards` is set, it follows their number and the host.
+    #[must_use]
+    pub fn with_drives(mut self, more: impl IntoIterator<Item = PathBuf>) -> Settings {
+        self.drives.extend(more);
+        if self.origin_of("shards").is_none() {
+            let drives = BTreeSet::from_iter(self.drives.iter().chain([&self.config.root])).len();
+            self.config.shards = self.config.shards_for_host(drives);
+        }
+        self
+    }
+
+    /// The data directories for [`Node::open_drives`](strandline_sweeper::node::Node::open_drives).
+    #[must_use]
+    pub fn drives(&self) -> &[PathBuf] {
+        &self.drives
     }
 
     /// Changes one setting, given in configuration syntax.
@@ -174,6 +196,7 @@ impl Settings {
         self.check_floors()?;
         if name.starts_with("remote.") {
             self.bucket = self.remote.connect()?;
+            self.own_bucket = self.bucket.clone().into();
         }
         self.check_key_file().map(|()| self)
     }
@@ -267,7 +290,8 @@ impl Settings {
     /// The bucket at `remote.url`.
     #[must_use]
     pub fn bucket(&self) -> Option<&Arc<dyn Bucket>> {
-        self.bucket.as_ref()
+        let own = || Some(strandline_sweeper::node::Discovery::bucket_of(&self.config.root, self.bucket.clone()?));
+        self.own_bucket.get_or_init(own).as_ref()
     }
 
     /// Returns all store settings, for [`Store::open_with`](strandline::Store::open_with).

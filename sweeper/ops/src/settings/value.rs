@@ -147,6 +147,18 @@ impl Names {
     }
 }
 
+pub(super) struct Paths;
+
+impl Paths {
+    pub(super) fn read(text: &str) -> Result<Vec<std::path::PathBuf>, String> {
+        Ok(Names::read(text)?.into_iter().map(Into::into).collect())
+    }
+
+    pub(super) fn show(value: &[std::path::PathBuf]) -> String {
+        Names::show(&Vec::from_iter(value.iter().map(|path| path.display().to_string())))
+    }
+}
+
 /// An address, or `off`. It is checked when the bucket is set up.
 pub(super) struct Url;
 

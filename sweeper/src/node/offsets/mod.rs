@@ -43,9 +43,10 @@ impl GroupOffset {
 #[derive(Debug, Default)]
 pub(super) struct Offsets {
     state: Mutex<State>,
+    /// Not the node's pool, which a hung drive would use up.
+    preparing: strandline::pending::Pool<1>,
     /// The ends of the logs when loading first failed. Later records were never consumed.
     ends: Mutex<HashMap<LogId, Offset>>,
-    reported: Mutex<BTreeMap<(String, LogId), GroupOffset>>,
 }
 
 #[derive(Debug, Default)]
@@ -97,11 +98,30 @@ impl Node {
     /// Whether the committed offsets are known. If not, the calls that list them return nothing. Does not block.
     #[must_use]
     pub fn has_offsets(&self) -> bool {
-        lock(&self.drive.state.offsets.state).is_loaded
+        self.parts().iter().any(|part| lock(&part.drive.state.offsets.state).is_loaded)
+    }
+
+    /// Whether those of one partition are known, which depends on its drive. Does not block.
+    #[must_use]
+    pub fn has_offsets_of(&self, log: &LogId) -> bool {
+        self.part_of(log).map_or(true, |part| part.has_offsets())
+    }
+
+    /// Like [`Node::require_offsets`], for the drive of one partition.
+    pub fn require_offsets_of(&self, log: &LogId) -> Result<()> {
+        match self.part_of(log) {
+            Ok(part) if !part.has_offsets() || part.store().has_replicas() => {
+                self.on_drive_of(log, Node::require_offsets)
+            }
+            _ => Ok(()),
+        }
     }
 
     /// Loads the committed offsets unless they are known, and takes in those that were replicated since.
     pub fn require_offsets(&self) -> Result<()> {
+        if let Some(drives) = self.several() {
+            return drives.try_each(Node::require_offsets);
+        }
         if !self.has_offsets() {
             return self.exclusive().load_offsets();
         }
@@ -151,6 +171,13 @@ impl Node {
 
     /// Creates the topic of the offsets, as the first commit does, and writes what has to precede a commit.
     pub fn prepare_offsets(&self) -> Result<()> {
+        match self.several() {
+            Some(drives) => drives.try_each(Node::prepare_own_offsets).map(|()| drives.refresh()),
+            None => self.local().prepare_own_offsets(),
+        }
+    }
+
+    fn prepare_own_offsets(&self) -> Result<()> {
         let node = self.exclusive();
         node.load_offsets()?;
         if self.offsets_table().is_none()
@@ -176,7 +203,7 @@ impl Node {
     }
 
     pub(super) fn groups_max(&self) -> usize {
-        lock(&self.shared.limits).groups.unwrap_or(GROUPS_MAX)
+        lock(&self.common().limits).groups.unwrap_or(GROUPS_MAX)
     }
 
     fn offsets_table(&self) -> Option<Arc<Materialized<Groups>>> {
@@ -191,8 +218,16 @@ impl Node {
         Ok(logs.iter().map(change).collect())
     }
 
-    /// Durably commits all of a group's positions or none. `None` deletes one.
+    /// Durably commits all of a group's positions or none. `None` deletes one. With several drives, that holds for
+    /// the positions on each.
     pub async fn commit(&self, group: &str, changes: &[(Log, Option<Committed>)]) -> Result<()> {
+        match self.several() {
+            Some(drives) => drives.commit_offsets(group, changes).await,
+            None => self.local().commit_here(group, changes).await,
+        }
+    }
+
+    pub(super) async fn commit_here(&self, group: &str, changes: &[(Log, Option<Committed>)]) -> Result<()> {
         if group.len() > GROUP_BYTES_MAX {
             return Err(Reason::BadGroup.because(format!("a group name has at most {GROUP_BYTES_MAX} bytes")));
         }
@@ -228,7 +263,7 @@ impl Node {
                 Some((released, Err(_), _)) => released.await,
                 None => {
                     let node = self.clone();
-                    self.unblock(move || node.prepare_offsets()).await?;
+                    self.drive.state.offsets.preparing.run(move || node.prepare_own_offsets()).await?;
                 }
             }
         }
@@ -273,6 +308,12 @@ impl Node {
 
     /// Durably deletes all committed offsets of a group.
     pub async fn delete_group(&self, group: &str) -> Result<()> {
+        let mut members = self.several().into_iter().flat_map(|drives| drives.members());
+        if let Some(member) = members.find(|member| !member.node().has_offsets() || !member.drive.store.is_available())
+        {
+            return Err(member.offline());
+        }
+        drop(members);
         if !self.has_offsets() || self.drive.store.has_replicas() {
             let node = self.clone();
             self.unblock(move || node.require_offsets()).await?;
@@ -292,6 +333,9 @@ impl Node {
     /// A group's position in a partition. Does not block.
     #[must_use]
     pub fn committed(&self, group: &str, log: &LogId) -> Option<Committed> {
+        if self.has_several_drives() {
+            return self.part_of(log).ok()?.committed(group, log);
+        }
         let state = lock(&self.drive.state.offsets.state);
         let open = state.log(log)?;
         state.with_groups(|groups| groups.rows.get(group)?.get(log)?.in_log(open))
@@ -300,6 +344,14 @@ impl Node {
     /// All positions of a group. Does not block.
     #[must_use]
     pub fn committed_by(&self, group: &str) -> Vec<(Log, Committed)> {
+        if let Some(snapshot) = self.several().map(|drives| drives.snapshot()) {
+            let mut all = Vec::from_iter(self.parts().iter().flat_map(|part| part.committed_by(group)));
+            all.retain(|(log, _)| {
+                snapshot.log(&log.id().topic, log.id().range).is_some_and(|listed| listed.is_same(log))
+            });
+            all.sort_by(|(one, _), (other, _)| one.id().cmp(other.id()));
+            return all;
+        }
         let state = lock(&self.drive.state.offsets.state);
         state.with_groups(|groups| {
             groups
@@ -315,6 +367,9 @@ impl Node {
     /// The groups that have committed offsets. Does not block.
     #[must_use]
     pub fn groups(&self) -> Vec<String> {
+        if self.has_several_drives() {
+            return Vec::from_iter(std::collections::BTreeSet::from_iter(self.parts().iter().flat_map(Node::groups)));
+        }
         let state = lock(&self.drive.state.offsets.state);
         state.with_groups(|groups| {
             groups
@@ -331,18 +386,18 @@ impl Node {
     /// Reports an offset that the application stores itself, for [`Node::group_offsets`]. Does not block.
     pub fn report_offset(&self, group: &str, log: &Log, offset: u64) {
         let reported = GroupOffset { group: group.to_owned(), log: log.clone(), offset };
-        lock(&self.drive.state.offsets.reported).insert((group.to_owned(), log.id().clone()), reported);
+        lock(&self.common().reported).insert((group.to_owned(), log.id().clone()), reported);
     }
 
     /// Forgets the offsets that were reported for a group. Does not block.
     pub fn forget_reported(&self, group: &str) {
-        lock(&self.drive.state.offsets.reported).retain(|(other, _), _| other != group);
+        lock(&self.common().reported).retain(|(other, _), _| other != group);
     }
 
     /// All committed and reported offsets, ordered by group and log. Does not block.
     #[must_use]
     pub fn group_offsets(&self) -> Vec<GroupOffset> {
-        let mut all = lock(&self.drive.state.offsets.reported).clone();
+        let mut all = lock(&self.common().reported).clone();
         for group in self.groups() {
             for (log, committed) in self.committed_by(&group) {
                 let Ok(offset) = committed.offset.try_into() else { continue };
@@ -355,6 +410,9 @@ impl Node {
     /// Moves back every offset that is past the end of its log. After a restore this also covers the offsets that earlier
     /// releases committed; opening the node covers the others.
     pub fn rewind_offsets(&self) -> Result<()> {
+        if self.has_several_drives() {
+            return self.on_each_drive(Node::rewind_offsets).into_iter().collect();
+        }
         let node = self.exclusive();
         node.load_offsets()?;
         rewind(&mut lock(&self.drive.state.offsets.state), &HashMap::new(), |_| true);

@@ -181,7 +181,7 @@ impl Exclusive<'_> {
 
     /// Writes the corrections, and tombstones for the rows of deleted logs.
     pub fn purge_offsets(&self) -> Result<()> {
-        lock(&self.drive.state.offsets.reported).retain(|_, offset| offset.log.is_open());
+        lock(&self.common().reported).retain(|_, offset| offset.log.is_open());
         let policies = self.drive.store.policies().stored();
         let (gone, mut rows) = {
             let mut state = lock(&self.drive.state.offsets.state);

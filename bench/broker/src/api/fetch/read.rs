@@ -158,7 +158,8 @@ impl Reader<'_> {
                     break;
                 }
                 reserved += expected;
-                reads.push(async move { (key, expected, read_batches(self.broker, log, entry.offset, bytes).await) });
+                let read = log.unless_offline(read_batches(self.broker, log, entry.offset, bytes));
+                reads.push(async move { (key, expected, read.await.unwrap_or((Err(ReadError::ShardGone), false))) });
                 logs.next();
             }
             let Some((key, expected, (read, is_old))) = reads.next().await else { break };

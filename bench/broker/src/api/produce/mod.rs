@@ -112,7 +112,7 @@ impl Turn<'_> {
             served
                 .as_ref()
                 .and_then(|served| served.partitions.get(&index))
-                .is_some_and(|partition| partition.log.is_open())
+                .is_some_and(|partition| partition.log.is_open() && partition.log.is_available())
         };
         if !is_current && !topic.partition_data.iter().all(|data| is_known(data.index)) {
             broker.refresh().await;
@@ -143,6 +143,7 @@ impl Turn<'_> {
                 let validated =
                     validate(broker, &partition.log, data.records.as_ref().unwrap_or(&Bytes::new()), rules, version)
                         .await?;
+                check_ready(broker, partition, validated.header.producer >= 0).await?;
                 self.enqueue(partition, validated, level, rules);
                 Ok(Outcome::Queued)
             };
@@ -177,6 +178,23 @@ impl Turn<'_> {
         self.cost += if target.may_be_rejected { cost.max(TURN_BYTES / 64) } else { cost };
         self.queue.push_back((target, batch));
     }
+}
+
+/// Refuses a partition whose drive is offline. One that was offline at the start needs its producers first.
+async fn check_ready(broker: &Arc<Broker>, partition: &Arc<Partition>, is_numbered: bool) -> Result<(), Refused> {
+    let is_known =
+        move |partition: &Partition| !is_numbered || partition.is_restored.load(std::sync::atomic::Ordering::Acquire);
+    if partition.log.is_available() && !is_known(partition) {
+        let partition = partition.clone();
+        let restore = move |broker: &Broker| {
+            (!is_known(&partition)).then(|| crate::producer_state::restore(&broker.node, broker.topics.writable()))
+        };
+        Box::pin(broker.aside_alone(restore)).await;
+    }
+    let is_ready = partition.log.is_available() && is_known(partition);
+    is_ready
+        .then_some(())
+        .ok_or_else(|| (ResponseError::KafkaStorageError, "the partition's drive is offline".to_owned()))
 }
 
 fn level(acks: i16) -> Result<Level, Refused> {

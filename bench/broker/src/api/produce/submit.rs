@@ -58,7 +58,8 @@ pub(super) async fn submit_all(broker: &Arc<Broker>, queue: &mut VecDeque<(Targe
             Wait::Search => {
                 let partition = first.partition.clone();
                 first.searched = Some(partition.log.refusals());
-                if !matches!(broker.aside(move |_| partition.resolve_doubts()).await, Some(Ok(()))) {
+                let search = broker.aside(move |_| partition.resolve_doubts());
+                if !matches!(first.log().unless_offline(search).await, Some(Some(Ok(())))) {
                     outcomes[first.slot] = not_appended(first, Verdict::InDoubt);
                     queue.pop_front();
                 }
