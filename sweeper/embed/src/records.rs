@@ -19,8 +19,13 @@ enum Source {
 /// Reads up to `end` without waiting for records.
 fn scan(follower: Follower, end: u64) -> Source {
     let from = follower.position();
+    let was_available = follower.log().is_available();
     let step = move |mut follower: Follower| async move {
         let position = follower.position();
+        // The end of a log whose drive was offline may be outdated.
+        if !was_available {
+            return Err(ReadError::ShardGone);
+        }
         // A start past the end is an error, which the first read reports.
         if position.0 == end || (position.0 > end && position > from) {
             return Ok(None);

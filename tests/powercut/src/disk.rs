@@ -11,6 +11,7 @@ use std::sync::Arc;
 pub struct Disk {
     image: Image,
     record: Option<Record>,
+    pub fails_writes: bool,
 }
 
 #[derive(Debug)]
@@ -33,7 +34,12 @@ pub struct Recorded {
 impl Disk {
     /// A disk that holds this, and keeps no record.
     pub fn new(image: Image) -> Disk {
-        Disk { image, record: None }
+        Disk { image, record: None, fails_writes: false }
+    }
+
+    /// The number of recorded events.
+    pub fn position(&self) -> usize {
+        self.record.as_ref().map_or(0, |record| record.events.len())
     }
 
     /// What it holds now.
@@ -56,6 +62,9 @@ impl Disk {
     /// # Errors
     /// The clock could not be set.
     pub fn write(&mut self, offset: u64, bytes: &[u8]) -> io::Result<(usize, Option<usize>)> {
+        if self.fails_writes {
+            return Err(rustix::io::Errno::IO.into());
+        }
         let written = self.image.write(offset, bytes);
         let number = self.record.as_ref().map(|record| record.events.len());
         self.note(|| Event::Write { offset, bytes: Arc::from(&bytes[..written]) })?;

@@ -14,6 +14,7 @@ mod content;
 mod controls;
 mod cut;
 mod disk;
+mod drives;
 mod error;
 mod faults;
 mod features;
@@ -53,7 +54,7 @@ fn main() -> ExitCode {
     let job = match &options.other {
         Some(Other::Faults(faults)) => &faults.job,
         Some(Other::Soak(soak)) => &soak.job,
-        Some(Other::Controls(_) | Other::Hostile(_)) => &None,
+        Some(Other::Controls(_) | Other::Drives(_) | Other::Hostile(_)) => &None,
         None => &options.job,
     };
     let ended = match (job, &options.other) {
@@ -63,6 +64,7 @@ fn main() -> ExitCode {
         (None, Some(Other::Soak(options))) => soak::run(options),
         (None, Some(Other::Controls(options))) => controls::run(options),
         (None, Some(Other::Hostile(options))) => hostile::run(options),
+        (None, Some(Other::Drives(options))) => drives::run(options),
         (None, None) => run(&options),
     };
     match ended {
@@ -134,7 +136,7 @@ fn do_job(file: &Path, other: Option<&Other>) -> Result<(), Trouble> {
     match other {
         Some(Other::Faults(_)) => return faults::do_job(file),
         Some(Other::Soak(_)) => return soak::do_job(file),
-        Some(Other::Controls(_) | Other::Hostile(_)) | None => {}
+        Some(Other::Controls(_) | Other::Drives(_) | Other::Hostile(_)) | None => {}
     }
     let job: job::Job = job::load(file).map_err(system("reading a job"))?;
     let saved = match job.task {

@@ -64,6 +64,8 @@ pub struct Options {
 pub enum Other {
     /// Inject file system errors under a store, one case at a time, and verify its data. Needs root and /dev/fuse.
     Faults(crate::faults::Options),
+    /// Fail each drive of a broker under live clients, and cut the power of all. Needs root, /dev/fuse and loop devices.
+    Drives(crate::drives::Options),
     /// Run a mixed load with faults and check for memory, descriptor and disk leaks. Needs root and /dev/fuse.
     Soak(crate::soak::Options),
     /// Check that power cuts and faults detect each injected defect. Needs root, /dev/fuse and loop devices.

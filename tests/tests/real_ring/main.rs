@@ -32,6 +32,7 @@ mod overload;
 mod quotas;
 mod read;
 mod read_only;
+mod reopen;
 mod room;
 mod space;
 mod sweeps;

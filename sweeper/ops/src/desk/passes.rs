@@ -118,6 +118,10 @@ impl Desk {
         if dry_run {
             return Ok(Audited { done: pass()?, unaudited: None });
         }
+        if self.store.holds_passes() {
+            let message = "the drive is offline, or its policies may be outdated: see `strandline drive list`";
+            return Err(OpsError::new(crate::error::Exit::Failed, "drive_offline", message));
+        }
         self.store.audited(actor, pass, deed)
     }
 

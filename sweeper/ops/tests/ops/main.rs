@@ -12,6 +12,7 @@ mod corruption;
 mod daily_tasks;
 mod dashboard;
 mod derived_roll;
+mod drives;
 mod encryption;
 mod full_disk;
 mod health;

@@ -1,0 +1,287 @@
+//! A node with several drives. Renaming a directory stands in for unmounting it.
+
+use crate::common::{Said, assert_says, run};
+use std::path::PathBuf;
+use std::time::{Duration, Instant};
+use strandline::view::View;
+use strandline_embed::{DriveStatus, Log, Policy, Strandline};
+
+struct Host(tempfile::TempDir);
+
+impl Host {
+    fn new() -> Host {
+        let host = Host(tempfile::tempdir().expect("a directory"));
+        host.configure("");
+        host
+    }
+
+    /// With encryption and a bucket.
+    fn with_all_features() -> Host {
+        let host = Host::new();
+        let [key, bucket] = ["key", "bucket"].map(|name| host.text(name));
+        std::fs::create_dir(&bucket).expect("created");
+        assert_eq!(host.cli("a", &["key", "generate", &key]).code, 0);
+        host.configure(&format!("encryption.key_file = {key:?}\nremote.url = \"file://{bucket}\""));
+        host
+    }
+
+    fn configure(&self, more: &str) {
+        let settings = "segment_bytes = \"4MiB\"\nmanifest_bytes = \"1MiB\"\njournal_bytes = \"1MiB\"\nshards = 1\nretention.interval = \"1s\"";
+        std::fs::write(self.path("config.toml"), format!("{settings}\n{more}\n")).expect("written");
+    }
+
+    fn path(&self, name: &str) -> PathBuf {
+        self.0.path().join(name)
+    }
+
+    fn text(&self, name: &str) -> String {
+        self.path(name).display().to_string()
+    }
+
+    fn try_open(&self, drives: &[&str]) -> strandline_embed::Result<Strandline> {
+        let builder = Strandline::builder(self.path(drives[0])).config_file(self.path("config.toml")).admin_socket();
+        drives[1..].iter().fold(builder, |builder, name| builder.drive(self.path(name))).open()
+    }
+
+    fn open(&self, drives: &[&str]) -> Strandline {
+        self.try_open(drives).expect("opened")
+    }
+
+    fn cli(&self, drive: &str, words: &[&str]) -> Said {
+        run(&[&["--root", &self.text(drive), "--config", &self.text("config.toml")], words].concat(), &[])
+    }
+
+    fn succeed(&self, drive: &str, words: &[&str]) -> String {
+        let said = self.cli(drive, words);
+        assert_eq!(said.code, 0, "{words:?}: {}{}", said.out, said.err);
+        said.out
+    }
+
+    fn unmount(&self, drive: &str) {
+        std::fs::rename(self.path(drive), self.path(&format!("{drive}.away"))).expect("moved");
+        std::fs::create_dir(self.path(drive)).expect("a mount point");
+    }
+
+    fn mount(&self, drive: &str) {
+        std::fs::rename(self.path(&format!("{drive}.away")), self.path(drive)).expect("the mount point is still empty");
+    }
+
+    fn state(&self, drive: &str) -> strandline::manifest::state::State {
+        View::open(&self.path(drive)).and_then(|view| view.read()).expect("a store").state
+    }
+}
+
+const ALL: &[&str] = &["a", "b", "c"];
+
+#[track_caller]
+fn eventually(mut holds: impl FnMut() -> bool) {
+    let started = Instant::now();
+    while !holds() {
+        assert!(started.elapsed() < Duration::from_secs(90), "it never held");
+        std::thread::sleep(Duration::from_millis(20));
+    }
+}
+
+/// Gives each partition a sealed segment, an active one and a committed offset.
+fn fill(node: &Strandline, topic: &str, partitions: u32, policy: &Policy) -> Vec<Log> {
+    let logs = node.create_topic(topic, partitions, policy).expect("created");
+    for log in &logs {
+        log.append(format!("first of {}", log.partition())).expect("appended");
+        log.engine().seal().wait().expect("sealed");
+        log.append("second").expect("appended");
+        node.commit("group", log, 1).expect("committed");
+    }
+    logs
+}
+
+fn values(log: &Log) -> Vec<String> {
+    log.records(0)
+        .map(|entry| String::from_utf8_lossy(entry.expect("read").value().expect("a value")).into_owned())
+        .collect()
+}
+
+fn assert_whole(node: &Strandline, topic: &str, partitions: u32) {
+    for partition in 0..partitions {
+        let log = node.existing_log(topic, partition).expect("listed");
+        assert_eq!(values(&log)[..2], [format!("first of {partition}"), "second".to_owned()]);
+        assert_eq!(node.committed("group", &log).expect("known"), Some(1));
+        log.append("more").expect("appended");
+    }
+}
+
+fn counts(node: &Strandline) -> Vec<usize> {
+    node.drives().expect("open").iter().map(|drive| drive.partitions).collect()
+}
+
+fn is_online(node: &Strandline) -> bool {
+    node.drives().expect("open").iter().all(|drive| drive.status != DriveStatus::Offline)
+}
+
+fn has_problem(node: &Strandline, code: &str) -> bool {
+    node.problems().expect("open").iter().any(|problem| problem.code == code)
+}
+
+/// KAFKA-6697 and KAFKA-16234.
+#[test]
+fn a_drive_that_is_missing_at_the_start_keeps_its_partitions_and_offsets() {
+    let host = Host::new();
+    fill(&host.open(ALL), "t", 3, &Policy::default());
+    host.unmount("a");
+    let node = host.open(&["a", "b", "c", "new"]);
+    let logs = node.create_topic("t", 3, &Policy::default()).expect("it exists");
+    assert_eq!(counts(&node), [1, 1, 1]);
+    assert!(logs[0].append("x").is_err_and(|error| error.is_retryable()));
+    assert!(logs[0].records(0).next().is_some_and(|read| read.is_err_and(|error| error.is_retryable())));
+    assert!(node.committed("group", &logs[0]).is_err_and(|error| error.is_retryable()));
+    assert!(node.delete_consumer_group("group").is_err_and(|error| error.is_retryable()));
+    assert_eq!(logs[1].append("x").expect("it serves"), 2);
+    assert!(has_problem(&node, "drive_offline") && !host.path("new").exists());
+    assert_eq!(host.cli("b", &["drive", "list"]).code, 1);
+    host.mount("a");
+    eventually(|| logs[0].append("x").is_ok());
+    assert_whole(&node, "t", 3);
+}
+
+#[test]
+fn a_drive_applies_what_it_has_missed_before_anything_expires() {
+    let host = Host::new();
+    let node = host.open(ALL);
+    fill(&node, "kept", 3, &Policy::default());
+    fill(&node, "again", 3, &Policy::default());
+    node.close().expect("closed");
+    host.succeed("a", &["topic", "set", "kept", "retention.max_bytes=1"]);
+    host.unmount("c");
+    host.succeed("b", &["topic", "set", "kept", "--off", "retention.max_bytes"]);
+    let node = host.open(ALL);
+    node.delete_topic("again").expect("deleted");
+    let again = node.create_topic("again", 3, &Policy::default()).expect("created");
+    assert!(has_problem(&node, "drive_behind"));
+    host.mount("c");
+    eventually(|| is_online(&node) && !has_problem(&node, "drive_behind") && host.cli("c", &["sweep"]).code == 0);
+    eventually(|| host.state("c").logs.keys().all(|log| log.topic.as_bytes() != b"again"));
+    assert_whole(&node, "kept", 3);
+    assert!(again.iter().all(|log| values(log).is_empty() && node.committed("group", log).expect("known").is_none()));
+}
+
+/// KAFKA-8465 and KIP-1066.
+#[test]
+fn a_running_store_gets_a_second_drive_and_a_cordoned_one_gets_nothing() {
+    let host = Host::new();
+    let node = host.open(&["a"]);
+    let policy = Policy::default().with_max_bytes(1 << 30);
+    let old = fill(&node, "old", 5, &policy);
+    assert_says(host.cli("a", &["drive", "add", &host.text("a/inside")]), 3, "directory of drive 0");
+    host.succeed("a", &["drive", "add", &host.text("b")]);
+    fill(&node, "new", 4, &policy);
+    assert_eq!((counts(&node), old[0].append("x").ok()), (vec![7, 2], Some(2)));
+    host.succeed("a", &["drive", "cordon", "1"]);
+    node.log("later", 3).expect("created");
+    assert_eq!(counts(&node), [8, 2]);
+    assert_says(host.cli("a", &["drive", "drain", "1"]), 3, "stopped");
+    assert_says(host.cli("a", &["drive", "retire", "1", "--discard"]), 3, "drain it first");
+    node.close().expect("closed");
+    let node = host.open(&["b"]);
+    assert_whole(&node, "old", 5);
+    assert_whole(&node, "new", 4);
+    assert_eq!([node.policy("old").ok(), node.policy("new").ok()], [Some(policy.clone()), Some(policy)]);
+    let metrics = node.metrics().expect("rendered");
+    assert!(metrics.contains("strandline_drive_partitions{drive=\"1\"} 2"), "{metrics}");
+}
+
+#[test]
+fn a_minority_serves_and_changes_nothing_until_the_lost_drive_is_retired() {
+    let host = Host::new();
+    fill(&host.open(&ALL[..2]), "t", 2, &Policy::default());
+    host.unmount("a");
+    let node = host.open(&ALL[..2]);
+    assert_eq!(node.log("t", 1).and_then(|log| log.append("x")).ok(), Some(2));
+    assert!(node.delete_topic("t").is_err_and(|error| error.is_retryable()) && has_problem(&node, "no_majority"));
+    host.succeed("b", &["drive", "retire", "0", "--discard"]);
+    assert_eq!(node.log("t", 0).and_then(|log| log.append("new")).ok(), Some(0));
+    node.close().expect("closed");
+    host.mount("a");
+    let node = host.open(&["a"]);
+    assert_eq!((counts(&node), values(&node.log("t", 0).expect("listed"))), (vec![2], vec!["new".to_owned()]));
+}
+
+/// KAFKA-16711. The power cuts cover an interrupted move.
+#[test]
+fn draining_keeps_offsets_seal_times_keys_and_tiers() {
+    let host = Host::with_all_features();
+    let node = host.open(ALL);
+    fill(&node, "t", 6, &Policy::default().with_local_max_bytes(1));
+    let evicted = |drive: &&str| {
+        let state = host.state(drive);
+        Vec::from_iter(state.records().filter(|(_, record)| record.is_remote()).map(|(id, record)| (id, record.stage)))
+    };
+    let first_segments =
+        || std::collections::BTreeMap::from_iter(ALL.iter().flat_map(evicted).filter(|(id, _)| id.seq.get() == 0));
+    eventually(|| first_segments().len() == 6);
+    node.close().expect("closed");
+    let before = first_segments();
+    // To a drive that has never uploaded, and back.
+    host.succeed("a", &["drive", "add", &host.text("d")]);
+    for words in [&["drain", "0"][..], &["cordon", "0", "--undo"], &["drain", "3"], &["retire", "3"], &["drain", "1"]] {
+        host.succeed("a", &[&["drive"], words].concat());
+    }
+    assert_eq!(first_segments(), before);
+    let node = host.open(ALL);
+    assert_eq!(counts(&node), [3, 0, 3]);
+    eventually(|| ALL.iter().all(|drive| host.state(drive).remote.deletions.is_empty()));
+    assert_whole(&node, "t", 6);
+    node.close().expect("closed");
+    host.succeed("a", &["verify", "--remote"]);
+}
+
+#[test]
+fn a_replaced_drive_gets_its_partitions_from_the_bucket() {
+    let host = Host::with_all_features();
+    let node = host.open(ALL);
+    fill(&node, "t", 3, &Policy::default()).iter().for_each(|log| _ = log.engine().seal().wait().expect("sealed"));
+    eventually(|| {
+        host.state("b")
+            .records()
+            .filter(|(id, record)| id.log.topic.as_bytes() == b"t" && record.tier.location.is_uploaded())
+            .count()
+            == 2
+    });
+    node.close().expect("closed");
+    host.unmount("b");
+    let node = host.open(ALL);
+    let url = node.drives().expect("open")[1].remote_url.clone().expect("a URL");
+    host.succeed("a", &["restore", &url, "--to", &host.text("b"), "--take-over"]);
+    host.succeed("a", &["drive", "add", &host.text("b")]);
+    assert!(is_online(&node));
+    assert_whole(&node, "t", 3);
+}
+
+#[test]
+fn what_a_snapshot_lacks_is_not_recreated_unless_that_is_asked_for() {
+    let host = Host::new();
+    let node = host.open(ALL);
+    fill(&node, "t", 3, &Policy::default());
+    host.succeed("b", &["snapshot", "take", "monday"]);
+    fill(&node, "later", 3, &Policy::default());
+    host.unmount("a");
+    eventually(|| !is_online(&node));
+    host.succeed("b", &["restore", &host.text("a.away/snapshots/monday"), "--to", &host.text("new")]);
+    assert_eq!(node.add_drive(host.path("new")).expect("taken back"), 0);
+    assert_whole(&node, "t", 3);
+    assert!(node.log("later", 0).expect("listed").append("x").is_err() && has_problem(&node, "partition_missing"));
+    host.succeed("b", &["drive", "recreate", "0"]);
+    assert_eq!(node.log("later", 0).and_then(|log| log.append("x")).ok(), Some(0));
+}
+
+#[test]
+fn directories_that_do_not_belong_together_are_refused() {
+    let host = Host::new();
+    for drives in [&["a", "b"][..], &["x", "y"], &["single"]] {
+        fill(&host.open(drives), "t", 2, &Policy::default());
+    }
+    let refusal = |drives: &[&str]| host.try_open(drives).expect_err("refused").to_string();
+    assert!(refusal(&["a", "y"]).contains("different nodes"));
+    assert!(refusal(&["a", "b", "single"]).contains("has partition"));
+    std::fs::rename(host.path("b"), host.path("moved")).expect("moved");
+    assert!(refusal(&["moved"]).contains("moved or copied"));
+    assert_whole(&host.open(&["moved", "a"]), "t", 2);
+}

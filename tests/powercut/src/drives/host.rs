@@ -1,0 +1,125 @@
+//! Drives on recording disks, and the programs that use them.
+
+use super::{Options, Outcome};
+use crate::disk::Disk;
+use crate::image::Image;
+use crate::mounted::{Device, FileSystem, Mounted};
+use crate::server::{Server, SharedDisk};
+use std::io::{BufRead, BufReader, Read, Write};
+use std::net::{SocketAddr, TcpStream};
+use std::path::PathBuf;
+use std::process::{Command, Stdio};
+use strandline_testkit::process::ChildGuard;
+
+const DISK_BYTES: u64 = 320 << 20;
+const SETTINGS: [(&str, &str); 5] = [
+    ("STRANDLINE_SEGMENT_BYTES", "256KiB"),
+    ("STRANDLINE_BATCH_BYTES_MAX", "16KiB"),
+    ("STRANDLINE_COMMIT_BYTES_MAX", "64KiB"),
+    ("STRANDLINE_JOURNAL_BYTES", "512KiB"),
+    ("STRANDLINE_MANIFEST_BYTES", "512KiB"),
+];
+
+/// Each has its own server, so that it can hang alone. Dropped in this order.
+pub struct Drive {
+    pub mounted: Option<Mounted>,
+    pub disk: SharedDisk,
+    number: u64,
+    file: PathBuf,
+    server: Server,
+    fs: FileSystem,
+    pub place: tempfile::TempDir,
+}
+
+impl Drive {
+    pub fn new(fs: FileSystem) -> Outcome<Drive> {
+        let place = tempfile::tempdir()?;
+        ["served", "mounted"].iter().try_for_each(|name| std::fs::create_dir(place.path().join(name)))?;
+        let mut server = Server::start(&place.path().join("served"))?;
+        let (number, file, disk) = server.put_up(Disk::new(Image::new(DISK_BYTES)));
+        Device::attach(&file)?.format(fs)?;
+        let mut drive = Drive { mounted: None, disk, number, file, server, fs, place };
+        drive.mount().map(|()| drive)
+    }
+
+    pub fn point(&self) -> PathBuf {
+        self.place.path().join("mounted")
+    }
+
+    pub fn root(&self) -> PathBuf {
+        self.point().join("data")
+    }
+
+    pub fn mount(&mut self) -> Outcome {
+        self.mounted = None;
+        self.mounted = Some(Device::attach(&self.file)?.mount(self.fs, &self.point())?);
+        Ok(())
+    }
+
+    /// Mounts what a power cut has left.
+    pub fn load(&mut self, image: Image) -> Outcome {
+        self.mounted = None;
+        self.server.take_down(self.number);
+        (self.number, self.file, self.disk) = self.server.put_up(Disk::new(image));
+        self.mount()
+    }
+}
+
+/// It is killed when this is dropped.
+pub struct Broker {
+    _process: ChildGuard,
+    pub address: SocketAddr,
+    http: SocketAddr,
+}
+
+fn command(options: &Options, program: &str) -> Command {
+    let mut command = Command::new(options.programs.join(program));
+    command.env_clear().envs(SETTINGS);
+    command
+}
+
+impl Broker {
+    pub fn start(options: &Options, drives: &[Drive]) -> Outcome<Broker> {
+        let mut command = command(options, "strandline-broker");
+        for flag in ["--listen", "--admin-listen", "--http-listen"] {
+            command.args([flag, "127.0.0.1:0"]);
+        }
+        drives.iter().for_each(|drive| _ = command.arg("--data").arg(drive.root()));
+        let log = drives[0].place.path().join("broker.log");
+        command.arg("--no-auto-create").stdout(Stdio::piped()).stderr(std::fs::File::create(&log)?);
+        let mut process = ChildGuard::spawn(&mut command)?;
+        let lines = Vec::from_iter(
+            BufReader::new(process.stdout.take().ok_or("no pipe")?).lines().map_while(Result::ok).take(3),
+        );
+        let [clients, _, http] = &lines[..] else {
+            return Err(format!("the broker does not start: {}", std::fs::read_to_string(log)?).into());
+        };
+        Ok(Broker {
+            _process: process,
+            address: clients.parse()?,
+            http: http.split('/').nth(2).ok_or("no URL")?.parse()?,
+        })
+    }
+
+    /// The response to `GET /health`.
+    pub fn health(&self) -> String {
+        let get = || {
+            let mut stream = TcpStream::connect(self.http)?;
+            stream.set_read_timeout(Some(std::time::Duration::from_secs(5)))?;
+            stream.write_all(b"GET /health HTTP/1.0\r\nhost: localhost\r\n\r\n")?;
+            let mut response = String::new();
+            stream.read_to_string(&mut response).map(|_| response)
+        };
+        get().unwrap_or_else(|error| error.to_string())
+    }
+
+    pub fn has_no_problem(&self) -> bool {
+        self.health().trim_end().ends_with(r#"{"is_well":true}"#)
+    }
+}
+
+pub fn cli(options: &Options, drive: &Drive, words: &[&str]) -> Outcome {
+    let output = command(options, "strandline").arg("--root").arg(drive.root()).args(words).output()?;
+    let said = [output.stdout, output.stderr].concat();
+    if output.status.success() { Ok(()) } else { Err(format!("{words:?}: {}", String::from_utf8_lossy(&said)).into()) }
+}

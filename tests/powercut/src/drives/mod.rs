@@ -1,0 +1,56 @@
+//! A broker with three drives under live clients: each fault of one drive, and power cuts of all.
+
+mod clients;
+mod cuts;
+mod host;
+mod outages;
+
+use crate::error::Trouble;
+use crate::mounted::FileSystem;
+use std::path::PathBuf;
+use std::time::{Duration, Instant};
+
+/// An error is a violation, or keeps the run from looking for one.
+type Outcome<T = ()> = Result<T, Box<dyn std::error::Error + Send + Sync>>;
+
+/// Arguments of `drives`.
+#[derive(Clone, Debug, clap::Args)]
+pub struct Options {
+    /// The directory with the `strandline` and `strandline-broker` programs.
+    #[arg(long, default_value = "target/release")]
+    programs: PathBuf,
+    /// The file system of the drives.
+    #[arg(long, value_enum, default_value = "xfs")]
+    fs: FileSystem,
+    /// Number of power cuts.
+    #[arg(long, default_value_t = 300)]
+    cuts: usize,
+    /// Chooses the writes that a cut drops.
+    #[arg(long, default_value_t = 1)]
+    seed: u64,
+    /// Skip the outages of single drives.
+    #[arg(long)]
+    only_cuts: bool,
+    /// Negative control: one drive loses flushed writes too. Succeeds only if that is noticed.
+    #[arg(long)]
+    lying_drive: bool,
+}
+
+pub fn run(options: &Options) -> Result<bool, Trouble> {
+    let outages = if options.only_cuts || options.lying_drive { Ok(()) } else { outages::run(options) };
+    let result = outages.and_then(|()| cuts::run(options)).map_err(|error| error.to_string());
+    println!("{}", result.as_ref().err().map_or("no violation", String::as_str));
+    Ok(if options.lying_drive { result.is_err_and(|error| error.contains("acknowledged")) } else { result.is_ok() })
+}
+
+/// Returns how long it took.
+fn wait_for(what: &str, limit: Duration, mut holds: impl FnMut() -> bool) -> Outcome<Duration> {
+    let started = Instant::now();
+    while !holds() {
+        if started.elapsed() > limit {
+            return Err(format!("not within {limit:?}: {what}").into());
+        }
+        std::thread::sleep(Duration::from_millis(10));
+    }
+    Ok(started.elapsed())
+}
