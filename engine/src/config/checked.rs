@@ -304,8 +304,11 @@ impl CheckedConfig {
     }
 
     /// From this many backlogs on, a shard spills the small ones. With `erase_within` it never does.
-    pub(crate) fn spill_from(&self) -> usize {
-        let backlogs = (self.write_back_bytes() / SPILL_BELOW_BYTES).max(SPILL_FROM_MIN);
+    pub(crate) fn spill_from(&self, has_volatile_cache: bool) -> usize {
+        // Where a sync flushes nothing, smaller writes cost less than writing everything a third time.
+        let bytes =
+            if has_volatile_cache { self.write_back_bytes() } else { 3 * self.write_back_bytes_for(usize::MAX) };
+        let backlogs = (bytes / SPILL_BELOW_BYTES).max(SPILL_FROM_MIN);
         #[cfg(feature = "simulation")]
         let backlogs = self.1.spill_from.unwrap_or(backlogs);
         if self.erase_step().is_some() { usize::MAX } else { backlogs }

@@ -195,7 +195,7 @@ pub async fn successor<D: Disk>(
     (head, wanted): (u64, u64),
 ) -> Result<Option<JournalFile>, DiskError> {
     let most = size_range(disk, config, 0)?.1.min(wanted);
-    if most < 2 * current.file_bytes() {
+    if most < current.file_bytes() / 4 * 5 {
         return Ok(None);
     }
     let header = header(disk, config, (current.store, current.life), most);
@@ -227,7 +227,13 @@ pub async fn create_spill<D: Disk>(
 pub fn busy_bytes(config: &CheckedConfig, backlogs: usize) -> u64 {
     let buffer = config.write_back_bytes() as u64;
     let bytes = (backlogs as u64 * BYTES_PER_BACKLOG).next_power_of_two();
-    bytes.clamp(buffer / 2, buffer * BUFFERS_PER_JOURNAL).next_multiple_of(BLOCK as u64)
+    bytes.clamp(buffer / 2, bytes_max(config, backlogs)).next_multiple_of(BLOCK as u64)
+}
+
+/// Backlogs are half as old as the oldest on average, so a buffer that has grown needs a ring of twice its size.
+fn bytes_max(config: &CheckedConfig, backlogs: usize) -> u64 {
+    let usual = config.write_back_bytes() as u64 * BUFFERS_PER_JOURNAL;
+    if config.grows_journal() && 2 * config.write_back_bytes_for(backlogs) as u64 > usual { 2 * usual } else { usual }
 }
 
 fn header<D: Disk>(disk: &D, config: &CheckedConfig, (store, life): (StoreId, Life), bytes: u64) -> JournalHeader {
@@ -263,8 +269,7 @@ fn size_range<D: Disk>(disk: &D, config: &CheckedConfig, held: u64) -> Result<(u
     }
     let (space, shards) = (disk.space()?, config.shards as u64);
     let of_disk = (space.total / DISK_FRACTION / shards).min((space.free / FREE_FRACTION / shards).max(held));
-    let most = (config.write_back_bytes() as u64 * BUFFERS_PER_JOURNAL)
-        .min(of_disk)
-        .min(disk.capabilities().limits.file_bytes.unwrap_or(u64::MAX));
+    let most =
+        bytes_max(config, usize::MAX).min(of_disk).min(disk.capabilities().limits.file_bytes.unwrap_or(u64::MAX));
     Ok(((most / 2).max(crate::config::JOURNAL_BYTES_MIN), Position(most).block_floor(BLOCK).0))
 }

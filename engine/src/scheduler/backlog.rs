@@ -225,6 +225,18 @@ mod tests {
     }
 
     #[test]
+    fn a_pause_of_removal_throttles_fast_appends_only_where_space_is_short() {
+        let mut backlogs = Backlogs::default();
+        for _ in 0..16 {
+            backlogs.note_appends(64 * MIB);
+            backlogs.of(Work::Removal).add(64 * MIB, 0);
+        }
+        let is_limited = |free, rate| backlogs.append_limit(free, rate, 0).is_some();
+        assert!(!is_limited(1_000 * GIB, 3 * GIB));
+        assert!(is_limited(1_000 * GIB, 300 * MIB) && is_limited(8 * GIB, 3 * GIB));
+    }
+
+    #[test]
     fn removal_follows_appends_at_nvme_rates_without_delaying_them() {
         for offered in [100 * MIB, 2 * GIB, 6 * GIB] {
             for segment in [MIB / 2, 64 * MIB] {

@@ -27,7 +27,7 @@ impl IoSize {
     /// Keeps it busy while the caller verifies reads that completed together.
     const SCAN: IoSize = IoSize { depth: 8, ..IoSize::FAST };
     /// Delays a commit by one small transfer at most.
-    pub const PACED: IoSize = IoSize::single(64 << 10);
+    pub const PACED: IoSize = IoSize::single(128 << 10);
 
     /// Reads only on demand.
     #[must_use]

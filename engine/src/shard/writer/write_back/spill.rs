@@ -144,7 +144,10 @@ impl WriteBack {
         number: LogNumber,
     ) -> bool {
         let (is_awaited, cx, spill, logs) = (self.is_awaited(number), &core.cx, &mut self.spill, core.logs.len());
-        if self.waiting.len() < cx.config.spill_from() || is_awaited || !spill.takes(&core.logs[number]) {
+        if self.waiting.len() < cx.config.spill_from(cx.has_volatile_cache())
+            || is_awaited
+            || !spill.takes(&core.logs[number])
+        {
             return false;
         }
         if spill.ring.is_none() && !spill.is_running && cx.now().boot_ns >= spill.retry_at_ns {
