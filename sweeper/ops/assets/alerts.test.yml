@@ -14,7 +14,18 @@ tests:
         values: '0x60'
       - series: 'strandline_remote_backlog_age_seconds{instance="a"}'
         values: '0+60x60'
+      - series: 'strandline_drive_online{instance="a", drive="1"}'
+        values: '1 0 1 0 0 0 1'
     alert_rule_test:
+      - { eval_time: 1m, alertname: StrandlineDriveOffline, exp_alerts: [] }
+      - eval_time: 5m
+        alertname: StrandlineDriveOffline
+        exp_alerts:
+          - exp_labels: { instance: a, drive: '1', severity: critical }
+            exp_annotations:
+              summary: 'Drive 1 is offline'
+              description: 'Its partitions are unavailable. Run `strandline drive list` for the cause. It is reopened as soon as it works.'
+      - { eval_time: 6m, alertname: StrandlineDriveOffline, exp_alerts: [] }
       - { eval_time: 19m, alertname: StrandlineUploadBacklog, exp_alerts: [] }
       - eval_time: 22m
         alertname: StrandlineUploadBacklog

@@ -18,13 +18,21 @@ groups:
         annotations:
           summary: 'Disk space is low'
           description: 'Spare files have been released and deletion is accelerated. Free disk space or shorten retention.'
+      - alert: StrandlineDriveOffline
+        expr: strandline_drive_online == 0
+        for: 1m
+        labels:
+          severity: critical
+        annotations:
+          summary: 'Drive {{ $labels.drive }} is offline'
+          description: 'Its partitions are unavailable. Run `strandline drive list` for the cause. It is reopened as soon as it works.'
       - alert: StrandlineShardGone
         expr: strandline_shards_gone > 0
         labels:
           severity: critical
         annotations:
           summary: '{{ $value }} shards have stopped and their logs are unavailable'
-          description: 'Check the server log, then restart the process. Acknowledged records are recovered.'
+          description: 'Check the server log. Restart the process only if the store does not reopen by itself. Acknowledged records are recovered.'
       - alert: StrandlineLogsFailed
         expr: strandline_logs_failed > 0
         for: 1m
@@ -32,7 +40,7 @@ groups:
           severity: critical
         annotations:
           summary: '{{ $value }} logs have failed and reject appends'
-          description: 'A write or a flush failed. Run `strandline ls`, check the drive and reopen the store.'
+          description: 'A write or a flush failed. Run `strandline doctor` and check the drive. It is reopened as soon as it works.'
       - alert: StrandlineBatchesLost
         expr: increase(strandline_lost_batches_total[10m]) > 0
         labels:
