@@ -357,7 +357,7 @@ pub enum AppendError {
     #[error("the store is closed")]
     Closed,
     /// The shard's thread died; open the store again.
-    #[error("the shard thread exited (panic or io_uring failure): open the store again")]
+    #[error("the drive is offline or the shard thread exited: retry, or without a node open the store again")]
     ShardGone,
 }
 
@@ -434,7 +434,7 @@ pub enum ReadError {
     #[error("the store is closed")]
     Closed,
     /// The shard's thread died; open the store again.
-    #[error("the shard thread exited (panic or io_uring failure): open the store again")]
+    #[error("the drive is offline or the shard thread exited: retry, or without a node open the store again")]
     ShardGone,
 }
 
@@ -492,7 +492,7 @@ pub enum LogError {
     #[error("the store is closed")]
     Closed,
     /// The shard's thread died; open the store again.
-    #[error("the shard thread exited (panic or io_uring failure): open the store again")]
+    #[error("the drive is offline or the shard thread exited: retry, or without a node open the store again")]
     ShardGone,
 }
 

@@ -82,7 +82,7 @@ pub enum PolicyError {
     #[error("the store is closed")]
     Closed,
     /// The shard's thread died; open the store again.
-    #[error("the shard thread exited (panic or io_uring failure): open the store again")]
+    #[error("the drive is offline or the shard thread exited: retry, or without a node open the store again")]
     ShardGone,
 }
 

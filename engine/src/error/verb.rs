@@ -188,7 +188,7 @@ pub enum VerbError {
     #[error("the store is closed")]
     Closed,
     /// The shard's thread died; open the store again.
-    #[error("the shard thread exited (panic or io_uring failure): open the store again")]
+    #[error("the drive is offline or the shard thread exited: retry, or without a node open the store again")]
     ShardGone,
 }
 

@@ -240,7 +240,7 @@ impl Log {
     /// # Errors
     /// [`AppendError`].
     pub async fn append_when_room(&self, batch: Batch) -> Result<Receipt, AppendError> {
-        self.submit_when_room(batch, Place::Next).await.await
+        self.outcome(self.submit_when_room(batch, Place::Next).await).await
     }
 
     /// Like [`Log::append_when_room`], but only if the batch gets the offset `expected`: optimistic concurrency control.
@@ -248,7 +248,7 @@ impl Log {
     /// # Errors
     /// [`AppendError::OutOfSync`] with the log's end, which includes appends in flight, or another [`AppendError`].
     pub async fn append_at(&self, expected: Offset, batch: Batch) -> Result<Receipt, AppendError> {
-        self.submit_when_room(batch, Place::Expected(expected)).await.await
+        self.outcome(self.submit_when_room(batch, Place::Expected(expected)).await).await
     }
 
     /// Starts an append with the conditions of both [`Log::append_at`] and [`Log::append_in_order`].
@@ -300,7 +300,8 @@ impl Log {
     /// # Errors
     /// [`AppendError`].
     pub fn append_blocking(&self, batch: Batch) -> Result<Receipt, AppendError> {
-        crate::pending::block_on(self.submit_when_room(batch, Place::Next)).wait()
+        let appending = crate::pending::block_on(self.submit_when_room(batch, Place::Next));
+        if self.queue.may_hang() { crate::pending::block_on(self.outcome(appending)) } else { appending.wait() }
     }
 
     /// Resolves when an acknowledged append is durable. `now` forces a flush instead of waiting for `flush_interval` or
@@ -364,7 +365,9 @@ impl Log {
     pub async fn read_when_room(&self, offset: Offset, options: ReadOptions) -> ReadAnswer {
         match self.read_cached(offset, options) {
             Some(read) => read,
-            None => Box::pin(self.read_as(offset, options, decrypted)).await,
+            None => Box::pin(self.unless_offline(self.read_as(offset, options, decrypted)))
+                .await
+                .unwrap_or(Err(ReadError::ShardGone)),
         }
     }
 

@@ -2,11 +2,12 @@
 //! `ShardGone`. The sweeper's `Node` decides when.
 
 use super::keyed::KeyRule;
-use super::{Log, Store, serve};
-use crate::error::OpenError;
+use super::{Appending, Log, Store, serve};
+use crate::error::{AppendError, OpenError};
 use crate::format::block::StoreFormat;
 use crate::id::{LogId, StoreId};
 use crate::layout;
+use crate::log::Receipt;
 use crate::manifest::ManifestError;
 use crate::manifest::identity::another_store;
 use crate::shard::protocol::{OpenedLog, Queue};
@@ -56,6 +57,11 @@ impl Store {
         !self.is_driven
     }
 
+    /// Makes [`Log::unless_offline`] watch for a suspension, which has a cost.
+    pub fn expect_hangs(&self) {
+        self.queues().for_each(|queue| queue.set_may_hang());
+    }
+
     pub fn is_available(&self) -> bool {
         self.queues().all(|queue| !queue.is_suspended() && !queue.is_closed())
     }
@@ -70,7 +76,7 @@ impl Store {
         self.queues().any(|queue| queue.outstanding().0 > 0)
     }
 
-    /// A failure that lasts until the store is reopened, and that reopening may cure.
+    /// A failure of the whole store that lasts until it is reopened.
     pub fn lasting_failure(&self) -> Option<String> {
         if self.shards.load().iter().any(|shard| shard.thread.is_finished()) {
             return Some("a shard has stopped".to_owned());
@@ -78,10 +84,8 @@ impl Store {
         if let Some(ManifestError::Latched(error)) = self.session().as_ref().and_then(|open| open.edits.refusal()) {
             return Some(error.to_string());
         }
-        // Logs resume by themselves once there is space, and reopening brings no file back.
-        let flush = self.siblings().failures.since(0).map(|(_, error)| error);
-        let mut errors = flush.into_iter().chain(self.failed_logs().into_iter().map(|(_, error)| error));
-        errors.find(DiskError::is_of_device).map(|error| error.to_string())
+        let (_, flush) = self.siblings().failures.since(0)?;
+        flush.is_of_device().then(|| flush.to_string())
     }
 
     /// Rejects new requests until the store is reopened. Does not block.
@@ -155,7 +159,13 @@ impl Log {
     /// As [`Store::unless_offline`].
     #[doc(hidden)]
     pub async fn unless_offline<F: Future>(&self, work: F) -> Option<F::Output> {
-        unless_suspended(&self.queue, work).await
+        if self.queue.may_hang() { Box::pin(unless_suspended(&self.queue, work)).await } else { Some(work.await) }
+    }
+
+    /// Awaits an append. If its drive is one of several and hangs, this fails, and the append may still be stored.
+    #[doc(hidden)]
+    pub async fn outcome(&self, appending: Appending) -> Result<Receipt, AppendError> {
+        self.unless_offline(appending).await.unwrap_or(Err(AppendError::ShardGone))
     }
 
     /// What a listing shows of a log that is not available.

@@ -124,17 +124,18 @@ impl Error {
     }
 
     /// Whether the same call may succeed later: the store is overloaded, a drive is being recovered, or a read needs a
-    /// bucket that is unavailable. An append that was in flight when its drive failed may have been stored even so.
+    /// bucket that is unavailable. An append that was in flight when its drive failed may have been stored even so. A disk
+    /// that is almost full does not count, since someone has to free space.
     #[must_use]
     pub fn is_retryable(&self) -> bool {
-        let is_device = |error: &strandline::DiskError| error.is_of_device();
+        let is_device = |error: &strandline::DiskError| error.is_of_device() || error.is_full();
         match self {
             Error::Read(error) => error.is_retryable(),
-            Error::Append(AppendError::Failed { latch, .. } | AppendError::Latched { latch, .. }) => {
-                is_device(&latch.source)
-            }
+            Error::Append(AppendError::Failed { latch, .. } | AppendError::Latched { latch, .. })
+            | Error::Operation(VerbError::Latched { latch, .. }) => is_device(&latch.source),
             Error::Append(AppendError::Prepare { source, .. } | AppendError::Rouse { source, .. })
             | Error::Log(LogError::Manifest(source))
+            | Error::Operation(VerbError::Disk(source))
             | Error::Policy(PolicyError::Manifest(ManifestError::Disk(source) | ManifestError::Latched(source)))
             | Error::Operation(VerbError::Manifest(ManifestError::Disk(source) | ManifestError::Latched(source))) => {
                 is_device(source)

@@ -111,6 +111,8 @@ impl Log {
     }
 
     /// The readable offsets.
+    ///
+    /// They are `0..0` while a drive that was missing at the start is not [available](strandline::Log::is_available).
     #[must_use]
     pub fn offsets(&self) -> Range<u64> {
         self.inner.earliest().0..self.inner.high_watermark().unwrap_or(self.inner.latest()).0

@@ -13,6 +13,8 @@ pub(super) struct Suspension {
     is_on: AtomicBool,
     /// Whether someone reopens the store after a failure.
     is_supervised: AtomicBool,
+    /// Whether it is also suspended while its drive hangs, so that callers have to stop waiting.
+    may_hang: AtomicBool,
     pub changed: Event,
     handover: Mutex<Handover>,
 }
@@ -25,6 +27,15 @@ impl Queue {
 
     pub fn set_supervised(&self) {
         self.suspension.is_supervised.store(true, SeqCst);
+    }
+
+    pub fn set_may_hang(&self) {
+        self.suspension.may_hang.store(true, SeqCst);
+    }
+
+    #[inline]
+    pub fn may_hang(&self) -> bool {
+        self.suspension.may_hang.load(SeqCst)
     }
 
     /// Whether a shard that stops now has a successor.
