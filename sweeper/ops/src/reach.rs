@@ -62,6 +62,9 @@ impl Reach {
 
     /// Like [`Reach::open`], for a request that any drive of the node can serve.
     pub(crate) fn open_any_drive(cli: &Cli) -> Result<Reach, OpsError> {
+        let listed = cli.settings().map(|settings| settings.drives().to_vec()).unwrap_or_default();
+        let present = cli.root.iter().chain(&listed).find(|path| check_store(path).is_ok());
+        let cli = &Cli { root: present.or(cli.root.as_ref()).cloned(), ..cli.clone() };
         let root = cli.root()?;
         Client::find(root)
             .or_else(|| other_drive(root))

@@ -178,7 +178,7 @@ impl Table {
             }
             let batch = batch_of(log, &[(key.to_vec(), value.map(<[u8]>::to_vec))])?;
             let result = match self.attempt(key, expected, batch) {
-                Attempt::Submitted(appending) => appending.await,
+                Attempt::Submitted(appending) => log.outcome(appending).await,
                 Attempt::Mismatch => return Ok(false),
                 Attempt::Contended => Err(AppendError::OutOfSync {
                     log: log.id().clone(),

@@ -148,7 +148,7 @@ impl Node {
     /// Opens a partition if it exists. While its topic is being changed, this waits for the outcome.
     pub async fn find(&self, topic: &Topic, partition: RangeNumber) -> Result<Option<Log>> {
         if let Some(drives) = self.several() {
-            return Ok(drives.snapshot().log(topic, partition));
+            return drives.snapshot().open(topic, partition);
         }
         let found = self.drive.store.find_async(topic, partition).await?;
         if !self.is_changing(topic) {
@@ -160,8 +160,8 @@ impl Node {
 
     /// Like [`Node::find`], but creates a missing partition.
     pub async fn log(&self, topic: &Topic, partition: RangeNumber) -> Result<Log> {
-        if let Some(log) = self.several().and_then(|drives| drives.snapshot().log(topic, partition)) {
-            return Ok(log);
+        if let Some(log) = self.several().and_then(|drives| drives.snapshot().open(topic, partition).transpose()) {
+            return log;
         }
         if !self.has_several_drives() && !self.is_changing(topic) {
             let log = self.drive.store.log_async(topic, partition).await?;
@@ -176,7 +176,10 @@ impl Node {
     /// Opens those partitions from [`Node::topics`] that still exist.
     pub fn find_all(&self, topic: &Topic, partitions: impl IntoIterator<Item = RangeNumber>) -> Result<Vec<Log>> {
         if let Some(snapshot) = self.several().map(|drives| drives.snapshot()) {
-            return Ok(partitions.into_iter().filter_map(|partition| snapshot.log(topic, partition)).collect());
+            return partitions
+                .into_iter()
+                .filter_map(|partition| snapshot.open(topic, partition).transpose())
+                .collect();
         }
         let found = stream::iter(partitions)
             .map(|partition| self.drive.store.find_async(topic, partition))
@@ -498,7 +501,7 @@ impl Exclusive<'_> {
             self.check_log_limit(1)?;
             drives.create(topic, [partition].into_iter(), &NewPolicy::Inherited)?;
         }
-        drives.snapshot().log(topic, partition).ok_or_else(|| no_such_topic(topic))
+        drives.snapshot().open(topic, partition)?.ok_or_else(|| no_such_topic(topic))
     }
     pub fn ensure(&self, topic: &Topic, partitions: u32, mut policy: &NewPolicy, actor: &str) -> Result<Vec<Log>> {
         if let NewPolicy::Own(fields) = policy {

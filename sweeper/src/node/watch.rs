@@ -31,7 +31,6 @@ pub(super) struct Watched {
     thread: Mutex<Weak<Ticker>>,
     /// Whether it is one of several drives. Those go offline as a whole, so that nobody waits for them.
     pub is_member: AtomicBool,
-    is_degraded: AtomicBool,
     pub is_retired: AtomicBool,
     /// Held while the store is released or reopened.
     pub reopening: Mutex<()>,
@@ -63,6 +62,7 @@ impl Drive {
             attempt_at: now,
             attempts: 0,
             reopenings: 0,
+            failed_logs: 0,
         };
         let started = Arc::new(Ticker::start("strandline-watch", TICK, move |ticks| {
             watch.tick();
@@ -76,7 +76,7 @@ impl Drive {
     pub fn failure(&self) -> Option<String> {
         let cause = lock(&self.state.watched.cause).clone();
         cause
-            .or_else(|| self.store.lasting_failure().filter(|_| !self.state.watched.is_degraded.load(SeqCst)))
+            .or_else(|| self.store.lasting_failure())
             .or_else(|| (!self.store.is_available()).then(|| "it is being opened".to_owned()))
     }
 
@@ -107,16 +107,17 @@ struct Watch {
     attempts: u32,
     /// The successful ones in a row for which no probe has shown a cause.
     reopenings: u32,
+    failed_logs: usize,
 }
 
 impl Watch {
     fn tick(&mut self) {
         let Drive { state, store, .. } = self.drive.clone();
         let _reopening = lock(&state.watched.reopening);
-        match store.lasting_failure() {
+        match store.lasting_failure().or_else(|| self.log_failure()) {
             _ if state.watched.is_retired.load(SeqCst) => {}
             _ if !store.is_available() => self.recover(),
-            Some(cause) if !self.tolerates_failure() => {
+            Some(cause) => {
                 self.fail(cause);
                 self.recover();
             }
@@ -124,11 +125,16 @@ impl Watch {
         }
     }
 
-    /// Whether reopening has not helped so often that the drive stays in service with its failed logs for a while.
-    fn tolerates_failure(&self) -> bool {
-        let is_tolerated = self.reopenings >= QUICK_REOPENINGS && self.attempt_at.elapsed() < SLOW_BACKOFF;
-        self.drive.state.watched.is_degraded.store(is_tolerated, SeqCst);
-        is_tolerated
+    /// Why single logs have failed, once the next attempt to cure them is due. Until then the others stay in service.
+    fn log_failure(&mut self) -> Option<String> {
+        let mut failed = self.drive.store.failed_logs();
+        // Logs resume by themselves once there is space, and reopening brings no file back.
+        failed.retain(|(_, error)| error.is_of_device());
+        if failed.len() > std::mem::replace(&mut self.failed_logs, failed.len()) && self.attempt_at.elapsed() > STABLE {
+            self.reopenings = 0;
+        }
+        let pause = if self.reopenings >= QUICK_REOPENINGS { SLOW_BACKOFF } else { Duration::ZERO };
+        failed.first().filter(|_| Instant::now() >= self.attempt_at + pause).map(|(_, error)| error.to_string())
     }
 
     fn fail(&self, cause: String) {
@@ -142,7 +148,7 @@ impl Watch {
 
     /// Looks for the faults that no request reports: a hang, and a directory that is gone.
     fn check(&mut self) {
-        if self.attempt_at.elapsed() > STABLE && self.drive.store.lasting_failure().is_none() {
+        if self.attempt_at.elapsed() > STABLE && self.failed_logs == 0 {
             self.attempts = 0;
             self.reopenings = 0;
         }

@@ -1,7 +1,6 @@
 //! `drive`, and how the other commands treat a node with several drives.
 
 use super::orphans::OrphansCommand;
-use super::policy::PolicyCommand;
 use crate::cli::{Cli, Command};
 use crate::desk::{self, DriveChange, Operation};
 use crate::error::{Exit, OpsError};
@@ -14,7 +13,7 @@ use strandline_sweeper::node::{Discovery, DriveInfo};
 
 #[derive(clap::Subcommand)]
 pub(super) enum DriveCommand {
-    /// List the drives. The exit code is 1 if one is offline.
+    /// List the drives. The exit code is 1 if one is offline or lacks partitions.
     #[command(after_help = "Example:\n  strandline drive list")]
     List,
     #[command(flatten)]
@@ -28,6 +27,12 @@ impl DriveCommand {
             let exit = list(cli, &reach.perform::<Vec<DriveInfo>>(Operation::Drives {})?)?;
             return reach.close().map(|()| exit);
         };
+        if let DriveChange::Retire { drive, discard: true, yes } = change {
+            super::prompt::require(
+                yes,
+                &format!("This permanently gives up the records and offsets of drive {drive}."),
+            )?;
+        }
         if let DriveChange::Add { path } = &mut change {
             *path = std::path::absolute(&path)
                 .map_err(|error| OpsError::new(Exit::Usage, "bad_usage", error.to_string()))?;
@@ -53,12 +58,21 @@ fn list(cli: &Cli, drives: &[DriveInfo]) -> Result<Exit, OpsError> {
         ]
     };
     let mut text = titled(["drive", "status", "partitions", "free", "size", "directory"], drives.iter().map(row));
-    for DriveInfo { number, cause, remote_url, .. } in drives {
+    for DriveInfo { number, cause, remote_url, missing_partitions, .. } in drives {
+        if *missing_partitions > 0 {
+            text += &format!(
+                "drive {number} lacks {missing_partitions} of its partitions: see `strandline drive recreate --help`\n"
+            );
+        }
         text.extend(remote_url.iter().map(|url| format!("drive {number} uploads to {}\n", escaped(url))));
         text.extend(cause.iter().map(|cause| format!("drive {number} is offline: {}\n", escaped(cause))));
     }
     if cli.json { print_json(&serde_json::json!({ "drives": drives })) } else { print_text(&text) }?;
-    Ok(if drives.iter().any(|drive| drive.cause.is_some()) { Exit::Found } else { Exit::Well })
+    Ok(if drives.iter().any(|drive| drive.cause.is_some() || drive.missing_partitions > 0) {
+        Exit::Found
+    } else {
+        Exit::Well
+    })
 }
 
 /// The drives of the node at `--root`, if it has several.
@@ -88,8 +102,7 @@ pub(super) fn dispatch(cli: &Cli, run: fn(&Cli) -> Result<Exit, OpsError>) -> Re
         | Command::Sweep(_)
         | Command::Compact(_)
         | Command::Snapshot(_)
-        | Command::Orphans(OrphansCommand::List)
-        | Command::Policy(PolicyCommand::Preview { .. }) => {}
+        | Command::Orphans(OrphansCommand::List) => {}
         _ => return run(cli),
     }
     // JSON stays one document.

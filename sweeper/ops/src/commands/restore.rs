@@ -69,6 +69,14 @@ impl From<TierError> for OpsError {
     }
 }
 
+/// The snapshot of one of several drives continues below the node's URL, whichever drive `--root` is.
+fn with_own_prefix(settings: Settings, snapshot: &Path) -> Result<Settings, OpsError> {
+    let Some(base) = settings.remote_url().map(|url| url.trim_end_matches('/').to_owned()) else { return Ok(settings) };
+    let claim = crate::metadata::read(snapshot).ok().and_then(|picture| picture.state.remote.claim);
+    let own = claim.map(|claim| claim.url).filter(|url| url.starts_with(&format!("{base}/drives/")));
+    settings.with("remote.url", &own.unwrap_or(base))
+}
+
 pub(super) fn bucket_of(settings: &Settings, option: &str) -> Result<Arc<dyn Bucket>, OpsError> {
     let message = format!("{option} needs the bucket: set remote.url with --config or STRANDLINE_REMOTE_URL");
     settings.bucket().cloned().ok_or(OpsError::new(Exit::Usage, BAD_REMOTE, message))
@@ -89,6 +97,7 @@ impl Restore {
             view.decrypting(Some(&file))?;
         }
         if !is_url && self.take_over {
+            settings = with_own_prefix(settings, &from)?;
             let bucket = bucket_of(&settings, "--take-over")?;
             tiering::check(&*bucket, None).map_err(TierError::from)?;
             // Copying reports a snapshot that cannot be read.

@@ -101,7 +101,12 @@ fn describe_loss(cli: &Cli, name: &str) -> Result<String, OpsError> {
     let (partitions, size) = (count(topic.ranges.len() as u64, "partition"), bytes(topic.logical_bytes()));
     let key =
         if crate::seen::has_keys(cli.root()?) { " Its key is destroyed, in the store's snapshots too." } else { "" };
-    Ok(format!("This permanently deletes topic {shown}: {partitions}, {size}.{key}"))
+    let more = if topic.ranges.iter().any(|range| range.failed.is_some()) {
+        ", and whatever its failed or offline partitions hold"
+    } else {
+        ""
+    };
+    Ok(format!("This permanently deletes topic {shown}: {partitions}, {size}{more}.{key}"))
 }
 
 pub(super) fn perform(cli: &Cli, operation: Operation) -> Result<Exit, OpsError> {

@@ -175,6 +175,12 @@ fn topics(desk: &Desk, logs: &[(LogInfo, LogExplained)], policies: &Policies, no
             topic.explain(info, explained, now_ms);
         }
     }
+    let node = desk.node();
+    for catalog in node.has_several_drives().then(|| node.catalog()).into_iter().flatten() {
+        let offline =
+            catalog.topics().flat_map(|(_, entry)| entry.partitions.values()).filter(|log| !log.is_available());
+        offline.for_each(|log| _ = topic_of(&mut topics, &log.offline_info(), policies));
+    }
     let mut topics: Vec<TopicTold> = topics.into_values().collect();
     topics.sort_by_key(|topic| std::cmp::Reverse((topic.file_bytes, topic.bytes)));
     topics

@@ -41,6 +41,9 @@ pub(crate) enum DriveChange {
         /// Permanently give up the records and offsets of an offline drive. Its partitions start empty elsewhere.
         #[arg(long)]
         discard: bool,
+        /// Do not ask for confirmation.
+        #[arg(long, requires = "discard")]
+        yes: bool,
     },
     /// Create the partitions that a restored drive lacks, without their records.
     #[command(after_help = "Example:\n  strandline drive recreate 1")]
@@ -88,7 +91,7 @@ impl Desk {
             DriveChange::Drain { drive } => describe(node.drain_drive(drive, actor)?, |moved| {
                 format!("drive {drive} is cordoned and empty: moved {}", partitions(moved))
             }),
-            DriveChange::Retire { drive, discard } => describe(node.retire_drive(drive, discard, actor)?, |()| {
+            DriveChange::Retire { drive, discard, .. } => describe(node.retire_drive(drive, discard, actor)?, |()| {
                 format!("drive {drive} is retired. Remove its directory from the configuration")
             }),
             DriveChange::Recreate { drive } => describe(node.recreate_partitions(drive, actor)?, |created| {

@@ -71,7 +71,24 @@ impl Desk {
         })
     }
 
+    /// Covers every drive of the topic, or fails.
     pub(super) fn preview(&self, text: &str, policy: &str) -> Result<PolicyPreview, OpsError> {
+        let entry = self.node().topic(&topic(text)?)?;
+        let logs = entry.iter().flat_map(|entry| entry.partitions.values());
+        let drives = std::collections::BTreeMap::from_iter(logs.map(|log| (log.identity().0, log.id())));
+        let mut each = drives.into_values().map(|log| self.on_drive_of(log)?.preview_drive(text, policy));
+        let first = each.next().unwrap_or_else(|| self.preview_drive(text, policy))?;
+        each.try_fold(first, |mut all, other| {
+            let other = other?;
+            all.now.expires.extend(other.now.expires);
+            all.now.compacted.extend(other.now.compacted);
+            all.later.extend(other.later);
+            all.later_bytes += other.later_bytes;
+            Ok(all)
+        })
+    }
+
+    fn preview_drive(&self, text: &str, policy: &str) -> Result<PolicyPreview, OpsError> {
         let (topic, name) = (topic(text)?, PolicyName::new(policy).map_err(PolicyError::from)?);
         if !self.store.policies().list()?.definitions.contains_key(&name) {
             return Err(PolicyError::NoSuchPolicy { name }.into());
@@ -118,6 +135,8 @@ impl Desk {
         if dry_run {
             return Ok(Audited { done: pass()?, unaudited: None });
         }
+        // A change to the layout holds passes for a moment.
+        self.store.holds_passes().then(|| self.node().recover());
         if self.store.holds_passes() {
             let message = "the drive is offline, or its policies may be outdated: see `strandline drive list`";
             return Err(OpsError::new(crate::error::Exit::Failed, "drive_offline", message));

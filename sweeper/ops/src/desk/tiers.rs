@@ -14,8 +14,13 @@ impl Desk {
         if !tiers.is_used() {
             return Ok(None);
         }
-        let (_, state) = tiers.state_of(only.cloned()).wait()?;
-        let mut status = TierStatus::of(&state, &*desk.list()?, desk.default_retention());
+        let (_, mut state) = tiers.state_of(only.cloned()).wait()?;
+        // A topic's segments are on all drives.
+        if topic.is_some() && only.is_none() && self.node().has_several_drives() {
+            let all = self.node().on_each_drive(|part| Ok(part.store().tiers().state().wait()?.1.logs));
+            state.logs.extend(all.into_iter().flatten().flatten());
+        }
+        let mut status = TierStatus::of(&state, &*self.node().policies()?, desk.default_retention());
         bucket.iter().for_each(|bucket| status.url = bucket.url().to_owned());
         if let Some(last) = self.last_tier_status() {
             (status.leftovers, status.error) = (last.leftovers, last.error);

@@ -12,6 +12,7 @@ use strandline::pending::unblock;
 use strandline_sweeper::node::Node;
 use tokio::sync::watch;
 
+const BIND_RETRY: Duration = Duration::from_secs(10);
 const DRIVES_POLL: Duration = Duration::from_millis(100);
 
 /// How long a shutdown waits for running requests.
@@ -99,7 +100,8 @@ async fn serve_socket(
             Ok(socket) => listen::serve(socket, office.socket_router(), stopped).await,
             Err(error) => {
                 tracing::warn!(%error, "cannot create the admin socket; the `strandline` CLI cannot reach this process");
-                let _ = stopped.wait_for(|stop| *stop).await;
+                // It is tried again, since a full disk may get space.
+                return drop(tokio::time::timeout(BIND_RETRY, stopped.wait_for(|stop| *stop)).await);
             }
         }
         let _ = tokio::time::timeout(END_WAIT, unblock(|| std::fs::remove_file(path))).await;

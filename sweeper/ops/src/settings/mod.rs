@@ -180,6 +180,10 @@ impl Settings {
         self
     }
 
+    pub(crate) fn remote_url(&self) -> Option<&str> {
+        self.remote.url.as_deref()
+    }
+
     /// The data directories for [`Node::open_drives`](strandline_sweeper::node::Node::open_drives).
     #[must_use]
     pub fn drives(&self) -> &[PathBuf] {

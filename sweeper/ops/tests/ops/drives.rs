@@ -151,7 +151,7 @@ fn a_drive_applies_what_it_has_missed_before_anything_expires() {
     node.close().expect("closed");
     host.succeed("a", &["topic", "set", "kept", "retention.max_bytes=1"]);
     host.unmount("c");
-    host.succeed("b", &["topic", "set", "kept", "--off", "retention.max_bytes"]);
+    host.succeed("b", &["topic", "set", "kept", "retention.max_bytes=off"]);
     let node = host.open(ALL);
     node.delete_topic("again").expect("deleted");
     let again = node.create_topic("again", 3, &Policy::default()).expect("created");
@@ -178,7 +178,7 @@ fn a_running_store_gets_a_second_drive_and_a_cordoned_one_gets_nothing() {
     node.log("later", 3).expect("created");
     assert_eq!(counts(&node), [8, 2]);
     assert_says(host.cli("a", &["drive", "drain", "1"]), 3, "stopped");
-    assert_says(host.cli("a", &["drive", "retire", "1", "--discard"]), 3, "drain it first");
+    assert_says(host.cli("a", &["drive", "retire", "1", "--discard", "--yes"]), 3, "drain it first");
     node.close().expect("closed");
     let node = host.open(&["b"]);
     assert_whole(&node, "old", 5);
@@ -196,12 +196,22 @@ fn a_minority_serves_and_changes_nothing_until_the_lost_drive_is_retired() {
     let node = host.open(&ALL[..2]);
     assert_eq!(node.log("t", 1).and_then(|log| log.append("x")).ok(), Some(2));
     assert!(node.delete_topic("t").is_err_and(|error| error.is_retryable()) && has_problem(&node, "no_majority"));
-    host.succeed("b", &["drive", "retire", "0", "--discard"]);
+    host.succeed("b", &["drive", "retire", "0", "--discard", "--yes"]);
     assert_eq!(node.log("t", 0).and_then(|log| log.append("new")).ok(), Some(0));
     node.close().expect("closed");
     host.mount("a");
     let node = host.open(&["a"]);
     assert_eq!((counts(&node), values(&node.log("t", 0).expect("listed"))), (vec![2], vec!["new".to_owned()]));
+}
+
+#[test]
+fn the_last_of_three_drives_can_retire_the_others() {
+    let host = Host::new();
+    fill(&host.open(ALL), "t", 3, &Policy::default());
+    ["a", "b"].iter().for_each(|drive| host.unmount(drive));
+    ["0", "1"].iter().for_each(|drive| _ = host.succeed("c", &["drive", "retire", drive, "--discard", "--yes"]));
+    let logs = host.open(&["c"]).create_topic("t", 4, &Policy::default()).expect("it has a majority");
+    assert_eq!(Vec::from_iter(logs.iter().map(|log| log.append("x").expect("appended"))), [0, 0, 2, 0]);
 }
 
 /// KAFKA-16711. The power cuts cover an interrupted move.
@@ -225,6 +235,7 @@ fn draining_keeps_offsets_seal_times_keys_and_tiers() {
         host.succeed("a", &[&["drive"], words].concat());
     }
     assert_eq!(first_segments(), before);
+    assert!(host.state("d").remote.claim.is_some(), "it had objects in a prefix that it did not own");
     let node = host.open(ALL);
     assert_eq!(counts(&node), [3, 0, 3]);
     eventually(|| ALL.iter().all(|drive| host.state(drive).remote.deletions.is_empty()));
@@ -238,13 +249,13 @@ fn a_replaced_drive_gets_its_partitions_from_the_bucket() {
     let host = Host::with_all_features();
     let node = host.open(ALL);
     fill(&node, "t", 3, &Policy::default()).iter().for_each(|log| _ = log.engine().seal().wait().expect("sealed"));
-    eventually(|| {
-        host.state("b")
+    let uploaded = |drive: &&str| {
+        host.state(drive)
             .records()
             .filter(|(id, record)| id.log.topic.as_bytes() == b"t" && record.tier.location.is_uploaded())
             .count()
-            == 2
-    });
+    };
+    eventually(|| ALL.iter().map(uploaded).sum::<usize>() == 6);
     node.close().expect("closed");
     host.unmount("b");
     let node = host.open(ALL);
@@ -253,6 +264,15 @@ fn a_replaced_drive_gets_its_partitions_from_the_bucket() {
     host.succeed("a", &["drive", "add", &host.text("b")]);
     assert!(is_online(&node));
     assert_whole(&node, "t", 3);
+
+    // Then all are lost, and are listed in another order.
+    let urls = Vec::from_iter(node.drives().expect("open").into_iter().filter_map(|drive| drive.remote_url));
+    node.close().expect("closed");
+    for (url, name) in urls.iter().zip(["x", "y", "z"]) {
+        host.succeed(name, &["restore", url, "--to", &host.text(name), "--take-over"]);
+    }
+    assert!(host.try_open(&["z", "x", "empty"]).is_err_and(|error| error.to_string().contains("is empty")));
+    assert_whole(&host.open(&["z", "x", "y"]), "t", 3);
 }
 
 #[test]
@@ -260,14 +280,26 @@ fn what_a_snapshot_lacks_is_not_recreated_unless_that_is_asked_for() {
     let host = Host::new();
     let node = host.open(ALL);
     fill(&node, "t", 3, &Policy::default());
+    fill(&node, "later", 3, &Policy::default());
     host.succeed("b", &["snapshot", "take", "monday"]);
+    node.delete_topic("later").expect("deleted");
     fill(&node, "later", 3, &Policy::default());
     host.unmount("a");
     eventually(|| !is_online(&node));
-    host.succeed("b", &["restore", &host.text("a.away/snapshots/monday"), "--to", &host.text("new")]);
+    host.succeed(
+        "b",
+        &["restore", &host.text("a.away/snapshots/monday"), "--to", &host.text("new"), "--hold-retention"],
+    );
     assert_eq!(node.add_drive(host.path("new")).expect("taken back"), 0);
     assert_whole(&node, "t", 3);
     assert!(node.log("later", 0).expect("listed").append("x").is_err() && has_problem(&node, "partition_missing"));
+    assert!(
+        ["new", "c"].iter().all(|drive| host
+            .state(drive)
+            .policies
+            .definitions
+            .contains_key(strandline::policy::RETENTION_HOLD))
+    );
     host.succeed("b", &["drive", "recreate", "0"]);
     assert_eq!(node.log("later", 0).and_then(|log| log.append("x")).ok(), Some(0));
 }

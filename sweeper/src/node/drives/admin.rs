@@ -52,7 +52,7 @@ impl Node {
     }
 
     /// Removes a drive that has no partitions. With `discards`, an offline one may have some: they lose their records
-    /// and offsets, and start empty on other drives. That needs only a majority of the drives that remain.
+    /// and offsets, and start empty on other drives. That needs no majority.
     pub fn retire_drive(&self, number: usize, discards: bool, actor: &str) -> Result<Audited<()>> {
         self.change_drive("drive_retired", number, actor, |drives| {
             let name = drives.member(number)?.name();
@@ -70,9 +70,13 @@ impl Node {
             }
             next.drives[number].is_retired = true;
             next.drives[number].pending = Default::default();
-            next.term += 1;
+            // An outdated layout may name logs for deletion that are in use by now.
+            for drive in next.drives.iter_mut().filter(|_| !drives.is_confirmed.load(SeqCst)) {
+                drive.pending.deleted_topics.clear();
+                drive.pending.stale.clear();
+            }
             drives.place_new(&mut next, logs, 0)?;
-            if is_forced { drives.commit_with(&next.clone(), next) } else { drives.commit(next) }?;
+            if is_forced { drives.commit_if(next, |_, stored| !stored.is_empty()) } else { drives.commit(next) }?;
             drives.remove_member(number);
             Ok(())
         })
@@ -85,6 +89,8 @@ impl Node {
             drives.member(number)?.call(|_| Ok(()))?;
             let missing = drives.snapshot().missing.clone().into_iter().filter(|(drive, _)| *drive == number);
             let missing = Vec::from_iter(missing.map(|(_, log)| Partition(log)));
+            // A deleted topic may have had the same name.
+            next.drives[number].pending.stale.extend(missing.iter().cloned());
             next.drives[number].pending.new.extend(missing.iter().cloned());
             drives.commit(next).map(|()| missing.len())
         })
@@ -136,7 +142,11 @@ impl Node {
             );
         }
         let state = store.tiers().state().wait()?.1;
-        let first = record_of(store.id().0, &store.config().root.canonicalize()?, &state, true)?;
+        let mut first = record_of(store.id().0, &store.config().root.canonicalize()?, &state, true)?;
+        // A restored drive may have become a node of its own.
+        if store.config().bucket().is_some_and(|bucket| bucket.url().trim_end_matches('/').ends_with(&first.prefix)) {
+            first.prefix.clear();
+        }
         let mut layout = Layout { drives: vec![first], policies: policies::empty().into(), ..Layout::default() };
         policies::apply(&mut layout.policies, policies::difference(&policies::empty(), &state.policies));
         sync::adopt(&mut layout, 0, apply::list_logs(self)?.values(), &state.policies);
@@ -252,22 +262,22 @@ impl Drives {
         if state.remote.claim.as_ref().is_some_and(|claim| claim.is_read_only) {
             return Err(refusal(path, "it only reads the bucket: restore it with --take-over"));
         }
-        self.remove_member(number);
         next.drives[number].path = path.to_owned();
-        let marked = if layout::exists(path).unwrap_or(false) {
-            Ok(())
-        } else {
-            next.encode().and_then(|bytes| layout::write(path, &bytes))
-        };
-        let member = self.expect_member(&next, number)?;
-        marked?;
-        wait_for_open(std::slice::from_ref(&member));
-        member.call(|_| Ok(()))?;
-        // A restore may have put retention on hold.
+        // A restore may have put retention on hold. The layout needs that first, or applying it would end the hold.
         let hold = state.policies.definitions.get_key_value(RETENTION_HOLD);
         let hold = hold.map(|(name, policy)| PolicyEdit::Defined { name: name.clone(), policy: policy.clone() });
         policies::apply(&mut next.policies, hold);
-        *lock(&self.layout) = Arc::new(next.clone());
-        if self.has_majority() { self.commit(next) } else { Ok(()) }
+        // Without a majority, this drive's own copy may be the latest.
+        let is_restored = !matches!(layout::read(path), Ok(Some(_)));
+        if is_restored || self.is_confirmed.load(SeqCst) {
+            self.commit_if(next.clone(), |_, stored| !stored.is_empty())?;
+        }
+        self.remove_member(number);
+        let marked =
+            if is_restored { self.layout().encode().and_then(|bytes| layout::write(path, &bytes)) } else { Ok(()) };
+        let member = self.expect_member(&next, number)?;
+        marked?;
+        wait_for_open(std::slice::from_ref(&member));
+        member.call(|_| Ok(()))
     }
 }

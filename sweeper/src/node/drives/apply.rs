@@ -47,7 +47,7 @@ fn delete(node: &Exclusive<'_>, pending: &Pending) -> Result<()> {
 }
 
 /// A topic that the layout does not know keeps its policy, until it is adopted with it.
-fn apply_policies(node: &Exclusive<'_>, layout: &Layout) -> Result<()> {
+pub fn apply_policies(node: &Exclusive<'_>, layout: &Layout) -> Result<()> {
     let catalog = node.catalog()?;
     let stored = node.store().policies().stored();
     let unknown = stored.bindings.iter().filter(|(topic, _)| !layout.topics.contains_key(*topic));

@@ -60,6 +60,11 @@ impl Drives {
         if let Some(log) = logs.iter().find(|log| target.logs().contains_key(log)) {
             return Err(Reason::BadDrive.because(format!("{} has another copy of {log}: cordon it", target.name())));
         }
+        // A store that has never uploaded must own its prefix before it has objects there.
+        let store = &target.drive.store;
+        if store.config().bucket().is_some() && store.tiers().state().wait()?.1.remote.claim.is_none() {
+            crate::tiering::move_to_bucket(store).map_err(std::io::Error::other)?;
+        }
         next.drives[target.number].pending.stale.extend(partitions());
         self.commit(next.clone())?;
         copy_files(source, target, logs)?;

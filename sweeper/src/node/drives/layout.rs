@@ -21,6 +21,8 @@ pub struct Layout {
     /// Rises with each start that reaches a majority. A copy of term 0 is from a join that was not completed.
     pub term: u64,
     pub version: u64,
+    /// The highest term that a start has reserved, so that no two use the same.
+    pub reserved_term: u64,
     /// A drive's number is its index.
     pub drives: Vec<DriveRecord>,
     pub topics: BTreeMap<Name, TopicRecord>,
@@ -57,6 +59,8 @@ pub struct TopicRecord {
     pub id: u128,
     /// The drive of each.
     pub partitions: BTreeMap<u32, usize>,
+    /// Tell each from an earlier log of its name, which a restore may bring back.
+    pub incarnations: BTreeMap<u32, u64>,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
@@ -134,6 +138,13 @@ impl Layout {
         self.topics.get(&log.topic)?.partitions.get(&log.range.get()).copied()
     }
 
+    /// False if the log is known to be another one than the partition of its name.
+    pub fn is_current(&self, log: &strandline::Log) -> bool {
+        let known = self.topics.get(&log.id().topic).and_then(|topic| topic.incarnations.get(&log.id().range.get()));
+        let (store, incarnation) = log.identity();
+        store == 0 || known.is_none_or(|known| *known == incarnation)
+    }
+
     pub fn logs_on(&self, drive: usize) -> impl Iterator<Item = LogId> {
         self.topics.iter().flat_map(move |(Name(topic), record)| {
             let own = record.partitions.iter().filter(move |(_, placed)| **placed == drive);
@@ -144,7 +155,10 @@ impl Layout {
     /// `id` is that of the topic, if it is new.
     pub fn place(&mut self, log: &LogId, drive: usize, id: u128) {
         let topic = self.topics.entry(Name(log.topic.clone()));
-        topic.or_insert(TopicRecord { id, partitions: BTreeMap::new() }).partitions.insert(log.range.get(), drive);
+        topic
+            .or_insert(TopicRecord { id, partitions: BTreeMap::new(), incarnations: BTreeMap::new() })
+            .partitions
+            .insert(log.range.get(), drive);
     }
 
     /// A line with the checksum, a line of JSON, and padding.

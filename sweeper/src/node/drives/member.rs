@@ -69,6 +69,7 @@ impl Drives {
     pub(super) fn add_member(&self, number: usize, node: Node, logs: Vec<Log>) -> Result<Arc<Member>> {
         *lock(&node.shared.set) = self.set.clone();
         node.drive.state.watched.is_member.store(true, SeqCst);
+        node.store().expect_hangs();
         let logs = Arc::new(logs.into_iter().map(|log| (log.id().clone(), log)).collect());
         let member = Arc::new(Member {
             number,

@@ -12,6 +12,7 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering::SeqCst;
 use std::time::{Duration, Instant};
 use strandline::policy::DefaultRetention;
+use strandline::view::View;
 use strandline::{OpenError, Options};
 
 const SYNC_INTERVAL: Duration = Duration::from_millis(250);
@@ -28,20 +29,14 @@ impl Node {
         if others.is_empty() && !layout::exists(&root).unwrap_or(false) {
             return Node::open_one(options);
         }
-        let (node, new) = match Discovery::from_directories(read_all(&[&[root], others].concat()))? {
-            Ok(found) => (open_members(options, &found)?, new_directories(found)),
-            Err(mut all) => {
-                if let Some(Directory { path, error: Some(error), .. }) = all.iter().find(|found| found.error.is_some())
-                {
-                    return Err(Reason::BadDrive.because(format!("cannot read {}: {error}", path.display())));
-                }
-                let options = options.one_of(all.len());
-                let first = all.remove(all.iter().position(|found| found.store.is_some()).unwrap_or(0));
-                (Node::open_one(options.configure(|config| config.root = first.path))?, all)
-            }
-        };
-        new.iter().try_for_each(|directory| node.add_drive(&directory.path, ACTOR).map(drop))?;
-        Ok(node)
+        match Discovery::from_directories(read_all(&[&[root], others].concat()))? {
+            Ok(found) => open_members(options, &found)?.with_added(&new_directories(found)),
+            Err(all) => form(options, all),
+        }
+    }
+
+    fn with_added(self, new: &[Directory]) -> Result<Node> {
+        new.iter().try_for_each(|directory| self.add_drive(&directory.path, ACTOR).map(drop)).map(|()| self)
     }
 
     /// Replaces the default retention and the sweeper's schedule, on every drive.
@@ -58,6 +53,37 @@ impl Node {
             node.sweeper().inspect(|sweeper| sweeper.reschedule(schedule));
         }
     }
+}
+
+/// Makes a node of directories that are new, restored, or one store and new ones.
+fn form(options: Options, mut all: Vec<Directory>) -> Result<Node> {
+    if let Some(Directory { path, error: Some(error), .. }) = all.iter().find(|found| found.error.is_some()) {
+        return Err(Reason::BadDrive.because(format!("cannot read {}: {error}", path.display())));
+    }
+    let has_logs = |found: &&Directory| {
+        View::open(&found.path).and_then(|view| view.read()).is_ok_and(|picture| !picture.logs.is_empty())
+    };
+    if let Some(empty) =
+        all.iter().find(|found| found.store.is_none()).filter(|_| all.iter().filter(has_logs).count() > 1)
+    {
+        let path = empty.path.display();
+        return Err(Reason::BadDrive
+            .because(format!("{path} is empty beside restored drives: mount it, restore it or leave it out")));
+    }
+    let first = all.remove(all.iter().position(|found| found.store.is_some()).unwrap_or(0));
+    if first.store.is_none() && !all.is_empty() {
+        tracing::warn!(
+            "no data directory has a store, so a new node is created; if the drives are not mounted, stop it"
+        );
+    }
+    let options = options.one_of(1 + all.len()).configure(|config| config.root = first.path);
+    let node = Node::open_one(options.clone())?.with_added(&all)?;
+    // A restored first drive may have a prefix of its own, which it was opened without.
+    if node.several().is_some_and(|drives| !drives.layout().drives[0].prefix.is_empty()) {
+        node.parts().iter().for_each(|part| part.store().policies().note_enforced());
+        return node.close().and_then(|()| Node::open(options));
+    }
+    Ok(node)
 }
 
 fn open_members(options: Options, found: &Discovery) -> Result<Node> {
@@ -102,6 +128,11 @@ fn new_directories(found: Discovery) -> Vec<Directory> {
     let is_known = |directory: &Directory| {
         found.layout.drives.iter().any(|drive| drive.path == directory.path || Some(drive.store) == directory.store)
     };
+    for retired in
+        found.directories.iter().filter(|directory| directory.store.is_some_and(|id| found.layout.has_retired(id)))
+    {
+        tracing::warn!(path = ?retired.path, "not used: this drive is retired");
+    }
     let is_new = |directory: &Directory| {
         let is_usable = is_complete && directory.error.is_none();
         if !is_usable {

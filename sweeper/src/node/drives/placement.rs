@@ -53,7 +53,8 @@ impl Drives {
             let record = &layout.drives[member.number];
             !record.is_cordoned
                 && !record.is_retired
-                && record.pending == Default::default()
+                && record.pending.deleted_topics.is_empty()
+                && record.pending.stale.is_empty()
                 && member.drive.failure().is_none()
         });
         let best = members.iter().map(|member| member.drive.store.pressure().stage).min().unwrap_or(Stage::Calm);
@@ -72,7 +73,10 @@ impl Drives {
     pub(super) fn place_new(&self, layout: &mut Layout, logs: Vec<LogId>, id: u128) -> Result<()> {
         let mut placement = self.placement(layout);
         for log in logs {
-            let drive = placement.next(&log.topic, 0)?;
+            let drive = placement.next(&log.topic, 0).map_err(|error| {
+                let failed = self.members().into_iter().find(|member| member.drive.failure().is_some());
+                failed.map_or(error, |member| member.offline())
+            })?;
             layout.place(&log, drive, id);
             layout.drives[drive].pending.new.insert(Partition(log));
         }

@@ -3,7 +3,7 @@
 use super::Drives;
 use super::layout::{Name, Partition};
 use crate::node::topics::has_internal_name;
-use crate::node::{Catalog, TopicEntry, TopicId, TopicSettings, TopicState, lock};
+use crate::node::{Catalog, Reason, Result, TopicEntry, TopicId, TopicSettings, TopicState, lock};
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::sync::atomic::Ordering::SeqCst;
@@ -19,6 +19,8 @@ pub(in crate::node) struct Snapshot {
     pub(super) missing: Vec<(usize, LogId)>,
     /// Logs on another drive than their partition's. They are neither served nor deleted.
     pub(super) duplicates: Vec<(usize, LogId)>,
+    /// Partitions that wait for their drive to create them, or for a majority.
+    waiting: std::collections::BTreeSet<LogId>,
     /// What it was made from.
     layout: (u64, u64),
     listings: Vec<Arc<BTreeMap<LogId, Log>>>,
@@ -47,9 +49,13 @@ impl Drives {
             for id in layout.logs_on(member.number) {
                 let is_new = pending.new.contains(&Partition(id.clone()));
                 // A new one takes no records while a replacement of its drive would still create it.
-                let log = logs.get(&id).filter(|_| !is_new).cloned();
+                let log = logs.get(&id).filter(|log| !is_new && layout.is_current(log)).cloned();
                 next.missing.extend((log.is_none() && !is_new).then(|| (member.number, id.clone())));
-                let log = log.unwrap_or_else(|| member.drive.store.unavailable_log(&id));
+                // A later layout may have completed its move.
+                let may_have_moved = !self.is_confirmed.load(SeqCst)
+                    && layout.drives.iter().any(|drive| drive.pending.stale.contains(&Partition(id.clone())));
+                next.waiting.extend((is_new || may_have_moved).then(|| id.clone()));
+                let log = log.filter(|_| !may_have_moved).unwrap_or_else(|| member.drive.store.unavailable_log(&id));
                 topics.entry(id.topic).or_default().insert(id.range, log);
             }
             for (id, log) in logs.iter() {
@@ -83,6 +89,15 @@ impl Snapshot {
             let policies = Arc::make_mut(&mut self.policies);
             policies.bindings.insert(topic.clone(), name.clone());
             policies.definitions.insert(name.clone(), policy.clone());
+        }
+    }
+
+    /// Like [`Snapshot::log`], for a caller that keeps the handle. That of a waiting partition would never work.
+    pub fn open(&self, topic: &Topic, partition: RangeNumber) -> Result<Option<Log>> {
+        match self.log(topic, partition) {
+            Some(log) if self.waiting.contains(log.id()) => Err(Reason::DriveOffline
+                .because(format!("partition {} waits for a drive: see `strandline drive list`", log.id()))),
+            log => Ok(log),
         }
     }
 

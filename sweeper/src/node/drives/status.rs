@@ -40,6 +40,8 @@ pub struct DriveInfo {
     pub cause: Option<String>,
     /// The count of its partitions.
     pub partitions: usize,
+    /// How many of those it lacks, as after a restore.
+    pub missing_partitions: usize,
     /// The size of its file system at the last measurement, or 0.
     pub total_bytes: u64,
     /// The free part of that.
@@ -60,7 +62,8 @@ impl Node {
         let layout = drives.layout();
         let info = |(number, record): (usize, &super::layout::DriveRecord)| {
             let own = drives.member(number).ok()?.node().drive_info(record.is_cordoned);
-            Some(DriveInfo { number, partitions: layout.logs_on(number).count(), ..own })
+            let missing_partitions = drives.snapshot().missing.iter().filter(|(drive, _)| *drive == number).count();
+            Some(DriveInfo { number, missing_partitions, partitions: layout.logs_on(number).count(), ..own })
         };
         layout.active().filter_map(info).collect()
     }
@@ -80,6 +83,7 @@ impl Node {
             },
             cause,
             partitions: store.log_count(),
+            missing_partitions: 0,
             total_bytes: pressure.total,
             free_bytes: pressure.free,
             appended_bytes: store.counters().bytes,

@@ -27,10 +27,11 @@ impl Drives {
 
     /// Makes `next` the layout, once a majority of the drives before and after it has it.
     pub(super) fn commit(&self, next: Layout) -> Result<()> {
-        self.commit_with(&self.layout(), next)
+        let before = self.layout();
+        self.commit_if(next, |next, stored| before.is_majority(stored) && next.is_majority(stored))
     }
 
-    pub(super) fn commit_with(&self, voters: &Layout, mut next: Layout) -> Result<()> {
+    pub(super) fn commit_if(&self, mut next: Layout, is_enough: impl Fn(&Layout, &[usize]) -> bool) -> Result<()> {
         next.version = self.layout().version + 1;
         let bytes = next.encode()?;
         let mut stored = Vec::new();
@@ -44,7 +45,7 @@ impl Drives {
             }
         }
         let mut current = lock(&self.layout);
-        if voters.is_majority(&stored) && next.is_majority(&stored) {
+        if is_enough(&next, &stored) {
             *current = Arc::new(next);
             return Ok(());
         }
@@ -86,9 +87,11 @@ impl Drives {
     /// Takes the latest copy of a majority, and starts a term, so that no copy of a failed commit can win later.
     fn confirm(&self) -> Result<()> {
         let mut read = Vec::new();
+        let mut reserved = 0;
         for member in self.online() {
             let Ok(copy) = member.change(|node| Ok(layout::read(&node.store().config().root)?)) else { continue };
             read.push(member.number);
+            reserved = copy.iter().map(|copy| copy.reserved_term).fold(reserved, u64::max);
             let own = self.layout();
             if let Some(copy) =
                 copy.filter(|copy| copy.number() > own.number() && copy.first_store() == own.first_store())
@@ -100,7 +103,9 @@ impl Drives {
         if !next.is_majority(&read) {
             return Err(no_majority());
         }
-        next.term += 1;
+        next.reserved_term = reserved.max(next.term) + 1;
+        self.commit(next.clone())?;
+        next.term = next.reserved_term;
         self.online().iter().for_each(|member| next.drives[member.number].path = member.path().to_owned());
         self.commit(next).map(|()| self.is_confirmed.store(true, SeqCst))
     }
@@ -164,6 +169,9 @@ impl Drives {
             if was_opened {
                 node.recover();
             }
+            if is_confirmed {
+                apply::apply_policies(&node.exclusive(), &wanted)?;
+            }
             let result = if is_confirmed { apply::apply(node, &wanted, number) } else { Ok(()) };
             let version = node.version();
             let applied =
@@ -172,11 +180,12 @@ impl Drives {
         })?;
         lock(&member.progress).logs = Arc::new(logs);
         self.start_workers(member)?;
+        // Even after an error, since a creation may be waiting for the space that passes free.
+        member.drive.store.hold_passes(!is_confirmed);
         result?;
         adopt(next, number, member.logs().values(), &applied.policies);
         next.drives[number].pending = Pending::default();
         lock(&member.progress).applied = Some(applied);
-        member.drive.store.hold_passes(!is_confirmed);
         if is_confirmed && lock(&member.progress).copy != layout.number() {
             member.store_copy(layout.number(), layout.encode()?)?;
         }
@@ -197,7 +206,7 @@ impl Drives {
 pub(super) fn adopt<'a>(layout: &mut Layout, drive: usize, logs: impl Iterator<Item = &'a Log>, stored: &Policies) {
     for log in logs {
         let topic = &log.id().topic;
-        if has_internal_name(topic) || layout.drive_of(log.id()).is_some() {
+        if has_internal_name(topic) || layout.drive_of(log.id()).is_some_and(|placed| placed != drive) {
             continue;
         }
         if let Some(name) = stored.bindings.get(topic).filter(|_| !layout.topics.contains_key(topic)) {
@@ -208,5 +217,12 @@ pub(super) fn adopt<'a>(layout: &mut Layout, drive: usize, logs: impl Iterator<I
             }
         }
         layout.place(log.id(), drive, TopicId::of(log).as_u128());
+        let incarnations = &mut layout.topics.get_mut(topic).expect("it was placed").incarnations;
+        let number = log.id().range.get();
+        if !incarnations.contains_key(&number)
+            || layout.drives[drive].pending.new.contains(&layout::Partition(log.id().clone()))
+        {
+            incarnations.insert(number, log.identity().1);
+        }
     }
 }
