@@ -29,14 +29,17 @@ fn on(drive: &Node, partitions: &[Arc<Partition>], is_restored: bool) -> Vec<Arc
 
 /// Restores the partitions that need it. Blocks.
 pub(crate) fn restore(node: &Node, partitions: Vec<Arc<Partition>>) -> Result<(), NodeError> {
-    node.on_each_drive(move |drive| restore_on(drive, &on(drive, &partitions, false))).into_iter().collect()
+    let may_retry = node.has_several_drives();
+    node.on_each_drive(move |drive| restore_on(drive, &on(drive, &partitions, false), may_retry)).into_iter().collect()
 }
 
-fn restore_on(node: &Node, partitions: &[Arc<Partition>]) -> Result<(), NodeError> {
+/// With `may_retry`, a partition that the drive fails to read is left for a later call.
+fn restore_on(node: &Node, partitions: &[Arc<Partition>], may_retry: bool) -> Result<(), NodeError> {
     let mut saved = node.partition_states()?;
     let mut has_bucket = true;
     for partition in partitions {
         let log = &partition.log;
+        partition.sequencer().producers = Default::default();
         let snapshot = saved(log.id()).and_then(|row| serde_json::from_slice::<Snapshot>(&row).ok());
         // One that reaches past the end is from before a restore.
         let is_outdated = snapshot.as_ref().is_some_and(|snapshot| snapshot.until > log.latest().0);
@@ -51,11 +54,19 @@ fn restore_on(node: &Node, partitions: &[Arc<Partition>]) -> Result<(), NodeErro
         // Only a full disk or another program evicts numbered batches that no snapshot covers.
         let local = from.max(log.eviction().evicted_end());
         if has_producers && has_bucket && from < local {
-            let Err(error) = each_numbered(log, from, learn) else { continue };
+            let Err(error) = each_numbered(log, from, learn) else {
+                partition.is_restored.store(true, Release);
+                continue;
+            };
             tracing::warn!(log = %log.id(), %error, "cannot read evicted batches; their retries may be stored twice");
             has_bucket = false;
         }
         if let Err(error) = each_numbered(log, local, learn) {
+            if may_retry && matches!(&error, strandline::ReadError::Disk { source, .. } if source.is_of_device())
+                || !log.is_available()
+            {
+                continue;
+            }
             // A batch that comes again from there may be stored twice; nobody is kept from producing for that.
             tracing::warn!(log = %log.id(), %error, "cannot restore producer state; retries may be stored twice");
         }
@@ -64,8 +75,8 @@ fn restore_on(node: &Node, partitions: &[Arc<Partition>]) -> Result<(), NodeErro
             partition.sequencer().producers.not_kept();
             save_on(node, std::slice::from_ref(partition));
         }
+        partition.is_restored.store(true, Release);
     }
-    partitions.iter().for_each(|partition| partition.is_restored.store(partition.log.is_available(), Release));
     Ok(())
 }
 

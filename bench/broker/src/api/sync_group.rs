@@ -29,11 +29,14 @@ pub(super) async fn answer(broker: &Arc<Broker>, request: SyncGroupRequest, vers
     let shared = request.assignments.iter();
     // A part of what was read would keep all of it.
     let shared = shared.map(|of| (of.member_id.to_string(), Bytes::copy_from_slice(&of.assignment))).collect();
-    let synced = match broker.groups.sync(&request.group_id, asker, shared) {
+    let mut synced = match broker.groups.sync(&request.group_id, asker, shared) {
         Ok(syncs) => syncs.await.unwrap_or(Err(ResponseError::CoordinatorNotAvailable)),
         Err(error) => Err(error),
     };
-    if synced.is_ok() {
+    if let Ok(synced) = &mut synced {
+        if broker.node.has_several_drives() {
+            broker.groups.withhold(&broker.node, &request.group_id, &mut synced.assignment);
+        }
         let _ = tokio::time::timeout(SAVE_WAIT, broker.save_groups()).await;
     }
     match synced {

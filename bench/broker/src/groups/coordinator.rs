@@ -202,8 +202,23 @@ impl Groups {
         self.with(non_empty(name)?, more, |group, now| group.sync(asker, shared, now))?
     }
 
-    pub(crate) fn heartbeat(&self, name: &str, asker: Asker<'_>) -> Result<(), ResponseError> {
-        self.with(non_empty(name)?, 0, |group, now| group.heartbeat(asker, now))?
+    /// Leaves out the partitions whose offsets are on a missing drive. A consumer reads nothing until it has all offsets.
+    pub(crate) fn withhold(&self, node: &Node, name: &str, assignment: &mut Bytes) {
+        let _ = self.with(name, 0, |group, _| {
+            let withheld = super::assignment::withhold(group, assignment, |log| !node.has_offsets_of(log));
+            group.needs_saving |= !withheld.is_empty();
+            group.withheld.extend(withheld);
+        });
+    }
+
+    pub(crate) fn heartbeat(&self, node: &Node, name: &str, asker: Asker<'_>) -> Result<(), ResponseError> {
+        self.with(non_empty(name)?, 0, |group, now| {
+            if group.phase == Phase::Stable && group.withheld.iter().any(|log| node.has_offsets_of(log)) {
+                group.withheld.clear();
+                group.begin(now);
+            }
+            group.heartbeat(asker, now)
+        })?
     }
 
     pub(crate) fn leave(&self, name: &str, id: &str, instance: Option<&str>) -> Result<(), ResponseError> {

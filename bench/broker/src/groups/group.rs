@@ -57,6 +57,8 @@ pub(crate) struct Group {
     pub(super) members_max: Option<usize>,
     /// It has become stable or empty, or a static member was replaced, since this was last reset.
     pub(super) needs_saving: bool,
+    /// Assigned partitions that their members were not told of. The group rebalances once one has its offsets.
+    pub(super) withheld: std::collections::BTreeSet<strandline::LogId>,
 }
 
 impl Group {

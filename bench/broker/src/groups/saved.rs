@@ -91,7 +91,11 @@ fn put(out: &mut Vec<u8>, bytes: impl AsRef<[u8]>) {
 pub(super) fn encode(group: Option<&Group>, at_ms: u64) -> Vec<u8> {
     let mut out = at_ms.to_be_bytes().to_vec();
     let Some(group) = group else { return out };
-    out.put_i32(if group.phase == Phase::Stable { group.generation } else { !group.generation });
+    out.put_i32(if group.phase == Phase::Stable && group.withheld.is_empty() {
+        group.generation
+    } else {
+        !group.generation
+    });
     [&group.protocol_type, &group.protocol, &group.leader].into_iter().for_each(|text| put(&mut out, text));
     for member in group.members.values() {
         let said = &member.said;

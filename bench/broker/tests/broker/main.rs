@@ -6,6 +6,7 @@ mod certificate;
 mod common;
 mod data_path;
 mod destructive;
+mod drives;
 mod error_details;
 mod frames;
 mod fuzzing;

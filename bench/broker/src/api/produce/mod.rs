@@ -143,7 +143,7 @@ impl Turn<'_> {
                 let validated =
                     validate(broker, &partition.log, data.records.as_ref().unwrap_or(&Bytes::new()), rules, version)
                         .await?;
-                check_ready(broker, partition, validated.header.producer >= 0).await?;
+                check_ready(broker, partition, validated.header.producer >= 0)?;
                 self.enqueue(partition, validated, level, rules);
                 Ok(Outcome::Queued)
             };
@@ -181,7 +181,7 @@ impl Turn<'_> {
 }
 
 /// Refuses a partition whose drive is offline. One that was offline at the start needs its producers first.
-async fn check_ready(broker: &Arc<Broker>, partition: &Arc<Partition>, is_numbered: bool) -> Result<(), Refused> {
+fn check_ready(broker: &Arc<Broker>, partition: &Arc<Partition>, is_numbered: bool) -> Result<(), Refused> {
     let is_known =
         move |partition: &Partition| !is_numbered || partition.is_restored.load(std::sync::atomic::Ordering::Acquire);
     if partition.log.is_available() && !is_known(partition) {
@@ -189,7 +189,8 @@ async fn check_ready(broker: &Arc<Broker>, partition: &Arc<Partition>, is_number
         let restore = move |broker: &Broker| {
             (!is_known(&partition)).then(|| crate::producer_state::restore(&broker.node, broker.topics.writable()))
         };
-        Box::pin(broker.aside_alone(restore)).await;
+        // It goes on in the background, and holds up no other partition.
+        futures_util::FutureExt::now_or_never(broker.aside_alone(restore));
     }
     let is_ready = partition.log.is_available() && is_known(partition);
     is_ready

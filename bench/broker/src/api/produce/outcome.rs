@@ -35,8 +35,7 @@ impl Outcome {
             Outcome::Queued => unreachable!("all batches are submitted before any response"),
             Outcome::Known(response) => *response,
             Outcome::Appending(partition, appending, append_time_ms) => {
-                let result = partition.log.unless_offline(appending).await;
-                appended(&partition.log, result.unwrap_or(Err(AppendError::ShardGone)), append_time_ms)
+                appended(&partition.log, partition.log.outcome(appending).await, append_time_ms)
             }
             Outcome::Duplicate(partition, offset, level) => {
                 let response = Box::pin(partition.log.unless_offline(duplicate(&partition.log, offset, level))).await;
