@@ -14,11 +14,11 @@ use crate::subject::{Lane, Options, Subject, config};
 use crate::trace::Gauge;
 use crate::workload::{Trial, Watch, Workload};
 use anyhow::Result;
+use std::os::unix::fs::MetadataExt;
 use std::path::Path;
 use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 use std::time::{Duration, Instant};
 use strandline::policy::DefaultRetention;
-use strandline_measure::partitions::allocated_bytes;
 use strandline_measure::{Pauses, Stats, Window, mib, noise, process};
 use strandline_sweeper::schedule::Schedule;
 
@@ -33,6 +33,7 @@ const STEP: f64 = 0.8;
 const LONG_TRIALS_MAX: i32 = 4;
 const LONG_TRIAL_TIME_MAX: Duration = Duration::from_secs(30);
 const SAMPLE_INTERVAL: Duration = Duration::from_millis(250);
+const WALK_STEP: Duration = Duration::from_micros(50);
 
 struct Day<'a> {
     context: &'a Context<'a>,
@@ -262,15 +263,35 @@ impl Day<'_> {
         while !is_over.load(Relaxed) {
             let consumed = watch.consumed.load(Relaxed) / CONSUMERS as u64;
             let lag = (self.appended() - appended_before - consumed) as f64;
-            let entries = std::fs::read_dir(self.root)?.flatten().filter(|entry| {
-                entry.file_name().to_str().is_some_and(|name| name.starts_with("bench-") || name == "spare")
-            });
-            let disk_bytes = entries.map(|entry| allocated_bytes(&entry.path())).sum();
+            let disk_bytes = disk_bytes(self.root)?;
             samples.push(Sample { seconds: started.elapsed().as_secs_f64(), lag, disk_bytes });
             self.load.interrupt.sleep(SAMPLE_INTERVAL)?;
         }
         Ok(samples)
     }
+}
+
+/// The space of the logs' segments and the spare files. In one go, the walk would hold a core for several milliseconds
+/// and so decide the p99 that is being measured.
+fn disk_bytes(root: &Path) -> Result<u64> {
+    let directories = std::fs::read_dir(root)?
+        .flatten()
+        .filter(|entry| entry.file_name().to_str().is_some_and(|name| name.starts_with("bench-") || name == "spare"));
+    let mut bytes = 0;
+    let mut paths = Vec::from_iter(directories.map(|entry| entry.path()));
+    let mut rested = Instant::now();
+    while let Some(path) = paths.pop() {
+        let Ok(metadata) = path.metadata() else { continue };
+        bytes += metadata.blocks() * 512;
+        if metadata.is_dir() {
+            paths.extend(std::fs::read_dir(path).into_iter().flatten().flatten().map(|entry| entry.path()));
+        }
+        if rested.elapsed() > WALK_STEP {
+            std::thread::sleep(4 * WALK_STEP);
+            rested = Instant::now();
+        }
+    }
+    Ok(bytes)
 }
 
 /// Reads an old log over and over. Returns the bytes read.
