@@ -234,11 +234,8 @@ impl Uploader {
                     self.uploads.entry(uid).or_default().written.insert(key);
                     report.has_more |= reading.take_if(|_| boot_ms > until_ms + OVERTIME_MS).is_some();
                     let is_slow = boot_ms > started_ms + SLOW_PART_MS;
-                    self.window = if is_slow {
-                        self.window / 2
-                    } else {
-                        (self.window + 1).min(input.tiers.scheduler().upload_parts() - 1)
-                    };
+                    let window_max = input.tiers.scheduler().upload_parts() - 1;
+                    self.window = if is_slow { self.window / 2 } else { window_max.min(self.window + 1) };
                 }
                 Either::Left(Some((uid, _, _, Err(error)))) => {
                     self.failures += 1;

@@ -157,7 +157,9 @@ fn a_drive_applies_what_it_has_missed_before_anything_expires() {
     let again = node.create_topic("again", 3, &Policy::default()).expect("created");
     assert!(has_problem(&node, "drive_behind"));
     host.mount("c");
-    eventually(|| is_online(&node) && !has_problem(&node, "drive_behind") && host.cli("c", &["sweep"]).code == 0);
+    eventually(|| {
+        is_online(&node) && !has_problem(&node, "drive_behind") && host.cli("c", &["sweep", "--once"]).code == 0
+    });
     eventually(|| host.state("c").logs.keys().all(|log| log.topic.as_bytes() != b"again"));
     assert_whole(&node, "kept", 3);
     assert!(again.iter().all(|log| values(log).is_empty() && node.committed("group", log).expect("known").is_none()));
