@@ -25,7 +25,12 @@ const RISE: f64 = 0.04;
 /// It falls by at most this.
 const FALL: f64 = 0.5;
 const SURPLUS_MIN: f64 = 1.0 / 128.0;
-const SURPLUS_FIRST: f64 = 0.25;
+/// Work starts with this, since a short job would be over before the surplus could fall.
+const SURPLUS_FIRST: f64 = 1.0 / 64.0;
+/// At first, the surplus rises quickly towards this.
+const SURPLUS_EXPECTED: f64 = 0.5;
+/// After this long without work or without appends, what was learnt about them is out of date.
+const STALE_NS: u64 = 1_000_000_000;
 /// Enough pieces in flight for an NVMe drive, and few enough to leave most of its queue to commits.
 const SURPLUS_MAX: f64 = 8.0;
 /// All paced work pauses this often, so that appends show their usual latency.
@@ -62,6 +67,7 @@ pub struct Budget {
     surplus_limits: [f64; 2],
     /// Over the last few seconds of work.
     mean_surplus: f64,
+    last_work_ns: u64,
     window: Window,
     period: Period,
     exceeded_seconds: [u64; CLASSES],
@@ -77,7 +83,8 @@ impl Budget {
             usual_late_share: 0.0,
             recent_ns: 0,
             surplus_limits: [SURPLUS_FIRST; 2],
-            mean_surplus: SURPLUS_FIRST,
+            mean_surplus: SURPLUS_EXPECTED,
+            last_work_ns: 0,
             window: Window::default(),
             period: Period::default(),
             exceeded_seconds: [0; CLASSES],
@@ -163,6 +170,14 @@ impl Budget {
             let window = std::mem::replace(&mut self.window, Window { start_ns: now_ns, ..Window::default() });
             let all = window.latency.disturbed + window.latency.quiet;
             let has_work = window.latency.disturbed.appends > 0 || window.work_ns != [0; CLASSES];
+            if now_ns > window.start_ns + STALE_NS {
+                self.quiet_means_ns.clear();
+            }
+            if has_work {
+                self.last_work_ns = now_ns;
+            } else if now_ns > self.last_work_ns + STALE_NS {
+                self.surplus_limits = [SURPLUS_FIRST; 2];
+            }
             if has_work && all.appends > 0 && self.usual_ns > 0 {
                 self.adjust_surplus(all, window.has_waited);
             }
@@ -233,5 +248,40 @@ impl Budget {
         // If most were late, the usual latency itself has risen.
         let late_share = (quiet.late as f64 / quiet.appends as f64).min(0.5);
         self.usual_late_share += (late_share - self.usual_late_share) / 32.0;
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// Observes 100 quiet appends in each of these windows.
+    fn observe(budget: &mut Budget, windows: std::ops::Range<u64>, latency_ns: u64, has_work: bool) {
+        let quiet = Tally { appends: 100, total_ns: 100 * latency_ns, capped_ns: 100 * latency_ns, late: 0 };
+        for window in windows {
+            if has_work {
+                budget.note_work(Class::Removal, 1);
+                budget.note_wait();
+            }
+            budget.observe(Latency { quiet, ..Latency::default() }, window * WINDOW_NS);
+        }
+    }
+
+    #[test]
+    fn a_new_job_does_not_inherit_the_surplus_of_an_old_one() {
+        let mut budget = Budget::new(1_000_000);
+        observe(&mut budget, 1..200, 100_000, true);
+        observe(&mut budget, 200..220, 100_000, false);
+        assert!(budget.surplus() > 1.0);
+        observe(&mut budget, 220..260, 100_000, false);
+        assert!(budget.surplus() < 0.02);
+    }
+
+    #[test]
+    fn the_usual_latency_is_measured_anew_after_a_break() {
+        let mut budget = Budget::new(1_000_000);
+        observe(&mut budget, 1..10, 5_000_000, false);
+        observe(&mut budget, 100..101, 100_000, false);
+        assert_eq!(budget.usual_ns(), 100_000);
     }
 }
