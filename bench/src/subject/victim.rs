@@ -41,10 +41,14 @@ impl Victim<'_> {
         let (topic, started) = (Topic::new(TOPIC).context("cannot name a topic")?, Instant::now());
         self.subject.store.delete_topic(&topic).context("cannot delete a topic")?;
         loop {
-            let (left, time) = (bytes_below(&self.subject.root)?, started.elapsed());
-            // Blocks are freed when a file is closed, which may be well after its name is gone.
-            if (left == 0 && self.subject.store.counters().removal.waiting == 0) || time > patience {
-                return Ok(Removed { bytes: self.bytes.saturating_sub(left), time });
+            let time = started.elapsed();
+            // Blocks are freed when a file is closed, which may be well after its name is gone. Listing the files at every
+            // poll would delay the appends that are measured.
+            if self.subject.store.counters().removal.waiting == 0 || time > patience {
+                let left = bytes_below(&self.subject.root)?;
+                if left == 0 || time > patience {
+                    return Ok(Removed { bytes: self.bytes.saturating_sub(left), time });
+                }
             }
             std::thread::sleep((time / POLL_FRACTION).max(Duration::from_millis(1)));
         }
