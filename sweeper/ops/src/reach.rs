@@ -14,7 +14,6 @@ use std::time::{Duration, Instant};
 use strandline::layout::{FORMAT_FILE, ID_FILE};
 use strandline::{Audited, Config, Deed, OpenError, Store, VerbError};
 use strandline_disk::DiskError;
-use strandline_disk::host::SetupError;
 use strandline_sweeper::last_run::LastRun;
 use strandline_sweeper::node::{Discovery, Node, NodeError, TopicLimits};
 
@@ -254,11 +253,9 @@ pub(crate) fn with_kafka_layout(settings: &Settings) -> strandline::Options {
 
 /// Reports a held lock as `in_use`, with the holder's pid followed by `advice`.
 pub(crate) fn open_error(root: &Path, error: OpenError, advice: &str) -> OpsError {
-    match &error {
-        OpenError::Setup(setup) if matches!(**setup, SetupError::LockHeld { .. }) => {
-            let pid = crate::startup::lock_holder(root).map(|pid| format!(" (pid {pid})")).unwrap_or_default();
-            OpsError::new(Exit::InUse, "in_use", format!("{} is locked by a process{pid}{advice}", root.display()))
-        }
-        _ => error.into(),
+    if !error.is_lock_held() {
+        return error.into();
     }
+    let pid = crate::startup::lock_holder(root).map(|pid| format!(" (pid {pid})")).unwrap_or_default();
+    OpsError::new(Exit::InUse, "in_use", format!("{} is locked by a process{pid}{advice}", root.display()))
 }

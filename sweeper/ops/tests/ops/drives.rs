@@ -1,8 +1,8 @@
 //! A node with several drives. Renaming a directory stands in for unmounting it.
 
 use crate::common::{Said, assert_says, run};
+use crate::node::until;
 use std::path::PathBuf;
-use std::time::{Duration, Instant};
 use strandline::view::View;
 use strandline_embed::{DriveStatus, Log, Policy, Strandline};
 
@@ -73,15 +73,6 @@ impl Host {
 
 const ALL: &[&str] = &["a", "b", "c"];
 
-#[track_caller]
-fn eventually(mut holds: impl FnMut() -> bool) {
-    let started = Instant::now();
-    while !holds() {
-        assert!(started.elapsed() < Duration::from_secs(90), "it never held");
-        std::thread::sleep(Duration::from_millis(20));
-    }
-}
-
 /// Gives each partition a sealed segment, an active one and a committed offset.
 fn fill(node: &Strandline, topic: &str, partitions: u32, policy: &Policy) -> Vec<Log> {
     let logs = node.create_topic(topic, partitions, policy).expect("created");
@@ -138,7 +129,7 @@ fn a_drive_that_is_missing_at_the_start_keeps_its_partitions_and_offsets() {
     assert!(has_problem(&node, "drive_offline") && !host.path("new").exists());
     assert_eq!(host.cli("b", &["drive", "list"]).code, 1);
     host.mount("a");
-    eventually(|| logs[0].append("x").is_ok());
+    until(|| logs[0].append("x").is_ok());
     assert_whole(&node, "t", 3);
 }
 
@@ -157,10 +148,8 @@ fn a_drive_applies_what_it_has_missed_before_anything_expires() {
     let again = node.create_topic("again", 3, &Policy::default()).expect("created");
     assert!(has_problem(&node, "drive_behind"));
     host.mount("c");
-    eventually(|| {
-        is_online(&node) && !has_problem(&node, "drive_behind") && host.cli("c", &["sweep", "--once"]).code == 0
-    });
-    eventually(|| host.state("c").logs.keys().all(|log| log.topic.as_bytes() != b"again"));
+    until(|| is_online(&node) && !has_problem(&node, "drive_behind") && host.cli("c", &["sweep", "--once"]).code == 0);
+    until(|| host.state("c").logs.keys().all(|log| log.topic.as_bytes() != b"again"));
     assert_whole(&node, "kept", 3);
     assert!(again.iter().all(|log| values(log).is_empty() && node.committed("group", log).expect("known").is_none()));
 }
@@ -228,7 +217,7 @@ fn draining_keeps_offsets_seal_times_keys_and_tiers() {
     };
     let first_segments =
         || std::collections::BTreeMap::from_iter(ALL.iter().flat_map(evicted).filter(|(id, _)| id.seq.get() == 0));
-    eventually(|| first_segments().len() == 6);
+    until(|| first_segments().len() == 6);
     node.close().expect("closed");
     let before = first_segments();
     // To a drive that has never uploaded, and back.
@@ -240,7 +229,7 @@ fn draining_keeps_offsets_seal_times_keys_and_tiers() {
     assert!(host.state("d").remote.claim.is_some(), "it had objects in a prefix that it did not own");
     let node = host.open(ALL);
     assert_eq!(counts(&node), [3, 0, 3]);
-    eventually(|| ALL.iter().all(|drive| host.state(drive).remote.deletions.is_empty()));
+    until(|| ALL.iter().all(|drive| host.state(drive).remote.deletions.is_empty()));
     assert_whole(&node, "t", 6);
     node.close().expect("closed");
     host.succeed("a", &["verify", "--remote"]);
@@ -257,7 +246,7 @@ fn a_replaced_drive_gets_its_partitions_from_the_bucket() {
             .filter(|(id, record)| id.log.topic.as_bytes() == b"t" && record.tier.location.is_uploaded())
             .count()
     };
-    eventually(|| ALL.iter().map(uploaded).sum::<usize>() == 6);
+    until(|| ALL.iter().map(uploaded).sum::<usize>() == 6);
     node.close().expect("closed");
     host.unmount("b");
     let node = host.open(ALL);
@@ -287,7 +276,7 @@ fn what_a_snapshot_lacks_is_not_recreated_unless_that_is_asked_for() {
     node.delete_topic("later").expect("deleted");
     fill(&node, "later", 3, &Policy::default());
     host.unmount("a");
-    eventually(|| !is_online(&node));
+    until(|| !is_online(&node));
     host.succeed(
         "b",
         &["restore", &host.text("a.away/snapshots/monday"), "--to", &host.text("new"), "--hold-retention"],

@@ -24,7 +24,7 @@ fn committed(store: &Strandline, group: &str) -> Option<u64> {
 }
 
 #[track_caller]
-fn until(mut is_done: impl FnMut() -> bool) {
+pub fn until(mut is_done: impl FnMut() -> bool) {
     let started = Instant::now();
     while !is_done() {
         assert!(started.elapsed() < Duration::from_secs(60), "timed out");
