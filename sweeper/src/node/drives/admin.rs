@@ -65,7 +65,7 @@ impl Node {
             if !logs.is_empty() && !is_forced {
                 let partitions = count(logs.len() as u64, "partition");
                 return Err(Reason::BadDrive.because(format!(
-                    "{name} has {partitions}: drain it first. If it is offline for good, restore it, or add --discard"
+                    "{name} has {partitions}: drain it first. If it is permanently offline, restore it, or add --discard"
                 )));
             }
             next.drives[number].is_retired = true;

@@ -84,7 +84,7 @@ impl Drives {
         Ok(member)
     }
 
-    /// Closes a drive for good. It may be hung, so this waits only briefly.
+    /// Closes a drive permanently. It may be hung, so this waits only briefly.
     pub(super) fn remove_member(&self, number: usize) {
         let Some(member) = lock(&self.members).remove(&number) else { return };
         member.drive.state.watched.is_retired.store(true, SeqCst);
