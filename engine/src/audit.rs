@@ -236,16 +236,15 @@ impl OpenLog {
         let directory = directory(disk).await?;
         let mut log = OpenLog { files: Vec::new(), current: 0, end: 0, tail: Vec::new(), seq: 0 };
         for (number, name) in names.into_iter().enumerate() {
-            let (kept, content) = keep(disk, &directory, name, bytes as usize / FILES.len()).await?;
-            let seq = last_seq(&content);
-            log.files.push(kept);
+            let (kept, mut text) = keep(disk, &directory, name, bytes as usize / FILES.len()).await?;
+            let seq = last_seq(&text);
             if seq > log.seq || number == 0 {
-                // Behind a line that was torn its own line feed may be missing.
-                let end = content.iter().rposition(|byte| *byte != FREE).map_or(0, |last| last + 2);
-                let end = end.min(content.len());
-                (log.current, log.end, log.seq) = (number, end, seq);
-                log.tail = content.get(end - end % BLOCK..end).unwrap_or_default().to_vec();
+                // Also ends a torn line.
+                text.extend((1..kept.bytes).contains(&text.len()).then_some(FREE));
+                (log.current, log.end, log.seq) = (number, text.len(), seq);
+                log.tail = text.split_off(log.end - log.end % BLOCK);
             }
+            log.files.push(kept);
         }
         // Without it the files could vanish behind lines that were acknowledged.
         transfer::sync_directory(disk, &directory).await?;
@@ -258,7 +257,7 @@ impl OpenLog {
             let oldest = (self.current + 1) % self.files.len();
             let Kept { file, bytes } = &self.files[oldest];
             // Cleared durably first: old lines behind new ones would be taken for the end of the log.
-            write_whole(disk, file, &vec![FREE; *bytes]).await?;
+            write_whole(disk, file, &[], *bytes).await?;
             (self.current, self.end, self.tail) = (oldest, 0, Vec::new());
         }
         let start = self.end - self.tail.len();
@@ -284,7 +283,7 @@ async fn directory<D: Disk>(disk: &D) -> Result<Directory, DiskError> {
     transfer::open_or_create_directory(disk, &disk.root(), &plain(layout::AUDIT_DIRECTORY)).await
 }
 
-/// A file of at least so many bytes, and what stands in it. One that is missing or was not made to its end is made whole.
+/// Opens a file of at least `bytes`, and returns its [`Content::text`]. Completes a missing or partly written one.
 async fn keep<D: Disk>(
     disk: &D,
     directory: &Directory,
@@ -296,36 +295,58 @@ async fn keep<D: Disk>(
         Err(error) if error.is_absent() => transfer::open(disk, directory, &name, OpenFile::New, Access::Auto).await?,
         opened => opened?,
     };
-    let mut content = read_whole(disk, &file).await?;
-    let bytes = bytes.max(content.len().next_multiple_of(BLOCK));
-    if content.len() < bytes || content.contains(&0) {
-        content.resize(bytes, FREE);
-        content.iter_mut().filter(|byte| **byte == 0).for_each(|byte| *byte = FREE);
+    let content = read_whole(disk, &file).await?;
+    let bytes = bytes.max(content.length.next_multiple_of(BLOCK));
+    if content.length < bytes || content.has_zeros {
         strandline_disk::files::allocate(disk, &file, bytes as u64).await?;
-        write_whole(disk, &file, &content).await?;
+        write_whole(disk, &file, &content.text, bytes).await?;
     }
-    Ok((Kept { file, bytes }, content))
+    Ok((Kept { file, bytes }, content.text))
 }
 
-async fn read_whole<D: Disk>(disk: &D, file: &File) -> Result<Vec<u8>, DiskError> {
-    let mut content = Vec::new();
+/// A file is scanned piece by piece as it is read, since a shard that did it in one go would stall appends.
+#[derive(Default)]
+struct Content {
+    /// Up to the last byte that is not free. Zeros count as free.
+    text: Vec<u8>,
+    length: usize,
+    has_zeros: bool,
+}
+
+impl Content {
+    fn push(&mut self, piece: &[u8]) {
+        if let Some(last) = piece.iter().rposition(|byte| !matches!(*byte, 0 | FREE)) {
+            self.text.resize(self.length, FREE);
+            self.text.extend(piece.iter().take(last + 1).map(|&byte| if byte == 0 { FREE } else { byte }));
+        }
+        self.has_zeros |= piece.contains(&0);
+        self.length += piece.len();
+    }
+}
+
+async fn read_whole<D: Disk>(disk: &D, file: &File) -> Result<Content, DiskError> {
+    let mut content = Content::default();
     loop {
         let buffer = transfer::take_buffer(disk, PIECE).await;
         // A line that cannot be read is none of ours, as a torn one.
-        let (buffer, got) = transfer::read_around(disk, file, buffer, Position(content.len() as u64)).await;
+        let (buffer, got) = transfer::read_around(disk, file, buffer, Position(content.length as u64)).await;
         let (got, _) = got?;
-        content.extend_from_slice(buffer.get(..got).unwrap_or_default());
-        if got < PIECE || content.len() >= FILE_BYTES_MAX {
+        content.push(buffer.get(..got).unwrap_or_default());
+        if got < PIECE || content.length >= FILE_BYTES_MAX {
             return Ok(content);
         }
     }
 }
 
-/// Writes a file of whole blocks from its start, and syncs it.
-async fn write_whole<D: Disk>(disk: &D, file: &File, content: &[u8]) -> Result<(), DiskError> {
-    for (number, piece) in content.chunks(PIECE).enumerate() {
-        let buffer = transfer::buffer_of(disk, piece).await;
-        transfer::write(disk, file, buffer, Position((number * PIECE) as u64), false).await.1?;
+/// Writes `text`, then free space up to `bytes`, which are whole blocks, and syncs the file.
+async fn write_whole<D: Disk>(disk: &D, file: &File, text: &[u8], bytes: usize) -> Result<(), DiskError> {
+    let mut pieces = text.chunks(PIECE);
+    let mut piece = Vec::new();
+    for start in (0..bytes).step_by(PIECE) {
+        pieces.next().unwrap_or_default().clone_into(&mut piece);
+        piece.resize(PIECE.min(bytes - start), FREE);
+        let buffer = transfer::buffer_of(disk, &piece).await;
+        transfer::write(disk, file, buffer, Position(start as u64), false).await.1?;
     }
     transfer::sync(disk, file).await
 }
@@ -453,6 +474,28 @@ mod tests {
         let lines: Vec<&[u8]> = content.split(|byte| *byte == FREE).filter(|line| !line.is_empty()).collect();
         assert_eq!(lines.len(), 4);
         assert!(lines[3].starts_with(b"{\"seq\":2,"), "a number that nobody was given is not taken for one");
+    }
+
+    #[test]
+    fn a_file_of_several_pieces_keeps_its_lines_in_place_and_loses_its_zeros() {
+        let first = line(1, 0, &record("first"));
+        let second = line(2, 0, &record("second"));
+        // The second line ends a piece, with or without its line feed, or spans two, or starts one.
+        for before_boundary in [second.len(), second.len() - 1, 9, 0] {
+            let world = SimWorld::new(4);
+            let disk = world.open();
+            note(&disk, &mut AuditLog::default(), record("replaced")).expect("written");
+            let file = |filler, third: &[u8]| {
+                let mut content = first.clone();
+                content.resize(3 * PIECE - before_boundary, filler);
+                content.extend([&second, third].concat());
+                content.resize(5 * PIECE, filler);
+                content
+            };
+            world.put_file("audit/0.jsonl", &file(0, &[]));
+            note(&disk, &mut AuditLog::default(), record("third")).expect("written");
+            assert!(world.read_file("audit/0.jsonl") == Some(file(FREE, &line(3, 0, &record("third")))));
+        }
     }
 
     #[test]
