@@ -36,7 +36,7 @@ impl IoSize {
     }
 
     /// The transfer size within the limits of this disk's arena.
-    pub(super) fn bytes_on<D: Disk>(self, disk: &D) -> usize {
+    pub(crate) fn bytes_on<D: Disk>(self, disk: &D) -> usize {
         self.bytes.min(disk.pool().largest() / 16).next_multiple_of(BLOCK)
     }
 }

@@ -271,13 +271,14 @@ fn a_segment_is_read_no_faster_than_its_rate() {
     for rate in [256 << 10, 1 << 20] {
         let mut machine = long_with(rate);
         machine.apply(Step::Idle).expect("rest");
+        machine.world.let_pass(1_000); // An idle store has the largest pieces.
         let begun_ns = machine.world.now().boot_ns;
         let found = scrub(&mut machine, 0).expect("read");
         let took = (machine.world.now().boot_ns - begun_ns) as f64 / 1e9;
         // What was saved up may be read at once: a piece.
         let at_least = found.bytes.saturating_sub(1 << 20) as f64 / rate as f64;
         assert!(took >= at_least && at_least > 0.05, "{} bytes in {took:.2} s at {rate} a second", found.bytes);
-        assert!(took < 2.0 * found.bytes as f64 / rate as f64 + 0.5, "{took:.2} s at {rate} a second");
+        assert!(took < 1.3 * found.bytes as f64 / rate as f64, "{took:.2} s at {rate} a second");
     }
 }
 

@@ -100,6 +100,7 @@ async fn scrub<D: Disk>(disk: &D, exchange: &Exchange, target: Target) -> Result
         (permit, left, counted) = (None, left.saturating_sub(bytes), counted + bytes);
         exchange.scrubbed.bytes.fetch_add(bytes, Ordering::Relaxed);
         let piece = exchange.scheduler.piece_bytes(Class::Scrub, disk.now().boot_ns);
+        let piece = IoSize::single(piece as usize).bytes_on(disk) as u64;
         // A step reads to the end of a batch, so the last one may have exceeded its piece.
         permit = Some(exchange.scheduler.admit(disk, Class::Scrub, piece.max(bytes).min(left), is_closed).await);
         (!is_closed()).then_some(IoSize::single(piece as usize))
