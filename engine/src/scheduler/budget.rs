@@ -18,8 +18,12 @@ const USUAL_NS_MIN: u64 = 250_000;
 const LATE_SHARE: f64 = 0.005;
 const LATE_SHARE_MAX: f64 = 0.02;
 const NOISE_MARGIN_MAX: f64 = 0.03;
+/// Where few appends are usually late, a larger share of one window is a stall.
+const STALL_SHARE: f64 = 0.04;
 /// A window with fewer appends moves the surplus less.
 const FULL_WINDOW_APPENDS: f64 = 8.0;
+/// Only an append ends a window, so sparse appends stretch it. It counts as at most this many.
+const STRETCH_MAX: u64 = 10;
 /// The logarithm of the surplus rises by this in a window without added delay, which is sevenfold in a second.
 const RISE: f64 = 0.04;
 /// It falls by at most this.
@@ -31,6 +35,8 @@ const SURPLUS_FIRST: f64 = 1.0 / 64.0;
 const SURPLUS_EXPECTED: f64 = 0.5;
 /// After this long without work or without appends, what was learnt about them is out of date.
 const STALE_NS: u64 = 1_000_000_000;
+/// A class that has work is active at least this often.
+const ACTIVE_NS: u64 = 200_000_000;
 /// Enough pieces in flight for an NVMe drive, and few enough to leave most of its queue to commits.
 const SURPLUS_MAX: f64 = 8.0;
 /// All paced work pauses this often, so that appends show their usual latency.
@@ -67,7 +73,8 @@ pub struct Budget {
     surplus_limits: [f64; 2],
     /// Over the last few seconds of work.
     mean_surplus: f64,
-    last_work_ns: u64,
+    /// When each class last requested or finished a paced piece.
+    active_ns: [u64; CLASSES],
     window: Window,
     period: Period,
     exceeded_seconds: [u64; CLASSES],
@@ -84,7 +91,7 @@ impl Budget {
             recent_ns: 0,
             surplus_limits: [SURPLUS_FIRST; 2],
             mean_surplus: SURPLUS_EXPECTED,
-            last_work_ns: 0,
+            active_ns: [0; CLASSES],
             window: Window::default(),
             period: Period::default(),
             exceeded_seconds: [0; CLASSES],
@@ -124,7 +131,7 @@ impl Budget {
 
     /// The share of late appends for which background work is not blamed. It is measured on few, and varies.
     fn blameless_share(&self) -> f64 {
-        self.usual_late_share + self.usual_late_share.min(NOISE_MARGIN_MAX)
+        self.usual_late_share + (self.usual_late_share / 2.0).min(NOISE_MARGIN_MAX)
     }
 
     /// How long a piece should take. An append can meet several.
@@ -154,6 +161,15 @@ impl Budget {
         self.exceeded_by.filter(|_| now_ns < self.period.start_ns + 2 * PERIOD_NS)
     }
 
+    /// A new job starts slowly, whatever surplus earlier work has earned, unless that work is still using it.
+    pub fn note_activity(&mut self, class: Class, now_ns: u64) {
+        let is_new = now_ns > self.active_ns[class as usize] + STALE_NS;
+        if is_new && self.active_ns.iter().all(|active_ns| now_ns > active_ns + ACTIVE_NS) {
+            self.surplus_limits = [SURPLUS_FIRST; 2];
+        }
+        self.active_ns[class as usize] = now_ns;
+    }
+
     pub fn note_work(&mut self, class: Class, took_ns: u64) {
         self.window.work_ns[class as usize] += took_ns;
     }
@@ -170,29 +186,33 @@ impl Budget {
             let window = std::mem::replace(&mut self.window, Window { start_ns: now_ns, ..Window::default() });
             let all = window.latency.disturbed + window.latency.quiet;
             let has_work = window.latency.disturbed.appends > 0 || window.work_ns != [0; CLASSES];
-            if now_ns > window.start_ns + STALE_NS {
+            let follows_break = now_ns > window.start_ns + STALE_NS;
+            if follows_break {
                 self.quiet_means_ns.clear();
             }
-            if has_work {
-                self.last_work_ns = now_ns;
-            } else if now_ns > self.last_work_ns + STALE_NS {
-                self.surplus_limits = [SURPLUS_FIRST; 2];
-            }
+            let stretch = ((now_ns - window.start_ns) / WINDOW_NS).min(STRETCH_MAX);
             if has_work && all.appends > 0 && self.usual_ns > 0 {
-                self.adjust_surplus(all, window.has_waited);
+                self.adjust_surplus(all, window.has_waited, stretch);
             }
             self.attribute(all, window.work_ns, now_ns);
-            self.learn(window.latency.quiet);
+            // Sparse appends may never meet a pause, so the first estimate takes any that met only paced work.
+            let takes_any =
+                stretch > 1 && window.has_waited && !follows_break && self.quiet_means_ns.len() < USUAL_WINDOWS;
+            self.learn(if takes_any { all } else { window.latency.quiet });
             self.recent_ns = all.total_ns.checked_div(all.appends).unwrap_or(0);
         }
         if self.usual_ns == 0 {
             return Limits::default();
         }
-        Limits { late_ns: self.usual_ns + self.allowance_ns(), cap_ns: self.usual_ns + 4 * self.typical_allowance_ns() }
+        Limits {
+            late_ns: self.usual_ns + self.allowance_ns(),
+            cap_ns: self.usual_ns + 4 * self.typical_allowance_ns(),
+            prompt_ns: self.usual_ns * 3 / 2,
+        }
     }
 
     /// Integrates the unused part of each allowance, so that on average it is just used.
-    fn adjust_surplus(&mut self, all: Tally, may_rise: bool) {
+    fn adjust_surplus(&mut self, all: Tally, may_rise: bool, stretch: u64) {
         let appends = all.appends as f64;
         let used = [
             // Late appends count towards the tail alone.
@@ -201,15 +221,21 @@ impl Budget {
             all.late as f64 / appends / (self.blameless_share() + LATE_SHARE),
         ];
         let weight = (appends / FULL_WINDOW_APPENDS).min(1.0);
+        let before = self.surplus();
+        let expected = self.mean_surplus * 0.75;
         for (limit, used) in self.surplus_limits.iter_mut().zip(used) {
             let step = (RISE * (1.0 - used) * weight).clamp(-FALL, if may_rise { 2.0 * RISE } else { 0.0 });
             // A pause of the host also makes appends late. What it took is given back sooner.
-            let step = if step > 0.0 && *limit < self.mean_surplus * 0.75 { 4.0 * step } else { step };
+            let step = if step > 0.0 && *limit < expected { (4.0 * stretch as f64 * step).min(FALL) } else { step };
             *limit = (*limit * step.exp()).clamp(SURPLUS_MIN, SURPLUS_MAX);
         }
         // The limit that does not bind stays near enough to take over quickly.
         let ceiling = 2.0 * self.surplus();
         self.surplus_limits = self.surplus_limits.map(|limit| limit.min(ceiling));
+        // Among sparse appends, each late one matters, so nothing is given back.
+        if stretch > 1 && all.late > 0 {
+            self.mean_surplus *= (self.surplus() / before).min(1.0);
+        }
         self.mean_surplus += (self.surplus() - self.mean_surplus) * weight / 128.0;
     }
 
@@ -245,8 +271,9 @@ impl Budget {
         means_ns.iter_mut().zip(&self.quiet_means_ns).for_each(|(slot, mean_ns)| *slot = *mean_ns);
         means_ns.sort_unstable();
         self.usual_ns = means_ns[self.quiet_means_ns.len() / 2].max(1);
-        // If most were late, the usual latency itself has risen.
-        let late_share = (quiet.late as f64 / quiet.appends as f64).min(0.5);
+        // One stall, or a rise of the usual latency itself, must not excuse late appends for the seconds that follow.
+        let late_share_max = (STALL_SHARE + 4.0 * self.usual_late_share).min(0.5);
+        let late_share = (quiet.late as f64 / quiet.appends as f64).min(late_share_max);
         self.usual_late_share += (late_share - self.usual_late_share) / 32.0;
     }
 }
@@ -260,6 +287,7 @@ mod tests {
         let quiet = Tally { appends: 100, total_ns: 100 * latency_ns, capped_ns: 100 * latency_ns, late: 0 };
         for window in windows {
             if has_work {
+                budget.note_activity(Class::Removal, window * WINDOW_NS);
                 budget.note_work(Class::Removal, 1);
                 budget.note_wait();
             }
@@ -269,12 +297,46 @@ mod tests {
 
     #[test]
     fn a_new_job_does_not_inherit_the_surplus_of_an_old_one() {
+        let inherits = |class, window| {
+            let mut budget = Budget::new(1_000_000);
+            observe(&mut budget, 1..200, 100_000, true);
+            observe(&mut budget, 200..window, 100_000, false);
+            budget.note_activity(class, window * WINDOW_NS);
+            budget.surplus() > 0.02
+        };
+        assert!(inherits(Class::Removal, 220) && !inherits(Class::Removal, 260));
+        assert!(inherits(Class::Orphans, 202) && !inherits(Class::Orphans, 220));
+    }
+
+    /// The surplus after `count` appends, five a second and none quiet, that are late above the `harmless` surplus. Also
+    /// returns how many were.
+    fn trickle(count: u64, harmless: f64) -> (f64, u64) {
         let mut budget = Budget::new(1_000_000);
-        observe(&mut budget, 1..200, 100_000, true);
-        observe(&mut budget, 200..220, 100_000, false);
-        assert!(budget.surplus() > 1.0);
-        observe(&mut budget, 220..260, 100_000, false);
-        assert!(budget.surplus() < 0.02);
+        let mut late_count = 0;
+        for number in 1..=count {
+            let late = u64::from(budget.surplus() > harmless);
+            let disturbed = Tally { appends: 1, late, total_ns: 100_000, capped_ns: 100_000 * (1 - late) };
+            budget.note_wait();
+            budget.observe(Latency { disturbed, ..Latency::default() }, number * 200_000_000);
+            late_count += late;
+        }
+        (budget.surplus(), late_count)
+    }
+
+    #[test]
+    fn a_trickle_of_appends_slows_work_only_if_they_suffer() {
+        assert!(trickle(20, 8.0).0 > 0.3);
+        assert!((1..20).contains(&trickle(1_000, 0.05).1));
+    }
+
+    #[test]
+    fn one_stall_excuses_no_late_appends_but_a_lasting_tail_does() {
+        let mut budget = Budget::new(1_000_000);
+        let tally = |late| Tally { appends: 100, total_ns: 10_000_000, capped_ns: 0, late };
+        budget.learn(tally(90));
+        assert!(budget.blameless_share() < LATE_SHARE / 2.0);
+        (0..64).for_each(|_| budget.learn(tally(10)));
+        assert!(budget.blameless_share() > 0.1);
     }
 
     #[test]

@@ -1,45 +1,61 @@
-//! Lets a shard's reads start just as a commit ends. The disk is then idle until the producers come back.
+//! Lets background pieces start just as a commit ends. The disk and a core are then idle until the producers come back.
 
+use futures_channel::oneshot;
 use futures_util::future::select;
-use std::cell::{Cell, RefCell};
+use std::ops::Range;
 use std::pin::pin;
-use std::task::{Poll, Waker};
+use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
+use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 use strandline_disk::{Disk, transfer};
 
-/// Commits that are further apart than this are not waited for.
-const WAIT_MAX: Duration = Duration::from_millis(1);
+/// Gaps that are further apart than this are not waited for.
+pub(super) const WAIT_NS_MAX: u64 = 1_000_000;
 
+/// The time from which a piece may start, and how to wake it.
+type Waiter = (u64, oneshot::Sender<()>);
+
+/// Each wait has a timer too, so a stale value in an atomic only makes a piece miss a gap.
 #[derive(Debug, Default)]
 pub struct Gaps {
-    last_ns: Cell<u64>,
-    count: Cell<u64>,
-    waiting: RefCell<Vec<Waker>>,
+    last_ns: AtomicU64,
+    /// No waiter may start before this.
+    earliest_ns: AtomicU64,
+    waiters: Mutex<Vec<Waiter>>,
 }
 
 impl Gaps {
-    /// Records the end of a commit. Returns whether a read waited for it.
+    /// Records the start of a gap. Returns whether a piece waited for it.
     #[inline]
     pub fn begin(&self, now_ns: u64) -> bool {
-        self.last_ns.set(now_ns);
-        self.count.update(|count| count + 1);
-        let mut waiting = self.waiting.borrow_mut();
-        !waiting.is_empty() && waiting.drain(..).map(Waker::wake).count() > 0
+        self.last_ns.store(now_ns, Relaxed);
+        now_ns >= self.earliest_ns.load(Relaxed) && self.wake(now_ns)
     }
 
-    /// Waits for the end of the next commit, if that is probably soon.
-    pub(super) async fn next(&self, disk: &impl Disk, now_ns: u64) {
-        if now_ns > self.last_ns.get() + WAIT_MAX.as_nanos() as u64 {
-            return;
-        }
-        let count = self.count.get();
-        let gap = std::future::poll_fn(|context| {
-            if self.count.get() != count {
-                return Poll::Ready(());
-            }
-            self.waiting.borrow_mut().push(context.waker().clone());
-            Poll::Pending
-        });
-        select(pin!(gap), pin!(transfer::sleep(disk, WAIT_MAX))).await;
+    fn wake(&self, now_ns: u64) -> bool {
+        // A shard must not wait for a background thread that was preempted with the lock.
+        let Ok(mut waiters) = self.waiters.try_lock() else { return false };
+        let ready = Vec::from_iter(waiters.extract_if(.., |(from_ns, _)| *from_ns <= now_ns));
+        self.earliest_ns.store(waiters.iter().map(|(from_ns, _)| *from_ns).min().unwrap_or(u64::MAX), Relaxed);
+        drop(waiters);
+        ready.into_iter().filter_map(|(_, waiter)| waiter.send(()).ok()).count() > 0
+    }
+
+    /// Whether gaps are frequent enough to wait for one.
+    pub(super) fn are_frequent(&self, now_ns: u64) -> bool {
+        now_ns <= self.last_ns.load(Relaxed) + WAIT_NS_MAX
+    }
+
+    /// Waits for the first gap in `time`, or for its end.
+    pub(super) async fn first_in(&self, disk: &impl Disk, time: Range<u64>) {
+        let (waiter, gap) = oneshot::channel();
+        self.waiters().push((time.start, waiter));
+        self.earliest_ns.fetch_min(time.start, Relaxed);
+        let longest = Duration::from_nanos(time.end.saturating_sub(disk.now().boot_ns));
+        select(gap, pin!(transfer::sleep(disk, longest))).await;
+    }
+
+    fn waiters(&self) -> MutexGuard<'_, Vec<Waiter>> {
+        self.waiters.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }

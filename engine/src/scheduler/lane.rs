@@ -90,7 +90,9 @@ impl Lane {
     /// Returns when the cap lets this piece start.
     pub fn charge_cap(&mut self, bytes: u64, now_ns: u64) -> u64 {
         let Some(rate) = self.rate_max.filter(|_| !self.has_soft_cap || self.deficit == 0) else { return now_ns };
-        let start_ns = self.capped_until_ns.max(now_ns);
+        // Waiting for a gap must not cost rate.
+        let is_on_schedule = now_ns <= self.capped_until_ns + super::gap::WAIT_NS_MAX;
+        let start_ns = if is_on_schedule { self.capped_until_ns } else { now_ns };
         self.capped_until_ns = start_ns + duration_ns(bytes, rate);
         start_ns
     }

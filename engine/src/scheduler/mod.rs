@@ -26,6 +26,7 @@ use latencies::Latencies;
 use need::{CATCH_UP_FACTOR, Need};
 use observer::{Arrival, Observer};
 use std::cell::Cell;
+use std::ops::Range;
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
@@ -34,6 +35,9 @@ use timeline::Timeline;
 
 /// Background I/O runs at full speed from this long after the last commit.
 const IDLE_NS: u64 = 250_000_000;
+/// Reads have a caller waiting, so they do sooner, unless commits have come in bursts within the last second.
+const READS_IDLE_NS: u64 = 30_000_000;
+const BURST_MEMORY_NS: u64 = 1_000_000_000;
 /// How often a waiting piece checks whether it has become urgent.
 const POLL_NS: u64 = 20_000_000;
 const KIB: u64 = 1 << 10;
@@ -91,7 +95,10 @@ pub struct Reader<'a> {
 pub struct Scheduler {
     pub latencies: Latencies,
     pub sweeps: sweeps::Sweeps,
+    /// For all pieces but a shard's reads.
+    pub gaps: Gaps,
     busy_until_ns: AtomicU64,
+    bursty_until_ns: AtomicU64,
     /// A copy of [`Timeline::quiet_from_ns`] that needs no lock.
     quiet_from_ns: AtomicU64,
     upload_parts_max: usize,
@@ -239,6 +246,9 @@ impl Scheduler {
     #[inline]
     pub fn note_commit(&self, observer: &mut Observer, started_ns: u64, now_ns: u64) {
         self.latencies.note(now_ns.saturating_sub(started_ns));
+        if self.is_busy(started_ns) && !self.had_commit_within(READS_IDLE_NS, started_ns) {
+            self.bursty_until_ns.store(now_ns + BURST_MEMORY_NS, Relaxed);
+        }
         self.busy_until_ns.store(now_ns + IDLE_NS, Relaxed);
         observer.report(now_ns, |latency| self.state().timeline.budget.observe(latency, now_ns));
     }
@@ -260,9 +270,21 @@ impl Scheduler {
     }
 
     /// Whether the last commit was less than `within_ns` ago, which is at most the time that [`Scheduler::is_busy`] uses.
-    #[must_use]
-    pub fn had_commit_within(&self, within_ns: u64, now_ns: u64) -> bool {
+    fn had_commit_within(&self, within_ns: u64, now_ns: u64) -> bool {
         self.is_busy(now_ns + (IDLE_NS - within_ns))
+    }
+
+    /// Whether large reads have to take turns with commits now.
+    pub(crate) fn paces_reads(&self, now_ns: u64) -> bool {
+        let is_bursty = now_ns < self.bursty_until_ns.load(Relaxed);
+        self.had_commit_within(if is_bursty { IDLE_NS } else { READS_IDLE_NS }, now_ns)
+    }
+
+    /// Records a large read that took no turn, so that the delay of appends behind it does not pass for usual.
+    pub(crate) fn note_unpaced_read(&self, time: Range<u64>) {
+        let timeline = &mut self.state().timeline;
+        timeline.note_unpaced(Class::ColdRead, time);
+        self.quiet_from_ns.store(timeline.quiet_from_ns(), Relaxed);
     }
 
     /// Whether a class has to take turns with commits now.
@@ -313,6 +335,12 @@ impl Scheduler {
         self.wait(disk, class, bytes, None, is_urgent).await
     }
 
+    /// Waits for `wait_ns`, or until the work `is_needed` or its class is not paced.
+    pub(crate) async fn defer(&self, disk: &impl Disk, class: Class, wait_ns: u64, is_needed: impl Fn() -> bool) {
+        let now_ns = disk.now().boot_ns;
+        sleep_until(disk, now_ns, now_ns + wait_ns, |now_ns| is_needed() || !self.is_paced(class, now_ns)).await;
+    }
+
     /// Waits until a piece of a shard's read may start.
     pub async fn admit_read<D: Disk>(self: &Arc<Self>, disk: &D, bytes: u64, reader: Reader<'_>) -> Permit<D> {
         self.wait(disk, Class::ColdRead, bytes, Some(reader), || false).await
@@ -328,27 +356,24 @@ impl Scheduler {
     ) -> Permit<D> {
         let now_ns = disk.now().boot_ns;
         let capped_ns = self.state().lane(class, now_ns).charge_cap(bytes, now_ns);
-        let mut now_ns = sleep_until(disk, now_ns, capped_ns, |_| is_urgent()).await;
+        // The rest of the wait for the cap is part of the wait for a gap, which saves a wakeup.
+        let near_ns = capped_ns.saturating_sub(gap::WAIT_NS_MAX);
+        let mut now_ns = sleep_until(disk, now_ns, near_ns, |_| is_urgent()).await;
         let is_paced = self.is_paced(class, now_ns) && !is_urgent();
         if is_paced {
+            let gaps = reader.map_or(&self.gaps, |reader| reader.gaps);
             let mut own = reader.map(|reader| reader.need.get()).unwrap_or_default();
-            let mut ticket = self.state().timeline.request(class, bytes, &mut own, now_ns);
+            let mut ticket = self.state().timeline.request(class, bytes, &mut own, now_ns.max(capped_ns));
             reader.inspect(|reader| reader.need.set(own));
             loop {
-                now_ns =
-                    sleep_until(disk, now_ns, ticket.wake_ns(), |now_ns| is_urgent() || !self.is_busy(now_ns)).await;
-                if now_ns < ticket.wake_ns() {
-                    break;
-                }
-                if let Some(reader) = reader.filter(|_| self.state().timeline.can_wait(&ticket, now_ns)) {
-                    reader.gaps.next(disk, now_ns).await;
-                    now_ns = disk.now().boot_ns;
-                }
-                if self.state().timeline.may_start(&mut ticket, now_ns) {
+                let time = self.state().timeline.start_time(&ticket, now_ns);
+                now_ns = sleep_into(disk, gaps, now_ns, time, |now_ns| is_urgent() || !self.is_busy(now_ns)).await;
+                if now_ns < ticket.wake_ns() || self.state().timeline.may_start(&mut ticket, now_ns) {
                     break;
                 }
             }
         }
+        let now_ns = sleep_until(disk, now_ns, capped_ns, |_| is_urgent()).await;
         let mut state = self.state();
         state.timeline.start(class, now_ns);
         self.quiet_from_ns.store(u64::MAX, Relaxed);
@@ -371,6 +396,25 @@ async fn sleep_until(disk: &impl Disk, mut now_ns: u64, due_ns: u64, ends_early:
     }
 }
 
+/// Sleeps until a gap in `time` if one is likely, and otherwise until its start. Returns the time afterwards.
+async fn sleep_into(
+    disk: &impl Disk,
+    gaps: &Gaps,
+    mut now_ns: u64,
+    time: Range<u64>,
+    ends_early: impl Fn(u64) -> bool,
+) -> u64 {
+    let expects_gap = |now_ns| !time.is_empty() && now_ns < time.end && gaps.are_frequent(now_ns);
+    if time.start > now_ns + gap::WAIT_NS_MAX || !expects_gap(now_ns) {
+        now_ns = sleep_until(disk, now_ns, time.start, ends_early).await;
+        if now_ns < time.start || !expects_gap(now_ns) {
+            return now_ns;
+        }
+    }
+    gaps.first_in(disk, time).await;
+    disk.now().boot_ns
+}
+
 /// A running piece.
 #[must_use]
 pub struct Permit<D: Disk> {
@@ -390,3 +434,6 @@ impl<D: Disk> Drop for Permit<D> {
         self.scheduler.quiet_from_ns.store(timeline.quiet_from_ns(), Relaxed);
     }
 }
+
+#[cfg(test)]
+mod tests;

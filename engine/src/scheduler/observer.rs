@@ -22,11 +22,13 @@ pub struct Limits {
     pub late_ns: u64,
     /// A slower append counts as this in `Tally::capped_ns`, which so behaves like a median.
     pub cap_ns: u64,
+    /// A slower append has used up too much of the gap after its commit.
+    pub prompt_ns: u64,
 }
 
 impl Default for Limits {
     fn default() -> Limits {
-        Limits { late_ns: u64::MAX, cap_ns: u64::MAX }
+        Limits { late_ns: u64::MAX, cap_ns: u64::MAX, prompt_ns: u64::MAX }
     }
 }
 
@@ -64,6 +66,8 @@ pub struct Observer {
     limits: Limits,
     latency: Latency,
     report_ns: u64,
+    /// The highest latency since [`Observer::take_promptness`].
+    slowest_ns: Option<u64>,
 }
 
 impl Observer {
@@ -71,6 +75,7 @@ impl Observer {
     pub fn note(&mut self, Arrival(arrival): Arrival, now_ns: u64) {
         let waited_ns = now_ns.saturating_sub(arrival >> 1);
         let tally = if arrival & 1 == 1 { &mut self.latency.quiet } else { &mut self.latency.disturbed };
+        self.slowest_ns = self.slowest_ns.max(Some(waited_ns));
         tally.appends += 1;
         tally.total_ns += waited_ns;
         if waited_ns > self.limits.late_ns {
@@ -78,6 +83,11 @@ impl Observer {
         } else {
             tally.capped_ns += waited_ns.min(self.limits.cap_ns);
         }
+    }
+
+    /// Whether appends were acknowledged since the last call, and all in about the usual time.
+    pub fn take_promptness(&mut self) -> bool {
+        self.slowest_ns.take().is_some_and(|slowest_ns| slowest_ns <= self.limits.prompt_ns)
     }
 
     /// Passes on what was noted, if that is due.

@@ -4,7 +4,7 @@
 use super::budget::Budget;
 use super::lane::Lane;
 use super::need::{Need, bytes_per_second, duration_ns};
-use super::{CLASSES, Class};
+use super::{CLASSES, Class, gap};
 use std::ops::Range;
 
 /// A stalled piece must not stop its class for much longer again.
@@ -19,6 +19,8 @@ pub struct Ticket {
     class: Class,
     bytes: u64,
     due_ns: u64,
+    /// How long after it is due it can start without falling behind.
+    slack_ns: u64,
     slot_ns: u64,
     /// Of its class, when it last took a slot.
     seen_starts: Option<u64>,
@@ -64,8 +66,10 @@ impl Timeline {
 
     /// Queues a piece. `own` is the need of its caller, which applies beside that of the class.
     pub fn request(&mut self, class: Class, bytes: u64, own: &mut Need, now_ns: u64) -> Ticket {
+        self.budget.note_activity(class, now_ns);
         let due_ns = self.budget.after_pause(own.due_ns(now_ns).max(now_ns));
-        let mut ticket = Ticket { class, bytes, due_ns, slot_ns: now_ns, seen_starts: None, is_queued: false };
+        let mut ticket =
+            Ticket { class, bytes, due_ns, slack_ns: 0, slot_ns: now_ns, seen_starts: None, is_queued: false };
         self.reserve(&mut ticket, now_ns, now_ns);
         own.charge(bytes, ticket.wake_ns(), now_ns);
         ticket
@@ -82,7 +86,8 @@ impl Timeline {
         if shared_due_ns < ticket.wake_ns() {
             ticket.due_ns = shared_due_ns;
             lane.need.charge(ticket.bytes, shared_due_ns, now_ns);
-            lane.next_due_ns = shared_due_ns + duration_ns(ticket.bytes, lane.need.rate()) / 2;
+            ticket.slack_ns = duration_ns(ticket.bytes, lane.need.rate()) / 2;
+            lane.next_due_ns = shared_due_ns + ticket.slack_ns;
         } else if ticket.slot_ns < ticket.due_ns {
             lane.free_ns = ticket.slot_ns + spacing_ns;
             // Behind a piece that does not end, slots are of no use, and must not put off the need.
@@ -98,9 +103,11 @@ impl Timeline {
         }
     }
 
-    /// Whether a piece can wait for a better moment without costing its class rate.
-    pub fn can_wait(&self, ticket: &Ticket, now_ns: u64) -> bool {
-        now_ns < ticket.due_ns && self.budget.surplus() < 1.0
+    /// The time within which a piece can wait for a gap without costing its class rate. Empty if it cannot.
+    pub fn start_time(&self, ticket: &Ticket, now_ns: u64) -> Range<u64> {
+        let from_ns = ticket.wake_ns().max(now_ns);
+        let wait_ns = if self.budget.surplus() < 1.0 && !ticket.is_queued { gap::WAIT_NS_MAX } else { 0 };
+        from_ns..(from_ns + wait_ns).min(ticket.due_ns.saturating_add(ticket.slack_ns))
     }
 
     /// Whether the piece may start now. If not, the ticket says when to ask again.
@@ -151,7 +158,15 @@ impl Timeline {
         if is_paced {
             lane.adapt(bytes, took_ns, target_ns);
             lane.free_ns = lane.free_ns.max(time.start + spacing_ns);
+            self.budget.note_activity(class, time.end);
         }
+    }
+
+    /// Records I/O that was no piece. More of it is probably in flight, and takes as long.
+    pub fn note_unpaced(&mut self, class: Class, time: Range<u64>) {
+        let took_ns = time.end.saturating_sub(time.start);
+        self.budget.note_work(class, took_ns);
+        self.settled_ns = self.settled_ns.max(time.end + took_ns.min(SPACING_NS_MAX) + self.budget.settle_ns());
     }
 
     /// Appends that arrive from then on feel no background work, until the next piece starts.

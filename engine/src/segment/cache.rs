@@ -32,8 +32,6 @@ const SHARED_BYTES_MIN: usize = 256 << 10;
 const READERS_MAX: u32 = 16;
 /// A smaller read delays a commit no more than a piece would, and its caller may be latency-sensitive.
 const PACED_BYTES_MIN: usize = 128 << 10;
-/// Reads are paced for this long after a commit. Unlike other background I/O, they have a caller waiting.
-const PACED_FOR_NS: u64 = 30_000_000;
 
 /// Consecutive bytes of a file.
 #[derive(Debug)]
@@ -426,8 +424,7 @@ async fn read_paced<D: Disk>(
     at: Position,
 ) -> ReadAround {
     let mut done = 0;
-    while buffer.len() >= PACED_BYTES_MIN && (done > 0 || scheduler.had_commit_within(PACED_FOR_NS, disk.now().boot_ns))
-    {
+    while buffer.len() >= PACED_BYTES_MIN && (done > 0 || scheduler.paces_reads(disk.now().boot_ns)) {
         let (left, piece) = (buffer.len() - done, scheduler.read_bytes(need.get(), disk.now().boot_ns));
         let length = (left / left.div_ceil(piece as usize)).next_multiple_of(BLOCK);
         let _permit = scheduler.admit_read(disk, length as u64, Reader { need, gaps }).await;
@@ -440,7 +437,12 @@ async fn read_paced<D: Disk>(
             Err(error) => return (buffer, Err(error)),
         }
     }
-    transfer::read_around(disk, file, buffer, at).await
+    let started_ns = (buffer.len() >= PACED_BYTES_MIN).then(|| disk.now().boot_ns);
+    let read = transfer::read_around(disk, file, buffer, at).await;
+    if let Some(started_ns) = started_ns {
+        scheduler.note_unpaced_read(started_ns..disk.now().boot_ns);
+    }
+    read
 }
 
 #[cfg(test)]

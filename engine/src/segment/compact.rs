@@ -171,7 +171,7 @@ impl Kept {
                 (left, batch.codec, uncompressed_bytes)
             }
             None => {
-                let mut left: Vec<u8> = Vec::new();
+                let mut left: Vec<u8> = Vec::with_capacity(self.ranges.iter().map(Range::len).sum());
                 let ranges = self.ranges.into_iter();
                 ranges.for_each(|range| left.extend_from_slice(payload.get(range).unwrap_or_default()));
                 let uncompressed_bytes = left.len() as u32;

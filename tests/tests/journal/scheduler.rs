@@ -1,6 +1,7 @@
 //! Cold reads go in pieces while commits run, and whole otherwise. Appends wait for reclaiming that lags.
 
 use crate::fixture::*;
+use strandline::scheduler::Class;
 use strandline::scheduler::backlog::Work;
 use strandline::{AppendError, Config, Level, Offset, Stage};
 use strandline_disk::sim::{SimWorld, Times, What};
@@ -38,6 +39,21 @@ fn a_cold_read_is_split_only_beside_commits_and_survives_a_failed_piece() {
 
 fn now_ns(sim: &mut Sim) -> u64 {
     sim.machine.running().disks[0].now().boot_ns
+}
+
+#[test]
+fn the_end_of_a_commit_starts_a_piece_on_another_thread() {
+    let mut sim = Sim::new(roomy(config()), 1);
+    sim.commit(&[0], 3);
+    let scheduler = sim.machine.running().scheduler().clone();
+    // This disk is never turned, so none of its timers fires.
+    let disk = sim.world.open();
+    scheduler.gaps.begin(now_ns(&mut sim));
+    let mut piece = Box::pin(scheduler.admit(&disk, Class::Compaction, 1 << 20, || false));
+    assert!(poll(&mut piece).is_none());
+    sim.commit(&[0], 1);
+    sim.pass(0);
+    assert!(poll(&mut piece).is_some());
 }
 
 /// Reports that expiry has fallen a gigabyte behind.

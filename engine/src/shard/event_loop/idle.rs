@@ -75,6 +75,14 @@ impl<D: Disk> Shard<D> {
         self.has_commands() || self.is_woken() || self.catalog.as_ref().is_some_and(has_edits)
     }
 
+    /// Wakes background work if a commit has ended and none follows. The callers were woken first, and have their cores.
+    /// After a slow commit the next is near, and a piece would make that slow too.
+    fn announce_gap(&mut self, is_busy: bool) {
+        if self.writer.take_promptness() && !is_busy && !self.has_commands() {
+            self.core.cx.siblings.removal.scheduler.gaps.begin(self.core.cx.now().boot_ns);
+        }
+    }
+
     /// Submits I/O and waits for a completion, a caller or a timer.
     pub(super) fn wait(&mut self) -> Result<(), DiskError> {
         if self.is_woken() || !self.commands.is_empty() || !self.writer.followers.is_empty() {
@@ -87,6 +95,7 @@ impl<D: Disk> Shard<D> {
             return submitted;
         }
         let is_busy = self.is_busy();
+        self.announce_gap(is_busy);
         let (deadline, demand, cx) = (self.deadline_ns(is_busy), self.writer.take_demand(), &self.core.cx);
         self.idle.stay_responsive |= demand.pipelining || demand.immediate || self.idle.host.is_some();
         self.idle.doorbell_muted &= is_busy && !demand.pipelining && !cx.flushes.awaits_others();
@@ -116,6 +125,8 @@ impl<D: Disk> Shard<D> {
         let in_flight = disk.in_flight();
         disk.turn(Wait::No)?;
         self.writer.followers.wake();
+        self.announce_gap(self.is_busy());
+        let disk = &self.core.cx.disk;
         disk.doorbell().about_to_sleep();
         let is_due = self.has_work() || disk.in_flight() != in_flight;
         Ok(Duration::from_nanos(if is_due { 0 } else { deadline.saturating_sub(disk.now().boot_ns) }))

@@ -142,6 +142,11 @@ impl Writer {
         std::mem::take(&mut self.released)
     }
 
+    /// See [`Observer::take_promptness`].
+    pub fn take_promptness(&mut self) -> bool {
+        self.observer.take_promptness()
+    }
+
     /// Starts write-back and journal maintenance. Called last in a turn, so that commits reach the disk first.
     pub fn run_background<D: Disk>(&mut self, core: &mut Core<D>) {
         let write_back_ns = self.write_back.run(core, &self.mailbox, &self.journal, self.last_commit_ns);

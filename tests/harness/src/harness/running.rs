@@ -408,7 +408,7 @@ impl Running {
 
     /// Paces background work and appends.
     #[must_use]
-    pub fn scheduler(&self) -> &strandline::scheduler::Scheduler {
+    pub fn scheduler(&self) -> &Arc<strandline::scheduler::Scheduler> {
         &self.siblings.removal.scheduler
     }
 

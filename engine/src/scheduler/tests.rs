@@ -1,0 +1,103 @@
+//! Waiting for a turn, on a simulated clock.
+
+use super::*;
+use crate::config::Config;
+use futures_util::future::{Either, select};
+use std::pin::pin;
+use strandline_disk::sim::{SimDisk, SimWorld, drive};
+
+const MS: u64 = 1_000_000;
+
+/// A scheduler that is busy throughout.
+fn busy(config: &Config) -> (Arc<Scheduler>, SimDisk) {
+    let scheduler = Arc::new(Scheduler::new(&config.clone().check().expect("valid settings")));
+    scheduler.busy_until_ns.store(u64::MAX, Relaxed);
+    (scheduler, SimWorld::new(1).open())
+}
+
+/// Runs 200 pieces of compaction while `gap_count` gaps occur. Returns how many started in one, and the time taken.
+fn compact(cap: u64, gap_count: u64) -> (usize, u64) {
+    let (scheduler, disk) = busy(&Config { compaction_bytes_per_second: Some(cap), ..Config::new("store") });
+    let started_ns = disk.now().boot_ns;
+    let gap_ns = Cell::new(0);
+    let commits = pin!(async {
+        for _ in 0..gap_count {
+            gap_ns.set(disk.now().boot_ns);
+            scheduler.gaps.begin(gap_ns.get());
+            transfer::sleep(&disk, Duration::from_micros(370)).await.expect("a sleep");
+        }
+        std::future::pending::<()>().await;
+    });
+    let pieces = pin!(async {
+        let mut in_gaps = 0;
+        for _ in 0..200 {
+            let permit = scheduler.admit(&disk, Class::Compaction, 128 * KIB, || false).await;
+            in_gaps += usize::from(permit.started_ns == gap_ns.get());
+        }
+        in_gaps
+    });
+    let Either::Right((in_gaps, _)) = drive(&disk, select(commits, pieces)) else { unreachable!() };
+    (in_gaps, disk.now().boot_ns - started_ns)
+}
+
+#[test]
+fn pieces_start_in_gaps_and_reach_their_cap_with_or_without_them() {
+    for (cap, gap_count, expected) in [(25, u64::MAX, 190..=200), (125, u64::MAX, 190..=200), (125, 10, 1..=10)] {
+        let (in_gaps, took_ns) = compact(cap * MIB, gap_count);
+        assert!(expected.contains(&in_gaps), "{in_gaps} at {cap} MiB/s");
+        let least_ns = need::duration_ns(199 * 128 * KIB, cap * MIB);
+        assert!((least_ns..least_ns * 11 / 10).contains(&took_ns), "{took_ns} at {cap} MiB/s");
+    }
+}
+
+#[test]
+fn only_a_commit_of_the_usual_speed_leaves_a_gap() {
+    let (scheduler, _) = busy(&Config::new("store"));
+    let mut observer = Observer::default();
+    let mut commit = |latencies_ms: &[u64]| {
+        latencies_ms.iter().for_each(|ms| observer.note(Arrival::new((99 - ms) * MS, true), 99 * MS));
+        scheduler.note_commit(&mut observer, 98 * MS, 99 * MS);
+        observer.take_promptness()
+    };
+    assert_eq!([commit(&[4]), commit(&[]), commit(&[7, 4]), commit(&[5])], [true, false, false, true]);
+}
+
+#[test]
+fn reads_stay_paced_between_bursts_but_not_after_steady_or_rare_commits() {
+    for (pause_ms, is_paced) in [(5, false), (100, true), (400, false)] {
+        let scheduler = Scheduler::default();
+        for at_ns in [0, pause_ms * MS] {
+            scheduler.note_commit(&mut Observer::default(), at_ns, at_ns);
+        }
+        assert_eq!([20, 99, 260].map(|ms| scheduler.paces_reads((pause_ms + ms) * MS)), [true, is_paced, false]);
+    }
+}
+
+#[test]
+fn appends_behind_unpaced_reads_are_not_quiet() {
+    let scheduler = Scheduler::default();
+    scheduler.note_unpaced_read(100 * MS..110 * MS);
+    assert!((120 * MS..130 * MS).contains(&scheduler.quiet_from_ns.load(Relaxed)));
+}
+
+#[test]
+fn a_cancelled_wait_takes_no_gap() {
+    let gaps = Gaps::default();
+    let disk = SimWorld::new(1).open();
+    let wait = |from_ns| transfer::begin(gaps.first_in(&disk, from_ns..u64::MAX / 2));
+    let _kept = wait(9);
+    drop(wait(5));
+    assert_eq!([5, 9, 10].map(|now_ns| gaps.begin(now_ns)), [false, true, false]);
+}
+
+#[test]
+fn deferred_work_starts_once_it_is_needed_or_appends_stop() {
+    for (needed_ms, idle_ms, expected_ms) in [(999, 999, 250), (100, 999, 100), (999, 40, 40), (0, 999, 0)] {
+        let (scheduler, disk) = busy(&Config::new("store"));
+        let started_ns = disk.now().boot_ns;
+        let elapsed_ms = || (disk.now().boot_ns - started_ns) / MS;
+        scheduler.busy_until_ns.store(started_ns + idle_ms * MS, Relaxed);
+        drive(&disk, scheduler.defer(&disk, Class::Removal, 250 * MS, || elapsed_ms() >= needed_ms));
+        assert_eq!(elapsed_ms(), expected_ms);
+    }
+}
