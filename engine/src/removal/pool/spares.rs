@@ -140,6 +140,14 @@ impl Spares {
         !self.is_closed() && self.held().wants(size, self.bytes_max)
     }
 
+    /// Whether the pool has `files` files of this size, and space for `more_bytes`.
+    pub(crate) fn is_stocked(&self, size: u64, files: usize, more_bytes: u64) -> bool {
+        let held = self.held();
+        !self.is_closed()
+            && held.files.get(&size).is_some_and(|stock| stock.len() >= files)
+            && held.bytes.saturating_add(more_bytes) <= self.bytes_max
+    }
+
     /// Takes room for one file. False when the pool is full.
     #[must_use]
     pub fn reserve_slot(&self, size: u64) -> bool {
@@ -277,5 +285,15 @@ mod tests {
         assert_eq!((spares.count_to_remove(), spares.count()), (0, (0, 0)));
         spares.open_or_close(true);
         assert!(spares.reserve_slot(8 * MIB), "their room came back with them");
+    }
+
+    #[test]
+    fn a_pool_is_stocked_only_for_sizes_that_it_has_and_a_backlog_that_fits() {
+        let found = [1, 2].map(|uid| (Spare { size: 10, uid: Uid(uid) }, Duration::ZERO));
+        let spares = Spares::new(50, Duration::from_secs(1), found, 0);
+        assert!(spares.is_stocked(10, 2, 30));
+        assert!(!spares.is_stocked(10, 3, 0) && !spares.is_stocked(5, 1, 0) && !spares.is_stocked(10, 2, 31));
+        spares.open_or_close(false);
+        assert!(!spares.is_stocked(10, 2, 0));
     }
 }

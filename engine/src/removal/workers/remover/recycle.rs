@@ -4,12 +4,21 @@ use super::{Finished, Job, NAME_BYTES, Remover, ToCommit};
 use crate::removal::pool::recycle;
 use crate::removal::pool::spares::Spare;
 use crate::removal::reclaim::release::{self, Found};
+use crate::removal::workers::exchange::Exchange;
 use crate::scheduler::Class;
+use crate::scheduler::backlog::Work;
+use crate::scheduler::need::duration_ns;
 use futures_util::future::join_all;
 use strandline_disk::{Directory, Disk, DiskError};
 
 /// Recycling is paced only while the pool has this many files and does not shrink.
 const STOCKED_FILES: usize = 4;
+/// The scheduler charges this fraction (1/n) of a file's size, so that few large files go no faster than they need to.
+const SIZE_FRACTION: u64 = 64;
+const FILE_BYTES_MAX: u64 = 1 << 20;
+/// The rate at which files enter a pool that does not need them yet, and the longest wait for that.
+const UNNEEDED_BYTES_PER_SECOND: u64 = 256 << 20;
+const UNNEEDED_WAIT_NS_MAX: u64 = 250_000_000;
 
 impl<D: Disk> Remover<D> {
     pub(super) async fn run_recycling(&self, to_commit: ToCommit) {
@@ -17,6 +26,9 @@ impl<D: Disk> Remover<D> {
         while self.to_recycle.wait().await {
             let (jobs, cost) = self.next_to_recycle();
             let stocked = spares.count().0.max(STOCKED_FILES);
+            if let Some(blocks) = jobs.first().and_then(|job| job.file.release.blocks) {
+                self.wait_until_needed(blocks.size).await;
+            }
             let _permit = self.admit(Class::Removal, cost, || spares.count().0 < stocked).await;
             let results = match recycle::pool(&self.disk).await {
                 Ok(pool) => join_all(jobs.iter().map(|job| self.recycle(job, &pool))).await,
@@ -32,6 +44,23 @@ impl<D: Disk> Remover<D> {
         }
     }
 
+    /// Recycling frees no space, so hurrying gains nothing until a spare is used, or files that the pool cannot take
+    /// queue up behind.
+    async fn wait_until_needed(&self, size: u64) {
+        let Exchange { spares, scheduler, .. } = &*self.exchange;
+        let reused = spares.turnover().1;
+        let is_needed = || {
+            let backlog = scheduler.backlog(Work::Removal, |backlog| *backlog);
+            self.is_closed()
+                || spares.turnover().1 > reused
+                || backlog.deficit() > 0
+                || !spares.is_stocked(size, STOCKED_FILES, backlog.bytes())
+        };
+        let rate = UNNEEDED_BYTES_PER_SECOND.max(self.settings.rate_min);
+        let wait_ns = duration_ns(size, rate).min(UNNEEDED_WAIT_NS_MAX);
+        scheduler.defer(&self.disk, Class::Removal, wait_ns, is_needed).await;
+    }
+
     /// The next batch, and what the scheduler charges for it: a rename per file, and its unwritten blocks.
     fn next_to_recycle(&self) -> (Vec<Job>, u64) {
         let budget = self.piece_bytes(Class::Removal);
@@ -41,7 +70,9 @@ impl<D: Disk> Remover<D> {
             && jobs.len() < self.settings.batch
             && let Some(job) = self.to_recycle.take()
         {
-            cost += NAME_BYTES + job.file.release.blocks.map_or(0, |blocks| blocks.unwritten());
+            cost += job.file.release.blocks.map_or(NAME_BYTES, |blocks| {
+                (blocks.size / SIZE_FRACTION).clamp(NAME_BYTES, FILE_BYTES_MAX) + blocks.unwritten()
+            });
             jobs.push(job);
         }
         (jobs, cost)
