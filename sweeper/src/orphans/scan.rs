@@ -18,7 +18,15 @@ pub(crate) struct Scan<'a> {
 
 /// Reads headers only in segment directories that are old and not known.
 pub(crate) fn entries(seen: &Scan<'_>, root: impl Iterator<Item = RootEntry>) -> Vec<Entry> {
-    root.inspect(yield_every(128)).filter_map(|entry| inspect(seen, entry)).collect()
+    let mut note_read = yield_every(4);
+    root.inspect(yield_every(128))
+        .filter_map(|entry| inspect(seen, entry))
+        .inspect(|entry| {
+            if entry.evidence != Evidence::Unread {
+                note_read(&());
+            }
+        })
+        .collect()
 }
 
 fn inspect(seen: &Scan<'_>, RootEntry { name, kind, ctime_ms }: RootEntry) -> Option<Entry> {

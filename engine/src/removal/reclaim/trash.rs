@@ -160,14 +160,16 @@ pub async fn move_in<D: Disk>(
 }
 
 /// Moves several directories into the trash, with one sync of either directory for all of them. Says of each, in their order, what its
-/// ctime is there, or 0 when it was another than here in its old place; `None` when it was gone.
+/// ctime is there, or 0 when it was another than here in its old place; `None` when it was gone. Each rename, and the syncs, wait for
+/// `admit` and hold its result.
 ///
 /// # Errors
 /// Of each what [`move_in`] answers.
-pub async fn move_all_in<D: Disk>(
+pub async fn move_all_in<D: Disk, P>(
     disk: &D,
     syncs: &Syncs,
     directories: &[(Name, Uid, u64)],
+    admit: &impl AsyncFn() -> P,
 ) -> Vec<Result<Option<u64>, DiskError>> {
     if directories.is_empty() {
         return Vec::new();
@@ -180,6 +182,7 @@ pub async fn move_all_in<D: Disk>(
     let (root, into) = (&disk.root(), &trash);
     let moved = join_all(directories.iter().map(|(name, uid, seen_ms)| async move {
         let place = layout::uid_directory_name(*uid);
+        let _permit = admit().await;
         let is_same = disk.stat(root, name).is_ok_and(|stat| stat.ctime_ms == *seen_ms);
         match transfer::rename_to(disk, (root, name), (into, &place)).await {
             // What may have changed is looked into once more before it goes.
@@ -190,6 +193,7 @@ pub async fn move_all_in<D: Disk>(
         }
     }));
     let moved = moved.await;
+    let _permit = admit().await;
     match sync_both(disk, &trash, syncs).await {
         Ok(()) => moved,
         Err(error) => to_all(error),

@@ -10,14 +10,13 @@ use crate::layout;
 use crate::manifest::state::{ListedFiles, ReleasedRecord, State};
 use crate::manifest::{Edits, ManifestError};
 use crate::pending::Answer;
-use crate::removal::pool::syncs::Syncs;
 use crate::removal::reclaim::evidence;
 use crate::removal::reclaim::evidence::{Contents, Evidence};
 use crate::removal::reclaim::pending::Outgoing;
 use crate::removal::reclaim::release::FileRelease;
 use crate::removal::reclaim::trash;
 use crate::removal::reclaim::trash::Placed;
-use crate::scheduler::Class;
+use crate::scheduler::{Class, Permit};
 use crate::shard::context::Context;
 use crate::shard::context::Env;
 use crate::shard::context::siblings::Claim;
@@ -34,8 +33,9 @@ const INSPECTED_AT_ONCE: usize = 16;
 
 /// Segments compared with them in one step.
 const STEP_SEGMENTS: usize = 2_048;
-/// What the scheduler charges for that, for one inspection, or for one move.
+/// What the scheduler charges for that, and for inspecting or moving one directory.
 const STEP_BYTES: u64 = 16 << 10;
+const DIRECTORY_BYTES: u64 = 128 << 10;
 
 /// A directory claimed for quarantine.
 pub struct Claimed {
@@ -105,8 +105,7 @@ impl<D: Disk> Catalog<D> {
         cx.spawn(&self.mailbox, async move {
             let inspections = claims.into_iter().map(|claim| async {
                 let (claimed, seen) = claim?;
-                let _permit =
-                    env.siblings.removal.scheduler.admit(&env.disk, Class::Orphans, STEP_BYTES, || false).await;
+                let _permit = admit(&env, DIRECTORY_BYTES).await;
                 let contents = inspect(&env.disk, &claimed.name, &seen, env.store).await?;
                 Ok(contents.map(|contents| Inspected { claimed, contents, ctime_ms: seen.ctime_ms, live: None }))
             });
@@ -135,16 +134,18 @@ impl<D: Disk> Catalog<D> {
         let durable = if moves_first { Vec::new() } else { submit_edits(&env.edits, &directories) };
         cx.spawn(&self.mailbox, async move {
             let durable = join_all(durable).await;
-            let bytes = STEP_BYTES * durable.len() as u64;
-            let permit = env.siblings.removal.scheduler.admit(&env.disk, Class::Orphans, bytes, || false).await;
-            let moved = move_all(&env.disk, &env.edits, &env.syncs, &directories, durable).await;
-            drop(permit);
+            let moved = move_all(&env, &directories, durable).await;
             if moves_first {
                 join_all(submit_edits(&env.edits, &directories)).await;
             }
             CatalogCompletion::Quarantined { directories, moved, answer }
         });
     }
+}
+
+/// Waits for the scheduler, unless the store is closing.
+async fn admit<D: Disk>(env: &Env<D>, bytes: u64) -> Permit<D> {
+    env.siblings.removal.scheduler.admit(&env.disk, Class::Orphans, bytes, || env.queue.is_closed()).await
 }
 
 /// Reserves a directory's uid in the trash, unless a copy is there or on its way.
@@ -211,9 +212,7 @@ fn submit_edits(
 /// Moves directories whose release is durable, so that the manifest knows everything in the trash. Returns each new
 /// ctime, or `None` if the directory is missing.
 async fn move_all<D: Disk>(
-    disk: &D,
-    edits: &Edits,
-    syncs: &Syncs,
+    env @ Env { disk, edits, syncs, .. }: &Env<D>,
     departing: &Each<Option<Departing>>,
     durable: Vec<Result<(), ManifestError>>,
 ) -> Each<Option<u64>> {
@@ -224,7 +223,7 @@ async fn move_all<D: Disk>(
         (claimed.name.clone(), departing.outgoing.release.uid, *ctime_ms)
     });
     let go: Vec<_> = go.collect();
-    let mut moved = trash::move_all_in(disk, syncs, &go).await.into_iter();
+    let mut moved = trash::move_all_in(disk, syncs, &go, &|| admit(env, DIRECTORY_BYTES)).await.into_iter();
     let mut each = Each::new();
     for (departing, durable) in recorded {
         let moved = match durable {
@@ -304,7 +303,7 @@ async fn find_live_files<D: Disk>(env: &Env<D>, listed: &ListedFiles, directorie
     let mut live = HashMap::new();
     for (count, (log, seq, uid)) in (1..).zip(listed.iter()).take_while(|_| !uids.is_empty()) {
         if count % STEP_SEGMENTS == 0 {
-            drop(env.siblings.removal.scheduler.admit(&env.disk, Class::Orphans, STEP_BYTES, || false).await);
+            drop(admit(env, STEP_BYTES).await);
         }
         live.extend(uids.contains(&uid).then(|| (uid, SegmentId { log: log.clone(), seq })));
     }

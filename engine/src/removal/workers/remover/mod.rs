@@ -35,6 +35,8 @@ use strandline_disk::{Disk, DiskError};
 
 /// The least that the scheduler charges for an unlink or a rename.
 pub(crate) const NAME_BYTES: u64 = 64 << 10;
+/// For an orphan beside appends. Nothing waits for its name, so it does not need hundreds of unlinks a second.
+const ORPHAN_NAME_BYTES: u64 = 256 << 10;
 const BACKOFF_MIN: Duration = Duration::from_secs(1);
 const BACKOFF_MAX: Duration = Duration::from_secs(300);
 
@@ -166,9 +168,14 @@ impl<D: Disk> Remover<D> {
         }
     }
 
+    fn name_bytes(&self, class: Class) -> u64 {
+        let is_paced_orphan = class == Class::Orphans && self.exchange.scheduler.is_paced(class, self.now_ns());
+        if is_paced_orphan { ORPHAN_NAME_BYTES } else { NAME_BYTES }
+    }
+
     /// The files that the next batch may have.
     fn batch_files(&self, class: Class) -> usize {
-        self.settings.batch.min((self.piece_bytes(class) / NAME_BYTES) as usize)
+        self.settings.batch.min(self.piece_bytes(class).div_ceil(self.name_bytes(class)) as usize)
     }
 
     async fn admit(&self, class: Class, bytes: u64, is_urgent: impl Fn() -> bool) -> Permit<D> {

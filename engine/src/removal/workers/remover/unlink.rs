@@ -1,7 +1,7 @@
 //! The stage that returns files to the file system: large ones shrink in steps, and then all are unlinked in batches.
 
 use super::commit::COMMITTED_AT_ONCE;
-use super::{Finished, Job, NAME_BYTES, Remover, ToCommit};
+use super::{Finished, Job, Remover, ToCommit};
 use crate::removal::pool::recycle;
 use crate::removal::reclaim::release::{self, Found, Removable, Unlinked};
 use crate::removal::reclaim::trash::{self, Removed};
@@ -13,11 +13,6 @@ use strandline_disk::{Disk, DiskError, transfer};
 
 /// A shrinking file is synced this often. Discards follow the file system's commits, and would come in bursts.
 const SYNC_EVERY_BYTES: u64 = 16 << 20;
-
-/// What the scheduler charges for unlinking.
-fn cost(removable: &Removable) -> u64 {
-    removable.bytes.max((removable.files() + 1) * NAME_BYTES)
-}
 
 /// Passes unlinked files on. Nothing needs an orphan's name, so a run of orphans shares one commit.
 struct Output {
@@ -61,7 +56,7 @@ impl<D: Disk> Remover<D> {
                 match self.shrink(class, &mut removable, note_freed).await {
                     Ok(()) if self.is_closed() => return,
                     Ok(()) => {
-                        batch_cost += cost(&removable);
+                        batch_cost += self.cost(class, &removable);
                         batch.push((job, removable));
                     }
                     Err(error) => self.retry(job, &error),
@@ -76,6 +71,11 @@ impl<D: Disk> Remover<D> {
                 output.flush();
             }
         }
+    }
+
+    /// What the scheduler charges for unlinking.
+    fn cost(&self, class: Class, removable: &Removable) -> u64 {
+        removable.bytes.max((removable.files() + 1) * self.name_bytes(class))
     }
 
     /// Identifies the files, and returns those that are to be unlinked.
@@ -130,7 +130,8 @@ impl<D: Disk> Remover<D> {
 
     async fn unlink(&self, mut batch: Vec<(Job, Removable)>, output: &mut Output) {
         let Some(class) = batch.first().map(|(job, _)| job.class()) else { return };
-        let _permit = self.admit_freeing(class, batch.iter().map(|(_, removable)| cost(removable)).sum()).await;
+        let _permit =
+            self.admit_freeing(class, batch.iter().map(|(_, removable)| self.cost(class, removable)).sum()).await;
         let unlink = async |removable: &mut Removable| match removable.unlink(&self.disk).await? {
             // Or the name could come back after the manifest has dropped it.
             Unlinked::File(directory) => transfer::sync_directory(&self.disk, &directory).await,
@@ -161,7 +162,7 @@ impl<D: Disk> Remover<D> {
             return Ok(());
         };
         self.shrink(Class::Removal, &mut removable, note_progress).await?;
-        let _permit = self.admit_freeing(Class::Removal, cost(&removable)).await;
+        let _permit = self.admit_freeing(Class::Removal, self.cost(Class::Removal, &removable)).await;
         removable.unlink(&self.disk).await?;
         // Its blocks are available only after this.
         transfer::sync_directory(&self.disk, &pool).await?;
