@@ -172,7 +172,14 @@ pub fn wait_for_writes_of(pid: u32, interrupt: &Interrupt) -> Result<()> {
 
 /// The disk space of a file, or of a directory with its contents.
 pub fn allocated_bytes(path: &Path) -> u64 {
-    let below = std::fs::read_dir(path).into_iter().flatten().flatten().map(|entry| allocated_bytes(&entry.path()));
+    allocated_bytes_with(path, &mut || {})
+}
+
+/// Like [`allocated_bytes`], calling `on_entry` before each file and directory.
+pub fn allocated_bytes_with(path: &Path, on_entry: &mut impl FnMut()) -> u64 {
+    on_entry();
+    let entries = std::fs::read_dir(path).into_iter().flatten().flatten();
+    let below = entries.map(|entry| allocated_bytes_with(&entry.path(), on_entry));
     path.metadata().map_or(0, |metadata| metadata.blocks() * 512) + below.sum::<u64>()
 }
 

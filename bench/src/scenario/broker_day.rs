@@ -14,11 +14,11 @@ use crate::subject::{Lane, Options, Subject, config};
 use crate::trace::Gauge;
 use crate::workload::{Trial, Watch, Workload};
 use anyhow::Result;
-use std::os::unix::fs::MetadataExt;
 use std::path::Path;
 use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 use std::time::{Duration, Instant};
 use strandline::policy::DefaultRetention;
+use strandline_measure::partitions::allocated_bytes_with;
 use strandline_measure::{Pauses, Stats, Window, mib, noise, process};
 use strandline_sweeper::schedule::Schedule;
 
@@ -277,21 +277,15 @@ fn disk_bytes(root: &Path) -> Result<u64> {
     let directories = std::fs::read_dir(root)?
         .flatten()
         .filter(|entry| entry.file_name().to_str().is_some_and(|name| name.starts_with("bench-") || name == "spare"));
-    let mut bytes = 0;
-    let mut paths = Vec::from_iter(directories.map(|entry| entry.path()));
     let mut rested = Instant::now();
-    while let Some(path) = paths.pop() {
-        let Ok(metadata) = path.metadata() else { continue };
-        bytes += metadata.blocks() * 512;
-        if metadata.is_dir() {
-            paths.extend(std::fs::read_dir(path).into_iter().flatten().flatten().map(|entry| entry.path()));
-        }
+    let mut rest = || {
         if rested.elapsed() > WALK_STEP {
             std::thread::sleep(4 * WALK_STEP);
             rested = Instant::now();
         }
-    }
-    Ok(bytes)
+    };
+    // Listed first, or segments that are created during the slow walk would count too.
+    Ok(Vec::from_iter(directories).iter().map(|entry| allocated_bytes_with(&entry.path(), &mut rest)).sum())
 }
 
 /// Reads an old log over and over. Returns the bytes read.
