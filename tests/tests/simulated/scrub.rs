@@ -271,7 +271,10 @@ fn a_segment_is_read_no_faster_than_its_rate() {
     for rate in [256 << 10, 1 << 20] {
         let mut machine = long_with(rate);
         machine.apply(Step::Idle).expect("rest");
-        machine.world.let_pass(1_000); // An idle store has the largest pieces.
+        // On an idle store, the pieces grow to their largest during a first scrub.
+        machine.world.let_pass(1_000);
+        scrub(&mut machine, 0).expect("read");
+        machine.world.let_pass(10_000);
         let begun_ns = machine.world.now().boot_ns;
         let found = scrub(&mut machine, 0).expect("read");
         let took = (machine.world.now().boot_ns - begun_ns) as f64 / 1e9;
