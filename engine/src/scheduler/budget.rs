@@ -297,15 +297,15 @@ mod tests {
 
     #[test]
     fn a_new_job_does_not_inherit_the_surplus_of_an_old_one() {
-        let inherits = |class, window| {
+        let surplus = |class, window| {
             let mut budget = Budget::new(1_000_000);
             observe(&mut budget, 1..200, 100_000, true);
             observe(&mut budget, 200..window, 100_000, false);
             budget.note_activity(class, window * WINDOW_NS);
-            budget.surplus() > 0.02
+            budget.surplus()
         };
-        assert!(inherits(Class::Removal, 220) && !inherits(Class::Removal, 260));
-        assert!(inherits(Class::Orphans, 202) && !inherits(Class::Orphans, 220));
+        assert!(surplus(Class::Removal, 220) > 1.0 && surplus(Class::Removal, 260) < 0.02);
+        assert!(surplus(Class::Orphans, 202) > 1.0 && surplus(Class::Orphans, 220) < 0.02);
     }
 
     /// The surplus after `count` appends, five a second and none quiet, that are late above the `harmless` surplus. Also
