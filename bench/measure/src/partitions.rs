@@ -178,9 +178,14 @@ pub fn allocated_bytes(path: &Path) -> u64 {
 /// Like [`allocated_bytes`], calling `on_entry` before each file and directory.
 pub fn allocated_bytes_with(path: &Path, on_entry: &mut impl FnMut()) -> u64 {
     on_entry();
+    let Ok(metadata) = path.metadata() else { return 0 };
+    let own = metadata.blocks() * 512;
+    if !metadata.is_dir() {
+        return own;
+    }
     let entries = std::fs::read_dir(path).into_iter().flatten().flatten();
     let below = entries.map(|entry| allocated_bytes_with(&entry.path(), on_entry));
-    path.metadata().map_or(0, |metadata| metadata.blocks() * 512) + below.sum::<u64>()
+    own + below.sum::<u64>()
 }
 
 #[cfg(test)]

@@ -285,7 +285,7 @@ fn disk_bytes(root: &Path) -> Result<u64> {
         }
     };
     // Listed first, or segments that are created during the slow walk would count too.
-    Ok(Vec::from_iter(directories).iter().map(|entry| allocated_bytes_with(&entry.path(), &mut rest)).sum())
+    Ok(Vec::from_iter(directories).iter().rev().map(|entry| allocated_bytes_with(&entry.path(), &mut rest)).sum())
 }
 
 /// Reads an old log over and over. Returns the bytes read.
