@@ -11,6 +11,7 @@ use std::task::{Context, Poll, Wake, Waker};
 use std::time::Instant;
 
 mod bell;
+mod blocking;
 #[cfg(all(test, loom))]
 mod loom_models;
 mod poller;
@@ -20,6 +21,8 @@ mod pool;
 pub use pool::Pool;
 
 pub(crate) use bell::Bells;
+use blocking::BlockingCall;
+pub(crate) use blocking::is_blocking;
 pub(crate) use poller::Poller;
 
 /// The fallback result for an [`Answer`] dropped without a value.
@@ -92,6 +95,7 @@ pub fn block_until<F: Future>(future: F, deadline: Option<Instant>) -> Option<F:
             self.0.unpark();
         }
     }
+    let _call = BlockingCall::enter();
     let (mut future, mut waker) = (std::pin::pin!(future), None);
     loop {
         match future.as_mut().poll(&mut Context::from_waker(waker.as_ref().unwrap_or(Waker::noop()))) {
@@ -293,6 +297,7 @@ impl<A, B> Unfinished<A, B> {
 
     /// Blocks until the result is ready. Do not call this on an async executor thread.
     pub fn wait(self) -> B {
+        let _call = BlockingCall::enter();
         self.finish.apply(self.pending.wait())
     }
 

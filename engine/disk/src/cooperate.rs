@@ -1,12 +1,60 @@
 //! Keeps long background loops from holding a CPU for a whole time slice while a shard waits for it.
 
+use std::cell::Cell;
+use std::time::{Duration, Instant};
+
+/// A small part of a commit's time on a fast drive.
+const TURN: Duration = Duration::from_micros(15);
+/// A longer yield went to a thread that computes, not to a commit.
+const LONG_YIELD: Duration = Duration::from_millis(1);
+
+thread_local! {
+    static IS_YIELDING: Cell<bool> = const { Cell::new(false) };
+    static NEXT_YIELD: Cell<Option<Instant>> = const { Cell::new(None) };
+}
+
+/// Runs `work` with [`yield_if_due`] enabled or disabled. By default it does nothing, so shards can share such code.
+pub fn yielding<T>(is_enabled: bool, work: impl FnOnce() -> T) -> T {
+    let was_enabled = IS_YIELDING.replace(is_enabled);
+    let result = work();
+    IS_YIELDING.set(was_enabled);
+    result
+}
+
+/// Yields the CPU if this thread has had its turn. Call it every few microseconds of work.
+pub fn yield_if_due() {
+    if !IS_YIELDING.get() {
+        return;
+    }
+    let started = Instant::now();
+    if NEXT_YIELD.get().is_none_or(|due| started >= due) {
+        std::thread::yield_now();
+        let resumed = Instant::now();
+        NEXT_YIELD.set(Some(resumed + turn_after(resumed - started)));
+    }
+}
+
+/// A long yield earns a long turn, so that busy threads on the same core cannot starve this one.
+fn turn_after(yielded: Duration) -> Duration {
+    if yielded < LONG_YIELD { TURN.max(yielded / 2) } else { yielded.min(100 * LONG_YIELD) * 8 }
+}
+
+/// For `Iterator::inspect`: calls [`yield_if_due`] after every `items` items, to save reading the clock.
+pub fn check_every<T>(items: usize) -> impl FnMut(&T) {
+    every(items, yield_if_due)
+}
+
 /// For `Iterator::inspect`: yields the CPU after every `items` items.
 pub fn yield_every<T>(items: usize) -> impl FnMut(&T) {
+    every(items, std::thread::yield_now)
+}
+
+fn every<T>(items: usize, action: impl Fn()) -> impl FnMut(&T) {
     let mut seen = 0_usize;
     move |_| {
         seen += 1;
         if seen.is_multiple_of(items) {
-            std::thread::yield_now();
+            action();
         }
     }
 }
@@ -15,4 +63,26 @@ pub fn yield_every<T>(items: usize) -> impl FnMut(&T) {
 pub fn drop_gradually(collection: impl IntoIterator, items: usize) {
     let mut pause = yield_every(items);
     collection.into_iter().for_each(|item| pause(&item));
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn yields_take_at_most_two_thirds_of_the_time_and_little_beside_busy_threads() {
+        let turns = [0, 20, 600, 3_000, 60_000_000].map(|us| turn_after(Duration::from_micros(us)).as_micros());
+        assert_eq!(turns, [15, 15, 300, 24_000, 800_000]);
+    }
+
+    #[test]
+    fn a_thread_yields_only_when_enabled_and_after_its_turn() {
+        for (is_enabled, seconds, yields) in [(true, 0, true), (true, 3_600, false), (false, 0, false)] {
+            let due = Some(Instant::now() + Duration::from_secs(seconds));
+            NEXT_YIELD.set(due);
+            yielding(is_enabled, yield_if_due);
+            assert!(!IS_YIELDING.get());
+            assert_eq!(NEXT_YIELD.get() != due, yields);
+        }
+    }
 }

@@ -288,6 +288,11 @@ impl CachedFile {
         Pacing { scheduler: self.cache.scheduler.clone(), gaps: self.cache.gaps.clone(), need: self.need.clone() }
     }
 
+    /// Whether large reads have to take turns with commits now.
+    pub fn is_paced(&self, now_ns: u64) -> bool {
+        self.cache.scheduler.paces_reads(now_ns)
+    }
+
     /// The first position from `at` on that is neither cached nor being read, looking up to `to`.
     fn first_missing(&self, mut at: Position, to: Position) -> Option<Position> {
         let mut entries = self.cache.entries.borrow_mut();

@@ -9,6 +9,10 @@ use crate::format::record::{Records, StoredRecord};
 use crate::host::BatchLayout;
 use std::borrow::Cow;
 use std::ops::Range;
+use strandline_disk::cooperate::{check_every, yield_if_due};
+
+/// A few microseconds of work.
+const RECORDS_PER_CHECK: usize = 32;
 
 /// What a filter keeps of a batch.
 #[derive(Debug, PartialEq, Eq)]
@@ -51,10 +55,9 @@ pub fn filter_batch(
     };
     let layout = layout.filter(|_| batch.flags.is_foreign);
     let is_readable = match (&unpacked, layout) {
-        (Some(unpacked), _) => {
-            let mut records = Records::new(unpacked, batch.first, batch.end, batch.records);
-            records.all(|record| record.inspect(|record| sieve.expect(record)).is_ok())
-        }
+        (Some(unpacked), _) => Records::new(unpacked, batch.first, batch.end, batch.records)
+            .inspect(check_every(RECORDS_PER_CHECK))
+            .all(|record| record.inspect(|record| sieve.expect(record)).is_ok()),
         (None, Some(layout)) => filter_foreign(layout, batch, payload, &mut |_| false).is_some(),
         (None, None) => false,
     };
@@ -86,7 +89,9 @@ fn filter_foreign(
     keeps: &mut dyn FnMut(&StoredRecord<'_>) -> bool,
 ) -> Option<Vec<u8>> {
     let (mut seen, mut next, span) = (0_u32, 0, batch.end.since(batch.first));
+    let mut check = check_every(RECORDS_PER_CHECK);
     let left = layout.sift(payload, batch.codec, &mut |record| {
+        check(&());
         let delta = record.offset.0;
         let is_in_order = delta >= next && delta < span;
         (seen, next) = (if is_in_order { seen.saturating_add(1) } else { u32::MAX }, delta.saturating_add(1));
@@ -140,7 +145,8 @@ impl Kept {
     fn of(sieve: &mut dyn Sieve, batch: &BatchHeader, payload: &[u8]) -> Option<Kept> {
         let (mut kept, mut start) = (Kept::default(), 0);
         let mut records = Records::new(payload, batch.first, batch.end, batch.records);
-        while let Some(record) = records.next() {
+        let mut check = check_every(RECORDS_PER_CHECK);
+        while let Some(record) = records.next().inspect(&mut check) {
             let record = record.ok()?;
             let end = payload.len().saturating_sub(records.left());
             if sieve.keeps(&record) {
@@ -172,13 +178,14 @@ impl Kept {
             }
             None => {
                 let mut left: Vec<u8> = Vec::with_capacity(self.ranges.iter().map(Range::len).sum());
-                let ranges = self.ranges.into_iter();
+                let ranges = self.ranges.into_iter().inspect(check_every(RECORDS_PER_CHECK));
                 ranges.for_each(|range| left.extend_from_slice(payload.get(range).unwrap_or_default()));
                 let uncompressed_bytes = left.len() as u32;
                 let codec = if batch.codec == Codec::None { Codec::None } else { pack(batch.codec, &mut left) };
                 (left, codec, uncompressed_bytes)
             }
         };
+        yield_if_due();
         let header = BatchHeader {
             payload_bytes: left.len() as u32,
             payload_crc: crc32c(&left),

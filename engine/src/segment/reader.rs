@@ -9,6 +9,7 @@ use crate::format::checksum::Checksum;
 use crate::format::scan::{StopReason, last_nonzero};
 use crate::id::Uid;
 use std::ops::Range;
+use strandline_disk::cooperate::yield_if_due;
 use strandline_disk::{Disk, DiskError, Position};
 
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -89,6 +90,7 @@ impl<D: Disk> SegmentReader<D> {
                 return Ok(Err(NotABatch::Short.into()));
             }
             (start, checksum) = (start.plus(chunk.len()), checksum.with(chunk));
+            yield_if_due();
         }
         Ok(if checksum.get() == header.payload_crc { Ok(()) } else { Err(StopReason::PayloadChecksum(*header)) })
     }
@@ -118,7 +120,9 @@ impl<D: Disk> SegmentReader<D> {
         let (at, span) = (self.at, self.payload_span(&header));
         self.skip(&header);
         let payload = self.stream.slice(span).await?;
-        if verify_payload(&header, payload) { Ok(Some((header, payload))) } else { Err(SegmentError::Corrupt(at)) }
+        let is_valid = verify_payload(&header, payload);
+        yield_if_due();
+        if is_valid { Ok(Some((header, payload))) } else { Err(SegmentError::Corrupt(at)) }
     }
 
     /// Moves to the next valid header before `limit`, looking through at most one extent.

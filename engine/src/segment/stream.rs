@@ -11,6 +11,7 @@ use std::collections::VecDeque;
 use std::ops::Range;
 use std::rc::Rc;
 use std::sync::Arc;
+use strandline_disk::cooperate::yield_if_due;
 use strandline_disk::transfer::{self, Unread};
 use strandline_disk::{BLOCK, Disk, DiskError, Position};
 
@@ -153,6 +154,7 @@ impl<D: Disk> ByteStream<D> {
         joined.reserve(range.end.min(Position(self.source.file.length())).since(range.start) as usize);
         while let chunk @ [_, ..] = self.chunk(range.start.plus(joined.len())..range.end).await? {
             joined.extend_from_slice(chunk);
+            yield_if_due();
         }
         self.joined = joined;
         Ok(&self.joined)
@@ -204,6 +206,7 @@ impl<D: Disk> ByteStream<D> {
             transfer::submit().await; // So that the disk works while the caller does.
         }
         let extent = read.await?;
+        yield_if_due();
         self.bytes_read = self.bytes_read.saturating_add(extent.end().since(extent.start()));
         self.unread.extend_from_slice(extent.unread());
         if extent.end() < end {

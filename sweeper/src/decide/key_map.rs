@@ -70,7 +70,10 @@ impl KeyMap {
 
     /// Prefetches the keys' slots, so that their cache misses overlap.
     pub fn fetch(&self, keys: impl Iterator<Item = HashedKey>) {
-        let places = keys.map(|key| self.places.get(key.home).copied().unwrap_or_default());
+        // In a new map, each of them is a page fault.
+        let places = keys
+            .inspect(strandline::cooperate::check_every(32))
+            .map(|key| self.places.get(key.home).copied().unwrap_or_default());
         // What is read is of no use here, but has to be read.
         std::hint::black_box(places.fold(0, |all, place| all ^ place));
     }

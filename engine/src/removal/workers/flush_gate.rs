@@ -10,7 +10,7 @@ use std::pin::pin;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering::SeqCst};
 use std::task::{Context, Poll, Wake, Waker};
-use strandline_disk::Disk;
+use strandline_disk::{Disk, cooperate};
 
 /// After holding CPU-bound work for this long, the gate lets no further flushes start.
 const HOLD_NS_MAX: u64 = 2_000_000;
@@ -47,7 +47,7 @@ impl<D: Disk> FlushGate<D> {
         self.is_needed && !self.disk.pending_flushes().is_empty() && self.scheduler.is_busy(self.disk.now().boot_ns)
     }
 
-    /// Runs `work` only between flushes.
+    /// Runs `work` only between flushes. While commits are running, it often yields the CPU to them.
     pub(super) async fn computing<F: Future>(&self, work: F) -> F::Output {
         let wakeup = Arc::new(Wakeup { is_set: true.into(), ..Wakeup::default() });
         let waker = Waker::from(wakeup.clone());
@@ -62,7 +62,8 @@ impl<D: Disk> FlushGate<D> {
             }
             self.held_since_ns.set(None);
             wakeup.is_set.store(false, SeqCst);
-            work.as_mut().poll(&mut Context::from_waker(&waker))
+            let is_busy = self.scheduler.is_busy(self.disk.now().boot_ns);
+            cooperate::yielding(is_busy, || work.as_mut().poll(&mut Context::from_waker(&waker)))
         })
         .await
     }

@@ -7,6 +7,10 @@ use crate::id::{Offset, SegmentId, Seq};
 use crate::log::Shared;
 use crate::segment::cache::Extent;
 use std::sync::Arc;
+use strandline_disk::cooperate::{yield_if_due, yielding};
+
+/// Verifying this much takes a few microseconds.
+const BYTES_PER_CHECK: usize = 64 << 10;
 
 /// Whole batches, as they were appended.
 #[derive(Debug, Default)]
@@ -51,6 +55,8 @@ pub struct Unverified {
     from: Option<(SegmentId, Offset)>,
     /// The cached bytes that they came from.
     extents: Vec<Arc<Extent>>,
+    /// Whether commits were running, to which verification should leave the CPU.
+    is_paced: bool,
     /// Only in a store that has keys.
     keys: Option<Box<(Decryptor, Arc<Shared>)>>,
 }
@@ -63,8 +69,9 @@ impl Unverified {
         batches: Vec<StoredBatch>,
         (segment, offset): (SegmentId, Offset),
         extents: Vec<Arc<Extent>>,
+        is_paced: bool,
     ) -> Unverified {
-        Unverified { from: Some((segment, offset)), extents, ..Unverified::good(batches, offset) }
+        Unverified { from: Some((segment, offset)), extents, is_paced, ..Unverified::good(batches, offset) }
     }
 
     /// Advances the next offset over a trailing compaction gap.
@@ -91,7 +98,7 @@ impl Unverified {
     #[must_use]
     pub(crate) fn good(batches: Vec<StoredBatch>, offset: Offset) -> Unverified {
         let next = batches.last().map_or(offset, StoredBatch::end);
-        Unverified { read: ReadBatches { batches, next }, from: None, extents: Vec::new(), keys: None }
+        Unverified { read: ReadBatches { batches, next }, from: None, extents: Vec::new(), is_paced: false, keys: None }
     }
 
     #[must_use]
@@ -127,9 +134,10 @@ impl Unverified {
 /// # Errors
 /// The read's error, or [`ReadError::Corrupt`] if the first batch is corrupt.
 pub fn verified(answer: RawAnswer) -> ReadAnswer {
-    let Unverified { mut read, from, extents, .. } = answer?;
+    let Unverified { mut read, from, extents, is_paced, .. } = answer?;
     let Some((segment, offset)) = from else { return Ok(read) };
-    let Some(place) = read.batches.iter().position(|batch| !batch.verifies()) else { return Ok(read) };
+    let may_yield = is_paced && crate::pending::is_blocking();
+    let Some(place) = yielding(may_yield, || first_corrupt(&read.batches)) else { return Ok(read) };
     extents.iter().for_each(|extent| extent.distrust());
     let bad = read.batches.split_off(place);
     match (read.batches.last(), bad.first()) {
@@ -145,6 +153,18 @@ pub fn verified(answer: RawAnswer) -> ReadAnswer {
             Ok(read)
         }
     }
+}
+
+fn first_corrupt(batches: &[StoredBatch]) -> Option<usize> {
+    let mut bytes = 0;
+    batches.iter().position(|batch| {
+        bytes += batch.header().total_length();
+        if bytes >= BYTES_PER_CHECK {
+            bytes = 0;
+            yield_if_due();
+        }
+        !batch.verifies()
+    })
 }
 
 /// Verifies and decrypts payloads, and returns the batches before the first that fails.

@@ -59,9 +59,10 @@ impl Plan {
                 }
             }
         }
+        let is_paced = self.cache.is_paced(disk.now().boot_ns);
         let Plan { segment, offset, from, .. } = self;
         match result.err().filter(|_| batches.is_empty()) {
-            None => Ok(Unverified::new(batches, (segment, offset), extents).up_to(next)),
+            None => Ok(Unverified::new(batches, (segment, offset), extents, is_paced).up_to(next)),
             Some(Failure::Disk(source)) => Err(ReadError::Disk { segment, position: from, source }),
             Some(Failure::Corrupt { position, to, reason }) => {
                 extents.iter().for_each(|extent| extent.distrust());
