@@ -11,7 +11,7 @@ use crate::id::{Offset, Uid};
 use futures_util::future::LocalBoxFuture;
 use futures_util::stream::{FuturesOrdered, StreamExt};
 use std::rc::Rc;
-use strandline_disk::{BLOCK, Disk, DiskError, File, Position, transfer};
+use strandline_disk::{BLOCK, Disk, DiskError, File, Position, files, transfer};
 
 /// Nothing is durable before [`SegmentWriter::finish`].
 pub struct SegmentWriter<D: Disk> {
@@ -29,6 +29,9 @@ pub struct SegmentWriter<D: Disk> {
     newest: BatchHeader,
     end_offset: Offset,
     pub pacer: Option<Rc<dyn Pace>>,
+    /// The file is allocated up to `allocated`, and grows by `growth_bytes` at a time unless that is 0.
+    allocated: Position,
+    growth_bytes: usize,
 }
 
 impl<D: Disk> SegmentWriter<D> {
@@ -36,7 +39,28 @@ impl<D: Disk> SegmentWriter<D> {
     pub fn new(disk: D, file: File, uid: Uid, base: Offset) -> SegmentWriter<D> {
         let (index, pending, writes, newest) = Default::default();
         let (written, size, end_offset) = (DATA_START, IoSize::FAST, base);
-        SegmentWriter { disk, file, uid, base, index, pending, written, size, writes, newest, end_offset, pacer: None }
+        SegmentWriter {
+            disk,
+            file,
+            uid,
+            base,
+            index,
+            pending,
+            written,
+            size,
+            writes,
+            newest,
+            end_offset,
+            pacer: None,
+            allocated: Position(0),
+            growth_bytes: 0,
+        }
+    }
+
+    /// Allocates the file in steps of `bytes`, of which the caller has made the first.
+    pub fn grow_in_steps(&mut self, bytes: usize) {
+        self.allocated = Position(bytes as u64);
+        self.growth_bytes = bytes;
     }
 
     pub fn set_io_size(&mut self, size: IoSize) {
@@ -114,6 +138,14 @@ impl<D: Disk> SegmentWriter<D> {
             let whole = bytes.len().saturating_sub(bytes.len() % BLOCK).min(piece);
             if let Some(pacer) = &self.pacer {
                 pacer.next(whole).await;
+            }
+            if self.growth_bytes > 0 && self.written.plus(done).plus(whole) > self.allocated {
+                self.allocated = self.allocated.plus(self.growth_bytes);
+                match files::allocate(&self.disk, &self.file, self.allocated.0).await {
+                    // What is left to write may still fit.
+                    Err(error) if error.is_full() => self.growth_bytes = 0,
+                    result => result?,
+                }
             }
             let buffer = transfer::buffer_of(&self.disk, bytes.get(..whole).unwrap_or_default()).await;
             let (disk, file, at) = (self.disk.clone(), self.file.clone(), self.written.plus(done));

@@ -257,6 +257,47 @@ fn what_a_truncation_left_that_found_no_room_is_in_no_compactions_way() {
     checker::nothing_that_was_given_up_is_left(&disk).expect("all of it is gone");
 }
 
+/// Three sealed segments whose replacement is allocated in several steps.
+fn large() -> Machine {
+    let mut machine = Machine::new(7, Config { segment_bytes: 1 << 20, free_soft_bytes: Some(1 << 20), ..small() });
+    machine.open().expect("a store");
+    machine.run(&[Step::OpenLog(0), Step::Answer]).expect("a log");
+    let append = Step::Append { log: 0, batches: 45, records: 1, bytes: 5_000 };
+    for _ in 0..3 {
+        let seal = Step::Verb { log: 0, ask: Ask::Seal };
+        machine.run(&[append, Step::Answer, seal, Step::Answer, Step::Idle]).expect("a segment");
+    }
+    machine.run(&[APPEND, Step::Answer, Step::Idle]).expect("an active segment");
+    machine
+}
+
+#[test]
+fn a_replacement_that_cannot_grow_is_written_without_preallocation_or_discarded() {
+    for (errno, merges) in [(Errno::NOSPC, 1), (Errno::IO, 0)] {
+        let mut machine = large();
+        machine.tolerant = merges == 0;
+        machine.world.inject(Fault {
+            when: When::KthOf(Verb::Allocate, 2),
+            what: What::Errno(errno),
+            times: Times::Once,
+        });
+        machine.run(&[MERGE, Step::Answer, Step::Idle]).expect("a response");
+        assert_eq!((machine.world.faults_fired(), machine.running().compacted.len()), (1, merges));
+        let disk = Disk::look(&machine.world, &machine.config).expect("a manifest");
+        checker::nothing_that_was_given_up_is_left(&disk).expect("no leftovers");
+        machine.apply(Step::PowerFailure { loss: Loss::DropAll, again_after: None }).expect("no loss");
+    }
+}
+
+#[test]
+fn a_crash_while_a_replacement_grows_loses_nothing() {
+    let mut machine = large();
+    let count = Rc::new(Cell::new(0));
+    machine.observer = Some(crash_at_every_turn(machine.config.clone(), 1, count.clone()));
+    machine.run(&[MERGE, Step::Answer]).expect("no loss");
+    assert!(count.get() > 20, "{count:?}");
+}
+
 /// Random histories of a keyed log, compacted as the sweeper does it, with crashes in the middle of passes.
 #[test]
 fn cp_06_the_newest_value_of_every_key_survives_and_a_deleted_key_stays_deleted() {

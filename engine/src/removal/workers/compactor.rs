@@ -39,6 +39,9 @@ const REST_NS: u64 = 50_000_000;
 /// So long files that are on their way out are waited for where there is no room, in nanoseconds.
 const ROOM_NS: u64 = 5_000_000_000;
 
+/// A new file is allocated in at most this many steps, which bounds its extents.
+const GROWTH_STEPS: u64 = 16;
+
 /// What is to be done with sealed segments.
 #[derive(Debug)]
 pub enum Wanted {
@@ -286,8 +289,10 @@ impl<D: Disk> Compactor<D> {
         let (uid, generation) = (successor.uid, successor.generation);
         // As much as all of it takes, the index and what it is padded with.
         let bytes = group.bytes + group.bytes / 64 + 4 * BLOCK as u64;
-        self.allocate((&file, uid), bytes.next_multiple_of(BLOCK as u64), reading.stops).await?;
+        let step = self.growth_step(bytes).next_multiple_of(BLOCK as u64);
+        self.allocate((&file, uid), step, reading.stops).await?;
         let mut output = SegmentWriter::new(self.disk.clone(), file, uid, base);
+        output.grow_in_steps(step as usize);
 
         let (mut inputs, mut end) = (0, base);
         for target in &group.inputs {
@@ -316,6 +321,19 @@ impl<D: Disk> Compactor<D> {
         // Without its name the file could be gone when the manifest knows it.
         transfer::sync_directory(&self.disk, &directory).await?;
         Ok((reading.sifted, inputs, footer, size))
+    }
+
+    /// How much to allocate at a time for a file of at most `bytes`, of which little may be needed.
+    fn growth_step(&self, bytes: u64) -> u64 {
+        let pressure = self.exchange.gauge.read();
+        // Where space is short, appends could take it before a later step does.
+        let has_space = pressure.stage == Stage::Calm && pressure.free / 4 >= bytes;
+        // A growing file frees and retakes its extent block, which is unsafe without a journal.
+        if !has_space || self.disk.capabilities().filesystem.is_ext4_without_journal() {
+            return bytes;
+        }
+        let in_flight = IoSize::FAST.bytes_on(&self.disk) * IoSize::FAST.depth;
+        (bytes / GROWTH_STEPS).max(in_flight as u64).min(bytes)
     }
 
     /// Allocates so much, in one piece. Where there is no room for that, what was replaced before may still be on its way out, and is waited for. After that the file
