@@ -13,7 +13,9 @@ const USUAL_WINDOWS: usize = 7;
 /// the p99.
 const PROPORTIONAL_BUDGET_NS: u64 = 1_000_000;
 /// Smaller delays than this are lost in the noise of thread scheduling.
-const USUAL_NS_MIN: u64 = 250_000;
+const USUAL_NS_MIN: u64 = 220_000;
+/// The typical latency and the duration of pieces are averages, and have less noise.
+const TYPICAL_NS_MIN: u64 = 180_000;
 /// The share of appends that background work may make late, and the share from which it exceeds the budget.
 const LATE_SHARE: f64 = 0.005;
 const LATE_SHARE_MAX: f64 = 0.02;
@@ -29,7 +31,7 @@ const RISE: f64 = 0.04;
 /// It falls by at most this.
 const FALL: f64 = 0.5;
 const SURPLUS_MIN: f64 = 1.0 / 128.0;
-/// Work starts with this, since a short job would be over before the surplus could fall.
+/// Work on files and names starts with this. The file system does much of it later, when a short job is already over.
 const SURPLUS_FIRST: f64 = 1.0 / 64.0;
 /// At first, the surplus rises quickly towards this.
 const SURPLUS_EXPECTED: f64 = 0.5;
@@ -109,8 +111,8 @@ impl Budget {
     }
 
     /// The delay that the first part of the budget allows. By default, it is the usual latency.
-    fn proportional_ns(&self) -> u64 {
-        self.usual_ns.max(USUAL_NS_MIN) * self.budget_ns.min(PROPORTIONAL_BUDGET_NS) / PROPORTIONAL_BUDGET_NS
+    fn proportional_ns(&self, usual_ns_min: u64) -> u64 {
+        self.usual_ns.max(usual_ns_min) * self.budget_ns.min(PROPORTIONAL_BUDGET_NS) / PROPORTIONAL_BUDGET_NS
     }
 
     /// The rest of the budget.
@@ -121,12 +123,12 @@ impl Budget {
     /// By how much an append may be slower than usual before it is late. A quarter of the extra is left for waking the
     /// caller, which a shard cannot measure.
     fn allowance_ns(&self) -> u64 {
-        self.proportional_ns() + self.extra_ns() * 3 / 4
+        self.proportional_ns(USUAL_NS_MIN) + self.extra_ns() * 3 / 4
     }
 
     /// By how much the typical append may be slower than usual.
     fn typical_allowance_ns(&self) -> u64 {
-        (self.proportional_ns() / 3 + self.extra_ns() / 16).max(1)
+        (self.proportional_ns(TYPICAL_NS_MIN) / 3 + self.extra_ns() / 16).max(1)
     }
 
     /// The share of late appends for which background work is not blamed. It is measured on few, and varies.
@@ -136,7 +138,7 @@ impl Budget {
 
     /// How long a piece should take. An append can meet several.
     pub fn piece_ns(&self) -> u64 {
-        (self.proportional_ns() * 3 / 4).max(self.usual_ns) + self.extra_ns() / 4
+        (self.proportional_ns(TYPICAL_NS_MIN) * 3 / 4).max(self.usual_ns) + self.extra_ns() / 4
     }
 
     /// How long after a piece appends may still feel it.
@@ -161,11 +163,17 @@ impl Budget {
         self.exceeded_by.filter(|_| now_ns < self.period.start_ns + 2 * PERIOD_NS)
     }
 
-    /// A new job starts slowly, whatever surplus earlier work has earned, unless that work is still using it.
+    /// A new job does not inherit the surplus that earlier work has earned, unless that work is still using it. Scrubbing
+    /// does not count, since it runs for hours at a rate that tests nothing.
     pub fn note_activity(&mut self, class: Class, now_ns: u64) {
         let is_new = now_ns > self.active_ns[class as usize] + STALE_NS;
-        if is_new && self.active_ns.iter().all(|active_ns| now_ns > active_ns + ACTIVE_NS) {
-            self.surplus_limits = [SURPLUS_FIRST; 2];
+        let is_in_use = |other| other != Class::Scrub && now_ns <= self.active_ns[other as usize] + ACTIVE_NS;
+        if is_new && !Class::ALL.into_iter().any(is_in_use) {
+            let first = match class {
+                Class::Removal | Class::Orphans | Class::Metadata => SURPLUS_FIRST,
+                _ => (self.mean_surplus.min(SURPLUS_EXPECTED) / 2.0).max(SURPLUS_MIN),
+            };
+            self.surplus_limits = [first; 2];
         }
         self.active_ns[class as usize] = now_ns;
     }
@@ -306,6 +314,19 @@ mod tests {
         };
         assert!(surplus(Class::Removal, 220) > 1.0 && surplus(Class::Removal, 260) < 0.02);
         assert!(surplus(Class::Orphans, 202) > 1.0 && surplus(Class::Orphans, 220) < 0.02);
+    }
+
+    #[test]
+    fn transfers_start_from_what_was_learnt_and_removal_slowly_even_beside_a_scrub() {
+        let surplus = |class, mean_surplus| {
+            let mut budget = Budget { mean_surplus, ..Budget::new(1_000_000) };
+            budget.note_activity(Class::Scrub, 2 * STALE_NS);
+            budget.surplus_limits = [SURPLUS_MAX; 2];
+            budget.note_activity(class, 2 * STALE_NS);
+            budget.surplus()
+        };
+        assert_eq!([4.0, 0.04].map(|mean| surplus(Class::ColdRead, mean)), [0.25, 0.02]);
+        assert_eq!(surplus(Class::Removal, 4.0), 1.0 / 64.0);
     }
 
     /// The surplus after `count` appends, five a second and none quiet, that are late above the `harmless` surplus. Also

@@ -12,6 +12,9 @@ use strandline_disk::{Disk, transfer};
 /// Gaps that are further apart than this are not waited for.
 pub(super) const WAIT_NS_MAX: u64 = 1_000_000;
 
+/// Commits without gaps mean that appends have queued up. If that lasts longer than this, it is the normal load.
+pub(super) const CONGESTION_NS_MAX: u64 = 4_000_000;
+
 /// The time from which a piece may start, and how to wake it.
 type Waiter = (u64, oneshot::Sender<()>);
 
@@ -41,9 +44,9 @@ impl Gaps {
         ready.into_iter().filter_map(|(_, waiter)| waiter.send(()).ok()).count() > 0
     }
 
-    /// Whether gaps are frequent enough to wait for one.
-    pub(super) fn are_frequent(&self, now_ns: u64) -> bool {
-        now_ns <= self.last_ns.load(Relaxed) + WAIT_NS_MAX
+    /// Whether a gap is likely soon enough to wait for it.
+    pub(super) fn is_expected(&self, now_ns: u64, is_committing: bool) -> bool {
+        now_ns < self.last_ns.load(Relaxed) + if is_committing { CONGESTION_NS_MAX } else { WAIT_NS_MAX }
     }
 
     /// Waits for the first gap in `time`, or for its end.

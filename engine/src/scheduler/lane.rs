@@ -10,6 +10,8 @@ const CATCH_UPS_PER_SECOND: u64 = 64;
 const CATCH_UP_PIECE_MAX: u64 = 64 << 20;
 /// Enough to make up for a pause.
 const SAVINGS_NS: u64 = 40_000_000;
+/// How much lost time a job under the default cap may make up.
+const SOFT_CAP_ARREARS_NS: u64 = 1_000_000_000;
 const DELAY_WINDOW_NS: u64 = 50_000_000;
 
 /// Rates are in bytes per second.
@@ -39,6 +41,8 @@ pub struct Lane {
     /// When the last of the pieces that are due and wait for others tries again.
     pub(super) last_retry_ns: u64,
     capped_until_ns: u64,
+    /// When its last piece ended.
+    pub(super) finished_ns: u64,
     pub(super) rate: u64,
     pub(super) delayed_windows: u64,
     delayed_window: u64,
@@ -87,12 +91,18 @@ impl Lane {
         }
     }
 
-    /// Returns when the cap lets this piece start.
+    /// The highest rate that it may have now.
+    pub(super) fn cap(&self) -> Option<u64> {
+        self.rate_max.filter(|_| !self.has_soft_cap || self.deficit == 0)
+    }
+
+    /// Returns when the cap lets this piece start, which may be in the past.
     pub fn charge_cap(&mut self, bytes: u64, now_ns: u64) -> u64 {
-        let Some(rate) = self.rate_max.filter(|_| !self.has_soft_cap || self.deficit == 0) else { return now_ns };
-        // Waiting for a gap must not cost rate.
-        let is_on_schedule = now_ns <= self.capped_until_ns + super::gap::WAIT_NS_MAX;
-        let start_ns = if is_on_schedule { self.capped_until_ns } else { now_ns };
+        let Some(rate) = self.cap() else { return now_ns };
+        // A running job makes up for the time that it left to appends. An idle one saves nothing.
+        let is_running = now_ns <= self.finished_ns + SAVINGS_NS;
+        let arrears_ns = if self.has_soft_cap { SOFT_CAP_ARREARS_NS } else { super::gap::CONGESTION_NS_MAX };
+        let start_ns = self.capped_until_ns.max(now_ns.saturating_sub(if is_running { arrears_ns } else { 0 }));
         self.capped_until_ns = start_ns + duration_ns(bytes, rate);
         start_ns
     }

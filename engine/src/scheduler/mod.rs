@@ -367,7 +367,7 @@ impl Scheduler {
             reader.inspect(|reader| reader.need.set(own));
             loop {
                 let time = self.state().timeline.start_time(&ticket, now_ns);
-                now_ns = sleep_into(disk, gaps, now_ns, time, |now_ns| is_urgent() || !self.is_busy(now_ns)).await;
+                now_ns = self.sleep_into(disk, gaps, now_ns, time, &is_urgent).await;
                 if now_ns < ticket.wake_ns() || self.state().timeline.may_start(&mut ticket, now_ns) {
                     break;
                 }
@@ -378,6 +378,35 @@ impl Scheduler {
         state.timeline.start(class, now_ns);
         self.quiet_from_ns.store(u64::MAX, Relaxed);
         Permit { scheduler: self.clone(), disk: disk.clone(), class, bytes, started_ns: now_ns, is_paced }
+    }
+
+    /// Sleeps until a gap in `time` if one is likely, and otherwise until its start. Returns the time afterwards.
+    async fn sleep_into(
+        &self,
+        disk: &impl Disk,
+        gaps: &Gaps,
+        mut now_ns: u64,
+        time: Range<u64>,
+        is_urgent: impl Fn() -> bool,
+    ) -> u64 {
+        let expects_gap = |now_ns: u64| {
+            now_ns.max(time.start) < time.end
+                && gaps.is_expected(now_ns, self.had_commit_within(gap::WAIT_NS_MAX, now_ns))
+        };
+        if time.start > now_ns + gap::WAIT_NS_MAX || !expects_gap(now_ns) {
+            now_ns = sleep_until(disk, now_ns, time.start, |now_ns| is_urgent() || !self.is_busy(now_ns)).await;
+            if now_ns < time.start || !expects_gap(now_ns) {
+                return now_ns;
+            }
+        }
+        loop {
+            let until_ns = time.end.min(now_ns.max(time.start) + gap::WAIT_NS_MAX);
+            gaps.first_in(disk, time.start..until_ns).await;
+            now_ns = disk.now().boot_ns;
+            if now_ns < until_ns || !expects_gap(now_ns) {
+                return now_ns;
+            }
+        }
     }
 
     fn state(&self) -> MutexGuard<'_, State> {
@@ -394,25 +423,6 @@ async fn sleep_until(disk: &impl Disk, mut now_ns: u64, due_ns: u64, ends_early:
         }
         now_ns = disk.now().boot_ns;
     }
-}
-
-/// Sleeps until a gap in `time` if one is likely, and otherwise until its start. Returns the time afterwards.
-async fn sleep_into(
-    disk: &impl Disk,
-    gaps: &Gaps,
-    mut now_ns: u64,
-    time: Range<u64>,
-    ends_early: impl Fn(u64) -> bool,
-) -> u64 {
-    let expects_gap = |now_ns| !time.is_empty() && now_ns < time.end && gaps.are_frequent(now_ns);
-    if time.start > now_ns + gap::WAIT_NS_MAX || !expects_gap(now_ns) {
-        now_ns = sleep_until(disk, now_ns, time.start, ends_early).await;
-        if now_ns < time.start || !expects_gap(now_ns) {
-            return now_ns;
-        }
-    }
-    gaps.first_in(disk, time).await;
-    disk.now().boot_ns
 }
 
 /// A running piece.

@@ -51,6 +51,45 @@ fn pieces_start_in_gaps_and_reach_their_cap_with_or_without_them() {
 }
 
 #[test]
+fn a_piece_waits_out_congestion_but_not_a_lull_or_a_lasting_load() {
+    for (commits_for_us, expected_ms) in [(0, 1), (1_500, 3), (99_000, 4)] {
+        let (scheduler, disk) = busy(&Config::new("store"));
+        let started_ns = disk.now().boot_ns;
+        scheduler.gaps.begin(started_ns);
+        scheduler.busy_until_ns.store(started_ns + commits_for_us * 1_000 + IDLE_NS, Relaxed);
+        let wait = scheduler.sleep_into(&disk, &scheduler.gaps, started_ns, started_ns..u64::MAX, || false);
+        assert_eq!((drive(&disk, wait) - started_ns) / MS, expected_ms);
+    }
+}
+
+#[test]
+fn capped_work_waits_for_gaps_whatever_the_surplus() {
+    let (scheduler, _) = busy(&Config::new("store"));
+    let timeline = &mut scheduler.state().timeline;
+    let quiet = observer::Tally { appends: 100, total_ns: MS, capped_ns: MS, late: 0 };
+    for now_ns in (1..=210).map(|window| window * 20 * MS) {
+        timeline.budget.note_activity(Class::Removal, now_ns);
+        timeline.budget.note_wait();
+        timeline.budget.observe(observer::Latency { quiet, disturbed: quiet }, now_ns);
+    }
+    let waits = [Class::Compaction, Class::ColdRead].map(|class| {
+        let ticket = timeline.request(class, MIB, &mut Need::default(), 4_200 * MS);
+        !timeline.start_time(&ticket, 4_200 * MS).is_empty()
+    });
+    assert_eq!(waits, [true, false]);
+}
+
+#[test]
+fn only_a_running_job_under_the_default_cap_makes_up_a_second() {
+    for (is_soft, idle_ms, expected) in [(true, 0, 101), (true, 50, 1), (false, 0, 1)] {
+        let mut lane = Lane::new(0..=0, Some(MIB), Some(100 * MIB)).with_soft_cap(is_soft);
+        let now_ns = 9_000 * MS;
+        lane.finished_ns = now_ns - idle_ms * MS;
+        assert_eq!((0..999).take_while(|_| lane.charge_cap(MIB, now_ns) <= now_ns).count(), expected);
+    }
+}
+
+#[test]
 fn only_a_commit_of_the_usual_speed_leaves_a_gap() {
     let (scheduler, _) = busy(&Config::new("store"));
     let mut observer = Observer::default();

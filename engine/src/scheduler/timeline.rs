@@ -106,7 +106,8 @@ impl Timeline {
     /// The time within which a piece can wait for a gap without costing its class rate. Empty if it cannot.
     pub fn start_time(&self, ticket: &Ticket, now_ns: u64) -> Range<u64> {
         let from_ns = ticket.wake_ns().max(now_ns);
-        let wait_ns = if self.budget.surplus() < 1.0 && !ticket.is_queued { gap::WAIT_NS_MAX } else { 0 };
+        let rests_anyway = self.budget.surplus() < 1.0 || self.lanes[ticket.class as usize].cap().is_some();
+        let wait_ns = if rests_anyway && !ticket.is_queued { gap::CONGESTION_NS_MAX } else { 0 };
         from_ns..(from_ns + wait_ns).min(ticket.due_ns.saturating_add(ticket.slack_ns))
     }
 
@@ -153,6 +154,7 @@ impl Timeline {
         self.settled_ns = time.end + self.budget.settle_ns();
         let lane = self.lane(class);
         lane.running -= 1;
+        lane.finished_ns = time.end;
         lane.rate = bytes_per_second(bytes, spacing_ns.min(duration_ns(bytes, lane.guaranteed_rate())).max(took_ns));
         lane.idle_pieces = if is_paced { 0 } else { (lane.idle_pieces + 1).min(8) };
         if is_paced {
