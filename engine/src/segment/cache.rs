@@ -5,6 +5,7 @@
 //! One that is read again after its eviction joins an LRU list.
 //! A key never names different bytes, so nothing has to be invalidated.
 
+use super::arena_queue::ArenaQueue;
 use crate::batch::{ReadBytes, SharedBytes};
 use crate::id::Uid;
 use crate::scheduler::gap::Gaps;
@@ -252,13 +253,20 @@ pub struct BlockCache {
     scheduler: Arc<Scheduler>,
     pub gaps: Rc<Gaps>,
     entries: RefCell<Entries>,
+    arena: ArenaQueue,
 }
 
 impl BlockCache {
     /// `bytes` is rounded down to a power of two. With 0, every read goes to the disk.
     pub fn new(bytes: usize, scheduler: Arc<Scheduler>) -> Rc<BlockCache> {
         let capacity = bytes.checked_ilog2().map_or(0, |bits| 1 << bits);
-        Rc::new(BlockCache { capacity, scheduler, gaps: Rc::default(), entries: RefCell::default() })
+        Rc::new(BlockCache {
+            capacity,
+            scheduler,
+            gaps: Rc::default(),
+            entries: RefCell::default(),
+            arena: ArenaQueue::default(),
+        })
     }
 
     /// How much all readers together may read ahead without evicting each other's extents.
@@ -341,8 +349,9 @@ impl CachedFile {
         let start = wanted.start.block_floor(BLOCK);
         let length = (wanted.end.since(start) as usize).min(disk.pool().largest() / 16).next_multiple_of(BLOCK);
         let end = start.plus(length).min(limit);
+        let cache = self.cache.clone();
         let read = async move {
-            let buffer = transfer::take_buffer(&disk, length).await;
+            let buffer = cache.arena.take(&disk, length).await;
             let extent = fill(&disk, &file, &pacing, buffer, start..end).await?;
             // The caller may keep it, and commits need the arena.
             Ok(Arc::new(Extent { bytes: extent.bytes.to_vec().into(), ..extent }))

@@ -7,8 +7,8 @@ use strandline::{AppendError, Config, Level, Offset, Stage};
 use strandline_disk::sim::{SimWorld, Times, What};
 use strandline_disk::{Disk, Errno, Verb};
 
-#[test]
-fn a_cold_read_is_split_only_beside_commits_and_survives_a_failed_piece() {
+/// A store without caches, whose first log has most of a MiB on the disk.
+fn uncached() -> Sim {
     let config = Config {
         segment_bytes: 2 << 20,
         arena_bytes: 16 << 20,
@@ -21,6 +21,24 @@ fn a_cold_read_is_split_only_beside_commits_and_survives_a_failed_piece() {
     let mut sim = Sim::open(world, roomy(config).block_cache_bytes(0), vec![History::default(); 2]);
     (0..60).for_each(|_| sim.append(0, 15_000).expect("an append"));
     sim.write_back(0);
+    sim
+}
+
+#[test]
+fn waiting_reads_leave_half_of_the_arena_to_commits() {
+    let mut sim = uncached();
+    let reads = Vec::from_iter((0..40).map(|_| sim.logs[0].read(Offset(0), 1 << 20)));
+    (0..5).for_each(|_| sim.turn());
+    assert!(sim.machine.running().disks[0].pool().take(4 << 20).is_some());
+    sim.append(1, 15_000).expect("an append");
+    for read in reads {
+        assert!(!sim.wait(read).expect("readable").batches.is_empty());
+    }
+}
+
+#[test]
+fn a_cold_read_is_split_only_beside_commits_and_survives_a_failed_piece() {
+    let mut sim = uncached();
     sim.world.keep_trace(true);
     let reads = |sim: &mut Sim| {
         let before = traced(&sim.world, &["Read", SEGMENT]);
