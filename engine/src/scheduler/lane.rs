@@ -92,8 +92,17 @@ impl Lane {
     }
 
     /// The highest rate that it may have now.
-    pub(super) fn cap(&self) -> Option<u64> {
+    fn cap(&self) -> Option<u64> {
         self.rate_max.filter(|_| !self.has_soft_cap || self.deficit == 0)
+    }
+
+    fn arrears_ns_max(&self) -> u64 {
+        if self.has_soft_cap { SOFT_CAP_ARREARS_NS } else { super::gap::CONGESTION_NS_MAX }
+    }
+
+    /// Whether it is near enough to its cap to make up for a further wait.
+    pub(super) fn is_near_cap(&self, now_ns: u64) -> bool {
+        self.cap().is_some() && now_ns < self.capped_until_ns + self.arrears_ns_max() / 2
     }
 
     /// Returns when the cap lets this piece start, which may be in the past.
@@ -101,8 +110,8 @@ impl Lane {
         let Some(rate) = self.cap() else { return now_ns };
         // A running job makes up for the time that it left to appends. An idle one saves nothing.
         let is_running = now_ns <= self.finished_ns + SAVINGS_NS;
-        let arrears_ns = if self.has_soft_cap { SOFT_CAP_ARREARS_NS } else { super::gap::CONGESTION_NS_MAX };
-        let start_ns = self.capped_until_ns.max(now_ns.saturating_sub(if is_running { arrears_ns } else { 0 }));
+        let arrears_ns = if is_running { self.arrears_ns_max() } else { 0 };
+        let start_ns = self.capped_until_ns.max(now_ns.saturating_sub(arrears_ns));
         self.capped_until_ns = start_ns + duration_ns(bytes, rate);
         start_ns
     }

@@ -63,7 +63,7 @@ fn a_piece_waits_out_congestion_but_not_a_lull_or_a_lasting_load() {
 }
 
 #[test]
-fn capped_work_waits_for_gaps_whatever_the_surplus() {
+fn with_a_high_surplus_only_work_near_its_cap_waits_for_gaps() {
     let (scheduler, _) = busy(&Config::new("store"));
     let timeline = &mut scheduler.state().timeline;
     let quiet = observer::Tally { appends: 100, total_ns: MS, capped_ns: MS, late: 0 };
@@ -72,11 +72,12 @@ fn capped_work_waits_for_gaps_whatever_the_surplus() {
         timeline.budget.note_wait();
         timeline.budget.observe(observer::Latency { quiet, disturbed: quiet }, now_ns);
     }
-    let waits = [Class::Compaction, Class::ColdRead].map(|class| {
+    let waits = [Class::Compaction, Class::Scrub, Class::ColdRead].map(|class| {
+        timeline.lane(class).charge_cap(KIB, 4_100 * MS);
         let ticket = timeline.request(class, MIB, &mut Need::default(), 4_200 * MS);
         !timeline.start_time(&ticket, 4_200 * MS).is_empty()
     });
-    assert_eq!(waits, [true, false]);
+    assert_eq!(waits, [true, false, false]);
 }
 
 #[test]

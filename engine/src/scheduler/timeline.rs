@@ -106,7 +106,7 @@ impl Timeline {
     /// The time within which a piece can wait for a gap without costing its class rate. Empty if it cannot.
     pub fn start_time(&self, ticket: &Ticket, now_ns: u64) -> Range<u64> {
         let from_ns = ticket.wake_ns().max(now_ns);
-        let rests_anyway = self.budget.surplus() < 1.0 || self.lanes[ticket.class as usize].cap().is_some();
+        let rests_anyway = self.budget.surplus() < 1.0 || self.lanes[ticket.class as usize].is_near_cap(now_ns);
         let wait_ns = if rests_anyway && !ticket.is_queued { gap::CONGESTION_NS_MAX } else { 0 };
         from_ns..(from_ns + wait_ns).min(ticket.due_ns.saturating_add(ticket.slack_ns))
     }
