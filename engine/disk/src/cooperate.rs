@@ -1,12 +1,16 @@
 //! Keeps long background loops from holding a CPU for a whole time slice while a shard waits for it.
 
 use std::cell::Cell;
+use std::io::{self, Read, Write};
 use std::time::{Duration, Instant};
 
 /// A small part of a commit's time on a fast drive.
 const TURN: Duration = Duration::from_micros(15);
 /// A longer yield went to a thread that computes, not to a commit.
 const LONG_YIELD: Duration = Duration::from_millis(1);
+
+/// Compressing this much takes about 0.1 ms. Smaller zstd blocks would compress worse.
+const STEP_BYTES: usize = 16 << 10;
 
 thread_local! {
     static IS_YIELDING: Cell<bool> = const { Cell::new(false) };
@@ -37,6 +41,35 @@ pub fn yield_if_due() {
 /// A long yield earns a long turn, so that busy threads on the same core cannot starve this one.
 fn turn_after(yielded: Duration) -> Duration {
     if yielded < LONG_YIELD { TURN.max(yielded / 2) } else { yielded.min(100 * LONG_YIELD) * 8 }
+}
+
+/// Whether this thread should compress or decompress so many bytes in steps.
+#[must_use]
+pub fn needs_steps(bytes: usize) -> bool {
+    bytes > STEP_BYTES && IS_YIELDING.get()
+}
+
+/// Like `write_all` to a compressor, in steps if they are needed.
+///
+/// # Errors
+/// Those of `to`.
+pub fn write_in_steps(to: &mut impl Write, bytes: &[u8]) -> io::Result<()> {
+    if !needs_steps(bytes.len()) {
+        return to.write_all(bytes);
+    }
+    // Without the flush, it would collect the steps and compress them at once.
+    bytes.chunks(STEP_BYTES).inspect(check_every(1)).try_for_each(|step| to.write_all(step).and_then(|()| to.flush()))
+}
+
+/// Reads from a decompressor in steps if they are needed.
+pub struct ReadInSteps<R>(pub R);
+
+impl<R: Read> Read for ReadInSteps<R> {
+    fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
+        yield_if_due();
+        let length = if needs_steps(buffer.len()) { STEP_BYTES } else { buffer.len() };
+        self.0.read(&mut buffer[..length])
+    }
 }
 
 /// For `Iterator::inspect`: calls [`yield_if_due`] after every `items` items, to save reading the clock.

@@ -5,7 +5,9 @@ use super::record::DecodeError;
 use lz4_flex::block::{CompressTable, compress_into_with_table, decompress_into, get_maximum_output_size};
 use std::cell::RefCell;
 use std::io::Read;
+use strandline_disk::cooperate::{ReadInSteps, needs_steps, write_in_steps};
 use zstd::bulk::{Compressor, Decompressor};
+use zstd::zstd_safe::{BLOCKSIZE_MAX, ResetDirective};
 
 /// The level at which we write zstd: its own default.
 const ZSTD_LEVEL: i32 = 3;
@@ -128,7 +130,16 @@ impl Packing {
         if self.zstd.is_none() {
             self.zstd = Compressor::new(ZSTD_LEVEL).ok();
         }
-        self.zstd.as_mut()?.compress_to_buffer(payload, room).ok()
+        let compressor = self.zstd.as_mut()?;
+        if !needs_steps(payload.len()) {
+            return compressor.compress_to_buffer(payload, room).ok();
+        }
+        // The last frame is unfinished if it did not fit.
+        compressor.context_mut().reset(ResetDirective::SessionOnly).ok()?;
+        let mut encoder = zstd::Encoder::with_context(room, compressor.context_mut());
+        encoder.set_pledged_src_size(Some(payload.len() as u64)).ok()?;
+        write_in_steps(&mut encoder, payload).ok()?;
+        payload.len().checked_sub(encoder.finish().ok()?.len())
     }
 
     /// Only what was never used is cleared: the room does not shrink between batches.
@@ -152,6 +163,14 @@ pub fn unpack(codec: Codec, packed: &[u8], stated: u32) -> Result<Vec<u8>, Decod
     if codec == Codec::None {
         return if packed.len() == length { Ok(packed.to_vec()) } else { Err(refused) };
     }
+    // A block is the smallest step. The stream decoder rejects huge windows, so its errors are not final.
+    if codec == Codec::Zstd
+        && stated > BLOCKSIZE_MAX
+        && needs_steps(length)
+        && let Some(bytes) = unpack_up_to(codec, packed, stated).ok().filter(|bytes| bytes.len() == length)
+    {
+        return Ok(bytes);
+    }
     let mut bytes = vec![0; length];
     let got = match codec {
         Codec::Lz4 => decompress_into(packed, &mut bytes).ok(),
@@ -169,7 +188,8 @@ pub fn unpack_up_to(codec: Codec, packed: &[u8], limit: u32) -> Result<Vec<u8>, 
     let refused = DecodeError::Unpack { codec: codec.name(), stated: limit };
     let (limit, mut bytes) = (limit.min(PAYLOAD_BYTES_MAX), Vec::new());
     // One more than may be, so that too many are noticed.
-    let read = |from: &mut dyn Read, bytes: &mut Vec<u8>| from.take(u64::from(limit) + 1).read_to_end(bytes).ok();
+    let read =
+        |from: &mut dyn Read, bytes: &mut Vec<u8>| ReadInSteps(from).take(u64::from(limit) + 1).read_to_end(bytes).ok();
     let got = match codec {
         Codec::None => read(&mut &*packed, &mut bytes),
         Codec::Gzip => read(&mut flate2::read::MultiGzDecoder::new(packed), &mut bytes),
@@ -216,6 +236,26 @@ mod tests {
 
     fn refused(codec: Codec, stated: u32) -> Result<Vec<u8>, DecodeError> {
         Err(DecodeError::Unpack { codec: codec.name(), stated })
+    }
+
+    #[test]
+    fn zstd_in_steps_is_compatible_and_survives_a_payload_that_does_not_shrink() {
+        use strandline_disk::cooperate::yielding;
+        let hash = |number: u32| crate::format::checksum::crc32c(&number.to_le_bytes()).wrapping_mul(number | 1);
+        let noise = Vec::from_iter((0..80_000).flat_map(|number| hash(number).to_le_bytes()));
+        let text =
+            String::from_iter((0..9_000).map(|id| format!(r#"{{"id":{id},"total":{}}}"#, hash(id)))).into_bytes();
+        let [whole, stepped] = [false, true].map(|has_steps| {
+            assert_eq!(yielding(true, || pack(Codec::Zstd, &mut noise.clone())), Codec::None);
+            yielding(has_steps, || packed(Codec::Zstd, &text))
+        });
+        assert!(stepped != whole && stepped.len() < whole.len() * 21 / 20, "{} and {}", stepped.len(), whole.len());
+        let length = text.len() as u32;
+        for (bytes, has_steps) in [(&whole, true), (&stepped, true), (&stepped, false)] {
+            let results = [length - 1, length, length + 1]
+                .map(|stated| yielding(has_steps, || unpack(Codec::Zstd, bytes, stated).ok()));
+            assert!(results == [None, Some(text.clone()), None]);
+        }
     }
 
     #[test]

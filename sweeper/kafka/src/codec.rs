@@ -2,6 +2,7 @@
 
 use lz4_flex::frame::{BlockSize, FrameDecoder, FrameEncoder, FrameInfo};
 use std::io::{Read, Write};
+use strandline::cooperate::write_in_steps;
 use strandline::{Codec, unpack_up_to};
 
 /// What Java's snappy streams begin with, and how long that beginning is.
@@ -45,7 +46,7 @@ pub fn pack(codec: Codec, bytes: Vec<u8>) -> Option<Vec<u8>> {
         Codec::None => Some(bytes),
         Codec::Gzip => {
             let mut packed = flate2::write::GzEncoder::new(Vec::new(), flate2::Compression::default());
-            packed.write_all(&bytes).ok()?;
+            write_in_steps(&mut packed, &bytes).ok()?;
             packed.finish().ok()
         }
         Codec::Snappy => snap::raw::Encoder::new().compress_vec(&bytes).ok(),
@@ -56,7 +57,13 @@ pub fn pack(codec: Codec, bytes: Vec<u8>) -> Option<Vec<u8>> {
             packed.write_all(&bytes).ok()?;
             packed.finish().ok()
         }
-        Codec::Zstd => zstd::stream::encode_all(&bytes[..], 0).ok(),
+        Codec::Zstd => {
+            let mut packed = zstd::Encoder::new(Vec::new(), 0).ok()?;
+            // Otherwise it clears tables for an input of any size.
+            packed.set_pledged_src_size(Some(bytes.len() as u64)).ok()?;
+            write_in_steps(&mut packed, &bytes).ok()?;
+            packed.finish().ok()
+        }
     }
 }
 
@@ -65,6 +72,17 @@ mod tests {
     use super::*;
 
     const ALL: [Codec; 5] = [Codec::None, Codec::Gzip, Codec::Snappy, Codec::Lz4, Codec::Zstd];
+
+    #[test]
+    fn slow_codecs_work_in_steps_beside_commits() {
+        use strandline::cooperate::yielding;
+        let bytes = b"sea and shore ".repeat(10_000);
+        for codec in [Codec::Gzip, Codec::Zstd] {
+            let stepped = yielding(true, || pack(codec, bytes.clone())).expect("packed");
+            assert!(pack(codec, bytes.clone()).is_some_and(|whole| whole != stepped), "{codec}");
+            assert!(yielding(true, || unpack(codec, &stepped, 140_000)) == Some(bytes.clone()), "{codec}");
+        }
+    }
 
     #[test]
     fn what_is_packed_unpacks_and_never_to_more_than_is_allowed() {
