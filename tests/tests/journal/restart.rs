@@ -75,7 +75,10 @@ fn a_crash_at_any_step_of_a_checkpoint_loses_nothing() {
     let mut sim = Sim::new(options().write_back_bytes(16 << 10), 1);
     sim.commit(&[0; 8], 3);
     sim.moments = Some(Vec::new());
-    sim.commit(&[0; 8], 12);
+    for _ in 0..12 {
+        sim.world.let_pass(1); // A checkpoint waits for a gap between commits.
+        sim.commit(&[0; 8], 1);
+    }
     assert_eq!(paths(&sim.world, CHECKPOINTS).len(), 2);
     sim.check_moments().expect("every crash");
 }
