@@ -292,7 +292,9 @@ impl<D: Disk> Compactor<D> {
         let step = self.growth_step(bytes).next_multiple_of(BLOCK as u64);
         self.allocate((&file, uid), step, reading.stops).await?;
         let mut output = SegmentWriter::new(self.disk.clone(), file, uid, base);
-        output.grow_in_steps(step as usize);
+        if step < bytes {
+            output.grow_in_steps(step as usize);
+        }
 
         let (mut inputs, mut end) = (0, base);
         for target in &group.inputs {
