@@ -1,7 +1,7 @@
 //! Lets background pieces start just as a commit ends. The disk and a core are then idle until the producers come back.
 
 use futures_channel::oneshot;
-use futures_util::future::select;
+use futures_util::future::{Either, select};
 use std::ops::Range;
 use std::pin::pin;
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
@@ -49,13 +49,13 @@ impl Gaps {
         now_ns < self.last_ns.load(Relaxed) + if is_committing { CONGESTION_NS_MAX } else { WAIT_NS_MAX }
     }
 
-    /// Waits for the first gap in `time`, or for its end.
-    pub(super) async fn first_in(&self, disk: &impl Disk, time: Range<u64>) {
+    /// Waits for the first gap in `time`, or for its end. Returns whether there was one.
+    pub(super) async fn first_in(&self, disk: &impl Disk, time: Range<u64>) -> bool {
         let (waiter, gap) = oneshot::channel();
         self.waiters().push((time.start, waiter));
         self.earliest_ns.fetch_min(time.start, Relaxed);
         let longest = Duration::from_nanos(time.end.saturating_sub(disk.now().boot_ns));
-        select(gap, pin!(transfer::sleep(disk, longest))).await;
+        matches!(select(gap, pin!(transfer::sleep(disk, longest))).await, Either::Left(_))
     }
 
     fn waiters(&self) -> MutexGuard<'_, Vec<Waiter>> {

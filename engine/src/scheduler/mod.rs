@@ -137,16 +137,18 @@ impl State {
 
 fn lane_for(class: Class, config: &CheckedConfig) -> Lane {
     let (governed, compaction) = (config.removal == Removal::Governed, config.compaction_bytes_per_second);
+    // Much of a piece's time is fixed, so smaller ones cost rate and gain little. Only a tighter budget shrinks them.
+    let smallest =
+        |least: u64, default: u64| (config.removal_budget.as_micros() as u64 * default / 1_000).clamp(least, default);
     match class {
         Class::Removal | Class::Orphans => {
-            // Much of a discard's time is fixed, so smaller pieces cost rate and gain little.
-            let smallest = (config.removal_budget.as_micros() as u64 * 512 * KIB / 1_000).clamp(128 * KIB, 512 * KIB);
-            Lane::new(smallest..=4 * MIB, governed.then_some(config.removal_bytes_per_second_min), None)
+            let rate_min = governed.then_some(config.removal_bytes_per_second_min);
+            Lane::new(smallest(128 * KIB, 512 * KIB)..=4 * MIB, rate_min, None)
         }
         Class::Compaction => Lane::new(0..=0, compaction.map(|_| 16 * MIB), compaction)
             .with_soft_cap(compaction == Some(COMPACTION_RATE_DEFAULT)),
         Class::Scrub => Lane::new(128 * KIB..=MIB, governed.then_some(MIB), Some(config.scrub_bytes_per_second)),
-        Class::ColdRead | Class::Upload => Lane::new(64 * KIB..=MIB, Some(READ_RATE_MIN), None),
+        Class::ColdRead | Class::Upload => Lane::new(smallest(64 * KIB, 128 * KIB)..=MIB, Some(READ_RATE_MIN), None),
         Class::Metadata => Lane::new(0..=0, Some(16 * MIB), None),
     }
 }
@@ -401,9 +403,10 @@ impl Scheduler {
         }
         loop {
             let until_ns = time.end.min(now_ns.max(time.start) + gap::WAIT_NS_MAX);
-            gaps.first_in(disk, time.start..until_ns).await;
+            let is_gap = gaps.first_in(disk, time.start..until_ns).await;
             now_ns = disk.now().boot_ns;
-            if now_ns < until_ns || !expects_gap(now_ns) {
+            // A sleep that failed ends early too.
+            if is_gap || now_ns < until_ns || !expects_gap(now_ns) {
                 return now_ns;
             }
         }

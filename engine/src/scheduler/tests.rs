@@ -141,3 +141,27 @@ fn deferred_work_starts_once_it_is_needed_or_appends_stop() {
         assert_eq!(elapsed_ms(), expected_ms);
     }
 }
+
+#[test]
+fn slow_reads_shrink_their_pieces_only_as_far_as_the_budget_asks() {
+    for (budget_us, expected_kib) in [(200, 64), (1_000, 128), (9_000, 128)] {
+        let (scheduler, _) = busy(&Config { removal_budget: Duration::from_micros(budget_us), ..Config::new("store") });
+        let size = || scheduler.read_bytes(Need::default(), 0);
+        for took_ns in [[0; 40], [9 * MS; 40]].concat() {
+            let bytes = size();
+            scheduler.state().timeline.lane(Class::ColdRead).adapt(bytes, took_ns, MS);
+        }
+        assert_eq!(size(), expected_kib * KIB);
+    }
+}
+
+#[test]
+fn a_piece_that_wakes_late_for_its_gap_does_not_wait_for_another() {
+    let (scheduler, disk) = busy(&Config::new("store"));
+    let now_ns = disk.now().boot_ns;
+    scheduler.gaps.begin(now_ns);
+    let wait = transfer::begin(scheduler.sleep_into(&disk, &scheduler.gaps, now_ns, now_ns..u64::MAX, || false));
+    assert!(scheduler.gaps.begin(now_ns));
+    drive(&disk, transfer::sleep(&disk, Duration::from_millis(2))).expect("a sleep");
+    assert_eq!((drive(&disk, wait) - now_ns) / MS, 2);
+}
