@@ -34,6 +34,7 @@ pub mod removal;
 pub mod scheduler;
 #[doc(hidden)]
 pub mod segment;
+mod semaphore;
 #[doc(hidden)]
 pub mod shard;
 mod store;

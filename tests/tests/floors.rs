@@ -5,7 +5,7 @@ use std::path::{Path, PathBuf};
 
 /// The floors of the engine, lowest first.
 const ENGINE: [&[&str]; 10] = [
-    &["id", "layout", "pending", "policy", "remote", "sync", "text"],
+    &["id", "layout", "pending", "policy", "remote", "semaphore", "sync", "text"],
     &["format"],
     &["batch", "config", "encryption", "error", "host"],
     &["scheduler"],

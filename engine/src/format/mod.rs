@@ -1,6 +1,6 @@
 //! Encoders and decoders for the on-disk format specified in `docs/reference/format.md`.
 //!
-//! All functions are pure. Decoders accept arbitrary input and return a value or a typed error in linear time.
+//! No function does I/O. Decoders accept arbitrary input and return a value or a typed error in linear time.
 #![cfg_attr(
     not(test),
     deny(

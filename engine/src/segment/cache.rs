@@ -5,12 +5,12 @@
 //! One that is read again after its eviction joins an LRU list.
 //! A key never names different bytes, so nothing has to be invalidated.
 
-use super::arena_queue::ArenaQueue;
 use crate::batch::{ReadBytes, SharedBytes};
 use crate::id::Uid;
 use crate::scheduler::gap::Gaps;
 use crate::scheduler::need::Need;
 use crate::scheduler::{Reader, Scheduler};
+use crate::semaphore::Semaphore;
 use futures_util::FutureExt;
 use futures_util::future::{LocalBoxFuture, Shared, join_all};
 use std::cell::{Cell, RefCell};
@@ -19,6 +19,7 @@ use std::ops::Range;
 use std::rc::Rc;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
+use std::time::Duration;
 use strandline_disk::transfer::{self, ReadAround, Unread};
 use strandline_disk::{BLOCK, Buffer, Disk, DiskError, Errno, File, Pool, Position};
 
@@ -33,6 +34,7 @@ const SHARED_BYTES_MIN: usize = 256 << 10;
 const READERS_MAX: u32 = 16;
 /// A smaller read delays a commit no more than a piece would, and its caller may be latency-sensitive.
 const PACED_BYTES_MIN: usize = 128 << 10;
+const ARENA_POLL_INTERVAL: Duration = Duration::from_micros(200);
 
 /// Consecutive bytes of a file.
 #[derive(Debug)]
@@ -253,7 +255,8 @@ pub struct BlockCache {
     scheduler: Arc<Scheduler>,
     pub gaps: Rc<Gaps>,
     entries: RefCell<Entries>,
-    arena: ArenaQueue,
+    /// Thousands of reads may wait for the arena, so only the first polls it.
+    arena_poller: Rc<Semaphore>,
 }
 
 impl BlockCache {
@@ -265,13 +268,26 @@ impl BlockCache {
             scheduler,
             gaps: Rc::default(),
             entries: RefCell::default(),
-            arena: ArenaQueue::default(),
+            arena_poller: Semaphore::new(1),
         })
     }
 
     /// How much all readers together may read ahead without evicting each other's extents.
     pub fn read_ahead_bytes(&self) -> usize {
         self.capacity / 4
+    }
+
+    /// A buffer for a read that the cache has no memory for. A paced read holds it for long, so these get only half of
+    /// the arena and leave the rest to commits.
+    async fn borrow_from_arena(&self, disk: &impl Disk, length: usize) -> Buffer {
+        let _permit = self.arena_poller.acquire().await;
+        loop {
+            if let Some(buffer) = disk.pool().take_upper(length) {
+                return buffer;
+            }
+            // A failed sleep only makes the loop busier.
+            let _ = transfer::sleep(disk, ARENA_POLL_INTERVAL).await;
+        }
     }
 
     /// A file, for a reader with this `need`.
@@ -351,7 +367,7 @@ impl CachedFile {
         let end = start.plus(length).min(limit);
         let cache = self.cache.clone();
         let read = async move {
-            let buffer = cache.arena.take(&disk, length).await;
+            let buffer = cache.borrow_from_arena(&disk, length).await;
             let extent = fill(&disk, &file, &pacing, buffer, start..end).await?;
             // The caller may keep it, and commits need the arena.
             Ok(Arc::new(Extent { bytes: extent.bytes.to_vec().into(), ..extent }))

@@ -4,7 +4,6 @@
 #![cfg_attr(not(test), deny(clippy::indexing_slicing, clippy::unwrap_used, clippy::expect_used, clippy::panic))]
 
 pub mod active;
-mod arena_queue;
 pub mod aside;
 pub mod cache;
 mod chain;

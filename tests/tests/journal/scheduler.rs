@@ -37,6 +37,25 @@ fn waiting_reads_leave_half_of_the_arena_to_commits() {
 }
 
 #[test]
+fn beside_commits_few_segments_are_opened_at_once_and_failures_block_none() {
+    for (is_busy, expected) in [(true, 1..=16), (false, 17..=40)] {
+        let mut sim = uncached();
+        sim.wait(sim.logs[0].seal()).expect("a seal");
+        let mut sim = sim.reopen(sim.killed());
+        if is_busy {
+            sim.commit(&[1], 1);
+        }
+        sim.world.keep_trace(true);
+        inject(&sim.world, Verb::Open, SEGMENT, What::Errno(Errno::IO), Times::Once);
+        let reads = Vec::from_iter((0..40).map(|_| sim.logs[0].read(Offset(0), 1)));
+        sim.until("the first read of the index", |sim| traced(&sim.world, &["Read", SEGMENT]) > 0);
+        let opened = traced(&sim.world, &["start", "Open", SEGMENT]) - 1;
+        assert!(expected.contains(&opened), "{opened}");
+        assert_eq!(reads.into_iter().filter_map(|read| sim.wait(read).ok()).count(), 39);
+    }
+}
+
+#[test]
 fn a_cold_read_is_split_only_beside_commits_and_survives_a_failed_piece() {
     let mut sim = uncached();
     sim.world.keep_trace(true);

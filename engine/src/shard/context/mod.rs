@@ -19,6 +19,7 @@ use crate::manifest::flush_watch::{self, FlushWatch};
 use crate::removal::pool::syncs::Syncs;
 use crate::segment::cache::BlockCache;
 use crate::segment::index::SegmentIndex;
+use crate::semaphore::Semaphore;
 use crate::shard::protocol::{LogNumber, Queue};
 use descriptors::Descriptors;
 use futures_util::stream::FuturesUnordered;
@@ -48,6 +49,8 @@ pub struct Env<D> {
     pub descriptors: Descriptors,
     pub flushes: flushes::FlushReporter,
     pub cache: Rc<BlockCache>,
+    /// Limits the sealed segments that are opened at once beside commits.
+    pub(crate) segment_loads: Rc<Semaphore>,
     /// The limit for each segment's index, which falls as logs are added.
     pub index_entries_max: Cell<usize>,
 }

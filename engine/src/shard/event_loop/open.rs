@@ -10,6 +10,7 @@ use crate::manifest::{Edits, Manifest};
 use crate::removal::pool::syncs::Syncs;
 use crate::segment::cache::BlockCache;
 use crate::segment::index;
+use crate::semaphore::Semaphore;
 use crate::shard::catalog::Catalog;
 use crate::shard::context::descriptors::Descriptors;
 use crate::shard::context::siblings::Siblings;
@@ -18,7 +19,7 @@ use crate::shard::control::Control;
 use crate::shard::control::clamp_replicas;
 use crate::shard::core::Core;
 use crate::shard::failures::Failures;
-use crate::shard::file_cache::FileCache;
+use crate::shard::file_cache::{CONCURRENT_LOADS_MAX, FileCache};
 use crate::shard::log_table::LogTable;
 use crate::shard::protocol::Queue;
 use crate::shard::reader::Reader;
@@ -147,6 +148,7 @@ fn context<D: Disk>(
         syncs,
         descriptors,
         flushes,
+        segment_loads: Semaphore::new(CONCURRENT_LOADS_MAX),
         cache,
         index_entries_max,
     })
