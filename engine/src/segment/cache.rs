@@ -9,7 +9,7 @@ use crate::batch::{ReadBytes, SharedBytes};
 use crate::id::Uid;
 use crate::scheduler::gap::Gaps;
 use crate::scheduler::need::Need;
-use crate::scheduler::{Reader, Scheduler};
+use crate::scheduler::{LARGE_READ_BYTES, Reader, Scheduler};
 use crate::semaphore::Semaphore;
 use futures_util::FutureExt;
 use futures_util::future::{LocalBoxFuture, Shared, join_all};
@@ -32,8 +32,6 @@ const CREDIT_FACTOR: usize = 4;
 /// Only large extents count towards the number of readers, since small ones may simply be hot.
 const SHARED_BYTES_MIN: usize = 256 << 10;
 const READERS_MAX: u32 = 16;
-/// A smaller read delays a commit no more than a piece would, and its caller may be latency-sensitive.
-const PACED_BYTES_MIN: usize = 128 << 10;
 const ARENA_POLL_INTERVAL: Duration = Duration::from_micros(200);
 
 /// Consecutive bytes of a file.
@@ -445,7 +443,7 @@ async fn fill<D: Disk>(
     }
 }
 
-/// Fills a buffer, in the scheduler's pieces if it is large and commits are running.
+/// Fills a buffer, in the scheduler's pieces if it has to take turns with commits.
 async fn read_paced<D: Disk>(
     disk: &D,
     file: &File,
@@ -454,7 +452,7 @@ async fn read_paced<D: Disk>(
     at: Position,
 ) -> ReadAround {
     let mut done = 0;
-    while buffer.len() >= PACED_BYTES_MIN && (done > 0 || scheduler.paces_reads(disk.now().boot_ns)) {
+    while done > 0 || scheduler.charge_read(buffer.len(), disk.now().boot_ns) {
         let (left, piece) = (buffer.len() - done, scheduler.read_bytes(need.get(), disk.now().boot_ns));
         let length = (left / left.div_ceil(piece as usize)).next_multiple_of(BLOCK);
         let _permit = scheduler.admit_read(disk, length as u64, Reader { need, gaps }).await;
@@ -467,7 +465,7 @@ async fn read_paced<D: Disk>(
             Err(error) => return (buffer, Err(error)),
         }
     }
-    let started_ns = (buffer.len() >= PACED_BYTES_MIN).then(|| disk.now().boot_ns);
+    let started_ns = (buffer.len() >= LARGE_READ_BYTES).then(|| disk.now().boot_ns);
     let read = transfer::read_around(disk, file, buffer, at).await;
     if let Some(started_ns) = started_ns {
         scheduler.note_unpaced_read(started_ns..disk.now().boot_ns);
