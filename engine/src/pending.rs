@@ -149,6 +149,11 @@ impl<T: Unanswered> Answer<T> {
         self.fill(value)
     }
 
+    /// Whether the receiver has been dropped.
+    pub(crate) fn is_abandoned(&self) -> bool {
+        self.place.as_ref().is_some_and(|place| sync::Arc::strong_count(place) == 1)
+    }
+
     fn fill(&mut self, value: T) -> Option<Waker> {
         let place = self.place.take()?;
         // The place is empty: this side alone fills it, and only once.

@@ -36,12 +36,31 @@ fn waiting_reads_leave_half_of_the_arena_to_commits() {
     }
 }
 
+/// The same, with that log's segment sealed and not open.
+fn unopened() -> Sim {
+    let mut sim = uncached();
+    sim.wait(sim.logs[0].seal()).expect("a seal");
+    sim.reopen(sim.killed())
+}
+
+#[test]
+fn queued_reads_hold_no_file_let_small_ones_pass_and_are_skipped_once_dropped() {
+    let mut sim = unopened();
+    sim.commit(&[1], 1);
+    sim.world.keep_trace(true);
+    let reads = Vec::from_iter((0..150).map(|_| sim.logs[0].read(Offset(0), 1 << 20)));
+    let [last, small] = [1 << 20, 1].map(|bytes| sim.logs[0].read(Offset(0), bytes));
+    sim.wait(small).expect("readable");
+    drop(reads);
+    assert_eq!(serials(&sim.wait(last).expect("readable").batches), sim.histories[0].sent);
+    let opened = traced(&sim.world, &["start", "Open", SEGMENT]);
+    assert!(opened < 100, "{opened}");
+}
+
 #[test]
 fn beside_commits_few_segments_are_opened_at_once_and_failures_block_none() {
     for (is_busy, expected) in [(true, 1..=16), (false, 17..=40)] {
-        let mut sim = uncached();
-        sim.wait(sim.logs[0].seal()).expect("a seal");
-        let mut sim = sim.reopen(sim.killed());
+        let mut sim = unopened();
         if is_busy {
             sim.commit(&[1], 1);
         }

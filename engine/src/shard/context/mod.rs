@@ -4,6 +4,7 @@ pub mod clock;
 pub mod descriptors;
 pub mod flushes;
 pub mod lasting;
+pub(crate) mod read_limits;
 pub mod siblings;
 pub mod suspects;
 pub mod timers;
@@ -19,11 +20,12 @@ use crate::manifest::flush_watch::{self, FlushWatch};
 use crate::removal::pool::syncs::Syncs;
 use crate::segment::cache::BlockCache;
 use crate::segment::index::SegmentIndex;
-use crate::semaphore::Semaphore;
+use crate::semaphore::Permit;
 use crate::shard::protocol::{LogNumber, Queue};
 use descriptors::Descriptors;
 use futures_util::stream::FuturesUnordered;
 use futures_util::{FutureExt, StreamExt};
+use read_limits::{ReadKind, ReadLimits};
 use siblings::Siblings;
 use std::cell::{Cell, RefCell, RefMut};
 use std::future::Future;
@@ -49,13 +51,20 @@ pub struct Env<D> {
     pub descriptors: Descriptors,
     pub flushes: flushes::FlushReporter,
     pub cache: Rc<BlockCache>,
-    /// Limits the sealed segments that are opened at once beside commits.
-    pub(crate) segment_loads: Rc<Semaphore>,
+    pub(crate) read_limits: ReadLimits,
     /// The limit for each segment's index, which falls as logs are added.
     pub index_entries_max: Cell<usize>,
 }
 
 impl<D> Env<D> {
+    /// Waits for a read's turn, if it `is_limited` and commits are running.
+    pub(crate) async fn read_permit(&self, kind: ReadKind, is_limited: bool) -> Option<Permit>
+    where
+        D: Disk,
+    {
+        let must_wait = is_limited && self.siblings.removal.scheduler.paces_reads(self.disk.now().boot_ns);
+        if must_wait { Some(self.read_limits.acquire(kind).await) } else { None }
+    }
     pub fn new_index(&self) -> SegmentIndex {
         SegmentIndex::new(self.index_entries_max.get())
     }

@@ -10,16 +10,16 @@ use crate::manifest::{Edits, Manifest};
 use crate::removal::pool::syncs::Syncs;
 use crate::segment::cache::BlockCache;
 use crate::segment::index;
-use crate::semaphore::Semaphore;
 use crate::shard::catalog::Catalog;
 use crate::shard::context::descriptors::Descriptors;
+use crate::shard::context::read_limits::ReadLimits;
 use crate::shard::context::siblings::Siblings;
 use crate::shard::context::{Context, Env};
 use crate::shard::control::Control;
 use crate::shard::control::clamp_replicas;
 use crate::shard::core::Core;
 use crate::shard::failures::Failures;
-use crate::shard::file_cache::{CONCURRENT_LOADS_MAX, FileCache};
+use crate::shard::file_cache::FileCache;
 use crate::shard::log_table::LogTable;
 use crate::shard::protocol::Queue;
 use crate::shard::reader::Reader;
@@ -137,6 +137,7 @@ fn context<D: Disk>(
     let (syncs, descriptors) = (Syncs::default(), Descriptors::new(disk.handles(), config.descriptors_of_a_shard()));
     let (flushes, index_entries_max) = (siblings.flushes.join_as_shard(), entries_max.into());
     let cache = BlockCache::new(config.block_cache_bytes() / config.shards, siblings.removal.scheduler.clone());
+    let read_limits = ReadLimits::new(descriptors.budget());
     Context::new(Env {
         disk,
         config,
@@ -148,7 +149,7 @@ fn context<D: Disk>(
         syncs,
         descriptors,
         flushes,
-        segment_loads: Semaphore::new(CONCURRENT_LOADS_MAX),
+        read_limits,
         cache,
         index_entries_max,
     })

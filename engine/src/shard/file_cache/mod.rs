@@ -11,6 +11,7 @@ use crate::segment::closed::{Closed, Loaded};
 use crate::segment::index::SHARES_MIN;
 use crate::segment::source::{SegmentSource, open_file};
 use crate::shard::context::descriptors::Descriptors;
+use crate::shard::context::read_limits::ReadKind;
 use crate::shard::context::timers::Timer;
 use crate::shard::context::{Context, Env};
 use crate::shard::log_table::LogTable;
@@ -26,8 +27,6 @@ const STALL_NS: u64 = 2_000_000_000;
 const CHECK_NS: u64 = STALL_NS / 8;
 /// The most closed segments that stay open. Below that it is two per log: the one being read, and the next.
 const LOADED_MAX: usize = 2_048;
-/// Loading a segment's index takes the shard about 30 µs, and a commit can wait for all that are in flight.
-pub const CONCURRENT_LOADS_MAX: usize = 16;
 
 /// Logs with the time of their last commit, oldest first. An entry is stale if that time has changed.
 type Candidates = VecDeque<(u64, LogNumber)>;
@@ -266,11 +265,9 @@ pub async fn load<D: Disk>(env: &Env<D>, closed: &Closed) -> Result<Rc<Loaded>, 
     if let Some(loaded) = &closed.loaded {
         return Ok(loaded.clone());
     }
-    let _permit = if closed.evicted.is_none() { Some(env.descriptors.reserve(2).await?) } else { None };
     // Sealing must not queue behind readers, nor local reads behind a bucket.
-    let is_paced =
-        closed.sealed && closed.evicted.is_none() && env.siblings.removal.scheduler.paces_reads(env.disk.now().boot_ns);
-    let _turn = if is_paced { Some(env.segment_loads.acquire().await) } else { None };
+    let _turn = env.read_permit(ReadKind::Load, closed.sealed && closed.evicted.is_none()).await;
+    let _permit = if closed.evicted.is_none() { Some(env.descriptors.reserve(2).await?) } else { None };
     let source = SegmentSource::new(&env.disk, closed.open(&env.disk).await?);
     closed.load_from(source, env.index_entries_max.get()).await.map(Rc::new)
 }

@@ -9,12 +9,15 @@ use crate::id::{Epoch, Offset, Seq, Uid};
 use crate::log::Log;
 use crate::log::locate::{Place, locate};
 use crate::pending::Answer;
+use crate::scheduler::LARGE_READ_BYTES;
 use crate::segment::active::Active;
 use crate::segment::cache::{CachedFile, FileKey, SharedNeed};
 use crate::segment::closed::{Closed, Loaded};
 use crate::segment::remote::{CHUNK_BYTES, is_missing};
 use crate::segment::source::SegmentSource;
+use crate::semaphore::Permit;
 use crate::shard::context::Env;
+use crate::shard::context::read_limits::ReadKind;
 use crate::shard::core::Core;
 use crate::shard::file_cache;
 use crate::shard::protocol::{Admitted, Class, LogNumber, RawAnswer, Unverified};
@@ -160,10 +163,17 @@ impl Reader {
                 }
                 let (version, key) = (SegmentVersion::of(log, &closed), file_key(log, closed.uid));
                 let cursor = self.history.position(number, range.offset, key);
-                let cached = cx.cache.file(key, self.need(core, number, range.offset));
+                let need = self.need(core, number, range.offset);
+                let kind = if need.get().rate() > 0 { ReadKind::Needed } else { ReadKind::Surplus };
+                let cached = cx.cache.file(key, need);
+                let opens_file = closed.loaded.is_none() && closed.evicted.is_none();
                 self.begin_task(cx, number, async move {
+                    let permit = env.read_permit(kind, opens_file && range.bytes >= LARGE_READ_BYTES).await;
+                    if permit.is_some() && caller.0.is_abandoned() {
+                        return done(caller, None, None, Ok(Unverified::good(Vec::new(), range.offset)));
+                    }
                     let (loaded, result) = match remote::turn(&closed, range.bytes).await {
-                        Ok(_turn) => read_closed(&env, (&closed, &cached), cursor, range, &mut caller.1).await,
+                        Ok(_turn) => read_closed(&env, (&closed, &cached), cursor, range, &mut caller.1, permit).await,
                         Err(error) => (None, Err(error)),
                     };
                     done(caller, Some(key), Some((version, loaded)), result)
@@ -258,14 +268,17 @@ pub fn plan_active<D: Disk>(
 }
 
 /// Reads a closed segment, and returns it if this opened or scanned it. If its file is damaged, the bucket's copy is read.
-pub async fn read_closed<D: Disk>(
+pub(super) async fn read_closed<D: Disk>(
     env: &Env<D>,
     (closed, cached): (&Closed, &CachedFile),
     cursor: Option<Position>,
     range: ReadRange,
     admitted: &mut Admitted,
+    permit: Option<Permit>,
 ) -> (Option<Rc<Loaded>>, RawAnswer) {
-    let (loaded, local) = read_copy(env, (closed, cached), cursor, range).await;
+    // Boxed, so that a read that waits is small.
+    let (loaded, local) = Box::pin(read_copy(env, (closed, cached), cursor, range)).await;
+    drop(permit); // Local reads must not wait for the bucket.
     let Some(copy) = (closed.uploaded.is_some() && remote::is_damaged(&local)).then(|| closed.remote_copy()).flatten()
     else {
         return (loaded, local);

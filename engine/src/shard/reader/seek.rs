@@ -14,6 +14,7 @@ use crate::segment::cache::FileKey;
 use crate::segment::closed::{Closed, Loaded};
 use crate::segment::time::{Latest, Time};
 use crate::shard::context::Env;
+use crate::shard::context::read_limits::ReadKind;
 use crate::shard::core::Core;
 use crate::shard::file_cache;
 use crate::shard::protocol::{Admitted, Class, LogNumber, SeekAnswer, Sought, Unverified};
@@ -137,6 +138,7 @@ impl Reader {
                 let plan =
                     plan_active(&env, log, active, ReadRange::durable(first.max(from), SEEK_BYTES), Rc::default());
                 self.begin_task(&core.cx, seek.number, async move {
+                    let _permit = env.read_permit(ReadKind::Lookup, true).await;
                     let result =
                         async { search_active(&env.disk, Plan { from: position, ..plan.await? }, &target).await }.await;
                     ReaderCompletion::Seek(Box::new(SeekDone { seek, learned: None, spilled: None, result }))
@@ -221,7 +223,10 @@ async fn search_copies<D: Disk>(
 ) -> Result<Searched, ReadError> {
     let copy = closed.remote_copy();
     let was_damaged = closed.is_damaged();
-    let local = search_closed(env, (closed, key), target, learned, admitted).await;
+    let permit = env.read_permit(ReadKind::Lookup, closed.evicted.is_none()).await;
+    // Boxed, so that a lookup that waits is small.
+    let local = Box::pin(search_closed(env, (closed, key), target, learned, admitted)).await;
+    drop(permit);
     let Some(copy) = copy else { return local };
     let is_valid = match &local {
         Ok(Searched::Found(Sought::Within { read, .. })) => read.batches().iter().all(StoredBatch::verifies),
@@ -266,6 +271,7 @@ async fn search_closed<D: Disk>(
             None,
             ReadRange::durable(next, SEEK_BYTES),
             admitted,
+            None,
         )
         .await;
         if loaded.is_some() {
