@@ -8,6 +8,7 @@ use std::time::Duration;
 use strandline_measure::table::{figure, thousands};
 
 const STEPS: usize = 6;
+const EARLY_STEPS: usize = 3;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Failure {
@@ -117,8 +118,26 @@ pub fn bisect(
     Ok(best)
 }
 
+/// Repeats a failed trial in the first steps of a bisection, where one stall would rule out a wide range of rates.
+pub fn confirm_early_failures(mut holds: impl FnMut(f64) -> Result<bool>) -> impl FnMut(f64) -> Result<bool> {
+    let mut step = 0;
+    move |rate| {
+        step += 1;
+        Ok(holds(rate)? || (step <= EARLY_STEPS && holds(rate)?))
+    }
+}
+
 #[cfg(test)]
 mod tests {
+    #[test]
+    fn one_stall_costs_at_most_a_sixteenth_of_the_range() {
+        for stalled in 0..9 {
+            let mut trials = 0..;
+            let holds = super::confirm_early_failures(|rate| Ok(trials.next() != Some(stalled) && rate <= 5_500.0));
+            let best = super::bisect(None, 0.0..6_400.0, holds).expect("trials");
+            assert!(best.is_some_and(|rate| (5_100.0..=5_500.0).contains(&rate)), "{best:?}");
+        }
+    }
     #[test]
     fn the_search_ends_just_below_the_limit() {
         for given in [None, Some((100.0, true)), Some((5_000.0, false))] {

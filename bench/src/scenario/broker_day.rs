@@ -9,7 +9,7 @@ use crate::events::Event;
 use crate::metrics::{Figures, Metric};
 use crate::paced;
 use crate::rounds::{Outcome, Rounds};
-use crate::search::{Failure, LoadCurve, Point, bisect};
+use crate::search::{Failure, LoadCurve, Point, bisect, confirm_early_failures};
 use crate::subject::{Lane, Options, Subject, config};
 use crate::trace::Gauge;
 use crate::workload::{Trial, Watch, Workload};
@@ -28,9 +28,8 @@ const FILL_RECORD_BYTES: u64 = 64 << 10;
 const CONSUMERS: usize = 2;
 const ORPHANS: u64 = 16;
 const TURNOVERS_MIN: u32 = 3;
-/// A long trial that fails is followed by one at this share of its rate.
-const STEP: f64 = 0.8;
-const LONG_TRIALS_MAX: i32 = 4;
+/// Long trials that fail are each followed by one at the next of these shares of their rate. Most fail narrowly.
+const STEPS: [f64; 3] = [0.9, 0.8, 0.7];
 const LONG_TRIAL_TIME_MAX: Duration = Duration::from_secs(30);
 const SAMPLE_INTERVAL: Duration = Duration::from_millis(250);
 const WALK_STEP: Duration = Duration::from_micros(50);
@@ -152,16 +151,19 @@ impl Day<'_> {
     /// The first long trial that holds, or else the last.
     fn search(&mut self, time: Duration) -> Result<Measured> {
         let peak = self.peak.records_per_second;
-        let found = bisect(None, 0.0..peak, |rate| Ok(self.trial(rate.max(1.0), time)?.point.failure.is_none()))?;
+        // Warms the consumers and retention up. The first step replaces its point.
+        self.trial((peak / 2.0).round().max(1.0), time)?;
+        let holds = |rate: f64| Ok(self.trial(rate.max(1.0), time)?.point.failure.is_none());
+        let found = bisect(None, 0.0..peak, confirm_early_failures(holds))?;
         let mut rate = found.or_else(|| highest_near_best(&self.points)).unwrap_or(self.points[0].rate);
         let turnovers = self.context.plan.rounds.max(TURNOVERS_MIN);
         let records = u64::from(turnovers) * self.retained_bytes / RECORD_BYTES as u64;
-        for _ in 1..LONG_TRIALS_MAX {
+        for step in STEPS {
             let measured = self.long_trial(rate, records)?;
             match measured.point.failure {
                 None => return Ok(measured),
                 Some(Failure::Slow) if found.is_none() => return Ok(measured),
-                Some(_) => rate *= STEP,
+                Some(_) => rate *= step,
             }
         }
         self.long_trial(rate, records)
