@@ -1,6 +1,7 @@
 //! What the baseline asks of either backend.
 
 use crate::error::Verb;
+use crate::host::flush::DURABLE_WRITE;
 use rustix::io::ReadWriteFlags;
 
 #[derive(Clone, Copy)]
@@ -19,7 +20,7 @@ impl Kind {
 
     pub(super) fn flags(self) -> ReadWriteFlags {
         match self {
-            Kind::Write { durable: true } => ReadWriteFlags::DSYNC,
+            Kind::Write { durable: true } => *DURABLE_WRITE,
             _ => ReadWriteFlags::empty(),
         }
     }

@@ -1,15 +1,34 @@
-//! The two cases in which syncing a file is not enough, and its whole file system is synced.
+//! The cases in which the usual way to make a write durable is not enough.
 
 use super::look;
 use super::root::LOCK_NAME;
 use crate::capabilities::{Drive, Filesystem, Journal};
 use rustix::fd::BorrowedFd;
+use rustix::io::ReadWriteFlags;
+use std::sync::LazyLock;
+
+/// The flags of a durable write on the running kernel.
+pub(crate) static DURABLE_WRITE: LazyLock<ReadWriteFlags> =
+    LazyLock::new(|| durable_write_flags(&super::probe::kernel_release()));
+
+/// The major, minor and patch number of a kernel release. Missing ones are 0.
+fn version(kernel: &str) -> [u32; 3] {
+    let mut numbers = kernel.split(|c: char| !c.is_ascii_digit()).map(|part| part.parse().unwrap_or(0));
+    std::array::from_fn(|_| numbers.next().unwrap_or(0))
+}
+
+/// From Linux 6.15 (commit d279c80e0bac) to 6.16.3 and 6.17-rc2 (fixed by 6b65028e2b51), a direct `RWF_DSYNC` write
+/// into unwritten extents is taken for a write-through and never synced. `RWF_SYNC` does not take that shortcut.
+fn durable_write_flags(kernel: &str) -> ReadWriteFlags {
+    let version = version(kernel);
+    let skips_sync = ([6, 15, 0]..[6, 16, 4]).contains(&version) || (version == [6, 17, 0] && kernel.contains("-rc"));
+    if skips_sync { ReadWriteFlags::DSYNC | ReadWriteFlags::SYNC } else { ReadWriteFlags::DSYNC }
+}
 
 /// Whether fsync may return without flushing the drive. Before Linux 6.5 (commit 5b5b4ff8f92d), ext4 without a journal
 /// skips the flush if the inode is clean, as after an overwrite. Its syncfs always flushes. Unknown counts as affected.
 pub(super) fn fsync_skips_flush(kernel: &str, filesystem: &Filesystem, drive: &Drive) -> bool {
-    let mut version = kernel.split(|c: char| !c.is_ascii_digit()).map(|part| part.parse::<u32>().unwrap_or(0));
-    (version.next(), version.next()) < (Some(6), Some(5))
+    version(kernel) < [6, 5, 0]
         && matches!(filesystem.kind.as_str(), "ext4" | "ext2" | "")
         && matches!(filesystem.journal, None | Some(Journal::Absent))
         && drive.has_volatile_cache()
@@ -27,6 +46,16 @@ pub(super) fn sync_existing(root: BorrowedFd<'_>) {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn kernels_that_skip_the_sync_of_a_data_sync_write_get_a_full_one() {
+        for kernel in ["6.15.0", "6.15-rc1", "6.15.11-arch1-1", "6.16-amd64", "6.16.3+deb13-amd64", "6.17.0-rc2"] {
+            assert_eq!(durable_write_flags(kernel), ReadWriteFlags::DSYNC | ReadWriteFlags::SYNC, "{kernel}");
+        }
+        for kernel in ["5.15.0-91-generic", "6.1.150", "6.14.11", "6.16.4-arch1-1", "6.17.0-arch1", "7.15.0"] {
+            assert_eq!(durable_write_flags(kernel), ReadWriteFlags::DSYNC, "{kernel}");
+        }
+    }
 
     #[test]
     fn kernels_before_6_5_are_affected() {

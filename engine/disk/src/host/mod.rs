@@ -11,7 +11,7 @@ mod drive;
 mod extents;
 mod file_size;
 mod filesystem;
-mod flush;
+pub(crate) mod flush;
 pub(crate) mod limits;
 pub(crate) mod look;
 mod mounts;

@@ -4,11 +4,12 @@
 use super::loan::Loan;
 use crate::disk::OpenFile;
 use crate::host::beneath::open_beneath;
+use crate::host::flush::DURABLE_WRITE;
 use crate::host::ways;
 use crate::name::Name;
 use rustix::fd::OwnedFd;
 use rustix::fs::{AtFlags, FallocateFlags, Mode};
-use rustix::io::{Errno, ReadWriteFlags};
+use rustix::io::Errno;
 use std::io::IoSlice;
 use std::sync::Arc;
 
@@ -107,7 +108,7 @@ impl Call {
         match self {
             Call::Write { file, part, position, durable: true } => {
                 let parts = [IoSlice::new(part.bytes())];
-                rustix::io::pwritev2(&file, &parts, position, ReadWriteFlags::DSYNC).map(Reply::Moved)
+                rustix::io::pwritev2(&file, &parts, position, *DURABLE_WRITE).map(Reply::Moved)
             }
             Call::Write { file, part, position, durable: false } => {
                 rustix::io::pwrite(&file, part.bytes(), position).map(Reply::Moved)

@@ -7,6 +7,7 @@ use crate::disk::{Access, OpenFile, Operation, Success};
 use crate::handle::{Directory, File};
 use crate::host::beneath::BENEATH;
 use crate::host::direct::WRITE_ZEROES;
+use crate::host::flush::DURABLE_WRITE;
 use crate::host::ways::{self, DIRECTORY_MODE, FILE_MODE};
 use crate::name::Name;
 use crate::position::Position;
@@ -26,9 +27,6 @@ pub(super) const CANCEL: u64 = 2;
 
 /// The kernel moves at most this many bytes at once.
 const TRANSFER_MAX: usize = 0x7fff_f000;
-
-/// RWF_DSYNC: the write answers when it is on stable storage.
-const DURABLE: i32 = libc::RWF_DSYNC;
 
 /// Times of the sleeps in flight, each at an address of its own until its completion was seen.
 pub(super) type Sleeps = HashMap<Token, Box<Timespec>>;
@@ -73,7 +71,7 @@ fn entry(operation: &mut Operation, token: Token, parts: Parts<'_>) -> Result<En
     Ok(match operation {
         Operation::Write { file, buffer, span, position, durable } => {
             let part = transfer(buffer, span, *position, parts.arena)?;
-            let flags = if *durable { DURABLE } else { 0 };
+            let flags = if *durable { DURABLE_WRITE.bits() as i32 } else { 0 };
             on_file(at, file, |fd| part.write(fd, flags))?
         }
         Operation::Read { file, buffer, span, position } => {
