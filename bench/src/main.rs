@@ -38,7 +38,7 @@ use strandline_measure::{Interrupt, Load, host, process, workdir};
 use supervisor::Supervisor;
 use targets::Targets;
 
-/// A target was missed and `--enforce` was given.
+/// A target was missed or inconclusive, and `--enforce` or `--p99` was given.
 const EXIT_MISSED: u8 = 1;
 /// A case failed, a signal cut the run short, or nothing could be measured.
 const EXIT_FAILED: u8 = 2;
@@ -122,13 +122,14 @@ fn print(report: &Report, options: &Options, announced_limits: usize) {
     warnings.for_each(|warning| say(format_args!("warning: {warning}")));
     match report.results.is_empty() {
         true => say("nothing was measured"),
-        false => say(format_args!("{} of {} targets met", report.aimed() - report.missed().count(), report.aimed())),
+        false => say(report.tally()),
     }
 }
 
 fn verdict(report: &Report, enforce: bool) -> ExitCode {
     let is_complete = report.failed.is_empty() && report.interrupted.is_empty();
-    let is_missed = enforce && (report.missed().count() > 0 || !report.skipped.is_empty());
+    let unmet = report.missed().chain(report.inconclusive()).count();
+    let is_missed = enforce && (unmet > 0 || !report.skipped.is_empty());
     if is_complete && (is_missed || report.load_test.as_ref().is_some_and(|test| !test.passed())) {
         ExitCode::from(EXIT_MISSED)
     } else if is_complete && !report.results.is_empty() {
@@ -151,6 +152,17 @@ mod tests {
         let mut met = report;
         met.results.retain(|row| row.met != Some(false));
         assert_eq!(verdict(&met, true), ExitCode::SUCCESS);
+    }
+
+    #[test]
+    fn an_inconclusive_trial_ends_with_1_when_enforced_or_with_a_p99_target() {
+        assert_eq!(verdict(&report::tests::paused_day(2_500.0, 2.0, 0.0), true), ExitCode::SUCCESS);
+        let mut report = report::tests::paused_day(2_500.0, 36.0, 0.0);
+        assert_eq!(verdict(&report, false), ExitCode::SUCCESS);
+        assert_eq!(verdict(&report, true), ExitCode::from(1));
+        report.load_test = report.as_load_test();
+        assert_eq!(verdict(&report, false), ExitCode::from(1));
+        assert_eq!(serde_json::to_value(&report).expect("json")["variants"][0]["inconclusive"], true);
     }
 
     #[test]

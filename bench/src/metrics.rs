@@ -27,7 +27,8 @@ macro_rules! metrics {
 
 metrics! {
     P50 "p50_us" "Median latency",
-    P99 "p99_us" "99th percentile latency",
+    P99 "p99_us" "99th percentile latency, without the appends in left_out_percent and unserved_percent",
+    P99All "p99_all_us" "99th percentile latency of all appends; a rejected one counts as the slowest",
     P999 "p999_us" "99.9th percentile latency",
     Max "max_us" "Maximum latency over all rounds",
     RecordsPerSecond "records_per_second" "Records per second of wall time",
@@ -44,6 +45,9 @@ metrics! {
     TargetP99 "target_p99_us" "The p99 that a rate has to hold",
     WithinTarget "within_target_records_per_second" "The highest rate tried that was sustained and held that p99",
     DiskP99 "disk_p99_us" "99th percentile latency of raw durable writes at the lowest rate tried",
+    DiskP99All "disk_p99_all_us" "The same, including the writes that met a pause of the whole machine",
+    DiskPaused "disk_paused_percent" "Share of those writes that met a pause",
+    Paused "paused_percent" "Share of appends that met a pause of the whole machine, in the worst round",
     LeftOut "left_out_percent" "Share of appends left out of the latencies because the whole machine paused",
     Traffic "written_mib_per_second" "Bytes written to the disk",
     Throttled "throttled_percent" "Share of the time in which appends were delayed until space was reclaimed",
@@ -84,6 +88,13 @@ metrics! {
     Descriptors "descriptors" "Open file descriptors",
 }
 
+/// A trial says nothing about latency if more of its appends than this met a pause of the whole machine.
+pub const PAUSED_PERCENT_MAX: f64 = 2.0;
+
+pub fn is_inconclusive(paused_percent: f64) -> bool {
+    paused_percent > PAUSED_PERCENT_MAX
+}
+
 /// Values by metric.
 pub type Figures = BTreeMap<Metric, f64>;
 
@@ -91,9 +102,12 @@ pub type Figures = BTreeMap<Metric, f64>;
 pub fn figures(window: &Window) -> Figures {
     let (records, commits, cpu) = (window.records as f64, window.commits as f64, window.cpu_seconds());
     let has_latency = !window.latency().is_empty();
+    let paused = window.paused_percent();
     let all = [
         (Metric::P50, has_latency, window.quantile_us(0.5)),
         (Metric::P99, has_latency, window.quantile_us(0.99)),
+        (Metric::P99All, has_latency && paused.is_some(), window.p99_all_us()),
+        (Metric::Paused, paused.is_some(), paused.unwrap_or(0.0)),
         (Metric::P999, has_latency, window.quantile_us(0.999)),
         (Metric::Max, has_latency, window.quantile_us(1.0)),
         (Metric::RecordsPerSecond, records > 0.0, records / window.seconds()),
@@ -111,11 +125,18 @@ pub fn figures(window: &Window) -> Figures {
 }
 
 impl Metric {
+    /// Whether it omits appends that were left out for a pause.
+    pub fn omits_paused(self) -> bool {
+        matches!(self, Metric::P50 | Metric::P99 | Metric::P999 | Metric::Max)
+    }
+
     /// The median of the rounds, or the largest for a worst case.
     pub fn combine(self, rounds: impl Iterator<Item = f64>) -> Option<f64> {
         use Metric::*;
         match self {
-            Max | Unserved | DiskRead | Backlog | Unlinks | Rmdirs | Fallocates => rounds.max_by(f64::total_cmp),
+            Max | Paused | Unserved | DiskRead | Backlog | Unlinks | Rmdirs | Fallocates => {
+                rounds.max_by(f64::total_cmp)
+            }
             _ => median(rounds),
         }
     }
@@ -178,6 +199,7 @@ mod tests {
         assert_eq!(of(Metric::P99, &[9.0, 1.0, 5.0, 6.0]), Some(5.5));
         assert_eq!(of(Metric::P99, &[7.0]), Some(7.0));
         assert_eq!(of(Metric::Max, &[9.0, 1.0, 5.0]), Some(9.0));
+        assert_eq!(of(Metric::Paused, &[0.0, 36.0, 0.0]), Some(36.0));
         assert_eq!(of(Metric::P99, &[]), None);
     }
 

@@ -1,6 +1,6 @@
 //! The top of a report: what this disk sustains, at what p99, and whether that holds during background work.
 
-use crate::metrics::Metric;
+use crate::metrics::{Metric, is_inconclusive};
 use crate::report::{Report, Row};
 use crate::scenario::removal;
 use strandline_measure::table::{figure, thousands};
@@ -11,7 +11,7 @@ pub const TITLE: &str = "What this disk sustains";
 pub fn lines(report: &Report) -> Vec<(&'static str, String)> {
     let lines = [
         ("Sustained", sustained(report)),
-        ("Left out", left_out(report)),
+        ("Host pauses", pauses(report)),
         ("Limited by", limit(report)),
         ("That rate alone", steady(report)),
         ("Short burst", peak(report)),
@@ -24,12 +24,8 @@ pub fn lines(report: &Report) -> Vec<(&'static str, String)> {
     lines.into_iter().filter_map(|(label, text)| Some((label, text?))).collect()
 }
 
-fn find<'a>(report: &'a Report, scenario: &str, case: &str, metric: Metric) -> Option<&'a Row> {
-    report.results.iter().find(|row| (row.scenario, row.case.as_str(), row.metric) == (scenario, case, metric))
-}
-
 fn day(report: &Report, metric: Metric) -> Option<&Row> {
-    find(report, "broker-day", "100 logs", metric)
+    report.row("broker-day", "100 logs", metric)
 }
 
 fn ms(us: f64) -> String {
@@ -42,47 +38,75 @@ fn peak(report: &Report) -> Option<String> {
 }
 
 fn steady(report: &Report) -> Option<String> {
-    let (rate, p99) = (thousands(day(report, Metric::Offered)?.value), ms(day(report, Metric::P99)?.ceiling?));
+    let rate = thousands(day(report, Metric::Offered)?.value);
+    let p99 = ms(day(report, Metric::P99All)?.ceiling?);
     let dropped = dropped(day(report, Metric::Unserved)?.ceiling?);
-    Some(format!("{rate} records/s at p99 {p99}{dropped} (no consumers or retention)"))
+    let paused = paused(day(report, Metric::Paused)?.ceiling?);
+    Some(format!("{rate} records/s at p99 {p99}{dropped} (no consumers or retention{paused})"))
 }
 
 fn sustained(report: &Report) -> Option<String> {
-    let p99 = day(report, Metric::P99)?;
-    let rate = thousands(day(report, Metric::Offered)?.value);
-    if day(report, Metric::Sustained).is_none() {
-        return Some(format!("NOT EVEN {rate} records/s{}", dropped(day(report, Metric::Unserved)?.value)));
-    }
+    let value = |metric| Some(day(report, metric)?.value);
+    let rate = thousands(value(Metric::Offered)?);
+    let dropped = dropped(value(Metric::Unserved)?);
+    let measured = format!("{rate} records/s at p99 {}", ms(value(Metric::P99All)?));
+    let target = ms(value(Metric::TargetP99)?);
     let missed =
-        Vec::from_iter(report.missed().filter(|row| row.scenario == p99.scenario).map(|row| row.metric.name()));
+        Vec::from_iter(report.missed().filter(|row| row.scenario == "broker-day").map(|row| row.metric.name()));
     let misses = if missed.is_empty() { String::new() } else { format!("; MISSES {}", missed.join(", ")) };
     let work =
         "durable 1 KiB appends to 100 logs, with consumers, a catch-up reader, retention, compaction and orphans";
-    let (held, target) =
-        (format!("{rate} records/s at p99 {}", ms(p99.value)), ms(day(report, Metric::TargetP99)?.value));
-    let Some(disk) = day(report, Metric::DiskP99) else {
-        let percent = 100.0 * day(report, Metric::Offered)?.value / day(report, Metric::PeakRate)?.value;
-        return Some(format!("{held} (target {target}), which is {percent:.0}% of the short burst{misses} ({work})"));
+    if is_inconclusive(value(Metric::Paused)?) {
+        return Some(format!("INCONCLUSIVE: {measured} (target {target}){dropped}{misses} ({work})"));
+    }
+    if value(Metric::Sustained).is_none() {
+        return Some(format!("NOT EVEN {rate} records/s{dropped}"));
+    }
+    let Some(disk_us) = value(Metric::DiskP99) else {
+        let percent = 100.0 * value(Metric::Offered)? / value(Metric::PeakRate)?;
+        return Some(format!(
+            "{measured} (target {target}), which is {percent:.0}% of the short burst{misses} ({work})"
+        ));
     };
-    let is_disk = disk.value > day(report, Metric::TargetP99)?.value;
-    let cause = if is_disk { "the disk alone cannot hold it" } else { "though the disk alone holds it" };
-    Some(format!("{held}; NO RATE HOLDS {target}: {cause}, at p99 {}{misses} ({work})", ms(disk.value)))
+    let cause = if is_inconclusive(value(Metric::DiskPaused)?) {
+        "the disk alone is inconclusive"
+    } else if disk_us > value(Metric::TargetP99)? {
+        "the disk alone cannot hold it"
+    } else {
+        "though the disk alone holds it"
+    };
+    let disk = ms(value(Metric::DiskP99All)?);
+    Some(format!("{measured}; NO RATE HOLDS {target}: {cause}, at p99 {disk}{misses} ({work})"))
 }
 
-fn left_out(report: &Report) -> Option<String> {
-    Some(format!(
-        "{}% of those appends, which met a pause of the whole machine",
-        figure(day(report, Metric::LeftOut)?.value)
-    ))
+fn pauses(report: &Report) -> Option<String> {
+    let percent = day(report, Metric::Paused)?.value;
+    let mut text = format!("{}% of those appends met a pause of the whole machine", figure(percent));
+    if percent > 0.0 && !is_inconclusive(percent) {
+        text += &format!("; the p99 without them, {}, is judged", ms(day(report, Metric::P99)?.value));
+    }
+    let trials = report.charts.iter().filter_map(|chart| chart.load.as_ref()).flat_map(|curve| &curve.points);
+    match trials.clone().filter(|trial| trial.inconclusive).count() {
+        0 => Some(text),
+        count => Some(format!("{text}; {count} of {} trials were inconclusive", trials.count())),
+    }
+}
+
+/// The remark on a p99 for which `percent` of the appends met a pause.
+fn paused(percent: f64) -> String {
+    let verdict = if is_inconclusive(percent) { ", INCONCLUSIVE" } else { "" };
+    if percent > 0.0 { format!("; {}% met a pause{verdict}", figure(percent)) } else { String::new() }
 }
 
 /// `cases` are the governed and the naive one.
 fn removal(report: &Report, cases: &[&str], rate: Metric, unit: &str) -> Option<String> {
-    let row = |case, metric| find(report, "removal", case, metric);
+    let row = |case, metric| report.row("removal", case, metric);
     let side = |case| {
-        let (p99, left_out) = (row(case, Metric::P99)?, figure(row(case, Metric::LeftOut)?.value));
-        let (ratio, rate) = (p99.ratio?, thousands(row(case, rate)?.value));
-        Some(format!("{} ({ratio:.1} x alone; {rate} {unit}; {left_out}% left out)", ms(p99.value)))
+        let p99 = row(case, Metric::P99All)?;
+        let rate = thousands(row(case, rate)?.value);
+        let shares = row(case, Metric::Paused)?;
+        let paused = paused(shares.value.max(shares.ceiling?));
+        Some(format!("{} ({:.1} x alone; {rate} {unit}{paused})", ms(p99.value), p99.ratio?))
     };
     Some(format!("append p99 governed {}, naive {}", side(cases[0])?, side(cases[1])?))
 }
@@ -93,7 +117,7 @@ fn limit(report: &Report) -> Option<String> {
     let value = |metric| Some(day(report, metric)?.value);
     let (shard, throttled) = (value(Metric::ShardCpu)?, value(Metric::Throttled)?);
     let cpu = value(Metric::CpuPercent)? / report.host.cores.max(1) as f64;
-    let large = find(report, "append-throughput", "256 KiB", Metric::MibPerSecond)?;
+    let large = report.row("append-throughput", "256 KiB", Metric::MibPerSecond)?;
     let disk = 100.0 * value(Metric::Traffic)? / large.value.max(large.raw?);
     let candidates = [
         (10.0 * throttled, "removal: raise spare_bytes_max, or mount without discard"),
@@ -111,12 +135,12 @@ fn dropped(percent: f64) -> String {
 }
 
 fn lone(report: &Report) -> Option<String> {
-    let [p50, p99] = [Metric::P50, Metric::P99].map(|metric| find(report, "append-latency", "1 KiB", metric));
+    let [p50, p99] = [Metric::P50, Metric::P99].map(|metric| report.row("append-latency", "1 KiB", metric));
     Some(format!("p50 {}, p99 {} (durable, 1 KiB)", ms(p50?.value), ms(p99?.value)))
 }
 
 fn rate(report: &Report, scenario: &str, case: &str, what: &str) -> Option<String> {
-    Some(format!("{} MiB/s ({what})", figure(find(report, scenario, case, Metric::MibPerSecond)?.value)))
+    Some(format!("{} MiB/s ({what})", figure(report.row(scenario, case, Metric::MibPerSecond)?.value)))
 }
 
 #[cfg(test)]
@@ -133,16 +157,38 @@ mod tests {
         let mut rounds = Rounds::default();
         let load =
             [(Metric::PeakRate, 2e5), (Metric::PeakP99, 900.0), (Metric::Offered, 1e5), (Metric::TargetP99, 1e4)];
-        let busy = [(Metric::P99, p99_us), (Metric::Unserved, unserved)];
+        let busy =
+            [(Metric::P99, p99_us), (Metric::P99All, p99_us), (Metric::Paused, 0.0), (Metric::Unserved, unserved)];
         let sustained = (unserved == 0.0).then_some((Metric::Sustained, 1e5));
-        rounds.store(
-            &Window::new(),
-            load.into_iter().chain(busy).chain(sustained).chain(disk_us.map(|us| (Metric::DiskP99, us))).collect(),
-        );
-        rounds.ceiling(&Window::new(), Figures::from([(Metric::P99, 1_000.0), (Metric::Unserved, 0.0)]));
+        let disk = disk_us.map(|us| [(Metric::DiskP99, us), (Metric::DiskP99All, us), (Metric::DiskPaused, 0.0)]);
+        let figures = load.into_iter().chain(busy).chain(sustained).chain(disk.into_iter().flatten());
+        rounds.store(&Window::new(), figures.collect());
+        let alone = [(Metric::P99, 1e3), (Metric::P99All, 1e3), (Metric::Paused, 0.0), (Metric::Unserved, 0.0)];
+        rounds.ceiling(&Window::new(), Figures::from(alone));
         let targets = Targets::load(&Scenario::ALL.map(Scenario::name)).expect("bench/targets.toml");
         let results = Results { outcomes: vec![rounds.outcome("broker-day", "100 logs")], ..Results::default() };
         lines(&Report::new(Host::default(), String::new(), results, &targets))
+    }
+
+    #[test]
+    fn every_p99_is_over_all_appends_and_says_when_it_is_inconclusive() {
+        use crate::report::tests::paused_day;
+        let texts = |report: Report| Vec::from_iter(lines(&report).into_iter().map(|(_, text)| text));
+        let quiet = texts(paused_day(2_500.0, 2.0, 0.0));
+        assert!(quiet[0].starts_with("100,000 records/s at p99 48.0 ms (target"), "{quiet:?}");
+        assert!(quiet[1].ends_with("the p99 without them, 2.50 ms, is judged"), "{quiet:?}");
+        let noisy = texts(paused_day(2_500.0, 36.0, 3.0));
+        assert!(noisy[0].starts_with("INCONCLUSIVE: 100,000 records/s at p99 48.0 ms"), "{noisy:?}");
+        assert!(noisy[1].ends_with("1 of 1 trials were inconclusive"), "{noisy:?}");
+        assert!(
+            noisy[2].ends_with("4.00 ms (no consumers or retention; 3.00% met a pause, INCONCLUSIVE)"),
+            "{noisy:?}"
+        );
+
+        let mut report = paused_day(2_500.0, 0.0, 3.0);
+        report.results.iter_mut().for_each(|row| row.scenario = "removal");
+        let text = removal(&report, &["100 logs"; 2], Metric::Offered, "MiB/s").expect("a line");
+        assert!(text.ends_with("48.0 ms (12.0 x alone; 100,000 MiB/s; 3.00% met a pause, INCONCLUSIVE)"), "{text}");
     }
 
     #[test]
@@ -170,7 +216,7 @@ mod tests {
 
     #[test]
     fn it_states_the_rate_its_p99_and_whether_that_holds() {
-        let [(_, busy), (_, steady), (_, peak)] = &day_with(2_500.0, 0.0, None)[..] else { panic!("three lines") };
+        let [(_, busy), _, (_, steady), (_, peak)] = &day_with(2_500.0, 0.0, None)[..] else { panic!("four lines") };
         assert!(peak.starts_with("200,000 records/s at p99 0.90 ms"), "{peak}");
         assert!(steady.starts_with("100,000 records/s at p99 1.00 ms ("), "{steady}");
         assert!(busy.starts_with("100,000 records/s at p99 2.50 ms (target 10.0 ms), which is 50% of"), "{busy}");

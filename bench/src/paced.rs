@@ -72,6 +72,7 @@ impl Schedule<'_> {
                 rest_until((next < self.count).then(|| due(next)), flying.is_empty());
             }
         }
+        window.rejected += given_up;
         Ok(given_up)
     }
 
@@ -137,7 +138,7 @@ mod tests {
         let (mut window, interrupt) = (Window::new(), Interrupt::default());
         let schedule = Schedule { rate: 1e6, count: 10, bytes: 1, interrupt: &interrupt };
         let given_up = schedule.follow(&mut window, || Ok(None::<After>)).expect("nothing fails");
-        assert_eq!((window.records, given_up), (0, 10));
+        assert_eq!((window.records, window.rejected, given_up), (0, 10, 10));
     }
 
     #[test]

@@ -1,7 +1,7 @@
 //! The report: what was measured, beside its ceiling and its target.
 
 use crate::limits::Limit;
-use crate::metrics::{Measurement, Metric};
+use crate::metrics::{Measurement, Metric, PAUSED_PERCENT_MAX, is_inconclusive};
 use crate::rounds::Outcome;
 use crate::scenario::Scenario;
 use crate::search::Summary;
@@ -10,6 +10,7 @@ use crate::trace::Chart;
 use serde::Serialize;
 use strandline_measure::Host;
 use strandline_measure::partitions::Skipped;
+use strandline_measure::table::figure;
 
 /// A measurement, judged.
 #[derive(Clone, Debug, PartialEq, Serialize)]
@@ -31,8 +32,11 @@ pub struct Row {
     pub raw: Option<f64>,
     /// What was asked for.
     pub target: Option<Target>,
-    /// Whether it was met; absent without a target.
+    /// Whether it was met; absent without a target or a verdict.
     pub met: Option<bool>,
+    /// It has a target but no verdict, because too many appends of the store or its baseline met a pause.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub inconclusive: bool,
 }
 
 impl Row {
@@ -41,15 +45,17 @@ impl Row {
         Scenario::ALL.into_iter().find(|scenario| scenario.name() == self.scenario).map_or("", Scenario::about)
     }
 
-    fn judge(chart: &Chart, measurement: Measurement, targets: &Targets) -> Row {
-        let Measurement { metric, value, ceiling, raw } = measurement;
+    fn judge(chart: &Chart, measurement: &Measurement, paused: Option<&Measurement>, targets: &Targets) -> Row {
+        let Measurement { metric, value, ceiling, raw } = *measurement;
         let mut names = Scenario::ALL.map(Scenario::name).into_iter();
         let scenario = names.find(|name| *name == chart.scenario).expect("a job ran it");
         let case = chart.case.clone();
         let ratio = ceiling.filter(|&ceiling| ceiling != 0.0).map(|ceiling| value / ceiling);
         let target = targets.of(scenario, &case, metric);
-        let met = target.map(|target| target.met(value, ratio));
-        Row { scenario, case, metric, value, ceiling, ratio, raw, target, met }
+        let is_disturbed = |paused: &Measurement| is_inconclusive(paused.value.max(paused.ceiling.unwrap_or(0.0)));
+        let inconclusive = target.is_some() && metric.omits_paused() && paused.is_some_and(is_disturbed);
+        let met = target.filter(|_| !inconclusive).map(|target| target.met(value, ratio));
+        Row { scenario, case, metric, value, ceiling, ratio, raw, target, met, inconclusive }
     }
 }
 
@@ -111,7 +117,8 @@ impl Report {
         let Results { outcomes, skipped, failed, interrupted } = measured;
         let (mut results, mut charts) = (Vec::new(), Vec::new());
         for Outcome { measurements, chart } in outcomes {
-            results.extend(measurements.into_iter().map(|measurement| Row::judge(&chart, measurement, targets)));
+            let paused = measurements.iter().find(|measurement| measurement.metric == Metric::Paused);
+            results.extend(measurements.iter().map(|measurement| Row::judge(&chart, measurement, paused, targets)));
             charts.push(chart);
         }
         Report { host, commit, results, limits: Vec::new(), skipped, failed, interrupted, load_test: None, charts }
@@ -120,7 +127,21 @@ impl Report {
     /// The result of `broker-day` in the form of a load test's.
     pub fn as_load_test(&self) -> Option<Summary> {
         let rate = self.results.iter().find(|row| row.metric == Metric::WithinTarget).map(|row| row.value);
-        Some(Summary::new(self.charts.iter().find_map(|chart| chart.load.as_ref())?, rate))
+        let chart = self.charts.iter().find(|chart| chart.load.is_some())?;
+        let paused = self.row(&chart.scenario, &chart.case, Metric::Paused);
+        Some(Summary::new(chart.load.as_ref()?, rate, paused.is_some_and(|row| is_inconclusive(row.value))))
+    }
+
+    /// One metric of one case.
+    pub fn row(&self, scenario: &str, case: &str, metric: Metric) -> Option<&Row> {
+        self.results.iter().find(|row| (row.scenario, row.case.as_str(), row.metric) == (scenario, case, metric))
+    }
+
+    /// For a p99 that can omit appends, the figure over all of them, to be shown beside it.
+    pub fn whole_p99(&self, row: &Row) -> Option<String> {
+        let all = self.row(row.scenario, &row.case, Metric::P99All).filter(|_| row.metric == Metric::P99)?;
+        let ratio = all.ratio.map(|ratio| format!(", {ratio:.2} x")).unwrap_or_default();
+        Some(format!("(all appends: {} us{ratio})", figure(all.value)))
     }
 
     /// The line that names the store's backend, unless no store could be opened.
@@ -153,6 +174,24 @@ impl Report {
         self.results.iter().filter(|row| row.met == Some(false))
     }
 
+    /// Rows whose target was neither met nor missed.
+    pub fn inconclusive(&self) -> impl Iterator<Item = &Row> {
+        self.results.iter().filter(|row| row.inconclusive)
+    }
+
+    /// The line that counts the verdicts.
+    pub fn tally(&self) -> String {
+        let met = self.results.iter().filter(|row| row.met == Some(true)).count();
+        let text = format!("{met} of {} targets met", self.aimed());
+        match self.inconclusive().count() {
+            0 => text,
+            count => format!(
+                "{text}, {} missed, {count} inconclusive (over {PAUSED_PERCENT_MAX}% of appends met a pause of the host)",
+                self.missed().count()
+            ),
+        }
+    }
+
     /// Rows that have a target.
     pub fn aimed(&self) -> usize {
         self.results.iter().filter(|row| row.target.is_some()).count()
@@ -167,7 +206,10 @@ impl Report {
 #[cfg(test)]
 pub(crate) mod tests {
     use super::*;
+    use crate::rounds::Rounds;
+    use crate::search;
     use crate::trace::{Point, Trace};
+    use strandline_measure::Window;
     use strandline_measure::series::Slice;
 
     /// One row met, one missed, one without ceiling and target; a chart.
@@ -193,6 +235,39 @@ pub(crate) mod tests {
         };
         let results = Results { outcomes: vec![Outcome { measurements, chart }], ..Results::default() };
         Report::new(Host::default(), "abc".into(), results, &targets)
+    }
+
+    /// A `broker-day` whose p99 target is 3 ms. Over all appends, its p99 is 48 ms and its baseline's 4 ms.
+    pub(crate) fn paused_day(p99_us: f64, paused: f64, baseline_paused: f64) -> Report {
+        use Metric::*;
+        let latency = [(P99, p99_us), (P99All, 48_000.0), (Paused, paused), (TargetP99, 1e4)];
+        let load = [(Offered, 1e5), (Sustained, 1e5), (PeakRate, 2e5), (Unserved, 0.0)];
+        let mut rounds = Rounds::default();
+        rounds.store(&Window::new(), latency.into_iter().chain(load).collect());
+        let baseline = [(P99, 1_000.0), (P99All, 4_000.0), (Paused, baseline_paused), (Unserved, 0.0)];
+        rounds.ceiling(&Window::new(), baseline.into());
+        let mut outcome = rounds.outcome("broker-day", "100 logs");
+        let point = search::Point { rate: 1e5, inconclusive: is_inconclusive(paused), ..search::Point::default() };
+        outcome.chart.load = Some(search::LoadCurve { target_ms: 10.0, points: vec![point] });
+        let targets = Targets::load(&Scenario::ALL.map(Scenario::name)).expect("bench/targets.toml");
+        Report::new(Host::default(), String::new(), Results { outcomes: vec![outcome], ..Results::default() }, &targets)
+    }
+
+    #[test]
+    fn a_p99_has_no_verdict_if_over_two_percent_of_either_side_met_a_pause() {
+        for (p99_us, paused, baseline_paused, met, tally) in [
+            (2_500.0, 2.0, 2.0, Some(true), "2 of 2 targets met"),
+            (3_500.0, 2.0, 2.0, Some(false), "1 of 2 targets met"),
+            (2_500.0, 2.1, 0.0, None, "1 of 2 targets met, 0 missed, 1 inconclusive"),
+            (3_500.0, 2.1, 0.0, None, "1 of 2 targets met, 0 missed, 1 inconclusive"),
+            (2_500.0, 0.0, 2.1, None, "1 of 2 targets met, 0 missed, 1 inconclusive"),
+        ] {
+            let report = paused_day(p99_us, paused, baseline_paused);
+            let json = serde_json::to_value(report.row("broker-day", "100 logs", Metric::P99)).expect("json");
+            assert_eq!((json["value"].as_f64(), json["met"].as_bool()), (Some(p99_us), met));
+            assert_eq!(json["inconclusive"] == true, met.is_none());
+            assert_eq!(report.tally().split(" (").next(), Some(tally));
+        }
     }
 
     #[test]

@@ -88,7 +88,7 @@ impl Side {
         figures.extend(further);
         self.figures.push(figures);
         let latency = self.latency.get_or_insert_with(strandline_measure::latencies);
-        latency.add(window.latency()).expect("all windows have the same bounds");
+        latency.add(window.all_latencies()).expect("all windows have the same bounds");
         self.trace.rounds.push(window.slices());
     }
 

@@ -1,5 +1,6 @@
 //! The search for the highest rate that holds a p99 target.
 
+use crate::metrics::is_inconclusive;
 use crate::workload::Trial;
 use anyhow::Result;
 use serde::{Deserialize, Serialize};
@@ -21,12 +22,18 @@ pub enum Failure {
 }
 
 /// One trial.
-#[derive(Clone, Copy, Debug, PartialEq, Serialize, Deserialize)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Serialize, Deserialize)]
 pub struct Point {
     pub rate: f64,
     pub p50_ms: f64,
+    /// Without the appends that were rejected, or left out for a pause of the whole machine.
     pub p99_ms: f64,
+    pub p99_all_ms: f64,
     pub unserved_percent: f64,
+    /// `None` if pauses were not watched.
+    pub paused_percent: Option<f64>,
+    /// Too many appends met a pause. `failure` then steers the search, but is no verdict.
+    pub inconclusive: bool,
     pub failure: Option<Failure>,
 }
 
@@ -41,15 +48,39 @@ impl Point {
             (trial.consumer_lag > time / 10, Failure::ConsumersBehind),
         ];
         let failure = failures.into_iter().find_map(|(applies, failure)| applies.then_some(failure));
-        Point { rate, p50_ms, p99_ms, unserved_percent: trial.unserved_percent, failure }
+        let paused_percent = trial.window.paused_percent();
+        Point {
+            rate,
+            p50_ms,
+            p99_ms,
+            p99_all_ms: trial.window.p99_all_us() / 1e3,
+            unserved_percent: trial.unserved_percent,
+            paused_percent,
+            inconclusive: paused_percent.is_some_and(is_inconclusive),
+            failure,
+        }
+    }
+
+    /// Whether the trial shows that its rate holds the target.
+    pub fn holds(&self) -> bool {
+        self.failure.is_none() && !self.inconclusive
     }
 }
 
 impl fmt::Display for Point {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let (rate, p50, p99) = (thousands(self.rate), figure(self.p50_ms), figure(self.p99_ms));
-        write!(f, "{rate:>10} records/s, p50 {p50} ms, p99 {p99} ms: ")?;
+        let [p50, p99] = [self.p50_ms, self.p99_all_ms].map(figure);
+        write!(f, "{:>10} records/s, p50 {p50} ms, p99 {p99} ms", thousands(self.rate))?;
+        if let Some(paused) = self.paused_percent.filter(|percent| *percent > 0.0) {
+            write!(f, " ({}% met a pause", figure(paused))?;
+            if !self.inconclusive {
+                write!(f, "; {} ms without them", figure(self.p99_ms))?;
+            }
+            f.write_str(")")?;
+        }
+        f.write_str(": ")?;
         match self.failure {
+            _ if self.inconclusive => f.write_str("INCONCLUSIVE"),
             Some(failure) => failure.serialize(f),
             None => f.write_str("ok"),
         }
@@ -69,6 +100,8 @@ pub struct LoadCurve {
 pub struct Variant {
     pub name: String,
     pub passed: bool,
+    /// It neither passed nor failed, because too many appends of the deciding trial met a pause.
+    pub inconclusive: bool,
     /// The trial at `--rate`.
     pub at_rate: Option<Point>,
     pub highest_rate: Option<f64>,
@@ -88,9 +121,15 @@ pub struct Summary {
 }
 
 impl Summary {
-    pub fn new(curve: &LoadCurve, highest_rate: Option<f64>) -> Summary {
-        let (name, points) = ("store".to_owned(), curve.points.clone());
-        let variant = Variant { name, passed: highest_rate.is_some(), highest_rate, points, ..Variant::default() };
+    pub fn new(curve: &LoadCurve, highest_rate: Option<f64>, inconclusive: bool) -> Summary {
+        let variant = Variant {
+            name: "store".to_owned(),
+            passed: highest_rate.is_some(),
+            inconclusive,
+            highest_rate,
+            points: curve.points.clone(),
+            ..Variant::default()
+        };
         Summary { workload: "broker-day", target_p99_ms: curve.target_ms, variants: [variant] }
     }
 
@@ -129,6 +168,44 @@ pub fn confirm_early_failures(mut holds: impl FnMut(f64) -> Result<bool>) -> imp
 
 #[cfg(test)]
 mod tests {
+    use super::*;
+    use std::time::Instant;
+    use strandline_measure::{Pauses, Window};
+
+    /// A trial of 1,000 appends against a target of 10 ms. `paused` of them meet a pause and take 50 ms.
+    fn trial_with(paused: u32, others_ms: u64) -> Point {
+        let start = Instant::now();
+        let at = |seconds| start + Duration::from_secs(seconds);
+        let pauses = Pauses::default();
+        pauses.add(at(10)..at(20));
+        let mut window = Window::new();
+        window.leave_out(&pauses);
+        let timed = window.timed(|window| {
+            (paused..1_000).for_each(|_| window.took_until(at(1), Duration::from_millis(others_ms)));
+            (0..paused).for_each(|_| window.took_until(at(15), Duration::from_millis(50)));
+            anyhow::Ok(())
+        });
+        timed.expect("cannot fail");
+        let trial = Trial { window, unserved_percent: 0.0, consumer_lag: Duration::ZERO };
+        Point::new(1_000.0, &trial, Duration::from_millis(10), Duration::from_secs(1))
+    }
+
+    #[test]
+    fn a_trial_shows_the_whole_p99_and_is_inconclusive_above_two_percent_paused() {
+        for (paused, others_ms, holds, expected) in [
+            (0, 4, true, "p99 4.00 ms: ok"),
+            (20, 4, true, "p99 50.0 ms (2.00% met a pause; 4.00 ms without them): ok"),
+            (20, 20, false, "p99 50.0 ms (2.00% met a pause; 20.0 ms without them): p99 above the target"),
+            (21, 4, false, "p99 50.0 ms (2.10% met a pause): INCONCLUSIVE"),
+            (21, 20, false, "p99 50.0 ms (2.10% met a pause): INCONCLUSIVE"),
+            (600, 4, false, "p99 50.0 ms (60.0% met a pause): INCONCLUSIVE"),
+        ] {
+            let point = trial_with(paused, others_ms);
+            assert!(point.to_string().ends_with(expected), "{point}");
+            assert_eq!(point.holds(), holds, "{point}");
+        }
+    }
+
     #[test]
     fn one_stall_costs_at_most_a_sixteenth_of_the_range() {
         for stalled in 0..9 {

@@ -44,7 +44,7 @@ pub fn render(report: &Report) -> String {
     text
 }
 
-/// One line per scenario, with its first missed target, or else its first target.
+/// One line per scenario, with its first missed target, or else its first inconclusive one, or else its first.
 pub fn summary(report: &Report) -> String {
     let mut text = format!(
         "\nTargets\n  {:<21} {:>5}  {:<44} {:>8}  target\n",
@@ -52,13 +52,18 @@ pub fn summary(report: &Report) -> String {
     );
     for rows in report.results.chunk_by(|one, other| one.scenario == other.scenario) {
         let aimed: Vec<&Row> = rows.iter().filter(|row| row.target.is_some()).collect();
-        let Some(shown) = aimed.iter().min_by_key(|row| row.met) else { continue };
+        let Some(shown) = aimed.iter().min_by_key(|row| (row.met != Some(false), !row.inconclusive)) else { continue };
         let met = format!("{}/{}", aimed.iter().filter(|row| row.met == Some(true)).count(), aimed.len());
         let [metric, value, _, ratio, _, target, verdict] = cells(shown);
+        let whole = report.whole_p99(shown).map(|text| format!(" {text}")).unwrap_or_default();
+        let inconclusive = match aimed.iter().filter(|row| row.inconclusive).count() {
+            count if count > usize::from(shown.inconclusive) => format!("; {count} inconclusive"),
+            _ => String::new(),
+        };
         let result = if target.contains('x') { ratio + " x" } else { value };
         let _ = writeln!(
             text,
-            "  {:<21} {met:>5}  {:<44} {result:>8}  {target} {verdict}",
+            "  {:<21} {met:>5}  {:<44} {result:>8}  {target} {verdict}{whole}{inconclusive}",
             shown.scenario,
             format!("{}: {metric}", shown.case)
         );
@@ -73,6 +78,7 @@ fn cells(row: &Row) -> [String; 7] {
     let verdict = match row.met {
         Some(true) => "met",
         Some(false) => "MISSED",
+        None if row.inconclusive => "INCONCLUSIVE",
         None => "",
     };
     // A narrow miss gets more digits, so that it does not read as the bound itself.
@@ -119,6 +125,15 @@ append-latency, 1 KiB
 ";
         let about = crate::scenario::Scenario::AppendLatency.about();
         assert_eq!(render(&crate::report::tests::example()), format!("\n{about}\n{expected}"));
+    }
+
+    #[test]
+    fn the_summary_shows_the_whole_p99_beside_the_judged_one() {
+        for (paused, count, verdict) in [(2.0, "2/2", "met"), (36.0, "1/2", "INCONCLUSIVE")] {
+            let text = summary(&crate::report::tests::paused_day(2_500.0, paused, 0.0));
+            let end = format!("2.50 x  <= 3 x {verdict} (all appends: 48,000 us, 12.00 x)\n");
+            assert!(text.contains(count) && text.ends_with(&end), "{text}");
+        }
     }
 
     #[test]

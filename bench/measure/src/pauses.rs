@@ -51,7 +51,8 @@ impl Pauses {
         Some(())
     }
 
-    pub(crate) fn add(&self, pause: Range<Instant>) {
+    /// Records a pause, which includes the time for queues to drain.
+    pub fn add(&self, pause: Range<Instant>) {
         self.0.lock().unwrap_or_else(PoisonError::into_inner).push(pause);
     }
 

@@ -16,6 +16,10 @@ pub fn latencies() -> Histogram<u64> {
     Histogram::new_with_bounds(1, LATENCY_NS_MAX, 3).expect("valid bounds")
 }
 
+fn nanoseconds(latency: Duration) -> u64 {
+    u64::try_from(latency.as_nanos()).unwrap_or(u64::MAX)
+}
+
 /// The measurements of one window. Creating one allocates, so do it before the clock starts.
 #[derive(Clone, Debug)]
 pub struct Window {
@@ -27,8 +31,12 @@ pub struct Window {
     pauses: Option<Pauses>,
     /// The ends and latencies of operations that are not yet checked against them.
     held: VecDeque<(Instant, Duration)>,
-    /// The latencies of operations that met one.
+    /// The latencies of operations that met one and are left out.
     paused: Option<Histogram<u64>>,
+    /// Operations that met one, whether or not they are left out.
+    paused_count: u64,
+    /// Operations that were due but never started, and so have no latency.
+    pub rejected: u64,
     /// Records transferred.
     pub records: u64,
     /// Payload bytes transferred.
@@ -53,13 +61,26 @@ impl Window {
 
     /// An empty window whose memory does not grow with time.
     pub fn without_series() -> Window {
-        let (latency, resumed, elapsed, cpu) = (latencies(), Instant::now(), Duration::ZERO, Duration::ZERO);
-        let (series, pauses, held, paused, [records, bytes, commits, enters]) = Default::default();
-        Window { latency, series, resumed, elapsed, cpu, pauses, held, paused, records, bytes, commits, enters }
+        Window {
+            latency: latencies(),
+            series: None,
+            resumed: Instant::now(),
+            elapsed: Duration::ZERO,
+            cpu: Duration::ZERO,
+            pauses: None,
+            held: VecDeque::new(),
+            paused: None,
+            paused_count: 0,
+            rejected: 0,
+            records: 0,
+            bytes: 0,
+            commits: 0,
+            enters: 0,
+        }
     }
 
     /// Leaves out the latency of operations that meet one of `pauses` during [`Window::timed`]. If most do, the rest
-    /// say little, and none is left out.
+    /// say little, and none is left out. The time series and [`Window::all_latencies`] always have every operation.
     pub fn leave_out(&mut self, pauses: &Pauses) {
         self.pauses = Some(pauses.clone());
     }
@@ -101,8 +122,11 @@ impl Window {
 
     /// Records the latency of an operation that ended at `end`.
     pub fn took_until(&mut self, end: Instant, latency: Duration) {
+        if let Some(series) = &mut self.series {
+            series.took(self.elapsed + end.saturating_duration_since(self.resumed), nanoseconds(latency));
+        }
         if self.pauses.is_none() {
-            return self.record(end, latency);
+            return self.latency.saturating_record(nanoseconds(latency));
         }
         self.held.push_back((end, latency));
         // A few at a time, since the caller keeps a schedule.
@@ -119,9 +143,10 @@ impl Window {
         for _ in 0..count {
             let Some((end, latency)) = self.held.pop_front() else { break };
             if pauses.iter().any(|pause| pause.start < end && end - latency < pause.end) {
-                self.paused.get_or_insert_with(latencies).saturating_record(latency.as_nanos() as u64);
+                self.paused.get_or_insert_with(latencies).saturating_record(nanoseconds(latency));
+                self.paused_count += 1;
             } else {
-                self.record(end, latency);
+                self.latency.saturating_record(nanoseconds(latency));
             }
         }
     }
@@ -132,15 +157,16 @@ impl Window {
 
     /// The share of operations that were left out, in percent.
     pub fn left_out_percent(&self) -> f64 {
-        100.0 * self.left_out() as f64 / (self.left_out() + self.latency.len()).max(1) as f64
+        self.percent_of_completed(self.left_out())
     }
 
-    fn record(&mut self, end: Instant, latency: Duration) {
-        let latency_ns = u64::try_from(latency.as_nanos()).unwrap_or(u64::MAX);
-        self.latency.saturating_record(latency_ns);
-        if let Some(series) = &mut self.series {
-            series.took(self.elapsed + end.saturating_duration_since(self.resumed), latency_ns);
-        }
+    /// The share of operations that met a pause, in percent, or `None` if pauses were not watched.
+    pub fn paused_percent(&self) -> Option<f64> {
+        self.pauses.as_ref().map(|_| self.percent_of_completed(self.paused_count))
+    }
+
+    fn percent_of_completed(&self, count: u64) -> f64 {
+        100.0 * count as f64 / (self.left_out() + self.latency.len()).max(1) as f64
     }
 
     /// Merges the counts of a concurrent thread, but not its clocks.
@@ -149,6 +175,7 @@ impl Window {
         if let (Some(series), Some(other)) = (&mut self.series, &other.series) {
             series.absorb(other);
         }
+        self.rejected += other.rejected;
         self.records += other.records;
         self.bytes += other.bytes;
     }
@@ -158,12 +185,26 @@ impl Window {
         Window { cpu: Duration::ZERO, ..self }
     }
 
-    /// The latencies, in nanoseconds.
+    /// The latencies that are not left out, in nanoseconds.
     pub fn latency(&self) -> &Histogram<u64> {
         &self.latency
     }
 
-    /// A latency quantile, in microseconds.
+    /// The latencies of all completed operations, in nanoseconds.
+    pub fn all_latencies(&self) -> Histogram<u64> {
+        let mut all = self.latency.clone();
+        self.paused.iter().for_each(|paused| all.add(paused).expect("all windows have the same bounds"));
+        all
+    }
+
+    /// The p99 of all operations, in microseconds. A rejected one counts as much as the slowest that completed.
+    pub fn p99_all_us(&self) -> f64 {
+        let mut all = self.all_latencies();
+        all.saturating_record_n(all.max(), self.rejected);
+        all.value_at_quantile(0.99) as f64 / 1e3
+    }
+
+    /// A quantile of [`Window::latency`], in microseconds.
     pub fn quantile_us(&self, quantile: f64) -> f64 {
         self.latency.value_at_quantile(quantile) as f64 / 1e3
     }
@@ -239,6 +280,36 @@ mod tests {
             Ok(())
         });
         assert_eq!((timed, window.left_out(), window.latency().len()), (Ok(()), 0, 1));
+        assert_eq!(window.paused_percent(), Some(100.0));
+    }
+
+    #[test]
+    fn the_whole_p99_and_the_series_include_what_is_left_out() {
+        let pauses = Pauses::default();
+        let start = Instant::now();
+        let at = |seconds| start + Duration::from_secs(seconds);
+        pauses.add(at(10)..at(20));
+        let mut window = Window::new();
+        assert_eq!(window.paused_percent(), None);
+        window.leave_out(&pauses);
+        let timed: Result<(), ()> = window.timed(|window| {
+            (0..64).for_each(|_| window.took_until(at(1), Duration::from_millis(1)));
+            (0..36).for_each(|_| window.took_until(at(15), Duration::from_millis(50)));
+            Ok(())
+        });
+        assert_eq!((timed, window.paused_percent()), (Ok(()), Some(36.0)));
+        assert_eq!([window.quantile_us(0.99), window.p99_all_us()].map(|us| (us / 1e3).round()), [1.0, 50.0]);
+        assert!(window.slices().iter().any(|slice| slice.p99_us >= Some(50_000.0)));
+    }
+
+    #[test]
+    fn rejected_operations_count_as_the_slowest_in_the_whole_p99() {
+        let mut window = Window::new();
+        (0..995).for_each(|_| window.took(Duration::from_millis(1)));
+        (0..5).for_each(|_| window.took(Duration::from_millis(50)));
+        assert_eq!((window.p99_all_us() / 1e3).round(), 1.0);
+        window.rejected = 8;
+        assert_eq!((window.p99_all_us() / 1e3).round(), 50.0);
     }
 
     #[test]

@@ -15,7 +15,7 @@ pub struct Series<'a> {
 }
 
 pub fn curve(LoadCurve { target_ms, points }: &LoadCurve) -> Markup {
-    let p99 = Series { name: "p99", points, ms: |point| point.p99_ms };
+    let p99 = Series { name: "p99", points, ms: |point| point.p99_all_ms };
     let p50 = Series { name: "p50", points, ms: |point| point.p50_ms };
     chart("append latency in ms against records per second", *target_ms, &[p99, p50])
 }

@@ -56,20 +56,27 @@ fn overview(report: &Report) -> Markup {
 }
 
 fn summary(report: &Report) -> Markup {
-    let (aimed, missed): (usize, Vec<&Row>) = (report.aimed(), report.missed().collect());
     html! {
         section id="summary" {
             h2 { "Targets" }
-            p.verdict { (aimed - missed.len()) " of " (aimed) " targets met" }
-            @if !missed.is_empty() {
-                h3 { "Missed targets" }
-                ul { @for row in missed { li {
-                    a href={ "#" (anchor(row.scenario, &row.case)) } { (row.scenario) ", " (row.case) }
-                    ": " (row.metric.name()) " " (figure(row.value))
-                    @if let Some(ratio) = row.ratio { " (" (format!("{ratio:.2}")) " x)" }
-                    @if let Some(target) = row.target { ", target " (target.to_string()) }
-                } } }
-            }
+            p.verdict { (report.tally()) }
+            (listing(report, "Missed targets", report.missed().collect()))
+            (listing(report, "Inconclusive targets", report.inconclusive().collect()))
+        }
+    }
+}
+
+fn listing(report: &Report, heading: &str, rows: Vec<&Row>) -> Markup {
+    html! {
+        @if !rows.is_empty() {
+            h3 { (heading) }
+            ul { @for row in rows { li {
+                a href={ "#" (anchor(row.scenario, &row.case)) } { (row.scenario) ", " (row.case) }
+                ": " (row.metric.name()) " " (figure(row.value))
+                @if let Some(ratio) = row.ratio { " (" (format!("{ratio:.2}")) " x)" }
+                @if let Some(target) = row.target { ", target " (target.to_string()) }
+                @if let Some(whole) = report.whole_p99(row) { " " (whole) }
+            } } }
         }
     }
 }
@@ -106,7 +113,7 @@ fn table(rows: &[Row]) -> Markup {
                 @match row.met {
                     Some(true) => { td.met { "met" } }
                     Some(false) => { td.missed { "missed" } }
-                    None => { td {} }
+                    None => { td { @if row.inconclusive { "inconclusive" } } }
                 }
             } } }
         } }
@@ -197,6 +204,15 @@ mod tests {
         assert_eq!(count("svg"), 3 * report.charts.len());
         let overview = page.find("p50 0.12 ms, p99 0.40 ms").expect("the overview");
         assert!(page[overview..].contains("1 of 2 targets met") && page.contains("target &lt;= "));
+    }
+
+    #[test]
+    fn an_inconclusive_target_is_listed_apart_with_its_whole_p99() {
+        let page = page(&crate::report::tests::paused_day(3_500.0, 36.0, 0.0));
+        for text in ["1 inconclusive", "Inconclusive targets", "all appends: 48,000 us", "<td>inconclusive</td>"] {
+            assert!(page.contains(text), "{text}");
+        }
+        assert!(!page.contains("Missed targets"));
     }
 
     #[test]

@@ -95,11 +95,11 @@ fn measure(
         if variant.points.is_empty() && test.rate.is_some() {
             variant.at_rate = Some(point);
         }
-        if point.failure.is_none() {
+        if point.holds() {
             variant.highest_rate = Some(rate); // The search only goes up from a rate that holds.
         }
         variant.points.push(point);
-        Ok(point.failure.is_none())
+        Ok(point.holds())
     };
     let given = test.rate.map(|rate| holds(rate.into()).map(|holds| (rate.into(), holds))).transpose()?;
     let lowest = crate::options::load_test::BATCHES_MIN * f64::from(test.batch_records) / time.as_secs_f64();

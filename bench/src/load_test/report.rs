@@ -55,7 +55,7 @@ impl Report {
         let series = Vec::from_iter(self.variants.iter().map(|variant| {
             // The legend has space for the value only, and takes static text.
             let name = variant.name.split_once('=').map_or(&*variant.name, |(_, value)| value).to_owned().leak();
-            Series { name, points: &variant.points, ms: |point| point.p99_ms }
+            Series { name, points: &variant.points, ms: |point| point.p99_all_ms }
         }));
         let compared = self.variants.first().and_then(|variant| variant.name.split_once('='));
         let by_setting = compared.map(|(setting, _)| format!(", by {setting}")).unwrap_or_default();
@@ -92,7 +92,7 @@ impl fmt::Display for Report {
             cells.map_or(Ok(()), |cells| writeln!(f, "{label:<34}{cells}"))
         };
         row("", |variant| Some(variant.name.clone()))?;
-        row("p99 at --rate, ms", |variant| Some(figure(variant.at_rate?.p99_ms)))?;
+        row("p99 at --rate, ms", |variant| Some(figure(variant.at_rate?.p99_all_ms)))?;
         row("highest records/s within target", |variant| Some(variant.highest_rate.map_or("none".into(), thousands)))?;
         row("segments expired", |variant| Some(variant.expired_segments?.to_string()))?;
         row("result", |variant| match (&variant.error, variant.passed) {
@@ -122,7 +122,7 @@ mod tests {
     #[test]
     fn a_failure_shows_the_raw_disk_and_the_plot_names_the_compared_values() {
         let variant = |name: &str, passed| {
-            let points = vec![Point { rate: 500.0, p50_ms: 1.0, p99_ms: 9.0, unserved_percent: 0.0, failure: None }];
+            let points = vec![Point { rate: 500.0, p99_all_ms: 9.0, ..Point::default() }];
             Variant { name: name.into(), passed, points, ..Variant::default() }
         };
         let (host, variants) = (Host::default(), vec![variant("sync=auto", true)]);

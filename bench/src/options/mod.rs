@@ -57,7 +57,7 @@ pub struct Options {
     /// Print every metric of every case, as --scenario and --full do
     #[arg(long)]
     details: bool,
-    /// Exit with status 1 if a target is missed or a case cannot be measured
+    /// Exit with status 1 if a target is missed or inconclusive, or a case cannot be measured
     #[arg(long)]
     pub enforce: bool,
     /// Also write the report as JSON

@@ -3,6 +3,9 @@
 //!
 //! The logs are at their size limit, under a sweeper with default settings. Short trials bisect the rates below the
 //! peak. The result then has to hold until the data has turned over three times, and steps down if it does not.
+//!
+//! Inconclusive trials steer the search like any other, so that a noisy host does not prolong it. If the last trial is
+//! inconclusive, so is the result.
 
 use super::{Context, Scale, Scenario};
 use crate::events::Event;
@@ -103,7 +106,10 @@ pub fn run(context: &Context<'_>) -> Result<Outcome> {
     drop(day);
     subject.close()?;
     if point.failure.is_some() {
-        outcome.add(Metric::DiskP99, disk_p99_us(context, lowest_rate, time)?);
+        let disk = raw_disk(context, lowest_rate, time)?;
+        outcome.add(Metric::DiskP99, disk.quantile_us(0.99));
+        outcome.add(Metric::DiskP99All, disk.p99_all_us());
+        outcome.add(Metric::DiskPaused, disk.paused_percent().expect("pauses were watched"));
     }
     let gauge = |caption: &str, value: fn(&Sample) -> f64| Gauge {
         caption: caption.to_owned(),
@@ -117,8 +123,8 @@ pub fn run(context: &Context<'_>) -> Result<Outcome> {
     Ok(outcome)
 }
 
-/// The p99 of the same records written to one file, without a store.
-fn disk_p99_us(context: &Context<'_>, rate: f64, time: Duration) -> Result<f64> {
+/// Writes the same records to one file, without a store.
+fn raw_disk(context: &Context<'_>, rate: f64, time: Duration) -> Result<Window> {
     let disk = context.append_ceiling(&context.new_directory()?, strandline_disk::BLOCK)?;
     context.settle()?;
     let count = (rate * time.as_secs_f64()).ceil() as u64;
@@ -126,7 +132,7 @@ fn disk_p99_us(context: &Context<'_>, rate: f64, time: Duration) -> Result<f64> 
     Pauses::watch(|pauses| {
         let mut window = Window::new();
         window.leave_out(pauses);
-        Ok(disk.open_loop_in(window, schedule)?.quantile_us(0.99))
+        disk.open_loop_in(window, schedule)
     })
 }
 
@@ -148,7 +154,7 @@ impl Day<'_> {
         outcome
     }
 
-    /// The first long trial that holds, or else the last.
+    /// The first long trial without a failure, or else the last.
     fn search(&mut self, time: Duration) -> Result<Measured> {
         let peak = self.peak.records_per_second;
         // Warms the consumers and retention up. The first step replaces its point.
@@ -240,7 +246,7 @@ impl Day<'_> {
             point.failure = Some(Failure::ConsumersBehind);
         } else {
             figures.insert(Metric::Sustained, rate);
-            figures.extend(point.failure.is_none().then_some((Metric::WithinTarget, rate)));
+            figures.extend(point.holds().then_some((Metric::WithinTarget, rate)));
         }
         Ok(Measured { point, trial, figures, samples })
     }
@@ -306,8 +312,7 @@ mod tests {
 
     #[test]
     fn without_a_rate_that_holds_the_answer_is_the_highest_near_the_best_p99() {
-        let point =
-            |rate, p99_ms, failure| Point { rate, p50_ms: 1.0, p99_ms, unserved_percent: 0.0, failure: Some(failure) };
+        let point = |rate, p99_ms, failure| Point { rate, p99_ms, failure: Some(failure), ..Point::default() };
         let behind = point(8_000.0, 11.0, Failure::StoreBehind);
         let slow = [(1_000.0, 20.0), (2_000.0, 35.0), (4_000.0, 90.0)].map(|(rate, ms)| point(rate, ms, Failure::Slow));
         assert_eq!(highest_near_best(&[slow.as_slice(), &[behind]].concat()), Some(2_000.0));

@@ -44,7 +44,8 @@ pub fn run(context: &Context<'_>, name: &str, (level, share): Case) -> Result<Ou
         let (mut window, mut dropped) = (Window::new(), 0);
         subject.timed(&mut window, |window| schedule().follow(window, submit).map(|count| dropped = count))?;
         let unserved = 100.0 * dropped as f64 / count as f64;
-        rounds.store(&window, Figures::from([(Metric::Offered, rate), (Metric::Unserved, unserved)]));
+        let figures = [(Metric::Offered, rate), (Metric::Unserved, unserved), (Metric::P99All, window.p99_all_us())];
+        rounds.store(&window, Figures::from(figures));
         context.settle()?;
         let mut baseline = Window::new();
         match level {
@@ -52,7 +53,7 @@ pub fn run(context: &Context<'_>, name: &str, (level, share): Case) -> Result<Ou
             Level::Durable => baseline = ceiling.open_loop(schedule())?,
             _ => return Ok(()),
         }
-        rounds.ceiling(&baseline, Figures::new());
+        rounds.ceiling(&baseline, Figures::from([(Metric::P99All, baseline.p99_all_us())]));
         Ok(())
     })?;
     subject.close().map(|()| outcome)
