@@ -33,6 +33,7 @@ metrics! {
     Max "max_us" "Maximum latency over all rounds",
     RecordsPerSecond "records_per_second" "Records per second of wall time",
     MibPerSecond "mib_per_second" "Payload throughput",
+    BandwidthShare "bandwidth_share_percent" "Payload throughput as a share of the drive's sequential durable write bandwidth",
     CpuPerRecord "cpu_us_per_record" "CPU time of the whole process per record",
     UsPerWrite "us_per_write" "Wall time of one append to every log, divided by the number of logs",
     PerFileUsPerWrite "per_file_us_per_write" "The same as us_per_write",

@@ -2,7 +2,7 @@
 
 use crate::metrics::{Metric, is_inconclusive};
 use crate::report::{Report, Row};
-use crate::scenario::removal;
+use crate::scenario::{bandwidth, removal};
 use strandline_measure::table::{figure, thousands};
 
 pub const TITLE: &str = "What this disk sustains";
@@ -15,6 +15,8 @@ pub fn lines(report: &Report) -> Vec<(&'static str, String)> {
         ("Limited by", limit(report)),
         ("That rate alone", steady(report)),
         ("Short burst", peak(report)),
+        ("1 KiB batches", share(report, bandwidth::CASES[0].0)),
+        ("16 KiB batches", share(report, bandwidth::CASES[1].0)),
         ("Removing segments", removal(report, &removal::CASES[..2], Metric::RemovedMibPerSecond, "MiB/s")),
         ("Removing orphans", removal(report, &removal::CASES[2..], Metric::DirectoriesPerSecond, "directories/s")),
         ("One append at a time", lone(report)),
@@ -96,6 +98,19 @@ fn pauses(report: &Report) -> Option<String> {
 fn paused(percent: f64) -> String {
     let verdict = if is_inconclusive(percent) { ", INCONCLUSIVE" } else { "" };
     if percent > 0.0 { format!("; {}% met a pause{verdict}", figure(percent)) } else { String::new() }
+}
+
+fn share(report: &Report, case: &str) -> Option<String> {
+    let row = |metric| report.row("bandwidth", case, metric);
+    let percent = row(Metric::BandwidthShare)?.value;
+    let rates = row(Metric::MibPerSecond)?;
+    let [payload, drive] = [rates.value, rates.ceiling?].map(figure);
+    // The kernel counts no writes on tmpfs, or without I/O accounting.
+    let written = row(Metric::WriteAmplification).filter(|row| row.value > 0.0);
+    let written = written.map(|row| format!(", {:.2} bytes written per byte appended", row.value)).unwrap_or_default();
+    Some(format!(
+        "{percent:.0}% of the drive's bandwidth becomes payload: {payload} of {drive} MiB/s{written} ({case})"
+    ))
 }
 
 /// `cases` are the governed and the naive one.

@@ -66,8 +66,14 @@ impl Workload<'_> {
 
     /// Keeps `depth` batches in flight. The window counts batches.
     pub fn saturate(&self, depth: usize, time: Duration) -> Result<Window> {
-        let (mut window, mut pick) = (Window::without_series(), Skew::Uniform.picker(self.logs.len(), 0));
-        let load = Until::new(time, 1 << 30, self.interrupt).appending(self.batch_bytes());
+        self.saturate_until(depth, Until::new(time, 1 << 30, self.interrupt))
+    }
+
+    /// Like [`Workload::saturate`], with the caller's limit on the payload.
+    pub fn saturate_until(&self, depth: usize, until: Until<'_>) -> Result<Window> {
+        let mut window = Window::without_series();
+        let mut pick = Skew::Uniform.picker(self.logs.len(), 0);
+        let load = until.appending(self.batch_bytes());
         let start =
             || self.logs[pick()].try_start_batch(&self.value, self.batch_records)?.context("the store is overloaded");
         window.timed(|window| load.pipelined(depth, window, start, |append| append.wait().map(drop)))?;

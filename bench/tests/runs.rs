@@ -96,6 +96,25 @@ fn without_io_uring_only_the_comparison_with_it_is_left_out() {
 }
 
 #[test]
+fn the_share_of_the_bandwidth_is_in_the_summary_the_page_and_the_json() {
+    let ended = Run::start("--smoke --scenario bandwidth --enforce").wait();
+    assert_eq!(ended.code, Some(0), "{}", ended.output);
+    let rows = ended.report["results"].as_array().expect("results");
+    for case in ["100 logs, 4096 x 1 KiB", "100 logs, 64 x 16 KiB"] {
+        let figure = |metric: &str, field: &str| {
+            let row = rows.iter().find(|row| row["case"] == case && row["metric"] == metric).expect(metric);
+            row[field].as_f64().expect(field)
+        };
+        let percent = figure("bandwidth_share_percent", "value");
+        assert!((percent / figure("mib_per_second", "ratio") - 100.0).abs() < 1e-6, "{}", ended.output);
+        let record_bytes =
+            figure("mib_per_second", "value") * f64::from(1 << 20) / figure("records_per_second", "value");
+        assert_eq!(record_bytes.round(), 1_024.0);
+        assert!(ended.shows(&format!("{percent:.0}% of the drive's bandwidth becomes payload")), "{}", ended.output);
+    }
+}
+
+#[test]
 fn a_case_that_does_not_fit_is_announced_before_the_run_and_fails_only_enforcement() {
     let arguments = "--smoke --scenario partitions --scenario idle --min-payload-mib 4000000000";
     for (flag, code) in [("", 0), (" --enforce", 1)] {

@@ -2,6 +2,7 @@
 
 mod append_latency;
 mod append_throughput;
+pub mod bandwidth;
 mod beside;
 mod broker_day;
 mod compaction;
@@ -72,6 +73,8 @@ scenarios! {
         "a minimal log with checksums and a writer thread (none if driven); for the POSIX backend, the store on io_uring",
     AppendThroughput "append-throughput"
         "Throughput with many durable single-record appends in flight" "a minimal log with checksums and group commit",
+    Bandwidth "bandwidth" "The share of the drive's write bandwidth that becomes payload, with 100 logs and a deep queue"
+        "sequential durable writes of 1 MiB to one prewritten file, four at a time",
     OpenLoop "open-loop" "Appends at a fixed share of the peak rate, timed from their scheduled start"
         "direct durable writes on the same schedule",
     Levels "levels" "100,000 appends per second at each acknowledgement level"
@@ -189,14 +192,14 @@ impl Scenario {
     pub fn is_core(self) -> bool {
         use Scenario::*;
         matches!(self, AppendLatency | AppendThroughput | ManyLogs | Partitions | ReadCold | ReadTail | Recovery | Idle)
-            || matches!(self, BrokerDay | Removal | CreateLogs | Replay)
+            || matches!(self, BrokerDay | Removal | Bandwidth | CreateLogs | Replay)
     }
 
-    /// Scenarios that build a large store for each round have fewer.
+    /// Scenarios that build a large store or warm up for each round have fewer.
     fn rounds(self, plan: Plan) -> u32 {
         match self {
             Scenario::BrokerDay => 1,
-            Scenario::CreateLogs | Scenario::Replay if plan.core => 1,
+            Scenario::Bandwidth | Scenario::CreateLogs | Scenario::Replay if plan.core => 1,
             Scenario::ExpireMany | Scenario::TenThousand => plan.rounds.min(3),
             _ => plan.rounds,
         }

@@ -24,6 +24,7 @@ fn at_full_size(scenario: Scenario, case: &str, plan: Plan) -> Needs {
     let by_scale = |normal, full| if plan.scale == Scale::Full { full } else { normal };
     let (disk_mib, memory_mib) = match scenario {
         BrokerDay => (2_600, 230),
+        Bandwidth => (2_600, 300),
         Removal => (1_500, 150),
         AppendLatency if case == append_latency::COMPARE_BACKENDS => (1_500, 200),
         AppendLatency | AppendThroughput | OpenLoop | Levels | ManyLogs | ReadTail | RaftLog => (850, 200),

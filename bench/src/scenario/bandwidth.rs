@@ -1,0 +1,79 @@
+//! bandwidth: the share of the drive's sequential durable write bandwidth that becomes payload under a deep queue.
+//!
+//! The store chooses its write route while it is saturated, so each window follows its warm-up without a break. Raw
+//! writes run before and after. A size limit on each log bounds the disk space, however fast the drive is.
+
+use super::{Context, Scale};
+use crate::ceiling::Payload;
+use crate::metrics::{Figures, Metric};
+use crate::rounds::Outcome;
+use crate::subject::{Options, Subject, config};
+use crate::workload::Workload;
+use anyhow::Result;
+use std::time::Duration;
+use strandline::policy::DefaultRetention;
+use strandline_measure::{Until, Window, mib, noise, process};
+use strandline_sweeper::schedule::Schedule;
+
+#[derive(Clone, Copy)]
+pub struct Case {
+    batch_records: u32,
+    in_flight: usize,
+}
+
+pub const CASES: [(&str, Case); 2] = [
+    ("100 logs, 4096 x 1 KiB", Case { batch_records: 1, in_flight: 4_096 }),
+    ("100 logs, 64 x 16 KiB", Case { batch_records: 16, in_flight: 64 }),
+];
+
+const RECORD_BYTES: usize = 1 << 10;
+/// The store measures the drive for about two seconds before it settles on a route.
+const WARM_UP: Duration = Duration::from_secs(3);
+/// Long enough that the writes still buffered at either end matter little.
+const WINDOW_MIN: Duration = Duration::from_secs(3);
+const RAW_WRITE_BYTES: usize = 1 << 20;
+const RAW_DEPTH: usize = 4;
+
+pub fn run(context: &Context<'_>, name: &str, case: Case) -> Result<Outcome> {
+    let interrupt = context.interrupt;
+    let is_smoke = context.plan.scale == Scale::Smoke;
+    let directory = context.new_directory()?;
+    let mut raw = context.append_ceiling(&directory, RECORD_BYTES)?;
+    raw.reshape(Payload { bytes: RAW_WRITE_BYTES as f64, records: 1.0 }, RAW_DEPTH)?;
+
+    let mut retention = DefaultRetention::default();
+    retention.follows_max_bytes = true;
+    let options = Options::new(context.config(config(&directory.join("store")))).default_retention(retention);
+    let subject = Subject::open_many(options, if is_smoke { 4 } else { 100 })?;
+    subject.keep_bytes("bench", 8 << 20)?;
+    let sweeper = subject.sweeper(Schedule::default())?;
+    let load =
+        Workload { logs: subject.lanes(), value: noise(RECORD_BYTES), batch_records: case.batch_records, interrupt };
+
+    let time = if is_smoke { context.plan.window() } else { context.plan.window().max(WINDOW_MIN) };
+    let warm_up = if is_smoke { time } else { WARM_UP };
+    // The backlog that retention tolerates is larger than the space of a smoke run.
+    let bytes_max = if is_smoke { 16 << 20 } else { u64::MAX };
+    let saturate = |time| load.saturate_until(case.in_flight, Until::new(time, bytes_max, interrupt));
+    let outcome = context.rounds(name, |rounds| {
+        let before = raw.window(time / 4, interrupt)?;
+        saturate(warm_up)?;
+        let written_before = process::disk_written_bytes();
+        let mut window = saturate(time)?;
+        let written = process::disk_written_bytes() - written_before;
+        window.records *= u64::from(case.batch_records);
+        context.settle()?;
+        let after = raw.window(time / 4, interrupt)?;
+
+        let drive = mib(before.bytes + after.bytes) / (before.seconds() + after.seconds());
+        let figures = [
+            (Metric::BandwidthShare, 100.0 * mib(window.bytes) / window.seconds() / drive),
+            (Metric::WriteAmplification, written / window.bytes as f64),
+        ];
+        rounds.store(&window, Figures::from(figures));
+        rounds.ceiling(&Window::new(), Figures::from([(Metric::MibPerSecond, drive)]));
+        Ok(())
+    })?;
+    drop(sweeper);
+    subject.close().map(|()| outcome)
+}
