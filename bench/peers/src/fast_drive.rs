@@ -1,9 +1,14 @@
-//! A stand-in for NVMe, which shows CPU cost: default XFS on a write-through loop device in memory.
+//! A stand-in for NVMe, which shows CPU cost: default XFS on a write-through loop device in memory. With
+//! its writes capped, it stands in for a host whose drive is the limit.
 
 use anyhow::{Context as _, Result, ensure};
 use std::path::{Path, PathBuf};
 use std::process::Command;
 use tempfile::TempDir;
+
+/// A tenth of an NVMe drive.
+const CAPPED_BYTES_PER_SECOND: u64 = 200 << 20;
+const CAPPED_WRITES_PER_SECOND: u64 = 20_000;
 
 /// Dropping it unmounts and frees it.
 pub struct FastDrive {
@@ -17,14 +22,46 @@ fn run(command: &[impl AsRef<str>]) -> Result<String> {
     let output = Command::new(program).args(arguments).output().with_context(|| format!("cannot run {program}"))?;
     ensure!(
         output.status.success(),
-        "{program} failed (--fast needs root): {}",
+        "{program} failed (--fast and --capped need root): {}",
         String::from_utf8_lossy(&output.stderr).trim()
     );
     Ok(String::from_utf8_lossy(&output.stdout).trim().to_owned())
 }
 
+fn write(file: &Path, text: &str) -> Result<()> {
+    std::fs::write(file, text).with_context(|| format!("cannot write {}", file.display()))
+}
+
+/// The cgroup hierarchy that limits block I/O.
+struct IoController {
+    root: &'static str,
+    /// This process's cgroup in it.
+    current: String,
+    /// Control files, and what follows the device number in each.
+    limits: Vec<(&'static str, String)>,
+}
+
+impl IoController {
+    /// `membership` is the text of `/proc/self/cgroup`. A controller that is bound to v1 is unavailable in v2.
+    fn find(membership: &str) -> Option<IoController> {
+        let cgroup_of = |controller: &str| {
+            let mut entries = membership.lines().filter_map(|line| line.split_once(':')?.1.split_once(':'));
+            entries.find(|(names, _)| names.split(',').any(|name| name == controller)).map(|(_, path)| path.to_owned())
+        };
+        if let Some(current) = cgroup_of("blkio") {
+            let limits = vec![
+                ("blkio.throttle.write_bps_device", CAPPED_BYTES_PER_SECOND.to_string()),
+                ("blkio.throttle.write_iops_device", CAPPED_WRITES_PER_SECOND.to_string()),
+            ];
+            return Some(IoController { root: "/sys/fs/cgroup/blkio", current, limits });
+        }
+        let limits = vec![("io.max", format!("wbps={CAPPED_BYTES_PER_SECOND} wiops={CAPPED_WRITES_PER_SECOND}"))];
+        Some(IoController { root: "/sys/fs/cgroup", current: cgroup_of("")?, limits })
+    }
+}
+
 impl FastDrive {
-    pub fn mount() -> Result<FastDrive> {
+    pub fn mount(is_capped: bool) -> Result<FastDrive> {
         let mut drive = FastDrive { directory: tempfile::tempdir()?, undo: Vec::new() };
         let [top, point] = [drive.directory.path(), &drive.path()].map(|path| path.display().to_string());
         let image = format!("{top}/image");
@@ -35,13 +72,38 @@ impl FastDrive {
         drive.undo_with(&["losetup", "-d", &device]);
         // The setting outlives the attachment.
         let cache = format!("/sys/block/{}/queue/write_cache", device.trim_start_matches("/dev/"));
-        std::fs::write(&cache, "write through").with_context(|| format!("cannot write {cache}"))?;
+        write(Path::new(&cache), "write through")?;
         drive.undo_with(&["sh", "-c", r#"echo "write back" >"$0""#, &cache]);
         run(&["mkfs.xfs", "-qK", &device])?;
         std::fs::create_dir(Path::new(&point))?;
         run(&["mount", &device, &point])?;
         drive.undo_with(&["umount", "-l", &point]);
+        if is_capped {
+            drive.cap_writes(&device).context("cannot cap the drive's writes")?;
+        }
         Ok(drive)
+    }
+
+    /// Moves this process, and so its later children, into a new cgroup that limits writes to `device`.
+    fn cap_writes(&mut self, device: &str) -> Result<()> {
+        let number = std::fs::read_to_string(format!("/sys/block/{}/dev", device.trim_start_matches("/dev/")))?;
+        let controller = IoController::find(&std::fs::read_to_string("/proc/self/cgroup")?)
+            .context("this process is in no blkio cgroup (v1) and no unified one (v2)")?;
+        let root = Path::new(controller.root);
+        let group = tempfile::Builder::new().prefix("strandline-peers-").tempdir_in(root)?.keep();
+        self.undo_with(&["rmdir", &group.display().to_string()]);
+        for (name, limit) in controller.limits {
+            let file = group.join(name);
+            ensure!(file.exists(), "cgroups in {} have no {name}; enable the I/O controller there", root.display());
+            write(&file, &format!("{} {limit}", number.trim()))?;
+        }
+        // A container may have only its own cgroup mounted.
+        let current = root.join(controller.current.trim_start_matches('/'));
+        let previous = if current.is_dir() { &current } else { root }.join("cgroup.procs");
+        let pid = std::process::id().to_string();
+        write(&group.join("cgroup.procs"), &pid)?;
+        self.undo_with(&["sh", "-c", r#"echo "$1" >"$0""#, &previous.display().to_string(), &pid]);
+        Ok(())
     }
 
     pub fn path(&self) -> PathBuf {
@@ -58,5 +120,20 @@ impl Drop for FastDrive {
         for error in self.undo.iter().rev().filter_map(|command| run(command).err()) {
             eprintln!("strandline-peers: {error}");
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn cgroup_v1_is_used_if_it_has_the_controller_and_otherwise_v2() {
+        let v1 = IoController::find("8:pids:/a\n7:blkio:/b\n0::/c\n").expect("v1");
+        assert_eq!((v1.root, v1.current.as_str()), ("/sys/fs/cgroup/blkio", "/b"));
+        let v2 = IoController::find("1:name=systemd:/a\n0::/user.slice/b:c\n").expect("v2");
+        assert_eq!((v2.root, v2.current.as_str()), ("/sys/fs/cgroup", "/user.slice/b:c"));
+        assert_eq!(v2.limits, [("io.max", "wbps=209715200 wiops=20000".to_owned())]);
+        assert!(IoController::find("8:pids:/a\n").is_none());
     }
 }

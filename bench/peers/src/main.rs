@@ -59,7 +59,7 @@ fn run(options: &Options) -> Result<()> {
     }
     process::raise_descriptor_limit();
     let interrupt = Interrupt::listen()?;
-    let drive = options.fast.then(fast_drive::FastDrive::mount).transpose()?;
+    let drive = (options.fast || options.capped).then(|| fast_drive::FastDrive::mount(options.capped)).transpose()?;
     let parent = drive.as_ref().map(fast_drive::FastDrive::path).or(options.dir.clone());
     let place = workdir::create(parent.as_deref(), "strandline-peers-", None)?;
     let mut host = Host::probe(place.path());

@@ -26,6 +26,9 @@ pub struct Options {
     /// Run on XFS on a write-through loop device in memory, a stand-in for NVMe; needs root and up to 16 GiB
     #[arg(long, conflicts_with = "dir")]
     pub fast: bool,
+    /// Like --fast, but a cgroup limits writes to 200 MiB/s and 20,000 per second, so that the drive is the limit
+    #[arg(long, conflicts_with_all = ["dir", "fast"])]
+    pub capped: bool,
     /// Seconds per engine and round [default: 4]
     #[arg(long, value_name = "N", value_parser = clap::value_parser!(u64).range(1..=3_600))]
     seconds: Option<u64>,
