@@ -40,6 +40,12 @@ impl<M> AppendOnly<M> {
     }
 }
 
+impl<M> AsRef<[u8]> for AppendOnly<M> {
+    fn as_ref(&self) -> &[u8] {
+        self.as_slice()
+    }
+}
+
 /// The only writer of an [`AppendOnly`]. It copies the buffer's fields, whose cache line readers take away.
 pub struct Appender<M> {
     shared: Arc<AppendOnly<M>>,

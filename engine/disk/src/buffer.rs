@@ -10,7 +10,7 @@ use crate::shared_buffer::SharedBuffer;
 use std::cell::{Cell, RefCell};
 use std::collections::BTreeSet;
 use std::fmt;
-use std::ops::{Deref, DerefMut};
+use std::ops::{Deref, DerefMut, Range};
 use std::ptr::NonNull;
 use std::rc::Rc;
 use std::sync::Arc;
@@ -129,13 +129,31 @@ impl Pool {
         Some(self.cut(&mut free, from, start, class, length))
     }
 
+    /// A buffer that writes `range` of other memory instead of a copy. Direct I/O needs that to be block-aligned.
+    /// Changing or sharing the buffer panics.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn wrap(&self, memory: Arc<dyn AsRef<[u8]>>, Range { start, end }: Range<usize>) -> Buffer {
+        assert!(start <= end && end <= (*memory).as_ref().len(), "the range is outside of the memory");
+        let wrapped = Some(Box::new(memory));
+        Buffer { pool: self.clone(), start, length: end - start, class: 0, shared: true, is_offloaded: false, wrapped }
+    }
+
     /// Cuts a piece of class `from` down to one of `class`.
     fn cut(&self, free: &mut Free, from: usize, start: usize, class: usize, length: usize) -> Buffer {
         for split in (class..from).rev() {
             free.pieces[split].insert(start + (BLOCK << split));
         }
         free.bytes -= BLOCK << class;
-        Buffer { pool: self.clone(), start, length, class: class as u32, shared: false, is_offloaded: false }
+        Buffer {
+            pool: self.clone(),
+            start,
+            length,
+            class: class as u32,
+            shared: false,
+            is_offloaded: false,
+            wrapped: None,
+        }
     }
 
     /// The largest possible allocation.
@@ -211,9 +229,11 @@ pub struct Buffer {
     length: usize,
     /// Narrow, so that the flag beside it makes no buffer larger: operations carry them about.
     class: u32,
-    /// Its piece went to a [`SharedBuffer`].
+    /// It has no piece to give back, or that went to a [`SharedBuffer`].
     shared: bool,
     is_offloaded: bool,
+    /// The memory that `start` refers to, if that is not the arena. Boxed to keep the buffer small.
+    wrapped: Option<Box<Arc<dyn AsRef<[u8]>>>>,
 }
 
 impl Buffer {
@@ -221,6 +241,7 @@ impl Buffer {
     /// part first, or stale data is exposed.
     #[must_use]
     pub fn share(mut self) -> SharedBuffer {
+        assert!(self.wrapped.is_none(), "only the arena can be shared");
         let inner = &self.pool.0;
         let piece = Piece { start: self.start, class: self.class as usize };
         // Made by the thread of the pool, once, so that no reader ever allocates.
@@ -256,6 +277,7 @@ impl Buffer {
         BLOCK << self.class
     }
 
+    #[inline]
     fn pointer(&self) -> NonNull<u8> {
         // SAFETY: `start` lies inside the arena, by invariant 3.
         unsafe { self.pool.0.start.add(self.start) }
@@ -265,7 +287,11 @@ impl Buffer {
 impl Deref for Buffer {
     type Target = [u8];
 
+    #[inline]
     fn deref(&self) -> &[u8] {
+        if let Some(memory) = &self.wrapped {
+            return &(***memory).as_ref()[self.start..][..self.length];
+        }
         // SAFETY: invariant 3: this buffer alone owns `length` initialised bytes (an anonymous map is born zeroed) from here.
         // The kernel writes to them only while an operation owns the buffer (invariant 1), when no reference can exist.
         unsafe { std::slice::from_raw_parts(self.pointer().as_ptr(), self.length) }
@@ -273,7 +299,9 @@ impl Deref for Buffer {
 }
 
 impl DerefMut for Buffer {
+    #[inline]
     fn deref_mut(&mut self) -> &mut [u8] {
+        assert!(self.wrapped.is_none(), "wrapped memory is read-only");
         // SAFETY: as in `deref`; `&mut self` makes the reference the only one.
         unsafe { std::slice::from_raw_parts_mut(self.pointer().as_ptr(), self.length) }
     }
@@ -305,6 +333,17 @@ mod tests {
         assert!(pool.take(1).is_none());
         drop(buffers);
         assert_eq!(pool.take(64 * BLOCK).expect("all of it").len(), 64 * BLOCK);
+    }
+
+    #[test]
+    fn wrapped_memory_is_not_copied_and_takes_nothing_from_the_arena() {
+        let pool = Pool::new(4 * BLOCK).expect("a small map");
+        let memory = Arc::new(vec![1, 2, 3, 4]);
+        let held = pool.take(BLOCK).expect("room");
+        let buffer = pool.wrap(memory.clone(), 1..3);
+        assert_eq!(buffer.as_ptr_range(), memory[1..3].as_ptr_range());
+        drop(buffer);
+        assert_eq!((Arc::strong_count(&memory), pool.free_bytes()), (1, 4 * BLOCK - held.len()));
     }
 
     #[test]

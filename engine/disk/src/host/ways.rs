@@ -67,17 +67,27 @@ pub(crate) fn check_ours(stat: &Stat) -> Result<(), Errno> {
     if is_ours { Ok(()) } else { Err(Errno::PERM) }
 }
 
-/// The part of a buffer that is to be moved to or from `position`.
+/// The part of a buffer that is to be written at `position`.
+pub(crate) fn source<'buffer>(
+    buffer: &'buffer Buffer,
+    span: &Range<usize>,
+    position: Position,
+) -> Result<&'buffer [u8], Errno> {
+    // The largest numbers are not positions: the kernel would take them for "where the file stands".
+    if i64::try_from(position.0).is_err() {
+        return Err(Errno::INVAL);
+    }
+    buffer.get(span.clone()).ok_or(Errno::INVAL)
+}
+
+/// The part of a buffer that is to be filled from `position`.
 pub(crate) fn part<'buffer>(
     buffer: &'buffer mut Buffer,
     span: &Range<usize>,
     position: Position,
 ) -> Result<&'buffer mut [u8], Errno> {
-    // The largest numbers are not positions: the kernel would take them for "where the file stands".
-    if i64::try_from(position.0).is_err() {
-        return Err(Errno::INVAL);
-    }
-    buffer.get_mut(span.clone()).ok_or(Errno::INVAL)
+    source(buffer, span, position)?;
+    Ok(&mut buffer[span.clone()])
 }
 
 #[cfg(test)]

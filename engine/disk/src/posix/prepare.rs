@@ -24,7 +24,7 @@ pub(super) fn prepare(operation: &mut Operation, held: &Numbers<Held>, direct: b
     let of = |directory: &Directory| held.get(directory.number()).cloned().ok_or(Errno::BADF);
     Ok(Prepared::Call(match operation {
         Operation::Write { file, buffer, span, position, durable } => {
-            let part = Loan::of(buffer, span, *position)?;
+            let part = Loan::of_source(buffer, span, *position)?;
             Call::Write { file: of_file(file)?, part, position: position.0, durable: *durable }
         }
         Operation::Read { file, buffer, span, position } => {

@@ -2,7 +2,6 @@
 
 use super::arena::Arena;
 use super::descriptors::{Descriptors, Target};
-use crate::buffer::Buffer;
 use crate::disk::{Access, OpenFile, Operation, Success};
 use crate::handle::{Directory, File};
 use crate::host::beneath::BENEATH;
@@ -19,7 +18,7 @@ use rustix::fd::{AsRawFd, FromRawFd, OwnedFd};
 use rustix::fs::{AtFlags, OFlags};
 use rustix::io::Errno;
 use std::collections::HashMap;
-use std::ops::Range;
+use std::ptr::NonNull;
 
 /// Completions with these numbers are the ring's own. No token has generation 0, so none has such a number.
 pub(super) const DOORBELL: u64 = 1;
@@ -70,12 +69,12 @@ fn entry(operation: &mut Operation, token: Token, parts: Parts<'_>) -> Result<En
     let at = parts.descriptors;
     Ok(match operation {
         Operation::Write { file, buffer, span, position, durable } => {
-            let part = transfer(buffer, span, *position, parts.arena)?;
+            let part = transfer(ways::source(buffer, span, *position)?.into(), *position, parts.arena);
             let flags = if *durable { DURABLE_WRITE.bits() as i32 } else { 0 };
             on_file(at, file, |fd| part.write(fd, flags))?
         }
         Operation::Read { file, buffer, span, position } => {
-            let part = transfer(buffer, span, *position, parts.arena)?;
+            let part = transfer(ways::part(buffer, span, *position)?.into(), *position, parts.arena);
             let flags = if buffer.is_offloaded() { Flags::ASYNC } else { Flags::empty() };
             on_file(at, file, |fd| part.read(fd))?.flags(flags)
         }
@@ -152,13 +151,12 @@ struct Part {
     position: u64,
 }
 
-/// Checks a transfer. What the kernel would refuse to move at once is cut off: a short transfer is legal.
-fn transfer(buffer: &mut Buffer, span: &Range<usize>, position: Position, arena: &Arena) -> Result<Part, Errno> {
-    let bytes = ways::part(buffer, span, position)?;
-    let piece = arena.piece_of(bytes.as_ptr() as usize);
+/// What the kernel would refuse to move at once is cut off: a short transfer is legal.
+fn transfer(bytes: NonNull<[u8]>, position: Position, arena: &Arena) -> Part {
+    let piece = arena.piece_of(bytes.addr().get());
     let length = bytes.len().min(TRANSFER_MAX).min(piece.map_or(usize::MAX, |(_, left)| left));
     let registered = piece.map(|(index, _)| index);
-    Ok(Part { pointer: bytes.as_mut_ptr(), length: length as u32, registered, position: position.0 })
+    Part { pointer: bytes.as_ptr().cast(), length: length as u32, registered, position: position.0 }
 }
 
 impl Part {
