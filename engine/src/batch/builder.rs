@@ -1,9 +1,10 @@
 //! A batch in the making: records laid out one behind the other, compressed and summed up at the end.
 
+use super::in_place::{IN_PLACE_FROM_BYTES, payload_capacity, prepare_buffer};
 use super::{Batch, BatchError, BatchLimits};
 use crate::format::batch::{Codec, Flags, HOST_BYTES, PAYLOAD_BYTES_MAX};
 use crate::format::checksum::crc32c;
-use crate::format::codec::pack;
+use crate::format::codec::pack_from;
 use crate::format::record::{self, Record};
 use std::fmt;
 
@@ -11,7 +12,11 @@ use std::fmt;
 #[derive(Clone)]
 pub struct BatchBuilder {
     limits: BatchLimits,
-    payload: Vec<u8>,
+    /// It ends with the payload.
+    buffer: Vec<u8>,
+    payload_start: u16,
+    /// A larger payload moves to a buffer from which it can be written in place.
+    move_above: usize,
     record_count: u32,
     flags: Flags,
     client_time_max_ms: Option<i64>,
@@ -31,7 +36,41 @@ impl BatchBuilder {
         buffer.clear();
         let (flags, host) = (Flags::default(), [0; HOST_BYTES]);
         let limits = BatchLimits { bytes_max: limits.bytes_max.min(PAYLOAD_BYTES_MAX), ..limits };
-        BatchBuilder { limits, payload: buffer, record_count: 0, flags, client_time_max_ms: None, host }
+        BatchBuilder {
+            limits,
+            buffer,
+            payload_start: 0,
+            move_above: usize::MAX,
+            record_count: 0,
+            flags,
+            client_time_max_ms: None,
+            host,
+        }
+    }
+
+    /// As [`BatchBuilder::with_buffer`], for one of the store's buffers, which it may replace.
+    #[inline]
+    pub(crate) fn pooled(limits: BatchLimits, buffer: Vec<u8>) -> BatchBuilder {
+        let capacity = payload_capacity(&buffer);
+        let mut builder = BatchBuilder::with_buffer(limits, buffer);
+        builder.move_above = capacity.max(IN_PLACE_FROM_BYTES - 1);
+        prepare_buffer(&mut builder.buffer, capacity);
+        builder.payload_start = builder.buffer.len() as u16;
+        builder
+    }
+
+    #[cold]
+    fn move_payload(&mut self, bytes: usize) {
+        let mut buffer = Vec::new();
+        self.move_above = bytes.max((2 * self.payload_bytes()).min(self.limits.bytes_max as usize));
+        prepare_buffer(&mut buffer, self.move_above);
+        let start = buffer.len() as u16;
+        buffer.extend_from_slice(self.payload());
+        (self.buffer, self.payload_start) = (buffer, start);
+    }
+
+    fn payload(&self) -> &[u8] {
+        self.buffer.get(self.payload_start.into()..).unwrap_or_default()
     }
 
     /// Adds a record. Does not allocate while the buffer has capacity.
@@ -44,14 +83,17 @@ impl BatchBuilder {
         if self.record_count >= records_max {
             return Err(BatchError::TooManyRecords { limit: records_max });
         }
-        let size = (self.payload.len() as u64).saturating_add(record::encoded_bytes(record));
+        let size = (self.payload_bytes() as u64).saturating_add(record::encoded_bytes(record));
         if size > u64::from(bytes_max) {
             return Err(BatchError::TooLarge { limit: bytes_max, size });
         }
         if record.timestamp_ms == Some(i64::MIN) {
             return Err(BatchError::Timestamp);
         }
-        record::encode(&mut self.payload, self.record_count, record);
+        if size as usize > self.move_above {
+            self.move_payload(size as usize);
+        }
+        record::encode(&mut self.buffer, self.record_count, record);
         self.record_count += 1;
         self.flags.has_tombstones |= record.value.is_none();
         self.flags.has_keyless |= record.key.is_none();
@@ -72,8 +114,9 @@ impl BatchBuilder {
 
     /// The payload size so far.
     #[must_use]
+    #[inline]
     pub fn payload_bytes(&self) -> usize {
-        self.payload.len()
+        self.buffer.len() - usize::from(self.payload_start)
     }
 
     /// Whether the batch has no records.
@@ -102,11 +145,13 @@ impl BatchBuilder {
         if self.is_empty() {
             return Err(BatchError::Empty);
         }
-        let uncompressed_bytes = self.payload.len() as u32;
-        let codec = if codec == Codec::None { codec } else { pack(codec, &mut self.payload) };
+        let uncompressed_bytes = self.payload_bytes() as u32;
+        let codec =
+            if codec == Codec::None { codec } else { pack_from(self.payload_start.into(), codec, &mut self.buffer) };
         Ok(Batch {
-            payload_crc: crc32c(&self.payload),
-            payload: self.payload,
+            payload_crc: crc32c(self.payload()),
+            buffer: self.buffer,
+            payload_start: self.payload_start,
             record_count: self.record_count,
             span: self.record_count,
             codec,
@@ -120,7 +165,7 @@ impl BatchBuilder {
 
 impl fmt::Debug for BatchBuilder {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "BatchBuilder({} records, {} bytes)", self.record_count, self.payload.len())
+        write!(f, "BatchBuilder({} records, {} bytes)", self.record_count, self.payload_bytes())
     }
 }
 
@@ -243,7 +288,7 @@ mod tests {
         for codec in [Codec::Lz4, Codec::Zstd] {
             let mut builder = BatchBuilder::with_buffer(LIMITS, Vec::with_capacity(1000));
             builder.push(&valued(&[7; 900])).expect("room");
-            let place = builder.payload.as_ptr();
+            let place = builder.buffer.as_ptr();
             let batch = builder.build_compressed(codec).expect("a record");
             assert_eq!((batch.codec(), batch.uncompressed_bytes()), (codec, Some(929)));
             assert!(batch.payload().len() < 100, "{codec}: {} bytes", batch.payload().len());

@@ -34,8 +34,16 @@ impl Batch {
     /// # Errors
     /// [`BatchError`] if the batch is empty, exceeds `limits`, or has an invalid timestamp or uncompressed size.
     pub fn foreign(batch: ForeignBatch, limits: BatchLimits) -> Result<Batch, BatchError> {
+        Batch::foreign_from(0, batch, limits)
+    }
+
+    /// As [`Batch::foreign`], for a payload that was added to the `start` bytes of [`Log::buffer_for`](crate::Log::buffer_for).
+    #[doc(hidden)]
+    pub fn foreign_from(start: usize, batch: ForeignBatch, limits: BatchLimits) -> Result<Batch, BatchError> {
         let BatchLimits { records_max, bytes_max } = limits;
-        let (size, limit) = (batch.payload.len() as u64, bytes_max.min(PAYLOAD_BYTES_MAX));
+        let payload_start = u16::try_from(start).map_err(|_| BatchError::NoPayload)?;
+        let payload = batch.payload.get(start..).unwrap_or_default();
+        let (size, limit) = (payload.len() as u64, bytes_max.min(PAYLOAD_BYTES_MAX));
         match batch.records {
             0 => return Err(BatchError::Empty),
             records if records > records_max => return Err(BatchError::TooManyRecords { limit: records_max }),
@@ -56,8 +64,9 @@ impl Batch {
         }
         let ForeignBatch { has_tombstones, has_keyless, .. } = batch;
         Ok(Batch {
-            payload_crc: crc32c(&batch.payload),
-            payload: batch.payload,
+            payload_crc: crc32c(payload),
+            buffer: batch.payload,
+            payload_start,
             record_count: batch.records,
             span: batch.records,
             codec: batch.codec,

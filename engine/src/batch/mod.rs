@@ -5,6 +5,7 @@
 
 mod builder;
 mod foreign;
+mod in_place;
 mod memory;
 mod stored;
 
@@ -16,6 +17,7 @@ pub use crate::format::batch::{Codec, Flags};
 pub use crate::format::record::{DecodeError, Header, Headers, Record, StoredRecord};
 pub use builder::BatchBuilder;
 pub use foreign::ForeignBatch;
+pub(crate) use in_place::prepare_buffer;
 pub use memory::{ReadBytes, ReadMemory, SharedBytes, SharedSlice};
 pub use stored::StoredBatch;
 
@@ -68,9 +70,11 @@ pub enum BatchError {
 }
 
 /// A batch that is ready to be appended.
-#[derive(Clone, PartialEq, Eq)]
+#[derive(Clone, Eq)]
 pub struct Batch {
-    pub(crate) payload: Vec<u8>,
+    /// It ends with the payload.
+    pub(crate) buffer: Vec<u8>,
+    pub(crate) payload_start: u16,
     pub(crate) payload_crc: u32,
     pub(crate) record_count: u32,
     /// The offsets that it takes: more than its records if it is a copy of a compacted batch.
@@ -91,7 +95,8 @@ impl Batch {
             *header;
         let span = header.end.since(header.first) as u32;
         Batch {
-            payload: payload.to_vec(),
+            buffer: payload.to_vec(),
+            payload_start: 0,
             payload_crc,
             record_count: records,
             span,
@@ -105,8 +110,9 @@ impl Batch {
 
     /// The payload as it will be stored, possibly compressed.
     #[must_use]
+    #[inline]
     pub fn payload(&self) -> &[u8] {
-        &self.payload
+        self.buffer.get(self.payload_start.into()..).unwrap_or_default()
     }
 
     /// The number of records, which is also the number of offsets used.
@@ -148,7 +154,7 @@ impl Batch {
     /// The payload's length without what encryption adds. Limits apply to this.
     pub(crate) fn plaintext_bytes(&self) -> usize {
         let is_encrypted = self.uncompressed_bytes & crate::format::batch::ENCRYPTED != 0;
-        self.payload.len().saturating_sub(if is_encrypted { crate::format::key::OVERHEAD_BYTES } else { 0 })
+        self.payload().len().saturating_sub(if is_encrypted { crate::format::key::OVERHEAD_BYTES } else { 0 })
     }
 
     /// The opaque application metadata.
@@ -159,8 +165,9 @@ impl Batch {
 
     /// Returns the buffer for reuse with [`BatchBuilder::with_buffer`].
     #[must_use]
-    pub fn into_payload(self) -> Vec<u8> {
-        self.payload
+    pub fn into_payload(mut self) -> Vec<u8> {
+        self.buffer.drain(..usize::from(self.payload_start));
+        self.buffer
     }
 
     /// The header of this batch when its first record gets offset `first`. What only the log knows (its times, `durable_to`, epoch
@@ -168,7 +175,7 @@ impl Batch {
     #[must_use]
     pub(crate) fn header(&self, first: Offset) -> BatchHeader {
         BatchHeader {
-            payload_bytes: self.payload.len() as u32,
+            payload_bytes: self.payload().len() as u32,
             payload_crc: self.payload_crc,
             first,
             end: first.plus(u64::from(self.span)),
@@ -183,9 +190,15 @@ impl Batch {
     }
 }
 
+impl PartialEq for Batch {
+    fn eq(&self, other: &Batch) -> bool {
+        self.header(Offset(0)) == other.header(Offset(0)) && self.payload() == other.payload()
+    }
+}
+
 /// Omits the payload, because batches appear in errors that may be logged.
 impl fmt::Debug for Batch {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "Batch({} records, {} bytes, codec {})", self.record_count, self.payload.len(), self.codec)
+        write!(f, "Batch({} records, {} bytes, codec {})", self.record_count, self.payload().len(), self.codec)
     }
 }

@@ -79,16 +79,18 @@ impl Key {
         Arc::new(Subkey { salt, cipher: LessSafeKey::new(output.into()), counter: AtomicU64::new(0) })
     }
 
-    fn seal(&self, covered: &[u8], bytes: &mut Vec<u8>) {
+    /// Encrypts the bytes from index `start` on.
+    fn seal(&self, covered: &[u8], bytes: &mut Vec<u8>, start: usize) {
         loop {
             if let Some(Subkey { salt, cipher, counter }) = self.sealing.load().as_deref()
                 && let counter @ ..COUNTER_MAX =
-                    counter.fetch_add((bytes.len() / COUNTED_BYTES + 1) as u64, Ordering::Relaxed)
+                    counter.fetch_add(((bytes.len() - start) / COUNTED_BYTES + 1) as u64, Ordering::Relaxed)
             {
                 bytes.reserve_exact(OVERHEAD_BYTES);
-                cipher
-                    .seal_in_place_append_tag(nonce(counter as u32), Aad::from(covered), bytes)
+                let tag = cipher
+                    .seal_in_place_separate_tag(nonce(counter as u32), Aad::from(covered), bytes.split_at_mut(start).1)
                     .expect("a short message");
+                bytes.extend(tag.as_ref());
                 return bytes.extend(Trailer { key: self.id, salt: *salt, counter: counter as u32 }.encode());
             }
             self.sealing.store(Some(self.derive(random())));
@@ -140,21 +142,22 @@ impl Key {
 
     /// Encrypts a payload in place, and returns its header.
     pub fn encrypt(&self, header: BatchHeader, payload: &mut Vec<u8>) -> BatchHeader {
-        self.seal(&header.authenticated(), payload);
+        self.seal(&header.authenticated(), payload, 0);
         let (payload_bytes, payload_crc) = (payload.len() as u32, crc32c(payload));
         BatchHeader { payload_bytes, payload_crc, uncompressed_bytes: header.uncompressed_bytes | ENCRYPTED, ..header }
     }
 
     pub fn encrypt_batch(&self, batch: &mut Batch) {
-        let header = self.encrypt(batch.header(Offset(0)), &mut batch.payload);
-        (batch.payload_crc, batch.uncompressed_bytes) = (header.payload_crc, header.uncompressed_bytes);
+        self.seal(&batch.header(Offset(0)).authenticated(), &mut batch.buffer, batch.payload_start.into());
+        batch.payload_crc = crc32c(batch.payload());
+        batch.uncompressed_bytes |= ENCRYPTED;
     }
 
     /// Undoes [`Key::encrypt_batch`], for a batch that goes back to its caller.
     pub fn decrypt_batch(&self, batch: &mut Batch) {
         let mut plain = Vec::new();
-        if self.open(&batch.header(Offset(0)).authenticated(), &batch.payload, &mut plain, &mut None) {
-            (batch.payload_crc, batch.payload) = (crc32c(&plain), plain);
+        if self.open(&batch.header(Offset(0)).authenticated(), batch.payload(), &mut plain, &mut None) {
+            (batch.payload_crc, batch.buffer, batch.payload_start) = (crc32c(&plain), plain, 0);
             batch.uncompressed_bytes &= !ENCRYPTED;
         }
     }
@@ -170,7 +173,7 @@ mod tests {
         let sealed = [0, 0, COUNTER_MAX].map(|skipped| {
             key.sealing.load().iter().for_each(|subkey| _ = subkey.counter.fetch_add(skipped, Ordering::Relaxed));
             let mut bytes = vec![7; 5_000];
-            key.seal(b"header", &mut bytes);
+            key.seal(b"header", &mut bytes, 0);
             bytes
         });
         let [first, second, third] = sealed.each_ref().map(|bytes| Trailer::split(bytes).expect("a trailer").1);

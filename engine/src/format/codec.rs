@@ -91,7 +91,13 @@ thread_local! {
 
 /// Packs `payload` in place, when that makes it smaller; says how it is packed now. A codec that is not ours leaves it as it is.
 pub(crate) fn pack(codec: Codec, payload: &mut Vec<u8>) -> Codec {
+    pack_from(0, codec, payload)
+}
+
+/// As [`pack`], for a payload that begins at index `start`.
+pub(crate) fn pack_from(start: usize, codec: Codec, buffer: &mut Vec<u8>) -> Codec {
     PACKING.with_borrow_mut(|packing| {
+        let payload = buffer.get(start..).unwrap_or_default();
         let packed = match codec {
             Codec::Lz4 => packing.lz4(payload),
             Codec::Zstd => packing.zstd(payload),
@@ -101,10 +107,10 @@ pub(crate) fn pack(codec: Codec, payload: &mut Vec<u8>) -> Codec {
         let codec = match smaller {
             Some(bytes) => {
                 // Copied back, so that the caller's buffer stays the caller's, with its room.
-                payload.clear();
-                payload.extend_from_slice(bytes);
+                buffer.truncate(start);
+                buffer.extend_from_slice(bytes);
                 // But for a large one that is mostly empty now: what waits is counted by its length.
-                payload.shrink_to(bytes.len().saturating_mul(2).max(EMPTY_BYTES_KEPT));
+                buffer.shrink_to(buffer.len().saturating_mul(2).max(EMPTY_BYTES_KEPT));
                 codec
             }
             None => Codec::None,

@@ -54,7 +54,7 @@ impl Log {
     #[inline]
     pub(super) fn prepare(&self, batch: &mut Batch, place: Place) -> Option<AppendError> {
         self.check(batch, place).or_else(|| match self.keyring() {
-            Some(_) if matches!(place, Place::AtBehind(..)) => self.exceeds_format(batch.payload.len()),
+            Some(_) if matches!(place, Place::AtBehind(..)) => self.exceeds_format(batch.payload().len()),
             Some(keyring) => self.encrypt(keyring, batch).err(),
             None => None,
         })
@@ -68,7 +68,7 @@ impl Log {
                 None => return Ok(()),
             },
         };
-        self.exceeds_format(batch.payload.len() + OVERHEAD_BYTES).map_or(Ok(()), Err)?;
+        self.exceeds_format(batch.payload().len() + OVERHEAD_BYTES).map_or(Ok(()), Err)?;
         key.encrypt_batch(batch);
         Ok(())
     }

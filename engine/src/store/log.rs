@@ -109,7 +109,7 @@ impl Log {
     /// Starts a batch, reusing a pooled buffer if one is available.
     #[must_use]
     pub fn batch(&self) -> BatchBuilder {
-        BatchBuilder::with_buffer(self.limits, self.queue.payload())
+        BatchBuilder::pooled(self.limits, self.queue.payload())
     }
 
     /// Appends a batch atomically and acknowledges it once it is durable. On a compacted topic every record needs a key
@@ -266,8 +266,15 @@ impl Log {
     /// An empty buffer for the payload of a [`ForeignBatch`](crate::ForeignBatch), pooled if one is available.
     #[must_use]
     pub fn buffer(&self) -> Vec<u8> {
+        self.buffer_for(0)
+    }
+
+    /// A buffer to extend by a payload of `bytes`, for [`Batch::foreign_from`]. A large one is then written without a copy.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn buffer_for(&self, bytes: usize) -> Vec<u8> {
         let mut buffer = self.queue.payload();
-        buffer.clear();
+        crate::batch::prepare_buffer(&mut buffer, bytes);
         buffer
     }
 

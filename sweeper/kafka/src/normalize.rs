@@ -27,7 +27,7 @@ pub fn normalize(
     Ok((stored, seen))
 }
 
-/// Like [`normalize`] without a change of codec, into an empty `buffer`, and quick enough for a network thread. `inspect`
+/// Like [`normalize`] without a change of codec, onto the end of `buffer`, and quick enough for a network thread. `inspect`
 /// sees the decompressed records. Returns `None` for an invalid batch and for one that decompresses to more than 1 MiB,
 /// which [`normalize`] tells apart.
 pub fn normalize_small(
@@ -40,8 +40,9 @@ pub fn normalize_small(
     let (front, packed) = batch.split_at_checked(HEADER_BYTES)?;
     let scan = |records: &[u8]| seen::scan(records, header).inspect(|_| inspect(records));
     let (seen, time_max_ms) = crate::scratch::with_unpacked(header.codec, packed, scan)?.ok()?;
+    let start = buffer.len();
     buffer.extend_from_slice(batch);
-    rewrite_header(&mut buffer, front, header.codec, append_time_ms, time_max_ms);
+    rewrite_header(buffer.split_at_mut(start).1, front, header.codec, append_time_ms, time_max_ms);
     Some((buffer, seen))
 }
 

@@ -45,12 +45,15 @@ pub(super) async fn validate(
     let codec = rules.codec.unwrap_or(header.codec);
     let mut inspected = Ok(0);
     let inspect = |records: &[u8]| inspected = check_timestamps(records, &header, rules).map(|()| records.len());
-    let (payload, seen) = match (codec == header.codec)
-        .then(|| record::normalize_small(sent, &header, rules.append_time_ms, log.buffer(), inspect))
+    let buffer = log.buffer_for(sent.len());
+    let mut start = buffer.len();
+    let (buffer, seen) = match (codec == header.codec)
+        .then(|| record::normalize_small(sent, &header, rules.append_time_ms, buffer, inspect))
         .flatten()
     {
         Some(normalized) => normalized,
         None => {
+            start = 0;
             let sent = sent.clone();
             let convert = broker.aside_unpacking(move |_| {
                 if let Some((_, records)) = rules.timestamps.and_then(|_| record::decompress(&sent)) {
@@ -61,11 +64,12 @@ pub(super) async fn validate(
             Box::pin(convert).await.unwrap_or(Err(refusal(RecordError::Records)))?
         }
     };
+    let payload = &buffer[start..];
     let cost = inspected?.max(payload.len());
     check_size(payload.len(), rules.bytes_max)?;
-    let header = BatchHeader::read(&payload).map_err(refusal)?;
+    let header = BatchHeader::read(payload).map_err(refusal)?;
     let foreign = ForeignBatch {
-        payload,
+        payload: buffer,
         codec,
         records: header.records.unsigned_abs(),
         client_time_max_ms: Some(header.time_max_ms).filter(|time_ms| *time_ms >= 0),
@@ -73,7 +77,8 @@ pub(super) async fn validate(
         has_tombstones: seen.tombstones,
         ..ForeignBatch::default()
     };
-    let batch = Batch::foreign(foreign, LIMITS).map_err(|error| (ResponseError::InvalidRecord, error.to_string()))?;
+    let batch = Batch::foreign_from(start, foreign, LIMITS)
+        .map_err(|error| (ResponseError::InvalidRecord, error.to_string()))?;
     Ok(Validated { batch, header, has_keyless: seen.keyless, cost })
 }
 
