@@ -30,6 +30,7 @@ pub mod policy;
 pub mod remote;
 #[doc(hidden)]
 pub mod removal;
+mod route;
 #[doc(hidden)]
 pub mod scheduler;
 #[doc(hidden)]
@@ -46,7 +47,7 @@ pub mod view;
 pub use batch::{
     Batch, BatchBuilder, BatchError, Codec, ForeignBatch, Header, Record, SharedSlice, StoredBatch, StoredRecord,
 };
-pub use config::{Config, DirectIo, LogOptions, Options, Preallocate, Removal, SmallCommits, SyncMode};
+pub use config::{Config, DirectIo, LogOptions, Options, Preallocate, Removal, SmallCommits, SyncMode, WriteRoute};
 pub use error::{
     AppendError, CloseError, Latch, LogError, OpenError, OrphanError, Overloaded, PolicyError, ReadError,
     ReplicationError, SnapshotError, VerbError,
@@ -83,7 +84,7 @@ pub use store::{
     Appending, Applied, Asked, Audited, AuditedRefusal, BudgetStatus, Compacting, Counters, Deed, Follower, Inventory,
     ListedSegments, Log, MemoryBounds, MultiAppend, Pin, PolicyDesk, ReadOptions, Reading, ReclaimStatus,
     ReplicaPosition, ReplicaUpdate, RootEntry, Rotated, Rows, Seeking, ShardDriver, ShardStarter, Snapshot, Store,
-    Subscription, Table, WaitingOrphan,
+    Subscription, Table, WaitingOrphan, WriteStatus,
 };
 #[doc(hidden)]
 pub use store::{Tiers, check_master_keys, create_from_state};

@@ -8,7 +8,7 @@ const ENGINE: [&[&str]; 10] = [
     &["id", "layout", "pending", "policy", "remote", "semaphore", "sync", "text"],
     &["format"],
     &["batch", "config", "encryption", "error", "host"],
-    &["scheduler"],
+    &["route", "scheduler"],
     &["segment"],
     &["audit", "log", "manifest"],
     &["journal"],

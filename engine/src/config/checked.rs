@@ -1,7 +1,7 @@
 //! What was checked: each field, and each relation between fields, before anything is opened.
 
 use super::options::Extras;
-use super::{Config, LogOptions};
+use super::{Config, LogOptions, WriteRoute};
 use super::{Preallocate, SyncMode};
 use crate::format::batch::HEADER_BYTES;
 use crate::format::index;
@@ -303,12 +303,20 @@ impl CheckedConfig {
         self.journal_bytes().is_none() && self.erase_step().is_none()
     }
 
-    /// From this many backlogs on, a shard spills the small ones. With `erase_within` it never does.
-    pub(crate) fn spill_from(&self, has_volatile_cache: bool) -> usize {
-        // Where a sync flushes nothing, smaller writes cost less than writing everything a third time.
-        let bytes =
-            if has_volatile_cache { self.write_back_bytes() } else { 3 * self.write_back_bytes_for(usize::MAX) };
-        let backlogs = (bytes / SPILL_BELOW_BYTES).max(SPILL_FROM_MIN);
+    /// How appends reach their segments.
+    #[must_use]
+    pub fn write_route(&self) -> WriteRoute {
+        self.1.write_route
+    }
+
+    #[cfg(feature = "simulation")]
+    pub(crate) fn route_changes(&self) -> Option<u64> {
+        self.1.route_changes
+    }
+
+    /// From this many backlogs on, a shard may spill the small ones. With `erase_within` it never does.
+    pub(crate) fn spill_from(&self) -> usize {
+        let backlogs = (self.write_back_bytes() / SPILL_BELOW_BYTES).max(SPILL_FROM_MIN);
         #[cfg(feature = "simulation")]
         let backlogs = self.1.spill_from.unwrap_or(backlogs);
         if self.erase_step().is_some() { usize::MAX } else { backlogs }

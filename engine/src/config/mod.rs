@@ -9,7 +9,7 @@ pub use checked::{CheckedConfig, ConfigError, DESCRIPTORS_MIN, DESCRIPTORS_OF_IT
 pub(crate) use checked::{OFFSET_MAX, SPILL_BELOW_BYTES, UPLOAD_PARTS_MIN};
 pub use log_options::LogOptions;
 pub(crate) use options::JOURNAL_BYTES_MIN;
-pub use options::Options;
+pub use options::{Options, WriteRoute};
 pub(crate) use sabotage::sabotaged;
 #[cfg(feature = "simulation")]
 pub use sabotage::{Defect, Sabotage};
@@ -111,7 +111,8 @@ pub struct Config {
     /// Maximum bytes per commit (one write). Must fit the largest batch. Default 2 MiB.
     pub commit_bytes_max: u32,
     /// Maximum queued and in-flight appends per shard; further ones fail with `Overloaded`. Reads, waits for durability,
-    /// control operations and maintenance each have the same capacity of their own. Default 4,096.
+    /// control operations and maintenance each have the same capacity of their own. While logs gather their batches,
+    /// up to three times as many that were acknowledged as accepted do not count. Default 4,096.
     pub outstanding_max: usize,
     /// Maximum queued and in-flight payload bytes per shard; more fails with `Overloaded`. Default 64 MiB.
     pub outstanding_bytes_max: usize,
@@ -151,7 +152,7 @@ pub struct Config {
     /// Age at which a segment rolls, even without appends. At least 60 s; `None` disables it. Default 7 days.
     pub segment_max_age: Option<Duration>,
     /// Idle time before a log writes a mark that records its durable end for recovery. Up to ten times longer when
-    /// three quarters of the descriptor budget is in use. Default 100 ms.
+    /// three quarters of the descriptor budget is in use, and twenty times while logs gather their batches. Default 100 ms.
     pub idle_mark_after: Duration,
     /// Maximum bytes in the spare pool, which recycles deleted segment files to avoid allocation.
     /// Default 1 GiB; 0 disables it.

@@ -11,6 +11,35 @@ use strandline_disk::BLOCK;
 
 pub(crate) const JOURNAL_BYTES_MIN: u64 = 64 << 10;
 
+/// How appends reach their segments.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, serde::Serialize)]
+#[serde(rename_all = "snake_case")]
+#[non_exhaustive]
+pub enum WriteRoute {
+    /// Whatever is cheapest on this drive now. With bandwidth to spare, that is the journal.
+    #[default]
+    Auto,
+    /// Through the journal, and later to the segment: the fewest requests, but every byte is written twice.
+    Journal,
+    /// Straight to the segment, once a log has gathered 6 KiB. Less than that still goes through the journal.
+    Direct,
+    /// Through the journal. Among thousands of logs, small backlogs also pass through the spill file.
+    Spill,
+}
+
+impl WriteRoute {
+    /// Its name in settings and metrics.
+    #[must_use]
+    pub fn name(self) -> &'static str {
+        match self {
+            WriteRoute::Auto => "auto",
+            WriteRoute::Journal => "journal",
+            WriteRoute::Direct => "direct",
+            WriteRoute::Spill => "spill",
+        }
+    }
+}
+
 /// A [`Config`] with further settings, for [`Store::open_with`](crate::Store::open_with).
 ///
 /// ```
@@ -38,6 +67,7 @@ pub(super) struct Extras {
     pub spare_max_age: Option<Duration>,
     pub erase_within: Option<Duration>,
     pub retention: DefaultRetention,
+    pub write_route: WriteRoute,
     pub drives: usize,
     pub bucket: Option<ByAddress<dyn Bucket>>,
     pub keys: Option<ByAddress<dyn KeyProvider>>,
@@ -45,6 +75,8 @@ pub(super) struct Extras {
     pub defect: Option<super::Defect>,
     #[cfg(feature = "simulation")]
     pub spill_from: Option<usize>,
+    #[cfg(feature = "simulation")]
+    pub route_changes: Option<u64>,
 }
 
 /// Compares by identity.
@@ -129,6 +161,12 @@ impl Options {
         self
     }
 
+    /// Prescribes how appends reach their segments. By default the store measures its drive, and chooses.
+    pub fn write_route(mut self, route: WriteRoute) -> Options {
+        self.extras.write_route = route;
+        self
+    }
+
     /// The retention of topics for which no stored policy or global value sets one.
     pub fn default_retention(mut self, retention: DefaultRetention) -> Options {
         self.extras.retention = retention;
@@ -166,6 +204,14 @@ impl Options {
     #[doc(hidden)]
     pub fn spill_from(mut self, backlogs: Option<usize>) -> Options {
         self.extras.spill_from = backlogs;
+        self
+    }
+
+    /// Makes a shard take the next route after every so many appends.
+    #[cfg(feature = "simulation")]
+    #[doc(hidden)]
+    pub fn change_route_every(mut self, appends: Option<u64>) -> Options {
+        self.extras.route_changes = appends;
         self
     }
 

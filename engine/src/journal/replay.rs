@@ -116,7 +116,7 @@ impl<D: Disk> Pass<'_, D> {
         let (mut patches, mut buffered, mut affected) = (BTreeMap::<Uid, Patch>::new(), 0, BTreeSet::new());
         // The entries that are not applied yet, and whether their batches were left in the file.
         let (mut pending, mut defers) = (BTreeMap::<Uid, Vec<_>>::new(), false);
-        let may_defer = self.targets.len() >= self.config.spill_from(true);
+        let may_defer = self.targets.len() >= self.config.spill_from();
         while let Some(scanned) = scanner.next().await? {
             for (at, entry, data) in scanned.entries() {
                 let applies =
@@ -137,7 +137,7 @@ impl<D: Disk> Pass<'_, D> {
             }
             if buffered >= self.config.write_back_bytes() {
                 // Each of many logs would otherwise get a small write and a sync for every buffer.
-                defers = patches.len() >= self.config.spill_from(true);
+                defers = patches.len() >= self.config.spill_from();
                 let patches = std::mem::take(&mut patches);
                 if !defers {
                     self.apply(patches).await?;

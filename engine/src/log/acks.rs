@@ -214,6 +214,11 @@ pub struct Ledger {
     changed: Vec<usize>,
     /// Appends and their payload bytes that no longer count as outstanding.
     released: (usize, usize),
+    /// Appends that were acknowledged before their write and still wait for it.
+    accepted: usize,
+    /// So many of them have freed their slot of the queue early, and so many may.
+    freed_early: usize,
+    freed_early_max: usize,
     wakers: Vec<Waker>,
 }
 
@@ -236,18 +241,43 @@ impl Ledger {
         self.claim(ticket);
     }
 
+    /// Acknowledges an append before its write. With `may_free`, its slot of the queue is free at once, up to a limit.
+    #[inline]
+    pub fn accept(&mut self, ticket: Ticket, may_free: bool) {
+        self.claim(ticket);
+        self.accepted += 1;
+        if may_free && self.freed_early < self.freed_early_max {
+            self.freed_early += 1;
+            self.released.0 += 1;
+        }
+    }
+
+    pub fn freed_early(&self) -> usize {
+        self.freed_early
+    }
+
+    pub fn set_freed_early_max(&mut self, slots: usize) {
+        self.freed_early_max = slots;
+    }
+
     /// Ends an append that will not be written. It has no ticket if it was acknowledged at a weaker level.
     pub fn reject(&mut self, ticket: Option<Ticket>, payload_bytes: usize, error: &AppendError) {
-        self.release(payload_bytes);
+        self.release(ticket, payload_bytes);
         if let Some((block, slot)) = ticket.map(|ticket| self.claim(ticket)) {
             block.fill_error(slot, error.clone());
         }
     }
 
-    /// Frees the queue capacity of one append.
+    /// Frees the queue capacity of one append. It has no ticket if it was [accepted](Ledger::accept).
     #[inline]
-    pub fn release(&mut self, payload_bytes: usize) {
-        self.released = (self.released.0 + 1, self.released.1 + payload_bytes);
+    pub fn release(&mut self, ticket: Option<Ticket>, payload_bytes: usize) {
+        self.released.1 += payload_bytes;
+        self.accepted -= usize::from(ticket.is_none());
+        if ticket.is_none() && self.freed_early > self.accepted.min(self.freed_early_max) {
+            self.freed_early -= 1;
+        } else {
+            self.released.0 += 1;
+        }
     }
 
     #[inline]
@@ -264,13 +294,13 @@ impl Ledger {
 
     #[inline]
     pub fn has_unpublished(&self) -> bool {
-        self.released.0 > 0 || !self.changed.is_empty()
+        self.released != (0, 0) || !self.changed.is_empty()
     }
 
     /// Publishes the results. `release` gets the freed capacity first, so that a caller can reuse it at once.
     #[inline]
     pub fn publish(&mut self, release: impl FnOnce((usize, usize))) {
-        if self.released.0 > 0 {
+        if self.released != (0, 0) {
             release(std::mem::take(&mut self.released));
         }
         if !self.changed.is_empty() {

@@ -20,8 +20,8 @@ pub type PageWriter = Appender<PageMeta>;
 
 #[derive(Default)]
 pub struct PageMeta {
-    /// Set if the bytes are just the payload of this batch.
-    header: Option<Box<BatchHeader>>,
+    /// Set if the bytes are a producer's buffer: its one batch, and the index of the payload.
+    header: Option<Box<(BatchHeader, usize)>>,
     /// Where the last read ended and began. The next one mostly starts at either.
     hints: [AtomicU32; 2],
 }
@@ -47,12 +47,12 @@ impl Page {
     }
 
     /// A batch in its producer's buffer. Only readers can use such a page.
-    pub fn of_payload(position: Position, header: BatchHeader, payload: Vec<u8>) -> Page {
-        let meta = PageMeta { header: Some(Box::new(header)), ..PageMeta::default() };
+    pub fn of_payload(position: Position, header: BatchHeader, buffer: Vec<u8>, payload_start: usize) -> Page {
+        let meta = PageMeta { header: Some(Box::new((header, payload_start))), ..PageMeta::default() };
         Page {
             start: Cursor { lsn: 0, position, offset: header.first },
             closed_at: u64::MAX,
-            bytes: Arc::new(AppendOnly::new(payload, meta)),
+            bytes: Arc::new(AppendOnly::new(buffer, meta)),
         }
     }
 
@@ -101,8 +101,8 @@ impl PageRead {
     #[inline]
     pub fn extend(&mut self, page: &Page) -> bool {
         let PageMeta { header, hints } = &page.bytes.meta;
-        if let Some(header) = header {
-            return self.push(page, header, 0, 0) && !self.offsets.is_empty();
+        if let Some((header, payload_start)) = header.as_deref() {
+            return self.push(page, header, 0, *payload_start) && !self.offsets.is_empty();
         }
         let first_at =
             |at: usize| BatchHeader::decode_trusted(page.bytes.as_slice().get(at..)?).map(|header| header.first);

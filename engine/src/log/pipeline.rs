@@ -41,6 +41,8 @@ struct Ends {
     durable: Offset,
     /// The durable end as recorded by the newest batch or mark on disk.
     marked: Offset,
+    /// The end of the newest batch whose caller waits for its write. It is in no order with the others.
+    awaited: Offset,
 }
 
 #[derive(Default)]
@@ -142,6 +144,11 @@ impl<A> Pipeline<A> {
         !self.queued.is_empty()
     }
 
+    /// Whether a queued batch is not acknowledged yet.
+    pub fn has_queued_caller(&self) -> bool {
+        self.ends.awaited > self.ends.staged
+    }
+
     pub fn queued_bytes(&self) -> usize {
         self.queued_bytes
     }
@@ -173,7 +180,8 @@ impl<A> Pipeline<A> {
 
     /// Sets every end but the marked one. Nothing may be queued or in flight.
     pub fn reset_to(&mut self, end: Offset) {
-        self.ends = Ends { accepted: end, staged: end, written: end, durable: end, marked: self.ends.marked };
+        self.ends =
+            Ends { accepted: end, staged: end, written: end, durable: end, marked: self.ends.marked, awaited: end };
     }
 
     pub fn set_marked_end(&mut self, end: Offset) {
@@ -212,6 +220,9 @@ impl<A> Pipeline<A> {
     #[inline]
     pub fn enqueue(&mut self, queued: Queued) {
         (self.ends.accepted, self.last_store_time_ms) = (queued.receipt.end, queued.receipt.store_time_ms);
+        if queued.ticket.is_some() {
+            self.ends.awaited = queued.receipt.end;
+        }
         self.queued_bytes += queued.batch.payload().len();
         self.accepted_batches += 1;
         self.accepted_bytes += (HEADER_BYTES + queued.batch.payload().len()) as u64;

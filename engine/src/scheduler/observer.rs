@@ -71,8 +71,9 @@ pub struct Observer {
 }
 
 impl Observer {
+    /// Returns how long the append took.
     #[inline]
-    pub fn note(&mut self, Arrival(arrival): Arrival, now_ns: u64) {
+    pub fn note(&mut self, Arrival(arrival): Arrival, now_ns: u64) -> u64 {
         let waited_ns = now_ns.saturating_sub(arrival >> 1);
         let tally = if arrival & 1 == 1 { &mut self.latency.quiet } else { &mut self.latency.disturbed };
         self.slowest_ns = self.slowest_ns.max(Some(waited_ns));
@@ -83,6 +84,7 @@ impl Observer {
         } else {
             tally.capped_ns += waited_ns.min(self.limits.cap_ns);
         }
+        waited_ns
     }
 
     /// Whether appends were acknowledged since the last call, and all in about the usual time.

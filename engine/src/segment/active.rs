@@ -8,7 +8,7 @@ use crate::format::checksum::crc32c;
 use crate::format::index;
 use crate::format::segment::{DATA_START, SegmentHeader};
 use crate::id::{Generation, Offset, SegmentId, Uid};
-use strandline_disk::{BLOCK, Buffer, File, Pool, Position};
+use strandline_disk::{BLOCK, File, Pool, Position};
 
 /// An open file that the manifest lists and that can take records.
 #[derive(Clone, Debug)]
@@ -224,10 +224,16 @@ impl Active {
 
     /// Encodes the next batch at the start of `room`, and returns its length.
     pub fn encode_batch(&mut self, header: &BatchHeader, payload: &[u8], room: &mut [u8]) -> usize {
-        let length = total_length(payload.len());
-        let payload_end = HEADER_BYTES + payload.len();
+        room[HEADER_BYTES..][..payload.len()].copy_from_slice(payload);
+        self.encode_around(header, payload.len(), room)
+    }
+
+    /// As [`Active::encode_batch`], for a payload that is in its place in `room` already.
+    #[inline]
+    pub fn encode_around(&mut self, header: &BatchHeader, payload_bytes: usize, room: &mut [u8]) -> usize {
+        let length = total_length(payload_bytes);
+        let payload_end = HEADER_BYTES + payload_bytes;
         room[..HEADER_BYTES].copy_from_slice(&header.encode(self.uid, self.staged));
-        room[HEADER_BYTES..payload_end].copy_from_slice(payload);
         room[payload_end..length].fill(0);
         self.note(header, length);
         length
@@ -244,7 +250,7 @@ impl Active {
     }
 
     /// Keeps the last block of an encoded write, for the next one.
-    pub fn end_write(&mut self, buffer: &Buffer, at: Position) {
+    pub fn end_write(&mut self, buffer: &[u8], at: Position) {
         self.tail.advance(buffer, at, self.staged);
     }
 

@@ -38,6 +38,7 @@ mod transfer;
 mod unstamped;
 mod verbs;
 mod wait;
+mod writes;
 
 pub use audited::{Audited, Deed, Refusal as AuditedRefusal};
 pub use budget::BudgetStatus;
@@ -61,3 +62,4 @@ pub use table::{Applied, Rows, Table};
 pub use tiers::{Tiers, check_master_keys, create_from_state};
 pub use topic::Inventory;
 pub use verbs::{Asked, Pin};
+pub use writes::WriteStatus;

@@ -73,7 +73,7 @@ impl Store {
 
     /// Whether any request is waiting for its response.
     pub fn has_requests(&self) -> bool {
-        self.queues().any(|queue| queue.outstanding().0 > 0)
+        self.queues().any(|queue| queue.outstanding() != (0, 0))
     }
 
     /// A failure of the whole store that lasts until it is reopened.

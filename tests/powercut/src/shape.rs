@@ -117,6 +117,7 @@ impl Shape {
             .journal_bytes(random.pick(&[64 << 10, 64 << 10, 256 << 10, 1 << 20]))
             .write_back_bytes(random.pick(&[16 << 10, 64 << 10, 256 << 10]))
             .spill_from(random.pick(&[None, Some(1)]))
+            .change_route_every(random.pick(&[Some(3), Some(10), Some(40), Some(200)]))
             .defect(self.defect.map(Defect::engine))
     }
 

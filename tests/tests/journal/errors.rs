@@ -5,6 +5,10 @@ use strandline::AppendError;
 use strandline_disk::sim::{Times, What};
 use strandline_disk::{Errno, Verb};
 
+/// For a write-back of one piece, which is a durable write.
+pub const WRITE_BACK_FAULTS: [What; 3] =
+    [What::Errno(Errno::IO), What::FailedSyncDropsDirty, What::FailedSyncDropsDevice];
+/// For plain writes and their sync.
 pub const SEGMENT_FAULTS: [(Verb, What); 4] = [
     (Verb::Write, What::Errno(Errno::IO)),
     (Verb::Sync, What::Errno(Errno::NOSPC)),
@@ -45,15 +49,15 @@ fn resume(sim: &mut Sim, log: usize) {
 
 #[test]
 fn a_failed_write_back_is_rescued_and_never_synced_again() {
-    for (verb, what) in SEGMENT_FAULTS {
-        let mut sim = rescued(verb, what);
+    for what in WRITE_BACK_FAULTS {
+        let mut sim = rescued(Verb::DurableWrite, what);
         assert!(matches!(sim.append(0, 900), Err(AppendError::Latched { .. })));
         sim.write_back(0);
         sim.pass(60);
         sim.assert_durable();
         sim.machine.tolerant = true;
         sim.machine.close().expect("the close ends");
-        assert_eq!(traced(&sim.world, &["start", "Sync", SEGMENT]), usize::from(verb == Verb::Sync));
+        assert_eq!(["DurableWrite ", "Sync "].map(|verb| traced(&sim.world, &["start", verb, SEGMENT])), [1, 0]);
         sim.reopen(without(sim.power_cut(), RESCUE)).check_log(0).expect_err("the rescue file is needed");
 
         let mut next = sim.reopen(sim.power_cut());
@@ -64,9 +68,26 @@ fn a_failed_write_back_is_rescued_and_never_synced_again() {
 }
 
 #[test]
+fn a_failed_write_back_of_several_pieces_is_rescued_and_never_synced_again() {
+    for (verb, what) in SEGMENT_FAULTS {
+        let mut sim = Sim::new(roomy(config()), 2);
+        sim.commit(&[0, 1], 40);
+        sim.world.keep_trace(true);
+        inject(&sim.world, verb, SEGMENT, what, Times::Once);
+        sim.pass(31);
+        assert_eq!((sim.world.faults_fired(), paths(&sim.world, RESCUE).len()), (1, 1));
+        assert!(matches!(sim.append(0, 900), Err(AppendError::Latched { .. })));
+        sim.write_back(0);
+        sim.pass(60);
+        sim.assert_durable();
+        assert_eq!(traced(&sim.world, &["start", "Sync", SEGMENT]), usize::from(verb == Verb::Sync));
+    }
+}
+
+#[test]
 fn a_crash_at_any_turn_of_a_rescue_loses_nothing() {
     let mut sim = journalled_logs();
-    inject(&sim.world, Verb::Sync, SEGMENT, What::FailedSyncDropsDevice, Times::Once);
+    inject(&sim.world, Verb::DurableWrite, SEGMENT, What::FailedSyncDropsDevice, Times::Once);
     sim.moments = Some(Vec::new());
     sim.pass(31);
     assert!(paths(&sim.world, RESCUE).len() == 1 && header(&sim.world).tail > 0);
@@ -76,7 +97,7 @@ fn a_crash_at_any_turn_of_a_rescue_loses_nothing() {
 #[test]
 fn other_logs_bypass_the_journal_until_a_rescue_succeeds() {
     let mut sim = journalled_logs();
-    inject(&sim.world, Verb::Sync, SEGMENT, What::FailedSyncDropsDirty, Times::Once);
+    inject(&sim.world, Verb::DurableWrite, SEGMENT, What::FailedSyncDropsDirty, Times::Once);
     inject(&sim.world, Verb::Write, "journal/new.", What::Errno(Errno::NOSPC), Times::Forever);
     sim.pass(31);
     sim.commit(&[1], 30);

@@ -15,7 +15,8 @@ struct Rings {
 
 impl Rings {
     fn new(sync: SyncMode, defect: Option<Defect>) -> Rings {
-        let mut sim = Sim::new(tight(Config { shards: 2, sync, ..config() }).defect(defect), 4);
+        let options = tight(Config { shards: 2, sync, ..config() }).journal_bytes(120 << 10);
+        let mut sim = Sim::new(options.defect(defect), 4);
         let opened = &sim.machine.running().opened;
         let ours = opened[&0].0;
         let other_log = (1..4).find(|log| opened[log].0 != ours).expect("a log on the other shard");
@@ -39,7 +40,7 @@ impl Rings {
         for verb in [Verb::Sync, Verb::DurableWrite] {
             inject(&self.sim.world, verb, &path, What::FailedSyncDropsDevice, Times::Once);
         }
-        let _failing = self.sim.send(self.other_log, BYPASS_BYTES);
+        let _failing = self.sim.send(self.other_log, 16_300);
         self.turn_until_traced(1 - self.ours, &["land", &path, ": Err"]);
         (0..30).for_each(|_| self.sim.turn_shard(self.ours));
     }
@@ -79,8 +80,10 @@ fn a_frame_that_overlaps_a_failed_flush_is_written_again_before_its_acknowledgem
 #[test]
 fn a_write_back_that_another_ring_dropped_is_repeated() {
     let mut rings = Rings::new(SyncMode::Auto, None);
+    // The simulator cannot drop a durable write, so the backlog has to take two pieces.
+    (0..4).for_each(|_| rings.sim.append(0, 7_400).expect("an append"));
     let sealed = rings.sim.logs[0].seal();
-    rings.turn_until_traced(rings.ours, &["land", "Write", SEGMENT]);
+    rings.turn_until_traced(rings.ours, &["land", "Write", SEGMENT, " at 32768.."]);
     rings.fail_other_flush();
     let sim = &mut rings.sim;
     assert_eq!((traced(&sim.world, &["Sync", SEGMENT, ": Ok"]), in_segments(&sim.world, 0)), (1, 0));

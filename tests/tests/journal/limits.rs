@@ -66,7 +66,9 @@ fn an_idle_log_does_not_pin_the_journal() {
 /// Sends 200 records of 1,000 bytes while write-back hangs, and returns how many are acknowledged meanwhile.
 fn acknowledged_without_write_back(options: Options) -> u64 {
     let mut sim = Sim::write_through(options, 4);
-    inject(&sim.world, Verb::Sync, "/data.", What::Delay(5_000), Times::Forever);
+    for verb in [Verb::Sync, Verb::DurableWrite] {
+        inject(&sim.world, verb, "/data.", What::Delay(5_000), Times::Forever);
+    }
     let mut appends = Vec::new();
     for index in 0..200 {
         appends.push(sim.send(index % 4, 1_000));

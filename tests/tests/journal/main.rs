@@ -19,6 +19,7 @@ mod replay;
 mod replication;
 mod restart;
 mod rolls;
+mod routes;
 mod scheduler;
 mod spill;
 mod tail;

@@ -94,7 +94,7 @@ fn replay_leaves_a_recycled_file_alone() {
 
 /// Laps the ring while the first write-back of log 0, which holds the tail, is overtaken by those of other logs.
 fn overtaken_write_back(defect: Option<Defect>) -> Sim {
-    let mut sim = Sim::new(tight(config()).defect(defect), 3);
+    let mut sim = Sim::write_through(tight(config()).defect(defect), 3);
     sim.commit(&[0], 1);
     sim.commit(&[1, 2], 4);
     inject(&sim.world, Verb::Write, SEGMENT, What::Delay(400), Times::Once);

@@ -1,6 +1,6 @@
 //! Small backlogs wait in a spill file, under crashes, errors, corruption and every operation on their logs.
 
-use crate::errors::SEGMENT_FAULTS;
+use crate::errors::{SEGMENT_FAULTS, WRITE_BACK_FAULTS};
 use crate::fixture::*;
 use crate::reads::check_reads_and_lookups;
 use crate::view::{dump, export};
@@ -75,7 +75,8 @@ fn spilling_saves_most_syncs_and_neighbours_share_their_reads() {
         sim.commit(&LOGS, 150);
         assert!(from.is_none() || laps(&sim.world) > 0);
         let counts = [["start", "Sync", "/data.0"], ["start", "Read", RESCUE], ["start", "Write", RESCUE]];
-        let counts = counts.map(|parts| traced(&sim.world, &parts));
+        let mut counts = counts.map(|parts| traced(&sim.world, &parts));
+        counts[0] += traced(&sim.world, &["start", "DurableWrite", "/data.0"]);
         sim.assert_durable();
         counts
     });
@@ -206,9 +207,9 @@ fn without_space_for_the_file_or_with_erasure_nothing_is_spilled() {
 
 #[test]
 fn a_failed_write_back_keeps_its_spilled_records_while_other_logs_go_on() {
-    for (verb, what) in SEGMENT_FAULTS {
+    for what in WRITE_BACK_FAULTS {
         let mut sim = spilled();
-        inject(&sim.world, verb, SEGMENT, what, Times::Once);
+        inject(&sim.world, Verb::DurableWrite, SEGMENT, what, Times::Once);
         sim.write_back(0);
         assert!(matches!(sim.append(0, 900), Err(AppendError::Latched { .. })));
         sim.commit(&LOGS[1..], 90); // More than the spill file holds.

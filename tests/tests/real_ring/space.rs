@@ -1,6 +1,6 @@
 //! With the default configuration, disk usage follows the amount of data.
 
-use strandline::{Config, Log, Stage};
+use strandline::{Config, Log, Options, Stage, Store, WriteRoute};
 use strandline_testkit::mounted::Mounted;
 use strandline_tests::real::{log_of, one, open, values};
 
@@ -36,7 +36,9 @@ fn logs_that_grow_evenly_fill_most_of_a_small_disk() {
     // XFS keeps 90 MiB of this disk for itself.
     for (mkfs, least_mib) in [(["mkfs.ext4", "-q", "-F"], 350), (["mkfs.xfs", "-q", "-f"], 315)] {
         let Some(image) = Mounted::new(512, &mkfs, &[], "defaults") else { return };
-        let store = open(Config::new(image.root()));
+        // A measured route would pad a share of the writes that depends on timing. The journal keeps its first size.
+        let options = Options::new(Config::new(image.root())).write_route(WriteRoute::Journal).journal_bytes(8 << 20);
+        let store = Store::open_with(options).expect("a store");
         let (logs, value) = (Vec::from_iter((0..60).map(|n| log_of(&store, format!("t{n}")))), vec![7; 64 << 10]);
         let mut taken = 0;
         loop {

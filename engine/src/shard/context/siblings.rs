@@ -22,6 +22,7 @@ pub struct Siblings {
     pub(crate) policies: Option<crate::manifest::PublishedPolicies>,
     pub failures: Failures,
     pub flushes: Flushes,
+    pub(crate) routing: crate::route::Routing,
     /// What journal replay found, for the recovery of the logs.
     pub(crate) replayed: Mutex<Replayed>,
     /// Whether the manifest durably records format 2.

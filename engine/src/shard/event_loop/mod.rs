@@ -77,6 +77,7 @@ impl<D: Disk> Shard<D> {
         }
         self.core.cx.flushes.report(&self.core.cx.disk);
         let flushes = self.core.cx.disk.pending_flushes().end;
+        self.writer.begin_turn(&self.core.cx);
         if !std::mem::take(&mut self.idle.resumes_gathering) && self.receive() > 0 {
             self.gathering.note_commands(self.core.cx.now().boot_ns);
         }
@@ -104,6 +105,7 @@ impl<D: Disk> Shard<D> {
             return Turned::Closed;
         }
         self.run_background(self.core.cx.disk.pending_flushes().end > flushes);
+        self.writer.end_turn(&self.core);
         self.reap_logs();
         self.core.cx.publish();
         self.core.cx.flushes.report(&self.core.cx.disk);
@@ -117,6 +119,12 @@ impl<D: Disk> Shard<D> {
             let (control, parts) = self.control();
             if control.run_due(parts, number) {
                 self.writer.stage(&mut self.core, &mut self.segments, number);
+            }
+        }
+        while let Some(number) = self.writer.next_gathered(&self.core.cx) {
+            let (control, parts) = self.control();
+            if control.run_due(parts, number) {
+                self.writer.stage_now(&mut self.core, &mut self.segments, number);
             }
         }
         self.writer.end_round(&self.core);
@@ -146,6 +154,7 @@ impl<D: Disk> Shard<D> {
             core.cx.timers().forget(number);
             core.files.forget(number);
             self.reader.forget(number);
+            self.writer.forget(number);
             self.segments.forget(core, number);
         }
     }

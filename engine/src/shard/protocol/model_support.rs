@@ -32,7 +32,7 @@ pub fn serve_all(queue: &Queue, ledger: &mut Ledger) -> usize {
                 let first = Offset(log.0 as u64);
                 ledger.prepare(ticket, &Receipt { first, end: first.plus(1), store_time_ms: 0, level, losses: 0 });
                 ledger.acknowledge(ticket);
-                ledger.release(batch.payload().len());
+                ledger.release(Some(ticket), batch.payload().len());
             }
             Command::Inventory { answer, admitted } => admitted.answer(answer, Ok(Vec::new())),
             _ => unreachable!("no model sends anything else"),

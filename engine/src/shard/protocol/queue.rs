@@ -38,6 +38,7 @@ pub struct ShardCounters {
     pub descriptors: AtomicU64,
     pub heads_let_go: AtomicU64,
     pub descriptors_refused: AtomicU64,
+    pub(crate) writes: crate::route::WriteCounters,
 }
 
 /// A kind of request other than an append. Up to `outstanding_max` of each can be outstanding.
@@ -313,7 +314,8 @@ impl Queue {
                 (inbox.appends, inbox.bytes) = (inbox.appends - appends, inbox.bytes - bytes);
             }
             drop(inbox);
-            self.appends_released.notify(appends.additional());
+            // Appends that freed their slots early release only bytes, which may suffice for any number of callers.
+            self.appends_released.notify(if appends == 0 { self.limit } else { appends }.additional());
         });
     }
 

@@ -15,8 +15,8 @@ use crate::shard::segments::Segments;
 use crate::shard::segments::idle::schedule_mark;
 use std::ops::Range;
 use std::sync::atomic::{AtomicU64, Ordering};
-use strandline_disk::Disk;
 use strandline_disk::prefetch::prefetch;
+use strandline_disk::{BLOCK, Disk};
 
 /// So many logs of a large frame are acknowledged first, so that their callers wake up while the others are handled.
 const FIRST_ACKNOWLEDGED: usize = 24;
@@ -32,6 +32,8 @@ fn count(counter: &AtomicU64, more: u64) {
 pub struct Acknowledged {
     pub appends: usize,
     pub bytes: usize,
+    /// The sum of their latencies.
+    pub waited_ns: u64,
 }
 
 impl Acknowledged {
@@ -43,9 +45,9 @@ impl Acknowledged {
     #[inline]
     fn respond<D: Disk>(&mut self, cx: &Context<D>, observer: &mut Observer, staged: &Staged, level: Level) {
         let &Staged { receipt, arrival, payload_bytes, ticket } = staged;
-        observer.note(arrival, cx.now().boot_ns);
+        self.waited_ns += observer.note(arrival, cx.now().boot_ns);
         let mut ledger = cx.ledger();
-        ledger.release(payload_bytes as usize);
+        ledger.release(ticket, payload_bytes as usize);
         if let Some(ticket) = ticket {
             if level != receipt.level {
                 ledger.prepare(ticket, &Receipt { level, ..receipt });
@@ -59,14 +61,20 @@ impl Acknowledged {
 }
 
 impl Writer {
-    fn note_commit<D: Disk>(&mut self, core: &Core<D>, started_ns: u64) {
+    /// A commit `is_whole` if it includes both its write and its flush.
+    fn note_commit<D: Disk>(&mut self, core: &Core<D>, started_ns: u64, is_whole: bool) {
         core.cx.siblings.removal.scheduler.note_commit(&mut self.observer, started_ns, core.cx.now().boot_ns);
+        if let Some(ns) = core.cx.now().boot_ns.checked_sub(started_ns).filter(|_| is_whole) {
+            self.meter.traffic.note_commit(ns);
+            self.gatherer.note_commit(ns);
+        }
         self.released |= core.cx.cache.gaps.begin(core.cx.now().boot_ns);
     }
 
     pub(super) fn complete_write<D: Disk>(&mut self, core: &mut Core<D>, segments: &Segments, done: WriteDone) {
-        self.direct.note_written();
-        self.note_commit(core, done.started_ns);
+        self.direct.note_written(done.end.block_ceiling(BLOCK).since(done.at) as usize);
+        let flights = core.logs[done.number].appends.flights();
+        self.note_commit(core, done.started_ns, flights.iter().any(|flight| flight.end == done.end && flight.durable));
         let log = &mut core.logs[done.number];
         let carried_backlog = log.appends.flights().front().is_some_and(|first| first.end == done.end);
         if carried_backlog && done.result.is_ok() && !log.health.is_failed() {
@@ -81,7 +89,7 @@ impl Writer {
             let started_ns = frame.started_ns;
             core.observe(&result);
             if !frame.members.is_empty() {
-                self.note_commit(core, started_ns);
+                self.note_commit(core, started_ns, true);
             }
             for (index, &(number, Range { start: at, end })) in frame.members.iter().enumerate() {
                 if index == FIRST_ACKNOWLEDGED && frame.members.len() >= 4 * FIRST_ACKNOWLEDGED {
@@ -167,7 +175,7 @@ impl Writer {
 
     pub(super) fn complete_flush<D: Disk>(&mut self, core: &mut Core<D>, segments: &Segments, done: FlushDone) {
         let FlushDone { number, covered: (end, position), result, started_ns } = done;
-        self.note_commit(core, started_ns);
+        self.note_commit(core, started_ns, false);
         core.logs[number].appends.end_flush();
         if let Err(source) = &result {
             failures::fail_unflushed(&core.cx, &mut core.logs, number, source);

@@ -14,8 +14,8 @@ use crate::shard::context::Context;
 use crate::shard::core::Core;
 use crate::shard::log_table::LogTable;
 use crate::shard::protocol::{Admitted, LogNumber};
-use strandline_disk::Disk;
 use strandline_disk::prefetch::prefetch_bytes;
+use strandline_disk::{BLOCK, Disk};
 
 impl Writer {
     pub fn append<D: Disk>(
@@ -44,12 +44,18 @@ impl Writer {
             // One that may yet be rejected is acknowledged with its write.
             Level::Accepted if !awaits_space => {
                 self.demand.immediate = true;
-                core.cx.ledger().acknowledge(ticket);
+                self.gatherer.note_accepted();
+                // Only its payload counts against the queue then, so its buffer must not be much larger.
+                core.cx.ledger().accept(ticket, batch.buffer.capacity() <= 4 * batch.payload().len() + BLOCK);
                 None
             }
             _ => Some(ticket),
         };
         let (after_ms, repairs) = (log.appends.last_store_time_ms(), place.offset().is_some());
+        #[cfg(feature = "simulation")]
+        {
+            self.admitted += 1;
+        }
         self.admitted_bytes += HEADER_BYTES + batch.payload().len();
         prefetch_for_staging(log, batch.payload());
         let start_ns = self.throttle.admit(&core.cx, HEADER_BYTES + batch.payload().len(), now.boot_ns);
@@ -73,6 +79,7 @@ impl Writer {
         if flush_now && log.appends.has_waiters() {
             log.appends.flush_through(end);
             self.request_flush(logs, number);
+            logs.schedule(number); // Its batches may be waiting for their turn.
         }
     }
 }

@@ -3,13 +3,29 @@
 use super::WriterCompletion;
 use crate::config::{SyncMode, sabotaged};
 use crate::id::Offset;
+use crate::log::page::PageBytes;
 use crate::log::{Flight, Level, Log};
+use crate::route::Destination;
 use crate::shard::context::{Context, Mailbox};
 use crate::shard::core::Core;
 use crate::shard::log_table::LogTable;
 use crate::shard::protocol::{Admitted, LogNumber};
+use std::sync::Arc;
 use std::sync::atomic::Ordering;
-use strandline_disk::{Buffer, Disk, DiskError, File, Position, transfer};
+use strandline_disk::{BLOCK, Buffer, Disk, DiskError, File, Position, transfer};
+
+/// Logs that wait for their turn get one while fewer writes are in flight, in at most this fraction (1/n) of the arena.
+const WRITES_MAX: usize = 64;
+const ARENA_FRACTION: usize = 4;
+
+pub struct Write {
+    pub file: File,
+    pub buffer: Buffer,
+    pub at: Position,
+    pub level: Level,
+    /// The producer's memory, if `buffer` wraps it.
+    pub payload: Option<Arc<PageBytes>>,
+}
 
 pub struct WriteDone {
     pub number: LogNumber,
@@ -31,12 +47,17 @@ pub struct FlushDone {
 #[derive(Default)]
 pub struct DirectPath {
     writes_in_flight: usize,
+    bytes_in_flight: usize,
     flush_requests: Vec<LogNumber>,
 }
 
 impl DirectPath {
     pub fn is_busy(&self) -> bool {
         self.writes_in_flight > 0
+    }
+
+    pub fn has_free_slot<D: Disk>(&self, cx: &Context<D>) -> bool {
+        self.writes_in_flight < WRITES_MAX && self.bytes_in_flight < cx.disk.pool().largest() / ARENA_FRACTION
     }
 
     pub fn has_flush_requests(&self) -> bool {
@@ -47,19 +68,28 @@ impl DirectPath {
         &mut self,
         (cx, mailbox): (&Context<D>, &Mailbox<WriterCompletion>),
         (log, number): (&mut Log<Admitted>, LogNumber),
-        (file, buffer, at): (File, Buffer, Position),
-        level: Level,
+        Write { file, buffer, at, level, payload }: Write,
         mut flight: Flight,
     ) {
         flight.durable = level == Level::Durable && uses_dsync(cx, log);
+        if level == Level::Durable && !flight.durable {
+            log.appends.flush_through(flight.end_offset);
+        }
         let dsync = flight.durable && !sabotaged!(cx.config, SkipFlush);
         let (env, end, started_ns) = (cx.env(), flight.end, cx.now().boot_ns);
         log.appends.begin_write(flight);
         self.writes_in_flight += 1;
+        self.bytes_in_flight += end.block_ceiling(BLOCK).since(at) as usize;
         cx.queue.waiters.commits.fetch_add(1, Ordering::Relaxed);
         cx.spawn(mailbox, async move {
             // With `dsync`, this is the flush that a durable acknowledgement relies on.
-            let (_, result) = transfer::write(&env.disk, &file, buffer, at, dsync).await;
+            let (buffer, result) = transfer::write(&env.disk, &file, buffer, at, dsync).await;
+            env.queue.counters.writes.note(Destination::Direct, buffer.len());
+            drop(buffer);
+            // Otherwise the tail cache returns it.
+            if let Some(payload) = payload.and_then(Arc::into_inner) {
+                env.queue.payloads().give_back(std::iter::once(payload.into_buffer()));
+            }
             if dsync {
                 env.await_other_flushes().await;
             }
@@ -67,8 +97,9 @@ impl DirectPath {
         });
     }
 
-    pub fn note_written(&mut self) {
+    pub fn note_written(&mut self, bytes: usize) {
         self.writes_in_flight -= 1;
+        self.bytes_in_flight -= bytes;
     }
 
     pub fn request_flush(&mut self, logs: &mut LogTable, number: LogNumber) {

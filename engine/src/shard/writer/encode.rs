@@ -1,23 +1,31 @@
 //! Encodes a log's queued batches into a registered buffer: the open journal frame, or a write of its own.
 
 use super::Writer;
+use super::direct::Write;
+use crate::batch::Batch;
 use crate::config::{SmallCommits, sabotaged};
 use crate::format::batch::{BatchHeader, HEADER_BYTES, total_length};
 use crate::format::journal::Entry;
 use crate::log::backlog::{Cursor, Image};
 use crate::log::page::Page;
 use crate::log::{Flight, Level, Log, Queued, SegmentList, Staged, payloads};
+use crate::route::WRITE_ONCE_FROM;
 use crate::segment::active::Active;
 use crate::segment::tail::WriteBuffer;
 use crate::shard::context::Context;
 use crate::shard::protocol::{Admitted, LogNumber};
 use smallvec::SmallVec;
-use strandline_disk::{BLOCK, Disk, Position};
+use strandline_disk::{BLOCK, Buffer, Disk, Position};
 
 /// A frame or a direct write starts beside those in flight once it has this many bytes. Fewer would only split the next one.
 pub const PIPELINE_BYTES: usize = 128 << 10;
 /// A write of this size is padded to a block so that another can start beside it. That wastes at most a sixteenth.
 const PAD_FROM_BYTES: usize = 16 * BLOCK;
+/// While bandwidth is short, any write is padded if that wastes at most this fraction (1/n). The next one then rewrites
+/// no block, which in a new file would be a request of its own.
+const PAD_FRACTION: usize = 8;
+/// An `Accepted` batch that has waited for this fraction (1/n) of the flush interval gets no new one after its write.
+const GATHERED_FRACTION: u32 = 10;
 /// From this size on, the batches of a direct write are cached in their producers' buffers instead of a copy.
 const ADOPT_FROM_BYTES: usize = 16 << 10;
 /// A smaller direct write among other logs is cached only if its log was read. That saves memory.
@@ -38,14 +46,15 @@ impl Writer {
         let fills_another = self.router.outstanding() >= 2 * PIPELINE_BYTES && length >= count * WAKE_FROM_BYTES;
         self.demand.pipelining |= are_large(count, length) || fills_another;
         let mut flight =
-            encode_batches(cx, log, count, space, self.spare_lists.pop().unwrap_or_default(), |_, _, payload| {
-                self.spent.push(payload)
+            encode_batches(cx, log, count, space, self.spare_lists.pop().unwrap_or_default(), |_, _, batch| {
+                self.spent.push(payloads::trimmed(batch.buffer))
             });
         if count == 0 {
             encode_mark(cx, log, &mut space[..HEADER_BYTES], &mut flight);
         }
         let (position, length) = (start.position, flight.end.since(start.position) as usize);
         self.write_back.push(cx, (log, number), start, &space[..length], count == 0);
+        self.note_gatherable(log, length);
         let level = flight.level().unwrap_or(Level::Durable);
         self.journal.push(number, Entry { uid, position, length, epoch, end: flight.end_offset }, level);
         log.appends.begin_write(Flight { entry: Some(start), durable: true, ..flight });
@@ -54,8 +63,19 @@ impl Writer {
         }
     }
 
-    /// Writes the log's backlog and queued batches to its segment, or a mark if none are queued. `None` if no buffer
-    /// is free.
+    /// Counts an entry if its log could have gathered a direct write. Its share of all backlogs is its share of the load.
+    #[inline]
+    fn note_gatherable(&mut self, log: &Log<Admitted>, length: usize) {
+        let missing = WRITE_ONCE_FROM.saturating_sub(length);
+        if log.backlog.resident_bytes() * self.gatherer.reach_bytes() >= missing * self.write_back.memory()
+            && log.active_file().is_some()
+        {
+            self.meter.traffic.gatherable_bytes += length as u64;
+        }
+    }
+
+    /// Writes the log's backlog and queued batches to its segment, or a mark if none are queued. `None` if the log
+    /// has to be staged again: no buffer was free, or its next write can start beside this one.
     pub(super) fn encode_direct<D: Disk>(
         &mut self,
         cx: &Context<D>,
@@ -70,17 +90,26 @@ impl Writer {
         let bytes_max = (cx.config.commit_bytes_max as usize / BLOCK * BLOCK - prefix).min(pipeline_share(log, active));
         let (count, length) = select_batches(log, bytes_max);
         self.demand.pipelining |= are_large(count, length);
-        // Among other logs, it is unlikely to fill a second write meanwhile.
-        let is_alone = self.router.is_sole(number) || self.entry_bytes_max() == 0;
-        let pad_from = if is_alone { PAD_FROM_BYTES } else { PIPELINE_BYTES };
-        let pads = cx.config.small_commits == SmallCommits::Pad || (cx.config.commit_depth > 1 && length >= pad_from);
-        let mark_bytes = match count {
-            // If the file is likely to be evicted, the mark fills its block so that reopening has nothing to read.
-            0 if cx.descriptors.are_scarce() => HEADER_BYTES + active.pad_bytes(HEADER_BYTES),
-            0 => HEADER_BYTES,
-            _ if pads => active.pad_bytes(length),
-            _ => 0,
-        };
+        // No backlog serves reads of these batches.
+        let is_worth_caching = log.is_cached.get() || self.is_alone(number) || length >= CACHE_UNREAD_FROM_BYTES;
+        let is_cached = is_worth_caching && count > 0 && cx.config.tail_cache_bytes > 0;
+        // The backlog is dropped when this write completes, so it has to be durable by then.
+        let must_flush = carried.is_some() || self.has_gathered(cx, log, number);
+        // Writes of one batch each are as deep a pipeline only if all can start now.
+        if prefix == 0
+            && count <= cx.config.commit_depth.saturating_sub(log.appends.flights().len())
+            && let Some(layout) = in_place_layout(log, active)
+        {
+            let (page, buffer, flight) = self.encode_in_place(cx, log, layout);
+            let level = flight.level().filter(|_| !must_flush).unwrap_or(Level::Durable);
+            let write = Write { file, buffer, at: start.position, level, payload: Some(page.bytes.clone()) };
+            if is_cached {
+                self.write_back.pages.cache(log, number, page);
+            }
+            self.direct.write((cx, &self.mailbox), (log, number), write, flight);
+            return (count == 1).then_some(());
+        }
+        let mark_bytes = self.mark_bytes(cx, active, number, length);
         let WriteBuffer { mut buffer, at, kept } = match &carried {
             Some(image) => {
                 let mut buffer = cx.disk.pool().take((prefix + length + mark_bytes).next_multiple_of(BLOCK))?;
@@ -89,36 +118,103 @@ impl Writer {
             }
             None => active_of(&mut log.segments).begin_write(cx.disk.pool(), length + mark_bytes)?,
         };
-        // No backlog serves reads of these batches.
-        let is_worth_caching = log.is_cached.get() || is_alone || length >= CACHE_UNREAD_FROM_BYTES;
-        let is_cached = is_worth_caching && count > 0 && cx.config.tail_cache_bytes > 0;
+        self.meter.traffic.direct_bytes += length as u64;
         let adopts = is_cached && length >= count * ADOPT_FROM_BYTES;
         let mut pages = SmallVec::<[Page; 4]>::new();
         let staged = self.spare_lists.pop().unwrap_or_default();
-        let mut flight =
-            encode_batches(cx, log, count, &mut buffer[kept..], staged, |position, header, payload| match adopts {
-                true => pages.push(Page::of_payload(position, *header, payload)),
-                false => self.spent.push(payload),
-            });
+        let mut flight = encode_batches(cx, log, count, &mut buffer[kept..], staged, |position, header, batch| {
+            let buffer = payloads::trimmed(batch.buffer);
+            match adopts {
+                true => pages.push(Page::of_payload(position, *header, buffer, batch.payload_start.into())),
+                false => self.spent.push(buffer),
+            }
+        });
         if is_cached && !adopts {
             let (page, mut writer) = self.write_back.pages.pool.take(start, length);
             writer.append(&buffer[kept..][..length]);
             pages.push(page);
         }
-        for page in pages {
-            self.write_back.pages.pool.clock += page.bytes.as_slice().len() as u64;
-            log.shared.tail.push(page.clone());
-            self.write_back.pages.retire(number, true, page);
-        }
+        pages.into_iter().for_each(|page| self.write_back.pages.cache(log, number, page));
         if mark_bytes > 0 {
             encode_mark(cx, log, &mut buffer[kept + length..][..mark_bytes], &mut flight);
         }
         active_of(&mut log.segments).end_write(&buffer, at);
-        // The backlog is dropped when this write completes, so it has to be durable by then.
-        let level = flight.level().filter(|_| carried.is_none()).unwrap_or(Level::Durable);
-        self.direct.write((cx, &self.mailbox), (log, number), (file, buffer, at), level, flight);
+        let level = flight.level().filter(|_| !must_flush).unwrap_or(Level::Durable);
+        self.direct.write((cx, &self.mailbox), (log, number), Write { file, buffer, at, level, payload: None }, flight);
         Some(())
     }
+
+    /// Whether the log's direct writes are the shard's only commits.
+    fn is_alone(&self, number: LogNumber) -> bool {
+        self.router.is_sole(number) || self.entry_bytes_max() == 0
+    }
+
+    /// Whether the log's queued batches have used up their flush interval by waiting for their turn.
+    fn has_gathered<D: Disk>(&self, cx: &Context<D>, log: &Log<Admitted>, number: LogNumber) -> bool {
+        let has_waited = |first: &Queued| {
+            first.ticket.is_none() && cx.elapsed_since(first.start_ns) > cx.config.flush_interval / GATHERED_FRACTION
+        };
+        (self.router.plan.gathers && !self.router.is_sole(number))
+            || log.appends.queued().front().is_some_and(has_waited)
+    }
+
+    /// The length of the mark that ends a direct write with `length` bytes of batches.
+    fn mark_bytes<D>(&self, cx: &Context<D>, active: &Active, number: LogNumber, length: usize) -> usize {
+        // Among other logs, it is unlikely to fill a second write meanwhile.
+        let pad_from = if self.is_alone(number) { PAD_FROM_BYTES } else { PIPELINE_BYTES };
+        let pads = cx.config.small_commits == SmallCommits::Pad || (cx.config.commit_depth > 1 && length >= pad_from);
+        match length {
+            // If the file is likely to be evicted, the mark fills its block so that reopening has nothing to read.
+            0 if cx.descriptors.are_scarce() => HEADER_BYTES + active.pad_bytes(HEADER_BYTES),
+            0 => HEADER_BYTES,
+            _ if pads => active.pad_bytes(length),
+            _ if self.router.plan.gathers => {
+                Some(active.pad_bytes(length)).filter(|pad| *pad <= length / PAD_FRACTION).unwrap_or(0)
+            }
+            _ => 0,
+        }
+    }
+
+    /// Encodes the next batch and its padding in its producer's buffer.
+    fn encode_in_place<D: Disk>(
+        &mut self,
+        cx: &Context<D>,
+        log: &mut Log<Admitted>,
+        InPlace { header_index, length, mark_bytes }: InPlace,
+    ) -> (Page, Buffer, Flight) {
+        let mut staged = self.spare_lists.pop().unwrap_or_default();
+        let (header, Batch { mut buffer, payload_start, .. }) = stage_batch(cx, log, &mut staged);
+        let span = header_index..header_index + length + mark_bytes;
+        buffer.resize(span.end, 0);
+        let active = active_of(&mut log.segments);
+        let at = active.staged_end();
+        active.encode_around(&header, header.payload_bytes as usize, &mut buffer[header_index..]);
+        let mut flight = flight_of(log, staged);
+        if mark_bytes > 0 {
+            encode_mark(cx, log, &mut buffer[header_index + length..], &mut flight);
+        }
+        active_of(&mut log.segments).end_write(&buffer[header_index..], at);
+        self.meter.traffic.direct_bytes += length as u64;
+        let page = Page::of_payload(at, header, buffer, payload_start.into());
+        let wrapped = cx.disk.pool().wrap(page.bytes.clone(), span);
+        (page, wrapped, flight)
+    }
+}
+
+/// A write of one batch from its own buffer.
+struct InPlace {
+    header_index: usize,
+    length: usize,
+    mark_bytes: usize,
+}
+
+/// `None` unless the next batch can be written from its own buffer, in whole blocks.
+fn in_place_layout(log: &Log<Admitted>, active: &Active) -> Option<InPlace> {
+    let batch = &log.appends.queued().front()?.batch;
+    let length = total_length(batch.payload().len());
+    let mark_bytes = active.pad_bytes(length);
+    let header_index = batch.header_index(length + mark_bytes)?;
+    (length + mark_bytes).is_multiple_of(BLOCK).then_some(InPlace { header_index, length, mark_bytes })
 }
 
 /// Limits a write that overlaps others. One that took most of the outstanding bytes would leave none to follow it.
@@ -139,7 +235,7 @@ fn active_of(segments: &mut SegmentList) -> &mut Active {
     segments.active_mut().expect("space was reserved in an active segment")
 }
 
-/// Encodes the next `count` batches at the start of `buffer`, and passes their payload buffers to `spend`.
+/// Encodes the next `count` batches at the start of `buffer`, and passes them to `spend`.
 #[inline]
 fn encode_batches<D>(
     cx: &Context<D>,
@@ -147,24 +243,50 @@ fn encode_batches<D>(
     count: usize,
     buffer: &mut [u8],
     mut staged: Vec<Staged>,
-    mut spend: impl FnMut(Position, &BatchHeader, Vec<u8>),
+    mut spend: impl FnMut(Position, &BatchHeader, Batch),
 ) -> Flight {
-    let (durable_to, epoch, life) = (log.appends.durable_end(), log.meta.epoch(), cx.life);
-    let (active, mut used) = (active_of(&mut log.segments), 0);
+    let mut used = 0;
     for _ in 0..count {
-        let Queued { batch, receipt, arrival, mut ticket, .. } =
-            log.appends.stage_next().expect("a selected batch is queued");
-        if let Some(ticket) = ticket.take_if(|_| sabotaged!(cx.config, AnswerBeforeCompletion)) {
-            cx.ledger().acknowledge(ticket);
-        }
-        let (store_time_ms, position) = (receipt.store_time_ms, active.staged_end());
-        let header = BatchHeader { store_time_ms, durable_to, epoch, life, ..batch.header(receipt.first) };
+        let (header, batch) = stage_batch(cx, log, &mut staged);
+        let active = active_of(&mut log.segments);
+        let position = active.staged_end();
         used += active.encode_batch(&header, batch.payload(), &mut buffer[used..]);
-        staged.push(Staged { receipt, arrival, payload_bytes: header.payload_bytes, ticket });
-        spend(position, &header, payloads::trimmed(batch.into_payload()));
+        spend(position, &header, batch);
     }
-    let (end_offset, end) = (log.appends.staged_end(), active.staged_end());
-    Flight { staged, end_offset, end, durable_to, entry: None, durable: false, completed: false }
+    flight_of(log, staged)
+}
+
+/// Moves the next queued batch to `staged`, and returns it with its header.
+#[inline(always)]
+fn stage_batch<D>(cx: &Context<D>, log: &mut Log<Admitted>, staged: &mut Vec<Staged>) -> (BatchHeader, Batch) {
+    let Queued { batch, receipt, arrival, mut ticket, .. } =
+        log.appends.stage_next().expect("a selected batch is queued");
+    if let Some(ticket) = ticket.take_if(|_| sabotaged!(cx.config, AnswerBeforeCompletion)) {
+        cx.ledger().accept(ticket, false);
+    }
+    let header = BatchHeader {
+        store_time_ms: receipt.store_time_ms,
+        durable_to: log.appends.durable_end(),
+        epoch: log.meta.epoch(),
+        life: cx.life,
+        ..batch.header(receipt.first)
+    };
+    staged.push(Staged { receipt, arrival, payload_bytes: header.payload_bytes, ticket });
+    (header, batch)
+}
+
+/// The write of the batches that were just encoded.
+#[inline]
+fn flight_of(log: &mut Log<Admitted>, staged: Vec<Staged>) -> Flight {
+    Flight {
+        staged,
+        end_offset: log.appends.staged_end(),
+        end: active_of(&mut log.segments).staged_end(),
+        durable_to: log.appends.durable_end(),
+        entry: None,
+        durable: false,
+        completed: false,
+    }
 }
 
 /// Ends a write with a mark that fills `buffer`.

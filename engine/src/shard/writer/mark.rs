@@ -2,6 +2,7 @@
 
 use super::Writer;
 use crate::format::batch::HEADER_BYTES;
+use crate::shard::context::timers::Timer;
 use crate::shard::core::Core;
 use crate::shard::file_cache::MarkPlan;
 use crate::shard::protocol::LogNumber;
@@ -9,12 +10,25 @@ use crate::shard::segments::Segments;
 use crate::shard::segments::idle::{schedule_clean, schedule_mark};
 use strandline_disk::Disk;
 
+/// Marks wait this many times longer while bandwidth is short.
+const DELAY_WHILE_GATHERING: u32 = 20;
+
 impl Writer {
     /// Stages a mark if the log has been idle for long enough.
     pub fn check_mark<D: Disk>(&mut self, core: &mut Core<D>, segments: &mut Segments, number: LogNumber) {
         let log = &core.logs[number];
         if log.needs_reopen_for_mark() && log.is_quiet() {
             return segments.reopen_for_mark(core, number);
+        }
+        // The journal records the log's durable end meanwhile, without a request for each.
+        let busy_delay = core.cx.config.idle_mark_after.saturating_mul(DELAY_WHILE_GATHERING);
+        if self.router.plan.gathers
+            && self.entry_bytes_max() > 0
+            && log.needs_mark()
+            && let Some(left) = busy_delay.checked_sub(core.cx.elapsed_since(log.appends.last_commit_ns()))
+            && !left.is_zero()
+        {
+            return core.cx.set_timer(number, Timer::Mark, left);
         }
         let is_due =
             log.needs_mark() && core.cx.elapsed_since(log.appends.last_commit_ns()) >= core.cx.config.idle_mark_after;

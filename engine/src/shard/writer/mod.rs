@@ -1,13 +1,15 @@
-//! The append path: `admit` assigns offsets; `stage`, `route` and `encode` put batches into a `journal` frame or a
-//! `direct` write; `acknowledge` publishes and responds. `write_back` later copies journalled batches to segments.
+//! The append path: `admit` assigns offsets; `stage`, `gather`, `route` and `encode` put batches into a `journal` frame
+//! or a `direct` write; `acknowledge` publishes and responds. `write_back` later copies journalled batches to segments.
 
 mod acknowledge;
 mod admit;
 mod direct;
 mod encode;
 mod followers;
+mod gather;
 mod journal;
 mod mark;
+mod meter;
 mod resume;
 mod route;
 mod stage;
@@ -18,6 +20,7 @@ pub use acknowledge::Acknowledged;
 
 use crate::config::CheckedConfig;
 use crate::log::{Log, Staged};
+use crate::route::Plan;
 use crate::scheduler::observer::{Arrival, Observer};
 use crate::shard::context::{Context, Mailbox};
 use crate::shard::core::Core;
@@ -56,6 +59,8 @@ pub struct Demand {
 pub struct Writer {
     pub followers: followers::Followers,
     throttle: throttle::Throttle,
+    meter: meter::Meter,
+    gatherer: gather::Gatherer,
     router: Router,
     direct: DirectPath,
     journal: Journal,
@@ -71,6 +76,8 @@ pub struct Writer {
     appended_bytes: u64,
     /// Whether that round left many logs waiting.
     is_backed_up: bool,
+    #[cfg(feature = "simulation")]
+    admitted: u64,
     acknowledged: Acknowledged,
     /// Of the commands that are being dispatched.
     arrival: Arrival,
@@ -119,12 +126,38 @@ impl Writer {
     /// Records the payload bytes that callers have in flight.
     pub fn note_outstanding(&mut self, bytes: usize) {
         self.router.note_outstanding(bytes);
+        self.gatherer.note_outstanding(bytes);
         self.journal.note_outstanding(bytes);
     }
 
     /// Records how long the commands that were just taken have waited in the queue.
     pub fn note_arrival<D: Disk>(&mut self, cx: &Context<D>, waited_ns: u64) {
         self.arrival = cx.siblings.removal.scheduler.arrival(cx.now().boot_ns.saturating_sub(waited_ns));
+    }
+
+    /// Precedes the appends of each turn.
+    #[inline]
+    pub fn begin_turn<D: Disk>(&mut self, cx: &Context<D>) {
+        if self.meter.is_due(cx.now().boot_ns) {
+            let plan = self.meter.report(cx, self.write_back.memory());
+            self.gatherer.adapt(&cx.config, self.router.plan.gathers, cx.now().boot_ns);
+            self.follow(cx, plan);
+        }
+        #[cfg(feature = "simulation")]
+        if let Some(appends) = cx.config.route_changes() {
+            self.follow(cx, Plan::in_turn(self.admitted / appends));
+        }
+    }
+
+    fn follow<D>(&mut self, cx: &Context<D>, plan: Plan) {
+        self.router.plan = plan;
+        self.write_back.set_spill_below(plan.spill_below);
+        cx.ledger().set_freed_early_max(if plan.gathers { self.gatherer.extra_slots() } else { 0 });
+    }
+
+    /// Forgets a deleted log.
+    pub fn forget(&mut self, number: LogNumber) {
+        self.gatherer.remove(number);
     }
 
     /// Follows each round of staging. Returns the payload buffers of staged batches to their producers.
@@ -155,9 +188,17 @@ impl Writer {
             write_back_ns.min(self.journal.maintain(core, &self.mailbox, self.write_back.backlogs(), last_commit_ns));
     }
 
+    /// Precedes each wait.
+    #[inline]
+    pub fn end_turn<D: Disk>(&mut self, Core { logs, cx, .. }: &Core<D>) {
+        let is_busy = self.is_committing() || logs.scheduled() > 0 || !self.gatherer.is_empty();
+        self.meter.note_busy(is_busy, cx.now().boot_ns);
+    }
+
     #[cfg(feature = "simulation")]
     pub fn check_invariants(&self, logs: &LogTable) {
         self.journal.check_invariants();
+        self.gatherer.check_invariants();
         self.write_back.check_invariants(logs, self.journal.tail());
     }
 
@@ -174,8 +215,16 @@ impl Writer {
         self.appended_bytes
     }
 
-    pub fn deadline_ns(&self) -> u64 {
-        self.deadline_ns
+    /// Whether logs wait for their turn.
+    pub fn is_gathering(&self) -> bool {
+        self.router.plan.gathers
+    }
+
+    pub fn deadline_ns<D: Disk>(&self, cx: &Context<D>) -> u64 {
+        // Without a free slot, the next completion gives the turn.
+        let has_turn = !self.gatherer.is_empty() && self.direct.has_free_slot(cx);
+        let turn_ns = if cx.descriptors.has_waiters() { 0 } else { self.gatherer.next_due_ns() };
+        self.deadline_ns.min(if has_turn { turn_ns } else { u64::MAX })
     }
 
     /// Writes a log's backlog to its segment now. Returns whether there is anything to wait for; the log is then
@@ -208,6 +257,14 @@ impl Writer {
 
     /// What was acknowledged since the last call.
     pub fn take_acknowledged(&mut self) -> Acknowledged {
+        if self.acknowledged.appends == 0 {
+            return Acknowledged::default();
+        }
+        self.gatherer.note_written(&self.acknowledged);
+        let traffic = &mut self.meter.traffic;
+        traffic.appends += self.acknowledged.appends as u64;
+        traffic.appended_bytes += self.acknowledged.bytes as u64;
+        traffic.waited_ns += self.acknowledged.waited_ns;
         std::mem::take(&mut self.acknowledged)
     }
 

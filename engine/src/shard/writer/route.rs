@@ -1,16 +1,10 @@
-//! Chooses between the journal and a write straight to the segment.
+//! Applies the store's plan to a log: the journal, or a write straight to the segment.
 
-use crate::format::batch::total_length;
+use crate::format::batch::{HEADER_BYTES, total_length};
 use crate::log::{Level, Log};
+use crate::route::{Candidate, Plan};
 use crate::shard::protocol::{Admitted, LogNumber};
 
-// What a direct write costs, as the bytes that the journal would write a second time for as much.
-/// The request and its flush.
-const WRITE_COST: usize = 40 << 10;
-/// Converting unwritten extents. Concurrent writes share the file system's commit.
-const METADATA_COST: usize = 152 << 10;
-/// Reopening the file and reading its last block.
-const REOPEN_COST: usize = 152 << 10;
 /// A log is the only one after this many writes in a row.
 const SOLE_WRITES: u32 = 32;
 /// The backlog that a direct write of any size may take along.
@@ -29,6 +23,7 @@ pub enum Route {
 
 #[derive(Default)]
 pub struct Router {
+    pub plan: Plan,
     last: Option<LogNumber>,
     writes_until_sole: u32,
     detours: u32,
@@ -53,20 +48,6 @@ impl Router {
         self.outstanding
     }
 
-    /// Whether a write of its own costs less than writing the log's queued batches twice.
-    fn is_direct_cheaper(&self, log: &Log<Admitted>) -> bool {
-        let queued = log.appends.queued_bytes();
-        let active = log.segments.active();
-        let extra = || {
-            let writes = (self.outstanding / queued).max(1);
-            let metadata = if active.is_some_and(|active| active.prewritten) { 0 } else { METADATA_COST / writes };
-            let reopen = if active.is_some_and(|active| active.file.is_none()) { REOPEN_COST } else { 0 };
-            // A backlog has to be written first. This also keeps a log near the threshold from changing sides.
-            metadata.max(reopen).max(log.backlog.bytes().min(CARRY_BYTES))
-        };
-        queued >= WRITE_COST && queued >= WRITE_COST + extra()
-    }
-
     pub fn note_write(&mut self, number: LogNumber) {
         self.writes_until_sole = match self.last.replace(number) {
             Some(other) if other != number => SOLE_WRITES,
@@ -86,16 +67,23 @@ impl Router {
         let Some(first) = log.appends.queued().front() else { return Route::Direct };
         let (length, queued, backlog) =
             (total_length(first.batch.payload().len()), log.appends.queued_bytes(), log.backlog.bytes());
+        let active = log.segments.active();
         // An overwrite of a recycled file is as fast as the journal, and a write without a flush is faster.
-        let is_cheap =
-            || first.receipt.level < Level::Durable || log.segments.active().is_some_and(|active| active.prewritten);
-        let bypasses = self.is_direct_cheaper(log) || (self.is_sole(number) && is_cheap());
+        let is_cheap = || first.receipt.level < Level::Durable || active.is_some_and(|active| active.prewritten);
+        let bypasses = self.plan.prefers_direct(Candidate {
+            bytes: queued + HEADER_BYTES * log.appends.queued().len(),
+            backlog,
+            is_closed: active.is_some_and(|active| active.file.is_none()),
+            is_unwritten: active.is_none_or(|active| !active.prewritten),
+            outstanding: self.outstanding,
+        }) || (self.is_sole(number) && self.plan.allows_direct() && is_cheap());
         if length <= entry_max && !bypasses {
             return Route::Journal;
         }
+        let may_carry = self.plan.gathers || backlog <= CARRY_BYTES.max(queued);
         if backlog == 0
             || log.has_direct_writes()
-            || (backlog <= CARRY_BYTES.max(queued) && log.active_file().is_some() && backlog + length <= carry_max())
+            || (may_carry && log.active_file().is_some() && backlog + length <= carry_max())
         {
             return Route::Direct;
         }

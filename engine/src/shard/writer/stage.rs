@@ -7,6 +7,7 @@ use crate::config::SmallCommits;
 use crate::error::AppendError;
 use crate::format::batch::total_length;
 use crate::segment::active::Active;
+use crate::shard::context::Context;
 use crate::shard::context::timers::Timer;
 use crate::shard::core::Core;
 use crate::shard::protocol::LogNumber;
@@ -16,7 +17,36 @@ use strandline_disk::{BLOCK, Disk};
 
 impl Writer {
     /// Stages a log's next write if it can. If not, a completion, a timer or this call schedules the log again.
+    #[inline]
     pub fn stage<D: Disk>(&mut self, core: &mut Core<D>, segments: &mut Segments, number: LogNumber) {
+        let log = &core.logs[number];
+        let plan = self.router.plan;
+        // Back-pressure has its own timer, and a shard's only log gathers while its last write is in flight.
+        if plan.gathers
+            && log.appends.queued().front().is_some_and(|first| first.start_ns <= core.cx.now().boot_ns)
+            && !(self.router.is_sole(number) && self.gatherer.is_empty())
+        {
+            let is_full = log.appends.queued_bytes() >= PIPELINE_BYTES.max(2 * plan.direct_from);
+            self.gatherer.enqueue(&core.cx.config, log, number, is_full);
+        } else {
+            self.stage_now(core, segments, number);
+        }
+    }
+
+    /// Takes the next log whose batches have gathered for long enough.
+    #[inline]
+    pub fn next_gathered<D: Disk>(&mut self, cx: &Context<D>) -> Option<LogNumber> {
+        if self.gatherer.is_empty() || (self.router.plan.gathers && !self.direct.has_free_slot(cx)) {
+            return None;
+        }
+        // The file of a log with queued batches cannot be evicted.
+        let may_wait = self.router.plan.gathers && !cx.is_closing() && !cx.descriptors.has_waiters();
+        let slots = cx.config.outstanding_max + cx.ledger().freed_early();
+        self.gatherer.pop(if may_wait { cx.now().boot_ns } else { u64::MAX }, slots)
+    }
+
+    /// As [`Writer::stage`], without waiting for the log's turn.
+    pub fn stage_now<D: Disk>(&mut self, core: &mut Core<D>, segments: &mut Segments, number: LogNumber) {
         let log = &core.logs[number];
         if !log.appends.has_queued() {
             return;
@@ -44,7 +74,7 @@ impl Writer {
                 } else {
                     self.encode_direct(&core.cx, log, number).is_none()
                 };
-                // The frame is full, or no buffer was free.
+                // The frame is full, no buffer was free, or the next batch gets a write of its own.
                 if is_left_over {
                     core.logs.schedule(number);
                 }

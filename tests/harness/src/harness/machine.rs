@@ -36,8 +36,8 @@ pub struct Machine {
     pub observer: Option<Observer>,
     /// Journal and write-back buffer sizes for the next open, unless `config` sets the former. 0 lets it grow.
     pub journal: (u64, usize),
-    /// The number of backlogs from which a shard spills, unless `config` sets the journal's size.
-    pub spill_from: Option<usize>,
+    /// From how many backlogs a shard spills, and after how many appends its route changes, likewise.
+    pub routes: (Option<usize>, Option<u64>),
     pub(super) serial: u64,
 }
 
@@ -98,7 +98,7 @@ impl Machine {
             tolerant: false,
             observer: None,
             journal: (128 << 10, 48 << 10),
-            spill_from: None,
+            routes: (None, None),
             serial,
         }
     }
@@ -216,8 +216,8 @@ impl Machine {
         // An idle simulation jumps from timer to timer, which would soon empty the pool.
         let options = Options::from(self.config.clone()).spare_max_age(Duration::from_secs(366 * 86_400));
         let options = Some(self.journal.0).filter(|bytes| *bytes > 0).into_iter().fold(options, Options::journal_bytes);
-        let small_journal =
-            || options.write_back_bytes(self.journal.1).spill_from(self.spill_from).check().expect("valid sizes");
+        let options = options.spill_from(self.routes.0).change_route_every(self.routes.1);
+        let small_journal = || options.write_back_bytes(self.journal.1).check().expect("valid sizes");
         let config = self.config.journal_bytes().map_or_else(small_journal, |_| self.config.clone());
         match open(world, &config, turns, seen)? {
             Opening::Serves(running) => {

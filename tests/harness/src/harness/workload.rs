@@ -140,7 +140,7 @@ pub fn prepare(seed: u64, twist: &Twist) -> Checked<(Machine, Random)> {
     let mut machine = Machine::new(seed, config.clone());
     machine.config = twist.apply(config);
     machine.journal = (apart.pick(&[64 << 10, 128 << 10, 256 << 10, 0]), apart.pick(&[16 << 10, 48 << 10, 1 << 20]));
-    machine.spill_from = apart.pick(&[None, Some(1)]);
+    machine.routes = (apart.pick(&[None, Some(1)]), apart.pick(&[None, None, Some(2), Some(7)]));
     machine.world.set_direct(!random.chance(1, 4));
     if let Some(lie) = &twist.lie {
         machine.world.sabotage(lie.clone());

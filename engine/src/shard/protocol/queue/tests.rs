@@ -36,7 +36,7 @@ fn serve(queue: &Queue, ledger: &mut Ledger, offset: Option<u64>) {
             Some(first) => {
                 ledger.prepare(ticket, &Receipt { first, end: first.plus(1), store_time_ms: 7, level, losses: 3 });
                 ledger.acknowledge(ticket);
-                ledger.release(batch.payload().len());
+                ledger.release(Some(ticket), batch.payload().len());
             }
             None => ledger.reject(Some(ticket), batch.payload().len(), &AppendError::Closed),
         }

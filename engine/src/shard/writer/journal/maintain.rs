@@ -5,6 +5,7 @@ use super::{Backlogs, Journal, JournalCompletion, WriterCompletion};
 use crate::format::journal::{ENTRY_BYTES, JournalHeader};
 use crate::journal::file::{self, CHECKPOINT_FRACTION, JournalFile};
 use crate::removal::space::pressure::Stage;
+use crate::route::Destination;
 use crate::shard::context::{Context, Env, Mailbox};
 use crate::shard::core::Core;
 use std::sync::atomic::Ordering;
@@ -343,9 +344,11 @@ pub(super) async fn zero<D: Disk>(
 ) -> Result<(), DiskError> {
     let piece = BUSY_FILL_BYTES.min(env.disk.pool().largest() as u64 / 8).next_multiple_of(BLOCK as u64);
     for at in (span.start.0..span.end.0).step_by(piece as usize) {
-        let mut buffer = transfer::take_buffer(&env.disk, (span.end.0 - at).min(piece) as usize).await;
+        let length = (span.end.0 - at).min(piece) as usize;
+        let mut buffer = transfer::take_buffer(&env.disk, length).await;
         buffer.fill(0);
         env.write_durably(file, buffer, Position(at)).await?;
+        env.queue.counters.writes.note(Destination::Journal, length);
     }
     Ok(())
 }

@@ -11,6 +11,7 @@ use crate::format::segment::DATA_START;
 use crate::journal::file::JournalFile;
 use crate::log::Level;
 use crate::manifest::flush_watch::FlushWatch;
+use crate::route::Destination;
 use crate::shard::context::{Context, Mailbox};
 use crate::shard::core::Core;
 use crate::shard::log_table::LogTable;
@@ -256,6 +257,7 @@ impl Journal {
                 true => transfer::write(&env.disk, &file, buffer, at, false).await.1,
                 false => env.write_durably(&file, buffer, at).await,
             };
+            env.queue.counters.writes.note(Destination::Journal, length);
             // The last frame of a lap leaves old bytes after itself, and at the start of the ring.
             if env.config.erase_step().is_some() && header.position(end) <= at {
                 for span in [at.plus(length)..Position(header.file_bytes()), header.position(0)..header.position(end)] {

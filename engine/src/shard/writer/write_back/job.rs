@@ -8,6 +8,7 @@ use crate::journal::file::{self, JournalFile, Kind};
 use crate::journal::rescue::RescueWriter;
 use crate::log::backlog::Image;
 use crate::log::spilled::{Extent, Spilled};
+use crate::route::Destination;
 use crate::scheduler::write_back::Ticket;
 use crate::segment::source::SegmentSource;
 use crate::shard::context::Env;
@@ -28,6 +29,8 @@ async fn yield_to_commit<D: Disk>(env: &Env<D>, ticket: &Ticket, image: &Image) 
 pub async fn write_back<D: Disk>(env: &Env<D>, file: &File, image: &Image, ticket: &Ticket) -> Result<bool, DiskError> {
     let (disk, seen) = (&env.disk, env.siblings.failures.count());
     let (mut at, end) = (image.span.start, image.span.end.block_ceiling(BLOCK));
+    // After the sync, the journal's tail may pass these batches.
+    let mut needs_sync = !sabotaged!(env.config, TailBeforeSync);
     while at < end {
         let length = ticket
             .take(
@@ -37,11 +40,13 @@ pub async fn write_back<D: Disk>(env: &Env<D>, file: &File, image: &Image, ticke
         let mut buffer = transfer::take_buffer(disk, length).await;
         image.copy_to(at, &mut buffer);
         yield_to_commit(env, ticket, image).await;
-        transfer::write(disk, file, buffer, at, false).await.1?;
+        // A durable write covers only its own bytes, so it replaces the sync only if it is the only piece.
+        let is_whole = at == image.span.start && at.plus(length) == end;
+        transfer::write(disk, file, buffer, at, is_whole && std::mem::take(&mut needs_sync)).await.1?;
+        env.queue.counters.writes.note(Destination::WriteBack, length);
         at = at.plus(length);
     }
-    // After this the journal's tail may pass these batches.
-    if !sabotaged!(env.config, TailBeforeSync) {
+    if needs_sync {
         yield_to_commit(env, ticket, image).await;
         transfer::sync(disk, file).await?;
     }
@@ -78,6 +83,7 @@ pub async fn spill<D: Disk>(
     ticket.after_commit().await;
     // After this the journal's tail may pass these batches.
     transfer::write(disk, &file, buffer, header.position(lsn), !sabotaged!(env.config, TailBeforeSpill)).await.1?;
+    env.queue.counters.writes.note(Destination::Spill, length);
     env.confirm_flushes_since(seen).await.map(|()| (header, length))
 }
 

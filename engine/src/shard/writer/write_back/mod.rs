@@ -99,6 +99,15 @@ impl WriteBack {
             .filter(|lsn| *lsn != NO_LSN)
     }
 
+    /// The memory of all backlogs.
+    pub fn memory(&self) -> usize {
+        self.memory
+    }
+
+    pub fn set_spill_below(&mut self, bytes: usize) {
+        self.spill.below_bytes = bytes;
+    }
+
     pub fn is_full(&self, config: &CheckedConfig) -> bool {
         self.memory >= self.capacity(config)
     }

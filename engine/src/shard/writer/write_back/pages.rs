@@ -3,6 +3,7 @@
 
 use crate::config::CheckedConfig;
 use crate::id::Offset;
+use crate::log::Log;
 use crate::log::page::{Page, PagePool};
 use crate::shard::log_table::LogTable;
 use crate::shard::protocol::LogNumber;
@@ -36,6 +37,13 @@ pub struct Pages {
 impl Pages {
     pub fn new(config: &CheckedConfig) -> Pages {
         Pages { pool: PagePool::new(config.page_pool_bytes()), budget: config.tail_cache_bytes, ..Pages::default() }
+    }
+
+    /// Lists a page that no backlog holds for the readers of its log.
+    pub fn cache<A>(&mut self, log: &Log<A>, number: LogNumber, page: Page) {
+        self.pool.clock += page.bytes.as_slice().len() as u64;
+        log.shared.tail.push(page.clone());
+        self.retire(number, true, page);
     }
 
     /// Takes a page that only the readers of a log may need, if it `is_cached`.

@@ -54,9 +54,9 @@ impl WriteBack {
             self.oldest_spilled(core).next().map_or(0.0, |((lsn, _), _)| self.spill.usage(lsn).min(USAGE_HIGH));
         let pace = self.grant(&core.cx, journal, usage.max(of_spill));
         let jobs_max = if pace == Pace::Idle { IDLE_JOBS_MAX } else { JOBS_MAX.min(core.cx.descriptors.budget() / 8) };
-        // An idle store drains its spill file and removes it.
+        // An idle store drains its spill file and removes it. One that no longer spills waits until it is empty.
         let retire_ns = if self.spill.is_unwanted(&core.cx) { 0 } else { last_commit_ns + age_ns };
-        if retire_ns <= now_ns {
+        if retire_ns <= now_ns || self.spill.below_bytes == 0 {
             self.spill.retire(&core.cx, mailbox);
         }
         let next_grant_ns = now_ns + IDLE_NS;

@@ -45,6 +45,8 @@ pub enum SpillDone {
 #[derive(Default)]
 pub struct Spill {
     ring: Option<JournalFile>,
+    /// Only smaller backlogs are spilled.
+    pub below_bytes: usize,
     /// The LSN of the next frame.
     head: u64,
     /// The logs with spilled batches, by their oldest frame, and the time when that was written.
@@ -117,7 +119,7 @@ impl Spill {
             FRAME_HEADER_BYTES + bytes + ENTRY_BYTES <= header.frame_bytes
                 && self.head + header.frame_bytes as u64 <= self.tail() + header.capacity
         };
-        bytes < SPILL_BELOW_BYTES
+        bytes < self.below_bytes
             && extents < EXTENTS_MAX
             && log.backlog.bytes() < SPILLED_BYTES_MAX
             && !log.health.is_failed()
@@ -144,10 +146,7 @@ impl WriteBack {
         number: LogNumber,
     ) -> bool {
         let (is_awaited, cx, spill, logs) = (self.is_awaited(number), &core.cx, &mut self.spill, core.logs.len());
-        if self.waiting.len() < cx.config.spill_from(cx.has_volatile_cache())
-            || is_awaited
-            || !spill.takes(&core.logs[number])
-        {
+        if self.waiting.len() < cx.config.spill_from() || is_awaited || !spill.takes(&core.logs[number]) {
             return false;
         }
         if spill.ring.is_none() && !spill.is_running && cx.now().boot_ns >= spill.retry_at_ns {

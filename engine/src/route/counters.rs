@@ -1,0 +1,36 @@
+//! Counts a shard's writes by where they went.
+
+use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Destination {
+    Journal,
+    Direct,
+    WriteBack,
+    Spill,
+}
+
+#[derive(Debug, Default)]
+pub struct WriteCounters {
+    writes: AtomicU64,
+    bytes: [AtomicU64; 4],
+}
+
+impl WriteCounters {
+    /// Counts a completed write. Only the shard's thread may call it.
+    #[inline]
+    pub fn note(&self, destination: Destination, bytes: usize) {
+        for (counter, more) in [(&self.writes, 1), (&self.bytes[destination as usize], bytes as u64)] {
+            counter.store(counter.load(Relaxed) + more, Relaxed);
+        }
+    }
+
+    pub fn bytes(&self, destination: Destination) -> u64 {
+        self.bytes[destination as usize].load(Relaxed)
+    }
+
+    /// All writes, and their bytes.
+    pub fn total(&self) -> (u64, u64) {
+        (self.writes.load(Relaxed), self.bytes.iter().map(|bytes| bytes.load(Relaxed)).sum())
+    }
+}

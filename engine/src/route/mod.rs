@@ -1,0 +1,132 @@
+//! Decides how a store's appends reach their segments, from what bytes and requests cost on its drive now.
+//!
+//! The shards share the drive, so they report their [`Traffic`] to one [`Routing`], and all follow its [`Plan`].
+
+mod counters;
+mod plan;
+mod policy;
+#[cfg(test)]
+mod tests;
+
+pub use counters::{Destination, WriteCounters};
+pub use plan::{Candidate, Plan, WRITE_ONCE_FROM};
+pub use policy::WINDOW_NS;
+
+use crate::config::WriteRoute;
+use policy::{Policy, decide};
+use std::sync::{Mutex, MutexGuard, PoisonError};
+
+/// What shards did in some interval.
+#[derive(Clone, Copy, Debug, Default)]
+pub struct Traffic {
+    /// For how long the busiest shard had a commit in flight, or appends that waited for one.
+    pub busy_ns: u64,
+    /// The appends that were written, their payload, and the sum of their latencies.
+    pub appends: u64,
+    pub appended_bytes: u64,
+    pub waited_ns: u64,
+    /// The journalled bytes that could have gathered into direct writes.
+    pub gatherable_bytes: u64,
+    /// The bytes of batches that went straight to their segments, and the bytes written to spill files.
+    pub direct_bytes: u64,
+    pub spilled_bytes: u64,
+    /// How often appends had to wait for a new segment.
+    pub segment_waits: u64,
+    /// The change of the bytes that still have to be written back.
+    pub backlog_growth: i64,
+    /// Completed writes of any route, and their length.
+    pub writes: u64,
+    pub written_bytes: u64,
+    /// The duration of the shortest commit.
+    pub quickest_commit_ns: Option<u64>,
+}
+
+impl Traffic {
+    pub fn note_commit(&mut self, ns: u64) {
+        self.quickest_commit_ns = Some(self.quickest_commit_ns.map_or(ns, |quickest| quickest.min(ns)));
+    }
+
+    fn add(&mut self, other: &Traffic) {
+        self.busy_ns = self.busy_ns.max(other.busy_ns);
+        self.appends += other.appends;
+        self.appended_bytes += other.appended_bytes;
+        self.waited_ns += other.waited_ns;
+        self.gatherable_bytes += other.gatherable_bytes;
+        self.direct_bytes += other.direct_bytes;
+        self.spilled_bytes += other.spilled_bytes;
+        self.segment_waits += other.segment_waits;
+        self.backlog_growth += other.backlog_growth;
+        self.writes += other.writes;
+        self.written_bytes += other.written_bytes;
+        other.quickest_commit_ns.inspect(|ns| self.note_commit(*ns));
+    }
+}
+
+#[derive(Debug, Default)]
+struct State {
+    policy: Policy,
+    window: Traffic,
+    window_start_ns: u64,
+    /// The busy time of each shard in the window.
+    busy_ns: Vec<u64>,
+    /// The last window with appends.
+    last_window: Traffic,
+}
+
+/// The policy of one store.
+#[derive(Debug, Default)]
+pub struct Routing(Mutex<State>);
+
+impl Routing {
+    fn state(&self) -> MutexGuard<'_, State> {
+        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// Returns the number under which a shard reports.
+    pub fn join(&self) -> usize {
+        let mut state = self.state();
+        state.busy_ns.push(0);
+        state.busy_ns.len() - 1
+    }
+
+    /// Adds what a shard has done since its last report, and returns the plan to follow.
+    pub fn report(&self, shard: usize, traffic: &Traffic, setting: WriteRoute, now_ns: u64) -> Plan {
+        let prescribed = Plan::prescribed(setting);
+        let mut state = self.state();
+        state.busy_ns[shard] += traffic.busy_ns;
+        let busy_ns = state.busy_ns[shard];
+        state.window.add(&Traffic { busy_ns, ..*traffic });
+        let elapsed_ns = now_ns.saturating_sub(state.window_start_ns);
+        if elapsed_ns >= WINDOW_NS {
+            let window = std::mem::take(&mut state.window);
+            state.window_start_ns = now_ns;
+            state.busy_ns.fill(0);
+            if prescribed.is_none() {
+                state.policy = decide(state.policy, &window, elapsed_ns);
+            }
+            if window.appends > 0 {
+                state.last_window = window;
+            }
+        }
+        prescribed.unwrap_or_else(|| state.policy.plan())
+    }
+
+    /// The measured cost of a request in bytes, if the drive has been saturated.
+    pub fn request_cost(&self) -> Option<usize> {
+        self.state().policy.request_cost()
+    }
+
+    /// The route that most of the latest appends took.
+    pub fn route(&self) -> WriteRoute {
+        let state = self.state();
+        let mut recent = state.last_window;
+        recent.add(&state.window);
+        if 2 * recent.direct_bytes > recent.appended_bytes {
+            WriteRoute::Direct
+        } else if recent.spilled_bytes > 0 {
+            WriteRoute::Spill
+        } else {
+            WriteRoute::Journal
+        }
+    }
+}

@@ -1,0 +1,179 @@
+//! While bandwidth is short, logs wait for their turn, and their batches gather into writes that are worth a request.
+//!
+//! Callers of a saturated drive wait anyway. Most of that queue is kept here instead of in the drive, and the log that
+//! has waited longest goes next.
+
+use super::Acknowledged;
+use crate::config::CheckedConfig;
+use crate::log::Log;
+use crate::route::WINDOW_NS;
+use crate::shard::protocol::{Admitted, LogNumber};
+use std::collections::BTreeSet;
+
+/// The share of the callers' outstanding bytes that waits here. The rest keeps the drive and the callers busy.
+const WAITING_SHARE: f64 = 2.0 / 3.0;
+/// This fraction (1/n) of the queue stays free of waiting appends, so that it does not fill while the drive is idle.
+const SPARE_SLOTS_FRACTION: usize = 4;
+/// An append whose caller waits too is kept for at most so many times the mean duration of a commit, and at most so long.
+const WAIT_COMMITS: u64 = 6;
+const WAIT_MAX_NS: u64 = 50_000_000;
+/// The share of `flush_interval` for which an `Accepted` append waits. The rest is for its write.
+const ACCEPTED_WAIT_SHARE: f64 = 0.9;
+/// The queue takes the `Accepted` appends of this share of `flush_interval`. The oldest waits about twice the mean.
+const ACCEPTED_QUEUE_SHARE: f64 = 0.55;
+/// That makes it at most this many times `outstanding_max`.
+const QUEUE_FACTOR_MAX: usize = 4;
+
+/// A shard's load in one window.
+#[derive(Clone, Copy, Default)]
+struct Load {
+    /// The most payload bytes that callers had outstanding.
+    peak_bytes: usize,
+    /// The sum of each append's payload times its latency.
+    byte_ns: f64,
+    commits: u64,
+    commit_ns: u64,
+    accepted: usize,
+}
+
+#[derive(Clone, Copy)]
+struct Turn {
+    due_ns: u64,
+    appends: usize,
+    bytes: usize,
+}
+
+#[derive(Default)]
+pub struct Gatherer {
+    by_due: BTreeSet<(u64, LogNumber)>,
+    turns: Vec<Option<Turn>>,
+    waiting_appends: usize,
+    waiting_bytes: usize,
+    load: Load,
+    last_load: Load,
+    load_since_ns: u64,
+    /// Derived from the last load.
+    wait_ns: u64,
+    extra_slots: usize,
+    reach_bytes: usize,
+}
+
+impl Gatherer {
+    pub fn note_outstanding(&mut self, bytes: usize) {
+        self.load.peak_bytes = self.load.peak_bytes.max(bytes);
+    }
+
+    #[inline]
+    pub fn note_accepted(&mut self) {
+        self.load.accepted += 1;
+    }
+
+    #[inline]
+    pub fn note_written(&mut self, written: &Acknowledged) {
+        self.load.byte_ns += written.bytes as f64 * written.waited_ns as f64 / written.appends as f64;
+    }
+
+    pub fn note_commit(&mut self, ns: u64) {
+        self.load.commits += 1;
+        self.load.commit_ns += ns;
+    }
+
+    /// Adapts the limits to the load, once per window.
+    pub fn adapt(&mut self, config: &CheckedConfig, is_gathering: bool, now_ns: u64) {
+        let elapsed_ns = now_ns.saturating_sub(self.load_since_ns) as f64;
+        if elapsed_ns < WINDOW_NS as f64 {
+            return;
+        }
+        let load = std::mem::take(&mut self.load);
+        self.wait_ns = WAIT_MAX_NS.min(WAIT_COMMITS * load.commit_ns / load.commits.max(1));
+        // Writing once can double the rate of the journal.
+        let expected = if is_gathering { (load.accepted + self.last_load.accepted) / 2 } else { 2 * load.accepted };
+        let slots = ACCEPTED_QUEUE_SHARE * config.flush_interval.as_nanos() as f64 * expected as f64 / elapsed_ns;
+        let slots = (slots as usize).clamp(config.outstanding_max, QUEUE_FACTOR_MAX * config.outstanding_max);
+        self.extra_slots = slots - config.outstanding_max;
+        // The mean, since a single stall says nothing about the depth of the queue.
+        let outstanding_bytes = load.byte_ns / elapsed_ns * slots as f64 / config.outstanding_max as f64;
+        self.reach_bytes = (2.0 * WAITING_SHARE * outstanding_bytes) as usize;
+        self.last_load = Load { accepted: expected, ..load };
+        self.load_since_ns = now_ns;
+    }
+
+    /// How many `Accepted` appends may wait without taking a slot of the queue.
+    pub fn extra_slots(&self) -> usize {
+        self.extra_slots
+    }
+
+    /// About how many bytes all logs together would gather between their turns.
+    pub fn reach_bytes(&self) -> usize {
+        self.reach_bytes
+    }
+
+    pub fn is_empty(&self) -> bool {
+        self.by_due.is_empty()
+    }
+
+    /// Makes a log with queued batches wait for its turn. With `is_full`, more of them would gain nothing.
+    pub fn enqueue(&mut self, config: &CheckedConfig, log: &Log<Admitted>, number: LogNumber, is_full: bool) {
+        let appends = &log.appends;
+        let accepted_wait_ns = (ACCEPTED_WAIT_SHARE * config.flush_interval.as_nanos() as f64) as u64;
+        let wait_ns = if is_full || log.gate.has_waiting() || appends.is_flush_urgent() {
+            0
+        } else if appends.has_queued_caller() {
+            self.wait_ns.min(accepted_wait_ns)
+        } else if appends.queued_bytes() >= config.flush_bytes as usize {
+            0
+        } else {
+            accepted_wait_ns
+        };
+        let due_ns = appends.queued().front().map_or(0, |first| first.start_ns.saturating_add(wait_ns));
+        let bytes = appends.queued_bytes();
+        if self.turns.len() <= number.0 {
+            self.turns.resize(number.0 + 1, None);
+        }
+        let before = self.turns[number.0].replace(Turn { due_ns, appends: appends.queued().len(), bytes });
+        self.waiting_appends = self.waiting_appends + appends.queued().len() - before.map_or(0, |turn| turn.appends);
+        self.waiting_bytes = self.waiting_bytes + bytes - before.map_or(0, |turn| turn.bytes);
+        if before.is_none_or(|turn| turn.due_ns != due_ns) {
+            before.inspect(|turn| _ = self.by_due.remove(&(turn.due_ns, number)));
+            self.by_due.insert((due_ns, number));
+        }
+    }
+
+    pub fn remove(&mut self, number: LogNumber) {
+        if let Some(turn) = self.turns.get_mut(number.0).and_then(Option::take) {
+            self.by_due.remove(&(turn.due_ns, number));
+            self.waiting_appends -= turn.appends;
+            self.waiting_bytes -= turn.bytes;
+        }
+    }
+
+    /// Takes the next log if its wait ends by `now_ns`, or if enough is waiting behind it, in bytes or in the `slots`
+    /// that the queue has now.
+    pub fn pop(&mut self, now_ns: u64, slots: usize) -> Option<LogNumber> {
+        let &(due_ns, number) = self.by_due.first()?;
+        let peak_bytes = self.load.peak_bytes.max(self.last_load.peak_bytes);
+        let is_enough = self.waiting_bytes as f64 >= WAITING_SHARE * peak_bytes as f64
+            || self.waiting_appends >= slots - slots / SPARE_SLOTS_FRACTION;
+        if due_ns > now_ns && !is_enough {
+            return None;
+        }
+        self.remove(number);
+        Some(number)
+    }
+
+    pub fn next_due_ns(&self) -> u64 {
+        self.by_due.first().map_or(u64::MAX, |(due_ns, _)| *due_ns)
+    }
+
+    #[cfg(feature = "simulation")]
+    pub fn check_invariants(&self) {
+        let turns = self.turns.iter().enumerate().filter_map(|(number, turn)| Some((LogNumber(number), (*turn)?)));
+        assert_eq!(self.by_due, turns.clone().map(|(number, turn)| (turn.due_ns, number)).collect());
+        assert_eq!(self.waiting_appends, turns.clone().map(|(_, turn)| turn.appends).sum::<usize>());
+        assert_eq!(
+            self.waiting_bytes,
+            turns.map(|(_, turn)| turn.bytes).sum::<usize>(),
+            "the waiting bytes are miscounted"
+        );
+    }
+}

@@ -1,0 +1,65 @@
+//! Measures a shard's traffic for the store's [routing](crate::route), and fetches the plan.
+
+use crate::route::{Destination, Plan, Traffic};
+use crate::shard::context::Context;
+use std::sync::atomic::Ordering;
+use strandline_disk::Disk;
+
+const REPORT_INTERVAL_NS: u64 = 5_000_000;
+
+#[derive(Default)]
+pub struct Meter {
+    /// Since the last report.
+    pub traffic: Traffic,
+    shard: Option<usize>,
+    report_ns: u64,
+    busy_since_ns: Option<u64>,
+    /// The totals at the last report.
+    backlog_bytes: usize,
+    totals: Option<Totals>,
+}
+
+#[derive(Clone, Copy)]
+struct Totals {
+    writes: u64,
+    written_bytes: u64,
+    spilled_bytes: u64,
+    segment_waits: u64,
+}
+
+impl Meter {
+    /// Ends a turn, after which appends are outstanding or not.
+    #[inline]
+    pub fn note_busy(&mut self, is_busy: bool, now_ns: u64) {
+        let since_ns = std::mem::replace(&mut self.busy_since_ns, is_busy.then_some(now_ns));
+        self.traffic.busy_ns += since_ns.map_or(0, |since_ns| now_ns.saturating_sub(since_ns));
+    }
+
+    #[inline]
+    pub fn is_due(&self, now_ns: u64) -> bool {
+        now_ns >= self.report_ns
+    }
+
+    /// Reports the traffic, given the bytes that wait for write-back now. Returns the plan to follow.
+    pub fn report<D: Disk>(&mut self, cx: &Context<D>, backlog_bytes: usize) -> Plan {
+        let now_ns = cx.now().boot_ns;
+        self.note_busy(self.busy_since_ns.is_some(), now_ns);
+        self.report_ns = now_ns + REPORT_INTERVAL_NS;
+        let (writes, written_bytes) = cx.queue.counters.writes.total();
+        let segment_waits = cx.queue.counters.rolls_waited.load(Ordering::Relaxed);
+        let spilled_bytes = cx.queue.counters.writes.bytes(Destination::Spill);
+        let totals = Totals { writes, written_bytes, spilled_bytes, segment_waits };
+        // The counters outlive a shard that is reopened.
+        let last = self.totals.replace(totals).unwrap_or(totals);
+        let traffic = Traffic {
+            backlog_growth: backlog_bytes as i64 - std::mem::replace(&mut self.backlog_bytes, backlog_bytes) as i64,
+            writes: writes - last.writes,
+            written_bytes: written_bytes - last.written_bytes,
+            spilled_bytes: spilled_bytes - last.spilled_bytes,
+            segment_waits: segment_waits - last.segment_waits,
+            ..std::mem::take(&mut self.traffic)
+        };
+        let shard = *self.shard.get_or_insert_with(|| cx.siblings.routing.join());
+        cx.siblings.routing.report(shard, &traffic, cx.config.write_route(), now_ns)
+    }
+}
