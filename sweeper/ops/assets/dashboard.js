@@ -273,10 +273,24 @@ function budgetText({ exceeded_by, exceeded_seconds }) {
   return totals.length ? `${now} (exceeded since the start: ${totals.join(", ")})` : now;
 }
 
+/** The write totals of the last minute, oldest first. */
+const writeTotals = [];
+
+/** Bytes written per byte appended: in the last minute, or since the start if too little was appended in it. */
+function amplificationText({ appended_bytes: appended, journal_bytes, direct_bytes, write_back_bytes, spill_bytes }) {
+  const written = journal_bytes + direct_bytes + write_back_bytes + spill_bytes;
+  writeTotals.push({ at: store.at_ms, appended, written });
+  while (writeTotals[0].at < store.at_ms - 60000 || writeTotals[0].appended > appended) writeTotals.shift();
+  const [first] = writeTotals;
+  if (appended - first.appended >= 1 << 20) return `${((written - first.written) / (appended - first.appended)).toFixed(2)} lately`;
+  return appended ? `${(written / appended).toFixed(2)} since the start` : "no appends yet";
+}
+
 function room() {
-  const { room: { free, total, marks, stage }, governor, reclaim, budget } = store;
+  const { room: { free, total, marks, stage }, governor, reclaim, budget, writes } = store;
   const latency = budgetText(budget);
-  if (!changed("room", free, total, stage, governor, reclaim, latency)) return;
+  const amplification = amplificationText(writes);
+  if (!changed("room", free, total, stage, governor, reclaim, latency, writes.route, amplification)) return;
   const bar = make("div", { className: "strip" }, ...[["used", total - free], ["free", free]].map(([className, size]) => {
     const part = make("i", { className });
     part.style.flexGrow = size;
@@ -288,6 +302,8 @@ function room() {
     ["Pressure", { calm: "none", soft: "soft: spare files are released", hard: "hard: appends are rejected" }[stage]],
     ["Soft threshold", marks.soft ? bytes(marks.soft) : "off"],
     ["Hard threshold", marks.hard ? bytes(marks.hard) : "off"],
+    ["Write route", writes.route],
+    ["Written per byte appended", amplification],
     ["Latency budget", latency],
     ["Deletion", governor.why],
     ["Deletion rate", rate],

@@ -8,7 +8,7 @@ use crate::schedule::Sweeper;
 use std::cmp::Reverse;
 use std::sync::Arc;
 use strandline::cooperate::yield_every;
-use strandline::{Counters, Inventory, LogInfo, Pressure, Store, Topic};
+use strandline::{Counters, Inventory, LogInfo, Pressure, Store, Topic, WriteRoute};
 
 /// Sends one store's metrics to the current recorder.
 #[derive(Debug)]
@@ -57,6 +57,7 @@ impl Publisher {
         s::READS_FAILING.is(store.failed_reads().len() as u64, &[]);
         files(&counters);
         reclaiming(&store.reclaim_status());
+        writes(&store.write_status());
         budget(&store.budget_status());
         room(&store.pressure());
         if let Some(sweeper) = sweeper {
@@ -111,6 +112,16 @@ fn appends(counters: &Counters, pulse: &Pulse) {
         (s::DESCRIPTORS_REFUSED, counters.descriptors_refused),
     ] {
         series.is(value, &[]);
+    }
+}
+
+fn writes(status: &strandline::WriteStatus) {
+    s::WRITTEN.is(status.journal_bytes, &["journal"]);
+    s::WRITTEN.is(status.direct_bytes, &["direct"]);
+    s::WRITTEN.is(status.write_back_bytes, &["write_back"]);
+    s::WRITTEN.is(status.spill_bytes, &["spill"]);
+    for route in [WriteRoute::Journal, WriteRoute::Direct, WriteRoute::Spill] {
+        s::WRITE_ROUTE.is(u64::from(status.route == route), &[route.name()]);
     }
 }
 

@@ -92,6 +92,8 @@ series! {
     COMMIT_P99: Gauge "strandline_commit_p99_seconds" [] "Commit latency, p99 over the last 10 s; 0 if idle.";
     RECORDS: Counter "strandline_appended_records_total" [] "Records acknowledged.";
     APPENDED: Counter "strandline_appended_bytes_total" [] "Payload bytes acknowledged.";
+    WRITTEN: Counter "strandline_written_bytes_total" ["destination"] "Bytes written for appends, to the journal, direct, write_back or spill. Divide by the appended bytes for write amplification.";
+    WRITE_ROUTE: Gauge "strandline_write_route" ["route"] "Drives on which most of the latest appends took this route: journal, direct or spill.";
     LOST: Counter "strandline_lost_batches_total" [] "Batches accepted but not written. Investigate any increase.";
     FLUSHES: Counter "strandline_flushes_total" [] "Syncs of direct writes, and journal writes shared by several commits.";
     BARRIERS: Counter "strandline_barriers_total" [] "Journal writes shared by several commits.";

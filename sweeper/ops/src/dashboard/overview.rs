@@ -46,6 +46,7 @@ struct Told<'a> {
     governor: Governor,
     reclaim: strandline::ReclaimStatus,
     budget: strandline::BudgetStatus,
+    writes: strandline::WriteStatus,
     /// Segments in which scrubbing has found something that does not verify since the store was opened, each time.
     damaged: u64,
     beats: &'a [Beat],
@@ -147,6 +148,7 @@ impl Overview {
             governor: Governor::of(&counters.removal, &room, held_back),
             reclaim: store.reclaim_status(),
             budget: store.budget_status(),
+            writes: store.write_status(),
             damaged: counters.scrub.damaged,
             beats: &beats,
             passes: passes::of(desk),

@@ -49,6 +49,7 @@ pub const KNOBS: &[Knob] = &[
     knob!("drives", Paths, drives, "data directories, one for each drive"),
     knob!("shards", Count, config.shards, "number of I/O threads"),
     knob!("sync", Word, config.sync, "how writes are made durable"),
+    knob!("write_route", Word, write_route, "how appends reach their segments"),
     knob!("journal_bytes", BytesOrAuto, journal_bytes, "journal size per shard"),
     knob!("write_back_bytes", BytesOrAuto, write_back_bytes, "memory per shard for batches awaiting write-back"),
     knob!("block_cache_bytes", BytesOrAuto, block_cache_bytes, "memory for data read from disk; 0 disables it"),

@@ -73,6 +73,7 @@ impl fmt::Display for Origin {
 pub struct Settings {
     /// Store configuration. [`Settings::options`] adds the settings that it has no fields for.
     pub config: Config,
+    write_route: strandline::WriteRoute,
     journal_bytes: Option<u64>,
     write_back_bytes: Option<usize>,
     block_cache_bytes: Option<usize>,
@@ -117,6 +118,7 @@ impl Settings {
         };
         Settings {
             config: Config::new(root),
+            write_route: strandline::WriteRoute::Auto,
             journal_bytes: None,
             write_back_bytes: None,
             block_cache_bytes: None,
@@ -300,8 +302,10 @@ impl Settings {
 
     /// Returns all store settings, for [`Store::open_with`](strandline::Store::open_with).
     pub fn options(&self) -> Options {
-        let mut options =
-            Options::new(self.config.clone()).spare_max_age(self.spare_max_age).default_retention(self.retention);
+        let mut options = Options::new(self.config.clone())
+            .spare_max_age(self.spare_max_age)
+            .default_retention(self.retention)
+            .write_route(self.write_route);
         if let Some(delay) = self.erase_within {
             options = options.erase_within(delay);
         }

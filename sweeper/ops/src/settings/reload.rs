@@ -60,6 +60,7 @@ impl Settings {
         (self.config, self.retention, self.erase_within, self.spare_max_age) =
             ((**config).clone(), retention, config.erase_within(), config.spare_max_age());
         (self.journal_bytes, self.write_back_bytes) = (config.journal_bytes(), Some(config.write_back_bytes()));
+        self.write_route = config.write_route();
         self.block_cache_bytes = Some(config.block_cache_bytes());
         self.remote.url = config.bucket().map(|bucket| bucket.url().to_owned());
         self.passes = super::Passes {

@@ -185,6 +185,7 @@ fn data_that_is_deleted_but_not_freed_shows_on_every_surface() {
     assert!(text("/warnings").contains("is deleted but not yet freed"), "{}", text("/warnings"));
     let overview: Value = serde_json::from_str(&text("/overview")).expect("JSON");
     assert!(overview["budget"]["exceeded_seconds"]["removal"].is_u64(), "{overview}");
+    assert!(overview["writes"]["route"].is_string() && overview["writes"]["direct_bytes"].is_u64(), "{overview}");
     assert!(overview["reclaim"]["pending_age_ms"].as_u64() >= Some(1_000), "{overview}");
     let du = cli(&root, &["du", "--json"]).json();
     assert!(du["pending_removal_bytes"].as_u64() > Some(0), "{du}");
