@@ -51,7 +51,7 @@ fn the_arena_shrinks_to_the_limit_on_locked_memory() {
     let test = "limits::the_arena_shrinks_to_the_limit_on_locked_memory";
     let Some(root) = child_root(test, true) else { return };
     limit(Resource::Memlock, 2 << 20);
-    let options = DiskOptions { arena_bytes: 16 << 20, ..ring_options() };
+    let options = DiskOptions { arena_bytes: 16 << 20, arena_bytes_min: 1 << 20, ..ring_options() };
     let Some(disk) = open_when_alone(&root, &options, |disk| disk.capabilities().ring.buffers_registered) else {
         return;
     };

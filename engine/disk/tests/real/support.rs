@@ -12,8 +12,15 @@ use strandline_disk::{
 };
 use tempfile::TempDir;
 
+/// Tests share their user's locked memory, so an arena may shrink to its minimum.
 pub fn options() -> DiskOptions {
-    DiskOptions { arena_bytes: 8 << 20, entries: 32, lock_wait: Duration::ZERO, ..DiskOptions::default() }
+    DiskOptions {
+        arena_bytes: 8 << 20,
+        arena_bytes_min: 4 << 20,
+        entries: 32,
+        lock_wait: Duration::ZERO,
+        ..DiskOptions::default()
+    }
 }
 
 pub fn place() -> TempDir {
