@@ -1,7 +1,8 @@
 //! A region of the manifest in two copies: the frames that they tell together, the state that those build, and its snapshot.
 
 use super::{STORE, choices, cut, sign};
-use strandline::format::manifest::{Edit, FramePlace};
+use strandline::format::entry::Entry;
+use strandline::format::manifest::FramePlace;
 use strandline::manifest::page::{self, Merged, Page, Unreadable};
 use strandline::manifest::state::State;
 use strandline_disk::{BLOCK, Position};
@@ -56,13 +57,13 @@ fn snapshot(merged: &Merged, region: &[u8]) {
     for (copy, position) in &merged.damage {
         assert!(*copy < 2 && position.0 <= region.len() as u64, "{position}");
     }
-    let edits = merged.state.snapshot();
+    let entries = Vec::from_iter(merged.state.entries());
     let mut again = State::default();
-    for edit in &edits {
-        assert_eq!(again.apply(edit), Ok(()), "{edit:?}");
+    for entry in &entries {
+        assert_eq!(again.apply_entry(entry), Ok(()), "{entry:?}");
     }
     assert_eq!(again, merged.state);
-    let needed: usize = edits.iter().map(Edit::encoded_bytes).sum();
+    let needed: usize = entries.iter().map(Entry::encoded_bytes).sum();
     assert!(needed <= merged.state.reserved_bytes(), "{needed} <= {}", merged.state.reserved_bytes());
     let page = Page::snapshot(STORE, SEQUENCE, &merged.state);
     let whole = [&[0; BLOCK][..], &page.bytes].concat();
