@@ -2,7 +2,8 @@
 
 use std::collections::VecDeque;
 use std::panic::{AssertUnwindSafe, catch_unwind};
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::{Arc, Condvar, Mutex, PoisonError};
+use std::time::Duration;
 
 type Call = Box<dyn FnOnce() + Send>;
 
@@ -12,42 +13,56 @@ struct State {
     queue: VecDeque<Call>,
 }
 
-/// A pool of up to `THREADS` threads.
 #[derive(Default)]
-pub struct Pool<const THREADS: usize>(Arc<Mutex<State>>);
+struct Shared {
+    state: Mutex<State>,
+    queued: Condvar,
+}
 
-impl<const THREADS: usize> std::fmt::Debug for Pool<THREADS> {
+/// A pool of up to `THREADS` threads. Each waits `IDLE_MS` for another call, which is cheaper than starting a thread.
+#[derive(Default)]
+pub struct Pool<const THREADS: usize, const IDLE_MS: u64 = 0>(Arc<Shared>);
+
+impl<const THREADS: usize, const IDLE_MS: u64> std::fmt::Debug for Pool<THREADS, IDLE_MS> {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         write!(f, "Pool({THREADS} threads)")
     }
 }
 
-impl<const THREADS: usize> Pool<THREADS> {
+impl<const THREADS: usize, const IDLE_MS: u64> Pool<THREADS, IDLE_MS> {
     /// As [`unblock`](super::unblock).
     pub fn run<T: Send + 'static, F: FnOnce() -> T + Send + 'static>(
         &self,
         call: F,
-    ) -> impl Future<Output = T> + Send + 'static + use<THREADS, T, F> {
+    ) -> impl Future<Output = T> + Send + 'static + use<THREADS, IDLE_MS, T, F> {
         let (sender, receiver) = futures_channel::oneshot::channel();
-        let mut state = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut state = self.0.state.lock().unwrap_or_else(PoisonError::into_inner);
         state.queue.push_back(Box::new(move || drop(sender.send(call()))));
         if state.threads < THREADS {
             let shared = self.0.clone();
             std::thread::spawn(move || {
-                while let Some(call) = next(&shared) {
+                while let Some(call) = next(&shared, Duration::from_millis(IDLE_MS)) {
                     // The caller learns of a panic from the dropped sender.
                     drop(catch_unwind(AssertUnwindSafe(call)));
                 }
             });
             state.threads += 1;
         }
+        drop(state);
+        if IDLE_MS > 0 {
+            self.0.queued.notify_one();
+        }
         async { receiver.await.expect("the call panicked") }
     }
 }
 
 /// Takes the next call, or counts the thread as ended.
-fn next(state: &Mutex<State>) -> Option<Call> {
-    let mut state = state.lock().unwrap_or_else(PoisonError::into_inner);
+fn next(shared: &Shared, idle: Duration) -> Option<Call> {
+    let mut state = shared.state.lock().unwrap_or_else(PoisonError::into_inner);
+    if !idle.is_zero() {
+        let waited = shared.queued.wait_timeout_while(state, idle, |state| state.queue.is_empty());
+        state = waited.unwrap_or_else(PoisonError::into_inner).0;
+    }
     let call = state.queue.pop_front();
     state.threads -= usize::from(call.is_none());
     call

@@ -25,8 +25,11 @@ pub const JOURNAL_LEVEL: u32 = 3;
 pub const FORMAT_3_LEVEL: u32 = 4;
 /// The lowest field level of format 4, which has the policy field `retention.rules`.
 pub const FORMAT_4_LEVEL: u32 = 5;
+/// The lowest field level of format 5, in which changes are appended to the drive layout.
+#[doc(hidden)]
+pub const FORMAT_5_LEVEL: u32 = 6;
 /// This release's field level.
-pub const FIELD_LEVEL: u32 = 5;
+pub const FIELD_LEVEL: u32 = 6;
 
 /// This release's binding level.
 pub const BINDING_LEVEL: u32 = 1;

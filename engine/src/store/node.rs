@@ -2,31 +2,79 @@
 
 use super::{Log, Store};
 use crate::audit::{self, AuditRecord};
-use crate::error::{AppendError, ReadError, VerbError};
+use crate::config::LogOptions;
+use crate::error::{AppendError, LogError, ReadError, VerbError};
 use crate::format::entry::Entry;
 use crate::format::manifest::{Edit, PolicyEdit};
-use crate::id::Topic;
-use crate::id::{LogId, Offset, SegmentId};
+use crate::id::{Epoch, LogId, Offset, SegmentId, Topic};
+use crate::policy::Policies;
 use crate::segment::time::{Latest, Time};
 use crate::shard::protocol::{Class, Command};
+use arc_swap::ArcSwapOption;
+use futures_util::future::BoxFuture;
 use std::any::Any;
 use std::collections::BTreeMap;
-use std::sync::Arc;
 use std::sync::atomic::Ordering;
+use std::sync::{Arc, OnceLock};
+
+pub(super) const ENTRIES_PER_COMMIT: usize = 64;
+
+/// Asks the node whether a store may open or create a log. `None` allows it at once.
+type Claim = Box<dyn Fn(&LogId, LogOptions) -> Option<BoxFuture<'static, Result<(), LogError>>> + Send + Sync>;
+
+/// What a node has attached to its store.
+#[derive(Default)]
+pub(super) struct NodeHooks {
+    state: OnceLock<Arc<dyn Any + Send + Sync>>,
+    pub claim: OnceLock<Claim>,
+    /// The policies to enforce while the manifest cannot take them.
+    pub unstored_policies: ArcSwapOption<Policies>,
+}
+
+impl std::fmt::Debug for NodeHooks {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.debug_struct("NodeHooks").finish_non_exhaustive()
+    }
+}
 
 #[doc(hidden)]
 impl Store {
+    /// Has every opening of a log wait for `claim`, which keeps two stores of a node from having the same one.
+    pub fn set_claim(&self, claim: Claim) {
+        self.node.claim.get_or_init(|| claim);
+    }
+
+    /// Makes [`PolicyDesk::list`](super::PolicyDesk::list) return these policies instead of the stored ones.
+    pub fn override_policies(&self, policies: Option<Arc<Policies>>) {
+        if self.node.unstored_policies.load_full() != policies {
+            self.node.unstored_policies.store(policies);
+            self.lasting.policies.note_recovery();
+        }
+    }
+
+    /// Durably marks every log as [rewound](Log::was_rewound). The store must be closed before it is used.
+    pub fn mark_rewound(&self, is_affected: impl Fn(&LogId) -> bool) -> Result<(), VerbError> {
+        let (_, state) = self.tiers().state().wait()?;
+        let logs = state.logs.into_iter().filter(|(id, log)| log.epoch == Epoch(0) && is_affected(id));
+        let edits = logs.map(|(id, log)| Edit::StartOffset { log: id, start: log.start, epoch: Epoch(1) });
+        Vec::from_iter(edits.map(Entry::Edit))
+            .chunks(ENTRIES_PER_COMMIT)
+            .try_for_each(|some| self.commit(some.to_vec()))
+    }
+
+    pub(super) fn commit(&self, entries: Vec<Entry>) -> Result<(), VerbError> {
+        let commit = |answer, admitted| Command::Commit { entries, answer, admitted };
+        self.manifest_queue().request(Class::Control, commit).wait()
+    }
+
     /// The state that all `Node` handles of this store share.
     pub fn node_state<T: Any + Default + Send + Sync>(&self) -> Arc<T> {
-        self.node_state.get_or_init(|| Arc::new(T::default())).clone().downcast().expect("only Node has such state")
+        self.node.state.get_or_init(|| Arc::new(T::default())).clone().downcast().expect("only Node has such state")
     }
 
     /// Durably applies all edits or none, without validating or auditing them.
     pub fn edit_policies(&self, edits: impl IntoIterator<Item = PolicyEdit>) -> Result<(), VerbError> {
-        let entries = edits.into_iter().map(|edit| Entry::Edit(Edit::Policy(edit))).collect();
-        self.manifest_queue()
-            .request(Class::Control, |answer, admitted| Command::Commit { entries, answer, admitted })
-            .wait()
+        self.commit(edits.into_iter().map(|edit| Entry::Edit(Edit::Policy(edit))).collect())
     }
 
     /// Rises whenever a log is created or deleted.

@@ -137,7 +137,7 @@ impl PolicyDesk<'_> {
     /// # Errors
     /// [`PolicyError::BindingsUnavailable`].
     pub fn list(&self) -> Result<Arc<Policies>, PolicyError> {
-        let policies = self.stored();
+        let policies = self.store.node.unstored_policies.load_full().unwrap_or_else(|| self.stored());
         let Some(host) = self.store.host() else { return Ok(policies) };
         let (answer, pending) = pair();
         host.0.bindings(answer);

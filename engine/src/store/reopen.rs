@@ -105,6 +105,11 @@ impl Store {
 
     /// Releases the store and recovers it. One thread at a time may call this or [`Store::release`].
     pub fn reopen(&self) -> Result<(), OpenError> {
+        self.reopen_suspended().map(|()| self.resume())
+    }
+
+    /// Like [`Store::reopen`], but the store stays unavailable until [`Store::resume`]. Meanwhile it rejects only appends.
+    pub fn reopen_suspended(&self) -> Result<(), OpenError> {
         self.release();
         // Before the lock is taken, which would write into an empty mount point.
         let found = Store::id_at(&self.config().root)
@@ -116,6 +121,10 @@ impl Store {
         self.lasting.log_changes.note(None);
         self.lasting.policies.note_recovery();
         Ok(())
+    }
+
+    pub fn resume(&self) {
+        self.queues().for_each(|queue| queue.resume());
     }
 
     /// Makes the handles of a released store fail as closed.

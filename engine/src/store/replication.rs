@@ -202,7 +202,10 @@ impl Log {
         Ok(())
     }
 
-    fn epoch_at(&self, offset: Offset) -> u64 {
+    /// The leader epoch of the record at `offset`.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn epoch_at(&self, offset: Offset) -> u64 {
         self.shared.replica.with(|replica| replica.epoch_at(offset))
     }
 

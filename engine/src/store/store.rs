@@ -54,7 +54,7 @@ pub struct Store {
     memory_limit: Option<u64>,
     /// For [`Store::unblock`].
     calls: crate::pending::Pool<32>,
-    pub(super) node_state: std::sync::OnceLock<Arc<dyn std::any::Any + Send + Sync>>,
+    pub(super) node: super::node::NodeHooks,
 }
 
 /// Gauges, and counters since the store was opened.
@@ -171,7 +171,9 @@ impl Store {
     fn open_on(options: crate::Options, assign: serve::Assign<'_>) -> Result<Store, OpenError> {
         let mut store = Store::new(options)?;
         store.is_driven = assign.is_some();
-        store.start(assign).map(|()| store)
+        store.start(assign)?;
+        store.resume();
+        Ok(store)
     }
 
     /// A store without shards.
@@ -207,11 +209,11 @@ impl Store {
             process: std::process::id(),
             memory_limit,
             calls: Default::default(),
-            node_state: Default::default(),
+            node: Default::default(),
         })
     }
 
-    /// Locks the directory, recovers the store and starts its threads.
+    /// Locks the directory, recovers the store and starts its threads. It takes no appends until [`Store::resume`].
     pub(super) fn start(&self, assign: serve::Assign<'_>) -> Result<(), OpenError> {
         let config = self.config.clone();
         let lock =
@@ -232,7 +234,7 @@ impl Store {
         self.shards.store(Arc::new(shards));
         self.siblings.store(siblings);
         *self.session() = Some(session);
-        self.queues().for_each(|queue| queue.resume());
+        self.queues().for_each(|queue| queue.begin_preparing());
         self.finish_deletions();
         Ok(())
     }
@@ -314,10 +316,19 @@ impl Store {
         options: LogOptions,
     ) -> Result<Log, LogError> {
         let id = LogId { topic: topic.clone(), range };
+        if let Some(claiming) = self.node.claim.get().and_then(|claim| claim(&id, options)) {
+            claiming.await?;
+        }
+        self.open_claimed(id, options).await
+    }
+
+    /// Like [`Store::log_with_async`], for a log that the node has placed on this store.
+    #[doc(hidden)]
+    pub async fn open_claimed(&self, id: LogId, options: LogOptions) -> Result<Log, LogError> {
         let (mut answer, pending) = pair();
         let keyring = &self.lasting.keyring;
         if keyring.is_active() {
-            answer = keyring.topics.open(topic).await.until(answer);
+            answer = keyring.topics.open(&id.topic).await.until(answer);
         }
         let queue = self.queue_of(&id);
         match queue.admit(Class::Control) {

@@ -1,6 +1,7 @@
 //! Copies whole logs from another store, file by file, so that offsets, seal times, keys and tiers stay as they are.
 
 use super::encryption::change_keys;
+use super::node::ENTRIES_PER_COMMIT;
 use super::{Log, Store};
 use crate::format::entry::Entry;
 use crate::format::manifest::Edit;
@@ -11,7 +12,7 @@ use crate::layout::{data_file_name, directory_name};
 use crate::manifest::state::{SegmentRecord, Stage, State};
 use crate::pending::block_on;
 use crate::remote::Condition;
-use crate::shard::protocol::{Class, Command, KeyChange, Operation, Verdict};
+use crate::shard::protocol::{KeyChange, Operation, Verdict};
 use std::error::Error;
 use std::fs::{self, DirBuilder, File};
 use std::os::unix::fs::{DirBuilderExt, FileExt};
@@ -22,7 +23,6 @@ use strandline_disk::host::RootLock;
 
 /// Holds the copies until the manifest lists them. Under their own names they could keep the store from opening.
 const STAGING_DIRECTORY: &str = "strandline.incoming";
-const ENTRIES_PER_COMMIT: usize = 64;
 const REMOVAL_WAIT: Duration = Duration::from_secs(60);
 
 type Outcome<T = ()> = Result<T, Box<dyn Error + Send + Sync>>;
@@ -62,10 +62,7 @@ impl Store {
             }
         }
         entries.extend(moved.entries().filter_map(|entry| for_import(entry, term)));
-        for some in entries.chunks(ENTRIES_PER_COMMIT) {
-            let commit = |answer, admitted| Command::Commit { entries: some.to_vec(), answer, admitted };
-            self.manifest_queue().request(Class::Control, commit).wait()?;
-        }
+        entries.chunks(ENTRIES_PER_COMMIT).try_for_each(|some| self.commit(some.to_vec()))?;
         for directory in fs::read_dir(&staging)?.collect::<Result<Vec<_>, _>>()? {
             fs::rename(directory.path(), root.join(directory.file_name()))?;
         }

@@ -374,7 +374,7 @@ impl Queue {
     /// Queues a command that was admitted. If the shard has exited, the command is dropped, which responds to it.
     pub fn push(&self, command: Command) {
         let _rejected = self.fill(|inbox| {
-            let is_suspended = self.is_suspended() && !matches!(command, Command::Close { .. });
+            let is_suspended = self.is_suspended() && !self.admits_while_suspended(&command);
             if (inbox.is_gone && !sync::is_broken()) || is_suspended {
                 return Some(command);
             }

@@ -179,12 +179,12 @@ fn a_released_store_is_maintained_at_format_1_until_it_is_finalized() {
     assert!(is_advised());
     for words in [["upgrade", "--help"], ["upgrade", "--finalize"]] {
         let output = place.run(&words);
-        assert!(output.code == 0 && output.out.contains("format 4"), "{}{}", output.out, output.err);
+        assert!(output.code == 0 && output.out.contains("format 5"), "{}{}", output.out, output.err);
     }
     assert!(!is_advised());
     for place in [&place, &restored(&root, "after")] {
         place.open().close().expect("closed"); // The application creates the journal, in its own size.
-        assert_eq!((field_level(place), journals(&place.root()).len()), (5, 1));
+        assert_eq!((field_level(place), journals(&place.root()).len()), (6, 1));
         assert_eq!(offsets(place, "rolled"), Vec::from_iter(20..600));
     }
 }

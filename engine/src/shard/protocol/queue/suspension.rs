@@ -1,6 +1,7 @@
 //! A queue outlives its shard. Between two shards it is suspended, and fails every request with `ShardGone`.
 
 use super::{Issuer, Queue};
+use crate::shard::protocol::Command;
 use crate::shard::protocol::handover::Handover;
 use event_listener::Event;
 use std::sync::atomic::{AtomicBool, Ordering::SeqCst};
@@ -11,6 +12,8 @@ use strandline_disk::Doorbell;
 pub(super) struct Suspension {
     /// It changes only under the inbox's lock.
     is_on: AtomicBool,
+    /// Whether a new shard runs already, so that only appends are rejected. It changes under the same lock.
+    is_preparing: AtomicBool,
     /// Whether someone reopens the store after a failure.
     is_supervised: AtomicBool,
     /// Whether it is also suspended while its drive hangs, so that callers have to stop waiting.
@@ -49,8 +52,24 @@ impl Queue {
 
     /// Rejects new requests. The shard still completes those that are queued.
     pub fn suspend(&self) {
-        self.fill(|_| self.suspension.is_on.store(true, SeqCst));
+        self.fill(|_| {
+            self.suspension.is_on.store(true, SeqCst);
+            self.suspension.is_preparing.store(false, SeqCst);
+        });
         self.wake_waiters();
+    }
+
+    /// Takes all requests but appends, until the queue is resumed or suspended again.
+    pub fn begin_preparing(&self) {
+        self.fill(|_| self.suspension.is_preparing.store(true, SeqCst));
+    }
+
+    pub(super) fn admits_while_suspended(&self, command: &Command) -> bool {
+        match command {
+            Command::Close { .. } => true,
+            Command::Append { .. } => false,
+            _ => self.suspension.is_preparing.load(SeqCst),
+        }
     }
 
     /// Connects a new shard, after the last one has abandoned the queue.
